@@ -203,7 +203,7 @@ int replica_open(struct reactor *reactor, const struct replica_options *o,
     connections_init(r, o->tls);
     serve_log_init(r);
     credits_init(r);
-    backlog_init(r);
+    backlog_init(r, o->backlog_bytes ? o->backlog_bytes : arena_limit_bytes(reactor->arena) / 8);
     members_init(r);
     shard_inventory_init(r);
     catchups_init(r);

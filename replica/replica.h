@@ -28,6 +28,8 @@ struct replica_options {
     struct store_devices devices;
     struct shards *shards; /* Set by shards_open_one(). */
     struct store_options store;
+    /* The memory for entries that wait for the store. 0 selects an eighth of the arena. */
+    uint64_t backlog_bytes;
     /* The rate of the background scrub. With 0, a scrub runs only when an operator requests it. */
     uint64_t scrub_bytes_per_s;
     /* The time from the end of one scrub pass to the start of the next. */

@@ -39,20 +39,15 @@ static uint64_t bytes_of(const struct msg *m)
     return sizeof(struct backlog_entry) + entry_payload_bytes(m->u.accept.entry);
 }
 
-static uint64_t memory_bytes(const struct replica *r)
-{
-    return arena_limit_bytes(r->reactor->arena) / 8;
-}
-
 /* The other half of the memory is for links that have not learned their smaller window yet. */
 static void update_window(struct replica *r)
 {
-    uint64_t share = memory_bytes(r) / 2 / max_u64(r->backlogs->n_connections, 1);
+    uint64_t share = r->backlogs->limit_bytes / 2 / max_u64(r->backlogs->n_connections, 1);
     uint8_t shift = 0;
     while (WINDOW_MAX_BYTES >> shift > max_u64(share, WINDOW_MIN_BYTES))
         shift++;
     r->streams->window_shift = shift;
-    r->streams->memory_is_short = r->backlogs->bytes > memory_bytes(r) / 2;
+    r->streams->memory_is_short = r->backlogs->bytes > r->backlogs->limit_bytes / 2;
 }
 
 static void forget(struct connection *s, struct backlog_entry *h)
@@ -218,7 +213,7 @@ static void keep(struct connection *s, struct replica_group *g, const struct msg
     g->chosen = max_u64(g->chosen, m->u.accept.commit);
     struct acceptor_event ev = {.type = ACCEPTOR_BACKLOGGED, .link = s->caller.id, .msg = m};
     replica_step(g, &ev);
-    if (r->backlogs->bytes > memory_bytes(r))
+    if (r->backlogs->bytes > r->backlogs->limit_bytes)
         drop_longest(s);
 }
 
@@ -329,10 +324,11 @@ static void on_timer(struct timer *t)
         end_stream_if_disk_is_full(container_of(l, struct connection, backlog.link), now);
 }
 
-void backlog_init(struct replica *r)
+void backlog_init(struct replica *r, uint64_t limit_bytes)
 {
     r->backlogs = calloc_must(1, sizeof *r->backlogs);
     r->backlogs->replica = r;
+    r->backlogs->limit_bytes = limit_bytes;
     list_init(&r->backlogs->connections);
     fair_init(&r->backlogs->queue);
     r->backlogs->timer.fn = on_timer;

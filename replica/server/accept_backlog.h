@@ -20,13 +20,13 @@ struct backlogs {
     struct list connections;
     uint32_t n_connections;
     struct fair_queue queue;
-    uint64_t bytes;
+    uint64_t bytes, limit_bytes;
     struct timer timer;
     uint64_t said_paused_ns, said_full_ns; /* When each of these two conditions was last logged. */
 };
 
 void backlog_stop(struct replica *r);
-void backlog_init(struct replica *r);
+void backlog_init(struct replica *r, uint64_t limit_bytes);
 /* Gives the ACCEPT to the acceptor, now or later. */
 void backlog_accept(struct connection *s, struct replica_group *g, const struct msg *m);
 /* Drops the backlog entries of group g, or of all groups if g is NULL. */

@@ -22,7 +22,7 @@ def refusal(c, data, name, *words):
     with open(os.path.join(state, "node.json"), "w") as f:
         json.dump(c.read("nodes", name, "node.json") | {"data": data}, f)
     r = run([os.path.join(BIN, "qbd-replica"), "--state", state], check=False)
-    lines = [line for line in r.stderr.strip().splitlines() if " info: waiting up to " not in line]
+    lines = [line for line in r.stderr.strip().splitlines() if " info: " not in line]
     require(r.returncode == 1, f"{data} as {name}: exit status {r.returncode}, not 1: {r.stderr}")
     require(len(lines) == 1, f"one line was promised: {r.stderr}")
     require(

@@ -349,6 +349,8 @@ void cluster_start_node(struct machine *n)
                   .write_back_depth = 8,
                   .wal_small_in_flight = c->seed % 4 == 0 ? 0 : 2, /* mostly what the daemon does */
                   .direct_reads = c->seed % 8 == 5},
+        /* The small limit makes windows close, and backlogs overflow. */
+        .backlog_bytes = !c->sizes.managed && c->seed % 13 == 12 ? 96 * SIM_KIB : 0,
         .scrub_bytes_per_s = c->sizes.scrub_bytes_per_s,
         .scrub_interval_ns = c->sizes.scrub_interval_ns,
     };
