@@ -609,8 +609,10 @@ static int run_daemon(struct arguments *a, char **argv)
     if (a->size.threads == 0)
         a->size.threads = d.node.config.threads;
     log_open(a->name, a->common.log_level);
+    if (log_start_writer() < 0)
+        return 1;
     choose_size(&d);
-    if (log_start_writer() < 0 || make_threads(&d) < 0 || open_data(&d) < 0 || serve(&d) < 0)
+    if (make_threads(&d) < 0 || open_data(&d) < 0 || serve(&d) < 0)
         return 1;
     daemon_finish_setup(d.reactor[0], d.size.threads);
     int err = uring_pool_run(d.pool);

@@ -307,8 +307,10 @@ static void make_resyncs_yield(struct replica_group *g, uint64_t waited_ns)
 static void forget_foreign_target(struct replica_group *g)
 {
     struct log_pos own = acceptor_commit_pos(&g->acceptor), *target = &g->catchup->target;
-    if (target->slot <= own.slot || store_divergence(g->replica->store, g->id)->n_peers == 0 ||
-        ballot_compare(&target->e, &own.e) >= 0)
+    /* The other side may have been dropped already. A stream shows that this log is in use. */
+    bool is_explained = store_divergence(g->replica->store, g->id)->n_peers > 0 ||
+                        g->acceptor.stream != ACCEPTOR_NO_LINK;
+    if (target->slot <= own.slot || !is_explained || ballot_compare(&target->e, &own.e) >= 0)
         return;
     MARK("catchup: its target belongs to a diverged log");
     *target = own;

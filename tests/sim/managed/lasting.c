@@ -214,11 +214,20 @@ static void await(struct daemon *d, const char *(*demand)(struct daemon *d))
     }
 }
 
+/* A restored disk may run beside its replacement. The one that is away then counts as lost. */
+static bool has_namesake(const struct daemon *d)
+{
+    for_each_daemon(other, d->sim)
+        if (other != d && strcmp(other->node.name, d->node.name) == 0)
+            return true;
+    return false;
+}
+
 static const char *is_healed(struct daemon *d)
 {
     const char *state = kinds[d->lasting].state;
     const struct group *placeable;
-    if (state && !has_state(d, state))
+    if (state && !has_state(d, state) && !(has_namesake(d) && has_state(d, "lost")))
         return "its state does not say so";
     if (kinds[d->lasting].code && !has_problem(d->sim, "code", kinds[d->lasting].code))
         return "the status has no problem for it";
