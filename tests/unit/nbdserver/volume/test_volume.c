@@ -432,6 +432,12 @@ static void test_crash_of_the_front_end(void **state)
     sim_reactor_crash(f->sim, SIM_KILL);
     volume_free(f->volume);
     rpc_free(f->rpc);
+    list_for_each_safe(l, &f->pool->connections) { /* No reactor is left to close them. */
+        struct shard_connection *c = container_of(l, struct shard_connection, link);
+        hash_free(&c->links_by_number);
+        free(c);
+    }
+    free(f->pool);
     f->volume = NULL;
     for (struct request *q = rig->requests; q; q = q->next)
         q->done = true; /* nobody is there to be told */
