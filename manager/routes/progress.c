@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* An operator's move of one volume, and the progress of all moves away from a disk. */
 #include "manager/routes/routes.h"
-#include "manager/view/inventory/reach.h"
 
 #define LISTED_VOLUMES_MAX 100u
+/* An obstacle ends the command, which a restart or an overload of the new disk must not do. */
+#define SILENT_TARGET_NS (60 * NS_PER_S)
 
 struct progress {
     const struct inventory_node *disk;
@@ -30,8 +31,8 @@ static bool has_silent_learner(const struct managed_group *g)
     for (unsigned i = 0; i < g->membership.n_learners; i++) {
         const struct inventory_node *disk =
             inventory_find_node(g->manager->inventory, &g->membership.learner[i]);
-        if (disk && disk_judgment(g->manager, disk).state == DISK_DOWN &&
-            reach_is_steady(disk, manager_now(g->manager)))
+        if (disk && disk_judgment(g->manager, disk).state == DISK_DOWN && disk->polled &&
+            manager_now(g->manager) - disk->changed_ns >= SILENT_TARGET_NS)
             return true;
     }
     return false;

@@ -109,7 +109,9 @@ static void a_drain_names_a_new_disk_that_has_died(void **state)
     pass_s(5);
     power_off("d4");
     add_disk("h5", RIG_DISK_BYTES);
-    pass_s(10);
+    pass_s(20);
+    assert_null(strstr(json_dumps(ask("POST /v1/disks/d3/drain"), 0), "new disk does not answer"));
+    pass_s(45);
     assert_non_null(
         strstr(json_dumps(ask("POST /v1/disks/d3/drain"), 0), "new disk does not answer"));
     rebuild("d4");
