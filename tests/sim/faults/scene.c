@@ -395,7 +395,8 @@ static void repair_step(struct fault_action *a)
         if (fault_chance(&s->g, 2))
             store_checkpoint(n->replica->store);
         read_crowded(f, n);
-        sim_wake(n->reactor);
+        if (n->reactor) /* A crash may have waited for one of these operations. */
+            sim_wake(n->reactor);
     }
     if (s->left-- > 0)
         fault_later(f, fault_draw(&s->g, NS_PER_MS, 9 * NS_PER_MS), repair_step, 0, 0, 0);
