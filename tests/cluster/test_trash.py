@@ -1,6 +1,7 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
 """A deleted volume comes back whole from the trash, until its time ends or a disk needs room."""
+import nbd
 import wire
 from hosts import refused
 from qbdtest import MIB, main, require, run, say, wait_until
@@ -64,6 +65,16 @@ def expires(c):
     c.set("keep-trash", "1w")
 
 
+def finds_space(client, offset):
+    """A fast writer can fill the disk before the manager has emptied the trash."""
+    try:
+        client.pwrite(b"x" * MIB, offset)
+    except nbd.Error as error:
+        require(error.errno == "ENOSPC", str(error))
+        return False
+    return True
+
+
 def makes_room(t, c):
     for name, size in ("older", 32), ("newer", 4):
         t.write_random(c.create(name), name, size)
@@ -71,7 +82,7 @@ def makes_room(t, c):
         delete(c, name)
     client = c.hold(c.create("live", "128M"))
     for i in range(72):
-        client.pwrite(b"x" * MIB, i * MIB)
+        wait_until("the write finds space", lambda: finds_space(client, i * MIB), 120, 0.2)
     wait_until("the older entry goes", lambda: "older" not in trash(c), 120, 0.2)
     require("nearly full" in c.tool("events").stdout, "no event explains the loss")
     c.tool("volume", "undelete", "newer")
