@@ -153,8 +153,8 @@ static void test_a_replaced_voter_that_returns_is_retired(void **state)
     assert_true(px_converge(c, 1, 100));
 }
 
-/* 18. Node 1's disk is lost and another one stands there. It is nobody: with it and node 2 there is
- * no majority of {0, 1, 2}, and what 0 and 1 chose is not forgotten. As a learner it gets
+/* 18. Node 1's disk is replaced by an empty disk, which is no voter. With that disk and node 2
+ * there is no majority of {0, 1, 2}, and what 0 and 1 chose is not forgotten. As a learner it gets
  * everything and takes the lost one's place. */
 static void test_18_a_wiped_disk_is_somebody_else(void **state)
 {
