@@ -126,6 +126,7 @@ static void on_beat_ack(struct step *x, uint32_t i, const struct msg *m)
     proposer_note_incomplete(r, m->u.beat_ack.needs_resync);
     note_retired(x, i, m->u.beat_ack.retired);
     proposer_count_lease(x, r, m->u.beat_ack.t_ns, m->u.beat_ack.lease_ns);
+    r->answered_beat_ns = m->u.beat_ack.t_ns;
     r->credits = m->u.beat_ack.credits;
     r->has_credits = true;
     r->credits_applied = r->applied;
@@ -490,7 +491,8 @@ void proposer_step(struct proposer *p, const struct proposer_event *ev, struct p
 void proposer_init(struct proposer *p, const struct proposer_params *params)
 {
     memset(p, 0, offsetof(struct proposer, replica));
-    for (uint32_t i = 0; i < PROPOSER_REPLICAS_MAX; i++)
+    for (uint32_t i = 0; i < (params->memory_is_zero ? params->n_replicas : PROPOSER_REPLICAS_MAX);
+         i++)
         replica_clear(&p->replica[i]);
     p->log = (struct paxos_log){.cap = RUNS_MAX, .run = p->runs};
     p->params = *params;
@@ -499,7 +501,7 @@ void proposer_init(struct proposer *p, const struct proposer_params *params)
     assert(params->n_replicas > 0 && params->n_replicas <= PROPOSER_REPLICAS_MAX);
     assert(params->ring_slots >= 16 && (params->ring_slots & (params->ring_slots - 1)) == 0);
     assert(!uuid_is_zero(&params->id));
-    if (!params->ring_is_zero)
+    if (!params->memory_is_zero)
         memset(params->ring, 0, params->ring_slots * sizeof params->ring[0]);
     p->next = 1;
     for (uint32_t i = 0; i < params->n_replicas; i++) {
@@ -520,6 +522,15 @@ bool proposer_can_read(const struct proposer *p, uint64_t now_ns, uint64_t *ret_
         return false;
     *ret_watermark = p->chosen; /* P8: the highest chosen slot, >= the session start */
     return true;
+}
+
+bool proposer_is_confirmed(const struct proposer *p, uint64_t after_ns)
+{
+    uint32_t mask = 0;
+    for (uint32_t i = 0; i < p->params.n_replicas; i++)
+        mask |= (uint32_t)(p->replica[i].answered_beat_ns > after_ns && !p->replica[i].needs_resync)
+                << i;
+    return p->state == PROPOSER_SERVING && proposer_is_quorum(p, mask);
 }
 
 static void check_ring(const struct proposer *p)

@@ -74,7 +74,8 @@ struct proposer_replica {
     /* Counted from the send time of the request that obtained the lease, minus the drift
      * allowance. */
     uint64_t lease_until_ns;
-    bool waits_for_window; /* An entry is due, and credits_window_bytes() keeps it back. */
+    uint64_t answered_beat_ns; /* The send time of the last beat that it has answered. */
+    bool waits_for_window;     /* An entry is due, and credits_window_bytes() keeps it back. */
     bool has_credits;
     struct credits credits;
     struct log_pos opened; /* the position m of the last OPEN */
@@ -141,7 +142,8 @@ struct proposer_params {
      * least 16. */
     struct proposer_slot *ring;
     uint32_t ring_slots;
-    bool ring_is_zero; /* The ring needs no clearing, so its unused pages take no memory. */
+    /* The ring and the proposer need no clearing, so their unused pages take no memory. */
+    bool memory_is_zero;
 };
 
 struct proposer {
@@ -345,6 +347,10 @@ MUST_USE int proposer_may_change(const struct proposer *p, const struct membersh
  * false if the proposer lacks leases from a quorum; wait for the next beats then. With leases
  * off (lease_ns == 0) it always returns false, and reads need another method. */
 bool proposer_can_read(const struct proposer *p, uint64_t now_ns, uint64_t *ret_watermark);
+
+/* Returns true if the proposer serves, and a quorum has answered beats that were sent later than
+ * this time. No other proposer had then started a session at that time, whatever the clocks do. */
+bool proposer_is_confirmed(const struct proposer *p, uint64_t after_ns);
 
 void proposer_check(const struct proposer *p);
 

@@ -175,7 +175,7 @@ struct drive {
     char disk_class[DISK_CLASS_BYTES]; /* The catalog may override it. */
 };
 
-#define ROWS_PER_MESSAGE 44u
+#define ROWS_PER_MESSAGE 41u
 /* Lists the rows that changed after the request's cursor. If the epoch differs from the request's,
  * the listing starts again, and the requester forgets the rows that the new listing lacks. */
 struct inventory_reply {
@@ -211,6 +211,8 @@ struct find_reply {
 
 /* ---- COMMAND: a manager asks a front end to open the message's group, or to change it ---- */
 
+/* A command for a follower needs a front end that has its volume open, and otherwise fails with
+ * ENOTCONN. It can change only the members, and the label's level and n_replicas. */
 enum command_verb {
     /* Holds the volume for a while even without clients. `membership` says where its members are.
      * The reply follows when the front end serves, or knows why it cannot. */
@@ -228,7 +230,8 @@ struct group_command {
     uint32_t verb;  /* enum command_verb */
     uint32_t flags; /* enum command_flag */
     struct membership membership;
-    /* For COMMAND_CHANGE. The holder sets table_version, rollback_from and rollback_state. */
+    /* For COMMAND_CHANGE. The holder sets the label's table_version, rollback_from, rollback_state,
+     * epoch, unsettled_from and handled_recoveries. */
     struct table_change table_change;
 };
 

@@ -77,7 +77,7 @@ WIRE_CODEC(catchup);
 WIRE_CODEC(catchup_entry);
 WIRE_CODEC(catchup_end);
 
-/* base/proto/codec_report.c. `probe` is the body of PROBE and PROBE_ACK. */
+/* `probe` is the body of PROBE and PROBE_ACK. */
 WIRE_CODEC(report);
 WIRE_CODEC(probe);
 

@@ -10,6 +10,7 @@
 
 #include <errno.h>
 
+#include "base/proto/layout.h"
 #include "base/util/crc32c.h"
 #include "base/util/text.h"
 #include "base/util/version.h"
@@ -79,14 +80,13 @@ static bool label_is_valid(const struct label *l)
                            LABEL_SMALL_SECTORS | LABEL_CSI | LABEL_ADMITS_ATTACHED;
     return l->level > LEVEL_MIN ||
            ((l->flags & ~known_flags) == 0 && base_is_valid(l) && job_is_valid(l) &&
-            bytes_are_zero(l->reserved, sizeof l->reserved) &&
-            bytes_are_zero(l->reserved_wide, sizeof l->reserved_wide));
+            bytes_are_zero(l->reserved, sizeof l->reserved));
 }
 
 bool membership_is_valid(const struct membership *m)
 {
     if (m->n_voters < 1 || m->n_voters > MEMBERS_MAX || m->n_learners > MEMBERS_MAX ||
-        m->size_blocks > GROUP_BLOCKS_MAX || !label_is_valid(&m->label))
+        m->size_blocks > GROUP_BLOCKS_MAX || !label_is_valid(&m->label) || !layout_is_valid(m))
         return false;
     const struct uuid *seen[2 * MEMBERS_MAX];
     unsigned n = 0;

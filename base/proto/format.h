@@ -48,7 +48,7 @@ struct wire_holder {
     char name[NAME_MAX_BYTES];
     struct membership membership;
 };
-static_assert(sizeof(struct wire_holder) == 2928, "wire_holder has no padding");
+static_assert(sizeof(struct wire_holder) == 3088, "wire_holder has no padding");
 
 struct wire_prepare {
     uint64_t lease_ns;
@@ -242,7 +242,7 @@ struct wire_regions_reply {
     struct log_pos at;
     struct membership membership;
 };
-static_assert(sizeof(struct wire_regions_reply) == 2848, "wire_regions_reply has no padding");
+static_assert(sizeof(struct wire_regions_reply) == 3008, "wire_regions_reply has no padding");
 static_assert(sizeof(struct wire_regions_reply) +
                       REGIONS_PER_MESSAGE * sizeof(struct listed_region) <=
                   WIRE_BODY_MAX,
@@ -355,7 +355,7 @@ struct wire_create {
     uint64_t size_blocks;
     struct membership membership;
 };
-static_assert(sizeof(struct wire_create) == 2808, "wire_create has no padding");
+static_assert(sizeof(struct wire_create) == 2968, "wire_create has no padding");
 
 struct wire_created {
     int32_t error;

@@ -126,6 +126,23 @@ struct trash_entry {
     char name[NAME_MAX_BYTES]; /* The name that the volume had. */
 };
 
+#define SPANS_MAX 18u
+#define LAYOUT_WIDTH_MAX 8u
+#define LAYOUT_GROUPS_MAX 1024u
+
+/* Groups of a volume that were created together (base/proto/layout.h). */
+struct span {
+    uint64_t first_group;       /* The other groups have the following ids. */
+    uint32_t group_chunks : 18; /* The size of each group, in MiB. */
+    uint32_t n_rows : 10;
+    uint32_t width : 4; /* The groups in each row. */
+} __attribute__((packed, aligned(4)));
+
+static inline uint32_t span_n_groups(const struct span *s)
+{
+    return (uint32_t)s->n_rows * s->width;
+}
+
 #define DISK_CLASS_BYTES 16
 #define LABEL_CLIENTS_BYTES 2128
 
@@ -153,15 +170,52 @@ struct label {
         uint64_t rollback_need_bytes; /* With ROLLBACK_NO_SPACE. */
         uint64_t rollback_bad_offset; /* With ROLLBACK_UNREADABLE: the first byte of the chunk. */
     };
-    /* For a layout, a width, 11 allocations of 7 bytes each, and the volume's id. */
-    uint8_t reserved_wide[88];
+    /* The fields up to `span` tie the groups of a volume together (docs/internals/wide.md). */
+    uint64_t root; /* In a follower, the id of its volume. In a root, 0. */
+    /* The root raises it for each change that its followers must repeat. They then copy it. */
+    uint64_t epoch;
+    /* In a root: 0, or the slot of the first change that some follower may not have repeated. */
+    uint64_t unsettled_from;
+    uint32_t handled_recoveries; /* The count of recoveries that a holder has acted upon. */
+    uint32_t root_table_version; /* In a follower: the root may list it only at this version. */
+    struct span span[SPANS_MAX]; /* Unused spans are zero. */
     struct rate_limit limit;
     struct trash_entry trash;
     char disk_class[DISK_CLASS_BYTES]; /* The class of the disks that it may use, or "" for all. */
     /* See base/proto/client_list.h. It is the last field, because a disk stores its end apart. */
     char clients[LABEL_CLIENTS_BYTES];
 };
-static_assert(sizeof(struct label) == 2560, "label has no padding");
+static_assert(sizeof(struct label) == 2720, "label has no padding");
+
+static inline bool label_is_follower(const struct label *l)
+{
+    return l->root != 0;
+}
+
+/* Returns the id of the volume to which the group with this label belongs. */
+static inline uint64_t label_volume(const struct label *l, uint64_t group)
+{
+    return label_is_follower(l) ? l->root : group;
+}
+
+/* Returns true if `qbd recover` has changed the group, and no holder has acted upon that yet. It
+ * matters only in a volume with followers. */
+static inline bool label_is_newly_recovered(const struct label *l)
+{
+    return l->handled_recoveries != l->recoveries;
+}
+
+/* A recovered root may have forgotten epochs, so each count of recoveries has its own range. */
+static inline uint64_t label_first_epoch(uint32_t recoveries)
+{
+    return (uint64_t)recoveries << 32;
+}
+
+/* Returns true if some group may still lack the snapshot that the root has taken at this slot. */
+static inline bool label_snapshot_is_pending(const struct label *root, uint64_t slot)
+{
+    return root->unsettled_from != 0 && slot >= root->unsettled_from;
+}
 
 static inline bool label_is_in_trash(const struct label *l)
 {

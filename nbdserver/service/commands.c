@@ -51,17 +51,18 @@ static bool refuse(struct command_call *o, int error, const char *text)
 static bool find_volume(struct command_call *o, struct service *s)
 {
     const struct membership *hint = &o->command.membership;
-    struct volume *open = service_find_group(s, o->who.group);
+    uint64_t id = label_volume(&hint->label, o->who.group);
+    struct volume *open = service_find_group(s, id);
     if (s->stopping)
         return refuse(o, ENOTCONN, "this front end is stopping");
     if (hint->label.flags & LABEL_CATALOG)
         return refuse(o, EINVAL, "a front end does not open the catalog");
-    if (!open && o->command.verb != COMMAND_OPEN)
+    if (!open && (o->command.verb != COMMAND_OPEN || id != o->who.group))
         return refuse(o, ENOTCONN, "this front end does not have the volume open");
-    if (!open && served_was_yielded(s, o->who.group))
+    if (!open && served_was_yielded(s, id))
         return refuse(o, EAGAIN, "another front end is about to open the volume for a client");
     /* The membership of a change is not committed, so it must not serve as a hint. */
-    int rc = served_open(s, o->who.group, open ? volume_membership(open) : hint, &o->volume);
+    int rc = served_open(s, id, open ? volume_membership(open) : hint, &o->volume);
     return rc == 0 || refuse(o, -rc, "the volume cannot be opened; see the front end's log");
 }
 
@@ -73,7 +74,7 @@ static void execute(struct reactor_call *c)
         return;
     }
     o->volume->n_commands++;
-    volume_command(o->volume->volume, &o->command, on_done, o);
+    volume_group_command(o->volume->volume, o->who.group, &o->command, on_done, o);
 }
 
 static void answer(struct reactor_call *c)
@@ -94,7 +95,8 @@ void commands_request(struct caller *c, const struct msg *m)
     o->who = caller_defer(c, m);
     o->command = *m->u.command;
     caller_reserve(c, COMMAND_RESERVED_BYTES);
-    pool_call(&o->call, service, pool_service_of(service, m->group), execute, answer);
+    uint64_t id = label_volume(&o->command.membership.label, m->group);
+    pool_call(&o->call, service, pool_service_of(service, id), execute, answer);
 }
 
 /* ---- connected clients ---- */

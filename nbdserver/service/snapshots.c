@@ -42,6 +42,12 @@ static struct served_snapshot *snapshot_of(struct list *link)
 
 /* ---- resolving ---- */
 
+static bool is_readable(const struct resolver *r, const struct snapshot_row *row)
+{
+    return row->state == SNAPSHOT_LIVE &&
+           !label_snapshot_is_pending(&r->membership.label, row->ref.at.slot);
+}
+
 static void on_resolved(struct resolver *r)
 {
     nbd_client_wake(r->user);
@@ -102,7 +108,7 @@ void snapshots_list(const struct service *s, struct admission *a)
             continue;
         for (unsigned i = 0; i < table_n_rows(r->table) && n < LISTED_SNAPSHOTS_MAX; i++) {
             char name[2 * NAME_MAX_BYTES];
-            if (r->table->row[i].state != SNAPSHOT_LIVE)
+            if (!is_readable(r, &r->table->row[i]))
                 continue;
             snprintf(name, sizeof name, "%s@%s", label->name, r->table->row[i].name);
             nbd_client_list(a->client, name, NULL);
@@ -169,7 +175,7 @@ void snapshots_admit(struct service *s, struct admission *a, struct export_answe
     bool by_id = !uuid_is_zero(&asked->snapshot_id);
     const struct snapshot_row *row = by_id ? table_find_id(r->table, &asked->snapshot_id)
                                            : table_find_name(r->table, asked->snapshot);
-    if (!row || row->state != SNAPSHOT_LIVE) {
+    if (!row || !is_readable(r, row)) {
         export_answer_code(ret, EXPORT_UNKNOWN, NBD_REFUSAL_NO_SNAPSHOT,
                            "no such export: volume %s has no snapshot %s%s; see qbd snapshot list",
                            r->membership.label.name, by_id ? "with the id " : "",

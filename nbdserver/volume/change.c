@@ -9,8 +9,25 @@
 #include "nbdserver/volume/rules.h"
 
 #define TABLE_WAIT_NS (10 * NS_PER_S)
+#define OPEN_WAIT_NS (5 * NS_PER_S)
 
-/* Returns 0, an errno and its explanation, or -EAGAIN while the snapshot table is fetched. */
+/* W10: a former holder whose clock has stopped could still write to a group that is not opened. */
+static int open_all_groups(struct volume *v, const char **why)
+{
+    uint64_t now = io_now(v->reactor);
+    const struct follower *f = epoch_find_unopened(v);
+    if (!f)
+        return 0;
+    MARK("wide: a command waits until all groups were opened");
+    epoch_open_all(v, now);
+    bool is_lost = f->session && !f->session->state.attached;
+    *why = is_lost ? f->session->state.text : "the parts of the volume are still being opened";
+    /* The steps after a recovery are changes of the root, and must not wait for this one. */
+    bool is_recovering = f->was_confirmed || label_is_newly_recovered(&v->root->membership.label);
+    return is_recovering || now - v->root->change.since_ns > OPEN_WAIT_NS ? EAGAIN : -EAGAIN;
+}
+
+/* Returns 0, an errno and its explanation, or -EAGAIN while the command must wait. */
 static int check_rules(struct volume *v, const char **why)
 {
     struct member_change *c = &v->root->change;
@@ -24,6 +41,10 @@ static int check_rules(struct volume *v, const char **why)
         return io_now(v->reactor) - c->since_ns > TABLE_WAIT_NS ? EAGAIN : -EAGAIN;
     }
     int error = rules_check(from, v->root->snapshot_table.copy, &c->command, why);
+    if (!error && !v->change.is_own &&
+        (c->command.table_change.verb == TABLE_SNAPSHOT ||
+         rules_starts_rollback(&from->label, &c->command.membership.label)))
+        error = open_all_groups(v, why);
     if (!error)
         rules_complete(from, &c->command);
     return error;
@@ -67,6 +88,13 @@ static void change_begin(struct volume *v)
         change_end(v->root, error, why);
     if (error)
         return;
+    if (!v->change.is_own) {
+        struct label *label = &c->command.membership.label;
+        label->epoch = from->label.epoch;
+        label->unsettled_from = from->label.unsettled_from;
+        label->handled_recoveries = from->label.handled_recoveries;
+    }
+    rules_raise_epoch(from, &c->command);
     bool evicts =
         to->label.token != from->label.token || rules_ends_service(&from->label, &to->label);
     c->state = to->size_blocks < from->size_blocks ? CHANGE_EMPTYING : CHANGE_WAITING;
@@ -74,8 +102,7 @@ static void change_begin(struct volume *v)
     c->starts_rollback = rules_starts_rollback(&from->label, &to->label);
     /* A change of the snapshot table or the end of a job waits only for the entries in flight, and
      * so does every later write. */
-    c->may_block_writes =
-        evicts || c->command.table_change.verb != TABLE_KEEP || v->change.from_job;
+    c->may_block_writes = evicts || c->command.table_change.verb != TABLE_KEEP || v->change.is_own;
     v->change.relabels = memcmp(&to->label, &from->label, sizeof to->label) != 0;
     if (evicts)
         evict(v);
@@ -136,6 +163,16 @@ static void empty_the_rest(struct volume *v)
 
 /* ---- the course of a change ---- */
 
+static void on_proposed(struct volume *v)
+{
+    const struct label *from = &v->root->membership.label,
+                       *to = &v->root->change.command.membership.label;
+    /* C10: no write of a client that the new list removes may get a slot after this entry. */
+    v->client_list_is_new |= strcmp(from->clients, to->clients) != 0;
+    if (v->client_list_is_new || v->change.evicted || from->job != to->job)
+        followers_drain(v);
+}
+
 void change_pump(struct volume *v)
 {
     struct group_session *g = v->root;
@@ -144,9 +181,7 @@ void change_pump(struct volume *v)
     if (g->change.state == CHANGE_EMPTYING)
         empty_the_rest(v);
     if (g->change.state == CHANGE_WAITING && change_propose(g))
-        /* C10: no write of a client that the new list removes may get a slot after this entry. */
-        v->client_list_is_new |=
-            strcmp(g->change.command.membership.label.clients, g->membership.label.clients) != 0;
+        on_proposed(v);
     if (g->change.state == CHANGE_PROPOSED)
         change_confirm(g);
 }
@@ -156,11 +191,17 @@ bool change_has_evicted(const struct volume *v)
     return v->change.evicted && v->root->change.state != CHANGE_NONE;
 }
 
+void change_submit_own(struct volume *v, struct group_command *command)
+{
+    assert(v->root->change.state == CHANGE_NONE);
+    command->verb = COMMAND_CHANGE;
+    volume_command(v, command, NULL, NULL);
+    v->change.is_own = true;
+}
+
 void change_advance_job(struct volume *v, const struct membership *next)
 {
-    struct group_command command = {.verb = COMMAND_CHANGE, .membership = *next};
-    assert(v->root->change.state == CHANGE_NONE);
-    volume_command(v, &command, NULL, NULL);
+    change_submit_own(v, &(struct group_command){.membership = *next});
     v->change.from_job = true;
 }
 
@@ -181,7 +222,27 @@ void volume_command(struct volume *v, const struct group_command *command, comma
         v->change = (struct volume_change){0};
 }
 
+void volume_group_command(struct volume *v, uint64_t group, const struct group_command *command,
+                          command_reply_fn *done, void *user)
+{
+    uint32_t index = layout_index(&v->layout, group);
+    if (index == 0) {
+        volume_command(v, command, done, user);
+    } else if (!v->export.attached || v->env.fencing) {
+        commands_refuse(v->root, v->export.refused ? EREMOTE : ENOTCONN, v->export.state, done,
+                        user);
+    } else if (index == LAYOUT_NO_INDEX || command->membership.label.root != v->root->id) {
+        commands_refuse(v->root, ENOENT, "the volume has no such part", done, user);
+    } else {
+        struct group_session *g = volume_session(v, index, true);
+        if (command->verb == COMMAND_OPEN)
+            follower_hint(g->owner, &command->membership);
+        commands_submit(g, command, done, user);
+    }
+}
+
 void volume_command_cancel(struct volume *v, void *user)
 {
-    commands_cancel(v->root, user);
+    list_for_each(l, &v->env.sessions)
+        commands_cancel(session_at(l), user);
 }

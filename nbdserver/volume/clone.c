@@ -33,12 +33,9 @@ void clone_follow_label(struct volume *v)
     if (base->group == v->base.group || v->closing)
         return;
     job_stop(v);
-    read_restart_all(v->root);
-    list_for_each_safe(l, &v->reads_at_base) {
-        struct volume_read *r = container_of(l, struct volume_read, link);
-        clone_cancel_read(r);
-        session_read_restart(&r->part);
-    }
+    MARK_IF(!list_empty(&v->reads), "volume: reads start again under another base");
+    list_for_each(l, &v->reads)
+        volume_read_restart(container_of(l, struct volume_read, link));
     clone_close(v);
     v->base = *base;
     if (base->group != 0)
@@ -53,7 +50,6 @@ void clone_cancel_read(struct volume_read *r)
     contents_free(&r->base->contents);
     free(r->base);
     r->base = NULL;
-    list_remove(&r->link);
 }
 
 static void on_base_read(struct snapshot_read *read, int error)
@@ -63,21 +59,20 @@ static void on_base_read(struct snapshot_read *read, int error)
     struct contents c = read->contents;
     free(read);
     r->base = NULL;
-    list_remove(&r->link);
     if (error == ENOENT && !r->base_was_gone) {
         /* A later holder may have flattened the clone. The new read needs a lease, so it ends only
          * if this front end still holds the volume. */
         MARK("volume: a read meets a base that is gone");
         r->base_was_gone = true;
-        session_read_restart(&r->part);
+        volume_read_restart(r);
     } else if (error) {
-        r->done(r, EIO);
+        volume_read_end(r, EIO);
     } else {
         r->part.buf = c.buf;
         c.buf = NULL;
         r->part.extent = c.extent;
         r->part.n_status_extents = c.n_extents;
-        r->done(r, 0);
+        volume_read_end(r, 0);
     }
     contents_free(&c);
     volume_pump(v);
@@ -86,8 +81,8 @@ static void on_base_read(struct snapshot_read *read, int error)
 /* Returns what the clone's replica has answered. It takes r->part.buf. */
 static struct contents own_contents(struct volume_read *r)
 {
-    const struct read_query *q = &r->part.query;
-    struct contents c = contents_new(q->ask, r->block, q->nblocks, q->most);
+    const struct read_query *q = &r->query;
+    struct contents c = contents_new(q->ask, q->block, q->nblocks, q->most);
     if (q->ask == MSG_READ) {
         memcpy(c.missing, r->part.never, sizeof c.missing);
         c.buf = r->part.buf;
@@ -114,7 +109,6 @@ bool clone_read_base(struct volume_read *r)
     MARK("volume: a clone reads its base");
     r->base = calloc_must(1, sizeof *r->base);
     *r->base = (struct snapshot_read){.contents = c, .done = on_base_read, .user = r};
-    list_push_back(&v->reads_at_base, &r->link);
     snapshot_read_start(v->base_reader, r->base);
     return true;
 }

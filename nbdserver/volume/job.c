@@ -79,7 +79,6 @@ struct volume_job {
     struct volume *volume;
     bool flattens;
     struct snapshot_reader *source;
-    uint64_t born_after, born_through; /* A rollback's range of births. */
     bool checks;
     uint64_t need_bytes;           /* What the check has counted so far. */
     struct block_range unreadable; /* A chunk that has failed the check, or empty. */
@@ -118,8 +117,7 @@ static void ask_volume(struct volume_job *j, struct volume_read *read, uint64_t 
     struct read_query q = {.block = block,
                            .nblocks = (uint32_t)min_u64(end - block, UINT32_MAX),
                            .most = SCAN_EXTENTS,
-                           .born_after = changes ? j->born_after : 0,
-                           .born_through = changes ? j->born_through : 0};
+                           .for_rollback = changes};
     volume_read_own_status(j->volume, read, q, done);
 }
 
@@ -454,8 +452,7 @@ static void job_begin(struct volume *v)
     j->flattens = flattens;
     j->source = clone_open_reader(v, &source);
     j->checks = is_checking(label);
-    j->born_after = label->rollback_to;
-    j->born_through = label->rollback_from;
+    v->rollback_blocks = source.size_blocks;
     /* The volume grows to the size of the snapshot only after the check. */
     j->scan.end = max_u64(job_end_block(&v->root->membership), flattens ? 0 : source.size_blocks);
     j->timer.fn = on_timer;
@@ -617,5 +614,7 @@ void job_progress(const struct volume *v, struct command_reply *reply)
 
 bool volume_has_job(const struct volume *v)
 {
-    return v->root->state.served && has_job(&v->root->membership.label);
+    const struct label *l = &v->root->membership.label;
+    return v->root->state.served &&
+           (has_job(l) || (l->unsettled_from != 0 && l->state == LABEL_LIVE));
 }

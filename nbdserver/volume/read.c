@@ -4,24 +4,99 @@
  *
  * A replica describes as much of a BLOCK_STATUS as it can, and the client asks again for the rest.
  */
+#include <stdlib.h>
+
 #include "nbdserver/volume/volume_internal.h"
+
+struct row_read {
+    struct row_status status;
+    struct column_read {
+        struct session_read read;
+        struct volume_read *whole;
+    } column[LAYOUT_WIDTH_MAX];
+};
+
+static void stop_asking(struct volume_read *r)
+{
+    clone_cancel_read(r);
+    session_read_cancel(&r->part);
+    if (!r->row)
+        return;
+    for (uint32_t i = 0; i < r->row->status.n; i++)
+        session_read_cancel(&r->row->column[i].read);
+    row_status_free(&r->row->status);
+    free(r->row);
+    r->row = NULL;
+}
+
+void volume_read_end(struct volume_read *r, int error)
+{
+    volume_read_cancel(r);
+    r->done(r, error);
+}
 
 static void on_part(struct session_read *part, int error)
 {
     struct volume_read *r = container_of(part, struct volume_read, part);
     if (error || !clone_read_base(r))
-        r->done(r, error);
+        volume_read_end(r, error);
+}
+
+static void on_column(struct session_read *read, int error)
+{
+    struct column_read *c = container_of(read, struct column_read, read);
+    struct volume_read *r = c->whole;
+    struct row_status *s = &r->row->status;
+    uint32_t i = (uint32_t)(c - r->row->column);
+    if (error) {
+        volume_read_end(r, error);
+        return;
+    }
+    /* The rollback then reads the snapshot in this group, and fails its check. */
+    bool lost_snapshot =
+        r->query.for_rollback && read->group->membership.label.rollback_to == 0 &&
+        row_blocks_before(&s->row, s->ask[i].index, r->volume->rollback_blocks) > 0;
+    if (!(lost_snapshot ? row_status_add_all(s, i, STATUS_EXTENT_CHANGED)
+                        : row_status_add(s, i, read->extent, read->n_status_extents)))
+        return;
+    struct status_extent *merged = row_status_merge(s, r->query.most, &r->part.n_status_extents);
+    stop_asking(r);
+    r->part.extent = merged;
+    on_part(&r->part, 0);
+    free(merged);
+}
+
+static void ask_group(struct volume_read *r, struct session_read *read, struct group_range to,
+                      void (*done)(struct session_read *, int))
+{
+    struct read_query q = r->query;
+    q.block = to.block;
+    q.nblocks = to.nblocks;
+    session_read_begin(volume_session(r->volume, to.index, q.ask == MSG_READ), read, q, done);
+}
+
+void volume_read_restart(struct volume_read *r)
+{
+    struct block_range range = {r->query.block, r->query.nblocks};
+    stop_asking(r);
+    if (r->query.ask != MSG_BLOCK_STATUS) {
+        ask_group(r, &r->part, layout_map(&r->volume->layout, range), on_part);
+        return;
+    }
+    r->row = calloc_must(1, sizeof *r->row);
+    r->row->status = row_status_new(&r->volume->layout, range);
+    for (uint32_t i = 0; i < r->row->status.n; i++) {
+        r->row->column[i].whole = r;
+        ask_group(r, &r->row->column[i].read, r->row->status.ask[i], on_column);
+    }
 }
 
 void volume_read_begin(struct volume *v, struct volume_read *r, struct read_query query,
                        void (*done)(struct volume_read *, int))
 {
-    struct group_range to =
-        layout_map(&v->layout, (struct block_range){query.block, query.nblocks});
-    *r = (struct volume_read){.volume = v, .block = query.block, .done = done};
-    query.block = to.block;
-    query.nblocks = to.nblocks;
-    session_read_begin(volume_session(v, to.group), &r->part, query, on_part);
+    *r = (struct volume_read){.volume = v, .query = query, .done = done};
+    list_push_back(&v->reads, &r->link);
+    volume_read_restart(r);
 }
 
 void volume_read_own_status(struct volume *v, struct volume_read *r, struct read_query query,
@@ -34,8 +109,19 @@ void volume_read_own_status(struct volume *v, struct volume_read *r, struct read
 
 void volume_read_cancel(struct volume_read *r)
 {
-    clone_cancel_read(r);
-    session_read_cancel(&r->part);
+    if (!r->volume)
+        return;
+    stop_asking(r);
+    list_remove(&r->link);
+    r->volume = NULL;
+}
+
+const struct session_read *volume_read_awaited(const struct volume_read *r)
+{
+    for (uint32_t i = 0; r->row && i < r->row->status.n; i++)
+        if (r->row->column[i].read.active)
+            return &r->row->column[i].read;
+    return r->part.active ? &r->part : NULL;
 }
 
 /* ---- READ ---- */

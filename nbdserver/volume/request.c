@@ -41,6 +41,8 @@ void op_finish(struct volume_op *op, int error)
     volume_read_cancel(&op->read);
     if (op->write.kind != 0)
         block_lock_release(&v->locks, &op->lock);
+    if (op->write.state == WRITE_QUEUED)
+        follower_wake(op->write.group);
     write_release(&op->write);
     list_remove(&op->of_request);
     list_push_front(&v->ops_free, &op->link);
@@ -85,8 +87,8 @@ void request_put(struct volume *v, struct export_request *r)
  */
 static bool is_beyond_end(const struct volume *v, const struct export_request *r)
 {
-    return r != &v->change.trim &&
-           (r->length > v->export.size_bytes || r->offset > v->export.size_bytes - r->length);
+    uint64_t size = min_u64(v->export.size_bytes, v->layout.n_blocks * BLOCK_SIZE);
+    return r != &v->change.trim && (r->length > size || r->offset > size - r->length);
 }
 
 /* During a rollback the volume is half restored, whichever holder has begun it. */
@@ -181,11 +183,28 @@ bool request_read_is_stalled(struct export_request *r)
 {
     list_for_each(p, &request_state(r)->ops) {
         const struct volume_op *op = container_of(p, struct volume_op, of_request);
-        if (session_read_is_stalled(&op->read.part) || session_read_is_stalled(&op->write.status) ||
+        const struct session_read *read = volume_read_awaited(&op->read);
+        if ((read && session_read_is_stalled(read)) || session_read_is_stalled(&op->write.status) ||
             (op->read.base && snapshot_read_is_stuck(op->read.base)))
             return true;
     }
     return false;
+}
+
+const struct group_session *request_awaited_group(const struct volume *v, struct export_request *r)
+{
+    const struct group_session *found = NULL;
+    list_for_each(p, &request_state(r)->ops) {
+        const struct volume_op *op = container_of(p, struct volume_op, of_request);
+        const struct session_read *read = volume_read_awaited(&op->read);
+        const struct group_session *g = read ? read->group
+                                        : op->to.index > 0
+                                            ? follower_at(op->volume, op->to.index)->session
+                                            : v->root;
+        if (g && (!found || !session_has_lease(g)))
+            found = g;
+    }
+    return found && session_has_majority(v->root) ? found : v->root;
 }
 
 static uint64_t time_limit_ns(const struct volume *v, const struct export_request *r)
@@ -194,10 +213,15 @@ static uint64_t time_limit_ns(const struct volume *v, const struct export_reques
 }
 
 /* Replicas may still answer while their disks hang. Then no new write is chosen. */
-static bool write_is_stalled(const struct volume *v, const struct export_request *r, uint64_t now)
+static bool group_is_stalled(const struct volume *v, struct export_request *r, uint64_t now)
 {
-    return export_op_writes(r->op) && !list_empty(&v->root->writes.inflight) &&
-           now - v->root->chosen_ns >= time_limit_ns(v, r);
+    const struct group_session *g = request_awaited_group(v, r);
+    if (!session_has_majority(g) || !session_may(g, SESSION_READ))
+        return true;
+    bool has_entries =
+        !list_empty(&g->writes.inflight) ||
+        (g->index > 0 && (g->proposer->has_uncommitted || v->root->proposer->has_uncommitted));
+    return export_op_writes(r->op) && has_entries && now - g->chosen_ns >= time_limit_ns(v, r);
 }
 
 static struct export_request *find_overdue(struct volume *v, uint64_t now)
@@ -207,8 +231,7 @@ static struct export_request *find_overdue(struct volume *v, uint64_t now)
         uint64_t limit_ns = time_limit_ns(v, r);
         if (limit_ns == 0 || now - max_u64(request_state(r)->submitted_ns, v->awake_ns) < limit_ns)
             continue;
-        if (!session_has_majority(v->root) || request_read_is_stalled(r) ||
-            write_is_stalled(v, r, now))
+        if (request_read_is_stalled(r) || group_is_stalled(v, r, now))
             return r;
     }
     return NULL;

@@ -5,6 +5,7 @@
 
 #include <errno.h>
 
+#include "base/proto/layout.h"
 #include "base/util/mark.h"
 
 static int refuse(int error, const char *why, const char **ret_why)
@@ -43,11 +44,29 @@ static bool is_in_use(const struct label *l)
     return l->state == LABEL_LIVE && !(l->flags & (LABEL_HIDDEN | LABEL_CATALOG));
 }
 
+/* A label without spans describes one group of any size, which no span can follow. */
+static bool keeps_spans(const struct label *a, const struct label *b)
+{
+    return a->root == b->root &&
+           memcmp(a->span, b->span, layout_of(0, a).n_spans * sizeof a->span[0]) == 0;
+}
+
+static int check_settled(const struct label *a, const struct snapshot_row *row, const char **why)
+{
+    if (row && label_snapshot_is_pending(a, row->ref.at.slot))
+        return refuse(EAGAIN,
+                      "some parts of the volume have not taken the snapshot yet; see qbd status",
+                      why);
+    return 0;
+}
+
 static int check_label(const struct label *a, const struct label *b,
                        const struct group_table *table, const char **why)
 {
     if (((a->flags ^ b->flags) & LABEL_CLONE) || memcmp(&a->base, &b->base, sizeof a->base) != 0)
         return refuse(EINVAL, "the base of a clone changes only when its flattening ends", why);
+    if (!keeps_spans(a, b))
+        return refuse(EINVAL, "the parts of a volume cannot be removed or replaced", why);
     if (label_sector_bytes(a) != label_sector_bytes(b))
         return refuse(EINVAL, "the sector size of a volume cannot change", why);
     if ((a->flags & LABEL_HIDDEN) && !label_is_in_trash(a) &&
@@ -94,7 +113,7 @@ static int check_new_job(const struct membership *from, const struct group_table
         return refuse(ENOENT, "the volume has no such snapshot", why);
     if (a->token == b->token)
         return refuse(EINVAL, "a rollback needs a new token", why);
-    return 0;
+    return check_settled(a, row, why);
 }
 
 static int check_table_change(const struct label *a, const struct group_table *table,
@@ -111,7 +130,8 @@ static int check_table_change(const struct label *a, const struct group_table *t
                       "the volume is being rolled back to this snapshot; wait for that, or "
                       "cancel it",
                       why);
-    return -table_check(table, c, why);
+    int error = -table_check(table, c, why);
+    return error || c->verb != TABLE_PIN ? error : check_settled(a, row, why);
 }
 
 int rules_check(const struct membership *from, const struct group_table *table,
@@ -157,4 +177,21 @@ void rules_complete(const struct membership *from, struct group_command *command
         b->job = LABEL_JOB_NONE;
     }
     complete_rollback(&from->label, b);
+}
+
+void rules_raise_epoch(const struct membership *from, struct group_command *command)
+{
+    const struct label *a = &from->label;
+    struct label *b = &command->membership.label;
+    uint32_t verb = command->table_change.verb;
+    bool concerns_followers = (verb != TABLE_KEEP && verb != TABLE_PIN) ||
+                              rules_starts_rollback(a, b) || strcmp(a->name, b->name) != 0 ||
+                              a->base.group != b->base.group ||
+                              a->handled_recoveries != b->handled_recoveries;
+    if (!concerns_followers || layout_count_groups(b) == 1)
+        return;
+    b->epoch = max_u64(a->epoch, label_first_epoch(a->recoveries)) + 1;
+    /* After a recovery, the label may name a slot that the log has lost. */
+    if (a->unsettled_from == 0 || a->unsettled_from > from->slot)
+        b->unsettled_from = from->slot + 1;
 }

@@ -77,11 +77,13 @@ static const char *failure_cause(int error)
 static const char *wait_cause(const struct volume *v, const struct volume_clients *c,
                               struct why *room)
 {
-    const struct group_session *g = v->root;
     if (list_empty(&v->requests))
         return c->waits_for_memory ? "other clients are using all of the front end's request memory"
                                    : "the front end is busy";
     struct export_request *oldest = container_of(v->requests.next, struct export_request, link);
+    const struct group_session *g = request_awaited_group(v, oldest);
+    if (!session_has_majority(g))
+        return g->state.text;
     if (request_read_is_stalled(oldest))
         return "no reachable replica has an intact copy of a requested block";
     if (!export_op_writes(oldest->op))
@@ -129,6 +131,11 @@ void volume_report(struct volume *v, const struct volume_clients *clients)
     struct report r = {.t_ns = io_now(v->reactor), .role = role_of(v)};
     describe_clients(v, clients, r.t_ns, &r);
     report_send(v->root, &r);
+    list_for_each(l, &v->followers.open) {
+        struct group_session *g = container_of(l, struct follower, open_link)->session;
+        if (session_has_begun(g))
+            report_send(g, &(struct report){.t_ns = r.t_ns, .role = r.role});
+    }
 }
 
 const struct report *volume_last_report(const struct volume *v)

@@ -168,7 +168,7 @@ static json_t *describe_volume(const struct volume *v, enum detail detail)
                                       : "waiting");
     json_put_text(j, "sentence", v->export.state);
     json_put_text(j, "proposer_state", proposer_state_name(p->state));
-    json_put_text(j, "proposer", uuid_format(&v->env.proposer_id, id));
+    json_put_text(j, "proposer", uuid_format(&g->proposer_id, id));
     json_put_count(j, "round", p->ballot.round);
     json_put_text(j, "holder",
                   v->export.attached ? v->env.frontend_name
@@ -181,7 +181,7 @@ static json_t *describe_volume(const struct volume *v, enum detail detail)
     json_put_count(j, "session_slot", p->session_slot);
     json_put_count(j, "chosen", p->chosen);
     json_put_count(j, "in_flight", p->next > p->chosen ? p->next - 1 - p->chosen : 0);
-    json_put_count(j, "retained_bytes", p->retained_bytes);
+    json_put_count(j, "retained_bytes", v->budget.used_bytes);
     json_put_count(j, "requests", v->n_requests);
     json_put_count(j, "requests_failed", v->requests_failed);
     json_put_count(j, "sessions", g->sessions);
@@ -189,7 +189,9 @@ static json_t *describe_volume(const struct volume *v, enum detail detail)
     json_put_count(j, "reads", g->reads.count);
     json_put_count(j, "read_hedges", g->reads.hedges);
     json_put_count(j, "read_retries", g->reads.retries);
-    json_object_set_new(j, "no_space", json_boolean(g->space.is_full));
+    json_object_set_new(j, "no_space", json_boolean(v->env.space.n_full > 0));
+    json_put_count(j, "groups", v->layout.n_groups);
+    json_put_count(j, "groups_open", v->followers.n_open + 1);
     put_membership(j, g, p);
     if (detail >= DETAIL_TRACE)
         json_object_set_new(j, "trace",

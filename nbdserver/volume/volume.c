@@ -23,39 +23,24 @@
 
 /* ---- sessions and fencing (P7) ---- */
 
-/*
- * Uses a new proposer ID, so that nothing from an earlier session is mistaken for this session's
- * (docs/internals/protocol.md#state).
- */
-static void volume_begin(struct volume *v)
-{
-    do
-        io_random(v->reactor, v->env.proposer_id.b, sizeof v->env.proposer_id.b);
-    while (uuid_is_zero(&v->env.proposer_id));
-    v->has_successor = false;
-    session_begin(v->root);
-    timer_set(v->reactor, &v->tick, io_now(v->reactor) + TICK_BUSY_NS);
-}
-
 static void fail_all(struct volume *v, int error)
 {
-    const struct session_reads *reads = &v->root->reads;
     job_stop(v);
     requests_fail_all(v, error);
-    write_fail_all(v->root, error);
+    list_for_each(l, &v->env.sessions)
+        write_fail_all(session_at(l), error);
     assert(list_empty(&v->ops_granted) && block_locks_empty(&v->locks));
-    assert(list_empty(&reads->active) && list_empty(&reads->retry) && list_empty(&reads->waiting) &&
-           list_empty(&v->reads_at_base));
+    assert(list_empty(&v->reads));
 }
 
 static void volume_restart(struct volume *v)
 {
-    v->env.fencing = true;
-    /* The proposer releases its entries. */
-    session_step(v->root, (struct proposer_event){.type = PROPOSER_DETACH});
-    volume_begin(v);
-    v->env.fencing = false;
-    v->env.pump_again = true;
+    followers_close(v);
+    v->has_successor = false;
+    v->layout = layout_of(v->root->id, &v->root->hint.label);
+    v->env.space.emergency_used = 0;
+    session_restart(v->root);
+    timer_set(v->reactor, &v->tick, io_now(v->reactor) + TICK_BUSY_NS);
 }
 
 static void volume_fence(struct volume *v)
@@ -87,27 +72,35 @@ static void pump_root(struct volume *v)
     write_chosen(g);
     commands_answer_opens(g);
     change_pump(v);
+    commands_answer_snapshots(g);
     job_pump(v);
     if (!v->client_list_is_new && !commands_block_writes(g)) {
         write_granted(v);
         write_pump(g);
     }
     read_pump(g);
+    followers_pump(v);
 }
 
-/* Books the retained entries in the common budget, and applies this volume's share. */
-static void share_budget(struct volume *v)
+/* Books a user's new amount, and returns the most that the user may have. */
+static uint64_t take_share(struct volume_budget *b, uint64_t old_bytes, uint64_t bytes)
 {
-    struct volume_budget *b = v->options.budget;
-    struct group_session *g = v->root;
-    if (!b)
-        return;
-    uint64_t bytes = v->closing ? 0 : g->proposer->retained_bytes, share = v->env.retain_bytes;
-    b->used_bytes = b->used_bytes - v->budget_bytes + bytes;
-    b->n_users = b->n_users - (v->budget_bytes > 0) + (bytes > 0);
-    v->budget_bytes = bytes;
-    if (b->used_bytes > b->limit_bytes)
-        share = min_u64(share, b->limit_bytes / b->n_users);
+    b->used_bytes = b->used_bytes - old_bytes + bytes;
+    b->n_users = b->n_users - (old_bytes > 0) + (bytes > 0);
+    return b->used_bytes > b->limit_bytes ? b->limit_bytes / b->n_users : UINT64_MAX;
+}
+
+void volume_share_budget(struct volume *v, struct group_session *g)
+{
+    struct volume_budget *own = &v->budget;
+    uint64_t bytes = g->closing ? 0 : g->proposer->retained_bytes;
+    own->limit_bytes = v->env.retain_bytes;
+    if (v->options.budget)
+        own->limit_bytes =
+            min_u64(own->limit_bytes, take_share(v->options.budget, own->used_bytes,
+                                                 own->used_bytes - g->budget_bytes + bytes));
+    uint64_t share = min_u64(own->limit_bytes, take_share(own, g->budget_bytes, bytes));
+    g->budget_bytes = bytes;
     if (share == g->proposer->params.retain_bytes)
         return;
     proposer_set_retention(g->proposer, io_now(v->reactor), share, &g->sink);
@@ -124,12 +117,13 @@ static void pump_once(struct volume *v)
     if (v->closing)
         return;
     MARK_IF(recovered, "volume: a recovery ends the session");
-    if (session_is_fenced(v->root) || v->has_successor || (recovered && v->root->state.served))
+    if (session_is_fenced(v->root) || v->has_successor ||
+        (recovered && (v->root->state.served || v->followers.n_open > 0)))
         volume_fence(v);
     else if (recovered)
         volume_restart(v);
     volume_update_access(v);
-    share_budget(v);
+    volume_share_budget(v, v->root);
     v->env.pump_again |= v->root->links_are_stale;
 }
 
@@ -187,6 +181,7 @@ static void on_tick(struct timer *t)
     }
     v->ticked_ns = now;
     bool serving = session_tick(v->root);
+    bool follower_starts = followers_tick(v);
     requests_expire(v);
     if (book_digest(v->options.book) != v->book_digest ||
         v->env.beat_ns < v->env.lease_ns / BEATS_PER_LEASE)
@@ -196,7 +191,8 @@ static void on_tick(struct timer *t)
     volume_pump(v);
     if (v->closing)
         return;
-    timer_set(v->reactor, t, next_tick_ns(v, serving));
+    timer_set(v->reactor, t,
+              min_u64(next_tick_ns(v, serving), follower_starts ? now + TICK_BUSY_NS : UINT64_MAX));
 }
 
 /* ---- calls from a group ---- */
@@ -208,6 +204,7 @@ static struct volume *volume_of(const struct group_session *g)
 
 static void on_pump(struct group_session *g)
 {
+    follower_wake(g);
     volume_pump(volume_of(g));
 }
 
@@ -215,7 +212,15 @@ static void on_membership(struct group_session *g)
 {
     struct volume *v = volume_of(g);
     char cluster[37];
-    TEXT_SET(v->env.name, g->membership.label.name);
+    if (g == v->root)
+        TEXT_SET(v->env.name, g->membership.label.name);
+    g->name = layout_part_name(v->env.name, g->index);
+    if (g != v->root)
+        return;
+    /* A recovery may lose spans. Its layout applies when the session has ended. */
+    if (g->membership.label.recoveries == g->recoveries &&
+        layout_count_groups(&g->membership.label) > v->layout.n_groups)
+        v->layout = layout_of(g->id, &g->membership.label);
     v->export.read_only = g->membership.label.flags & LABEL_READ_ONLY;
     v->export.sector_bytes = label_sector_bytes(&g->membership.label);
     /* `qbd attach` recognizes the volume by this description. */
@@ -230,11 +235,15 @@ static void complete_reply(struct group_session *g, struct command_reply *reply)
 
 static void on_session_closed(struct group_session *g)
 {
+    list_for_each(l, &g->env->sessions)
+        if (!session_at(l)->is_closed)
+            return;
     timer_set(g->reactor, &volume_of(g)->tick, io_now(g->reactor));
 }
 
 static const struct session_callbacks session_callbacks = {
     .pump = on_pump,
+    .may = follower_may,
     .on_membership = on_membership,
     .complete_reply = complete_reply,
     .keeps_write = op_keeps_write,
@@ -252,20 +261,23 @@ static void volume_init(struct volume *v, struct reactor *r, const struct volume
     if (cb)
         v->cb = *cb;
     v->options.hint = NULL;
-    v->layout = (struct layout){.root = o->group};
+    v->layout = layout_of(o->group, &o->hint->label);
     v->env = (struct session_env){.cb = &session_callbacks,
                                   .pool = o->pool,
                                   .volume = o->group,
                                   .retain_bytes =
                                       o->retain_bytes ? o->retain_bytes : RETAIN_DEFAULT_BYTES,
                                   .inflight_bytes = o->inflight_bytes};
+    list_init(&v->env.sessions);
+    followers_init(v);
+    TEXT_SET(v->env.name, o->hint->label.name);
     TEXT_SET(v->env.frontend_name, o->frontend_name);
     io_random(r, &v->env.random_state, sizeof v->env.random_state);
     v->tick.fn = on_tick;
     list_init(&v->requests);
     list_init(&v->ops_free);
     list_init(&v->ops_granted);
-    list_init(&v->reads_at_base);
+    list_init(&v->reads);
     block_locks_init(&v->locks);
     v->export.name = v->env.name;
     v->export.description = v->description;
@@ -276,20 +288,19 @@ static void volume_init(struct volume *v, struct reactor *r, const struct volume
 int volume_open(struct reactor *r, const struct volume_options *o,
                 const struct volume_callbacks *cb, struct volume **ret)
 {
-    if (!membership_is_valid(o->hint) || o->hint->size_blocks == 0)
+    if (!membership_is_valid(o->hint) || o->hint->size_blocks == 0 ||
+        layout_of(o->group, &o->hint->label).span[0].first_group != o->group)
         return -EINVAL;
     struct volume *v = calloc(1, sizeof *v);
     if (!v)
         return -ENOMEM;
     volume_init(v, r, o, cb);
-    v->root = session_new(r, &v->env, o->group, o->hint);
-    if (!v->root) {
-        free(v);
-        return -ENOMEM;
-    }
+    v->root = session_new(r, &v->env, &v->layout, 0);
+    v->root->hint = *o->hint;
     volume_copy_state(v);
     follow_book(v);
-    volume_begin(v);
+    session_begin(v->root);
+    timer_set(r, &v->tick, io_now(r) + TICK_BUSY_NS);
     *ret = v;
     return 0;
 }
@@ -344,10 +355,16 @@ void volume_hint(struct volume *v, const struct membership *hint)
     session_pump_soon(v->root);
 }
 
+static void deliver_replies(struct volume *v)
+{
+    list_for_each(l, &v->env.sessions)
+        commands_deliver(session_at(l));
+}
+
 static void on_closed(struct timer *t)
 {
     struct volume *v = container_of(t, struct volume, tick);
-    commands_deliver(v->root);
+    deliver_replies(v);
     if (v->close_done)
         v->close_done(v->close_user);
 }
@@ -363,10 +380,11 @@ void volume_close(struct volume *v, void (*done)(void *user), void *user)
     clone_close(v);
     timer_cancel(v->reactor, &v->tick);
     v->tick.fn = on_closed;
+    followers_close(v);
     session_close(v->root);
     volume_update_state(v);
-    share_budget(v);
-    commands_deliver(v->root);
+    volume_share_budget(v, v->root);
+    deliver_replies(v);
 }
 
 void volume_free(struct volume *v)
@@ -374,7 +392,9 @@ void volume_free(struct volume *v)
     if (!v)
         return;
     timer_cancel(v->reactor, &v->tick);
-    session_free(v->root);
+    list_for_each_safe(l, &v->env.sessions)
+        session_free(session_at(l));
+    followers_free(v);
     while (v->op_chunks) {
         struct op_chunk *chunk = v->op_chunks;
         v->op_chunks = chunk->next;

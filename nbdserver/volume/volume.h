@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * An open volume: its export, and the group session (group/session.h) that serves the requests.
+ * An open volume: its export, and the group sessions (group/session.h) that serve the requests.
  *
  * Writes become log entries of whole blocks. A partial block is read, modified and written under a
  * lock on that block. Reads go to an up-to-date replica with a watermark, and the front end
@@ -30,7 +30,7 @@ struct volume_budget {
 
 struct volume_options {
     const struct book *book; /* Gives addresses and the lease. It must outlive the volume. */
-    /* For a clone's base and for jobs, until volume_close(). The catalog needs none. */
+    /* For followers, a clone's base and jobs, until volume_close(). The catalog needs none. */
     struct rpc *rpc;
     struct connection_pool *pool; /* It must outlive the volume. */
     uint64_t group;
@@ -49,6 +49,7 @@ struct volume_options {
      * 0, it waits forever.
      */
     uint64_t fail_after_ns;
+    uint64_t follower_idle_ns; /* An unused follower closes after this time. 0 selects 5 minutes. */
 };
 
 /* All callbacks are optional. None is called from volume_open() or after volume_close(). */
@@ -107,7 +108,8 @@ bool volume_reaches_majority(const struct volume *v);
  */
 bool volume_admits(const struct volume *v);
 
-/* Returns true if this session works on a flatten or a rollback. The owner should keep it open. */
+/* Returns true if this session flattens, rolls back or settles the volume. The owner should keep it
+ * open. */
 bool volume_has_job(const struct volume *v);
 
 /*
@@ -137,6 +139,10 @@ void volume_retry(struct volume *v);
  */
 void volume_command(struct volume *v, const struct group_command *command, command_reply_fn *done,
                     void *user);
+/* Like volume_command(), for any group of the volume. It fails with ENOENT if the root does not
+ * list the group. */
+void volume_group_command(struct volume *v, uint64_t group, const struct group_command *command,
+                          command_reply_fn *done, void *user);
 /* Cancels the callbacks of the commands with this `user`. The commands themselves continue. */
 void volume_command_cancel(struct volume *v, void *user);
 

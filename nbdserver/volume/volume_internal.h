@@ -4,7 +4,8 @@
  *
  * The volume cuts requests into ops, and the layout gives each op its group. The *root* group
  * decides about the volume: its label has the name, the size, the token, the base and the job, and
- * its holder holds the volume. So far it is the only group. All block numbers are the volume's.
+ * its holder holds the volume. The other groups are *followers* (docs/internals/wide.md). All block
+ * numbers are the volume's.
  *
  * An op that writes first locks its blocks. A sub-block op then reads its block and merges the new
  * bytes. The op is then queued in its group. The request is answered when its last op is done.
@@ -19,20 +20,22 @@
 #ifndef QBD_NBDSERVER_VOLUME_VOLUME_INTERNAL_H
 #define QBD_NBDSERVER_VOLUME_VOLUME_INTERNAL_H
 
+#include "base/rpc/lookup.h"
 #include "nbdserver/volume/block_lock.h"
 #include "nbdserver/volume/group/session.h"
 #include "nbdserver/volume/snapshot/reader.h"
 #include "nbdserver/volume/volume.h"
 
-/* A read from one group, and then from a clone's base. Its owner embeds it. */
+/* A read from the groups, and then from a clone's base. Its owner embeds it. */
 struct volume_read {
-    struct volume *volume;
-    uint64_t block;
+    struct volume *volume; /* NULL unless the read is under way. */
+    struct list link;      /* In the volume's reads during that time. */
+    struct read_query query;
     struct session_read part; /* It has the result, including that of the base. */
+    struct row_read *row;     /* Set while a BLOCK_STATUS asks its groups. */
     void (*done)(struct volume_read *read, int error);
     bool own_only; /* A clone's base is not asked, so the extents may have STATUS_EXTENT_NEVER. */
     struct snapshot_read *base; /* Set while the clone's base is being asked. */
-    struct list link;           /* In reads_at_base during that time. */
     bool base_was_gone;
 };
 
@@ -43,9 +46,9 @@ struct volume_op {
     struct export_request *request; /* NULL if the request was already answered. */
     struct volume *volume;
     uint32_t piece;
-    uint64_t block;
-    uint32_t nblocks;
-    bool only_if_never; /* It fails with EAGAIN if one of its blocks was ever written. */
+    uint64_t block;        /* Unless it is a part of a TRIM or ZERO. */
+    struct group_range to; /* The blocks that it writes. */
+    bool only_if_never;    /* It fails with EAGAIN if one of its blocks was ever written. */
     bool sub_block;
     uint32_t sub_off, sub_len; /* For a sub-block op: the bytes of the block that change. */
     const uint8_t *sub_data; /* Their new value, within the request's payload. NULL means zeroes. */
@@ -78,11 +81,53 @@ static inline struct request_state *request_state(struct export_request *r)
 
 /* The volume's part of the root group's change. It is valid while that change is under way. */
 struct volume_change {
-    bool from_job; /* It is the holder's own command. */
+    bool is_own;   /* It is the holder's own command. */
+    bool from_job; /* It is also the next phase of a job. */
     bool relabels; /* It changes the label. */
     bool evicted;  /* The clients were disconnected for it. */
     /* In CHANGE_EMPTYING, trim.done is set once the TRIM was submitted. */
     struct export_request trim;
+};
+
+/* The revision for which the holder last gave itself a command, and when it may do so again. */
+struct own_commands {
+    uint64_t slot, retry_ns;
+};
+
+/* What the holder knows about a follower. It is the `owner` of its open session. */
+struct follower {
+    struct volume *volume;
+    uint32_t index;
+    uint64_t group;
+    struct membership *hint; /* This field and the next are from its last session. */
+    struct peer_stamps stamps;
+
+    /* These fields belong to the present session of the root. */
+    bool was_confirmed;
+    uint64_t durable_epoch; /* A majority durably knows a label with it. */
+    uint32_t noticed_recoveries;
+    uint64_t token_at_recovery; /* The root's token when that recovery was noticed. */
+
+    struct group_session *session; /* NULL while it is closed. The rest belongs to this session. */
+    struct list open_link, work_link, unconfirmed_link;
+    uint64_t opened_ns, started_ns, used_ns;
+    bool is_confirmed;
+    bool drains; /* Its entries in flight may be those of clients that were fenced. */
+    struct own_commands own_commands;
+    struct lookup lookup;
+    uint64_t next_lookup_ns;
+    bool asks_disks;
+};
+
+struct followers {
+    struct follower **by_index; /* The array and its elements are made on demand. */
+    struct list open, work, unconfirmed;
+    uint32_t n_open, n_lost; /* The members of a lost follower are being looked up. */
+    struct timer confirm_timer;
+    uint64_t root_condition;
+    uint64_t open_all_ns; /* From this time on, the sweep opens each follower once. 0 is never. */
+    bool sweep_is_due;
+    struct own_commands own_commands; /* Those for the root. */
 };
 
 struct volume {
@@ -94,17 +139,20 @@ struct volume {
     struct layout layout;
     struct session_env env;
     struct group_session *root;
+    struct followers followers;
     struct volume_change change;
     /* A new list of clients is proposed, and the owner has not checked its clients by it yet. */
     bool client_list_is_new;
     bool has_successor; /* See volume_end_session(). */
     bool admitted;      /* As the owner was last told. */
     uint64_t book_digest;
-    uint64_t budget_bytes;               /* This volume's part of options.budget->used_bytes. */
+    struct volume_budget budget; /* The groups share it as volumes share options.budget. */
+
     struct clone_base base;              /* The base that the reads under way were started with. */
     struct snapshot_reader *base_reader; /* NULL if there is no base. */
-    struct list reads_at_base;
+    struct list reads;
     struct volume_job *job;     /* NULL unless this session works on the label's job. */
+    uint64_t rollback_blocks;   /* The size of the snapshot of that job. */
     uint64_t client_request_ns; /* The time of the last request of a client. */
     struct list requests;       /* The unanswered requests, in the order of arrival. */
     uint64_t n_requests, requests_failed;
@@ -119,16 +167,44 @@ struct volume {
     void *close_user;
 };
 
-/* Returns the session of a group that the layout names. */
-static inline struct group_session *volume_session(const struct volume *v, uint64_t group)
-{
-    assert(group == v->root->id);
-    return v->root;
-}
-
 /* ---- volume.c ---- */
 /* Acts on all recorded events. A recursive call only records that there is more work. */
 void volume_pump(struct volume *v);
+/* Books the entries that the group retains, and applies its share of the memory. */
+void volume_share_budget(struct volume *v, struct group_session *g);
+
+/* ---- follower.c ---- */
+
+/* Returns the session of a group, and opens it if necessary. It stays open for a while if it is for
+ * data, and otherwise perhaps only while it has work. */
+struct group_session *volume_session(struct volume *v, uint32_t index, bool uses_data);
+struct follower *follower_at(struct volume *v, uint32_t index);
+struct follower *follower_open(struct volume *v, uint32_t index);
+void follower_hint(struct follower *f, const struct membership *hint); /* It must be open. */
+/* Makes the pump visit the session. It always visits the root. */
+void follower_wake(struct group_session *g);
+bool follower_may(const struct group_session *g, enum session_act act);
+/* W7: the followers serve nothing until their entries in flight are chosen or withdrawn. */
+void followers_drain(struct volume *v);
+void followers_pump(struct volume *v);
+/* Returns true if a follower that was just opened does not serve yet. */
+bool followers_tick(struct volume *v);
+/* Closes all followers at the end of the root's session. They must have no reads or writes. */
+void followers_close(struct volume *v);
+void followers_init(struct volume *v);
+void followers_free(struct volume *v);
+
+/* ---- epoch.c ---- */
+
+/* Advances the follower's changes. It runs before its writes get slots. */
+void epoch_pump_follower(struct follower *f);
+/* Returns true if the sweep needs the follower to be open. */
+bool epoch_needs(const struct follower *f, uint64_t now);
+/* Makes the sweep open every follower once in this session, from this time on. */
+void epoch_open_all(struct volume *v, uint64_t at_ns);
+/* Returns a follower that was not usable in this session yet, or NULL. */
+struct follower *epoch_find_unopened(struct volume *v);
+void epoch_sweep(struct volume *v);
 
 /* ---- state.c ---- */
 /* Copies the root group's state to the export. */
@@ -145,6 +221,8 @@ void request_begin(struct volume *v, struct export_request *r);
 void request_put(struct volume *v, struct export_request *r);
 /* True if the request reads a block that none of the connected replicas could deliver. */
 bool request_read_is_stalled(struct export_request *r);
+/* Returns a group for which the request waits, and prefers one without a lease. */
+const struct group_session *request_awaited_group(const struct volume *v, struct export_request *r);
 /*
  * Drops the request's ops that have no slot yet. The request is answered with this error when its
  * other ops are done, or at once if there are none.
@@ -170,6 +248,11 @@ void volume_read_begin(struct volume *v, struct volume_read *r, struct read_quer
 void volume_read_own_status(struct volume *v, struct volume_read *r, struct read_query query,
                             void (*done)(struct volume_read *, int));
 void volume_read_cancel(struct volume_read *r);
+/* Discards what the read has received, and asks again. */
+void volume_read_restart(struct volume_read *r);
+void volume_read_end(struct volume_read *r, int error);
+/* Returns a read of a group that has not answered yet, or NULL. */
+const struct session_read *volume_read_awaited(const struct volume_read *r);
 
 /* ---- write.c ---- */
 void write_submit(struct volume *v, struct export_request *r);
@@ -191,6 +274,8 @@ void change_pump(struct volume *v);
 bool change_has_evicted(const struct volume *v);
 /* Returns the size that a serving volume enforces (S3 and S4 in docs/internals/resize.md). */
 uint64_t change_size_bytes(const struct volume *v);
+/* Submits a change for the root. No other change may be under way. */
+void change_submit_own(struct volume *v, struct group_command *command);
 /* Orders the next phase of the job, or its end. No other change may be under way. */
 void change_advance_job(struct volume *v, const struct membership *next);
 

@@ -23,15 +23,14 @@ static void op_enqueue(struct volume_op *op)
 {
     struct volume *v = op->volume;
     const struct request_state *s = request_state(op->request);
-    struct group_range to = layout_map(&v->layout, (struct block_range){op->block, op->nblocks});
-    assert(to.nblocks == op->nblocks);
-    op->write.group = volume_session(v, to.group);
-    op->write.block = to.block;
-    op->write.nblocks = to.nblocks;
+    op->write.group = volume_session(v, op->to.index, op->write.kind == ENTRY_WRITE);
+    op->write.block = op->to.block;
+    op->write.nblocks = op->to.nblocks;
     op->write.arrived_ns = s->submitted_ns;
     op->write.may_use_emergency_space =
         !s->is_job && (op->sub_block || op->request->length <= EMERGENCY_WRITE_MAX_BYTES);
     space_enqueue(&op->write);
+    follower_wake(op->write.group);
     if (op->lock.exclusive) {
         block_lock_downgrade(&v->locks, &op->lock);
         v->env.pump_again = true;
@@ -41,7 +40,7 @@ static void op_enqueue(struct volume_op *op)
 static void op_ask_status(struct volume_op *op, uint64_t block,
                           void (*done)(struct volume_read *, int))
 {
-    uint32_t nblocks = (uint32_t)(op->block + op->nblocks - block);
+    uint32_t nblocks = (uint32_t)(op->block + op->to.nblocks - block);
     struct read_query q = {.block = block, .nblocks = nblocks, .most = 1};
     volume_read_own_status(op->volume, &op->read, q, done);
 }
@@ -80,8 +79,8 @@ static void never_status_done(struct volume_read *read, int error)
     if (error || !(read->part.extent[0].flags & STATUS_EXTENT_NEVER)) {
         MARK("volume: a client has written a block before the flatten");
         op_finish(op, error ? error : EAGAIN);
-    } else if (read->part.extent[0].nblocks < op->block + op->nblocks - read->block) {
-        op_ask_status(op, read->block + read->part.extent[0].nblocks, never_status_done);
+    } else if (read->part.extent[0].nblocks < op->block + op->to.nblocks - read->query.block) {
+        op_ask_status(op, read->query.block + read->part.extent[0].nblocks, never_status_done);
     } else {
         op_enqueue(op);
     }
@@ -113,7 +112,9 @@ void write_granted(struct volume *v)
 
 static void op_begin(struct volume_op *op)
 {
-    if (block_lock_acquire(&op->volume->locks, &op->lock, op->block, op->nblocks,
+    /* The locks use the groups' addresses, in which the part of a TRIM is one range. */
+    uint64_t block = op->to.index * GROUP_BLOCKS_MAX + op->to.block;
+    if (block_lock_acquire(&op->volume->locks, &op->lock, block, op->to.nblocks,
                            op->sub_block || op->only_if_never, op_granted))
         op_locked(op);
 }
@@ -126,7 +127,7 @@ static struct volume_op *op_for(struct volume *v, struct export_request *r, enum
     struct volume_op *op = op_new(v, r);
     op->write.kind = kind;
     op->block = block;
-    op->nblocks = nblocks;
+    op->to = layout_map(&v->layout, (struct block_range){block, nblocks});
     return op;
 }
 
@@ -143,13 +144,30 @@ static void cut_sub_block(struct volume *v, struct export_request *r, uint64_t a
     op_begin(op);
 }
 
-void write_continue_range(struct volume *v, struct export_request *r)
+/* Begins at most one entry in each group of a row. */
+static void cut_row(struct volume *v, struct export_request *r)
 {
     struct request_state *s = request_state(r);
-    if (s->kind == 0 || s->rest.next == s->rest.end || r->error)
-        return;
-    struct block_range part = layout_cut(&s->rest, ENTRY_MAX_RANGE_BLOCKS);
-    op_begin(op_for(v, r, s->kind, part.block, part.nblocks));
+    struct layout_row row = layout_row_at(&v->layout, s->rest.next);
+    uint64_t unit = (uint64_t)row.width * ENTRY_MAX_RANGE_BLOCKS;
+    uint64_t n = min_u64(unit - (s->rest.next - row.block) % unit,
+                         min_u64(s->rest.end, row_end(&row)) - s->rest.next);
+    struct group_range to[LAYOUT_WIDTH_MAX];
+    uint32_t n_groups = row_split(&row, (struct block_range){s->rest.next, (uint32_t)n}, to);
+    s->rest.next += n;
+    for (uint32_t i = 0; i < n_groups; i++) {
+        struct volume_op *op = op_new(v, r);
+        op->write.kind = s->kind;
+        op->to = to[i];
+        op_begin(op);
+    }
+}
+
+void write_continue_range(struct volume *v, struct export_request *r)
+{
+    const struct request_state *s = request_state(r);
+    while (s->kind != 0 && s->rest.next < s->rest.end && !r->error && r->pending <= RANGE_OPS_MAX)
+        cut_row(v, r);
 }
 
 /*
@@ -162,8 +180,7 @@ static void cut_range(struct volume *v, struct export_request *r, enum entry_kin
     struct request_state *s = request_state(r);
     s->kind = kind;
     s->rest = (struct block_cursor){block, block + nblocks};
-    for (unsigned i = 0; i < RANGE_OPS_MAX && s->rest.next < s->rest.end; i++)
-        write_continue_range(v, r);
+    write_continue_range(v, r);
 }
 
 static void cut_zeroes(struct volume *v, struct export_request *r)
@@ -216,6 +233,8 @@ static void cut_piece(struct volume *v, struct export_request *r, uint64_t at, u
 
 void write_submit(struct volume *v, struct export_request *r)
 {
+    /* A predecessor may have abandoned entries anywhere. The groups that clients need go first. */
+    epoch_open_all(v, request_state(r)->submitted_ns + 2 * v->env.lease_ns);
     if (r->op != EXPORT_WRITE) {
         cut_zeroes(v, r);
         return;

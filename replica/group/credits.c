@@ -9,6 +9,8 @@
  */
 #include "replica/group/credits.h"
 
+#include <stdlib.h>
+
 #include "base/util/mark.h"
 #include "replica/group/group.h"
 
@@ -21,7 +23,7 @@
  */
 static void warn_of_small_log(struct replica *r)
 {
-    unsigned n = r->streams->n;
+    unsigned n = (unsigned)r->streams->by_volume.n;
     uint64_t mib = r->superblock.wal_bytes >> 20;
     if (mib >= (uint64_t)n * LOG_MIB_PER_STREAM || n < 2 * r->streams->warned)
         return;
@@ -31,6 +33,20 @@ static void warn_of_small_log(struct replica *r)
         "load, writes to all of these volumes may wait until some have a front end again; "
         "rebuild this replica with --wal-size %uM or more, or with more --shards",
         r->shard, n, (unsigned long long)mib, n * LOG_MIB_PER_STREAM);
+}
+
+static void count_volume(struct streams *all, uint64_t volume, bool streaming)
+{
+    uint32_t *n = hash_get(&all->by_volume, volume);
+    if (!n)
+        hash_put(&all->by_volume, volume, n = calloc_must(1, sizeof *n));
+    *n += streaming ? 1 : -1u;
+    if (*n > 0)
+        return;
+    hash_remove(&all->by_volume, volume);
+    free(n);
+    if (all->by_volume.n == 0)
+        hash_free(&all->by_volume);
 }
 
 static void set_streaming(struct replica_group *g, bool streaming)
@@ -43,6 +59,7 @@ static void set_streaming(struct replica_group *g, bool streaming)
     assert(streaming || r->streams->n > 0);
     g->streaming = streaming;
     r->streams->n += streaming ? 1 : -1u;
+    count_volume(r->streams, group_flow(g), streaming);
     store_set_streams(r->store, r->streams->n);
     warn_of_small_log(r);
 }

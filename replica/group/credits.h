@@ -10,9 +10,10 @@ struct replica_group;
 
 struct streams {
     struct replica *replica;
-    uint32_t n;           /* The number of groups that have an open stream. */
-    uint32_t warned;      /* n at the last warning that the WAL is too small. */
-    struct list starved;  /* The groups whose front ends wait for credits. */
+    uint32_t n;            /* The number of groups that have an open stream. */
+    struct hash by_volume; /* The same count for each volume that has such groups. */
+    uint32_t warned;       /* The volumes at the last warning that the WAL is too small. */
+    struct list starved;   /* The groups whose front ends wait for credits. */
     uint8_t window_shift; /* For struct credits. The accept backlog sets this field and the next. */
     bool memory_is_short;
     struct timer timer;

@@ -6,6 +6,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/proto/layout.h"
 #include "base/proto/stamp.h"
 #include "base/util/mark.h"
 
@@ -39,9 +40,11 @@ bool replica_applied_pos(const struct replica_group *g, struct log_pos *ret)
 
 static void name_group(struct replica_group *g)
 {
-    const char *name = g->acceptor.committed.label.name;
-    if (name[0])
-        snprintf(g->label, sizeof g->label, "volume %s", name);
+    const struct label *label = &g->acceptor.committed.label;
+    struct layout layout = layout_of(g->id, label);
+    if (label->name[0])
+        snprintf(g->label, sizeof g->label, "volume %s",
+                 layout_part_name(label->name, layout_index(&layout, g->id)).s);
     else
         snprintf(g->label, sizeof g->label, "group %llu", (unsigned long long)g->id);
 }

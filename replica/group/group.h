@@ -13,7 +13,7 @@
 
 #define CATCHUP_PIECE_BYTES (4u << 20)
 #define CATCHUP_PIECE_ENTRIES 1024u
-#define GROUP_LABEL_BYTES (sizeof "volume " + NAME_MAX_BYTES)
+#define GROUP_LABEL_BYTES (sizeof "volume  (part 4294967295)" + NAME_MAX_BYTES + 2)
 
 enum group_state {
     GROUP_UP_TO_DATE,
@@ -62,7 +62,8 @@ struct replica_group {
 /* Returns the group's flow in the shard's fair queues. */
 static inline uint64_t group_flow(const struct replica_group *g)
 {
-    return g->acceptor.committed.label.flags & LABEL_CATALOG ? FAIR_URGENT : g->id;
+    const struct label *label = &g->acceptor.committed.label;
+    return label->flags & LABEL_CATALOG ? FAIR_URGENT : label_volume(label, g->id);
 }
 
 /* The events of a group that concern the modules above. */

@@ -15,7 +15,7 @@
 #include "base/util/buf.h"
 #include "base/util/list.h"
 #include "base/proto/msg.h"
-#include "nbdserver/volume/common/layout.h"
+#include "base/proto/layout.h"
 #include "nbdserver/volume/common/name.h"
 
 /*

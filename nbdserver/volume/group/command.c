@@ -29,8 +29,9 @@
 #define LEARNER_INTERVAL_MAX_NS (500 * NS_PER_MS)
 
 struct pending_command {
-    struct list link; /* In `opening` or `answered`, unless it is the change under way. */
+    struct list link; /* In one of the lists, unless it is the change under way. */
     uint64_t since_ns;
+    uint64_t slot;          /* In `settling`: that of its snapshot. */
     command_reply_fn *done; /* NULL after commands_cancel(). */
     void *user;
     struct command_reply reply;
@@ -45,9 +46,9 @@ static struct pending_command *command_of(struct list *link)
 
 static void answer(struct group_session *g, struct pending_command *o, int error, const char *text)
 {
-    const char *holder = g->state.attached  ? g->env->frontend_name
-                         : g->state.refused ? g->state.holder_name
-                                            : "";
+    const char *holder = g->state.attached || g->index > 0 ? g->env->frontend_name
+                         : g->state.refused                ? g->state.holder_name
+                                                           : "";
     o->reply.error = error;
     TEXT_SET(o->reply.text, text);
     TEXT_SET(o->reply.holder, holder);
@@ -75,7 +76,7 @@ void change_end(struct group_session *g, int error, const char *text)
     struct member_change *c = &g->change;
     assert(c->state != CHANGE_NONE);
     if (error && c->state != CHANGE_RECEIVED) /* A refused command has had no effect. */
-        log_info("volume %s: a command has failed: %s", g->env->name, text);
+        log_info("volume %s: a command has failed: %s", g->name.s, text);
     c->state = CHANGE_NONE;
     answer(g, c->pending, error, text);
     c->pending = NULL;
@@ -93,11 +94,12 @@ void change_end(struct group_session *g, int error, const char *text)
 static int session_error(const struct group_session *g, const struct pending_command *o)
 {
     uint64_t waited_ns = io_now(g->reactor) - o->since_ns;
-    if (g->state.refused && g->proposer->state == PROPOSER_WAITING)
+    bool has_holder = g->state.refused && g->index == 0;
+    if (has_holder && g->proposer->state == PROPOSER_WAITING)
         return EREMOTE;
     if (g->state.absent || (g->state.needs_hint && waited_ns > MAJORITY_WAIT_NS))
         return ENOTCONN;
-    if (g->state.refused && waited_ns > g->env->beat_ns)
+    if (has_holder && waited_ns > g->env->beat_ns)
         return EREMOTE;
     return waited_ns > SESSION_WAIT_NS + 2 * g->env->lease_ns ? ENOTCONN : 0;
 }
@@ -146,7 +148,7 @@ static void on_learner_timer(struct timer *t)
  * Until then, the old voters may be needed to find that out. Without a lease, this front end may
  * have been replaced, and the membership may have changed again.
  */
-static bool confirm_membership(struct group_session *g)
+bool commands_confirm_membership(struct group_session *g)
 {
     const struct proposer *p = g->proposer;
     if (!session_has_lease(g) || p->has_uncommitted)
@@ -164,13 +166,31 @@ static bool confirm_membership(struct group_session *g)
 
 void commands_answer_opens(struct group_session *g)
 {
-    bool confirmed = !list_empty(&g->commands.opening) && confirm_membership(g);
+    bool confirmed = !list_empty(&g->commands.opening) && commands_confirm_membership(g);
     list_for_each_safe(l, &g->commands.opening) {
         int error = confirmed ? 0 : session_error(g, command_of(l));
         if (error && session_has_lease(g))
             answer(g, command_of(l), EAGAIN, "the voters have not recorded the last change yet");
         else if (error || confirmed)
             answer(g, command_of(l), error, g->state.text);
+    }
+}
+
+void commands_answer_snapshots(struct group_session *g)
+{
+    list_for_each_safe(l, &g->commands.settling) {
+        struct pending_command *o = command_of(l);
+        bool has_table = session_has_lease(g) && snapshot_table_fetch(g);
+        const struct snapshot_row *row = table_find_slot(g->snapshot_table.copy, o->slot);
+        if (has_table && (!row || !snapshot_has_data(row)))
+            answer(g, o, ETIMEDOUT, "the snapshot was deleted before it was complete");
+        else if (has_table && !label_snapshot_is_pending(&g->membership.label, o->slot) &&
+                 commands_confirm_membership(g))
+            answer(g, o, 0, "the change is committed");
+        else if (io_now(g->reactor) - o->since_ns > CHANGE_TIMEOUT_NS)
+            answer(g, o, ETIMEDOUT,
+                   "the snapshot is complete only when all parts of the volume have a majority "
+                   "again; see qbd status");
     }
 }
 
@@ -255,6 +275,9 @@ static const char *subject_of(const struct membership *from, const struct member
 static int propose(struct group_session *g)
 {
     struct member_change *c = &g->change;
+    c->why = "the volume is not being served";
+    if (!session_may(g, SESSION_CHANGE))
+        return -ENOTCONN;
     int rc = proposer_may_change(g->proposer, &c->command.membership, &c->why);
     if (rc != 0)
         return rc;
@@ -273,8 +296,9 @@ static int propose(struct group_session *g)
     /* From now on, reads also need the leases of the new voters. */
     if (!membership_same_voters(&g->membership, &c->command.membership))
         session_step(g, (struct proposer_event){.type = PROPOSER_BEAT});
-    log_info("volume %s: a change of its %s is proposed (slot %llu)", g->env->name,
-             subject_of(&g->membership, &c->command.membership), (unsigned long long)e->slot);
+    if (g->index == 0 || !c->may_block_writes)
+        log_info("volume %s: a change of its %s is proposed (slot %llu)", g->name.s,
+                 subject_of(&g->membership, &c->command.membership), (unsigned long long)e->slot);
     return 0;
 }
 
@@ -296,10 +320,24 @@ bool change_propose(struct group_session *g)
     return false;
 }
 
+/* W11: the reply waits while the snapshot is pending, and other changes may go on meanwhile. */
+static void await_followers(struct group_session *g)
+{
+    struct member_change *c = &g->change;
+    c->pending->slot = c->at.slot;
+    list_push_back(&g->commands.settling, &c->pending->link);
+    c->pending = NULL;
+    c->state = CHANGE_NONE;
+    g->env->pump_again = true;
+}
+
 void change_confirm(struct group_session *g)
 {
     snapshot_table_apply(g, &g->change.command.table_change, &g->change.at);
-    if (confirm_membership(g))
+    if (g->change.command.table_change.verb == TABLE_SNAPSHOT &&
+        g->membership.slot == g->change.at.slot && g->membership.label.unsettled_from != 0)
+        await_followers(g);
+    else if (commands_confirm_membership(g))
         change_end(g, 0, "the change is committed");
     else if (io_now(g->reactor) - g->change.since_ns > CHANGE_TIMEOUT_NS)
         change_end(g, ETIMEDOUT,
@@ -326,6 +364,8 @@ void commands_fail(struct group_session *g, const char *text)
 {
     if (g->change.state != CHANGE_NONE)
         change_end(g, g->change.state == CHANGE_PROPOSED ? ETIMEDOUT : ENOTCONN, text);
+    while (!list_empty(&g->commands.settling))
+        answer(g, command_of(g->commands.settling.next), ETIMEDOUT, text);
     while (g->closing && !list_empty(&g->commands.opening))
         answer(g, command_of(g->commands.opening.next), ENOTCONN, text);
 }
@@ -340,6 +380,7 @@ static void on_timer(struct timer *t)
 void commands_init(struct group_session *g)
 {
     list_init(&g->commands.opening);
+    list_init(&g->commands.settling);
     list_init(&g->commands.answered);
     g->commands.timer.fn = on_timer;
     g->commands.learner_timer.fn = on_learner_timer;
@@ -350,18 +391,35 @@ void commands_free(struct group_session *g)
     timer_cancel(g->reactor, &g->commands.timer);
     timer_cancel(g->reactor, &g->commands.learner_timer);
     free(g->change.pending);
+    while (!list_empty(&g->commands.settling))
+        free(command_of(list_pop_front(&g->commands.settling)));
     while (!list_empty(&g->commands.opening))
         free(command_of(list_pop_front(&g->commands.opening)));
     while (!list_empty(&g->commands.answered))
         free(command_of(list_pop_front(&g->commands.answered)));
 }
 
-bool commands_submit(struct group_session *g, const struct group_command *command,
-                     command_reply_fn *done, void *user)
+static struct pending_command *command_new(struct group_session *g, command_reply_fn *done,
+                                           void *user)
 {
     struct pending_command *o = calloc_must(1, sizeof *o);
     *o = (struct pending_command){.since_ns = io_now(g->reactor), .done = done, .user = user};
     list_init(&o->link);
+    return o;
+}
+
+void commands_refuse(struct group_session *g, int error, const char *text, command_reply_fn *done,
+                     void *user)
+{
+    struct pending_command *o = command_new(g, done, user);
+    answer(g, o, error, text);
+    o->reply.membership = (struct membership){0};
+}
+
+bool commands_submit(struct group_session *g, const struct group_command *command,
+                     command_reply_fn *done, void *user)
+{
+    struct pending_command *o = command_new(g, done, user);
     if (g->closing) {
         answer(g, o, ENOTCONN, g->state.text);
     } else if (command->verb == COMMAND_OPEN) {
@@ -388,7 +446,8 @@ bool commands_submit(struct group_session *g, const struct group_command *comman
 
 void commands_cancel(struct group_session *g, void *user)
 {
-    struct list *const lists[] = {&g->commands.opening, &g->commands.answered};
+    struct list *const lists[] = {&g->commands.opening, &g->commands.settling,
+                                  &g->commands.answered};
     for (unsigned i = 0; i < ARRAY_LEN(lists); i++)
         list_for_each(l, lists[i])
             if (command_of(l)->user == user)

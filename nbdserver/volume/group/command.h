@@ -34,8 +34,8 @@ struct member_change {
 };
 
 struct session_commands {
-    struct list opening, answered; /* struct pending_command */
-    struct timer timer;            /* Runs the pump and delivers the replies. */
+    struct list opening, settling, answered; /* struct pending_command */
+    struct timer timer;                      /* Runs the pump and delivers the replies. */
     /* The schedule of the additional beats that ask about the membership at asked_slot. */
     uint64_t asked_slot, ask_at_ns, ask_interval_ns;
     struct timer learner_timer; /* Runs for a short time after a command has listed a learner. */
@@ -49,6 +49,13 @@ bool commands_submit(struct group_session *g, const struct group_command *comman
                      command_reply_fn *done, void *user);
 void commands_cancel(struct group_session *g, void *user);
 void commands_answer_opens(struct group_session *g);
+/* Answers the commands whose snapshots are no longer pending. */
+void commands_answer_snapshots(struct group_session *g);
+/* Answers a command that has no session with this error. */
+void commands_refuse(struct group_session *g, int error, const char *text, command_reply_fn *done,
+                     void *user);
+/* Returns true if a majority durably knows that g->membership is committed. Otherwise it asks. */
+bool commands_confirm_membership(struct group_session *g);
 /* Calls the callbacks of the answered commands. */
 void commands_deliver(struct group_session *g);
 /* Returns true while a change keeps writes from getting slots. */

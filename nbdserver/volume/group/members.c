@@ -104,7 +104,7 @@ static bool make_link(struct group_session *g, const struct uuid *member)
                                        .in_use = true,
                                        .group = g->id,
                                        .member = *member,
-                                       .volume = g->env->name};
+                                       .volume = g->name.s};
     replica_link_start(&g->link[i], g->env->pool);
     return true;
 }

@@ -150,3 +150,23 @@ void observer_before_send(struct group_session *g, uint32_t link, const struct m
                                                         .ballot = m->ballot,
                                                         .u.stamps = &stamps});
 }
+
+void observer_save(struct group_session *g, struct peer_stamps *ret)
+{
+    *ret = (struct peer_stamps){0};
+    for (unsigned i = 0; i < g->hint.n_voters; i++) {
+        const struct observed_member *o = find(g, &g->hint.voter[i]);
+        if (o)
+            ret->peer[i] = (struct peer_stamp){o->member, o->newest};
+    }
+}
+
+void observer_restore(struct group_session *g, const struct peer_stamps *stamps)
+{
+    for (const struct peer_stamp *p = stamps->peer; p < stamps->peer + MEMBERS_MAX; p++) {
+        uint32_t link = members_find_link(g, &p->member);
+        if (link < SESSION_LINKS_MAX)
+            g->observer.link[link] =
+                (struct observed_member){.member = p->member, .newest = p->stamp};
+    }
+}

@@ -38,4 +38,8 @@ bool observer_on_msg(struct group_session *g, uint32_t link, const struct msg *m
 /* Call it before a message of the proposer is sent. It does not step the proposer. */
 void observer_before_send(struct group_session *g, uint32_t link, const struct msg *m);
 
+/* These functions carry the newest stamps of the voters over to a session that has just begun. */
+void observer_save(struct group_session *g, struct peer_stamps *ret);
+void observer_restore(struct group_session *g, const struct peer_stamps *stamps);
+
 #endif

@@ -160,14 +160,17 @@ static void read_send(struct group_session *g, struct session_read *r, uint32_t 
     m.u.read.nblocks = range_nblocks(r);
     m.u.read.most = r->query.most;
     m.u.read.watermark = watermark;
-    m.u.read.born_after = r->query.born_after;
-    m.u.read.born_through = r->query.born_through;
+    if (r->query.for_rollback) {
+        m.u.read.born_after = g->membership.label.rollback_to;
+        m.u.read.born_through = g->membership.label.rollback_from;
+    }
     replica_link_send(&g->link[replica], &m);
 }
 
 static bool can_read(struct group_session *g, uint64_t now, uint64_t *watermark)
 {
-    return g->proposer->state == PROPOSER_SERVING && proposer_can_read(g->proposer, now, watermark);
+    return g->proposer->state == PROPOSER_SERVING &&
+           proposer_can_read(g->proposer, now, watermark) && session_may(g, SESSION_READ);
 }
 
 /*
@@ -256,27 +259,6 @@ static void read_end(struct session_read *r, int error)
     r->done(r, error);
 }
 
-void session_read_restart(struct session_read *r)
-{
-    session_read_cancel(r);
-    r->active = true;
-    r->by_block = false;
-    r->tried = r->bad = 0;
-    read_try(r->group, r, io_now(r->group->reactor));
-}
-
-void read_restart_all(struct group_session *g)
-{
-    struct list *const lists[] = {&g->reads.waiting, &g->reads.retry, &g->reads.active};
-    struct list all = LIST_INIT(all);
-    for (unsigned i = 0; i < ARRAY_LEN(lists); i++)
-        while (!list_empty(lists[i]))
-            read_move(container_of(lists[i]->next, struct session_read, link), &all);
-    MARK_IF(!list_empty(&all), "volume: reads start again under another base");
-    while (!list_empty(&all))
-        session_read_restart(container_of(all.next, struct session_read, link));
-}
-
 /* ---- answers ---- */
 
 /* Stores one block of a read that goes block by block. NULL means zeroes. */
@@ -335,7 +317,7 @@ static bool read_bad(struct group_session *g, struct session_read *r, uint32_t r
         MARK("volume: block damaged on every replica");
         log_error("volume %s: block %llu is damaged on every replica, so the read fails; overwrite "
                   "the block or restore it from a backup",
-                  g->env->name, (unsigned long long)range_block(r));
+                  g->name.s, (unsigned long long)range_block(r));
         read_end(r, EIO);
         return true;
     }
@@ -365,7 +347,7 @@ static void data_ok(struct group_session *g, struct session_read *r, uint32_t re
         MARK("volume: block does not match its checksum");
         log_warning("volume %s: block %llu from %s does not match its checksum; reading it from "
                     "another replica",
-                    g->env->name, (unsigned long long)(m->u.data.block + (unsigned)bad),
+                    g->name.s, (unsigned long long)(m->u.data.block + (unsigned)bad),
                     g->link[replica].name);
         if (!read_bad(g, r, replica))
             read_try(g, r, io_now(g->reactor));
@@ -402,7 +384,7 @@ static bool answer_bad(struct group_session *g, struct session_read *r, uint32_t
     MARK("volume: replica says that a block is damaged");
     if (r->retry_delay_ns == 0) /* Log only the first round of attempts. */
         log_warning("volume %s: %s has a damaged block in %llu..%llu; reading from another replica",
-                    g->env->name, g->link[replica].name, (unsigned long long)range_block(r),
+                    g->name.s, g->link[replica].name, (unsigned long long)range_block(r),
                     (unsigned long long)(range_block(r) + range_nblocks(r) - 1));
     return read_bad(g, r, replica);
 }

@@ -72,8 +72,9 @@ struct read_query {
     uint16_t ask; /* MSG_READ, MSG_CACHE or MSG_BLOCK_STATUS */
     uint64_t block;
     uint32_t nblocks;
-    uint32_t most;                     /* For BLOCK_STATUS: the most extents to return. */
-    uint64_t born_after, born_through; /* See the request for changes in struct msg. */
+    uint32_t most; /* For BLOCK_STATUS: the most extents to return. */
+    /* For BLOCK_STATUS: asks which blocks were born in the range of the label's rollback. */
+    bool for_rollback;
 };
 
 /* Its owner embeds it. */
@@ -136,9 +137,6 @@ void session_read_begin(struct group_session *g, struct session_read *read, stru
 bool session_read_is_stalled(const struct session_read *read);
 /* Cancels a read. Its `done` is not called, and late answers are dropped. */
 void session_read_cancel(struct session_read *read);
-/* These functions discard what a read has received, and ask again. */
-void session_read_restart(struct session_read *r);
-void read_restart_all(struct group_session *g);
 void read_pump(struct group_session *g);
 void read_link_down(struct group_session *g, uint32_t replica);
 /*

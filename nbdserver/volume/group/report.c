@@ -161,7 +161,7 @@ static void send_report(struct group_session *g, uint32_t i)
         .type = MSG_REPORT,
         .group = g->id,
         .target = g->link[i].member,
-        .ballot = {.round = g->proposer->ballot.round, .proposer = g->env->proposer_id},
+        .ballot = {.round = g->proposer->ballot.round, .proposer = g->proposer_id},
         .u.report = &g->health.report,
     };
     replica_link_send(&g->link[i], &m);
@@ -188,6 +188,7 @@ void report_send(struct group_session *g, const struct report *report)
     struct report *r = &g->health.report;
     uint64_t now = report->t_ns;
     struct slot_mark overdue = overdue_slots(&g->health, g->proposer, now);
+    bool had_stalls = r->n_stalls > 0;
     *r = *report;
     for (uint32_t i = 0; i < g->n_links; i++) {
         if (!members_has_link(g, i))
@@ -196,7 +197,12 @@ void report_send(struct group_session *g, const struct report *report)
         if (r->n_stalls < MEMBERS_MAX && is_voter(g, i))
             r->n_stalls += describe_stall(g, i, now, &r->stall[r->n_stalls]);
     }
-    send_to_all(g);
+    if (g->index == 0 || r->n_stalls > 0)
+        send_to_all(g);
+    else if (had_stalls)
+        report_stopped(g);
+    if (g->index > 0 && r->n_stalls == 0)
+        r->role = 0;
 }
 
 void report_stopped(struct group_session *g)

@@ -31,7 +31,16 @@ static void send_message(struct group_session *g, const struct proposer_effect *
         return;
     }
     observer_before_send(g, e->link, &e->msg);
-    replica_link_send(l, &e->msg);
+    if (e->msg.type == MSG_BEAT || e->msg.type == MSG_ACCEPT)
+        write_announced(g);
+    if (e->msg.type != MSG_BEAT || session_may(g, SESSION_LEASE)) {
+        replica_link_send(l, &e->msg);
+        return;
+    }
+    /* W6: without the root's lease, this lease would only keep the next holder waiting. */
+    struct msg beat = e->msg;
+    beat.u.beat.lease_ns = 0;
+    replica_link_send(l, &beat);
 }
 
 static bool may_send(struct proposer_sink *sink, uint32_t link, const struct entry *e)
@@ -88,12 +97,16 @@ static void on_effect(struct proposer_sink *sink, const struct proposer_effect *
 
 void session_step(struct group_session *g, struct proposer_event ev)
 {
+    if (!session_has_begun(g))
+        return;
     ev.now_ns = io_now(g->reactor);
     ev.random = session_random(g);
-    /* Groups whose starts keep failing must leave places for the others. */
+    /* Followers, and groups whose starts keep failing, must leave places for the others. */
     const struct proposer *p = g->proposer;
     uint32_t *n_starting = &g->env->pool->n_starting;
-    ev.start_must_wait = *n_starting >= (p->attempts > 0 ? STARTS_MAX / 2 : STARTS_MAX);
+    ev.start_must_wait =
+        *n_starting >= (p->attempts > 0 || g->index > 0 ? STARTS_MAX / 2 : STARTS_MAX) ||
+        (p->state != PROPOSER_SERVING && !session_may(g, SESSION_LEASE));
     proposer_step(g->proposer, &ev, &g->sink);
     *n_starting -= g->is_starting;
     g->is_starting = p->state >= PROPOSER_PREPARING && p->state <= PROPOSER_STARTING &&
@@ -170,6 +183,12 @@ static bool a_member_lacks_entries(const struct group_session *g)
     return false;
 }
 
+static void end_closing(struct group_session *g)
+{
+    g->is_closed = true;
+    g->env->cb->on_closed(g);
+}
+
 static void release(struct timer *t)
 {
     struct group_session *g = container_of(t, struct group_session, due_timer);
@@ -181,7 +200,7 @@ static void release(struct timer *t)
     for (uint32_t i = 0; i < g->n_links; i++)
         g->links_open += g->link[i].in_use;
     if (g->links_open == 0)
-        g->env->cb->on_closed(g);
+        end_closing(g);
     for (uint32_t i = 0; i < g->n_links; i++)
         if (members_has_link(g, i))
             replica_link_stop(&g->link[i]);
@@ -324,7 +343,7 @@ static void link_stopped(struct replica_link *l)
     }
     assert(g->links_open > 0);
     if (--g->links_open == 0)
-        g->env->cb->on_closed(g);
+        end_closing(g);
 }
 
 const struct replica_link_handler session_link_handler = {
@@ -362,7 +381,7 @@ static void start_proposer(struct group_session *g)
 {
     struct proposer_params p = {
         .group = g->id,
-        .id = g->env->proposer_id,
+        .id = g->proposer_id,
         .lease_ns = g->env->lease_ns,
         .beat_ns = g->env->beat_ns,
         .timeout_ns = ATTACH_TIMEOUT_NS,
@@ -371,7 +390,7 @@ static void start_proposer(struct group_session *g)
         .n_replicas = g->n_links,
         .ring = g->ring,
         .ring_slots = g->ring_slots,
-        .ring_is_zero = g->sessions == 1,
+        .memory_is_zero = g->sessions == 1,
     };
     snprintf(p.name, sizeof p.name, "%s", g->env->frontend_name);
     uint32_t voters = members_voter_links(g);
@@ -381,7 +400,7 @@ static void start_proposer(struct group_session *g)
     g->chosen = 0;
     g->disconnect = 0;
     g->want_session = false;
-    g->space = (struct session_space){0};
+    space_reset(g);
     g->state_changed = true;
     trace_forget(&g->trace);
     proposer_init(g->proposer, &p);
@@ -391,6 +410,10 @@ static void start_proposer(struct group_session *g)
 
 void session_begin(struct group_session *g)
 {
+    /* Nothing from an earlier session may be mistaken for this session's. */
+    do
+        io_random(g->reactor, g->proposer_id.b, sizeof g->proposer_id.b);
+    while (uuid_is_zero(&g->proposer_id));
     g->sessions++;
     g->state.served = g->state.has_majority = false;
     g->state.majority_lost_ns = g->state.leased_since_ns = g->state.leased_until_ns = 0;
@@ -402,6 +425,24 @@ void session_begin(struct group_session *g)
     start_proposer(g);
 }
 
+void session_restart(struct group_session *g)
+{
+    g->env->fencing = true;
+    /* The proposer releases its entries. */
+    session_step(g, (struct proposer_event){.type = PROPOSER_DETACH});
+    session_begin(g);
+    g->env->fencing = false;
+    g->env->pump_again = true;
+}
+
+bool session_is_idle(const struct group_session *g)
+{
+    return list_empty(&g->writes.queue) && list_empty(&g->writes.unplaced) &&
+           list_empty(&g->writes.inflight) && list_empty(&g->reads.waiting) &&
+           list_empty(&g->reads.retry) && list_empty(&g->reads.active) &&
+           list_empty(&g->commands.opening) && g->change.state == CHANGE_NONE;
+}
+
 static uint32_t ring_slots_for(uint64_t retain_bytes)
 {
     uint32_t n = RING_SLOTS_MIN;
@@ -410,16 +451,16 @@ static uint32_t ring_slots_for(uint64_t retain_bytes)
     return n;
 }
 
-struct group_session *session_new(struct reactor *r, struct session_env *env, uint64_t id,
-                                  const struct membership *hint)
+struct group_session *session_new(struct reactor *r, struct session_env *env,
+                                  const struct layout *layout, uint32_t index)
 {
-    struct group_session *g = calloc(1, sizeof *g);
-    if (!g)
-        return NULL;
+    struct group_session *g = calloc_must(1, sizeof *g);
     g->reactor = r;
     g->env = env;
-    g->id = id;
-    g->hint = *hint;
+    list_push_back(&env->sessions, &g->of_env);
+    g->id = layout_group(layout, index);
+    g->index = index;
+    g->name = layout_part_name(env->name, index);
     g->sink = (struct proposer_sink){.fn = on_effect, .may_send = may_send};
     g->due_timer.fn = on_due;
     list_init(&g->writes.queue);
@@ -427,17 +468,18 @@ struct group_session *session_new(struct reactor *r, struct session_env *env, ui
     list_init(&g->writes.inflight);
     read_init(g);
     commands_init(g);
-    members_adopt(g, hint);
-    snprintf(g->state.text, sizeof g->state.text, "volume %s is being attached", env->name);
-    g->ring_slots = ring_slots_for(g->env->retain_bytes);
+    g->state.needs_hint = index > 0;
+    snprintf(g->state.text, sizeof g->state.text,
+             index > 0 ? "volume %s: no reachable disk has it; see qbd status"
+                       : "volume %s is being attached",
+             g->name.s);
+    /* The groups of a row share the entries of any range. */
+    g->ring_slots = ring_slots_for(env->retain_bytes / layout_row_of(layout, index).width);
     /* Only the pages of these arrays that are used take memory. */
-    g->ring = calloc(g->ring_slots, sizeof *g->ring);
-    g->proposer = malloc(sizeof *g->proposer);
-    g->reads.attempts = malloc(READ_ATTEMPTS_MAX * sizeof *g->reads.attempts);
-    if (g->ring && g->proposer && g->reads.attempts)
-        return g;
-    session_free(g);
-    return NULL;
+    g->ring = calloc_must(g->ring_slots, sizeof *g->ring);
+    g->proposer = calloc_must(1, sizeof *g->proposer);
+    g->reads.attempts = realloc_must(NULL, READ_ATTEMPTS_MAX * sizeof *g->reads.attempts);
+    return g;
 }
 
 void session_stop(struct group_session *g)
@@ -450,6 +492,9 @@ void session_free(struct group_session *g)
 {
     timer_cancel(g->reactor, &g->reads.timer);
     timer_cancel(g->reactor, &g->due_timer);
+    write_announced(g);
+    space_reset(g);
+    list_remove(&g->of_env);
     free(g->ring);
     free(g->proposer);
     free(g->reads.attempts);

@@ -11,15 +11,24 @@
 
 #include <errno.h>
 
+#include "base/proto/layout.h"
 #include "base/util/log.h"
 #include "nbdserver/volume/group/observer.h"
 #include "nbdserver/volume/group/command.h"
 #include "nbdserver/volume/group/replica_link.h"
 #include "nbdserver/volume/group/write.h"
 
+enum session_act {
+    SESSION_LEASE, /* To prepare, and to renew leases. */
+    SESSION_CHANGE,
+    SESSION_READ,
+};
+
 struct session_callbacks {
     /* Asks the owner to call session_pump() and to act on the recorded events. */
     void (*pump)(struct group_session *g);
+    /* Asked before a follower acts. After false, the owner runs the pump when that may change. */
+    bool (*may)(const struct group_session *g, enum session_act act);
     void (*on_membership)(struct group_session *g); /* g->membership was set. */
     /* Lets the owner add to a command's reply while the session serves. */
     void (*complete_reply)(struct group_session *g, struct command_reply *reply);
@@ -30,18 +39,20 @@ struct session_callbacks {
     void (*on_closed)(struct group_session *g); /* All links have stopped. */
 };
 
-/* The sessions of one owner share this struct. They change only its last two fields. */
+/* The sessions of one owner share this struct. They change the fields from pump_again on. */
 struct session_env {
     const struct session_callbacks *cb;
     struct connection_pool *pool;
     uint64_t volume;           /* Its id, which names its flow in the fair queues. */
     char name[NAME_MAX_BYTES]; /* The volume's name, for messages. */
     char frontend_name[NAME_MAX_BYTES];
-    struct uuid proposer_id;
     uint64_t lease_ns, beat_ns, retain_bytes, inflight_bytes; /* See struct proposer_params. */
     bool fencing;    /* The sessions are lost, and the next ones have not begun. */
     bool pump_again; /* The pump has more work. */
     uint64_t random_state;
+    struct list sessions; /* All that are not freed yet. The root is the first. */
+    struct write_totals writes;
+    struct volume_space space;
 };
 
 struct snapshot_table_cache {
@@ -94,7 +105,13 @@ struct session_state {
 struct group_session {
     struct reactor *reactor;
     struct session_env *env;
+    struct list of_env;
     uint64_t id;
+    uint32_t index;        /* In the volume's layout. */
+    struct part_name name; /* For messages. */
+    void *owner;           /* This field and the next are for the owner's use. */
+    uint64_t budget_bytes;
+    struct uuid proposer_id;
     struct proposer *proposer;
     struct proposer_slot *ring;
     uint32_t ring_slots;
@@ -108,7 +125,7 @@ struct group_session {
     bool want_session, state_changed;
     struct timer due_timer; /* Runs while the proposer has entries that wait to be sent. */
     uint64_t sessions;      /* The number of calls of session_begin(). */
-    bool closing;
+    bool closing, is_closed;
     bool is_starting; /* It counts in the pool's n_starting. */
     bool is_draining; /* It is closing, and waits for acknowledgements until due_timer fires. */
     /* The committed membership while the session serves, and otherwise the latest known one. */
@@ -144,17 +161,36 @@ static inline uint64_t mix_u64(uint64_t z)
     return z ^ z >> 31;
 }
 
+static inline struct group_session *session_at(struct list *of_env)
+{
+    return container_of(of_env, struct group_session, of_env);
+}
+
+static inline bool session_has_begun(const struct group_session *g)
+{
+    return g->sessions > 0;
+}
+
+static inline bool session_may(const struct group_session *g, enum session_act act)
+{
+    return g->index == 0 || g->env->cb->may(g, act);
+}
+
 static inline bool members_has_link(const struct group_session *g, uint32_t i)
 {
     return g->link[i].in_use && !(g->removing >> i & 1);
 }
 
 /* ---- session.c ---- */
-/* Returns NULL if memory is short. `hint` is any committed membership of the group. */
-struct group_session *session_new(struct reactor *r, struct session_env *env, uint64_t id,
-                                  const struct membership *hint);
-/* Begins to acquire the group under env->proposer_id. An earlier proposer must have detached. */
+/* Returns a session that knows no member yet. Reads, writes and commands may already wait in it. */
+struct group_session *session_new(struct reactor *r, struct session_env *env,
+                                  const struct layout *layout, uint32_t index);
+/* Begins to acquire the group under a new proposer ID. g->hint must be a committed membership. */
 void session_begin(struct group_session *g);
+/* Gives up the present proposer and its entries, and begins again. */
+void session_restart(struct group_session *g);
+/* Returns true if no read, write or command needs the session. */
+bool session_is_idle(const struct group_session *g);
 /* Acts on the proposer's effects. After false, it is fenced and no write may count as chosen. */
 bool session_pump(struct group_session *g);
 /* Runs the pump from a timer, so that the caller sees no callback. */
@@ -181,7 +217,7 @@ MUST_USE int session_propose(struct group_session *g, struct entry *e);
 /* ---- state.c ---- */
 /* Returns true if the proposer serves and has leases from a quorum. */
 bool session_has_majority(const struct group_session *g);
-/* Returns true if the session is also attached. */
+/* Returns true if the session is also attached, and its owner lets it act. */
 bool session_has_lease(const struct group_session *g);
 /* Returns true if state.attached, state.refused or state.needs_hint has changed. */
 bool session_update_state(struct group_session *g);
@@ -228,7 +264,8 @@ void snapshot_table_forget(struct group_session *g);
 void report_link_up(struct group_session *g, uint32_t link);
 /* Sends the last report, if any was sent before. */
 void report_stopped(struct group_session *g);
-/* Adds the stalls of the replicas to the report, and sends it to them. */
+/* Adds the stalls of the replicas to the report, and sends it to them. A follower sends only the
+ * reports with stalls, and the first one without. */
 void report_send(struct group_session *g, const struct report *report);
 bool report_reaches_majority(const struct group_session *g);
 /* If the voters make progress, writes a phrase about the network or the disk whose queue delays the

@@ -55,6 +55,7 @@ void space_enqueue(struct session_write *w)
     }
     w->state = WRITE_QUEUED;
     w->trim_slot = g->space.trim_slot;
+    w->other_trims = g->env->space.n_trims - g->space.n_trims;
     list_insert(next->prev, next, &w->link);
 }
 
@@ -113,7 +114,7 @@ static int check_overwrite(struct session_write *w)
 static int take_emergency_space(struct session_write *w)
 {
     struct group_session *g = w->group;
-    struct session_space *s = &g->space;
+    struct volume_space *s = &g->env->space;
     uint64_t now = io_iteration_now(g->reactor);
     if (!w->may_use_emergency_space)
         return -ENOSPC;
@@ -121,7 +122,7 @@ static int take_emergency_space(struct session_write *w)
         s->emergency_used = 0;
     s->emergency_wanted_ns = now;
     bool beyond = s->emergency_used + w->nblocks > EMERGENCY_ALLOWANCE_BLOCKS;
-    if (beyond && !s->is_full) {
+    if (beyond && s->n_full == 0) {
         MARK("volume: emergency allowance used up");
         return -ENOSPC;
     }
@@ -171,6 +172,41 @@ static int check_zeroing(struct session_write *w)
 
 /* ---- the decision ---- */
 
+/* The other groups of the volume may use the same shards. Returns true if the credits are newer
+ * than the trims that those groups had proposed before the write. */
+static bool credits_reflect_other_trims(const struct session_write *w)
+{
+    struct group_session *g = w->group;
+    struct session_space *s = &g->space;
+    uint64_t now = io_now(g->reactor);
+    if (s->other_trims >= w->other_trims)
+        return w->other_trims == 0 || proposer_is_confirmed(g->proposer, s->other_trims_ns);
+    bool are_applied = true;
+    list_for_each(l, &g->env->sessions) {
+        struct group_session *o = session_at(l);
+        if (o != g && !o->closing && session_has_lease(o))
+            are_applied &= proposer_refresh_credits(
+                o->proposer, now, min_u64(o->space.trim_slot, o->proposer->next - 1), &o->sink);
+    }
+    if (are_applied || now - w->queued_ns > 2 * PASSING_NS) {
+        s->other_trims = g->env->space.n_trims - s->n_trims;
+        s->other_trims_ns = now;
+    }
+    return false;
+}
+
+static void set_full(struct group_session *g, bool is_full)
+{
+    g->env->space.n_full = g->env->space.n_full - g->space.is_full + is_full;
+    g->space.is_full = is_full;
+}
+
+void space_reset(struct group_session *g)
+{
+    set_full(g, false);
+    g->space = (struct session_space){.n_trims = g->space.n_trims};
+}
+
 /*
  * The entries before the write may give space back when they are applied. Later trims do not count,
  * because a steady stream of them would make the write wait forever.
@@ -181,16 +217,17 @@ static int refuse_or_wait(struct session_write *w)
     uint64_t slot = max_u64(w->trim_slot, g->space.write_slot), last = g->proposer->next - 1;
     /* A new ballot may have shortened the log (P7). */
     if (!proposer_refresh_credits(g->proposer, io_now(g->reactor), slot < last ? slot : last,
-                                  &g->sink)) {
+                                  &g->sink) ||
+        !credits_reflect_other_trims(w)) {
         MARK("volume: refusal waits for newer credits");
         return -EAGAIN;
     }
-    if (!g->space.is_full)
+    if (g->env->space.n_full == 0)
         log_error("volume %s: no space: fewer than a majority of its replicas have free space; "
                   "writes to unallocated blocks fail until you trim the volume or add space "
                   "(qbd status gives details)",
                   g->env->name);
-    g->space.is_full = true;
+    set_full(g, true);
     return -ENOSPC;
 }
 
@@ -214,6 +251,8 @@ int space_propose(struct session_write *w)
     if (rc != 0)
         return rc;
     session_read_cancel(&w->status); /* Credit may have arrived before the block status. */
+    g->space.n_trims += e->kind == ENTRY_TRIM;
+    g->env->space.n_trims += e->kind == ENTRY_TRIM;
     if (e->kind == ENTRY_TRIM)
         g->space.trim_slot = e->slot;
     else if (e->kind == ENTRY_WRITE)
@@ -226,6 +265,7 @@ void space_pump(struct group_session *g)
     if (!g->space.is_full || proposer_check_credit(g->proposer, io_iteration_now(g->reactor),
                                                    CREDIT_ORDINARY, CHARGE_MAX_BLOCKS) != 0)
         return;
-    g->space.is_full = false;
-    log_info("volume %s has free space again", g->env->name);
+    set_full(g, false);
+    if (g->env->space.n_full == 0)
+        log_info("volume %s has free space again", g->env->name);
 }

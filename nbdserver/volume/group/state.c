@@ -22,7 +22,7 @@ bool session_has_majority(const struct group_session *g)
 
 bool session_has_lease(const struct group_session *g)
 {
-    return g->state.attached && session_has_majority(g);
+    return g->state.attached && session_has_majority(g) && session_may(g, SESSION_CHANGE);
 }
 
 /* The links to the voters of the latest known membership. */
@@ -87,15 +87,15 @@ static bool describe(struct group_session *g, bool serves)
     note_holder(g, p, now);
     g->state.absent = false;
     if (g->closing) {
-        say(g, "volume %s is being released", g->env->name);
+        say(g, "volume %s is being released", g->name.s);
     } else if (serves && g->state.majority_lost_ns != 0) {
-        say(g, "volume %s: no majority of the replicas answers; requests wait", g->env->name);
+        say(g, "volume %s: no majority of the replicas answers; requests wait", g->name.s);
     } else if (serves) {
-        say(g, "volume %s is being served", g->env->name);
+        say(g, "volume %s is being served", g->name.s);
     } else if (g->state.leased_since_ns != 0) {
         uint64_t tenths =
             g->state.leased_until_ns > now ? (g->state.leased_until_ns - now) / (NS_PER_S / 10) : 0;
-        say(g, "volume %s is held by %s; its lease ends in %llu.%llu s", g->env->name,
+        say(g, "volume %s is held by %s; its lease ends in %llu.%llu s", g->name.s,
             g->state.holder_name, (unsigned long long)tenths / 10, (unsigned long long)tenths % 10);
         /*
          * Restarted replicas do not know the holder's name. Until the lease is seen to be renewed,
@@ -109,23 +109,24 @@ static bool describe(struct group_session *g, bool serves)
         say(g,
             "volume %s does not exist on a majority of its replicas: it was moved or deleted; see "
             "qbd status",
-            g->env->name);
+            g->name.s);
     } else if (!has_quorum(n_voters, c.n_up - c.n_unknown)) {
         const struct replica_link *l = c.first_failed;
         say(g, "volume %s waits for a majority of its replicas: %u of %u are connected%s%s%s%s",
-            g->env->name, c.n_up - c.n_unknown, n_voters, l ? "; " : "", l ? l->name : "",
+            g->name.s, c.n_up - c.n_unknown, n_voters, l ? "; " : "", l ? l->name : "",
             l ? ": " : "", l ? l->problem : "");
     } else {
-        say(g, "volume %s is being attached", g->env->name);
+        say(g, "volume %s is being attached", g->name.s);
     }
     return false;
 }
 
 static void note_attached(struct group_session *g)
 {
-    log_info("volume %s: %s (the session starts at slot %llu)", g->env->name,
-             g->state.served ? "attached again" : "attached",
-             (unsigned long long)g->proposer->session_slot);
+    if (g->index == 0 || g->state.served)
+        log_info("volume %s: %s (the session starts at slot %llu)", g->name.s,
+                 g->state.served ? "attached again" : "attached",
+                 (unsigned long long)g->proposer->session_slot);
     g->state.served = true;
     g->state.warned_of[0] = 0;
 }
@@ -145,12 +146,11 @@ static void note_majority(struct group_session *g, bool serves)
         if (!serves)
             log_warning("%s; requests wait", g->state.text);
         else
-            log_warning("volume %s: no majority of the replicas answers; requests wait",
-                        g->env->name);
+            log_warning("volume %s: no majority of the replicas answers; requests wait", g->name.s);
     } else if (has && g->state.majority_lost_ns != 0) {
         uint64_t tenths = (now - g->state.majority_lost_ns) / (NS_PER_S / 10);
         g->state.majority_lost_ns = 0;
-        log_info("volume %s is available again after %llu.%llu s", g->env->name,
+        log_info("volume %s is available again after %llu.%llu s", g->name.s,
                  (unsigned long long)tenths / 10, (unsigned long long)tenths % 10);
     }
 }
@@ -166,7 +166,7 @@ bool session_update_state(struct group_session *g)
     g->state.refused = refused;
     if (g->state.attached && !was_attached)
         note_attached(g);
-    if (!g->closing)
+    if (!g->closing && session_may(g, SESSION_LEASE))
         note_majority(g, serves);
     bool news = refused && strcmp(g->state.warned_of, g->state.holder_name) != 0;
     if (news)
@@ -196,10 +196,10 @@ void session_fence(struct group_session *g)
 {
     log_error("volume %s: another front end%s%s has taken it over; this front end disconnects its "
               "remote writers, and forwards the requests of its other clients",
-              g->env->name, g->state.leased_since_ns ? ", " : "",
+              g->name.s, g->state.leased_since_ns ? ", " : "",
               g->state.leased_since_ns ? g->state.holder_name : "");
     g->state.attached = false;
     commands_fail(
         g, "another front end has taken over the volume; send the request to that front end");
-    say(g, "volume %s was taken over by another front end", g->env->name);
+    say(g, "volume %s was taken over by another front end", g->name.s);
 }

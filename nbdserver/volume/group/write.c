@@ -4,6 +4,27 @@
 #include "base/util/mark.h"
 #include "nbdserver/volume/group/session.h"
 
+static uint64_t payload_bytes(const struct session_write *w)
+{
+    return w->kind == ENTRY_WRITE ? (uint64_t)w->nblocks * BLOCK_SIZE : 0;
+}
+
+/* W21: the groups of a volume share the bound on the bytes in flight. Each may always have a
+ * little, so that a group without a majority does not stop the others. */
+static bool exceeds_volume_bound(const struct group_session *g, const struct session_write *w)
+{
+    uint64_t bound = g->proposer->params.inflight_bytes;
+    uint64_t own = g->writes.own.inflight_bytes, all = g->env->writes.inflight_bytes;
+    return own > 0 && own < all && own + payload_bytes(w) > bound / 64 &&
+           all + payload_bytes(w) > bound;
+}
+
+static void end_flight(struct session_write *w)
+{
+    w->group->writes.own.inflight_bytes -= payload_bytes(w);
+    w->group->env->writes.inflight_bytes -= payload_bytes(w);
+}
+
 /* Returns false if memory is short. The caller tries again later. */
 static bool write_make_entry(struct session_write *w)
 {
@@ -30,7 +51,7 @@ static bool write_place(struct group_session *g, struct session_write *w)
 {
     if (!g->env->cb->keeps_write(w))
         return true;
-    if (!w->entry && !write_make_entry(w))
+    if (exceeds_volume_bound(g, w) || (!w->entry && !write_make_entry(w)))
         return false;
     switch (space_propose(w)) {
     case 0:
@@ -42,6 +63,8 @@ static bool write_place(struct group_session *g, struct session_write *w)
         list_push_back(&g->writes.inflight, &w->link);
         trace_placed(g, w);
         g->writes.count++;
+        g->writes.own.inflight_bytes += payload_bytes(w);
+        g->env->writes.inflight_bytes += payload_bytes(w);
         return true;
     case -ENOSPC: /* P10: answered before a slot is assigned */
         MARK("volume: no space");
@@ -67,6 +90,19 @@ void write_pump(struct group_session *g)
         if (!write_place(g, write_of(g->writes.queue.next)))
             break;
     }
+    /* A holder that dies must not leave such entries behind in many groups. */
+    uint64_t own = g->writes.own.unannounced_bytes;
+    if (own > 0 &&
+        g->env->writes.unannounced_bytes - own > g->proposer->params.inflight_bytes / 2) {
+        MARK("wide: a commit is announced at once");
+        session_step(g, (struct proposer_event){.type = PROPOSER_BEAT});
+    }
+}
+
+void write_announced(struct group_session *g)
+{
+    g->env->writes.unannounced_bytes -= g->writes.own.unannounced_bytes;
+    g->writes.own.unannounced_bytes = 0;
 }
 
 void write_chosen(struct group_session *g)
@@ -76,6 +112,8 @@ void write_chosen(struct group_session *g)
         if (w->slot > g->chosen)
             break;
         struct write_sample *s = trace_chosen(g, w->slot);
+        g->writes.own.unannounced_bytes += payload_bytes(w);
+        g->env->writes.unannounced_bytes += payload_bytes(w);
         g->env->cb->on_written(w, 0);
         if (s)
             trace_replied(g, s);
@@ -90,6 +128,7 @@ void write_unplaced(struct group_session *g, struct entry *e)
             continue;
         list_remove(&w->link);
         list_push_back(&g->writes.unplaced, &w->link);
+        end_flight(w);
         w->state = WRITE_QUEUED;
         w->slot = 0;
         e->flags &= ~ENTRY_FROM_RESERVE; /* space_propose() decides again. */
@@ -105,6 +144,8 @@ void write_release(struct session_write *w)
     session_read_cancel(&w->status);
     if (w->state != WRITE_INFLIGHT)
         entry_unref(w->entry);
+    else
+        end_flight(w);
     buf_unref(w->payload);
 }
 

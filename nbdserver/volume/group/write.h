@@ -34,16 +34,24 @@ struct session_write {
     uint64_t checksum_ns; /* The time spent on checksums, if the write is traced. */
     /* For a queued WRITE on a full volume (space.c). */
     uint64_t queued_ns;
-    uint64_t trim_slot; /* The slot of the newest TRIM when the write was queued. */
-    uint64_t held_at;   /* The slot of the membership under which the next fields were found. */
-    uint32_t n_held;    /* This many blocks at the start of the range are known to hold data. */
-    bool needs_space;   /* The next block holds no data, or its status is not available. */
+    uint64_t trim_slot;   /* The slot of the newest TRIM when the write was queued. */
+    uint64_t other_trims; /* The TRIMs of the other groups until then. */
+    uint64_t held_at;     /* The slot of the membership under which the next fields were found. */
+    uint32_t n_held;      /* This many blocks at the start of the range are known to hold data. */
+    bool needs_space;     /* The next block holds no data, or its status is not available. */
     struct session_read status;
 };
 
+/* The payload of entries that must stay in the logs of the replicas. */
+struct write_totals {
+    uint64_t inflight_bytes;
+    uint64_t unannounced_bytes; /* They are chosen, and no message has told the replicas yet. */
+};
+
 struct session_writes {
-    struct list queue;    /* Writes that wait for a slot, in order. */
-    struct list unplaced; /* Writes that are not in the new log (P7). They go before `queue`. */
+    struct write_totals own; /* This group's part of session_env.writes. */
+    struct list queue;       /* Writes that wait for a slot, in order. */
+    struct list unplaced;    /* Writes that are not in the new log (P7). They go before `queue`. */
     struct list inflight;
     uint64_t count;
 };
@@ -78,9 +86,18 @@ struct write_trace {
 struct session_space {
     /* The slots of the newest TRIM and of the newest WRITE. */
     uint64_t trim_slot, write_slot;
+    uint64_t n_trims;
+    /* This many TRIMs of the other groups were applied at that time. */
+    uint64_t other_trims, other_trims_ns;
+    bool is_full; /* A write was refused, and the credits have not returned. */
+};
+
+/* The part of that state which the groups of a volume share. */
+struct volume_space {
     uint32_t emergency_used;      /* In blocks, since the last pause. */
     uint64_t emergency_wanted_ns; /* The time when a small write last needed emergency space. */
-    bool is_full;                 /* A write was refused, and the credits have not returned. */
+    uint32_t n_full;
+    uint64_t n_trims;
 };
 
 static inline struct session_write *write_of(struct list *link)
@@ -93,6 +110,8 @@ static inline struct session_write *write_of(struct list *link)
 void write_pump(struct group_session *g);
 /* Finishes the writes whose slots are at most g->chosen. */
 void write_chosen(struct group_session *g);
+/* Records that a message tells the replicas which slots are chosen. */
+void write_announced(struct group_session *g);
 /*
  * Handles a write in flight whose entry is not in the new log (P7). The write owns the entry's
  * reference again.
@@ -114,6 +133,7 @@ void space_enqueue(struct session_write *w);
 MUST_USE int space_propose(struct session_write *w);
 /* Notices when a full volume has space again. The proposer must be serving. */
 void space_pump(struct group_session *g);
+void space_reset(struct group_session *g);
 
 /* ---- trace.c ---- */
 /* Returns the current time if the next slot is sampled, and otherwise 0. */

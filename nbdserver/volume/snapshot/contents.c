@@ -109,10 +109,11 @@ static bool cursor_seek(struct cursor *k, uint64_t block)
     return k->n_left > 0;
 }
 
-void contents_fill_status(struct contents *c, struct block_range asked, const struct msg *m)
+void contents_fill_status(struct contents *c, struct block_range asked,
+                          const struct status_extent *extent, uint32_t n_extents)
 {
     struct cursor own = {c->extent, c->n_extents, c->block};
-    struct cursor base = {m->u.block_status.extent, m->u.block_status.n, asked.block};
+    struct cursor base = {extent, n_extents, asked.block};
     uint32_t n = 0, room = (uint32_t)min_u64(c->most, 2 * (uint64_t)own.n_left + base.n_left);
     struct status_extent *to = calloc_must(room, sizeof *to);
     for (uint64_t at = c->block, end; cursor_seek(&own, at); at = end) {

@@ -9,7 +9,7 @@
 #define QBD_NBDSERVER_VOLUME_SNAPSHOT_CONTENTS_H
 
 #include "base/proto/msg.h"
-#include "nbdserver/volume/common/layout.h"
+#include "base/proto/layout.h"
 
 struct contents {
     uint16_t ask; /* MSG_READ, MSG_CACHE or MSG_BLOCK_STATUS */
@@ -37,9 +37,10 @@ struct block_range contents_missing(const struct contents *c, uint64_t from, uin
 void contents_fill_data(struct contents *c, struct arena *arena, uint64_t block,
                         const struct msg *m, struct buf *payload);
 /*
- * Takes a BLOCK_STATUS_REPLY to a request for `asked`, which begins at the first missing block. If
- * the reply ends early, the extents end at the first missing block that it does not describe.
+ * Takes the status of `asked`, which begins at the first missing block. If
+ * that status ends early, the extents end at the first missing block that it does not describe.
  */
-void contents_fill_status(struct contents *c, struct block_range asked, const struct msg *m);
+void contents_fill_status(struct contents *c, struct block_range asked,
+                          const struct status_extent *extent, uint32_t n_extents);
 
 #endif

@@ -26,6 +26,7 @@
 #define AVOID_NS NS_PER_S /* After a failure, other members are preferred for this long. */
 #define RETRY_MIN_NS (2 * NS_PER_MS)
 #define RETRY_DOUBLINGS_MAX 6u
+#define ROOT_CHECK_ROUNDS 16u
 #define LOOKUP_INTERVAL_NS (500 * NS_PER_MS)
 
 struct voter {
@@ -37,24 +38,36 @@ struct voter {
 
 struct attempt {
     struct list link, of_read;
-    struct snapshot_reader *reader;
+    struct source *source;
     struct snapshot_read *read; /* NULL if no read waits for it. */
     unsigned voter;
+};
+
+/* One group of a layer. */
+struct source {
+    struct snapshot_reader *reader;
+    uint32_t index;
+    uint64_t group;
+    struct membership membership;
+    struct snapshot_ref ref;   /* The snapshot in this group's log. A follower's needs the table. */
+    struct group_table *table; /* A table that has the snapshot, or NULL. */
+    struct voter voter[MEMBERS_MAX];
+    struct list attempts;
+    struct lookup lookup;
+    uint64_t next_lookup_ns;
+    bool asks_disks; /* The next lookup skips the managers, which may be out of date. */
 };
 
 struct snapshot_reader {
     struct snapshot_reader_options options;
     struct clone_base snapshot;
-    struct layout layout;
-    struct membership membership;
-    struct voter voter[MEMBERS_MAX];
-    struct list reads, attempts;
-    unsigned depth;  /* The number of layers above this one. */
-    bool knows_base; /* If it does, and `base` is NULL, there is none. */
+    struct layout layout;           /* All zero until a label of the root covers the snapshot. */
+    struct source root, **follower; /* The followers are made at their first use. */
+    struct list reads;
+    unsigned depth; /* The number of layers above this one. */
+    /* These fields are known when the root has its table. */
     struct snapshot_reader *base;
-    struct lookup lookup;
-    uint64_t next_lookup_ns;
-    bool asks_disks;     /* The next lookup skips the managers, which may be out of date. */
+    uint64_t epoch;
     bool volume_is_gone; /* According to the last lookup. */
     struct error_filter log_filter;
 };
@@ -73,7 +86,7 @@ static void complain(struct snapshot_reader *r, const char *text)
 {
     if (error_filter_admits(&r->log_filter, now_of(r), text))
         log_warning("snapshot %s of volume %s (id %llu): %s",
-                    snapshot_id_text(&r->snapshot.snapshot.id).s, r->membership.label.name,
+                    snapshot_id_text(&r->snapshot.snapshot.id).s, r->root.membership.label.name,
                     (unsigned long long)r->snapshot.group, text);
 }
 
@@ -81,41 +94,82 @@ static void complain(struct snapshot_reader *r, const char *text)
 
 static void attempt_free(struct attempt *a)
 {
-    a->reader->voter[a->voter].n_attempts--;
+    a->source->voter[a->voter].n_attempts--;
     list_remove(&a->link);
     list_remove(&a->of_read);
     free(a);
 }
 
-static void cancel_attempts(struct snapshot_reader *r)
+static void cancel_attempts(struct source *s)
 {
-    list_for_each_safe(l, &r->attempts) {
+    list_for_each_safe(l, &s->attempts) {
         struct attempt *a = container_of(l, struct attempt, link);
-        rpc_cancel(r->options.rpc, a);
+        rpc_cancel(s->reader->options.rpc, a);
         attempt_free(a);
     }
 }
 
-void snapshot_reader_hint(struct snapshot_reader *r, const struct membership *hint)
+/* Spans only get added, so any label that covers the snapshot gives the same addresses. */
+static void take_layout(struct snapshot_reader *r, const struct label *root)
 {
-    if (r->membership.n_voters > 0 && !membership_is_later(hint, &r->membership))
+    struct layout layout = layout_of(r->root.group, root);
+    if (r->follower || layout.n_blocks < r->snapshot.size_blocks)
         return;
-    bool has_moved = memcmp(hint->voter, r->membership.voter, sizeof hint->voter) != 0;
-    MARK_IF(has_moved && r->membership.n_voters > 0, "reader: the members have moved");
-    r->membership = *hint;
+    r->layout = layout;
+    r->follower = calloc_must(layout.n_groups, sizeof(struct source *));
+}
+
+static void source_hint(struct source *s, const struct membership *hint)
+{
+    if (s->membership.n_voters > 0 && !membership_is_later(hint, &s->membership))
+        return;
+    bool has_moved = memcmp(hint->voter, s->membership.voter, sizeof hint->voter) != 0;
+    MARK_IF(has_moved && s->membership.n_voters > 0, "reader: the members have moved");
+    s->membership = *hint;
+    /* Only the first span is the same under every count of recoveries. */
+    if (s->index == 0 && hint->label.span[1].first_group == 0)
+        take_layout(s->reader, &hint->label);
     if (!has_moved)
         return;
-    cancel_attempts(r);
-    memset(r->voter, 0, sizeof r->voter);
-    list_for_each(l, &r->reads) {
+    cancel_attempts(s);
+    memset(s->voter, 0, sizeof s->voter);
+    list_for_each(l, &s->reader->reads) {
         struct snapshot_read *read = container_of(l, struct snapshot_read, link);
+        if (read->source != s)
+            continue;
         read->tried = read->bad = 0;
         read_wait(read, 0);
     }
 }
 
+void snapshot_reader_hint(struct snapshot_reader *r, const struct membership *hint)
+{
+    source_hint(&r->root, hint);
+}
+
+static struct source *source_at(struct snapshot_reader *r, uint32_t index)
+{
+    if (index == 0)
+        return &r->root;
+    if (!r->follower[index]) {
+        struct source *s = r->follower[index] = realloc_must(NULL, sizeof *s);
+        *s = (struct source){.reader = r,
+                             .index = index,
+                             .group = layout_group(&r->layout, index),
+                             .attempts = LIST_INIT(s->attempts)};
+    }
+    return r->follower[index];
+}
+
+static void source_close(struct source *s)
+{
+    cancel_attempts(s);
+    lookup_end(&s->lookup);
+    free(s->table);
+}
+
 /* A volume whose disks are merely away is not gone. */
-static bool shows_deletion(const struct snapshot_reader *r, const struct lookup *l)
+static bool shows_deletion(const struct source *r, const struct lookup *l)
 {
     unsigned n_unknown = 0;
     for (unsigned i = 0; i < r->membership.n_voters; i++)
@@ -130,27 +184,35 @@ static bool shows_deletion(const struct snapshot_reader *r, const struct lookup 
 
 static void on_found(struct lookup *l)
 {
-    struct snapshot_reader *r = container_of(l, struct snapshot_reader, lookup);
+    struct source *s = container_of(l, struct source, lookup);
+    struct snapshot_reader *r = s->reader;
     if (l->n_claims > 0)
-        snapshot_reader_hint(r, &l->claim[0].found.membership);
-    r->volume_is_gone = shows_deletion(r, l);
-    r->asks_disks = !l->skips_managers && !list_empty(&r->reads) &&
+        source_hint(s, &l->claim[0].found.membership);
+    if (s->index == 0)
+        r->volume_is_gone = shows_deletion(s, l);
+    s->asks_disks = !l->skips_managers && !list_empty(&r->reads) &&
                     container_of(r->reads.next, struct snapshot_read, link)->n_rounds > 1;
     lookup_end(l);
 }
 
-void snapshot_reader_look_again(struct snapshot_reader *r)
+static void source_look_again(struct source *s)
 {
-    if (r->lookup.reactor || now_of(r) < r->next_lookup_ns)
+    struct snapshot_reader *r = s->reader;
+    if (s->lookup.reactor || now_of(r) < s->next_lookup_ns)
         return;
-    r->next_lookup_ns = now_of(r) + LOOKUP_INTERVAL_NS;
-    r->lookup = (struct lookup){.reactor = r->options.reactor,
+    s->next_lookup_ns = now_of(r) + LOOKUP_INTERVAL_NS;
+    s->lookup = (struct lookup){.reactor = r->options.reactor,
                                 .rpc = r->options.rpc,
                                 .book = r->options.book,
-                                .request.group = r->snapshot.group,
-                                .skips_managers = r->asks_disks,
+                                .request.group = s->group,
+                                .skips_managers = s->asks_disks,
                                 .done = on_found};
-    lookup_start(&r->lookup);
+    lookup_start(&s->lookup);
+}
+
+void snapshot_reader_look_again(struct snapshot_reader *r)
+{
+    source_look_again(&r->root);
 }
 
 static bool is_silent(const struct voter *v, uint64_t now)
@@ -164,14 +226,14 @@ static bool is_silent(const struct voter *v, uint64_t now)
  */
 static unsigned choose_voter(const struct snapshot_read *read)
 {
-    const struct snapshot_reader *r = read->layer;
+    const struct source *r = read->source;
     unsigned n = r->membership.n_voters, fallback = MEMBERS_MAX;
     uint32_t taken = read->tried;
-    uint64_t now = now_of(r);
+    uint64_t now = now_of(read->layer);
     list_for_each(l, &read->attempts)
         taken |= 1u << container_of(l, struct attempt, of_read)->voter;
     for (unsigned k = 0; k < n; k++) {
-        unsigned i = (unsigned)((read->range.block / CHUNK_BLOCKS + k) % n);
+        unsigned i = (unsigned)((read->to.block / CHUNK_BLOCKS + k) % n);
         if (taken >> i & 1)
             continue;
         if (!is_silent(&r->voter[i], now) && now >= r->voter[i].avoid_until_ns)
@@ -186,32 +248,53 @@ static unsigned choose_voter(const struct snapshot_read *read)
 
 static void on_answer(void *user, const struct rpc_result *result);
 
+/* Finds the slot of the source's log that corresponds to read->changed_after. Returns false if the
+ * group has lost that snapshot, and cannot tell what has changed. */
+static bool find_older_slot(const struct snapshot_read *read, uint64_t *ret)
+{
+    const struct snapshot_reader *r = read->layer;
+    const struct source *s = read->source;
+    *ret = s->index == 0 ? read->changed_after : s->ref.at.slot;
+    if (s->index == 0 || read->changed_after >= r->root.ref.at.slot)
+        return true;
+    const struct snapshot_row *older = table_find_slot(r->root.table, read->changed_after);
+    const struct snapshot_row *own = older ? table_find_id(s->table, &older->ref.id) : NULL;
+    *ret = own ? own->ref.at.slot : 0;
+    return own ||
+           (older && row_blocks_before(&read->status.row, s->index, older->size_blocks) == 0);
+}
+
 static void send_attempt(struct snapshot_read *read, unsigned voter)
 {
-    struct snapshot_reader *r = read->layer;
+    struct source *s = read->source;
     struct attempt *a = calloc_must(1, sizeof *a);
-    *a = (struct attempt){.reader = r, .read = read, .voter = voter};
-    list_push_back(&r->attempts, &a->link);
+    *a = (struct attempt){.source = s, .read = read, .voter = voter};
+    list_push_back(&s->attempts, &a->link);
     list_push_back(&read->attempts, &a->of_read);
-    if (r->voter[voter].n_attempts++ == 0)
-        r->voter[voter].silent_since_ns = now_of(r);
+    if (s->voter[voter].n_attempts++ == 0)
+        s->voter[voter].silent_since_ns = now_of(s->reader);
     read->tried |= 1u << voter;
-
-    struct msg m = {.type = read->ask, .group = r->layout.root};
+    struct msg m = {.type = read->ask, .group = s->group};
     if (read->ask == MSG_TABLE) {
-        m.u.table.at = r->snapshot.snapshot.at;
+        m.u.table.at = s->ref.at;
     } else {
-        struct group_range to = layout_map(&r->layout, read->range);
-        m.group = to.group;
-        m.u.read.block = to.block;
-        m.u.read.nblocks = to.nblocks;
+        m.u.read.block = read->to.block;
+        m.u.read.nblocks = read->to.nblocks;
         m.u.read.most = read->contents.most;
-        m.u.read.snapshot = r->snapshot.snapshot;
-        m.u.read.born_after = read->changed_after;
-        m.u.read.born_through =
-            read->changed_after ? max_u64(read->changed_after, m.u.read.snapshot.at.slot) : 0;
+        m.u.read.snapshot = s->ref;
+        if (read->changed_after) {
+            find_older_slot(read, &m.u.read.born_after);
+            m.u.read.born_through = max_u64(m.u.read.born_after, s->ref.at.slot);
+        }
     }
-    rpc_call(r->options.rpc, &r->membership.voter[voter], &m, ATTEMPT_TIMEOUT_NS, on_answer, a);
+    rpc_call(s->reader->options.rpc, &s->membership.voter[voter], &m, ATTEMPT_TIMEOUT_NS, on_answer,
+             a);
+}
+
+static void read_detach(struct snapshot_read *read)
+{
+    for (struct list *l; (l = list_pop_front(&read->attempts));)
+        container_of(l, struct attempt, of_read)->read = NULL;
 }
 
 /* Asks one more voter. After the last one, it begins a new round later. */
@@ -226,13 +309,14 @@ static void read_ask(struct snapshot_read *read)
     MARK("reader: all voters were tried");
     read->tried = read->bad = 0; /* They may repair a damaged block meanwhile. */
     read_wait(read, RETRY_MIN_NS << min_u64(read->n_rounds++, RETRY_DOUBLINGS_MAX));
-    snapshot_reader_look_again(read->layer);
-}
-
-static void read_detach(struct snapshot_read *read)
-{
-    for (struct list *l; (l = list_pop_front(&read->attempts));)
-        container_of(l, struct attempt, of_read)->read = NULL;
+    source_look_again(read->source);
+    /* A follower may be missing because the volume was deleted. Only the root can tell. */
+    if (read->source->index > 0 && read->n_rounds % ROOT_CHECK_ROUNDS == 0) {
+        read_detach(read);
+        read->source = &read->layer->root;
+        read->ask = MSG_TABLE;
+        read->checks_root = true;
+    }
 }
 
 void snapshot_read_cancel(struct snapshot_read *read)
@@ -242,6 +326,7 @@ void snapshot_read_cancel(struct snapshot_read *read)
     read_detach(read);
     list_remove(&read->link);
     timer_cancel(read->layer->options.reactor, &read->timer);
+    row_status_free(&read->status);
     read->layer = NULL;
 }
 
@@ -261,18 +346,38 @@ static void enter_layer(struct snapshot_read *read, struct snapshot_reader *laye
     read->by_block = false;
 }
 
+/* Chooses the group for the read's range. Returns MSG_TABLE if a table is needed first. */
+static uint16_t choose_source(struct snapshot_read *read)
+{
+    struct snapshot_reader *r = read->layer;
+    if (!r->follower)
+        return MSG_TABLE;
+    if (read->contents.ask != MSG_BLOCK_STATUS) {
+        read->to = layout_map(&r->layout, read->range);
+    } else {
+        if (read->status.n == 0)
+            read->status = row_status_new(&r->layout, read->range);
+        read->to = read->status.ask[read->status.n_answered];
+    }
+    if (read->to.index > 0 && !r->root.table)
+        return MSG_TABLE;
+    read->source = source_at(r, read->to.index);
+    return read->to.index > 0 && !read->source->table ? MSG_TABLE : read->contents.ask;
+}
+
 /* Returns the type of the next request and sets its range, or returns 0 if the read is complete. */
 static uint16_t plan_request(struct snapshot_read *read)
 {
     for (;; enter_layer(read, read->layer->base)) {
+        read->source = &read->layer->root;
         read->range = contents_missing(&read->contents, read->next, read->end);
         if (read->by_block && read->range.nblocks > 0)
             read->range.nblocks = 1;
         if (read->range.nblocks > 0)
-            return read->contents.ask;
+            return choose_source(read);
         if (contents_missing(&read->contents, 0, read->end).nblocks == 0)
             return 0;
-        if (!read->layer->knows_base)
+        if (!read->layer->root.table)
             return MSG_TABLE;
         if (!read->layer->base)
             return 0;
@@ -284,8 +389,12 @@ static uint16_t plan_request(struct snapshot_read *read)
 static bool read_go_on(struct snapshot_read *read)
 {
     read_detach(read);
-    read->tried = read->bad = read->n_rounds = 0;
-    read->began_ns = now_of(read->layer);
+    read->tried = read->bad = 0;
+    if (!read->checks_root) {
+        read->n_rounds = 0;
+        read->began_ns = now_of(read->layer);
+    }
+    read->checks_root = false;
     read->ask = plan_request(read);
     if (read->ask != 0)
         read_ask(read);
@@ -295,14 +404,16 @@ static bool read_go_on(struct snapshot_read *read)
 static void read_gone(struct snapshot_read *read)
 {
     MARK("reader: the snapshot is gone");
-    complain(read->layer, "it was deleted, so it cannot be read");
+    complain(read->layer, read->source->index == 0
+                              ? "it was deleted, so it cannot be read"
+                              : "it was deleted, or a recovered part of the volume has lost it");
     read_end(read, ENOENT);
 }
 
 static bool expects_answer(const struct snapshot_read *read, uint64_t now)
 {
     list_for_each(l, &read->attempts)
-        if (!is_silent(&read->layer->voter[container_of(l, struct attempt, of_read)->voter], now))
+        if (!is_silent(&read->source->voter[container_of(l, struct attempt, of_read)->voter], now))
             return true;
     return false;
 }
@@ -364,8 +475,49 @@ static uint32_t take_base(struct snapshot_reader *r, const struct msg *m)
         r->base = snapshot_reader_open(&r->options, base, NULL);
         r->base->depth = r->depth + 1;
     }
-    r->knows_base = true;
+    take_layout(r, &reply->membership.label);
+    if (!r->follower)
+        return DATA_BEHIND;
+    if (!r->root.table) {
+        r->root.table = table_copy(table_reply_table(reply));
+        r->epoch = reply->membership.label.epoch;
+    }
     return DATA_OK;
+}
+
+/* A member that has the epoch of the root's table is not merely behind if it lacks the snapshot. */
+static uint32_t take_table(struct source *s, const struct msg *m)
+{
+    const struct table_reply *reply = m->u.table_reply;
+    if (s->index == 0)
+        return take_base(s->reader, m);
+    if (m->type != MSG_TABLE_REPLY || reply->status != SOURCE_OK)
+        return DATA_BEHIND;
+    const struct snapshot_row *row =
+        table_find_id(table_reply_table(reply), &s->reader->root.ref.id);
+    if (!row)
+        return reply->membership.label.epoch >= s->reader->epoch ? DATA_GONE : DATA_BEHIND;
+    if (!s->table)
+        s->table = table_copy(table_reply_table(reply));
+    s->ref = row->ref;
+    return DATA_OK;
+}
+
+/* Takes the status from one group, or NULL if all its blocks count as changed data. */
+static void take_status(struct snapshot_read *read, const struct msg *m)
+{
+    struct row_status *s = &read->status;
+    MARK_IF(!m, "reader: a group cannot tell its changes");
+    if (!(m ? row_status_add(s, s->n_answered, m->u.block_status.extent, m->u.block_status.n)
+            : row_status_add_all(s, s->n_answered,
+                                 read->changed_after ? STATUS_EXTENT_CHANGED : 0)))
+        return;
+    uint32_t n;
+    struct status_extent *merged = row_status_merge(s, read->contents.most, &n);
+    contents_fill_status(&read->contents, read->range, merged, n);
+    read->next = read->range.block + read->range.nblocks;
+    free(merged);
+    row_status_free(s);
 }
 
 /* Adds a successful answer to the read's contents. Returns the answer's enum data_status. */
@@ -373,7 +525,8 @@ static uint32_t take_contents(struct snapshot_read *read, const struct msg *m, s
 {
     struct snapshot_reader *r = read->layer;
     struct block_range range = read->range;
-    struct group_range asked = layout_map(&r->layout, range);
+    struct group_range asked = read->to;
+    uint64_t older_slot;
     uint32_t status = answer_status(m);
     if (status != DATA_OK && status != DATA_CACHED)
         return status;
@@ -388,16 +541,17 @@ static uint32_t take_contents(struct snapshot_read *read, const struct msg *m, s
     }
     if (read->ask == MSG_READ)
         contents_fill_data(&read->contents, r->options.reactor->arena, range.block, m, payload);
-    else if (read->ask == MSG_BLOCK_STATUS)
-        contents_fill_status(&read->contents, range, m);
-    read->next = range.block + range.nblocks;
+    if (read->ask == MSG_BLOCK_STATUS)
+        take_status(read, read->changed_after && !find_older_slot(read, &older_slot) ? NULL : m);
+    else
+        read->next = range.block + range.nblocks;
     return DATA_OK;
 }
 
 static void read_bad(struct snapshot_read *read, unsigned voter)
 {
     read->bad |= 1u << voter;
-    if (read->bad != (1u << read->layer->membership.n_voters) - 1) {
+    if (read->bad != (1u << read->source->membership.n_voters) - 1) {
         read_ask(read);
     } else if (read->ask == MSG_READ && read->range.nblocks > 1) {
         /* Each block may be intact on a different replica. */
@@ -414,25 +568,30 @@ static void read_bad(struct snapshot_read *read, unsigned voter)
 static void on_answer(void *user, const struct rpc_result *result)
 {
     struct attempt *a = user;
-    struct snapshot_reader *r = a->reader;
+    struct source *s = a->source;
     struct snapshot_read *read = a->read;
     const struct msg *m = result->reply;
     unsigned i = a->voter;
     attempt_free(a);
     uint32_t status = DATA_BEHIND;
     if (!result->error) {
-        r->voter[i].silent_since_ns = now_of(r);
-        r->voter[i].is_unknown = m->type == MSG_NACK && m->u.holder.unknown;
+        s->voter[i].silent_since_ns = now_of(s->reader);
+        s->voter[i].is_unknown = m->type == MSG_NACK && m->u.holder.unknown;
         status = !read                    ? DATA_OK
-                 : read->ask == MSG_TABLE ? take_base(r, m)
+                 : read->ask == MSG_TABLE ? take_table(s, m)
                                           : take_contents(read, m, result->payload);
     }
     if (status == DATA_BEHIND)
-        r->voter[i].avoid_until_ns = now_of(r) + AVOID_NS;
-    if (r->voter[i].is_unknown)
-        snapshot_reader_look_again(r);
+        s->voter[i].avoid_until_ns = now_of(s->reader) + AVOID_NS;
+    if (s->voter[i].is_unknown)
+        source_look_again(s);
     if (!read)
         return;
+    /* A backup can then save the other groups. Reading the blocks of this group fails. */
+    if (status == DATA_GONE && s->index > 0 && read->contents.ask == MSG_BLOCK_STATUS) {
+        take_status(read, NULL);
+        status = DATA_OK;
+    }
     if (status == DATA_GONE)
         read_gone(read);
     else if (status == DATA_BAD)
@@ -452,11 +611,13 @@ struct snapshot_reader *snapshot_reader_open(const struct snapshot_reader_option
     struct snapshot_reader *r = calloc_must(1, sizeof *r);
     r->options = *o;
     r->snapshot = *snapshot;
-    r->layout = (struct layout){.root = snapshot->group};
+    r->root = (struct source){.reader = r,
+                              .group = snapshot->group,
+                              .ref = snapshot->snapshot,
+                              .attempts = LIST_INIT(r->root.attempts)};
     list_init(&r->reads);
-    list_init(&r->attempts);
     if (hint)
-        r->membership = *hint;
+        source_hint(&r->root, hint);
     return r;
 }
 
@@ -465,8 +626,13 @@ void snapshot_reader_close(struct snapshot_reader *r)
     while (r) {
         struct snapshot_reader *base = r->base;
         assert(list_empty(&r->reads));
-        cancel_attempts(r);
-        lookup_end(&r->lookup);
+        source_close(&r->root);
+        for (uint32_t i = 1; i < r->layout.n_groups; i++) {
+            if (r->follower[i])
+                source_close(r->follower[i]);
+            free(r->follower[i]);
+        }
+        free(r->follower);
         free(r);
         r = base;
     }
@@ -474,5 +640,5 @@ void snapshot_reader_close(struct snapshot_reader *r)
 
 const struct membership *snapshot_reader_membership(const struct snapshot_reader *r)
 {
-    return &r->membership;
+    return &r->root.membership;
 }

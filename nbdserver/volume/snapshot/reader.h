@@ -11,6 +11,7 @@
 #define QBD_NBDSERVER_VOLUME_SNAPSHOT_READER_H
 
 #include "base/rpc/rpc.h"
+#include "nbdserver/volume/common/row_status.h"
 #include "nbdserver/volume/snapshot/contents.h"
 
 struct snapshot_reader;
@@ -32,8 +33,8 @@ struct snapshot_read {
      */
     struct contents contents;
     /*
-     * For a BLOCK_STATUS, a slot other than 0 asks for changes: exactly the blocks that were
-     * written, zeroed or trimmed after this slot get STATUS_EXTENT_CHANGED.
+     * For a BLOCK_STATUS, a slot of the root other than 0 asks for changes: exactly the blocks that
+     * were written, zeroed or trimmed after this slot get STATUS_EXTENT_CHANGED.
      */
     uint64_t changed_after;
     uint64_t fail_after_ns; /* 0 selects the reader's time limit. */
@@ -47,10 +48,14 @@ struct snapshot_read {
     struct snapshot_reader *layer; /* The reader or base that is being asked. NULL when idle. */
     struct list link, attempts;
     struct timer timer;
-    uint16_t ask; /* The type of the current request, or 0 if the read is complete. */
+    uint16_t ask;          /* The type of the current request, or 0 if the read is complete. */
+    struct source *source; /* The group that is being asked. */
     struct block_range range;
+    struct group_range to;
+    struct row_status status; /* A BLOCK_STATUS asks one group of a row after the other. */
     uint64_t next, end; /* The layer was asked below `next`. No layer has data from `end` on. */
     bool by_block;
+    bool checks_root;    /* A follower does not answer, so the root is asked in between. */
     uint32_t tried, bad; /* Bit masks of the voters, for the current round of attempts. */
     uint32_t n_rounds;
     uint64_t began_ns;

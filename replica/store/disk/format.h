@@ -381,7 +381,7 @@ struct reclaim_record {
     uint64_t next_slot;   /* The pass for the deletions after the running pass began. */
 };
 
-#define GROUP_TAIL_RUNS 16u
+#define GROUP_TAIL_RUNS 8u
 #define GROUP_SINCE_NONE UINT64_MAX
 
 enum group_flags {

@@ -56,9 +56,9 @@ static void long_requests_without_data_are_shortened(void **state)
 
 static void a_single_group_keeps_the_block_numbers(void **state)
 {
-    struct layout layout = {.root = 7};
+    struct layout layout = layout_of(7, &(struct label){0});
     struct group_range to = layout_map(&layout, (struct block_range){FAR_BLOCK, UINT32_MAX});
-    assert_int_equal(to.group, 7);
+    assert_int_equal(layout_group(&layout, to.index), 7);
     assert_int_equal(to.block, FAR_BLOCK);
     assert_int_equal(to.nblocks, UINT32_MAX);
 }

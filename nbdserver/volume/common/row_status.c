@@ -1,0 +1,90 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See row_status.h. The time of a merge depends on the number of extents, and not on their length.
+ */
+#include "nbdserver/volume/common/row_status.h"
+
+#include <stdlib.h>
+
+#include "base/io/error.h"
+
+struct row_status row_status_new(const struct layout *l, struct block_range range)
+{
+    struct row_status s = {.row = layout_row_at(l, range.block), .range = range};
+    s.range.nblocks = (uint32_t)min_u64(range.nblocks, row_end(&s.row) - range.block);
+    s.n = row_split(&s.row, s.range, s.ask);
+    return s;
+}
+
+void row_status_free(struct row_status *s)
+{
+    for (uint32_t i = 0; i < s->n; i++)
+        free(s->extent[i]);
+    *s = (struct row_status){0};
+}
+
+bool row_status_add(struct row_status *s, uint32_t i, const struct status_extent *extent,
+                    uint32_t n)
+{
+    assert(i < s->n && !s->extent[i] && n > 0);
+    s->extent[i] = memcpy(calloc_must(n, sizeof *extent), extent, n * sizeof *extent);
+    s->n_extents[i] = n;
+    return ++s->n_answered == s->n;
+}
+
+bool row_status_add_all(struct row_status *s, uint32_t i, uint32_t flags)
+{
+    return row_status_add(s, i, &(struct status_extent){s->ask[i].nblocks, flags}, 1);
+}
+
+/* The rest of one group's answer. */
+struct cursor {
+    const struct status_extent *extent, *end;
+    uint64_t begin, block; /* The first block of *extent, and the first that is not merged yet. */
+};
+
+static void seek(struct cursor *c, uint64_t block)
+{
+    c->block = block;
+    while (c->extent < c->end && c->begin + c->extent->nblocks <= block)
+        c->begin += c->extent++->nblocks;
+}
+
+/* Returns the volume's first block at which some group may not have these flags. */
+static uint64_t end_of_run(const struct row_status *s, const struct cursor *all, uint32_t flags)
+{
+    uint64_t end = s->range.block + s->range.nblocks;
+    for (uint32_t i = 0; i < s->n; i++) {
+        const struct cursor *c = &all[i];
+        bool agrees = c->extent < c->end && c->extent->flags == flags;
+        uint64_t block = agrees ? c->begin + c->extent->nblocks : c->block;
+        end = min_u64(end, row_volume_block(&s->row, s->ask[i].index, block));
+    }
+    return end;
+}
+
+struct status_extent *row_status_merge(const struct row_status *s, uint32_t most, uint32_t *ret_n)
+{
+    struct status_extent *to = calloc_must(most, sizeof *to);
+    struct cursor all[LAYOUT_WIDTH_MAX];
+    uint32_t n = 0;
+    for (uint32_t i = 0; i < s->n; i++)
+        all[i] = (struct cursor){s->extent[i], s->extent[i] + s->n_extents[i], s->ask[i].block, 0};
+    for (uint64_t at = s->range.block, end; at < s->range.block + s->range.nblocks; at = end) {
+        const struct status_extent *here = NULL;
+        for (uint32_t i = 0; i < s->n; i++) {
+            seek(&all[i], row_blocks_before(&s->row, s->ask[i].index, at));
+            if (row_volume_block(&s->row, s->ask[i].index, all[i].block) == at &&
+                all[i].extent < all[i].end)
+                here = all[i].extent;
+        }
+        if (!here || (n == most && to[n - 1].flags != here->flags))
+            break;
+        if (n == 0 || to[n - 1].flags != here->flags)
+            to[n++].flags = here->flags;
+        end = end_of_run(s, all, here->flags);
+        to[n - 1].nblocks += (uint32_t)(end - at);
+    }
+    assert(n > 0);
+    *ret_n = n;
+    return to;
+}

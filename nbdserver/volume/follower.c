@@ -1,0 +1,381 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * The sessions of a volume's followers: how they are found, opened, confirmed and closed
+ * (docs/internals/wide.md#takeover-and-fencing).
+ *
+ * Invariants:
+ * - A session that is not confirmed has done nothing but start.
+ * - A session is closed only while no read, write or command needs it, unless the volume is fenced
+ *   or closed. It is freed from the tick, never inside one of its own callbacks.
+ */
+#include <stdlib.h>
+
+#include "base/util/mark.h"
+#include "nbdserver/volume/volume_internal.h"
+
+#define IDLE_DEFAULT_NS (300 * NS_PER_S)
+/* Beyond this number of open followers, those whose data no client uses close at once. */
+#define KEPT_OPEN_MAX 32u
+#define LOOKUP_INTERVAL_NS (500 * NS_PER_MS)
+#define LOOKUPS_PER_S 32u /* For the repeated lookups of a volume. Each may ask every disk. */
+
+static void wake(struct follower *f)
+{
+    if (list_empty(&f->work_link))
+        list_push_back(&f->volume->followers.work, &f->work_link);
+    f->volume->env.pump_again = true;
+}
+
+void follower_wake(struct group_session *g)
+{
+    if (g->owner)
+        wake(g->owner);
+}
+
+/* ---- opening ---- */
+
+void follower_hint(struct follower *f, const struct membership *hint)
+{
+    struct group_session *g = f->session;
+    if (hint->label.root != f->volume->root->id || !membership_is_valid(hint))
+        return;
+    if (!session_has_begun(g)) {
+        g->hint = *hint;
+        session_begin(g);
+        observer_restore(g, &f->stamps);
+    } else if (members_take_hint(g, hint)) {
+        session_retry(g);
+    }
+    session_pump_soon(g);
+}
+
+static void on_found(struct lookup *l)
+{
+    struct follower *f = container_of(l, struct follower, lookup);
+    MARK_IF(l->n_claims == 0, "wide: a follower is not found");
+    if (l->n_claims > 0)
+        follower_hint(f, &l->claim[0].found.membership);
+    f->asks_disks = !l->skips_managers; /* A manager may be out of date. */
+    lookup_end(l);
+}
+
+static void look_up(struct follower *f, uint64_t now)
+{
+    struct volume *v = f->volume;
+    if (f->lookup.reactor || now < f->next_lookup_ns)
+        return;
+    f->next_lookup_ns = now + LOOKUP_INTERVAL_NS + v->followers.n_lost * NS_PER_S / LOOKUPS_PER_S;
+    f->lookup = (struct lookup){.reactor = v->reactor,
+                                .rpc = v->options.rpc,
+                                .book = v->options.book,
+                                .request.group = f->group,
+                                .skips_managers = f->asks_disks,
+                                .done = on_found};
+    lookup_start(&f->lookup);
+}
+
+static void follower_free(struct follower *f)
+{
+    if (f)
+        free(f->hint);
+    free(f);
+}
+
+struct follower *follower_at(struct volume *v, uint32_t index)
+{
+    struct followers *all = &v->followers;
+    uint64_t group = layout_group(&v->layout, index);
+    assert(index > 0);
+    if (!all->by_index)
+        all->by_index = calloc_must(LAYOUT_GROUPS_MAX, sizeof(struct follower *));
+    struct follower *f = all->by_index[index];
+    if (f && f->group == group)
+        return f;
+    assert(!f || !f->session); /* Only a recovery of the root replaces a span. */
+    follower_free(f);
+    f = all->by_index[index] = realloc_must(NULL, sizeof *f);
+    *f = (struct follower){.volume = v,
+                           .index = index,
+                           .group = group,
+                           .work_link = LIST_INIT(f->work_link),
+                           .unconfirmed_link = LIST_INIT(f->unconfirmed_link)};
+    return f;
+}
+
+struct follower *follower_open(struct volume *v, uint32_t index)
+{
+    struct follower *f = follower_at(v, index);
+    if (f->session)
+        return f;
+    MARK_IF(f->was_confirmed, "wide: a follower opens again");
+    f->session = session_new(v->reactor, &v->env, &v->layout, index);
+    f->session->owner = f;
+    f->opened_ns = io_now(v->reactor);
+    f->next_lookup_ns = 0;
+    f->is_confirmed = f->drains = false;
+    list_push_back(&v->followers.open, &f->open_link);
+    v->followers.n_open++;
+    if (f->hint)
+        follower_hint(f, f->hint);
+    session_pump_soon(f->session);
+    return f;
+}
+
+struct group_session *volume_session(struct volume *v, uint32_t index, bool uses_data)
+{
+    if (index == 0)
+        return v->root;
+    struct follower *f = follower_open(v, index);
+    if (uses_data)
+        f->used_ns = io_iteration_now(v->reactor);
+    return f->session;
+}
+
+/* ---- confirming (W4) ---- */
+
+static void on_confirm_timer(struct timer *t)
+{
+    struct volume *v = container_of(t, struct volume, followers.confirm_timer);
+    session_step(v->root, (struct proposer_event){.type = PROPOSER_BEAT});
+}
+
+/* Beats are told apart by their send times, so the confirming beat leaves a moment later. */
+static void ask_for_confirmation(struct follower *f)
+{
+    struct volume *v = f->volume;
+    f->started_ns = io_now(v->reactor);
+    list_push_back(&v->followers.unconfirmed, &f->unconfirmed_link);
+    timer_set(v->reactor, &v->followers.confirm_timer, f->started_ns + 1);
+}
+
+static void confirm(struct volume *v)
+{
+    list_for_each_safe(l, &v->followers.unconfirmed) {
+        struct follower *f = container_of(l, struct follower, unconfirmed_link);
+        if (!proposer_is_confirmed(v->root->proposer, f->started_ns))
+            return;
+        list_remove(l);
+        f->is_confirmed = f->was_confirmed = v->followers.sweep_is_due = true;
+        wake(f);
+    }
+}
+
+/* ---- permissions ---- */
+
+bool follower_may(const struct group_session *g, enum session_act act)
+{
+    const struct follower *f = g->owner;
+    if (!f || !session_has_lease(f->volume->root))
+        return false;
+    const struct label *root = &f->volume->root->membership.label;
+    if (act == SESSION_LEASE)
+        return true;
+    if (!f->is_confirmed || label_is_newly_recovered(root))
+        return false;
+    if (act == SESSION_CHANGE)
+        return true;
+    /* A rollback reads the changes in the range of births that the follower notes. */
+    return !f->drains && !label_is_newly_recovered(&g->membership.label) &&
+           (root->job != LABEL_JOB_ROLLBACK || g->membership.label.epoch == root->epoch);
+}
+
+/* W9: from the proposal of an epoch, a follower gives no slot to data until it has that epoch. */
+static bool may_write(const struct follower *f)
+{
+    const struct proposer *root = f->volume->root->proposer;
+    const struct membership *latest = root->has_uncommitted ? &root->uncommitted : &root->committed;
+    bool has_epoch = f->session->membership.label.epoch == latest->label.epoch;
+    MARK_IF(!has_epoch && !list_empty(&f->session->writes.queue), "wide: writes wait for an epoch");
+    return has_epoch && follower_may(f->session, SESSION_READ) && !f->volume->client_list_is_new &&
+           !commands_block_writes(f->session);
+}
+
+void followers_drain(struct volume *v)
+{
+    list_for_each(l, &v->followers.open) {
+        struct follower *f = container_of(l, struct follower, open_link);
+        f->drains = !list_empty(&f->session->writes.inflight);
+        MARK_IF(f->drains, "wide: reads wait for the entries of former clients");
+    }
+}
+
+/* ---- the pump ---- */
+
+/* Returns false if the volume must be fenced. */
+static bool pump_session(struct follower *f)
+{
+    struct group_session *g = f->session;
+    if (g->hint.label.recoveries > g->recoveries) {
+        MARK("wide: a follower was recovered");
+        if (g->state.served)
+            return false;
+        session_restart(g);
+    }
+    if (g->links_are_stale)
+        members_update_links(g);
+    if (!session_pump(g))
+        return false;
+    if (g->state_changed)
+        session_update_state(g);
+    g->state_changed = false;
+    if (g->state.attached && !f->is_confirmed && list_empty(&f->unconfirmed_link))
+        ask_for_confirmation(f);
+    return !session_is_fenced(g);
+}
+
+static void pump_follower(struct follower *f)
+{
+    struct group_session *g = f->session;
+    struct volume *v = f->volume;
+    if (!session_has_begun(g)) {
+        look_up(f, io_now(v->reactor));
+    } else if (!pump_session(f)) {
+        MARK("wide: a follower fences the volume");
+        v->has_successor = true;
+        return;
+    }
+    write_chosen(g);
+    if (v->closing)
+        return;
+    f->drains &= !list_empty(&g->writes.inflight);
+    commands_answer_opens(g);
+    epoch_pump_follower(f);
+    if (may_write(f))
+        write_pump(g);
+    if (v->closing)
+        return;
+    read_pump(g);
+    volume_share_budget(v, g);
+    session_set_due_timer(g);
+    v->env.pump_again |= g->links_are_stale && session_has_begun(g);
+}
+
+/* Returns a number that changes whenever the root may allow its followers more. */
+static uint64_t root_condition(const struct volume *v)
+{
+    const struct group_session *root = v->root;
+    return (root->membership.slot + table_version(root->snapshot_table.copy)) << 4 |
+           (uint64_t)session_has_lease(root) << 3 | (uint64_t)root->proposer->has_uncommitted << 2 |
+           (uint64_t)(root->change.state == CHANGE_NONE) << 1 | v->client_list_is_new;
+}
+
+void followers_pump(struct volume *v)
+{
+    struct followers *all = &v->followers;
+    if (v->layout.n_groups == 1 || v->closing)
+        return;
+    uint64_t condition = root_condition(v);
+    if (condition != all->root_condition) {
+        all->root_condition = condition;
+        all->sweep_is_due = true;
+        list_for_each(l, &all->open)
+            wake(container_of(l, struct follower, open_link));
+    }
+    confirm(v);
+    bool pump_again = v->env.pump_again;
+    for (struct list *l; !v->has_successor && (l = list_pop_front(&all->work));) {
+        struct follower *f = container_of(l, struct follower, work_link);
+        v->env.pump_again = false;
+        pump_follower(f);
+        if (v->closing)
+            return;
+        if (v->env.pump_again)
+            wake(f);
+        pump_again |= v->env.pump_again;
+    }
+    v->env.pump_again = pump_again;
+    if (all->sweep_is_due && !v->has_successor)
+        epoch_sweep(v);
+}
+
+/* ---- closing (W5) ---- */
+
+static void follower_close(struct follower *f)
+{
+    struct group_session *g = f->session;
+    if (session_has_begun(g)) {
+        f->hint = realloc_must(f->hint, sizeof *f->hint);
+        *f->hint = g->hint;
+        observer_save(g, &f->stamps);
+    }
+    lookup_end(&f->lookup);
+    list_remove(&f->open_link);
+    list_remove(&f->work_link);
+    list_remove(&f->unconfirmed_link);
+    f->volume->followers.n_open--;
+    f->session = NULL;
+    g->owner = NULL;
+    session_stop(g);
+    volume_share_budget(f->volume, g);
+    session_close(g);
+}
+
+void followers_close(struct volume *v)
+{
+    struct followers *all = &v->followers;
+    while (!list_empty(&all->open))
+        follower_close(container_of(all->open.next, struct follower, open_link));
+    for (uint32_t i = 1; all->by_index && i < LAYOUT_GROUPS_MAX; i++) {
+        struct follower *f = all->by_index[i];
+        if (f) {
+            f->was_confirmed = false;
+            f->durable_epoch = f->noticed_recoveries = 0;
+        }
+    }
+    timer_cancel(v->reactor, &all->confirm_timer);
+    all->open_all_ns = 0;
+}
+
+/* A learner and a member that is behind learn from the beats what they lack. */
+static bool is_idle(const struct follower *f, uint64_t now)
+{
+    const struct volume *v = f->volume;
+    const struct group_session *g = f->session;
+    uint64_t idle_ns = v->options.follower_idle_ns ? v->options.follower_idle_ns : IDLE_DEFAULT_NS;
+    if (!session_is_idle(g) || g->membership.n_learners > 0 || epoch_needs(f, now) ||
+        (f->used_ns != 0 && now - f->used_ns < idle_ns))
+        return false;
+    return v->followers.n_open > KEPT_OPEN_MAX || now - f->opened_ns >= idle_ns;
+}
+
+bool followers_tick(struct volume *v)
+{
+    uint64_t now = io_now(v->reactor);
+    uint32_t n_lost = 0;
+    bool is_starting = false;
+    list_for_each_safe(l, &v->env.sessions) {
+        struct group_session *g = session_at(l);
+        struct follower *f = g->owner;
+        if (g->is_closed && list_empty(&g->commands.answered)) {
+            session_free(g);
+        } else if (f && is_idle(f, now)) {
+            MARK("wide: an idle follower closes");
+            follower_close(f);
+        } else if (f) {
+            is_starting |= !session_tick(g) && now - f->opened_ns < v->env.lease_ns;
+            g->state_changed = g->links_are_stale = true;
+            n_lost += g->state.needs_hint;
+            if (g->state.needs_hint)
+                look_up(f, now);
+            wake(f);
+        }
+    }
+    v->followers.n_lost = n_lost;
+    v->followers.sweep_is_due = true;
+    return is_starting;
+}
+
+void followers_init(struct volume *v)
+{
+    list_init(&v->followers.open);
+    list_init(&v->followers.work);
+    list_init(&v->followers.unconfirmed);
+    v->followers.confirm_timer.fn = on_confirm_timer;
+}
+
+void followers_free(struct volume *v)
+{
+    for (uint32_t i = 1; v->followers.by_index && i < LAYOUT_GROUPS_MAX; i++)
+        follower_free(v->followers.by_index[i]);
+    free(v->followers.by_index);
+}
