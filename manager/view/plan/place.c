@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The rules for a member's place, and the choice among legal disks.
- *
- * The choice is the emptier of two random candidates (Mitzenmacher, "The power of two choices in
- * randomized load balancing"). Always taking the emptiest disk would send every resync to it. */
+/* The rules for a member's place, and the placement of new groups. */
 #include <errno.h>
+#include <stdlib.h>
 
+#include "base/io/error.h"
+#include "base/proto/layout.h"
 #include "base/util/crc32c.h"
-#include "manager/view/plan/planner.h"
+#include "manager/view/plan/index.h"
 
 #define RANDOM_PROBES 8u
 #define RACKS_NEEDED 3u /* With fewer racks, one of them must have a majority. */
@@ -23,6 +23,8 @@ double plan_fill_percent(const struct plan_shard *s)
     if (s->limit_bytes > s->capacity_bytes)
         percent = at_least(percent, s->used_bytes + s->others_used_bytes,
                            s->capacity_bytes + s->others_capacity_bytes);
+    if (s->groups_max)
+        percent = at_least(percent, s->groups, s->groups_max);
     return s->regions_max ? at_least(percent, s->regions, s->regions_max) : percent;
 }
 
@@ -53,6 +55,12 @@ static uint32_t domain_of(const struct planner *p, enum domain domain, uint32_t 
     if (disk == PLAN_NONE)
         return PLAN_NONE;
     return domain == DOMAIN_HOST ? p->in->disks[disk].host : p->in->disks[disk].rack;
+}
+
+uint32_t place_domain(const struct planner *p, uint32_t disk)
+{
+    const struct plan_disk *d = &p->in->disks[disk];
+    return p->n_racks >= RACKS_NEEDED && d->rack != PLAN_NONE ? p->in->n_disks + d->rack : d->host;
 }
 
 /* Counts how many of the n other disks are in the same failure domain as `disk`. */
@@ -117,7 +125,8 @@ static bool has_member(const struct plan_group *g, uint32_t disk)
 bool place_has_room(const struct search *s, struct plan_shard shard)
 {
     shard.used_bytes += s->group->used_bytes;
-    return shard.groups < shard.groups_max && plan_fill_percent(&shard) < s->fill_max_percent;
+    shard.groups++;
+    return shard.groups <= shard.groups_max && plan_fill_percent(&shard) < s->fill_max_percent;
 }
 
 static enum fit fit_of_space(const struct planner *p, const struct search *s, uint32_t disk)
@@ -171,16 +180,15 @@ enum fit place_fit(const struct planner *p, const struct search *s, uint32_t dis
     return fit >= FIT_BUSY ? FIT_DRAINING : FIT_LEAVING;
 }
 
-/* Finds a random legal disk other than `except`. If a few probes fail, it looks at every disk.
+/* Finds a random legal disk. If a few probes fail, it looks at every disk.
  * If there is none, *ret is the disk that comes closest. */
-static enum fit find_candidate(struct planner *p, const struct search *s, uint32_t except,
-                               uint32_t *ret)
+static enum fit find_candidate(struct planner *p, const struct search *s, uint32_t *ret)
 {
     enum fit best = FIT_LEAVING;
     uint32_t n = p->in->n_disks, disk = 0;
     for (uint32_t i = 0; n > 0 && i < RANDOM_PROBES + n && best != FIT_OK; i++) {
         disk = i < RANDOM_PROBES ? planner_random(p, n) : (disk + 1) % n;
-        enum fit fit = disk == except ? FIT_LEAVING : place_fit(p, s, disk);
+        enum fit fit = place_fit(p, s, disk);
         /* The lowest index wins a tie, so that the status keeps naming the same disk. */
         if (fit > best || (fit == best && disk < *ret)) {
             best = fit;
@@ -190,29 +198,31 @@ static enum fit find_candidate(struct planner *p, const struct search *s, uint32
     return best;
 }
 
-static double expected_fill(const struct planner *p, const struct plan_group *g, uint32_t disk)
+/* Returns false if the disks that the search finds will not be used, or are a last resort. */
+static bool wants_best(const struct planner *p, const struct search *s)
 {
-    const struct plan_shard *shard = planner_shard(p, g, disk);
-    const struct shard_load *load = planner_load(p, g, disk);
-    uint64_t bytes = max_u64(shard->used_bytes + load->arriving_bytes, load->weight_bytes);
-    return (double)bytes / (double)shard->capacity_bytes;
+    return !p->only_checks && !s->tolerated &&
+           (!s->resyncs || planner_source(p, s->group) != PLAN_NONE);
 }
 
 enum fit place_choose(struct planner *p, struct search *s, struct plan_step *step)
 {
-    while (s->kept.n < s->n_voters) {
-        uint32_t first = PLAN_NONE, second = PLAN_NONE;
-        enum fit fit = find_candidate(p, s, PLAN_NONE, &first);
-        if (fit != FIT_OK && s->n_avoided == 0 && fit > p->obstacle.fit)
-            p->obstacle = (struct plan_obstacle){fit, first};
-        if (fit != FIT_OK)
-            return fit;
-        if (!s->tolerated && find_candidate(p, s, first, &second) == FIT_OK &&
-            expected_fill(p, s->group, second) < expected_fill(p, s->group, first))
-            first = second;
-        s->kept.disk[s->kept.n++] = step->add[step->n_add++] = first;
+    const struct search start = *s;
+    enum fit fit = FIT_OK;
+    while (fit == FIT_OK && s->kept.n < s->n_voters) {
+        uint32_t disk = PLAN_NONE;
+        fit = find_candidate(p, s, &disk);
+        if (fit == FIT_OK)
+            s->kept.disk[s->kept.n++] = disk;
+        else if (s->n_avoided == 0 && fit > p->obstacle.fit)
+            p->obstacle = (struct plan_obstacle){fit, disk};
     }
-    return FIT_OK;
+    if (s->kept.n > start.kept.n && wants_best(p, s) && !choose_best(p, &start, &s->kept) &&
+        fit == FIT_OK)
+        fit = FIT_BUSY;
+    for (unsigned i = start.kept.n; i < s->kept.n; i++)
+        step->add[step->n_add++] = s->kept.disk[i];
+    return fit;
 }
 
 /* A clone is the way back to a snapshot if the disks have no room for a rollback. */
@@ -221,29 +231,93 @@ unsigned plan_fill_max_percent(const struct plan_group *g)
     return g->is_new_clone ? FILL_NO_HEALING_PERCENT : FILL_NO_VOLUMES_PERCENT;
 }
 
-int plan_place(const struct plan_input *in, const struct plan_group *g,
-               uint32_t ret_disk[MEMBERS_MAX])
+static int place_group(struct planner *p, const struct plan_group *g,
+                       uint32_t ret_disk[MEMBERS_MAX])
 {
-    struct planner p;
     struct plan_step step = {0};
     struct search s = {
         .group = g, .n_voters = g->n_wanted, .fill_max_percent = plan_fill_max_percent(g)};
     assert(g->n_wanted <= MEMBERS_MAX);
-    planner_init(&p, in);
-    enum fit fit = place_choose(&p, &s, &step);
+    enum fit fit = place_choose(p, &s, &step);
     /* The group starts degraded, and heals when those disks are back. */
     bool has_majority = has_quorum(g->n_wanted, step.n_add);
     for (s.tolerated = FIT_MAINTENANCE; has_majority && fit != FIT_OK && s.tolerated >= FIT_DOWN;
          s.tolerated--)
-        fit = place_choose(&p, &s, &step);
+        fit = place_choose(p, &s, &step);
     /* A dead disk that was emptied comes last, because a voter makes it count for the guards. */
     s.tolerated = FIT_DOWN;
     s.tolerates_emptied = true;
     if (has_majority && fit != FIT_OK)
-        fit = place_choose(&p, &s, &step);
-    planner_free(&p);
+        fit = place_choose(p, &s, &step);
     if (fit != FIT_OK)
         return fit >= FIT_NO_ROOM ? -ENOSPC : -ENODEV;
     memcpy(ret_disk, step.add, step.n_add * sizeof step.add[0]);
     return 0;
+}
+
+int plan_place(const struct plan_input *in, const struct plan_group *g,
+               uint32_t ret_disk[MEMBERS_MAX])
+{
+    struct planner p;
+    planner_init(&p, in);
+    int err = place_group(&p, g, ret_disk);
+    planner_free(&p);
+    return err;
+}
+
+static void count_new_group(struct planner *p, struct placement *placement, const uint32_t *disks)
+{
+    const struct plan_group *g = placement->group;
+    struct disk_set set = {.n = g->n_wanted};
+    for (unsigned i = 0; i < set.n; i++) {
+        set.disk[i] = disks[i];
+        if (!planner_is_up(p, disks[i]))
+            continue;
+        planner_load(p, g, disks[i])->weight_bytes += planner_weight(g);
+        planner_load(p, g, disks[i])->arriving_groups++;
+        p->totals.expected_bytes += (double)planner_weight(g);
+    }
+    index_set_disks(p, placement, set);
+}
+
+/* Returns true if the number of its groups keeps the closest disk from taking this one. */
+static bool lacks_groups(const struct planner *p, const struct plan_group *g)
+{
+    const struct plan_shard *s = planner_shard(p, g, p->obstacle.disk);
+    uint32_t n = s->groups + planner_load(p, g, p->obstacle.disk)->arriving_groups + 1;
+    return at_least(0, n, s->groups_max) >= plan_fill_max_percent(g);
+}
+
+int plan_place_span(const struct plan_input *in, const struct membership *root,
+                    uint32_t (*ret_disk)[MEMBERS_MAX])
+{
+    struct layout l = layout_of(0, &root->label);
+    const struct layout_span *span = &l.span[l.n_spans - 1];
+    struct {
+        struct plan_group group;
+        struct placement *placement;
+    } *added = calloc_must(span->n_groups, sizeof *added);
+    struct planner p;
+    int err = 0;
+    planner_init(&p, in);
+    p.n_new_groups = span->n_groups;
+    index_build(&p);
+    for (uint32_t i = 0; i < span->n_groups; i++) {
+        plan_describe(&added[i].group, span->first_group + i, root);
+        added[i].group.volume = l.span[0].first_group;
+        added[i].group.n_wanted = root->label.n_replicas;
+        added[i].group.is_new_clone = l.n_spans == 1 && (root->label.flags & LABEL_CLONE);
+        added[i].placement = index_add(&p, &added[i].group);
+    }
+    for (uint32_t i = 0; i < span->n_groups && err == 0; i++) {
+        p.obstacle = (struct plan_obstacle){FIT_LEAVING, PLAN_NONE};
+        err = place_group(&p, &added[i].group, ret_disk[i]);
+        if (err == 0)
+            count_new_group(&p, added[i].placement, ret_disk[i]);
+        else if (err == -ENOSPC && lacks_groups(&p, &added[i].group))
+            err = -EMFILE;
+    }
+    planner_free(&p);
+    free(added);
+    return err;
 }

@@ -85,6 +85,8 @@ static uint64_t cost_of_retiring(const struct planner *p, const struct plan_grou
     cost = cost << 1 | (racks > conflicts(p, g, 0));
     cost = cost << 8 | should_leave;
     cost = cost << 8 | racks;
+    cost = cost << 1 |
+           (g->n_learners > 0 && g->memory.rebalances && disk_set_has(&set, g->memory.freed_disk));
     return cost << 32 | fill;
 }
 
@@ -149,8 +151,7 @@ static enum plan_reason continue_move(struct planner *p, const struct plan_group
     if (retire > 0) {
         unsigned voter = (unsigned)__builtin_ctz((unsigned)retire);
         step.reason = reason_for_leaving(p, g, voter);
-        if (planner_is_up(p, g->voter[voter].disk))
-            planner_load(p, g, g->voter[voter].disk)->leaving_bytes += g->used_bytes;
+        planner_count_leaving(p, g, g->voter[voter].disk);
     }
     for (unsigned i = 0; i < g->n_learners; i++)
         if (learner_cannot_finish(p, g, &g->learner[i]))
@@ -290,12 +291,6 @@ static uint64_t urgency_rank(const struct plan_group *g)
     return copies < voters_wanted(g) ? copies : MEMBERS_MAX + (g->has_move ? 0u : 1u);
 }
 
-static int compare_u64(const void *a, const void *b)
-{
-    uint64_t x = *(const uint64_t *)a, y = *(const uint64_t *)b;
-    return (x > y) - (x < y);
-}
-
 void plan(const struct plan_input *in, struct plan_output *ret)
 {
     struct planner p;
@@ -306,7 +301,7 @@ void plan(const struct plan_input *in, struct plan_output *ret)
     for (uint32_t i = 0; i < in->n_groups; i++)
         if (planner_has_majority(&in->groups[i]) && needs_attention(&p, &in->groups[i]))
             queue[n++] = urgency_rank(&in->groups[i]) << 32 | i;
-    qsort(queue, n, sizeof *queue, compare_u64);
+    qsort(queue, n, sizeof *queue, planner_compare_u64);
 
     bool healing = false, moving = false;
     p.out.unplaced = calloc_must(n, sizeof *p.out.unplaced);
@@ -338,6 +333,7 @@ struct plan_memory plan_remember(const struct plan_group *g, const struct plan_s
     if (step->n_add > 0) {
         m.is_stalled = false;
         m.frees_disk = step->reason == PLAN_ROOM;
+        m.rebalances = step->reason == PLAN_REBALANCE;
         m.freed_disk = step->from;
     }
     if (step->promote)
@@ -373,6 +369,7 @@ enum plan_guard plan_foresee(const struct plan_input *in, struct plan_outlook *r
 {
     struct planner p;
     planner_init(&p, in);
+    p.only_checks = true;
     enum plan_guard guard = p.out.guard;
     for (const struct plan_group *g = in->groups; g < in->groups + in->n_groups; g++) {
         for (unsigned i = 0; i < g->n_voters; i++) {
@@ -420,6 +417,7 @@ const char *plan_check_move(const struct plan_input *in, const struct plan_group
     /* Healing may use the disk of a failed voter again, but a move has to leave that disk. */
     settled.voter[voter].state = PLAN_MEMBER_COMPLETE;
     planner_init(&p, in);
+    p.only_checks = true;
     enum fit fit = find_learners(&p, &settled, 1u << voter, g->n_voters,
                                  &(struct plan_step){.reason = PLAN_MOVE});
     plan_output_free(&p.out);

@@ -13,7 +13,8 @@
 #define PLAN_SHARDS_MAX 16u
 #define PLAN_MOVES_INTO_DISK 2u
 #define PLAN_MOVES_FROM_DISK 4u
-/* The fill of a shard, in percent of its blocks or of its region rows. */
+#define PLAN_COPYSETS_PER_DISK 32u
+/* The fill of a shard, in percent of its blocks, of its region rows or of its groups. */
 #define FILL_WARNING_PERCENT 70u
 #define FILL_NO_VOLUMES_PERCENT 85u
 #define FILL_NO_HEALING_PERCENT 90u
@@ -73,6 +74,7 @@ struct plan_member {
 struct plan_memory {
     bool is_stalled; /* The present move has passed its deadline. */
     bool frees_disk; /* The present move has the reason PLAN_ROOM, and leaves `freed_disk`. */
+    bool rebalances; /* Likewise, with the reason PLAN_REBALANCE. */
     uint8_t n_avoided;
     uint32_t freed_disk;
     uint32_t avoided[PLAN_AVOIDED_MAX]; /* The targets of failed moves, the newest first. */
@@ -80,11 +82,13 @@ struct plan_memory {
 
 struct plan_group {
     uint64_t id;
-    uint64_t size_bytes, used_bytes;
-    uint32_t class_id; /* The class of the disks that it may use, or 0 for all. */
-    bool is_catalog;   /* The planner chooses its number of voters: 1, 3 or 5. */
-    bool busy;         /* A command is under way, or the reports are stale. It gets no step. */
-    uint8_t n_wanted;  /* The number of voters that the operator wants. */
+    uint64_t volume; /* The id of its root. With 0, the group is related to no other. */
+    uint64_t size_bytes, used_bytes; /* Of this group alone, also in a root. */
+    uint32_t row;                    /* The index of the first group of its row. */
+    uint32_t class_id;               /* The class of the disks that it may use, or 0 for all. */
+    bool is_catalog;                 /* The planner chooses its number of voters: 1, 3 or 5. */
+    bool busy;        /* A command is under way, or the reports are stale. It gets no step. */
+    uint8_t n_wanted; /* The number of voters that the operator wants. */
     uint8_t n_voters, n_learners, n_leftovers;
     struct plan_member voter[MEMBERS_MAX], learner[MEMBERS_MAX];
     /* Disks with a member that is not listed or has failed. They cannot take another member. */
@@ -125,7 +129,7 @@ struct plan_step {
     uint8_t promote; /* These learners become voters. */
     uint8_t unlist;  /* These learners leave. */
     uint8_t retire;  /* These voters leave. */
-    uint32_t from;   /* With PLAN_ROOM and a new learner: the disk that needs the room. */
+    uint32_t from;   /* The disk that a new move for PLAN_ROOM or PLAN_REBALANCE leaves. */
 };
 
 /* Why a disk cannot take a member. A later value is closer to success. */
@@ -167,6 +171,10 @@ struct plan_output {
     bool rebalancing;
 };
 
+/* Sets id, volume, row, size_bytes and class_id from the group's own valid membership. Only the
+ * root's label has the class, so the caller must then set the class_id of a follower. */
+void plan_describe(struct plan_group *g, uint64_t id, const struct membership *m);
+
 /* Computes the next steps. Release *ret with plan_output_free(). */
 void plan(const struct plan_input *in, struct plan_output *ret);
 void plan_output_free(struct plan_output *out);
@@ -179,6 +187,32 @@ struct plan_memory plan_remember(const struct plan_group *g, const struct plan_s
  * - -ENOSPC: too few of those disks have room. */
 MUST_USE int plan_place(const struct plan_input *in, const struct plan_group *g,
                         uint32_t ret_disk[MEMBERS_MAX]);
+
+/* The preferred sizes of groups, in chunks of 1 MiB. Each is at least 1. */
+struct span_bounds {
+    uint32_t single_chunks;    /* A volume up to this size has one group. */
+    uint32_t group_min_chunks; /* Small shards lower it. */
+    uint32_t group_max_chunks; /* It yields if the volume or the shards run out of groups. */
+};
+#define SPAN_BOUNDS_DEFAULT ((struct span_bounds){1u << 10, 16u << 10, 128u << 10})
+
+/* Computes the span with which a volume reaches size_blocks (W2). The size must exceed what the
+ * spans of `root` cover. A label without spans stands for a new volume. The function also reads
+ * the label's n_replicas and disk_class, and the input's disks. The caller sets ret->first_group.
+ * Returns 0, or -EFBIG if the size exceeds plan_size_max_blocks(). */
+MUST_USE int plan_span(const struct plan_input *in, struct span_bounds bounds,
+                       const struct label *root, uint64_t size_blocks, struct span *ret);
+/* Returns the size to which the volume can grow: almost 256 TiB if it has no span yet. */
+uint64_t plan_size_max_blocks(const struct label *root);
+
+/* Chooses the disks for all groups of the LAST span of `root`, which already has the new span with
+ * its first_group, and the new size. The label gives n_replicas, the class and LABEL_CLONE. The
+ * input should have all existing groups. ret_disk has an element for each group of the span, and
+ * is undefined after a failure. Returns the results of plan_place(), or:
+ * - -EMFILE: the disks have room, but their shards cannot hold that many more groups. */
+MUST_USE int plan_place_span(const struct plan_input *in, const struct membership *root,
+                             uint32_t (*ret_disk)[MEMBERS_MAX]);
+
 /* Checks the operator's move in g. Returns NULL, or a static phrase that says what prevents it. */
 const char *plan_check_move(const struct plan_input *in, const struct plan_group *g);
 
@@ -193,7 +227,7 @@ enum plan_guard plan_foresee(const struct plan_input *in, struct plan_outlook *r
 
 /* Returns 0 for NULL and for "". */
 uint32_t plan_class_id(const char *name);
-/* Returns how full a shard is, from 0 to 100, in blocks or in region rows. */
+/* Returns how full a shard is, from 0 to 100, in blocks, in region rows or in groups. */
 double plan_fill_percent(const struct plan_shard *s);
 /* Returns the fill from which plan_place() passes over a disk. */
 unsigned plan_fill_max_percent(const struct plan_group *g);

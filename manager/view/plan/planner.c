@@ -6,6 +6,7 @@
 #include <stdlib.h>
 
 #include "base/io/error.h"
+#include "manager/view/plan/index.h"
 
 #define MASS_FAILURE_PERCENT 10u
 
@@ -14,6 +15,12 @@ uint32_t planner_random(struct planner *p, uint32_t below)
 {
     p->random = p->random * UINT64_C(6364136223846793005) + UINT64_C(1442695040888963407);
     return (uint32_t)((p->random >> 32) * below >> 32);
+}
+
+int planner_compare_u64(const void *a, const void *b)
+{
+    uint64_t x = *(const uint64_t *)a, y = *(const uint64_t *)b;
+    return (x > y) - (x < y);
 }
 
 bool planner_is_up(const struct planner *p, uint32_t disk)
@@ -53,10 +60,31 @@ uint32_t planner_source(const struct planner *p, const struct plan_group *g)
     return best;
 }
 
+uint32_t planner_drop_busy(const struct planner *p, uint32_t *disks, uint32_t n)
+{
+    for (uint32_t i = n; i-- > 0;)
+        if (p->load[disks[i]].moves_into >= PLAN_MOVES_INTO_DISK)
+            disks[i] = disks[--n];
+    return n;
+}
+
+uint64_t planner_weight(const struct plan_group *g)
+{
+    return max_u64(g->used_bytes, g->size_bytes / 4);
+}
+
+void planner_count_leaving(struct planner *p, const struct plan_group *g, uint32_t disk)
+{
+    if (!planner_is_up(p, disk))
+        return;
+    planner_load(p, g, disk)->leaving_bytes += g->used_bytes;
+    planner_load(p, g, disk)->leaving_groups++;
+}
+
 static void count_member(struct planner *p, const struct plan_group *g, uint32_t disk)
 {
     if (planner_is_up(p, disk))
-        planner_load(p, g, disk)->weight_bytes += max_u64(g->used_bytes, g->size_bytes / 4);
+        planner_load(p, g, disk)->weight_bytes += planner_weight(g);
 }
 
 /* The data that a learner already has is counted twice, which errs on the safe side. */
@@ -96,8 +124,7 @@ static void count_group(struct planner *p, const struct plan_group *g)
             count_resync(p, g, m->disk);
     }
     for (unsigned i = 0; i < g->n_leftovers; i++)
-        if (planner_is_up(p, g->leftover[i]))
-            planner_load(p, g, g->leftover[i])->leaving_bytes += g->used_bytes;
+        planner_count_leaving(p, g, g->leftover[i]);
 }
 
 void planner_add_step(struct planner *p, const struct plan_group *g, struct plan_step step)
@@ -114,6 +141,10 @@ void planner_add_step(struct planner *p, const struct plan_group *g, struct plan
         count_member(p, g, step.add[i]);
         count_resync(p, g, step.add[i]);
     }
+    if (step.n_add > 0) {
+        index_build(p);
+        index_note_step(p, &step);
+    }
 }
 
 void planner_add_move(struct planner *p, const struct plan_group *g, enum plan_reason reason,
@@ -121,7 +152,7 @@ void planner_add_move(struct planner *p, const struct plan_group *g, enum plan_r
 {
     planner_add_step(p, g,
                      (struct plan_step){.reason = reason, .n_add = 1, .add = {to}, .from = from});
-    planner_load(p, g, from)->leaving_bytes += g->used_bytes;
+    planner_count_leaving(p, g, from);
 }
 
 /* A dead disk whose replicas were all replaced is no part of a later failure. */
@@ -180,10 +211,19 @@ void planner_init(struct planner *p, const struct plan_input *in)
     if (many_disks_are_away(p))
         p->out.guard = PLAN_GUARD_MANY_DISKS;
     survey_racks(p);
+    p->shuffled = calloc_must(in->n_disks, sizeof *p->shuffled);
+    p->targets_in_domain = calloc_must(in->n_disks, 2 * sizeof *p->targets_in_domain);
+    for (uint32_t d = 0; d < in->n_disks; d++) {
+        p->shuffled[d] = d;
+        p->targets_in_domain[place_domain(p, d)] += planner_is_target(p, d);
+    }
 }
 
 void planner_free(struct planner *p)
 {
+    index_free(p);
+    free(p->shuffled);
+    free(p->targets_in_domain);
     free(p->load);
     free(p->has_step);
 }

@@ -11,13 +11,19 @@ struct shard_load {
     uint64_t weight_bytes;
     /* What the moves under way, and those planned so far, will bring and take. */
     uint64_t arriving_bytes, leaving_bytes;
-    uint32_t arriving_groups;
+    uint32_t arriving_groups, leaving_groups;
 };
 
 struct disk_load {
     uint32_t moves_into, moves_from;
     bool has_voters;
     struct shard_load shard[PLAN_SHARDS_MAX];
+};
+
+/* Sums over the disks that may receive members of a class. */
+struct class_totals {
+    uint32_t class_id, n_disks;
+    double capacity_bytes, free_bytes, expected_bytes;
 };
 
 struct planner {
@@ -31,6 +37,12 @@ struct planner {
     struct plan_obstacle obstacle; /* The closest miss of the searches for the present group. */
     bool makes_room;               /* A move with the reason PLAN_ROOM is under way. */
     uint64_t n_visits;
+    bool only_checks;      /* The caller asks whether a place exists, and not for the best one. */
+    uint32_t n_new_groups; /* Those of the span that is being placed. */
+    struct plan_index *index;    /* See index.h. */
+    struct class_totals totals;  /* Of the class that was used last. */
+    uint32_t *shuffled;          /* All disks, in any order. */
+    uint32_t *targets_in_domain; /* The disks that may receive members, by place_domain(). */
 };
 
 /* The disks of a group's voters after a change. */
@@ -39,11 +51,24 @@ struct disk_set {
     uint32_t disk[2 * MEMBERS_MAX];
 };
 
+static inline bool disk_set_has(const struct disk_set *set, uint32_t disk)
+{
+    for (unsigned i = 0; i < set->n; i++)
+        if (set->disk[i] == disk)
+            return true;
+    return false;
+}
+
 /* ---- planner.c ---- */
 
 void planner_init(struct planner *p, const struct plan_input *in);
 void planner_free(struct planner *p);
 uint32_t planner_random(struct planner *p, uint32_t below);
+int planner_compare_u64(const void *a, const void *b);
+/* Returns what the group adds to shard_load.weight_bytes. */
+uint64_t planner_weight(const struct plan_group *g);
+/* Notes that the group's member will leave the disk. */
+void planner_count_leaving(struct planner *p, const struct plan_group *g, uint32_t disk);
 /* These functions return the shard that has or would get the group. The disk must be up. */
 const struct plan_shard *planner_shard(const struct planner *p, const struct plan_group *g,
                                        uint32_t disk);
@@ -54,6 +79,8 @@ bool planner_is_target(const struct planner *p, uint32_t disk);
 /* Returns the complete voter's disk with the fewest resyncs, or PLAN_NONE if all are at the limit.
  */
 uint32_t planner_source(const struct planner *p, const struct plan_group *g);
+/* Removes the disks that may start no further resync from the list. Returns its new length. */
+uint32_t planner_drop_busy(const struct planner *p, uint32_t *disks, uint32_t n);
 /* Returns true if a majority of the voters is complete. */
 bool planner_has_majority(const struct plan_group *g);
 /* Appends the step, and counts its new learners against the limits. */
@@ -78,6 +105,8 @@ struct search {
 /* Returns the search for the successor of a voter. */
 struct search place_successor(const struct plan_group *g, unsigned voter,
                               unsigned fill_max_percent);
+/* Returns a number below 2 * n_disks for the disk's rack, or for its host if racks do not count. */
+uint32_t place_domain(const struct planner *p, uint32_t disk);
 bool place_suits_class(const struct planner *p, uint32_t class_id, uint32_t disk);
 bool place_has_room(const struct search *s, struct plan_shard shard);
 /* Returns the disks of the voters that are not in `without`, and those of the learners. */
@@ -90,6 +119,16 @@ enum fit place_fit(const struct planner *p, const struct search *s, uint32_t dis
 /* Chooses disks until s->kept has s->n_voters, and stores them in step->add. Returns FIT_OK, or the
  * best fit of any disk for the member that found no place. */
 enum fit place_choose(struct planner *p, struct search *s, struct plan_step *step);
+
+/* ---- choose.c ---- */
+
+/* Replaces *disks, which is a legal extension of s->kept, with the best one of the same size.
+ * Returns false if the move should wait for a disk that has other moves. */
+bool choose_best(struct planner *p, const struct search *s, struct disk_set *disks);
+/* Returns true if these disks should not form another copyset. It needs the index. */
+bool choose_has_enough_copysets(const struct planner *p, const struct disk_set *disks);
+/* Returns true if the group should stay with the others of its volume, which has one copy. */
+bool choose_packs(struct planner *p, const struct plan_group *g);
 
 /* ---- room.c ---- */
 

@@ -123,6 +123,7 @@ static bool stays_above(const struct planner *p, const struct plan_group *g, uin
         uint64_t *used = l == own ? &shard.used_bytes : &shard.others_used_bytes;
         *used -= min_u64(*used, l->leaving_bytes);
     }
+    shard.groups -= (uint32_t)min_u64(shard.groups, own->leaving_groups);
     return plan_fill_percent(&shard) >= threshold;
 }
 
@@ -134,20 +135,20 @@ static void relieve_voter(struct planner *p, struct relief *r, const struct plan
         g->voter[voter].state == PLAN_MEMBER_PROTECTED || !stays_above(p, g, from, r->threshold) ||
         !may_move(p, g) || planner_source(p, g) == PLAN_NONE)
         return;
-    /* An empty volume frees nothing, but it cannot grow on a full disk. */
-    if (g->used_bytes == 0 && r->threshold < FILL_NO_HEALING_PERCENT)
+    /* An empty group frees no space, but it cannot grow on a full disk. */
+    const struct plan_shard *shard = planner_shard(p, g, from);
+    bool helps = g->used_bytes > 0 || 100 * shard->groups >= r->threshold * shard->groups_max;
+    if (r->threshold < FILL_NO_HEALING_PERCENT && (!helps || choose_packs(p, g)))
         return;
     struct search s = place_successor(g, voter, r->threshold);
-    uint32_t first = planner_random(p, r->n_targets);
-    for (uint32_t i = 0; i < r->n_targets; i++) {
-        uint32_t *to = &r->targets[(first + i) % r->n_targets];
-        if (place_fit(p, &s, *to) != FIT_OK)
-            continue;
-        planner_add_move(p, g, PLAN_ROOM, from, *to);
-        if (p->load[*to].moves_into == PLAN_MOVES_INTO_DISK)
-            *to = r->targets[--r->n_targets];
+    struct plan_step step = {0};
+    bool has_target = false;
+    for (uint32_t i = 0; i < r->n_targets && !has_target; i++)
+        has_target = place_fit(p, &s, r->targets[i]) == FIT_OK;
+    if (!has_target || place_choose(p, &s, &step) != FIT_OK)
         return;
-    }
+    planner_add_move(p, g, PLAN_ROOM, from, step.add[0]);
+    r->n_targets = planner_drop_busy(p, r->targets, r->n_targets);
 }
 
 /* Returns true if any shard is above the threshold. */

@@ -1,0 +1,173 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See index.h. */
+#include "manager/view/plan/index.h"
+
+#include <stdlib.h>
+
+#include "base/io/error.h"
+
+struct bucket {
+    struct placement *placements[RELATIONS];
+    struct copyset *copysets;
+};
+
+struct plan_index {
+    struct placement *placements; /* Those of the input's groups are first, in their order. */
+    struct bucket *buckets;
+    uint32_t n_placements, cap;
+    struct copysets of_disk[];
+};
+
+static uint64_t mix(uint64_t x)
+{
+    x = (x + 1) * UINT64_C(0x9e3779b97f4a7c15);
+    return (x ^ x >> 32) * UINT64_C(0x9e3779b97f4a7c15);
+}
+
+static struct bucket *bucket_of(const struct plan_index *x, uint64_t hash)
+{
+    return &x->buckets[(hash >> 32) * x->cap >> 32];
+}
+
+/* ---- volumes and rows ---- */
+
+static struct placement **chain_of(const struct plan_index *x, const struct plan_group *g,
+                                   enum relation relation)
+{
+    uint64_t key = g->volume + (relation == SAME_ROW ? g->row : 0);
+    return &bucket_of(x, mix(key))->placements[relation];
+}
+
+struct placement *index_add(struct planner *p, const struct plan_group *g)
+{
+    assert(p->index->n_placements < p->index->cap);
+    struct placement *placement = &p->index->placements[p->index->n_placements++];
+    placement->group = g;
+    for (enum relation r = 0; r < RELATIONS && g->volume != 0; r++) {
+        struct placement **chain = chain_of(p->index, g, r);
+        placement->next[r] = *chain;
+        *chain = placement;
+    }
+    return placement;
+}
+
+const struct placement *index_next(const struct planner *p, const struct plan_group *g,
+                                   enum relation relation, const struct placement *previous)
+{
+    const struct placement *o =
+        previous ? previous->next[relation] : *chain_of(p->index, g, relation);
+    while (o && (o->group->volume != g->volume || o->group->id == g->id ||
+                 (relation == SAME_ROW && o->group->row != g->row)))
+        o = o->next[relation];
+    return o;
+}
+
+/* ---- copysets ---- */
+
+static bool includes(const struct disk_set *set, const struct disk_set *subset)
+{
+    for (unsigned i = subset->n; i-- > 0;)
+        if (!disk_set_has(set, subset->disk[i]))
+            return false;
+    return true;
+}
+
+bool copyset_suits(const struct copyset *c, const struct search *s)
+{
+    return c->n_voters == s->n_voters && includes(&c->disks, &s->kept);
+}
+
+const struct copysets *index_copysets(const struct planner *p, uint32_t disk)
+{
+    static const struct copysets none;
+    return disk == PLAN_NONE ? &none : &p->index->of_disk[disk];
+}
+
+static void append(struct copysets *list, struct copyset *c)
+{
+    if (list->n == list->cap) {
+        list->cap = 2 * list->cap + PLAN_COPYSETS_PER_DISK;
+        list->at = realloc_must(list->at, list->cap * sizeof(struct copyset *));
+    }
+    list->at[list->n++] = c;
+}
+
+static struct copyset *find_or_add_copyset(struct plan_index *x, const struct disk_set *disks)
+{
+    uint64_t hash = 0;
+    for (unsigned i = 0; i < disks->n; i++)
+        hash += mix(disks->disk[i]);
+    struct bucket *bucket = bucket_of(x, hash);
+    for (struct copyset *c = bucket->copysets; c; c = c->next)
+        if (c->disks.n == disks->n && includes(&c->disks, disks))
+            return c;
+    struct copyset *c = calloc_must(1, sizeof *c);
+    /* The number of voters is odd, so an even set includes a disk that the group leaves. */
+    *c = (struct copyset){*disks, .n_voters = (disks->n - 1) | 1, .next = bucket->copysets};
+    bucket->copysets = c;
+    for (unsigned i = 0; i < disks->n; i++)
+        if (disks->disk[i] != PLAN_NONE)
+            append(&x->of_disk[disks->disk[i]], c);
+    return c;
+}
+
+void index_set_disks(struct planner *p, struct placement *placement, struct disk_set disks)
+{
+    placement->disks = disks;
+    if (disks.n >= 3)
+        find_or_add_copyset(p->index, &disks)->weight_bytes += planner_weight(placement->group);
+}
+
+/* ---- the whole index ---- */
+
+static struct disk_set members_after_move(const struct plan_group *g, struct plan_memory memory)
+{
+    unsigned leaving = 0;
+    for (unsigned i = 0; i < g->n_voters && (memory.frees_disk || memory.rebalances); i++)
+        leaving |= (unsigned)(g->voter[i].disk == memory.freed_disk) << i;
+    return place_members(g, leaving);
+}
+
+void index_note_step(struct planner *p, const struct plan_step *step)
+{
+    const struct plan_group *g = &p->in->groups[step->group];
+    struct disk_set disks = members_after_move(g, plan_remember(g, step));
+    for (unsigned i = 0; i < step->n_add; i++)
+        disks.disk[disks.n++] = step->add[i];
+    index_set_disks(p, &p->index->placements[step->group], disks);
+}
+
+void index_build(struct planner *p)
+{
+    const struct plan_input *in = p->in;
+    if (p->index)
+        return;
+    struct plan_index *x = calloc_must(1, sizeof *x + in->n_disks * sizeof x->of_disk[0]);
+    p->index = x;
+    x->cap = in->n_groups + p->n_new_groups + 1;
+    x->placements = calloc_must(x->cap, sizeof *x->placements);
+    x->buckets = calloc_must(x->cap, sizeof *x->buckets);
+    for (uint32_t i = 0; i < in->n_groups; i++) {
+        const struct plan_group *g = &in->groups[i];
+        index_set_disks(p, index_add(p, g),
+                        g->n_learners ? members_after_move(g, g->memory) : place_members(g, 0));
+    }
+}
+
+void index_free(struct planner *p)
+{
+    struct plan_index *x = p->index;
+    if (!x)
+        return;
+    for (uint32_t i = 0; i < x->cap; i++) {
+        for (struct copyset *c = x->buckets[i].copysets, *next; c; c = next) {
+            next = c->next;
+            free(c);
+        }
+    }
+    for (uint32_t d = 0; d < p->in->n_disks; d++)
+        free(x->of_disk[d].at);
+    free(x->placements);
+    free(x->buckets);
+    free(x);
+}
