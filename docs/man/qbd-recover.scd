@@ -11,18 +11,21 @@ manager that led.
 Each recovered volume has a single replica, and the manager adds more as soon as enough hosts have
 disks. Attach the volumes again, and check each file system or database before you use it.
 
+Only the parts of a volume that lack a majority go back in time. For a volume of several parts, the
+result is therefore *not crash-consistent*. The command names the newest snapshot that is intact.
+
 # EXAMPLES
 
-See what would be given up. This changes nothing, and names a better survivor if there is one.
+See what would be given up. This changes nothing.
 
 ```
-qbd recover --from host-1-disk1 --all
+qbd recover --all
 ```
 
 Recover:
 
 ```
-qbd recover --from host-1-disk1 --all --i-accept-data-loss
+qbd recover --all --i-accept-data-loss
 ```
 
 # SEE ALSO

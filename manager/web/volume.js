@@ -7,6 +7,7 @@ import { h } from "./dom.js";
 import { recentEventsCard, watchRecentEvents } from "./events.js";
 import * as format from "./format.js";
 import { icon } from "./icons.js";
+import { layoutCard } from "./layout.js";
 import { action, badge, card, empty, facts, heading, notice } from "./parts.js";
 import { problems, prose, show, toneOf } from "./parts.js";
 import { Source, stopSources, state } from "./state.js";
@@ -130,6 +131,7 @@ export function openVolume({ id }) {
         rollbackNotice(v),
         h("section.card", { "aria-label": "Summary" }, problems(v.problems ?? []), figures(v)),
         h("div.columns", replicasCard(v), traceCard(trace, v.load)),
+        layoutCard(v),
         treeCard(tree, v),
         h("div.columns", connectCard(v, hosts), backupsCard(backups, v)),
         recentEventsCard(events, id),

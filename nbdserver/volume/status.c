@@ -3,6 +3,8 @@
 #include "base/util/json.h"
 #include "nbdserver/volume/volume_internal.h"
 
+#define TRACED_NS (15 * NS_PER_S)
+
 /* The levels of detail. Each level includes the previous levels. */
 enum detail { DETAIL_SESSION, DETAIL_REPLICAS, DETAIL_COUNTERS, DETAIL_TRACE, DETAIL_SAMPLES };
 
@@ -151,6 +153,35 @@ static json_t *list_replicas(const struct group_session *g, enum detail detail)
     return list;
 }
 
+static uint64_t count_in_flight(const struct proposer *p)
+{
+    return p->next > p->chosen ? p->next - 1 - p->chosen : 0;
+}
+
+/* Adds the traces of the followers that are being written, as far as they fit into `room` bytes. */
+static void put_parts(json_t *j, const struct volume *v, size_t room)
+{
+    json_t *parts = json_array();
+    list_for_each(l, &v->followers.open) {
+        const struct group_session *g = container_of(l, struct follower, open_link)->session;
+        uint64_t in_flight = count_in_flight(g->proposer);
+        if (in_flight == 0 && (g->trace.n == 0 || io_now(v->reactor) > g->chosen_ns + TRACED_NS))
+            continue;
+        json_t *part = json_pack("{ss sI sI so so}", "name", g->name.s, "group", (json_int_t)g->id,
+                                 "in_flight", (json_int_t)in_flight, "trace", describe_trace(g, 0),
+                                 "replicas", list_replicas(g, DETAIL_TRACE));
+        room -= min_u64(room, json_dumpb(part, NULL, 0, JSON_COMPACT) + sizeof ",'parts':[]");
+        if (room > 0)
+            json_array_append(parts, part);
+        json_decref(part);
+        if (room == 0)
+            break;
+    }
+    if (json_array_size(parts) > 0)
+        json_object_set(j, "parts", parts);
+    json_decref(parts);
+}
+
 static json_t *describe_volume(const struct volume *v, enum detail detail)
 {
     const struct group_session *g = v->root;
@@ -180,15 +211,18 @@ static json_t *describe_volume(const struct volume *v, enum detail detail)
                        : 0);
     json_put_count(j, "session_slot", p->session_slot);
     json_put_count(j, "chosen", p->chosen);
-    json_put_count(j, "in_flight", p->next > p->chosen ? p->next - 1 - p->chosen : 0);
+    uint64_t in_flight = 0;
+    list_for_each(l, &v->env.sessions)
+        in_flight += count_in_flight(session_at(l)->proposer);
+    json_put_count(j, "in_flight", in_flight);
     json_put_count(j, "retained_bytes", v->budget.used_bytes);
     json_put_count(j, "requests", v->n_requests);
     json_put_count(j, "requests_failed", v->requests_failed);
     json_put_count(j, "sessions", g->sessions);
-    json_put_count(j, "entries", g->writes.count);
-    json_put_count(j, "reads", g->reads.count);
-    json_put_count(j, "read_hedges", g->reads.hedges);
-    json_put_count(j, "read_retries", g->reads.retries);
+    json_put_count(j, "entries", v->env.n_entries);
+    json_put_count(j, "reads", v->env.n_reads);
+    json_put_count(j, "read_hedges", v->env.n_hedges);
+    json_put_count(j, "read_retries", v->env.n_retries);
     json_object_set_new(j, "no_space", json_boolean(v->env.space.n_full > 0));
     json_put_count(j, "groups", v->layout.n_groups);
     json_put_count(j, "groups_open", v->followers.n_open + 1);
@@ -205,8 +239,11 @@ json_t *volume_status(const struct volume *v, size_t cap)
 {
     for (int detail = DETAIL_SAMPLES; detail >= DETAIL_SESSION; detail--) {
         json_t *j = describe_volume(v, (enum detail)detail);
-        if (json_dumpb(j, NULL, 0, JSON_COMPACT) < cap)
+        size_t bytes = json_dumpb(j, NULL, 0, JSON_COMPACT);
+        if (bytes < cap) {
+            put_parts(j, v, cap - bytes);
             return j;
+        }
         json_decref(j);
     }
     return json_pack("{ss}", "error", "status does not fit");

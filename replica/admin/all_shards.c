@@ -187,7 +187,7 @@ struct scrub_call {
     uint32_t connection;
     struct msg request;
     uint64_t id;
-    bool found; /* The group exists. */
+    bool found; /* The disk has a group of the volume. */
 };
 
 /* Replies with the pass number `id`. An id of 0 means that the group does not exist. */
@@ -233,16 +233,30 @@ static void start_scrub(struct connection *s, const struct msg *m)
     answer_scrub(s, m, id);
 }
 
+/* Every shard has the volume 0, which stands for all. */
+static bool has_volume(const struct replica *r, uint64_t volume)
+{
+    list_for_each(l, &r->groups->live)
+        if (group_volume(container_of(l, struct replica_group, link)) == volume)
+            return true;
+    return volume == 0;
+}
+
 static void on_find(struct reactor_call *c)
 {
     struct scrub_call *o = container_of(c, struct scrub_call, call);
-    o->found = o->request.group == 0 || replica_find_group(c->callee, o->request.group);
+    o->found = has_volume(c->callee, o->request.group);
     reactor_return(c);
 }
 
 static void on_found(struct reactor_call *c)
 {
     struct scrub_call *o = container_of(c, struct scrub_call, call);
+    const struct replica *r = c->callee;
+    if (!o->found && r->shard + 1 < r->shards->n) {
+        shard_call(c->caller, c, r->shard + 1, on_find, on_found);
+        return;
+    }
     struct connection *s = end_asking(c->caller, o->connection);
     if (s && o->found && !s->replica->closing)
         start_scrub(s, &o->request);
@@ -256,7 +270,7 @@ void serve_scrub(struct caller *c, const struct msg *m)
     struct connection *s = connection_of(c);
     struct shards *sh = s->replica->shards;
     if (!sh) {
-        bool found = !m->group || replica_find_group(s->replica, m->group);
+        bool found = has_volume(s->replica, m->group);
         uint64_t id = found ? scrub_choose_id(s->replica) : 0;
         if (found)
             scrub_command(s->replica, id, m->group, m->u.scrub.flags & SCRUB_AT_FULL_RATE);
@@ -266,5 +280,5 @@ void serve_scrub(struct caller *c, const struct msg *m)
     struct scrub_call *o = calloc_must(1, sizeof *o);
     *o = (struct scrub_call){.connection = s->caller.id, .request = *m};
     caller_pause(&s->caller);
-    shard_call(sh, &o->call, shard_of_group(m->group, sh->n), on_find, on_found);
+    shard_call(sh, &o->call, 0, on_find, on_found);
 }

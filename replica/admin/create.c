@@ -9,6 +9,7 @@
 
 #include <errno.h>
 
+#include "base/proto/layout.h"
 #include "base/util/mark.h"
 #include "replica/admin/member.h"
 #include "replica/resync/catchup.h"
@@ -21,11 +22,21 @@ static bool is_repeated(const struct replica_group *g, const struct msg *m)
            membership_same_voters(&g->acceptor.committed, m->u.create.membership);
 }
 
+/* A tool may only replace a lost group of a wide volume, for `qbd recover --zero-lost`. */
+static bool may_create(const struct connection *s, const struct label *label)
+{
+    return s->caller.role != ROLE_TOOL ||
+           (label_is_newly_recovered(label) && layout_count_groups(label) > 1 &&
+            !(label->flags & LABEL_CATALOG));
+}
+
 static int refuse_create(const struct connection *s, const struct replica_group *g,
                          const struct msg *m)
 {
     const struct replica *r = s->replica;
     const struct membership *want = m->u.create.membership;
+    if (!may_create(s, &want->label))
+        return EPERM;
     if (g)
         return is_repeated(g, m) ? 0 : EEXIST;
     if (m->group == 0 || m->u.create.size_blocks > GROUP_BLOCKS_MAX)

@@ -38,6 +38,16 @@ bool replica_applied_pos(const struct replica_group *g, struct log_pos *ret)
     return paxos_log_at(&g->acceptor.log, ret->slot, &ret->e);
 }
 
+unsigned long long group_volume_block(const struct replica_group *g, uint64_t block)
+{
+    struct layout layout = layout_of(g->id, &g->acceptor.committed.label);
+    uint32_t index = layout_index(&layout, g->id);
+    if (index == LAYOUT_NO_INDEX)
+        return block;
+    struct layout_row row = layout_row_of(&layout, index);
+    return row_volume_block(&row, index, block);
+}
+
 static void name_group(struct replica_group *g)
 {
     const struct label *label = &g->acceptor.committed.label;

@@ -66,6 +66,14 @@ static inline uint64_t group_flow(const struct replica_group *g)
     return label->flags & LABEL_CATALOG ? FAIR_URGENT : label_volume(label, g->id);
 }
 
+static inline uint64_t group_volume(const struct replica_group *g)
+{
+    return label_volume(&g->acceptor.committed.label, g->id);
+}
+
+/* Returns the volume's number for a block of the group. Messages for people must name that one. */
+unsigned long long group_volume_block(const struct replica_group *g, uint64_t block);
+
 /* The events of a group that concern the modules above. */
 struct groups_handler {
     /* The log lacks the chosen position `target`. The callback must not step the acceptor. */

@@ -194,7 +194,7 @@ static void record_damage(struct resync_request *rq)
     MARK_IF(n > n_lost, "resync: blocks are unrecoverable, nobody who can be asked has them");
     log_error("%s: cannot resync %u blocks, starting at block %llu: they are damaged on every "
               "reachable replica; %s",
-              g->label, n, (unsigned long long)(c->block + bits_next(c->want, 0, CHUNK_BLOCKS)),
+              g->label, n, group_volume_block(g, c->block + bits_next(c->want, 0, CHUNK_BLOCKS)),
               n_lost ? "blocks that no voter has intact are unrecoverable, and reads of them fail "
                        "until a client overwrites them"
                      : "start the other replicas, so that the blocks can be repaired");

@@ -244,20 +244,20 @@ static void check_block(struct scrub *sc, struct replica_group *g, uint32_t i)
         sc->now.divergent_peer_blocks++;
         log_warning("%s: block %llu on another replica differs from the majority; that replica's "
                     "scrub will repair it, no action needed",
-                    g->label, (unsigned long long)block);
+                    g->label, group_volume_block(g, block));
         return;
     }
     if (v.decided && begin_repair(sc, g, block, v.crc)) {
         log_error("%s: block %llu has a valid checksum but differs from %u of %u replicas; "
                   "repairing it from them; check this host's disk and memory",
-                  g->label, (unsigned long long)block, v.votes, g->acceptor.committed.n_voters);
+                  g->label, group_volume_block(g, block), v.votes, g->acceptor.committed.n_voters);
         sc->now.divergent_blocks++;
         scrub_list_add(&sc->now.found, sc->group, sc->view, block, false);
         return;
     }
     MARK_IF(!v.decided, "scrub: replicas differ and nobody has a majority");
     log_error("%s: block %llu differs between replicas and was not repaired: %s", g->label,
-              (unsigned long long)block,
+              group_volume_block(g, block),
               v.decided
                   ? "it cannot be replaced now; the next scrub will repair it, no action needed"
                   : "no version has a majority; start all replicas and run qbd scrub, or overwrite "

@@ -127,11 +127,13 @@ json_t *failed_reads_json(const struct replica_group *g)
     json_t *all = json_array();
     for (unsigned i = 0; f && i < f->n; i++) {
         const struct snapshot_row *row = find_snapshot(g, f->at[i].view);
-        json_array_append_new(all, json_pack("{sI ss*}", "offset",
-                                             (json_int_t)f->at[i].block * BLOCK_SIZE, "snapshot",
-                                             !row           ? NULL
-                                             : row->name[0] ? row->name
-                                                            : "(deleted)"));
+        json_array_append_new(
+            all,
+            json_pack("{sI ss*}", "offset",
+                      (json_int_t)group_volume_block(g, f->at[i].block) * BLOCK_SIZE, "snapshot",
+                      !row           ? NULL
+                      : row->name[0] ? row->name
+                                     : "(deleted)"));
     }
     return all;
 }

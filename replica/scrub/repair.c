@@ -245,7 +245,7 @@ static bool repair_is_lost(struct repair *rp, uint32_t i)
         MARK("repair: no peer has a snapshot's block");
         log_error("%s: block %llu of a snapshot is damaged on every other replica too; reads of it "
                   "fail; qbd scrub checks it again",
-                  g->label, (unsigned long long)(rp->block + i));
+                  g->label, group_volume_block(g, rp->block + i));
         return true;
     }
     if (!store_lose(g->replica->store, g->id, rp->block + i, at))
@@ -253,7 +253,7 @@ static bool repair_is_lost(struct repair *rp, uint32_t i)
     g->replica->stats.lost_blocks++;
     log_error("%s: block %llu is unrecoverable, because it is damaged on every replica; reads of "
               "it fail until a client overwrites it; restore its data from a backup",
-              g->label, (unsigned long long)(rp->block + i));
+              g->label, group_volume_block(g, rp->block + i));
     return true;
 }
 
@@ -306,8 +306,8 @@ static void on_installed(void *user, int err)
         r->stats.repaired++;
         failed_reads_retry(rp->group);
         MARK("repair: block repaired from a peer");
-        log_info("%s: block %llu repaired from %s", rp->group->label, (unsigned long long)in->block,
-                 rp->request.peer->node.name);
+        log_info("%s: block %llu repaired from %s", rp->group->label,
+                 group_volume_block(rp->group, in->block), rp->request.peer->node.name);
     }
     uint32_t i = (uint32_t)(in->block - rp->block);
     free(in);

@@ -44,7 +44,8 @@ void scrub_list_add(struct scrub_list *l, uint64_t group, uint64_t view, uint64_
 {
     struct scrub_range *last = l->n > 0 ? &l->range[l->n - 1] : NULL;
     l->blocks++;
-    if (last && last->group == group && last->view == view &&
+    /* The next chunk of a group is not the next one of a wide volume. */
+    if (last && block % CHUNK_BLOCKS != 0 && last->group == group && last->view == view &&
         last->block + last->nblocks == block && last->lost == lost)
         last->nblocks++;
     else if (l->n < SCRUB_FINDINGS_MAX)
@@ -132,7 +133,7 @@ static bool next_group(struct scrub *sc)
     while (sc->cursor->next != &sc->replica->groups->live) {
         sc->cursor = sc->cursor->next;
         struct replica_group *g = container_of(sc->cursor, struct replica_group, link);
-        if (sc->now.only && g->id != sc->now.only)
+        if (sc->now.only && group_volume(g) != sc->now.only)
             continue;
         if (g->acceptor.needs_resync)
             continue; /* The resync verifies the blocks that it fetches. */
@@ -206,7 +207,7 @@ static void begin_pass(struct scrub *sc)
     sc->asked.id = 0;
     list_for_each(l, &sc->replica->groups->live) {
         const struct replica_group *g = container_of(l, struct replica_group, link);
-        if (!sc->now.only || sc->now.only == g->id)
+        if (!sc->now.only || sc->now.only == group_volume(g))
             sc->now.total_bytes += store_used_bytes(sc->replica->store, g->id) +
                                    store_snapshot_bytes(sc->replica->store, g->id);
     }
@@ -301,11 +302,11 @@ static void note_found(struct scrub *sc, const struct store_scrub *c)
         MARK_IF(lost, "scrub: a block that no replica has");
     }
     const struct replica_group *g = replica_find_member(sc->replica, c->group);
-    if (c->page_rewritten)
+    if (c->page_rewritten && g)
         log_warning("%s: the map of blocks %llu to %llu is damaged on this disk; rewriting it from "
                     "memory; replace the disk if this happens often",
-                    g ? g->label : "a dropped volume", (unsigned long long)c->chunk_block,
-                    (unsigned long long)(c->chunk_block + CHUNK_BLOCKS - 1));
+                    g->label, group_volume_block(g, c->chunk_block),
+                    group_volume_block(g, c->chunk_block + CHUNK_BLOCKS - 1));
     sc->now.rewritten_pages += c->page_rewritten;
 }
 
@@ -517,14 +518,15 @@ void scrub_command(struct replica *r, uint64_t id, uint64_t group, bool full_rat
 
 /* ---- the status ---- */
 
-static json_t *ranges_json(const struct scrub_list *l)
+static json_t *ranges_json(struct replica *replica, const struct scrub_list *l)
 {
     json_t *a = json_array();
     for (uint32_t i = 0; i < l->n && i < SCRUB_NAMED_MAX; i++) {
         const struct scrub_range *r = &l->range[i];
-        json_t *o =
-            json_pack("{s:I, s:I, s:I, s:b}", "group", (json_int_t)r->group, "block",
-                      (json_int_t)r->block, "blocks", (json_int_t)r->nblocks, "lost", r->lost);
+        const struct replica_group *g = replica_find_member(replica, r->group);
+        json_t *o = json_pack("{s:I, s:I, s:I, s:b}", "group", (json_int_t)r->group, "block",
+                              (json_int_t)(g ? group_volume_block(g, r->block) : r->block),
+                              "blocks", (json_int_t)r->nblocks, "lost", r->lost);
         if (r->view)
             json_object_set_new(o, "snapshot_slot", json_integer((json_int_t)r->view));
         json_array_append_new(a, o);
@@ -546,7 +548,7 @@ static json_t *report_json(const struct scrub_report *rep)
         "skipped_chunks", (json_int_t)rep->skipped_chunks);
 }
 
-static json_t *last_json(const struct scrub_report *rep)
+static json_t *last_json(struct replica *replica, const struct scrub_report *rep)
 {
     json_t *o = report_json(rep);
     uint64_t found = rep->bad_blocks + rep->lost_blocks + rep->divergent_blocks,
@@ -554,8 +556,8 @@ static json_t *last_json(const struct scrub_report *rep)
     json_object_set_new(o, "repaired_blocks",
                         json_integer((json_int_t)(found > left ? found - left : 0)));
     json_object_set_new(o, "unrepaired_blocks", json_integer((json_int_t)left));
-    json_object_set_new(o, "unrepaired", ranges_json(&rep->found));
-    json_object_set_new(o, "undecided", ranges_json(&rep->undecided));
+    json_object_set_new(o, "unrepaired", ranges_json(replica, &rep->found));
+    json_object_set_new(o, "undecided", ranges_json(replica, &rep->undecided));
     json_object_set_new(o, "finished_at", json_integer((json_int_t)rep->finished_at));
     return o;
 }
@@ -589,7 +591,7 @@ json_t *scrub_json(const struct replica *r, struct replica_group *const *listed,
         json_object_set_new(o, "now", now);
     }
     if (sc->last.id != 0)
-        json_object_set_new(o, "last", last_json(&sc->last));
+        json_object_set_new(o, "last", last_json(sc->replica, &sc->last));
     for (unsigned i = 0; i < n; i++) {
         const struct replica_group *g = listed[i];
         struct store_scrub_place p;

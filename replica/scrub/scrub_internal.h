@@ -45,7 +45,7 @@ struct scrub_list {
 struct scrub_report {
     uint64_t id;
     bool asked, full_rate;
-    uint64_t only; /* The group to scrub, or 0 for all groups. */
+    uint64_t only; /* The volume to scrub, or 0 for all volumes. */
     uint64_t total_bytes, done_bytes, verified_bytes;
     uint64_t bad_blocks, lost_blocks, rewritten_pages;
     uint64_t divergent_blocks, divergent_peer_blocks;

@@ -31,3 +31,6 @@ set_tests_properties(bench/memory_runs PROPERTIES LABELS bench
 python_test(bench/many_volumes_runs 600 many_volumes.py)
 set_tests_properties(bench/many_volumes_runs PROPERTIES LABELS bench
   ENVIRONMENT "${environment};QBD_SECONDS=0.25;QBD_ROUNDS=1;QBD_VOLUMES=40")
+
+python_test(bench/wide_runs 600 wide.py rates huge)
+set_tests_properties(bench/wide_runs PROPERTIES LABELS bench ENVIRONMENT "${environment}")

@@ -108,7 +108,11 @@ def kinds_of_clients():
 
 
 def add_volume(lab, volume, kind):
-    lab.desk.insist("volume", "create", volume, kind.size_bytes, unless="already")
+    # Only a volume above 1 GiB has several parts. Its first MiBs are striped over a row of them.
+    is_wide = kind is Client and len(lab.clients) % 2 == 0
+    lab.desk.insist(
+        "volume", "create", volume, "1025M" if is_wide else kind.size_bytes, unless="already"
+    )
     lab.clients.append(kind(lab, volume, options.seed))
 
 

@@ -1,6 +1,6 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""Snapshots of a running database are crash-consistent, also while a disk is replaced.
+"""Snapshots of a database on a wide volume are crash-consistent, also while a disk is replaced.
 
 PostgreSQL with data checksums runs pgbench. Ten snapshots are taken without a freeze, and one disk
 is destroyed and healed in between. A clone of each snapshot must recover, must have every
@@ -86,7 +86,10 @@ def check_clone(c, stack, name, at_least, at_most):
 
 def scenario(t):
     c = t.cluster()
-    c.small("--replicas", 4, "--volume", "db", "--no-polling")
+    c.small(
+        "--replicas", 4, "--volume", "db", "--size", "1100M", "--capacity", "1G", "--no-polling"
+    )
+    require(c.status()["n_parts"] >= 8, "the volume has too few parts")
     with contextlib.ExitStack() as stack:
         bounds = run_database(c, stack)
     say("comparing the snapshots of the new replica with those of the others")

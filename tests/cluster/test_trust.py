@@ -75,12 +75,12 @@ ANY = " ".join(ROLES)
 # A row has the daemons, the roles from which they accept the messages, and the messages.
 MESSAGES = [
     ("disk1", "frontend manager", "QUERY PREPARE FETCH OPEN ACCEPT BEAT RELEASE FORCE"),
-    ("disk1", "frontend manager", "CHECK STAMPS READ CACHE BLOCK_STATUS TABLE REPORT"),
-    ("disk1", "frontend manager tool", "PROBE"),
+    ("disk1", "frontend manager", "CHECK STAMPS READ CACHE BLOCK_STATUS REPORT"),
+    ("disk1", "frontend manager tool", "PROBE TABLE"),
     ("disk1", "replica", "CATCHUP REGIONS CHUNKS BLOCKS DIGESTS CRCS HISTORY"),
-    ("disk1", "manager", "CREATE MEMBER_COMMAND"),
+    ("disk1", "manager", "MEMBER_COMMAND"),
     ("disk1", "tool", "RECOVER"),
-    ("disk1", "manager tool", "SCRUB INVENTORY"),
+    ("disk1", "manager tool", "CREATE SCRUB INVENTORY"),
     ("frontend", "manager", "COMMAND"),
     ("disk1 manager", ANY, "FIND"),
     ("disk1 frontend manager", "manager tool", "STATUS"),

@@ -14,18 +14,23 @@ struct recover_arguments {
     unsigned n_selections;
 };
 
-enum { OPT_FROM = 256, OPT_VOLUME, OPT_CATALOG, OPT_ALL, OPT_RETIRED, OPT_ACCEPT };
+enum { OPT_FROM = 256, OPT_VOLUME, OPT_CATALOG, OPT_ALL, OPT_RETIRED, OPT_ZERO_LOST, OPT_ACCEPT };
 
 static const struct argp_option options[] = {
-    {"from", OPT_FROM, "DISK", 0, "Recover from the data of this surviving disk (required)", 1},
+    {"from", OPT_FROM, "DISK", 0,
+     "Recover from the data of this disk where it can (default: the best survivor)", 1},
     {"volume", OPT_VOLUME, "NAME", 0, "Recover the volume with this name or id", 1},
     {"catalog", OPT_CATALOG, NULL, 0, "Recover the managers' catalog", 1},
     {"all", OPT_ALL, NULL, 0,
-     "Recover each volume on the disk that lacks a majority, and the catalog if it does", 1},
+     "Recover each volume that lacks a majority, and the catalog if it does. With --from, only "
+     "those on that disk",
+     1},
     {"retired", OPT_RETIRED, "UUID", 0,
      "Declare that the member with this identity is lost. This is required for each disk that this "
      "host's address book lacks (repeatable)",
      2},
+    {"zero-lost", OPT_ZERO_LOST, NULL, 0,
+     "Replace the parts of the volume that have no survivor by empty parts", 2},
     {"i-accept-data-loss", OPT_ACCEPT, NULL, 0,
      "Perform the recovery (default: only show what it would do)", 2},
     {0},
@@ -53,12 +58,15 @@ static error_t parse(int key, char *arg, struct argp_state *state)
                         "accept \"%s\"",
                         RECOVERY_RETIRED_MAX, arg);
         return 0;
+    case OPT_ZERO_LOST:
+        r->zeroes_lost = true;
+        return 0;
     case OPT_ACCEPT:
         r->accepted = true;
         return 0;
     case ARGP_KEY_END:
-        if (!r->from)
-            usage_error(state, "specify the surviving disk with --from DISK");
+        if (r->zeroes_lost && !r->volume)
+            usage_error(state, "--zero-lost needs --volume NAME");
         if (a->n_selections != 1)
             usage_error(state, "specify exactly one of --volume NAME, --catalog and --all");
         return 0;
@@ -70,9 +78,10 @@ static error_t parse(int key, char *arg, struct argp_state *state)
 static const struct argp argp = {
     .options = options,
     .parser = parse,
-    .doc = "Recover volumes from one surviving disk after a majority of their disks is permanently "
-           "lost. This is the last resort, because acknowledged writes may be lost. It needs no "
-           "manager.",
+    .doc =
+        "Recover volumes from their surviving disks after a majority of their disks is permanently "
+        "lost. This is the last resort, because acknowledged writes may be lost. It needs no "
+        "manager.",
     .children = cluster_option_children,
 };
 
@@ -87,7 +96,8 @@ static void print_next_step(const struct cluster_handle *c, const struct recover
             printf("Start the daemons that you have stopped, and attach the volumes again.\n");
         return;
     }
-    printf("nothing was changed; to perform the recovery, run `qbd recover --from %s %s%s", r->from,
+    printf("nothing was changed; to perform the recovery, run `qbd recover%s%s%s %s%s",
+           r->from ? " --from " : "", r->from ? r->from : "", r->zeroes_lost ? " --zero-lost" : "",
            r->volume ? "--volume " : "--all", r->volume ? r->volume : "");
     for (unsigned i = 0; i < r->n_retired; i++)
         printf(" --retired %s", uuid_format(&r->retired[i], id));

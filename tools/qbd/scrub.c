@@ -5,9 +5,11 @@
  * Each replica scrubs independently, so the command can be interrupted and run again at any
  * time. */
 #include "base/io/error.h"
+#include "base/proto/layout.h"
 #include "base/util/json.h"
 #include "base/util/units.h"
 #include "tools/qbd/admin/cluster.h"
+#include "tools/qbd/admin/survey.h"
 #include "tools/qbd/common/outcome.h"
 #include "tools/qbd/common/table.h"
 
@@ -241,19 +243,38 @@ static error_t parse_scrub(int key, char *arg, struct argp_state *state)
     }
 }
 
+static bool has_voter_on(const struct membership *m, const struct node *disk)
+{
+    for (uint32_t k = 0; k < m->n_voters; k++)
+        if (uuid_same_disk(&m->voter[k], &disk->identity))
+            return true;
+    return false;
+}
+
+/* A group that no disk reports may be on any disk that does not answer. */
+static bool stores_volume(const struct inventory *inv, const struct found_group *v,
+                          const struct node *disk)
+{
+    struct layout layout = layout_of(v->group, &v->membership.label);
+    for (uint32_t i = 1; i < layout.n_groups; i++) {
+        const struct inventory_group *g = inventory_find_group(inv, layout_group(&layout, i));
+        const struct inventory_node *node = inventory_find_node(inv, &disk->identity);
+        if (g ? has_voter_on(&g->membership, disk) : !node || !node->up)
+            return true;
+    }
+    return has_voter_on(&v->membership, disk);
+}
+
 /* Fills `t` with the disks of the volume's voters, or with all disks if `v` is NULL. Returns their
- * number. */
-static uint32_t choose(const struct book *book, const struct found_group *v, struct target *t)
+ * number. `inv` may be NULL unless the volume has followers. */
+static uint32_t choose(const struct book *book, const struct inventory *inv,
+                       const struct found_group *v, struct target *t)
 {
     uint32_t n = 0;
     struct node disk;
-    for (uint32_t cursor = 0; book_next(book, ROLE_REPLICA, &cursor, &disk);) {
-        bool in = !v;
-        for (uint32_t k = 0; v && k < v->membership.n_voters; k++)
-            in |= uuid_same_disk(&v->membership.voter[k], &disk.identity);
-        if (in)
+    for (uint32_t cursor = 0; book_next(book, ROLE_REPLICA, &cursor, &disk);)
+        if (!v || stores_volume(inv, v, &disk))
             t[n++].disk = disk;
-    }
     return n;
 }
 
@@ -285,8 +306,13 @@ static int scrub(struct cluster_handle *cluster, const struct scrub_args *a)
     cluster_refresh(cluster);
     if (a->volume && cluster_find_volume(cluster, a->volume, &v, &why) < 0)
         return command_end("qbd scrub", -1, &why);
+    struct cluster_survey survey = {0};
+    if (layout_count_groups(&v.membership.label) > 1 &&
+        cluster_survey_take(&survey, cluster->book, cluster->tls, COLLECT_HEALTH, &why) < 0)
+        return command_end("qbd scrub", -1, &why);
     struct target *t = calloc_must(book_size(cluster->book) + 1, sizeof *t);
-    uint32_t n = choose(cluster->book, a->volume ? &v : NULL, t);
+    uint32_t n = choose(cluster->book, survey.inventory, a->volume ? &v : NULL, t);
+    cluster_survey_free(&survey);
     outcome_if_interrupted(
         "replicas that have begun to scrub continue, and qbd status shows the "
         "damage that they cannot repair. It is safe to run the same command again");

@@ -56,7 +56,9 @@ static void complete_volume(struct tracing *t, const char *frontend, json_t *vol
     uint64_t group = (uint64_t)json_number_or(volume, "group", 0);
     size_t i;
     json_t *replica;
-    if (!json_object_get(volume, "trace")) { /* The list of all volumes had no room for it. */
+    /* The list of all volumes has little room for traces. */
+    if (!json_object_get(volume, "trace") ||
+        (t->group == 0 && json_number_or(volume, "groups_open", 1) > 1)) {
         json_t *status = ask_about(t, frontend, group, silent);
         json_object_update(volume, json_array_get(json_object_get(status, "volumes"), 0));
         json_decref(status);
@@ -80,8 +82,10 @@ static json_t *round_take(struct tracing *t)
         json_t *volumes = json_object_get(status, "volumes");
         if (!status)
             fprintf(stderr, "qbd trace: %s: %s\n", frontend.name, why.text);
-        json_array_foreach(volumes, i, volume)
+        json_array_foreach(volumes, i, volume) {
             complete_volume(t, frontend.name, volume, silent);
+            json_array_extend(volumes, json_object_get(volume, "parts"));
+        }
         json_object_set(round, frontend.name, volumes);
         json_decref(status);
     }
@@ -306,7 +310,8 @@ int command_trace(int argc, char **argv)
         .args_doc = "[VOLUME]",
         .doc = "Show where writes spent their time during each interval, in microseconds. One "
                "write in 64 is sampled. The \"newest\" samples may be older than the "
-               "interval. Without VOLUME, each front end reports up to 16 open volumes."
+               "interval. Without VOLUME, each front end reports up to 16 open volumes. Each part "
+               "of a large volume has its own table."
                "\n\nIn the front end, `receive` lasts until a write has its slot and "
                "excludes `checksum`. `quorum` lasts until a majority of the replicas has the "
                "write. `reply` is the time to answer the client.\n\nFor each replica, ACK AFTER "

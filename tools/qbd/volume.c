@@ -198,6 +198,7 @@ static int show_volume(struct invocation *in)
                                            {"rollback:", "rollback_text"},
                                            {"health:", "health"},
                                            {"redundancy:", "redundancy"},
+                                           {"parts:", "n_parts"},
                                            {"attached to:", "attached_to"},
                                            {"holder:", "holder"},
                                            {"connections:", "connections"},

@@ -123,7 +123,7 @@ static void read_retry_later(struct group_session *g, struct session_read *r, ui
     r->tried = r->bad = 0;
     MARK("volume: read retried later, all were tried");
     r->retry_at_ns = now + delay / 2 + session_random(g) % delay;
-    g->reads.retries++;
+    g->env->n_retries++;
     read_move(r, &g->reads.retry);
     read_timer_at(g, r->retry_at_ns);
 }
@@ -220,6 +220,7 @@ void session_read_begin(struct group_session *g, struct session_read *r, struct 
     *r = (struct session_read){.group = g, .query = query, .done = done, .active = true};
     list_init(&r->link);
     g->reads.count++;
+    g->env->n_reads++;
     if (g->reads.hedge_credit < READ_HEDGE_BURST * READ_HEDGE_EVERY)
         g->reads.hedge_credit++;
     read_try(g, r, io_now(g->reactor));
@@ -260,6 +261,12 @@ static void read_end(struct session_read *r, int error)
 }
 
 /* ---- answers ---- */
+
+/* Messages for people must name the volume's blocks. */
+static unsigned long long volume_block(const struct group_session *g, uint64_t block)
+{
+    return row_volume_block(&g->row, g->index, block);
+}
 
 /* Stores one block of a read that goes block by block. NULL means zeroes. */
 static void read_block_done(struct group_session *g, struct session_read *r, struct buf *one)
@@ -317,7 +324,7 @@ static bool read_bad(struct group_session *g, struct session_read *r, uint32_t r
         MARK("volume: block damaged on every replica");
         log_error("volume %s: block %llu is damaged on every replica, so the read fails; overwrite "
                   "the block or restore it from a backup",
-                  g->name.s, (unsigned long long)range_block(r));
+                  g->name.s, volume_block(g, range_block(r)));
         read_end(r, EIO);
         return true;
     }
@@ -347,7 +354,7 @@ static void data_ok(struct group_session *g, struct session_read *r, uint32_t re
         MARK("volume: block does not match its checksum");
         log_warning("volume %s: block %llu from %s does not match its checksum; reading it from "
                     "another replica",
-                    g->name.s, (unsigned long long)(m->u.data.block + (unsigned)bad),
+                    g->name.s, volume_block(g, m->u.data.block + (unsigned)bad),
                     g->link[replica].name);
         if (!read_bad(g, r, replica))
             read_try(g, r, io_now(g->reactor));
@@ -384,8 +391,8 @@ static bool answer_bad(struct group_session *g, struct session_read *r, uint32_t
     MARK("volume: replica says that a block is damaged");
     if (r->retry_delay_ns == 0) /* Log only the first round of attempts. */
         log_warning("volume %s: %s has a damaged block in %llu..%llu; reading from another replica",
-                    g->name.s, g->link[replica].name, (unsigned long long)range_block(r),
-                    (unsigned long long)(range_block(r) + range_nblocks(r) - 1));
+                    g->name.s, g->link[replica].name, volume_block(g, range_block(r)),
+                    volume_block(g, range_block(r) + range_nblocks(r) - 1));
     return read_bad(g, r, replica);
 }
 
@@ -478,7 +485,7 @@ static void read_hedge(struct group_session *g, struct session_read *r, uint64_t
     if (r->n_attempts > before) {
         g->reads.hedge_credit -=
             g->reads.hedge_credit < READ_HEDGE_EVERY ? g->reads.hedge_credit : READ_HEDGE_EVERY;
-        g->reads.hedges++;
+        g->env->n_hedges++;
         MARK("volume: late read sent to another replica too");
         g->reads.replica[r->attempt[0]->replica].hedged++;
     }

@@ -123,7 +123,7 @@ struct session_reads {
     uint64_t timer_ns;     /* 0 if the timer is not set. */
     uint32_t hedge_credit; /* One hedge costs READ_HEDGE_EVERY units. */
     uint64_t answered_ns;  /* The time of the last good answer. */
-    uint64_t count, hedges, retries;
+    uint64_t count;
 };
 
 /* ---- read.c ---- */

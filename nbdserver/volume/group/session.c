@@ -460,6 +460,7 @@ struct group_session *session_new(struct reactor *r, struct session_env *env,
     list_push_back(&env->sessions, &g->of_env);
     g->id = layout_group(layout, index);
     g->index = index;
+    g->row = layout_row_of(layout, index);
     g->name = layout_part_name(env->name, index);
     g->sink = (struct proposer_sink){.fn = on_effect, .may_send = may_send};
     g->due_timer.fn = on_due;
@@ -474,7 +475,7 @@ struct group_session *session_new(struct reactor *r, struct session_env *env,
                        : "volume %s is being attached",
              g->name.s);
     /* The groups of a row share the entries of any range. */
-    g->ring_slots = ring_slots_for(env->retain_bytes / layout_row_of(layout, index).width);
+    g->ring_slots = ring_slots_for(env->retain_bytes / g->row.width);
     /* Only the pages of these arrays that are used take memory. */
     g->ring = calloc_must(g->ring_slots, sizeof *g->ring);
     g->proposer = calloc_must(1, sizeof *g->proposer);

@@ -53,6 +53,7 @@ struct session_env {
     struct list sessions; /* All that are not freed yet. The root is the first. */
     struct write_totals writes;
     struct volume_space space;
+    uint64_t n_entries, n_reads, n_hedges, n_retries; /* For the status. */
 };
 
 struct snapshot_table_cache {
@@ -107,7 +108,8 @@ struct group_session {
     struct session_env *env;
     struct list of_env;
     uint64_t id;
-    uint32_t index;        /* In the volume's layout. */
+    uint32_t index; /* In the volume's layout. */
+    struct layout_row row;
     struct part_name name; /* For messages. */
     void *owner;           /* This field and the next are for the owner's use. */
     uint64_t budget_bytes;

@@ -62,7 +62,7 @@ static bool write_place(struct group_session *g, struct session_write *w)
         list_remove(&w->link);
         list_push_back(&g->writes.inflight, &w->link);
         trace_placed(g, w);
-        g->writes.count++;
+        g->env->n_entries++;
         g->writes.own.inflight_bytes += payload_bytes(w);
         g->env->writes.inflight_bytes += payload_bytes(w);
         return true;

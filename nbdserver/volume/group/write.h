@@ -53,7 +53,6 @@ struct session_writes {
     struct list queue;       /* Writes that wait for a slot, in order. */
     struct list unplaced;    /* Writes that are not in the new log (P7). They go before `queue`. */
     struct list inflight;
-    uint64_t count;
 };
 
 /* A sampled write (trace.c). Each time is 0 until its event happens. */

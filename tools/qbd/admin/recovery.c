@@ -8,6 +8,7 @@
 #include "base/util/json.h"
 #include "base/util/log.h"
 #include "tools/qbd/admin/client.h"
+#include "tools/qbd/admin/recovery_parts.h"
 #include "tools/qbd/common/outcome.h"
 
 #define ANSWER_TIMEOUT_MS 30000u
@@ -21,12 +22,12 @@ static const char outcome_unknown[] =
 struct recovery {
     const struct inventory *inv;
     const struct recovery_request *request;
-    const struct inventory_node *disk;
-    uint64_t leases_end_ms; /* By then, the leases of stopped daemons have expired. */
+    const struct inventory_node *disk; /* That of --from, or NULL. */
+    uint64_t leases_end_ms;            /* By then, the leases of stopped daemons have expired. */
     /* The current group. */
     const struct inventory_group *group;
     const struct inventory_member *survivor;
-    const char *name;
+    struct part_name name;
 };
 
 /* Returns the member's entry in the status of its disk, or NULL. The caller owns the reference. */
@@ -40,7 +41,7 @@ static json_t *ask_member(const struct recovery *r, const struct inventory_membe
     json_t *member = json_incref(json_array_get(json_object_get(status, "groups"), 0));
     json_decref(status);
     if (!member)
-        because(why, "cannot ask %s about %s: %s", disk->name, r->name, cause.text);
+        because(why, "cannot ask %s about %s: %s", disk->name, r->name.s, cause.text);
     return member;
 }
 
@@ -74,7 +75,7 @@ static bool change_is_stuck(const struct recovery *r)
 static int check_need(const struct recovery *r, struct why *why)
 {
     const struct membership *m = &r->group->membership;
-    const char *from = r->request->from;
+    const char *from = r->survivor->disk->node.name;
     unsigned working = 0;
     for (unsigned i = 0; i < m->n_voters; i++)
         working += can_vote(r, &m->voter[i]);
@@ -82,17 +83,17 @@ static int check_need(const struct recovery *r, struct why *why)
         return 0;
     if (m->n_voters == 1 && uuid_equal(&m->voter[0], &r->survivor->row.identity))
         return because(why, "%s is the only voter of %s, so there is nothing to recover", from,
-                       r->name);
+                       r->name.s);
     if (r->survivor->row.flags & MEMBER_DIVERGED)
         return because(
             why,
             "%s has diverged, and the other replicas still serve %s. To keep the data of %s and "
             "discard theirs, stop them and the front ends, and run this command again",
-            from, r->name, from);
+            from, r->name.s, from);
     return because(why,
                    "%u of the %u voters of %s answer and have all data; they are a majority, so no "
                    "recovery is needed",
-                   working, m->n_voters, r->name);
+                   working, m->n_voters, r->name.s);
 }
 
 /* ---- whether this is the best survivor ---- */
@@ -118,7 +119,7 @@ static int check_rival(const struct recovery *r, json_t *own, const struct inven
     if (other->shard->summary.flags & SHARD_STORAGE_LOST) {
         printf("%s: warning: the data of %s can probably still be rescued while its daemon runs. "
                "Do not stop it; follow the advice of qbd status first\n",
-               r->name, disk);
+               r->name.s, disk);
         return 0;
     }
     json_t *status = ask_member(r, other, why);
@@ -134,11 +135,11 @@ static int check_rival(const struct recovery *r, json_t *own, const struct inven
                        "%s has also survived and has a more recent log of %s (it ends at slot "
                        "%llu; the log of %s ends at slot %llu and is shorter or from an older "
                        "session); recover from that disk instead",
-                       disk, r->name, (unsigned long long)other->row.last, r->request->from,
-                       (unsigned long long)r->survivor->row.last);
+                       disk, r->name.s, (unsigned long long)other->row.last,
+                       r->survivor->disk->node.name, (unsigned long long)r->survivor->row.last);
     printf("%s: %s has newer writes (its log ends at slot %llu), but it is incomplete or no longer "
            "a member, so those writes are discarded\n",
-           r->name, disk, (unsigned long long)other->row.last);
+           r->name.s, disk, (unsigned long long)other->row.last);
     return 0;
 }
 
@@ -146,7 +147,7 @@ static int check_survivor(const struct recovery *r, struct why *why)
 {
     if (!(r->survivor->row.flags & MEMBER_COMPLETE))
         return because(why, "%s does not have all data of %s; recover from another disk",
-                       r->request->from, r->name);
+                       r->survivor->disk->node.name, r->name.s);
     json_t *own = ask_member(r, r->survivor, why);
     int err = own ? 0 : -1;
     for (const struct inventory_member *m = r->group->members; m && !err; m = m->next)
@@ -173,8 +174,8 @@ static int give_up(const struct recovery *r, const struct uuid *member, struct w
                        "this host's address book lacks the disk of member %s of %s, which may "
                        "still be intact; run this command on a host with a running daemon. If that "
                        "disk is permanently lost, add --retired %s",
-                       id, r->name, id);
-    printf("%s: the replica on %s is given up%s\n", r->name, disk ? disk->node.name : id,
+                       id, r->name.s, id);
+    printf("%s: the replica on %s is given up%s\n", r->name.s, disk ? disk->node.name : id,
            disk && disk->up ? "" : "; that disk does not answer, and may have newer data");
     return 0;
 }
@@ -185,12 +186,12 @@ static int describe(const struct recovery *r, struct why *why)
     const struct membership *m = &r->group->membership;
     printf("%s: it will be recovered from the data of %s, up to slot %llu; the log is known to be "
            "committed up to slot %llu\n",
-           r->name, r->request->from, (unsigned long long)row->last,
+           r->name.s, r->survivor->disk->node.name, (unsigned long long)row->last,
            (unsigned long long)row->commit);
     if (row->flags & MEMBER_QUARANTINED)
         printf("%s: warning: this replica is quarantined, so its data may be much older than the "
                "last write\n",
-               r->name);
+               r->name.s);
     for (unsigned i = 0; i < m->n_voters + m->n_learners; i++)
         if (give_up(r, i < m->n_voters ? &m->voter[i] : &m->learner[i - m->n_voters], why) < 0)
             return -1;
@@ -221,12 +222,12 @@ static int wait_until_durable(const struct recovery *r, uint32_t recoveries, str
 static uint32_t next_recoveries(const struct recovery *r)
 {
     uint64_t now_s = min_u64((uint64_t)time(NULL), CLOCK_MAX_S);
-    return (uint32_t)max_u64(r->group->membership.label.recoveries + 1, now_s);
+    return (uint32_t)max_u64(r->group ? r->group->membership.label.recoveries + 1 : 1, now_s);
 }
 
 static int perform(const struct recovery *r, struct why *why)
 {
-    const struct node *disk = &r->disk->node;
+    const struct node *disk = &r->survivor->disk->node;
     struct msg done, m = {.type = MSG_RECOVER,
                           .group = r->group->id,
                           .target = disk->identity,
@@ -237,7 +238,7 @@ static int perform(const struct recovery *r, struct why *why)
     random_uuid(&m.ballot.proposer);
     if (client_open(&c, disk->address, r->inv->book, &disk->identity, ANSWER_TIMEOUT_MS, &cause) <
         0)
-        return because(why, "%s cannot recover %s: %s; nothing was changed", disk->name, r->name,
+        return because(why, "%s cannot recover %s: %s; nothing was changed", disk->name, r->name.s,
                        cause.text);
     outcome_if_interrupted("%s", outcome_unknown);
     while ((err = client_call(&c, &m, MSG_DONE, &done, &cause)) == 0 && done.u.done.error &&
@@ -246,12 +247,13 @@ static int perform(const struct recovery *r, struct why *why)
     client_close(&c);
     if (!err && done.u.done.error)
         return because(why, "%s cannot recover %s: %s%s%s; nothing was changed", disk->name,
-                       r->name, done.u.done.text, r->survivor->row.leased ? "; the holder is " : "",
+                       r->name.s, done.u.done.text,
+                       r->survivor->row.leased ? "; the holder is " : "",
                        r->survivor->row.leased ? r->survivor->row.holder : "");
     if (err || wait_until_durable(r, m.u.recover.recoveries, &cause) < 0)
-        return because(why, "%s has not confirmed the recovery of %s: %s; %s", disk->name, r->name,
-                       cause.text, outcome_unknown);
-    printf("%s: recovered; %s is its only voter now, so it is lost if that disk fails\n", r->name,
+        return because(why, "%s has not confirmed the recovery of %s: %s; %s", disk->name,
+                       r->name.s, cause.text, outcome_unknown);
+    printf("%s: recovered; %s is its only voter now, so it is lost if that disk fails\n", r->name.s,
            disk->name);
     return 0;
 }
@@ -264,62 +266,176 @@ static int recover_group(const struct recovery *r, struct why *why)
     return r->request->accepted ? perform(r, why) : 0;
 }
 
-/* ---- selecting groups ---- */
+/* ---- the groups of a volume ---- */
 
-/* Makes the group the current one. Returns false if the disk has no member of it, or if the group
- * is of no use any more. */
-static bool enter_group(struct recovery *r, const struct inventory_group *g)
+static bool can_survive(const struct inventory_member *m)
 {
-    const struct label *label = &g->membership.label;
-    r->group = g;
-    r->name = label->name;
-    r->survivor = g->members;
-    while (r->survivor && r->survivor->disk != r->disk)
-        r->survivor = r->survivor->next;
-    return r->survivor && label->state != LABEL_DELETED &&
-           (!(label->flags & LABEL_CATALOG) || g == inventory_find_catalog(r->inv));
+    return (m->row.flags & MEMBER_COMPLETE) && !(m->shard->summary.flags & SHARD_STORAGE_LOST) &&
+           membership_lists(&m->group->membership, &m->row.identity);
 }
 
-static int recover_one(struct recovery *r, struct why *why)
+/* Makes the group the current one. Its first survivor is NULL only if no disk has the group. */
+static void enter_group(struct recovery *r, uint64_t id, struct part_name name)
 {
-    const char *volume = r->request->volume;
-    const struct inventory_group *found = NULL;
-    for (uint32_t i = 0; i < r->inv->n_groups; i++) {
-        char id[24];
-        snprintf(id, sizeof id, "%llu", (unsigned long long)r->inv->groups[i]->id);
-        if (!enter_group(r, r->inv->groups[i]) ||
-            (strcmp(volume, r->name) != 0 && strcmp(volume, id) != 0))
-            continue;
-        if (found)
-            return because(why,
-                           "%s has several volumes named %s; give the id %llu or %s to --volume",
-                           r->request->from, volume, (unsigned long long)found->id, id);
-        found = r->group;
+    r->group = inventory_find_group(r->inv, id);
+    r->name = name;
+    r->survivor = NULL;
+    for (const struct inventory_member *m = r->group ? r->group->members : NULL; m; m = m->next) {
+        const struct inventory_member *s = r->survivor;
+        if (!s || m->disk == r->disk ||
+            (s->disk != r->disk && can_survive(m) &&
+             (!can_survive(s) || m->row.commit > s->row.commit)))
+            r->survivor = m;
     }
-    if (!found || !enter_group(r, found))
-        return because(why, "%s has no data of %s; recover from another disk", r->request->from,
-                       volume);
-    return check_need(r, why) < 0 ? -1 : recover_group(r, why);
 }
 
-static int recover_all(struct recovery *r, struct why *why)
+/* A member that is no longer listed has old data, which is still better than none. */
+static void choose_best_survivor(struct recovery *r)
 {
+    struct why ignored; /* check_survivor() reports a disk that cannot be asked. */
+    for (const struct inventory_member *m = r->group->members; m; m = m->next) {
+        if (m == r->survivor || !(m->row.flags & MEMBER_COMPLETE))
+            continue;
+        json_t *own = ask_member(r, r->survivor, &ignored), *other = ask_member(r, m, &ignored);
+        if (!(r->survivor->row.flags & MEMBER_COMPLETE) ||
+            (can_survive(m) && (!can_survive(r->survivor) || has_better_log(other, own))))
+            r->survivor = m;
+        json_decref(own);
+        json_decref(other);
+    }
+}
+
+static int replace_lost(const struct recovery *r, const struct membership *root, uint32_t index,
+                        struct why *why)
+{
+    const char *name = root->label.name;
+    if (!r->request->zeroes_lost)
+        return because(why,
+                       "no disk that answers has all data of part %u of %s; start its disks, or "
+                       "give up its data with --volume %s --zero-lost",
+                       index, name, name);
+    printf("%s: part %u has no survivor, so it will read as %s, and its part of each snapshot is "
+           "lost\n",
+           name, index, root->label.base.group ? "the base of the clone" : "zeroes");
+    if (index == 0)
+        printf("%s: warning: this part has described the volume. All snapshots will be deleted, "
+               "and clones can no longer read them. The size will be %llu bytes. Set its clients, "
+               "limits and class again\n",
+               name, (unsigned long long)root->size_blocks * BLOCK_SIZE);
+    if (!r->request->accepted)
+        return 0;
+    outcome_if_interrupted("%s", outcome_unknown);
+    return parts_found_anew(r->inv, root, index, next_recoveries(r), why);
+}
+
+/* The root comes last, so that no client uses the volume before all its groups are recovered. */
+static int recover_parts(struct recovery *r, const struct membership *root, struct why *why)
+{
+    const struct inventory_member *source[LAYOUT_GROUPS_MAX];
+    struct layout layout = layout_of(0, &root->label);
     unsigned n = 0, n_failed = 0;
-    for (uint32_t i = 0; i < r->inv->n_groups; i++) {
-        if (!enter_group(r, r->inv->groups[i]) ||
-            !membership_lists(&r->group->membership, &r->survivor->row.identity) ||
-            check_need(r, &(struct why){""}) < 0)
+    for (uint32_t i = layout.n_groups; i-- > 0;) {
+        enter_group(r, layout_group(&layout, i), layout_part_name(root->label.name, i));
+        source[i] = r->survivor;
+        if (r->group && check_need(r, &(struct why){""}) < 0)
             continue;
         n++;
-        if (recover_group(r, why) < 0) {
-            printf("%s: failed: %s\n", r->name, why->text);
+        parts_print_range(root, i);
+        if (r->group)
+            choose_best_survivor(r);
+        source[i] = r->survivor && (r->survivor->row.flags & MEMBER_COMPLETE) ? r->survivor : NULL;
+        if ((source[i] ? recover_group(r, why) : replace_lost(r, root, i, why)) < 0) {
+            printf("%s: failed: %s\n", r->name.s, why->text);
             n_failed++;
         }
     }
     if (n == 0)
+        return because(why, "all parts of %s have a majority, so no recovery is needed",
+                       root->label.name);
+    parts_print_outcome(r->inv, root, source);
+    return n_failed ? because(why,
+                              "%u of the %u parts of %s that lack a majority cannot be recovered, "
+                              "as listed above",
+                              n_failed, n, root->label.name)
+                    : 0;
+}
+
+static int recover_volume(struct recovery *r, uint64_t id, struct why *why)
+{
+    struct membership root = parts_find_root(r->inv, id);
+    if (layout_count_groups(&root.label) > 1)
+        return recover_parts(r, &root, why);
+    enter_group(r, id, layout_part_name(root.label.name, 0));
+    if (!r->survivor || check_need(r, why) < 0)
+        return -1;
+    if (!r->disk)
+        choose_best_survivor(r);
+    return recover_group(r, why);
+}
+
+/* ---- selecting volumes ---- */
+
+/* Makes the group the current one, and returns the id of its volume. Returns 0 if the group is not
+ * on the disk of --from, or is of no use any more. */
+static uint64_t consider(struct recovery *r, const struct inventory_group *g)
+{
+    uint64_t volume = label_volume(&g->membership.label, g->id);
+    const struct inventory_group *root = inventory_find_group(r->inv, volume);
+    const struct label *label = &(root ? root : g)->membership.label;
+    enter_group(r, g->id, layout_part_name(label->name, 0));
+    bool is_useful = label->state != LABEL_DELETED &&
+                     (!(label->flags & LABEL_CATALOG) || g == inventory_find_catalog(r->inv));
+    return r->survivor && is_useful && (!r->disk || r->survivor->disk == r->disk) ? volume : 0;
+}
+
+static const char *searched(const struct recovery *r)
+{
+    return r->disk ? r->request->from : "the reachable part of the cluster";
+}
+
+static int recover_one(struct recovery *r, struct why *why)
+{
+    const char *name = r->request->volume;
+    uint64_t found = 0;
+    for (uint32_t i = 0; i < r->inv->n_groups; i++) {
+        uint64_t volume = consider(r, r->inv->groups[i]);
+        char id[24];
+        snprintf(id, sizeof id, "%llu", (unsigned long long)volume);
+        if (volume == 0 || (strcmp(name, r->name.s) != 0 && strcmp(name, id) != 0))
+            continue;
+        if (found != 0 && found != volume)
+            return because(why,
+                           "%s has several volumes named %s; give the id %llu or %s to --volume",
+                           searched(r), name, (unsigned long long)found, id);
+        found = volume;
+    }
+    if (found == 0)
+        return because(why, "%s has no data of %s; recover from another disk", searched(r), name);
+    return recover_volume(r, found, why);
+}
+
+static int recover_all(struct recovery *r, struct why *why)
+{
+    struct hash done = {0};
+    unsigned n = 0, n_failed = 0;
+    for (uint32_t i = 0; i < r->inv->n_groups; i++) {
+        uint64_t volume = consider(r, r->inv->groups[i]);
+        if (volume == 0 || hash_get(&done, volume) ||
+            !membership_lists(&r->group->membership, &r->survivor->row.identity) ||
+            check_need(r, &(struct why){""}) < 0)
+            continue;
+        hash_put(&done, volume, r);
+        n++;
+        if (recover_volume(r, volume, why) < 0) {
+            printf("%s: failed: %s\n", r->name.s, why->text);
+            n_failed++;
+        }
+    }
+    hash_free(&done);
+    if (n == 0)
         return because(why,
                        "%s has no volume that lacks a majority, so there is nothing to recover",
-                       r->request->from);
+                       searched(r));
     return n_failed
                ? why_append(why, "%u of %u recoveries have failed, as listed above", n_failed, n)
                : 0;
@@ -333,13 +449,13 @@ int recovery_run(const struct inventory *inv, const struct recovery_request *req
                          .leases_end_ms =
                              now_ms() + 2 * (uint64_t)book_settings(inv->book).lease_ms};
     /* A new disk may have taken over the name of a lost one. */
-    for (uint32_t i = 0; i < inv->disks.n; i++)
+    for (uint32_t i = 0; request->from && i < inv->disks.n; i++)
         if (strcmp(inv->disks.at[i]->node.name, request->from) == 0 && !(r.disk && r.disk->up))
             r.disk = inv->disks.at[i];
-    if (!r.disk)
+    if (request->from && !r.disk)
         return because(why, "the cluster has no disk %s; qbd status lists the disks",
                        request->from);
-    if (!r.disk->up)
+    if (r.disk && !r.disk->up)
         return because(why,
                        "%s does not answer (%s); start it, because the recovery uses its data. If "
                        "it was removed or has lost its host, run qbd disk adopt DIR",

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Recovers groups from one surviving disk after a majority of their disks is permanently lost
+/* Recovers each group from one surviving disk after a majority of its disks is permanently lost
  * (docs/internals/resync.md#10-recovery). It talks only to the disks, and needs no manager. */
 #ifndef QBD_TOOLS_QBD_ADMIN_RECOVERY_H
 #define QBD_TOOLS_QBD_ADMIN_RECOVERY_H
@@ -10,13 +10,15 @@
 #define RECOVERY_RETIRED_MAX 32u
 
 struct recovery_request {
-    const char *from; /* The name of the surviving disk. */
-    /* A volume's name or id, or ".catalog". NULL selects all groups of the disk that need it. */
+    const char *from; /* The name of the preferred survivor, or NULL. */
+    /* A volume's name or id, or ".catalog". NULL selects all volumes that need it, or those on
+     * `from`. */
     const char *volume;
     /* The disks that the operator declares lost although the address book does not know them. */
     struct uuid retired[RECOVERY_RETIRED_MAX];
     unsigned n_retired;
-    bool accepted; /* If false, nothing is changed. */
+    bool zeroes_lost; /* Groups without a survivor are founded anew. */
+    bool accepted;    /* If false, nothing is changed. */
 };
 
 /* Prints what each recovery loses, and performs it if it is accepted. `inv` must be fresh. Returns

@@ -290,7 +290,7 @@ static void leaving_forgives_no_debt(void **state)
 
 static uint64_t n_entries(void)
 {
-    return served(0)->volume->root->writes.count;
+    return served(0)->volume->env.n_entries;
 }
 
 /* Each client sends the requests of 2 s, and hangs up after a DISC. */

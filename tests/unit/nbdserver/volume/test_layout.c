@@ -4,10 +4,12 @@
 #include <stdarg.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <stdlib.h>
 
 #include <cmocka.h>
 
 #include "nbdserver/volume/common/export.h"
+#include "nbdserver/volume/common/row_status.h"
 
 #define FAR_BLOCK (UINT64_C(1) << 40)
 
@@ -63,6 +65,90 @@ static void a_single_group_keeps_the_block_numbers(void **state)
     assert_int_equal(to.nblocks, UINT32_MAX);
 }
 
+#define WIDE_GROUPS 15u
+#define WIDE_BLOCKS ((2 * 3 * 2 + 3 + 8 * 3) * CHUNK_BLOCKS)
+
+static const struct membership wide = {
+    .size_blocks = WIDE_BLOCKS, .label.span = {{1024, 2, 2, 3}, {4096, 3, 1, 1}, {2048, 3, 1, 8}}};
+
+static void the_addresses_of_each_group_are_dense(void **state)
+{
+    struct layout l = layout_of(1024, &wide.label);
+    uint64_t next[WIDE_GROUPS] = {0};
+    assert_int_equal(l.n_blocks, WIDE_BLOCKS);
+    assert_int_equal(l.n_groups, WIDE_GROUPS);
+    for (uint64_t block = 0; block < l.n_blocks; block++) {
+        struct group_range to = layout_map(&l, (struct block_range){block, 1});
+        struct layout_row row = layout_row_of(&l, to.index);
+        assert_int_equal(to.block, next[to.index]++);
+        assert_int_equal(row_volume_block(&row, to.index, to.block), block);
+    }
+    for (uint32_t i = 1; i < l.n_groups; i++) {
+        struct membership follower = layout_found_follower(&wide.label, i);
+        struct layout own = layout_of(layout_group(&l, i), &follower.label);
+        assert_true(layout_is_valid(&follower));
+        assert_int_equal(follower.size_blocks, next[i]);
+        assert_int_equal(layout_index(&own, layout_group(&l, i)), i);
+    }
+    assert_int_equal(layout_index(&l, 1024 + 6), LAYOUT_NO_INDEX);
+}
+
+static void impossible_spans_are_refused(void **state)
+{
+    struct membership m[] = {wide, wide, wide, wide, wide, wide, wide};
+    m[0].size_blocks++;
+    m[1].label.span[1].first_group = 1029;
+    m[2].label.span[2].width = 9;
+    m[3].label.span[3] = (struct span){8192, 0, 1, 1};
+    m[4].label.span[4] = (struct span){8192, 1, 1, 1};
+    m[5].label.span[3] = (struct span){8192, 1, 127, 8};
+    m[6].label.root = 2048;
+    assert_true(layout_is_valid(&wide));
+    for (size_t i = 0; i < ARRAY_LEN(m); i++)
+        assert_false(layout_is_valid(&m[i]));
+}
+
+/* Answers with at most `most` extents. Returns the volume's first block that this leaves out. */
+static uint64_t answer(struct row_status *s, uint32_t i, const uint8_t *flags, uint32_t most)
+{
+    struct status_extent extent[8] = {{0}};
+    uint32_t n = 0;
+    uint64_t block = s->ask[i].block;
+    for (; block < s->ask[i].block + s->ask[i].nblocks; block++) {
+        uint32_t here = flags[row_volume_block(&s->row, s->ask[i].index, block)];
+        if (n == most && extent[n - 1].flags != here)
+            break;
+        if (n == 0 || extent[n - 1].flags != here)
+            extent[n++].flags = here;
+        extent[n - 1].nblocks++;
+    }
+    assert_int_equal(row_status_add(s, i, extent, n), i + 1 == s->n);
+    return row_volume_block(&s->row, s->ask[i].index, block);
+}
+
+static void merged_status_is_right_up_to_the_shortest_answer(void **state)
+{
+    struct layout l = layout_of(1024, &wide.label);
+    static uint8_t flags[WIDE_BLOCKS];
+    for (unsigned round = 0; round < 2000; round++) {
+        uint32_t from = (uint32_t)random() % WIDE_BLOCKS, most = 1 + round % 40, n;
+        memset(flags + from, (int)round % 3, min_u64((uint64_t)random() % 900, WIDE_BLOCKS - from));
+        uint64_t at = (uint64_t)random() % WIDE_BLOCKS;
+        struct row_status s =
+            row_status_new(&l, (struct block_range){at, 1 + (uint32_t)random() % 5000});
+        uint64_t known = at + s.range.nblocks;
+        for (uint32_t i = 0; i < s.n; i++)
+            known = min_u64(known, answer(&s, i, flags, 1 + (uint32_t)random() % 8));
+        struct status_extent *merged = row_status_merge(&s, most, &n);
+        for (uint32_t i = 0; i < n; i++)
+            for (uint32_t k = 0; k < merged[i].nblocks; k++)
+                assert_int_equal(merged[i].flags, flags[at++]);
+        assert_true(at == known || (n == most && at < known));
+        free(merged);
+        row_status_free(&s);
+    }
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -70,6 +156,9 @@ int main(void)
         cmocka_unit_test(the_blocks_of_a_read_match_its_buffers),
         cmocka_unit_test(long_requests_without_data_are_shortened),
         cmocka_unit_test(a_single_group_keeps_the_block_numbers),
+        cmocka_unit_test(the_addresses_of_each_group_are_dense),
+        cmocka_unit_test(impossible_spans_are_refused),
+        cmocka_unit_test(merged_status_is_right_up_to_the_shortest_answer),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

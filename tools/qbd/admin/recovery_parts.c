@@ -1,0 +1,197 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See recovery_parts.h. */
+#include "tools/qbd/admin/recovery_parts.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/util/text.h"
+#include "tools/qbd/admin/client.h"
+#include "tools/qbd/common/outcome.h"
+
+#define ANSWER_TIMEOUT_MS 30000u
+
+static bool is_used(const struct inventory_group *g)
+{
+    for (const struct inventory_member *m = g->members; m; m = m->next)
+        if (!(m->row.flags & MEMBER_UNUSED))
+            return true;
+    return false;
+}
+
+/* Takes the spans of each follower that has all spans of the root. */
+static void add_spans(const struct inventory *inv, uint64_t volume, bool unused_too,
+                      struct label *root)
+{
+    for (uint32_t i = 0; i < inv->n_groups; i++) {
+        const struct label *l = &inv->groups[i]->membership.label;
+        if (l->root == volume && (unused_too || is_used(inv->groups[i])) &&
+            memcmp(l->span, root->span, layout_of(volume, root).n_spans * sizeof *l->span) == 0)
+            memcpy(root->span, l->span, sizeof l->span);
+    }
+}
+
+static struct label derive_label(const struct inventory *inv, uint64_t volume)
+{
+    const struct label *newest = NULL;
+    for (uint32_t i = 0; i < inv->n_groups; i++) {
+        const struct label *l = &inv->groups[i]->membership.label;
+        if (l->root == volume && (!newest || l->epoch > newest->epoch))
+            newest = l;
+    }
+    assert(newest);
+    struct label root = {.flags = newest->flags,
+                         .n_replicas = newest->n_replicas,
+                         .level = newest->level,
+                         .base = newest->base,
+                         .epoch = newest->epoch,
+                         .span = {newest->span[0]}};
+    TEXT_SET(root.name, newest->name);
+    return root;
+}
+
+struct membership parts_find_root(const struct inventory *inv, uint64_t volume)
+{
+    const struct inventory_group *g = inventory_find_group(inv, volume);
+    struct membership root =
+        g ? g->membership : (struct membership){.label = derive_label(inv, volume)};
+    add_spans(inv, volume, false, &root.label);
+    if (!g) { /* Only the root has known the size, which may reach into unused groups. */
+        add_spans(inv, volume, true, &root.label);
+        root.size_blocks = layout_of(volume, &root.label).n_blocks;
+    }
+    return root;
+}
+
+void parts_print_range(const struct membership *root, uint32_t index)
+{
+    struct layout layout = layout_of(0, &root->label);
+    struct layout_row row = layout_row_of(&layout, index);
+    printf("%s: part %u holds ", root->label.name, index);
+    if (row.width > 1)
+        printf("the first of every %u MiB of ", row.width);
+    printf("the bytes from %" PRIu64 " up to %" PRIu64 "\n",
+           row_volume_block(&row, index, 0) * BLOCK_SIZE, row_end(&row) * BLOCK_SIZE);
+}
+
+/* ---- groups without a survivor ---- */
+
+/* The manager moves the new member if its disk does not suit the volume. */
+static const struct node *choose_disk(const struct inventory *inv, uint64_t group)
+{
+    const struct inventory_group *g = inventory_find_group(inv, group);
+    for (uint32_t i = 0; i < inv->disks.n; i++) {
+        const struct inventory_node *disk = inv->disks.at[(group + i) % inv->disks.n];
+        bool suits = disk->up && !inventory_is_removed(disk) &&
+                     !(inventory_disk_summary(disk).flags & (SHARD_FULL | SHARD_STORAGE_LOST));
+        for (const struct inventory_member *m = g ? g->members : NULL; m; m = m->next)
+            suits &= m->disk != disk;
+        if (suits)
+            return &disk->node;
+    }
+    return NULL;
+}
+
+/* The new root has an empty log, so its label must name no slot and no table. */
+static struct membership found_root(const struct membership *root)
+{
+    struct membership m = {.size_blocks = root->size_blocks, .label = root->label};
+    struct uuid random;
+    random_uuid(&random);
+    memcpy(&m.label.token, random.b, sizeof m.label.token);
+    m.label.state = LABEL_LIVE;
+    m.label.job = LABEL_JOB_NONE;
+    m.label.rollback_state = ROLLBACK_NONE;
+    m.label.rollback_to = m.label.rollback_from = m.label.unsettled_from = 0;
+    m.label.table_version = 0;
+    return m;
+}
+
+int parts_found_anew(const struct inventory *inv, const struct membership *root, uint32_t index,
+                     uint32_t recoveries, struct why *why)
+{
+    struct layout layout = layout_of(0, &root->label);
+    struct membership m =
+        index == 0 ? found_root(root) : layout_found_follower(&root->label, index);
+    struct msg created, create = {.type = MSG_CREATE,
+                                  .group = layout_group(&layout, index),
+                                  .u.create = {m.size_blocks, &m}};
+    const struct node *disk = choose_disk(inv, create.group);
+    struct client c;
+    struct why cause;
+    if (!disk)
+        return because(why, "no disk can take a new part %u of %s; add a disk", index,
+                       root->label.name);
+    random_uuid(&create.target);
+    memcpy(create.target.b, disk->identity.b, MEMBER_DISK_BYTES);
+    m.voter[m.n_voters++] = create.target;
+    m.label.recoveries = recoveries;
+    int err = client_open(&c, disk->address, inv->book, &disk->identity, ANSWER_TIMEOUT_MS, &cause);
+    if (!err) {
+        err = client_call(&c, &create, MSG_CREATED, &created, &cause);
+        client_close(&c);
+    }
+    if (err || created.u.created.error)
+        return because(why,
+                       "%s has not confirmed the new part %u of %s: %s. It is safe to run the same "
+                       "command again",
+                       disk->name, index, root->label.name,
+                       err ? cause.text : strerror(created.u.created.error));
+    printf("%s: part %u was created anew on %s\n", root->label.name, index, disk->name);
+    return 0;
+}
+
+/* ---- snapshots ---- */
+
+/* Returns a table that the caller frees, or NULL. */
+static struct group_table *ask_table(const struct inventory *inv, const struct inventory_member *m)
+{
+    struct group_table *table = NULL;
+    struct client c;
+    struct why ignored;
+    if (!m || client_open(&c, m->disk->node.address, inv->book, &m->disk->node.identity,
+                          ANSWER_TIMEOUT_MS, &ignored) < 0)
+        return NULL;
+    struct msg reply, ask = {.type = MSG_TABLE, .group = m->row.group, .target = m->row.identity};
+    if (!(m->row.flags & (MEMBER_QUARANTINED | MEMBER_DIVERGED)) &&
+        client_call(&c, &ask, MSG_TABLE_REPLY, &reply, &ignored) == 0 &&
+        reply.u.table_reply->status == SOURCE_OK)
+        table = table_copy(table_reply_table(reply.u.table_reply));
+    client_close(&c);
+    return table;
+}
+
+void parts_print_outcome(const struct inventory *inv, const struct membership *root,
+                         const struct inventory_member *const *source)
+{
+    const char *name = root->label.name, *newest = NULL;
+    struct layout layout = layout_of(0, &root->label);
+    struct group_table *table = ask_table(inv, source[0]);
+    bool is_damaged[TABLE_ROWS_MAX] = {false};
+    for (uint32_t i = 1; i < layout.n_groups && table_n_rows(table) > 0; i++) {
+        struct layout_row row = layout_row_of(&layout, i);
+        struct group_table *own = ask_table(inv, source[i]);
+        for (unsigned k = 0; k < table->n_rows; k++) {
+            const struct snapshot_row *found = table_find_id(own, &table->row[k].ref.id);
+            is_damaged[k] |= (!found || !snapshot_has_data(found)) &&
+                             row_blocks_before(&row, i, table->row[k].size_blocks) > 0;
+        }
+        free(own);
+    }
+    for (unsigned k = 0; k < table_n_rows(table); k++)
+        if (!is_damaged[k] && table->row[k].state == SNAPSHOT_LIVE &&
+            !label_snapshot_is_pending(&root->label, table->row[k].ref.at.slot))
+            newest = table->row[k].name;
+    printf("%s: warning: the result is NOT crash-consistent, because only these parts go back in "
+           "time. A file system or database may be damaged beyond repair\n",
+           name);
+    if (newest)
+        printf("%s: the newest snapshot that all parts have is %s@%s; a clone of it or a rollback "
+               "to it is consistent\n",
+               name, name, newest);
+    else
+        printf("%s: no snapshot is known to be in all parts, so only a backup is consistent\n",
+               name);
+    free(table);
+}
