@@ -7,12 +7,15 @@
 #include <time.h>
 
 #include "base/io/error.h"
+#include "base/proto/layout.h"
+#include "base/proto/msg.h"
 
 #define STEPS_TO_REST_MAX 100000u
 
 void model_init(struct model *m, uint32_t disks_max, uint32_t groups_max)
 {
-    *m = (struct model){.in = {.rebalance = true, .seed = 1}, .interval_s = 60};
+    *m = (struct model){
+        .in = {.rebalance = true, .seed = 1}, .groups_max = groups_max, .interval_s = 60};
     m->in.disks = m->disks = calloc_must(disks_max, sizeof *m->disks);
     m->in.groups = m->groups = calloc_must(groups_max, sizeof *m->groups);
     m->resync_ends_s = calloc_must(groups_max, sizeof *m->resync_ends_s);
@@ -43,9 +46,14 @@ uint32_t model_add_disk(struct model *m, uint32_t host, uint32_t rack)
     return m->in.n_disks++;
 }
 
+static struct plan_shard *shard_of(struct model *m, const struct plan_group *g, uint32_t disk)
+{
+    return &m->disks[disk].shard[shard_of_group(g->id, m->disks[disk].n_shards)];
+}
+
 static void store_member(struct model *m, const struct plan_group *g, uint32_t disk)
 {
-    struct plan_shard *s = m->disks[disk].shard;
+    struct plan_shard *s = shard_of(m, g, disk);
     s->groups++;
     s->used_bytes += g->used_bytes;
     assert(s->used_bytes <= s->capacity_bytes && s->groups <= s->groups_max);
@@ -53,8 +61,8 @@ static void store_member(struct model *m, const struct plan_group *g, uint32_t d
 
 static void drop_member(struct model *m, const struct plan_group *g, struct plan_member member)
 {
-    m->disks[member.disk].shard->groups--;
-    m->disks[member.disk].shard->used_bytes -= g->used_bytes;
+    shard_of(m, g, member.disk)->groups--;
+    shard_of(m, g, member.disk)->used_bytes -= g->used_bytes;
 }
 
 int model_add_group(struct model *m, unsigned n_voters, uint64_t used_bytes)
@@ -78,12 +86,95 @@ int model_add_group(struct model *m, unsigned n_voters, uint64_t used_bytes)
     return 0;
 }
 
+int model_grow_volume(struct model *m, struct membership *root, uint64_t size_bytes,
+                      unsigned used_percent)
+{
+    static uint32_t disks[LAYOUT_GROUPS_MAX][MEMBERS_MAX];
+    struct span *span = root->label.span;
+    while (span < root->label.span + SPANS_MAX && span->first_group)
+        span++;
+    int err = plan_span(&m->in, SPAN_BOUNDS_DEFAULT, &root->label, size_bytes / BLOCK_SIZE, span);
+    if (err)
+        return err;
+    span->first_group = (1 + model_random(m, UINT64_C(1) << 52)) * 1024;
+    root->size_blocks = size_bytes / BLOCK_SIZE;
+    assert(layout_is_valid(root));
+    err = plan_place_span(&m->in, root, disks);
+    uint32_t first = layout_count_groups(&root->label) - span_n_groups(span);
+    for (uint32_t i = 0; err == 0 && i < span_n_groups(span); i++) {
+        struct membership own = first + i ? layout_found_follower(&root->label, first + i) : *root;
+        assert(m->in.n_groups < m->groups_max);
+        struct plan_group *g = &m->groups[m->in.n_groups++];
+        plan_describe(g, span->first_group + i, &own);
+        g->used_bytes = g->size_bytes * used_percent / 100;
+        g->n_voters = g->n_wanted = root->label.n_replicas;
+        for (unsigned k = 0; k < g->n_voters; k++) {
+            g->voter[k].disk = disks[i][k];
+            store_member(m, g, disks[i][k]);
+        }
+    }
+    return err;
+}
+
+int model_add_volume(struct model *m, unsigned n_voters, uint64_t size_bytes, unsigned used_percent)
+{
+    struct membership root = {.label.n_replicas = (uint8_t)n_voters};
+    return model_grow_volume(m, &root, size_bytes, used_percent);
+}
+
+static int compare_keys(const void *a, const void *b)
+{
+    return memcmp(a, b, sizeof(uint64_t));
+}
+
+/* Returns a number that identifies the disks of these voters, in any order. */
+static uint64_t key_of(const struct plan_group *g, unsigned voters)
+{
+    uint64_t sum = 0, lowest = UINT16_MAX, highest = 0;
+    for (; voters; voters &= voters - 1) {
+        uint32_t disk = g->voter[__builtin_ctz(voters)].disk;
+        sum += disk;
+        lowest = min_u64(lowest, disk);
+        highest = max_u64(highest, disk);
+    }
+    return sum << 32 | highest << 16 | lowest;
+}
+
+uint32_t model_count_sets(const struct plan_group *first, uint32_t n, unsigned set_size)
+{
+    uint64_t *keys = calloc_must(n, 3 * sizeof *keys);
+    uint32_t n_keys = 0, n_sets = 0;
+    for (const struct plan_group *g = first; g < first + n; g++)
+        for (unsigned voters = 0; g->n_voters == 3 && voters < 8; voters++)
+            if ((unsigned)__builtin_popcount(voters) == set_size)
+                keys[n_keys++] = key_of(g, voters);
+    qsort(keys, n_keys, sizeof *keys, compare_keys);
+    for (uint32_t i = 0; i < n_keys; i++)
+        n_sets += i == 0 || keys[i] != keys[i - 1];
+    free(keys);
+    return n_sets;
+}
+
+unsigned model_row_overlap(const struct model *m)
+{
+    uint8_t *on_disk = calloc_must(m->in.n_disks, 1);
+    uint64_t most = 0;
+    for (const struct plan_group *g = m->groups; g < m->groups + m->in.n_groups; g++) {
+        if (g > m->groups && (!g->volume || g->volume != g[-1].volume || g->row != g[-1].row))
+            memset(on_disk, 0, m->in.n_disks);
+        for (unsigned i = 0; i < g->n_voters; i++)
+            most = max_u64(most, ++on_disk[g->voter[i].disk]);
+    }
+    free(on_disk);
+    return (unsigned)most;
+}
+
 void model_write(struct model *m, struct plan_group *g, uint64_t more_bytes)
 {
     assert(g->n_learners == 0);
     g->used_bytes += more_bytes;
     for (unsigned i = 0; i < g->n_voters; i++)
-        m->disks[g->voter[i].disk].shard->used_bytes += more_bytes;
+        shard_of(m, g, g->voter[i].disk)->used_bytes += more_bytes;
 }
 
 void model_set_state(struct model *m, uint32_t disk, enum plan_disk_state state)

@@ -7,6 +7,7 @@
 #include "manager/view/plan/plan.h"
 
 #define GIB (UINT64_C(1) << 30)
+#define TIB (UINT64_C(1) << 40)
 #define MODEL_DISK_BYTES (4096 * GIB)
 #define MODEL_RESYNC_BYTES_PER_S (UINT64_C(100) << 20) /* Of each move. */
 
@@ -14,6 +15,7 @@ struct model {
     struct plan_input in;
     struct plan_disk *disks;
     struct plan_group *groups;
+    uint32_t groups_max;
     uint64_t *resync_ends_s; /* For each group. */
     uint64_t now_s;
     uint64_t interval_s; /* The time between two calls of the planner. */
@@ -32,6 +34,17 @@ uint64_t model_random(struct model *m, uint64_t below);
 uint32_t model_add_disk(struct model *m, uint32_t host, uint32_t rack);
 /* Places a volume and writes used_bytes to it. Returns the result of plan_place(). */
 int model_add_group(struct model *m, unsigned n_voters, uint64_t used_bytes);
+/* Creates or grows a volume, and fills this percentage of the new groups. A new volume needs only
+ * label.n_replicas. Returns the result of plan_span() or plan_place_span(). */
+int model_grow_volume(struct model *m, struct membership *root, uint64_t size_bytes,
+                      unsigned used_percent);
+int model_add_volume(struct model *m, unsigned n_voters, uint64_t size_bytes,
+                     unsigned used_percent);
+/* Counts the different sets of 2 or 3 disks that share one of the n groups from `first` on. Only
+ * groups with three voters count. */
+uint32_t model_count_sets(const struct plan_group *first, uint32_t n, unsigned set_size);
+/* Returns the largest number of members that any row has on one disk. */
+unsigned model_row_overlap(const struct model *m);
 void model_write(struct model *m, struct plan_group *g, uint64_t more_bytes);
 /* Also sets the state of the disk's voters. */
 void model_set_state(struct model *m, uint32_t disk, enum plan_disk_state state);

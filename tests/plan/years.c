@@ -2,7 +2,9 @@
 /* Runs the planner through years of failures and growth, and prints the figures of
  * docs/internals/placement.md. A broken rule fails an assertion.
  *
- *   qbd-plan-years DISKS */
+ *   qbd-plan-years [--width] DISKS
+ *
+ * With --width, it prints only the first table, which compares wide volumes with single groups. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/resource.h>
@@ -10,13 +12,17 @@
 #include "tests/plan/model.h"
 
 #define YEARS 3u
-#define VOLUMES_PER_DISK 100u
+#define VOLUMES_PER_DISK 4u
+#define GROUPS_PER_DISK_MAX 200u
+#define REPLACEMENTS 10u
+#define HEAL_AFTER_MINUTES 15
+#define MINUTES_PER_YEAR (365.25 * 24 * 60)
 #define RACKS 5u
 #define FAILURES_PERCENT_PER_YEAR 3u
 
 static double tib(uint64_t bytes)
 {
-    return (double)bytes / (double)(1024 * GIB);
+    return (double)bytes / (double)TIB;
 }
 
 static void add_hosts(struct model *m, uint32_t n_disks, uint32_t disks_per_host)
@@ -26,32 +32,14 @@ static void add_hosts(struct model *m, uint32_t n_disks, uint32_t disks_per_host
         model_add_disk(m, first + i / disks_per_host, i / disks_per_host % RACKS);
 }
 
-/* Most volumes are small, and one in 16 is up to ten times larger. */
+/* Most volumes are small, and one in 16 is up to ten times larger. All are half full. */
 static void add_volumes(struct model *m, uint32_t n)
 {
     while (n--) {
-        uint64_t bytes = model_random(m, (model_random(m, 16) ? 8 : 80) * GIB);
-        int err = model_add_group(m, model_random(m, 20) ? 3 : 5, bytes);
+        uint64_t bytes = (1 + model_random(m, model_random(m, 16) ? 400 : 4000)) * GIB;
+        int err = model_add_volume(m, model_random(m, 20) ? 3 : 5, bytes, 50);
         assert(err == 0);
     }
-}
-
-static void print_time_to_heal(uint32_t n_disks)
-{
-    struct model m;
-    model_init(&m, n_disks, n_disks * VOLUMES_PER_DISK);
-    add_hosts(&m, n_disks, n_disks < 100 ? 1 : 4);
-    add_volumes(&m, n_disks * VOLUMES_PER_DISK);
-    m.interval_s = 5;
-    m.in.rebalance = false;
-    uint64_t lost_bytes = m.disks[0].shard->used_bytes;
-    model_set_state(&m, 0, PLAN_DISK_GONE);
-    uint64_t seconds = model_settle(&m);
-    assert(model_is_whole(&m, true) && m.moved_bytes[PLAN_HEAL] == lost_bytes);
-    printf("%6u %8u %9.2f %10.2f %12.1f %8.2f\n", n_disks, m.in.n_groups, tib(lost_bytes),
-           tib(m.moved_bytes[PLAN_HEAL]), (double)seconds / 60,
-           (double)m.plan_cpu_ns / (double)m.n_plans / 1e6);
-    model_free(&m);
 }
 
 static uint32_t some_disk(struct model *m)
@@ -62,6 +50,59 @@ static uint32_t some_disk(struct model *m)
     while (m->disks[disk].state != PLAN_DISK_UP);
     return disk;
 }
+
+/* ---- one group against a wide volume ---- */
+
+/* A disk is lost and healed, and an empty one takes its place. Returns the minutes of copying. */
+static double replace_disk(struct model *m)
+{
+    uint32_t disk;
+    do
+        disk = some_disk(m);
+    while (m->disks[disk].shard->groups == 0);
+    uint64_t expected_bytes = m->moved_bytes[PLAN_HEAL] + m->disks[disk].shard->used_bytes;
+    m->interval_s = 30;
+    m->in.rebalance = false;
+    model_set_state(m, disk, PLAN_DISK_GONE);
+    uint64_t seconds = model_settle(m);
+    assert(model_is_whole(m, true) && m->moved_bytes[PLAN_HEAL] == expected_bytes);
+    m->interval_s = 600;
+    m->in.rebalance = true;
+    model_set_state(m, disk, PLAN_DISK_UP);
+    model_settle(m);
+    return (double)seconds / 60;
+}
+
+/* Full volumes of 1 TiB take half of the space. The risks are upper bounds for independent
+ * failures, because each group counts as degraded until the whole disk is healed. */
+static void print_risks(uint32_t n_disks, bool is_wide)
+{
+    struct model m;
+    uint32_t n_volumes = n_disks * 2 / 3;
+    double minutes = 0, pairs_of_volume = 0, n = n_disks;
+    model_init(&m, n_disks, n_disks * GROUPS_PER_DISK_MAX);
+    add_hosts(&m, n_disks, n_disks < 100 ? 1 : 4);
+    for (uint32_t i = 0; i < n_volumes; i++) {
+        int err = is_wide ? model_add_volume(&m, 3, TIB, 100) : model_add_group(&m, 3, TIB);
+        assert(err == 0);
+    }
+    model_settle(&m);
+    for (unsigned i = 0; i < REPLACEMENTS; i++)
+        minutes += replace_disk(&m) / REPLACEMENTS;
+    uint32_t parts = m.in.n_groups / n_volumes;
+    for (uint32_t i = 0; i < m.in.n_groups; i += parts)
+        pairs_of_volume += (double)model_count_sets(m.groups + i, parts, 2) / n_volumes;
+    double rate = FAILURES_PERCENT_PER_YEAR / 100.0;
+    double risk_of_pair = 2 * rate * rate * (HEAL_AFTER_MINUTES + minutes) / MINUTES_PER_YEAR;
+    double copysets = model_count_sets(m.groups, m.in.n_groups, 3);
+    printf("%6u %6u %9.1f %13.1f %11.1e %11.1e %14.1e\n", n_disks, parts, 3 * copysets / n, minutes,
+           risk_of_pair * pairs_of_volume,
+           risk_of_pair * model_count_sets(m.groups, m.in.n_groups, 2),
+           copysets / (n * (n - 1) * (n - 2) / 6));
+    model_free(&m);
+}
+
+/* ---- years of operation ---- */
 
 /* The disks fail, the cluster heals, and the operator removes them. Returns their number. */
 static uint32_t fail_disks(struct model *m, bool whole_host)
@@ -126,9 +167,11 @@ static void run_year(struct model *m, unsigned year, uint32_t n_disks)
         model_step(m);
     n_failed += fail_disks(m, true);
     double imbalance = model_imbalance(m, &mean);
-    printf("%4u %6u %8u %7u %11.1f %15.1f %7.1f %10.1f\n", year, m->in.n_disks, m->in.n_groups,
-           n_failed, tib(m->moved_bytes[PLAN_HEAL]), tib(m->moved_bytes[PLAN_REBALANCE]), mean,
-           imbalance);
+    printf("%4u %6u %8u %7u %11.1f %15.1f %7.1f %10.1f %9.1f\n", year, m->in.n_disks,
+           m->in.n_groups, n_failed, tib(m->moved_bytes[PLAN_HEAL]),
+           tib(m->moved_bytes[PLAN_REBALANCE]), mean, imbalance,
+           3.0 * model_count_sets(m->groups, m->in.n_groups, 3) / m->in.n_disks);
+    assert(model_row_overlap(m) == 1);
     assert(model_is_whole(m, true) && m->disks[drained].shard->groups == 0 && imbalance <= 3);
     m->disks[drained].state = PLAN_DISK_LOST;
     for (unsigned i = 0; i < 10; i++) {
@@ -140,23 +183,29 @@ static void run_year(struct model *m, unsigned year, uint32_t n_disks)
 int main(int argc, char **argv)
 {
     static const uint32_t sizes[] = {10, 30, 100, 300, 1000};
-    uint32_t n_disks = argc == 2 ? (uint32_t)strtoul(argv[1], NULL, 10) : 0;
+    bool only_width = argc > 1 && strcmp(argv[1], "--width") == 0;
+    uint32_t n_disks = argc == 2 + only_width ? (uint32_t)strtoul(argv[argc - 1], NULL, 10) : 0;
     struct rusage usage;
     struct model m;
     if (n_disks == 0 || n_disks % 100 != 0) {
-        fprintf(stderr, "Usage: qbd-plan-years DISKS (a multiple of 100)\n");
+        fprintf(stderr, "Usage: qbd-plan-years [--width] DISKS (a multiple of 100)\n");
         return 2;
     }
     setlinebuf(stdout);
-    printf(" disks  volumes  lost TiB  moved TiB  heal minutes  plan ms\n");
-    for (unsigned i = 0; i < ARRAY_LEN(sizes) && sizes[i] <= n_disks; i++)
-        print_time_to_heal(sizes[i]);
+    printf(" disks  parts  copysets  heal minutes  one volume  any volume  three at once\n");
+    for (unsigned i = 0; i < ARRAY_LEN(sizes) && sizes[i] <= n_disks; i++) {
+        print_risks(sizes[i], false);
+        print_risks(sizes[i], true);
+    }
+    if (only_width)
+        return 0;
 
-    model_init(&m, 2 * n_disks, 2 * n_disks * VOLUMES_PER_DISK);
+    model_init(&m, 2 * n_disks, n_disks * GROUPS_PER_DISK_MAX);
     m.interval_s = 300;
     add_hosts(&m, n_disks, 4);
     add_volumes(&m, n_disks * VOLUMES_PER_DISK);
-    printf("\nyear  disks  volumes  failed  healed TiB  rebalanced TiB  fill %%  imbalance\n");
+    printf("\nyear  disks   groups  failed  healed TiB  rebalanced TiB  fill %%  imbalance  "
+           "copysets\n");
     for (unsigned year = 1; year <= YEARS; year++)
         run_year(&m, year, n_disks);
     getrusage(RUSAGE_SELF, &usage);

@@ -21,6 +21,7 @@ struct balance {
     double mean, lowest, highest;
     uint32_t *targets; /* The disks that have a shard below the mean and may start a resync. */
     uint32_t n_targets;
+    bool has_empty_target;   /* A target has a shard that is END_POINTS below the mean. */
     uint64_t capacity_bytes; /* Of all disks that take part. */
 };
 
@@ -68,9 +69,26 @@ static void survey(struct balance *b)
             b->highest = fill > b->highest ? fill : b->highest;
             below_mean |= fill < b->mean;
         }
-        if (below_mean && p->load[d].moves_into < PLAN_MOVES_INTO_DISK)
+        if (below_mean)
             b->targets[b->n_targets++] = d;
     }
+}
+
+static void update_targets(struct balance *b)
+{
+    const struct planner *p = b->planner;
+    b->n_targets = planner_drop_busy(p, b->targets, b->n_targets);
+    b->has_empty_target = false;
+    for (const uint32_t *d = b->targets; d < b->targets + b->n_targets && !b->has_empty_target; d++)
+        for (uint32_t i = 0; i < p->in->disks[*d].n_shards; i++)
+            b->has_empty_target |= future_fill(&p->in->disks[*d].shard[i], &p->load[*d].shard[i]) <
+                                   b->mean - END_POINTS;
+}
+
+/* Returns the fill above which a move from a shard can pay. */
+static double source_fill_min(const struct balance *b)
+{
+    return b->n_targets == 0 ? b->highest : b->mean + (b->has_empty_target ? 0 : END_POINTS);
 }
 
 /* A new disk hardly lowers the mean of a large cluster, so an empty shard also counts. */
@@ -118,7 +136,7 @@ static bool try_move(struct balance *b, const struct search *s, uint32_t from, u
         !keeps_row_spread(b, s->group, from, to))
         return false;
     planner_add_move(p, s->group, PLAN_REBALANCE, from, to);
-    b->n_targets = planner_drop_busy(p, b->targets, b->n_targets);
+    update_targets(b);
     return true;
 }
 
@@ -163,7 +181,7 @@ static bool move_voter(struct balance *b, const struct plan_group *g, unsigned v
     uint32_t from = g->voter[voter].disk;
     const struct plan_shard *source = planner_shard(p, g, from);
     /* Moving a group that is far smaller than its neighbors changes too little. */
-    if (future_fill(source, planner_load(p, g, from)) <= b->mean ||
+    if (future_fill(source, planner_load(p, g, from)) <= source_fill_min(b) ||
         g->used_bytes <= source->used_bytes / 4 / (source->groups + 1))
         return false;
     /* Above this threshold, room_relieve() would move the member back. */
@@ -187,7 +205,7 @@ static void move_groups(struct balance *b, move_fn *move)
 {
     struct planner *p = b->planner;
     uint32_t first = planner_random(p, p->in->n_groups);
-    for (uint32_t i = 0; i < p->in->n_groups && b->n_targets > 0; i++) {
+    for (uint32_t i = 0; i < p->in->n_groups && b->highest > source_fill_min(b); i++) {
         const struct plan_group *g = &p->in->groups[(first + i) % p->in->n_groups];
         bool done = g->class_id != b->class_id || !may_move(p, g) || choose_packs(p, g);
         for (unsigned voter = 0; voter < g->n_voters && !done; voter++)
@@ -201,7 +219,8 @@ static void rebalance_class(struct planner *p, uint32_t class_id)
     struct balance b = {
         .planner = p, .class_id = class_id, .targets = calloc_must(in->n_disks, sizeof *b.targets)};
     survey(&b);
-    if (is_uneven(&b)) {
+    update_targets(&b);
+    if (is_uneven(&b) && b.highest > source_fill_min(&b)) {
         index_build(p);
         move_groups(&b, move_to_copyset);
         move_groups(&b, move_to_any_target);

@@ -1,0 +1,259 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The spans of wide volumes (W2), and where their groups go (W19). */
+#include <errno.h>
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include "base/proto/layout.h"
+#include "tests/plan/model.h"
+
+#define MIB (UINT64_C(1) << 20)
+#define SEEDS 20u
+
+static struct model m;
+
+static void add_disks(uint32_t n, uint32_t per_host, uint64_t capacity_bytes)
+{
+    for (uint32_t i = 0, first = m.in.n_disks; i < n; i++)
+        m.disks[model_add_disk(&m, first + i / per_host, PLAN_NONE)].shard->capacity_bytes =
+            capacity_bytes;
+}
+
+static void start(uint64_t seed, uint32_t n_disks, uint32_t per_host, uint64_t capacity_bytes)
+{
+    model_free(&m);
+    model_init(&m, n_disks + 20, 5000);
+    m.in.seed = seed * UINT64_C(0x9e3779b97f4a7c15);
+    add_disks(n_disks, per_host, capacity_bytes);
+}
+
+static void add_volumes(unsigned n, uint64_t size_bytes)
+{
+    while (n--)
+        assert_int_equal(model_add_volume(&m, 3, size_bytes, 100), 0);
+}
+
+static unsigned highest_fill(void)
+{
+    uint64_t most = 0;
+    for (const struct plan_disk *d = m.disks; d < m.disks + m.in.n_disks; d++)
+        for (uint32_t i = 0; i < d->n_shards; i++)
+            most = max_u64(most, 100 * d->shard[i].used_bytes / d->shard[i].capacity_bytes);
+    return (unsigned)most;
+}
+
+static unsigned disks_in_use(void)
+{
+    unsigned n = 0;
+    for (uint32_t d = 0; d < m.in.n_disks; d++)
+        n += m.disks[d].shard->groups > 0;
+    return n;
+}
+
+/* ---- spans ---- */
+
+static void expect_span(struct span_bounds bounds, uint64_t bytes, unsigned n_groups,
+                        uint64_t group_bytes)
+{
+    struct span s;
+    assert_int_equal(
+        plan_span(&m.in, bounds, &(struct label){.n_replicas = 3}, bytes / BLOCK_SIZE, &s), 0);
+    assert_int_equal(span_n_groups(&s), n_groups);
+    assert_int_equal(s.width, min_u64(n_groups, 8));
+    assert_int_equal(s.group_chunks * MIB, group_bytes);
+}
+
+static void the_size_and_the_disks_determine_the_first_span(void **state)
+{
+    start(1, 100, 1, 4 * TIB);
+    expect_span(SPAN_BOUNDS_DEFAULT, BLOCK_SIZE, 1, 16 * GIB);
+    expect_span(SPAN_BOUNDS_DEFAULT, 16 * GIB, 1, 16 * GIB);
+    expect_span(SPAN_BOUNDS_DEFAULT, 105 * GIB, 7, 15 * GIB);
+    expect_span(SPAN_BOUNDS_DEFAULT, TIB, 32, 32 * GIB);
+    expect_span(SPAN_BOUNDS_DEFAULT, 100 * TIB, 800, 128 * GIB);
+    expect_span((struct span_bounds){1, 2, 4}, 6 * MIB, 3, 2 * MIB);
+    start(1, 100, 1, GIB);
+    expect_span(SPAN_BOUNDS_DEFAULT, GIB, 1, GIB);
+    expect_span(SPAN_BOUNDS_DEFAULT, 2 * GIB, 16, 128 * MIB);
+    expect_span(SPAN_BOUNDS_DEFAULT, 16 * GIB, 64, 256 * MIB);
+}
+
+static void any_sequence_of_growth_reaches_100_tib(void **state)
+{
+    for (uint64_t seed = 1; seed <= 1000; seed++) {
+        struct membership root = {.label.n_replicas = 3};
+        start(seed, 3u << seed % 9, 1, 256 * MIB << seed % 17);
+        for (uint64_t covered = 0, i = 0; covered < 100 * TIB / BLOCK_SIZE; i++) {
+            struct span s;
+            bool leaps = model_random(&m, 4) < seed % 4;
+            uint64_t more = 1 + (leaps ? model_random(&m, 3 * covered + GIB / 64) : 0);
+            root.size_blocks = min_u64(covered + more, 100 * TIB / BLOCK_SIZE);
+            assert_int_equal(
+                plan_span(&m.in, SPAN_BOUNDS_DEFAULT, &root.label, root.size_blocks, &s), 0);
+            s.first_group = 1024 * (i + 1);
+            root.label.span[i] = s;
+            assert_true(layout_is_valid(&root));
+            covered = layout_of(0, &root.label).n_blocks;
+        }
+    }
+}
+
+static void each_limit_has_its_own_error(void **state)
+{
+    uint64_t largest = plan_size_max_blocks(&(struct label){0}) * BLOCK_SIZE;
+    start(1, 3, 1, GIB);
+    assert_int_equal(model_add_volume(&m, 3, largest + BLOCK_SIZE, 0), -EFBIG);
+    assert_int_equal(model_add_volume(&m, 5, TIB, 0), -ENODEV);
+    assert_int_equal(model_add_volume(&m, 3, largest, 0), 0);
+    for (unsigned i = 0; i < 6; i++)
+        assert_int_equal(model_add_volume(&m, 3, 100 * TIB, 0), 0);
+    assert_int_equal(model_add_volume(&m, 3, 100 * TIB, 0), -EMFILE);
+    assert_int_equal(model_add_volume(&m, 3, TIB, 0), 0);
+    m.disks[0].shard->used_bytes = GIB;
+    assert_int_equal(model_add_volume(&m, 3, GIB, 0), -ENOSPC);
+}
+
+static void empty_groups_leave_a_shard_that_has_too_many(void **state)
+{
+    start(1, 3, 1, TIB);
+    assert_int_equal(model_add_volume(&m, 3, TIB, 0), 0);
+    m.disks[0].shard->groups_max = 40;
+    assert_int_equal(plan_fill_percent(m.disks[0].shard), 80);
+    add_disks(5, 1, TIB);
+    model_settle(&m);
+    assert_int_equal(m.disks[0].shard->groups, 27);
+}
+
+/* ---- rows and shares ---- */
+
+static void a_row_uses_all_disks_evenly(void **state)
+{
+    for (uint64_t seed = 1; seed <= SEEDS; seed++) {
+        for (uint32_t n_disks = 12; n_disks <= 48; n_disks += 12) {
+            start(seed, n_disks, 1 + seed % 4, 4 * TIB);
+            add_volumes(3, TIB);
+            assert_int_equal(model_row_overlap(&m), n_disks == 12 ? 2 : 1);
+        }
+    }
+}
+
+static void a_volume_of_twice_a_disk_can_be_filled(void **state)
+{
+    for (uint64_t seed = 1; seed <= SEEDS; seed++) {
+        uint32_t n_shards = 1 + seed % 4;
+        struct membership root = {.label.n_replicas = 3};
+        start(seed, 12, 1 + seed % 3, 12 * GIB / n_shards);
+        for (struct plan_disk *d = m.disks; d < m.disks + 12; d++)
+            while (d->n_shards < n_shards)
+                d->shard[d->n_shards++] = d->shard[0];
+        for (uint64_t gib = seed > SEEDS / 2 ? 6 : 24; gib <= 24; gib *= 2)
+            assert_int_equal(model_grow_volume(&m, &root, gib * GIB, 100), 0);
+        assert_in_range(highest_fill(), 50, n_shards == 1 ? 63 : 80);
+    }
+}
+
+static void disks_are_used_in_proportion_to_their_capacity(void **state)
+{
+    for (uint64_t seed = 1; seed <= SEEDS; seed++) {
+        unsigned n_volumes = seed % 2 ? 1 : 40;
+        start(seed, 6, 1, TIB);
+        add_disks(6, 1, 4 * TIB);
+        add_volumes(n_volumes, 5 * TIB / n_volumes);
+        assert_in_range(highest_fill(), 50, 69);
+    }
+}
+
+static void rows_stay_spread_through_healing_and_rebalancing(void **state)
+{
+    for (uint64_t seed = 1; seed <= SEEDS; seed++) {
+        double mean;
+        start(seed, 30, 1, TIB);
+        add_volumes(32, 128 * GIB);
+        model_set_state(&m, 0, PLAN_DISK_LOST);
+        model_settle(&m);
+        assert_int_equal(model_row_overlap(&m), 1);
+        add_disks(4, 1, TIB);
+        model_settle(&m);
+        assert_int_equal(model_row_overlap(&m), 1);
+        assert_true(model_is_whole(&m, false) && model_imbalance(&m, &mean) < 4);
+    }
+}
+
+static void healing_does_not_wait_for_the_one_empty_disk(void **state)
+{
+    for (uint64_t seed = 1; seed <= SEEDS; seed++) {
+        start(seed, 12, 1, TIB);
+        add_volumes(1, TIB);
+        add_disks(seed % 2, 1, TIB);
+        model_set_state(&m, 0, PLAN_DISK_LOST);
+        model_step(&m);
+        assert_int_equal(m.moved_bytes[PLAN_HEAL], m.disks[0].shard->used_bytes);
+    }
+}
+
+static void a_volume_with_one_copy_uses_few_disks(void **state)
+{
+    for (uint64_t seed = 1; seed <= SEEDS; seed++) {
+        struct membership root = {.label.n_replicas = 1};
+        start(seed, 6, 1, TIB);
+        add_disks(6, 1, TIB / 4);
+        assert_int_equal(model_grow_volume(&m, &root, 400 * GIB, 100), 0);
+        assert_int_equal(model_grow_volume(&m, &root, 800 * GIB, 100), 0);
+        assert_false(model_step(&m));
+        assert_int_equal(disks_in_use(), 1);
+        m.disks[m.groups->voter[0].disk].draining = true;
+        model_settle(&m);
+        assert_int_equal(disks_in_use(), 1);
+        assert_int_equal(model_grow_volume(&m, &root, 1600 * GIB, 100), 0);
+        assert_int_equal(disks_in_use(), 2);
+    }
+}
+
+/* ---- copysets ---- */
+
+static unsigned copysets_per_disk(void)
+{
+    return 3 * model_count_sets(m.groups, m.in.n_groups, 3) / disks_in_use();
+}
+
+static void a_disk_has_about_32_copysets(void **state)
+{
+    start(1, 100, 4, 4 * TIB);
+    add_volumes(128, 512 * GIB);
+    assert_in_range(copysets_per_disk(), 28, 36);
+    for (uint32_t disk = 0; disk < 4; disk++) {
+        uint64_t one_by_one_s = m.disks[disk].shard->used_bytes / MODEL_RESYNC_BYTES_PER_S;
+        m.in.rebalance = false;
+        m.interval_s = 60;
+        model_set_state(&m, disk, PLAN_DISK_LOST);
+        assert_in_range(model_settle(&m), 0, one_by_one_s / 10);
+        m.in.rebalance = true;
+        m.interval_s = 600;
+        add_disks(1, 1, 4 * TIB);
+        model_settle(&m);
+    }
+    assert_in_range(copysets_per_disk(), 28, 42);
+    assert_int_equal(model_row_overlap(&m), 1);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(the_size_and_the_disks_determine_the_first_span),
+        cmocka_unit_test(any_sequence_of_growth_reaches_100_tib),
+        cmocka_unit_test(each_limit_has_its_own_error),
+        cmocka_unit_test(empty_groups_leave_a_shard_that_has_too_many),
+        cmocka_unit_test(a_row_uses_all_disks_evenly),
+        cmocka_unit_test(a_volume_of_twice_a_disk_can_be_filled),
+        cmocka_unit_test(disks_are_used_in_proportion_to_their_capacity),
+        cmocka_unit_test(rows_stay_spread_through_healing_and_rebalancing),
+        cmocka_unit_test(healing_does_not_wait_for_the_one_empty_disk),
+        cmocka_unit_test(a_volume_with_one_copy_uses_few_disks),
+        cmocka_unit_test(a_disk_has_about_32_copysets),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
