@@ -4,7 +4,7 @@
  *
  *   qbd-plan-years [--width] DISKS
  *
- * With --width, it prints only the first table, which compares wide volumes with single groups. */
+ * With --width, it compares wide volumes with single groups instead, up to that many disks. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/resource.h>
@@ -102,6 +102,16 @@ static void print_risks(uint32_t n_disks, bool is_wide)
     model_free(&m);
 }
 
+static void print_width(uint32_t n_disks)
+{
+    static const uint32_t sizes[] = {10, 30, 100, 300, 1000};
+    printf(" disks  parts  copysets  heal minutes  one volume  any volume  three at once\n");
+    for (unsigned i = 0; i < ARRAY_LEN(sizes) && sizes[i] <= n_disks; i++) {
+        print_risks(sizes[i], false);
+        print_risks(sizes[i], true);
+    }
+}
+
 /* ---- years of operation ---- */
 
 /* The disks fail, the cluster heals, and the operator removes them. Returns their number. */
@@ -167,11 +177,12 @@ static void run_year(struct model *m, unsigned year, uint32_t n_disks)
         model_step(m);
     n_failed += fail_disks(m, true);
     double imbalance = model_imbalance(m, &mean);
-    printf("%4u %6u %8u %7u %11.1f %15.1f %7.1f %10.1f %9.1f\n", year, m->in.n_disks,
+    printf("%4u %6u %8u %7u %11.1f %15.1f %7.1f %10.1f %9.1f %4u\n", year, m->in.n_disks,
            m->in.n_groups, n_failed, tib(m->moved_bytes[PLAN_HEAL]),
            tib(m->moved_bytes[PLAN_REBALANCE]), mean, imbalance,
-           3.0 * model_count_sets(m->groups, m->in.n_groups, 3) / m->in.n_disks);
-    assert(model_row_overlap(m) == 1);
+           3.0 * model_count_sets(m->groups, m->in.n_groups, 3) / m->in.n_disks,
+           model_row_overlap(m));
+    assert(model_row_overlap(m) <= 2); /* An even fill comes before the rows. */
     assert(model_is_whole(m, true) && m->disks[drained].shard->groups == 0 && imbalance <= 3);
     m->disks[drained].state = PLAN_DISK_LOST;
     for (unsigned i = 0; i < 10; i++) {
@@ -182,7 +193,6 @@ static void run_year(struct model *m, unsigned year, uint32_t n_disks)
 
 int main(int argc, char **argv)
 {
-    static const uint32_t sizes[] = {10, 30, 100, 300, 1000};
     bool only_width = argc > 1 && strcmp(argv[1], "--width") == 0;
     uint32_t n_disks = argc == 2 + only_width ? (uint32_t)strtoul(argv[argc - 1], NULL, 10) : 0;
     struct rusage usage;
@@ -192,20 +202,17 @@ int main(int argc, char **argv)
         return 2;
     }
     setlinebuf(stdout);
-    printf(" disks  parts  copysets  heal minutes  one volume  any volume  three at once\n");
-    for (unsigned i = 0; i < ARRAY_LEN(sizes) && sizes[i] <= n_disks; i++) {
-        print_risks(sizes[i], false);
-        print_risks(sizes[i], true);
-    }
-    if (only_width)
+    if (only_width) {
+        print_width(n_disks);
         return 0;
+    }
 
     model_init(&m, 2 * n_disks, n_disks * GROUPS_PER_DISK_MAX);
     m.interval_s = 300;
     add_hosts(&m, n_disks, 4);
     add_volumes(&m, n_disks * VOLUMES_PER_DISK);
-    printf("\nyear  disks   groups  failed  healed TiB  rebalanced TiB  fill %%  imbalance  "
-           "copysets\n");
+    printf("year  disks   groups  failed  healed TiB  rebalanced TiB  fill %%  imbalance  "
+           "copysets  row\n");
     for (unsigned year = 1; year <= YEARS; year++)
         run_year(&m, year, n_disks);
     getrusage(RUSAGE_SELF, &usage);

@@ -12,6 +12,7 @@
 #include "manager/view/plan/index.h"
 
 #define CANDIDATES 64u /* More disks are examined only if each of these has a flaw. */
+#define ROUNDING_ERROR 1e-9
 #define SHARE_TOLERANCE 1.1
 /* A shard is crowded if its expected fill exceeds the mean by this factor and this fraction. */
 #define CROWDED_FACTOR 1.1
@@ -43,12 +44,20 @@ struct rank {
     double of[CRITERIA];
 };
 
-static int compare_ranks(const struct rank *a, const struct rank *b, unsigned n_criteria)
+static int compare_ranks(const struct rank *a, const struct rank *b)
 {
-    for (unsigned i = 0; i < n_criteria; i++)
-        if (fabs(a->of[i] - b->of[i]) > 1e-9)
+    for (unsigned i = 0; i < CRITERIA; i++)
+        if (fabs(a->of[i] - b->of[i]) > ROUNDING_ERROR)
             return a->of[i] < b->of[i] ? -1 : 1;
     return 0;
+}
+
+static bool adds_flaw(const struct rank *rank, const struct rank *other)
+{
+    for (unsigned i = 0; i < FLAWS; i++)
+        if (rank->of[i] > other->of[i] + ROUNDING_ERROR)
+            return true;
+    return false;
 }
 
 /* ---- the cluster and the volume ---- */
@@ -202,13 +211,13 @@ static uint32_t best_disk(const struct choice *c, const struct search *s, enum f
     struct rank lowest = {{INFINITY}};
     uint32_t best = PLAN_NONE, n_ties = 0;
     for (uint32_t i = 0; i < p->in->n_disks; i++) {
-        if (i >= CANDIDATES && compare_ranks(&lowest, &(struct rank){0}, FLAWS) == 0)
+        if (i >= CANDIDATES && !adds_flaw(&lowest, &(struct rank){0}))
             break;
         uint32_t disk = draw_disk(p, i);
         if (place_fit(p, s, disk) < needed)
             continue;
         struct rank rank = rank_of(c, s->group, disk);
-        int order = compare_ranks(&rank, &lowest, CRITERIA);
+        int order = compare_ranks(&rank, &lowest);
         if (order < 0) {
             lowest = rank;
             best = disk;
@@ -299,7 +308,7 @@ static struct option reuse_copyset(const struct choice *c, const struct option *
             continue;
         struct option o = *start;
         double cost = add_copyset(c, &o, sets->at[i]);
-        if (isinf(cost) || compare_ranks(&o.rank, &fresh->rank, FLAWS) > 0)
+        if (isinf(cost) || adds_flaw(&o.rank, &fresh->rank))
             continue;
         if (isinf(lowest) || (o.waits == best.waits ? cost < lowest : best.waits)) {
             lowest = cost;

@@ -120,21 +120,25 @@ void index_set_disks(struct planner *p, struct placement *placement, struct disk
 
 /* ---- the whole index ---- */
 
-static struct disk_set members_after_move(const struct plan_group *g, struct plan_memory memory)
+/* The source still counts for the volume and the row, because it stays if another voter fails. */
+static void set_moving(struct planner *p, struct placement *placement, struct disk_set disks,
+                       struct plan_memory memory)
 {
-    unsigned leaving = 0;
-    for (unsigned i = 0; i < g->n_voters && (memory.frees_disk || memory.rebalances); i++)
-        leaving |= (unsigned)(g->voter[i].disk == memory.freed_disk) << i;
-    return place_members(g, leaving);
+    struct disk_set after = {0};
+    for (unsigned i = 0; i < disks.n; i++)
+        if (disks.disk[i] != memory.freed_disk || !(memory.frees_disk || memory.rebalances))
+            after.disk[after.n++] = disks.disk[i];
+    index_set_disks(p, placement, after);
+    placement->disks = disks;
 }
 
 void index_note_step(struct planner *p, const struct plan_step *step)
 {
     const struct plan_group *g = &p->in->groups[step->group];
-    struct disk_set disks = members_after_move(g, plan_remember(g, step));
+    struct disk_set disks = place_members(g, 0);
     for (unsigned i = 0; i < step->n_add; i++)
         disks.disk[disks.n++] = step->add[i];
-    index_set_disks(p, &p->index->placements[step->group], disks);
+    set_moving(p, &p->index->placements[step->group], disks, plan_remember(g, step));
 }
 
 void index_build(struct planner *p)
@@ -149,8 +153,10 @@ void index_build(struct planner *p)
     x->buckets = calloc_must(x->cap, sizeof *x->buckets);
     for (uint32_t i = 0; i < in->n_groups; i++) {
         const struct plan_group *g = &in->groups[i];
-        index_set_disks(p, index_add(p, g),
-                        g->n_learners ? members_after_move(g, g->memory) : place_members(g, 0));
+        if (g->n_learners > 0)
+            set_moving(p, index_add(p, g), place_members(g, 0), g->memory);
+        else
+            index_set_disks(p, index_add(p, g), place_members(g, 0));
     }
 }
 

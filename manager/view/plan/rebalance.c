@@ -14,6 +14,8 @@
 #define FULL_PERCENT 80
 #define END_POINTS 2
 #define TARGETS_PER_MEMBER 8u
+/* The search among the copysets is slow, so a plan tries only this many groups for each disk. */
+#define COPYSET_SEARCHES_PER_DISK 8u
 
 struct balance {
     struct planner *planner;
@@ -201,11 +203,12 @@ static bool may_move(const struct planner *p, const struct plan_group *g)
     return planner_source(p, g) != PLAN_NONE;
 }
 
-static void move_groups(struct balance *b, move_fn *move)
+static void move_groups(struct balance *b, move_fn *move, uint32_t n_max)
 {
     struct planner *p = b->planner;
     uint32_t first = planner_random(p, p->in->n_groups);
-    for (uint32_t i = 0; i < p->in->n_groups && b->highest > source_fill_min(b); i++) {
+    for (uint32_t i = 0; i < min_u64(p->in->n_groups, n_max) && b->highest > source_fill_min(b);
+         i++) {
         const struct plan_group *g = &p->in->groups[(first + i) % p->in->n_groups];
         bool done = g->class_id != b->class_id || !may_move(p, g) || choose_packs(p, g);
         for (unsigned voter = 0; voter < g->n_voters && !done; voter++)
@@ -222,8 +225,8 @@ static void rebalance_class(struct planner *p, uint32_t class_id)
     update_targets(&b);
     if (is_uneven(&b) && b.highest > source_fill_min(&b)) {
         index_build(p);
-        move_groups(&b, move_to_copyset);
-        move_groups(&b, move_to_any_target);
+        move_groups(&b, move_to_copyset, COPYSET_SEARCHES_PER_DISK * in->n_disks);
+        move_groups(&b, move_to_any_target, in->n_groups);
     }
     free(b.targets);
 }
