@@ -138,7 +138,8 @@ static_assert(sizeof(struct member_row) == 168 + sizeof(struct membership),
 
 /* The message's group is the number of the shard. */
 struct inventory_request {
-    uint64_t epoch, cursor; /* Those of the previous reply, or 0. */
+    uint64_t epoch, cursor : 63; /* Those of the previous reply, or 0. */
+    uint64_t is_routine : 1;     /* The figures of busy members may be 30 s old (W18). */
     /* The newest stamp that the sender has of this shard. The shard checks it before it replies. */
     struct stamp stamp;
 };

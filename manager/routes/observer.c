@@ -257,7 +257,7 @@ void observer_tick(struct manager *m)
         manager_now(m) < o->looked_ns + (is_wanted ? CONDITION_DELAY_NS : LOOK_INTERVAL_NS))
         return;
     o->is_looking = true;
-    collector_refresh(m->collector, COLLECT_HEALTH, look, o);
+    collector_refresh(m->collector, COLLECT_PROBLEMS, look, o);
 }
 
 void observer_end(struct manager *m)

@@ -200,7 +200,7 @@ void outage_watch_tick(struct outage_watch *w)
         if (w->is_looking || now_ns < w->looked_ns + CONDITION_DELAY_NS)
             return;
         w->is_looking = true;
-        collector_refresh(m->collector, COLLECT_HEALTH, look, w);
+        collector_refresh(m->collector, COLLECT_PROBLEMS, look, w);
         return;
     }
     w->since_s = 0;

@@ -20,6 +20,7 @@
 #include "replica/server/storage_watch.h"
 
 #define IDLE_EXAMINED 16u
+#define FIGURES_INTERVAL_NS (30 * NS_PER_S)
 
 /* ---- rows ---- */
 
@@ -81,21 +82,44 @@ static bool fill_row(struct replica_group *g, uint64_t now_ns, struct member_row
            g->n_repairs > 0 || !store_is_checkpointed(store, g->id);
 }
 
-static void examine(struct replica_group *g, uint64_t now_ns)
+/* Leaves out the figures that every write changes. */
+static uint32_t state_crc(struct member_row row)
+{
+    row.commit = row.last = row.used_bytes = row.snapshot_bytes = 0;
+    return crc32c(&row, sizeof row);
+}
+
+/* W18. The planner needs the approximate size, so a change by an eighth does not wait. */
+static bool may_delay(const struct inventory_entry *e, const struct member_row *row,
+                      uint64_t now_ns)
+{
+    uint64_t bytes = row->used_bytes + row->snapshot_bytes;
+    return row->leased && (row->flags & MEMBER_IN_STREAM) &&
+           now_ns - e->noted_ns < FIGURES_INTERVAL_NS &&
+           max_u64(bytes, e->noted_bytes) - min_u64(bytes, e->noted_bytes) <= bytes / 8 &&
+           state_crc(*row) == e->state_crc;
+}
+
+static void examine(struct replica_group *g, uint64_t now_ns, bool is_routine)
 {
     struct member_row row;
     assert(g->life == GROUP_LIVE || g->life == GROUP_QUARANTINED);
     bool may_change = fill_row(g, now_ns, &row);
+    if (is_routine && may_delay(&g->inventory, &row, now_ns))
+        return;
+    g->inventory.state_crc = state_crc(row);
+    g->inventory.noted_ns = now_ns;
+    g->inventory.noted_bytes = row.used_bytes + row.snapshot_bytes;
     inventory_note_row(g, crc32c(&row, sizeof row), may_change,
                        row.leased ? 0 : store_unapplied_bytes(g->replica->store, g->id));
 }
 
-static void examine_members(struct shard_inventory *all, uint64_t now_ns)
+static void examine_members(struct shard_inventory *all, uint64_t now_ns, bool is_routine)
 {
     for (unsigned i = 0; i < IDLE_EXAMINED && !list_empty(&all->idle); i++)
         inventory_watch(container_of(all->idle.next, struct replica_group, inventory.link));
     list_for_each_safe(l, &all->watched)
-        examine(container_of(l, struct replica_group, inventory.link), now_ns);
+        examine(container_of(l, struct replica_group, inventory.link), now_ns, is_routine);
 }
 
 /* ---- INVENTORY ---- */
@@ -171,6 +195,8 @@ static void list_changes(struct shard_inventory *all, uint64_t now_ns,
         /* The row has changed since the first page. Send it again even if it changes back. */
         if (crc32c(row, sizeof *row) != g->inventory.row_crc)
             g->inventory.row_crc = 0;
+        if (state_crc(*row) != g->inventory.state_crc)
+            g->inventory.state_crc = 0;
     }
     reply->more = l != &all->changes;
 }
@@ -188,8 +214,9 @@ void serve_inventory(struct caller *c, const struct msg *m)
     while (all->epoch == 0)
         io_random(r->reactor, &all->epoch, sizeof all->epoch);
     /* If each page found new changes, a busy shard would never reach the last page. */
-    if (!s->inventory_continues)
-        examine_members(all, now);
+    if (!s->inventory_continues || (s->inventory_is_routine && !m->u.inventory->is_routine))
+        examine_members(all, now, m->u.inventory->is_routine);
+    s->inventory_is_routine = m->u.inventory->is_routine;
     struct buf *b = buf_alloc_must(r->reactor->arena, WIRE_BODY_MAX);
     struct inventory_reply *reply = (void *)b->data;
     *reply = (struct inventory_reply){.epoch = all->epoch,

@@ -22,6 +22,9 @@ struct inventory_entry {
     struct list link; /* In inventory.watched or inventory.idle. */
     bool watched;
     uint32_t row_crc;
+    /* Of the last examination that was not delayed (W18). The CRC leaves out the row's figures. */
+    uint32_t state_crc;
+    uint64_t noted_ns, noted_bytes;
     uint64_t abandoned_bytes; /* Its uncommitted data, while it has no holder. */
 };
 

@@ -20,9 +20,10 @@ struct connection {
     struct backlog backlog;
     struct list parked_reads; /* They wait while the caller is congested (read.c). */
     struct transfer_queue transfers;
-    bool inventory_continues; /* Its last INVENTORY_REPLY did not have all rows. */
-    bool checked;             /* It has sent a CHECK. */
-    bool awaits_manager;      /* Reading is paused until a manager has checked the shard. */
+    bool inventory_continues;  /* Its last INVENTORY_REPLY did not have all rows. */
+    bool inventory_is_routine; /* That of its last INVENTORY. */
+    bool checked;              /* It has sent a CHECK. */
+    bool awaits_manager;       /* Reading is paused until a manager has checked the shard. */
 };
 
 static inline struct connection *connection_of(struct caller *c)

@@ -127,7 +127,10 @@ static void on_poll_timer(struct timer *t)
     if (!poller_is_needed(p))
         return;
     const struct inventory_shard *s = &p->node->shard[p->shard];
-    struct inventory_request rows = {.epoch = s->epoch, .cursor = s->cursor, .stamp = s->stamp};
+    struct inventory_request rows = {.epoch = s->epoch,
+                                     .cursor = s->cursor,
+                                     .is_routine = !refresh_wants_figures(p),
+                                     .stamp = s->stamp};
     struct msg m = {.type = MSG_STATUS, .group = refresh_status_group(c)};
     if (p->node->node.role == ROLE_REPLICA)
         m = (struct msg){.type = MSG_INVENTORY, .group = p->shard, .u.inventory = &rows};

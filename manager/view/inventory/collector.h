@@ -38,7 +38,8 @@ void collector_forget_silent(struct collector *c,
                              void *user);
 
 enum collector_depth {
-    COLLECT_ROWS,   /* Only the disks' rows. It does not wait for disks that hang. */
+    COLLECT_ROWS,     /* Only the disks' rows. It does not wait for disks that hang. */
+    COLLECT_PROBLEMS, /* Like the next, but the figures of busy members may be 30 s old. */
     COLLECT_HEALTH, /* All that manager/view/health/health.h needs, including the texts of problems.
                      */
     COLLECT_METRICS, /* Also the STATUS of every disk. */

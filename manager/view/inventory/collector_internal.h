@@ -46,6 +46,8 @@ bool poller_is_needed(const struct poller *p);
 void refresh_wake_all(struct collector *c);
 /* Returns the group for the STATUS of a front end. With 0, it describes many volumes. */
 uint64_t refresh_status_group(const struct collector *c);
+/* Returns true if a refresh waits for the present figures of the shard's busy members (W18). */
+bool refresh_wants_figures(const struct poller *p);
 void refresh_free_all(struct collector *c);
 
 #endif

@@ -184,6 +184,16 @@ static bool concerns(const struct refresh *f, const struct poller *p)
            (f->depth != COLLECT_ROWS || p->node->node.role == ROLE_REPLICA);
 }
 
+bool refresh_wants_figures(const struct poller *p)
+{
+    list_for_each(l, &p->collector->refreshes) {
+        const struct refresh *f = container_of(l, struct refresh, link);
+        if (f->depth != COLLECT_PROBLEMS && p->ended <= f->last_old_request && concerns(f, p))
+            return true;
+    }
+    return false;
+}
+
 static void begin_polls(struct refresh *f)
 {
     struct collector *c = f->collector;

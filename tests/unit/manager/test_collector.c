@@ -30,7 +30,7 @@ static struct {
     uint32_t n_rows, row_flags;
     uint64_t last_cursor; /* The disk ignores requests beyond it. */
     bool went_back;
-    unsigned n_polls, n_rows_sent, n_statuses;
+    unsigned n_polls, n_exact_polls, n_rows_sent, n_statuses;
 } t;
 
 static void send_rows(struct wire_peer *p, const struct msg *m)
@@ -52,6 +52,7 @@ static void send_rows(struct wire_peer *p, const struct msg *m)
     r->cursor = cursor;
     r->more = cursor < t.n_rows;
     t.n_polls++;
+    t.n_exact_polls += !q->is_routine;
     t.n_rows_sent += r->n;
     wire_peer_send(
         p, &(struct msg){.type = MSG_INVENTORY_REPLY, .cookie = m->cookie, .u.inventory_reply = r});
@@ -156,6 +157,17 @@ static void an_idle_shard_costs_one_empty_poll_a_second(void **state)
     assert_in_range(t.n_polls, 98 * SHARDS, 102 * SHARDS);
     assert_int_equal(t.n_rows_sent + t.n_statuses, 0);
     assert_int_equal(t.inventory->version, version);
+}
+
+static void only_a_refresh_asks_for_the_present_figures(void **state)
+{
+    t.n_exact_polls = 0;
+    sim_run_for(t.world, 10 * NS_PER_S);
+    refresh(COLLECT_PROBLEMS);
+    assert_int_equal(t.n_exact_polls, 0);
+    refresh(COLLECT_ROWS);
+    refresh(COLLECT_HEALTH);
+    assert_int_equal(t.n_exact_polls, 2 * SHARDS);
 }
 
 static void only_a_complete_listing_proves_absence(void **state)
@@ -268,6 +280,8 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(an_idle_shard_costs_one_empty_poll_a_second, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(only_a_refresh_asks_for_the_present_figures, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(only_a_complete_listing_proves_absence, setup, teardown),
         cmocka_unit_test_setup_teardown(forgotten_rows_return_with_their_disk, setup, teardown),

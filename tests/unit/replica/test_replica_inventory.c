@@ -96,6 +96,49 @@ static void only_changed_rows_follow_the_first_listing(void **state)
     rr_free(rr);
 }
 
+/* Overwrites the first blocks, and keeps the lease for this time. */
+static void write_and_wait(struct rr_probe *p, uint64_t slot, uint32_t nblocks, unsigned seconds)
+{
+    rr_accept(p, 3, rr_entry(rr, slot, 3, 0, nblocks, 1), slot);
+    rr_applied(rr, slot);
+    for (unsigned i = 0; i < 2 * seconds; i++) {
+        rr_say(p, (struct msg){.type = MSG_BEAT,
+                               .ballot = rr_ballot(3),
+                               .u.beat = {.lease_ns = NS_PER_S, .commit = {slot, rr_ballot(3)}}});
+        rr_run(rr, NS_PER_S / 2);
+    }
+}
+
+static void a_routine_poll_delays_only_the_figures_of_a_busy_member(void **state)
+{
+    begin(1);
+    create(RR_GROUP, (struct label){0});
+    struct rr_probe *p = open_stream(RR_GROUP);
+    position.is_routine = true;
+    write_and_wait(p, 1, 4, 20);
+    assert_true(only_change()->leased);
+    write_and_wait(p, 2, 4, 20);
+    assert_int_equal(changes()->n, 0);
+    /* The listing of another manager has the present figures, and causes no further report. */
+    position.cursor = 0;
+    assert_int_equal(only_change()->commit, 2);
+    assert_int_equal(changes()->n, 0);
+    write_and_wait(p, 3, 4, 11);
+    assert_int_equal(only_change()->commit, 3);
+
+    write_and_wait(p, 4, 4, 1);
+    position.is_routine = false;
+    assert_int_equal(only_change()->commit, 4);
+    position.is_routine = true;
+    write_and_wait(p, 5, 8, 20);
+    assert_int_equal(only_change()->used_bytes, 8 * BLOCK_SIZE);
+    struct report report = {.role = REPORT_SERVING, .n_clients = 2, .t_ns = sim_now(rr->world)};
+    rr_say(p, (struct msg){.type = MSG_REPORT, .u.report = &report});
+    write_and_wait(p, 6, 8, 1);
+    assert_int_equal(only_change()->n_clients, 2);
+    rr_free(rr);
+}
+
 static void a_restart_or_many_drops_begin_a_new_listing(void **state)
 {
     begin(2);
@@ -268,6 +311,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(only_changed_rows_follow_the_first_listing),
+        cmocka_unit_test(a_routine_poll_delays_only_the_figures_of_a_busy_member),
         cmocka_unit_test(a_restart_or_many_drops_begin_a_new_listing),
         cmocka_unit_test(a_row_summarizes_the_reports_of_front_ends),
         cmocka_unit_test(uncommitted_entries_without_a_holder_are_reported),
