@@ -344,3 +344,20 @@ bool choose_packs(struct planner *p, const struct plan_group *g)
     index_build(p);
     return g->n_voters == 1 && index_next(p, g, SAME_VOLUME, NULL);
 }
+
+bool choose_keeps_row_spread(struct planner *p, const struct plan_group *g, uint32_t from,
+                             uint32_t to)
+{
+    const struct plan_shard *target = planner_shard(p, g, to);
+    double capacity_bytes = (double)(target->capacity_bytes + target->others_capacity_bytes);
+    uint32_t on_source = 1, on_target = 0, n_members = g->n_voters;
+    index_build(p);
+    sum_up_class(p, g->class_id);
+    for (const struct placement *o = NULL; (o = index_next(p, g, SAME_ROW, o));) {
+        on_source += disk_set_has(&o->disks, from);
+        on_target += disk_set_has(&o->disks, to);
+        n_members += o->group->n_voters;
+    }
+    return on_target < on_source ||
+           on_target * p->totals.capacity_bytes < n_members * capacity_bytes;
+}

@@ -129,6 +129,9 @@ bool choose_best(struct planner *p, const struct search *s, struct disk_set *dis
 bool choose_has_enough_copysets(const struct planner *p, const struct disk_set *disks);
 /* Returns true if the group should stay with the others of its volume, which has one copy. */
 bool choose_packs(struct planner *p, const struct plan_group *g);
+/* Returns true if `to` has less of the group's row than `from`, or than its capacity calls for. */
+bool choose_keeps_row_spread(struct planner *p, const struct plan_group *g, uint32_t from,
+                             uint32_t to);
 
 /* ---- room.c ---- */
 

@@ -23,8 +23,7 @@ struct balance {
     double mean, lowest, highest;
     uint32_t *targets; /* The disks that have a shard below the mean and may start a resync. */
     uint32_t n_targets;
-    bool has_empty_target;   /* A target has a shard that is END_POINTS below the mean. */
-    uint64_t capacity_bytes; /* Of all disks that take part. */
+    bool has_empty_target; /* A target has a shard that is END_POINTS below the mean. */
 };
 
 static double percent_of(const struct plan_shard *s, uint64_t bytes)
@@ -44,7 +43,7 @@ static bool takes_part(const struct balance *b, uint32_t disk)
     return planner_is_target(b->planner, disk) && place_suits_class(b->planner, b->class_id, disk);
 }
 
-static struct plan_shard sum_of_shards(const struct balance *b)
+static double mean_fill(const struct balance *b)
 {
     const struct planner *p = b->planner;
     struct plan_shard sum = {0};
@@ -54,15 +53,13 @@ static struct plan_shard sum_of_shards(const struct balance *b)
             sum.used_bytes += p->in->disks[d].shard[i].used_bytes;
         }
     }
-    return sum;
+    return percent_of(&sum, sum.used_bytes);
 }
 
 static void survey(struct balance *b)
 {
     const struct planner *p = b->planner;
-    struct plan_shard sum = sum_of_shards(b);
-    b->capacity_bytes = sum.capacity_bytes;
-    b->mean = b->lowest = b->highest = percent_of(&sum, sum.used_bytes);
+    b->mean = b->lowest = b->highest = mean_fill(b);
     for (uint32_t d = 0; d < p->in->n_disks; d++) {
         bool below_mean = false;
         for (uint32_t i = 0; takes_part(b, d) && i < p->in->disks[d].n_shards; i++) {
@@ -114,28 +111,11 @@ static bool move_pays(const struct balance *b, const struct plan_group *g, uint3
                source_fill - percent_of(source, g->used_bytes);
 }
 
-/* W19: the target must have less of the row than the source, or less than its capacity calls for.
- */
-static bool keeps_row_spread(const struct balance *b, const struct plan_group *g, uint32_t from,
-                             uint32_t to)
-{
-    const struct plan_shard *target = planner_shard(b->planner, g, to);
-    uint64_t on_source = 1, on_target = 0, n_members = g->n_voters;
-    for (const struct placement *o = NULL; (o = index_next(b->planner, g, SAME_ROW, o));) {
-        on_source += disk_set_has(&o->disks, from);
-        on_target += disk_set_has(&o->disks, to);
-        n_members += o->group->n_voters;
-    }
-    return on_target < on_source ||
-           on_target * b->capacity_bytes <
-               n_members * (target->capacity_bytes + target->others_capacity_bytes);
-}
-
 static bool try_move(struct balance *b, const struct search *s, uint32_t from, uint32_t to)
 {
     struct planner *p = b->planner;
     if (!move_pays(b, s->group, from, to) || place_fit(p, s, to) != FIT_OK ||
-        !keeps_row_spread(b, s->group, from, to))
+        !choose_keeps_row_spread(p, s->group, from, to))
         return false;
     planner_add_move(p, s->group, PLAN_REBALANCE, from, to);
     update_targets(b);

@@ -169,10 +169,10 @@ static void disks_are_used_in_proportion_to_their_capacity(void **state)
 
 static void rows_stay_spread_through_healing_and_rebalancing(void **state)
 {
-    for (uint64_t seed = 1; seed <= SEEDS; seed++) {
+    for (uint64_t seed = 1; seed <= SEEDS / 2; seed++) {
         double mean;
         start(seed, 30, 1, TIB);
-        add_volumes(32, 128 * GIB);
+        add_volumes(seed % 4 ? 32 : 56, 128 * GIB); /* The latter fills the disks to 70 %. */
         model_set_state(&m, 0, PLAN_DISK_LOST);
         model_settle(&m);
         assert_int_equal(model_row_overlap(&m), 1);
