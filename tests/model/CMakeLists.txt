@@ -11,5 +11,7 @@ if(QBD_SANITIZE)
 endif()
 add_test(NAME model/qbd COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/run check)
 add_test(NAME model/mutations COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/run mutations)
-set_tests_properties(model/qbd model/mutations PROPERTIES
+add_test(NAME model/wide COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/run --wide check)
+add_test(NAME model/wide_mutations COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/run --wide mutations)
+set_tests_properties(model/qbd model/mutations model/wide model/wide_mutations PROPERTIES
   LABELS model SKIP_RETURN_CODE 77 TIMEOUT 1500)
