@@ -37,7 +37,7 @@ struct frontend_arguments {
     unsigned n_listen;
     struct daemon_options common;
     unsigned threads;
-    bool no_polling;
+    bool no_polling, acts_saturated;
     uint64_t payload_limit, fail_after_ms;
     bool tls, tls_required, tls_said, any_client;
     const char *certificates, *psk;
@@ -65,7 +65,8 @@ enum {
     OPT_TLS,
     OPT_CERTIFICATES,
     OPT_PSK,
-    OPT_ANY_CLIENT
+    OPT_ANY_CLIENT,
+    OPT_INJECT
 };
 
 static const struct argp_option options[] = {
@@ -93,6 +94,8 @@ static const struct argp_option options[] = {
      "Read the clients' pre-shared keys from FILE, one NAME:HEX per line", 0},
     {"tls-any-client", OPT_ANY_CLIENT, NULL, 0,
      "Also accept TLS clients that present neither a certificate nor a pre-shared key", 0},
+    {"inject", OPT_INJECT, "FAULT", 0,
+     "For tests only: with the fault 'saturation', use the I/O threads under any load", 0},
     {0},
 };
 
@@ -113,6 +116,11 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         if (a->n_listen == ARRAY_LEN(a->listen))
             argp_error(state, "--listen can be given at most %zu times", ARRAY_LEN(a->listen));
         a->listen[a->n_listen++] = arg;
+        return 0;
+    case OPT_INJECT:
+        if (strcmp(arg, "saturation") != 0)
+            argp_error(state, "--inject: '%s' is not valid; expected saturation", arg);
+        a->acts_saturated = true;
         return 0;
     case OPT_NO_POLLING:
         a->no_polling = true;
@@ -341,7 +349,9 @@ static int run(struct frontend_arguments *a)
         return 1;
     choose_size(&frontend);
     struct uring_options o = {.arena_limit_bytes = frontend.size.memory_bytes,
-                              .polling = !a->no_polling};
+                              .polling = !a->no_polling,
+                              .io_threads = frontend.size.io_threads,
+                              .acts_saturated = a->acts_saturated};
     if (uring_pool_new(frontend.size.threads, &o, &frontend.threads, &why) < 0) {
         log_error("%s", why);
         return 1;

@@ -30,6 +30,8 @@
 
 /* Each thread of a front end has a connection to each shard of the cluster. */
 #define FRONTEND_THREADS_MAX 8u
+/* With this many I/O threads, the logic of a volume is the limit. */
+#define IO_THREADS_MAX 4u
 #define PAYLOAD_MAX_BYTES (128 * MIB)
 /* A thread's buffers for requests and for retained entries, as multiples of its payload limit. */
 #define REQUEST_PARTS 4u
@@ -191,6 +193,8 @@ struct frontend_size sizing_frontend(const struct sizing_host *h, unsigned threa
     uint64_t part = clamp(all_bytes / threads, SIZING_PAYLOAD_MIN_BYTES, PAYLOAD_MAX_BYTES);
     struct frontend_size s = {
         .threads = threads, .payload_bytes = part, .retain_bytes = RETAIN_PARTS * part};
+    uint64_t cores_per_thread = min_u64(h->shared.cores, h->own.cores) / threads;
+    s.io_threads = cores_per_thread > 1 ? (unsigned)min_u64(cores_per_thread, IO_THREADS_MAX) : 0;
     if (payload_bytes)
         s.payload_bytes = max_u64(payload_bytes / threads, SIZING_PAYLOAD_MIN_BYTES);
     s.memory_bytes = REQUEST_PARTS * s.payload_bytes + s.retain_bytes;

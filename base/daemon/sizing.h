@@ -37,7 +37,7 @@ struct replica_size {
 
 /* The budgets are for each thread. memory_bytes includes the other two. */
 struct frontend_size {
-    unsigned threads;
+    unsigned threads, io_threads;
     uint64_t memory_bytes, payload_bytes, retain_bytes;
 };
 

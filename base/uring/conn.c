@@ -77,6 +77,7 @@ void uconn_free(struct uconn *c)
     free(c->addresses);
     lookup_unref(c->lookup);
     free(c->carried);
+    free(c->transfer);
     free(c->out.armed);
     free(c->out.queue);
     free(c->in.window);

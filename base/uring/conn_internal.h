@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The state of a connection. Only conn.c (opening, closing, events), recv.c, send.c and
- * migrate.c in base/uring/ include this file.
+/* The state of a connection. Only conn.c (opening, closing, events), recv.c, send.c,
+ * transfer.c and migrate.c in base/uring/ include this file.
  *
  * Invariants:
  * - A connection dies once (uconn_die()). After that, on_closed is the only handler that is
@@ -43,8 +43,9 @@ struct outgoing {
 struct conn_input {
     struct ureq recv;
     bool recv_armed, recv_is_fill, recv_is_sealed, paused, eof, present_pending;
-    bool socket_empty; /* The last receive emptied the socket, so poll before the next receive. */
-    bool short_window; /* WINDOW_AFTER_FILL applies */
+    bool socket_empty;  /* The last receive emptied the socket, so poll before the next receive. */
+    bool awaits_socket; /* A transfer has emptied the socket, so the ring must receive next. */
+    bool short_window;  /* WINDOW_AFTER_FILL applies */
     uint8_t *window;
     uint32_t w_off, w_len;
     uint64_t window_busy_ns; /* when a large part of the window was last used, or 0 */
@@ -62,6 +63,35 @@ struct conn_output {
     struct buf *tx;
     uint32_t tx_off;
     struct outgoing *armed; /* the message that the ring is sending */
+};
+
+/* When the ring only waits for the socket on behalf of a transfer, it moves at most this much. */
+#define TRANSFER_WAIT_BYTES (TLS_CONTENT_MAX + 1024u)
+
+/* A completion that has arrived during a transfer. */
+struct postponed {
+    bool is_pending;
+    int res;
+    unsigned flags;
+};
+
+/* See transfer.c. */
+struct transfer {
+    struct offload_job job;
+    /* Only the reactor uses these fields. */
+    struct uconn *conn;
+    size_t record_bytes; /* The unsent bytes of the TLS stream at the start. */
+    struct postponed send, recv;
+    /* The I/O thread owns the rest while the job runs. */
+    int fd;
+    struct tls_stream *tls;
+    int send_err, recv_err; /* 0 or -errno. With -EAGAIN, the socket is full or empty. */
+    uint8_t *fill;          /* NULL if the transfer only sends. */
+    size_t fill_bytes, filled;
+    bool sends;
+    size_t send_bytes, taken; /* Of the queue. */
+    unsigned n_iov;
+    struct iovec iov[];
 };
 
 struct uconn {
@@ -83,6 +113,9 @@ struct uconn {
     struct tls_stream *tls; /* NULL without TLS */
     size_t plain_left;      /* the queued bytes that precede the start of TLS */
     bool sends_records;     /* The last send came from the TLS output buffer, not from the queue. */
+
+    struct transfer *transfer; /* NULL until the first one. */
+    bool is_transferring;
 
     /* connecting */
     struct ureq connect;
@@ -165,9 +198,19 @@ void uconn_send_soon(struct uconn *c); /* Sends at the end of this iteration. */
 void uconn_on_sent(struct ureq *q, int res, unsigned flags);
 /* Queues a copy of the bytes. Small pieces of many messages share one segment. */
 void uconn_queue_copy(struct uconn *c, const uint8_t *from, size_t len);
+/* Fills `iov` with up to `max` of the next queued bytes. Returns the number of elements. */
+unsigned uconn_gather(const struct uconn *c, struct iovec *iov, size_t max, size_t *ret_bytes);
+/* Removes n bytes that the kernel or TLS has taken from the queue. */
+void uconn_dequeue(struct uconn *c, size_t n);
+/* The socket is full, so the ring sends up to `most` of the remaining bytes. */
+void uconn_arm_send(struct uconn *c, size_t most);
 void uconn_drop_queue(struct uconn *c);
 /* Sends close_notify, so that the peer can distinguish a close from a truncation. */
 void uconn_say_end(struct uconn *c);
+
+/* base/uring/transfer.c: these return true if an I/O thread has taken the work. */
+bool uconn_offload_send(struct uconn *c);
+bool uconn_offload_fill(struct uconn *c);
 
 /* base/uring/migrate.c */
 void uconn_leave(struct uconn *c); /* Call this when no operation is in flight. */

@@ -64,6 +64,9 @@ void uconn_arm_recv(struct uconn *c)
     c->in.recv_is_sealed = c->tls && !c->lingering;
     uint8_t *to = c->in.recv_is_sealed ? tls_stream_space(c->tls, &len) : destination(c, &len);
     c->in.recv_is_fill = c->in.recv_is_fill && !c->in.recv_is_sealed;
+    /* The ring receives in this thread, so it leaves most of a large fill to a transfer. */
+    if (c->in.awaits_socket || (c->in.short_window && uconn_ring(c)->offload.min_bytes != SIZE_MAX))
+        len = min_u64(len, TRANSFER_WAIT_BYTES);
     c->in.asked = len;
     c->in.recv_armed = true;
     c->ops++;
@@ -231,12 +234,16 @@ static void hand_over(struct uconn *c)
  * continues receiving. */
 void uconn_present(struct uconn *c)
 {
-    c->in.present_pending = false;
+    c->in.present_pending = c->is_transferring;
+    if (c->is_transferring)
+        return;
     c->presenting = true;
     do
         hand_over(c);
-    while (c->tls && open_records(c));
+    while (!uconn_offload_fill(c) && c->tls && open_records(c));
     c->presenting = false;
+    if (c->is_transferring)
+        return;
     if (c->finishing && c->in.eof)
         uconn_send_soon(c); /* nothing more to wait for */
     if (c->state == CONN_OPEN && c->in.eof && !c->in.paused && !c->finishing)
@@ -260,7 +267,11 @@ static void received_moving(struct uconn *c, int res)
 void uconn_on_recv(struct ureq *q, int res, unsigned flags)
 {
     struct uconn *c = container_of(q, struct uconn, in.recv);
-    c->in.recv_armed = false;
+    if (c->is_transferring) {
+        c->transfer->recv = (struct postponed){true, res, flags};
+        return;
+    }
+    c->in.recv_armed = c->in.awaits_socket = false;
     c->ops--;
     if (c->state != CONN_OPEN) {
         if (c->state == CONN_MOVING)

@@ -98,7 +98,11 @@ void uring_conn_send(struct conn *conn, const struct segment *segs, unsigned n)
 size_t uring_conn_unsent(const struct conn *conn)
 {
     const struct uconn *c = uconn_of(conn);
-    return c->state == CONN_DEAD ? 0 : c->out.unsent + (c->tls ? tls_stream_unsent(c->tls) : 0);
+    if (c->state == CONN_DEAD)
+        return 0;
+    if (c->is_transferring)
+        return c->out.unsent + c->transfer->record_bytes;
+    return c->out.unsent + (c->tls ? tls_stream_unsent(c->tls) : 0);
 }
 
 bool uring_conn_has_ended(const struct conn *conn)
@@ -125,8 +129,7 @@ static void fell(struct uconn *c)
     }
 }
 
-/* Removes n bytes that the kernel or TLS has taken from the queue. */
-static void sent(struct uconn *c, size_t n)
+void uconn_dequeue(struct uconn *c, size_t n)
 {
     assert(n <= c->out.unsent);
     c->out.unsent -= n;
@@ -183,8 +186,7 @@ static void send_failed(struct uconn *c, int err)
     uring_timer_set(c->conn.reactor, &c->linger, uring_now(c->conn.reactor) + LINGER_NS);
 }
 
-/* Fills `iov` with up to `max` of the next queued bytes. Returns the number of elements. */
-static unsigned gather(const struct uconn *c, struct iovec *iov, size_t max, size_t *ret_bytes)
+unsigned uconn_gather(const struct uconn *c, struct iovec *iov, size_t max, size_t *ret_bytes)
 {
     unsigned n = 0;
     size_t bytes = 0;
@@ -205,12 +207,12 @@ static void encrypt_queued(struct uconn *c, struct iovec *iov)
     size_t bytes;
     if (tls_stream_unsent(t) > 0 || c->out.unsent == 0)
         return;
-    sent(c, tls_stream_write(t, iov, gather(c, iov, TLS_BUFFER_BYTES, &bytes)));
+    uconn_dequeue(c, tls_stream_write(t, iov, uconn_gather(c, iov, TLS_BUFFER_BYTES, &bytes)));
     if (t->failed && !c->finishing)
         uconn_tls_failed(c);
 }
 
-/* Fills `o` with about `most` of the next bytes for the socket, and returns their number. */
+/* Fills `o` with up to `most` of the next bytes for the socket, and returns their number. */
 static size_t next_bytes(struct uconn *c, struct outgoing *o, size_t most)
 {
     struct tls_stream *t = c->tls;
@@ -218,12 +220,12 @@ static size_t next_bytes(struct uconn *c, struct outgoing *o, size_t most)
     o->msg = (struct msghdr){.msg_iov = o->iov, .msg_iovlen = 1};
     c->sends_records = t && !c->plain_left;
     if (!c->sends_records) {
-        o->msg.msg_iovlen =
-            gather(c, o->iov, c->plain_left && c->plain_left < most ? c->plain_left : most, &bytes);
+        o->msg.msg_iovlen = uconn_gather(
+            c, o->iov, c->plain_left && c->plain_left < most ? c->plain_left : most, &bytes);
         return bytes;
     }
     encrypt_queued(c, o->iov);
-    o->iov[0] = (struct iovec){t->out + t->out_at, tls_stream_unsent(t)};
+    o->iov[0] = (struct iovec){t->out + t->out_at, min_u64(tls_stream_unsent(t), most)};
     return o->iov[0].iov_len;
 }
 
@@ -235,15 +237,14 @@ static void went(struct uconn *c, size_t n)
         fell(c);
         return;
     }
-    sent(c, n);
+    uconn_dequeue(c, n);
 }
 
-/* The socket is full, so the ring sends the rest. */
-static void arm_send(struct uconn *c)
+void uconn_arm_send(struct uconn *c, size_t most)
 {
     if (!c->out.armed)
         c->out.armed = uconn_must(malloc(sizeof *c->out.armed));
-    next_bytes(c, c->out.armed, ARMED_BYTES);
+    next_bytes(c, c->out.armed, most);
     struct io_uring_sqe *sqe = uring_sqe(uconn_ring(c), &c->out.send);
     io_uring_prep_sendmsg(sqe, c->fd, &c->out.armed->msg, MSG_NOSIGNAL | MSG_WAITALL);
     sqe->ioprio |= IORING_RECVSEND_POLL_FIRST; /* a direct send has just found the socket full */
@@ -278,13 +279,15 @@ static bool try_send(struct uconn *c)
         if (n > 0)
             went(c, (size_t)n);
         if (n < (ssize_t)bytes)
-            arm_send(c);
+            uconn_arm_send(c, ARMED_BYTES);
     }
     return true;
 }
 
 static void kick(struct uconn *c)
 {
+    if (c->is_transferring || uconn_offload_send(c))
+        return;
     if (try_send(c) || !c->finishing || c->lingering || (c->out.unsent && uconn_shakes_hands(c)))
         return;
     if (c->tls)
@@ -299,7 +302,7 @@ void uconn_say_end(struct uconn *c)
 {
     struct tls_stream *t = c->tls;
     if (!t || c->state != CONN_OPEN || c->out.send_armed || c->out.send_failed ||
-        tls_stream_unsent(t) > 0)
+        c->is_transferring || tls_stream_unsent(t) > 0)
         return;
     tls_stream_end(t);
     struct outgoing o;
@@ -319,6 +322,10 @@ static void sent_moving(struct uconn *c, int res)
 void uconn_on_sent(struct ureq *q, int res, unsigned flags)
 {
     struct uconn *c = container_of(q, struct uconn, out.send);
+    if (c->is_transferring) {
+        c->transfer->send = (struct postponed){true, res, flags};
+        return;
+    }
     c->out.send_armed = false;
     c->ops--;
     if (c->state != CONN_OPEN) {

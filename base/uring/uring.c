@@ -246,6 +246,7 @@ static int poll_then_sleep(struct uring *u, uint64_t began, uint64_t at)
 {
     uint64_t until = began + spin_window_ns(&u->spin, began);
     uint64_t now = poll_until(u, began, until < at ? until : at);
+    u->offload.polling_ns += now - began;
     int r = has_kernel_work(u) ? io_uring_submit_and_get_events(&u->ring) : sleep_until(u, now, at);
     spin_waited(&u->spin, uring_now(&u->reactor) - began, u->reactor.queue_depth);
     return r;
@@ -269,6 +270,7 @@ static int enter(struct uring *u)
 static void run_iteration(struct uring *u)
 {
     u->reactor.iteration_ns = uring_now(&u->reactor);
+    offload_tick(&u->offload, u->reactor.iteration_ns);
     uring_conns_ready(u);
     handle_completions(u);
     if (u->timers.n)
@@ -290,11 +292,11 @@ int uring_reactor_run(struct reactor *r)
     /* Run an iteration first, to send the bytes that were queued before the start. */
     for (;;) {
         run_iteration(u);
-        if (r->stopping)
-            return 0;
-        int err = enter(u);
-        if (err < 0)
+        int err = r->stopping ? 0 : enter(u);
+        if (r->stopping || err < 0) {
+            offload_settle(&u->offload); /* The process may exit next. */
             return err;
+        }
     }
 }
 
@@ -489,6 +491,7 @@ int uring_reactor_new(const struct uring_options *opt, struct reactor **ret, con
     }
     arena_use_huge_pages(u->reactor.arena);
     u->polling = opt->polling;
+    offload_init(&u->offload, &u->reactor, opt);
     u->alarm = (struct alarm){.req.fn = on_alarm, .at_ns = UINT64_MAX};
     u->jobs_event = u->msg_queue_event = -1;
     pthread_mutex_init(&u->jobs_lock, NULL);
@@ -530,6 +533,7 @@ static void drain(struct uring *u)
     uring_jobs_drain(u);
     uring_listeners_drain(u);
     uring_conns_drain(u);
+    offload_end(&u->offload);
     for (bool cancelled = false; u->in_flight; cancelled = true) {
         if (!cancelled)
             cancel_all(u);

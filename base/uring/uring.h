@@ -9,6 +9,8 @@
 struct uring_options {
     uint64_t arena_limit_bytes;
     bool polling; /* Poll for completions before sleeping, when that helps (base/io/spin.h). */
+    unsigned io_threads; /* Each reactor may start this many while it is saturated. */
+    bool acts_saturated; /* For tests: it uses at least one I/O thread under any load. */
 };
 
 /* Creates the reactor of the calling thread. Returns 0 or -errno. On failure, *ret_why is one

@@ -21,6 +21,7 @@
 
 #include "base/io/spin.h"
 #include "base/io/timer.h"
+#include "base/uring/offload.h"
 #include "base/uring/uring.h"
 
 static_assert(BLOCK_SIZE == 4096, "BLOCK_SIZE is qbd's");
@@ -56,6 +57,7 @@ struct uring {
     bool draining;
     struct timer_heap timers;
     struct alarm alarm;
+    struct offload offload;
 
     /* Completions taken from the ring and not yet handled. */
     struct uring_cqe *batch;

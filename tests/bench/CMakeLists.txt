@@ -17,7 +17,7 @@ python_test(bench/snapshots_runs 600 snapshots --smoke
 set_tests_properties(bench/kill_pause bench/compare_runs bench/snapshots_runs
   PROPERTIES LABELS bench)
 
-foreach(name forwarding slow_replica)
+foreach(name forwarding io_threads slow_replica)
   python_test(bench/${name}_runs 600 ${name}.py)
   set_tests_properties(bench/${name}_runs PROPERTIES LABELS bench
     ENVIRONMENT "${environment};QBD_SECONDS=0.25;QBD_ROUNDS=1;QBD_SIZE=256M")

@@ -68,9 +68,14 @@ def scenario(t):
     for load in loads.values():
         load.wait_progress(WRITES)
 
-    say("the front end dies and returns")
+    say("the front end dies, and returns with I/O threads")
     front.end(signal.SIGKILL)
+    front.argv += ["--inject", "saturation"]
     front.start()
+    t.write_random(front.uri("vol0"), "large", 16)
+    t.compare(front.uri("vol0"), "large")
+    c.kill("replica-3")
+    c.restart("replica-3")
     for load in loads.values():
         load.wait_progress(WRITES)
 

@@ -68,6 +68,8 @@ static void the_defaults_adapt_to_chosen_values(void **state)
     r = sizing_replica(&h, 4, (struct replica_size){.threads = 8});
     assert_int_equal(r.threads, 4);
     assert_int_equal(r.memory_bytes, 4 * SIZING_REPLICA_MIN_BYTES);
+    assert_int_equal(sizing_frontend(&h, (unsigned)h.shared.cores, 0).io_threads, 0);
+    assert_int_equal(sizing_frontend(&h, 1, 0).io_threads, min_u64(h.shared.cores, 4));
     assert_int_equal(sizing_frontend(&h, 4, GIB).payload_bytes, 256 * MIB);
     assert_int_equal(sizing_frontend(&h, 16, 0).payload_bytes, SIZING_PAYLOAD_MIN_BYTES);
 }

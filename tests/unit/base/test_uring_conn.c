@@ -15,6 +15,7 @@
 
 #include "base/uring/conn_internal.h"
 #include "tests/lib/base/conn_fixture.h"
+#include "tests/lib/base/offload_fixture.h"
 #include "tests/lib/base/tls_fixture.h"
 
 /* ---- streams ---- */
@@ -432,7 +433,7 @@ static unsigned keys_used;
 static void wear_out(struct iteration_hook *h)
 {
     struct tls_stream *t = open_ends == 2 ? uconn_of(client.conn)->tls : NULL;
-    if (t && t->records_left > 3) {
+    if (t && !uconn_of(client.conn)->is_transferring && t->records_left > 3) {
         t->records_left = 3;
         keys_used++;
     }
@@ -450,6 +451,118 @@ static void keys_are_changed_on_the_way(void **state)
     assert_int_equal(client.received, client.to_receive);
     assert_true(keys_used > 2);
     end();
+}
+
+/* ---- I/O threads ---- */
+
+static void only_a_saturated_reactor_offloads(void **state)
+{
+    static const struct {
+        unsigned load_percent;
+        uint64_t bytes;
+        bool offloads;
+    } steps[] = {{10, 1 << 20, false}, {60, 1 << 20, false}, {90, 1 << 20, true},
+                 {90, 8 << 10, false}, {60, 1 << 20, true},  {40, 1 << 20, false}};
+    struct offload *o = &uring_of(reactor)->offload;
+    for (size_t i = 0; i < ARRAY_LEN(steps); i++) {
+        uint64_t n_jobs = o->n_jobs;
+        offload_adapt(o, steps[i].load_percent);
+        client.queued = server.received = 0;
+        client.to_send = server.to_receive = steps[i].bytes;
+        server.when_received = finish_when_both_are_done;
+        begin(0);
+        run();
+        end();
+        assert_int_equal(o->n_jobs > n_jobs, steps[i].offloads);
+    }
+}
+
+static void stop_after_next_iteration(struct timer *t)
+{
+    t->fn = stop_soon;
+    timer_set(reactor, t, io_iteration_now(reactor) + 1);
+}
+
+/* The reactor enters the kernel only between two iterations. */
+static void run_two_iterations(void)
+{
+    struct timer t = {.fn = stop_after_next_iteration};
+    timer_set(reactor, &t, 0);
+    run();
+    timer_cancel(reactor, &t);
+}
+
+/* Only an iteration completes a transfer, so the caller finds it unfinished. */
+static void run_until_transfer(struct peer *p, bool fills)
+{
+    client.to_send = server.to_receive = UINT64_MAX;
+    server.use_fill = true;
+    begin(0);
+    while (!p->conn || !uconn_of(p->conn)->is_transferring ||
+           (uconn_of(p->conn)->transfer->fill != NULL) != fills)
+        run_two_iterations();
+}
+
+static void a_sender_may_close_during_a_transfer(void **state)
+{
+    run_until_transfer(&client, false);
+    assert_true(conn_unsent(client.conn) >= uconn_of(client.conn)->transfer->send_bytes);
+    conn_close(client.conn);
+    assert_true(arena_used_bytes(reactor->arena) > 0);
+    run();
+    assert_int_equal(client.err, -ECANCELED);
+    end();
+}
+
+static void a_receiver_may_close_during_a_transfer(void **state)
+{
+    run_until_transfer(&server, true);
+    uint64_t received = server.received;
+    conn_close(server.conn);
+    run();
+    assert_true(server.err == -ECANCELED && server.received == received);
+    end();
+}
+
+static void a_sender_may_finish_during_a_transfer(void **state)
+{
+    run_until_transfer(&client, false);
+    server.to_receive = client.queued;
+    conn_finish(client.conn);
+    run();
+    assert_true(server.err == 0 && server.received == client.queued);
+    end();
+}
+
+static void a_reactor_may_be_freed_during_a_transfer(void **state)
+{
+    run_until_transfer(&server, true);
+    listener_close(listener);
+}
+
+static void a_damaged_record_ends_a_transfer(void **state)
+{
+    static const uint8_t garbage[100];
+    run_until_transfer(&server, true);
+    while (send(uconn_of(client.conn)->fd, garbage, sizeof garbage, MSG_DONTWAIT) <= 0)
+        run_two_iterations();
+    run();
+    assert_int_equal(server.err, -EPROTO);
+    end();
+}
+
+static int setup_offloaded(void **state)
+{
+    int err = setup_conns(state);
+    if (err == 0)
+        offload_always(reactor);
+    return err;
+}
+
+static int setup_offloaded_secret(void **state)
+{
+    secret = tls_of("replica-1");
+    return setup_offloaded(state);
 }
 
 static int setup_secret(void **state)
@@ -474,6 +587,16 @@ static int make_files(void **state)
     {                                                      \
         "tls: " #f, f, setup_secret, teardown_secret, NULL \
     }
+
+#define OFFLOADED_PLAIN(f)                                           \
+    {                                                                \
+        "offloaded: " #f, f, setup_offloaded, teardown_reactor, NULL \
+    }
+#define OFFLOADED_SECRET(f)                                                     \
+    {                                                                           \
+        "offloaded, tls: " #f, f, setup_offloaded_secret, teardown_secret, NULL \
+    }
+#define OFFLOADED(f) OFFLOADED_PLAIN(f), OFFLOADED_SECRET(f)
 
 /* test_uring_conn ["tls: *"]: all, or those of a pattern */
 int main(int argc, char **argv)
@@ -506,6 +629,18 @@ int main(int argc, char **argv)
         SECRET(a_handler_may_close_in_a_callback),
         SECRET(last_words_are_heard),
         SECRET(keys_are_changed_on_the_way),
+        OFFLOADED(large_streams_flow_both_ways),
+        OFFLOADED(what_the_socket_does_not_take_is_sent_later),
+        OFFLOADED(what_never_fits_the_window_ends_the_connection),
+        OFFLOADED(a_handler_may_close_in_a_callback),
+        OFFLOADED(only_a_saturated_reactor_offloads),
+        OFFLOADED(a_sender_may_close_during_a_transfer),
+        OFFLOADED(a_receiver_may_close_during_a_transfer),
+        OFFLOADED(a_sender_may_finish_during_a_transfer),
+        OFFLOADED(a_reactor_may_be_freed_during_a_transfer),
+        OFFLOADED_PLAIN(a_pause_does_not_hide_the_end_from_who_sends),
+        OFFLOADED_SECRET(a_damaged_record_ends_a_transfer),
+        OFFLOADED_SECRET(keys_are_changed_on_the_way),
     };
     return cmocka_run_group_tests(tests, make_files, free_peers);
 }

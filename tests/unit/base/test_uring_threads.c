@@ -15,7 +15,7 @@
 #include <sys/un.h>
 #include <unistd.h>
 
-#include "base/uring/uring.h"
+#include "tests/lib/base/offload_fixture.h"
 #include "tests/lib/base/tls_fixture.h"
 
 #define CHECK(x)                                                    \
@@ -453,6 +453,17 @@ static int setup_polling(void **state)
     return setup_pool(state);
 }
 
+static int offload_on_worker(void *user, unsigned i)
+{
+    offload_always(worker(i));
+    return 0;
+}
+
+static int setup_offloaded(void **state)
+{
+    return setup_pool(state) || uring_pool_each(pool, offload_on_worker, NULL);
+}
+
 static int teardown_variant(void **state)
 {
     polling = false;
@@ -460,6 +471,7 @@ static int teardown_variant(void **state)
 }
 
 #define TEST(f) cmocka_unit_test_setup_teardown(f, setup_pool, teardown_pool)
+#define OFFLOADED(f) cmocka_unit_test_setup_teardown(f, setup_offloaded, teardown_pool)
 #define POLLING(f) cmocka_unit_test_setup_teardown(f, setup_polling, teardown_variant)
 
 int main(void)
@@ -473,6 +485,10 @@ int main(void)
         TEST(sealed_streams_survive_moves),
         TEST(connections_may_break_on_their_way),
         TEST(a_pool_may_end_with_connections_under_way),
+        OFFLOADED(streams_survive_moves),
+        OFFLOADED(sealed_streams_survive_moves),
+        OFFLOADED(connections_may_break_on_their_way),
+        OFFLOADED(a_pool_may_end_with_connections_under_way),
         POLLING(messages_arrive_once_and_in_order),
         POLLING(streams_survive_moves),
     };
