@@ -40,6 +40,15 @@ static void add_found(struct find_reply *reply, const struct managed_volume *v, 
         reply->found[reply->n++] = (struct found_group){v->id, v->first.membership};
 }
 
+/* A holder asks only for listed followers, and may know of their span before the leader does. */
+static void add_by_id(struct find_reply *reply, const struct managed_group *g)
+{
+    if (g && g->index == 0)
+        add_found(reply, g->volume, "");
+    else if (g && g->membership.n_voters > 0 && g->volume->record_state != RECORD_DELETED)
+        reply->found[reply->n++] = (struct found_group){g->id, g->membership};
+}
+
 static void on_find(struct caller *c, const struct msg *request)
 {
     struct manager *m = container_of(c->server, struct manager, server);
@@ -50,7 +59,7 @@ static void on_find(struct caller *c, const struct msg *request)
     if (!manager_leads(m))
         reply->unsure = 1;
     else if (find->group)
-        add_found(reply, managed_peek(m, find->group), "");
+        add_by_id(reply, group_peek(m, find->group));
     else if (find->name[0])
         add_found(reply, name_user(m, find->name), find->name);
     else

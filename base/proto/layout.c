@@ -92,6 +92,7 @@ struct membership layout_found_follower(const struct label *root, uint32_t index
     const struct layout_span *s = span_of(&l, index);
     struct membership m = {.size_blocks = s->group_blocks,
                            .label = {.root = l.span[0].first_group,
+                                     .generation = root->recoveries,
                                      .root_table_version = root->table_version,
                                      .flags = root->flags & (LABEL_CLONE | LABEL_SMALL_SECTORS),
                                      .n_replicas = root->n_replicas,

@@ -32,7 +32,7 @@ static bool pin_is_spare(const struct managed_volume *clone)
 bool pin_is_orphan(const struct manager *m, const struct pin_row *pin)
 {
     const struct managed_volume *clone = managed_peek(m, pin->clone);
-    if (!clone || group_reports(&clone->first))
+    if (!clone || managed_is_reported(clone))
         return !clone;
     /* The record of a creation that was given up has no name. */
     return !managed_record(clone) || (clone->record_state == RECORD_CREATING &&

@@ -3,7 +3,9 @@
  *
  * An attempt has the volume opened, which yields the committed membership. It edits that membership
  * and sends it back as a compare-and-swap. A group has one attempt in flight at a time. The leader
- * is itself the holder of the catalog, and of no other volume. */
+ * is itself the holder of the catalog, and of no other volume.
+ *
+ * W15: an attempt for a follower first has the root opened, and stays with that front end. */
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -46,7 +48,7 @@ void change_cancel(struct change *c)
         volume_command_cancel(m->term.volume, c);
     if (was_active && !list_empty(&g->changes))
         activate_first(g);
-    managed_wake(g->volume, 0);
+    group_wake(g, 0);
     moves_wake(m);
 }
 
@@ -78,7 +80,7 @@ static int check_lease(struct change *c)
     return change_refuse(c, -EAGAIN, "this manager has lost its lease on the catalog");
 }
 
-static void send_command(struct change *c, enum command_verb verb,
+static void send_command(struct change *c, struct managed_group *target, enum command_verb verb,
                          const struct membership *membership);
 
 static void attempt_again(struct change *c)
@@ -124,34 +126,45 @@ static void propose(struct change *c, const struct membership *committed)
     c->in_doubt |= !c->is_prelude;
     /* A shrink discards the data beyond the new end first, even if it fails afterwards. */
     c->was_in_doubt |= shrinks;
-    send_command(c, COMMAND_CHANGE, &wanted);
+    send_command(c, c->group, COMMAND_CHANGE, &wanted);
 }
 
-/* Notes what a reply says about the group and its holder. Returns 0 or -errno. */
-static int read_reply(struct change *c, const struct command_reply *reply)
+/* The attempts of several groups that fail at one front end count as one failure. */
+static void note_holder(const struct change *c, const struct command_reply *reply)
 {
-    struct managed_group *g = c->group;
+    struct managed_group *g = c->target;
     struct managed_volume *v = g->volume;
-    group_learn(g, &reply->membership);
     v->holder.opened_ns = 0;
     if (reply->error == 0 || reply->error == EREMOTE) {
         TEXT_SET(v->holder.name, reply->error ? reply->holder : c->frontend.name);
         v->holder.opened_ns = manager_now(g->manager);
     }
     if (c->verb == COMMAND_OPEN)
-        v->holder.n_failures = v->holder.opened_ns ? 0 : v->holder.n_failures + 1;
+        v->holder.n_failures = v->holder.opened_ns ? 0 : c->n_failures + 1;
     if (reply->error)
-        return change_refuse(c, -reply->error, "%s",
-                             reply->text[0] ? reply->text : strerror(reply->error));
+        return;
     if (reply->job_done_bytes > v->progress.done_bytes)
         v->progress.moved_ns = manager_now(g->manager);
     v->progress.done_bytes = reply->job_done_bytes;
     v->progress.total_bytes = reply->job_total_bytes;
     v->progress.error = reply->job_error;
+}
+
+/* Notes what a reply says about the group and its holder. Returns 0 or -errno. */
+static int read_reply(struct change *c, const struct command_reply *reply)
+{
+    struct managed_group *g = c->target;
+    group_learn(g, &reply->membership);
+    g->opened_ns = reply->error == 0 || reply->error == EREMOTE ? manager_now(g->manager) : 0;
+    if (g->index == 0)
+        note_holder(c, reply);
+    if (reply->error)
+        return change_refuse(c, -reply->error, "%s",
+                             reply->text[0] ? reply->text : strerror(reply->error));
     bool current =
         reply->membership.n_voters && !membership_is_later(&g->membership, &reply->membership);
     g->confirmed |= current;
-    if (c->verb == COMMAND_OPEN && !current)
+    if (c->verb == COMMAND_OPEN && g == c->group && !current)
         return change_refuse(c, -ESTALE, "%s has an outdated membership", c->frontend.name);
     return 0;
 }
@@ -165,7 +178,9 @@ static void on_reply(void *user, const struct command_reply *reply)
         c->in_doubt = c->was_in_doubt || (err == -ETIMEDOUT && !c->is_prelude);
         collector_poll_members(c->group->manager->collector, &c->group->membership);
     }
-    if (c->verb == COMMAND_OPEN && err == 0)
+    if (c->target != c->group && err == 0)
+ send_command(c, c->group, COMMAND_OPEN, &c->group->membership);
+    else if (c->verb == COMMAND_OPEN && err == 0)
         propose(c, &reply->membership);
     else if (c->is_prelude && err == 0)
         attempt_again(c);
@@ -187,12 +202,13 @@ static void on_rpc_done(void *user, const struct rpc_result *result)
     on_reply(c, &failure);
 }
 
-static void send_command(struct change *c, enum command_verb verb,
+static void send_command(struct change *c, struct managed_group *target, enum command_verb verb,
                          const struct membership *membership)
 {
     struct manager *m = c->group->manager;
     struct group_command command = {.verb = verb, .flags = c->flags, .membership = *membership};
-    struct msg msg = {.type = MSG_COMMAND, .group = c->group->id, .u.command = &command};
+    struct msg msg = {.type = MSG_COMMAND, .group = target->id, .u.command = &command};
+    c->target = target;
     c->verb = verb;
     if (verb == COMMAND_CHANGE)
         command.table_change = c->table_change;
@@ -237,7 +253,7 @@ static int choose_frontend(struct change *c)
     bool known = book_find_name(m->book, holder, &c->frontend);
     const struct inventory_node *last =
         known ? inventory_find_node(m->inventory, &c->frontend.identity) : NULL;
-    bool may_move = !leased && (c->requested || rule_may_open_elsewhere(v));
+    bool may_move = !leased && (c->requested || rule_may_open_elsewhere(c->group));
     if (last && (leased || last->up) && !(may_move && v->holder.n_failures))
         return 0;
     if (may_move)
@@ -249,18 +265,19 @@ static void on_attempt(struct timer *timer)
 {
     struct change *c = container_of(timer, struct change, timer);
     struct manager *m = c->group->manager;
-    struct managed_group *g = c->group;
+    struct managed_group *g = c->group, *root = &g->volume->first;
     group_follow_reports(g);
+ c->n_failures = g->volume->holder.n_failures;
     int err = check_lease(c);
     c->frontend = m->self;
-    if (err == 0 && g->membership.label.state == LABEL_DELETED)
+    if (err == 0 && root->membership.label.state == LABEL_DELETED)
         err = change_refuse(c, -EIDRM, "it was deleted");
     if (err == 0 && g->id != m->term.group)
         err = choose_frontend(c);
     if (err < 0)
         end_attempt(c, err);
     else
-        send_command(c, COMMAND_OPEN, &g->membership);
+        send_command(c, root, COMMAND_OPEN, &root->membership);
 }
 
 void change_start(struct change *c, struct managed_group *g)
@@ -280,6 +297,7 @@ struct background {
     struct change change;
     struct managed_group *group;
     struct membership from, wanted;
+    struct table_change table_change;
 };
 
 static int edit_background(struct change *c, struct membership *m)
@@ -288,6 +306,7 @@ static int edit_background(struct change *c, struct membership *m)
     if (m->slot != b->from.slot || m->label.recoveries != b->from.label.recoveries)
         return change_refuse(c, -ESTALE, "its membership has changed meanwhile");
     *m = b->wanted;
+    c->table_change = b->table_change;
     return 0;
 }
 
@@ -313,12 +332,12 @@ static void on_background_done(struct change *c, int err)
     if (err != 0 && err != -ECANCELED) {
         g->retry_ns = manager_now(m) + manager_backoff_ns(m, g->settled_ns);
         if (error_filter_admits(&m->errors, manager_now(m), c->why.text))
-            log_info("volume %s: a change has to wait: %s", managed_name(g->volume), c->why.text);
+            log_info("volume %s: a change has to wait: %s", group_name(g).s, c->why.text);
     }
     free(b);
 }
 
-void change_in_background(struct managed_group *g, const struct membership *wanted)
+static struct background *start_background(struct managed_group *g, const struct membership *wanted)
 {
     struct background *b = calloc_must(1, sizeof *b);
     b->change = (struct change){
@@ -327,4 +346,16 @@ void change_in_background(struct managed_group *g, const struct membership *want
     b->from = g->membership;
     b->wanted = wanted ? *wanted : g->membership;
     change_start(&b->change, g);
+    return b;
+}
+
+void change_in_background(struct managed_group *g, const struct membership *wanted)
+{
+    start_background(g, wanted);
+}
+
+/* A volume is never its own clone, so this removes no pin. */
+void change_raise_version(struct managed_volume *v)
+{
+    start_background(&v->first, &v->first.membership)->table_change = (struct table_change){.verb = TABLE_UNPIN, .clone = v->id};
 }

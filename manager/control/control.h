@@ -38,6 +38,7 @@ struct snapshots_query {
     uint64_t started_ns;
     unsigned n_tried, n_pending;
     bool was_behind;
+    struct space_sum *sum; /* Set while the followers are asked for their space. */
 };
 
 enum record_state { RECORD_NONE, RECORD_CREATING, RECORD_LIVE, RECORD_DELETED, RECORD_UNKNOWN };
@@ -46,7 +47,12 @@ enum record_state { RECORD_NONE, RECORD_CREATING, RECORD_LIVE, RECORD_DELETED, R
 struct managed_group {
     struct manager *manager;
     struct managed_volume *volume;
+    struct managed_group *next; /* The volume's next follower, in no order. */
     uint64_t id;
+    uint32_t index; /* 0 for the root, and LAYOUT_NO_INDEX if the root is not known to list it. */
+    struct timer timer; /* Calls reconcile_follower(). A root uses the timer of its volume. */
+    uint64_t opened_ns; /* When a holder last answered a command for it, or 0. */
+    uint64_t unleased_ns; /* Since when a majority answers and grants no lease, or 0. */
     /* The latest committed membership, from reports or from a holder. n_voters is 0 if unknown. */
     struct membership membership;
     bool confirmed; /* A holder has said that a majority durably knows this membership. */
@@ -73,7 +79,8 @@ struct managed_group {
 };
 
 /* What the leader knows about a volume. The record or tombstone, the name, the holder and the
- * clones belong to the volume. Its first group has its label and its snapshot table. */
+ * clones belong to the volume. Its first group is the root, which has its label and its snapshot table.
+ * It has a follower for each group that the root lists, and for each that a disk reports. */
 struct managed_volume {
     struct manager *manager;
     uint64_t id;
@@ -86,7 +93,6 @@ struct managed_volume {
     struct {
         char name[NAME_MAX_BYTES];
         uint64_t opened_ns;   /* When it last answered a command, or 0. */
-        uint64_t unleased_ns; /* Since when a majority answers and grants no lease, or 0. */
         unsigned n_failures;  /* Selects another front end after each failed attempt to open. */
     } holder;
 
@@ -135,6 +141,7 @@ struct term {
     uint64_t started_ns, leased_ns;
 
     struct hash volumes; /* id -> struct managed_volume */
+    struct hash followers; /* id -> struct managed_group */
     json_t *names;       /* A volume's name -> the id of the record that owns it */
     struct managed_disk *disks;
     uint32_t n_disks;
@@ -275,7 +282,23 @@ struct requested_move {
     struct uuid from, to;
 };
 
+/* Visits the root, and then the listed and the unlisted followers. */
+#define for_each_group(g, v) for (__typeof__(&(v)->first) g = &(v)->first; g; g = g->next)
+
 void group_init(struct managed_group *g, struct managed_volume *v, uint64_t id);
+/* Finds or adds a group of the volume. */
+struct managed_group *group_get(struct managed_volume *v, uint64_t id);
+/* Returns a root or a follower as it was last seen, or NULL. */
+struct managed_group *group_peek(const struct manager *m, uint64_t id);
+/* Call it when the reports of a group have changed. */
+void group_notice(struct manager *m, uint64_t id);
+void group_forget(struct managed_group *follower);
+/* Has the group reconciled. For a root, that includes the whole volume. */
+void group_wake(struct managed_group *g, uint64_t delay_ns);
+/* Returns true for a listed group of a wanted volume, if its members are known. */
+bool group_is_wanted(const struct managed_group *g);
+struct part_name group_name(const struct managed_group *g);
+uint32_t groups_count(const struct manager *m);
 void group_cancel_commands(struct managed_group *g);
 /* Like managed_next(), for the groups of all volumes. */
 struct managed_group *groups_next(const struct manager *m, uint32_t *cursor);
@@ -284,6 +307,8 @@ void group_learn(struct managed_group *g, const struct membership *committed);
 void group_follow_reports(struct managed_group *g);
 /* Returns the group's entry in the inventory, or NULL. */
 struct inventory_group *group_reports(const struct managed_group *g);
+/* Returns the first of its reported members, or NULL. */
+const struct inventory_member *group_members(const struct managed_group *g);
 bool group_is_busy(const struct managed_group *g);
 bool group_votes_on(const struct managed_group *g, const struct uuid *disk);
 bool group_lists_disk(const struct managed_group *g, const struct uuid *disk);
@@ -321,7 +346,9 @@ void managed_forget(struct managed_volume *v);
 void managed_wake(struct managed_volume *v, uint64_t delay_ns);
 /* Returns true for the current catalog, and for a volume that is not deleted or an orphan. */
 bool managed_is_wanted(const struct managed_volume *v);
-/* Returns true for a live volume of the catalog that no disk reports. */
+/* Returns true if a disk reports any of its groups. */
+bool managed_is_reported(const struct managed_volume *v);
+/* Returns true for a live volume of the catalog whose root no disk reports. */
 bool managed_is_missing(const struct managed_volume *v);
 /* Returns true for a volume that is in the trash, or whose deletion was deferred. */
 bool managed_is_hidden(const struct managed_volume *v);
@@ -379,6 +406,8 @@ struct change {
     struct snapshots_query query;
     struct node frontend;
     enum command_verb verb;
+    struct managed_group *target; /* Of the last command: the group, or first its root. */
+    unsigned n_failures; /* Those of the volume's holder when the attempt began. */
     uint64_t started_ns;
     bool was_in_doubt;
 };
@@ -389,8 +418,10 @@ void change_cancel(struct change *c);
 /* Sets c->why and returns err. */
 int change_refuse(struct change *c, int err, const char *format, ...) PRINTF_LIKE(3, 4);
 /* Makes one attempt to replace g->membership with `wanted`, and then creates the new learners. If
- * `wanted` is NULL, it only has the volume opened. */
+ * `wanted` is NULL, it only has the group opened. */
 void change_in_background(struct managed_group *g, const struct membership *wanted);
+/* Likewise, but it only raises the version of the root's table. */
+void change_raise_version(struct managed_volume *v);
 
 /* ---- members.c: commands to disks ---- */
 
@@ -410,6 +441,8 @@ void member_command(struct managed_group *g, const struct inventory_member *memb
 
 /* Takes the next step that brings a volume and its record into agreement. It may free v. */
 void reconcile(struct managed_volume *v);
+/* Takes the next step for the members of one follower. It may free g. */
+void reconcile_follower(struct managed_group *g);
 
 /* ---- clones.c ---- */
 

@@ -1,5 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The leader's knowledge of one group: its membership, its move and its commands in flight. */
+#include <stdlib.h>
+
 #include "manager/control/control.h"
 
 void group_init(struct managed_group *g, struct managed_volume *v, uint64_t id)
@@ -7,6 +9,76 @@ void group_init(struct managed_group *g, struct managed_volume *v, uint64_t id)
     *g = (struct managed_group){.manager = v->manager, .volume = v, .id = id};
     g->settled_ns = manager_now(g->manager);
     list_init(&g->changes);
+}
+
+static void on_timer(struct timer *timer)
+{
+    reconcile_follower(container_of(timer, struct managed_group, timer));
+}
+
+struct managed_group *group_get(struct managed_volume *v, uint64_t id)
+{
+    struct hash *followers = &v->manager->term.followers;
+    struct managed_group *g = id == v->id ? &v->first : hash_get(followers, id);
+    if (g)
+        return g;
+    g = calloc_must(1, sizeof *g);
+    group_init(g, v, id);
+    g->index = LAYOUT_NO_INDEX;
+    g->timer.fn = on_timer;
+    g->next = v->first.next;
+    v->first.next = g;
+    hash_put(followers, id, g);
+    return g;
+}
+
+struct managed_group *group_peek(const struct manager *m, uint64_t id)
+{
+    struct managed_volume *v = managed_peek(m, id);
+    return v ? &v->first : hash_get(&m->term.followers, id);
+}
+
+void group_notice(struct manager *m, uint64_t id)
+{
+    const struct inventory_group *reports = inventory_find_group(m->inventory, id);
+    struct managed_group *g = group_peek(m, id);
+    if (!g && reports)
+        g = group_get(managed_get(m, label_volume(&reports->membership.label, id)), id);
+    if (!g)
+        return;
+    group_follow_reports(g);
+    group_wake(g, 0);
+    if (!reports || !group_is_wanted(g)) /* The delay lets one check cover many followers. */
+        managed_wake(g->volume, RETRY_MIN_NS);
+}
+
+void group_forget(struct managed_group *follower)
+{
+    struct managed_group **p = &follower->volume->first.next;
+    group_cancel_commands(follower);
+    while (*p != follower)
+        p = &(*p)->next;
+    *p = follower->next;
+    hash_remove(&follower->manager->term.followers, follower->id);
+    timer_cancel(follower->manager->reactor, &follower->timer);
+    free(follower);
+}
+
+void group_wake(struct managed_group *g, uint64_t delay_ns)
+{
+    g->surveyed_until_ns = 0;
+    manager_wake(g->manager, g->index == 0 ? &g->volume->timer : &g->timer, manager_now(g->manager) + delay_ns);
+}
+
+bool group_is_wanted(const struct managed_group *g)
+{
+    return g->index != LAYOUT_NO_INDEX && g->membership.n_voters > 0 && managed_is_wanted(g->volume);
+}
+
+struct part_name group_name(const struct managed_group *g)
+{
+    struct layout own = layout_of(g->id, &g->membership.label);
+    return layout_part_name(managed_name(g->volume), g->index == LAYOUT_NO_INDEX ? layout_index(&own, g->id) : g->index);
 }
 
 void group_cancel_commands(struct managed_group *g)
@@ -22,15 +94,41 @@ void group_cancel_commands(struct managed_group *g)
     g->n_member_commands = 0;
 }
 
+uint32_t groups_count(const struct manager *m)
+{
+    return m->term.volumes.n + m->term.followers.n;
+}
+
 struct managed_group *groups_next(const struct manager *m, uint32_t *cursor)
 {
     struct managed_volume *v = managed_next(m, cursor);
-    return v ? &v->first : NULL;
+    struct managed_group *g = v ? &v->first : NULL;
+    while (!g && *cursor - m->term.volumes.cap < m->term.followers.cap)
+        g = m->term.followers.slot[(*cursor)++ - m->term.volumes.cap].value;
+    return g;
 }
 
 struct inventory_group *group_reports(const struct managed_group *g)
 {
     return inventory_find_group(g->manager->inventory, g->id);
+}
+
+const struct inventory_member *group_members(const struct managed_group *g)
+{
+    const struct inventory_group *reports = group_reports(g);
+    return reports ? reports->members : NULL;
+}
+
+/* A recovered root may list fewer groups than before. */
+static void index_followers(struct managed_volume *v)
+{
+    struct layout layout = layout_of(v->id, managed_label(v));
+    for (uint32_t i = 1; i < layout.n_groups; i++)
+        group_get(v, layout_group(&layout, i));
+    for (struct managed_group *g = v->first.next; g; g = g->next) {
+        g->index = layout_index(&layout, g->id);
+        group_wake(g, 0);
+    }
 }
 
 void group_learn(struct managed_group *g, const struct membership *committed)
@@ -39,7 +137,10 @@ void group_learn(struct managed_group *g, const struct membership *committed)
         (g->membership.n_voters && !membership_is_later(committed, &g->membership)))
         return;
     const struct label *was = &g->membership.label, *is = &committed->label;
-    if (was->job != is->job || was->rollback_from != is->rollback_from) {
+    bool has_new_spans = g->index == 0 && memcmp(was->span, is->span, sizeof is->span) != 0;
+    if (g->index > 0 && !membership_same_voters(&g->membership, committed) && group_move(g).exists)
+ managed_wake(g->volume, 0);
+    if (g->index == 0 && (was->job != is->job || was->rollback_from != is->rollback_from)) {
         memset(&g->volume->progress, 0, sizeof g->volume->progress);
         g->volume->progress.moved_ns = manager_now(g->manager);
     }
@@ -47,6 +148,8 @@ void group_learn(struct managed_group *g, const struct membership *committed)
     g->confirmed = false;
     g->surveyed_until_ns = 0;
     g->settled_ns = manager_now(g->manager);
+    if (has_new_spans)
+ index_followers(g->volume);
     member_create_listed(g);
 }
 
@@ -63,10 +166,12 @@ void group_follow_reports(struct managed_group *g)
     group_learn(g, &reports->membership);
 }
 
-/* The removal of a member does not count. It is safe at any time, and a bad disk may delay it. */
+/* The removal of a member does not count. It is safe at any time, and a bad disk may delay it.
+ * A request does not keep a listed follower from healing, because it may be waiting for that. */
 bool group_is_busy(const struct managed_group *g)
 {
-    return g->volume->n_jobs || g->n_creates || !list_empty(&g->changes);
+    bool is_claimed = g->volume->n_jobs && (g->index == 0 || g->index == LAYOUT_NO_INDEX);
+    return is_claimed || g->n_creates || !list_empty(&g->changes);
 }
 
 bool group_votes_on(const struct managed_group *g, const struct uuid *disk)

@@ -257,7 +257,7 @@ static void on_inventory_change(void *user, uint64_t group)
 {
     struct manager *m = user;
     if (m->term.leading && group)
-        managed_wake(managed_get(m, group), 0);
+        group_notice(m, group);
     m->term.nodes_changed |= group == 0;
     if (!m->term.leading || group == 0)
         wake(m);

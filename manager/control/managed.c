@@ -10,8 +10,7 @@ static const char *const name_fields[] = {"name", "new_name"};
 
 void managed_wake(struct managed_volume *v, uint64_t delay_ns)
 {
-    v->first.surveyed_until_ns = 0;
-    manager_wake(v->manager, &v->timer, manager_now(v->manager) + delay_ns);
+    group_wake(&v->first, delay_ns);
 }
 
 /* Only this file changes the records of volumes, and it calls this function after each change. */
@@ -55,6 +54,8 @@ struct managed_volume *managed_find(struct manager *m, uint64_t id)
 static void destroy(struct managed_volume *v)
 {
     group_cancel_commands(&v->first);
+    while (v->first.next)
+ group_forget(v->first.next);
     timer_cancel(v->manager->reactor, &v->timer);
     snapshots_query_cancel(&v->fetch);
     free(v->snapshots);
@@ -88,6 +89,7 @@ void managed_free_all(struct manager *m)
     for (uint32_t i = 0; (v = managed_next(m, &i));)
         destroy(v);
     hash_free(&m->term.volumes);
+    hash_free(&m->term.followers);
     json_decref(m->term.names);
     m->term.names = NULL;
 }
@@ -98,6 +100,14 @@ bool managed_is_wanted(const struct managed_volume *v)
         return v->id == v->manager->term.group;
     return managed_has_label(v) && !v->orphan && managed_label(v)->state != LABEL_DELETED &&
            v->record_state != RECORD_DELETED;
+}
+
+bool managed_is_reported(const struct managed_volume *v)
+{
+    for_each_group(g, v)
+        if (group_reports(g))
+            return true;
+    return false;
 }
 
 bool managed_is_missing(const struct managed_volume *v)
@@ -112,7 +122,7 @@ bool managed_is_hidden(const struct managed_volume *v)
 
 const char *managed_job_obstacle(const struct managed_volume *v)
 {
-    if (!rule_has_majority(&v->first, 0))
+    if (!rule_has_majority(&v->first, 0) || rule_find_stalled_follower(v))
         return "a majority of its replicas does not answer";
     if (!v->holder.opened_ns)
         return "no front end holds the volume";
@@ -136,7 +146,8 @@ const char *managed_job_obstacle(const struct managed_volume *v)
 
 const char *managed_name(const struct managed_volume *v)
 {
-    return managed_has_label(v) ? managed_label(v)->name : field_text(managed_record(v), "name");
+    const char *name = managed_has_label(v) ? managed_label(v)->name : field_text(managed_record(v), "name");
+    return !*name && v->first.next ? v->first.next->membership.label.name : name;
 }
 
 /* ---- records and names ---- */
@@ -175,7 +186,8 @@ static void release_names(const struct managed_volume *v)
 
 int managed_update_record(struct managed_volume *v, json_t *changes)
 {
-    v->first.surveyed_until_ns = 0;
+    for_each_group(g, v)
+ g->surveyed_until_ns = 0;
     release_names(v);
     int err = catalog_update(v->manager->term.catalog, "volume", group_key(v->id).text, changes);
     read_record_state(v);
@@ -238,5 +250,5 @@ void managed_load_all(struct manager *m)
             claim_names(managed_get(m, id));
     }
     for (uint32_t i = 0; i < m->inventory->n_groups; i++)
-        managed_get(m, m->inventory->groups[i]->id);
+        group_notice(m, m->inventory->groups[i]->id);
 }

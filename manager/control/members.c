@@ -51,10 +51,10 @@ static void on_learner_created(void *user, const struct rpc_result *result)
     if (err < 0) {
         MARK("manager: a learner was not created");
         log_warning("volume %s: cannot create a new replica (%s); choosing a disk again",
-                    managed_name(g->volume), error_text(err));
+                    group_name(g).s, error_text(err));
         g->retry_ns = g->settled_ns + m->timing.poll_ns;
     }
-    managed_wake(g->volume, 0);
+    group_wake(g, 0);
     moves_wake(m);
 }
 
@@ -62,7 +62,7 @@ static void create_learner(struct managed_group *g, const struct membership *com
                            const struct uuid *learner)
 {
     const struct inventory_node *disk = inventory_find_node(g->manager->inventory, learner);
-    log_info("volume %s: adding a replica on %s", managed_name(g->volume), disk->node.name);
+    log_info("volume %s: adding a replica on %s", group_name(g).s, disk->node.name);
     g->n_creates++;
     g->manager->term.n_learners_created += g->id != g->manager->term.group;
     member_send_create(g->manager, g->id, committed, learner, on_learner_created, g);
@@ -74,7 +74,7 @@ void member_create_listed(struct managed_group *g)
     for (struct uuid *id = g->uncreated; id < g->uncreated + MEMBERS_MAX; id++) {
         if (uuid_is_zero(id) || !membership_has_learner(&g->membership, id))
             continue;
-        if (g->membership.label.state != LABEL_DELETED)
+        if (managed_label(g->volume)->state != LABEL_DELETED)
             create_learner(g, &g->membership, id);
         *id = (struct uuid){0};
     }
@@ -89,14 +89,14 @@ static void on_member_command_done(void *user, const struct rpc_result *result)
     m->term.n_member_commands--;
     g->ordered_ns = max_u64(g->ordered_ns, manager_now(m) + (err < 0 ? m->timing.poll_ns : 0));
     if (err < 0)
-        log_debug("volume %s: a command to a disk failed: %s", managed_name(g->volume),
+        log_debug("volume %s: a command to a disk failed: %s", group_name(g).s,
                   error_text(err));
     if (--g->n_member_commands > 0)
         return;
     for (const struct inventory_member *each = reports ? reports->members : NULL; each;
          each = each->next)
         collector_poll(m->collector, &each->disk->node.identity);
-    managed_wake(g->volume, m->timing.poll_ns);
+    group_wake(g, m->timing.poll_ns);
     moves_wake(m);
 }
 
@@ -108,7 +108,7 @@ void member_command(struct managed_group *g, const struct inventory_member *memb
                                      .recoveries = member->row.membership.label.recoveries,
                                      .identity = member->row.identity};
     struct msg msg = {.type = MSG_MEMBER_COMMAND, .group = g->id, .u.member_command = &command};
-    log_info("volume %s: %s its replica on %s", managed_name(g->volume),
+    log_info("volume %s: %s its replica on %s", group_name(g).s,
              verb == MEMBER_QUARANTINE ? "quarantining" : "removing", member->disk->node.name);
     g->n_member_commands++;
     m->term.n_member_commands++;

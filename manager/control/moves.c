@@ -94,23 +94,26 @@ static struct plan_member survey_member(struct move_survey *s, const struct mana
 /* M15: a move needs fresh reports from a majority. */
 static bool may_move(const struct managed_group *g)
 {
-    return !group_is_busy(g) && !g->retry_ns && g->membership.label.state == LABEL_LIVE &&
-           g->membership.label.level <= LEVEL_MAX && rule_has_majority(g, 0);
+    return !group_is_busy(g) && !g->retry_ns && managed_label(g->volume)->state == LABEL_LIVE &&
+ rule_knows_format(g) && rule_has_majority(g, 0);
 }
 
 static void survey_group(struct move_survey *s, const struct managed_group *g, struct plan_group *p)
 {
     const struct membership *ms = &g->membership;
     const struct inventory_group *reports = group_reports(g);
+    const struct label *label = managed_label(g->volume);
     struct requested_move move = group_move(g);
+    struct layout layout = layout_of(g->volume->id, label);
+ struct layout_row row = layout_row_of(&layout, g->index);
     *p = (struct plan_group){
         .id = g->id,
-        .size_bytes = (uint64_t)ms->size_blocks * BLOCK_SIZE,
+        .size_bytes = row_blocks_before(&row, g->index, g->volume->first.membership.size_blocks) * BLOCK_SIZE,
         .used_bytes = reports ? inventory_stored_bytes(reports) : 0,
-        .class_id = plan_class_id(ms->label.disk_class),
-        .is_catalog = ms->label.flags & LABEL_CATALOG,
+        .class_id = plan_class_id(label->disk_class),
+        .is_catalog = label->flags & LABEL_CATALOG,
         .busy = !may_move(g),
-        .n_wanted = ms->label.n_replicas ? ms->label.n_replicas : membership_count_copies(ms),
+        .n_wanted = label->n_replicas ? label->n_replicas : membership_count_copies(ms),
         .n_voters = ms->n_voters,
         .n_learners = ms->n_learners,
     };
@@ -122,7 +125,11 @@ static void survey_group(struct move_survey *s, const struct managed_group *g, s
         if (m->shard->up && p->n_leftovers < MEMBERS_MAX &&
             (!membership_lists(ms, &m->row.identity) || !inventory_member_works(m)))
             p->leftover[p->n_leftovers++] = m->disk->index;
-    if (move.exists) {
+    /* Without the root, a follower has no holder. Its moves must not delay other volumes. */
+    if (g->index > 0 && !rule_has_majority(&g->volume->first, 0))
+ for (unsigned i = 0; i < ms->n_voters; i++)
+ p->voter[i].state = PLAN_MEMBER_INCOMPLETE;
+    if (move.exists && group_votes_on(g, &move.from)) {
         p->move_from = disk_index(g->manager, move.from);
         p->move_to = disk_index(g->manager, move.to);
         p->has_move = p->move_from != PLAN_NONE;
@@ -167,7 +174,7 @@ static void find_cut_off_voters(const struct move_survey *s, struct managed_grou
 static bool is_at_rest(const struct managed_group *g, const struct plan_group *p)
 {
     bool at_rest =
-        g->volume->holder.unleased_ns && !g->volume->timer.heap_index && !p->busy && !p->n_learners;
+        g->unleased_ns && !g->timer.heap_index && !g->volume->timer.heap_index && !p->busy && !p->n_learners;
     for (unsigned i = 0; i < p->n_voters; i++)
         at_rest &= p->voter[i].state == PLAN_MEMBER_COMPLETE;
     return at_rest;
@@ -180,7 +187,7 @@ static void check_deadline(const struct move_survey *s, struct managed_group *g,
 {
     const struct manager *m = g->manager;
     const struct inventory_group *reports = group_reports(g);
-    bool runs = reports && !g->volume->holder.unleased_ns && rule_has_majority(g, MEMBER_COMPLETE);
+    bool runs = reports && !g->unleased_ns && rule_has_majority(g, MEMBER_COMPLETE);
     uint64_t bytes = 0;
     for (unsigned i = 0; runs && i < g->surveyed.n_learners; i++) {
         const struct inventory_member *learner =
@@ -198,9 +205,9 @@ static void check_deadline(const struct move_survey *s, struct managed_group *g,
 
 static void add_group(struct move_survey *s, struct managed_group *g, uint64_t now_ns)
 {
-    if (now_ns >= g->surveyed_until_ns || g->manager->term.nodes_changed || group_is_busy(g)) {
+    if (now_ns >= g->surveyed_until_ns || g->manager->term.nodes_changed || g->volume->timer.heap_index || group_is_busy(g)) {
         g->surveyed_until_ns = 0;
-        if (!managed_is_wanted(g->volume))
+        if (!group_is_wanted(g))
             return;
         survey_group(s, g, &g->surveyed);
         find_cut_off_voters(s, g, now_ns);
@@ -220,9 +227,9 @@ static void add_group(struct move_survey *s, struct managed_group *g, uint64_t n
 void move_survey_take(struct manager *m, struct move_survey *s)
 {
     *s = (struct move_survey){.disks = calloc_must(m->inventory->disks.n, sizeof *s->disks),
-                              .groups = calloc_must(m->term.volumes.n, sizeof *s->groups),
+                              .groups = calloc_must(groups_count(m), sizeof *s->groups),
                               .managed =
-                                  calloc_must(m->term.volumes.n, sizeof(struct managed_group *))};
+                                  calloc_must(groups_count(m), sizeof(struct managed_group *))};
     s->input = (struct plan_input){.disks = s->disks,
                                    .groups = s->groups,
                                    .n_disks = m->inventory->disks.n,
@@ -274,14 +281,13 @@ static struct membership apply_step(const struct managed_group *g, const struct 
         const struct node *disk = &g->manager->inventory->disks.at[step->add[i]]->node;
         append(m.learner, &m.n_learners, draw_member_identity(g->manager, &disk->identity));
     }
-    if (m.label.flags & LABEL_CATALOG)
-        m.label.n_replicas = m.n_voters;
+    m.label.n_replicas = m.label.flags & LABEL_CATALOG ? m.n_voters : managed_label(g->volume)->n_replicas;
     return m;
 }
 
 void moves_wake(struct manager *m)
 {
-    uint64_t pause_ns = RETRY_MIN_NS + (uint64_t)m->term.volumes.n * PLAN_PAUSE_PER_GROUP_NS;
+    uint64_t pause_ns = RETRY_MIN_NS + (uint64_t)groups_count(m) * PLAN_PAUSE_PER_GROUP_NS;
     if (m->term.leading)
         manager_wake(m, &m->plan_timer, max_u64(manager_now(m), m->term.planned_ns + pause_ns));
 }
@@ -304,7 +310,7 @@ void moves_on_timer(struct timer *timer)
         g->unplaced = true;
         g->obstacle = out.unplaced[i].obstacle;
         if (s.groups[out.unplaced[i].group].n_leftovers)
-            managed_wake(g->volume, 0);
+            group_wake(g, 0);
     }
     for (uint32_t i = 0; i < out.n_steps; i++) {
         g = s.managed[out.steps[i].group];

@@ -153,7 +153,7 @@ uint32_t disk_count_groups(struct manager *m, const struct uuid *disk)
     uint32_t n = 0;
     struct managed_group *g;
     for (uint32_t i = 0; (g = groups_next(m, &i));)
-        n += group_lists_disk(g, disk) && managed_is_wanted(g->volume);
+        n += group_lists_disk(g, disk) && group_is_wanted(g);
     return n;
 }
 

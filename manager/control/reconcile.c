@@ -3,11 +3,12 @@
  *
  * The label is the truth, and the record follows it. reconcile() runs when the volume or a disk has
  * changed. It sets the volume's timer only while work remains, so a healthy volume costs nothing.
- */
+ * A change of a follower runs only reconcile_follower(), which does not visit the other groups. */
 #include <inttypes.h>
 #include <stdio.h>
 
 #include "manager/control/rules.h"
+#include "base/util/units.h"
 
 /* A front end keeps a volume open for 10 s after a command. */
 #define KEEP_OPEN_NS (4 * NS_PER_S)
@@ -18,14 +19,14 @@ static void check_again(struct managed_volume *v)
 }
 
 /* Checks again until every disk that answers has listed its members since the last change. */
-static void await_listings(struct managed_volume *v)
+static void await_listings(struct managed_group *g)
 {
-    const struct inventory_nodes *disks = &v->manager->inventory->disks;
+    const struct inventory_nodes *disks = &g->manager->inventory->disks;
     for (uint32_t i = 0; i < disks->n; i++) {
         const struct inventory_node *disk = disks->at[i];
         if (disk->up && !inventory_is_removed(disk) &&
-            inventory_listed_ns(disk) <= v->first.settled_ns) {
-            managed_wake(v, v->manager->timing.poll_ns);
+            inventory_listed_ns(disk) <= g->settled_ns) {
+            group_wake(g, g->manager->timing.poll_ns);
             return;
         }
     }
@@ -86,6 +87,14 @@ static bool is_changing(const struct inventory_group *g)
     return false;
 }
 
+static bool votes_on(const struct managed_volume *v, const struct uuid *disk)
+{
+    for_each_group(g, v)
+        if (g->index != LAYOUT_NO_INDEX && group_votes_on(g, disk))
+            return true;
+    return false;
+}
+
 /* M13: a live volume that the catalog lacks is adopted. */
 static void follow_live_label(struct managed_volume *v, const struct inventory_group *reports)
 {
@@ -105,7 +114,7 @@ static void follow_live_label(struct managed_volume *v, const struct inventory_g
     struct requested_move move = group_move(&v->first);
     const struct inventory_node *target = inventory_find_node(v->manager->inventory, &move.to);
     if (move.exists &&
-        (!group_votes_on(&v->first, &move.from) || (target && inventory_is_removed(target))))
+        (!votes_on(v, &move.from) || (target && inventory_is_removed(target))))
         update_record(v, json_pack("{sn}", "move"));
 }
 
@@ -132,7 +141,7 @@ static void give_up_creation(struct managed_volume *v)
     } else {
         if (json_object_get(managed_record(v), "name"))
             update_record(v, json_pack("{sn}", "name"));
-        await_listings(v);
+        await_listings(&v->first);
     }
 }
 
@@ -141,9 +150,9 @@ static void reconcile_record(struct managed_volume *v, const struct inventory_gr
     enum record_state record = v->record_state;
     uint8_t state = managed_label(v)->state;
     bool majority = rule_has_majority(&v->first, 0);
-    bool unfinished = record == RECORD_CREATING && state == LABEL_CREATING;
+    bool unfinished = record == RECORD_CREATING && (state == LABEL_CREATING || !reports);
     v->orphan =
-        reports && (record == RECORD_NONE || unfinished) && !majority && state != LABEL_DELETED;
+        managed_is_reported(v) && (record == RECORD_NONE || unfinished) && !majority && state != LABEL_DELETED;
 
     if (record == RECORD_DELETED) {
         if (rule_volume_has_vanished(v) && !managed_recorded_origin(v))
@@ -151,7 +160,7 @@ static void reconcile_record(struct managed_volume *v, const struct inventory_gr
         else if (!catalog_is_durable(v->manager->term.catalog, "volume", group_key(v->id).text))
             check_again(v);
         else
-            await_listings(v);
+            await_listings(&v->first);
     } else if (state == LABEL_DELETED) {
         if (managed_write_tombstone(v) < 0)
             check_again(v);
@@ -164,7 +173,37 @@ static void reconcile_record(struct managed_volume *v, const struct inventory_gr
                (rule_creation_has_failed(&v->first) || rule_creation_has_no_data(&v->first))) {
         give_up_creation(v);
     } else {
-        await_listings(v);
+        await_listings(&v->first);
+    }
+}
+
+/* ---- unlisted followers ---- */
+
+/* W16: the former size is lost, so the volume gets the largest size that it can have had. */
+static void list_lost_spans(struct managed_volume *v, const struct label *follower)
+{
+    struct membership wanted = v->first.membership;
+    MARK("manager: a recovered root lists its lost spans again");
+    memcpy(wanted.label.span, follower->span, sizeof follower->span);
+    wanted.size_blocks = layout_of(v->id, follower).n_blocks;
+    if (error_filter_admits(&v->manager->errors, manager_now(v->manager), managed_name(v)))
+        log_warning("volume %s has lost a change of its size in a recovery; enlarging it to %s, so that all its data can be read", managed_name(v), size_text((uint64_t)wanted.size_blocks * BLOCK_SIZE).s);
+    change_in_background(&v->first, &wanted);
+}
+
+static void settle_spans(struct managed_volume *v)
+{
+    const struct managed_group *g = rule_find_lost_spans(v);
+    if (g) {
+        list_lost_spans(v, &g->membership.label);
+        return;
+    }
+    for (g = v->first.next; g; g = g->next) {
+        if (g->index == LAYOUT_NO_INDEX && group_reports(g) && rule_may_become_listed(g) && g->membership.label.generation == managed_label(v)->recoveries) {
+            MARK("manager: an unfinished growth is made to fail");
+            change_raise_version(v);
+            return;
+        }
     }
 }
 
@@ -178,7 +217,7 @@ static void watch_learners(struct managed_group *g)
         return;
     for (unsigned i = 0; i < g->membership.n_learners; i++)
         collector_poll(m->collector, &g->membership.learner[i]);
-    check_again(g->volume);
+    group_wake(g, manager_backoff_ns(m, g->settled_ns));
 }
 
 static void remove_members(struct managed_group *g, const struct inventory_group *reports)
@@ -193,7 +232,7 @@ static void remove_members(struct managed_group *g, const struct inventory_group
         if (verb && current && m->term.n_member_commands < MEMBER_COMMANDS_MAX)
             member_command(g, member, verb);
         else if (verb)
-            managed_wake(g->volume, 1 + manager_random(m) % m->timing.poll_ns);
+            group_wake(g, 1 + manager_random(m) % m->timing.poll_ns);
     }
 }
 
@@ -213,23 +252,23 @@ static bool needs_holder(const struct managed_group *g, const struct inventory_g
         last = min_u64(last, row->last);
     }
     /* The positions of an open volume differ, because the disks report at different times. */
-    return g->membership.n_learners ||
-           (g->volume->holder.unleased_ns && (last < commit || !rule_is_durable(g)));
+    return g->membership.n_learners || rule_awaits_fence(g) ||
+           (g->unleased_ns && (last < commit || !rule_is_durable(g)));
 }
 
 /* ---- the holder of the volume ---- */
 
-static void keep_open(struct managed_volume *v)
+static void keep_open(struct managed_group *g)
 {
-    struct manager *m = v->manager;
-    managed_wake(v, m->timing.poll_ns);
-    if (group_is_busy(&v->first) ||
-        (v->holder.opened_ns && manager_now(m) - v->holder.opened_ns < KEEP_OPEN_NS))
+    struct manager *m = g->manager;
+    group_wake(g, m->timing.poll_ns);
+    if (group_is_busy(g) ||
+        (g->opened_ns && manager_now(m) - g->opened_ns < KEEP_OPEN_NS))
         return;
-    if (v->holder.unleased_ns && m->term.n_opens++ >= BACKGROUND_OPENS_PER_POLL)
+    if (g->unleased_ns && m->term.n_opens++ >= BACKGROUND_OPENS_PER_POLL)
         return;
-    MARK_IF(v->holder.unleased_ns, "manager: a closed volume is opened");
-    change_in_background(&v->first, NULL);
+    MARK_IF(g->unleased_ns, "manager: a closed volume is opened");
+    change_in_background(g, NULL);
 }
 
 /* A removed host can never detach its volumes itself. */
@@ -245,15 +284,61 @@ static void release_from_removed_host(struct managed_volume *v)
     change_in_background(&v->first, &wanted);
 }
 
-static void watch_lease(struct managed_volume *v, const struct inventory_group *reports)
+static void watch_lease(struct managed_group *g, const struct inventory_group *reports)
 {
     bool leased = true;
-    if (rule_has_majority(&v->first, 0))
+    if (rule_has_majority(g, 0))
         inventory_holder(reports, &leased);
     if (leased)
-        v->holder.unleased_ns = 0;
-    else if (!v->holder.unleased_ns)
-        v->holder.unleased_ns = manager_now(v->manager);
+        g->unleased_ns = 0;
+    else if (!g->unleased_ns)
+        g->unleased_ns = manager_now(g->manager);
+}
+
+/* If it returns false, the group is woken when that may have changed. */
+static bool may_act(struct managed_group *g)
+{
+    struct manager *m = g->manager;
+    uint64_t now = manager_now(m);
+    if (group_is_busy(g) || !rule_knows_format(g))
+        return false;
+    if (!manager_leads(m) || now < g->retry_ns) {
+        group_wake(g, now < g->retry_ns ? g->retry_ns - now : m->timing.poll_ns);
+        return false;
+    }
+    if (g->retry_ns)
+        moves_wake(m);
+    g->retry_ns = 0;
+    return true;
+}
+
+static bool can_be_held(const struct managed_group *g)
+{
+    return group_is_wanted(g) && managed_label(g->volume)->state == LABEL_LIVE && rule_has_majority(g, 0);
+}
+
+void reconcile_follower(struct managed_group *g)
+{
+    const struct inventory_group *reports = group_reports(g);
+    g->surveyed_until_ns = 0;
+    group_follow_reports(g);
+    watch_lease(g, reports);
+    if (!may_act(g))
+        return;
+    if (!reports) {
+        if (g->index == LAYOUT_NO_INDEX)
+            group_forget(g);
+        return;
+    }
+    remove_members(g, reports);
+    if (g->index == LAYOUT_NO_INDEX || !group_reports(&g->volume->first)) {
+        await_listings(g);
+        await_listings(&g->volume->first);
+    } else if (can_be_held(g) && can_be_held(&g->volume->first)) {
+        watch_learners(g);
+        if (needs_holder(g, reports))
+            keep_open(g);
+    }
 }
 
 void reconcile(struct managed_volume *v)
@@ -261,19 +346,13 @@ void reconcile(struct managed_volume *v)
     struct manager *m = v->manager;
     const struct inventory_group *reports = group_reports(&v->first);
     const struct label *label = managed_label(v);
-    uint64_t now = manager_now(m);
-    watch_lease(v, reports);
+    watch_lease(&v->first, reports);
     trash_notice(v);
-    if (group_is_busy(&v->first) || label->level > LEVEL_MAX || v->record_state == RECORD_UNKNOWN)
+    for (struct managed_group *g = v->first.next; g; g = g->next)
+        group_wake(g, 0);
+    if (!may_act(&v->first))
         return;
-    if (!manager_leads(m) || now < v->first.retry_ns) {
-        managed_wake(v, now < v->first.retry_ns ? v->first.retry_ns - now : m->timing.poll_ns);
-        return;
-    }
-    if (v->first.retry_ns)
-        moves_wake(m);
-    v->first.retry_ns = 0;
-    if (!reports && !managed_record(v)) {
+    if (!managed_is_reported(v) && !managed_record(v)) {
         managed_forget(v);
         return;
     }
@@ -283,10 +362,14 @@ void reconcile(struct managed_volume *v)
     if (!reports)
         return;
     remove_members(&v->first, reports);
-    if (!managed_is_wanted(v) || label->state != LABEL_LIVE || !rule_has_majority(&v->first, 0))
+    if (!can_be_held(&v->first))
         return;
     watch_learners(&v->first);
     release_from_removed_host(v);
-    if (v->id != m->term.group && (label->job || needs_holder(&v->first, reports)))
-        keep_open(v);
+    if (!group_is_busy(&v->first))
+ settle_spans(v);
+    if (label->unsettled_from && !managed_knows_snapshots(v)) /* The status names pending ones. */
+ managed_fetch_snapshots(v);
+    if (v->id != m->term.group && (label->job || label->unsettled_from || needs_holder(&v->first, reports)))
+        keep_open(&v->first);
 }

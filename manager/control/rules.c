@@ -42,6 +42,24 @@ bool rule_has_majority(const struct managed_group *g, uint32_t flags)
     return membership_has_quorum(&g->membership, count_voters(g, flags, NULL));
 }
 
+const struct managed_group *rule_find_stalled_follower(const struct managed_volume *v)
+{
+    const struct managed_group *g = v->first.next;
+    while (g && (g->index == LAYOUT_NO_INDEX || rule_has_majority(g, 0)))
+        g = g->next;
+    return g;
+}
+
+bool rule_knows_format(const struct managed_group *g)
+{
+    return g->membership.label.level <= LEVEL_MAX && managed_label(g->volume)->level <= LEVEL_MAX && g->volume->record_state != RECORD_UNKNOWN;
+}
+
+bool rule_awaits_fence(const struct managed_group *g)
+{
+    return label_is_newly_recovered(&g->membership.label) && layout_count_groups(managed_label(g->volume)) > 1;
+}
+
 bool rule_is_durable(const struct managed_group *g)
 {
     const struct inventory_group *reports = group_reports(g);
@@ -73,14 +91,76 @@ bool rule_all_disks_reported(const struct managed_group *g)
 
 bool rule_volume_has_vanished(const struct managed_volume *v)
 {
-    return !group_reports(&v->first) && rule_all_disks_reported(&v->first);
+    return !managed_is_reported(v) && rule_all_disks_reported(&v->first);
 }
 
 bool rule_row_may_be_outdated(const struct manager *m, const struct inventory_member *member)
 {
+    uint64_t volume = label_volume(&member->row.membership.label, member->row.group);
     return !(member->row.membership.label.flags & LABEL_CATALOG) &&
-           !catalog_get(m->term.catalog, "volume", group_key(member->row.group).text) &&
+           !catalog_get(m->term.catalog, "volume", group_key(volume).text) &&
            member->shard->listed_ns >= m->last_catalog.complete_since_ns;
+}
+
+/* A holder opens only the followers that a committed label lists. */
+static bool was_opened(const struct managed_group *follower)
+{
+    for (const struct inventory_member *m = group_members(follower); m; m = m->next)
+        if (m->row.last > 0 || m->row.membership.slot > 0)
+            return true;
+    return false;
+}
+
+/* A follower's generation is the root's count of recoveries at its creation. */
+static bool predates_root_recovery(const struct managed_group *follower)
+{
+    return follower->membership.label.generation < managed_label(follower->volume)->recoveries;
+}
+
+bool rule_may_become_listed(const struct managed_group *g)
+{
+    const struct label *own = &g->membership.label, *root = managed_label(g->volume);
+    return own->generation > root->recoveries || (own->generation == root->recoveries && own->root_table_version >= root->table_version);
+}
+
+const struct managed_group *rule_find_lost_spans(const struct managed_volume *v)
+{
+    const struct label *root = managed_label(v);
+    if (root->recoveries == 0)
+        return NULL;
+    size_t listed_bytes = layout_of(v->id, root).n_spans * sizeof root->span[0];
+    for_each_group(g, v)
+        if (g->index == LAYOUT_NO_INDEX && was_opened(g) && memcmp(g->membership.label.span, root->span, listed_bytes) == 0)
+            return g;
+    return NULL;
+}
+
+/* W14. After a recovery of the root, a silent disk may have data in another group of the span. */
+static bool follower_stays_unlisted(const struct managed_group *g)
+{
+    const struct managed_volume *v = g->volume;
+    if (g->index != LAYOUT_NO_INDEX || !managed_has_label(v) || rule_may_become_listed(g) || !rule_is_durable(&v->first))
+        return false;
+    return !predates_root_recovery(g) || (rule_all_disks_reported(&v->first) && !rule_find_lost_spans(v));
+}
+
+/* W14: the root is created first, so it is gone if no later listing has it. */
+static bool follower_has_no_volume(const struct managed_group *g)
+{
+    const struct managed_volume *v = g->volume;
+    if (g->index == 0 || v->record_state == RECORD_LIVE || v->n_jobs || group_reports(&v->first) || !rule_all_disks_reported(g))
+        return false;
+    for_each_group(each, v)
+        if (was_opened(each))
+            return false;
+    return true;
+}
+
+static bool cannot_move(const struct managed_group *g)
+{
+    if (g->volume->orphan || managed_is_missing(g->volume))
+        return true;
+    return managed_is_wanted(g->volume) && (g->index == LAYOUT_NO_INDEX ? was_opened(g) : !rule_has_majority(g, 0));
 }
 
 bool rule_may_have_last_copy(const struct managed_group *g, const struct inventory_node *disk)
@@ -89,15 +169,14 @@ bool rule_may_have_last_copy(const struct managed_group *g, const struct invento
     if (inventory_is_removed(disk))
         return false;
     if (g->membership.n_voters == 0)
-        return managed_is_missing(g->volume) &&
+        return g->index != LAYOUT_NO_INDEX && g->volume->record_state == RECORD_LIVE &&
                (!disk->up || (inventory_disk_summary(disk).flags & SHARD_STORAGE_LOST));
-    if (rule_creation_has_no_data(g))
+    if (rule_creation_has_no_data(&g->volume->first))
         return false;
     bool is_there = group_lists_disk(g, &disk->node.identity);
     for (const struct inventory_member *m = reports ? reports->members : NULL; m; m = m->next)
         is_there |= m->disk == disk;
-    return is_there &&
-           (g->volume->orphan || (managed_is_wanted(g->volume) && !rule_has_majority(g, 0)));
+    return is_there && cannot_move(g);
 }
 
 /* The moves of `qbd rebuild --lost` are an operator's request, like those of the API. */
@@ -112,17 +191,18 @@ static bool is_being_rebuilt(const struct managed_group *g)
     return false;
 }
 
-bool rule_may_open_elsewhere(const struct managed_volume *v)
+bool rule_may_open_elsewhere(const struct managed_group *g)
 {
+    const struct managed_volume *v = g->volume;
     const struct manager *m = v->manager;
-    /* A volume that is being rolled back has no clients to fence. */
-    if (managed_label(v)->job == LABEL_JOB_ROLLBACK)
+    /* A volume that is being rolled back has no clients to fence, and a recovery fences them anyway. */
+    if (managed_label(v)->job == LABEL_JOB_ROLLBACK || rule_awaits_fence(g))
         return true;
     uint64_t wait_ns = m->timing.reopen_ns;
     /* A holder that lives gets two leases to come back. */
-    if (is_being_rebuilt(&v->first))
+    if (is_being_rebuilt(g))
         wait_ns = min_u64(wait_ns, 2 * NS_PER_MS * book_settings(m->book).lease_ms);
-    return v->holder.unleased_ns && manager_now(m) - v->holder.unleased_ns >= wait_ns;
+    return v->first.unleased_ns && manager_now(m) - v->first.unleased_ns >= wait_ns;
 }
 
 bool rule_creation_has_failed(const struct managed_group *g)
@@ -215,11 +295,11 @@ static unsigned count_hosts(const struct inventory_nodes *disks)
  * replicas again, or needs the disk for that. With too few hosts, the disk would not help. */
 static bool quarantined_data_is_kept(const struct managed_group *g, const struct member_row *row)
 {
-    const struct label *label = &g->membership.label;
+    const struct label *label = managed_label(g->volume);
     bool needs_disk =
         g->unplaced && count_hosts(&g->manager->inventory->disks) >= label->n_replicas;
     return member_predates_recovery(g, row) && !(label->flags & LABEL_CATALOG) && !needs_disk &&
-           count_complete_copies(g) < label->n_replicas;
+ (g->index == LAYOUT_NO_INDEX || count_complete_copies(g) < label->n_replicas);
 }
 
 unsigned rule_member_verdict(const struct managed_group *g, const struct inventory_member *member)
@@ -227,6 +307,8 @@ unsigned rule_member_verdict(const struct managed_group *g, const struct invento
     const struct member_row *row = &member->row;
     if (rule_volume_is_deleted(g->volume) || catalog_is_superseded(g))
         return MEMBER_DROP;
+    if ((row->flags & MEMBER_UNUSED) && (follower_stays_unlisted(g) || follower_has_no_volume(g)))
+        return MEMBER_DROP_UNUSED;
     if (row->flags & MEMBER_QUARANTINED)
         return quarantined_data_is_spare(g, row) && !quarantined_data_is_kept(g, row) ? MEMBER_DROP
                                                                                       : 0;

@@ -8,13 +8,24 @@
 
 /* Returns true if a majority of the voters has fresh reports with all these member flags. */
 bool rule_has_majority(const struct managed_group *g, uint32_t flags);
+/* Returns a listed follower without a majority, or NULL. */
+const struct managed_group *rule_find_stalled_follower(const struct managed_volume *v);
+/* M19: returns true if this manager may change the group and its volume. */
+bool rule_knows_format(const struct managed_group *g);
+/* W16: returns true if a holder has yet to act upon a recovery of the group. */
+bool rule_awaits_fence(const struct managed_group *g);
+/* W14: returns true if a delayed command could still list this unlisted follower. */
+bool rule_may_become_listed(const struct managed_group *g);
+/* W16: returns a follower whose label has spans that a recovery of the root has lost, or NULL. */
+const struct managed_group *rule_find_lost_spans(const struct managed_volume *v);
 /* Returns true if a majority durably knows g->membership. */
 bool rule_is_durable(const struct managed_group *g);
 /* Returns true if the member's disk was removed, or has listed its members without this one. */
 bool rule_member_is_absent(const struct managed_group *g, const struct uuid *member);
-/* M4: may the manager by itself move a volume away from a holder that did not release it? */
-bool rule_may_open_elsewhere(const struct managed_volume *v);
-/* M8 to M12: returns the enum member_verb for a reported member, or 0 to keep it. */
+/* M4: may the manager by itself move a volume away from a holder that did not release it, to
+ * change this group? */
+bool rule_may_open_elsewhere(const struct managed_group *g);
+/* M8 to M12, W14: returns the enum member_verb for a reported member, or 0 to keep it. */
 unsigned rule_member_verdict(const struct managed_group *g, const struct inventory_member *member);
 /* M12: returns true if too few members of a new volume exist for it ever to become live. */
 bool rule_creation_has_failed(const struct managed_group *g);
@@ -25,7 +36,7 @@ bool rule_all_disks_reported(const struct managed_group *g);
 /* M12: returns true if a majority of a new volume's voters is absent or unused. The volume has then
  * not been live, whatever the members on silent disks have stored. */
 bool rule_creation_has_no_data(const struct managed_group *g);
-/* M14: returns true if every disk has reported that it has no member of the group. */
+/* M14: returns true if every disk has reported that it has no member of the volume. */
 bool rule_volume_has_vanished(const struct managed_volume *v);
 /* M14: returns true if an earlier leader may have dropped this member of a silent disk, and has
  * then removed the tombstone. */

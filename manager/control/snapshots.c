@@ -9,6 +9,20 @@
 
 /* A member may need a moment to apply a change that was just committed. */
 #define QUERY_TIMEOUT_NS COLLECTOR_TIMEOUT_NS
+#define FOLLOWERS_ASKED_AT_ONCE 16u
+
+/* Adds up what the deletion of each row would free in all groups. */
+struct space_sum {
+    struct space_call {
+        struct snapshots_query *query;
+        uint64_t group;
+        unsigned n_tried;
+    } call[FOLLOWERS_ASKED_AT_ONCE];
+    struct layout layout;
+    uint32_t next_index, n_left;
+    struct group_table *table; /* The root's, when it was asked. */
+    uint64_t space[];
+};
 
 bool managed_knows_snapshots(const struct managed_volume *v)
 {
@@ -28,10 +42,22 @@ static void keep(struct managed_volume *v, const struct group_table *table)
     clones_wake_unpinned(v);
 }
 
+static void free_sum(struct snapshots_query *q)
+{
+    if (!q->sum)
+        return;
+    for (unsigned i = 0; i < FOLLOWERS_ASKED_AT_ONCE; i++)
+        rpc_cancel(q->manager->rpc, &q->sum->call[i]);
+    free(q->sum->table);
+    free(q->sum);
+    q->sum = NULL;
+}
+
 void snapshots_query_cancel(struct snapshots_query *q)
 {
     if (!q->manager)
         return;
+    free_sum(q);
     rpc_cancel(q->manager->rpc, q);
     timer_cancel(q->manager->reactor, &q->timer);
     q->manager = NULL;
@@ -50,6 +76,99 @@ static bool may_answer(const struct managed_group *g, const struct uuid *voter)
     const struct inventory_member *member = reports ? inventory_find_member(reports, voter) : NULL;
     return member ? inventory_member_works(member) : disk && disk->up;
 }
+
+/* ---- the space in the followers ---- */
+
+/* If a follower does not answer, or the table has changed, the query goes on without the space. */
+static void end_sum(struct snapshots_query *q)
+{
+    const struct managed_volume *v = managed_find(q->manager, q->volume);
+    const struct space_sum *s = q->sum;
+    if (s->n_left > 0 || !v || !managed_knows_snapshots(v) || table_version(v->snapshots) != table_version(s->table) || table_n_rows(v->snapshots) != table_n_rows(s->table)) {
+        free_sum(q);
+        q->wants_space = false;
+        q->started_ns = manager_now(q->manager);
+        timer_set(q->manager->reactor, &q->timer, q->started_ns);
+        return;
+    }
+    uint64_t *space = calloc_must(table_n_rows(s->table) + 1, sizeof *space);
+    memcpy(space, s->space, table_n_rows(s->table) * sizeof *space);
+    finish(q, 0, space);
+    free(space);
+}
+
+static void on_follower_reply(void *user, const struct rpc_result *result);
+
+/* Returns false if no voter is left to ask. */
+static bool ask_follower(struct space_call *call)
+{
+    struct manager *m = call->query->manager;
+    const struct managed_group *g = group_peek(m, call->group);
+    struct msg msg = {.type = MSG_TABLE, .group = call->group, .u.table.wants_space = true};
+    bool has_time = manager_now(m) - call->query->started_ns < m->timing.request_ns / 4;
+    while (g && has_time && call->n_tried < g->membership.n_voters) {
+        const struct uuid *voter = &g->membership.voter[call->n_tried++];
+        if (may_answer(g, voter)) {
+            rpc_call(m->rpc, voter, &msg, m->timing.command_ns / 2, on_follower_reply, call);
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Returns false if the sum is complete, or cannot be completed. */
+static bool ask_next_follower(struct snapshots_query *q, struct space_call *call)
+{
+    struct space_sum *s = q->sum;
+    if (s->next_index == s->layout.n_groups)
+        return s->n_left > 0;
+    *call = (struct space_call){.query = q, .group = layout_group(&s->layout, s->next_index++)};
+    return ask_follower(call);
+}
+
+static void add_space(struct space_sum *s, const struct table_reply *reply)
+{
+    const struct group_table *own = table_reply_table(reply);
+    const uint64_t *space = table_reply_space(reply);
+    for (unsigned i = 0; space && i < table_n_rows(own); i++) {
+        const struct snapshot_row *row = table_find_id(s->table, &own->row[i].ref.id);
+        if (row)
+            s->space[row - s->table->row] += space[i];
+    }
+    s->n_left--;
+}
+
+static void on_follower_reply(void *user, const struct rpc_result *result)
+{
+    struct space_call *call = user;
+    struct snapshots_query *q = call->query;
+    const struct managed_group *g = group_peek(q->manager, call->group);
+    bool answered = !result->error && result->reply->type == MSG_TABLE_REPLY;
+    const struct table_reply *reply = answered ? result->reply->u.table_reply : NULL;
+    bool counts = g && reply && reply->status == SOURCE_OK && !membership_is_later(&g->membership, &reply->membership) && (table_reply_space(reply) || table_count_snapshots(table_reply_table(reply)) == 0);
+    if (counts)
+        add_space(q->sum, reply);
+    if (!(counts ? ask_next_follower(q, call) : ask_follower(call)))
+        end_sum(q);
+}
+
+static void begin_sum(struct snapshots_query *q, const struct table_reply *root)
+{
+    const struct group_table *table = table_reply_table(root);
+    struct space_sum *s = q->sum = calloc_must(1, sizeof *s + table_n_rows(table) * sizeof s->space[0]);
+    s->table = table_copy(table);
+    s->layout = layout_of(q->volume, &root->membership.label);
+    s->next_index = 1;
+    s->n_left = s->layout.n_groups;
+    add_space(s, root);
+    bool goes_on = true;
+    for (unsigned i = 0; goes_on && i < FOLLOWERS_ASKED_AT_ONCE; i++)
+        goes_on = ask_next_follower(q, &s->call[i]);
+    if (!goes_on)
+        end_sum(q);
+}
+
+/* ---- the table of the root ---- */
 
 static void on_reply(void *user, const struct rpc_result *result);
 
@@ -92,7 +211,10 @@ static void on_reply(void *user, const struct rpc_result *result)
         if (theirs->recoveries == ours->recoveries &&
             table_version(table_reply_table(reply)) == ours->table_version) {
             keep(v, table_reply_table(reply));
-            finish(q, 0, table_reply_space(reply));
+            if (q->wants_space && table_reply_space(reply))
+ begin_sum(q, reply);
+ else
+ finish(q, 0, NULL);
             return;
         }
     }

@@ -72,17 +72,28 @@ static void purge(struct managed_volume *v, const char *severity, const char *re
 
 /* ---- nearly full disks ---- */
 
+static bool has_pins(const struct managed_volume *v)
+{
+    for (const struct inventory_member *m = group_members(&v->first); m; m = m->next)
+        if (inventory_member_works(m) && m->row.n_pins > 0)
+            return true;
+    return false;
+}
+
 /* A volume with clones would keep its space. An empty clone may be all that keeps its origin. */
 const struct inventory_node *trash_find_full_disk(const struct managed_volume *v)
 {
-    const struct inventory_group *g = group_reports(&v->first);
-    for (const struct inventory_member *m = g ? g->members : NULL; m; m = m->next) {
+    if (has_pins(v))
+        return NULL;
+    for_each_group(g, v) {
+    for (const struct inventory_member *m = group_members(g); m; m = m->next) {
         const struct shard_summary *s = &m->shard->summary;
         bool has_data = m->row.used_bytes || m->row.snapshot_bytes || managed_label(v)->base.group;
-        if (inventory_member_works(m) && m->row.n_pins == 0 &&
+        if (inventory_member_works(m) &&
             (s->groups >= s->groups_max ||
              (has_data && health_shard_fill_percent(m->disk, m->shard) >= FILL_NO_VOLUMES_PERCENT)))
             return m->disk;
+    }
     }
     return NULL;
 }
@@ -96,9 +107,11 @@ static bool is_freeing(const struct manager *m, const struct inventory_node *dis
         const struct label *l = managed_label(v);
         bool ends = l->state == LABEL_DELETED || (managed_is_hidden(v) && !label_is_in_trash(l) &&
                                                   rule_has_majority(&v->first, 0));
-        const struct inventory_group *g = ends ? group_reports(&v->first) : NULL;
-        for (const struct inventory_member *each = g ? g->members : NULL; each; each = each->next)
-            found |= each->disk == disk && each->row.n_pins == 0;
+        if (!ends || has_pins(v))
+            continue;
+        for_each_group(g, v)
+        for (const struct inventory_member *each = group_members(g); each; each = each->next)
+            found |= each->disk == disk;
     }
     return found;
 }

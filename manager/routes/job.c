@@ -118,6 +118,9 @@ void job_refresh_group(struct api_job *job, uint64_t group, job_step_fn *step)
 void job_refresh_members(struct api_job *job, job_step_fn *step)
 {
     await(job, step, "its disks have not reported in time");
+    if (job->volume->first.next)
+        collector_refresh(job->manager->collector, COLLECT_ROWS, resume, job);
+    else
     collector_refresh_voters(job->manager->collector, &job->volume->first.membership, resume, job);
 }
 

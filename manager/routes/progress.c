@@ -3,6 +3,7 @@
 #include "manager/routes/routes.h"
 
 #define LISTED_VOLUMES_MAX 100u
+#define CHECKED_MOVES_MAX 100u /* Each check visits all groups. */
 /* An obstacle ends the command, which a restart or an overload of the new disk must not do. */
 #define SILENT_TARGET_NS (60 * NS_PER_S)
 
@@ -11,6 +12,14 @@ struct progress {
     struct move_survey survey;
     json_t *volumes;
     json_int_t n_left, n_blocked, left_bytes;
+    unsigned n_checked;
+};
+
+/* The parts of one volume that have yet to leave the disk. */
+struct volume_progress {
+    uint32_t n_parts;
+    uint64_t left_bytes;
+    const char *to, *obstacle; /* Those of one part, or NULL. */
 };
 
 /* A member that was voted out still counts, until a disk that works has dropped it. */
@@ -38,18 +47,20 @@ static bool has_silent_learner(const struct managed_group *g)
     return false;
 }
 
-static const char *find_obstacle(const struct progress *p, const struct managed_group *g)
+static const char *find_obstacle(struct progress *p, const struct managed_group *g)
 {
     if (g->volume->orphan)
         return "it is an orphan; see `qbd orphan list`";
-    if (!rule_has_majority(g, 0))
+    if (!rule_has_majority(g, 0) || !rule_has_majority(&g->volume->first, 0))
         return "a majority of its replicas does not answer";
+    if (!group_is_wanted(g))
+        return "a recovery has left a part with data outside the volume";
     if (has_silent_learner(g))
         return "its new disk does not answer; start that disk, wait for heal-after, or run `qbd "
                "rebuild --lost` for it";
     if (g->membership.n_learners || !group_votes_on(g, &p->disk->node.identity))
         return NULL;
-    if (json_array_size(p->volumes) >= LISTED_VOLUMES_MAX)
+    if (p->n_checked++ >= CHECKED_MOVES_MAX)
         return g->unplaced ? "no disk can take it" : NULL;
     struct plan_group planned = *move_survey_find(&p->survey, g->id);
     if (planned.is_catalog && planned.n_voters > 3)
@@ -61,14 +72,13 @@ static const char *find_obstacle(const struct progress *p, const struct managed_
     return plan_check_move(&p->survey.input, &planned);
 }
 
-static void add_group(struct progress *p, const struct managed_group *g)
+static void add_group(struct progress *p, struct volume_progress *sum, const struct managed_group *g)
 {
     const struct inventory_group *reports = group_reports(g);
     const struct uuid *id = g->membership.n_learners ? &g->membership.learner[0] : NULL;
     const struct inventory_node *to = id ? inventory_find_node(g->manager->inventory, id) : NULL;
     const struct inventory_member *learner =
         reports && id ? inventory_find_member(reports, id) : NULL;
-    const char *obstacle = find_obstacle(p, g);
     uint64_t left =
         reports && group_votes_on(g, &p->disk->node.identity) ? inventory_stored_bytes(reports) : 0;
     if (learner && learner->row.resync_left_bytes)
@@ -76,26 +86,39 @@ static void add_group(struct progress *p, const struct managed_group *g)
     else if (learner)
         left -= min_u64(left, learner->row.used_bytes + learner->row.snapshot_bytes);
 
+    sum->n_parts++;
+    sum->left_bytes += left;
+    sum->to = to ? to->node.name : sum->to;
+    sum->obstacle = sum->obstacle ? sum->obstacle : find_obstacle(p, g);
+}
+
+static void add_volume(struct progress *p, const struct managed_volume *v)
+{
+    struct volume_progress sum = {0};
+    for_each_group(g, v)
+        if ((is_on_disk(p, g) && group_is_wanted(g)) || rule_may_have_last_copy(g, p->disk))
+            add_group(p, &sum, g);
+    if (sum.n_parts == 0)
+        return;
     p->n_left++;
-    p->n_blocked += obstacle != NULL;
-    p->left_bytes += (json_int_t)left;
+    p->n_blocked += sum.obstacle != NULL;
+    p->left_bytes += (json_int_t)sum.left_bytes;
     if (json_array_size(p->volumes) < LISTED_VOLUMES_MAX)
         json_array_append_new(p->volumes,
-                              json_pack("{ss ss sI ss? ss?}", "id", group_key(g->id).text, "name",
-                                        managed_name(g->volume), "left_bytes", (json_int_t)left,
-                                        "to", to ? to->node.name : NULL, "blocked", obstacle));
+                              json_pack("{ss ss si sI ss? ss?}", "id", group_key(v->id).text, "name",
+                                        managed_name(v), "parts_left", (int)sum.n_parts, "left_bytes", (json_int_t)sum.left_bytes,
+                                        "to", sum.to, "blocked", sum.obstacle));
 }
 
 json_t *progress_of(struct manager *m, const struct inventory_node *disk,
                     const struct managed_volume *only)
 {
     struct progress p = {.disk = disk, .volumes = json_array()};
-    const struct managed_group *g;
+    const struct managed_volume *v;
     move_survey_take(m, &p.survey);
-    for (uint32_t i = 0; disk && (g = groups_next(m, &i));)
-        if ((!only || g->volume == only) && ((is_on_disk(&p, g) && managed_is_wanted(g->volume)) ||
-                                             rule_may_have_last_copy(g, disk)))
-            add_group(&p, g);
+    for (uint32_t i = 0; disk && (v = managed_next(m, &i));)
+ if (!only || v == only)
+ add_volume(&p, v);
     move_survey_free(&p.survey);
     return json_pack(
         "{so? ss? sb sI sI sI so}", "id", disk ? identity_to_json(&disk->node.identity) : NULL,
@@ -103,22 +126,35 @@ json_t *progress_of(struct manager *m, const struct inventory_node *disk,
         "left_bytes", p.left_bytes, "volumes_blocked", p.n_blocked, "volumes", p.volumes);
 }
 
-static const char *check_move(const struct managed_group *g, const struct inventory_node *from,
+static const char *check_part(const struct move_survey *s, const struct managed_group *g, uint32_t from, uint32_t to)
+{
+    const struct plan_group *present = move_survey_find(s, g->id);
+    if (!present || !rule_has_majority(g, 0) || !rule_has_majority(&g->volume->first, 0))
+        return "a majority of its replicas does not answer";
+    struct plan_group planned = *present;
+    planned.has_move = true;
+    planned.move_from = from;
+    planned.move_to = to;
+    bool repeated = present->has_move && present->move_from == from && present->move_to == to;
+    return repeated ? NULL : plan_check_move(&s->input, &planned);
+}
+
+/* W17: a move concerns all parts that the volume has on the disk. */
+static const char *check_move(const struct managed_volume *v, const struct inventory_node *from,
                               const struct inventory_node *to)
 {
     struct move_survey s;
-    move_survey_take(g->manager, &s);
-    const struct plan_group *present = move_survey_find(&s, g->id);
-    const char *obstacle = "a majority of its replicas does not answer";
-    if (present && rule_has_majority(g, 0)) {
-        struct plan_group planned = *present;
-        planned.has_move = true;
-        planned.move_from = from->index;
-        planned.move_to = to ? to->index : PLAN_NONE;
-        bool repeated = present->has_move && present->move_from == planned.move_from &&
-                        present->move_to == planned.move_to;
-        obstacle = repeated ? NULL : plan_check_move(&s.input, &planned);
+    const char *obstacle = NULL;
+    bool has_part = false;
+    move_survey_take(v->manager, &s);
+    for_each_group(g, v) {
+        if (obstacle || !group_is_wanted(g) || !group_votes_on(g, &from->node.identity))
+            continue;
+        has_part = true;
+        obstacle = check_part(&s, g, from->index, to ? to->index : PLAN_NONE);
     }
+    if (!has_part) /* The root then explains the refusal. */
+        obstacle = check_part(&s, &v->first, from->index, PLAN_NONE);
     move_survey_free(&s);
     return obstacle;
 }
@@ -133,7 +169,7 @@ static void start_move(struct api_job *job)
         !(from = request_disk(rq, from_name, false)) ||
         (to_name && !(to = request_disk(rq, to_name, false))))
         return;
-    const char *obstacle = check_move(&v->first, from, to);
+    const char *obstacle = check_move(v, from, to);
     if (obstacle) {
         job_fail(job, 409, "refused", "%s; see `qbd volume show %s`", obstacle, managed_name(v));
         return;

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The routes for the two jobs that rewrite a volume: flatten and rollback. A request only puts the
  * job into the label. Every holder of the volume continues it, and removes it when it is done. */
+#include <stdlib.h>
+
 #include "base/util/text.h"
 #include "base/util/units.h"
 #include "manager/routes/routes.h"
@@ -64,28 +66,65 @@ static uint64_t room_bytes(const struct inventory_member *m)
     return s->capacity_bytes - min_u64(s->used_bytes, s->capacity_bytes);
 }
 
-/* Returns the voter with the least free space, or NULL if the request ignores the space. */
-static const struct inventory_member *fullest_voter(const struct change *c)
+/* Estimates how much a job writes to this part, relative to the other parts. A rollback copies data
+ * that only snapshots hold, and a flatten copies the range of the base. */
+static double weight_of(const struct managed_group *g, enum label_job kind)
+{
+    const struct label *label = managed_label(g->volume);
+    if (kind == LABEL_JOB_ROLLBACK)
+        return (double)inventory_space(group_reports(g)).snapshot_bytes + 1;
+    struct layout layout = layout_of(g->volume->id, label);
+    struct layout_row row = layout_row_of(&layout, g->index);
+    return (double)row_blocks_before(&row, g->index, label->base.size_blocks) + 1;
+}
+
+/* The shard that a job would fill first. */
+struct bottleneck {
+    const struct inventory_member *member; /* NULL if the request ignores the space. */
+    double share;                          /* The fraction of the job's data that it gets. */
+};
+
+static uint64_t job_room_bytes(struct bottleneck b)
+{
+    double bytes = (double)room_bytes(b.member) / b.share;
+    return bytes < (double)INT64_MAX ? (uint64_t)bytes : INT64_MAX;
+}
+
+static struct bottleneck find_bottleneck(const struct change *c)
 {
     const struct rewrite *r = c->user;
-    const struct inventory_group *g = r->force ? NULL : group_reports(c->group);
-    const struct inventory_member *fullest = NULL;
-    for (const struct inventory_member *m = g ? g->members : NULL; m; m = m->next)
-        if (inventory_member_works(m) && (!fullest || room_bytes(m) < room_bytes(fullest)) &&
-            membership_stores_data(&c->group->membership, &m->row.identity))
-            fullest = m;
-    return fullest;
+    size_t n = (size_t)r->job.manager->inventory->disks.n * INVENTORY_SHARDS_MAX;
+    struct bottleneck *all = calloc_must(n, sizeof *all), worst = {0};
+    double total = 0;
+    for_each_group(g, c->group->volume) {
+        if (r->force || !group_is_wanted(g) || !group_reports(g))
+            continue;
+        double weight = weight_of(g, r->kind);
+        total += weight;
+        for (const struct inventory_member *m = group_members(g); m; m = m->next) {
+            struct bottleneck *b = all + (size_t)m->disk->index * INVENTORY_SHARDS_MAX + (m->shard - m->disk->shard);
+            if (inventory_member_works(m) && membership_stores_data(&g->membership, &m->row.identity))
+                *b = (struct bottleneck){m, b->share + weight};
+        }
+    }
+    for (struct bottleneck *b = all; total > 0 && b < all + n; b++) {
+        b->share /= total;
+        if (b->member && (!worst.member || job_room_bytes(*b) < job_room_bytes(worst)))
+            worst = *b;
+    }
+    free(all);
+    return worst;
 }
 
 static int check_room(struct change *c, uint64_t need_bytes)
 {
-    const struct inventory_member *m = fullest_voter(c);
-    if (!m || room_bytes(m) >= need_bytes)
+    struct bottleneck b = find_bottleneck(c);
+    if (!b.member || job_room_bytes(b) >= need_bytes)
         return 0;
     return change_refuse(c, -ENOSPC,
-                         "that may need up to %s on each disk, and %s has %s free; free "
+                         "that may need up to %s on a disk, and %s has %s free; free "
                          "space, or use --force and let it wait if the disks fill up",
-                         size_text(need_bytes).s, m->disk->node.name, size_text(room_bytes(m)).s);
+                         size_text((uint64_t)((double)need_bytes * b.share)).s, b.member->disk->node.name, size_text(room_bytes(b.member)).s);
 }
 
 /* Returns an upper bound for the data that a clone reads from its bases. */
@@ -98,7 +137,8 @@ static uint64_t base_bytes(const struct managed_volume *v)
             inventory_find_group(v->manager->inventory, base->group);
         if (!reports)
             break;
-        sum += inventory_stored_bytes(reports);
+        struct inventory_space space = inventory_volume_space(v->manager->inventory, reports);
+ sum += space.used_bytes + space.snapshot_bytes;
         base = &reports->membership.label.base;
     }
     return min_u64(sum, size_bytes);
@@ -165,8 +205,8 @@ static int begin_rollback(struct change *c, struct membership *m)
     label->job = LABEL_JOB_ROLLBACK;
     label->rollback_to = row->ref.at.slot;
     label->token = r->token;
-    const struct inventory_member *fullest = fullest_voter(c);
-    label->rollback_room_bytes = fullest ? max_u64(room_bytes(fullest), 1) : 0;
+    struct bottleneck b = find_bottleneck(c);
+    label->rollback_room_bytes = b.member ? max_u64(job_room_bytes(b), 1) : 0;
     return 0;
 }
 

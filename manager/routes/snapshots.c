@@ -62,7 +62,8 @@ static json_t *describe(const struct managed_volume *v, const struct snapshot_ro
                         const uint64_t *frees_bytes)
 {
     bool hidden = row->state == SNAPSHOT_HIDDEN || managed_is_hidden(v);
-    const char *state = !snapshot_has_data(row) ? "bookmark" : hidden ? "hidden" : "live";
+    bool pending = label_snapshot_is_pending(managed_label(v), row->ref.at.slot);
+    const char *state = !snapshot_has_data(row) ? "bookmark" : hidden ? "hidden" : pending ? "pending" : "live";
     /* The row of a snapshot that was just taken lacks its position. */
     json_t *slot = row->ref.at.slot ? json_integer((json_int_t)row->ref.at.slot) : NULL;
     return json_pack("{ss ss ss ss so sI si so ss so so*}", "id", snapshot_id_text(&row->ref.id).s,
@@ -82,14 +83,16 @@ struct taking {
     struct snapshot_row row; /* The result, without its position if it is new. */
     int force;               /* Nearly full disks do not prevent it. */
     bool repeated;           /* An earlier request has taken it. */
+    bool was_ordered; /* A command of this request may have taken it. */
+    bool is_pending;
+    bool waits; /* The last attempt found parts that are not ready. */
 };
 
-static int check_fill(struct change *c)
+static int check_part_fill(struct change *c, const struct managed_group *g)
 {
-    const struct inventory_group *g = group_reports(c->group);
-    for (const struct inventory_member *m = g ? g->members : NULL; m; m = m->next) {
+    for (const struct inventory_member *m = group_members(g); m; m = m->next) {
         if (!inventory_member_works(m) ||
-            !membership_stores_data(&c->group->membership, &m->row.identity))
+            !membership_stores_data(&g->membership, &m->row.identity))
             continue;
         double percent = health_shard_fill_percent(m->disk, m->shard);
         if (percent >= FILL_NO_VOLUMES_PERCENT)
@@ -99,6 +102,14 @@ static int check_fill(struct change *c)
                 "%%; `qbd status` names what takes the space; delete that, or add a disk",
                 m->disk->node.name, percent, FILL_NO_VOLUMES_PERCENT);
     }
+    return 0;
+}
+
+static int check_fill(struct change *c)
+{
+    for_each_group(g, c->group->volume)
+        if (group_is_wanted(g) && check_part_fill(c, g) < 0)
+            return -ENOSPC;
     return 0;
 }
 
@@ -152,9 +163,15 @@ static int take(struct change *c, struct membership *m)
         return change_refuse(c, -EACCES,
                              "a client host may not use a name that begins with " SCHEDULE_PREFIX
                              ", because schedules use such names; choose another name");
+    /* W11: until the volume has settled, a follower may have a deleted snapshot with this id. */
+    s->was_ordered |= c->in_doubt;
+    s->is_pending = row && label_snapshot_is_pending(&m->label, row->ref.at.slot);
+    s->waits = row ? s->is_pending : m->label.unsettled_from || rule_find_stalled_follower(c->group->volume);
+    if (s->waits)
+        return 0;
     if (row && strcmp(row->name, s->wanted.name) == 0) {
         s->row = *row;
-        s->repeated = !c->in_doubt;
+        s->repeated = !s->was_ordered;
         return 0;
     }
     if (row || table_find_name(c->group->volume->snapshots, s->wanted.name))
@@ -172,13 +189,27 @@ static int take(struct change *c, struct membership *m)
     return s->force ? 0 : check_fill(c);
 }
 
+static job_step_fn order_snapshot;
+
+/* The request waits here, so that it does not delay the other changes of the volume. */
 static void on_taken(struct api_job *job)
 {
     const struct taking *s = container_of(job, struct taking, job);
+    if (s->waits) {
+        MARK("manager: a snapshot waits for the parts of its volume");
+        job->changed = s->was_ordered || s->is_pending;
+        job_retry(job, order_snapshot, "a snapshot needs a majority of the replicas in every part of the volume");
+        return;
+    }
     if (!s->repeated)
         log_info("snapshot %s@%s was taken", managed_name(job->volume), s->row.name);
     job->rq->without_event |= s->repeated;
     api_reply(job->rq, s->repeated ? 200 : 201, describe(job->volume, &s->row, NULL));
+}
+
+static void order_snapshot(struct api_job *job)
+{
+    job_change(job, take, on_taken);
 }
 
 void route_create_snapshot(struct api_request *rq)
@@ -203,7 +234,7 @@ void route_create_snapshot(struct api_request *rq)
     } else {
         job_claim(&s->job, v);
         s->job.change.needs_snapshots = true;
-        job_change(&s->job, take, on_taken);
+        order_snapshot(&s->job);
     }
 }
 

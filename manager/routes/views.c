@@ -80,7 +80,7 @@ void view_take(struct manager *m, struct view *view)
     if (!m->term.leading)
         return;
     view->in.disks = view->disks = calloc_must(disks->n, sizeof *view->disks);
-    view->in.unplaced = view->unplaced = calloc_must(m->term.volumes.n, sizeof *view->unplaced);
+    view->in.unplaced = view->unplaced = calloc_must(groups_count(m), sizeof *view->unplaced);
     view->in.missing = view->missing = calloc_must(m->term.volumes.n, sizeof *view->missing);
     view->in.heal_after_ns = settings_heal_after_ns(m);
     view->in.guard = m->term.guard;
@@ -99,9 +99,10 @@ void view_take(struct manager *m, struct view *view)
         view->in.n_orphans += v->orphan;
         for (unsigned k = 0; next_orphan_pin(v, &k);)
             view->in.n_orphan_pins++;
-        if (v->first.unplaced)
+for_each_group(g, v)
+ if (g->unplaced)
             view->unplaced[view->in.n_unplaced++] =
-                (struct health_unplaced){v->id, v->first.obstacle};
+                (struct health_unplaced){g->id, g->obstacle};
         if (!v->n_jobs && managed_is_missing(v))
             view->missing[view->in.n_missing++] = (struct health_missing){v->id, managed_name(v)};
     }
@@ -120,7 +121,9 @@ json_t *view_volume(const struct view *view, const struct managed_volume *v)
     const struct inventory_group *reports = group_reports(&v->first);
     if (!reports)
         return health_missing_volume(&(struct health_missing){v->id, managed_name(v)});
-    return health_volume(&view->in, reports, true);
+    json_t *volume = health_volume(&view->in, reports, true);
+ json_object_set_new(volume, "parts", health_parts(&view->in, reports));
+ return volume;
 }
 
 static bool is_unknown_client(const struct book *book, const char *element)
@@ -135,13 +138,13 @@ static bool is_unknown_client(const struct book *book, const char *element)
 json_t *view_warnings(const struct view *view, const struct managed_volume *v, json_t *request)
 {
     json_t *texts = json_array(), *clients = json_object_get(request, "clients"), *element;
-    uint64_t most = health_largest_disk_bytes(&view->in, managed_label(v)->disk_class);
+    uint64_t most = health_volume_capacity_bytes(&view->in, managed_label(v));
     size_t i;
     if (field_number(request, "size_bytes") > most)
         json_array_append_new(
             texts,
             json_sprintf(
-                "the volume is larger than every disk, so its writes fail before it has %s of data",
+                "the volume is larger than the disks can hold, so its writes fail before it has %s of data",
                 size_text(most).s));
     json_array_foreach(clients ? clients : json_object_get(request, "add_clients"), i, element)
         if (is_unknown_client(v->manager->book, json_string_value(element)))
@@ -364,22 +367,26 @@ static void add_orphan_pins(json_t *all, const struct managed_volume *v)
     }
 }
 
+static json_t *describe_orphan(const struct managed_volume *v)
+{
+    json_t *disks = json_array();
+    uint64_t bytes = 0;
+    for_each_group(g, v) {
+        bytes += group_reports(g) ? inventory_stored_bytes(group_reports(g)) : 0;
+        for (const struct inventory_member *m = group_members(g); m; m = m->next)
+            json_add_unique(disks, json_string(m->disk->node.name));
+    }
+    return json_pack("{ss ss sI so}", "id", group_key(v->id).text, "name", managed_name(v), "used_bytes", (json_int_t)bytes, "disks", disks);
+}
+
 static json_t *render_orphans(struct api_request *rq, const struct view *view)
 {
     json_t *all = json_array();
     const struct managed_volume *v;
     for (uint32_t i = 0; (v = managed_next(rq->manager, &i));) {
-        const struct inventory_group *reports = v->orphan ? group_reports(&v->first) : NULL;
         add_orphan_pins(all, v);
-        if (!reports)
-            continue;
-        json_t *disks = json_array();
-        for (const struct inventory_member *m = reports->members; m; m = m->next)
-            json_array_append_new(disks, json_string(m->disk->node.name));
-        json_array_append_new(all, json_pack("{ss ss sI so}", "id", group_key(v->id).text, "name",
-                                             managed_name(v), "used_bytes",
-                                             (json_int_t)inventory_stored_bytes(reports), "disks",
-                                             disks));
+        if (v->orphan && managed_is_reported(v))
+            json_array_append_new(all, describe_orphan(v));
     }
     return all;
 }

@@ -337,6 +337,7 @@ static int mark_deleted(struct change *c, struct membership *m)
 {
     struct deletion *d = c->user;
     bool now = request_has_flag(d->job.rq, "now") || name_is_draft(m->label.name);
+    now |= request_has_flag(d->job.rq, "force") && rule_find_stalled_follower(c->group->volume);
     d->hides = true;
     if (label_is_in_trash(&m->label) && !now)
         return 0;

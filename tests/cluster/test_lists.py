@@ -63,7 +63,7 @@ def script_with_token(t, a):
     api = Api(a, bearer=token["token"])
     body = {"name": "huge", "size_bytes": 1 << 40, "replicas": 1, "clients": ["typo"]}
     warnings = str(api.expect(201, "POST", "/v1/volumes", body)["warnings"])
-    require("larger than every disk" in warnings and "typo" in warnings, warnings)
+    require("larger than the disks" in warnings and "typo" in warnings, warnings)
     wait_until("the event names the token", lambda: f"token:{token['id']}" in a.read("../events"))
     (largest,) = api.expect(200, "GET", "/v1/volumes?sort=-size_bytes&limit=1")
     require(largest["name"] == "huge", largest)

@@ -45,6 +45,20 @@ static int count_sources(const struct health_input *in, const struct inventory_g
     return n > 0 ? n : is_cut_off;
 }
 
+/* The rows beyond the end of the snapshot do not matter to its clones. */
+static int count_fewest_sources(const struct health_input *in, const struct inventory_group *root, uint64_t size_blocks)
+{
+    if (!root)
+        return 0;
+    struct layout layout = layout_of(root->id, &root->membership.label);
+    int fewest = count_sources(in, root);
+    for (uint32_t i = 1; i < layout.n_groups && layout_row_of(&layout, i).block < size_blocks; i++) {
+        int n = count_sources(in, inventory_find_group(in->inventory, layout_group(&layout, i)));
+        fewest = n < fewest ? n : fewest;
+    }
+    return fewest;
+}
+
 void health_check_bases(const struct health_input *in, struct verdict *v, struct problems *p)
 {
     const struct clone_base *base = &v->group->membership.label.base;
@@ -53,7 +67,7 @@ void health_check_bases(const struct health_input *in, struct verdict *v, struct
         const char *name = g ? g->membership.label.name : "";
         bool gone;
         find_row(in, base, &gone);
-        int may_fail = gone ? -1 : count_sources(in, g) - 1;
+        int may_fail = gone ? -1 : count_fewest_sources(in, g, base->size_blocks) - 1;
         v->may_fail = may_fail < v->may_fail ? may_fail : v->may_fail;
         if (gone)
             problems_add(p, HEALTH_ERROR, "base_gone", name,

@@ -44,26 +44,27 @@ static json_t *text_or_null(const char *text)
     return *text ? json_lossy_string(text) : json_null();
 }
 
-static json_t *member_json(const struct verdict *v, const struct copy *c, const char *role)
+static json_t *member_json(const struct disk_share *s)
 {
+    const struct copy *c = &s->copy;
     char id[37];
     json_t *o = json_pack("{s:s, s:s?, s:s, s:s, s:s}", "disk", c->name, "host",
                           c->disk ? c->disk->node.host : NULL, "id", uuid_format(c->identity, id),
-                          "role", role, "state", copy_state_name(c->state));
+                          "role", s->votes ? "voter" : "learner", "state", copy_state_name(c->state));
+    health_count(o, "n_parts", s->n_parts);
     if (!c->member) {
         if (c->disk && !c->disk->up)
             json_object_set_new(o, "error", json_lossy_string(c->disk->why.text));
         return o;
     }
-    const struct member_row *row = &c->member->row;
-    health_count(o, "position", row->last);
+    health_count(o, "position", s->position);
     if (inventory_member_works(c->member))
-        health_count(o, "behind", v->commit - min_u64(v->commit, row->last));
-    health_count(o, "used_bytes", row->used_bytes);
-    health_count(o, "snapshot_bytes", row->snapshot_bytes);
-    health_count(o, "resync_done_bytes", row->resync_done_bytes);
-    health_count(o, "resync_left_bytes", row->resync_left_bytes);
-    json_object_set_new(o, "in_stream", json_boolean(row->flags & MEMBER_IN_STREAM));
+        health_count(o, "behind", s->behind);
+    health_count(o, "used_bytes", s->used_bytes);
+    health_count(o, "snapshot_bytes", s->snapshot_bytes);
+    health_count(o, "resync_done_bytes", s->resync_done_bytes);
+    health_count(o, "resync_left_bytes", s->resync_left_bytes);
+    json_object_set_new(o, "in_stream", json_boolean(s->in_stream));
     /* The result may go to another thread, so it shares nothing with the inventory. */
     if (c->member->detail)
         json_object_set_new(o, "detail", json_deep_copy(c->member->detail->json));
@@ -72,9 +73,13 @@ static json_t *member_json(const struct verdict *v, const struct copy *c, const 
 
 static json_t *redundancy_json(const struct verdict *v)
 {
-    char margin[32];
+    const struct weakest_part *w = &v->weakest;
+    uint32_t n_parts = layout_count_groups(&v->root->membership.label);
+    char margin[32], parts[48] = "";
+    if (w->n_alike < n_parts)
+        snprintf(parts, sizeof parts, "%u of %u parts %s ", w->n_alike, n_parts, w->n_alike == 1 ? "has" : "have");
     snprintf(margin, sizeof margin, "any %d may fail", v->may_fail);
-    return json_sprintf("%u of %u replicas up to date; %s", v->n_up_to_date, v->n_voters,
+    return json_sprintf("%s%u of %u replicas up to date; %s", parts, w->n_up_to_date, w->n_voters,
                         v->level == HEALTH_ERROR ? "requests wait or fail"
                         : v->may_fail > 0        ? margin
                                                  : "none of them may fail");
@@ -83,20 +88,30 @@ static json_t *redundancy_json(const struct verdict *v)
 static void add_details(json_t *o, const struct verdict *v)
 {
     const struct label *label = &v->group->membership.label;
-    json_t *members = json_array();
-    for (unsigned i = 0; i < v->n_copies; i++)
-        json_array_append_new(members,
-                              member_json(v, &v->copy[i], i < v->n_voters ? "voter" : "learner"));
     json_object_set_new(o, "read_only", json_boolean(label->flags & LABEL_READ_ONLY));
     json_object_set_new(o, "csi", json_boolean(label->flags & LABEL_CSI));
     json_object_set_new(o, "clients", json_string(label->clients));
-    health_count(o, "voters", v->n_voters);
-    health_count(o, "up_to_date", v->n_up_to_date);
-    health_count(o, "answering", v->n_answering);
-    health_count(o, "lost", v->n_lost);
+    health_count(o, "voters", v->weakest.n_voters);
+    health_count(o, "up_to_date", v->weakest.n_up_to_date);
+    health_count(o, "answering", v->weakest.n_answering);
+    health_count(o, "lost", v->weakest.n_lost);
     health_count(o, "commit", v->commit);
     json_object_set_new(o, "redundancy", redundancy_json(v));
-    json_object_set_new(o, "members", members);
+}
+
+static void add_disks(json_t *o, const struct health_input *in, const struct verdict *v, bool detailed)
+{
+    uint32_t n;
+    struct disk_share *shares = verdict_shares(in, v, &n);
+    if (detailed)
+        json_object_set_new(o, "members", json_array());
+    for (const struct disk_share *s = shares; s < shares + n; s++) {
+        if (s->votes)
+            json_array_append_new(json_object_get(o, "disks"), json_string(s->copy.name));
+        if (detailed)
+            json_array_append_new(json_object_get(o, "members"), member_json(s));
+    }
+    free(shares);
 }
 
 const char *volume_health_name(enum health_level level)
@@ -157,13 +172,11 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
     const struct label *label = &g->membership.label;
     static const char *const job[] = {
         [LABEL_JOB_FLATTEN] = "flatten", [LABEL_JOB_ROLLBACK] = "rollback"};
-    struct inventory_space space = inventory_space(g);
+    struct inventory_space space = inventory_volume_space(in->inventory, g);
     struct problems p = {0};
     struct verdict v;
     health_check_volume(in, g, &p, &v);
     json_t *disks = json_array(), *problems = problems_finish(&p);
-    for (unsigned i = 0; i < v.n_voters; i++)
-        json_array_append_new(disks, json_string(v.copy[i].name));
     json_t *o =
         json_pack("{s:o, s:o, s:I, s:I, s:I, s:s, s:o, s:o, s:i, s:i, s:o}", "name",
                   json_lossy_string(label->name), "id", json_sprintf("%" PRIu64, g->id),
@@ -176,6 +189,7 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
                                         "base", describe_base(in, &label->base), "job",
                                         label->job < ARRAY_LEN(job) ? job[label->job] : NULL,
                                         "hidden", label->flags & LABEL_HIDDEN));
+    health_count(o, "n_parts", layout_count_groups(label));
     health_count(o, "sector_size_bytes", label_sector_bytes(label));
     json_put_text(o, "class", label->disk_class);
     health_count(o, "iops_limit", label->limit.iops);
@@ -186,6 +200,7 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
     json_object_set_new(o, "load", health_load(health_volume_usage(in, g->id, connected)));
     json_object_set_new(o, "connected", connected);
     health_count(o, "connections", v.n_clients);
+    add_disks(o, in, &v, detailed);
     if (detailed) {
         add_details(o, &v);
         json_object_set_new(o, "rollback", health_rollback(label));
@@ -193,6 +208,31 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
     }
     json_decref(problems);
     return o;
+}
+
+json_t *health_parts(const struct health_input *in, const struct inventory_group *root)
+{
+    struct layout layout = layout_of(root->id, &root->membership.label);
+    json_t *parts = json_array();
+    for (uint32_t i = 0; i < layout.n_groups; i++) {
+        struct layout_row row = layout_row_of(&layout, i);
+        uint64_t n_blocks = minus_u64(min_u64(row_end(&row), root->membership.size_blocks), row.block);
+        json_array_append_new(parts, json_pack("{si so sI sI si si ss s[]}", "index", (int)i, "id", json_sprintf("%" PRIu64, layout_group(&layout, i)), "offset_bytes", (json_int_t)row.block * BLOCK_SIZE, "length_bytes", (json_int_t)n_blocks * BLOCK_SIZE, "width", (int)row.width, "used_bytes", 0, "health", volume_health_name(HEALTH_ERROR), "disks"));
+    }
+    struct problems scratch = {0};
+    struct verdict v;
+    verdict_take(in, root, &v);
+    do {
+        json_t *part = json_array_get(parts, v.index);
+        problems_select(&scratch, 0, NULL);
+        health_check_part(in, &v, &scratch);
+        json_put_text(part, "health", volume_health_name(scratch.volume_level));
+        health_count(part, "used_bytes", inventory_space(v.group).used_bytes);
+        for (unsigned i = 0; i < v.n_voters; i++)
+            json_array_append_new(json_object_get(part, "disks"), json_string(v.copy[i].name));
+    } while (verdict_next_part(in, &v));
+    json_decref(problems_finish(&scratch));
+    return parts;
 }
 
 json_t *health_missing_volume(const struct health_missing *volume)
@@ -212,16 +252,22 @@ static uint32_t *count_volumes(const struct health_input *in)
 {
     const struct inventory *inv = in->inventory;
     uint32_t *counts = calloc_must(inv->disks.n + 1, sizeof *counts);
+    uint64_t *last = calloc_must(inv->disks.n + 1, sizeof *last);
     for (uint32_t i = 0; i < inv->n_groups; i++) {
-        const struct membership *m = &inv->groups[i]->membership;
-        if (!health_is_volume(in, inv->groups[i]))
+        const struct inventory_group *root = inv->groups[i], *g;
+        if (!health_is_volume(in, root))
             continue;
-        for (unsigned k = 0; k < m->n_voters; k++) {
-            const struct inventory_node *n = inventory_find_node(inv, &m->voter[k]);
-            if (n && n->node.role == ROLE_REPLICA)
-                counts[n->index]++;
+        for (uint32_t part = 0; (g = inventory_next_part(inv, root, &part));) {
+        for (unsigned k = 0; k < g->membership.n_voters; k++) {
+            const struct inventory_node *n = inventory_find_node(inv, &g->membership.voter[k]);
+            if (!n || n->node.role != ROLE_REPLICA)
+                continue;
+            counts[n->index] += last[n->index] != root->id;
+            last[n->index] = root->id;
+        }
         }
     }
+    free(last);
     return counts;
 }
 

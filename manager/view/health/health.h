@@ -19,7 +19,7 @@ struct health_missing {
     const char *name;
 };
 
-/* A group that has no legal place for a member. */
+/* A group that has no legal place for a member. The groups of a volume are adjacent. */
 struct health_unplaced {
     uint64_t id;
     struct plan_obstacle obstacle; /* Its disk is an index into inventory.disks. */
@@ -66,6 +66,8 @@ json_t *health_status(const struct health_input *in);
 /* Describes a volume. With `detailed`, the result also has `members` and `problems`. */
 json_t *health_volume(const struct health_input *in, const struct inventory_group *g,
                       bool detailed);
+/* Returns an array with a PART (openapi.json) for each group that the root lists. */
+json_t *health_parts(const struct health_input *in, const struct inventory_group *root);
 json_t *health_missing_volume(const struct health_missing *volume);
 json_t *health_disk(const struct health_input *in, const struct inventory_node *disk);
 /* Returns NULL if the book has no such host. */
@@ -113,8 +115,8 @@ json_t *health_host_lag(const struct health_input *in, const char *host);
 /* Returns only the problems that warn of a cluster that fills up. It visits no volume. */
 json_t *health_space_warnings(const struct health_input *in);
 
-/* Returns the capacity of the largest disk of this class, or of all disks for "". */
-uint64_t health_largest_disk_bytes(const struct health_input *in, const char *disk_class);
+/* Returns how much data the volume with this label could hold if all disks were empty. */
+uint64_t health_volume_capacity_bytes(const struct health_input *in, const struct label *label);
 /* Returns how much data fits if each replica needs its own failure domain. `rooms` maps the name of
  * each domain to its free bytes. */
 uint64_t health_usable_bytes(json_t *rooms, uint64_t n_replicas);

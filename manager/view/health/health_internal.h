@@ -11,6 +11,11 @@
 #include "manager/view/health/verdict.h"
 #include "manager/view/inventory/reach.h"
 
+/* ---- volumes.c ---- */
+
+/* Adds the problem that no disk reports the selected volume or part. */
+void health_add_missing(struct problems *p);
+
 /* ---- clones.c ---- */
 
 json_t *describe_base(const struct health_input *in, const struct clone_base *base);

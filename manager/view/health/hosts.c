@@ -106,20 +106,31 @@ void health_check_certificates(const struct health_input *in, struct problems *p
     }
 }
 
-/* A group that has no majority even now needs each of its remaining members to come back. */
-static bool needs_host(const struct health_input *in, const struct inventory_group *g,
-                       const char *host)
+static bool is_on_host(const struct inventory_group *g, const char *host)
 {
-    bool is_there = false;
     for (const struct inventory_member *m = g->members; m; m = m->next)
-        is_there |= strcmp(m->disk->node.host, host) == 0 &&
-                    membership_lists(&g->membership, &m->row.identity) &&
-                    (m->row.n_pins > 0 || !label_is_in_trash(&g->membership.label));
-    if (!is_there)
-        return false;
-    struct verdict v;
-    verdict_take(in, g, &v);
-    return verdict_margin(&v, host) < 0;
+        if (strcmp(m->disk->node.host, host) == 0 && membership_lists(&g->membership, &m->row.identity))
+            return true;
+    return false;
+}
+
+/* Returns a part that needs the host, or NULL. A part that has no majority even now needs each of
+ * its remaining members to come back. */
+static const struct inventory_group *needs_host(const struct health_input *in, const struct inventory_group *root, const char *host)
+{
+    const struct inventory_group *g;
+    bool is_used = !label_is_in_trash(&root->membership.label);
+    for (const struct inventory_member *m = root->members; m; m = m->next)
+        is_used |= m->row.n_pins > 0;
+    for (uint32_t i = 0; is_used && (g = inventory_next_part(in->inventory, root, &i));) {
+        struct verdict v;
+        if (!is_on_host(g, host))
+            continue;
+        verdict_take(in, g, &v);
+        if (verdict_margin(&v, host) < 0)
+            return g;
+    }
+    return NULL;
 }
 
 static json_t *stop_message(const char *host, json_t *names, uint32_t count, bool has_catalog,
@@ -156,9 +167,10 @@ json_t *health_ok_to_stop(const struct health_input *in, const char *host)
     uint32_t count = 0;
     for (uint32_t i = 0; i < inv->n_groups; i++) {
         const struct inventory_group *g = inv->groups[i];
-        if (!needs_host(in, g, host) || !health_is_volume(in, g))
+        const struct inventory_group *part = health_is_volume(in, g) ? needs_host(in, g, host) : NULL;
+ if (!part)
             continue;
-        has_only_copy |= membership_count_copies(&g->membership) == 1;
+        has_only_copy |= membership_count_copies(&part->membership) == 1;
         if (count++ < PROBLEM_VOLUMES_NAMED)
             json_array_append_new(names, json_lossy_string(g->membership.label.name));
     }
@@ -191,11 +203,13 @@ static bool catches_up(const struct health_input *in, const struct inventory_gro
 {
     struct verdict v;
     verdict_take(in, g, &v);
-    for (const struct copy *c = v.copy; c < v.copy + v.n_voters; c++)
+    do {
+ for (const struct copy *c = v.copy; c < v.copy + v.n_voters; c++)
         if (c->disk && strcmp(c->disk->node.host, host) == 0 &&
             (c->state == COPY_BEHIND || c->state == COPY_NEEDS_RESYNC ||
              c->state == COPY_RESYNCING || c->state == COPY_STALLED))
             return true;
+} while (verdict_next_part(in, &v));
     return false;
 }
 

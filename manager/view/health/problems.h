@@ -22,6 +22,7 @@ struct problems {
     /* The volume that new problems affect, or NULL. */
     const char *volume;
     uint64_t volume_id;
+    uint32_t part, n_parts; /* If n_parts is above 1, they affect only this part of the volume. */
     enum health_level volume_level; /* That of the worst problem since problems_select(). */
 };
 

@@ -37,7 +37,7 @@ static bool find_rank(const struct health_input *in, const char *key, struct mat
     else if (strcmp(key, "size_bytes") == 0)
         m->rank = g ? (double)g->membership.size_blocks : 0;
     else if (strcmp(key, "used_bytes") == 0)
-        m->rank = g ? (double)inventory_space(g).used_bytes : 0;
+        m->rank = g ? (double)inventory_volume_space(in->inventory, g).used_bytes : 0;
     else if (strcmp(key, "snapshots") == 0)
         m->rank = g ? inventory_space(g).n_snapshots : 0;
     else if (strcmp(key, "name") != 0)
@@ -65,15 +65,18 @@ static void sort_matches(const struct health_input *in, const char *key, struct 
     qsort(all, n, sizeof *all, compare_matches);
 }
 
-static bool matches_verdict(const struct volume_selection *s, const struct verdict *v)
+static bool matches_verdict(const struct health_input *in, const struct volume_selection *s, struct verdict *v)
 {
+    if (*s->health && strcmp(s->health, volume_health_name(v->level)) != 0)
+ return false;
     bool resyncs = false, has_disk = false;
-    for (const struct copy *c = v->copy; c < v->copy + v->n_copies; c++) {
+    do {
+ for (const struct copy *c = v->copy; c < v->copy + v->n_copies; c++) {
         resyncs |= c->state == COPY_RESYNCING || c->state == COPY_NEEDS_RESYNC;
         has_disk |= strcmp(c->name, s->disk) == 0;
     }
-    return (resyncs || !s->resyncing) && (has_disk || !*s->disk) &&
-           (!*s->health || strcmp(s->health, volume_health_name(v->level)) == 0);
+} while (verdict_next_part(in, v));
+    return (resyncs || !s->resyncing) && (has_disk || !*s->disk);
 }
 
 static bool matches_group(const struct health_input *in, const struct volume_selection *s,
@@ -88,13 +91,13 @@ static bool matches_group(const struct health_input *in, const struct volume_sel
     if (!*s->health && !*s->disk && !s->resyncing)
         return true;
     health_check_volume(in, g, scratch, &v);
-    return matches_verdict(s, &v);
+    return matches_verdict(in, s, &v);
 }
 
-static bool matches_missing(const struct volume_selection *s, const struct health_missing *volume)
+static bool matches_missing(const struct health_input *in, const struct volume_selection *s, const struct health_missing *volume)
 {
     return strcasestr(volume->name, s->search) && !s->base && !s->trash &&
-           matches_verdict(s, &(struct verdict){.level = HEALTH_ERROR});
+           matches_verdict(in, s, &(struct verdict){.level = HEALTH_ERROR});
 }
 
 json_t *health_volumes(const struct health_input *in, const struct volume_selection *s,
@@ -111,7 +114,7 @@ json_t *health_volumes(const struct health_input *in, const struct volume_select
     }
     json_decref(problems_finish(&scratch));
     for (uint32_t i = 0; i < in->n_missing; i++)
-        if (matches_missing(s, &in->missing[i]))
+        if (matches_missing(in, s, &in->missing[i]))
             all[n++] = (struct match){in->missing[i].name, in->missing[i].id, NULL, 0};
     sort_matches(in, s->sort ? s->sort : "", all, n);
     json_t *array = json_array();

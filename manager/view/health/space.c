@@ -48,26 +48,42 @@ double disk_fill_percent(const struct inventory_node *disk)
     return most;
 }
 
+struct space_user {
+    const char *name;
+    uint64_t used_bytes, snapshot_bytes;
+};
+
+static struct space_user space_on(const struct inventory *inv, const struct inventory_group *root, const struct inventory_node *disk)
+{
+    struct space_user sum = {0};
+    const struct inventory_group *g;
+    for (uint32_t i = 0; (g = inventory_next_part(inv, root, &i));)
+        for (const struct inventory_member *m = g->members; m; m = m->next)
+            if (m->disk == disk)
+                sum = (struct space_user){root->membership.label.name, sum.used_bytes + m->row.used_bytes, sum.snapshot_bytes + m->row.snapshot_bytes};
+    return sum;
+}
+
 /* Names the volume with the most data on the disk, and the one whose snapshots hold the most. */
 static struct advice largest_users(const struct health_input *in, const struct inventory_node *disk)
 {
-    const struct member_row *data = NULL, *held = NULL;
+    struct space_user data = {0}, held = {0};
     struct advice snapshots = {""};
     for (uint32_t i = 0; i < in->inventory->n_groups; i++) {
-        for (const struct inventory_member *m = in->inventory->groups[i]->members; m; m = m->next) {
-            if (m->disk != disk || (m->row.membership.label.flags & LABEL_CATALOG))
-                continue;
-            data = data && data->used_bytes >= m->row.used_bytes ? data : &m->row;
-            held = held && held->snapshot_bytes >= m->row.snapshot_bytes ? held : &m->row;
-        }
+        const struct inventory_group *g = in->inventory->groups[i];
+        if (label_is_follower(&g->membership.label) || (g->membership.label.flags & LABEL_CATALOG))
+            continue;
+        struct space_user user = space_on(in->inventory, g, disk);
+        data = data.name && data.used_bytes >= user.used_bytes ? data : user;
+        held = held.snapshot_bytes >= user.snapshot_bytes ? held : user;
     }
-    if (!data || !held)
+    if (!data.name)
         return snapshots;
-    if (held->snapshot_bytes > 0)
+    if (held.name)
         snapshots = advice_format(", and the snapshots of %s hold %s (see `qbd snapshot list`)",
-                                  held->membership.label.name, size_text(held->snapshot_bytes).s);
+                                  held.name, size_text(held.snapshot_bytes).s);
     return advice_format("On %s, the largest volume is %s with %s%s. ", disk->node.name,
-                         data->membership.label.name, size_text(data->used_bytes).s, snapshots.s);
+                         data.name, size_text(data.used_bytes).s, snapshots.s);
 }
 
 static void check_fill(const struct health_input *in, struct problems *p)
@@ -182,14 +198,23 @@ static bool is_of_class(const struct health_input *in, const struct inventory_no
     return !inventory_is_removed(disk) && (!*disk_class || (own && strcmp(own, disk_class) == 0));
 }
 
-uint64_t health_largest_disk_bytes(const struct health_input *in, const char *disk_class)
+uint64_t health_volume_capacity_bytes(const struct health_input *in, const struct label *label)
 {
     const struct inventory_nodes *disks = &in->inventory->disks;
-    uint64_t most = 0;
-    for (uint32_t i = 0; i < disks->n; i++)
-        if (is_of_class(in, disks->at[i], disk_class))
-            most = max_u64(most, inventory_disk_summary(disks->at[i]).capacity_bytes);
-    return most;
+    json_t *by_host = json_object();
+    uint64_t largest = 0;
+    for (uint32_t i = 0; i < disks->n; i++) {
+        uint64_t bytes = inventory_disk_summary(disks->at[i]).capacity_bytes;
+        if (bytes == 0 || !is_of_class(in, disks->at[i], label->disk_class))
+            continue;
+        largest = max_u64(largest, bytes);
+        health_count(by_host, disks->at[i]->node.host, bytes);
+    }
+    /* The capacity of a host that has never answered is unknown. */
+    uint64_t n_replicas = max_u64(min_u64(label->n_replicas, json_object_size(by_host)), 1);
+    uint64_t usable = health_usable_bytes(by_host, n_replicas);
+    json_decref(by_host);
+    return min_u64(usable, largest * layout_count_groups(label));
 }
 
 /* While a host is away, the volumes go on with the replicas on the other hosts. */

@@ -15,11 +15,11 @@ struct totals {
     uint64_t n_trashed, trash_bytes;
     uint64_t n_resyncs, resync_done_bytes, resync_left_bytes;
     int may_fail;
-    uint64_t n_drafts, n_unconnected;
-    const struct label *draft, *unconnected; /* One example of each. */
+    uint64_t n_drafts, n_unconnected, n_pending;
+    const struct label *draft, *unconnected, *pending; /* One example of each. */
 };
 
-static void count_snapshots(struct totals *t, const struct inventory_group *g)
+static void count_snapshots(const struct health_input *in, struct totals *t, const struct inventory_group *g)
 {
     const struct label *label = &g->membership.label;
     bool hidden = label->flags & LABEL_HIDDEN;
@@ -27,20 +27,42 @@ static void count_snapshots(struct totals *t, const struct inventory_group *g)
     t->n_clones += label->base.group != 0;
     t->n_hidden += hidden;
     t->n_rollbacks += label->job == LABEL_JOB_ROLLBACK;
-    for (const struct inventory_member *m = g->members; m; m = m->next) {
-        t->snapshot_bytes += m->disk->up ? m->row.snapshot_bytes : 0;
-        t->hidden_bytes += m->disk->up && hidden ? m->row.used_bytes + m->row.snapshot_bytes : 0;
+    const struct group_table *table = NULL;
+    if (!label->unsettled_from || !in->snapshots_of || !in->snapshots_of(in->user, g->id, &table))
+        return;
+    for (unsigned i = 0; i < table_n_rows(table); i++) {
+        if (snapshot_has_data(&table->row[i]) && label_snapshot_is_pending(label, table->row[i].ref.at.slot)) {
+            t->n_pending++;
+            t->pending = label;
+        }
     }
 }
 
-static void count_volume(struct totals *t, const struct verdict *v)
+static void count_part(struct totals *t, const struct verdict *v)
+{
+    bool hidden = v->root->membership.label.flags & LABEL_HIDDEN;
+    for (const struct inventory_member *m = v->group->members; m; m = m->next) {
+        t->snapshot_bytes += m->disk->up ? m->row.snapshot_bytes : 0;
+        t->hidden_bytes += m->disk->up && hidden ? m->row.used_bytes + m->row.snapshot_bytes : 0;
+    }
+    for (unsigned i = 0; i < v->n_copies; i++) {
+        const struct copy *c = &v->copy[i];
+        if (c->state != COPY_RESYNCING && c->state != COPY_NEEDS_RESYNC)
+            continue;
+        t->n_resyncs++;
+        t->resync_done_bytes += c->member->row.resync_done_bytes;
+        t->resync_left_bytes += c->member->row.resync_left_bytes;
+    }
+}
+
+static void count_volume(const struct health_input *in, struct totals *t, struct verdict *v)
 {
     const struct membership *m = &v->group->membership;
     uint64_t size_bytes = (uint64_t)m->size_blocks * BLOCK_SIZE;
     if (t->n_volumes++ == 0 || v->may_fail < t->may_fail)
         t->may_fail = v->may_fail;
     t->by_level[v->level]++;
-    count_snapshots(t, v->group);
+    count_snapshots(in, t, v->group);
     if (name_is_draft(m->label.name)) {
         t->n_drafts++;
         t->draft = &m->label;
@@ -52,20 +74,17 @@ static void count_volume(struct totals *t, const struct verdict *v)
     t->n_plain += client_list_count(m->label.clients, CLIENT_PLAIN) > 0;
     t->size_bytes += size_bytes;
     t->provisioned_bytes += size_bytes * max_u64(membership_count_copies(m), m->label.n_replicas);
-    for (unsigned i = 0; i < v->n_copies; i++) {
-        const struct copy *c = &v->copy[i];
-        if (c->state != COPY_RESYNCING && c->state != COPY_NEEDS_RESYNC)
-            continue;
-        t->n_resyncs++;
-        t->resync_done_bytes += c->member->row.resync_done_bytes;
-        t->resync_left_bytes += c->member->row.resync_left_bytes;
-    }
+    do
+ count_part(t, v);
+ while (verdict_next_part(in, v));
 }
 
 /* No client waits for such a volume. Its clones report the problems that affect them. */
-static void count_trash(struct totals *t, const struct inventory_group *g)
+static void count_trash(const struct inventory *inv, struct totals *t, const struct inventory_group *root)
 {
+ const struct inventory_group *g;
     t->n_trashed++;
+ for (uint32_t i = 0; (g = inventory_next_part(inv, root, &i));)
     for (const struct inventory_member *m = g->members; m; m = m->next)
         t->trash_bytes += m->disk->up ? m->row.used_bytes + m->row.snapshot_bytes : 0;
 }
@@ -79,20 +98,17 @@ static void check_volumes(const struct health_input *in, struct problems *p, str
         if (!health_is_volume(in, inv->groups[i]))
             continue;
         if (label_is_in_trash(&inv->groups[i]->membership.label)) {
-            count_trash(t, inv->groups[i]);
+            count_trash(inv, t, inv->groups[i]);
         } else {
             health_check_volume(in, inv->groups[i], p, &v);
-            count_volume(t, &v);
+            count_volume(in, t, &v);
         }
     }
     if (catalog)
         health_check_volume(in, catalog, p, &v);
     for (uint32_t i = 0; i < in->n_missing; i++) {
         problems_select(p, in->missing[i].id, in->missing[i].name);
-        problems_add(
-            p, HEALTH_ERROR, "volume_missing", "",
-            "Bring back its disks. If they are lost, run `qbd volume delete --force NAME`.",
-            "no disk that answers has a replica");
+        health_add_missing(p);
         t->n_volumes++;
         t->by_level[HEALTH_ERROR]++;
         t->may_fail = t->may_fail < 0 ? t->may_fail : -1;
@@ -170,9 +186,10 @@ static void check_management(const struct health_input *in, struct problems *p)
                      "automatic healing is paused, because %s", health_guard_text(in->guard));
     for (uint32_t i = 0; i < in->n_unplaced; i++) {
         const struct inventory_group *g = inventory_find_group(in->inventory, in->unplaced[i].id);
-        if (!g || label_is_in_trash(&g->membership.label) || health_host_explains_obstacle(in, g))
+        const struct inventory_group *root = g ? inventory_find_group(in->inventory, label_volume(&g->membership.label, g->id)) : NULL;
+        if (!root || label_is_in_trash(&root->membership.label) || health_host_explains_obstacle(in, g))
             continue;
-        problems_select(p, g->id, health_is_volume(in, g) ? g->membership.label.name : NULL);
+        problems_select(p, root->id, health_is_volume(in, root) ? root->membership.label.name : NULL);
         add_obstacle(in, in->unplaced[i].obstacle, p);
     }
     problems_select(p, 0, NULL);
@@ -336,6 +353,8 @@ static json_t *notes_json(json_t *status, const struct health_input *in, const s
                  json_sprintf("%" PRIu64 " %s no client until a rollback has finished",
                               t->n_rollbacks,
                               t->n_rollbacks == 1 ? "volume admits" : "volumes admit"));
+    if (t->pending)
+        add_note(notes, "snapshots_pending", json_sprintf("snapshots that cannot be used until all parts of their volume have taken them: %" PRIu64 "; see `qbd snapshot list %s`", t->n_pending, t->pending->name));
     if (t->draft)
         add_note(
             notes, "incomplete_restores",

@@ -1,13 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Compares the members of one volume, and computes their states and the volume's redundancy.
+/* Compares the members of one group, and computes their states and the group's redundancy.
  *
  * Invariant: a voter counts only on the evidence of a fresh row. */
 #include "manager/view/health/health_internal.h"
 
+#include <stdlib.h>
+
 bool health_is_volume(const struct health_input *in, const struct inventory_group *g)
 {
     const struct label *label = &g->membership.label;
-    return label->state == LABEL_LIVE && !(label->flags & LABEL_CATALOG) &&
+    return label->state == LABEL_LIVE && !label_is_follower(label) && !(label->flags & LABEL_CATALOG) &&
            !(in->is_hidden && in->is_hidden(in->user, g));
 }
 
@@ -153,7 +155,7 @@ static void add_copy(const struct health_input *in, struct verdict *v, const str
 
 void verdict_take(const struct health_input *in, const struct inventory_group *g, struct verdict *v)
 {
-    *v = (struct verdict){.group = g, .n_voters = g->membership.n_voters};
+    *v = (struct verdict){.group = g, .root = g, .n_voters = g->membership.n_voters};
     for (unsigned i = 0; i < g->membership.n_voters; i++)
         add_copy(in, v, &g->membership.voter[i]);
     for (unsigned i = 0; i < g->membership.n_learners; i++)
@@ -174,4 +176,54 @@ void verdict_take(const struct health_input *in, const struct inventory_group *g
         int present = margin_without(v, (struct absence){0});
         v->may_fail = present < 0 ? present : 0;
     }
+}
+
+bool verdict_next_part(const struct health_input *in, struct verdict *v)
+{
+    uint32_t cursor = v->index + 1;
+    const struct inventory_group *root = v->root;
+    const struct inventory_group *g = inventory_next_part(in->inventory, root, &cursor);
+    if (!g)
+        return false;
+    verdict_take(in, g, v);
+    v->root = root;
+    v->index = cursor - 1;
+    return true;
+}
+
+static void add_to_share(struct disk_share *s, const struct verdict *v, const struct copy *c)
+{
+    if (s->n_parts++ == 0 || c->state > s->copy.state || (c->state == s->copy.state && c->detail->n_problems > s->copy.detail->n_problems))
+        s->copy = *c;
+    s->votes |= c < v->copy + v->n_voters;
+    if (!c->member)
+        return;
+    const struct member_row *row = &c->member->row;
+    s->in_stream |= (row->flags & MEMBER_IN_STREAM) != 0;
+    s->position += row->last;
+    s->behind += v->commit - min_u64(v->commit, row->last);
+    s->used_bytes += row->used_bytes;
+    s->snapshot_bytes += row->snapshot_bytes;
+    s->resync_done_bytes += row->resync_done_bytes;
+    s->resync_left_bytes += row->resync_left_bytes;
+}
+
+struct disk_share *verdict_shares(const struct health_input *in, const struct verdict *root, uint32_t *ret_n)
+{
+    uint32_t n_parts = layout_count_groups(&root->group->membership.label), n = 0;
+    struct disk_share *all = calloc_must(n_parts * ARRAY_LEN(root->copy), sizeof *all);
+    struct hash by_disk = {0};
+    struct verdict v = *root;
+    do {
+        for (const struct copy *c = v.copy; c < v.copy + v.n_copies; c++) {
+            /* The root's members stay apart, even a lost voter and its successor on one disk. */
+            struct disk_share *s = v.index > 0 ? hash_get(&by_disk, (uintptr_t)c->disk) : NULL;
+            s = s ? s : &all[n++];
+            hash_put(&by_disk, (uintptr_t)c->disk, s);
+            add_to_share(s, &v, c);
+        }
+    } while (verdict_next_part(in, &v));
+    hash_free(&by_disk);
+    *ret_n = n;
+    return all;
 }

@@ -38,9 +38,18 @@ struct copy {
     bool stores_data;
 };
 
-/* What is known about one volume. It borrows from the inventory. */
+/* The voters of a volume's weakest part. */
+struct weakest_part {
+    unsigned n_voters, n_answering, n_up_to_date, n_lost, n_full;
+    uint32_t n_alike; /* The parts with as many voters, and as many of them up to date. */
+};
+
+/* What is known about one group. It borrows from the inventory. After health_check_volume(), it is
+ * that of the root, but `weakest`, `level` and `may_fail` are those of the whole volume. */
 struct verdict {
-    const struct inventory_group *group;
+    const struct inventory_group *group, *root;
+    uint32_t index;
+    struct weakest_part weakest;
     enum health_level level;
     /* How many disks may fail without stopping writes. -N means that N voters are missing. */
     int may_fail;
@@ -59,11 +68,26 @@ struct verdict {
         *serving; /* The report of the live front end that serves, or NULL. */
 };
 
+/* The members that a volume has on one disk. */
+struct disk_share {
+    struct copy copy; /* The one in the worst state. */
+    bool votes, in_stream;
+    uint32_t n_parts;
+    uint64_t position, behind, used_bytes, snapshot_bytes, resync_done_bytes, resync_left_bytes;
+};
+
+/* Returns true for the root of a live volume. */
 bool health_is_volume(const struct health_input *in, const struct inventory_group *g);
 const char *copy_state_name(enum copy_state state);
-/* Fills in all but the level. */
+/* Takes the verdict of a group as if it were a root, without `level` and `weakest`. */
 void verdict_take(const struct health_input *in, const struct inventory_group *g,
                   struct verdict *v);
+/* Replaces v with the verdict of the volume's next reported part. Returns false at the end. */
+bool verdict_next_part(const struct health_input *in, struct verdict *v);
+/* Returns the shares of the volume with this root's verdict. The caller frees the array. */
+struct disk_share *verdict_shares(const struct health_input *in, const struct verdict *root, uint32_t *ret_n);
+/* Adds the problems of one part's members. */
+void health_check_part(const struct health_input *in, struct verdict *v, struct problems *p);
 /* Returns how many more disks may fail without those of this host, and without impaired disks.
  * `host` may be NULL. */
 int verdict_margin(const struct verdict *v, const char *host);

@@ -21,9 +21,10 @@ static struct advice advice_to_recover(const struct verdict *v)
     }
     if (!best)
         return advice_format("Start a disk that still has the data. `qbd recover` needs it.");
+    const struct label *label = &v->root->membership.label;
+    struct advice from = advice_format("--from %s ", best->name);
     return advice_format("If their data cannot be restored, check what a recovery would lose: run "
-                         "`qbd recover --from %s --volume %s`.",
-                         best->name, v->group->membership.label.name);
+                         "`qbd recover %s--volume %s`.", layout_count_groups(label) == 1 ? from.s : "", label->name);
 }
 
 /* Counts the voters that do not answer this inventory, but that a front end can use. A daemon that
@@ -132,16 +133,21 @@ static void check_copy(const struct health_input *in, const struct verdict *v, c
 }
 
 /* The collector fetches only a limited number of details. */
-static void check_undescribed(const struct verdict *v, struct problems *p)
+static uint32_t undescribed_flags(const struct verdict *v)
 {
-    static const char advice[] = "Run `qbd volume show NAME` to see the cause.";
     for (unsigned i = 0; i < v->n_copies; i++)
         if (v->copy[i].detail->json)
-            return;
-    if ((v->flags & MEMBER_CLIENTS_WAIT) && p->volume_level < HEALTH_ERROR)
+            return 0;
+    return v->flags;
+}
+
+static void check_undescribed(uint32_t flags, struct problems *p)
+{
+    static const char advice[] = "Run `qbd volume show NAME` to see the cause.";
+    if ((flags & MEMBER_CLIENTS_WAIT) && p->volume_level < HEALTH_ERROR)
         problems_add(p, HEALTH_ERROR, "requests_wait", "", advice,
                      "a front end reports that requests wait or fail");
-    else if ((v->flags & MEMBER_HAS_PROBLEM) && p->volume_level == HEALTH_OK)
+    else if ((flags & MEMBER_HAS_PROBLEM) && p->volume_level == HEALTH_OK)
         problems_add(p, HEALTH_WARNING, "status_unreadable", "", advice,
                      "a replica or a front end reports a problem");
 }
@@ -171,6 +177,14 @@ static bool fails_everywhere(const struct verdict *v, const struct unreadable_bl
     return true;
 }
 
+static uint64_t volume_offset(const struct verdict *v, int64_t group_offset)
+{
+    struct layout layout = layout_of(v->root->id, &v->root->membership.label);
+    struct layout_row row = layout_row_of(&layout, v->index);
+    return row_volume_block(&row, v->index, (uint64_t)group_offset / BLOCK_SIZE) * BLOCK_SIZE;
+}
+
+/* This error leaves the volume available. */
 static void check_failed_reads(const struct verdict *v, struct problems *p)
 {
     for (unsigned i = 0; i < v->n_voters; i++) {
@@ -178,15 +192,77 @@ static void check_failed_reads(const struct verdict *v, struct problems *p)
             const struct unreadable_block *read = &v->copy[i].detail->failed_reads[k];
             if (!fails_everywhere(v, read))
                 continue;
+            enum health_level level = p->volume_level;
             problems_add(
                 p, HEALTH_ERROR, "data_unreadable", "",
                 "Start all disks and run `qbd scrub --now`, which lists all such blocks. Overwrite "
                 "them with data from a backup, or delete the snapshot that has them.",
-                "no replica can read the block at byte %" PRId64 " of %s%s%s", read->offset,
-                v->group->membership.label.name, *read->snapshot ? "@" : "", read->snapshot);
+                "no replica can read the block at byte %" PRIu64 " of %s%s%s", volume_offset(v, read->offset), v->root->membership.label.name, *read->snapshot ? "@" : "", read->snapshot);
+ p->volume_level = level == HEALTH_ERROR ? level : HEALTH_WARNING;
             return;
         }
     }
+}
+
+void health_check_part(const struct health_input *in, struct verdict *v, struct problems *p)
+{
+    check_majority(in, v, p);
+    for (unsigned i = 0; i < v->n_copies; i++)
+        check_copy(in, v, &v->copy[i], i < v->n_voters, p);
+    if (!is_catalog(v) && membership_count_copies(&v->group->membership) < v->root->membership.label.n_replicas)
+        problems_add(p, HEALTH_WARNING, "too_few_replicas", "",
+                     "The manager adds replicas if enough hosts have a disk with room.",
+                     "there are fewer replicas than wanted");
+    check_failed_reads(v, p);
+}
+
+void health_add_missing(struct problems *p)
+{
+    problems_add(p, HEALTH_ERROR, "volume_missing", "",
+            "Bring back its disks. If they are lost, run `qbd volume delete --force NAME`. If only some parts are lost, `qbd recover --volume NAME --zero-lost` keeps the others.",
+            "no disk that answers has a replica");
+}
+
+/* W17: a volume is as weak as the weakest part that its root lists. */
+static void weigh_part(struct verdict *volume, const struct verdict *part)
+{
+    struct weakest_part *w = &volume->weakest;
+    int own = failures_tolerated(part->n_voters, part->n_up_to_date);
+    int least = failures_tolerated(w->n_voters, w->n_up_to_date);
+    volume->may_fail = part->may_fail < volume->may_fail ? part->may_fail : volume->may_fail;
+    if (w->n_alike == 0 || own < least) {
+        w->n_voters = part->n_voters;
+        w->n_up_to_date = part->n_up_to_date;
+        w->n_answering = part->n_answering;
+        w->n_alike = 0;
+    }
+    w->n_alike += part->n_voters == w->n_voters && part->n_up_to_date == w->n_up_to_date;
+    w->n_lost = (unsigned)max_u64(w->n_lost, part->n_lost);
+    w->n_full = (unsigned)max_u64(w->n_full, part->n_full);
+}
+
+/* Returns the flags of the members whose details are missing. */
+static uint32_t check_parts(const struct health_input *in, struct verdict *volume, struct problems *p)
+{
+    const struct label *label = &volume->root->membership.label;
+    struct verdict part = *volume;
+    uint32_t flags = 0;
+    volume->may_fail = MEMBERS_MAX;
+    p->n_parts = layout_count_groups(label);
+    bool has_more = true;
+    for (p->part = 0; p->part < p->n_parts; p->part++) {
+        if (has_more && part.index == p->part) {
+            health_check_part(in, &part, p);
+            weigh_part(volume, &part);
+            flags |= undescribed_flags(&part);
+            has_more = verdict_next_part(in, &part);
+        } else {
+            health_add_missing(p);
+            weigh_part(volume, &(struct verdict){.n_voters = label->n_replicas, .may_fail = failures_tolerated(label->n_replicas, 0)});
+        }
+    }
+    p->n_parts = 0;
+    return flags;
 }
 
 void health_check_volume(const struct health_input *in, const struct inventory_group *g,
@@ -194,22 +270,15 @@ void health_check_volume(const struct health_input *in, const struct inventory_g
 {
     verdict_take(in, g, v);
     problems_select(p, g->id, is_catalog(v) ? NULL : g->membership.label.name);
-    check_majority(in, v, p);
-    for (unsigned i = 0; i < v->n_copies; i++)
-        check_copy(in, v, &v->copy[i], i < v->n_voters, p);
+    uint32_t undescribed = check_parts(in, v, p);
     if (!is_catalog(v)) {
-        if (membership_count_copies(&g->membership) < g->membership.label.n_replicas)
-            problems_add(p, HEALTH_WARNING, "too_few_replicas", "",
-                         "The manager adds replicas if enough hosts have a disk with room.",
-                         "there are fewer replicas than wanted");
         health_check_bases(in, v, p);
         health_check_reports(in, v, p);
-        check_undescribed(v, p);
+        check_undescribed(undescribed, p);
     }
-    /* The following errors leave the volume available, unless a rollback keeps clients out. */
+    /* A stalled job leaves the volume available, unless a rollback keeps clients out. */
     bool serves = p->volume_level < HEALTH_ERROR && g->membership.label.job != LABEL_JOB_ROLLBACK;
     check_job(in, v, p);
-    check_failed_reads(v, p);
     v->level = serves && p->volume_level == HEALTH_ERROR ? HEALTH_WARNING : p->volume_level;
     problems_select(p, 0, NULL);
 }

@@ -3,7 +3,7 @@
  *
  * Invariants:
  * - A group exists as long as it has a member, and has at most one member on each disk.
- * - A group is in the chain of the name in its membership's label. */
+ * - A root is in the chain of the name in its membership's label. */
 #include "manager/view/inventory/inventory_internal.h"
 
 #include <stdlib.h>
@@ -60,6 +60,8 @@ static uint64_t name_key(const char *name)
 
 static void link_name(struct inventory *inv, struct inventory_group *g)
 {
+    if (label_is_follower(&g->membership.label))
+        return;
     uint64_t key = name_key(g->membership.label.name);
     g->next_named = hash_get(&inv->groups_by_name, key);
     hash_put(&inv->groups_by_name, key, g);
@@ -67,6 +69,8 @@ static void link_name(struct inventory *inv, struct inventory_group *g)
 
 static void unlink_name(struct inventory *inv, struct inventory_group *g)
 {
+    if (label_is_follower(&g->membership.label))
+        return;
     uint64_t key = name_key(g->membership.label.name);
     struct inventory_group *first = hash_remove(&inv->groups_by_name, key), **p = &first;
     while (*p != g)
@@ -138,7 +142,8 @@ static void choose_membership(struct inventory *inv, struct inventory_group *g)
     for (const struct inventory_member *m = g->members->next; m; m = m->next)
         if (knows_better(&m->row, best))
             best = &m->row;
-    bool renamed = strcmp(best->membership.label.name, g->membership.label.name) != 0;
+    bool renamed = strcmp(best->membership.label.name, g->membership.label.name) != 0 ||
+ best->membership.label.root != g->membership.label.root;
     if (renamed)
         unlink_name(inv, g);
     g->membership = best->membership;

@@ -8,6 +8,7 @@
 #ifndef QBD_MANAGER_VIEW_INVENTORY_INVENTORY_H
 #define QBD_MANAGER_VIEW_INVENTORY_INVENTORY_H
 
+#include "base/proto/layout.h"
 #include "base/proto/symptom.h"
 #include "base/rpc/book.h"
 #include "base/util/hash.h"
@@ -135,9 +136,12 @@ void inventory_free(struct inventory *inv); /* Accepts NULL. */
 /* Finds a node, even a removed one, by its identity, or a disk by that of one of its members. */
 struct inventory_node *inventory_find_node(const struct inventory *inv, const struct uuid *id);
 struct inventory_group *inventory_find_group(const struct inventory *inv, uint64_t id);
-/* Iterates over the groups whose label has this name, in any state. Start with after = NULL. */
+/* Iterates over the roots whose label has this name, in any state. Start with after = NULL. */
 struct inventory_group *inventory_find_name(const struct inventory *inv, const char *name,
                                             const struct inventory_group *after);
+/* Iterates over the reported groups that a root lists, itself first. Start with *cursor = 0. The
+ * result has the index *cursor - 1. `root` may be NULL. */
+const struct inventory_group *inventory_next_part(const struct inventory *inv, const struct inventory_group *root, uint32_t *cursor);
 struct inventory_member *inventory_find_member(const struct inventory_group *g,
                                                const struct uuid *identity);
 /* Returns the catalog with the highest generation. It visits only the groups named ".catalog". */
@@ -179,7 +183,9 @@ struct inventory_space {
     uint32_t n_snapshots;
 };
 struct inventory_space inventory_space(const struct inventory_group *g);
-/* Returns the sum of both parts, which is what a new member has to copy. */
+/* Returns the sums over the groups that the root lists, and the root's number of snapshots. */
+struct inventory_space inventory_volume_space(const struct inventory *inv, const struct inventory_group *root);
+/* Returns the sum of both sizes, which is what a new member has to copy. */
 uint64_t inventory_stored_bytes(const struct inventory_group *g);
 
 #endif

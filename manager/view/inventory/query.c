@@ -55,6 +55,17 @@ struct inventory_member *inventory_find_member(const struct inventory_group *g,
     return found;
 }
 
+const struct inventory_group *inventory_next_part(const struct inventory *inv, const struct inventory_group *root, uint32_t *cursor)
+{
+    if (!root || *cursor >= layout_count_groups(&root->membership.label))
+        return NULL;
+    struct layout layout = layout_of(root->id, &root->membership.label);
+    const struct inventory_group *g = NULL;
+    while (!g && *cursor < layout.n_groups)
+        g = inventory_find_group(inv, layout_group(&layout, (*cursor)++));
+    return g;
+}
+
 /* The id breaks a tie, so that all managers choose the same catalog. */
 static bool supersedes(const struct inventory_group *a, const struct inventory_group *b)
 {
@@ -159,6 +170,18 @@ struct inventory_space inventory_space(const struct inventory_group *g)
     }
     best = best ? best : largest;
     return (struct inventory_space){best->used_bytes, best->snapshot_bytes, best->n_snapshots};
+}
+
+struct inventory_space inventory_volume_space(const struct inventory *inv, const struct inventory_group *root)
+{
+    struct inventory_space sum = inventory_space(root);
+    const struct inventory_group *g;
+    for (uint32_t i = 1; (g = inventory_next_part(inv, root, &i));) {
+        struct inventory_space space = inventory_space(g);
+        sum.used_bytes += space.used_bytes;
+        sum.snapshot_bytes += space.snapshot_bytes;
+    }
+    return sum;
 }
 
 uint64_t inventory_stored_bytes(const struct inventory_group *g)

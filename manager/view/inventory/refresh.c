@@ -21,7 +21,7 @@ struct refresh {
     struct collector *collector;
     enum collector_depth depth;
     enum refresh_phase phase;
-    uint64_t group;                 /* The only group whose details are wanted, or 0. */
+    uint64_t group;                 /* The only volume whose details are wanted, or 0. */
     struct uuid voter[MEMBERS_MAX]; /* If there are any, only their disks are polled. */
     unsigned n_voters;
     void (*done)(void *user);
@@ -158,15 +158,16 @@ static void ask_all_members(struct refresh *f, enum urgency urgency)
 static void ask_for_details(struct refresh *f)
 {
     const struct inventory *inv = f->collector->inventory;
-    const struct inventory_group *g = inventory_find_group(inv, f->group);
+    const struct inventory_group *root = inventory_find_group(inv, f->group), *g;
     for (uint32_t i = 0; i < inv->disks.n; i++) {
         struct inventory_node *disk = inv->disks.at[i];
         if (disk->up && (f->depth == COLLECT_METRICS || inventory_disk_summary(disk).flags))
             ask(f, disk, 0);
     }
-    for (const struct inventory_member *m = g ? g->members : NULL; m; m = m->next)
-        if (m->shard->up)
-            ask(f, m->disk, g->id);
+    for (uint32_t i = 0; f->n_details < DETAILS_MAX && (g = inventory_next_part(inv, root, &i));)
+        for (const struct inventory_member *m = g->members; m; m = m->next)
+            if (m->shard->up && (g == root || urgency_of(m) != NO_DETAIL))
+                ask(f, m->disk, g->id);
     if (!f->group) {
         ask_all_members(f, URGENT);
         ask_all_members(f, MAYBE_HARMLESS);

@@ -95,17 +95,17 @@ static json_t *scrub_of(const struct inventory_member *m)
 }
 
 /* The successor of a lost disk may have its name. The series then describe the successor. */
-static bool is_superseded(const struct verdict *v, const struct copy *c)
+static bool is_superseded(const struct disk_share *s, const struct disk_share *end)
 {
-    for (const struct copy *later = c + 1; later < v->copy + v->n_copies; later++)
-        if (strcmp(later->name, c->name) == 0)
+    for (const struct disk_share *later = s + 1; !inventory_member_works(s->copy.member) && later < end; later++)
+        if (strcmp(later->copy.name, s->copy.name) == 0)
             return true;
     return false;
 }
 
-static void put_copy(struct page *p, const struct metric_labels *volume, const struct verdict *v,
-                     const struct copy *c)
+static void put_share(struct page *p, const struct metric_labels *volume, const struct disk_share *s)
 {
+ const struct copy *c = &s->copy;
     struct metric_labels labels = metrics_label(volume, "replica", c->name);
     char state[32];
     snprintf(state, sizeof state, "%s", copy_state_name(c->state));
@@ -119,7 +119,7 @@ static void put_copy(struct page *p, const struct metric_labels *volume, const s
     json_t *resync = json_object_get(detail, "resync");
     if (inventory_member_works(m))
         put(p, METRIC_REPLICA_BEHIND_SLOTS, &labels,
-            (double)(v->commit - min_u64(v->commit, m->row.last)));
+            (double)s->behind);
     put(p, METRIC_REPLICA_RESYNC_ACTIVE, &labels, !(m->row.flags & MEMBER_COMPLETE));
     if (resync)
         put(p, METRIC_REPLICA_RESYNC_REFUSED, &labels, json_object_get(resync, "refused") != NULL);
@@ -128,17 +128,19 @@ static void put_copy(struct page *p, const struct metric_labels *volume, const s
     put_table(p, METRICS_MEMBER_SCRUB, &labels, scrub_of(m));
 }
 
-static void put_volume(struct page *p, const struct inventory_group *g, enum health_level level)
+static void put_volume(struct page *p, const struct inventory_group *g)
 {
     struct metric_labels labels = metrics_label(&p->cluster, "volume", g->membership.label.name);
     struct verdict v;
-    verdict_take(p->in, g, &v);
+    struct problems scratch = {0};
+ health_check_volume(p->in, g, &scratch, &v);
+ json_decref(problems_finish(&scratch));
     json_t *described = health_volume(p->in, g, true);
-    put(p, METRIC_VOLUME_HEALTH, &labels, level);
+    put(p, METRIC_VOLUME_HEALTH, &labels, v.level);
     put_table(p, METRICS_VOLUME, &labels, described);
     json_decref(described);
-    put(p, METRIC_VOLUME_REPLICAS_WITHOUT_SPACE, &labels, v.n_full);
-    put(p, METRIC_VOLUME_QUORUM, &labels, membership_has_quorum(&g->membership, v.n_up_to_date));
+    put(p, METRIC_VOLUME_REPLICAS_WITHOUT_SPACE, &labels, v.weakest.n_full);
+    put(p, METRIC_VOLUME_QUORUM, &labels, has_quorum(v.weakest.n_voters, v.weakest.n_up_to_date));
     if (v.n_answering > 0) {
         put(p, METRIC_VOLUME_IN_USE, &labels, (v.flags & MEMBER_IN_STREAM) != 0);
         put(p, METRIC_VOLUME_LEASE_HELD, &labels, v.leased);
@@ -146,9 +148,12 @@ static void put_volume(struct page *p, const struct inventory_group *g, enum hea
     }
     if (v.leased && *v.holder)
         put_with(p, METRIC_VOLUME_HOLDER, &labels, "holder", v.holder, 1);
-    for (unsigned i = 0; i < v.n_copies; i++)
-        if (!is_superseded(&v, &v.copy[i]))
-            put_copy(p, &labels, &v, &v.copy[i]);
+    uint32_t n;
+    struct disk_share *shares = verdict_shares(p->in, &v, &n);
+    for (const struct disk_share *s = shares; s < shares + n; s++)
+        if (!is_superseded(s, shares + n))
+            put_share(p, &labels, s);
+    free(shares);
 }
 
 struct ranked {
@@ -183,7 +188,7 @@ static void put_volumes(struct page *p)
     json_decref(problems_finish(&problems));
     qsort(all, n, sizeof *all, compare_ranks);
     for (uint32_t i = 0; i < n && i < VOLUMES_MAX; i++)
-        put_volume(p, all[i].group, all[i].level);
+        put_volume(p, all[i].group);
     put(p, METRIC_EXPORTER_VOLUMES_OMITTED, &p->cluster, n > VOLUMES_MAX ? n - VOLUMES_MAX : 0);
     free(all);
 }
