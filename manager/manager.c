@@ -45,6 +45,8 @@ int manager_open(struct reactor *r, const struct manager_options *o, struct mana
                           .tls = o->tls,
                           .self = o->self,
                           .timing = with_defaults(o->timing),
+                          .span_bounds =
+                              o->span_bounds.single_chunks ? o->span_bounds : SPAN_BOUNDS_DEFAULT,
                           .loopback_page = o->loopback_page,
                           .on_term_begin = observer_begin,
                           .on_tick = on_tick,

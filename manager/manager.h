@@ -9,6 +9,7 @@
 #include "base/rpc/book.h"
 #include "base/io/io.h"
 #include "manager/control/leader.h"
+#include "manager/view/plan/plan.h"
 
 struct launcher;
 
@@ -19,6 +20,7 @@ struct manager_options {
     struct node self;
     const char *listen; /* For the wire protocol. NULL selects self.address. */
     struct manager_timing timing;
+    struct span_bounds span_bounds; /* All zeroes select SPAN_BOUNDS_DEFAULT. */
     /* It runs backups, and must outlive the manager. If it is NULL, all backup jobs fail. */
     struct launcher *launcher;
     /* The URL of the web page if it is on a loopback port, or NULL. It is not copied. */

@@ -179,7 +179,7 @@ static void on_reply(void *user, const struct command_reply *reply)
         collector_poll_members(c->group->manager->collector, &c->group->membership);
     }
     if (c->target != c->group && err == 0)
- send_command(c, c->group, COMMAND_OPEN, &c->group->membership);
+        send_command(c, c->group, COMMAND_OPEN, &c->group->membership);
     else if (c->verb == COMMAND_OPEN && err == 0)
         propose(c, &reply->membership);
     else if (c->is_prelude && err == 0)
@@ -267,7 +267,7 @@ static void on_attempt(struct timer *timer)
     struct manager *m = c->group->manager;
     struct managed_group *g = c->group, *root = &g->volume->first;
     group_follow_reports(g);
- c->n_failures = g->volume->holder.n_failures;
+    c->n_failures = g->volume->holder.n_failures;
     int err = check_lease(c);
     c->frontend = m->self;
     if (err == 0 && root->membership.label.state == LABEL_DELETED)
@@ -357,5 +357,6 @@ void change_in_background(struct managed_group *g, const struct membership *want
 /* A volume is never its own clone, so this removes no pin. */
 void change_raise_version(struct managed_volume *v)
 {
-    start_background(&v->first, &v->first.membership)->table_change = (struct table_change){.verb = TABLE_UNPIN, .clone = v->id};
+    start_background(&v->first, &v->first.membership)->table_change =
+        (struct table_change){.verb = TABLE_UNPIN, .clone = v->id};
 }

@@ -50,8 +50,8 @@ struct managed_group {
     struct managed_group *next; /* The volume's next follower, in no order. */
     uint64_t id;
     uint32_t index; /* 0 for the root, and LAYOUT_NO_INDEX if the root is not known to list it. */
-    struct timer timer; /* Calls reconcile_follower(). A root uses the timer of its volume. */
-    uint64_t opened_ns; /* When a holder last answered a command for it, or 0. */
+    struct timer timer;   /* Calls reconcile_follower(). A root uses the timer of its volume. */
+    uint64_t opened_ns;   /* When a holder last answered a command for it, or 0. */
     uint64_t unleased_ns; /* Since when a majority answers and grants no lease, or 0. */
     /* The latest committed membership, from reports or from a holder. n_voters is 0 if unknown. */
     struct membership membership;
@@ -79,8 +79,8 @@ struct managed_group {
 };
 
 /* What the leader knows about a volume. The record or tombstone, the name, the holder and the
- * clones belong to the volume. Its first group is the root, which has its label and its snapshot table.
- * It has a follower for each group that the root lists, and for each that a disk reports. */
+ * clones belong to the volume. Its first group is the root, which has its label and its snapshot
+ * table. It has a follower for each group that the root lists, and for each that a disk reports. */
 struct managed_volume {
     struct manager *manager;
     uint64_t id;
@@ -92,8 +92,8 @@ struct managed_volume {
     unsigned n_jobs;          /* The API requests that work on the volume. */
     struct {
         char name[NAME_MAX_BYTES];
-        uint64_t opened_ns;   /* When it last answered a command, or 0. */
-        unsigned n_failures;  /* Selects another front end after each failed attempt to open. */
+        uint64_t opened_ns;  /* When it last answered a command, or 0. */
+        unsigned n_failures; /* Selects another front end after each failed attempt to open. */
     } holder;
 
     /* The last snapshot table that was fetched. It may be older than the label. */
@@ -140,9 +140,9 @@ struct term {
     bool fenced, ending, closed;
     uint64_t started_ns, leased_ns;
 
-    struct hash volumes; /* id -> struct managed_volume */
+    struct hash volumes;   /* id -> struct managed_volume */
     struct hash followers; /* id -> struct managed_group */
-    json_t *names;       /* A volume's name -> the id of the record that owns it */
+    json_t *names;         /* A volume's name -> the id of the record that owns it */
     struct managed_disk *disks;
     uint32_t n_disks;
     uint32_t usual_incidents; /* The median of all disks. */
@@ -164,6 +164,7 @@ struct manager {
     struct tls *tls;
     struct node self;
     struct manager_timing timing;
+    struct span_bounds span_bounds;
     struct rpc *rpc;
     struct connection_pool *connections; /* For the catalog. */
     struct inventory *inventory;
@@ -407,7 +408,7 @@ struct change {
     struct node frontend;
     enum command_verb verb;
     struct managed_group *target; /* Of the last command: the group, or first its root. */
-    unsigned n_failures; /* Those of the volume's holder when the attempt began. */
+    unsigned n_failures;          /* Those of the volume's holder when the attempt began. */
     uint64_t started_ns;
     bool was_in_doubt;
 };

@@ -67,18 +67,21 @@ void group_forget(struct managed_group *follower)
 void group_wake(struct managed_group *g, uint64_t delay_ns)
 {
     g->surveyed_until_ns = 0;
-    manager_wake(g->manager, g->index == 0 ? &g->volume->timer : &g->timer, manager_now(g->manager) + delay_ns);
+    manager_wake(g->manager, g->index == 0 ? &g->volume->timer : &g->timer,
+                 manager_now(g->manager) + delay_ns);
 }
 
 bool group_is_wanted(const struct managed_group *g)
 {
-    return g->index != LAYOUT_NO_INDEX && g->membership.n_voters > 0 && managed_is_wanted(g->volume);
+    return g->index != LAYOUT_NO_INDEX && g->membership.n_voters > 0 &&
+           managed_is_wanted(g->volume);
 }
 
 struct part_name group_name(const struct managed_group *g)
 {
     struct layout own = layout_of(g->id, &g->membership.label);
-    return layout_part_name(managed_name(g->volume), g->index == LAYOUT_NO_INDEX ? layout_index(&own, g->id) : g->index);
+    return layout_part_name(managed_name(g->volume),
+                            g->index == LAYOUT_NO_INDEX ? layout_index(&own, g->id) : g->index);
 }
 
 void group_cancel_commands(struct managed_group *g)
@@ -139,7 +142,7 @@ void group_learn(struct managed_group *g, const struct membership *committed)
     const struct label *was = &g->membership.label, *is = &committed->label;
     bool has_new_spans = g->index == 0 && memcmp(was->span, is->span, sizeof is->span) != 0;
     if (g->index > 0 && !membership_same_voters(&g->membership, committed) && group_move(g).exists)
- managed_wake(g->volume, 0);
+        managed_wake(g->volume, 0);
     if (g->index == 0 && (was->job != is->job || was->rollback_from != is->rollback_from)) {
         memset(&g->volume->progress, 0, sizeof g->volume->progress);
         g->volume->progress.moved_ns = manager_now(g->manager);
@@ -149,7 +152,7 @@ void group_learn(struct managed_group *g, const struct membership *committed)
     g->surveyed_until_ns = 0;
     g->settled_ns = manager_now(g->manager);
     if (has_new_spans)
- index_followers(g->volume);
+        index_followers(g->volume);
     member_create_listed(g);
 }
 

@@ -55,7 +55,7 @@ static void destroy(struct managed_volume *v)
 {
     group_cancel_commands(&v->first);
     while (v->first.next)
- group_forget(v->first.next);
+        group_forget(v->first.next);
     timer_cancel(v->manager->reactor, &v->timer);
     snapshots_query_cancel(&v->fetch);
     free(v->snapshots);
@@ -146,7 +146,8 @@ const char *managed_job_obstacle(const struct managed_volume *v)
 
 const char *managed_name(const struct managed_volume *v)
 {
-    const char *name = managed_has_label(v) ? managed_label(v)->name : field_text(managed_record(v), "name");
+    const char *name =
+        managed_has_label(v) ? managed_label(v)->name : field_text(managed_record(v), "name");
     return !*name && v->first.next ? v->first.next->membership.label.name : name;
 }
 
@@ -187,7 +188,7 @@ static void release_names(const struct managed_volume *v)
 int managed_update_record(struct managed_volume *v, json_t *changes)
 {
     for_each_group(g, v)
- g->surveyed_until_ns = 0;
+        g->surveyed_until_ns = 0;
     release_names(v);
     int err = catalog_update(v->manager->term.catalog, "volume", group_key(v->id).text, changes);
     read_record_state(v);

@@ -89,8 +89,7 @@ static void on_member_command_done(void *user, const struct rpc_result *result)
     m->term.n_member_commands--;
     g->ordered_ns = max_u64(g->ordered_ns, manager_now(m) + (err < 0 ? m->timing.poll_ns : 0));
     if (err < 0)
-        log_debug("volume %s: a command to a disk failed: %s", group_name(g).s,
-                  error_text(err));
+        log_debug("volume %s: a command to a disk failed: %s", group_name(g).s, error_text(err));
     if (--g->n_member_commands > 0)
         return;
     for (const struct inventory_member *each = reports ? reports->members : NULL; each;

@@ -95,7 +95,7 @@ static struct plan_member survey_member(struct move_survey *s, const struct mana
 static bool may_move(const struct managed_group *g)
 {
     return !group_is_busy(g) && !g->retry_ns && managed_label(g->volume)->state == LABEL_LIVE &&
- rule_knows_format(g) && rule_has_majority(g, 0);
+           rule_knows_format(g) && rule_has_majority(g, 0);
 }
 
 static void survey_group(struct move_survey *s, const struct managed_group *g, struct plan_group *p)
@@ -104,19 +104,16 @@ static void survey_group(struct move_survey *s, const struct managed_group *g, s
     const struct inventory_group *reports = group_reports(g);
     const struct label *label = managed_label(g->volume);
     struct requested_move move = group_move(g);
-    struct layout layout = layout_of(g->volume->id, label);
- struct layout_row row = layout_row_of(&layout, g->index);
     *p = (struct plan_group){
-        .id = g->id,
-        .size_bytes = row_blocks_before(&row, g->index, g->volume->first.membership.size_blocks) * BLOCK_SIZE,
         .used_bytes = reports ? inventory_stored_bytes(reports) : 0,
-        .class_id = plan_class_id(label->disk_class),
         .is_catalog = label->flags & LABEL_CATALOG,
         .busy = !may_move(g),
         .n_wanted = label->n_replicas ? label->n_replicas : membership_count_copies(ms),
         .n_voters = ms->n_voters,
         .n_learners = ms->n_learners,
     };
+    plan_describe(p, g->id, ms);
+    p->class_id = plan_class_id(label->disk_class);
     for (unsigned i = 0; i < ms->n_voters; i++)
         p->voter[i] = survey_member(s, g, reports, &ms->voter[i]);
     for (unsigned i = 0; i < ms->n_learners; i++)
@@ -127,8 +124,8 @@ static void survey_group(struct move_survey *s, const struct managed_group *g, s
             p->leftover[p->n_leftovers++] = m->disk->index;
     /* Without the root, a follower has no holder. Its moves must not delay other volumes. */
     if (g->index > 0 && !rule_has_majority(&g->volume->first, 0))
- for (unsigned i = 0; i < ms->n_voters; i++)
- p->voter[i].state = PLAN_MEMBER_INCOMPLETE;
+        for (unsigned i = 0; i < ms->n_voters; i++)
+            p->voter[i].state = PLAN_MEMBER_INCOMPLETE;
     if (move.exists && group_votes_on(g, &move.from)) {
         p->move_from = disk_index(g->manager, move.from);
         p->move_to = disk_index(g->manager, move.to);
@@ -173,8 +170,8 @@ static void find_cut_off_voters(const struct move_survey *s, struct managed_grou
 
 static bool is_at_rest(const struct managed_group *g, const struct plan_group *p)
 {
-    bool at_rest =
-        g->unleased_ns && !g->timer.heap_index && !g->volume->timer.heap_index && !p->busy && !p->n_learners;
+    bool at_rest = g->unleased_ns && !g->timer.heap_index && !g->volume->timer.heap_index &&
+                   !p->busy && !p->n_learners;
     for (unsigned i = 0; i < p->n_voters; i++)
         at_rest &= p->voter[i].state == PLAN_MEMBER_COMPLETE;
     return at_rest;
@@ -205,7 +202,8 @@ static void check_deadline(const struct move_survey *s, struct managed_group *g,
 
 static void add_group(struct move_survey *s, struct managed_group *g, uint64_t now_ns)
 {
-    if (now_ns >= g->surveyed_until_ns || g->manager->term.nodes_changed || g->volume->timer.heap_index || group_is_busy(g)) {
+    if (now_ns >= g->surveyed_until_ns || g->manager->term.nodes_changed ||
+        g->volume->timer.heap_index || group_is_busy(g)) {
         g->surveyed_until_ns = 0;
         if (!group_is_wanted(g))
             return;
@@ -219,6 +217,7 @@ static void add_group(struct move_survey *s, struct managed_group *g, uint64_t n
     else
         g->copied_ns = 0;
     g->memory.frees_disk &= g->surveyed.n_learners > 0 || group_is_busy(g);
+    g->memory.rebalances &= g->surveyed.n_learners > 0 || group_is_busy(g);
     g->surveyed.memory = g->memory;
     s->managed[s->input.n_groups] = g;
     s->groups[s->input.n_groups++] = g->surveyed;
@@ -281,7 +280,8 @@ static struct membership apply_step(const struct managed_group *g, const struct 
         const struct node *disk = &g->manager->inventory->disks.at[step->add[i]]->node;
         append(m.learner, &m.n_learners, draw_member_identity(g->manager, &disk->identity));
     }
-    m.label.n_replicas = m.label.flags & LABEL_CATALOG ? m.n_voters : managed_label(g->volume)->n_replicas;
+    m.label.n_replicas =
+        m.label.flags & LABEL_CATALOG ? m.n_voters : managed_label(g->volume)->n_replicas;
     return m;
 }
 

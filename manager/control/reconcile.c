@@ -24,8 +24,7 @@ static void await_listings(struct managed_group *g)
     const struct inventory_nodes *disks = &g->manager->inventory->disks;
     for (uint32_t i = 0; i < disks->n; i++) {
         const struct inventory_node *disk = disks->at[i];
-        if (disk->up && !inventory_is_removed(disk) &&
-            inventory_listed_ns(disk) <= g->settled_ns) {
+        if (disk->up && !inventory_is_removed(disk) && inventory_listed_ns(disk) <= g->settled_ns) {
             group_wake(g, g->manager->timing.poll_ns);
             return;
         }
@@ -113,8 +112,7 @@ static void follow_live_label(struct managed_volume *v, const struct inventory_g
 
     struct requested_move move = group_move(&v->first);
     const struct inventory_node *target = inventory_find_node(v->manager->inventory, &move.to);
-    if (move.exists &&
-        (!votes_on(v, &move.from) || (target && inventory_is_removed(target))))
+    if (move.exists && (!votes_on(v, &move.from) || (target && inventory_is_removed(target))))
         update_record(v, json_pack("{sn}", "move"));
 }
 
@@ -151,8 +149,8 @@ static void reconcile_record(struct managed_volume *v, const struct inventory_gr
     uint8_t state = managed_label(v)->state;
     bool majority = rule_has_majority(&v->first, 0);
     bool unfinished = record == RECORD_CREATING && (state == LABEL_CREATING || !reports);
-    v->orphan =
-        managed_is_reported(v) && (record == RECORD_NONE || unfinished) && !majority && state != LABEL_DELETED;
+    v->orphan = managed_is_reported(v) && (record == RECORD_NONE || unfinished) && !majority &&
+                state != LABEL_DELETED;
 
     if (record == RECORD_DELETED) {
         if (rule_volume_has_vanished(v) && !managed_recorded_origin(v))
@@ -187,7 +185,9 @@ static void list_lost_spans(struct managed_volume *v, const struct label *follow
     memcpy(wanted.label.span, follower->span, sizeof follower->span);
     wanted.size_blocks = layout_of(v->id, follower).n_blocks;
     if (error_filter_admits(&v->manager->errors, manager_now(v->manager), managed_name(v)))
-        log_warning("volume %s has lost a change of its size in a recovery; enlarging it to %s, so that all its data can be read", managed_name(v), size_text((uint64_t)wanted.size_blocks * BLOCK_SIZE).s);
+        log_warning("volume %s has lost a change of its size in a recovery; enlarging it to %s, so "
+                    "that all its data can be read",
+                    managed_name(v), size_text((uint64_t)wanted.size_blocks * BLOCK_SIZE).s);
     change_in_background(&v->first, &wanted);
 }
 
@@ -199,7 +199,8 @@ static void settle_spans(struct managed_volume *v)
         return;
     }
     for (g = v->first.next; g; g = g->next) {
-        if (g->index == LAYOUT_NO_INDEX && group_reports(g) && rule_may_become_listed(g) && g->membership.label.generation == managed_label(v)->recoveries) {
+        if (g->index == LAYOUT_NO_INDEX && group_reports(g) && rule_may_become_listed(g) &&
+            g->membership.label.generation == managed_label(v)->recoveries) {
             MARK("manager: an unfinished growth is made to fail");
             change_raise_version(v);
             return;
@@ -262,8 +263,7 @@ static void keep_open(struct managed_group *g)
 {
     struct manager *m = g->manager;
     group_wake(g, m->timing.poll_ns);
-    if (group_is_busy(g) ||
-        (g->opened_ns && manager_now(m) - g->opened_ns < KEEP_OPEN_NS))
+    if (group_is_busy(g) || (g->opened_ns && manager_now(m) - g->opened_ns < KEEP_OPEN_NS))
         return;
     if (g->unleased_ns && m->term.n_opens++ >= BACKGROUND_OPENS_PER_POLL)
         return;
@@ -314,7 +314,8 @@ static bool may_act(struct managed_group *g)
 
 static bool can_be_held(const struct managed_group *g)
 {
-    return group_is_wanted(g) && managed_label(g->volume)->state == LABEL_LIVE && rule_has_majority(g, 0);
+    return group_is_wanted(g) && managed_label(g->volume)->state == LABEL_LIVE &&
+           rule_has_majority(g, 0);
 }
 
 void reconcile_follower(struct managed_group *g)
@@ -367,9 +368,10 @@ void reconcile(struct managed_volume *v)
     watch_learners(&v->first);
     release_from_removed_host(v);
     if (!group_is_busy(&v->first))
- settle_spans(v);
+        settle_spans(v);
     if (label->unsettled_from && !managed_knows_snapshots(v)) /* The status names pending ones. */
- managed_fetch_snapshots(v);
-    if (v->id != m->term.group && (label->job || label->unsettled_from || needs_holder(&v->first, reports)))
+        managed_fetch_snapshots(v);
+    if (v->id != m->term.group &&
+        (label->job || label->unsettled_from || needs_holder(&v->first, reports)))
         keep_open(&v->first);
 }

@@ -52,12 +52,14 @@ const struct managed_group *rule_find_stalled_follower(const struct managed_volu
 
 bool rule_knows_format(const struct managed_group *g)
 {
-    return g->membership.label.level <= LEVEL_MAX && managed_label(g->volume)->level <= LEVEL_MAX && g->volume->record_state != RECORD_UNKNOWN;
+    return g->membership.label.level <= LEVEL_MAX && managed_label(g->volume)->level <= LEVEL_MAX &&
+           g->volume->record_state != RECORD_UNKNOWN;
 }
 
 bool rule_awaits_fence(const struct managed_group *g)
 {
-    return label_is_newly_recovered(&g->membership.label) && layout_count_groups(managed_label(g->volume)) > 1;
+    return label_is_newly_recovered(&g->membership.label) &&
+           layout_count_groups(managed_label(g->volume)) > 1;
 }
 
 bool rule_is_durable(const struct managed_group *g)
@@ -120,7 +122,8 @@ static bool predates_root_recovery(const struct managed_group *follower)
 bool rule_may_become_listed(const struct managed_group *g)
 {
     const struct label *own = &g->membership.label, *root = managed_label(g->volume);
-    return own->generation > root->recoveries || (own->generation == root->recoveries && own->root_table_version >= root->table_version);
+    return own->generation > root->recoveries ||
+           (own->generation == root->recoveries && own->root_table_version >= root->table_version);
 }
 
 const struct managed_group *rule_find_lost_spans(const struct managed_volume *v)
@@ -130,8 +133,23 @@ const struct managed_group *rule_find_lost_spans(const struct managed_volume *v)
         return NULL;
     size_t listed_bytes = layout_of(v->id, root).n_spans * sizeof root->span[0];
     for_each_group(g, v)
-        if (g->index == LAYOUT_NO_INDEX && was_opened(g) && memcmp(g->membership.label.span, root->span, listed_bytes) == 0)
+        if (g->index == LAYOUT_NO_INDEX && was_opened(g) &&
+            memcmp(g->membership.label.span, root->span, listed_bytes) == 0)
             return g;
+    return NULL;
+}
+
+const char *rule_doubt_spans(const struct managed_volume *v)
+{
+    const struct inventory_nodes *disks = &v->manager->inventory->disks;
+    unsigned n_silent = 0;
+    for (uint32_t i = 0; i < disks->n; i++)
+        n_silent += !disks->at[i]->up && !inventory_is_removed(disks->at[i]);
+    if (rule_find_lost_spans(v))
+        return "it is regaining the parts that a recovery has lost; try again";
+    if (managed_label(v)->recoveries > 0 && has_quorum(managed_label(v)->n_replicas, n_silent))
+        return "it was recovered, and the disks that do not answer may have further parts of it; "
+               "start or remove those disks first";
     return NULL;
 }
 
@@ -139,16 +157,19 @@ const struct managed_group *rule_find_lost_spans(const struct managed_volume *v)
 static bool follower_stays_unlisted(const struct managed_group *g)
 {
     const struct managed_volume *v = g->volume;
-    if (g->index != LAYOUT_NO_INDEX || !managed_has_label(v) || rule_may_become_listed(g) || !rule_is_durable(&v->first))
+    if (g->index != LAYOUT_NO_INDEX || !managed_has_label(v) || rule_may_become_listed(g) ||
+        !rule_is_durable(&v->first))
         return false;
-    return !predates_root_recovery(g) || (rule_all_disks_reported(&v->first) && !rule_find_lost_spans(v));
+    return !predates_root_recovery(g) ||
+           (rule_all_disks_reported(&v->first) && !rule_find_lost_spans(v));
 }
 
 /* W14: the root is created first, so it is gone if no later listing has it. */
 static bool follower_has_no_volume(const struct managed_group *g)
 {
     const struct managed_volume *v = g->volume;
-    if (g->index == 0 || v->record_state == RECORD_LIVE || v->n_jobs || group_reports(&v->first) || !rule_all_disks_reported(g))
+    if (g->index == 0 || v->record_state == RECORD_LIVE || v->n_jobs || group_reports(&v->first) ||
+        !rule_all_disks_reported(g))
         return false;
     for_each_group(each, v)
         if (was_opened(each))
@@ -160,7 +181,8 @@ static bool cannot_move(const struct managed_group *g)
 {
     if (g->volume->orphan || managed_is_missing(g->volume))
         return true;
-    return managed_is_wanted(g->volume) && (g->index == LAYOUT_NO_INDEX ? was_opened(g) : !rule_has_majority(g, 0));
+    return managed_is_wanted(g->volume) &&
+           (g->index == LAYOUT_NO_INDEX ? was_opened(g) : !rule_has_majority(g, 0));
 }
 
 bool rule_may_have_last_copy(const struct managed_group *g, const struct inventory_node *disk)
@@ -195,7 +217,8 @@ bool rule_may_open_elsewhere(const struct managed_group *g)
 {
     const struct managed_volume *v = g->volume;
     const struct manager *m = v->manager;
-    /* A volume that is being rolled back has no clients to fence, and a recovery fences them anyway. */
+    /* A volume that is being rolled back has no clients to fence, and a recovery fences them
+     * anyway. */
     if (managed_label(v)->job == LABEL_JOB_ROLLBACK || rule_awaits_fence(g))
         return true;
     uint64_t wait_ns = m->timing.reopen_ns;
@@ -299,7 +322,7 @@ static bool quarantined_data_is_kept(const struct managed_group *g, const struct
     bool needs_disk =
         g->unplaced && count_hosts(&g->manager->inventory->disks) >= label->n_replicas;
     return member_predates_recovery(g, row) && !(label->flags & LABEL_CATALOG) && !needs_disk &&
- (g->index == LAYOUT_NO_INDEX || count_complete_copies(g) < label->n_replicas);
+           (g->index == LAYOUT_NO_INDEX || count_complete_copies(g) < label->n_replicas);
 }
 
 unsigned rule_member_verdict(const struct managed_group *g, const struct inventory_member *member)

@@ -18,6 +18,8 @@ bool rule_awaits_fence(const struct managed_group *g);
 bool rule_may_become_listed(const struct managed_group *g);
 /* W16: returns a follower whose label has spans that a recovery of the root has lost, or NULL. */
 const struct managed_group *rule_find_lost_spans(const struct managed_volume *v);
+/* W16: returns why a new span could take the place of a lost one, or NULL. */
+const char *rule_doubt_spans(const struct managed_volume *v);
 /* Returns true if a majority durably knows g->membership. */
 bool rule_is_durable(const struct managed_group *g);
 /* Returns true if the member's disk was removed, or has listed its members without this one. */

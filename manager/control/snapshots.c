@@ -84,7 +84,9 @@ static void end_sum(struct snapshots_query *q)
 {
     const struct managed_volume *v = managed_find(q->manager, q->volume);
     const struct space_sum *s = q->sum;
-    if (s->n_left > 0 || !v || !managed_knows_snapshots(v) || table_version(v->snapshots) != table_version(s->table) || table_n_rows(v->snapshots) != table_n_rows(s->table)) {
+    if (s->n_left > 0 || !v || !managed_knows_snapshots(v) ||
+        table_version(v->snapshots) != table_version(s->table) ||
+        table_n_rows(v->snapshots) != table_n_rows(s->table)) {
         free_sum(q);
         q->wants_space = false;
         q->started_ns = manager_now(q->manager);
@@ -145,7 +147,10 @@ static void on_follower_reply(void *user, const struct rpc_result *result)
     const struct managed_group *g = group_peek(q->manager, call->group);
     bool answered = !result->error && result->reply->type == MSG_TABLE_REPLY;
     const struct table_reply *reply = answered ? result->reply->u.table_reply : NULL;
-    bool counts = g && reply && reply->status == SOURCE_OK && !membership_is_later(&g->membership, &reply->membership) && (table_reply_space(reply) || table_count_snapshots(table_reply_table(reply)) == 0);
+    bool counts =
+        g && reply && reply->status == SOURCE_OK &&
+        !membership_is_later(&g->membership, &reply->membership) &&
+        (table_reply_space(reply) || table_count_snapshots(table_reply_table(reply)) == 0);
     if (counts)
         add_space(q->sum, reply);
     if (!(counts ? ask_next_follower(q, call) : ask_follower(call)))
@@ -155,7 +160,8 @@ static void on_follower_reply(void *user, const struct rpc_result *result)
 static void begin_sum(struct snapshots_query *q, const struct table_reply *root)
 {
     const struct group_table *table = table_reply_table(root);
-    struct space_sum *s = q->sum = calloc_must(1, sizeof *s + table_n_rows(table) * sizeof s->space[0]);
+    struct space_sum *s = q->sum =
+        calloc_must(1, sizeof *s + table_n_rows(table) * sizeof s->space[0]);
     s->table = table_copy(table);
     s->layout = layout_of(q->volume, &root->membership.label);
     s->next_index = 1;
@@ -212,9 +218,9 @@ static void on_reply(void *user, const struct rpc_result *result)
             table_version(table_reply_table(reply)) == ours->table_version) {
             keep(v, table_reply_table(reply));
             if (q->wants_space && table_reply_space(reply))
- begin_sum(q, reply);
- else
- finish(q, 0, NULL);
+                begin_sum(q, reply);
+            else
+                finish(q, 0, NULL);
             return;
         }
     }

@@ -86,14 +86,16 @@ const struct inventory_node *trash_find_full_disk(const struct managed_volume *v
     if (has_pins(v))
         return NULL;
     for_each_group(g, v) {
-    for (const struct inventory_member *m = group_members(g); m; m = m->next) {
-        const struct shard_summary *s = &m->shard->summary;
-        bool has_data = m->row.used_bytes || m->row.snapshot_bytes || managed_label(v)->base.group;
-        if (inventory_member_works(m) &&
-            (s->groups >= s->groups_max ||
-             (has_data && health_shard_fill_percent(m->disk, m->shard) >= FILL_NO_VOLUMES_PERCENT)))
-            return m->disk;
-    }
+        for (const struct inventory_member *m = group_members(g); m; m = m->next) {
+            const struct shard_summary *s = &m->shard->summary;
+            bool has_data =
+                m->row.used_bytes || m->row.snapshot_bytes || managed_label(v)->base.group;
+            if (inventory_member_works(m) &&
+                (s->groups >= s->groups_max ||
+                 (has_data &&
+                  health_shard_fill_percent(m->disk, m->shard) >= FILL_NO_VOLUMES_PERCENT)))
+                return m->disk;
+        }
     }
     return NULL;
 }
@@ -110,8 +112,8 @@ static bool is_freeing(const struct manager *m, const struct inventory_node *dis
         if (!ends || has_pins(v))
             continue;
         for_each_group(g, v)
-        for (const struct inventory_member *each = group_members(g); each; each = each->next)
-            found |= each->disk == disk;
+            for (const struct inventory_member *each = group_members(g); each; each = each->next)
+                found |= each->disk == disk;
     }
     return found;
 }

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Creates a volume in three steps: its record, its members, and the label "live". A clone also
+/* Creates a volume in three steps: its record, its groups, and the label "live". A clone also
  * pins its base before the last step.
  *
  * The label is the commit point, and only this job ever sets it. manager/control/reconcile.c
@@ -14,9 +14,6 @@
 struct creation {
     struct api_job job;
     struct membership first;
-    bool is_skipped[MEMBERS_MAX]; /* The voter's disk takes no data now. Healing replaces it. */
-    unsigned n_pending, n_created;
-    int error;
     bool has_polled; /* All disks have reported since the request began. */
 
     /* Only for a clone: */
@@ -37,7 +34,7 @@ static void reply(struct api_job *job, const struct managed_volume *v, unsigned 
         json_array_append_new(texts, json_sprintf("%s; %s", field_text(warning, "message"),
                                                   field_text(warning, "advice")));
     uint64_t n_voters = v->first.membership.n_voters;
-    unsigned n_created = status == 201 ? container_of(job, struct creation, job)->n_created : 0;
+    unsigned n_created = status == 201 ? job->allocation->fewest_created : 0;
     if (n_created > 0 && n_created < n_voters)
         json_array_append_new(
             texts, json_sprintf(
@@ -113,39 +110,18 @@ static void pin_base(struct creation *c)
         on_pinned(&c->pin, -EIDRM);
 }
 
-/* M7: a failed CREATE is not repeated. A majority suffices, and healing replaces the others. */
-static void on_member_created(void *user, const struct rpc_result *result)
-{
-    struct creation *c = user;
-    int err = member_result(result);
-    c->n_created += err == 0;
-    c->error = err ? err : c->error;
-    if (--c->n_pending > 0)
-        return;
-    bool has_majority = membership_has_quorum(&c->first, c->n_created);
-    if (has_majority && c->origin)
-        pin_base(c);
-    else if (has_majority)
-        go_live(c);
-    else if (c->error == -ENOSPC)
-        job_fail(&c->job, 507, "no_space", "the disks have no room for it; add a disk");
-    else
-        job_fail(&c->job, 503, "unavailable", "only %u of %u disks created it (%s); try again",
-                 c->n_created, c->first.n_voters, error_text(c->error));
-}
-
-static void create_members(struct api_job *job)
+static void on_groups_created(struct api_job *job)
 {
     struct creation *c = container_of(job, struct creation, job);
-    because(&job->why, "its disks have not answered in time");
-    for (unsigned i = 0; i < c->first.n_voters; i++) {
-        MARK_IF(c->is_skipped[i], "manager: a volume starts degraded");
-        if (c->is_skipped[i])
-            continue;
-        c->n_pending++;
-        member_send_create(job->manager, job->volume->id, &c->first, &c->first.voter[i],
-                           on_member_created, c);
-    }
+    if (c->origin)
+        pin_base(c);
+    else
+        go_live(c);
+}
+
+static void create_groups(struct api_job *job)
+{
+    allocation_create(job, on_groups_created);
 }
 
 /* If no command to become live can take effect, the tombstone frees the name at once. */
@@ -158,16 +134,13 @@ static void end_creation(struct api_job *job)
         MARK("manager: a failed creation leaves a tombstone");
 }
 
-static void write_record(struct creation *c, uint64_t id, const uint32_t disks[MEMBERS_MAX])
+static void write_record(struct creation *c)
 {
-    struct manager *m = c->job.manager;
-    struct managed_volume *v = managed_get(m, id);
+    struct managed_volume *v = managed_get(c->job.manager, c->job.allocation->first_group);
     json_t *members = json_array();
-    for (unsigned i = 0; i < c->first.n_voters; i++) {
-        const struct node *disk = &m->inventory->disks.at[disks[i]]->node;
-        c->first.voter[i] = draw_member_identity(m, &disk->identity);
+    c->first = allocation_membership(c->job.allocation, 0);
+    for (unsigned i = 0; i < c->first.n_voters; i++)
         json_array_append_new(members, identity_to_json(&c->first.voter[i]));
-    }
     json_t *record = json_pack("{ss ss so}", "name", c->first.label.name, "state", "creating",
                                "members", members);
     if (c->origin)
@@ -177,7 +150,7 @@ static void write_record(struct creation *c, uint64_t id, const uint32_t disks[M
     group_learn(&v->first, &c->first);
     job_claim(&c->job, v);
     c->job.on_end = end_creation;
-    job_sync(&c->job, create_members);
+    job_sync(&c->job, create_groups);
 }
 
 static job_step_fn begin;
@@ -226,45 +199,15 @@ static void begin(struct api_job *job)
         meet_existing(c, existing);
         return;
     }
-    struct plan_group g = {.id = draw_group_id(m),
-                           .size_bytes = (uint64_t)c->first.size_blocks * BLOCK_SIZE,
-                           .n_wanted = c->first.n_voters,
-                           .class_id = plan_class_id(c->first.label.disk_class),
-                           .is_new_clone = c->first.label.flags & LABEL_CLONE};
-    uint32_t disks[MEMBERS_MAX];
-    struct move_survey s;
-    move_survey_take(m, &s);
-    int err = plan_place(&s.input, &g, disks);
-    bool is_degraded = false;
-    for (unsigned i = 0; err == 0 && i < g.n_wanted; i++) {
-        const struct plan_disk *d = &s.disks[disks[i]];
-        c->is_skipped[i] = d->state != PLAN_DISK_UP || d->condition != PLAN_DISK_SOUND;
-        is_degraded |= c->is_skipped[i];
-    }
-    move_survey_free(&s);
-
-    if ((err < 0 || is_degraded) && !c->has_polled)
+    int err = allocation_plan(job, &c->first);
+    if ((err < 0 || job->allocation->is_degraded) && !c->has_polled)
         poll_and_begin(c);
-    else if (err == -ENODEV && g.class_id)
-        job_fail(job, 409, "too_few_hosts",
-                 "too few hosts or racks have a usable disk of the class %s for %u replica%s; see "
-                 "`qbd disk list`",
-                 c->first.label.disk_class, g.n_wanted, g.n_wanted == 1 ? "" : "s");
-    else if (err == -ENODEV)
-        job_fail(
-            job, 409, "too_few_hosts",
-            "it needs disks on %u hosts, most of them usable, and there are too few hosts; add or "
-            "start hosts, or choose fewer --replicas",
-            g.n_wanted);
     else if (err < 0)
-        job_fail(job, 507, "no_space",
-                 "too few disks have room (a disk takes no new volume when it is %u %% full); add "
-                 "a disk or delete volumes",
-                 plan_fill_max_percent(&g));
-    else if (g.n_wanted > 1 && managed_get(m, m->term.group)->first.membership.n_voters < 3)
+        allocation_refuse(job, err);
+    else if (c->first.n_voters > 1 && managed_get(m, m->term.group)->first.membership.n_voters < 3)
         job_retry(job, begin, "the catalog does not have three replicas yet");
     else
-        write_record(c, g.id, disks);
+        write_record(c);
 }
 
 /* ---- the base of a clone ---- */

@@ -68,6 +68,7 @@ void job_end(struct api_job *job)
     struct manager *m = job->manager;
     if (job->on_end)
         job->on_end(job);
+    allocation_end(job);
     change_cancel(&job->change);
     snapshots_query_cancel(&job->query);
     rpc_cancel(m->rpc, job);
@@ -121,7 +122,8 @@ void job_refresh_members(struct api_job *job, job_step_fn *step)
     if (job->volume->first.next)
         collector_refresh(job->manager->collector, COLLECT_ROWS, resume, job);
     else
-    collector_refresh_voters(job->manager->collector, &job->volume->first.membership, resume, job);
+        collector_refresh_voters(job->manager->collector, &job->volume->first.membership, resume,
+                                 job);
 }
 
 static void on_snapshots(struct snapshots_query *q, int err, const uint64_t *space)

@@ -72,7 +72,8 @@ static const char *find_obstacle(struct progress *p, const struct managed_group 
     return plan_check_move(&p->survey.input, &planned);
 }
 
-static void add_group(struct progress *p, struct volume_progress *sum, const struct managed_group *g)
+static void add_group(struct progress *p, struct volume_progress *sum,
+                      const struct managed_group *g)
 {
     const struct inventory_group *reports = group_reports(g);
     const struct uuid *id = g->membership.n_learners ? &g->membership.learner[0] : NULL;
@@ -105,9 +106,10 @@ static void add_volume(struct progress *p, const struct managed_volume *v)
     p->left_bytes += (json_int_t)sum.left_bytes;
     if (json_array_size(p->volumes) < LISTED_VOLUMES_MAX)
         json_array_append_new(p->volumes,
-                              json_pack("{ss ss si sI ss? ss?}", "id", group_key(v->id).text, "name",
-                                        managed_name(v), "parts_left", (int)sum.n_parts, "left_bytes", (json_int_t)sum.left_bytes,
-                                        "to", sum.to, "blocked", sum.obstacle));
+                              json_pack("{ss ss si sI ss? ss?}", "id", group_key(v->id).text,
+                                        "name", managed_name(v), "parts_left", (int)sum.n_parts,
+                                        "left_bytes", (json_int_t)sum.left_bytes, "to", sum.to,
+                                        "blocked", sum.obstacle));
 }
 
 json_t *progress_of(struct manager *m, const struct inventory_node *disk,
@@ -117,8 +119,8 @@ json_t *progress_of(struct manager *m, const struct inventory_node *disk,
     const struct managed_volume *v;
     move_survey_take(m, &p.survey);
     for (uint32_t i = 0; disk && (v = managed_next(m, &i));)
- if (!only || v == only)
- add_volume(&p, v);
+        if (!only || v == only)
+            add_volume(&p, v);
     move_survey_free(&p.survey);
     return json_pack(
         "{so? ss? sb sI sI sI so}", "id", disk ? identity_to_json(&disk->node.identity) : NULL,
@@ -126,7 +128,8 @@ json_t *progress_of(struct manager *m, const struct inventory_node *disk,
         "left_bytes", p.left_bytes, "volumes_blocked", p.n_blocked, "volumes", p.volumes);
 }
 
-static const char *check_part(const struct move_survey *s, const struct managed_group *g, uint32_t from, uint32_t to)
+static const char *check_part(const struct move_survey *s, const struct managed_group *g,
+                              uint32_t from, uint32_t to)
 {
     const struct plan_group *present = move_survey_find(s, g->id);
     if (!present || !rule_has_majority(g, 0) || !rule_has_majority(&g->volume->first, 0))

@@ -102,8 +102,10 @@ static struct bottleneck find_bottleneck(const struct change *c)
         double weight = weight_of(g, r->kind);
         total += weight;
         for (const struct inventory_member *m = group_members(g); m; m = m->next) {
-            struct bottleneck *b = all + (size_t)m->disk->index * INVENTORY_SHARDS_MAX + (m->shard - m->disk->shard);
-            if (inventory_member_works(m) && membership_stores_data(&g->membership, &m->row.identity))
+            struct bottleneck *b =
+                all + (size_t)m->disk->index * INVENTORY_SHARDS_MAX + (m->shard - m->disk->shard);
+            if (inventory_member_works(m) &&
+                membership_stores_data(&g->membership, &m->row.identity))
                 *b = (struct bottleneck){m, b->share + weight};
         }
     }
@@ -124,7 +126,8 @@ static int check_room(struct change *c, uint64_t need_bytes)
     return change_refuse(c, -ENOSPC,
                          "that may need up to %s on a disk, and %s has %s free; free "
                          "space, or use --force and let it wait if the disks fill up",
-                         size_text((uint64_t)((double)need_bytes * b.share)).s, b.member->disk->node.name, size_text(room_bytes(b.member)).s);
+                         size_text((uint64_t)((double)need_bytes * b.share)).s,
+                         b.member->disk->node.name, size_text(room_bytes(b.member)).s);
 }
 
 /* Returns an upper bound for the data that a clone reads from its bases. */
@@ -138,7 +141,7 @@ static uint64_t base_bytes(const struct managed_volume *v)
         if (!reports)
             break;
         struct inventory_space space = inventory_volume_space(v->manager->inventory, reports);
- sum += space.used_bytes + space.snapshot_bytes;
+        sum += space.used_bytes + space.snapshot_bytes;
         base = &reports->membership.label.base;
     }
     return min_u64(sum, size_bytes);

@@ -61,6 +61,7 @@ struct api_job {
     struct manager *manager;
     struct api_request *rq;
     struct managed_volume *volume; /* Set by job_claim(). */
+    struct allocation *allocation; /* The groups that it creates, or NULL. */
     struct change change;
     struct snapshots_query query;
     const uint64_t
@@ -107,6 +108,41 @@ void job_change(struct api_job *job, int (*edit)(struct change *c, struct member
 
 /* Ends the request after a change has failed. */
 void job_fail_change(struct api_job *job, const struct change *c, int err);
+
+/* ---- allocation.c ---- */
+
+/* The groups of one new span. It belongs to a job, and only allocation.c changes it. */
+struct allocation {
+    struct api_job *job;
+    struct membership root; /* With the new span and the new size. */
+    uint64_t first_group;
+    uint32_t first_index, n_groups;
+    bool is_degraded;        /* Some voter is skipped. */
+    bool is_created;         /* Only for a growth. */
+    unsigned fewest_created; /* The members of the group that has the fewest. */
+    uint32_t n_sent, n_majorities, n_answered;
+    job_step_fn *done;
+    struct new_group {
+        struct allocation *allocation;
+        struct uuid voter[MEMBERS_MAX];
+        bool is_skipped[MEMBERS_MAX]; /* The voter's disk takes no data now. Healing replaces it. */
+        unsigned n_pending, n_created;
+        int error;
+    } * group;
+};
+
+/* Sets job->allocation to the span with which `root` covers its size. Returns 0, or an error for
+ * allocation_refuse(), which ends the request. */
+MUST_USE int allocation_plan(struct api_job *job, const struct membership *root);
+void allocation_refuse(struct api_job *job, int err);
+/* Returns the founding membership of the span's group i. */
+struct membership allocation_membership(const struct allocation *a, uint32_t i);
+/* Creates the planned groups for the claimed volume. A failure ends the request. */
+void allocation_create(struct api_job *job, job_step_fn *done);
+/* For an `edit`. It adds a span if the size needs one. Returns 0, or -EAGAIN until its groups
+ * exist. */
+MUST_USE int allocation_cover(struct api_job *job, struct membership *wanted);
+void allocation_end(struct api_job *job);
 
 /* ---- snapshots.c ---- */
 

@@ -63,7 +63,10 @@ static json_t *describe(const struct managed_volume *v, const struct snapshot_ro
 {
     bool hidden = row->state == SNAPSHOT_HIDDEN || managed_is_hidden(v);
     bool pending = label_snapshot_is_pending(managed_label(v), row->ref.at.slot);
-    const char *state = !snapshot_has_data(row) ? "bookmark" : hidden ? "hidden" : pending ? "pending" : "live";
+    const char *state = !snapshot_has_data(row) ? "bookmark"
+                        : hidden                ? "hidden"
+                        : pending               ? "pending"
+                                                : "live";
     /* The row of a snapshot that was just taken lacks its position. */
     json_t *slot = row->ref.at.slot ? json_integer((json_int_t)row->ref.at.slot) : NULL;
     return json_pack("{ss ss ss ss so sI si so ss so so*}", "id", snapshot_id_text(&row->ref.id).s,
@@ -83,7 +86,7 @@ struct taking {
     struct snapshot_row row; /* The result, without its position if it is new. */
     int force;               /* Nearly full disks do not prevent it. */
     bool repeated;           /* An earlier request has taken it. */
-    bool was_ordered; /* A command of this request may have taken it. */
+    bool was_ordered;        /* A command of this request may have taken it. */
     bool is_pending;
     bool waits; /* The last attempt found parts that are not ready. */
 };
@@ -91,8 +94,7 @@ struct taking {
 static int check_part_fill(struct change *c, const struct managed_group *g)
 {
     for (const struct inventory_member *m = group_members(g); m; m = m->next) {
-        if (!inventory_member_works(m) ||
-            !membership_stores_data(&g->membership, &m->row.identity))
+        if (!inventory_member_works(m) || !membership_stores_data(&g->membership, &m->row.identity))
             continue;
         double percent = health_shard_fill_percent(m->disk, m->shard);
         if (percent >= FILL_NO_VOLUMES_PERCENT)
@@ -166,7 +168,8 @@ static int take(struct change *c, struct membership *m)
     /* W11: until the volume has settled, a follower may have a deleted snapshot with this id. */
     s->was_ordered |= c->in_doubt;
     s->is_pending = row && label_snapshot_is_pending(&m->label, row->ref.at.slot);
-    s->waits = row ? s->is_pending : m->label.unsettled_from || rule_find_stalled_follower(c->group->volume);
+    s->waits = row ? s->is_pending
+                   : m->label.unsettled_from || rule_find_stalled_follower(c->group->volume);
     if (s->waits)
         return 0;
     if (row && strcmp(row->name, s->wanted.name) == 0) {
@@ -198,7 +201,8 @@ static void on_taken(struct api_job *job)
     if (s->waits) {
         MARK("manager: a snapshot waits for the parts of its volume");
         job->changed = s->was_ordered || s->is_pending;
-        job_retry(job, order_snapshot, "a snapshot needs a majority of the replicas in every part of the volume");
+        job_retry(job, order_snapshot,
+                  "a snapshot needs a majority of the replicas in every part of the volume");
         return;
     }
     if (!s->repeated)

@@ -99,10 +99,10 @@ void view_take(struct manager *m, struct view *view)
         view->in.n_orphans += v->orphan;
         for (unsigned k = 0; next_orphan_pin(v, &k);)
             view->in.n_orphan_pins++;
-for_each_group(g, v)
- if (g->unplaced)
-            view->unplaced[view->in.n_unplaced++] =
-                (struct health_unplaced){g->id, g->obstacle};
+        for_each_group(g, v)
+            if (g->unplaced)
+                view->unplaced[view->in.n_unplaced++] =
+                    (struct health_unplaced){g->id, g->obstacle};
         if (!v->n_jobs && managed_is_missing(v))
             view->missing[view->in.n_missing++] = (struct health_missing){v->id, managed_name(v)};
     }
@@ -122,8 +122,8 @@ json_t *view_volume(const struct view *view, const struct managed_volume *v)
     if (!reports)
         return health_missing_volume(&(struct health_missing){v->id, managed_name(v)});
     json_t *volume = health_volume(&view->in, reports, true);
- json_object_set_new(volume, "parts", health_parts(&view->in, reports));
- return volume;
+    json_object_set_new(volume, "parts", health_parts(&view->in, reports));
+    return volume;
 }
 
 static bool is_unknown_client(const struct book *book, const char *element)
@@ -141,11 +141,9 @@ json_t *view_warnings(const struct view *view, const struct managed_volume *v, j
     uint64_t most = health_volume_capacity_bytes(&view->in, managed_label(v));
     size_t i;
     if (field_number(request, "size_bytes") > most)
-        json_array_append_new(
-            texts,
-            json_sprintf(
-                "the volume is larger than the disks can hold, so its writes fail before it has %s of data",
-                size_text(most).s));
+        json_array_append_new(texts, json_sprintf("the volume is larger than the disks can hold, "
+                                                  "so its writes fail before it has %s of data",
+                                                  size_text(most).s));
     json_array_foreach(clients ? clients : json_object_get(request, "add_clients"), i, element)
         if (is_unknown_client(v->manager->book, json_string_value(element)))
             json_array_append_new(texts,
@@ -376,7 +374,8 @@ static json_t *describe_orphan(const struct managed_volume *v)
         for (const struct inventory_member *m = group_members(g); m; m = m->next)
             json_add_unique(disks, json_string(m->disk->node.name));
     }
-    return json_pack("{ss ss sI so}", "id", group_key(v->id).text, "name", managed_name(v), "used_bytes", (json_int_t)bytes, "disks", disks);
+    return json_pack("{ss ss sI so}", "id", group_key(v->id).text, "name", managed_name(v),
+                     "used_bytes", (json_int_t)bytes, "disks", disks);
 }
 
 static json_t *render_orphans(struct api_request *rq, const struct view *view)

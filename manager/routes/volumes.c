@@ -26,11 +26,12 @@ struct managed_volume *request_volume(struct api_request *rq)
 
 bool request_check_size(struct api_request *rq, json_int_t size_bytes)
 {
+    uint64_t most_blocks = plan_size_max_blocks(&(struct label){0});
     if (size_bytes > 0 && size_bytes % BLOCK_SIZE == 0 &&
-        (uint64_t)size_bytes / BLOCK_SIZE <= GROUP_BLOCKS_MAX)
+        (uint64_t)size_bytes / BLOCK_SIZE <= most_blocks)
         return true;
     api_fail(rq, 400, "invalid", "the size of a volume must be a multiple of 4K, from 4K to %s",
-             size_text(GROUP_BLOCKS_MAX * BLOCK_SIZE).s);
+             size_text(most_blocks * BLOCK_SIZE).s);
     return false;
 }
 
@@ -134,7 +135,7 @@ static int alter(struct change *c, struct membership *m)
     if (asks_for(a, "csi"))
         m->label.flags = (m->label.flags & ~LABEL_CSI) | (a->csi ? LABEL_CSI : 0);
     request_set_properties(a->job.rq, &m->label);
-    return 0;
+    return allocation_cover(c->user, m);
 }
 
 static int undelete(struct change *c, struct membership *m)

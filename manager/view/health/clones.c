@@ -46,13 +46,15 @@ static int count_sources(const struct health_input *in, const struct inventory_g
 }
 
 /* The rows beyond the end of the snapshot do not matter to its clones. */
-static int count_fewest_sources(const struct health_input *in, const struct inventory_group *root, uint64_t size_blocks)
+static int count_fewest_sources(const struct health_input *in, const struct inventory_group *root,
+                                uint64_t size_blocks)
 {
     if (!root)
         return 0;
     struct layout layout = layout_of(root->id, &root->membership.label);
     int fewest = count_sources(in, root);
-    for (uint32_t i = 1; i < layout.n_groups && layout_row_of(&layout, i).block < size_blocks; i++) {
+    for (uint32_t i = 1; i < layout.n_groups && layout_row_of(&layout, i).block < size_blocks;
+         i++) {
         int n = count_sources(in, inventory_find_group(in->inventory, layout_group(&layout, i)));
         fewest = n < fewest ? n : fewest;
     }

@@ -48,9 +48,10 @@ static json_t *member_json(const struct disk_share *s)
 {
     const struct copy *c = &s->copy;
     char id[37];
-    json_t *o = json_pack("{s:s, s:s?, s:s, s:s, s:s}", "disk", c->name, "host",
-                          c->disk ? c->disk->node.host : NULL, "id", uuid_format(c->identity, id),
-                          "role", s->votes ? "voter" : "learner", "state", copy_state_name(c->state));
+    json_t *o =
+        json_pack("{s:s, s:s?, s:s, s:s, s:s}", "disk", c->name, "host",
+                  c->disk ? c->disk->node.host : NULL, "id", uuid_format(c->identity, id), "role",
+                  s->votes ? "voter" : "learner", "state", copy_state_name(c->state));
     health_count(o, "n_parts", s->n_parts);
     if (!c->member) {
         if (c->disk && !c->disk->up)
@@ -77,7 +78,8 @@ static json_t *redundancy_json(const struct verdict *v)
     uint32_t n_parts = layout_count_groups(&v->root->membership.label);
     char margin[32], parts[48] = "";
     if (w->n_alike < n_parts)
-        snprintf(parts, sizeof parts, "%u of %u parts %s ", w->n_alike, n_parts, w->n_alike == 1 ? "has" : "have");
+        snprintf(parts, sizeof parts, "%u of %u parts %s ", w->n_alike, n_parts,
+                 w->n_alike == 1 ? "has" : "have");
     snprintf(margin, sizeof margin, "any %d may fail", v->may_fail);
     return json_sprintf("%s%u of %u replicas up to date; %s", parts, w->n_up_to_date, w->n_voters,
                         v->level == HEALTH_ERROR ? "requests wait or fail"
@@ -99,7 +101,8 @@ static void add_details(json_t *o, const struct verdict *v)
     json_object_set_new(o, "redundancy", redundancy_json(v));
 }
 
-static void add_disks(json_t *o, const struct health_input *in, const struct verdict *v, bool detailed)
+static void add_disks(json_t *o, const struct health_input *in, const struct verdict *v,
+                      bool detailed)
 {
     uint32_t n;
     struct disk_share *shares = verdict_shares(in, v, &n);
@@ -216,8 +219,13 @@ json_t *health_parts(const struct health_input *in, const struct inventory_group
     json_t *parts = json_array();
     for (uint32_t i = 0; i < layout.n_groups; i++) {
         struct layout_row row = layout_row_of(&layout, i);
-        uint64_t n_blocks = minus_u64(min_u64(row_end(&row), root->membership.size_blocks), row.block);
-        json_array_append_new(parts, json_pack("{si so sI sI si si ss s[]}", "index", (int)i, "id", json_sprintf("%" PRIu64, layout_group(&layout, i)), "offset_bytes", (json_int_t)row.block * BLOCK_SIZE, "length_bytes", (json_int_t)n_blocks * BLOCK_SIZE, "width", (int)row.width, "used_bytes", 0, "health", volume_health_name(HEALTH_ERROR), "disks"));
+        uint64_t n_blocks = row_end(&row) - row.block;
+        json_array_append_new(parts, json_pack("{si so sI sI si si ss s[]}", "index", (int)i, "id",
+                                               json_sprintf("%" PRIu64, layout_group(&layout, i)),
+                                               "offset_bytes", (json_int_t)row.block * BLOCK_SIZE,
+                                               "length_bytes", (json_int_t)n_blocks * BLOCK_SIZE,
+                                               "width", (int)row.width, "used_bytes", 0, "health",
+                                               volume_health_name(HEALTH_ERROR), "disks"));
     }
     struct problems scratch = {0};
     struct verdict v;
@@ -258,13 +266,13 @@ static uint32_t *count_volumes(const struct health_input *in)
         if (!health_is_volume(in, root))
             continue;
         for (uint32_t part = 0; (g = inventory_next_part(inv, root, &part));) {
-        for (unsigned k = 0; k < g->membership.n_voters; k++) {
-            const struct inventory_node *n = inventory_find_node(inv, &g->membership.voter[k]);
-            if (!n || n->node.role != ROLE_REPLICA)
-                continue;
-            counts[n->index] += last[n->index] != root->id;
-            last[n->index] = root->id;
-        }
+            for (unsigned k = 0; k < g->membership.n_voters; k++) {
+                const struct inventory_node *n = inventory_find_node(inv, &g->membership.voter[k]);
+                if (!n || n->node.role != ROLE_REPLICA)
+                    continue;
+                counts[n->index] += last[n->index] != root->id;
+                last[n->index] = root->id;
+            }
         }
     }
     free(last);

@@ -109,14 +109,16 @@ void health_check_certificates(const struct health_input *in, struct problems *p
 static bool is_on_host(const struct inventory_group *g, const char *host)
 {
     for (const struct inventory_member *m = g->members; m; m = m->next)
-        if (strcmp(m->disk->node.host, host) == 0 && membership_lists(&g->membership, &m->row.identity))
+        if (strcmp(m->disk->node.host, host) == 0 &&
+            membership_lists(&g->membership, &m->row.identity))
             return true;
     return false;
 }
 
 /* Returns a part that needs the host, or NULL. A part that has no majority even now needs each of
  * its remaining members to come back. */
-static const struct inventory_group *needs_host(const struct health_input *in, const struct inventory_group *root, const char *host)
+static const struct inventory_group *
+needs_host(const struct health_input *in, const struct inventory_group *root, const char *host)
 {
     const struct inventory_group *g;
     bool is_used = !label_is_in_trash(&root->membership.label);
@@ -167,8 +169,9 @@ json_t *health_ok_to_stop(const struct health_input *in, const char *host)
     uint32_t count = 0;
     for (uint32_t i = 0; i < inv->n_groups; i++) {
         const struct inventory_group *g = inv->groups[i];
-        const struct inventory_group *part = health_is_volume(in, g) ? needs_host(in, g, host) : NULL;
- if (!part)
+        const struct inventory_group *part =
+            health_is_volume(in, g) ? needs_host(in, g, host) : NULL;
+        if (!part)
             continue;
         has_only_copy |= membership_count_copies(&part->membership) == 1;
         if (count++ < PROBLEM_VOLUMES_NAMED)
@@ -204,12 +207,12 @@ static bool catches_up(const struct health_input *in, const struct inventory_gro
     struct verdict v;
     verdict_take(in, g, &v);
     do {
- for (const struct copy *c = v.copy; c < v.copy + v.n_voters; c++)
-        if (c->disk && strcmp(c->disk->node.host, host) == 0 &&
-            (c->state == COPY_BEHIND || c->state == COPY_NEEDS_RESYNC ||
-             c->state == COPY_RESYNCING || c->state == COPY_STALLED))
-            return true;
-} while (verdict_next_part(in, &v));
+        for (const struct copy *c = v.copy; c < v.copy + v.n_voters; c++)
+            if (c->disk && strcmp(c->disk->node.host, host) == 0 &&
+                (c->state == COPY_BEHIND || c->state == COPY_NEEDS_RESYNC ||
+                 c->state == COPY_RESYNCING || c->state == COPY_STALLED))
+                return true;
+    } while (verdict_next_part(in, &v));
     return false;
 }
 

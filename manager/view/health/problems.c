@@ -47,11 +47,15 @@ static void add_volume(const struct problems *p, json_t *problem)
 /* Counts the affected parts of each volume that the problem names. */
 static void add_part(const struct problems *p, json_t *problem)
 {
-    if (!p->volume || p->n_parts <= 1 || json_number_or(problem, "volume_count", 0) > PROBLEM_VOLUMES_NAMED)
+    if (!p->volume || p->n_parts <= 1 ||
+        json_number_or(problem, "volume_count", 0) > PROBLEM_VOLUMES_NAMED)
         return;
     json_t *parts = json_object_get(problem, "parts"), *old = json_object_get(parts, p->volume);
     if (json_number_or(old, "last", -1) != p->part)
-        json_object_set_new(parts, p->volume, json_pack("{sI si si}", "count", (json_int_t)json_number_or(old, "count", 0) + 1, "total", (int)p->n_parts, "last", (int)p->part));
+        json_object_set_new(parts, p->volume,
+                            json_pack("{sI si si}", "count",
+                                      (json_int_t)json_number_or(old, "count", 0) + 1, "total",
+                                      (int)p->n_parts, "last", (int)p->part));
 }
 
 void problems_add(struct problems *p, enum health_level level, const char *code,
@@ -68,10 +72,11 @@ void problems_add(struct problems *p, enum health_level level, const char *code,
         va_start(ap, fmt);
         vsnprintf(message + used, sizeof message - (size_t)used, fmt, ap);
         va_end(ap);
-        problem = json_pack(
-            "{s:s, s:s, s:o, s:o, s:o, s:i, s:[], s:i, s:{}}", "level", health_level_name(level), "code",
-            code, "subject", json_lossy_string(subject), "message", json_lossy_string(message),
-            "advice", json_lossy_string(advice), "volume_count", 0, "volumes", "last_id", 0, "parts");
+        problem =
+            json_pack("{s:s, s:s, s:o, s:o, s:o, s:i, s:[], s:i, s:{}}", "level",
+                      health_level_name(level), "code", code, "subject", json_lossy_string(subject),
+                      "message", json_lossy_string(message), "advice", json_lossy_string(advice),
+                      "volume_count", 0, "volumes", "last_id", 0, "parts");
         json_object_set_new_nocheck(p->by_key, key, problem);
     } else if (level == HEALTH_ERROR) {
         json_string_set(json_object_get(problem, "level"), health_level_name(level));
@@ -99,7 +104,8 @@ void problems_add_bad_key(struct problems *p, const char *subject, const char *b
                      "its health is unknown, because its status has no valid '%s'", bad_key);
 }
 
-/* Ends the message with the affected volumes, as in " (volumes a, b in 3 of 32 parts, c, d, e and 7 more)". */
+/* Ends the message with the affected volumes, as in " (volumes a, b in 3 of 32 parts, c, d, e and 7
+ * more)". */
 static void name_volumes(json_t *problem)
 {
     char text[MESSAGE_BYTES + (PROBLEM_VOLUMES_NAMED + 2) * 2 * NAME_MAX_BYTES];
@@ -111,11 +117,13 @@ static void name_volumes(json_t *problem)
     size_t used = (size_t)snprintf(text, sizeof text, "%s (volume%s",
                                    json_text_or(problem, "message", ""), count > 1 ? "s" : "");
     json_array_foreach(json_object_get(problem, "volumes"), i, name) {
- json_t *parts = json_object_get(json_object_get(problem, "parts"), json_string_value(name));
+        json_t *parts = json_object_get(json_object_get(problem, "parts"), json_string_value(name));
         used += (size_t)snprintf(text + used, sizeof text - used, "%s %.63s", i ? "," : "",
                                  json_string_value(name));
         if (parts)
-            used += (size_t)snprintf(text + used, sizeof text - used, " in %d of %d parts", (int)json_number_or(parts, "count", 0), (int)json_number_or(parts, "total", 0));
+            used += (size_t)snprintf(text + used, sizeof text - used, " in %d of %d parts",
+                                     (int)json_number_or(parts, "count", 0),
+                                     (int)json_number_or(parts, "total", 0));
     }
     if (count > PROBLEM_VOLUMES_NAMED)
         used += (size_t)snprintf(text + used, sizeof text - used, " and %lld more",
@@ -132,7 +140,7 @@ json_t *problems_finish(struct problems *p)
     json_object_foreach(p->by_key, key, problem) {
         json_object_del(problem, "last_id");
         name_volumes(problem);
- json_object_del(problem, "parts");
+        json_object_del(problem, "parts");
         if (strcmp(json_text_or(problem, "level", ""), health_level_name(HEALTH_ERROR)) == 0)
             json_array_insert(array, n_errors++, problem);
         else

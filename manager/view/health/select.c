@@ -65,17 +65,18 @@ static void sort_matches(const struct health_input *in, const char *key, struct 
     qsort(all, n, sizeof *all, compare_matches);
 }
 
-static bool matches_verdict(const struct health_input *in, const struct volume_selection *s, struct verdict *v)
+static bool matches_verdict(const struct health_input *in, const struct volume_selection *s,
+                            struct verdict *v)
 {
     if (*s->health && strcmp(s->health, volume_health_name(v->level)) != 0)
- return false;
+        return false;
     bool resyncs = false, has_disk = false;
     do {
- for (const struct copy *c = v->copy; c < v->copy + v->n_copies; c++) {
-        resyncs |= c->state == COPY_RESYNCING || c->state == COPY_NEEDS_RESYNC;
-        has_disk |= strcmp(c->name, s->disk) == 0;
-    }
-} while (verdict_next_part(in, v));
+        for (const struct copy *c = v->copy; c < v->copy + v->n_copies; c++) {
+            resyncs |= c->state == COPY_RESYNCING || c->state == COPY_NEEDS_RESYNC;
+            has_disk |= strcmp(c->name, s->disk) == 0;
+        }
+    } while (verdict_next_part(in, v));
     return (resyncs || !s->resyncing) && (has_disk || !*s->disk);
 }
 
@@ -94,7 +95,8 @@ static bool matches_group(const struct health_input *in, const struct volume_sel
     return matches_verdict(in, s, &v);
 }
 
-static bool matches_missing(const struct health_input *in, const struct volume_selection *s, const struct health_missing *volume)
+static bool matches_missing(const struct health_input *in, const struct volume_selection *s,
+                            const struct health_missing *volume)
 {
     return strcasestr(volume->name, s->search) && !s->base && !s->trash &&
            matches_verdict(in, s, &(struct verdict){.level = HEALTH_ERROR});

@@ -53,14 +53,17 @@ struct space_user {
     uint64_t used_bytes, snapshot_bytes;
 };
 
-static struct space_user space_on(const struct inventory *inv, const struct inventory_group *root, const struct inventory_node *disk)
+static struct space_user space_on(const struct inventory *inv, const struct inventory_group *root,
+                                  const struct inventory_node *disk)
 {
     struct space_user sum = {0};
     const struct inventory_group *g;
     for (uint32_t i = 0; (g = inventory_next_part(inv, root, &i));)
         for (const struct inventory_member *m = g->members; m; m = m->next)
             if (m->disk == disk)
-                sum = (struct space_user){root->membership.label.name, sum.used_bytes + m->row.used_bytes, sum.snapshot_bytes + m->row.snapshot_bytes};
+                sum = (struct space_user){root->membership.label.name,
+                                          sum.used_bytes + m->row.used_bytes,
+                                          sum.snapshot_bytes + m->row.snapshot_bytes};
     return sum;
 }
 
@@ -82,8 +85,8 @@ static struct advice largest_users(const struct health_input *in, const struct i
     if (held.name)
         snapshots = advice_format(", and the snapshots of %s hold %s (see `qbd snapshot list`)",
                                   held.name, size_text(held.snapshot_bytes).s);
-    return advice_format("On %s, the largest volume is %s with %s%s. ", disk->node.name,
-                         data.name, size_text(data.used_bytes).s, snapshots.s);
+    return advice_format("On %s, the largest volume is %s with %s%s. ", disk->node.name, data.name,
+                         size_text(data.used_bytes).s, snapshots.s);
 }
 
 static void check_fill(const struct health_input *in, struct problems *p)

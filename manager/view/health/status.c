@@ -19,7 +19,8 @@ struct totals {
     const struct label *draft, *unconnected, *pending; /* One example of each. */
 };
 
-static void count_snapshots(const struct health_input *in, struct totals *t, const struct inventory_group *g)
+static void count_snapshots(const struct health_input *in, struct totals *t,
+                            const struct inventory_group *g)
 {
     const struct label *label = &g->membership.label;
     bool hidden = label->flags & LABEL_HIDDEN;
@@ -31,7 +32,8 @@ static void count_snapshots(const struct health_input *in, struct totals *t, con
     if (!label->unsettled_from || !in->snapshots_of || !in->snapshots_of(in->user, g->id, &table))
         return;
     for (unsigned i = 0; i < table_n_rows(table); i++) {
-        if (snapshot_has_data(&table->row[i]) && label_snapshot_is_pending(label, table->row[i].ref.at.slot)) {
+        if (snapshot_has_data(&table->row[i]) &&
+            label_snapshot_is_pending(label, table->row[i].ref.at.slot)) {
             t->n_pending++;
             t->pending = label;
         }
@@ -75,18 +77,19 @@ static void count_volume(const struct health_input *in, struct totals *t, struct
     t->size_bytes += size_bytes;
     t->provisioned_bytes += size_bytes * max_u64(membership_count_copies(m), m->label.n_replicas);
     do
- count_part(t, v);
- while (verdict_next_part(in, v));
+        count_part(t, v);
+    while (verdict_next_part(in, v));
 }
 
 /* No client waits for such a volume. Its clones report the problems that affect them. */
-static void count_trash(const struct inventory *inv, struct totals *t, const struct inventory_group *root)
+static void count_trash(const struct inventory *inv, struct totals *t,
+                        const struct inventory_group *root)
 {
- const struct inventory_group *g;
+    const struct inventory_group *g;
     t->n_trashed++;
- for (uint32_t i = 0; (g = inventory_next_part(inv, root, &i));)
-    for (const struct inventory_member *m = g->members; m; m = m->next)
-        t->trash_bytes += m->disk->up ? m->row.used_bytes + m->row.snapshot_bytes : 0;
+    for (uint32_t i = 0; (g = inventory_next_part(inv, root, &i));)
+        for (const struct inventory_member *m = g->members; m; m = m->next)
+            t->trash_bytes += m->disk->up ? m->row.used_bytes + m->row.snapshot_bytes : 0;
 }
 
 static void check_volumes(const struct health_input *in, struct problems *p, struct totals *t)
@@ -186,10 +189,14 @@ static void check_management(const struct health_input *in, struct problems *p)
                      "automatic healing is paused, because %s", health_guard_text(in->guard));
     for (uint32_t i = 0; i < in->n_unplaced; i++) {
         const struct inventory_group *g = inventory_find_group(in->inventory, in->unplaced[i].id);
-        const struct inventory_group *root = g ? inventory_find_group(in->inventory, label_volume(&g->membership.label, g->id)) : NULL;
-        if (!root || label_is_in_trash(&root->membership.label) || health_host_explains_obstacle(in, g))
+        const struct inventory_group *root =
+            g ? inventory_find_group(in->inventory, label_volume(&g->membership.label, g->id))
+              : NULL;
+        if (!root || label_is_in_trash(&root->membership.label) ||
+            health_host_explains_obstacle(in, g))
             continue;
-        problems_select(p, root->id, health_is_volume(in, root) ? root->membership.label.name : NULL);
+        problems_select(p, root->id,
+                        health_is_volume(in, root) ? root->membership.label.name : NULL);
         add_obstacle(in, in->unplaced[i].obstacle, p);
     }
     problems_select(p, 0, NULL);
@@ -354,7 +361,10 @@ static json_t *notes_json(json_t *status, const struct health_input *in, const s
                               t->n_rollbacks,
                               t->n_rollbacks == 1 ? "volume admits" : "volumes admit"));
     if (t->pending)
-        add_note(notes, "snapshots_pending", json_sprintf("snapshots that cannot be used until all parts of their volume have taken them: %" PRIu64 "; see `qbd snapshot list %s`", t->n_pending, t->pending->name));
+        add_note(notes, "snapshots_pending",
+                 json_sprintf("snapshots that cannot be used until all parts of their volume have "
+                              "taken them: %" PRIu64 "; see `qbd snapshot list %s`",
+                              t->n_pending, t->pending->name));
     if (t->draft)
         add_note(
             notes, "incomplete_restores",

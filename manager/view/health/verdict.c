@@ -9,8 +9,8 @@
 bool health_is_volume(const struct health_input *in, const struct inventory_group *g)
 {
     const struct label *label = &g->membership.label;
-    return label->state == LABEL_LIVE && !label_is_follower(label) && !(label->flags & LABEL_CATALOG) &&
-           !(in->is_hidden && in->is_hidden(in->user, g));
+    return label->state == LABEL_LIVE && !label_is_follower(label) &&
+           !(label->flags & LABEL_CATALOG) && !(in->is_hidden && in->is_hidden(in->user, g));
 }
 
 const char *copy_state_name(enum copy_state state)
@@ -193,7 +193,8 @@ bool verdict_next_part(const struct health_input *in, struct verdict *v)
 
 static void add_to_share(struct disk_share *s, const struct verdict *v, const struct copy *c)
 {
-    if (s->n_parts++ == 0 || c->state > s->copy.state || (c->state == s->copy.state && c->detail->n_problems > s->copy.detail->n_problems))
+    if (s->n_parts++ == 0 || c->state > s->copy.state ||
+        (c->state == s->copy.state && c->detail->n_problems > s->copy.detail->n_problems))
         s->copy = *c;
     s->votes |= c < v->copy + v->n_voters;
     if (!c->member)
@@ -208,7 +209,8 @@ static void add_to_share(struct disk_share *s, const struct verdict *v, const st
     s->resync_left_bytes += row->resync_left_bytes;
 }
 
-struct disk_share *verdict_shares(const struct health_input *in, const struct verdict *root, uint32_t *ret_n)
+struct disk_share *verdict_shares(const struct health_input *in, const struct verdict *root,
+                                  uint32_t *ret_n)
 {
     uint32_t n_parts = layout_count_groups(&root->group->membership.label), n = 0;
     struct disk_share *all = calloc_must(n_parts * ARRAY_LEN(root->copy), sizeof *all);

@@ -85,7 +85,8 @@ void verdict_take(const struct health_input *in, const struct inventory_group *g
 /* Replaces v with the verdict of the volume's next reported part. Returns false at the end. */
 bool verdict_next_part(const struct health_input *in, struct verdict *v);
 /* Returns the shares of the volume with this root's verdict. The caller frees the array. */
-struct disk_share *verdict_shares(const struct health_input *in, const struct verdict *root, uint32_t *ret_n);
+struct disk_share *verdict_shares(const struct health_input *in, const struct verdict *root,
+                                  uint32_t *ret_n);
 /* Adds the problems of one part's members. */
 void health_check_part(const struct health_input *in, struct verdict *v, struct problems *p);
 /* Returns how many more disks may fail without those of this host, and without impaired disks.

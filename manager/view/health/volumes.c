@@ -24,7 +24,8 @@ static struct advice advice_to_recover(const struct verdict *v)
     const struct label *label = &v->root->membership.label;
     struct advice from = advice_format("--from %s ", best->name);
     return advice_format("If their data cannot be restored, check what a recovery would lose: run "
-                         "`qbd recover %s--volume %s`.", layout_count_groups(label) == 1 ? from.s : "", label->name);
+                         "`qbd recover %s--volume %s`.",
+                         layout_count_groups(label) == 1 ? from.s : "", label->name);
 }
 
 /* Counts the voters that do not answer this inventory, but that a front end can use. A daemon that
@@ -197,8 +198,10 @@ static void check_failed_reads(const struct verdict *v, struct problems *p)
                 p, HEALTH_ERROR, "data_unreadable", "",
                 "Start all disks and run `qbd scrub --now`, which lists all such blocks. Overwrite "
                 "them with data from a backup, or delete the snapshot that has them.",
-                "no replica can read the block at byte %" PRIu64 " of %s%s%s", volume_offset(v, read->offset), v->root->membership.label.name, *read->snapshot ? "@" : "", read->snapshot);
- p->volume_level = level == HEALTH_ERROR ? level : HEALTH_WARNING;
+                "no replica can read the block at byte %" PRIu64 " of %s%s%s",
+                volume_offset(v, read->offset), v->root->membership.label.name,
+                *read->snapshot ? "@" : "", read->snapshot);
+            p->volume_level = level == HEALTH_ERROR ? level : HEALTH_WARNING;
             return;
         }
     }
@@ -209,7 +212,8 @@ void health_check_part(const struct health_input *in, struct verdict *v, struct 
     check_majority(in, v, p);
     for (unsigned i = 0; i < v->n_copies; i++)
         check_copy(in, v, &v->copy[i], i < v->n_voters, p);
-    if (!is_catalog(v) && membership_count_copies(&v->group->membership) < v->root->membership.label.n_replicas)
+    if (!is_catalog(v) &&
+        membership_count_copies(&v->group->membership) < v->root->membership.label.n_replicas)
         problems_add(p, HEALTH_WARNING, "too_few_replicas", "",
                      "The manager adds replicas if enough hosts have a disk with room.",
                      "there are fewer replicas than wanted");
@@ -218,9 +222,11 @@ void health_check_part(const struct health_input *in, struct verdict *v, struct 
 
 void health_add_missing(struct problems *p)
 {
-    problems_add(p, HEALTH_ERROR, "volume_missing", "",
-            "Bring back its disks. If they are lost, run `qbd volume delete --force NAME`. If only some parts are lost, `qbd recover --volume NAME --zero-lost` keeps the others.",
-            "no disk that answers has a replica");
+    problems_add(
+        p, HEALTH_ERROR, "volume_missing", "",
+        "Bring back its disks. If they are lost, run `qbd volume delete --force NAME`. If only "
+        "some parts are lost, `qbd recover --volume NAME --zero-lost` keeps the others.",
+        "no disk that answers has a replica");
 }
 
 /* W17: a volume is as weak as the weakest part that its root lists. */
@@ -242,7 +248,8 @@ static void weigh_part(struct verdict *volume, const struct verdict *part)
 }
 
 /* Returns the flags of the members whose details are missing. */
-static uint32_t check_parts(const struct health_input *in, struct verdict *volume, struct problems *p)
+static uint32_t check_parts(const struct health_input *in, struct verdict *volume,
+                            struct problems *p)
 {
     const struct label *label = &volume->root->membership.label;
     struct verdict part = *volume;
@@ -258,7 +265,9 @@ static uint32_t check_parts(const struct health_input *in, struct verdict *volum
             has_more = verdict_next_part(in, &part);
         } else {
             health_add_missing(p);
-            weigh_part(volume, &(struct verdict){.n_voters = label->n_replicas, .may_fail = failures_tolerated(label->n_replicas, 0)});
+            weigh_part(volume,
+                       &(struct verdict){.n_voters = label->n_replicas,
+                                         .may_fail = failures_tolerated(label->n_replicas, 0)});
         }
     }
     p->n_parts = 0;

@@ -143,7 +143,7 @@ static void choose_membership(struct inventory *inv, struct inventory_group *g)
         if (knows_better(&m->row, best))
             best = &m->row;
     bool renamed = strcmp(best->membership.label.name, g->membership.label.name) != 0 ||
- best->membership.label.root != g->membership.label.root;
+                   best->membership.label.root != g->membership.label.root;
     if (renamed)
         unlink_name(inv, g);
     g->membership = best->membership;

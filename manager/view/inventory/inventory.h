@@ -141,7 +141,9 @@ struct inventory_group *inventory_find_name(const struct inventory *inv, const c
                                             const struct inventory_group *after);
 /* Iterates over the reported groups that a root lists, itself first. Start with *cursor = 0. The
  * result has the index *cursor - 1. `root` may be NULL. */
-const struct inventory_group *inventory_next_part(const struct inventory *inv, const struct inventory_group *root, uint32_t *cursor);
+const struct inventory_group *inventory_next_part(const struct inventory *inv,
+                                                  const struct inventory_group *root,
+                                                  uint32_t *cursor);
 struct inventory_member *inventory_find_member(const struct inventory_group *g,
                                                const struct uuid *identity);
 /* Returns the catalog with the highest generation. It visits only the groups named ".catalog". */
@@ -184,7 +186,8 @@ struct inventory_space {
 };
 struct inventory_space inventory_space(const struct inventory_group *g);
 /* Returns the sums over the groups that the root lists, and the root's number of snapshots. */
-struct inventory_space inventory_volume_space(const struct inventory *inv, const struct inventory_group *root);
+struct inventory_space inventory_volume_space(const struct inventory *inv,
+                                              const struct inventory_group *root);
 /* Returns the sum of both sizes, which is what a new member has to copy. */
 uint64_t inventory_stored_bytes(const struct inventory_group *g);
 

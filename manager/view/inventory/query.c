@@ -55,7 +55,9 @@ struct inventory_member *inventory_find_member(const struct inventory_group *g,
     return found;
 }
 
-const struct inventory_group *inventory_next_part(const struct inventory *inv, const struct inventory_group *root, uint32_t *cursor)
+const struct inventory_group *inventory_next_part(const struct inventory *inv,
+                                                  const struct inventory_group *root,
+                                                  uint32_t *cursor)
 {
     if (!root || *cursor >= layout_count_groups(&root->membership.label))
         return NULL;
@@ -172,7 +174,8 @@ struct inventory_space inventory_space(const struct inventory_group *g)
     return (struct inventory_space){best->used_bytes, best->snapshot_bytes, best->n_snapshots};
 }
 
-struct inventory_space inventory_volume_space(const struct inventory *inv, const struct inventory_group *root)
+struct inventory_space inventory_volume_space(const struct inventory *inv,
+                                              const struct inventory_group *root)
 {
     struct inventory_space sum = inventory_space(root);
     const struct inventory_group *g;

@@ -97,15 +97,17 @@ static json_t *scrub_of(const struct inventory_member *m)
 /* The successor of a lost disk may have its name. The series then describe the successor. */
 static bool is_superseded(const struct disk_share *s, const struct disk_share *end)
 {
-    for (const struct disk_share *later = s + 1; !inventory_member_works(s->copy.member) && later < end; later++)
+    for (const struct disk_share *later = s + 1;
+         !inventory_member_works(s->copy.member) && later < end; later++)
         if (strcmp(later->copy.name, s->copy.name) == 0)
             return true;
     return false;
 }
 
-static void put_share(struct page *p, const struct metric_labels *volume, const struct disk_share *s)
+static void put_share(struct page *p, const struct metric_labels *volume,
+                      const struct disk_share *s)
 {
- const struct copy *c = &s->copy;
+    const struct copy *c = &s->copy;
     struct metric_labels labels = metrics_label(volume, "replica", c->name);
     char state[32];
     snprintf(state, sizeof state, "%s", copy_state_name(c->state));
@@ -118,8 +120,7 @@ static void put_share(struct page *p, const struct metric_labels *volume, const 
     json_t *detail = m->detail ? m->detail->json : NULL;
     json_t *resync = json_object_get(detail, "resync");
     if (inventory_member_works(m))
-        put(p, METRIC_REPLICA_BEHIND_SLOTS, &labels,
-            (double)s->behind);
+        put(p, METRIC_REPLICA_BEHIND_SLOTS, &labels, (double)s->behind);
     put(p, METRIC_REPLICA_RESYNC_ACTIVE, &labels, !(m->row.flags & MEMBER_COMPLETE));
     if (resync)
         put(p, METRIC_REPLICA_RESYNC_REFUSED, &labels, json_object_get(resync, "refused") != NULL);
@@ -133,8 +134,8 @@ static void put_volume(struct page *p, const struct inventory_group *g)
     struct metric_labels labels = metrics_label(&p->cluster, "volume", g->membership.label.name);
     struct verdict v;
     struct problems scratch = {0};
- health_check_volume(p->in, g, &scratch, &v);
- json_decref(problems_finish(&scratch));
+    health_check_volume(p->in, g, &scratch, &v);
+    json_decref(problems_finish(&scratch));
     json_t *described = health_volume(p->in, g, true);
     put(p, METRIC_VOLUME_HEALTH, &labels, v.level);
     put_table(p, METRICS_VOLUME, &labels, described);
