@@ -10,7 +10,7 @@ add_executable(qbd-sim main.c
   campaign.c cluster.c compare.c memory.c peek.c run.c shrink.c stats.c trace.c
   checks/audit.c checks/checks.c checks/disk.c checks/frontend.c checks/groups.c checks/history.c
   checks/image.c checks/members.c checks/memory.c checks/messages.c checks/model.c checks/reads.c
-  checks/resync.c checks/slots.c checks/status.c checks/views.c checks/wal.c
+  checks/resync.c checks/slots.c checks/status.c checks/views.c checks/wal.c checks/wide.c
   faults/alter.c faults/atlas.c faults/disk.c faults/faults.c faults/full.c faults/guests.c
   faults/lost.c faults/net.c faults/restore.c faults/scenario.c faults/scene.c faults/storage.c
   faults/storm.c

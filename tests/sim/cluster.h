@@ -41,6 +41,7 @@ struct cluster_sizes {
     uint64_t retain_bytes, inflight_bytes;                       /* of front ends */
     uint64_t scrub_bytes_per_s, scrub_interval_ns;               /* 0: replicas do not scrub */
     uint64_t resync_ceiling_bytes_per_s;                         /* 0: the daemon's own */
+    uint64_t follower_idle_ns;                                   /* 0: the daemon's own */
     uint32_t lease_ms;                                           /* 0: drawn */
     bool threads; /* Front ends and replicas have two reactors. */
     bool managed;
@@ -133,7 +134,8 @@ struct cluster {
     } focus;
     struct membership members; /* as the chosen log has it: the checkers keep it */
     struct membership founders;
-    uint64_t said_done; /* The slot of the membership after the last finished move. */
+    uint64_t said_done;          /* The slot of the membership after the last finished move. */
+    const struct models *models; /* The checkers keep them. */
     uint32_t n_sessions;
     struct cluster_sizes sizes;
     struct meta_geometry geometry;
@@ -150,6 +152,7 @@ struct cluster {
     uint64_t fail_after_ns;  /* without a majority requests fail after this; 0: they wait */
     struct frontend *forced; /* Only this front end may run until forced_until_ns. */
     uint64_t forced_until_ns;
+    uint64_t false_leases_until_ns; /* A front end whose clock had stopped may rely on them. */
     /* called when a session of this number begins to serve, ended (fenced, stopped or dead), when a
      * front end that was told to stop has */
     void (*on_session)(void *user, uint32_t session, const struct ballot *ballot);

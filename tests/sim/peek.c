@@ -5,6 +5,7 @@
 #include "manager/control/rules.h"
 #include "nbdserver/volume/volume_internal.h"
 #include "replica/group/group.h"
+#include "tests/sim/checks/model.h"
 
 struct replica *peek_replica(const struct sim_shard *shard)
 {
@@ -40,6 +41,8 @@ bool peek_has_quarantined(const struct machine *n)
 
 struct volume *peek_volume(const struct frontend *f, uint64_t group)
 {
+    const struct model *m = f->cluster->models ? models_find(f->cluster->models, group) : NULL;
+    group = m ? label_volume(&m->membership.label, group) : group;
     if (f->service)
         return group == SIM_GROUP && f->volume
                    ? f->volume
@@ -51,7 +54,14 @@ struct volume *peek_volume(const struct frontend *f, uint64_t group)
 const struct proposer *peek_proposer(const struct frontend *f, uint64_t group)
 {
     const struct volume *v = peek_volume(f, group);
-    return v ? v->root->proposer : NULL;
+    if (!v || v->root->id == group)
+        return v ? v->root->proposer : NULL;
+    list_for_each(l, &v->followers.open) {
+        const struct group_session *g = container_of(l, struct follower, open_link)->session;
+        if (g->id == group && session_has_begun(g))
+            return g->proposer;
+    }
+    return NULL;
 }
 
 bool peek_is_assigning_slots(const struct frontend *f, uint64_t group)

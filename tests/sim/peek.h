@@ -12,6 +12,7 @@ struct replica *peek_replica(const struct sim_shard *shard);
 struct store *peek_store(const struct sim_shard *shard);
 struct replica_group *peek_member(const struct machine *n, uint64_t group);
 const struct acceptor *peek_acceptor(const struct machine *n, uint64_t group);
+/* The group may be any group of the volume. */
 struct volume *peek_volume(const struct frontend *f, uint64_t group);
 const struct proposer *peek_proposer(const struct frontend *f, uint64_t group);
 /* The replica must be ready. */

@@ -172,9 +172,8 @@ static void audit_absent_chunks(struct audit *a, const struct group_page *g,
                                 const struct ck_view *v)
 {
     const struct model *m = v->group->model;
-    const struct models *all = m->all;
-    for (uint64_t block = all->first_block; block < all->end_block; block++) {
-        if (bit_get(v->audited_chunks, block / CHUNK_BLOCKS - all->first_block / CHUNK_BLOCKS))
+    for (uint64_t block = m->first_block; block < m->end_block; block++) {
+        if (bit_get(v->audited_chunks, block / CHUNK_BLOCKS - m->first_block / CHUNK_BLOCKS))
             block += CHUNK_BLOCKS - 1 - block % CHUNK_BLOCKS;
         else if (model_lowest_birth(m, block, g->applied.slot) != 0)
             AUDIT_FAIL(a, "block %llu of %s is set at slot %llu, and the map lacks its chunk",
@@ -186,9 +185,9 @@ static void audit_absent_chunks(struct audit *a, const struct group_page *g,
 
 static void note_chunks(struct audit *a, const struct region_row *row)
 {
-    const struct models *all = a->model->all;
-    uint64_t first = all->first_block / CHUNK_BLOCKS;
-    for (uint64_t chunk = first; chunk * CHUNK_BLOCKS < all->end_block; chunk++) {
+    const struct model *m = a->model;
+    uint64_t first = m->first_block / CHUNK_BLOCKS;
+    for (uint64_t chunk = first; chunk * CHUNK_BLOCKS < m->end_block; chunk++) {
         unsigned i = chunk % REGION_CHUNKS;
         assert(chunk - first < REGION_CHUNKS);
         if (chunk / REGION_CHUNKS == row->region &&

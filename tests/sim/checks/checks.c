@@ -177,7 +177,9 @@ void checks_answered(struct checks *ck, const struct export_request *q, uint64_t
             whole && write ? whole_block(q, block * BLOCK_SIZE - q->offset) : NULL;
         bool known = data || (whole && !write);
         uint32_t crc = data ? crc32c(data, BLOCK_SIZE) : CRC32C_ZERO_BLOCK;
-        const struct model_block *b = model_block(ck->first->model, block);
+        uint64_t own = block;
+        const struct model *m = model_locate(ck->first->model, &own);
+        const struct model_block *b = model_block(m, own);
         bool found = false;
         for (uint32_t i = b->n; i-- > 0 && b->version[i].chosen_ns >= began_ns && !found;)
             found = !known || b->version[i].crc == crc;
@@ -213,6 +215,7 @@ struct checks *checks_new(struct cluster *c)
     ck->models = (struct models){.cluster = c,
                                  .first_block = c->sizes.unused_bytes / BLOCK_SIZE,
                                  .end_block = c->sizes.volume_bytes / BLOCK_SIZE};
+    c->models = &ck->models;
     sim_bury(ck);
     if (!c->sizes.managed)
         ck->first = ck_note_volume(ck, SIM_GROUP, &c->members, c->members.size_blocks);

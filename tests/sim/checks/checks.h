@@ -29,6 +29,8 @@
  * - No scrub finds that replicas differ at equal slots, because nothing makes them differ under
  *   good checksums.
  * - No replica reports that committed logs contradict each other.
+ * - The followers of a volume have its holders in the root's order, and repeat only what the root
+ *   has chosen. Each snapshot is one cut through all groups.
  * - Memory stays within its stated bounds.
  *
  * The checkers do not change a run, except that they add the moments at which memory is sampled.

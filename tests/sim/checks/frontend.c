@@ -144,7 +144,7 @@ static void on_read(struct ck_group *grp, struct ck_view *to, const char *host, 
             "not chosen below it",
             host, LLU(r->watermark), LLU(b.round), LLU(own->session_slot));
     if (ballot_compare(&grp->serving, &b) > 0 && !uuid_equal(&grp->serving.proposer, &b.proposer) &&
-        sim_now(grp->cluster->world) >= grp->forced_until_ns)
+        ck_leases_hold(grp))
         GROUP_FAIL(grp,
                    "leases: %s reads under ballot %llu, and a session of ballot %llu has begun",
                    host, LLU(b.round), LLU(grp->serving.round));
@@ -153,6 +153,7 @@ static void on_read(struct ck_group *grp, struct ck_view *to, const char *host, 
 void ck_from_frontend(struct ck_group *grp, struct ck_view *to, const char *host, uint32_t conn,
                       const struct wire_header *h, const uint8_t *body)
 {
+    ck_wide_sent(grp, frontend_at(grp, host), h, body);
     switch (h->type) {
     case MSG_ACCEPT:
         on_accept(grp, host, h, body);

@@ -60,6 +60,11 @@ struct ck_ballot {
     uint64_t first, n_sent, cap_sent;
     uint64_t *sent;
     uint64_t next_at_open; /* The proposer's next slot when it last opened a stream. */
+    /* The remaining fields are for a follower (wide.c). */
+    uint64_t root_session; /* The slot at which its holder has taken over the root, or 0. */
+    /* The proposer's next slot at the root's last snapshot or rollback, and its last new token. */
+    uint64_t next_at_cut, next_at_token;
+    bool has_read_since_token;
 };
 
 enum ck_known { CK_UNKNOWN, CK_KNOWN };
@@ -218,6 +223,8 @@ struct ck_group {
     uint64_t forced_until_ns;
     struct ck_open *open;
     uint32_t n_open, cap_open;
+    /* For a follower: the newest holder in its log, and the epoch of the root's last cut. */
+    uint64_t root_session, cut_epoch;
 };
 
 struct checks {
@@ -255,6 +262,13 @@ static inline bool ck_is_gone(const struct ck_view *v)
 static inline bool ck_is_followed(const struct ck_view *v)
 {
     return v && !v->group->forked && !(v->group->is_private && v->disk->damaged);
+}
+
+/* A forced takeover and a stopped clock both break the promise of a lease. */
+static inline bool ck_leases_hold(const struct ck_group *grp)
+{
+    return sim_now(grp->cluster->world) >=
+           max_u64(grp->forced_until_ns, grp->cluster->false_leases_until_ns);
 }
 
 /* ---- checks.c ---- */
@@ -375,6 +389,14 @@ void ck_answers_read(struct ck_view *v, uint32_t conn, const struct wire_header 
 /* `to` is the receiving member, or NULL. */
 void ck_from_frontend(struct ck_group *grp, struct ck_view *to, const char *host, uint32_t conn,
                       const struct wire_header *h, const uint8_t *body);
+
+/* ---- wide.c ---- */
+/* `f` is the sender, or NULL if that is no front end. */
+void ck_wide_sent(struct ck_group *grp, const struct frontend *f, const struct wire_header *h,
+                  const uint8_t *body);
+/* The model has applied an entry, which ballot b has proposed first. */
+void ck_wide_chosen(struct ck_group *grp, const struct ck_ballot *b, const struct entry_format *f);
+void ck_wide_sample(const struct ck_group *grp, const struct frontend *f);
 
 /* ---- audit.c ---- */
 /* Checks a durable root and notes what it uses each place for. It reads a sample of the data, or

@@ -142,17 +142,20 @@ void ck_range_chosen(struct ck_group *grp, const struct entry_format *f)
 /* S4: what comes back one day is zero. */
 static void check_beyond(struct ck_group *grp, uint64_t slot)
 {
-    uint32_t crc;
+    const struct models *all = grp->model->all;
     uint64_t size = size_blocks(grp, ck_members(grp));
-    for (uint64_t b = max_u64(size, grp->model->all->first_block); b < grp->model->all->end_block;
-         b++)
-        if (ck_block_at(grp, b, slot, &crc) == CK_KNOWN && crc != CRC32C_ZERO_BLOCK) {
+    if (all->stale || grp->model->index > 0)
+        return;
+    for (uint64_t b = max_u64(size, all->first_block); b < all->end_block; b++) {
+        const struct model_version *v = model_version_by(grp->model, b, all->tick);
+        if (v && v->crc != CRC32C_ZERO_BLOCK) {
             GROUP_FAIL(grp,
                        "size: the volume ends before block %llu from slot %llu on, and something "
                        "stands there",
                        LLU(b), LLU(slot));
             return;
         }
+    }
 }
 
 void ck_member_chosen(struct ck_group *grp, uint64_t slot, const uint8_t *data, uint32_t bytes,

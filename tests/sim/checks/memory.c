@@ -177,6 +177,7 @@ static void sample_frontend(struct checks *ck, const struct frontend *f)
             CK_FAIL(ck, "%s: its ring of %u slots holds %llu", f->host, p->params.ring_slots,
                     LLU(p->next - p->floor));
         proposer_check(p);
+        ck_wide_sample(grp, f);
     }
 }
 
@@ -261,7 +262,7 @@ static void sample_lease(struct ck_group *grp, const struct frontend *f)
 
 void ck_sample_leases(struct ck_group *grp)
 {
-    if (grp->forked || sim_now(grp->cluster->world) < grp->forced_until_ns)
+    if (grp->forked || !ck_leases_hold(grp))
         return;
     for (unsigned i = 0; i < grp->cluster->n_frontends; i++)
         if (grp->cluster->frontend[i].reactor)

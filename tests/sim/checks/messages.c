@@ -19,7 +19,7 @@ static void session_begins(struct ck_group *grp, struct ck_ballot *b)
     b->session_chosen = true;
     if (ballot_compare(&b->b, &grp->serving) > 0)
         grp->serving = b->b;
-    if (sim_now(c->world) < grp->forced_until_ns)
+    if (!ck_leases_hold(grp))
         return;
     for (unsigned i = 0; i < c->n_frontends; i++) {
         const struct frontend *f = &c->frontend[i];

@@ -16,12 +16,23 @@
 struct model *models_add(struct models *all, uint64_t group, const struct membership *first,
                          struct model_snapshot *base)
 {
-    assert(all->n < MODELS_MAX);
-    struct model *m = all->volume[all->n++] = calloc_must(1, sizeof *m);
+    struct model *m = calloc_must(1, sizeof *m);
+    if (label_is_follower(&first->label)) {
+        m->next_follower = all->followers;
+        all->followers = m;
+    } else {
+        assert(all->n < MODELS_MAX);
+        all->volume[all->n++] = m;
+    }
     m->all = all;
     m->group = group;
     m->membership = *first;
-    m->block = calloc_must(all->end_block - all->first_block + 1, sizeof *m->block);
+    m->layout = layout_of(group, &first->label);
+    m->index = layout_index(&m->layout, group);
+    struct layout_row row = layout_row_of(&m->layout, m->index);
+    m->first_block = row_blocks_before(&row, m->index, all->first_block);
+    m->end_block = row_blocks_before(&row, m->index, all->end_block);
+    m->block = calloc_must(m->end_block - m->first_block + 1, sizeof *m->block);
     m->base = base;
     m->pinned_at = m->unpinned_at = MODEL_NOT_YET;
     return m;
@@ -32,7 +43,16 @@ struct model *models_find(const struct models *all, uint64_t group)
     for (unsigned i = 0; i < all->n; i++)
         if (all->volume[i]->group == group)
             return all->volume[i];
-    return NULL;
+    struct model *m = all->followers;
+    while (m && m->group != group)
+        m = m->next_follower;
+    return m;
+}
+
+bool model_is_deleted(const struct model *m)
+{
+    const struct model *root = models_find(m->all, label_volume(&m->membership.label, m->group));
+    return root && root->membership.label.state == LABEL_DELETED;
 }
 
 /* ---- blocks ---- */
@@ -40,7 +60,7 @@ struct model *models_find(const struct models *all, uint64_t group)
 struct model_block *model_block(const struct model *m, uint64_t block)
 {
     if (model_in_range(m, block))
-        return &m->block[block - m->all->first_block];
+        return &m->block[block - m->first_block];
     for (struct model_chunk *c = m->chunks; c; c = c->next)
         if (block - c->first_block < CHUNK_BLOCKS)
             return &c->block[block - c->first_block];
@@ -76,28 +96,16 @@ uint32_t model_own_crc(const struct model *m, uint64_t block, uint64_t slot)
     return v ? v->crc : CRC32C_ZERO_BLOCK;
 }
 
-uint32_t model_crc(const struct model *m, uint64_t block, uint64_t slot)
-{
-    const struct model_version *v = model_version_at(m, block, slot);
-    if (!v && m->base && block < m->base->size_blocks)
-        return model_crc(m->base->volume, block, m->base->slot);
-    return v ? v->crc : CRC32C_ZERO_BLOCK;
-}
-
-bool model_had_crc(const struct model *m, uint64_t block, uint64_t first, uint64_t last,
-                   uint32_t crc)
-{
-    const struct model_block *b = model_block(m, block);
-    for (uint32_t i = count_versions(b, last); i > 0 && b->version[i - 1].slot > first; i--)
-        if (b->version[i - 1].crc == crc)
-            return true;
-    return model_crc(m, block, first) == crc;
-}
-
 uint64_t model_lowest_birth(const struct model *m, uint64_t block, uint64_t slot)
 {
     const struct model_version *v = model_version_at(m, block, slot);
     return v ? v->lowest_birth : 0;
+}
+
+uint64_t model_volume_block(const struct model *m, uint64_t block)
+{
+    struct layout_row row = layout_row_of(&m->layout, m->index);
+    return row_volume_block(&row, m->index, block);
 }
 
 static void add_version(struct model *m, uint64_t block, struct model_version v)
@@ -119,14 +127,16 @@ static void add_version(struct model *m, uint64_t block, struct model_version v)
         assert(b->version);
     }
     b->version[b->n++] = v;
-    if (m->on_version)
-        m->on_version(m->all->cluster->user, block, v.crc);
+    const struct model *root = m->index ? models_find(m->all, m->membership.label.root) : m;
+    if (root && root->on_version)
+        root->on_version(m->all->cluster->user, model_volume_block(m, block), v.crc);
 }
 
 static void apply_range(struct model *m, const struct entry_format *f, const uint8_t *crcs)
 {
     const struct models *all = m->all;
     struct model_version v = {.slot = f->slot,
+                              .tick = all->tick,
                               .chosen_ns = sim_now(all->cluster->world),
                               .crc = CRC32C_ZERO_BLOCK,
                               .has_data = f->kind == ENTRY_WRITE};
@@ -142,13 +152,66 @@ static void apply_range(struct model *m, const struct entry_format *f, const uin
         return;
     }
     /* A trim may cover gigabytes, so only the blocks that can hold data get a version. */
-    for (uint64_t block = max_u64(f->block, all->first_block);
-         block < f->block + f->nblocks && block < all->end_block; block++)
+    for (uint64_t block = max_u64(f->block, m->first_block);
+         block < f->block + f->nblocks && block < m->end_block; block++)
         add_version(m, block, v);
     for (const struct model_chunk *c = m->chunks; c; c = c->next)
         for (unsigned i = 0; i < CHUNK_BLOCKS; i++)
             if (c->block[i].n > 0 && c->first_block + i - f->block < f->nblocks)
                 add_version(m, c->first_block + i, v);
+}
+
+/* ---- volumes ---- */
+
+struct model *model_locate(const struct model *root, uint64_t *block)
+{
+    if (*block >= root->layout.n_blocks)
+        return NULL;
+    struct group_range to = layout_map(&root->layout, (struct block_range){*block, 1});
+    *block = to.block;
+    return models_find(root->all, layout_group(&root->layout, to.index));
+}
+
+const struct model_version *model_version_by(const struct model *root, uint64_t block,
+                                             uint64_t tick)
+{
+    const struct model *m = model_locate(root, &block);
+    const struct model_block *b = m ? model_block(m, block) : NULL;
+    for (uint32_t i = b ? b->n : 0; i-- > 0;)
+        if (b->version[i].tick <= tick)
+            return &b->version[i];
+    return NULL;
+}
+
+uint32_t model_crc(const struct model *root, uint64_t block, uint64_t tick)
+{
+    const struct model_version *v = model_version_by(root, block, tick);
+    if (!v && root->base && block < root->base->size_blocks)
+        return model_snapshot_crc(root->base, block);
+    return v ? v->crc : CRC32C_ZERO_BLOCK;
+}
+
+bool model_had_crc(const struct model *root, uint64_t block, uint64_t first, uint64_t last,
+                   uint32_t crc)
+{
+    for (const struct model_version *v;
+         (v = model_version_by(root, block, last)) && v->tick > first; last = v->tick - 1)
+        if (v->crc == crc)
+            return true;
+    return model_crc(root, block, first) == crc;
+}
+
+const struct model_snapshot *model_snapshot_for(const struct model_snapshot *s, uint64_t block)
+{
+    static const struct model_snapshot none;
+    struct model *m = model_locate(s->volume, &block);
+    const struct model_snapshot *own = m == s->volume ? s : m ? model_find_id(m, &s->id) : NULL;
+    return own ? own : &none;
+}
+
+uint32_t model_snapshot_crc(const struct model_snapshot *s, uint64_t block)
+{
+    return model_crc(s->volume, block, model_snapshot_for(s, block)->tick);
 }
 
 /* ---- the table ---- */
@@ -236,6 +299,8 @@ static void take_snapshot(struct model *m, const struct table_change *c)
     *s = (struct model_snapshot){.volume = m,
                                  .id = c->id,
                                  .slot = m->chosen,
+                                 .tick = m->all->tick,
+                                 .n_groups = m->layout.n_groups,
                                  .e = m->chosen_e,
                                  .size_blocks = m->membership.size_blocks,
                                  .unnamed_at = MODEL_NOT_YET,
@@ -297,6 +362,8 @@ static void change_table(struct model *m, const struct table_change *c)
         MODEL_FAIL(m, "change %u of the table names a snapshot that does not exist", c->verb);
     else if (c->verb != TABLE_PIN)
         delete_snapshot(m, s, c->verb);
+    else if (!s->is_settled)
+        MODEL_FAIL(m, "W11: the pending snapshot %s is pinned", s->name);
     else if (clone->unpinned_at != MODEL_NOT_YET)
         MODEL_FAIL(m, "a delayed command pins a snapshot for %s", clone->membership.label.name);
     else
@@ -309,10 +376,10 @@ static void begin_rollback(struct model *m)
 {
     uint64_t to = m->membership.label.rollback_to;
     m->n_rollbacks++;
-    m->rollback_slot = m->chosen;
+    m->rollback_tick = m->all->tick;
     m->rollback_to = model_view_within(m, to, to + 1, m->chosen);
-    if (!m->rollback_to)
-        MODEL_FAIL(m, "N7: a rollback begins to slot %llu, which has no snapshot",
+    if (!m->rollback_to || !m->rollback_to->is_settled)
+        MODEL_FAIL(m, "N7: a rollback begins to slot %llu, which has no settled snapshot",
                    (unsigned long long)to);
 }
 
@@ -322,7 +389,7 @@ static void end_rollback(struct model *m)
     enum rollback_state outcome = m->membership.label.rollback_state;
     bool done = outcome == ROLLBACK_DONE;
     m->n_rollbacks++;
-    m->rollback_slot = m->chosen;
+    m->rollback_tick = m->all->tick;
     MARK_IF(done, "model: a rollback is finished");
     MARK_IF(outcome == ROLLBACK_PARTIAL, "model: a rollback is canceled during its copy");
     MARK_IF(outcome == ROLLBACK_CANCELED, "model: a rollback is canceled during its check");
@@ -331,12 +398,16 @@ static void end_rollback(struct model *m)
         MODEL_FAIL(m, "the rollback ends in state %u, or with too small a volume", outcome);
     if (outcome == ROLLBACK_PARTIAL)
         return;
-    uint64_t slot = done ? m->rollback_to->slot : m->locked_slot;
-    for (uint64_t block = m->all->first_block; block < m->all->end_block; block++)
+    /* A follower may still choose earlier writes. wide.c checks that it gets no others. */
+    for (uint64_t block = m->first_block; !done && block < m->end_block; block++)
+        if (model_version_at(m, block, m->chosen) != model_version_at(m, block, m->locked_slot))
+            MODEL_FAIL(m, "the rollback ends, and block %llu differs from its old contents",
+                       (unsigned long long)block);
+    for (uint64_t block = m->all->first_block; done && block < m->all->end_block; block++)
         if (block < m->membership.size_blocks &&
-            model_crc(m, block, m->chosen) != model_crc(m, block, slot))
+            model_crc(m, block, m->all->tick) != model_snapshot_crc(m->rollback_to, block))
             MODEL_FAIL(m, "the rollback ends, and block %llu differs from %s",
-                       (unsigned long long)block, done ? m->rollback_to->name : "its old contents");
+                       (unsigned long long)block, m->rollback_to->name);
 }
 
 static void drop_base(struct model *m)
@@ -345,7 +416,8 @@ static void drop_base(struct model *m)
     if (model_view_within(m, 0, MODEL_NOT_YET, m->chosen))
         MODEL_FAIL(m, "%s", "the base is given up, and a snapshot needs it");
     for (uint64_t block = m->all->first_block; block < m->all->end_block; block++)
-        if (model_crc(m, block, m->chosen) != model_own_crc(m, block, m->chosen))
+        if (!model_version_by(m, block, m->all->tick) &&
+            model_crc(m, block, m->all->tick) != CRC32C_ZERO_BLOCK)
             MODEL_FAIL(m, "the base is given up, and only it has block %llu",
                        (unsigned long long)block);
 }
@@ -372,10 +444,17 @@ static void apply_member(struct model *m, const uint8_t *tail)
     memcpy(&m->membership, tail, sizeof m->membership);
     memcpy(&change, tail + sizeof m->membership, sizeof change);
     m->membership.size_blocks = membership_size(&m->membership, was.size_blocks);
+    m->layout = layout_of(m->group, b);
+    if (!membership_same_voters(&was, &m->membership) || was.n_learners != m->membership.n_learners)
+        m->moved_at = m->chosen;
     if (b->table_version != a->table_version + (change.verb != TABLE_KEEP))
         MODEL_FAIL(m, "the table's version goes from %u to %u", a->table_version, b->table_version);
     if (change.verb != TABLE_KEEP)
         change_table(m, &change);
+    if (m->index > 0)
+        return;
+    for (unsigned i = 0; i < m->n_snapshots && b->unsettled_from == 0; i++)
+        m->snapshot[i].is_settled = true;
     if (a->job != LABEL_JOB_ROLLBACK)
         m->locked_slot = m->chosen;
     if (b->job == LABEL_JOB_ROLLBACK && (a->job != b->job || a->token != b->token))
@@ -392,6 +471,7 @@ void model_apply(struct model *m, const uint8_t *entry)
 {
     struct entry_format f;
     memcpy(&f, entry, sizeof f);
+    m->all->tick++;
     m->chosen = f.slot;
     m->chosen_e.round = f.e_round;
     memcpy(m->chosen_e.proposer.b, f.e_proposer, sizeof f.e_proposer);

@@ -2,11 +2,15 @@
 /* What the chosen logs make of the volumes: each version of each block, the snapshots, the pins and
  * the label. The model forgets nothing, so it has an image of every snapshot and clone at any slot.
  * It shares no code with the product's table. The consensus checkers decide which entries are
- * chosen. */
+ * chosen.
+ *
+ * Each group has a model, and the root's also stands for the volume. The slots of different groups
+ * are not comparable, so the time of a volume is a *tick*: the count of all chosen entries. */
 #ifndef QBD_TESTS_SIM_CHECKS_MODEL_H
 #define QBD_TESTS_SIM_CHECKS_MODEL_H
 
 #include "base/proto/format.h"
+#include "base/proto/layout.h"
 #include "tests/sim/cluster.h"
 
 #define MODELS_MAX 96u           /* In a whole run. */
@@ -15,7 +19,7 @@
 
 /* A block's contents from a slot on. */
 struct model_version {
-    uint64_t slot;
+    uint64_t slot, tick;
     uint64_t lowest_birth; /* See model_lowest_birth(). */
     uint64_t chosen_ns;
     uint32_t crc;
@@ -38,7 +42,9 @@ struct model_snapshot {
     struct model *volume;
     struct uuid id;
     char name[NAME_MAX_BYTES];
-    uint64_t slot, size_blocks;
+    uint64_t slot, tick, size_blocks;
+    uint32_t n_groups; /* This field and the next are valid in a root. */
+    bool is_settled;
     struct ballot e;
     /* The slots at which it lost its name, its data, and its row. */
     uint64_t unnamed_at, deleted_at, removed_at;
@@ -50,7 +56,12 @@ struct model {
     uint64_t chosen; /* The newest slot, and the ballot of its entry. */
     struct ballot chosen_e;
     struct membership membership;
-    struct model_block *block; /* See model_block(). */
+    uint64_t moved_at; /* The slot of the last change of the voters or learners. */
+    struct layout layout;
+    uint32_t index; /* In that layout. */
+    struct model *next_follower;
+    uint64_t first_block, end_block; /* The group's part of the clients' range. */
+    struct model_block *block;       /* See model_block(). */
     struct model_chunk *chunks;
     struct model_snapshot snapshot[MODEL_SNAPSHOTS_MAX];
     unsigned n_snapshots;
@@ -60,10 +71,10 @@ struct model {
     uint64_t pinned_at, unpinned_at;
     /* The number of rollbacks that have begun, and the snapshot of the last one. */
     unsigned n_rollbacks;   /* Counts both their beginnings and their ends. */
-    uint64_t rollback_slot; /* The slot of the last beginning or end. */
+    uint64_t rollback_tick; /* The tick of the last beginning or end. */
     uint64_t locked_slot;   /* The slot from which rollbacks have kept the clients out. */
     const struct model_snapshot *rollback_to;
-    /* Optional. It is called with the cluster's `user` for each new version of a block. */
+    /* Optional. It is called with the cluster's `user` for each new block in the volume. */
     void (*on_version)(void *user, uint64_t block, uint32_t crc);
 };
 
@@ -73,22 +84,26 @@ struct models {
     bool stale;                      /* A chosen value could not be seen, so nothing is known. */
     struct model *volume[MODELS_MAX];
     unsigned n;
+    struct model *followers;
+    uint64_t tick;
 };
 
-/* Adds a volume with its first membership. `base` is NULL unless it is a clone. */
+/* Adds a group with its first membership. `base` is NULL unless it is a clone. */
 struct model *models_add(struct models *all, uint64_t group, const struct membership *first,
                          struct model_snapshot *base);
 /* Returns NULL if the group has no model. */
 struct model *models_find(const struct models *all, uint64_t group);
+/* Returns true if the group's volume is deleted. */
+bool model_is_deleted(const struct model *m);
 /* Applies an encoded entry that is chosen. It fails the run if the entry breaks N7, or ends a job
  * that is not finished. */
 void model_apply(struct model *m, const uint8_t *entry);
 
-/* ---- blocks ---- */
+/* ---- blocks, in the addresses of one group ---- */
 
 static inline bool model_in_range(const struct model *m, uint64_t block)
 {
-    return block >= m->all->first_block && block < m->all->end_block;
+    return block >= m->first_block && block < m->end_block;
 }
 
 /* Returns the versions of a block. It may return NULL for an unwritten block outside of the
@@ -97,16 +112,30 @@ struct model_block *model_block(const struct model *m, uint64_t block);
 
 /* Returns the version that the block has at a slot, or NULL if it was never written. */
 const struct model_version *model_version_at(const struct model *m, uint64_t block, uint64_t slot);
-/* Returns the checksum of the volume's own block. It ignores the base. */
+/* Returns the checksum of the group's own block. It ignores the base. */
 uint32_t model_own_crc(const struct model *m, uint64_t block, uint64_t slot);
-/* Returns the checksum of the block that a client reads. */
-uint32_t model_crc(const struct model *m, uint64_t block, uint64_t slot);
-/* Returns true if a client could read this checksum at some slot from `first` to `last`. */
-bool model_had_crc(const struct model *m, uint64_t block, uint64_t first, uint64_t last,
-                   uint32_t crc);
 /* Returns the lowest birth that a map may give the block at this slot (N2), or 0 if it may say
  * NEVER. Zeroing a block that reads as zeroes already may leave its birth as it is. */
 uint64_t model_lowest_birth(const struct model *m, uint64_t block, uint64_t slot);
+/* Returns the volume's address of the block. */
+uint64_t model_volume_block(const struct model *m, uint64_t block);
+
+/* ---- blocks, in the addresses of a volume ---- */
+
+/* Returns the group that has the block, and changes *block to its address there. Returns NULL if
+ * there is no such group. */
+struct model *model_locate(const struct model *root, uint64_t *block);
+/* Returns the version that the block has at a tick, or NULL if it was never written. */
+const struct model_version *model_version_by(const struct model *root, uint64_t block,
+                                             uint64_t tick);
+/* Returns the checksum of the block that a client reads. */
+uint32_t model_crc(const struct model *root, uint64_t block, uint64_t tick);
+/* Returns true if a client could read this checksum at some tick from `first` to `last`. */
+bool model_had_crc(const struct model *root, uint64_t block, uint64_t first, uint64_t last,
+                   uint32_t crc);
+/* Returns the same snapshot in the block's group. It is all zero if that group never took it. */
+const struct model_snapshot *model_snapshot_for(const struct model_snapshot *s, uint64_t block);
+uint32_t model_snapshot_crc(const struct model_snapshot *s, uint64_t block);
 
 /* ---- the table ---- */
 

@@ -219,7 +219,8 @@ static void check_written_once(struct ck_group *grp, const struct ck_name *n, ui
 {
     struct entry_format f;
     memcpy(&f, n->data, sizeof f);
-    if (f.kind != ENTRY_WRITE || f.nblocks < 2 || grp != grp->checks->first)
+    if (f.kind != ENTRY_WRITE || f.nblocks < 2 || !grp->checks->first ||
+        label_volume(&grp->model->membership.label, grp->id) != SIM_GROUP)
         return;
     uint64_t write = hash_bytes(n->data + sizeof f, f.nblocks * 4) ^
                      (f.block + 1) * UINT64_C(0x9e3779b97f4a7c15);
@@ -274,6 +275,7 @@ void ck_choose(struct ck_group *grp, uint64_t slot, uint64_t hash, uint32_t ball
     ck_range_chosen(grp, &f);
     check_reserve(grp, n->data);
     model_apply(grp->model, n->data);
+    ck_wide_chosen(grp, grp->ballot[n->ballot], &f);
     check_written_once(grp, n, slot);
     if (slot % 1024 == 0)
         forget_names(grp);

@@ -15,9 +15,9 @@
 static const struct replica_group *voter_on(const struct model *m, const struct machine *n)
 {
     for (unsigned i = 0; i < m->membership.n_voters; i++)
-        if (n->ready && m->membership.label.state != LABEL_DELETED &&
+        if (n->ready && !model_is_deleted(m) &&
             uuid_same_disk(&m->membership.voter[i], &n->identity))
-            return replica_find_group(n->replica, m->group);
+            return peek_member(n, m->group);
     return NULL;
 }
 
@@ -27,7 +27,7 @@ bool views_are_level(const struct model *m)
     for (const struct machine *n = c->node; n < c->node + c->n_nodes; n++) {
         const struct replica_group *g = voter_on(m, n);
         if (g && (g->acceptor.needs_resync || paxos_log_last(&g->acceptor.log).slot != m->chosen ||
-                  store_applied(n->replica->store, m->group) != m->chosen))
+                  store_applied(peek_store(machine_shard_of(n, m->group)), m->group) != m->chosen))
             return false;
     }
     return true;
@@ -59,9 +59,8 @@ static void read_blocks(const struct model *m, struct machine *n, uint64_t view,
  * any case, so that every leaf is needed. */
 static void read_view(const struct model *m, struct machine *n, uint64_t view, uint64_t next)
 {
-    const struct models *all = m->all;
-    for (uint64_t block = all->first_block; block < all->end_block && !n->cluster->broken;) {
-        uint64_t end = min_u64(block - block % CHUNK_BLOCKS + CHUNK_BLOCKS, all->end_block);
+    for (uint64_t block = m->first_block; block < m->end_block && !n->cluster->broken;) {
+        uint64_t end = min_u64(block - block % CHUNK_BLOCKS + CHUNK_BLOCKS, m->end_block);
         uint64_t first = end - 1, last = block;
         for (; block < end; block++) {
             const struct model_version *v = model_version_at(m, block, view ? view : m->chosen);
@@ -96,7 +95,7 @@ void views_read_all(const struct model *m)
 
 struct search {
     const struct model *model;
-    const struct machine *node;
+    const struct sim_shard *shard;
     const struct root *root;
     const struct group_page *group;
     const char *found;
@@ -107,32 +106,34 @@ static void on_item(void *user, const struct image_item *item)
     struct search *s = user;
     if (item->level == IMAGE_LEAF && item->until != IMAGE_HEAD &&
         !model_view_within(s->model, item->after + 1, item->until + 1, s->model->chosen) &&
-        image_meta_page(main_shard(s->node), s->root, item->row->group_page) == s->group)
+        image_meta_page(s->shard, s->root, item->row->group_page) == s->group)
         s->found = "a member keeps a version that no snapshot sees";
 }
 
 /* A fault may have hidden the newest root, or a part of it. */
-static bool root_is_current(const struct machine *n, const struct root *r)
+static bool root_is_current(const struct sim_shard *shard, const struct root *r)
 {
     struct store_stats stats;
-    store_get_stats(n->replica->store, &stats);
-    return r && r->checkpoint >= stats.checkpoint && image_is_whole(main_shard(n), r);
+    store_get_stats(peek_store(shard), &stats);
+    return r && r->checkpoint >= stats.checkpoint && image_is_whole(shard, r);
 }
 
 static const char *find_garbage_on(const struct model *m, const struct machine *n)
 {
-    struct search s = {.model = m, .node = n, .root = image_root(sim_dir_find(n->dir, "meta"))};
-    if (!root_is_current(n, s.root))
+    const struct sim_shard *shard = machine_shard_of(n, m->group);
+    struct search s = {
+        .model = m, .shard = shard, .root = image_root(sim_dir_find(shard->dir, "meta"))};
+    if (!root_is_current(shard, s.root))
         return NULL;
-    if (m->membership.label.state == LABEL_DELETED) {
+    if (model_is_deleted(m)) {
         for (uint32_t page = 0; page < n->cluster->geometry.group_pages; page++)
-            if (((const struct group_page *)image_meta_page(main_shard(n), s.root, page))->group ==
+            if (((const struct group_page *)image_meta_page(shard, s.root, page))->group ==
                 m->group)
                 return "a disk keeps a member of the deleted volume";
     }
-    s.group = voter_on(m, n) ? image_group(main_shard(n), s.root, m->group) : NULL;
+    s.group = voter_on(m, n) ? image_group(shard, s.root, m->group) : NULL;
     if (s.group)
-        image_walk(main_shard(n), s.root, on_item, &s);
+        image_walk(shard, s.root, on_item, &s);
     return s.found;
 }
 

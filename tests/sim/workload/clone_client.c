@@ -30,7 +30,7 @@ struct clone_request {
     struct nbd_io io;
     uint64_t block; /* The request touches `n` blocks from here on. */
     uint32_t n;
-    uint64_t began;       /* The model's newest slot at the submission. */
+    uint64_t began;       /* The models' tick at the submission. */
     unsigned n_rollbacks; /* The model's count at the submission. */
     bool is_final;
     bool precedes_patch; /* It reads a block, of which the client then changes a part. */
@@ -77,11 +77,11 @@ static struct known_block *known(struct clone_client *cc, uint64_t block)
     return &cc->block[block - cc->volume->all->models->first_block];
 }
 
-static void learn_image(struct clone_client *cc, uint64_t slot)
+static void learn_image(struct clone_client *cc, uint64_t tick)
 {
     const struct model *m = cc->volume->model;
     for (uint64_t b = m->all->first_block; b < m->all->end_block; b++) {
-        uint32_t crc = model_crc(m, b, slot);
+        uint32_t crc = model_crc(m, b, tick);
         *known(cc, b) =
             (struct known_block){.crc = crc, .ordered_crc = crc, .is_busy = known(cc, b)->is_busy};
     }
@@ -92,7 +92,7 @@ static void follow_rollbacks(struct clone_client *cc)
 {
     const struct model *m = cc->volume->model;
     if (cc->n_rollbacks != m->n_rollbacks)
-        learn_image(cc, m->rollback_slot);
+        learn_image(cc, m->rollback_tick);
 }
 
 static bool is_unanswered(const struct known_block *b, uint32_t crc)
@@ -115,7 +115,7 @@ void clone_client_check_snapshot(struct clone_client *cc, const struct model_sna
 {
     const struct model *m = s->volume;
     for (uint64_t b = m->all->first_block; b < s->size_blocks; b++)
-        if (!model_had_crc(m, b, 0, s->slot, known(cc, b)->ordered_crc))
+        if (!model_had_crc(m, b, 0, model_snapshot_for(s, b)->tick, known(cc, b)->ordered_crc))
             wrong_block(cc, b, "was written before a snapshot was ordered, and is not in it");
 }
 
@@ -139,7 +139,7 @@ static bool changes_blocks(uint16_t type)
 
 static void submit(struct clone_client *cc, struct clone_request *q)
 {
-    q->began = cc->volume->model->chosen;
+    q->began = cc->volume->all->models->tick;
     q->n_rollbacks = cc->n_rollbacks;
     for (uint32_t i = 0; i < q->n; i++)
         known(cc, q->block + i)->is_busy = true;
@@ -240,7 +240,7 @@ static void check_block(struct clone_client *cc, const struct clone_request *q, 
 {
     const struct model *m = cc->volume->model;
     const struct known_block *b = known(cc, block);
-    if (!model_had_crc(m, block, q->began, m->chosen, crc))
+    if (!model_had_crc(m, block, q->began, m->all->tick, crc))
         wrong_block(cc, block, "is read with contents that its log and its base do not give it");
     if (q->n_rollbacks == cc->n_rollbacks && crc != b->crc && !is_unanswered(b, crc))
         wrong_block(cc, block, "is read with other contents than the client has left there");

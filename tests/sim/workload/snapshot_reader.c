@@ -110,7 +110,8 @@ static void on_refused(struct nbd_client *c, uint32_t type)
 static bool misfit(const struct snapshot_reader *rd, const struct model_snapshot *s, uint64_t block,
                    uint64_t status)
 {
-    const struct model_version *v = model_version_at(s->volume, block, s->slot);
+    const struct model_version *v =
+        model_version_by(s->volume, block, model_snapshot_for(s, block)->tick);
     fault_tell(rd->all->run,
                "client of %s: block %llu (status %llu) does not fit the snapshot in slot %llu, "
                "where it was born at %llu",
@@ -122,7 +123,7 @@ static bool data_fits(const struct snapshot_reader *rd, const struct model_snaps
 {
     for (uint32_t i = 0; i < rd->io.length / BLOCK_SIZE; i++)
         if (crc32c(rd->data + i * BLOCK_SIZE, BLOCK_SIZE) !=
-            model_crc(s->volume, rd->io.offset / BLOCK_SIZE + i, s->slot))
+            model_snapshot_crc(s, rd->io.offset / BLOCK_SIZE + i))
             return misfit(rd, s, rd->io.offset / BLOCK_SIZE + i, 0);
     return true;
 }
@@ -139,13 +140,18 @@ static bool is_any_disk_faulty(const struct cluster *c)
 static bool bit_fits(const struct snapshot_reader *rd, const struct model_snapshot *s,
                      const struct model_snapshot *since, uint64_t block, uint64_t status)
 {
-    const struct model_version *v = model_version_at(s->volume, block, s->slot);
     if (!since)
-        return !(status & NBD_STATE_ZERO) ||
-               model_crc(s->volume, block, s->slot) == CRC32C_ZERO_BLOCK;
-    if (v && v->slot > since->slot)
-        return status == 1 || v->lowest_birth <= since->slot;
-    return status == 0 || is_any_disk_faulty(rd->all->run->cluster);
+        return !(status & NBD_STATE_ZERO) || model_snapshot_crc(s, block) == CRC32C_ZERO_BLOCK;
+    const struct model_snapshot *own = model_snapshot_for(s, block),
+                                *older = model_snapshot_for(since, block);
+    const struct model_version *v = model_version_by(s->volume, block, own->tick);
+    if (v && v->slot > older->slot)
+        return status == 1 || v->lowest_birth <= older->slot;
+    /* W12: a follower that lacks one of the two snapshots reports all its blocks. */
+    bool lacks_one =
+        own != s && (s->deleted_at != MODEL_NOT_YET || since->removed_at != MODEL_NOT_YET ||
+                     (since->deleted_at != MODEL_NOT_YET && older->removed_at != MODEL_NOT_YET));
+    return status == 0 || lacks_one || is_any_disk_faulty(rd->all->run->cluster);
 }
 
 static bool extents_fit(const struct snapshot_reader *rd, const struct model_snapshot *s,

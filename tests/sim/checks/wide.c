@@ -1,0 +1,200 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * The rules across the groups of a volume (docs/internals/wide.md).
+ *
+ * The instant of a snapshot is the moment at which the root's entry is chosen. Every write in the
+ * snapshot must have had its slot by then, and every other write is chosen later. No write in the
+ * snapshot can then depend on a write outside of it, so the snapshot is one cut of the volume.
+ */
+#include "base/util/mark.h"
+#include "tests/sim/checks/internal.h"
+
+/* Returns NULL unless the group is a follower whose root the checkers know. */
+static struct ck_group *root_of(const struct ck_group *grp)
+{
+    uint64_t id = grp->model->membership.label.root;
+    struct ck_group *root = id ? ck_find_volume(grp->checks, id) : NULL;
+    return root && !root->forked && !grp->checks->models.stale ? root : NULL;
+}
+
+/* ---- holders ---- */
+
+/* Returns the slot of a session of the front end's present proposer in the root, or 0. */
+static uint64_t root_session(const struct ck_group *root, const struct frontend *f)
+{
+    const struct proposer *p = peek_proposer(f, root->id);
+    for (uint32_t i = 0; p && i < root->n_ballots; i++)
+        if (root->ballot[i]->session_chosen &&
+            uuid_equal(&root->ballot[i]->b.proposer, &p->params.id))
+            return root->ballot[i]->session_slot;
+    return 0;
+}
+
+static bool is_replaced(const struct ck_group *root, const struct frontend *f)
+{
+    const struct proposer *p = peek_proposer(f, root->id);
+    return p && !uuid_equal(&root->serving.proposer, &p->params.id) && ck_leases_hold(root);
+}
+
+void ck_wide_sent(struct ck_group *grp, const struct frontend *f, const struct wire_header *h,
+                  const uint8_t *body)
+{
+    const struct ck_group *root = f ? root_of(grp) : NULL;
+    const struct proposer *p = root ? peek_proposer(f, grp->id) : NULL;
+    struct ballot ballot = ck_ballot_of(h);
+    if (!p || ballot.round == 0 || !ballot_equal(&p->ballot, &ballot))
+        return;
+    struct ck_ballot *b = ck_ballot(grp, &ballot);
+    if (h->type == MSG_OPEN)
+        b->root_session = root_session(root, f);
+    b->has_read_since_token |= h->type == MSG_READ;
+    bool renews = h->type == MSG_BEAT && ((const struct wire_beat *)body)->lease_ns > 0;
+    if ((renews || h->type == MSG_READ) && is_replaced(root, f))
+        GROUP_FAIL(grp, "W6: %s %s, and another holder has the root", f->host,
+                   renews ? "renews its lease" : "reads");
+}
+
+/* ---- entries of a follower ---- */
+
+static void check_data(struct ck_group *grp, const struct model *root, const struct ck_ballot *b,
+                       const struct entry_format *f)
+{
+    const struct label *l = &root->membership.label;
+    bool is_early = f->slot < b->next_at_cut;
+    bool is_in_snapshot = grp->model->membership.label.epoch < grp->cut_epoch;
+    MARK_IF(is_in_snapshot, "checker: a follower chooses a write after the root's cut");
+    if (is_in_snapshot && !is_early)
+        GROUP_FAIL(grp, "not one cut: slot %llu was given to a write after the root's epoch %llu",
+                   LLU(f->slot), LLU(grp->cut_epoch));
+    if (l->job == LABEL_JOB_ROLLBACK && l->rollback_state != ROLLBACK_COPYING && !is_early)
+        GROUP_FAIL(grp, "slot %llu changes blocks during the check of a rollback", LLU(f->slot));
+    if (f->slot < b->next_at_token && b->has_read_since_token)
+        GROUP_FAIL(grp, "W7: the fenced write in slot %llu is chosen after a new client's read",
+                   LLU(f->slot));
+    if (model_volume_block(grp->model, f->block + f->nblocks - 1) >= root->membership.size_blocks)
+        GROUP_FAIL(grp, "size: slot %llu lies beyond the end of the volume", LLU(f->slot));
+}
+
+static void check_followed(struct ck_group *grp, struct model *root)
+{
+    const struct model *m = grp->model;
+    if (m->membership.label.epoch > root->membership.label.epoch)
+        GROUP_FAIL(grp, "W8: slot %llu has an epoch that the root lacks", LLU(m->chosen));
+    for (const struct model_snapshot *s = m->snapshot; s < m->snapshot + m->n_snapshots; s++) {
+        const struct model_snapshot *decided = model_find_id(root, &s->id);
+        if (!decided || (!model_has_data(s, m->chosen) && model_has_data(decided, root->chosen)))
+            GROUP_FAIL(grp, "W8: it takes or deletes snapshot %s before the root", s->name);
+        else if (s->slot == m->chosen && decided->is_settled)
+            GROUP_FAIL(grp, "not one cut: it takes the settled snapshot %s", s->name);
+    }
+}
+
+static void on_follower_entry(struct ck_group *grp, struct model *root, const struct ck_ballot *b,
+                              const struct entry_format *f)
+{
+    if (f->kind != ENTRY_SESSION && b->root_session != 0 && b->root_session < grp->root_session)
+        GROUP_FAIL(grp, "W4: slot %llu is from a former holder, and follows a later one's session",
+                   LLU(f->slot));
+    grp->root_session = max_u64(grp->root_session, b->root_session);
+    if (f->kind == ENTRY_MEMBER)
+        check_followed(grp, root);
+    else if (f->nblocks > 0)
+        check_data(grp, root, b, f);
+}
+
+/* ---- entries of a root ---- */
+
+/* An entry may wait for its connection, so only the proposer knows that it has a slot. */
+static void note_cut(struct ck_group *grp, uint64_t epoch)
+{
+    grp->cut_epoch = epoch;
+    for (uint32_t i = 0; i < grp->n_ballots; i++) {
+        struct ck_ballot *b = grp->ballot[i];
+        b->next_at_cut = b->first + b->n_sent;
+    }
+    for (unsigned i = 0; i < grp->cluster->n_frontends; i++) {
+        const struct proposer *p = peek_proposer(&grp->cluster->frontend[i], grp->id);
+        if (p && p->state == PROPOSER_SERVING)
+            ck_ballot(grp, &p->ballot)->next_at_cut = p->next;
+    }
+}
+
+static void note_token(struct ck_group *grp, const struct ck_group *root)
+{
+    for (unsigned i = 0; i < grp->cluster->n_frontends; i++) {
+        const struct frontend *f = &grp->cluster->frontend[i];
+        const struct proposer *p = peek_proposer(f, grp->id);
+        if (!p || p->state != PROPOSER_SERVING ||
+            !ballot_equal(&peek_proposer(f, root->id)->ballot, &root->model->chosen_e))
+            continue;
+        struct ck_ballot *b = ck_ballot(grp, &p->ballot);
+        b->next_at_token = p->next;
+        b->has_read_since_token = false;
+    }
+}
+
+static void check_settled(struct ck_group *grp, const struct model *root)
+{
+    struct model *m = grp->model;
+    for (unsigned i = 0; i < root->n_snapshots; i++) {
+        const struct model_snapshot *s = &root->snapshot[i], *own = model_find_id(m, &s->id);
+        bool is_wanted = model_has_data(s, root->chosen);
+        if (own ? model_has_data(own, m->chosen) != is_wanted : is_wanted && m->index < s->n_groups)
+            GROUP_FAIL(grp, "W11: the volume is settled, and this group %s snapshot %s",
+                       is_wanted ? "lacks" : "keeps", s->name);
+    }
+}
+
+static void on_root_change(const struct ck_group *root)
+{
+    const struct model *m = root->model;
+    const struct label *a = &root->members[root->n_members - 2].m.label, *b = &m->membership.label;
+    bool cuts = (m->n_snapshots > 0 && m->snapshot[m->n_snapshots - 1].slot == m->chosen) ||
+                (b->job == LABEL_JOB_ROLLBACK && a->token != b->token);
+    for (uint32_t i = 1; i < m->layout.n_groups; i++) {
+        struct ck_group *grp = ck_find_volume(root->checks, layout_group(&m->layout, i));
+        if (!grp || grp->forked)
+            continue;
+        if (cuts)
+            note_cut(grp, b->epoch);
+        if (a->token != b->token && a->job == LABEL_JOB_NONE) /* A job's writes are not fenced. */
+            note_token(grp, root);
+        if (b->unsettled_from == 0)
+            check_settled(grp, m);
+    }
+}
+
+void ck_wide_chosen(struct ck_group *grp, const struct ck_ballot *b, const struct entry_format *f)
+{
+    struct ck_group *root = root_of(grp);
+    if (root)
+        on_follower_entry(grp, root->model, b, f);
+    else if (f->kind == ENTRY_MEMBER && grp->model->index == 0 && !grp->checks->models.stale)
+        on_root_change(grp);
+}
+
+/* ---- memory ---- */
+
+/* Returns the bytes in flight, without those that each group may always have. */
+static uint64_t shared_bytes_in_flight(const struct proposer *p)
+{
+    uint64_t bytes = 0, own = p->params.inflight_bytes / 64;
+    for (uint64_t slot = p->chosen + 1; p->state == PROPOSER_SERVING && slot < p->next; slot++) {
+        const struct entry *e = p->params.ring[slot & (p->params.ring_slots - 1)].entry;
+        bytes += entry_payload_bytes(e);
+        own = max_u64(own, entry_payload_bytes(e));
+    }
+    return bytes - min_u64(bytes, own);
+}
+
+void ck_wide_sample(const struct ck_group *grp, const struct frontend *f)
+{
+    const struct layout *l = &grp->model->layout;
+    uint64_t bytes = 0;
+    for (uint32_t i = 0; grp->model->index == 0 && l->n_groups > 1 && i < l->n_groups; i++) {
+        const struct proposer *p = peek_proposer(f, layout_group(l, i));
+        bytes += p ? shared_bytes_in_flight(p) : 0;
+        if (p && bytes > p->params.inflight_bytes)
+            GROUP_FAIL(grp, "W21: %s has more than %llu bytes in flight", f->host, LLU(bytes));
+    }
+}
