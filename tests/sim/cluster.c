@@ -577,6 +577,9 @@ static int open_manager(struct frontend *f)
                                            .request_ns = 8 * NS_PER_S,
                                            .reopen_ns = 5 * NS_PER_S,
                                            .stamps_ns = 30 * NS_PER_S}};
+    uint32_t chunks = f->cluster->sizes.managed_group_chunks;
+    chunks = chunks ? chunks : 64 << 10;
+    o.span_bounds = (struct span_bounds){chunks, chunks, chunks};
     return manager_open(sim_reactor_io(f->reactor), &o, &f->manager);
 }
 

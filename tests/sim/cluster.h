@@ -45,6 +45,8 @@ struct cluster_sizes {
     uint32_t lease_ms;                                           /* 0: drawn */
     bool threads; /* Front ends and replicas have two reactors. */
     bool managed;
+    /* The size of the groups that managers create. With 0, a volume of 64 GiB has one group. */
+    uint32_t managed_group_chunks;
     bool forwards; /* A standby finds the holder in the book, and forwards requests to it. */
     bool spares;   /* there are SIM_NODES machines, and voters may change */
 };

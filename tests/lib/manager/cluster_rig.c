@@ -2,6 +2,7 @@
 /* See cluster_rig.h. Set QBD_RIG_LOG to see the daemons' logs. */
 #include "tests/lib/manager/cluster_rig.h"
 
+#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -205,6 +206,11 @@ void repair_network(void)
 }
 
 /* ---- the operator ---- */
+
+struct rpc *rig_rpc(void)
+{
+    return rig.rpc;
+}
 
 static void on_answer(struct api_request *rq)
 {
@@ -415,19 +421,20 @@ static void print_log(void *world, enum log_level level, const char *text)
         printf("%9.3f %s: %s\n", (double)sim_now(world) / 1e9, sim_running_host(world), text);
 }
 
-int rig_setup(void **state)
+static int set_up(uint32_t group_chunks, uint64_t db_bytes)
 {
     static const struct nbd_client_handler handler = {on_ready, on_refused, on_replied,
                                                       on_lost,  on_down,    on_wrong};
-    static const struct cluster_sizes sizes = {.managed = true,
-                                               .forwards = true,
-                                               .wal_bytes = 4 * SIM_MIB,
-                                               .extent_bytes = 4 * SIM_MIB,
-                                               .overlay_bytes = SIM_MIB,
-                                               .map_cache_bytes = SIM_MIB,
-                                               .retain_bytes = 256 * SIM_KIB,
-                                               .checkpoint_idle_ns = NS_PER_S,
-                                               .lease_ms = LEASE_DEFAULT_MS};
+    const struct cluster_sizes sizes = {.managed = true,
+                                        .managed_group_chunks = group_chunks,
+                                        .forwards = true,
+                                        .wal_bytes = 4 * SIM_MIB,
+                                        .extent_bytes = 4 * SIM_MIB,
+                                        .overlay_bytes = SIM_MIB,
+                                        .map_cache_bytes = SIM_MIB,
+                                        .retain_bytes = 256 * SIM_KIB,
+                                        .checkpoint_idle_ns = NS_PER_S,
+                                        .lease_ms = LEASE_DEFAULT_MS};
     struct sim_world *world = sim_world_new(1);
     memset(&rig, 0, sizeof rig);
     log_set_sink(print_log, world);
@@ -446,10 +453,20 @@ int rig_setup(void **state)
                       &(struct node){.identity = {{1}}, .role = ROLE_TOOL, .name = "qbd"}, NULL);
     nbd_client_init(&rig.client, rig.tool, &handler, NULL);
     ask("PATCH /v1/settings {'rebalance':'off'}");
-    db = id_of(ask("POST /v1/volumes {'name':'db','size_bytes':68719476736}"));
+    db = id_of(ask("POST /v1/volumes {'name':'db','size_bytes':%" PRIu64 "}", db_bytes));
     expect_healthy();
     assert_string_equal(leader(), "m1");
     return 0;
+}
+
+int rig_setup(void **state)
+{
+    return set_up(0, UINT64_C(64) << 30);
+}
+
+int rig_setup_wide(void **state)
+{
+    return set_up(2, 8 * SIM_MIB);
 }
 
 int rig_teardown(void **state)

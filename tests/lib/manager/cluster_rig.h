@@ -30,9 +30,12 @@ extern uint64_t db; /* The id of the volume "db", which is on d1, d2 and d3. */
 
 /* m1 leads, and rebalancing is off. */
 int rig_setup(void **state);
+/* Volumes get groups of 2 MiB, and db has four of them. */
+int rig_setup_wide(void **state);
 int rig_teardown(void **state);
 #define TEST(f) cmocka_unit_test_setup_teardown(f, rig_setup, rig_teardown)
 
+struct rpc *rig_rpc(void); /* The client of a tool. */
 void pass_s(unsigned seconds);
 struct rig_daemon *daemon_named(const char *name);
 const char *leader(void); /* Returns "" if no manager leads. */

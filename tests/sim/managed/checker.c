@@ -5,6 +5,7 @@
  * - A volume is deleted only at the operator's request, and stays deleted.
  * - A volume stays in the trash for its whole time.
  * - A member is created once. It votes only after it was listed, and never after it was dropped.
+ * - A live volume lists only groups that were created and not dropped (W14).
  * - A fencing token never returns.
  * - A group has an odd number of voters, all on different hosts. */
 #include <inttypes.h>
@@ -34,6 +35,7 @@ static struct group *group_of(struct managed *s, uint64_t id)
     if (!*g) {
         *g = calloc_must(1, sizeof **g);
         (*g)->id = id;
+        (*g)->root = *g;
     }
     return *g;
 }
@@ -70,14 +72,18 @@ struct group *checker_catalog(const struct managed *s)
 
 struct user_volume *checker_volume_of(struct managed *s, const struct group *g)
 {
-    return is_catalog(g) ? NULL : &s->volume[g->membership.size_blocks % VOLUMES_MAX];
+    return is_catalog(g) || g->root != g ? NULL
+                                         : &s->volume[g->membership.size_blocks % VOLUMES_MAX];
 }
 
 bool checker_must_survive(struct managed *s, const struct group *g)
 {
     if (is_catalog(g))
         return g == checker_catalog(s);
-    return g->membership.label.state == LABEL_LIVE && !checker_volume_of(s, g)->forced;
+    const struct label *label = &g->root->membership.label;
+    struct layout layout = layout_of(g->root->id, label);
+    return label->state == LABEL_LIVE && !checker_volume_of(s, g->root)->forced &&
+           layout_index(&layout, g->id) != LAYOUT_NO_INDEX;
 }
 
 unsigned checker_count_existing(struct managed *s, const struct group *g)
@@ -110,6 +116,8 @@ bool checker_may_write(const struct group *g, const struct admission *admission)
 
 static void note_attachment(struct managed *s, struct group *g, const struct membership *wanted)
 {
+    if (label_is_follower(&wanted->label))
+        return;
     struct attachment *a = calloc_must(1, sizeof *a);
     *a = (struct attachment){.next = g->attachments,
                              .token = wanted->label.token,
@@ -196,6 +204,16 @@ static void check_state(struct managed *s, struct group *g, const struct label *
     v->group = g;
 }
 
+static void check_followers(struct managed *s, const struct group *root)
+{
+    struct layout layout = layout_of(root->id, &root->membership.label);
+    for (uint32_t i = 1; checker_must_survive(s, root) && i < layout.n_groups; i++) {
+        const struct group *g = group_of(s, layout_group(&layout, i));
+        if (g->root != root || g->abandoned)
+            fail_group(s, root, "it lists a group that was never created, or was dropped");
+    }
+}
+
 static void learn(struct managed *s, struct group *g, const struct membership *m)
 {
     if (m->n_voters == 0 || (g->membership.n_voters && !membership_is_later(m, &g->membership)))
@@ -203,6 +221,7 @@ static void learn(struct managed *s, struct group *g, const struct membership *m
     struct membership old = g->membership;
     bool recovered = m->label.recoveries != old.label.recoveries;
     g->membership = *m;
+    g->root = group_of(s, label_volume(&m->label, g->id));
     if (recovered)
         g->durable_slot = 0;
     tell_membership(s, g);
@@ -219,8 +238,10 @@ static void learn(struct managed *s, struct group *g, const struct membership *m
         a->over |= is_over(g, a);
     if (!recovered)
         check_voters(s, g, &old);
-    if (!is_catalog(g))
-        check_state(s, g, &old.label);
+    if (!checker_volume_of(s, g))
+        return;
+    check_state(s, g, &old.label);
+    check_followers(s, g);
 }
 
 /* Notes whether a majority of the voters of m durably knows m. */
@@ -243,7 +264,7 @@ static void on_row(struct managed *s, const struct member_row *row)
     learn(s, g, &row->membership);
     struct member *member = member_of(g, &row->identity);
     /* A learner's CREATE may arrive after the tombstone has gone (M14). */
-    s->may_have_orphans |= !member->reported && g->membership.label.state == LABEL_DELETED &&
+    s->may_have_orphans |= !member->reported && g->root->membership.label.state == LABEL_DELETED &&
                            membership_has_learner(&row->membership, &row->identity);
     member->reported = true;
     g->was_complete = g->was_complete || checker_count_existing(s, g) == g->membership.n_voters;
@@ -268,6 +289,7 @@ static void on_create(struct managed *s, struct group *g, const struct msg *m)
     if (member->created)
         fail_group(s, g, "CREATE was sent twice for one identity");
     member->created = true;
+    g->created_ns = sim_now(s->world);
 }
 
 /* The leader holds the catalog itself, so it may know more about it than any message has shown. */
@@ -278,6 +300,7 @@ static void on_member_command(struct managed *s, struct group *g,
     if (command->recoveries < g->membership.label.recoveries)
         return;
     member->dropped = true;
+    g->abandoned |= !member->quarantined && membership_lists(&g->membership, &command->identity);
     if (is_catalog(g) || member->quarantined || !checker_must_survive(s, g))
         return;
     if (membership_lists(&g->membership, &command->identity))

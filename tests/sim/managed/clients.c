@@ -66,7 +66,7 @@ static void think(struct client *c)
 static void submit(struct client *c, uint16_t type, unsigned first, unsigned n)
 {
     c->io = (struct nbd_io){.type = type,
-                            .offset = (uint64_t)first * BLOCK_SIZE,
+                            .offset = (uint64_t)(c->volume->shift_blocks + first) * BLOCK_SIZE,
                             .length = n * BLOCK_SIZE,
                             .data = c->data[first < WRITES_MAX ? first : 0]};
     nbd_client_submit(&c->nbd, &c->io);
@@ -100,6 +100,9 @@ static void send_bulk(struct client *c)
     unsigned n =
         (unsigned)fault_draw_log(&c->rng, 1, c->sim->trial.scale.request_max_bytes / BLOCK_SIZE);
     unsigned first = BULK_FIRST_BLOCK + (unsigned)fault_draw(&c->rng, 0, BULK_BLOCKS - n);
+    uint64_t chunks = (c->nbd.size_bytes / BLOCK_SIZE - c->volume->shift_blocks) / CHUNK_BLOCKS;
+    if (c->sim->is_wide)
+        first += (unsigned)fault_draw(&c->rng, 0, chunks - 1) * CHUNK_BLOCKS;
     for (unsigned i = 0; i < n; i++) {
         uint64_t value = fault_draw(&c->rng, 0, UINT64_MAX - 1);
         memcpy(memset(c->data[i], 0xff, BLOCK_SIZE), &value, sizeof value);
@@ -143,7 +146,7 @@ static void check_block(struct client *c, unsigned block)
 static void on_replied(struct nbd_client *nbd, struct nbd_io *io)
 {
     struct client *c = nbd->user;
-    unsigned first = (unsigned)(io->offset / BLOCK_SIZE);
+    unsigned first = (unsigned)(io->offset / BLOCK_SIZE) - c->volume->shift_blocks;
     if (io->error) {
         bool is_full = io->error == NBD_ENOSPC && (c->sim->trial.may_be_full || c->fill_blocks);
         bool is_lost = io->error == NBD_EIO && c->sim->trial.may_be_unreadable;
@@ -237,11 +240,17 @@ static void connect_to(struct client *c, struct user_volume *v, uint64_t token)
                                                              .n_options = 1});
 }
 
+static bool has_group(const struct group *root, uint64_t id)
+{
+    struct layout layout = layout_of(root->id, &root->membership.label);
+    return layout_index(&layout, id) != LAYOUT_NO_INDEX;
+}
+
 static void connect_somewhere(struct client *c)
 {
     for (struct user_volume *v = c->sim->volume; is_busy(c) && v < c->sim->volume + VOLUMES_MAX;
          v++) {
-        if (v->group && v->group->id == c->sim->cluster->focus.group && !v->in_family &&
+        if (v->group && has_group(v->group, c->sim->cluster->focus.group) && !v->in_family &&
             !v->has_guests) {
             connect_to(c, v, v->group->membership.label.token);
             return;

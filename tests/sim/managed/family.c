@@ -14,7 +14,6 @@
 #include "tests/sim/managed/managed.h"
 #include "tests/sim/workload/nbd_client.h"
 
-#define FIRST_BLOCK WRITES_MAX /* clients_verify() reads the blocks before it. */
 #define BLOCKS 6u
 #define VALUES_MAX 64u /* Value 0 is a block of zeroes. */
 #define SHOTS_MAX 32u
@@ -50,6 +49,13 @@ struct family {
     bool sent, ended, replied;
     uint8_t data[BLOCKS][BLOCK_SIZE];
 };
+
+/* clients_verify() reads the first WRITES_MAX blocks. In a wide volume, two groups share the image.
+ */
+static unsigned first_block(const struct family *f)
+{
+    return f->sim->is_wide ? CHUNK_BLOCKS - BLOCKS / 2 : WRITES_MAX;
+}
 
 static struct relative *relative_of(struct family *f, const struct user_volume *v)
 {
@@ -145,7 +151,7 @@ static void write_blocks(struct family *f, const struct user_volume *v)
     unsigned value = f->n_values + 1 == VALUES_MAX || chance(f->sim, 6) ? 0 : ++f->n_values;
     memset(f->data, (int)value, sizeof f->data);
     f->io = (struct nbd_io){.type = value ? NBD_CMD_WRITE : NBD_CMD_TRIM,
-                            .offset = (uint64_t)(FIRST_BLOCK + first) * BLOCK_SIZE,
+                            .offset = (uint64_t)(first_block(f) + first) * BLOCK_SIZE,
                             .length = n * BLOCK_SIZE,
                             .data = f->data[0]};
     bool written = transfer(f, v, NULL, IO_NS);
@@ -164,7 +170,7 @@ static bool read_blocks(struct family *f, const struct user_volume *v, struct sh
 {
     struct image *image = shot ? &shot->image : &relative_of(f, v)->now;
     f->io = (struct nbd_io){.type = NBD_CMD_READ,
-                            .offset = (uint64_t)FIRST_BLOCK * BLOCK_SIZE,
+                            .offset = (uint64_t)first_block(f) * BLOCK_SIZE,
                             .length = sizeof f->data,
                             .data = f->data[0]};
     if (!transfer(f, v, shot, limit_ns))
@@ -175,7 +181,7 @@ static bool read_blocks(struct family *f, const struct user_volume *v, struct sh
         if (value >= VALUES_MAX || !(image->may[i] >> value & 1) ||
             memcmp(f->data[i], f->data[i] + 1, BLOCK_SIZE - 1) != 0)
             managed_fail(f->sim, "export %s, block %u: value %u is not in the set %#" PRIx64,
-                         f->export_name, FIRST_BLOCK + i, value, image->may[i]);
+                         f->export_name, first_block(f) + i, value, image->may[i]);
         else if (shot)
             image->may[i] = UINT64_C(1) << value;
     }
@@ -304,9 +310,11 @@ static void create_relative(struct family *f, struct shot *base)
         return;
     struct user_volume *v = &s->volume[s->n_volumes++];
     v->in_family = true;
+    uint64_t chunks = base ? base->volume->group->membership.size_blocks / CHUNK_BLOCKS : 1;
+    chunks += s->is_wide ? pick(s, !base, 2) : 0;
     /* A later volume has a higher index, so a clone is larger than its base. */
     json_t *body = json_pack("{so sI}", "name", json_sprintf("kin%u", index), "size_bytes",
-                             (json_int_t)(256 + index) * BLOCK_SIZE);
+                             (json_int_t)(chunks * CHUNK_BLOCKS + index) * BLOCK_SIZE);
     for (unsigned i = 0; i < BLOCKS; i++)
         relative_of(f, v)->now.may[i] = base ? base->image.may[i] : 1;
     if (base)

@@ -146,11 +146,15 @@ static bool is_fully_replicated(struct managed *s, const struct group *g)
 }
 
 /* The label "live" may be committed although no message has shown that yet, and a forced deletion
- * may still be refused. */
+ * may still be refused. A new follower may be listed without a further look at its disks. */
 static bool may_be_live(struct managed *s, const struct group *g)
 {
-    const struct user_volume *v = checker_volume_of(s, g);
-    uint8_t state = g->membership.label.state;
+    const struct user_volume *v = checker_volume_of(s, g->root);
+    uint8_t state = g->root->membership.label.state;
+    if (g->root != g)
+        return !v->deleted && !g->abandoned && state != LABEL_DELETED &&
+               (checker_count_existing(s, g) > 0 ||
+                sim_now(s->world) - g->created_ns < DELAY_MAX_NS);
     if (!v || v->deleted || checker_count_existing(s, g) == 0)
         return false;
     return state == LABEL_LIVE || (state == LABEL_CREATING && g->first_label_ordered);

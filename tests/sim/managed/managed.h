@@ -9,6 +9,7 @@
 
 #include "base/rpc/discovery.h"
 #include "base/io/error.h"
+#include "base/proto/layout.h"
 #include "base/util/json.h"
 #include "base/util/mark.h"
 #include "base/util/text.h"
@@ -20,6 +21,7 @@
 #define WRITES_MAX 64u /* For each volume. Write i goes to block i, so no block is overwritten. */
 #define BULK_FIRST_BLOCK 128u /* From here on, clients overwrite and trim at will. */
 #define BULK_BLOCKS 128u
+#define GROUP_CHUNKS 2u /* In a run with wide volumes. */
 #define KEEP_TRASH_S 40u
 #define FILLED_BLOCKS 3072u /* These follow, in a run that fills disks. */
 
@@ -71,7 +73,10 @@ struct admission {
 /* The facts about a group that the daemons' messages have proved. */
 struct group {
     struct group *next;
+    struct group *root; /* The group itself, unless it is a follower. */
     uint64_t id;
+    uint64_t created_ns;          /* When a CREATE was last sent. */
+    bool abandoned;               /* A manager has dropped a sound member that it lists. */
     bool reported;                /* A disk has listed a member. */
     bool was_complete;            /* All of its voters have existed at some time. */
     bool first_label_ordered;     /* A command to replace the label "creating" was sent. */
@@ -107,6 +112,7 @@ struct user_volume {
     bool has_guests;              /* Only the guests write it, and it is never deleted. */
     bool pin_ordered;             /* It is a clone, and a PIN was sent for it. */
     unsigned n_filled;            /* The blocks that clients_fill() has written. */
+    unsigned shift_blocks;        /* Clients add it to each address, to reach several groups. */
     unsigned n_writes;
     struct write {
         enum write_state state;
@@ -132,6 +138,7 @@ struct managed {
     struct uuid lost_disk;      /* The last disk that has lost its data, or zero. */
     struct uuid destroyed_disk; /* The last disk that will never answer again, or zero. */
     bool has_lasting_faults, fills_disks; /* See lasting.c. */
+    bool is_wide;           /* Volumes have up to ten groups. Otherwise each has one. */
     bool lost_to_damage;    /* Damage has made a disk refuse to start, or take a new identity. */
     bool may_have_orphans;  /* A member may have outlasted its tombstone. */
     bool catalog_in_doubt;  /* The newest catalog may have a single voter that has not reported. */
@@ -195,8 +202,10 @@ void daemons_end_outages(struct managed *s);
 
 void checker_start(struct managed *s);
 struct group *checker_catalog(const struct managed *s); /* The newest catalog, or NULL. */
-struct user_volume *checker_volume_of(struct managed *s, const struct group *g); /* Or NULL. */
-/* Returns true for the newest catalog, and for a live volume that was not deleted by force. */
+/* Returns NULL for a catalog and for a follower. */
+struct user_volume *checker_volume_of(struct managed *s, const struct group *g);
+/* Returns true for the newest catalog, and for the listed groups of a live volume that was not
+ * deleted by force. */
 bool checker_must_survive(struct managed *s, const struct group *g);
 /* Counts the voters that were reported, were not dropped, and are on a disk that still exists. */
 unsigned checker_count_existing(struct managed *s, const struct group *g);

@@ -11,6 +11,8 @@
 
 #define NAMES 4u /* There are few names, so that they collide and are used again. */
 #define LIVE_VOLUMES_MAX 4u
+#define WIDE_CHUNKS_MAX 11u
+#define STEPS_PER_CHUNK (CHUNK_BLOCKS / VOLUMES_MAX)
 #define OUTCOME_UNKNOWN 504u
 
 struct call {
@@ -136,10 +138,14 @@ void operator_create(struct managed *s)
         return;
     struct user_volume *v = &s->volume[s->n_volumes++];
     int replicas = chance(s, 8) ? 5 : 3;
-    struct call *c = request(s,
-                             json_pack("{so sI si}", "name", draw_name(s), "size_bytes",
-                                       size_of(s, v, 0), "replicas", replicas),
-                             "POST /v1/volumes");
+    uint64_t chunks = s->is_wide ? pick(s, 0, 6) : 0;
+    /* The first few writes end one chunk, and the others begin the next. */
+    v->shift_blocks = chunks > 0 ? (unsigned)pick(s, 1, chunks) * CHUNK_BLOCKS - 6 : 0;
+    struct call *c =
+        request(s,
+                json_pack("{so sI si}", "name", draw_name(s), "size_bytes",
+                          size_of(s, v, chunks * STEPS_PER_CHUNK), "replicas", replicas),
+                "POST /v1/volumes");
     c->volume = v;
     c->check = check_create;
 }
@@ -219,11 +225,18 @@ static void attach(struct managed *s, struct user_volume *v)
     c->check = check_attach;
 }
 
+static json_t *draw_growth(struct managed *s, const struct user_volume *v)
+{
+    uint64_t chunks = v->group->membership.size_blocks / CHUNK_BLOCKS + pick(s, 0, 3);
+    return json_pack("{sI}", "size_bytes",
+                     size_of(s, v, min_u64(chunks, WIDE_CHUNKS_MAX - 1) * STEPS_PER_CHUNK));
+}
+
 static json_t *draw_change(struct managed *s, const struct user_volume *v)
 {
     if (chance(s, 2))
         return json_pack("{so}", "name", draw_name(s));
-    if (chance(s, 2))
+    if (!s->is_wide && chance(s, 2))
         return json_pack("{sI}", "size_bytes", size_of(s, v, sim_now(s->world) / NS_PER_S));
     return json_pack("{si}", "replicas", chance(s, 2) ? 5 : 3);
 }
@@ -239,6 +252,8 @@ static void act_on_volume(struct managed *s, struct user_volume *v)
     if (!only_moves && label_is_in_trash(&m->label) && chance(s, 2))
         request(s, json_pack("{so*}", "name", chance(s, 2) ? draw_name(s) : NULL),
                 "POST /v1/volumes/%" PRIu64 "/undelete", id);
+    else if (s->is_wide && !v->has_guests && chance(s, 3))
+        request(s, draw_growth(s, v), "PATCH /v1/volumes/%" PRIu64, id);
     else if (choice < 3)
         attach(s, v);
     else if (choice < 5)

@@ -60,6 +60,9 @@ static void draw_scale(struct managed *s)
     bool is_uneven = z->extent_bytes == 2 * SIM_MIB;
     s->has_lasting_faults = s->options->seed % 3 == 0;
     s->fills_disks = is_uneven && s->options->seed % 6 == 3;
+    s->is_wide = !s->fills_disks && s->options->seed % 7 < 3;
+    z->managed_group_chunks = s->is_wide ? GROUP_CHUNKS : 0;
+    z->follower_idle_ns = s->is_wide && chance(s, 2) ? 6 * NS_PER_S : 0;
     z->volume_bytes += s->fills_disks ? FILLED_BLOCKS * BLOCK_SIZE : 0;
     for (unsigned i = 0; i < SIM_NODES_MAX; i++)
         z->capacity_bytes[i] = is_uneven ? 24 * SIM_MIB << pick(s, 0, 5) : 1024 * SIM_MIB;

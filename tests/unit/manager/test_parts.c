@@ -1,0 +1,317 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The manager's work on volumes with several groups (W11 and W14 to W17). The volume db begins with
+ * four parts of 2 MiB. */
+#include <inttypes.h>
+
+#include "manager/routes/routes.h"
+#include "tests/lib/manager/cluster_rig.h"
+
+#define VOLUME "/v1/volumes/%" PRIu64
+#define WIDE_TEST(f) cmocka_unit_test_setup_teardown(f, rig_setup_wide, rig_teardown)
+#define assert_has(text, part) assert_string_equal(strstr(text, part) ? (part) : (text), part)
+
+static struct manager *manager(void)
+{
+    return daemon_named(leader())->frontend->manager;
+}
+
+static json_t *show(void)
+{
+    return ask("GET " VOLUME, db);
+}
+
+static json_t *part(unsigned index)
+{
+    return json_array_get(json_object_get(show(), "parts"), index);
+}
+
+static const struct acceptor *member_on(const char *disk, uint64_t group)
+{
+    return peek_acceptor(daemon_named(disk)->machine, group);
+}
+
+static void ignore_reply(void *user, const struct rpc_result *result)
+{
+}
+
+static void restart_managers(void)
+{
+    power_off("m1 m2 m3");
+    start("m1 m2 m3");
+    pass_s(15);
+}
+
+static void drop(const char *disk, uint64_t group)
+{
+    struct member_command command = {.verb = MEMBER_DROP,
+                                     .identity = member_on(disk, group)->identity};
+    struct msg m = {.type = MSG_MEMBER_COMMAND, .group = group, .u.member_command = &command};
+    rpc_call(rig_rpc(), &daemon_named(disk)->node.identity, &m, NS_PER_S, ignore_reply, NULL);
+}
+
+static void lose(uint64_t group)
+{
+    drop("d1", group);
+    drop("d2", group);
+    drop("d3", group);
+    pass_s(2);
+}
+
+static void recover(const char *disk, uint64_t group)
+{
+    struct msg m = {
+        .type = MSG_RECOVER, .group = group, .ballot.proposer = {{1}}, .u.recover.recoveries = 1};
+    rpc_call(rig_rpc(), &member_on(disk, group)->identity, &m, NS_PER_S, ignore_reply, NULL);
+    pass_s(1);
+}
+
+/* Creates a follower on d1, as the growth of a former leader would. Returns its id. */
+static uint64_t leave_unlisted(struct label root)
+{
+    uint64_t id = draw_group_id(manager());
+    root.span[1] = (struct span){.first_group = id, .group_chunks = 8, .n_rows = 1, .width = 1};
+    struct membership m = layout_found_follower(&root, 4);
+    m.voter[m.n_voters++] = daemon_named("d1")->node.identity;
+    member_send_create(manager(), id, &m, &m.voter[0], ignore_reply, NULL);
+    pass_s(10);
+    return id;
+}
+
+/* Returns the message of a request that must fail. */
+static const char *refusal(const char *method, const char *rest)
+{
+    char text[200];
+    snprintf(text, sizeof text, "%s " VOLUME "%s", method, db, rest);
+    return field_text(json_object_get(ask_manager(leader(), text), "error"), "message");
+}
+
+/* ---- growth ---- */
+
+static void a_volume_grows_and_sums_its_space(void **state)
+{
+    assert_int_equal(field_number(ask("PATCH " VOLUME " {'size_bytes':12582912}", db), "n_parts"),
+                     8);
+    assert_int_equal(field_number(part(5), "offset_bytes"), 8 * SIM_MIB);
+    connect_client("fe1", "db");
+    assert_int_equal(write_bytes(7 * SIM_MIB, 2 * SIM_MIB), 0);
+    ask("POST " VOLUME "/snapshots {'name':'s'}", db);
+    assert_int_equal(write_bytes(7 * SIM_MIB, 2 * SIM_MIB), 0);
+    pass_s(35);
+    assert_int_equal(field_number(show(), "used_bytes"), 2 * SIM_MIB);
+    assert_int_equal(field_number(ask("GET " VOLUME "/snapshots/s?space", db), "frees_bytes"),
+                     2 * SIM_MIB);
+    assert_int_equal(json_array_size(json_object_get(show(), "members")), 3);
+    assert_int_equal(json_array_size(ask("GET /v1/volumes")), 1);
+    assert_int_equal(field_number(ask("GET /v1/disks/d1"), "volumes"), 1);
+}
+
+static void an_unlisted_group_stays_while_a_command_could_list_it(void **state)
+{
+    struct label root = member_on("d1", db)->committed.label;
+    power_off("fe1 fe2 fe3");
+    uint64_t unlisted = leave_unlisted(root);
+    root.recoveries++; /* The disks that answer may not know of a recovery. */
+    uint64_t after_recovery = leave_unlisted(root);
+    assert_non_null(member_on("d1", unlisted));
+    start("fe1 fe2 fe3");
+    pass_s(20);
+    assert_null(member_on("d1", unlisted));
+    assert_non_null(member_on("d1", after_recovery));
+    assert_int_equal(member_on("d1", db)->committed.label.table_version, 1);
+    expect_healthy();
+}
+
+static void a_span_is_listed_only_at_its_version(void **state)
+{
+    struct api_job job = {.manager = manager(), .volume = managed_peek(manager(), db)};
+    struct membership wanted = job.volume->first.membership;
+    wanted.size_blocks *= 2;
+    assert_int_equal(allocation_plan(&job, &wanted), 0);
+    job.allocation->is_created = true;
+    struct membership later = wanted;
+    later.label.table_version++;
+    assert_int_equal(allocation_cover(&job, &wanted), 0);
+    assert_int_equal(allocation_cover(&job, &later), -EAGAIN);
+}
+
+/* ---- moves ---- */
+
+static void the_parts_move_through_the_holder_of_the_volume(void **state)
+{
+    add_disk("h4", RIG_DISK_BYTES);
+    pass_s(15);
+    connect_client("fe2", "db");
+    ask("POST " VOLUME "/move {'from':'d3'}", db);
+    pass_s(10);
+    for (unsigned i = 0; i < 4; i++) {
+        assert_null(member_on("d3", db + i));
+        assert_non_null(member_on("d4", db + i));
+    }
+    assert_int_equal(write_bytes(SIM_MIB, BLOCK_SIZE), 0);
+    assert_string_equal(field_text(show(), "holder"), "fe2");
+    assert_null(json_object_get(managed_record(managed_peek(manager(), db)), "move"));
+}
+
+static void all_parts_get_the_replicas_and_the_class_of_the_root(void **state)
+{
+    ask("PATCH /v1/disks/d2 {'class':'fast'}");
+    ask("PATCH " VOLUME " {'replicas':1,'class':'fast'}", db);
+    pass_s(20);
+    assert_string_equal(json_dumps(json_object_get(show(), "disks"), 0), "[\"d2\"]");
+    expect_healthy();
+}
+
+/* ---- lost parts ---- */
+
+static void the_weakest_part_decides(void **state)
+{
+    power_off("fe1 fe2 fe3");
+    drop("d1", db + 1);
+    drop("d1", db + 3);
+    assert_has(field_text(expect_problem("replica_lost", "d1", ""), "message"),
+               "(volume db in 2 of 4 parts)");
+    assert_has(field_text(show(), "redundancy"), "2 of 4 parts have 2 of 3 replicas");
+    assert_string_equal(field_text(part(1), "health"), "degraded");
+    assert_string_equal(field_text(part(2), "health"), "healthy");
+    assert_false(field_flag(ask("GET /v1/hosts/h2/ok-to-stop"), "ok"));
+    assert_true(field_flag(ask("GET /v1/hosts/h1/ok-to-stop"), "ok"));
+    start("fe1 fe2 fe3");
+    expect_healthy();
+}
+
+static void a_part_that_no_disk_reports_is_missing(void **state)
+{
+    ask("POST " VOLUME "/snapshots {'name':'old'}", db);
+    lose(db + 2);
+    restart_managers();
+    assert_string_equal(field_text(show(), "health"), "unavailable");
+    assert_has(field_text(expect_problem("volume_missing", "", "--force"), "message"),
+               "1 of 4 parts");
+    assert_has(refusal("POST", "/snapshots {'name':'new'}"), "cannot take snapshot");
+    assert_true(json_is_null(
+        json_object_get(ask("GET " VOLUME "/snapshots/old?space", db), "frees_bytes")));
+    ask("DELETE " VOLUME "/snapshots/old", db);
+    ask("DELETE " VOLUME "?force", db);
+    pass_s(10);
+    assert_int_equal(manager()->inventory->n_groups, 1);
+    assert_int_equal(groups_count(manager()), 1);
+}
+
+static void the_last_member_of_an_unused_part_is_recovered(void **state)
+{
+    uint64_t token = member_on("d3", db)->committed.label.token;
+    drop("d1", db + 1);
+    drop("d2", db + 1);
+    pass_s(20);
+    assert_non_null(member_on("d3", db + 1));
+    expect_problem("majority_lost", "", "`qbd recover --volume db`");
+    recover("d3", db + 1);
+    expect_healthy();
+    assert_int_not_equal(member_on("d3", db)->committed.label.token, token);
+}
+
+static void a_recovered_root_regains_its_spans(void **state)
+{
+    power_off("d3");
+    pass_s(3);
+    ask("PATCH " VOLUME " {'size_bytes':12582912}", db);
+    ask("PATCH " VOLUME " {'size_bytes':20971520}", db);
+    uint64_t unused = id_of(part(4)), last = id_of(part(8));
+    add_disk("h4", RIG_DISK_BYTES);
+    connect_client("fe1", "db");
+    assert_int_equal(write_bytes(16 * SIM_MIB, BLOCK_SIZE), 0);
+    power_off("fe1 fe2 fe3");
+    drop("d1", db);
+    drop("d2", db);
+    pass_s(1);
+    start("d3");
+    pass_s(5);
+    recover("d3", db);
+    pass_s(10);
+    assert_int_equal(field_number(show(), "n_parts"), 4);
+    start("fe1 fe2 fe3");
+    pass_s(10);
+    assert_int_equal(id_of(part(4)), unused);
+    assert_int_equal(id_of(part(8)), last);
+    assert_int_equal(field_number(show(), "size_bytes"), 32 * SIM_MIB);
+    expect_healthy();
+}
+
+static void followers_without_their_root_are_one_orphan(void **state)
+{
+    connect_client("fe1", "db");
+    assert_int_equal(write_bytes(SIM_MIB, BLOCK_SIZE), 0);
+    power_off("fe1");
+    lose(db);
+    managed_delete_record(managed_peek(manager(), db));
+    pass_s(2);
+    restart_managers();
+    json_t *orphans = ask("GET /v1/orphans");
+    assert_int_equal(json_array_size(orphans), 1);
+    assert_string_equal(field_text(json_array_get(orphans, 0), "name"), "db");
+    assert_int_equal(manager()->inventory->n_groups, 1 + 3);
+    power_off("d3"); /* The tombstone must outlast the members on this disk. */
+    ask("DELETE /v1/orphans/%" PRIu64, db);
+    pass_s(5);
+    start("d3");
+    pass_s(10);
+    assert_int_equal(groups_count(manager()), 1);
+}
+
+/* ---- pending snapshots ---- */
+
+static bool root_has_proposal(void *user)
+{
+    return member_on("d1", db)->has_uncommitted && member_on("d2", db)->has_uncommitted;
+}
+
+static void ignore_answer(struct api_request *rq)
+{
+}
+
+static void the_manager_has_an_unsettled_volume_opened(void **state)
+{
+    char path[64];
+    snprintf(path, sizeof path, VOLUME "/snapshots", db);
+    struct api_request rq = {.method = "POST",
+                             .path = path,
+                             .body = json_pack("{ss}", "name", "s"),
+                             .role = API_OPERATOR,
+                             .done = ignore_answer};
+    api_submit(manager(), &rq);
+    assert_true(sim_run_until(cluster->world, root_has_proposal, NULL, 5 * NS_PER_S));
+    power_off("fe1");
+    drop("d1", db + 1);
+    drop("d2", db + 1);
+    restart_managers();
+    start("fe1");
+    pass_s(20);
+    assert_string_equal(field_text(ask("GET " VOLUME "/snapshots/s", db), "state"), "pending");
+    assert_has(json_dumps(json_object_get(status(), "notes"), 0), "snapshots_pending");
+    assert_true(json_is_string(json_object_get(show(), "holder")));
+    assert_has(refusal("POST", "/snapshots {'name':'s'}"), "every part"); /* It is not "taken". */
+    power_off("fe1 fe2 fe3");
+    pass_s(5);
+    recover("d3", db + 1);
+    start("fe1 fe2 fe3");
+    expect_healthy();
+    assert_int_equal(json_array_size(ask("GET " VOLUME "/snapshots", db)), 0);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        WIDE_TEST(a_volume_grows_and_sums_its_space),
+        WIDE_TEST(an_unlisted_group_stays_while_a_command_could_list_it),
+        WIDE_TEST(a_span_is_listed_only_at_its_version),
+        WIDE_TEST(the_parts_move_through_the_holder_of_the_volume),
+        WIDE_TEST(all_parts_get_the_replicas_and_the_class_of_the_root),
+        WIDE_TEST(the_weakest_part_decides),
+        WIDE_TEST(a_part_that_no_disk_reports_is_missing),
+        WIDE_TEST(the_last_member_of_an_unused_part_is_recovered),
+        WIDE_TEST(a_recovered_root_regains_its_spans),
+        WIDE_TEST(followers_without_their_root_are_one_orphan),
+        WIDE_TEST(the_manager_has_an_unsettled_volume_opened),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
