@@ -13,7 +13,7 @@ add_executable(qbd-sim main.c
   checks/resync.c checks/slots.c checks/status.c checks/views.c checks/wal.c checks/wide.c
   faults/alter.c faults/atlas.c faults/disk.c faults/faults.c faults/full.c faults/guests.c
   faults/lost.c faults/net.c faults/restore.c faults/scenario.c faults/scene.c faults/storage.c
-  faults/storm.c
+  faults/recovery.c faults/storm.c faults/wide.c
   load/clients.c load/daemons.c load/isolation.c load/run.c load/shares.c load/storms.c
   managed/checker.c managed/clients.c managed/daemons.c managed/faults.c managed/operator.c
   managed/family.c managed/lasting.c managed/pins.c managed/run.c
@@ -45,6 +45,7 @@ add_test(NAME sim/stamps COMMAND qbd-sim --scenario stamps --seeds ${some} --job
 add_test(NAME sim/lost COMMAND qbd-sim --scenario lost --seeds ${some} --jobs 2)
 add_test(NAME sim/full COMMAND qbd-sim --scenario full --seeds ${few} --jobs 2)
 add_test(NAME sim/snapshots COMMAND qbd-sim --scenario snapshots --seeds ${some} --jobs 2)
+add_test(NAME sim/wide COMMAND qbd-sim --scenario wide --seeds ${few} --jobs 2)
 add_test(NAME sim/guests COMMAND qbd-sim --scenario guests --seeds ${some} --jobs 2)
 add_test(NAME sim/status COMMAND qbd-sim --scenario status --seeds ${some} --jobs 2)
 add_test(NAME sim/threads COMMAND qbd-sim --threads --seeds ${some} --jobs 2)
@@ -60,7 +61,7 @@ add_test(NAME sim/load_peer_storm COMMAND qbd-sim --load=peer-storm --seeds 1..2
 set_tests_properties(sim/load sim/load_variants sim/load_storm sim/load_peer_storm
   sim/managers sim/managers_beyond sim/fresh_managers
   sim/campaign sim/fresh sim/beyond sim/members sim/resize sim/lost sim/restore
-  sim/full sim/snapshots sim/status sim/threads sim/beyond_resync sim/stamps sim/guests
+  sim/full sim/snapshots sim/status sim/threads sim/beyond_resync sim/stamps sim/guests sim/wide
   PROPERTIES LABELS sim TIMEOUT 900 PROCESSORS 2)
 # Their length depends on QBD_FRESH_SEEDS.
 set_tests_properties(sim/fresh sim/fresh_managers PROPERTIES TIMEOUT 86400)

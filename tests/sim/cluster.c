@@ -7,6 +7,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/proto/layout.h"
 #include "base/rpc/hello.h"
 #include "base/util/mark.h"
 #include "base/util/text.h"
@@ -605,6 +606,7 @@ void cluster_crash_frontend(struct frontend *f, enum sim_crash how)
     c->count.frontend_kills++;
     sim_reactor_crash(f->reactor, how);
     bury_services(f);
+    f->stopped_clock_ns = 0;
     f->manager = NULL;
     f->reactor = NULL;
     f->service = f->first_service = NULL;
@@ -616,6 +618,13 @@ void cluster_crash_frontend(struct frontend *f, enum sim_crash how)
 uint64_t cluster_created_bytes(const struct cluster *c)
 {
     return c->sizes.created_bytes ? c->sizes.created_bytes : c->sizes.volume_bytes;
+}
+
+void span_plan_apply(const struct span_plan *plan, struct membership *m)
+{
+    m->label.span[0] = plan->span[0];
+    for (unsigned i = 1; i < SIM_SPANS && layout_of(0, &m->label).n_blocks < m->size_blocks; i++)
+        m->label.span[i] = plan->span[i];
 }
 
 struct frontend *cluster_serving(struct cluster *c, uint64_t random)
@@ -696,7 +705,7 @@ static void create_idle(struct wire_peer *p, const struct uuid *identity)
 {
     struct msg m = {
         .type = MSG_CREATE,
-        .group = SIM_GROUP + 1,
+        .group = SIM_GROUP + 13,
         .target = *identity,
         .u.create = {.size_blocks = 1,
                      .membership = &(struct membership){
@@ -797,16 +806,17 @@ struct cluster *cluster_new_empty(struct sim_world *w, uint64_t seed,
 {
     struct cluster *c = calloc(1, sizeof *c);
     assert(c && n_nodes <= SIM_NODES_MAX && n_frontends <= SIM_PROPOSERS_MAX);
-    *c = (struct cluster){.world = w,
-                          .seed = seed,
-                          .sizes = *sizes,
-                          .n_nodes = n_nodes,
-                          .n_frontends = n_frontends,
-                          .n_services = n_frontends,
-                          .focus = {SIM_GROUP, {0, 1, 2}},
-                          .geometry = {.group_pages = sizes->managed ? 64 : 8,
-                                       .bitmap_pages = sizes->managed ? 8 : 2,
-                                       .region_pages = 16}};
+    *c = (struct cluster){
+        .world = w,
+        .seed = seed,
+        .sizes = *sizes,
+        .n_nodes = n_nodes,
+        .n_frontends = n_frontends,
+        .n_services = n_frontends,
+        .focus = {SIM_GROUP, {0, 1, 2}},
+        .geometry = {.group_pages = sizes->managed || sizes_are_wide(sizes) ? 64 : 8,
+                     .bitmap_pages = sizes->managed ? 8 : 2,
+                     .region_pages = 16}};
     if (sizes->two_index_pages)
         c->geometry.group_pages = INDEX_ENTRIES - 1;
     make_book(c);
@@ -826,10 +836,13 @@ struct cluster *cluster_new(struct sim_world *w, uint64_t seed, const struct clu
     c->members = (struct membership){
         .size_blocks = cluster_created_bytes(c) / BLOCK_SIZE,
         .label = {.name = "vol0", .token = 1, .n_replicas = SIM_REPLICAS, .level = 1}};
-    for (struct machine *n = c->node; n < c->node + SIM_REPLICAS; n++) {
+    span_plan_apply(&sizes->plan, &c->members);
+    unsigned n_disks = sizes_are_wide(sizes) ? c->n_nodes : SIM_REPLICAS;
+    for (struct machine *n = c->node; n < c->node + n_disks; n++) {
         cluster_new_disk(n);
         n->replaced = false;
-        c->members.voter[c->members.n_voters++] = n->member;
+        if (n->index < SIM_REPLICAS)
+            c->members.voter[c->members.n_voters++] = n->member;
         sim_run_until(w, is_formatted, n, 60 * NS_PER_S);
         cluster_start_node(n);
         if (!sim_run_until(w, is_ready, n, 60 * NS_PER_S))

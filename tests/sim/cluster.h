@@ -21,12 +21,22 @@
 #define SIM_PROPOSERS_MAX 6 /* Front ends and managers. */
 #define SIM_SHARDS 2
 #define SIM_GROUP 1
+#define SIM_GROUPS_MAX 9 /* Of a volume. Their ids are below its own plus 12. */
+#define SIM_SPANS 3
 #define STORAGE_NOTICED_NS \
     (3 * NS_PER_S) /* a replica may vote for this long after its storage has gone */
 #define SIM_KIB (UINT64_C(1) << 10)
 #define SIM_MIB (UINT64_C(1) << 20)
 
 struct cluster;
+
+/* The spans of a volume at its largest size. Without any, the volume has one group. */
+struct span_plan {
+    struct span span[SIM_SPANS];
+};
+
+/* Adds spans to the membership's label until they cover its size. */
+void span_plan_apply(const struct span_plan *plan, struct membership *m);
 
 /* How large a cluster is: small ones reach in little work what large ones need much for (a lap of
  * the WAL, a checkpoint, a log that no longer reaches back). */
@@ -43,11 +53,17 @@ struct cluster_sizes {
     uint64_t resync_ceiling_bytes_per_s;                         /* 0: the daemon's own */
     uint64_t follower_idle_ns;                                   /* 0: the daemon's own */
     uint32_t lease_ms;                                           /* 0: drawn */
+    struct span_plan plan;                                       /* Of the first volume. */
     bool threads; /* Front ends and replicas have two reactors. */
     bool managed;
     bool forwards; /* A standby finds the holder in the book, and forwards requests to it. */
     bool spares;   /* there are SIM_NODES machines, and voters may change */
 };
+
+static inline bool sizes_are_wide(const struct cluster_sizes *z)
+{
+    return z->plan.span[0].first_group != 0;
+}
 
 /* The files of one shard of a replica. Each shard has a directory of its own. */
 struct sim_shard {
@@ -112,7 +128,8 @@ struct frontend {
     unsigned fenced;  /* times, of all its processes */
     uint32_t session; /* 0: not attached since its start or fencing */
     bool paused;
-    bool draining; /* it was told to stop */
+    uint64_t stopped_clock_ns; /* Its clock shows this time when the pause ends, unless it is 0. */
+    bool draining;             /* it was told to stop */
 };
 
 struct cluster {

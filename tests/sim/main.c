@@ -36,6 +36,7 @@ enum {
     KEY_SCENARIO,
     KEY_THREADS,
     KEY_SNAPSHOTS,
+    KEY_WIDE,
     KEY_COMMIT,
     KEY_FRESH,
     KEY_HASH,
@@ -90,10 +91,12 @@ static const struct argp_option options[] = {
      "Front ends have two threads, and clients' connections go from one to the other", 3},
     {"snapshots", KEY_SNAPSHOTS, NULL, 0, "Every run has snapshots, instead of a third of the runs",
      3},
+    {"wide", KEY_WIDE, NULL, 0,
+     "Every run has a volume of several groups, instead of a third of the runs", 3},
     {"scenario", KEY_SCENARIO, "NAME", 0,
      "Every run has this scenario: none, rot, stale, answers, crowd, repair, torn, slow-reads, "
-     "tails, scrub, resync, members, resize, lost, restore, stamps, status, full, snapshots or "
-     "guests",
+     "tails, scrub, resync, members, resize, lost, restore, stamps, status, full, snapshots, "
+     "guests or wide",
      3},
     {0},
 };
@@ -233,6 +236,9 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         return 0;
     case KEY_STORMS:
         run->storms = true;
+        return 0;
+    case KEY_WIDE:
+        run->wide = true;
         return 0;
     case KEY_SNAPSHOTS:
         run->snapshots = true;

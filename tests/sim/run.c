@@ -14,6 +14,7 @@
 #include "tests/sim/faults/full.h"
 #include "tests/sim/faults/guests.h"
 #include "tests/sim/faults/restore.h"
+#include "tests/sim/faults/wide.h"
 
 #define LIVENESS_NS (120 * NS_PER_S)
 #define BEYOND_NS (20 * NS_PER_S)
@@ -121,6 +122,7 @@ static void check_liveness(struct trial *r)
     wrong = c->broken ? NULL : alter_and_scrub(r, &c->members);
     if (wrong)
         cluster_fail(c, "scrub: %s", wrong);
+    recovery_play(r);
 }
 
 /* Nothing need be answered; what is, must be right. */
@@ -138,7 +140,8 @@ static void finish(struct trial *r)
         try_to_read_all(r);
     else
         check_liveness(r);
-    if (r->cluster->broken && !cluster_can_recover(r->cluster) &&
+    if (r->cluster->broken &&
+        !(cluster_can_recover(r->cluster) && snapshot_work_has_majorities(r)) &&
         strncmp(r->cluster->broken, "liveness:", 9) == 0) {
         /* A majority is damaged, or the last complete replica has lost data. */
         r->cluster->broken = NULL;

@@ -57,6 +57,7 @@ struct trial {
     bool may_be_full; /* some replica's disk is full, or was until a moment ago: ENOSPC is an answer
                        */
     bool may_be_unreadable; /* more than replication can survive was damaged: EIO is an answer */
+    uint64_t evicts_below;  /* A new token was ordered under a membership below this slot. */
     uint64_t longest_wait_ns, lost;
 };
 

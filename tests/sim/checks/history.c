@@ -33,7 +33,7 @@ struct session {
     uint64_t began;
     uint64_t over; /* a session of a higher ballot served from then on; NEVER: none */
     struct ballot ballot;
-    bool known;
+    bool known, is_excused;
 };
 
 struct history {
@@ -98,6 +98,11 @@ void history_session(struct history *h, uint64_t now, uint32_t session, const st
         h->n_sessions = session + 1;
 }
 
+void history_excuse_session(struct history *h, uint32_t session)
+{
+    h->session[session].is_excused = true;
+}
+
 uint32_t history_write(struct history *h, uint64_t now, uint32_t session, uint32_t first,
                        uint32_t n, bool zero)
 {
@@ -127,6 +132,8 @@ void history_read(struct history *h, uint64_t began, uint64_t now, uint32_t sess
                   uint32_t n, const uint32_t *value)
 {
     assert(n > 0 && first + n <= h->n_cells && session < h->n_sessions);
+    if (h->session[session].is_excused)
+        return;
     h->read = grow(h->read, h->n_reads, &h->cap_reads, sizeof *h->read);
     if (h->n_values + n > h->cap_values) {
         h->cap_values = 2 * (h->n_values + n);
@@ -159,7 +166,7 @@ static void sessions_close(struct history *h)
     qsort(order, h->n_sessions, sizeof *order, by_ballot);
     uint64_t over = NEVER;
     for (uint32_t i = h->n_sessions; i-- > 0;) {
-        order[i]->over = over;
+        order[i]->over = order[i]->is_excused ? NEVER : over;
         over = order[i]->known && order[i]->began < over ? order[i]->began : over;
     }
     free(order);

@@ -32,6 +32,9 @@ void history_free(struct history *h);
 /* Session (from 1, each once) serves from now on, under this ballot. Its operations come later. */
 void history_session(struct history *h, uint64_t now, uint32_t session,
                      const struct ballot *ballot);
+/* The session's clock had stopped until now. Its further reads may be stale, and it may still write
+ * while its successor serves (docs/internals/consistency.md). */
+void history_excuse_session(struct history *h, uint32_t session);
 /* A write or zeroing of cells first..first+n-1 begins. Returns its number > 0: what reads see of it
  * (of a zeroing they see 0). */
 uint32_t history_write(struct history *h, uint64_t now, uint32_t session, uint32_t first,

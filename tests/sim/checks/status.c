@@ -13,6 +13,7 @@
 #include "nbdserver/service/served.h"
 #include "replica/admin/inventory.h"
 #include "replica/admin/status.h"
+#include "tests/sim/checks/model.h"
 #include "tests/sim/workload/workload_internal.h"
 
 #define LIMIT_NS (10 * NS_PER_S)
@@ -117,9 +118,16 @@ static void poll_disk(struct status_check *s, struct inventory *inv, struct inve
     for (struct machine *n = c->node; n < c->node + c->n_nodes; n++) {
         if (!n->ready || n->paused || !uuid_equal(&n->identity, &disk->node.identity))
             continue;
-        struct inventory_reply *reply = calloc_must(1, sizeof *reply + sizeof reply->row[0]);
-        reply->epoch = reply->n = 1;
-        reply->shard = inventory_peek(n->replica, SIM_GROUP, reply->row);
+        const struct layout *l = &c->models->volume[0]->layout;
+        struct inventory_reply *reply =
+            calloc_must(1, sizeof *reply + l->n_groups * sizeof reply->row[0]);
+        reply->epoch = 1;
+        reply->n = l->n_groups;
+        for (uint32_t i = l->n_groups; i-- > 0;) { /* All count as members of the root's shard. */
+            uint64_t group = layout_group(l, i);
+            reply->shard =
+                inventory_peek(peek_replica(machine_shard_of(n, group)), group, &reply->row[i]);
+        }
         reply->shard.n_shards = 1;
         inventory_take_rows(inv, disk, 0, reply, now, now);
         free(reply);

@@ -11,6 +11,7 @@
 #include <stdlib.h>
 
 #include "tests/sim/faults/guests.h"
+#include "tests/sim/faults/wide.h"
 #include "tests/sim/workload/members.h"
 #include "tests/sim/workload/resizes.h"
 #include "tests/sim/workload/snapshot_work.h"
@@ -79,6 +80,10 @@ static const char *const names[FAULT_KINDS] = {
     [FAULT_GUEST_FRONTEND] = "outage of a guest's front end",
     [FAULT_DEPOSED_HOLDER] = "holder cut from the replicas",
     [FAULT_STALE_TICKET] = "admission at a deposed holder",
+    [FAULT_STOPPED_CLOCK] = "holder's clock stopped",
+    [FAULT_SLOW_GROUP] = "slow follower",
+    [FAULT_RECOVERED_ROOT] = "root recovered",
+    [FAULT_RECOVERED_FOLLOWER] = "follower recovered",
     [FAULT_TAILS] = "stream to a tail that was not heard",
     [FAULT_STORAGE_GONE] = "storage gone while running",
     [FAULT_BLANK_WAL] = "WAL of zeroes",
@@ -228,6 +233,13 @@ static void resume_node(struct machine *n)
 
 static void resume_frontend(struct frontend *f)
 {
+    struct cluster *c = f->cluster;
+    if (f->stopped_clock_ns) {
+        sim_set_clock(f->reactor, f->stopped_clock_ns);
+        history_excuse_session(((struct trial *)c->user)->history, f->session);
+        c->false_leases_until_ns = sim_now(c->world) + c->lease_ms * NS_PER_MS;
+        f->stopped_clock_ns = 0;
+    }
     if (f->reactor && f->paused)
         sim_resume(f->reactor);
     f->paused = false;
@@ -398,6 +410,10 @@ static bool apply_to_process(struct faults *f, enum fault kind, struct fault_rng
     case FAULT_DEPOSED_HOLDER:
     case FAULT_STALE_TICKET:
         return guests_apply_fault(f, kind, g);
+    case FAULT_STOPPED_CLOCK:
+        return wide_stop_clock(f, g);
+    case FAULT_SLOW_GROUP:
+        return wide_delay_group(f, g);
     default:
         return false;
     }
@@ -560,6 +576,7 @@ void faults_draw(struct trial *r)
     faults_draw_scenario(f);
     draw_position(f);
     members_draw(f);
+    wide_draw(f);
     resizes_draw(f);
     faults_storage_draw(f);
     snapshot_work_draw(f);

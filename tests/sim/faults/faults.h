@@ -87,6 +87,11 @@ enum fault {
     FAULT_GUEST_FRONTEND,
     FAULT_DEPOSED_HOLDER,
     FAULT_STALE_TICKET,
+    /* of wide volumes (tests/sim/faults/wide.h) */
+    FAULT_STOPPED_CLOCK,
+    FAULT_SLOW_GROUP,
+    FAULT_RECOVERED_ROOT,
+    FAULT_RECOVERED_FOLLOWER,
     FAULT_KINDS
 };
 
@@ -123,6 +128,8 @@ enum scenario_kind {
  other runs has fewer of them */
     SCENARIO_GUESTS, /* clients repeat their writes on new connections. A share of the ordinary runs
                         has this scenario */
+    SCENARIO_WIDE, /* snapshots, jobs and takeovers meet slow groups and stopped clocks. A share of
+                      the ordinary runs has this scenario */
     SCENARIO_KINDS
 };
 

@@ -137,7 +137,7 @@ void full_play(struct trial *r)
     MARK_IF(written == all, "full: the volume does not notice one full disk");
     if (written < all)
         use_full_volume(r, written);
-    if (r->snapshots && written > 0)
+    if (snapshot_work_takes_any(r) && written > 0)
         write_under_snapshot(r, written);
     sim_run_for(r->world, draw(r, 0, 1) ? 0 : draw(r, 0, 15) * NS_PER_S);
     require(r, NBD_CMD_TRIM, 0, all, "a trim of the whole volume");

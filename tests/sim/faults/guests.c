@@ -388,6 +388,8 @@ void guests_start(struct trial *r, const char *name, uint64_t first_block)
         client_host_start(&all->host[i], r->world, c->frontend->book, i + (r->managed ? 11 : 1));
         client_host_attach(&all->host[i], &attached);
     }
+    if (sizes_are_wide(&c->sizes) && !r->managed) /* The first guest then writes to two groups. */
+        first_block += CHUNK_BLOCKS - GUEST_BLOCKS / 2;
     /* The barriers of a second guest can hide a barrier that is missing. */
     all->n = fault_chance(&rng, 3) ? (unsigned)fault_draw(&rng, 2, GUESTS_MAX) : 1;
     for (unsigned i = 0; i < all->n; i++) {

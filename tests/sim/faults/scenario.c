@@ -17,6 +17,7 @@ static const char *const names[SCENARIO_KINDS] = {
     [SCENARIO_RESTORE] = "restore",     [SCENARIO_STATUS] = "status",
     [SCENARIO_FULL] = "full",           [SCENARIO_STAMPS] = "stamps",
     [SCENARIO_SNAPSHOTS] = "snapshots", [SCENARIO_GUESTS] = "guests",
+    [SCENARIO_WIDE] = "wide",
 };
 
 const char *scenario_name(unsigned scenario_kind)
@@ -39,6 +40,8 @@ static enum scenario_kind choose(const struct trial *r, struct fault_rng *g)
         return SCENARIO_FULL;
     if (!plain && !any && fault_chance(&own, 6))
         return SCENARIO_GUESTS;
+    if (!plain && !any && fault_chance(&own, 8))
+        return SCENARIO_WIDE;
     return any && !plain ? drawn : SCENARIO_NONE;
 }
 
@@ -207,6 +210,19 @@ static void draw_snapshots(struct faults *f, struct fault_rng *g)
         small_overlay(f, g);
 }
 
+static void draw_wide(struct faults *f, struct fault_rng *g)
+{
+    struct scale *s = &f->run->scale;
+    draw_outages(f, g);
+    f->total += f->weight[FAULT_STOPPED_CLOCK] = fault_chance(g, 2) ? 0 : 300;
+    f->total += f->weight[FAULT_SLOW_GROUP] = (uint32_t)fault_draw(g, 50, 300);
+    s->sizes.lease_ms *= 2;
+    s->sizes.inflight_bytes = s->sizes.wal_bytes >> fault_draw(g, 3, 5);
+    s->fault_ns = 30 * NS_PER_MS * s->sizes.lease_ms;
+    s->requests = (uint32_t)fault_draw(g, 200, 700);
+    f->gap_ns = (struct sim_range){s->fault_ns / 30, s->fault_ns / 5};
+}
+
 /* Side groups would change what the other scenarios concentrate on. */
 static void draw_side_groups(struct faults *f)
 {
@@ -294,6 +310,9 @@ void faults_draw_scenario(struct faults *f)
         break;
     case SCENARIO_GUESTS:
         guests_draw(f, &g);
+        break;
+    case SCENARIO_WIDE:
+        draw_wide(f, &g);
         break;
     case SCENARIO_LOST:
         only(f, FAULT_FRONTEND_KILL, 500 * NS_PER_MS);

@@ -24,6 +24,8 @@ struct known_block {
     bool is_busy;
     /* A partial write is unanswered. Its result would be unknown after another write. */
     bool is_frozen;
+    /* W7: after a canceled rollback, an earlier write may take effect until the next read. */
+    bool may_change;
 };
 
 struct clone_request {
@@ -32,6 +34,7 @@ struct clone_request {
     uint32_t n;
     uint64_t began;       /* The models' tick at the submission. */
     unsigned n_rollbacks; /* The model's count at the submission. */
+    uint64_t began_ns;
     bool is_final;
     bool precedes_patch; /* It reads a block, of which the client then changes a part. */
     uint32_t crc[];      /* What a write makes of each block. */
@@ -80,10 +83,14 @@ static struct known_block *known(struct clone_client *cc, uint64_t block)
 static void learn_image(struct clone_client *cc, uint64_t tick)
 {
     const struct model *m = cc->volume->model;
+    bool may_change = m->layout.n_groups > 1 && m->n_rollbacks > 0 &&
+                      m->membership.label.rollback_state != ROLLBACK_DONE;
     for (uint64_t b = m->all->first_block; b < m->all->end_block; b++) {
         uint32_t crc = model_crc(m, b, tick);
-        *known(cc, b) =
-            (struct known_block){.crc = crc, .ordered_crc = crc, .is_busy = known(cc, b)->is_busy};
+        *known(cc, b) = (struct known_block){.crc = crc,
+                                             .ordered_crc = crc,
+                                             .is_busy = known(cc, b)->is_busy,
+                                             .may_change = may_change};
     }
     cc->n_rollbacks = m->n_rollbacks;
 }
@@ -140,6 +147,7 @@ static bool changes_blocks(uint16_t type)
 static void submit(struct clone_client *cc, struct clone_request *q)
 {
     q->began = cc->volume->all->models->tick;
+    q->began_ns = sim_now(cc->volume->all->run->world);
     q->n_rollbacks = cc->n_rollbacks;
     for (uint32_t i = 0; i < q->n; i++)
         known(cc, q->block + i)->is_busy = true;
@@ -239,7 +247,11 @@ static void check_block(struct clone_client *cc, const struct clone_request *q, 
                         uint32_t crc)
 {
     const struct model *m = cc->volume->model;
-    const struct known_block *b = known(cc, block);
+    struct known_block *b = known(cc, block);
+    if (b->may_change && q->n_rollbacks == cc->n_rollbacks) {
+        b->crc = crc;
+        b->may_change = false;
+    }
     if (!model_had_crc(m, block, q->began, m->all->tick, crc))
         wrong_block(cc, block, "is read with contents that its log and its base do not give it");
     if (q->n_rollbacks == cc->n_rollbacks && crc != b->crc && !is_unanswered(b, crc))
@@ -270,6 +282,7 @@ static void note_outcome(struct clone_client *cc, const struct clone_request *q,
             b->crc = q->crc[i];
         else if (!is_unanswered(b, q->crc[i]))
             b->unanswered[b->n_unanswered++] = q->crc[i];
+        b->may_change &= !succeeded;
         b->is_frozen |= !succeeded && q->io.length < BLOCK_SIZE;
     }
 }
@@ -287,13 +300,14 @@ static void on_replied(struct nbd_client *c, struct nbd_io *io)
     struct clone_request *q = container_of(io, struct clone_request, io);
     bool full = io->error == NBD_ENOSPC && cc->volume->all->run->may_be_full;
     note_outcome(cc, q, io->error == 0);
-    bool is_current = io->error == 0 && q->n_rollbacks == cc->n_rollbacks;
+    bool may_be_stale = q->began_ns < cc->volume->all->run->cluster->false_leases_until_ns;
+    bool is_current = io->error == 0 && !may_be_stale && q->n_rollbacks == cc->n_rollbacks;
     if (io->error && !(full && changes_blocks(io->type)) &&
         !snapshot_work_excuse_error(cc->volume, io->error))
         wrong_block(cc, q->block, io->error == NBD_ENOSPC ? "gets ENOSPC" : "gets an error");
     if (is_current && cc->volume->model->membership.label.job == LABEL_JOB_ROLLBACK)
         wrong_block(cc, q->block, "is served during a rollback");
-    if (io->error == 0 && !changes_blocks(io->type))
+    if (io->error == 0 && !may_be_stale && !changes_blocks(io->type))
         check_read(cc, q);
     if (io->error == 0 && q->is_final)
         cc->next_block += q->n;

@@ -37,14 +37,15 @@ void requests_draw(struct workload *w)
              blocks = (uint32_t)(r->scale.sizes.volume_bytes / BLOCK_SIZE) - unused;
     draw_bytes_area(r, bytes);
     blocks -= bytes->n_blocks;
-    bool tiny = draw(r, 0, 5) == 0 && !r->scale.fills;
+    bool is_wide = sizes_are_wide(&r->scale.sizes), uses_all = r->scale.fills || is_wide;
+    bool tiny = draw(r, 0, 5) == 0 && !uses_all;
     large->bytes = large->stride = tiny ? 8 : 512;
     if (tiny)
         large->n_blocks = (uint32_t)draw(r, 1, 8);
     else
-        large->n_blocks = draw(r, 0, 1) || r->scale.fills ? blocks : (uint32_t)draw(r, 4, blocks);
+        large->n_blocks = draw(r, 0, 1) || uses_all ? blocks : (uint32_t)draw(r, 4, blocks);
     large->phase = draw(r, 0, 1) ? (uint32_t)draw(r, 0, large->bytes - 1) : 0;
-    if (r->scale.fills) /* These volumes are large, so they have fewer cells. */
+    if (uses_all) /* These volumes are large, so they have fewer cells. */
         large->stride = BLOCK_SIZE - large->phase;
     large->per_block = (BLOCK_SIZE - large->phase) / large->stride;
     large->block = unused + (draw(r, 0, 1) ? (uint32_t)draw(r, 0, blocks - large->n_blocks) : 0);
@@ -52,6 +53,8 @@ void requests_draw(struct workload *w)
     cells_init(&w->cells);
     w->large_one_in = draw(r, 0, 3) ? (uint32_t)draw(r, 2, 20) : 0;
     w->hot = (uint32_t)draw(r, 1, large->n < 4096 ? large->n : 4096);
+    if (is_wide)
+        w->hot = 1 + w->hot % 32;
     if (r->scale.crowded && r->scale.crowded < large->n_blocks)
         w->hot = r->scale.crowded * large->per_block;
 }
@@ -76,7 +79,10 @@ static void choose_range(struct request *q, const struct cell_area *a, uint32_t 
     q->n = 1 + (uint32_t)draw(r, 0, most) / a->stride;
     if (q->n > area_n)
         q->n = area_n;
-    uint32_t i = (uint32_t)draw(r, 0, area_n - q->n), end = i + q->n;
+    uint32_t i = (uint32_t)draw(r, 0, area_n - q->n);
+    if (sizes_are_wide(&r->scale.sizes) && a->n > CHUNK_BLOCKS) /* Each chunk has hot cells. */
+        i += (uint32_t)draw(r, 0, (a->n - area_n) / CHUNK_BLOCKS) * CHUNK_BLOCKS;
+    uint32_t end = i + q->n;
     if (whole) {
         i -= i % a->per_block;
         end += a->per_block - 1;
@@ -471,7 +477,7 @@ static const char *check_error(const struct request *q)
         return NULL;
     }
     /* Under a snapshot, a trim frees nothing and needs space for the map. */
-    if (error == NBD_ENOSPC && q->write && (grows || r->snapshots)) {
+    if (error == NBD_ENOSPC && q->write && (grows || snapshot_work_takes_any(r))) {
         MARK("client: ENOSPC");
         return r->may_be_full ? NULL : "ENOSPC, but no disk is full";
     }

@@ -7,6 +7,7 @@
 
 #include "base/util/mark.h"
 #include "nbdserver/volume/volume_internal.h"
+#include "tests/sim/workload/snapshot_work.h"
 #include "tests/sim/workload/workload_internal.h"
 
 #define SHRINKS_MAX 16u /* the checkers know of a bounded number of memberships */
@@ -88,10 +89,12 @@ static void expect(struct resizes *z, struct resize_command *o, const struct fro
 static void ask(struct resizes *z, struct frontend *f, uint64_t bytes)
 {
     bool shrink = bytes / BLOCK_SIZE < volume_membership(f->volume)->size_blocks;
-    struct resize_command *o = calloc(1, sizeof *o);
     struct group_command command = {.verb = COMMAND_CHANGE,
                                     .membership = *volume_membership(f->volume)};
     command.membership.size_blocks = bytes / BLOCK_SIZE;
+    if (!snapshot_work_cover(z->run, &command.membership))
+        return;
+    struct resize_command *o = calloc(1, sizeof *o);
     assert(o);
     sim_bury(o);
     *o = (struct resize_command){.of = z, .bytes = bytes};
@@ -150,7 +153,8 @@ void resizes_draw(struct faults *f)
     struct trial *r = f->run;
     struct fault_rng g = fault_stream(f, UINT64_MAX - 5);
     const struct run_options *o = r->options;
-    bool in_scenario = f->scenario_kind == SCENARIO_RESIZE;
+    bool in_scenario = f->scenario_kind == SCENARIO_RESIZE ||
+                       (f->scenario_kind == SCENARIO_WIDE && fault_chance(&g, 4));
     if (!in_scenario && (o->storms || f->scenario_kind != SCENARIO_NONE ||
                          o->scenario_kind != SCENARIO_DRAWN || !fault_chance(&g, 16)))
         return;

@@ -13,7 +13,7 @@
 
 #include "tests/sim/trial.h"
 
-#define SIDE_GROUP (SIM_GROUP + 2) /* With two shards, it is in the volume's shard. */
+#define SIDE_GROUP (SIM_GROUP + 14) /* With two shards, it is in the volume's shard. */
 
 void side_groups_start(struct trial *r);
 /* Drops the groups for good, and fails the run if their space does not return. */

@@ -13,22 +13,25 @@
 
 #define LLU(x) ((unsigned long long)(x))
 
-/* One volume, as the operator sees it. It has at most one command in flight. */
+/* One group, as the operator sees it. It has at most one command in flight. */
 struct tended {
     struct snapshot_work *all;
     struct model *model;
-    struct clone_client *client; /* NULL for the first volume. */
+    struct tended *root, *next; /* The list of all groups begins with the first volume. */
+    struct span_plan plan;
+    struct clone_client *client; /* NULL for the first volume, and for a follower. */
     struct timer timer;
     unsigned frontend; /* The index of the front end that gets the next command. */
     bool is_waiting;   /* A command is in flight. */
     bool is_open;      /* The last command has succeeded. */
+    bool is_needed;    /* A follower needs the volume to be open. */
     struct group_command command;
     uint64_t ordered_after; /* The model's newest slot when that command was sent. */
     uint64_t confirmed;     /* The slot of the newest membership that a reply has confirmed. */
     uint64_t doubt_below;   /* A change has timed out that names a membership below this slot. */
     unsigned n_wishes;      /* The number of changes that the operator is about to try. */
     char error[DONE_TEXT_BYTES];
-    /* For a further volume. */
+    /* For a further volume or a follower. */
     struct membership founders;
     unsigned disks[SIM_NODES]; /* The number of each machine's disk that got a member, or 0. */
     bool wants_flatten, wants_move;
@@ -42,6 +45,7 @@ struct snapshot_work {
     struct fault_rng g;
     struct models *models;
     /* The operator's habits, which are drawn once. */
+    bool takes_none;       /* It only tends the followers. */
     unsigned n_names;      /* Snapshots take their names from a pool of this size. */
     unsigned n_kept;       /* It deletes more often when a volume has this many snapshots. */
     unsigned n_volumes;    /* It creates at most so many further volumes. */
@@ -53,12 +57,13 @@ struct snapshot_work {
     struct sim_reactor *reactor, *clients; /* The processes of the operator and the clients. */
     struct rpc *rpc;
     struct tended volume[MODEL_VOLUMES_MAX]; /* In the order of the models. */
+    struct tended *last;
     struct snapshot_reader *reader;
 };
 
 static inline bool tended_is_deleted(const struct tended *t)
 {
-    return t->model->membership.label.state == LABEL_DELETED;
+    return model_is_deleted(t->model);
 }
 
 /* ---- snapshot_work.c ---- */
@@ -75,7 +80,7 @@ void snapshot_work_draw_range(struct snapshot_work *all, uint64_t end, uint64_t 
 bool snapshot_work_excuse_error(const struct tended *t, uint32_t error);
 
 /* ---- snapshot_operator.c ---- */
-void operator_tend(struct snapshot_work *all, struct model *m);
+void operator_tend(struct snapshot_work *all, struct tended *t, struct model *m);
 /* Makes the operator try some changes of a random volume. */
 void operator_wish(struct snapshot_work *all);
 /* Makes the operator look at the volume soon. With `reopen`, it has a front end hold the volume. */

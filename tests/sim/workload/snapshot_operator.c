@@ -10,7 +10,7 @@
 #include "base/util/mark.h"
 #include "base/util/text.h"
 #include "replica/group/group.h"
-#include "tests/sim/workload/side_groups.h"
+#include "tests/sim/faults/wide.h"
 #include "tests/sim/workload/snapshot_internal.h"
 
 #define CALL_NS (10 * NS_PER_S)
@@ -20,6 +20,17 @@
 static struct cluster *cluster_of(const struct tended *t)
 {
     return t->all->run->cluster;
+}
+
+/* members.c changes the members of the first root. */
+static bool owns_members(const struct tended *t)
+{
+    return t->model->group != SIM_GROUP;
+}
+
+static bool is_listed(const struct tended *t)
+{
+    return t->model->index < t->root->model->layout.n_groups;
 }
 
 static bool chance(struct tended *t, uint32_t one_in)
@@ -45,8 +56,8 @@ void operator_wake(struct tended *t, bool reopen)
 static struct tended *find_tended(struct snapshot_work *all, uint64_t group)
 {
     struct tended *t = all->volume;
-    while (t->model->group != group)
-        t++;
+    while (t && t->model->group != group)
+        t = t->next;
     return t;
 }
 
@@ -55,7 +66,7 @@ static struct tended *find_tended(struct snapshot_work *all, uint64_t group)
 static void check_snapshot(struct tended *t, int error)
 {
     const struct model_snapshot *s = model_find_id(t->model, &t->command.table_change.id);
-    if (error ? s && error != ETIMEDOUT : !s || s->slot <= t->ordered_after)
+    if (error ? s && error != ETIMEDOUT : !s || !s->is_settled || s->slot <= t->ordered_after)
         cluster_fail(cluster_of(t), "snapshot %s: the reply with error %d contradicts the log",
                      t->command.table_change.name, error);
     else if (!error && t->client)
@@ -84,12 +95,18 @@ static void on_reply(void *user, const struct rpc_result *result)
     const char *text = reply ? reply->text : result->why;
     t->is_waiting = false;
     t->is_open = error == 0;
+    t->is_needed &= !t->is_open;
     if (error == ETIMEDOUT && t->command.verb == COMMAND_CHANGE)
         t->doubt_below = t->command.membership.slot + 1;
     if (t->command.table_change.verb == TABLE_SNAPSHOT && !t->all->models->stale)
         check_snapshot(t, error);
     if (!reply || error == EREMOTE || error == ENOTCONN)
         t->frontend = (t->frontend + 1) % SIM_FRONTENDS;
+    if (error && t != t->root) { /* Only the holder of the root takes this command. */
+        t->root->is_open = false;
+        t->root->is_needed = true;
+        operator_wake(t->root, false);
+    }
     if (error && strcmp(t->error, text) != 0)
         fault_tell(t->all->run, "operator: %s: %s", t->model->membership.label.name, text);
     TEXT_SET(t->error, error ? text : "");
@@ -113,6 +130,9 @@ static void give_command(struct tended *t, const struct group_command *command)
                    command->membership.label.name, LLU(command->membership.slot), c->verb,
                    c->id.b[0], c->name, command->membership.label.state,
                    command->membership.label.job);
+    /* The successor of a suspended holder should get commands at once. */
+    if (r->faults->scenario_kind == SCENARIO_WIDE && cluster_of(t)->frontend[t->frontend].paused)
+        t->frontend = (t->frontend + 1) % SIM_FRONTENDS;
     t->command = *command;
     t->ordered_after = t->model->chosen;
     t->is_waiting = true;
@@ -123,7 +143,7 @@ static void give_command(struct tended *t, const struct group_command *command)
              on_reply, t);
 }
 
-/* ---- the members of a further volume ---- */
+/* ---- the members of a further volume or a follower ---- */
 
 static struct uuid member_on(const struct tended *t, const struct machine *n)
 {
@@ -169,11 +189,11 @@ static bool tend_members(struct tended *t, bool looks_only)
     struct cluster *c = cluster_of(t);
     const struct membership *m = &t->model->membership;
     bool done = true;
-    for (struct machine *n = c->node; n < c->node + c->n_nodes && t->client; n++) {
+    for (struct machine *n = c->node; n < c->node + c->n_nodes && owns_members(t); n++) {
         struct uuid member = member_on(t, n);
         if (n->absent || n->refused || t->disks[n->index] != n->disks)
             continue;
-        bool exists = n->ready && replica_find_group(n->replica, t->model->group);
+        bool exists = n->ready && peek_member(n, t->model->group);
         bool wanted = !tended_is_deleted(t) && membership_lists(m, &member);
         struct member_command drop = {.verb = MEMBER_DROP, .identity = member};
         struct msg msg = {.type = MSG_MEMBER_COMMAND, .u.member_command = &drop};
@@ -187,7 +207,8 @@ static bool tend_members(struct tended *t, bool looks_only)
             msg.u.create.size_blocks = msg.u.create.membership->size_blocks;
         msg.group = t->model->group;
         done = false;
-        if (n->ready && !looks_only && (wanted || t->confirmed == m->slot || tended_is_deleted(t)))
+        if (n->ready && !looks_only &&
+            (wanted || t->confirmed >= t->model->moved_at || tended_is_deleted(t)))
             rpc_call(t->all->rpc, &member, &msg, CALL_NS, ignore_reply, t->all);
     }
     return done;
@@ -211,6 +232,56 @@ static bool plan_move(struct tended *t, struct membership *m)
     if (n)
         m->learner[m->n_learners++] = member_on(t, n);
     return n;
+}
+
+/* Chooses the founders of a group. Returns false if there are too few disks. */
+static bool place_founders(struct tended *t, unsigned first)
+{
+    struct cluster *c = cluster_of(t);
+    struct membership *m = &t->founders;
+    for (unsigned i = 0; i < c->n_nodes && m->n_voters < SIM_REPLICAS; i++) {
+        const struct machine *x = &c->node[(first + i) % c->n_nodes];
+        if (!x->absent && !x->formatting && !x->refused)
+            m->voter[m->n_voters++] = place_member(t, x);
+    }
+    return m->n_voters == SIM_REPLICAS;
+}
+
+/* ---- followers ---- */
+
+static void add_follower(struct tended *root, const struct label *label, uint32_t index,
+                         uint64_t group)
+{
+    struct snapshot_work *all = root->all;
+    struct tended *t = calloc_must(1, sizeof *t);
+    sim_bury(t);
+    *t = (struct tended){.all = all,
+                         .model = &(struct model){.group = group},
+                         .founders = layout_found_follower(label, index)};
+    /* A volume must be able to grow even after the loss of a disk. */
+    if (place_founders(t, (unsigned)fault_draw(&all->g, 0, SIM_NODES - 1)) ||
+        (all->run->faults_over && t->founders.n_voters > 0))
+        operator_tend(all, t, models_add(all->models, group, &t->founders, root->model->base));
+}
+
+/* See snapshot_work_cover(). */
+static bool cover(struct tended *root, struct membership *m)
+{
+    span_plan_apply(&root->plan, m);
+    struct layout l = layout_of(root->model->group, &m->label);
+    bool all_exist = true;
+    for (uint32_t i = 1; i < l.n_groups; i++) {
+        struct tended *t = find_tended(root->all, layout_group(&l, i));
+        if (!t)
+            add_follower(root, &m->label, i, layout_group(&l, i));
+        all_exist &= t && (is_listed(t) || tend_members(t, true));
+    }
+    return all_exist;
+}
+
+bool snapshot_work_cover(struct trial *r, struct membership *m)
+{
+    return !r->snapshots || cover(r->snapshots->volume, m);
 }
 
 /* ---- duties ---- */
@@ -286,6 +357,8 @@ static bool plan_duty(struct tended *t, struct group_command *o)
     const struct group_command none = {
         .verb = COMMAND_CHANGE, .flags = COMMAND_FORCE, .membership = t->model->membership};
     *o = none;
+    if (t != t->root)
+        return is_listed(t) && plan_move(t, &o->membership);
     if (plan_creation(t, &o->membership.label) || plan_pins(t, &o->table_change) ||
         plan_clearing(t, o))
         return true;
@@ -320,19 +393,14 @@ static void add_volume(struct snapshot_work *all, struct model_snapshot *base)
         n_live += !tended_is_deleted(&all->volume[i]);
     if (n > all->n_volumes || n_live == VOLUMES_AT_ONCE)
         return;
-    uint64_t group = SIDE_GROUP + 2 * n; /* With two shards, it is in the first volume's. */
+    uint64_t group = SIM_GROUP + 16 * n; /* With two shards, it is in the first volume's. */
     struct tended t = {.all = all, .model = &(struct model){.group = group}};
     struct membership *m = &t.founders;
     *m = (struct membership){
         .size_blocks = all->models->end_block,
         .label = {.token = 1, .state = LABEL_CREATING, .n_replicas = SIM_REPLICAS, .level = 1}};
     snprintf(m->label.name, sizeof m->label.name, "vol%u", n);
-    for (unsigned i = 0; i < c->n_nodes && m->n_voters < SIM_REPLICAS; i++) {
-        const struct machine *x = &c->node[(first + i) % c->n_nodes];
-        if (!x->absent && !x->formatting && !x->refused)
-            m->voter[m->n_voters++] = place_member(&t, x);
-    }
-    if (m->n_voters < SIM_REPLICAS)
+    if (!place_founders(&t, first))
         return;
     if (base) {
         m->label.flags = LABEL_CLONE;
@@ -342,11 +410,17 @@ static void add_volume(struct snapshot_work *all, struct model_snapshot *base)
             m->size_blocks = base->size_blocks;
         MARK_IF(clone_depth(base->volume) > 0, "operator: a clone is cloned");
     }
+    if (sizes_are_wide(&c->sizes)) {
+        t.plan = wide_draw_spans(&c->sizes, &all->g, group, (unsigned)fault_draw(&all->g, 1, 5));
+        if (!base)
+            m->size_blocks = fault_draw(&all->g, all->models->first_block + 1, m->size_blocks);
+        span_plan_apply(&t.plan, m);
+    }
     fault_tell(all->run, "operator: %s (group %llu) is created, with the base %s at slot %llu",
                m->label.name, LLU(group), base ? base->volume->membership.label.name : "none",
                LLU(base ? base->slot : 0));
     all->volume[n] = t;
-    operator_tend(all, models_add(all->models, group, m, base));
+    operator_tend(all, &all->volume[n], models_add(all->models, group, m, base));
 }
 
 static void wish_snapshot(struct tended *t, struct table_change *c)
@@ -399,6 +473,18 @@ static bool wish_for_further(struct tended *t, const struct model_snapshot *s,
     return true;
 }
 
+static bool wish_growth_or_token(struct tended *t, struct membership *m)
+{
+    if (t->client && t->model->n_snapshots > 0 && m->size_blocks < t->all->models->end_block) {
+        m->size_blocks = t->all->models->end_block;
+        return cover(t, m);
+    }
+    if (!t->client)
+        t->all->run->evicts_below = m->slot + 1;
+    m->label.token++;
+    return m->label.job != LABEL_JOB_ROLLBACK;
+}
+
 static bool plan_wish(struct tended *t, struct group_command *o)
 {
     static const uint32_t deletions[] = {TABLE_DELETE, TABLE_DELETE, TABLE_BOOKMARK, TABLE_HIDE};
@@ -416,8 +502,11 @@ static bool plan_wish(struct tended *t, struct group_command *o)
             o->membership.label.job = LABEL_JOB_NONE;
         return true;
     }
+    bool is_wide = sizes_are_wide(&all->run->scale.sizes);
+    if (is_wide && chance(t, 5))
+        return wish_growth_or_token(t, &o->membership);
     if (s && all->models->n <= all->n_volumes && chance(t, all->models->n == 1 ? 2 : 5)) {
-        add_volume(all, chance(t, 6) ? NULL : s);
+        add_volume(all, chance(t, is_wide ? 3 : 6) ? NULL : s);
         return false;
     }
     if (t->client && chance(t, 3))
@@ -445,7 +534,7 @@ void operator_wish(struct snapshot_work *all)
 
 static bool may_wish(const struct tended *t)
 {
-    return t->n_wishes > 0 && t->all->wishes_left > 0 && !t->all->run->faults_over;
+    return t == t->root && t->n_wishes > 0 && t->all->wishes_left > 0 && !t->all->run->faults_over;
 }
 
 /* Without this wait, nearly all wishes would interrupt a rollback during its check. */
@@ -463,10 +552,14 @@ static void on_timer(struct timer *timer)
     if (cluster_of(t)->broken || t->all->is_over || t->all->models->stale)
         return;
     bool members_done = tend_members(t, false), has_command = plan_duty(t, &o);
-    bool has_job = t->model->membership.label.job != LABEL_JOB_NONE;
-    if (tended_is_deleted(t)) {
+    bool has_job = t->model->membership.label.job != LABEL_JOB_NONE ||
+                   t->model->membership.label.unsettled_from != 0;
+    /* Only the holder should open a new follower. */
+    bool is_new = t != t->root && t->model->chosen == 0 && !members_done && !has_command;
+    if (tended_is_deleted(t) || !is_listed(t) || is_new) {
         has_command = has_job = false;
-    } else if (!t->is_open && (has_command || has_job || !members_done || t->n_wishes > 0)) {
+    } else if (!t->is_open &&
+               (has_command || has_job || !members_done || t->n_wishes > 0 || t->is_needed)) {
         o = (struct group_command){.verb = COMMAND_OPEN, .membership = t->model->membership};
         has_command = true;
     } else if (!has_command && may_wish(t) && awaits_copy(t)) {
@@ -477,7 +570,7 @@ static void on_timer(struct timer *timer)
         t->n_wishes--;
         has_command = plan_wish(t, &o);
     }
-    if (has_command && o.verb == COMMAND_CHANGE && o.membership.n_learners > 0 && t->client)
+    if (has_command && o.verb == COMMAND_CHANGE && o.membership.n_learners > 0 && owns_members(t))
         place_member(t, machine_of(t, &o.membership.learner[0]));
     if (has_command) {
         give_command(t, &o);
@@ -496,21 +589,27 @@ bool operator_is_done(struct tended *t)
     const struct label *l = &t->model->membership.label;
     return tend_members(t, true) &&
            (tended_is_deleted(t) ||
-            (l->state == LABEL_LIVE && l->job == LABEL_JOB_NONE && !plan_duty(t, &o) &&
-             (!t->is_waiting || t->command.verb == COMMAND_OPEN)));
+            (l->state == LABEL_LIVE && l->job == LABEL_JOB_NONE && l->unsettled_from == 0 &&
+             !plan_duty(t, &o) && (!t->is_waiting || t->command.verb == COMMAND_OPEN)));
 }
 
-void operator_tend(struct snapshot_work *all, struct model *m)
+void operator_tend(struct snapshot_work *all, struct tended *t, struct model *m)
 {
-    struct tended *t = &all->volume[all->models->n - 1];
+    struct membership first = m->membership;
     t->all = all;
     t->model = m;
     t->timer.fn = on_timer;
-    if (m->group != SIM_GROUP)
+    if (all->last)
+        all->last->next = t;
+    all->last = t;
+    t->root = find_tended(all, label_volume(&first.label, m->group));
+    if (t == t->root && m->group != SIM_GROUP)
         t->client = clone_client_new(t);
     if (m->base)
         operator_wake(find_tended(all, m->base->volume->group), false);
     step_after(t, 0);
+    if (t == t->root)
+        cover(t, &first);
 }
 
 /* ---- the loss of a disk ---- */
@@ -523,19 +622,32 @@ static bool survives(struct tended *t, const struct machine *lost)
         return true;
     for (unsigned i = 0; i < m->n_voters; i++) {
         const struct machine *n = machine_of(t, &m->voter[i]);
-        const struct replica_group *g =
-            n && n->ready ? replica_find_group(n->replica, t->model->group) : NULL;
+        const struct replica_group *g = n && n->ready ? peek_member(n, t->model->group) : NULL;
         if (n != lost && (!g || g->acceptor.needs_resync || g->acceptor.n_lost > 0 ||
                           g->acceptor.commit + 32 < t->model->chosen))
             return false;
     }
-    return m->n_learners == 0 && t->confirmed == m->slot;
+    return is_listed(t) && m->n_learners == 0 && t->confirmed >= t->model->moved_at;
 }
 
 bool snapshot_work_allow_loss(const struct trial *r, const struct machine *n)
 {
-    for (unsigned i = 1; r->snapshots && i < r->snapshots->models->n; i++)
-        if (!survives(&r->snapshots->volume[i], n))
+    for (struct tended *t = r->snapshots ? r->snapshots->volume->next : NULL; t; t = t->next)
+        if (!survives(t, n))
             return false;
+    return true;
+}
+
+bool snapshot_work_has_majorities(const struct trial *r)
+{
+    for (const struct tended *t = r->snapshots ? r->snapshots->volume->next : NULL; t;
+         t = t->next) {
+        const struct membership *m = &t->model->membership;
+        unsigned n = 0;
+        for (unsigned i = 0; i < m->n_voters; i++)
+            n += machine_of(t, &m->voter[i]) != NULL;
+        if (t != t->root && !tended_is_deleted(t) && !membership_has_quorum(m, n))
+            return false;
+    }
     return true;
 }

@@ -83,12 +83,12 @@ static void on_ready(struct nbd_client *c)
     for (unsigned i = 0; i < m->n_snapshots; i++) {
         const struct model_snapshot *s = &m->snapshot[i];
         any |= rd->is_candidate[i] =
-            s->size_blocks * BLOCK_SIZE == c->size_bytes &&
+            s->is_settled && s->size_blocks * BLOCK_SIZE == c->size_bytes &&
             (rd->by_id ? s == rd->asked && s->deleted_at > rd->confirmed
                        : !strcmp(s->name, rd->asked->name) && s->unnamed_at > rd->confirmed);
     }
     if (!any)
-        wrong(c, "it is admitted, and no snapshot of that size has this name");
+        wrong(c, "it is admitted, and no settled snapshot of that size has this name");
     else if (rd->since && !c->has_context && rd->since->unnamed_at == MODEL_NOT_YET &&
              rd->asked->unnamed_at == MODEL_NOT_YET && rd->asked->slot <= rd->confirmed &&
              !c->context_failed)

@@ -51,6 +51,8 @@ void snapshot_work_draw_range(struct snapshot_work *all, uint64_t end, uint64_t 
         high = min_u64(high, low + w->hot / a->per_block);
     }
     uint64_t block = low + fault_draw(&all->g, 0, (high - low) >> fault_draw(&all->g, 0, 3));
+    if (sizes_are_wide(&all->run->scale.sizes))
+        block += fault_draw(&all->g, 0, (end - 1 - block) / CHUNK_BLOCKS) * CHUNK_BLOCKS;
     io->offset = block * BLOCK_SIZE;
     io->length = (uint32_t)fault_draw_log(&all->g, 1, min_u64(most, end - block)) * BLOCK_SIZE;
 }
@@ -70,25 +72,29 @@ void snapshot_work_draw(struct faults *f)
     struct trial *r = f->run;
     struct fault_rng g = fault_stream(f, UINT64_MAX - 70);
     enum scenario_kind k = f->scenario_kind;
-    bool in_scenario = k == SCENARIO_SNAPSHOTS;
+    bool in_scenario = k == SCENARIO_SNAPSHOTS || k == SCENARIO_WIDE;
     bool one_volume = k == SCENARIO_STATUS; /* It checks the status by that volume alone. */
     bool ends_checks =
         k == SCENARIO_RESTORE || k == SCENARIO_STAMPS; /* The model ends with them. */
     bool drawn = fault_chance(&g, 3);
-    if (ends_checks || k == SCENARIO_GUESTS || !(drawn || in_scenario || r->options->snapshots))
+    bool takes_none =
+        ends_checks || k == SCENARIO_GUESTS || !(drawn || in_scenario || r->options->snapshots);
+    if (takes_none && !sizes_are_wide(&r->scale.sizes))
         return;
     struct snapshot_work *all = r->snapshots = calloc_must(1, sizeof *all);
-    bool many = in_scenario && fault_chance(&g, 10); /* The table has several pages. */
+    bool many = k == SCENARIO_SNAPSHOTS && fault_chance(&g, 10); /* The table has several pages. */
     all->run = r;
     all->wishes_left = (unsigned)fault_draw(&g, many ? 80 : 4, many ? 100 : in_scenario ? 80 : 30);
     all->n_kept = many ? 40 : (unsigned)fault_draw(&g, 1, 8);
     all->n_names = many ? 1000 : (unsigned)fault_draw(&g, all->n_kept, 3 * all->n_kept);
-    all->n_volumes = many || one_volume || fault_chance(&g, in_scenario ? 3 : 2)
+    all->n_volumes = many || takes_none || one_volume || fault_chance(&g, in_scenario ? 3 : 2)
                          ? 0
                          : (unsigned)fault_draw(&g, 1, in_scenario ? MODEL_VOLUMES_MAX - 2 : 3);
     all->requests_left = 4 * all->wishes_left;
     all->reply_one_in = 1 + 4 * r->scale.requests / all->wishes_left;
     all->gap_ns = 3 * r->scale.fault_ns / all->wishes_left;
+    all->takes_none = takes_none;
+    all->wishes_left *= !takes_none;
     all->g = g;
 }
 
@@ -102,7 +108,27 @@ static void act(struct fault_action *a)
         reader_visit(all->reader, t, s);
     if (t->client)
         clone_client_add_requests(t->client, (unsigned)fault_draw(&all->g, 1, 12));
+    for (t = all->volume; t; t = t->next)
+        t->wants_move |= t != t->root && fault_chance(&all->g, 40);
     fault_later(a->faults, fault_draw(&all->g, 1, 2 * all->gap_ns), act, 0, 0, 0);
+}
+
+static void act_now(struct fault_action *a)
+{
+    struct snapshot_work *all = a->faults->run->snapshots;
+    all->wishes_left += all->n_ids + all->wishes_left < MODEL_SNAPSHOTS_MAX / 2;
+    for (struct tended *t = all->volume; t < all->volume + all->models->n; t++)
+        operator_wake(t, true);
+}
+
+void snapshot_work_hurry(struct trial *r, uint64_t ns)
+{
+    fault_later(r->faults, ns, act_now, 0, 0, 0);
+}
+
+bool snapshot_work_takes_any(const struct trial *r)
+{
+    return r->snapshots && !r->snapshots->takes_none;
 }
 
 void snapshot_work_start(struct trial *r)
@@ -116,7 +142,8 @@ void snapshot_work_start(struct trial *r)
     all->clients = sim_reactor_new(r->world, "readers", 64 * SIM_MIB);
     all->rpc = rpc_new(sim_reactor_io(all->reactor), r->cluster->book, &self, NULL);
     all->reader = reader_new(all);
-    operator_tend(all, all->models->volume[0]);
+    all->volume[0].plan = r->scale.sizes.plan;
+    operator_tend(all, all->volume, all->models->volume[0]);
     fault_later(r->faults, fault_draw(&all->g, 1, 2 * all->gap_ns), act, 0, 0, 0);
 }
 
@@ -148,16 +175,17 @@ static void await(struct snapshot_work *all, const char *(*pending)(struct tende
     for (uint64_t ns = 0, step_ns = LOOK_NS; goes_on(all); ns += step_ns) {
         struct tended *t = all->volume;
         const char *what = NULL;
-        while (t < all->volume + all->models->n && !(what = pending(t)))
-            t++;
+        while (t && !(what = pending(t)))
+            t = t->next;
         if (!what)
             return;
         if (ns > LIVENESS_NS) {
             cluster_describe(r->cluster, how, sizeof how);
             cluster_fail(r->cluster, "liveness: %s: %s %llu s after the last fault: %s %s",
-                         t->model->membership.label.name, what, LLU(ns / NS_PER_S), t->error, how);
+                         layout_part_name(t->model->membership.label.name, t->model->index).s, what,
+                         LLU(ns / NS_PER_S), t->error, how);
         }
-        if (t->client)
+        if (t != all->volume)
             operator_wake(t, true);
         step_ns = min_u64(LOOK_NS + ns / 2, NS_PER_S);
         sim_run_for(r->world, step_ns);
@@ -291,12 +319,13 @@ void snapshot_work_finish(struct trial *r)
     if (!goes_on(all))
         return;
     await(all, pending_level);
-    for (unsigned i = 0; i < all->models->n && goes_on(all); i++)
-        views_read_all(all->models->volume[i]);
+    for (const struct tended *t = all->volume; t && goes_on(all); t = t->next)
+        views_read_all(t->model);
     await(all, pending_space);
-    bool may_resync = r->scale.sizes.wal_bytes <= 2 * SIM_MIB && all->models->n == 1;
+    bool may_resync = r->scale.sizes.wal_bytes <= 2 * SIM_MIB && !all->volume->next;
     bool in_scenario = r->faults->scenario_kind == SCENARIO_SNAPSHOTS;
-    if (!all->deletes_all && ((may_resync && in_scenario) || fault_chance(&all->g, 4))) {
+    if (!all->deletes_all && !all->takes_none &&
+        ((may_resync && in_scenario) || fault_chance(&all->g, 4))) {
         checks_audit(r->checks);
         struct machine *n = may_resync ? find_spare_voter(all) : NULL;
         if (n)

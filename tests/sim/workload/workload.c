@@ -39,7 +39,8 @@ bool lane_session_is_over(const struct lane *l)
 
 bool lane_may_be_shut(const struct lane *l)
 {
-    return lane_session_is_over(l) || l->frontend->draining;
+    return lane_session_is_over(l) || l->frontend->draining ||
+           l->revision < l->workload->run->evicts_below;
 }
 
 /* ---- when ---- */
@@ -149,6 +150,7 @@ static void lane_connect(struct lane *l)
     l->frontend = f;
     l->starts = f->starts;
     l->fenced = f->fenced;
+    l->revision = f->volume ? volume_membership(f->volume)->slot : 0;
     l->serial++;
     l->since_ns = l->heard_ns = sim_now(r->world);
     l->seen_bytes = l->nbd.bytes_received;
@@ -375,7 +377,7 @@ void workload_draw(struct trial *r)
     assert(w);
     r->workload = w;
     w->run = r;
-    w->hurried = fault_chance(&g, 2);
+    w->hurried = fault_chance(&g, r->faults->scenario_kind == SCENARIO_WIDE ? 8 : 2);
     requests_draw(w);
     r->n_cells = w->cells.n;
     uint64_t shape = draw(r, 0, 9);

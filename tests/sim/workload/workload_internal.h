@@ -36,11 +36,12 @@ struct lane {
     uint64_t timeout_ns; /* with a handshake */
     /* the connection */
     struct frontend *frontend;
-    unsigned starts;  /* the front end's process */
-    unsigned fenced;  /* ... and how often it had been fenced */
-    uint32_t session; /* see history.h */
-    uint32_t serial;  /* counts connections, so that what was planned for an earlier one does not
-                         meet a later one */
+    unsigned starts;   /* the front end's process */
+    unsigned fenced;   /* ... and how often it had been fenced */
+    uint32_t session;  /* see history.h */
+    uint64_t revision; /* the slot of the front end's membership when it connected */
+    uint32_t serial;   /* counts connections, so that what was planned for an earlier one does not
+                          meet a later one */
     uint64_t since_ns, heard_ns, seen_bytes;
     uint64_t
         probed_ns;  /* when a FLUSH was sent only to learn whether the other end is still there */

@@ -225,6 +225,12 @@ int32_t sim_drift(const struct sim_reactor *r)
     return r->host->drift_ppm;
 }
 
+void sim_set_clock(struct sim_reactor *r, uint64_t local_ns)
+{
+    assert(r->paused);
+    host_clock_set(r->world, r->host, local_ns, r->host->drift_ppm);
+}
+
 void sim_set_drift(struct sim_reactor *r, int32_t ppm)
 {
     assert(ppm > -1000000);

@@ -179,6 +179,8 @@ void sim_pause(struct sim_reactor *r);
 void sim_resume(struct sim_reactor *r);
 /* This reactor alone is busy for ns from now on, as in a system call that takes long. */
 void sim_stall(struct sim_reactor *r, uint64_t ns);
+/* Sets the clock of a paused process, as if its machine had been suspended. */
+void sim_set_clock(struct sim_reactor *r, uint64_t local_ns);
 /* From now on its clock (io_now) runs at 1 + ppm/10^6 of the world's. */
 void sim_set_drift(struct sim_reactor *r, int32_t ppm);
 int32_t sim_drift(const struct sim_reactor *r);

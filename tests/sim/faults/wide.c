@@ -1,0 +1,115 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See wide.h. */
+#include "tests/sim/faults/wide.h"
+
+#include "tests/sim/checks/model.h"
+#include "tests/sim/workload/snapshot_work.h"
+
+/* ---- layouts ---- */
+
+struct span_plan wide_draw_spans(const struct cluster_sizes *z, struct fault_rng *g, uint64_t root,
+                                 unsigned n_groups)
+{
+    struct span_plan plan = {0};
+    uint64_t unused = z->unused_bytes / SIM_MIB, left = (z->volume_bytes + SIM_MIB - 1) / SIM_MIB;
+    uint64_t each = max_u64((left - unused) / n_groups, 1), id = root;
+    for (struct span *s = plan.span; n_groups > 0 && left > 0; s++) {
+        unsigned n = s == plan.span + SIM_SPANS - 1 || fault_chance(g, 3)
+                         ? n_groups
+                         : (unsigned)fault_draw(g, 1, n_groups);
+        unsigned width = (unsigned)fault_draw(g, 1, n);
+        while (n % width != 0)
+            width++;
+        width = width > LAYOUT_WIDTH_MAX ? 3 : width;
+        n = unused > 0 ? width : n; /* Further rows would have no written blocks. */
+        n_groups -= n;
+        *s = (struct span){.first_group = id,
+                           .group_chunks = n_groups > 0 ? unused / n + each : (left + n - 1) / n,
+                           .n_rows = n / width,
+                           .width = width};
+        left -= min_u64(left, (uint64_t)n * s->group_chunks);
+        unused = 0;
+        id += n + 1;
+    }
+    return plan;
+}
+
+void wide_draw(struct faults *f)
+{
+    struct fault_rng g = fault_stream(f, UINT64_MAX - 100);
+    struct cluster_sizes *z = &f->run->scale.sizes;
+    enum scenario_kind k = f->scenario_kind;
+    bool is_drawn = fault_chance(&g, 4);
+    /* The operator needs the models, which end early in these two scenarios. */
+    if (k == SCENARIO_RESTORE || k == SCENARIO_STAMPS ||
+        !(is_drawn || k == SCENARIO_WIDE || f->run->options->wide))
+        return;
+    unsigned n_groups = (unsigned)fault_draw(&g, 2, fault_chance(&g, 2) ? 4 : SIM_GROUPS_MAX);
+    uint64_t chunks = n_groups << (n_groups <= 4 && fault_chance(&g, 2));
+    z->volume_bytes = max_u64(z->volume_bytes, z->unused_bytes + chunks * SIM_MIB);
+    z->plan = wide_draw_spans(z, &g, SIM_GROUP, n_groups);
+    z->scrub_interval_ns *= n_groups;
+    if (!fault_chance(&g, 4))
+        z->follower_idle_ns = fault_draw_log(&g, 5 * NS_PER_MS, NS_PER_S);
+    /* These three scenarios count on three disks. */
+    if (k != SCENARIO_FULL && k != SCENARIO_STATUS && k != SCENARIO_GUESTS)
+        z->spares |= fault_draw(&g, 0, 3) < (k == SCENARIO_WIDE ? 3u : 1u);
+}
+
+/* ---- faults ---- */
+
+static bool has_voter_on(const struct membership *m, const struct machine *n)
+{
+    for (unsigned i = 0; i < m->n_voters; i++)
+        if (!n->absent && uuid_same_disk(&m->voter[i], &n->identity))
+            return true;
+    return false;
+}
+
+/* The holder's virtual machine is suspended, and its clock with it. When it runs again, it often
+ * hears only the disks that cannot tell it of its successor. */
+bool wide_stop_clock(struct faults *f, struct fault_rng *g)
+{
+    struct cluster *c = f->run->cluster;
+    struct frontend *fe = cluster_serving(c, 0);
+    uint64_t lease_ns = c->lease_ms * NS_PER_MS, ns = fault_draw(g, lease_ns, 5 * lease_ns);
+    if (!fe || !faults_pause(f, c->n_nodes + fe->index, ns))
+        return false;
+    if (!fault_chance(g, 4)) {
+        fault_say(f, "the clock of %s stops", fe->host);
+        fe->stopped_clock_ns = io_now(sim_reactor_io(fe->reactor));
+    }
+    for (unsigned i = fault_chance(g, 4) ? c->n_nodes : 0; i < c->n_nodes; i++)
+        if (has_voter_on(&c->members, &c->node[i]))
+            faults_cut(f, c->n_nodes + fe->index, i, ns + lease_ns);
+    snapshot_work_hurry(f->run, ns - fault_draw(g, 0, lease_ns / 4));
+    return fe->stopped_clock_ns != 0;
+}
+
+/* A majority of one follower gets its entries late. If the disks allow it, the root does not. */
+bool wide_delay_group(struct faults *f, struct fault_rng *g)
+{
+    struct cluster *c = f->run->cluster;
+    const struct model *slow = NULL;
+    unsigned n = 0, n_late = 0;
+    for (const struct model *m = c->models->followers; m; m = m->next_follower)
+        if (!model_is_deleted(m) && fault_chance(g, ++n))
+            slow = m;
+    if (!slow)
+        return false;
+    const struct model *root = models_find(c->models, slow->membership.label.root);
+    uint64_t lease_ns = c->lease_ms * NS_PER_MS;
+    uint64_t late_ns = fault_draw_log(g, lease_ns / 8, 2 * lease_ns);
+    fault_say(f, "group %llu is slow", (unsigned long long)slow->group);
+    for (unsigned k = 0; k < 2 * c->n_nodes && n_late < 2; k++) {
+        const struct machine *x = &c->node[k % c->n_nodes];
+        if (!has_voter_on(&slow->membership, x) ||
+            has_voter_on(&root->membership, x) != (k >= c->n_nodes))
+            continue;
+        n_late++;
+        for (unsigned i = 0; i < c->n_services; i++)
+            faults_late(f, c->n_nodes + i, x->index, late_ns, 0, 3 * lease_ns);
+    }
+    snapshot_work_hurry(f->run, fault_draw(g, 0, 2 * lease_ns));
+    return true;
+}
