@@ -353,6 +353,8 @@ bool followers_tick(struct volume *v)
             follower_close(f);
         } else if (f) {
             is_starting |= !session_tick(g) && now - f->opened_ns < v->env.lease_ns;
+            if (!g->owner) /* The reset of a link runs the pump, which may end the session. */
+                continue;
             g->state_changed = g->links_are_stale = true;
             n_lost += g->state.needs_hint;
             if (g->state.needs_hint)
