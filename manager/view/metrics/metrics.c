@@ -104,6 +104,22 @@ static bool is_superseded(const struct disk_share *s, const struct disk_share *e
     return false;
 }
 
+/* Returns a new reference to the detail of the disk's worst part, with the sizes of all its parts.
+ */
+static json_t *detail_of(const struct disk_share *s)
+{
+    const struct member_detail *own = s->copy.member->detail;
+    if (!own || s->n_parts == 1)
+        return own ? json_incref(own->json) : NULL;
+    json_t *detail = json_deep_copy(own->json), *resync = json_object_get(detail, "resync");
+    json_put_count(detail, "used_bytes", s->used_bytes);
+    if (resync) {
+        json_put_count(resync, "done_bytes", s->resync_done_bytes);
+        json_put_count(resync, "left_bytes", s->resync_left_bytes);
+    }
+    return detail;
+}
+
 static void put_share(struct page *p, const struct metric_labels *volume,
                       const struct disk_share *s)
 {
@@ -117,7 +133,7 @@ static void put_share(struct page *p, const struct metric_labels *volume,
     const struct inventory_member *m = c->member;
     if (!m)
         return;
-    json_t *detail = m->detail ? m->detail->json : NULL;
+    json_t *detail = detail_of(s);
     json_t *resync = json_object_get(detail, "resync");
     if (inventory_member_works(m))
         put(p, METRIC_REPLICA_BEHIND_SLOTS, &labels, (double)s->behind);
@@ -127,6 +143,7 @@ static void put_share(struct page *p, const struct metric_labels *volume,
     put_table(p, METRICS_MEMBER, &labels, detail);
     put_table(p, METRICS_RESYNC, &labels, resync);
     put_table(p, METRICS_MEMBER_SCRUB, &labels, scrub_of(m));
+    json_decref(detail);
 }
 
 static void put_volume(struct page *p, const struct inventory_group *g)
