@@ -46,7 +46,7 @@ static void drop(const char *disk, uint64_t group)
     struct member_command command = {.verb = MEMBER_DROP,
                                      .identity = member_on(disk, group)->identity};
     struct msg m = {.type = MSG_MEMBER_COMMAND, .group = group, .u.member_command = &command};
-    rpc_call(rig_rpc(), &daemon_named(disk)->node.identity, &m, NS_PER_S, ignore_reply, NULL);
+    rpc_call(manager()->rpc, &daemon_named(disk)->node.identity, &m, NS_PER_S, ignore_reply, NULL);
 }
 
 static void lose(uint64_t group)
@@ -154,7 +154,8 @@ static void the_parts_move_through_the_holder_of_the_volume(void **state)
 
 static void all_parts_get_the_replicas_and_the_class_of_the_root(void **state)
 {
-    ask("PATCH /v1/disks/d2 {'class':'fast'}");
+    for (unsigned i = 1; i <= 3; i++)
+        ask("PATCH /v1/disks/d%u {'class':'%s'}", i, i == 2 ? "fast" : "slow");
     ask("PATCH " VOLUME " {'replicas':1,'class':'fast'}", db);
     pass_s(20);
     assert_string_equal(json_dumps(json_object_get(show(), "disks"), 0), "[\"d2\"]");
@@ -283,6 +284,7 @@ static void the_manager_has_an_unsettled_volume_opened(void **state)
     power_off("fe1");
     drop("d1", db + 1);
     drop("d2", db + 1);
+    pass_s(1);
     restart_managers();
     start("fe1");
     pass_s(20);
