@@ -286,7 +286,8 @@ static void the_manager_has_an_unsettled_volume_opened(void **state)
     drop("d2", db + 1);
     pass_s(1);
     restart_managers();
-    start("fe1");
+    power_off("fe2 fe3");
+    start("fe1 fe2 fe3");
     pass_s(20);
     assert_string_equal(field_text(ask("GET " VOLUME "/snapshots/s", db), "state"), "pending");
     assert_has(json_dumps(json_object_get(status(), "notes"), 0), "snapshots_pending");
