@@ -354,9 +354,9 @@ void change_in_background(struct managed_group *g, const struct membership *want
     start_background(g, wanted);
 }
 
-/* A volume is never its own clone, so this removes no pin. */
+/* No volume has the id 1 (see draw_group_id()), so this removes no pin. */
 void change_raise_version(struct managed_volume *v)
 {
     start_background(&v->first, &v->first.membership)->table_change =
-        (struct table_change){.verb = TABLE_UNPIN, .clone = v->id};
+        (struct table_change){.verb = TABLE_UNPIN, .clone = 1};
 }

@@ -43,8 +43,7 @@ static void on_command(struct managed *s, struct group *g, const struct group_co
         clone->pin_revision = command->membership.slot + 1;
         checker_volume_of(s, clone)->pin_ordered = true;
     }
-    /* An UNPIN that names the volume itself only raises the version of its table (W14). */
-    if (command->table_change.verb == TABLE_UNPIN && clone && clone != g) {
+    if (command->table_change.verb == TABLE_UNPIN && clone) {
         clone->unpinned = true;
         MARK_IF(!clone->pin_revision, "pins: an UNPIN has no PIN before it");
     }
