@@ -68,6 +68,7 @@ void job_end(struct api_job *job)
     struct manager *m = job->manager;
     if (job->on_end)
         job->on_end(job);
+    allocation_end(job);
     change_cancel(&job->change);
     snapshots_query_cancel(&job->query);
     rpc_cancel(m->rpc, job);
@@ -118,7 +119,11 @@ void job_refresh_group(struct api_job *job, uint64_t group, job_step_fn *step)
 void job_refresh_members(struct api_job *job, job_step_fn *step)
 {
     await(job, step, "its disks have not reported in time");
-    collector_refresh_voters(job->manager->collector, &job->volume->first.membership, resume, job);
+    if (job->volume->first.next)
+        collector_refresh(job->manager->collector, COLLECT_ROWS, resume, job);
+    else
+        collector_refresh_voters(job->manager->collector, &job->volume->first.membership, resume,
+                                 job);
 }
 
 static void on_snapshots(struct snapshots_query *q, int err, const uint64_t *space)

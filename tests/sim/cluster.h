@@ -21,12 +21,22 @@
 #define SIM_PROPOSERS_MAX 6 /* Front ends and managers. */
 #define SIM_SHARDS 2
 #define SIM_GROUP 1
+#define SIM_GROUPS_MAX 9 /* Of a volume. Their ids are below its own plus 12. */
+#define SIM_SPANS 3
 #define STORAGE_NOTICED_NS \
     (3 * NS_PER_S) /* a replica may vote for this long after its storage has gone */
 #define SIM_KIB (UINT64_C(1) << 10)
 #define SIM_MIB (UINT64_C(1) << 20)
 
 struct cluster;
+
+/* The spans of a volume at its largest size. Without any, the volume has one group. */
+struct span_plan {
+    struct span span[SIM_SPANS];
+};
+
+/* Adds spans to the membership's label until they cover its size. */
+void span_plan_apply(const struct span_plan *plan, struct membership *m);
 
 /* How large a cluster is: small ones reach in little work what large ones need much for (a lap of
  * the WAL, a checkpoint, a log that no longer reaches back). */
@@ -41,12 +51,21 @@ struct cluster_sizes {
     uint64_t retain_bytes, inflight_bytes;                       /* of front ends */
     uint64_t scrub_bytes_per_s, scrub_interval_ns;               /* 0: replicas do not scrub */
     uint64_t resync_ceiling_bytes_per_s;                         /* 0: the daemon's own */
+    uint64_t follower_idle_ns;                                   /* 0: the daemon's own */
     uint32_t lease_ms;                                           /* 0: drawn */
+    struct span_plan plan;                                       /* Of the first volume. */
     bool threads; /* Front ends and replicas have two reactors. */
     bool managed;
+    /* The size of the groups that managers create. With 0, a volume of 64 GiB has one group. */
+    uint32_t managed_group_chunks;
     bool forwards; /* A standby finds the holder in the book, and forwards requests to it. */
     bool spares;   /* there are SIM_NODES machines, and voters may change */
 };
+
+static inline bool sizes_are_wide(const struct cluster_sizes *z)
+{
+    return z->plan.span[0].first_group != 0;
+}
 
 /* The files of one shard of a replica. Each shard has a directory of its own. */
 struct sim_shard {
@@ -111,7 +130,8 @@ struct frontend {
     unsigned fenced;  /* times, of all its processes */
     uint32_t session; /* 0: not attached since its start or fencing */
     bool paused;
-    bool draining; /* it was told to stop */
+    uint64_t stopped_clock_ns; /* Its clock shows this time when the pause ends, unless it is 0. */
+    bool draining;             /* it was told to stop */
 };
 
 struct cluster {
@@ -133,7 +153,8 @@ struct cluster {
     } focus;
     struct membership members; /* as the chosen log has it: the checkers keep it */
     struct membership founders;
-    uint64_t said_done; /* The slot of the membership after the last finished move. */
+    uint64_t said_done;          /* The slot of the membership after the last finished move. */
+    const struct models *models; /* The checkers keep them. */
     uint32_t n_sessions;
     struct cluster_sizes sizes;
     struct meta_geometry geometry;
@@ -150,6 +171,7 @@ struct cluster {
     uint64_t fail_after_ns;  /* without a majority requests fail after this; 0: they wait */
     struct frontend *forced; /* Only this front end may run until forced_until_ns. */
     uint64_t forced_until_ns;
+    uint64_t false_leases_until_ns; /* A front end whose clock had stopped may rely on them. */
     /* called when a session of this number begins to serve, ended (fenced, stopped or dead), when a
      * front end that was told to stop has */
     void (*on_session)(void *user, uint32_t session, const struct ballot *ballot);
