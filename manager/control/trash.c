@@ -91,7 +91,7 @@ const struct inventory_node *trash_find_full_disk(const struct managed_volume *v
             bool has_data =
                 m->row.used_bytes || m->row.snapshot_bytes || managed_label(v)->base.group;
             if (inventory_member_works(m) &&
-                (s->groups >= s->groups_max ||
+                (100 * (s->groups + 1) >= FILL_NO_VOLUMES_PERCENT * s->groups_max ||
                  (has_data &&
                   health_shard_fill_percent(m->disk, m->shard) >= FILL_NO_VOLUMES_PERCENT)))
                 return m->disk;

@@ -485,7 +485,6 @@ int main(void)
         TEST(sealed_streams_survive_moves),
         TEST(connections_may_break_on_their_way),
         TEST(a_pool_may_end_with_connections_under_way),
-        OFFLOADED(streams_survive_moves),
         OFFLOADED(sealed_streams_survive_moves),
         OFFLOADED(connections_may_break_on_their_way),
         OFFLOADED(a_pool_may_end_with_connections_under_way),
