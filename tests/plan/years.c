@@ -12,6 +12,7 @@
 #include "tests/plan/model.h"
 
 #define YEARS 3u
+#define MANY_DISKS 1000u /* Such a cluster runs for one year, which takes minutes. */
 #define VOLUMES_PER_DISK 4u
 #define GROUPS_PER_DISK_MAX 200u
 #define REPLACEMENTS 10u
@@ -182,7 +183,7 @@ static void run_year(struct model *m, unsigned year, uint32_t n_disks)
            tib(m->moved_bytes[PLAN_REBALANCE]), mean, imbalance,
            3.0 * model_count_sets(m->groups, m->in.n_groups, 3) / m->in.n_disks,
            model_row_overlap(m));
-    assert(model_row_overlap(m) <= 2); /* An even fill comes before the rows. */
+    assert(model_row_overlap(m) == 1);
     assert(model_is_whole(m, true) && m->disks[drained].shard->groups == 0 && imbalance <= 3);
     m->disks[drained].state = PLAN_DISK_LOST;
     for (unsigned i = 0; i < 10; i++) {
@@ -213,7 +214,7 @@ int main(int argc, char **argv)
     add_volumes(&m, n_disks * VOLUMES_PER_DISK);
     printf("year  disks   groups  failed  healed TiB  rebalanced TiB  fill %%  imbalance  "
            "copysets  row\n");
-    for (unsigned year = 1; year <= YEARS; year++)
+    for (unsigned year = 1; year <= (n_disks < MANY_DISKS ? YEARS : 1); year++)
         run_year(&m, year, n_disks);
     getrusage(RUSAGE_SELF, &usage);
     printf("\n%llu plans took %.1f ms of CPU time on average and %.1f ms at most.\n"
