@@ -1,6 +1,6 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""4,000 idle groups and as many idle connections cost a replica little memory and no processor
+"""3,400 idle groups and as many idle connections cost a replica little memory and no processor
 time. The tools still see every volume, and dropping the groups frees all their space.
 
 The time of a restart is only printed, because it depends on the machine.
@@ -12,9 +12,9 @@ import time
 import wire
 from qbdtest import BLOCK, is_asleep, main, require, say, wait_until
 
-GROUPS = range(1000, 5000)
+GROUPS = range(1000, 4400)  # A shard takes no new volume from 85 % of its 4,096 groups.
 NAME = "replica-3"
-GROUPS_MIB = 64
+GROUPS_MIB = 55
 CONNECTIONS = 500
 CONNECTION_KIB = 80
 BURST_KIB = 128 + 32  # A connection keeps the input buffer of TLS. The rest is a margin.

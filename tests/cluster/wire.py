@@ -114,7 +114,7 @@ class Replica:
         beat = struct.pack("<QQQ24s", 0, 0, 1, BALLOT)
 
         def create(group):
-            label = struct.pack("<128sQ14xBB2408x", b"idle-%d" % group, 1, len(voters), LEVEL)
+            label = struct.pack("<128sQ14xBB2568x", b"idle-%d" % group, 1, len(voters), LEVEL)
             return self.frame(CREATE, group, head + label)
 
         def write(group):
