@@ -362,7 +362,7 @@ static void change_table(struct model *m, const struct table_change *c)
         MODEL_FAIL(m, "change %u of the table names a snapshot that does not exist", c->verb);
     else if (c->verb != TABLE_PIN)
         delete_snapshot(m, s, c->verb);
-    else if (!s->is_settled)
+    else if (!s->settled_at)
         MODEL_FAIL(m, "W11: the pending snapshot %s is pinned", s->name);
     else if (clone->unpinned_at != MODEL_NOT_YET)
         MODEL_FAIL(m, "a delayed command pins a snapshot for %s", clone->membership.label.name);
@@ -378,7 +378,7 @@ static void begin_rollback(struct model *m)
     m->n_rollbacks++;
     m->rollback_tick = m->all->tick;
     m->rollback_to = model_view_within(m, to, to + 1, m->chosen);
-    if (!m->rollback_to || !m->rollback_to->is_settled)
+    if (!m->rollback_to || !m->rollback_to->settled_at)
         MODEL_FAIL(m, "N7: a rollback begins to slot %llu, which has no settled snapshot",
                    (unsigned long long)to);
 }
@@ -454,7 +454,8 @@ static void apply_member(struct model *m, const uint8_t *tail)
     if (m->index > 0)
         return;
     for (unsigned i = 0; i < m->n_snapshots && b->unsettled_from == 0; i++)
-        m->snapshot[i].is_settled = true;
+        if (m->snapshot[i].settled_at == 0)
+            m->snapshot[i].settled_at = m->chosen;
     if (a->job != LABEL_JOB_ROLLBACK)
         m->locked_slot = m->chosen;
     if (b->job == LABEL_JOB_ROLLBACK && (a->job != b->job || a->token != b->token))

@@ -43,8 +43,8 @@ struct model_snapshot {
     struct uuid id;
     char name[NAME_MAX_BYTES];
     uint64_t slot, tick, size_blocks;
-    uint32_t n_groups; /* This field and the next are valid in a root. */
-    bool is_settled;
+    uint32_t n_groups;   /* This field and the next are valid in a root. */
+    uint64_t settled_at; /* It is 0 while the snapshot is pending. */
     struct ballot e;
     /* The slots at which it lost its name, its data, and its row. */
     uint64_t unnamed_at, deleted_at, removed_at;

@@ -84,7 +84,7 @@ static void check_followed(struct ck_group *grp, struct model *root)
         const struct model_snapshot *decided = model_find_id(root, &s->id);
         if (!decided || (!model_has_data(s, m->chosen) && model_has_data(decided, root->chosen)))
             GROUP_FAIL(grp, "W8: it takes or deletes snapshot %s before the root", s->name);
-        else if (s->slot == m->chosen && decided->is_settled)
+        else if (s->slot == m->chosen && decided->settled_at)
             GROUP_FAIL(grp, "not one cut: it takes the settled snapshot %s", s->name);
     }
 }

@@ -411,7 +411,8 @@ static bool apply_to_process(struct faults *f, enum fault kind, struct fault_rng
     case FAULT_STALE_TICKET:
         return guests_apply_fault(f, kind, g);
     case FAULT_STOPPED_CLOCK:
-        return wide_stop_clock(f, g);
+        wide_stop_clock(f, g);
+        return false; /* It is counted when the clock stops. */
     case FAULT_SLOW_GROUP:
         return wide_delay_group(f, g);
     default:

@@ -300,7 +300,7 @@ static void check_lost_snapshot(struct recovery *s)
     require(s, value == 2 || value == FAILED, "a snapshot has other contents than before");
     if (value != FAILED)
         return;
-    MARK("recovery: a group has lost a snapshot");
+    MARK("operator: a recovered group has lost a snapshot");
     require(s, request(s, "vol0@after", NBD_CMD_BLOCK_STATUS, s->victim) == 1,
             "a diff omits a group that has lost the older snapshot");
     require(s, roll_back(s, "lost") == ROLLBACK_UNREADABLE,

@@ -219,7 +219,7 @@ static void draw_wide(struct faults *f, struct fault_rng *g)
     s->sizes.lease_ms *= 2;
     s->sizes.inflight_bytes = s->sizes.wal_bytes >> fault_draw(g, 3, 5);
     s->fault_ns = 30 * NS_PER_MS * s->sizes.lease_ms;
-    s->requests = (uint32_t)fault_draw(g, 200, 700);
+    s->requests = (uint32_t)fault_draw(g, 150, 500);
     f->gap_ns = (struct sim_range){s->fault_ns / 30, s->fault_ns / 5};
 }
 

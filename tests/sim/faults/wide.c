@@ -50,7 +50,8 @@ void wide_draw(struct faults *f)
     z->plan = wide_draw_spans(z, &g, SIM_GROUP, n_groups);
     z->scrub_interval_ns *= n_groups;
     if (!fault_chance(&g, 4))
-        z->follower_idle_ns = fault_draw_log(&g, 5 * NS_PER_MS, NS_PER_S);
+        z->follower_idle_ns =
+            fault_draw_log(&g, 5 * NS_PER_MS, k == SCENARIO_WIDE ? 100 * NS_PER_MS : NS_PER_S);
     /* These three scenarios count on three disks. */
     if (k != SCENARIO_FULL && k != SCENARIO_STATUS && k != SCENARIO_GUESTS)
         z->spares |= fault_draw(&g, 0, 3) < (k == SCENARIO_WIDE ? 3u : 1u);
@@ -66,24 +67,53 @@ static bool has_voter_on(const struct membership *m, const struct machine *n)
     return false;
 }
 
-/* The holder's virtual machine is suspended, and its clock with it. When it runs again, it often
- * hears only the disks that cannot tell it of its successor. */
-bool wide_stop_clock(struct faults *f, struct fault_rng *g)
+/* Holds back a front end's messages to the disks of the first root, or to the other disks. */
+static void cut_disks(struct faults *f, unsigned frontend, bool of_root, uint64_t ns)
 {
     struct cluster *c = f->run->cluster;
-    struct frontend *fe = cluster_serving(c, 0);
-    uint64_t lease_ns = c->lease_ms * NS_PER_MS, ns = fault_draw(g, lease_ns, 5 * lease_ns);
-    if (!fe || !faults_pause(f, c->n_nodes + fe->index, ns))
-        return false;
-    if (!fault_chance(g, 4)) {
+    for (unsigned i = 0; i < c->n_nodes; i++)
+        if (has_voter_on(&c->members, &c->node[i]) == of_root)
+            faults_cut(f, c->n_nodes + frontend, i, ns);
+}
+
+/* When the holder runs again, it often reaches only disks that cannot tell it of its successor. */
+static void suspend(struct fault_action *a)
+{
+    struct faults *f = a->faults;
+    struct cluster *c = f->run->cluster;
+    struct frontend *fe = &c->frontend[a->a];
+    struct fault_rng g = {a->x};
+    uint64_t lease_ns = c->lease_ms * NS_PER_MS, ns = fault_draw(&g, 2 * lease_ns, 4 * lease_ns);
+    if (!fe->session || !faults_pause(f, c->n_nodes + fe->index, ns))
+        return;
+    if (!fault_chance(&g, 4)) {
         fault_say(f, "the clock of %s stops", fe->host);
+        fault_count(f, FAULT_STOPPED_CLOCK);
         fe->stopped_clock_ns = io_now(sim_reactor_io(fe->reactor));
     }
-    for (unsigned i = fault_chance(g, 4) ? c->n_nodes : 0; i < c->n_nodes; i++)
-        if (has_voter_on(&c->members, &c->node[i]))
-            faults_cut(f, c->n_nodes + fe->index, i, ns + lease_ns);
-    snapshot_work_hurry(f->run, ns - fault_draw(g, 0, lease_ns / 4));
-    return fe->stopped_clock_ns != 0;
+    if (!fault_chance(&g, 6))
+        cut_disks(f, fe->index, true, ns + lease_ns);
+    if (a->b)
+        cut_disks(f, fe->index, false, ns);
+    else if (fault_chance(&g, 2))
+        cut_disks(f, (fe->index + 1) % SIM_FRONTENDS, false, ns + lease_ns / 2);
+    workload_hurry(f->run, ns);
+    snapshot_work_hurry(f->run, lease_ns * 3 / 2);
+}
+
+void wide_stop_clock(struct faults *f, struct fault_rng *g)
+{
+    const struct frontend *fe = cluster_serving(f->run->cluster, 0);
+    /* The holder may be in the middle of opening a follower, or of a snapshot. */
+    bool is_busy = fault_chance(g, 3);
+    uint64_t ns = is_busy ? f->run->cluster->lease_ms * NS_PER_MS / 3 : 0;
+    if (!fe)
+        return;
+    if (is_busy) {
+        cut_disks(f, fe->index, false, ns + 1);
+        workload_hurry(f->run, 0);
+    }
+    fault_later(f, ns, suspend, fe->index, is_busy, g->state);
 }
 
 /* A majority of one follower gets its entries late. If the disks allow it, the root does not. */

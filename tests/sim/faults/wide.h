@@ -11,8 +11,9 @@ void wide_draw(struct faults *f);
 /* Draws spans of n_groups groups that cover the volume, so that clients write to most groups. */
 struct span_plan wide_draw_spans(const struct cluster_sizes *z, struct fault_rng *g, uint64_t root,
                                  unsigned n_groups);
-/* Both return false if the cluster offers no occasion for the fault. */
-bool wide_stop_clock(struct faults *f, struct fault_rng *g);
+/* Suspends the holder's virtual machine, mostly together with its clock. */
+void wide_stop_clock(struct faults *f, struct fault_rng *g);
+/* Returns false if no follower exists. */
 bool wide_delay_group(struct faults *f, struct fault_rng *g);
 
 /* recovery.c: ends some wide runs with the loss and the recovery of one group (W16). */

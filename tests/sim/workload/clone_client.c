@@ -47,6 +47,7 @@ struct clone_client {
     char name[NAME_MAX_BYTES];
     struct known_block *block; /* From the models' first block on. */
     unsigned n_rollbacks;      /* Those that `block` reflects. */
+    bool base_was_pending;     /* Its image was not complete when `block` was filled. */
     unsigned requests_left;
     uint64_t n_writes;
     bool reads_all;
@@ -93,12 +94,13 @@ static void learn_image(struct clone_client *cc, uint64_t tick)
                                              .may_change = may_change};
     }
     cc->n_rollbacks = m->n_rollbacks;
+    cc->base_was_pending = m->base && m->base->settled_at == 0;
 }
 
 static void follow_rollbacks(struct clone_client *cc)
 {
     const struct model *m = cc->volume->model;
-    if (cc->n_rollbacks != m->n_rollbacks)
+    if (cc->n_rollbacks != m->n_rollbacks || cc->base_was_pending)
         learn_image(cc, m->rollback_tick);
 }
 

@@ -66,7 +66,7 @@ static struct tended *find_tended(struct snapshot_work *all, uint64_t group)
 static void check_snapshot(struct tended *t, int error)
 {
     const struct model_snapshot *s = model_find_id(t->model, &t->command.table_change.id);
-    if (error ? s && error != ETIMEDOUT : !s || !s->is_settled || s->slot <= t->ordered_after)
+    if (error ? s && error != ETIMEDOUT : !s || !s->settled_at || s->slot <= t->ordered_after)
         cluster_fail(cluster_of(t), "snapshot %s: the reply with error %d contradicts the log",
                      t->command.table_change.name, error);
     else if (!error && t->client)
@@ -81,6 +81,9 @@ static void after_change(struct tended *t)
         find_tended(t->all, c->clone)->is_unpinned = true;
     if (s && !t->all->run->faults_over && chance(t, 2))
         reader_visit(t->all->reader, t, s);
+    if (t->all->run->faults->scenario_kind == SCENARIO_WIDE && t == t->all->volume &&
+        c->verb == TABLE_KEEP)
+        workload_hurry(t->all->run, NS_PER_MS);
     if (t->client && (c->verb == TABLE_SNAPSHOT || c->verb == TABLE_KEEP))
         clone_client_add_requests(t->client, (unsigned)fault_draw(&t->all->g, 0, 12));
     for (unsigned i = 0; i < t->all->models->n; i++)
@@ -133,6 +136,9 @@ static void give_command(struct tended *t, const struct group_command *command)
     /* The successor of a suspended holder should get commands at once. */
     if (r->faults->scenario_kind == SCENARIO_WIDE && cluster_of(t)->frontend[t->frontend].paused)
         t->frontend = (t->frontend + 1) % SIM_FRONTENDS;
+    if (r->faults->scenario_kind == SCENARIO_WIDE && t == t->all->volume &&
+        command->verb == COMMAND_CHANGE)
+        workload_hurry(r, NS_PER_MS / 2);
     t->command = *command;
     t->ordered_after = t->model->chosen;
     t->is_waiting = true;
@@ -477,7 +483,8 @@ static bool wish_growth_or_token(struct tended *t, struct membership *m)
 {
     if (t->client && t->model->n_snapshots > 0 && m->size_blocks < t->all->models->end_block) {
         m->size_blocks = t->all->models->end_block;
-        return cover(t, m);
+        m->label.token++; /* The client learns the size when it connects again. */
+        return cover(t, m) && m->label.job != LABEL_JOB_ROLLBACK;
     }
     if (!t->client)
         t->all->run->evicts_below = m->slot + 1;
@@ -503,13 +510,13 @@ static bool plan_wish(struct tended *t, struct group_command *o)
         return true;
     }
     bool is_wide = sizes_are_wide(&all->run->scale.sizes);
-    if (is_wide && chance(t, 5))
+    if (is_wide && chance(t, 4))
         return wish_growth_or_token(t, &o->membership);
     if (s && all->models->n <= all->n_volumes && chance(t, all->models->n == 1 ? 2 : 5)) {
         add_volume(all, chance(t, is_wide ? 3 : 6) ? NULL : s);
         return false;
     }
-    if (t->client && chance(t, 3))
+    if (t->client && chance(t, is_wide ? 2 : 3))
         return wish_for_further(t, s, o);
     if (s && fault_draw(&all->g, 0, 9) < (n < all->n_kept ? 1u : 7u))
         o->table_change = (struct table_change){

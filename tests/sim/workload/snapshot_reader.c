@@ -72,6 +72,11 @@ static void connect_reader(struct snapshot_reader *rd)
     wait_for(rd, TIMEOUT_NS);
 }
 
+static bool was_complete(const struct snapshot_reader *rd)
+{
+    return rd->asked->settled_at != 0 && rd->asked->settled_at <= rd->confirmed;
+}
+
 static void next_request(struct snapshot_reader *rd);
 
 static void on_ready(struct nbd_client *c)
@@ -83,15 +88,14 @@ static void on_ready(struct nbd_client *c)
     for (unsigned i = 0; i < m->n_snapshots; i++) {
         const struct model_snapshot *s = &m->snapshot[i];
         any |= rd->is_candidate[i] =
-            s->is_settled && s->size_blocks * BLOCK_SIZE == c->size_bytes &&
+            s->settled_at && s->size_blocks * BLOCK_SIZE == c->size_bytes &&
             (rd->by_id ? s == rd->asked && s->deleted_at > rd->confirmed
                        : !strcmp(s->name, rd->asked->name) && s->unnamed_at > rd->confirmed);
     }
     if (!any)
         wrong(c, "it is admitted, and no settled snapshot of that size has this name");
     else if (rd->since && !c->has_context && rd->since->unnamed_at == MODEL_NOT_YET &&
-             rd->asked->unnamed_at == MODEL_NOT_YET && rd->asked->slot <= rd->confirmed &&
-             !c->context_failed)
+             rd->asked->unnamed_at == MODEL_NOT_YET && was_complete(rd) && !c->context_failed)
         wrong(c, "the dirty bitmap of a live snapshot is not offered");
     else
         next_request(rd);
@@ -101,7 +105,7 @@ static void on_refused(struct nbd_client *c, uint32_t type)
 {
     struct snapshot_reader *rd = c->user;
     if ((strstr(c->refusal, "has no snapshot") || strstr(c->refusal, "was replaced")) &&
-        rd->asked->slot <= rd->confirmed && rd->asked->unnamed_at == MODEL_NOT_YET)
+        was_complete(rd) && rd->asked->unnamed_at == MODEL_NOT_YET)
         wrong(c, c->refusal);
 }
 

@@ -90,6 +90,8 @@ void snapshot_work_draw(struct faults *f)
     all->n_volumes = many || takes_none || one_volume || fault_chance(&g, in_scenario ? 3 : 2)
                          ? 0
                          : (unsigned)fault_draw(&g, 1, in_scenario ? MODEL_VOLUMES_MAX - 2 : 3);
+    if (k == SCENARIO_WIDE) /* Each of them then gets more jobs. */
+        all->n_volumes = (all->n_volumes + 2) / 3;
     all->requests_left = 4 * all->wishes_left;
     all->reply_one_in = 1 + 4 * r->scale.requests / all->wishes_left;
     all->gap_ns = 3 * r->scale.fault_ns / all->wishes_left;

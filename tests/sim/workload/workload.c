@@ -436,6 +436,18 @@ void workload_add_requests(struct trial *r, uint32_t n)
         lane_plan(&w->lane[i], 0);
 }
 
+void workload_hurry(struct trial *r, uint64_t ns)
+{
+    struct workload *w = r->workload;
+    for (unsigned i = 0; i < 2 && w->n_lanes > 0; i++) {
+        struct lane *l = &w->lane[draw(r, 0, w->n_lanes - 1)];
+        l->rest_until_ns = 0;
+        l->burst = 3;
+        w->left += l->burst;
+        lane_plan(l, draw(r, 0, ns));
+    }
+}
+
 bool workload_is_idle(const struct trial *r)
 {
     const struct workload *w = r->workload;
