@@ -92,7 +92,9 @@ static void check_followed(struct ck_group *grp, struct model *root)
 static void on_follower_entry(struct ck_group *grp, struct model *root, const struct ck_ballot *b,
                               const struct entry_format *f)
 {
-    if (f->kind != ENTRY_SESSION && b->root_session != 0 && b->root_session < grp->root_session)
+    bool is_late = b->root_session != 0 && b->root_session < grp->root_session;
+    MARK_IF(is_late, "checker: a former holder starts a session in a follower");
+    if (is_late && f->kind != ENTRY_SESSION)
         GROUP_FAIL(grp, "W4: slot %llu is from a former holder, and follows a later one's session",
                    LLU(f->slot));
     grp->root_session = max_u64(grp->root_session, b->root_session);

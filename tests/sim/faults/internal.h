@@ -55,6 +55,7 @@ struct faults {
     uint64_t storm_writes[SIM_NODES_MAX]; /* The WAL's count of writes when kill_writing() began. */
     enum scenario_kind scenario_kind;
     struct scene scene;
+    uint64_t suspended_until_ns; /* wide.c waits until then, so that the successor can work. */
     bool loses_storage;
     struct fault_rng storage_rng;
 };

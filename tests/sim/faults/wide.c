@@ -51,7 +51,7 @@ void wide_draw(struct faults *f)
     z->scrub_interval_ns *= n_groups;
     if (!fault_chance(&g, 4))
         z->follower_idle_ns =
-            fault_draw_log(&g, 5 * NS_PER_MS, k == SCENARIO_WIDE ? 100 * NS_PER_MS : NS_PER_S);
+            fault_draw_log(&g, 5 * NS_PER_MS, k == SCENARIO_WIDE ? 40 * NS_PER_MS : NS_PER_S);
     /* These three scenarios count on three disks. */
     if (k != SCENARIO_FULL && k != SCENARIO_STATUS && k != SCENARIO_GUESTS)
         z->spares |= fault_draw(&g, 0, 3) < (k == SCENARIO_WIDE ? 3u : 1u);
@@ -83,7 +83,7 @@ static void suspend(struct fault_action *a)
     struct cluster *c = f->run->cluster;
     struct frontend *fe = &c->frontend[a->a];
     struct fault_rng g = {a->x};
-    uint64_t lease_ns = c->lease_ms * NS_PER_MS, ns = fault_draw(&g, 2 * lease_ns, 4 * lease_ns);
+    uint64_t lease_ns = c->lease_ms * NS_PER_MS, ns = fault_draw(&g, 2 * lease_ns, 5 * lease_ns);
     if (!fe->session || !faults_pause(f, c->n_nodes + fe->index, ns))
         return;
     if (!fault_chance(&g, 4)) {
@@ -97,6 +97,7 @@ static void suspend(struct fault_action *a)
         cut_disks(f, fe->index, false, ns);
     else if (fault_chance(&g, 2))
         cut_disks(f, (fe->index + 1) % SIM_FRONTENDS, false, ns + lease_ns / 2);
+    f->suspended_until_ns = sim_now(c->world) + ns + lease_ns;
     workload_hurry(f->run, ns);
     snapshot_work_hurry(f->run, lease_ns * 3 / 2);
 }
@@ -107,7 +108,7 @@ void wide_stop_clock(struct faults *f, struct fault_rng *g)
     /* The holder may be in the middle of opening a follower, or of a snapshot. */
     bool is_busy = fault_chance(g, 3);
     uint64_t ns = is_busy ? f->run->cluster->lease_ms * NS_PER_MS / 3 : 0;
-    if (!fe)
+    if (!fe || sim_now(f->run->world) < f->suspended_until_ns)
         return;
     if (is_busy) {
         cut_disks(f, fe->index, false, ns + 1);
@@ -125,7 +126,7 @@ bool wide_delay_group(struct faults *f, struct fault_rng *g)
     for (const struct model *m = c->models->followers; m; m = m->next_follower)
         if (!model_is_deleted(m) && fault_chance(g, ++n))
             slow = m;
-    if (!slow)
+    if (!slow || sim_now(c->world) < f->suspended_until_ns)
         return false;
     const struct model *root = models_find(c->models, slow->membership.label.root);
     uint64_t lease_ns = c->lease_ms * NS_PER_MS;

@@ -264,9 +264,11 @@ static void add_follower(struct tended *root, const struct label *label, uint32_
     *t = (struct tended){.all = all,
                          .model = &(struct model){.group = group},
                          .founders = layout_found_follower(label, index)};
+    /* Most followers have a majority on the disks that the first root does not use. */
+    uint64_t first = chance(t, 3) ? fault_draw(&all->g, 0, SIM_NODES - 1)
+                                  : fault_draw(&all->g, SIM_REPLICAS - 1, SIM_REPLICAS);
     /* A volume must be able to grow even after the loss of a disk. */
-    if (place_founders(t, (unsigned)fault_draw(&all->g, 0, SIM_NODES - 1)) ||
-        (all->run->faults_over && t->founders.n_voters > 0))
+    if (place_founders(t, (unsigned)first) || (all->run->faults_over && t->founders.n_voters > 0))
         operator_tend(all, t, models_add(all->models, group, &t->founders, root->model->base));
 }
 
@@ -419,7 +421,7 @@ static void add_volume(struct snapshot_work *all, struct model_snapshot *base)
     if (sizes_are_wide(&c->sizes)) {
         t.plan = wide_draw_spans(&c->sizes, &all->g, group, (unsigned)fault_draw(&all->g, 1, 5));
         if (!base)
-            m->size_blocks = fault_draw(&all->g, all->models->first_block + 1, m->size_blocks);
+            m->size_blocks = all->models->first_block + fault_draw(&all->g, 1, 2 * CHUNK_BLOCKS);
         span_plan_apply(&t.plan, m);
     }
     fault_tell(all->run, "operator: %s (group %llu) is created, with the base %s at slot %llu",
@@ -510,10 +512,15 @@ static bool plan_wish(struct tended *t, struct group_command *o)
         return true;
     }
     bool is_wide = sizes_are_wide(&all->run->scale.sizes);
+    if (t->client && s && s->n_groups < t->model->layout.n_groups && chance(t, 2)) {
+        MARK("operator: rolls back to a snapshot that is older than a group");
+        wish_rollback(t, s, o);
+        return true;
+    }
     if (is_wide && chance(t, 4))
         return wish_growth_or_token(t, &o->membership);
     if (s && all->models->n <= all->n_volumes && chance(t, all->models->n == 1 ? 2 : 5)) {
-        add_volume(all, chance(t, is_wide ? 3 : 6) ? NULL : s);
+        add_volume(all, chance(t, is_wide ? 2 : 6) ? NULL : s);
         return false;
     }
     if (t->client && chance(t, is_wide ? 2 : 3))
