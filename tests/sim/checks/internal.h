@@ -396,7 +396,6 @@ void ck_wide_sent(struct ck_group *grp, const struct frontend *f, const struct w
                   const uint8_t *body);
 /* The model has applied an entry, which ballot b has proposed first. */
 void ck_wide_chosen(struct ck_group *grp, const struct ck_ballot *b, const struct entry_format *f);
-void ck_wide_sample(const struct ck_group *grp, const struct frontend *f);
 
 /* ---- audit.c ---- */
 /* Checks a durable root and notes what it uses each place for. It reads a sample of the data, or

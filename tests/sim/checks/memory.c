@@ -177,7 +177,6 @@ static void sample_frontend(struct checks *ck, const struct frontend *f)
             CK_FAIL(ck, "%s: its ring of %u slots holds %llu", f->host, p->params.ring_slots,
                     LLU(p->next - p->floor));
         proposer_check(p);
-        ck_wide_sample(grp, f);
     }
 }
 

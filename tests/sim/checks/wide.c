@@ -17,6 +17,32 @@ static struct ck_group *root_of(const struct ck_group *grp)
     return root && !root->forked && !grp->checks->models.stale ? root : NULL;
 }
 
+/* ---- memory ---- */
+
+/* Returns the bytes in flight, without those that each group may always have. */
+static uint64_t shared_bytes_in_flight(const struct proposer *p)
+{
+    uint64_t bytes = 0, own = p->params.inflight_bytes / 64;
+    for (uint64_t slot = p->chosen + 1; p->state == PROPOSER_SERVING && slot < p->next; slot++) {
+        const struct entry *e = p->params.ring[slot & (p->params.ring_slots - 1)].entry;
+        bytes += entry_payload_bytes(e);
+        own = max_u64(own, entry_payload_bytes(e));
+    }
+    return bytes - min_u64(bytes, own);
+}
+
+static void check_in_flight(const struct ck_group *grp, const struct frontend *f)
+{
+    const struct layout *l = &grp->model->layout;
+    uint64_t bytes = 0;
+    for (uint32_t i = 0; i < l->n_groups; i++) {
+        const struct proposer *p = peek_proposer(f, layout_group(l, i));
+        bytes += p ? shared_bytes_in_flight(p) : 0;
+        if (p && bytes > p->params.inflight_bytes)
+            GROUP_FAIL(grp, "W21: %s has more than %llu bytes in flight", f->host, LLU(bytes));
+    }
+}
+
 /* ---- holders ---- */
 
 /* Returns the slot of a session of the front end's present proposer in the root, or 0. */
@@ -48,6 +74,11 @@ void ck_wide_sent(struct ck_group *grp, const struct frontend *f, const struct w
     if (h->type == MSG_OPEN)
         b->root_session = root_session(root, f);
     b->has_read_since_token |= h->type == MSG_READ;
+    if (h->type == MSG_ACCEPT && shared_bytes_in_flight(p) > 0)
+        check_in_flight(root, f);
+    if (h->type == MSG_BLOCK_STATUS && root->model->membership.label.job == LABEL_JOB_ROLLBACK &&
+        grp->model->membership.label.epoch < grp->cut_epoch && ck_leases_hold(root))
+        GROUP_FAIL(grp, "W13: %s asks for changes before the group knows the rollback", f->host);
     bool renews = h->type == MSG_BEAT && ((const struct wire_beat *)body)->lease_ns > 0;
     if ((renews || h->type == MSG_READ) && is_replaced(root, f))
         GROUP_FAIL(grp, "W6: %s %s, and another holder has the root", f->host,
@@ -173,30 +204,4 @@ void ck_wide_chosen(struct ck_group *grp, const struct ck_ballot *b, const struc
         on_follower_entry(grp, root->model, b, f);
     else if (f->kind == ENTRY_MEMBER && grp->model->index == 0 && !grp->checks->models.stale)
         on_root_change(grp);
-}
-
-/* ---- memory ---- */
-
-/* Returns the bytes in flight, without those that each group may always have. */
-static uint64_t shared_bytes_in_flight(const struct proposer *p)
-{
-    uint64_t bytes = 0, own = p->params.inflight_bytes / 64;
-    for (uint64_t slot = p->chosen + 1; p->state == PROPOSER_SERVING && slot < p->next; slot++) {
-        const struct entry *e = p->params.ring[slot & (p->params.ring_slots - 1)].entry;
-        bytes += entry_payload_bytes(e);
-        own = max_u64(own, entry_payload_bytes(e));
-    }
-    return bytes - min_u64(bytes, own);
-}
-
-void ck_wide_sample(const struct ck_group *grp, const struct frontend *f)
-{
-    const struct layout *l = &grp->model->layout;
-    uint64_t bytes = 0;
-    for (uint32_t i = 0; grp->model->index == 0 && l->n_groups > 1 && i < l->n_groups; i++) {
-        const struct proposer *p = peek_proposer(f, layout_group(l, i));
-        bytes += p ? shared_bytes_in_flight(p) : 0;
-        if (p && bytes > p->params.inflight_bytes)
-            GROUP_FAIL(grp, "W21: %s has more than %llu bytes in flight", f->host, LLU(bytes));
-    }
 }

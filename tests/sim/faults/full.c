@@ -4,6 +4,7 @@
 
 #include <errno.h>
 
+#include "base/proto/layout.h"
 #include "base/util/mark.h"
 #include "replica/group/group.h"
 #include "tests/sim/checks/image.h"
@@ -14,6 +15,7 @@
 /* The free space that an idle store may keep: its reserve, its lead for one stream, and one step of
  * allocation (docs/internals/store.md#provisioning). */
 #define KEPT_BYTES (4 * SIM_MIB + EXTENT_BYTES + 5 * SIM_MIB + EXTENT_BYTES)
+#define STREAM_LEAD_BYTES (4 * CHARGE_MAX_BLOCKS * BLOCK_SIZE)
 #define RETURN_NS (60 * NS_PER_S)
 #define REJOIN_NS (60 * NS_PER_S)
 /* The overwrites take more than the whole reserve, so they need checkpoints to return it. */
@@ -164,13 +166,15 @@ static uint64_t surplus_bytes(const struct machine *n)
 
 void full_finish(struct trial *r)
 {
+    uint64_t n_followers = layout_count_groups(&r->cluster->members.label) - 1;
+    uint64_t kept_bytes = KEPT_BYTES + n_followers * STREAM_LEAD_BYTES;
     uint64_t deadline_ns = sim_now(r->world) + RETURN_NS;
     for (unsigned i = 0; i < SIM_REPLICAS && r->faults->scenario_kind == SCENARIO_FULL; i++) {
         const struct machine *n = &r->cluster->node[i];
-        while (!r->cluster->broken && surplus_bytes(n) > KEPT_BYTES &&
+        while (!r->cluster->broken && surplus_bytes(n) > kept_bytes &&
                sim_now(r->world) < deadline_ns)
             sim_run_for(r->world, NS_PER_S);
-        if (surplus_bytes(n) > KEPT_BYTES)
+        if (surplus_bytes(n) > kept_bytes)
             cluster_fail(r->cluster, "space: %s keeps %llu free bytes a minute after a trim",
                          n->host, (unsigned long long)surplus_bytes(n));
     }

@@ -218,6 +218,11 @@ static void draw_wide(struct faults *f, struct fault_rng *g)
     f->total += f->weight[FAULT_SLOW_GROUP] = (uint32_t)fault_draw(g, 50, 300);
     s->sizes.lease_ms *= 2;
     s->sizes.inflight_bytes = s->sizes.wal_bytes >> fault_draw(g, 3, 5);
+    if (s->sizes.inflight_bytes <=
+        128 * SIM_KIB) { /* A few groups then reach the bound together. */
+        s->sizes.inflight_bytes = 32 * SIM_KIB;
+        s->request_max_bytes = 16 * SIM_KIB;
+    }
     s->fault_ns = 30 * NS_PER_MS * s->sizes.lease_ms;
     s->requests = (uint32_t)fault_draw(g, 150, 500);
     f->gap_ns = (struct sim_range){s->fault_ns / 30, s->fault_ns / 5};
