@@ -64,6 +64,7 @@ struct ck_ballot {
     uint64_t root_session; /* The slot at which its holder has taken over the root, or 0. */
     /* The proposer's next slot at the root's last snapshot or rollback, and its last new token. */
     uint64_t next_at_cut, next_at_token;
+    uint64_t next_at_takeover; /* The same when another holder got the root, or 0. */
     bool has_read_since_token;
 };
 

@@ -7,6 +7,7 @@
 #include <stdlib.h>
 
 #include "consensus/proposer.h"
+#include "nbdserver/volume/volume_internal.h"
 #include "replica/group/group.h"
 #include "replica/scrub/scrub_internal.h"
 #include "replica/store/store_internal.h"
@@ -159,6 +160,32 @@ static uint64_t recovered_bytes(const struct frontend *f)
     return bytes;
 }
 
+/* Returns true if the group is free to write, and a replica is ready for another beat. */
+static bool could_announce(const struct volume *v, const struct group_session *g)
+{
+    bool has_link = false;
+    for (uint32_t i = 0; i < g->n_links; i++)
+        has_link |= g->proposer->replica[i].stream == STREAM_OPEN && g->link[i].n_beats == 0;
+    return has_link && session_has_lease(g) && session_may(g, SESSION_READ) &&
+           g->change.state == CHANGE_NONE && !v->root->proposer->has_uncommitted &&
+           g->membership.label.epoch == v->root->membership.label.epoch;
+}
+
+/* W21: chosen entries stay in the logs of the replicas until their commit is announced. */
+static void sample_unannounced(struct checks *ck, const struct frontend *f)
+{
+    uint64_t bytes = 0, most = 0;
+    list_for_each(l, &f->volume->env.sessions) {
+        const struct group_session *g = session_at(l);
+        uint64_t own = g->writes.own.unannounced_bytes;
+        own = own > 0 && could_announce(f->volume, g) ? own : 0;
+        bytes += own;
+        most = max_u64(most, own);
+    }
+    if (bytes - most > f->volume->root->proposer->params.inflight_bytes / 2)
+        CK_FAIL(ck, "%s: W21: it has not announced the commit of %llu bytes", f->host, LLU(bytes));
+}
+
 static void sample_frontend(struct checks *ck, const struct frontend *f)
 {
     struct reactor *r = sim_reactor_io(f->reactor);
@@ -166,6 +193,8 @@ static void sample_frontend(struct checks *ck, const struct frontend *f)
         arena_used_bytes(r->arena) > arena_limit_bytes(r->arena) + recovered_bytes(f))
         CK_FAIL(ck, "%s: its buffers hold %llu bytes, and %llu are its limit", f->host,
                 LLU(arena_used_bytes(r->arena)), LLU(arena_limit_bytes(r->arena)));
+    if (f->session && !f->draining)
+        sample_unannounced(ck, f);
     for (const struct ck_group *grp = ck->volumes; grp; grp = grp->next) {
         const struct proposer *p = peek_proposer(f, grp->id);
         if (!p)

@@ -99,6 +99,8 @@ static void check_data(struct ck_group *grp, const struct model *root, const str
                    LLU(f->slot), LLU(grp->cut_epoch));
     if (l->job == LABEL_JOB_ROLLBACK && l->rollback_state != ROLLBACK_COPYING && !is_early)
         GROUP_FAIL(grp, "slot %llu changes blocks during the check of a rollback", LLU(f->slot));
+    if (b->next_at_takeover != 0 && f->slot >= b->next_at_takeover)
+        GROUP_FAIL(grp, "W6: slot %llu was given to a write after a takeover", LLU(f->slot));
     if (f->slot < b->next_at_token && b->has_read_since_token)
         GROUP_FAIL(grp, "W7: the fenced write in slot %llu is chosen after a new client's read",
                    LLU(f->slot));
@@ -166,6 +168,21 @@ static void note_token(struct ck_group *grp, const struct ck_group *root)
     }
 }
 
+static void note_takeover(const struct ck_group *root, const struct frontend *f)
+{
+    const struct proposer *holder = peek_proposer(f, root->id);
+    const struct layout *l = &root->model->layout;
+    if (!holder || uuid_equal(&holder->params.id, &root->model->chosen_e.proposer) ||
+        f->stopped_clock_ns || !ck_leases_hold(root))
+        return;
+    for (uint32_t i = 1; i < l->n_groups; i++) {
+        struct ck_group *grp = ck_find_volume(root->checks, layout_group(l, i));
+        const struct proposer *p = grp ? peek_proposer(f, grp->id) : NULL;
+        if (p && p->state == PROPOSER_SERVING)
+            ck_ballot(grp, &p->ballot)->next_at_takeover = p->next;
+    }
+}
+
 static void check_settled(struct ck_group *grp, const struct model *root)
 {
     struct model *m = grp->model;
@@ -202,6 +219,10 @@ void ck_wide_chosen(struct ck_group *grp, const struct ck_ballot *b, const struc
     struct ck_group *root = root_of(grp);
     if (root)
         on_follower_entry(grp, root->model, b, f);
-    else if (f->kind == ENTRY_MEMBER && grp->model->index == 0 && !grp->checks->models.stale)
+    if (grp->model->index > 0 || grp->model->layout.n_groups == 1 || grp->checks->models.stale)
+        return;
+    if (f->kind == ENTRY_MEMBER)
         on_root_change(grp);
+    for (unsigned i = 0; f->kind == ENTRY_SESSION && i < grp->cluster->n_frontends; i++)
+        note_takeover(grp, &grp->cluster->frontend[i]);
 }

@@ -2,6 +2,7 @@
 /* See wide.h. */
 #include "tests/sim/faults/wide.h"
 
+#include "base/util/mark.h"
 #include "tests/sim/checks/model.h"
 #include "tests/sim/workload/snapshot_work.h"
 
@@ -117,6 +118,17 @@ void wide_stop_clock(struct faults *f, struct fault_rng *g)
     fault_later(f, ns, suspend, fe->index, is_busy, g->state);
 }
 
+static void kill_unsettled(struct fault_action *a)
+{
+    struct trial *r = a->faults->run;
+    struct frontend *fe = cluster_serving(r->cluster, 0);
+    if (!fe || r->cluster->members.label.unsettled_from == 0)
+        return;
+    MARK("operator: the holder of an unsettled volume is killed");
+    faults_crash_frontend(a->faults, fe, SIM_KILL, 0);
+    workload_hurry(r, 0);
+}
+
 /* A majority of one follower gets its entries late. If the disks allow it, the root does not. */
 bool wide_delay_group(struct faults *f, struct fault_rng *g)
 {
@@ -141,6 +153,9 @@ bool wide_delay_group(struct faults *f, struct fault_rng *g)
         for (unsigned i = 0; i < c->n_services; i++)
             faults_late(f, c->n_nodes + i, x->index, late_ns, 0, 3 * lease_ns);
     }
-    snapshot_work_hurry(f->run, fault_draw(g, 0, 2 * lease_ns));
+    uint64_t command_ns = fault_draw(g, 0, 2 * lease_ns);
+    snapshot_work_hurry(f->run, command_ns);
+    if (fault_chance(g, 2))
+        fault_later(f, command_ns + late_ns / 2, kill_unsettled, 0, 0, 0);
     return true;
 }
