@@ -195,12 +195,22 @@ static void check_settled(struct ck_group *grp, const struct model *root)
     }
 }
 
+/* The followers may have changed in any phase of a rollback but its first check. */
+static void check_outcome(const struct ck_group *root, const struct label *a, const struct label *b)
+{
+    if (a->job == LABEL_JOB_ROLLBACK && a->rollback_state != ROLLBACK_CHECKING &&
+        (b->rollback_state == ROLLBACK_CHECKING || b->rollback_state >= ROLLBACK_CANCELED))
+        GROUP_FAIL(root, "a rollback has begun to copy, and slot %llu denies that",
+                   LLU(root->chosen_through));
+}
+
 static void on_root_change(const struct ck_group *root)
 {
     const struct model *m = root->model;
     const struct label *a = &root->members[root->n_members - 2].m.label, *b = &m->membership.label;
     bool cuts = (m->n_snapshots > 0 && m->snapshot[m->n_snapshots - 1].slot == m->chosen) ||
                 (b->job == LABEL_JOB_ROLLBACK && a->token != b->token);
+    check_outcome(root, a, b);
     for (uint32_t i = 1; i < m->layout.n_groups; i++) {
         struct ck_group *grp = ck_find_volume(root->checks, layout_group(&m->layout, i));
         if (!grp || grp->forked)

@@ -171,9 +171,10 @@ static void force(struct workload *w)
         MARK("operator: forces a take-over for the one that serves");
     else
         MARK("operator: forces a take-over");
-    struct msg m = {.type = MSG_FORCE,
-                    .group = SIM_GROUP,
-                    .ballot = {.round = BALLOT_ROUND_MAX, .proposer = f->volume->root->proposer_id}};
+    struct msg m = {
+        .type = MSG_FORCE,
+        .group = SIM_GROUP,
+        .ballot = {.round = BALLOT_ROUND_MAX, .proposer = f->volume->root->proposer_id}};
     m.u.force.expiry_ns = draw(w->run, 1, 3000) * NS_PER_MS;
     c->forced = f;
     c->forced_until_ns = sim_now(c->world) + m.u.force.expiry_ns + TOOL_NS;
