@@ -116,7 +116,8 @@ static void on_msg(struct dialer *d, const struct msg *m, struct buf *payload)
 {
     struct shard_connection *c = connection_of(d);
     uint64_t sent_ns = c->probes.sent_ns;
-    c->asked_ns = 0;
+    /* While a probe is unanswered, no further question may come that would restart the limit. */
+    c->asked_ns = m->type != MSG_PROBE_ACK && c->probes.n_unanswered > 0 ? now_of(c) : 0;
     /* The first probe follows the replica's first answer. Sent earlier, it would share a large
      * packet with the first reports, and a path with a wrong MTU would drop them too. */
     if (sent_ns == 0)

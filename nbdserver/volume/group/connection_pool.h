@@ -54,7 +54,7 @@ struct shard_connection {
     bool waits_for_handshake; /* Another connection to the same daemon is in its handshake. */
     struct error_filter log_filter;
     uint64_t used_ns;  /* When it last had a link. */
-    uint64_t asked_ns; /* When the first question since the peer's last message was sent, or 0. */
+    uint64_t asked_ns; /* Since when the peer has been silent with a question open, or 0. */
     struct probes probes;
     /* The remaining fields belong to replica_link.c. */
     struct list links;
