@@ -45,15 +45,16 @@ static void check_in_flight(const struct ck_group *grp, const struct frontend *f
 
 /* ---- holders ---- */
 
-/* Returns the slot of a session of the front end's present proposer in the root, or 0. */
+/* Returns the slot of the last session of the front end's proposer in the root, or 0. */
 static uint64_t root_session(const struct ck_group *root, const struct frontend *f)
 {
     const struct proposer *p = peek_proposer(f, root->id);
+    uint64_t slot = 0;
     for (uint32_t i = 0; p && i < root->n_ballots; i++)
         if (root->ballot[i]->session_chosen &&
             uuid_equal(&root->ballot[i]->b.proposer, &p->params.id))
-            return root->ballot[i]->session_slot;
-    return 0;
+            slot = max_u64(slot, root->ballot[i]->session_slot);
+    return slot;
 }
 
 static bool is_replaced(const struct ck_group *root, const struct frontend *f)
