@@ -64,6 +64,7 @@ struct ck_ballot {
     uint64_t root_session; /* The slot at which its holder has taken over the root, or 0. */
     /* The proposer's next slot at the root's last snapshot or rollback, and its last new token. */
     uint64_t next_at_cut, next_at_token;
+    uint64_t next_at_takeover; /* The same when another holder got the root, or 0. */
     bool has_read_since_token;
 };
 
@@ -396,7 +397,6 @@ void ck_wide_sent(struct ck_group *grp, const struct frontend *f, const struct w
                   const uint8_t *body);
 /* The model has applied an entry, which ballot b has proposed first. */
 void ck_wide_chosen(struct ck_group *grp, const struct ck_ballot *b, const struct entry_format *f);
-void ck_wide_sample(const struct ck_group *grp, const struct frontend *f);
 
 /* ---- audit.c ---- */
 /* Checks a durable root and notes what it uses each place for. It reads a sample of the data, or

@@ -17,17 +17,44 @@ static struct ck_group *root_of(const struct ck_group *grp)
     return root && !root->forked && !grp->checks->models.stale ? root : NULL;
 }
 
+/* ---- memory ---- */
+
+/* Returns the bytes in flight, without those that each group may always have. */
+static uint64_t shared_bytes_in_flight(const struct proposer *p)
+{
+    uint64_t bytes = 0, own = p->params.inflight_bytes / 64;
+    for (uint64_t slot = p->chosen + 1; p->state == PROPOSER_SERVING && slot < p->next; slot++) {
+        const struct entry *e = p->params.ring[slot & (p->params.ring_slots - 1)].entry;
+        bytes += entry_payload_bytes(e);
+        own = max_u64(own, entry_payload_bytes(e));
+    }
+    return bytes - min_u64(bytes, own);
+}
+
+static void check_in_flight(const struct ck_group *grp, const struct frontend *f)
+{
+    const struct layout *l = &grp->model->layout;
+    uint64_t bytes = 0;
+    for (uint32_t i = 0; i < l->n_groups; i++) {
+        const struct proposer *p = peek_proposer(f, layout_group(l, i));
+        bytes += p ? shared_bytes_in_flight(p) : 0;
+        if (p && bytes > p->params.inflight_bytes)
+            GROUP_FAIL(grp, "W21: %s has more than %llu bytes in flight", f->host, LLU(bytes));
+    }
+}
+
 /* ---- holders ---- */
 
-/* Returns the slot of a session of the front end's present proposer in the root, or 0. */
+/* Returns the slot of the last session of the front end's proposer in the root, or 0. */
 static uint64_t root_session(const struct ck_group *root, const struct frontend *f)
 {
     const struct proposer *p = peek_proposer(f, root->id);
+    uint64_t slot = 0;
     for (uint32_t i = 0; p && i < root->n_ballots; i++)
         if (root->ballot[i]->session_chosen &&
             uuid_equal(&root->ballot[i]->b.proposer, &p->params.id))
-            return root->ballot[i]->session_slot;
-    return 0;
+            slot = max_u64(slot, root->ballot[i]->session_slot);
+    return slot;
 }
 
 static bool is_replaced(const struct ck_group *root, const struct frontend *f)
@@ -48,6 +75,11 @@ void ck_wide_sent(struct ck_group *grp, const struct frontend *f, const struct w
     if (h->type == MSG_OPEN)
         b->root_session = root_session(root, f);
     b->has_read_since_token |= h->type == MSG_READ;
+    if (h->type == MSG_ACCEPT && shared_bytes_in_flight(p) > 0)
+        check_in_flight(root, f);
+    if (h->type == MSG_BLOCK_STATUS && root->model->membership.label.job == LABEL_JOB_ROLLBACK &&
+        grp->model->membership.label.epoch < grp->cut_epoch && ck_leases_hold(root))
+        GROUP_FAIL(grp, "W13: %s asks for changes before the group knows the rollback", f->host);
     bool renews = h->type == MSG_BEAT && ((const struct wire_beat *)body)->lease_ns > 0;
     if ((renews || h->type == MSG_READ) && is_replaced(root, f))
         GROUP_FAIL(grp, "W6: %s %s, and another holder has the root", f->host,
@@ -68,6 +100,8 @@ static void check_data(struct ck_group *grp, const struct model *root, const str
                    LLU(f->slot), LLU(grp->cut_epoch));
     if (l->job == LABEL_JOB_ROLLBACK && l->rollback_state != ROLLBACK_COPYING && !is_early)
         GROUP_FAIL(grp, "slot %llu changes blocks during the check of a rollback", LLU(f->slot));
+    if (b->next_at_takeover != 0 && f->slot >= b->next_at_takeover)
+        GROUP_FAIL(grp, "W6: slot %llu was given to a write after a takeover", LLU(f->slot));
     if (f->slot < b->next_at_token && b->has_read_since_token)
         GROUP_FAIL(grp, "W7: the fenced write in slot %llu is chosen after a new client's read",
                    LLU(f->slot));
@@ -84,7 +118,7 @@ static void check_followed(struct ck_group *grp, struct model *root)
         const struct model_snapshot *decided = model_find_id(root, &s->id);
         if (!decided || (!model_has_data(s, m->chosen) && model_has_data(decided, root->chosen)))
             GROUP_FAIL(grp, "W8: it takes or deletes snapshot %s before the root", s->name);
-        else if (s->slot == m->chosen && decided->is_settled)
+        else if (s->slot == m->chosen && decided->settled_at)
             GROUP_FAIL(grp, "not one cut: it takes the settled snapshot %s", s->name);
     }
 }
@@ -92,7 +126,9 @@ static void check_followed(struct ck_group *grp, struct model *root)
 static void on_follower_entry(struct ck_group *grp, struct model *root, const struct ck_ballot *b,
                               const struct entry_format *f)
 {
-    if (f->kind != ENTRY_SESSION && b->root_session != 0 && b->root_session < grp->root_session)
+    bool is_late = b->root_session != 0 && b->root_session < grp->root_session;
+    MARK_IF(is_late, "checker: a former holder starts a session in a follower");
+    if (is_late && f->kind != ENTRY_SESSION)
         GROUP_FAIL(grp, "W4: slot %llu is from a former holder, and follows a later one's session",
                    LLU(f->slot));
     grp->root_session = max_u64(grp->root_session, b->root_session);
@@ -133,6 +169,21 @@ static void note_token(struct ck_group *grp, const struct ck_group *root)
     }
 }
 
+static void note_takeover(const struct ck_group *root, const struct frontend *f)
+{
+    const struct proposer *holder = peek_proposer(f, root->id);
+    const struct layout *l = &root->model->layout;
+    if (!holder || uuid_equal(&holder->params.id, &root->model->chosen_e.proposer) ||
+        f->stopped_clock_ns || !ck_leases_hold(root))
+        return;
+    for (uint32_t i = 1; i < l->n_groups; i++) {
+        struct ck_group *grp = ck_find_volume(root->checks, layout_group(l, i));
+        const struct proposer *p = grp ? peek_proposer(f, grp->id) : NULL;
+        if (p && p->state == PROPOSER_SERVING)
+            ck_ballot(grp, &p->ballot)->next_at_takeover = p->next;
+    }
+}
+
 static void check_settled(struct ck_group *grp, const struct model *root)
 {
     struct model *m = grp->model;
@@ -145,12 +196,22 @@ static void check_settled(struct ck_group *grp, const struct model *root)
     }
 }
 
+/* The followers may have changed in any phase of a rollback but its first check. */
+static void check_outcome(const struct ck_group *root, const struct label *a, const struct label *b)
+{
+    if (a->job == LABEL_JOB_ROLLBACK && a->rollback_state != ROLLBACK_CHECKING &&
+        (b->rollback_state == ROLLBACK_CHECKING || b->rollback_state >= ROLLBACK_CANCELED))
+        GROUP_FAIL(root, "a rollback has begun to copy, and slot %llu denies that",
+                   LLU(root->chosen_through));
+}
+
 static void on_root_change(const struct ck_group *root)
 {
     const struct model *m = root->model;
     const struct label *a = &root->members[root->n_members - 2].m.label, *b = &m->membership.label;
     bool cuts = (m->n_snapshots > 0 && m->snapshot[m->n_snapshots - 1].slot == m->chosen) ||
                 (b->job == LABEL_JOB_ROLLBACK && a->token != b->token);
+    check_outcome(root, a, b);
     for (uint32_t i = 1; i < m->layout.n_groups; i++) {
         struct ck_group *grp = ck_find_volume(root->checks, layout_group(&m->layout, i));
         if (!grp || grp->forked)
@@ -169,32 +230,10 @@ void ck_wide_chosen(struct ck_group *grp, const struct ck_ballot *b, const struc
     struct ck_group *root = root_of(grp);
     if (root)
         on_follower_entry(grp, root->model, b, f);
-    else if (f->kind == ENTRY_MEMBER && grp->model->index == 0 && !grp->checks->models.stale)
+    if (grp->model->index > 0 || grp->model->layout.n_groups == 1 || grp->checks->models.stale)
+        return;
+    if (f->kind == ENTRY_MEMBER)
         on_root_change(grp);
-}
-
-/* ---- memory ---- */
-
-/* Returns the bytes in flight, without those that each group may always have. */
-static uint64_t shared_bytes_in_flight(const struct proposer *p)
-{
-    uint64_t bytes = 0, own = p->params.inflight_bytes / 64;
-    for (uint64_t slot = p->chosen + 1; p->state == PROPOSER_SERVING && slot < p->next; slot++) {
-        const struct entry *e = p->params.ring[slot & (p->params.ring_slots - 1)].entry;
-        bytes += entry_payload_bytes(e);
-        own = max_u64(own, entry_payload_bytes(e));
-    }
-    return bytes - min_u64(bytes, own);
-}
-
-void ck_wide_sample(const struct ck_group *grp, const struct frontend *f)
-{
-    const struct layout *l = &grp->model->layout;
-    uint64_t bytes = 0;
-    for (uint32_t i = 0; grp->model->index == 0 && l->n_groups > 1 && i < l->n_groups; i++) {
-        const struct proposer *p = peek_proposer(f, layout_group(l, i));
-        bytes += p ? shared_bytes_in_flight(p) : 0;
-        if (p && bytes > p->params.inflight_bytes)
-            GROUP_FAIL(grp, "W21: %s has more than %llu bytes in flight", f->host, LLU(bytes));
-    }
+    for (unsigned i = 0; f->kind == ENTRY_SESSION && i < grp->cluster->n_frontends; i++)
+        note_takeover(grp, &grp->cluster->frontend[i]);
 }
