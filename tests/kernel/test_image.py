@@ -16,7 +16,7 @@ def scenario(t):
     storage.qbd("volume", "import", image, "vm1", "--replicas", 1, "--clients", vm.name)
     vm.sh("qbd attach vm1")
     for number in 1, 2:
-        vm.expect(f"head -c 11 /dev/nbd0p{number} | grep -q 'partition {number}'")
+        vm.sh(f"head -c 11 /dev/nbd0p{number} | grep -q 'partition {number}'")
     storage.qbd("volume", "export", "vm1", t.path("out.qcow2"))
     run(["qemu-img", "compare", image, t.path("out.qcow2")])
 

@@ -475,12 +475,22 @@ static void on_attached(struct agent *a)
     }
 }
 
+/* The kernel reads the partition table at the first open. udev does that too, but only later. */
+static void scan_partitions(const struct attachment *a)
+{
+    int fd = open(device_path(a).s, O_RDONLY | O_CLOEXEC);
+    if (fd >= 0)
+        close(fd);
+}
+
 /* Finishes the command while the agent runs in the background. */
 static int publish_device(struct attach_command *c)
 {
     c->unlocking = c->arguments.key_file ? unlock(c) : LUKS_OPEN;
     if (c->unlocking != LUKS_OPEN)
         return -1;
+    if (!c->had_device && !c->attachment.staged_at[0])
+        scan_partitions(&c->attachment);
     announce(c);
     return 0;
 }
