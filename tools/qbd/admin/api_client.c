@@ -96,6 +96,7 @@ static bool transfer(struct api_client *c, struct exchange *x, struct why *why)
     CURLcode result = has_credentials ? curl_easy_perform(curl) : CURLE_SSL_CERTPROBLEM;
     curl_easy_getinfo(curl, CURLINFO_REQUEST_SIZE, &sent_bytes);
     curl_easy_getinfo(curl, CURLINFO_OS_ERRNO, &cause);
+    c->has_timed_out |= result == CURLE_OPERATION_TIMEDOUT;
     if (result == CURLE_OK)
         curl_easy_getinfo(curl, CURLINFO_RESPONSE_CODE, &c->status);
     else if (has_credentials)

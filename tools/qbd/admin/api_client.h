@@ -36,6 +36,7 @@ struct api_client {
      * "no_leader", or "outcome_unknown" if a manager may have received a change. */
     long status;
     char code[NAME_MAX_BYTES];
+    bool has_timed_out; /* An attempt of any call has run out of time. */
 };
 
 /* Sends a request to any manager, and takes the reference to `body`, which may be NULL. Without

@@ -196,6 +196,7 @@ int credentials_refound(const struct host *h, struct pki_digest *ret_key, struct
 
 /* A busy manager gets several attempts, and a wrong address is still reported soon. */
 #define FIRST_CONTACT_MS 6000u
+#define SLOW_CONTACT_MS 30000u /* An overloaded host needs seconds for each TLS handshake. */
 
 static struct book *book_of_token(const struct join_token *t)
 {
@@ -215,6 +216,9 @@ static json_t *fetch_authority(struct api_client *api, const struct join_token *
 {
     api->unverified = true;
     json_t *reply = api_client_call(api, "GET", "/v1/authority", NULL, why);
+    api->wait_ms = api->has_timed_out ? SLOW_CONTACT_MS : API_CLIENT_WAIT_MS;
+    if (!reply && api->has_timed_out)
+        reply = api_client_call(api, "GET", "/v1/authority", NULL, why);
     api->unverified = false;
     if (!reply) {
         why_append(why, "check that the managers run, and that this host can reach them");
@@ -279,7 +283,6 @@ int credentials_join(struct host *h, const struct join_token *t, struct why *why
     struct api_client api = {.book = managers, .wait_ms = FIRST_CONTACT_MS};
     json_t *authority = fetch_authority(&api, t, why);
     api.authority = json_text_or(authority, "certificate", NULL);
-    api.wait_ms = API_CLIENT_WAIT_MS;
     int err = authority && application_open(&a, h, why) == 0 ? send_token(h, &a, &api, t, why) : -1;
     application_close(&a);
     json_decref(authority);
