@@ -61,7 +61,7 @@ def bad_arguments(lab):
     parameters = [{"replica": "3"}, *({"replicas": n} for n in ("2", "7", "", "none", "-1"))]
     parameters += [{"sector-size": n} for n in ("0", "1024", "7680")]
     parameters += [{"iops-limit": n} for n in ("9", "1K", "1000000001")]
-    parameters += [{"bandwidth-limit": n} for n in ("1023K", "1048577", "2T", "5Mi")]
+    parameters += [{"bandwidth-limit": n} for n in ("1023K", "1048577", "2T", "5Mx")]
     ranges = [{"required_bytes": -1}, {"limit_bytes": -1}, {"required_bytes": 2, "limit_bytes": 1}]
     cases = {
         "INVALID_ARGUMENT": [
@@ -216,6 +216,25 @@ def sectors(lab):
     require("512 bytes" in csi.refuses("INVALID_ARGUMENT", "CreateVolume", **other), "no reason")
     csi.refuses("INVALID_ARGUMENT", "ControllerModifyVolume", volume_id=v, mutable_parameters=large)
     csi.delete(clone, v, default)
+
+
+def classes(lab):
+    csi, fast, tape = lab.csi, {"class": "fast"}, {"class": "tape"}
+    for disk in lab.get("disks"):
+        lab.api("PATCH", f"disks/{disk['name']}", fast)
+    v = csi.create("v", parameters=fast)
+    clone = csi.create("clone", **from_volume(v))
+    require([lab.volume(i)["class"] for i in (v, clone)] == ["fast", ""], lab.get("volumes"))
+    require(csi.create("v", parameters=fast) == v, "a repeated call has another result")
+    csi.refuses("ALREADY_EXISTS", "CreateVolume", **creation("v", parameters=tape))
+    csi.refuses("RESOURCE_EXHAUSTED", "CreateVolume", **creation("w", parameters=tape))
+    csi.refuses("INVALID_ARGUMENT", "CreateVolume", **creation("w", parameters={"class": "a b"}))
+    room = [csi.GetCapacity(parameters=p).available_capacity for p in (fast, tape)]
+    require(room[0] > 0 == room[1], room)
+    csi.refuses("INVALID_ARGUMENT", "ControllerModifyVolume", volume_id=v, mutable_parameters=tape)
+    csi.ControllerModifyVolume(volume_id=v, mutable_parameters={"class": "any"})
+    require(not lab.volume(v)["class"], "the volume has kept its class")
+    csi.delete(clone, v)
 
 
 def fencing(lab):
@@ -476,7 +495,8 @@ def replicas(lab):
     csi.delete(strong, of_strong, of_weak)
 
 
-STEPS = [options, bad_arguments, volumes, sectors, fencing, sharing, snapshots, every_order, chain]
+STEPS = [options, bad_arguments, volumes, sectors, classes, fencing, sharing, snapshots]
+STEPS += [every_order, chain]
 STEPS += [replicas, concurrency, lost_replies, empty_disks, dying_manager, silence, logins]
 
 

@@ -87,8 +87,8 @@ static int parse_request(struct creation *c, const Csi__V1__CreateVolumeRequest 
     c->name = names_volume(
         call, request->name, GRPC_GET(request, parameters, "csi.storage.k8s.io/pvc/namespace"),
         GRPC_GET(request, parameters, "csi.storage.k8s.io/pvc/name"),
-        grpc_text(call, "%" PRId64 " %" PRId64 " %" PRId64 " %s %s", c->replicas, c->iops_limit,
-                  c->bandwidth_limit_bytes, c->source_snapshot, c->source_volume),
+        grpc_text(call, "%" PRId64 " %" PRId64 " %" PRId64 " %s %s %s", c->replicas, c->iops_limit,
+                  c->bandwidth_limit_bytes, c->source_snapshot, c->source_volume, c->disk_class),
         c->is_encrypted);
     return 0;
 }
