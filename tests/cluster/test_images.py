@@ -26,7 +26,9 @@ def bad_images(a):
     shell(a, "qemu-img create -f qcow2 -b disk.raw -F raw overlay.qcow2")
     shell(a, "qemu-img create -f qcow2 -o data_file=secret split.qcow2 1M")
     shell(a, "qemu-img create -f vmdk -o subformat=monolithicFlat flat.vmdk 1M")
+    shell(a, "cp disk.qcow2 misnamed.raw")
     for source, text in (
+        ("misnamed.raw", "has the format qcow2"),
         ("short.qcow2", "damaged or incomplete"),
         ("headless.qcow2", "no qcow2 image"),
         ("short.raw", "incomplete"),
@@ -69,6 +71,7 @@ def round_trips(t, a):
         shell(a, f"{IMPORT} {source} v{i}; qbd volume export v{i} - | cmp - disk.raw")
     refused(shell(a, f"{IMPORT} disk.raw vm", check=False), "exists")
     refused(shell(a, "qbd volume export vm out.raw", check=False), "exists")
+    refused(shell(a, "qbd volume export vm /dev/null", check=False), "is a device")
     refused(shell(a, "qbd volume export vm - | true", check=False), "Broken pipe")
     require(not a.json("snapshot", "list") + glob.glob(t.path("*.partial-*")), "something is left")
 

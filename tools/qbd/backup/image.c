@@ -203,8 +203,14 @@ int image_open(struct image *im, bool follows, struct why *why)
     if (!realpath(im->name, path) || (im->fd = open(path, O_RDONLY | O_CLOEXEC)) < 0 ||
         read(im->fd, start, sizeof start) < 0)
         return fail(im, "read", errno, why);
+    const char *ordered = im->format, *detected = detect_format(start);
     take_suffix(im);
-    im->format = im->format ? im->format : detect_format(start);
+    im->format = im->format ? im->format : detected;
+    if (!ordered && strcmp(im->format, "raw") == 0 && strcmp(detected, "raw") != 0)
+        return because(why,
+                       "%s is named like a raw image, but its data has the format %s; correct its "
+                       "name, or add --format raw to import these bytes as they are",
+                       im->name, detected);
     if (!image_format_is_known(im->format))
         return refuse_format(im->format, why);
     /* Even qemu-img info may open a data file (CVE-2024-4467), so its feature bit is read here. */
@@ -281,6 +287,9 @@ int image_create(struct image *im, uint64_t size_bytes, struct why *why)
     im->size_bytes = size_bytes;
     if (is_stream)
         return is_stream < 0 ? -1 : 0;
+    if (stat(im->name, &st) == 0 && (S_ISBLK(st.st_mode) || S_ISCHR(st.st_mode)))
+        return because(why, "%s is a device; to overwrite it, give - as the file and add >%s",
+                       im->name, im->name);
     if (lstat(im->name, &st) == 0)
         return because(why, "%s already exists; remove it, or choose another name", im->name);
     take_suffix(im);
