@@ -148,7 +148,7 @@ static enum fit fit_without_drain(const struct planner *p, const struct search *
     if (p->in->disks[disk].state == PLAN_DISK_LOST)
         return FIT_LEAVING;
     if (has_member(s->group, disk))
-        return FIT_HAS_MEMBER;
+        return place_suits_class(p, s->group->class_id, disk) ? FIT_HAS_MEMBER : FIT_OTHER_CLASS;
     if (neighbors(p, DOMAIN_HOST, disk, s->kept.disk, s->kept.n) > 0)
         return FIT_SAME_HOST;
     if (!place_suits_class(p, s->group->class_id, disk))

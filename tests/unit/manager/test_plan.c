@@ -209,6 +209,18 @@ static void a_volume_stays_within_its_class(void **state)
     assert_int_equal(m.disks[0].shard->groups, 8);
 }
 
+static void the_class_is_named_as_the_obstacle(void **state)
+{
+    start(3, 0, 1);
+    for (unsigned i = 0; i < 3; i++)
+        m.disks[i].class_id = plan_class_id(i == 0 ? "hdd" : "ssd");
+    m.groups[0].class_id = plan_class_id("ssd");
+    struct plan_output out;
+    plan(&m.in, &out);
+    assert_true(out.n_unplaced == 1 && out.unplaced[0].obstacle.fit == FIT_OTHER_CLASS);
+    plan_output_free(&out);
+}
+
 static void a_move_cannot_end_on_its_source(void **state)
 {
     start(3, 0, 1);
@@ -422,6 +434,7 @@ int main(void)
         TEST(a_protected_voter_outlasts_a_lower_number_of_voters),
         TEST(the_operator_moves_a_member),
         TEST(a_volume_stays_within_its_class),
+        TEST(the_class_is_named_as_the_obstacle),
         TEST(a_move_cannot_end_on_its_source),
         TEST(a_third_rack_takes_a_voter_of_every_group),
         TEST(rebalancing_rests_although_the_hosts_prevent_an_even_fill),
