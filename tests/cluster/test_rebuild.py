@@ -78,6 +78,7 @@ def replace(t, c, lost, blows):
     wait_until("the old replica counts as lost", lambda: c.replica(lost)["state"] == "lost")
     plan = c.tool("rebuild", "--lost", lost, "--dry-run").stdout
     require(old in plan and "vol0" in plan, f"the plan names the lost identity: {plan}")
+    require(not any(row.split()[2:] == ["-", "-"] for row in plan.splitlines()), plan)
     members = [m["id"] for m in c.status()["members"]]
     require(len(members) == 3 and member in members, "a dry run changes nothing")
     rebuild = Rebuild(t, c, "--lost", lost)

@@ -39,8 +39,13 @@ void progress_print_plan(json_t *progress)
                                             {"NEW_DISK", "to"},
                                             {"BLOCKED_BY", "blocked"},
                                             {0}};
-    json_t *volumes = json_object_get(progress, "volumes");
+    json_t *volumes = json_deep_copy(json_object_get(progress, "volumes")), *volume;
     int64_t n = json_number_or(progress, "volumes_left", 0);
+    size_t i;
+    /* The planner chooses a disk when the copy begins, by the fill and the load at that time. */
+    json_array_foreach(volumes, i, volume)
+        if (!json_text_or(volume, "to", NULL) && !json_text_or(volume, "blocked", NULL))
+            json_put_text(volume, "to", "automatic");
     printf("%s (%s) has %" PRId64 " replica%s to replace, with %s to copy\n",
            json_text_or(progress, "name", ""), json_text_or(progress, "id", ""), n,
            n == 1 ? "" : "s", output_size(progress, "left_bytes").s);
@@ -48,6 +53,7 @@ void progress_print_plan(json_t *progress)
         output_table(volumes, columns);
     if (n > (int64_t)json_array_size(volumes))
         printf("and %" PRId64 " more\n", n - (int64_t)json_array_size(volumes));
+    json_decref(volumes);
 }
 
 static void draw_bar(struct meter *m, uint64_t done_bytes, const char *text)

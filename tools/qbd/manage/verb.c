@@ -374,9 +374,22 @@ int verb_delete_each(struct invocation *in,
     for (i = 0; in->argument[i]; i++)
         if (json_array_append(all, find(in, in->argument[i])) < 0)
             return -1;
-    json_array_foreach(all, i, found)
-        if (destroy(in, in->argument[i], found) < 0)
-            return i ? why_append(&in->why, "those before %s were deleted, though", in->argument[i])
-                     : -1;
+    /* An origin is tried again after the others, because its clones may be among them. */
+    size_t n = json_array_size(all), n_left = n, n_refused = 0;
+    for (i = 0; n_left > 0; i = (i + 1) % n) {
+        found = json_array_get(all, i);
+        if (json_is_null(found))
+            continue;
+        if (destroy(in, in->argument[i], found) == 0) {
+            json_array_set_new(all, i, json_null());
+            n_left--;
+            n_refused = 0;
+        } else if (strcmp(in->cluster.api.code, "has_clones") != 0 || ++n_refused == n_left) {
+            return n_left == n
+                       ? -1
+                       : why_append(&in->why, "the command has deleted %zu of the %zu, though",
+                                    n - n_left, n);
+        }
+    }
     return 0;
 }
