@@ -139,12 +139,14 @@ function targetCard({ place, listing }) {
 }
 
 /* The target is read again only when it changes, or when a backup has ended. */
-function watchJobs(opened) {
+function watchJobs(opened, schedules) {
     return new Source(async (signal) => {
         const jobs = (await get("/v1/backup-jobs", signal))
             .filter((job) => job.request.action !== "list" && !(job.scheduled && job.ended_at))
             .sort((a, b) => b.created_at.localeCompare(a.created_at));
-        const place = lastPlace();
+        const usual = schedules.value?.find((schedule) => schedule.target && schedule.last_backup);
+        const place = lastPlace().target ? lastPlace()
+            : { target: usual?.target, key_file: usual?.key_file || undefined };
         const own = jobs.filter(({ request: { action: verb, target }, scheduled }) =>
             verb === "create" && target === place.target && !scheduled);
         const version = JSON.stringify([place, own.filter((job) => job.ended_at).length]);
@@ -161,12 +163,12 @@ function watchJobs(opened) {
 
 export function openBackups() {
     const opened = {};
-    const jobs = mayChange() && watchJobs(opened);
     const schedules = new Source(() => get("/v1/schedules"), 5000);
+    const jobs = mayChange() && watchJobs(opened, schedules);
     const describe = () => [
         heading("Backups", "The page of a volume starts its backups and sets its schedules.",
             action("Open a target", chooseTarget, { kind: "primary", symbol: "backup" })),
-        jobs && listCard("Jobs", jobs, JOB_COLUMNS, (job) => job.id, "No job has run recently."),
+        jobs && listCard("Jobs", jobs, JOB_COLUMNS, (job) => job.id, "No job is running."),
         jobs && targetCard(opened),
         listCard("Schedules", schedules, SCHEDULE_COLUMNS, (s) => `${s.volume_id} ${s.name}`,
             "No volume has a schedule."),

@@ -154,7 +154,7 @@ function diskCells(disk) {
         name: h("div",
             h("div.entity", icon("disk"), disk.name, disk.class && h("span.tag", disk.class)),
             h("p.remark.drive", disk.directory),
-            h("p.remark.drive", disk.device, disk.serial && ` · serial ${disk.serial}`)),
+            h("p.remark.drive", disk.device, disk.serial && ` · serial\u00a0${disk.serial}`)),
         state: [badge(disk.state), remark && h("p.remark", remark)],
         fill: fill(disk.used_bytes, disk.capacity_bytes),
         used: used(disk),

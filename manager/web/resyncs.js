@@ -70,7 +70,7 @@ const COLUMNS = [
 /* `resyncs` is from watchResyncs(), and `total` is the `resync` of the status. */
 export function resyncsCard(resyncs, total) {
     return card("Resyncs", null, show(resyncs, (all) => (all.length === 0
-        ? h("p.quiet", "No replica needs a resync.")
+        ? h("p.quiet", "No resync is running.")
         : [
             total?.replicas > 1 && resyncSummary(total),
             list(COLUMNS, all, (resync) => resync.key),

@@ -84,6 +84,7 @@ function replica(member) {
 
 function replicasCard(volume) {
     const { attached_to: host, connections = 0, connected, holder, members } = volume;
+    const byDisk = (a, b) => String(a.disk).localeCompare(b.disk);
     if (!members)
         return card("Replicas", null, empty("disk", "No disk that answers has a replica"));
     return card("Replicas", null,
@@ -93,7 +94,7 @@ function replicasCard(volume) {
                 host ?? (connections ? connected.join(", ") || "Shared" : "No client"),
                 format.plural(connections, "connection"), !host && !connections),
             station("frontend", holder ?? "Not open", "front end", !holder),
-            h("ul", members.map(replica))));
+            h("ul", [...members].sort(byDisk).map(replica))));
 }
 
 function rollbackNotice({ rollback, job }) {
