@@ -5,6 +5,8 @@
 #include <argp.h>
 #include <errno.h>
 #include <signal.h>
+#include <pthread.h>
+#include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/auxv.h>
@@ -310,6 +312,37 @@ static char *failed_too_often(const struct arguments *a)
     return NULL;
 }
 
+/* ---- the class of the disk ---- */
+
+static struct {
+    const char *state_dir;
+    char *_Atomic name; /* The newest class that is not saved yet, or NULL. */
+    pthread_mutex_t file_lock;
+} new_class = {.file_lock = PTHREAD_MUTEX_INITIALIZER};
+
+static void *write_class(void *unused)
+{
+    json_t *node = NULL;
+    struct why why = {"node.json is not valid"};
+    pthread_mutex_lock(&new_class.file_lock);
+    char *name = atomic_exchange(&new_class.name, NULL);
+    if (name && (json_file_load(new_class.state_dir, "node.json", &node, &why) < 0 ||
+                 json_object_set_new(node, "class", json_string(name)) < 0 ||
+                 json_file_save(new_class.state_dir, "node.json", node, &why) < 0))
+        log_warning("only the catalog has the class %s of this disk: %s", name, why.text);
+    pthread_mutex_unlock(&new_class.file_lock);
+    json_decref(node);
+    free(name);
+    return NULL;
+}
+
+static void save_class(const char *name)
+{
+    free(atomic_exchange(&new_class.name, strdup(name)));
+    if (thread_start(write_class, NULL) < 0)
+        log_warning("only the catalog has the class %s of this disk: cannot start a thread", name);
+}
+
 /* ---- the daemon ---- */
 
 struct daemon {
@@ -475,6 +508,7 @@ static int open_shards(void *user, unsigned thread)
         .listen_address = d->node.listen,
         .tls = d->node.tls.tls,
         .drive = d->drive,
+        .save_class = save_class,
         .pid = getpid(),
         .scrub_bytes_per_s = a->scrub_bytes_per_s,
         .scrub_interval_ns = SCRUB_INTERVAL_NS,
@@ -604,6 +638,7 @@ static int run_daemon(struct arguments *a, char **argv)
     if (daemon_node_open(&d.node, a->common.state, ROLE_REPLICA) < 0)
         return 1;
     a->dir = d.node.config.data;
+    new_class.state_dir = a->common.state;
     d.drive = check_drive(a->dir, d.node.config.disk_class);
     a->name = d.node.config.node.name;
     if (a->size.threads == 0)

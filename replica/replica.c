@@ -198,6 +198,7 @@ int replica_open(struct reactor *reactor, const struct replica_options *o,
     r->cb = *cb;
     r->pid = o->pid;
     r->drive = o->drive;
+    r->save_class = o->save_class;
     r->started_ns = io_now(reactor);
     strncpy(r->listen_address, o->listen_address, sizeof r->listen_address - 1);
     connections_init(r, o->tls);

@@ -25,6 +25,8 @@ struct replica_options {
     struct tls *tls; /* Used for all connections. NULL means plain text. */
     int pid;         /* The process ID that the status reports. */
     struct drive drive;
+    /* Optional. It is called when an operator has changed the class, and must not block. */
+    void (*save_class)(const char *name);
     struct store_devices devices;
     struct shards *shards; /* Set by shards_open_one(). */
     struct store_options store;

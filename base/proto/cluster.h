@@ -136,11 +136,25 @@ struct member_row {
 static_assert(sizeof(struct member_row) == 168 + sizeof(struct membership),
               "member_row has no padding");
 
+/* See docs/internals/full-volume.md#space-in-the-trash. */
+enum space_notice {
+    SPACE_PROMISED = 1, /* The leader will free space on this shard when it becomes nearly full. */
+    SPACE_WITHDRAWN = 2,
+};
+#define SPACE_PROMISE_NS (30 * NS_PER_S) /* A promise outlasts a change of the leader. */
+
+/* The leader tells a shard these facts. A field that is zero changes nothing. */
+struct shard_notice {
+    uint64_t space;                    /* enum space_notice */
+    char disk_class[DISK_CLASS_BYTES]; /* The disk keeps it for the case of a lost catalog. */
+};
+
 /* The message's group is the number of the shard. */
 struct inventory_request {
     uint64_t epoch, cursor; /* Those of the previous reply, or 0. */
     /* The newest stamp that the sender has of this shard. The shard checks it before it replies. */
     struct stamp stamp;
+    struct shard_notice notice;
 };
 
 enum shard_flag {

@@ -3,6 +3,7 @@
  * into the received body. */
 #include "base/proto/cluster.h"
 #include "base/proto/codec.h"
+#include "base/proto/disk_class.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
 
@@ -98,6 +99,10 @@ size_t wire_encode_inventory_request(const struct msg *m, uint8_t *to)
 const char *wire_decode_inventory_request(const struct body *b, struct msg *m)
 {
     m->u.inventory = (const void *)b->p;
+    const struct shard_notice *n = &m->u.inventory->notice;
+    if (n->space > SPACE_WITHDRAWN || !TEXT_IS_ASCII(n->disk_class) ||
+        !class_is_valid(n->disk_class))
+        return "the notice is not valid";
     return NULL;
 }
 

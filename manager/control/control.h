@@ -121,6 +121,11 @@ struct managed_disk {
     uint64_t incarnation;                    /* Of its process, when it last answered. */
     bool was_cut_off; /* Since then, no manager or holder has heard it for some seconds. */
     struct hidden_limit limit[INVENTORY_SHARDS_MAX];
+    struct {
+        uint64_t seen_ns; /* When the disk last had data that the leader can free, or 0. */
+        /* When each shard last had room, or the disk got a new entry. */
+        uint64_t room_ns[INVENTORY_SHARDS_MAX];
+    } trash;
     uint64_t stamps_saved_ns;
     uint64_t former_seen_ns; /* When it first reported a former identity that is not checked yet. */
 };
@@ -148,7 +153,7 @@ struct term {
     enum plan_guard guard;
     bool rebalancing;
     bool may_have_trash;
-    uint64_t trash_saved_ns, trash_freed_ns;
+    uint64_t trash_saved_ns, trash_freed_ns, trash_purged_ns;
 };
 
 struct manager {

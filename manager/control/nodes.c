@@ -4,6 +4,7 @@
 
 #include "base/rpc/book_json.h"
 #include "base/rpc/discovery.h"
+#include "base/util/text.h"
 #include "manager/control/rules.h"
 #include "manager/history/events.h"
 
@@ -200,6 +201,13 @@ static void save_drive(struct manager *m, const struct inventory_node *disk)
     json_decref(drive);
 }
 
+static void send_class(struct manager *m, const struct inventory_node *disk)
+{
+    const char *name = field_text(node_record(m, &disk->node.identity), "class");
+    for (uint32_t i = 0; i < disk->n_shards; i++)
+        TEXT_SET(collector_notice(m->collector, disk, i)->disk_class, name);
+}
+
 /* M18: a disk that went back in time replaces its former self, unless that one still answers. */
 static void check_former(struct manager *m, const struct inventory_node *disk,
                          struct managed_disk *d)
@@ -324,6 +332,7 @@ static void check_disk(struct manager *m, const struct inventory_node *disk, str
         check_former(m, disk, d);
         save_stamps(m, disk, d);
         save_drive(m, disk);
+        send_class(m, disk);
         if (d->incarnation != disk->shard[0].summary.stamp.incarnation)
             memset(d->limit, 0, sizeof d->limit);
         for (uint32_t i = 0; i < disk->n_shards; i++)

@@ -12,6 +12,7 @@
 #include "base/util/text.h"
 #include "replica/admin/drop.h"
 #include "replica/admin/status.h"
+#include "replica/group/credits.h"
 #include "replica/resync/catchup.h"
 #include "replica/resync/resync.h"
 #include "replica/server/connection.h"
@@ -175,6 +176,18 @@ static void list_changes(struct shard_inventory *all, uint64_t now_ns,
     reply->more = l != &all->changes;
 }
 
+static void take_notice(struct replica *r, const struct shard_notice *n)
+{
+    if (n->space)
+        r->streams->promised_until_ns =
+            n->space == SPACE_PROMISED ? io_now(r->reactor) + SPACE_PROMISE_NS : 0;
+    if (!n->disk_class[0] || strcmp(n->disk_class, r->drive.disk_class) == 0)
+        return;
+    TEXT_SET(r->drive.disk_class, n->disk_class);
+    if (r->shard == 0 && r->save_class)
+        r->save_class(n->disk_class);
+}
+
 void serve_inventory(struct caller *c, const struct msg *m)
 {
     struct connection *s = connection_of(c);
@@ -183,6 +196,8 @@ void serve_inventory(struct caller *c, const struct msg *m)
     uint64_t now = io_now(r->reactor);
     if (!stamps_on_inventory(s, m))
         return;
+    if (c->role == ROLE_MANAGER)
+        take_notice(r, &m->u.inventory->notice);
     level_note(r, book_settings(r->book).level);
     symptoms_probe(r->storage->symptoms);
     while (all->epoch == 0)

@@ -47,6 +47,13 @@ static void set_streaming(struct replica_group *g, bool streaming)
     warn_of_small_log(r);
 }
 
+static void read_credits(const struct replica_group *g, struct credits *ret)
+{
+    const struct replica *r = g->replica;
+    store_credits(r->store, g->id, ret);
+    ret->growing |= io_iteration_now(r->reactor) < r->streams->promised_until_ns;
+}
+
 void credits_before_step(struct replica_group *g, const struct acceptor_event *ev)
 {
     uint16_t type = ev->type == ACCEPTOR_MSG ? ev->msg->type : 0;
@@ -54,7 +61,7 @@ void credits_before_step(struct replica_group *g, const struct acceptor_event *e
         return;
     if (type == MSG_OPEN) /* The reply already carries the share of the new stream. */
         set_streaming(g, true);
-    store_credits(g->replica->store, g->id, &g->acceptor.credits);
+    read_credits(g, &g->acceptor.credits);
     /* A new session may be what frees the space that the backlogs wait for. */
     const struct streams *all = g->replica->streams;
     if (type == MSG_PREPARE || !all->memory_is_short)
@@ -88,7 +95,7 @@ static void on_timer(struct timer *t)
     list_for_each_safe(l, &r->streams->starved) {
         struct replica_group *g = container_of(l, struct replica_group, starved_link);
         struct credits c;
-        store_credits(r->store, g->id, &c);
+        read_credits(g, &c);
         if (g->streaming && !suffice(g, &c) && c.growing)
             continue;
         MARK_IF(g->streaming, "replica: a starved front end is sent its new credits");

@@ -15,6 +15,7 @@ struct streams {
     struct list starved;  /* The groups whose front ends wait for credits. */
     uint8_t window_shift; /* For struct credits. The accept backlog sets this field and the next. */
     bool memory_is_short;
+    uint64_t promised_until_ns; /* Until then, a manager will free space if that is necessary. */
     struct timer timer;
 };
 

@@ -88,6 +88,7 @@ struct replica {
     uint64_t started_ns;
     int pid;
     struct drive drive;
+    void (*save_class)(const char *name);
     struct replica_callbacks cb;
     struct store *store;
     struct server server;

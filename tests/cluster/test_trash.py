@@ -1,6 +1,8 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
 """A deleted volume comes back whole from the trash, until its time ends or a disk needs room."""
+import pathlib
+
 import nbd
 import wire
 from hosts import refused
@@ -44,12 +46,18 @@ def comes_back_whole(t, c):
 def survives_the_catalog(t, c):
     wait_until_unused(c, "copy")
     delete(c, "copy")
+    c.tool("disk", "set", "replica-1", "class", "nvme")
+    config = pathlib.Path(c.dir, "nodes/replica-1/node.json")
+    wait_until("the disk has saved its class", lambda: '"nvme"' in config.read_text(), 60, 0.1)
     c.kill("manager-1")
+    c.kill("replica-1")
+    c.restart("replica-1")
     for replica in wire.replicas_of(c.dir):
         replica.destroy(".catalog")
     c.restart("manager-1")
     c.tool("cluster", "rebuild-catalog", "--yes")
     wait_until("the trash is found", lambda: trash(c) == ["copy"], 60, 0.1)
+    require(c.json("disk", "show", "replica-1")["class"] == "nvme", "the disk has lost its class")
     c.tool("volume", "undelete", "copy")
     t.compare(c.uri_of("copy"), "data")
 
@@ -65,27 +73,29 @@ def expires(c):
     c.set("keep-trash", "1w")
 
 
-def finds_space(client, offset):
-    """A fast writer can fill the disk before the manager has emptied the trash."""
-    try:
-        client.pwrite(b"x" * MIB, offset)
-    except nbd.Error as error:
-        require(error.errno == "ENOSPC", str(error))
-        return False
-    return True
-
-
 def makes_room(t, c):
     for name, size in ("older", 32), ("newer", 4):
         t.write_random(c.create(name), name, size)
         wait_until_unused(c, name)
-        delete(c, name)
+    delete(c, "older")
+    c.tool("volume", "clone", "newer", "clone")
+    delete(c, "newer", "clone")
     client = c.hold(c.create("live", "128M"))
     for i in range(72):
-        wait_until("the write finds space", lambda: finds_space(client, i * MIB), 120, 0.2)
+        client.pwrite(b"x" * MIB, i * MIB)
     wait_until("the older entry goes", lambda: "older" not in trash(c), 120, 0.2)
     require("nearly full" in c.tool("events").stdout, "no event explains the loss")
     c.tool("volume", "undelete", "newer")
+
+    say("a write fails only when the trash is empty, even if an entry has a clone")
+    delete(c, "newer")
+    try:
+        for i in range(72, 128):
+            client.pwrite(b"x" * MIB, i * MIB)
+    except nbd.Error as error:
+        require(error.errno == "ENOSPC" and not trash(c), f"{error}; the trash has {trash(c)}")
+    else:
+        require(False, "the disks have taken more than their capacity")
 
 
 def scenario(t):

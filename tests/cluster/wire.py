@@ -135,7 +135,7 @@ class Replica:
 
     def inventory(self):
         with self.connect() as stream:
-            return self.call(stream, [self.frame(INVENTORY, 0, bytes(40))], INVENTORY_REPLY)[0]
+            return self.call(stream, [self.frame(INVENTORY, 0, bytes(64))], INVENTORY_REPLY)[0]
 
     def destroy(self, name):
         """Drops this disk's member of the group with this name."""

@@ -127,7 +127,9 @@ static void on_poll_timer(struct timer *t)
     if (!poller_is_needed(p))
         return;
     const struct inventory_shard *s = &p->node->shard[p->shard];
-    struct inventory_request rows = {.epoch = s->epoch, .cursor = s->cursor, .stamp = s->stamp};
+    struct inventory_request rows = {
+        .epoch = s->epoch, .cursor = s->cursor, .stamp = s->stamp, .notice = p->notice};
+    p->notice = (struct shard_notice){0};
     struct msg m = {.type = MSG_STATUS, .group = refresh_status_group(c)};
     if (p->node->node.role == ROLE_REPLICA)
         m = (struct msg){.type = MSG_INVENTORY, .group = p->shard, .u.inventory = &rows};
@@ -223,6 +225,12 @@ void collector_poll_members(struct collector *c, const struct membership *m)
         collector_poll(c, &m->voter[i]);
     for (unsigned i = 0; i < m->n_learners; i++)
         collector_poll(c, &m->learner[i]);
+}
+
+struct shard_notice *collector_notice(struct collector *c, const struct inventory_node *disk,
+                                      uint32_t shard)
+{
+    return &poller_of(c, c->inventory->disks.at[disk->index], shard)->notice;
 }
 
 void collector_forget_silent(struct collector *c,

@@ -31,6 +31,10 @@ void collector_poll(struct collector *c, const struct uuid *identity);
 /* Polls the disks of all voters and learners at once. */
 void collector_poll_members(struct collector *c, const struct membership *m);
 
+/* Returns the notice for the shard's next poll, which the caller may change. It is sent once. */
+struct shard_notice *collector_notice(struct collector *c, const struct inventory_node *disk,
+                                      uint32_t shard);
+
 /* Forgets those rows of silent shards for which `is_stale` returns true. Such a shard lists all its
  * rows again when it answers, and no member counts as absent from it until then. */
 void collector_forget_silent(struct collector *c,

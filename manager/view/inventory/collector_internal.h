@@ -23,6 +23,7 @@ struct poller {
     uint64_t sent, ended;
     struct stamp sent_stamp;
     struct stamp next_stamp; /* A second stamp that the shard must pass, or zero. */
+    struct shard_notice notice;
 };
 
 struct collector {

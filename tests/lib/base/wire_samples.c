@@ -611,7 +611,8 @@ static void make_inventory_samples(void)
 {
     static _Alignas(8)
         uint8_t memory[2][sizeof(struct inventory_reply) + 2 * sizeof(struct member_row)];
-    static const struct inventory_request request = {.epoch = 1, .cursor = 2, .stamp = {3, 4, 5}};
+    static const struct inventory_request request = {
+        .epoch = 1, .cursor = 2, .stamp = {3, 4, 5}, .notice = {SPACE_PROMISED, "ssd"}};
     static const struct find_request find = {.name = "db"};
     struct inventory_reply *reply = (void *)memory[0];
     struct find_reply *found = (void *)memory[1];

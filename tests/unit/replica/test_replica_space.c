@@ -101,6 +101,35 @@ static void a_starved_front_end_gets_credits_without_asking(void **state)
     rr_free(rr);
 }
 
+static bool waits_after(struct rr_probe *p, struct rr_probe *sender, uint64_t notice)
+{
+    struct inventory_request request = {.notice.space = notice};
+    rr_say(sender, (struct msg){.type = MSG_INVENTORY, .u.inventory = &request});
+    rr_take(sender, MSG_INVENTORY_REPLY);
+    rr_beat(p, 3, 0);
+    return rr_take(p, MSG_BEAT_ACK)->m.u.beat_ack.credits.growing;
+}
+
+static void writes_wait_only_while_a_manager_promises_space(void **state)
+{
+    struct rr *rr = begin(2);
+    struct rr_probe *p = open_stream(rr, RR_GROUP);
+    for (uint64_t slot = 0; !store_is_full(rr->replica->store); slot++) {
+        rr_accept(p, 3, rr_entry(rr, slot + 1, 3, slot * WRITE_BLOCKS, WRITE_BLOCKS, 1), slot);
+        rr_run(rr, 10 * NS_PER_S);
+    }
+    struct rr_probe *manager = rr_greet(rr, ROLE_MANAGER);
+    assert_false(waits_after(p, rr_greet(rr, ROLE_TOOL), SPACE_PROMISED));
+    assert_true(waits_after(p, manager, SPACE_PROMISED));
+    assert_false(waits_after(p, manager, SPACE_WITHDRAWN));
+    assert_true(waits_after(p, manager, SPACE_PROMISED));
+    rr_run(rr, SPACE_PROMISE_NS / 2);
+    assert_true(waits_after(p, manager, 0));
+    rr_run(rr, SPACE_PROMISE_NS / 2);
+    assert_false(waits_after(p, manager, 0));
+    rr_free(rr);
+}
+
 /* The waiting write is not chosen, so the stream stays. A successor can free space. */
 static void a_full_replica_takes_sessions_and_trims(void **state)
 {
@@ -145,6 +174,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(only_open_streams_share_the_credits),
         cmocka_unit_test(a_starved_front_end_gets_credits_without_asking),
+        cmocka_unit_test(writes_wait_only_while_a_manager_promises_space),
         cmocka_unit_test(a_full_replica_takes_sessions_and_trims),
         cmocka_unit_test(a_chosen_entry_that_does_not_fit_ends_the_stream),
     };
