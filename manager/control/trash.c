@@ -48,7 +48,7 @@ static void renew_promise(struct manager *m, const struct inventory_node *disk)
     uint64_t now = manager_now(m);
     if (!d->trash.seen_ns)
         return;
-    bool drops = is_dropping(disk);
+    bool drops = disk->up && !inventory_disk_hangs(disk) && is_dropping(disk);
     m->term.may_have_trash = true;
     if (now - d->trash.seen_ns >= FREEING_FULL_POLLS * m->timing.poll_ns)
         d->trash.seen_ns = 0;
