@@ -344,10 +344,11 @@ static json_t *notes_json(json_t *status, const struct health_input *in, const s
                          "delete the volume",
                          t->n_drafts, t->draft->name));
     if (t->unconnected)
-        add_note(notes, "host_not_connected",
-                 json_sprintf("volumes that are attached to a host that is not connected: %" PRIu64
-                              ", such as %s on %s; that host may be down or cut off",
-                              t->n_unconnected, t->unconnected->name, t->unconnected->attached_to));
+        add_note(
+            notes, "host_not_connected",
+            json_sprintf("volumes that are attached but not open: %" PRIu64
+                         ", such as %s on %s; its client has stopped, or that host is unreachable",
+                         t->n_unconnected, t->unconnected->name, t->unconnected->attached_to));
     if (!in->leader && json_number_or(disks, "up", 0) < json_number_or(disks, "total", 0))
         add_note(notes, "incomplete",
                  json_string("without a manager, a volume is known only if one of its disks "
