@@ -94,6 +94,8 @@ struct conn {
     /* The total number of bytes ever passed to conn_send(). Subtract conn_unsent() to get the bytes
      * that the peer or its kernel has taken. */
     uint64_t queued_bytes;
+    /* When bytes last arrived, even if they did not complete a TLS record. 0 before the first. */
+    uint64_t received_ns;
     /* If the owner sets this, conn_close() also drops the bytes that the kernel has accepted but
      * not yet delivered. */
     bool abrupt;

@@ -196,7 +196,7 @@ struct entry *wire_msg_entry(const struct msg *m)
     }
 }
 
-static uint32_t header_crc(const struct wire_header *h)
+uint32_t wire_header_crc(const struct wire_header *h)
 {
     struct wire_header w = *h;
     w.header_crc = 0;
@@ -228,23 +228,24 @@ size_t wire_encode(const struct msg *m, uint32_t payload_len, uint8_t *to)
     };
     memcpy(h.target, m->target.b, sizeof h.target);
     memcpy(h.ballot_proposer, m->ballot.proposer.b, sizeof h.ballot_proposer);
-    h.header_crc = header_crc(&h);
+    h.header_crc = wire_header_crc(&h);
     memcpy(to, &h, sizeof h);
     return sizeof h + body_len;
 }
 
 const char *wire_check_header(const struct wire_header *h)
 {
-    if (h->magic != WIRE_MAGIC)
+    bool is_packed = h->magic == WIRE_MAGIC_PACKED && wire_may_pack(h->type);
+    if (h->magic != WIRE_MAGIC && !is_packed)
         return "data that is not a qbd protocol frame";
-    if (h->header_crc != header_crc(h))
+    if (h->header_crc != wire_header_crc(h))
         return "a frame whose header has a wrong checksum";
     if (!wire_type_name(h->type))
         return "a frame of an unknown type";
     if (h->link != 0 && (h->type == MSG_HELLO || h->type > MSG_REPORT))
         return "a frame of a type that no link carries";
     const struct codec *c = &codecs[h->type];
-    if (h->body_len < c->body_min || h->body_len > c->body_max)
+    if ((h->body_len < c->body_min && !is_packed) || h->body_len > c->body_max)
         return "a frame with an invalid body length for its type";
     if (h->payload_len > c->payload_max || h->payload_len % BLOCK_SIZE != 0)
         return "a frame with an invalid payload length for its type";
@@ -255,6 +256,8 @@ const char *wire_decode(struct arena *a, const struct wire_header *h, const uint
                         struct msg *ret)
 {
     assert((uintptr_t)body % sizeof(uint64_t) == 0);
+    if (h->magic != WIRE_MAGIC)
+        return "an unexpected packed frame";
     if (crc32c(body, h->body_len) != h->body_crc)
         return "a frame whose body has a wrong checksum";
     struct body b = {.arena = a,

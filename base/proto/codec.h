@@ -16,6 +16,8 @@ struct body {
     uint64_t group;
 };
 
+uint32_t wire_header_crc(const struct wire_header *h);
+
 /* ---- codec_common.c: checks and decoders return NULL or a description of the error ---- */
 
 /* Writes a name into a field of `size` bytes and pads it with zeroes. */

@@ -74,11 +74,21 @@ static bool carries_blocks(uint16_t type)
     return type == MSG_DATA || type == MSG_BLOCKS_REPLY;
 }
 
+static void send_packed(struct conn *c, const uint8_t *frame, size_t len)
+{
+    struct buf *b = buf_alloc_must(c->reactor->arena, len);
+    conn_send(c, &(struct segment){.ptr = b->data, .len = (uint32_t)wire_pack(frame, b->data)}, 1);
+    buf_unref(b);
+}
+
 static void send_frame(struct conn *c, const struct msg *m, uint8_t *to,
                        const struct segment *payload, unsigned n_payload, uint32_t payload_len)
 {
     struct segment head = {.ptr = to, .len = (uint32_t)wire_encode(m, payload_len, to)};
-    conn_send(c, &head, 1);
+    if (wire_may_pack(m->type))
+        send_packed(c, to, head.len);
+    else
+        conn_send(c, &head, 1);
     if (n_payload)
         conn_send(c, payload, n_payload);
 }
@@ -157,11 +167,17 @@ static void deliver(struct wire_peer *p)
 static const char *take_body(struct wire_peer *p, const uint8_t *data,
                              uint8_t scratch[BODY_SCRATCH])
 {
-    const struct wire_header *h = &p->header;
+    struct wire_header *h = &p->header;
     struct arena *a = p->conn->reactor->arena;
     const uint8_t *body = data;
-    if ((h->payload_len && carries_blocks(h->type)) ||
-        ((uintptr_t)data % 8 && h->body_len > BODY_SCRATCH)) {
+    if (h->magic == WIRE_MAGIC_PACKED) {
+        p->body = buf_alloc_must(a, WIRE_BODY_MAX);
+        body = p->body->data;
+        const char *wrong = wire_unpack(h, data, p->body->data);
+        if (wrong)
+            return wrong;
+    } else if ((h->payload_len && carries_blocks(h->type)) ||
+               ((uintptr_t)data % 8 && h->body_len > BODY_SCRATCH)) {
         p->body = buf_alloc_must(a, h->body_len);
         body = memcpy(p->body->data, data, h->body_len);
     } else if ((uintptr_t)data % 8) {
@@ -195,7 +211,8 @@ static size_t take_some(struct wire_peer *p, const uint8_t *data, size_t len, bo
             return 0;
         memcpy(h, data, sizeof *h);
         const char *why = wire_check_header(h);
-        if (!why && p->pending_conn && (h->payload_len || h->body_len > BODY_SCRATCH))
+        if (!why && p->pending_conn &&
+            (h->payload_len || h->body_len > BODY_SCRATCH || h->magic == WIRE_MAGIC_PACKED))
             why = "a long message before HELLO";
         if (why)
             violated(p, why);
@@ -207,8 +224,8 @@ static size_t take_some(struct wire_peer *p, const uint8_t *data, size_t len, bo
     if (len < h->body_len)
         return 0;
     _Alignas(8) uint8_t scratch[BODY_SCRATCH];
-    const char *why = take_body(p, data, scratch);
     size_t used = h->body_len;
+    const char *why = take_body(p, data, scratch);
     if (why) {
         violated(p, why);
         return used;

@@ -12,7 +12,8 @@
 #include "base/proto/msg.h"
 #include "base/util/version.h"
 
-#define WIRE_MAGIC 0x31444251u /* "QBD1" */
+#define WIRE_MAGIC 0x31444251u        /* "QBD1" */
+#define WIRE_MAGIC_PACKED 0x50444251u /* "QBDP" */
 #define WIRE_BODY_MAX (128u << 10)
 #define WIRE_PAYLOAD_MAX ENTRY_MAX_BYTES
 #define WIRE_LINKS_MAX 16384u /* on one connection */
@@ -129,6 +130,17 @@ size_t wire_encode(const struct msg *m, uint32_t payload_len, uint8_t *to);
 size_t wire_frame_bound(const struct msg *m);
 /* Checks the magic number, the CRC and the bounds. Returns NULL or a description of the error. */
 const char *wire_check_header(const struct wire_header *h);
+/* Returns true for the types whose bodies are mostly zeroes, and are sent in packed frames. */
+static inline bool wire_may_pack(uint16_t type)
+{
+    return type == MSG_INVENTORY_REPLY;
+}
+/* Copies a result of wire_encode() to `to`, and packs it unless that would make it longer. Returns
+ * the new length in bytes. */
+size_t wire_pack(const uint8_t *frame, uint8_t *to);
+/* Restores and checks the header of a frame with WIRE_MAGIC_PACKED, and writes its original body to
+ * `to`, which has WIRE_BODY_MAX bytes. Returns NULL or a description of the error. */
+const char *wire_unpack(struct wire_header *h, const uint8_t *body, uint8_t *to);
 /* Checks the body's CRC and decodes the body. h must have passed wire_check_header(). `body` must
  * be aligned to 8 bytes, and *ret points into it afterwards. Returns NULL or a description of the
  * error.

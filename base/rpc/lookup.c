@@ -123,7 +123,7 @@ static void on_disk_answer(void *user, const struct rpc_result *r)
     struct lookup *l = q->lookup;
     struct node disk;
     if (r->error && !l->failure[0] && book_find(l->book, &q->to, &disk))
-        snprintf(l->failure, sizeof l->failure, "%s: %.180s", disk.name, r->why);
+        snprintf(l->failure, sizeof l->failure, "%s: %s", disk.name, r->why);
     l->n_disks_answered += take_answer(q, r, true);
     if (--l->n_disks_pending == 0)
         finish(l);

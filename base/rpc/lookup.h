@@ -40,7 +40,7 @@ struct lookup {
     uint32_t n_claims;
     uint32_t n_disks, n_disks_answered;
     bool manager_answered;
-    char failure[256]; /* The first disk that has not answered, and the reason. */
+    char failure[384]; /* The first disk that has not answered, and the reason. */
     /* The remaining fields are private. */
     struct list questions;
     uint32_t n_managers_pending, n_disks_pending;

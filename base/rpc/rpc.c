@@ -49,6 +49,7 @@ struct channel {
     /* The highest cookies that have got a reply, and that were sent and have timed out. */
     uint64_t answered_cookie, late_cookie;
     uint64_t sent_ns;
+    uint64_t slow_reply_ns;   /* When a reply last came after more than half of its timeout. */
     uint64_t silent_since_ns; /* When the first request after the last reply was sent, or 0. */
     struct timer idle;
 };
@@ -58,6 +59,7 @@ struct call {
     struct rpc *rpc;
     struct channel *channel; /* NULL once the call has failed. */
     struct timer timer;
+    uint64_t began_ns, timeout_ns;
     rpc_done_fn *done;
     void *user;
     struct rpc_result result;
@@ -166,11 +168,15 @@ static void on_reply(struct dialer *d, const struct msg *m, struct buf *payload)
     bool was_behind = is_behind(ch);
     ch->answered_cookie = max_u64(ch->answered_cookie, m->cookie);
     ch->silent_since_ns = 0;
+    if (m->cookie <= ch->late_cookie)
+        ch->slow_reply_ns = d->heard_ns;
     if (was_behind)
         send_waiting(ch);
     list_for_each(l, &ch->calls) {
         struct call *c = container_of(l, struct call, channel_link);
         if (c->frame->cookie == m->cookie) {
+            if (d->heard_ns > c->began_ns + c->timeout_ns / 2)
+                ch->slow_reply_ns = d->heard_ns;
             c->result.reply = m;
             c->result.payload = payload;
             c->result.host = d->wire.conn->identity ? d->wire.conn->identity->name : NULL;
@@ -230,10 +236,22 @@ static void route(struct remote *remote, struct call *c)
     }
 }
 
+/* Returns when the call last came closer to its reply, or 0. */
+static uint64_t progress_ns(const struct channel *ch, const struct call *c)
+{
+    bool is_overtaken = ch->answered_cookie > c->frame->cookie;
+    return is_overtaken ? ch->slow_reply_ns : ch->dialer.wire.conn->received_ns;
+}
+
 static void on_call_timer(struct timer *t)
 {
     struct call *c = container_of(t, struct call, timer);
     struct channel *ch = c->channel;
+    uint64_t now = io_now(c->rpc->self.reactor);
+    if (ch && now < progress_ns(ch, c) + c->timeout_ns) {
+        timer_set(c->rpc->self.reactor, t, progress_ns(ch, c) + c->timeout_ns);
+        return;
+    }
     if (ch) {
         call_fail(c, -ETIMEDOUT, dialer_describe_wait(&ch->dialer));
         if (c->result.sent)
@@ -242,7 +260,8 @@ static void on_call_timer(struct timer *t)
          * has its own timeout. */
         if (ch->dialer.state == DIALER_CONNECTING ||
             (ch->silent_since_ns != 0 &&
-             io_now(c->rpc->self.reactor) - ch->silent_since_ns >= RPC_SILENT_NS))
+             now >=
+                 max_u64(ch->silent_since_ns, ch->dialer.wire.conn->received_ns) + RPC_SILENT_NS))
             channel_close(ch, -ETIMEDOUT, c->why);
     }
     call_finish(c);
@@ -277,6 +296,8 @@ void rpc_call(struct rpc *rpc, const struct uuid *to, const struct msg *m, uint6
     struct call *c = calloc_must(1, sizeof *c + len);
     *c = (struct call){.rpc = rpc,
                        .timer.fn = on_call_timer,
+                       .began_ns = io_now(rpc->self.reactor),
+                       .timeout_ns = timeout_ns,
                        .done = done,
                        .user = user,
                        .result.why = c->why,
@@ -284,7 +305,7 @@ void rpc_call(struct rpc *rpc, const struct uuid *to, const struct msg *m, uint6
     memcpy(c->frame, frame, len);
     list_init(&c->channel_link);
     list_push_back(&rpc->calls, &c->link);
-    timer_set(rpc->self.reactor, &c->timer, io_now(rpc->self.reactor) + timeout_ns);
+    timer_set(rpc->self.reactor, &c->timer, c->began_ns + timeout_ns);
     route(remote_of(rpc, to), c);
 }
 

@@ -5,6 +5,11 @@
  * connections. It keeps one connection to each shard of a replica. It sends a request at most
  * once, and never repeats it.
  *
+ * A timeout counts the time without progress, so a slow network is not taken for a silent peer. Any
+ * received byte is progress until a later request has its reply. After that, only replies that have
+ * waited long themselves count, because a peer with a hung disk still answers some requests at
+ * once.
+ *
  * A timeout must not add to the load of a slow peer. The connection stays open unless the peer has
  * been silent for RPC_SILENT_NS. Until the peer has answered the late request or a later one, most
  * new requests wait in the client, and may time out without being sent. */

@@ -175,6 +175,7 @@ void uring_conn_start_tls(struct conn *conn, struct tls *tls)
 /* Accounts for a receive that completed with `res` bytes. */
 static void came(struct uconn *c, int res)
 {
+    c->conn.received_ns = io_iteration_now(c->conn.reactor);
     if (c->in.recv_is_sealed) {
         tls_stream_came(c->tls, (size_t)res);
         return;

@@ -22,6 +22,21 @@ static inline void text_set(char *field, const char *text, size_t size)
 }
 #define TEXT_SET(field, text) text_set(field, text, sizeof(field))
 
+/* Like text_set(), but a sentence that is too long ends after a whole word, with " ...". */
+static inline void text_set_sentence(char *field, const char *text, size_t size)
+{
+    static const char ellipsis[] = " ...";
+    bool fits = strlen(text) < size;
+    text_set(field, text, size);
+    if (fits)
+        return;
+    size_t end = size - sizeof ellipsis;
+    while (end > 0 && field[end] != ' ')
+        end--;
+    text_set(field + end, ellipsis, size - end);
+}
+#define TEXT_SET_SENTENCE(field, text) text_set_sentence(field, text, sizeof(field))
+
 static inline bool bytes_are_zero(const void *p, size_t n)
 {
     const uint8_t *bytes = p;

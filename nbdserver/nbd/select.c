@@ -168,17 +168,17 @@ void export_answer_code(struct export_answer *a, enum export_verdict verdict, en
     a->code = code;
 }
 
-/* A relay passes every refusal on to its client, except ERR_SHUTDOWN, after which it retries. */
+/* ERR_SHUTDOWN is NBD's only transient error. Clients take ERR_UNKNOWN to mean that the volume does
+ * not exist. A relay retries after ERR_SHUTDOWN, and passes every other refusal on to its client.
+ */
 static uint32_t refusal_type(struct nbd_conn *c, struct export_answer *a)
 {
-    bool is_transient = a->verdict == EXPORT_WAIT || a->verdict == EXPORT_ELSEWHERE;
-    if (c->server->shutting_down || (is_transient && c->client.asked.relay))
+    if (c->server->shutting_down || a->verdict == EXPORT_WAIT ||
+        (a->verdict == EXPORT_ELSEWHERE && c->client.asked.relay))
         return NBD_REP_ERR_SHUTDOWN;
     if (a->verdict == EXPORT_DENIED)
         return nbd_deny(c, &a->why);
-    /* Allowing only one writer is a policy. A volume without a majority is merely unavailable. */
-    return a->verdict == EXPORT_WAIT || a->verdict == EXPORT_UNKNOWN ? NBD_REP_ERR_UNKNOWN
-                                                                     : NBD_REP_ERR_POLICY;
+    return a->verdict == EXPORT_UNKNOWN ? NBD_REP_ERR_UNKNOWN : NBD_REP_ERR_POLICY;
 }
 
 void nbd_leave_directory(struct nbd_conn *c)

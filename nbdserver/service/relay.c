@@ -514,11 +514,10 @@ static void describe(struct relay *r)
     else if (x->attached)
         snprintf(x->state, sizeof x->state, "volume %s is served through %s", x->name, holder);
     else if (r->volume)
-        snprintf(x->state, sizeof x->state,
-                 "volume %.30s is held by %.30s, which is unreachable: %.50s", x->name, holder,
-                 problem);
+        snprintf(x->state, sizeof x->state, "volume %s is held by %s, which is unreachable: %s",
+                 x->name, holder, problem);
     else
-        snprintf(x->state, sizeof x->state, "no storage host serves it: %.110s; see qbd status",
+        snprintf(x->state, sizeof x->state, "no storage host serves it: %s; see qbd status",
                  problem);
 }
 

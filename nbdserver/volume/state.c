@@ -2,8 +2,6 @@
 /* The state of a volume as its owner sees it, and the causes in its health report. */
 #include "nbdserver/volume/volume_internal.h"
 
-#include <stdio.h>
-
 #include "base/util/text.h"
 
 static void notify(struct volume *v)
@@ -121,7 +119,7 @@ static void describe_clients(const struct volume *v, const struct volume_clients
         cause = wait_cause(v, c, &room);
     else if (ret->error)
         cause = failure_cause(c->error);
-    snprintf(ret->cause, sizeof ret->cause, "%.*s", (int)sizeof ret->cause - 1, cause);
+    TEXT_SET_SENTENCE(ret->cause, cause);
 }
 
 void volume_report(struct volume *v, const struct volume_clients *clients)

@@ -43,6 +43,14 @@ def crc32c(data):
     return crc ^ 0xFFFFFFFF
 
 
+def unpack(runs):
+    body = b""
+    while runs:
+        end = 2 + 4 * runs[1]
+        body, runs = body + bytes(4 * runs[0]) + runs[2:end], runs[end:]
+    return body
+
+
 def replicas_of(root):
     """Returns a Replica for each disk of the local cluster in this directory."""
     replicas = []
@@ -88,12 +96,12 @@ class Replica:
         stream.flush()
         bodies = []
         while len(bodies) < len(requests):
-            _, _, kind, _, body_len, *_ = HEADER.unpack(stream.read(HEADER.size))
+            magic, _, kind, _, body_len, *_ = HEADER.unpack(stream.read(HEADER.size))
             body = stream.read(body_len)
             if kind == REFUSED:
                 raise ConnectionError(body.rstrip(b"\0").decode())
             if kind == reply:
-                bodies.append(body)
+                bodies.append(unpack(body) if magic == b"QBDP" else body)
         return bodies
 
     def for_each(self, groups, *steps):

@@ -21,6 +21,8 @@ static void check(struct arena *a, struct frame *f)
     static _Alignas(8) uint8_t again[sizeof(struct wire_header) + WIRE_BODY_MAX];
     struct msg m = {0};
     uint8_t *memory;
+    struct wire_header packed = f->header; /* Any body also serves as a packed one. */
+    MUST(wire_unpack(&packed, f->body, again + sizeof packed) || packed.body_len <= WIRE_BODY_MAX);
     if (wire_check_header(&f->header))
         return;
     const char *why = decode(a, f, &m, &memory);

@@ -370,9 +370,11 @@ static void on_sent(void *user, const char *from, const char *to, const struct s
                 LLU(bytes));
         return;
     }
-    const struct wire_header *h = (const void *)frame;
+    struct wire_header *h = (void *)frame;
     struct msg m;
-    if (wire_decode(t->arena, h, frame + sizeof *h, &m)) {
+    if ((h->magic == WIRE_MAGIC_PACKED &&
+         wire_unpack(h, (const uint8_t *)segs->ptr + sizeof *h, frame + sizeof *h)) ||
+        wire_decode(t->arena, h, frame + sizeof *h, &m)) {
         say(t, "%s -> %s  a message that can't be decoded", from, to);
         return;
     }

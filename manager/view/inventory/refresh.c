@@ -11,6 +11,8 @@
 #define DETAILS_MAX 256u
 /* This many members of each disk go first, so that one disk's fault cannot hide another's. */
 #define DETAILS_PER_DISK 4u
+/* The polls wait behind the replies to these requests, so a disk has only a few in flight. */
+#define QUERIES_PER_DISK 8u
 /* The time that a daemon gets to answer if its last request timed out. */
 #define HUNG_WAIT_NS (500 * NS_PER_MS)
 
@@ -27,18 +29,19 @@ struct refresh {
     void (*done)(void *user);
     void *user;
     struct timer timer;
-    uint64_t began_ns;
+    uint64_t began_ns, asked_ns;
     uint64_t last_old_request;
     struct list queries;
     uint32_t n_details;
 };
 
-/* A STATUS request in flight. */
+/* A STATUS request that is in flight, or waits for its turn. */
 struct query {
     struct list link;
     struct refresh *refresh;
     struct inventory_node *disk;
     uint64_t group;
+    bool is_sent;
 };
 
 static void wake(struct refresh *f)
@@ -94,6 +97,22 @@ void collector_cancel(struct collector *c, void *user)
 
 /* ---- details ---- */
 
+static void on_status(void *user, const struct rpc_result *result);
+
+static void send_queries(struct refresh *f, const struct inventory_node *disk)
+{
+    unsigned n = 0;
+    list_for_each(l, &f->queries) {
+        struct query *q = container_of(l, struct query, link);
+        if (q->disk != disk || n++ >= QUERIES_PER_DISK || q->is_sent)
+            continue;
+        q->is_sent = true;
+        rpc_call(f->collector->rpc, &disk->node.identity,
+                 &(struct msg){.type = MSG_STATUS, .group = q->group}, COLLECTOR_TIMEOUT_NS,
+                 on_status, q);
+    }
+}
+
 static void on_status(void *user, const struct rpc_result *result)
 {
     struct query *q = user;
@@ -107,6 +126,8 @@ static void on_status(void *user, const struct rpc_result *result)
     json_decref(status);
     wake(q->refresh);
     list_remove(&q->link);
+    if (result->error != -ETIMEDOUT)
+        send_queries(q->refresh, q->disk);
     free(q);
 }
 
@@ -116,8 +137,7 @@ static void ask(struct refresh *f, struct inventory_node *disk, uint64_t group)
     *q = (struct query){.refresh = f, .disk = disk, .group = group};
     list_push_back(&f->queries, &q->link);
     f->n_details += group != 0;
-    rpc_call(f->collector->rpc, &disk->node.identity,
-             &(struct msg){.type = MSG_STATUS, .group = group}, COLLECTOR_TIMEOUT_NS, on_status, q);
+    send_queries(f, disk);
 }
 
 enum urgency { NO_DETAIL, MAYBE_HARMLESS, URGENT };
@@ -236,11 +256,14 @@ static void on_timer(struct timer *t)
             return;
         }
         f->phase = REFRESH_ASKING;
+        f->asked_ns = io_now(r);
         if (f->depth != COLLECT_ROWS)
             ask_for_details(f);
     }
-    if (list_empty(&f->queries))
+    if (list_empty(&f->queries) || io_now(r) >= f->asked_ns + COLLECTOR_TIMEOUT_NS)
         finish(f);
+    else
+        timer_set(r, t, f->asked_ns + COLLECTOR_TIMEOUT_NS);
 }
 
 static struct refresh *start(struct collector *c, enum collector_depth depth, uint64_t group,

@@ -155,7 +155,7 @@ struct export
      */
     bool refused;
     /* A sentence for people, such as "held by nbdserver-1 (lease ends in 1.2 s)". */
-    char state[160];
+    char state[576];
     /*
      * Requests go to another front end, which may be unreachable for a long time
      * (docs/internals/failover.md).

@@ -9,6 +9,7 @@
 #include <stdio.h>
 
 #include "base/util/mark.h"
+#include "base/util/text.h"
 
 /* ---- progress ---- */
 
@@ -95,7 +96,7 @@ static bool describe_stall(const struct group_session *g, uint32_t i, uint64_t n
                                                    : "its disk is slower than the writes";
     ret->replica = l->member;
     ret->for_ns = now - (silent ? silent_ns : p->lagging_since_ns);
-    snprintf(ret->reason, sizeof ret->reason, "%.*s", (int)sizeof ret->reason - 1, reason);
+    TEXT_SET_SENTENCE(ret->reason, reason);
     MARK("report: a replica makes no progress");
     return true;
 }

@@ -79,7 +79,7 @@ struct session_health {
 struct session_state {
     bool attached;   /* The proposer serves. */
     bool refused;    /* Another live front end holds the group. */
-    char text[160];  /* A sentence for people. */
+    char text[576];  /* A sentence for people. It has room for the problem of a link. */
     bool needs_hint; /* A majority of the voters is unreachable, or does not have the group. */
     /* The other front end that holds the group, while leased_since_ns != 0. */
     char holder_name[NAME_MAX_BYTES];

@@ -88,7 +88,7 @@ static bool describe(struct group_session *g, bool serves)
     g->state.absent = false;
     if (g->closing) {
         say(g, "volume %s is being released", g->env->name);
-    } else if (serves && g->state.majority_lost_ns != 0) {
+    } else if (serves && !session_has_majority(g)) {
         say(g, "volume %s: no majority of the replicas answers; requests wait", g->env->name);
     } else if (serves) {
         say(g, "volume %s is being served", g->env->name);

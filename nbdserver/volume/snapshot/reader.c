@@ -21,8 +21,10 @@
 #include "nbdserver/volume/snapshot/answer.h"
 
 #define ATTEMPT_TIMEOUT_NS (5 * NS_PER_S)
-/* A member that has requests and answers none for this long is not waited for. */
+/* A member that has requests and answers none for this long is not waited for. The time is longer
+ * while all members are slow, because a second attempt would then only add to the load. */
 #define SILENT_NS (50 * NS_PER_MS)
+#define SILENT_GAPS 4u
 #define AVOID_NS NS_PER_S /* After a failure, other members are preferred for this long. */
 #define RETRY_MIN_NS (2 * NS_PER_MS)
 #define RETRY_DOUBLINGS_MAX 6u
@@ -32,7 +34,8 @@ struct voter {
     uint32_t n_attempts;
     uint64_t silent_since_ns; /* Valid while it has attempts. */
     uint64_t avoid_until_ns;
-    bool is_unknown; /* Its disk has last answered that it has no such member. */
+    uint64_t gap_ns, measured_ns; /* The longest recent silence before an answer with blocks. */
+    bool is_unknown;              /* Its disk has last answered that it has no such member. */
 };
 
 struct attempt {
@@ -153,28 +156,48 @@ void snapshot_reader_look_again(struct snapshot_reader *r)
     lookup_start(&r->lookup);
 }
 
-static bool is_silent(const struct voter *v, uint64_t now)
+static uint64_t silence_limit_ns(const struct snapshot_reader *r, uint64_t now)
 {
-    return v->n_attempts > 0 && now - v->silent_since_ns >= SILENT_NS;
+    uint64_t gap_ns = UINT64_MAX;
+    for (const struct voter *v = r->voter; v < r->voter + r->membership.n_voters; v++)
+        if (v->measured_ns != 0 && now - v->measured_ns < ATTEMPT_TIMEOUT_NS)
+            gap_ns = min_u64(gap_ns, v->gap_ns);
+    return gap_ns == UINT64_MAX ? SILENT_NS : max_u64(SILENT_NS, SILENT_GAPS * gap_ns);
+}
+
+static uint64_t silence_ns(const struct voter *v, uint64_t now)
+{
+    return v->n_attempts > 0 ? now - v->silent_since_ns : 0;
+}
+
+static void note_answer(struct voter *v, bool has_blocks, uint64_t now)
+{
+    if (has_blocks) {
+        v->gap_ns = max_u64(now - v->silent_since_ns, v->gap_ns - v->gap_ns / 8);
+        v->measured_ns = now;
+    }
+    v->silent_since_ns = now;
 }
 
 /*
  * Returns the voter to ask next, or MEMBERS_MAX. Each MiB begins with another voter, so that the
- * voters share the load and cache different data.
+ * voters share the load and cache different data. A voter that is late itself would not help a read
+ * that already waits for another.
  */
 static unsigned choose_voter(const struct snapshot_read *read)
 {
     const struct snapshot_reader *r = read->layer;
     unsigned n = r->membership.n_voters, fallback = MEMBERS_MAX;
     uint32_t taken = read->tried;
-    uint64_t now = now_of(r);
+    uint64_t now = now_of(r), limit_ns = silence_limit_ns(r, now);
     list_for_each(l, &read->attempts)
         taken |= 1u << container_of(l, struct attempt, of_read)->voter;
     for (unsigned k = 0; k < n; k++) {
         unsigned i = (unsigned)((read->range.block / CHUNK_BLOCKS + k) % n);
-        if (taken >> i & 1)
+        uint64_t silent_ns = silence_ns(&r->voter[i], now);
+        if (taken >> i & 1 || (silent_ns >= limit_ns / 2 && !list_empty(&read->attempts)))
             continue;
-        if (!is_silent(&r->voter[i], now) && now >= r->voter[i].avoid_until_ns)
+        if (silent_ns < limit_ns && now >= r->voter[i].avoid_until_ns)
             return i;
         if (fallback == MEMBERS_MAX)
             fallback = i;
@@ -302,7 +325,8 @@ static void read_gone(struct snapshot_read *read)
 static bool expects_answer(const struct snapshot_read *read, uint64_t now)
 {
     list_for_each(l, &read->attempts)
-        if (!is_silent(&read->layer->voter[container_of(l, struct attempt, of_read)->voter], now))
+        if (silence_ns(&read->layer->voter[container_of(l, struct attempt, of_read)->voter], now) <
+            silence_limit_ns(read->layer, now))
             return true;
     return false;
 }
@@ -421,7 +445,7 @@ static void on_answer(void *user, const struct rpc_result *result)
     attempt_free(a);
     uint32_t status = DATA_BEHIND;
     if (!result->error) {
-        r->voter[i].silent_since_ns = now_of(r);
+        note_answer(&r->voter[i], result->payload != NULL, now_of(r));
         r->voter[i].is_unknown = m->type == MSG_NACK && m->u.holder.unknown;
         status = !read                    ? DATA_OK
                  : read->ask == MSG_TABLE ? take_base(r, m)

@@ -24,7 +24,15 @@ static void take_frame(struct checks *ck, struct ck_stream *s, const char *host,
     const struct wire_header *h = (const void *)frame;
     s->skip = h->payload_len;
     s->have = 0;
-    ck_message(ck, host, s, h, frame + sizeof *h);
+    if (h->magic == WIRE_MAGIC) {
+        ck_message(ck, host, s, h, frame + sizeof *h);
+        return;
+    }
+    static _Alignas(8) uint8_t body[WIRE_BODY_MAX];
+    struct wire_header unpacked = *h;
+    const char *wrong = wire_unpack(&unpacked, frame + sizeof *h, body);
+    assert(!wrong);
+    ck_message(ck, host, s, &unpacked, body);
 }
 
 static void stream_reserve(struct ck_stream *s, uint32_t need)
@@ -76,7 +84,7 @@ static void stream_feed(struct checks *ck, struct ck_stream *s, const char *host
         if (s->have < sizeof(struct wire_header))
             continue;
         const struct wire_header *h = (const void *)s->buf;
-        if (h->magic != WIRE_MAGIC)
+        if (h->magic != WIRE_MAGIC && h->magic != WIRE_MAGIC_PACKED)
             s->foreign = true;
         else if (s->have == frame_need(h))
             take_frame(ck, s, host, s->buf);

@@ -321,12 +321,16 @@ static void on_sent(void *user, const char *host, const struct segment *segs, un
     if (n != 1 || segs->len < sizeof h)
         return;
     memcpy(&h, segs->ptr, sizeof h);
-    if (h.magic != WIRE_MAGIC || segs->len != sizeof h + h.body_len ||
+    if ((h.magic != WIRE_MAGIC && h.magic != WIRE_MAGIC_PACKED) ||
+        segs->len != sizeof h + h.body_len ||
         (h.type != MSG_INVENTORY_REPLY && h.type != MSG_CREATE && h.type != MSG_MEMBER_COMMAND &&
          h.type != MSG_COMMAND && h.type != MSG_COMMAND_REPLY && h.type != MSG_TABLE_REPLY))
         return;
-    memcpy(body, (const uint8_t *)segs->ptr + sizeof h, h.body_len);
-    const char *wrong = wire_decode(NULL, &h, body, &m);
+    const uint8_t *sent = (const uint8_t *)segs->ptr + sizeof h;
+    memcpy(body, sent, h.body_len);
+    const char *wrong = h.magic == WIRE_MAGIC_PACKED ? wire_unpack(&h, sent, body) : NULL;
+    if (!wrong)
+        wrong = wire_decode(NULL, &h, body, &m);
     if (wrong) {
         managed_fail(s, "%s has sent %s", host, wrong);
         return;

@@ -287,6 +287,8 @@ static void sock_deliver(struct sim_sock *s)
 {
     while (may_receive(s)) {
         struct sim_pipe *p = pipe_in(s);
+        if (p->rx_n && s->fresh)
+            s->c.received_ns = io_iteration_now(s->c.reactor);
         if (s->handshake != TLS_NOT_WAITING && p->rx_n) {
             receive_flight(s);
             continue;

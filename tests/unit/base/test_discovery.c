@@ -303,6 +303,20 @@ static void a_late_peer_keeps_its_connection_and_gets_few_requests(void **state)
     rpc_free(rpc);
 }
 
+static void replies_to_later_requests_do_not_postpone_a_timeout(void **state)
+{
+    struct rpc *rpc = rpc_new(daemons[0].reactor, daemons[0].book, &daemons[0].self, NULL);
+    const struct uuid *to = &daemons[1].self.identity;
+    struct msg book = {.type = MSG_BOOK, .u.book = &(struct book_request){.first = 0}};
+    struct rpc_result first = {0}, later = {.error = 1};
+    rpc_call(rpc, to, &(struct msg){.type = MSG_STATUS}, NS_PER_S, on_result, &first);
+    for (unsigned i = 0; i < 15; i++, sim_run_for(world, 100 * NS_PER_MS))
+        rpc_call(rpc, to, &book, NS_PER_S, on_result, &later);
+    assert_int_equal(first.error, -ETIMEDOUT);
+    assert_int_equal(later.error, 0);
+    rpc_free(rpc);
+}
+
 static void a_request_never_reaches_another_daemon_at_the_same_address(void **state)
 {
     struct node predecessor = daemons[1].self;
@@ -329,6 +343,7 @@ int main(void)
         TEST(principals_and_removals_come_from_other_daemons_only_without_a_manager),
         TEST(an_unanswered_request_is_not_repeated),
         TEST(a_late_peer_keeps_its_connection_and_gets_few_requests),
+        TEST(replies_to_later_requests_do_not_postpone_a_timeout),
         TEST(a_request_never_reaches_another_daemon_at_the_same_address),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -443,6 +443,32 @@ static void a_refusal_says_why(void **state)
     mock_end(&k, 0);
 }
 
+static void a_packed_frame_is_short_and_is_checked(void **state)
+{
+    static uint8_t body[WIRE_BODY_MAX];
+    const struct sample *s = nth_sample(MSG_INVENTORY_REPLY, 0);
+    struct wire_header h;
+    size_t len;
+    uint8_t *bytes = bytes_of(s, &len);
+    assert_true(len < wire_encode(&s->m, 0, frame) / 8);
+    for (size_t at = sizeof h; at < len; at++)
+        violation_at(at, s, "frame");
+
+    memcpy(&h, bytes, sizeof h);
+    for (h.body_len = 0; h.body_len < 1000; h.body_len++)
+        frame[h.body_len] = h.body_len % 2 ? 0 : UINT8_MAX;
+    assert_non_null(strstr(wire_unpack(&h, frame, body), "too long"));
+    h.body_len = 0;
+    assert_non_null(strstr(wire_unpack(&h, frame, body), "body length"));
+
+    /* A body without zeroes stays as it is. */
+    len = wire_encode(&s->m, 0, frame);
+    memset(frame + sizeof h, 1, len - sizeof h);
+    assert_int_equal(wire_pack(frame, body), len);
+    assert_memory_equal(frame, body, len);
+    free(bytes);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -454,6 +480,7 @@ int main(void)
         TEST(payloads_are_not_looked_at_unless_asked_for),
         TEST(data_goes_where_the_owner_wants_it),
         TEST(a_refusal_says_why),
+        TEST(a_packed_frame_is_short_and_is_checked),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

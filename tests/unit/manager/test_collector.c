@@ -16,7 +16,7 @@
 #define ROWS 300u /* In each shard. They need several messages. */
 
 static const struct node disk_node = {
-    .identity = {{2}}, .role = ROLE_REPLICA, .name = "disk", .host = "h", .address = "unix:disk"};
+    .identity = {{2}}, .role = ROLE_REPLICA, .name = "disk", .host = "h", .address = "h:7000"};
 
 static struct {
     struct sim_world *world;
@@ -124,7 +124,7 @@ static int setup(void **state)
     t.last_cursor = UINT64_MAX;
     t.world = sim_world_new(1);
     t.disk = sim_reactor_new(t.world, "h", 16 << 20);
-    assert_int_equal(io_listen(sim_reactor_io(t.disk), "unix:disk", on_accept, NULL, &listener), 0);
+    assert_int_equal(io_listen(sim_reactor_io(t.disk), "h:7000", on_accept, NULL, &listener), 0);
     t.reactor = sim_reactor_io(sim_reactor_new(t.world, "manager", 16 << 20));
     t.book = book_new(&(struct uuid){{7}});
     t.rpc = rpc_new(t.reactor, t.book, &(struct node){.role = ROLE_TOOL, .name = "test"}, NULL);
@@ -255,6 +255,26 @@ static void details_are_bounded_and_expire(void **state)
     assert_null(t.inventory->groups[0]->members->detail);
 }
 
+static void a_slow_network_is_not_silence(void **state)
+{
+    sim_config(t.world)->chunk_max = 256;
+    *sim_port(t.world, "h", SIM_OUT) = (struct sim_port){1024, NS_PER_MS};
+    t.epoch++;
+    t.n_rows++;
+    t.n_rows_sent = 0;
+    t.row_flags = MEMBER_HAS_PROBLEM;
+    for (unsigned i = 0; i < 600; i++, sim_run_for(t.world, 100 * NS_PER_MS))
+        assert_true(disk()->up);
+    assert_int_equal(t.inventory->n_groups, SHARDS * t.n_rows);
+    assert_int_equal(t.n_rows_sent, SHARDS * t.n_rows);
+
+    /* A refresh leaves no long queue of replies behind. */
+    refresh(COLLECT_HEALTH);
+    assert_in_range(t.n_statuses, 1, 32);
+    assert_true(refresh(COLLECT_ROWS) < 3 * NS_PER_S);
+    assert_true(disk()->up);
+}
+
 static void a_canceled_refresh_does_not_call_back(void **state)
 {
     bool done = false;
@@ -278,6 +298,7 @@ int main(void)
                                         teardown),
         cmocka_unit_test_setup_teardown(a_saved_stamp_is_checked, setup, teardown),
         cmocka_unit_test_setup_teardown(details_are_bounded_and_expire, setup, teardown),
+        cmocka_unit_test_setup_teardown(a_slow_network_is_not_silence, setup, teardown),
         cmocka_unit_test_setup_teardown(a_canceled_refresh_does_not_call_back, setup, teardown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

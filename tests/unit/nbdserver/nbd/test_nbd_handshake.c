@@ -540,7 +540,7 @@ static void test_attach_time_out(void **state)
     send_go(&c, NBD_OPT_INFO, "");
     run_ms(&h, 29900);
     assert_int_equal(unread(&c), 0);
-    expect_option_error(&c, NBD_OPT_INFO, NBD_REP_ERR_UNKNOWN,
+    expect_option_error(&c, NBD_OPT_INFO, NBD_REP_ERR_SHUTDOWN,
                         "disk is not available: no majority of replicas");
     /* The wait does not count against the handshake. */
     run_ms(&h, 5000);

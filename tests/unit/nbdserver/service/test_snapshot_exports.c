@@ -199,6 +199,25 @@ static void the_present_client_list_applies(void **state)
     client_close(&b);
 }
 
+static void a_slow_network_does_not_multiply_reads(void **state)
+{
+    const unsigned n = 36; /* The last read waits for longer than the timeout of an attempt. */
+    uint64_t n_reads = 0;
+    write_and_take(0, pattern, 3 * MIB, "a");
+    enter(&a, 1, "vol0@a");
+    for (unsigned i = 0; i < REPLICAS; i++)
+        sim_link(rig->world, rig->replica[i].name, "frontend-2")->ns_per_kib =
+            3 * NS_PER_MS + i * 100000;
+    for (unsigned i = 0; i < n; i++)
+        send_request(&a, NBD_CMD_READ, 0, i, i % 3 * MIB, MIB / 4);
+    run_s(12);
+    for (unsigned i = 0; i < REPLICAS; i++)
+        n_reads += rig->replica[i].n_reads;
+    assert_int_equal(n_reads, n);
+    assert_true(unread(&a) >= n * MIB / 4);
+    client_close(&a);
+}
+
 static void a_stop_ends_reads_that_wait(void **state)
 {
     write_and_take(0, pattern, 4096, "a");
@@ -359,6 +378,7 @@ int main(void)
         SCENARIO(a_member_that_is_behind_neither_resolves_nor_reads),
         SCENARIO(members_are_found_although_the_manager_is_wrong),
         SCENARIO(the_present_client_list_applies),
+        SCENARIO(a_slow_network_does_not_multiply_reads),
         SCENARIO(a_stop_ends_reads_that_wait),
         SCENARIO(a_snapshot_has_bitmaps_for_older_snapshots),
         SCENARIO(one_request_answers_several_contexts),

@@ -169,7 +169,7 @@ static void a_client_may_ask_for_one_volume_after_the_other(void **state)
             send_go(&c, NBD_OPT_INFO, "vol0");
             assert_int_equal(take_option_reply(&c, NBD_OPT_INFO).type, NBD_REP_INFO);
             assert_int_equal(take_option_reply(&c, NBD_OPT_INFO).type, NBD_REP_ACK);
-            expect_option_error(&c, NBD_OPT_INFO, NBD_REP_ERR_UNKNOWN,
+            expect_option_error(&c, NBD_OPT_INFO, NBD_REP_ERR_SHUTDOWN,
                                 NULL); /* it is not attached */
             expect_option_error(&c, NBD_OPT_INFO, NBD_REP_ERR_UNKNOWN, "no such export");
             assert_int_equal(take_option_reply(&c, NBD_OPT_INFO).type, NBD_REP_INFO);

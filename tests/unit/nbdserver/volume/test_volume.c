@@ -366,6 +366,9 @@ static void test_loss_and_return_of_the_majority_are_logged_once(void **state)
     sim_run_for(rig->world, 20 * NS_PER_S);
     assert_int_equal(said[0].n, 0); /* two of three are a majority */
     cut(rig, 0, 1);
+    for (unsigned ms = 0; ms < 20000 && said[0].n == 0; ms++)
+        sim_run_for(rig->world, NS_PER_MS);
+    assert_string_equal(rig->frontend[0].export->state, said[0].text);
     sim_run_for(rig->world, 20 * NS_PER_S);
     assert_int_equal(said[0].n, 1);
     assert_int_equal(said[1].n, 0);
@@ -420,6 +423,22 @@ static void test_wrong_cluster_is_not_used(void **state)
     rig_free(rig);
 }
 
+static void test_a_long_cause_ends_after_a_word(void **state)
+{
+    struct rig *rig = rig_new(171);
+    struct rig_frontend *f = &rig->frontend[0];
+    for (unsigned i = 0; i < 2; i++)
+        rig->replica[i].identity.b[3] ^= 1;
+    rig_start_frontend(rig, 0, 0);
+    sim_run_for(rig->world, 5 * NS_PER_S);
+    assert_non_null(strstr(f->export->state, "run qbd rebuild --lost replica-1"));
+    volume_report(f->volume, &(struct volume_clients){.export = f->export});
+    const char *cause = volume_last_report(f->volume)->cause, *ellipsis = strstr(cause, " ...");
+    assert_non_null(ellipsis);
+    assert_memory_equal(cause, f->export->state, (size_t)(ellipsis + 1 - cause));
+    rig_free(rig);
+}
+
 /* A front end that dies in the middle of everything: no leak, no callback. */
 static void test_crash_of_the_front_end(void **state)
 {
@@ -468,6 +487,7 @@ int main(void)
         cmocka_unit_test(test_loss_and_return_of_the_majority_are_logged_once),
         cmocka_unit_test(test_wrong_identity_is_not_used),
         cmocka_unit_test(test_wrong_cluster_is_not_used),
+        cmocka_unit_test(test_a_long_cause_ends_after_a_word),
         cmocka_unit_test(test_crash_of_the_front_end),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
