@@ -105,6 +105,9 @@ static void check_state(const struct copy *c, struct problems *p)
         problems_add(p, HEALTH_WARNING, "replica_not_up_to_date", c->name,
                      "Wait for it to catch up.", "it is not up to date: %s",
                      copy_state_name(c->state));
+    else if (c->state == COPY_DISK_HANGS) /* The disk's own description has not arrived yet. */
+        problems_add(p, HEALTH_WARNING, "disk_hung", c->name, "Check the kernel log on its host.",
+                     "its disk or its file system does not respond");
     else if (c->state == COPY_DIVERGED)
         problems_add(p, HEALTH_WARNING, "log_diverged", c->name,
                      "Keep its data, and run `qbd volume show NAME` to see the next step.",

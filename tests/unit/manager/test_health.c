@@ -191,6 +191,8 @@ static void a_disk_describes_its_own_fault(void **state)
     start_with_reports(REPORT("fe-1", "serving", LIVE ",'stalled':[{'replica':" ID(1) "}]"));
     expect("warning", 0, "replica_stalled");
     set_used(1, 0, SHARD_HAS_PROBLEM | SYMPTOM_HUNG);
+    rig_status(rig_disk(1), "{'problems':[]}"); /* It is older than the flags. */
+    expect("warning", 0, "disk_hung");
     rig_status(rig_disk(1), "{'problems':[{'code':'disk_hung'},{'code':'disk_hung'}]}");
     expect("warning", 0, "disk_hung");
 }
