@@ -16,6 +16,8 @@ struct body {
     uint64_t group;
 };
 
+uint32_t wire_header_crc(const struct wire_header *h);
+
 /* ---- codec_common.c: checks and decoders return NULL or a description of the error ---- */
 
 /* Writes a name into a field of `size` bytes and pads it with zeroes. */
@@ -62,7 +64,7 @@ WIRE_CODEC(beat);
 WIRE_CODEC(beat_ack);
 WIRE_CODEC(force);
 
-/* base/proto/codec_stamps.c */
+/* base/proto/codec_consensus.c */
 WIRE_CODEC(check);
 WIRE_CODEC(checked);
 WIRE_CODEC(peer_stamps);

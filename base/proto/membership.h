@@ -151,8 +151,10 @@ struct label {
     char name[NAME_MAX_BYTES];
     /* The host to which the volume is attached exclusively, or "" if the volume is shared. */
     char attached_to[NAME_MAX_BYTES];
-    uint64_t token;      /* The fencing token. Client connections end when it changes. */
-    uint64_t generation; /* Only for a catalog: managers use the highest generation. */
+    uint64_t token; /* The fencing token. Client connections end when it changes. */
+    /* Managers use the catalog with the highest generation. In a follower, it is the root's count
+     * of recoveries when the follower was created. */
+    uint64_t generation;
     uint32_t recoveries; /* `qbd recover` raises it. Slots are comparable only at equal counts. */
     uint8_t state;       /* enum label_state */
     uint8_t flags;       /* enum label_flag */

@@ -62,11 +62,9 @@ static void renew_promise(struct manager *m, const struct inventory_node *disk)
     }
 }
 
-static void note_disks(const struct managed_volume *v, bool is_new)
+static void note_members(struct manager *m, const struct inventory_member *first, bool is_new)
 {
-    struct manager *m = v->manager;
-    const struct inventory_group *g = can_be_freed(v) ? group_reports(&v->first) : NULL;
-    for (const struct inventory_member *each = g ? g->members : NULL; each; each = each->next) {
+    for (const struct inventory_member *each = first; each; each = each->next) {
         if (!inventory_member_works(each) || each->disk->index >= m->term.n_disks)
             continue;
         struct managed_disk *d = &m->term.disks[each->disk->index];
@@ -79,6 +77,14 @@ static void note_disks(const struct managed_volume *v, bool is_new)
         renew_promise(m, each->disk);
         collector_poll(m->collector, &each->disk->node.identity);
     }
+}
+
+static void note_disks(const struct managed_volume *v, bool is_new)
+{
+    if (!can_be_freed(v))
+        return;
+    for_each_group(g, v)
+        note_members(v->manager, group_members(g), is_new);
 }
 
 /* ---- ages ---- */

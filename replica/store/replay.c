@@ -66,7 +66,8 @@ static struct group *group_at(const struct store *s, uint32_t page)
 
 void replay_free(struct store *s)
 {
-    for_each_group(g, s) end_group_replay(g);
+    for_each_group(g, s)
+        end_group_replay(g);
 }
 
 /* ---- slots ---- */
@@ -399,8 +400,7 @@ static void settle_activity(struct store *s, struct group *g)
 static void settle(struct store *s)
 {
     bool claimed = true;
-    for_each_group(g, s)
-    {
+    for_each_group(g, s) {
         settle_floor(s, g);
         const char *problem = settle_log(g);
         if (problem) {
@@ -473,7 +473,8 @@ void replay_finish(struct store *s)
     s->opening.provisioning = false;
     s->env.ready = true;
     log_space_recount(&s->log_space);
-    for_each_group(g, s) report_group(s, g, lost);
+    for_each_group(g, s)
+        report_group(s, g, lost);
     free(lost);
     env_kick(&s->env);
     s->cb.on_ready(s->cb.user, 0, NULL);
@@ -529,8 +530,7 @@ static void settle_positions(struct store *s)
     s->log_space.tail_lsn = root->tail_lsn;
     /* A batch that was written there since may extend across the redo position. */
     s->log_space.redo_lsn = wal_position_at(s->wal, min_u64(root->redo_lsn, wal.head_lsn)).lsn;
-    for_each_group(g, s)
-    {
+    for_each_group(g, s) {
         if (g->created_lsn > wal.start_lsn) {
             g->created_lsn = wal.start_lsn;
             group_touch(&s->groups, g);

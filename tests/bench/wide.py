@@ -117,7 +117,7 @@ def scaling(t):
         writes, took, mib = on_slow_disks(t, disks, parts)
         rebuild = f", rebuilds {mib:.0f} MiB in {took:.1f} s" if took else ""
         print(
-            f"{disks} disks of {DISK_MIB_PER_S} MiB/s, {parts} parts: writes {writes:.1f} MiB/s{rebuild}"
+            f"{disks} disks of {DISK_MIB_PER_S} MiB/s, {parts} parts: {writes:.1f} MiB/s{rebuild}"
         )
 
 

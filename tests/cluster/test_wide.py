@@ -43,7 +43,7 @@ def destroy_a_disk(c):
 
 def scenario(t):
     c = t.cluster()
-    disks = ["--replicas", 12, "--capacity", f"{CAPACITY_MIB}M", "--extent-size", "16M"]
+    disks = ["--replicas", 12, "--capacity", f"{CAPACITY_MIB}M", "--extent-size", "64M"]
     c.start(*disks, "--wal-size", "64M", "--size", "1M", "--nbdservers", 2, "--no-polling")
     uri = c.create("big", f"{SIZE_MIB}M").replace("nbdserver-2", "nbdserver-1")
     fill(c.hold(uri), range(DATA_MIB))
