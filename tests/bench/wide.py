@@ -156,7 +156,7 @@ def huge(t):
     holder.pwrite(b"x" * 4096, 70 << 40)
     for name in "first", "second":
         print(
-            f"the {name} snapshot takes {seconds(c.tool, 'snapshot', 'create', f'huge@{name}'):.1f} s"
+            f"{name} snapshot: {seconds(c.tool, 'snapshot', 'create', f'huge@{name}'):.1f} s"
         )
     time.sleep(5)
     print(f"the idle front end has grown by {resident_mib(c.pid('nbdserver-1')) - before:.0f} MiB")
