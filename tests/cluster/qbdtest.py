@@ -369,7 +369,8 @@ class Cluster:
         """The exit status is not enough, because it is 0 after a successful repair."""
         text = self.tool("scrub", "--now", "--volume", volume, timeout=300).stdout
         rows = [line.split() for line in text.splitlines()[1:]]
-        require([row[-4:] for row in rows] == 3 * [["0"] * 4], f"the scrub reports:\n{text}")
+        clean = [["0"] * 4] * max(3, len(self.status(volume)["disks"]))
+        require([row[-4:] for row in rows] == clean, f"the scrub reports:\n{text}")
 
     def log(self, name):
         with open(os.path.join(self.dir, "logs", name + ".log"), errors="replace") as f:

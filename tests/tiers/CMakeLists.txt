@@ -72,6 +72,8 @@ set(rows
   "cluster/snapshot_postgres    full     -        -     100"
   "cluster/rollback_faults      nightly  -        -     40"
   "cluster/snapshot_space       nightly  -        -     60"
+  "cluster/wide                 nightly  -        -     90"
+  "cluster/wide_commands        nightly  -        -     60"
   "cluster/thin                 nightly  -        -     60"
   "cluster/clients              full     -        -     70"
   "cluster/needs_resync_thin    full     -        -     45"
