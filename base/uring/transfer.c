@@ -120,6 +120,8 @@ static void resume_sending(struct uconn *c, const struct transfer *t)
 /* This may start the next transfer, which overwrites *t. */
 static void resume_receiving(struct uconn *c, const struct transfer *t)
 {
+    if (t->filled > 0)
+        c->conn.received_ns = io_iteration_now(c->conn.reactor);
     if (t->fill) {
         c->in.into += t->filled;
         c->in.into_left -= t->filled;
