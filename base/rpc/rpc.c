@@ -239,6 +239,8 @@ static void route(struct remote *remote, struct call *c)
 /* Returns when the call last came closer to its reply, or 0. */
 static uint64_t progress_ns(const struct channel *ch, const struct call *c)
 {
+    if (!dialer_is_up(&ch->dialer))
+        return 0; /* Any stranger can send the bytes of a handshake slowly. */
     bool is_overtaken = ch->answered_cookie > c->frame->cookie;
     return is_overtaken ? ch->slow_reply_ns : ch->dialer.wire.conn->received_ns;
 }

@@ -155,9 +155,7 @@ def huge(t):
     holder = c.hold(uri)
     holder.pwrite(b"x" * 4096, 70 << 40)
     for name in "first", "second":
-        print(
-            f"{name} snapshot: {seconds(c.tool, 'snapshot', 'create', f'huge@{name}'):.1f} s"
-        )
+        print(f"{name} snapshot: {seconds(c.tool, 'snapshot', 'create', f'huge@{name}'):.1f} s")
     time.sleep(5)
     print(f"the idle front end has grown by {resident_mib(c.pid('nbdserver-1')) - before:.0f} MiB")
     standby = c.hold(uri.replace("nbdserver-1", "nbdserver-2"))

@@ -907,6 +907,26 @@ static void histories_are_compared_once_for_each_change(void **state)
     rr_free(rr);
 }
 
+/* Ballots never fall along a log, so no peer can supply a later slot of an earlier ballot. */
+static void a_target_in_a_diverged_log_is_given_up(void **state)
+{
+    struct rr *rr = behind(1);
+    tell_target(rr);
+    rr_run(rr, NS_PER_S);
+    assert_int_equal(rr_group(rr)->catchup->target.slot, BEHIND);
+
+    struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
+    rr_run(rr, 10 * NS_PER_S);
+    rr_prepare(p, 4, 0);
+    rr_open(p, 4, (struct log_pos){0});
+    rr_accept(p, 4, rr_entry(rr, 1, 4, 0, 1, 1), 0);
+    rr_take(p, MSG_ACCEPTED);
+    rr_beat(p, 4, 1);
+    rr_run(rr, 10 * NS_PER_S);
+    assert_true(rr_group(rr)->catchup->target.slot <= 1);
+    rr_free(rr);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -937,6 +957,7 @@ int main(void)
         cmocka_unit_test(a_replica_that_both_peers_contradict_stops_voting),
         cmocka_unit_test(one_contradicting_peer_is_reported_and_outvotes_no_replica),
         cmocka_unit_test(a_contradicting_front_end_is_reported_without_peers),
+        cmocka_unit_test(a_target_in_a_diverged_log_is_given_up),
         cmocka_unit_test(histories_are_compared_once_for_each_change),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
