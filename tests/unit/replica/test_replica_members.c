@@ -99,7 +99,10 @@ static void each_request_needs_its_role(void **state)
     struct membership m = rr_founders(rr);
     struct member_command drop = {.verb = MEMBER_DROP, .identity = rr->member[0]};
     for (enum node_role role = ROLE_FRONTEND; role <= ROLE_TOOL; role++) {
-        expect_refused(rr, role, (struct msg){.type = MSG_CREATE, .u.create = {RR_BLOCKS, &m}});
+        if (role == ROLE_TOOL) /* It may only replace a lost group of a wide volume. */
+            assert_int_equal(create(rr, role), EPERM);
+        else
+            expect_refused(rr, role, (struct msg){.type = MSG_CREATE, .u.create = {RR_BLOCKS, &m}});
         expect_refused(rr, role,
                        (struct msg){.type = MSG_MEMBER_COMMAND, .u.member_command = &drop});
     }
