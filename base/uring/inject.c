@@ -28,12 +28,12 @@ static void answer(struct timer *t)
 static void written(struct io_op *op)
 {
     struct slow_write *w = container_of(op, struct slow_write, op);
-    uint64_t took = uring_now(w->reactor) - w->begun_ns;
+    uint64_t took = io_now(w->reactor) - w->begun_ns;
     if (w->slowness->factor > 1)
         took *= w->slowness->factor;
     if (took < w->slowness->delay_ns)
         took = w->slowness->delay_ns;
-    uring_timer_set(w->reactor, &w->timer, w->begun_ns + took);
+    timer_set(w->reactor, &w->timer, w->begun_ns + took);
 }
 
 void uring_dev_slow(struct dev *d, const struct dev_slowness *s)
@@ -53,7 +53,7 @@ struct io_op *uring_slow_write(struct dev *d, struct io_op *user)
         .timer.fn = answer,
         .user = user,
         .reactor = d->reactor,
-        .begun_ns = uring_now(d->reactor),
+        .begun_ns = io_now(d->reactor),
         .slowness = ((struct uring_dev *)d)->slowness,
     };
     return &w->op;

@@ -100,7 +100,7 @@ void offload_submit(struct offload *o, struct offload_job *job)
 static bool start_threads(struct offload *o)
 {
     if (o->event < 0)
-        o->event = uring_wakeup_new(o->reactor, complete_jobs, o);
+        o->event = o->wakeup_new(o->reactor, complete_jobs, o);
     pthread_mutex_lock(&o->lock);
     while (o->event >= 0 && o->n_threads < o->threads_max && thread_start(io_thread, o) == 0)
         o->n_threads++;
@@ -141,9 +141,11 @@ void offload_settle(struct offload *o)
     pthread_mutex_unlock(&o->lock);
 }
 
-void offload_init(struct offload *o, struct reactor *r, const struct uring_options *opt)
+void offload_init(struct offload *o, struct reactor *r, offload_wakeup_fn *wakeup_new,
+                  const struct uring_options *opt)
 {
     *o = (struct offload){.reactor = r,
+                          .wakeup_new = wakeup_new,
                           .threads_max = (unsigned)max_u64(opt->io_threads, opt->acts_saturated),
                           .acts_saturated = opt->acts_saturated,
                           .event = -1,

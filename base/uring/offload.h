@@ -17,8 +17,12 @@ struct offload_job {
     struct list link;
 };
 
+/* See uring_wakeup_new(). */
+typedef int offload_wakeup_fn(struct reactor *r, void (*fn)(void *arg), void *arg);
+
 struct offload {
     struct reactor *reactor;
+    offload_wakeup_fn *wakeup_new;
     unsigned threads_max;
     bool acts_saturated;
     int event;        /* It wakes the reactor. It is negative until the first thread starts. */
@@ -36,7 +40,8 @@ struct offload {
     bool ends;
 };
 
-void offload_init(struct offload *o, struct reactor *r, const struct uring_options *opt);
+void offload_init(struct offload *o, struct reactor *r, offload_wakeup_fn *wakeup_new,
+                  const struct uring_options *opt);
 /* Completes all jobs, and ends the threads. */
 void offload_end(struct offload *o);
 /* Call it in each iteration. It measures the load from time to time, for offload_adapt(). */

@@ -491,7 +491,7 @@ int uring_reactor_new(const struct uring_options *opt, struct reactor **ret, con
     }
     arena_use_huge_pages(u->reactor.arena);
     u->polling = opt->polling;
-    offload_init(&u->offload, &u->reactor, opt);
+    offload_init(&u->offload, &u->reactor, uring_wakeup_new, opt);
     u->alarm = (struct alarm){.req.fn = on_alarm, .at_ns = UINT64_MAX};
     u->jobs_event = u->msg_queue_event = -1;
     pthread_mutex_init(&u->jobs_lock, NULL);
