@@ -231,6 +231,20 @@ static int ignore_list_dates(int ok, X509_STORE_CTX *ctx)
 }
 
 /* Loads the trusted CA and, if present, its revocation list. */
+/* OpenSSL otherwise parses a certificate's extensions in the first handshake, and publishes them to
+ * other threads in a way that the thread sanitizer takes for a race. */
+static void parse_extensions(SSL_CTX *ctx)
+{
+    const STACK_OF(X509_OBJECT) *all = X509_STORE_get0_objects(SSL_CTX_get_cert_store(ctx));
+    for (int i = 0; i < sk_X509_OBJECT_num(all); i++) {
+        X509 *authority = X509_OBJECT_get0_X509(sk_X509_OBJECT_value(all, i));
+        if (authority)
+            X509_check_purpose(authority, -1, 0);
+    }
+    if (SSL_CTX_get0_certificate(ctx))
+        X509_check_purpose(SSL_CTX_get0_certificate(ctx), -1, 0);
+}
+
 static int take_authority(const struct tls *t, SSL_CTX *ctx, struct why *why)
 {
     char ca[PATH_BYTES + 32], crl[PATH_BYTES + 32];
@@ -240,6 +254,7 @@ static int take_authority(const struct tls *t, SSL_CTX *ctx, struct why *why)
     FILE_PIN crl_pin = file_pin(crl);
     if (SSL_CTX_load_verify_file(ctx, ca_pin.path) != 1)
         return file_problem(ca, why);
+    parse_extensions(ctx);
     /* Name the CA, so that a client with several certificates presents the right one. */
     SSL_CTX_set_client_CA_list(ctx, SSL_load_client_CA_file(ca_pin.path));
     if (access(crl, F_OK) < 0)

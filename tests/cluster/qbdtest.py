@@ -408,7 +408,8 @@ class Cluster:
                         ),
                         None,
                     )
-                    require(not bad, f"{name}: {line.strip()}")
+                    if bad:
+                        raise Failure(f"{name}: {line}{f.read(4000)}")
 
 
 class FrontEnd:

@@ -100,6 +100,7 @@ def scenario(t):
     require(front.end(signal.SIGTERM) == 0, "the front end ends by itself")
     front.check_log()
     c.qbd("stop")
+    c.check_logs()
     for name in REPLICAS:
         require(c.log(name).strip().endswith("stopped"), f"{name} stopped in order")
 
