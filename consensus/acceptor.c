@@ -237,7 +237,7 @@ static void acknowledge(struct acceptor *a, struct acceptor_effects *fx, bool ag
     if (a->stream == ACCEPTOR_NO_LINK)
         return;
     uint64_t through = a->match < a->durable ? a->match : a->durable;
-    if (through == 0 || (through <= a->acked && !again))
+    if (through == 0 || (through <= a->acked && a->recorded == a->reported && !again))
         return;
     a->acked = through;
     struct acceptor_effect *e = acceptor_effect(fx, ACCEPTOR_SEND);
@@ -248,6 +248,7 @@ static void acknowledge(struct acceptor *a, struct acceptor_effects *fx, bool ag
     e->msg.target = a->promised.proposer;
     e->msg.ballot = a->promised;
     e->msg.u.accepted.through = through;
+    e->msg.u.accepted.recorded = a->reported = a->recorded;
     e->msg.u.accepted.credits = a->credits;
     e->msg.u.accepted.needs_resync = a->needs_resync;
 }
@@ -588,6 +589,8 @@ bool acceptor_is_voter(const struct acceptor *a)
 
 const char *acceptor_may_recover(const struct acceptor *a, uint64_t now_ns)
 {
+    if (member_is_witness(&a->identity))
+        return "it is a witness, which has no copy of the data";
     if (a->needs_resync)
         return "it needs a resync itself";
     if (a->retired)

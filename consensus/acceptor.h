@@ -91,6 +91,9 @@ struct acceptor {
     /* The group's free space and log room in the store. The driver keeps the value current, and
      * the acceptor copies it into replies. */
     struct credits credits;
+    /* T1: a commit that this member has durably recorded while it was complete, or 0. The driver
+     * keeps it current too, and an ACCEPTED reports each new value. */
+    uint64_t recorded, reported;
     struct acceptor_pending *pending;
     uint32_t n_pending, cap_pending;
     acceptor_resize_fn *resize;

@@ -264,6 +264,8 @@ static bool put(struct acceptor *a, struct acceptor_effects *fx, struct entry *e
     enum place place = place_of(a, e);
     if (place == PLACE_SAME)
         return true;
+    if (e->kind == ENTRY_EMPTY && !member_is_witness(&a->identity))
+        return false;
     if (!pending_fits(a, e->slot, place == PLACE_OTHER)) {
         MARK("acceptor: table of pending records full");
         return false;

@@ -64,7 +64,7 @@ void proposer_beat(struct step *x)
     /* P5: announce as commit only W or chosen slots. */
     struct log_pos commit = p->recovered_commit;
     if (p->state == PROPOSER_SERVING) {
-        commit.slot = p->chosen;
+        commit.slot = p->witness.announced = p->chosen;
         bool known = paxos_log_at(&p->log, commit.slot, &commit.e);
         assert(known);
         (void)known;
@@ -79,6 +79,7 @@ void proposer_beat(struct step *x)
         e.msg.u.beat.t_ns = x->now_ns;
         e.msg.u.beat.lease_ns = lease_ns;
         e.msg.u.beat.commit = commit;
+        e.msg.u.beat.stable = p->stable;
         e.is_periodic = x->is_tick;
         proposer_send(x, &e);
     }
@@ -402,18 +403,10 @@ static void on_remove_link(struct step *x, uint32_t i)
     proposer_links_changed(p);
 }
 
-static bool has_link(const struct proposer *p, const struct uuid *identity)
-{
-    for (uint32_t i = 0; i < p->params.n_replicas; i++)
-        if (uuid_equal(identity, &p->params.identity[i]))
-            return true;
-    return false;
-}
-
 void proposer_want_links(struct step *x, const struct membership *m)
 {
     for (uint32_t v = 0; v < m->n_voters; v++)
-        if (!has_link(x->p, &m->voter[v])) {
+        if (!proposer_find_replica(x->p, &m->voter[v])) {
             MARK("proposer: a voter has no link");
             struct proposer_effect e = {.type = PROPOSER_WANT_LINK, .identity = m->voter[v]};
             x->sink->fn(x->sink, &e);
@@ -475,6 +468,7 @@ void proposer_step(struct proposer *p, const struct proposer_event *ev, struct p
         on_remove_link(&x, ev->link);
         break;
     }
+    proposer_serve_witness(&x);
     if (p->want_links) {
         p->want_links = false;
         if (p->has_membership)

@@ -71,6 +71,10 @@ struct proposer_replica {
     /* The replica is known to have the slots through this slot and no longer needs them from the
      * ring. */
     uint64_t received;
+    uint64_t recorded; /* see struct acceptor */
+    /* The last slot that was sent with its contents, and a slot through which the unacknowledged
+     * entries are all empty. */
+    uint64_t last_full, empty_through;
     /* Counted from the send time of the request that obtained the lease, minus the drift
      * allowance. */
     uint64_t lease_until_ns;
@@ -146,6 +150,17 @@ struct proposer_params {
     bool memory_is_zero;
 };
 
+/* The entries that are held back from a witness (proposer_witness.c). */
+struct witness_stream {
+    uint64_t released; /* The entries through this slot may be sent. */
+    bool is_holding;   /* There are later entries, since held_since_ns. */
+    uint64_t held_since_ns;
+    uint64_t announced; /* The commit of the last beat. */
+    /* A slot that only some data voters have acknowledged since lag_since_ns, or 0. */
+    uint64_t lag_slot, lag_since_ns;
+    bool is_late; /* The witness stands in for a data voter that lags. */
+};
+
 struct proposer {
     struct proposer_params params;
     enum proposer_state state;
@@ -182,6 +197,8 @@ struct proposer {
     /* The oldest deferred slot that an open stream still needs (proposer_defer.c), or 0, and the
      * time since which it waits. */
     uint64_t waiting_slot, waiting_ns;
+    uint64_t stable; /* T1: all data voters have durably recorded this commit. */
+    struct witness_stream witness;
     uint64_t size_blocks; /* the group's size at creation */
     uint64_t attempt_deadline_ns, retry_at_ns, next_beat_ns;
     uint32_t unchecked; /* see PROPOSER_UNCHECKED */
@@ -283,16 +300,17 @@ void proposer_step(struct proposer *p, const struct proposer_event *ev, struct p
 /* Sends the link's waiting entries, as far as may_send and the replica's window allow. */
 void proposer_resume(struct proposer *p, uint32_t link, struct proposer_sink *sink);
 
-/* The ways to pay for a write (P10). */
+/* The ways to pay for a write (P10). A witness always needs ordinary credit (T9). */
 enum proposer_credit {
     CREDIT_ORDINARY,  /* credits.blocks; for writes without flags */
     CREDIT_RESERVE,   /* PROPOSER_RESERVE_BLOCKS; for writes with ENTRY_FROM_RESERVE */
     CREDIT_EMERGENCY, /* credits.emergency_blocks; the driver checks it before it sets that flag */
+    CREDIT_WITNESS_ONLY, /* for a TRIM or ZERO, which takes space only at a witness */
 };
 
 /* P10: returns 0 if a quorum has room for an entry with this charge now. Returns -EAGAIN if room
- * is expected or no quorum is connected, and otherwise -ENOSPC. A charge of 0 and CREDIT_RESERVE
- * never give -ENOSPC. The state must be SERVING. */
+ * is expected or no quorum is connected, and otherwise -ENOSPC. A charge of 0 never gives -ENOSPC.
+ * The state must be SERVING. */
 MUST_USE int proposer_check_credit(const struct proposer *p, uint64_t now_ns,
                                    enum proposer_credit kind, uint32_t charge);
 
@@ -328,6 +346,9 @@ uint64_t proposer_size_blocks(const struct proposer *p);
 /* Returns the time of an additional PROPOSER_TICK that deferred entries need, or 0 if there are
  * none. */
 uint64_t proposer_due_ns(const struct proposer *p);
+
+/* Returns true if the group has a witness, and a beat will probably raise the stable slot. */
+bool proposer_expects_stable(const struct proposer *p);
 
 /* P9: returns 0 if a membership with these voters can be proposed now. Otherwise sets *why to a
  * static sentence for the operator and returns an error.

@@ -7,9 +7,10 @@
  * which should affect clients as little as possible.
  *
  * Invariants:
- * - A replica that counts is sent an entry as soon as the entry has a slot, and the window
+ * - A data voter that counts is sent an entry as soon as the entry has a slot, and the window
  *   and the link have room.
- * - No entry is deferred for longer than DEFER_NS. */
+ * - No entry is deferred for longer than DEFER_NS, except for a witness
+ *   (proposer_witness.c). */
 #include "consensus/proposer_internal.h"
 
 #include "base/util/mark.h"
@@ -22,20 +23,35 @@ static bool counts(const struct proposer *p, uint32_t i)
     return !p->replica[i].needs_resync && proposer_is_voter(p, i);
 }
 
+static uint64_t send_end(const struct proposer *p, uint32_t i)
+{
+    if (p->state == PROPOSER_SERVING && proposer_is_witness(p, i))
+        return p->witness.released + 1;
+    return p->start_waits ? p->session_slot : p->next;
+}
+
 void proposer_send_rest(struct step *x, uint32_t i)
 {
     struct proposer *p = x->p;
     struct proposer_replica *r = &p->replica[i];
-    for (uint64_t end = proposer_send_end(p); r->next < end; r->next++) {
-        uint64_t unacked =
-            proposer_bytes_from(p, r->received + 1) - proposer_bytes_from(p, r->next);
+    for (uint64_t end = send_end(p, i); r->next < end; r->next++) {
+        struct entry *e = proposer_slot_of(p, r->next)->entry;
+        struct entry empty = {.kind = ENTRY_EMPTY, .group = e->group, .slot = e->slot, .e = e->e};
+        /* T2: a witness gets an entry with its contents unless the slot is stable. */
+        if (e->slot <= p->stable && e->nblocks > 0 && proposer_is_witness(p, i))
+            e = &empty;
+        uint64_t unacked = proposer_bytes_from(p, max_u64(r->received, r->empty_through) + 1) -
+                           proposer_bytes_from(p, r->next);
         r->waits_for_window = unacked >= credits_window_bytes(&r->credits);
         MARK_IF(r->waits_for_window, "proposer: an entry waits for the window");
-        if (r->waits_for_window ||
-            (x->sink->may_send &&
-             !x->sink->may_send(x->sink, i, proposer_slot_of(p, r->next)->entry)))
+        if (r->waits_for_window || (x->sink->may_send && !x->sink->may_send(x->sink, i, e)))
             return;
-        proposer_send_accept(x, i, r->next);
+        MARK_IF(e == &empty, "witness: an entry is sent without its contents");
+        if (e != &empty)
+            r->last_full = e->slot;
+        else if (r->received >= r->last_full)
+            r->empty_through = e->slot;
+        proposer_send_accept(x, i, e);
     }
 }
 
@@ -70,7 +86,7 @@ void proposer_send_newest(struct step *x)
 {
     struct proposer *p = x->p;
     for (uint32_t i = 0; i < p->params.n_replicas; i++) {
-        if (p->replica[i].stream != STREAM_OPEN)
+        if (p->replica[i].stream != STREAM_OPEN || proposer_is_witness(p, i))
             continue;
         if (counts(p, i)) {
             proposer_send_rest(x, i);
@@ -94,5 +110,8 @@ void proposer_forget_deferred(struct proposer *p)
 
 uint64_t proposer_due_ns(const struct proposer *p)
 {
-    return p->waiting_slot != 0 && p->state == PROPOSER_SERVING ? p->waiting_ns + DEFER_NS : 0;
+    uint64_t due_ns = proposer_witness_due_ns(p);
+    if (p->waiting_slot != 0)
+        due_ns = min_u64(due_ns, p->waiting_ns + DEFER_NS);
+    return due_ns != UINT64_MAX && p->state == PROPOSER_SERVING ? due_ns : 0;
 }

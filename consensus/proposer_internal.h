@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Declarations that the proposer's files share: proposer.c (events, beats, leases),
- * proposer_attach.c and proposer_choose.c (phase 1), proposer_stream.c and proposer_defer.c
- * (phase 2), and proposer_quorum.c. In a mask of replicas, bit i stands for link i. */
+ * proposer_attach.c and proposer_choose.c (phase 1), proposer_stream.c, proposer_defer.c and
+ * proposer_witness.c (phase 2), and proposer_quorum.c. In a mask of replicas, bit i stands for link
+ * i. */
 #ifndef QBD_CONSENSUS_PROPOSER_INTERNAL_H
 #define QBD_CONSENSUS_PROPOSER_INTERNAL_H
 
@@ -32,6 +33,11 @@ static inline bool proposer_linked(const struct proposer *p, uint32_t i)
     return p->replica[i].stream != STREAM_DOWN;
 }
 
+static inline bool proposer_is_witness(const struct proposer *p, uint32_t i)
+{
+    return member_is_witness(&p->params.identity[i]);
+}
+
 /* ---- proposer.c ---- */
 /* Records the needs_resync flag of a reply. When a replica reports that it needs a resync, its
  * earlier acknowledgements stop counting. It counts again only with an ACCEPTED that clears the
@@ -60,6 +66,9 @@ void proposer_set_membership(struct proposer *p, bool uncommitted, const struct 
 /* Recomputes voter_link after a link's identity was changed or removed. */
 void proposer_links_changed(struct proposer *p);
 bool proposer_is_voter(const struct proposer *p, uint32_t i);
+/* Returns NULL if the member has no link. */
+const struct proposer_replica *proposer_find_replica(const struct proposer *p,
+                                                     const struct uuid *identity);
 /* Returns true if replica i should receive entries. A retired replica should not, unless it is
  * wanted as a learner. */
 bool proposer_wants_stream(const struct proposer *p, uint32_t i);
@@ -117,7 +126,7 @@ void proposer_on_opened(struct step *x, uint32_t i, const struct msg *m);
 void proposer_on_mismatch(struct step *x, uint32_t i, const struct msg *m);
 void proposer_on_accepted(struct step *x, uint32_t i, const struct msg *m);
 void proposer_on_progress(struct step *x, uint32_t i);
-void proposer_send_accept(struct step *x, uint32_t i, uint64_t slot);
+void proposer_send_accept(struct step *x, uint32_t i, struct entry *entry);
 /* Returns the accounted bytes of the entries from `slot` on. The slot must be in the ring. */
 uint64_t proposer_bytes_from(const struct proposer *p, uint64_t slot);
 /* Adds the slot's entry to the running totals. */
@@ -130,16 +139,21 @@ bool proposer_copy_log(struct proposer_replica *r, const struct log_pos *base, u
 /* ---- proposer_defer.c ---- */
 /* Sends the newest entry to the replicas that count, and defers it for the others. */
 void proposer_send_newest(struct step *x);
-/* Sends replica i the entries below proposer_send_end() that it has not been sent, as far as its
+/* Sends replica i the entries that are due and that it has not been sent, as far as its
  * window and the driver allow. */
 void proposer_send_rest(struct step *x, uint32_t i);
-static inline uint64_t proposer_send_end(const struct proposer *p)
-{
-    return p->start_waits ? p->session_slot : p->next;
-}
 /* Adjusts the oldest deferred slot after `floor` has risen. */
 void proposer_forget_deferred(struct proposer *p);
 /* Sends all deferred entries now. */
 void proposer_send_deferred(struct step *x);
+
+/* ---- proposer_witness.c ---- */
+
+/* Raises the stable slot, and sends the witnesses what is due. Call it after each change. */
+void proposer_serve_witness(struct step *x);
+/* Returns when proposer_serve_witness() must run again, or UINT64_MAX. */
+uint64_t proposer_witness_due_ns(const struct proposer *p);
+/* T8: returns false if a witness of `m` may have freed blocks that a data voter of `m` needs. */
+bool proposer_witness_covers(const struct proposer *p, const struct membership *m);
 
 #endif

@@ -44,6 +44,15 @@ bool proposer_is_voter(const struct proposer *p, uint32_t i)
            (p->has_uncommitted && membership_has_voter(&p->uncommitted, &p->params.identity[i]));
 }
 
+const struct proposer_replica *proposer_find_replica(const struct proposer *p,
+                                                     const struct uuid *identity)
+{
+    for (uint32_t i = 0; i < p->params.n_replicas; i++)
+        if (uuid_equal(identity, &p->params.identity[i]))
+            return &p->replica[i];
+    return NULL;
+}
+
 bool proposer_wants_stream(const struct proposer *p, uint32_t i)
 {
     const struct proposer_replica *r = &p->replica[i];

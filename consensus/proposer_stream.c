@@ -46,11 +46,10 @@ static uint64_t charge_through(const struct proposer *p, uint64_t slot)
 
 /* ---- streams (P4) ---- */
 
-void proposer_send_accept(struct step *x, uint32_t i, uint64_t slot)
+void proposer_send_accept(struct step *x, uint32_t i, struct entry *entry)
 {
-    struct entry *entry = proposer_slot_of(x->p, slot)->entry;
     struct proposer_effect e = proposer_message(x->p, i, MSG_ACCEPT);
-    e.slot = slot;
+    e.slot = entry->slot;
     e.msg.u.accept.commit = x->p->chosen; /* W until the session start is chosen (P5) */
     e.msg.u.accept.entry = entry;
     proposer_send(x, &e);
@@ -189,6 +188,7 @@ void proposer_on_opened(struct step *x, uint32_t i, const struct msg *m)
     }
     r->stream = STREAM_OPEN;
     r->received = r->opened.slot;
+    r->last_full = r->empty_through = 0;
     r->next = r->opened.slot + 1;
     proposer_send_rest(x, i);
 }
@@ -300,6 +300,7 @@ void proposer_set_retention(struct proposer *p, uint64_t now_ns, uint64_t bytes,
 {
     struct step x = {.p = p, .sink = sink, .now_ns = now_ns};
     p->params.retain_bytes = bytes;
+    proposer_serve_witness(&x);
     if (p->state == PROPOSER_SERVING && p->retained_bytes > bytes)
         forget(&x);
 }
@@ -374,6 +375,7 @@ void proposer_on_accepted(struct step *x, uint32_t i, const struct msg *m)
     r->has_credits = true;
     proposer_note_incomplete(r, m->u.accepted.needs_resync);
     r->needs_resync = m->u.accepted.needs_resync != 0;
+    r->recorded = m->u.accepted.recorded;
     r->received = through > r->received ? through : r->received;
     if (!r->needs_resync && through > r->acked) {
         r->acked = through;
@@ -410,7 +412,7 @@ static bool has_room(const struct proposer *p, const struct proposer_replica *r,
                       : kind == CREDIT_EMERGENCY ? r->credits.emergency_blocks
                                                  : PROPOSER_RESERVE_BLOCKS;
     return r->credits.slot_limit >= p->next &&
-           (charge == 0 || blocks >= unacked_charge(p, r) + charge);
+           (charge == 0 || kind == CREDIT_WITNESS_ONLY || blocks >= unacked_charge(p, r) + charge);
 }
 
 /* Returns true if the replica may have room after it has acknowledged all entries, or after its
@@ -418,7 +420,7 @@ static bool has_room(const struct proposer *p, const struct proposer_replica *r,
 static bool expects_room(const struct proposer *p, const struct proposer_replica *r,
                          enum proposer_credit kind, uint32_t charge)
 {
-    if (kind == CREDIT_RESERVE || r->credits.growing)
+    if (kind == CREDIT_RESERVE || kind == CREDIT_WITNESS_ONLY || r->credits.growing)
         return true;
     if (kind == CREDIT_ORDINARY)
         return r->credits.blocks >= charge;
@@ -447,8 +449,10 @@ int proposer_check_credit(const struct proposer *p, uint64_t now_ns, enum propos
         MARK_IF(!has_room(p, r, kind, charge) && kind == CREDIT_ORDINARY &&
                     r->credits.blocks >= charge && !r->credits.growing,
                 "proposer: space depends on outstanding acknowledgements");
-        room |= (uint32_t)has_room(p, r, kind, charge) << i;
-        hope |= (uint32_t)expects_room(p, r, kind, charge) << i;
+        /* T9: an overwrite at a data member is a new block at a witness. */
+        enum proposer_credit own = proposer_is_witness(p, i) ? CREDIT_ORDINARY : kind;
+        room |= (uint32_t)has_room(p, r, own, charge) << i;
+        hope |= (uint32_t)expects_room(p, r, own, charge) << i;
     }
     if (proposer_is_quorum(p, room))
         return 0;
@@ -502,10 +506,7 @@ bool proposer_refresh_credits(struct proposer *p, uint64_t now_ns, uint64_t slot
 /* A joining voter must be complete, have an open stream and have all entries. */
 static int check_new_voter(const struct proposer *p, const struct uuid *identity, const char **why)
 {
-    const struct proposer_replica *r = NULL;
-    for (uint32_t i = 0; i < p->params.n_replicas; i++)
-        if (uuid_equal(identity, &p->params.identity[i]))
-            r = &p->replica[i];
+    const struct proposer_replica *r = proposer_find_replica(p, identity);
     if (!r || r->stream != STREAM_OPEN) {
         *why = "a new voter is not connected, or not in the stream yet";
         return -ENOLINK;
@@ -562,6 +563,9 @@ int proposer_may_change(const struct proposer *p, const struct membership *m, co
                  p->replica[i].acked == p->next - 1;
     *why = "no majority of the new voters holds the newest entries yet";
     if (n < quorum_size(m->n_voters))
+        return -EAGAIN;
+    *why = "a data voter has not recorded the newest commit yet";
+    if (!proposer_witness_covers(p, m))
         return -EAGAIN;
     *why = "";
     return 0;
@@ -627,6 +631,7 @@ int proposer_submit(struct proposer *p, uint64_t now_ns, struct entry *entry,
         proposer_set_membership(p, true, &entry->u[0].membership);
     }
     proposer_send_newest(&x);
+    proposer_serve_witness(&x);
     if (is_tight(p, p->retained_bytes, p->next - p->floor))
         forget(&x);
     return 0;

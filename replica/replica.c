@@ -111,7 +111,8 @@ static void on_store_durable(void *user, uint64_t group, uint64_t seq)
         return;
     uint64_t heard_ns = trace_waits(&g->trace) ? io_now(r->reactor) : 0;
     bool had_room = acceptor_has_room(&g->acceptor);
-    if (seq > g->acceptor.durable_seq) {
+    g->acceptor.recorded = store_recorded(r->store, group);
+    if (seq > g->acceptor.durable_seq || seq == 0) {
         struct acceptor_event ev = {.type = ACCEPTOR_DURABLE, .durable_seq = seq};
         replica_step(g, &ev);
     }

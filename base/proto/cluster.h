@@ -113,6 +113,9 @@ enum member_flag {
     MEMBER_CLIENTS_WAIT = 1 << 9,
     /* A front end with clients has stopped reporting. That is harmless if it has restarted. */
     MEMBER_FRONTEND_SILENT = 1 << 10,
+    /* A witness has applied entries that it does not know to be stable. It keeps their blocks until
+       a holder announces a higher stable slot (T11). */
+    MEMBER_AWAITS_STABLE = 1 << 11,
 };
 
 struct member_row {

@@ -266,6 +266,7 @@ size_t wire_encode_accepted(const struct msg *m, uint8_t *to)
         .credits = wire_encode_credits(&m->u.accepted.credits),
         .needs_resync = m->u.accepted.needs_resync ? 1 : 0,
         .stamp = m->u.accepted.stamp,
+        .recorded = m->u.accepted.recorded,
     };
     memcpy(to, &w, sizeof w);
     return sizeof w;
@@ -277,6 +278,7 @@ const char *wire_decode_accepted(const struct body *b, struct msg *m)
     m->u.accepted.through = w->through;
     m->u.accepted.credits = w->credits;
     m->u.accepted.stamp = w->stamp;
+    m->u.accepted.recorded = w->recorded;
     m->u.accepted.needs_resync = w->needs_resync;
     m->u.accepted.reserved = 0;
     if (w->needs_resync > 1 || w->reserved != 0)
@@ -286,8 +288,10 @@ const char *wire_decode_accepted(const struct body *b, struct msg *m)
 
 size_t wire_encode_beat(const struct msg *m, uint8_t *to)
 {
-    struct wire_beat w = {
-        .t_ns = m->u.beat.t_ns, .lease_ns = m->u.beat.lease_ns, .commit = m->u.beat.commit};
+    struct wire_beat w = {.t_ns = m->u.beat.t_ns,
+                          .lease_ns = m->u.beat.lease_ns,
+                          .commit = m->u.beat.commit,
+                          .stable = m->u.beat.stable};
     memcpy(to, &w, sizeof w);
     return sizeof w;
 }
@@ -298,6 +302,7 @@ const char *wire_decode_beat(const struct body *b, struct msg *m)
     m->u.beat.t_ns = w->t_ns;
     m->u.beat.lease_ns = w->lease_ns;
     m->u.beat.commit = w->commit;
+    m->u.beat.stable = w->stable;
     return NULL;
 }
 

@@ -267,6 +267,7 @@ size_t wire_encode_catchup_end(const struct msg *m, uint8_t *to)
         .status = m->u.catchup_end.status,
         .through = m->u.catchup_end.through,
         .commit = m->u.catchup_end.commit,
+        .stable = m->u.catchup_end.stable,
     };
     assert(w.status <= CATCHUP_UNMATCHED);
     memcpy(to, &w, sizeof w);
@@ -282,5 +283,6 @@ const char *wire_decode_catchup_end(const struct body *b, struct msg *m)
     m->u.catchup_end.reserved = 0;
     m->u.catchup_end.through = w->through;
     m->u.catchup_end.commit = w->commit;
+    m->u.catchup_end.stable = w->stable;
     return NULL;
 }

@@ -53,6 +53,7 @@ size_t wire_encode_regions_reply(const struct msg *m, uint8_t *to)
         w.n = m->u.regions_reply.n;
         w.more = m->u.regions_reply.more ? 1 : 0;
         w.at = m->u.regions_reply.at;
+        w.stable = m->u.regions_reply.stable;
         w.membership = *m->u.regions_reply.membership;
         if (w.n)
             memcpy(to + sizeof w, m->u.regions_reply.region, w.n * sizeof(struct listed_region));
@@ -78,6 +79,7 @@ const char *wire_decode_regions_reply(const struct body *b, struct msg *m)
     m->u.regions_reply.more = w->more;
     m->u.regions_reply.reserved = 0;
     m->u.regions_reply.at = w->at;
+    m->u.regions_reply.stable = w->stable;
     m->u.regions_reply.membership = w->status == SOURCE_OK ? &w->membership : NULL;
     m->u.regions_reply.region = region;
     return NULL;
@@ -113,6 +115,7 @@ size_t wire_encode_chunks_reply(const struct msg *m, uint8_t *to)
         return sizeof w;
     }
     w.at = m->u.chunks_reply.at;
+    w.stable = m->u.chunks_reply.stable;
     memcpy(w.zero, m->u.chunks_reply.zero, sizeof w.zero);
     memcpy(to, &w, sizeof w);
     memcpy(to + sizeof w, m->u.chunks_reply.changed_at, REGION_CHUNKS * sizeof(uint64_t));
@@ -126,11 +129,13 @@ const char *wire_decode_chunks_reply(const struct body *b, struct msg *m)
     if (w->status > SOURCE_BUSY ||
         b->len != sizeof *w + (ok ? REGION_CHUNKS * sizeof(uint64_t) : 0))
         return "a CHUNKS_REPLY with an unknown status or a wrong length";
-    if (!ok && (bits_any(w->zero, REGION_CHUNKS) || !is_zero(&w->at, sizeof w->at)))
+    if (!ok &&
+        (bits_any(w->zero, REGION_CHUNKS) || !is_zero(&w->at, sizeof w->at) || w->stable != 0))
         return "a CHUNKS_REPLY with unexpected content for its status";
     m->u.chunks_reply.status = w->status;
     m->u.chunks_reply.region = w->region;
     m->u.chunks_reply.at = w->at;
+    m->u.chunks_reply.stable = w->stable;
     m->u.chunks_reply.zero = ok ? w->zero : NULL;
     m->u.chunks_reply.changed_at = ok ? (const void *)(b->p + sizeof *w) : NULL;
     return NULL;
@@ -214,6 +219,7 @@ size_t wire_encode_blocks_reply(const struct msg *m, uint8_t *to)
         return sizeof w;
     }
     w.at = m->u.blocks_reply.at;
+    w.stable = m->u.blocks_reply.stable;
     w.snapshot = m->u.blocks_reply.snapshot;
     w.table_version = m->u.blocks_reply.table_version;
     w.wal_ns = m->u.blocks_reply.wal_ns;
@@ -253,6 +259,7 @@ const char *wire_decode_blocks_reply(const struct body *b, struct msg *m)
     m->u.blocks_reply.nblocks = w->nblocks;
     m->u.blocks_reply.block = w->block;
     m->u.blocks_reply.at = w->at;
+    m->u.blocks_reply.stable = w->stable;
     m->u.blocks_reply.snapshot = w->snapshot;
     m->u.blocks_reply.table_version = w->table_version;
     m->u.blocks_reply.reserved = 0;

@@ -25,6 +25,7 @@ static size_t tail_bytes(enum entry_kind kind, uint32_t nblocks)
         return MEMBER_ENTRY_TAIL_BYTES;
     case ENTRY_TRIM:
     case ENTRY_ZERO:
+    case ENTRY_EMPTY:
     case ENTRY_SESSION:
         return 0;
     }
@@ -43,6 +44,7 @@ static bool range_is_valid(unsigned kind, uint64_t block, uint32_t nblocks)
     case ENTRY_ZERO:
         max = ENTRY_MAX_RANGE_BLOCKS;
         break;
+    case ENTRY_EMPTY:
     case ENTRY_SESSION:
     case ENTRY_MEMBER:
         return block == 0 && nblocks == 0;
@@ -80,7 +82,7 @@ static bool label_is_valid(const struct label *l)
                            LABEL_SMALL_SECTORS | LABEL_CSI | LABEL_ADMITS_ATTACHED;
     return l->level > LEVEL_MIN ||
            ((l->flags & ~known_flags) == 0 && base_is_valid(l) && job_is_valid(l) &&
-            bytes_are_zero(l->reserved, sizeof l->reserved));
+            l->n_data_fragments == 0 && l->reserved == 0);
 }
 
 bool membership_is_valid(const struct membership *m)
@@ -135,7 +137,7 @@ struct entry *entry_new(struct arena *a, enum entry_kind kind, uint64_t block, u
         assert(payload_off <= payload->cap && nblocks * BLOCK_SIZE <= payload->cap - payload_off);
     }
     size_t bytes = meta_bytes(kind, nblocks);
-    bool must = kind == ENTRY_SESSION || kind == ENTRY_MEMBER;
+    bool must = nblocks == 0;
     struct buf *meta = must ? buf_alloc_must(a, bytes) : buf_alloc(a, bytes);
     return meta ? make(meta, kind, block, nblocks, payload, payload_off) : NULL;
 }

@@ -17,6 +17,9 @@ enum entry_kind {
     ENTRY_ZERO = 3,    /* the range reads as zeroes; allocated space stays allocated */
     ENTRY_SESSION = 4, /* starts the session of the proposer e.proposer (P4) */
     ENTRY_MEMBER = 5,  /* sets the membership (P9), and may change the table */
+    /* In the log of a witness, stands for a stable WRITE, TRIM or ZERO with the same slot and
+       ballot (T2). */
+    ENTRY_EMPTY = 6,
 };
 
 enum entry_flag {
@@ -55,8 +58,8 @@ struct entry {
  * argument are zero. On success, the entry takes over the caller's reference to payload. On
  * failure, the caller keeps that reference.
  *
- * SESSION and MEMBER ignore the limit, so they never fail. Recovered entries may fill the arena,
- * and are released only after a session start is chosen. */
+ * SESSION, MEMBER and EMPTY ignore the limit, so they never fail. Recovered entries may fill the
+ * arena, and are released only after a session start is chosen. */
 MUST_USE struct entry *entry_new(struct arena *a, enum entry_kind kind, uint64_t block,
                                  uint32_t nblocks, struct buf *payload, uint32_t payload_off);
 

@@ -131,15 +131,17 @@ struct wire_accepted {
     uint32_t needs_resync;
     uint32_t reserved;
     struct stamp stamp;
+    uint64_t recorded;
 };
-static_assert(sizeof(struct wire_accepted) == 64, "wire_accepted has no padding");
+static_assert(sizeof(struct wire_accepted) == 72, "wire_accepted has no padding");
 
 struct wire_beat {
     uint64_t t_ns;
     uint64_t lease_ns;
     struct log_pos commit;
+    uint64_t stable;
 };
-static_assert(sizeof(struct wire_beat) == 48, "wire_beat has no padding");
+static_assert(sizeof(struct wire_beat) == 56, "wire_beat has no padding");
 
 struct wire_beat_ack {
     uint64_t t_ns;
@@ -225,8 +227,9 @@ struct wire_catchup_end {
     uint32_t reserved;
     struct log_pos through;
     struct log_pos commit;
+    uint64_t stable;
 };
-static_assert(sizeof(struct wire_catchup_end) == 72, "wire_catchup_end has no padding");
+static_assert(sizeof(struct wire_catchup_end) == 80, "wire_catchup_end has no padding");
 
 struct wire_regions {
     struct log_pos at;
@@ -241,8 +244,9 @@ struct wire_regions_reply {
     uint32_t reserved;
     struct log_pos at;
     struct membership membership;
+    uint64_t stable;
 };
-static_assert(sizeof(struct wire_regions_reply) == 3008, "wire_regions_reply has no padding");
+static_assert(sizeof(struct wire_regions_reply) == 3016, "wire_regions_reply has no padding");
 static_assert(sizeof(struct wire_regions_reply) +
                       REGIONS_PER_MESSAGE * sizeof(struct listed_region) <=
                   WIRE_BODY_MAX,
@@ -261,8 +265,9 @@ struct wire_chunks_reply {
     uint32_t region;
     struct log_pos at;
     uint64_t zero[REGION_CHUNKS / 64];
+    uint64_t stable;
 };
-static_assert(sizeof(struct wire_chunks_reply) == 72, "wire_chunks_reply has no padding");
+static_assert(sizeof(struct wire_chunks_reply) == 80, "wire_chunks_reply has no padding");
 
 struct wire_blocks {
     struct log_pos at;
@@ -293,8 +298,9 @@ struct wire_blocks_reply {
     uint64_t bad[WIRE_ZERO_WORDS];
     uint64_t lost[WIRE_ZERO_WORDS];
     uint64_t omitted[WIRE_ZERO_WORDS];
+    uint64_t stable;
 };
-static_assert(sizeof(struct wire_blocks_reply) == 208, "wire_blocks_reply has no padding");
+static_assert(sizeof(struct wire_blocks_reply) == 216, "wire_blocks_reply has no padding");
 #define WIRE_BLOCKS_REPLY_BYTES(nblocks) \
     (sizeof(struct wire_blocks_reply) + (nblocks) * (sizeof(uint64_t) + sizeof(uint32_t)))
 

@@ -42,9 +42,32 @@ struct log_pos {
 #define GROUP_BLOCKS_MAX (UINT64_C(1) << 46)
 
 /* A member is one disk's replica of one group. Its identity begins with this many bytes of its
- * disk's identity. The remaining bytes are drawn for this member alone, so an identity that has
- * left a membership never returns. */
-#define MEMBER_DISK_BYTES 12
+ * disk's identity. The next four bytes are drawn for this member alone, so an identity that has
+ * left a membership never returns. The last byte is its position, which it keeps for life. */
+#define MEMBER_DISK_BYTES 11
+#define MEMBER_POSITION_BYTE 15
+
+/* Says which part of the group's data a member stores. The other values are reserved for the
+ * fragments of an erasure code. While label.n_data_fragments is 0, they mean a full copy. */
+enum member_position {
+    POSITION_COPY = 0,
+    POSITION_WITNESS = 255, /* Only the blocks that a copy may lack (docs/internals/witness.md). */
+};
+
+static inline struct uuid member_identity(const struct uuid *disk, uint32_t random,
+                                          enum member_position position)
+{
+    struct uuid member = *disk;
+    memcpy(member.b + MEMBER_DISK_BYTES, &random, sizeof random);
+    member.b[MEMBER_POSITION_BYTE] = (uint8_t)position;
+    return member;
+}
+
+/* The argument must be the identity of a member, and not that of a disk. */
+static inline bool member_is_witness(const struct uuid *member)
+{
+    return member->b[MEMBER_POSITION_BYTE] == POSITION_WITNESS;
+}
 
 /* Returns true if two identities, of members or of disks, belong to the same disk. */
 static inline bool uuid_same_disk(const struct uuid *a, const struct uuid *b)
@@ -158,15 +181,16 @@ struct label {
     uint32_t recoveries; /* `qbd recover` raises it. Slots are comparable only at equal counts. */
     uint8_t state;       /* enum label_state */
     uint8_t flags;       /* enum label_flag */
-    uint8_t n_replicas;  /* The number of voters that the operator wants. */
+    uint8_t n_replicas;  /* The copies that the operator wants. Two come with a witness. */
     uint8_t level;       /* The format level that a daemon needs to use the group. */
     struct clone_base base;
     /* The slot of the snapshot of the current or last rollback, and the last slot before it. */
     uint64_t rollback_to, rollback_from;
-    uint32_t table_version; /* Counts the changes of the group's table (base/proto/table.h). */
-    uint8_t job;            /* enum label_job */
-    uint8_t rollback_state; /* enum rollback_state */
-    uint8_t reserved[2];
+    uint32_t table_version;   /* Counts the changes of the group's table (base/proto/table.h). */
+    uint8_t job;              /* enum label_job */
+    uint8_t rollback_state;   /* enum rollback_state */
+    uint8_t n_data_fragments; /* Reserved for an erasure code. It is 0 at the first format level. */
+    uint8_t reserved;
     union {
         uint64_t rollback_room_bytes; /* For the check: the disks' free space, or 0 to ignore it. */
         uint64_t rollback_need_bytes; /* With ROLLBACK_NO_SPACE. */
@@ -306,7 +330,7 @@ static inline bool membership_lists(const struct membership *m, const struct uui
 /* Returns true if the member counts as a full copy of the group's blocks. A learner does not. */
 static inline bool membership_stores_data(const struct membership *m, const struct uuid *identity)
 {
-    return membership_has_voter(m, identity);
+    return membership_has_voter(m, identity) && !member_is_witness(identity);
 }
 
 static inline unsigned membership_count_copies(const struct membership *m)
@@ -315,6 +339,22 @@ static inline unsigned membership_count_copies(const struct membership *m)
     for (unsigned i = 0; i < m->n_voters && i < MEMBERS_MAX; i++)
         n += membership_stores_data(m, &m->voter[i]);
     return n;
+}
+
+/* Counts only voters. */
+static inline unsigned membership_count_witnesses(const struct membership *m)
+{
+    return m->n_voters - membership_count_copies(m);
+}
+
+/* Returns true if a voter or a learner is a witness. */
+static inline bool membership_lists_witness(const struct membership *m)
+{
+    for (unsigned i = 0; i < MEMBERS_MAX; i++)
+        if ((i < m->n_voters && member_is_witness(&m->voter[i])) ||
+            (i < m->n_learners && member_is_witness(&m->learner[i])))
+            return true;
+    return false;
 }
 
 /* Returns true if `a` supersedes `b`. Both are committed memberships of one group. */

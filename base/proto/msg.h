@@ -73,7 +73,7 @@ enum msg_type {
     MSG_STATUS, /* with a group other than 0, a replica lists only that group */
     MSG_STATUS_REPLY,
     MSG_DONE = 86, /* answers SCRUB, RECOVER and MEMBER_COMMAND */
-    MSG_SCRUB,     /* starts a scrub pass of this group, or of all groups if the group is 0 */
+    MSG_SCRUB,     /* starts a scrub pass of this volume, or of all volumes if the group is 0 */
     /* The last resort: makes this replica the only voter and its log the group's log.
      * ballot.proposer is any fresh ID. The reply is DONE. */
     MSG_RECOVER,
@@ -377,6 +377,7 @@ struct msg {
             uint32_t needs_resync; /* 0 also means that its acknowledgements count from now on */
             uint32_t reserved;
             struct stamp stamp;
+            uint64_t recorded; /* see struct acceptor */
         } accepted;
         struct {
             uint64_t t_ns;
@@ -384,6 +385,7 @@ struct msg {
             /* The highest chosen slot and its ballot. A replica that is behind must catch up to
              * this position. */
             struct log_pos commit;
+            uint64_t stable; /* T1: all data voters have durably recorded this commit */
         } beat;
         struct {
             uint64_t t_ns;
@@ -467,6 +469,7 @@ struct msg {
              * right after this position. */
             struct log_pos through;
             struct log_pos commit; /* the source's commit */
+            uint64_t stable;       /* the source's stable slot (docs/internals/witness.md) */
         } catchup_end;
         /* REGIONS, CHUNKS and BLOCKS ask for the source's state at position `at` or later. The
          * requester guarantees that `at` is committed, so a source whose log contains that position
@@ -483,6 +486,7 @@ struct msg {
             uint32_t more; /* 1 if another reply follows, with higher regions */
             uint32_t reserved;
             struct log_pos at; /* the source's applied position, which the listing describes */
+            uint64_t stable;   /* the source's stable slot (docs/internals/witness.md) */
             const struct membership *membership; /* committed at that position */
             const struct listed_region *region;  /* n regions in ascending order */
         } regions_reply;
@@ -495,6 +499,7 @@ struct msg {
             uint32_t status; /* enum source_status */
             uint32_t region;
             struct log_pos at;
+            uint64_t stable; /* the source's stable slot (docs/internals/witness.md) */
             /* Both are NULL unless SOURCE_OK. `changed_at` has the highest birth in each of the
              * REGION_CHUNKS chunks. `zero` has one bit for each chunk, which is set if all its
              * blocks are zero and have that birth. */
@@ -524,6 +529,9 @@ struct msg {
             uint32_t nblocks;
             uint64_t block;
             struct log_pos at; /* the blocks reflect all entries up to here and no later entry */
+            /* The source's stable slot. A witness reports the blocks that were born at or before it
+             * as never written. */
+            uint64_t stable;
             uint64_t snapshot; /* the slot of the snapshot that was read; 0 for the volume itself */
             uint32_t table_version, reserved; /* the version of the source's table at `at` */
             /* The latency of a WAL batch at the source: now (0 if it has no clients), and when it

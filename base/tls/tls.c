@@ -230,7 +230,6 @@ static int ignore_list_dates(int ok, X509_STORE_CTX *ctx)
     return 1;
 }
 
-/* Loads the trusted CA and, if present, its revocation list. */
 /* OpenSSL otherwise parses a certificate's extensions in the first handshake, and publishes them to
  * other threads in a way that the thread sanitizer takes for a race. */
 static void parse_extensions(SSL_CTX *ctx)
@@ -245,6 +244,7 @@ static void parse_extensions(SSL_CTX *ctx)
         X509_check_purpose(SSL_CTX_get0_certificate(ctx), -1, 0);
 }
 
+/* Loads the trusted CA and, if present, its revocation list. */
 static int take_authority(const struct tls *t, SSL_CTX *ctx, struct why *why)
 {
     char ca[PATH_BYTES + 32], crl[PATH_BYTES + 32];

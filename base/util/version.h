@@ -6,8 +6,8 @@
 
 #include <stdint.h>
 
-#define WIRE_VERSION 11 /* the protocol between daemons and tools (base/proto/wire.h) */
-#define DISK_VERSION 9  /* a replica's disk format (replica/store/disk/format.h) */
+#define WIRE_VERSION 12 /* the protocol between daemons and tools (base/proto/wire.h) */
+#define DISK_VERSION 10 /* a replica's disk format (replica/store/disk/format.h) */
 
 /* The format levels that this build supports. A daemon uses nothing above the cluster's level, so
  * daemons can be upgraded one by one (docs/guide/upgrade.md). */

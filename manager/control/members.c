@@ -16,9 +16,9 @@ uint64_t draw_token(struct manager *m)
 /* M5: an identity that has left a membership never returns. */
 struct uuid draw_member_identity(struct manager *m, const struct uuid *disk)
 {
-    struct uuid member = *disk;
-    io_random(m->reactor, member.b + MEMBER_DISK_BYTES, sizeof member.b - MEMBER_DISK_BYTES);
-    return member;
+    uint32_t random;
+    io_random(m->reactor, &random, sizeof random);
+    return member_identity(disk, random, POSITION_COPY);
 }
 
 int member_result(const struct rpc_result *result)

@@ -108,8 +108,9 @@ static struct uuid identity_after_recovery(const struct replica_group *g)
     struct uuid id = g->acceptor.identity;
     while (g->life == GROUP_QUARANTINED && (uuid_equal(&id, &g->acceptor.identity) ||
                                             membership_lists(&g->acceptor.committed, &id))) {
-        id = g->replica->superblock.identity;
-        io_random(g->replica->reactor, id.b + MEMBER_DISK_BYTES, sizeof id.b - MEMBER_DISK_BYTES);
+        uint32_t random;
+        io_random(g->replica->reactor, &random, sizeof random);
+        id = member_identity(&g->replica->superblock.identity, random, id.b[MEMBER_POSITION_BYTE]);
     }
     return id;
 }
@@ -147,7 +148,7 @@ static void recover(struct replica_group *g, const struct msg *m)
     assert(acceptor_is_voter(&g->acceptor) || g->acceptor.has_uncommitted);
     /* The entries that the member was missing no longer belong to the group's log. */
     g->catchup->target = (struct log_pos){0};
-    g->chosen = 0;
+    g->chosen = g->stable = 0; /* T12: slots are used again. */
     catchup_stop(g);
     log_warning("%s: RECOVERED by qbd recover: this replica is now the only voter, at slot %llu "
                 "(its log ended at slot %llu and had %llu lost entries); writes that only other "

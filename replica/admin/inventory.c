@@ -38,6 +38,7 @@ static uint32_t flags_of(struct replica_group *g)
            (g->life == GROUP_QUARANTINED ? MEMBER_QUARANTINED : 0) |
            (divergence_is_outvoted(g) ? MEMBER_DIVERGED : 0) |
            (drop_is_unused(g) ? MEMBER_UNUSED : 0) |
+           (store_awaits_stable(g->replica->store, g->id) ? MEMBER_AWAITS_STABLE : 0) |
            (status_group_has_problem(g) ? MEMBER_HAS_PROBLEM : 0);
 }
 

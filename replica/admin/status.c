@@ -255,6 +255,9 @@ static json_t *group_json(struct replica_group *g, uint64_t now)
     json_object_set_new(o, "name", json_string(a->committed.label.name));
     json_object_set_new(o, "member", json_string(uuid_format(&a->identity, id)));
     json_object_set_new(o, "recoveries", json_integer(a->committed.label.recoveries));
+    json_object_set_new(o, "witness", json_boolean(replica_is_witness(g)));
+    json_object_set_new(o, "stable_slot",
+                        json_integer((json_int_t)store_stable(g->replica->store, g->id)));
     json_object_set_new(o, "whole", whole_json(a));
     json_object_set_new(o, "holder", lease_json(g, now));
     json_object_set_new(o, "state_ms",

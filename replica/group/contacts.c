@@ -11,6 +11,7 @@
  */
 #include "replica/group/contacts.h"
 
+#include "base/util/mark.h"
 #include "replica/group/group.h"
 
 #define SEARCH_DISKS 16u /* The number of disks that one step of a search asks. */
@@ -68,6 +69,23 @@ void contacts_update(struct replica_group *g)
 bool contact_votes(const struct replica_group *g, const struct contact *c)
 {
     return c->first->node.address[0] && membership_has_voter(&g->acceptor.committed, &c->member);
+}
+
+bool contact_note_stable(struct replica_group *g, const struct peer *p, uint64_t stable)
+{
+    struct contact *c = contact_of(g, p);
+    c->omits_through = member_is_witness(&c->member) ? stable : 0;
+    g->stable = max_u64(g->stable, stable);
+    store_raise_stable(g->replica->store, g->id, g->stable);
+    return c->omits_through > 0;
+}
+
+bool contact_lacks_blocks(const struct replica_group *g, const struct contact *c)
+{
+    struct store_resync_state st;
+    store_resync_state(g->replica->store, g->id, &st);
+    MARK_IF(c->omits_through > st.exact_through, "witness: it has freed blocks that a peer needs");
+    return c->omits_through > st.exact_through;
 }
 
 static bool may_help(const struct replica_group *g, const struct contact *c)

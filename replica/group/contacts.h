@@ -19,9 +19,10 @@ struct contact {
     /* Since the last progress of catch-up: the member has answered, its log no longer reaches back,
      * or it is not ahead of this replica. */
     bool asked, too_old, behind;
-    bool absent;          /* Its disk has answered that it does not have the member. */
-    bool owes_history;    /* Its HISTORY is still to come. */
-    const char *obstacle; /* Why its last reply did not help, or NULL. */
+    uint64_t omits_through; /* For a witness, the last stable slot that it has reported. */
+    bool absent;            /* Its disk has answered that it does not have the member. */
+    bool owes_history;      /* Its HISTORY is still to come. */
+    const char *obstacle;   /* Why its last reply did not help, or NULL. */
     /* The member as a source of the running resync. */
     struct resync_source {
         uint64_t asked_bytes;
@@ -59,6 +60,11 @@ void contacts_update(struct replica_group *g);
 struct contact *contact_of(const struct replica_group *g, const struct peer *p);
 /* Returns true if the member is a committed voter, and the address book has its disk. */
 bool contact_votes(const struct replica_group *g, const struct contact *c);
+/* Takes the stable slot of the peer's reply. Returns true if
+ * the reply leaves out blocks, because it is from a witness. */
+bool contact_note_stable(struct replica_group *g, const struct peer *p, uint64_t stable);
+/* T6: returns true if it is a witness that has freed blocks which this member needs. */
+bool contact_lacks_blocks(const struct replica_group *g, const struct contact *c);
 /* Asks the next few disks of the cluster for a later membership. It limits its own rate. */
 void contacts_search(struct replica_group *g);
 void contacts_on_found(struct replica *r, const struct find_reply *reply);

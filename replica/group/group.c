@@ -198,6 +198,18 @@ void replica_run_effects(struct replica_group *g)
     divergence_note_commit(g);
 }
 
+/* T1. Beside an entry, the record of a commit costs no further write. Otherwise only a commit that
+ * a beat has announced is recorded, so that reads cause no writes. */
+static void follow_stable_slot(struct replica_group *g, const struct acceptor_event *ev)
+{
+    struct store *store = g->replica->store;
+    uint16_t type = ev->type == ACCEPTOR_MSG ? ev->msg->type : 0;
+    if (type == MSG_BEAT && ballot_equal(&ev->msg->ballot, &g->acceptor.promised))
+        g->stable = max_u64(g->stable, ev->msg->u.beat.stable);
+    store_raise_stable(store, g->id, g->stable);
+    store_record_commit(store, g->id, type == MSG_ACCEPT ? UINT64_MAX : g->chosen);
+}
+
 void replica_step(struct replica_group *g, struct acceptor_event *ev)
 {
     assert(g->replica->groups->effects.n == 0); /* An effect must never step the acceptor. */
@@ -211,6 +223,8 @@ void replica_step(struct replica_group *g, struct acceptor_event *ev)
     credits_before_step(g, ev);
     acceptor_step(&g->acceptor, ev, &g->replica->groups->effects);
     replica_run_effects(g);
+    if (g->life == GROUP_LIVE && membership_lists_witness(&g->acceptor.committed))
+        follow_stable_slot(g, ev);
     credits_after_step(g);
 }
 

@@ -40,6 +40,7 @@ struct replica_group {
     struct list starved_link; /* In streams.starved, or linked to itself. */
     uint64_t window_opens_ns; /* Until then the window is closed, while memory is short. */
     uint64_t chosen;          /* The highest slot that a front end has announced as chosen. */
+    uint64_t stable;          /* Likewise for the stable slot. It may be above the applied slot. */
     struct list deferred;     /* struct deferred, in order of `after` */
     uint32_t n_store_reads;   /* The front ends' requests that the store is working on. */
     struct contacts contacts;
@@ -64,6 +65,11 @@ static inline uint64_t group_flow(const struct replica_group *g)
 {
     const struct label *label = &g->acceptor.committed.label;
     return label->flags & LABEL_CATALOG ? FAIR_URGENT : label_volume(label, g->id);
+}
+
+static inline bool replica_is_witness(const struct replica_group *g)
+{
+    return member_is_witness(&g->acceptor.identity);
 }
 
 static inline uint64_t group_volume(const struct replica_group *g)

@@ -40,20 +40,25 @@ static const char *catchup_obstacle(const struct replica_group *g, const struct 
                                                               : "it cannot read the next log entry";
 }
 
-static const char *blocks_obstacle(const struct msg *m)
+/* A witness's blocks without a birth help a resync, but no repair. */
+static const char *blocks_obstacle(const struct msg *m, bool needs_births)
 {
     if (m->u.blocks_reply.status != SOURCE_OK)
         return source_obstacle(m->u.blocks_reply.status);
     for (uint32_t i = 0; i < m->u.blocks_reply.nblocks; i++)
-        if (!((m->u.blocks_reply.bad[i / 64] | m->u.blocks_reply.lost[i / 64]) >> (i % 64) & 1))
+        if (needs_births
+                ? m->u.blocks_reply.birth[i] > 0
+                : !((m->u.blocks_reply.bad[i / 64] | m->u.blocks_reply.lost[i / 64]) >> (i % 64) &
+                    1))
             return NULL;
-    return "the same blocks are damaged there";
+    return needs_births ? "it is a witness, and lacks these blocks"
+                        : "the same blocks are damaged there";
 }
 
 static void note_obstacle(struct replica_group *g, const struct peer *p, const char *obstacle)
 {
     contact_of(g, p)->obstacle = obstacle;
-    if (!obstacle)
+    if (!obstacle && !contact_lacks_blocks(g, contact_of(g, p)))
         g->peer_helped_ns = io_iteration_now(g->replica->reactor);
 }
 
@@ -78,7 +83,9 @@ void obstacles_note_reply(struct replica_group *g, const struct peer *p, const s
         note_obstacle(g, p, source_obstacle(m->u.chunks_reply.status));
         break;
     case MSG_BLOCKS_REPLY:
-        note_obstacle(g, p, blocks_obstacle(m));
+        note_obstacle(g, p,
+                      blocks_obstacle(m, member_is_witness(&contact_of(g, p)->member) &&
+                                             !g->acceptor.needs_resync));
         break;
     default:
         break;
@@ -89,7 +96,9 @@ void obstacles_note_reply(struct replica_group *g, const struct peer *p, const s
 static const char *obstacle_of(const struct replica_group *g, const struct contact *c)
 {
     const struct peer *p = peer_find(c->first, g->id);
-    return p && p->problem[0] ? p->problem : c->obstacle;
+    if (p && p->problem[0])
+        return p->problem;
+    return contact_lacks_blocks(g, c) ? "it is a witness, and has only newer blocks" : c->obstacle;
 }
 
 /* Lists each other voter with the reason why it does not help. Returns false if some voter may

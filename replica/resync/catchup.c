@@ -84,7 +84,7 @@ static void forget_round(struct replica_group *g)
 
 /* The number of contacts that have each property. */
 struct tally {
-    unsigned asked, too_old, behind, voters, too_old_voters;
+    unsigned asked, too_old, behind, voters, too_old_voters, sources;
 };
 
 static struct tally count_contacts(struct replica_group *g)
@@ -95,6 +95,7 @@ static struct tally count_contacts(struct replica_group *g)
         bool votes = contact_votes(g, c) && !c->absent;
         t.asked += c->asked;
         t.too_old += c->too_old;
+        t.sources += c->too_old && !contact_lacks_blocks(g, c);
         t.behind += c->behind;
         t.voters += votes;
         t.too_old_voters += votes && c->too_old;
@@ -147,7 +148,7 @@ static bool must_resync(struct replica_group *g)
 {
     const struct catchup *c = g->catchup;
     struct tally t = count_contacts(g);
-    if (t.too_old == 0 || divergence_is_unresolved(g))
+    if (t.sources == 0 || divergence_is_unresolved(g))
         return false;
     if (t.too_old_voters == t.voters && t.voters + 1 >= g->acceptor.committed.n_voters)
         return true;
@@ -485,6 +486,23 @@ static void wait_for_space(struct replica_group *g, const struct log_pos *source
     resync_wanted(g);
 }
 
+/* T2: a witness needs no space for the contents of stable entries. */
+static void empty_stable_entries(struct replica_group *g)
+{
+    struct catchup *c = g->catchup;
+    for (uint32_t i = 0; i < c->n_entries && c->entries[i]->slot <= g->stable; i++) {
+        struct entry *full = c->entries[i];
+        if (full->nblocks == 0)
+            continue;
+        struct entry *e = c->entries[i] =
+            entry_new(g->replica->reactor->arena, ENTRY_EMPTY, 0, 0, NULL, 0);
+        e->group = full->group;
+        e->slot = full->slot;
+        e->e = full->e;
+        entry_unref(full);
+    }
+}
+
 static void take_piece(struct replica_group *g, const struct msg *m)
 {
     struct catchup *c = g->catchup;
@@ -495,6 +513,8 @@ static void take_piece(struct replica_group *g, const struct msg *m)
         dialer_close(&c->request.peer->dialer);
         return;
     }
+    if (replica_is_witness(g))
+        empty_stable_entries(g);
     uint32_t n = fitting(g);
     /* There was space at the time of the request, but another group may have used it. */
     if (n == 0 && !store_has_room(r->store) && !has_tail(g)) {
@@ -546,6 +566,7 @@ static void note_too_old(struct replica_group *g, const struct msg *m)
 static void on_end(struct replica_group *g, const struct msg *m)
 {
     struct catchup *c = g->catchup;
+    contact_note_stable(g, c->request.peer, m->u.catchup_end.stable);
     if (m->u.catchup_end.status == CATCHUP_OK && c->n_entries > 0) {
         take_piece(g, m);
         return;

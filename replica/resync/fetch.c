@@ -125,11 +125,17 @@ static struct peer *choose(const struct resync_request *rq, bool *ret_exhausted)
     for (unsigned i = 0; i < n; i++) {
         /* Rotate among equally good peers. */
         struct peer *p = peer_of_group(g, (unsigned)((i + g->replica->peers.next_cookie) % n));
+        const struct contact *c = contact_of(g, p);
+        if (contact_lacks_blocks(g, c))
+            continue;
         peer_want(p);
         if (said_all_bad(rq, p)) {
             asked = true;
             continue;
         }
+        /* The witness may confirm the local blocks, which are then the last intact copy. */
+        available |= member_is_witness(&c->member) && contact_votes(g, c) &&
+                     acceptor_is_voter(&g->acceptor) && !c->absent;
         available |= peer_is_up(p) && now >= resync_source(f, p)->unavailable_until_ns;
         if (!peer_is_up(p) || now < resync_source(f, p)->avoid_until_ns ||
             resync_source(f, p)->asked_bytes >= RESYNC_PER_SOURCE_BYTES)
@@ -460,6 +466,10 @@ static void on_reply(struct peer_request *q, const struct msg *m, struct buf *pa
     struct resync_fill *f = rq->fill;
     /* Any other message means that the peer does not have the volume. */
     uint32_t status = m->type == MSG_BLOCKS_REPLY ? m->u.blocks_reply.status : SOURCE_INCOMPLETE;
+    if (status == SOURCE_OK)
+        rq->c.is_partial = contact_note_stable(f->group, q->peer, m->u.blocks_reply.stable);
+    if (contact_lacks_blocks(f->group, contact_of(f->group, q->peer)))
+        status = SOURCE_INCOMPLETE;
     if (status != SOURCE_OK) {
         MARK("resync: a source that can't give a block range");
         if (status == SOURCE_INCOMPLETE)

@@ -105,7 +105,8 @@ static struct peer *delta_source(struct resync_fill *f)
     for (unsigned i = 0; i < peers_of_group(g); i++) {
         struct peer *p = peer_of_group(g, i);
         peer_want(p);
-        if (!found && peer_is_up(p) && now >= resync_source(f, p)->avoid_until_ns)
+        if (!found && peer_is_up(p) && !contact_lacks_blocks(g, contact_of(g, p)) &&
+            now >= resync_source(f, p)->avoid_until_ns)
             found = p;
     }
     return found;
@@ -163,6 +164,11 @@ static void on_delta(struct peer_request *q, const struct msg *m, struct buf *pa
     }
     if (m->u.chunks_reply.status != SOURCE_OK) {
         delta_failed(f, resync_avoid_ns(m->u.chunks_reply.status));
+        return;
+    }
+    c->is_partial = contact_note_stable(f->group, q->peer, m->u.chunks_reply.stable);
+    if (contact_lacks_blocks(f->group, contact_of(f->group, q->peer))) {
+        delta_failed(f, 0);
         return;
     }
     f->delta.state = DELTA_NONE;

@@ -111,6 +111,14 @@ static void listed(struct replica_group *g, const struct msg *m)
     struct resync_listing *c = g->resync->listing;
     c->at = m->u.regions_reply.at;
     c->membership = *m->u.regions_reply.membership;
+    c->stable = m->u.regions_reply.stable;
+    c->is_partial = contact_note_stable(g, c->request.peer, c->stable);
+    /* A learner may have to discard all its data, which only a full copy can replace. */
+    if (contact_lacks_blocks(g, contact_of(g, c->request.peer)) ||
+        (c->is_partial && membership_has_learner(&c->membership, &g->acceptor.identity))) {
+        try_next(g);
+        return;
+    }
     if (c->at.slot <= g->acceptor.commit || c->at.slot > UINT64_MAX - 2 ||
         c->membership.slot > c->at.slot) {
         MARK("resync: a source that is not ahead");

@@ -13,6 +13,8 @@ struct resync_listing {
     struct listed_region *region;
     uint32_t n, cap;
     struct log_pos at;
+    uint64_t stable;
+    bool is_partial;
     struct membership membership;
     struct group_table *table;
 };

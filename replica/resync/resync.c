@@ -204,6 +204,10 @@ static void on_resync_started(void *user)
 static bool is_history_doubtful(const struct replica_group *g)
 {
     const struct membership *own = &g->acceptor.committed, *now = &g->resync->listing->membership;
+    /* A witness relies on the data of each voter, even if that voter has missed its promotion. */
+    if (replica_is_witness(g) || g->resync->listing->is_partial ||
+        (membership_count_witnesses(now) > 0 && membership_has_voter(now, &g->acceptor.identity)))
+        return false;
     return !acceptor_is_voter(&g->acceptor) && !membership_same_voters(own, now);
 }
 
@@ -227,7 +231,9 @@ static void resync_start(struct replica_group *g)
                                    .table = l->table,
                                    .keep_log = paxos_log_holds(&g->acceptor.log, &l->at),
                                    .listing = l->region,
-                                   .n = l->n};
+                                   .n = l->n,
+                                   .stable = l->stable,
+                                   .is_partial = l->is_partial};
     j.anew = !j.keep_log && is_history_doubtful(g);
     MARK_IF(j.anew, "resync: of what may be another history nothing is kept");
     int err = store_resync_start_check(r->store, g->id, &j);

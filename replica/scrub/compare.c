@@ -8,7 +8,7 @@
  * - The chunks of two replicas are compared only if both reports are valid at a common slot, that
  *   is, if their intervals from changed_at to applied overlap.
  * - The local side is read last, in the iteration that compares, so the conclusions are current.
- * - A block's content is correct if more than half of the committed membership's voters have it. A
+ * - A block's content is correct if more than half of the committed membership's copies have it. A
  *   voter that does not answer counts as having different content.
  */
 #include "base/util/mark.h"
@@ -101,7 +101,8 @@ static void ask_all(struct scrub *sc)
     sc->asks++;
     for (unsigned i = 0; g && i < peers_of_group(g) && sc->n_answers < MEMBERS_MAX; i++) {
         struct peer *p = peer_of_group(g, i);
-        if (!contact_votes(g, contact_of(g, p)))
+        if (!contact_votes(g, contact_of(g, p)) || replica_is_witness(g) ||
+            member_is_witness(&contact_of(g, p)->member))
             continue;
         struct scrub_answer *a = &sc->answer[sc->n_answers++];
         assert(!a->request.active);
@@ -250,7 +251,8 @@ static void check_block(struct scrub *sc, struct replica_group *g, uint32_t i)
     if (v.decided && begin_repair(sc, g, block, v.crc)) {
         log_error("%s: block %llu has a valid checksum but differs from %u of %u replicas; "
                   "repairing it from them; check this host's disk and memory",
-                  g->label, group_volume_block(g, block), v.votes, g->acceptor.committed.n_voters);
+                  g->label, group_volume_block(g, block), v.votes,
+                  membership_count_copies(&g->acceptor.committed));
         sc->now.divergent_blocks++;
         scrub_list_add(&sc->now.found, sc->group, sc->view, block, false);
         return;

@@ -178,6 +178,14 @@ static void on_up(struct peer_request *q)
     ask(container_of(q, struct repair, request), q->peer);
 }
 
+/* T5: a witness reports a block that it has not kept as never written. */
+static bool peer_lacks(const struct repair *rp, const struct msg *m, uint32_t i)
+{
+    return bit_get(m->u.blocks_reply.bad, i) || bit_get(m->u.blocks_reply.lost, i) ||
+           (m->u.blocks_reply.birth[i] == 0 &&
+            member_is_witness(&contact_of(rp->group, rp->request.peer)->member));
+}
+
 /* Records which blocks of this repair the peer's reply reports as bad or lost. */
 static void repair_denied(struct repair *rp, const struct peer *p, const struct msg *m)
 {
@@ -196,8 +204,7 @@ static void repair_denied(struct repair *rp, const struct peer *p, const struct 
     d->who = contact_of(rp->group, p)->member;
     d->at = m->u.blocks_reply.at.slot;
     for (uint32_t i = 0; i < rp->nblocks; i++) {
-        bool bad = bit_get(m->u.blocks_reply.bad, i) || bit_get(m->u.blocks_reply.lost, i);
-        if (!bad)
+        if (!peer_lacks(rp, m, i))
             d->times[i] = 0;
         else if (d->times[i] < REPAIR_DENIALS)
             d->times[i]++;
@@ -332,7 +339,7 @@ static void install(struct repair *rp, const struct msg *m, const struct buf *pa
     repair_denied(rp, rp->request.peer, m);
     for (uint32_t i = 0; i < rp->nblocks; i++) {
         bool zero = bit_get(m->u.blocks_reply.zero, i);
-        if (bit_get(m->u.blocks_reply.bad, i) || bit_get(m->u.blocks_reply.lost, i)) {
+        if (peer_lacks(rp, m, i)) {
             MARK("repair: damaged at the peer as well");
             if (!bit_get(rp->done, i))
                 bit_assign(rp->done, i, repair_is_lost(rp, i));

@@ -81,7 +81,7 @@ static struct replica_group *group_of(const struct connection *s)
 static bool is_of_a_start(const struct msg *m)
 {
     const struct entry *e = m->u.accept.entry;
-    return e->nblocks == 0 || !ballot_equal(&e->e, &m->ballot);
+    return (e->nblocks == 0 && e->kind != ENTRY_EMPTY) || !ballot_equal(&e->e, &m->ballot);
 }
 
 static uint64_t flow_of(const struct replica_group *g, const struct msg *m)

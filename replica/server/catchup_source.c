@@ -60,7 +60,9 @@ static void transfer_end(struct transfer *d, struct replica_group *g, struct con
     if (!s)
         return;
     struct msg m = {.type = MSG_CATCHUP_END,
-                    .u.catchup_end = {.status = status, .through = d->sent}};
+                    .u.catchup_end = {.status = status,
+                                      .through = d->sent,
+                                      .stable = store_stable(d->replica->store, d->to.group)}};
     if (g)
         m.u.catchup_end.commit = acceptor_commit_pos(&g->acceptor);
     server_reply(s->caller.server, d->to, m);

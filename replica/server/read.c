@@ -455,6 +455,10 @@ void serve_read(struct caller *c, const struct msg *m)
     if (!g)
         return;
     struct replica *r = g->replica;
+    if (replica_is_witness(g)) { /* T5: it has no copy. */
+        refuse_status(s, g, m, DATA_BEHIND);
+        return;
+    }
     if (!admit(s, g, m))
         return;
     struct pending_read *p = pending_new(s, g, m);

@@ -147,7 +147,7 @@ void serve_table(struct caller *c, const struct msg *m)
         reach(g, at);
     enum source_status status = table_status(g, was_discarded(g, at) ? 0 : at->slot);
     if (status == SOURCE_OK && m->u.table.wants_space &&
-        r->stats.space_queries == SPACE_QUERIES_MAX)
+        (r->stats.space_queries == SPACE_QUERIES_MAX || replica_is_witness(g)))
         status = SOURCE_BUSY;
     if (status != SOURCE_OK || !m->u.table.wants_space) {
         snapshot_table_send(g, caller_defer(c, m), status, NULL);

@@ -61,6 +61,7 @@ static void send_listing(struct connection *s, struct replica_group *g, const st
                             .u.regions_reply = {.n = n,
                                                 .more = n == REGIONS_PER_MESSAGE,
                                                 .at = *at,
+                                                .stable = store_stable(g->replica->store, g->id),
                                                 .membership = &g->acceptor.committed,
                                                 .region = page}};
         caller_reply(&s->caller, m, reply);
@@ -105,6 +106,7 @@ static void on_chunks(struct store_chunks *c)
     struct msg m = {.type = MSG_CHUNKS_REPLY,
                     .u.chunks_reply = {.region = c->region,
                                        .at.slot = c->deltas.applied,
+                                       .stable = store_stable(d->replica->store, c->group),
                                        .changed_at = c->deltas.changed_at,
                                        .zero = c->deltas.zero}};
     bool ok =
@@ -182,6 +184,7 @@ static void send_blocks(struct connection *s, struct replica_group *g, struct se
                                        .nblocks = r->nblocks,
                                        .block = r->block,
                                        .at = at,
+                                       .stable = store_stable(d->replica->store, g->id),
                                        .snapshot = r->view,
                                        .table_version = d->table_version,
                                        .wal_ns = latency_of_clients(d->replica),

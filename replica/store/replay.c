@@ -132,7 +132,7 @@ void replay_seed(struct store *s, struct group *g, const struct group_page *p)
     struct membership m = membership_from_head(&p->uncommitted);
     if (m.n_voters > 0)
         g->replay->uncommitted = memcpy(store_calloc(1, sizeof m), &m, sizeof m);
-    g->replay->n_tail = (uint32_t)p->n_tail;
+    g->replay->n_tail = p->n_tail;
     memcpy(g->replay->tail, p->tail, p->n_tail * sizeof p->tail[0]);
     seed_tail(s, g, 0);
 }

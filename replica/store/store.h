@@ -69,7 +69,8 @@ struct store_callbacks {
      * that the files show a loss of durable state, and `why` gives the evidence. Other errors are
      * I/O errors, which may be gone at a later start. */
     void (*on_ready)(void *user, int err, const char *why);
-    /* The group's records with sequence numbers up to `seq` are durable. */
+    /* The group's records with sequence numbers up to `seq` are durable. If `seq` is 0, only
+     * store_recorded() has risen. */
     void (*on_durable)(void *user, uint64_t group, uint64_t seq);
     /* The applied slot has advanced. Called in the iteration of store_commit() or later. */
     void (*on_applied)(void *user, uint64_t group, uint64_t slot);
@@ -159,6 +160,19 @@ void store_needs_resync(struct store *s, uint64_t group, bool on, void (*fn)(voi
  * Applied MEMBER entries determine the membership that the next checkpoint records. */
 void store_commit(struct store *s, uint64_t group, uint64_t slot);
 
+/* ---- Groups with a witness (docs/internals/witness.md). The group must exist. ---- */
+
+/* T1: records the applied slot as committed, if this is a complete data member beside a witness and
+ * has not begun to record `wanted` or a later slot. */
+void store_record_commit(struct store *s, uint64_t group, uint64_t wanted);
+/* Returns the slot of the last such record that has become durable since the start, or 0. */
+uint64_t store_recorded(const struct store *s, uint64_t group);
+/* Raises the stable slot, but not above the applied slot. The next checkpoint saves it. */
+void store_raise_stable(struct store *s, uint64_t group, uint64_t slot);
+uint64_t store_stable(const struct store *s, uint64_t group);
+/* Returns true if this is a witness that keeps blocks or trims until the stable slot rises. */
+bool store_awaits_stable(const struct store *s, uint64_t group);
+
 /* ---- Room and space ----
  *
  * An entry may be appended if store_can_take() accepts it, and store_has_room() or
@@ -193,7 +207,8 @@ void store_credits(struct store *s, uint64_t group, struct credits *ret);
 /* Gets the entry in a slot. fn receives a reference that it must release, or NULL and an error:
  *  - -ENOENT: the slot is not in the log, or has another ballot.
  *  - -ENODATA: the value is LOST.
- *  - -ESTALE: the entry is an applied large write whose slabs have been overwritten since. The log
+ *  - -ESTALE: the entry is an applied large write whose slabs have been overwritten since, or it is
+ *   empty. The log
  *    reaches back no further than this slot.
  *  - -EIO: the value cannot be read.
  *  - -EAGAIN or -ENOMEM: try again later.

@@ -18,6 +18,7 @@ struct awaited_record {
     uint64_t seq; /* The acceptor's sequence number, or 0 for NEEDS_RESYNC and DROP. */
     struct group *group;
     uint32_t charged_bytes;
+    uint64_t commit; /* For store_record_commit(), or else 0. */
 };
 
 /* The state of recovery. */

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "replica/store/write/stable.h"
 #include "replica/store/store_internal.h"
 
 #define COMMIT_EVERY_SLOTS 64u
@@ -40,7 +41,8 @@ static uint64_t await_record(struct store *s, struct group *g, uint64_t seq)
         s->awaited.cap = cap;
     }
     uint64_t token = env_next_token(&s->env);
-    *awaited_at(s, s->awaited.tail++) = (struct awaited_record){token, seq, g, 0};
+    *awaited_at(s, s->awaited.tail++) =
+        (struct awaited_record){.token = token, .seq = seq, .group = g};
     return token;
 }
 
@@ -75,8 +77,10 @@ static void call_once(struct callback *c)
 static void report_durable(struct store *s, struct group *g)
 {
     uint64_t seq = g->durable_seq;
+    bool has_news = seq > 0 || g->has_recorded;
     g->durable_seq = 0;
-    if (seq > 0 && !g->dropped)
+    g->has_recorded = false;
+    if (has_news && !g->dropped)
         s->cb.on_durable(s->cb.user, g->id, seq);
     if (!s->env.dead && g->awaited_token <= s->env.durable_token)
         call_once(g->dropped ? &g->on_dropped : &g->resync.on_marked);
@@ -97,6 +101,8 @@ void store_on_wal_durable(void *user, uint64_t token)
         s->awaited.charged_bytes -= r->charged_bytes;
         if (r->seq > 0)
             r->group->durable_seq = r->seq;
+        r->group->recorded = max_u64(r->group->recorded, r->commit);
+        r->group->has_recorded |= r->commit > 0;
         if (list_empty(&r->group->durable_link))
             list_push_back(&changed, &r->group->durable_link);
     }
@@ -348,6 +354,8 @@ void store_apply(struct store *s, struct group *g, uint64_t through)
         else if (e->nblocks > 0)
             blocks_apply(&s->blocks, g, e, i->large);
         g->applied++;
+        if (e->kind == ENTRY_EMPTY)
+            stable_raise(&s->blocks, &s->budget, g, e->slot);
         log_history_add(&g->history, &(struct log_pos){.slot = g->applied, .e = e->e});
         group_reserve(&s->groups, i, 0);
         if (i->large)
@@ -429,6 +437,43 @@ const struct log_history *store_history(const struct store *s, uint64_t group)
 const struct divergence_record *store_divergence(const struct store *s, uint64_t group)
 {
     return &groups_find(&s->groups, group)->divergence;
+}
+
+/* ---- the stable slot ---- */
+
+void store_record_commit(struct store *s, uint64_t group, uint64_t wanted)
+{
+    struct group *g = groups_find(&s->groups, group);
+    if (s->env.dead || !membership_lists_witness(&g->committed) || group_is_witness(g) ||
+        g->resync.needed || g->recording >= min_u64(wanted, g->applied) || !store_can_promise(s))
+        return;
+    g->recording = g->logged_commit = g->applied;
+    uint64_t token = await_record(s, g, 0);
+    awaited_at(s, s->awaited.tail - 1)->commit = g->applied;
+    wal_append_commit(s->wal, token, g->id, group_commit(g));
+    env_kick(&s->env);
+}
+
+uint64_t store_recorded(const struct store *s, uint64_t group)
+{
+    return groups_find(&s->groups, group)->recorded;
+}
+
+void store_raise_stable(struct store *s, uint64_t group, uint64_t slot)
+{
+    stable_raise(&s->blocks, &s->budget, groups_find(&s->groups, group), slot);
+}
+
+uint64_t store_stable(const struct store *s, uint64_t group)
+{
+    const struct group *g = groups_find(&s->groups, group);
+    return g ? g->stable : 0;
+}
+
+bool store_awaits_stable(const struct store *s, uint64_t group)
+{
+    const struct group *g = groups_find(&s->groups, group);
+    return g && group_is_witness(g) && g->stable < g->applied && s->map.group[g->page].n > 0;
 }
 
 /* ---- room and credits ---- */
@@ -559,6 +604,8 @@ static void on_record(void *user, struct entry *e, int err)
     else if (e->group != v->op.group->id || e->slot != v->pos.slot ||
              !ballot_equal(&e->e, &v->pos.e))
         end_value_read(v, -EIO);
+    else if (e->kind == ENTRY_EMPTY)
+        end_value_read(v, -ESTALE);
     else if (e->kind != ENTRY_WRITE || e->payload)
         end_value_read(v, 0);
     else if (!i || !i->large || i->large->n != ref_slabs(e->nblocks))
@@ -579,6 +626,8 @@ void store_value(struct store *s, uint64_t group, uint64_t slot,
         g && slot > g->log.base.slot && slot <= g->log.last ? slot_at(&g->log, slot) : NULL;
     if (!i || i->state == SLOT_LOST) {
         fn(user, NULL, i ? -ENODATA : -ENOENT);
+    } else if (i->entry && i->entry->kind == ENTRY_EMPTY) { /* T5: it is no value. */
+        fn(user, NULL, -ESTALE);
     } else if (i->entry && (i->entry->payload || !i->large)) {
         fn(user, entry_ref(i->entry), 0);
     } else if (i->large && !large_is_intact(&s->large, i->large)) {

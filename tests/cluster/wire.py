@@ -72,7 +72,8 @@ class Replica:
 
     def __init__(self, cluster, identity, address, root=None):
         self.root = root
-        self.cluster, self.identity, self.address = cluster, identity, address
+        self.cluster, self.address = cluster, address
+        self.identity = identity[:15] + b"\0"  # The last byte makes a member a full copy.
 
     def frame(self, kind, group=0, body=b"", payload=b""):
         fields = kind, 0, len(body), len(payload), crc32c(body), 0, group, self.identity, BALLOT
@@ -119,7 +120,7 @@ class Replica:
         """Creates groups of 1 GiB, and commits a write of one block in each."""
         members = b"".join(v.identity for v in voters).ljust(2 * MEMBERS_MAX * 16, b"\0")
         head = struct.pack("<QQB7x", 1 << 18, 0, len(voters)) + members
-        beat = struct.pack("<QQQ24s", 0, 0, 1, BALLOT)
+        beat = struct.pack("<QQQ24s8x", 0, 0, 1, BALLOT)
 
         def create(group):
             label = struct.pack("<128sQ14xBB2568x", b"idle-%d" % group, 1, len(voters), LEVEL)

@@ -208,6 +208,8 @@ static const char *illegal_step(const struct membership *from, const struct memb
     for (unsigned i = 0; i < to->n_learners; i++)
         if (membership_has_voter(from, &to->learner[i]))
             return "a voter cannot become a learner";
+    if (membership_count_witnesses(to) > (membership_count_copies(to) >= 2))
+        return "a group can have only one witness, and only beside two copies";
     if (to->size_blocks < from->size_blocks && !membership_same_voters(from, to))
         return "one command cannot both shrink the volume and change its voters";
     if (a->state != LABEL_CREATING && b->state == LABEL_CREATING)
@@ -309,6 +311,13 @@ bool change_propose(struct group_session *g)
     int rc = propose(g);
     if (rc == 0)
         return true;
+    /* T8: a voter joins beside a witness when beats have made it record the last commit. */
+    bool needs_beats = rc == -EAGAIN && membership_lists_witness(&g->membership) &&
+                       !membership_same_voters(&g->membership, &c->command.membership);
+    if (needs_beats && c->blocking_since_ns == 0)
+        g->commands.asked_slot = UINT64_MAX;
+    if (needs_beats)
+        ask_voters(g);
     if (c->blocking_since_ns == 0)
         c->blocking_since_ns = now;
     MARK_IF(rc == -EAGAIN, "volume: writes wait for a change of the voters");

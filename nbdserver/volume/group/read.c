@@ -290,7 +290,7 @@ static void read_block_done(struct group_session *g, struct session_read *r, str
 }
 
 /*
- * Returns true if every voter has reported damage. A voter that is down, has no link or is
+ * Returns true if every data voter has reported damage. A voter that is down, has no link or is
  * incomplete may still have the intact block.
  */
 static bool all_bad(const struct group_session *g, uint32_t bad)
@@ -301,7 +301,8 @@ static bool all_bad(const struct group_session *g, uint32_t bad)
         const struct membership *m = which ? &p->uncommitted : &p->committed;
         for (unsigned i = 0; all && i < m->n_voters; i++) {
             uint32_t link = members_find_link(g, &m->voter[i]);
-            all = link < SESSION_LINKS_MAX && (bad >> link & 1);
+            all =
+                member_is_witness(&m->voter[i]) || (link < SESSION_LINKS_MAX && (bad >> link & 1));
         }
     }
     return all;

@@ -92,7 +92,7 @@ static uint32_t candidates(const struct group_session *g, const struct session_r
     for (uint32_t i = 0; i < g->n_links; i++) {
         const struct proposer_replica *pr = &g->proposer->replica[i];
         if (r->tried >> i & 1 || pr->stream != STREAM_OPEN || pr->needs_resync ||
-            !replica_link_is_up(&g->link[i]) ||
+            member_is_witness(&g->link[i].member) || !replica_link_is_up(&g->link[i]) ||
             g->reads.replica[i].n_outstanding >= READ_PER_LINK_MAX)
             continue;
         all |= 1u << i;

@@ -137,7 +137,7 @@ static void on_due(struct timer *t)
 void session_set_due_timer(struct group_session *g)
 {
     uint64_t due = proposer_due_ns(g->proposer);
-    if (due != 0 && !g->due_timer.heap_index)
+    if (due != 0 && !g->closing && (!g->due_timer.heap_index || due < g->due_timer.at_ns))
         timer_set(g->reactor, &g->due_timer, due);
 }
 
@@ -172,13 +172,15 @@ void session_retry(struct group_session *g)
 
 /* ---- closing ---- */
 
-/* A member that has left its beats unanswered is not worth the wait. */
+/* A member that has left its beats unanswered is not worth the wait. A witness also needs the final
+ * stable slot, to free its blocks. */
 static bool a_member_lacks_entries(const struct group_session *g)
 {
     const struct proposer *p = g->proposer;
     for (uint32_t i = 0; i < g->n_links && p->state == PROPOSER_SERVING; i++)
-        if (p->replica[i].stream == STREAM_OPEN && p->replica[i].received < p->chosen &&
-            g->link[i].n_beats < UNANSWERED_MAX)
+        if (p->replica[i].stream == STREAM_OPEN && g->link[i].n_beats < UNANSWERED_MAX &&
+            (p->replica[i].received < p->chosen ||
+             (member_is_witness(&g->link[i].member) && proposer_expects_stable(p))))
             return true;
     return false;
 }
@@ -225,6 +227,8 @@ void session_close(struct group_session *g)
         return;
     }
     MARK("volume: closing waits for a member");
+    if (proposer_expects_stable(g->proposer))
+        session_step(g, (struct proposer_event){.type = PROPOSER_BEAT});
     for (uint32_t i = 0; i < g->n_links; i++)
         proposer_resume(g->proposer, i, &g->sink);
     timer_set(g->reactor, &g->due_timer, io_now(g->reactor) + LINK_FINISH_TIMEOUT_NS);

@@ -148,23 +148,30 @@ static int check_any_credit(struct group_session *g, uint32_t charge)
 /*
  * In a clone or a volume with snapshots, a TRIM or ZERO takes map pages and may free nothing. A
  * replica without room for them could accept no later entry, not even the deletion of a snapshot.
+ * At a witness, it takes them in any volume.
  */
 static int check_zeroing(struct session_write *w)
 {
     struct group_session *g = w->group;
     bool is_clone = g->membership.label.flags & LABEL_CLONE;
-    if (!is_clone && g->membership.label.table_version == 0 && !g->proposer->has_uncommitted)
+    bool is_plain =
+        !is_clone && g->membership.label.table_version == 0 && !g->proposer->has_uncommitted;
+    if (is_plain && !membership_lists_witness(&g->membership))
         return 0;
     uint32_t in_flight = 0;
     list_for_each(l, &g->writes.inflight)
         if (write_of(l)->kind != ENTRY_WRITE)
             in_flight += zeroing_charge(write_of(l)->block, write_of(l)->nblocks);
-    int rc = check_any_credit(g, in_flight + zeroing_charge(w->block, w->nblocks));
+    uint32_t charge = in_flight + zeroing_charge(w->block, w->nblocks);
+    int rc = check_any_credit(g, charge);
     if (rc == 0)
         return 0;
-    if (g->proposer->has_uncommitted || (!is_clone && !snapshot_table_fetch(g)))
+    if (g->proposer->has_uncommitted || (!is_plain && !is_clone && !snapshot_table_fetch(g)))
         return -EAGAIN;
-    if (!is_clone && table_count_snapshots(g->snapshot_table.copy) == 0)
+    if (is_plain || (!is_clone && table_count_snapshots(g->snapshot_table.copy) == 0))
+        rc = proposer_check_credit(g->proposer, io_iteration_now(g->reactor), CREDIT_WITNESS_ONLY,
+                                   charge);
+    if (rc == 0)
         return 0;
     MARK("volume: a trim lacks space for its map pages");
     return in_flight > 0 ? -EAGAIN : rc;
@@ -249,7 +256,7 @@ int space_propose(struct session_write *w)
         rc = session_propose(g, e);
     }
     if (rc != 0)
-        return rc;
+        return rc == -ENOSPC ? refuse_or_wait(w) : rc;
     session_read_cancel(&w->status); /* Credit may have arrived before the block status. */
     g->space.n_trims += e->kind == ENTRY_TRIM;
     g->env->space.n_trims += e->kind == ENTRY_TRIM;

@@ -249,13 +249,16 @@ static void note_answer(struct voter *v, bool has_blocks, uint64_t now)
 static unsigned choose_voter(const struct snapshot_read *read)
 {
     const struct source *r = read->source;
-    unsigned n = r->membership.n_voters, fallback = MEMBERS_MAX;
+    unsigned copy[MEMBERS_MAX], n = 0, fallback = MEMBERS_MAX;
+    for (unsigned i = 0; i < r->membership.n_voters; i++)
+        if (!member_is_witness(&r->membership.voter[i]))
+            copy[n++] = i;
     uint32_t taken = read->tried;
     uint64_t now = now_of(read->layer), limit_ns = silence_limit_ns(r, now);
     list_for_each(l, &read->attempts)
         taken |= 1u << container_of(l, struct attempt, of_read)->voter;
     for (unsigned k = 0; k < n; k++) {
-        unsigned i = (unsigned)((read->to.block / CHUNK_BLOCKS + k) % n);
+        unsigned i = copy[(read->to.block / CHUNK_BLOCKS + k) % n];
         uint64_t silent_ns = silence_ns(&r->voter[i], now);
         if (taken >> i & 1 || (silent_ns >= limit_ns / 2 && !list_empty(&read->attempts)))
             continue;
@@ -575,7 +578,8 @@ static uint32_t take_contents(struct snapshot_read *read, const struct msg *m, s
 static void read_bad(struct snapshot_read *read, unsigned voter)
 {
     read->bad |= 1u << voter;
-    if (read->bad != (1u << read->source->membership.n_voters) - 1) {
+    if ((unsigned)__builtin_popcount(read->bad) <
+        membership_count_copies(&read->source->membership)) {
         read_ask(read);
     } else if (read->ask == MSG_READ && read->range.nblocks > 1) {
         /* Each block may be intact on a different replica. */

@@ -143,6 +143,7 @@ struct store_chunks {
     void (*fn)(struct store_chunks *c);
     void *user;
     struct store_deltas deltas; /* The result of the query, or the input of the delivery. */
+    bool is_partial;            /* For a delivery, as in struct store_resync_start. */
     /* The results. */
     int err;          /* The query also gives -EAGAIN if this replica itself needs a resync. */
     uint32_t settled; /* Of a delivery: the number of chunks that need no blocks any more. */
@@ -163,6 +164,10 @@ struct store_resync_start {
     /* The source's whole listing as of C: n regions in strictly ascending order. */
     const struct listed_region *listing;
     uint32_t n;
+    uint64_t stable; /* The source's stable slot. */
+    /* T6: the source is a witness, and what it lacks has not changed since `exact_through` of
+     * struct store_resync_state. */
+    bool is_partial;
 };
 
 struct store_resync_state {
@@ -172,7 +177,8 @@ struct store_resync_state {
     /* The slot at which the last resync began, or 0 if none ever did. Fetched blocks must not be
      * older. */
     uint64_t resync_start;
-    uint64_t stale_chunks; /* If this is 0 while resyncing, call store_resync_complete(). */
+    uint64_t exact_through; /* This member needs no block that was born at or before this slot. */
+    uint64_t stale_chunks;  /* If this is 0 while resyncing, call store_resync_complete(). */
     /* 1 MiB for each stale chunk that is not yet settled in memory, but at most the group's
      * size. */
     uint64_t stale_bytes;
@@ -228,6 +234,7 @@ struct store_resync {
     uint64_t blocks_slot;   /* D: the source's applied slot at the time of its read. */
     uint64_t snapshot;      /* The slot of the snapshot that it read, or 0 for the volume itself. */
     uint32_t table_version; /* Of its table at D. */
+    bool is_partial;        /* As in struct store_resync_start. */
     /* The data of the blocks that are in none of the five bitmaps, packed from buf_off on. NULL if
      * there are no such blocks. The store takes its own reference. */
     struct buf *buf;

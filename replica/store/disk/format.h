@@ -446,8 +446,9 @@ struct group_page {
     /* The slots above `applied` at the checkpoint, with their ballots. If the WAL from its tail on
      * lacks one of them, that slot has lost its value. If there are more runs than fit here, the
      * WAL from the redo position on names the rest. */
-    uint64_t n_tail;
     struct run tail[GROUP_TAIL_RUNS];
+    uint32_t n_tail;
+    uint32_t table_version;     /* Of the table of snapshots. */
     struct log_history history; /* ends at `applied` */
     struct divergence_record divergence;
     /* The lowest applied slot from which the current resync began, or GROUP_SINCE_NONE if it has
@@ -464,8 +465,7 @@ struct group_page {
     struct peer_stamps stamps;
     struct pointer table[TABLE_COPIES]; /* The first page, or all zero if the table has no rows. */
     struct reclaim_record reclaim;
-    uint32_t table_version;
-    uint32_t reserved;
+    uint64_t stable; /* The stable slot (docs/internals/witness.md). It is not above `applied`. */
 };
 static_assert(sizeof(struct group_page) == BLOCK_SIZE, "group_page is one page");
 
@@ -544,8 +544,8 @@ struct wal_summary {
 static_assert(sizeof(struct wal_summary) == 104, "wal_summary has no padding");
 
 enum wal_record_type {
-    /* An entry of any kind: WRITE, TRIM, ZERO, SESSION or MEMBER. The body is an entry_format and
-     * then the CRCs or the membership. The payload is in the payload pages. */
+    /* An entry of any kind: WRITE, TRIM, ZERO, SESSION, MEMBER or EMPTY. The body is an
+     * entry_format and then the CRCs or the membership. The payload is in the payload pages. */
     WAL_ENTRY = 1,
     /* A WRITE whose blocks were written to slabs of the extents, and that has no payload pages. The
      * body is that of WAL_ENTRY, followed by the number of each slab (u32). */

@@ -87,8 +87,8 @@ static bool page_is_valid(const struct group_page *p)
     struct membership committed = membership_from_head(&p->committed);
     return p->group != 0 && membership_is_valid(&committed) && p->applied.slot <= BIRTH_MAX &&
            p->floor.slot <= p->applied.slot && p->resync_start <= p->applied.slot &&
-           p->n_tail <= GROUP_TAIL_RUNS && log_history_is_valid(&p->history) &&
-           p->divergence.n_peers <= MEMBERS_MAX;
+           p->stable <= p->applied.slot && p->n_tail <= GROUP_TAIL_RUNS &&
+           log_history_is_valid(&p->history) && p->divergence.n_peers <= MEMBERS_MAX;
 }
 
 struct group *groups_load(struct groups *all, uint32_t page, const struct group_page *p)
@@ -103,6 +103,7 @@ struct group *groups_load(struct groups *all, uint32_t page, const struct group_
     g->max_lease_ns = p->max_lease_ns;
     g->log = (struct slot_index){.base = p->floor, .last = p->floor.slot};
     g->applied = p->applied.slot;
+    g->stable = g->checkpoint.stable = p->stable;
     g->committed = membership_from_head(&p->committed);
     g->retired = p->flags & GROUP_FLAG_RETIRED;
     g->quarantined = p->flags & GROUP_FLAG_QUARANTINED;
@@ -275,6 +276,7 @@ void group_fill_page(const struct group *g, struct group_page *ret)
     ret->max_lease_ns = g->max_lease_ns;
     ret->applied = slot_index_pos(&g->log, g->applied);
     ret->floor = g->log.base;
+    ret->stable = g->stable;
     ret->committed = membership_to_head(&g->committed);
     if (g->uncommitted)
         ret->uncommitted = membership_to_head(g->uncommitted);

@@ -61,6 +61,9 @@ struct group {
     /* The commit that replay found. It is above `applied` if an earlier entry is lost. */
     uint64_t replayed_commit;
     uint64_t logged_commit; /* The slot of the last COMMIT record among the appends. */
+    /* The slots of the last and of the last durable record from store_record_commit(). */
+    uint64_t recording, recorded;
+    uint64_t stable; /* As in struct group_page. */
     struct membership committed;
     struct membership *uncommitted; /* NULL if there is none. */
     uint64_t membership_token;      /* Of the COMMIT record that covers `committed`. */
@@ -78,6 +81,7 @@ struct group {
     bool dirty;
     struct list active_link;
     uint64_t durable_seq; /* The highest durable sequence number that is about to be reported. */
+    bool has_recorded;    /* `recorded` has risen, which is about to be reported. */
     struct list durable_link;
     uint64_t awaited_token;  /* The record for which on_marked or on_dropped waits. */
     uint64_t written_second; /* When the last WRITE arrived, in the seconds of struct budget. */
@@ -94,6 +98,7 @@ struct group {
         struct clients_page *clients; /* It belongs to the image. NULL stands for zeroes. */
         bool releasing;               /* The checkpoint frees this dropped group's page. */
         uint64_t frozen_applied, next_floor;
+        uint64_t stable;     /* Only for a witness: the stable slot at the last freeze. */
         uint64_t oldest_lsn; /* No applied entry in the log is before this position in the WAL. */
         uint64_t copied_first, copied_last; /* The slots that were copied forward, or 0. */
     } checkpoint;
@@ -153,10 +158,27 @@ static inline bool group_is_clone(const struct group *g)
     return g->committed.label.flags & LABEL_CLONE;
 }
 
+static inline bool group_is_witness(const struct group *g)
+{
+    return member_is_witness(&g->identity);
+}
+
+/* The member does not keep the blocks that were born at or before this slot. */
+static inline uint64_t group_omits_through(const struct group *g)
+{
+    return group_is_witness(g) ? g->stable : 0;
+}
+
+/* Returns true if a block that was never written here may have data elsewhere (T3). */
+static inline bool group_records_zeroes(const struct group *g)
+{
+    return group_is_clone(g) || group_is_witness(g);
+}
+
 /* Returns true if the entry is recorded even where the group has never been written. */
 static inline bool group_needs_regions(const struct group *g, const struct entry *e)
 {
-    return e->kind == ENTRY_WRITE || (e->nblocks > 0 && group_is_clone(g));
+    return e->kind == ENTRY_WRITE || (e->nblocks > 0 && group_records_zeroes(g));
 }
 
 /* Replaces the table of snapshots, and takes ownership of `table`, which may be NULL. The next

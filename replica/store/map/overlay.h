@@ -88,7 +88,8 @@ struct overlay_region {
     bool histories; /* `need` includes the page of histories. */
     /* The owner sets these fields for write-back, after the freeze. */
     const struct views *views;
-    bool anew; /* The births in the map may belong to another history. */
+    bool anew;              /* The births in the map may belong to another history. */
+    uint64_t omits_through; /* If not 0, a chunk without a later birth is erased. */
 };
 
 struct overlay_generation {

@@ -21,7 +21,8 @@ void blocks_view(const struct blocks *b, const struct group *g, uint64_t chunk,
                                .newer = overlay_find_chunk(&b->overlay->active, g->page, chunk),
                                .older = overlay_find_chunk(&b->overlay->frozen, g->page, chunk),
                                .damage = damage_find(b->damage, g->page, chunk),
-                               .resync_start = g->resync.start};
+                               .resync_start = g->resync.start,
+                               .omits_through = group_omits_through(g)};
     const struct region *r = b->map->group[g->page].stale_chunks ? region_of(b, g, chunk) : NULL;
     ret->stale = r && bit_get(r->row.stale, chunk % REGION_CHUNKS) &&
                  !(ret->newer && ret->newer->settled) && !(ret->older && ret->older->settled);
@@ -67,6 +68,9 @@ struct block_state view_block(const struct chunk_view *v, unsigned i)
         overlay_resolve(v->older, i, v->slot, v->views, &o);
     if (v->newer)
         overlay_resolve(v->newer, i, v->slot, v->views, &o);
+    /* T5: an empty entry may have replaced the block, and write-back may free it at any time. */
+    if (v->omits_through > 0 && o.pointer.birth <= v->omits_through)
+        o = (struct overlay_state){.through = o.through};
     struct block_state s = {.pointer = o.pointer};
     if (o.source && o.source->buf)
         s.data = overlay_data(o.source);
@@ -155,7 +159,7 @@ static bool apply_zeroes(struct blocks *b, struct group *g, const struct entry *
     uint64_t chunk = block / CHUNK_BLOCKS;
     struct chunk_view v;
     blocks_view(b, g, chunk, &v);
-    bool essential = v.stale || group_is_clone(g);
+    bool essential = v.stale || group_records_zeroes(g);
     if (!essential && !v.newer && !v.older && !bit_get(r->row.present, chunk % REGION_CHUNKS))
         return false;
     struct overlay_chunk *c = entry_chunk(b, g, e, chunk);

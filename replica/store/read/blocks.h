@@ -45,6 +45,7 @@ struct chunk_view {
     const struct chunk_damage *damage;
     bool stale; /* The chunk is marked, and not yet settled. */
     uint64_t resync_start;
+    uint64_t omits_through; /* Blocks that were born at or before it appear as never written. */
     /* Set by blocks_view_map() and blocks_view_at(). */
     struct pointer head; /* The version that the view sees. */
     const struct map_page *leaf;

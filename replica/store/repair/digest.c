@@ -46,7 +46,7 @@ struct query {
 
 static int refusal(const struct blocks *b, const struct group *g, uint64_t view)
 {
-    int err = blocks_refusal_if_incomplete(b, g);
+    int err = g && group_is_witness(g) ? -EAGAIN : blocks_refusal_if_incomplete(b, g);
     return err ? err : blocks_refusal_of_view(b, g, view);
 }
 

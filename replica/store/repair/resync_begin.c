@@ -96,10 +96,16 @@ void resyncs_poll(struct resyncs *r)
 
 /* ---- moving the position ---- */
 
+/* Returns the slot through which the member needs no blocks, apart from an earlier resync. */
+static uint64_t needs_none_through(const struct group *g, const struct store_resync_start *j)
+{
+    return max_u64(g->applied, group_is_witness(g) ? j->stable : 0);
+}
+
 static bool may_have_changed(const struct group *g, const struct store_resync_start *j,
                              const struct listed_region *listed)
 {
-    return j->anew || listed->changed_at > g->applied;
+    return j->anew || listed->changed_at > needs_none_through(g, j);
 }
 
 static int check_listing(const struct resyncs *r, const struct group *g,
@@ -124,7 +130,7 @@ int resync_start_check(const struct resyncs *r, const struct group *g,
     const struct store_env *env = r->blocks->env;
     struct ballot e;
     if (!g || !g->resync.needed || !g->resync.paused || g->resync.starting != RESYNC_START_NONE ||
-        j->to.slot <= g->applied || j->to.slot > BIRTH_MAX)
+        j->to.slot <= g->applied || j->to.slot > BIRTH_MAX || j->stable > j->to.slot)
         return -EINVAL;
     if (env->dead || env->closing || r->checkpoint->state != CHECKPOINT_IDLE ||
         overlay_has_group(r->blocks->overlay, g->page))
@@ -148,12 +154,12 @@ static void mark_region(struct map *map, struct region *region, const uint64_t *
 }
 
 /* Marks the regions that the source changed since the local applied slot, and the regions that the
- * source does not have. */
+ * source does not have. Such a region means nothing if either side is a witness. */
 static void mark(struct resyncs *r, const struct group *g, const struct store_resync_start *j)
 {
     struct map *map = r->blocks->map;
     const struct map_group *own = regions_of(r, g);
-    for (uint32_t i = 0, k = 0; i < own->n; i++) {
+    for (uint32_t i = 0, k = 0; i < own->n && !j->is_partial && !group_is_witness(g); i++) {
         while (k < j->n && j->listing[k].region < own->ref[i].number)
             k++;
         if (k < j->n && j->listing[k].region == own->ref[i].number)
@@ -196,7 +202,9 @@ void resync_start(struct resyncs *r, struct group *g, const struct store_resync_
     mark(r, g, j);
     damage_move_to(r->blocks->damage, g->page, j->to.slot);
     s->anew |= j->anew;
+    g->stable = max_u64(g->stable, j->stable);
     s->since = j->anew ? 0 : min_u64(s->since, g->applied);
+    s->since = max_u64(s->since, group_omits_through(g));
     s->start = j->to.slot;
     move_log(r, g, j);
     if (j->anew && snapshots_have_histories(&g->snapshots))
@@ -280,6 +288,7 @@ void resync_get_state(const struct resyncs *r, const struct group *g,
         .needs_resync = s->needed,
         .resyncing = s->needed && s->since != GROUP_SINCE_NONE,
         .resync_start = s->start,
+        .exact_through = min_u64(s->since, g->applied),
         .stale_chunks = regions->stale_chunks,
         .stale_bytes = min_u64(blocks, membership_size(&g->committed, g->size_blocks)) * BLOCK_SIZE,
         .resynced_bytes = s->resynced_blocks * BLOCK_SIZE,

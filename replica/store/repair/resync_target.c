@@ -83,11 +83,14 @@ static bool take_delta(struct delivery *d, uint64_t chunk)
     if (!v.stale)
         return false;
     struct region *region = map_find_region(b->map, g->page, d->c->region);
-    if (changed_at > 0 && changed_at <= g->resync.since && !is_damaged(b, &v)) {
+    bool is_unchanged = (changed_at > 0 || d->c->is_partial) && changed_at <= g->resync.since;
+    if (is_unchanged && !is_damaged(b, &v)) {
         map_set_stale(b->map, region, i, false);
         env_note_change(b->env);
         return true;
     }
+    if (is_unchanged && d->c->is_partial) /* The witness does not know the contents. */
+        return false;
     if (!bit_get(d->c->deltas.zero, i) || !may_empty(d->resyncs, region, &v, changed_at))
         return false;
     if (view_from(g, g->resync.since + 1) < changed_at) {
@@ -186,7 +189,7 @@ static bool scan_chunk(struct scan *s)
     }
     blocks_view_map(s->op.blocks, g, s->chunk, false, &v);
     bool has_snapshots = view_from(g, 0) != VIEW_HEAD;
-    u->since = 0;
+    u->since = group_omits_through(g);
     u->from_view = g->resync.since + 1;
     for (unsigned i = 0; i < CHUNK_BLOCKS; i++) {
         struct block_state b = view_block(&v, i);
@@ -414,6 +417,8 @@ static enum outcome decide_block(const struct round *round, const struct chunk_v
     if (c->birth[i] > (c->snapshot ? c->snapshot : c->blocks_slot) ||
         (c->birth[i] == 0 && !bit_get(c->zero, i)))
         return BLOCK_REJECTED;
+    if (group_is_witness(g) && own.state == POINTER_NEVER && c->birth[i] <= g->stable)
+        return BLOCK_KEPT;
     if (c->birth[i] > g->applied)
         return BLOCK_STILL_WANTED;
     if (bit_get(c->omitted, i))
@@ -450,6 +455,16 @@ static void replace(struct round *round, unsigned i, const struct overlay_block 
     round->c->installed++;
 }
 
+/* T6: a block that a witness lacks is unchanged. If it is damaged here, the witness cannot help. */
+static enum outcome decide_absent(struct store_resync *c, const struct chunk_view *v, unsigned i)
+{
+    if (view_block(v, i).pointer.state != POINTER_UNKNOWN && !damage_is_bad(v->damage, i))
+        return BLOCK_KEPT;
+    MARK("witness: it lacks a block that is damaged at the target");
+    bit_set(c->bad, i);
+    return BLOCK_STILL_WANTED;
+}
+
 /* Returns the number of blocks that were finished without data. */
 static uint32_t install_blocks(struct round *round)
 {
@@ -460,12 +475,14 @@ static uint32_t install_blocks(struct round *round)
     uint32_t unchanged = 0;
     c->in_place = true;
     for (uint32_t i = 0, page = 0; i < CHUNK_BLOCKS; page += has_data(c, i++)) {
-        struct overlay_block to;
+        struct overlay_block to = {0};
         if (!bit_get(c->want, i))
             continue;
         struct block_state own = view_block(&v, i);
-        enum outcome o =
-            own.condition == BLOCK_STALE ? decide_block(round, &v, i, page, &to) : BLOCK_KEPT;
+        bool is_absent = c->is_partial && bit_get(c->zero, i) && c->birth[i] == 0;
+        enum outcome o = own.condition != BLOCK_STALE ? BLOCK_KEPT
+                         : is_absent                  ? decide_absent(c, &v, i)
+                                                      : decide_block(round, &v, i, page, &to);
         c->rejected |= o == BLOCK_REJECTED;
         if (o == BLOCK_STILL_WANTED || o == BLOCK_REJECTED) {
             uint64_t birth = bit_get(c->bad, i) ? through(round) : c->birth[i];

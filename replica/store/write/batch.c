@@ -46,12 +46,21 @@ void batch_plan_hold(struct batch_chunk *c)
                                 .views = c->changes->views};
 }
 
+bool batch_erases_chunk(const struct batch *b, const struct batch_chunk *c)
+{
+    uint64_t through = c->changes->omits_through;
+    return through > 0 && overlay_changed_at(changes_of(c)) <= through &&
+           map_head(b->map, region_of(b, c), c->index).birth <= through;
+}
+
 /* A block of a dropped version may be in a version behind an UNKNOWN pointer. */
 bool batch_needs_all_versions(const struct batch *b, const struct batch_chunk *c)
 {
     struct history h;
     if (c->hold.versions == VERSIONS_ALL)
         return false;
+    if (batch_erases_chunk(b, c))
+        return true;
     map_history(b->map, region_of(b, c), c->index, &h);
     for (uint32_t k = history_count_current(&h, c->changes->views); k + 1 < h.n; k++) {
         if (!history_is_near_unseen(&h, k, c->changes->views))

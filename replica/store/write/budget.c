@@ -94,7 +94,8 @@ uint32_t budget_charge(const struct group *g, const struct entry *e)
         return TABLE_COPIES * (table_pages_count(g ? g->snapshots.table : NULL) + 1);
     if (!is_zeroing(e))
         return entry_charge(e);
-    if (g && (snapshots_have_histories(&g->snapshots) || table_will_change(g)))
+    if (g &&
+        (snapshots_have_histories(&g->snapshots) || table_will_change(g) || group_is_witness(g)))
         return zeroing_charge(e->block, e->nblocks);
     uint64_t chunks = count_spanned(e, CHUNK_BLOCKS);
     return (uint32_t)((e->kind == ENTRY_TRIM ? min_u64(chunks, 2) : chunks) +
@@ -119,12 +120,14 @@ static enum budget_level level_of(const struct budget *b, const struct entry *e)
         return verb == TABLE_SNAPSHOT || verb == TABLE_PIN ? LEVEL_TRIM : LEVEL_FREEING;
     }
     if (e->kind != ENTRY_WRITE) {
-        bool lasting = (g && (g->snapshots.views || group_is_clone(g))) ||
+        bool lasting = (g && (g->snapshots.views || group_records_zeroes(g))) ||
                        is_inside_stale_chunk(b, g, e->block) ||
                        is_inside_stale_chunk(b, g, e->block + e->nblocks);
         return lasting ? LEVEL_LASTING : LEVEL_TRIM;
     }
-    return e->flags & ENTRY_FROM_RESERVE ? LEVEL_OVERWRITE : LEVEL_WRITE;
+    /* T9: an overwrite at a data member is a new block at a witness. */
+    return (e->flags & ENTRY_FROM_RESERVE) && !(g && group_is_witness(g)) ? LEVEL_OVERWRITE
+                                                                          : LEVEL_WRITE;
 }
 
 static uint32_t count_new_regions(const struct budget *b, const struct entry *e)

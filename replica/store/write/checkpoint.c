@@ -6,6 +6,7 @@
 
 #include "base/util/mark.h"
 #include "replica/store/write/reclaim.h"
+#include "replica/store/write/stable.h"
 
 /* A checkpoint starts when resyncs have filled this fraction of the overlay. */
 #define RESYNC_FRACTION 8u
@@ -179,6 +180,7 @@ static void freeze_overlay(struct checkpoint *c)
         const struct group *g = groups_of(c)->by_page[w->region[i]->group_page];
         w->region[i]->views = g->snapshots.frozen_views;
         w->region[i]->anew = g->resync.anew;
+        w->region[i]->omits_through = group_omits_through(g);
     }
 }
 
@@ -188,6 +190,7 @@ void checkpoint_start(struct checkpoint *c)
     c->state = CHECKPOINT_COMMIT;
     c->env->checkpoint_requested = false;
     erase_dropped_groups(c);
+    groups_for_each_active(g, groups_of(c)) stable_begin_checkpoint(c->blocks, g);
     reclaim_step(c->blocks, c->budget);
     append_commits(c);
     log_space_cut(c->log_space);
@@ -261,6 +264,7 @@ static void finish_group(struct checkpoint *c, struct group *g)
     g->checkpoint.image = NULL;
     g->checkpoint.clients = NULL;
     log_space_end_copies(g);
+    stable_end_checkpoint(c->blocks, g);
     if (g->checkpoint.next_floor <= g->log.base.slot)
         return;
     struct log_pos floor = slot_index_pos(&g->log, g->checkpoint.next_floor);

@@ -467,6 +467,12 @@ void merge_chunk(struct batch *b, struct batch_chunk *c, struct region *r)
     map_history(b->map, r, c->index, &h);
     if (changes_nothing(&m, &h.version[h.n - 1].pointer))
         m.changes = NULL;
+    struct overlay_chunk erasure = {.filled = true};
+    if (c->hold.versions == VERSIONS_ALL && batch_erases_chunk(b, c)) {
+        MARK_IF(h.n > 1, "witness: a stable chunk is erased with its history");
+        m.changes = &erasure;
+        m.views = NULL;
+    }
     c->first_version = b->n_versions;
     load_versions(&m, &h);
     split_versions(&m);

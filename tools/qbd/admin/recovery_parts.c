@@ -125,6 +125,7 @@ int parts_found_anew(const struct inventory *inv, const struct membership *root,
                        root->label.name);
     random_uuid(&create.target);
     memcpy(create.target.b, disk->identity.b, MEMBER_DISK_BYTES);
+    create.target.b[MEMBER_POSITION_BYTE] = POSITION_COPY;
     m.voter[m.n_voters++] = create.target;
     m.label.recoveries = recoveries;
     int err = client_open(&c, disk->address, inv->book, &disk->identity, ANSWER_TIMEOUT_MS, &cause);

@@ -1,0 +1,157 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The stable slot, and the time at which a witness gets an entry (T1, T2 and T8 in
+ * docs/internals/witness.md).
+ *
+ * A stable entry goes to the witness without its contents, so the proposer holds entries back until
+ * they are stable. That affects only speed and space. The contents are left out by the stable slot
+ * alone. */
+#include "consensus/proposer_internal.h"
+
+#include "base/util/mark.h"
+
+/* A data voter is late if it lacks an entry for this long after another one has acknowledged it. */
+#define LATE_NS (25 * NS_PER_MS)
+#define BATCH_NS (20 * NS_PER_MS) /* Stable entries are collected for this long. */
+/* After a pause in the writes, a beat makes the data voters record the last commit. */
+#define ANNOUNCE_NS (100 * NS_PER_MS)
+#define HOLD_MAX_NS (2 * NS_PER_S)
+
+/* The data voters of the committed and of any uncommitted membership. */
+struct data_voters {
+    bool all_stream; /* They are complete and have open streams. */
+    uint64_t least_acked, most_acked, least_recorded;
+};
+
+static struct data_voters survey(const struct proposer *p)
+{
+    struct data_voters d = {true, UINT64_MAX, 0, UINT64_MAX};
+    for (unsigned which = 0; which < 1u + p->has_uncommitted; which++) {
+        const struct membership *m = which ? &p->uncommitted : &p->committed;
+        for (unsigned v = 0; v < m->n_voters; v++) {
+            if (member_is_witness(&m->voter[v]))
+                continue;
+            if (p->voter_link[which][v] == PROPOSER_NOBODY)
+                return (struct data_voters){0};
+            const struct proposer_replica *r = &p->replica[p->voter_link[which][v]];
+            d.all_stream &= r->stream == STREAM_OPEN && !r->needs_resync;
+            d.least_acked = min_u64(d.least_acked, r->acked);
+            d.most_acked = max_u64(d.most_acked, r->acked);
+            d.least_recorded = min_u64(d.least_recorded, r->recorded);
+        }
+    }
+    return d;
+}
+
+static bool serves_with_witness(const struct proposer *p)
+{
+    return p->state == PROPOSER_SERVING && membership_lists_witness(&p->committed);
+}
+
+/* A voter that is merely slower than the other sets the pace. A late voter must close the gap
+ * before writes wait for it again. */
+static void watch_lag(struct witness_stream *w, const struct data_voters *d, uint64_t now_ns)
+{
+    bool is_overdue = w->lag_slot != 0 && now_ns >= w->lag_since_ns + LATE_NS;
+    if (d->least_acked >= w->lag_slot) {
+        w->is_late &= is_overdue && d->least_acked < d->most_acked;
+        w->lag_slot = 0;
+    } else if (is_overdue) {
+        MARK_IF(!w->is_late && d->all_stream, "witness: it stands in for a late voter");
+        w->is_late = true;
+    }
+    if (w->lag_slot == 0 && d->least_acked < d->most_acked) {
+        w->lag_slot = w->is_late ? d->most_acked : d->least_acked + 1;
+        w->lag_since_ns = now_ns;
+    }
+}
+
+/* Returns true if the entries that are held back exceed this part of the retention limits. */
+static bool holds_more_than(const struct proposer *p, unsigned divisor)
+{
+    uint64_t first = p->witness.released + 1;
+    return proposer_bytes_from(p, first) > p->params.retain_bytes / divisor ||
+           p->next - first > p->params.ring_slots / 2 / divisor;
+}
+
+static void release(struct step *x, uint64_t through)
+{
+    struct witness_stream *w = &x->p->witness;
+    if (through <= w->released)
+        return;
+    w->released = through;
+    w->held_since_ns = x->now_ns;
+}
+
+static void release_due_entries(struct step *x, const struct data_voters *d)
+{
+    struct proposer *p = x->p;
+    struct witness_stream *w = &p->witness;
+    if (!w->is_holding)
+        w->held_since_ns = x->now_ns;
+    if (x->now_ns >= w->held_since_ns + BATCH_NS || p->stable == p->next - 1 ||
+        holds_more_than(p, 8))
+        release(x, p->stable);
+    /* A data voter that lacks space acknowledges nothing more, so it becomes late too. */
+    if (!d->all_stream || w->is_late || holds_more_than(p, 2) ||
+        x->now_ns >= w->held_since_ns + HOLD_MAX_NS)
+        release(x, p->next - 1);
+    w->is_holding = w->released < p->next - 1;
+}
+
+void proposer_serve_witness(struct step *x)
+{
+    struct proposer *p = x->p;
+    struct witness_stream *w = &p->witness;
+    if (p->state != PROPOSER_SERVING) {
+        *w = (struct witness_stream){0};
+        return;
+    }
+    uint64_t released = w->released;
+    if (serves_with_witness(p)) {
+        struct data_voters d = survey(p);
+        p->stable = max_u64(p->stable, min_u64(d.least_recorded, p->chosen));
+        watch_lag(w, &d, x->now_ns);
+        release_due_entries(x, &d);
+    } else { /* A former witness must learn that it has left. */
+        *w = (struct witness_stream){.released = p->next - 1};
+    }
+    for (uint32_t i = 0; i < p->params.n_replicas && w->released > released; i++)
+        if (proposer_is_witness(p, i) && p->replica[i].stream == STREAM_OPEN)
+            proposer_send_rest(x, i);
+    if (w->is_holding && w->announced < p->chosen && x->now_ns >= w->held_since_ns + ANNOUNCE_NS)
+        proposer_beat(x);
+}
+
+uint64_t proposer_witness_due_ns(const struct proposer *p)
+{
+    const struct witness_stream *w = &p->witness;
+    if (!w->is_holding)
+        return UINT64_MAX;
+    uint64_t due_ns = w->held_since_ns + (p->stable > w->released    ? BATCH_NS
+                                          : w->announced < p->chosen ? ANNOUNCE_NS
+                                                                     : HOLD_MAX_NS);
+    return w->lag_slot != 0 ? min_u64(due_ns, w->lag_since_ns + LATE_NS) : due_ns;
+}
+
+bool proposer_expects_stable(const struct proposer *p)
+{
+    return serves_with_witness(p) && p->stable < p->chosen && survey(p).all_stream;
+}
+
+/* No earlier proposer has announced a stable slot above this proposer's session start. The voters
+ * of a group without a witness have joined without this check, so all of them take it when a
+ * witness joins. */
+bool proposer_witness_covers(const struct proposer *p, const struct membership *m)
+{
+    if (membership_count_witnesses(m) == 0)
+        return true;
+    bool had_witness = membership_count_witnesses(&p->committed) > 0;
+    for (const struct uuid *v = m->voter; v < m->voter + m->n_voters; v++) {
+        if (member_is_witness(v) || (had_witness && membership_has_voter(&p->committed, v)))
+            continue;
+        const struct proposer_replica *r = proposer_find_replica(p, v);
+        if (!r || r->recorded < max_u64(p->stable, p->session_slot))
+            return false;
+    }
+    return true;
+}

@@ -1,0 +1,67 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See stable.h. */
+#include "replica/store/write/stable.h"
+
+#include "base/util/mark.h"
+
+/* A stale block was born at or before the start of the resync. */
+static bool resync_is_needless(const struct blocks *b, const struct group *g)
+{
+    return b->map->group[g->page].stale_chunks > 0 && group_omits_through(g) >= g->resync.start;
+}
+
+void stable_raise(struct blocks *b, const struct budget *budget, struct group *g, uint64_t slot)
+{
+    slot = min_u64(slot, g->applied);
+    if (slot <= g->stable)
+        return;
+    g->stable = slot;
+    group_touch(b->groups, g);
+    env_note_change(b->env);
+    if (group_is_witness(g) && b->map->group[g->page].n > 0 &&
+        (resync_is_needless(b, g) || budget_is_low(budget)))
+        env_request_checkpoint(b->env);
+}
+
+void stable_begin_checkpoint(struct blocks *b, struct group *g)
+{
+    struct map_group *regions = &b->map->group[g->page];
+    if (!group_is_witness(g) || g->dropped || g->checkpoint.stable == g->stable)
+        return;
+    g->checkpoint.stable = g->stable;
+    bool ends_resync = resync_is_needless(b, g), has_chunks = false;
+    MARK_IF(ends_resync, "witness: the stable slot overtakes its resync");
+    for (uint32_t k = 0; k < regions->n; k++) {
+        struct region *r = regions->ref[k].region;
+        has_chunks |= bits_any(r->row.present, REGION_CHUNKS);
+        for (unsigned i = 0; ends_resync && i < REGION_CHUNKS; i++)
+            map_set_stale(b->map, r, i, false);
+    }
+    if (ends_resync)
+        regions->settled_chunks = 0;
+    if (has_chunks)
+        group_reclaim(b->groups, g, 1);
+}
+
+static bool is_awaited(const struct group *g, uint64_t region)
+{
+    for (uint64_t slot = g->applied + 1; slot <= g->log.last; slot++) {
+        const struct entry *e = slot_at(&g->log, slot)->entry;
+        if (e && e->nblocks > 0 && e->block / REGION_BLOCKS <= region &&
+            region <= (e->block + e->nblocks - 1) / REGION_BLOCKS)
+            return true;
+    }
+    return false;
+}
+
+void stable_end_checkpoint(struct blocks *b, const struct group *g)
+{
+    const struct map_group *regions = &b->map->group[g->page];
+    for (uint32_t k = group_is_witness(g) ? regions->n : 0; k-- > 0;) {
+        struct region *r = regions->ref[k].region;
+        if (region_is_empty(r) &&
+            !overlay_find_region(&b->overlay->active, g->page, r->row.region) &&
+            !is_awaited(g, r->row.region))
+            map_remove_region(b->map, r);
+    }
+}

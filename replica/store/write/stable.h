@@ -1,0 +1,18 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Frees what a witness no longer needs (T4 in docs/internals/witness.md). Write-back erases each
+ * chunk that it visits if all its births are stable. A reclaim pass makes it visit all chunks.
+ *
+ * Invariant: a root that lacks a chunk or a stale mark has the stable slot that allowed this. */
+#ifndef QBD_REPLICA_STORE_WRITE_STABLE_H
+#define QBD_REPLICA_STORE_WRITE_STABLE_H
+
+#include "replica/store/write/budget.h"
+
+/* Raises the group's stable slot, but not above its applied slot. */
+void stable_raise(struct blocks *b, const struct budget *budget, struct group *g, uint64_t slot);
+/* Call it just before the reclaim step of a checkpoint, which then freezes the group's page. */
+void stable_begin_checkpoint(struct blocks *b, struct group *g);
+/* Frees the rows of a witness's empty regions. Call it when the frozen overlay is empty. */
+void stable_end_checkpoint(struct blocks *b, const struct group *g);
+
+#endif
