@@ -24,7 +24,7 @@ def bad_input(c):
         fails(c, 2, "not a valid name", "volume", "create", name, "1M")
     for size in ("0", "1000", "1X", "99999999999T"):
         fails(c, 2, "multiple of 4K", "volume", "create", "x", size)
-    fails(c, 2, "1, 3 or 5", "volume", "create", "x", "1M", "--replicas", 2)
+    fails(c, 2, "1, 2, 3 or 5", "volume", "create", "x", "1M", "--replicas", 4)
     fails(c, 2, "missing", "volume", "create", "x")
     fails(c, 2, "unexpected argument", "volume", "list", "x")
     fails(c, 2, "unknown verb", "volume", "make")

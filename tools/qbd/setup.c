@@ -46,6 +46,7 @@ enum {
     OPT_REPLACE,
     OPT_WATCH,
     OPT_KEY,
+    OPT_WITNESS,
     OPT_FORCE
 };
 
@@ -76,7 +77,8 @@ static const struct argp_option format_options[] = {
      "Limit the data of each new disk to SIZE bytes (default: its whole file system)", 0},
     {"class", OPT_CLASS, "CLASS", 0, "Set the class of each new disk (default: detect ssd or hdd)",
      0},
-    {"wal-size", OPT_WAL, "SIZE", 0, "Set the size of each write-ahead log (default: 1G)", 0},
+    {"wal-size", OPT_WAL, "SIZE", 0,
+     "Set the size of each write-ahead log (default: 1G, or 256M for witnesses)", 0},
     {"extent-size", OPT_EXTENT, "SIZE", 0,
      "Set the size of each extent file (default: 64M to 64G, by the capacity)", 0},
     {"shards", OPT_SHARDS, "N", 0,
@@ -167,6 +169,9 @@ static error_t parse_option(int key, char *arg, struct argp_state *state)
     case 'y':
         a->yes = true;
         return 0;
+    case OPT_WITNESS:
+        a->host.witness = true;
+        return 0;
     case OPT_WATCH:
         a->watch = true;
         return 0;
@@ -216,7 +221,7 @@ static error_t parse_command(int key, char *arg, struct argp_state *state)
                                "extend it, or unset QBD_DIR to change this host");
         if (a->needs && !a->first)
             usage_error(state, "specify %s", a->needs);
-        if (a->dirs == DIRS_REQUIRED && !a->disks.n)
+        if ((a->dirs == DIRS_REQUIRED || a->host.witness) && !a->disks.n)
             usage_error(state, "specify the directory of at least one disk");
         if (a->host.user[0] && a->host.systemd)
             usage_error(state,
@@ -258,7 +263,15 @@ int command_cluster_init(int argc, char **argv)
 
 int command_cluster_join(int argc, char **argv)
 {
-    struct argp argp = {.args_doc = "TOKEN [DIR...]",
+    static const struct argp_option options[] = {
+        {"witness", OPT_WITNESS, NULL, 0,
+         "Use the disks of this host only for the catalog, and for the witnesses of volumes with "
+         "two replicas",
+         0},
+        {0},
+    };
+    struct argp argp = {.options = options,
+                        .args_doc = "TOKEN [DIR...]",
                         .doc =
                             "Add this host to a cluster, with a disk in each DIR. A DIR that holds "
                             "a disk of the cluster is adopted. Without a DIR, a new host becomes "

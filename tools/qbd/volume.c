@@ -104,7 +104,6 @@ static int create_volume(struct invocation *in)
 {
     const char *name = in->argument[0];
     uint64_t bytes = size_argument(in, in->argument[1]);
-    int n = verb_replicas(in, in->option[VERB_REPLICAS]);
     json_t *properties = properties_of(in);
     json_t *volume = post_volume(
         in, properties, json_pack("{ss sI}", "name", name, "size_bytes", (json_int_t)bytes));
@@ -117,8 +116,9 @@ static int create_volume(struct invocation *in)
                        "or use that volume; nothing was changed",
                        name);
     output_warnings(in, volume);
-    return output_result(in, volume, "created the volume %s: %s, %d replica%s", name,
-                         size_text(bytes).s, n, n == 1 ? "" : "s");
+    int n = (int)json_number_or(volume, "replicas", 0);
+    return output_result(in, volume, "created the volume %s: %s, %d replica%s%s", name,
+                         size_text(bytes).s, n, n == 1 ? "" : "s", n == 2 ? " and a witness" : "");
 }
 
 /* Adds the texts that the table and the fields show for a volume's base and job. */
@@ -541,7 +541,8 @@ static int roll_back_volume(struct invocation *in)
 static const struct verb volume_verbs[] = {
     {"create", "NAME SIZE", "Create a thin volume", create_volume,
      .options = PROPERTIES | TAKES(SECTOR_SIZE) | TAKES(JSON),
-     .details = "SIZE is a multiple of 4K, such as 500G. Each replica needs its own host. The "
+     .details = "SIZE is a multiple of 4K, such as 500G. Each replica and each witness needs its "
+                "own host. The "
                 "default sector size is 4096."},
     {"list", "", "List the volumes", list_volumes,
      .options = TAKES(ALL) | TAKES(TRASH) | TAKES(JSON),
@@ -557,7 +558,7 @@ static const struct verb volume_verbs[] = {
      .options = TAKES(FROM) | TAKES(TO) | TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET)},
     {"set", "NAME KEY VALUE", "Change a property of a volume", set_property, .options = TAKES(JSON),
      .details = "Keys:\n"
-                "  replicas         1, 3 or 5\n"
+                "  replicas         1, 2 (with a witness), 3 or 5\n"
                 "  clients          The whole list (see qbd volume allow --help)\n"
                 "  read-only        on or off\n"
                 "  class            The class of its disks, such as ssd, or any\n"

@@ -51,7 +51,10 @@ static json_t *member_json(const struct disk_share *s)
     json_t *o =
         json_pack("{s:s, s:s?, s:s, s:s, s:s}", "disk", c->name, "host",
                   c->disk ? c->disk->node.host : NULL, "id", uuid_format(c->identity, id), "role",
-                  s->votes ? "voter" : "learner", "state", copy_state_name(c->state));
+                  !s->votes       ? "learner"
+                  : c->is_witness ? "witness"
+                                  : "voter",
+                  "state", copy_state_name(c->state));
     health_count(o, "n_parts", s->n_parts);
     if (!c->member) {
         if (c->disk && !c->disk->up)
@@ -101,16 +104,23 @@ static void add_details(json_t *o, const struct verdict *v)
     json_object_set_new(o, "redundancy", redundancy_json(v));
 }
 
+static void list_voter(json_t *o, const struct copy *c)
+{
+    json_array_append_new(json_object_get(o, c->is_witness ? "witnesses" : "disks"),
+                          json_string(c->name));
+}
+
 static void add_disks(json_t *o, const struct health_input *in, const struct verdict *v,
                       bool detailed)
 {
     uint32_t n;
     struct disk_share *shares = verdict_shares(in, v, &n);
+    json_object_set_new(o, "witnesses", json_array());
     if (detailed)
         json_object_set_new(o, "members", json_array());
     for (const struct disk_share *s = shares; s < shares + n; s++) {
         if (s->votes)
-            json_array_append_new(json_object_get(o, "disks"), json_string(s->copy.name));
+            list_voter(o, &s->copy);
         if (detailed)
             json_array_append_new(json_object_get(o, "members"), member_json(s));
     }
@@ -220,12 +230,13 @@ json_t *health_parts(const struct health_input *in, const struct inventory_group
     for (uint32_t i = 0; i < layout.n_groups; i++) {
         struct layout_row row = layout_row_of(&layout, i);
         uint64_t n_blocks = row_end(&row) - row.block;
-        json_array_append_new(parts, json_pack("{si so sI sI si si ss s[]}", "index", (int)i, "id",
-                                               json_sprintf("%" PRIu64, layout_group(&layout, i)),
-                                               "offset_bytes", (json_int_t)row.block * BLOCK_SIZE,
-                                               "length_bytes", (json_int_t)n_blocks * BLOCK_SIZE,
-                                               "width", (int)row.width, "used_bytes", 0, "health",
-                                               volume_health_name(HEALTH_ERROR), "disks"));
+        json_array_append_new(parts,
+                              json_pack("{si so sI sI si si ss s[] s[]}", "index", (int)i, "id",
+                                        json_sprintf("%" PRIu64, layout_group(&layout, i)),
+                                        "offset_bytes", (json_int_t)row.block * BLOCK_SIZE,
+                                        "length_bytes", (json_int_t)n_blocks * BLOCK_SIZE, "width",
+                                        (int)row.width, "used_bytes", 0, "health",
+                                        volume_health_name(HEALTH_ERROR), "disks", "witnesses"));
     }
     struct problems scratch = {0};
     struct verdict v;
@@ -237,7 +248,7 @@ json_t *health_parts(const struct health_input *in, const struct inventory_group
         json_put_text(part, "health", volume_health_name(scratch.volume_level));
         health_count(part, "used_bytes", inventory_space(v.group).used_bytes);
         for (unsigned i = 0; i < v.n_voters; i++)
-            json_array_append_new(json_object_get(part, "disks"), json_string(v.copy[i].name));
+            list_voter(part, &v.copy[i]);
     } while (verdict_next_part(in, &v));
     json_decref(problems_finish(&scratch));
     return parts;
@@ -245,11 +256,11 @@ json_t *health_parts(const struct health_input *in, const struct inventory_group
 
 json_t *health_missing_volume(const struct health_missing *volume)
 {
-    return json_pack("{s:o, s:o, s:i, s:i, s:i, s:s, s:n, s:[], s:n, s:i, s:n, s:n, s:b}", "name",
-                     json_lossy_string(volume->name), "id", json_sprintf("%" PRIu64, volume->id),
-                     "size_bytes", 0, "used_bytes", 0, "snapshot_bytes", 0, "health", "unavailable",
-                     "attached_to", "disks", "holder", "snapshots", 0, "base", "job", "hidden",
-                     false);
+    return json_pack("{s:o, s:o, s:i, s:i, s:i, s:s, s:n, s:[], s:[], s:n, s:i, s:n, s:n, s:b}",
+                     "name", json_lossy_string(volume->name), "id",
+                     json_sprintf("%" PRIu64, volume->id), "size_bytes", 0, "used_bytes", 0,
+                     "snapshot_bytes", 0, "health", "unavailable", "attached_to", "disks",
+                     "witnesses", "holder", "snapshots", 0, "base", "job", "hidden", false);
 }
 
 /* ---- disks ---- */

@@ -138,6 +138,7 @@ static void add_copy(const struct health_input *in, struct verdict *v, const str
     struct copy *c = &v->copy[v->n_copies++];
     c->identity = identity;
     c->stores_data = membership_stores_data(&v->group->membership, identity);
+    c->is_witness = member_is_witness(identity);
     c->member = m && m->shard->up ? m : NULL;
     c->detail =
         c->member && (m->row.flags & INVENTORY_DETAIL_FLAGS) && m->detail ? m->detail : &none;
@@ -218,10 +219,11 @@ struct disk_share *verdict_shares(const struct health_input *in, const struct ve
     struct verdict v = *root;
     do {
         for (const struct copy *c = v.copy; c < v.copy + v.n_copies; c++) {
+            uint64_t key = (uintptr_t)c->disk + c->is_witness;
             /* The root's members stay apart, even a lost voter and its successor on one disk. */
-            struct disk_share *s = v.index > 0 ? hash_get(&by_disk, (uintptr_t)c->disk) : NULL;
+            struct disk_share *s = v.index > 0 ? hash_get(&by_disk, key) : NULL;
             s = s ? s : &all[n++];
-            hash_put(&by_disk, (uintptr_t)c->disk, s);
+            hash_put(&by_disk, key, s);
             add_to_share(s, &v, c);
         }
     } while (verdict_next_part(in, &v));

@@ -35,7 +35,8 @@ struct copy {
     const char *name;                      /* That of the disk. */
     struct judgment judgment;              /* Of the disk, if there is one. */
     enum copy_state state;
-    bool stores_data;
+    bool stores_data; /* It is a voter with a full copy. */
+    bool is_witness;
 };
 
 /* The voters of a volume's weakest part. */
@@ -68,7 +69,7 @@ struct verdict {
         *serving; /* The report of the live front end that serves, or NULL. */
 };
 
-/* The members that a volume has on one disk. */
+/* The copies, or the witnesses, that a volume has on one disk. */
 struct disk_share {
     struct copy copy; /* The one in the worst state. */
     bool votes, in_stream;

@@ -20,7 +20,8 @@ static const struct argp_option all_options[VERB_OPTIONS] = {
     [VERB_FORCE] = {.name = "force", .doc = "Skip this command's safety check"},
     [VERB_REPLICAS] = {.name = "replicas",
                        .arg = "N",
-                       .doc = "Keep 1, 3 or 5 replicas (default: 3)"},
+                       .doc = "Keep 1, 2, 3 or 5 copies. Two come with a witness (default: 3, or 2 "
+                              "with two data hosts and a witness host)"},
     [VERB_CLIENTS] = {.name = "clients",
                       .arg = "LIST",
                       .doc = "Admit these clients (see qbd volume allow --help)"},
@@ -138,8 +139,8 @@ bool verb_switch(struct invocation *in, const char *text)
 
 int verb_replicas(struct invocation *in, const char *text)
 {
-    if (text && (strlen(text) != 1 || !strchr("135", text[0])))
-        verb_misused(in, "the number of replicas must be 1, 3 or 5, not \"%s\"", text);
+    if (text && (strlen(text) != 1 || !strchr("1235", text[0])))
+        verb_misused(in, "the number of replicas must be 1, 2, 3 or 5, not \"%s\"", text);
     return text ? text[0] - '0' : 3;
 }
 

@@ -163,6 +163,7 @@ static bool host_from_json(struct host *h, json_t *json)
     h->fixed_address = fixed;
     h->systemd = systemd;
     h->founding = founding;
+    h->witness = json_is_true(json_object_get(json, "witness"));
     return name_is_valid(name) && uuid_parse(cluster, &h->cluster) == 0;
 }
 
@@ -187,11 +188,11 @@ int host_load(struct host *h, struct why *why)
 int host_save(const struct host *h, struct why *why)
 {
     char id[37];
-    json_t *json = json_pack("{s:s, s:s, s:s, s:s, s:s, s:s, s:s, s:b, s:b, s:b}", "cluster",
+    json_t *json = json_pack("{s:s, s:s, s:s, s:s, s:s, s:s, s:s, s:b, s:b, s:b, s:b}", "cluster",
                              uuid_format(&h->cluster, id), "host", h->name, "role", h->role, "rack",
                              h->rack, "user", h->user, "manager_user", h->manager_user, "address",
                              h->ip, "fixed_address", h->fixed_address, "systemd", h->systemd,
-                             "founding", h->founding);
+                             "witness", h->witness, "founding", h->founding);
     if (h->local && json_object_set_new(json, "directory", json_string(h->root)) < 0) {
         json_decref(json);
         return because(why, "the path %s is not valid UTF-8; use another --dir", h->root);

@@ -39,6 +39,7 @@ struct host {
     char manager_user[NAME_MAX_BYTES]; /* It is the same if the manager has no user of its own. */
     char ip[HOST_IP_MAX];              /* An IP address or a DNS name, at the time of joining. */
     bool fixed_address, systemd;
+    bool witness;  /* Its disks take only witnesses and the catalog. */
     bool founding; /* qbd cluster init has not finished. */
 };
 

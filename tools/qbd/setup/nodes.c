@@ -26,6 +26,7 @@
 #include "tools/qbd/setup/service.h"
 
 #define ANSWER_MS 3000u
+#define WITNESS_WAL_BYTES (UINT64_C(256) << 20) /* For each shard. */
 /* This version in node.json marks an adopted disk, whose identity no format may take over. */
 #define VERSION_ADOPTED 1u
 
@@ -47,6 +48,8 @@ struct node_config nodes_new_config(const struct host *h, enum node_role role)
         .tls = "../../tls"};
     random_uuid(&c.node.identity);
     TEXT_SET(c.node.host, h->name);
+    if (h->witness && role == ROLE_REPLICA)
+        TEXT_SET(c.disk_class, "witness");
     return c;
 }
 
@@ -269,7 +272,7 @@ static unsigned default_shards(const struct host *h, const char *dir, const stru
 {
     struct stat st;
     struct statvfs fs;
-    if (d->capacity_bytes || stat(dir, &st) < 0 || !is_solid_state(st.st_dev) ||
+    if (h->witness || d->capacity_bytes || stat(dir, &st) < 0 || !is_solid_state(st.st_dev) ||
         statvfs(dir, &fs) < 0)
         return 1;
     struct sizing_host host = sizing_examine(host_path(h, "nodes/" HOST_RENEWER).s);
@@ -284,11 +287,12 @@ static int format(const struct host *h, const struct node_config *c, const struc
     if (find_program(h->launch.bin_dir, "qbd-replica", program, why) < 0 ||
         host_make_daemon_dir(h, c->data, 0700, why) < 0)
         return -1;
+    uint64_t default_wal_bytes = h->witness ? WITNESS_WAL_BYTES * max_u64(d->shards, 1) : 0;
     struct {
         const char *option;
         uint64_t value;
         char text[48];
-    } sizes[] = {{"wal-size", d->wal_bytes, ""},
+    } sizes[] = {{"wal-size", d->wal_bytes ? d->wal_bytes : default_wal_bytes, ""},
                  {"extent-size", d->extent_bytes, ""},
                  {"capacity", d->capacity_bytes, ""},
                  {"shards", d->shards ? d->shards : default_shards(h, c->data, d), ""}};
@@ -346,7 +350,8 @@ int nodes_create_disk(const struct host *h, struct book *book, struct node_confi
         return -1;
     TEXT_SET(c->data, disk.path.s);
     c->threads = (uint32_t)f->shards;
-    TEXT_SET(c->disk_class, f->disk_class);
+    if (f->disk_class[0])
+        TEXT_SET(c->disk_class, f->disk_class);
     if (disk.interrupted.name[0]) {
         c->node.identity = disk.interrupted.identity;
         TEXT_SET(c->node.name, disk.interrupted.name);

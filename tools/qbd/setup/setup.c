@@ -56,6 +56,11 @@ static int load_earlier_host(struct host *h, struct why *why)
     struct host wanted = *h;
     if (host_load(h, why) < 0)
         return -1;
+    if (wanted.witness && !h->witness)
+        return because(why,
+                       "%s has joined without --witness; leave that option out, or remove the host "
+                       "with qbd host remove and join again",
+                       h->name);
     if (!wanted.name[0] || strcmp(wanted.name, h->name) == 0)
         return 0;
     if (host_check_membership(h, why) < 0)
@@ -72,6 +77,10 @@ int setup_begin(const struct host *h, bool joined, const struct new_disks *disks
                        "%s is a client host, so it cannot have disks; remove it with qbd host "
                        "remove, and join again as a storage host",
                        h->name);
+    if (h->witness && disks->format.disk_class[0])
+        return because(
+            why, "%s is a witness host, whose disks have the class witness; leave out --class",
+            h->name);
     if (nodes_check_disks(h, disks, why) < 0 || service_prepare(h, why) < 0 ||
         host_lock(h, why) < 0)
         return -1;
@@ -219,7 +228,9 @@ int setup_join(struct host *h, const char *token, struct new_disks *disks, struc
     if (setup_bring_up(h, disks, why) < 0 || wait_for_disks(h, disks, why) < 0)
         return why_append(why, SETUP_REPEAT);
     printf("%s has joined the cluster as a %s host%s.\n", h->name,
-           host_is(h, "client") ? "client" : "storage",
+           host_is(h, "client") ? "client"
+           : h->witness         ? "witness"
+                                : "storage",
            host_is(h, "manager") ? ", and runs a manager" : "");
     if (t.reinstalls && !disks->n)
         printf("To use its disks again, run qbd disk adopt DIR for each.\n");
