@@ -7,7 +7,7 @@ from lab import note
 from watcher import text_of
 
 # These commands give up data, which the faults of this test never make necessary.
-FORBIDDEN = re.compile(r"qbd (recover|volume delete|host remove|cluster (rebuild-|recover-))")
+FORBIDDEN = re.compile(r"qbd (recover|volume (delete|set)|host remove|cluster (rebuild-|recover-))")
 PLACEHOLDER = re.compile(r"\b[A-Z]{3,}\b")
 REPEAT_S = 5
 PATIENCE_S = 120

@@ -110,9 +110,9 @@ def kinds_of_clients():
 def add_volume(lab, volume, kind):
     # Only a volume above 1 GiB has several parts. Its first MiBs are striped over a row of them.
     is_wide = kind is Client and len(lab.clients) % 2 == 0
-    lab.desk.insist(
-        "volume", "create", volume, "1025M" if is_wide else kind.size_bytes, unless="already"
-    )
+    size = "1025M" if is_wide else kind.size_bytes
+    copies = 2 if len(lab.clients) % 4 >= 2 else 3
+    lab.desk.insist("volume", "create", volume, size, "--replicas", copies, unless="already")
     lab.clients.append(kind(lab, volume, options.seed))
 
 

@@ -74,6 +74,8 @@ set(rows
   "cluster/snapshot_space       nightly  -        -     60"
   "cluster/wide                 nightly  -        -     90"
   "cluster/wide_commands        nightly  -        -     60"
+  "cluster/witness              full     nightly  -     70"
+  "cluster/witness_*            nightly  -        -     90"
   "cluster/thin                 nightly  -        -     60"
   "cluster/clients              full     -        -     70"
   "cluster/needs_resync_thin    full     -        -     45"

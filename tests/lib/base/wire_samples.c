@@ -225,11 +225,13 @@ static void make_consensus_samples(void)
     m->u.accepted.through = next_random();
     m->u.accepted.credits = some_credits();
     m->u.accepted.needs_resync = 1;
+    m->u.accepted.recorded = 4;
     m->u.accepted.stamp = (struct stamp){1, 2, 3};
     m = sample(MSG_BEAT);
     m->u.beat.t_ns = next_random();
     m->u.beat.lease_ns = next_random();
     m->u.beat.commit = some_pos();
+    m->u.beat.stable = 5;
     m = sample(MSG_BEAT_ACK);
     m->u.beat_ack.t_ns = next_random();
     m->u.beat_ack.lease_ns = next_random();
@@ -262,6 +264,7 @@ static void make_consensus_samples(void)
     m->u.catchup_end.status = CATCHUP_UNMATCHED;
     m->u.catchup_end.through = some_pos();
     m->u.catchup_end.commit = some_pos();
+    m->u.catchup_end.stable = 6;
 }
 
 static void make_entry_samples(void)
