@@ -40,10 +40,10 @@ static int setup_with_witness(void **state)
     promise(r, A, &log);
     promise(r, B, &log);
     session_entry(r);
-    for (unsigned i = 0; i < N; i++) {
+    for (unsigned i = 0; i < N; i++)
         opened(r, i, 0);
+    for (unsigned i = 0; i < N; i++)
         accepted(r, i, 1);
-    }
     recorded(r, A, 1, 1);
     recorded(r, B, 1, 1);
     return 0;
