@@ -82,7 +82,7 @@ export function restore(backup) {
                 "name when it has all data."),
             field("Name of the new volume", { name: "name", value: `${backup.volume}-restored` },
                 NAME_HINT),
-            replicasField(3),
+            replicasField(),
             clientsField({ placeholder: "The setting default-clients" }),
         ],
         async submit({ name, replicas, clients }) {

@@ -27,6 +27,9 @@ function usage({ capacity, disks }) {
             entry("write", "Volumes", data),
             entry("read", "Snapshots", snapshots),
             entry("stage-1", "Trash", trash),
+            capacity.witness_capacity_bytes > 0 && h("li", muted("Witnesses"),
+                `${format.size(capacity.witness_used_bytes)} of ` +
+                    format.size(capacity.witness_capacity_bytes)),
             h("li", muted(`${format.percent(used, total)} of ${format.size(total)} raw`,
                 disks.up < disks.total && ", on the disks that answer"))));
 }

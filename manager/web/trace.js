@@ -72,12 +72,16 @@ function stagesText(replica) {
     return `${replica.name}: ${stages.join(", ")}.`;
 }
 
+/* A witness gets its entries late on purpose, so it is shown only while writes wait for it. */
 function picture(trace) {
-    const replicas = trace.replicas.filter((replica) => replica.ack_us > 0);
-    const silent = trace.replicas.filter((replica) => !replicas.includes(replica));
+    const shown = trace.replicas.filter(
+        (replica) => !replica.witness || replica.decided >= DECIDING_SHARE * trace.writes);
+    const replicas = shown.filter((replica) => replica.ack_us > 0);
+    const silent = shown.filter((replica) => !replicas.includes(replica));
     const label = (r) => h("li", { key: r.name },
         h("p", h("strong", r.name), " ", format.latency(r.ack_us)),
-        h("p.muted", `decides ${format.percent(r.decided, trace.writes)} of writes`));
+        h("p.muted", r.witness && "witness, ",
+            `decides ${format.percent(r.decided, trace.writes)} of writes`));
     return [
         h("p.lead", silent.length > 0 &&
             h("strong", `No acknowledgement came from ${silent.map((r) => r.name).join(", ")}. `),
@@ -91,12 +95,13 @@ function picture(trace) {
 
 function combine(traces) {
     const sum = (items, valueOf) => items.reduce((total, item) => total + (valueOf(item) || 0), 0);
-    const replicas = traces[0].replicas.map(({ name, ack_us: newest }) => {
+    const replicas = traces[0].replicas.map(({ name, witness, ack_us: newest }) => {
         const own = traces.flatMap(({ writes, replicas: all }) =>
             all.filter((r) => r.name === name && r.ack_us > 0).map((r) => ({ ...r, writes })));
         const mean = (key) => [key, sum(own, (r) => r[key] * r.writes) / sum(own, (r) => r.writes)];
         const keys = newest > 0 ? ["ack_us", ...STAGES.map(({ key }) => key)] : [];
-        return { name, decided: sum(own, (r) => r.decided), ...Object.fromEntries(keys.map(mean)) };
+        return { name, witness, decided: sum(own, (r) => r.decided),
+            ...Object.fromEntries(keys.map(mean)) };
     });
     return { at: traces[0].at, writes: sum(traces, (trace) => trace.writes), replicas };
 }
@@ -106,7 +111,7 @@ export function watchTrace(id) {
     let traces = [];
     return new Source(async (signal) => {
         const [latest] = (await get(path`/v1/volumes/${id}/trace`, signal)).volumes;
-        if (latest?.writes > 0 && latest.replicas.some((replica) => replica.ack_us > 0))
+        if (latest?.writes > 0 && latest.replicas.some((r) => !r.witness && r.ack_us > 0))
             traces.unshift({ ...latest, at: Date.now() });
         let n = 0;
         traces = traces.filter(({ at, writes }) =>

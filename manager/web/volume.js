@@ -47,7 +47,8 @@ function limits({ iops_limit: iops, bandwidth_limit_bytes: bandwidth }) {
 function figures(volume) {
     const { size_bytes: size, used_bytes: used, load } = volume;
     return facts(
-        ["Size", format.size(size), volume.replicas && format.plural(volume.replicas, "replica")],
+        ["Size", format.size(size), volume.replicas && format.plural(volume.replicas, "replica") +
+            (volume.witnesses.length > 0 ? " and a witness" : "")],
         ["Data", format.size(used), `${format.percent(used, size)} of the size`],
         ["Held by snapshots", format.size(volume.snapshot_bytes),
             format.plural(volume.snapshots, "snapshot")],
@@ -71,6 +72,9 @@ function memberRemark(member) {
         return `${format.percent(done, done + left)}, at most ${format.size(left)} to go`;
     if (name === "behind" && member.behind > 0)
         return `By ${format.plural(member.behind, "write")}`;
+    const held = member.used_bytes + member.snapshot_bytes;
+    if (member.role === "witness" && held > 0)
+        return `Holds ${format.size(held)} of recent writes`;
     return member.error;
 }
 
@@ -78,7 +82,8 @@ function replica(member) {
     const remark = memberRemark(member);
     return h("li", { key: member.id, class: toneOf(member.state) }, h("div.replica",
         h("div", h("a", { href: `#/volumes${query({ disk: member.disk })}` }, member.disk),
-            h("p.muted", member.host ?? "unknown host", member.role === "learner" && ", learner")),
+            h("p.muted", member.host ?? "unknown host",
+                member.role !== "voter" && `, ${member.role}`)),
         badge(member.state),
         remark && h("p.remark", remark)));
 }

@@ -21,8 +21,9 @@ async function createAndOpen(body) {
     return `The volume ${body.name} was created.`;
 }
 
-export function replicasField(chosen) {
+export function replicasField(chosen = state.status.value?.capacity.replicas === 2 ? 2 : 3) {
     return choice("Replicas", "replicas", chosen, [[1, "1 (lost if its disk fails)"],
+        [2, "2 and a witness (any 1 may fail)"],
         [3, "3 (any 1 disk may fail)"], [5, "5 (any 2 disks may fail)"]]);
 }
 
@@ -51,7 +52,7 @@ export function createVolume() {
         body: () => [
             field("Name", { name: "name" }, NAME_HINT),
             field("Size", { name: "size", placeholder: "100G" }, SIZE_HINT),
-            h("div.pair", replicasField(3), classField("")),
+            h("div.pair", replicasField(), classField("")),
             sectorField(),
             clientsField({ placeholder: "The setting default-clients" }),
         ],

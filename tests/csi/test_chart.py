@@ -66,7 +66,7 @@ MISTAKES = [
     ({"image": "a"}, "Set managers"),
     (REQUIRED | {"managers": ["192.0.2.11"]}, "managers"),
     (REQUIRED | {"storageclass": {}}, "storageclass"),
-    (REQUIRED | {"storageClass": {"parameters": {"replicas": 2}}}, "replicas"),
+    (REQUIRED | {"storageClass": {"parameters": {"replicas": 4}}}, "replicas"),
     (REQUIRED | {"node": {"kubeletDir": "/var/lib/kubelet/"}}, "kubeletDir"),
 ]
 
@@ -221,7 +221,7 @@ def check_classes(driver, objects):
             volume_capabilities=[mount(values.pop("csi.storage.k8s.io/fstype"))],
             parameters=values | {"replicas": "1"},  # The cluster has only one host.
         ).volume
-    driver.refuses("INVALID_ARGUMENT", "GetCapacity", parameters={"replicas": "2"})
+    driver.refuses("INVALID_ARGUMENT", "GetCapacity", parameters={"replicas": "4"})
     for text in parameters["VolumeAttributesClass"]:
         driver.ControllerModifyVolume(
             volume_id=volume.volume_id, mutable_parameters=json.loads(text)

@@ -87,7 +87,7 @@ def bad_arguments(lab):
             ("CreateSnapshot", take | {"name": ""}),
             ("CreateSnapshot", take | {"source_volume_id": ""}),
             ("CreateSnapshot", take | {"parameters": {"replicas": "3"}}),
-            ("GetCapacity", {"parameters": {"replicas": "2"}}),
+            ("GetCapacity", {"parameters": {"replicas": "4"}}),
             *((method, {"max_entries": -1}) for method in ("ListVolumes", "ListSnapshots")),
             *((method, {}) for method in ("DeleteVolume", "DeleteSnapshot", "ControllerGetVolume")),
             ("ControllerUnpublishVolume", {"node_id": "n1"}),
@@ -235,6 +235,18 @@ def classes(lab):
     csi.ControllerModifyVolume(volume_id=v, mutable_parameters={"class": "any"})
     require(not lab.volume(v)["class"], "the volume has kept its class")
     csi.delete(clone, v)
+
+
+def witnesses(lab):
+    csi, two = lab.csi, {"replicas": "2"}
+    small = lab.get("disks")[-1]
+    lab.api("PATCH", f"disks/{small['name']}", {"class": "witness"})
+    room = [csi.GetCapacity(parameters=p).available_capacity for p in (two, {"replicas": "3"})]
+    require(small["capacity_bytes"] > room[0] > 0 == room[1], room)
+    v = csi.create("v", parameters=two)
+    require(lab.volume(v)["witnesses"] == [small["name"]], lab.volume(v))
+    csi.delete(v)
+    lab.api("PATCH", f"disks/{small['name']}", {"class": small["class"]})
 
 
 def fencing(lab):

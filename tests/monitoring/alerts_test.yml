@@ -259,3 +259,18 @@ tests:
             exp_annotations:
               summary: Host h1 does not renew its certificate.
               description: Run qbd cluster renew on that host, which shows the cause.
+
+  - name: a witness has less than a day left
+    interval: 1m
+    input_series:
+      - {series: 'qbd_replica_witness_left_seconds{cluster="c",replica="d1"}', values: 80000x9}
+      - {series: 'qbd_replica_witness_left_seconds{cluster="c",replica="d2"}', values: 90000x9}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: QbdWitnessFillsUp, exp_alerts: []}
+      - eval_time: 5m
+        alertname: QbdWitnessFillsUp
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster: c, replica: d1}
+            exp_annotations:
+              summary: The witness on d1 will be full within a day.
+              description: Writes fail then. Bring back or replace the disk that qbd status names.

@@ -78,7 +78,7 @@ static const struct argp_option format_options[] = {
     {"class", OPT_CLASS, "CLASS", 0, "Set the class of each new disk (default: detect ssd or hdd)",
      0},
     {"wal-size", OPT_WAL, "SIZE", 0,
-     "Set the size of each write-ahead log (default: 1G, or 256M for witnesses)", 0},
+     "Set the size of each write-ahead log (default: 1G, or less on a small witness disk)", 0},
     {"extent-size", OPT_EXTENT, "SIZE", 0,
      "Set the size of each extent file (default: 64M to 64G, by the capacity)", 0},
     {"shards", OPT_SHARDS, "N", 0,

@@ -88,6 +88,9 @@ static void print_space(FILE *f, json_t *o)
     fprintf(f, "raw space: %s of %s used (%u %%); full volumes would use %s\n", size_text(used).s,
             size_text(capacity).s, (unsigned)(100.0 * (double)used / (double)capacity),
             size_text(number(o, "provisioned_bytes")).s);
+    if (number(o, "witness_capacity_bytes") > 0)
+        fprintf(f, "witnesses: %s of %s used\n", size_text(number(o, "witness_used_bytes")).s,
+                size_text(number(o, "witness_capacity_bytes")).s);
 }
 
 static void print_snapshots(FILE *f, json_t *status)

@@ -111,7 +111,8 @@ static void print_replicas(const struct trace_report *v)
     char *cells[ARRAY_LEN(v->replica) * COLUMNS];
     double slowest = 0;
     for (uint32_t i = 0; i < v->n_replicas; i++)
-        slowest = v->replica[i].ack_us > slowest ? v->replica[i].ack_us : slowest;
+        if (!v->replica[i].is_witness && v->replica[i].ack_us > slowest)
+            slowest = v->replica[i].ack_us;
     for (uint32_t i = 0; i < v->n_replicas; i++) {
         const struct trace_replica *p = &v->replica[i];
         char **c = &cells[i * COLUMNS];
@@ -124,7 +125,9 @@ static void print_replicas(const struct trace_report *v)
         for (unsigned k = 0; k < TRACE_STAGES; k++)
             c[4 + k] = cell(p->stage_us[k]);
         c[8] = cell(p->transit_us);
-        if (p->acks == 0)
+        if (p->is_witness)
+            bad |= asprintf(&c[9], "witness") < 0;
+        else if (p->acks == 0)
             bad |= asprintf(&c[9], "no acknowledgements") < 0;
         else
             bad |= asprintf(&c[9], "%.*s",

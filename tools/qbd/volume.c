@@ -193,6 +193,7 @@ static int show_volume(struct invocation *in)
                                            {"used:", "used_bytes"},
                                            {"snapshots:", "snapshots"},
                                            {"in snapshots:", "snapshot_bytes"},
+                                           {"in witnesses:", "witness_bytes"},
                                            {"base:", "base_text"},
                                            {"job:", "job"},
                                            {"rollback:", "rollback_text"},

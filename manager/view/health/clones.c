@@ -30,14 +30,14 @@ json_t *describe_base(const struct health_input *in, const struct clone_base *ba
                      snapshot_id_text(&base->snapshot.id).s);
 }
 
-/* Any complete member serves a snapshot, even without a majority. */
+/* Any complete copy serves a snapshot, even without a majority. */
 static int count_sources(const struct health_input *in, const struct inventory_group *g)
 {
     int n = 0;
     bool is_cut_off = false;
     for (const struct inventory_member *m = g ? g->members : NULL; m; m = m->next) {
         if (!(m->row.flags & MEMBER_COMPLETE) ||
-            !membership_has_voter(&g->membership, &m->row.identity))
+            !membership_stores_data(&g->membership, &m->row.identity))
             continue;
         n += inventory_member_works(m);
         is_cut_off |= reach_is_cut_off(in->inventory, m->disk, in->now_ns);

@@ -84,7 +84,11 @@ static json_t *redundancy_json(const struct verdict *v)
         snprintf(parts, sizeof parts, "%u of %u parts %s ", w->n_alike, n_parts,
                  w->n_alike == 1 ? "has" : "have");
     snprintf(margin, sizeof margin, "any %d may fail", v->may_fail);
-    return json_sprintf("%s%u of %u replicas up to date; %s", parts, w->n_up_to_date, w->n_voters,
+    const char *witness = w->n_witnesses == 0                     ? ""
+                          : w->n_up_to_date > w->n_current_copies ? ", and a witness"
+                                                                  : ", and no working witness";
+    return json_sprintf("%s%u of %u replicas up to date%s; %s", parts, w->n_current_copies,
+                        w->n_voters - w->n_witnesses, witness,
                         v->level == HEALTH_ERROR ? "requests wait or fail"
                         : v->may_fail > 0        ? margin
                                                  : "none of them may fail");
@@ -98,6 +102,8 @@ static void add_details(json_t *o, const struct verdict *v)
     json_object_set_new(o, "clients", json_string(label->clients));
     health_count(o, "voters", v->weakest.n_voters);
     health_count(o, "up_to_date", v->weakest.n_up_to_date);
+    health_count(o, "copies", v->weakest.n_voters - v->weakest.n_witnesses);
+    health_count(o, "copies_up_to_date", v->weakest.n_current_copies);
     health_count(o, "answering", v->weakest.n_answering);
     health_count(o, "lost", v->weakest.n_lost);
     health_count(o, "commit", v->commit);
@@ -119,6 +125,8 @@ static void add_disks(json_t *o, const struct health_input *in, const struct ver
     if (detailed)
         json_object_set_new(o, "members", json_array());
     for (const struct disk_share *s = shares; s < shares + n; s++) {
+        if (s->copy.is_witness && s->copy.member)
+            health_count(o, "witness_bytes", s->used_bytes + s->snapshot_bytes);
         if (s->votes)
             list_voter(o, &s->copy);
         if (detailed)

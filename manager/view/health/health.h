@@ -127,6 +127,11 @@ double health_shard_fill_percent(const struct inventory_node *disk,
                                  const struct inventory_shard *shard);
 /* Returns the fill of the disk's fullest shard. */
 double disk_fill_percent(const struct inventory_node *disk);
+/* Returns true if the disk takes only witnesses and the catalog, so it has no room for data. */
+bool health_is_witness_disk(const struct health_input *in, const struct inventory_node *disk);
+/* Returns the time until a disk is full on which witnesses stand in for copies, but at most a year.
+ * Returns -1 if none does, or if the growth is not measured yet. */
+double health_witness_full_in_s(const struct inventory_node *disk);
 /* Sorts an array of objects by their names, and returns it. */
 json_t *health_sort(json_t *array);
 

@@ -16,6 +16,15 @@
 /* Adds the problem that no disk reports the selected volume or part. */
 void health_add_missing(struct problems *p);
 
+/* ---- witness.c ---- */
+
+/* Adds the warnings of a part whose witness is missing, or stands in for a copy. */
+void health_check_witness(const struct health_input *in, const struct verdict *v,
+                          struct problems *p);
+/* These return true if they have added the error of a part without space, or without a majority. */
+bool health_check_witness_full(const struct verdict *v, struct problems *p);
+bool health_check_witness_alone(const struct verdict *v, struct problems *p);
+
 /* ---- clones.c ---- */
 
 json_t *describe_base(const struct health_input *in, const struct clone_base *base);

@@ -135,8 +135,28 @@ needs_host(const struct health_input *in, const struct inventory_group *root, co
     return NULL;
 }
 
+/* Returns true if a part would have only one current copy and its witness without the host. */
+static bool leaves_one_copy(const struct health_input *in, const struct inventory_group *root,
+                            const char *host)
+{
+    const struct inventory_group *g;
+    for (uint32_t i = 0; (g = inventory_next_part(in->inventory, root, &i));) {
+        struct verdict v;
+        if (!membership_lists_witness(&g->membership) || !is_on_host(g, host))
+            continue;
+        verdict_take(in, g, &v);
+        unsigned n = 0;
+        for (const struct copy *c = v.copy; c < v.copy + v.n_voters; c++)
+            n += c->stores_data && c->state == COPY_UP_TO_DATE &&
+                 strcmp(c->disk->node.host, host) != 0;
+        if (n == 1)
+            return true;
+    }
+    return false;
+}
+
 static json_t *stop_message(const char *host, json_t *names, uint32_t count, bool has_catalog,
-                            bool has_only_copy)
+                            bool has_only_copy, uint32_t n_one_copy)
 {
     const char *advice = has_only_copy
                              ? "the host has the only replica of a volume, so add replicas, or "
@@ -151,6 +171,11 @@ static json_t *stop_message(const char *host, json_t *names, uint32_t count, boo
     if (count == 1 || has_catalog)
         return json_sprintf("%s must not stop: %s would have no majority; %s", host,
                             first ? first : "the catalog", advice);
+    if (n_one_copy > 0)
+        return json_sprintf(
+            "%s may stop: every volume keeps a majority without it, but %" PRIu32
+            " will have only one copy, and can be written only until the witness is full",
+            host, n_one_copy);
     return json_sprintf("%s may stop: every volume keeps a majority without it", host);
 }
 
@@ -166,11 +191,13 @@ json_t *health_ok_to_stop(const struct health_input *in, const char *host)
     bool has_catalog = catalog && needs_host(in, catalog, host);
     bool has_only_copy = has_catalog && membership_count_copies(&catalog->membership) == 1;
     json_t *names = json_array();
-    uint32_t count = 0;
+    uint32_t count = 0, n_one_copy = 0;
     for (uint32_t i = 0; i < inv->n_groups; i++) {
         const struct inventory_group *g = inv->groups[i];
         const struct inventory_group *part =
             health_is_volume(in, g) ? needs_host(in, g, host) : NULL;
+        n_one_copy += health_is_volume(in, g) && !label_is_in_trash(&g->membership.label) &&
+                      leaves_one_copy(in, g, host);
         if (!part)
             continue;
         has_only_copy |= membership_count_copies(&part->membership) == 1;
@@ -182,7 +209,7 @@ json_t *health_ok_to_stop(const struct health_input *in, const char *host)
         waits ? json_sprintf("%s must not stop while %s is restarting; if that restart has failed, "
                              "repeat it, or run `qbd host maintenance %s off`",
                              host, in->restarting, in->restarting)
-              : stop_message(host, names, count, has_catalog, has_only_copy);
+              : stop_message(host, names, count, has_catalog, has_only_copy, n_one_copy);
     return json_pack("{s:s, s:b, s:o, s:i, s:o}", "host", host, "ok",
                      count == 0 && !has_catalog && !waits, "message", message, "volume_count",
                      (int)count, "volumes", names);
@@ -209,8 +236,7 @@ static bool catches_up(const struct health_input *in, const struct inventory_gro
     do {
         for (const struct copy *c = v.copy; c < v.copy + v.n_voters; c++)
             if (c->disk && strcmp(c->disk->node.host, host) == 0 &&
-                (c->state == COPY_BEHIND || c->state == COPY_NEEDS_RESYNC ||
-                 c->state == COPY_RESYNCING || c->state == COPY_STALLED))
+                (copy_catches_up(c) || c->state == COPY_STALLED))
                 return true;
     } while (verdict_next_part(in, &v));
     return false;

@@ -58,14 +58,24 @@ static void add_part(const struct problems *p, json_t *problem)
                                       (int)p->n_parts, "last", (int)p->part));
 }
 
+static struct advice key_of(const char *code, const char *subject)
+{
+    return advice_format("%.63s %.131s", code, subject);
+}
+
+bool problems_have(const struct problems *p, const char *code, const char *subject)
+{
+    return json_object_get(p->by_key, key_of(code, subject).s) != NULL;
+}
+
 void problems_add(struct problems *p, enum health_level level, const char *code,
                   const char *subject, const char *advice, const char *fmt, ...)
 {
-    char key[4 * NAME_MAX_BYTES], message[MESSAGE_BYTES];
-    snprintf(key, sizeof key, "%.63s %.131s", code, subject);
+    char message[MESSAGE_BYTES];
+    struct advice key = key_of(code, subject);
     if (!p->by_key)
         p->by_key = json_object();
-    json_t *problem = json_object_get(p->by_key, key);
+    json_t *problem = json_object_get(p->by_key, key.s);
     if (!problem) {
         int used = snprintf(message, sizeof message, "%.131s%s", subject, *subject ? ": " : "");
         va_list ap;
@@ -77,7 +87,7 @@ void problems_add(struct problems *p, enum health_level level, const char *code,
                       health_level_name(level), "code", code, "subject", json_lossy_string(subject),
                       "message", json_lossy_string(message), "advice", json_lossy_string(advice),
                       "volume_count", 0, "volumes", "last_id", 0, "parts");
-        json_object_set_new_nocheck(p->by_key, key, problem);
+        json_object_set_new_nocheck(p->by_key, key.s, problem);
     } else if (level == HEALTH_ERROR) {
         json_string_set(json_object_get(problem, "level"), health_level_name(level));
     }

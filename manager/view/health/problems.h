@@ -19,6 +19,7 @@ struct problems {
     json_t *by_key;
     enum health_level level; /* That of the worst problem. */
     uint64_t n_added;        /* Counts the calls of problems_add(). */
+    bool covers_cluster;     /* The figures in a message are sums over all volumes. */
     /* The volume that new problems affect, or NULL. */
     const char *volume;
     uint64_t volume_id;
@@ -34,6 +35,7 @@ void problems_select(struct problems *p, uint64_t id, const char *name);
 /* `subject` is the name of a daemon or a host, or "". */
 void problems_add(struct problems *p, enum health_level level, const char *code,
                   const char *subject, const char *advice, const char *fmt, ...) PRINTF_LIKE(6, 7);
+bool problems_have(const struct problems *p, const char *code, const char *subject);
 /* Adds the problems from a daemon's status as warnings. */
 void problems_add_reported(struct problems *p, const char *subject,
                            const struct reported_problem *reported, size_t n);

@@ -72,6 +72,10 @@ static struct advice largest_users(const struct health_input *in, const struct i
 {
     struct space_user data = {0}, held = {0};
     struct advice snapshots = {""};
+    if (health_is_witness_disk(in, disk))
+        return advice_format(
+            "The witnesses on %s free their space when both copies are up to date. ",
+            disk->node.name);
     for (uint32_t i = 0; i < in->inventory->n_groups; i++) {
         const struct inventory_group *g = in->inventory->groups[i];
         if (label_is_follower(&g->membership.label) || (g->membership.label.flags & LABEL_CATALOG))
@@ -115,11 +119,14 @@ static void check_fill(const struct health_input *in, struct problems *p)
                      disk_fill_percent(worst), FILL_NO_VOLUMES_PERCENT, FILL_NO_HEALING_PERCENT);
 }
 
-static void check_growth(const struct inventory_nodes *disks, struct problems *p)
+static void check_growth(const struct health_input *in, struct problems *p)
 {
+    const struct inventory_nodes *disks = &in->inventory->disks;
     const char *first = NULL;
     double least_s = WEEK_S;
     for (uint32_t i = 0; i < disks->n; i++) {
+        if (health_is_witness_disk(in, disks->at[i])) /* It has a forecast of its own. */
+            continue;
         for (uint32_t k = 0; k < disks->at[i]->n_shards; k++) {
             const struct inventory_shard *s = &disks->at[i]->shard[k];
             double room = (double)s->summary.capacity_bytes - (double)s->summary.used_bytes;
@@ -145,6 +152,8 @@ static void check_largest_host(const struct health_input *in, struct problems *p
     for (uint32_t i = 0; i < disks->n; i++) {
         const struct inventory_node *disk = disks->at[i];
         struct shard_summary sum = inventory_disk_summary(disk);
+        if (health_is_witness_disk(in, disk))
+            continue;
         used += disk->up ? sum.used_bytes : 0;
         if (!disk->up || disk_marks(in, disk).draining)
             continue;
@@ -167,7 +176,7 @@ static void check_largest_host(const struct health_input *in, struct problems *p
 void health_check_space(const struct health_input *in, struct problems *p)
 {
     check_fill(in, p);
-    check_growth(&in->inventory->disks, p);
+    check_growth(in, p);
     check_largest_host(in, p);
 }
 
@@ -198,7 +207,8 @@ static bool is_of_class(const struct health_input *in, const struct inventory_no
                         const char *disk_class)
 {
     const char *own = disk_marks(in, disk).disk_class;
-    return !inventory_is_removed(disk) && (!*disk_class || (own && strcmp(own, disk_class) == 0));
+    return !inventory_is_removed(disk) && !health_is_witness_disk(in, disk) &&
+           (!*disk_class || (own && strcmp(own, disk_class) == 0));
 }
 
 uint64_t health_volume_capacity_bytes(const struct health_input *in, const struct label *label)
@@ -220,15 +230,30 @@ uint64_t health_volume_capacity_bytes(const struct health_input *in, const struc
     return min_u64(usable, largest * layout_count_groups(label));
 }
 
+/* `hosts` has the hosts with a disk for data. */
+static uint64_t usual_replicas(const struct health_input *in, json_t *hosts)
+{
+    for (uint32_t i = 0; json_object_size(hosts) == 2 && i < in->inventory->disks.n; i++) {
+        const struct inventory_node *disk = in->inventory->disks.at[i];
+        if (!inventory_is_removed(disk) && health_is_witness_disk(in, disk) &&
+            !json_object_get(hosts, disk->node.host))
+            return 2;
+    }
+    return json_object_size(hosts) >= 3 ? 3 : 1;
+}
+
 /* While a host is away, the volumes go on with the replicas on the other hosts. */
 static void set_available(const struct health_input *in, const char *disk_class, json_t *o)
 {
     json_t *hosts = json_object(), *racks = json_object();
     json_t *by_host = json_object(), *by_rack = json_object();
+    uint64_t witness_room = 0;
     for (uint32_t i = 0; i < in->inventory->disks.n; i++) {
         const struct inventory_node *disk = in->inventory->disks.at[i];
         struct health_disk marks = disk_marks(in, disk);
         struct shard_summary s = inventory_disk_summary(disk);
+        uint64_t room = s.flags & SHARD_FULL ? 0 : minus_u64(s.capacity_bytes, s.used_bytes);
+        witness_room += disk->up && health_is_witness_disk(in, disk) ? room : 0;
         if (!is_of_class(in, disk, disk_class))
             continue;
         health_count(hosts, disk->node.host, 1);
@@ -236,13 +261,14 @@ static void set_available(const struct health_input *in, const char *disk_class,
             health_count(racks, marks.rack, 1);
         if (!disk->up || marks.draining || marks.lost || (s.flags & SHARD_STORAGE_LOST))
             continue;
-        uint64_t room =
-            s.flags & SHARD_FULL ? 0 : s.capacity_bytes - min_u64(s.capacity_bytes, s.used_bytes);
         health_count(by_host, disk->node.host, room);
         health_count(by_rack, marks.rack ? marks.rack : disk->node.host, room);
     }
     json_t *rooms = json_object_size(racks) >= 3 ? by_rack : by_host;
-    uint64_t n_replicas = json_object_size(hosts) >= 3 ? 3 : 1;
+    uint64_t n_replicas = usual_replicas(in, hosts);
+    /* Beside a single server, new data must also fit on the witnesses. */
+    if (n_replicas == 2 && json_object_size(rooms) == 1)
+        health_count(rooms, "", witness_room);
     health_count(o, "replicas", n_replicas);
     health_count(
         o, "available_bytes",
@@ -259,7 +285,7 @@ void health_add_available(const struct health_input *in, json_t *capacity)
     const char *name;
     for (uint32_t i = 0; i < in->inventory->disks.n; i++) {
         name = disk_marks(in, in->inventory->disks.at[i]).disk_class;
-        if (name && !inventory_is_removed(in->inventory->disks.at[i]))
+        if (name && is_of_class(in, in->inventory->disks.at[i], name))
             health_count(counts, name, 1);
     }
     json_object_foreach(counts, name, n_disks) {

@@ -44,6 +44,8 @@ static void count_part(struct totals *t, const struct verdict *v)
 {
     bool hidden = v->root->membership.label.flags & LABEL_HIDDEN;
     for (const struct inventory_member *m = v->group->members; m; m = m->next) {
+        if (member_is_witness(&m->row.identity))
+            continue;
         t->snapshot_bytes += m->disk->up ? m->row.snapshot_bytes : 0;
         t->hidden_bytes += m->disk->up && hidden ? m->row.used_bytes + m->row.snapshot_bytes : 0;
     }
@@ -89,7 +91,9 @@ static void count_trash(const struct inventory *inv, struct totals *t,
     t->n_trashed++;
     for (uint32_t i = 0; (g = inventory_next_part(inv, root, &i));)
         for (const struct inventory_member *m = g->members; m; m = m->next)
-            t->trash_bytes += m->disk->up ? m->row.used_bytes + m->row.snapshot_bytes : 0;
+            t->trash_bytes += m->disk->up && !member_is_witness(&m->row.identity)
+                                  ? m->row.used_bytes + m->row.snapshot_bytes
+                                  : 0;
 }
 
 static void check_volumes(const struct health_input *in, struct problems *p, struct totals *t)
@@ -314,9 +318,12 @@ static void add_disks(json_t *status, const struct health_input *in, const struc
             continue;
         health_count(disks, "draining", disk_marks(in, disk).draining);
         health_count(disks, "maintenance", disk_marks(in, disk).maintenance);
+        bool is_witness = health_is_witness_disk(in, disk);
         for (uint32_t k = 0; disk->up && k < disk->n_shards; k++) {
-            health_count(capacity, "capacity_bytes", disk->shard[k].summary.capacity_bytes);
-            health_count(capacity, "used_bytes", disk->shard[k].summary.used_bytes);
+            health_count(capacity, is_witness ? "witness_capacity_bytes" : "capacity_bytes",
+                         disk->shard[k].summary.capacity_bytes);
+            health_count(capacity, is_witness ? "witness_used_bytes" : "used_bytes",
+                         disk->shard[k].summary.used_bytes);
             count_rate(resync, "bytes_per_s", &disk->shard[k].resync);
         }
     }
@@ -388,7 +395,7 @@ static json_t *notes_json(json_t *status, const struct health_input *in, const s
 json_t *health_status(const struct health_input *in)
 {
     const struct inventory *inv = in->inventory;
-    struct problems p = {0};
+    struct problems p = {.covers_cluster = true};
     struct totals t = {0};
     char id[37];
     check_management(in, &p);

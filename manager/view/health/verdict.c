@@ -58,7 +58,9 @@ static enum copy_state state_of_row(const struct verdict *v, const struct copy *
     /* A member that a holder has not reached yet cannot stand in for another one. */
     bool others_stream =
         (v->flags & MEMBER_IN_STREAM) && membership_has_quorum(&v->group->membership, v->n_leases);
-    return !others_stream && row->last >= v->commit ? COPY_UP_TO_DATE : COPY_BEHIND;
+    /* A holder keeps entries back from a witness while both copies have them (T2). */
+    return !others_stream && (c->is_witness || row->last >= v->commit) ? COPY_UP_TO_DATE
+                                                                       : COPY_BEHIND;
 }
 
 static enum copy_state state_of_copy(const struct verdict *v, const struct copy *c)
@@ -74,11 +76,24 @@ static enum copy_state state_of_copy(const struct verdict *v, const struct copy 
     return c->disk->up ? COPY_MISSING : COPY_UNREACHABLE;
 }
 
-static bool is_full(const struct copy *c)
+bool copy_is_full(const struct copy *c)
 {
     /* The catalog's room is reserved. */
     return c->member && (c->member->shard->summary.flags & SHARD_FULL) &&
            !(c->member->row.membership.label.flags & LABEL_CATALOG);
+}
+
+bool copy_catches_up(const struct copy *c)
+{
+    return c->state == COPY_BEHIND || c->state == COPY_NEEDS_RESYNC || c->state == COPY_RESYNCING;
+}
+
+const struct copy *verdict_witness(const struct verdict *v)
+{
+    for (const struct copy *c = v->copy; c < v->copy + v->n_voters; c++)
+        if (c->is_witness)
+            return c;
+    return NULL;
 }
 
 static bool has_lost_its_data(const struct copy *c)
@@ -96,11 +111,12 @@ struct absence {
 
 static bool takes_writes(const struct copy *c, struct absence away)
 {
-    return c->state == COPY_UP_TO_DATE && !is_full(c) &&
+    return c->state == COPY_UP_TO_DATE && !copy_is_full(c) &&
            !(away.impaired && c->judgment.is_impaired) &&
            !(away.host && strcmp(c->member->disk->node.host, away.host) == 0);
 }
 
+/* T10: each majority includes a copy, so no margin relies on a witness alone. */
 static int margin_of(const struct verdict *v, const struct uuid *voters, size_t n,
                      struct absence away)
 {
@@ -169,8 +185,10 @@ void verdict_take(const struct health_input *in, const struct inventory_group *g
         const struct copy *c = &v->copy[i];
         v->n_answering += c->member || (c->disk && c->disk->up);
         v->n_up_to_date += c->state == COPY_UP_TO_DATE;
+        v->n_witnesses += c->is_witness;
+        v->n_current_copies += c->stores_data && c->state == COPY_UP_TO_DATE;
         v->n_lost += has_lost_its_data(c);
-        v->n_full += is_full(c);
+        v->n_full += copy_is_full(c);
     }
     v->may_fail = verdict_margin(v, NULL);
     if (v->may_fail < 0) { /* An impaired disk may still complete a majority. */
@@ -203,7 +221,8 @@ static void add_to_share(struct disk_share *s, const struct verdict *v, const st
     const struct member_row *row = &c->member->row;
     s->in_stream |= (row->flags & MEMBER_IN_STREAM) != 0;
     s->position += row->last;
-    s->behind += v->commit - min_u64(v->commit, row->last);
+    if (!c->is_witness || c->state != COPY_UP_TO_DATE)
+        s->behind += v->commit - min_u64(v->commit, row->last);
     s->used_bytes += row->used_bytes;
     s->snapshot_bytes += row->snapshot_bytes;
     s->resync_done_bytes += row->resync_done_bytes;

@@ -42,6 +42,7 @@ struct copy {
 /* The voters of a volume's weakest part. */
 struct weakest_part {
     unsigned n_voters, n_answering, n_up_to_date, n_lost, n_full;
+    unsigned n_witnesses, n_current_copies;
     uint32_t n_alike; /* The parts with as many voters, and as many of them up to date. */
 };
 
@@ -57,7 +58,8 @@ struct verdict {
     unsigned n_voters, n_copies; /* The voters come first. */
     struct copy copy[2 * MEMBERS_MAX];
     unsigned n_answering, n_up_to_date, n_lost, n_full, n_leases;
-    uint32_t flags; /* The combined flags of the working voters. */
+    unsigned n_witnesses, n_current_copies; /* Of the voters. A witness is no copy. */
+    uint32_t flags;                         /* The combined flags of the working voters. */
     uint32_t n_clients;
     uint64_t commit;
     const char *holder;
@@ -80,6 +82,11 @@ struct disk_share {
 /* Returns true for the root of a live volume. */
 bool health_is_volume(const struct health_input *in, const struct inventory_group *g);
 const char *copy_state_name(enum copy_state state);
+bool copy_is_full(const struct copy *c);
+/* Returns true for the states that end by themselves. */
+bool copy_catches_up(const struct copy *c);
+/* Returns the witness among the voters, or NULL. */
+const struct copy *verdict_witness(const struct verdict *v);
 /* Takes the verdict of a group as if it were a root, without `level` and `weakest`. */
 void verdict_take(const struct health_input *in, const struct inventory_group *g,
                   struct verdict *v);

@@ -19,6 +19,9 @@ static struct advice advice_to_recover(const struct verdict *v)
             (!best || c->member->row.last > best->member->row.last))
             best = c;
     }
+    if (!best && v->n_witnesses > 0)
+        return advice_format("A witness has no copy of the data. Start a disk that still has a "
+                             "copy for `qbd recover`, or restore a backup.");
     if (!best)
         return advice_format("Start a disk that still has the data. `qbd recover` needs it.");
     const struct label *label = &v->root->membership.label;
@@ -48,7 +51,7 @@ static void check_majority(const struct health_input *in, struct verdict *v, str
     static const char bring_back[] = "Bring back the disks that the other problems name.";
     bool has_majority = membership_has_quorum(&v->group->membership, v->n_up_to_date);
     bool lost = !membership_has_quorum_without(&v->group->membership, v->n_lost);
-    if (has_majority && v->may_fail < 0 && v->n_full > 0)
+    if (has_majority && v->may_fail < 0 && v->n_full > 0 && !health_check_witness_full(v, p))
         problems_add(p, HEALTH_ERROR, "no_space", "",
                      "Make room on the disks that the other problems name, or add a disk with `qbd "
                      "disk add DIR`.",
@@ -65,7 +68,7 @@ static void check_majority(const struct health_input *in, struct verdict *v, str
     else if (lost)
         problems_add(p, HEALTH_ERROR, "majority_lost", "", advice_to_recover(v).s,
                      "a majority is lost: too many replicas have lost their data");
-    else
+    else if (!health_check_witness_alone(v, p))
         problems_add(p, HEALTH_ERROR, "no_majority", "", bring_back,
                      "requests wait, because no majority of the replicas is up to date");
 }
@@ -103,7 +106,7 @@ static void check_state(const struct copy *c, struct problems *p)
         problems_add(p, HEALTH_WARNING, "disk_down", "",
                      "Start all disks. A running disk announces itself.",
                      "a replica is on a disk that is not in the address book");
-    else if (c->state == COPY_BEHIND || c->state == COPY_NEEDS_RESYNC || c->state == COPY_RESYNCING)
+    else if (copy_catches_up(c))
         problems_add(p, HEALTH_WARNING, "replica_not_up_to_date", c->name,
                      "Wait for it to catch up.", "it is not up to date: %s",
                      copy_state_name(c->state));
@@ -220,6 +223,8 @@ void health_check_part(const struct health_input *in, struct verdict *v, struct 
         problems_add(p, HEALTH_WARNING, "too_few_replicas", "",
                      "The manager adds replicas if enough hosts have a disk with room.",
                      "there are fewer replicas than wanted");
+    if (!is_catalog(v) && count_hidden_voters(in, v) == 0)
+        health_check_witness(in, v, p);
     check_failed_reads(v, p);
 }
 
@@ -239,13 +244,17 @@ static void weigh_part(struct verdict *volume, const struct verdict *part)
     int own = failures_tolerated(part->n_voters, part->n_up_to_date);
     int least = failures_tolerated(w->n_voters, w->n_up_to_date);
     volume->may_fail = part->may_fail < volume->may_fail ? part->may_fail : volume->may_fail;
-    if (w->n_alike == 0 || own < least) {
+    if (w->n_alike == 0 || own < least ||
+        (own == least && part->n_current_copies < w->n_current_copies)) {
+        w->n_witnesses = part->n_witnesses;
+        w->n_current_copies = part->n_current_copies;
         w->n_voters = part->n_voters;
         w->n_up_to_date = part->n_up_to_date;
         w->n_answering = part->n_answering;
         w->n_alike = 0;
     }
-    w->n_alike += part->n_voters == w->n_voters && part->n_up_to_date == w->n_up_to_date;
+    w->n_alike += part->n_voters == w->n_voters && part->n_up_to_date == w->n_up_to_date &&
+                  part->n_current_copies == w->n_current_copies;
     w->n_lost = (unsigned)max_u64(w->n_lost, part->n_lost);
     w->n_full = (unsigned)max_u64(w->n_full, part->n_full);
 }
@@ -267,10 +276,11 @@ static uint32_t check_parts(const struct health_input *in, struct verdict *volum
             flags |= undescribed_flags(&part);
             has_more = verdict_next_part(in, &part);
         } else {
+            unsigned n_witnesses = label->n_replicas == 2, n = label->n_replicas + n_witnesses;
             health_add_missing(p);
-            weigh_part(volume,
-                       &(struct verdict){.n_voters = label->n_replicas,
-                                         .may_fail = failures_tolerated(label->n_replicas, 0)});
+            weigh_part(volume, &(struct verdict){.n_voters = n,
+                                                 .n_witnesses = n_witnesses,
+                                                 .may_fail = failures_tolerated(n, 0)});
         }
     }
     p->n_parts = 0;

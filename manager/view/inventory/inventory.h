@@ -37,6 +37,10 @@ struct inventory_shard {
     uint64_t listed_ns;
     struct inventory_rate resync; /* Bytes, over seconds. */
     struct inventory_rate growth; /* Used bytes, over hours. */
+    /* Used bytes, since this inventory has seen a witness of the shard stand in for a copy. */
+    struct inventory_rate witness_growth;
+    uint64_t
+        witness_due_ns; /* When that rate is next updated. 0 if the shard never had a witness. */
     struct inventory_rate traffic[TRAFFIC_COUNTERS];
     uint64_t epoch, cursor; /* Those of the last reply. */
     uint64_t listing;       /* Counts the listings that started from the beginning. */

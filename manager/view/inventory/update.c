@@ -14,6 +14,8 @@
 #define RATE_WINDOW_NS (900 * NS_PER_MS)
 /* A shorter window would take the import of one image for a trend. */
 #define GROWTH_WINDOW_NS (6 * NS_PER_S * 3600)
+#define WITNESS_SAMPLE_NS (5 * NS_PER_S)
+#define WITNESS_WINDOW_MIN_NS (30 * NS_PER_S)
 
 static void sample(struct inventory_rate *r, uint64_t value, uint64_t now_ns, uint64_t window_ns)
 {
@@ -170,6 +172,41 @@ static void take_summary(struct inventory *inv, struct inventory_shard *s,
         inventory_note_change(inv, 0);
 }
 
+/* Returns true for a witness that takes the writes which a copy misses. */
+static bool stands_in(const struct inventory_member *m)
+{
+    const struct membership *all = &m->group->membership;
+    for (unsigned i = 0; member_is_witness(&m->row.identity) && i < all->n_voters; i++) {
+        const struct inventory_member *copy = inventory_find_member(m->group, &all->voter[i]);
+        uint32_t needed = MEMBER_COMPLETE | (m->row.flags & MEMBER_IN_STREAM);
+        if (!member_is_witness(&all->voter[i]) &&
+            (!inventory_member_works(copy) || inventory_disk_hangs(copy->disk) ||
+             (copy->row.flags & (needed | MEMBER_BEHIND)) != needed))
+            return true;
+    }
+    return false;
+}
+
+static void sample_witnesses(struct inventory_shard *s, uint64_t now_ns)
+{
+    struct inventory_rate *r = &s->witness_growth;
+    bool is_needed = false;
+    if (s->witness_due_ns == 0 || now_ns < s->witness_due_ns)
+        return;
+    s->witness_due_ns = now_ns + WITNESS_SAMPLE_NS;
+    list_for_each(l, &s->members)
+        is_needed = is_needed || stands_in(container_of(l, struct inventory_member, shard_link));
+    if (!is_needed) {
+        *r = (struct inventory_rate){0};
+    } else if (r->at_ns == 0 || s->summary.used_bytes < r->value) {
+        *r = (struct inventory_rate){.value = s->summary.used_bytes, .at_ns = now_ns};
+    } else if (now_ns - r->at_ns >= WITNESS_WINDOW_MIN_NS) {
+        r->per_s =
+            (double)(s->summary.used_bytes - r->value) * NS_PER_S / (double)(now_ns - r->at_ns);
+        r->known = true;
+    }
+}
+
 void inventory_take_rows(struct inventory *inv, struct inventory_node *disk, uint32_t shard,
                          const struct inventory_reply *reply, uint64_t sent_ns, uint64_t now_ns)
 {
@@ -190,6 +227,8 @@ void inventory_take_rows(struct inventory *inv, struct inventory_node *disk, uin
     s->cursor = reply->cursor;
     for (uint32_t i = 0; i < reply->n; i++) {
         struct inventory_member *m;
+        if (s->witness_due_ns == 0 && member_is_witness(&reply->row[i].identity))
+            s->witness_due_ns = now_ns;
         if (!(reply->row[i].flags & MEMBER_DROPPED))
             inventory_put_row(inv, disk, s, &reply->row[i]);
         else if ((m = inventory_member_on(inv, reply->row[i].group, disk)))
@@ -202,6 +241,7 @@ void inventory_take_rows(struct inventory *inv, struct inventory_node *disk, uin
     s->relisting = false;
     s->listed_ns = sent_ns;
     s->up = true;
+    sample_witnesses(s, now_ns);
     for (uint32_t i = 0; i < disk->n_shards; i++) {
         if (!disk->shard[i].up) {
             if (disk->up)

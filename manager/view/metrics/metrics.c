@@ -99,7 +99,8 @@ static bool is_superseded(const struct disk_share *s, const struct disk_share *e
 {
     for (const struct disk_share *later = s + 1;
          !inventory_member_works(s->copy.member) && later < end; later++)
-        if (strcmp(later->copy.name, s->copy.name) == 0)
+        if (strcmp(later->copy.name, s->copy.name) == 0 &&
+            later->copy.is_witness == s->copy.is_witness)
             return true;
     return false;
 }
@@ -125,6 +126,8 @@ static void put_share(struct page *p, const struct metric_labels *volume,
 {
     const struct copy *c = &s->copy;
     struct metric_labels labels = metrics_label(volume, "replica", c->name);
+    if (c->is_witness) /* The disk may also have copies of other parts. */
+        labels = metrics_label(&labels, "role", "witness");
     char state[32];
     snprintf(state, sizeof state, "%s", copy_state_name(c->state));
     for (char *space; (space = strchr(state, ' '));)
@@ -252,6 +255,8 @@ static void put_disk(struct page *p, const struct inventory_node *n)
     put_with(p, METRIC_REPLICA_INFO, &info, "version", json_text_or(n->status.json, "version", ""),
              1);
     put(p, METRIC_REPLICA_FILL_RATIO, &labels, disk_fill_percent(n) / 100);
+    if (health_witness_full_in_s(n) >= 0)
+        put(p, METRIC_REPLICA_WITNESS_LEFT, &labels, health_witness_full_in_s(n));
     json_t *scrub = json_object_get(n->status.json, "scrub");
     if (scrub)
         put(p, METRIC_REPLICA_SCRUB_RUNNING, &labels, json_object_get(scrub, "now") != NULL);

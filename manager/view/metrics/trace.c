@@ -82,6 +82,9 @@ static void report_transit(struct trace_replica *p, json_t *front_samples, json_
 static void report_replica(struct trace_replica *p, json_t *samples, json_t *before, json_t *now,
                            bool same_clock)
 {
+    struct uuid id;
+    p->is_witness =
+        uuid_parse(json_text_or(now, "identity", ""), &id) == 0 && member_is_witness(&id);
     p->name = json_text_or(now, "name", "?");
     p->acks = more(before, now, "traced_acks");
     p->decided = more(before, now, "traced_decided");
@@ -152,6 +155,7 @@ json_t *trace_to_json(const struct trace_report *v)
         json_t *r = json_pack("{s:s, s:I, s:I}", "name", p->name, "acks",
                               (json_int_t)(p->acks < 0 ? 0 : p->acks), "decided",
                               (json_int_t)(p->decided < 0 ? 0 : p->decided));
+        json_object_set_new(r, "witness", json_boolean(p->is_witness));
         set_real(r, "ack_us", p->ack_us);
         for (unsigned k = 0; k < TRACE_STAGES; k++)
             set_real(r, stage_key[k], p->stage_us[k]);

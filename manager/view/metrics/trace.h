@@ -30,6 +30,7 @@ enum {
 
 struct trace_replica {
     const char *name;
+    bool is_witness; /* Its times include the wait until the holder sends it an entry. */
     int64_t acks, decided;
     double ack_us, stage_us[TRACE_STAGES], transit_us;
     double fan_out_us, way_back_us; /* Computed from the newest samples only. */

@@ -3,6 +3,7 @@
 #include <errno.h>
 #include <stdlib.h>
 
+#include "base/proto/disk_class.h"
 #include "manager/view/health/health.h"
 #include "tools/csi/controller/controller.h"
 
@@ -219,7 +220,14 @@ int controller_list_snapshots(struct grpc_call *call, const Csi__V1__ListSnapsho
 
 /* ---- capacity ---- */
 
-/* Returns an object with each host's bytes on the disks that take new volumes. */
+static bool takes_data(json_t *disk, const char *disk_class)
+{
+    const char *own = text_of(disk, "class");
+    return strcmp(own, DISK_CLASS_WITNESS) != 0 && (!*disk_class || strcmp(own, disk_class) == 0);
+}
+
+/* Returns an object with each host's bytes on the disks that take new volumes. If `disk_class` is
+ * NULL, these are the disks that take a witness. */
 static json_t *room_by_host(struct grpc_call *call, json_t *disks, const char *disk_class)
 {
     json_t *hosts = controller_keep(call, json_object()), *disk;
@@ -229,7 +237,7 @@ static json_t *room_by_host(struct grpc_call *call, json_t *disks, const char *d
         int64_t room = json_number_or(disk, "capacity_bytes", 0) / 100 * FILL_NO_VOLUMES_PERCENT -
                        json_number_or(disk, "used_bytes", 0);
         if (room > 0 && strcmp(text_of(disk, "state"), "up") == 0 &&
-            (!*disk_class || strcmp(text_of(disk, "class"), disk_class) == 0))
+            (!disk_class || takes_data(disk, disk_class)))
             json_object_set_new(hosts, host, json_integer(json_number_or(hosts, host, 0) + room));
     }
     return hosts;
@@ -252,6 +260,8 @@ int controller_get_capacity(struct grpc_call *call, const Csi__V1__GetCapacityRe
         return -1;
     json_t *hosts = room_by_host(call, disks, text_of(settings, "class"));
     int64_t replicas = json_number_or(settings, "replicas", CONTROLLER_REPLICAS_DEFAULT);
+    if (replicas == 2 && json_object_size(room_by_host(call, disks, NULL)) < 3)
+        return 0;
     response->available_capacity = (int64_t)health_usable_bytes(hosts, (uint64_t)replicas);
     return 0;
 }

@@ -17,7 +17,7 @@ static const struct parameter {
     bool is_size, may_be_none;
     const char *rule;
 } parameters[] = {
-    {"replicas", "replicas", 1, 5, 2, false, false, "1, 3 or 5"},
+    {"replicas", "replicas", 1, 5, 1, false, false, "1, 2, 3 or 5"},
     {"sector-size", "sector_size_bytes", SMALL_SECTOR_BYTES, BLOCK_SIZE,
      BLOCK_SIZE - SMALL_SECTOR_BYTES, false, false, "512 or 4096"},
     {"iops-limit", "iops_limit", 10, 1000000000, 1, false, true,
@@ -37,7 +37,8 @@ static bool parse_value(const struct parameter *p, const char *text, uint64_t *v
     if (p->may_be_none && strcmp(text, "none") == 0)
         return true;
     return (p->is_size || !text[strspn(text, "0123456789")]) && parse_size(text, value) == 0 &&
-           *value >= p->least && *value <= p->most && (*value - p->least) % p->step == 0;
+           *value >= p->least && *value <= p->most && (*value - p->least) % p->step == 0 &&
+           !(strcmp(p->name, "replicas") == 0 && *value == 4);
 }
 
 int controller_parse_settings(struct grpc_call *call, const struct grpc_pair *const *map, size_t n,

@@ -19,7 +19,7 @@ static int64_t count_reporting_voters(json_t *volume)
     int64_t n = 0;
     size_t i;
     json_array_foreach(json_object_get(volume, "members"), i, member)
-        n += strcmp(text_of(member, "role"), "voter") == 0 && json_object_get(member, "behind");
+        n += strcmp(text_of(member, "role"), "learner") != 0 && json_object_get(member, "behind");
     return n;
 }
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # Prometheus alert rules for qbd. docs/guide/monitoring.md explains how to install them.
 #
-# Several targets may report the same cluster, so every rule takes the maximum over them.
+# Several targets may report the same cluster, so every rule takes the worst value.
 groups:
   - name: qbd
     rules:
@@ -53,6 +53,14 @@ groups:
         annotations:
           summary: "Volumes without redundancy: {{ $value }}"
           description: The next failure stops them. qbd status shows the cause.
+
+      - alert: QbdWitnessFillsUp
+        expr: min by (cluster, replica) (qbd_replica_witness_left_seconds) < 86400
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The witness on {{ $labels.replica }} will be full within a day.
+          description: Writes fail then. Bring back or replace the disk that qbd status names.
 
       # The manager normally replaces such a replica by itself.
       - alert: QbdReplicaLost

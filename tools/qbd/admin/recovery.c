@@ -53,6 +53,34 @@ static bool can_vote(const struct recovery *r, const struct uuid *identity)
     return inventory_member_works(m) && (m->row.flags & MEMBER_COMPLETE);
 }
 
+static bool has_all_data(const struct inventory_member *m)
+{
+    return (m->row.flags & MEMBER_COMPLETE) && !member_is_witness(&m->row.identity);
+}
+
+static bool has_working_witness(const struct recovery *r)
+{
+    for (const struct inventory_member *m = r->group->members; m; m = m->next)
+        if (member_is_witness(&m->row.identity) && can_vote(r, &m->row.identity) &&
+            membership_has_voter(&r->group->membership, &m->row.identity))
+            return true;
+    return false;
+}
+
+/* An incomplete copy and the witness have all data together, although neither is a survivor. */
+static int check_no_resync(const struct recovery *r, struct why *why)
+{
+    for (const struct inventory_member *m = r->group ? r->group->members : NULL; m; m = m->next)
+        if (inventory_member_works(m) && !has_all_data(m) && has_working_witness(r) &&
+            membership_stores_data(&r->group->membership, &m->row.identity))
+            return because(why,
+                           "%s is fetching the newer writes of %s from the witness; wait for that, "
+                           "because it loses nothing. If qbd status says that it cannot finish, "
+                           "stop that disk and run this command again",
+                           m->disk->node.name, r->name.s);
+    return 0;
+}
+
 /* An unfinished change of voters also needs a majority of the new voters (P9). */
 static bool change_is_stuck(const struct recovery *r)
 {
@@ -90,6 +118,11 @@ static int check_need(const struct recovery *r, struct why *why)
             "%s has diverged, and the other replicas still serve %s. To keep the data of %s and "
             "discard theirs, stop them and the front ends, and run this command again",
             from, r->name.s, from);
+    if (has_working_witness(r))
+        return because(why,
+                       "a copy of %s and its witness answer; they are a majority and have all "
+                       "acknowledged writes, so no recovery is needed",
+                       r->name.s);
     return because(why,
                    "%u of the %u voters of %s answer and have all data; they are a majority, so no "
                    "recovery is needed",
@@ -129,23 +162,31 @@ static int check_rival(const struct recovery *r, json_t *own, const struct inven
     json_decref(status);
     if (!better)
         return 0;
-    if ((other->row.flags & MEMBER_COMPLETE) &&
-        membership_lists(&r->group->membership, &other->row.identity))
+    if (has_all_data(other) && membership_lists(&r->group->membership, &other->row.identity))
         return because(why,
                        "%s has also survived and has a more recent log of %s (it ends at slot "
                        "%llu; the log of %s ends at slot %llu and is shorter or from an older "
                        "session); recover from that disk instead",
                        disk, r->name.s, (unsigned long long)other->row.last,
                        r->survivor->disk->node.name, (unsigned long long)r->survivor->row.last);
-    printf("%s: %s has newer writes (its log ends at slot %llu), but it is incomplete or no longer "
-           "a member, so those writes are discarded\n",
-           r->name.s, disk, (unsigned long long)other->row.last);
+    printf("%s: %s has newer writes (its log ends at slot %llu), but it is %s, so those writes are "
+           "discarded\n",
+           r->name.s, disk, (unsigned long long)other->row.last,
+           member_is_witness(&other->row.identity) ? "a witness"
+                                                   : "incomplete or no longer a member");
     return 0;
 }
 
 static int check_survivor(const struct recovery *r, struct why *why)
 {
-    if (!(r->survivor->row.flags & MEMBER_COMPLETE))
+    if (check_no_resync(r, why) < 0)
+        return -1;
+    if (member_is_witness(&r->survivor->row.identity))
+        return because(why,
+                       "%s has only the witness of %s, which is no copy of the data; start a disk "
+                       "with a copy and recover from that, or restore a backup",
+                       r->survivor->disk->node.name, r->name.s);
+    if (!has_all_data(r->survivor))
         return because(why, "%s does not have all data of %s; recover from another disk",
                        r->survivor->disk->node.name, r->name.s);
     json_t *own = ask_member(r, r->survivor, why);
@@ -177,6 +218,13 @@ static int give_up(const struct recovery *r, const struct uuid *member, struct w
                        id, r->name.s, id);
     printf("%s: the replica on %s is given up%s\n", r->name.s, disk ? disk->node.name : id,
            disk && disk->up ? "" : "; that disk does not answer, and may have newer data");
+    const struct membership *m = &r->group->membership;
+    const struct uuid *own = &r->survivor->row.identity;
+    if (member_is_witness(member) && disk && !disk->up && !inventory_is_removed(disk) &&
+        membership_has_voter(m, member) && membership_has_voter(m, own) && can_vote(r, own))
+        printf("%s: %s has the witness. If you can start it, do that instead: no recovery is "
+               "needed then, and no write is lost\n",
+               r->name.s, disk->node.name);
     return 0;
 }
 
@@ -270,7 +318,7 @@ static int recover_group(const struct recovery *r, struct why *why)
 
 static bool can_survive(const struct inventory_member *m)
 {
-    return (m->row.flags & MEMBER_COMPLETE) && !(m->shard->summary.flags & SHARD_STORAGE_LOST) &&
+    return has_all_data(m) && !(m->shard->summary.flags & SHARD_STORAGE_LOST) &&
            membership_lists(&m->group->membership, &m->row.identity);
 }
 
@@ -294,10 +342,10 @@ static void choose_best_survivor(struct recovery *r)
 {
     struct why ignored; /* check_survivor() reports a disk that cannot be asked. */
     for (const struct inventory_member *m = r->group->members; m; m = m->next) {
-        if (m == r->survivor || !(m->row.flags & MEMBER_COMPLETE))
+        if (m == r->survivor || !has_all_data(m))
             continue;
         json_t *own = ask_member(r, r->survivor, &ignored), *other = ask_member(r, m, &ignored);
-        if (!(r->survivor->row.flags & MEMBER_COMPLETE) ||
+        if (!has_all_data(r->survivor) ||
             (can_survive(m) && (!can_survive(r->survivor) || has_better_log(other, own))))
             r->survivor = m;
         json_decref(own);
@@ -309,6 +357,8 @@ static int replace_lost(const struct recovery *r, const struct membership *root,
                         struct why *why)
 {
     const char *name = root->label.name;
+    if (check_no_resync(r, why) < 0)
+        return -1;
     if (!r->request->zeroes_lost)
         return because(why,
                        "no disk that answers has all data of part %u of %s; start its disks, or "
@@ -343,7 +393,7 @@ static int recover_parts(struct recovery *r, const struct membership *root, stru
         parts_print_range(root, i);
         if (r->group)
             choose_best_survivor(r);
-        source[i] = r->survivor && (r->survivor->row.flags & MEMBER_COMPLETE) ? r->survivor : NULL;
+        source[i] = r->survivor && has_all_data(r->survivor) ? r->survivor : NULL;
         if ((source[i] ? recover_group(r, why) : replace_lost(r, root, i, why)) < 0) {
             printf("%s: failed: %s\n", r->name.s, why->text);
             n_failed++;

@@ -6,6 +6,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/proto/disk_class.h"
 #include "base/util/text.h"
 #include "tools/qbd/admin/client.h"
 #include "tools/qbd/common/outcome.h"
@@ -84,6 +85,7 @@ static const struct node *choose_disk(const struct inventory *inv, uint64_t grou
     for (uint32_t i = 0; i < inv->disks.n; i++) {
         const struct inventory_node *disk = inv->disks.at[(group + i) % inv->disks.n];
         bool suits = disk->up && !inventory_is_removed(disk) &&
+                     strcmp(disk->drive.disk_class, DISK_CLASS_WITNESS) != 0 &&
                      !(inventory_disk_summary(disk).flags & (SHARD_FULL | SHARD_STORAGE_LOST));
         for (const struct inventory_member *m = g ? g->members : NULL; m; m = m->next)
             suits &= m->disk != disk;

@@ -31,7 +31,7 @@ struct restore_request {
     struct repo *repo;
     const struct backup *backup; /* It is loaded. */
     const char *name;
-    int n_replicas;
+    int n_replicas; /* With 0, the manager chooses. */
     bool salvage;
     const char *clients;    /* NULL selects the setting default-clients. */
     const char *disk_class; /* May be NULL. */

@@ -78,10 +78,11 @@ static json_t *with_clients(const struct restore *r, json_t *body)
 /* The manager answers with an existing volume if that has the same properties. */
 static int open_draft(struct restore *r, struct why *why)
 {
-    json_t *body = json_pack("{s:s, s:I, s:I, s:i, s:s*}", "name", r->draft.volume, "size_bytes",
+    json_t *body = json_pack("{s:s, s:I, s:I, s:o*, s:s*}", "name", r->draft.volume, "size_bytes",
                              (json_int_t)r->draft.size_bytes, "sector_size_bytes",
                              (json_int_t)r->rq->backup->manifest.sector_bytes, "replicas",
-                             r->rq->n_replicas, "class", r->rq->disk_class);
+                             r->rq->n_replicas ? json_integer(r->rq->n_replicas) : NULL, "class",
+                             r->rq->disk_class);
     json_t *volume = restore_call(r, "POST", "", with_clients(r, body), why);
     if (!volume && strcmp(r->cluster->api.code, "name_taken") == 0)
         return why_append(

@@ -141,7 +141,7 @@ int verb_replicas(struct invocation *in, const char *text)
 {
     if (text && (strlen(text) != 1 || !strchr("1235", text[0])))
         verb_misused(in, "the number of replicas must be 1, 2, 3 or 5, not \"%s\"", text);
-    return text ? text[0] - '0' : 3;
+    return text ? text[0] - '0' : 0;
 }
 
 /* Returns the rest of the text from its word number n on. */

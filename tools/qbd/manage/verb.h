@@ -106,6 +106,6 @@ const char *verb_name(struct invocation *in, const char *text);
 /* Parses "on" or "off", and exits if the text is anything else. */
 bool verb_switch(struct invocation *in, const char *text);
 /* Parses a number of replicas, and exits if it is not valid. NULL gives the default. */
-int verb_replicas(struct invocation *in, const char *text);
+int verb_replicas(struct invocation *in, const char *text); /* Returns 0 for NULL. */
 
 #endif

@@ -15,6 +15,7 @@
 #include <unistd.h>
 
 #include "base/daemon/sizing.h"
+#include "base/proto/disk_class.h"
 #include "base/util/log.h"
 #include "base/util/text.h"
 #include "base/util/version.h"
@@ -26,7 +27,8 @@
 #include "tools/qbd/setup/service.h"
 
 #define ANSWER_MS 3000u
-#define WITNESS_WAL_BYTES (UINT64_C(256) << 20) /* For each shard. */
+#define WAL_MIN_MIB 64u
+#define WAL_DEFAULT_MIB 1024u
 /* This version in node.json marks an adopted disk, whose identity no format may take over. */
 #define VERSION_ADOPTED 1u
 
@@ -49,7 +51,7 @@ struct node_config nodes_new_config(const struct host *h, enum node_role role)
     random_uuid(&c.node.identity);
     TEXT_SET(c.node.host, h->name);
     if (h->witness && role == ROLE_REPLICA)
-        TEXT_SET(c.disk_class, "witness");
+        TEXT_SET(c.disk_class, DISK_CLASS_WITNESS);
     return c;
 }
 
@@ -280,6 +282,17 @@ static unsigned default_shards(const struct host *h, const char *dir, const stru
     return sizing_shards(&host, (uint64_t)fs.f_bavail * fs.f_frsize);
 }
 
+/* The disk of a witness may be very small. Its log serves as many volumes as that of a server, so
+ * it is smaller only if it would take over an eighth of the space. */
+static uint64_t default_wal_bytes(const struct host *h, const char *dir)
+{
+    struct statvfs fs;
+    if (!h->witness || statvfs(dir, &fs) < 0)
+        return 0;
+    uint64_t free_mib = (uint64_t)fs.f_bavail * fs.f_frsize >> 20;
+    return max_u64(min_u64(free_mib / 8, WAL_DEFAULT_MIB), WAL_MIN_MIB) << 20;
+}
+
 static int format(const struct host *h, const struct node_config *c, const struct disk_format *d,
                   struct why *why)
 {
@@ -287,12 +300,11 @@ static int format(const struct host *h, const struct node_config *c, const struc
     if (find_program(h->launch.bin_dir, "qbd-replica", program, why) < 0 ||
         host_make_daemon_dir(h, c->data, 0700, why) < 0)
         return -1;
-    uint64_t default_wal_bytes = h->witness ? WITNESS_WAL_BYTES * max_u64(d->shards, 1) : 0;
     struct {
         const char *option;
         uint64_t value;
         char text[48];
-    } sizes[] = {{"wal-size", d->wal_bytes ? d->wal_bytes : default_wal_bytes, ""},
+    } sizes[] = {{"wal-size", d->wal_bytes ? d->wal_bytes : default_wal_bytes(h, c->data), ""},
                  {"extent-size", d->extent_bytes, ""},
                  {"capacity", d->capacity_bytes, ""},
                  {"shards", d->shards ? d->shards : default_shards(h, c->data, d), ""}};

@@ -23,7 +23,7 @@ storageClass:
   reclaimPolicy: Delete
   # The keys are replicas, sector-size, class, iops-limit and bandwidth-limit, as in `qbd volume`.
   parameters:
-    replicas: 3
+    replicas: 3  # Use 2 with two servers and a witness.
   # A name makes the class encrypt its volumes (docs/guide/encryption.md#kubernetes). The key is the
   # entry "key" of the Secret with this name in the namespace of each claim.
   encryptionSecret: ""

@@ -1,0 +1,197 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Finds the problems of a group with two copies and a witness (docs/guide/witness.md). */
+#include "manager/view/health/health_internal.h"
+
+#include "base/proto/disk_class.h"
+
+#define FORECAST_MAX_S (365.0 * 86400)
+
+bool health_is_witness_disk(const struct health_input *in, const struct inventory_node *disk)
+{
+    const char *name = disk_marks(in, disk).disk_class;
+    return strcmp(name ? name : disk->drive.disk_class, DISK_CLASS_WITNESS) == 0;
+}
+
+/* ---- the forecast ---- */
+
+static double shard_full_in_s(const struct inventory_shard *s)
+{
+    double room = (double)minus_u64(s->summary.capacity_bytes, s->summary.used_bytes);
+    double per_s = s->witness_growth.per_s;
+    if (!s->up || !s->witness_growth.known)
+        return -1;
+    if (s->summary.flags & SHARD_FULL)
+        return 0;
+    return room < FORECAST_MAX_S * per_s ? room / per_s : FORECAST_MAX_S;
+}
+
+static bool is_sooner(double a_s, double b_s)
+{
+    return a_s >= 0 && (b_s < 0 || a_s < b_s);
+}
+
+double health_witness_full_in_s(const struct inventory_node *disk)
+{
+    double least_s = -1;
+    for (uint32_t i = 0; i < disk->n_shards; i++)
+        if (is_sooner(shard_full_in_s(&disk->shard[i]), least_s))
+            least_s = shard_full_in_s(&disk->shard[i]);
+    return least_s;
+}
+
+static struct advice describe_forecast(const struct health_input *in,
+                                       const struct inventory_member *witness)
+{
+    const struct inventory_shard *s = witness->shard;
+    const char *name = witness->disk->node.name;
+    double left_s = shard_full_in_s(s);
+    struct unit_text room = size_text(minus_u64(s->summary.capacity_bytes, s->summary.used_bytes));
+    if (left_s < 0)
+        return advice_format("%s has %s free, and its growth is not measured yet", name, room.s);
+    return advice_format("at the rate of the last %s, %s is full in %s%s",
+                         duration_text(in->now_ns - s->witness_growth.at_ns).s, name,
+                         left_s < FORECAST_MAX_S ? "about " : "more than a year",
+                         left_s < FORECAST_MAX_S ? duration_text((uint64_t)left_s * NS_PER_S).s
+                                                 : "");
+}
+
+/* The blocks that witnesses keep for the copies on one disk. */
+struct holdings {
+    uint64_t bytes;
+    const struct inventory_member *first_full;
+    bool on_several_disks;
+};
+
+static void add_holdings(struct holdings *h, const struct inventory_group *g,
+                         const struct uuid *disk)
+{
+    const struct inventory_member *witness = NULL;
+    bool has_copy = false;
+    for (const struct uuid *id = g->membership.voter;
+         id < g->membership.voter + g->membership.n_voters; id++) {
+        if (member_is_witness(id))
+            witness = inventory_find_member(g, id);
+        else
+            has_copy |= uuid_same_disk(id, disk);
+    }
+    if (!has_copy || !witness || !inventory_member_works(witness))
+        return;
+    h->bytes += witness->row.used_bytes + witness->row.snapshot_bytes;
+    h->on_several_disks |= witness->disk != h->first_full->disk;
+    if (is_sooner(shard_full_in_s(witness->shard), shard_full_in_s(h->first_full->shard)))
+        h->first_full = witness;
+}
+
+static struct advice describe_holdings(const struct health_input *in, const struct verdict *v,
+                                       const struct copy *absent, bool of_cluster)
+{
+    const struct inventory *inv = in->inventory;
+    const struct inventory_group *g;
+    struct holdings h = {.first_full = verdict_witness(v)->member};
+    for (uint32_t i = 0; of_cluster && i < inv->n_groups; i++)
+        add_holdings(&h, inv->groups[i], absent->identity);
+    for (uint32_t i = 0; !of_cluster && (g = inventory_next_part(inv, v->root, &i));)
+        add_holdings(&h, g, absent->identity);
+    return advice_format("the %s %s for it; %s",
+                         h.on_several_disks ? "witnesses hold" : "witness holds",
+                         size_text(h.bytes).s, describe_forecast(in, h.first_full).s);
+}
+
+/* ---- problems ---- */
+
+/* Returns the data voter for which the witness takes the writes, or NULL. */
+static const struct copy *find_absent(const struct verdict *v)
+{
+    const struct copy *witness = verdict_witness(v);
+    if (!witness || witness->state != COPY_UP_TO_DATE || v->n_current_copies != 1)
+        return NULL;
+    for (const struct copy *c = v->copy; c < v->copy + v->n_voters; c++)
+        if (c->state != COPY_UP_TO_DATE)
+            return c;
+    return NULL;
+}
+
+static struct advice advice_for_absent(const struct copy *c)
+{
+    if (copy_catches_up(c))
+        return advice_format("%s %s to catch up.", copy_is_full(c) ? "Make room for" : "Wait for",
+                             c->name);
+    return advice_format("Bring %s back. If it is lost, add a disk with `qbd disk add DIR` or a "
+                         "server, and run `qbd rebuild --lost %s`.",
+                         c->name, c->name);
+}
+
+bool health_check_witness_full(const struct verdict *v, struct problems *p)
+{
+    const struct copy *absent = find_absent(v), *witness = verdict_witness(v);
+    if (!absent || !copy_is_full(witness))
+        return false;
+    problems_add(
+        p, HEALTH_ERROR, "witness_full", witness->name,
+        advice_format("%s If you accept a single copy, run `qbd volume set NAME replicas 1`.",
+                      advice_for_absent(absent).s)
+            .s,
+        "writes fail with ENOSPC, because this witness has no more space for the writes that %s "
+        "lacks",
+        absent->name);
+    return true;
+}
+
+bool health_check_witness_alone(const struct verdict *v, struct problems *p)
+{
+    const struct copy *witness = verdict_witness(v);
+    if (!witness || witness->state != COPY_UP_TO_DATE || v->n_current_copies > 0)
+        return false;
+    for (const struct copy *c = v->copy; c < v->copy + v->n_voters; c++) {
+        if (!copy_catches_up(c))
+            continue;
+        problems_add(
+            p, HEALTH_ERROR, "no_majority", c->name,
+            c->detail->n_problems > 0 || copy_is_full(c)
+                ? "Solve the other problem of this disk, or bring back the other copy."
+                : "Keep both disks running, and wait. No recovery is needed.",
+            "requests wait until this copy has fetched the newer writes from the witness on %s",
+            witness->name);
+        return true;
+    }
+    problems_add(
+        p, HEALTH_ERROR, "no_majority", witness->name,
+        "Bring back one of the disks with a copy. The witness has the writes that it has missed.",
+        "requests wait, because only this witness works, and it has no copy of the data");
+    return true;
+}
+
+static void check_absent(const struct health_input *in, const struct verdict *v, struct problems *p)
+{
+    const struct copy *absent = find_absent(v);
+    /* A copy is behind for a moment whenever a holder reaches it last. */
+    if (!absent || copy_is_full(verdict_witness(v)) ||
+        (absent->state == COPY_BEHIND && !verdict_witness(v)->member->row.used_bytes))
+        return;
+    bool is_described = problems_have(p, "one_copy_reachable", absent->name);
+    problems_add(
+        p, HEALTH_WARNING, "one_copy_reachable", absent->name,
+        advice_format("%s Writes fail when the witness is full.", advice_for_absent(absent).s).s,
+        "without this disk, only one copy is up to date; %s",
+        is_described ? "" : describe_holdings(in, v, absent, p->covers_cluster).s);
+}
+
+void health_check_witness(const struct health_input *in, const struct verdict *v,
+                          struct problems *p)
+{
+    const struct copy *witness = verdict_witness(v);
+    if (v->n_current_copies != 2)
+        check_absent(in, v, p);
+    else if (witness && witness->state != COPY_UP_TO_DATE && !copy_catches_up(witness))
+        problems_add(p, HEALTH_WARNING, "witness_down", witness->name,
+                     advice_format("Bring %s back. If it is lost, add a disk on a third host, and "
+                                   "run `qbd rebuild --lost %s`.",
+                                   witness->name, witness->name)
+                         .s,
+                     "this witness does not work; there are two copies, but one more failure stops "
+                     "the volume");
+    else if (v->n_voters == 2 && v->root->membership.label.n_replicas == 2)
+        problems_add(p, HEALTH_WARNING, "witness_down", "",
+                     "The manager adds a witness if a third host has a disk with room.",
+                     "there are two copies but no witness, so one failure stops the volume");
+}
