@@ -8,6 +8,9 @@ Start all disks that have survived, so that the command can compare their logs. 
 applications that use the volumes, and the front ends that hold them. For the catalog, stop the
 manager that led.
 
+A witness is no survivor, because it has no copy. But one copy and its witness are a majority, and
+need no recovery even if that copy is outdated.
+
 Each recovered volume has a single replica, and the manager adds more as soon as enough hosts have
 disks. Attach the volumes again, and check each file system or database before you use it.
 

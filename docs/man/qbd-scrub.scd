@@ -5,7 +5,8 @@ Every replica also scrubs its data in the background, starting a day after its p
 
 A replica repairs each block with a wrong checksum from its peers. It then compares checksums with
 its peers, MiB by MiB. If it differs from a majority, it takes the majority's data. If there is no
-majority, it reports the difference and changes nothing.
+majority, it reports the difference and changes nothing. A witness takes no part in the comparison,
+so two copies that differ have no majority.
 
 # FINDINGS
 

@@ -4,6 +4,8 @@ With three replicas, a single slow replica decides no writes and does not delay 
 replicas decide all writes. A replica that is catching up acknowledges writes from earlier
 intervals, and the time for which its process was paused counts as transit time.
 
+A witness gets its entries late on purpose. Its times matter only while it decides writes.
+
 The command works on any storage host and needs no manager. The volume must have a client that
 writes. A front end with very many open volumes omits the trace.
 

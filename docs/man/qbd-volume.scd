@@ -4,6 +4,9 @@ A *volume* is a virtual disk whose replicas are on different hosts. It stays ava
 majority of them works. A volume is thin: it reads as zeroes at first, and takes space only for the
 blocks that were written.
 
+A volume with two replicas also has a *witness* on a third host. It votes, and stores the new writes
+while a replica is away. Writes fail if it becomes full. See _guide/witness.md_.
+
 The sector size is chosen by *create*, and cannot change. Snapshots and clones keep it.
 
 Run these commands on a storage host. All except *show* need a manager. A move, a flatten and a

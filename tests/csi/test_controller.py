@@ -508,7 +508,7 @@ def replicas(lab):
 
 
 STEPS = [options, bad_arguments, volumes, sectors, classes, fencing, sharing, snapshots]
-STEPS += [every_order, chain]
+STEPS += [every_order, chain, witnesses]
 STEPS += [replicas, concurrency, lost_replies, empty_disks, dying_manager, silence, logins]
 
 

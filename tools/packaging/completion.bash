@@ -54,7 +54,7 @@ _qbd_values() {
         KEY) _qbd_help "${arguments[0]}" set | _qbd_items ;;
         VALUE) grep -q "^  ${arguments[-1]} .*on or off" <<<"$help" && printf '%s\n' on off ;;
         /dev/nbdN) compgen -G '/dev/nbd*' ;;
-        [[:lower:]]*) echo "$choice" ;;
+        [[:lower:][:digit:]]*) echo "$choice" ;;
         esac
     done
 }
@@ -80,6 +80,7 @@ _qbd_option_value() {
     case $1 in
     -d | --dir | --root) echo DIR ;;
     --volume) echo VOLUME ;;
+    --replicas) echo '1|2|3|5' ;;
     --name | --user | --owner | --host) echo TEXT ;;
     *) sed -n "s/^ *\(-., \)\{0,1\}$1\(, --[a-z-]*\)\{0,1\}=\([^ ]*\).*/\3/p" <<<"$help" ;;
     esac

@@ -252,7 +252,8 @@ static void set_available(const struct health_input *in, const char *disk_class,
         const struct inventory_node *disk = in->inventory->disks.at[i];
         struct health_disk marks = disk_marks(in, disk);
         struct shard_summary s = inventory_disk_summary(disk);
-        uint64_t room = s.flags & SHARD_FULL ? 0 : minus_u64(s.capacity_bytes, s.used_bytes);
+        uint64_t room =
+            s.flags & SHARD_FULL ? 0 : s.capacity_bytes - min_u64(s.capacity_bytes, s.used_bytes);
         witness_room += disk->up && health_is_witness_disk(in, disk) ? room : 0;
         if (!is_of_class(in, disk, disk_class))
             continue;

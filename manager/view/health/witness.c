@@ -9,14 +9,19 @@
 bool health_is_witness_disk(const struct health_input *in, const struct inventory_node *disk)
 {
     const char *name = disk_marks(in, disk).disk_class;
-    return strcmp(name ? name : disk->drive.disk_class, DISK_CLASS_WITNESS) == 0;
+    return class_is_witness(name ? name : disk->drive.disk_class);
 }
 
 /* ---- the forecast ---- */
 
+static uint64_t room_bytes(const struct inventory_shard *s)
+{
+    return s->summary.capacity_bytes - min_u64(s->summary.capacity_bytes, s->summary.used_bytes);
+}
+
 static double shard_full_in_s(const struct inventory_shard *s)
 {
-    double room = (double)minus_u64(s->summary.capacity_bytes, s->summary.used_bytes);
+    double room = (double)room_bytes(s);
     double per_s = s->witness_growth.per_s;
     if (!s->up || !s->witness_growth.known)
         return -1;
@@ -45,7 +50,7 @@ static struct advice describe_forecast(const struct health_input *in,
     const struct inventory_shard *s = witness->shard;
     const char *name = witness->disk->node.name;
     double left_s = shard_full_in_s(s);
-    struct unit_text room = size_text(minus_u64(s->summary.capacity_bytes, s->summary.used_bytes));
+    struct unit_text room = size_text(room_bytes(s));
     if (left_s < 0)
         return advice_format("%s has %s free, and its growth is not measured yet", name, room.s);
     return advice_format("at the rate of the last %s, %s is full in %s%s",

@@ -2,6 +2,8 @@
 /* See trace.h. */
 #include "manager/view/metrics/trace.h"
 
+#include "base/util/log.h"
+
 static const char *const stage_key[TRACE_STAGES] = {"receive_us", "wait_us", "disk_us",
                                                     "answer_us"};
 

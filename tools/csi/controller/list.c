@@ -223,7 +223,7 @@ int controller_list_snapshots(struct grpc_call *call, const Csi__V1__ListSnapsho
 static bool takes_data(json_t *disk, const char *disk_class)
 {
     const char *own = text_of(disk, "class");
-    return strcmp(own, DISK_CLASS_WITNESS) != 0 && (!*disk_class || strcmp(own, disk_class) == 0);
+    return !class_is_witness(own) && (!*disk_class || strcmp(own, disk_class) == 0);
 }
 
 /* Returns an object with each host's bytes on the disks that take new volumes. If `disk_class` is

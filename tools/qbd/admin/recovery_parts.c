@@ -85,7 +85,7 @@ static const struct node *choose_disk(const struct inventory *inv, uint64_t grou
     for (uint32_t i = 0; i < inv->disks.n; i++) {
         const struct inventory_node *disk = inv->disks.at[(group + i) % inv->disks.n];
         bool suits = disk->up && !inventory_is_removed(disk) &&
-                     strcmp(disk->drive.disk_class, DISK_CLASS_WITNESS) != 0 &&
+                     !class_is_witness(disk->drive.disk_class) &&
                      !(inventory_disk_summary(disk).flags & (SHARD_FULL | SHARD_STORAGE_LOST));
         for (const struct inventory_member *m = g ? g->members : NULL; m; m = m->next)
             suits &= m->disk != disk;

@@ -82,6 +82,7 @@ static bool from_json(struct local_dir *d, json_t *o)
     d->shape = (struct local_shape){
         .size_bytes = (uint64_t)json_number_or(o, "size", 0),
         .lease_ms = (uint64_t)json_number_or(o, "lease_ms", LEASE_DEFAULT_MS),
+        .has_witness = json_is_true(json_object_get(o, "witness")),
         .disk.wal_bytes = (uint64_t)json_number_or(o, "wal_size", 0),
         .disk.extent_bytes = (uint64_t)json_number_or(o, "extent_size", 0),
         .disk.capacity_bytes = (uint64_t)json_number_or(o, "capacity", 0),
@@ -147,6 +148,7 @@ int local_dir_save(const struct local_dir *d, struct why *why)
         (json_int_t)s->disk.wal_bytes, "extent_size", (json_int_t)s->disk.extent_bytes, "capacity",
         (json_int_t)s->disk.capacity_bytes, "threads", (int)s->disk.shards, "lease_ms",
         (int)s->lease_ms, "tls", d->tls, "created", d->created, "components", components);
+    json_object_set_new(o, "witness", json_boolean(s->has_witness));
     int err = json_file_save(d->host.root, "local.json", o, why);
     json_decref(o);
     return err ? -1 : 0;

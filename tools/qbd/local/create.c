@@ -93,6 +93,7 @@ static int write_files(struct local_dir *d, const struct local_args *a, struct w
 {
     struct local_shape *s = &d->shape;
     *s = a->shape;
+    s->has_witness = a->n_replicas == 2;
     d->tls = a->given & GIVEN_TLS;
     TEXT_SET(d->volume, a->volume);
     if (a->listen)
@@ -101,7 +102,8 @@ static int write_files(struct local_dir *d, const struct local_args *a, struct w
     if (!(a->given & GIVEN_EXTENT_SIZE) && s->disk.capacity_bytes &&
         s->disk.capacity_bytes < SMALL_CAPACITY_EXTENTS * s->disk.shards * s->disk.extent_bytes)
         s->disk.extent_bytes = LOCAL_FILE_SIZE_MIN;
-    if (local_dir_prepare(d, why) < 0 || append_many(d, &local_replica, a->n_replicas, why) < 0 ||
+    if (local_dir_prepare(d, why) < 0 ||
+        append_many(d, &local_replica, a->n_replicas + s->has_witness, why) < 0 ||
         append_many(d, &local_frontend, a->n_nbdservers, why) < 0 ||
         append_many(d, &local_manager, a->n_managers, why) < 0 || found_host(d, why) < 0 ||
         local_dir_save(d, why) < 0)
@@ -147,7 +149,7 @@ static json_t *post(struct local_dir *d, const char *path, json_t *body, struct 
 static int create_volume(struct local_dir *d, struct why *why)
 {
     struct why cause;
-    uint32_t n_disks = local_count(d, &local_replica);
+    uint32_t n_disks = local_count(d, &local_replica) - d->shape.has_witness;
     json_t *reply = post(d, "/v1/catalog", json_object(), &cause);
     if (!reply)
         return because(why, "cannot create the catalog: %s", cause.text);
@@ -155,13 +157,10 @@ static int create_volume(struct local_dir *d, struct why *why)
     reply = post(d, "/v1/volumes",
                  json_pack("{s:s, s:I, s:i}", "name", d->volume, "size_bytes",
                            (json_int_t)d->shape.size_bytes, "replicas",
-                           n_disks < VOLUME_REPLICAS ? 1 : VOLUME_REPLICAS),
+                           (int)min_u64(n_disks, VOLUME_REPLICAS)),
                  &cause);
     if (!reply)
         return because(why, "cannot create %s: %s", d->volume, cause.text);
-    if (n_disks == 2)
-        fprintf(stderr, "qbd: %s has only one copy, because replication needs three disks\n",
-                d->volume);
     d->group = strtoull(json_text_or(reply, "id", ""), NULL, 10);
     d->created = true;
     json_decref(reply);

@@ -47,6 +47,7 @@ struct local_component {
 /* The options with which a cluster is created. */
 struct local_shape {
     uint64_t size_bytes, lease_ms;
+    bool has_witness; /* The third disk takes only witnesses, and does not count for --replicas. */
     struct disk_format disk; /* Each daemon has as many threads as a disk has shards. */
 };
 

@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <unistd.h>
 
+#include "base/proto/disk_class.h"
 #include "base/util/json.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
@@ -76,6 +77,8 @@ static int create_disk(struct local_dir *d, struct local_component *c, struct no
     c->has_state = false;
     TEXT_SET(config->node.address, c->node.address);
     TEXT_SET(config->tls, host_path(h, STORAGE_TLS).s);
+    if (d->shape.has_witness && strcmp(name, "replica-3") == 0)
+        TEXT_SET(config->disk_class, DISK_CLASS_WITNESS);
     struct host_path data = host_path(h, "data/%s", name);
     /* Unless a format was interrupted, a disk with data has lost only its state directory. */
     if (replaces && local_replica_formatted(d, name) &&

@@ -198,7 +198,9 @@ static const struct argp_option options[] = {
     {"dir", OPTION_DIR, "DIR", 0,
      "Keep the cluster's state, logs, process IDs and data in DIR (default: $QBD_DIR)", 0},
     {"replicas", OPTION_KEY(GIVEN_REPLICAS), "N", 0,
-     "Run N replicas, each with its own disk (for start; default: 3)", 0},
+     "Run N replicas, each with its own disk. Two get a third as their witness (for start; "
+     "default: 3)",
+     0},
     {"managers", OPTION_KEY(GIVEN_MANAGERS), "N", 0, "Run N managers (for start; default: 1)", 0},
     {"capacity", OPTION_KEY(GIVEN_CAPACITY), "SIZE", 0,
      "Limit each disk to SIZE bytes, not counting its write-ahead log (for start; default: no "
