@@ -433,7 +433,7 @@ void change_raise_version(struct managed_volume *v);
 
 uint64_t draw_group_id(struct manager *m);
 uint64_t draw_token(struct manager *m);
-struct uuid draw_member_identity(struct manager *m, const struct uuid *disk);
+struct uuid draw_member_identity(struct manager *m, const struct uuid *disk, bool is_witness);
 void member_send_create(struct manager *m, uint64_t group, const struct membership *membership,
                         const struct uuid *member, rpc_done_fn *done, void *user);
 /* Returns the result of a CREATE or a MEMBER_COMMAND, as 0 or -errno. */

@@ -14,11 +14,11 @@ uint64_t draw_token(struct manager *m)
 }
 
 /* M5: an identity that has left a membership never returns. */
-struct uuid draw_member_identity(struct manager *m, const struct uuid *disk)
+struct uuid draw_member_identity(struct manager *m, const struct uuid *disk, bool is_witness)
 {
     uint32_t random;
     io_random(m->reactor, &random, sizeof random);
-    return member_identity(disk, random, POSITION_COPY);
+    return member_identity(disk, random, is_witness ? POSITION_WITNESS : POSITION_COPY);
 }
 
 int member_result(const struct rpc_result *result)
@@ -62,7 +62,8 @@ static void create_learner(struct managed_group *g, const struct membership *com
                            const struct uuid *learner)
 {
     const struct inventory_node *disk = inventory_find_node(g->manager->inventory, learner);
-    log_info("volume %s: adding a replica on %s", group_name(g).s, disk->node.name);
+    log_info("volume %s: adding a %s on %s", group_name(g).s,
+             member_is_witness(learner) ? "witness" : "replica", disk->node.name);
     g->n_creates++;
     g->manager->term.n_learners_created += g->id != g->manager->term.group;
     member_send_create(g->manager, g->id, committed, learner, on_learner_created, g);

@@ -42,6 +42,7 @@ static void survey_disks(struct manager *m, struct move_survey *s)
         d->rack = facts.rack ? number_of(racks, facts.rack) : PLAN_NONE;
         struct judgment judgment = judge_disk(m->inventory, disk, facts, wall_clock_s(m->reactor));
         d->class_id = plan_class_id(facts.disk_class);
+        d->only_witnesses = class_is_witness(facts.disk_class);
         d->state = judgment.plan;
         d->condition = judgment.condition;
         d->draining = facts.draining;
@@ -73,7 +74,8 @@ static struct plan_member survey_member(struct move_survey *s, const struct mana
                                         const struct uuid *id)
 {
     const struct inventory_member *member = reports ? inventory_find_member(reports, id) : NULL;
-    struct plan_member p = {disk_index(g->manager, *id), PLAN_MEMBER_INCOMPLETE};
+    struct plan_member p = {disk_index(g->manager, *id), PLAN_MEMBER_INCOMPLETE,
+                            member_is_witness(id)};
     bool votes = membership_has_voter(&g->membership, id);
     bool up = p.disk != PLAN_NONE && s->disks[p.disk].state == PLAN_DISK_UP;
     if (inventory_member_works(member)) {
@@ -106,9 +108,12 @@ static void survey_group(struct move_survey *s, const struct managed_group *g, s
     struct requested_move move = group_move(g);
     *p = (struct plan_group){
         .used_bytes = reports ? inventory_stored_bytes(reports) : 0,
+        .witness_bytes = reports ? inventory_witness_bytes(reports) : 0,
+        .was_moved = move.exists ||
+                     field_number(managed_record(g->volume), "disks_at_move") >= s->input.n_disks,
         .is_catalog = label->flags & LABEL_CATALOG,
         .busy = !may_move(g),
-        .n_wanted = label->n_replicas ? label->n_replicas : membership_count_copies(ms),
+        .n_wanted = label->n_replicas,
         .n_voters = ms->n_voters,
         .n_learners = ms->n_learners,
     };
@@ -278,7 +283,8 @@ static struct membership apply_step(const struct managed_group *g, const struct 
             append(m.learner, &m.n_learners, old->learner[i]);
     for (unsigned i = 0; i < step->n_add; i++) {
         const struct node *disk = &g->manager->inventory->disks.at[step->add[i]]->node;
-        append(m.learner, &m.n_learners, draw_member_identity(g->manager, &disk->identity));
+        append(m.learner, &m.n_learners,
+               draw_member_identity(g->manager, &disk->identity, plan_adds_witness(step, i)));
     }
     m.label.n_replicas =
         m.label.flags & LABEL_CATALOG ? m.n_voters : managed_label(g->volume)->n_replicas;
@@ -316,6 +322,7 @@ void moves_on_timer(struct timer *timer)
         g = s.managed[out.steps[i].group];
         g->memory = plan_remember(&g->surveyed, &out.steps[i]);
         struct membership wanted = apply_step(g, &out.steps[i]);
+        MARK_IF(wanted.n_voters == 2, "manager: a group passes through two voters");
         change_in_background(g, &wanted);
     }
     m->term.planned_ns = manager_now(m);

@@ -237,7 +237,8 @@ static void remove_members(struct managed_group *g, const struct inventory_group
     }
 }
 
-/* Members learn that they are behind only from a holder's beats. */
+/* Members learn that they are behind only from a holder's beats. Likewise, a witness learns only
+ * from a holder that it may free its blocks (T11). */
 static bool needs_holder(const struct managed_group *g, const struct inventory_group *reports)
 {
     uint64_t commit = 0, last = UINT64_MAX;
@@ -249,6 +250,11 @@ static bool needs_holder(const struct managed_group *g, const struct inventory_g
             row->membership.slot < g->membership.slot ||
             ((m->shard->summary.flags & SHARD_LOG_ABANDONED) && row->last > row->commit))
             return true;
+        if ((row->flags & MEMBER_AWAITS_STABLE) && g->unleased_ns &&
+            rule_count_copies(g) == membership_count_copies(&g->membership)) {
+            MARK("manager: a witness of a closed group keeps blocks");
+            return true;
+        }
         commit = max_u64(commit, row->commit);
         last = min_u64(last, row->last);
     }

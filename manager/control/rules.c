@@ -28,10 +28,10 @@ static unsigned count_voters(const struct managed_group *g, uint32_t flags,
     return n;
 }
 
-static unsigned count_complete_copies(const struct managed_group *g)
+unsigned rule_count_copies(const struct managed_group *g)
 {
     unsigned n = 0;
-    for (const struct inventory_member *m = group_reports(g)->members; m; m = m->next)
+    for (const struct inventory_member *m = group_members(g); m; m = m->next)
         n += membership_stores_data(&g->membership, &m->row.identity) &&
              is_usable(m, MEMBER_COMPLETE);
     return n;
@@ -292,9 +292,20 @@ static bool member_was_voted_out(const struct managed_group *g, const struct mem
            !membership_lists(&g->membership, &row->identity) && rule_is_durable(g);
 }
 
-/* M11 */
+/* M8. Without a majority, or with only a witness and an incomplete copy, a recovery may need the
+ * member's old data. */
+static bool works_without_former_members(const struct managed_group *g)
+{
+    return rule_has_majority(g, 0) &&
+           (membership_count_witnesses(&g->membership) == 0 || rule_count_copies(g) > 0);
+}
+
+/* M11. A majority with a witness has a single copy, so a second one goes only for its successor. */
 static bool quarantined_data_is_spare(const struct managed_group *g, const struct member_row *row)
 {
+    if (membership_count_witnesses(&g->membership) > 0 && !member_is_witness(&row->identity) &&
+        rule_count_copies(g) < 2 && !g->unplaced)
+        return false;
     return !membership_is_later(&row->membership, &g->membership) &&
            membership_has_quorum(&g->membership, count_voters(g, MEMBER_COMPLETE, &row->identity));
 }
@@ -319,10 +330,10 @@ static unsigned count_hosts(const struct inventory_nodes *disks)
 static bool quarantined_data_is_kept(const struct managed_group *g, const struct member_row *row)
 {
     const struct label *label = managed_label(g->volume);
-    bool needs_disk =
-        g->unplaced && count_hosts(&g->manager->inventory->disks) >= label->n_replicas;
+    bool needs_disk = g->unplaced && count_hosts(&g->manager->inventory->disks) >=
+                                         plan_count_voters(label->n_replicas);
     return member_predates_recovery(g, row) && !(label->flags & LABEL_CATALOG) && !needs_disk &&
-           (g->index == LAYOUT_NO_INDEX || count_complete_copies(g) < label->n_replicas);
+           (g->index == LAYOUT_NO_INDEX || rule_count_copies(g) < label->n_replicas);
 }
 
 unsigned rule_member_verdict(const struct managed_group *g, const struct inventory_member *member)
@@ -337,8 +348,8 @@ unsigned rule_member_verdict(const struct managed_group *g, const struct invento
                                                                                       : 0;
     if (member_predates_recovery(g, row))
         return MEMBER_QUARANTINE;
-    if (member_was_voted_out(g, row)) /* Without a majority, a recovery may need its old data. */
-        return rule_has_majority(g, 0) ? MEMBER_DROP : 0;
+    if (member_was_voted_out(g, row))
+        return works_without_former_members(g) ? MEMBER_DROP : 0;
     if ((row->flags & MEMBER_UNUSED) && rule_creation_has_failed(g))
         return MEMBER_DROP_UNUSED;
     return 0;

@@ -8,6 +8,8 @@
 
 /* Returns true if a majority of the voters has fresh reports with all these member flags. */
 bool rule_has_majority(const struct managed_group *g, uint32_t flags);
+/* Counts the voters that are complete copies and have fresh reports. */
+unsigned rule_count_copies(const struct managed_group *g);
 /* Returns a listed follower without a majority, or NULL. */
 const struct managed_group *rule_find_stalled_follower(const struct managed_volume *v);
 /* M19: returns true if this manager may change the group and its volume. */

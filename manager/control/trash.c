@@ -174,7 +174,8 @@ static const struct inventory_node *find_full_disk(const struct managed_volume *
     for_each_group(g, v) {
         for (const struct inventory_member *m = group_members(g); m; m = m->next) {
             const struct shard_summary *s = &m->shard->summary;
-            bool has_data = m->row.used_bytes || m->row.snapshot_bytes || base;
+            bool has_data = m->row.used_bytes || m->row.snapshot_bytes ||
+                            (base && !member_is_witness(&m->row.identity));
             if (inventory_member_works(m) && !is_full(found) &&
                 (100 * (s->groups + 1) >= FILL_NO_VOLUMES_PERCENT * s->groups_max ||
                  (has_data && is_nearly_full(m->disk, m->shard))))

@@ -27,6 +27,11 @@ void allocation_end(struct api_job *job)
     job->allocation = NULL;
 }
 
+static unsigned count_voters(const struct allocation *a)
+{
+    return plan_count_voters(a->root.label.n_replicas);
+}
+
 static int place(struct allocation *a, const struct move_survey *s)
 {
     struct manager *m = a->job->manager;
@@ -36,10 +41,11 @@ static int place(struct allocation *a, const struct move_survey *s)
     for (uint32_t i = 0; err == 0 && i < a->n_groups; i++) {
         struct new_group *g = &a->group[i];
         g->allocation = a;
-        for (unsigned k = 0; k < a->root.label.n_replicas; k++) {
+        for (unsigned k = 0; k < count_voters(a); k++) {
             const struct plan_disk *d = &s->disks[disks[i][k]];
             g->voter[k] =
-                draw_member_identity(m, &m->inventory->disks.at[disks[i][k]]->node.identity);
+                draw_member_identity(m, &m->inventory->disks.at[disks[i][k]]->node.identity,
+                                     k == a->root.label.n_replicas);
             g->is_skipped[k] = d->state != PLAN_DISK_UP || d->condition != PLAN_DISK_SOUND;
             a->is_degraded |= g->is_skipped[k];
         }
@@ -55,7 +61,8 @@ int allocation_plan(struct api_job *job, const struct membership *root)
     struct span span;
     allocation_end(job);
     struct allocation *a = job->allocation = calloc_must(1, sizeof *a);
-    *a = (struct allocation){.job = job, .root = *root, .fewest_created = root->label.n_replicas};
+    *a = (struct allocation){
+        .job = job, .root = *root, .fewest_created = plan_count_voters(root->label.n_replicas)};
     move_survey_take(m, &s);
     int err = plan_span(&s.input, m->span_bounds, &root->label, root->size_blocks, &span);
     if (err == 0) {
@@ -71,6 +78,15 @@ int allocation_plan(struct api_job *job, const struct membership *root)
     return err;
 }
 
+void job_refuse_two_copies(struct api_job *job, const char *disk_class)
+{
+    job_fail(
+        job, 409, "too_few_hosts",
+        "there are too few hosts: 2 replicas need disks%s%s on two hosts and a witness on a third; "
+        "start the hosts, add a small one with `qbd cluster join --witness`, or choose 1 replica",
+        *disk_class ? " of the class " : "", disk_class);
+}
+
 void allocation_refuse(struct api_job *job, int err)
 {
     const struct label *label = &job->allocation->root.label;
@@ -78,6 +94,8 @@ void allocation_refuse(struct api_job *job, int err)
     if (err == -EFBIG)
         job_fail(job, 400, "invalid", "it can have at most %s",
                  size_text(plan_size_max_blocks(label) * BLOCK_SIZE).s);
+    else if (err == -ENODEV && n == 2)
+        job_refuse_two_copies(job, label->disk_class);
     else if (err == -ENODEV && label->disk_class[0])
         job_fail(job, 409, "too_few_hosts",
                  "too few hosts or racks have a usable disk of the class %s for %u replica%s; see "
@@ -108,7 +126,7 @@ struct membership allocation_membership(const struct allocation *a, uint32_t i)
 {
     uint32_t index = a->first_index + i;
     struct membership m = index == 0 ? a->root : layout_found_follower(&a->root.label, index);
-    m.n_voters = a->root.label.n_replicas;
+    m.n_voters = count_voters(a);
     memcpy(m.voter, a->group[i].voter, sizeof m.voter);
     return m;
 }
@@ -138,7 +156,7 @@ static void fail(const struct new_group *g)
         job_fail(job, 507, "no_space", "the disks have no room for it; add a disk");
     else
         job_fail(job, 503, "unavailable", "only %u of %u disks created it (%s); try again",
-                 g->n_created, g->allocation->root.label.n_replicas, error_text(g->error));
+                 g->n_created, count_voters(g->allocation), error_text(g->error));
 }
 
 static void send_more(struct allocation *a);
@@ -149,10 +167,10 @@ static void on_member_created(void *user, const struct rpc_result *result)
     struct new_group *g = user;
     struct allocation *a = g->allocation;
     int err = member_result(result);
-    bool had_majority = has_quorum(a->root.label.n_replicas, g->n_created);
+    bool had_majority = has_quorum(count_voters(a), g->n_created);
     g->n_created += err == 0;
     g->error = err ? err : g->error;
-    bool has_majority = has_quorum(a->root.label.n_replicas, g->n_created);
+    bool has_majority = has_quorum(count_voters(a), g->n_created);
     a->n_majorities += has_majority && !had_majority;
     send_more(a);
     if (--g->n_pending > 0)

@@ -58,7 +58,7 @@ static void on_catalog_created(void *user, const struct rpc_result *result)
 static void create_catalog(struct founding *f, const struct inventory_node *disk)
 {
     struct manager *m = f->job.manager;
-    f->member = draw_member_identity(m, &disk->node.identity);
+    f->member = draw_member_identity(m, &disk->node.identity, false);
     struct membership first = {.n_voters = 1,
                                .size_blocks = CATALOG_BLOCKS,
                                .voter = {f->member},

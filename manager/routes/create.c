@@ -9,8 +9,6 @@
 #include "base/util/units.h"
 #include "manager/routes/routes.h"
 
-#define REPLICAS_DEFAULT 3
-
 struct creation {
     struct api_job job;
     struct membership first;
@@ -35,7 +33,11 @@ static void reply(struct api_job *job, const struct managed_volume *v, unsigned 
                                                   field_text(warning, "advice")));
     uint64_t n_voters = v->first.membership.n_voters;
     unsigned n_created = status == 201 ? job->allocation->fewest_created : 0;
-    if (n_created > 0 && n_created < n_voters)
+    if (n_created > 0 && n_created < n_voters && managed_label(v)->n_replicas == 2)
+        json_array_append_new(
+            texts, json_string("the volume starts degraded, without one of its replicas or its "
+                               "witness; it heals when a disk can take that; see `qbd status`"));
+    else if (n_created > 0 && n_created < n_voters)
         json_array_append_new(
             texts, json_sprintf(
                        "the volume starts degraded, with %u of %" PRIu64
@@ -179,7 +181,8 @@ static void meet_existing(struct creation *c, const struct managed_volume *v)
              ((ms->label.flags ^ c->first.label.flags) & LABEL_CSI))
         job_fail(&c->job, 409, "name_taken",
                  "a volume with this name already exists; choose another name");
-    else if (ms->size_blocks == c->first.size_blocks && ms->label.n_replicas == c->first.n_voters &&
+    else if (ms->size_blocks == c->first.size_blocks &&
+             ms->label.n_replicas == c->first.label.n_replicas &&
              label_sector_bytes(&ms->label) == label_sector_bytes(&c->first.label))
         reply(&c->job, v, 200);
     else
@@ -190,11 +193,22 @@ static void meet_existing(struct creation *c, const struct managed_volume *v)
                  label_sector_bytes(&ms->label));
 }
 
+static uint8_t default_replicas(struct manager *m, const struct label *label)
+{
+    struct move_survey s;
+    move_survey_take(m, &s);
+    unsigned n = plan_default_copies(&s.input, plan_class_id(label->disk_class));
+    move_survey_free(&s);
+    return (uint8_t)n;
+}
+
 static void begin(struct api_job *job)
 {
     struct creation *c = container_of(job, struct creation, job);
     struct manager *m = job->manager;
     const struct managed_volume *existing = name_user(m, c->first.label.name);
+    if (c->first.label.n_replicas == 0)
+        c->first.label.n_replicas = default_replicas(m, &c->first.label);
     if (existing) {
         meet_existing(c, existing);
         return;
@@ -204,7 +218,8 @@ static void begin(struct api_job *job)
         poll_and_begin(c);
     else if (err < 0)
         allocation_refuse(job, err);
-    else if (c->first.n_voters > 1 && managed_get(m, m->term.group)->first.membership.n_voters < 3)
+    else if (c->first.label.n_replicas > 1 &&
+             managed_get(m, m->term.group)->first.membership.n_voters < 3)
         job_retry(job, begin, "the catalog does not have three replicas yet");
     else
         write_record(c);
@@ -236,9 +251,8 @@ static void inherit(struct creation *c, const struct managed_volume *origin,
     request_set_properties(c->job.rq, label);
     if (c->first.size_blocks == 0)
         c->first.size_blocks = row->size_blocks;
-    if (c->first.n_voters == 0)
-        c->first.n_voters = label->n_replicas =
-            from->n_replicas ? from->n_replicas : REPLICAS_DEFAULT;
+    if (label->n_replicas == 0)
+        label->n_replicas = from->n_replicas;
 }
 
 /* A clone does not wait for a poll of all disks, unless the last reports leave no place for it. */
@@ -303,9 +317,9 @@ void route_create_volume(struct api_request *rq)
     const char *name;
     json_t *clients = NULL, *from = json_object_get(rq->body, "from");
     bool has_size = !from || json_object_get(rq->body, "size_bytes");
-    bool has_replicas = !from || json_object_get(rq->body, "replicas");
+    bool has_replicas = json_object_get(rq->body, "replicas");
     bool has_sector_size = json_object_get(rq->body, "sector_size_bytes");
-    json_int_t size_bytes = 0, sector_bytes = 0, replicas = from ? 0 : REPLICAS_DEFAULT;
+    json_int_t size_bytes = 0, sector_bytes = 0, replicas = 0;
     if (!request_unpack(
             rq,
             from ? "{ss s?I s?I s?I so s?o s?I s?I s?s}" : "{ss sI s?I s?I s?o s?o s?I s?I s?s}",
@@ -318,8 +332,7 @@ void route_create_volume(struct api_request *rq)
         (has_replicas && !request_check_replicas(rq, replicas)))
         return;
     struct creation *c = job_start(rq, sizeof *c, "create volume %s", name);
-    c->first = (struct membership){.n_voters = (uint8_t)replicas,
-                                   .size_blocks = (uint64_t)size_bytes / BLOCK_SIZE,
+    c->first = (struct membership){.size_blocks = (uint64_t)size_bytes / BLOCK_SIZE,
                                    .label = {.token = draw_token(rq->manager),
                                              .state = LABEL_CREATING,
                                              .n_replicas = (uint8_t)replicas,

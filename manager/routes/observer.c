@@ -221,7 +221,7 @@ static struct capacity_sample measure_capacity(const struct manager *m)
         if (inventory_is_removed(disk))
             continue;
         struct health_disk facts = disk_facts(m, disk);
-        if (facts.lost || facts.gone)
+        if (facts.lost || facts.gone || class_is_witness(facts.disk_class))
             continue;
         if (disk->n_shards == 0)
             return (struct capacity_sample){.time_s = sample.time_s};

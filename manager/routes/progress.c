@@ -80,8 +80,11 @@ static void add_group(struct progress *p, struct volume_progress *sum,
     const struct inventory_node *to = id ? inventory_find_node(g->manager->inventory, id) : NULL;
     const struct inventory_member *learner =
         reports && id ? inventory_find_member(reports, id) : NULL;
-    uint64_t left =
-        reports && group_votes_on(g, &p->disk->node.identity) ? inventory_stored_bytes(reports) : 0;
+    uint64_t left = 0;
+    for (unsigned i = 0; reports && i < g->membership.n_voters; i++)
+        if (uuid_same_disk(&g->membership.voter[i], &p->disk->node.identity))
+            left = member_is_witness(&g->membership.voter[i]) ? inventory_witness_bytes(reports)
+                                                              : inventory_stored_bytes(reports);
     if (learner && learner->row.resync_left_bytes)
         left = min_u64(left, learner->row.resync_left_bytes);
     else if (learner)
@@ -180,6 +183,8 @@ static void start_move(struct api_job *job)
     json_t *changes =
         json_pack("{s{so so*}}", "move", "from", identity_to_json(&from->node.identity), "to",
                   to ? identity_to_json(&to->node.identity) : NULL);
+    /* The planner would otherwise spread the volume over the same disks again. */
+    json_put_count(changes, "disks_at_move", rq->manager->inventory->disks.n);
     if (request_check_stored(rq, managed_update_record(v, changes)))
         api_reply_when_durable(rq, 202, progress_of(rq->manager, from, v));
 }

@@ -90,6 +90,13 @@ static uint64_t job_room_bytes(struct bottleneck b)
     return bytes < (double)INT64_MAX ? (uint64_t)bytes : INT64_MAX;
 }
 
+/* A witness stores the job's blocks only while a copy is missing. */
+static bool stores_new_blocks(const struct managed_group *g, const struct inventory_member *m)
+{
+    return inventory_member_works(m) && membership_has_voter(&g->membership, &m->row.identity) &&
+           (!member_is_witness(&m->row.identity) || rule_count_copies(g) < 2);
+}
+
 static struct bottleneck find_bottleneck(const struct change *c)
 {
     const struct rewrite *r = c->user;
@@ -104,8 +111,7 @@ static struct bottleneck find_bottleneck(const struct change *c)
         for (const struct inventory_member *m = group_members(g); m; m = m->next) {
             struct bottleneck *b =
                 all + (size_t)m->disk->index * INVENTORY_SHARDS_MAX + (m->shard - m->disk->shard);
-            if (inventory_member_works(m) &&
-                membership_stores_data(&g->membership, &m->row.identity))
+            if (stores_new_blocks(g, m))
                 *b = (struct bottleneck){m, b->share + weight};
         }
     }

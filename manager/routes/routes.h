@@ -135,6 +135,7 @@ struct allocation {
  * allocation_refuse(), which ends the request. */
 MUST_USE int allocation_plan(struct api_job *job, const struct membership *root);
 void allocation_refuse(struct api_job *job, int err);
+void job_refuse_two_copies(struct api_job *job, const char *disk_class);
 /* Returns the founding membership of the span's group i. */
 struct membership allocation_membership(const struct allocation *a, uint32_t i);
 /* Creates the planned groups for the claimed volume. A failure ends the request. */

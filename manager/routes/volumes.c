@@ -37,9 +37,9 @@ bool request_check_size(struct api_request *rq, json_int_t size_bytes)
 
 bool request_check_replicas(struct api_request *rq, json_int_t n)
 {
-    if (n == 1 || n == 3 || n == 5)
+    if (n == 1 || n == 2 || n == 3 || n == 5)
         return true;
-    api_fail(rq, 400, "invalid", "the number of replicas must be 1, 3 or 5");
+    api_fail(rq, 400, "invalid", "the number of replicas must be 1, 2, 3 or 5");
     return false;
 }
 
@@ -74,6 +74,9 @@ bool job_check_properties(struct api_job *job)
                  "a bandwidth limit must be a multiple of 1K, from 1M to 1T bytes per second");
     else if (!class_is_valid(class_of_volume(field_text(job->rq->body, "class"))))
         job_fail(job, 400, "invalid", CLASS_RULE);
+    else if (class_is_witness(field_text(job->rq->body, "class")))
+        job_fail(job, 400, "invalid",
+                 "disks of the class witness store no volumes; choose another class");
     else
         return true;
     return false;
@@ -152,12 +155,27 @@ static int undelete(struct change *c, struct membership *m)
     return 0;
 }
 
+static void warn_of_two_voters(const struct api_job *job, json_t *warnings)
+{
+    struct move_survey s;
+    if (!json_object_get(job->rq->body, "replicas") && !json_object_get(job->rq->body, "class"))
+        return;
+    move_survey_take(job->manager, &s);
+    if (plan_copies_with_two_voters(&s.input, job->volume->id))
+        json_array_append_new(
+            warnings, json_string("only the disk of the witness can take the new replica, so the "
+                                  "witness is removed first; until the copy is complete, the "
+                                  "volume stops if one of its two replicas fails"));
+    move_survey_free(&s);
+}
+
 static void reply_altered(struct api_job *job)
 {
     struct view v;
     view_take(job->manager, &v);
     json_t *volume = view_volume(&v, job->volume);
     json_object_set_new(volume, "warnings", view_warnings(&v, job->volume, job->rq->body));
+    warn_of_two_voters(job, json_object_get(volume, "warnings"));
     api_reply(job->rq, 200, volume);
     view_free(&v);
 }
@@ -214,12 +232,16 @@ static bool check_hosts(struct alteration *a)
                            .class_id = plan_class_id(wanted.disk_class)};
     uint32_t disks[MEMBERS_MAX];
     struct move_survey s;
-    if (a->replicas <= wanted.n_replicas && !(g.class_id && asks_for(a, "class")))
+    bool adds_member =
+        a->replicas > wanted.n_replicas || (a->replicas == 2 && wanted.n_replicas != 2);
+    if (!adds_member && !(g.class_id && asks_for(a, "class")))
         return true;
     move_survey_take(v->manager, &s);
     int err = plan_place(&s.input, &g, disks);
     move_survey_free(&s);
-    if (err == -ENODEV)
+    if (err == -ENODEV && g.n_wanted == 2)
+        job_refuse_two_copies(&a->job, wanted.disk_class);
+    else if (err == -ENODEV)
         job_fail(&a->job, 409, "too_few_hosts",
                  "it needs a usable disk%s%s on each of %u hosts; add or start hosts",
                  g.class_id ? " of the class " : "", wanted.disk_class, g.n_wanted);

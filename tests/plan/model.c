@@ -246,7 +246,8 @@ static void apply(struct model *m, const struct plan_step *s)
     for (unsigned i = 0; i < s->n_add; i++) {
         const struct plan_disk *d = &m->disks[s->add[i]];
         assert(d->state == PLAN_DISK_UP && !d->draining && !d->maintenance && !d->condition);
-        g->learner[g->n_learners++] = (struct plan_member){s->add[i], PLAN_MEMBER_INCOMPLETE};
+        g->learner[g->n_learners++] =
+            (struct plan_member){s->add[i], PLAN_MEMBER_INCOMPLETE, plan_adds_witness(s, i)};
         m->moved_bytes[s->reason] += g->used_bytes;
     }
     m->resync_ends_s[s->group] = m->now_s + g->used_bytes / MODEL_RESYNC_BYTES_PER_S;

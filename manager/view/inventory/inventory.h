@@ -190,5 +190,7 @@ struct inventory_space inventory_volume_space(const struct inventory *inv,
                                               const struct inventory_group *root);
 /* Returns the sum of both sizes, which is what a new member has to copy. */
 uint64_t inventory_stored_bytes(const struct inventory_group *g);
+/* Returns what the voting witness holds, or 0 if none works. */
+uint64_t inventory_witness_bytes(const struct inventory_group *g);
 
 #endif

@@ -164,7 +164,9 @@ struct inventory_space inventory_space(const struct inventory_group *g)
 {
     const struct member_row *best = NULL, *largest = &g->members->row;
     for (const struct inventory_member *m = g->members; m; m = m->next) {
-        if (stored_bytes(&m->row) > stored_bytes(largest))
+        if (member_is_witness(&m->row.identity))
+            continue;
+        if (member_is_witness(&largest->identity) || stored_bytes(&m->row) > stored_bytes(largest))
             largest = &m->row;
         if (is_working_voter(m) && (m->row.flags & MEMBER_COMPLETE) &&
             (!best || m->row.commit > best->commit))
@@ -191,4 +193,12 @@ uint64_t inventory_stored_bytes(const struct inventory_group *g)
 {
     struct inventory_space space = inventory_space(g);
     return space.used_bytes + space.snapshot_bytes;
+}
+
+uint64_t inventory_witness_bytes(const struct inventory_group *g)
+{
+    for (const struct inventory_member *m = g->members; m; m = m->next)
+        if (member_is_witness(&m->row.identity) && is_working_voter(m))
+            return stored_bytes(&m->row);
+    return 0;
 }

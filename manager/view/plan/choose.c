@@ -78,7 +78,7 @@ static double free_bytes(const struct plan_shard *s)
     return (double)(s->capacity_bytes - min_u64(s->capacity_bytes, s->used_bytes) + 1);
 }
 
-static void sum_up_class(struct planner *p, uint32_t class_id)
+void choose_sum_up_class(struct planner *p, uint32_t class_id)
 {
     struct class_totals *t = &p->totals;
     if (t->n_disks > 0 && t->class_id == class_id)
@@ -122,19 +122,19 @@ static void survey_volume(struct choice *c, const struct search *s)
     struct planner *p = c->planner;
     const struct plan_group *g = s->group;
     uint64_t size_bytes = g->size_bytes, used_bytes = 0;
-    c->row_members = s->n_voters;
+    c->row_members = s->n_copies;
     c->pending_bytes = g->size_bytes;
     for (const struct placement *o = NULL; (o = index_next(p, g, SAME_VOLUME, o));) {
         bool in_row = o->group->row == g->row;
         used_bytes += add_presence(c, o, in_row);
-        c->row_members += in_row ? s->n_voters : 0;
-        c->packs = s->n_voters == 1;
+        c->row_members += in_row ? s->n_copies : 0;
+        c->packs = s->n_copies == 1;
         if (o->disks.n > 0 || in_row)
             size_bytes += max_u64(o->group->size_bytes, o->group->used_bytes);
         if (o->disks.n == 0 || (g->n_voters > 0 && o->disks.disk[0] == g->voter[0].disk))
             c->pending_bytes += o->group->size_bytes;
     }
-    c->share = (double)size_bytes * s->n_voters / (p->totals.free_bytes + (double)used_bytes);
+    c->share = (double)size_bytes * s->n_copies / (p->totals.free_bytes + (double)used_bytes);
 }
 
 /* ---- the rank of a disk ---- */
@@ -161,7 +161,7 @@ static struct rank rank_to_spread(const struct choice *c, const struct plan_grou
         [CROWDED] = expected_fill(p, g, disk) > CROWDED_FACTOR * mean_fill + CROWDED_MARGIN,
         [ROW_ON_DISK] = c->on_disk[disk].in_row,
         /* Otherwise the unused disks for the row's last group may all be in one domain. */
-        [ROW_IN_DOMAIN] = (double)c->row_in_domain[domain] / p->targets_in_domain[domain],
+        [ROW_IN_DOMAIN] = (double)c->row_in_domain[domain] / fmax(p->targets_in_domain[domain], 1),
         [VOLUME_ON_SHARD] = share,
     }};
 }
@@ -286,14 +286,14 @@ static double add_copyset(const struct choice *c, struct option *o, const struct
 {
     const struct search *s = &o->search;
     double fill = CROWDED_MARGIN;
-    for (unsigned i = 0; i < set->disks.n && s->kept.n < s->n_voters; i++) {
+    for (unsigned i = 0; i < set->disks.n && s->kept.n < s->n_copies; i++) {
         uint32_t disk = set->disks.disk[i];
         if (disk == PLAN_NONE || place_fit(c->planner, s, disk) < (s->resyncs ? FIT_BUSY : FIT_OK))
             continue;
         add_disk(c, o, disk);
         fill += expected_fill(c->planner, s->group, disk);
     }
-    return s->kept.n < s->n_voters ? HUGE_VAL : fill * fill * (double)(set->weight_bytes + 1);
+    return s->kept.n < s->n_copies ? HUGE_VAL : fill * fill * (double)(set->weight_bytes + 1);
 }
 
 /* Returns the best completion of `start` by an existing copyset, or else `fresh`. */
@@ -318,24 +318,34 @@ static struct option reuse_copyset(const struct choice *c, const struct option *
     return best;
 }
 
+static struct choice choice_new(struct planner *p)
+{
+    return (struct choice){.planner = p,
+                           .on_disk = calloc_must(p->in->n_disks, sizeof(struct presence)),
+                           .row_in_domain = calloc_must(p->in->n_disks, 2 * sizeof(uint32_t))};
+}
+
+static void choice_free(struct choice *c)
+{
+    free(c->on_disk);
+    free(c->row_in_domain);
+}
+
 bool choose_best(struct planner *p, const struct search *s, struct disk_set *disks)
 {
-    struct choice c = {.planner = p,
-                       .on_disk = calloc_must(p->in->n_disks, sizeof *c.on_disk),
-                       .row_in_domain = calloc_must(p->in->n_disks, 2 * sizeof *c.row_in_domain)};
+    struct choice c = choice_new(p);
     struct option start = {.search = *s};
     index_build(p);
-    sum_up_class(p, s->group->class_id);
+    choose_sum_up_class(p, s->group->class_id);
     survey_volume(&c, s);
     bool found = add_best_disks(&c, &start, 1);
     struct option best = start;
     found = found && add_best_disks(&c, &best, disks->n);
-    if (found && disks->n == s->n_voters && choose_has_enough_copysets(p, &best.search.kept))
+    if (found && disks->n == s->n_copies && choose_has_enough_copysets(p, &best.search.kept))
         best = reuse_copyset(&c, &start, &best);
     if (found)
         *disks = best.search.kept;
-    free(c.on_disk);
-    free(c.row_in_domain);
+    choice_free(&c);
     return !best.waits;
 }
 
@@ -350,14 +360,79 @@ bool choose_keeps_row_spread(struct planner *p, const struct plan_group *g, uint
 {
     const struct plan_shard *target = planner_shard(p, g, to);
     double capacity_bytes = (double)(target->capacity_bytes + target->others_capacity_bytes);
-    uint32_t on_source = 1, on_target = 0, n_members = g->n_voters;
+    uint32_t on_source = 1, on_target = 0, n_members = count_copies(g);
     index_build(p);
-    sum_up_class(p, g->class_id);
+    choose_sum_up_class(p, g->class_id);
     for (const struct placement *o = NULL; (o = index_next(p, g, SAME_ROW, o));) {
         on_source += disk_set_has(&o->disks, from);
         on_target += disk_set_has(&o->disks, to);
-        n_members += o->group->n_voters;
+        n_members += count_copies(o->group);
     }
     return on_target < on_source ||
            on_target * p->totals.capacity_bytes < n_members * capacity_bytes;
+}
+
+/* ---- gathering a volume with one copy ---- */
+
+/* Returns the disk with the most of the volume that could also hold the full group, or PLAN_NONE.
+ */
+static uint32_t find_gathering_disk(const struct choice *c, const struct search *s)
+{
+    uint32_t best = PLAN_NONE, most = 0;
+    for (uint32_t d = 0; d < c->planner->in->n_disks; d++) {
+        if (c->on_disk[d].in_volume > most && place_fit(c->planner, s, d) >= FIT_BUSY &&
+            !(rank_to_pack(c, s->group, d).of[OVERFLOWS] > 0)) {
+            best = d;
+            most = c->on_disk[d].in_volume;
+        }
+    }
+    return best;
+}
+
+static uint32_t find_least_used_disk(const struct choice *c)
+{
+    uint32_t best = PLAN_NONE, fewest = UINT32_MAX;
+    for (uint32_t d = 0; d < c->planner->in->n_disks; d++) {
+        if (c->on_disk[d].in_volume > 0 && c->on_disk[d].in_volume < fewest) {
+            best = d;
+            fewest = c->on_disk[d].in_volume;
+        }
+    }
+    return best;
+}
+
+/* A group moves only to a disk with at least as much of the volume, so the moves come to an end. */
+void choose_gather(struct planner *p, const struct plan_group *root)
+{
+    const struct plan_group all = {.volume = root->volume};
+    struct choice c = choice_new(p);
+    struct {
+        const struct plan_group *group;
+        uint32_t to;
+    } moves[PLAN_MOVES_INTO_DISK];
+    unsigned n = 0;
+    bool fits = true;
+    for (const struct placement *o = NULL; (o = index_next(p, &all, SAME_VOLUME, o));)
+        add_presence(&c, o, false);
+    uint32_t from = find_least_used_disk(&c);
+    for (const struct placement *o = NULL; fits && (o = index_next(p, &all, SAME_VOLUME, o));) {
+        if (o->disks.disk[0] != from)
+            continue;
+        struct search s = place_successor(o->group, 0, FILL_NO_VOLUMES_PERCENT);
+        s.n_avoided = o->group->memory.n_avoided;
+        uint32_t to = find_gathering_disk(&c, &s);
+        struct plan_group arriving = {
+            .id = o->group->id, .size_bytes = max_u64(o->group->size_bytes, o->group->used_bytes)};
+        add_presence(&c, &(struct placement){.group = &arriving, .disks = {1, {to}}}, false);
+        fits = to != PLAN_NONE;
+        if (n < ARRAY_LEN(moves)) {
+            moves[n].group = o->group;
+            moves[n++].to = to;
+        }
+    }
+    for (unsigned i = 0; fits && i < n; i++)
+        if (p->load[moves[i].to].moves_into < PLAN_MOVES_INTO_DISK &&
+            planner_source(p, moves[i].group) != PLAN_NONE)
+            planner_add_move(p, moves[i].group, PLAN_REBALANCE, from, moves[i].to);
+    choice_free(&c);
 }

@@ -74,7 +74,7 @@ static bool includes(const struct disk_set *set, const struct disk_set *subset)
 
 bool copyset_suits(const struct copyset *c, const struct search *s)
 {
-    return c->n_voters == s->n_voters && includes(&c->disks, &s->kept);
+    return c->n_copies == s->n_copies && includes(&c->disks, &s->kept);
 }
 
 const struct copysets *index_copysets(const struct planner *p, uint32_t disk)
@@ -92,18 +92,18 @@ static void append(struct copysets *list, struct copyset *c)
     list->at[list->n++] = c;
 }
 
-static struct copyset *find_or_add_copyset(struct plan_index *x, const struct disk_set *disks)
+static struct copyset *find_or_add_copyset(struct plan_index *x, const struct disk_set *disks,
+                                           unsigned n_copies)
 {
     uint64_t hash = 0;
     for (unsigned i = 0; i < disks->n; i++)
         hash += mix(disks->disk[i]);
     struct bucket *bucket = bucket_of(x, hash);
     for (struct copyset *c = bucket->copysets; c; c = c->next)
-        if (c->disks.n == disks->n && includes(&c->disks, disks))
+        if (c->n_copies == n_copies && c->disks.n == disks->n && includes(&c->disks, disks))
             return c;
     struct copyset *c = calloc_must(1, sizeof *c);
-    /* The number of voters is odd, so an even set includes a disk that the group leaves. */
-    *c = (struct copyset){*disks, .n_voters = (disks->n - 1) | 1, .next = bucket->copysets};
+    *c = (struct copyset){*disks, .n_copies = n_copies, .next = bucket->copysets};
     bucket->copysets = c;
     for (unsigned i = 0; i < disks->n; i++)
         if (disks->disk[i] != PLAN_NONE)
@@ -114,8 +114,11 @@ static struct copyset *find_or_add_copyset(struct plan_index *x, const struct di
 void index_set_disks(struct planner *p, struct placement *placement, struct disk_set disks)
 {
     placement->disks = disks;
-    if (disks.n >= 3)
-        find_or_add_copyset(p->index, &disks)->weight_bytes += planner_weight(placement->group);
+    /* Any other number of copies is odd, so an even set includes a disk that the group leaves. */
+    unsigned n_copies = placement->group->n_wanted == 2 ? 2 : (disks.n - 1) | 1;
+    if (n_copies >= 2 && disks.n >= n_copies)
+        find_or_add_copyset(p->index, &disks, n_copies)->weight_bytes +=
+            planner_weight(placement->group);
 }
 
 /* ---- the whole index ---- */
@@ -135,8 +138,8 @@ static void set_moving(struct planner *p, struct placement *placement, struct di
 void index_note_step(struct planner *p, const struct plan_step *step)
 {
     const struct plan_group *g = &p->in->groups[step->group];
-    struct disk_set disks = place_members(g, 0);
-    for (unsigned i = 0; i < step->n_add; i++)
+    struct disk_set disks = place_copies(g, step->retire);
+    for (unsigned i = 0; i + step->adds_witness < step->n_add; i++)
         disks.disk[disks.n++] = step->add[i];
     set_moving(p, &p->index->placements[step->group], disks, plan_remember(g, step));
 }
@@ -154,9 +157,9 @@ void index_build(struct planner *p)
     for (uint32_t i = 0; i < in->n_groups; i++) {
         const struct plan_group *g = &in->groups[i];
         if (g->n_learners > 0)
-            set_moving(p, index_add(p, g), place_members(g, 0), g->memory);
+            set_moving(p, index_add(p, g), place_copies(g, 0), g->memory);
         else
-            index_set_disks(p, index_add(p, g), place_members(g, 0));
+            index_set_disks(p, index_add(p, g), place_copies(g, 0));
     }
 }
 

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Finds the groups of a volume or of a row, and the copysets of a disk. A *copyset* is the set of
- * a group's disks. The index includes the moves under way, and those planned so far. */
+ * the disks with a group's copies. The index has no witnesses. It includes the moves under way, and
+ * those planned so far. */
 #ifndef QBD_MANAGER_VIEW_PLAN_INDEX_H
 #define QBD_MANAGER_VIEW_PLAN_INDEX_H
 
@@ -17,7 +18,7 @@ struct placement {
 /* During a move, it may also include the disk that the group leaves. */
 struct copyset {
     struct disk_set disks;
-    unsigned n_voters;
+    unsigned n_copies;
     uint64_t weight_bytes;
     struct copyset *next; /* In the hash chain. */
 };
@@ -27,7 +28,7 @@ struct copysets {
     uint32_t n, cap;
 };
 
-/* Builds p->index, unless it exists. A cluster at rest needs none. The other functions do. */
+/* Builds p->index, unless it exists. The other functions need it. */
 void index_build(struct planner *p);
 void index_free(struct planner *p);
 /* Adds a group of the new span, without disks. The group must outlive the index. */

@@ -39,13 +39,42 @@ struct disk_set place_members(const struct plan_group *g, unsigned without)
     return set;
 }
 
-struct search place_successor(const struct plan_group *g, unsigned voter, unsigned fill_max_percent)
+struct disk_set place_copies(const struct plan_group *g, unsigned without)
+{
+    struct disk_set set = place_members(g, without | witness_mask(g));
+    set.n -= g->n_learners;
+    for (unsigned i = 0; i < g->n_learners; i++)
+        if (!g->learner[i].is_witness)
+            set.disk[set.n++] = g->learner[i].disk;
+    return set;
+}
+
+struct search place_search(const struct plan_group *g, unsigned without, unsigned n_copies)
 {
     return (struct search){.group = g,
-                           .kept = place_members(g, 1u << voter),
-                           .n_voters = g->n_voters,
-                           .fill_max_percent = fill_max_percent,
+                           .kept = place_copies(g, without),
+                           .witness = place_members(g, without | ~witness_mask(g)),
+                           .n_copies = n_copies,
+                           .fill_max_percent = FILL_NO_HEALING_PERCENT,
                            .resyncs = true};
+}
+
+struct search place_witness_search(const struct plan_group *g, struct disk_set copies)
+{
+    return (struct search){.group = g,
+                           .kept = copies,
+                           .n_copies = 2,
+                           .for_witness = true,
+                           .fill_max_percent = WITNESS_FILL_MAX_PERCENT,
+                           .resyncs = true};
+}
+
+struct search place_successor(const struct plan_group *g, unsigned voter, unsigned fill_max_percent)
+{
+    struct search s = place_search(g, 1u << voter, count_copies(g));
+    s.for_witness = g->voter[voter].is_witness;
+    s.fill_max_percent = fill_max_percent;
+    return s;
 }
 
 enum domain { DOMAIN_HOST, DOMAIN_RACK };
@@ -60,7 +89,8 @@ static uint32_t domain_of(const struct planner *p, enum domain domain, uint32_t 
 uint32_t place_domain(const struct planner *p, uint32_t disk)
 {
     const struct plan_disk *d = &p->in->disks[disk];
-    return p->n_racks >= RACKS_NEEDED && d->rack != PLAN_NONE ? p->in->n_disks + d->rack : d->host;
+    return p->n_data_racks >= RACKS_NEEDED && d->rack != PLAN_NONE ? p->in->n_disks + d->rack
+                                                                   : d->host;
 }
 
 /* Counts how many of the n other disks are in the same failure domain as `disk`. */
@@ -74,9 +104,21 @@ static unsigned neighbors(const struct planner *p, enum domain domain, uint32_t 
     return count;
 }
 
-static unsigned voters_per_rack(const struct planner *p, unsigned n_voters)
+static unsigned kept_neighbors(const struct planner *p, const struct search *s, enum domain domain,
+                               uint32_t disk)
 {
-    return p->n_racks >= RACKS_NEEDED && n_voters >= 3
+    return neighbors(p, domain, disk, s->kept.disk, s->kept.n) +
+           neighbors(p, domain, disk, s->witness.disk, s->witness.n);
+}
+
+/* A rack that takes only witnesses counts only for a group that can have a voter there. */
+static unsigned voters_per_rack(const struct planner *p, const struct plan_group *g,
+                                unsigned n_copies)
+{
+    unsigned n_voters = plan_count_voters(n_copies);
+    uint64_t n_racks =
+        g->is_catalog ? p->n_racks : min_u64(p->n_racks, p->n_data_racks + n_voters - n_copies);
+    return n_racks >= RACKS_NEEDED && n_voters >= 3
                ? (unsigned)failures_tolerated(n_voters, n_voters)
                : 2 * MEMBERS_MAX;
 }
@@ -89,12 +131,13 @@ unsigned place_host_conflicts(const struct planner *p, const struct disk_set *se
     return n;
 }
 
-unsigned place_rack_conflicts(const struct planner *p, const struct disk_set *set,
-                              unsigned n_voters)
+unsigned place_rack_conflicts(const struct planner *p, const struct plan_group *g,
+                              const struct disk_set *set, unsigned n_copies)
 {
     unsigned n = 0;
     for (unsigned i = 1; i < set->n; i++)
-        n += neighbors(p, DOMAIN_RACK, set->disk[i], set->disk, i) >= voters_per_rack(p, n_voters);
+        n += neighbors(p, DOMAIN_RACK, set->disk[i], set->disk, i) >=
+             voters_per_rack(p, g, n_copies);
     return n;
 }
 
@@ -107,14 +150,22 @@ uint32_t plan_class_id(const char *name)
 bool place_suits_class(const struct planner *p, uint32_t class_id, uint32_t disk)
 {
     uint32_t own = p->in->disks[disk].class_id;
-    return class_id == 0 || own == 0 || own == class_id;
+    return !p->in->disks[disk].only_witnesses && (class_id == 0 || own == 0 || own == class_id);
 }
 
-static bool has_member(const struct plan_group *g, uint32_t disk)
+bool place_suits_member(const struct planner *p, const struct plan_group *g, uint32_t disk,
+                        bool is_witness)
 {
+    return is_witness || g->is_catalog || place_suits_class(p, g->class_id, disk);
+}
+
+static bool has_member(const struct search *s, uint32_t disk)
+{
+    const struct plan_group *g = s->group;
     bool has = false;
     for (unsigned i = 0; i < g->n_voters; i++)
-        has |= g->voter[i].disk == disk && g->voter[i].state != PLAN_MEMBER_FAILED;
+        has |= g->voter[i].disk == disk && g->voter[i].state != PLAN_MEMBER_FAILED &&
+               !(s->vacated >> i & 1);
     for (unsigned i = 0; i < g->n_learners; i++)
         has |= g->learner[i].disk == disk;
     for (unsigned i = 0; i < g->n_leftovers; i++)
@@ -124,7 +175,7 @@ static bool has_member(const struct plan_group *g, uint32_t disk)
 
 bool place_has_room(const struct search *s, struct plan_shard shard)
 {
-    shard.used_bytes += s->group->used_bytes;
+    shard.used_bytes += member_bytes(s->group, s->for_witness);
     shard.groups++;
     return shard.groups <= shard.groups_max && plan_fill_percent(&shard) < s->fill_max_percent;
 }
@@ -133,6 +184,10 @@ static enum fit fit_of_space(const struct planner *p, const struct search *s, ui
 {
     struct plan_shard shard = *planner_shard(p, s->group, disk);
     const struct shard_load *own = planner_load(p, s->group, disk), *all = p->load[disk].shard;
+    for (unsigned i = 0; s->vacated >> i; i++)
+        if ((s->vacated >> i & 1) && s->group->voter[i].disk == disk)
+            shard.used_bytes -=
+                min_u64(shard.used_bytes, member_bytes(s->group, s->group->voter[i].is_witness));
     if (!place_has_room(s, shard))
         return FIT_NO_ROOM;
     for (const struct shard_load *l = all; l < all + p->in->disks[disk].n_shards; l++)
@@ -156,13 +211,16 @@ static enum fit fit_without_drain(const struct planner *p, const struct search *
 {
     if (p->in->disks[disk].state == PLAN_DISK_LOST)
         return FIT_LEAVING;
-    if (has_member(s->group, disk))
-        return place_suits_class(p, s->group->class_id, disk) ? FIT_HAS_MEMBER : FIT_OTHER_CLASS;
-    if (neighbors(p, DOMAIN_HOST, disk, s->kept.disk, s->kept.n) > 0)
+    bool suits = place_suits_member(p, s->group, disk, s->for_witness);
+    if (!suits && p->in->disks[disk].only_witnesses)
+        return FIT_LEAVING;
+    if (has_member(s, disk))
+        return suits ? FIT_HAS_MEMBER : FIT_OTHER_CLASS;
+    if (kept_neighbors(p, s, DOMAIN_HOST, disk) > 0)
         return FIT_SAME_HOST;
-    if (!place_suits_class(p, s->group->class_id, disk))
+    if (!suits)
         return FIT_OTHER_CLASS;
-    if (neighbors(p, DOMAIN_RACK, disk, s->kept.disk, s->kept.n) >= voters_per_rack(p, s->n_voters))
+    if (kept_neighbors(p, s, DOMAIN_RACK, disk) >= voters_per_rack(p, s->group, s->n_copies))
         return FIT_SAME_RACK;
     enum fit fit = fit_of_state(p, s, disk);
     if (fit < (s->tolerated ? s->tolerated : FIT_OK))
@@ -207,9 +265,11 @@ static bool wants_best(const struct planner *p, const struct search *s)
 
 enum fit place_choose(struct planner *p, struct search *s, struct plan_step *step)
 {
+    if (s->for_witness)
+        return witness_choose(p, s, step);
     const struct search start = *s;
     enum fit fit = FIT_OK;
-    while (fit == FIT_OK && s->kept.n < s->n_voters) {
+    while (fit == FIT_OK && s->kept.n < s->n_copies) {
         uint32_t disk = PLAN_NONE;
         fit = find_candidate(p, s, &disk);
         if (fit == FIT_OK)
@@ -231,24 +291,37 @@ unsigned plan_fill_max_percent(const struct plan_group *g)
     return g->is_new_clone ? FILL_NO_HEALING_PERCENT : FILL_NO_VOLUMES_PERCENT;
 }
 
+/* The group starts degraded, and heals when these disks are back. */
+static enum fit choose_impaired(struct planner *p, struct search *s, struct plan_step *step)
+{
+    for (s->tolerated = FIT_MAINTENANCE; s->tolerated >= FIT_DOWN; s->tolerated--)
+        if (place_choose(p, s, step) == FIT_OK)
+            return FIT_OK;
+    /* A dead disk that was emptied comes last, because a voter makes it count for the guards. */
+    s->tolerated = FIT_DOWN;
+    s->tolerates_emptied = true;
+    return place_choose(p, s, step);
+}
+
 static int place_group(struct planner *p, const struct plan_group *g,
                        uint32_t ret_disk[MEMBERS_MAX])
 {
     struct plan_step step = {0};
     struct search s = {
-        .group = g, .n_voters = g->n_wanted, .fill_max_percent = plan_fill_max_percent(g)};
+        .group = g, .n_copies = g->n_wanted, .fill_max_percent = plan_fill_max_percent(g)};
+    struct search witness = s;
     assert(g->n_wanted <= MEMBERS_MAX);
+    witness.for_witness = g->n_wanted == 2;
     enum fit fit = place_choose(p, &s, &step);
-    /* The group starts degraded, and heals when those disks are back. */
-    bool has_majority = has_quorum(g->n_wanted, step.n_add);
-    for (s.tolerated = FIT_MAINTENANCE; has_majority && fit != FIT_OK && s.tolerated >= FIT_DOWN;
-         s.tolerated--)
-        fit = place_choose(p, &s, &step);
-    /* A dead disk that was emptied comes last, because a voter makes it count for the guards. */
-    s.tolerated = FIT_DOWN;
-    s.tolerates_emptied = true;
-    if (has_majority && fit != FIT_OK)
-        fit = place_choose(p, &s, &step);
+    bool is_degraded = fit != FIT_OK;
+    if (is_degraded && has_quorum(plan_count_voters(g->n_wanted), step.n_add + witness.for_witness))
+        fit = choose_impaired(p, &s, &step);
+    if (fit == FIT_OK && witness.for_witness) {
+        witness.kept = s.kept;
+        fit = place_choose(p, &witness, &step);
+        if (fit != FIT_OK && !is_degraded)
+            fit = choose_impaired(p, &witness, &step);
+    }
     if (fit != FIT_OK)
         return fit >= FIT_NO_ROOM ? -ENOSPC : -ENODEV;
     memcpy(ret_disk, step.add, step.n_add * sizeof step.add[0]);
@@ -265,17 +338,30 @@ int plan_place(const struct plan_input *in, const struct plan_group *g,
     return err;
 }
 
+unsigned plan_default_copies(const struct plan_input *in, uint32_t class_id)
+{
+    const struct planner p = {.in = in};
+    struct disk_set set = {0};
+    for (uint32_t d = 0; d < in->n_disks && set.n < 3; d++)
+        if (in->disks[d].state != PLAN_DISK_LOST && !in->disks[d].draining &&
+            place_suits_class(&p, class_id, d) &&
+            neighbors(&p, DOMAIN_HOST, d, set.disk, set.n) == 0)
+            set.disk[set.n++] = d;
+    return set.n == 2 ? 2 : 3;
+}
+
 static void count_new_group(struct planner *p, struct placement *placement, const uint32_t *disks)
 {
     const struct plan_group *g = placement->group;
     struct disk_set set = {.n = g->n_wanted};
-    for (unsigned i = 0; i < set.n; i++) {
+    for (unsigned i = 0; i < plan_count_voters(set.n); i++) {
+        bool is_witness = i == set.n;
         set.disk[i] = disks[i];
         if (!planner_is_up(p, disks[i]))
             continue;
-        planner_load(p, g, disks[i])->weight_bytes += planner_weight(g);
+        planner_count_member(p, g, disks[i], is_witness);
         planner_load(p, g, disks[i])->arriving_groups++;
-        p->totals.expected_bytes += (double)planner_weight(g);
+        p->totals.expected_bytes += is_witness ? 0 : (double)planner_weight(g);
     }
     index_set_disks(p, placement, set);
 }

@@ -3,12 +3,12 @@
  *
  * Invariants:
  * - A group gets a step only while a majority of its voters is complete, and keeps that majority.
- * - A voter leaves only for a complete successor, or because fewer voters are wanted.
- * - All learners of a group are promoted in one step, so it never has an even number of voters. */
+ * - A copy leaves only for a complete copy, or because fewer copies are wanted.
+ * - All learners of a group are promoted in one step. Only witness.c leads to two voters. */
 #include <stdlib.h>
 
 #include "base/io/error.h"
-#include "manager/view/plan/planner.h"
+#include "manager/view/plan/index.h"
 
 #define CATALOG_VOTERS_MAX 5u
 #define LEARNER_FILL_MAX_PERCENT 97u /* A resync must leave space for the clients of its shard. */
@@ -30,14 +30,26 @@ static bool must_leave_disk(const struct planner *p, const struct plan_group *g,
 {
     const struct plan_disk *d = &p->in->disks[m->disk];
     bool is_unusable = m->state == PLAN_MEMBER_CUT_OFF || d->condition == PLAN_DISK_FAILING;
-    return d->draining || !place_suits_class(p, g->class_id, m->disk) ||
+    return d->draining || !place_suits_member(p, g, m->disk, m->is_witness) ||
            (is_unusable && !d->maintenance && p->out.guard == PLAN_GUARD_NONE);
+}
+
+/* T7: with a full witness, the volume takes no writes until it has its second copy again. The copy
+ * is then replaced without waiting for heal-after, a guard or the end of a maintenance. */
+static bool blocks_writes(const struct planner *p, const struct plan_group *g,
+                          const struct plan_member *m)
+{
+    if (planner_is_up(p, m->disk) || !witness_mask(g))
+        return false;
+    uint32_t disk = g->voter[__builtin_ctz(witness_mask(g))].disk;
+    return planner_is_up(p, disk) &&
+           plan_fill_percent(planner_shard(p, g, disk)) >= LEARNER_FILL_MAX_PERCENT;
 }
 
 static enum leave leave_of(const struct planner *p, const struct plan_group *g, unsigned voter)
 {
     const struct plan_member *m = &g->voter[voter];
-    if (is_dead(p, m))
+    if (is_dead(p, m) || blocks_writes(p, g, m))
         return LEAVE_DEAD;
     if (g->has_move && g->move_from == m->disk)
         return LEAVE_MOVED;
@@ -57,15 +69,41 @@ static unsigned count_complete(const struct plan_member *members, unsigned n, un
     return count;
 }
 
+static unsigned count_complete_copies(const struct plan_group *g, unsigned without)
+{
+    return count_complete(g->voter, g->n_voters, without | witness_mask(g));
+}
+
+static bool needs_successor(const struct planner *p, const struct plan_group *g)
+{
+    for (unsigned i = 0; i < g->n_voters; i++)
+        if (leave_of(p, g, i) >= LEAVE_DRAINING)
+            return true;
+    return false;
+}
+
 /* Counts the broken placement rules among the voters that are not in `without`. */
 static unsigned conflicts(const struct planner *p, const struct plan_group *g, unsigned without)
 {
     struct disk_set set = place_members(g, without);
     set.n -= g->n_learners;
-    return place_host_conflicts(p, &set) + place_rack_conflicts(p, &set, g->n_voters);
+    return place_host_conflicts(p, &set) + place_rack_conflicts(p, g, &set, count_copies(g));
 }
 
 /* ---- ending a move ---- */
+
+/* A volume with one copy prefers a disk that it keeps anyway, and then the one with most of it. */
+static uint64_t cost_of_scattering(const struct planner *p, const struct plan_group *g,
+                                   uint32_t disk)
+{
+    unsigned n_absent = 0;
+    bool is_new = true;
+    for (const struct placement *o = NULL; (o = index_next(p, g, SAME_VOLUME, o));) {
+        n_absent += !disk_set_has(&o->disks, disk);
+        is_new &= o->disks.n > 1 || !disk_set_has(&o->disks, disk);
+    }
+    return is_new * LAYOUT_GROUPS_MAX + n_absent;
+}
 
 /* Rates the membership without the voters in `retire`. The lowest value is the best. Each criterion
  * only breaks the ties of those before it. */
@@ -73,7 +111,8 @@ static uint64_t cost_of_retiring(const struct planner *p, const struct plan_grou
                                  unsigned retire)
 {
     struct disk_set set = place_members(g, retire);
-    uint64_t racks = place_rack_conflicts(p, &set, set.n), should_leave = 0, fill = 0;
+    uint64_t racks = place_rack_conflicts(p, g, &set, place_copies(g, retire).n), should_leave = 0,
+             fill = 0;
     for (unsigned i = 0; i < g->n_voters; i++) {
         if (retire >> i & 1)
             continue;
@@ -87,29 +126,97 @@ static uint64_t cost_of_retiring(const struct planner *p, const struct plan_grou
     cost = cost << 8 | racks;
     cost = cost << 1 |
            (g->n_learners > 0 && g->memory.rebalances && disk_set_has(&set, g->memory.freed_disk));
-    return cost << 32 | fill;
+    cost = cost << 12 | (set.n == 1 ? cost_of_scattering(p, g, set.disk[0]) : 0);
+    return cost << 24 | fill;
 }
 
-/* Returns the voters that must leave so that n_voters remain when all learners are promoted, or -1
- * if every choice would lose the majority. */
-static int choose_retirees(const struct planner *p, const struct plan_group *g, unsigned n_voters)
+/* The voters of a group after all its learners are promoted. */
+struct shape {
+    unsigned n_copies;
+    bool has_witness;
+    bool is_strict; /* The learners must break no placement rule. */
+};
+
+static bool learners_conflict(const struct planner *p, const struct plan_group *g,
+                              struct disk_set all, unsigned n_copies)
+{
+    struct disk_set kept = all;
+    kept.n -= g->n_learners;
+    return place_host_conflicts(p, &all) > place_host_conflicts(p, &kept) ||
+           place_rack_conflicts(p, g, &all, n_copies) > place_rack_conflicts(p, g, &kept, n_copies);
+}
+
+static bool may_retire(const struct planner *p, const struct plan_group *g, unsigned retire,
+                       struct shape shape)
+{
+    struct disk_set all = place_members(g, retire);
+    unsigned n_complete = count_complete_copies(g, retire) + place_copies(g, ~0u).n;
+    for (unsigned i = 0; i < g->n_voters; i++)
+        if ((retire >> i & 1) && g->voter[i].state == PLAN_MEMBER_PROTECTED)
+            return false;
+    if (all.n > MEMBERS_MAX || all.n != shape.n_copies + shape.has_witness ||
+        place_copies(g, retire).n != shape.n_copies)
+        return false;
+    /* T7: a witness completes the majority, but does not replace a copy. */
+    if (shape.n_copies == 2 && n_complete < min_u64(count_complete_copies(g, 0), 2))
+        return false;
+    return has_quorum(all.n, count_complete(g->voter, g->n_voters, retire) + g->n_learners) &&
+           !(shape.is_strict && learners_conflict(p, g, all, shape.n_copies));
+}
+
+/* Returns the voters that must leave for the group to get this shape, or -1 if no choice is safe.
+ */
+static int choose_retirees(struct planner *p, const struct plan_group *g, struct shape shape)
 {
     uint64_t lowest = UINT64_MAX;
     int best = -1;
-    unsigned must_stay = 0;
-    for (unsigned i = 0; i < g->n_voters; i++)
-        must_stay |= (unsigned)(g->voter[i].state == PLAN_MEMBER_PROTECTED) << i;
+    if (shape.n_copies == 1)
+        index_build(p);
     for (unsigned retire = 0; retire < 1u << g->n_voters; retire++) {
-        if ((retire & must_stay) || place_members(g, retire).n != n_voters ||
-            !has_quorum(n_voters, count_complete(g->voter, g->n_voters, retire) + g->n_learners))
-            continue;
-        uint64_t cost = cost_of_retiring(p, g, retire);
+        uint64_t cost =
+            may_retire(p, g, retire, shape) ? cost_of_retiring(p, g, retire) : UINT64_MAX;
         if (cost < lowest) {
             lowest = cost;
             best = (int)retire;
         }
     }
     return best;
+}
+
+static bool needs_witness(const struct plan_group *g)
+{
+    return count_copies(g) == 2 && !g->is_catalog && g->n_wanted > 0;
+}
+
+/* A new copy beside two others replaces the witness, a copy, or both (witness_make_way()). */
+static int choose_beside_two_copies(struct planner *p, const struct plan_group *g)
+{
+    int retire = -1;
+    if (copies_wanted(g) > 2)
+        retire = choose_retirees(p, g, (struct shape){2u + g->n_learners, .is_strict = true});
+    if (retire >= 0 || g->n_learners > 1)
+        return retire;
+    retire = choose_retirees(p, g, (struct shape){2, witness_mask(g) != 0, .is_strict = true});
+    if (retire < 0 && needs_successor(p, g))
+        retire = choose_retirees(p, g, (struct shape){2, .is_strict = true});
+    return retire;
+}
+
+/* Returns the voters that the learners replace, or -1 if the move should be given up. */
+static int choose_predecessors(struct planner *p, const struct plan_group *g)
+{
+    unsigned n = count_copies(g), wanted = copies_wanted(g);
+    bool adds_witness = place_copies(g, ~0u).n < g->n_learners;
+    /* A full volume must not wait for a copy that the operator no longer wants. */
+    if (n == 2 ? wanted == 1 : adds_witness && wanted != 2)
+        return -1;
+    if (adds_witness)
+        return choose_retirees(p, g, (struct shape){2, .has_witness = true, .is_strict = n > 2});
+    if (needs_witness(g) || witness_mask(g))
+        return choose_beside_two_copies(p, g);
+    /* One learner replaces a voter, and several learners enlarge the group. */
+    bool grows = g->n_learners > 1 || n % 2 == 0;
+    return choose_retirees(p, g, (struct shape){.n_copies = n + (grows ? g->n_learners : 0u)});
 }
 
 static enum plan_reason reason_for_leaving(const struct planner *p, const struct plan_group *g,
@@ -139,18 +246,17 @@ static bool learner_cannot_finish(const struct planner *p, const struct plan_gro
             plan_fill_percent(planner_shard(p, g, m->disk)) >= LEARNER_FILL_MAX_PERCENT);
 }
 
-/* One learner replaces a voter, and several learners enlarge the group. Returns the move's reason.
- */
+/* Returns the move's reason. */
 static enum plan_reason continue_move(struct planner *p, const struct plan_group *g)
 {
     uint8_t all = (uint8_t)((1u << g->n_learners) - 1);
-    bool grows = g->n_learners > 1 || g->n_voters % 2 == 0;
-    unsigned n_voters = g->n_voters + (grows ? g->n_learners : 0u);
-    int retire = n_voters <= MEMBERS_MAX ? choose_retirees(p, g, n_voters) : -1;
+    int retire = choose_predecessors(p, g);
     struct plan_step step = {.reason = PLAN_GROW, .unlist = retire < 0 ? all : 0};
     if (retire > 0) {
-        unsigned voter = (unsigned)__builtin_ctz((unsigned)retire);
-        step.reason = reason_for_leaving(p, g, voter);
+        unsigned copies = (unsigned)retire & ~witness_mask(g);
+        unsigned voter = (unsigned)__builtin_ctz(copies ? copies : witness_mask(g));
+        if (g->voter[voter].is_witness == g->learner[0].is_witness)
+            step.reason = reason_for_leaving(p, g, voter);
         planner_count_leaving(p, g, g->voter[voter].disk);
     }
     for (unsigned i = 0; i < g->n_learners; i++)
@@ -177,58 +283,95 @@ static enum fit choose_learners(struct planner *p, struct search *s, struct plan
     return fit == FIT_NO_ROOM && room_make(p, s) ? FIT_BUSY : fit;
 }
 
-static enum fit find_learners(struct planner *p, const struct plan_group *g, unsigned without,
-                              unsigned n_voters, struct plan_step *step)
+/* A copy is replaced by a copy, and a witness by a witness. */
+static enum fit find_successor(struct planner *p, const struct plan_group *g, unsigned voter,
+                               struct plan_step *step)
 {
-    struct search s = {.group = g,
-                       .kept = place_members(g, without),
-                       .n_voters = n_voters,
-                       .fill_max_percent = FILL_NO_HEALING_PERCENT,
-                       .resyncs = true};
-    if (step->reason != PLAN_MOVE || g->move_to == PLAN_NONE)
-        return choose_learners(p, &s, step);
-    step->add[step->n_add++] = g->move_to;
-    p->obstacle = (struct plan_obstacle){place_fit(p, &s, g->move_to), g->move_to};
-    return p->obstacle.fit;
+    const struct plan_member *m = &g->voter[voter];
+    bool has_failed = leave_of(p, g, voter) == LEAVE_DEAD;
+    struct search s = place_successor(
+        g, voter, m->is_witness && has_failed ? WITNESS_FILL_MAX_PERCENT : FILL_NO_HEALING_PERCENT);
+    if (step->reason == PLAN_MOVE && g->move_to != PLAN_NONE) {
+        step->add[step->n_add++] = g->move_to;
+        step->adds_witness = s.for_witness;
+        p->obstacle = (struct plan_obstacle){place_fit(p, &s, g->move_to), g->move_to};
+        return p->obstacle.fit;
+    }
+    enum fit fit = choose_learners(p, &s, step);
+    has_failed |= p->only_checks && step->reason == PLAN_HEAL && !planner_is_up(p, m->disk);
+    if (fit >= FIT_BUSY || !(has_failed || must_leave_disk(p, g, m)))
+        return fit;
+    enum fit other = witness_make_way(p, g, voter, has_failed, step);
+    return other >= FIT_BUSY ? other : fit;
 }
 
-/* Returns true if the move starts, or only waits for other moves to end. */
-static bool start_move(struct planner *p, const struct plan_group *g, unsigned without,
-                       unsigned n_voters, enum plan_reason reason)
+/* Finds the members that the group lacks for n_copies, if these voters leave. */
+static enum fit find_learners(struct planner *p, const struct plan_group *g, unsigned without,
+                              unsigned n_copies, struct plan_step *step)
 {
-    struct plan_step step = {.reason = reason};
-    enum fit fit = find_learners(p, g, without, n_voters, &step);
+    struct search s = place_search(g, without, n_copies);
+    enum fit fit = choose_learners(p, &s, step);
+    if (fit != FIT_OK || n_copies != 2)
+        return fit;
+    s = place_witness_search(g, s.kept);
+    return choose_learners(p, &s, step);
+}
+
+/* Returns true if the step starts, or only waits for other moves to end. */
+static bool start_step(struct planner *p, const struct plan_group *g, enum fit fit,
+                       const struct plan_step *step)
+{
     if (fit == FIT_OK && planner_source(p, g) != PLAN_NONE)
-        planner_add_step(p, g, step);
+        planner_add_step(p, g, *step);
     return fit >= FIT_BUSY;
 }
 
-static bool shrink(struct planner *p, const struct plan_group *g, unsigned n_voters)
+static bool start_move(struct planner *p, const struct plan_group *g, unsigned without,
+                       unsigned n_copies)
 {
-    int retire = choose_retirees(p, g, n_voters);
+    struct plan_step step = {.reason = PLAN_GROW};
+    return start_step(p, g, find_learners(p, g, without, n_copies, &step), &step);
+}
+
+static bool shrink(struct planner *p, const struct plan_group *g, unsigned n_copies)
+{
+    int retire = choose_retirees(p, g, (struct shape){.n_copies = n_copies});
     if (retire > 0)
         planner_add_step(p, g,
                          (struct plan_step){.reason = PLAN_SHRINK, .retire = (uint8_t)retire});
     return retire > 0;
 }
 
-static bool replace_a_voter(struct planner *p, const struct plan_group *g)
+/* Exchanges one of three copies for a witness. It tries the best copy first, and a free disk before
+ * the disk of a copy. */
+static bool shrink_to_two(struct planner *p, const struct plan_group *g)
 {
-    static const enum plan_reason reasons[] = {PLAN_HEAL, PLAN_MOVE, PLAN_DRAIN, PLAN_SPREAD};
-    for (unsigned r = 0; r < ARRAY_LEN(reasons); r++)
-        for (unsigned i = 0; i < g->n_voters; i++)
-            if (g->voter[i].state != PLAN_MEMBER_PROTECTED &&
-                reason_for_leaving(p, g, i) == reasons[r] &&
-                start_move(p, g, 1u << i, g->n_voters, reasons[r]))
-                return true;
+    const struct shape two = {.n_copies = 2};
+    int best = choose_retirees(p, g, two);
+    for (unsigned i = 0; best > 0 && i < 2u * g->n_voters; i++) {
+        unsigned first = (unsigned)__builtin_ctz((unsigned)best), voter = (first + i) % g->n_voters;
+        struct plan_step step = {.reason = PLAN_SHRINK};
+        if (!may_retire(p, g, 1u << voter, two) || leave_of(p, g, voter) < leave_of(p, g, first))
+            continue;
+        if (i < g->n_voters ? start_move(p, g, 1u << voter, 2)
+                            : start_step(p, g, witness_take_disk(p, g, voter, &step), &step))
+            return true;
+    }
     return false;
 }
 
-static bool needs_successor(const struct planner *p, const struct plan_group *g)
+static bool replace_a_voter(struct planner *p, const struct plan_group *g)
 {
-    for (unsigned i = 0; i < g->n_voters; i++)
-        if (leave_of(p, g, i) >= LEAVE_DRAINING)
-            return true;
+    static const enum plan_reason reasons[] = {PLAN_HEAL, PLAN_MOVE, PLAN_DRAIN, PLAN_SPREAD};
+    for (unsigned r = 0; r < ARRAY_LEN(reasons); r++) {
+        for (unsigned i = 0; i < g->n_voters; i++) {
+            struct plan_step step = {.reason = reasons[r]};
+            if (g->voter[i].state != PLAN_MEMBER_PROTECTED &&
+                reason_for_leaving(p, g, i) == reasons[r] &&
+                start_step(p, g, find_successor(p, g, i, &step), &step))
+                return true;
+        }
+    }
     return false;
 }
 
@@ -238,37 +381,48 @@ static bool resize_catalog(struct planner *p, const struct plan_group *g)
     if (needs_successor(p, g))
         return g->n_voters > 3 && shrink(p, g, 3);
     unsigned next = (g->n_voters + 1u) | 1;
-    return next <= CATALOG_VOTERS_MAX && start_move(p, g, 0, next, PLAN_GROW);
+    return next <= CATALOG_VOTERS_MAX && start_move(p, g, 0, next);
 }
 
-static unsigned voters_wanted(const struct plan_group *g)
+static bool lacks_witness(const struct plan_group *g)
 {
-    return g->is_catalog || g->n_wanted == 0 ? g->n_voters : g->n_wanted;
+    return needs_witness(g) && !witness_mask(g);
 }
 
-/* Three voters are better than one, if there is no place for five. */
+static bool has_wanted_shape(const struct plan_group *g)
+{
+    return copies_wanted(g) == count_copies(g) && !lacks_witness(g);
+}
+
+/* Three copies are better than one, if there is no place for five. Two copies get a witness if
+ * there is no place for a third. */
 static bool grow(struct planner *p, const struct plan_group *g, unsigned wanted)
 {
-    for (int n = (int)wanted; n > g->n_voters; n -= 2)
-        if (start_move(p, g, 0, (unsigned)n, PLAN_GROW))
+    struct plan_step step = {.reason = PLAN_GROW};
+    for (int n = (int)wanted; n > (int)count_copies(g); n -= 2)
+        if (start_move(p, g, witness_mask(g), (unsigned)n))
             return true;
-    return false;
+    if (lacks_witness(g))
+        return start_move(p, g, 0, 2);
+    return wanted > 2 && start_step(p, g, witness_give_disk(p, g, &step), &step);
 }
 
 /* Returns true if the group has work that rebalancing must wait for. */
 static bool plan_group(struct planner *p, const struct plan_group *g)
 {
-    unsigned wanted = voters_wanted(g);
+    unsigned wanted = copies_wanted(g);
     if (g->n_learners > 0)
         return continue_move(p, g) < PLAN_ROOM;
     p->obstacle = (struct plan_obstacle){FIT_LEAVING, PLAN_NONE};
     if (g->busy || p->has_step[g - p->in->groups])
         return needs_successor(p, g);
-    if (wanted < g->n_voters)
-        return shrink(p, g, wanted);
+    if (plan_count_voters(wanted) < g->n_voters)
+        return shrink(p, g, plan_count_voters(wanted));
+    if (wanted < count_copies(g) && shrink_to_two(p, g))
+        return true;
     if (replace_a_voter(p, g) || (g->is_catalog && resize_catalog(p, g)) || grow(p, g, wanted))
         return true;
-    if (wanted > g->n_voters || needs_successor(p, g))
+    if (!has_wanted_shape(g) || needs_successor(p, g))
         p->out.unplaced[p->out.n_unplaced++] =
             (struct plan_unplaced){(uint32_t)(g - p->in->groups), p->obstacle};
     return false;
@@ -278,17 +432,19 @@ static bool plan_group(struct planner *p, const struct plan_group *g)
 
 static bool needs_attention(const struct planner *p, const struct plan_group *g)
 {
-    return g->is_catalog || g->n_learners > 0 || voters_wanted(g) != g->n_voters ||
-           needs_successor(p, g) || conflicts(p, g, 0) > 0;
+    return g->is_catalog || g->n_learners > 0 || !has_wanted_shape(g) || needs_successor(p, g) ||
+           conflicts(p, g, 0) > 0;
 }
 
 /* The catalog comes first, then degraded groups by their copies, then the operator's moves. */
 static uint64_t urgency_rank(const struct plan_group *g)
 {
-    unsigned copies = count_complete(g->voter, g->n_voters, 0);
+    unsigned copies = count_complete_copies(g, 0);
+    bool is_degraded =
+        count_complete(g->voter, g->n_voters, 0) < plan_count_voters(copies_wanted(g));
     if (g->is_catalog)
         return 0;
-    return copies < voters_wanted(g) ? copies : MEMBERS_MAX + (g->has_move ? 0u : 1u);
+    return is_degraded ? copies : MEMBERS_MAX + (g->has_move ? 0u : 1u);
 }
 
 void plan(const struct plan_input *in, struct plan_output *ret)
@@ -357,7 +513,7 @@ static void foresee_voter(struct planner *p, const struct plan_group *g, unsigne
     if (!planner_has_majority(g)) {
         o->n_without_majority++;
     } else if (g->n_learners > 0 || (g->is_catalog && g->n_voters > 3) ||
-               find_learners(p, g, 1u << voter, g->n_voters, &step) >= FIT_BUSY) {
+               find_successor(p, g, voter, &step) >= FIT_BUSY) {
         o->n_placeable += !g->is_catalog;
     } else {
         o->n_unplaced++;
@@ -383,6 +539,37 @@ enum plan_guard plan_foresee(const struct plan_input *in, struct plan_outlook *r
     return guard;
 }
 
+static bool retires_witness_first(struct planner *p, const struct plan_group *g)
+{
+    struct plan_step step = {.reason = PLAN_DRAIN};
+    if (copies_wanted(g) > 2) {
+        struct search s = place_search(g, witness_mask(g), 3);
+        if (place_choose(p, &s, &step) >= FIT_BUSY)
+            return false;
+        s.vacated = witness_mask(g);
+        return place_choose(p, &s, &step) >= FIT_DOWN;
+    }
+    for (unsigned i = 0; i < g->n_voters && !step.n_add; i++)
+        if (leave_of(p, g, i) == LEAVE_DRAINING)
+            find_successor(p, g, i, &step);
+    return step.retire != 0;
+}
+
+bool plan_copies_with_two_voters(const struct plan_input *in, uint64_t volume)
+{
+    struct planner p;
+    bool found = false;
+    planner_init(&p, in);
+    p.only_checks = true;
+    for (const struct plan_group *g = in->groups; !found && g < in->groups + in->n_groups; g++)
+        if (g->volume == volume && count_copies(g) == 2 && copies_wanted(g) >= 2)
+            found = witness_mask(g) ? g->n_learners == 0 && retires_witness_first(&p, g)
+                                    : copies_wanted(g) > 2;
+    plan_output_free(&p.out);
+    planner_free(&p);
+    return found;
+}
+
 const char *plan_check_move(const struct plan_input *in, const struct plan_group *g)
 {
     static const char no_host[] =
@@ -390,7 +577,7 @@ const char *plan_check_move(const struct plan_input *in, const struct plan_group
     static const struct {
         const char *of_target, *of_any;
     } reasons[FIT_OK + 1] = {
-        [FIT_LEAVING] = {"the target disk is lost or draining", no_host},
+        [FIT_LEAVING] = {"the target disk is lost or draining, or takes only witnesses", no_host},
         [FIT_HAS_MEMBER] = {"the target disk already has a replica of the volume", no_host},
         [FIT_SAME_HOST] = {"two replicas would be on the same host", no_host},
         [FIT_OTHER_CLASS] = {"the target disk is not of the volume's class",
@@ -418,8 +605,7 @@ const char *plan_check_move(const struct plan_input *in, const struct plan_group
     settled.voter[voter].state = PLAN_MEMBER_COMPLETE;
     planner_init(&p, in);
     p.only_checks = true;
-    enum fit fit = find_learners(&p, &settled, 1u << voter, g->n_voters,
-                                 &(struct plan_step){.reason = PLAN_MOVE});
+    enum fit fit = find_successor(&p, &settled, voter, &(struct plan_step){.reason = PLAN_MOVE});
     plan_output_free(&p.out);
     planner_free(&p);
     return g->move_to == PLAN_NONE ? reasons[fit].of_any : reasons[fit].of_target;

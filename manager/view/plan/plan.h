@@ -7,7 +7,7 @@
 #ifndef QBD_MANAGER_VIEW_PLAN_PLAN_H
 #define QBD_MANAGER_VIEW_PLAN_PLAN_H
 
-#include "base/proto/membership.h"
+#include "base/proto/disk_class.h"
 
 #define PLAN_NONE UINT32_MAX
 #define PLAN_SHARDS_MAX 16u
@@ -49,6 +49,7 @@ struct plan_disk {
     uint32_t class_id; /* From plan_class_id(). It is 0 if the class is unknown. */
     enum plan_disk_state state;
     enum plan_disk_condition condition;
+    bool only_witnesses; /* It has DISK_CLASS_WITNESS, and also takes the catalog. */
     bool draining;
     bool maintenance;  /* Its host is under maintenance. */
     uint32_t n_shards; /* May be 0 unless the disk is up. */
@@ -66,6 +67,7 @@ enum plan_member_state {
 struct plan_member {
     uint32_t disk; /* An index into the disks, or PLAN_NONE if the disk was removed. */
     enum plan_member_state state;
+    bool is_witness;
 };
 
 #define PLAN_AVOIDED_MAX 4u
@@ -84,11 +86,12 @@ struct plan_group {
     uint64_t id;
     uint64_t volume; /* The id of its root. With 0, the group is related to no other. */
     uint64_t size_bytes, used_bytes; /* Of this group alone, also in a root. */
+    uint64_t witness_bytes;          /* What its witness holds. */
     uint32_t row;                    /* The index of the first group of its row. */
     uint32_t class_id;               /* The class of the disks that it may use, or 0 for all. */
     bool is_catalog;                 /* The planner chooses its number of voters: 1, 3 or 5. */
     bool busy;        /* A command is under way, or the reports are stale. It gets no step. */
-    uint8_t n_wanted; /* The number of voters that the operator wants. */
+    uint8_t n_wanted; /* The copies that the operator wants, or 0 to keep the present ones. */
     uint8_t n_voters, n_learners, n_leftovers;
     struct plan_member voter[MEMBERS_MAX], learner[MEMBERS_MAX];
     /* Disks with a member that is not listed or has failed. They cannot take another member. */
@@ -96,6 +99,7 @@ struct plan_group {
     /* An operator's move, if has_move is set. move_to may be PLAN_NONE. */
     bool has_move;
     uint32_t move_from, move_to;
+    bool was_moved; /* An operator has chosen its disks, so it is neither spread nor gathered. */
     struct plan_memory memory;
     bool is_new_clone; /* Only for plan_place(). */
 };
@@ -126,15 +130,16 @@ struct plan_step {
     enum plan_reason reason;
     uint8_t n_add; /* List a new learner on each disk of `add`, and then create it. */
     uint32_t add[MEMBERS_MAX];
-    uint8_t promote; /* These learners become voters. */
-    uint8_t unlist;  /* These learners leave. */
-    uint8_t retire;  /* These voters leave. */
-    uint32_t from;   /* The disk that a new move for PLAN_ROOM or PLAN_REBALANCE leaves. */
+    bool adds_witness; /* The last of them is a witness. */
+    uint8_t promote;   /* These learners become voters. */
+    uint8_t unlist;    /* These learners leave. */
+    uint8_t retire;    /* These voters leave. */
+    uint32_t from;     /* The disk that a new move for PLAN_ROOM or PLAN_REBALANCE leaves. */
 };
 
 /* Why a disk cannot take a member. A later value is closer to success. */
 enum fit {
-    FIT_LEAVING, /* It is lost, or it is draining and would not fit anyway. */
+    FIT_LEAVING, /* It is lost, takes only witnesses, or is draining and would not fit anyway. */
     FIT_HAS_MEMBER,
     FIT_SAME_HOST,
     FIT_OTHER_CLASS,
@@ -171,6 +176,17 @@ struct plan_output {
     bool rebalancing;
 };
 
+/* Two copies come with a witness. */
+static inline unsigned plan_count_voters(unsigned n_copies)
+{
+    return n_copies == 2 ? 3 : n_copies;
+}
+
+static inline bool plan_adds_witness(const struct plan_step *step, unsigned i)
+{
+    return step->adds_witness && i + 1 == step->n_add;
+}
+
 /* Sets id, volume, row, size_bytes and class_id from the group's own valid membership. Only the
  * root's label has the class, so the caller must then set the class_id of a follower. */
 void plan_describe(struct plan_group *g, uint64_t id, const struct membership *m);
@@ -181,12 +197,17 @@ void plan_output_free(struct plan_output *out);
 /* Returns the memory of a group after this step. */
 struct plan_memory plan_remember(const struct plan_group *g, const struct plan_step *step);
 
-/* Chooses the disks of a new group, from its id, size_bytes and n_wanted. If there is no other
- * choice, a minority of them is down, suspect or under maintenance. Returns 0, or:
+/* Chooses the disks of a new group, from its id, size_bytes and n_wanted. The disk of a witness
+ * comes last. If there is no other choice, a minority of them is down, suspect or under
+ * maintenance. Returns 0, or:
  * - -ENODEV: too few hosts or racks have a disk that is up.
  * - -ENOSPC: too few of those disks have room. */
 MUST_USE int plan_place(const struct plan_input *in, const struct plan_group *g,
                         uint32_t ret_disk[MEMBERS_MAX]);
+
+/* Returns 2 if exactly two hosts have a disk for copies of this class, and otherwise 3. A disk
+ * that is away counts, so that an outage does not lower the default. */
+unsigned plan_default_copies(const struct plan_input *in, uint32_t class_id);
 
 /* The preferred sizes of groups, in chunks of 1 MiB. Each is at least 1. */
 struct span_bounds {
@@ -215,6 +236,9 @@ MUST_USE int plan_place_span(const struct plan_input *in, const struct membershi
 
 /* Checks the operator's move in g. Returns NULL, or a static phrase that says what prevents it. */
 const char *plan_check_move(const struct plan_input *in, const struct plan_group *g);
+
+/* Returns true if a group of the volume must give up its witness before it can get a new copy. */
+bool plan_copies_with_two_voters(const struct plan_input *in, uint64_t volume);
 
 /* Counts the voters of a disk by whether healing could replace them. */
 struct plan_outlook {

@@ -51,7 +51,7 @@ uint32_t planner_source(const struct planner *p, const struct plan_group *g)
     uint32_t best = PLAN_NONE, fewest = PLAN_MOVES_FROM_DISK;
     for (unsigned i = 0; i < g->n_voters; i++) {
         const struct plan_member *m = &g->voter[i];
-        if (m->state == PLAN_MEMBER_COMPLETE && m->disk != PLAN_NONE &&
+        if (m->state == PLAN_MEMBER_COMPLETE && !m->is_witness && m->disk != PLAN_NONE &&
             p->load[m->disk].moves_from < fewest) {
             best = m->disk;
             fewest = p->load[best].moves_from;
@@ -73,28 +73,38 @@ uint64_t planner_weight(const struct plan_group *g)
     return max_u64(g->used_bytes, g->size_bytes / 4);
 }
 
+bool planner_has_witness_on(const struct plan_group *g, uint32_t disk)
+{
+    return witness_mask(g) && g->voter[__builtin_ctz(witness_mask(g))].disk == disk;
+}
+
 void planner_count_leaving(struct planner *p, const struct plan_group *g, uint32_t disk)
 {
     if (!planner_is_up(p, disk))
         return;
-    planner_load(p, g, disk)->leaving_bytes += g->used_bytes;
+    planner_load(p, g, disk)->leaving_bytes += member_bytes(g, planner_has_witness_on(g, disk));
     planner_load(p, g, disk)->leaving_groups++;
 }
 
-static void count_member(struct planner *p, const struct plan_group *g, uint32_t disk)
+void planner_count_member(struct planner *p, const struct plan_group *g, uint32_t disk,
+                          bool is_witness)
 {
-    if (planner_is_up(p, disk))
-        planner_load(p, g, disk)->weight_bytes += planner_weight(g);
+    if (!planner_is_up(p, disk))
+        return;
+    struct shard_load *load = planner_load(p, g, disk);
+    load->weight_bytes += is_witness ? g->witness_bytes : planner_weight(g);
+    load->witnessed_bytes += is_witness ? planner_weight(g) : 0;
 }
 
 /* The data that a learner already has is counted twice, which errs on the safe side. */
-static void count_resync(struct planner *p, const struct plan_group *g, uint32_t disk)
+static void count_resync(struct planner *p, const struct plan_group *g, uint32_t disk,
+                         bool is_witness)
 {
     uint32_t source = planner_source(p, g);
     if (source != PLAN_NONE)
         p->load[source].moves_from++;
     p->load[disk].moves_into++;
-    planner_load(p, g, disk)->arriving_bytes += g->used_bytes;
+    planner_load(p, g, disk)->arriving_bytes += member_bytes(g, is_witness);
     planner_load(p, g, disk)->arriving_groups++;
 }
 
@@ -106,22 +116,31 @@ bool planner_has_majority(const struct plan_group *g)
     return has_quorum(g->n_voters, n_complete);
 }
 
+/* The command of a busy group may be the one that retires its third voter. */
+static bool is_changing_roles(const struct plan_group *g)
+{
+    if (g->n_voters == 2)
+        return g->busy || g->n_learners > 0 || g->n_leftovers > 0;
+    return g->busy && (count_copies(g) == 2) != (copies_wanted(g) == 2);
+}
+
 static void count_group(struct planner *p, const struct plan_group *g)
 {
     for (unsigned i = 0; i < g->n_voters; i++) {
-        count_member(p, g, g->voter[i].disk);
+        planner_count_member(p, g, g->voter[i].disk, g->voter[i].is_witness);
         if (g->voter[i].disk != PLAN_NONE)
             p->load[g->voter[i].disk].has_voters = true;
     }
+    p->n_changing_roles += is_changing_roles(g) && planner_has_majority(g);
     p->makes_room |=
         g->memory.frees_disk && (g->n_learners > 0 || g->busy) && planner_has_majority(g);
     for (unsigned i = 0; i < g->n_learners; i++) {
         const struct plan_member *m = &g->learner[i];
-        count_member(p, g, m->disk);
+        planner_count_member(p, g, m->disk, m->is_witness);
         /* A move that cannot go on must not keep other groups from healing. */
         if (planner_is_up(p, m->disk) && m->state == PLAN_MEMBER_INCOMPLETE &&
             planner_has_majority(g))
-            count_resync(p, g, m->disk);
+            count_resync(p, g, m->disk, m->is_witness);
     }
     for (unsigned i = 0; i < g->n_leftovers; i++)
         planner_count_leaving(p, g, g->leftover[i]);
@@ -138,10 +157,11 @@ void planner_add_step(struct planner *p, const struct plan_group *g, struct plan
     p->has_step[step.group] = true;
     p->out.steps[p->out.n_steps++] = step;
     for (unsigned i = 0; i < step.n_add; i++) {
-        count_member(p, g, step.add[i]);
-        count_resync(p, g, step.add[i]);
+        planner_count_member(p, g, step.add[i], plan_adds_witness(&step, i));
+        count_resync(p, g, step.add[i], plan_adds_witness(&step, i));
     }
-    if (step.n_add > 0) {
+    p->n_changing_roles += place_members(g, step.retire).n == 2 && g->n_learners == 0;
+    if (step.n_add > 0 || step.reason == PLAN_SHRINK) {
         index_build(p);
         index_note_step(p, &step);
     }
@@ -151,7 +171,11 @@ void planner_add_move(struct planner *p, const struct plan_group *g, enum plan_r
                       uint32_t from, uint32_t to)
 {
     planner_add_step(p, g,
-                     (struct plan_step){.reason = reason, .n_add = 1, .add = {to}, .from = from});
+                     (struct plan_step){.reason = reason,
+                                        .n_add = 1,
+                                        .add = {to},
+                                        .adds_witness = planner_has_witness_on(g, from),
+                                        .from = from});
     planner_count_leaving(p, g, from);
 }
 
@@ -184,17 +208,20 @@ static void survey_racks(struct planner *p)
 {
     const struct plan_input *in = p->in;
     struct {
-        bool stays, has_up, has_away;
+        bool stays, takes_data, has_up, has_away;
     } *racks = calloc_must(in->n_disks, sizeof *racks);
     for (const struct plan_disk *d = in->disks; d < in->disks + in->n_disks; d++) {
         if (d->rack == PLAN_NONE)
             continue;
-        racks[d->rack].stays |= d->state != PLAN_DISK_LOST && !d->draining;
+        bool stays = d->state != PLAN_DISK_LOST && !d->draining;
+        racks[d->rack].stays |= stays;
+        racks[d->rack].takes_data |= stays && !d->only_witnesses;
         racks[d->rack].has_up |= d->state == PLAN_DISK_UP;
         racks[d->rack].has_away |= is_unexpectedly_away(p, d);
     }
     for (uint32_t i = 0; i < in->n_disks; i++) {
         p->n_racks += racks[i].stays;
+        p->n_data_racks += racks[i].takes_data;
         if (racks[i].has_away && !racks[i].has_up)
             p->out.guard = PLAN_GUARD_RACK_AWAY;
     }
@@ -215,7 +242,8 @@ void planner_init(struct planner *p, const struct plan_input *in)
     p->targets_in_domain = calloc_must(in->n_disks, 2 * sizeof *p->targets_in_domain);
     for (uint32_t d = 0; d < in->n_disks; d++) {
         p->shuffled[d] = d;
-        p->targets_in_domain[place_domain(p, d)] += planner_is_target(p, d);
+        p->targets_in_domain[place_domain(p, d)] +=
+            planner_is_target(p, d) && !in->disks[d].only_witnesses;
     }
 }
 

@@ -6,9 +6,12 @@
 #include "base/proto/msg.h"
 #include "manager/view/plan/plan.h"
 
+#define WITNESS_FILL_MAX_PERCENT 95u /* For a group that has no working witness. */
+
 struct shard_load {
     /* The sum of its groups, where a thin group counts as at least a quarter of its size. */
     uint64_t weight_bytes;
+    uint64_t witnessed_bytes; /* The weight of the groups whose witness it has. */
     /* What the moves under way, and those planned so far, will bring and take. */
     uint64_t arriving_bytes, leaving_bytes;
     uint32_t arriving_groups, leaving_groups;
@@ -30,7 +33,9 @@ struct planner {
     const struct plan_input *in;
     struct disk_load *load; /* One for each disk. */
     uint64_t random;
-    uint32_t n_racks; /* Racks with a disk that stays in the cluster. */
+    uint32_t n_racks;          /* Racks with a disk that stays in the cluster. */
+    uint32_t n_data_racks;     /* Those of them that take copies. */
+    uint32_t n_changing_roles; /* The groups that are passing through two voters. */
     struct plan_output out;
     uint32_t steps_cap;
     bool *has_step;                /* One for each group. */
@@ -59,6 +64,30 @@ static inline bool disk_set_has(const struct disk_set *set, uint32_t disk)
     return false;
 }
 
+/* Returns the bit of the voter that is a witness, or 0. */
+static inline unsigned witness_mask(const struct plan_group *g)
+{
+    unsigned mask = 0;
+    for (unsigned i = 0; i < g->n_voters; i++)
+        mask |= (unsigned)g->voter[i].is_witness << i;
+    return mask;
+}
+
+static inline unsigned count_copies(const struct plan_group *g)
+{
+    return g->n_voters - (witness_mask(g) != 0);
+}
+
+static inline unsigned copies_wanted(const struct plan_group *g)
+{
+    return g->is_catalog || g->n_wanted == 0 ? count_copies(g) : g->n_wanted;
+}
+
+static inline uint64_t member_bytes(const struct plan_group *g, bool is_witness)
+{
+    return is_witness ? g->witness_bytes : g->used_bytes;
+}
+
 /* ---- planner.c ---- */
 
 void planner_init(struct planner *p, const struct plan_input *in);
@@ -67,6 +96,11 @@ uint32_t planner_random(struct planner *p, uint32_t below);
 int planner_compare_u64(const void *a, const void *b);
 /* Returns what the group adds to shard_load.weight_bytes. */
 uint64_t planner_weight(const struct plan_group *g);
+/* Adds a member to the weight of its shard. */
+void planner_count_member(struct planner *p, const struct plan_group *g, uint32_t disk,
+                          bool is_witness);
+/* Returns true if the group's voter on this disk is a witness. */
+bool planner_has_witness_on(const struct plan_group *g, uint32_t disk);
 /* Notes that the group's member will leave the disk. */
 void planner_count_leaving(struct planner *p, const struct plan_group *g, uint32_t disk);
 /* These functions return the shard that has or would get the group. The disk must be up. */
@@ -76,8 +110,7 @@ struct shard_load *planner_load(const struct planner *p, const struct plan_group
 bool planner_is_up(const struct planner *p, uint32_t disk);
 /* Returns true if the disk is up and may receive members. */
 bool planner_is_target(const struct planner *p, uint32_t disk);
-/* Returns the complete voter's disk with the fewest resyncs, or PLAN_NONE if all are at the limit.
- */
+/* Returns the complete copy's disk with the fewest resyncs, or PLAN_NONE if all are busy. */
 uint32_t planner_source(const struct planner *p, const struct plan_group *g);
 /* Removes the disks that may start no further resync from the list. Returns its new length. */
 uint32_t planner_drop_busy(const struct planner *p, uint32_t *disks, uint32_t n);
@@ -93,8 +126,11 @@ void planner_add_move(struct planner *p, const struct plan_group *g, enum plan_r
 
 struct search {
     const struct plan_group *group;
-    struct disk_set kept; /* The new member must not share a failure domain with these. */
-    unsigned n_voters;    /* After the change. */
+    /* The new member must not share a failure domain with these copies, or with the witness. */
+    struct disk_set kept, witness;
+    unsigned n_copies; /* After the change. */
+    bool for_witness;  /* The search is for one witness instead of the missing copies. */
+    unsigned vacated;  /* These voters would leave first, so their disks can take the member. */
     unsigned fill_max_percent;
     bool resyncs;       /* The limit of moves into a disk applies. */
     unsigned n_avoided; /* This many of the group's avoided disks are passed over. */
@@ -102,26 +138,37 @@ struct search {
     bool tolerates_emptied; /* This also holds for a disk that is down and has no voter. */
 };
 
+/* Returns the search for the copies that the group lacks without these voters. */
+struct search place_search(const struct plan_group *g, unsigned without, unsigned n_copies);
+/* Returns the search for a witness beside these copies. */
+struct search place_witness_search(const struct plan_group *g, struct disk_set copies);
 /* Returns the search for the successor of a voter. */
 struct search place_successor(const struct plan_group *g, unsigned voter,
                               unsigned fill_max_percent);
 /* Returns a number below 2 * n_disks for the disk's rack, or for its host if racks do not count. */
 uint32_t place_domain(const struct planner *p, uint32_t disk);
+/* Returns true if the disk may have copies of a volume with this class. */
 bool place_suits_class(const struct planner *p, uint32_t class_id, uint32_t disk);
+bool place_suits_member(const struct planner *p, const struct plan_group *g, uint32_t disk,
+                        bool is_witness);
 bool place_has_room(const struct search *s, struct plan_shard shard);
 /* Returns the disks of the voters that are not in `without`, and those of the learners. */
 struct disk_set place_members(const struct plan_group *g, unsigned without);
-/* These functions count the disks that break a rule for a group of n_voters. */
+/* Likewise, but without witnesses. */
+struct disk_set place_copies(const struct plan_group *g, unsigned without);
+/* These functions count the disks that break a rule for a group of n_copies. */
 unsigned place_host_conflicts(const struct planner *p, const struct disk_set *set);
-unsigned place_rack_conflicts(const struct planner *p, const struct disk_set *set,
-                              unsigned n_voters);
+unsigned place_rack_conflicts(const struct planner *p, const struct plan_group *g,
+                              const struct disk_set *set, unsigned n_copies);
 enum fit place_fit(const struct planner *p, const struct search *s, uint32_t disk);
-/* Chooses disks until s->kept has s->n_voters, and stores them in step->add. Returns FIT_OK, or the
- * best fit of any disk for the member that found no place. */
+/* Chooses a witness, or disks until s->kept has s->n_copies, and appends them to step->add. Returns
+ * FIT_OK, or the best fit of any disk for the member that found no place. */
 enum fit place_choose(struct planner *p, struct search *s, struct plan_step *step);
 
 /* ---- choose.c ---- */
 
+/* Sets p->totals. */
+void choose_sum_up_class(struct planner *p, uint32_t class_id);
 /* Replaces *disks, which is a legal extension of s->kept, with the best one of the same size.
  * Returns false if the move should wait for a disk that has other moves. */
 bool choose_best(struct planner *p, const struct search *s, struct disk_set *disks);
@@ -132,6 +179,25 @@ bool choose_packs(struct planner *p, const struct plan_group *g);
 /* Returns true if `to` has less of the group's row than `from`, or than its capacity calls for. */
 bool choose_keeps_row_spread(struct planner *p, const struct plan_group *g, uint32_t from,
                              uint32_t to);
+
+/* Adds moves that take a volume with one copy off the disk that has the least of it, if its other
+ * disks have room. The volume must have no move. */
+void choose_gather(struct planner *p, const struct plan_group *root);
+
+/* ---- witness.c ---- */
+
+/* Like place_choose(), for a witness. */
+enum fit witness_choose(struct planner *p, const struct search *s, struct plan_step *step);
+/* The next functions fill in a step for a group that has found no disk without a member. They
+ * return FIT_OK, FIT_BUSY if the step must wait, or a lower value if it would not help. */
+/* Retires one of three copies, so that its disk can take the witness. */
+enum fit witness_take_disk(struct planner *p, const struct plan_group *g, unsigned voter,
+                           struct plan_step *step);
+/* Retires the witness, so that its disk can take a third copy. */
+enum fit witness_give_disk(struct planner *p, const struct plan_group *g, struct plan_step *step);
+/* Begins to replace a copy whose successor fits only on the witness's host or rack. */
+enum fit witness_make_way(struct planner *p, const struct plan_group *g, unsigned voter,
+                          bool is_dead, struct plan_step *step);
 
 /* ---- room.c ---- */
 
@@ -145,7 +211,8 @@ unsigned room_next_threshold(double fill_percent);
 
 /* ---- rebalance.c ---- */
 
-/* Adds moves that even out the fill. Returns true if rebalancing goes on. */
+/* Adds moves that even out the fill, or else spread rows and gather volumes with one copy. Returns
+ * true while it evens out the fill. */
 bool rebalance(struct planner *p, bool moves_under_way);
 
 #endif

@@ -192,7 +192,7 @@ static void move_groups(struct balance *b, move_fn *move, uint32_t n_max)
         const struct plan_group *g = &p->in->groups[(first + i) % p->in->n_groups];
         bool done = g->class_id != b->class_id || !may_move(p, g) || choose_packs(p, g);
         for (unsigned voter = 0; voter < g->n_voters && !done; voter++)
-            done = move_voter(b, g, voter, move);
+            done = !g->voter[voter].is_witness && move_voter(b, g, voter, move);
     }
 }
 
@@ -211,6 +211,95 @@ static void rebalance_class(struct planner *p, uint32_t class_id)
     free(b.targets);
 }
 
+/* ---- the shape of wide volumes ---- */
+
+static bool all_may_move(const struct planner *p, const struct plan_group *g,
+                         enum relation relation)
+{
+    for (const struct placement *o = NULL; (o = index_next(p, g, relation, o));)
+        if (!may_move(p, o->group) || o->disks.n != count_copies(g))
+            return false;
+    return may_move(p, g);
+}
+
+/* Counts the copies of the group's row on one disk, or on all disks for PLAN_NONE. */
+static unsigned count_row(const struct planner *p, const struct plan_group *g, uint32_t disk)
+{
+    struct disk_set own = place_copies(g, 0);
+    unsigned n = disk == PLAN_NONE ? own.n : disk_set_has(&own, disk);
+    for (const struct placement *o = NULL; (o = index_next(p, g, SAME_ROW, o));)
+        n += disk == PLAN_NONE ? o->disks.n : disk_set_has(&o->disks, disk);
+    return n;
+}
+
+/* Returns how many copies of the row the disk's capacity calls for. */
+static double row_share(struct planner *p, const struct plan_group *g, uint32_t disk)
+{
+    double capacity_bytes = 0;
+    for (uint32_t i = 0; i < p->in->disks[disk].n_shards; i++)
+        capacity_bytes += (double)p->in->disks[disk].shard[i].capacity_bytes;
+    choose_sum_up_class(p, g->class_id);
+    return count_row(p, g, PLAN_NONE) * capacity_bytes / p->totals.capacity_bytes;
+}
+
+/* Returns the fill when half of the group has arrived (sign 1) or left (sign -1). */
+static double halfway_fill(const struct planner *p, const struct plan_group *g, uint32_t disk,
+                           int sign)
+{
+    const struct plan_shard *s = planner_shard(p, g, disk);
+    return future_fill(s, planner_load(p, g, disk)) + sign * percent_of(s, g->used_bytes) / 2;
+}
+
+/* The move makes the row more even, and does not raise the variance of the fill. The moves for the
+ * fill lower that variance, so the two kinds cannot form a cycle. */
+static void spread_voter(struct planner *p, const struct plan_group *g, unsigned voter)
+{
+    uint32_t from = g->voter[voter].disk, best = PLAN_NONE;
+    unsigned on_source = count_row(p, g, from), fewest = on_source - 1;
+    if (on_source < 2 || on_source <= row_share(p, g, from) || !all_may_move(p, g, SAME_ROW))
+        return;
+    struct search s = place_successor(g, voter, FILL_WARNING_PERCENT);
+    s.n_avoided = g->memory.n_avoided;
+    for (uint32_t to = 0; to < p->in->n_disks; to++) {
+        if (place_fit(p, &s, to) != FIT_OK)
+            continue;
+        unsigned n = count_row(p, g, to);
+        double fill = halfway_fill(p, g, to, 1);
+        bool is_better =
+            n < fewest || (n == fewest && best != PLAN_NONE && fill < halfway_fill(p, g, best, 1));
+        if (is_better && n < row_share(p, g, to) &&
+            (g->used_bytes == 0 || fill <= halfway_fill(p, g, from, -1))) {
+            best = to;
+            fewest = n;
+        }
+    }
+    if (best != PLAN_NONE)
+        planner_add_move(p, g, PLAN_REBALANCE, from, best);
+}
+
+static bool is_scattered(const struct planner *p, const struct plan_group *root)
+{
+    for (const struct placement *o = NULL; (o = index_next(p, root, SAME_VOLUME, o));)
+        if (o->disks.disk[0] != root->voter[0].disk)
+            return true;
+    return false;
+}
+
+static void reshape_volumes(struct planner *p)
+{
+    index_build(p);
+    for (const struct plan_group *g = p->in->groups; g < p->in->groups + p->in->n_groups; g++) {
+        if (g->was_moved || count_copies(g) != copies_wanted(g) || !may_move(p, g))
+            continue;
+        if (g->n_voters == 1 && g->id == g->volume && is_scattered(p, g) &&
+            all_may_move(p, g, SAME_VOLUME))
+            choose_gather(p, g);
+        for (unsigned i = 0; g->n_voters > 1 && i < g->n_voters; i++)
+            if (!g->voter[i].is_witness)
+                spread_voter(p, g, i);
+    }
+}
+
 bool rebalance(struct planner *p, bool moves_under_way)
 {
     const struct plan_input *in = p->in;
@@ -223,5 +312,8 @@ bool rebalance(struct planner *p, bool moves_under_way)
         if (first == d && in->disks[d].class_id)
             rebalance_class(p, in->disks[d].class_id);
     }
-    return p->out.n_steps > n_steps || (in->rebalancing && moves_under_way);
+    bool goes_on = p->out.n_steps > n_steps || (in->rebalancing && moves_under_way);
+    if (!goes_on)
+        reshape_volumes(p);
+    return goes_on;
 }

@@ -22,11 +22,12 @@ struct eviction {
     uint32_t to;
 };
 
-/* Returns the first disk that could take the group's voter from `from`, or PLAN_NONE. */
+/* Returns the first disk that could take the group's copy from `from`, or PLAN_NONE. */
 static uint32_t find_target(const struct planner *p, const struct plan_group *g, uint32_t from)
 {
     for (unsigned i = 0; i < g->n_voters; i++) {
-        if (g->voter[i].disk != from || g->voter[i].state != PLAN_MEMBER_COMPLETE)
+        if (g->voter[i].disk != from || g->voter[i].is_witness ||
+            g->voter[i].state != PLAN_MEMBER_COMPLETE)
             continue;
         struct search s = place_successor(g, i, FILL_NO_HEALING_PERCENT);
         s.resyncs = false;
@@ -130,7 +131,7 @@ static bool stays_above(const struct planner *p, const struct plan_group *g, uin
 /* A mere warning is no reason to put more of a row on one disk. */
 static bool suits_row(struct planner *p, const struct search *s, uint32_t from, uint32_t to)
 {
-    return s->fill_max_percent > FILL_WARNING_PERCENT ||
+    return s->for_witness || s->fill_max_percent > FILL_WARNING_PERCENT ||
            choose_keeps_row_spread(p, s->group, from, to);
 }
 
@@ -144,7 +145,8 @@ static void relieve_voter(struct planner *p, struct relief *r, const struct plan
         return;
     /* An empty group frees no space, but it cannot grow on a full disk. */
     const struct plan_shard *shard = planner_shard(p, g, from);
-    bool helps = g->used_bytes > 0 || 100 * shard->groups >= r->threshold * shard->groups_max;
+    bool helps = member_bytes(g, g->voter[voter].is_witness) > 0 ||
+                 100 * shard->groups >= r->threshold * shard->groups_max;
     if (r->threshold < FILL_NO_HEALING_PERCENT && (!helps || choose_packs(p, g)))
         return;
     struct search s = place_successor(g, voter, r->threshold);
