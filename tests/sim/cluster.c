@@ -216,6 +216,7 @@ void cluster_new_disk(struct machine *n)
     n->replaced = true;
     make_uuid(&identity, n->disks == 0 ? 0xd1 + n->index : 0xe1 + n->index + 0x100 * (n->disks - 1),
               n->cluster->seed);
+    identity.b[MEMBER_POSITION_BYTE] = POSITION_COPY; /* Side groups use it as a member. */
     format_begin(n, &identity);
 }
 
@@ -704,15 +705,16 @@ static void creator_open(struct wire_peer *p)
 }
 
 /* Gives the first shard a group that no client uses, with this replica as its only voter. */
-static void create_idle(struct wire_peer *p, const struct uuid *identity)
+static void create_idle(struct wire_peer *p, struct uuid identity)
 {
+    identity.b[MEMBER_POSITION_BYTE] = POSITION_COPY;
     struct msg m = {
         .type = MSG_CREATE,
         .group = SIM_GROUP + 13,
-        .target = *identity,
+        .target = identity,
         .u.create = {.size_blocks = 1,
                      .membership = &(struct membership){
-                         .n_voters = 1, .voter = {*identity}, .label.state = LABEL_CREATING}}};
+                         .n_voters = 1, .voter = {identity}, .label.state = LABEL_CREATING}}};
     wire_peer_send(p, &m);
 }
 
@@ -723,7 +725,7 @@ static void creator_msg(struct wire_peer *p, const struct msg *m, struct buf *pa
     unsigned i = (unsigned)(p - cr->peer);
     (void)payload;
     if (m->type == MSG_HELLO && c->sizes.threads) {
-        create_idle(p, &c->node[i].member);
+        create_idle(p, c->node[i].member);
     } else if (m->type == MSG_HELLO ||
                (m->type == MSG_CREATED && m->group != SIM_GROUP && m->u.created.error == 0)) {
         struct msg create = {.type = MSG_CREATE, .group = SIM_GROUP, .target = c->node[i].member};
@@ -836,14 +838,18 @@ struct cluster *cluster_new(struct sim_world *w, uint64_t seed, const struct clu
     struct cluster *c =
         cluster_new_empty(w, seed, sizes, sizes->spares ? SIM_NODES : SIM_REPLICAS, SIM_PROPOSERS);
     c->n_services = SIM_FRONTENDS;
-    c->members = (struct membership){
-        .size_blocks = cluster_created_bytes(c) / BLOCK_SIZE,
-        .label = {.name = "vol0", .token = 1, .n_replicas = SIM_REPLICAS, .level = 1}};
+    c->members = (struct membership){.size_blocks = cluster_created_bytes(c) / BLOCK_SIZE,
+                                     .label = {.name = "vol0",
+                                               .token = 1,
+                                               .n_replicas = SIM_REPLICAS - sizes->has_witness,
+                                               .level = 1}};
     span_plan_apply(&sizes->plan, &c->members);
     unsigned n_disks = sizes_are_wide(sizes) ? c->n_nodes : SIM_REPLICAS;
     for (struct machine *n = c->node; n < c->node + n_disks; n++) {
         cluster_new_disk(n);
         n->replaced = false;
+        if (sizes->has_witness && n->index == sizes->witness)
+            n->member.b[MEMBER_POSITION_BYTE] = POSITION_WITNESS;
         if (n->index < SIM_REPLICAS)
             c->members.voter[c->members.n_voters++] = n->member;
         sim_run_until(w, is_formatted, n, 60 * NS_PER_S);

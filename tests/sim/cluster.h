@@ -60,6 +60,8 @@ struct cluster_sizes {
     uint32_t managed_group_chunks;
     bool forwards; /* A standby finds the holder in the book, and forwards requests to it. */
     bool spares;   /* there are SIM_NODES machines, and voters may change */
+    bool has_witness;
+    unsigned witness; /* The index of the founder that is then the witness. */
 };
 
 static inline bool sizes_are_wide(const struct cluster_sizes *z)

@@ -181,7 +181,7 @@ static const char *compare_range(struct cluster *c, uint64_t block, uint32_t n, 
     const char *wrong = NULL;
     int first = -1;
     for (unsigned i = 0; i < c->n_nodes && !wrong; i++) {
-        if (!takes_part(&c->node[i]))
+        if (!takes_part(&c->node[i]) || member_is_witness(&c->node[i].member))
             continue;
         wrong = read_range(&c->node[i],
                            &(struct store_read){.group = SIM_GROUP, .block = block, .nblocks = n},

@@ -37,6 +37,7 @@ enum {
     KEY_THREADS,
     KEY_SNAPSHOTS,
     KEY_WIDE,
+    KEY_WITNESS,
     KEY_COMMIT,
     KEY_FRESH,
     KEY_HASH,
@@ -93,10 +94,12 @@ static const struct argp_option options[] = {
      3},
     {"wide", KEY_WIDE, NULL, 0,
      "Every run has a volume of several groups, instead of a third of the runs", 3},
+    {"witness", KEY_WITNESS, NULL, 0,
+     "Every run has two copies and a witness, instead of a quarter of the runs", 3},
     {"scenario", KEY_SCENARIO, "NAME", 0,
      "Every run has this scenario: none, rot, stale, answers, crowd, repair, torn, slow-reads, "
      "tails, scrub, resync, members, resize, lost, restore, stamps, status, full, snapshots, "
-     "guests or wide",
+     "guests, wide or witness",
      3},
     {0},
 };
@@ -239,6 +242,9 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         return 0;
     case KEY_WIDE:
         run->wide = true;
+        return 0;
+    case KEY_WITNESS:
+        run->witness = true;
         return 0;
     case KEY_SNAPSHOTS:
         run->snapshots = true;

@@ -15,6 +15,7 @@
 #include "tests/sim/faults/guests.h"
 #include "tests/sim/faults/restore.h"
 #include "tests/sim/faults/wide.h"
+#include "tests/sim/faults/witness.h"
 
 #define LIVENESS_NS (120 * NS_PER_S)
 #define BEYOND_NS (20 * NS_PER_S)
@@ -113,6 +114,7 @@ static void check_liveness(struct trial *r)
     }
     snapshot_work_finish(r);
     side_groups_finish(r);
+    witness_finish(r);
     full_finish(r);
     status_finish(r);
     const char *wrong = c->broken ? NULL : cluster_compare_replicas(c);
@@ -140,7 +142,7 @@ static void finish(struct trial *r)
         try_to_read_all(r);
     else
         check_liveness(r);
-    if (r->cluster->broken &&
+    if (r->cluster->broken && r->faults->scenario_kind != SCENARIO_WITNESS &&
         !(cluster_can_recover(r->cluster) && snapshot_work_has_majorities(r)) &&
         strncmp(r->cluster->broken, "liveness:", 9) == 0) {
         /* A majority is damaged, or the last complete replica has lost data. */

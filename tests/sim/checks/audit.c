@@ -90,6 +90,12 @@ static void take_place(struct audit *a, const struct image_item *item)
 
 /* ---- blocks ---- */
 
+/* A witness's blocks that were born at or before this slot mean nothing. */
+static uint64_t omits_through(const struct group_page *g)
+{
+    return member_is_witness(&g->identity) ? g->stable : 0;
+}
+
 static void audit_in_view(struct audit *a, const struct image_item *item, uint64_t slot)
 {
     const struct pointer *p = item->pointer;
@@ -134,6 +140,10 @@ static void audit_block(struct audit *a, const struct image_item *item)
     if (!a->model || a->last_view == 0 || p->state == POINTER_LOST || p->state == POINTER_UNKNOWN ||
         (is_stale(item) && p->birth <= a->group->resync_start))
         return;
+    uint64_t stable = omits_through(a->group);
+    if (stable > 0 && p->birth <= stable &&
+        model_lowest_birth(a->model, item->block, a->last_view) <= stable)
+        return;
     audit_in_view(a, item, a->last_view);
     if (p->birth > a->first_view)
         audit_in_view(a, item, a->first_view);
@@ -175,7 +185,7 @@ static void audit_absent_chunks(struct audit *a, const struct group_page *g,
     for (uint64_t block = m->first_block; block < m->end_block; block++) {
         if (bit_get(v->audited_chunks, block / CHUNK_BLOCKS - m->first_block / CHUNK_BLOCKS))
             block += CHUNK_BLOCKS - 1 - block % CHUNK_BLOCKS;
-        else if (model_lowest_birth(m, block, g->applied.slot) != 0)
+        else if (model_lowest_birth(m, block, g->applied.slot) > omits_through(g))
             AUDIT_FAIL(a, "block %llu of %s is set at slot %llu, and the map lacks its chunk",
                        LLU(block), m->membership.label.name, LLU(g->applied.slot));
     }
@@ -298,7 +308,8 @@ static void audit_group(struct audit *a, const struct group_page *g, const struc
 {
     bool needs_resync = g->flags & GROUP_FLAG_NEEDS_RESYNC, begun = g->since != GROUP_SINCE_NONE;
     if (g->resync_start > g->applied.slot ||
-        (begun && (!needs_resync || !g->resync_start || g->since >= g->resync_start)))
+        (begun && (!needs_resync || !g->resync_start || g->since > g->resync_start ||
+                   (g->since == g->resync_start && g->since > omits_through(g)))))
         AUDIT_FAIL(a, "resync began at %llu since %llu, at slot %llu%s: impossible",
                    LLU(g->resync_start), LLU(g->since), LLU(g->applied.slot),
                    needs_resync ? "" : ", complete");

@@ -74,8 +74,9 @@ static void within_credits(struct ck_group *grp, const char *host, const struct 
         for (uint64_t s = (r->acked > p->floor ? r->acked : p->floor) + 1;
              need > 0 && s < e->f.slot; s++)
             need += charge_sent(grp, b, s);
-        uint64_t limit =
-            e->f.flags & ENTRY_FROM_RESERVE ? PROPOSER_RESERVE_BLOCKS : r->credits.blocks;
+        bool has_reserve = !member_is_witness(&p->params.identity[i]); /* T9 */
+        uint64_t limit = has_reserve && e->f.flags & ENTRY_FROM_RESERVE ? PROPOSER_RESERVE_BLOCKS
+                                                                        : r->credits.blocks;
         bool fits = r->stream == STREAM_OPEN && !r->needs_resync && limit >= need &&
                     r->credits.slot_limit >= e->f.slot;
         for (unsigned k = 0; k < grp->n_views && fits; k++)
@@ -111,6 +112,9 @@ static void on_accept(struct ck_group *grp, const char *host, const struct wire_
         !ck_entry_parse(body + sizeof(struct wire_accept), h->body_len - sizeof(struct wire_accept),
                         &e))
         return;
+    struct uuid target;
+    memcpy(target.b, h->target, sizeof target.b);
+    ck_resolve_empty(grp, &target, &e);
     if (ballot_equal(&e.e, &b) && e.f.kind != ENTRY_SESSION &&
         ck_sent(ck_ballot(grp, &b), e.f.slot) == 0)
         within_credits(grp, host, &b, &e);
@@ -159,8 +163,10 @@ void ck_from_frontend(struct ck_group *grp, struct ck_view *to, const char *host
         on_accept(grp, host, h, body);
         break;
     case MSG_BEAT:
-        if (h->body_len >= sizeof(struct wire_beat))
-            announced_is_chosen(grp, host, ((const struct wire_beat *)body)->commit.slot, "BEAT");
+        if (h->body_len < sizeof(struct wire_beat))
+            break;
+        ck_note_stable(grp, ((const struct wire_beat *)body)->stable, "a BEAT");
+        announced_is_chosen(grp, host, ((const struct wire_beat *)body)->commit.slot, "BEAT");
         break;
     case MSG_OPEN:
         on_open(grp, host, conn, h, body);

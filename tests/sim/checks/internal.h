@@ -149,6 +149,8 @@ struct ck_view {
     bool root_incomplete, record_incomplete; /* The root or a record demands a resync. */
     bool told;                               /* The process knows that this record is durable. */
     uint64_t root_applied, record_slot;
+    bool root_resyncs; /* A resync has begun, and the blocks are exact only through root_since. */
+    uint64_t root_since;
     uint64_t audited_chunks[REGION_CHUNKS / 64]; /* Present or stale in the last audit. */
 
     /* The state according to the messages. */
@@ -220,6 +222,7 @@ struct ck_group {
     struct ck_slot *slot;
     uint64_t cap_slots;
     uint64_t chosen_through, names_floor;
+    uint64_t stable;       /* The highest slot that any process has treated as stable. */
     struct ballot serving; /* The highest ballot whose session start is chosen. */
     uint64_t forced_until_ns;
     struct ck_open *open;
@@ -397,6 +400,15 @@ void ck_wide_sent(struct ck_group *grp, const struct frontend *f, const struct w
                   const uint8_t *body);
 /* The model has applied an entry, which ballot b has proposed first. */
 void ck_wide_chosen(struct ck_group *grp, const struct ck_ballot *b, const struct entry_format *f);
+
+/* ---- witness.c ---- */
+/* Checks that every data voter beside a witness is durably exact through the stable slot. */
+void ck_check_copies(struct ck_group *grp, const char *when);
+void ck_note_stable(struct ck_group *grp, uint64_t slot, const char *when);
+/* Checks a member's empty entry, and gives it the hash of the entry that it stands for. */
+void ck_resolve_empty(struct ck_group *grp, const struct uuid *member, struct ck_entry *e);
+/* Checks the membership that has just been chosen. */
+void ck_check_roles(struct ck_group *grp);
 
 /* ---- audit.c ---- */
 /* Checks a durable root and notes what it uses each place for. It reads a sample of the data, or

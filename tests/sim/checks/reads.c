@@ -52,6 +52,8 @@ static bool check_reply(struct ck_view *v, struct model *m, uint32_t conn,
     bool known = asked->conn == conn && asked->cookie == h->cookie && asked->group == h->group;
     if (v->group->model->all->stale || (status != DATA_OK && status != DATA_GONE))
         return false;
+    if (status == DATA_OK && member_is_witness(&v->identity))
+        VIEW_FAIL(v, "witness: T5: it sends %s", wire_type_name(h->type));
     if (known && !uuid_is_zero(&asked->snapshot)) {
         const struct model_snapshot *s = model_find_id(m, &asked->snapshot);
         bool deleted = m->membership.label.state == LABEL_DELETED;

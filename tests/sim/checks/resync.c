@@ -46,15 +46,23 @@ static void gives_blocks(struct ck_view *v, const struct wire_header *h,
                          const struct wire_blocks_reply *r)
 {
     struct ck_group *grp = v->group;
-    const uint32_t *crc = (const void *)((const uint64_t *)(r + 1) + r->nblocks);
+    const uint64_t *birth = (const void *)(r + 1);
+    const uint32_t *crc = (const void *)(birth + r->nblocks);
     if (r->nblocks > ENTRY_MAX_BLOCKS || h->body_len < WIRE_BLOCKS_REPLY_BYTES(r->nblocks))
         return;
     ck_committed_is_chosen(v, r->at.slot, "BLOCKS_REPLY");
+    ck_note_stable(grp, r->stable, "a BLOCKS_REPLY");
     uint64_t slot = r->snapshot ? r->snapshot : r->at.slot;
     for (uint32_t i = 0; i < r->nblocks && !grp->cluster->broken; i++) {
         uint32_t want;
         if ((r->bad[i / 64] | r->lost[i / 64]) >> (i % 64) & 1)
             continue;
+        if (member_is_witness(&v->identity) && birth[i] == 0) {
+            if (model_lowest_birth(grp->model, r->block + i, slot) > r->stable)
+                VIEW_FAIL(v, "witness: it lacks block %llu at slot %llu, and %llu is stable",
+                          LLU(r->block + i), LLU(slot), LLU(r->stable));
+            continue;
+        }
         uint32_t is = r->zero[i / 64] >> (i % 64) & 1 ? CRC32C_ZERO_BLOCK : crc[i];
         if (ck_block_at(grp, r->block + i, slot, &want) == CK_KNOWN && is != want)
             VIEW_FAIL(v,

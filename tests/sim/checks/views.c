@@ -5,6 +5,7 @@
 #include "base/util/bits.h"
 #include "base/util/crc32c.h"
 #include "replica/group/group.h"
+#include "replica/store/store_internal.h"
 #include "tests/sim/checks/internal.h"
 
 #define VOTER_FAIL(m, n, fmt, ...)                                                           \
@@ -77,7 +78,7 @@ void views_read_all(const struct model *m)
 {
     struct cluster *c = m->all->cluster;
     for (struct machine *n = c->node; n < c->node + c->n_nodes && !c->broken; n++) {
-        if (!voter_on(m, n))
+        if (!voter_on(m, n) || replica_is_witness(voter_on(m, n)))
             continue;
         uint64_t next = m->chosen;
         if (m->group != SIM_GROUP) /* cluster_compare_replicas() reads that volume. */
@@ -144,4 +145,17 @@ const char *views_find_garbage(const struct model *m)
     for (const struct machine *n = c->node; n < c->node + c->n_nodes && !found; n++)
         found = n->ready ? find_garbage_on(m, n) : NULL;
     return found;
+}
+
+bool views_witness_is_empty(const struct model *m)
+{
+    const struct cluster *c = m->all->cluster;
+    unsigned n_running = 0, n_regions = 0;
+    for (const struct machine *n = c->node; n < c->node + c->n_nodes; n++) {
+        const struct replica_group *g = voter_on(m, n);
+        const struct store *s = g && replica_is_witness(g) ? g->replica->store : NULL;
+        n_running += g != NULL;
+        n_regions += s ? s->map.group[groups_find(&s->groups, m->group)->page].n : 0;
+    }
+    return n_regions == 0 || n_running < m->membership.n_voters;
 }

@@ -187,6 +187,7 @@ static void take_entry(struct ck_view *v, const struct wal_batch *b, const struc
         return;
     }
     uint64_t slot = e.f.slot;
+    ck_resolve_empty(grp, &v->identity, &e);
     struct ck_name *n = ck_seen(grp, &e, v->node->host, "logs");
     if (n)
         n->durable |= UINT64_C(1) << v->index;
@@ -489,6 +490,10 @@ static void root_check(struct ck_view *v, const struct root *r)
         take_resync_start(v, g);
         v->root_incomplete = g->flags & GROUP_FLAG_NEEDS_RESYNC;
         v->root_applied = g->applied.slot;
+        v->root_resyncs = g->since != GROUP_SINCE_NONE;
+        v->root_since = g->since;
+        ck_note_stable(v->group, g->stable, "a checkpoint");
+        ck_check_copies(v->group, "a checkpoint");
     }
     if (v->dropped || v->disk->damaged || v->group->cluster->broken)
         return;

@@ -135,10 +135,10 @@ static bool others_are_damaged(const struct trial *r, const struct machine *n)
     return damaged;
 }
 
-static bool is_running_voter(const struct machine *n, const struct membership *members)
+static bool is_running_copy(const struct machine *n, const struct membership *members)
 {
     const struct acceptor *a = n->ready ? peek_acceptor(n, n->cluster->focus.group) : NULL;
-    return a && membership_has_voter(members, &a->identity);
+    return a && membership_stores_data(members, &a->identity);
 }
 
 const char *alter_and_scrub(struct trial *r, const struct membership *members)
@@ -148,13 +148,12 @@ const char *alter_and_scrub(struct trial *r, const struct membership *members)
         return NULL;
     unsigned n_running = 0;
     for (unsigned i = 0; i < c->n_nodes; i++)
-        n_running += is_running_voter(&c->node[i], members);
-    if (n_running < members->n_voters)
+        n_running += is_running_copy(&c->node[i], members);
+    if (n_running < max_u64(membership_count_copies(members), 3))
         return NULL; /* Two different copies cannot outvote each other. */
     for (unsigned i = 0; i < c->n_nodes; i++) {
         struct altered a = {.run = r, .node = &c->node[i]};
-        if (!is_running_voter(a.node, members) || a.node->io_failed ||
-            others_are_damaged(r, a.node))
+        if (!is_running_copy(a.node, members) || a.node->io_failed || others_are_damaged(r, a.node))
             continue;
         checks_end(r->checks); /* The following damage is intended. */
         if (!sim_run_until(r->world, is_not_reading, &a, HEAL_NS) || c->broken || !a.node->ready ||

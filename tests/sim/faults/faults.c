@@ -12,6 +12,7 @@
 
 #include "tests/sim/faults/guests.h"
 #include "tests/sim/faults/wide.h"
+#include "tests/sim/faults/witness.h"
 #include "tests/sim/workload/members.h"
 #include "tests/sim/workload/resizes.h"
 #include "tests/sim/workload/snapshot_work.h"
@@ -574,6 +575,7 @@ void faults_draw(struct trial *r)
         return;
     }
     draw_weights(f);
+    witness_draw(f);
     faults_draw_scenario(f);
     draw_position(f);
     members_draw(f);
@@ -595,6 +597,7 @@ void faults_start(struct trial *r)
     resizes_start(r);
     faults_storage_start(r->faults);
     faults_lost_start(r->faults);
+    witness_start(r->faults);
 }
 
 void faults_end_outages(struct trial *r)

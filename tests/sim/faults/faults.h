@@ -130,6 +130,8 @@ enum scenario_kind {
                         has this scenario */
     SCENARIO_WIDE, /* snapshots, jobs and takeovers meet slow groups and stopped clocks. A share of
                       the ordinary runs has this scenario */
+    SCENARIO_WITNESS, /* a disk is destroyed while another member is behind. A share of the runs
+                         with a witness has this scenario */
     SCENARIO_KINDS
 };
 

@@ -8,6 +8,7 @@
 #include "base/util/mark.h"
 #include "replica/group/group.h"
 #include "tests/sim/checks/image.h"
+#include "tests/sim/workload/mover.h"
 #include "tests/sim/workload/snapshot_work.h"
 #include "tests/sim/workload/workload_internal.h"
 
@@ -26,8 +27,14 @@ void full_draw(struct faults *f, struct fault_rng *g)
     struct scale *s = &f->run->scale;
     struct cluster_sizes *z = &s->sizes;
     uint64_t first = fault_draw(g, 0, SIM_REPLICAS - 1), n = fault_draw(g, 1, SIM_REPLICAS + 1);
+    if (z->has_witness && fault_chance(g, 2)) {
+        first = z->witness;
+        n = 1;
+    }
     for (uint64_t i = 0; i < n && i < SIM_REPLICAS; i++) {
         uint64_t *limit = fault_chance(g, 2) ? z->capacity_bytes : z->host_bytes;
+        if (z->has_witness && n > 1 && (first + i) % SIM_REPLICAS == z->witness)
+            limit = z->host_bytes; /* enlarge_witness() lifts this limit. */
         limit[(first + i) % SIM_REPLICAS] =
             fault_draw(g, 16, limit == z->host_bytes ? 19 : 17) * SIM_MIB +
             fault_draw(g, 0, UNIT_BLOCKS - 1) * BLOCK_SIZE;
@@ -54,7 +61,7 @@ static bool majority_is_limited(const struct trial *r)
 {
     unsigned n = 0;
     for (unsigned i = 0; i < SIM_REPLICAS; i++)
-        n += is_limited(&r->scale.sizes, i);
+        n += is_limited(&r->cluster->sizes, i);
     return n > SIM_REPLICAS / 2;
 }
 
@@ -130,11 +137,88 @@ static void restart_and_rest(struct trial *r)
     sim_run_for(r->world, draw(r, 5, 25) * NS_PER_S);
 }
 
+/* ---- a full witness (T7) ---- */
+
+/* A full copy makes the witness fill too, which then refuses even overwrites and trims (T9). */
+static void enlarge_witness(struct trial *r)
+{
+    struct cluster *c = r->cluster;
+    fill(r);
+    c->sizes.host_bytes[c->sizes.witness] = 0;
+    cluster_reset_room(&c->node[c->sizes.witness]);
+    sim_run_for(r->world, REJOIN_NS / 4);
+}
+
+static bool is_level(void *user)
+{
+    return cluster_is_level(user);
+}
+
+static void note_moved(void *user)
+{
+    *(bool *)user = true;
+}
+
+static void move(struct trial *r, struct mover_goal goal)
+{
+    bool done = false;
+    struct mover *m = mover_start(r, &goal, note_moved, &done);
+    for (uint64_t ns = 0; !done && !r->cluster->broken; ns += NS_PER_S / 10) {
+        if (ns > REJOIN_NS)
+            cluster_fail(r->cluster, "space: a full witness blocks a move: %s", mover_describe(m));
+        sim_run_for(r->world, NS_PER_S / 10);
+    }
+}
+
+/* The mover changes only the root, so a wide volume does not go down to one copy. */
+static void take_way_out(struct trial *r, struct machine *away)
+{
+    struct mover_goal goal = {.leaving = away->member};
+    uint64_t way = draw(r, 0, sizes_are_wide(&r->scale.sizes) ? 1 : 2);
+    if (way == 0) {
+        MARK("full: the copy returns to a full witness");
+        cluster_start_node(away);
+        return;
+    }
+    MARK_IF(way == 1, "full: a new copy relieves a full witness");
+    MARK_IF(way == 2, "full: a volume with a full witness goes on with one copy");
+    checks_damage(r->checks, away->index);
+    cluster_lose_disk(away);
+    cluster_new_disk(away);
+    goal.target = way == 1 ? away : NULL;
+    move(r, goal);
+}
+
+static void fill_witness(struct trial *r)
+{
+    struct cluster *c = r->cluster;
+    struct machine *away = &c->node[(c->sizes.witness + draw(r, 1, 2)) % SIM_REPLICAS];
+    uint32_t block = 0, all = area_of(r)->n_blocks;
+    sim_run_until(r->world, is_level, c, REJOIN_NS);
+    cluster_crash_node(away, SIM_KILL);
+    while (block < all && !c->broken &&
+           workload_run_request(r, NBD_CMD_WRITE, block, piece_at(r, block)) != ENOSPC)
+        block += piece_at(r, block);
+    MARK_IF(block < all, "full: the witness is full");
+    for (uint64_t i = draw(r, 1, 60); i > 0 && !c->broken; i--) { /* Each gets an answer. */
+        block = (uint32_t)draw(r, 0, all - 1);
+        uint32_t n = (uint32_t)draw(r, 1, piece_at(r, block));
+        workload_run_request(r, draw(r, 0, 3) ? NBD_CMD_WRITE : NBD_CMD_TRIM, block, n);
+        require(r, NBD_CMD_READ, block, n, "a read");
+    }
+    take_way_out(r, away);
+}
+
+/* ---- the scenario ---- */
+
 void full_play(struct trial *r)
 {
     if (r->faults->scenario_kind != SCENARIO_FULL)
         return;
     snapshot_work_delete_all(r);
+    const struct cluster_sizes *z = &r->cluster->sizes;
+    if (z->has_witness && is_limited(z, z->witness))
+        (majority_is_limited(r) ? enlarge_witness : fill_witness)(r);
     uint32_t written = fill(r), all = area_of(r)->n_blocks;
     MARK_IF(written == all, "full: the volume does not notice one full disk");
     if (written < all)

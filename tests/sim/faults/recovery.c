@@ -271,7 +271,8 @@ static int lose_group(struct recovery *s, uint64_t group)
     return 4;
 }
 
-static void recover_group(struct recovery *s, uint64_t group)
+/* Returns false if the survivor is a witness, which must refuse (T12). */
+static bool recover_group(struct recovery *s, uint64_t group)
 {
     struct cluster *c = s->cluster;
     struct msg m = {
@@ -279,6 +280,11 @@ static void recover_group(struct recovery *s, uint64_t group)
     for (unsigned i = 0; i < SIM_FRONTENDS; i++) /* A lease would prevent the recovery. */
         sim_cut(c->world, c->frontend[i].host, s->survivor->host);
     cluster_start_node(s->survivor);
+    if (member_is_witness(&s->member)) {
+        sim_run_for(c->world, NS_PER_S + 2 * NS_PER_MS * c->lease_ms);
+        require(s, !call(s, &s->member, m, ATTEMPT_NS), "a witness becomes the only voter");
+        return false;
+    }
     while (goes_on(s, "the survivor refuses it") && !call(s, &s->member, m, ATTEMPT_NS))
         sim_run_for(c->world, c->lease_ms * NS_PER_MS / 2);
     fault_tell(s->run, "group %llu is recovered on %s", (unsigned long long)group,
@@ -292,6 +298,7 @@ static void recover_group(struct recovery *s, uint64_t group)
         cluster_crash_frontend(f, SIM_KILL);
         cluster_start_frontend(f);
     }
+    return true;
 }
 
 static void check_lost_snapshot(struct recovery *s)
@@ -347,6 +354,8 @@ static bool choose_survivor(struct recovery *s)
         for (unsigned k = 0; k < m->n_voters; k++)
             if (!find_intact_disk(s->run, &m->voter[k]))
                 return false;
+        if (m->n_voters < SIM_REPLICAS)
+            return false;
         if (i == s->victim)
             s->member = m->voter[fault_draw(&s->g, 0, m->n_voters - 1)];
     }
@@ -378,10 +387,8 @@ void recovery_play(struct trial *r)
                      &(struct node){.role = ROLE_TOOL, .name = "recover"}, NULL);
     nbd_client_init(&s.nbd, sim_reactor_io(s.reactor), &handler, &s);
     int newest = lose_group(&s, layout_group(s.layout, s.victim));
-    if (newest != 0 && !c->broken) {
-        recover_group(&s, layout_group(s.layout, s.victim));
+    if (newest != 0 && !c->broken && recover_group(&s, layout_group(s.layout, s.victim)))
         check_recovered(&s, newest);
-    }
     sim_reactor_crash(s.reactor, SIM_KILL);
     sim_bury(s.rpc);
     sim_bury(s.tool);

@@ -244,6 +244,7 @@ static void check_return(struct restore *s)
     if (!AWAIT(r, s->keeper->ready, "a replica does not start") ||
         !take_digest(r, s->keeper, &before))
         return;
+    uint64_t kept = applied(s->keeper);
     set_isolated(c, s->keeper, false);
     if (sim_chance(r->world, 2))
         restart_frontends(c); /* The next session may hear promises from both sides. */
@@ -262,7 +263,8 @@ static void check_return(struct restore *s)
     if (!AWAIT(r, reports(s->keeper, "diverged"), "a restart forgets the contradiction") ||
         !take_digest(r, s->keeper, &after))
         return;
-    if (!has_same_data(&before, &after))
+    if (member_is_witness(&s->keeper->member) ? applied(s->keeper) > kept /* It has no digest. */
+                                              : !has_same_data(&before, &after))
         fail_with_positions(c, "the data of the outvoted replica was changed");
 }
 

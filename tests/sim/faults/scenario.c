@@ -17,7 +17,7 @@ static const char *const names[SCENARIO_KINDS] = {
     [SCENARIO_RESTORE] = "restore",     [SCENARIO_STATUS] = "status",
     [SCENARIO_FULL] = "full",           [SCENARIO_STAMPS] = "stamps",
     [SCENARIO_SNAPSHOTS] = "snapshots", [SCENARIO_GUESTS] = "guests",
-    [SCENARIO_WIDE] = "wide",
+    [SCENARIO_WIDE] = "wide",           [SCENARIO_WITNESS] = "witness",
 };
 
 const char *scenario_name(unsigned scenario_kind)
@@ -42,6 +42,8 @@ static enum scenario_kind choose(const struct trial *r, struct fault_rng *g)
         return SCENARIO_GUESTS;
     if (!plain && !any && fault_chance(&own, 8))
         return SCENARIO_WIDE;
+    if (!plain && !any && r->scale.sizes.has_witness && fault_chance(&own, 5))
+        return SCENARIO_WITNESS;
     return any && !plain ? drawn : SCENARIO_NONE;
 }
 
@@ -228,6 +230,22 @@ static void draw_wide(struct faults *f, struct fault_rng *g)
     f->gap_ns = (struct sim_range){s->fault_ns / 30, s->fault_ns / 5};
 }
 
+/* The logs are short. Outages are rare, because each one stops the writes while a member is away.
+ */
+static void draw_witness(struct faults *f, struct fault_rng *g)
+{
+    struct scale *s = &f->run->scale;
+    draw_resync(f, g);
+    draw_outages(f, g);
+    f->gap_ns = (struct sim_range){s->fault_ns / 20, s->fault_ns * 3 / 2};
+    s->scattered = fault_chance(g, 2);
+    s->sizes.volume_bytes = fault_draw(g, 1, 5) * SIM_MIB;
+    s->sizes.retain_bytes <<= fault_draw(g, 0, 4);
+    s->requests /= 3;
+    if (fault_chance(g, 3))
+        small_overlay(f, g);
+}
+
 /* Side groups would change what the other scenarios concentrate on. */
 static void draw_side_groups(struct faults *f)
 {
@@ -318,6 +336,9 @@ void faults_draw_scenario(struct faults *f)
         break;
     case SCENARIO_WIDE:
         draw_wide(f, &g);
+        break;
+    case SCENARIO_WITNESS:
+        draw_witness(f, &g);
         break;
     case SCENARIO_LOST:
         only(f, FAULT_FRONTEND_KILL, 500 * NS_PER_MS);

@@ -53,8 +53,8 @@ void wide_draw(struct faults *f)
     if (!fault_chance(&g, 4))
         z->follower_idle_ns =
             fault_draw_log(&g, 5 * NS_PER_MS, k == SCENARIO_WIDE ? 40 * NS_PER_MS : NS_PER_S);
-    /* These three scenarios count on three disks. */
-    if (k != SCENARIO_FULL && k != SCENARIO_STATUS && k != SCENARIO_GUESTS)
+    /* These scenarios count on three disks. */
+    if (k != SCENARIO_FULL && k != SCENARIO_STATUS && k != SCENARIO_GUESTS && k != SCENARIO_WITNESS)
         z->spares |= fault_draw(&g, 0, 3) < (k == SCENARIO_WIDE ? 3u : 1u);
 }
 

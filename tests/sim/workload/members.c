@@ -31,6 +31,8 @@ struct members {
     struct machine *loses;       /* REPLACE: whose disk will be lost, as soon as it may be */
     bool comes_back;             /* with a new disk under the old name */
     struct machine *target;      /* who joins, or NULL */
+    bool as_witness;             /* This field and the next are as in struct mover_goal. */
+    struct machine *witness;
     bool detached;
     uint64_t wait_until_ns; /* for a disk that may be lost */
     struct mover *tool;
@@ -75,7 +77,7 @@ static struct machine *find_spare(struct members *m)
     unsigned n = 0;
     for (unsigned i = 0; i < c->n_nodes; i++) {
         struct machine *x = &c->node[i];
-        if (!votes(m, x) && !x->formatting && !x->refused)
+        if (!votes(m, x) && x != m->witness && !x->formatting && !x->refused)
             found[n++] = x;
     }
     return n ? found[fault_draw(&m->g, 0, n - 1)] : NULL;
@@ -90,6 +92,16 @@ static struct machine *find_voter(struct members *m)
         if (votes(m, &c->node[i]))
             found[n++] = &c->node[i];
     return n ? found[fault_draw(&m->g, 0, n - 1)] : NULL;
+}
+
+/* Draws the role of the voter that joins while m->leaving leaves. It may convert the volume. */
+static void draw_role(struct members *m)
+{
+    const struct cluster *c = m->run->cluster;
+    unsigned n_copies =
+        membership_count_copies(&c->members) - membership_stores_data(&c->members, &m->leaving);
+    bool has_place = membership_count_witnesses(&c->members) == 0 || member_is_witness(&m->leaving);
+    m->as_witness = c->sizes.has_witness && has_place && n_copies >= 2 && !fault_chance(&m->g, 3);
 }
 
 static void new_disk(struct members *m, struct machine *n)
@@ -388,6 +400,7 @@ static bool lose_at_once(struct members *m)
     m->comes_back = true;
     m->target = n;
     m->loses = n;
+    draw_role(m);
     lose(m);
     try_again(m, fault_draw_log(&m->g, 10 * NS_PER_MS, NS_PER_S));
     return true;
@@ -418,13 +431,14 @@ static void lose_acquaintance(struct fault_action *a)
 static bool rejoin_at_once(struct members *m)
 {
     struct machine *n = cluster_node_of(m->run->cluster, &m->leaving);
-    if (!n || fault_chance(&m->g, 3))
+    if (!n || fault_chance(&m->g, 3) || m->run->cluster->members.n_voters == 1)
         return false;
     tell(m, "a new member follows on", n);
     m->job = JOB_ADD;
     m->target = n;
     m->former = m->leaving;
     m->leaving = (struct uuid){0};
+    draw_role(m);
     try_again(m, NS_PER_MS);
     return true;
 }
@@ -433,6 +447,8 @@ static void on_ended(void *user)
 {
     struct members *m = user;
     m->tool = NULL;
+    MARK_IF(m->witness, "operator: one copy becomes two copies and a witness");
+    m->witness = NULL;
     tell(m, "changed", NULL);
     if (!m->forgets)
         m->run->cluster->hint = m->run->cluster->members;
@@ -533,6 +549,8 @@ static void run_tool(struct fault_action *a)
         start_frontends(m);
     struct mover_goal goal = {.leaving = m->leaving,
                               .target = m->target,
+                              .as_witness = m->as_witness,
+                              .witness = m->witness,
                               .former = m->former,
                               .drops = fault_chance(&m->g, 2)};
     struct machine *slow = m->target && !m->over && fault_chance(&m->g, 2) ? find_voter(m) : NULL;
@@ -605,7 +623,7 @@ static bool begin_add(struct members *m)
 static bool begin_remove(struct members *m)
 {
     struct machine *n = find_voter(m);
-    if (!n || m->run->cluster->members.n_voters <= SIM_REPLICAS)
+    if (!n)
         return false;
     m->leaving = n->member;
     m->target = NULL;
@@ -615,12 +633,32 @@ static bool begin_remove(struct members *m)
     return true;
 }
 
+static bool begin_add_two(struct members *m)
+{
+    if (!m->witness) {
+        struct machine *n = find_spare(m);
+        if (!n || (!n->absent && !faults_may_lose(m->run->faults, n)))
+            return false;
+        new_disk(m, n);
+        m->witness = n;
+    }
+    return begin_add(m);
+}
+
 static bool begin(struct members *m)
 {
     uint64_t x = fault_draw(&m->g, 0, 9);
     m->attempts = 0;
     switch (m->run->cluster->members.n_voters) {
+    case 1:
+        return begin_add_two(m);
+    case 2:
+        return begin_add(m);
     case 3:
+        /* Fewer voters do not survive damage, which only the runs without a scenario have. */
+        if (m->run->scale.sizes.has_witness && m->run->faults->scenario_kind != SCENARIO_NONE &&
+            x >= 6 && x < 9)
+            return begin_remove(m);
         return x < 6 ? begin_replace(m) : begin_add(m);
     case 4:
         return x < 5 ? begin_add(m) : x < 8 ? begin_remove(m) : begin_replace(m);
@@ -658,6 +696,7 @@ static void job_step(struct fault_action *a)
             fault_surely(m->run->faults, 5 * WATCH_NS, job_step, 0, 0, 0);
             return;
         }
+        draw_role(m);
     }
     if (m->loses && !faults_may_lose(m->run->faults, m->loses)) {
         if (!m->over && now(m) < m->wait_until_ns) {

@@ -23,6 +23,7 @@ struct mover {
     struct rpc *rpc;
     struct timer timer;
     unsigned frontend; /* The index of the front end that gets the next command. */
+    bool has_tried_lone_witness;
     char error[DONE_TEXT_BYTES];
 };
 
@@ -112,13 +113,13 @@ static void drop(struct mover *m, const struct uuid *member)
         CALL_NS, on_disk_reply, m);
 }
 
-static void create(struct mover *m, const struct membership *now)
+static void create(struct mover *m, struct machine *n, const struct membership *now)
 {
     struct msg create = {.type = MSG_CREATE,
                          .group = SIM_GROUP,
                          .u.create = {.size_blocks = now->size_blocks, .membership = now}};
-    m->goal.target->replaced = false;
-    rpc_call(m->rpc, &m->goal.target->member, &create, CALL_NS, on_disk_reply, m);
+    n->replaced = false;
+    rpc_call(m->rpc, &n->member, &create, CALL_NS, on_disk_reply, m);
 }
 
 /* ---- steps ---- */
@@ -157,13 +158,38 @@ static struct membership wanted_voters(const struct mover *m, const struct membe
             want.voter[want.n_voters++] = now->voter[i];
     if (m->goal.target && !membership_has_voter(&want, &m->goal.target->member))
         want.voter[want.n_voters++] = m->goal.target->member;
+    if (m->goal.witness && !membership_has_voter(&want, &m->goal.witness->member))
+        want.voter[want.n_voters++] = m->goal.witness->member;
     return want;
+}
+
+/* The first command keeps the witness beside the last copy, which the holder must refuse (T10). */
+static void drop_lone_witness(struct mover *m, struct membership *want)
+{
+    if (want->n_voters != 2 || membership_count_witnesses(want) == 0)
+        return;
+    if (m->has_tried_lone_witness) {
+        want->voter[0] = want->voter[member_is_witness(&want->voter[0])];
+        want->voter[--want->n_voters] = (struct uuid){0};
+    }
+    m->has_tried_lone_witness = true;
+}
+
+static bool lacks_learner(const struct machine *n, const struct membership *now)
+{
+    return n && membership_has_learner(now, &n->member) && n->ready &&
+           !replica_find_group(n->replica, SIM_GROUP);
 }
 
 static void next_step(struct mover *m, const struct membership *now)
 {
-    struct machine *n = m->goal.target;
+    struct machine *n = m->goal.target, *witness = m->goal.witness;
+    if (n && m->goal.as_witness && !uuid_equal(&n->member, &m->goal.former))
+        n->member.b[MEMBER_POSITION_BYTE] = POSITION_WITNESS;
+    if (witness)
+        witness->member.b[MEMBER_POSITION_BYTE] = POSITION_WITNESS;
     struct membership want = wanted_voters(m, now);
+    drop_lone_witness(m, &want);
     if (n && uuid_equal(&n->member, &m->goal.former)) {
         replace_former(m);
     } else if (n && !membership_lists(now, &n->member)) {
@@ -171,10 +197,11 @@ static void next_step(struct mover *m, const struct membership *now)
         want = *now;
         want.n_learners = 1;
         want.learner[0] = n->member;
+        if (witness)
+            want.learner[want.n_learners++] = witness->member;
         give_command(m, COMMAND_CHANGE, &want);
-    } else if (n && membership_has_learner(now, &n->member) && n->ready &&
-               !replica_find_group(n->replica, SIM_GROUP)) {
-        create(m, now);
+    } else if (lacks_learner(n, now) || lacks_learner(witness, now)) {
+        create(m, lacks_learner(n, now) ? n : witness, now);
     } else if (!membership_same_voters(now, &want) || now->n_learners > 0) {
         give_command(m, COMMAND_CHANGE, &want);
     } else if (m->goal.drops && cluster_node_of(m->run->cluster, &m->goal.leaving)) {

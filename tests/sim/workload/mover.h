@@ -9,12 +9,14 @@
 
 #include "tests/sim/trial.h"
 
-/* Voters whose disks are lost leave in addition. */
+/* Voters whose disks are lost leave in addition, and so does a witness beside only one copy. */
 struct mover_goal {
-    struct uuid leaving;    /* A voter, or zero. */
-    struct machine *target; /* Its disk gets a voter. It may be NULL. */
-    struct uuid former;     /* A former voter on the target's disk, which is dropped first. */
-    bool drops;             /* The mover tries once to drop the voter that has left. */
+    struct uuid leaving;     /* A voter, or zero. */
+    struct machine *target;  /* Its disk gets a voter. It may be NULL. */
+    bool as_witness;         /* The role of that voter. */
+    struct machine *witness; /* Its new disk gets a witness in the same entry. It may be NULL. */
+    struct uuid former;      /* A former voter on the target's disk, which is dropped first. */
+    bool drops;              /* The mover tries once to drop the voter that has left. */
 };
 
 struct mover;

@@ -155,6 +155,7 @@ static struct uuid member_on(const struct tended *t, const struct machine *n)
 {
     struct uuid member = n->identity;
     member.b[MEMBER_DISK_BYTES + 1] ^= (uint8_t)t->model->group;
+    member.b[MEMBER_POSITION_BYTE] = t->is_witness[n->index] ? POSITION_WITNESS : POSITION_COPY;
     return member;
 }
 
@@ -220,13 +221,16 @@ static bool tend_members(struct tended *t, bool looks_only)
     return done;
 }
 
-/* Replaces a voter whose disk is lost, or any voter if the operator wants a move. */
+/* Replaces a voter whose disk is lost, or any voter if the operator wants a move. In a run with
+ * witnesses, such a move may convert between two and three copies. */
 static bool plan_move(struct tended *t, struct membership *m)
 {
     unsigned leaves = m->n_voters;
     for (unsigned i = 0; i < m->n_voters; i++)
         leaves = machine_of(t, &m->voter[i]) ? leaves : i;
     if (m->n_learners > 0) {
+        for (unsigned i = 0; i < m->n_voters && member_is_witness(&m->learner[0]); i++)
+            leaves = member_is_witness(&m->voter[i]) ? i : leaves;
         if (machine_of(t, &m->learner[0]))
             m->voter[leaves < m->n_voters ? leaves : 0] = m->learner[0];
         m->learner[0] = (struct uuid){0};
@@ -235,9 +239,28 @@ static bool plan_move(struct tended *t, struct membership *m)
         return true;
     }
     const struct machine *n = leaves < m->n_voters || t->wants_move ? find_free_disk(t) : NULL;
-    if (n)
-        m->learner[m->n_learners++] = member_on(t, n);
-    return n;
+    if (!n)
+        return false;
+    t->is_witness[n->index] =
+        leaves < m->n_voters
+            ? member_is_witness(&m->voter[leaves])
+            : cluster_of(t)->sizes.has_witness && m->n_voters == SIM_REPLICAS && m->slot % 2 == 0;
+    m->learner[m->n_learners++] = member_on(t, n);
+    return true;
+}
+
+/* The scenario `full` needs all witnesses on one disk. */
+static void choose_witness(struct tended *t)
+{
+    struct uuid *voter = t->founders.voter;
+    uint64_t k = fault_draw(&t->all->g, 0, SIM_REPLICAS - 1);
+    bool follows_root = t->all->run->faults->scenario_kind == SCENARIO_FULL || chance(t, 2);
+    for (unsigned i = 0; i < SIM_REPLICAS && follows_root; i++)
+        k = machine_of(t, &voter[i])->index == cluster_of(t)->sizes.witness ? i : k;
+    const struct machine *n = machine_of(t, &voter[k]);
+    t->is_witness[n->index] = true;
+    voter[k] = member_on(t, n);
+    t->founders.label.n_replicas = SIM_REPLICAS - 1;
 }
 
 /* Chooses the founders of a group. Returns false if there are too few disks. */
@@ -250,6 +273,8 @@ static bool place_founders(struct tended *t, unsigned first)
         if (!x->absent && !x->formatting && !x->refused)
             m->voter[m->n_voters++] = place_member(t, x);
     }
+    if (m->n_voters == SIM_REPLICAS && c->sizes.has_witness)
+        choose_witness(t);
     return m->n_voters == SIM_REPLICAS;
 }
 

@@ -72,7 +72,8 @@ void snapshot_work_draw(struct faults *f)
     struct trial *r = f->run;
     struct fault_rng g = fault_stream(f, UINT64_MAX - 70);
     enum scenario_kind k = f->scenario_kind;
-    bool in_scenario = k == SCENARIO_SNAPSHOTS || k == SCENARIO_WIDE;
+    bool in_scenario = k == SCENARIO_SNAPSHOTS || k == SCENARIO_WIDE ||
+                       (k == SCENARIO_WITNESS && fault_chance(&g, 2));
     bool one_volume = k == SCENARIO_STATUS; /* It checks the status by that volume alone. */
     bool ends_checks =
         k == SCENARIO_RESTORE || k == SCENARIO_STAMPS; /* The model ends with them. */
@@ -216,7 +217,8 @@ static const char *pending_level(struct tended *t)
 
 static const char *pending_space(struct tended *t)
 {
-    return views_find_garbage(t->model);
+    return views_witness_is_empty(t->model) ? views_find_garbage(t->model)
+                                            : "its witness keeps blocks";
 }
 
 void snapshot_work_settle(struct trial *r)
@@ -267,7 +269,7 @@ static struct machine *find_spare_voter(struct snapshot_work *all)
     struct cluster *c = all->run->cluster;
     for (unsigned i = 0; i < c->members.n_voters; i++) {
         const struct machine *n = cluster_node_of(c, &c->members.voter[i]);
-        if (!n || !n->ready)
+        if (!n || !n->ready || c->members.n_voters < SIM_REPLICAS)
             return NULL;
     }
     return cluster_node_of(c, &c->members.voter[fault_draw(&all->g, 0, c->members.n_voters - 1)]);
