@@ -5,6 +5,7 @@
 #include "base/proto/disk_class.h"
 
 #define FORECAST_MAX_S (365.0 * 86400)
+#define ACCEPT_ONE_COPY " If you accept a single copy, run `qbd volume set NAME replicas 1`."
 
 bool health_is_witness_disk(const struct health_input *in, const struct inventory_node *disk)
 {
@@ -97,9 +98,13 @@ static struct advice describe_holdings(const struct health_input *in, const stru
         add_holdings(&h, inv->groups[i], absent->identity);
     for (uint32_t i = 0; !of_cluster && (g = inventory_next_part(inv, v->root, &i));)
         add_holdings(&h, g, absent->identity);
+    struct advice forecast = describe_forecast(in, h.first_full);
+    /* A row counts only the blocks that were written back. */
+    struct advice amount = h.bytes ? advice_format("at least %s", size_text(h.bytes).s)
+                                   : advice_format("any new writes");
     return advice_format("the %s %s for it; %s",
-                         h.on_several_disks ? "witnesses hold" : "witness holds",
-                         size_text(h.bytes).s, describe_forecast(in, h.first_full).s);
+                         h.on_several_disks ? "witnesses hold" : "witness holds", amount.s,
+                         forecast.s);
 }
 
 /* ---- problems ---- */
@@ -133,9 +138,7 @@ bool health_check_witness_full(const struct verdict *v, struct problems *p)
         return false;
     problems_add(
         p, HEALTH_ERROR, "witness_full", witness->name,
-        advice_format("%s If you accept a single copy, run `qbd volume set NAME replicas 1`.",
-                      advice_for_absent(absent).s)
-            .s,
+        advice_format("%s" ACCEPT_ONE_COPY, advice_for_absent(absent).s).s,
         "writes fail with ENOSPC, because this witness has no more space for the writes that %s "
         "lacks",
         absent->name);
@@ -173,12 +176,14 @@ static void check_absent(const struct health_input *in, const struct verdict *v,
     if (!absent || copy_is_full(verdict_witness(v)) ||
         (absent->state == COPY_BEHIND && !verdict_witness(v)->member->row.used_bytes))
         return;
+    bool is_urgent = disk_fill_percent(verdict_witness(v)->disk) >= FILL_NO_HEALING_PERCENT;
     bool is_described = problems_have(p, "one_copy_reachable", absent->name);
-    problems_add(
-        p, HEALTH_WARNING, "one_copy_reachable", absent->name,
-        advice_format("%s Writes fail when the witness is full.", advice_for_absent(absent).s).s,
-        "without this disk, only one copy is up to date; %s",
-        is_described ? "" : describe_holdings(in, v, absent, p->covers_cluster).s);
+    problems_add(p, HEALTH_WARNING, "one_copy_reachable", absent->name,
+                 advice_format("%s Writes fail when the witness is full.%s",
+                               advice_for_absent(absent).s, is_urgent ? ACCEPT_ONE_COPY : "")
+                     .s,
+                 "without this disk, only one copy is up to date; %s",
+                 is_described ? "" : describe_holdings(in, v, absent, p->covers_cluster).s);
 }
 
 void health_check_witness(const struct health_input *in, const struct verdict *v,

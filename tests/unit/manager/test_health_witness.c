@@ -137,8 +137,8 @@ static void the_status_sums_the_volumes(void **state)
     add_volume(RIG_GROUP + 1);
     hold(0, 2);
     rig_fail(B);
-    expect("disk_down one_copy_reachable", "the witness holds 3");
-    expect_volume("the witness holds 1");
+    expect("disk_down one_copy_reachable", "the witness holds at least 3");
+    expect_volume("the witness holds at least 1");
 }
 
 static void a_full_witness_is_an_error_only_while_it_is_needed(void **state)

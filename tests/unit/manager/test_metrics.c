@@ -443,6 +443,12 @@ static void the_reference_has_the_generated_tables(void **state)
     assert_true(fread(old, 1, sizeof old - 1, f) > 0 && feof(f));
     fclose(f);
     sheet_make(&s, usual, full_frontend);
+    struct member_row witness = rig_row(0);
+    witness.group++;
+    witness.identity = witness.membership.voter[0] =
+        member_identity(&witness.identity, 1, POSITION_WITNESS);
+    rig_report(0, &witness);
+    rig_disk(0)->shard[0].witness_growth.known = true;
     book_merge(rig.book, &host);
     rig.in.schedules = json_pack("[{ss ss si si si}]", "volume", "vol7", "state", "failed",
                                  "every_s", 60, "snapshot_age_s", 1, "backup_age_s", 2);

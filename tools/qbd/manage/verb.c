@@ -21,7 +21,7 @@ static const struct argp_option all_options[VERB_OPTIONS] = {
     [VERB_REPLICAS] = {.name = "replicas",
                        .arg = "N",
                        .doc = "Keep 1, 2, 3 or 5 copies. Two come with a witness (default: 3, or 2 "
-                              "with two data hosts and a witness host)"},
+                              "with two hosts for data)"},
     [VERB_CLIENTS] = {.name = "clients",
                       .arg = "LIST",
                       .doc = "Admit these clients (see qbd volume allow --help)"},
