@@ -51,25 +51,40 @@ static struct plan_shard *shard_of(struct model *m, const struct plan_group *g, 
     return &m->disks[disk].shard[shard_of_group(g->id, m->disks[disk].n_shards)];
 }
 
-static void store_member(struct model *m, const struct plan_group *g, uint32_t disk)
+static uint64_t bytes_of(const struct plan_group *g, struct plan_member member)
 {
-    struct plan_shard *s = shard_of(m, g, disk);
+    return member.is_witness ? g->witness_bytes : g->used_bytes;
+}
+
+static void store_member(struct model *m, const struct plan_group *g, struct plan_member member)
+{
+    struct plan_shard *s = shard_of(m, g, member.disk);
+    assert(member.is_witness || g->is_catalog || !m->disks[member.disk].only_witnesses);
     s->groups++;
-    s->used_bytes += g->used_bytes;
+    s->used_bytes += bytes_of(g, member);
     assert(s->used_bytes <= s->capacity_bytes && s->groups <= s->groups_max);
 }
 
 static void drop_member(struct model *m, const struct plan_group *g, struct plan_member member)
 {
     shard_of(m, g, member.disk)->groups--;
-    shard_of(m, g, member.disk)->used_bytes -= g->used_bytes;
+    shard_of(m, g, member.disk)->used_bytes -= bytes_of(g, member);
 }
 
-int model_add_group(struct model *m, unsigned n_voters, uint64_t used_bytes)
+static void found_group(struct model *m, struct plan_group *g, const uint32_t *disks)
+{
+    g->n_voters = g->n_wanted + (g->n_wanted == 2);
+    for (unsigned i = 0; i < g->n_voters; i++) {
+        g->voter[i] = (struct plan_member){disks[i], .is_witness = i == g->n_wanted};
+        store_member(m, g, g->voter[i]);
+    }
+}
+
+int model_add_group(struct model *m, unsigned n_copies, uint64_t used_bytes)
 {
     struct plan_group g = {.id = model_random(m, UINT64_C(1) << 53) * 1024,
                            .size_bytes = 2 * used_bytes,
-                           .n_wanted = (uint8_t)n_voters};
+                           .n_wanted = (uint8_t)n_copies};
     /* No volume is thin enough to count as more than it holds, so the disks alone give the load. */
     struct plan_input in = m->in;
     uint32_t disk[MEMBERS_MAX];
@@ -78,10 +93,7 @@ int model_add_group(struct model *m, unsigned n_voters, uint64_t used_bytes)
     if (err)
         return err;
     g.used_bytes = used_bytes;
-    for (; g.n_voters < n_voters; g.n_voters++) {
-        g.voter[g.n_voters].disk = disk[g.n_voters];
-        store_member(m, &g, disk[g.n_voters]);
-    }
+    found_group(m, &g, disk);
     m->groups[m->in.n_groups++] = g;
     return 0;
 }
@@ -107,18 +119,15 @@ int model_grow_volume(struct model *m, struct membership *root, uint64_t size_by
         struct plan_group *g = &m->groups[m->in.n_groups++];
         plan_describe(g, span->first_group + i, &own);
         g->used_bytes = g->size_bytes * used_percent / 100;
-        g->n_voters = g->n_wanted = root->label.n_replicas;
-        for (unsigned k = 0; k < g->n_voters; k++) {
-            g->voter[k].disk = disks[i][k];
-            store_member(m, g, disks[i][k]);
-        }
+        g->n_wanted = root->label.n_replicas;
+        found_group(m, g, disks[i]);
     }
     return err;
 }
 
-int model_add_volume(struct model *m, unsigned n_voters, uint64_t size_bytes, unsigned used_percent)
+int model_add_volume(struct model *m, unsigned n_copies, uint64_t size_bytes, unsigned used_percent)
 {
-    struct membership root = {.label.n_replicas = (uint8_t)n_voters};
+    struct membership root = {.label.n_replicas = (uint8_t)n_copies};
     return model_grow_volume(m, &root, size_bytes, used_percent);
 }
 
@@ -146,7 +155,7 @@ uint32_t model_count_sets(const struct plan_group *first, uint32_t n, unsigned s
     uint32_t n_keys = 0, n_sets = 0;
     for (const struct plan_group *g = first; g < first + n; g++)
         for (unsigned voters = 0; g->n_voters == 3 && voters < 8; voters++)
-            if ((unsigned)__builtin_popcount(voters) == set_size)
+            if ((unsigned)__builtin_popcount(voters) == set_size && g->n_wanted != 2)
                 keys[n_keys++] = key_of(g, voters);
     qsort(keys, n_keys, sizeof *keys, compare_keys);
     for (uint32_t i = 0; i < n_keys; i++)
@@ -163,7 +172,8 @@ unsigned model_row_overlap(const struct model *m)
         if (g > m->groups && (!g->volume || g->volume != g[-1].volume || g->row != g[-1].row))
             memset(on_disk, 0, m->in.n_disks);
         for (unsigned i = 0; i < g->n_voters; i++)
-            most = max_u64(most, ++on_disk[g->voter[i].disk]);
+            if (!g->voter[i].is_witness)
+                most = max_u64(most, ++on_disk[g->voter[i].disk]);
     }
     free(on_disk);
     return (unsigned)most;
@@ -174,7 +184,7 @@ void model_write(struct model *m, struct plan_group *g, uint64_t more_bytes)
     assert(g->n_learners == 0);
     g->used_bytes += more_bytes;
     for (unsigned i = 0; i < g->n_voters; i++)
-        shard_of(m, g, g->voter[i].disk)->used_bytes += more_bytes;
+        shard_of(m, g, g->voter[i].disk)->used_bytes += g->voter[i].is_witness ? 0 : more_bytes;
 }
 
 void model_set_state(struct model *m, uint32_t disk, enum plan_disk_state state)
@@ -195,11 +205,29 @@ static unsigned count_complete(const struct plan_group *g)
     return n;
 }
 
+unsigned model_count_copies(const struct plan_group *g, bool only_complete)
+{
+    unsigned n = 0;
+    for (unsigned i = 0; i < g->n_voters; i++)
+        n += !g->voter[i].is_witness &&
+             (!only_complete || g->voter[i].state == PLAN_MEMBER_COMPLETE);
+    return n;
+}
+
+/* A witness that makes way for a new copy may go to the host of the lost one. */
+static bool may_share_host(const struct model *m, struct plan_member a, struct plan_member b)
+{
+    return a.is_witness != b.is_witness &&
+           m->disks[a.is_witness ? b.disk : a.disk].state == PLAN_DISK_LOST;
+}
+
 static bool is_spread(const struct model *m, const struct plan_group *g, bool racks)
 {
     for (unsigned i = 0; i < g->n_voters; i++) {
         unsigned on_host = 0, in_rack = 0;
         for (unsigned k = 0; k < g->n_voters; k++) {
+            if (may_share_host(m, g->voter[i], g->voter[k]))
+                continue;
             on_host += m->disks[g->voter[i].disk].host == m->disks[g->voter[k].disk].host;
             in_rack += m->disks[g->voter[i].disk].rack == m->disks[g->voter[k].disk].rack;
         }
@@ -228,8 +256,12 @@ static void change_voters(struct model *m, struct plan_group *g, const struct pl
         else if (complete)
             drop_member(m, g, old.learner[i]);
     }
-    assert(g->n_voters % 2 == 1 && 2 * count_complete(g) > g->n_voters);
-    assert(g->n_voters >= min_u64(old.n_voters, g->is_catalog ? 3 : g->n_wanted));
+    unsigned n = model_count_copies(g, false), n_old = model_count_copies(&old, false);
+    assert(n == 2 ? g->n_voters <= 3 && !g->is_catalog : n == g->n_voters && n % 2 == 1);
+    assert(2 * count_complete(g) > g->n_voters);
+    assert(n >= min_u64(n_old, g->is_catalog ? 3 : g->n_wanted));
+    assert(n != 2 || model_count_copies(g, true) >= min_u64(model_count_copies(&old, true), 2));
+    m->n_steps_to_two_voters += g->n_voters == 2 && old.n_voters != 2;
     assert(is_spread(m, g, g->n_voters == old.n_voters && is_spread(m, &old, true)));
 }
 
@@ -248,9 +280,9 @@ static void apply(struct model *m, const struct plan_step *s)
         assert(d->state == PLAN_DISK_UP && !d->draining && !d->maintenance && !d->condition);
         g->learner[g->n_learners++] =
             (struct plan_member){s->add[i], PLAN_MEMBER_INCOMPLETE, plan_adds_witness(s, i)};
-        m->moved_bytes[s->reason] += g->used_bytes;
+        m->moved_bytes[s->reason] += bytes_of(g, g->learner[i]);
     }
-    m->resync_ends_s[s->group] = m->now_s + g->used_bytes / MODEL_RESYNC_BYTES_PER_S;
+    m->resync_ends_s[s->group] = m->now_s + bytes_of(g, g->learner[0]) / MODEL_RESYNC_BYTES_PER_S;
 }
 
 /* Returns true if any resync was running. */
@@ -267,7 +299,7 @@ static bool run_resyncs(struct model *m)
             assert(into[l->disk] <= PLAN_MOVES_INTO_DISK);
             if (m->resync_ends_s[g - m->groups] <= m->now_s) {
                 l->state = PLAN_MEMBER_COMPLETE;
-                store_member(m, g, l->disk);
+                store_member(m, g, *l);
             }
         }
     }
@@ -316,8 +348,9 @@ uint64_t model_settle(struct model *m)
 bool model_is_whole(const struct model *m, bool racks)
 {
     for (const struct plan_group *g = m->groups; g < m->groups + m->in.n_groups; g++)
-        if (g->n_learners > 0 || count_complete(g) < g->n_voters ||
-            (!g->is_catalog && g->n_voters != g->n_wanted) || !is_spread(m, g, racks))
+        if (g->n_learners > 0 || count_complete(g) < g->n_voters || g->n_voters == 2 ||
+            (!g->is_catalog && model_count_copies(g, false) != g->n_wanted) ||
+            !is_spread(m, g, racks))
             return false;
     return true;
 }
@@ -326,7 +359,7 @@ double model_imbalance(const struct model *m, double *ret_mean)
 {
     double sum = 0, lowest = 100, highest = 0, n = 0;
     for (const struct plan_disk *d = m->disks; d < m->disks + m->in.n_disks; d++) {
-        if (d->state != PLAN_DISK_UP || d->draining)
+        if (d->state != PLAN_DISK_UP || d->draining || d->only_witnesses)
             continue;
         double fill = 100.0 * (double)d->shard->used_bytes / (double)d->shard->capacity_bytes;
         lowest = fmin(lowest, fill);

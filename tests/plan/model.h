@@ -25,6 +25,7 @@ struct model {
     enum plan_guard guard;
     /* Totals. */
     uint64_t moved_bytes[PLAN_REBALANCE + 1];
+    uint32_t n_steps_to_two_voters;
     uint64_t n_plans, plan_cpu_ns, plan_cpu_max_ns;
 };
 
@@ -33,18 +34,19 @@ void model_free(struct model *m);
 uint64_t model_random(struct model *m, uint64_t below);
 uint32_t model_add_disk(struct model *m, uint32_t host, uint32_t rack);
 /* Places a volume and writes used_bytes to it. Returns the result of plan_place(). */
-int model_add_group(struct model *m, unsigned n_voters, uint64_t used_bytes);
+int model_add_group(struct model *m, unsigned n_copies, uint64_t used_bytes);
 /* Creates or grows a volume, and fills this percentage of the new groups. A new volume needs only
  * label.n_replicas. Returns the result of plan_span() or plan_place_span(). */
 int model_grow_volume(struct model *m, struct membership *root, uint64_t size_bytes,
                       unsigned used_percent);
-int model_add_volume(struct model *m, unsigned n_voters, uint64_t size_bytes,
+int model_add_volume(struct model *m, unsigned n_copies, uint64_t size_bytes,
                      unsigned used_percent);
 /* Counts the different sets of 2 or 3 disks that share one of the n groups from `first` on. Only
- * groups with three voters count. */
+ * groups with three copies count. */
 uint32_t model_count_sets(const struct plan_group *first, uint32_t n, unsigned set_size);
-/* Returns the largest number of members that any row has on one disk. */
+/* Returns the largest number of copies that any row has on one disk. */
 unsigned model_row_overlap(const struct model *m);
+unsigned model_count_copies(const struct plan_group *g, bool only_complete);
 void model_write(struct model *m, struct plan_group *g, uint64_t more_bytes);
 /* Also sets the state of the disk's voters. */
 void model_set_state(struct model *m, uint32_t disk, enum plan_disk_state state);

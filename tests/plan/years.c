@@ -38,7 +38,8 @@ static void add_volumes(struct model *m, uint32_t n)
 {
     while (n--) {
         uint64_t bytes = (1 + model_random(m, model_random(m, 16) ? 400 : 4000)) * GIB;
-        int err = model_add_volume(m, model_random(m, 20) ? 3 : 5, bytes, 50);
+        uint64_t kind = model_random(m, 20);
+        int err = model_add_volume(m, kind == 0 ? 5 : kind < 3 ? 2 : 3, bytes, 50);
         assert(err == 0);
     }
 }
@@ -146,6 +147,15 @@ static void rack_outage(struct model *m, uint32_t rack)
             model_set_state(m, d, PLAN_DISK_UP);
 }
 
+/* A volume with two copies gets three, and any other gets two. */
+static void convert_a_volume(struct model *m)
+{
+    uint64_t volume = m->groups[model_random(m, m->in.n_groups)].volume;
+    for (struct plan_group *g = m->groups; g < m->groups + m->in.n_groups; g++)
+        if (g->volume == volume)
+            g->n_wanted = g->n_wanted == 2 ? 3 : 2;
+}
+
 /* Returns the number of disks that failed. */
 static uint32_t run_month(struct model *m, uint32_t n_disks)
 {
@@ -154,6 +164,7 @@ static uint32_t run_month(struct model *m, uint32_t n_disks)
     for (uint32_t i = 0; i < m->in.n_groups; i++)
         model_write(m, &m->groups[i], m->groups[i].used_bytes * model_random(m, 20) / 1000);
     add_volumes(m, n_disks * VOLUMES_PER_DISK / 120);
+    convert_a_volume(m);
     for (uint32_t i = 0; i < m->in.n_disks; i++)
         if (model_random(m, 1200) < FAILURES_PERCENT_PER_YEAR)
             n_failed += fail_disks(m, false);
@@ -183,7 +194,7 @@ static void run_year(struct model *m, unsigned year, uint32_t n_disks)
            tib(m->moved_bytes[PLAN_REBALANCE]), mean, imbalance,
            3.0 * model_count_sets(m->groups, m->in.n_groups, 3) / m->in.n_disks,
            model_row_overlap(m));
-    assert(model_row_overlap(m) == 1);
+    assert(model_row_overlap(m) == 1 && m->n_steps_to_two_voters == 0);
     assert(model_is_whole(m, true) && m->disks[drained].shard->groups == 0 && imbalance <= 3);
     m->disks[drained].state = PLAN_DISK_LOST;
     for (unsigned i = 0; i < 10; i++) {

@@ -122,8 +122,11 @@ enum fit witness_make_way(struct planner *p, const struct plan_group *g, unsigne
     if (try_search(p, later, &target) != FIT_OK)
         return FIT_LEAVING;
 
-    /* If the witness can move to a further host, the group keeps three voters. */
-    struct search aside = place_witness_search(g, place_copies(g, is_dead ? leaving : 0));
+    /* If the witness can move to a further host, the group keeps three voters. It may share the
+     * host of a copy that will never return. */
+    uint32_t disk = g->voter[voter].disk;
+    bool is_lost = disk == PLAN_NONE || p->in->disks[disk].state == PLAN_DISK_LOST;
+    struct search aside = place_witness_search(g, place_copies(g, is_lost ? leaving : 0));
     aside.kept.disk[aside.kept.n++] = target.add[0];
     enum fit fit = try_search(p, aside, step);
     if (fit >= FIT_BUSY)

@@ -7,7 +7,7 @@
  * - A member is created once. It votes only after it was listed, and never after it was dropped.
  * - A live volume lists only groups that were created and not dropped (W14).
  * - A fencing token never returns.
- * - A group has an odd number of voters, all on different hosts. */
+ * - The voters of a group are on different hosts, and have the roles that witness.c allows. */
 #include <inttypes.h>
 #include <stdio.h>
 
@@ -140,8 +140,9 @@ static void tell_membership(struct managed *s, const struct group *g)
     for (unsigned i = 0, len = 0; s->options->say_faults && i < m->n_voters + m->n_learners; i++) {
         const struct uuid *id = i < m->n_voters ? &m->voter[i] : &m->learner[i - m->n_voters];
         const struct daemon *d = daemon_of_member(s, id);
-        len += (unsigned)snprintf(text + len, sizeof text - len, " %s%s/%02x",
-                                  i < m->n_voters ? "" : "+", d ? d->host : "lost", id->b[15]);
+        len += (unsigned)snprintf(text + len, sizeof text - len, " %s%s/%02x%s",
+                                  i < m->n_voters ? "" : "+", d ? d->host : "lost", id->b[14],
+                                  member_is_witness(id) ? "w" : "");
     }
     managed_tell(s, "  %s (%" PRIu64 ") revision %u.%" PRIu64 ", state %u, attached to '%s':%s",
                  m->label.name, g->id, m->label.recoveries, m->slot, m->label.state,
@@ -151,8 +152,9 @@ static void tell_membership(struct managed *s, const struct group *g)
 static void check_voters(struct managed *s, struct group *g, const struct membership *old)
 {
     const struct membership *m = &g->membership;
-    if (m->n_voters % 2 == 0)
-        fail_group(s, g, "it has an even number of voters");
+    const char *wrong = witness_check_roles(s, g);
+    if (wrong)
+        fail_group(s, g, wrong);
     for (unsigned i = 0; i < m->n_voters; i++) {
         const struct daemon *d = daemon_of_member(s, &m->voter[i]);
         const struct member *voter = member_of(g, &m->voter[i]);

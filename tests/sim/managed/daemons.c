@@ -3,8 +3,10 @@
  * domain, an address book of its own, and an address that may change. */
 #include <stdio.h>
 
+#include "base/proto/disk_class.h"
 #include "manager/manager.h"
 #include "nbdserver/service/sockets.h"
+#include "replica/shard/shard.h"
 #include "tests/sim/managed/managed.h"
 
 #define SPARE_MACHINES 2u
@@ -26,6 +28,8 @@ static void on_listening(void *user, const char *host, struct sim_reactor *first
         d->machine->replaced = false;
         d->node.identity = d->machine->identity;
         TEXT_SET(d->node.name, d->machine->name);
+        for (unsigned i = 0; witness_only(d) && i < cluster_n_shards(s->cluster); i++)
+            TEXT_SET(peek_replica(&d->machine->shard_at[i])->drive.disk_class, DISK_CLASS_WITNESS);
     }
     if (s->guests && d->node.role == ROLE_FRONTEND)
         daemon_attach_guests(d);
@@ -130,7 +134,8 @@ void daemon_replace_disk(struct daemon *d)
 
 void daemons_start(struct managed *s, bool for_guests)
 {
-    unsigned n_managers = (unsigned)pick(s, 1, 3), n_disks = (unsigned)pick(s, 3, 6);
+    unsigned n_managers = (unsigned)pick(s, 1, 3),
+             n_disks = (unsigned)pick(s, 3, s->has_witnesses ? 4 : 6);
     unsigned n_frontends = for_guests ? SIM_FRONTENDS : (unsigned)pick(s, 2, 3);
     struct cluster *c = cluster_new_empty(s->world, s->options->seed, &s->trial.scale.sizes,
                                           n_disks + SPARE_MACHINES, n_frontends + n_managers);

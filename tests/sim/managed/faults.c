@@ -129,10 +129,10 @@ static void add_disk(struct managed *s)
 }
 
 /* A volume becomes live with a majority, so a listed voter may never have been created. */
-static bool is_fully_replicated(struct managed *s, const struct group *g)
+static bool has_all_voters(struct managed *s, const struct group *g)
 {
     const struct membership *m = &g->membership;
-    if (m->n_voters < 3 || g->durable_slot < m->slot || checker_count_existing(s, g) < m->n_voters)
+    if (g->durable_slot < m->slot || checker_count_existing(s, g) < m->n_voters)
         return false;
     /* A hung disk reports a new member that a power failure would still erase. */
     for (unsigned i = 0; i < m->n_voters; i++)
@@ -143,6 +143,14 @@ static bool is_fully_replicated(struct managed *s, const struct group *g)
                            &s->lost_disk))
             return false;
     return true;
+}
+
+/* A conversion to or from two copies may pass through two voters. */
+static bool is_fully_replicated(struct managed *s, const struct group *g)
+{
+    unsigned wanted = g->root->membership.label.n_replicas;
+    return g->membership.n_voters >= 3 && wanted > 1 &&
+           (wanted == 2) == (membership_count_copies(&g->membership) == 2) && has_all_voters(s, g);
 }
 
 /* The label "live" may be committed although no message has shown that yet, and a forced deletion
@@ -166,7 +174,15 @@ static bool may_damage(void *user)
     for (const struct group *g = s->groups; g; g = g->next)
         if ((checker_must_survive(s, g) || may_be_live(s, g)) && !is_fully_replicated(s, g))
             return false;
-    return !s->catalog_in_doubt;
+    return !s->catalog_in_doubt && sim_now(s->world) >= s->converts_until_ns;
+}
+
+bool managed_is_undamaged(struct managed *s)
+{
+    for (const struct group *g = s->groups; g && !uuid_is_zero(&s->lost_disk); g = g->next)
+        if (checker_must_survive(s, g) && !has_all_voters(s, g))
+            return false;
+    return !faults_damaged_node(s->trial.faults);
 }
 
 /* No disk may have damage, except for that of n, which may be NULL. */

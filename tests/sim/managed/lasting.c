@@ -145,7 +145,9 @@ static uint64_t bytes_of(struct managed *s, const struct group *g)
 static bool can_take(struct daemon *d, const struct group *g, unsigned voter)
 {
     struct store_stats st;
-    if (d->lasting || !store_of(d, g))
+    bool needs_data_disk =
+        !member_is_witness(&g->membership.voter[voter]) && g != checker_catalog(d->sim);
+    if (d->lasting || !store_of(d, g) || (needs_data_disk && witness_only(d)))
         return false;
     for (unsigned i = 0; i < g->membership.n_voters; i++) {
         const struct daemon *other = daemon_of_member(d->sim, &g->membership.voter[i]);
@@ -188,17 +190,6 @@ static bool has_state(struct daemon *d, const char *state)
     return false;
 }
 
-/* Returns true if the status has a problem with this code or subject, or no manager answers. */
-static bool has_problem(struct managed *s, const char *key, const char *value)
-{
-    json_t *status = operator_ask(s, NULL, "GET /v1/status"), *problem;
-    size_t i;
-    json_array_foreach(json_object_get(status, "problems"), i, problem)
-        if (strcmp(json_text_or(problem, key, ""), value) == 0)
-            return true;
-    return !status;
-}
-
 /* Each demand returns NULL, or says what is still wrong. */
 static void await(struct daemon *d, const char *(*demand)(struct daemon *d))
 {
@@ -229,14 +220,14 @@ static const char *is_healed(struct daemon *d)
     const struct group *placeable;
     if (state && !has_state(d, state) && !(has_namesake(d) && has_state(d, "lost")))
         return "its state does not say so";
-    if (kinds[d->lasting].code && !has_problem(d->sim, "code", kinds[d->lasting].code))
+    if (kinds[d->lasting].code && !operator_sees_problem(d->sim, "code", kinds[d->lasting].code))
         return "the status has no problem for it";
     unsigned n_bad = count_bad_voters(d->sim, &placeable);
     if (placeable) {
         managed_tell(d->sim, "%s could heal", placeable->membership.label.name);
         return "a volume stays degraded although a disk could take its replica";
     }
-    if (state && n_bad > 0 && !has_problem(d->sim, "code", "no_placement"))
+    if (state && n_bad > 0 && !operator_sees_problem(d->sim, "code", "no_placement"))
         return "the status does not say why a volume stays degraded";
     return NULL;
 }
@@ -252,7 +243,8 @@ static const char *is_removed(struct daemon *d)
         return "the command that empties it does not end";
     if (!operator_ask(s, NULL, "DELETE /v1/disks/%s", id))
         return "it cannot be removed";
-    return has_problem(s, "subject", d->node.name) ? "its problem outlasts its removal" : NULL;
+    return operator_sees_problem(s, "subject", d->node.name) ? "its problem outlasts its removal"
+                                                             : NULL;
 }
 
 static const char *is_still_unreliable(struct daemon *d)
@@ -263,7 +255,8 @@ static const char *is_still_unreliable(struct daemon *d)
 static const char *is_trusted_again(struct daemon *d)
 {
     operator_ask(d->sim, NULL, "DELETE /v1/disks/%s/drain", d->node.name);
-    return has_problem(d->sim, "subject", d->node.name) ? "its problem stays" : is_healed(d);
+    return operator_sees_problem(d->sim, "subject", d->node.name) ? "its problem stays"
+                                                                  : is_healed(d);
 }
 
 /* ---- the rounds ---- */

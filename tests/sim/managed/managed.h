@@ -22,6 +22,7 @@
 #define BULK_FIRST_BLOCK 128u /* From here on, clients overwrite and trim at will. */
 #define BULK_BLOCKS 128u
 #define GROUP_CHUNKS 2u /* In a run with wide volumes. */
+#define WITNESS_HOST 2u /* In a run with a witness host. */
 #define KEEP_TRASH_S 40u
 #define FILLED_BLOCKS 3072u /* These follow, in a run that fills disks. */
 
@@ -111,6 +112,7 @@ struct user_volume {
     bool in_family;               /* family.c writes it and deletes it. */
     bool has_guests;              /* Only the guests write it, and it is never deleted. */
     bool pin_ordered;             /* It is a clone, and a PIN was sent for it. */
+    bool may_have_one_copy;       /* The operator has asked for that. */
     unsigned n_filled;            /* The blocks that clients_fill() has written. */
     unsigned shift_blocks;        /* Clients add it to each address, to reach several groups. */
     unsigned n_writes;
@@ -138,7 +140,9 @@ struct managed {
     struct uuid lost_disk;      /* The last disk that has lost its data, or zero. */
     struct uuid destroyed_disk; /* The last disk that will never answer again, or zero. */
     bool has_lasting_faults, fills_disks; /* See lasting.c. */
-    bool is_wide;           /* Volumes have up to ten groups. Otherwise each has one. */
+    bool is_wide; /* Volumes have up to ten groups. Otherwise each has one. */
+    bool has_witnesses, has_witness_host; /* See witness.c. */
+    uint64_t converts_until_ns; /* A request for other replicas may take effect until then. */
     bool lost_to_damage;    /* Damage has made a disk refuse to start, or take a new identity. */
     bool may_have_orphans;  /* A member may have outlasted its tombstone. */
     bool catalog_in_doubt;  /* The newest catalog may have a single voter that has not reported. */
@@ -230,6 +234,8 @@ void operator_act(struct managed *s);
 /* Asks for a volume with a new name, and waits. It has room for clients_fill() with so many blocks.
  * Returns NULL if the run has too many volumes. */
 struct user_volume *operator_create_now(struct managed *s, unsigned filled_blocks);
+/* Returns true if the status has a problem with this code or subject, or no manager answers. */
+bool operator_sees_problem(struct managed *s, const char *key, const char *value);
 /* Sets the settings of the simulation. Returns false if the request failed. */
 bool operator_configure(struct managed *s);
 /* Does what the status advises: removes lost disks and orphans, and ends drains and maintenance. */
@@ -258,6 +264,18 @@ void family_check_end(struct managed *s);
 /* Injects faults that never end into a healthy cluster, and waits until it has healed. */
 void lasting_play(struct managed *s);
 
+/* ---- witness.c ---- */
+
+bool witness_only(const struct daemon *disk);
+unsigned witness_count_data_hosts(struct managed *s);
+/* Asks for another number of replicas, unless the volume might not survive that. */
+void witness_convert(struct managed *s, struct user_volume *v);
+/* These functions return NULL, or say what is wrong. */
+const char *witness_check_roles(struct managed *s, const struct group *g);
+const char *witness_check_end(struct managed *s, const struct group *g);
+/* A copy of a new volume leaves a healthy cluster, and the operator takes a way out of T7. */
+void witness_play(struct managed *s);
+
 /* ---- pins.c ---- */
 
 /* It is called after the checker has learned the message's memberships. */
@@ -274,6 +292,8 @@ void managed_fault(struct managed *s);
 void managed_data_faults(struct managed *s);
 /* Does nothing if a volume that must survive could lose its majority. */
 void managed_destroy_disk(struct managed *s, struct daemon *d);
+/* Returns true if no disk has damage, and no group has a voter that has lost its data. */
+bool managed_is_undamaged(struct managed *s);
 void managed_rebuild_catalog(struct managed *s);
 void managed_spring_trap(struct managed *s, const char *sender);
 

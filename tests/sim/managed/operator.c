@@ -137,7 +137,7 @@ void operator_create(struct managed *s)
     if (s->n_volumes == VOLUMES_MAX || n_live >= LIVE_VOLUMES_MAX)
         return;
     struct user_volume *v = &s->volume[s->n_volumes++];
-    int replicas = chance(s, 8) ? 5 : 3;
+    int replicas = s->has_witnesses && !chance(s, 4) ? 2 : chance(s, 8) ? 5 : 3;
     uint64_t chunks = s->is_wide ? pick(s, 0, 6) : 0;
     /* The first few writes end one chunk, and the others begin the next. */
     v->shift_blocks = chunks > 0 ? (unsigned)pick(s, 1, chunks) * CHUNK_BLOCKS - 6 : 0;
@@ -155,10 +155,12 @@ struct user_volume *operator_create_now(struct managed *s, unsigned filled_block
     if (s->n_volumes == VOLUMES_MAX)
         return NULL;
     struct user_volume *v = &s->volume[s->n_volumes++];
-    struct call *c = request(s,
-                             json_pack("{so sI}", "name", json_sprintf("late%u", s->n_volumes),
-                                       "size_bytes", size_of(s, v, filled_blocks / VOLUMES_MAX)),
-                             "POST /v1/volumes");
+    struct call *c =
+        request(s,
+                json_pack("{so* so sI}", "replicas", s->has_witnesses ? json_integer(2) : NULL,
+                          "name", json_sprintf("late%u", s->n_volumes), "size_bytes",
+                          size_of(s, v, filled_blocks / VOLUMES_MAX)),
+                "POST /v1/volumes");
     c->volume = v;
     c->check = check_create;
     managed_wait(s, &c->done, 30 * NS_PER_S);
@@ -234,7 +236,7 @@ static json_t *draw_growth(struct managed *s, const struct user_volume *v)
 
 static json_t *draw_change(struct managed *s, const struct user_volume *v)
 {
-    if (chance(s, 2))
+    if (chance(s, 2) || s->has_witnesses)
         return json_pack("{so}", "name", draw_name(s));
     if (!s->is_wide && chance(s, 2))
         return json_pack("{sI}", "size_bytes", size_of(s, v, sim_now(s->world) / NS_PER_S));
@@ -252,6 +254,8 @@ static void act_on_volume(struct managed *s, struct user_volume *v)
     if (!only_moves && label_is_in_trash(&m->label) && chance(s, 2))
         request(s, json_pack("{so*}", "name", chance(s, 2) ? draw_name(s) : NULL),
                 "POST /v1/volumes/%" PRIu64 "/undelete", id);
+    else if (s->has_witnesses && !v->has_guests && chance(s, 3))
+        witness_convert(s, v);
     else if (s->is_wide && !v->has_guests && chance(s, 3))
         request(s, draw_growth(s, v), "PATCH /v1/volumes/%" PRIu64, id);
     else if (choice < 3)
@@ -311,6 +315,16 @@ void operator_act(struct managed *s)
     operator_create(s);
 }
 
+bool operator_sees_problem(struct managed *s, const char *key, const char *value)
+{
+    json_t *status = operator_ask(s, NULL, "GET /v1/status"), *problem;
+    size_t i;
+    json_array_foreach(json_object_get(status, "problems"), i, problem)
+        if (strcmp(json_text_or(problem, key, ""), value) == 0)
+            return true;
+    return !status;
+}
+
 bool operator_configure(struct managed *s)
 {
     return operator_ask(s,
@@ -355,8 +369,10 @@ static void clean_up_volume(struct managed *s, const struct group *g)
             operator_ask(s, json_pack("{so}", "name", json_sprintf("back%" PRIu64, g->id)),
                          "POST /v1/volumes/%" PRIu64 "/undelete", g->id);
         /* Fewer than five hosts may be left. */
-        if (label->n_replicas > 3)
-            operator_ask(s, json_pack("{si}", "replicas", 3), "PATCH /v1/volumes/%" PRIu64, g->id);
+        int most = (int)min_u64(witness_count_data_hosts(s), 3);
+        if (label->n_replicas > most || label->n_replicas == 1)
+            operator_ask(s, json_pack("{si}", "replicas", label->n_replicas == 1 ? 2 : most),
+                         "PATCH /v1/volumes/%" PRIu64, g->id);
         return;
     }
     /* A forced deletion may have had an unknown outcome. Any other deletion leaves something behind

@@ -61,9 +61,12 @@ static void draw_scale(struct managed *s)
     s->has_lasting_faults = s->options->seed % 3 == 0;
     s->fills_disks = is_uneven && s->options->seed % 6 == 3;
     s->is_wide = !s->fills_disks && s->options->seed % 7 < 3;
+    s->has_witnesses = s->options->seed % 5 < 2 || s->options->witness;
+    s->has_witness_host = s->has_witnesses && chance(s, 2);
     z->managed_group_chunks = s->is_wide ? GROUP_CHUNKS : 0;
     z->follower_idle_ns = s->is_wide && chance(s, 2) ? 6 * NS_PER_S : 0;
-    z->volume_bytes += s->fills_disks ? FILLED_BLOCKS * BLOCK_SIZE : 0;
+    z->volume_bytes +=
+        s->fills_disks ? FILLED_BLOCKS * BLOCK_SIZE : s->has_witnesses * CHUNK_BLOCKS * BLOCK_SIZE;
     for (unsigned i = 0; i < SIM_NODES_MAX; i++)
         z->capacity_bytes[i] = is_uneven ? 24 * SIM_MIB << pick(s, 0, 5) : 1024 * SIM_MIB;
     scale->request_max_bytes = (uint32_t)(z->wal_bytes / 32);
@@ -112,7 +115,7 @@ static void found_cluster(struct managed *s)
             managed_fail(s, "the catalog cannot be founded");
     }
     operator_configure(s);
-    if (has_guests || chance(s, 2))
+    if (has_guests || s->has_witness_host || chance(s, 2))
         await_disks(s);
     if (has_guests)
         start_guests(s);
@@ -182,7 +185,7 @@ static const char *check_members(struct managed *s, const struct group *g)
     }
     if (survives && (m->n_learners > 0 || n_voters < 3 || n_voters != m->n_voters))
         return "it is not fully replicated";
-    return NULL;
+    return survives ? witness_check_end(s, g) : NULL;
 }
 
 static const char *check_listing(struct managed *s, const struct group *g, json_t *volumes)
@@ -300,6 +303,9 @@ static void finish(struct managed *s)
     checks_audit(s->trial.checks);
     if (s->has_lasting_faults && !s->cluster->broken) {
         lasting_play(s);
+        verify_volumes(s);
+    } else if (s->has_witnesses && !s->cluster->broken && chance(s, 2)) {
+        witness_play(s);
         verify_volumes(s);
     } else {
         alter_a_volume(s);

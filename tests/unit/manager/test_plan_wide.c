@@ -54,6 +54,12 @@ static unsigned disks_in_use(void)
     return n;
 }
 
+static void keep_shapes(void)
+{
+    for (uint32_t i = 0; i < m.in.n_groups; i++)
+        m.groups[i].was_moved = true;
+}
+
 /* ---- spans ---- */
 
 static void expect_span(struct span_bounds bounds, uint64_t bytes, unsigned n_groups,
@@ -123,6 +129,7 @@ static void empty_groups_leave_a_shard_that_has_too_many(void **state)
     assert_int_equal(model_add_volume(&m, 3, TIB, 0), 0);
     m.disks[0].shard->groups_max = 40;
     assert_int_equal(plan_fill_percent(m.disks[0].shard), 80);
+    keep_shapes();
     add_disks(5, 1, TIB);
     model_settle(&m);
     assert_int_equal(m.disks[0].shard->groups, 27);
@@ -240,6 +247,46 @@ static void a_disk_has_about_32_copysets(void **state)
     assert_int_equal(model_row_overlap(&m), 1);
 }
 
+static void a_volume_that_shrinks_to_one_copy_is_gathered(void **state)
+{
+    for (uint64_t seed = 1; seed <= SEEDS; seed++) {
+        start(seed, seed % 4 ? 12 : 3, 1, seed % 2 ? 512 * GIB : 4 * TIB);
+        assert_int_equal(model_add_volume(&m, 3, TIB, 10), 0);
+        for (uint32_t i = 0; i < m.in.n_groups; i++)
+            m.groups[i].n_wanted = 1;
+        model_settle(&m);
+        assert_int_equal(disks_in_use(), seed % 2 ? 3 : 1);
+        assert_true(m.in.n_disks > 3 || m.moved_bytes[PLAN_REBALANCE] == 0);
+    }
+}
+
+static void a_row_spreads_over_added_disks(void **state)
+{
+    for (uint64_t seed = 1; seed <= SEEDS; seed++) {
+        start(seed, 3, 1, 4 * TIB);
+        assert_int_equal(model_add_volume(&m, 3, 128 * GIB, seed % 2 ? 100 : 0), 0);
+        add_disks(9, seed % 3 ? 1 : 3, 4 * TIB);
+        model_settle(&m);
+        assert_int_equal(model_row_overlap(&m), 2);
+        assert_in_range(m.moved_bytes[PLAN_REBALANCE], 0, 20 * m.groups->used_bytes);
+    }
+}
+
+static void spreading_and_rebalancing_come_to_rest_together(void **state)
+{
+    for (uint64_t seed = 1; seed <= 5 * SEEDS; seed++) {
+        start(seed, 3, 1, 2 * TIB);
+        m.interval_s = 3600;
+        for (unsigned i = 0; i < 6; i++) {
+            uint64_t bytes = (1 + model_random(&m, 280)) * GIB;
+            assert_int_equal(model_add_volume(&m, 1 + i % 3, bytes, model_random(&m, 101)), 0);
+        }
+        for (uint64_t n = 1 + model_random(&m, 9); n > 0; n--)
+            add_disks(1, 1, 64 * GIB << model_random(&m, 8));
+        assert_in_range(model_settle(&m) / m.interval_s, 0, 300);
+    }
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -254,6 +301,9 @@ int main(void)
         cmocka_unit_test(healing_does_not_wait_for_the_one_empty_disk),
         cmocka_unit_test(a_volume_with_one_copy_uses_few_disks),
         cmocka_unit_test(a_disk_has_about_32_copysets),
+        cmocka_unit_test(a_volume_that_shrinks_to_one_copy_is_gathered),
+        cmocka_unit_test(a_row_spreads_over_added_disks),
+        cmocka_unit_test(spreading_and_rebalancing_come_to_rest_together),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -184,6 +184,39 @@ static void only_an_older_catalog_is_dropped(void **state)
     assert_int_equal(verdict(0), MEMBER_DROP);
 }
 
+/* The disks 0 and 1 have copies, and disk 2 has the witness. */
+static struct membership report_witness(void)
+{
+    struct membership m = rig_row(0).membership;
+    m.slot = 5;
+    m.voter[2].b[MEMBER_POSITION_BYTE] = POSITION_WITNESS;
+    rig_report(2, &(struct member_row){.group = RIG_GROUP,
+                                       .identity = m.voter[2],
+                                       .flags = MEMBER_COMPLETE,
+                                       .durable_slot = 5,
+                                       .membership = m});
+    return m;
+}
+
+static void a_former_copy_stays_while_no_copy_is_complete(void **state)
+{
+    struct membership m = report_witness();
+    report(3, m, 5, MEMBER_COMPLETE);
+    report(1, m, 5, 0);
+    rig_fail(0);
+    assert_int_equal(verdict(3), KEEP);
+    report(1, m, 5, MEMBER_COMPLETE);
+    assert_int_equal(verdict(3), MEMBER_DROP);
+}
+
+static void a_quarantined_second_copy_goes_only_for_its_successor(void **state)
+{
+    report(0, report_witness(), 5, MEMBER_COMPLETE | MEMBER_QUARANTINED);
+    assert_int_equal(verdict(0), KEEP);
+    group->unplaced = true;
+    assert_int_equal(verdict(0), MEMBER_DROP);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, set_up, tear_down)
 
 int main(void)
@@ -197,6 +230,8 @@ int main(void)
         TEST(a_tombstone_counts_when_durable_and_waits_for_all_disks),
         TEST(a_row_without_a_record_is_outdated_unless_the_catalog_is_newer),
         TEST(only_an_older_catalog_is_dropped),
+        TEST(a_former_copy_stays_while_no_copy_is_complete),
+        TEST(a_quarantined_second_copy_goes_only_for_its_successor),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,0 +1,157 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Volumes with two copies and a witness (docs/internals/witness.md). Two fifths of the runs create
+ * and convert them. In half of those, one host takes only witnesses and the catalog. */
+#include <inttypes.h>
+
+#include "tests/sim/managed/managed.h"
+
+#define REQUEST_LIFETIME_NS (35 * NS_PER_S) /* A request's attempts, and the longest delay. */
+#define PATIENCE_NS (180 * NS_PER_S)
+#define FOREVER_NS (86400 * NS_PER_S)
+
+bool witness_only(const struct daemon *disk)
+{
+    return disk->sim->has_witness_host && disk->host_number == WITNESS_HOST;
+}
+
+unsigned witness_count_data_hosts(struct managed *s)
+{
+    unsigned hosts = 0;
+    for_each_daemon(d, s)
+        if (d->machine && daemon_is_in_cluster(d) && !witness_only(d))
+            hosts |= 1u << d->host_number;
+    return (unsigned)__builtin_popcount(hosts);
+}
+
+static void set_replicas(struct managed *s, struct user_volume *v, int n)
+{
+    v->may_have_one_copy |= n == 1;
+    s->converts_until_ns = sim_now(s->world) + REQUEST_LIFETIME_NS;
+    operator_send(s, json_pack("{si}", "replicas", n), "PATCH /v1/volumes/%" PRIu64, v->group->id);
+}
+
+/* A clone would inherit a single copy. */
+void witness_convert(struct managed *s, struct user_volume *v)
+{
+    if (managed_is_undamaged(s))
+        set_replicas(s, v, chance(s, 10) ? 5 : (int)pick(s, v->in_family ? 2 : 1, 3));
+}
+
+/* ---- the checks ---- */
+
+const char *witness_check_roles(struct managed *s, const struct group *g)
+{
+    const struct membership *m = &g->membership;
+    const struct user_volume *v = checker_volume_of(s, g->root);
+    unsigned n_copies = membership_count_copies(m);
+    if (m->n_voters % 2 == 0 && !(v && s->has_witnesses && m->n_voters == 2))
+        return "it has an even number of voters";
+    if (membership_count_witnesses(m) > (v && n_copies == 2))
+        return "T10: it has a witness that is not the only one beside two copies of a volume";
+    if (v && n_copies < 2 && !v->may_have_one_copy)
+        return "T7: it has one copy without the operator's request";
+    return NULL;
+}
+
+const char *witness_check_end(struct managed *s, const struct group *g)
+{
+    const struct membership *m = &g->membership;
+    if (m->label.flags & LABEL_CATALOG)
+        return NULL;
+    if (membership_count_copies(m) != g->root->membership.label.n_replicas)
+        return "it does not have the wanted number of copies";
+    for (const struct uuid *id = m->voter; id < m->voter + m->n_voters; id++) {
+        const struct daemon *d = daemon_of_member(s, id);
+        const struct acceptor *a = d && d->machine->ready ? peek_acceptor(d->machine, g->id) : NULL;
+        if (!a || a->needs_resync)
+            return "it is not fully replicated";
+        struct store *store = peek_store(machine_shard_of(d->machine, g->id));
+        if (!member_is_witness(id) && witness_only(d))
+            return "it has a copy on a disk of the class witness";
+        if (member_is_witness(id) &&
+            store_used_bytes(store, g->id) + store_snapshot_bytes(store, g->id) > 0)
+            return "T11: its witness keeps blocks although both copies work";
+    }
+    return NULL;
+}
+
+/* ---- the absence of a copy ---- */
+
+struct absence {
+    struct managed *sim;
+    struct user_volume *volume;
+    struct daemon *copy;
+    unsigned n_wanted;
+};
+
+static int64_t reported_copies(const struct absence *a)
+{
+    json_t *volume = operator_ask(a->sim, NULL, "GET /v1/volumes/%" PRIu64, a->volume->group->id);
+    return json_number_or(volume, "copies_up_to_date", -1);
+}
+
+static const char *is_reported(const struct absence *a)
+{
+    bool has_problem = operator_sees_problem(a->sim, "code", "one_copy_reachable") ||
+                       operator_sees_problem(a->sim, "code", "witness_full");
+    return has_problem && reported_copies(a) == 1 ? NULL : "the status does not say so";
+}
+
+static const char *is_whole(const struct absence *a)
+{
+    const char *wrong = NULL;
+    for (const struct group *g = a->sim->groups; g && !wrong; g = g->next)
+        if (g->root == a->volume->group)
+            wrong = witness_check_end(a->sim, g);
+    return wrong || reported_copies(a) == a->n_wanted ? wrong : "the status miscounts the copies";
+}
+
+static void await(const struct absence *a, const char *(*demand)(const struct absence *a))
+{
+    struct managed *s = a->sim;
+    uint64_t began = sim_now(s->world);
+    for (const char *wrong; !s->cluster->broken && (wrong = demand(a));) {
+        if (sim_now(s->world) - began > PATIENCE_NS)
+            managed_fail(s, "a volume has been without a copy: %s", wrong);
+        managed_wait(s, NULL, 2 * NS_PER_S);
+    }
+}
+
+static void end_absence(struct absence *a)
+{
+    struct managed *s = a->sim;
+    uint64_t way = pick(s, 0, 2);
+    char id[37];
+    if (way == 0) {
+        MARK("absence: the operator accepts one copy");
+        a->n_wanted = 1;
+        set_replicas(s, a->volume, 1);
+    } else if (way == 1 && daemon_add_disk(s, a->copy->host_number)) {
+        MARK("absence: a new disk replaces the copy");
+        operator_ask(s, NULL, "POST /v1/disks/%s/lost", uuid_format(&a->copy->node.identity, id));
+    } else {
+        MARK("absence: the copy returns");
+        daemon_crash(a->copy, SIM_POWER, pick(s, 0, 30) * NS_PER_S);
+    }
+}
+
+/* A disk with damage might not start again. */
+void witness_play(struct managed *s)
+{
+    struct absence a = {s, operator_create_now(s, CHUNK_BLOCKS), .n_wanted = 2};
+    if (!a.volume || !a.volume->group || faults_damaged_node(s->trial.faults) ||
+        !operator_ask(s, json_pack("{ss ss}", "heal-after", "1h", "rebalance", "off"),
+                      "PATCH /v1/settings"))
+        return;
+    await(&a, is_whole);
+    const struct membership *m = &a.volume->group->membership;
+    unsigned voter = (unsigned)pick(s, 0, 1);
+    if (m->n_learners > 0 || s->cluster->broken)
+        return;
+    a.copy = daemon_of_member(s, &m->voter[member_is_witness(&m->voter[voter]) ? 2 : voter]);
+    daemon_crash(a.copy, SIM_POWER, FOREVER_NS);
+    clients_fill(s, a.volume, CHUNK_BLOCKS);
+    await(&a, is_reported);
+    end_absence(&a);
+    await(&a, is_whole);
+}

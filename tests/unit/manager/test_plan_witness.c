@@ -1,0 +1,269 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The planner's work on groups with two copies and a witness. The model checks the roles and the
+ * number of complete copies after each step. */
+#include <errno.h>
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include "tests/plan/model.h"
+
+static struct model m;
+
+/* Each letter is a disk, and names its host. A small letter is a small disk of the class witness.
+ */
+static void add_disks(const char *hosts)
+{
+    for (; *hosts; hosts++) {
+        struct plan_disk *d = &m.disks[model_add_disk(&m, (*hosts & 31u) - 1, PLAN_NONE)];
+        d->only_witnesses = *hosts >= 'a';
+        d->shard->capacity_bytes /= d->only_witnesses ? 128 : 1;
+    }
+}
+
+static void start(const char *hosts)
+{
+    model_free(&m);
+    model_init(&m, 20, 200);
+    add_disks(hosts);
+}
+
+/* The copies are on the disks 0 and 1, and the witness is on disk 2. */
+static void start_with_group(const char *hosts)
+{
+    start("ABc");
+    assert_int_equal(model_add_group(&m, 2, 100 * GIB), 0);
+    if (hosts[2] == 'C') {
+        m.disks[2].only_witnesses = false;
+        m.disks[2].shard->capacity_bytes = MODEL_DISK_BYTES;
+    }
+    add_disks(hosts + 3);
+}
+
+/* Has a letter for each disk: c for a copy of the first group, and w for its witness. */
+static void expect_roles(const char *expected)
+{
+    char roles[21] = "";
+    model_settle(&m);
+    memset(roles, '-', m.in.n_disks);
+    for (unsigned i = 0; i < m.groups->n_voters; i++)
+        roles[m.groups->voter[i].disk] = m.groups->voter[i].is_witness ? 'w' : 'c';
+    assert_string_equal(roles, expected);
+}
+
+static void want(unsigned n_copies)
+{
+    for (uint32_t i = 0; i < m.in.n_groups; i++)
+        m.groups[i].n_wanted = (uint8_t)n_copies;
+}
+
+static void fill_witness(void)
+{
+    model_set_state(&m, 1, PLAN_DISK_AWAY);
+    m.groups->witness_bytes = m.disks[2].shard->used_bytes = m.disks[2].shard->capacity_bytes;
+}
+
+static void two_copies_need_a_third_host(void **state)
+{
+    start("ABb");
+    assert_int_equal(model_add_group(&m, 2, GIB), -ENODEV);
+    add_disks("c");
+    assert_int_equal(plan_default_copies(&m.in, 0), 2);
+    assert_int_equal(model_add_group(&m, 3, GIB), -ENODEV);
+    model_set_state(&m, 1, PLAN_DISK_AWAY);
+    assert_int_equal(model_add_group(&m, 2, GIB), 0);
+    expect_roles("cc-w");
+    model_set_state(&m, 3, PLAN_DISK_AWAY);
+    assert_int_equal(model_add_group(&m, 2, GIB), -ENODEV);
+    add_disks("D");
+    assert_int_equal(plan_default_copies(&m.in, 0), 3);
+}
+
+static void small_disks_take_the_witnesses_and_distort_nothing(void **state)
+{
+    start("ABCdddd");
+    assert_int_equal(model_add_volume(&m, 2, 2 * TIB, 100), 0);
+    assert_int_equal(m.in.n_groups, 32);
+    for (uint32_t d = 3; d < 7; d++)
+        assert_int_equal(m.disks[d].shard->groups, 8);
+    model_settle(&m);
+    assert_int_equal(m.moved_bytes[PLAN_REBALANCE], 0);
+}
+
+static void a_rack_for_witnesses_counts_only_for_two_copies(void **state)
+{
+    start("ABCd");
+    for (uint32_t d = 0; d < 4; d++)
+        m.disks[d].rack = d ? d : 1;
+    assert_int_equal(model_add_volume(&m, 2, TIB, 0), 0);
+    assert_true(model_is_whole(&m, true));
+    assert_int_equal(model_add_group(&m, 3, GIB), 0);
+}
+
+static void a_member_is_replaced_by_one_of_its_role(void **state)
+{
+    start_with_group("ABcc");
+    model_set_state(&m, 1, PLAN_DISK_LOST);
+    expect_roles("ccw-");
+    assert_int_equal(m.n_unplaced, 1);
+    add_disks("B");
+    expect_roles("c-w-c");
+    model_set_state(&m, 2, PLAN_DISK_LOST);
+    expect_roles("c--wc");
+    assert_int_equal(m.moved_bytes[PLAN_HEAL], 100 * GIB);
+    assert_int_equal(m.n_steps_to_two_voters, 0);
+}
+
+static void a_witness_makes_way_for_a_copy(void **state)
+{
+    start_with_group("ABCd");
+    m.disks[1].draining = true;
+    expect_roles("c-cw");
+    assert_int_equal(m.n_steps_to_two_voters, 0);
+
+    start_with_group("ABCb");
+    model_set_state(&m, 1, PLAN_DISK_LOST);
+    expect_roles("c-cw");
+
+    start_with_group("ABC");
+    m.disks[1].only_witnesses = true;
+    assert_true(plan_copies_with_two_voters(&m.in, 0));
+    expect_roles("cwc");
+}
+
+static void two_hosts_keep_two_copies_but_never_one(void **state)
+{
+    start_with_group("ABC");
+    model_set_state(&m, 1, PLAN_DISK_LOST);
+    expect_roles("ccw");
+    add_disks("C");
+    expect_roles("c--c");
+    assert_int_equal(m.n_unplaced, 1);
+    add_disks("d");
+    expect_roles("c--cw");
+
+    start_with_group("ABCC");
+    m.disks[1].draining = true;
+    expect_roles("ccw-");
+}
+
+static void a_full_witness_has_ways_out(void **state)
+{
+    start_with_group("ABcB");
+    model_set_state(&m, 1, PLAN_DISK_AWAY);
+    expect_roles("ccw-");
+    fill_witness();
+    expect_roles("c-wc");
+
+    start_with_group("ABcc");
+    m.disks[3].shard->capacity_bytes *= 2;
+    fill_witness();
+    expect_roles("cc-w");
+
+    start_with_group("ABcB");
+    fill_witness();
+    model_step(&m);
+    want(1);
+    assert_int_equal(model_settle(&m), 2 * m.interval_s);
+    expect_roles("c---");
+}
+
+static void every_conversion_ends_with_the_wanted_copies(void **state)
+{
+    static const unsigned copies[] = {1, 2, 3, 5};
+    for (unsigned i = 0; i < 16; i++) {
+        start("ABCDE");
+        assert_int_equal(model_add_volume(&m, copies[i / 4], 128 * GIB, 50), 0);
+        want(copies[i % 4]);
+        assert_false(plan_copies_with_two_voters(&m.in, m.groups->volume));
+        model_settle(&m);
+        assert_true(model_is_whole(&m, false) && m.n_steps_to_two_voters == 0);
+    }
+}
+
+static void three_disks_convert_few_groups_at_a_time(void **state)
+{
+    start("ABC");
+    assert_int_equal(model_add_volume(&m, 3, TIB, 50), 0);
+    for (unsigned n_copies = 2; n_copies <= 3; n_copies++) {
+        want(n_copies);
+        assert_int_equal(plan_copies_with_two_voters(&m.in, m.groups->volume), n_copies == 3);
+        m.disks[0].maintenance = true;
+        assert_false(model_step(&m));
+        m.disks[0].maintenance = false;
+        while (model_step(&m)) {
+            unsigned n = 0;
+            for (uint32_t i = 0; i < m.in.n_groups; i++)
+                n += m.groups[i].n_voters == 2;
+            assert_in_range(n, 0, 2);
+        }
+        assert_true(model_is_whole(&m, false));
+    }
+}
+
+static void a_witness_does_not_replace_one_of_two_working_copies(void **state)
+{
+    start("ABCc");
+    assert_int_equal(model_add_group(&m, 3, GIB), 0);
+    want(2);
+    model_step(&m);
+    model_set_state(&m, 1, PLAN_DISK_AWAY);
+    expect_roles("ccc-");
+    model_set_state(&m, 1, PLAN_DISK_UP);
+    expect_roles("cc-w");
+}
+
+static void disturb(void)
+{
+    uint32_t disk = (uint32_t)model_random(&m, m.in.n_disks);
+    uint64_t choice = model_random(&m, 8);
+    if (choice < 2)
+        want(1 + (unsigned)model_random(&m, 3));
+    else if (choice < 3)
+        m.disks[disk].draining ^= 1;
+    else
+        model_set_state(&m, disk, choice < 4 ? PLAN_DISK_GONE : PLAN_DISK_UP);
+    for (uint64_t n = model_random(&m, 4); n > 0; n--)
+        model_step(&m);
+    if (model_random(&m, 4) == 0)
+        model_settle(&m);
+}
+
+static void random_events_leave_no_group_stuck(void **state)
+{
+    static const char *const clusters[] = {"ABC", "ABCd", "ABCC", "ABCabc", "ABCD", "ABCAb"};
+    for (uint64_t seed = 1; seed <= 3000; seed++) {
+        start(clusters[seed % ARRAY_LEN(clusters)]);
+        m.in.seed = seed * UINT64_C(0x9e3779b97f4a7c15);
+        assert_int_equal(model_add_volume(&m, 2, 32 * GIB, 50), 0);
+        for (unsigned i = 0; i < 20; i++)
+            disturb();
+        for (uint32_t d = 0; d < m.in.n_disks; d++) {
+            m.disks[d].draining = false;
+            model_set_state(&m, d, PLAN_DISK_UP);
+        }
+        model_settle(&m);
+        assert_true(model_is_whole(&m, false));
+    }
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(two_copies_need_a_third_host),
+        cmocka_unit_test(small_disks_take_the_witnesses_and_distort_nothing),
+        cmocka_unit_test(a_rack_for_witnesses_counts_only_for_two_copies),
+        cmocka_unit_test(a_member_is_replaced_by_one_of_its_role),
+        cmocka_unit_test(a_witness_makes_way_for_a_copy),
+        cmocka_unit_test(two_hosts_keep_two_copies_but_never_one),
+        cmocka_unit_test(a_full_witness_has_ways_out),
+        cmocka_unit_test(every_conversion_ends_with_the_wanted_copies),
+        cmocka_unit_test(three_disks_convert_few_groups_at_a_time),
+        cmocka_unit_test(a_witness_does_not_replace_one_of_two_working_copies),
+        cmocka_unit_test(random_events_leave_no_group_stuck),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

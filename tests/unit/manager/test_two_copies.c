@@ -1,0 +1,195 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The manager's work on volumes with two copies and a witness, on simulated daemons. */
+#include <inttypes.h>
+
+#include "base/proto/nbd.h"
+#include "manager/routes/routes.h"
+#include "tests/lib/manager/cluster_rig.h"
+
+#define VOLUME "/v1/volumes/%" PRIu64
+#define WIDE_TEST(f) cmocka_unit_test_setup_teardown(f, rig_setup_wide, rig_teardown)
+
+/* Has a letter for each disk from d1 on: c for a copy, and w for a witness. */
+static void expect_roles(uint64_t group, const char *expected)
+{
+    char roles[SIM_NODES_MAX + 1] = "";
+    for (unsigned waited_s = 0; waited_s < 30 && strcmp(roles, expected) != 0; waited_s++) {
+        pass_s(1);
+        const struct membership *m =
+            &group_peek(daemon_named(leader())->frontend->manager, group)->membership;
+        memset(roles, '-', strlen(expected));
+        for (unsigned d = 0; expected[d]; d++)
+            for (unsigned i = 0; i < m->n_voters; i++)
+                if (uuid_same_disk(&m->voter[i], &cluster->node[d].identity))
+                    roles[d] = member_is_witness(&m->voter[i]) ? 'w' : 'c';
+    }
+    assert_string_equal(roles, expected);
+}
+
+static size_t set_replicas(unsigned n)
+{
+    return json_array_size(
+        json_object_get(ask("PATCH " VOLUME " {'replicas':%u}", db, n), "warnings"));
+}
+
+static void make_d3_the_witness(void)
+{
+    ask("PATCH /v1/disks/d3 {'class':'witness'}");
+    assert_int_equal(set_replicas(2), 0);
+    expect_roles(db, "ccw");
+    expect_healthy();
+    connect_client("fe1", "db");
+}
+
+static uint64_t witness_bytes(void)
+{
+    return store_used_bytes(peek_store(machine_shard_of(daemon_named("d3")->machine, db)), db);
+}
+
+static void expect_refusal(const char *request, const char *words)
+{
+    json_t *error = json_object_get(ask_manager(leader(), request), "error");
+    assert_non_null(strstr(field_text(error, "message"), words));
+}
+
+static void two_copies_are_the_default_and_need_a_third_host(void **state)
+{
+    make_d3_the_witness();
+    expect_roles(id_of(ask("POST /v1/volumes {'name':'a','size_bytes':4096}")), "ccw");
+    ask("POST /v1/volumes {'name':'a','size_bytes':4096}");
+    expect_refusal("POST /v1/volumes {'name':'b','size_bytes':4096,'class':'witness'}", "store no");
+    ask("POST /v1/disks/d3/drain");
+    expect_refusal("POST /v1/volumes {'name':'b','size_bytes':4096}", "join --witness");
+}
+
+static void a_wide_volume_is_converted_while_in_use(void **state)
+{
+    static const unsigned copies[] = {2, 3, 1, 2, 1};
+    connect_client("fe1", "db");
+    for (size_t i = 0; i < ARRAY_LEN(copies); i++) {
+        assert_int_equal(set_replicas(copies[i]), copies[i] == 3);
+        for (unsigned k = 0; k < 16; k++, pass_s(1))
+            assert_int_equal(write_bytes(k * SIM_MIB / 2, BLOCK_SIZE), 0);
+        expect_healthy();
+        assert_int_equal(field_number(ask("GET " VOLUME, db), "copies_up_to_date"), copies[i]);
+    }
+    assert_int_equal(json_array_size(json_object_get(ask("GET " VOLUME, db), "disks")), 1);
+}
+
+static void a_wide_volume_grows_and_is_cloned(void **state)
+{
+    make_d3_the_witness();
+    json_t *parts = json_object_get(ask("PATCH " VOLUME " {'size_bytes':12582912}", db), "parts");
+    expect_roles(id_of(json_array_get(parts, 7)), "ccw");
+    ask("POST " VOLUME "/snapshots {'name':'s'}", db);
+    expect_roles(
+        id_of(ask("POST /v1/volumes {'name':'c','from':{'volume_id':'%" PRIu64 "','snapshot':'s'}}",
+                  db)),
+        "ccw");
+}
+
+static void a_wide_volume_stays_where_the_operator_has_moved_it(void **state)
+{
+    add_disk("h1", RIG_DISK_BYTES);
+    ask("POST " VOLUME "/move {'from':'d1'}", db);
+    ask("PATCH /v1/settings {'rebalance':'on'}");
+    pass_s(30);
+    assert_int_equal(field_number(ask("GET /v1/disks/d1"), "volumes"), 0);
+    add_disk("h4", RIG_DISK_BYTES);
+    pass_s(30);
+    assert_int_equal(field_number(ask("GET /v1/disks/d5"), "volumes"), 1);
+}
+
+/* After both copies have moved, the witness is the first voter. */
+static void only_copies_tell_the_space(void **state)
+{
+    make_d3_the_witness();
+    assert_int_equal(write_bytes(0, SIM_MIB), 0);
+    ask("POST " VOLUME "/snapshots {'name':'s'}", db);
+    assert_int_equal(write_bytes(0, SIM_MIB), 0);
+    add_disk("h1", RIG_DISK_BYTES);
+    add_disk("h2", RIG_DISK_BYTES);
+    ask("POST /v1/disks/d1/drain");
+    ask("POST " VOLUME "/move {'from':'d2','to':'d5'}", db);
+    expect_roles(db, "--wcc");
+    assert_int_equal(field_number(ask("GET " VOLUME "/snapshots/s?space", db), "frees_bytes"),
+                     SIM_MIB);
+    assert_int_equal(field_number(ask("GET " VOLUME, db), "used_bytes"), SIM_MIB);
+}
+
+/* The witness misses only the stable slot, so its log gives no reason to open the volume. */
+static void a_closed_volume_is_opened_for_its_witness(void **state)
+{
+    make_d3_the_witness();
+    ask("POST /v1/volumes {'name':'other','size_bytes':4096}");
+    power_off("d2");
+    assert_int_equal(write_bytes(0, SIM_MIB), 0);
+    pass_s(5);
+    cut("d3", "fe1 d1 d2");
+    start("d2");
+    pass_s(10);
+    connect_client("fe1", "other");
+    pass_s(30);
+    power_off("m1 m2 m3");
+    pass_s(30);
+    repair_network();
+    assert_int_equal(witness_bytes(), SIM_MIB);
+    start("m1 m2 m3");
+    pass_s(90);
+    assert_int_equal(witness_bytes(), 0);
+}
+
+/* ---- T7 ---- */
+
+static void fill_witness(void)
+{
+    struct sim_dir *dir = daemon_named("d3")->machine->shard_at[0].dir;
+    make_d3_the_witness();
+    sim_dir_set_capacity(dir, sim_dir_used(dir));
+    power_off("d2");
+    assert_int_equal(write_bytes(0, 32 * SIM_MIB), NBD_ENOSPC);
+    expect_problem("witness_full", "d3", "replicas 1");
+    pass_s(30);
+    expect_roles(db, "ccw");
+}
+
+static void a_full_witness_is_relieved_by_the_returning_copy(void **state)
+{
+    fill_witness();
+    start("d2");
+    pass_s(20);
+    assert_int_equal(witness_bytes(), 0);
+    assert_int_equal(write_bytes(0, 32 * SIM_MIB), 0);
+}
+
+static void a_full_witness_is_relieved_by_a_new_disk(void **state)
+{
+    fill_witness();
+    add_disk("h2", RIG_DISK_BYTES);
+    expect_roles(db, "c-wc");
+    assert_int_equal(write_bytes(0, 32 * SIM_MIB), 0);
+}
+
+static void a_full_witness_is_given_up_for_one_copy(void **state)
+{
+    fill_witness();
+    set_replicas(1);
+    expect_roles(db, "c--");
+    assert_int_equal(write_bytes(0, 32 * SIM_MIB), 0);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(two_copies_are_the_default_and_need_a_third_host),
+        WIDE_TEST(a_wide_volume_is_converted_while_in_use),
+        WIDE_TEST(a_wide_volume_grows_and_is_cloned),
+        WIDE_TEST(a_wide_volume_stays_where_the_operator_has_moved_it),
+        TEST(only_copies_tell_the_space),
+        TEST(a_closed_volume_is_opened_for_its_witness),
+        TEST(a_full_witness_is_relieved_by_the_returning_copy),
+        TEST(a_full_witness_is_relieved_by_a_new_disk),
+        TEST(a_full_witness_is_given_up_for_one_copy),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
