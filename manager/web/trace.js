@@ -72,10 +72,10 @@ function stagesText(replica) {
     return `${replica.name}: ${stages.join(", ")}.`;
 }
 
-/* A witness gets its entries late on purpose, so it is shown only while writes wait for it. */
+/* A witness gets its entries late on purpose, so it is shown only while a copy is silent. */
 function picture(trace) {
-    const shown = trace.replicas.filter(
-        (replica) => !replica.witness || replica.decided >= DECIDING_SHARE * trace.writes);
+    const copies = trace.replicas.filter((replica) => !replica.witness);
+    const shown = copies.every((replica) => replica.ack_us > 0) ? copies : trace.replicas;
     const replicas = shown.filter((replica) => replica.ack_us > 0);
     const silent = shown.filter((replica) => !replicas.includes(replica));
     const label = (r) => h("li", { key: r.name },
