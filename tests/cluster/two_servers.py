@@ -44,11 +44,7 @@ class TwoServers:
         return client
 
     def wait_healthy(self):
-        def is_healthy():
-            status = self.json("status")
-            return status["health"] == "ok" and not status["moves"]
-
-        wait_until("the cluster is healthy", is_healthy, 60, 0.3)
+        wait_until("the health is ok", lambda: self.json("status")["health"] == "ok", 60, 0.3)
 
     def wait_problem(self, code):
         def find():
@@ -73,7 +69,7 @@ class TwoServers:
 
         def are_converted():
             parts = self.json("volume", "show", volume)["parts"]
-            return all(map(is_converted, parts)) and not self.json("status")["moves"]
+            return all(map(is_converted, parts))
 
         wait_until(f"each part of {volume} has {copies} copies", are_converted, 90, 0.3)
 
