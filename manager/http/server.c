@@ -16,6 +16,7 @@
 #include "base/util/log.h"
 #include "base/util/text.h"
 #include "manager/http/forward.h"
+#include "manager/http/listener.h"
 #include "manager/http/password.h"
 #include "manager/http/quota.h"
 #include "manager/http/response.h"
@@ -36,6 +37,7 @@ struct http_server {
     struct http_options options;
     struct http_site site;
     struct MHD_Daemon *daemon;
+    struct http_listener listener;
     struct http_queue queue;
     struct timer sweep;
     struct quota quota;
@@ -397,7 +399,7 @@ static void on_completed(void *user, struct MHD_Connection *connection, void **c
 
 /* ---- the server ---- */
 
-static struct MHD_Daemon *start_daemon(struct http_server *s, int fd)
+static struct MHD_Daemon *start_daemon(struct http_server *s)
 {
     struct MHD_OptionItem plain[] = {{MHD_OPTION_END, 0, NULL}};
     struct MHD_OptionItem secure[] = {
@@ -406,7 +408,6 @@ static struct MHD_Daemon *start_daemon(struct http_server *s, int fd)
         {MHD_OPTION_END, 0, NULL},
     };
     struct MHD_OptionItem common[] = {
-        {MHD_OPTION_LISTEN_SOCKET, fd, NULL},
         {MHD_OPTION_CONNECTION_LIMIT, THREADS_MAX, NULL},
         {MHD_OPTION_CONNECTION_MEMORY_LIMIT, HEADERS_MAX_BYTES, NULL},
         {MHD_OPTION_NOTIFY_CONNECTION, (intptr_t)on_connection, s},
@@ -414,7 +415,8 @@ static struct MHD_Daemon *start_daemon(struct http_server *s, int fd)
         {MHD_OPTION_NOTIFY_COMPLETED, (intptr_t)on_completed, s},
         {MHD_OPTION_END, 0, NULL},
     };
-    unsigned flags = MHD_USE_THREAD_PER_CONNECTION | MHD_USE_POLL_INTERNAL_THREAD | MHD_USE_ITC;
+    unsigned flags = MHD_USE_THREAD_PER_CONNECTION | MHD_USE_POLL_INTERNAL_THREAD | MHD_USE_ITC |
+                     MHD_USE_NO_LISTEN_SOCKET;
     bool tls = s->site.kind == HTTP_TLS;
     return MHD_start_daemon(tls ? flags | MHD_USE_TLS : flags, 0, NULL, NULL, on_request, s,
                             MHD_OPTION_ARRAY, common, MHD_OPTION_ARRAY, tls ? secure : plain,
@@ -424,10 +426,14 @@ static struct MHD_Daemon *start_daemon(struct http_server *s, int fd)
 static int start(struct http_server *s, int fd, struct why *why)
 {
     int err = http_queue_init(&s->queue, s->reactor, s->options.manager);
-    s->daemon = err ? NULL : start_daemon(s, fd);
-    return s->daemon
-               ? 0
-               : because(why, "cannot start the HTTP server: %s", strerror(err ? -err : errno));
+    s->daemon = err ? NULL : start_daemon(s);
+    if (s->daemon) {
+        err = http_listener_start(&s->listener, s->daemon, fd);
+        if (err == 0)
+            return 0;
+        MHD_stop_daemon(s->daemon);
+    }
+    return because(why, "cannot start the HTTP server: %s", strerror(err ? -err : errno));
 }
 
 /* Browsers share cookies among the ports of a host, so the name tells the clusters apart. Its
@@ -469,6 +475,7 @@ void http_server_free(struct http_server *s)
 {
     if (!s)
         return;
+    http_listener_stop(&s->listener);
     MHD_stop_daemon(s->daemon);
     free(s);
 }

@@ -3,12 +3,13 @@
 """The API over HTTPS: roles, and malformed, huge and slow requests."""
 import concurrent.futures
 import re
+import resource
 import socket
 import ssl
 import time
 
 from hosts import Api, Host, next_token
-from qbdtest import SCALE, main, require, run
+from qbdtest import SCALE, main, require, run, wait_until
 from sessions import Browser
 
 
@@ -240,6 +241,23 @@ def logins(a, operator):
     require("host_joined" in public and not re.search("bob|token", public), public)
 
 
+def no_descriptors(a, operator):
+    def cpu_ticks():
+        with open(f"/proc/{pid}/stat") as f:
+            return sum(map(int, f.read().rsplit(")", 1)[1].split()[11:13]))
+
+    pid = int(next(a.pids("*-manager")))
+    limits = resource.prlimit(pid, resource.RLIMIT_NOFILE)
+    resource.prlimit(pid, resource.RLIMIT_NOFILE, (3, limits[1]))
+    with socket.create_connection(operator.address.rsplit(":", 1)):
+        wait_until("the manager warns", lambda: "the API cannot accept" in a.log("a-manager"))
+        before = cpu_ticks()
+        time.sleep(1)
+        require(cpu_ticks() - before < 50, "the manager repeats accept() without a pause")
+        resource.prlimit(pid, resource.RLIMIT_NOFILE, limits)
+    operator.expect(200, "GET", "/v1/volumes")
+
+
 def scenario(t):
     a, b, client = (Host(t, name) for name in ("a", "b", "client"))
     token = next_token(a.init())
@@ -256,6 +274,7 @@ def scenario(t):
         flood(operator)
         require(slow.result(), "a slow request keeps its connection")
     require([v["name"] for v in a.json("volume", "list")] == ["db"], "the volumes have changed")
+    no_descriptors(a, operator)
     with operator.connect().sock:
         a.qbd("cluster", "stop")
     require(a.log("a-manager").endswith("stopped\n"), "the manager did not stop in order")
