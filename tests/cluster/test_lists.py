@@ -32,6 +32,19 @@ def classes(a):
     require(a.json("volume", "show", "copy")["class"] == "slow", "the clone has another class")
 
 
+def restored_classes(t, a):
+    def restore(name, *options):
+        done = a.qbd("backup", "restore", t.path("backups"), "kept", name, *ONE, *options)
+        return a.json("volume", "show", name)["class"], "class tape" in done.stderr
+
+    a.qbd("volume", "create", "kept", "1M", *ONE, "--class", "tape")
+    a.qbd("backup", "create", "kept", t.path("backups"))
+    require(restore("same") == ("tape", False), "the restore has not inherited the class")
+    require(restore("free", "--class", "any") == ("", False), "--class has no effect")
+    a.qbd("disk", "set", "a-disk1", "class", "slow")
+    require(restore("other") == ("", True), "a missing class needs a warning")
+
+
 def top(t, a):
     def shows_the_load():
         report = a.json("top")
@@ -92,6 +105,7 @@ def scenario(t):
     top(t, a)
     script_with_token(t, a)
     plain_http(a)
+    restored_classes(t, a)
 
 
 main(scenario)

@@ -34,7 +34,7 @@ struct restore_request {
     int n_replicas;
     bool salvage;
     const char *clients;    /* NULL selects the setting default-clients. */
-    const char *disk_class; /* May be NULL. */
+    const char *disk_class; /* NULL selects the class of the backup. */
 };
 
 /* Creates the volume with the data of the backup. The volume has another name until it is whole.

@@ -72,6 +72,7 @@ static int find_volume(struct creation *c, struct why *why)
         return -1;
     TEXT_SET(c->m->volume, name);
     TEXT_SET(c->m->volume_id, json_text_or(json_array_get(list, 0), "id", ""));
+    TEXT_SET(c->m->disk_class, json_text_or(json_array_get(list, 0), "class", ""));
     uuid_format(book_cluster(c->cluster->book), c->m->cluster);
     json_decref(list);
     if (!name_is_valid(c->m->volume_id))

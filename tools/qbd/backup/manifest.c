@@ -51,6 +51,8 @@ struct blob manifest_encode(const struct manifest *m)
                   "regions", regions, "older", older, "lost", ranges_to_json(&m->lost));
     if (json_object_set_new(json, "sector_size_bytes", json_integer((json_int_t)m->sector_bytes)))
         error_out_of_memory();
+    if (m->disk_class[0] && json_object_set_new(json, "class", json_string(m->disk_class)))
+        error_out_of_memory();
     char *text = json_dumps(json, JSON_COMPACT);
     json_decref(json);
     if (!text)
@@ -124,6 +126,7 @@ bool manifest_decode(const struct blob *b, struct manifest *ret)
               take_name(j, "volume", m.volume) && take_name(j, "snapshot", m.snapshot) &&
               hex_parse(json_text_or(j, "snapshot_id", ""), &m.snapshot_id, sizeof m.snapshot_id) &&
               TEXT_IS_ASCII(m.created_at) &&
+              (!json_object_get(j, "class") || take_name(j, "class", m.disk_class)) &&
               take_number(json_object_get(j, "position"), INT64_MAX, &m.position) &&
               take_number(json_object_get(j, "sequence"), SEQUENCE_MAX, &m.sequence) &&
               take_number(json_object_get(j, "size_bytes"), GROUP_BLOCKS_MAX * BLOCK_SIZE,

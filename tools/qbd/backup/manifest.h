@@ -25,7 +25,8 @@ struct manifest {
     uint64_t sequence;               /* It orders the backups of one volume by their age. */
     uint64_t size_bytes;
     uint64_t sector_bytes;
-    uint64_t data_bytes; /* The blocks that are not zero. */
+    char disk_class[NAME_MAX_BYTES]; /* The volume's, or "". */
+    uint64_t data_bytes;             /* The blocks that are not zero. */
     /* The regions that have data, in ascending order. */
     struct region_ref *region;
     size_t n_regions;

@@ -76,13 +76,38 @@ static json_t *with_clients(const struct restore *r, json_t *body)
 }
 
 /* The manager answers with an existing volume if that has the same properties. */
-static int open_draft(struct restore *r, struct why *why)
+static json_t *create_draft(struct restore *r, const char *disk_class, struct why *why)
 {
     json_t *body = json_pack("{s:s, s:I, s:I, s:i, s:s*}", "name", r->draft.volume, "size_bytes",
                              (json_int_t)r->draft.size_bytes, "sector_size_bytes",
                              (json_int_t)r->rq->backup->manifest.sector_bytes, "replicas",
-                             r->rq->n_replicas, "class", r->rq->disk_class);
-    json_t *volume = restore_call(r, "POST", "", with_clients(r, body), why);
+                             r->rq->n_replicas, "class", disk_class);
+    return restore_call(r, "POST", "", with_clients(r, body), why);
+}
+
+/* Another cluster may lack the class of the backup, which must not prevent a restore. An earlier
+ * command may have left a draft without the class for that reason. */
+static json_t *create_draft_like_backup(struct restore *r, struct why *why)
+{
+    const char *disk_class = r->rq->backup->manifest.disk_class;
+    json_t *volume = create_draft(r, disk_class[0] ? disk_class : NULL, why);
+    const char *code = r->cluster->api.code;
+    if (volume || !disk_class[0] ||
+        (strcmp(code, "too_few_hosts") != 0 && strcmp(code, "name_taken") != 0))
+        return volume;
+    volume = create_draft(r, NULL, why);
+    if (volume)
+        fprintf(stderr,
+                "qbd backup restore: warning: too few hosts had a disk of the class %s, so %s may "
+                "use every disk; qbd volume set %s class CLASS changes that\n",
+                disk_class, r->rq->name, r->rq->name);
+    return volume;
+}
+
+static int open_draft(struct restore *r, struct why *why)
+{
+    json_t *volume = r->rq->disk_class ? create_draft(r, r->rq->disk_class, why)
+                                       : create_draft_like_backup(r, why);
     if (!volume && strcmp(r->cluster->api.code, "name_taken") == 0)
         return why_append(
             why,
