@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The route that shows where a volume's writes spend their time. It asks the holder and the
  * members for their status twice, and manager/view/metrics/trace.h compares the two rounds. */
+#include <stdlib.h>
+
 #include "manager/view/metrics/trace.h"
 #include "manager/routes/routes.h"
 
@@ -8,43 +10,29 @@
 #define SECONDS_MAX 10u
 
 struct question {
+    struct list link;
     struct tracing *tracing;
-    struct node daemon;
-    json_t *status; /* Its answer in this round, or NULL. */
+    json_t *replica; /* The element of `now` that the answer completes. */
 };
 
 struct tracing {
     struct api_job job;
-    uint64_t group, interval_ns;
-    struct question question[1 + 2 * MEMBERS_MAX]; /* The holder is first. */
-    unsigned n_questions, n_pending;
-    json_t *before;
+    uint64_t volume, interval_ns;
+    struct node holder;
+    struct list questions;
+    /* The holder's descriptions of the root and of the followers that are being written. */
+    json_t *before, *now;
 };
 
-/* Returns the holder's description of the volume with the traces of its replicas, or NULL. */
-static json_t *finish_round(struct tracing *t)
+static void reply(struct tracing *t)
 {
-    json_t *volume = json_array_get(json_object_get(t->question[0].status, "volumes"), 0);
-    json_incref(volume);
-    for (struct question *q = t->question; q < t->question + t->n_questions; q++) {
-        if (q > t->question)
-            trace_add_replica(trace_find(json_object_get(volume, "replicas"), q->daemon.name),
-                              q->status);
-        json_decref(q->status);
-        q->status = NULL;
-    }
-    return volume;
-}
-
-/* Takes the reference to `now`, which may be NULL. */
-static void reply(struct tracing *t, json_t *now)
-{
-    json_t *volumes = json_array();
-    if (now) {
+    json_t *volumes = json_array(), *part;
+    size_t i;
+    json_array_foreach(t->now, i, part) {
         struct trace_report report;
-        trace_compare(&report, t->question[0].daemon.name, t->before, now, false);
+        trace_compare(&report, t->holder.name, trace_find(t->before, field_text(part, "name")),
+                      part, false);
         json_array_append_new(volumes, trace_to_json(&report));
-        json_decref(now);
     }
     api_reply(t->job.rq, 200,
               json_pack("{sI so}", "interval_ms", (json_int_t)(t->interval_ns / NS_PER_MS),
@@ -53,68 +41,96 @@ static void reply(struct tracing *t, json_t *now)
 
 static job_step_fn begin_round;
 
-static void on_answer(void *user, const struct rpc_result *result)
+static void end_round_if_complete(struct tracing *t)
+{
+    if (!list_empty(&t->questions))
+        return;
+    if (t->before || !t->now) {
+        reply(t);
+    } else {
+        t->before = t->now;
+        t->now = NULL;
+        job_sleep(&t->job, t->interval_ns, begin_round);
+    }
+}
+
+static void on_replica_status(void *user, const struct rpc_result *result)
 {
     struct question *q = user;
     struct tracing *t = q->tracing;
-    q->status = collector_parse_status(result);
-    if (--t->n_pending > 0)
-        return;
-    json_t *volume = finish_round(t);
-    if (t->before || !volume) {
-        reply(t, volume);
-    } else {
-        t->before = volume;
-        job_sleep(&t->job, t->interval_ns, begin_round);
+    json_auto_t *status = collector_parse_status(result);
+    trace_add_replica(q->replica, status);
+    list_remove(&q->link);
+    free(q);
+    end_round_if_complete(t);
+}
+
+static void ask_replicas(struct tracing *t, json_t *part)
+{
+    struct manager *m = t->job.manager;
+    struct msg ask = {.type = MSG_STATUS, .group = (uint64_t)json_number_or(part, "group", 0)};
+    const struct inventory_group *g = inventory_find_group(m->inventory, ask.group);
+    for (const struct inventory_member *k = g ? g->members : NULL; k; k = k->next) {
+        json_t *replica = trace_find(json_object_get(part, "replicas"), k->disk->node.name);
+        if (!replica || !k->shard->up)
+            continue;
+        struct question *q = calloc_must(1, sizeof *q);
+        *q = (struct question){.tracing = t, .replica = replica};
+        list_push_back(&t->questions, &q->link);
+        rpc_call(m->rpc, &k->disk->node.identity, &ask, COLLECTOR_TIMEOUT_NS, on_replica_status, q);
     }
+}
+
+static void on_holder_status(void *job, const struct rpc_result *result)
+{
+    struct tracing *t = container_of(job, struct tracing, job);
+    json_auto_t *status = collector_parse_status(result);
+    json_t *root = json_array_get(json_object_get(status, "volumes"), 0), *part;
+    size_t i;
+    if (root) {
+        t->now = json_pack("[O]", root);
+        json_array_extend(t->now, json_object_get(root, "parts"));
+    }
+    json_array_foreach(t->now, i, part)
+        ask_replicas(t, part);
+    end_round_if_complete(t);
 }
 
 static void begin_round(struct api_job *job)
 {
     struct tracing *t = container_of(job, struct tracing, job);
-    t->n_pending = t->n_questions;
-    for (struct question *q = t->question; q < t->question + t->n_questions; q++)
-        rpc_call(job->manager->rpc, &q->daemon.identity,
-                 &(struct msg){.type = MSG_STATUS, .group = t->group}, COLLECTOR_TIMEOUT_NS,
-                 on_answer, q);
+    rpc_call(job->manager->rpc, &t->holder.identity,
+             &(struct msg){.type = MSG_STATUS, .group = t->volume}, COLLECTOR_TIMEOUT_NS,
+             on_holder_status, job);
 }
 
 static void end(struct api_job *job)
 {
     struct tracing *t = container_of(job, struct tracing, job);
-    for (struct question *q = t->question; q < t->question + t->n_questions; q++) {
+    list_for_each_safe(l, &t->questions) {
+        struct question *q = container_of(l, struct question, link);
         rpc_cancel(job->manager->rpc, q);
-        json_decref(q->status);
+        free(q);
     }
     json_decref(t->before);
-}
-
-static void add_question(struct tracing *t, const struct node *daemon)
-{
-    if (t->n_questions < ARRAY_LEN(t->question))
-        t->question[t->n_questions++] = (struct question){.tracing = t, .daemon = *daemon};
+    json_decref(t->now);
 }
 
 void route_get_trace(struct api_request *rq)
 {
     const struct managed_volume *volume = request_volume(rq);
     uint64_t seconds = SECONDS_DEFAULT;
-    struct node holder;
     if (!volume || !request_number(rq, "seconds", 1, SECONDS_MAX, &seconds))
         return;
     const struct inventory_group *g = group_reports(&volume->first);
     struct tracing *t = job_start(rq, sizeof *t, "trace volume %s", managed_name(volume));
     t->job.on_end = end;
-    t->group = volume->id;
+    t->volume = volume->id;
+    list_init(&t->questions);
     t->interval_ns = seconds * NS_PER_S;
     because(&t->job.why, "its daemons have not answered in time");
-    if (!g || !book_find_name(rq->manager->book, inventory_holder(g, NULL), &holder)) {
-        reply(t, NULL);
-        return;
-    }
-    add_question(t, &holder);
-    for (const struct inventory_member *m = g->members; m; m = m->next)
-        if (m->shard->up)
-            add_question(t, &m->disk->node);
-    begin_round(&t->job);
+    if (g && book_find_name(rq->manager->book, inventory_holder(g, NULL), &t->holder))
+        begin_round(&t->job);
+    else
+        reply(t);
 }

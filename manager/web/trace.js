@@ -34,7 +34,7 @@ function cause(replica) {
 }
 
 /* A write waits for the replica that completes its majority, which need not be the slowest. */
-function finding(replicas, writes) {
+function finding(replicas) {
     const fastest = highest(replicas, (r) => -r.ack_us);
     const slow = replicas.filter((r) => r.ack_us >= SLOW_FACTOR * fastest.ack_us);
     const decider = highest(replicas, (r) => r.decided);
@@ -42,7 +42,7 @@ function finding(replicas, writes) {
         return [h("strong", "The replicas that answer are about equally fast. "),
             `Writes wait most often for ${decider.name}. `, cause(decider)];
     const culprit = highest(slow, (r) => r.decided);
-    if (culprit.decided >= DECIDING_SHARE * writes)
+    if (culprit.decided >= DECIDING_SHARE * culprit.writes)
         return [h("strong", `${culprit.name} slows the writes down. `), cause(culprit)];
     return [h("strong", `${culprit.name} is slow, but writes rarely wait for it. `),
         cause(culprit)];
@@ -77,11 +77,11 @@ function picture(trace) {
     const silent = trace.replicas.filter((replica) => !replicas.includes(replica));
     const label = (r) => h("li", { key: r.name },
         h("p", h("strong", r.name), " ", format.latency(r.ack_us)),
-        h("p.muted", `decides ${format.percent(r.decided, trace.writes)} of writes`));
+        h("p.muted", `decides ${format.percent(r.decided, r.writes)} of its writes`));
     return [
         h("p.lead", silent.length > 0 &&
             h("strong", `No acknowledgement came from ${silent.map((r) => r.name).join(", ")}. `),
-        finding(replicas, trace.writes)),
+        finding(replicas)),
         h("div.trace", h("ul", replicas.map(label)),
             plot(replicas.map(stagesText).join(" "), trace.at, () => configure(replicas),
                 { "--rows": replicas.length })),
@@ -89,14 +89,19 @@ function picture(trace) {
     ];
 }
 
+/* Adds up the traces of several parts and times for each disk. The newest ones come first. */
 function combine(traces) {
     const sum = (items, valueOf) => items.reduce((total, item) => total + (valueOf(item) || 0), 0);
-    const replicas = traces[0].replicas.map(({ name, ack_us: newest }) => {
-        const own = traces.flatMap(({ writes, replicas: all }) =>
-            all.filter((r) => r.name === name && r.ack_us > 0).map((r) => ({ ...r, writes })));
-        const mean = (key) => [key, sum(own, (r) => r[key] * r.writes) / sum(own, (r) => r.writes)];
-        const keys = newest > 0 ? ["ack_us", ...STAGES.map(({ key }) => key)] : [];
-        return { name, decided: sum(own, (r) => r.decided), ...Object.fromEntries(keys.map(mean)) };
+    const all = traces.flatMap(({ at, writes, replicas }) =>
+        replicas.map((r) => ({ ...r, at, writes })));
+    const names = new Set(all.filter((r) => r.at === traces[0].at).map((r) => r.name));
+    const replicas = [...names].sort().map((name) => {
+        const own = all.filter((r) => r.name === name && r.ack_us > 0);
+        const writes = sum(own, (r) => r.writes);
+        const mean = (key) => [key, sum(own, (r) => r[key] * r.writes) / writes];
+        const keys = own[0]?.at === traces[0].at ? ["ack_us", ...STAGES.map(({ key }) => key)] : [];
+        const decided = sum(own, (r) => r.decided);
+        return { name, writes, decided, ...Object.fromEntries(keys.map(mean)) };
     });
     return { at: traces[0].at, writes: sum(traces, (trace) => trace.writes), replicas };
 }
@@ -105,12 +110,14 @@ function combine(traces) {
 export function watchTrace(id) {
     let traces = [];
     return new Source(async (signal) => {
-        const [latest] = (await get(path`/v1/volumes/${id}/trace`, signal)).volumes;
-        if (latest?.writes > 0 && latest.replicas.some((replica) => replica.ack_us > 0))
-            traces.unshift({ ...latest, at: Date.now() });
+        const { volumes: parts } = await get(path`/v1/volumes/${id}/trace`, signal);
+        const now = Date.now();
+        for (const part of parts)
+            if (part.writes > 0 && part.replicas.some((replica) => replica.ack_us > 0))
+                traces.unshift({ ...part, at: now });
         let n = 0;
         traces = traces.filter(({ at, writes }) =>
-            n < SAMPLES_MIN && Date.now() - at < KEEP_MS && (n += writes));
+            (n < SAMPLES_MIN || at === traces[0].at) && now - at < KEEP_MS && (n += writes));
         return { trace: n >= SAMPLES_MIN ? combine(traces) : null };
     }, 1000);
 }
