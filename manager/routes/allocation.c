@@ -75,6 +75,7 @@ void allocation_refuse(struct api_job *job, int err)
 {
     const struct label *label = &job->allocation->root.label;
     unsigned n = label->n_replicas;
+    bool is_new = job->allocation->first_index == 0;
     if (err == -EFBIG)
         job_fail(job, 400, "invalid", "it can have at most %s",
                  size_text(plan_size_max_blocks(label) * BLOCK_SIZE).s);
@@ -87,8 +88,8 @@ void allocation_refuse(struct api_job *job, int err)
         job_fail(
             job, 409, "too_few_hosts",
             "it needs disks on %u hosts, most of them usable, and there are too few hosts; add or "
-            "start hosts, or choose fewer --replicas",
-            n);
+            "start hosts%s",
+            n, is_new ? ", or choose fewer --replicas" : "");
     else if (err == -EMFILE)
         job_fail(
             job, 507, "no_space",
@@ -96,10 +97,11 @@ void allocation_refuse(struct api_job *job, int err)
             job->allocation->n_groups, job->allocation->n_groups == 1 ? "" : "s");
     else
         job_fail(job, 507, "no_space",
-                 "too few disks have room (a disk takes no new volume when it is %u %% full); add "
+                 "too few disks have room (a disk takes no new %s when it is %u %% full); add "
                  "a disk or delete volumes",
+                 is_new ? "volume" : "part of a volume",
                  plan_fill_max_percent(
-                     &(struct plan_group){.is_new_clone = label->flags & LABEL_CLONE}));
+                     &(struct plan_group){.is_new_clone = is_new && (label->flags & LABEL_CLONE)}));
 }
 
 /* ---- creating ---- */
@@ -137,8 +139,9 @@ static void fail(const struct new_group *g)
     if (g->error == -ENOSPC)
         job_fail(job, 507, "no_space", "the disks have no room for it; add a disk");
     else
-        job_fail(job, 503, "unavailable", "only %u of %u disks created it (%s); try again",
-                 g->n_created, g->allocation->root.label.n_replicas, error_text(g->error));
+        job_fail(job, 503, "unavailable", "only %u of %u disks created %s (%s); try again",
+                 g->n_created, g->allocation->root.label.n_replicas,
+                 g->allocation->first_index == 0 ? "it" : "a new part of it", error_text(g->error));
 }
 
 static void send_more(struct allocation *a);
@@ -151,7 +154,7 @@ static void on_member_created(void *user, const struct rpc_result *result)
     int err = member_result(result);
     bool had_majority = has_quorum(a->root.label.n_replicas, g->n_created);
     g->n_created += err == 0;
-    g->error = err ? err : g->error;
+    g->error = err && g->error != -ENOSPC ? err : g->error; /* A retry finds no more room. */
     bool has_majority = has_quorum(a->root.label.n_replicas, g->n_created);
     a->n_majorities += has_majority && !had_majority;
     send_more(a);
@@ -224,8 +227,13 @@ static bool may_list(const struct allocation *a, const struct label *root)
 int allocation_cover(struct api_job *job, struct membership *wanted)
 {
     const struct allocation *a = job->allocation;
-    if (wanted->size_blocks <= layout_of(job->volume->id, &wanted->label).n_blocks)
+    if (wanted->size_blocks <= layout_of(job->volume->id, &wanted->label).n_blocks) {
+        /* The delayed command of an earlier request may have listed a span. The work on this one
+         * must not go on, because its failure would end a request that succeeds. */
+        collector_cancel(job->manager->collector, job);
+        allocation_end(job);
         return 0;
+    }
     if (a && a->is_created && may_list(a, &wanted->label)) {
         MARK("manager: a volume gets a further span");
         memcpy(wanted->label.span, a->root.label.span, sizeof wanted->label.span);
