@@ -258,7 +258,7 @@ static uint64_t waiting_since(const struct nbd_conn *c)
 void nbd_client_count(const struct export_client *client, struct nbd_waiters *sum)
 {
     const struct nbd_conn *c = container_of(client, struct nbd_conn, client);
-    if (c->state == NBD_CLOSED)
+    if (c->state == NBD_CLOSED || client->asked.offer != 0)
         return;
     uint64_t since = waiting_since(c);
     sum->n_connected += !client->asked.standby && !(client->asked.watcher && c->export);

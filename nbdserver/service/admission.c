@@ -13,6 +13,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/proto/layout.h"
 #include "base/rpc/principal.h"
 #include "base/util/log.h"
 #include "nbdserver/service/access.h"
@@ -66,9 +67,10 @@ static bool check_peer(const struct service *s, const struct export_client *c,
                           "TLS; " NBD_TLS_ADVICE);
     else if (!check_hosts(s, c, ret))
         return false;
-    else if (c->asked.standby && s->options.cluster_tls && !c->peer_is_cluster_host)
+    else if ((c->asked.standby || c->asked.offer) && s->options.cluster_tls &&
+             !c->peer_is_cluster_host)
         export_answer_set(ret, EXPORT_FORBIDDEN,
-                          "only a front end of the cluster may use +standby");
+                          "only a front end of the cluster may use +standby or +offer");
     else
         return true;
     return false;
@@ -334,6 +336,22 @@ static void check_as_holder(struct admission *a, struct export_answer *ret)
         relay_add_own(&sv->relay, c);
 }
 
+/* W23: a front end accepts the offer by naming itself as the holder. One that has handed the volume
+ * over would only do so again. */
+static void answer_offer(const struct admission *a, struct export_answer *ret)
+{
+    struct served_volume *sv = a->volume;
+    if (sv->relay.lacked_part == 0 && volume_reaches_part(sv->volume, a->client->asked.offer) &&
+        volume_reaches_majority(sv->volume)) {
+        export_answer_set(ret, EXPORT_ELSEWHERE, "it is taking the volume over");
+        ret->holder = sv->service->options.name;
+    } else if (io_now(sv->service->reactor) - a->joined_ns >= OFFER_CHECK_NS ||
+               a->client->asked.offer >=
+                   layout_count_groups(&volume_membership(sv->volume)->label)) {
+        export_answer_set(ret, EXPORT_ELSEWHERE, "it cannot reach all parts of the volume");
+    }
+}
+
 static void check_client(struct admission *a, struct export_answer *ret)
 {
     struct served_volume *sv = a->volume;
@@ -345,6 +363,8 @@ static void check_client(struct admission *a, struct export_answer *ret)
                       ret->export->state);
     if (sv->is_closing || (c->asked.standby && session->refused)) {
         ret->verdict = EXPORT_ELSEWHERE;
+    } else if (c->asked.offer != 0) {
+        answer_offer(a, ret);
     } else if (sv->relay.own && volume_admits(sv->volume)) {
         check_as_holder(a, ret);
     } else if (sv->missed_ns > a->joined_ns && !a->was_misled && !c->asked.standby) {

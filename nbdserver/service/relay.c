@@ -27,6 +27,7 @@
 #define STALL_NS (10 * NS_PER_S)
 /* A storage host that reaches no majority for this long lets another front end try. */
 #define CUT_OFF_NS (5 * NS_PER_S)
+#define HANDOVER_LEASES UINT64_C(3) /* The time that a successor gets to take the volume. */
 
 struct relay_client {
     struct list link; /* relay->clients */
@@ -466,6 +467,33 @@ static void on_watcher_change(struct watcher *s)
 }
 
 /*
+ * W23: the lease of the root would keep all other front ends from a part that only they can reach.
+ * After the handover, the watcher goes on searching. That keeps the volume open at the successor,
+ * and keeps this front end from asking for it again (C8).
+ */
+static void offer_if_cut_off(struct relay *r)
+{
+    struct watcher *s = &r->watcher;
+    uint64_t until_ns =
+        io_now(r->reactor) + HANDOVER_LEASES * book_settings(r->book).lease_ms * NS_PER_MS;
+    uint32_t offered = (uint32_t)s->name.offer;
+    if (r->lacked_part != 0 && volume_reaches_part(r->volume, r->lacked_part))
+        r->lacked_part = 0;
+    bool may_offer = r->own && r->may_offer && r->lacked_part == 0 && volume_has_lease(r->volume);
+    uint32_t part = may_offer ? volume_find_cut_off_part(r->volume, CUT_OFF_NS) : 0;
+    if (part == 0 || !watcher_take_acceptance(s, until_ns)) {
+        watcher_set_offer(s, part);
+        return;
+    }
+    MARK("relay: a holder that is cut off from a part hands the volume over");
+    log_warning("volume %s: this front end reaches no majority of part %u, and %s does; handing "
+                "the volume over. Check the network of this host",
+                r->export.name, offered, s->holder.name);
+    r->lacked_part = offered;
+    volume_end_session(r->volume, until_ns);
+}
+
+/*
  * An attachment cannot use another front end by itself. If this host is cut off from the replicas,
  * a front end that it still reaches may not be.
  */
@@ -480,13 +508,15 @@ static void search_if_cut_off(struct relay *r)
         r->cut_off_since_ns = 0;
     else if (r->cut_off_since_ns == 0)
         r->cut_off_since_ns = now;
+    offer_if_cut_off(r);
+    bool lacks_root = r->cut_off_since_ns != 0 && now - r->cut_off_since_ns >= CUT_OFF_NS;
     watcher_set_searching(&r->watcher,
-                          r->cut_off_since_ns != 0 && now - r->cut_off_since_ns >= CUT_OFF_NS);
+                          lacks_root || r->lacked_part != 0 || r->watcher.name.offer != 0);
     if (r->own && !watcher_searches(&r->watcher)) {
         watcher_stop(&r->watcher);
     } else if (r->own && watcher_is_up(&r->watcher)) {
         MARK("relay: a holder that is cut off finds its successor");
-        volume_end_session(r->volume);
+        volume_end_session(r->volume, 0);
     }
 }
 
@@ -544,6 +574,7 @@ void relay_update(struct relay *r)
     if (r->volume && volume_admits(r->volume) && !r->own) {
         MARK("relay: this front end has become the holder");
         r->own = true;
+        r->lacked_part = 0;
         for (r->session = 0; r->session == 0;)
             io_random(r->reactor, &r->session, sizeof r->session);
         watcher_stop(&r->watcher);

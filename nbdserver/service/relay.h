@@ -32,6 +32,9 @@ struct relay {
     bool own;
     uint64_t session; /* While `own` is true: the number that this session's tickets have. */
     struct watcher watcher;
+    bool may_offer; /* The owner sets it while a client could follow the volume elsewhere. */
+    /* The volume was handed over because of this part, which is still out of reach. Otherwise 0. */
+    uint32_t lacked_part;
     /* The remaining fields are private. */
     bool is_wanted;
     bool closing;

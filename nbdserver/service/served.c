@@ -225,10 +225,22 @@ static void look_again(struct served_volume *sv)
     lookup_start(&sv->lookup);
 }
 
+/* A handover would only disconnect the holder's own remote writers, which may never return. */
+static bool has_client_that_follows(const struct served_volume *sv)
+{
+    list_for_each(n, &sv->admissions) {
+        const struct export_client *c = admission_client(n);
+        if (c->asked.relay ? !c->asked.watcher : c->is_local || c->asked.single || c->read_only)
+            return true;
+    }
+    return false;
+}
+
 void served_review(struct served_volume *sv)
 {
     status_measure(sv);
     admission_drop_removed(sv);
+    sv->relay.may_offer = has_client_that_follows(sv);
     relay_update(&sv->relay);
     served_report(sv);
     look_again(sv);

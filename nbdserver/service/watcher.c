@@ -7,6 +7,7 @@
 #include "base/util/mark.h"
 
 #define PING_NS NS_PER_S
+#define OFFER_INTERVAL_MAX_NS (20 * NS_PER_S)
 /* A holder answers pings at once, whatever its replicas do. It gets a lease, but at least this. */
 #define SILENT_MIN_NS (2 * NS_PER_S)
 
@@ -116,11 +117,14 @@ static void try_next_frontend(struct watcher *s)
 
 static void open_link(struct watcher *s, uint64_t now)
 {
-    if (watcher_searches(s) && (s->tries_next || !s->holder.name[0]))
+    if (watcher_searches(s) && now >= s->stays_until_ns && (s->tries_next || !s->holder.name[0]))
         try_next_frontend(s);
     if (!s->holder.name[0])
         return;
     s->next_open_ns = now + watcher_retry_ns(&s->link);
+    if (s->name.offer != 0) /* The part may be lost for all front ends, and for a long time. */
+        s->next_open_ns += min_u64(++s->n_offers * NS_PER_S, OFFER_INTERVAL_MAX_NS);
+    s->link.admission_ns = s->name.offer != 0 ? 2 * OFFER_CHECK_NS : 0;
     s->pinged_ns = s->next_ping_ns = 0;
     export_name_format(&s->name, s->name_text);
     if (!nbd_link_open(&s->link, s->holder.client_address, s->name_text))
@@ -156,6 +160,29 @@ void watcher_set_candidate(struct watcher *s, bool is_candidate)
         return;
     s->name.candidate = is_candidate;
     nbd_link_close(&s->link);
+}
+
+void watcher_set_offer(struct watcher *s, uint32_t part)
+{
+    if ((part == 0) != (s->name.offer == 0)) {
+        nbd_link_close(&s->link);
+        s->link.holder[0] = '\0';
+        s->next_open_ns = s->n_offers = 0;
+        s->name.offer = part;
+        /* Two front ends that each lack a part must not always try each other first. */
+        io_random(s->link.reactor, &s->n_tried, sizeof s->n_tried);
+    } else if (s->link.state == NBD_LINK_CLOSED) {
+        s->name.offer = part;
+    }
+}
+
+bool watcher_take_acceptance(struct watcher *s, uint64_t stay_until_ns)
+{
+    if (s->name.offer == 0 || !s->holder.name[0] || strcmp(s->link.holder, s->holder.name) != 0)
+        return false;
+    s->stays_until_ns = stay_until_ns;
+    watcher_set_offer(s, 0);
+    return true;
 }
 
 void watcher_stop(struct watcher *s)

@@ -18,6 +18,8 @@
 
 /* The interval for watcher_poll(). */
 #define WATCHER_POLL_NS (100 * NS_PER_MS)
+/* A front end tries for this long to reach the part of an offer. */
+#define OFFER_CHECK_NS (3 * NS_PER_S)
 
 struct watcher {
     /* The owner sets these fields before watcher_init(), and zeroes the others. */
@@ -37,6 +39,8 @@ struct watcher {
     char name_text[EXPORT_NAME_MAX_BYTES];
     uint64_t book_digest; /* Of the book from which `holder` was copied. */
     uint32_t n_tried;     /* How many front ends the search has chosen without a hint. */
+    uint32_t n_offers;
+    uint64_t stays_until_ns; /* The search does not leave `holder` before this time. */
     bool tries_next, is_logged;
     struct export_request ping;
     uint64_t pinged_ns; /* The time when the outstanding ping was sent, or 0. */
@@ -51,6 +55,12 @@ void watcher_poll(struct watcher *s, bool is_wanted);
 void watcher_set_searching(struct watcher *s, bool searches);
 /* Tells the holder whether this standby wants to take the volume over (C8). */
 void watcher_set_candidate(struct watcher *s, bool is_candidate);
+/* Makes a searching holder offer its volume to a front end that reaches this part, or end that with
+ * 0 (W23). A running attempt keeps its part. */
+void watcher_set_offer(struct watcher *s, uint32_t part);
+/* Returns true if `holder` has just accepted the offer. The search then stays with it for a while.
+ */
+bool watcher_take_acceptance(struct watcher *s, uint64_t stay_until_ns);
 /* Forgets the holder and closes the link. The watcher may be freed when the link is closed. */
 void watcher_stop(struct watcher *s);
 

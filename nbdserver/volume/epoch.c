@@ -6,6 +6,7 @@
  * Each step is derived from the committed labels and tables, and is an ordinary command. Any holder
  * can therefore continue the work, and nothing is ever undone.
  */
+#include "base/proto/salvage.h"
 #include "base/util/mark.h"
 #include "base/util/text.h"
 #include "nbdserver/volume/volume_internal.h"
@@ -183,7 +184,8 @@ bool epoch_needs(const struct follower *f, uint64_t now)
 {
     const struct label *root = root_label(f->volume);
     uint64_t open_all_ns = f->volume->followers.open_all_ns;
-    return awaits_fence(f) || (root->unsettled_from != 0 && f->durable_epoch != root->epoch) ||
+    return awaits_fence(f) || salvage_needs(f) ||
+           (root->unsettled_from != 0 && f->durable_epoch != root->epoch) ||
            (!f->was_confirmed && open_all_ns != 0 && now >= open_all_ns);
 }
 
@@ -206,10 +208,12 @@ struct follower *epoch_find_unopened(struct volume *v)
 /* `f` is a follower that was recovered, or NULL for the root, whose recovery has drawn a token. */
 static void handle_recovery(struct volume *v, const struct follower *f)
 {
-    if (!snapshot_table_fetch(v->root) || (f && recovery_is_fenced(f)) ||
-        !may_command(&v->followers.own_commands, v->root))
+    if (!snapshot_table_fetch(v->root) || (f && recovery_is_fenced(f)))
         return;
     struct group_command c = {.flags = COMMAND_FORCE, .membership = v->root->membership};
+    int n_adopted = f ? 0 : salvage_next(v, &c.table_change);
+    if (n_adopted < 0 || !may_command(&v->followers.own_commands, v->root))
+        return;
     struct label *to = &c.membership.label;
     const struct snapshot_row *pending = find_pending(v);
     if (pending) {
@@ -222,6 +226,9 @@ static void handle_recovery(struct volume *v, const struct follower *f)
         log_warning("volume %s was recovered, so the clients of the volume are disconnected",
                     f->session->name.s);
         to->token = session_random(v->root) | 1;
+    } else if (n_adopted > 0) {
+        log_warning("volume %s: the snapshot %s has lost its blocks in part 0; the rest is kept",
+                    v->env.name, c.table_change.name);
     } else {
         to->handled_recoveries = to->recoveries;
     }
@@ -266,9 +273,12 @@ void epoch_sweep(struct volume *v)
     if (!session_has_lease(v->root) || root_label(v)->state == LABEL_DELETED)
         return;
     if (label_is_newly_recovered(root_label(v))) {
+        if (salvage_is_due(root_label(v)))
+            open_needed(v, io_now(v->reactor));
         handle_recovery(v, NULL);
         return;
     }
+    salvage_end(v);
     open_needed(v, io_now(v->reactor));
     if (root_label(v)->unsettled_from != 0)
         settle(v);

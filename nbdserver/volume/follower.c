@@ -16,6 +16,7 @@
 #define IDLE_DEFAULT_NS (300 * NS_PER_S)
 /* Beyond this number of open followers, those whose data no client uses close at once. */
 #define KEPT_OPEN_MAX 32u
+#define WATCHED_NS (2 * NS_PER_S)
 #define LOOKUP_INTERVAL_NS (500 * NS_PER_MS)
 #define LOOKUPS_PER_S 32u /* For the repeated lookups of a volume. Each may ask every disk. */
 
@@ -110,7 +111,7 @@ struct follower *follower_open(struct volume *v, uint32_t index)
     MARK_IF(f->was_confirmed, "wide: a follower opens again");
     f->session = session_new(v->reactor, &v->env, &v->layout, index);
     f->session->owner = f;
-    f->opened_ns = io_now(v->reactor);
+    f->opened_ns = f->reached_ns = io_now(v->reactor);
     f->next_lookup_ns = 0;
     f->is_confirmed = f->drains = false;
     list_push_back(&v->followers.open, &f->open_link);
@@ -199,6 +200,31 @@ void followers_drain(struct volume *v)
     }
 }
 
+/* ---- followers that this front end cannot reach (W23) ---- */
+
+bool volume_reaches_part(struct volume *v, uint64_t index)
+{
+    if (v->closing || index == 0 || index >= v->layout.n_groups)
+        return false;
+    struct follower *f = follower_open(v, (uint32_t)index);
+    f->watched_until_ns = io_now(v->reactor) + WATCHED_NS;
+    return report_reaches_majority(f->session);
+}
+
+uint32_t volume_find_cut_off_part(struct volume *v, uint64_t for_ns)
+{
+    uint64_t now = io_now(v->reactor);
+    uint32_t index = 0, n = 0;
+    list_for_each(l, &v->followers.open) {
+        const struct follower *f = container_of(l, struct follower, open_link);
+        if (now - max_u64(f->reached_ns, v->awake_ns) >= for_ns &&
+            (!session_is_idle(f->session) || epoch_needs(f, now)) &&
+            session_random(v->root) % ++n == 0)
+            index = f->index;
+    }
+    return index;
+}
+
 /* ---- the pump ---- */
 
 /* Returns false if the volume must be fenced. */
@@ -239,6 +265,7 @@ static void pump_follower(struct follower *f)
         return;
     f->drains &= !list_empty(&g->writes.inflight);
     commands_answer_opens(g);
+    salvage_pump_follower(f);
     epoch_pump_follower(f);
     if (may_write(f))
         write_pump(g);
@@ -318,12 +345,13 @@ void followers_close(struct volume *v)
     for (uint32_t i = 1; all->by_index && i < LAYOUT_GROUPS_MAX; i++) {
         struct follower *f = all->by_index[i];
         if (f) {
-            f->was_confirmed = false;
+            f->was_confirmed = f->has_given_table = false;
             f->durable_epoch = f->noticed_recoveries = 0;
         }
     }
     timer_cancel(v->reactor, &all->confirm_timer);
     all->open_all_ns = 0;
+    salvage_end(v);
 }
 
 /* A learner and a member that is behind learn from the beats what they lack. */
@@ -333,7 +361,7 @@ static bool is_idle(const struct follower *f, uint64_t now)
     const struct group_session *g = f->session;
     uint64_t idle_ns = v->options.follower_idle_ns ? v->options.follower_idle_ns : IDLE_DEFAULT_NS;
     if (!session_is_idle(g) || g->membership.n_learners > 0 || epoch_needs(f, now) ||
-        (f->used_ns != 0 && now - f->used_ns < idle_ns))
+        now < f->watched_until_ns || (f->used_ns != 0 && now - f->used_ns < idle_ns))
         return false;
     return v->followers.n_open > KEPT_OPEN_MAX || now - f->opened_ns >= idle_ns;
 }
@@ -356,6 +384,8 @@ bool followers_tick(struct volume *v)
             if (!g->owner) /* The reset of a link runs the pump, which may end the session. */
                 continue;
             g->state_changed = g->links_are_stale = true;
+            if (session_has_majority(g) || report_reaches_majority(g))
+                f->reached_ns = now;
             n_lost += g->state.needs_hint;
             if (g->state.needs_hint)
                 look_up(f, now);

@@ -6,6 +6,7 @@
 #include <errno.h>
 
 #include "base/proto/layout.h"
+#include "base/proto/salvage.h"
 #include "base/util/mark.h"
 
 static int refuse(int error, const char *why, const char **ret_why)
@@ -111,6 +112,11 @@ static int check_new_job(const struct membership *from, const struct group_table
     const struct snapshot_row *row = table_find_slot(table, b->rollback_to);
     if (!row || row->state != SNAPSHOT_LIVE)
         return refuse(ENOENT, "the volume has no such snapshot", why);
+    if (snapshot_is_salvaged(row))
+        return refuse(EINVAL,
+                      "the snapshot has lost its blocks in part 0 of the volume; rescue the rest "
+                      "with qbd backup create --salvage",
+                      why);
     if (a->token == b->token)
         return refuse(EINVAL, "a rollback needs a new token", why);
     return check_settled(a, row, why);
@@ -122,6 +128,8 @@ static int check_table_change(const struct label *a, const struct group_table *t
     const struct table_change *c = &command->table_change;
     const struct label *b = &command->membership.label;
     bool adds = c->verb == TABLE_SNAPSHOT || c->verb == TABLE_PIN;
+    if (c->owner == SALVAGE_OWNER && salvage_is_due(a))
+        return -table_check(table, c, why);
     if (adds && (!is_in_use(a) || !is_in_use(b)))
         return refuse(ENOENT, "the volume is being created or deleted", why);
     const struct snapshot_row *row = table_find_id(table, &c->id);
@@ -131,6 +139,13 @@ static int check_table_change(const struct label *a, const struct group_table *t
                       "cancel it",
                       why);
     int error = -table_check(table, c, why);
+    /* W11: a follower may still have a deleted snapshot with this id, and would keep its data. */
+    if (!error && c->verb == TABLE_SNAPSHOT &&
+        (a->unsettled_from != 0 || (label_is_newly_recovered(a) && layout_count_groups(a) > 1)))
+        return refuse(EAGAIN,
+                      "some parts of the volume have not followed its last change yet; see qbd "
+                      "status",
+                      why);
     return error || c->verb != TABLE_PIN ? error : check_settled(a, row, why);
 }
 
@@ -188,7 +203,8 @@ void rules_raise_epoch(const struct membership *from, struct group_command *comm
                               rules_starts_rollback(a, b) || strcmp(a->name, b->name) != 0 ||
                               a->base.group != b->base.group ||
                               a->handled_recoveries != b->handled_recoveries;
-    if (!concerns_followers || layout_count_groups(b) == 1)
+    /* An adopted snapshot must not be pending. The end of the adoption raises the epoch. */
+    if (!concerns_followers || layout_count_groups(b) == 1 || salvage_is_due(b))
         return;
     b->epoch = max_u64(a->epoch, label_first_epoch(a->recoveries)) + 1;
     /* After a recovery, the label may name a slot that the log has lost. */

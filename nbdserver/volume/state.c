@@ -131,7 +131,9 @@ void volume_report(struct volume *v, const struct volume_clients *clients)
     report_send(v->root, &r);
     list_for_each(l, &v->followers.open) {
         struct group_session *g = container_of(l, struct follower, open_link)->session;
-        if (session_has_begun(g))
+        if (r.role != REPORT_SERVING) /* The root's report has the cause. */
+            report_stopped(g);
+        else if (session_has_begun(g))
             report_send(g, &(struct report){.t_ns = r.t_ns, .role = r.role});
     }
 }

@@ -325,8 +325,9 @@ bool volume_has_lease(const struct volume *v)
     return session_has_lease(v->root);
 }
 
-void volume_end_session(struct volume *v)
+void volume_end_session(struct volume *v, uint64_t next_ns)
 {
+    v->env.next_start_ns = next_ns;
     v->has_successor = true;
     session_pump_soon(v->root);
 }

@@ -95,12 +95,19 @@ const char *volume_holder(const struct volume *v);
 const struct membership *volume_membership(const struct volume *v);
 /* Returns true if the volume serves and has leases from a quorum at this moment (P8). */
 bool volume_has_lease(const struct volume *v);
-/* Fences the session soon, because the owner has learned that another front end has the leases. */
-void volume_end_session(struct volume *v);
+/* Fences the session soon, because another front end has the leases or is about to take them. The
+ * next session does not start before `next_ns`. */
+void volume_end_session(struct volume *v, uint64_t next_ns);
 /* Returns true while the requests of a lost session are failed, just before on_fenced. */
 bool volume_is_fencing(const struct volume *v);
 /* Returns true if a majority of the voters answers large messages. */
 bool volume_reaches_majority(const struct volume *v);
+/* Does the same for a follower, which a standby may ask too. The first call begins to connect, so
+ * repeat it at least once a second. It returns false if there is no follower with this index. */
+bool volume_reaches_part(struct volume *v, uint64_t index);
+/* Returns the index of a follower that this holder needs and has not reached for `for_ns`, or 0. It
+ * chooses at random, because another front end may reach only some of them. */
+uint32_t volume_find_cut_off_part(struct volume *v, uint64_t for_ns);
 /*
  * Returns true if the owner may check a new client by the label. Otherwise the client must wait:
  * the export is not attached, or a change of the label is under way. The label itself may still

@@ -105,12 +105,15 @@ struct follower {
     /* These fields belong to the present session of the root. */
     bool was_confirmed;
     uint64_t durable_epoch; /* A majority durably knows a label with it. */
+    bool has_given_table;   /* Its snapshots are in `salvaged`. */
     uint32_t noticed_recoveries;
     uint64_t token_at_recovery; /* The root's token when that recovery was noticed. */
 
     struct group_session *session; /* NULL while it is closed. The rest belongs to this session. */
     struct list open_link, work_link, unconfirmed_link;
     uint64_t opened_ns, started_ns, used_ns;
+    uint64_t reached_ns;       /* When a majority last answered, or else opened_ns. */
+    uint64_t watched_until_ns; /* It stays open for volume_reaches_part(). */
     bool is_confirmed;
     bool drains; /* Its entries in flight may be those of clients that were fenced. */
     struct own_commands own_commands;
@@ -128,6 +131,7 @@ struct followers {
     uint64_t open_all_ns; /* From this time on, the sweep opens each follower once. 0 is never. */
     bool sweep_is_due;
     struct own_commands own_commands; /* Those for the root. */
+    struct group_table *salvaged;     /* See salvage.c. It is NULL unless that is under way. */
 };
 
 struct volume {
@@ -205,6 +209,16 @@ void epoch_open_all(struct volume *v, uint64_t at_ns);
 /* Returns a follower that was not usable in this session yet, or NULL. */
 struct follower *epoch_find_unopened(struct volume *v);
 void epoch_sweep(struct volume *v);
+
+/* ---- salvage.c ---- */
+
+/* Returns true if the root is new, and still needs the table of this follower. */
+bool salvage_needs(const struct follower *f);
+void salvage_pump_follower(struct follower *f);
+/* Returns 1 and the next snapshot that the root must adopt, 0 if there is none, or -EAGAIN while a
+ * follower has not given its table. The root's table must be current. */
+MUST_USE int salvage_next(struct volume *v, struct table_change *ret);
+void salvage_end(struct volume *v);
 
 /* ---- state.c ---- */
 /* Copies the root group's state to the export. */

@@ -13,6 +13,7 @@
 
 #include <stdlib.h>
 
+#include "base/proto/salvage.h"
 #include "base/util/mark.h"
 #include "replica/resync/catchup.h"
 
@@ -59,7 +60,7 @@ enum data_status snapshot_check_data(const struct replica_group *g, const struct
     const struct snapshot_row *row =
         table_find_slot(store_table(g->replica->store, g->id), ref->at.slot);
     if (row && uuid_equal(&row->ref.id, &ref->id) && snapshot_has_data(row))
-        return DATA_OK;
+        return snapshot_is_salvaged(row) ? DATA_GONE : DATA_OK;
     /* With a lower ballot, this member has missed a recovery, after which the slot was reused. */
     struct log_pos commit = acceptor_commit_pos(&g->acceptor);
     return ballot_compare(&commit.e, &ref->at.e) < 0 ? DATA_BEHIND : DATA_GONE;

@@ -9,7 +9,7 @@ import os
 
 import nbd
 
-from qbdtest import BLOCK, MIB, find, main, require, rot, say, wait_until
+from qbdtest import BLOCK, MIB, find, main, require, rot, run, say, wait_until
 
 DATA_MIB = 20
 FAR = 3000 * MIB  # This address lies in a span that a resize adds.
@@ -111,6 +111,12 @@ def recover_from_survivors(c, data):
 def recover_without_survivors(c, data):
     parts = c.status("big")["parts"]
     lost = set(parts[0]["disks"])
+    c.tool("volume", "clone", "big@old", "clone", "--replicas", 1)
+    spare = next(
+        d["name"] for d in c.json("disk", "list") if d["volumes"] and d["name"] not in lost
+    )
+    for disk in lost & set(c.status("clone")["disks"]):
+        c.tool("volume", "move", "clone", "--from", disk, "--to", spare)
     lose(c, lost)
     refused = c.tool("recover", "--volume", "big", check=False)
     require(refused.returncode == 1 and "--zero-lost" in refused.stdout, f"no advice: {refused}")
@@ -128,6 +134,17 @@ def recover_without_survivors(c, data):
         is_lost = set(parts[at // MIB % parts[0]["width"]]["disks"]) <= lost
         expected = bytes(MIB) if is_lost else data[at : at + MIB]
         require(found[at : at + MIB] == expected, f"wrong data at byte {at}")
+    write(c, b"y" * len(data))
+    for export in "big@old", "clone":
+        client = c.hold(c.uri_of(export))
+        for at in range(0, len(data), MIB):
+            try:
+                require(client.pread(MIB, at) == data[at : at + MIB], f"{export} differs at {at}")
+            except nbd.Error as e:
+                require(found[at : at + MIB] == bytes(MIB), f"{export} has lost byte {at}: {e}")
+        client.shutdown()
+    extents = run(["nbdinfo", "--map", c.uri_of("big@old")]).stdout.split()
+    require(extents[3] == "data", f"a backup would take the lost part for a hole: {extents}")
 
 
 def scenario(t):

@@ -80,9 +80,14 @@ static uint32_t voters_heard(const struct verdict *v)
     return heard;
 }
 
-bool verdict_holder_hears(const struct verdict *v, const struct copy *c)
+bool verdict_holder_hears(const struct verdict *v, const struct copy *c, uint64_t now_ns)
 {
-    return v->serving ? !report_stall(v->serving, c) : voters_heard(v) >> (c - v->copy) & 1;
+    if (v->serving)
+        return !report_stall(v->serving, c);
+    if (v->index == 0 || voters_heard(v))
+        return voters_heard(v) >> (c - v->copy) & 1;
+    /* A served volume has closed followers. Other groups may show that their disks run. */
+    return c->disk->holder_heard_ns != 0 && now_ns - c->disk->holder_heard_ns < REPORT_FRESH_NS;
 }
 
 /* ---- problems ---- */

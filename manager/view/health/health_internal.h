@@ -26,7 +26,7 @@ void health_check_bases(const struct health_input *in, struct verdict *v, struct
 
 void verdict_take_reports(struct verdict *v);
 /* Returns true if the front end that serves the volume gets answers from this voter. */
-bool verdict_holder_hears(const struct verdict *v, const struct copy *c);
+bool verdict_holder_hears(const struct verdict *v, const struct copy *c, uint64_t now_ns);
 /* Returns the front end with this name, or NULL. */
 const struct inventory_node *health_find_frontend(const struct health_input *in, const char *name);
 /* Returns true for the last report of a front end that no longer affects any client. */

@@ -37,7 +37,7 @@ static unsigned count_hidden_voters(const struct health_input *in, const struct 
         if (c->state != COPY_UNREACHABLE || !c->disk || report_stall(v->serving, c))
             continue;
         bool may_run = c->disk->error == -ETIMEDOUT || reach_is_steady(c->disk, in->now_ns);
-        n += (may_run && verdict_holder_hears(v, c)) ||
+        n += (may_run && verdict_holder_hears(v, c, in->now_ns)) ||
              reach_is_cut_off(in->inventory, c->disk, in->now_ns);
     }
     return n;

@@ -248,8 +248,10 @@ static void finish(struct refresh *f)
     void (*done)(void *) = f->done;
     void *user = f->user;
     const struct refresh *oldest = container_of(c->refreshes.next, struct refresh, link);
-    if (f->depth != COLLECT_ROWS)
+    if (f->depth != COLLECT_ROWS) {
         inventory_expire_details(c->inventory, oldest->began_ns);
+        inventory_take_holders(c->inventory, io_now(c->reactor));
+    }
     refresh_free(f);
     done(user);
 }

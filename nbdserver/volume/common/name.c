@@ -100,6 +100,8 @@ static bool take_value(struct export_name *n, const char *key, const char *value
         return n->ticket.session == 0 && take_number(value, &n->ticket.session);
     if (strcmp(key, "serial") == 0)
         return n->ticket.serial == 0 && take_number(value, &n->ticket.serial);
+    if (n->watcher && strcmp(key, "offer") == 0)
+        return n->offer == 0 && take_number(value, &n->offer);
     if (!n->standby)
         return false;
     if (strcmp(key, "via") == 0)
@@ -155,7 +157,7 @@ static char *put_number(char *at, const char *key, uint64_t number)
     return at + snprintf(at, 17, "%" PRIx64, number);
 }
 
-static_assert(4 * NAME_MAX_BYTES + 2 * sizeof(struct client_identity) + 320 < EXPORT_NAME_MAX_BYTES,
+static_assert(4 * NAME_MAX_BYTES + 2 * sizeof(struct client_identity) + 344 < EXPORT_NAME_MAX_BYTES,
               "the names, the client's texts, and all keys and numbers fit");
 
 void export_name_format(const struct export_name *n, char text[EXPORT_NAME_MAX_BYTES])
@@ -180,6 +182,8 @@ void export_name_format(const struct export_name *n, char text[EXPORT_NAME_MAX_B
     at = stpcpy(at, n->standby ? "+standby" : "+relay");
     at = stpcpy(at, n->watcher ? "+watch" : "");
     at = stpcpy(at, n->local ? "+local" : "");
+    if (n->offer != 0)
+        at = put_number(at, "+offer=", n->offer);
     if (n->is_bound)
         at = put_number(at, "+bound=", n->bound_token);
     if (n->ticket.session != 0)

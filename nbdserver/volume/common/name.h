@@ -38,6 +38,8 @@ struct export_name {
     bool local;           /* +local: the client is connected to that front end by a unix socket. */
     struct ticket ticket; /* +session=HEX and +serial=HEX */
     bool watcher; /* +watch: the connection only watches the holder, and serves no client. */
+    /* +offer=HEX: the holder offers the volume, because it cannot reach this part. Otherwise 0. */
+    uint64_t offer;
     /* +bound=HEX: an earlier holder has admitted the client under this token. */
     bool is_bound;
     uint64_t bound_token;

@@ -189,7 +189,6 @@ void report_send(struct group_session *g, const struct report *report)
     struct report *r = &g->health.report;
     uint64_t now = report->t_ns;
     struct slot_mark overdue = overdue_slots(&g->health, g->proposer, now);
-    bool had_stalls = r->n_stalls > 0;
     *r = *report;
     for (uint32_t i = 0; i < g->n_links; i++) {
         if (!members_has_link(g, i))
@@ -198,12 +197,7 @@ void report_send(struct group_session *g, const struct report *report)
         if (r->n_stalls < MEMBERS_MAX && is_voter(g, i))
             r->n_stalls += describe_stall(g, i, now, &r->stall[r->n_stalls]);
     }
-    if (g->index == 0 || r->n_stalls > 0)
-        send_to_all(g);
-    else if (had_stalls)
-        report_stopped(g);
-    if (g->index > 0 && r->n_stalls == 0)
-        r->role = 0;
+    send_to_all(g);
 }
 
 void report_stopped(struct group_session *g)
@@ -214,4 +208,5 @@ void report_stopped(struct group_session *g)
     *r = (struct report){
         .t_ns = io_now(g->reactor), .role = REPORT_STOPPED, .n_clients = r->n_clients};
     send_to_all(g);
+    r->role = 0;
 }

@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/proto/salvage.h"
 #include "base/util/mark.h"
 
 #define RING_SLOTS_MIN 1024u
@@ -106,7 +107,8 @@ void session_step(struct group_session *g, struct proposer_event ev)
     uint32_t *n_starting = &g->env->pool->n_starting;
     ev.start_must_wait =
         *n_starting >= (p->attempts > 0 || g->index > 0 ? STARTS_MAX / 2 : STARTS_MAX) ||
-        (p->state != PROPOSER_SERVING && !session_may(g, SESSION_LEASE));
+        (p->state != PROPOSER_SERVING &&
+         (ev.now_ns < g->env->next_start_ns || !session_may(g, SESSION_LEASE)));
     proposer_step(g->proposer, &ev, &g->sink);
     *n_starting -= g->is_starting;
     g->is_starting = p->state >= PROPOSER_PREPARING && p->state <= PROPOSER_STARTING &&
@@ -404,6 +406,8 @@ static void start_proposer(struct group_session *g)
     g->state_changed = true;
     trace_forget(&g->trace);
     proposer_init(g->proposer, &p);
+    if (g->hint.slot == 0)
+        g->proposer->max_round = salvage_first_round(&g->hint.label);
     members_update_links(g);
     session_step(g, (struct proposer_event){.type = PROPOSER_ATTACH});
 }
@@ -451,10 +455,22 @@ static uint32_t ring_slots_for(uint64_t retain_bytes)
     return n;
 }
 
+/* One allocation is large enough for a mapping of its own. Only its used pages take memory, and all
+ * of them return to the system. On the heap, a sweep would leave hundreds of megabytes behind. */
+struct session_memory {
+    struct group_session session;
+    struct proposer proposer;
+    struct read_attempt attempts[READ_ATTEMPTS_MAX];
+    struct proposer_slot ring[];
+};
+
 struct group_session *session_new(struct reactor *r, struct session_env *env,
                                   const struct layout *layout, uint32_t index)
 {
-    struct group_session *g = calloc_must(1, sizeof *g);
+    /* The groups of a row share the entries of any range. */
+    uint32_t ring_slots = ring_slots_for(env->retain_bytes / layout_row_of(layout, index).width);
+    struct session_memory *m = calloc_must(1, sizeof *m + ring_slots * sizeof m->ring[0]);
+    struct group_session *g = &m->session;
     g->reactor = r;
     g->env = env;
     list_push_back(&env->sessions, &g->of_env);
@@ -474,12 +490,10 @@ struct group_session *session_new(struct reactor *r, struct session_env *env,
              index > 0 ? "volume %s: no reachable disk has it; see qbd status"
                        : "volume %s is being attached",
              g->name.s);
-    /* The groups of a row share the entries of any range. */
-    g->ring_slots = ring_slots_for(env->retain_bytes / g->row.width);
-    /* Only the pages of these arrays that are used take memory. */
-    g->ring = calloc_must(g->ring_slots, sizeof *g->ring);
-    g->proposer = calloc_must(1, sizeof *g->proposer);
-    g->reads.attempts = realloc_must(NULL, READ_ATTEMPTS_MAX * sizeof *g->reads.attempts);
+    g->ring_slots = ring_slots;
+    g->ring = m->ring;
+    g->proposer = &m->proposer;
+    g->reads.attempts = m->attempts;
     return g;
 }
 
@@ -496,10 +510,7 @@ void session_free(struct group_session *g)
     write_announced(g);
     space_reset(g);
     list_remove(&g->of_env);
-    free(g->ring);
-    free(g->proposer);
-    free(g->reads.attempts);
     commands_free(g);
     snapshot_table_forget(g);
-    free(g);
+    free(container_of(g, struct session_memory, session));
 }

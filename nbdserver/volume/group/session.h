@@ -47,8 +47,9 @@ struct session_env {
     char name[NAME_MAX_BYTES]; /* The volume's name, for messages. */
     char frontend_name[NAME_MAX_BYTES];
     uint64_t lease_ns, beat_ns, retain_bytes, inflight_bytes; /* See struct proposer_params. */
-    bool fencing;    /* The sessions are lost, and the next ones have not begun. */
-    bool pump_again; /* The pump has more work. */
+    uint64_t next_start_ns; /* No session starts before this time. */
+    bool fencing;           /* The sessions are lost, and the next ones have not begun. */
+    bool pump_again;        /* The pump has more work. */
     uint64_t random_state;
     struct list sessions; /* All that are not freed yet. The root is the first. */
     struct write_totals writes;
@@ -264,10 +265,9 @@ void snapshot_table_forget(struct group_session *g);
 
 /* ---- report.c ---- */
 void report_link_up(struct group_session *g, uint32_t link);
-/* Sends the last report, if any was sent before. */
+/* Sends the last report, if any was sent since the previous call. */
 void report_stopped(struct group_session *g);
-/* Adds the stalls of the replicas to the report, and sends it to them. A follower sends only the
- * reports with stalls, and the first one without. */
+/* Adds the stalls of the replicas to the report, and sends it to them. */
 void report_send(struct group_session *g, const struct report *report);
 bool report_reaches_majority(const struct group_session *g);
 /* If the voters make progress, writes a phrase about the network or the disk whose queue delays the

@@ -14,6 +14,7 @@
 #include <errno.h>
 #include <stdlib.h>
 
+#include "base/proto/salvage.h"
 #include "base/rpc/lookup.h"
 #include "base/io/error.h"
 #include "base/util/log.h"
@@ -278,9 +279,11 @@ static bool find_older_slot(const struct snapshot_read *read, uint64_t *ret)
     const struct snapshot_reader *r = read->layer;
     const struct source *s = read->source;
     *ret = s->index == 0 ? read->changed_after : s->ref.at.slot;
+    const struct snapshot_row *older = table_find_slot(r->root.table, read->changed_after);
+    if (snapshot_is_salvaged(older))
+        return false;
     if (s->index == 0 || read->changed_after >= r->root.ref.at.slot)
         return true;
-    const struct snapshot_row *older = table_find_slot(r->root.table, read->changed_after);
     const struct snapshot_row *own = older ? table_find_id(s->table, &older->ref.id) : NULL;
     *ret = own ? own->ref.at.slot : 0;
     return own ||
@@ -382,7 +385,9 @@ static uint16_t choose_source(struct snapshot_read *read)
             read->status = row_status_new(&r->layout, read->range);
         read->to = read->status.ask[read->status.n_answered];
     }
-    if (read->to.index > 0 && !r->root.table)
+    /* Only the table tells whether a recovered root has the blocks of a snapshot. */
+    bool asks_root_status = read->contents.ask == MSG_BLOCK_STATUS && r->layout.n_groups > 1;
+    if ((read->to.index > 0 || asks_root_status) && !r->root.table)
         return MSG_TABLE;
     read->source = source_at(r, read->to.index);
     return read->to.index > 0 && !read->source->table ? MSG_TABLE : read->contents.ask;
@@ -427,7 +432,7 @@ static bool read_go_on(struct snapshot_read *read)
 static void read_gone(struct snapshot_read *read)
 {
     MARK("reader: the snapshot is gone");
-    complain(read->layer, read->source->index == 0
+    complain(read->layer, read->layer->layout.n_groups <= 1
                               ? "it was deleted, so it cannot be read"
                               : "it was deleted, or a recovered part of the volume has lost it");
     read_end(read, ENOENT);
@@ -484,8 +489,11 @@ static uint32_t take_base(struct snapshot_reader *r, const struct msg *m)
 {
     const struct table_reply *reply = m->u.table_reply;
     const struct snapshot_ref *ref = &r->snapshot.snapshot;
-    if (m->type != MSG_TABLE_REPLY || reply->status != SOURCE_OK ||
-        reply->membership.slot < ref->at.slot)
+    if (m->type != MSG_TABLE_REPLY || reply->status != SOURCE_OK)
+        return DATA_BEHIND;
+    /* After a recovery, the log may end before the snapshot's position for ever. */
+    const struct label *label = &reply->membership.label;
+    if (salvage_is_due(label) || (reply->membership.slot < ref->at.slot && label->recoveries == 0))
         return DATA_BEHIND;
     const struct snapshot_row *row = table_find_id(table_reply_table(reply), &ref->id);
     if (!row || !snapshot_has_data(row))
@@ -589,6 +597,12 @@ static void read_bad(struct snapshot_read *read, unsigned voter)
     }
 }
 
+/* Returns true if the snapshot may still exist although this group lacks it. */
+static bool may_lack_snapshot(const struct source *s)
+{
+    return s->index > 0 || snapshot_is_salvaged(table_find_id(s->table, &s->ref.id));
+}
+
 static void on_answer(void *user, const struct rpc_result *result)
 {
     struct attempt *a = user;
@@ -612,7 +626,8 @@ static void on_answer(void *user, const struct rpc_result *result)
     if (!read)
         return;
     /* A backup can then save the other groups. Reading the blocks of this group fails. */
-    if (status == DATA_GONE && s->index > 0 && read->contents.ask == MSG_BLOCK_STATUS) {
+    if (status == DATA_GONE && may_lack_snapshot(s) && !read->checks_root &&
+        read->contents.ask == MSG_BLOCK_STATUS) {
         take_status(read, NULL);
         status = DATA_OK;
     }

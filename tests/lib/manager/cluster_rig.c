@@ -395,6 +395,11 @@ void attach_client(const char *frontend)
     connect_to(f->guests_address, "");
 }
 
+int await_reply(unsigned seconds)
+{
+    return await(&rig.has_reply, seconds) ? (int)rig.io.error : -1;
+}
+
 int write_bytes(uint64_t offset, uint64_t length)
 {
     static uint8_t data[128 * SIM_KIB];
@@ -407,8 +412,9 @@ int write_bytes(uint64_t offset, uint64_t length)
                                  .length = (uint32_t)min_u64(length - done, sizeof data),
                                  .data = data};
         nbd_client_submit(&rig.client, &rig.io);
-        if (!await(&rig.has_reply, 3) || rig.io.error)
-            return rig.has_reply ? (int)rig.io.error : -1;
+        int result = await_reply(3);
+        if (result != 0)
+            return result;
     }
     return 0;
 }

@@ -71,5 +71,7 @@ void connect_client(const char *frontend, const char *volume);
 void attach_client(const char *frontend); /* Connects to db, as `qbd attach` does. */
 /* Writes the byte 'x'. Returns 0, an NBD error, or -1 if a request has waited for three seconds. */
 int write_bytes(uint64_t offset, uint64_t length);
+/* Waits for the reply after write_bytes() has returned -1. The result is the same. */
+int await_reply(unsigned seconds);
 
 #endif

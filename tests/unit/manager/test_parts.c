@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The manager's work on volumes with several groups (W11 and W14 to W17). The volume db begins with
- * four parts of 2 MiB. */
+/* The manager's work on volumes with several groups (W11 and W14 to W17), and their holder's (W5
+ * and W23). The volume db begins with four parts of 2 MiB. */
 #include <inttypes.h>
 
 #include "manager/routes/routes.h"
+#include "nbdserver/volume/volume_internal.h"
 #include "tests/lib/manager/cluster_rig.h"
 
 #define VOLUME "/v1/volumes/%" PRIu64
@@ -132,6 +133,10 @@ static void a_span_is_listed_only_at_its_version(void **state)
     later.label.table_version++;
     assert_int_equal(allocation_cover(&job, &wanted), 0);
     assert_int_equal(allocation_cover(&job, &later), -EAGAIN);
+    /* The first command takes effect after all, so the second span is not created. */
+    assert_int_equal(allocation_cover(&job, &wanted), 0);
+    pass_s(5);
+    assert_int_equal(manager()->inventory->n_groups, 1 + 4);
 }
 
 /* ---- moves ---- */
@@ -301,6 +306,169 @@ static void the_manager_has_an_unsettled_volume_opened(void **state)
     assert_int_equal(json_array_size(ask("GET " VOLUME "/snapshots", db)), 0);
 }
 
+/* ---- broken paths ---- */
+
+#define FAR_BYTES (8 * SIM_MIB)
+
+static struct volume *volume_at(const char *frontend)
+{
+    return peek_volume(daemon_named(frontend)->frontend, db);
+}
+
+static bool holds(const char *frontend)
+{
+    return volume_at(frontend) && volume_has_lease(volume_at(frontend));
+}
+
+static uint64_t root_round(void)
+{
+    return member_on("d1", db)->promised.round;
+}
+
+/* Adds a span whose groups avoid this disk. */
+static void grow_without(const char *disk, uint64_t size_bytes)
+{
+    cut("m1 m2 m3", disk);
+    pass_s(8);
+    ask("PATCH " VOLUME " {'size_bytes':%" PRIu64 "}", db, size_bytes);
+    repair_network();
+    expect_healthy();
+}
+
+/* The root stays on d1, d2 and d3. The parts from FAR_BYTES on are on d1, d2 and d4. */
+static void spread_and_attach(void)
+{
+    add_disk("h4", RIG_DISK_BYTES);
+    grow_without("d3", 2 * FAR_BYTES);
+    assert_non_null(member_on("d4", id_of(part(4))));
+    attach_client("fe1");
+    assert_int_equal(write_bytes(FAR_BYTES, BLOCK_SIZE), 0);
+    assert_true(holds("fe1"));
+}
+
+static void a_holder_hands_over_to_a_front_end_that_reaches_the_part(void **state)
+{
+    spread_and_attach();
+    power_off("m1 m2 m3");
+    cut("fe1 fe2", "d2 d4");
+    assert_int_equal(write_bytes(FAR_BYTES, BLOCK_SIZE), -1);
+    assert_int_equal(await_reply(20), 0);
+    uint64_t round = root_round();
+    pass_s(60);
+    assert_true(holds("fe3"));
+    assert_int_equal(root_round(), round);
+    repair_network();
+    pass_s(15);
+    assert_true(holds("fe1"));
+    assert_int_equal(write_bytes(FAR_BYTES, BLOCK_SIZE), 0);
+}
+
+static void a_part_that_no_front_end_reaches_moves_nothing(void **state)
+{
+    spread_and_attach();
+    uint64_t round = root_round();
+    power_off("d2 d4");
+    assert_int_equal(write_bytes(FAR_BYTES, BLOCK_SIZE), -1);
+    assert_int_equal(await_reply(90), -1);
+    expect_problem("no_majority", "", "");
+    assert_int_equal(root_round(), round);
+    cut("fe1", "d4");
+    start("d4");
+    assert_int_equal(await_reply(30), 0);
+}
+
+static void two_front_ends_that_each_lack_a_part_do_not_alternate(void **state)
+{
+    spread_and_attach();
+    grow_without("d2", 4 * FAR_BYTES);
+    power_off("m1 m2 m3 fe3");
+    cut("fe1", "d2 d4");
+    cut("fe2", "d3 d4");
+    assert_int_equal(write_bytes(FAR_BYTES, BLOCK_SIZE), -1);
+    assert_int_equal(await_reply(25), 0);
+    uint64_t round = root_round();
+    assert_int_equal(write_bytes(2 * FAR_BYTES, BLOCK_SIZE), -1);
+    assert_int_equal(await_reply(60), -1);
+    assert_int_equal(root_round(), round);
+    start("fe3");
+    assert_int_equal(await_reply(60), 0);
+    assert_true(holds("fe3"));
+}
+
+static void a_tool_that_is_cut_off_believes_the_holder(void **state)
+{
+    cluster->sizes.follower_idle_ns = 5 * NS_PER_S;
+    power_off("fe1");
+    start("fe1");
+    spread_and_attach();
+    power_off("m1 m2 m3");
+    sim_cut(cluster->world, "tool", "d2");
+    sim_cut(cluster->world, "tool", "d3");
+    sim_cut(cluster->world, "tool", "d4");
+    for (unsigned i = 0; i < 20; i++, pass_s(1))
+        assert_int_equal(write_bytes(FAR_BYTES, BLOCK_SIZE), 0);
+    assert_int_equal(volume_at("fe1")->followers.n_open, 1);
+    assert_null(strstr(json_dumps(status(), 0), "no_majority"));
+    power_off("d2 d4");
+    expect_problem("no_majority", "", "");
+}
+
+/* ---- closed followers ---- */
+
+static void note_went_back(void *user, struct machine *n)
+{
+    n->went_back = true;
+}
+
+static void a_closed_follower_keeps_the_stamps_of_its_members(void **state)
+{
+    cluster->sizes.follower_idle_ns = NS_PER_S;
+    power_off("fe1");
+    start("fe1");
+    connect_client("fe1", "db");
+    power_off("m1 m2 m3");
+    assert_int_equal(write_bytes(SIM_MIB, BLOCK_SIZE), 0);
+    pass_s(10);
+    struct follower *f = follower_at(volume_at("fe1"), 1);
+    struct peer_stamp *kept = f->stamps.peer;
+    assert_null(f->session);
+    while (!uuid_equal(&kept->member, &member_on("d3", f->group)->identity))
+        assert_true(++kept < f->stamps.peer + MEMBERS_MAX);
+    assert_int_not_equal(kept->stamp.batch, 0);
+    kept->stamp.batch += 1000; /* Only the holder knows that d3 has gone back in time. */
+    cluster->on_went_back = note_went_back;
+    assert_int_equal(write_bytes(SIM_MIB, BLOCK_SIZE), 0);
+    pass_s(2);
+    assert_true(daemon_named("d3")->machine->went_back);
+}
+
+/* ---- the trace ---- */
+
+static void note_answer(struct api_request *rq)
+{
+    *(json_t **)rq->user = rq->response.json;
+}
+
+static void the_trace_has_the_parts_that_are_written(void **state)
+{
+    char path[64];
+    json_t *reply = NULL;
+    snprintf(path, sizeof path, VOLUME "/trace", db);
+    struct api_request rq = {
+        .method = "GET", .path = path, .role = API_OPERATOR, .done = note_answer, .user = &reply};
+    connect_client("fe1", "db");
+    for (unsigned i = 0; !reply; i++) {
+        assert_int_equal(write_bytes(2 * SIM_MIB, BLOCK_SIZE), 0);
+        sim_run_for(cluster->world, 10 * NS_PER_MS);
+        if (i == 300)
+            api_submit(manager(), &rq);
+    }
+    json_t *written = json_array_get(json_object_get(reply, "volumes"), 1);
+    json_t *replica = json_array_get(json_object_get(written, "replicas"), 0);
+    assert_string_equal(field_text(written, "name"), "db (part 2)");
+    assert_true(json_number_value(json_object_get(replica, "disk_us")) > 0);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -315,6 +483,12 @@ int main(void)
         WIDE_TEST(a_recovered_root_regains_its_spans),
         WIDE_TEST(followers_without_their_root_are_one_orphan),
         WIDE_TEST(the_manager_has_an_unsettled_volume_opened),
+        WIDE_TEST(a_holder_hands_over_to_a_front_end_that_reaches_the_part),
+        WIDE_TEST(a_part_that_no_front_end_reaches_moves_nothing),
+        WIDE_TEST(two_front_ends_that_each_lack_a_part_do_not_alternate),
+        WIDE_TEST(a_tool_that_is_cut_off_believes_the_holder),
+        WIDE_TEST(a_closed_follower_keeps_the_stamps_of_its_members),
+        WIDE_TEST(the_trace_has_the_parts_that_are_written),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -318,10 +318,10 @@ static int replace_lost(const struct recovery *r, const struct membership *root,
            "lost\n",
            name, index, root->label.base.group ? "the base of the clone" : "zeroes");
     if (index == 0)
-        printf("%s: warning: this part has described the volume. All snapshots will be deleted, "
-               "and clones can no longer read them. The size will be %llu bytes. Set its clients, "
-               "limits and class again\n",
-               name, (unsigned long long)root->size_blocks * BLOCK_SIZE);
+        printf(
+            "%s: warning: this part has described the volume. The volume and its "
+            "snapshots will have a size of %llu bytes. Set its clients, limits and class again\n",
+            name, (unsigned long long)root->size_blocks * BLOCK_SIZE);
     if (!r->request->accepted)
         return 0;
     outcome_if_interrupted("%s", outcome_unknown);

@@ -6,6 +6,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/proto/salvage.h"
 #include "base/util/text.h"
 #include "tools/qbd/admin/client.h"
 #include "tools/qbd/common/outcome.h"
@@ -105,6 +106,7 @@ static struct membership found_root(const struct membership *root)
     m.label.rollback_state = ROLLBACK_NONE;
     m.label.rollback_to = m.label.rollback_from = m.label.unsettled_from = 0;
     m.label.table_version = 0;
+    m.label.handled_recoveries = SALVAGE_UNHANDLED;
     return m;
 }
 
@@ -180,7 +182,8 @@ void parts_print_outcome(const struct inventory *inv, const struct membership *r
         free(own);
     }
     for (unsigned k = 0; k < table_n_rows(table); k++)
-        if (!is_damaged[k] && table->row[k].state == SNAPSHOT_LIVE &&
+        if (!is_damaged[k] && !snapshot_is_salvaged(&table->row[k]) &&
+            table->row[k].state == SNAPSHOT_LIVE &&
             !label_snapshot_is_pending(&root->label, table->row[k].ref.at.slot))
             newest = table->row[k].name;
     printf("%s: warning: the result is NOT crash-consistent, because only these parts go back in "

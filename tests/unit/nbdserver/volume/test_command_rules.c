@@ -6,6 +6,7 @@
 #include <stdint.h>
 
 #include <cmocka.h>
+#include <errno.h>
 
 #include "nbdserver/volume/rules.h"
 
@@ -38,11 +39,29 @@ static void another_command_keeps_the_job(void **state)
     assert_int_equal(label.rollback_from, 9);
 }
 
+static int take_snapshot(struct label label)
+{
+    const char *why;
+    label.span[0] = (struct span){.first_group = 8, .group_chunks = 1, .n_rows = 1, .width = 2};
+    const struct group_command command = {
+        .membership.label = label,
+        .table_change = {.verb = TABLE_SNAPSHOT, .id = {{1}}, .name = "s"}};
+    return rules_check(&command.membership, NULL, &command, &why);
+}
+
+static void a_snapshot_waits_while_a_follower_may_have_its_id(void **state)
+{
+    assert_int_equal(take_snapshot((struct label){.unsettled_from = 5}), EAGAIN);
+    assert_int_equal(take_snapshot((struct label){.recoveries = 1}), EAGAIN);
+    assert_int_equal(take_snapshot((struct label){.recoveries = 1, .handled_recoveries = 1}), 0);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(hiding_a_volume_ends_its_job),
         cmocka_unit_test(another_command_keeps_the_job),
+        cmocka_unit_test(a_snapshot_waits_while_a_follower_may_have_its_id),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
