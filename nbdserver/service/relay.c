@@ -479,6 +479,8 @@ static void offer_if_cut_off(struct relay *r)
     uint32_t offered = (uint32_t)s->name.offer;
     if (r->lacked_part != 0 && volume_reaches_part(r->volume, r->lacked_part))
         r->lacked_part = 0;
+    if (watcher_is_up(s)) /* The successor may hand the volume over too. */
+        volume_defer_start(r->volume, r->lacked_part != 0 ? until_ns : 0);
     bool may_offer = r->own && r->may_offer && r->lacked_part == 0 && volume_has_lease(r->volume);
     uint32_t part = may_offer ? volume_find_cut_off_part(r->volume, CUT_OFF_NS) : 0;
     if (part == 0 || !watcher_take_acceptance(s, until_ns)) {
@@ -490,7 +492,8 @@ static void offer_if_cut_off(struct relay *r)
                 "the volume over. Check the network of this host",
                 r->export.name, offered, s->holder.name);
     r->lacked_part = offered;
-    volume_end_session(r->volume, until_ns);
+    volume_defer_start(r->volume, until_ns);
+    volume_end_session(r->volume);
 }
 
 /*
@@ -516,7 +519,7 @@ static void search_if_cut_off(struct relay *r)
         watcher_stop(&r->watcher);
     } else if (r->own && watcher_is_up(&r->watcher)) {
         MARK("relay: a holder that is cut off finds its successor");
-        volume_end_session(r->volume, 0);
+        volume_end_session(r->volume);
     }
 }
 

@@ -6,7 +6,7 @@
  * Each step is derived from the committed labels and tables, and is an ordinary command. Any holder
  * can therefore continue the work, and nothing is ever undone.
  */
-#include "base/proto/salvage.h"
+#include "base/rpc/salvage.h"
 #include "base/util/mark.h"
 #include "base/util/text.h"
 #include "nbdserver/volume/volume_internal.h"

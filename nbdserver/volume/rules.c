@@ -6,7 +6,7 @@
 #include <errno.h>
 
 #include "base/proto/layout.h"
-#include "base/proto/salvage.h"
+#include "base/rpc/salvage.h"
 #include "base/util/mark.h"
 
 static int refuse(int error, const char *why, const char **ret_why)

@@ -5,7 +5,7 @@
  * Invariant: no follower follows that root before it has adopted them all. The followers' tables
  * therefore stay as they are, and any holder can continue the work.
  */
-#include "base/proto/salvage.h"
+#include "base/rpc/salvage.h"
 
 #include <stdlib.h>
 

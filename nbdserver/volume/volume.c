@@ -325,9 +325,13 @@ bool volume_has_lease(const struct volume *v)
     return session_has_lease(v->root);
 }
 
-void volume_end_session(struct volume *v, uint64_t next_ns)
+void volume_defer_start(struct volume *v, uint64_t until_ns)
 {
-    v->env.next_start_ns = next_ns;
+    v->env.next_start_ns = until_ns;
+}
+
+void volume_end_session(struct volume *v)
+{
     v->has_successor = true;
     session_pump_soon(v->root);
 }

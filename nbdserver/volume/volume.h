@@ -95,9 +95,10 @@ const char *volume_holder(const struct volume *v);
 const struct membership *volume_membership(const struct volume *v);
 /* Returns true if the volume serves and has leases from a quorum at this moment (P8). */
 bool volume_has_lease(const struct volume *v);
-/* Fences the session soon, because another front end has the leases or is about to take them. The
- * next session does not start before `next_ns`. */
-void volume_end_session(struct volume *v, uint64_t next_ns);
+/* Fences the session soon, because another front end has the leases or is about to take them. */
+void volume_end_session(struct volume *v);
+/* Starts no session before this time, so that another front end can take the volume first. */
+void volume_defer_start(struct volume *v, uint64_t until_ns);
 /* Returns true while the requests of a lost session are failed, just before on_fenced. */
 bool volume_is_fencing(const struct volume *v);
 /* Returns true if a majority of the voters answers large messages. */

@@ -13,7 +13,7 @@
 
 #include <stdlib.h>
 
-#include "base/proto/salvage.h"
+#include "base/rpc/salvage.h"
 #include "base/util/mark.h"
 #include "replica/resync/catchup.h"
 

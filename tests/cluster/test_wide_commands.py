@@ -108,6 +108,32 @@ def recover_from_survivors(c, data):
     require(read(c, "big") == read(c, "big@old") == data, "the survivors have lost data")
 
 
+def despite_fencing(what, action):
+    """Each recovered part that the holder finds ends the connections."""
+
+    def attempt():
+        try:
+            return action() or True
+        except nbd.Error:
+            return None
+
+    return wait_until(what, attempt, 60, 0.2)
+
+
+def check_salvaged(c, export, survived):
+    """The stripes that read as zeroes in the volume must fail."""
+    client = c.hold(c.uri_of(export))
+    for at in range(0, len(survived), MIB):
+        expected = survived[at : at + MIB]
+        try:
+            require(client.pread(MIB, at) == expected != bytes(MIB), f"{export} differs at {at}")
+        except nbd.Error as e:
+            if e.errno != "EIO":
+                raise
+            require(expected == bytes(MIB), f"{export} has lost byte {at}")
+    client.shutdown()
+
+
 def recover_without_survivors(c, data):
     parts = c.status("big")["parts"]
     lost = set(parts[0]["disks"])
@@ -122,27 +148,14 @@ def recover_without_survivors(c, data):
     require(refused.returncode == 1 and "--zero-lost" in refused.stdout, f"no advice: {refused}")
     say(c.tool("recover", "--volume", "big", "--zero-lost", "--i-accept-data-loss").stdout)
     c.restart("nbdserver-1")
-
-    def read_after_fencing():
-        try:
-            return read(c, "big")
-        except nbd.Error:  # Each recovered part that the holder finds ends the connections.
-            return None
-
-    found = wait_until("the volume can be read without a manager", read_after_fencing, 60, 0.2)
+    found = despite_fencing("the volume can be read without a manager", lambda: read(c, "big"))
     for at in range(0, len(data), MIB):
         is_lost = set(parts[at // MIB % parts[0]["width"]]["disks"]) <= lost
         expected = bytes(MIB) if is_lost else data[at : at + MIB]
         require(found[at : at + MIB] == expected, f"wrong data at byte {at}")
-    write(c, b"y" * len(data))
+    despite_fencing("the volume can be written", lambda: write(c, b"y" * len(data)))
     for export in "big@old", "clone":
-        client = c.hold(c.uri_of(export))
-        for at in range(0, len(data), MIB):
-            try:
-                require(client.pread(MIB, at) == data[at : at + MIB], f"{export} differs at {at}")
-            except nbd.Error as e:
-                require(found[at : at + MIB] == bytes(MIB), f"{export} has lost byte {at}: {e}")
-        client.shutdown()
+        despite_fencing(f"{export} can be read", lambda: check_salvaged(c, export, found))
     extents = run(["nbdinfo", "--map", c.uri_of("big@old")]).stdout.split()
     require(extents[3] == "data", f"a backup would take the lost part for a hole: {extents}")
 

@@ -5,7 +5,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/proto/salvage.h"
+#include "base/rpc/salvage.h"
 #include "base/util/mark.h"
 
 #define RING_SLOTS_MIN 1024u

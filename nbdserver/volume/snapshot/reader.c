@@ -14,8 +14,8 @@
 #include <errno.h>
 #include <stdlib.h>
 
-#include "base/proto/salvage.h"
 #include "base/rpc/lookup.h"
+#include "base/rpc/salvage.h"
 #include "base/io/error.h"
 #include "base/util/log.h"
 #include "base/util/mark.h"

@@ -6,7 +6,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/proto/salvage.h"
+#include "base/rpc/salvage.h"
 #include "base/util/text.h"
 #include "tools/qbd/admin/client.h"
 #include "tools/qbd/common/outcome.h"

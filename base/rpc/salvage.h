@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The marks of a group that `qbd recover --zero-lost` has founded anew (W16). */
-#ifndef QBD_BASE_PROTO_SALVAGE_H
-#define QBD_BASE_PROTO_SALVAGE_H
+#ifndef QBD_BASE_RPC_SALVAGE_H
+#define QBD_BASE_RPC_SALVAGE_H
 
 #include "base/proto/table.h"
 
