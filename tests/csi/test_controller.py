@@ -58,7 +58,7 @@ def bad_arguments(lab):
     take, publish = {"source_volume_id": v, "name": "t"}, publication(v, "n1")
     small = {"capacity_range": {"limit_bytes": SIZE}}
     capabilities = [{}, {"block": {}}, mount("ntfs"), mount(mode="MULTI_NODE_MULTI_WRITER")]
-    parameters = [{"replica": "3"}, *({"replicas": n} for n in ("2", "7", "", "none", "-1"))]
+    parameters = [{"replica": "3"}, *({"replicas": n} for n in ("4", "7", "", "none", "-1"))]
     parameters += [{"sector-size": n} for n in ("0", "1024", "7680")]
     parameters += [{"iops-limit": n} for n in ("9", "1K", "1000000001")]
     parameters += [{"bandwidth-limit": n} for n in ("1023K", "1048577", "2T", "5Mx")]
