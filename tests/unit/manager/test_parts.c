@@ -409,7 +409,11 @@ static void a_tool_that_is_cut_off_believes_the_holder(void **state)
         assert_int_equal(write_bytes(FAR_BYTES, BLOCK_SIZE), 0);
     assert_int_equal(volume_at("fe1")->followers.n_open, 1);
     assert_null(strstr(json_dumps(status(), 0), "no_majority"));
-    power_off("d2 d4");
+    power_off("d2"); /* The far parts now need d4, of which the root's reports say nothing. */
+    for (unsigned i = 0; i < 20; i++, pass_s(1))
+        assert_int_equal(write_bytes(FAR_BYTES, BLOCK_SIZE), 0);
+    assert_null(strstr(json_dumps(status(), 0), "no_majority"));
+    power_off("d4");
     expect_problem("no_majority", "", "");
 }
 
