@@ -123,10 +123,14 @@ static void survey_group(struct move_survey *s, const struct managed_group *g, s
         p->voter[i] = survey_member(s, g, reports, &ms->voter[i]);
     for (unsigned i = 0; i < ms->n_learners; i++)
         p->learner[i] = survey_member(s, g, reports, &ms->learner[i]);
-    for (const struct inventory_member *m = reports ? reports->members : NULL; m; m = m->next)
+    for (const struct inventory_member *m = group_members(g); m; m = m->next) {
         if (m->shard->up && p->n_leftovers < MEMBERS_MAX &&
-            (!membership_lists(ms, &m->row.identity) || !inventory_member_works(m)))
+            (!membership_lists(ms, &m->row.identity) || !inventory_member_works(m))) {
             p->leftover[p->n_leftovers++] = m->disk->index;
+            p->awaits_drop |=
+                inventory_member_works(m) && s->disks[m->disk->index].state == PLAN_DISK_UP;
+        }
+    }
     /* Without the root, a follower has no holder. Its moves must not delay other volumes. */
     if (g->index > 0 && !rule_has_majority(&g->volume->first, 0))
         for (unsigned i = 0; i < ms->n_voters; i++)

@@ -311,12 +311,14 @@ static bool quarantined_data_is_spare(const struct managed_group *g, const struc
 }
 
 /* Counts the hosts with a disk that answers, up to MEMBERS_MAX. */
-static unsigned count_hosts(const struct inventory_nodes *disks)
+static unsigned count_hosts(const struct manager *m, bool for_copies)
 {
+    const struct inventory_nodes *disks = &m->inventory->disks;
     const char *hosts[MEMBERS_MAX];
     unsigned n = 0;
     for (uint32_t i = 0; i < disks->n && n < MEMBERS_MAX; i++) {
-        bool counts = disks->at[i]->up;
+        bool counts = disks->at[i]->up &&
+                      !(for_copies && class_is_witness(disk_facts(m, disks->at[i]).disk_class));
         for (unsigned k = 0; counts && k < n; k++)
             counts = strcmp(hosts[k], disks->at[i]->node.host) != 0;
         if (counts)
@@ -330,8 +332,8 @@ static unsigned count_hosts(const struct inventory_nodes *disks)
 static bool quarantined_data_is_kept(const struct managed_group *g, const struct member_row *row)
 {
     const struct label *label = managed_label(g->volume);
-    bool needs_disk = g->unplaced && count_hosts(&g->manager->inventory->disks) >=
-                                         plan_count_voters(label->n_replicas);
+    bool needs_disk = g->unplaced && count_hosts(g->manager, true) >= label->n_replicas &&
+                      count_hosts(g->manager, false) >= plan_count_voters(label->n_replicas);
     return member_predates_recovery(g, row) && !(label->flags & LABEL_CATALOG) && !needs_disk &&
            (g->index == LAYOUT_NO_INDEX || rule_count_copies(g) < label->n_replicas);
 }

@@ -280,6 +280,8 @@ static enum fit choose_learners(struct planner *p, struct search *s, struct plan
     s->n_avoided = s->group->memory.n_avoided;
     while ((fit = place_choose(p, s, step)) < FIT_BUSY && s->n_avoided > 0)
         s->n_avoided--;
+    if (fit < FIT_BUSY && s->group->awaits_drop && count_copies(s->group) == 2)
+        return FIT_BUSY; /* A disk may be changing its role. */
     return fit == FIT_NO_ROOM && room_make(p, s) ? FIT_BUSY : fit;
 }
 
@@ -544,7 +546,8 @@ static bool retires_witness_first(struct planner *p, const struct plan_group *g)
     struct plan_step step = {.reason = PLAN_DRAIN};
     if (copies_wanted(g) > 2) {
         struct search s = place_search(g, witness_mask(g), 3);
-        if (place_choose(p, &s, &step) >= FIT_BUSY)
+        if (place_choose(p, &s, &step) >= FIT_BUSY ||
+            (witness_give_disk(p, g, &step) >= FIT_BUSY && !step.retire))
             return false;
         s.vacated = witness_mask(g);
         return place_choose(p, &s, &step) >= FIT_DOWN;

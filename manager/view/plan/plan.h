@@ -96,6 +96,7 @@ struct plan_group {
     struct plan_member voter[MEMBERS_MAX], learner[MEMBERS_MAX];
     /* Disks with a member that is not listed or has failed. They cannot take another member. */
     uint32_t leftover[MEMBERS_MAX];
+    bool awaits_drop; /* One of those members was voted out, and its disk is about to drop it. */
     /* An operator's move, if has_move is set. move_to may be PLAN_NONE. */
     bool has_move;
     uint32_t move_from, move_to;

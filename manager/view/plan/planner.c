@@ -23,27 +23,10 @@ int planner_compare_u64(const void *a, const void *b)
     return (x > y) - (x < y);
 }
 
-bool planner_is_up(const struct planner *p, uint32_t disk)
-{
-    return disk != PLAN_NONE && p->in->disks[disk].state == PLAN_DISK_UP &&
-           p->in->disks[disk].n_shards > 0;
-}
-
 bool planner_is_target(const struct planner *p, uint32_t disk)
 {
     return planner_is_up(p, disk) && !p->in->disks[disk].draining &&
            !p->in->disks[disk].maintenance && p->in->disks[disk].condition == PLAN_DISK_SOUND;
-}
-
-const struct plan_shard *planner_shard(const struct planner *p, const struct plan_group *g,
-                                       uint32_t disk)
-{
-    return &p->in->disks[disk].shard[shard_of_group(g->id, p->in->disks[disk].n_shards)];
-}
-
-struct shard_load *planner_load(const struct planner *p, const struct plan_group *g, uint32_t disk)
-{
-    return &p->load[disk].shard[shard_of_group(g->id, p->in->disks[disk].n_shards)];
 }
 
 uint32_t planner_source(const struct planner *p, const struct plan_group *g)
@@ -66,11 +49,6 @@ uint32_t planner_drop_busy(const struct planner *p, uint32_t *disks, uint32_t n)
         if (p->load[disks[i]].moves_into >= PLAN_MOVES_INTO_DISK)
             disks[i] = disks[--n];
     return n;
-}
-
-uint64_t planner_weight(const struct plan_group *g)
-{
-    return max_u64(g->used_bytes, g->size_bytes / 4);
 }
 
 bool planner_has_witness_on(const struct plan_group *g, uint32_t disk)

@@ -95,7 +95,11 @@ void planner_free(struct planner *p);
 uint32_t planner_random(struct planner *p, uint32_t below);
 int planner_compare_u64(const void *a, const void *b);
 /* Returns what the group adds to shard_load.weight_bytes. */
-uint64_t planner_weight(const struct plan_group *g);
+static inline uint64_t planner_weight(const struct plan_group *g)
+{
+    return max_u64(g->used_bytes, g->size_bytes / 4);
+}
+
 /* Adds a member to the weight of its shard. */
 void planner_count_member(struct planner *p, const struct plan_group *g, uint32_t disk,
                           bool is_witness);
@@ -104,10 +108,24 @@ bool planner_has_witness_on(const struct plan_group *g, uint32_t disk);
 /* Notes that the group's member will leave the disk. */
 void planner_count_leaving(struct planner *p, const struct plan_group *g, uint32_t disk);
 /* These functions return the shard that has or would get the group. The disk must be up. */
-const struct plan_shard *planner_shard(const struct planner *p, const struct plan_group *g,
-                                       uint32_t disk);
-struct shard_load *planner_load(const struct planner *p, const struct plan_group *g, uint32_t disk);
-bool planner_is_up(const struct planner *p, uint32_t disk);
+static inline const struct plan_shard *planner_shard(const struct planner *p,
+                                                     const struct plan_group *g, uint32_t disk)
+{
+    return &p->in->disks[disk].shard[shard_of_group(g->id, p->in->disks[disk].n_shards)];
+}
+
+static inline struct shard_load *planner_load(const struct planner *p, const struct plan_group *g,
+                                              uint32_t disk)
+{
+    return &p->load[disk].shard[shard_of_group(g->id, p->in->disks[disk].n_shards)];
+}
+
+static inline bool planner_is_up(const struct planner *p, uint32_t disk)
+{
+    return disk != PLAN_NONE && p->in->disks[disk].state == PLAN_DISK_UP &&
+           p->in->disks[disk].n_shards > 0;
+}
+
 /* Returns true if the disk is up and may receive members. */
 bool planner_is_target(const struct planner *p, uint32_t disk);
 /* Returns the complete copy's disk with the fewest resyncs, or PLAN_NONE if all are busy. */
@@ -193,7 +211,7 @@ enum fit witness_choose(struct planner *p, const struct search *s, struct plan_s
 /* Retires one of three copies, so that its disk can take the witness. */
 enum fit witness_take_disk(struct planner *p, const struct plan_group *g, unsigned voter,
                            struct plan_step *step);
-/* Retires the witness, so that its disk can take a third copy. */
+/* Moves or retires the witness, so that its disk can take a third copy. */
 enum fit witness_give_disk(struct planner *p, const struct plan_group *g, struct plan_step *step);
 /* Begins to replace a copy whose successor fits only on the witness's host or rack. */
 enum fit witness_make_way(struct planner *p, const struct plan_group *g, unsigned voter,

@@ -92,14 +92,6 @@ static bool has_usable_leftover(const struct planner *p, const struct plan_group
     return false;
 }
 
-enum fit witness_give_disk(struct planner *p, const struct plan_group *g, struct plan_step *step)
-{
-    unsigned witness = witness_mask(g);
-    if (!witness || has_usable_leftover(p, g))
-        return FIT_LEAVING;
-    return vacate(p, place_search(g, witness, 3), (unsigned)__builtin_ctz(witness), step);
-}
-
 /* Like place_choose(), but a failure is not reported as the group's obstacle. */
 static enum fit try_search(struct planner *p, struct search s, struct plan_step *step)
 {
@@ -107,6 +99,23 @@ static enum fit try_search(struct planner *p, struct search s, struct plan_step 
     enum fit fit = place_choose(p, &s, step);
     p->obstacle = obstacle;
     return fit;
+}
+
+enum fit witness_give_disk(struct planner *p, const struct plan_group *g, struct plan_step *step)
+{
+    unsigned witness = witness_mask(g);
+    if (!witness || has_usable_leftover(p, g))
+        return FIT_LEAVING;
+    enum fit fit = vacate(p, place_search(g, witness, 3), (unsigned)__builtin_ctz(witness), step);
+    if (fit < FIT_BUSY)
+        return fit;
+    /* The group keeps three voters if another disk can take the witness meanwhile. */
+    struct plan_step aside = {.reason = step->reason};
+    enum fit other = try_search(p, place_witness_search(g, place_copies(g, 0)), &aside);
+    if (other < FIT_BUSY)
+        return fit;
+    *step = aside;
+    return other;
 }
 
 enum fit witness_make_way(struct planner *p, const struct plan_group *g, unsigned voter,

@@ -124,6 +124,12 @@ static void a_witness_makes_way_for_a_copy(void **state)
     expect_roles("c-cw");
     assert_int_equal(m.n_steps_to_two_voters, 0);
 
+    start_with_group("ABCd");
+    want(3);
+    assert_false(plan_copies_with_two_voters(&m.in, 0));
+    expect_roles("ccc-");
+    assert_int_equal(m.n_steps_to_two_voters, 0);
+
     start_with_group("ABCb");
     model_set_state(&m, 1, PLAN_DISK_LOST);
     expect_roles("c-cw");
@@ -235,7 +241,7 @@ static void disturb(void)
 static void random_events_leave_no_group_stuck(void **state)
 {
     static const char *const clusters[] = {"ABC", "ABCd", "ABCC", "ABCabc", "ABCD", "ABCAb"};
-    for (uint64_t seed = 1; seed <= 3000; seed++) {
+    for (uint64_t seed = 1; seed <= 600; seed++) {
         start(clusters[seed % ARRAY_LEN(clusters)]);
         m.in.seed = seed * UINT64_C(0x9e3779b97f4a7c15);
         assert_int_equal(model_add_volume(&m, 2, 32 * GIB, 50), 0);

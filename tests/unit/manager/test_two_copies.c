@@ -74,6 +74,7 @@ static void a_wide_volume_is_converted_while_in_use(void **state)
         assert_int_equal(field_number(ask("GET " VOLUME, db), "copies_up_to_date"), copies[i]);
     }
     assert_int_equal(json_array_size(json_object_get(ask("GET " VOLUME, db), "disks")), 1);
+    assert_int_equal(json_array_size(events("no_placement")), 0);
 }
 
 static void a_wide_volume_grows_and_is_cloned(void **state)
@@ -153,13 +154,20 @@ static void fill_witness(void)
     expect_roles(db, "ccw");
 }
 
+/* Without the pauses, a copy may fall behind, and the small witness is then full again. */
+static void expect_room(void)
+{
+    for (uint64_t offset = 0; offset < 32 * SIM_MIB; offset += SIM_MIB, pass_s(1))
+        assert_int_equal(write_bytes(offset, SIM_MIB), 0);
+}
+
 static void a_full_witness_is_relieved_by_the_returning_copy(void **state)
 {
     fill_witness();
     start("d2");
     pass_s(20);
     assert_int_equal(witness_bytes(), 0);
-    assert_int_equal(write_bytes(0, 32 * SIM_MIB), 0);
+    expect_room();
 }
 
 static void a_full_witness_is_relieved_by_a_new_disk(void **state)
@@ -167,7 +175,7 @@ static void a_full_witness_is_relieved_by_a_new_disk(void **state)
     fill_witness();
     add_disk("h2", RIG_DISK_BYTES);
     expect_roles(db, "c-wc");
-    assert_int_equal(write_bytes(0, 32 * SIM_MIB), 0);
+    expect_room();
 }
 
 static void a_full_witness_is_given_up_for_one_copy(void **state)
@@ -175,7 +183,7 @@ static void a_full_witness_is_given_up_for_one_copy(void **state)
     fill_witness();
     set_replicas(1);
     expect_roles(db, "c--");
-    assert_int_equal(write_bytes(0, 32 * SIM_MIB), 0);
+    expect_room();
 }
 
 int main(void)
