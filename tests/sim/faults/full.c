@@ -174,14 +174,14 @@ static void move(struct trial *r, struct mover_goal goal)
 static void take_way_out(struct trial *r, struct machine *away)
 {
     struct mover_goal goal = {.leaving = away->member};
-    uint64_t way = draw(r, 0, sizes_are_wide(&r->scale.sizes) ? 1 : 2);
+    uint64_t way = draw(r, 0, sizes_are_wide(&r->scale.sizes) ? 1 : 3);
     if (way == 0) {
         MARK("full: the copy returns to a full witness");
         cluster_start_node(away);
         return;
     }
     MARK_IF(way == 1, "full: a new copy relieves a full witness");
-    MARK_IF(way == 2, "full: a volume with a full witness goes on with one copy");
+    MARK_IF(way >= 2, "full: a volume with a full witness goes on with one copy");
     checks_damage(r->checks, away->index);
     cluster_lose_disk(away);
     cluster_new_disk(away);
@@ -205,6 +205,14 @@ static void fill_witness(struct trial *r)
         uint32_t n = (uint32_t)draw(r, 1, piece_at(r, block));
         workload_run_request(r, draw(r, 0, 3) ? NBD_CMD_WRITE : NBD_CMD_TRIM, block, n);
         require(r, NBD_CMD_READ, block, n, "a read");
+    }
+    if (draw(r, 0, 1) && !c->broken) {
+        cluster_crash_node(&c->node[c->sizes.witness], SIM_POWER);
+        cluster_start_node(&c->node[c->sizes.witness]);
+    }
+    for (uint64_t i = draw(r, 0, SIM_FRONTENDS); i < SIM_FRONTENDS; i++) {
+        cluster_crash_frontend(&c->frontend[i], SIM_KILL);
+        cluster_start_frontend(&c->frontend[i]);
     }
     take_way_out(r, away);
 }
@@ -251,10 +259,12 @@ static uint64_t surplus_bytes(const struct machine *n)
 void full_finish(struct trial *r)
 {
     uint64_t n_followers = layout_count_groups(&r->cluster->members.label) - 1;
-    uint64_t kept_bytes = KEPT_BYTES + n_followers * STREAM_LEAD_BYTES;
     uint64_t deadline_ns = sim_now(r->world) + RETURN_NS;
     for (unsigned i = 0; i < SIM_REPLICAS && r->faults->scenario_kind == SCENARIO_FULL; i++) {
         const struct machine *n = &r->cluster->node[i];
+        /* No free block of an empty witness is in a used unit, which surplus_bytes() leaves out. */
+        uint64_t kept_bytes = KEPT_BYTES + n_followers * STREAM_LEAD_BYTES +
+                              (member_is_witness(&n->member) ? UNIT_BYTES : 0);
         while (!r->cluster->broken && surplus_bytes(n) > kept_bytes &&
                sim_now(r->world) < deadline_ns)
             sim_run_for(r->world, NS_PER_S);

@@ -476,8 +476,9 @@ static const char *check_error(const struct request *q)
         MARK("client: beyond the end of a volume that shrank");
         return NULL;
     }
-    /* Under a snapshot, a trim frees nothing and needs space for the map. */
-    if (error == NBD_ENOSPC && q->write && (grows || snapshot_work_takes_any(r))) {
+    /* Under a snapshot or at a witness, a trim frees nothing and needs space for the map. */
+    if (error == NBD_ENOSPC && q->write &&
+        (grows || snapshot_work_takes_any(r) || r->scale.sizes.has_witness)) {
         MARK("client: ENOSPC");
         return r->may_be_full ? NULL : "ENOSPC, but no disk is full";
     }
