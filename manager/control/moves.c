@@ -266,6 +266,16 @@ struct plan_group *move_survey_find(const struct move_survey *s, uint64_t id)
     return NULL;
 }
 
+uint8_t moves_default_copies(struct manager *m, const char *disk_class)
+{
+    struct move_survey s = {.input.n_disks = m->inventory->disks.n};
+    s.input.disks = s.disks = calloc_must(s.input.n_disks, sizeof *s.disks);
+    survey_disks(m, &s);
+    unsigned n = plan_default_copies(&s.input, plan_class_id(disk_class));
+    move_survey_free(&s);
+    return (uint8_t)n;
+}
+
 static void append(struct uuid list[MEMBERS_MAX], uint8_t *n, struct uuid member)
 {
     assert(*n < MEMBERS_MAX);

@@ -72,9 +72,18 @@ function stagesText(replica) {
     return `${replica.name}: ${stages.join(", ")}.`;
 }
 
+<<<<<<< HEAD
 function picture(trace) {
     const replicas = trace.replicas.filter((replica) => replica.ack_us > 0);
     const silent = trace.replicas.filter((replica) => !replicas.includes(replica));
+=======
+/* A witness gets its entries late on purpose, so it is shown only while a copy is silent. */
+function picture(trace) {
+    const copies = trace.replicas.filter((replica) => !replica.witness);
+    const shown = copies.every((replica) => replica.ack_us > 0) ? copies : trace.replicas;
+    const replicas = shown.filter((replica) => replica.ack_us > 0);
+    const silent = shown.filter((replica) => !replicas.includes(replica));
+>>>>>>> t-status
     const label = (r) => h("li", { key: r.name },
         h("p", h("strong", r.name), " ", format.latency(r.ack_us)),
         h("p.muted", r.witness && "witness, ",

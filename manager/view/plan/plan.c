@@ -301,9 +301,12 @@ static enum fit find_successor(struct planner *p, const struct plan_group *g, un
     }
     enum fit fit = choose_learners(p, &s, step);
     has_failed |= p->only_checks && step->reason == PLAN_HEAL && !planner_is_up(p, m->disk);
-    if (fit >= FIT_BUSY || !(has_failed || must_leave_disk(p, g, m)))
+    if (fit >= FIT_BUSY || step->reason == PLAN_SPREAD)
         return fit;
-    enum fit other = witness_make_way(p, g, voter, has_failed, step);
+    enum plan_reason reason = has_failed                 ? PLAN_HEAL
+                              : must_leave_disk(p, g, m) ? PLAN_DRAIN
+                                                         : PLAN_MOVE;
+    enum fit other = witness_make_way(p, g, voter, reason, step);
     return other >= FIT_BUSY ? other : fit;
 }
 

@@ -213,9 +213,10 @@ enum fit witness_take_disk(struct planner *p, const struct plan_group *g, unsign
                            struct plan_step *step);
 /* Moves or retires the witness, so that its disk can take a third copy. */
 enum fit witness_give_disk(struct planner *p, const struct plan_group *g, struct plan_step *step);
-/* Begins to replace a copy whose successor fits only on the witness's host or rack. */
+/* Begins to replace a copy whose successor fits only on the witness's host or rack. The reason is
+ * PLAN_HEAL, PLAN_DRAIN or PLAN_MOVE. The last one never leads to two voters. */
 enum fit witness_make_way(struct planner *p, const struct plan_group *g, unsigned voter,
-                          bool is_dead, struct plan_step *step);
+                          enum plan_reason reason, struct plan_step *step);
 
 /* ---- room.c ---- */
 

@@ -119,7 +119,7 @@ enum fit witness_give_disk(struct planner *p, const struct plan_group *g, struct
 }
 
 enum fit witness_make_way(struct planner *p, const struct plan_group *g, unsigned voter,
-                          bool is_dead, struct plan_step *step)
+                          enum plan_reason reason, struct plan_step *step)
 {
     unsigned witness = witness_mask(g), leaving = 1u << voter;
     if (!witness || witness == leaving || has_usable_leftover(p, g))
@@ -138,11 +138,12 @@ enum fit witness_make_way(struct planner *p, const struct plan_group *g, unsigne
     struct search aside = place_witness_search(g, place_copies(g, is_lost ? leaving : 0));
     aside.kept.disk[aside.kept.n++] = target.add[0];
     enum fit fit = try_search(p, aside, step);
-    if (fit >= FIT_BUSY)
+    if (fit >= FIT_BUSY || reason == PLAN_MOVE)
         return fit;
 
     /* Two copies alone are better than one copy and a witness. A copy that still works leaves only
      * if the witness can take its place. */
+    bool is_dead = reason == PLAN_HEAL;
     aside.kept = copy.kept;
     aside.kept.disk[aside.kept.n++] = target.add[0];
     aside.vacated = leaving;

@@ -112,9 +112,9 @@ struct user_volume {
     bool in_family;               /* family.c writes it and deletes it. */
     bool has_guests;              /* Only the guests write it, and it is never deleted. */
     bool pin_ordered;             /* It is a clone, and a PIN was sent for it. */
-    bool may_have_one_copy;       /* The operator has asked for that. */
-    unsigned n_filled;            /* The blocks that clients_fill() has written. */
-    unsigned shift_blocks;        /* Clients add it to each address, to reach several groups. */
+    bool was_converted, may_have_one_copy; /* The operator has asked for that. */
+    unsigned n_filled;                     /* The blocks that clients_fill() has written. */
+    unsigned shift_blocks; /* Clients add it to each address, to reach several groups. */
     unsigned n_writes;
     struct write {
         enum write_state state;

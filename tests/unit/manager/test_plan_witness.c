@@ -140,6 +140,18 @@ static void a_witness_makes_way_for_a_copy(void **state)
     expect_roles("cwc");
 }
 
+static void an_operators_move_never_leads_to_two_voters(void **state)
+{
+    start_with_group("ABC");
+    m.groups->has_move = true;
+    m.groups->move_to = PLAN_NONE;
+    assert_non_null(plan_check_move(&m.in, m.groups));
+    expect_roles("ccw");
+    add_disks("d");
+    assert_null(plan_check_move(&m.in, m.groups));
+    expect_roles("-ccw");
+}
+
 static void two_hosts_keep_two_copies_but_never_one(void **state)
 {
     start_with_group("ABC");
@@ -264,6 +276,7 @@ int main(void)
         cmocka_unit_test(a_rack_for_witnesses_counts_only_for_two_copies),
         cmocka_unit_test(a_member_is_replaced_by_one_of_its_role),
         cmocka_unit_test(a_witness_makes_way_for_a_copy),
+        cmocka_unit_test(an_operators_move_never_leads_to_two_voters),
         cmocka_unit_test(two_hosts_keep_two_copies_but_never_one),
         cmocka_unit_test(a_full_witness_has_ways_out),
         cmocka_unit_test(every_conversion_ends_with_the_wanted_copies),
