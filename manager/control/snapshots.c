@@ -69,11 +69,8 @@ static void finish(struct snapshots_query *q, int err, const uint64_t *space)
     q->done(q, err, space);
 }
 
-/* A witness has the table, but not the blocks of the snapshots. */
-static bool may_answer(const struct managed_group *g, const struct uuid *voter, bool wants_space)
+static bool may_answer(const struct managed_group *g, const struct uuid *voter)
 {
-    if (wants_space && member_is_witness(voter))
-        return false;
     const struct inventory_node *disk = inventory_find_node(g->manager->inventory, voter);
     const struct inventory_group *reports = group_reports(g);
     const struct inventory_member *member = reports ? inventory_find_member(reports, voter) : NULL;
@@ -113,7 +110,7 @@ static bool ask_follower(struct space_call *call)
     bool has_time = manager_now(m) - call->query->started_ns < m->timing.request_ns / 4;
     while (g && has_time && call->n_tried < g->membership.n_voters) {
         const struct uuid *voter = &g->membership.voter[call->n_tried++];
-        if (may_answer(g, voter, true)) {
+        if (may_answer(g, voter)) {
             rpc_call(m->rpc, voter, &msg, m->timing.command_ns / 2, on_follower_reply, call);
             return true;
         }
@@ -188,7 +185,7 @@ static void ask_further(struct snapshots_query *q, const struct managed_volume *
     struct msg msg = {.type = MSG_TABLE, .group = v->id, .u.table.wants_space = q->wants_space};
     while (q->n_tried < v->first.membership.n_voters && !(q->wants_space && q->n_pending)) {
         const struct uuid *voter = &v->first.membership.voter[q->n_tried++];
-        if (!may_answer(&v->first, voter, q->wants_space))
+        if (!may_answer(&v->first, voter))
             continue;
         q->n_pending++;
         rpc_call(m->rpc, voter, &msg, q->wants_space ? m->timing.command_ns / 2 : QUERY_TIMEOUT_NS,

@@ -72,18 +72,9 @@ function stagesText(replica) {
     return `${replica.name}: ${stages.join(", ")}.`;
 }
 
-<<<<<<< HEAD
 function picture(trace) {
     const replicas = trace.replicas.filter((replica) => replica.ack_us > 0);
     const silent = trace.replicas.filter((replica) => !replicas.includes(replica));
-=======
-/* A witness gets its entries late on purpose, so it is shown only while a copy is silent. */
-function picture(trace) {
-    const copies = trace.replicas.filter((replica) => !replica.witness);
-    const shown = copies.every((replica) => replica.ack_us > 0) ? copies : trace.replicas;
-    const replicas = shown.filter((replica) => replica.ack_us > 0);
-    const silent = shown.filter((replica) => !replicas.includes(replica));
->>>>>>> t-status
     const label = (r) => h("li", { key: r.name },
         h("p", h("strong", r.name), " ", format.latency(r.ack_us)),
         h("p.muted", r.witness && "witness, ",
@@ -102,9 +93,10 @@ function picture(trace) {
 /* Adds up the traces of several parts and times for each disk. The newest ones come first. */
 function combine(traces) {
     const sum = (items, valueOf) => items.reduce((total, item) => total + (valueOf(item) || 0), 0);
-    /* A witness gets its entries late on purpose, so it counts only while writes wait for it. */
+    /* A witness gets its entries late on purpose, so it counts only while a copy is silent. */
+    const isSilentCopy = (r) => !r.witness && !(r.ack_us > 0);
     const all = traces.flatMap(({ at, writes, replicas }) =>
-        replicas.filter((r) => !r.witness || r.decided >= DECIDING_SHARE * writes)
+        replicas.filter((r) => !r.witness || replicas.some(isSilentCopy))
             .map((r) => ({ ...r, at, writes })));
     const names = new Set(all.filter((r) => r.at === traces[0].at).map((r) => r.name));
     const replicas = [...names].sort().map((name) => {

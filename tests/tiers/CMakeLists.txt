@@ -30,7 +30,7 @@ set(rows
   "sim/load                     full     nightly  -     10"
   "sim/load_*                   nightly  -        -     60"
   "sim/*                        full     full     -     20"
-  "plan/years_100               quick    -        -     4"
+  "plan/years_100               quick    -        -     9"
   "plan/width                   nightly  -        -     3"
   "plan/years_1000              nightly  -        -     200"
   "monitoring/*                 nightly  -        -     30"

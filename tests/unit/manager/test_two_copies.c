@@ -126,12 +126,11 @@ static void a_closed_volume_is_opened_for_its_witness(void **state)
     power_off("d2");
     assert_int_equal(write_bytes(0, SIM_MIB), 0);
     pass_s(5);
+    power_off("m1 m2 m3");
     cut("d3", "fe1 d1 d2");
     start("d2");
     pass_s(10);
     connect_client("fe1", "other");
-    pass_s(30);
-    power_off("m1 m2 m3");
     pass_s(30);
     repair_network();
     assert_int_equal(witness_bytes(), SIM_MIB);
