@@ -490,6 +490,7 @@ void move_survey_take(struct manager *m, struct move_survey *ret);
 void move_survey_free(struct move_survey *s);
 /* Returns the group's entry in the survey, or NULL. */
 struct plan_group *move_survey_find(const struct move_survey *s, uint64_t id);
+uint8_t moves_default_copies(struct manager *m, const char *disk_class);
 /* Has the planner run soon. */
 void moves_wake(struct manager *m);
 void moves_on_timer(struct timer *timer);

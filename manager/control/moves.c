@@ -123,10 +123,14 @@ static void survey_group(struct move_survey *s, const struct managed_group *g, s
         p->voter[i] = survey_member(s, g, reports, &ms->voter[i]);
     for (unsigned i = 0; i < ms->n_learners; i++)
         p->learner[i] = survey_member(s, g, reports, &ms->learner[i]);
-    for (const struct inventory_member *m = reports ? reports->members : NULL; m; m = m->next)
+    for (const struct inventory_member *m = group_members(g); m; m = m->next) {
         if (m->shard->up && p->n_leftovers < MEMBERS_MAX &&
-            (!membership_lists(ms, &m->row.identity) || !inventory_member_works(m)))
+            (!membership_lists(ms, &m->row.identity) || !inventory_member_works(m))) {
             p->leftover[p->n_leftovers++] = m->disk->index;
+            p->awaits_drop |=
+                inventory_member_works(m) && s->disks[m->disk->index].state == PLAN_DISK_UP;
+        }
+    }
     /* Without the root, a follower has no holder. Its moves must not delay other volumes. */
     if (g->index > 0 && !rule_has_majority(&g->volume->first, 0))
         for (unsigned i = 0; i < ms->n_voters; i++)
@@ -260,6 +264,16 @@ struct plan_group *move_survey_find(const struct move_survey *s, uint64_t id)
         if (s->groups[i].id == id)
             return &s->groups[i];
     return NULL;
+}
+
+uint8_t moves_default_copies(struct manager *m, const char *disk_class)
+{
+    struct move_survey s = {.input.n_disks = m->inventory->disks.n};
+    s.input.disks = s.disks = calloc_must(s.input.n_disks, sizeof *s.disks);
+    survey_disks(m, &s);
+    unsigned n = plan_default_copies(&s.input, plan_class_id(disk_class));
+    move_survey_free(&s);
+    return (uint8_t)n;
 }
 
 static void append(struct uuid list[MEMBERS_MAX], uint8_t *n, struct uuid member)

@@ -193,22 +193,13 @@ static void meet_existing(struct creation *c, const struct managed_volume *v)
                  label_sector_bytes(&ms->label));
 }
 
-static uint8_t default_replicas(struct manager *m, const struct label *label)
-{
-    struct move_survey s;
-    move_survey_take(m, &s);
-    unsigned n = plan_default_copies(&s.input, plan_class_id(label->disk_class));
-    move_survey_free(&s);
-    return (uint8_t)n;
-}
-
 static void begin(struct api_job *job)
 {
     struct creation *c = container_of(job, struct creation, job);
     struct manager *m = job->manager;
     const struct managed_volume *existing = name_user(m, c->first.label.name);
     if (c->first.label.n_replicas == 0)
-        c->first.label.n_replicas = default_replicas(m, &c->first.label);
+        c->first.label.n_replicas = moves_default_copies(m, c->first.label.disk_class);
     if (existing) {
         meet_existing(c, existing);
         return;

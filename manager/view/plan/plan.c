@@ -280,6 +280,8 @@ static enum fit choose_learners(struct planner *p, struct search *s, struct plan
     s->n_avoided = s->group->memory.n_avoided;
     while ((fit = place_choose(p, s, step)) < FIT_BUSY && s->n_avoided > 0)
         s->n_avoided--;
+    if (fit < FIT_BUSY && s->group->awaits_drop && count_copies(s->group) == 2)
+        return FIT_BUSY; /* A disk may be changing its role. */
     return fit == FIT_NO_ROOM && room_make(p, s) ? FIT_BUSY : fit;
 }
 
@@ -299,9 +301,12 @@ static enum fit find_successor(struct planner *p, const struct plan_group *g, un
     }
     enum fit fit = choose_learners(p, &s, step);
     has_failed |= p->only_checks && step->reason == PLAN_HEAL && !planner_is_up(p, m->disk);
-    if (fit >= FIT_BUSY || !(has_failed || must_leave_disk(p, g, m)))
+    if (fit >= FIT_BUSY || step->reason == PLAN_SPREAD)
         return fit;
-    enum fit other = witness_make_way(p, g, voter, has_failed, step);
+    enum plan_reason reason = has_failed                 ? PLAN_HEAL
+                              : must_leave_disk(p, g, m) ? PLAN_DRAIN
+                                                         : PLAN_MOVE;
+    enum fit other = witness_make_way(p, g, voter, reason, step);
     return other >= FIT_BUSY ? other : fit;
 }
 
@@ -544,7 +549,8 @@ static bool retires_witness_first(struct planner *p, const struct plan_group *g)
     struct plan_step step = {.reason = PLAN_DRAIN};
     if (copies_wanted(g) > 2) {
         struct search s = place_search(g, witness_mask(g), 3);
-        if (place_choose(p, &s, &step) >= FIT_BUSY)
+        if (place_choose(p, &s, &step) >= FIT_BUSY ||
+            (witness_give_disk(p, g, &step) >= FIT_BUSY && !step.retire))
             return false;
         s.vacated = witness_mask(g);
         return place_choose(p, &s, &step) >= FIT_DOWN;

@@ -92,14 +92,6 @@ static bool has_usable_leftover(const struct planner *p, const struct plan_group
     return false;
 }
 
-enum fit witness_give_disk(struct planner *p, const struct plan_group *g, struct plan_step *step)
-{
-    unsigned witness = witness_mask(g);
-    if (!witness || has_usable_leftover(p, g))
-        return FIT_LEAVING;
-    return vacate(p, place_search(g, witness, 3), (unsigned)__builtin_ctz(witness), step);
-}
-
 /* Like place_choose(), but a failure is not reported as the group's obstacle. */
 static enum fit try_search(struct planner *p, struct search s, struct plan_step *step)
 {
@@ -109,8 +101,25 @@ static enum fit try_search(struct planner *p, struct search s, struct plan_step 
     return fit;
 }
 
+enum fit witness_give_disk(struct planner *p, const struct plan_group *g, struct plan_step *step)
+{
+    unsigned witness = witness_mask(g);
+    if (!witness || has_usable_leftover(p, g))
+        return FIT_LEAVING;
+    enum fit fit = vacate(p, place_search(g, witness, 3), (unsigned)__builtin_ctz(witness), step);
+    if (fit < FIT_BUSY)
+        return fit;
+    /* The group keeps three voters if another disk can take the witness meanwhile. */
+    struct plan_step aside = {.reason = step->reason};
+    enum fit other = try_search(p, place_witness_search(g, place_copies(g, 0)), &aside);
+    if (other < FIT_BUSY)
+        return fit;
+    *step = aside;
+    return other;
+}
+
 enum fit witness_make_way(struct planner *p, const struct plan_group *g, unsigned voter,
-                          bool is_dead, struct plan_step *step)
+                          enum plan_reason reason, struct plan_step *step)
 {
     unsigned witness = witness_mask(g), leaving = 1u << voter;
     if (!witness || witness == leaving || has_usable_leftover(p, g))
@@ -129,11 +138,12 @@ enum fit witness_make_way(struct planner *p, const struct plan_group *g, unsigne
     struct search aside = place_witness_search(g, place_copies(g, is_lost ? leaving : 0));
     aside.kept.disk[aside.kept.n++] = target.add[0];
     enum fit fit = try_search(p, aside, step);
-    if (fit >= FIT_BUSY)
+    if (fit >= FIT_BUSY || reason == PLAN_MOVE)
         return fit;
 
     /* Two copies alone are better than one copy and a witness. A copy that still works leaves only
      * if the witness can take its place. */
+    bool is_dead = reason == PLAN_HEAL;
     aside.kept = copy.kept;
     aside.kept.disk[aside.kept.n++] = target.add[0];
     aside.vacated = leaving;

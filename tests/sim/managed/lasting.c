@@ -408,9 +408,10 @@ void lasting_play(struct managed *s)
             play_partition(d);
             return;
         }
-        /* A new replica may then reach only one of its sources. */
+        /* A new replica may then reach only one of its sources. Beside a witness, it has no other.
+         */
         const struct daemon *a = draw_sound_disk(s), *b = draw_sound_disk(s);
-        if (round == 0 && a != b && chance(s, 4)) {
+        if (round == 0 && a != b && !s->has_witnesses && chance(s, 4)) {
             managed_tell(s, "from now on, %s is cut from %s", a->host, b->host);
             sim_cut(s->world, a->host, b->host);
             round++;

@@ -25,6 +25,7 @@ unsigned witness_count_data_hosts(struct managed *s)
 
 static void set_replicas(struct managed *s, struct user_volume *v, int n)
 {
+    v->was_converted = true;
     v->may_have_one_copy |= n == 1;
     s->converts_until_ns = sim_now(s->world) + REQUEST_LIFETIME_NS;
     operator_send(s, json_pack("{si}", "replicas", n), "PATCH /v1/volumes/%" PRIu64, v->group->id);

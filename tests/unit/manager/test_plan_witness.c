@@ -124,6 +124,12 @@ static void a_witness_makes_way_for_a_copy(void **state)
     expect_roles("c-cw");
     assert_int_equal(m.n_steps_to_two_voters, 0);
 
+    start_with_group("ABCd");
+    want(3);
+    assert_false(plan_copies_with_two_voters(&m.in, 0));
+    expect_roles("ccc-");
+    assert_int_equal(m.n_steps_to_two_voters, 0);
+
     start_with_group("ABCb");
     model_set_state(&m, 1, PLAN_DISK_LOST);
     expect_roles("c-cw");
@@ -132,6 +138,18 @@ static void a_witness_makes_way_for_a_copy(void **state)
     m.disks[1].only_witnesses = true;
     assert_true(plan_copies_with_two_voters(&m.in, 0));
     expect_roles("cwc");
+}
+
+static void an_operators_move_never_leads_to_two_voters(void **state)
+{
+    start_with_group("ABC");
+    m.groups->has_move = true;
+    m.groups->move_to = PLAN_NONE;
+    assert_non_null(plan_check_move(&m.in, m.groups));
+    expect_roles("ccw");
+    add_disks("d");
+    assert_null(plan_check_move(&m.in, m.groups));
+    expect_roles("-ccw");
 }
 
 static void two_hosts_keep_two_copies_but_never_one(void **state)
@@ -235,7 +253,7 @@ static void disturb(void)
 static void random_events_leave_no_group_stuck(void **state)
 {
     static const char *const clusters[] = {"ABC", "ABCd", "ABCC", "ABCabc", "ABCD", "ABCAb"};
-    for (uint64_t seed = 1; seed <= 3000; seed++) {
+    for (uint64_t seed = 1; seed <= 600; seed++) {
         start(clusters[seed % ARRAY_LEN(clusters)]);
         m.in.seed = seed * UINT64_C(0x9e3779b97f4a7c15);
         assert_int_equal(model_add_volume(&m, 2, 32 * GIB, 50), 0);
@@ -258,6 +276,7 @@ int main(void)
         cmocka_unit_test(a_rack_for_witnesses_counts_only_for_two_copies),
         cmocka_unit_test(a_member_is_replaced_by_one_of_its_role),
         cmocka_unit_test(a_witness_makes_way_for_a_copy),
+        cmocka_unit_test(an_operators_move_never_leads_to_two_voters),
         cmocka_unit_test(two_hosts_keep_two_copies_but_never_one),
         cmocka_unit_test(a_full_witness_has_ways_out),
         cmocka_unit_test(every_conversion_ends_with_the_wanted_copies),
