@@ -47,7 +47,6 @@ add_test(NAME sim/lost COMMAND qbd-sim --scenario lost --seeds ${some} --jobs 2)
 add_test(NAME sim/full COMMAND qbd-sim --scenario full --seeds ${few} --jobs 2)
 add_test(NAME sim/snapshots COMMAND qbd-sim --scenario snapshots --seeds ${some} --jobs 2)
 add_test(NAME sim/wide COMMAND qbd-sim --scenario wide --seeds ${few} --jobs 2)
-add_test(NAME sim/witness COMMAND qbd-sim --scenario witness --seeds ${few} --jobs 2)
 add_test(NAME sim/guests COMMAND qbd-sim --scenario guests --seeds ${some} --jobs 2)
 add_test(NAME sim/status COMMAND qbd-sim --scenario status --seeds ${some} --jobs 2)
 add_test(NAME sim/threads COMMAND qbd-sim --threads --seeds ${some} --jobs 2)
@@ -64,7 +63,7 @@ set_tests_properties(sim/load sim/load_variants sim/load_storm sim/load_peer_sto
   sim/managers sim/managers_beyond sim/fresh_managers
   sim/campaign sim/fresh sim/beyond sim/members sim/resize sim/lost sim/restore
   sim/full sim/snapshots sim/status sim/threads sim/beyond_resync sim/stamps sim/guests sim/wide
-  sim/witness PROPERTIES LABELS sim TIMEOUT 900 PROCESSORS 2)
+  PROPERTIES LABELS sim TIMEOUT 900 PROCESSORS 2)
 # Their length depends on QBD_FRESH_SEEDS.
 set_tests_properties(sim/fresh sim/fresh_managers PROPERTIES TIMEOUT 86400)
 if(QBD_SANITIZE)

@@ -48,7 +48,7 @@ static bool log_has_passed(const struct machine *n, uint64_t slot)
     return a && a->log.base.slot > slot;
 }
 
-static void leave(struct fault_action *a);
+static void stall(struct fault_action *a);
 
 /* a->x is the last slot that the victim may have. */
 static void watch_logs(struct fault_action *a)
@@ -64,7 +64,7 @@ static void watch_logs(struct fault_action *a)
     uint64_t next_ns = back_ns + fault_draw_log(&s->g, 4 * NS_PER_MS, f->run->scale.fault_ns / 8);
     fault_later(f, back_ns, fault_restart_node, s->victim, 0, 0);
     if (s->left-- > 0) {
-        fault_later(f, next_ns, leave, 0, 0, 0);
+        fault_later(f, next_ns, stall, 0, 0, 0);
         return;
     }
     MARK_IF(is_outrun && s->other[1] == f->run->scale.sizes.witness,
@@ -90,6 +90,17 @@ static void leave(struct fault_action *a)
     fault_later(f, 0, watch_logs, 0, 0, f->run->cluster->models->volume[0]->chosen);
 }
 
+/* Gives the witness some blocks, which empty entries then replace before it has erased them. */
+static void stall(struct fault_action *a)
+{
+    struct faults *f = a->faults;
+    uint64_t ns = fault_draw(&f->scene.g, 30, 100) * NS_PER_MS;
+    if (fault_chance(&f->scene.g, 2))
+        faults_pause(f, (f->run->scale.sizes.witness + 1) % SIM_REPLICAS, ns);
+    workload_hurry(f->run, 0);
+    fault_later(f, 3 * ns, leave, 0, 0, 0);
+}
+
 void witness_start(struct faults *f)
 {
     if (f->scenario_kind != SCENARIO_WITNESS)
@@ -97,7 +108,7 @@ void witness_start(struct faults *f)
     struct scene *s = &f->scene;
     *s = (struct scene){.on = true, .g = fault_stream(f, UINT64_MAX - 111)};
     s->left = (unsigned)fault_draw(&s->g, 0, 2); /* Earlier absences, without a loss. */
-    fault_later(f, fault_draw(&s->g, 0, f->run->scale.fault_ns / 6), leave, 0, 0, 0);
+    fault_later(f, fault_draw(&s->g, 0, f->run->scale.fault_ns / 6), stall, 0, 0, 0);
 }
 
 void witness_finish(struct trial *r)

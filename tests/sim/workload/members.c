@@ -294,10 +294,24 @@ static void leave_behind(void *user)
     }
 }
 
+/* T8: the new voter forgets the commits that it has not durably recorded. */
+static void target_loses_power(struct fault_action *a)
+{
+    faults_crash_node(a->faults, &a->faults->run->cluster->node[a->a], SIM_POWER, a->x);
+}
+
+static bool copy_joins_witness(const struct members *m)
+{
+    return !m->over && m->target && !m->as_witness &&
+           membership_lists_witness(&m->run->cluster->members);
+}
+
 static void on_voters_proposed(void *user, const char *host)
 {
     struct trial *r = user;
     struct members *m = r->members;
+    if (m && copy_joins_witness(m) && fault_chance(&m->g, 2))
+        fault_later(r->faults, 0, target_loses_power, m->target->index, 0, fault_outage(&m->g));
     if (!m || m->over || m->behind || !fault_chance(&m->g, 2))
         return;
     if (fault_chance(&m->g, 3)) {
@@ -558,6 +572,8 @@ static void run_tool(struct fault_action *a)
         MARK("operator: a source's disk is slow");
         faults_slow_disk(m->run->faults, slow, fault_draw(&m->g, 20, 100), 2 * NS_PER_S);
     }
+    if (!slow && copy_joins_witness(m) && !m->target->formatting)
+        faults_slow_disk(m->run->faults, m->target, fault_draw(&m->g, 50, 300), 4 * NS_PER_S);
     m->tool = mover_start(m->run, &goal, on_ended, m);
     fault_surely(m->run->faults, NS_PER_S, watch, 0, 0, m->attempts);
     if (!m->over && fault_chance(&m->g, 2))

@@ -203,6 +203,9 @@ static void next_step(struct mover *m, const struct membership *now)
     } else if (lacks_learner(n, now) || lacks_learner(witness, now)) {
         create(m, lacks_learner(n, now) ? n : witness, now);
     } else if (!membership_same_voters(now, &want) || now->n_learners > 0) {
+        if (membership_lists_witness(&want) &&
+            !m->run->faults_over) /* The stable slot then moves. */
+            workload_hurry(m->run, 0);
         give_command(m, COMMAND_CHANGE, &want);
     } else if (m->goal.drops && cluster_node_of(m->run->cluster, &m->goal.leaving)) {
         m->goal.drops = false;
