@@ -200,6 +200,8 @@ void blocks_apply(struct blocks *b, struct group *g, const struct entry *e,
 struct overlay_chunk *blocks_change(struct blocks *b, const struct group *g, uint64_t chunk)
 {
     assert(region_of(b, g, chunk));
+    if (group_is_witness(g)) /* A checkpoint frees the empty regions only of active groups (T4). */
+        group_touch(b->groups, b->groups->by_page[g->page]);
     env_note_change(b->env);
     return overlay_change(b->overlay, g->page, chunk);
 }
