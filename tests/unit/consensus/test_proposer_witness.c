@@ -2,7 +2,7 @@
 /* When a witness gets an entry, and whether it gets the contents (consensus/proposer_witness.c). */
 #include "tests/lib/consensus/proposer_rig.h"
 
-enum { A, B, W };
+enum { A, B, W, C };
 
 static struct proposer_slot ring[1024];
 static uint8_t kind_at_witness[16]; /* By slot. It is 0 until the entry is sent. */
@@ -117,6 +117,31 @@ static void a_full_witness_refuses_overwrites_and_trims_only_while_it_is_needed(
     assert_int_equal(proposer_check_credit(&r->p, r->now + LEASE, CREDIT_ORDINARY, 0), 0);
 }
 
+static void a_new_copy_limits_the_stable_slot_from_its_proposal_on(void **state)
+{
+    struct rig *r = *state;
+    step(r, (struct proposer_event){
+                .type = PROPOSER_ADD_LINK, .link = C, .identity = node_id(C), .learner = true});
+    up(r, C);
+    opened(r, C, 1);
+    write_one(r);
+    send_deferred(r);
+    recorded(r, A, 2, 1);
+    recorded(r, B, 2, 1);
+    recorded(r, C, 2, 0);
+    struct entry *e = entry_at(r, ENTRY_MEMBER, 0, zero);
+    e->u[0].membership = r->p.committed;
+    e->u[0].membership.voter[B] = node_id(C);
+    assert_int_equal(submit(r, e), -EAGAIN);
+    recorded(r, C, 2, 1);
+    assert_int_equal(submit(r, e), 0);
+    recorded(r, A, 3, 2);
+    recorded(r, B, 3, 2);
+    assert_int_equal(r->p.stable, 1);
+    recorded(r, C, 3, 2);
+    assert_int_equal(r->p.stable, 2);
+}
+
 #define WITH_WITNESS(test) cmocka_unit_test_setup_teardown(test, setup_with_witness, teardown)
 
 int main(void)
@@ -127,6 +152,7 @@ int main(void)
         WITH_WITNESS(only_the_first_write_waits_for_a_paused_copy),
         WITH_WITNESS(a_slower_copy_that_makes_progress_sets_the_pace),
         WITH_WITNESS(a_full_witness_refuses_overwrites_and_trims_only_while_it_is_needed),
+        WITH_WITNESS(a_new_copy_limits_the_stable_slot_from_its_proposal_on),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
