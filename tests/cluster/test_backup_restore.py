@@ -84,21 +84,64 @@ def no_other_client_writes(r):
     r.c.tool("volume", "delete", draft, "--yes")
 
 
+def modify_draft(r, offsets):
+    draft = r.draft()
+    r.c.tool("volume", "rename", draft, "modified")
+    for offset in offsets:
+        r.write("modified", offset, b"x" * BLOCK)
+    rename = ["volume", "rename", "modified", draft]
+    wait_until("the writer has left", lambda: r.c.tool(*rename, check=False).returncode == 0)
+
+
 def salvage_into_a_modified_volume(r):
     r.lack_only(r.small_pack)
     os.environ["QBD_JOURNAL_DIR"] = journals = r.t.path("journals")
     os.mkdir(journals)
     refused(r.c.tool(*r.words("salvaged"), check=False), "--salvage")
     require(os.listdir(journals), "the journal is not in QBD_JOURNAL_DIR")
-    draft = r.draft()
-    r.c.tool("volume", "rename", draft, "modified")
-    for offset in 0, MIB, 5 * MIB, 9 * MIB:
-        r.write("modified", offset, b"x" * BLOCK)
-    rename = ["volume", "rename", "modified", draft]
-    wait_until("the writer has left", lambda: r.c.tool(*rename, check=False).returncode == 0)
+    modify_draft(r, [0, MIB, 5 * MIB, 9 * MIB])
     require_loss(r.c.tool(*r.words("salvaged"), "--salvage", "--json", check=False), MIB)
     r.check("salvaged", lost=MIB)
     r.lack_only()
+
+
+def empty_regions_take_few_requests(r):
+    """The blocks lie at the borders of the 15 regions that one request scans."""
+    region, n_regions, target = 256 * MIB, 1000, r.t.path("thin")
+    offsets = [15 * region - BLOCK, 30 * region, 47 * region + MIB, n_regions * region - BLOCK]
+    blocks = {offset: r.t.random.randbytes(BLOCK) for offset in offsets}
+
+    def n_requests():
+        text = r.c.tool("metrics").stdout
+        return int(re.search(r"^qbd_frontend_requests_total\S* (\d+)", text, re.M)[1])
+
+    def run_counted(*words):
+        before = n_requests()
+        r.c.tool(*words)
+        n = wait_until("the metrics count the requests", lambda: n_requests() - before)
+        require(n < n_regions / 2, f"{words} has sent {n} requests")
+
+    r.c.create("thin", n_regions * region, "--replicas", 1)
+    for offset, data in blocks.items():
+        r.write("thin", offset, data)
+    r.c.tool("snapshot", "create", "thin@s")
+    run_counted("backup", "create", "thin@s", target)
+    run_counted("volume", "export", "thin@s", r.t.path("thin.raw"))
+
+    restore = ["backup", "restore", target, "thin@s", "thin2", "--replicas=1", "-q"]
+    pack = max(glob.glob(f"{target}/objects/*"), key=os.path.getsize)
+    os.rename(pack, r.t.path("pack"))
+    refused(r.c.tool(*restore, check=False), "--salvage")
+    os.rename(r.t.path("pack"), pack)
+    modify_draft(r, [500 * region])
+    run_counted(*restore)
+
+    client = connect(r.c.uri_of("thin2"))
+    with open(r.t.path("thin.raw"), "rb") as image:
+        for at, data in (blocks | {500 * region: bytes(BLOCK)}).items():
+            require(client.pread(BLOCK, at) == data, f"the restored block at {at} is wrong")
+            require(os.pread(image.fileno(), BLOCK, at) == data, f"the image is wrong at {at}")
+    client.shutdown()
 
 
 def all_daemons_restart(r):
@@ -201,6 +244,7 @@ def scenario(t):
         all_daemons_restart,
         a_job_outlasts_its_leaders,
         unreadable_block,
+        empty_regions_take_few_requests,
     ):
         say(step.__name__)
         step(r)

@@ -20,6 +20,8 @@ struct restoring {
     const struct manifest *manifest;
     struct digest_set journal;
     pthread_mutex_t lock; /* It protects the link and the lost ranges. */
+    uint64_t empty_from;  /* The volume had no data in n_empty regions from this one on. */
+    uint8_t n_empty;
 };
 
 struct region_work {
@@ -152,11 +154,21 @@ static int restore_packs(struct region_work *w, const struct digest *name, struc
     return result < 0 ? -1 : 0;
 }
 
+/* Only its own step writes to a region, so it is still empty if an earlier step has found it so. */
 static int find_unchecked(struct region_work *w, struct why *why)
 {
-    pthread_mutex_lock(&w->r->lock);
-    int err = export_status(w->r->c->link, w->index, w->n_blocks, w->unchecked, NULL, why);
-    pthread_mutex_unlock(&w->r->lock);
+    struct restoring *r = w->r;
+    int err = 0;
+    pthread_mutex_lock(&r->lock);
+    if (w->index >= r->empty_from + r->n_empty &&
+        (w->index + EXPORT_SCAN_REGIONS) * MAP_BYTES <= r->manifest->size_bytes) {
+        r->empty_from = w->index;
+        r->n_empty = 0;
+        err = export_count_empty(r->c->link, w->index, &r->n_empty, why);
+    }
+    if (!err && (w->index < r->empty_from || w->index >= r->empty_from + r->n_empty))
+        err = export_status(r->c->link, w->index, w->n_blocks, w->unchecked, NULL, why);
+    pthread_mutex_unlock(&r->lock);
     return err;
 }
 

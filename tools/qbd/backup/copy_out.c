@@ -15,6 +15,7 @@ struct backing_up {
     struct copy_out *c;
     struct object_list listed; /* The objects that the target had at the start. */
     uint8_t *buffer[TASK_THREADS];
+    uint8_t *n_empty;     /* For every EXPORT_SCAN_REGIONS regions: see export_count_empty(). */
     pthread_mutex_t lock; /* It protects the following fields, and c->needed. */
     struct digest_set written;
     struct manifest *manifest;
@@ -266,9 +267,21 @@ static int save_map(struct region_work *w, struct why *why)
     return 0;
 }
 
+/* A block status asks every part of a row, so a large thin volume needs few and long requests. */
+static int scan_regions(void *user, uint64_t i, unsigned thread, struct why *why)
+{
+    struct backing_up *b = user;
+    if (export_count_empty(&b->c->link[thread], i * EXPORT_SCAN_REGIONS, &b->n_empty[i], why) < 0)
+        return -1;
+    task_advance(b->n_empty[i] * MAP_BYTES);
+    return 0;
+}
+
 static int save_region(void *user, uint64_t index, unsigned thread, struct why *why)
 {
     struct backing_up *b = user;
+    if (index % EXPORT_SCAN_REGIONS < b->n_empty[index / EXPORT_SCAN_REGIONS])
+        return 0;
     if (!b->buffer[thread])
         b->buffer[thread] = realloc_must(NULL, PACK_BYTES);
     struct region_work w = {.b = b,
@@ -288,8 +301,14 @@ int copy_out(struct copy_out *c, struct manifest *m, struct why *why)
     struct backing_up b = {.c = c, .lock = PTHREAD_MUTEX_INITIALIZER, .manifest = m};
     int err = repo_list_objects(c->lineage, &b.listed, why) < 0 ? -1 : 0;
     task_expect("backed up", m->size_bytes);
+    uint64_t n_regions = (m->size_bytes - 1) / MAP_BYTES + 1;
+    uint64_t n_scans = n_regions / EXPORT_SCAN_REGIONS; /* The few last regions need none. */
+    b.n_empty = calloc_must(n_scans + 1, sizeof *b.n_empty);
     if (!err)
-        err = task_run((m->size_bytes - 1) / MAP_BYTES + 1, save_region, &b, why);
+        err = task_run(n_scans, scan_regions, &b, why);
+    if (!err)
+        err = task_run(n_regions, save_region, &b, why);
+    free(b.n_empty);
     if (m->n_regions > 0)
         qsort(m->region, m->n_regions, sizeof *m->region, region_ref_compare);
     for (unsigned i = 0; i < TASK_THREADS; i++)

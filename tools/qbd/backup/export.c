@@ -371,3 +371,35 @@ int export_status(struct export_link *l, uint64_t region, uint32_t n_blocks, uin
                            .bits = {allocated, dirty}};
     return perform(l, &j, why);
 }
+
+static int on_first_extent(void *user, const char *context, uint64_t offset, uint32_t *entries,
+                           size_t n, int *error)
+{
+    struct export_job *j = user;
+    if (strcmp(context, LIBNBD_CONTEXT_BASE_ALLOCATION) == 0 && n >= 2 &&
+        entries[1] & LIBNBD_STATE_ZERO)
+        j->known_until[0] = min_u64(offset + entries[0], j->end);
+    return 0;
+}
+
+static int run_first_extent(struct export_link *l, struct export_job *j, struct why *why)
+{
+    nbd_extent_callback extent = {.callback = on_first_extent, .user_data = j};
+    j->known_until[0] = j->start;
+    int64_t cookie = nbd_aio_block_status(l->nbd, j->end - j->start, j->start, extent,
+                                          completion(j), LIBNBD_CMD_FLAG_REQ_ONE);
+    return drain(l, j, cookie, 0, why);
+}
+
+int export_count_empty(struct export_link *l, uint64_t region, uint8_t *ret_n, struct why *why)
+{
+    struct export_job j = {
+        .verb = "get the block status of",
+        .run = run_first_extent,
+        .start = region * MAP_BYTES,
+        .end = min_u64((region + EXPORT_SCAN_REGIONS) * MAP_BYTES, l->spec->size_bytes)};
+    if (perform(l, &j, why) < 0)
+        return -1;
+    *ret_n = (uint8_t)((j.known_until[0] - j.start) / MAP_BYTES);
+    return 0;
+}

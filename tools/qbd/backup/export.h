@@ -11,6 +11,9 @@
 
 /* export_read() returns this value if the volume works, but cannot read one of the blocks. */
 #define EXPORT_UNREADABLE 1
+#define EXPORT_SCAN_REGIONS                                               \
+    (UINT32_MAX / MAP_BYTES) /* The length of an NBD request has 32 bits. \
+                              */
 
 /* All connections of a command share this description. */
 struct export_spec {
@@ -43,6 +46,10 @@ MUST_USE int export_offers_bitmap(struct export_link *l, struct why *why);
  * spec->bitmap. */
 MUST_USE int export_status(struct export_link *l, uint64_t region, uint32_t n_blocks,
                            uint64_t *allocated, uint64_t *dirty, struct why *why);
+/* Counts the regions without data from `region` on, with a single request. The count ends at the
+ * first region that may have data, and after EXPORT_SCAN_REGIONS. */
+MUST_USE int export_count_empty(struct export_link *l, uint64_t region, uint8_t *ret_n,
+                                struct why *why);
 /* These functions transfer the blocks of the pack that have a place in the region. `data` has
  * pack->n_blocks blocks. */
 MUST_USE int export_read(struct export_link *l, uint64_t region, const struct pack *pack,

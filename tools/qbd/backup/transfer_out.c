@@ -58,9 +58,14 @@ static int copy_region(struct exporting *x, uint64_t region, struct why *why)
 static int copy_all(void *user, uint64_t index, unsigned thread, struct why *why)
 {
     struct exporting *x = user;
-    for (uint64_t region = 0; region * MAP_BYTES < x->spec.size_bytes; region++)
-        if (copy_region(x, region, why) < 0)
+    for (uint64_t region = 0; region * MAP_BYTES < x->spec.size_bytes;) {
+        uint8_t n_empty;
+        if (export_count_empty(&x->link, region, &n_empty, why) < 0 ||
+            (n_empty == 0 && copy_region(x, region, why) < 0))
             return -1;
+        task_advance(n_empty * MAP_BYTES);
+        region += max_u64(n_empty, 1);
+    }
     return image_finish(x->image, why);
 }
 
