@@ -97,3 +97,10 @@ export function parseSize(text) {
         throw new Error(`"${text}" is not a valid size. Use a number and K, M, G or T, as in 20G.`);
     return Math.ceil(bytes / BLOCK_BYTES) * BLOCK_BYTES;
 }
+
+const NAMES_MAX = 5;
+
+/* Lists a few names, and only counts many. */
+export function names(all, noun) {
+    return all.length > NAMES_MAX ? plural(all.length, noun) : [...all].sort().join(", ");
+}

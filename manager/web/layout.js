@@ -3,7 +3,10 @@
 import { query } from "./api.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
-import { card, toneOf } from "./parts.js";
+import { badge, card, muted, toneOf } from "./parts.js";
+
+const LABELS_MAX = 4;
+const OUTLINED_PARTS_MAX = 128;
 
 function describe(part) {
     const from = format.size(part.offset_bytes);
@@ -12,24 +15,60 @@ function describe(part) {
         `data between ${from} and ${to}, on ${part.disks.join(", ") || "no disk that answers"}.`;
 }
 
-/* Each part has its own column, so the copies of a part are above each other. */
-function line(name, parts, all) {
-    const fill = (part) => part.used_bytes * part.width / part.length_bytes;
-    const cell = (part) => h("i", { key: part.index, class: toneOf(part.health),
-        title: describe(part), style: { left: `${100 * part.index / all.length}%`,
-            width: `${100 / all.length}%`, "--fill": `${Math.ceil(100 * fill(part))}%` } });
-    const used = parts.reduce((sum, part) => sum + part.used_bytes, 0);
-    return [name, h("div.cells", parts.map(cell)),
-        h("span.muted", `${format.plural(parts.length, "part")}, ${format.size(used)}`)];
+/* Each part has its own column, so the replicas of a part are above each other. */
+function cells(parts, stateOf) {
+    const fill = (part) => Math.ceil(10 * part.used_bytes * part.width / part.length_bytes) * 10;
+    return h("div.cells", parts.map((part) => h("i", {
+        key: part.index, class: toneOf(stateOf(part)), title: describe(part),
+        style: { "--column": part.index, "--fill": `${fill(part)}%` } })));
 }
 
-export function layoutCard({ parts = [], disks = [] }) {
-    const names = [...disks].sort((a, b) => a.localeCompare(b, "en", { numeric: true }));
-    const ofDisk = (disk) => line(h("a", { href: `#/volumes${query({ disk })}` }, disk),
-        parts.filter((part) => part.disks.includes(disk)), parts);
-    return parts.length > 1 && card("Layout", null,
-        h("p.lead", `The volume has ${parts.length} parts on ` +
-            `${format.plural(disks.length, "disk")}. Each column is one part. Its color shows ` +
-            "its health, and its dark area shows how much of it holds data."),
-        h("div.layout", line(h("strong", "Volume"), parts, parts), names.map(ofDisk)));
+/* Labels the addresses at which rows of parts begin, as far as the labels have room. */
+function axis(parts) {
+    const step = parts.length / LABELS_MAX;
+    const marks = [parts[0]];
+    for (const part of parts.slice(1))
+        if (part.offset_bytes !== parts[part.index - 1].offset_bytes &&
+            part.index >= marks.at(-1).index + step && part.index <= parts.length - step / 2)
+            marks.push(part);
+    return h("div.axis", marks.map((part) => h("span", { style: { "--column": part.index } },
+        part.index > 0 ? format.size(part.offset_bytes) : "0")));
+}
+
+function figures({ n_parts: n, used_bytes: used }, state) {
+    return [h("span.number.optional", format.plural(n, "part")),
+        h("span.number.optional", used === undefined ? format.UNKNOWN : format.size(used)),
+        h("span.optional", toneOf(state) !== "ok" && badge(state))];
+}
+
+/* A disk has the state of its worst replica, which says nothing about its healthy parts. */
+function diskLine(member, parts) {
+    const { disk, state } = member;
+    return h("div.line", { key: member.id },
+        h("a", { href: `#/volumes${query({ disk })}`, title: member.host }, disk),
+        cells(parts.filter((part) => part.disks.includes(disk)),
+            (part) => (part.health === "healthy" ? part.health : state)),
+        figures(member, state));
+}
+
+function legend() {
+    const entry = (tone, fill, text) =>
+        h("li", h("i", { class: tone, style: { "--fill": fill } }), muted(text));
+    return h("ul.legend", entry("ok", "0%", "Empty"), entry("ok", "60%", "Holds data"),
+        entry("busy", "0%", "Catching up"), entry("warning", "0%", "Degraded"),
+        entry("error", "0%", "Unavailable"));
+}
+
+export function layoutCard(volume) {
+    const { parts = [], members = [] } = volume;
+    const grid = { class: parts.length > OUTLINED_PARTS_MAX && "dense",
+        style: { "--columns": parts.length } };
+    return parts.length > 1 && card("Layout",
+        `${parts.length} parts on ${format.plural(members.length, "disk")}`,
+        h("p.lead", "Each column is one part of the volume, with its replicas below it."),
+        h("div.layout", grid, axis(parts),
+            h("div.line.whole", h("strong", "Volume"), cells(parts, (part) => part.health),
+                figures(volume, volume.health)),
+            members.map((member) => diskLine(member, parts)),
+            legend()));
 }

@@ -83,6 +83,24 @@ function replica(member) {
         remark && h("p.remark", remark)));
 }
 
+/* The disks of a wide volume are counted by their state. The layout card shows each of them. */
+function disksByState(members) {
+    return [...new Set(members.map((member) => member.state))].sort().reverse().map((name) => {
+        const alike = members.filter((member) => member.state === name);
+        const hosts = [...new Set(alike.map((member) => member.host ?? "unknown host"))];
+        const sum = (key) => alike.reduce((total, member) => total + (member[key] ?? 0), 0);
+        const remark = memberRemark({ state: name, behind: sum("behind"),
+            resync_done_bytes: sum("resync_done_bytes"),
+            resync_left_bytes: sum("resync_left_bytes") });
+        return alike.length === 1 ? replica(alike[0])
+            : h("li", { key: name, class: toneOf(name) }, h("div.replica",
+                h("div", h("strong", `${alike.length} disks`),
+                    h("p.muted", `on ${format.names(hosts, "host")}`)),
+                badge(name),
+                remark && h("p.remark", remark)));
+    });
+}
+
 function replicasCard(volume) {
     const { attached_to: host, connections = 0, connected, holder, members } = volume;
     const byDisk = (a, b) => String(a.disk).localeCompare(b.disk);
@@ -95,7 +113,8 @@ function replicasCard(volume) {
                 host ?? (connections ? connected.join(", ") || "Shared" : "No client"),
                 format.plural(connections, "connection"), !host && !connections),
             station("frontend", holder ?? "Not open", "front end", !holder),
-            h("ul", [...members].sort(byDisk).map(replica))));
+            h("ul", volume.n_parts > 1 ? disksByState(members)
+                : [...members].sort(byDisk).map(replica))));
 }
 
 function rollbackNotice({ rollback, job }) {

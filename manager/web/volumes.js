@@ -32,7 +32,7 @@ const COLUMNS = [
     { title: "Snapshots", kind: "number optional", sort: "snapshots",
         cell: (v) => v.snapshots || muted(0) },
     { title: "Clients", kind: "optional", cell: user },
-    { title: "Disks", kind: "optional", cell: (v) => muted([...v.disks].sort().join(", ")) },
+    { title: "Disks", kind: "optional", cell: (v) => muted(format.names(v.disks, "disk")) },
 ];
 
 class VolumeList {

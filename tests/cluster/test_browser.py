@@ -243,6 +243,26 @@ def test_failure(c, b):
     raise Failure(f"the page needs more than {NOTICE_S} s to show a killed replica")
 
 
+def test_layout(c, b):
+    c.create("wide", "64G")
+    n_parts = c.status("wide")["n_parts"]
+    open_volume(b, "wide")
+    b.see(f"{n_parts} parts on 3 disks")
+    b.see("3 disks", ".path li.ok")
+    c.kill("replica-2")
+    b.see("replica-2", ".path li.error")
+    b.see("2 disks", ".path li.ok")
+    wait_until(
+        "only the replicas on the killed disk are red",
+        lambda: [b.count(f".cells .{tone}") for tone in ("ok", "warning", "error")]
+        == [2 * n_parts, n_parts, n_parts],
+    )
+    c.restart("replica-2")
+    b.press("Overview")
+    b.see("The cluster is healthy")
+    c.tool("volume", "delete", "wide", "--now", "--yes")
+
+
 def test_markup(c, b):
     def require_text(text, selector):
         b.see(text + MARKUP, selector)
@@ -350,6 +370,7 @@ def scenario(t):
         say("the daily actions work")
         test_charts(t, c, b)
         test_failure(c, b)
+        test_layout(c, b)
         test_markup(c, b)
         say("markup is shown as text")
         test_other_origin(c, b, page)
