@@ -6,6 +6,7 @@ Messages must name the volume's own addresses. At the end, some parts lose their
 the first part loses all its replicas.
 """
 import os
+import re
 
 import nbd
 
@@ -30,6 +31,15 @@ def write(c, data, offset=0):
 
 def wait_healthy(c):
     wait_until("the volume is healthy", lambda: c.status("big")["health"] == "healthy", 120, 0.5)
+
+
+def tables(c):
+    disks = sorted((m["disk"], str(m["n_parts"])) for m in c.status("big")["members"])
+    shown = c.tool("volume", "show", "big").stdout
+    rows = re.findall(r"^(replica-\d) .* voter \D+(\d+)", shown, re.M)
+    require("PARTS" in shown and rows == disks, f"the parts of each disk are missing: {shown}")
+    listed = c.tool("volume", "list").stdout
+    require(re.search(rf"^big .* {len(disks)} *$", listed, re.M), f"no count of disks: {listed}")
 
 
 def snapshots_and_backups(t, c, data):
@@ -136,6 +146,7 @@ def scenario(t):
     c.set("rebalance", "off")
     c.create("big", "1100M")
     require(c.status("big")["n_parts"] >= 8, "the volume has too few parts for this test")
+    tables(c)
     data = os.urandom(DATA_MIB * MIB)
     write(c, data)
     trace_and_scrub(t, c, data)

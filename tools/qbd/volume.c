@@ -142,6 +142,8 @@ static void add_texts(json_t *volume)
         json_sprintf("%s%s%s", json_text_or(volume, "health", ""), job ? "," : "", job ? job : ""));
 }
 
+#define LISTED_DISKS_MAX 5u /* The list only counts the disks of a volume that has more. */
+
 static int list_volumes(struct invocation *in)
 {
     static const struct column columns[] = {{"NAME", "name"},
@@ -166,8 +168,12 @@ static int list_volumes(struct invocation *in)
         output_json(all);
         return 0;
     }
-    json_array_foreach(all, i, volume)
+    json_array_foreach(all, i, volume) {
+        size_t n_disks = json_array_size(json_object_get(volume, "disks"));
         add_texts(volume);
+        if (n_disks > LISTED_DISKS_MAX)
+            json_object_set_new(volume, "disks", json_integer((json_int_t)n_disks));
+    }
     output_table(all, columns);
     return 0;
 }
@@ -182,6 +188,22 @@ static void add_limit_texts(json_t *volume)
         json_number_or(volume, "bandwidth_limit_bytes", 0)
             ? json_sprintf("at most %s/s", output_size(volume, "bandwidth_limit_bytes").s)
             : json_string("no limit"));
+}
+
+/* Log positions can be compared only between the replicas of one part. */
+static void print_members(json_t *volume)
+{
+    bool is_wide = json_number_or(volume, "n_parts", 1) > 1;
+    const struct column columns[] = {
+        {"DISK", "disk"},
+        {"HOST", "host"},
+        {"ROLE", "role"},
+        {"STATE", "state"},
+        {is_wide ? "PARTS" : "POSITION", is_wide ? "n_parts" : "position"},
+        {"BEHIND_BY", "behind"},
+        {"TO_COPY", "resync_left_bytes"},
+        {0}};
+    output_table(json_object_get(volume, "members"), columns);
 }
 
 static int show_volume(struct invocation *in)
@@ -210,14 +232,6 @@ static int show_volume(struct invocation *in)
                                            {"IOPS:", "iops_text"},
                                            {"bandwidth:", "bandwidth_text"},
                                            {0}};
-    static const struct column columns[] = {{"DISK", "disk"},
-                                            {"HOST", "host"},
-                                            {"ROLE", "role"},
-                                            {"STATE", "state"},
-                                            {"POSITION", "position"},
-                                            {"BEHIND_BY", "behind"},
-                                            {"TO_COPY", "resync_left_bytes"},
-                                            {0}};
     size_t i;
     if (cluster_open(&in->cluster, &in->where, &in->why) < 0)
         return -1;
@@ -233,7 +247,7 @@ static int show_volume(struct invocation *in)
     add_limit_texts(volume);
     output_fields(volume, fields);
     putchar('\n');
-    output_table(json_object_get(volume, "members"), columns);
+    print_members(volume);
     json_array_foreach(json_object_get(volume, "problems"), i, p)
         printf("%s%s: %s\n  %s\n", i ? "" : "\n", json_text_or(p, "level", ""),
                json_text_or(p, "message", ""), json_text_or(p, "advice", ""));

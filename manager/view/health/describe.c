@@ -23,18 +23,23 @@ static int compare_items(const void *a, const void *b)
     return order ? order : (x->index > y->index) - (x->index < y->index);
 }
 
-json_t *health_sort(json_t *array)
+static json_t *sort_by(json_t *array, const char *key)
 {
     size_t i, n = json_array_size(array);
     struct sort_item *items = calloc_must(n + 1, sizeof *items);
     json_t *value;
     json_array_foreach(array, i, value)
-        items[i] = (struct sort_item){json_text_or(value, "name", ""), i, json_incref(value)};
+        items[i] = (struct sort_item){json_text_or(value, key, ""), i, json_incref(value)};
     qsort(items, n, sizeof *items, compare_items);
     for (i = 0; i < n; i++)
         json_array_set_new(array, i, items[i].value);
     free(items);
     return array;
+}
+
+json_t *health_sort(json_t *array)
+{
+    return sort_by(array, "name");
 }
 
 /* ---- volumes ---- */
@@ -114,6 +119,8 @@ static void add_disks(json_t *o, const struct health_input *in, const struct ver
         if (detailed)
             json_array_append_new(json_object_get(o, "members"), member_json(s));
     }
+    if (detailed && layout_count_groups(&v->root->membership.label) > 1)
+        sort_by(json_object_get(o, "members"), "disk");
     free(shares);
 }
 

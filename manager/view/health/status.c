@@ -53,7 +53,7 @@ static void count_part(struct totals *t, const struct verdict *v)
             continue;
         t->n_resyncs++;
         t->resync_done_bytes += c->member->row.resync_done_bytes;
-        t->resync_left_bytes += c->member->row.resync_left_bytes;
+        t->resync_left_bytes += verdict_resync_left_bytes(v, c);
     }
 }
 

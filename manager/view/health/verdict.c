@@ -191,6 +191,17 @@ bool verdict_next_part(const struct health_input *in, struct verdict *v)
     return true;
 }
 
+/* A member that replays a peer's log has no stale blocks to count. That is usual for a thin part.
+ */
+uint64_t verdict_resync_left_bytes(const struct verdict *v, const struct copy *c)
+{
+    const struct member_row *row = &c->member->row;
+    if (row->resync_left_bytes > 0 || (c->state != COPY_RESYNCING && c->state != COPY_NEEDS_RESYNC))
+        return row->resync_left_bytes;
+    uint64_t stored = inventory_stored_bytes(v->group);
+    return stored - min_u64(stored, row->used_bytes + row->snapshot_bytes);
+}
+
 static void add_to_share(struct disk_share *s, const struct verdict *v, const struct copy *c)
 {
     if (s->n_parts++ == 0 || c->state > s->copy.state ||
@@ -206,7 +217,7 @@ static void add_to_share(struct disk_share *s, const struct verdict *v, const st
     s->used_bytes += row->used_bytes;
     s->snapshot_bytes += row->snapshot_bytes;
     s->resync_done_bytes += row->resync_done_bytes;
-    s->resync_left_bytes += row->resync_left_bytes;
+    s->resync_left_bytes += verdict_resync_left_bytes(v, c);
 }
 
 struct disk_share *verdict_shares(const struct health_input *in, const struct verdict *root,

@@ -84,6 +84,8 @@ void verdict_take(const struct health_input *in, const struct inventory_group *g
                   struct verdict *v);
 /* Replaces v with the verdict of the volume's next reported part. Returns false at the end. */
 bool verdict_next_part(const struct health_input *in, struct verdict *v);
+/* Returns the bytes that a reported member of this part still has to copy. */
+uint64_t verdict_resync_left_bytes(const struct verdict *v, const struct copy *c);
 /* Returns the shares of the volume with this root's verdict. The caller frees the array. */
 struct disk_share *verdict_shares(const struct health_input *in, const struct verdict *root,
                                   uint32_t *ret_n);

@@ -318,6 +318,25 @@ static void a_learner_is_listed(void **state)
     free(s.text);
 }
 
+static void a_resync_from_the_log_has_bytes_left(void **state)
+{
+    rig_start(3);
+    for (unsigned i = 0; i < 3; i++) {
+        struct member_row row = rig_row(i);
+        row.used_bytes = 3 * BLOCK_SIZE;
+        if (i == 2) {
+            row.flags = 0;
+            row.used_bytes = row.resync_done_bytes = BLOCK_SIZE;
+        }
+        rig_report(i, &row);
+    }
+    struct sheet s = {0};
+    sheet_write(&s);
+    assert_non_null(strstr(s.text, "\nqbd_cluster_resync_left_bytes 8192\n"));
+    assert_string_equal(value(&s, "qbd_replica_resync_left_bytes", "disk-2"), "8192");
+    free(s.text);
+}
+
 static void a_large_cluster_lists_the_volumes_with_problems(void **state)
 {
     rig_start(4);
@@ -465,6 +484,7 @@ int main(void)
         cmocka_unit_test(metrics_have_the_values_of_the_statuses),
         cmocka_unit_test(a_silent_daemon_has_up_0_and_nothing_else),
         cmocka_unit_test(a_learner_is_listed),
+        cmocka_unit_test(a_resync_from_the_log_has_bytes_left),
         cmocka_unit_test(a_large_cluster_lists_the_volumes_with_problems),
         cmocka_unit_test(a_malformed_status_gives_a_valid_page),
         cmocka_unit_test(the_reference_has_the_generated_tables),
