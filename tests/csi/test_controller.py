@@ -495,8 +495,35 @@ def replicas(lab):
     csi.delete(strong, of_strong, of_weak)
 
 
+def wide(lab):
+    """A volume of many parts gets further ones, and is copied to larger volumes."""
+    csi, size, data = lab.csi, 40 << 30, lab.t.random.randbytes(2 * MIB)
+    v = csi.create("v", size)
+    n_parts = lab.volume(v)["n_parts"]
+    csi.ControllerExpandVolume(volume_id=v, capacity_range={"required_bytes": 2 * size})
+    require(lab.volume(v)["n_parts"] > n_parts > 1, "the volume has no new parts")
+    node = lab.connect("n1", v, csi.publish(v, "n1"))
+    offsets = 0, size - MIB, 2 * size - len(data)
+    for offset in offsets:
+        node.pwrite(data, offset)
+    s = csi.snapshot(v, "s")
+    copies = [
+        csi.create("r", 3 * size, **from_snapshot(s)),
+        csi.create("c", 3 * size, **from_volume(v)),
+    ]
+    node.pwrite(b"later", size)
+    csi.unpublish(v, "n1")
+    csi.delete(v, s)
+    for copy in copies:
+        node = lab.connect("n2", copy, csi.publish(copy, "n2"))
+        require(all(node.pread(len(data), at) == data for at in offsets), "the copy differs")
+        require(node.pread(MIB, 3 * size - MIB) == bytes(MIB), "the new range has data")
+        csi.unpublish(copy, "n2")
+    csi.delete(*copies)
+
+
 STEPS = [options, bad_arguments, volumes, sectors, classes, fencing, sharing, snapshots]
-STEPS += [every_order, chain]
+STEPS += [every_order, chain, wide]
 STEPS += [replicas, concurrency, lost_replies, empty_disks, dying_manager, silence, logins]
 
 
