@@ -119,6 +119,11 @@ uint64_t change_size_bytes(const struct volume *v)
     return size * BLOCK_SIZE;
 }
 
+bool volume_is_shrinking(const struct volume *v)
+{
+    return v->root->change.state == CHANGE_EMPTYING;
+}
+
 static void on_trimmed(struct export_request *r)
 {
     struct volume *v = r->user;

@@ -111,6 +111,8 @@ bool volume_admits(const struct volume *v);
 /* Returns true if this session flattens, rolls back or settles the volume. The owner should keep it
  * open. */
 bool volume_has_job(const struct volume *v);
+/* Returns true while the range beyond a new end is being trimmed, which can take minutes. */
+bool volume_is_shrinking(const struct volume *v);
 
 /*
  * Returns true if a majority of the known voters is unreachable or does not have the volume. The
