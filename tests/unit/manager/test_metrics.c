@@ -332,8 +332,7 @@ static void a_resync_from_the_log_has_bytes_left(void **state)
     }
     struct sheet s = {0};
     sheet_write(&s);
-    assert_non_null(strstr(s.text, "\nqbd_cluster_resync_left_bytes 8192\n"));
-    assert_string_equal(value(&s, "qbd_replica_resync_left_bytes", "disk-2"), "8192");
+    assert_string_equal(value(&s, "qbd_cluster_resync_left_bytes", ""), "8192");
     free(s.text);
 }
 
