@@ -6,10 +6,11 @@ Messages must name the volume's own addresses. At the end, some parts lose their
 the first part loses all its replicas.
 """
 import os
+import re
 
 import nbd
 
-from qbdtest import BLOCK, MIB, find, main, require, rot, run, say, wait_until
+from qbdtest import BLOCK, MIB, QBD, find, main, require, rot, run, say, wait_until
 
 DATA_MIB = 20
 FAR = 3000 * MIB  # This address lies in a span that a resize adds.
@@ -30,6 +31,15 @@ def write(c, data, offset=0):
 
 def wait_healthy(c):
     wait_until("the volume is healthy", lambda: c.status("big")["health"] == "healthy", 120, 0.5)
+
+
+def tables(c):
+    disks = sorted((m["disk"], str(m["n_parts"])) for m in c.status("big")["members"])
+    shown = c.tool("volume", "show", "big").stdout
+    rows = re.findall(r"^(replica-\d) .* voter \D+(\d+)", shown, re.M)
+    require("PARTS" in shown and rows == disks, f"the parts of each disk are missing: {shown}")
+    listed = c.tool("volume", "list").stdout
+    require(re.search(rf"^big .* {len(disks)} *$", listed, re.M), f"no count of disks: {listed}")
 
 
 def snapshots_and_backups(t, c, data):
@@ -160,12 +170,31 @@ def recover_without_survivors(c, data):
     require(extents[3] == "data", f"a backup would take the lost part for a hole: {extents}")
 
 
+def clients_connect_during_a_shrink(t):
+    """The shrink cannot end, because the only replica of a part is away."""
+    c = t.cluster("shrink")
+    c.small("--nbdservers", 2, "--capacity", "1G", "--no-polling")
+    c.create("big", "2G", "--replicas", 1)
+    disks = [part["disks"][0] for part in c.status("big")["parts"]]
+    c.kill(next(disk for disk in disks if disk != disks[0]))
+    t.popen([QBD, "volume", "resize", "big", "1M", "--shrink", "--yes", "--dir", c.dir])
+    names, line = {"nbdserver-1", "nbdserver-2"}, f"its size is now {MIB} bytes"
+    holder = wait_until("the shrink begins", lambda: {n for n in names if line in c.log(n)}, 60)
+    client = c.hold(re.sub(r"nbdserver-\d", (names - holder).pop(), c.uri_of("big")))
+    require(client.get_size() == MIB, "the client has waited until the shrink was given up")
+    client.pwrite(b"x" * BLOCK, 0)
+    client.shutdown()
+    c.end()
+
+
 def scenario(t):
+    clients_connect_during_a_shrink(t)
     c = t.cluster()
     c.small("--replicas", 7, "--capacity", "1G", "--no-polling")
     c.set("rebalance", "off")
     c.create("big", "1100M")
     require(c.status("big")["n_parts"] >= 8, "the volume has too few parts for this test")
+    tables(c)
     data = os.urandom(DATA_MIB * MIB)
     write(c, data)
     trace_and_scrub(t, c, data)
