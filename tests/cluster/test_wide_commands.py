@@ -84,9 +84,16 @@ def trace_and_scrub(t, c, data):
     parts = c.status("big")["parts"]
     block = (parts[0]["width"] + 1) * MIB // BLOCK + 5
     disk = parts[1]["disks"][0]
-    wait_until(
-        "the block is in an extent", lambda: find(c, disk, data[block * BLOCK :][:BLOCK]), 60, 0.5
-    )
+
+    def is_written_back():
+        """A scrub reads only the chunks that the map has."""
+        status = next(x["status"] for x in c.local_status()["components"] if x["name"] == disk)
+        if not status or status["store"]["overlay_bytes"] or status["store"]["checkpointing"]:
+            return False
+        return all(group["applied"] == group["last"] for group in status["groups"])
+
+    wait_until("the block arrives", lambda: find(c, disk, data[block * BLOCK :][:BLOCK]), 60, 0.5)
+    wait_until("the block is written back", is_written_back, 120, 0.5)
     rot(c, disk, data, block)
     c.tool("scrub", "--volume", "big", "--now")
     line = f"volume big (part 1): block {block} repaired"

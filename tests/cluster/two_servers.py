@@ -24,11 +24,11 @@ def stop(host):
 class TwoServers:
     """Commands and clients use the small machine, which stays up while the servers fail."""
 
-    def __init__(self, t, *witness_options):
+    def __init__(self, t, *witness_options, disk_options=()):
         self.t = t
         self.a, self.b, self.small = (Host(t, name, prefix=QUIET) for name in ("a", "b", "small"))
-        self.a.init()
-        self.b.join(self.a.token(), self.b.disk())
+        self.a.init(*disk_options)
+        self.b.join(self.a.token(), self.b.disk(), *disk_options)
         self.small.join(self.a.token(), self.small.disk(), "--witness", *witness_options)
         self.qbd, self.json, self.uri = self.small.qbd, self.small.json, self.small.uri
         self.wait_healthy()

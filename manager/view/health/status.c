@@ -14,6 +14,7 @@ struct totals {
     uint64_t snapshot_bytes, hidden_bytes; /* On all disks that answer. */
     uint64_t n_trashed, trash_bytes;
     uint64_t n_resyncs, resync_done_bytes, resync_left_bytes;
+    uint64_t queued_bytes; /* Of the lost copies whose replacement has not begun. */
     int may_fail;
     uint64_t n_drafts, n_unconnected, n_pending;
     const struct label *draft, *unconnected, *pending; /* One example of each. */
@@ -51,6 +52,9 @@ static void count_part(struct totals *t, const struct verdict *v)
     }
     for (unsigned i = 0; i < v->n_copies; i++) {
         const struct copy *c = &v->copy[i];
+        if (c->state == COPY_LOST && !c->is_witness && v->n_copies == v->n_voters &&
+            v->n_current_copies > 0)
+            t->queued_bytes += inventory_stored_bytes(v->group);
         if (c->state != COPY_RESYNCING && c->state != COPY_NEEDS_RESYNC)
             continue;
         t->n_resyncs++;
@@ -311,7 +315,8 @@ static void add_disks(json_t *status, const struct health_input *in, const struc
     health_count(capacity, "trash_bytes", t->trash_bytes);
     health_count(resync, "replicas", t->n_resyncs);
     health_count(resync, "done_bytes", t->resync_done_bytes);
-    health_count(resync, "left_bytes", t->resync_left_bytes);
+    health_count(resync, "left_bytes",
+                 t->n_resyncs > 0 ? t->resync_left_bytes + t->queued_bytes : 0);
     for (uint32_t i = 0; i < all->n; i++) {
         const struct inventory_node *disk = all->at[i];
         if (inventory_is_removed(disk))

@@ -334,6 +334,14 @@ static void a_resync_from_the_log_has_bytes_left(void **state)
     sheet_write(&s);
     assert_string_equal(value(&s, "qbd_cluster_resync_left_bytes", ""), "8192");
     free(s.text);
+
+    /* The copy of a lost disk waits for its turn, and counts already. */
+    rig.marks[1].lost = true;
+    rig_fail(1);
+    s = (struct sheet){0};
+    sheet_write(&s);
+    assert_string_equal(value(&s, "qbd_cluster_resync_left_bytes", ""), "20480");
+    free(s.text);
 }
 
 static void a_large_cluster_lists_the_volumes_with_problems(void **state)

@@ -11,9 +11,8 @@
 
 /* export_read() returns this value if the volume works, but cannot read one of the blocks. */
 #define EXPORT_UNREADABLE 1
-#define EXPORT_SCAN_REGIONS                                               \
-    (UINT32_MAX / MAP_BYTES) /* The length of an NBD request has 32 bits. \
-                              */
+/* The length of an NBD request has 32 bits. */
+#define EXPORT_SCAN_REGIONS (UINT32_MAX / MAP_BYTES)
 
 /* All connections of a command share this description. */
 struct export_spec {
