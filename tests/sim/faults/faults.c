@@ -598,6 +598,7 @@ void faults_start(struct trial *r)
     faults_storage_start(r->faults);
     faults_lost_start(r->faults);
     witness_start(r->faults);
+    wide_start(r->faults);
 }
 
 void faults_end_outages(struct trial *r)

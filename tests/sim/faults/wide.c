@@ -6,6 +6,8 @@
 #include "tests/sim/checks/model.h"
 #include "tests/sim/workload/snapshot_work.h"
 
+#define PART_CUT_NS (8 * NS_PER_S) /* A holder offers the volume after 5 s. */
+
 /* ---- layouts ---- */
 
 struct span_plan wide_draw_spans(const struct cluster_sizes *z, struct fault_rng *g, uint64_t root,
@@ -56,6 +58,11 @@ void wide_draw(struct faults *f)
     /* These scenarios count on three disks. */
     if (k != SCENARIO_FULL && k != SCENARIO_STATUS && k != SCENARIO_GUESTS && k != SCENARIO_WITNESS)
         z->spares |= fault_draw(&g, 0, 3) < (k == SCENARIO_WIDE ? 3u : 1u);
+    if (k == SCENARIO_GUESTS && fault_chance(&g, 2)) { /* See cut_off_part(). */
+        z->spares = true;
+        f->run->scale.fault_ns = max_u64(f->run->scale.fault_ns, 2 * PART_CUT_NS);
+        f->gap_ns.max = f->run->scale.fault_ns / 8;
+    }
 }
 
 /* ---- faults ---- */
@@ -75,6 +82,23 @@ static void cut_disks(struct faults *f, unsigned frontend, bool of_root, uint64_
     for (unsigned i = 0; i < c->n_nodes; i++)
         if (has_voter_on(&c->members, &c->node[i]) == of_root)
             faults_cut(f, c->n_nodes + frontend, i, ns);
+}
+
+/* W23: the holder keeps the root, so only a handover lets the guests reach the other parts. */
+static void cut_off_part(struct fault_action *a)
+{
+    const struct frontend *fe = cluster_serving(a->faults->run->cluster, 0);
+    if (fe) {
+        fault_say(a->faults, "%s reaches only the disks of the root", fe->host);
+        cut_disks(a->faults, fe->index, false, PART_CUT_NS);
+    }
+    fault_later(a->faults, fe ? PART_CUT_NS : NS_PER_S, cut_off_part, 0, 0, 0);
+}
+
+void wide_start(struct faults *f)
+{
+    if (f->scenario_kind == SCENARIO_GUESTS && f->run->scale.sizes.spares)
+        fault_later(f, NS_PER_S, cut_off_part, 0, 0, 0);
 }
 
 /* When the holder runs again, it often reaches only disks that cannot tell it of its successor. */

@@ -8,6 +8,7 @@
 
 /* Decides whether the run is wide. The size of the volume must be drawn, and may become larger. */
 void wide_draw(struct faults *f);
+void wide_start(struct faults *f);
 /* Draws spans of n_groups groups that cover the volume, so that clients write to most groups. */
 struct span_plan wide_draw_spans(const struct cluster_sizes *z, struct fault_rng *g, uint64_t root,
                                  unsigned n_groups);
