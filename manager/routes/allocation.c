@@ -4,7 +4,8 @@
  * Invariants:
  * - No follower is created before a majority of its root exists.
  * - The caller goes on only if every group has a majority. manager/control/reconcile.c removes what
- *   a failed job leaves behind. */
+ *   a failed job leaves behind.
+ * - A group with a witness also needs both of its copies (T13). */
 #include <stdlib.h>
 
 #include "base/util/units.h"
@@ -32,6 +33,11 @@ static unsigned count_voters(const struct allocation *a)
     return plan_count_voters(a->root.label.n_replicas);
 }
 
+static bool needs_all_copies(const struct allocation *a)
+{
+    return count_voters(a) > a->root.label.n_replicas;
+}
+
 static int place(struct allocation *a, const struct move_survey *s)
 {
     struct manager *m = a->job->manager;
@@ -48,6 +54,10 @@ static int place(struct allocation *a, const struct move_survey *s)
                                      k == a->root.label.n_replicas);
             g->is_skipped[k] = d->state != PLAN_DISK_UP || d->condition != PLAN_DISK_SOUND;
             a->is_degraded |= g->is_skipped[k];
+            if (g->is_skipped[k] && needs_all_copies(a) && !member_is_witness(&g->voter[k])) {
+                a->unusable = m->inventory->disks.at[disks[i][k]]->node.name;
+                err = -EHOSTDOWN;
+            }
         }
     }
     free(disks);
@@ -95,6 +105,12 @@ void allocation_refuse(struct api_job *job, int err)
     if (err == -EFBIG)
         job_fail(job, 400, "invalid", "it can have at most %s",
                  size_text(plan_size_max_blocks(label) * BLOCK_SIZE).s);
+    else if (err == -EHOSTDOWN)
+        job_fail(job, 503, "unavailable",
+                 "%s both copies from the start, and %s is down, slow or unreliable; bring it "
+                 "back or add a disk (see `qbd status`)%s",
+                 is_new ? "a volume with a witness needs" : "its new parts need",
+                 job->allocation->unusable, is_new ? ", or accept one copy with --replicas 1" : "");
     else if (err == -ENODEV && n == 2)
         job_refuse_two_copies(job, label->disk_class);
     else if (err == -ENODEV && label->disk_class[0])
@@ -179,10 +195,17 @@ static void on_member_created(void *user, const struct rpc_result *result)
     if (--g->n_pending > 0)
         return;
     a->fewest_created = (unsigned)min_u64(a->fewest_created, g->n_created);
-    if (!has_majority)
+    if (!has_majority || (needs_all_copies(a) && g->n_copies_created < a->root.label.n_replicas))
         fail(g);
     else if (++a->n_answered == a->n_groups)
         finish(a);
+}
+
+static void on_copy_created(void *user, const struct rpc_result *result)
+{
+    struct new_group *g = user;
+    g->n_copies_created += member_result(result) == 0;
+    on_member_created(g, result);
 }
 
 /* A group with a majority makes way for the next, so that a dead disk costs only one timeout. */
@@ -199,7 +222,9 @@ static void send_more(struct allocation *a)
             if (g->is_skipped[i])
                 continue;
             g->n_pending++;
-            member_send_create(a->job->manager, id, &founding, &g->voter[i], on_member_created, g);
+            member_send_create(
+                a->job->manager, id, &founding, &g->voter[i],
+                member_is_witness(&g->voter[i]) ? on_member_created : on_copy_created, g);
         }
     }
 }

@@ -89,21 +89,28 @@ function replica(member) {
 }
 
 /* The disks of a wide volume are counted by their state. The layout card shows each of them. */
-function disksByState(members) {
+function disksByState(members, role) {
     return [...new Set(members.map((member) => member.state))].sort().reverse().map((name) => {
         const alike = members.filter((member) => member.state === name);
         const hosts = [...new Set(alike.map((member) => member.host ?? "unknown host"))];
         const sum = (key) => alike.reduce((total, member) => total + (member[key] ?? 0), 0);
-        const remark = memberRemark({ state: name, behind: sum("behind"),
+        const remark = memberRemark({ state: name, role, behind: sum("behind"),
+            used_bytes: sum("used_bytes"), snapshot_bytes: sum("snapshot_bytes"),
             resync_done_bytes: sum("resync_done_bytes"),
             resync_left_bytes: sum("resync_left_bytes") });
         return alike.length === 1 ? replica(alike[0])
-            : h("li", { key: name, class: toneOf(name) }, h("div.replica",
+            : h("li", { key: `${role} ${name}`, class: toneOf(name) }, h("div.replica",
                 h("div", h("strong", `${alike.length} disks`),
-                    h("p.muted", `on ${format.names(hosts, "host")}`)),
+                    h("p.muted", `on ${format.names(hosts, "host")}`,
+                        role === "witness" && ", witnesses")),
                 badge(name),
                 remark && h("p.remark", remark)));
     });
+}
+
+function disksByRole(members) {
+    return [...disksByState(members.filter(({ role }) => role !== "witness"), "voter"),
+        ...disksByState(members.filter(({ role }) => role === "witness"), "witness")];
 }
 
 function replicasCard(volume) {
@@ -118,7 +125,7 @@ function replicasCard(volume) {
                 host ?? (connections ? connected.join(", ") || "Shared" : "No client"),
                 format.plural(connections, "connection"), !host && !connections),
             station("frontend", holder ?? "Not open", "front end", !holder),
-            h("ul", volume.n_parts > 1 ? disksByState(members)
+            h("ul", volume.n_parts > 1 ? disksByRole(members)
                 : [...members].sort(byDisk).map(replica))));
 }
 

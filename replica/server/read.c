@@ -196,9 +196,11 @@ static void on_read(struct store_read *r)
         bool damaged = bits_any(r->bad, ENTRY_MAX_BLOCKS) || bits_any(r->lost, ENTRY_MAX_BLOCKS);
         MARK_IF(damaged, "read: damaged here");
         MARK_IF(r->err && !damaged, "read: not possible now");
-        /* A front end reads block by block before it gives up. */
-        if (damaged && r->nblocks == 1 && !p->group->acceptor.needs_resync)
-            failed_reads_add(p->group, r->view, r->block);
+        /* While another copy is away, the front end repeats the whole read and waits. */
+        if (damaged && !p->group->acceptor.needs_resync)
+            failed_reads_add(p->group, r->view,
+                             r->block + min_u64(bits_next(r->bad, 0, r->nblocks),
+                                                bits_next(r->lost, 0, r->nblocks)));
         /* An error such as a lack of memory is not damage, even if all replicas have it. */
         if (is_superseded(p) || (r->err && !damaged))
             answer_status(s, p, status_of_failure(p, r->err));

@@ -108,8 +108,8 @@ void health_check_disk(const struct health_input *in, const struct inventory_nod
     check_impairment(in, disk, j.state, p);
 }
 
-void health_check_full(const struct inventory_node *disk, const struct inventory_shard *s,
-                       const char *users, struct problems *p)
+void health_check_full(const struct health_input *in, const struct inventory_node *disk,
+                       const struct inventory_shard *s, const char *users, struct problems *p)
 {
     if (!s->up || !(s->summary.flags & SHARD_FULL))
         return;
@@ -118,6 +118,10 @@ void health_check_full(const struct inventory_node *disk, const struct inventory
                      "Delete volumes, or add a disk with `qbd disk add DIR`. Trims do not help.",
                      "its region table is full, because its volumes were written in too many "
                      "places");
+    else if (health_is_witness_disk(in, disk))
+        problems_add(p, HEALTH_WARNING, "disk_full", disk->node.name,
+                     health_advice_for_witness_disk(disk).s,
+                     "this disk has no space for new writes");
     else if (json_number_or(json_object_get(disk->status.json, "store"), "shards_at_capacity", 0))
         problems_add(p, HEALTH_WARNING, "disk_full", disk->node.name,
                      advice_format("%sIf its file system has room, run `qbd disk grow %s` on %s. "

@@ -59,10 +59,11 @@ const char *disk_failure(const struct inventory_node *disk);
 /* Adds the problems that affect all volumes of the disk. */
 void health_check_disk(const struct health_input *in, const struct inventory_node *disk,
                        struct problems *p);
+struct advice health_advice_for_witness_disk(const struct inventory_node *disk);
 /* Adds the problem of a full shard, if it is full. */
 /* `users` begins the advice. It says what takes the space, or is "". */
-void health_check_full(const struct inventory_node *disk, const struct inventory_shard *s,
-                       const char *users, struct problems *p);
+void health_check_full(const struct health_input *in, const struct inventory_node *disk,
+                       const struct inventory_shard *s, const char *users, struct problems *p);
 /* Adds the findings of the disk's last scrub in this group, or in all groups if it is 0. */
 void health_check_scrub(const struct inventory_node *disk, uint64_t group, struct problems *p);
 

@@ -129,7 +129,7 @@ needs_host(const struct health_input *in, const struct inventory_group *root, co
         if (!is_on_host(g, host))
             continue;
         verdict_take(in, g, &v);
-        if (verdict_margin(&v, host) < 0)
+        if (!verdict_works_without(in, &v, host))
             return g;
     }
     return NULL;
@@ -162,7 +162,7 @@ static json_t *stop_message(const char *host, json_t *names, uint32_t count, boo
                              ? "the host has the only replica of a volume, so add replicas, or "
                                "accept a pause with `qbd host restart --force`"
                              : "bring the other replicas up to date first, on disks without a "
-                               "problem (see `qbd status`)";
+                               "problem or a broken path (see `qbd status`)";
     const char *first = json_string_value(json_array_get(names, 0));
     if (count > 1)
         return json_sprintf("%s must not stop: %" PRIu32 " volumes, such as %s, would have no "

@@ -219,10 +219,12 @@ bool health_host_explains_guard(const struct health_input *in)
 
 bool health_host_explains_obstacle(const struct health_input *in, const struct inventory_group *g)
 {
+    /* With a nearly full witness, the planner does not wait until the disk is gone. */
+    bool heals_early = membership_count_witnesses(&g->membership) > 0;
     for (unsigned i = 0; i < g->membership.n_voters; i++) {
         const struct inventory_node *n =
             inventory_find_node(in->inventory, &g->membership.voter[i]);
-        if (n && disk_marks(in, n).gone && !disk_marks(in, n).maintenance &&
+        if (n && (heals_early || disk_marks(in, n).gone) && !disk_marks(in, n).maintenance &&
             outlook_of(in, n).n_unplaced > 0 && health_host_is_down(in, n->node.host))
             return true;
     }

@@ -72,10 +72,6 @@ static struct advice largest_users(const struct health_input *in, const struct i
 {
     struct space_user data = {0}, held = {0};
     struct advice snapshots = {""};
-    if (health_is_witness_disk(in, disk))
-        return advice_format(
-            "The witnesses on %s free their space when both copies are up to date. ",
-            disk->node.name);
     for (uint32_t i = 0; i < in->inventory->n_groups; i++) {
         const struct inventory_group *g = in->inventory->groups[i];
         if (label_is_follower(&g->membership.label) || (g->membership.label.flags & LABEL_CATALOG))
@@ -102,7 +98,7 @@ static void check_fill(const struct health_input *in, struct problems *p)
         const struct inventory_node *disk = disks->at[i];
         for (uint32_t k = 0; k < disk->n_shards; k++)
             if (disk->shard[k].summary.flags & SHARD_FULL)
-                health_check_full(disk, &disk->shard[k], largest_users(in, disk).s, p);
+                health_check_full(in, disk, &disk->shard[k], largest_users(in, disk).s, p);
         if (!disk->up || (inventory_disk_summary(disk).flags & SHARD_FULL) ||
             disk_fill_percent(disk) < FILL_WARNING_PERCENT)
             continue;
@@ -112,7 +108,9 @@ static void check_fill(const struct health_input *in, struct problems *p)
     }
     if (worst)
         problems_add(p, HEALTH_WARNING, "space_low", "",
-                     advice_format("%s%s", largest_users(in, worst).s, make_room).s,
+                     health_is_witness_disk(in, worst)
+                         ? health_advice_for_witness_disk(worst).s
+                         : advice_format("%s%s", largest_users(in, worst).s, make_room).s,
                      "%" PRIu32 " %s at least %u %% full (%s: %.0f %%); a disk takes no new "
                      "volumes or snapshots from %u %%, and no healing from %u %%",
                      n, n == 1 ? "disk is" : "disks are", FILL_WARNING_PERCENT, worst->node.name,

@@ -107,6 +107,7 @@ static bool has_lost_its_data(const struct copy *c)
 struct absence {
     const char *host; /* May be NULL. */
     bool impaired;
+    unsigned cut_off; /* A bit for each copy of the verdict. */
 };
 
 static bool takes_writes(const struct copy *c, struct absence away)
@@ -123,7 +124,8 @@ static int margin_of(const struct verdict *v, const struct uuid *voters, size_t 
     unsigned n_working = 0;
     for (size_t i = 0; i < n; i++)
         for (const struct copy *c = v->copy; c < v->copy + v->n_copies; c++)
-            n_working += uuid_equal(&voters[i], c->identity) && takes_writes(c, away);
+            n_working += uuid_equal(&voters[i], c->identity) && takes_writes(c, away) &&
+                         !(away.cut_off >> (c - v->copy) & 1);
     return failures_tolerated(n, n_working);
 }
 
@@ -142,9 +144,29 @@ static int margin_without(const struct verdict *v, struct absence away)
     return margin;
 }
 
-int verdict_margin(const struct verdict *v, const char *host)
+static bool is_path_broken(const struct health_input *in, const struct inventory_node *from,
+                           const struct inventory_node *to)
 {
-    return margin_without(v, (struct absence){host, true});
+    const struct inventory_nodes *managers = &in->inventory->managers;
+    for (uint32_t i = 0; from && to && i < managers->n; i++)
+        if (strcmp(managers->at[i]->node.host, from->node.host) == 0 &&
+            reach_is_broken(in->inventory, managers->at[i], to, in->now_ns))
+            return true;
+    return false;
+}
+
+bool verdict_works_without(const struct health_input *in, const struct verdict *v, const char *host)
+{
+    for (const struct copy *c = v->copy; c < v->copy + v->n_voters; c++) {
+        struct absence away = {host, .impaired = true};
+        for (unsigned i = 0; i < v->n_copies; i++)
+            if (is_path_broken(in, c->disk, v->copy[i].disk) ||
+                is_path_broken(in, v->copy[i].disk, c->disk))
+                away.cut_off |= 1u << i;
+        if (takes_writes(c, away) && margin_without(v, away) >= 0)
+            return true;
+    }
+    return false;
 }
 
 static void add_copy(const struct health_input *in, struct verdict *v, const struct uuid *identity)
@@ -190,7 +212,7 @@ void verdict_take(const struct health_input *in, const struct inventory_group *g
         v->n_lost += has_lost_its_data(c);
         v->n_full += copy_is_full(c);
     }
-    v->may_fail = verdict_margin(v, NULL);
+    v->may_fail = margin_without(v, (struct absence){.impaired = true});
     if (v->may_fail < 0) { /* An impaired disk may still complete a majority. */
         int present = margin_without(v, (struct absence){0});
         v->may_fail = present < 0 ? present : 0;

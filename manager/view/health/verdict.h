@@ -99,9 +99,9 @@ struct disk_share *verdict_shares(const struct health_input *in, const struct ve
                                   uint32_t *ret_n);
 /* Adds the problems of one part's members. */
 void health_check_part(const struct health_input *in, struct verdict *v, struct problems *p);
-/* Returns how many more disks may fail without those of this host, and without impaired disks.
- * `host` may be NULL. */
-int verdict_margin(const struct verdict *v, const char *host);
+/* Returns true if some voter still reaches a majority without this host and the impaired disks. */
+bool verdict_works_without(const struct health_input *in, const struct verdict *v,
+                           const char *host);
 /* Takes the verdict of a volume or of the catalog, and adds its problems. */
 void health_check_volume(const struct health_input *in, const struct inventory_group *g,
                          struct problems *p, struct verdict *v);

@@ -129,7 +129,7 @@ static void check_copy(const struct health_input *in, const struct verdict *v, c
     if (c->disk && votes && !inventory_is_removed(c->disk))
         health_check_disk(in, c->disk, p);
     if (c->member) {
-        health_check_full(c->member->disk, c->member->shard, "", p);
+        health_check_full(in, c->member->disk, c->member->shard, "", p);
         health_check_scrub(c->member->disk, v->group->id, p);
         problems_add_reported(p, c->name, c->detail->problems, c->detail->n_problems);
         problems_add_bad_key(p, c->name, c->detail->bad_key);
@@ -184,13 +184,6 @@ static bool fails_everywhere(const struct verdict *v, const struct unreadable_bl
     return true;
 }
 
-static uint64_t volume_offset(const struct verdict *v, int64_t group_offset)
-{
-    struct layout layout = layout_of(v->root->id, &v->root->membership.label);
-    struct layout_row row = layout_row_of(&layout, v->index);
-    return row_volume_block(&row, v->index, (uint64_t)group_offset / BLOCK_SIZE) * BLOCK_SIZE;
-}
-
 /* This error leaves the volume available. */
 static void check_failed_reads(const struct verdict *v, struct problems *p)
 {
@@ -204,9 +197,8 @@ static void check_failed_reads(const struct verdict *v, struct problems *p)
                 p, HEALTH_ERROR, "data_unreadable", "",
                 "Start all disks and run `qbd scrub --now`, which lists all such blocks. Overwrite "
                 "them with data from a backup, or delete the snapshot that has them.",
-                "no replica can read the block at byte %" PRIu64 " of %s%s%s",
-                volume_offset(v, read->offset), v->root->membership.label.name,
-                *read->snapshot ? "@" : "", read->snapshot);
+                "no replica can read the block at byte %" PRId64 " of %s%s%s", read->offset,
+                v->root->membership.label.name, *read->snapshot ? "@" : "", read->snapshot);
             p->volume_level = level == HEALTH_ERROR ? level : HEALTH_WARNING;
             return;
         }

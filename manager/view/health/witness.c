@@ -13,6 +13,15 @@ bool health_is_witness_disk(const struct health_input *in, const struct inventor
     return class_is_witness(name ? name : disk->drive.disk_class);
 }
 
+/* T9: a trim needs space on a witness, so the advice for other disks does not apply. */
+struct advice health_advice_for_witness_disk(const struct inventory_node *disk)
+{
+    return advice_format("The witnesses on %s free their space when both copies are up to date. "
+                         "To gain time, make room on its file system, and run `qbd disk grow %s "
+                         "--force` on %s, which pauses its volumes.",
+                         disk->node.name, disk->node.name, disk->node.host);
+}
+
 /* ---- the forecast ---- */
 
 static uint64_t room_bytes(const struct inventory_shard *s)

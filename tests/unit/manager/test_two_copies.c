@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The manager's work on volumes with two copies and a witness, on simulated daemons. */
 #include <inttypes.h>
+#include <stdio.h>
 
 #include "base/proto/nbd.h"
 #include "manager/routes/routes.h"
@@ -49,7 +50,8 @@ static uint64_t witness_bytes(void)
 static void expect_refusal(const char *request, const char *words)
 {
     json_t *error = json_object_get(ask_manager(leader(), request), "error");
-    assert_non_null(strstr(field_text(error, "message"), words));
+    if (!strstr(field_text(error, "message"), words))
+        fail_msg("the refusal lacks '%s': %s", words, field_text(error, "message"));
 }
 
 static void two_copies_are_the_default_and_need_a_third_host(void **state)
@@ -139,6 +141,51 @@ static void a_closed_volume_is_opened_for_its_witness(void **state)
     assert_int_equal(witness_bytes(), 0);
 }
 
+static void the_witness_must_not_stop_while_the_servers_are_cut_apart(void **state)
+{
+    make_d3_the_witness();
+    connect_client("fe3", "db");
+    cut("h1", "h2");
+    pass_s(60);
+    expect_only("path_broken");
+    assert_false(field_flag(ask("GET /v1/hosts/h3/ok-to-stop"), "ok"));
+    assert_true(field_flag(ask("GET /v1/hosts/h1/ok-to-stop"), "ok"));
+    repair_network();
+    expect_healthy();
+    assert_true(field_flag(ask("GET /v1/hosts/h3/ok-to-stop"), "ok"));
+}
+
+/* ---- T13 ---- */
+
+static void no_part_is_created_while_a_copy_is_away(void **state)
+{
+    char growth[128];
+    snprintf(growth, sizeof growth, "PATCH " VOLUME " {'size_bytes':12582912}", db);
+    make_d3_the_witness();
+    power_off("d2");
+    pass_s(10);
+    expect_refusal("POST /v1/volumes {'name':'a','size_bytes':4096}", "d2 is down");
+    expect_refusal(growth, "d2 is down");
+    ask("POST /v1/volumes {'name':'single','size_bytes':4096,'replicas':1}");
+    start("d2");
+    expect_healthy();
+    power_off("d3");
+    pass_s(10);
+    ask("POST /v1/volumes {'name':'a','size_bytes':4096}");
+    ask("%s", growth);
+}
+
+static void a_creation_fails_if_a_copy_misses_it(void **state)
+{
+    make_d3_the_witness();
+    lower_mtu("m1", "d2");
+    expect_refusal("POST /v1/volumes {'name':'a','size_bytes':4096}", "only 2 of 3 disks");
+    repair_network();
+    pass_s(30);
+    expect_roles(id_of(ask("POST /v1/volumes {'name':'a','size_bytes':4096}")), "ccw");
+    expect_healthy();
+}
+
 /* ---- T7 ---- */
 
 static void fill_witness(void)
@@ -151,6 +198,14 @@ static void fill_witness(void)
     expect_problem("witness_full", "d3", "replicas 1");
     pass_s(30);
     expect_roles(db, "ccw");
+}
+
+static void a_full_witness_gets_only_advice_that_helps(void **state)
+{
+    fill_witness();
+    power_off("m2 fe2");
+    expect_only("witness_full host_down cannot_grow disk_full");
+    assert_null(strstr(field_text(expect_problem("disk_full", "d3", "grow"), "advice"), "trim"));
 }
 
 /* Without the pauses, a copy may fall behind, and the small witness is then full again. */
@@ -194,6 +249,10 @@ int main(void)
         WIDE_TEST(a_wide_volume_stays_where_the_operator_has_moved_it),
         TEST(only_copies_tell_the_space),
         TEST(a_closed_volume_is_opened_for_its_witness),
+        TEST(the_witness_must_not_stop_while_the_servers_are_cut_apart),
+        WIDE_TEST(no_part_is_created_while_a_copy_is_away),
+        TEST(a_creation_fails_if_a_copy_misses_it),
+        TEST(a_full_witness_gets_only_advice_that_helps),
         TEST(a_full_witness_is_relieved_by_the_returning_copy),
         TEST(a_full_witness_is_relieved_by_a_new_disk),
         TEST(a_full_witness_is_given_up_for_one_copy),
