@@ -9,7 +9,8 @@
 #include "manager/view/plan/index.h"
 
 #define RANDOM_PROBES 8u
-#define RACKS_NEEDED 3u /* With fewer racks, one of them must have a majority. */
+#define EMPTY_MEMBER_BYTES (64u << 10) /* Even a member without data needs some pages. */
+#define RACKS_NEEDED 3u                /* With fewer racks, one of them must have a majority. */
 
 static double at_least(double percent, uint64_t used, uint64_t capacity)
 {
@@ -175,7 +176,7 @@ static bool has_member(const struct search *s, uint32_t disk)
 
 bool place_has_room(const struct search *s, struct plan_shard shard)
 {
-    shard.used_bytes += member_bytes(s->group, s->for_witness);
+    shard.used_bytes += max_u64(member_bytes(s->group, s->for_witness), EMPTY_MEMBER_BYTES);
     shard.groups++;
     return shard.groups <= shard.groups_max && plan_fill_percent(&shard) < s->fill_max_percent;
 }

@@ -106,12 +106,13 @@ enum fit witness_give_disk(struct planner *p, const struct plan_group *g, struct
     unsigned witness = witness_mask(g);
     if (!witness || has_usable_leftover(p, g))
         return FIT_LEAVING;
-    enum fit fit = vacate(p, place_search(g, witness, 3), (unsigned)__builtin_ctz(witness), step);
+    unsigned voter = (unsigned)__builtin_ctz(witness);
+    enum fit fit = vacate(p, place_search(g, witness, 3), voter, step);
     if (fit < FIT_BUSY)
         return fit;
     /* The group keeps three voters if another disk can take the witness meanwhile. */
     struct plan_step aside = {.reason = step->reason};
-    enum fit other = try_search(p, place_witness_search(g, place_copies(g, 0)), &aside);
+    enum fit other = try_search(p, place_successor(g, voter, FILL_NO_HEALING_PERCENT), &aside);
     if (other < FIT_BUSY)
         return fit;
     *step = aside;

@@ -334,6 +334,18 @@ bool operator_configure(struct managed *s)
                         "PATCH /v1/settings");
 }
 
+/* A volume that has started degraded may list a disk that was destroyed and emptied earlier. */
+static bool several_destroyed_disks_vote(struct managed *s)
+{
+    for (const struct group *g = s->groups; g; g = g->next)
+        for (unsigned i = 0;
+             checker_must_survive(s, g) && !g->was_complete && i < g->membership.n_voters; i++)
+            if (!daemon_of_member(s, &g->membership.voter[i]) &&
+                !uuid_same_disk(&g->membership.voter[i], &s->destroyed_disk))
+                return true;
+    return false;
+}
+
 static void clean_up_disk(struct managed *s, json_t *disk)
 {
     const char *id = json_text_or(disk, "id", ""), *state = json_text_or(disk, "state", "");
@@ -341,7 +353,9 @@ static void clean_up_disk(struct managed *s, json_t *disk)
     if (uuid_parse(id, &identity) < 0) {
         managed_fail(s, "a disk has the id '%s'", id);
     } else if (!daemon_of_member(s, &identity)) {
-        /* The cluster must heal by itself, so the disk is not declared lost. */
+        /* The cluster must heal by itself, unless this looks like a mass failure. */
+        if (several_destroyed_disks_vote(s) && operator_sees_problem(s, "code", "healing_paused"))
+            operator_ask(s, NULL, "POST /v1/disks/%s/lost", id);
         operator_ask(s, NULL, "DELETE /v1/disks/%s", id);
     } else if (strcmp(state, "up") != 0) {
         operator_ask(s, NULL, "DELETE /v1/disks/%s/drain", id);
