@@ -314,6 +314,10 @@ enum proposer_credit {
 MUST_USE int proposer_check_credit(const struct proposer *p, uint64_t now_ns,
                                    enum proposer_credit kind, uint32_t charge);
 
+/* Returns true if both copies beside a witness answer and have room, but one of them still catches
+ * up. A full witness then delays writes only until that ends. */
+bool proposer_awaits_copy(const struct proposer *p, uint64_t now_ns);
+
 /* Returns true if a quorum has reported its credits after it applied `slot`. Until then, the
  * credits lack the blocks that a TRIM frees, and count an overwrite as if it took new blocks.
  * Otherwise it asks for newer credits; call it again after the next message. The state must be

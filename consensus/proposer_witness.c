@@ -20,11 +20,16 @@
 struct data_voters {
     bool all_stream; /* They are complete and have open streams. */
     uint64_t least_acked, most_acked, least_recorded;
+    uint64_t least_credit_blocks, oldest_answer_ns;
 };
 
 static struct data_voters survey(const struct proposer *p)
 {
-    struct data_voters d = {true, UINT64_MAX, 0, UINT64_MAX};
+    struct data_voters d = {.all_stream = true,
+                            .least_acked = UINT64_MAX,
+                            .least_recorded = UINT64_MAX,
+                            .least_credit_blocks = UINT64_MAX,
+                            .oldest_answer_ns = UINT64_MAX};
     for (unsigned which = 0; which < 1u + p->has_uncommitted; which++) {
         const struct membership *m = which ? &p->uncommitted : &p->committed;
         for (unsigned v = 0; v < m->n_voters; v++) {
@@ -37,6 +42,8 @@ static struct data_voters survey(const struct proposer *p)
             d.least_acked = min_u64(d.least_acked, r->acked);
             d.most_acked = max_u64(d.most_acked, r->acked);
             d.least_recorded = min_u64(d.least_recorded, r->recorded);
+            d.least_credit_blocks = min_u64(d.least_credit_blocks, r->credits.blocks);
+            d.oldest_answer_ns = min_u64(d.oldest_answer_ns, r->answered_beat_ns);
         }
     }
     return d;
@@ -45,6 +52,13 @@ static struct data_voters survey(const struct proposer *p)
 static bool serves_with_witness(const struct proposer *p)
 {
     return p->state == PROPOSER_SERVING && membership_lists_witness(&p->committed);
+}
+
+bool proposer_awaits_copy(const struct proposer *p, uint64_t now_ns)
+{
+    struct data_voters d = survey(p);
+    return serves_with_witness(p) && !d.all_stream && d.least_credit_blocks >= CHARGE_MAX_BLOCKS &&
+           now_ns < d.oldest_answer_ns + p->params.lease_ns;
 }
 
 /* A voter that is merely slower than the other sets the pace. A late voter must close the gap

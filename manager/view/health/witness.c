@@ -145,12 +145,11 @@ bool health_check_witness_full(const struct verdict *v, struct problems *p)
     const struct copy *absent = find_absent(v), *witness = verdict_witness(v);
     if (!absent || !copy_is_full(witness))
         return false;
-    problems_add(
-        p, HEALTH_ERROR, "witness_full", witness->name,
-        advice_format("%s" ACCEPT_ONE_COPY, advice_for_absent(absent).s).s,
-        "writes fail with ENOSPC, because this witness has no more space for the writes that %s "
-        "lacks",
-        absent->name);
+    problems_add(p, HEALTH_ERROR, "witness_full", witness->name,
+                 advice_format("%s" ACCEPT_ONE_COPY, advice_for_absent(absent).s).s,
+                 "writes %s, because this witness has no more space for the writes that %s lacks",
+                 copy_catches_up(absent) && !copy_is_full(absent) ? "wait" : "fail with ENOSPC",
+                 absent->name);
     return true;
 }
 

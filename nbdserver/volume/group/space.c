@@ -222,6 +222,10 @@ static int refuse_or_wait(struct session_write *w)
 {
     struct group_session *g = w->group;
     uint64_t slot = max_u64(w->trim_slot, g->space.write_slot), last = g->proposer->next - 1;
+    if (proposer_awaits_copy(g->proposer, io_now(g->reactor))) {
+        MARK("witness: a write waits for the copy that catches up");
+        return -EAGAIN;
+    }
     /* A new ballot may have shortened the log (P7). */
     if (!proposer_refresh_credits(g->proposer, io_now(g->reactor), slot < last ? slot : last,
                                   &g->sink) ||

@@ -208,11 +208,10 @@ static void a_full_witness_gets_only_advice_that_helps(void **state)
     assert_null(strstr(field_text(expect_problem("disk_full", "d3", "grow"), "advice"), "trim"));
 }
 
-/* Without the pauses, a copy may fall behind, and the small witness is then full again. */
+/* A copy falls behind this stream, and the small witness is then full again for a while. */
 static void expect_room(void)
 {
-    for (uint64_t offset = 0; offset < 32 * SIM_MIB; offset += SIM_MIB, pass_s(1))
-        assert_int_equal(write_bytes(offset, SIM_MIB), 0);
+    assert_int_equal(write_bytes(0, 32 * SIM_MIB), 0);
 }
 
 static void a_full_witness_is_relieved_by_the_returning_copy(void **state)
