@@ -208,7 +208,6 @@ static void a_full_witness_gets_only_advice_that_helps(void **state)
     assert_null(strstr(field_text(expect_problem("disk_full", "d3", "grow"), "advice"), "trim"));
 }
 
-/* A copy falls behind this stream, and the small witness is then full again for a while. */
 static void expect_room(void)
 {
     assert_int_equal(write_bytes(0, 32 * SIM_MIB), 0);
@@ -221,6 +220,29 @@ static void a_full_witness_is_relieved_by_the_returning_copy(void **state)
     pass_s(20);
     assert_int_equal(witness_bytes(), 0);
     expect_room();
+}
+
+static bool needs_resync(const char *disk)
+{
+    const struct acceptor *a = peek_acceptor(daemon_named(disk)->machine, db);
+    return a && a->needs_resync;
+}
+
+/* The cut keeps the copy from ending its resync. */
+static void writes_wait_while_the_other_copy_resyncs(void **state)
+{
+    fill_witness();
+    start("d2");
+    for (unsigned ms = 0; ms < 30000 && !needs_resync("d2"); ms++)
+        sim_run_for(cluster->world, NS_PER_MS);
+    assert_true(needs_resync("d2"));
+    cut("d2", "d1 d3");
+    pass_s(2);
+    assert_int_equal(write_bytes(0, 32 * SIM_MIB), -1);
+    assert_non_null(
+        strstr(field_text(expect_problem("witness_full", "d3", "Wait"), "message"), "writes wait"));
+    repair_network();
+    assert_int_equal(await_reply(60), 0);
 }
 
 static void a_full_witness_is_relieved_by_a_new_disk(void **state)
@@ -253,6 +275,7 @@ int main(void)
         TEST(a_creation_fails_if_a_copy_misses_it),
         TEST(a_full_witness_gets_only_advice_that_helps),
         TEST(a_full_witness_is_relieved_by_the_returning_copy),
+        TEST(writes_wait_while_the_other_copy_resyncs),
         TEST(a_full_witness_is_relieved_by_a_new_disk),
         TEST(a_full_witness_is_given_up_for_one_copy),
     };
