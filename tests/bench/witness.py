@@ -57,7 +57,7 @@ def compare(front, witness, load):
 
 
 def pause(t, front, host):
-    options = ("--workload", "randwrite", "--block-size", "4K", "--connections", 1, "--depth", 1)
+    options = ("--workload", "write", "--block-size", "4K", "--connections", 1, "--depth", 1)
     load, pid = t.load(front.uri("two"), *options), next(host.pids("*-disk*"))
     for _ in range(ROUNDS):
         for number in signal.SIGSTOP, signal.SIGCONT:
