@@ -5,6 +5,7 @@
  *   psk:NAME             the pre-shared key with this name
  *   all                  every client with a certificate or a pre-shared key
  *   plain:NETWORK/BITS   the clients in this network that have neither
+ *   storage:listed       no client; a storage host needs an element to write
  *   csi:ID               no client; it marks a list that the CSI controller maintains */
 #ifndef QBD_BASE_PROTO_CLIENT_LIST_H
 #define QBD_BASE_PROTO_CLIENT_LIST_H
@@ -19,6 +20,7 @@
 #define CLIENT_PSK "psk:"
 #define CLIENT_PLAIN "plain:"
 #define CLIENT_CSI "csi:"
+#define CLIENT_STORAGE_LISTED "storage:listed"
 
 bool client_list_has(const char *list, const char *element);
 /* Counts the elements that begin with the prefix. */

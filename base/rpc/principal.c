@@ -2,6 +2,7 @@
 /* See principal.h. */
 #include "base/rpc/principal.h"
 
+#include "base/proto/client_list.h"
 #include "base/util/text.h"
 
 static const char *const role_names[] = {[PRINCIPAL_NONE] = "",
@@ -101,4 +102,14 @@ const char *principal_recheck(const struct book *b, const struct tls_identity *w
     if (!wrong)
         *digest = now;
     return wrong;
+}
+
+bool principal_list_limits_storage(const struct book *b, const char *list)
+{
+    struct node n;
+    bool limits =
+        client_list_count(list, CLIENT_CSI) > 0 || client_list_has(list, CLIENT_STORAGE_LISTED);
+    for (uint32_t cursor = 0; *list && !limits && book_next(b, ROLE_FRONTEND, &cursor, &n);)
+        limits = client_list_has(list, n.host);
+    return limits;
 }

@@ -25,6 +25,9 @@ bool principal_next(const struct book *b, uint32_t *cursor, struct node *ret);
 bool principal_runs_manager(const struct book *b, const struct node *host);
 /* Returns true for the daemons that end with the host's key. Its disks outlive it. */
 bool principal_owns_daemon(const struct node *host, const struct node *n);
+/* Returns true if a volume's client list also limits which storage hosts may write. The writers of
+ * a shared volume have no token of their own, so only the list can fence one of them. */
+bool principal_list_limits_storage(const struct book *b, const char *list);
 
 /* Returns NULL if the book admits the certificate, and otherwise a static phrase about its holder.
  * It does not look at dates. `who` is NULL in the simulator, which has no TLS. */

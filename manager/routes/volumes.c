@@ -6,6 +6,7 @@
 #include "base/proto/client_list.h"
 #include "base/proto/disk_class.h"
 #include "base/rpc/draft.h"
+#include "base/rpc/principal.h"
 #include "base/util/units.h"
 #include "manager/routes/routes.h"
 
@@ -106,6 +107,32 @@ static bool asks_for(const struct alteration *a, const char *key)
     return json_object_get(a->job.rq->body, key);
 }
 
+static bool lifts_storage_limit(const struct alteration *a)
+{
+    json_t *element;
+    size_t i;
+    json_array_foreach(a->remove_clients, i, element)
+        if (strcmp(json_string_value(element), CLIENT_STORAGE_LISTED) == 0)
+            return true;
+    return a->clients && json_array_size(a->clients) == 0;
+}
+
+/* Removing the last storage host from a list must fence that host, and not admit all of them. */
+static int alter_clients(const struct alteration *a, struct label *l, struct why *why)
+{
+    const struct book *book = a->job.manager->book;
+    bool keeps_limit = principal_list_limits_storage(book, l->clients) && !lifts_storage_limit(a);
+    if (a->clients)
+        TEXT_SET(l->clients, a->client_list);
+    client_list_remove(l->clients, a->remove_clients);
+    if (a->add_clients && client_list_add(l->clients, a->add_clients, why) < 0)
+        return -1;
+    if (!keeps_limit || principal_list_limits_storage(book, l->clients))
+        return 0;
+    json_auto_t *limit = client_list_split(CLIENT_STORAGE_LISTED);
+    return client_list_add(l->clients, limit, why);
+}
+
 static int alter(struct change *c, struct membership *m)
 {
     const struct alteration *a = c->user;
@@ -127,11 +154,8 @@ static int alter(struct change *c, struct membership *m)
         TEXT_SET(m->label.name, a->name);
     if (a->replicas)
         m->label.n_replicas = (uint8_t)a->replicas;
-    if (a->clients)
-        TEXT_SET(m->label.clients, a->client_list);
-    client_list_remove(m->label.clients, a->remove_clients);
     struct why why;
-    if (a->add_clients && client_list_add(m->label.clients, a->add_clients, &why) < 0)
+    if (alter_clients(a, &m->label, &why) < 0)
         return change_refuse(c, -EINVAL, "%s", why.text);
     if (asks_for(a, "read_only"))
         m->label.flags = (m->label.flags & ~LABEL_READ_ONLY) | (a->read_only ? LABEL_READ_ONLY : 0);

@@ -7,6 +7,7 @@
 
 #include "base/proto/client_list.h"
 #include "base/rpc/draft.h"
+#include "base/rpc/principal.h"
 #include "base/proto/nbd.h"
 
 struct element {
@@ -110,19 +111,6 @@ static void check_exclusive(const struct label *l, const struct export_client *c
                           l->name, l->attached_to, describe(c, text));
 }
 
-/*
- * The writers of a shared volume have no token of their own, so only the list can fence one of
- * them. A list that chooses among the storage hosts must therefore hold for them too.
- */
-static bool limits_storage_hosts(const char *list, const struct book *book)
-{
-    struct node n;
-    bool limits = client_list_count(list, CLIENT_CSI) > 0;
-    for (uint32_t cursor = 0; *list && !limits && book_next(book, ROLE_FRONTEND, &cursor, &n);)
-        limits = client_list_has(list, n.host);
-    return limits;
-}
-
 static void check_writer(const struct label *l, const struct export_client *c,
                          const struct access_policy *p, struct export_answer *ret)
 {
@@ -133,7 +121,7 @@ static void check_writer(const struct label *l, const struct export_client *c,
         export_answer_set(ret, EXPORT_FORBIDDEN, "only a restore may write to %s; " DRAFT_ADVICE,
                           l->name);
     else if (!name_is_draft(l->name) && !list_admits(l, &c->who, p) &&
-             limits_storage_hosts(l->clients, p->book))
+             principal_list_limits_storage(p->book, l->clients))
         export_answer_code(ret, EXPORT_DENIED, NBD_REFUSAL_NOT_LISTED,
                            "writing to volume %s is denied for %.80s, which is not in its list of "
                            "clients; admit it with: qbd volume allow %s %s",

@@ -99,6 +99,24 @@ def attachments(a, guest):
     require(not admits(secure(a, "vol1+ro", guest)), "a host's own attachment admits it")
 
 
+def last_storage_host(a, b):
+    """Its removal fences it, although a list that has never had one admits all storage hosts."""
+    a.qbd("volume", "create", "vm", "4M", "--replicas", 1)
+    uri = secure(b, "vm", b)
+    for fence, lift in [
+        (("set", "vm", "clients", "guest"), ("disallow", "vm", "storage:listed")),
+        (("disallow", "vm", "b"), ("set", "vm", "clients", "")),
+    ]:
+        a.qbd("volume", "set", "vm", "clients", "b")
+        client = writer(uri)
+        a.qbd("volume", *fence)
+        wait_until("the storage host is disconnected", lambda: has_ended(client))
+        a.qbd("volume", "set", "vm", "clients", "app")
+        require(not admits(uri), "a later list admits the storage host again")
+        a.qbd("volume", *lift)
+        wait_until("all storage hosts may write again", lambda: admits(uri))
+
+
 def new_volumes(t, a, guest):
     def clients(*args):
         return a.json(*args, "--replicas", 1)["clients"]
@@ -112,7 +130,6 @@ def new_volumes(t, a, guest):
     require(clients("volume", "clone", "vol1@s", "c", "--clients", "") == "", "an empty list")
     require(clients("volume", "create", "long", "4M", "--clients", long) == long, "a long list")
     refused(a.qbd("volume", "allow", "long", long.upper(), check=False), "at most 2127")
-    refused(a.qbd("volume", "disallow", "r2", "b", check=False), "would keep its access")
     a.qbd("cluster", "stop")
     a.qbd("cluster", "start")
     wait_until("the last element admits its client", lambda: admits(secure(a, "long", guest)))
@@ -131,6 +148,7 @@ def scenario(t):
     one_command(a, b, guest)
     holder.shutdown()
     attachments(a, guest)
+    last_storage_host(a, b)
     new_volumes(t, a, guest)
 
 

@@ -336,19 +336,6 @@ static int allow_clients(struct invocation *in)
     return change_clients(in, find_volume(in), "add_clients");
 }
 
-static bool is_last_storage_host(const struct book *book, const char *list, const char *element)
-{
-    struct node n;
-    bool is_storage = false;
-    for (uint32_t cursor = 0; book_next(book, ROLE_FRONTEND, &cursor, &n);) {
-        if (strcmp(n.host, element) == 0)
-            is_storage = true;
-        else if (client_list_has(list, n.host))
-            return false;
-    }
-    return is_storage;
-}
-
 /* A misspelled element must not look like a client that has lost its access. */
 static int disallow_client(struct invocation *in)
 {
@@ -359,11 +346,6 @@ static int disallow_client(struct invocation *in)
             &in->why,
             "the client list of %s has no element %s, so nothing was changed; the list is \"%s\"",
             in->argument[0], in->argument[1], list);
-    if (volume && is_last_storage_host(in->cluster.book, list, in->argument[1]))
-        return because(&in->why,
-                       "a list without storage hosts admits all of them, so %s would keep its "
-                       "access; allow another storage host first, or use qbd volume set",
-                       in->argument[1]);
     return change_clients(in, volume, "remove_clients");
 }
 
@@ -586,7 +568,8 @@ static const struct verb volume_verbs[] = {
                 "  NAME                A host, or a client of qbd client add\n"
                 "  all                 Every client with a certificate or a pre-shared key\n"
                 "  plain:NETWORK/BITS  Clients without TLS, such as plain:192.0.2.0/24\n"
-                "  psk:NAME            A pre-shared key"},
+                "  psk:NAME            A pre-shared key\n"
+                "  storage:listed      No client; unlisted storage hosts may not write"},
     {"disallow", "NAME ELEMENT", "Remove one element from that list", disallow_client,
      .options = TAKES(JSON),
      .details = "The clients that the list no longer admits are disconnected."},
