@@ -9,8 +9,9 @@
 
 #include "base/util/mark.h"
 
-/* A data voter is late if it lacks an entry for this long after another one has acknowledged it. */
-#define LATE_NS (25 * NS_PER_MS)
+/* A data voter is late if it lacks an entry for this long after another one has acknowledged it.
+ * Under large writes, two healthy disks are often 25 ms apart. */
+#define LATE_NS (40 * NS_PER_MS)
 #define BATCH_NS (20 * NS_PER_MS) /* Stable entries are collected for this long. */
 /* After a pause in the writes, a beat makes the data voters record the last commit. */
 #define ANNOUNCE_NS (100 * NS_PER_MS)
