@@ -210,6 +210,13 @@ static void change_histories(struct batch *b, struct region *r, struct batch_chu
     last->histories = close_page(b, p, &r->row.histories, empty, b->last_histories_place);
 }
 
+/* A merge drops the versions of deleted snapshots, which may take a page for the history. A chunk
+ * that a resync has only settled has reserved none, so its versions wait for the reclaim pass. */
+static bool needs_merge(const struct overlay_chunk *changes)
+{
+    return changes->need > 0 || overlay_has_changes(changes);
+}
+
 /* Prepares the batch's chunks first..last, which belong to one region. */
 static void prepare_region(struct batch *b, struct batch_chunk *first, struct batch_chunk *last)
 {
@@ -218,7 +225,8 @@ static void prepare_region(struct batch *b, struct batch_chunk *first, struct ba
     for (struct batch_chunk *c = first; c <= last; c++) {
         if (changes_of(c)->settled)
             settle(b, r, c->index);
-        merge_chunk(b, c, r);
+        if (needs_merge(changes_of(c)))
+            merge_chunk(b, c, r);
         heads |= c->head_changed;
         histories |= c->history_changed;
         if (!c->head_changed && !c->history_changed)
@@ -313,9 +321,9 @@ static void seal_region(struct batch *b, const struct batch_chunk *first,
 {
     struct region_row *row = &region_of(b, last)->row;
     for (const struct batch_chunk *c = first; c <= last; c++) {
-        for (struct batch_version *v = &b->version[c->first_version]; v <= head_of(b, c); v++)
-            if (v->leaf)
-                v->v.pointer = seal_page(b, v->leaf);
+        for (uint32_t i = c->first_version; i < c->first_version + c->n_versions; i++)
+            if (b->version[i].leaf)
+                b->version[i].v.pointer = seal_page(b, b->version[i].leaf);
         if (last->heads && c->head_changed)
             last->heads->page->pointer[c->index] = head_of(b, c)->v.pointer;
         if (last->histories && c->history_changed)

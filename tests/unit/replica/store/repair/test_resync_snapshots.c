@@ -185,6 +185,30 @@ static void missed_deletions_free_chunks_that_are_not_fetched(void **state)
     finish();
 }
 
+/* The reclaim pass is held back, as on a full disk or in a large volume. */
+static void a_chunk_that_is_only_settled_takes_no_page_for_its_history(void **state)
+{
+    x_begin(x, 305);
+    uint64_t newest = 0;
+    for (unsigned n = 0; n < 4; n++) {
+        write_blocks(0, 1);
+        newest = take();
+    }
+    write_blocks(0, 1);
+    follow();
+    t_checkpoint(target);
+    delete_snapshot(newest);
+    follow();
+    struct group *g = t_store_group(target, 0);
+    list_remove(&g->reclaim_link);
+    blocks_change(&target->store->blocks, g, 0)->settled = true;
+    t_checkpoint(target);
+    assert_int_equal(target->store->write_back.batch.overdrawn_blocks, 0);
+    list_push_back(&target->store->groups.reclaiming, &g->reclaim_link);
+    assert_int_equal(audit(target).mapped, 4);
+    x_free(x);
+}
+
 static void a_chunk_is_not_complete_because_entries_have_overwritten_it(void **state)
 {
     x_begin(x, 306);
@@ -593,6 +617,7 @@ int main(int argc, char **argv)
         TEST(a_new_member_gets_and_stores_each_block_once),
         TEST(snapshots_without_a_change_in_the_chunk_take_no_round),
         TEST(missed_deletions_free_chunks_that_are_not_fetched),
+        TEST(a_chunk_that_is_only_settled_takes_no_page_for_its_history),
         TEST(a_chunk_is_not_complete_because_entries_have_overwritten_it),
         TEST(a_delta_does_not_empty_what_a_snapshot_holds),
         TEST(a_snapshot_between_two_rounds_gets_its_blocks),
