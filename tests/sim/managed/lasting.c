@@ -151,7 +151,11 @@ static bool can_take(struct daemon *d, const struct group *g, unsigned voter)
         return false;
     for (unsigned i = 0; i < g->membership.n_voters; i++) {
         const struct daemon *other = daemon_of_member(d->sim, &g->membership.voter[i]);
-        if (i != voter && other && other->host_number == d->host_number)
+        if (i == voter || !other)
+            continue;
+        bool is_only_source = needs_data_disk && membership_count_copies(&g->membership) == 2 &&
+                              !member_is_witness(&g->membership.voter[i]);
+        if (other->host_number == d->host_number || (is_only_source && other == d->cut_from))
             return false;
     }
     store_get_stats(store_of(d, g), &st);
@@ -214,6 +218,15 @@ static bool has_namesake(const struct daemon *d)
     return false;
 }
 
+/* The manager cannot know beforehand that a disk does not reach the only source of a resync. */
+static bool obstacle_is_reported(struct managed *s)
+{
+    for_each_daemon(d, s)
+        if (d->cut_from && s->has_witnesses && operator_sees_problem(s, "code", "resync_stalled"))
+            return true;
+    return operator_sees_problem(s, "code", "no_placement");
+}
+
 static const char *is_healed(struct daemon *d)
 {
     const char *state = kinds[d->lasting].state;
@@ -227,7 +240,7 @@ static const char *is_healed(struct daemon *d)
         managed_tell(d->sim, "%s could heal", placeable->membership.label.name);
         return "a volume stays degraded although a disk could take its replica";
     }
-    if (state && n_bad > 0 && !operator_sees_problem(d->sim, "code", "no_placement"))
+    if (state && n_bad > 0 && !obstacle_is_reported(d->sim))
         return "the status does not say why a volume stays degraded";
     return NULL;
 }
@@ -412,12 +425,13 @@ void lasting_play(struct managed *s)
             play_partition(d);
             return;
         }
-        /* A new replica may then reach only one of its sources. Beside a witness, it has no other.
-         */
-        const struct daemon *a = draw_sound_disk(s), *b = draw_sound_disk(s);
-        if (round == 0 && a != b && !s->has_witnesses && chance(s, 4)) {
+        /* A new replica may then reach only one of its sources. */
+        struct daemon *a = draw_sound_disk(s), *b = draw_sound_disk(s);
+        if (round == 0 && a != b && chance(s, 4)) {
             managed_tell(s, "from now on, %s is cut from %s", a->host, b->host);
             sim_cut(s->world, a->host, b->host);
+            a->cut_from = b;
+            b->cut_from = a;
             round++;
         }
         if (!play_bad_disk(d, kind) || chance(s, 2))

@@ -51,6 +51,7 @@ struct daemon {
     struct book *book;    /* It survives a restart, like the state directory. */
     uint64_t returns_ns;  /* When it is restarted. */
     enum lasting lasting;
+    const struct daemon *cut_from; /* A disk that it never reaches again, or NULL. */
     bool destroyed;
     bool has_image; /* Its disk was restored or copied, so it may fail the check of a stamp. */
 };
