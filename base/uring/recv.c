@@ -7,6 +7,7 @@
 #include "base/uring/conn_internal.h"
 
 #include <sys/mman.h>
+#include <unistd.h>
 
 #define FILL_LARGE (64u << 10) /* after such a fill, more large fills are expected */
 /* After a large fill, receive only this much into the window, because the window's bytes
@@ -24,9 +25,12 @@ static void shrink_window_if_quiet(struct uconn *c)
         io_iteration_now(c->conn.reactor) < c->in.window_busy_ns + WINDOW_QUIET_NS)
         return;
     c->in.window_busy_ns = 0;
-    /* This fails if memory is locked or pages are larger. The window then keeps its memory. */
-    (void)madvise(c->in.window + WINDOW_QUIET_BYTES, CONN_WINDOW - WINDOW_QUIET_BYTES,
-                  MADV_DONTNEED);
+    /* The kernel would round the end up, and a large page there also holds other allocations. */
+    uintptr_t page = (uintptr_t)sysconf(_SC_PAGESIZE), window = (uintptr_t)c->in.window;
+    uintptr_t from = (window + WINDOW_QUIET_BYTES + page - 1) / page * page;
+    uintptr_t to = (window + CONN_WINDOW) / page * page;
+    if (from < to) /* This fails if memory is locked. The window then keeps its memory. */
+        (void)madvise(c->in.window + (from - window), to - from, MADV_DONTNEED);
 }
 
 /* Returns the destination of the next bytes: the fill buffer or the window. */
