@@ -60,6 +60,7 @@ class Client:
     size_bytes = VOLUME_BYTES
     request_blocks = (1, 1, 2, 4, 16, 128)
     pause_s = 0.25
+    zeroed_fraction = 0.1
 
     def __init__(self, lab, volume, seed):
         self.lab, self.volume, self.n_blocks = lab, volume, self.size_bytes // BLOCK
@@ -72,7 +73,11 @@ class Client:
         self.waiting_since = None  # When the present request was first tried at self.host.
         self.troubled_at = 0  # When a request last failed, or ended late.
         self.stopping = False
+        self.fill()
         self.thread = lab.spawn(self.run)
+
+    def fill(self):
+        """Writes the data that the volume has before the first round."""
 
     def contents(self, block, version):
         stamp = STAMP.pack(self.volume.encode(), block, version) if version else bytes(STAMP.size)
@@ -151,7 +156,8 @@ class Client:
 
     def run(self):
         while not self.stopping:
-            self.write(self.draw_blocks(), 0 if self.random.random() < 0.1 else self.acked + 1)
+            blocks, is_zero = self.draw_blocks(), self.random.random() < self.zeroed_fraction
+            self.write(blocks, 0 if is_zero else self.acked + 1)
             recent, _ = self.random.choice(self.writes[-10:])
             self.verify(self.random.choice((recent, self.draw_blocks())))
             time.sleep(self.pause_s)

@@ -15,6 +15,7 @@ from qbdtest import MIB, Failure, require, run, say, wait_until
 FAKETIME = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
 FORMAT = ["--wal-size", "64M", "--extent-size", "64M"]
 VOLUME_BYTES = 32 * MIB
+MEMORY_DISK_BYTES_MAX = 2048 * MIB
 ended = threading.Event()
 
 
@@ -62,9 +63,10 @@ class Machine(Host):
         run(["mount", "--mkdir", "--bind", f"{self.dir}-logs", f"{self.dir}/logs"])
 
     def new_disk(self):
-        """The image is in memory, so that other tests cannot make the disk slow."""
+        """A small image is in memory, so that other tests cannot make the disk slow."""
         unmount(self.disk())
-        image = f"/dev/shm/{self.name}.img"
+        is_small = self.disk_bytes <= MEMORY_DISK_BYTES_MAX
+        image = f"/dev/shm/{self.name}.img" if is_small else f"{self.dir}.img"
         run(["mkfs.ext4", "-q", "-b4096", "-m0", image, f"{self.disk_bytes // MIB}M"])
         run(["mount", "--mkdir", "-o", "loop", image, self.disk()])
         os.remove(image)
@@ -111,16 +113,18 @@ def unmount(path):
 
 
 class Lab:
-    def __init__(self, t, volumes_bytes):
+    def __init__(self, t, volumes_bytes, bulk_bytes):
+        """Each disk has room for all volumes. The bulk data gets no snapshots or copies."""
         self.t, self.clients, self.errors = t, [], []
         self.faults = []  # These have begun, and have not ended.
         self.is_copying = False  # A backup, a restore or a comparison is a client too.
         self.lost_disks = set()
+        self.copy_s = bulk_bytes / (25 * MIB)  # Any wait may include a copy of the bulk data.
         make_switch()
         self.hosts = [make_host(t, number, Machine) for number in range(1, 6)]
         self.desk = self.hosts[0]  # The operator works on this host, which has no fault.
         for host in self.hosts:
-            host.install(640 * MIB + 3 * volumes_bytes)
+            host.install(640 * MIB + 3 * volumes_bytes + bulk_bytes * 4 // 3)
 
     def set_up(self):
         self.desk.init(clients="all")
@@ -159,7 +163,7 @@ class Lab:
         require(not sandbox.crashes(), f"a daemon has crashed: {sandbox.crashes()}")
 
     def wait(self, what, condition, timeout=75):
-        wait_until(what, lambda: self.check() or condition(), timeout, 0.2)
+        wait_until(what, lambda: self.check() or condition(), timeout + self.copy_s, 0.2)
         self.check()
 
     def sleep(self, seconds):

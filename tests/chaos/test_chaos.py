@@ -21,9 +21,11 @@ from advice import Operator
 from clients import Client, IdleClient
 from faults import FAULTS
 from lab import FAKETIME, FORMAT, Lab, ended, note
+from soak import Usage, bulk_client
 from watcher import Watcher
 
 BUSY_VOLUMES = 4
+GIB = 1024 * qbdtest.MIB
 PROBE = """unshare --net --mount --pid --fork --mount-proc sh -ec '
 ip link add type veth; ip link add type bridge
 tc qdisc add dev lo root tbf rate 1mbit burst 256k latency 50ms
@@ -61,7 +63,10 @@ def play_round(lab, operator, number):
         operator.start(name, action, lab, *args)
 
     rng = random.Random(f"{options.seed} {number}")
-    lab.desk, serviced, *others = rng.sample(lab.hosts, len(lab.hosts))
+    hosts = rng.sample(lab.hosts, len(lab.hosts))
+    if options.soak_gib:
+        hosts.sort(key=lambda host: host is not lab.desk)
+    lab.desk, serviced, *others = hosts
     note(f"ROUND {number}")
     heal_after = rng.choice(("10s", "10s", "15m"))
     lab.finish("a setting changes", lab.desk.insist, "cluster", "set", "heal-after", heal_after)
@@ -107,11 +112,10 @@ def kinds_of_clients():
     return [Client if i < BUSY_VOLUMES else IdleClient for i in range(options.volumes)]
 
 
-def add_volume(lab, volume, kind):
+def add_volume(lab, volume, kind, copies):
     # Only a volume above 1 GiB has several parts. Its first MiBs are striped over a row of them.
     is_wide = kind is Client and len(lab.clients) % 2 == 0
     size = "1025M" if is_wide else kind.size_bytes
-    copies = 2 if len(lab.clients) % 4 >= 2 else 3
     lab.desk.insist("volume", "create", volume, size, "--replicas", copies, unless="already")
     lab.clients.append(kind(lab, volume, options.seed))
 
@@ -121,13 +125,19 @@ def play(lab):
     operator = Operator(lab, Watcher(lab))
     lab.t.show_logs = lambda: report(lab, operator)
     for i, kind in enumerate(kinds_of_clients()):
-        lab.finish(f"vol{i} is created", add_volume, lab, f"vol{i}", kind)
+        lab.finish(f"vol{i} is created", add_volume, lab, f"vol{i}", kind, 2 if i % 4 >= 2 else 3)
+    for copies in (2, 3) if options.soak_gib else ():
+        kind = bulk_client(options.soak_gib * GIB // 2)
+        lab.finish(f"bulk{copies} is filled", add_volume, lab, f"bulk{copies}", kind, copies)
     operator.heal()
+    usage = Usage(lab) if options.soak_gib else None
 
     number, until = options.first_round, time.monotonic() + 60 * options.minutes
     while time.monotonic() < until:
         play_round(lab, operator, number)
         number += 1
+        if usage:
+            usage.sample()
 
     for client in lab.clients:
         client.stopping = True
@@ -137,10 +147,12 @@ def play(lab):
         f"{number - options.first_round} rounds, {sum(c.acked for c in lab.clients)} writes, "
         f"{operator.watcher.n_statuses} statuses, {operator.watcher.n_outages} checks of an outage"
     )
+    if usage:
+        usage.check()
 
 
 def scenario(t):
-    lab = Lab(t, sum(kind.size_bytes for kind in kinds_of_clients()))
+    lab = Lab(t, sum(kind.size_bytes for kind in kinds_of_clients()), options.soak_gib * GIB)
     signal.signal(signal.SIGTERM, lambda *_: lab.errors.append(qbdtest.Failure("terminated")))
     try:
         play(lab)
@@ -152,6 +164,7 @@ parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("--seed", type=int, default=qbdtest.SEED, help="default: a new one")
 parser.add_argument("--minutes", type=float, default=2, help="begin rounds for this long")
 parser.add_argument("--volumes", type=int, default=BUSY_VOLUMES, help="all but 4 are nearly idle")
+parser.add_argument("--soak-gib", type=int, default=0, help="add this much data, and check growth")
 parser.add_argument("--first-round", type=int, default=1, help="skip the rounds before this one")
 options = parser.parse_args()
 if not FAKETIME or qbdtest.run(["sh", "-c", PROBE], check=False).returncode:

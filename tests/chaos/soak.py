@@ -1,0 +1,75 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The soak: much live data, and the check that no resource keeps growing.
+
+A restart would hide a leak. The daemons of the operator's host therefore run for the whole test.
+"""
+import collections
+import os
+import re
+import statistics
+from pathlib import Path
+
+from clients import Client
+from lab import note
+from qbdtest import MIB, require
+
+ROUNDS_MIN = 8
+GROWTH_MAX = 1.1
+# Changes below these amounts are noise, whatever the ratio is.
+NOISE = {"memory, MiB": 4, "descriptors": 8, "data disks, MiB": 64, "state, KiB": 64}
+
+
+def bulk_client(size_bytes):
+    """Returns a kind of client that fills its volume first, and keeps all of it live."""
+
+    class BulkClient(Client):
+        zeroed_fraction = 0
+
+        def fill(self):
+            for first in range(0, self.n_blocks, 256):
+                self.write(range(first, first + 256), self.acked + 1)
+
+    BulkClient.size_bytes = size_bytes
+    return BulkClient
+
+
+def used_bytes(path):
+    space = os.statvfs(path)
+    return (space.f_blocks - space.f_bfree) * space.f_frsize
+
+
+class Usage:
+    def __init__(self, lab):
+        self.lab, self.samples = lab, collections.defaultdict(list)
+        self.pids = {
+            role: next(lab.desk.pids(f"*-{role}*")) for role in ("disk", "frontend", "manager")
+        }
+
+    def measure(self):
+        for role, pid in self.pids.items():
+            require(os.path.exists(f"/proc/{pid}"), f"the {role} of {self.lab.desk.name} has ended")
+            status = dict(re.findall(r"(\w+):\s+(\d+)", Path(f"/proc/{pid}/status").read_text()))
+            yield (role, "memory, MiB"), (int(status["RssAnon"]) + int(status["RssShmem"])) // 1024
+            yield (role, "descriptors"), len(os.listdir(f"/proc/{pid}/fd"))
+        yield ("all", "data disks, MiB"), sum(used_bytes(h.disk()) for h in self.lab.hosts) // MIB
+        yield ("host", "state, KiB"), used_bytes(self.lab.desk.dir) // 1024
+
+    def sample(self):
+        """Call it between rounds, when the cluster is healthy."""
+        values = dict(self.measure())
+        note("USAGE " + "; ".join(f"{' '.join(key)}: {value}" for key, value in values.items()))
+        for key, value in values.items():
+            self.samples[key].append(value)
+
+    def check(self):
+        """Compares the last quarter with the second one. The caches fill during the first."""
+        growing = []
+        for (owner, resource), values in self.samples.items():
+            require(len(values) >= ROUNDS_MIN, "the soak has too few rounds; raise --minutes")
+            n = len(values) // 4
+            early, late = statistics.median(values[n : 2 * n]), statistics.median(values[-n:])
+            text = f"{owner} {resource}: from {early:g} to {late:g}"
+            note(text)
+            if late > max(early * GROWTH_MAX, early + NOISE[resource]):
+                growing.append(text)
+        require(not growing, f"these resources keep growing: {'; '.join(growing)}")
