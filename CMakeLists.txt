@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 cmake_minimum_required(VERSION 3.25)
-project(qbd VERSION 0.1.0 LANGUAGES C)
+project(qbd VERSION 0.2.0 LANGUAGES C)
 
 set(CMAKE_C_STANDARD 11)
 set(CMAKE_C_STANDARD_REQUIRED ON)
@@ -8,6 +8,7 @@ set(CMAKE_C_EXTENSIONS ON)
 set(CMAKE_RUNTIME_OUTPUT_DIRECTORY ${CMAKE_BINARY_DIR}/bin)
 
 set(QBD_SANITIZE "" CACHE STRING "sanitizers, as -fsanitize= takes them")
+option(QBD_WERROR "treat compiler warnings as errors" ON)
 option(QBD_CHECKS "check the whole consensus state after every step" OFF)
 option(QBD_FUZZ "build the fuzzers (clang)" OFF)
 option(QBD_COVERAGE "count which lines and branches run (gcov)" OFF)
@@ -17,9 +18,9 @@ foreach(type RELEASE RELWITHDEBINFO MINSIZEREL)
   string(REPLACE "-DNDEBUG" "" CMAKE_C_FLAGS_${type} "${CMAKE_C_FLAGS_${type}}")
 endforeach()
 
-add_compile_options(-Wall -Wextra -Werror -Wshadow -Wstrict-prototypes -Wmissing-prototypes
-  -Wpointer-arith -Wwrite-strings -Wundef -Wvla -Wno-unused-parameter -fno-strict-aliasing
-  -fno-common -fstack-protector-strong)
+add_compile_options(-Wall -Wextra $<$<BOOL:${QBD_WERROR}>:-Werror> -Wshadow -Wstrict-prototypes
+  -Wmissing-prototypes -Wpointer-arith -Wwrite-strings -Wundef -Wvla -Wno-unused-parameter
+  -fno-strict-aliasing -fno-common -fstack-protector-strong)
 add_compile_definitions(_GNU_SOURCE QBD_VERSION="${PROJECT_VERSION}")
 include_directories(${CMAKE_SOURCE_DIR})
 if(QBD_SANITIZE)

@@ -9,11 +9,18 @@ foreach(name lintian piuparts systemd)
     ENVIRONMENT "${environment}")
 endforeach()
 
-# Tests with Debian 13. The second of the two that build qbd continues in the system of the first.
 python_test(package/debian13_clients 1800 test_debian13_clients.py)
-python_test(package/debian13_build_deb 3600 test_debian13.py build_deb)
-python_test(package/debian13_readme 7200 test_debian13.py readme)
-set_tests_properties(package/debian13_clients package/debian13_build_deb package/debian13_readme
-  PROPERTIES LABELS package ENVIRONMENT "${environment}")
-set_tests_properties(package/debian13_build_deb PROPERTIES FIXTURES_SETUP debian13 RUN_SERIAL ON)
-set_tests_properties(package/debian13_readme PROPERTIES FIXTURES_REQUIRED debian13 RUN_SERIAL ON)
+set_tests_properties(package/debian13_clients PROPERTIES LABELS package
+  ENVIRONMENT "${environment}")
+
+function(fresh_system_test release task)
+  python_test(package/debian${release}_${task} 7200 test_fresh_system.py ${release} ${task})
+  set_tests_properties(package/debian${release}_${task} PROPERTIES LABELS package RUN_SERIAL ON
+    ENVIRONMENT "${environment}")
+endfunction()
+
+foreach(release 12 13)
+  fresh_system_test(${release} build_deb)
+  fresh_system_test(${release} readme)
+endforeach()
+fresh_system_test(13 arm64)

@@ -1,0 +1,65 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""Builds qbd in a new, minimal Debian system, which gets only what the project's scripts install.
+
+    test_fresh_system.py RELEASE build_deb    builds and installs the package
+    test_fresh_system.py RELEASE readme       runs the demo and the quick tier
+    test_fresh_system.py RELEASE arm64        runs the unit tests of a cross build under qemu-user
+
+RELEASE is 12 or 13. After a failure, the system stays in the build directory.
+"""
+import os
+import sys
+from pathlib import Path
+
+import deb
+from qbdtest import main, run
+
+RELEASE, TASK = sys.argv[1:]
+SUITE = {"12": "bookworm", "13": deb.DEBIAN_13}[RELEASE]
+ROOT = f"{deb.BUILD}/tests/package/debian{RELEASE}_{TASK}"
+INSTALL = "apt-get install --yes --no-install-recommends"
+# qemu-user does not implement io_uring.
+NEEDS_IO_URING = "uring"
+
+
+def shell(command):
+    deb.show([*deb.enter(ROOT, "--chdir", "/src"), "sh", "-ec", command])
+
+
+def build_deb():
+    shell("tools/packaging/build-deb")
+    shell(f"{INSTALL} ./build/release/deb/qbd_*.deb; qbd --version; dpkg --purge qbd")
+
+
+def readme():
+    shell("tools/demo")
+    shell("tools/check")
+
+
+def arm64():
+    rows = map(str.split, Path(deb.SOURCE, "tools/packages.txt").read_text().splitlines())
+    names = [row[1] + ":arm64" * row[1].endswith("-dev") for row in rows if row[0] == "build"]
+    shell("dpkg --add-architecture arm64; apt-get update")
+    shell(f"{INSTALL} gcc-aarch64-linux-gnu pkgconf:arm64 qemu-user {' '.join(names)}")
+    shell(
+        "CC=aarch64-linux-gnu-gcc PKG_CONFIG=aarch64-linux-gnu-pkg-config cmake --preset release "
+        "-DCMAKE_SYSTEM_NAME=Linux -DCMAKE_SYSTEM_PROCESSOR=aarch64 "
+        # The default processor emulates pointer authentication, which is many times slower.
+        "'-DCMAKE_CROSSCOMPILING_EMULATOR=qemu-aarch64;-cpu;cortex-a72'"
+    )
+    shell("cmake --build --preset release --target product tests/unit/all")
+    shell(f"ctest --preset release -j {os.cpu_count()} -R ^unit/ -E '{NEEDS_IO_URING}'")
+
+
+def scenario(t):
+    deb.remove(ROOT)
+    deb.bootstrap(ROOT, SUITE, "apt")
+    os.mkdir(f"{ROOT}/src")
+    names = set(os.listdir(deb.SOURCE)) - {"build", ".git"}
+    run(["cp", "--archive", *names, f"{ROOT}/src"], cwd=deb.SOURCE)
+    {"build_deb": build_deb, "readme": readme, "arm64": arm64}[TASK]()
+    deb.remove(ROOT)
+
+
+main(scenario)
