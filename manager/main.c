@@ -9,7 +9,6 @@
 #include "base/daemon/sizing.h"
 #include "base/io/error.h"
 #include "base/uring/uring.h"
-#include "base/util/parse.h"
 #include "manager/manager.h"
 #include "manager/http/page.h"
 #include "manager/http/server.h"
@@ -18,7 +17,6 @@
 
 struct daemon {
     struct daemon_options common;
-    struct manager_timing timing;
     struct reactor *reactor;
     struct daemon_node node;
     struct process_launcher launcher;
@@ -32,15 +30,9 @@ struct daemon {
     bool stopping;
 };
 
-enum { OPT_POLL = 256, OPT_REOPEN, OPT_LISTEN, OPT_CERTIFICATE, OPT_KEY, OPT_PROXY };
+enum { OPT_LISTEN = 256, OPT_CERTIFICATE, OPT_KEY, OPT_PROXY };
 
 static const struct argp_option options[] = {
-    {"poll-interval", OPT_POLL, "TIME", 0, "Ask each disk for its changes this often (default: 1s)",
-     0},
-    {"reopen-after", OPT_REOPEN, "TIME", 0,
-     "Wait this long for a front end that has not released a volume, before another front end "
-     "opens the volume for healing (default: 60s)",
-     0},
     {"web-listen", OPT_LISTEN, "IP:PORT", 0, "Serve the web page and the API at this address too",
      0},
     {"web-certificate", OPT_CERTIFICATE, "FILE", 0,
@@ -51,22 +43,10 @@ static const struct argp_option options[] = {
     {0},
 };
 
-static void take_duration(struct argp_state *state, const char *arg, uint64_t *ret_ns)
-{
-    if (parse_duration(arg, ret_ns) < 0 || *ret_ns == 0)
-        argp_error(state, "'%s' is not a duration (use 500ms, 30s, ...)", arg);
-}
-
 static error_t parse(int key, char *arg, struct argp_state *state)
 {
     struct daemon *d = state->input;
     switch (key) {
-    case OPT_POLL:
-        take_duration(state, arg, &d->timing.poll_ns);
-        return 0;
-    case OPT_REOPEN:
-        take_duration(state, arg, &d->timing.reopen_ns);
-        return 0;
     case OPT_LISTEN:
         d->web_listen = arg;
         return 0;
@@ -194,7 +174,6 @@ static int start(struct daemon *d, struct why *why)
                                  .tls = n->tls.tls,
                                  .self = n->config.node,
                                  .listen = n->listen,
-                                 .timing = d->timing,
                                  .launcher = &d->launcher.launcher,
                                  .loopback_page =
                                      d->node.config.loopback_page ? d->loopback_page : NULL};

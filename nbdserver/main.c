@@ -94,8 +94,7 @@ static const struct argp_option options[] = {
      "Read the clients' pre-shared keys from FILE, one NAME:HEX per line", 0},
     {"tls-any-client", OPT_ANY_CLIENT, NULL, 0,
      "Also accept TLS clients that present neither a certificate nor a pre-shared key", 0},
-    {"inject", OPT_INJECT, "FAULT", 0,
-     "For tests only: with the fault 'saturation', use the I/O threads under any load", 0},
+    {"inject", OPT_INJECT, "FAULT", OPTION_HIDDEN, NULL, 0}, /* Only for tests. */
     {0},
 };
 

@@ -37,7 +37,7 @@ struct arguments {
     enum verb verb;
     const char *dir, *name;
     struct uuid cluster, identity;
-    bool have_cluster, have_identity, direct_reads, keep_space, no_polling;
+    bool have_cluster, have_identity, keep_space, no_polling;
     struct datadir_geometry geometry;
     struct replica_size size; /* A field is 0 unless its option was given. */
     uint64_t scrub_bytes_per_s;
@@ -55,7 +55,6 @@ enum {
     OPT_OVERLAY,
     OPT_MAP_CACHE,
     OPT_SCRUB,
-    OPT_DIRECT,
     OPT_KEEP_SPACE,
     OPT_INJECT,
     OPT_THREADS,
@@ -74,15 +73,9 @@ static const struct argp_option options[] = {
      "Scrub SIZE bytes per second in the background, or faster if a pass would take more than a "
      "week. 0 disables background scrubs (default: 8M)",
      0},
-    {"direct-reads", OPT_DIRECT, NULL, 0,
-     "Bypass the host's page cache for small client reads (default: use the page cache)", 0},
     {"keep-space", OPT_KEEP_SPACE, NULL, 0,
      "Keep freed space for later writes (default: return it to the file system)", 0},
-    {"inject", OPT_INJECT, "FAULT", 0,
-     "Slow down the write-ahead log, for tests. With wal-delay=TIME (such as 50ms or 200us), each "
-     "write takes at least TIME. With wal-slow=N, it takes N times as long. SIGUSR1 switches the "
-     "fault off and on",
-     0},
+    {"inject", OPT_INJECT, "FAULT", OPTION_HIDDEN, NULL, 0}, /* Only for tests. */
     {"memory", OPT_MEMORY, "SIZE", 0,
      "Limit all buffers to SIZE bytes in total, but give each thread at least 256M (default: 256M "
      "to 8G, by the host's memory and disks)",
@@ -203,9 +196,6 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         return 0;
     case OPT_KEEP_SPACE:
         a->keep_space = true;
-        return 0;
-    case OPT_DIRECT:
-        a->direct_reads = true;
         return 0;
     case OPT_INJECT:
         parse_fault(state, arg, &a->wal_slowness);
@@ -517,8 +507,7 @@ static int open_shards(void *user, unsigned thread)
                   .checkpoint_idle_ns = 5 * NS_PER_S,
                   .write_back_depth = 16,
                   .wal_small_in_flight = 2,
-                  .keep_space = a->keep_space,
-                  .direct_reads = a->direct_reads},
+                  .keep_space = a->keep_space},
     };
     for (unsigned i = thread; i < d->shards.n; i += d->size.threads) {
         o.devices = d->data.shard[i];

@@ -19,8 +19,7 @@ mean and maximum are exact.
 With *--rate*, latency is measured from the time at which a request was scheduled, even if a slow
 server delayed sending it. A stall therefore counts for every request that it delayed.
 
-In JSON, each bucket is a pair of its upper bound in microseconds and its count. *--timeline* covers
-the first ten minutes, as pairs of milliseconds since _began_at_ms_ and microseconds.
+In JSON, each bucket is a pair of its upper bound in microseconds and its count.
 
 The command has one thread. If it uses a whole CPU, the figures show its own limit and not that of
 the server.

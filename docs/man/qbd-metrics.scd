@@ -8,13 +8,13 @@ documentation lists all metrics.
 Look at the health as Prometheus sees it:
 
 ```
-qbd metrics --once | grep -e '^qbd_health' -e '^qbd_problem'
+qbd metrics | grep -e '^qbd_health' -e '^qbd_problem'
 ```
 
 Write the metrics for the textfile collector of node_exporter:
 
 ```
-qbd metrics --once >qbd.new && mv qbd.new qbd.prom
+qbd metrics >qbd.new && mv qbd.new qbd.prom
 ```
 
 # SEE ALSO

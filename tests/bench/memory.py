@@ -56,7 +56,7 @@ def resident(pid):
 def metrics(c):
     """{(name, replica or front end): value} without the volumes' own."""
     got = {}
-    for line in run([QBD, "metrics", "--dir", c.dir, "--once"]).stdout.splitlines():
+    for line in run([QBD, "metrics", "--dir", c.dir]).stdout.splitlines():
         if line.startswith("#") or "{" not in line or 'volume="' in line:
             continue
         name, rest = line.split("{", 1)

@@ -34,7 +34,7 @@ def expect(c, exit_status, code, subject):
         f"--check: {check}",
     )
     require(
-        f'code="{code}",subject="{subject}"' in c.tool("metrics", "--once").stdout,
+        f'code="{code}",subject="{subject}"' in c.tool("metrics").stdout,
         f"the metrics lack {code}",
     )
     require(

@@ -78,7 +78,7 @@ def scenario(t):
     require_limit(clients, 3, MIB // 4)
     check_commands(c)
 
-    page = c.tool("metrics", "--once").stdout
+    page = c.tool("metrics").stdout
     waited = re.findall(r'^qbd_frontend_volume_throttled_seconds_total.*"vol0"} (.*)', page, re.M)
     require(any(float(s) > 0 for s in waited), f"throttled: {waited}")
     require(re.search(r'^qbd_volume_iops_limit.*"vol0"} 20$', page, re.M), "no limit in metrics")

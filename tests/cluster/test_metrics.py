@@ -109,7 +109,7 @@ class Page:
 
 class Exporter:
     def __init__(self, *args):
-        self.argv = [QBD, "metrics", "--once", *args]
+        self.argv = [QBD, "metrics", *args]
 
     def page(self):
         times = []
@@ -186,7 +186,7 @@ def all_is_well(c, e, load):
 
     def manager_has_the_same_series():
         served = Page(c.call("GET", "/metrics")[1])
-        require(set(served.series) == set(e.page().series), "--once has other series")
+        require(set(served.series) == set(e.page().series), "qbd metrics has other series")
 
     eventually(manager_has_the_same_series)
     reader, writer = os.pipe()
@@ -197,7 +197,7 @@ def all_is_well(c, e, load):
             (full, "qbd metrics: cannot write the metrics: No space left on device\n"),
         ):
             r = subprocess.run(
-                [QBD, "metrics", "--dir", c.dir, "--once"],
+                [QBD, "metrics", "--dir", c.dir],
                 stdout=out,
                 stderr=subprocess.PIPE,
                 text=True,
@@ -205,7 +205,7 @@ def all_is_well(c, e, load):
             )
             require(
                 (r.returncode, r.stderr) == (int(bool(says)), says),
-                f"--once into {out.name}: exit status {r.returncode}: {r.stderr}",
+                f"qbd metrics into {out.name}: exit status {r.returncode}: {r.stderr}",
             )
 
 

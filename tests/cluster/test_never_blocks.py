@@ -51,7 +51,7 @@ def full_datagram_socket(path):
 
 def dropped(c, name):
     """The daemon's metric of dropped lines, or None if it does not answer."""
-    page = c.tool("metrics", "--once", check=False).stdout
+    page = c.tool("metrics", check=False).stdout
     found = re.search(rf'^qbd_\w+_log_lines_dropped_total{{.*"{name}".*}} (\d+)', page, re.M)
     return int(found.group(1)) if found else None
 

@@ -42,7 +42,7 @@ def scenario(t):
 
     problems = {(p["code"], p["subject"]) for p in a.json("status")["problems"]}
     require({("certificate_expired", name) for name in ("away", "c")} <= problems, problems)
-    require('host="away"} -' in a.qbd("metrics", "--once").stdout, "no metric shows the expiry")
+    require('host="away"} -' in a.qbd("metrics").stdout, "no metric shows the expiry")
     refused(away.qbd("volume", "list", check=False), "has expired")
 
     say("the whole cluster is off until all certificates have expired")

@@ -56,7 +56,7 @@ def scenario(t):
             line.startswith("qbd_frontend_clients{")
             and front.name in line
             and line.endswith(f" {connections}")
-            for line in c.tool("metrics", "--once").stdout.splitlines()
+            for line in c.tool("metrics").stdout.splitlines()
         ),
     )
 

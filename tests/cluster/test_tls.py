@@ -47,7 +47,7 @@ def renewed(t, c, load):
 def every_command(t, c, uri):
     client = c.hold()
     require(c.json("status")["disks"]["up"] == 3, "status")
-    page = c.tool("metrics", "--once").stdout
+    page = c.tool("metrics").stdout
     for name in REPLICAS + ("nbdserver-1",):
         require(f'"{name}"' in page, f"the metrics say nothing of {name}")
     c.tool("trace", "--count", "1", "--interval", "200")

@@ -5,27 +5,19 @@
 
 #include "tools/qbd/admin/report.h"
 
-enum { OPTION_ONCE = 256 };
-
-static const struct argp_option options[] = {
-    {"once", OPTION_ONCE, NULL, 0, "Print the metrics once and exit, which is the default", 1},
-    {0},
-};
-
 static error_t parse(int key, char *arg, struct argp_state *state)
 {
-    return key == OPTION_ONCE ? 0 : cluster_option_parse(key, arg, state, state->input);
+    return cluster_option_parse(key, arg, state, state->input);
 }
 
 static const struct argp argp = {
-    .options = options,
     .parser = parse,
     .doc = "Print a cluster's metrics in the format of Prometheus. The managers serve the same "
            "page at /metrics, but this command also works without a manager.",
     .children = cluster_option_children,
 };
 
-static int print_once(struct cluster_handle *c, struct why *why)
+static int print_metrics(struct cluster_handle *c, struct why *why)
 {
     char *text = report_metrics(c, why);
     if (!text)
@@ -49,7 +41,7 @@ int command_metrics(int argc, char **argv)
     struct cluster_handle cluster;
     struct why why;
     parse_arguments(&argp, argc, argv, &where);
-    int err = cluster_open(&cluster, &where, &why) < 0 ? -1 : print_once(&cluster, &why);
+    int err = cluster_open(&cluster, &where, &why) < 0 ? -1 : print_metrics(&cluster, &why);
     cluster_close(&cluster);
     return command_end("qbd metrics", err, &why);
 }

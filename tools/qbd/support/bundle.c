@@ -42,7 +42,7 @@ static const struct command qbd_commands[] = {
     {"doctor.json", {"doctor", "--json"}},
     {"cluster/status.txt", {"status", "--all"}},
     {"cluster/status.json", {"status", "--json"}},
-    {"cluster/metrics.txt", {"metrics", "--once"}},
+    {"cluster/metrics.txt", {"metrics"}},
     {"cluster/settings.json", {"cluster", "get", "--json"}},
     {"cluster/hosts.json", {"host", "list", "--json"}},
     {"cluster/disks.json", {"disk", "list", "--json"}},
