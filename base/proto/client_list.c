@@ -116,6 +116,17 @@ json_t *client_list_split(const char *list)
     return elements;
 }
 
+void client_list_join(char list[LABEL_CLIENTS_BYTES], json_t *elements)
+{
+    size_t i, used = 0;
+    json_t *element;
+    list[0] = '\0';
+    json_array_foreach(elements, i, element)
+        if (json_is_string(element) && used < LABEL_CLIENTS_BYTES)
+            used += (size_t)snprintf(list + used, LABEL_CLIENTS_BYTES - used, "%s%s",
+                                     used ? "," : "", json_string_value(element));
+}
+
 static bool is_valid(const char *element)
 {
     struct network ignored;

@@ -32,6 +32,8 @@ bool label_admits_name(const struct label *label, const char *name);
 
 /* Returns a new array of the elements. */
 json_t *client_list_split(const char *list);
+/* Reverses client_list_split(). NULL gives the empty list. */
+void client_list_join(char list[LABEL_CLIENTS_BYTES], json_t *elements);
 /* Adds the missing elements of an untrusted array. Returns 0, or -1 after it has added some. */
 MUST_USE int client_list_add(char list[LABEL_CLIENTS_BYTES], json_t *elements, struct why *why);
 void client_list_remove(char list[LABEL_CLIENTS_BYTES], json_t *elements);

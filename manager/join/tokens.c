@@ -47,7 +47,7 @@ static json_t *describe(const json_t *record)
     time_t at = json_integer_value(json_object_get(record, "expires_s"));
     bool ends = at && gmtime_r(&at, &tm) && strftime(expires, sizeof expires, "%FT%TZ", &tm);
     return json_pack("{s:s, s:s, s:s?, s:s?, s:s?, s:s}", "id", record_text(record, "key"), "role",
-                     record_text(record, "role"), "expires", ends ? expires : NULL, "used_by",
+                     record_text(record, "role"), "expires_at", ends ? expires : NULL, "used_by",
                      json_string_value(json_object_get(record, "used_by")), "name",
                      json_string_value(json_object_get(record, "name")), "created_by",
                      record_text(record, "created_by"));

@@ -409,14 +409,14 @@ json_t *schedule_describe(const struct schedule *s, const char *volume, uint64_t
                                         "last_snapshot_at", time_to_json(s->snapshot_s),
                                         "last_backup", text_or_null(s->backup), "last_backup_at",
                                         time_to_json(s->backup_s)));
-    json_object_update_new(o, json_pack("{ss so so so}", "name", s->name, "every_s",
+    json_object_update_new(o, json_pack("{ss so so so}", "name", s->name, "every_seconds",
                                         number_or_null(s->every_s), "at", text_or_null(s->at),
                                         "keep_backups", number_or_null(s->keep_backups)));
     if (s->snapshot_s)
-        json_object_set_new(o, "snapshot_age_s",
+        json_object_set_new(o, "snapshot_age_seconds",
                             json_integer((json_int_t)(now_s - min_u64(now_s, s->snapshot_s))));
     if (s->backup_s)
-        json_object_set_new(o, "backup_age_s",
+        json_object_set_new(o, "backup_age_seconds",
                             json_integer((json_int_t)(now_s - min_u64(now_s, s->backup_s))));
     return o;
 }

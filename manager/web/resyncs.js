@@ -20,12 +20,12 @@ function progress({ done_bytes: done, left_bytes: left }) {
 
 /* Takes the `resync` of the status. */
 export function resyncSummary(resync) {
-    const time = timeLeft(resync.left_bytes, resync.bytes_per_s);
+    const time = timeLeft(resync.left_bytes, resync.bytes_per_second);
     return h("div.resync", progress(resync), h("p",
         h("strong", time ? `${format.capitalize(time)} left. ` : "The time left is not known. "),
         muted(`${format.plural(resync.replicas, "replica")}, ${format.size(resync.done_bytes)} `,
             `copied, at most ${format.size(resync.left_bytes)} to go`,
-            time && ` at ${format.rate(resync.bytes_per_s)}`, ".")));
+            time && ` at ${format.rate(resync.bytes_per_second)}`, ".")));
 }
 
 /* The manager knows only the rate of all resyncs, so the page measures that of each one. */

@@ -55,7 +55,7 @@ function figures(volume) {
         load && ["Load", `${format.compact(load.read_iops + load.write_iops)} IOPS`,
             format.rate(load.read_bytes_per_second + load.write_bytes_per_second)],
         ["Attached to", volume.attached_to ?? "No host",
-            `Admits ${volume.clients?.replaceAll(",", ", ") || "storage hosts"}`],
+            `Admits ${volume.clients?.join(", ") || "storage hosts"}`],
         limits(volume));
 }
 
@@ -125,7 +125,7 @@ function replicasCard(volume) {
                 host ?? (connections ? connected.join(", ") || "Shared" : "No client"),
                 format.plural(connections, "connection"), !host && !connections),
             station("frontend", holder ?? "Not open", "front end", !holder),
-            h("ul", volume.n_parts > 1 ? disksByRole(members)
+            h("ul", volume.part_count > 1 ? disksByRole(members)
                 : [...members].sort(byDisk).map(replica))));
 }
 

@@ -98,6 +98,7 @@ export function changeVolume(volume) {
     const old = {
         ...volume, iops_limit: iops || "", read_only: volume.read_only ? "on" : "",
         bandwidth_limit_bytes: bandwidth ? format.size(bandwidth) : "",
+        clients: volume.clients?.join(","),
     };
     const limit = (name, type) => ({ name, type, value: old[name], placeholder: "None" });
     ask({

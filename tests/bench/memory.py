@@ -75,7 +75,7 @@ def sample(c, pids, began):
         role = "replica" if name.startswith("replica") else "frontend"
         overlay, peak, leaves = (
             m.get((f"qbd_replica_{what}_bytes", name), 0)
-            for what in ("overlay", "overlay_peak", "leaf_cache")
+            for what in ("overlay", "overlay_peak", "map_cache")
         )
         got[name] = {
             **resident(pid),

@@ -37,7 +37,7 @@ def start(c, disks, *args):
 
 def create(c, parts):
     uri = c.create(f"v{parts}", f"{SIZE_MIB[parts]}M")
-    require(c.status(f"v{parts}")["n_parts"] == parts, f"v{parts} has another number of parts")
+    require(c.status(f"v{parts}")["part_count"] == parts, f"v{parts} has another number of parts")
     return uri
 
 
@@ -150,7 +150,7 @@ def huge(t):
     start(c, 3, "--nbdservers", 2)
     before = resident_mib(c.pid("nbdserver-1"))
     took = seconds(c.tool, "volume", "create", "huge", "100T")
-    print(f"100 TiB in {c.status('huge')['n_parts']} parts are created in {took:.1f} s")
+    print(f"100 TiB in {c.status('huge')['part_count']} parts are created in {took:.1f} s")
     uri = c.uri_of("huge").replace("nbdserver-2", "nbdserver-1")
     holder = c.hold(uri)
     holder.pwrite(b"x" * 4096, 70 << 40)

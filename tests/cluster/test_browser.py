@@ -245,7 +245,7 @@ def test_failure(c, b):
 
 def test_layout(c, b):
     c.create("wide", "64G")
-    n_parts = c.status("wide")["n_parts"]
+    n_parts = c.status("wide")["part_count"]
     open_volume(b, "wide")
     b.see(f"{n_parts} parts on 3 disks")
     b.see("3 disks", ".path li.ok")

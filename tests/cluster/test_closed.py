@@ -119,7 +119,7 @@ def last_storage_host(a, b):
 
 def new_volumes(t, a, guest):
     def clients(*args):
-        return a.json(*args, "--replicas", 1)["clients"]
+        return ",".join(a.json(*args, "--replicas", 1)["clients"])
 
     long = ",".join([*NAMES, "guest"])
     a.qbd("cluster", "set", "default-clients", "app")

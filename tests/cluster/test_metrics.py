@@ -149,12 +149,6 @@ def healthy_page(c, e):
             <= page.get("qbd_replica_uptime_seconds", replica=name),
             "longer in a state than it runs",
         )
-        require(
-            0
-            <= page.get("qbd_replica_wal_redo_bytes", replica=name)
-            <= page.get("qbd_replica_wal_live_bytes", replica=name),
-            "the log",
-        )
     require(sorted(page.all("qbd_frontend_up").values()) == [1, 1], "front ends")
     attached = [
         dict(k)["frontend"]
@@ -176,7 +170,6 @@ def all_is_well(c, e, load):
     require(
         {
             "qbd_replica_wal_written_bytes_total",
-            "qbd_replica_accepts_total",
             "qbd_frontend_requests_total",
             "qbd_frontend_volume_entries_total",
         }

@@ -102,7 +102,7 @@ def schedule(t, c, where):
     def run_once_more(last):
         """The age of a snapshot that has its backup is an interval that suffices for a backup."""
         say("retention has skipped a snapshot that a slow backup was reading")
-        set_schedule(f"{max(last['snapshot_age_s'], 1)}s")
+        set_schedule(f"{max(last['snapshot_age_seconds'], 1)}s")
         wait_until("a new snapshot", lambda: state()["last_snapshot"] != last["last_snapshot"])
         set_schedule("1d")
 

@@ -89,7 +89,7 @@ def scenario(t):
     c.small(
         "--replicas", 4, "--volume", "db", "--size", "1100M", "--capacity", "1G", "--no-polling"
     )
-    require(c.status()["n_parts"] >= 8, "the volume has too few parts")
+    require(c.status()["part_count"] >= 8, "the volume has too few parts")
     with contextlib.ExitStack() as stack:
         bounds = run_database(c, stack)
     say("comparing the snapshots of the new replica with those of the others")

@@ -137,7 +137,7 @@ def protected_and_lost_base(c):
     c.tool("volume", "set", "single", "clients", "db-host")
     c.tool("snapshot", "create", "single@s")
     clone = c.json("volume", "clone", "single@s", "wide", "--replicas", 3)
-    require(clone["clients"] == "db-host" and clone["may_fail"] == 0, clone)
+    require(clone["clients"] == ["db-host"] and clone["may_fail"] == 0, clone)
     c.kill(c.status("single")["disks"][0])
     codes = [p["code"] for p in c.status("wide")["problems"]]
     require("base_unavailable" in codes, codes)

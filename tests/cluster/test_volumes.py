@@ -84,7 +84,7 @@ def client_rates(t, c):
     load = t.load(c.uri, "--depth", 1, "--rate", 100, "--size", 8 * MIB)
     wait_until(
         "the status shows the writes",
-        lambda: c.json("status")["clients"].get("written_bytes_per_s"),
+        lambda: c.json("status")["clients"].get("write_bytes_per_second"),
         pause=0.2,
     )
     load.finish()

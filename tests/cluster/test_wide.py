@@ -65,7 +65,9 @@ def scenario(t):
     load.wait_progress(200)
 
     c.tool("volume", "resize", "big", f"{3 * SIZE_MIB}M")
-    require(c.status("big")["n_parts"] > volume["n_parts"], "the volume has got no further part")
+    require(
+        c.status("big")["part_count"] > volume["part_count"], "the volume has got no further part"
+    )
     client, end = c.hold(uri), range(3 * SIZE_MIB - 8, 3 * SIZE_MIB)
     fill(client, end)
     load.wait_progress(200)

@@ -34,7 +34,7 @@ def wait_healthy(c):
 
 
 def tables(c):
-    disks = sorted((m["disk"], str(m["n_parts"])) for m in c.status("big")["members"])
+    disks = sorted((m["disk"], str(m["part_count"])) for m in c.status("big")["members"])
     shown = c.tool("volume", "show", "big").stdout
     rows = re.findall(r"^(replica-\d) .* voter \D+(\d+)", shown, re.M)
     require("PARTS" in shown and rows == disks, f"the parts of each disk are missing: {shown}")
@@ -200,7 +200,7 @@ def scenario(t):
     c.small("--replicas", 7, "--capacity", "1G", "--no-polling")
     c.set("rebalance", "off")
     c.create("big", "1100M")
-    require(c.status("big")["n_parts"] >= 8, "the volume has too few parts for this test")
+    require(c.status("big")["part_count"] >= 8, "the volume has too few parts for this test")
     tables(c)
     data = os.urandom(DATA_MIB * MIB)
     write(c, data)

@@ -87,7 +87,7 @@ def convert(c, load):
 def scenario(t):
     c = TwoServers(t, disk_options=("--capacity", "4G"))
     c.qbd("volume", "create", "db", "1025M")
-    require(c.json("volume", "show", "db")["n_parts"] > 1, "the volume is not wide")
+    require(c.json("volume", "show", "db")["part_count"] > 1, "the volume is not wide")
     require(c.layout("db") == [["a", "b"], ["small"]], f"the default is {c.layout('db')}")
     writer, load = Writer(t, c), t.load(c.uri("db"), *LOAD, seconds=3600)
     writer.fill(range(IMAGE_MIB))

@@ -28,7 +28,7 @@ def damage(host, block):
 def scenario(t):
     c = TwoServers(t)
     c.qbd("volume", "create", "db", "64G")
-    require(c.json("volume", "show", "db")["n_parts"] > 1, "the volume is not wide")
+    require(c.json("volume", "show", "db")["part_count"] > 1, "the volume is not wide")
     data = os.urandom(16 * BLOCK)
     client = c.connect("db")
     client.pwrite(data, OFFSET)

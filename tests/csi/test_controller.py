@@ -305,7 +305,7 @@ def sharing(lab):
     csi.refuses("FAILED_PRECONDITION", "ControllerPublishVolume", **publication(v, "a"))
     csi.refuses("FAILED_PRECONDITION", "DeleteVolume", volume_id=v)
     clone = csi.create("clone", **from_volume(v))
-    require(csi.nodes(clone) == [] == lab.volume(clone)["clients"].split(), "inherited nodes")
+    require(csi.nodes(clone) == [] == lab.volume(clone)["clients"], "inherited nodes")
     csi.publish(clone, "n2", SHARED)
     csi.create("clone", **from_volume(v))
     require(csi.nodes(clone) == ["n2"], "a late CreateVolume has changed the nodes")
@@ -329,7 +329,7 @@ def sharing(lab):
     csi.refuses("FAILED_PRECONDITION", "ControllerPublishVolume", **publication(v, "n1", SHARED))
     csi.publish(v, "n1")
     csi.unpublish(v, "n1")
-    require(lab.volume(v)["clients"] == "n1", "the list was changed")
+    require(lab.volume(v)["clients"] == ["n1"], "the list was changed")
     csi.delete(v, clone)
 
 
@@ -511,9 +511,9 @@ def wide(lab):
     """A volume of many parts gets further ones, and is copied to larger volumes."""
     csi, size, data = lab.csi, 40 << 30, lab.t.random.randbytes(2 * MIB)
     v = csi.create("v", size)
-    n_parts = lab.volume(v)["n_parts"]
+    n_parts = lab.volume(v)["part_count"]
     csi.ControllerExpandVolume(volume_id=v, capacity_range={"required_bytes": 2 * size})
-    require(lab.volume(v)["n_parts"] > n_parts > 1, "the volume has no new parts")
+    require(lab.volume(v)["part_count"] > n_parts > 1, "the volume has no new parts")
     node = lab.connect("n1", v, csi.publish(v, "n1"))
     offsets = 0, size - MIB, 2 * size - len(data)
     for offset in offsets:

@@ -50,8 +50,8 @@ static json_t *describe(const struct cluster_handle *c, const struct host_fronte
     return json_pack("{ss so ss so so sb sb sI si ss}", "volume", a->volume, "id",
                      json_sprintf("%" PRIu64, a->id), "type", is_device ? "device" : "socket",
                      "path", path, "owner", owner, "shared", a->shared, "encrypted",
-                     a->is_encrypted, "fail_after_s", (json_int_t)a->fail_after_s, "clients",
-                     (int)socket->clients, "state", state_of(c, a, socket));
+                     a->is_encrypted, "fail_after_seconds", (json_int_t)a->fail_after_s,
+                     "connections", (int)socket->clients, "state", state_of(c, a, socket));
 }
 
 static int by_name(const void *a, const void *b)

@@ -64,7 +64,7 @@ static int manage_tokens(struct invocation *in)
                                             {"ROLE", "role"},
                                             {"NAME", "name"},
                                             {"CREATED_BY", "created_by"},
-                                            {"EXPIRES", "expires"},
+                                            {"EXPIRES", "expires_at"},
                                             {"USED_BY", "used_by"},
                                             {0}};
     const char *id = in->option[VERB_REVOKE], *list = in->option[VERB_LIST];

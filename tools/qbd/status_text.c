@@ -115,17 +115,17 @@ static void print_clients(FILE *f, json_t *o)
 {
     fprintf(f, "clients:   %" PRIu64 " connection%s", number(o, "connections"),
             plural(number(o, "connections")));
-    if (json_object_get(o, "reads_per_s"))
+    if (json_object_get(o, "read_iops"))
         fprintf(f, "; %" PRIu64 " reads/s (%s/s), %" PRIu64 " writes/s (%s/s)",
-                number(o, "reads_per_s"), size_text(number(o, "read_bytes_per_s")).s,
-                number(o, "writes_per_s"), size_text(number(o, "written_bytes_per_s")).s);
+                number(o, "read_iops"), size_text(number(o, "read_bytes_per_second")).s,
+                number(o, "write_iops"), size_text(number(o, "write_bytes_per_second")).s);
     fputc('\n', f);
 }
 
 static void print_resync(FILE *f, json_t *o)
 {
     uint64_t n = number(o, "replicas"), left = number(o, "left_bytes");
-    uint64_t rate = number(o, "bytes_per_s");
+    uint64_t rate = number(o, "bytes_per_second");
     if (n == 0)
         return;
     fprintf(f, "resync:    %" PRIu64 " replica%s, %s done, at most %s left", n, plural(n),

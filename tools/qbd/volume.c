@@ -193,13 +193,13 @@ static void add_limit_texts(json_t *volume)
 /* Log positions can be compared only between the replicas of one part. */
 static void print_members(json_t *volume)
 {
-    bool is_wide = json_number_or(volume, "n_parts", 1) > 1;
+    bool is_wide = json_number_or(volume, "part_count", 1) > 1;
     const struct column columns[] = {
         {"DISK", "disk"},
         {"HOST", "host"},
         {"ROLE", "role"},
         {"STATE", "state"},
-        {is_wide ? "PARTS" : "POSITION", is_wide ? "n_parts" : "position"},
+        {is_wide ? "PARTS" : "POSITION", is_wide ? "part_count" : "position"},
         {"BEHIND_BY", "behind"},
         {"TO_COPY", "resync_left_bytes"},
         {0}};
@@ -221,7 +221,7 @@ static int show_volume(struct invocation *in)
                                            {"rollback:", "rollback_text"},
                                            {"health:", "health"},
                                            {"redundancy:", "redundancy"},
-                                           {"parts:", "n_parts"},
+                                           {"parts:", "part_count"},
                                            {"attached to:", "attached_to"},
                                            {"holder:", "holder"},
                                            {"connections:", "connections"},
@@ -326,7 +326,8 @@ static int set_property(struct invocation *in)
 static int change_clients(struct invocation *in, json_t *volume, const char *key)
 {
     volume = patch(in, volume, json_pack("{s:o}", key, client_list_split(in->argument[1])));
-    const char *list = json_text_or(volume, "clients", "");
+    char list[LABEL_CLIENTS_BYTES];
+    client_list_join(list, json_object_get(volume, "clients"));
     return output_result(in, volume, "%s admits %s", in->argument[0],
                          *list ? list : "only storage hosts");
 }
@@ -340,7 +341,8 @@ static int allow_clients(struct invocation *in)
 static int disallow_client(struct invocation *in)
 {
     json_t *volume = find_volume(in);
-    const char *list = json_text_or(volume, "clients", "");
+    char list[LABEL_CLIENTS_BYTES];
+    client_list_join(list, json_object_get(volume, "clients"));
     if (volume && !client_list_has(list, in->argument[1]))
         return because(
             &in->why,

@@ -4,6 +4,8 @@
 
 #include <stdlib.h>
 
+#include "base/proto/client_list.h"
+
 void health_count(json_t *o, const char *key, uint64_t n)
 {
     uint64_t sum = (uint64_t)json_number_or(o, key, 0) + n;
@@ -60,7 +62,7 @@ static json_t *member_json(const struct disk_share *s)
                   : c->is_witness ? "witness"
                                   : "voter",
                   "state", copy_state_name(c->state));
-    health_count(o, "n_parts", s->n_parts);
+    health_count(o, "part_count", s->n_parts);
     if (!c->member) {
         if (c->disk && !c->disk->up)
             json_object_set_new(o, "error", json_lossy_string(c->disk->why.text));
@@ -73,7 +75,6 @@ static json_t *member_json(const struct disk_share *s)
     health_count(o, "snapshot_bytes", s->snapshot_bytes);
     health_count(o, "resync_done_bytes", s->resync_done_bytes);
     health_count(o, "resync_left_bytes", s->resync_left_bytes);
-    json_object_set_new(o, "in_stream", json_boolean(s->in_stream));
     /* The result may go to another thread, so it shares nothing with the inventory. */
     if (c->member->detail)
         json_object_set_new(o, "detail", json_deep_copy(c->member->detail->json));
@@ -104,7 +105,7 @@ static void add_details(json_t *o, const struct verdict *v)
     const struct label *label = &v->group->membership.label;
     json_object_set_new(o, "read_only", json_boolean(label->flags & LABEL_READ_ONLY));
     json_object_set_new(o, "csi", json_boolean(label->flags & LABEL_CSI));
-    json_object_set_new(o, "clients", json_string(label->clients));
+    json_object_set_new(o, "clients", client_list_split(label->clients));
     health_count(o, "voters", v->weakest.n_voters);
     health_count(o, "up_to_date", v->weakest.n_up_to_date);
     health_count(o, "copies", v->weakest.n_voters - v->weakest.n_witnesses);
@@ -217,7 +218,7 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
                                         "base", describe_base(in, &label->base), "job",
                                         label->job < ARRAY_LEN(job) ? job[label->job] : NULL,
                                         "hidden", label->flags & LABEL_HIDDEN));
-    health_count(o, "n_parts", layout_count_groups(label));
+    health_count(o, "part_count", layout_count_groups(label));
     health_count(o, "sector_size_bytes", label_sector_bytes(label));
     json_put_text(o, "class", label->disk_class);
     health_count(o, "iops_limit", label->limit.iops);

@@ -297,10 +297,10 @@ static json_t *clients_json(const struct inventory_nodes *frontends)
         if (!n->up)
             continue;
         health_count(o, "connections", (uint64_t)n->status.n_clients);
-        count_rate(o, "reads_per_s", &n->reads);
-        count_rate(o, "writes_per_s", &n->writes);
-        count_rate(o, "read_bytes_per_s", &n->read_bytes);
-        count_rate(o, "written_bytes_per_s", &n->written_bytes);
+        count_rate(o, "read_iops", &n->reads);
+        count_rate(o, "write_iops", &n->writes);
+        count_rate(o, "read_bytes_per_second", &n->read_bytes);
+        count_rate(o, "write_bytes_per_second", &n->written_bytes);
     }
     return o;
 }
@@ -329,7 +329,7 @@ static void add_disks(json_t *status, const struct health_input *in, const struc
                          disk->shard[k].summary.capacity_bytes);
             health_count(capacity, is_witness ? "witness_used_bytes" : "used_bytes",
                          disk->shard[k].summary.used_bytes);
-            count_rate(resync, "bytes_per_s", &disk->shard[k].resync);
+            count_rate(resync, "bytes_per_second", &disk->shard[k].resync);
         }
     }
     health_add_available(in, capacity);

@@ -252,7 +252,6 @@ static void add_to_share(struct disk_share *s, const struct verdict *v, const st
     if (!c->member)
         return;
     const struct member_row *row = &c->member->row;
-    s->in_stream |= (row->flags & MEMBER_IN_STREAM) != 0;
     s->position += row->last;
     if (!c->is_witness || c->state != COPY_UP_TO_DATE)
         s->behind += v->commit - min_u64(v->commit, row->last);

@@ -74,7 +74,7 @@ struct verdict {
 /* The copies, or the witnesses, that a volume has on one disk. */
 struct disk_share {
     struct copy copy; /* The one in the worst state. */
-    bool votes, in_stream;
+    bool votes;
     uint32_t n_parts;
     uint64_t position, behind, used_bytes, snapshot_bytes, resync_done_bytes, resync_left_bytes;
 };

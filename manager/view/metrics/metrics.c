@@ -139,7 +139,7 @@ static void put_share(struct page *p, const struct metric_labels *volume,
     json_t *detail = detail_of(s);
     json_t *resync = json_object_get(detail, "resync");
     if (inventory_member_works(m))
-        put(p, METRIC_REPLICA_BEHIND_SLOTS, &labels, (double)s->behind);
+        put(p, METRIC_REPLICA_BEHIND_ENTRIES, &labels, (double)s->behind);
     put(p, METRIC_REPLICA_RESYNC_ACTIVE, &labels, !(m->row.flags & MEMBER_COMPLETE));
     if (resync)
         put(p, METRIC_REPLICA_RESYNC_REFUSED, &labels, json_object_get(resync, "refused") != NULL);
@@ -162,11 +162,8 @@ static void put_volume(struct page *p, const struct inventory_group *g)
     json_decref(described);
     put(p, METRIC_VOLUME_REPLICAS_WITHOUT_SPACE, &labels, v.weakest.n_full);
     put(p, METRIC_VOLUME_QUORUM, &labels, has_quorum(v.weakest.n_voters, v.weakest.n_up_to_date));
-    if (v.n_answering > 0) {
-        put(p, METRIC_VOLUME_IN_USE, &labels, (v.flags & MEMBER_IN_STREAM) != 0);
-        put(p, METRIC_VOLUME_LEASE_HELD, &labels, v.leased);
-        put(p, METRIC_VOLUME_COMMIT_SLOT, &labels, (double)v.commit);
-    }
+    if (v.n_answering > 0)
+        put(p, METRIC_VOLUME_IN_USE, &labels, v.leased);
     if (v.leased && *v.holder)
         put_with(p, METRIC_VOLUME_HOLDER, &labels, "holder", v.holder, 1);
     uint32_t n;
@@ -232,16 +229,6 @@ static void put_schedules(struct page *p, bool ok, uint32_t *n)
 
 /* ---- daemons ---- */
 
-/* Reports the bytes between the WAL position `from` and the head of the WAL. */
-static void put_wal(struct page *p, enum computed_metric m, const struct metric_labels *labels,
-                    json_t *status, const char *from)
-{
-    json_t *wal = json_object_get(json_object_get(status, "store"), "wal");
-    int64_t head = json_number_or(wal, "head_lsn", -1), begin = json_number_or(wal, from, -1);
-    if (begin >= 0 && head >= begin)
-        put(p, m, labels, (double)(head - begin));
-}
-
 static void put_disk(struct page *p, const struct inventory_node *n)
 {
     char id[37];
@@ -260,8 +247,6 @@ static void put_disk(struct page *p, const struct inventory_node *n)
     json_t *scrub = json_object_get(n->status.json, "scrub");
     if (scrub)
         put(p, METRIC_REPLICA_SCRUB_RUNNING, &labels, json_object_get(scrub, "now") != NULL);
-    put_wal(p, METRIC_REPLICA_WAL_LIVE_BYTES, &labels, n->status.json, "tail_lsn");
-    put_wal(p, METRIC_REPLICA_WAL_REDO_BYTES, &labels, n->status.json, "redo_lsn");
     put_table(p, METRICS_REPLICA, &labels, n->status.json);
 }
 
@@ -275,7 +260,6 @@ static void put_peers(struct page *p, const struct metric_labels *session, json_
         struct metric_labels labels =
             metrics_label(session, "peer", json_text_or(peer, "name", ""));
         put(p, METRIC_FRONTEND_PEER_UP, &labels, up);
-        put(p, METRIC_FRONTEND_PEER_IN_STREAM, &labels, has_text(peer, "stream", "open"));
         put_table(p, METRICS_PEER, &labels, peer);
     }
 }

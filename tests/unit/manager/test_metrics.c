@@ -222,18 +222,14 @@ static void metrics_have_the_values_of_the_statuses(void **state)
         {"qbd_volume_replicas_up_to_date", "", "2"},
         {"qbd_volume_redundancy", "", "0"},
         {"qbd_volume_quorum", "", "1"},
-        {"qbd_volume_lease_held", "", "1"},
-        {"qbd_volume_commit_slot", "", "1000"},
+        {"qbd_volume_in_use", "", "1"},
         {"qbd_volume_holder", "holder=\"fe-1\"", "1"},
         {"qbd_replica_up", "replica=\"disk-1\"", "1"},
         {"qbd_replica_up", "replica=\"disk-3\"", "0"},
         {"qbd_replica_uptime_seconds", "replica=\"disk-1\"", "90.5"},
         {"qbd_replica_wal_written_bytes_total", "replica=\"disk-1\"", "12288"},
-        {"qbd_replica_wal_live_bytes", "replica=\"disk-1\"", "8000"},
-        {"qbd_replica_wal_redo_bytes", "replica=\"disk-1\"", "2000"},
         {"qbd_replica_wal_write_latency_seconds", "replica=\"disk-1\"", "0.00125"},
         {"qbd_replica_store_provisioned_bytes", "replica=\"disk-1\"", "67108864"},
-        {"qbd_replica_checkpoint_running", "replica=\"disk-1\"", "1"},
         {"qbd_replica_store_can_grow", "replica=\"disk-1\"", "0"},
         {"qbd_replica_last_disk_error_age_seconds", "", "60"},
         {"qbd_replica_memory_bytes", "replica=\"disk-1\"", "10"},
@@ -249,15 +245,11 @@ static void metrics_have_the_values_of_the_statuses(void **state)
          "1700000001"},
         {"qbd_replica_state", "replica=\"disk-1\",state=\"resyncing\"", "1"},
         {"qbd_replica_state", "replica=\"disk-0\",state=\"up_to_date\"", "1"},
-        {"qbd_replica_behind_slots", "replica=\"disk-1\"", "110"},
-        {"qbd_replica_catchup_slots", "replica=\"disk-1\"", "12"},
-        {"qbd_replica_lease_remaining_seconds", "replica=\"disk-1\"", "1.5"},
-        {"qbd_replica_complete", "replica=\"disk-1\"", "0"},
+        {"qbd_replica_behind_entries", "replica=\"disk-1\"", "110"},
         {"qbd_replica_resync_active", "replica=\"disk-1\"", "1"},
         {"qbd_replica_resync_active", "replica=\"disk-0\"", "0"},
         {"qbd_replica_resync_left_bytes", "", "8192"},
         {"qbd_replica_resync_refused", "", "1"},
-        {"qbd_replica_resync_source_latency_seconds", "", "0.00025"},
         {"qbd_frontend_up", "", "1"},
         {"qbd_frontend_requests_total", "", "300"},
         {"qbd_frontend_volume_state", "state=\"attached\"", "1"},
@@ -266,11 +258,8 @@ static void metrics_have_the_values_of_the_statuses(void **state)
         {"qbd_frontend_peer_up", "peer=\"disk-1\"",
          "1"}, /* of two of that name, the one that is connected */
         {"qbd_frontend_peer_connects_total", "", "4"},
-        {"qbd_frontend_peer_free_bytes", "", "131072"},
         {"qbd_frontend_peer_read_latency_seconds", "", "0.0009"},
-        {"qbd_replica_traced_disk_seconds_total", "replica=\"disk-1\"", "0.0015"},
         {"qbd_frontend_volume_traced_quorum_seconds_total", "", "0.0018"},
-        {"qbd_frontend_peer_traced_decided_total", "peer=\"disk-1\"", "3"},
     };
     for (size_t i = 0; i < ARRAY_LEN(facts); i++)
         if (strcmp(value(&s, facts[i].name, facts[i].labels), facts[i].want) != 0)
@@ -298,8 +287,7 @@ static void a_silent_daemon_has_up_0_and_nothing_else(void **state)
     free(s.text);
     sheet_make(&s, (const char *const[4]){0}, NULL);
     sheet_write(&s);
-    assert_string_equal(value(&s, "qbd_volume_commit_slot", ""), "");
-    assert_string_equal(value(&s, "qbd_volume_lease_held", ""), "");
+    assert_string_equal(value(&s, "qbd_volume_in_use", ""), "");
     assert_string_equal(value(&s, "qbd_volume_redundancy", ""), "-2");
     free(s.text);
 }
@@ -476,8 +464,9 @@ static void the_reference_has_the_generated_tables(void **state)
     rig_report(0, &witness);
     rig_disk(0)->shard[0].witness_growth.known = true;
     book_merge(rig.book, &host);
-    rig.in.schedules = json_pack("[{ss ss si si si}]", "volume", "vol7", "state", "failed",
-                                 "every_s", 60, "snapshot_age_s", 1, "backup_age_s", 2);
+    rig.in.schedules =
+        json_pack("[{ss ss si si si}]", "volume", "vol7", "state", "failed", "every_seconds", 60,
+                  "snapshot_age_seconds", 1, "backup_age_seconds", 2);
     sheet_write(&s);
     json_decref(rig.in.schedules);
     char *text = generate_reference(&s, old);

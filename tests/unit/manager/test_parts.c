@@ -90,8 +90,8 @@ static const char *refusal(const char *method, const char *rest)
 
 static void a_volume_grows_and_sums_its_space(void **state)
 {
-    assert_int_equal(field_number(ask("PATCH " VOLUME " {'size_bytes':12582912}", db), "n_parts"),
-                     8);
+    assert_int_equal(
+        field_number(ask("PATCH " VOLUME " {'size_bytes':12582912}", db), "part_count"), 8);
     assert_int_equal(field_number(part(5), "offset_bytes"), 8 * SIM_MIB);
     connect_client("fe1", "db");
     assert_int_equal(write_bytes(7 * SIM_MIB, 2 * SIM_MIB), 0);
@@ -234,7 +234,7 @@ static void a_recovered_root_regains_its_spans(void **state)
     pass_s(5);
     recover("d3", db);
     pass_s(10);
-    assert_int_equal(field_number(show(), "n_parts"), 4);
+    assert_int_equal(field_number(show(), "part_count"), 4);
     start("fe1 fe2 fe3");
     pass_s(10);
     assert_int_equal(id_of(part(4)), unused);

@@ -14,31 +14,31 @@
 
 enum list_kind { LIST_EMPTY, LIST_OF_NODES, LIST_INHERITED, LIST_FOREIGN };
 
+static const char *first_of(json_t *nodes)
+{
+    return json_string_value(json_array_get(nodes, 0));
+}
+
 static enum list_kind kind_of_list(const struct volume_view *v)
 {
-    const char *list = text_of(v->json, "clients");
-    if (strncmp(list, CLIENT_CSI, strlen(CLIENT_CSI)) != 0)
-        return *list ? LIST_FOREIGN : LIST_EMPTY;
-    const char *id = list + strlen(CLIENT_CSI);
-    bool is_own = strcspn(id, ",") == strlen(v->id) && strncmp(id, v->id, strlen(v->id)) == 0;
-    return is_own ? LIST_OF_NODES : LIST_INHERITED;
+    const char *first = first_of(json_object_get(v->json, "clients"));
+    if (!first)
+        return LIST_EMPTY;
+    if (strncmp(first, CLIENT_CSI, strlen(CLIENT_CSI)) != 0)
+        return LIST_FOREIGN;
+    return strcmp(first + strlen(CLIENT_CSI), v->id) == 0 ? LIST_OF_NODES : LIST_INHERITED;
 }
 
 static json_t *shared_nodes(struct grpc_call *call, const struct volume_view *v)
 {
-    json_t *nodes = controller_keep(call, json_array());
+    json_t *nodes = controller_keep(call, json_array()), *element;
+    size_t i;
     if (kind_of_list(v) != LIST_OF_NODES)
         return nodes;
-    for (const char *at = text_of(v->json, "clients"); (at = strchr(at, ','));) {
-        at++;
-        json_array_append_new(nodes, json_stringn(at, strcspn(at, ",")));
-    }
+    json_array_foreach(json_object_get(v->json, "clients"), i, element)
+        if (i > 0 && json_is_string(element))
+            json_array_append(nodes, element);
     return nodes;
-}
-
-static const char *first_of(json_t *nodes)
-{
-    return json_string_value(json_array_get(nodes, 0));
 }
 
 /* Returns the size of the array if it lacks the node. */
@@ -138,8 +138,9 @@ static int add_node(struct grpc_call *call, struct volume_view *v, const char *n
     json_t *nodes = shared_nodes(call, v);
     if (has_node(nodes, node))
         return 0;
-    if (first_of(nodes) &&
-        strlen(text_of(v->json, "clients")) + 1 + strlen(node) >= LABEL_CLIENTS_BYTES)
+    char list[LABEL_CLIENTS_BYTES];
+    client_list_join(list, json_object_get(v->json, "clients"));
+    if (first_of(nodes) && strlen(list) + 1 + strlen(node) >= LABEL_CLIENTS_BYTES)
         return grpc_fail(call, GRPC_RESOURCE_EXHAUSTED,
                          "volume %s is published to %zu nodes, and its client list has no room for "
                          "%s; use it on fewer nodes",

@@ -72,15 +72,15 @@ static json_t *side_json(const struct bench_side *s, double seconds)
 {
     const struct histogram *h = &s->latency;
     double n = seconds > 0 ? (double)h->n / seconds : 0,
-           bytes = seconds > 0 ? mib(s->bytes) / seconds : 0;
+           bytes = seconds > 0 ? (double)s->bytes / seconds : 0;
     json_t *latency =
         json_pack("{s:f, s:f, s:f, s:f, s:f, s:f, s:f}", "min", us(h->min), "mean",
                   histogram_mean(h) / 1000, "p50", us(histogram_percentile(h, 50)), "p90",
                   us(histogram_percentile(h, 90)), "p99", us(histogram_percentile(h, 99)), "p99.9",
                   us(histogram_percentile(h, 99.9)), "max", us(h->max));
     return json_pack("{s:I, s:I, s:f, s:f, s:o, s:o}", "ops", (json_int_t)h->n, "bytes",
-                     (json_int_t)s->bytes, "iops", n, "mib_s", bytes, "latency_us", latency,
-                     "histogram_us", histogram_json(h));
+                     (json_int_t)s->bytes, "iops", n, "bytes_per_second", bytes, "latency_us",
+                     latency, "histogram_us", histogram_json(h));
 }
 
 static json_t *timeline_json(const struct bench_result *r)
@@ -95,13 +95,14 @@ static json_t *timeline_json(const struct bench_result *r)
 
 static int report_json(const struct bench_options *o, const struct bench_result *r, struct why *why)
 {
-    json_t *out = json_pack(
-        "{s:s, s:s, s:I, s:I, s:I, s:i, s:i, s:f, s:b, s:b, s:f, s:I, s:I, s:I, s:b}", "workload",
-        o->workload, "uri", o->uri, "block_bytes", (json_int_t)o->block_bytes, "offset",
-        (json_int_t)o->offset, "size", (json_int_t)o->size, "connections", (int)o->connections,
-        "depth", (int)o->depth, "rate", o->rate, "flush_each_write", o->flush, "fua", o->fua,
-        "seconds", r->seconds, "lost", (json_int_t)r->lost, "unanswered", (json_int_t)r->unanswered,
-        "reconnects", (json_int_t)r->reconnects, "interrupted", r->interrupted);
+    json_t *out =
+        json_pack("{s:s, s:s, s:I, s:I, s:I, s:i, s:i, s:f, s:b, s:b, s:f, s:I, s:I, s:I, s:b}",
+                  "workload", o->workload, "uri", o->uri, "block_bytes", (json_int_t)o->block_bytes,
+                  "offset_bytes", (json_int_t)o->offset, "size_bytes", (json_int_t)o->size,
+                  "connections", (int)o->connections, "depth", (int)o->depth, "rate", o->rate,
+                  "flush_each_write", o->flush, "fua", o->fua, "seconds", r->seconds, "lost",
+                  (json_int_t)r->lost, "unanswered", (json_int_t)r->unanswered, "reconnects",
+                  (json_int_t)r->reconnects, "interrupted", r->interrupted);
     if (!out)
         return because(why, "out of memory");
     for (unsigned k = 0; k < BENCH_KINDS; k++)
