@@ -1,8 +1,9 @@
 # DESCRIPTION
 
 The health is *ok* if there is no problem, *warning* if requests are served but something needs
-attention, and *error* if requests wait or fail. The most important problems follow, each with the
-next step to take. The page _reference/health.md_ of the documentation explains every problem.
+attention, and *error* if requests wait or fail, or if data is lost. The most important problems
+follow, each with the next step to take. The page _reference/health.md_ of the documentation
+explains every problem.
 
 # EXIT STATUS
 
@@ -18,7 +19,7 @@ With *--check*:
 	Requests are served, and something needs attention.
 
 *2*
-	Requests wait or fail.
+	Requests wait or fail, or data is lost.
 
 *3*
 	The cluster cannot be found, or the command line is wrong.

@@ -18,7 +18,7 @@ function headline({ health, volumes, problems: all }) {
     if (volumes.unavailable > 0)
         return `${are(volumes.unavailable)} unavailable`;
     if (health === "error")
-        return "Requests wait or fail";
+        return "The cluster has an error";
     if (volumes.degraded > 0)
         return `${are(volumes.degraded)} degraded`;
     return `${format.plural(all.length, "problem")} ${all.length > 1 ? "need" : "needs"} attention`;

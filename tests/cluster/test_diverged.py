@@ -78,8 +78,8 @@ def diverge(t, c):
     ):
         wait_until(f"the log has '{words}'", lambda: words in c.log("replica-1"))
     require(
-        c.tool("status", "--check", check=False).returncode != 0,
-        f"the check passes: {json.dumps(c.status())}",
+        c.tool("status", "--check", check=False).returncode == 2,
+        f"the check shows no error: {json.dumps(c.status())}",
     )
     t.compare(uri, "kept")
     return uri

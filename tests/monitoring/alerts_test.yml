@@ -45,13 +45,13 @@ tests:
         values: 2x9
       - {series: 'qbd_problem{cluster="c",code="disk_down",subject="d2"}', values: 1x9}
     alert_rule_test:
-      - {eval_time: 0m, alertname: QbdRequestsWaitOrFail, exp_alerts: []}
+      - {eval_time: 0m, alertname: QbdError, exp_alerts: []}
       - eval_time: 1m
-        alertname: QbdRequestsWaitOrFail
+        alertname: QbdError
         exp_alerts:
           - exp_labels: {severity: critical, cluster: c, code: no_majority, subject: d1}
             exp_annotations:
-              summary: "Requests wait or fail: no_majority d1"
+              summary: "The cluster has an error: no_majority d1"
               description: qbd status shows the cause and the next step.
 
   - name: a warning fires unless it ends soon

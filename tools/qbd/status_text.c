@@ -38,7 +38,7 @@ static void print_volumes(FILE *f, json_t *status)
     }
     fprintf(f, "), %" PRIu64 " in use; ", number(volumes, "in_use"));
     if (strcmp(json_text_or(status, "health", ""), "error") == 0)
-        fputs("requests wait or fail", f);
+        fputs(number(volumes, "unavailable") ? "requests wait or fail" : "clients are affected", f);
     else if (may_fail > 0)
         fprintf(f, "any %" PRId64 " disk%s may fail", may_fail, plural((uint64_t)may_fail));
     else

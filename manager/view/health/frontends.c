@@ -167,13 +167,18 @@ static bool has_released(const struct inventory_node *n, const struct relayed_re
             n->status.n_missing_threads == 0);
 }
 
+static bool is_forgotten(const struct relayed_report *report)
+{
+    return report->age_ms > (int64_t)(REPORT_FORGET_NS / NS_PER_MS);
+}
+
 /* A front end that has restarted opens the volume again when a client returns. */
 bool report_is_obsolete(const struct health_input *in, const struct relayed_report *report)
 {
     if (is_live(report))
         return false;
     const struct inventory_node *n = health_find_frontend(in, report->name);
-    if (report->age_ms > (int64_t)(REPORT_FORGET_NS / NS_PER_MS) || (n && inventory_is_removed(n)))
+    if (is_forgotten(report) || (n && inventory_is_removed(n)))
         return true;
     if (report->role == REPORT_STOPPED)
         return report->n_clients == 0 || (n && n->up);
@@ -193,10 +198,11 @@ static bool is_abandoned(const struct health_input *in, const struct verdict *v)
     for (unsigned i = 0; i < v->n_reports; i++)
         if (is_later(v->report[i], last))
             last = v->report[i];
-    if (last)
+    if (last && !is_forgotten(last))
         return !report_is_obsolete(in, last);
+    /* The rows name a holder until it releases the volume. Its clients may wait without limit. */
     const struct inventory_node *n = *v->holder ? health_find_frontend(in, v->holder) : NULL;
-    return n && !n->up && !inventory_is_removed(n) && in->now_ns - n->heard_ns < REPORT_FORGET_NS;
+    return n && !n->up && !inventory_is_removed(n);
 }
 
 /* health_check_silence() reports such a front end once. Its former volumes may well be healthy. */
@@ -224,7 +230,8 @@ void health_check_reports(const struct health_input *in, const struct verdict *v
     }
     if (!is_served(v) && p->volume_level < HEALTH_ERROR && is_abandoned(in, v))
         problems_add(p, HEALTH_ERROR, "no_frontend", "",
-                     "Start the front end, or connect the clients to another front end.",
+                     "Start the front end, or connect the clients to another front end. If its "
+                     "host is gone for good, remove that host.",
                      "no front end serves the volume, so clients' requests wait or fail");
 }
 

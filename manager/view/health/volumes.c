@@ -113,13 +113,26 @@ static void check_state(const struct copy *c, struct problems *p)
     else if (c->state == COPY_DISK_HANGS) /* The disk's own description has not arrived yet. */
         problems_add(p, HEALTH_WARNING, "disk_hung", c->name, "Check the kernel log on its host.",
                      "its disk or its file system does not respond");
-    else if (c->state == COPY_DIVERGED)
-        problems_add(p, HEALTH_WARNING, "log_diverged", c->name,
-                     "Keep its data, and run `qbd volume show NAME` to see the next step.",
-                     "its log contradicts that of another replica");
     else
         problems_add(p, HEALTH_WARNING, "replica_lost", c->name, replaced, "its replica is %s",
                      copy_state_name(c->state));
+}
+
+/* Clients may read old data in place of acknowledged writes, and each new write is lost if the
+ * operator keeps the other side. This error leaves the volume available. */
+static void check_divergence(const struct verdict *v, const struct copy *c, struct problems *p)
+{
+    bool diverged = c->state == COPY_DIVERGED;
+    for (size_t i = 0; i < c->detail->n_problems; i++)
+        diverged |= strcmp(c->detail->problems[i].code, "log_diverged") == 0;
+    if (!diverged)
+        return;
+    enum health_level level = p->volume_level;
+    /* If the replica has described the problem, this only raises its level. */
+    problems_add(p, is_catalog(v) ? HEALTH_WARNING : HEALTH_ERROR, "log_diverged", c->name,
+                 "Keep its data, and run `qbd volume show NAME` to see the next step.",
+                 "its log contradicts that of another replica");
+    p->volume_level = level == HEALTH_ERROR ? level : HEALTH_WARNING;
 }
 
 static void check_copy(const struct health_input *in, const struct verdict *v, const struct copy *c,
@@ -132,6 +145,7 @@ static void check_copy(const struct health_input *in, const struct verdict *v, c
         health_check_full(in, c->member->disk, c->member->shard, "", p);
         health_check_scrub(c->member->disk, v->group->id, p);
         problems_add_reported(p, c->name, c->detail->problems, c->detail->n_problems);
+        check_divergence(v, c, p);
         problems_add_bad_key(p, c->name, c->detail->bad_key);
         check_stalls(in, v, c, p);
     }

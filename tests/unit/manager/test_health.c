@@ -156,7 +156,6 @@ static void members_that_do_not_count(void **state)
     } cases[] = {
         {0, "replica_not_up_to_date"},
         {MEMBER_COMPLETE | MEMBER_BEHIND, "replica_not_up_to_date"},
-        {MEMBER_COMPLETE | MEMBER_DIVERGED, "log_diverged"},
         {MEMBER_COMPLETE | MEMBER_QUARANTINED, "replica_lost"},
         {MEMBER_DROPPED, "replica_lost"},
     };
@@ -385,6 +384,38 @@ static void a_stopped_front_end_matters_if_it_had_clients(void **state)
     expect("ok", 1, "");
 }
 
+static void the_outage_of_a_dead_holder_does_not_end_with_time(void **state)
+{
+    start_with_reports(REPORT("fe-1", "serving", "'age_ms':3600000,'clients':1"));
+    rig.in.now_ns += 3600 * NS_PER_S;
+    inventory_take_failure(rig.inventory, rig.frontend, 0, -ETIMEDOUT, "it does not answer");
+    static const uint32_t flags[] = {MEMBER_FRONTEND_SILENT, 0}; /* With the report and without. */
+    for (size_t k = 0; k < ARRAY_LEN(flags); k++) {
+        for (unsigned i = 0; i < 3; i++) {
+            struct member_row row = rig_row(i);
+            row.flags |= flags[k];
+            TEXT_SET(row.holder, "fe-1");
+            rig_report(i, &row);
+        }
+        expect("error", 1, "no_frontend frontend_silent");
+    }
+    inventory_take_answer(rig.inventory, rig.frontend, rig.in.now_ns);
+    expect("ok", 1, "");
+}
+
+static void diverged_logs_are_an_error_although_the_volume_serves(void **state)
+{
+    rig_start(3);
+    set_flags(1, MEMBER_COMPLETE | MEMBER_DIVERGED);
+    expect("error", 0, "log_diverged");
+    assert_int_equal(health_volume_level(&rig.in, inventory_find_group(rig.inventory, 7)),
+                     HEALTH_WARNING);
+    rig_start(3);
+    set_detail(0, "problems", "{'code':'log_diverged','message':'at slot 9','advice':'Decide.'}");
+    expect("error", 1, "log_diverged");
+    assert_non_null(strstr(message, "at slot 9"));
+}
+
 static void an_old_report_is_forgotten(void **state)
 {
     start_with_reports(SERVING "," REPORT("fe-2", "standby", "'age_ms':60000"));
@@ -533,6 +564,8 @@ int main(void)
         cmocka_unit_test(a_lost_report_of_a_release_is_no_outage),
         cmocka_unit_test(an_outage_without_requests_is_no_error_while_another_front_end_serves),
         cmocka_unit_test(a_stopped_front_end_matters_if_it_had_clients),
+        cmocka_unit_test(the_outage_of_a_dead_holder_does_not_end_with_time),
+        cmocka_unit_test(diverged_logs_are_an_error_although_the_volume_serves),
         cmocka_unit_test(an_old_report_is_forgotten),
         cmocka_unit_test(two_front_ends_of_one_name),
         cmocka_unit_test(a_problem_is_reported_even_without_its_detail),

@@ -15,12 +15,12 @@ groups:
           summary: Prometheus gets no metrics from qbd.
           description: Run qbd status on a storage host, and check the targets of Prometheus.
 
-      - alert: QbdRequestsWaitOrFail
+      - alert: QbdError
         expr: max by (cluster, code, subject) (qbd_problem) == 2
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "Requests wait or fail: {{ $labels.code }} {{ $labels.subject }}"
+          summary: "The cluster has an error: {{ $labels.code }} {{ $labels.subject }}"
           description: qbd status shows the cause and the next step.
 
       - alert: QbdProblem
