@@ -102,7 +102,7 @@ static void mark(struct api_job *job)
                  "it is running and has its data; use `qbd disk drain %s` to empty it",
                  disk->node.name);
     else if (dry_run)
-        api_reply(rq, 202, progress_of(job->manager, disk, NULL));
+        api_reply(rq, 200, progress_of(job->manager, disk, NULL));
     else
         set_mark(job, disk, true);
 }

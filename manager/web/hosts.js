@@ -138,7 +138,7 @@ function hostCells(host) {
     };
 }
 
-function diskRemark({ error, silent_s: silentS, drain }) {
+function diskRemark({ error, silent_seconds: silentS, drain }) {
     if (error)
         return [`Silent for ${format.duration(1000 * silentS)}: `, error];
     return drain && [

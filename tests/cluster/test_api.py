@@ -70,93 +70,6 @@ def certificates(a, client, viewer_secret):
     Api(a).expect(401, "POST", "/v1/join")
 
 
-class Description:
-    """Checks replies against the part of JSON Schema that openapi.json uses."""
-
-    TYPES = dict(object=dict, array=list, string=str, integer=int, number=float, boolean=bool)
-
-    def __init__(self, api):
-        self.api, self.root = api, api.expect(200, "GET", "/v1/openapi.json")
-
-    def resolve(self, item):
-        if "$ref" not in item:
-            return item
-        kind, name = item["$ref"].split("/")[2:]
-        return self.root["components"][kind][name]
-
-    def check(self, value, schema, where):
-        schema = self.resolve(schema)
-        if (value is None and schema.get("nullable")) or "type" not in schema:
-            return
-        require(
-            type(value) is self.TYPES[schema["type"]]
-            and value in schema.get("enum", [value])
-            and all(key in value for key in schema.get("required", [])),
-            f"{where}: {value} does not match {schema}",
-        )
-        for key, member in schema.get("properties", {}).items():
-            if key in value:
-                self.check(value[key], member, f"{where} {key}")
-        for item in value if "items" in schema else []:
-            self.check(item, schema["items"], where)
-
-    def call(self, method, path, body=None, **arguments):
-        query = "?since=s" if path.endswith("/changes") else ""
-        response, reply = self.api.call(method, path.format(**arguments) + query, body)
-        described = self.root["paths"][path][method.lower()]["responses"].get(str(response.status))
-        require(described, f"{method} {path}: {response.status} {reply}")
-        content = self.resolve(described)["content"][response.headers.get_content_type()]
-        self.check(reply, content["schema"], f"{method} {path}")
-        return reply
-
-
-def schemas(api):
-    d = Description(api)
-    volume = d.call("POST", "/v1/volumes", {"name": "v", "size_bytes": 1 << 24, "replicas": 1})
-    job = d.call("POST", "/v1/backup-jobs", {"action": "list", "target": "/missing"})
-    arguments = {"job": job["id"], "id": volume["id"], "disk": volume["disks"][0], "name": "b"}
-    arguments["snapshot"] = d.call(
-        "POST", "/v1/volumes/{id}/snapshots", {"name": "s"}, **arguments
-    )["id"]
-    clone = d.call(
-        "POST", "/v1/volumes", {"name": "c", "from": {"volume_id": volume["id"], "snapshot": "s"}}
-    )
-    d.call("POST", "/v1/volumes/{id}/flatten", id=clone["id"])
-    d.call("DELETE", "/v1/volumes/{id}/flatten", id=clone["id"])
-    d.call("DELETE", "/v1/volumes/{id}", id=clone["id"])
-    d.call("POST", "/v1/volumes/{id}/snapshots", {"name": "old"}, **arguments)
-    d.call("DELETE", "/v1/volumes/{id}/snapshots/{snapshot}", id=volume["id"], snapshot="old")
-    readable = [p for p, item in d.root["paths"].items() if "get" in item and p != "/v1/session"]
-    for method, path, body in [
-        ("PATCH", "/v1/volumes/{id}", {"size_bytes": 1 << 25}),
-        ("POST", "/v1/volumes/{id}/attachment", {}),
-        ("DELETE", "/v1/volumes/{id}/attachment", None),
-        ("POST", "/v1/disks/{disk}/drain", {"dry_run": True}),
-        ("POST", "/v1/volumes/{id}/move", {"from": volume["disks"][0]}),
-        ("PUT", "/v1/volumes/{id}/schedule", {"every": "1d", "keep": 1}),
-        *(("GET", path, None) for path in readable),
-        ("POST", "/v1/users", {"name": "b", "password": "password", "role": "viewer"}),
-        ("PATCH", "/v1/users/{name}", {"password": "another one"}),
-        ("GET", "/v1/users", None),
-        ("POST", "/v1/session", {"name": "b", "password": "another one"}),
-        ("DELETE", "/v1/users/{name}", None),
-        ("DELETE", "/v1/volumes/{id}/schedule", None),
-        ("DELETE", "/v1/backup-jobs/{job}", None),
-        ("DELETE", "/v1/volumes/{id}/move", None),
-        ("DELETE", "/v1/disks/{disk}/drain", None),
-        ("PATCH", "/v1/hosts/{name}", {"rack": "r1"}),
-        ("PATCH", "/v1/settings", {"rebalance": "off"}),
-        ("POST", "/v1/upgrade", None),
-        ("POST", "/v1/tokens", None),
-        ("POST", "/v1/volumes/{id}/rollback", {"snapshot": "s"}),
-        ("DELETE", "/v1/volumes/{id}/rollback", None),
-        ("DELETE", "/v1/volumes/{id}", None),
-        ("POST", "/v1/volumes/{id}/undelete", {}),
-        ("DELETE", "/v1/volumes/{id}", None),
-    ]:
-        d.call(method, path, body, **arguments)
-
-
 def raw(api, data):
     """Returns the start of the response, which is empty if the manager hangs up."""
     with api.connect().sock as s:
@@ -268,7 +181,6 @@ def scenario(t):
         client.join(a.token("--role", "client"))
         a.qbd("volume", "create", "db", "16M", "--replicas", 1)
         roles(a, client)
-        schemas(operator)
         logins(a, operator)
         malformed(operator)
         flood(operator)

@@ -105,7 +105,7 @@ def orders(operator, arguments):
             "{id}" not in path or (e["volume_id"] == arguments["id"] and "db" in e["message"]), e
         )
     before = orders_of(operator)
-    operator.expect(202, "POST", "/v1/disks/replica-2/drain", {"dry_run": True})
+    operator.expect(200, "POST", "/v1/disks/replica-2/drain", {"dry_run": True})
     new = "/v1/volumes/" + operator.expect(200, "POST", "/v1/volumes", ORDERS[0][2])["id"]
     operator.expect(400, "DELETE", new, {"dry_run": True})
     operator.expect(200, "DELETE", new + "/attachment?host=h")

@@ -51,6 +51,7 @@ set(rows
   "cluster/tls                  full     nightly  -     50"
   "cluster/two_frontends        full     nightly  -     25"
   "cluster/api                  full     nightly  -     15"
+  "cluster/interfaces           full     nightly  -     25"
   "cluster/trust                full     nightly  -     70"
   "cluster/logins               quick    nightly  -     8"
   "cluster/web_network          full     nightly  -     12"

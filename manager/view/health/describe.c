@@ -327,7 +327,7 @@ static json_t *disk_json(const struct health_input *in, const struct inventory_n
     if (disk->up) {
         json_object_set_new(o, "load", health_load(health_disk_usage(disk)));
     } else {
-        health_count(o, "silent_s", (in->now_ns - disk->heard_ns) / NS_PER_S);
+        health_count(o, "silent_seconds", (in->now_ns - disk->heard_ns) / NS_PER_S);
         json_object_set_new(o, "error", json_lossy_string(disk->why.text));
     }
     return o;
