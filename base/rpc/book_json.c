@@ -6,6 +6,7 @@
 #include "base/util/json.h"
 #include "base/util/log.h"
 #include "base/util/text.h"
+#include "base/util/version.h"
 
 const char *node_role_name(enum node_role role)
 {
@@ -140,9 +141,11 @@ const char *book_merge_json(struct book *b, json_t *json)
         return "it is not a valid address book";
     if (!uuid_equal(&cluster, book_cluster(b)))
         return "the address book belongs to another cluster";
+    /* A higher level may have new kinds of nodes. A client host must still find the others, because
+     * the level rises without regard to its build. */
     json_array_foreach(nodes, i, item) {
         const char *why = node_from_json(item, &n);
-        if (why)
+        if (why && settings.level <= LEVEL_MAX)
             return why;
     }
     book_merge_settings(b, &settings);

@@ -129,7 +129,11 @@ def promote(a, d, lost):
     a.qbd("rebuild", "--lost", f"{lost.name}-disk1", "--yes")
     require("qbd host promote" in a.qbd("host", "remove", lost.name).stdout, "no next step")
     before = d.read("host.json")
+    state = json.loads(d.read("host.json")) | {"of_a_later_version": 1}
+    with open(f"{d.dir}/host.json", "w") as f:
+        json.dump(state, f)
     d.qbd("host", "promote")
+    require(json.loads(d.read("host.json")) == state | {"role": "manager"}, d.read("host.json"))
     # This is the state after an interruption that follows the manager's answer.
     with open(f"{d.dir}/host.json", "w") as f:
         f.write(before)

@@ -10,7 +10,8 @@ import shutil
 import subprocess
 
 from hosts import Host, refused
-from qbdtest import SCALE, main, require, run, say, verify, wait_until
+from qbdtest import SCALE, main, require, run, say, wait_until
+from upgrades import finish_load, start_load, wait_healthy
 
 
 class Restart:
@@ -32,10 +33,6 @@ class Restart:
 
     def finish(self):
         require(self.process.wait(180 * SCALE) == 0, f"{self.host.name} fails: {self.lines()}")
-
-
-def wait_healthy(host):
-    wait_until("the cluster is healthy", lambda: host.json("status")["health"] == "ok", 90, 0.2)
 
 
 def under_maintenance(host):
@@ -98,9 +95,7 @@ def scenario(t):
     loads = {}
     for host, volume in (a, "one"), (b, "two"):
         a.qbd("volume", "create", volume, "64M")
-        # The default workload would tolerate EIO.
-        options = "--workload", "mixed", "--read-percent", 30, "--depth", 2, "--rate", 200
-        loads[volume] = t.load(host.uri(volume), *options, model=volume)
+        loads[volume] = start_load(t, host.uri(volume), volume)
     wait_healthy(a)
     a_failed_restart_keeps_its_turn(t, a, b)
     for load in loads.values():
@@ -108,10 +103,7 @@ def scenario(t):
     restart_all(t, hosts)
     require(not under_maintenance(a), "a host is still under maintenance")
     for volume, load in loads.items():
-        load.wait_progress(20)
-        report = load.finish()  # It fails after any error or wrong byte.
-        say(f"{volume}: {report['writes']} writes, the longest took {report['longest_ms']:.0f} ms")
-        verify(c.uri(volume), t.path(volume))
+        finish_load(load, c.uri(volume))
     a_single_replica_needs_force(t, hosts)
 
 

@@ -8,7 +8,8 @@ each refuse them.
 import json
 import os
 
-from qbdtest import BIN, REPLICAS, main, require, run, say, verify, wait_until
+from qbdtest import BIN, REPLICAS, main, require, run, say, wait_until
+from upgrades import finish_load, require_runs_from
 
 NEXT = os.path.join(BIN, "next-level")
 
@@ -31,8 +32,7 @@ def replace(c, load, name, folder):
     say(f"{name} restarts from {folder}")
     c.kill(name)
     qbd(folder, c, "local", "restart", name)
-    program = os.readlink(f"/proc/{c.pid(name)}/exe")
-    require(os.path.samefile(os.path.dirname(program), folder), f"{name} runs {program}")
+    require_runs_from(c.pid(name), folder)
     load.wait_progress(50)
     wait_healthy(c)
 
@@ -57,6 +57,13 @@ def old_programs_are_refused(c, old_book):
     qbd(NEXT, c, "local", "restart", "replica-1")
 
 
+def old_client_skips_unknown_nodes(t, c):
+    """A client host may keep its old build, and a higher level may have new kinds of nodes."""
+    root = c.copy_root(t.path("client"), lambda nodes: [nodes[0] | {"role": "new"}, *nodes])
+    r = run([os.path.join(BIN, "qbd"), "volume", "list", "--root", root])
+    require("newer" in r.stdout, f"the old qbd lists: {r.stdout}")
+
+
 def scenario(t):
     c = t.cluster()
     uri = c.small()
@@ -78,11 +85,11 @@ def scenario(t):
     for name in REPLICAS:
         wait_until(f"{name} has noted the level", lambda: "now at format level 2" in c.log(name))
     qbd(NEXT, c, "volume", "create", "newer", "16M")
+    old_client_skips_unknown_nodes(t, c)
     old_programs_are_refused(c, old_book)
     load.wait_progress(50)
     wait_healthy(c)
-    load.finish()
-    verify(uri, t.path("model"))
+    finish_load(load, uri)
 
 
 main(scenario)

@@ -197,6 +197,10 @@ int host_save(const struct host *h, struct why *why)
         json_decref(json);
         return because(why, "the path %s is not valid UTF-8; use another --dir", h->root);
     }
+    /* After a downgrade, the file may have members that the next upgrade needs again. */
+    json_auto_t *old = NULL;
+    if (json_file_load(h->root, "host.json", &old, &(struct why){0}) == 0)
+        json_object_update_missing(json, old);
     int err = json_file_save(h->root, "host.json", json, why);
     json_decref(json);
     return err ? -1 : 0;
