@@ -686,6 +686,7 @@ int samples_setup(void **state)
     make_inventory_samples();
     make_command_samples();
     make_snapshot_samples();
+    /* Add new samples here. tests/compat stores those above, and they share one random sequence. */
     record_samples();
     return 0;
 }

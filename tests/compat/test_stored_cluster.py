@@ -1,0 +1,119 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""This build starts the stored cluster of every release, and finds the known contents.
+
+That covers the disks, the catalog, the daemons' state files, the certificates and the backups.
+"""
+import json
+import os
+import pathlib
+import ssl
+import tarfile
+
+from hosts import loopback_address
+from qbdtest import eventually, main, require, say, wait_until
+from samples import releases, require_contents
+from sessions import Browser
+
+
+def unpack(c, archive):
+    """Gives the cluster its new directory, and an address that no parallel test uses."""
+    with tarfile.open(archive) as tar:
+        tar.extractall(c.dir)
+    root, host = pathlib.Path(c.dir).resolve(), c.read("host.json")
+    changes = {
+        c.read("local.json")["run"]: f"/tmp/qbd-{os.urandom(8).hex()}",  # qbd makes this link.
+        host["directory"]: str(root),
+        host["address"]: loopback_address(),
+    }
+    for path in [*root.glob("*.json"), *root.glob("nodes/*/*.json")]:
+        text = path.read_text()
+        for old, new in changes.items():
+            text = text.replace(old, new)
+        state = json.loads(text)
+        for node in state.get("nodes", []):
+            if node["address"]:
+                node["version"] += 1  # The catalog still has the old address.
+        path.write_text(json.dumps(state))
+
+
+def includes(found, known):
+    """Later builds may add fields. Schedules add snapshots, and each start adds events."""
+    if isinstance(known, dict) and isinstance(found, dict):
+        return all(key in found and includes(found[key], known[key]) for key in known)
+    if isinstance(known, list) and isinstance(found, list):
+        return all(any(includes(item, wanted) for item in found) for wanted in known)
+    return found == known
+
+
+def uri(c, export):
+    socket = c.node("nbdserver-1")["client_address"].removeprefix("unix:")
+    return f"nbd+unix:///{export}?socket={socket}"
+
+
+def check_contents(c, known):
+    for export, digests in known["contents"].items():
+        require_contents(uri(c, export), digests)
+
+
+def check_output(c, command, known):
+    found = c.json(*command.split())
+    require(includes(found, known), f"qbd {command} prints {found}\nbut must include {known}")
+
+
+def check_catalog(c, known):
+    for command, output in known["output"].items():
+        eventually(lambda: check_output(c, command, output))
+    context = ssl.create_default_context(cafile=f"{c.dir}/tls/ca-cert.pem")
+    context.check_hostname = False
+    browser = Browser(f"https://{c.node('manager-1')['client_address']}/", context)
+    browser.but(Authorization=f"Bearer {known['token']}").expect(200, "GET", "/v1/volumes")
+    for name, password in known["logins"].items():
+        browser.log_in(name, password)
+
+
+def check_backups(c, known):
+    """The last target also gets a further backup, which builds on the stored ones."""
+    for number, backup in enumerate(known["backups"]):
+        target, snapshot = f"{c.dir}/{backup['target']}", backup["snapshot"]
+        key = ["--key-file", f"{c.dir}/{backup['key']}"] if backup["key"] else []
+        c.tool("backup", "restore", target, snapshot, f"restored-{number}", *key)
+        require_contents(uri(c, f"restored-{number}"), known["contents"][snapshot])
+    volume = snapshot.split("@")[0]
+    c.tool("snapshot", "create", f"{volume}@continued")
+    c.tool("backup", "create", f"{volume}@continued", target, *key)
+    c.tool("backup", "restore", target, f"{volume}@continued", "continued", *key)
+    require_contents(uri(c, "continued"), known["contents"][volume])
+
+
+def check_release(t, release):
+    c = t.cluster(release.name)
+    known = json.loads((release / "cluster.json").read_text())
+    unpack(c, release / "cluster.tar.xz")
+    for name in c.names():
+        if name != known["starts_last"]:
+            c.restart(name)
+    check_contents(c, known)
+    say("the volumes and snapshots have their contents")
+    c.start()
+    check_catalog(c, known)
+    say("the catalog has its contents")
+    volumes = [export for export in known["contents"] if "@" not in export]
+    for volume in volumes:
+        wait_until(f"{volume} is healthy", lambda: c.status(volume)["health"] == "healthy", 60)
+        c.require_clean_scrub(volume)
+    c.tool("cluster", "upgrade")
+    check_backups(c, known)
+    say("the backups have their contents")
+    # The restores have taken new space, which must not have been that of the stored data.
+    check_contents(c, known)
+    c.end()
+
+
+def scenario(t):
+    for release in releases():
+        say(f"the cluster of version {release.name}")
+        check_release(t, release)
+
+
+main(scenario)
