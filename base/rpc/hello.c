@@ -53,8 +53,8 @@ static const char *describe_versions(const struct msg *m)
 {
     static _Thread_local char why[160];
     snprintf(why, sizeof why,
-             "the protocol versions differ: this side uses protocol version %u, not %u; run the "
-             "same version of qbd on all hosts",
+             "the protocol versions differ: this side uses protocol version %u, not %u; install "
+             "a release of qbd on both hosts",
              WIRE_VERSION, m->u.hello.version);
     return why;
 }
