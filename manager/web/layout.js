@@ -35,7 +35,7 @@ function axis(parts) {
         part.index > 0 ? format.size(part.offset_bytes) : "0")));
 }
 
-function figures({ n_parts: n, used_bytes: used }, state) {
+function figures({ part_count: n, used_bytes: used }, state) {
     return [h("span.number.optional", format.plural(n, "part")),
         h("span.number.optional", used === undefined ? format.UNKNOWN : format.size(used)),
         h("span.optional", toneOf(state) !== "ok" && badge(state))];

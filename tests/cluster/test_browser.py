@@ -248,6 +248,7 @@ def test_layout(c, b):
     n_parts = c.status("wide")["part_count"]
     open_volume(b, "wide")
     b.see(f"{n_parts} parts on 3 disks")
+    b.see(f"{n_parts} parts", ".line.whole")
     b.see("3 disks", ".path li.ok")
     c.kill("replica-2")
     b.see("replica-2", ".path li.error")
