@@ -135,10 +135,11 @@ static void survey_group(struct move_survey *s, const struct managed_group *g, s
     if (g->index > 0 && !rule_has_majority(&g->volume->first, 0))
         for (unsigned i = 0; i < ms->n_voters; i++)
             p->voter[i].state = PLAN_MEMBER_INCOMPLETE;
-    if (move.exists && group_votes_on(g, &move.from)) {
+    if (move.exists) {
         p->move_from = disk_index(g->manager, move.from);
         p->move_to = disk_index(g->manager, move.to);
-        p->has_move = p->move_from != PLAN_NONE;
+        p->has_move = p->move_from != PLAN_NONE && group_votes_on(g, &move.from);
+        p->volume_has_move = true;
     }
 }
 

@@ -231,10 +231,18 @@ static enum fit fit_without_drain(const struct planner *p, const struct search *
     return fit_of_space(p, s, disk);
 }
 
+/* An operator's move lasts until all parts have left the disk. It would undo an optional move to
+ * that disk, again and again. */
+static bool opposes_operator(const struct search *s, uint32_t disk)
+{
+    const struct plan_group *g = s->group;
+    return g->volume_has_move && !g->has_move && disk == g->move_from && !s->is_required;
+}
+
 enum fit place_fit(const struct planner *p, const struct search *s, uint32_t disk)
 {
     enum fit fit = fit_without_drain(p, s, disk);
-    if (!p->in->disks[disk].draining)
+    if (!p->in->disks[disk].draining && !opposes_operator(s, disk))
         return fit;
     return fit >= FIT_BUSY ? FIT_DRAINING : FIT_LEAVING;
 }

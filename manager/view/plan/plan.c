@@ -277,6 +277,7 @@ static enum plan_reason continue_move(struct planner *p, const struct plan_group
 static enum fit choose_learners(struct planner *p, struct search *s, struct plan_step *step)
 {
     enum fit fit;
+    s->is_required = true;
     s->n_avoided = s->group->memory.n_avoided;
     while ((fit = place_choose(p, s, step)) < FIT_BUSY && s->n_avoided > 0)
         s->n_avoided--;

@@ -97,8 +97,9 @@ struct plan_group {
     /* Disks with a member that is not listed or has failed. They cannot take another member. */
     uint32_t leftover[MEMBERS_MAX];
     bool awaits_drop; /* One of those members was voted out, and its disk is about to drop it. */
-    /* An operator's move, if has_move is set. move_to may be PLAN_NONE. */
-    bool has_move;
+    /* An operator's move, if volume_has_move is set. With has_move, this group still has a voter
+     * on move_from. move_to may be PLAN_NONE. */
+    bool volume_has_move, has_move;
     uint32_t move_from, move_to;
     bool was_moved; /* An operator has chosen its disks, so it is neither spread nor gathered. */
     struct plan_memory memory;

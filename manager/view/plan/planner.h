@@ -150,6 +150,7 @@ struct search {
     bool for_witness;  /* The search is for one witness instead of the missing copies. */
     unsigned vacated;  /* These voters would leave first, so their disks can take the member. */
     unsigned fill_max_percent;
+    bool is_required;   /* The group lacks this member, or a voter must leave. */
     bool resyncs;       /* The limit of moves into a disk applies. */
     unsigned n_avoided; /* This many of the group's avoided disks are passed over. */
     enum fit tolerated; /* If it is not 0, a disk with this obstacle or a later one is accepted. */

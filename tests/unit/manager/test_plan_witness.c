@@ -82,6 +82,22 @@ static void two_copies_need_a_third_host(void **state)
     assert_int_equal(plan_default_copies(&m.in, 0), 3);
 }
 
+static void only_healing_returns_to_a_disk_that_the_volume_is_leaving(void **state)
+{
+    start_with_group("ABCd");
+    m.groups->volume_has_move = true;
+    m.groups->move_from = 3;
+    /* The third copy needs the disk of the witness, which would otherwise go to disk 3 first. */
+    struct plan_output out;
+    want(3);
+    plan(&m.in, &out);
+    assert_true(out.n_steps == 1 && out.steps->n_add == 0);
+    plan_output_free(&out);
+    want(2);
+    model_set_state(&m, 2, PLAN_DISK_LOST);
+    expect_roles("cc-w");
+}
+
 static void small_disks_take_the_witnesses_and_distort_nothing(void **state)
 {
     start("ABCdddd");
@@ -272,6 +288,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(two_copies_need_a_third_host),
+        cmocka_unit_test(only_healing_returns_to_a_disk_that_the_volume_is_leaving),
         cmocka_unit_test(small_disks_take_the_witnesses_and_distort_nothing),
         cmocka_unit_test(a_rack_for_witnesses_counts_only_for_two_copies),
         cmocka_unit_test(a_member_is_replaced_by_one_of_its_role),
