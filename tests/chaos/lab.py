@@ -124,7 +124,7 @@ class Lab:
         self.hosts = [make_host(t, number, Machine) for number in range(1, 6)]
         self.desk = self.hosts[0]  # The operator works on this host, which has no fault.
         for host in self.hosts:
-            host.install(640 * MIB + 3 * volumes_bytes + bulk_bytes * 4 // 3)
+            host.install(640 * MIB + 3 * volumes_bytes + bulk_bytes * 3 // 2)
 
     def set_up(self):
         self.desk.init(clients="all")

@@ -4,9 +4,9 @@
 A restart would hide a leak. The daemons of the operator's host therefore run for the whole test.
 """
 import collections
+import contextlib
 import os
 import re
-import statistics
 from pathlib import Path
 
 from clients import Client
@@ -38,6 +38,20 @@ def used_bytes(path):
     return (space.f_blocks - space.f_bfree) * space.f_frsize
 
 
+def count_descriptors(pid):
+    """The two descriptors of each extent file follow the amount of data, so they do not count."""
+    targets = collections.Counter()
+    for link in Path(f"/proc/{pid}/fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):
+            targets[os.readlink(link)] += 1
+    return sum(n - 2 * bool(re.search(r"/extents/\d+$", path)) for path, n in targets.items())
+
+
+def low_level(values):
+    """Buffers and copies come and go with the faults. A leak also raises the lower quartile."""
+    return sorted(values)[len(values) // 4]
+
+
 class Usage:
     def __init__(self, lab):
         self.lab, self.samples = lab, collections.defaultdict(list)
@@ -50,7 +64,7 @@ class Usage:
             require(os.path.exists(f"/proc/{pid}"), f"the {role} of {self.lab.desk.name} has ended")
             status = dict(re.findall(r"(\w+):\s+(\d+)", Path(f"/proc/{pid}/status").read_text()))
             yield (role, "memory, MiB"), (int(status["RssAnon"]) + int(status["RssShmem"])) // 1024
-            yield (role, "descriptors"), len(os.listdir(f"/proc/{pid}/fd"))
+            yield (role, "descriptors"), count_descriptors(pid)
         yield ("all", "data disks, MiB"), sum(used_bytes(h.disk()) for h in self.lab.hosts) // MIB
         yield ("host", "state, KiB"), used_bytes(self.lab.desk.dir) // 1024
 
@@ -67,7 +81,7 @@ class Usage:
         for (owner, resource), values in self.samples.items():
             require(len(values) >= ROUNDS_MIN, "the soak has too few rounds; raise --minutes")
             n = len(values) // 4
-            early, late = statistics.median(values[n : 2 * n]), statistics.median(values[-n:])
+            early, late = low_level(values[n : 2 * n]), low_level(values[-n:])
             text = f"{owner} {resource}: from {early:g} to {late:g}"
             note(text)
             if late > max(early * GROWTH_MAX, early + NOISE[resource]):
