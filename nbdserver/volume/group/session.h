@@ -97,6 +97,9 @@ struct session_state {
     /* The other front end that holds the group, while leased_since_ns != 0. */
     char holder_name[NAME_MAX_BYTES];
     uint64_t leased_since_ns, leased_until_ns;
+    /* The last holder and its leased_since_ns. They outlast a late answer about its lease. */
+    struct uuid rival;
+    uint64_t rival_since_ns;
     char warned_of[NAME_MAX_BYTES]; /* The holder that was already logged. */
     bool absent;                    /* A majority of the replicas does not have the group. */
     bool has_majority;

@@ -62,10 +62,19 @@ static void note_holder(struct group_session *g, const struct proposer *p, uint6
     bool asking = p->state == PROPOSER_WAITING || p->state == PROPOSER_QUERYING;
     if (!asking || now > g->state.leased_until_ns + LEASED_GRACE_NS)
         g->state.leased_since_ns = 0;
+    /* A hung replica delays the next query by up to the timeout of an attempt. */
+    if (!asking || now > g->state.leased_until_ns + LEASED_GRACE_NS + p->params.timeout_ns)
+        g->state.rival = (struct uuid){0};
     if (!asking || uuid_is_zero(&p->holder) || p->holder_until_ns <= now)
         return;
+    /* Restarted replicas report a lease without a name, which is no proof of a renewal. */
+    bool is_renewed = p->holder_name[0] && uuid_equal(&g->state.rival, &p->holder);
+    MARK_IF(is_renewed && g->state.leased_since_ns == 0 && g->state.served,
+            "volume: the renewal of another's lease is seen late");
     if (g->state.leased_since_ns == 0)
-        g->state.leased_since_ns = now;
+        g->state.leased_since_ns = is_renewed ? g->state.rival_since_ns : now;
+    g->state.rival = p->holder;
+    g->state.rival_since_ns = g->state.leased_since_ns;
     g->state.leased_until_ns = p->holder_until_ns;
     snprintf(g->state.holder_name, sizeof g->state.holder_name, "%.*s",
              (int)sizeof p->holder_name - 1,
