@@ -9,11 +9,15 @@
 
 #define STREAM (UINT64_MAX - 20)
 #define RUN_NS (6 * NS_PER_S) /* long enough for the checker's limit to pass */
+/* Each fault may cost a group a member, and the checkers follow only CK_MEMBERS of them. */
+#define FAULTS_MAX 40u
 
 static void lose_storage(struct fault_action *a);
 
 static void plan(struct faults *f)
 {
+    if (f->count[FAULT_STORAGE_GONE] >= FAULTS_MAX)
+        return;
     fault_later(f, fault_draw_log(&f->storage_rng, NS_PER_MS, 2 * NS_PER_S), lose_storage, 0, 0, 0);
 }
 

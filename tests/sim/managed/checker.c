@@ -13,6 +13,8 @@
 
 #include "tests/sim/managed/managed.h"
 
+#define FULL_REPORT_NS (20 * NS_PER_S)
+
 struct member {
     struct member *next;
     struct uuid identity;
@@ -57,12 +59,20 @@ static bool is_catalog(const struct group *g)
     return g->membership.label.flags & LABEL_CATALOG;
 }
 
+/* A disk reports a new catalog before it is durable, so a crash can undo its creation. */
+static bool was_never_founded(const struct managed *s, const struct group *g)
+{
+    const struct daemon *d = daemon_of_member((struct managed *)s, &g->membership.voter[0]);
+    return s->catalog_in_doubt && g->membership.slot == 0 && d && d->machine->ready &&
+           !peek_member(d->machine, g->id);
+}
+
 struct group *checker_catalog(const struct managed *s)
 {
     struct group *newest = NULL;
     for (struct group *g = s->groups; g; g = g->next) {
         uint64_t generation = newest ? newest->membership.label.generation : 0;
-        if (is_catalog(g) && g->reported &&
+        if (is_catalog(g) && g->reported && !was_never_founded(s, g) &&
             (!newest || g->membership.label.generation > generation ||
              (g->membership.label.generation == generation && g->id > newest->id)))
             newest = g;
@@ -169,7 +179,7 @@ static void check_voters(struct managed *s, struct group *g, const struct member
     }
 }
 
-/* M20. Only the runs with lasting faults fill disks, and they begin with an empty trash. */
+/* M20: an entry leaves the trash early only for a disk that needs space. */
 static void check_trash(struct managed *s, struct group *g, const struct label *old)
 {
     struct user_volume *v = checker_volume_of(s, g);
@@ -184,7 +194,8 @@ static void check_trash(struct managed *s, struct group *g, const struct label *
         if (a->token == old->token)
             age_ns = max_u64(age_ns, sim_now(s->world) - a->ordered_ns);
     /* The monotonic clock of a manager may run a little fast. */
-    if (label_is_in_trash(old) && age_ns >= old->trash.keep_s * NS_PER_S / 10 * 9)
+    bool has_expired = age_ns >= old->trash.keep_s * NS_PER_S / 10 * 9;
+    if (label_is_in_trash(old) && (has_expired || sim_now(s->world) < s->full_until_ns))
         v->n_deletes++;
     else if (v->n_deletes == 0)
         fail_group(s, g, "it has left the trash before its time");
@@ -325,6 +336,8 @@ static void on_member_command(struct managed *s, struct group *g,
 static void on_message(struct managed *s, const struct msg *m)
 {
     if (m->type == MSG_INVENTORY_REPLY) {
+        if (m->u.inventory_reply->shard.flags & SHARD_FULL)
+            s->full_until_ns = sim_now(s->world) + FULL_REPORT_NS;
         for (uint32_t i = 0; i < m->u.inventory_reply->n; i++)
             if (!(m->u.inventory_reply->row[i].flags & MEMBER_DROPPED))
                 on_row(s, &m->u.inventory_reply->row[i]);

@@ -350,7 +350,7 @@ void clients_verify(struct managed *s, struct user_volume *v)
 {
     struct client *c = &s->clients[CLIENT_HOSTS];
     c->verified = false;
-    for (unsigned tries = 0; tries < 2 && !c->verified; tries++) {
+    for (unsigned tries = 0; tries < 2 && !c->verified && !s->cluster->broken; tries++) {
         if (tries > 0)
             managed_wait(s, NULL, FENCE_NOTICE_NS);
         connect_to(c, v, v->group->membership.label.token);

@@ -115,6 +115,12 @@ static void power_failure(struct managed *s)
 static void new_address(struct managed *s)
 {
     struct daemon *d = draw_victim(s);
+    struct node known;
+    /* A daemon that has not joined yet could never find the cluster again. */
+    for_each_daemon(other, s)
+        if (d->node.role == ROLE_MANAGER && daemon_is_in_cluster(other) &&
+            !book_find(d->book, &other->node.identity, &known))
+            return;
     count(s, FAULT_NEW_ADDRESS);
     managed_tell(s, "%s gets a new address", d->host);
     daemon_crash(d, SIM_POWER, draw_outage(&s->rng));

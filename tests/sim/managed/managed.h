@@ -147,6 +147,7 @@ struct managed {
     bool lost_to_damage;    /* Damage has made a disk refuse to start, or take a new identity. */
     bool may_have_orphans;  /* A member may have outlasted its tombstone. */
     bool catalog_in_doubt;  /* The newest catalog may have a single voter that has not reported. */
+    uint64_t full_until_ns; /* A manager may act on the report of a full shard until then. */
     uint64_t delays_end_ns; /* When the last delayed message arrives. */
     uint64_t busy_until_ns; /* The clients send bulk requests without a pause until then. */
     /* The fault hits the sender of the next message of this type. */

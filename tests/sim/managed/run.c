@@ -232,11 +232,12 @@ static void keepalive(void *user)
 }
 
 /* A volume becomes live with a majority. If earlier damage then ends one of those disks before the
- * other members are created, only `qbd recover` can help. */
-static bool has_lost_a_new_volume(struct managed *s)
+ * other members are created, only `qbd recover` can help. The same holds for a group that has
+ * two voters while its witness changes its place. */
+static bool needs_recovery(struct managed *s)
 {
     for (const struct group *g = s->groups; g && s->lost_to_damage; g = g->next)
-        if (checker_must_survive(s, g) && !g->was_complete &&
+        if (checker_must_survive(s, g) && (!g->was_complete || g->membership.n_voters == 2) &&
             checker_count_existing(s, g) < quorum_size(g->membership.n_voters))
             return true;
     return false;
@@ -293,7 +294,7 @@ static void finish(struct managed *s)
         managed_tell(s, "the cluster is checked: %s", wrong ? wrong : "healthy");
         if (!wrong || sim_now(s->world) - began <= RECOVERY_NS)
             continue;
-        s->result->unavailable = has_lost_a_new_volume(s);
+        s->result->unavailable = needs_recovery(s);
         if (s->result->unavailable)
             return;
         managed_fail(s, "the cluster does not heal: %s", wrong);

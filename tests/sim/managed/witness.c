@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Volumes with two copies and a witness (docs/internals/witness.md). Two fifths of the runs create
  * and convert them. In half of those, one host takes only witnesses and the catalog. */
+#include <errno.h>
 #include <inttypes.h>
 
 #include "tests/sim/managed/managed.h"
@@ -23,8 +24,18 @@ unsigned witness_count_data_hosts(struct managed *s)
     return (unsigned)__builtin_popcount(hosts);
 }
 
+/* A single copy cannot hide a read error that was planted for later. */
+static void cancel_read_errors(struct managed *s)
+{
+    for_each_daemon(d, s)
+        for (struct sim_disk *f = NULL; d->machine && (f = sim_dir_next(d->machine->dir, f));)
+            sim_disk_fail(f, SIM_READ, 0, 0, EIO);
+}
+
 static void set_replicas(struct managed *s, struct user_volume *v, int n)
 {
+    if (n == 1)
+        cancel_read_errors(s);
     v->was_converted = true;
     v->may_have_one_copy |= n == 1;
     s->converts_until_ns = sim_now(s->world) + REQUEST_LIFETIME_NS;
