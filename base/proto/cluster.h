@@ -116,6 +116,8 @@ enum member_flag {
     /* A witness has applied entries that it does not know to be stable. It keeps their blocks until
        a holder announces a higher stable slot (T11). */
     MEMBER_AWAITS_STABLE = 1 << 11,
+    /* A learner lacks blocks that are damaged in one copy, and may be intact in the other (T14). */
+    MEMBER_LACKS_BLOCKS = 1 << 12,
 };
 
 struct member_row {

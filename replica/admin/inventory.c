@@ -39,6 +39,7 @@ static uint32_t flags_of(struct replica_group *g)
            (divergence_is_outvoted(g) ? MEMBER_DIVERGED : 0) |
            (drop_is_unused(g) ? MEMBER_UNUSED : 0) |
            (store_awaits_stable(g->replica->store, g->id) ? MEMBER_AWAITS_STABLE : 0) |
+           (g->resync_left_blocks && !acceptor_is_voter(a) ? MEMBER_LACKS_BLOCKS : 0) |
            (status_group_has_problem(g) ? MEMBER_HAS_PROBLEM : 0);
 }
 

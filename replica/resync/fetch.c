@@ -165,6 +165,15 @@ static bool all_voters_said(const struct resync_request *rq, uint32_t block)
     return true;
 }
 
+static bool other_copy_may_have(const struct resync_request *rq, uint32_t block)
+{
+    const struct membership *m = &rq->fill->group->acceptor.committed;
+    for (const struct uuid *id = m->voter; id < m->voter + m->n_voters; id++)
+        if (!member_is_witness(id) && !bit_get(said_bad(rq, id), block))
+            return membership_count_copies(m) == 2;
+    return false;
+}
+
 /* Makes the store's request say nothing about any block. */
 static void clear_reply(struct store_resync *c)
 {
@@ -194,6 +203,7 @@ static void record_damage(struct resync_request *rq)
     bits_for_each(i, c->want, CHUNK_BLOCKS) {
         bit_clear(c->bad, i);
         bit_set(all_voters_said(rq, i) ? c->lost : c->unrecoverable, i);
+        g->resync_left_blocks |= other_copy_may_have(rq, i);
     }
     unsigned n = bits_count(c->want, CHUNK_BLOCKS), n_lost = bits_count(c->lost, CHUNK_BLOCKS);
     MARK_IF(n_lost > 0, "resync: blocks are lost, no voter has them");
