@@ -218,6 +218,10 @@ static void note_lacking_blocks(struct managed_group *g)
          m = m->next)
         g->memory.lacks_blocks |= (m->row.flags & MEMBER_LACKS_BLOCKS) &&
                                   membership_has_learner(&g->membership, &m->row.identity);
+    for (unsigned i = 0; i < g->surveyed.n_voters; i++)
+        g->memory.absent |= (uint8_t)((g->surveyed.voter[i].state != PLAN_MEMBER_COMPLETE) << i);
+    if (!g->memory.lacks_blocks)
+        g->memory.absent = 0;
     MARK_IF(g->memory.lacks_blocks, "manager: a learner lacks blocks that an absent copy may have");
 }
 

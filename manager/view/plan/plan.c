@@ -273,7 +273,8 @@ static enum plan_reason continue_move(struct planner *p, const struct plan_group
         if (learner_cannot_finish(p, g, &g->learner[i]))
             step.unlist = all;
     if (would_lose_blocks(p, g)) {
-        if (count_complete_copies(g, 0) == count_copies(g))
+        bool has_returned = count_complete_copies(g, ~(unsigned)g->memory.absent) > 0;
+        if (has_returned || count_complete_copies(g, 0) == count_copies(g))
             step.unlist = all;
     } else if (!step.unlist && count_complete(g->learner, g->n_learners, 0) == g->n_learners) {
         step.promote = all;

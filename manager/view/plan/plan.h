@@ -78,6 +78,7 @@ struct plan_memory {
     bool lacks_blocks; /* A learner of the present move has reported MEMBER_LACKS_BLOCKS. */
     bool frees_disk;   /* The present move has the reason PLAN_ROOM, and leaves `freed_disk`. */
     bool rebalances;   /* Likewise, with the reason PLAN_REBALANCE. */
+    uint8_t absent;    /* With lacks_blocks: the mask of the voters that were not complete since. */
     uint8_t n_avoided;
     uint32_t freed_disk;
     uint32_t avoided[PLAN_AVOIDED_MAX]; /* The targets of failed moves, the newest first. */

@@ -106,8 +106,12 @@ void ck_member_proposed(struct ck_group *grp, const char *host, const struct ck_
         return;
     for (unsigned i = 0; i < grp->n_views; i++) {
         struct ck_view *v = grp->view[i];
-        if (!membership_has_voter(&m, &v->identity) || ck_is_gone(v))
+        if (!membership_has_voter(&m, &v->identity))
             continue;
+        if (ck_is_gone(v)) { /* The proposer cannot know of a loss after the acknowledgement. */
+            hold += ck_ballot(grp, &e->e)->acked[i] + 1 >= e->f.slot;
+            continue;
+        }
         ck_advance(v->disk);
         bool incomplete = ck_is_incomplete(v);
         hold += v->disk->damaged || (!incomplete && v->last + 1 >= e->f.slot);

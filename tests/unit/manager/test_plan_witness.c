@@ -115,6 +115,8 @@ static void a_learner_that_lacks_blocks_replaces_only_a_lost_copy(void **state)
     assert_true(next_step().unlist);
     model_set_state(&m, 1, PLAN_DISK_GONE);
     assert_false(next_step().promote || next_step().unlist);
+    m.groups->memory.absent = 3; /* The copy that works was absent, too, and has returned. */
+    assert_true(next_step().unlist);
     model_set_state(&m, 1, PLAN_DISK_LOST);
     assert_true(next_step().promote);
 }
