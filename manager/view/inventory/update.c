@@ -261,6 +261,7 @@ static void take_voters_heard(struct inventory *inv, const struct member_row *ro
     }
 }
 
+/* The rows of a hung disk may stay unchanged, so they say nothing about the present. */
 void inventory_take_holders(struct inventory *inv, uint64_t now_ns)
 {
     bool any_silent = false;
@@ -268,7 +269,7 @@ void inventory_take_holders(struct inventory *inv, uint64_t now_ns)
         any_silent |= !inv->disks.at[i]->up && !inventory_is_removed(inv->disks.at[i]);
     for (uint32_t i = 0; any_silent && i < inv->n_groups; i++)
         for (const struct inventory_member *m = inv->groups[i]->members; m; m = m->next)
-            if (m->row.leased && inventory_member_works(m))
+            if (m->row.leased && inventory_member_works(m) && !inventory_disk_hangs(m->disk))
                 take_voters_heard(inv, &m->row, now_ns);
 }
 
