@@ -210,7 +210,6 @@ static void check_deadline(const struct move_survey *s, struct managed_group *g,
     MARK_IF(g->memory.is_stalled, "manager: a move has passed its deadline");
 }
 
-/* The leader remembers the flag, because the learner forgets it when it restarts. */
 static void note_lacking_blocks(struct managed_group *g)
 {
     g->memory.lacks_blocks &= g->membership.n_learners > 0;

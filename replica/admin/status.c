@@ -138,7 +138,7 @@ static json_t *member_problems(const struct replica_group *g)
                     "Free space on its file system, or trim or delete volumes. The resync then "
                     "continues by itself.",
                     "its resync waits for free space");
-    if (g->resync_left_blocks && !acceptor_is_voter(&g->acceptor))
+    if (store_has_left_blocks(g->replica->store, g->id) && !acceptor_is_voter(&g->acceptor))
         problem_add(problems, "resync_stalled",
                     "Bring the disk of the other copy back. If it is lost for good, "
                     "`qbd rebuild --lost DISK` gives these blocks up.",

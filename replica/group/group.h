@@ -45,7 +45,6 @@ struct replica_group {
     uint32_t n_store_reads;   /* The front ends' requests that the store is working on. */
     struct contacts contacts;
     uint64_t peer_helped_ns; /* When a peer last sent a useful reply. */
-    bool resync_left_blocks; /* It gave up blocks that one of two copies was not asked for. */
     struct divergence divergence;
     enum group_state state; /* The state at the last group_note_state(). */
     uint64_t state_since_ns;

@@ -203,7 +203,8 @@ static void record_damage(struct resync_request *rq)
     bits_for_each(i, c->want, CHUNK_BLOCKS) {
         bit_clear(c->bad, i);
         bit_set(all_voters_said(rq, i) ? c->lost : c->unrecoverable, i);
-        g->resync_left_blocks |= other_copy_may_have(rq, i);
+        if (other_copy_may_have(rq, i))
+            store_note_left_blocks(g->replica->store, g->id);
     }
     unsigned n = bits_count(c->want, CHUNK_BLOCKS), n_lost = bits_count(c->lost, CHUNK_BLOCKS);
     MARK_IF(n_lost > 0, "resync: blocks are lost, no voter has them");

@@ -289,6 +289,11 @@ void store_resync_start(struct store *s, uint64_t group, const struct store_resy
 
 void store_resync_state(const struct store *s, uint64_t group, struct store_resync_state *ret);
 
+/* Records that the resync gives up blocks that an absent peer may have. Call it before they are
+ * installed as unrecoverable. The record is then durable no later than they are, and it stays. */
+void store_note_left_blocks(struct store *s, uint64_t group);
+bool store_has_left_blocks(const struct store *s, uint64_t group);
+
 /* ---- Fetching stale blocks at the target ---- */
 /* Passes a source's c->deltas to the store. They settle the stale chunks that have not changed
  * since this replica fell behind, and those that are empty at the source, whose blocks are freed.

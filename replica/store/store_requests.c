@@ -105,6 +105,19 @@ void store_resync_state(const struct store *s, uint64_t group, struct store_resy
         resync_get_state(&s->resyncs, g, ret);
 }
 
+void store_note_left_blocks(struct store *s, uint64_t group)
+{
+    struct group *g = existing_group(s, group);
+    g->resync.left_blocks = true;
+    group_touch(&s->groups, g);
+}
+
+bool store_has_left_blocks(const struct store *s, uint64_t group)
+{
+    const struct group *g = groups_find(&s->groups, group);
+    return g && g->resync.left_blocks;
+}
+
 void store_take_deltas(struct store *s, struct store_chunks *c)
 {
     resync_take_deltas(&s->resyncs, c);

@@ -1,7 +1,8 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
 """A block of a wide volume is damaged on the only copy that runs. A read of several blocks waits
-for the other copy, and the status names the block's offset in the volume."""
+for the other copy, and the status names the block's offset in the volume. Healing does not replace
+the absent copy, which alone has the block."""
 import glob
 import os
 
@@ -25,6 +26,33 @@ def damage(host, block):
     return False
 
 
+def leave_a_damaged_copy(c, data):
+    c.a.qbd("cluster", "stop")
+    require(damage(c.a, data[5 * BLOCK : 6 * BLOCK]), "the block is in no extent")
+    c.a.qbd("cluster", "start")
+    c.wait_healthy()
+    stop(c.b)
+
+
+def healing_waits_for_the_intact_copy(c, data):
+    def count_parts_on_b():
+        return sum("b-disk1" in part["disks"] for part in c.json("volume", "show", "db")["parts"])
+
+    leave_a_damaged_copy(c, data)
+    running = c.a, c.small, c.add_server("spare")
+    c.qbd("cluster", "set", "heal-after", "10s")
+    wait_until("the intact parts are healed", lambda: count_parts_on_b() <= 1, 120, 1)
+    c.wait_problem("resync_stalled")
+    for verb in "stop", "start":
+        for host in running:
+            host.qbd("cluster", verb)
+    c.wait_problem("resync_stalled")
+    require(count_parts_on_b() == 1, "the only intact copy was replaced")
+    c.b.qbd("cluster", "start")
+    require(c.connect("db").pread(len(data), OFFSET) == data, "the block is lost")
+    c.wait_healthy()
+
+
 def scenario(t):
     c = TwoServers(t)
     c.qbd("volume", "create", "db", "64G")
@@ -38,11 +66,7 @@ def scenario(t):
         return shown["used_bytes"] == len(data) and shown["witness_bytes"] == 0
 
     wait_until("only the copies have the data", is_only_on_copies, 60, 0.5)
-    c.a.qbd("cluster", "stop")
-    require(damage(c.a, data[5 * BLOCK : 6 * BLOCK]), "the block is in no extent")
-    c.a.qbd("cluster", "start")
-    c.wait_healthy()
-    stop(c.b)
+    leave_a_damaged_copy(c, data)
 
     found = nbd.Buffer(len(data))
     cookie = client.aio_pread(found, OFFSET)
@@ -56,6 +80,9 @@ def scenario(t):
     c.wait_healthy()
     stop(c.b)
     require(client.pread(len(data), OFFSET) == data, "the block was not repaired")
+    client.shutdown()
+    c.b.qbd("cluster", "start")
+    healing_waits_for_the_intact_copy(c, data)
 
 
 main(scenario)
