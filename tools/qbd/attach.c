@@ -206,16 +206,18 @@ struct attach_command {
 static int read_key(struct attach_command *c, struct why *why)
 {
     const char *path = c->arguments.key_file;
-    int fd = open(path, O_RDONLY | O_CLOEXEC), err = 0;
-    ssize_t n = -1;
-    while (fd >= 0 && (n = read(fd, c->key + c->key_bytes, sizeof c->key - c->key_bytes)) > 0)
-        c->key_bytes += (size_t)n;
-    if (n < 0)
+    int err = 0;
+    FILE *file = fopen(path, "re");
+    if (file) {
+        setbuf(file, NULL); /* A buffer would keep a copy of the key. */
+        c->key_bytes = fread(c->key, 1, sizeof c->key, file);
+    }
+    if (!file || ferror(file))
         err = because(why, "cannot read the key file %s: %s", path, strerror(errno));
     else if (c->key_bytes == 0 || c->key_bytes > KEY_MAX_BYTES)
         err = because(why, "the key file %s must have 1 to %u bytes", path, KEY_MAX_BYTES);
-    if (fd >= 0)
-        close(fd);
+    if (file)
+        fclose(file);
     return err;
 }
 
