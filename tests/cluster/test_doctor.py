@@ -85,10 +85,14 @@ def faulty_disks(t, good):
     run(["mount", "-o", "remount,nobarrier", unsafe])
     run(["mount", "-o", "remount,ro", read_only])
     os.makedirs(f"{good}/used/files")
+    damaged = t.path("damaged.img")
+    run(["mkfs.ext4", "-q", "-F", damaged, "8M"])
+    run(["debugfs", "-w", "-R", "zap_block -f / 0", damaged])
     faults = [
         (mount(t, "tmpfs", "-t", "tmpfs", "none"), "warning", "does not survive a reboot"),
         (mount(t, "ramfs", "-t", "ramfs", "none"), "error", "no direct I/O"),
         (mount(t, "ext2", "-o", "loop", old), "error", "fallocate"),
+        (mount(t, "damaged", "-o", "loop", damaged), "error", "cannot read the directory"),
         (unsafe, "error", "nobarrier"),
         (unsafe, "error", "larger file system"),
         (read_only, "error", "Read-only"),

@@ -159,11 +159,17 @@ static int inspect(const struct host *h, const char *path, struct disk *d, struc
                    : because(why,
                              "cannot use %s: %s; a disk is a directory on a mounted file system",
                              path, strerror(errno));
-    for (const struct dirent *e; (e = readdir(dir));) {
+    for (const struct dirent *e; (errno = 0, e = readdir(dir));) {
         d->formatted |= strcmp(e->d_name, "superblock") == 0;
         d->empty &= !e->d_name[strspn(e->d_name, ".")] || strcmp(e->d_name, "lost+found") == 0;
     }
+    int error = errno;
     closedir(dir);
+    if (error)
+        return because(why,
+                       "cannot read the directory %s: %s; look for disk errors in dmesg, and "
+                       "repair the file system or replace the drive",
+                       path, strerror(error));
     if (d->formatted && data_dir_read(h, d->path.s, &d->label, why) < 0)
         d->label.name[0] = '\0';
     return 0;
