@@ -25,13 +25,14 @@ def fails(call, *args):
 
 
 def scenario(t):
-    a, b, old, new = Host(t, "a"), Host(t, "b"), t.path("old"), t.path("new")
+    a, b, old, new = Host(t, "a"), Host(t, "b"), t.path("missing/old"), t.path("new")
     a.init()
     b.join(a.token(), b.disk())
     a.qbd("volume", "create", "db", "16M", "--replicas", "1")
     a.qbd("volume", "set", "db", "clients", "app")
     for _ in range(2):
         require(f"tls-certificates={old}" in b.qbd("client", "add", "app", old).stdout, "no URI")
+    require(os.stat(old).st_mode & 0o077 == 0, "other users can enter the directory")
     require([c["name"] for c in a.json("client", "list")] == ["app"], "the list of clients")
     require([h["name"] for h in a.json("host", "list")] == ["a", "b"], "the list of hosts")
     for host in a, b:

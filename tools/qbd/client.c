@@ -7,6 +7,7 @@
 #include "base/tls/pki.h"
 #include "base/util/parse.h"
 #include "tools/qbd/manage/output.h"
+#include "tools/qbd/setup/host.h"
 
 /* The key is saved before the cluster records it, so that the command can be repeated. */
 static char *obtain_key(const char *dir, const char *key_path, bool *is_new, struct why *why)
@@ -54,7 +55,7 @@ static int add_client(struct invocation *in)
     char key_path[PATH_MAX + 16];
     bool is_new = false;
     /* This opens the cluster, and finds a missing right before any file is written. */
-    if (!verb_call(in, "GET", NULL, "/v1/clients"))
+    if (!verb_call(in, "GET", NULL, "/v1/clients") || host_make_dir(dir, 0700, &in->why) < 0)
         return -1;
     snprintf(key_path, sizeof key_path, "%.*s/client-key.pem", PATH_MAX, dir);
     char *trusted = pki_read(in->cluster.tls, "ca-cert", &in->why);
