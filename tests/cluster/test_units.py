@@ -14,9 +14,10 @@ from qbdtest import BIN, SKIPPED, main, require, run, wait_until
 
 UID, MANAGER = 61234, 61230
 SYSTEMCTL = r"""#!/bin/bash -e
-verb=$2 unit=$3 name=$(echo "${3%.service}" | sed 's/.*@//; s/^qbd-//')
+verb=$1 unit=$2 name=$(echo "${2%.service}" | sed 's/.*@//; s/^qbd-//')
 echo "$verb $unit" >>/srv/calls
 [ "$verb" = start ] || exit 0
+[ ! -e /srv/failure ] || { cat /srv/failure >&2; exit 1; }
 value() {
     cat "/srv/usr/lib/systemd/system/${unit/@*/@.service}" "/etc/systemd/system/$unit.d/"* \
         2>/dev/null | sed -n "s/%i/$name/g; s/\"//g; s/ -\// \//; s/^$1=//p"
@@ -81,13 +82,19 @@ def socket_with_owner(host):
     require(admits(UID + 1) and not admits(UID + 2), "the socket has the wrong owner")
     host.kill_frontend()
     run(["find", "/run/qbd/volumes", "-mindepth", "1", "-delete"])
-    run(["systemctl", "--quiet", "start", "qbd-nbdserver@a-frontend.service"])
+    run(["systemctl", "start", "qbd-nbdserver@a-frontend.service"])
     wait_until("the socket admits its owner again", lambda: admits(UID + 1))
     require(not admits(UID + 2), "the socket admits another user")
     require(
         os.stat("/var/lib/qbd/attach").st_mode & 0o027 == 0,
         "others can read the tokens",
     )
+
+
+def failed_start_has_a_cause(host):
+    write("/srv/failure", "A dependency job failed.\n")
+    refused(host.qbd("cluster", "start", check=False), "A dependency job failed")
+    os.remove("/srv/failure")
 
 
 def may(user, *argv):
@@ -200,6 +207,7 @@ def scenario(t):
     run(["qbd", "cluster", "stop"])
     verbs = sorted(run(["cut", "-d ", "-f1", "/srv/calls"]).stdout.split())
     require(verbs == ["enable"] * 5 + ["start"] * 6 + ["stop"] * 5, verbs)
+    failed_start_has_a_cause(host)
     without_systemd(t)
 
 

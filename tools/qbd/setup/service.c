@@ -62,8 +62,7 @@ int service_run(const struct host *h, const char *what, const char *const *argv,
 
 static int control_unit(const struct host *h, const char *verb, const char *unit, struct why *why)
 {
-    if (service_run(h, "systemctl",
-                    (const char *[]){ENV_PROGRAM, "systemctl", "--quiet", verb, unit, NULL},
+    if (service_run(h, "systemctl", (const char *[]){ENV_PROGRAM, "systemctl", verb, unit, NULL},
                     why) < 0)
         return why_append(why, "see journalctl -u %s", unit);
     return 0;
