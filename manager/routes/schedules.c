@@ -64,9 +64,11 @@ static const struct managed_volume *request_schedule(struct api_request *rq,
 static json_t *describe(struct api_request *rq, const struct managed_volume *v,
                         const struct schedule_key *key)
 {
-    struct schedule s;
-    if (schedule_find(rq->catalog, key->text, &s))
+    const json_t *record = catalog_get(rq->catalog, SCHEDULE_KIND, key->text);
+    if (record) {
+        struct schedule s = schedule_read_for_display(record);
         return schedule_describe(&s, managed_name(v), wall_clock_s(rq->manager->reactor));
+    }
     api_fail(rq, 404, "not_found",
              "the volume %s has no schedule with the name %s; `qbd schedule list` shows the names "
              "for --name",

@@ -36,7 +36,7 @@ struct group_key schedule_key_volume(const char *key)
     return volume;
 }
 
-bool schedule_read(const json_t *record, struct schedule *ret)
+static struct schedule decode(const json_t *record)
 {
     struct schedule s = {.key = field_text(record, "key"),
                          .every_s = field_number(record, "every_s"),
@@ -71,6 +71,12 @@ bool schedule_read(const json_t *record, struct schedule *ret)
     s.volume = schedule_key_volume(s.key);
     const char *slash = s.key + strlen(s.volume.text);
     s.name = *slash == '/' ? slash + 1 : "";
+    return s;
+}
+
+bool schedule_read(const json_t *record, struct schedule *ret)
+{
+    struct schedule s = decode(record);
     if (!group_key_parse(s.volume.text) || !name_is_valid(s.name) ||
         (*s.target && s.keep_backups == 0) || s.every_s == 0 || s.every_s > SCHEDULE_EVERY_MAX_S ||
         s.keep == 0 || strspn(s.tag, "0123456789abcdef") != SCHEDULE_TAG_DIGITS ||
@@ -78,6 +84,18 @@ bool schedule_read(const json_t *record, struct schedule *ret)
         return false;
     *ret = s;
     return true;
+}
+
+struct schedule schedule_read_for_display(const json_t *record)
+{
+    struct schedule s;
+    if (schedule_read(record, &s))
+        return s;
+    s = decode(record);
+    s.due_s = 0;
+    s.error = "it does not run, because version " QBD_VERSION
+              " cannot read its settings; upgrade the managers, or set the schedule again";
+    return s;
 }
 
 bool schedule_find(const struct catalog *c, const char *key, struct schedule *ret)
@@ -409,8 +427,8 @@ json_t *schedule_describe(const struct schedule *s, const char *volume, uint64_t
                                         "last_snapshot_at", time_to_json(s->snapshot_s),
                                         "last_backup", text_or_null(s->backup), "last_backup_at",
                                         time_to_json(s->backup_s)));
-    json_object_update_new(o, json_pack("{ss so so so}", "name", s->name, "every_seconds",
-                                        number_or_null(s->every_s), "at", text_or_null(s->at),
+    json_object_update_new(o, json_pack("{ss sI so so}", "name", s->name, "every_seconds",
+                                        (json_int_t)s->every_s, "at", text_or_null(s->at),
                                         "keep_backups", number_or_null(s->keep_backups)));
     if (s->snapshot_s)
         json_object_set_new(o, "snapshot_age_seconds",

@@ -67,6 +67,8 @@ struct schedule {
 /* Returns false if the record is NULL or not valid. The result lasts until the record changes. */
 bool schedule_read(const json_t *record, struct schedule *ret);
 bool schedule_find(const struct catalog *c, const char *key, struct schedule *ret);
+/* Takes an invalid record for a schedule that has failed. The result must not be run. */
+struct schedule schedule_read_for_display(const json_t *record);
 /* Changes an existing record like catalog_update(). The bounds of all members make it fit. */
 void schedule_update(struct catalog *c, const char *key, json_t *changes);
 

@@ -231,15 +231,15 @@ static json_t *describe(const struct scheduler *s, const struct catalog *c, cons
     json_t *records = catalog_all(c, SCHEDULE_KIND), *all = json_array(), *record;
     json_t **sorted = calloc_must(json_object_size(records) + 1, sizeof(json_t *));
     size_t n = 0;
-    struct schedule schedule;
     const char *key;
     json_object_foreach(records, key, record) {
         struct group_key id = schedule_key_volume(key);
         if (*volume_id && strcmp(id.text, volume_id) != 0)
             continue;
         const char *volume = s->host.volume_name(s->host.user, id.text);
-        if (!volume || !schedule_read(record, &schedule))
+        if (!volume)
             continue;
+        struct schedule schedule = schedule_read_for_display(record);
         if (n_ok && schedule_is_ok(&schedule, now_s))
             (*n_ok)++;
         else

@@ -339,6 +339,23 @@ static void bad_requests_are_refused(void **state)
     }
 }
 
+static void a_later_versions_schedule_is_kept_and_fails_visibly_if_it_cannot_run(void **state)
+{
+    set(1, "1h", 2, NULL);
+    schedule_update(rig.catalog, "1/default", json_pack("{ss}", "calendar", "monthly"));
+    rig_run(5);
+    assert_string_equal(shown("state"), "ok");
+
+    schedule_update(rig.catalog, "1/default", json_pack("{sn}", "every_s"));
+    rig_run(2 * HOUR);
+    rig_change_leader();
+    assert_int_equal(rig.n_taken, 1);
+    assert_string_equal(shown("state"), "failed");
+    assert_non_null(strstr(shown("error"), "cannot read its settings"));
+    const json_t *record = catalog_get(rig.catalog, SCHEDULE_KIND, "1/default");
+    assert_string_equal(field_text(record, "calendar"), "monthly");
+}
+
 int main(void)
 {
 #define TEST(f) cmocka_unit_test_setup_teardown(f, set_up, tear_down)
@@ -356,6 +373,7 @@ int main(void)
         TEST(a_slow_backup_keeps_its_snapshot_and_delays_no_other),
         TEST(jobs_are_bounded_and_report_their_ends),
         TEST(bad_requests_are_refused),
+        TEST(a_later_versions_schedule_is_kept_and_fails_visibly_if_it_cannot_run),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
