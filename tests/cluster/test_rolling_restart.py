@@ -5,12 +5,13 @@
 Two clients verify their data meanwhile, and connect again when their front end restarts. The
 restarts also wait for a host that is down, and for a restart that has failed.
 """
+import json
 import os
 import shutil
 import subprocess
 
 from hosts import Host, refused
-from qbdtest import SCALE, main, require, run, say, wait_until
+from qbdtest import BIN, SCALE, main, require, run, say, wait_until
 from upgrades import finish_load, start_load, wait_healthy
 
 
@@ -87,6 +88,23 @@ def a_single_replica_needs_force(t, hosts):
     Restart(t, host, "--force").finish()
 
 
+def an_old_build_stops_nothing_at_a_higher_level(hosts):
+    """c is away when the level rises, so its own files do not have the level."""
+    a, _, c = hosts
+    for host in hosts:
+        run([f"{BIN}/next-level/qbd", *host.argv("host", "restart", "--force")[1:]], timeout=180)
+    c.qbd("cluster", "stop")
+    wait_until("the level rises", lambda: "2" in a.qbd("cluster", "upgrade", check=False).stdout)
+    for host in hosts[:2]:
+        path = f"nodes/{host.name}-manager/book.json"
+        wait_until(path, lambda: json.loads(host.read(path))["settings"]["level"] == 2)
+    before = all_pids(hosts)
+    for host in a, c:
+        refused(host.qbd("host", "restart", "--force", check=False), "at format level 2")
+        require(all_pids(hosts) == before, f"{host.name} has started or stopped a daemon")
+    require(not under_maintenance(a), "a refused restart has taken the turn")
+
+
 def scenario(t):
     hosts = a, b, c = [Host(t, name) for name in "abc"]
     a.init()
@@ -105,6 +123,7 @@ def scenario(t):
     for volume, load in loads.items():
         finish_load(load, c.uri(volume))
     a_single_replica_needs_force(t, hosts)
+    an_old_build_stops_nothing_at_a_higher_level(hosts)
 
 
 main(scenario)
