@@ -17,6 +17,7 @@
 #include "base/util/text.h"
 #include "manager/control/control.h"
 #include "manager/join/tokens.h"
+#include "manager/routes/routes.h"
 
 /* A host or client that asks for a certificate. */
 struct applicant {
@@ -161,8 +162,9 @@ static void add_client(struct api_request *rq)
 {
     struct applicant a;
     struct node entry;
-    if (!take_applicant(rq, record_text(rq->body, "name"), &a) ||
-        !take_entry(rq, &a, PRINCIPAL_NBD, &entry))
+    const char *name, *csr;
+    if (!request_unpack(rq, "{ss ss}", "name", &name, "csr", &csr) ||
+        !take_applicant(rq, name, &a) || !take_entry(rq, &a, PRINCIPAL_NBD, &entry))
         return;
     json_auto_t *certificate = sign(rq, &a, &entry);
     if (certificate && api_record_principal(rq, &entry, request_party(rq).text))

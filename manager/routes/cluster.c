@@ -168,6 +168,8 @@ void route_upgrade(struct api_request *rq)
     struct manager *m = rq->manager;
     int previous = book_settings(m->book).level, level = LEVEL_MAX, highest = LEVEL_MAX;
     struct node oldest = m->self, n;
+    if (!request_unpack(rq, "{}"))
+        return;
     for (uint32_t i = 0; book_get(m->book, i, &n); i++) {
         if (node_is_principal(&n) || (n.flags & NODE_REMOVED))
             continue;

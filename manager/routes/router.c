@@ -194,7 +194,7 @@ static void dispatch(struct manager *m, struct api_request *rq, const struct api
     } else {
         rq->route = route;
         audit_begin(rq);
-        if (request_check_rights(rq))
+        if (request_check_rights(rq) && request_check_parameters(rq))
             route->handle(rq);
     }
 }
@@ -218,6 +218,11 @@ void api_submit(struct manager *m, struct api_request *rq)
                 return;
             }
         }
+    }
+    /* During an upgrade, the leader may have routes that this manager lacks. */
+    if (!manager_leads(m) && strncmp(rq->path, "/v1/", strlen("/v1/")) == 0) {
+        refer_to_leader(m, rq);
+        return;
     }
     api_fail(rq, path_exists ? 405 : 404, path_exists ? "method_not_allowed" : "not_found",
              "the API has no route %.16s %.200s; see /v1/openapi.json", rq->method, rq->path);

@@ -20,6 +20,11 @@ bool request_check_rights(struct api_request *rq);
  * (openapi.json). */
 json_t *party_revoke(struct catalog *c, const char *noun, const char *name);
 
+/* ---- parameters.c ---- */
+
+/* Checks the query against rq->route. It ends the request if it returns false. */
+bool request_check_parameters(struct api_request *rq);
+
 /* ---- request.c ---- */
 
 /* The following functions end the request if they return false. */

@@ -111,6 +111,21 @@ def malformed(api):
         require(answer[9:10] in (b"", b"4"), f"{data[:70]}: {answer}")
 
 
+def later_version(a, api):
+    """A manager must not carry out a request of which it understands only a part."""
+    volume = f"/v1/volumes/{a.json('volume', 'show', 'db')['id']}"
+    for method, path, body, word in (
+        ("DELETE", f"{volume}?now=true&dry_run=true", None, "dry_run"),
+        ("DELETE", f"{volume}?now=if-empty", None, "true or false"),
+        ("DELETE", f"{volume}?bookmark=true", None, "bookmark"),
+        ("GET", "/v1/volumes?tag=scratch", None, "tag"),
+        ("POST", "/v1/upgrade", {"dry_run": True}, "dry_run"),
+        ("POST", "/v1/clients", {"name": "app", "csr": "", "read_only": True}, "read_only"),
+    ):
+        reply = api.expect(400, method, path, body, "invalid")
+        require(word in reply["error"]["message"], f"{method} {path}: {reply}")
+
+
 def trickle(api):
     """Returns whether the manager hangs up on a request that never ends."""
     with api.connect().sock as s:
@@ -183,6 +198,7 @@ def scenario(t):
         roles(a, client)
         logins(a, operator)
         malformed(operator)
+        later_version(a, operator)
         flood(operator)
         require(slow.result(), "a slow request keeps its connection")
     require([v["name"] for v in a.json("volume", "list")] == ["db"], "the volumes have changed")

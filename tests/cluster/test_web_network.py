@@ -51,6 +51,9 @@ def callers(a, b, client):
     ):
         caller.headers["Qbd-Caller"] = json.dumps(claim)
         caller.expect(status, "FORWARD", "/v1/status")
+        # Only the leader can say that a route does not exist, because it may be newer.
+        caller.expect(404 if status == 200 else status, "FORWARD", "/v1/later")
+    Api(b, a).expect(404, "GET", "/v1/later", code="not_found")
     Api(a, b).expect(421, "FORWARD", "/v1/status")
     user.but().expect(200, "DELETE", "/v1/session")
     user.expect(401, "GET", "/v1/status")
