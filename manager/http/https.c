@@ -2,8 +2,10 @@
 /* See https.h. */
 #include "manager/http/https.h"
 
+#include <gnutls/crypto.h>
 #include <gnutls/x509.h>
 #include <limits.h>
+#include <openssl/rand.h>
 #include <stdatomic.h>
 #include <stdio.h>
 #include <sys/socket.h>
@@ -12,6 +14,15 @@
 #include "base/util/file.h"
 #include "base/util/log.h"
 #include "base/util/parse.h"
+
+#if GNUTLS_VERSION_NUMBER < 0x030800
+/* GnuTLS 3.7 allocates a random generator for each thread and never frees it, so each connection
+ * would leak memory. This function overrides the library's own. OpenSSL frees its generators. */
+int gnutls_rnd(gnutls_rnd_level_t level, void *data, size_t len)
+{
+    return RAND_priv_bytes_ex(NULL, data, len, 0) == 1 ? 0 : GNUTLS_E_RANDOM_FAILED;
+}
+#endif
 
 static const char *pem_path(char path[PATH_MAX], const char *dir, const char *name)
 {
