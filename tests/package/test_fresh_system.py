@@ -37,9 +37,14 @@ def readme():
     shell("tools/check")
 
 
+def is_linked(package):
+    """qbd uses only the headers of XFS. Their arm64 package would replace the native Python."""
+    return package.endswith("-dev") and package != "xfslibs-dev"
+
+
 def arm64():
     rows = map(str.split, Path(deb.SOURCE, "tools/packages.txt").read_text().splitlines())
-    names = [row[1] + ":arm64" * row[1].endswith("-dev") for row in rows if row[0] == "build"]
+    names = [row[1] + ":arm64" * is_linked(row[1]) for row in rows if row[0] == "build"]
     shell("dpkg --add-architecture arm64; apt-get update")
     shell(f"{INSTALL} gcc-aarch64-linux-gnu pkgconf:arm64 qemu-user {' '.join(names)}")
     shell(

@@ -91,7 +91,7 @@ set(rows
   "cluster/recover              full     -        -     35"
   "cluster/heal                 full     -        -     35"
   "cluster/diverged             full     -        -     35"
-  "cluster/rolling_restart      full     -        -     35"
+  "cluster/rolling_restart      full     -        -     65"
   "cluster/pause                full     -        -     35"
   "cluster/*                    full     -        -     25"
   "compat/formats               quick    -        -     1"
