@@ -16,6 +16,7 @@ from controller import api_address, start_controller
 from csitest import DRIVER_NAME
 from hosts import Host
 from kubelet_vm import BUSYBOX_IMAGE, DRIVER_IMAGE, KubeletVm
+from node_vm import AGENTS
 from qbdtest import MIB, main, require, say, wait_until
 from sidecars import ATTACHMENTS, VOLUMES, Sidecars, size_bytes
 
@@ -119,8 +120,8 @@ class Scenario:
         drivers = node["spec"]["drivers"] if status == 200 else None
         return [(d["name"], d["nodeID"]) for d in drivers or []] == [(DRIVER_NAME, self.vm.name)]
 
-    def pids(self, *programs):
-        return self.vm.sh(f"pidof {' '.join(programs)}", check=False).stdout.split()
+    def pids(self, command=f"pidof qbd-csi; {AGENTS}"):
+        return self.vm.sh(command, check=False).stdout.split()
 
     def progress(self):
         """Returns the writer's rounds, and the size of its file system in MiB."""
@@ -169,11 +170,11 @@ class Scenario:
 
     def kill_driver(self):
         """The agent dies with the container. Only a new agent can connect the device again."""
-        old = self.pids("qbd-csi", "qbd")
+        old = self.pids()
         require(len(old) == 2, f"expected the driver and one agent: {self.vm.sh('ps').stdout}")
         self.vm.sh("kill -9 $(pidof qbd-csi)")
-        self.wait("the driver is killed", lambda: not set(old) & set(self.pids("qbd-csi", "qbd")))
-        self.wait("the restarted driver has an agent", lambda: self.pids("qbd"))
+        self.wait("the driver is killed", lambda: not set(old) & set(self.pids()))
+        self.wait("the restarted driver has an agent", lambda: self.pids(AGENTS))
         self.restart_front_end()
         self.wait_for_writes("through the new agent")
 
@@ -186,7 +187,7 @@ class Scenario:
 
         def has_only_writer():
             running = [p for p in self.k.get(PODS)["items"] if p["spec"].get("nodeName")]
-            return len(running) == 1 and not self.pids("qbd-csi", "qbd")
+            return len(running) == 1 and not self.pids()
 
         select_nodes("none")
         self.wait("the driver's pod is deleted", has_only_writer)
