@@ -4,6 +4,13 @@
 
 file(GLOB_RECURSE unlisted CONFIGURE_DEPENDS RELATIVE ${CMAKE_CURRENT_SOURCE_DIR} test_*.c)
 
+set(timeout_s 300)
+set(long_timeout_s 1200)
+if(CMAKE_CROSSCOMPILING_EMULATOR) # An emulator is about ten times slower.
+  set(timeout_s 3000)
+  set(long_timeout_s 6000)
+endif()
+
 # unit_tests(FOLDER PATTERNS... USES LIBRARIES...) adds each FOLDER/test_PATTERN.c that no earlier
 # call has added.
 function(unit_tests folder)
@@ -21,7 +28,7 @@ function(unit_tests folder)
       add_executable(${name} ${source})
       target_link_libraries(${name} PRIVATE ${arg_USES} PkgConfig::CMOCKA)
       add_test(NAME unit/${folder}/${name} COMMAND ${name})
-      set_tests_properties(unit/${folder}/${name} PROPERTIES LABELS unit TIMEOUT 300)
+      set_tests_properties(unit/${folder}/${name} PROPERTIES LABELS unit TIMEOUT ${timeout_s})
     endforeach()
   endforeach()
   set(unlisted ${unlisted} PARENT_SCOPE)
@@ -58,7 +65,7 @@ unit_tests(nbdserver/service service threads USES volume_harness nbd_harness Pkg
 unit_tests(tools backup bench* histogram client disk_user freeze queue USES qbd_tools)
 set_tests_properties(unit/tools/test_freeze PROPERTIES SKIP_RETURN_CODE 77)
 unit_tests(tools backup_faults USES backup_world)
-set_tests_properties(unit/tools/test_backup_faults PROPERTIES TIMEOUT 1200)
+set_tests_properties(unit/tools/test_backup_faults PROPERTIES TIMEOUT ${long_timeout_s})
 unit_tests(tools csi_format USES qbd_csi_node)
 
 unit_tests(manager collector USES qbd_view qbd_sim)

@@ -38,6 +38,7 @@ add_custom_command(OUTPUT manual.stamp
   COMMAND ${CMAKE_COMMAND} -E rm -rf ${pages}
   COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/manual.py
     ${CMAKE_RUNTIME_OUTPUT_DIRECTORY} ${CMAKE_SOURCE_DIR}/docs/man ${pages}
+    ${CMAKE_CROSSCOMPILING_EMULATOR}
   COMMAND ${CMAKE_COMMAND} -E touch manual.stamp
   DEPENDS manual.py ${texts} qbd qbd-replica qbd-nbdserver qbd-manager qbd-csi
   COMMENT "Writing the manual pages")

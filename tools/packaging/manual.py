@@ -2,11 +2,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """Writes the manual page of each program and of each command of qbd.
 
-    manual.py PROGRAM_DIR TEXT_DIR OUTPUT_DIR
+    manual.py PROGRAM_DIR TEXT_DIR OUTPUT_DIR [EMULATOR...]
 
 The synopsis, the verbs and the options come from --help, so they cannot go stale. The file
 TEXT_DIR/PAGE.scd adds the hand-written sections, in the format of scdoc(5). A section that both
-have begins with the text of --help.
+have begins with the text of --help. A cross build runs the programs with the command EMULATOR.
 """
 import dataclasses
 import os
@@ -14,6 +14,7 @@ import re
 import subprocess
 import sys
 
+EMULATOR = sys.argv[4:]
 DAEMONS = {
     "qbd-csi": "Provide volumes to Kubernetes and Nomad",
     "qbd-manager": "Place and heal volumes, and serve the API",
@@ -42,9 +43,8 @@ class Help:
 
 def run(directory, words):
     environment = {"ARGP_HELP_FMT": "rmargin=9999,no-dup-args-note", "LC_ALL": "C"}
-    return subprocess.check_output(
-        [os.path.join(directory, words[0]), *words[1:]], env=os.environ | environment, text=True
-    )
+    command = [*EMULATOR, os.path.join(directory, words[0]), *words[1:]]
+    return subprocess.check_output(command, env=os.environ | environment, text=True)
 
 
 def read_help(directory, words):
@@ -186,4 +186,4 @@ def main(program_directory, text_directory, output_directory):
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    main(*sys.argv[1:4])
