@@ -9,9 +9,10 @@ A front end may use 64 MiB plus its payload window (128 MiB by default). A repli
 plus its caches (overlay and leaves). The peaks are high-water marks, so a peak between two samples
 is not missed. These limits are always enforced.
 
-Memory use must also be flat: the median of the last quarter of the samples may exceed that of the
-second quarter by at most 3% or 4 MiB. The caches fill during the first quarter. Flatness is
-enforced only in runs of 10 minutes or more, because the caches are still filling before that.
+The caches and the free buffers follow the load. All other memory must be flat: the median of the
+last quarter of the samples may exceed that of the second quarter by at most 3% or 4 MiB. Flatness
+is enforced only in runs of 10 minutes or more. The index of a log grows until the WAL is full, so
+the WAL is small enough to fill during the first quarter.
 
 Prints the figures and a JSON line. QBD_OUT names a directory for memory.json and memory.svg, which
 needs gnuplot.
@@ -143,18 +144,22 @@ def watch(t, c, uri):
     return samples, json.loads(out)
 
 
+def fixed_bytes(daemon):
+    free_buffers = daemon["buffers_reserved"] - daemon["buffers"]
+    return daemon["rss"] - free_buffers - daemon["caches"]
+
+
 def check_growth(samples, name):
-    rss = [s["daemons"][name]["rss"] / MIB for s in samples]
-    quarter = max(1, len(rss) // 4)
-    early, late = statistics.median(rss[quarter : 2 * quarter] or rss), statistics.median(
-        rss[-quarter:]
-    )
+    fixed = [fixed_bytes(s["daemons"][name]) / MIB for s in samples]
+    quarter = max(1, len(fixed) // 4)
+    early = statistics.median(fixed[quarter : 2 * quarter] or fixed)
+    late = statistics.median(fixed[-quarter:])
     most, caches = (
         max(s["daemons"][name][k] for s in samples) / MIB for k in ("rss_peak", "caches_peak")
     )
     limit = REPLICA_MIB + caches if name.startswith("replica") else FRONTEND_MIB + PAYLOAD_MIB
     return {
-        "first_mib": rss[0],
+        "first_mib": fixed[0],
         "most_mib": most,
         "second_quarter_mib": early,
         "last_quarter_mib": late,
@@ -190,7 +195,7 @@ def plot(samples, names, path):
 
 def scenario(t):
     c = t.cluster()
-    uri = c.start("--size", SIZE)
+    uri = c.start("--size", SIZE, "--wal-size", "128M")
     samples, load = watch(t, c, uri)
     names = list(samples[0]["daemons"])
     figures = {n: check_growth(samples, n) for n in names}

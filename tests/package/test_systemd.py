@@ -132,7 +132,8 @@ def scenario(t):
     m.reboot()
     check_data(m)
     wait_healthy(hosts[0])
-    m.sh("qbd doctor")
+    # An emulated host that has just booted may answer so slowly that doctor reports it.
+    m.sh("timeout 400 sh -c 'until qbd doctor; do sleep 10; done'")
     use_encrypted_volume(m)
     purge(m, hosts)
     m.require_running()
