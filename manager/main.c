@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* qbd-manager. This file handles only the process: its command line, signals and exit. */
 #include <curl/curl.h>
-#include <malloc.h>
 #include <signal.h>
 #include <stdio.h>
 #include <unistd.h>
@@ -215,9 +214,6 @@ static int run(struct daemon *d)
 
 int main(int argc, char **argv)
 {
-    /* A connection has large buffers that stay mostly untouched. With glibc's adaptive threshold,
-     * they would come from the heap, and each reconnect would make more of the heap resident. */
-    mallopt(M_MMAP_THRESHOLD, 128 << 10);
     static struct daemon d;
     daemon_arguments(&argp, argc, argv, &d, &d.common);
     log_open("qbd-manager", d.common.log_level);

@@ -8,7 +8,6 @@
  * A second signal stops it immediately. SIGHUP reloads the TLS credentials. */
 #include <argp.h>
 #include <errno.h>
-#include <malloc.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -380,9 +379,6 @@ static int run(struct frontend_arguments *a)
 
 int main(int argc, char **argv)
 {
-    /* An open volume has large arrays that stay mostly untouched. With glibc's adaptive threshold,
-     * they would come from the heap once a volume was freed, and would then be resident. */
-    mallopt(M_MMAP_THRESHOLD, 512 << 10);
     struct frontend_arguments a = {0};
     daemon_arguments(&argp, argc, argv, &a, &a.common);
     log_open("qbd-nbdserver", a.common.log_level);

@@ -4,6 +4,7 @@
 
 #include <errno.h>
 #include <grp.h>
+#include <malloc.h>
 #include <pwd.h>
 #include <signal.h>
 #include <stdio.h>
@@ -170,6 +171,10 @@ static int io_flusher_error; /* an errno, for daemon_finish_setup() */
 
 void daemon_prepare(void)
 {
+    /* Connections and open volumes have large arrays that stay mostly untouched. With glibc's
+     * adaptive threshold, they would come from the heap once one of them was freed. Each reconnect
+     * would then make more of the heap resident. */
+    mallopt(M_MMAP_THRESHOLD, 128 << 10);
     signal(SIGXFSZ, SIG_IGN);
     io_flusher_error = prctl(PR_SET_IO_FLUSHER, 1, 0, 0, 0) < 0 ? errno : 0;
     file_raise_limit();

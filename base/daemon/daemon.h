@@ -45,6 +45,7 @@ void daemon_tls_reload(struct daemon_tls *d, struct reactor *r);
  * - It asks the kernel not to make the daemon's allocations wait for page cache writeback. The
  *   daemon may serve a local /dev/nbd0, whose writeback waits for the daemon
  *   (docs/internals/store.md#1-the-io-boundary).
+ * - It makes free() return large allocations to the system.
  * - It raises the limit of open files as far as the system allows.
  * - It makes a write beyond RLIMIT_FSIZE return an error instead of raising a fatal signal. */
 void daemon_prepare(void);
