@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "tests/nbd/memory_export.h"
 
+#include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/mman.h>
@@ -26,7 +27,8 @@ static void zero_range(struct memory_export *m, uint64_t off, uint64_t len, bool
         return;
     }
     memset(m->bytes + off, 0, from - off);
-    MUST(madvise(m->bytes + from, to - from, MADV_REMOVE) == 0);
+    MUST(fallocate(m->fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, (off_t)from,
+                   (off_t)(to - from)) == 0);
     memset(m->bytes + to, 0, off + len - to);
 }
 

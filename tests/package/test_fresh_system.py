@@ -20,7 +20,7 @@ SUITE = {"12": "bookworm", "13": deb.DEBIAN_13}[RELEASE]
 ROOT = f"{deb.BUILD}/tests/package/debian{RELEASE}_{TASK}"
 INSTALL = "apt-get install --yes --no-install-recommends"
 # qemu-user does not implement io_uring.
-NEEDS_IO_URING = "uring"
+NEEDS_IO_URING = "test_uring|test_tls$|test_datadir$"
 
 
 def shell(command):
@@ -45,6 +45,7 @@ def is_linked(package):
 def arm64():
     rows = map(str.split, Path(deb.SOURCE, "tools/packages.txt").read_text().splitlines())
     names = [row[1] + ":arm64" * is_linked(row[1]) for row in rows if row[0] == "build"]
+    names += ["e2fsprogs", "xfsprogs"]  # test_csi_format runs mkfs.
     shell("dpkg --add-architecture arm64; apt-get update")
     shell(f"{INSTALL} gcc-aarch64-linux-gnu pkgconf:arm64 qemu-user {' '.join(names)}")
     shell(
@@ -54,6 +55,8 @@ def arm64():
         "'-DCMAKE_CROSSCOMPILING_EMULATOR=qemu-aarch64;-cpu;cortex-a72'"
     )
     shell("cmake --build --preset release --target product tests/unit/all")
+    # qemu-user gives malloc() no contiguous heap, so freed large buffers are rarely used again.
+    os.environ["MALLOC_MMAP_THRESHOLD_"] = str(1 << 20)
     shell(f"ctest --preset release -j {os.cpu_count()} -R ^unit/ -E '{NEEDS_IO_URING}'")
 
 

@@ -12,6 +12,7 @@
 #include <stdio.h>
 #include <sys/ioctl.h>
 #include <sys/mman.h>
+#include <sys/prctl.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -47,6 +48,7 @@ static void a_process_that_has_it_open_is_found(void **state)
     int disk = make_disk(name), pipe_fds[2];
     assert_false(disk_user_find(name, &u)); /* this one does not count */
     assert_int_equal(pipe(pipe_fds), 0);
+    assert_int_equal(prctl(PR_SET_NAME, "holder"), 0);
     pid_t child = fork();
     if (child == 0) { /* has inherited it */
         close(pipe_fds[1]);
@@ -54,7 +56,7 @@ static void a_process_that_has_it_open_is_found(void **state)
     }
     assert_true(disk_user_find(name, &u));
     assert_int_equal(u.pid, child);
-    assert_string_equal(u.name, "test_disk_user");
+    assert_string_equal(u.name, "holder");
     assert_false(disk_user_find("loop", &u));
     close(pipe_fds[1]);
     assert_int_equal(waitpid(child, NULL, 0), child);
