@@ -136,8 +136,10 @@ static void a_full_volume_does_not_overwrite_what_a_snapshot_holds(void **state)
         rig->replica[i].read_ns = (struct sim_range){0, 0};
     }
     sim_run_for(rig->world, NS_PER_S);
-    /* The snapshot gets its slot after the question, and before the answer is used. */
-    struct request *w = submit(&rig->frontend[0], EXPORT_WRITE, 0, MIB, NULL, 2, 0);
+    /* The snapshot gets its slot after the question, and before the answer is used. The write has
+     * one entry, because a second one would ask after the snapshot. */
+    uint32_t length = EXPORT_PIECE_BLOCKS * BLOCK_SIZE;
+    struct request *w = submit(&rig->frontend[0], EXPORT_WRITE, 0, length, NULL, 2, 0);
     assert_true(has_asked_for_status(rig));
     take_snapshot(rig, "a");
     assert_int_equal(await(rig, w), ENOSPC);
