@@ -17,7 +17,8 @@
 struct resize_command {
     struct resizes *of;
     uint64_t bytes;
-    uint32_t zeroed; /* what it cuts off, in the history; 0: nothing */
+    uint32_t zeroed;  /* what it cuts off, in the history; 0: nothing */
+    bool is_outdated; /* It names an earlier membership, so the holder must refuse it (P12). */
 };
 
 struct resizes {
@@ -65,6 +66,10 @@ static void on_done(void *user, const struct command_reply *reply)
     z->command = NULL;
     if (reply->error)
         return;
+    if (o->is_outdated) {
+        cluster_fail(r->cluster, "a command succeeds although it names an outdated membership");
+        return;
+    }
     MARK_IF(o->zeroed, "operator: the volume shrank");
     MARK_IF(!o->zeroed, "operator: the volume grew");
     if (o->zeroed)
@@ -98,6 +103,9 @@ static void ask(struct resizes *z, struct frontend *f, uint64_t bytes)
     assert(o);
     sim_bury(o);
     *o = (struct resize_command){.of = z, .bytes = bytes};
+    o->is_outdated = z->run->faults->scenario_kind == SCENARIO_RESIZE && !shrink && !z->over &&
+                     command.membership.slot > 0 && fault_chance(&z->g, 4);
+    command.membership.slot -= o->is_outdated;
     volume_command(f->volume, &command, on_done, o);
     sim_wake(f->reactor);
     fault_tell(z->run, "%s is asked to resize to %llu", f->host, (unsigned long long)bytes);
