@@ -499,6 +499,8 @@ static bool admits(struct caller *s, const struct msg *m)
 static void on_msg(struct caller *s, const struct msg *m)
 {
     struct fake_replica *f = fake_of(s);
+    if (f->is_deaf)
+        return;
     if (m->type == MSG_FIND) {
         struct found_group known = {f->acceptor->group, f->acceptor->committed};
         fake_answer_find(&s->peer, m, &known, !f->absent);

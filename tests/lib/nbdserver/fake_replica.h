@@ -54,6 +54,7 @@ struct fake_replica {
     bool corrupt[FAKE_BLOCKS];  /* answers with a flipped bit */
     const char *refuses;        /* every HELLO, for this reason */
     bool absent;                /* says that it has no such group */
+    bool is_deaf;               /* ignores every request after the handshake */
     bool mute_reads;            /* takes READs and TABLEs and never answers */
     bool applying_gives_credit; /* an applied entry adds its blocks to the credits */
     uint32_t behind;            /* so many READs are answered BEHIND */

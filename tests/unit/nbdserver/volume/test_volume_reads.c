@@ -337,6 +337,26 @@ static void test_silent_link_reconnects(void **state)
     rig_free(rig);
 }
 
+/* With a probe and two beats unanswered, the front end sends no further question. */
+static void test_late_message_keeps_the_time_limit(void **state)
+{
+    struct rig *rig = rig_attached(99);
+    struct fake_replica *f = &rig->replica[0];
+    sim_run_for(rig->world, NS_PER_S);
+    f->is_deaf = true;
+    sim_run_for(rig->world, 3 * NS_PER_S);
+    list_for_each(l, &f->server.callers)
+        wire_peer_send(&container_of(l, struct caller, link)->peer,
+                       &(struct msg){.type = MSG_RESET, .group = f->acceptor->group, .link = 999});
+    sim_wake(f->sim);
+    f->is_deaf = false;
+    sim_run_for(rig->world, 4 * NS_PER_S);
+    assert_int_equal(status_number(&rig->frontend[0], "\"connects\":"), 1);
+    sim_run_for(rig->world, 4 * NS_PER_S);
+    assert_int_equal(status_number(&rig->frontend[0], "\"connects\":"), 2);
+    rig_free(rig);
+}
+
 /* ---- leases ---- */
 
 static void test_reads_wait_for_the_lease(void **state)
@@ -376,6 +396,7 @@ int main(void)
         cmocka_unit_test(test_slow_home_is_left_and_found_again),
         cmocka_unit_test(test_hedging_has_a_budget),
         cmocka_unit_test(test_silent_link_reconnects),
+        cmocka_unit_test(test_late_message_keeps_the_time_limit),
         cmocka_unit_test(test_reads_wait_for_the_lease),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
