@@ -65,7 +65,7 @@ class Client:
     def __init__(self, lab, volume, seed):
         self.lab, self.volume, self.n_blocks = lab, volume, self.size_bytes // BLOCK
         self.random = random.Random(f"{seed} {volume}")
-        self.host, self.connection = self.random.choice(lab.hosts), None
+        self.host, self.connection = self.choose_host(None), None
         self.versions = [0] * self.n_blocks  # The version 0 is all zeroes.
         self.writes = []  # Each is a range of blocks and its new version.
         self.acked = 0
@@ -75,6 +75,9 @@ class Client:
         self.stopping = False
         self.fill()
         self.thread = lab.spawn(self.run)
+
+    def choose_host(self, failed):
+        return self.random.choice([h for h in self.lab.client_hosts if h is not failed])
 
     def fill(self):
         """Writes the data that the volume has before the first round."""
@@ -120,7 +123,7 @@ class Client:
         require(not is_reply or code == errno.ESHUTDOWN, text)
         note(text)
         self.connection, self.waiting_since = None, time.monotonic()
-        self.host = self.random.choice([h for h in self.lab.hosts if h is not self.host])
+        self.host = self.choose_host(self.host)
 
     def waited_s(self):
         since = self.waiting_since

@@ -123,6 +123,7 @@ class Lab:
         make_switch()
         self.hosts = [make_host(t, number, Machine) for number in range(1, 6)]
         self.desk = self.hosts[0]  # The operator works on this host, which has no fault.
+        self.client_hosts = self.hosts[1:] if bulk_bytes else self.hosts  # See soak.py.
         for host in self.hosts:
             host.install(640 * MIB + 3 * volumes_bytes + bulk_bytes * 3 // 2)
 

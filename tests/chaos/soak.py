@@ -2,6 +2,8 @@
 """The soak: much live data, and the check that no resource keeps growing.
 
 A restart would hide a leak. The daemons of the operator's host therefore run for the whole test.
+Their load must be constant, so that host serves the bulk clients and no others. A client moves only
+after a fault, so all of them would otherwise gather there during the run.
 """
 import collections
 import contextlib
@@ -25,6 +27,9 @@ def bulk_client(size_bytes):
 
     class BulkClient(Client):
         zeroed_fraction = 0
+
+        def choose_host(self, failed):
+            return self.lab.desk
 
         def fill(self):
             for first in range(0, self.n_blocks, 256):
