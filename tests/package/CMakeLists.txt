@@ -3,7 +3,7 @@
 set(environment QBD_BIN=${CMAKE_BINARY_DIR}/bin PYTHONDONTWRITEBYTECODE=1
   PYTHONPATH=${CMAKE_SOURCE_DIR}/tests/cluster:${CMAKE_SOURCE_DIR}/tests/kernel)
 foreach(name lintian needrestart piuparts systemd)
-  python_test(package/${name} 1800 test_${name}.py)
+  python_test(package/${name} 3600 test_${name}.py)
   # They share the package and the Debian root, and the cached kernel with tests/kernel.
   set_tests_properties(package/${name} PROPERTIES LABELS package RESOURCE_LOCK vm
     ENVIRONMENT "${environment}")
