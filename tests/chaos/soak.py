@@ -17,9 +17,8 @@ from qbdtest import MIB, require
 
 ROUNDS_MIN = 8
 GROWTH_MAX = 1.1
-# Changes below these amounts are noise, whatever the ratio is. The state includes the address
-# books, which keep an entry for each disk that the test has removed.
-NOISE = {"memory, MiB": 4, "descriptors": 8, "data disks, MiB": 64, "state, KiB": 128}
+# Changes below these amounts are noise, whatever the ratio is.
+NOISE = {"memory, MiB": 4, "descriptors": 8, "data disks, MiB": 64, "state, KiB": 64}
 
 
 def bulk_client(size_bytes):
