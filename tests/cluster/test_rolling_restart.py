@@ -100,9 +100,24 @@ def an_old_build_stops_nothing_at_a_higher_level(hosts):
         wait_until(path, lambda: json.loads(host.read(path))["settings"]["level"] == 2)
     before = all_pids(hosts)
     for host in a, c:
-        refused(host.qbd("host", "restart", "--force", check=False), "at format level 2")
-        require(all_pids(hosts) == before, f"{host.name} has started or stopped a daemon")
+        for command in (
+            ["host", "restart", "--force"],
+            ["cluster", "start"],
+            ["disk", "add", host.disk(2)],
+            ["disk", "grow", f"{host.name}-disk1", "--force"],
+        ):
+            refused(host.qbd(*command, check=False), "at format level 2")
+            require(all_pids(hosts) == before, f"{command} has started or stopped a daemon")
+        require(not os.path.exists(host.disk(2)), f"{host.name} has formatted a disk")
     require(not under_maintenance(a), "a refused restart has taken the turn")
+
+
+def an_old_build_completes_its_join_after_an_upgrade(t, a):
+    d = Host(t, "d")
+    join = d.argv("cluster", "join", *d.options(), a.token(), d.disk())
+    refused(run(join, check=False), "at format level 2")
+    require(not os.path.exists(d.disk()), "the old build has formatted a disk")
+    run([f"{BIN}/next-level/qbd", *join[1:]], timeout=180)
 
 
 def scenario(t):
@@ -124,6 +139,7 @@ def scenario(t):
         finish_load(load, c.uri(volume))
     a_single_replica_needs_force(t, hosts)
     an_old_build_stops_nothing_at_a_higher_level(hosts)
+    an_old_build_completes_its_join_after_an_upgrade(t, a)
 
 
 main(scenario)

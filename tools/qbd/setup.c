@@ -406,7 +406,9 @@ static int control(int argc, char **argv, const char *doc,
 
 static int repair_and_start(const struct host *h, struct why *why)
 {
-    return credentials_repair(h, why) < 0 ? -1 : service_start_all(h, why);
+    if (credentials_repair(h, why) < 0 || host_check_level(h, why) < 0)
+        return -1;
+    return service_start_all(h, why);
 }
 
 int command_cluster_start(int argc, char **argv)

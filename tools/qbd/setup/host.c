@@ -18,6 +18,7 @@
 #include "base/util/log.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
+#include "base/util/version.h"
 #include "tools/qbd/admin/cluster.h"
 
 struct host_path host_path(const struct host *h, const char *format, ...)
@@ -272,15 +273,40 @@ int host_take_book(struct book *book, json_t *json, const char *dir, struct why 
     return book_save(dir, book, why) < 0 ? -1 : 0;
 }
 
-int host_refresh_book(const struct host *h, struct why *why)
+static json_t *fetch_book(const struct host *h, const struct book *known, struct why *why)
 {
     struct host_path tls = host_path(h, "tls");
+    struct api_client api = {.book = known, .tls_dir = tls.s};
+    return api_client_call(&api, "GET", "/v1/book", NULL, why);
+}
+
+int host_refresh_book(const struct host *h, struct why *why)
+{
     struct book *book = host_book(h);
-    struct api_client api = {.book = book, .tls_dir = tls.s};
-    json_auto_t *reply = api_client_call(&api, "GET", "/v1/book", NULL, why);
+    json_auto_t *reply = fetch_book(h, book, why);
     int err = reply ? host_take_book(book, reply, h->root, why) : -1;
     book_free(book);
     return err;
+}
+
+/* A host that was away must learn the level from a manager, because the other daemons refuse it. */
+int host_check_level(const struct host *h, struct why *why)
+{
+    if (host_is(h, "client"))
+        return 0;
+    struct book *book = host_book(h);
+    json_auto_t *reply = fetch_book(h, book, &(struct why){0});
+    const char *wrong = reply ? book_merge_json(book, reply) : NULL;
+    if (wrong)
+        log_warning("the manager has sent an invalid address book: %s", wrong);
+    unsigned level = book_settings(book).level;
+    book_free(book);
+    if (level <= LEVEL_MAX)
+        return 0;
+    return because(why,
+                   "the cluster is at format level %u, but this build supports only levels %d to "
+                   "%d; install the newer version on %s now, because no daemon can start there",
+                   level, LEVEL_MIN, LEVEL_MAX, h->name);
 }
 
 int host_check_membership(const struct host *h, struct why *why)

@@ -76,6 +76,9 @@ json_t *host_call(const struct host *h, const char *method, const char *path, js
                   struct why *why);
 /* Fails if a manager answers that this host was removed. It does not wait for a leader. */
 MUST_USE int host_check_membership(const struct host *h, struct why *why);
+/* Fails if the cluster would refuse the daemons of this build, because its format level is higher.
+ * It asks each manager once, and relies on the host's own files if none answers. */
+MUST_USE int host_check_level(const struct host *h, struct why *why);
 /* Returns true if the book has this name only for removed nodes. */
 bool host_node_is_removed(const struct book *book, const char *name);
 /* Returns true if a daemon of this host was removed, or if another host has adopted its disk. */

@@ -3,7 +3,6 @@
 #include "tools/qbd/setup/restart.h"
 
 #include "base/util/text.h"
-#include "base/util/version.h"
 #include "tools/qbd/admin/api_client.h"
 #include "tools/qbd/common/outcome.h"
 #include "tools/qbd/setup/service.h"
@@ -73,30 +72,13 @@ static int restart_daemon(void *user, const struct node_config *c, struct why *w
     return service_restart_node(r->host, &c->node, why);
 }
 
-/* The daemons of this build would not start, so those that run must not stop. A host that was away
- * learns the level from a manager, because the other daemons refuse it. */
-static int check_level(const struct host *h, struct why *why)
-{
-    host_refresh_book(h, &(struct why){0});
-    struct book *book = host_book(h);
-    unsigned level = book_settings(book).level;
-    book_free(book);
-    if (level <= LEVEL_MAX)
-        return 0;
-    return because(why,
-                   "the cluster is at format level %u, but this build supports only levels %d to "
-                   "%d; nothing was restarted. Install the newer version on %s now, because a "
-                   "daemon that stops there cannot start again",
-                   level, LEVEL_MIN, LEVEL_MAX, h->name);
-}
-
 int restart_host(const struct host *h, bool force, struct why *why)
 {
     struct host_path tls = host_path(h, "tls");
     struct restart r = {
         .host = h, .force = force, .api = {.tls_dir = tls.s, .wait_ms = API_CLIENT_WAIT_MS}};
-    if (!host_is(h, "client") && check_level(h, why) < 0)
-        return -1;
+    if (host_check_level(h, why) < 0)
+        return why_append(why, "nothing was restarted");
     outcome_if_interrupted("%s may be under maintenance, with a daemon stopped. Run qbd host "
                            "restart again",
                            h->name);

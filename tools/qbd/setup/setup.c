@@ -126,7 +126,7 @@ static int wait_for_disks(const struct host *h, const struct new_disks *disks, s
 
 int setup_bring_up(const struct host *h, struct new_disks *disks, struct why *why)
 {
-    if (host_save(h, why) < 0 || nodes_add_daemons(h, why) < 0 ||
+    if (host_save(h, why) < 0 || host_check_level(h, why) < 0 || nodes_add_daemons(h, why) < 0 ||
         nodes_add_disks(h, disks, why) < 0)
         return -1;
     struct book *book = host_book(h);
@@ -242,7 +242,7 @@ int setup_join(struct host *h, const char *token, struct new_disks *disks, struc
 int setup_add_disks(struct host *h, struct new_disks *disks, struct why *why)
 {
     if (host_load(h, why) < 0 || setup_begin(h, true, disks, why) < 0 ||
-        host_check_membership(h, why) < 0)
+        host_check_membership(h, why) < 0 || host_check_level(h, why) < 0)
         return -1;
     if (disks->use == DISKS_ADOPT) /* A disk must also return while no manager answers. */
         host_refresh_book(h, why);
@@ -277,7 +277,8 @@ int setup_grow_disk(struct host *h, const char *name, uint64_t capacity_bytes, b
     struct node_config c;
     struct data_dir_label label;
     struct why cause;
-    if (host_load(h, why) < 0 || setup_begin(h, true, &(struct new_disks){0}, why) < 0)
+    if (host_load(h, why) < 0 || setup_begin(h, true, &(struct new_disks){0}, why) < 0 ||
+        host_check_level(h, why) < 0)
         return -1;
     if (!name_is_valid(name) || node_config_load(host_path(h, "nodes/%s", name).s, &c, why) < 0 ||
         c.node.role != ROLE_REPLICA)
@@ -319,7 +320,8 @@ int setup_promote(struct host *h, struct why *why)
     if (host_is(h, "client"))
         return because(why, "%s is a client host, and only a storage host can run a manager",
                        h->name);
-    if (setup_begin(h, true, &none, why) < 0 || (!host_is(h, "manager") && join_again(h, why) < 0))
+    if (setup_begin(h, true, &none, why) < 0 || host_check_level(h, why) < 0 ||
+        (!host_is(h, "manager") && join_again(h, why) < 0))
         return -1;
     if (!host_is(h, "manager"))
         return because(why,
