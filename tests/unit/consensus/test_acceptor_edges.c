@@ -35,6 +35,24 @@ static void an_accept_above_promised_raises_it_and_is_refused(void **state)
     assert_int_equal(paxos_log_last(&r->a.log).slot, 0);
 }
 
+/* A data replica that accepted it would vote for a write whose data it does not have. */
+static void only_a_witness_accepts_an_empty_entry(void **state)
+{
+    struct rig *r = *state;
+    for (unsigned is_witness = 0; is_witness <= 1; is_witness++) {
+        begin(r, NULL);
+        if (is_witness)
+            r->identity.b[MEMBER_POSITION_BYTE] = POSITION_WITNESS;
+        r->a.identity = r->identity;
+        stream(r, A(1), pos(0, A(0)));
+        struct entry *e = entry(r, 1, A(1));
+        e->kind = ENTRY_EMPTY;
+        e->block = e->nblocks = 0;
+        accept_on(r, 1, A(1), e, 0);
+        assert_int_equal(count(r, ACCEPTOR_APPEND), is_witness);
+    }
+}
+
 static void what_is_no_message_for_an_acceptor_changes_nothing(void **state)
 {
     struct rig *r = *state;
@@ -384,6 +402,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         T(late_accepts_of_an_older_ballot_leave_the_stream_alone),
         T(an_accept_above_promised_raises_it_and_is_refused),
+        T(only_a_witness_accepts_an_empty_entry),
         T(what_is_no_message_for_an_acceptor_changes_nothing),
         T(entries_are_refused_without_a_ballot_but_not_for_where_they_reach),
         T(pieces_that_do_not_add_up_are_ignored),

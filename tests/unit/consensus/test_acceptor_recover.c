@@ -230,6 +230,14 @@ static void test_who_has_nothing_to_say_is_not_recovered(void **state)
     assert_true(refused_for(r, "only voter already"));
 }
 
+static void test_a_witness_is_not_recovered(void **state)
+{
+    struct rig *r = *state;
+    survivor(r, (struct acceptor_state){0});
+    r->a.identity.b[MEMBER_POSITION_BYTE] = POSITION_WITNESS;
+    assert_true(refused_for(r, "it is a witness"));
+}
+
 /* Somebody may be reading under it, and would read what is about to be superseded. */
 static void test_not_while_somebody_may_hold_a_lease(void **state)
 {
@@ -301,6 +309,7 @@ int main(void)
         T(test_the_new_ballot_exceeds_that_of_the_log),
         T(test_a_restart_finishes_a_recovery),
         T(test_who_has_nothing_to_say_is_not_recovered),
+        T(test_a_witness_is_not_recovered),
         T(test_not_while_somebody_may_hold_a_lease),
         T(test_not_while_a_table_is_full),
     };
