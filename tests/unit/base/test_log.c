@@ -138,6 +138,19 @@ static void test_on_stderr(void **state)
 
 enum ending { END_EXIT, END_ASSERTION };
 
+/* qemu-user reports a fatal signal on stderr, and would wait forever if the pipe were full. This
+ * much room suffices for its report, but not for a line of the flood. */
+#define PIPE_ROOM_BYTES 64
+
+static void nearly_fill(int pipe_fd)
+{
+    int n = fcntl(pipe_fd, F_GETPIPE_SZ) - PIPE_ROOM_BYTES;
+    char *text;
+    assert_int_equal(asprintf(&text, "%*s", n, "\n"), n);
+    assert_int_equal(write(pipe_fd, text, (size_t)n), n);
+    free(text);
+}
+
 /* Starts a process that logs into a pipe which is not being read. Returns when that process has
  * logged everything and is about to end. */
 static pid_t start_flood(enum ending ending, FILE **ret_log)
@@ -146,6 +159,7 @@ static pid_t start_flood(enum ending ending, FILE **ret_log)
     char byte;
     assert_int_equal(pipe(lines), 0);
     assert_int_equal(pipe(flooded), 0);
+    nearly_fill(lines[1]);
     fflush(NULL);
     pid_t pid = fork();
     assert_true(pid >= 0);
@@ -158,7 +172,7 @@ static pid_t start_flood(enum ending ending, FILE **ret_log)
         if (log_start_writer() < 0)
             _exit(2);
         for (unsigned i = 0; i < FLOOD_LINES; i++)
-            log_info("line %u of the flood", i);
+            log_info("line %*u of the flood", PIPE_ROOM_BYTES, i);
         log_error("the last error");
         if (log_dropped_lines() == 0 || fcntl(STDERR_FILENO, F_GETFL) & O_NONBLOCK ||
             write(flooded[1], "x", 1) != 1)
