@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 cmake_minimum_required(VERSION 3.25)
-project(qbd VERSION 0.2.0 LANGUAGES C)
+project(qbd VERSION 0.3.0 LANGUAGES C)
+set(QBD_VERSION_SUFFIX -dev CACHE INTERNAL "empty in a release")
 
 set(CMAKE_C_STANDARD 11)
 set(CMAKE_C_STANDARD_REQUIRED ON)
@@ -21,7 +22,7 @@ endforeach()
 add_compile_options(-Wall -Wextra $<$<BOOL:${QBD_WERROR}>:-Werror> -Wshadow -Wstrict-prototypes
   -Wmissing-prototypes -Wpointer-arith -Wwrite-strings -Wundef -Wvla -Wno-unused-parameter
   -fno-strict-aliasing -fno-common -fstack-protector-strong)
-add_compile_definitions(_GNU_SOURCE QBD_VERSION="${PROJECT_VERSION}")
+add_compile_definitions(_GNU_SOURCE QBD_VERSION="${PROJECT_VERSION}${QBD_VERSION_SUFFIX}")
 include_directories(${CMAKE_SOURCE_DIR})
 if(QBD_SANITIZE)
   add_compile_options(-fsanitize=${QBD_SANITIZE} -fno-omit-frame-pointer -fno-sanitize-recover=all)
