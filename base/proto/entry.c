@@ -80,7 +80,7 @@ static bool label_is_valid(const struct label *l)
         return false;
     unsigned known_flags = LABEL_READ_ONLY | LABEL_CATALOG | LABEL_CLONE | LABEL_HIDDEN |
                            LABEL_SMALL_SECTORS | LABEL_CSI | LABEL_ADMITS_ATTACHED;
-    return l->level > LEVEL_MIN ||
+    return l->level > LEVEL_MAX ||
            ((l->flags & ~known_flags) == 0 && base_is_valid(l) && job_is_valid(l) &&
             l->n_data_fragments == 0 && l->reserved == 0);
 }

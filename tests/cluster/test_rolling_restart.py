@@ -94,10 +94,10 @@ def an_old_build_stops_nothing_at_a_higher_level(hosts):
     for host in hosts:
         run([f"{BIN}/next-level/qbd", *host.argv("host", "restart", "--force")[1:]], timeout=180)
     c.qbd("cluster", "stop")
-    wait_until("the level rises", lambda: "2" in a.qbd("cluster", "upgrade", check=False).stdout)
+    wait_until("the level rises", lambda: "3" in a.qbd("cluster", "upgrade", check=False).stdout)
     for host in hosts[:2]:
         path = f"nodes/{host.name}-manager/book.json"
-        wait_until(path, lambda: json.loads(host.read(path))["settings"]["level"] == 2)
+        wait_until(path, lambda: json.loads(host.read(path))["settings"]["level"] == 3)
     before = all_pids(hosts)
     for host in a, c:
         for command in (
@@ -106,7 +106,7 @@ def an_old_build_stops_nothing_at_a_higher_level(hosts):
             ["disk", "add", host.disk(2)],
             ["disk", "grow", f"{host.name}-disk1", "--force"],
         ):
-            refused(host.qbd(*command, check=False), "at format level 2")
+            refused(host.qbd(*command, check=False), "at format level 3")
             require(all_pids(hosts) == before, f"{command} has started or stopped a daemon")
         require(not os.path.exists(host.disk(2)), f"{host.name} has formatted a disk")
     require(not under_maintenance(a), "a refused restart has taken the turn")
@@ -115,7 +115,7 @@ def an_old_build_stops_nothing_at_a_higher_level(hosts):
 def an_old_build_completes_its_join_after_an_upgrade(t, a):
     d = Host(t, "d")
     join = d.argv("cluster", "join", *d.options(), a.token(), d.disk())
-    refused(run(join, check=False), "at format level 2")
+    refused(run(join, check=False), "at format level 3")
     require(not os.path.exists(d.disk()), "the old build has formatted a disk")
     run([f"{BIN}/next-level/qbd", *join[1:]], timeout=180)
 

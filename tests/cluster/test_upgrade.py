@@ -50,7 +50,7 @@ def old_programs_are_refused(c, old_book):
     r = qbd(BIN, c, "scrub", check=False)
     require(r.returncode == 1 and "format level" in r.stdout + r.stderr, f"the old qbd: {r}")
     c.kill("replica-1")
-    old_replica_is_refused(c, "the cluster is at format level 2")
+    old_replica_is_refused(c, "the cluster is at format level 3")
     with open(os.path.join(c.state_dir("replica-1"), "book.json"), "w") as f:
         json.dump(old_book, f)
     old_replica_is_refused(c, "of a higher format level")
@@ -77,13 +77,13 @@ def scenario(t):
     require(r.returncode == 1 and "replica-3" in r.stderr, f"one daemon is still old: {r}")
     replace(c, load, "replica-3", NEXT)
     old_book = c.read("nodes", "replica-1", "book.json")
-    require(level(c, "replica-1") == 1, "the level has risen by itself")
+    require(level(c, "replica-1") == 2, "the level has risen by itself")
 
     say(qbd(NEXT, c, "cluster", "upgrade").stdout)
     for name in (*REPLICAS, "nbdserver-1", "manager-1"):
-        wait_until(f"{name} has saved the level", lambda: level(c, name) == 2)
+        wait_until(f"{name} has saved the level", lambda: level(c, name) == 3)
     for name in REPLICAS:
-        wait_until(f"{name} has noted the level", lambda: "now at format level 2" in c.log(name))
+        wait_until(f"{name} has noted the level", lambda: "now at format level 3" in c.log(name))
     qbd(NEXT, c, "volume", "create", "newer", "16M")
     old_client_skips_unknown_nodes(t, c)
     old_programs_are_refused(c, old_book)

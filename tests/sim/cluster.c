@@ -150,7 +150,8 @@ void cluster_draw_member(struct machine *n)
 static void publish(struct cluster *c, enum node_role role, const struct uuid *identity,
                     const char *name, const char *address, const char *client_address)
 {
-    struct node node = {.identity = *identity, .role = role, .level_min = 1, .level_max = 1};
+    struct node node = {
+        .identity = *identity, .role = role, .level_min = LEVEL_MIN, .level_max = LEVEL_MAX};
     TEXT_SET(node.name, name);
     TEXT_SET(node.host, name);
     TEXT_SET(node.address, address);
@@ -683,7 +684,7 @@ static void make_book(struct cluster *c)
     c->book = book_new(&c->id);
     struct cluster_settings settings = {
         .version = 1,
-        .level = 1,
+        .level = c->seed % 11 >= 9 ? LEVEL_MIN : LEVEL_MAX,
         .lease_ms = c->lease_ms,
         .resync_ceiling_bytes_per_s = c->sizes.resync_ceiling_bytes_per_s,
         .resync_floor_bytes_per_s = c->sizes.resync_ceiling_bytes_per_s / 16};

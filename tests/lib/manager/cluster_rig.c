@@ -31,6 +31,7 @@ static struct {
     struct nbd_client client;
     struct nbd_io io;
     bool is_connected, has_reply;
+    uint16_t first_level;
 } rig;
 
 /* Each scenario ends with a crash of all daemons, which frees nothing. */
@@ -106,8 +107,9 @@ static struct rig_daemon *add(enum node_role role, const char *name, const char 
 {
     struct rig_daemon *d = &rig.daemon[rig.n_daemons++];
     struct node known;
-    d->node = (struct node){.role = role, .level_min = LEVEL_MIN, .level_max = LEVEL_MIN};
+    d->node = (struct node){.role = role, .level_min = LEVEL_MIN, .level_max = LEVEL_MAX};
     d->book = book_new(&cluster->id);
+    book_merge_settings(d->book, &(struct cluster_settings){.level = rig.first_level});
     TEXT_SET(d->node.name, name);
     TEXT_SET(d->node.host, host);
     TEXT_SET(d->node.address, address);
@@ -427,7 +429,7 @@ static void print_log(void *world, enum log_level level, const char *text)
         printf("%9.3f %s: %s\n", (double)sim_now(world) / 1e9, sim_running_host(world), text);
 }
 
-static int set_up(uint32_t group_chunks, uint64_t db_bytes)
+static int set_up(uint32_t group_chunks, uint64_t db_bytes, uint16_t level)
 {
     static const struct nbd_client_handler handler = {on_ready, on_refused, on_replied,
                                                       on_lost,  on_down,    on_wrong};
@@ -443,6 +445,7 @@ static int set_up(uint32_t group_chunks, uint64_t db_bytes)
                                         .lease_ms = LEASE_DEFAULT_MS};
     struct sim_world *world = sim_world_new(1);
     memset(&rig, 0, sizeof rig);
+    rig.first_level = level;
     log_set_sink(print_log, world);
     cluster = cluster_new_empty(world, 1, &sizes, SIM_NODES_MAX, 2 * HOSTS);
     cluster->on_listening = on_listening;
@@ -467,12 +470,17 @@ static int set_up(uint32_t group_chunks, uint64_t db_bytes)
 
 int rig_setup(void **state)
 {
-    return set_up(0, UINT64_C(64) << 30);
+    return set_up(0, UINT64_C(64) << 30, LEVEL_MAX);
+}
+
+int rig_setup_level_1(void **state)
+{
+    return set_up(0, UINT64_C(64) << 30, 1);
 }
 
 int rig_setup_wide(void **state)
 {
-    return set_up(2, 8 * SIM_MIB);
+    return set_up(2, 8 * SIM_MIB, LEVEL_MAX);
 }
 
 int rig_teardown(void **state)

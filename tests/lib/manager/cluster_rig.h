@@ -30,6 +30,8 @@ extern uint64_t db; /* The id of the volume "db", which is on d1, d2 and d3. */
 
 /* m1 leads, and rebalancing is off. */
 int rig_setup(void **state);
+/* The cluster starts at format level 1 instead of the highest one. */
+int rig_setup_level_1(void **state);
 /* Volumes get groups of 2 MiB, and db has four of them. */
 int rig_setup_wide(void **state);
 int rig_teardown(void **state);

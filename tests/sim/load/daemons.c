@@ -15,7 +15,7 @@ static struct node publish(struct load *l, enum node_role role, const char *pref
     struct node n = {.identity = {{(uint8_t)(index + 1), (uint8_t)role}},
                      .role = role,
                      .level_min = LEVEL_MIN,
-                     .level_max = LEVEL_MIN};
+                     .level_max = LEVEL_MAX};
     snprintf(n.name, sizeof n.name, "%s%u", prefix, index);
     snprintf(n.address, sizeof n.address, "%s%u:7000", prefix, index);
     TEXT_SET(n.host, n.name);

@@ -74,9 +74,11 @@ static struct daemon *add(struct managed *s, enum node_role role, unsigned index
                          .host = fault_host(s->trial.faults, index),
                          .host_number = host,
                          .book = book_new(&s->cluster->id),
-                         .node = {.role = role, .level_min = LEVEL_MIN, .level_max = LEVEL_MIN}};
+                         .node = {.role = role, .level_min = LEVEL_MIN, .level_max = LEVEL_MAX}};
     snprintf(d->node.host, sizeof d->node.host, "host%u", host);
     /* A join gives the daemon a manager's book. */
+    book_merge_settings(d->book,
+                        &(struct cluster_settings){.level = book_settings(s->cluster->book).level});
     for (uint32_t i = 0; book_get(s->daemon[0].book, i, &known); i++)
         book_merge(d->book, &known);
     return d;

@@ -7,6 +7,7 @@
 #include "base/tls/pki.h"
 #include "base/util/json.h"
 #include "base/util/text.h"
+#include "base/util/version.h"
 #include "tools/qbd/local/local.h"
 
 #define RETRY_MS 20
@@ -78,6 +79,7 @@ static int found_host(struct local_dir *d, struct why *why)
     struct book *book = book_new(&h->cluster);
     struct cluster_settings settings = book_settings(book);
     settings.version++;
+    settings.level = LEVEL_MAX;
     settings.lease_ms = (uint32_t)d->shape.lease_ms;
     settings.require_tls = d->tls;
     book_merge_settings(book, &settings);

@@ -9,6 +9,7 @@
 #include "base/util/json.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
+#include "base/util/version.h"
 #include "base/util/units.h"
 #include "tools/qbd/common/outcome.h"
 #include "tools/qbd/setup/address.h"
@@ -171,6 +172,17 @@ static int found_catalog(const struct host *h, struct why *why)
     return err;
 }
 
+/* A new cluster starts at the highest format level. Its daemons learn that from the address book. A
+ * new catalog does not raise the level, because it may be that of an existing cluster. */
+static int write_first_book(const struct host *h, struct why *why)
+{
+    struct book *book = host_book(h);
+    book_merge_settings(book, &(struct cluster_settings){.level = LEVEL_MAX});
+    int err = book_save(h->root, book, why);
+    book_free(book);
+    return err ? -1 : 0;
+}
+
 int setup_init(struct host *h, struct new_disks *disks, int64_t certificate_life_s, struct why *why)
 {
     bool joined = host_has_joined(h);
@@ -184,7 +196,8 @@ int setup_init(struct host *h, struct new_disks *disks, int64_t certificate_life
                        h->root);
     if (setup_begin(h, joined, disks, why) < 0)
         return -1;
-    if (credentials_found(h, certificate_life_s, why) < 0 || setup_bring_up(h, disks, why) < 0 ||
+    if (credentials_found(h, certificate_life_s, why) < 0 ||
+        (!joined && write_first_book(h, why) < 0) || setup_bring_up(h, disks, why) < 0 ||
         found_catalog(h, why) < 0 || wait_for_disks(h, disks, why) < 0)
         return why_append(why, SETUP_REPEAT);
     h->founding = false;
