@@ -13,7 +13,7 @@ Run these commands on a storage host. All except *show* need a manager. A move, 
 rollback continue if you interrupt the command.
 
 *delete*, *rollback* and *resize --shrink* destroy data, and ask for confirmation. Until the setting
-*keep-trash* runs out or a disk is nearly full, *undelete* undoes a deletion without *--now*.
+*keep-trash* runs out or a disk needs the space, *undelete* undoes a deletion without *--now*.
 
 # EXAMPLES
 

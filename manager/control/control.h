@@ -160,7 +160,9 @@ struct term {
     enum plan_guard guard;
     bool rebalancing;
     bool may_have_trash;
-    uint64_t trash_saved_ns, trash_freed_ns, trash_purged_ns;
+    uint64_t trash_saved_ns, trash_purged_ns;
+    uint64_t trash_needed_ns;   /* When a purge could last have ended a shortage. */
+    uint64_t shortage_since_ns; /* Since when the next early purge has been due, or 0. */
 };
 
 struct manager {
@@ -472,8 +474,23 @@ bool clones_are_in_trash(const struct managed_volume *origin, const struct snaps
 void trash_notice(struct managed_volume *v); /* Call it when the label may have changed. */
 void trash_tick(struct manager *m);
 uint64_t trash_left_ns(const struct managed_volume *v);
-/* Returns a nearly full disk on which the volume takes space, or NULL. */
-const struct inventory_node *trash_find_full_disk(const struct managed_volume *v);
+uint64_t trash_age_ns(const struct managed_volume *v);
+/* Returns true if the volume is in the trash, and the leader can change its label. */
+bool trash_may_purge(const struct managed_volume *v);
+bool trash_has_pins(const struct managed_volume *v);
+/* Returns true if the volume and all its clones are deleted. It accepts NULL. */
+bool trash_can_free(const struct managed_volume *v);
+
+/* ---- shortage.c ---- */
+
+struct shortage {
+    struct managed_volume *entry; /* The next volume to purge. NULL if no purge would help. */
+    const struct inventory_node *disk;
+    bool stops_writes;
+};
+struct shortage shortage_find(struct manager *m);
+/* Returns a nearly full disk that has a member of the volume, or NULL. */
+const struct inventory_node *shortage_find_disk(const struct managed_volume *v);
 
 /* ---- moves.c ---- */
 

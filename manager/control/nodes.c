@@ -315,7 +315,7 @@ static void note_limit(const struct shard_summary *s, uint64_t now_ns, struct hi
     if (!(s->flags & SHARD_FULL))
         return;
     if (s->used_bytes >= s->capacity_bytes / 100 * FILL_NO_HEALING_PERCENT ||
-        s->regions >= s->regions_max) {
+        health_shard_lacks_rows(s)) {
         *limit = (struct hidden_limit){0};
         return;
     }

@@ -16,8 +16,21 @@ static bool is_in_trash(const struct managed_volume *v)
     return label_is_in_trash(managed_label(v)) && v->record_state == RECORD_LIVE;
 }
 
-/* Returns true if the volume and all its clones are deleted, so that the leader can free them. */
-static bool can_be_freed(const struct managed_volume *v)
+bool trash_may_purge(const struct managed_volume *v)
+{
+    return is_in_trash(v) && rule_has_majority(&v->first, 0) &&
+           managed_label(v)->level <= LEVEL_MAX;
+}
+
+bool trash_has_pins(const struct managed_volume *v)
+{
+    for (const struct inventory_member *m = group_members(&v->first); m; m = m->next)
+        if (inventory_member_works(m) && m->row.n_pins > 0)
+            return true;
+    return false;
+}
+
+bool trash_can_free(const struct managed_volume *v)
 {
     if (!v || v->orphan)
         return false;
@@ -25,20 +38,42 @@ static bool can_be_freed(const struct managed_volume *v)
         return true;
     bool can = managed_is_hidden(v) && rule_has_majority(&v->first, 0);
     for (unsigned i = 0; can && i < table_n_pins(v->snapshots); i++)
-        can = can_be_freed(managed_peek(v->manager, table_pins(v->snapshots)[i].clone));
+        can = trash_can_free(managed_peek(v->manager, table_pins(v->snapshots)[i].clone));
     return can;
 }
 
 /* ---- promises of space (docs/internals/full-volume.md#space-in-the-trash) ---- */
 
-static bool is_nearly_full(const struct inventory_node *disk, const struct inventory_shard *shard)
-{
-    return health_shard_fill_percent(disk, shard) >= FILL_NO_VOLUMES_PERCENT;
-}
-
 static bool is_dropping(const struct inventory_node *disk)
 {
     return inventory_disk_summary(disk).groups > disk->n_members;
+}
+
+/* Returns true if the disk is about to get space back from an earlier deletion. */
+static bool is_freeing(const struct manager *m, const struct inventory_node *disk)
+{
+    bool found = is_dropping(disk);
+    const struct managed_volume *v;
+    for (uint32_t i = 0; !found && (v = managed_next(m, &i));) {
+        const struct label *l = managed_label(v);
+        bool ends = l->state == LABEL_DELETED || (managed_is_hidden(v) && !label_is_in_trash(l) &&
+                                                  rule_has_majority(&v->first, 0));
+        if (!ends || trash_has_pins(v))
+            continue;
+        for_each_group(g, v)
+            for (const struct inventory_member *each = group_members(g); each; each = each->next)
+                found |= each->disk == disk;
+    }
+    return found;
+}
+
+/* Returns true if writes have waited too long for a shard that had room at this time. */
+static bool is_stalled(const struct manager *m, const struct inventory_node *disk, uint64_t room_ns)
+{
+    uint64_t now = manager_now(m), poll_ns = m->timing.poll_ns;
+    return now - max_u64(room_ns, m->term.trash_purged_ns) >= STALLED_POLLS * poll_ns ||
+           (now - max_u64(room_ns, m->term.trash_needed_ns) >= FREEING_POLLS * poll_ns &&
+            !is_freeing(m, disk));
 }
 
 /* All shards get the promise, because they share a file system. */
@@ -53,12 +88,11 @@ static void renew_promise(struct manager *m, const struct inventory_node *disk)
     if (now - d->trash.seen_ns >= FREEING_FULL_POLLS * m->timing.poll_ns)
         d->trash.seen_ns = 0;
     for (uint32_t i = 0; i < disk->n_shards; i++) {
-        if (drops || !is_nearly_full(disk, &disk->shard[i]))
+        if (drops || !(disk->shard[i].summary.flags & SHARD_FULL))
             d->trash.room_ns[i] = now;
-        bool is_stalled = now - max_u64(d->trash.room_ns[i], m->term.trash_purged_ns) >=
-                          STALLED_POLLS * m->timing.poll_ns;
         collector_notice(m->collector, disk, i)->space =
-            d->trash.seen_ns && !is_stalled ? SPACE_PROMISED : SPACE_WITHDRAWN;
+            d->trash.seen_ns && !is_stalled(m, disk, d->trash.room_ns[i]) ? SPACE_PROMISED
+                                                                          : SPACE_WITHDRAWN;
     }
 }
 
@@ -81,7 +115,7 @@ static void note_members(struct manager *m, const struct inventory_member *first
 
 static void note_disks(const struct managed_volume *v, bool is_new)
 {
-    if (!can_be_freed(v))
+    if (!trash_can_free(v))
         return;
     for_each_group(g, v)
         note_members(v->manager, group_members(g), is_new);
@@ -104,7 +138,7 @@ void trash_notice(struct managed_volume *v)
     note_disks(v, true);
 }
 
-static uint64_t trash_age_ns(const struct managed_volume *v)
+uint64_t trash_age_ns(const struct managed_volume *v)
 {
     if (v->trash.token != managed_label(v)->token)
         return 0;
@@ -146,103 +180,35 @@ static void purge(struct managed_volume *v, const char *severity, const char *re
     change_in_background(&v->first, &wanted);
 }
 
-/* ---- nearly full disks ---- */
-
-static bool has_pins(const struct managed_volume *v)
+/* Only one entry goes at a time, so that no more of them are lost than the disk needs. A shortage
+ * must last for some polls, because a checkpoint or an earlier deletion may end it. */
+static void make_room(struct manager *m)
 {
-    for (const struct inventory_member *m = group_members(&v->first); m; m = m->next)
-        if (inventory_member_works(m) && m->row.n_pins > 0)
-            return true;
-    return false;
-}
-
-static bool is_full(const struct inventory_node *disk)
-{
-    return disk && (inventory_disk_summary(disk).flags & SHARD_FULL);
-}
-
-/* An empty clone may be all that keeps a snapshot of its origin, or the whole origin. */
-static const struct inventory_node *find_full_disk(const struct managed_volume *v, bool is_base)
-{
-    if (!is_base && has_pins(v))
-        return NULL; /* Its clones must go first. */
-    const struct inventory_node *found = NULL;
-    uint64_t base = managed_label(v)->base.group;
-    const struct managed_volume *origin = base ? managed_peek(v->manager, base) : NULL;
-    if (can_be_freed(origin) && managed_knows_snapshots(origin))
-        found = find_full_disk(origin, true);
-    for_each_group(g, v) {
-        for (const struct inventory_member *m = group_members(g); m; m = m->next) {
-            const struct shard_summary *s = &m->shard->summary;
-            bool has_data = m->row.used_bytes || m->row.snapshot_bytes ||
-                            (base && !member_is_witness(&m->row.identity));
-            if (inventory_member_works(m) && !is_full(found) &&
-                (100 * (s->groups + 1) >= FILL_NO_VOLUMES_PERCENT * s->groups_max ||
-                 (has_data && is_nearly_full(m->disk, m->shard))))
-                found = m->disk;
-        }
-    }
-    return found;
-}
-
-const struct inventory_node *trash_find_full_disk(const struct managed_volume *v)
-{
-    return find_full_disk(v, false);
-}
-
-/* Returns true if the disk is about to get space back from an earlier deletion. */
-static bool is_freeing(const struct manager *m, const struct inventory_node *disk)
-{
-    bool found = is_dropping(disk);
-    const struct managed_volume *v;
-    for (uint32_t i = 0; !found && (v = managed_next(m, &i));) {
-        const struct label *l = managed_label(v);
-        bool ends = l->state == LABEL_DELETED || (managed_is_hidden(v) && !label_is_in_trash(l) &&
-                                                  rule_has_majority(&v->first, 0));
-        if (!ends || has_pins(v))
-            continue;
-        for_each_group(g, v)
-            for (const struct inventory_member *each = group_members(g); each; each = each->next)
-                found |= each->disk == disk;
-    }
-    return found;
-}
-
-/* Only one entry goes at a time, so that no more of them are lost than the disk needs. */
-static void make_room(struct managed_volume *oldest)
-{
-    struct manager *m = oldest->manager;
-    const struct inventory_node *disk = trash_find_full_disk(oldest);
+    struct shortage s = shortage_find(m);
     struct why reason;
-    if (group_is_busy(&oldest->first) || is_freeing(m, disk))
-        m->term.trash_freed_ns = manager_now(m);
-    unsigned polls = is_full(disk) ? FREEING_FULL_POLLS : FREEING_POLLS;
-    if (manager_now(m) - m->term.trash_freed_ns < polls * m->timing.poll_ns)
+    if (s.entry)
+        m->term.trash_needed_ns = manager_now(m);
+    if (!s.entry || group_is_busy(&s.entry->first) || is_freeing(m, s.disk)) {
+        m->term.shortage_since_ns = 0;
         return;
-    if (oldest->trash.announced != managed_label(oldest)->token)
+    }
+    if (!m->term.shortage_since_ns)
+        m->term.shortage_since_ns = manager_now(m);
+    unsigned polls = s.stops_writes ? FREEING_FULL_POLLS : FREEING_POLLS;
+    if (manager_now(m) - m->term.shortage_since_ns < polls * m->timing.poll_ns)
+        return;
+    if (s.entry->trash.announced != managed_label(s.entry)->token)
         m->term.trash_purged_ns = manager_now(m);
-    m->term.trash_freed_ns = manager_now(m);
-    because(&reason, "disk %s is nearly full", disk->node.name);
-    purge(oldest, "warning", reason.text);
-}
-
-/* A new leader finds equal ages for the entries that were never saved. */
-static bool is_older(const struct managed_volume *a, const struct managed_volume *b)
-{
-    uint64_t x = trash_age_ns(a), y = trash_age_ns(b);
-    uint32_t a_s = managed_label(a)->trash.deleted_s, b_s = managed_label(b)->trash.deleted_s;
-    return max_u64(x, y) - min_u64(x, y) < NS_PER_S && a_s != b_s ? a_s < b_s : x > y;
-}
-
-static bool goes_first(const struct managed_volume *a, const struct managed_volume *b)
-{
-    bool is_urgent = is_full(trash_find_full_disk(a));
-    return is_urgent != is_full(trash_find_full_disk(b)) ? is_urgent : is_older(a, b);
+    m->term.shortage_since_ns = 0;
+    MARK("manager: an entry of the trash ends a shortage");
+    because(&reason, "disk %s is %s", s.disk->node.name,
+            s.stops_writes ? "full, and writes need the space" : "nearly full");
+    purge(s.entry, "warning", reason.text);
 }
 
 void trash_tick(struct manager *m)
 {
-    struct managed_volume *v, *oldest = NULL;
+    struct managed_volume *v;
     bool saves = manager_now(m) - m->term.trash_saved_ns >= m->timing.stamps_ns;
     if (!m->term.may_have_trash)
         return;
@@ -255,18 +221,13 @@ void trash_tick(struct manager *m)
             continue;
         if (saves)
             save_age(v);
-        if (!rule_has_majority(&v->first, 0) || managed_label(v)->level > LEVEL_MAX)
-            continue;
-        if (trash_left_ns(v) == 0 && !group_is_busy(&v->first) &&
+        if (trash_may_purge(v) && trash_left_ns(v) == 0 && !group_is_busy(&v->first) &&
             m->term.n_opens++ < BACKGROUND_OPENS_PER_POLL) {
             MARK("manager: an entry of the trash expires");
             purge(v, "info", "its time is over");
-        } else if (trash_find_full_disk(v) && (!oldest || goes_first(v, oldest))) {
-            oldest = v;
         }
     }
-    if (oldest)
-        make_room(oldest);
+    make_room(m);
     for (uint32_t i = 0; i < m->term.n_disks; i++)
         renew_promise(m, m->inventory->disks.at[i]);
 }

@@ -339,7 +339,7 @@ static void on_deleted(struct api_job *job)
     if (!request_check_stored(job->rq, managed_update_record(v, changes)))
         return;
     const struct label *label = managed_label(v);
-    const struct inventory_node *full = trash_find_full_disk(v);
+    const struct inventory_node *full = shortage_find_disk(v);
     json_t *reply =
         json_pack("{ss sb}", "id", group_key(v->id).text, "deferred", !label_is_in_trash(label));
     if (label_is_in_trash(label))

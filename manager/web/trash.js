@@ -49,7 +49,7 @@ const COLUMNS = [
 export function openTrash() {
     const volumes = new Source(() => get("/v1/volumes?trash=true&poll=false"), 2000);
     const describe = () => [
-        heading("Trash", "If a disk is nearly full, its oldest entries go before their time."),
+        heading("Trash", "Entries go before their time only if that ends a shortage of space."),
         h("section.card", show(volumes, (all) => (all.length === 0
             ? empty("trash", "The trash is empty", "A deleted volume can be brought back here.")
             : list(COLUMNS, all.map((v) => ({ ...v, ...v.trash })), (v) => v.id)))),

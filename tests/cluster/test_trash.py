@@ -84,7 +84,7 @@ def makes_room(t, c):
     for i in range(72):
         client.pwrite(b"x" * MIB, i * MIB)
     wait_until("the older entry goes", lambda: "older" not in trash(c), 120, 0.2)
-    require("nearly full" in c.tool("events").stdout, "no event explains the loss")
+    require("because disk" in c.tool("events").stdout, "no event explains the loss")
     c.tool("volume", "undelete", "newer")
 
     say("a write fails only when the trash is empty, even if an entry has a clone")

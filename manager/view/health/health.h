@@ -125,6 +125,8 @@ struct plan_shard health_shard_space(const struct inventory_node *disk,
 /* Returns how full a shard is, in blocks or in regions. It is 0 for a failed disk. */
 double health_shard_fill_percent(const struct inventory_node *disk,
                                  const struct inventory_shard *shard);
+/* Returns true if the shard is full because of its region table. */
+bool health_shard_lacks_rows(const struct shard_summary *s);
 /* Returns the fill of the disk's fullest shard. */
 double disk_fill_percent(const struct inventory_node *disk);
 /* Returns true if the disk takes only witnesses and the catalog, so it has no room for data. */

@@ -11,6 +11,13 @@ static const char make_room[] = "Add a disk with `qbd disk add DIR`, or delete s
                                 "volumes, or delete them with --now. If "
                                 "other files fill the file systems of the disks, free space there.";
 
+/* A shard keeps 1/64 of its rows back, and needs some more to give credit. */
+bool health_shard_lacks_rows(const struct shard_summary *s)
+{
+    return (s->flags & SHARD_FULL) && s->regions_max > 0 &&
+           s->regions + s->regions_max / 64 + 64 >= s->regions_max;
+}
+
 struct plan_shard health_shard_space(const struct inventory_node *disk,
                                      const struct inventory_shard *shard)
 {
@@ -26,7 +33,7 @@ struct plan_shard health_shard_space(const struct inventory_node *disk,
                                .groups = s->groups,
                                .groups_max = s->groups_max};
     /* Under a quota, the file system reports free space that the shard cannot get. */
-    if (s->flags & SHARD_FULL)
+    if ((s->flags & SHARD_FULL) && !health_shard_lacks_rows(s))
         space.capacity_bytes = space.limit_bytes = space.used_bytes;
     return space;
 }

@@ -13,7 +13,7 @@
 
 #include "tests/sim/managed/managed.h"
 
-#define FULL_REPORT_NS (20 * NS_PER_S)
+#define REPORT_AGE_NS (10 * NS_PER_S) /* A manager may act on a report of this age. */
 
 struct member {
     struct member *next;
@@ -179,7 +179,7 @@ static void check_voters(struct managed *s, struct group *g, const struct member
     }
 }
 
-/* M20: an entry leaves the trash early only for a disk that needs space. */
+/* M20: an entry leaves the trash early only if that ends a shortage. */
 static void check_trash(struct managed *s, struct group *g, const struct label *old)
 {
     struct user_volume *v = checker_volume_of(s, g);
@@ -195,10 +195,10 @@ static void check_trash(struct managed *s, struct group *g, const struct label *
             age_ns = max_u64(age_ns, sim_now(s->world) - a->ordered_ns);
     /* The monotonic clock of a manager may run a little fast. */
     bool has_expired = age_ns >= old->trash.keep_s * NS_PER_S / 10 * 9;
-    if (label_is_in_trash(old) && (has_expired || sim_now(s->world) < s->full_until_ns))
+    if (label_is_in_trash(old) && (has_expired || g->needed_purge_token == old->token))
         v->n_deletes++;
     else if (v->n_deletes == 0)
-        fail_group(s, g, "it has left the trash before its time");
+        fail_group(s, g, "it has left the trash before its time, and that has ended no shortage");
 }
 
 static void check_state(struct managed *s, struct group *g, const struct label *old)
@@ -336,8 +336,6 @@ static void on_member_command(struct managed *s, struct group *g,
 static void on_message(struct managed *s, const struct msg *m)
 {
     if (m->type == MSG_INVENTORY_REPLY) {
-        if (m->u.inventory_reply->shard.flags & SHARD_FULL)
-            s->full_until_ns = sim_now(s->world) + FULL_REPORT_NS;
         for (uint32_t i = 0; i < m->u.inventory_reply->n; i++)
             if (!(m->u.inventory_reply->row[i].flags & MEMBER_DROPPED))
                 on_row(s, &m->u.inventory_reply->row[i]);
@@ -350,6 +348,8 @@ static void on_message(struct managed *s, const struct msg *m)
         on_member_command(s, g, m->u.member_command);
     } else if (m->type == MSG_COMMAND && m->u.command->verb == COMMAND_CHANGE) {
         note_attachment(s, g, &m->u.command->membership);
+        if (g->purge_helps_ns && sim_now(s->world) - g->purge_helps_ns < REPORT_AGE_NS)
+            g->needed_purge_token = m->u.command->membership.label.token;
         g->first_label_ordered |= g->membership.label.state == LABEL_CREATING;
     } else if (m->type == MSG_TABLE_REPLY) {
         learn(s, g, &m->u.table_reply->membership);
@@ -385,6 +385,8 @@ static void on_sent(void *user, const char *host, const struct segment *segs, un
         return;
     }
     on_message(s, &m);
+    if (m.type == MSG_INVENTORY_REPLY && daemon_of_host(s, host))
+        trash_watch(daemon_of_host(s, host));
     if (s->family)
         pins_on_message(s, &m);
     if (h.type == s->trap.type && (h.type != MSG_COMMAND || m.u.command->verb == COMMAND_CHANGE))

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Faults that never end. The cluster must replace each affected voter for which a simple search
  * finds another disk. That search reads the simulated daemons, and uses no code of the manager. */
+#include <inttypes.h>
+
 #include "tests/sim/managed/managed.h"
 
 #define FOREVER_NS (NS_PER_S * 86400)
@@ -406,10 +408,25 @@ static void play_full_disks(struct managed *s)
         managed_fail(s, "lasting fault: a volume is moved to full disks again and again");
 }
 
+/* The trash holds too little to relieve a full disk, or enough. */
+static void play_full_disks_with_trash(struct managed *s)
+{
+    struct user_volume *v = operator_create_now(s, FILLED_BLOCKS);
+    if (!v || !v->group)
+        return;
+    clients_fill(s, v, chance(s, 2) ? 32 : FILLED_BLOCKS / 4);
+    operator_ask(s, json_pack("{ss}", "keep-trash", "1d"), "PATCH /v1/settings");
+    managed_wait(s, NULL, 6 * NS_PER_S); /* A checkpoint counts its blocks. */
+    v->trashed = true;
+    operator_ask(s, NULL, "DELETE /v1/volumes/%" PRIu64, v->group->id);
+    play_full_disks(s);
+    operator_ask(s, json_object(), "POST /v1/volumes/%" PRIu64 "/undelete", v->group->id);
+}
+
 void lasting_play(struct managed *s)
 {
     if (s->fills_disks) {
-        play_full_disks(s);
+        (chance(s, 4) ? play_full_disks : play_full_disks_with_trash)(s);
         return;
     }
     for (unsigned round = 0; round < ROUNDS && !s->cluster->broken; round++) {

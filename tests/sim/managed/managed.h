@@ -87,6 +87,9 @@ struct group {
     uint64_t demanded_slot;       /* A voter without this slot counts as cut off. */
     struct member *members;
     struct attachment *attachments;
+    uint64_t purge_helps_ns; /* When its purge would last have helped to end a shortage, or 0. */
+    uint64_t
+        needed_purge_token; /* Of the stay in the trash whose end was ordered at such a time. */
 
     uint32_t n_pins;       /* From the last report of a complete member that is up to date. */
     uint64_t pin_revision; /* Of a clone: the earliest revision of its origin with its pin, or 0. */
@@ -147,7 +150,6 @@ struct managed {
     bool lost_to_damage;    /* Damage has made a disk refuse to start, or take a new identity. */
     bool may_have_orphans;  /* A member may have outlasted its tombstone. */
     bool catalog_in_doubt;  /* The newest catalog may have a single voter that has not reported. */
-    uint64_t full_until_ns; /* A manager may act on the report of a full shard until then. */
     uint64_t delays_end_ns; /* When the last delayed message arrives. */
     uint64_t busy_until_ns; /* The clients send bulk requests without a pause until then. */
     /* The fault hits the sender of the next message of this type. */
@@ -265,6 +267,11 @@ void family_check_end(struct managed *s);
 
 /* Injects faults that never end into a healthy cluster, and waits until it has healed. */
 void lasting_play(struct managed *s);
+
+/* ---- trash.c ---- */
+
+/* Sets purge_helps_ns of the volumes whose space this disk needs now. */
+void trash_watch(const struct daemon *disk);
 
 /* ---- witness.c ---- */
 

@@ -1,0 +1,238 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Decides which volume must leave the trash before its time (docs/internals/cluster.md#the-trash).
+ * It changes nothing.
+ *
+ * Invariant: a volume is chosen only if it and older entries together end a shortage, and those
+ * older entries alone do not (M20). Space whose amount is unknown counts as none. */
+#include <stdlib.h>
+
+#include "manager/control/rules.h"
+
+#define REGION_BYTES ((uint64_t)REGION_BLOCKS * BLOCK_SIZE)
+/* A full shard needs this much to give credit for the largest write. */
+#define WRITE_ROOM_BYTES (2ull * CHARGE_MAX_BLOCKS * BLOCK_SIZE)
+#define WRITE_ROOM_ROWS (CHARGE_MAX_BLOCKS / (1 + CHARGE_MAP_PAGES))
+
+/* The deleted volumes that a purge can free, beginning with the oldest. */
+struct entries {
+    struct managed_volume **at;
+    uint32_t n;
+};
+
+/* What one shard would get back. */
+struct gain {
+    uint64_t bytes, bytes_of_other_shards;
+    uint64_t least_rows, most_rows;
+    uint32_t parts;
+};
+
+struct need {
+    const struct inventory_node *disk;
+    const struct inventory_shard *shard;
+    bool is_for_writes;     /* Room for a write suffices. Otherwise the fill must fall. */
+    uint64_t lacking_bytes; /* Members that are behind take this much of the freed space. */
+    uint64_t most_rows;     /* The rows that all members of the shard could have. */
+};
+
+/* ---- the entries ---- */
+
+/* Returns the entry to purge first in order to free the volume, or NULL. Clones go first. */
+static struct managed_volume *first_to_purge(struct managed_volume *v)
+{
+    for (unsigned i = 0; i < table_n_pins(v->snapshots); i++) {
+        struct managed_volume *clone = managed_peek(v->manager, table_pins(v->snapshots)[i].clone);
+        if (clone && (clone = first_to_purge(clone)))
+            return clone;
+    }
+    return trash_may_purge(v) && !trash_has_pins(v) ? v : NULL;
+}
+
+/* A new leader finds equal ages for the entries that were never saved. */
+static int by_age(const void *pa, const void *pb)
+{
+    const struct managed_volume *a = *(void *const *)pa, *b = *(void *const *)pb;
+    uint64_t x = trash_age_ns(a), y = trash_age_ns(b);
+    uint32_t a_s = managed_label(a)->trash.deleted_s, b_s = managed_label(b)->trash.deleted_s;
+    if (x / NS_PER_S == y / NS_PER_S && a_s != b_s)
+        return a_s < b_s ? -1 : 1;
+    return x != y ? (x > y ? -1 : 1) : (a->id > b->id) - (a->id < b->id);
+}
+
+static struct entries list_entries(struct manager *m)
+{
+    struct entries e = {calloc_must(m->inventory->n_groups + 1, sizeof(void *)), 0};
+    struct managed_volume *v;
+    for (uint32_t i = 0; (v = managed_next(m, &i));)
+        if (group_members(&v->first) && managed_is_hidden(v) && trash_can_free(v) &&
+            first_to_purge(v))
+            e.at[e.n++] = v;
+    qsort(e.at, e.n, sizeof(void *), by_age);
+    return e;
+}
+
+/* ---- whether a purge suffices ---- */
+
+static uint64_t subtract(uint64_t a, uint64_t b)
+{
+    return a - min_u64(a, b);
+}
+
+static uint64_t stored_bytes(const struct inventory_member *m)
+{
+    return m->row.used_bytes + m->row.snapshot_bytes;
+}
+
+static uint64_t most_rows(const struct inventory_member *m)
+{
+    return (m->row.membership.size_blocks + REGION_BLOCKS - 1) / REGION_BLOCKS;
+}
+
+static uint64_t lacking_bytes(const struct inventory_member *m)
+{
+    bool is_current = (m->row.flags & (MEMBER_COMPLETE | MEMBER_BEHIND)) == MEMBER_COMPLETE;
+    uint64_t most = 0;
+    if (is_current || !membership_stores_data(&m->group->membership, &m->row.identity))
+        return 0;
+    for (const struct inventory_member *peer = m->group->members; peer; peer = peer->next)
+        most = max_u64(most, stored_bytes(peer));
+    return most - stored_bytes(m);
+}
+
+static void add_gain(const struct need *need, const struct managed_volume *v, struct gain *sum)
+{
+    for_each_group(g, v) {
+        for (const struct inventory_member *m = group_members(g); m; m = m->next) {
+            if (m->shard != need->shard) {
+                sum->bytes_of_other_shards += m->disk == need->disk ? stored_bytes(m) : 0;
+                continue;
+            }
+            sum->bytes += stored_bytes(m) + (need->is_for_writes ? 0 : lacking_bytes(m));
+            sum->least_rows += (m->row.used_bytes + REGION_BYTES - 1) / REGION_BYTES;
+            sum->most_rows += most_rows(m);
+            sum->parts++;
+        }
+    }
+}
+
+/* A full shard also reports a problem if its limit is the file system, which all shards share. */
+static bool shards_share_space(const struct inventory_shard *full)
+{
+    return (full->summary.flags & SHARD_HAS_PROBLEM) && !full->symptoms;
+}
+
+static bool suffices(const struct need *need, const struct gain *gain)
+{
+    struct plan_shard s = health_shard_space(need->disk, need->shard);
+    /* Members do not report their rows. The entries have at least those that the others cannot. */
+    uint64_t rows =
+        max_u64(gain->least_rows, subtract(s.regions, need->most_rows - gain->most_rows));
+    if (need->is_for_writes && health_shard_lacks_rows(&need->shard->summary))
+        return rows >= WRITE_ROOM_ROWS;
+    if (need->is_for_writes)
+        return gain->bytes + (shards_share_space(need->shard) ? gain->bytes_of_other_shards : 0) >=
+               need->lacking_bytes + WRITE_ROOM_BYTES;
+    s.used_bytes = subtract(s.used_bytes + need->lacking_bytes, gain->bytes);
+    s.others_used_bytes = subtract(s.others_used_bytes, gain->bytes_of_other_shards);
+    s.regions = (uint32_t)subtract(s.regions, rows);
+    s.groups = (uint32_t)subtract(s.groups + 1, gain->parts);
+    return plan_fill_percent(&s) < FILL_NO_VOLUMES_PERCENT;
+}
+
+/* Returns the newest of the oldest entries that together suffice, or NULL. After its purge, the
+ * next search passes over the older entries that are not needed. */
+static struct managed_volume *choose(const struct entries *e, struct need need)
+{
+    struct gain sum = {0};
+    list_for_each(l, &need.shard->members) {
+        const struct inventory_member *m = container_of(l, struct inventory_member, shard_link);
+        need.most_rows += most_rows(m);
+        need.lacking_bytes += need.is_for_writes ? 0 : lacking_bytes(m);
+    }
+    for (uint32_t i = 0; i < e->n && !suffices(&need, &sum); i++) {
+        add_gain(&need, e->at[i], &sum);
+        if (suffices(&need, &sum))
+            return first_to_purge(e->at[i]);
+    }
+    return NULL;
+}
+
+/* ---- the two kinds of shortage ---- */
+
+/* Finds a purge that gives a group in use a majority with room again. */
+static struct shortage find_for_writes(const struct entries *e, const struct inventory_group *g)
+{
+    const struct membership *voters = &g->membership;
+    struct shortage found = {0};
+    unsigned n_with_room = 0, n_relieved = 0;
+    bool is_in_use;
+    inventory_holder(g, &is_in_use);
+    if (!is_in_use || (voters->label.flags & (LABEL_CATALOG | LABEL_HIDDEN)))
+        return found;
+    for (unsigned i = 0; i < voters->n_voters; i++) {
+        const struct inventory_member *m = inventory_find_member(g, &voters->voter[i]);
+        if (!inventory_member_works(m))
+            continue;
+        if (!(m->shard->summary.flags & SHARD_FULL)) {
+            n_with_room++;
+            continue;
+        }
+        struct managed_volume *v =
+            choose(e, (struct need){m->disk, m->shard, true, .lacking_bytes = lacking_bytes(m)});
+        n_relieved += v != NULL;
+        if (v && (!found.entry || by_age(&v, &found.entry) < 0))
+            found = (struct shortage){v, m->disk, .stops_writes = true};
+    }
+    bool helps = !membership_has_quorum(voters, n_with_room) &&
+                 membership_has_quorum(voters, n_with_room + n_relieved);
+    return helps ? found : (struct shortage){0};
+}
+
+static bool is_nearly_full(const struct inventory_node *disk, const struct inventory_shard *shard)
+{
+    const struct shard_summary *s = &shard->summary;
+    return shard->up && (health_shard_fill_percent(disk, shard) >= FILL_NO_VOLUMES_PERCENT ||
+                         100 * (s->groups + 1) >= FILL_NO_VOLUMES_PERCENT * s->groups_max);
+}
+
+static struct shortage find_on_shard(const struct entries *e, const struct inventory_node *disk,
+                                     const struct inventory_shard *shard)
+{
+    list_for_each(l, &shard->members) {
+        if (!(shard->summary.flags & SHARD_FULL))
+            break;
+        struct shortage found =
+            find_for_writes(e, container_of(l, struct inventory_member, shard_link)->group);
+        if (found.entry)
+            return found;
+    }
+    return (struct shortage){choose(e, (struct need){.disk = disk, .shard = shard}), disk, false};
+}
+
+struct shortage shortage_find(struct manager *m)
+{
+    struct entries e = {0};
+    struct shortage best = {0};
+    for (uint32_t i = 0; i < m->inventory->disks.n; i++) {
+        const struct inventory_node *disk = m->inventory->disks.at[i];
+        for (uint32_t k = 0; k < disk->n_shards && !best.stops_writes; k++) {
+            if (!is_nearly_full(disk, &disk->shard[k]))
+                continue;
+            if (!e.at)
+                e = list_entries(m);
+            struct shortage found = find_on_shard(&e, disk, &disk->shard[k]);
+            if (!best.entry || found.stops_writes)
+                best = found;
+        }
+    }
+    free(e.at);
+    return best;
+}
+
+const struct inventory_node *shortage_find_disk(const struct managed_volume *v)
+{
+    for_each_group(g, v)
+        for (const struct inventory_member *m = group_members(g); m; m = m->next)
+            if (is_nearly_full(m->disk, m->shard))
+                return m->disk;
+    return NULL;
+}
