@@ -12,6 +12,7 @@
  *   host      name      rack, role, maintenance, restarting, removed
  *   volume    id        name, new_name, state ("creating", "live" or "deleted"), members, move,
  *                       base, trash_age_s, health
+ *   uncreated identity  recoveries, claimed (manager/control/founders.c)
  *   schedule  id/name   see manager/schedule/schedule.h
  *   restore   job id    see manager/schedule/restore_job.h
  *   token     any       defined by the routes that join hosts

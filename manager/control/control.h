@@ -148,6 +148,9 @@ struct term {
     struct hash volumes;   /* id -> struct managed_volume */
     struct hash followers; /* id -> struct managed_group */
     json_t *names;         /* A volume's name -> the id of the record that owns it */
+    /* An identity that founders.c has claimed -> the groups that have got its CREATE. May be NULL.
+     */
+    json_t *founders;
     struct managed_disk *disks;
     uint32_t n_disks;
     uint32_t usual_incidents; /* The median of all disks. */
@@ -440,10 +443,25 @@ void member_send_create(struct manager *m, uint64_t group, const struct membersh
                         const struct uuid *member, rpc_done_fn *done, void *user);
 /* Returns the result of a CREATE or a MEMBER_COMMAND, as 0 or -errno. */
 int member_result(const struct rpc_result *result);
+/* Sends the only CREATE of a member that `committed` lists. The group is busy until the reply. */
+void member_create(struct managed_group *g, const struct membership *committed,
+                   const struct uuid *member);
 /* Creates those of g->uncreated that the membership lists. */
 void member_create_listed(struct managed_group *g);
 void member_command(struct managed_group *g, const struct inventory_member *member,
                     enum member_verb verb);
+
+/* ---- founders.c: voters that are created after their group ---- */
+
+/* Changes *voter to an identity with the same disk and position, which is created when that disk
+ * works again. The caller sends no CREATE, and syncs the catalog. Fails like catalog_update(). */
+MUST_USE int founder_reserve(struct manager *m, struct uuid *voter);
+/* Returns true if this leader is about to create the voter, which then needs no successor. */
+bool founder_is_due(const struct managed_group *g, const struct uuid *voter);
+/* Creates the voters that are due. A disk must have reported the group. */
+void founders_create(struct managed_group *g);
+/* Deletes the records that no leader can use any more. */
+void founders_prune(struct manager *m);
 
 /* ---- reconcile.c ---- */
 

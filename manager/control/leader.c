@@ -74,6 +74,7 @@ static void free_term(struct manager *m)
         volume_free(m->term.volume);
     catalog_free(m->term.catalog);
     free(m->term.disks);
+    json_decref(m->term.founders);
     m->term = (struct term){0};
 }
 
@@ -248,6 +249,7 @@ static void on_timer(struct timer *timer)
         return;
     settings_publish(m);
     nodes_check(m);
+    founders_prune(m);
     if (term->nodes_changed)
         managed_wake_all(m);
     term->nodes_changed = false;

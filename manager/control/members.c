@@ -40,8 +40,8 @@ void member_send_create(struct manager *m, uint64_t group, const struct membersh
     rpc_call(m->rpc, member, &create, m->timing.command_ns, done, user);
 }
 
-/* M7: a failed CREATE is not repeated. The planner unlists a learner that does not appear. */
-static void on_learner_created(void *user, const struct rpc_result *result)
+/* M7: a failed CREATE is not repeated. The planner replaces a member that does not appear. */
+static void on_created(void *user, const struct rpc_result *result)
 {
     struct managed_group *g = user;
     struct manager *m = g->manager;
@@ -58,15 +58,15 @@ static void on_learner_created(void *user, const struct rpc_result *result)
     moves_wake(m);
 }
 
-static void create_learner(struct managed_group *g, const struct membership *committed,
-                           const struct uuid *learner)
+void member_create(struct managed_group *g, const struct membership *committed,
+                   const struct uuid *member)
 {
-    const struct inventory_node *disk = inventory_find_node(g->manager->inventory, learner);
+    const struct inventory_node *disk = inventory_find_node(g->manager->inventory, member);
     log_info("volume %s: adding a %s on %s", group_name(g).s,
-             member_is_witness(learner) ? "witness" : "replica", disk->node.name);
+             member_is_witness(member) ? "witness" : "replica", disk->node.name);
     g->n_creates++;
     g->manager->term.n_learners_created += g->id != g->manager->term.group;
-    member_send_create(g->manager, g->id, committed, learner, on_learner_created, g);
+    member_send_create(g->manager, g->id, committed, member, on_created, g);
 }
 
 /* M6: a learner is created only after a committed membership lists it. */
@@ -76,7 +76,7 @@ void member_create_listed(struct managed_group *g)
         if (uuid_is_zero(id) || !membership_has_learner(&g->membership, id))
             continue;
         if (managed_label(g->volume)->state != LABEL_DELETED)
-            create_learner(g, &g->membership, id);
+            member_create(g, &g->membership, id);
         *id = (struct uuid){0};
     }
 }

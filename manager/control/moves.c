@@ -85,7 +85,7 @@ static struct plan_member survey_member(struct move_survey *s, const struct mana
     } else if (up && votes && member && awaits_operator(g, member)) {
         MARK("manager: a diverged voter is kept");
         p.state = PLAN_MEMBER_PROTECTED;
-    } else if (up && (member || rule_member_is_absent(g, id))) {
+    } else if (up && (member || (rule_member_is_absent(g, id) && !founder_is_due(g, id)))) {
         p.state = PLAN_MEMBER_FAILED;
     } else if (up) {
         s->incomplete = true;

@@ -338,6 +338,7 @@ void reconcile_follower(struct managed_group *g)
         return;
     }
     remove_members(g, reports);
+    founders_create(g);
     if (g->index == LAYOUT_NO_INDEX || !group_reports(&g->volume->first)) {
         await_listings(g);
         await_listings(&g->volume->first);
@@ -369,6 +370,7 @@ void reconcile(struct managed_volume *v)
     if (!reports)
         return;
     remove_members(&v->first, reports);
+    founders_create(&v->first);
     if (!can_be_held(&v->first))
         return;
     watch_learners(&v->first);

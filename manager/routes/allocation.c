@@ -5,7 +5,7 @@
  * - No follower is created before a majority of its root exists.
  * - The caller goes on only if every group has a majority. manager/control/reconcile.c removes what
  *   a failed job leaves behind.
- * - A group with a witness also needs both of its copies (T13). */
+ * - Beside a witness, each copy exists or can still be created (T13). */
 #include <stdlib.h>
 
 #include "base/util/units.h"
@@ -54,14 +54,28 @@ static int place(struct allocation *a, const struct move_survey *s)
                                      k == a->root.label.n_replicas);
             g->is_skipped[k] = d->state != PLAN_DISK_UP || d->condition != PLAN_DISK_SOUND;
             a->is_degraded |= g->is_skipped[k];
-            if (g->is_skipped[k] && needs_all_copies(a) && !member_is_witness(&g->voter[k])) {
-                a->unusable = m->inventory->disks.at[disks[i][k]]->node.name;
-                err = -EHOSTDOWN;
-            }
+            if (g->is_skipped[k] && founder_reserve(m, &g->voter[k]) < 0)
+                err = -EDQUOT;
         }
     }
     free(disks);
     return err;
+}
+
+/* Without this, requests that arrive together would all be given the same room. */
+static void count_unreported(const struct allocation *a, struct move_survey *s)
+{
+    const struct inventory *inv = a->job->manager->inventory;
+    for (uint32_t i = 0; a->job->volume && i < a->n_groups; i++) {
+        uint64_t id = a->first_group + i;
+        const struct inventory_group *reports = inventory_find_group(inv, id);
+        for (unsigned k = 0; k < count_voters(a); k++) {
+            const struct uuid *voter = &a->group[i].voter[k];
+            const struct inventory_node *disk = inventory_find_node(inv, voter);
+            if (disk && disk->n_shards > 0 && !(reports && inventory_find_member(reports, voter)))
+                s->disks[disk->index].shard[shard_of_group(id, disk->n_shards)].groups++;
+        }
+    }
 }
 
 int allocation_plan(struct api_job *job, const struct membership *root)
@@ -74,6 +88,11 @@ int allocation_plan(struct api_job *job, const struct membership *root)
     *a = (struct allocation){
         .job = job, .root = *root, .fewest_created = plan_count_voters(root->label.n_replicas)};
     move_survey_take(m, &s);
+    list_for_each(l, &m->jobs) {
+        const struct allocation *other = container_of(l, struct api_job, link)->allocation;
+        if (other && other->n_groups > 0)
+            count_unreported(other, &s);
+    }
     int err = plan_span(&s.input, m->span_bounds, &root->label, root->size_blocks, &span);
     if (err == 0) {
         struct span *last = a->root.label.span;
@@ -105,12 +124,8 @@ void allocation_refuse(struct api_job *job, int err)
     if (err == -EFBIG)
         job_fail(job, 400, "invalid", "it can have at most %s",
                  size_text(plan_size_max_blocks(label) * BLOCK_SIZE).s);
-    else if (err == -EHOSTDOWN)
-        job_fail(job, 503, "unavailable",
-                 "%s both copies from the start, and %s is down, slow or unreliable; bring it "
-                 "back or add a disk (see `qbd status`)%s",
-                 is_new ? "a volume with a witness needs" : "its new parts need",
-                 job->allocation->unusable, is_new ? ", or accept one copy with --replicas 1" : "");
+    else if (err == -EDQUOT)
+        job_fail(job, 507, "no_space", "the catalog is full; delete unused volumes");
     else if (err == -ENODEV && n == 2)
         job_refuse_two_copies(job, label->disk_class);
     else if (err == -ENODEV && label->disk_class[0])
@@ -131,11 +146,10 @@ void allocation_refuse(struct api_job *job, int err)
             job->allocation->n_groups, job->allocation->n_groups == 1 ? "" : "s");
     else
         job_fail(job, 507, "no_space",
-                 "too few disks have room (a disk takes no new %s when it is %u %% full); add "
+                 "too few disks have room (a disk takes no new volume when it is %u %% full); add "
                  "a disk or delete volumes",
-                 is_new ? "volume" : "part of a volume",
                  plan_fill_max_percent(
-                     &(struct plan_group){.is_new_clone = is_new && (label->flags & LABEL_CLONE)}));
+                     &(struct plan_group){.is_new_clone = label->flags & LABEL_CLONE}));
 }
 
 /* ---- creating ---- */
@@ -195,7 +209,7 @@ static void on_member_created(void *user, const struct rpc_result *result)
     if (--g->n_pending > 0)
         return;
     a->fewest_created = (unsigned)min_u64(a->fewest_created, g->n_created);
-    if (!has_majority || (needs_all_copies(a) && g->n_copies_created < a->root.label.n_replicas))
+    if (!has_majority || (needs_all_copies(a) && g->lacks_copy))
         fail(g);
     else if (++a->n_answered == a->n_groups)
         finish(a);
@@ -204,7 +218,7 @@ static void on_member_created(void *user, const struct rpc_result *result)
 static void on_copy_created(void *user, const struct rpc_result *result)
 {
     struct new_group *g = user;
-    g->n_copies_created += member_result(result) == 0;
+    g->lacks_copy |= member_result(result) < 0;
     on_member_created(g, result);
 }
 
@@ -243,6 +257,12 @@ static void on_growth_created(struct api_job *job)
     job->allocation->is_created = true;
 }
 
+static void create_growth(void *job, int err)
+{
+    assert(err == 0); /* All jobs end before the catalog is closed. */
+    allocation_create(job, on_growth_created);
+}
+
 static void plan_growth(void *user)
 {
     struct api_job *job = user;
@@ -253,8 +273,8 @@ static void plan_growth(void *user)
         job_fail(job, 503, "unavailable", "%s", doubt);
     else if (err < 0)
         allocation_refuse(job, err);
-    else
-        allocation_create(job, on_growth_created);
+    else /* The catalog may have a new record of a skipped voter. */
+        catalog_sync(job->manager->term.catalog, create_growth, job);
 }
 
 /* W14: at any other version, some leader may already have dropped the new groups. */
@@ -274,6 +294,7 @@ int allocation_cover(struct api_job *job, struct membership *wanted)
         /* The delayed command of an earlier request may have listed a span. The work on this one
          * must not go on, because its failure would end a request that succeeds. */
         collector_cancel(job->manager->collector, job);
+        catalog_cancel(job->manager->term.catalog, job);
         allocation_end(job);
         return 0;
     }

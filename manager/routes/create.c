@@ -35,8 +35,9 @@ static void reply(struct api_job *job, const struct managed_volume *v, unsigned 
     unsigned n_created = status == 201 ? job->allocation->fewest_created : 0;
     if (n_created > 0 && n_created < n_voters && managed_label(v)->n_replicas == 2)
         json_array_append_new(
-            texts, json_string("the volume starts degraded, without its witness; it heals "
-                               "when a disk can take that; see `qbd status`"));
+            texts, json_string("the volume starts degraded, without one of its two replicas or its "
+                               "witness; each write still reaches two disks, and the volume heals "
+                               "when the third disk works; see `qbd status`"));
     else if (n_created > 0 && n_created < n_voters)
         json_array_append_new(
             texts, json_sprintf(

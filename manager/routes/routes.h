@@ -123,7 +123,6 @@ struct allocation {
     uint64_t first_group;
     uint32_t first_index, n_groups;
     bool is_degraded;        /* Some voter is skipped. */
-    const char *unusable;    /* With -EHOSTDOWN: the disk that one of two copies needs. */
     bool is_created;         /* Only for a growth. */
     unsigned fewest_created; /* The members of the group that has the fewest. */
     uint32_t n_sent, n_majorities, n_answered;
@@ -131,8 +130,9 @@ struct allocation {
     struct new_group {
         struct allocation *allocation;
         struct uuid voter[MEMBERS_MAX];
-        bool is_skipped[MEMBERS_MAX]; /* The voter's disk takes no data now. Healing replaces it. */
-        unsigned n_pending, n_created, n_copies_created;
+        bool is_skipped[MEMBERS_MAX]; /* The voter's disk takes no data now. It is created later. */
+        unsigned n_pending, n_created;
+        bool lacks_copy; /* The CREATE of a copy has failed. */
         int error;
     } * group;
 };

@@ -497,6 +497,23 @@ static void offer_if_cut_off(struct relay *r)
 }
 
 /*
+ * C11: returns true if the holder keeps its lease, but this standby cannot reach it. The standby
+ * then searches. Another front end asks the holder in its place, and an idle holder yields.
+ */
+static bool is_shut_out(struct relay *r, uint64_t now)
+{
+    const struct watcher *s = &r->watcher;
+    if (r->own || !volume_holder(r->volume) || list_empty(&r->clients) || watcher_is_up(s) ||
+        is_verdict(&s->link))
+        r->shut_out_since_ns = 0;
+    else if (r->shut_out_since_ns == 0 && s->is_unreachable)
+        r->shut_out_since_ns = now;
+    /* The lease of a dead holder ends earlier, so a failover involves no further front end. */
+    return r->shut_out_since_ns != 0 &&
+           now - r->shut_out_since_ns >= 2 * NS_PER_MS * book_settings(r->book).lease_ms;
+}
+
+/*
  * An attachment cannot use another front end by itself. If this host is cut off from the replicas,
  * a front end that it still reaches may not be.
  */
@@ -513,8 +530,8 @@ static void search_if_cut_off(struct relay *r)
         r->cut_off_since_ns = now;
     offer_if_cut_off(r);
     bool lacks_root = r->cut_off_since_ns != 0 && now - r->cut_off_since_ns >= CUT_OFF_NS;
-    watcher_set_searching(&r->watcher,
-                          lacks_root || r->lacked_part != 0 || r->watcher.name.offer != 0);
+    watcher_set_searching(&r->watcher, is_shut_out(r, now) || lacks_root || r->lacked_part != 0 ||
+                                           r->watcher.name.offer != 0);
     if (r->own && !watcher_searches(&r->watcher)) {
         watcher_stop(&r->watcher);
     } else if (r->own && watcher_is_up(&r->watcher)) {
@@ -542,7 +559,13 @@ static void describe(struct relay *r)
     struct export *x = &r->export;
     const char *holder = r->watcher.holder.name;
     const char *problem = r->watcher.link.problem[0] ? r->watcher.link.problem : "no answer yet";
-    if (r->volume && (!holder[0] || (watcher_searches(&r->watcher) && !watcher_is_up(&r->watcher))))
+    if (r->shut_out_since_ns != 0 && watcher_searches(&r->watcher) && volume_holder(r->volume))
+        snprintf(x->state, sizeof x->state,
+                 "volume %s is held by %s, which is unreachable: check the network, or stop the "
+                 "volume's clients there",
+                 x->name, volume_holder(r->volume));
+    else if (r->volume &&
+             (!holder[0] || (watcher_searches(&r->watcher) && !watcher_is_up(&r->watcher))))
         memcpy(x->state, x->session->state, sizeof x->state);
     else if (x->attached)
         snprintf(x->state, sizeof x->state, "volume %s is served through %s", x->name, holder);
@@ -558,8 +581,8 @@ static void follow_session(struct relay *r)
 {
     struct export *x = &r->export;
     const struct export *session = x->session;
-    x->refused =
-        session->refused && !r->own && (!r->watcher.holder.name[0] || is_verdict(&r->watcher.link));
+    x->refused = session->refused && !r->own && r->shut_out_since_ns == 0 &&
+                 (!r->watcher.holder.name[0] || is_verdict(&r->watcher.link));
     x->read_only = r->own && session->read_only; /* Otherwise the holder decides. */
     if (r->own)
         x->attached = session->attached;

@@ -178,6 +178,8 @@ bool place_has_room(const struct search *s, struct plan_shard shard)
 {
     shard.used_bytes += max_u64(member_bytes(s->group, s->for_witness), EMPTY_MEMBER_BYTES);
     shard.groups++;
+    if (s->group->ignores_data)
+        return at_least(0, shard.groups, shard.groups_max) < s->fill_max_percent;
     return shard.groups <= shard.groups_max && plan_fill_percent(&shard) < s->fill_max_percent;
 }
 
@@ -407,6 +409,12 @@ int plan_place_span(const struct plan_input *in, const struct membership *root,
     for (uint32_t i = 0; i < span->n_groups && err == 0; i++) {
         p.obstacle = (struct plan_obstacle){FIT_LEAVING, PLAN_NONE};
         err = place_group(&p, &added[i].group, ret_disk[i]);
+        /* Growing stores no data, and the volume's other parts are on such disks too. */
+        if (err < 0 && l.n_spans > 1) {
+            added[i].group.ignores_data = true;
+            p.obstacle = (struct plan_obstacle){FIT_LEAVING, PLAN_NONE};
+            err = place_group(&p, &added[i].group, ret_disk[i]);
+        }
         if (err == 0)
             count_new_group(&p, added[i].placement, ret_disk[i]);
         else if (err == -ENOSPC && lacks_groups(&p, &added[i].group))

@@ -105,7 +105,9 @@ struct plan_group {
     uint32_t move_from, move_to;
     bool was_moved; /* An operator has chosen its disks, so it is neither spread nor gathered. */
     struct plan_memory memory;
-    bool is_new_clone; /* Only for plan_place(). */
+    /* Only for plan_place(): */
+    bool is_new_clone;
+    bool ignores_data; /* Only the number of groups can make a shard too full for it. */
 };
 
 struct plan_input {

@@ -136,6 +136,10 @@ void ck_member_created(struct ck_disk *disk, const struct wal_group *g, uint64_t
     }
     v = new_view(disk, grp, &g->identity);
     v->created_lsn = lsn;
+    if (g->membership.slot == 0) {
+        v->founded = calloc_must(1, sizeof *v->founded);
+        *v->founded = g->membership;
+    }
     v->root_incomplete = membership_has_learner(&g->membership, &g->identity);
 }
 

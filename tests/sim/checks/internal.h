@@ -138,6 +138,8 @@ struct ck_view {
     /* The state according to the durable WAL and root. */
     bool dropped, replaced;
     uint64_t created_lsn;
+    /* From its CREATE, or NULL. A late founder gets the voters and the size of its time (M25). */
+    struct membership *founded;
     uint64_t earliest_lsn; /* A group page that was created earlier belongs to a predecessor. */
     struct ballot promised;
     uint64_t promised_lsn, max_lease_ns;

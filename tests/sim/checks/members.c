@@ -215,6 +215,8 @@ void ck_members_kept(struct ck_view *v, const struct group_page *g)
         k--;
     const struct membership stored = membership_from_head(&g->committed);
     const struct membership *want = &grp->members[k].m, *is = &stored;
+    if (k == 0 && is->slot == 0 && v->founded)
+        want = v->founded;
     bool same = is->slot != want->slot ||
                 (is->n_voters == want->n_voters && size_blocks(grp, is) == size_blocks(grp, want));
     for (unsigned i = 0; i < want->n_voters && same && is->slot == want->slot; i++)

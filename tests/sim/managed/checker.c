@@ -217,22 +217,11 @@ static void check_state(struct managed *s, struct group *g, const struct label *
     v->group = g;
 }
 
-static bool lacks_copy_beside_witness(struct group *g)
-{
-    const struct membership *m = &g->membership;
-    for (const struct uuid *id = m->voter; id < m->voter + m->n_voters; id++)
-        if (membership_count_witnesses(m) && !member_is_witness(id) && !member_of(g, id)->created)
-            return true;
-    return false;
-}
-
 static void check_groups(struct managed *s, const struct group *root)
 {
     struct layout layout = layout_of(root->id, &root->membership.label);
     for (uint32_t i = 0; checker_must_survive(s, root) && i < layout.n_groups; i++) {
         struct group *g = group_of(s, layout_group(&layout, i));
-        if (lacks_copy_beside_witness(g))
-            fail_group(s, root, "T13: a group has a witness, and a copy that was never created");
         if (i > 0 && (g->root != root || g->abandoned))
             fail_group(s, root, "it lists a group that was never created, or was dropped");
     }

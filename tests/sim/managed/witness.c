@@ -147,6 +147,32 @@ static void end_absence(struct absence *a)
     }
 }
 
+/* M25: the volume begins on one copy and the witness. That copy then leaves, and only afterwards
+ * does the disk of the other copy return. */
+static void create_without_copy(struct absence *a)
+{
+    struct managed *s = a->sim;
+    struct user_volume *v = operator_create_now(s, CHUNK_BLOCKS);
+    struct daemon *first = NULL;
+    unsigned n_others = 0;
+    for_each_daemon(d, s)
+        if (d->machine && daemon_is_in_cluster(d) && !witness_only(d) && d != a->copy) {
+            first = d;
+            n_others++;
+        }
+    if (!v || !v->group || n_others != 1)
+        return;
+    MARK("absence: a new volume loses its only copy");
+    clients_fill(s, v, CHUNK_BLOCKS);
+    daemon_crash(first, SIM_POWER, FOREVER_NS);
+    daemon_crash(a->copy, SIM_POWER, NS_PER_S);
+    managed_wait(s, NULL, 30 * NS_PER_S);
+    clients_verify(s, v);
+    daemon_crash(first, SIM_POWER, NS_PER_S);
+    a->volume = v;
+    await(a, is_whole);
+}
+
 /* A disk with damage might not start again. */
 void witness_play(struct managed *s)
 {
@@ -164,6 +190,8 @@ void witness_play(struct managed *s)
     daemon_crash(a.copy, SIM_POWER, FOREVER_NS);
     clients_fill(s, a.volume, CHUNK_BLOCKS);
     await(&a, is_reported);
+    if (s->has_witness_host)
+        create_without_copy(&a);
     end_absence(&a);
     await(&a, is_whole);
 }

@@ -155,24 +155,74 @@ static void the_witness_must_not_stop_while_the_servers_are_cut_apart(void **sta
     assert_true(field_flag(ask("GET /v1/hosts/h3/ok-to-stop"), "ok"));
 }
 
-/* ---- T13 ---- */
-
-static void no_part_is_created_while_a_copy_is_away(void **state)
+/* The manager keeps the volume open at fe1, because d2 is behind. */
+static void an_idle_volume_is_opened_across_a_broken_cable(void **state)
 {
-    char growth[128];
-    snprintf(growth, sizeof growth, "PATCH " VOLUME " {'size_bytes':12582912}", db);
     make_d3_the_witness();
-    power_off("d2");
+    ask("POST /v1/volumes {'name':'other','size_bytes':4096}");
+    cut("h1", "h2");
+    pass_s(30);
+    assert_int_equal(write_bytes(0, SIM_MIB), 0);
+    ask("POST " VOLUME "/snapshots {'name':'s'}", db);
+    connect_client("fe1", "other");
+    connect_client("fe2", "db");
+    assert_int_equal(write_bytes(0, SIM_MIB), 0);
+}
+
+/* ---- new parts ---- */
+
+static const char *const new_volumes[] = {"a", "clone", "db"};
+
+static void create_parts_without_d2(void)
+{
+    make_d3_the_witness();
+    power_off("h2");
     pass_s(10);
-    expect_refusal("POST /v1/volumes {'name':'a','size_bytes':4096}", "d2 is down");
-    expect_refusal(growth, "d2 is down");
-    ask("POST /v1/volumes {'name':'single','size_bytes':4096,'replicas':1}");
-    start("d2");
+    ask("PATCH " VOLUME " {'size_bytes':12582912}", db);
+    ask("POST /v1/volumes {'name':'a','size_bytes':12582912}");
+    ask("POST " VOLUME "/snapshots {'name':'s'}", db);
+    ask("POST /v1/volumes {'name':'clone','from':{'volume_id':'%" PRIu64 "','snapshot':'s'}}", db);
+    for (size_t i = 0; i < ARRAY_LEN(new_volumes); i++) {
+        connect_client("fe3", new_volumes[i]);
+        assert_int_equal(write_bytes(8 * SIM_MIB, 4 * SIM_MIB), 0);
+    }
+}
+
+static void expect_new_parts_on_d2(void)
+{
+    pass_s(60);
+    for (size_t i = 0; i < ARRAY_LEN(new_volumes); i++) {
+        connect_client("fe2", new_volumes[i]);
+        assert_int_equal(write_bytes(0, BLOCK_SIZE), 0);
+    }
+    assert_true(field_number(ask("GET /v1/disks/d2"), "used_bytes") >= 12 * SIM_MIB);
+}
+
+static void new_parts_get_their_second_copy_later(void **state)
+{
+    create_parts_without_d2();
+    start("h2");
     expect_healthy();
-    power_off("d3");
-    pass_s(10);
-    ask("POST /v1/volumes {'name':'a','size_bytes':4096}");
-    ask("%s", growth);
+    power_off("h1");
+    expect_new_parts_on_d2();
+}
+
+static void the_witness_alone_fills_the_second_copy(void **state)
+{
+    create_parts_without_d2();
+    power_off("h1");
+    start("h2");
+    expect_new_parts_on_d2();
+}
+
+static void a_volume_grows_on_full_disks(void **state)
+{
+    ask("PATCH " VOLUME " {'size_bytes':67108864}", db);
+    connect_client("fe1", "db");
+    assert_int_not_equal(write_bytes(0, 64 * SIM_MIB), 0);
+    pass_s(30);
+    expect_refusal("POST /v1/volumes {'name':'a','size_bytes':4096}", "too few disks have room");
+    ask("PATCH " VOLUME " {'size_bytes':134217728}", db);
 }
 
 static void a_creation_fails_if_a_copy_misses_it(void **state)
@@ -271,7 +321,10 @@ int main(void)
         TEST(only_copies_tell_the_space),
         TEST(a_closed_volume_is_opened_for_its_witness),
         TEST(the_witness_must_not_stop_while_the_servers_are_cut_apart),
-        WIDE_TEST(no_part_is_created_while_a_copy_is_away),
+        TEST(an_idle_volume_is_opened_across_a_broken_cable),
+        WIDE_TEST(new_parts_get_their_second_copy_later),
+        WIDE_TEST(the_witness_alone_fills_the_second_copy),
+        WIDE_TEST(a_volume_grows_on_full_disks),
         TEST(a_creation_fails_if_a_copy_misses_it),
         TEST(a_full_witness_gets_only_advice_that_helps),
         TEST(a_full_witness_is_relieved_by_the_returning_copy),

@@ -1,0 +1,150 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Creates the founding voters whose disk was away when their group began (M25).
+ *
+ * To its group, such a voter is like one that has received no message yet. It catches up from any
+ * other voter, even from a witness alone. A learner could not be listed without a majority.
+ *
+ * All these voters on one disk share an identity, apart from their position. A record of the kind
+ * "uncreated" says that no manager has sent a CREATE for that identity.
+ *
+ * Invariant: a voter gets at most one CREATE, because a second one could erase its promises (M7).
+ * A leader durably claims the record first, and only that term may use the claim. */
+#include "manager/control/rules.h"
+
+#define KIND "uncreated"
+
+struct founder_key {
+    char text[37];
+};
+
+static struct founder_key key_of(struct uuid member)
+{
+    struct founder_key key;
+    member.b[MEMBER_POSITION_BYTE] = POSITION_COPY;
+    uuid_format(&member, key.text);
+    return key;
+}
+
+/* A recovery of the catalog may have lost the claim. */
+static bool is_unclaimed(const struct manager *m, const json_t *record)
+{
+    return record && !field_flag(record, "claimed") &&
+           field_number(record, "recoveries") == m->term.recoveries;
+}
+
+int founder_reserve(struct manager *m, struct uuid *voter)
+{
+    const char *key;
+    json_t *record;
+    json_object_foreach(catalog_all(m->term.catalog, KIND), key, record) {
+        struct uuid shared;
+        if (uuid_parse(key, &shared) == 0 && uuid_same_disk(&shared, voter) &&
+            is_unclaimed(m, record)) {
+            memcpy(voter->b, shared.b, MEMBER_POSITION_BYTE);
+            return 0;
+        }
+    }
+    return catalog_update(m->term.catalog, KIND, key_of(*voter).text,
+                          json_pack("{sI}", "recoveries", (json_int_t)m->term.recoveries));
+}
+
+void founders_prune(struct manager *m)
+{
+    const char *key;
+    json_t *record;
+    void *next;
+    json_object_foreach_safe(catalog_all(m->term.catalog, KIND), next, key, record)
+    {
+        struct uuid shared;
+        struct node disk;
+        bool is_removed = uuid_parse(key, &shared) == 0 && book_find(m->book, &shared, &disk) &&
+                          (disk.flags & NODE_REMOVED);
+        if ((is_removed || !is_unclaimed(m, record)) &&
+            catalog_is_durable(m->term.catalog, KIND, key))
+            catalog_delete(m->term.catalog, KIND, key);
+    }
+}
+
+static bool is_uncreated(const struct managed_group *g, const struct uuid *voter)
+{
+    const struct manager *m = g->manager;
+    struct founder_key key = key_of(*voter);
+    const json_t *sent = json_object_get(m->term.founders, key.text);
+    return sent ? !json_object_get(sent, group_key(g->id).text)
+                : is_unclaimed(m, catalog_get(m->term.catalog, KIND, key.text));
+}
+
+/* A slow or unreliable disk gets the voter only if the group cannot heal without it. */
+bool founder_is_due(const struct managed_group *g, const struct uuid *voter)
+{
+    const struct inventory_node *disk = inventory_find_node(g->manager->inventory, voter);
+    if (!disk || !is_uncreated(g, voter))
+        return false;
+    struct judgment j = disk_judgment(g->manager, disk);
+    return j.plan == PLAN_DISK_UP && (j.condition == PLAN_DISK_SOUND || !rule_has_majority(g, 0));
+}
+
+/* Returns true when this term's claim is durable. */
+static bool claim(struct manager *m, const char *key)
+{
+    struct term *term = &m->term;
+    if (!term->founders)
+        term->founders = json_object();
+    if (!json_object_get(term->founders, key)) {
+        if (catalog_update(term->catalog, KIND, key, json_pack("{sb}", "claimed", true)) < 0)
+            return false;
+        json_object_set_new(term->founders, key, json_object());
+    }
+    return !catalog_get(term->catalog, KIND, key) || catalog_is_durable(term->catalog, KIND, key);
+}
+
+/* The voter begins with an empty log, so its label must lack all that the entries have added. */
+static struct membership first_membership(const struct managed_group *g)
+{
+    const struct label *now = &g->membership.label;
+    struct membership m = {.size_blocks = g->membership.size_blocks,
+                           .label = {.token = now->token,
+                                     .state = LABEL_CREATING,
+                                     .flags = now->flags & (LABEL_CLONE | LABEL_SMALL_SECTORS),
+                                     .n_replicas = now->n_replicas,
+                                     .level = now->level,
+                                     .base = now->base}};
+    TEXT_SET(m.label.name, now->name);
+    memcpy(m.label.span, now->span, sizeof now->span);
+    if (g->index > 0) {
+        m = layout_found_follower(managed_label(g->volume), g->index);
+        m.label.generation = now->generation;
+        m.label.root_table_version = now->root_table_version;
+    }
+    m.n_voters = g->membership.n_voters;
+    memcpy(m.voter, g->membership.voter, sizeof m.voter);
+    return g->membership.slot == 0 ? g->membership : m;
+}
+
+void founders_create(struct managed_group *g)
+{
+    struct manager *m = g->manager;
+    const struct membership *now = &g->membership;
+    if (!group_is_wanted(g) || managed_label(g->volume)->state != LABEL_LIVE)
+        return;
+    for (const struct uuid *voter = now->voter; voter < now->voter + now->n_voters; voter++) {
+        const struct inventory_node *disk = inventory_find_node(m->inventory, voter);
+        if (!disk || !disk->up || inventory_find_member(group_reports(g), voter) ||
+            !is_uncreated(g, voter))
+            continue;
+        struct founder_key key = key_of(*voter);
+        if (!founder_is_due(g, voter)) { /* No event tells that a disk is sound again. */
+            group_wake(g, m->timing.poll_ns);
+            continue;
+        }
+        if (!claim(m, key.text)) {
+            group_wake(g, RETRY_MIN_NS);
+            continue;
+        }
+        MARK("manager: a founding voter is created late");
+        struct membership first = first_membership(g);
+        json_object_set_new(json_object_get(m->term.founders, key.text), group_key(g->id).text,
+                            json_true());
+        member_create(g, &first, voter);
+    }
+}
