@@ -12,6 +12,7 @@
 #include "replica/routes.h"
 #include "replica/scrub/repair.h"
 #include "replica/scrub/scrub.h"
+#include "replica/scrub/verify.h"
 #include "replica/server/level.h"
 #include "replica/server/read.h"
 #include "replica/server/stamps.h"
@@ -99,6 +100,7 @@ void replica_begin(struct replica *r)
         struct replica_group *g = container_of(p, struct replica_group, link);
         divergence_start(g);
         resync_resume(g);
+        verify_if_lacking(g);
         catchup_wanted(g, &unknown);
     }
 }
@@ -210,6 +212,7 @@ int replica_open(struct reactor *reactor, const struct replica_options *o,
     shard_inventory_init(r);
     catchups_init(r);
     repair_init(r);
+    verify_init(r);
     scrub_init(r, o->scrub_bytes_per_s, o->scrub_interval_ns);
     storage_watch_init(r, o->devices.dir, o->devices.meta);
     stamps_init(r);
@@ -256,6 +259,7 @@ void replica_close(struct replica *r, void (*done)(void *user), void *user)
     reads_stop(r);
     serve_log_stop(r);
     scrub_stop(r);
+    verify_close(r);
     storage_watch_stop(r);
     stamps_stop(r);
     list_for_each(p, &r->groups->live)
@@ -277,6 +281,7 @@ void replica_free(struct replica *r)
     repair_forget_all(r);
     storage_watch_free(r);
     free(r->scrub);
+    free(r->verifier);
     free(r->streams);
     free(r->catchups);
     free(r->backlogs);

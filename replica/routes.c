@@ -16,6 +16,7 @@
 #include "replica/admin/create.h"
 #include "replica/admin/drop.h"
 #include "replica/admin/inventory.h"
+#include "replica/scrub/verify.h"
 #include "replica/server/read.h"
 #include "replica/server/snapshots.h"
 #include "replica/server/source.h"
@@ -84,6 +85,16 @@ static void on_history(struct caller *c, const struct msg *m)
     struct replica_group *g = connection_admit(connection_of(c), m);
     if (g)
         divergence_on_history(c, g, m);
+}
+
+static void on_verify(struct caller *c, const struct msg *m)
+{
+    struct replica_group *g = connection_admit(connection_of(c), m);
+    struct verify_reply reply;
+    if (g && verify_order(g, m->u.verify, &reply))
+        caller_reply(c, m, (struct msg){.type = MSG_VERIFY_REPLY, .u.verify_reply = &reply});
+    else if (g)
+        caller_reply(c, m, (struct msg){.type = MSG_NACK});
 }
 
 static void on_book(struct caller *c, const struct msg *m)
@@ -173,6 +184,7 @@ static const struct server_route routes[] = {
     [MSG_HISTORY] = {FROM_REPLICA, on_history},
     [MSG_CREATE] = {FROM_MANAGER | FROM_TOOL, replica_create_group},
     [MSG_MEMBER_COMMAND] = {FROM_MANAGER, drop_on_request},
+    [MSG_VERIFY] = {FROM_MANAGER, on_verify},
     [MSG_RECOVER] = {FROM_TOOL, replica_recover_group},
     [MSG_STATUS] = {FROM_MANAGER | FROM_TOOL, serve_status},
     [MSG_SCRUB] = {FROM_MANAGER | FROM_TOOL, serve_scrub},

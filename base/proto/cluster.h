@@ -64,6 +64,13 @@ static inline bool node_is_principal(const struct node *n)
     return n->role == ROLE_TOOL;
 }
 
+/* Returns true if the daemon's build knows VERIFY and the flags of BLOCKS. They change no stored
+ * format, so they do not wait for the cluster's level. */
+static inline bool node_verifies(const struct node *n)
+{
+    return n->level_max >= 2;
+}
+
 #define NODE_VERSION_MAX ((uint64_t)INT64_MAX)
 void node_make_canonical(struct node *n); /* Pads its texts with NULs. */
 bool node_is_valid(const struct node *n);
@@ -116,7 +123,7 @@ enum member_flag {
     /* A witness has applied entries that it does not know to be stable. It keeps their blocks until
        a holder announces a higher stable slot (T11). */
     MEMBER_AWAITS_STABLE = 1 << 11,
-    /* A learner lacks blocks that are damaged in one copy, and may be intact in the other (T14). */
+    /* It cannot read some blocks, and no member that it could ask has supplied them. */
     MEMBER_LACKS_BLOCKS = 1 << 12,
 };
 
@@ -292,6 +299,33 @@ struct member_command {
     uint32_t verb; /* enum member_verb */
     uint32_t recoveries;
     struct uuid identity;
+};
+
+/* ---- VERIFY: a manager asks a copy to read all its data (docs/internals/verification.md) ---- */
+
+#define FORMER_MAX 16u
+
+/* The manager repeats the request to get the progress. A member that cannot begin answers NACK. */
+struct verify_request {
+    uint64_t id; /* It is random and not 0. A new id discards the former result. */
+    /* The member must have this count of recoveries, and must have applied this slot. */
+    uint64_t slot;
+    uint32_t recoveries;
+    /* The former members, which may supply the blocks that the copy cannot read. Each identity
+     * begins like the present one of its disk, which may have changed (docs/internals/stamps.md).
+     */
+    uint16_t n_former;
+    uint16_t same_log; /* Bit i is set if the log of former[i] has not forked from the group's. */
+    struct uuid former[FORMER_MAX];
+};
+static_assert(sizeof(struct verify_request) == 280, "verify_request has no padding");
+
+struct verify_reply {
+    uint64_t n_steps; /* Of the whole shard. It rises as long as any verification makes progress. */
+    /* The remaining fields describe the last result, and are 0 before the first one. */
+    uint64_t unreadable_blocks;
+    uint32_t needed; /* Bit i is set if former[i] may have one of those blocks. */
+    uint32_t has_result;
 };
 
 #endif

@@ -175,6 +175,8 @@ static const struct codec codecs[] = {
     [MSG_COMMAND] = {"COMMAND", STRUCT(group_command)},
     [MSG_COMMAND_REPLY] = {"COMMAND_REPLY", STRUCT(command_reply)},
     [MSG_MEMBER_COMMAND] = {"MEMBER_COMMAND", STRUCT(member_command)},
+    [MSG_VERIFY] = {"VERIFY", STRUCT(verify_request)},
+    [MSG_VERIFY_REPLY] = {"VERIFY_REPLY", STRUCT(verify_reply)},
 };
 
 const char *wire_type_name(uint16_t type)

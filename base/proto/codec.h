@@ -109,6 +109,8 @@ WIRE_CODEC(find_reply);
 WIRE_CODEC(group_command);
 WIRE_CODEC(command_reply);
 WIRE_CODEC(member_command);
+WIRE_CODEC(verify_request);
+WIRE_CODEC(verify_reply);
 
 /* base/proto/codec_admin.c */
 WIRE_CODEC(recover);

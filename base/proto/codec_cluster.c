@@ -231,3 +231,25 @@ const char *wire_decode_member_command(const struct body *b, struct msg *m)
         return "a malformed MEMBER_COMMAND";
     return NULL;
 }
+
+size_t wire_encode_verify_request(const struct msg *m, uint8_t *to)
+{
+    return put(to, m->u.verify, sizeof *m->u.verify);
+}
+
+const char *wire_decode_verify_request(const struct body *b, struct msg *m)
+{
+    const struct verify_request *w = m->u.verify = (const void *)b->p;
+    return w->id == 0 || w->n_former > FORMER_MAX ? "a malformed VERIFY" : NULL;
+}
+
+size_t wire_encode_verify_reply(const struct msg *m, uint8_t *to)
+{
+    return put(to, m->u.verify_reply, sizeof *m->u.verify_reply);
+}
+
+const char *wire_decode_verify_reply(const struct body *b, struct msg *m)
+{
+    m->u.verify_reply = (const void *)b->p;
+    return m->u.verify_reply->has_result > 1 ? "a malformed VERIFY_REPLY" : NULL;
+}

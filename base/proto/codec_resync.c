@@ -146,7 +146,7 @@ const char *wire_decode_chunks_reply(const struct body *b, struct msg *m)
 static bool blocks_are_valid(const struct wire_blocks *w)
 {
     bool may_skip = w->view > 0 && w->block % ENTRY_MAX_BLOCKS + w->nblocks <= ENTRY_MAX_BLOCKS;
-    return w->skips <= may_skip && w->reserved == 0 && w->nblocks >= 1 &&
+    return w->skips <= may_skip && w->flags <= BLOCKS_FLAGS && w->nblocks >= 1 &&
            w->nblocks <= ENTRY_MAX_BLOCKS && w->most <= w->nblocks &&
            bits_next(w->want, w->nblocks, ENTRY_MAX_BLOCKS) == ENTRY_MAX_BLOCKS;
 }
@@ -160,7 +160,8 @@ size_t wire_encode_blocks(const struct msg *m, uint8_t *to)
                             .since = m->u.blocks.since,
                             .until = m->u.blocks.until,
                             .view = m->u.blocks.view,
-                            .skips = m->u.blocks.skips};
+                            .skips = m->u.blocks.skips,
+                            .flags = m->u.blocks.flags};
     memcpy(w.want, m->u.blocks.want, sizeof w.want);
     assert(blocks_are_valid(&w));
     memcpy(to, &w, sizeof w);
@@ -180,7 +181,7 @@ const char *wire_decode_blocks(const struct body *b, struct msg *m)
     m->u.blocks.until = w->until;
     m->u.blocks.view = w->view;
     m->u.blocks.skips = w->skips;
-    m->u.blocks.reserved = 0;
+    m->u.blocks.flags = w->flags;
     memcpy(m->u.blocks.want, w->want, sizeof w->want);
     return NULL;
 }
@@ -191,6 +192,7 @@ const char *wire_decode_blocks(const struct body *b, struct msg *m)
 static uint32_t blocks_payload_bytes(const struct wire_blocks_reply *w, const uint64_t *birth,
                                      const uint32_t *crc)
 {
+    uint64_t highest_bound = w->flags & BLOCKS_WITH_BOUNDS ? w->at.slot : 0;
     uint32_t n = 0;
     for (uint32_t i = 0; i < ENTRY_MAX_BLOCKS; i++) {
         bool zero = bit_get(w->zero, i);
@@ -198,7 +200,8 @@ static uint32_t blocks_payload_bytes(const struct wire_blocks_reply *w, const ui
         unsigned marks = zero + damaged + bit_get(w->omitted, i);
         if (marks > (i < w->nblocks))
             return UINT32_MAX;
-        if ((zero && crc[i] != CRC32C_ZERO_BLOCK) || (damaged && (crc[i] != 0 || birth[i] != 0)))
+        if ((zero && crc[i] != CRC32C_ZERO_BLOCK) ||
+            (damaged && (crc[i] != 0 || birth[i] > highest_bound)))
             return UINT32_MAX;
         n += i < w->nblocks && marks == 0;
     }
@@ -222,6 +225,7 @@ size_t wire_encode_blocks_reply(const struct msg *m, uint8_t *to)
     w.stable = m->u.blocks_reply.stable;
     w.snapshot = m->u.blocks_reply.snapshot;
     w.table_version = m->u.blocks_reply.table_version;
+    w.flags = m->u.blocks_reply.flags;
     w.wal_ns = m->u.blocks_reply.wal_ns;
     w.wal_quiet_ns = m->u.blocks_reply.wal_quiet_ns;
     memcpy(w.zero, m->u.blocks_reply.zero, sizeof w.zero);
@@ -251,7 +255,7 @@ const char *wire_decode_blocks_reply(const struct body *b, struct msg *m)
     if (!ok && (b->payload_len != 0 ||
                 !is_zero(&w->at, sizeof *w - offsetof(struct wire_blocks_reply, at))))
         return "a BLOCKS_REPLY with unexpected content for its status";
-    if (w->snapshot > w->at.slot || w->reserved != 0)
+    if (w->snapshot > w->at.slot || w->flags > BLOCKS_FLAGS)
         return "a BLOCKS_REPLY with an invalid snapshot";
     if (ok && blocks_payload_bytes(w, birth, crc) != b->payload_len)
         return "a BLOCKS_REPLY whose payload length does not match its bitmaps";
@@ -262,7 +266,7 @@ const char *wire_decode_blocks_reply(const struct body *b, struct msg *m)
     m->u.blocks_reply.stable = w->stable;
     m->u.blocks_reply.snapshot = w->snapshot;
     m->u.blocks_reply.table_version = w->table_version;
-    m->u.blocks_reply.reserved = 0;
+    m->u.blocks_reply.flags = w->flags;
     m->u.blocks_reply.wal_ns = w->wal_ns;
     m->u.blocks_reply.wal_quiet_ns = w->wal_quiet_ns;
     m->u.blocks_reply.birth = birth;

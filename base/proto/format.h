@@ -278,7 +278,7 @@ struct wire_blocks {
     uint64_t until;
     uint64_t view;
     uint32_t skips;
-    uint32_t reserved;
+    uint32_t flags;
     uint64_t want[WIRE_ZERO_WORDS];
 };
 static_assert(sizeof(struct wire_blocks) == 112, "wire_blocks has no padding");
@@ -291,7 +291,7 @@ struct wire_blocks_reply {
     struct log_pos at;
     uint64_t snapshot;
     uint32_t table_version;
-    uint32_t reserved;
+    uint32_t flags;
     uint64_t wal_ns;
     uint64_t wal_quiet_ns;
     uint64_t zero[WIRE_ZERO_WORDS];

@@ -87,7 +87,21 @@ enum msg_type {
     MSG_COMMAND,
     MSG_COMMAND_REPLY,
     MSG_MEMBER_COMMAND, /* the reply is DONE */
+    MSG_VERIFY,
+    MSG_VERIFY_REPLY,
 };
+
+/* The flags of a BLOCKS. A reply with SOURCE_OK repeats them. Send them only if node_verifies() is
+ * true for the receiver. */
+enum blocks_flag {
+    /* The births of bad and lost blocks are upper bounds instead of 0. A block has not changed
+     * since its bound. 0 still means that nothing is known. */
+    BLOCKS_WITH_BOUNDS = 1,
+    /* The target is as in VERIFY. It answers in any state, even if it has not reached `at`.
+     * A zero ballot in `at` means "unknown". See docs/internals/verification.md. */
+    BLOCKS_OF_FORMER = 2,
+};
+#define BLOCKS_FLAGS (BLOCKS_WITH_BOUNDS | BLOCKS_OF_FORMER)
 
 #define DONE_TEXT_BYTES 240u
 #define SCRUB_AT_FULL_RATE 1u
@@ -521,7 +535,8 @@ struct msg {
             uint64_t view;
             /* 1 passes over the snapshots in which no block of the chunk was born at or after
              * `view`. The range must then be within one chunk. */
-            uint32_t skips, reserved;
+            uint32_t skips;
+            uint32_t flags;                       /* enum blocks_flag */
             uint64_t want[ENTRY_MAX_BLOCKS / 64]; /* bit 0 is `block`; zero from nblocks on */
         } blocks;
         struct {
@@ -529,11 +544,16 @@ struct msg {
             uint32_t nblocks;
             uint64_t block;
             struct log_pos at; /* the blocks reflect all entries up to here and no later entry */
-            /* The source's stable slot. A witness reports the blocks that were born at or before it
-             * as never written. */
-            uint64_t stable;
+            union {
+                /* The source's stable slot. A witness reports the blocks that were born at or
+                 * before it as never written. */
+                uint64_t stable;
+                /* With BLOCKS_OF_FORMER: no block has changed after its birth through this slot. */
+                uint64_t exact_through;
+            };
             uint64_t snapshot; /* the slot of the snapshot that was read; 0 for the volume itself */
-            uint32_t table_version, reserved; /* the version of the source's table at `at` */
+            uint32_t table_version; /* the version of the source's table at `at` */
+            uint32_t flags;         /* enum blocks_flag */
             /* The latency of a WAL batch at the source: now (0 if it has no clients), and when it
              * is nearly idle. */
             uint64_t wal_ns, wal_quiet_ns;
@@ -620,6 +640,8 @@ struct msg {
         const struct group_command *command;
         const struct command_reply *command_reply;
         const struct member_command *member_command;
+        const struct verify_request *verify;
+        const struct verify_reply *verify_reply;
     } u;
 };
 /* Messages are zeroed and copied for each write, so large bodies must be pointers. */

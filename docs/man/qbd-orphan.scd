@@ -8,6 +8,9 @@ an orphan by itself, because it could be the last copy of some data. To keep the
 A volume whose creation was interrupted is also listed while most of its disks do not answer. It is
 removed when they return, unless its creation turns out to be complete.
 
+The list also has each *former replica* that qbd keeps because it may have blocks that its volume
+cannot read. Deleting it gives those blocks up, and leaves the rest of the volume unchanged.
+
 # EXAMPLES
 
 Find an orphan's id, and free its space:

@@ -73,6 +73,7 @@ struct managed_group {
     uint64_t retry_ns;   /* After a failure, background work waits until this time. */
     struct list changes; /* Only the first one is active. */
     unsigned n_creates, n_member_commands; /* In flight. */
+    struct evidence *evidence; /* NULL unless former members wait for their drop (evidence.h). */
     /* The planner's view of a closed, healthy group is reused until this time or any change. */
     uint64_t surveyed_until_ns;
     struct plan_group surveyed;
@@ -156,7 +157,7 @@ struct term {
     uint32_t usual_incidents; /* The median of all disks. */
     uint64_t book_digest;
     bool nodes_changed;
-    unsigned n_opens, n_member_commands;
+    unsigned n_opens, n_member_commands, n_verify_requests;
     uint64_t n_learners_created; /* For volumes, and not for the catalog. */
 
     uint64_t planned_ns;

@@ -2,7 +2,7 @@
 /* The leader's knowledge of one group: its membership, its move and its commands in flight. */
 #include <stdlib.h>
 
-#include "manager/control/control.h"
+#include "manager/control/evidence.h"
 
 void group_init(struct managed_group *g, struct managed_volume *v, uint64_t id)
 {
@@ -91,6 +91,7 @@ void group_cancel_commands(struct managed_group *g)
         change_cancel(c);
         c->done(c, -ECANCELED);
     }
+    evidence_forget(g);
     if (g->n_creates || g->n_member_commands)
         rpc_cancel(g->manager->rpc, g);
     g->manager->term.n_member_commands -= g->n_member_commands;

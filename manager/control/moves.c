@@ -210,20 +210,6 @@ static void check_deadline(const struct move_survey *s, struct managed_group *g,
     MARK_IF(g->memory.is_stalled, "manager: a move has passed its deadline");
 }
 
-static void note_lacking_blocks(struct managed_group *g)
-{
-    g->memory.lacks_blocks &= g->membership.n_learners > 0;
-    for (const struct inventory_member *m = g->membership.n_learners ? group_members(g) : NULL; m;
-         m = m->next)
-        g->memory.lacks_blocks |= (m->row.flags & MEMBER_LACKS_BLOCKS) &&
-                                  membership_has_learner(&g->membership, &m->row.identity);
-    for (unsigned i = 0; i < g->surveyed.n_voters; i++)
-        g->memory.absent |= (uint8_t)((g->surveyed.voter[i].state != PLAN_MEMBER_COMPLETE) << i);
-    if (!g->memory.lacks_blocks)
-        g->memory.absent = 0;
-    MARK_IF(g->memory.lacks_blocks, "manager: a learner lacks blocks that an absent copy may have");
-}
-
 static void add_group(struct move_survey *s, struct managed_group *g, uint64_t now_ns)
 {
     if (now_ns >= g->surveyed_until_ns || g->manager->term.nodes_changed ||
@@ -242,7 +228,6 @@ static void add_group(struct move_survey *s, struct managed_group *g, uint64_t n
         g->copied_ns = 0;
     g->memory.frees_disk &= g->surveyed.n_learners > 0 || group_is_busy(g);
     g->memory.rebalances &= g->surveyed.n_learners > 0 || group_is_busy(g);
-    note_lacking_blocks(g);
     g->surveyed.memory = g->memory;
     s->managed[s->input.n_groups] = g;
     s->groups[s->input.n_groups++] = g->surveyed;

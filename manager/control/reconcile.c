@@ -7,6 +7,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "manager/control/evidence.h"
 #include "manager/control/rules.h"
 #include "base/util/units.h"
 
@@ -227,8 +228,7 @@ static void remove_members(struct managed_group *g, const struct inventory_group
     if (g->n_member_commands > 0)
         return;
     for (const struct inventory_member *member = reports->members; member; member = member->next) {
-        bool obeys = member->shard->up && !inventory_disk_hangs(member->disk);
-        unsigned verb = obeys ? rule_member_verdict(g, member) : 0;
+        unsigned verb = rule_member_obeys(member) ? rule_member_verdict(g, member) : 0;
         bool current = member->shard->listed_ns >= g->ordered_ns;
         if (verb && current && m->term.n_member_commands < MEMBER_COMMANDS_MAX)
             member_command(g, member, verb);
@@ -330,6 +330,7 @@ void reconcile_follower(struct managed_group *g)
     g->surveyed_until_ns = 0;
     group_follow_reports(g);
     watch_lease(g, reports);
+    evidence_collect(g);
     if (!may_act(g))
         return;
     if (!reports) {
@@ -355,6 +356,7 @@ void reconcile(struct managed_volume *v)
     const struct inventory_group *reports = group_reports(&v->first);
     const struct label *label = managed_label(v);
     watch_lease(&v->first, reports);
+    evidence_collect(&v->first);
     trash_notice(v);
     for (struct managed_group *g = v->first.next; g; g = g->next)
         group_wake(g, 0);

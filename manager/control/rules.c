@@ -3,6 +3,8 @@
  * even if it arrives late, or comes from a manager that no longer leads. */
 #include "manager/control/rules.h"
 
+#include "manager/control/evidence.h"
+
 static const struct inventory_member *find_member(const struct managed_group *g,
                                                   const struct uuid *id)
 {
@@ -28,12 +30,17 @@ static unsigned count_voters(const struct managed_group *g, uint32_t flags,
     return n;
 }
 
+bool rule_is_working_copy(const struct managed_group *g, const struct inventory_member *member)
+{
+    return membership_stores_data(&g->membership, &member->row.identity) &&
+           is_usable(member, MEMBER_COMPLETE);
+}
+
 unsigned rule_count_copies(const struct managed_group *g)
 {
     unsigned n = 0;
     for (const struct inventory_member *m = group_members(g); m; m = m->next)
-        n += membership_stores_data(&g->membership, &m->row.identity) &&
-             is_usable(m, MEMBER_COMPLETE);
+        n += rule_is_working_copy(g, m);
     return n;
 }
 
@@ -338,21 +345,59 @@ static bool quarantined_data_is_kept(const struct managed_group *g, const struct
            (g->index == LAYOUT_NO_INDEX || rule_count_copies(g) < label->n_replicas);
 }
 
+bool rule_member_obeys(const struct inventory_member *member)
+{
+    return member->shard->up && !inventory_disk_hangs(member->disk);
+}
+
+static bool group_is_given_up(const struct managed_group *g)
+{
+    return rule_volume_is_deleted(g->volume) || catalog_is_superseded(g);
+}
+
+bool rule_is_former_member(const struct managed_group *g, const struct inventory_member *member)
+{
+    const struct member_row *row = &member->row;
+    if (group_is_given_up(g))
+        return false;
+    if (row->flags & MEMBER_QUARANTINED)
+        return quarantined_data_is_spare(g, row) && !quarantined_data_is_kept(g, row);
+    return member_was_voted_out(g, row) && works_without_former_members(g);
+}
+
+/* A member is dropped for one of three reasons: a user has given up the whole group, the member has
+ * never stored anything, or the copies have shown that they can read its data (V1). */
 unsigned rule_member_verdict(const struct managed_group *g, const struct inventory_member *member)
 {
     const struct member_row *row = &member->row;
-    if (rule_volume_is_deleted(g->volume) || catalog_is_superseded(g))
+    if (group_is_given_up(g))
         return MEMBER_DROP;
     if ((row->flags & MEMBER_UNUSED) && (follower_stays_unlisted(g) || follower_has_no_volume(g)))
         return MEMBER_DROP_UNUSED;
+    if (rule_is_former_member(g, member))
+        return evidence_for(g, member) == EVIDENCE_SUFFICIENT ? MEMBER_DROP : 0;
     if (row->flags & MEMBER_QUARANTINED)
-        return quarantined_data_is_spare(g, row) && !quarantined_data_is_kept(g, row) ? MEMBER_DROP
-                                                                                      : 0;
+        return 0;
     if (member_predates_recovery(g, row))
         return MEMBER_QUARANTINE;
-    if (member_was_voted_out(g, row))
-        return works_without_former_members(g) ? MEMBER_DROP : 0;
     if ((row->flags & MEMBER_UNUSED) && rule_creation_has_failed(g))
         return MEMBER_DROP_UNUSED;
     return 0;
+}
+
+/* The successor of a member on a silent disk has read all blocks, and knows whether it lacks any.
+ */
+bool rule_needs_former_disk(const struct managed_group *g, const struct inventory_node *disk)
+{
+    bool may_be_there = inventory_listed_ns(disk) == 0, lacks_blocks = false;
+    if (!group_is_wanted(g) || inventory_is_removed(disk))
+        return false;
+    for (const struct inventory_member *m = group_members(g); m; m = m->next) {
+        bool is_listed = membership_lists(&g->membership, &m->row.identity);
+        if (m->disk == disk && !is_listed && rule_member_obeys(m) && rule_is_former_member(g, m))
+            return true;
+        may_be_there |= m->disk == disk;
+        lacks_blocks |= is_listed && (m->row.flags & MEMBER_LACKS_BLOCKS);
+    }
+    return may_be_there && lacks_blocks;
 }

@@ -8,7 +8,9 @@
 
 /* Returns true if a majority of the voters has fresh reports with all these member flags. */
 bool rule_has_majority(const struct managed_group *g, uint32_t flags);
-/* Counts the voters that are complete copies and have fresh reports. */
+/* Returns true for a voter that is a complete copy and has a fresh report. */
+bool rule_is_working_copy(const struct managed_group *g, const struct inventory_member *member);
+/* Counts such voters. */
 unsigned rule_count_copies(const struct managed_group *g);
 /* Returns a listed follower without a majority, or NULL. */
 const struct managed_group *rule_find_stalled_follower(const struct managed_volume *v);
@@ -29,7 +31,12 @@ bool rule_member_is_absent(const struct managed_group *g, const struct uuid *mem
 /* M4: may the manager by itself move a volume away from a holder that did not release it, to
  * change this group? */
 bool rule_may_open_elsewhere(const struct managed_group *g);
-/* M8 to M12, W14: returns the enum member_verb for a reported member, or 0 to keep it. */
+/* Returns true if the member's disk can carry out a command now. */
+bool rule_member_obeys(const struct inventory_member *member);
+/* Returns true if the group needs nothing from the member, except perhaps blocks for repairs. */
+bool rule_is_former_member(const struct managed_group *g, const struct inventory_member *member);
+/* Returns the enum member_verb for a reported member, or 0 to keep it. Only this function permits a
+ * drop (M8 to M12, W14, V1). */
 unsigned rule_member_verdict(const struct managed_group *g, const struct inventory_member *member);
 /* M12: returns true if too few members of a new volume exist for it ever to become live. */
 bool rule_creation_has_failed(const struct managed_group *g);
@@ -48,5 +55,8 @@ bool rule_row_may_be_outdated(const struct manager *m, const struct inventory_me
 /* Returns true if the group has no majority, and the disk has or may have some of its data. That
  * includes an orphan, a quarantined member, and a volume that no disk has reported. */
 bool rule_may_have_last_copy(const struct managed_group *g, const struct inventory_node *disk);
+/* V7: returns true if the disk must stay in the cluster, because it has or may have a former member
+ * whose blocks the group may still need. */
+bool rule_needs_former_disk(const struct managed_group *g, const struct inventory_node *disk);
 
 #endif

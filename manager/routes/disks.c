@@ -151,6 +151,21 @@ void route_cancel_lost(struct api_request *rq)
     start(rq, true, unmark);
 }
 
+static bool check_former_members(struct api_request *rq, const struct inventory_node *disk)
+{
+    const struct managed_group *g;
+    for (uint32_t i = 0; (g = groups_next(rq->manager, &i));)
+        if (rule_needs_former_disk(g, disk))
+            break;
+    if (g)
+        api_fail(rq, 409, "disk_in_use",
+                 "disk %s may have blocks of volume %s that the other replicas cannot read; %s, or "
+                 "give those blocks up with --force",
+                 disk->node.name, managed_name(g->volume),
+                 disk->up ? "wait until `qbd status` shows no former replica" : "start that disk");
+    return !g;
+}
+
 bool request_check_unused(struct api_request *rq, const struct inventory_node *disk)
 {
     const char *name = disk->node.name;
@@ -168,7 +183,7 @@ bool request_check_unused(struct api_request *rq, const struct inventory_node *d
     else if (n)
         api_fail(rq, 409, "disk_in_use", "disk %s still has %u replica%s; run `qbd %s %s` first",
                  name, n, n == 1 ? "" : "s", works ? "disk drain" : "rebuild --lost", name);
-    return !n && !last;
+    return !n && !last && check_former_members(rq, disk);
 }
 
 static void remove_disk(struct api_job *job)

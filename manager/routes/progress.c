@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* An operator's move of one volume, and the progress of all moves away from a disk. */
+#include "manager/control/evidence.h"
 #include "manager/routes/routes.h"
 
 #define LISTED_VOLUMES_MAX 100u
@@ -30,8 +31,10 @@ static bool is_on_disk(const struct progress *p, const struct managed_group *g)
     if (group_lists_disk(g, &disk->node.identity))
         return true;
     for (const struct inventory_member *m = reports ? reports->members : NULL; m; m = m->next)
-        if (m->disk == disk && inventory_member_works(m))
-            return p->survey.disks[disk->index].state == PLAN_DISK_UP;
+        if (m->disk == disk && rule_member_obeys(m))
+            return rule_is_former_member(g, m) ||
+                   (inventory_member_works(m) &&
+                    p->survey.disks[disk->index].state == PLAN_DISK_UP);
     return false;
 }
 
@@ -55,6 +58,9 @@ static const char *find_obstacle(struct progress *p, const struct managed_group 
         return "a majority of its replicas does not answer";
     if (!group_is_wanted(g))
         return "a recovery has left a part with data outside the volume";
+    for (const struct inventory_member *m = group_members(g); m; m = m->next)
+        if (m->disk == p->disk && evidence_obstacle(g, m))
+            return "its former replica on this disk must be kept; `qbd status` says why";
     if (has_silent_learner(g))
         return "its new disk does not answer; start that disk, wait for heal-after, or run `qbd "
                "rebuild --lost` for it";

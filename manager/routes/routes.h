@@ -175,6 +175,7 @@ struct view {
     struct plan_outlook *outlooks;
     struct health_unplaced *unplaced;
     struct health_missing *missing;
+    struct health_former *kept;
 };
 void view_take(struct manager *m, struct view *ret);
 void view_free(struct view *v);

@@ -5,6 +5,7 @@
 #include "base/proto/client_list.h"
 #include "base/rpc/principal.h"
 #include "base/util/units.h"
+#include "manager/control/evidence.h"
 #include "manager/routes/routes.h"
 #include "manager/schedule/scheduler.h"
 
@@ -70,6 +71,19 @@ static void take_outlooks(struct manager *m, struct view *view)
     move_survey_free(&s);
 }
 
+static void take_former_members(struct view *view, const struct managed_group *g)
+{
+    for (const struct inventory_member *m = g->evidence ? group_members(g) : NULL; m; m = m->next) {
+        view->in.n_verifying += evidence_for(g, m) == EVIDENCE_PENDING;
+        if (!evidence_obstacle(g, m))
+            continue;
+        view->in.kept = view->kept =
+            realloc_must(view->kept, (view->in.n_kept + 1) * sizeof *view->kept);
+        view->kept[view->in.n_kept++] = (struct health_former){
+            g->volume->id, managed_name(g->volume), m->disk->node.name, evidence_obstacle(g, m)};
+    }
+}
+
 void view_take(struct manager *m, struct view *view)
 {
     const struct inventory_nodes *disks = &m->inventory->disks;
@@ -99,10 +113,12 @@ void view_take(struct manager *m, struct view *view)
         view->in.n_orphans += v->orphan;
         for (unsigned k = 0; next_orphan_pin(v, &k);)
             view->in.n_orphan_pins++;
-        for_each_group(g, v)
+        for_each_group(g, v) {
+            take_former_members(view, g);
             if (g->unplaced)
                 view->unplaced[view->in.n_unplaced++] =
                     (struct health_unplaced){g->id, g->obstacle};
+        }
         if (!v->n_jobs && managed_is_missing(v))
             view->missing[view->in.n_missing++] = (struct health_missing){v->id, managed_name(v)};
     }
@@ -114,6 +130,7 @@ void view_free(struct view *v)
     free(v->outlooks);
     free(v->unplaced);
     free(v->missing);
+    free(v->kept);
 }
 
 json_t *view_volume(const struct view *view, const struct managed_volume *v)
@@ -365,6 +382,18 @@ static void add_orphan_pins(json_t *all, const struct managed_volume *v)
     }
 }
 
+/* The name is empty, because clients take an orphan with a name for the volume itself. */
+static void add_kept_members(json_t *all, const struct managed_group *g)
+{
+    for (const struct inventory_member *m = g->evidence ? group_members(g) : NULL; m; m = m->next)
+        if (evidence_obstacle(g, m))
+            json_array_append_new(
+                all, json_pack("{so ss sI s[s] ss}", "id", identity_to_json(&m->row.identity),
+                               "name", "", "used_bytes",
+                               (json_int_t)(m->row.used_bytes + m->row.snapshot_bytes), "disks",
+                               m->disk->node.name, "former_replica_of", managed_name(g->volume)));
+}
+
 static json_t *describe_orphan(const struct managed_volume *v)
 {
     json_t *disks = json_array();
@@ -384,6 +413,8 @@ static json_t *render_orphans(struct api_request *rq, const struct view *view)
     const struct managed_volume *v;
     for (uint32_t i = 0; (v = managed_next(rq->manager, &i));) {
         add_orphan_pins(all, v);
+        for_each_group(g, v)
+            add_kept_members(all, g);
         if (v->orphan && managed_is_reported(v))
             json_array_append_new(all, describe_orphan(v));
     }

@@ -8,6 +8,7 @@
 #include "base/rpc/draft.h"
 #include "base/rpc/principal.h"
 #include "base/util/units.h"
+#include "manager/control/evidence.h"
 #include "manager/routes/routes.h"
 
 static struct managed_volume *find_argument(struct api_request *rq)
@@ -455,6 +456,24 @@ static void delete_orphan_pin(struct api_request *rq, const struct managed_volum
         reply_deleted(rq, v);
 }
 
+/* Returns false unless the request names a former member that is kept. */
+static bool give_up_former_member(struct api_request *rq)
+{
+    struct managed_group *g;
+    struct uuid id;
+    if (uuid_parse(rq->argument, &id) < 0)
+        return false;
+    for (uint32_t i = 0; (g = groups_next(rq->manager, &i));) {
+        const struct inventory_member *m =
+            group_reports(g) ? inventory_find_member(group_reports(g), &id) : NULL;
+        if (m && evidence_obstacle(g, m)) {
+            evidence_waive(g, m);
+            return true;
+        }
+    }
+    return false;
+}
+
 static void delete_orphan(struct api_job *job)
 {
     struct managed_volume *v = find_argument(job->rq);
@@ -464,6 +483,8 @@ static void delete_orphan(struct api_job *job)
         reply_deleted(job->rq, v);
     else if (origin)
         delete_orphan_pin(job->rq, origin);
+    else if (give_up_former_member(job->rq))
+        api_reply(job->rq, 200, json_pack("{ss}", "id", job->rq->argument));
     else
         job_fail(job, 404, "not_found", "there is no orphan with this id");
 }

@@ -31,7 +31,6 @@ static uint32_t flags_of(struct replica_group *g)
     group_note_state(g);
     /* A power failure would still erase a new member whose first record is not durable. */
     bool is_volatile = a->seq > 0 && a->durable_seq == 0 && a->commit == 0;
-    bool lacks_blocks = !acceptor_is_voter(a) && store_has_left_blocks(g->replica->store, g->id);
     return (!a->needs_resync && !is_volatile ? MEMBER_COMPLETE : 0) |
            (g->state == GROUP_BEHIND ? MEMBER_BEHIND : 0) |
            (a->stream != ACCEPTOR_NO_LINK ? MEMBER_IN_STREAM : 0) |
@@ -40,7 +39,7 @@ static uint32_t flags_of(struct replica_group *g)
            (divergence_is_outvoted(g) ? MEMBER_DIVERGED : 0) |
            (drop_is_unused(g) ? MEMBER_UNUSED : 0) |
            (store_awaits_stable(g->replica->store, g->id) ? MEMBER_AWAITS_STABLE : 0) |
-           (lacks_blocks ? MEMBER_LACKS_BLOCKS : 0) |
+           (store_lacks_blocks(g->replica->store, g->id) ? MEMBER_LACKS_BLOCKS : 0) |
            (status_group_has_problem(g) ? MEMBER_HAS_PROBLEM : 0);
 }
 

@@ -9,6 +9,7 @@
 #include "replica/resync/catchup.h"
 #include "replica/resync/resync.h"
 #include "replica/scrub/failed_reads.h"
+#include "replica/scrub/verify.h"
 #include "replica/server/read.h"
 
 struct replica_group *replica_add_group(struct replica *r, const struct acceptor_state *s)
@@ -27,6 +28,7 @@ void replica_stop_group(struct replica_group *g)
     resync_stop(g);
     divergence_stop(g);
     failed_reads_stop(g);
+    verify_stop(g);
 }
 
 static void free_member(struct replica_group *g)
@@ -36,6 +38,7 @@ static void free_member(struct replica_group *g)
     resync_free(g);
     free(g->catchup);
     free(g->failed_reads);
+    free(g->verification);
     group_free(g);
 }
 
@@ -64,6 +67,9 @@ static bool admits_reply(struct peer *p, const struct msg *m)
         contacts_on_found(r, m->u.found);
         return true;
     }
+    if (m->type == MSG_BLOCKS_REPLY && (m->u.blocks_reply.flags & BLOCKS_OF_FORMER))
+        return true; /* A former member is no contact, and each of its blocks needs its own proof.
+                      */
     struct replica_group *g = replica_find_group(r, m->group);
     if (!g || !contact_of(g, p))
         return false; /* The request came from a member that was dropped since. */
@@ -80,6 +86,7 @@ void members_init(struct replica *r)
     static const struct peers_handler of_peers = {.on_up = on_peer_up, .admits = admits_reply};
     static const struct groups_handler of_groups = {.on_behind = catchup_wanted,
                                                     .on_divergence_changed = group_note_state,
+                                                    .on_complete = verify_if_lacking,
                                                     .on_outvoted = stop_voting,
                                                     .on_released = free_member};
     peers_init(&r->peers, &r->server.self, &of_peers);

@@ -138,11 +138,12 @@ static json_t *member_problems(const struct replica_group *g)
                     "Free space on its file system, or trim or delete volumes. The resync then "
                     "continues by itself.",
                     "its resync waits for free space");
-    if (store_has_left_blocks(g->replica->store, g->id) && !acceptor_is_voter(&g->acceptor))
-        problem_add(problems, "resync_stalled",
-                    "Bring the disk of the other copy back. If it is lost for good, "
-                    "`qbd rebuild --lost DISK` gives these blocks up.",
-                    "it lacks blocks that are damaged in the only reachable copy");
+    if (store_lacks_blocks(g->replica->store, g->id))
+        problem_add(
+            problems, "blocks_missing",
+            "Start all disks, also those that were replaced. If the blocks are lost, `qbd scrub "
+            "--now` lists them. Overwrite them or delete their snapshot, and scrub again.",
+            "it lacks blocks that no reachable replica can read");
     if (g->resync->phase != RESYNC_NONE && g->resync->refused)
         problem_add(problems, "resync_refused", "Replace this replica with qbd volume move.",
                     "cannot resync the volume: %s", g->resync->refused);

@@ -57,6 +57,7 @@ struct replica_group {
     struct resync *resync;
     struct read_list *waiting_reads;
     struct failed_reads *failed_reads; /* NULL if there are none. */
+    struct verification *verification; /* NULL if there is none. */
     uint32_t n_repairs;                /* This group's share of replica.repairs. */
 };
 
@@ -85,6 +86,7 @@ struct groups_handler {
     /* The log lacks the chosen position `target`. The callback must not step the acceptor. */
     void (*on_behind)(struct replica_group *g, const struct log_pos *target);
     void (*on_divergence_changed)(struct replica_group *g);
+    void (*on_complete)(struct replica_group *g); /* A resync has ended. */
     void (*on_outvoted)(struct replica_group *g);
     void (*on_released)(struct replica_group *g); /* A dropped group must be freed now. */
 };

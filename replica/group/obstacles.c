@@ -9,6 +9,7 @@
 
 #include <stdio.h>
 
+#include "base/util/bits.h"
 #include "replica/shard/problem.h"
 
 /* Longer than a peer takes to restart, and long enough to have tried each peer. */
@@ -46,10 +47,8 @@ static const char *blocks_obstacle(const struct msg *m, bool needs_births)
     if (m->u.blocks_reply.status != SOURCE_OK)
         return source_obstacle(m->u.blocks_reply.status);
     for (uint32_t i = 0; i < m->u.blocks_reply.nblocks; i++)
-        if (needs_births
-                ? m->u.blocks_reply.birth[i] > 0
-                : !((m->u.blocks_reply.bad[i / 64] | m->u.blocks_reply.lost[i / 64]) >> (i % 64) &
-                    1))
+        if (!bit_get(m->u.blocks_reply.bad, i) && !bit_get(m->u.blocks_reply.lost, i) &&
+            (!needs_births || m->u.blocks_reply.birth[i] > 0))
             return NULL;
     return needs_births ? "it is a witness, and lacks these blocks"
                         : "the same blocks are damaged there";

@@ -126,16 +126,17 @@ static struct peer *choose(const struct resync_request *rq, bool *ret_exhausted)
         /* Rotate among equally good peers. */
         struct peer *p = peer_of_group(g, (unsigned)((i + g->replica->peers.next_cookie) % n));
         const struct contact *c = contact_of(g, p);
-        if (contact_lacks_blocks(g, c))
+        if (contact_lacks_blocks(g, c) && rq->n_damage == 0)
             continue;
         peer_want(p);
         if (said_all_bad(rq, p)) {
             asked = true;
             continue;
         }
-        /* The witness may confirm the local blocks, which are then the last intact copy. */
+        /* V6: a copy gives no block up before the witness has answered, because the witness erases
+         * its own blocks once the copies are complete. */
         available |= member_is_witness(&c->member) && contact_votes(g, c) &&
-                     acceptor_is_voter(&g->acceptor) && !c->absent;
+                     !replica_is_witness(g) && !c->absent;
         available |= peer_is_up(p) && now >= resync_source(f, p)->unavailable_until_ns;
         if (!peer_is_up(p) || now < resync_source(f, p)->avoid_until_ns ||
             resync_source(f, p)->asked_bytes >= RESYNC_PER_SOURCE_BYTES)
@@ -165,13 +166,16 @@ static bool all_voters_said(const struct resync_request *rq, uint32_t block)
     return true;
 }
 
-static bool other_copy_may_have(const struct resync_request *rq, uint32_t block)
+/* Returns the lowest bound that a source has given for the birth of a damaged block, or 0. */
+static uint64_t lowest_bound(const struct resync_request *rq, uint32_t block)
 {
-    const struct membership *m = &rq->fill->group->acceptor.committed;
-    for (const struct uuid *id = m->voter; id < m->voter + m->n_voters; id++)
-        if (!member_is_witness(id) && !bit_get(said_bad(rq, id), block))
-            return membership_count_copies(m) == 2;
-    return false;
+    uint64_t lowest = 0;
+    for (unsigned i = 0; i < rq->n_damage; i++) {
+        uint64_t bound = rq->damage[i].bound[block];
+        if (bound != 0 && (lowest == 0 || bound < lowest))
+            lowest = bound;
+    }
+    return lowest;
 }
 
 /* Makes the store's request say nothing about any block. */
@@ -203,9 +207,9 @@ static void record_damage(struct resync_request *rq)
     bits_for_each(i, c->want, CHUNK_BLOCKS) {
         bit_clear(c->bad, i);
         bit_set(all_voters_said(rq, i) ? c->lost : c->unrecoverable, i);
-        if (other_copy_may_have(rq, i))
-            store_note_left_blocks(g->replica->store, g->id);
+        c->birth[i] = lowest_bound(rq, i);
     }
+    store_set_lacks_blocks(g->replica->store, g->id, !replica_is_witness(g));
     unsigned n = bits_count(c->want, CHUNK_BLOCKS), n_lost = bits_count(c->lost, CHUNK_BLOCKS);
     MARK_IF(n_lost > 0, "resync: blocks are lost, no voter has them");
     MARK_IF(n > n_lost, "resync: blocks are unrecoverable, nobody who can be asked has them");
@@ -279,6 +283,7 @@ static void choose_blocks(struct resync_request *rq, const struct peer *p, struc
     m->u.blocks.nblocks = rq->nblocks;
     m->u.blocks.view = compared ? rq->c.compared_view : rq->c.from_view;
     m->u.blocks.skips = !compared;
+    m->u.blocks.flags = node_verifies(&p->node) ? BLOCKS_WITH_BOUNDS : 0;
     m->u.blocks.since = compared ? 0 : rq->since;
     m->u.blocks.until = compared ? 0 : st.resync_start; /* The stream brings the later blocks. */
     m->u.blocks.most = n < most ? n : most;
@@ -344,6 +349,7 @@ static void note_damage_at_source(struct resync_request *rq)
             rq->damage[rq->n_damage++] = (struct source_damage){.member = *member};
         }
         bit_set(damage_at(rq, member)->bad, i);
+        damage_at(rq, member)->bound[i] = c->birth[i];
         if (rq->said_at == 0 || c->blocks_slot < rq->said_at)
             rq->said_at = c->blocks_slot;
     }
@@ -422,6 +428,9 @@ static void expect_blocks(struct resync_fill *f, uint32_t n)
 static void copy_reply(struct resync_request *rq, const struct msg *m, struct buf *payload)
 {
     struct store_resync *c = &rq->c;
+    const struct replica_group *g = rq->fill->group;
+    /* Such a witness cannot tell whether a block that it lacks is unchanged here. */
+    bool has_only_newer = contact_lacks_blocks(g, contact_of(g, rq->request.peer));
     uint32_t changed = 0;
     clear_reply(c);
     c->blocks_slot = m->u.blocks_reply.at.slot;
@@ -434,8 +443,11 @@ static void copy_reply(struct resync_request *rq, const struct msg *m, struct bu
         bool bad = bit_get(m->u.blocks_reply.bad, k) || bit_get(m->u.blocks_reply.lost, k);
         MARK_IF(bad, "resync: damaged at a source");
         c->birth[i] = m->u.blocks_reply.birth[k];
+        bad |= has_only_newer && c->birth[i] == 0;
+        MARK_IF(has_only_newer && !bad,
+                "resync: the witness supplies a block that no copy can read");
         c->crc[i] = m->u.blocks_reply.crc[k];
-        bit_assign(c->zero, i, zero);
+        bit_assign(c->zero, i, zero && !bad);
         bit_assign(c->bad, i, bad);
         bit_assign(c->omitted, i, bit_get(m->u.blocks_reply.omitted, k));
         changed += bit_get(c->want, i) && !zero && c->birth[i] > rq->since;
@@ -479,7 +491,7 @@ static void on_reply(struct peer_request *q, const struct msg *m, struct buf *pa
     uint32_t status = m->type == MSG_BLOCKS_REPLY ? m->u.blocks_reply.status : SOURCE_INCOMPLETE;
     if (status == SOURCE_OK)
         rq->c.is_partial = contact_note_stable(f->group, q->peer, m->u.blocks_reply.stable);
-    if (contact_lacks_blocks(f->group, contact_of(f->group, q->peer)))
+    if (contact_lacks_blocks(f->group, contact_of(f->group, q->peer)) && rq->n_damage == 0)
         status = SOURCE_INCOMPLETE;
     if (status != SOURCE_OK) {
         MARK("resync: a source that can't give a block range");

@@ -24,6 +24,7 @@
 struct source_damage {
     struct uuid member;
     uint64_t bad[CHUNK_BLOCKS / 64];
+    uint64_t bound[CHUNK_BLOCKS]; /* An upper bound of the birth of each such block, or 0. */
 };
 
 /* The fetching of one chunk's stale blocks, in rounds. All bitmaps start at c.block. */

@@ -131,6 +131,7 @@ static void be_complete(struct replica_group *g)
     struct acceptor_event ev = {.type = ACCEPTOR_COMPLETE};
     replica_step(g, &ev);
     group_note_state(g);
+    g->replica->groups->handler->on_complete(g);
     if (c->wanted_again) {
         c->wanted_again = false;
         resync_wanted(g);

@@ -17,6 +17,7 @@
 #include "replica/scrub/failed_reads.h"
 #include "replica/scrub/repair.h"
 #include "replica/scrub/scrub_internal.h"
+#include "replica/scrub/verify.h"
 
 void scrub_schedule(struct scrub *sc, uint64_t at_ns)
 {
@@ -246,6 +247,7 @@ static void end_pass(struct scrub *sc)
         struct replica_group *g = container_of(l, struct replica_group, link);
         inventory_watch(g);
         failed_reads_retry(g);
+        verify_if_lacking(g);
     }
     say_findings(&sc->last);
     MARK("scrub: a pass is over");

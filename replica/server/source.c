@@ -3,7 +3,7 @@
  * Serves the local store to peers for resync, repair and scrub (docs/internals/resync.md): the list
  * of regions, their deltas, and blocks. Each reply is as of the applied slot.
  *
- * Invariants:
+ * Invariants, except for the blocks that a copy requests from a former member:
  * - No data is served while this replica needs a resync itself.
  * - No reply is as of an earlier position than the request names.
  */
@@ -14,6 +14,7 @@
 
 #include "base/util/mark.h"
 #include "replica/resync/catchup.h"
+#include "replica/resync/resync.h"
 #include "replica/server/read.h"
 #include "replica/server/snapshots.h"
 
@@ -145,6 +146,7 @@ struct served_blocks {
     struct replica *replica;
     struct reply_to to;
     uint32_t table_version;
+    uint32_t flags; /* enum blocks_flag */
     struct store_find_view find;
     struct store_read read;
     struct store_read_filter filter;
@@ -158,18 +160,35 @@ static void refuse_blocks(struct connection *s, struct reply_to to, uint64_t blo
     server_reply(s->caller.server, to, m);
 }
 
+/* A former witness calls a block that it lacks bad, because the requester does not know its role.
+ */
+static void describe_damage(const struct replica_group *g, struct served_blocks *d)
+{
+    struct store_read *r = &d->read;
+    bool is_partial = (d->flags & BLOCKS_OF_FORMER) && replica_is_witness(g);
+    for (uint32_t i = 0; i < r->nblocks; i++) {
+        if (is_partial && bit_get(r->zero, i) && d->filter.birth[i] == 0) {
+            bit_clear(r->zero, i);
+            bit_set(r->bad, i);
+        }
+        if (!bit_get(r->bad, i) && !bit_get(r->lost, i))
+            continue;
+        r->crc[i] = 0;
+        if (!(d->flags & BLOCKS_WITH_BOUNDS))
+            d->filter.birth[i] = 0;
+    }
+}
+
 static void send_blocks(struct connection *s, struct replica_group *g, struct served_blocks *d)
 {
-    assert(!g->acceptor.needs_resync);
+    assert(!g->acceptor.needs_resync || (d->flags & BLOCKS_OF_FORMER));
     struct store_read *r = &d->read;
     struct segment segs[ENTRY_MAX_BLOCKS / 2 + 1];
     uint64_t skip[ENTRY_MAX_BLOCKS / 64];
     uint32_t bytes;
     for (unsigned i = 0; i < ENTRY_MAX_BLOCKS / 64; i++)
         skip[i] = r->zero[i] | r->bad[i] | r->lost[i] | d->filter.omitted[i];
-    for (uint32_t i = 0; i < r->nblocks; i++)
-        if (bit_get(r->bad, i) || bit_get(r->lost, i))
-            d->filter.birth[i] = r->crc[i] = 0;
+    describe_damage(g, d);
     unsigned n = serve_payload(s, r, skip, segs, &bytes);
     struct log_pos at = {.slot = r->applied};
     /* The log was emptied during the read, so the blocks do not belong to the current log. */
@@ -187,6 +206,7 @@ static void send_blocks(struct connection *s, struct replica_group *g, struct se
                                        .stable = store_stable(d->replica->store, g->id),
                                        .snapshot = r->view,
                                        .table_version = d->table_version,
+                                       .flags = d->flags,
                                        .wal_ns = latency_of_clients(d->replica),
                                        .wal_quiet_ns = d->replica->latency.quiet_ns,
                                        .birth = d->filter.birth,
@@ -196,6 +216,8 @@ static void send_blocks(struct connection *s, struct replica_group *g, struct se
                                        .lost = r->lost,
                                        .omitted = d->filter.omitted,
                                        .payload_len = bytes}};
+    if (d->flags & BLOCKS_OF_FORMER)
+        m.u.blocks_reply.exact_through = d->filter.exact_through;
     d->replica->stats.blocks_served++;
     if (s->caller.peer.conn)
         wire_send(s->caller.peer.conn, &m, segs, n);
@@ -205,14 +227,16 @@ static void on_blocks_read(struct store_read *r)
 {
     struct served_blocks *d = container_of(r, struct served_blocks, read);
     struct connection *s = replica_find_connection(d->replica, d->to.caller);
-    struct replica_group *g = replica_find_group(d->replica, d->to.group);
+    bool is_former = d->flags & BLOCKS_OF_FORMER;
+    struct replica_group *g =
+        (is_former ? replica_find_member : replica_find_group)(d->replica, d->to.group);
     if (s)
         caller_release(&s->caller, (uint64_t)r->nblocks * BLOCK_SIZE);
     /* A snapshot that was taken since the view was chosen must not be passed over. */
     bool same_table =
         table_version(store_table(d->replica->store, d->to.group)) == d->table_version;
     MARK_IF(!same_table, "source: the table has changed during a read");
-    bool incomplete = g && g->acceptor.needs_resync;
+    bool incomplete = g && g->acceptor.needs_resync && !is_former;
     MARK_IF(s && incomplete, "source: it has become incomplete during a read");
     if (s && incomplete)
         refuse_blocks(s, d->to, r->block, r->nblocks, SOURCE_INCOMPLETE);
@@ -234,16 +258,36 @@ static void on_view_found(struct store_find_view *q)
         store_read(d->replica->store, &d->read);
 }
 
+/* The last writes before a crash are in the log, but the member may never have learned that they
+ * are committed. It must not answer with the older blocks while it may have the wanted entry. */
+static enum source_status former_reach(struct replica_group *g, const struct log_pos *at)
+{
+    const struct paxos_log *log = &g->acceptor.log;
+    enum resync_phase phase = g->resync->phase;
+    bool holds = paxos_log_holds(log, at);
+    bool may_commit = g->life == GROUP_LIVE && !divergence_is_outvoted(g) &&
+                      (phase == RESYNC_NONE || phase == RESYNC_WAITING || phase == RESYNC_FILLING);
+    if (holds && may_commit && at->slot > g->acceptor.commit) {
+        MARK("source: a former member applies the tail of its log");
+        replica_step(g, &(struct acceptor_event){.type = ACCEPTOR_CAUGHT_UP, .through = *at});
+    }
+    bool may_hold = holds || (at->e.round == 0 && at->slot <= paxos_log_last(log).slot);
+    return may_hold && store_applied(g->replica->store, g->id) < at->slot ? SOURCE_BEHIND
+                                                                          : SOURCE_OK;
+}
+
 void serve_blocks(struct caller *c, const struct msg *m)
 {
     struct connection *s = connection_of(c);
-    struct replica_group *g = connection_admit(s, m);
+    bool is_former = m->u.blocks.flags & BLOCKS_OF_FORMER;
+    struct replica_group *g = is_former ? replica_find_member(s->replica, m->group) : NULL;
+    g = g ? g : connection_admit(s, m);
     if (!g)
         return;
     struct replica *r = g->replica;
     uint64_t block = m->u.blocks.block;
     uint32_t nblocks = m->u.blocks.nblocks;
-    enum source_status status = source_reach(g, &m->u.blocks.at);
+    enum source_status status = (is_former ? former_reach : source_reach)(g, &m->u.blocks.at);
     struct served_blocks *d = status == SOURCE_OK ? calloc(1, sizeof *d) : NULL;
     if (!d) {
         refuse_blocks(s, caller_defer(c, m), block, nblocks,
@@ -253,6 +297,7 @@ void serve_blocks(struct caller *c, const struct msg *m)
     *d = (struct served_blocks){.replica = r,
                                 .to = caller_defer(c, m),
                                 .table_version = table_version(store_table(r->store, g->id)),
+                                .flags = m->u.blocks.flags,
                                 .find = {.group = g->id,
                                          .block = block,
                                          .from = m->u.blocks.view,
@@ -265,7 +310,8 @@ void serve_blocks(struct caller *c, const struct msg *m)
                                          .fn = on_blocks_read},
                                 .filter = {.since = m->u.blocks.since,
                                            .until = m->u.blocks.until,
-                                           .most = m->u.blocks.most}};
+                                           .most = m->u.blocks.most,
+                                           .takes_stale = is_former}};
     memcpy(d->filter.want, m->u.blocks.want, sizeof d->filter.want);
     caller_reserve(&s->caller, (uint64_t)nblocks * BLOCK_SIZE);
     store_find_view(r->store, &d->find);

@@ -111,6 +111,7 @@ struct replica {
     struct catchups *catchups;
     struct shard_repairs *repairs;
     struct scrub *scrub;
+    struct verifier *verifier;
     struct backlogs *backlogs;
     struct shard_reads *reads;
     struct transfers *transfers;

@@ -289,10 +289,10 @@ void store_resync_start(struct store *s, uint64_t group, const struct store_resy
 
 void store_resync_state(const struct store *s, uint64_t group, struct store_resync_state *ret);
 
-/* Records that the resync gives up blocks that an absent peer may have. Call it before they are
- * installed as unrecoverable. The record is then durable no later than they are, and it stays. */
-void store_note_left_blocks(struct store *s, uint64_t group);
-bool store_has_left_blocks(const struct store *s, uint64_t group);
+/* Records whether the member lacks blocks that no peer could supply. The next checkpoint saves the
+ * flag, so a resync must set it before it installs such blocks. */
+void store_set_lacks_blocks(struct store *s, uint64_t group, bool lacks);
+bool store_lacks_blocks(const struct store *s, uint64_t group);
 
 /* ---- Fetching stale blocks at the target ---- */
 /* Passes a source's c->deltas to the store. They settle the stale chunks that have not changed
@@ -343,9 +343,9 @@ void store_crcs(struct store *s, struct store_crcs *c);
  * bad, as if its checksum had failed (on_bad), and only data with the checksum `crc` repairs it.
  * Returns false if that is not possible now because the block is about to be written back. */
 MUST_USE bool store_mark_divergent(struct store *s, uint64_t group, uint64_t block, uint32_t crc);
-/* Records that no replica has this damaged block intact
- * (docs/internals/resync.md#4-fetching-stale-blocks). The block reads as lost until an entry
- * overwrites it. Returns false if the block is not damaged, or no longer is. */
+/* Records that no voter has this damaged block intact (docs/internals/resync.md#lost-blocks). A
+ * read that fails then calls it lost, and starts no repair. Only a divergent block changes on disk.
+ * Returns false if the block is not damaged, or no longer is. */
 MUST_USE bool store_lose(struct store *s, uint64_t group, uint64_t block, uint64_t blocks_slot);
 
 /* ---- State ---- */

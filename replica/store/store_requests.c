@@ -105,17 +105,20 @@ void store_resync_state(const struct store *s, uint64_t group, struct store_resy
         resync_get_state(&s->resyncs, g, ret);
 }
 
-void store_note_left_blocks(struct store *s, uint64_t group)
+void store_set_lacks_blocks(struct store *s, uint64_t group, bool lacks)
 {
     struct group *g = existing_group(s, group);
-    g->resync.left_blocks = true;
+    if (g->resync.lacks_blocks == lacks)
+        return;
+    g->resync.lacks_blocks = lacks;
     group_touch(&s->groups, g);
+    env_note_change(&s->env);
 }
 
-bool store_has_left_blocks(const struct store *s, uint64_t group)
+bool store_lacks_blocks(const struct store *s, uint64_t group)
 {
     const struct group *g = groups_find(&s->groups, group);
-    return g && g->resync.left_blocks;
+    return g && g->resync.lacks_blocks;
 }
 
 void store_take_deltas(struct store *s, struct store_chunks *c)

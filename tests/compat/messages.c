@@ -63,17 +63,18 @@ static void compare_with_sample(const struct wire_header *h)
 
 static void check_frames(void)
 {
-    static bool is_stored[UINT16_MAX + 1];
+    static bool has_sample[UINT16_MAX + 1];
     for (struct wire_header h; fread(&h, sizeof h, 1, stdin) == 1;) {
         const char *wrong = read_body(&h);
         if (wrong)
             errx(1, "a stored message of type %u is refused as %s", h.type, wrong);
         compare_with_sample(&h);
-        is_stored[h.type] = true;
     }
+    for (const struct sample *s = samples; s < samples + n_samples; s++)
+        has_sample[s->m.type] = true;
     for (unsigned type = 0; type <= UINT16_MAX; type++)
-        if (wire_type_name((uint16_t)type) && !is_stored[type])
-            errx(1, "no %s is stored; add it to wire_samples.c, and run tests/compat/make_samples",
+        if (wire_type_name((uint16_t)type) && !has_sample[type])
+            errx(1, "the next release would store no %s; add one to wire_samples.c",
                  wire_type_name((uint16_t)type));
 }
 

@@ -625,15 +625,25 @@ int command_volume(int argc, char **argv)
 
 static int list_orphans(struct invocation *in)
 {
-    static const struct column columns[] = {{"ID", "id"},           {"NAME", "name"},
-                                            {"USED", "used_bytes"}, {"DISKS", "disks"},
-                                            {"KEEPS", "pins"},      {0}};
+    static const struct column columns[] = {{"ID", "id"},
+                                            {"NAME", "name"},
+                                            {"USED", "used_bytes"},
+                                            {"DISKS", "disks"},
+                                            {"KEEPS", "pins"},
+                                            {"FORMER REPLICA OF", "former_replica_of"},
+                                            {0}};
     return output_list(in, "/v1/orphans", columns);
 }
 
 static int confirm_orphan(struct invocation *in, json_t *orphan)
 {
     const char *base = json_text_or(orphan, "pins", NULL);
+    const char *volume = json_text_or(orphan, "former_replica_of", NULL);
+    if (volume)
+        return verb_confirm(
+            in,
+            "destroys a former replica of %s, which may have the last intact copy of some blocks",
+            volume);
     if (base)
         return verb_confirm(in, "gives up a clone of %s, which is destroyed if its disks return",
                             base);

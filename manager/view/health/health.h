@@ -25,6 +25,13 @@ struct health_unplaced {
     struct plan_obstacle obstacle; /* Its disk is an index into inventory.disks. */
 };
 
+/* A former member that stays on its disk. The members of a volume are adjacent. */
+struct health_former {
+    uint64_t volume;
+    const char *volume_name, *disk;
+    const char *obstacle; /* A phrase that says why. */
+};
+
 struct health_input {
     const struct inventory *inventory;
     uint64_t now_ns;
@@ -41,6 +48,9 @@ struct health_input {
     uint32_t n_unplaced;
     const struct health_missing *missing;
     uint32_t n_missing;
+    const struct health_former *kept;
+    uint32_t n_kept;
+    uint32_t n_verifying; /* The former members that only wait for a verification. */
     uint32_t n_orphans, n_orphan_pins;
     json_t *schedules;       /* An array of SCHEDULE (openapi.json). */
     uint32_t n_ok_schedules; /* Further schedules in the state ok, which the array lacks. */

@@ -181,6 +181,20 @@ static void add_obstacle(const struct health_input *in, struct plan_obstacle o, 
                      text.remedy, "this disk is needed for a new replica, but %s", text.cause);
 }
 
+static void check_former_members(const struct health_input *in, struct problems *p)
+{
+    for (uint32_t i = 0; i < in->n_kept; i++) {
+        const struct health_former *f = &in->kept[i];
+        problems_select(p, f->volume, f->volume_name);
+        problems_add(
+            p, HEALTH_WARNING, "former_replica_kept", f->disk,
+            "Keep this disk running, and solve the other problems first. To give up the replica "
+            "and its blocks, see `qbd orphan list` and run `qbd orphan delete ID`.",
+            "a former replica is not deleted, because %s", f->obstacle);
+    }
+    problems_select(p, 0, NULL);
+}
+
 static void check_management(const struct health_input *in, struct problems *p)
 {
     if (!in->leader)
@@ -367,6 +381,12 @@ static json_t *notes_json(json_t *status, const struct health_input *in, const s
                  json_sprintf("deleted volumes that clones still need take %s; see `qbd volume "
                               "list --all`",
                               size_text(t->hidden_bytes).s));
+    if (in->n_verifying > 0)
+        add_note(
+            notes, "former_replicas",
+            json_sprintf(
+                "former replicas that stay until the others have verified their data: %" PRIu32,
+                in->n_verifying));
     if (t->n_rollbacks > 0)
         add_note(notes, "rollback",
                  json_sprintf("%" PRIu64 " %s no client until a rollback has finished",
@@ -404,6 +424,7 @@ json_t *health_status(const struct health_input *in)
     struct totals t = {0};
     char id[37];
     check_management(in, &p);
+    check_former_members(in, &p);
     health_check_certificates(in, &p);
     health_check_layout(in, &p);
     check_daemons(in, &p);

@@ -246,16 +246,6 @@ static bool learner_cannot_finish(const struct planner *p, const struct plan_gro
             plan_fill_percent(planner_shard(p, g, m->disk)) >= LEARNER_FILL_MAX_PERCENT);
 }
 
-/* T14: a copy that may return is not replaced by a learner that lacks some of its blocks. */
-static bool would_lose_blocks(const struct planner *p, const struct plan_group *g)
-{
-    bool would = g->memory.lacks_blocks;
-    for (const struct plan_member *m = g->voter; m < g->voter + g->n_voters; m++)
-        would &= m->is_witness || (m->disk != PLAN_NONE && m->state != PLAN_MEMBER_FAILED &&
-                                   p->in->disks[m->disk].state != PLAN_DISK_LOST);
-    return would;
-}
-
 /* Returns the move's reason. */
 static enum plan_reason continue_move(struct planner *p, const struct plan_group *g)
 {
@@ -272,11 +262,7 @@ static enum plan_reason continue_move(struct planner *p, const struct plan_group
     for (unsigned i = 0; i < g->n_learners; i++)
         if (learner_cannot_finish(p, g, &g->learner[i]))
             step.unlist = all;
-    if (would_lose_blocks(p, g)) {
-        bool has_returned = count_complete_copies(g, ~(unsigned)g->memory.absent) > 0;
-        if (has_returned || count_complete_copies(g, 0) == count_copies(g))
-            step.unlist = all;
-    } else if (!step.unlist && count_complete(g->learner, g->n_learners, 0) == g->n_learners) {
+    if (!step.unlist && count_complete(g->learner, g->n_learners, 0) == g->n_learners) {
         step.promote = all;
         step.retire = (uint8_t)retire;
     }
@@ -507,7 +493,7 @@ struct plan_memory plan_remember(const struct plan_group *g, const struct plan_s
 {
     struct plan_memory m = g->memory;
     if (step->n_add > 0) {
-        m.is_stalled = m.lacks_blocks = false;
+        m.is_stalled = false;
         m.frees_disk = step->reason == PLAN_ROOM;
         m.rebalances = step->reason == PLAN_REBALANCE;
         m.freed_disk = step->from;

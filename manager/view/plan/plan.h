@@ -74,11 +74,9 @@ struct plan_member {
 
 /* What the leader remembers of a group's moves. If it is lost, at most one move is wasted. */
 struct plan_memory {
-    bool is_stalled;   /* The present move has passed its deadline. */
-    bool lacks_blocks; /* A learner of the present move has reported MEMBER_LACKS_BLOCKS. */
-    bool frees_disk;   /* The present move has the reason PLAN_ROOM, and leaves `freed_disk`. */
-    bool rebalances;   /* Likewise, with the reason PLAN_REBALANCE. */
-    uint8_t absent;    /* With lacks_blocks: the mask of the voters that were not complete since. */
+    bool is_stalled; /* The present move has passed its deadline. */
+    bool frees_disk; /* The present move has the reason PLAN_ROOM, and leaves `freed_disk`. */
+    bool rebalances; /* Likewise, with the reason PLAN_REBALANCE. */
     uint8_t n_avoided;
     uint32_t freed_disk;
     uint32_t avoided[PLAN_AVOIDED_MAX]; /* The targets of failed moves, the newest first. */

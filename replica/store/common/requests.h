@@ -22,9 +22,12 @@ struct store_read_filter {
     uint64_t want[ENTRY_MAX_BLOCKS / 64];
     uint64_t since, until;
     uint32_t most;
+    bool takes_stale; /* Return the local version of a stale block, and do not call it bad. */
     /* The results. */
+    uint64_t exact_through; /* No block has changed after its birth through this slot. */
     uint64_t omitted[ENTRY_MAX_BLOCKS / 64]; /* The block has data, which was not read. */
-    uint64_t birth[ENTRY_MAX_BLOCKS];        /* 0 for bad and lost blocks. */
+    /* For a bad or lost block it is an upper bound, or 0 if none is known. */
+    uint64_t birth[ENTRY_MAX_BLOCKS];
 };
 
 struct store_read {
@@ -238,9 +241,9 @@ struct store_resync {
     /* The data of the blocks that are in none of the five bitmaps, packed from buf_off on. NULL if
      * there are no such blocks. The store takes its own reference. */
     struct buf *buf;
-    uint32_t buf_off;           /* In bytes. A multiple of 8 is sufficient. */
-    uint32_t crc[CHUNK_BLOCKS]; /* Of the data blocks and the omitted blocks. */
-    uint64_t birth[CHUNK_BLOCKS];
+    uint32_t buf_off;             /* In bytes. A multiple of 8 is sufficient. */
+    uint32_t crc[CHUNK_BLOCKS];   /* Of the data blocks and the omitted blocks. */
+    uint64_t birth[CHUNK_BLOCKS]; /* Of a lost or unrecoverable block: an upper bound, or 0. */
     uint64_t zero[CHUNK_BLOCKS / 64];
     /* The source sent no data. The local version stays if it has the same birth and checksum. */
     uint64_t omitted[CHUNK_BLOCKS / 64];
@@ -297,6 +300,12 @@ struct store_scrub {
      * lost. */
     uint64_t found[CHUNK_BLOCKS / 64];
     uint64_t lost[CHUNK_BLOCKS / 64]; /* The blocks in `found` that no replica has. */
+    /* Each block in `found` has not changed after its `bound` through the slot `applied`. A bound
+     * of 0 is unknown. With `has_crcs`, only the data is damaged: the bounds are the births, and
+     * `crc` has the checksums. */
+    uint64_t applied, bound[CHUNK_BLOCKS];
+    uint32_t crc[CHUNK_BLOCKS];
+    bool has_crcs;
     /* A page of the map was bad on disk. It is "rewritten" if memory had it, so that a checkpoint
      * will write it again, and "rotten" otherwise. */
     bool page_rewritten, page_rotten;

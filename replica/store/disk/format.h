@@ -393,7 +393,7 @@ enum group_flags {
      * have the same group by now. */
     GROUP_FLAG_DROPPED = 8,
     GROUP_FLAG_QUARANTINED = 16, /* The member keeps its data, but takes no part in the group. */
-    GROUP_FLAG_LEFT_BLOCKS = 32, /* See store_note_left_blocks(). */
+    GROUP_FLAG_LEFT_BLOCKS = 32, /* See store_set_lacks_blocks(). */
 };
 
 /* The ends of the client lists of a group page's memberships. The page is all zero, and therefore

@@ -121,7 +121,7 @@ struct group *groups_load(struct groups *all, uint32_t page, const struct group_
         g->snapshots.table->version = p->table_version;
     }
     g->resync.anew = p->flags & GROUP_FLAG_ANEW;
-    g->resync.left_blocks = p->flags & GROUP_FLAG_LEFT_BLOCKS;
+    g->resync.lacks_blocks = p->flags & GROUP_FLAG_LEFT_BLOCKS;
     g->resync.since = p->since;
     g->resync.start = p->resync_start;
     g->dropped = dropped;
@@ -270,7 +270,7 @@ void group_fill_page(const struct group *g, struct group_page *ret)
     ret->size_blocks = g->size_blocks;
     ret->flags = (g->retired ? GROUP_FLAG_RETIRED : 0) | (g->dropped ? GROUP_FLAG_DROPPED : 0) |
                  (g->quarantined ? GROUP_FLAG_QUARANTINED : 0) |
-                 (g->resync.left_blocks ? GROUP_FLAG_LEFT_BLOCKS : 0) |
+                 (g->resync.lacks_blocks ? GROUP_FLAG_LEFT_BLOCKS : 0) |
                  (resyncing ? GROUP_FLAG_NEEDS_RESYNC : 0) |
                  (resyncing && g->resync.anew ? GROUP_FLAG_ANEW : 0);
     ret->created_lsn = g->created_lsn;

@@ -29,7 +29,7 @@ struct callback {
 
 /* The part of a group that the resync module maintains. */
 struct group_resync {
-    bool needed, anew, left_blocks;
+    bool needed, anew, lacks_blocks;
     uint64_t since, start; /* As `since` and `resync_start` in struct group_page. */
     /* From the drain until the new position is durable, no block is installed. */
     bool paused;

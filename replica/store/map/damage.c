@@ -69,6 +69,7 @@ void damage_clear(struct damage *d, uint32_t group_page, uint64_t block, unsigne
     for (unsigned i = first; i < first + n; i++) {
         bit_clear(c->bad, i);
         bit_clear(c->divergent, i);
+        bit_clear(c->lost, i);
     }
     if (!bits_any(c->bad, CHUNK_BLOCKS))
         chunk_free(hash_remove(&d->chunks, key_of(group_page, block / CHUNK_BLOCKS)));
@@ -88,6 +89,7 @@ void damage_move_to(struct damage *d, uint32_t group_page, uint64_t slot)
         if (!c)
             continue;
         c->since = slot;
+        memset(c->lost, 0, sizeof c->lost);
         free(c->right_crc);
         c->right_crc = NULL;
     }

@@ -15,6 +15,7 @@ struct chunk_damage {
     /* The blocks in `bad` that match their checksums, but differ from the majority of the
      * replicas. */
     uint64_t divergent[CHUNK_BLOCKS / 64];
+    uint64_t lost[CHUNK_BLOCKS / 64]; /* The blocks in `bad` that no other voter has either. */
     /* The applied slot when the last block was marked. A peer's version must not be older. */
     uint64_t since;
     uint32_t *right_crc; /* The majority's checksums of the divergent blocks, or NULL. */

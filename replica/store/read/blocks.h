@@ -88,6 +88,14 @@ const struct overlay_block *view_change(const struct chunk_view *v, unsigned i, 
 /* Returns the state of block i. Without blocks_view_map(), an entry must have changed the block,
  * and the result may have HOLE in place of ZERO. */
 struct block_state view_block(const struct chunk_view *v, unsigned i);
+/* Returns a slot after which block i has not changed in this view, or 0 if none is known. */
+static inline uint64_t view_birth_bound(const struct chunk_view *v, unsigned i,
+                                        const struct block_state *s)
+{
+    bool is_unknown = s->condition == BLOCK_STALE || damage_is_divergent(v->damage, i);
+    return is_unknown ? 0 : min_u64(s->pointer.birth, v->slot);
+}
+
 /* Returns the highest birth in the chunk, or for a snapshot an upper bound. It needs only the
  * heads. */
 uint64_t view_changed_at(const struct chunk_view *v);

@@ -93,9 +93,34 @@ static void note_failures(struct reading *rd, const struct fragment *f)
     }
 }
 
+/* A block that no peer could supply is still read, because its disk may deliver it again. Another
+ * failure starts no repair, or the peers would ask each other without end. */
+static void note_lost_blocks(struct reading *rd)
+{
+    struct store_read *r = rd->r;
+    struct damage *all = rd->op.blocks->damage;
+    for (uint32_t i = 0; i < r->nblocks; i++) {
+        uint64_t block = r->block + i;
+        const struct chunk_damage *d = damage_find(all, rd->op.group->page, block / CHUNK_BLOCKS);
+        if (!d || !bit_get(d->lost, block % CHUNK_BLOCKS) || r->applied < d->since)
+            continue;
+        if (bit_get(r->bad, i)) {
+            bit_clear(r->bad, i);
+            bit_clear(rd->damaged, i);
+            bit_set(r->lost, i);
+        } else if (!bit_get(r->lost, i) && !r->for_client &&
+                   !(r->filter && bit_get(r->filter->omitted, i))) {
+            MARK("read: a lost block is readable again");
+            damage_clear(all, rd->op.group->page, block, 1);
+        }
+    }
+}
+
 static void finish(struct reading *rd)
 {
     struct store_read *r = rd->r;
+    if (rd->op.blocks->damage->chunks.n > 0 && r->buf && !r->view)
+        note_lost_blocks(rd);
     if (bits_any(r->bad, ENTRY_MAX_BLOCKS)) {
         for (uint32_t k = 0; k < rd->n_fragments; k++)
             note_failures(rd, &rd->fragment[k]);
@@ -196,8 +221,6 @@ static bool passes_filter(struct reading *rd, uint32_t i, uint64_t birth)
 static void take_block(struct reading *rd, uint32_t i, const struct block_state *s)
 {
     struct store_read *r = rd->r;
-    if (r->filter)
-        r->filter->birth[i] = s->condition == BLOCK_GOOD ? s->pointer.birth : 0;
     r->crc[i] = s->pointer.crc;
     if (s->condition == BLOCK_LOST) {
         bit_set(r->lost, i);
@@ -218,12 +241,32 @@ static void take_block(struct reading *rd, uint32_t i, const struct block_state 
     }
 }
 
+/* A stale block is as it was when the member fell behind, unless the resync has replaced it. */
+static void note_birth(struct reading *rd, uint32_t i, const struct chunk_view *v,
+                       struct block_state *s)
+{
+    struct store_read_filter *filter = rd->r->filter;
+    const struct group_resync *resync = &rd->op.group->resync;
+    if (s->condition == BLOCK_STALE && filter->takes_stale && s->pointer.state == POINTER_DATA) {
+        s->condition = BLOCK_GOOD;
+        filter->exact_through = min_u64(filter->exact_through, resync->since);
+    }
+    filter->birth[i] =
+        s->condition == BLOCK_GOOD
+            ? s->pointer.birth
+            : min_u64(view_birth_bound(v, (rd->r->block + i) % CHUNK_BLOCKS, s), rd->r->applied);
+}
+
 static void take(struct reading *rd, const struct chunk_view view[2])
 {
     struct store_read *r = rd->r;
     r->applied = rd->op.group->applied;
+    if (r->filter)
+        r->filter->exact_through = min_u64(r->applied, view_of(r));
     for (uint32_t i = 0, at = r->block % CHUNK_BLOCKS; i < r->nblocks; i++, at++) {
         struct block_state s = view_block(&view[at / CHUNK_BLOCKS], at % CHUNK_BLOCKS);
+        if (r->filter)
+            note_birth(rd, i, &view[at / CHUNK_BLOCKS], &s);
         take_block(rd, i, &s);
     }
     map_release(&rd->op.hold);

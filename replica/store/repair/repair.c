@@ -192,11 +192,19 @@ bool repairs_lose(struct repairs *r, uint64_t group, uint64_t block, uint64_t bl
     const struct group *g = groups_find(b->groups, group);
     if (blocks_refusal_if_incomplete(b, g) || g->resync.paused)
         return false;
-    const struct chunk_damage *d = damage_find(b->damage, g->page, block / CHUNK_BLOCKS);
+    struct chunk_damage *d = damage_find(b->damage, g->page, block / CHUNK_BLOCKS);
     if (!damage_is_bad(d, block % CHUNK_BLOCKS) || blocks_slot < d->since ||
-        blocks_slot < g->resync.start || !has_space(r, g, block))
+        blocks_slot < g->resync.start)
         return false;
     MARK("repair: no replica has the block");
+    /* The disk may deliver the block again, and a former member's version needs its checksum. Only
+     * contents that are known to be wrong are erased. */
+    if (!damage_is_divergent(d, block % CHUNK_BLOCKS)) {
+        bit_set(d->lost, block % CHUNK_BLOCKS);
+        return true;
+    }
+    if (!has_space(r, g, block))
+        return false;
     blocks_put(b, g, block, &(struct overlay_block){.pointer.state = POINTER_LOST}, g->applied);
     return true;
 }

@@ -390,6 +390,25 @@ static bool is_too_old(const struct chunk_view *v, const struct pointer *own, un
 
 enum outcome { BLOCK_KEPT, BLOCK_REPLACED, BLOCK_STILL_WANTED, BLOCK_REJECTED };
 
+/* V5: no source can read the block, so the local version stays if the sources' bound shows that it
+ * is current. Otherwise the map keeps that bound, for a later repair from a former member. */
+static enum outcome decide_unavailable(const struct round *round, const struct pointer *own,
+                                       unsigned i, struct pointer *ret)
+{
+    const struct store_resync *c = round->c;
+    const struct region *region =
+        map_find_region(round->op.blocks->map, round->op.group->page, c->block / REGION_BLOCKS);
+    uint64_t bound = c->birth[i] ? c->birth[i] : UINT64_MAX;
+    bool is_known = own->state != POINTER_UNKNOWN && own->state != POINTER_LOST;
+    if (is_known && (bound < c->from_view || bound <= own->birth)) {
+        MARK("resync: the target keeps a block that no source can read");
+        return BLOCK_KEPT;
+    }
+    ret->state = bit_get(c->lost, i) ? POINTER_LOST : POINTER_UNKNOWN;
+    ret->birth = min_u64(max_u64(bound, c->from_view), min_u64(region->changed_at, through(round)));
+    return BLOCK_REPLACED;
+}
+
 /* Decides about a stale block. `page` is the index of its data, if it has any. For BLOCK_REPLACED,
  * *ret is its new state. */
 static enum outcome decide_block(const struct round *round, const struct chunk_view *v, unsigned i,
@@ -407,13 +426,8 @@ static enum outcome decide_block(const struct round *round, const struct chunk_v
         return BLOCK_STILL_WANTED;
     if (!c->snapshot && !bit_get(c->unrecoverable, i) && is_too_old(v, &own, i, c->blocks_slot))
         return BLOCK_REJECTED;
-    if (bit_get(c->unrecoverable, i) || bit_get(c->lost, i)) {
-        const struct region *region =
-            map_find_region(round->op.blocks->map, g->page, c->block / REGION_BLOCKS);
-        to->state = bit_get(c->lost, i) ? POINTER_LOST : POINTER_UNKNOWN;
-        to->birth = min_u64(region->changed_at, through(round));
-        return BLOCK_REPLACED;
-    }
+    if (bit_get(c->unrecoverable, i) || bit_get(c->lost, i))
+        return decide_unavailable(round, &own, i, to);
     if (c->birth[i] > (c->snapshot ? c->snapshot : c->blocks_slot) ||
         (c->birth[i] == 0 && !bit_get(c->zero, i)))
         return BLOCK_REJECTED;

@@ -39,6 +39,8 @@ static void collect(struct page_check *k, const struct chunk_view *v)
 {
     struct store_scrub *c = k->c;
     uint64_t report[CHUNK_BLOCKS / 64] = {0};
+    c->applied = k->op.group->applied;
+    c->has_crcs = false;
     for (unsigned i = 0; i < CHUNK_BLOCKS; i++) {
         struct block_state s = view_block(v, i);
         uint64_t birth = s.pointer.birth;
@@ -47,6 +49,7 @@ static void collect(struct page_check *k, const struct chunk_view *v)
         bool is_new = !c->view || (birth >= c->find.from && birth != c->head_birth[i]) ||
                       s.condition == BLOCK_BAD;
         bool lost = is_new && s.condition == BLOCK_LOST, found = lost || s.condition == BLOCK_BAD;
+        c->bound[i] = min_u64(view_birth_bound(v, i, &s), c->applied);
         bit_assign(c->found, i, found);
         bit_assign(c->lost, i, lost);
         bit_assign(c->seen, i, found || !is_new);
@@ -110,11 +113,21 @@ static void verify_history_pages(struct page_check *k, const struct region *r)
     k->c->read_bytes = (h.n - 1) * BLOCK_SIZE;
 }
 
+/* The next snapshot may share the blocks of a deleted one, so the search for them is repeated. */
+static void leave_deleted_snapshot(struct store_scrub *c)
+{
+    MARK("scrub: a snapshot is deleted while it is read");
+    memset(c->unread, 0, sizeof c->unread);
+    c->view = c->find.from - 1;
+}
+
 static void verify_snapshot_pages(struct page_check *k, const struct region *r)
 {
     struct chunk_view v;
-    if (blocks_refusal_of_view(k->op.blocks, k->op.group, k->c->view))
+    if (blocks_refusal_of_view(k->op.blocks, k->op.group, k->c->view)) {
+        leave_deleted_snapshot(k->c);
         return;
+    }
     blocks_view_at(k->op.blocks, k->op.group, k->c->block / CHUNK_BLOCKS, k->c->view, false, &v);
     collect(k, &v);
 }
@@ -216,8 +229,16 @@ static void check_snapshot(struct store_scrub *c)
 static void on_data(struct store_read *r)
 {
     struct store_scrub *c = container_of(r, struct store_scrub, read);
+    c->applied = r->applied;
+    c->has_crcs = true;
     for (uint32_t i = 0; i < r->nblocks && r->buf; i++) {
         unsigned at = r->block % CHUNK_BLOCKS + i;
+        if (bit_get(c->filter.want, i)) {
+            bit_clear(c->unread, at);
+            /* If an entry has just replaced the block, a snapshot's version is still to be read. */
+            if (!c->view)
+                c->head_birth[at] = c->filter.birth[i];
+        }
         bool lost = bit_get(r->lost, i), bad = bit_get(r->bad, i);
         c->verified_blocks +=
             !lost && !bad && !bit_get(r->zero, i) && !bit_get(c->filter.omitted, i);
@@ -227,8 +248,17 @@ static void on_data(struct store_read *r)
         bit_set(c->found, at);
         bit_set(c->seen, at);
         bit_assign(c->lost, at, lost);
+        c->bound[at] = c->filter.birth[i];
+        c->crc[at] = r->crc[i];
+        c->has_crcs &= c->bound[at] != 0 && c->crc[at] != 0;
     }
-    /* If memory is short or the snapshot is deleted, the piece is left for the next pass. */
+    /* A replica that has come back may have a lost block. */
+    if (bits_any(c->lost, CHUNK_BLOCKS) && !c->view)
+        blocks_report(c->blocks, groups_find(c->blocks->groups, c->group), c->block / CHUNK_BLOCKS,
+                      c->lost);
+    if (r->err == -ESTALE)
+        leave_deleted_snapshot(c);
+    /* If memory is short, the next step reads the same piece. */
     int err = r->buf || r->err == -ENOMEM || r->err == -ESTALE ? 0 : r->err;
     buf_unref(r->buf);
     end_step(c, err);
@@ -240,8 +270,7 @@ static void read_piece(struct blocks *b, struct store_scrub *c)
     uint32_t first = bits_next(c->unread, 0, CHUNK_BLOCKS), last = first, n = 0;
     c->filter = (struct store_read_filter){.most = PIECE_BLOCKS};
     for (uint32_t i = first; i < CHUNK_BLOCKS && n < PIECE_BLOCKS;
-         i = bits_next(c->unread, i, CHUNK_BLOCKS), n++) {
-        bit_clear(c->unread, i);
+         i = bits_next(c->unread, i + 1, CHUNK_BLOCKS), n++) {
         bit_set(c->filter.want, i - first);
         last = i;
     }

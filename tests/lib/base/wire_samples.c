@@ -659,6 +659,14 @@ static void make_command_samples(void)
     checked->u.checked.stamp = (struct stamp){4, 5, 6};
 }
 
+static void make_verify_samples(void)
+{
+    static const struct verify_request request = {1, 2, 3, 1, 1, {{{4}}}};
+    static const struct verify_reply reply = {1, 2, 3, 1};
+    sample(MSG_VERIFY)->u.verify = &request;
+    sample(MSG_VERIFY_REPLY)->u.verify_reply = &reply;
+}
+
 /* As inputs of the fuzzers. */
 static void record_samples(void)
 {
@@ -687,6 +695,7 @@ int samples_setup(void **state)
     make_command_samples();
     make_snapshot_samples();
     /* Add new samples here. tests/compat stores those above, and they share one random sequence. */
+    make_verify_samples();
     record_samples();
     return 0;
 }

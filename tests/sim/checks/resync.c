@@ -42,6 +42,11 @@ static void lists(struct ck_view *v, const struct wire_regions_reply *r)
                   LLU(r->at.slot), LLU(r->membership.slot));
 }
 
+static bool is_of_former(const struct wire_blocks_reply *r)
+{
+    return r->flags & BLOCKS_OF_FORMER;
+}
+
 static void gives_blocks(struct ck_view *v, const struct wire_header *h,
                          const struct wire_blocks_reply *r)
 {
@@ -51,12 +56,20 @@ static void gives_blocks(struct ck_view *v, const struct wire_header *h,
     if (r->nblocks > ENTRY_MAX_BLOCKS || h->body_len < WIRE_BLOCKS_REPLY_BYTES(r->nblocks))
         return;
     ck_committed_is_chosen(v, r->at.slot, "BLOCKS_REPLY");
-    ck_note_stable(grp, r->stable, "a BLOCKS_REPLY");
+    if (!is_of_former(r))
+        ck_note_stable(grp, r->stable, "a BLOCKS_REPLY");
     uint64_t slot = r->snapshot ? r->snapshot : r->at.slot;
     for (uint32_t i = 0; i < r->nblocks && !grp->cluster->broken; i++) {
         uint32_t want;
-        if ((r->bad[i / 64] | r->lost[i / 64]) >> (i % 64) & 1)
+        if ((r->bad[i / 64] | r->lost[i / 64]) >> (i % 64) & 1) {
+            if (birth[i] && !grp->model->all->stale &&
+                model_lowest_birth(grp->model, r->block + i, slot) > birth[i])
+                VIEW_FAIL(v, "resync: the damaged block %llu has changed after its bound %llu",
+                          LLU(r->block + i), LLU(birth[i]));
             continue;
+        }
+        if (is_of_former(r)) /* The field then says through which slot the blocks are exact. */
+            slot = max_u64(r->stable, birth[i]);
         if (member_is_witness(&v->identity) && birth[i] == 0) {
             if (model_lowest_birth(grp->model, r->block + i, slot) > r->stable)
                 VIEW_FAIL(v, "witness: it lacks block %llu at slot %llu, and %llu is stable",
@@ -87,7 +100,8 @@ void ck_serves(struct ck_view *v, const struct wire_header *h, const uint8_t *bo
     memcpy(&status, body, sizeof status);
     if (status != SOURCE_OK)
         return;
-    ck_says_complete(v, 0, "a source's reply");
+    if (kind != 2 || !is_of_former((const void *)body))
+        ck_says_complete(v, 0, "a source's reply");
     if (kind == 0)
         lists(v, (const void *)body);
     else if (kind == 2)

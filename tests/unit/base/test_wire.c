@@ -72,7 +72,7 @@ static void assert_same(const struct msg *a, const struct msg *b)
         break;
     case MSG_TABLE_REPLY:
     case MSG_STAMPS:
-    case MSG_BOOK ... MSG_MEMBER_COMMAND: {
+    case MSG_BOOK ... MSG_VERIFY_REPLY: {
         /* Each of these messages has a single pointer, to a struct that is its whole body. */
         static uint8_t encoded[FRAME_MAX];
         assert_memory_equal(a->u.book, b->u.book,
@@ -188,7 +188,7 @@ static void every_type_has_a_sample(void **state)
         if (!found)
             fail_msg("no sample of %s", wire_type_name((uint16_t)t));
     }
-    assert_int_equal(types, 62);
+    assert_int_equal(types, 64);
 }
 
 static void every_message_comes_back_as_it_was(void **state)

@@ -196,9 +196,9 @@ static const struct bad_field bad_fields[] = {
     BAD(MSG_BLOCKS, 1, wire_blocks, skips, 2),
     BAD(MSG_BLOCKS, 1, wire_blocks, view, 0),
     BAD(MSG_BLOCKS, 1, wire_blocks, block, 1), /* in two chunks */
-    BAD(MSG_BLOCKS, 1, wire_blocks, reserved, 1),
+    BAD(MSG_BLOCKS, 1, wire_blocks, flags, BLOCKS_FLAGS + 1),
     BAD(MSG_BLOCKS_REPLY, 0, wire_blocks_reply, snapshot, UINT64_MAX),
-    BAD(MSG_BLOCKS_REPLY, 0, wire_blocks_reply, reserved, 1),
+    BAD(MSG_BLOCKS_REPLY, 0, wire_blocks_reply, flags, BLOCKS_FLAGS + 1),
     BAD(MSG_BLOCKS_REPLY, 3, wire_blocks_reply, table_version, 1),
     BAD(MSG_BLOCKS_REPLY, 0, wire_blocks_reply, status, SOURCE_BUSY + 1),
     BAD(MSG_BLOCKS_REPLY, 0, wire_blocks_reply, status, SOURCE_BEHIND),

@@ -98,29 +98,6 @@ static void only_healing_returns_to_a_disk_that_the_volume_is_leaving(void **sta
     expect_roles("cc-w");
 }
 
-static struct plan_step next_step(void)
-{
-    struct plan_output out;
-    plan(&m.in, &out);
-    struct plan_step step = out.n_steps ? out.steps[0] : (struct plan_step){0};
-    plan_output_free(&out);
-    return step;
-}
-
-static void a_learner_that_lacks_blocks_replaces_only_a_lost_copy(void **state)
-{
-    start_with_group("ABcD");
-    m.groups->learner[m.groups->n_learners++] = (struct plan_member){.disk = 3};
-    m.groups->memory.lacks_blocks = true;
-    assert_true(next_step().unlist);
-    model_set_state(&m, 1, PLAN_DISK_GONE);
-    assert_false(next_step().promote || next_step().unlist);
-    m.groups->memory.absent = 3; /* The copy that works was absent, too, and has returned. */
-    assert_true(next_step().unlist);
-    model_set_state(&m, 1, PLAN_DISK_LOST);
-    assert_true(next_step().promote);
-}
-
 static void small_disks_take_the_witnesses_and_distort_nothing(void **state)
 {
     start("ABCdddd");
@@ -312,7 +289,6 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(two_copies_need_a_third_host),
         cmocka_unit_test(only_healing_returns_to_a_disk_that_the_volume_is_leaving),
-        cmocka_unit_test(a_learner_that_lacks_blocks_replaces_only_a_lost_copy),
         cmocka_unit_test(small_disks_take_the_witnesses_and_distort_nothing),
         cmocka_unit_test(a_rack_for_witnesses_counts_only_for_two_copies),
         cmocka_unit_test(a_member_is_replaced_by_one_of_its_role),

@@ -6,6 +6,7 @@
 #include "tests/sim/world/simio.h"
 
 #define KEEP 0
+#define VERIFY 100 /* The member is dropped after a verification (test_last_copy.c). */
 
 static struct sim_world *world;
 static struct memory_export volume;
@@ -43,7 +44,9 @@ static unsigned verdict(unsigned disk)
 {
     const struct inventory_group *g = group_reports(group);
     group->membership = g->membership;
-    return rule_member_verdict(group, inventory_find_member(g, &rig_disk(disk)->node.identity));
+    const struct inventory_member *m = inventory_find_member(g, &rig_disk(disk)->node.identity);
+    unsigned verb = rule_member_verdict(group, m);
+    return verb == KEEP && rule_is_former_member(group, m) ? VERIFY : verb;
 }
 
 static void report(unsigned disk, struct membership m, uint64_t durable_slot, uint32_t flags)
@@ -64,7 +67,7 @@ static void a_voter_is_dropped_when_a_majority_durably_knows_its_successor(void 
     report(2, m, 0, MEMBER_COMPLETE);
     assert_int_equal(verdict(0), KEEP);
     report(3, m, 5, MEMBER_COMPLETE);
-    assert_int_equal(verdict(0), MEMBER_DROP);
+    assert_int_equal(verdict(0), VERIFY);
     assert_int_equal(verdict(2), KEEP);
     rig_fail(1);
     rig_fail(3);
@@ -87,7 +90,7 @@ static void a_recovery_outranks_later_slots(void **state)
     report(1, old, 900, MEMBER_QUARANTINED);
     assert_int_equal(verdict(1), KEEP);
     group->unplaced = true;
-    assert_int_equal(verdict(1), MEMBER_DROP);
+    assert_int_equal(verdict(1), VERIFY);
     rig_fail(2);
     rig_fail(3);
     assert_int_equal(verdict(1), KEEP);
@@ -100,7 +103,7 @@ static void quarantined_data_needs_a_complete_majority(void **state)
     report(1, m, 0, 0);
     assert_int_equal(verdict(0), KEEP);
     report(1, m, 0, MEMBER_COMPLETE);
-    assert_int_equal(verdict(0), MEMBER_DROP);
+    assert_int_equal(verdict(0), VERIFY);
     rig_fail(2);
     assert_int_equal(verdict(0), KEEP);
 }
@@ -206,7 +209,7 @@ static void a_former_copy_stays_while_no_copy_is_complete(void **state)
     rig_fail(0);
     assert_int_equal(verdict(3), KEEP);
     report(1, m, 5, MEMBER_COMPLETE);
-    assert_int_equal(verdict(3), MEMBER_DROP);
+    assert_int_equal(verdict(3), VERIFY);
 }
 
 static void a_quarantined_second_copy_goes_only_for_its_successor(void **state)
@@ -214,7 +217,7 @@ static void a_quarantined_second_copy_goes_only_for_its_successor(void **state)
     report(0, report_witness(), 5, MEMBER_COMPLETE | MEMBER_QUARANTINED);
     assert_int_equal(verdict(0), KEEP);
     group->unplaced = true;
-    assert_int_equal(verdict(0), MEMBER_DROP);
+    assert_int_equal(verdict(0), VERIFY);
 }
 
 #define TEST(name) cmocka_unit_test_setup_teardown(name, set_up, tear_down)

@@ -695,14 +695,14 @@ static void an_unrecoverable_block_affects_no_other(void **state)
         assert_int_equal(bad_of(&t, 100, 2, &err), 0);
         assert_int_equal(err, 0);
         assert_int_equal(bad_of(&t, 103, 2, &err), 0);
-        struct asked a;
-        digest(&t, 1, 0, &a);
-        assert_true(compares_all_but(&a.d, 0));
         if (i == 0)
             t_checkpoint(&t);
         if (i == 1) {
             t_stop(&t);
             assert_int_equal(t_start(&t), 0);
+            assert_int_equal(bad_of(&t, 102, 1, &err), 1);
+            assert_int_equal(err, -EBADMSG); /* After a restart, the peers are asked again. */
+            assert_true(store_lose(t.store, 1, 102, 5));
         }
     }
     /* Each pass reports the block again, because a replica that has come back may have it. */
@@ -725,6 +725,23 @@ static void an_unrecoverable_block_affects_no_other(void **state)
     t_end(&t);
 }
 
+static void a_lost_block_returns_when_the_disk_delivers_it_again(void **state)
+{
+    int err;
+    uint64_t off;
+    struct store_test t;
+    with_data(&t, 32);
+    struct sim_disk *d = t_find_data(&t, 0, 102, &off);
+    sim_disk_flip(d, off + 77, 3);
+    assert_int_equal(t_start(&t), 0);
+    assert_int_equal(bad_of(&t, 102, 1, &err), 1);
+    assert_true(store_lose(t.store, 1, 102, 5));
+    t_checkpoint(&t);
+    sim_disk_flip(d, off + 77, 3);
+    t_check_image(&t, 0);
+    t_end(&t);
+}
+
 /* The other replicas had data where this replica has none, and have lost it. The block must not
  * read as zeroes. */
 static void an_unwritten_block_can_be_unrecoverable(void **state)
@@ -739,6 +756,9 @@ static void an_unwritten_block_can_be_unrecoverable(void **state)
         assert_int_equal(bad_of(&t, 5000, 1, &err), 1);
         assert_int_equal(err, -EIO);
         assert_int_equal(bad_of(&t, 5001, 1, &err), 0);
+        struct asked a;
+        digest(&t, 1, 0, &a);
+        assert_true(compares_all_but(&a.d, 5000 / CHUNK_BLOCKS));
         if (i == 0)
             t_checkpoint(&t);
         t_stop(&t);
@@ -756,6 +776,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(rotten_data_is_found_by_its_address),
         cmocka_unit_test(a_rotten_map_page_is_rewritten_if_memory_has_it),
         cmocka_unit_test(rotten_meta_is_rewritten),
+        cmocka_unit_test(a_lost_block_returns_when_the_disk_delivers_it_again),
         cmocka_unit_test(an_older_superblock_is_no_damage),
         cmocka_unit_test(a_busy_store_gives_no_false_alarm),
         cmocka_unit_test(checkpoints_wait_for_slow_reads),

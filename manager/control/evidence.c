@@ -1,0 +1,206 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See evidence.h.
+ *
+ * Invariants:
+ * - The copies began to read after each former member had left, and had last become reachable. A
+ *   disk that returns after weeks is therefore not dropped on old evidence.
+ * - A result counts only while its copy is a complete voter that answers. */
+#include "manager/control/evidence.h"
+
+#include <stdlib.h>
+
+#include "manager/control/rules.h"
+
+#define COPIES_NEEDED 2u  /* An acknowledged write is on two disks, if the group has two. */
+#define REQUESTS_MAX 256u /* In flight, for all groups. */
+#define STALLED_POLLS 60u
+
+struct copy_evidence {
+    struct managed_group *group;
+    struct uuid identity;
+    bool is_asking;
+    uint64_t ask_at_ns;
+    struct verify_reply reply;
+};
+
+struct evidence {
+    struct verify_request order;
+    struct uuid member[FORMER_MAX];         /* The reported identities, or zero. */
+    uint32_t waived;                        /* A mask of those members. */
+    struct copy_evidence copy[MEMBERS_MAX]; /* In the order of the membership's voters. */
+    uint64_t started_ns, progress_ns;
+};
+
+/* Returns the member's bit in the masks of the order, or 0. */
+static uint32_t mask_of(const struct evidence *e, const struct inventory_member *m)
+{
+    for (unsigned i = 0; e && i < e->order.n_former; i++)
+        if (uuid_equal(&e->member[i], &m->row.identity))
+            return 1u << i;
+    return 0;
+}
+
+/* Returns voter i if it is a copy that can verify now, and otherwise NULL. */
+static const struct inventory_member *find_copy(const struct managed_group *g, unsigned i)
+{
+    const struct inventory_member *m =
+        i < g->membership.n_voters
+            ? inventory_find_member(group_reports(g), &g->membership.voter[i])
+            : NULL;
+    return m && rule_is_working_copy(g, m) && m->row.membership.slot >= g->evidence->order.slot
+               ? m
+               : NULL;
+}
+
+/* ---- the result ---- */
+
+/* V1: two copies must have read all that the member has, or one if no other copy can verify. */
+enum evidence_state evidence_for(const struct managed_group *g, const struct inventory_member *m)
+{
+    const struct evidence *e = g->evidence;
+    uint32_t mask = mask_of(e, m);
+    unsigned n_old = 0, n_asked = 0, n_needing = 0, n_independent = 0;
+    if (!mask)
+        return EVIDENCE_NONE;
+    for (unsigned i = 0; i < MEMBERS_MAX; i++) {
+        const struct inventory_member *copy = find_copy(g, i);
+        const struct verify_reply *reply = &e->copy[i].reply;
+        if (!copy)
+            continue;
+        *(node_verifies(&copy->disk->node) ? &n_asked : &n_old) += 1;
+        if (reply->has_result && uuid_equal(&e->copy[i].identity, &copy->row.identity))
+            *(reply->needed & mask ? &n_needing : &n_independent) += 1;
+    }
+    if ((e->waived & mask) || (n_asked > 0 && n_independent >= min_u64(n_asked, COPIES_NEEDED)))
+        return EVIDENCE_SUFFICIENT;
+    if (n_needing > 0)
+        return node_verifies(&m->disk->node) ? EVIDENCE_MEMBER_NEEDED : EVIDENCE_NEEDS_UPGRADE;
+    if (n_old > 0 && n_asked == 0)
+        return EVIDENCE_NEEDS_UPGRADE;
+    bool is_stalled =
+        manager_now(g->manager) - e->progress_ns > STALLED_POLLS * g->manager->timing.poll_ns;
+    return is_stalled ? EVIDENCE_STALLED : EVIDENCE_PENDING;
+}
+
+const char *evidence_obstacle(const struct managed_group *g, const struct inventory_member *m)
+{
+    static const char *const text[] = {
+        [EVIDENCE_STALLED] = "the other replicas make no progress in verifying their data",
+        [EVIDENCE_NEEDS_UPGRADE] =
+            "a disk of the volume runs qbd 0.2, which cannot verify replicas; upgrade its host",
+        [EVIDENCE_MEMBER_NEEDED] = "it may have blocks that the other replicas cannot read",
+    };
+    return text[evidence_for(g, m)];
+}
+
+void evidence_waive(struct managed_group *g, const struct inventory_member *m)
+{
+    assert(evidence_obstacle(g, m));
+    g->evidence->waived |= mask_of(g->evidence, m);
+    group_wake(g, 0);
+}
+
+/* ---- asking the copies ---- */
+
+static void forget_copy(struct copy_evidence *c)
+{
+    if (c->is_asking) {
+        rpc_cancel(c->group->manager->rpc, c);
+        c->group->manager->term.n_verify_requests--;
+    }
+    *c = (struct copy_evidence){0};
+}
+
+void evidence_forget(struct managed_group *g)
+{
+    for (unsigned i = 0; g->evidence && i < MEMBERS_MAX; i++)
+        forget_copy(&g->evidence->copy[i]);
+    free(g->evidence);
+    g->evidence = NULL;
+}
+
+static void on_reply(void *user, const struct rpc_result *result)
+{
+    struct copy_evidence *c = user;
+    struct managed_group *g = c->group;
+    struct verify_reply old = c->reply;
+    c->is_asking = false;
+    g->manager->term.n_verify_requests--;
+    if (result->error || result->reply->type != MSG_VERIFY_REPLY) {
+        c->reply.has_result = 0;
+        return;
+    }
+    c->reply = *result->reply->u.verify_reply;
+    if (!old.has_result && c->reply.n_steps != old.n_steps)
+        g->evidence->progress_ns = manager_now(g->manager);
+    if (c->reply.has_result != old.has_result || c->reply.needed != old.needed)
+        group_wake(g, 0);
+}
+
+static void ask_copies(struct managed_group *g)
+{
+    struct manager *m = g->manager;
+    struct evidence *e = g->evidence;
+    struct msg request = {.type = MSG_VERIFY, .group = g->id, .u.verify = &e->order};
+    uint64_t pause_ns = manager_backoff_ns(m, e->started_ns);
+    for (unsigned i = 0; i < MEMBERS_MAX; i++) {
+        const struct inventory_member *copy = find_copy(g, i);
+        struct copy_evidence *c = &e->copy[i];
+        if (!copy || !uuid_equal(&c->identity, &copy->row.identity))
+            forget_copy(c);
+        if (!copy || !node_verifies(&copy->disk->node) || c->is_asking ||
+            manager_now(m) < c->ask_at_ns || m->term.n_verify_requests >= REQUESTS_MAX)
+            continue;
+        *c = (struct copy_evidence){g, copy->row.identity, true, manager_now(m) + pause_ns,
+                                    c->reply};
+        m->term.n_verify_requests++;
+        rpc_call(m->rpc, &c->identity, &request, m->timing.command_ns, on_reply, c);
+    }
+    /* The groups of a returning disk must not all ask at the same moment. */
+    group_wake(g, pause_ns + manager_random(m) % pause_ns);
+}
+
+static void start(struct managed_group *g, const struct inventory_member **former, unsigned n)
+{
+    evidence_forget(g);
+    struct evidence *e = g->evidence = calloc_must(1, sizeof *e);
+    e->started_ns = e->progress_ns = manager_now(g->manager);
+    e->order = (struct verify_request){.id = draw_token(g->manager),
+                                       .slot = g->membership.slot,
+                                       .recoveries = g->membership.label.recoveries,
+                                       .n_former = (uint16_t)n};
+    for (unsigned i = 0; i < n; i++) {
+        const struct member_row *row = &former[i]->row;
+        e->member[i] = e->order.former[i] = row->identity;
+        memcpy(&e->order.former[i], &former[i]->disk->node.identity, MEMBER_DISK_BYTES);
+        if (row->membership.label.recoveries == e->order.recoveries &&
+            !(row->flags & MEMBER_DIVERGED))
+            e->order.same_log |= (uint16_t)(1u << i);
+    }
+    for (unsigned i = 0; i < g->membership.n_voters; i++)
+        collector_poll(g->manager->collector, &g->membership.voter[i]);
+}
+
+void evidence_collect(struct managed_group *g)
+{
+    const struct inventory_member *former[FORMER_MAX];
+    struct evidence *e = g->evidence;
+    uint32_t n = 0, covered = 0;
+    for (const struct inventory_member *m = group_members(g); m && n < FORMER_MAX; m = m->next) {
+        if (rule_member_obeys(m) && rule_is_former_member(g, m)) {
+            former[n++] = m;
+            covered |= mask_of(e, m);
+        }
+    }
+    if (n == 0) {
+        evidence_forget(g);
+        return;
+    }
+    for (unsigned i = 0; e && i < e->order.n_former; i++)
+        if (!(covered >> i & 1))
+            e->member[i] = (struct uuid){0};
+    if (!e || (uint32_t)__builtin_popcount(covered) < n ||
+        e->order.recoveries != g->membership.label.recoveries)
+        start(g, former, n);
+    ask_copies(g);
+}
