@@ -158,7 +158,9 @@ struct witness_stream {
     uint64_t announced; /* The commit of the last beat. */
     /* A slot that only some data voters have acknowledged since lag_since_ns, or 0. */
     uint64_t lag_slot, lag_since_ns;
-    bool is_late; /* The witness stands in for a data voter that lags. */
+    bool is_late;                 /* The witness stands in for a data voter that lags. */
+    uint64_t catches_up_until_ns; /* Until then, a copy that is behind may have enough space. */
+    uint64_t growing_since_ns;    /* Since when a copy without credit has expected space, or 0. */
 };
 
 struct proposer {
@@ -300,23 +302,27 @@ void proposer_step(struct proposer *p, const struct proposer_event *ev, struct p
 /* Sends the link's waiting entries, as far as may_send and the replica's window allow. */
 void proposer_resume(struct proposer *p, uint32_t link, struct proposer_sink *sink);
 
-/* The ways to pay for a write (P10). A witness always needs ordinary credit (T9). */
+/* The ways to pay for a write (P10). A witness needs ordinary credit for every write (T9). */
 enum proposer_credit {
-    CREDIT_ORDINARY,  /* credits.blocks; for writes without flags */
-    CREDIT_RESERVE,   /* PROPOSER_RESERVE_BLOCKS; for writes with ENTRY_FROM_RESERVE */
-    CREDIT_EMERGENCY, /* credits.emergency_blocks; the driver checks it before it sets that flag */
-    CREDIT_WITNESS_ONLY, /* for a TRIM or ZERO, which takes space only at a witness */
+    CREDIT_ORDINARY,     /* credits.blocks; for writes without flags */
+    CREDIT_RESERVE,      /* PROPOSER_RESERVE_BLOCKS; for writes with ENTRY_FROM_RESERVE */
+    CREDIT_EMERGENCY,    /* also emergency_blocks; the driver checks it before it sets that flag */
+    CREDIT_ZEROING,      /* the same, also at a witness; for a TRIM or ZERO that takes map pages */
+    CREDIT_WITNESS_ONLY, /* the same, if it takes space only at a witness */
 };
 
 /* P10: returns 0 if a quorum has room for an entry with this charge now. Returns -EAGAIN if room
  * is expected or no quorum is connected, and otherwise -ENOSPC. A charge of 0 never gives -ENOSPC.
- * The state must be SERVING. */
+ * Beside a witness, each copy that is up to date needs room too (T9). The state must be SERVING. */
 MUST_USE int proposer_check_credit(const struct proposer *p, uint64_t now_ns,
                                    enum proposer_credit kind, uint32_t charge);
 
 /* Returns true if both copies beside a witness answer and have room, but one of them still catches
- * up. A full witness then delays writes only until that ends. */
-bool proposer_awaits_copy(const struct proposer *p, uint64_t now_ns);
+ * up. A full witness then delays writes only until that ends. Unless the write `needs_space`,
+ * the copy that is up to date may be full. */
+bool proposer_awaits_copy(const struct proposer *p, uint64_t now_ns, bool needs_space);
+/* Returns true if each copy whose credit T9 requires has answered a BEAT sent after after_ns. */
+bool proposer_copies_have_answered(const struct proposer *p, uint64_t now_ns, uint64_t after_ns);
 
 /* Returns true if a quorum has reported its credits after it applied `slot`. Until then, the
  * credits lack the blocks that a TRIM frees, and count an overwrite as if it took new blocks.

@@ -151,6 +151,11 @@ void proposer_send_deferred(struct step *x);
 
 /* Raises the stable slot, and sends the witnesses what is due. Call it after each change. */
 void proposer_serve_witness(struct step *x);
+/* Returns true for a complete data voter beside a witness, if it answers and has a stream. */
+bool proposer_is_current_copy(const struct proposer *p, uint32_t i, uint64_t now_ns);
+/* These functions return true if writes have waited long enough for the credit of such a copy. */
+bool proposer_copy_lags(const struct proposer *p, uint32_t i, uint64_t now_ns);
+bool proposer_growth_is_overdue(const struct proposer *p, uint64_t now_ns);
 /* Returns when proposer_serve_witness() must run again, or UINT64_MAX. */
 uint64_t proposer_witness_due_ns(const struct proposer *p);
 /* T8: returns false if a witness of `m` may have freed blocks that a data voter of `m` needs. */

@@ -405,14 +405,27 @@ static uint64_t unacked_charge(const struct proposer *p, const struct proposer_r
     return p->charge_total - charge_through(p, r->acked);
 }
 
+static uint64_t offered_blocks(const struct proposer_replica *r, enum proposer_credit kind)
+{
+    switch (kind) {
+    case CREDIT_ORDINARY:
+        return r->credits.blocks;
+    case CREDIT_RESERVE:
+        return PROPOSER_RESERVE_BLOCKS;
+    case CREDIT_EMERGENCY:
+    case CREDIT_ZEROING:
+        return max_u64(r->credits.blocks, r->credits.emergency_blocks);
+    default:
+        return UINT64_MAX;
+    }
+}
+
 static bool has_room(const struct proposer *p, const struct proposer_replica *r,
                      enum proposer_credit kind, uint32_t charge)
 {
-    uint64_t blocks = kind == CREDIT_ORDINARY    ? r->credits.blocks
-                      : kind == CREDIT_EMERGENCY ? r->credits.emergency_blocks
-                                                 : PROPOSER_RESERVE_BLOCKS;
+    uint64_t blocks = offered_blocks(r, kind);
     return r->credits.slot_limit >= p->next &&
-           (charge == 0 || kind == CREDIT_WITNESS_ONLY || blocks >= unacked_charge(p, r) + charge);
+           (charge == 0 || blocks >= unacked_charge(p, r) + charge);
 }
 
 /* Returns true if the replica may have room after it has acknowledged all entries, or after its
@@ -422,7 +435,7 @@ static bool expects_room(const struct proposer *p, const struct proposer_replica
 {
     if (kind == CREDIT_RESERVE || kind == CREDIT_WITNESS_ONLY || r->credits.growing)
         return true;
-    if (kind == CREDIT_ORDINARY)
+    if (kind == CREDIT_ORDINARY || r->credits.blocks >= charge)
         return r->credits.blocks >= charge;
     /* A replica that lacks chosen entries may have no space for them. It then offers emergency
      * credit, but acknowledges nothing more. */
@@ -430,8 +443,8 @@ static bool expects_room(const struct proposer *p, const struct proposer_replica
 }
 
 /* P10: slots are assigned only within the space credits of a quorum. */
-int proposer_check_credit(const struct proposer *p, uint64_t now_ns, enum proposer_credit kind,
-                          uint32_t charge)
+static int check_quorum_credit(const struct proposer *p, uint64_t now_ns, enum proposer_credit kind,
+                               uint32_t charge)
 {
     uint32_t room = 0, hope = 0;
     if (p->committed.label.flags & LABEL_CATALOG)
@@ -449,8 +462,10 @@ int proposer_check_credit(const struct proposer *p, uint64_t now_ns, enum propos
         MARK_IF(!has_room(p, r, kind, charge) && kind == CREDIT_ORDINARY &&
                     r->credits.blocks >= charge && !r->credits.growing,
                 "proposer: space depends on outstanding acknowledgements");
-        /* T9: an overwrite at a data member is a new block at a witness. */
-        enum proposer_credit own = proposer_is_witness(p, i) ? CREDIT_ORDINARY : kind;
+        /* T9: an overwrite at a data member is a new block at a witness. Its emergency credit is
+         * only for trims. */
+        enum proposer_credit at_witness = kind >= CREDIT_ZEROING ? CREDIT_ZEROING : CREDIT_ORDINARY;
+        enum proposer_credit own = proposer_is_witness(p, i) ? at_witness : kind;
         room |= (uint32_t)has_room(p, r, own, charge) << i;
         hope |= (uint32_t)expects_room(p, r, own, charge) << i;
     }
@@ -464,6 +479,36 @@ int proposer_check_credit(const struct proposer *p, uint64_t now_ns, enum propos
     return -ENOSPC;
 }
 
+/* T9: the witness stands in for a copy that is slow, but not for one that is full. That copy would
+ * fall behind, and could then take no trims or overwrites either. */
+static int check_copy_credit(const struct proposer *p, uint32_t i, uint64_t now_ns,
+                             enum proposer_credit kind, uint32_t charge)
+{
+    const struct proposer_replica *r = &p->replica[i];
+    uint64_t blocks = offered_blocks(r, kind);
+    if (!proposer_is_current_copy(p, i, now_ns) || blocks >= unacked_charge(p, r) + charge)
+        return 0;
+    if (blocks >= charge)
+        return proposer_copy_lags(p, i, now_ns) ? 0 : -EAGAIN;
+    if (r->credits.blocks >= CHARGE_MAX_BLOCKS)
+        return 0; /* It has room for any entry. The charge includes a margin for full disks. */
+    if (r->credits.growing)
+        return proposer_growth_is_overdue(p, now_ns) ? 0 : -EAGAIN;
+    MARK("witness: it does not stand in for a full copy");
+    return -ENOSPC;
+}
+
+int proposer_check_credit(const struct proposer *p, uint64_t now_ns, enum proposer_credit kind,
+                          uint32_t charge)
+{
+    int rc = check_quorum_credit(p, now_ns, kind, charge);
+    for (uint32_t i = 0; i < p->params.n_replicas && rc != -ENOSPC && charge > 0; i++) {
+        int own = check_copy_credit(p, i, now_ns, kind, charge);
+        rc = own != 0 ? own : rc;
+    }
+    return rc;
+}
+
 /* A new ballot helps only if a connected quorum has all chosen entries. */
 static bool next_write_lacks_space(const struct proposer *p, uint64_t now_ns)
 {
@@ -473,7 +518,7 @@ static bool next_write_lacks_space(const struct proposer *p, uint64_t now_ns)
     if (p->chosen == p->next - 1 || !proposer_is_quorum(p, current & open_streams(p)))
         return false;
     uint32_t charge = entry_charge(proposer_slot_of(p, p->chosen + 1)->entry);
-    return charge > 0 && proposer_check_credit(p, now_ns, CREDIT_ORDINARY, charge) == -ENOSPC;
+    return charge > 0 && check_quorum_credit(p, now_ns, CREDIT_ORDINARY, charge) == -ENOSPC;
 }
 
 bool proposer_is_blocked(struct step *x)
@@ -491,9 +536,14 @@ bool proposer_refresh_credits(struct proposer *p, uint64_t now_ns, uint64_t slot
 {
     struct step x = {.p = p, .sink = sink, .now_ns = now_ns};
     uint32_t current = 0;
-    for (uint32_t i = 0; i < p->params.n_replicas; i++)
-        current |= (uint32_t)(p->replica[i].credits_applied >= slot) << i;
-    if (proposer_is_quorum(p, current & open_streams(p)))
+    bool awaits_copy = false;
+    for (uint32_t i = 0; i < p->params.n_replicas; i++) {
+        if (p->replica[i].credits_applied >= slot)
+            current |= 1u << i;
+        else if (proposer_is_current_copy(p, i, now_ns))
+            awaits_copy |= !proposer_copy_lags(p, i, now_ns);
+    }
+    if (!awaits_copy && proposer_is_quorum(p, current & open_streams(p)))
         return true;
     if (p->refreshed < slot && slot <= p->chosen) {
         p->refreshed = p->chosen;

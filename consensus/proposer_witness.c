@@ -16,10 +16,16 @@
 /* After a pause in the writes, a beat makes the data voters record the last commit. */
 #define ANNOUNCE_NS (100 * NS_PER_MS)
 #define HOLD_MAX_NS (2 * NS_PER_S)
+/* A write that exceeds the credit of one copy waits this long for its acknowledgements, and this
+ * long for space that it expects. The second time includes a purge of the trash. */
+#define CREDIT_LAG_NS (250 * NS_PER_MS)
+#define CREDIT_GROWTH_NS (15 * NS_PER_S)
 
 /* The data voters of the committed and of any uncommitted membership. */
 struct data_voters {
-    bool all_stream; /* They are complete and have open streams. */
+    bool all_stream;       /* They are complete and have open streams. */
+    bool all_can_catch_up; /* The others have room or expect it. */
+    bool awaits_growth;    /* One of them lacks credit, and expects space. */
     uint64_t least_acked, most_acked, least_recorded;
     uint64_t least_credit_blocks, oldest_answer_ns;
 };
@@ -27,6 +33,7 @@ struct data_voters {
 static struct data_voters survey(const struct proposer *p)
 {
     struct data_voters d = {.all_stream = true,
+                            .all_can_catch_up = true,
                             .least_acked = UINT64_MAX,
                             .least_recorded = UINT64_MAX,
                             .least_credit_blocks = UINT64_MAX,
@@ -39,7 +46,11 @@ static struct data_voters survey(const struct proposer *p)
             if (p->voter_link[which][v] == PROPOSER_NOBODY)
                 return (struct data_voters){0};
             const struct proposer_replica *r = &p->replica[p->voter_link[which][v]];
-            d.all_stream &= r->stream == STREAM_OPEN && !r->needs_resync;
+            bool streams = r->stream == STREAM_OPEN && !r->needs_resync;
+            d.all_stream &= streams;
+            d.all_can_catch_up &=
+                streams || r->credits.growing || r->credits.blocks >= CHARGE_MAX_BLOCKS;
+            d.awaits_growth |= r->credits.growing && r->credits.blocks < CHARGE_MAX_BLOCKS;
             d.least_acked = min_u64(d.least_acked, r->acked);
             d.most_acked = max_u64(d.most_acked, r->acked);
             d.least_recorded = min_u64(d.least_recorded, r->recorded);
@@ -55,11 +66,41 @@ static bool serves_with_witness(const struct proposer *p)
     return p->state == PROPOSER_SERVING && membership_lists_witness(&p->committed);
 }
 
-bool proposer_awaits_copy(const struct proposer *p, uint64_t now_ns)
+bool proposer_awaits_copy(const struct proposer *p, uint64_t now_ns, bool needs_space)
 {
     struct data_voters d = survey(p);
-    return serves_with_witness(p) && !d.all_stream && d.least_credit_blocks >= CHARGE_MAX_BLOCKS &&
-           now_ns < d.oldest_answer_ns + p->params.lease_ns;
+    return serves_with_witness(p) && !d.all_stream &&
+           (needs_space ? d.least_credit_blocks >= CHARGE_MAX_BLOCKS
+                        : now_ns < p->witness.catches_up_until_ns) &&
+           now_ns < d.oldest_answer_ns + p->params.lease_ns + CREDIT_LAG_NS;
+}
+
+bool proposer_is_current_copy(const struct proposer *p, uint32_t i, uint64_t now_ns)
+{
+    const struct proposer_replica *r = &p->replica[i];
+    return membership_count_witnesses(&p->committed) > 0 && proposer_is_voter(p, i) &&
+           !proposer_is_witness(p, i) && r->stream == STREAM_OPEN && !r->needs_resync &&
+           now_ns < r->lease_until_ns;
+}
+
+bool proposer_copies_have_answered(const struct proposer *p, uint64_t now_ns, uint64_t after_ns)
+{
+    for (uint32_t i = 0; i < p->params.n_replicas; i++)
+        if (proposer_is_current_copy(p, i, now_ns) && p->replica[i].answered_beat_ns <= after_ns)
+            return false;
+    return true;
+}
+
+bool proposer_copy_lags(const struct proposer *p, uint32_t i, uint64_t now_ns)
+{
+    const struct witness_stream *w = &p->witness;
+    return p->replica[i].acked < w->lag_slot && now_ns >= w->lag_since_ns + CREDIT_LAG_NS;
+}
+
+bool proposer_growth_is_overdue(const struct proposer *p, uint64_t now_ns)
+{
+    uint64_t since_ns = p->witness.growing_since_ns;
+    return since_ns != 0 && now_ns >= since_ns + CREDIT_GROWTH_NS;
 }
 
 /* A voter that is merely slower than the other sets the pace. A late voter must close the gap
@@ -126,6 +167,10 @@ void proposer_serve_witness(struct step *x)
         struct data_voters d = survey(p);
         p->stable = max_u64(p->stable, min_u64(d.least_recorded, p->chosen));
         watch_lag(w, &d, x->now_ns);
+        if (d.all_can_catch_up) /* A resync may finish although its last blocks fill the disk. */
+            w->catches_up_until_ns = x->now_ns + CREDIT_GROWTH_NS;
+        if (!d.awaits_growth || w->growing_since_ns == 0)
+            w->growing_since_ns = d.awaits_growth ? x->now_ns : 0;
         release_due_entries(x, &d);
     } else { /* A former witness must learn that it has left. */
         *w = (struct witness_stream){.released = p->next - 1};

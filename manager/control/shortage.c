@@ -87,11 +87,15 @@ static uint64_t most_rows(const struct inventory_member *m)
     return (m->row.membership.size_blocks + REGION_BLOCKS - 1) / REGION_BLOCKS;
 }
 
+static bool is_current(const struct inventory_member *m)
+{
+    return (m->row.flags & (MEMBER_COMPLETE | MEMBER_BEHIND)) == MEMBER_COMPLETE;
+}
+
 static uint64_t lacking_bytes(const struct inventory_member *m)
 {
-    bool is_current = (m->row.flags & (MEMBER_COMPLETE | MEMBER_BEHIND)) == MEMBER_COMPLETE;
     uint64_t most = 0;
-    if (is_current || !membership_stores_data(&m->group->membership, &m->row.identity))
+    if (is_current(m) || !membership_stores_data(&m->group->membership, &m->row.identity))
         return 0;
     for (const struct inventory_member *peer = m->group->members; peer; peer = peer->next)
         most = max_u64(most, stored_bytes(peer));
@@ -158,11 +162,11 @@ static struct managed_volume *choose(const struct entries *e, struct need need)
 
 /* ---- the two kinds of shortage ---- */
 
-/* Finds a purge that gives a group in use a majority with room again. */
+/* Finds a purge that lets a group in use write again. */
 static struct shortage find_for_writes(const struct entries *e, const struct inventory_group *g)
 {
     const struct membership *voters = &g->membership;
-    struct shortage found = {0};
+    struct shortage found = {0}, of_copy = {0};
     unsigned n_with_room = 0, n_relieved = 0;
     bool is_in_use;
     inventory_holder(g, &is_in_use);
@@ -181,10 +185,17 @@ static struct shortage find_for_writes(const struct entries *e, const struct inv
         n_relieved += v != NULL;
         if (v && (!found.entry || by_age(&v, &found.entry) < 0))
             found = (struct shortage){v, m->disk, .stops_writes = true};
+        /* T9: beside a witness, each copy that is up to date needs room. */
+        if (membership_count_witnesses(voters) == 0 || member_is_witness(&m->row.identity) ||
+            !is_current(m))
+            continue;
+        of_copy = (struct shortage){v, m->disk, .stops_writes = v != NULL};
+        if (!v)
+            return of_copy;
     }
-    bool helps = !membership_has_quorum(voters, n_with_room) &&
-                 membership_has_quorum(voters, n_with_room + n_relieved);
-    return helps ? found : (struct shortage){0};
+    if (!membership_has_quorum(voters, n_with_room + n_relieved))
+        return (struct shortage){0};
+    return of_copy.entry || membership_has_quorum(voters, n_with_room) ? of_copy : found;
 }
 
 static bool is_nearly_full(const struct inventory_node *disk, const struct inventory_shard *shard)

@@ -29,6 +29,12 @@ static uint32_t count_overlapping(const struct list *head, const struct block_lo
     return n;
 }
 
+bool block_locks_overlap(const struct block_locks *t, uint64_t block, uint64_t nblocks)
+{
+    struct block_lock l = {.block = block, .nblocks = nblocks};
+    return count_overlapping(&t->shared, &l) + count_overlapping(&t->exclusive, &l) > 0;
+}
+
 bool block_lock_acquire(struct block_locks *t, struct block_lock *l, uint64_t block,
                         uint64_t nblocks, bool exclusive, void (*granted)(struct block_lock *l))
 {

@@ -43,6 +43,8 @@ struct block_locks {
 
 void block_locks_init(struct block_locks *t);
 bool block_locks_empty(const struct block_locks *t);
+/* Returns true if a lock of one of these blocks is held or awaited. */
+bool block_locks_overlap(const struct block_locks *t, uint64_t block, uint64_t nblocks);
 /*
  * Requests a lock on nblocks > 0 blocks. Returns true if the lock is held at once. Otherwise
  * granted() is called later.

@@ -15,6 +15,8 @@
 #include "base/util/mark.h"
 
 #define RANGE_OPS_MAX 64u /* The most ops of one TRIM or ZERO at a time: 4 GiB. */
+#define SURVEYS_MAX 16u   /* The same limit if each op can lead to one more for each group. */
+#define SURVEY_EXTENTS 256u
 #define EMERGENCY_WRITE_MAX_BYTES (64u << 10) /* See group/space.c. */
 
 /* ---- from the lock to the queue ---- */
@@ -110,11 +112,15 @@ void write_granted(struct volume *v)
         op_locked(container_of(list_pop_front(&v->ops_granted), struct volume_op, link));
 }
 
+/* The locks use the groups' addresses, in which the part of a TRIM is one range. */
+static uint64_t lock_address(struct group_range to)
+{
+    return to.index * GROUP_BLOCKS_MAX + to.block;
+}
+
 static void op_begin(struct volume_op *op)
 {
-    /* The locks use the groups' addresses, in which the part of a TRIM is one range. */
-    uint64_t block = op->to.index * GROUP_BLOCKS_MAX + op->to.block;
-    if (block_lock_acquire(&op->volume->locks, &op->lock, block, op->to.nblocks,
+    if (block_lock_acquire(&op->volume->locks, &op->lock, lock_address(op->to), op->to.nblocks,
                            op->sub_block || op->only_if_never, op_granted))
         op_locked(op);
 }
@@ -144,29 +150,109 @@ static void cut_sub_block(struct volume *v, struct export_request *r, uint64_t a
     op_begin(op);
 }
 
-/* Begins at most one entry in each group of a row. */
+static void begin_zeroing(struct volume *v, struct export_request *r, struct group_range to)
+{
+    struct volume_op *op = op_new(v, r);
+    op->write.kind = request_state(r)->kind;
+    op->to = to;
+    op_begin(op);
+}
+
+/* Extends the range of each group so that it ends with its part of [from, end). */
+static void cover(const struct layout_row *row, uint64_t from, uint64_t end,
+                  struct group_range by_column[LAYOUT_WIDTH_MAX])
+{
+    struct group_range to[LAYOUT_WIDTH_MAX];
+    uint32_t n = row_split(row, (struct block_range){from, (uint32_t)(end - from)}, to);
+    for (uint32_t i = 0; i < n; i++) {
+        struct group_range *sum = &by_column[to[i].index % row->width];
+        if (sum->nblocks == 0)
+            *sum = to[i];
+        sum->nblocks = (uint32_t)(to[i].block + to[i].nblocks - sum->block);
+    }
+}
+
+static void survey_done(struct volume_read *read, int error);
+
+static void survey_range(struct volume_op *op, uint64_t from, uint64_t end)
+{
+    struct read_query q = {.ask = MSG_BLOCK_STATUS,
+                           .block = from,
+                           .nblocks = (uint32_t)(end - from),
+                           .most = SURVEY_EXTENTS};
+    volume_read_begin(op->volume, &op->read, q, survey_done);
+}
+
+/* Gives each group one entry, from its first to its last chunk with data. A chunk that is trimmed
+ * as a whole needs no leaf. Blocks whose status is unreadable count as data. */
+static void survey_done(struct volume_read *read, int error)
+{
+    struct volume_op *op = container_of(read, struct volume_op, read);
+    if (error && error != EIO) {
+        op_finish(op, error);
+        return;
+    }
+    struct layout_row row = layout_row_at(&op->volume->layout, op->block);
+    struct group_range to[LAYOUT_WIDTH_MAX] = {0};
+    const struct status_extent all = {.nblocks = read->query.nblocks};
+    const struct status_extent *x = error ? &all : read->part.extent;
+    uint64_t at = read->query.block, end = at + all.nblocks, covered = at;
+    for (uint32_t n = error ? 1 : read->part.n_status_extents; n > 0; n--, at += x++->nblocks) {
+        if (x->flags & STATUS_EXTENT_HOLE)
+            continue;
+        covered = min_u64(((at + x->nblocks - 1) / CHUNK_BLOCKS + 1) * CHUNK_BLOCKS, end);
+        cover(&row, max_u64(at - at % CHUNK_BLOCKS, op->block), covered, to);
+    }
+    MARK_IF(covered < at, "volume: a trim leaves out holes");
+    for (uint32_t i = 0; i < row.width; i++)
+        if (to[i].nblocks > 0)
+            begin_zeroing(op->volume, op->request, to[i]);
+    if (max_u64(at, covered) < end)
+        survey_range(op, max_u64(at, covered), end);
+    else
+        op_finish(op, 0);
+}
+
+/* A clone or a witness records every TRIM and ZERO, because it does not know the older contents.
+ * The front end therefore leaves out the holes (docs/internals/full-volume.md#trims-of-holes). */
+static bool records_zeroes(const struct volume *v)
+{
+    const struct membership *m = &v->root->membership;
+    return (m->label.flags & LABEL_CLONE) || membership_lists_witness(m);
+}
+
+/* Begins at most one entry in each group of a row, or a survey that finds these entries. */
 static void cut_row(struct volume *v, struct export_request *r)
 {
     struct request_state *s = request_state(r);
-    struct layout_row row = layout_row_at(&v->layout, s->rest.next);
+    uint64_t from = s->rest.next;
+    struct layout_row row = layout_row_at(&v->layout, from);
     uint64_t unit = (uint64_t)row.width * ENTRY_MAX_RANGE_BLOCKS;
-    uint64_t n = min_u64(unit - (s->rest.next - row.block) % unit,
-                         min_u64(s->rest.end, row_end(&row)) - s->rest.next);
+    uint64_t n =
+        min_u64(unit - (from - row.block) % unit, min_u64(s->rest.end, row_end(&row)) - from);
     struct group_range to[LAYOUT_WIDTH_MAX];
-    uint32_t n_groups = row_split(&row, (struct block_range){s->rest.next, (uint32_t)n}, to);
+    uint32_t n_groups = row_split(&row, (struct block_range){from, (uint32_t)n}, to);
+    bool surveys = records_zeroes(v);
     s->rest.next += n;
-    for (uint32_t i = 0; i < n_groups; i++) {
+    /* The status lacks the writes under way. One whose client has gone must not outlast the trim.
+     */
+    for (uint32_t i = 0; i < n_groups && surveys; i++)
+        surveys = !block_locks_overlap(&v->locks, lock_address(to[i]), to[i].nblocks);
+    if (surveys) {
         struct volume_op *op = op_new(v, r);
-        op->write.kind = s->kind;
-        op->to = to[i];
-        op_begin(op);
+        op->block = from;
+        survey_range(op, from, from + n);
+        return;
     }
+    for (uint32_t i = 0; i < n_groups; i++)
+        begin_zeroing(v, r, to[i]);
 }
 
 void write_continue_range(struct volume *v, struct export_request *r)
 {
     const struct request_state *s = request_state(r);
-    while (s->kind != 0 && s->rest.next < s->rest.end && !r->error && r->pending <= RANGE_OPS_MAX)
+    while (s->kind != 0 && s->rest.next < s->rest.end && !r->error &&
+           r->pending <= (records_zeroes(v) ? SURVEYS_MAX : RANGE_OPS_MAX))
         cut_row(v, r);
 }
 

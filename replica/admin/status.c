@@ -6,6 +6,7 @@
 #include "replica/admin/status.h"
 
 #include <jansson.h>
+#include <stdio.h>
 #include <stdlib.h>
 
 #include "replica/group/obstacles.h"
@@ -291,6 +292,29 @@ static json_t *group_json(struct replica_group *g, uint64_t now)
     return o;
 }
 
+/* Returns an object with the id and the rows of the volume that has the most regions here. */
+static json_t *most_regions_json(const struct replica *r)
+{
+    json_t *sums = json_object(), *most = json_object();
+    json_int_t most_rows = 0;
+    list_for_each(l, &r->groups->live) {
+        const struct replica_group *g = container_of(l, struct replica_group, link);
+        char id[24];
+        snprintf(id, sizeof id, "%llu",
+                 (unsigned long long)label_volume(&g->acceptor.committed.label, g->id));
+        json_int_t rows =
+            json_integer_value(json_object_get(sums, id)) + store_count_regions(r->store, g->id);
+        json_object_set_new(sums, id, json_integer(rows));
+        if (rows <= most_rows)
+            continue;
+        most_rows = rows;
+        json_object_clear(most);
+        json_object_set_new(most, id, json_integer(rows));
+    }
+    json_decref(sums);
+    return most;
+}
+
 static json_t *store_json(struct replica *r)
 {
     struct store_stats st;
@@ -335,6 +359,8 @@ static json_t *store_json(struct replica *r)
                           "can_grow", st.can_grow, "full", store_is_full(r->store));
     for (size_t i = 0; i < ARRAY_LEN(numbers); i++)
         json_object_set_new(o, numbers[i].name, json_integer((json_int_t)numbers[i].value));
+    if (st.regions > st.regions_max / 2)
+        json_object_set_new(o, "regions_by_volume", most_regions_json(r));
     return o;
 }
 

@@ -328,6 +328,8 @@ void store_scrub_set_place(struct store *s, uint64_t group, const struct store_s
 /* Returns the space that the volume's present data takes in the extents, without the overlay and
  * the map. */
 uint64_t store_used_bytes(const struct store *s, uint64_t group);
+/* Returns the rows of the region table that the group takes. */
+uint32_t store_count_regions(const struct store *s, uint64_t group);
 /* Returns the group's first region at or above number `from`, or UINT32_MAX if there is none. */
 uint32_t store_next_region(const struct store *s, uint64_t group, uint32_t from);
 /* Returns the first snapshot above the slot `after` in which the region may differ from the volume

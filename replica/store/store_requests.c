@@ -188,6 +188,12 @@ uint64_t store_used_bytes(const struct store *s, uint64_t group)
     return g ? s->map.group[g->page].used_blocks * BLOCK_SIZE : 0;
 }
 
+uint32_t store_count_regions(const struct store *s, uint64_t group)
+{
+    const struct group *g = groups_find(&s->groups, group);
+    return g ? s->map.group[g->page].n : 0;
+}
+
 uint64_t store_next_view(const struct store *s, uint64_t group, uint32_t region, uint64_t after)
 {
     const struct group *g = groups_find(&s->groups, group);

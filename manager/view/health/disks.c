@@ -113,12 +113,7 @@ void health_check_full(const struct health_input *in, const struct inventory_nod
 {
     if (!s->up || !(s->summary.flags & SHARD_FULL))
         return;
-    if (s->summary.regions_max > 0 && s->summary.regions >= s->summary.regions_max)
-        problems_add(p, HEALTH_WARNING, "disk_full", disk->node.name,
-                     "Delete volumes, or add a disk with `qbd disk add DIR`. Trims do not help.",
-                     "its region table is full, because its volumes were written in too many "
-                     "places");
-    else if (health_is_witness_disk(in, disk))
+    if (health_is_witness_disk(in, disk))
         problems_add(p, HEALTH_WARNING, "disk_full", disk->node.name,
                      health_advice_for_witness_disk(disk).s,
                      "this disk has no space for new writes");

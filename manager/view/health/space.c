@@ -55,46 +55,133 @@ double disk_fill_percent(const struct inventory_node *disk)
     return most;
 }
 
-struct space_user {
-    const char *name;
-    uint64_t used_bytes, snapshot_bytes;
-};
+/* ---- the resource that is short ---- */
 
-static struct space_user space_on(const struct inventory *inv, const struct inventory_group *root,
-                                  const struct inventory_node *disk)
+enum resource { RESOURCE_BYTES, RESOURCE_ROWS, RESOURCE_PLACES };
+
+static enum resource scarcest(const struct inventory_node *disk,
+                              const struct inventory_shard *shard)
 {
-    struct space_user sum = {0};
+    struct plan_shard s = health_shard_space(disk, shard);
+    double percent = plan_fill_percent(&s);
+    if (shard->summary.flags & SHARD_FULL)
+        return health_shard_lacks_rows(&shard->summary) ? RESOURCE_ROWS : RESOURCE_BYTES;
+    s.groups = 0;
+    if (plan_fill_percent(&s) < percent)
+        return RESOURCE_PLACES;
+    s.regions = 0;
+    return plan_fill_percent(&s) < percent ? RESOURCE_ROWS : RESOURCE_BYTES;
+}
+
+static const struct inventory_shard *fullest_shard(const struct inventory_node *disk)
+{
+    const struct inventory_shard *most = disk->shard;
+    for (const struct inventory_shard *s = most; s < disk->shard + disk->n_shards; s++)
+        if (health_shard_fill_percent(disk, s) > health_shard_fill_percent(disk, most))
+            most = s;
+    return most;
+}
+
+enum measure { DATA_BYTES, SNAPSHOT_BYTES, ROWS, PARTS };
+
+static uint64_t measure_on(const struct inventory *inv, const struct inventory_group *root,
+                           const struct inventory_node *disk, enum measure what)
+{
     const struct inventory_group *g;
+    uint64_t sum = 0;
+    if (what == ROWS) {
+        json_t *store = json_object_get(disk->status.json, "store");
+        return (uint64_t)json_number_or(json_object_get(store, "regions_by_volume"),
+                                        advice_format("%" PRIu64, root->id).s, 0);
+    }
     for (uint32_t i = 0; (g = inventory_next_part(inv, root, &i));)
         for (const struct inventory_member *m = g->members; m; m = m->next)
             if (m->disk == disk)
-                sum = (struct space_user){root->membership.label.name,
-                                          sum.used_bytes + m->row.used_bytes,
-                                          sum.snapshot_bytes + m->row.snapshot_bytes};
+                sum += what == PARTS        ? 1
+                       : what == DATA_BYTES ? m->row.used_bytes
+                                            : m->row.snapshot_bytes;
     return sum;
 }
 
-/* Names the volume with the most data on the disk, and the one whose snapshots hold the most. */
-static struct advice largest_users(const struct health_input *in, const struct inventory_node *disk)
+struct users {
+    const char *largest; /* NULL if no volume uses any. */
+    uint64_t of_largest, of_trash;
+    uint32_t n;
+};
+
+static struct users find_users(const struct health_input *in, const struct inventory_node *disk,
+                               enum measure what)
 {
-    struct space_user data = {0}, held = {0};
-    struct advice snapshots = {""};
+    struct users u = {0};
     for (uint32_t i = 0; i < in->inventory->n_groups; i++) {
         const struct inventory_group *g = in->inventory->groups[i];
-        if (label_is_follower(&g->membership.label) || (g->membership.label.flags & LABEL_CATALOG))
+        const struct label *label = &g->membership.label;
+        if (label_is_follower(label) || (label->flags & LABEL_CATALOG))
             continue;
-        struct space_user user = space_on(in->inventory, g, disk);
-        data = data.name && data.used_bytes >= user.used_bytes ? data : user;
-        held = held.snapshot_bytes >= user.snapshot_bytes ? held : user;
+        uint64_t amount = measure_on(in->inventory, g, disk, what);
+        u.n += amount > 0;
+        u.of_trash += label_is_in_trash(label) ? amount : 0;
+        u.largest = amount > u.of_largest ? label->name : u.largest;
+        u.of_largest = max_u64(u.of_largest, amount);
     }
-    if (!data.name)
-        return snapshots;
-    if (held.name)
-        snapshots = advice_format(", and the snapshots of %s hold %s (see `qbd snapshot list`)",
-                                  held.name, size_text(held.snapshot_bytes).s);
-    return advice_format("On %s, the largest volume is %s with %s%s. ", disk->node.name, data.name,
-                         size_text(data.used_bytes).s, snapshots.s);
+    return u;
 }
+
+static struct advice users_of_bytes(const struct health_input *in,
+                                    const struct inventory_node *disk)
+{
+    struct users data = find_users(in, disk, DATA_BYTES),
+                 held = find_users(in, disk, SNAPSHOT_BYTES);
+    struct advice text = {""};
+    if (data.largest)
+        text = advice_format("On %s, the largest volume is %s with %s. ", disk->node.name,
+                             data.largest, size_text(data.of_largest).s);
+    if (held.largest)
+        text = advice_format("%sThere, the snapshots of %s hold %s (see `qbd snapshot list`). ",
+                             text.s, held.largest, size_text(held.of_largest).s);
+    if (data.of_trash + held.of_trash > 0)
+        text = advice_format("%sThe trash holds %s. ", text.s,
+                             size_text(data.of_trash + held.of_trash).s);
+    return text;
+}
+
+static struct advice advice_for(const struct health_input *in, const struct inventory_node *disk,
+                                enum resource resource)
+{
+    const char *name = disk->node.name;
+    if (resource != RESOURCE_PLACES && health_is_witness_disk(in, disk))
+        return health_advice_for_witness_disk(disk);
+    if (resource == RESOURCE_BYTES)
+        return advice_format("%s%s", users_of_bytes(in, disk).s, make_room);
+    struct users u = find_users(in, disk, resource == RESOURCE_ROWS ? ROWS : PARTS);
+    struct advice most = {""};
+    if (u.largest)
+        most = advice_format("The volume %s uses the most: %" PRIu64 ". ", u.largest, u.of_largest);
+    if (resource == RESOURCE_ROWS)
+        return advice_format(
+            "Each 256 MiB of a volume that ever held data takes a row. %sDelete "
+            "volumes with --now, or run `qbd disk grow %s` with a larger --capacity "
+            "on %s, or add a disk with `qbd disk add DIR`. Trims do not help.",
+            most.s, name, disk->node.host);
+    return advice_format(
+        "Each part of a volume takes a place, even if it is empty, and %s has parts "
+        "of %" PRIu32 " volume%s. %sDelete volumes with --now, or add a disk with "
+        "`qbd disk add DIR`. Trims do not help.",
+        name, u.n, u.n == 1 ? "" : "s", most.s);
+}
+
+static void check_full(const struct health_input *in, const struct inventory_node *disk,
+                       const struct inventory_shard *s, struct problems *p)
+{
+    if (s->up && health_shard_lacks_rows(&s->summary))
+        problems_add(
+            p, HEALTH_WARNING, "disk_full", disk->node.name, advice_for(in, disk, RESOURCE_ROWS).s,
+            "its region table is full, because its volumes were written in too many places");
+    else if (s->summary.flags & SHARD_FULL)
+        health_check_full(in, disk, s, users_of_bytes(in, disk).s, p);
+}
+
+/* ---- warnings ---- */
 
 static void check_fill(const struct health_input *in, struct problems *p)
 {
@@ -104,8 +191,7 @@ static void check_fill(const struct health_input *in, struct problems *p)
     for (uint32_t i = 0; i < disks->n; i++) {
         const struct inventory_node *disk = disks->at[i];
         for (uint32_t k = 0; k < disk->n_shards; k++)
-            if (disk->shard[k].summary.flags & SHARD_FULL)
-                health_check_full(in, disk, &disk->shard[k], largest_users(in, disk).s, p);
+            check_full(in, disk, &disk->shard[k], p);
         if (!disk->up || (inventory_disk_summary(disk).flags & SHARD_FULL) ||
             disk_fill_percent(disk) < FILL_WARNING_PERCENT)
             continue;
@@ -113,15 +199,18 @@ static void check_fill(const struct health_input *in, struct problems *p)
         if (!worst || disk_fill_percent(disk) > disk_fill_percent(worst))
             worst = disk;
     }
-    if (worst)
-        problems_add(p, HEALTH_WARNING, "space_low", "",
-                     health_is_witness_disk(in, worst)
-                         ? health_advice_for_witness_disk(worst).s
-                         : advice_format("%s%s", largest_users(in, worst).s, make_room).s,
-                     "%" PRIu32 " %s at least %u %% full (%s: %.0f %%); a disk takes no new "
-                     "volumes or snapshots from %u %%, and no healing from %u %%",
-                     n, n == 1 ? "disk is" : "disks are", FILL_WARNING_PERCENT, worst->node.name,
-                     disk_fill_percent(worst), FILL_NO_VOLUMES_PERCENT, FILL_NO_HEALING_PERCENT);
+    if (!worst)
+        return;
+    static const char *const names[] = {[RESOURCE_BYTES] = "its space",
+                                        [RESOURCE_ROWS] = "the rows of its region table",
+                                        [RESOURCE_PLACES] = "its places for parts"};
+    enum resource resource = scarcest(worst, fullest_shard(worst));
+    problems_add(p, HEALTH_WARNING, "space_low", "", advice_for(in, worst, resource).s,
+                 "%" PRIu32 " %s at least %u %% full (%s: %.0f %% of %s); a disk takes no new "
+                 "volumes or snapshots from %u %%, and no healing from %u %%",
+                 n, n == 1 ? "disk is" : "disks are", FILL_WARNING_PERCENT, worst->node.name,
+                 disk_fill_percent(worst), names[resource], FILL_NO_VOLUMES_PERCENT,
+                 FILL_NO_HEALING_PERCENT);
 }
 
 static void check_growth(const struct health_input *in, struct problems *p)

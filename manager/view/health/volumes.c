@@ -46,12 +46,22 @@ static unsigned count_hidden_voters(const struct health_input *in, const struct 
     return n;
 }
 
+/* T9: a witness does not stand in for a full copy that is up to date. */
+static bool has_full_copy_beside_witness(const struct verdict *v)
+{
+    for (const struct copy *c = v->copy; c < v->copy + v->n_voters; c++)
+        if (v->n_witnesses > 0 && !c->is_witness && c->state == COPY_UP_TO_DATE && copy_is_full(c))
+            return true;
+    return false;
+}
+
 static void check_majority(const struct health_input *in, struct verdict *v, struct problems *p)
 {
     static const char bring_back[] = "Bring back the disks that the other problems name.";
     bool has_majority = membership_has_quorum(&v->group->membership, v->n_up_to_date);
     bool lost = !membership_has_quorum_without(&v->group->membership, v->n_lost);
-    if (has_majority && v->may_fail < 0 && v->n_full > 0 && !health_check_witness_full(v, p))
+    bool is_full = v->n_full > 0 && (v->may_fail < 0 || has_full_copy_beside_witness(v));
+    if (has_majority && is_full && !health_check_witness_full(v, p))
         problems_add(p, HEALTH_ERROR, "no_space", "",
                      "Make room on the disks that the other problems name, or add a disk with `qbd "
                      "disk add DIR`.",

@@ -13,7 +13,7 @@ bool health_is_witness_disk(const struct health_input *in, const struct inventor
     return class_is_witness(name ? name : disk->drive.disk_class);
 }
 
-/* T9: a trim needs space on a witness, so the advice for other disks does not apply. */
+/* A witness holds only recent writes, so the advice for other disks does not apply. */
 struct advice health_advice_for_witness_disk(const struct inventory_node *disk)
 {
     return advice_format("The witnesses on %s free their space when both copies are up to date. "

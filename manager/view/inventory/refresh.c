@@ -175,13 +175,23 @@ static void ask_all_members(struct refresh *f, enum urgency urgency)
         ask_members(f, disks->at[i], urgency, DETAILS_PER_DISK, UINT32_MAX);
 }
 
+/* Only the status says which volumes use the rows of the region table. */
+static bool uses_many_rows(const struct inventory_node *disk)
+{
+    for (uint32_t i = 0; i < disk->n_shards; i++)
+        if (disk->shard[i].summary.regions > disk->shard[i].summary.regions_max / 3 * 2)
+            return true;
+    return false;
+}
+
 static void ask_for_details(struct refresh *f)
 {
     const struct inventory *inv = f->collector->inventory;
     const struct inventory_group *root = inventory_find_group(inv, f->group), *g;
     for (uint32_t i = 0; i < inv->disks.n; i++) {
         struct inventory_node *disk = inv->disks.at[i];
-        if (disk->up && (f->depth == COLLECT_METRICS || inventory_disk_summary(disk).flags))
+        if (disk->up && (f->depth == COLLECT_METRICS || inventory_disk_summary(disk).flags ||
+                         uses_many_rows(disk)))
             ask(f, disk, 0);
     }
     for (uint32_t i = 0; f->n_details < DETAILS_MAX && (g = inventory_next_part(inv, root, &i));)

@@ -4,7 +4,7 @@
  * docs/internals/full-volume.md).
  *
  * - A TRIM or ZERO goes ahead of the writes that wait for credit. It needs credit only in a clone
- *   or a volume with snapshots, and may use the emergency credit there.
+ *   or a volume with snapshots, unless it frees enough. It may use the emergency credit.
  * - A write whose blocks all hold data that no snapshot shares borrows from the replicas' reserve.
  * - A small write may use the emergency credit, within an allowance.
  * - Any other write fails with ENOSPC, once the credits are up to date.
@@ -76,7 +76,22 @@ static void on_status(struct session_read *read, int error)
     w->group->env->pump_again = true;
 }
 
-/* Returns 0 if all blocks hold data, -ENOSPC if not, and -EAGAIN while that is unknown. */
+/* A TRIM also takes no lasting space if it frees as many blocks as its map pages can take. */
+static void on_trim_status(struct session_read *read, int error)
+{
+    struct session_write *w = container_of(read, struct session_write, status);
+    for (uint32_t i = 0; !error && i < read->n_status_extents; i++) {
+        w->n_held += read->extent[i].nblocks;
+        w->n_freed += read->extent[i].flags == 0 ? read->extent[i].nblocks : 0;
+    }
+    if (w->n_freed >= min_u64(w->nblocks, zeroing_charge(w->block, w->nblocks)))
+        w->n_held = w->nblocks;
+    else
+        w->needs_space = error || w->n_held == w->nblocks;
+    w->group->env->pump_again = true;
+}
+
+/* Returns 0 if the entry only borrows space, -ENOSPC if not, and -EAGAIN while that is unknown. */
 static int check_overwrite(struct session_write *w)
 {
     struct group_session *g = w->group;
@@ -87,7 +102,7 @@ static int check_overwrite(struct session_write *w)
         MARK_IF(w->n_held > 0 || w->status.active, "volume: a command outdates a block status");
         session_read_cancel(&w->status);
         w->held_at = g->proposer->committed.slot;
-        w->n_held = 0;
+        w->n_held = w->n_freed = 0;
         w->needs_space = false;
     }
     if (w->needs_space)
@@ -99,12 +114,12 @@ static int check_overwrite(struct session_write *w)
     struct read_query rest = {.ask = MSG_BLOCK_STATUS,
                               .block = w->block + w->n_held,
                               .nblocks = w->nblocks - w->n_held,
-                              .most = 1};
+                              .most = w->kind == ENTRY_TRIM ? CHUNK_BLOCKS : 1};
     /* The status reflects only the chosen entries. */
     if (last_overlap(&g->writes.inflight, w) != &g->writes.inflight)
         MARK("volume: block status waits for an entry in flight");
     else if (!w->status.active)
-        session_read_begin(g, &w->status, rest, on_status);
+        session_read_begin(g, &w->status, rest, w->kind == ENTRY_TRIM ? on_trim_status : on_status);
     return -EAGAIN;
 }
 
@@ -137,14 +152,6 @@ static int take_emergency_space(struct session_write *w)
 
 /* ---- trims ---- */
 
-static int check_any_credit(struct group_session *g, uint32_t charge)
-{
-    uint64_t now = io_iteration_now(g->reactor);
-    int rc = proposer_check_credit(g->proposer, now, CREDIT_ORDINARY, charge);
-    int emergency = rc == 0 ? 0 : proposer_check_credit(g->proposer, now, CREDIT_EMERGENCY, charge);
-    return emergency == -ENOSPC ? rc : emergency;
-}
-
 /*
  * In a clone or a volume with snapshots, a TRIM or ZERO takes map pages and may free nothing. A
  * replica without room for them could accept no later entry, not even the deletion of a snapshot.
@@ -163,14 +170,19 @@ static int check_zeroing(struct session_write *w)
         if (write_of(l)->kind != ENTRY_WRITE)
             in_flight += zeroing_charge(write_of(l)->block, write_of(l)->nblocks);
     uint32_t charge = in_flight + zeroing_charge(w->block, w->nblocks);
-    int rc = check_any_credit(g, charge);
+    uint64_t now = io_iteration_now(g->reactor);
+    int rc = proposer_check_credit(g->proposer, now, CREDIT_ZEROING, charge);
     if (rc == 0)
         return 0;
     if (g->proposer->has_uncommitted || (!is_plain && !is_clone && !snapshot_table_fetch(g)))
         return -EAGAIN;
-    if (is_plain || (!is_clone && table_count_snapshots(g->snapshot_table.copy) == 0))
-        rc = proposer_check_credit(g->proposer, io_iteration_now(g->reactor), CREDIT_WITNESS_ONLY,
-                                   charge);
+    bool is_free = is_plain || (!is_clone && table_count_snapshots(g->snapshot_table.copy) == 0);
+    if (!is_free && rc == -ENOSPC && in_flight == 0) {
+        rc = check_overwrite(w);
+        is_free = rc == 0;
+    }
+    if (is_free)
+        rc = proposer_check_credit(g->proposer, now, CREDIT_WITNESS_ONLY, charge);
     if (rc == 0)
         return 0;
     MARK("volume: a trim lacks space for its map pages");
@@ -187,7 +199,9 @@ static bool credits_reflect_other_trims(const struct session_write *w)
     struct session_space *s = &g->space;
     uint64_t now = io_now(g->reactor);
     if (s->other_trims >= w->other_trims)
-        return w->other_trims == 0 || proposer_is_confirmed(g->proposer, s->other_trims_ns);
+        return w->other_trims == 0 ||
+               (proposer_is_confirmed(g->proposer, s->other_trims_ns) &&
+                proposer_copies_have_answered(g->proposer, now, s->other_trims_ns));
     bool are_applied = true;
     list_for_each(l, &g->env->sessions) {
         struct group_session *o = session_at(l);
@@ -222,7 +236,7 @@ static int refuse_or_wait(struct session_write *w)
 {
     struct group_session *g = w->group;
     uint64_t slot = max_u64(w->trim_slot, g->space.write_slot), last = g->proposer->next - 1;
-    if (proposer_awaits_copy(g->proposer, io_now(g->reactor))) {
+    if (proposer_awaits_copy(g->proposer, io_now(g->reactor), w->needs_space)) {
         MARK("witness: a write waits for the copy that catches up");
         return -EAGAIN;
     }
@@ -234,7 +248,7 @@ static int refuse_or_wait(struct session_write *w)
         return -EAGAIN;
     }
     if (g->env->space.n_full == 0)
-        log_error("volume %s: no space: fewer than a majority of its replicas have free space; "
+        log_error("volume %s: no space: too few of its replicas have free space; "
                   "writes to unallocated blocks fail until you trim the volume or add space "
                   "(qbd status gives details)",
                   g->env->name);

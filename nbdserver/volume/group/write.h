@@ -37,7 +37,8 @@ struct session_write {
     uint64_t trim_slot;   /* The slot of the newest TRIM when the write was queued. */
     uint64_t other_trims; /* The TRIMs of the other groups until then. */
     uint64_t held_at;     /* The slot of the membership under which the next fields were found. */
-    uint32_t n_held;      /* This many blocks at the start of the range are known to hold data. */
+    uint32_t n_held;      /* This many blocks at the start of the range have passed the check. */
+    uint32_t n_freed;     /* A TRIM frees this many of them. */
     bool needs_space;     /* The next block holds no data, or its status is not available. */
     struct session_read status;
 };

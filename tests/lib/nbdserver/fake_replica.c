@@ -137,7 +137,7 @@ static uint32_t status_of(const struct fake_replica *f, const struct fake_view *
     if (is_never(f, view, block))
         return STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO | STATUS_EXTENT_NEVER;
     if (view->zero[block])
-        return STATUS_EXTENT_ZERO;
+        return STATUS_EXTENT_ZERO | (f->reports_holes ? STATUS_EXTENT_HOLE : 0);
     for (unsigned i = 0; view == &f->head && i < table_n_rows(f->table); i++)
         if (snapshot_has_data(&f->table->row[i]) && f->table->row[i].ref.at.slot > birth)
             return STATUS_EXTENT_SHARED;

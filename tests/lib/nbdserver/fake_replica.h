@@ -57,6 +57,7 @@ struct fake_replica {
     bool is_deaf;               /* ignores every request after the handshake */
     bool mute_reads;            /* takes READs and TABLEs and never answers */
     bool applying_gives_credit; /* an applied entry adds its blocks to the credits */
+    bool reports_holes;         /* The status of a zero block says that it has no place. */
     uint32_t behind;            /* so many READs are answered BEHIND */
     uint64_t n_reads, n_data, n_status_extents, n_cached; /* n_cached: blocks */
     uint64_t n_tables;

@@ -189,8 +189,11 @@ void checks_answered(struct checks *ck, const struct export_request *q, uint64_t
         const struct model *m = model_locate(ck->first->model, &own);
         const struct model_block *b = model_block(m, own);
         bool found = false;
-        for (uint32_t i = b->n; i-- > 0 && b->version[i].chosen_ns >= began_ns && !found;)
-            found = !known || b->version[i].crc == crc;
+        uint32_t i = b->n;
+        for (; i > 0 && b->version[i - 1].chosen_ns >= began_ns && !found; i--)
+            found = !known || b->version[i - 1].crc == crc;
+        /* Zeroing a block needs no entry if the chosen log had no data there at the request. */
+        found |= whole && !write && (i == 0 || !b->version[i - 1].has_data);
         if (!found) {
             CK_FAIL(ck,
                     "durability: a client is told that its write of block %llu is done, and no "

@@ -33,8 +33,6 @@ void full_draw(struct faults *f, struct fault_rng *g)
     }
     for (uint64_t i = 0; i < n && i < SIM_REPLICAS; i++) {
         uint64_t *limit = fault_chance(g, 2) ? z->capacity_bytes : z->host_bytes;
-        if (z->has_witness && n > 1 && (first + i) % SIM_REPLICAS == z->witness)
-            limit = z->host_bytes; /* enlarge_witness() lifts this limit. */
         limit[(first + i) % SIM_REPLICAS] =
             fault_draw(g, 16, limit == z->host_bytes ? 19 : 17) * SIM_MIB +
             fault_draw(g, 0, UNIT_BLOCKS - 1) * BLOCK_SIZE;
@@ -57,12 +55,14 @@ static bool is_limited(const struct cluster_sizes *z, unsigned node)
     return z->capacity_bytes[node] || z->host_bytes[node];
 }
 
-static bool majority_is_limited(const struct trial *r)
+/* T9: beside a witness, one full copy makes the volume full. */
+static bool volume_can_fill(const struct trial *r)
 {
+    const struct cluster_sizes *z = &r->cluster->sizes;
     unsigned n = 0;
     for (unsigned i = 0; i < SIM_REPLICAS; i++)
-        n += is_limited(&r->cluster->sizes, i);
-    return n > SIM_REPLICAS / 2;
+        n += is_limited(z, i) && !(z->has_witness && i == z->witness);
+    return n > (z->has_witness ? 0 : SIM_REPLICAS / 2);
 }
 
 static const struct cell_area *area_of(const struct trial *r)
@@ -91,7 +91,7 @@ static uint32_t fill(struct trial *r)
     while (block < area_of(r)->n_blocks && !r->cluster->broken) {
         if (workload_run_request(r, NBD_CMD_WRITE, block, piece_at(r, block)) != ENOSPC)
             block += piece_at(r, block);
-        else if (majority_is_limited(r))
+        else if (volume_can_fill(r))
             break;
         else if (sim_now(r->world) < deadline_ns)
             sim_run_for(r->world, NS_PER_S);
@@ -139,19 +139,18 @@ static void restart_and_rest(struct trial *r)
 
 /* ---- a full witness (T7) ---- */
 
-/* A full copy makes the witness fill too, which then refuses even overwrites and trims (T9). */
-static void enlarge_witness(struct trial *r)
-{
-    struct cluster *c = r->cluster;
-    fill(r);
-    c->sizes.host_bytes[c->sizes.witness] = 0;
-    cluster_reset_room(&c->node[c->sizes.witness]);
-    sim_run_for(r->world, REJOIN_NS / 4);
-}
-
 static bool is_level(void *user)
 {
     return cluster_is_level(user);
+}
+
+/* The faults may have left a full copy behind, beside a full witness. A trim must end that. */
+static void level_copies(struct trial *r)
+{
+    require(r, NBD_CMD_TRIM, 0, area_of(r)->n_blocks, "a trim beside a witness");
+    if (!sim_run_until(r->world, is_level, r->cluster, REJOIN_NS))
+        cluster_fail(r->cluster, "space: a copy stays behind after a trim of the whole volume");
+    sim_run_for(r->world, REJOIN_NS / 4);
 }
 
 static void note_moved(void *user)
@@ -203,7 +202,10 @@ static void fill_witness(struct trial *r)
     for (uint64_t i = draw(r, 1, 60); i > 0 && !c->broken; i--) { /* Each gets an answer. */
         block = (uint32_t)draw(r, 0, all - 1);
         uint32_t n = (uint32_t)draw(r, 1, piece_at(r, block));
-        workload_run_request(r, draw(r, 0, 3) ? NBD_CMD_WRITE : NBD_CMD_TRIM, block, n);
+        if (draw(r, 0, 3))
+            workload_run_request(r, NBD_CMD_WRITE, block, n);
+        else
+            require(r, NBD_CMD_TRIM, block, n, "a trim at a full witness");
         require(r, NBD_CMD_READ, block, n, "a read");
     }
     if (draw(r, 0, 1) && !c->broken) {
@@ -225,8 +227,8 @@ void full_play(struct trial *r)
         return;
     snapshot_work_delete_all(r);
     const struct cluster_sizes *z = &r->cluster->sizes;
-    if (z->has_witness && is_limited(z, z->witness))
-        (majority_is_limited(r) ? enlarge_witness : fill_witness)(r);
+    if (z->has_witness)
+        (volume_can_fill(r) ? level_copies : fill_witness)(r);
     uint32_t written = fill(r), all = area_of(r)->n_blocks;
     MARK_IF(written == all, "full: the volume does not notice one full disk");
     if (written < all)

@@ -11,7 +11,8 @@ void full_draw(struct faults *f, struct fault_rng *g);
 /* Call it after the faults, when no request is in flight. It deletes all snapshots and
  * further volumes, and then fills and empties the volume. It fails the run if one of these rules is
  * broken:
- *  - Every write is answered. It gets ENOSPC only if a majority of the disks is too small.
+ *  - Every write is answered. It gets ENOSPC only if a majority of the disks is too small, or a
+ *    copy beside a witness.
  *  - On a full volume, trims and overwrites of data succeed.
  *  - A snapshot of the full volume can be taken and deleted.
  *  - After a trim of everything, writes succeed again.

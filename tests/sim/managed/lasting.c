@@ -380,9 +380,15 @@ static const char *has_space_again(struct daemon *d)
     bool is_written = clients_fill(s, v, FILLED_BLOCKS);
     unsigned n_working = 0;
     MARK_IF(!is_written, "lasting: a volume has outgrown its disks");
-    for (unsigned i = 0; i < v->group->membership.n_voters; i++)
-        n_working += voter_works(s, v->group, i);
-    return !is_written && n_working >= 2 ? "writes fail although there is space" : is_healed(d);
+    const struct membership *m = &v->group->membership;
+    bool lacks_copy = false; /* T9: a witness does not stand in for a full copy. */
+    for (unsigned i = 0; i < m->n_voters; i++) {
+        bool works = voter_works(s, v->group, i);
+        n_working += works;
+        lacks_copy |= !works && membership_count_witnesses(m) && !member_is_witness(&m->voter[i]);
+    }
+    return !is_written && n_working >= 2 && !lacks_copy ? "writes fail although there is space"
+                                                        : is_healed(d);
 }
 
 /* A volume outgrows some of its disks, and further disks are added. */

@@ -56,15 +56,18 @@ static bool lets_writes_continue(struct managed *s, const struct group *g)
 {
     const struct membership *m = &g->membership;
     unsigned n_before = 0, n_after = 0;
+    bool relieves_copy = false; /* One full copy beside a witness stops the writes. */
     for (unsigned i = 0; i < m->n_voters; i++) {
         const struct daemon *d = daemon_of_member(s, &m->voter[i]);
         if (!store_with(d, g))
             continue;
         bool has_room = !store_is_full(store_with(d, g));
+        relieves_copy |= !has_room && deleted_bytes(d) >= SIM_MIB &&
+                         membership_count_witnesses(m) > 0 && !member_is_witness(&m->voter[i]);
         n_before += has_room;
         n_after += has_room || deleted_bytes(d) >= SIM_MIB;
     }
-    return n_before <= m->n_voters / 2u && n_after > m->n_voters / 2u;
+    return (relieves_copy || n_before <= m->n_voters / 2u) && n_after > m->n_voters / 2u;
 }
 
 static bool trash_ends_shortage(const struct daemon *d)

@@ -106,14 +106,17 @@ static void a_slower_copy_that_makes_progress_sets_the_pace(void **state)
     assert_int_equal(kind_at_witness[2], 0);
 }
 
-static void a_full_witness_refuses_overwrites_and_trims_only_while_it_is_needed(void **state)
+static void a_full_witness_refuses_overwrites_only_while_it_is_needed(void **state)
 {
     struct rig *r = *state;
     accepted_with(r, W, 1, (struct credits){.emergency_blocks = 100, .slot_limit = 1000000});
     assert_int_equal(proposer_check_credit(&r->p, r->now, CREDIT_ORDINARY, 5), 0);
     down(r, B);
     for (enum proposer_credit kind = CREDIT_ORDINARY; kind <= CREDIT_WITNESS_ONLY; kind++)
-        assert_int_equal(proposer_check_credit(&r->p, r->now + LEASE, kind, 5), -ENOSPC);
+        assert_int_equal(proposer_check_credit(&r->p, r->now + LEASE, kind, 5),
+                         kind < CREDIT_ZEROING ? -ENOSPC : 0);
+    assert_int_equal(proposer_check_credit(&r->p, r->now + LEASE, CREDIT_WITNESS_ONLY, 101),
+                     -ENOSPC);
     assert_int_equal(proposer_check_credit(&r->p, r->now + LEASE, CREDIT_ORDINARY, 0), 0);
 }
 
@@ -151,7 +154,7 @@ int main(void)
         WITH_WITNESS(a_chosen_write_arrives_whole_if_a_copy_leaves_before_the_commit),
         WITH_WITNESS(only_the_first_write_waits_for_a_paused_copy),
         WITH_WITNESS(a_slower_copy_that_makes_progress_sets_the_pace),
-        WITH_WITNESS(a_full_witness_refuses_overwrites_and_trims_only_while_it_is_needed),
+        WITH_WITNESS(a_full_witness_refuses_overwrites_only_while_it_is_needed),
         WITH_WITNESS(a_new_copy_limits_the_stable_slot_from_its_proposal_on),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

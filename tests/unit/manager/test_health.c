@@ -102,6 +102,35 @@ static void full_disks(void **state)
     expect("error", -1, "no_space disk_full disk_full");
 }
 
+static void expect_advice(const char *words)
+{
+    json_t *status = health_status(&rig.in);
+    json_t *first = json_array_get(json_object_get(status, "problems"), 0);
+    assert_non_null(strstr(json_text_or(first, "advice", ""), words));
+    json_decref(status);
+}
+
+static void the_short_resource_and_its_user_are_named(void **state)
+{
+    rig_start(3);
+    rig_add_volume(8, 0);
+    rig.summary[0].groups_max = 4096;
+    rig.summary[0].groups = 3072;
+    set_used(0, 71, 0);
+    expect("warning", 1, "space_low");
+    assert_non_null(strstr(message, "75 % of its places for parts"));
+    expect_advice("parts of 2 volumes");
+    rig.summary[0].regions_max = 32768;
+    rig.summary[0].regions = 32204; /* A shard gives no credit from here on. */
+    set_used(0, 1, 0);
+    expect("warning", 1, "space_low");
+    assert_non_null(strstr(message, "rows of its region table"));
+    set_used(0, 1, SHARD_FULL);
+    rig_status(rig_disk(0), "{'groups':[],'store':{'regions_by_volume':{'8':30000}}}");
+    expect("warning", 0, "disk_full");
+    expect_advice("vol8 uses the most: 30000");
+}
+
 static bool has_note(const char *code)
 {
     json_t *status = health_status(&rig.in), *note;
@@ -547,6 +576,7 @@ int main(void)
         cmocka_unit_test(closed_and_served_volumes_are_healthy),
         cmocka_unit_test(a_dead_disk_is_one_problem_among_100000_volumes),
         cmocka_unit_test(full_disks),
+        cmocka_unit_test(the_short_resource_and_its_user_are_named),
         cmocka_unit_test(more_used_space_than_full_volumes_is_explained),
         cmocka_unit_test(a_cluster_that_fills_up_warns_early),
         cmocka_unit_test(members_that_do_not_count),

@@ -220,9 +220,63 @@ static void a_base_that_is_away_is_awaited_and_one_that_is_gone_fails(void **sta
     rig_free(origin);
 }
 
+static int trim(struct rig *rig, uint64_t offset, uint32_t length)
+{
+    return await(rig, submit(rig->frontend, EXPORT_TRIM, offset, length, NULL, 0, 0));
+}
+
+static void a_trim_of_holes_makes_no_entry(void **state)
+{
+    struct rig *rig = rig_attached(5);
+    write_value(rig, MIB + 8 * KIB, 4 * KIB, 1);
+    struct rig *clone = rig_clone(rig);
+    for (unsigned i = 0; i < REPLICAS; i++)
+        rig->replica[i].reports_holes = clone->replica[i].reports_holes = true;
+    const uint64_t *n_entries = &clone->frontend->volume->env.n_entries;
+    assert_int_equal(trim(clone, 0, MIB + 8 * KIB), 0);
+    assert_int_equal(*n_entries, 0);
+    for (unsigned i = 0; i < 2; i++) {
+        assert_int_equal(trim(clone, 0, VOLUME_BYTES), 0);
+        assert_int_equal(*n_entries, 1);
+    }
+    check_value(clone, 0, VOLUME_BYTES, 0);
+    rig_free(clone);
+    rig_free(rig);
+}
+
+static void a_trim_of_a_hole_follows_a_write_under_way(void **state)
+{
+    struct rig *rig = rig_attached(5);
+    struct rig *clone = rig_clone(rig);
+    submit(clone->frontend, EXPORT_WRITE, 0, 4 * KIB, NULL, 1, 0);
+    assert_int_equal(trim(clone, 0, MIB), 0);
+    await_all(clone);
+    check_value(clone, 0, MIB, 0);
+    rig_free(clone);
+    rig_free(rig);
+}
+
+static void a_trim_that_frees_enough_needs_no_credit(void **state)
+{
+    struct rig *rig = rig_attached(5);
+    write_value(rig, 0, 2 * MIB, 1);
+    struct rig *clone = rig_clone(rig), *both[] = {rig, clone};
+    for (unsigned i = 0; i < ARRAY_LEN(both); i++) {
+        write_value(both[i], MIB, 64 * KIB, 2);
+        set_credits(both[i], 0);
+        assert_int_equal(trim(both[i], 0, MIB + 4 * KIB), ENOSPC);
+        assert_int_equal(trim(both[i], MIB, 4 * KIB), 0);
+        assert_int_equal(trim(both[i], 0, 2 * MIB), 0);
+        check_value(both[i], 0, 2 * MIB, 0);
+    }
+    rig_free(clone);
+    rig_free(rig);
+}
+
 static void a_trim_needs_space_only_where_it_may_free_nothing(void **state)
 {
     struct rig *rig = rig_attached(5);
+    write_value(rig, 0, MIB, 1);
     struct rig *clone = rig_clone(rig);
     set_credits(clone, 0);
     assert_int_equal(await(clone, submit(clone->frontend, EXPORT_TRIM, 0, MIB, NULL, 0, 0)),
@@ -488,6 +542,9 @@ int main(void)
         cmocka_unit_test(a_clone_that_grows_shows_no_old_data),
         cmocka_unit_test(the_base_is_read_around_faults),
         cmocka_unit_test(a_base_that_is_away_is_awaited_and_one_that_is_gone_fails),
+        cmocka_unit_test(a_trim_of_holes_makes_no_entry),
+        cmocka_unit_test(a_trim_of_a_hole_follows_a_write_under_way),
+        cmocka_unit_test(a_trim_that_frees_enough_needs_no_credit),
         cmocka_unit_test(a_trim_needs_space_only_where_it_may_free_nothing),
         cmocka_unit_test(flattening_keeps_what_clients_write_meanwhile),
         cmocka_unit_test(flattening_waits_for_a_write_in_flight),
