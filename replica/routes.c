@@ -107,6 +107,25 @@ static bool is_for_us(struct connection *s, const struct msg *m)
     return uuid_same_disk(&m->target, &s->replica->superblock.identity);
 }
 
+/* T20: the code behind the routes knows a member only by its key. */
+static uint64_t key_of(const struct msg *m)
+{
+    switch (m->type) {
+    case MSG_PROBE:
+    case MSG_RECOVER:
+    case MSG_STATUS:
+    case MSG_SCRUB:
+    case MSG_INVENTORY:
+    case MSG_BOOK:
+    case MSG_FIND:
+        return group_of_key(m->group); /* The target of these messages is a disk. */
+    case MSG_MEMBER_COMMAND:
+        return member_key(m->group, &m->u.member_command->identity);
+    default:
+        return member_key(m->group, &m->target);
+    }
+}
+
 static bool admits(struct caller *c, const struct msg *m)
 {
     struct connection *s = connection_of(c);
@@ -204,6 +223,7 @@ void connections_init(struct replica *r, struct tls *tls)
                                                   .on_leave = connection_leave,
                                                   .on_uncongested = serve_parked_reads,
                                                   .admits = admits,
+                                                  .key_of = key_of,
                                                   .on_header = on_header};
     struct endpoint self = {r->reactor,
                             r->book,

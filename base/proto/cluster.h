@@ -115,7 +115,7 @@ enum member_flag {
     MEMBER_UNUSED = 1 << 6,      /* Its log has never had anything but session starts. */
     /* It or a front end's report has a fault to describe. STATUS for this group has the text. */
     MEMBER_HAS_PROBLEM = 1 << 7,
-    MEMBER_DROPPED = 1 << 8, /* The shard no longer has it. Only `group` is also set. */
+    MEMBER_DROPPED = 1 << 8, /* The shard no longer has it. `group` is its member_key(). */
     /* With MEMBER_HAS_PROBLEM: a front end reports that requests wait or fail. */
     MEMBER_CLIENTS_WAIT = 1 << 9,
     /* A front end with clients has stopped reporting. That is harmless if it has restarted. */

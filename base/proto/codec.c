@@ -205,6 +205,17 @@ uint32_t wire_header_crc(const struct wire_header *h)
     return crc32c(&w, sizeof w);
 }
 
+const struct msg *wire_msg_with_group(const struct msg *m, uint64_t group, struct msg *copy)
+{
+    if (m->group == group)
+        return m;
+    *copy = *m;
+    copy->group = group;
+    if (wire_msg_entry(copy))
+        wire_msg_entry(copy)->group = group;
+    return copy;
+}
+
 size_t wire_encode(const struct msg *m, uint32_t payload_len, uint8_t *to)
 {
     assert(wire_type_name(m->type));

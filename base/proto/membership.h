@@ -51,6 +51,9 @@ struct log_pos {
  * fragments of an erasure code. While label.n_data_fragments is 0, they mean a full copy. */
 enum member_position {
     POSITION_COPY = 0,
+    /* From format level 2 on: the same roles, for a member that has begun beside another one. */
+    POSITION_SECOND_COPY = 253,
+    POSITION_SECOND_WITNESS = 254,
     POSITION_WITNESS = 255, /* Only the blocks that a copy may lack (docs/internals/witness.md). */
 };
 
@@ -66,7 +69,35 @@ static inline struct uuid member_identity(const struct uuid *disk, uint32_t rand
 /* The argument must be the identity of a member, and not that of a disk. */
 static inline bool member_is_witness(const struct uuid *member)
 {
-    return member->b[MEMBER_POSITION_BYTE] == POSITION_WITNESS;
+    return member->b[MEMBER_POSITION_BYTE] >= POSITION_SECOND_WITNESS;
+}
+
+/* While a disk changes its role, it has a copy and a witness of one group. Exactly one of them is
+ * a second member, and it remains one for life (docs/internals/witness.md#changing-the-role). */
+#define SECOND_MEMBER_LEVEL 2u
+#define SECOND_MEMBER_KEY_BIT (UINT64_C(1) << 63) /* No group's id has this bit. */
+
+static inline bool member_is_second(const struct uuid *member)
+{
+    return member->b[MEMBER_POSITION_BYTE] == POSITION_SECOND_COPY ||
+           member->b[MEMBER_POSITION_BYTE] == POSITION_SECOND_WITNESS;
+}
+
+static inline uint64_t group_of_key(uint64_t key)
+{
+    return key & ~SECOND_MEMBER_KEY_BIT;
+}
+
+/* Returns the number that takes the place of the group's id on the member's disk. */
+static inline uint64_t member_key(uint64_t group, const struct uuid *member)
+{
+    return group_of_key(group) | (member_is_second(member) ? SECOND_MEMBER_KEY_BIT : 0);
+}
+
+/* Returns the key of the other member that the same disk may have of the group. */
+static inline uint64_t sibling_key(uint64_t key)
+{
+    return key ^ SECOND_MEMBER_KEY_BIT;
 }
 
 /* Returns true if two identities, of members or of disks, belong to the same disk. */

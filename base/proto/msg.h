@@ -286,6 +286,7 @@ static inline const uint64_t *table_reply_space(const struct table_reply *r)
  * serves one shard at a time. A message for another shard loses the outstanding replies. */
 static inline unsigned shard_of_group(uint64_t group, unsigned n_shards)
 {
+    group = group_of_key(group);
     return (unsigned)((group / GROUPS_PER_ALLOCATION + group % GROUPS_PER_ALLOCATION) % n_shards);
 }
 

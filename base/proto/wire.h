@@ -151,6 +151,9 @@ const char *wire_decode(struct arena *a, const struct wire_header *h, const uint
                         struct msg *ret);
 /* Returns the entry that a VALUE, an ACCEPT or a CATCHUP_ENTRY carries, or NULL. */
 struct entry *wire_msg_entry(const struct msg *m);
+/* Returns a received message as if it named this group or key. The result is m or `copy`. It also
+ * changes the message's entry, which must have no other user yet. */
+const struct msg *wire_msg_with_group(const struct msg *m, uint64_t group, struct msg *copy);
 /* Returns the name of a message type, such as "ACCEPT", or NULL if the type does not exist. */
 const char *wire_type_name(uint16_t type);
 

@@ -64,8 +64,10 @@ static void on_hello(struct dialer *d, const struct msg *m)
     }
 }
 
+/* A member answers with its key. The link or the cookie already tells the owner who answers. */
 static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload)
 {
+    struct msg copy;
     struct dialer *d = p->user;
     d->heard_ns = io_iteration_now(d->self->reactor);
     MARK_IF(m->type == MSG_REFUSED, "dialer: refused");
@@ -76,12 +78,14 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
     else if (principal_recheck(d->self->book, p->conn->identity, &d->book_digest))
         fail(d, -EACCES, "", "its host was removed from the cluster");
     else
-        d->handler->on_msg(d, m, payload);
+        d->handler->on_msg(d, wire_msg_with_group(m, group_of_key(m->group), &copy), payload);
 }
 
 static struct buf *payload_buf(struct wire_peer *p, const struct msg *m, uint32_t len)
 {
     struct dialer *d = p->user;
+    struct msg copy;
+    m = wire_msg_with_group(m, group_of_key(m->group), &copy);
     return d->handler->payload_buf ? d->handler->payload_buf(d, m, len) : NULL;
 }
 

@@ -278,6 +278,13 @@ static void refuse_type(struct caller *c, const struct msg *m)
     caller_refuse(c, why);
 }
 
+static void dispatch(struct caller *c, const struct msg *m)
+{
+    const struct server_handler *h = c->server->handler;
+    struct msg copy;
+    h->routes[m->type].handle(c, h->key_of ? wire_msg_with_group(m, h->key_of(m), &copy) : m);
+}
+
 /* `link` is NULL if the connection has no link with the message's number. */
 static void on_link_request(struct caller *c, struct caller *link, const struct msg *m)
 {
@@ -286,7 +293,7 @@ static void on_link_request(struct caller *c, struct caller *link, const struct 
     if (!link || m->group != link->group)
         caller_refuse(c, "it sent a message on a link that it has not opened for that group");
     else if (!link->is_refused)
-        c->server->handler->routes[m->type].handle(link, m);
+        dispatch(link, m);
 }
 
 static void on_reset(struct caller *c, struct caller *link)
@@ -316,7 +323,7 @@ static void on_request(struct caller *c, const struct msg *m)
     else if (m->link != 0)
         on_link_request(c, link, m);
     else
-        h->routes[m->type].handle(c, m);
+        dispatch(c, m);
 }
 
 static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload)

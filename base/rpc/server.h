@@ -92,6 +92,8 @@ struct server_route {
 
 /* Describes a kind of daemon. Each function may be NULL. */
 struct server_handler {
+    /* Returns the number that the request's route gets in place of m->group. */
+    uint64_t (*key_of)(const struct msg *m);
     const struct server_route *routes; /* Indexed by enum msg_type. */
     size_t n_routes;
     size_t caller_bytes; /* The size of the daemon's struct, which begins with struct caller. */

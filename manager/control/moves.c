@@ -126,6 +126,9 @@ static void survey_group(struct move_survey *s, const struct managed_group *g, s
     for (const struct inventory_member *m = group_members(g); m; m = m->next) {
         if (m->shard->up && p->n_leftovers < MEMBERS_MAX &&
             (!membership_lists(ms, &m->row.identity) || !inventory_member_works(m))) {
+            if (inventory_member_works(m))
+                *(member_is_witness(&m->row.identity) ? &p->former_witnesses : &p->former_copies) |=
+                    (uint8_t)(1u << p->n_leftovers);
             p->leftover[p->n_leftovers++] = m->disk->index;
             p->awaits_drop |=
                 inventory_member_works(m) && s->disks[m->disk->index].state == PLAN_DISK_UP;
@@ -242,6 +245,8 @@ void move_survey_take(struct manager *m, struct move_survey *s)
     s->input = (struct plan_input){.disks = s->disks,
                                    .groups = s->groups,
                                    .n_disks = m->inventory->disks.n,
+                                   .has_second_members =
+                                       book_settings(m->book).level >= SECOND_MEMBER_LEVEL,
                                    .rebalance = settings_rebalance(m),
                                    .rebalancing = m->term.rebalancing,
                                    .seed = manager_random(m)};
@@ -283,6 +288,19 @@ static void append(struct uuid list[MEMBERS_MAX], uint8_t *n, struct uuid member
     list[(*n)++] = member;
 }
 
+/* T20: a learner beside another member gets the key that this member does not have. */
+static struct uuid draw_learner(const struct managed_group *g, const struct inventory_node *disk,
+                                bool is_witness)
+{
+    struct uuid id = draw_member_identity(g->manager, &disk->node.identity, is_witness);
+    for (const struct inventory_member *m = group_members(g); m; m = m->next)
+        if (m->disk == disk && !member_is_second(&m->row.identity) &&
+            book_settings(g->manager->book).level >= SECOND_MEMBER_LEVEL)
+            id.b[MEMBER_POSITION_BYTE] =
+                is_witness ? POSITION_SECOND_WITNESS : POSITION_SECOND_COPY;
+    return id;
+}
+
 /* M15: all promotions of a step are one entry, so a group that grows never has two voters. */
 static struct membership apply_step(const struct managed_group *g, const struct plan_step *step)
 {
@@ -297,9 +315,8 @@ static struct membership apply_step(const struct managed_group *g, const struct 
         else if (!(step->unlist >> i & 1))
             append(m.learner, &m.n_learners, old->learner[i]);
     for (unsigned i = 0; i < step->n_add; i++) {
-        const struct node *disk = &g->manager->inventory->disks.at[step->add[i]]->node;
-        append(m.learner, &m.n_learners,
-               draw_member_identity(g->manager, &disk->identity, plan_adds_witness(step, i)));
+        const struct inventory_node *disk = g->manager->inventory->disks.at[step->add[i]];
+        append(m.learner, &m.n_learners, draw_learner(g, disk, plan_adds_witness(step, i)));
     }
     m.label.n_replicas =
         m.label.flags & LABEL_CATALOG ? m.n_voters : managed_label(g->volume)->n_replicas;
@@ -337,7 +354,6 @@ void moves_on_timer(struct timer *timer)
         g = s.managed[out.steps[i].group];
         g->memory = plan_remember(&g->surveyed, &out.steps[i]);
         struct membership wanted = apply_step(g, &out.steps[i]);
-        MARK_IF(wanted.n_voters == 2, "manager: a group passes through two voters");
         change_in_background(g, &wanted);
     }
     m->term.planned_ns = manager_now(m);

@@ -180,17 +180,17 @@ static int undelete(struct change *c, struct membership *m)
     return 0;
 }
 
-static void warn_of_two_voters(const struct api_job *job, json_t *warnings)
+static void warn_of_level(const struct api_job *job, json_t *warnings)
 {
     struct move_survey s;
     if (!json_object_get(job->rq->body, "replicas") && !json_object_get(job->rq->body, "class"))
         return;
     move_survey_take(job->manager, &s);
-    if (plan_copies_with_two_voters(&s.input, job->volume->id))
-        json_array_append_new(
-            warnings, json_string("only the disk of the witness can take the new replica, so the "
-                                  "witness is removed first; until the copy is complete, the "
-                                  "volume stops if one of its two replicas fails"));
+    if (plan_needs_level(&s.input, job->volume->id))
+        json_array_append_new(warnings,
+                              json_string("the change waits, because a disk must change between a "
+                                          "replica and a witness, which is safe only from format "
+                                          "level 2 on; run `qbd cluster upgrade`, or add a disk"));
     move_survey_free(&s);
 }
 
@@ -200,7 +200,7 @@ static void reply_altered(struct api_job *job)
     view_take(job->manager, &v);
     json_t *volume = view_volume(&v, job->volume);
     json_object_set_new(volume, "warnings", view_warnings(&v, job->volume, job->rq->body));
-    warn_of_two_voters(job, json_object_get(volume, "warnings"));
+    warn_of_level(job, json_object_get(volume, "warnings"));
     api_reply(job->rq, 200, volume);
     view_free(&v);
 }

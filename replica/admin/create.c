@@ -3,7 +3,7 @@
  * The two requests that make a member without a vote of its group: CREATE from a manager, and
  * RECOVER from an operator (docs/internals/resync.md#10-recovery).
  *
- * Invariant: a disk has at most one member of a group, whether live or quarantined.
+ * Invariant: a disk has at most one copy and one witness of a group, whether live or quarantined.
  */
 #include "replica/admin/create.h"
 
@@ -14,6 +14,7 @@
 #include "replica/admin/member.h"
 #include "replica/resync/catchup.h"
 #include "replica/server/connection.h"
+#include "replica/server/level.h"
 
 static bool is_repeated(const struct replica_group *g, const struct msg *m)
 {
@@ -33,13 +34,16 @@ static bool may_create(const struct connection *s, const struct label *label)
 static int refuse_create(const struct connection *s, const struct replica_group *g,
                          const struct msg *m)
 {
-    const struct replica *r = s->replica;
+    struct replica *r = s->replica;
+    const struct replica_group *sibling = replica_find_member(r, sibling_key(m->group));
     const struct membership *want = m->u.create.membership;
     if (!may_create(s, &want->label))
         return EPERM;
     if (g)
         return is_repeated(g, m) ? 0 : EEXIST;
-    if (m->group == 0 || m->u.create.size_blocks > GROUP_BLOCKS_MAX)
+    if (sibling && replica_is_witness(sibling) == member_is_witness(&m->target))
+        return EEXIST;
+    if (group_of_key(m->group) == 0 || m->u.create.size_blocks > GROUP_BLOCKS_MAX)
         return EINVAL;
     if (want->label.level > LEVEL_MAX)
         return EPROTONOSUPPORT;
@@ -48,6 +52,9 @@ static int refuse_create(const struct connection *s, const struct replica_group 
     if (membership_has_voter(want, &m->target) ? want->slot != 0
                                                : !membership_has_learner(want, &m->target))
         return EPERM;
+    if (member_is_second(&m->target) && !level_note(r, SECOND_MEMBER_LEVEL))
+        return EAGAIN;
+    MARK_IF(sibling, "replica: a member is created beside another one");
     if (!store_can_create(r->store, m->group))
         return ENOSPC;
     return store_can_promise(r->store) ? 0 : EAGAIN;
@@ -162,6 +169,9 @@ void replica_recover_group(struct caller *c, const struct msg *m)
 {
     struct connection *s = connection_of(c);
     struct replica_group *g = replica_find_member(s->replica, m->group);
+    struct replica_group *second = replica_find_member(s->replica, sibling_key(m->group));
+    if (!g || (second && replica_is_witness(g)))
+        g = second;
     if (!g) {
         connection_send_done(s, m, ENOENT, "it has no data of this volume");
         return;

@@ -56,7 +56,7 @@ static bool fill_row(struct replica_group *g, uint64_t now_ns, struct member_row
     const struct store *store = g->replica->store;
     struct reports_summary reports = reports_summarize(&g->reports, &a->committed, now_ns);
     *row = (struct member_row){
-        .group = g->id,
+        .group = group_of_key(g->id),
         .identity = a->identity,
         .flags = flags_of(g) | reports.flags,
         .n_clients = reports.n_clients,
@@ -253,16 +253,16 @@ void serve_inventory(struct caller *c, const struct msg *m)
 
 static void add_found(const struct replica_group *g, struct find_reply *reply)
 {
-    if (!g || reply->n == ROWS_PER_MESSAGE)
+    if (!g || g->life != GROUP_LIVE || reply->n == ROWS_PER_MESSAGE)
         return;
-    reply->found[reply->n].group = g->id;
+    reply->found[reply->n].group = group_of_key(g->id);
     copy_membership(g, &reply->found[reply->n++].membership);
 }
 
 void inventory_find(struct replica *r, const struct find_request *request, struct find_reply *reply)
 {
     if (request->group) {
-        add_found(replica_find_group(r, request->group), reply);
+        add_found(replica_find_foremost(r, request->group), reply);
         return;
     }
     list_for_each(l, &r->groups->live) {
@@ -270,7 +270,7 @@ void inventory_find(struct replica *r, const struct find_request *request, struc
         const struct label *label = &g->acceptor.committed.label;
         if ((!request->name[0] || strcmp(request->name, label->name) == 0) &&
             label->state == LABEL_LIVE && !label_is_follower(label) &&
-            !(label->flags & LABEL_CATALOG))
+            !(label->flags & LABEL_CATALOG) && g == replica_find_foremost(r, g->id))
             add_found(g, reply);
     }
 }

@@ -67,11 +67,12 @@ static bool admits_reply(struct peer *p, const struct msg *m)
         contacts_on_found(r, m->u.found);
         return true;
     }
+    /* A former member is no contact, and each of its blocks needs its own proof. */
     if (m->type == MSG_BLOCKS_REPLY && (m->u.blocks_reply.flags & BLOCKS_OF_FORMER))
-        return true; /* A former member is no contact, and each of its blocks needs its own proof.
-                      */
-    struct replica_group *g = replica_find_group(r, m->group);
-    if (!g || !contact_of(g, p))
+        return true;
+    struct replica_group *g = m->type == MSG_HISTORY ? replica_find_foremost(r, m->group)
+                                                     : replica_find_group(r, m->group);
+    if (!g || g->life != GROUP_LIVE || !contact_of(g, p))
         return false; /* The request came from a member that was dropped since. */
     bool admitted = divergence_admits_answer(p, g, m);
     obstacles_note_reply(g, p,

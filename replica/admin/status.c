@@ -248,13 +248,14 @@ static json_t *group_json(struct replica_group *g, uint64_t now)
     group_note_state(g);
     uint64_t behind = g->catchup->target.slot > a->commit ? g->catchup->target.slot - a->commit : 0;
     json_t *o = json_pack(
-        "{s:I, s:I, s:s, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:b}", "group", (json_int_t)g->id,
-        "size_bytes", (json_int_t)(acceptor_size_blocks(a) * BLOCK_SIZE), "state",
-        state_text(g->state), "promised_round", (json_int_t)a->promised.round, "commit",
-        (json_int_t)a->commit, "applied", (json_int_t)store_applied(g->replica->store, g->id),
-        "last", (json_int_t)last.slot, "durable", (json_int_t)a->durable, "floor",
-        (json_int_t)a->log.base.slot, "behind_slots", (json_int_t)behind, "lost_slots",
-        (json_int_t)a->n_lost, "in_stream", a->match_valid && a->stream != ACCEPTOR_NO_LINK);
+        "{s:I, s:I, s:s, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:b}", "group",
+        (json_int_t)group_of_key(g->id), "size_bytes",
+        (json_int_t)(acceptor_size_blocks(a) * BLOCK_SIZE), "state", state_text(g->state),
+        "promised_round", (json_int_t)a->promised.round, "commit", (json_int_t)a->commit, "applied",
+        (json_int_t)store_applied(g->replica->store, g->id), "last", (json_int_t)last.slot,
+        "durable", (json_int_t)a->durable, "floor", (json_int_t)a->log.base.slot, "behind_slots",
+        (json_int_t)behind, "lost_slots", (json_int_t)a->n_lost, "in_stream",
+        a->match_valid && a->stream != ACCEPTOR_NO_LINK);
     json_object_set_new(o, "used_bytes",
                         json_integer((json_int_t)store_used_bytes(g->replica->store, g->id)));
     add_snapshots(g, o);
@@ -380,8 +381,9 @@ static unsigned select_groups(struct replica *r, uint64_t only,
 {
     unsigned n = 0, most = STATUS_GROUPS_MAX;
     if (only) {
-        listed[0] = replica_find_member(r, only);
-        return listed[0] != NULL;
+        listed[0] = replica_find_foremost(r, only);
+        listed[1] = listed[0] ? replica_find_member(r, sibling_key(listed[0]->id)) : NULL;
+        return (listed[0] != NULL) + (listed[1] != NULL);
     }
     if (r->shards)
         most = (most + r->shards->n - 1) / r->shards->n;

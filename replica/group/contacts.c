@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * The other members that a group knows, at most one on each disk.
+ * The other members that a group knows. Each has its own peer, even if two share a disk.
  *
  * A member that was away for long may know only voters that have been replaced. It then asks the
  * disks of the address book for a later membership. The answer only tells it which members to ask.
@@ -17,10 +17,15 @@
 #define SEARCH_DISKS 16u /* The number of disks that one step of a search asks. */
 #define SEARCH_STEP_NS (400 * NS_PER_MS)
 
-static struct contact *find_on_disk(const struct replica_group *g, const struct uuid *identity)
+static bool have_same_place(const struct uuid *a, const struct uuid *b)
+{
+    return uuid_same_disk(a, b) && member_is_second(a) == member_is_second(b);
+}
+
+static struct contact *find_in_place(const struct replica_group *g, const struct uuid *identity)
 {
     contacts_for_each(c, g) {
-        if (uuid_same_disk(&c->member, identity))
+        if (have_same_place(&c->member, identity))
             return c;
     }
     return NULL;
@@ -28,21 +33,26 @@ static struct contact *find_on_disk(const struct replica_group *g, const struct 
 
 struct contact *contact_of(const struct replica_group *g, const struct peer *p)
 {
-    return find_on_disk(g, &p->node.identity);
+    contacts_for_each(c, g) {
+        if (c->first == p->first)
+            return c;
+    }
+    return NULL;
 }
 
 static void add_member(struct replica_group *g, const struct membership *m,
                        const struct uuid *member)
 {
     struct contacts *all = &g->contacts;
-    struct contact *c = find_on_disk(g, member);
-    if (uuid_same_disk(member, &g->acceptor.identity) ||
+    struct contact *c = find_in_place(g, member);
+    if (have_same_place(member, &g->acceptor.identity) ||
         (c && c->recoveries == m->label.recoveries && c->slot >= m->slot))
         return;
     if (!c) {
         all->contact = realloc_must(all->contact, (all->n + 1) * sizeof *c);
         c = &all->contact[all->n++];
-        *c = (struct contact){.first = peer_of_disk(&g->replica->peers, member)};
+        *c = (struct contact){
+            .first = peer_of_disk(&g->replica->peers, member, member_is_second(member))};
     }
     if (!uuid_equal(&c->member, member))
         *c = (struct contact){.first = c->first, .member = *member, .source = c->source};
@@ -118,8 +128,8 @@ struct peer *peer_of_group(struct replica_group *g, unsigned i)
 
 static void ask_disk(struct replica_group *g, const struct uuid *disk)
 {
-    struct peer *p = peer_of_disk(&g->replica->peers, disk);
-    struct find_request find = {.group = g->id};
+    struct peer *p = peer_of_disk(&g->replica->peers, disk, false);
+    struct find_request find = {.group = group_of_key(g->id)};
     if (!peer_is_up(p))
         peer_want(p);
     else if (!peer_is_congested(p))
@@ -144,17 +154,24 @@ void contacts_search(struct replica_group *g)
         all->search_cursor = n == SEARCH_DISKS ? cursor : 0;
 }
 
-void contacts_on_found(struct replica *r, const struct find_reply *reply)
+static void take_found(struct replica_group *g, const struct membership *found)
 {
-    struct replica_group *g = reply->n == 1 ? replica_find_group(r, reply->found[0].group) : NULL;
-    if (!g || reply->found[0].membership.label.recoveries != g->acceptor.committed.label.recoveries)
+    if (!g || found->label.recoveries != g->acceptor.committed.label.recoveries)
         return;
-    const struct membership *found = &reply->found[0].membership;
     add_members(g, found);
     if (found->slot > g->contacts.found_slot) {
         g->contacts.found_slot = found->slot;
         g->contacts.n_found_voters = found->n_voters;
     }
+}
+
+void contacts_on_found(struct replica *r, const struct find_reply *reply)
+{
+    if (reply->n != 1)
+        return;
+    const struct found_group *found = &reply->found[0];
+    take_found(replica_find_group(r, found->group), &found->membership);
+    take_found(replica_find_group(r, sibling_key(found->group)), &found->membership);
 }
 
 bool contacts_are_quorum(const struct replica_group *g, unsigned n)

@@ -32,6 +32,22 @@ struct replica_group *replica_find_member(struct replica *r, uint64_t group)
     return g ? g : hash_get(&r->groups->quarantined_by_id, group);
 }
 
+struct replica_group *replica_find_foremost(struct replica *r, uint64_t group)
+{
+    struct replica_group *a = replica_find_member(r, group),
+                         *b = replica_find_member(r, sibling_key(group));
+    if (!a || !b)
+        return a ? a : b;
+    if (a->life != b->life)
+        return a->life == GROUP_LIVE ? a : b;
+    const struct membership *of_a = &a->acceptor.committed, *of_b = &b->acceptor.committed;
+    const struct membership *later = membership_is_later(of_b, of_a) ? of_b : of_a;
+    return membership_has_voter(later, &b->acceptor.identity) ||
+                   !membership_lists(later, &a->acceptor.identity)
+               ? b
+               : a;
+}
+
 bool replica_applied_pos(const struct replica_group *g, struct log_pos *ret)
 {
     ret->slot = store_applied(g->replica->store, g->id);
@@ -40,8 +56,8 @@ bool replica_applied_pos(const struct replica_group *g, struct log_pos *ret)
 
 unsigned long long group_volume_block(const struct replica_group *g, uint64_t block)
 {
-    struct layout layout = layout_of(g->id, &g->acceptor.committed.label);
-    uint32_t index = layout_index(&layout, g->id);
+    struct layout layout = layout_of(group_of_key(g->id), &g->acceptor.committed.label);
+    uint32_t index = layout_index(&layout, group_of_key(g->id));
     if (index == LAYOUT_NO_INDEX)
         return block;
     struct layout_row row = layout_row_of(&layout, index);
@@ -51,10 +67,10 @@ unsigned long long group_volume_block(const struct replica_group *g, uint64_t bl
 static void name_group(struct replica_group *g)
 {
     const struct label *label = &g->acceptor.committed.label;
-    struct layout layout = layout_of(g->id, label);
+    struct layout layout = layout_of(group_of_key(g->id), label);
     if (label->name[0])
         snprintf(g->label, sizeof g->label, "volume %s",
-                 layout_part_name(label->name, layout_index(&layout, g->id)).s);
+                 layout_part_name(label->name, layout_index(&layout, group_of_key(g->id))).s);
     else
         snprintf(g->label, sizeof g->label, "group %llu", (unsigned long long)g->id);
 }

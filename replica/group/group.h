@@ -33,7 +33,7 @@ struct replica_group {
     struct list link; /* In groups.live, groups.quarantined or groups.dropped. */
     enum { GROUP_LIVE, GROUP_QUARANTINED, GROUP_DROPPING, GROUP_DROPPED } life; /* See drop.c. */
     struct replica *replica;
-    uint64_t id;
+    uint64_t id; /* Its member_key(). Other daemons and people need group_of_key() of it. */
     char label[GROUP_LABEL_BYTES]; /* "volume NAME", for messages. */
     struct acceptor acceptor;
     bool streaming;           /* The group counts in streams.n. */
@@ -65,7 +65,7 @@ struct replica_group {
 static inline uint64_t group_flow(const struct replica_group *g)
 {
     const struct label *label = &g->acceptor.committed.label;
-    return label->flags & LABEL_CATALOG ? FAIR_URGENT : label_volume(label, g->id);
+    return label->flags & LABEL_CATALOG ? FAIR_URGENT : label_volume(label, group_of_key(g->id));
 }
 
 static inline bool replica_is_witness(const struct replica_group *g)
@@ -75,7 +75,7 @@ static inline bool replica_is_witness(const struct replica_group *g)
 
 static inline uint64_t group_volume(const struct replica_group *g)
 {
-    return label_volume(&g->acceptor.committed.label, g->id);
+    return label_volume(&g->acceptor.committed.label, group_of_key(g->id));
 }
 
 /* Returns the volume's number for a block of the group. Messages for people must name that one. */
@@ -108,6 +108,10 @@ struct replica_group *group_new(struct replica *r, const struct acceptor_state *
 void group_free(struct replica_group *g);
 /* Removes the group from groups.live or groups.quarantined. */
 void group_unlist(struct replica_group *g);
+/* For a request that names no member. Returns the disk's member of the group, or NULL. Of two
+ * members, it prefers the one that is not quarantined, and then the one that votes. */
+struct replica_group *replica_find_foremost(struct replica *r, uint64_t group);
+/* Returns the live member with this member_key(), or NULL. */
 struct replica_group *replica_find_group(struct replica *r, uint64_t group);
 /* Like replica_find_group(), but also finds a quarantined member. */
 struct replica_group *replica_find_member(struct replica *r, uint64_t group);

@@ -168,8 +168,12 @@ static void on_msg(struct dialer *d, const struct msg *m, struct buf *payload)
         p->reply_cookie = m->cookie;
         p->reply_ns = d->heard_ns;
     }
-    bool admitted = p->peers->handler->admits(p, m);
     struct peer_request *q = hash_get(&p->peers->requests_by_cookie, m->cookie);
+    struct msg copy;
+    if (q && group_of_key(q->group) == m->group) /* The requester expects its own key. */
+        m = wire_msg_with_group(m, q->group, &copy);
+    bool admitted = p->peers->handler->admits(p, m);
+    q = hash_get(&p->peers->requests_by_cookie, m->cookie); /* The handler may have ended it. */
     if (q && q->peer == p && q->group == m->group)
         q->on_reply(q, admitted ? m : &(struct msg){.type = MSG_NACK}, payload);
 }
@@ -249,15 +253,19 @@ void peers_follow_book(struct peers *all)
         look_up(container_of(l, struct peer, link));
 }
 
-struct peer *peer_of_disk(struct peers *all, const struct uuid *identity)
+struct peer *peer_of_disk(struct peers *all, const struct uuid *identity, bool is_second)
 {
     list_for_each(l, &all->disks) {
         struct peer *known = container_of(l, struct peer, link);
-        if (uuid_same_disk(&known->node.identity, identity))
+        if (uuid_same_disk(&known->node.identity, identity) && known->is_second == is_second)
             return known;
     }
     struct peer *p = calloc_must(1, sizeof *p);
-    *p = (struct peer){.peers = all, .first = p, .n_shards = 1, .node.identity = *identity};
+    *p = (struct peer){.peers = all,
+                       .first = p,
+                       .is_second = is_second,
+                       .n_shards = 1,
+                       .node.identity = *identity};
     list_init(&p->requests);
     list_push_back(&all->disks, &p->link);
     look_up(p);

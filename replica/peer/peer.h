@@ -20,6 +20,7 @@
 struct peer {
     struct dialer dialer;
     struct peers *peers;
+    bool is_second;       /* Only in peers.disks. See peer_of_disk(). */
     struct list requests; /* The active requests. */
     struct peer *first;   /* The connection to the first shard, which is in peers.disks. */
     struct list link;
@@ -102,8 +103,9 @@ static inline bool peer_is_connecting(const struct peer *p)
 void peers_init(struct peers *all, const struct endpoint *self, const struct peers_handler *h);
 /* No callback follows. */
 void peers_close(struct peers *all);
-/* Returns the connection to the first shard of a disk, or of a member's disk. */
-struct peer *peer_of_disk(struct peers *all, const struct uuid *identity);
+/* Returns the connection to the first shard of a disk, or of a member's disk. Second members have
+ * their own connections, so that a group can tell its members apart by their peers. */
+struct peer *peer_of_disk(struct peers *all, const struct uuid *identity, bool is_second);
 /* Updates the addresses, and closes the connections whose address has changed. */
 void peers_follow_book(struct peers *all);
 /* Returns the connection to the shard of that disk that has the group. */

@@ -133,7 +133,9 @@ static void send_request(struct peer_request *q)
 static bool ask(struct former_repair *f)
 {
     struct replica *r = f->replica;
-    struct peer *p = peer_at(peer_of_disk(&r->peers, &f->order->former[f->source]), f->step->group);
+    const struct uuid *former = &f->order->former[f->source];
+    struct peer *p =
+        peer_at(peer_of_disk(&r->peers, former, member_is_second(former)), f->step->group);
     if (!node_verifies(&p->node))
         return false;
     peer_want(p);

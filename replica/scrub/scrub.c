@@ -526,8 +526,8 @@ static json_t *ranges_json(struct replica *replica, const struct scrub_list *l)
     for (uint32_t i = 0; i < l->n && i < SCRUB_NAMED_MAX; i++) {
         const struct scrub_range *r = &l->range[i];
         const struct replica_group *g = replica_find_member(replica, r->group);
-        json_t *o = json_pack("{s:I, s:I, s:I, s:b}", "group", (json_int_t)r->group, "block",
-                              (json_int_t)(g ? group_volume_block(g, r->block) : r->block),
+        json_t *o = json_pack("{s:I, s:I, s:I, s:b}", "group", (json_int_t)group_of_key(r->group),
+                              "block", (json_int_t)(g ? group_volume_block(g, r->block) : r->block),
                               "blocks", (json_int_t)r->nblocks, "lost", r->lost);
         if (r->view)
             json_object_set_new(o, "snapshot_slot", json_integer((json_int_t)r->view));
@@ -598,9 +598,9 @@ json_t *scrub_json(const struct replica *r, struct replica_group *const *listed,
         const struct replica_group *g = listed[i];
         struct store_scrub_place p;
         store_scrub_place(r->store, g->id, &p);
-        json_array_append_new(groups, json_pack("{s:I, s:I, s:I}", "group", (json_int_t)g->id,
-                                                "passes", (json_int_t)p.passes, "last_done_at",
-                                                (json_int_t)p.done_at));
+        json_array_append_new(
+            groups, json_pack("{s:I, s:I, s:I}", "group", (json_int_t)group_of_key(g->id), "passes",
+                              (json_int_t)p.passes, "last_done_at", (json_int_t)p.done_at));
     }
     json_object_set_new(o, "groups", groups);
     return o;

@@ -22,7 +22,26 @@ struct store *peek_store(const struct sim_shard *shard)
 struct replica_group *peek_member(const struct machine *n, uint64_t group)
 {
     struct replica *r = peek_replica(machine_shard_of(n, group));
-    return r ? replica_find_group(r, group) : NULL;
+    struct replica_group *g = r ? replica_find_foremost(r, group) : NULL;
+    return g && g->life == GROUP_LIVE ? g : NULL;
+}
+
+uint64_t peek_key(const struct machine *n, uint64_t group)
+{
+    const struct replica_group *g = peek_member(n, group);
+    return g ? g->id : group;
+}
+
+struct replica_group *peek_by_key(const struct machine *n, uint64_t key)
+{
+    struct replica *r = peek_replica(machine_shard_of(n, key));
+    return r ? replica_find_group(r, key) : NULL;
+}
+
+const struct acceptor *peek_acceptor_by_key(const struct machine *n, uint64_t key)
+{
+    const struct replica_group *g = peek_by_key(n, key);
+    return g ? &g->acceptor : NULL;
 }
 
 const struct acceptor *peek_acceptor(const struct machine *n, uint64_t group)
@@ -68,4 +87,12 @@ bool peek_is_assigning_slots(const struct frontend *f, uint64_t group)
 {
     const struct volume *v = peek_volume(f, group);
     return v && v->pumping;
+}
+
+bool peek_takes_for_lost(const struct frontend *manager, const struct uuid *disk)
+{
+    const struct manager *m = manager->manager;
+    const struct inventory_node *n =
+        m && m->term.leading ? inventory_find_node(m->inventory, disk) : NULL;
+    return n && disk_judgment(m, n).plan == PLAN_DISK_LOST;
 }

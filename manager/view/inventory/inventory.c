@@ -153,12 +153,12 @@ static void choose_membership(struct inventory *inv, struct inventory_group *g)
 
 /* ---- members ---- */
 
-struct inventory_member *inventory_member_on(const struct inventory *inv, uint64_t group,
+struct inventory_member *inventory_member_on(const struct inventory *inv, uint64_t key,
                                              const struct inventory_node *disk)
 {
-    const struct inventory_group *g = inventory_find_group(inv, group);
+    const struct inventory_group *g = inventory_find_group(inv, group_of_key(key));
     struct inventory_member *m = g ? g->members : NULL;
-    while (m && m->disk != disk)
+    while (m && (m->disk != disk || member_key(key, &m->row.identity) != key))
         m = m->next;
     return m;
 }
@@ -197,7 +197,8 @@ static bool is_flagged(const struct member_row *row)
 void inventory_put_row(struct inventory *inv, struct inventory_node *disk,
                        struct inventory_shard *shard, const struct member_row *row)
 {
-    struct inventory_member *m = inventory_member_on(inv, row->group, disk);
+    struct inventory_member *m =
+        inventory_member_on(inv, member_key(row->group, &row->identity), disk);
     bool changed = !m || !same_state(&m->row, row);
     if (!m)
         m = add_member(inv, disk, shard, row);

@@ -7,7 +7,7 @@
 
 struct inventory_node *inventory_add_node(struct inventory *inv, const struct node *node);
 /* Returns the disk's member of the group, or NULL. */
-struct inventory_member *inventory_member_on(const struct inventory *inv, uint64_t group,
+struct inventory_member *inventory_member_on(const struct inventory *inv, uint64_t key,
                                              const struct inventory_node *disk);
 /* Adds the disk's member of row->group, or replaces its row. */
 void inventory_put_row(struct inventory *inv, struct inventory_node *disk,

@@ -6,6 +6,7 @@
  */
 #include "manager/view/inventory/update.h"
 
+#include "base/util/log.h"
 #include "base/rpc/principal.h"
 #include "base/util/json.h"
 #include "base/util/text.h"
@@ -292,7 +293,10 @@ void inventory_take_details(struct inventory *inv, struct inventory_node *disk, 
     json_t *detail;
     json_array_foreach(json_object_get(status, "groups"), i, detail) {
         uint64_t group = (uint64_t)json_number_or(detail, "group", 0);
-        struct inventory_member *m = inventory_member_on(inv, group, disk);
+        struct uuid id;
+        bool has_id = uuid_parse(json_text_or(detail, "member", ""), &id) == 0;
+        struct inventory_member *m =
+            inventory_member_on(inv, has_id ? member_key(group, &id) : group, disk);
         if (!m)
             continue;
         member_detail_free(m->detail);

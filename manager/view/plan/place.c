@@ -160,18 +160,27 @@ bool place_suits_member(const struct planner *p, const struct plan_group *g, uin
     return is_witness || g->is_catalog || place_suits_class(p, g->class_id, disk);
 }
 
-static bool has_member(const struct search *s, uint32_t disk)
+/* T20: a disk may have one copy and one witness of a group. */
+static enum fit fit_of_members(const struct planner *p, const struct search *s, uint32_t disk)
 {
     const struct plan_group *g = s->group;
-    bool has = false;
-    for (unsigned i = 0; i < g->n_voters; i++)
-        has |= g->voter[i].disk == disk && g->voter[i].state != PLAN_MEMBER_FAILED &&
-               !(s->vacated >> i & 1);
+    unsigned of_other_role = s->for_witness ? g->former_copies : g->former_witnesses;
+    enum fit fit = FIT_OK;
+    for (unsigned i = 0; i < g->n_voters; i++) {
+        const struct plan_member *m = &g->voter[i];
+        if (m->disk != disk || m->state == PLAN_MEMBER_FAILED || (s->vacated >> i & 1))
+            continue;
+        if (m->is_witness == s->for_witness)
+            return FIT_HAS_MEMBER;
+        fit = p->in->has_second_members ? FIT_OK : FIT_NEEDS_LEVEL;
+    }
     for (unsigned i = 0; i < g->n_learners; i++)
-        has |= g->learner[i].disk == disk;
+        if (g->learner[i].disk == disk)
+            return FIT_HAS_MEMBER;
     for (unsigned i = 0; i < g->n_leftovers; i++)
-        has |= g->leftover[i] == disk;
-    return has;
+        if (g->leftover[i] == disk && !(p->in->has_second_members && (of_other_role >> i & 1)))
+            return FIT_HAS_MEMBER;
+    return fit;
 }
 
 bool place_has_room(const struct search *s, struct plan_shard shard)
@@ -217,7 +226,8 @@ static enum fit fit_without_drain(const struct planner *p, const struct search *
     bool suits = place_suits_member(p, s->group, disk, s->for_witness);
     if (!suits && p->in->disks[disk].only_witnesses)
         return FIT_LEAVING;
-    if (has_member(s, disk))
+    enum fit of_members = fit_of_members(p, s, disk);
+    if (of_members == FIT_HAS_MEMBER)
         return suits ? FIT_HAS_MEMBER : FIT_OTHER_CLASS;
     if (kept_neighbors(p, s, DOMAIN_HOST, disk) > 0)
         return FIT_SAME_HOST;
@@ -225,6 +235,8 @@ static enum fit fit_without_drain(const struct planner *p, const struct search *
         return FIT_OTHER_CLASS;
     if (kept_neighbors(p, s, DOMAIN_RACK, disk) >= voters_per_rack(p, s->group, s->n_copies))
         return FIT_SAME_RACK;
+    if (of_members != FIT_OK)
+        return of_members;
     enum fit fit = fit_of_state(p, s, disk);
     if (fit < (s->tolerated ? s->tolerated : FIT_OK))
         return fit;

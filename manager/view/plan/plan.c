@@ -4,7 +4,8 @@
  * Invariants:
  * - A group gets a step only while a majority of its voters is complete, and keeps that majority.
  * - A copy leaves only for a complete copy, or because fewer copies are wanted.
- * - All learners of a group are promoted in one step. Only witness.c leads to two voters. */
+ * - All learners of a group are promoted in one step.
+ * - A group is left with two voters only if the third one is lost, and no disk can replace it. */
 #include <stdlib.h>
 
 #include "base/io/error.h"
@@ -197,8 +198,9 @@ static int choose_beside_two_copies(struct planner *p, const struct plan_group *
     if (retire >= 0 || g->n_learners > 1)
         return retire;
     retire = choose_retirees(p, g, (struct shape){2, witness_mask(g) != 0, .is_strict = true});
-    if (retire < 0 && needs_successor(p, g))
-        retire = choose_retirees(p, g, (struct shape){2, .is_strict = true});
+    /* The copy that should leave keeps its vote for now, because even a dead one may return. */
+    for (unsigned n = 3; n >= 2 && retire < 0 && needs_successor(p, g); n--)
+        retire = choose_retirees(p, g, (struct shape){n, .is_strict = true});
     return retire;
 }
 
@@ -348,22 +350,23 @@ static bool shrink(struct planner *p, const struct plan_group *g, unsigned n_cop
     return retire > 0;
 }
 
-/* Exchanges one of three copies for a witness. It tries the best copy first, and a free disk before
- * the disk of a copy. */
+/* Exchanges one of three copies for a witness, and tries the best copy first. A lost copy leaves
+ * even without a witness, so that its disk can be removed. */
 static bool shrink_to_two(struct planner *p, const struct plan_group *g)
 {
     const struct shape two = {.n_copies = 2};
     int best = choose_retirees(p, g, two);
-    for (unsigned i = 0; best > 0 && i < 2u * g->n_voters; i++) {
-        unsigned first = (unsigned)__builtin_ctz((unsigned)best), voter = (first + i) % g->n_voters;
-        struct plan_step step = {.reason = PLAN_SHRINK};
-        if (!may_retire(p, g, 1u << voter, two) || leave_of(p, g, voter) < leave_of(p, g, first))
-            continue;
-        if (i < g->n_voters ? start_move(p, g, 1u << voter, 2)
-                            : start_step(p, g, witness_take_disk(p, g, voter, &step), &step))
+    if (best <= 0)
+        return false;
+    unsigned first = (unsigned)__builtin_ctz((unsigned)best);
+    for (unsigned i = 0; i < g->n_voters; i++) {
+        unsigned voter = (first + i) % g->n_voters;
+        if (may_retire(p, g, 1u << voter, two) && leave_of(p, g, voter) >= leave_of(p, g, first) &&
+            start_move(p, g, 1u << voter, 2))
             return true;
     }
-    return false;
+    uint32_t disk = g->voter[first].disk;
+    return (disk == PLAN_NONE || p->in->disks[disk].state == PLAN_DISK_LOST) && shrink(p, g, 2);
 }
 
 static bool replace_a_voter(struct planner *p, const struct plan_group *g)
@@ -545,36 +548,25 @@ enum plan_guard plan_foresee(const struct plan_input *in, struct plan_outlook *r
     return guard;
 }
 
-static bool retires_witness_first(struct planner *p, const struct plan_group *g)
+bool plan_needs_level(const struct plan_input *in, uint64_t volume)
 {
-    struct plan_step step = {.reason = PLAN_DRAIN};
-    if (copies_wanted(g) > 2) {
-        struct search s = place_search(g, witness_mask(g), 3);
-        if (place_choose(p, &s, &step) >= FIT_BUSY ||
-            (witness_give_disk(p, g, &step) >= FIT_BUSY && !step.retire))
-            return false;
-        s.vacated = witness_mask(g);
-        return place_choose(p, &s, &step) >= FIT_DOWN;
+    if (in->has_second_members)
+        return false;
+    struct plan_group *groups = calloc_must(in->n_groups, sizeof *groups);
+    struct plan_input alone = *in;
+    struct plan_output out;
+    bool needs = false;
+    for (uint32_t i = 0; i < in->n_groups; i++) {
+        groups[i] = in->groups[i];
+        groups[i].busy = groups[i].volume != volume;
     }
-    for (unsigned i = 0; i < g->n_voters && !step.n_add; i++)
-        if (leave_of(p, g, i) == LEAVE_DRAINING)
-            find_successor(p, g, i, &step);
-    return step.retire != 0;
-}
-
-bool plan_copies_with_two_voters(const struct plan_input *in, uint64_t volume)
-{
-    struct planner p;
-    bool found = false;
-    planner_init(&p, in);
-    p.only_checks = true;
-    for (const struct plan_group *g = in->groups; !found && g < in->groups + in->n_groups; g++)
-        if (g->volume == volume && count_copies(g) == 2 && copies_wanted(g) >= 2)
-            found = witness_mask(g) ? g->n_learners == 0 && retires_witness_first(&p, g)
-                                    : copies_wanted(g) > 2;
-    plan_output_free(&p.out);
-    planner_free(&p);
-    return found;
+    alone.groups = groups;
+    plan(&alone, &out);
+    for (uint32_t i = 0; i < out.n_unplaced; i++)
+        needs |= out.unplaced[i].obstacle.fit == FIT_NEEDS_LEVEL;
+    plan_output_free(&out);
+    free(groups);
+    return needs;
 }
 
 const char *plan_check_move(const struct plan_input *in, const struct plan_group *g)
@@ -593,6 +585,7 @@ const char *plan_check_move(const struct plan_input *in, const struct plan_group
         [FIT_DRAINING] = {"the target disk is draining",
                           "the disks that could take it are drained; add a disk, or run `qbd disk "
                           "drain DISK --cancel`"},
+        [FIT_NEEDS_LEVEL] = {"the target disk already has a member of the volume", no_host},
         [FIT_DOWN] = {"the target disk is down", "the disks that could take it are down"},
         [FIT_SUSPECT] = {"the target disk is slow or unreliable",
                          "the disks that could take it are slow or unreliable"},

@@ -94,8 +94,10 @@ struct plan_group {
     uint8_t n_wanted; /* The copies that the operator wants, or 0 to keep the present ones. */
     uint8_t n_voters, n_learners, n_leftovers;
     struct plan_member voter[MEMBERS_MAX], learner[MEMBERS_MAX];
-    /* Disks with a member that is not listed or has failed. They cannot take another member. */
+    /* Disks with a member that is not listed or has failed. */
     uint32_t leftover[MEMBERS_MAX];
+    /* Masks of the leftovers that work. Only their disks can take a member, of the other role. */
+    uint8_t former_copies, former_witnesses;
     bool awaits_drop; /* One of those members was voted out, and its disk is about to drop it. */
     /* An operator's move, if volume_has_move is set. With has_move, this group still has a voter
      * on move_from. move_to may be PLAN_NONE. */
@@ -112,8 +114,10 @@ struct plan_input {
     const struct plan_disk *disks;
     const struct plan_group *groups;
     uint32_t n_disks, n_groups;
-    bool rebalance;   /* The setting of this name. */
-    bool rebalancing; /* plan_output.rebalancing of the previous call, or false. */
+    bool
+        has_second_members; /* The format level lets a disk have a copy and a witness of a group. */
+    bool rebalance;         /* The setting of this name. */
+    bool rebalancing;       /* plan_output.rebalancing of the previous call, or false. */
     uint64_t seed;
 };
 
@@ -149,6 +153,7 @@ enum fit {
     FIT_OTHER_CLASS,
     FIT_SAME_RACK,
     FIT_DRAINING,
+    FIT_NEEDS_LEVEL, /* It has a voter of the other role, and has_second_members is false. */
     FIT_DOWN,
     FIT_SUSPECT,
     FIT_MAINTENANCE,
@@ -241,8 +246,8 @@ MUST_USE int plan_place_span(const struct plan_input *in, const struct membershi
 /* Checks the operator's move in g. Returns NULL, or a static phrase that says what prevents it. */
 const char *plan_check_move(const struct plan_input *in, const struct plan_group *g);
 
-/* Returns true if a group of the volume must give up its witness before it can get a new copy. */
-bool plan_copies_with_two_voters(const struct plan_input *in, uint64_t volume);
+/* Returns true if a group of the volume has the obstacle FIT_NEEDS_LEVEL. */
+bool plan_needs_level(const struct plan_input *in, uint64_t volume);
 
 /* Counts the voters of a disk by whether healing could replace them. */
 struct plan_outlook {

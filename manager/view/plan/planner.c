@@ -94,14 +94,6 @@ bool planner_has_majority(const struct plan_group *g)
     return has_quorum(g->n_voters, n_complete);
 }
 
-/* The command of a busy group may be the one that retires its third voter. */
-static bool is_changing_roles(const struct plan_group *g)
-{
-    if (g->n_voters == 2)
-        return g->busy || g->n_learners > 0 || g->n_leftovers > 0;
-    return g->busy && (count_copies(g) == 2) != (copies_wanted(g) == 2);
-}
-
 static void count_group(struct planner *p, const struct plan_group *g)
 {
     for (unsigned i = 0; i < g->n_voters; i++) {
@@ -109,7 +101,6 @@ static void count_group(struct planner *p, const struct plan_group *g)
         if (g->voter[i].disk != PLAN_NONE)
             p->load[g->voter[i].disk].has_voters = true;
     }
-    p->n_changing_roles += is_changing_roles(g) && planner_has_majority(g);
     p->makes_room |=
         g->memory.frees_disk && (g->n_learners > 0 || g->busy) && planner_has_majority(g);
     for (unsigned i = 0; i < g->n_learners; i++) {
@@ -138,7 +129,6 @@ void planner_add_step(struct planner *p, const struct plan_group *g, struct plan
         planner_count_member(p, g, step.add[i], plan_adds_witness(&step, i));
         count_resync(p, g, step.add[i], plan_adds_witness(&step, i));
     }
-    p->n_changing_roles += place_members(g, step.retire).n == 2 && g->n_learners == 0;
     if (step.n_add > 0 || step.reason == PLAN_SHRINK) {
         index_build(p);
         index_note_step(p, &step);

@@ -33,9 +33,8 @@ struct planner {
     const struct plan_input *in;
     struct disk_load *load; /* One for each disk. */
     uint64_t random;
-    uint32_t n_racks;          /* Racks with a disk that stays in the cluster. */
-    uint32_t n_data_racks;     /* Those of them that take copies. */
-    uint32_t n_changing_roles; /* The groups that are passing through two voters. */
+    uint32_t n_racks;      /* Racks with a disk that stays in the cluster. */
+    uint32_t n_data_racks; /* Those of them that take copies. */
     struct plan_output out;
     uint32_t steps_cap;
     bool *has_step;                /* One for each group. */
@@ -209,13 +208,10 @@ void choose_gather(struct planner *p, const struct plan_group *root);
 enum fit witness_choose(struct planner *p, const struct search *s, struct plan_step *step);
 /* The next functions fill in a step for a group that has found no disk without a member. They
  * return FIT_OK, FIT_BUSY if the step must wait, or a lower value if it would not help. */
-/* Retires one of three copies, so that its disk can take the witness. */
-enum fit witness_take_disk(struct planner *p, const struct plan_group *g, unsigned voter,
-                           struct plan_step *step);
-/* Moves or retires the witness, so that its disk can take a third copy. */
+/* Moves the witness, so that its disk can take a third copy even at format level 1. */
 enum fit witness_give_disk(struct planner *p, const struct plan_group *g, struct plan_step *step);
 /* Begins to replace a copy whose successor fits only on the witness's host or rack. The reason is
- * PLAN_HEAL, PLAN_DRAIN or PLAN_MOVE. The last one never leads to two voters. */
+ * PLAN_HEAL, PLAN_DRAIN or PLAN_MOVE. The last one only moves the witness. */
 enum fit witness_make_way(struct planner *p, const struct plan_group *g, unsigned voter,
                           enum plan_reason reason, struct plan_step *step);
 

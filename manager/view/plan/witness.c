@@ -1,12 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The place of a witness, and the steps with which a witness and a copy exchange their places.
  *
- * A disk has one member of a group, and a member keeps its role. A disk can therefore change its
- * role only while the group has two voters. The group stops if one of them fails, so that happens
- * only to a few groups at a time, and only while both copies are on sound disks. */
+ * No step here takes a voter away before its successor is complete. A copy and the witness exchange
+ * their places by way of three copies. */
 #include "manager/view/plan/planner.h"
-
-#define GROUPS_CHANGING_ROLES_MAX PLAN_MOVES_INTO_DISK
 
 /* Returns how fast the shard would fill if its witnesses had to keep blocks. */
 static double exposure(const struct planner *p, const struct plan_group *g, uint32_t disk)
@@ -49,40 +46,6 @@ enum fit witness_choose(struct planner *p, const struct search *s, struct plan_s
     return best.fit;
 }
 
-/* Retires a voter, if its disk then satisfies the search. */
-static enum fit vacate(struct planner *p, struct search s, unsigned voter, struct plan_step *step)
-{
-    const struct plan_group *g = s.group;
-    uint32_t disk = g->voter[voter].disk;
-    s.vacated = 1u << voter;
-    struct plan_obstacle o = {disk == PLAN_NONE ? FIT_LEAVING : place_fit(p, &s, disk), disk};
-    for (unsigned i = 0; i < g->n_voters && o.fit >= FIT_BUSY; i++) {
-        const struct plan_member *m = &g->voter[i];
-        if (m->state == PLAN_MEMBER_PROTECTED || m->disk == PLAN_NONE)
-            return FIT_LEAVING;
-        if (!planner_is_up(p, m->disk))
-            o = (struct plan_obstacle){FIT_DOWN, m->disk};
-        else if (p->in->disks[m->disk].maintenance)
-            o = (struct plan_obstacle){FIT_MAINTENANCE, m->disk};
-        else if (p->in->disks[m->disk].condition != PLAN_DISK_SOUND)
-            o = (struct plan_obstacle){FIT_SUSPECT, m->disk};
-        else if (i != voter && m->state != PLAN_MEMBER_COMPLETE)
-            return FIT_LEAVING;
-    }
-    if (o.fit < FIT_BUSY) {
-        p->obstacle = o.fit > p->obstacle.fit ? o : p->obstacle;
-        return o.fit;
-    }
-    step->retire = (uint8_t)s.vacated;
-    return p->n_changing_roles >= GROUPS_CHANGING_ROLES_MAX ? FIT_BUSY : o.fit;
-}
-
-enum fit witness_take_disk(struct planner *p, const struct plan_group *g, unsigned voter,
-                           struct plan_step *step)
-{
-    return vacate(p, place_witness_search(g, place_copies(g, 1u << voter)), voter, step);
-}
-
 /* Such a disk will soon be free, and may then take the member. */
 static bool has_usable_leftover(const struct planner *p, const struct plan_group *g)
 {
@@ -107,16 +70,11 @@ enum fit witness_give_disk(struct planner *p, const struct plan_group *g, struct
     if (!witness || has_usable_leftover(p, g))
         return FIT_LEAVING;
     unsigned voter = (unsigned)__builtin_ctz(witness);
-    enum fit fit = vacate(p, place_search(g, witness, 3), voter, step);
-    if (fit < FIT_BUSY)
-        return fit;
-    /* The group keeps three voters if another disk can take the witness meanwhile. */
-    struct plan_step aside = {.reason = step->reason};
-    enum fit other = try_search(p, place_successor(g, voter, FILL_NO_HEALING_PERCENT), &aside);
-    if (other < FIT_BUSY)
-        return fit;
-    *step = aside;
-    return other;
+    struct search later = place_search(g, witness, 3);
+    later.vacated = witness;
+    if (g->voter[voter].disk == PLAN_NONE || place_fit(p, &later, g->voter[voter].disk) < FIT_BUSY)
+        return FIT_LEAVING;
+    return try_search(p, place_successor(g, voter, FILL_NO_HEALING_PERCENT), step);
 }
 
 enum fit witness_make_way(struct planner *p, const struct plan_group *g, unsigned voter,
@@ -132,7 +90,7 @@ enum fit witness_make_way(struct planner *p, const struct plan_group *g, unsigne
     if (try_search(p, later, &target) != FIT_OK)
         return FIT_LEAVING;
 
-    /* If the witness can move to a further host, the group keeps three voters. It may share the
+    /* If the witness can move to a further host, no third copy is needed. It may share the
      * host of a copy that will never return. */
     uint32_t disk = g->voter[voter].disk;
     bool is_lost = disk == PLAN_NONE || p->in->disks[disk].state == PLAN_DISK_LOST;
@@ -142,15 +100,13 @@ enum fit witness_make_way(struct planner *p, const struct plan_group *g, unsigne
     if (fit >= FIT_BUSY || reason == PLAN_MOVE)
         return fit;
 
-    /* Two copies alone are better than one copy and a witness. A copy that still works leaves only
-     * if the witness can take its place. */
+    /* The new copy replaces the witness. For a copy that still works, that helps only if a witness
+     * can then take its place. */
     bool is_dead = reason == PLAN_HEAL;
     aside.kept = copy.kept;
     aside.kept.disk[aside.kept.n++] = target.add[0];
     aside.vacated = leaving;
     if (!is_dead && try_search(p, aside, &(struct plan_step){0}) < FIT_BUSY)
         return FIT_LEAVING;
-    fit = try_search(p, copy, step);
-    return fit >= FIT_BUSY || is_dead ? fit
-                                      : vacate(p, copy, (unsigned)__builtin_ctz(witness), step);
+    return place_choose(p, &copy, step);
 }

@@ -260,14 +260,14 @@ static bool is_emergency_space_lent(const struct budget *b)
  * earlier trims were futile. The front end limits how long its later trims prolong the wait. */
 static bool has_trim_before_root(const struct budget *b, const struct group *g)
 {
-    uint64_t volume = label_volume(&g->committed.label, g->id);
+    uint64_t volume = label_volume(&g->committed.label, group_of_key(g->id));
     if (budget_is_out_of_rows(b))
         return false;
     list_for_each(l, &b->groups->active) {
         const struct group *o = container_of(l, struct group, active_link);
         bool frozen = o->trim_epoch == b->env->epoch && b->overlay->frozen.frees_space;
         if ((o->trim_epoch > b->env->epoch || frozen) &&
-            label_volume(&o->committed.label, o->id) == volume)
+            label_volume(&o->committed.label, group_of_key(o->id)) == volume)
             return true;
     }
     return false;

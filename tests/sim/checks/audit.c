@@ -333,7 +333,7 @@ void ck_audit_root(struct ck_disk *disk, const struct root *r, bool thorough)
         return;
     }
     ck_for_each_view(v, disk) {
-        const struct group_page *g = image_group(disk->shard, r, v->group->id);
+        const struct group_page *g = image_group(disk->shard, r, v->key);
         if (ck_view_of_page(disk, g))
             audit_group(&a, g, v);
         else if (ck_is_followed(v) && !v->dropped && !disk->damaged && r->tail_lsn > v->created_lsn)

@@ -290,7 +290,7 @@ bool checks_lacks_group(struct checks *ck, const struct machine *n, uint64_t gro
 {
     struct ck_disk *disk = ck_disk_of(ck, machine_shard_of(n, group));
     ck_advance(disk);
-    return !disk->damaged && !ck_view_on(disk, group);
+    return !disk->damaged && !ck_view_on(disk, group) && !ck_view_on(disk, sibling_key(group));
 }
 
 bool checks_member_is_gone(struct checks *ck, unsigned node)

@@ -102,7 +102,7 @@ void ck_refer_no_more(struct ck_view *v, uint64_t slot)
  * free. */
 static bool is_unrecoverable(const struct ck_view *v, uint64_t slot)
 {
-    const struct acceptor *a = v->node->io_failed ? peek_acceptor(v->node, v->group->id) : NULL;
+    const struct acceptor *a = v->node->io_failed ? peek_acceptor_by_key(v->node, v->key) : NULL;
     for (uint32_t i = 0; a && i < a->n_lost; i++)
         if (a->lost[i] == slot)
             return true;
@@ -134,6 +134,13 @@ static bool is_version_of(const struct ck_view *v, uint64_t block, const struct 
     return v->group->model->all->stale;
 }
 
+/* Write-back may still be busy with a dropped predecessor of the member. v may be NULL. */
+static bool may_write_back(const struct ck_view *v, uint64_t slot)
+{
+    return v && (!ck_is_followed(v) || slot <= v->commit ||
+                 (v->earliest_lsn && v->disk->root_tail_lsn <= v->created_lsn));
+}
+
 /* Returns what is wrong with the write, or NULL. Write-back may overwrite a block with another
  * version of it, because the WAL has that version. */
 static const char *check_write(struct ck_disk *disk, const struct written *w)
@@ -152,11 +159,10 @@ static const char *check_write(struct ck_disk *disk, const struct written *w)
         return "over a block that a snapshot holds (N4)";
     if (r && !is_version_of(r->member, r->block + w->place % SLAB_BLOCKS, w))
         return "over a large write that its log refers to";
-    const struct ck_view *v = ck_view_on(disk, w->sent.group);
-    /* Write-back may still be busy with a dropped predecessor of the member. */
-    if (v && v->earliest_lsn && disk->root_tail_lsn <= v->created_lsn)
-        return NULL;
-    if (!w->large && w->use == CK_DATA && ck_is_followed(v) && w->sent.slot > v->commit)
+    const struct ck_view *first = ck_view_on(disk, w->sent.group),
+                         *second = ck_view_on(disk, sibling_key(w->sent.group));
+    if (!w->large && w->use == CK_DATA && (first || second) &&
+        !may_write_back(first, w->sent.slot) && !may_write_back(second, w->sent.slot))
         return "the data of an entry that is not durably committed";
     return NULL;
 }

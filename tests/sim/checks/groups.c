@@ -82,10 +82,10 @@ struct ck_open *ck_open_of(struct ck_group *grp, uint32_t conn)
 
 /* ---- members ---- */
 
-struct ck_view *ck_view_on(const struct ck_disk *disk, uint64_t group)
+struct ck_view *ck_view_on(const struct ck_disk *disk, uint64_t key)
 {
     struct ck_view *v = disk->views;
-    while (v && v->group->id != group)
+    while (v && v->key != key)
         v = v->next;
     return v;
 }
@@ -104,10 +104,14 @@ static struct ck_view *new_view(struct ck_disk *disk, struct ck_group *grp,
                                 const struct uuid *identity)
 {
     struct ck_view *v = calloc_must(1, sizeof *v), **link = &disk->views;
-    *v = (struct ck_view){
-        .group = grp, .disk = disk, .node = disk->node, .identity = *identity, .told = true};
+    *v = (struct ck_view){.group = grp,
+                          .disk = disk,
+                          .node = disk->node,
+                          .identity = *identity,
+                          .key = member_key(grp->id, identity),
+                          .told = true};
     sim_bury(v);
-    while (*link && (*link)->group->id != grp->id)
+    while (*link && (*link)->key != v->key)
         link = &(*link)->next;
     if (*link) {
         (*link)->dropped = (*link)->replaced = true;
@@ -127,7 +131,8 @@ void ck_member_created(struct ck_disk *disk, const struct wal_group *g, uint64_t
     struct ck_view *v = ck_view_on(disk, g->group);
     if (v && !v->dropped && uuid_equal(&v->identity, &g->identity))
         return;
-    struct ck_group *grp = ck_note_volume(disk->ck, g->group, &g->membership, g->size_blocks);
+    struct ck_group *grp =
+        ck_note_volume(disk->ck, group_of_key(g->group), &g->membership, g->size_blocks);
     if (!grp) {
         struct models *own = calloc_must(1, sizeof *own);
         own->cluster = disk->ck->cluster;
@@ -143,12 +148,12 @@ void ck_member_created(struct ck_disk *disk, const struct wal_group *g, uint64_t
     v->root_incomplete = membership_has_learner(&g->membership, &g->identity);
 }
 
-struct ck_view *ck_view_of_sender(struct ck_disk *disk, uint64_t group)
+struct ck_view *ck_view_of_sender(struct ck_disk *disk, uint64_t key)
 {
-    struct ck_view *v = ck_view_on(disk, group);
+    struct ck_view *v = ck_view_on(disk, key);
     /* Damage may have hidden the record of the creation from the checker. */
-    struct ck_group *grp = disk->damaged ? ck_find_volume(disk->ck, group) : NULL;
-    const struct acceptor *a = grp ? peek_acceptor(disk->node, group) : NULL;
+    struct ck_group *grp = disk->damaged ? ck_find_volume(disk->ck, group_of_key(key)) : NULL;
+    const struct acceptor *a = grp ? peek_acceptor_by_key(disk->node, key) : NULL;
     if (a && (!v || !uuid_equal(&v->identity, &a->identity)))
         v = new_view(disk, grp, &a->identity);
     if (v)

@@ -22,6 +22,7 @@
 /* An encoded entry in a message or in a WAL. */
 struct ck_entry {
     struct entry_format f;
+    uint64_t key; /* What the encoding has in place of f.group. */
     struct ballot e;
     const uint8_t *data; /* encoded, unaligned */
     uint32_t bytes;
@@ -134,6 +135,7 @@ struct ck_view {
     const struct machine *node;
     unsigned index; /* In the group's arrays and masks. */
     struct uuid identity;
+    uint64_t key; /* From member_key(). */
 
     /* The state according to the durable WAL and root. */
     bool dropped, replaced;
@@ -290,9 +292,9 @@ void ck_member_created(struct ck_disk *disk, const struct wal_group *g, uint64_t
 struct ck_open *ck_open_of(struct ck_group *grp, uint32_t conn);
 /* These functions return NULL if they find nothing. */
 struct ck_group *ck_find_volume(const struct checks *ck, uint64_t id);
-struct ck_view *ck_view_on(const struct ck_disk *disk, uint64_t group);
+struct ck_view *ck_view_on(const struct ck_disk *disk, uint64_t key);
 struct ck_view *ck_view_of_page(const struct ck_disk *disk, const struct group_page *g);
-struct ck_view *ck_view_of_sender(struct ck_disk *disk, uint64_t group);
+struct ck_view *ck_view_of_sender(struct ck_disk *disk, uint64_t key);
 
 /* ---- slots.c ---- */
 bool ck_entry_parse(const uint8_t *p, size_t len, struct ck_entry *ret);

@@ -108,7 +108,7 @@ static void sample_map_cache(struct checks *ck, const struct sim_shard *shard)
 
 static void sample_member(const struct ck_view *v)
 {
-    const struct replica_group *g = peek_member(v->node, v->group->id);
+    const struct replica_group *g = peek_by_key(v->node, v->key);
     if (!g)
         return;
     uint64_t slots = paxos_log_last(&g->acceptor.log).slot - g->acceptor.log.base.slot;
@@ -118,7 +118,7 @@ static void sample_member(const struct ck_view *v)
     /* Unless damage goes beyond a minority, no replica forgets an acknowledgement. */
     if (!v->group->cluster->beyond && ck_is_followed(v) &&
         (g->divergence.frontend_slot != 0 ||
-         store_divergence(peek_store(v->disk->shard), v->group->id)->n_peers > 0))
+         store_divergence(peek_store(v->disk->shard), v->key)->n_peers > 0))
         VIEW_FAIL(v, "%s", "divergence: it reports a contradiction, and all committed logs agree");
 }
 
@@ -251,7 +251,7 @@ static uint64_t true_ns(const struct sim_reactor *r, uint64_t until_ns)
 static uint64_t kept_ns(const struct ck_view *v, const struct uuid *proposer)
 {
     const struct machine *n = v->node;
-    const struct acceptor *a = n->ready ? peek_acceptor(n, v->group->id) : NULL;
+    const struct acceptor *a = n->ready ? peek_acceptor_by_key(n, v->key) : NULL;
     if (!a || ck_is_gone(v) || !uuid_equal(&a->identity, &v->identity))
         return UINT64_MAX;
     uint64_t lease = uuid_equal(&a->holder, proposer) ? true_ns(n->reactor, a->lease_until_ns) : 0;

@@ -198,7 +198,7 @@ static void on_nack(struct ck_view *v, uint32_t conn, const struct wire_header *
         return;
     v->stream_conn = 0;
     promised = n->promised;
-    const struct replica_group *g = peek_member(v->node, v->group->id);
+    const struct replica_group *g = peek_by_key(v->node, v->key);
     if (!g || !ballot_equal(&promised, &b) || v->catchups != v->catchups_at_open ||
         g->acceptor.needs_resync || ck_ballot(v->group, &b)->released)
         return;
@@ -230,7 +230,7 @@ static void on_opened(struct ck_view *v, uint32_t conn, const struct wire_header
     ck_says_complete(v, ((const struct wire_opened *)body)->needs_resync, "OPENED");
     v->opened = o->at;
     v->opened_ballot = b;
-    const struct replica_group *g = peek_member(v->node, v->group->id);
+    const struct replica_group *g = peek_by_key(v->node, v->key);
     v->stream_conn = g && g->catchup->state == CATCHUP_IDLE ? conn : 0;
     v->catchups_at_open = v->catchups;
     /* It may have waited for its promise to become durable, and peers have told of more meanwhile:
@@ -449,7 +449,10 @@ static void to_replica(struct checks *ck, const char *host, const struct ck_stre
         ck_note_crcs(ck, &e);
     const struct ck_disk *disk =
         ck->disk[s->node->index][machine_shard_of(s->node, h->group)->index];
-    struct ck_view *to = disk ? ck_view_on(disk, h->group) : NULL;
+    const struct uuid *member = h->type == MSG_MEMBER_COMMAND
+                                    ? &((const struct member_command *)body)->identity
+                                    : (const struct uuid *)h->target;
+    struct ck_view *to = disk ? ck_view_on(disk, member_key(h->group, member)) : NULL;
     struct ck_group *grp = to ? to->group : ck_find_volume(ck, h->group);
     if (to ? ck_is_followed(to) : grp && !grp->forked)
         ck_from_frontend(grp, to, host, conn_of(s, h), h, body);

@@ -49,7 +49,8 @@ static bool check_reply(struct ck_view *v, struct model *m, uint32_t conn,
                         uint64_t *ret_slot)
 {
     const struct ck_asked *asked = asked_of(v->group, conn, h->cookie);
-    bool known = asked->conn == conn && asked->cookie == h->cookie && asked->group == h->group;
+    bool known =
+        asked->conn == conn && asked->cookie == h->cookie && asked->group == group_of_key(h->group);
     if (v->group->model->all->stale || (status != DATA_OK && status != DATA_GONE))
         return false;
     if (status == DATA_OK && member_is_witness(&v->identity))

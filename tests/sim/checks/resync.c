@@ -32,7 +32,7 @@ void ck_says_complete(struct ck_view *v, uint32_t needs_resync, const char *what
  * later commit. */
 static void lists(struct ck_view *v, const struct wire_regions_reply *r)
 {
-    uint64_t applied = store_applied(peek_store(v->disk->shard), v->group->id);
+    uint64_t applied = store_applied(peek_store(v->disk->shard), v->key);
     ck_committed_is_chosen(v, r->at.slot, "REGIONS_REPLY");
     if (r->at.slot > applied)
         VIEW_FAIL(v, "resync: it lists its regions as of slot %llu, and has applied %llu",

@@ -120,7 +120,10 @@ bool ck_entry_parse(const uint8_t *p, size_t len, struct ck_entry *ret)
     memcpy(ret->e.proposer.b, ret->f.e_proposer, 16);
     ret->data = p;
     ret->bytes = bytes;
-    ret->hash = hash_bytes(p, bytes);
+    ret->key = ret->f.group;
+    ret->f.group = group_of_key(ret->key);
+    static_assert(offsetof(struct entry_format, group) == 0, "the hash leaves out the key");
+    ret->hash = hash_bytes(p + sizeof ret->key, bytes - sizeof ret->key);
     return true;
 }
 

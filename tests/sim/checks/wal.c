@@ -415,8 +415,8 @@ static void take_values_again(struct ck_view *v)
         for (const struct wal_record *r = first_record(b); (r = next_record(b, r)); r = after(r)) {
             struct ck_entry e;
             if (r->type == WAL_WRITE_REF &&
-                ck_entry_parse((const uint8_t *)(r + 1), r->body_bytes, &e) &&
-                e.f.group == v->group->id && e.f.slot == s && slabs_are_durable(v->disk, &e))
+                ck_entry_parse((const uint8_t *)(r + 1), r->body_bytes, &e) && e.key == v->key &&
+                e.f.slot == s && slabs_are_durable(v->disk, &e))
                 v->slot[s].hash = e.hash;
         }
     }
@@ -475,7 +475,7 @@ static void take_resync_start(struct ck_view *v, const struct group_page *g)
  * acknowledged. */
 static void root_check(struct ck_view *v, const struct root *r)
 {
-    const struct group_page *g = image_group(v->disk->shard, r, v->group->id);
+    const struct group_page *g = image_group(v->disk->shard, r, v->key);
     if (!ck_view_of_page(v->disk, g))
         g = NULL;
     /* A write of the checkpoint was misdirected, so a restart would not use it either. */

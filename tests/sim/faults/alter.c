@@ -33,7 +33,7 @@ static struct store *store_of(const struct machine *n)
 
 static const struct group *group_of(const struct machine *n)
 {
-    return groups_find(&store_of(n)->groups, n->cluster->focus.group);
+    return groups_find(&store_of(n)->groups, peek_key(n, n->cluster->focus.group));
 }
 
 /* Returns the page that `to` points to if it is in memory and intact, or NULL. */
@@ -108,7 +108,9 @@ static bool is_not_reading(void *user)
 static const char *await_repair(struct altered *a)
 {
     struct cluster *c = a->run->cluster;
-    const struct store_read what = {.group = c->focus.group, .block = a->block, .nblocks = 1},
+    const struct store_read what = {.group = peek_key(a->node, c->focus.group),
+                                    .block = a->block,
+                                    .nblocks = 1},
                             *read;
     uint32_t crc = a->wrong_crc;
     const char *wrong = NULL;
@@ -118,7 +120,7 @@ static const char *await_repair(struct altered *a)
         sim_run_for(c->world, LOOK_NS);
         if (!a->node->ready)
             return "a replica has ended";
-        if (a->run->managed && !peek_member(a->node, what.group))
+        if (a->run->managed && !peek_by_key(a->node, what.group))
             return NULL; /* The manager has moved the member to balance the disks. */
         wrong = cluster_read(a->node, &what, &read);
         crc = read->crc[0];

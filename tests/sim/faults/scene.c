@@ -378,7 +378,7 @@ static void read_crowded(struct faults *f, struct machine *n)
     struct store_read *r = calloc(1, sizeof *r);
     assert(r);
     r->fn = on_read;
-    r->group = group;
+    r->group = peek_key(n, group);
     r->block = area ? area->block : 0;
     r->nblocks = area ? (uint32_t)min_u64(f->run->scale.crowded, area->n_blocks) : 16;
     store_read(n->replica->store, r);

@@ -162,7 +162,7 @@ static void tell_membership(struct managed *s, const struct group *g)
 static void check_voters(struct managed *s, struct group *g, const struct membership *old)
 {
     const struct membership *m = &g->membership;
-    const char *wrong = witness_check_roles(s, g);
+    const char *wrong = witness_check_roles(s, g, old);
     if (wrong)
         fail_group(s, g, wrong);
     for (unsigned i = 0; i < m->n_voters; i++) {
@@ -349,6 +349,12 @@ static void on_message(struct managed *s, const struct msg *m)
     }
 }
 
+static void note_lost_disks(struct managed *s, const struct frontend *leader)
+{
+    for_each_daemon(d, s)
+        d->was_given_up |= d->machine && peek_takes_for_lost(leader, &d->node.identity);
+}
+
 /* A frame's header and body are always sent as one segment. */
 static void on_sent(void *user, const char *host, const struct segment *segs, unsigned n)
 {
@@ -373,6 +379,9 @@ static void on_sent(void *user, const char *host, const struct segment *segs, un
         managed_fail(s, "%s has sent %s", host, wrong);
         return;
     }
+    m.group = group_of_key(m.group);
+    if (m.type == MSG_COMMAND)
+        note_lost_disks(s, daemon_of_host(s, host)->frontend);
     on_message(s, &m);
     if (m.type == MSG_INVENTORY_REPLY && daemon_of_host(s, host))
         trash_watch(daemon_of_host(s, host));

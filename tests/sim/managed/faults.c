@@ -151,12 +151,10 @@ static bool has_all_voters(struct managed *s, const struct group *g)
     return true;
 }
 
-/* A conversion to or from two copies may pass through two voters. */
 static bool is_fully_replicated(struct managed *s, const struct group *g)
 {
     unsigned wanted = g->root->membership.label.n_replicas;
-    return g->membership.n_voters >= 3 && wanted > 1 &&
-           (wanted == 2) == (membership_count_copies(&g->membership) == 2) && has_all_voters(s, g);
+    return g->membership.n_voters >= 3 && wanted > 1 && has_all_voters(s, g);
 }
 
 /* The label "live" may be committed although no message has shown that yet, and a forced deletion

@@ -139,8 +139,9 @@ static uint64_t bytes_of(struct managed *s, const struct group *g)
     uint64_t most = 0;
     for_each_daemon(d, s)
         if (is_disk(d) && store_of(d, g) && peek_member(d->machine, g->id))
-            most = max_u64(most, store_used_bytes(store_of(d, g), g->id) +
-                                     store_snapshot_bytes(store_of(d, g), g->id));
+            most = max_u64(most,
+                           store_used_bytes(store_of(d, g), peek_key(d->machine, g->id)) +
+                               store_snapshot_bytes(store_of(d, g), peek_key(d->machine, g->id)));
     return most;
 }
 

@@ -53,7 +53,8 @@ struct daemon {
     enum lasting lasting;
     const struct daemon *cut_from; /* A disk that it never reaches again, or NULL. */
     bool destroyed;
-    bool has_image; /* Its disk was restored or copied, so it may fail the check of a stamp. */
+    bool was_given_up; /* A manager has taken the disk for lost. */
+    bool has_image;    /* Its disk was restored or copied, so it may fail the check of a stamp. */
 };
 
 /* A state of a volume's attachment that a manager has ordered. */
@@ -146,7 +147,7 @@ struct managed {
     bool has_lasting_faults, fills_disks; /* See lasting.c. */
     bool is_wide; /* Volumes have up to ten groups. Otherwise each has one. */
     bool has_witnesses, has_witness_host; /* See witness.c. */
-    uint64_t converts_until_ns; /* A request for other replicas may take effect until then. */
+    uint64_t converts_until_ns; /* A request for a single copy may take effect until then. */
     bool lost_to_damage;    /* Damage has made a disk refuse to start, or take a new identity. */
     bool may_have_orphans;  /* A member may have outlasted its tombstone. */
     bool catalog_in_doubt;  /* The newest catalog may have a single voter that has not reported. */
@@ -280,7 +281,8 @@ unsigned witness_count_data_hosts(struct managed *s);
 /* Asks for another number of replicas, unless the volume might not survive that. */
 void witness_convert(struct managed *s, struct user_volume *v);
 /* These functions return NULL, or say what is wrong. */
-const char *witness_check_roles(struct managed *s, const struct group *g);
+const char *witness_check_roles(struct managed *s, const struct group *g,
+                                const struct membership *old);
 const char *witness_check_end(struct managed *s, const struct group *g);
 /* A copy of a new volume leaves a healthy cluster, and the operator takes a way out of T7. */
 void witness_play(struct managed *s);

@@ -181,7 +181,8 @@ static const char *check_members(struct managed *s, const struct group *g)
         if (!d->machine->ready || peek_has_quarantined(d->machine))
             return "a disk is down or has a quarantined member";
         const struct acceptor *member = peek_acceptor(d->machine, g->id);
-        if (member && (!survives || !membership_has_voter(m, &member->identity)))
+        if (member && (!survives || !membership_has_voter(m, &member->identity) ||
+                       peek_by_key(d->machine, sibling_key(member->group))))
             return "a member that does not vote takes up space";
         n_voters += member && !member->needs_resync;
     }
@@ -232,12 +233,11 @@ static void keepalive(void *user)
 }
 
 /* A volume becomes live with a majority. If earlier damage then ends one of those disks before the
- * other members are created, only `qbd recover` can help. The same holds for a group that has
- * two voters while its witness changes its place. */
+ * other members are created, only `qbd recover` can help. */
 static bool needs_recovery(struct managed *s)
 {
     for (const struct group *g = s->groups; g && s->lost_to_damage; g = g->next)
-        if (checker_must_survive(s, g) && (!g->was_complete || g->membership.n_voters == 2) &&
+        if (checker_must_survive(s, g) && !g->was_complete &&
             checker_count_existing(s, g) < quorum_size(g->membership.n_voters))
             return true;
     return false;

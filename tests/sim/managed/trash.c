@@ -14,7 +14,9 @@ static struct store *store_with(const struct daemon *d, const struct group *g)
 static uint64_t bytes_on(const struct daemon *d, const struct group *g)
 {
     const struct store *store = store_with(d, g);
-    return store ? store_used_bytes(store, g->id) + store_snapshot_bytes(store, g->id) : 0;
+    return store ? store_used_bytes(store, peek_key(d->machine, g->id)) +
+                       store_snapshot_bytes(store, peek_key(d->machine, g->id))
+                 : 0;
 }
 
 static bool is_deleted(const struct group *g)

@@ -38,7 +38,8 @@ static void set_replicas(struct managed *s, struct user_volume *v, int n)
         cancel_read_errors(s);
     v->was_converted = true;
     v->may_have_one_copy |= n == 1;
-    s->converts_until_ns = sim_now(s->world) + REQUEST_LIFETIME_NS;
+    if (n == 1)
+        s->converts_until_ns = sim_now(s->world) + REQUEST_LIFETIME_NS;
     operator_send(s, json_pack("{si}", "replicas", n), "PATCH /v1/volumes/%" PRIu64, v->group->id);
 }
 
@@ -51,13 +52,28 @@ void witness_convert(struct managed *s, struct user_volume *v)
 
 /* ---- the checks ---- */
 
-const char *witness_check_roles(struct managed *s, const struct group *g)
+/* Returns true if a voter has left whose disk still has its data, and was not given up. */
+static bool loses_usable_voter(struct managed *s, const struct membership *old,
+                               const struct membership *m)
+{
+    for (const struct uuid *id = old->voter; id < old->voter + old->n_voters; id++) {
+        const struct daemon *d = daemon_of_member(s, id);
+        if (!membership_has_voter(m, id) && (!d || d->was_given_up))
+            return false;
+    }
+    return old->n_voters > m->n_voters;
+}
+
+const char *witness_check_roles(struct managed *s, const struct group *g,
+                                const struct membership *old)
 {
     const struct membership *m = &g->membership;
     const struct user_volume *v = checker_volume_of(s, g->root);
     unsigned n_copies = membership_count_copies(m);
     if (m->n_voters % 2 == 0 && !(v && s->has_witnesses && m->n_voters == 2))
         return "it has an even number of voters";
+    if (m->n_voters == 2 && loses_usable_voter(s, old, m))
+        return "T20: it has two voters, although the third one was not lost";
     if (membership_count_witnesses(m) > (v && n_copies == 2))
         return "T10: it has a witness that is not the only one beside two copies of a volume";
     if (v && n_copies < 2 && !v->may_have_one_copy)
@@ -81,7 +97,9 @@ const char *witness_check_end(struct managed *s, const struct group *g)
         if (!member_is_witness(id) && witness_only(d))
             return "it has a copy on a disk of the class witness";
         if (member_is_witness(id) &&
-            store_used_bytes(store, g->id) + store_snapshot_bytes(store, g->id) > 0)
+            store_used_bytes(store, peek_key(d->machine, g->id)) +
+                    store_snapshot_bytes(store, peek_key(d->machine, g->id)) >
+                0)
             return "T11: its witness keeps blocks although both copies work";
     }
     return NULL;

@@ -143,6 +143,18 @@ static void the_only_remaining_copy_is_repaired_first(void **state)
     assert_int_equal(n_copies, 1);
 }
 
+static void a_former_copy_repairs_from_beside_the_new_witness(void **state)
+{
+    write_blocks();
+    damage("d1", ALL_BLOCKS);
+    damage("d2", ALL_BLOCKS);
+    ask("PATCH /v1/disks/d3 {'class':'witness'}");
+    ask("PATCH /v1/volumes/%" PRIu64 " {'replicas':2}", db);
+    pass_s(30);
+    assert_null(peek_by_key(daemon_named("d3")->machine, db));
+    assert_true(has_member("d3") && can_read("d1") && can_read("d2"));
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -150,6 +162,7 @@ int main(void)
         TEST(only_an_operator_gives_up_a_member_that_may_be_needed),
         TEST(blocks_that_the_former_member_lacks_too_do_not_keep_it),
         TEST(the_only_remaining_copy_is_repaired_first),
+        TEST(a_former_copy_repairs_from_beside_the_new_witness),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -28,6 +28,7 @@ static void start(const char *hosts)
 {
     model_free(&m);
     model_init(&m, 20, 200);
+    m.in.has_second_members = true;
     add_disks(hosts);
 }
 
@@ -87,11 +88,12 @@ static void only_healing_returns_to_a_disk_that_the_volume_is_leaving(void **sta
     start_with_group("ABCd");
     m.groups->volume_has_move = true;
     m.groups->move_from = 3;
+    m.in.has_second_members = false;
     /* The third copy needs the disk of the witness, which would otherwise go to disk 3 first. */
     struct plan_output out;
     want(3);
     plan(&m.in, &out);
-    assert_true(out.n_steps == 1 && out.steps->n_add == 0);
+    assert_true(out.n_steps == 0 && out.n_unplaced == 1);
     plan_output_free(&out);
     want(2);
     model_set_state(&m, 2, PLAN_DISK_LOST);
@@ -142,7 +144,8 @@ static void a_witness_makes_way_for_a_copy(void **state)
 
     start_with_group("ABCd");
     want(3);
-    assert_false(plan_copies_with_two_voters(&m.in, 0));
+    m.in.has_second_members = false;
+    assert_false(plan_needs_level(&m.in, 0));
     expect_roles("ccc-");
     assert_int_equal(m.n_steps_to_two_voters, 0);
 
@@ -152,8 +155,8 @@ static void a_witness_makes_way_for_a_copy(void **state)
 
     start_with_group("ABC");
     m.disks[1].only_witnesses = true;
-    assert_true(plan_copies_with_two_voters(&m.in, 0));
     expect_roles("cwc");
+    assert_int_equal(m.n_steps_to_two_voters, 0);
 }
 
 static void an_operators_move_never_leads_to_two_voters(void **state)
@@ -171,6 +174,13 @@ static void an_operators_move_never_leads_to_two_voters(void **state)
 static void two_hosts_keep_two_copies_but_never_one(void **state)
 {
     start_with_group("ABC");
+    model_set_state(&m, 1, PLAN_DISK_GONE);
+    expect_roles("ccc"); /* The silent copy keeps its vote, because it may return. */
+    model_set_state(&m, 1, PLAN_DISK_LOST);
+    expect_roles("c-c");
+
+    start_with_group("ABC");
+    m.in.has_second_members = false;
     model_set_state(&m, 1, PLAN_DISK_LOST);
     expect_roles("ccw");
     add_disks("C");
@@ -212,29 +222,23 @@ static void every_conversion_ends_with_the_wanted_copies(void **state)
         start("ABCDE");
         assert_int_equal(model_add_volume(&m, copies[i / 4], 128 * GIB, 50), 0);
         want(copies[i % 4]);
-        assert_false(plan_copies_with_two_voters(&m.in, m.groups->volume));
         model_settle(&m);
         assert_true(model_is_whole(&m, false) && m.n_steps_to_two_voters == 0);
     }
 }
 
-static void three_disks_convert_few_groups_at_a_time(void **state)
+static void three_disks_convert_with_three_voters_or_wait(void **state)
 {
     start("ABC");
     assert_int_equal(model_add_volume(&m, 3, TIB, 50), 0);
     for (unsigned n_copies = 2; n_copies <= 3; n_copies++) {
         want(n_copies);
-        assert_int_equal(plan_copies_with_two_voters(&m.in, m.groups->volume), n_copies == 3);
-        m.disks[0].maintenance = true;
+        m.in.has_second_members = false;
+        assert_true(plan_needs_level(&m.in, m.groups->volume));
         assert_false(model_step(&m));
-        m.disks[0].maintenance = false;
-        while (model_step(&m)) {
-            unsigned n = 0;
-            for (uint32_t i = 0; i < m.in.n_groups; i++)
-                n += m.groups[i].n_voters == 2;
-            assert_in_range(n, 0, 2);
-        }
-        assert_true(model_is_whole(&m, false));
+        m.in.has_second_members = true;
+        model_settle(&m);
+        assert_true(model_is_whole(&m, false) && m.n_steps_to_two_voters == 0);
     }
 }
 
@@ -280,7 +284,7 @@ static void random_events_leave_no_group_stuck(void **state)
             model_set_state(&m, d, PLAN_DISK_UP);
         }
         model_settle(&m);
-        assert_true(model_is_whole(&m, false));
+        assert_true(model_is_whole(&m, false) && m.n_steps_to_two_voters == 0);
     }
 }
 
@@ -297,7 +301,7 @@ int main(void)
         cmocka_unit_test(two_hosts_keep_two_copies_but_never_one),
         cmocka_unit_test(a_full_witness_has_ways_out),
         cmocka_unit_test(every_conversion_ends_with_the_wanted_copies),
-        cmocka_unit_test(three_disks_convert_few_groups_at_a_time),
+        cmocka_unit_test(three_disks_convert_with_three_voters_or_wait),
         cmocka_unit_test(a_witness_does_not_replace_one_of_two_working_copies),
         cmocka_unit_test(random_events_leave_no_group_stuck),
     };

@@ -44,7 +44,8 @@ static void make_d3_the_witness(void)
 
 static uint64_t witness_bytes(void)
 {
-    return store_used_bytes(peek_store(machine_shard_of(daemon_named("d3")->machine, db)), db);
+    const struct machine *n = daemon_named("d3")->machine;
+    return store_used_bytes(peek_store(machine_shard_of(n, db)), peek_key(n, db));
 }
 
 static void expect_refusal(const char *request, const char *words)
@@ -69,7 +70,7 @@ static void a_wide_volume_is_converted_while_in_use(void **state)
     static const unsigned copies[] = {2, 3, 1, 2, 1};
     connect_client("fe1", "db");
     for (size_t i = 0; i < ARRAY_LEN(copies); i++) {
-        assert_int_equal(set_replicas(copies[i]), copies[i] == 3);
+        assert_int_equal(set_replicas(copies[i]), 0);
         for (unsigned k = 0; k < 16; k++, pass_s(1))
             assert_int_equal(write_bytes(k * SIM_MIB / 2, BLOCK_SIZE), 0);
         expect_healthy();
@@ -167,6 +168,53 @@ static void an_idle_volume_is_opened_across_a_broken_cable(void **state)
     connect_client("fe1", "other");
     connect_client("fe2", "db");
     assert_int_equal(write_bytes(0, SIM_MIB), 0);
+}
+
+/* ---- a disk changes its role ---- */
+
+static void the_witness_votes_until_the_copy_beside_it_is_complete(void **state)
+{
+    const struct machine *d3 = daemon_named("d3")->machine;
+    make_d3_the_witness();
+    assert_int_equal(write_bytes(0, 32 * SIM_MIB), 0);
+    ask("PATCH /v1/settings {'resync-ceiling':'1M'}");
+    ask("PATCH /v1/disks/d3 {'class':'ssd'}");
+    pass_s(5);
+    set_replicas(3);
+    pass_s(5);
+    power_off("h2");
+    assert_int_equal(write_bytes(0, SIM_MIB), 0);
+    assert_true(peek_by_key(d3, db) && peek_by_key(d3, sibling_key(db)));
+    power_off("d3");
+    start("d3");
+    pass_s(60);
+    expect_roles(db, "ccc");
+    start("h2");
+    expect_healthy();
+}
+
+static void the_disk_of_the_witness_replaces_a_lost_host(void **state)
+{
+    make_d3_the_witness();
+    assert_int_equal(write_bytes(0, SIM_MIB), 0);
+    ask("PATCH /v1/disks/d3 {'class':'ssd'}");
+    power_off("h2");
+    pass_s(10);
+    ask("POST /v1/disks/d2/lost");
+    expect_roles(db, "c-c");
+    add_disk("h4", RIG_DISK_BYTES);
+    expect_roles(db, "c-cw");
+}
+
+static void a_change_of_roles_waits_for_the_format_level(void **state)
+{
+    assert_int_equal(set_replicas(2), 1);
+    expect_problem("no_placement", NULL, "`qbd cluster upgrade`");
+    expect_roles(db, "ccc");
+    ask("POST /v1/upgrade {}");
+    pass_s(30);
+    expect_healthy();
+    assert_int_equal(field_number(ask("GET " VOLUME, db), "copies_up_to_date"), 2);
 }
 
 /* ---- new parts ---- */
@@ -322,6 +370,10 @@ int main(void)
         TEST(a_closed_volume_is_opened_for_its_witness),
         TEST(the_witness_must_not_stop_while_the_servers_are_cut_apart),
         TEST(an_idle_volume_is_opened_across_a_broken_cable),
+        TEST(the_witness_votes_until_the_copy_beside_it_is_complete),
+        TEST(the_disk_of_the_witness_replaces_a_lost_host),
+        cmocka_unit_test_setup_teardown(a_change_of_roles_waits_for_the_format_level,
+                                        rig_setup_level_1, rig_teardown),
         WIDE_TEST(new_parts_get_their_second_copy_later),
         WIDE_TEST(the_witness_alone_fills_the_second_copy),
         WIDE_TEST(a_volume_grows_on_full_disks),

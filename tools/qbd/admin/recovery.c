@@ -38,7 +38,12 @@ static json_t *ask_member(const struct recovery *r, const struct inventory_membe
     struct why cause = {"its status does not list the volume"};
     json_t *status = client_status(disk->address, r->inv->book, &disk->identity, r->group->id,
                                    ANSWER_TIMEOUT_MS, &cause);
-    json_t *member = json_incref(json_array_get(json_object_get(status, "groups"), 0));
+    json_t *member = NULL, *each;
+    size_t i;
+    json_array_foreach(json_object_get(status, "groups"), i, each)
+        if (!member &&
+            json_is_true(json_object_get(each, "witness")) == member_is_witness(&m->row.identity))
+            member = json_incref(each);
     json_decref(status);
     if (!member)
         because(why, "cannot ask %s about %s: %s", disk->name, r->name.s, cause.text);
@@ -330,6 +335,8 @@ static void enter_group(struct recovery *r, uint64_t id, struct part_name name)
     r->survivor = NULL;
     for (const struct inventory_member *m = r->group ? r->group->members : NULL; m; m = m->next) {
         const struct inventory_member *s = r->survivor;
+        if (s && s->disk == m->disk && member_is_witness(&m->row.identity))
+            continue; /* The disk also has a copy. */
         if (!s || m->disk == r->disk ||
             (s->disk != r->disk && can_survive(m) &&
              (!can_survive(s) || m->row.commit > s->row.commit)))
