@@ -89,7 +89,7 @@ def lint_and_render(t):
         require(r.returncode and word in r.stderr, f"expected '{word}' for {values}: {r.stderr}")
     with open(f"{kube.CHART}/Chart.yaml") as f:
         version = yaml.safe_load(f)["appVersion"]
-    printed = re.findall(r"[\d.]+", run([QBD_CSI, "--version"]).stdout)[0]
+    printed = re.findall(r"\d[\w.-]+", run([QBD_CSI, "--version"]).stdout)[0]
     require(printed == version, f"Chart.yaml has the version {version}, but qbd-csi has {printed}")
     say("helm lint passes, and wrong values are refused")
     return objects
