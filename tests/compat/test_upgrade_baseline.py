@@ -4,16 +4,18 @@
 
     test_upgrade_baseline.py COMMIT
 
-Clients verify their data meanwhile. One host returns to the old build on the way, and a client
-host keeps the old build until the format level has been raised.
+Clients verify their data meanwhile. All storage hosts are upgraded, return to the old build, and are
+upgraded again. The format level then rises. A client host keeps the old build throughout.
 """
+import json
 import os
 import pathlib
+import re
 import shutil
 import sys
 
 from hosts import Host
-from qbdtest import BIN, BLOCK, MIB, SKIPPED, main, require, run, say
+from qbdtest import BIN, BLOCK, MIB, SKIPPED, main, require, run, say, wait_until
 from samples import SOURCE, Model, require_contents
 from upgrades import PROGRAMS, finish_load, require_runs_from, start_load, wait_healthy
 
@@ -110,8 +112,45 @@ class Work:
     def finish(self):
         for uri, load in self.loads.items():
             finish_load(load, uri)
+        self.check_contents()
+
+    def check_contents(self):
         for snapshot, digests in self.snapshots.items():
             require_contents(self.hosts[0].uri(snapshot), digests)
+
+
+def highest_level(build):
+    return int(re.search(r"levels \d+ to (\d+)", run([f"{build}/qbd", "--version"]).stdout)[1])
+
+
+def wait_level(hosts, level):
+    for host in hosts:
+        path = f"nodes/{host.name}-disk1/book.json"
+        wait_until(path, lambda: json.loads(host.read(path))["settings"]["level"] == level)
+
+
+def change_all(work, build, name):
+    """Each mix of builds also creates, trims and grows a clone, which all later mixes must read."""
+    for host in work.hosts:
+        host.change_to(build)
+        step = f"{name}-{host.name}"
+        work.advance(step)
+        host.qbd("volume", "clone", f"pair@{step}", step)
+        run(["qemu-io", "-f", "raw", "-c", f"discard 0 {UNLOADED}", host.uri(step)])
+        host.qbd("volume", "resize", step, "2G")
+        work.snapshots[step] = work.snapshots[f"pair@{step}"]
+    work.check_contents()
+
+
+def convert(host, volume, n_copies):
+    """With three disks, this needs format level 2."""
+    host.qbd("volume", "set", volume, "replicas", n_copies)
+
+    def is_converted():
+        shown = host.json("volume", "show", volume)
+        return shown["copies_up_to_date"] == n_copies == 3 - len(shown["witnesses"])
+
+    wait_until(f"{volume} has {n_copies} copies", is_converted, 120, 0.2)
 
 
 def scenario(t):
@@ -128,12 +167,19 @@ def scenario(t):
     os.mkdir(target)
     a.qbd("backup", "create", "wide@before", target)
 
-    for step, (host, build) in enumerate([(a, BIN), (b, BIN), (a, old), (c, BIN), (a, BIN)]):
-        host.change_to(build)
-        work.advance(f"step-{step}")
+    change_all(work, BIN, "upgrade")
+    change_all(work, old, "return")
+    change_all(work, BIN, "again")
+    wait_level(hosts, highest_level(old))
     say(a.qbd("cluster", "upgrade").stdout.strip())
+    wait_level(hosts, highest_level(BIN))
+    convert(a, "pair", 3)
+    convert(a, "attached", 2)
     work.advance("after")
-    client.change_to(BIN)
+
+    client.change_to(old)  # It must also start and attach volumes at the new level.
+    require_contents(client.attach_socket("upgrade-a"), work.snapshots["upgrade-a"])
+    client.qbd("detach", "upgrade-a")
     work.finish()
 
     b.qbd("backup", "create", "wide@after", target)
