@@ -212,13 +212,25 @@ static int with_backups(struct invocation *in, int (*act)(struct invocation *in,
     return err;
 }
 
+static unsigned keep_option(struct invocation *in)
+{
+    const char *text = in->option[VERB_KEEP];
+    size_t n = strspn(text, "0123456789");
+    if (n == 0 || n > 9 || text[n])
+        verb_misused(in, "--keep needs a number, not \"%s\"", text);
+    return (unsigned)strtoul(text, NULL, 10);
+}
+
 /* Sets `damage` in the chosen backups of these lineages. */
 static int find_damage(struct invocation *in, struct choice *c, const struct tags *lineages)
 {
     for (size_t i = 0; i < lineages->n; i++) {
         struct lineage l = {&c->repo, lineages->tag[i]};
-        if (tags_have(&c->lineages, &l.tag) &&
-            survey_verify(&l, &c->list, &c->verification, &in->why) < 0)
+        if (!tags_have(&c->lineages, &l.tag))
+            continue;
+        if (survey_verify(&l, &c->list, &c->verification, &in->why) < 0 ||
+            (in->option[VERB_KEEP] &&
+             prune_verify_successor(&l, &c->list, keep_option(in), &c->verification, &in->why) < 0))
             return -1;
     }
     if (c->verification.unrecorded.text[0])
@@ -424,15 +436,6 @@ static int verify(struct invocation *in)
 }
 
 /* ---- prune ---- */
-
-static unsigned keep_option(struct invocation *in)
-{
-    const char *text = in->option[VERB_KEEP];
-    size_t n = strspn(text, "0123456789");
-    if (n == 0 || n > 9 || text[n])
-        verb_misused(in, "--keep needs a number, not \"%s\"", text);
-    return (unsigned)strtoul(text, NULL, 10);
-}
 
 /* Without --keep, every chosen backup expires. */
 static bool has_expired(struct invocation *in, const struct choice *c, size_t i)

@@ -262,6 +262,18 @@ static void the_parts_find_damage_and_the_next_backup_heals_it(void **state)
     REQUIRE(!world_find("damaged/*"));
 }
 
+/* No verification has met the damage yet, and the file has its right size. */
+static void retention_keeps_the_last_backup_that_can_be_restored(void **state)
+{
+    REQUIRE(world_run("create db@backup-of-a-user T") == 0);
+    world.volume.block[3] = 77;
+    REQUIRE(world_run("create db T") == 0 && world_run("create db T") == 0);
+    spoil_pack(77);
+    REQUIRE(world_run("prune T --keep=1 --yes") == 0 && restore(0));
+    REQUIRE(world_run("create db T") == 0 && world_run("prune T --keep=1 --yes") == 0);
+    REQUIRE(!exists(0) && restore(newest()));
+}
+
 static void objects_without_any_manifest_need_force(void **state)
 {
     make_three_backups();
@@ -407,6 +419,7 @@ int main(int argc, char **argv)
         cmocka_unit_test_setup(faults_while_only_the_oldest_backup_is_good, set_up),
         cmocka_unit_test_setup(commands_overlap_at_every_operation, set_up),
         cmocka_unit_test_setup(the_parts_find_damage_and_the_next_backup_heals_it, set_up),
+        cmocka_unit_test_setup(retention_keeps_the_last_backup_that_can_be_restored, set_up),
         cmocka_unit_test_setup(objects_without_any_manifest_need_force, set_up),
         cmocka_unit_test_setup(a_restore_needs_no_configuration_and_only_one_manifest, set_up),
         cmocka_unit_test_setup(the_order_ignores_clocks_and_positions, set_up),

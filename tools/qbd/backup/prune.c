@@ -8,7 +8,6 @@
 #include "base/util/text.h"
 #include "base/util/units.h"
 #include "tools/qbd/backup/lock.h"
-#include "tools/qbd/backup/survey.h"
 #include "tools/qbd/backup/io/task.h"
 
 /* A sweep removes this many files, and then asks again for locks and new backups. */
@@ -40,12 +39,103 @@ bool prune_has_expired(const struct backups *list, const struct backup *b, unsig
         return false;
     for (const struct backup *o = b + 1; o < list->backup + list->n && n_newer < n_kept; o++) {
         if (!o->is_chosen || !backup_is_loaded(o) || (o->damage && !damaged_ones_count) ||
-            uuid_equal(&o->id, previous) || !tag_equal(&o->lineage, &b->lineage))
+            (o->has_bad_object && !b->has_bad_object) || uuid_equal(&o->id, previous) ||
+            !tag_equal(&o->lineage, &b->lineage))
             continue;
         previous = &o->id;
         n_newer++;
     }
     return n_newer == n_kept;
+}
+
+/* ---- the backup that takes the place of the expired ones ---- */
+
+struct succession {
+    const struct lineage *lineage;
+    const struct backup *successor, **expired;
+    size_t n_expired;
+    pthread_mutex_t lock;
+    struct digest_set unshared;
+};
+
+/* A salvaged backup is the successor only if no complete one stays. */
+static void find_succession(struct succession *s, const struct backups *list, unsigned n_kept)
+{
+    for (const struct backup *b = list->backup; b < list->backup + list->n; b++) {
+        if (!b->is_chosen || !tag_equal(&b->lineage, &s->lineage->tag) || !backup_is_loaded(b) ||
+            b->has_bad_object)
+            continue;
+        if (prune_has_expired(list, b, n_kept))
+            s->expired[s->n_expired++] = b;
+        else if (!s->successor || (s->successor->damage && !b->damage))
+            s->successor = b;
+    }
+}
+
+/* Adds the packs of one region of a backup to the set. */
+static int read_packs(const struct lineage *l, const struct manifest *m, uint64_t region,
+                      struct digest_set *packs, struct why *why)
+{
+    const struct digest *name = manifest_find(m, region);
+    struct region_map map = {0};
+    if (name && repo_get_map(l, name, manifest_region_blocks(m, region), &map, why) < 0)
+        return -1;
+    for (uint32_t i = 0; i < map.n_packs; i++)
+        digest_set_put(packs, &map.pack[i].name, map.pack[i].n_blocks);
+    region_map_clear(&map);
+    return 0;
+}
+
+static int compare_region(void *user, uint64_t i, unsigned thread, struct why *why)
+{
+    struct succession *s = user;
+    const struct region_ref *region = &s->successor->manifest.region[i];
+    const struct digest *previous = &region->map;
+    struct digest_set own = {0};
+    int err = 0;
+    for (size_t k = s->n_expired; !err && previous && k-- > 0;) {
+        const struct manifest *old = &s->expired[k]->manifest;
+        const struct digest *name = manifest_find(old, region->index);
+        struct digest_set shared = {0};
+        if (name && memcmp(name, previous, sizeof *name) == 0)
+            continue;
+        previous = name;
+        if (own.n == 0)
+            err = read_packs(s->lineage, &s->successor->manifest, region->index, &own, why);
+        if (!err)
+            err = read_packs(s->lineage, old, region->index, &shared, why);
+        pthread_mutex_lock(&s->lock);
+        for (size_t n = 0; n < own.n_slots; n++)
+            if (own.slot[n].value && !digest_set_get(&shared, &own.slot[n].key))
+                digest_set_put(&s->unshared, &own.slot[n].key, own.slot[n].value);
+        pthread_mutex_unlock(&s->lock);
+        digest_set_clear(&shared);
+    }
+    digest_set_clear(&own);
+    return err;
+}
+
+int prune_verify_successor(const struct lineage *l, struct backups *list, unsigned n_kept,
+                           struct verification *v, struct why *why)
+{
+    const struct backup **expired = calloc_must(list->n + 1, sizeof(struct backup *));
+    int err = 0;
+    for (bool is_proven = false; !err && !is_proven;) {
+        struct succession s = {.lineage = l, .expired = expired, .lock = PTHREAD_MUTEX_INITIALIZER};
+        struct verification more = {.also = &s.unshared, .problems = v->problems};
+        find_succession(&s, list, n_kept);
+        if (s.successor && s.n_expired > 0)
+            err = task_run(s.successor->manifest.n_regions, compare_region, &s, why);
+        if (!err && s.unshared.n > 0)
+            err = survey_verify(l, list, &more, why);
+        v->read_bytes += more.read_bytes;
+        if (more.unrecorded.text[0])
+            v->unrecorded = more.unrecorded;
+        is_proven = !s.successor || (s.successor->is_chosen && !s.successor->has_bad_object);
+        digest_set_clear(&s.unshared);
+    }
+    free(expired);
+    return err;
 }
 
 /* ---- sweeping ---- */

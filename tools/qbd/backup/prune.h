@@ -4,11 +4,17 @@
 #ifndef QBD_TOOLS_QBD_BACKUP_PRUNE_H
 #define QBD_TOOLS_QBD_BACKUP_PRUNE_H
 
-#include "tools/qbd/backup/repo.h"
+#include "tools/qbd/backup/survey.h"
 
 /* Among the chosen backups of each volume, retention keeps the newest n_kept, and also the newest
  * n_kept without damage. Returns true if the element `b` is chosen and is none of these. */
 bool prune_has_expired(const struct backups *list, const struct backup *b, unsigned n_kept);
+
+/* Reads the packs that the oldest good backup that stays does not share with all expired ones. It
+ * can then be restored if any of those can. If it is damaged, fewer backups expire, and the next
+ * one is checked. Call it after survey_verify(), whose results and errors it shares. */
+MUST_USE int prune_verify_successor(const struct lineage *l, struct backups *list, unsigned n_kept,
+                                    struct verification *v, struct why *why);
 
 enum sweep_result {
     SWEEP_DONE,

@@ -81,6 +81,7 @@ static int read_map(void *user, uint64_t i, unsigned thread, struct why *why)
         const struct pack *p = &map.pack[k];
         uint32_t problem = digest_set_get(&s->bad, &p->name);
         if (parts_have(&s->v->parts, &p->name) ||
+            (s->v->also && digest_set_get(s->v->also, &p->name)) ||
             !object_looks_sound(&s->listed, &p->name, p->stored_bytes))
             digest_set_put(&s->packs, &p->name, p->n_blocks);
         if (problem)

@@ -18,6 +18,8 @@ struct parts {
 struct verification {
     struct parts parts;
     bool is_passive; /* It writes neither a lock nor flags. */
+    /* Optional. These packs are read as well. The values are their numbers of blocks. */
+    const struct digest_set *also;
     /* Each call adds to these results. */
     json_t *problems; /* The caller's array, which gets a text for each bad file. */
     uint64_t read_bytes;
