@@ -30,6 +30,16 @@ static bool host_is_in_trash(void *user, const char *key)
     return v && v->record_state != RECORD_DELETED && label_is_in_trash(managed_label(v));
 }
 
+static bool host_has_problem(void *user, const char *key)
+{
+    const struct managed_volume *v = managed_peek(user, group_key_parse(key));
+    for (const struct managed_group *g = v ? &v->first : NULL; g; g = g->next)
+        for (const struct inventory_member *m = group_members(g); m; m = m->next)
+            if (m->row.flags & MEMBER_HAS_PROBLEM)
+                return true;
+    return false;
+}
+
 static void host_submit(void *user, struct api_request *rq)
 {
     api_submit(user, rq);
@@ -37,8 +47,8 @@ static void host_submit(void *user, struct api_request *rq)
 
 struct scheduler *schedules_open(struct manager *m, struct launcher *launcher)
 {
-    struct scheduler_host host = {host_catalog,           host_volume_name, host_submit, m,
-                                  *book_cluster(m->book), host_is_in_trash};
+    struct scheduler_host host = {host_catalog,           host_volume_name, host_submit,     m,
+                                  *book_cluster(m->book), host_is_in_trash, host_has_problem};
     return scheduler_new(m->reactor, &host, launcher, m->self.name);
 }
 

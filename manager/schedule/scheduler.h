@@ -32,6 +32,8 @@ struct scheduler_host {
     struct uuid cluster;
     /* Optional. Returns true for a deleted volume whose schedules must wait for its return. */
     bool (*is_in_trash)(void *user, const char *key);
+    /* Optional. Returns true if a member of the volume reports a problem of any kind. */
+    bool (*has_problem)(void *user, const char *key);
 };
 
 /* Identifies a schedule. The tag tells it from a later schedule with the same key. */

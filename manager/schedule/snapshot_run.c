@@ -5,6 +5,7 @@
  * - The snapshot's name and the time of the next run are durable before the snapshot is ordered. A
  *   new leader therefore finishes the run, and does not repeat it.
  * - Retention leaves the newest `keep` snapshots that exist. It never counts the new one early.
+ * - While the volume has unreadable blocks, the oldest `keep` snapshots stay as well as the newest.
  * - On nearly full disks the number of snapshots does not grow. Those from before that time still
  *   stay for `keep` runs.
  * - The order of the snapshots is that of the volume's log, so it does not depend on any clock. */
@@ -41,14 +42,16 @@ static void on_reply(struct api_request *rq)
     scheduler_wake(run->scheduler);
 }
 
-/* Sends a request about one snapshot, or about all if `id` is "". It takes the reference to `json`,
- * which is the body of a POST and the query of any other method. */
+/* Sends a request about one snapshot, about all if `id` is "", or about the volume if it is NULL.
+ * It takes the reference to `json`, which is the body of a POST and the query of any other method.
+ */
 static void call(struct snapshot_run *run, const char *method, const char *id, json_t *json,
                  step_fn *step)
 {
     bool posts = strcmp(method, "POST") == 0;
-    snprintf(run->path, sizeof run->path, "/v1/volumes/%s/snapshots%s%.64s",
-             schedule_key_volume(run->ref.key.text).text, *id ? "/" : "", id);
+    const char *folder = !id ? "" : *id ? "/snapshots/" : "/snapshots";
+    snprintf(run->path, sizeof run->path, "/v1/volumes/%s%s%.64s",
+             schedule_key_volume(run->ref.key.text).text, folder, id ? id : "");
     clear_request(run);
     run->rq = (struct api_request){.method = method,
                                    .path = run->path,
@@ -142,6 +145,34 @@ static bool is_kept(const struct schedule *s, size_t i, size_t n)
     return n - i <= keep;
 }
 
+/* A new snapshot shares the volume's unreadable blocks, so an old one may be the last that can be
+ * read completely. The new snapshot then replaces the one before it, which bounds their number. */
+static void expire(struct snapshot_run *run, const struct schedule *s, bool is_damaged)
+{
+    size_t n = json_array_size(run->expired);
+    for (size_t i = n; i-- > 0;)
+        if (is_damaged ? i < s->keep || i + 1 == n : is_kept(s, i, n))
+            json_array_remove(run->expired, i);
+    if (is_damaged && n > s->keep && !run->why.text[0])
+        because(&run->why, "its oldest snapshots do not expire, because the volume has damaged "
+                           "blocks that they may have intact; see `qbd status`");
+    delete_next(run, s);
+}
+
+static void on_described(struct snapshot_run *run, const struct schedule *s)
+{
+    json_t *problems = json_object_get(run->rq.response.json, "problems"), *problem;
+    bool is_damaged = false;
+    size_t i;
+    json_array_foreach(problems, i, problem)
+        is_damaged |= strcmp(field_text(problem, "code"), "blocks_damaged") == 0 ||
+                      strcmp(field_text(problem, "code"), "data_unreadable") == 0;
+    if (succeeded(run, NULL))
+        expire(run, s, is_damaged);
+    else
+        finish(run, s);
+}
+
 static void on_listed(struct snapshot_run *run, const struct schedule *s)
 {
     json_t *all = succeeded(run, NULL) ? run->rq.response.json : NULL, *snapshot;
@@ -157,10 +188,11 @@ static void on_listed(struct snapshot_run *run, const struct schedule *s)
         update(run, json_pack("{sI si}", "forced_keep", (json_int_t)n, "n_forced", 1));
     if (!scheduler_find(run->scheduler, &run->ref, &changed))
         return;
-    for (i = n; i-- > 0;)
-        if (is_kept(&changed, i, n))
-            json_array_remove(run->expired, i);
-    delete_next(run, &changed);
+    const struct scheduler_host *host = &run->scheduler->host;
+    if (host->has_problem && host->has_problem(host->user, changed.volume.text))
+        call(run, "GET", NULL, NULL, on_described);
+    else
+        expire(run, &changed, false);
 }
 
 /* ---- the new snapshot ---- */

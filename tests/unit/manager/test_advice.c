@@ -12,6 +12,7 @@
 #include "base/rpc/server.h"
 #include "base/util/crc32c.h"
 #include "base/util/text.h"
+#include "manager/catalog/record.h"
 #include "manager/schedule/launcher.h"
 #include "replica/store/store_internal.h"
 
@@ -511,6 +512,33 @@ static void a_slow_backup_gets_a_longer_interval(void **state)
     expect_healthy();
 }
 
+static void retention_keeps_the_last_readable_snapshot(void **state)
+{
+    ask("PUT /v1/volumes/%" PRIu64 "/schedule {'every':'30s','keep':2}", db);
+    pass_s(3);
+    const char *good = field_text(json_array_get(ask("GET /v1/snapshots"), 0), "name");
+    fill("db", BLOCK_SIZE);
+    scrub("d1 d2 d3");
+    alter_block("d1", false);
+    alter_block("d2", false);
+    alter_block("d3", false);
+    scrub("d1 d2 d3");
+    pass_s(120);
+    expect_problem("schedule_failed", "", "");
+    json_t *all = ask("GET /v1/snapshots");
+    assert_int_equal(json_array_size(all), 3);
+    assert_string_equal(field_text(json_array_get(all, 0), "name"), good);
+
+    fill("db", BLOCK_SIZE);
+    for (size_t i = 1; i < 3; i++)
+        ask("DELETE /v1/volumes/%" PRIu64 "/snapshots/%s", db,
+            field_text(json_array_get(all, i), "name"));
+    scrub("d1 d2 d3");
+    pass_s(90);
+    expect_healthy();
+    assert_null(strstr(json_dumps(ask("GET /v1/snapshots"), 0), good));
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -540,6 +568,7 @@ int main(int argc, char **argv)
         TEST(a_disk_that_no_longer_crashes_is_trusted_again),
         TEST(half_of_the_disks_can_be_unreliable),
         TEST(a_slow_backup_gets_a_longer_interval),
+        TEST(retention_keeps_the_last_readable_snapshot),
     };
     cmocka_set_test_filter(argv[1]);
     return cmocka_run_group_tests(tests, NULL, NULL);
