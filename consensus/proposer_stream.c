@@ -12,6 +12,7 @@
 
 #include <errno.h>
 
+#include "base/proto/shrink.h"
 #include "base/util/mark.h"
 
 static uint64_t entry_bytes(const struct entry *e)
@@ -634,7 +635,9 @@ static int check_submit(struct proposer *p, uint64_t now_ns, const struct entry 
         return -ESTALE;
     if (p->state != PROPOSER_SERVING)
         return -ENOTCONN;
-    if (e->kind == ENTRY_SESSION || e->block + e->nblocks > proposer_size_blocks(p))
+    uint64_t end = e->block + e->nblocks;
+    bool ends_shrink = e->kind == ENTRY_TRIM && end <= shrink_untrimmed_end(&p->committed.label);
+    if (e->kind == ENTRY_SESSION || (end > proposer_size_blocks(p) && !ends_shrink))
         return -EINVAL;
     if (p->next - p->chosen > p->params.ring_slots / 2 ||
         p->next + 1 - p->floor > p->params.ring_slots) {

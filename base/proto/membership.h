@@ -234,7 +234,7 @@ struct label {
     /* In a root: 0, or the slot of the first change that some follower may not have repeated. */
     uint64_t unsettled_from;
     uint32_t handled_recoveries; /* The count of recoveries that a holder has acted upon. */
-    uint32_t root_table_version; /* In a follower: the root may list it only at this version. */
+    uint32_t root_table_version; /* A follower is listed only at this version. Root: shrink.h. */
     struct span span[SPANS_MAX]; /* Unused spans are zero. */
     struct rate_limit limit;
     struct trash_entry trash;

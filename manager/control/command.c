@@ -39,9 +39,11 @@ void change_cancel(struct change *c)
         return;
     struct manager *m = g->manager;
     bool was_active = g->changes.next == &c->link;
+    g->commanded.is_abandoned |= c->requested && c->in_doubt;
     c->group = NULL;
     list_remove(&c->link);
     timer_cancel(m->reactor, &c->timer);
+    timer_cancel(m->reactor, &c->outage_timer);
     rpc_cancel(m->rpc, c);
     snapshots_query_cancel(&c->query);
     if (g->id == m->term.group)
@@ -80,6 +82,44 @@ static int check_lease(struct change *c)
     return change_refuse(c, -EAGAIN, "this manager has lost its lease on the catalog");
 }
 
+/* Refuses the change if the disks that hang, and optionally those that are down, leave no majority.
+ */
+static int check_disks(struct change *c, bool counts_silence)
+{
+    const struct membership *ms = &c->group->membership;
+    const struct inventory_node *failed = NULL;
+    unsigned n_left = ms->n_voters;
+    for (unsigned i = 0; i < ms->n_voters; i++) {
+        const struct inventory_node *disk =
+            inventory_find_node(c->group->manager->inventory, &ms->voter[i]);
+        if (disk && (disk->up ? inventory_disk_hangs(disk) : counts_silence)) {
+            failed = disk;
+            n_left--;
+        }
+    }
+    if (!failed || membership_has_quorum(ms, n_left))
+        return 0;
+    return change_refuse(c, -EHOSTDOWN,
+                         "volume %s has no majority of its replicas, because disk %s %s; bring "
+                         "its disks back (see `qbd status`)",
+                         group_name(c->group).s, failed->node.name,
+                         failed->up ? "hangs" : "is down");
+}
+
+/* A holder that answers may reach disks that this manager does not. */
+static void on_outage_timer(struct timer *timer)
+{
+    struct change *c = container_of(timer, struct change, outage_timer);
+    struct manager *m = c->group->manager;
+    bool is_open = c->group->opened_ns > c->started_ns;
+    int err = c->in_doubt ? 0 : check_disks(c, !is_open);
+    timer_set(m->reactor, timer, manager_now(m) + m->timing.poll_ns);
+    if (err < 0) {
+        change_cancel(c);
+        c->done(c, err);
+    }
+}
+
 static void send_command(struct change *c, struct managed_group *target, enum command_verb verb,
                          const struct membership *membership);
 
@@ -98,6 +138,27 @@ static void on_snapshots(struct snapshots_query *q, int err, const uint64_t *spa
         end_attempt(c, change_refuse(c, -EAGAIN, "no replica has sent its list of snapshots"));
 }
 
+/* M21: a command may be on its way or wait in the holder, and takes effect as long as the revision
+ * that it names is current. An earlier leader's commands name at most the first revision that this
+ * leader reads. */
+static bool may_have_earlier_command(struct managed_group *g, const struct membership *committed)
+{
+    if (!g->commanded.is_known)
+        g->commanded.slot = committed->slot;
+    g->commanded.is_known = true;
+    return g->commanded.slot == committed->slot && committed->label.state != LABEL_DELETED;
+}
+
+/* The unchanged membership becomes a new revision. */
+static void end_earlier_commands(struct change *c, const struct membership *committed)
+{
+    MARK("manager: a new revision ends the earlier commands");
+    c->table_change = (struct table_change){0};
+    c->is_prelude = c->requested;
+    c->was_in_doubt = c->in_doubt;
+    send_command(c, c->group, COMMAND_CHANGE, committed);
+}
+
 static void propose(struct change *c, const struct membership *committed)
 {
     if (c->needs_snapshots && !managed_knows_snapshots(c->group->volume)) {
@@ -111,9 +172,20 @@ static void propose(struct change *c, const struct membership *committed)
     uint64_t size_blocks = wanted.size_blocks;
     int err = c->edit ? c->edit(c, &wanted) : 0;
     bool shrinks = wanted.size_blocks < size_blocks;
-    if (err == 0)
+    bool is_same = !c->table_change.verb && memcmp(&wanted, committed, sizeof wanted) == 0;
+    /* "It is so already" and "it does not exist" are answers that an earlier command could undo. */
+    bool ends_earlier = may_have_earlier_command(c->group, committed) && c->edit &&
+                        (err == 0 ? is_same : err == -ENOENT);
+    if (err == 0 || ends_earlier)
         err = check_lease(c);
-    if (err < 0 || (!c->table_change.verb && memcmp(&wanted, committed, sizeof wanted) == 0)) {
+    /* A hung disk still grants leases, and would commit the command whenever it continues. */
+    if (err == 0 && c->requested && (!is_same || ends_earlier))
+        err = check_disks(c, false);
+    if (err == 0 && ends_earlier) {
+        end_earlier_commands(c, committed);
+        return;
+    }
+    if (err < 0 || is_same) {
         end_attempt(c, err);
         return;
     }
@@ -124,8 +196,9 @@ static void propose(struct change *c, const struct membership *committed)
     }
     c->was_in_doubt = c->in_doubt;
     c->in_doubt |= !c->is_prelude;
-    /* A shrink discards the data beyond the new end first, even if it fails afterwards. */
-    c->was_in_doubt |= shrinks;
+    /* A holder of version 0.2 trims before it shrinks, and may fail afterwards. */
+    c->was_in_doubt |= shrinks && c->frontend.level_max == LEVEL_MIN;
+    c->group->commanded.slot = committed->slot;
     send_command(c, c->group, COMMAND_CHANGE, &wanted);
 }
 
@@ -284,6 +357,11 @@ void change_start(struct change *c, struct managed_group *g)
 {
     c->group = g;
     c->timer = (struct timer){.fn = on_attempt};
+    c->outage_timer = (struct timer){.fn = on_outage_timer};
+    c->started_ns = manager_now(g->manager);
+    if (c->requested)
+        timer_set(g->manager->reactor, &c->outage_timer,
+                  c->started_ns + manager_outage_wait_ns(g->manager));
     c->in_doubt = false;
     because(&c->why, "its holder has not answered in time");
     list_push_back(&g->changes, &c->link);
@@ -352,6 +430,13 @@ static struct background *start_background(struct managed_group *g, const struct
 void change_in_background(struct managed_group *g, const struct membership *wanted)
 {
     start_background(g, wanted);
+}
+
+void change_end_doubt(struct managed_group *g)
+{
+    g->commanded.is_abandoned &= g->commanded.slot == g->membership.slot;
+    if (g->commanded.is_abandoned && !group_is_busy(g))
+        start_background(g, &g->membership);
 }
 
 /* No volume has the id 1 (see draw_group_id()), so this removes no pin. */

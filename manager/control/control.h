@@ -71,7 +71,13 @@ struct managed_group {
     uint64_t settled_ns;
     uint64_t ordered_ns; /* A command to remove a member needs a listing after this time. */
     uint64_t retry_ns;   /* After a failure, background work waits until this time. */
-    struct list changes; /* Only the first one is active. */
+    /* M21: the last revision that a command of this leader or of an earlier one may name. */
+    struct {
+        uint64_t slot;
+        bool is_known;
+        bool is_abandoned; /* Its request has ended with an unknown outcome. */
+    } commanded;
+    struct list changes;                   /* Only the first one is active. */
     unsigned n_creates, n_member_commands; /* In flight. */
     struct evidence *evidence; /* NULL unless former members wait for their drop (evidence.h). */
     /* The planner's view of a closed, healthy group is reused until this time or any change. */
@@ -238,6 +244,12 @@ static inline void manager_wake(struct manager *m, struct timer *t, uint64_t at_
 static inline uint64_t manager_backoff_ns(const struct manager *m, uint64_t since_ns)
 {
     return min_u64(max_u64((manager_now(m) - since_ns) / 4, RETRY_MIN_NS), m->timing.poll_ns);
+}
+
+/* A request waits this long for a missing majority, because a disk may only be restarting. */
+static inline uint64_t manager_outage_wait_ns(const struct manager *m)
+{
+    return m->timing.request_ns / 4;
 }
 
 /* ---- leader.c ---- */
@@ -414,7 +426,7 @@ struct change {
     struct managed_group *group; /* NULL unless the change is under way. */
     /* Private: */
     struct list link;
-    struct timer timer;
+    struct timer timer, outage_timer;
     struct snapshots_query query;
     struct node frontend;
     enum command_verb verb;
@@ -434,6 +446,8 @@ int change_refuse(struct change *c, int err, const char *format, ...) PRINTF_LIK
 void change_in_background(struct managed_group *g, const struct membership *wanted);
 /* Likewise, but it only raises the version of the root's table. */
 void change_raise_version(struct managed_volume *v);
+/* Ends the command of a request with an unknown outcome, if that may still take effect. */
+void change_end_doubt(struct managed_group *g);
 
 /* ---- members.c: commands to disks ---- */
 

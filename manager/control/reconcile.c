@@ -9,6 +9,7 @@
 
 #include "manager/control/evidence.h"
 #include "manager/control/rules.h"
+#include "base/proto/shrink.h"
 #include "base/util/units.h"
 
 /* A front end keeps a volume open for 10 s after a command. */
@@ -376,12 +377,13 @@ void reconcile(struct managed_volume *v)
     if (!can_be_held(&v->first))
         return;
     watch_learners(&v->first);
+    change_end_doubt(&v->first);
     release_from_removed_host(v);
     if (!group_is_busy(&v->first))
         settle_spans(v);
     if (label->unsettled_from && !managed_knows_snapshots(v)) /* The status names pending ones. */
         managed_fetch_snapshots(v);
-    if (v->id != m->term.group &&
-        (label->job || label->unsettled_from || needs_holder(&v->first, reports)))
+    if (v->id != m->term.group && (label->job || label->unsettled_from ||
+                                   shrink_untrimmed_end(label) || needs_holder(&v->first, reports)))
         keep_open(&v->first);
 }

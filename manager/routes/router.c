@@ -4,6 +4,7 @@
 
 #include "manager/routes/routes.h"
 #include "manager/schedule/restore_job.h"
+#include "manager/view/inventory/reach.h"
 
 static const struct api_route builtin[] = {
     {"GET", "/metrics", API_VIEWER, true, route_metrics},
@@ -168,6 +169,13 @@ static void refuse_role(struct api_request *rq)
                  rq->method, rq->path);
 }
 
+/* M1: a leader that is about to give way takes working disks for dead, or has a wrong clock. */
+static bool leaves_to_next_leader(const struct api_request *rq, const struct api_route *route)
+{
+    return !route->without_leader && strcmp(rq->method, "GET") != 0 &&
+           reach_find_better(rq->manager->inventory, &rq->manager->self.identity);
+}
+
 static void dispatch(struct manager *m, struct api_request *rq, const struct api_route *route)
 {
     rq->catalog = manager_leads(m) ? m->term.catalog : NULL;
@@ -188,6 +196,9 @@ static void dispatch(struct manager *m, struct api_request *rq, const struct api
         api_fail(rq, 503, "no_leader", "%s is shutting down; try again", m->self.name);
     } else if (!role_is_known || (!route->without_leader && !rq->catalog)) {
         refer_to_leader(m, rq);
+    } else if (leaves_to_next_leader(rq, route)) {
+        api_fail(rq, 503, "no_leader", "%s is giving way to another manager; try again",
+                 m->self.name);
     } else if (rq->catalog && rq->role == API_OPERATOR &&
                !restore_jobs_admit(m->scheduler, rq->query)) {
         api_fail(rq, 409, "refused", "the restore job was canceled, or a new leader continues it");

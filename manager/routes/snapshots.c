@@ -201,8 +201,12 @@ static void on_taken(struct api_job *job)
     if (s->waits) {
         MARK("manager: a snapshot waits for the parts of its volume");
         job->changed = s->was_ordered || s->is_pending;
-        job_retry(job, order_snapshot,
-                  "a snapshot needs a majority of the replicas in every part of the volume");
+        const char *why = "a snapshot needs a majority of the replicas in every part of the volume";
+        if (!job->changed && rule_find_stalled_follower(job->volume) &&
+            manager_now(job->manager) - job->started_ns > manager_outage_wait_ns(job->manager))
+            job_fail(job, 503, "unavailable", "%s; see `qbd status`", why);
+        else
+            job_retry(job, order_snapshot, "%s", why);
         return;
     }
     if (!s->repeated)

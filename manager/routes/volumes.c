@@ -3,6 +3,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "base/proto/shrink.h"
 #include "base/proto/client_list.h"
 #include "base/proto/disk_class.h"
 #include "base/rpc/draft.h"
@@ -134,6 +135,29 @@ static int alter_clients(const struct alteration *a, struct label *l, struct why
     return client_list_add(l->clients, limit, why);
 }
 
+static int check_resize(struct change *c, const struct membership *m, uint64_t size_blocks)
+{
+    const struct alteration *a = c->user;
+    const struct managed_group *stalled = rule_find_stalled_follower(c->group->volume);
+    if (size_blocks < m->size_blocks && !a->shrink)
+        return change_refuse(c, -EINVAL,
+                             "it has %s, and a smaller size discards data; use --shrink to do that",
+                             size_text((uint64_t)m->size_blocks * BLOCK_SIZE).s);
+    if (size_blocks < m->size_blocks && stalled)
+        return change_refuse(c, -EINVAL,
+                             "a shrink needs all its parts, and a majority of the replicas of part "
+                             "%u does not answer; start their disks (see `qbd status`)",
+                             stalled->index);
+    /* A newer holder waits for the trim by itself. */
+    if (size_blocks > m->size_blocks && shrink_untrimmed_end(&m->label) > m->size_blocks &&
+        c->frontend.level_max == LEVEL_MIN)
+        return change_refuse(c, -EAGAIN,
+                             "the range that its last shrink has removed is not trimmed yet; "
+                             "upgrade qbd on %s, which holds the volume",
+                             c->frontend.host);
+    return 0;
+}
+
 static int alter(struct change *c, struct membership *m)
 {
     const struct alteration *a = c->user;
@@ -142,10 +166,9 @@ static int alter(struct change *c, struct membership *m)
         return -EIDRM;
     if ((m->label.flags & LABEL_HIDDEN) && json_object_size(a->job.rq->body) > (a->replicas > 0))
         return change_refuse(c, -EINVAL, "it was deleted, and only its replicas can be changed");
-    if (size_blocks < m->size_blocks && !a->shrink)
-        return change_refuse(c, -EINVAL,
-                             "it has %s, and a smaller size discards data; use --shrink to do that",
-                             size_text((uint64_t)m->size_blocks * BLOCK_SIZE).s);
+    int err = check_resize(c, m, size_blocks);
+    if (err < 0)
+        return err;
     m->size_blocks = size_blocks;
     /* A restore must notice that other clients could write while its volume had another name. */
     if (a->name && name_is_draft(a->name) && !name_is_draft(m->label.name) &&
@@ -262,6 +285,10 @@ static bool check_hosts(struct alteration *a)
     if (!adds_member && !(g.class_id && asks_for(a, "class")))
         return true;
     move_survey_take(v->manager, &s);
+    /* A lack of space can pass, and must not hide a lack of hosts. */
+    for (uint32_t i = 0; i < s.input.n_disks; i++)
+        for (uint32_t k = 0; k < s.disks[i].n_shards; k++)
+            s.disks[i].shard[k].used_bytes = 0;
     int err = plan_place(&s.input, &g, disks);
     move_survey_free(&s);
     if (err == -ENODEV && g.n_wanted == 2)
@@ -293,6 +320,8 @@ void route_change_volume(struct api_request *rq)
         return;
     if (a->name)
         reserve_name(a);
+    else if (a->shrink)
+        job_refresh_members(&a->job, send_alteration);
     else
         send_alteration(&a->job);
 }

@@ -247,8 +247,6 @@ static struct served_volume *offer_to_standby(struct service *s, uint64_t group,
                (volume_has_job(sv->volume) &&
                 volume_membership(sv->volume)->label.job == LABEL_JOB_ROLLBACK)))
         return sv;
-    if (sv && volume_is_shrinking(sv->volume)) /* This command takes too long to wait for. */
-        return sv;
     if (sv && sv->n_commands > 0) {
         export_answer_set(ret, EXPORT_WAIT, "it executes a command of the manager");
         return NULL;

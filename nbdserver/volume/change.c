@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * The volume's part of a change: the rules for snapshots and jobs, the eviction of clients, and the
- * trim before a shrink (docs/internals/resize.md). group/command.c commits the change.
+ * wait before a shrink (docs/internals/resize.md). group/command.c commits the change.
  */
 #include "nbdserver/volume/volume_internal.h"
 
@@ -10,6 +10,7 @@
 
 #define TABLE_WAIT_NS (10 * NS_PER_S)
 #define OPEN_WAIT_NS (5 * NS_PER_S)
+#define TRIM_WAIT_NS NS_PER_S
 
 /* W10: a former holder whose clock has stopped could still write to a group that is not opened. */
 static int open_all_groups(struct volume *v, const char **why)
@@ -79,6 +80,11 @@ static void change_begin(struct volume *v)
     const char *why = NULL;
     struct why users;
     int error = v->change.from_job ? 0 : check_rules(v, &why);
+    if (!error && shrink_delays(v, &c->command)) {
+        MARK("volume: a command waits for the trim after a shrink");
+        error = io_now(v->reactor) - c->since_ns > TRIM_WAIT_NS ? EAGAIN : -EAGAIN;
+        why = "the range that its last shrink has removed is still being trimmed; try again later";
+    }
     if (!error && renames(&from->label, &to->label) && v->cb.allows_rename &&
         !v->cb.allows_rename(v->cb.user, &users)) {
         error = EUSERS;
@@ -97,13 +103,14 @@ static void change_begin(struct volume *v)
     rules_raise_epoch(from, &c->command);
     bool evicts =
         to->label.token != from->label.token || rules_ends_service(&from->label, &to->label);
-    c->state = to->size_blocks < from->size_blocks ? CHANGE_EMPTYING : CHANGE_WAITING;
+    c->state = to->size_blocks < from->size_blocks ? CHANGE_DRAINING : CHANGE_WAITING;
     c->since_ns = io_now(v->reactor);
     c->starts_rollback = rules_starts_rollback(&from->label, &to->label);
     /* A change of the snapshot table or the end of a job waits only for the entries in flight, and
      * so does every later write. */
     c->may_block_writes = evicts || c->command.table_change.verb != TABLE_KEEP || v->change.is_own;
     v->change.relabels = memcmp(&to->label, &from->label, sizeof to->label) != 0;
+    shrink_complete(v, &c->command.membership);
     if (evicts)
         evict(v);
 }
@@ -119,51 +126,23 @@ uint64_t change_size_bytes(const struct volume *v)
     return size * BLOCK_SIZE;
 }
 
-bool volume_is_shrinking(const struct volume *v)
-{
-    return v->root->change.state == CHANGE_EMPTYING;
-}
-
-static void on_trimmed(struct export_request *r)
-{
-    struct volume *v = r->user;
-    if (v->root->change.state != CHANGE_EMPTYING)
-        return; /* commands_fail() has already ended the change. */
-    if (r->error) {
-        change_end(v->root, r->error,
-                   "trimming the data beyond the new end failed; part of that data may already be "
-                   "discarded");
-        return;
-    }
-    v->root->change.state = CHANGE_WAITING;
-    v->root->change.since_ns = io_now(v->reactor);
-    v->env.pump_again = true;
-}
-
-/*
- * S4: trims the range beyond the new end, so that it reads as zeroes if the volume grows again. New
- * requests beyond that end are already refused. Earlier requests must finish first, because a write
- * that got its slot after the trim would remain.
- */
-static void empty_the_rest(struct volume *v)
+/* New requests beyond the new end are already refused. Earlier writes must finish first, because a
+ * write that got its slot after the trim would remain. */
+static void drain_beyond_end(struct volume *v)
 {
     struct member_change *c = &v->root->change;
-    uint64_t from = (uint64_t)c->command.membership.size_blocks * BLOCK_SIZE,
-             to = proposer_size_blocks(v->root->proposer) * BLOCK_SIZE;
-    if (v->change.trim.done || !v->export.attached || v->export.size_bytes > from)
-        return;
+    uint64_t end = (uint64_t)c->command.membership.size_blocks * BLOCK_SIZE;
+    bool waits = v->export.size_bytes > end;
     list_for_each(l, &v->requests) {
         const struct export_request *r = container_of(l, struct export_request, link);
-        if (r->offset + r->length <= from || !export_op_writes(r->op))
-            continue;
-        MARK("volume: shrinking waits for requests beyond its new end");
-        if (io_now(v->reactor) - c->since_ns > CHANGE_TIMEOUT_NS)
-            change_end(v->root, EAGAIN, "writes beyond the new end are still waiting for replicas");
-        return;
+        bool is_beyond = r->offset + r->length > end && export_op_writes(r->op);
+        MARK_IF(is_beyond, "volume: shrinking waits for requests beyond its new end");
+        waits |= is_beyond;
     }
-    v->change.trim = (struct export_request){
-        .op = EXPORT_TRIM, .offset = from, .length = to - from, .done = on_trimmed, .user = v};
-    v->export.submit(&v->export, &v->change.trim);
+    if (!waits)
+        c->state = CHANGE_WAITING;
+    else if (io_now(v->reactor) - c->since_ns > CHANGE_TIMEOUT_NS)
+        change_end(v->root, EAGAIN, "writes beyond the new end are still waiting for replicas");
 }
 
 /* ---- the course of a change ---- */
@@ -183,8 +162,8 @@ void change_pump(struct volume *v)
     struct group_session *g = v->root;
     if (g->change.state == CHANGE_RECEIVED && change_check(g))
         change_begin(v);
-    if (g->change.state == CHANGE_EMPTYING)
-        empty_the_rest(v);
+    if (g->change.state == CHANGE_DRAINING)
+        drain_beyond_end(v);
     if (g->change.state == CHANGE_WAITING && change_propose(g))
         on_proposed(v);
     if (g->change.state == CHANGE_PROPOSED)
@@ -220,9 +199,21 @@ bool volume_admits(const struct volume *v)
            memcmp(&p->uncommitted.label, &v->root->membership.label, sizeof(struct label)) == 0;
 }
 
+/* P17: a command that changes nothing is sent to end the earlier commands. */
+static bool withdraws_change(const struct volume *v, const struct group_command *command)
+{
+    const struct group_session *g = v->root;
+    return g->change.state != CHANGE_NONE && g->change.state != CHANGE_PROPOSED &&
+           !v->change.is_own && command->verb == COMMAND_CHANGE &&
+           command->table_change.verb == TABLE_KEEP &&
+           memcmp(&command->membership, &g->membership, sizeof g->membership) == 0;
+}
+
 void volume_command(struct volume *v, const struct group_command *command, command_reply_fn *done,
                     void *user)
 {
+    if (withdraws_change(v, command))
+        change_end(v->root, EAGAIN, "a later command has withdrawn it");
     if (commands_submit(v->root, command, done, user))
         v->change = (struct volume_change){0};
 }

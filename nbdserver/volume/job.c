@@ -615,6 +615,6 @@ void job_progress(const struct volume *v, struct command_reply *reply)
 bool volume_has_job(const struct volume *v)
 {
     const struct label *l = &v->root->membership.label;
-    return v->root->state.served &&
-           (has_job(l) || (l->unsettled_from != 0 && l->state == LABEL_LIVE));
+    return v->root->state.served && (has_job(l) || v->shrink.state == SHRINK_TRIMMING ||
+                                     (l->unsettled_from != 0 && l->state == LABEL_LIVE));
 }

@@ -88,7 +88,7 @@ void request_put(struct volume *v, struct export_request *r)
 static bool is_beyond_end(const struct volume *v, const struct export_request *r)
 {
     uint64_t size = min_u64(v->export.size_bytes, v->layout.n_blocks * BLOCK_SIZE);
-    return r != &v->change.trim && (r->length > size || r->offset > size - r->length);
+    return r != &v->shrink.trim && (r->length > size || r->offset > size - r->length);
 }
 
 /* During a rollback the volume is half restored, whichever holder has begun it. */
@@ -104,7 +104,7 @@ void volume_submit(struct export *x, struct export_request *r)
     struct volume *v = container_of(x, struct volume, export);
     request_begin(v, r);
     v->client_request_ns = request_state(r)->submitted_ns;
-    if (v->env.fencing || v->closing || (r != &v->change.trim && refuses_clients(v)))
+    if (v->env.fencing || v->closing || (r != &v->shrink.trim && refuses_clients(v)))
         r->error = ESHUTDOWN;
     else if (is_beyond_end(v, r))
         r->error = r->op == EXPORT_WRITE || r->op == EXPORT_ZERO ? ENOSPC : EINVAL;

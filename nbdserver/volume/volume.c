@@ -37,6 +37,7 @@ static void volume_restart(struct volume *v)
 {
     followers_close(v);
     v->has_successor = false;
+    v->shrink.state = SHRINK_IDLE;
     v->layout = layout_of(v->root->id, &v->root->hint.label);
     v->env.space.emergency_used = 0;
     session_restart(v->root);
@@ -73,6 +74,7 @@ static void pump_root(struct volume *v)
     commands_answer_opens(g);
     change_pump(v);
     commands_answer_snapshots(g);
+    shrink_pump(v);
     job_pump(v);
     if (!v->client_list_is_new && !commands_block_writes(g)) {
         write_granted(v);

@@ -116,11 +116,9 @@ uint32_t volume_find_cut_off_part(struct volume *v, uint64_t for_ns);
  */
 bool volume_admits(const struct volume *v);
 
-/* Returns true if this session flattens, rolls back or settles the volume. The owner should keep it
- * open. */
+/* Returns true if this session flattens, rolls back, settles or trims the volume. The owner should
+ * keep it open. */
 bool volume_has_job(const struct volume *v);
-/* Returns true while the range beyond a new end is being trimmed, which can take minutes. */
-bool volume_is_shrinking(const struct volume *v);
 
 /*
  * Returns true if a majority of the known voters is unreachable or does not have the volume. The

@@ -85,8 +85,13 @@ struct volume_change {
     bool from_job; /* It is also the next phase of a job. */
     bool relabels; /* It changes the label. */
     bool evicted;  /* The clients were disconnected for it. */
-    /* In CHANGE_EMPTYING, trim.done is set once the TRIM was submitted. */
+};
+
+/* The trim of the range beyond the end, in the present session. */
+struct volume_shrink {
+    enum { SHRINK_IDLE, SHRINK_TRIMMING, SHRINK_TRIMMED } state;
     struct export_request trim;
+    uint64_t retry_ns;
 };
 
 /* The revision for which the holder last gave itself a command, and when it may do so again. */
@@ -145,6 +150,7 @@ struct volume {
     struct group_session *root;
     struct followers followers;
     struct volume_change change;
+    struct volume_shrink shrink;
     /* A new list of clients is proposed, and the owner has not checked its clients by it yet. */
     bool client_list_is_new;
     bool has_successor; /* See volume_end_session(). */
@@ -292,6 +298,14 @@ uint64_t change_size_bytes(const struct volume *v);
 void change_submit_own(struct volume *v, struct group_command *command);
 /* Orders the next phase of the job, or its end. No other change may be under way. */
 void change_advance_job(struct volume *v, const struct membership *next);
+
+/* ---- shrink.c ---- */
+/* Trims the range that the label names, and then removes it from the label. */
+void shrink_pump(struct volume *v);
+/* Returns true if the command must wait, because it would expose or keep data beyond the end. */
+bool shrink_delays(const struct volume *v, const struct group_command *command);
+/* Sets the untrimmed range in the next membership of the root. */
+void shrink_complete(const struct volume *v, struct membership *to);
 
 /* ---- clone.c ---- */
 struct snapshot_reader *clone_open_reader(struct volume *v, const struct clone_base *snapshot);

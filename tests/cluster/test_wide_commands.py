@@ -10,7 +10,7 @@ import re
 
 import nbd
 
-from qbdtest import BLOCK, MIB, QBD, find, main, require, rot, run, say, wait_until
+from qbdtest import BLOCK, MIB, find, main, require, rot, run, say, wait_until
 
 DATA_MIB = 20
 FAR = 3000 * MIB  # This address lies in a span that a resize adds.
@@ -177,25 +177,7 @@ def recover_without_survivors(c, data):
     require(extents[3] == "data", f"a backup would take the lost part for a hole: {extents}")
 
 
-def clients_connect_during_a_shrink(t):
-    """The shrink cannot end, because the only replica of a part is away."""
-    c = t.cluster("shrink")
-    c.small("--nbdservers", 2, "--capacity", "1G", "--no-polling")
-    c.create("big", "2G", "--replicas", 1)
-    disks = [part["disks"][0] for part in c.status("big")["parts"]]
-    c.kill(next(disk for disk in disks if disk != disks[0]))
-    t.popen([QBD, "volume", "resize", "big", "1M", "--shrink", "--yes", "--dir", c.dir])
-    names, line = {"nbdserver-1", "nbdserver-2"}, f"its size is now {MIB} bytes"
-    holder = wait_until("the shrink begins", lambda: {n for n in names if line in c.log(n)}, 60)
-    client = c.hold(re.sub(r"nbdserver-\d", (names - holder).pop(), c.uri_of("big")))
-    require(client.get_size() == MIB, "the client has waited until the shrink was given up")
-    client.pwrite(b"x" * BLOCK, 0)
-    client.shutdown()
-    c.end()
-
-
 def scenario(t):
-    clients_connect_during_a_shrink(t)
     c = t.cluster()
     c.small("--replicas", 7, "--capacity", "1G", "--no-polling")
     c.set("rebalance", "off")

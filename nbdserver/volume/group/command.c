@@ -438,10 +438,7 @@ bool commands_submit(struct group_session *g, const struct group_command *comman
     } else if (command->verb != COMMAND_CHANGE) {
         answer(g, o, EINVAL, "this front end does not know the command");
     } else if (g->change.state != CHANGE_NONE || g->env->fencing) {
-        answer(g, o, EBUSY,
-               g->change.state == CHANGE_EMPTYING
-                   ? "the volume is shrinking, and the data beyond its new end is being trimmed"
-                   : "another change is in progress");
+        answer(g, o, EBUSY, "another change is in progress");
     } else {
         g->change = (struct member_change){.state = CHANGE_RECEIVED,
                                            .command = *command,

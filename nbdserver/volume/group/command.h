@@ -19,7 +19,7 @@ struct member_change {
     enum {
         CHANGE_NONE,
         CHANGE_RECEIVED, /* It is checked when the session serves. */
-        CHANGE_EMPTYING, /* The owner trims the data beyond the new end. */
+        CHANGE_DRAINING, /* A shrink waits for the writes beyond the new end. */
         CHANGE_WAITING,  /* It waits for the conditions of P9. */
         CHANGE_PROPOSED,
     } state;

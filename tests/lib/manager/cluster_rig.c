@@ -219,22 +219,29 @@ static void on_answer(struct api_request *rq)
     set_flag(rq->user);
 }
 
+struct api_request *parse_request(const char *request, bool *done)
+{
+    struct api_request *rq = calloc_must(1, sizeof *rq);
+    char *rest = strdup(request);
+    for (char *p = rest; (p = strchr(p, '\''));)
+        *p = '"';
+    *rq = (struct api_request){
+        .method = strsep(&rest, " "), .role = API_OPERATOR, .done = on_answer, .user = done};
+    char *flag = strsep(&rest, " ");
+    rq->path = strsep(&flag, "?");
+    rq->query = flag ? json_pack("{ss}", flag, "true") : NULL;
+    rq->body = rest ? json_loads(rest, 0, NULL) : NULL;
+    *done = false;
+    return rq;
+}
+
 json_t *ask_manager(const char *manager, const char *request)
 {
-    char text[256], *rest = text;
-    bool done = false;
-    TEXT_SET(text, request);
-    for (char *p = text; (p = strchr(p, '\''));)
-        *p = '"';
-    struct api_request rq = {
-        .method = strsep(&rest, " "), .role = API_OPERATOR, .done = on_answer, .user = &done};
-    char *flag = strsep(&rest, " ");
-    rq.path = strsep(&flag, "?");
-    rq.query = flag ? json_pack("{ss}", flag, "true") : NULL;
-    rq.body = rest ? json_loads(rest, 0, NULL) : NULL;
-    api_submit(daemon_named(manager)->frontend->manager, &rq);
+    bool done;
+    struct api_request *rq = parse_request(request, &done);
+    api_submit(daemon_named(manager)->frontend->manager, rq);
     assert_true(await(&done, PATIENCE_S));
-    return rq.response.json;
+    return rq->response.json;
 }
 
 json_t *ask(const char *format, ...)
@@ -371,13 +378,24 @@ static void on_wrong(struct nbd_client *c, const char *what)
     fail_msg("%s", what);
 }
 
-static void connect_to(const char *address, const char *volume)
+void disconnect_client(void)
 {
     if (rig.is_connected)
         nbd_client_abort(&rig.client);
     pass_s(1);
+}
+
+uint64_t client_size_bytes(void)
+{
+    return rig.client.size_bytes;
+}
+
+static void connect_to(const char *address, const char *volume, bool read_only)
+{
+    disconnect_client();
     nbd_client_connect(&rig.client, &(struct nbd_client_options){.address = address,
                                                                  .export_name = volume,
+                                                                 .read_only = read_only,
                                                                  .option = {NBD_OPT_GO},
                                                                  .n_options = 1});
     assert_true(await(&rig.is_connected, PATIENCE_S));
@@ -385,7 +403,12 @@ static void connect_to(const char *address, const char *volume)
 
 void connect_client(const char *frontend, const char *volume)
 {
-    connect_to(daemon_named(frontend)->frontend->local_address, volume);
+    connect_to(daemon_named(frontend)->frontend->local_address, volume, false);
+}
+
+void connect_reader(const char *frontend, const char *export)
+{
+    connect_to(daemon_named(frontend)->frontend->local_address, export, true);
 }
 
 void attach_client(const char *frontend)
@@ -394,7 +417,7 @@ void attach_client(const char *frontend)
     struct export_name name = {.volume = "db", .group = db};
     struct attachment_socket *socket;
     assert_int_equal(attachment_socket_open(f->service, f->guests_address, &name, &socket), 0);
-    connect_to(f->guests_address, "");
+    connect_to(f->guests_address, "", false);
 }
 
 int await_reply(unsigned seconds)
@@ -402,19 +425,22 @@ int await_reply(unsigned seconds)
     return await(&rig.has_reply, seconds) ? (int)rig.io.error : -1;
 }
 
+int transfer(uint16_t type, uint64_t offset, void *data, uint32_t length, unsigned seconds)
+{
+    assert_true(rig.is_connected && rig.client.n_pending == 0);
+    rig.has_reply = false;
+    rig.io = (struct nbd_io){.type = type, .offset = offset, .length = length, .data = data};
+    nbd_client_submit(&rig.client, &rig.io);
+    return await_reply(seconds);
+}
+
 int write_bytes(uint64_t offset, uint64_t length)
 {
     static uint8_t data[128 * SIM_KIB];
     memset(data, 'x', sizeof data);
     for (uint64_t done = 0; done < length; done += sizeof data) {
-        assert_true(rig.is_connected && rig.client.n_pending == 0);
-        rig.has_reply = false;
-        rig.io = (struct nbd_io){.type = NBD_CMD_WRITE,
-                                 .offset = offset + done,
-                                 .length = (uint32_t)min_u64(length - done, sizeof data),
-                                 .data = data};
-        nbd_client_submit(&rig.client, &rig.io);
-        int result = await_reply(3);
+        int result = transfer(NBD_CMD_WRITE, offset + done, data,
+                              (uint32_t)min_u64(length - done, sizeof data), 3);
         if (result != 0)
             return result;
     }
@@ -429,7 +455,7 @@ static void print_log(void *world, enum log_level level, const char *text)
         printf("%9.3f %s: %s\n", (double)sim_now(world) / 1e9, sim_running_host(world), text);
 }
 
-static int set_up(uint32_t group_chunks, uint64_t db_bytes, uint16_t level)
+void rig_start(uint32_t group_chunks, uint16_t level, struct launcher *launcher)
 {
     static const struct nbd_client_handler handler = {on_ready, on_refused, on_replied,
                                                       on_lost,  on_down,    on_wrong};
@@ -449,6 +475,7 @@ static int set_up(uint32_t group_chunks, uint64_t db_bytes, uint16_t level)
     log_set_sink(print_log, world);
     cluster = cluster_new_empty(world, 1, &sizes, SIM_NODES_MAX, 2 * HOSTS);
     cluster->on_listening = on_listening;
+    cluster->launcher = launcher;
     for (uint8_t i = 1; i <= HOSTS; i++) {
         char host[] = {'h', (char)('0' + i), '\0'};
         add_frontend(ROLE_MANAGER, i, host);
@@ -462,6 +489,11 @@ static int set_up(uint32_t group_chunks, uint64_t db_bytes, uint16_t level)
                       &(struct node){.identity = {{1}}, .role = ROLE_TOOL, .name = "qbd"}, NULL);
     nbd_client_init(&rig.client, rig.tool, &handler, NULL);
     ask("PATCH /v1/settings {'rebalance':'off'}");
+}
+
+static int set_up(uint32_t group_chunks, uint64_t db_bytes, uint16_t level)
+{
+    rig_start(group_chunks, level, NULL);
     db = id_of(ask("POST /v1/volumes {'name':'db','size_bytes':%" PRIu64 "}", db_bytes));
     expect_healthy();
     assert_string_equal(leader(), "m1");

@@ -34,6 +34,8 @@ int rig_setup(void **state);
 int rig_setup_level_1(void **state);
 /* Volumes get groups of 2 MiB, and db has four of them. */
 int rig_setup_wide(void **state);
+/* Starts the cluster without a volume. group_chunks is the size of new groups in MiB, or 0. */
+void rig_start(uint32_t group_chunks, uint16_t level, struct launcher *launcher);
 int rig_teardown(void **state);
 #define TEST(f) cmocka_unit_test_setup_teardown(f, rig_setup, rig_teardown)
 
@@ -50,6 +52,8 @@ void cut(const char *names, const char *other_names);
 void lower_mtu(const char *from_names, const char *to_names);
 void repair_network(void);
 
+/* Returns an operator's request for api_submit(). Its end sets *done. */
+struct api_request *parse_request(const char *request, bool *done);
 /* Sends a request such as "POST /v1/volumes {'name':'a'}" to a manager, and returns its reply. */
 json_t *ask_manager(const char *manager, const char *request);
 /* Sends a request to the leader. It must succeed. */
@@ -70,6 +74,11 @@ json_t *events(const char *code);
 
 /* There is one client. It closes its earlier connection. */
 void connect_client(const char *frontend, const char *volume);
+void connect_reader(const char *frontend, const char *export); /* For a read-only export. */
+void disconnect_client(void);
+uint64_t client_size_bytes(void);
+/* Sends one NBD request. Returns 0, an NBD error, or -1 if it has waited for so many seconds. */
+int transfer(uint16_t type, uint64_t offset, void *data, uint32_t length, unsigned seconds);
 void attach_client(const char *frontend); /* Connects to db, as `qbd attach` does. */
 /* Writes the byte 'x'. Returns 0, an NBD error, or -1 if a request has waited for three seconds. */
 int write_bytes(uint64_t offset, uint64_t length);

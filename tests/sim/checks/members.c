@@ -4,6 +4,7 @@
  * and the new voters (protocol.md "Quorum Q"). */
 #include <stdlib.h>
 
+#include "base/proto/shrink.h"
 #include "base/util/crc32c.h"
 #include "consensus/paxos.h"
 #include "tests/sim/checks/internal.h"
@@ -138,16 +139,21 @@ static uint64_t size_blocks(const struct ck_group *grp, const struct membership 
 void ck_range_chosen(struct ck_group *grp, const struct entry_format *f)
 {
     uint64_t size = size_blocks(grp, ck_members(grp));
+    if (f->kind == ENTRY_TRIM)
+        size = max_u64(size, shrink_untrimmed_end(&ck_members(grp)->label));
     if (f->block + f->nblocks > size)
         GROUP_FAIL(grp, "size: slot %llu is of blocks %llu+%u, and there are %llu", LLU(f->slot),
                    LLU(f->block), f->nblocks, LLU(size));
 }
 
-/* S4: what comes back one day is zero. */
+/* S4: data lies beyond the end only where the label says so, and a growth exposes none of it. */
 static void check_beyond(struct ck_group *grp, uint64_t slot)
 {
     const struct models *all = grp->model->all;
-    uint64_t size = size_blocks(grp, ck_members(grp));
+    const struct membership *is = ck_members(grp), *was = &grp->members[grp->n_members - 2].m;
+    uint64_t size = size_blocks(grp, is) > size_blocks(grp, was)
+                        ? size_blocks(grp, was)
+                        : max_u64(size_blocks(grp, is), shrink_untrimmed_end(&is->label));
     if (all->stale || grp->model->index > 0)
         return;
     for (uint64_t b = max_u64(size, all->first_block); b < all->end_block; b++) {

@@ -64,6 +64,8 @@ static void on_done(void *user, const struct command_reply *reply)
         return; /* it was thought dead */
     fault_tell(r, "resize to %llu: %s", (unsigned long long)o->bytes, reply->text);
     z->command = NULL;
+    if (reply->error && reply->error != ETIMEDOUT && o->zeroed)
+        history_refused(r->history, o->zeroed);
     if (reply->error)
         return;
     if (o->is_outdated) {

@@ -49,6 +49,10 @@ static void on_resized(void *user, const struct command_reply *reply)
     *(int *)user = -reply->error;
 }
 
+static void on_trimmed(struct export_request *r)
+{
+}
+
 static bool has_ended(void *user)
 {
     return *(int *)user != 1;
@@ -70,14 +74,20 @@ static void a_standby_forgets_an_uncommitted_size(void **state)
     struct volume *v = p->front[0].served->volume;
     struct group_command shrink = {.verb = COMMAND_CHANGE, .membership = *volume_membership(v)};
     shrink.membership.size_blocks = VOLUME_BYTES / 2 / BLOCK_SIZE;
+    /* The shrink waits for this request, until a later command withdraws it. */
+    struct export_request trim = {
+        .op = EXPORT_TRIM, .offset = VOLUME_BYTES / 2, .length = BLOCK_SIZE, .done = on_trimmed};
+    volume_export(v)->submit(volume_export(v), &trim);
     volume_command(v, &shrink, on_resized, &err);
     start_front(p, 1);
     assert_true(sim_run_until(p->rig->world, all_serve, p, NS_PER_S));
     assert_int_equal(p->front[1].served->relay.export.size_bytes, VOLUME_BYTES / 2);
     for (unsigned i = 0; i < REPLICAS; i++)
         cut(p->rig, 1, i);
+    shrink.membership = *volume_membership(v);
+    volume_command(v, &shrink, NULL, NULL);
     assert_true(sim_run_until(p->rig->world, has_ended, &err, 20 * NS_PER_S));
-    assert_int_equal(err, -EIO);
+    assert_int_equal(err, -EAGAIN);
     for (unsigned i = 0; i < REPLICAS; i++)
         heal(p->rig, 0, i);
     sim_run_for(p->rig->world, 2 * NS_PER_S);

@@ -11,6 +11,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/proto/shrink.h"
 #include "nbdserver/volume/volume_internal.h"
 #include "tests/lib/nbdserver/volume_harness.h"
 
@@ -23,9 +24,17 @@ static void begin(struct rig *rig, struct rig_command *z, uint64_t bytes)
     command_begin(rig, &o, z);
 }
 
+static bool is_trimmed(void *user)
+{
+    const struct group_session *root = ((struct rig *)user)->frontend[0].volume->root;
+    return shrink_untrimmed_end(&root->membership.label) == 0 && root->change.state == CHANGE_NONE;
+}
+
+/* The end of a trim is a change of its own, after which a manager would repeat its command. */
 static int resize(struct rig *rig, uint64_t bytes)
 {
     struct rig_command z;
+    assert_true(sim_run_until(rig->world, is_trimmed, rig, 10 * NS_PER_S));
     begin(rig, &z, bytes);
     return command_await(rig, &z);
 }
@@ -78,7 +87,9 @@ static void requests_under_way_end_before_the_volume_does(void **state)
         q[i] = submit(&rig->frontend[0], EXPORT_WRITE,
                       VOLUME_BYTES - (i + 1) * (VOLUME_BYTES / 61) + 512, 3000, NULL, 7, 0);
     begin(rig, &z, HALF);
-    assert_int_equal(resize(rig, VOLUME_BYTES), EBUSY);
+    struct rig_command other;
+    begin(rig, &other, HALF / 2);
+    assert_int_equal(command_await(rig, &other), EBUSY);
     for (unsigned i = 0; i < 60; i++)
         assert_int_equal(await(rig, q[i]), 0);
     assert_int_equal(command_await(rig, &z), 0);
@@ -136,6 +147,8 @@ static void any_end_of_the_front_end_leaves_one_size_or_the_other(void **state)
         assert_true(size == HALF || size == VOLUME_BYTES);
         old += size != HALF;
         new += size == HALF;
+        if (size != HALF) /* Only the late write may have changed anything. */
+            check_value(rig, HALF + 4096, HALF - 4096, 3);
         check_value(rig, 0, HALF, 3);
         assert_int_equal(resize(rig, HALF), 0);
         assert_int_equal(resize(rig, VOLUME_BYTES), 0);

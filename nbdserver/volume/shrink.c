@@ -1,0 +1,85 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * Trims the range that a shrink has removed from the volume (docs/internals/resize.md).
+ *
+ * Invariants:
+ * - The trim covers only blocks beyond the committed size, so a shrink that fails destroys nothing.
+ * - The size does not change while the trim is under way.
+ * - The label has the range until all of it is trimmed, so any holder can finish the work.
+ */
+#include "base/proto/shrink.h"
+
+#include "base/util/mark.h"
+#include "nbdserver/volume/volume_internal.h"
+
+#define RETRY_NS NS_PER_S
+
+/* Returns the number of bytes beyond the end that may have data. */
+static uint64_t untrimmed_bytes(const struct volume *v)
+{
+    const struct membership *m = &v->root->membership;
+    /* A recovered root may have forgotten a later growth, whose data its followers still have. */
+    if (label_is_newly_recovered(&m->label) && v->layout.n_groups > 1)
+        return 0;
+    uint64_t end = min_u64(shrink_untrimmed_end(&m->label), v->layout.n_blocks);
+    return (end - min_u64(end, m->size_blocks)) * BLOCK_SIZE;
+}
+
+static bool is_trimmed(const struct volume *v)
+{
+    const struct volume_shrink *s = &v->shrink;
+    return untrimmed_bytes(v) == 0 ||
+           (s->state == SHRINK_TRIMMED &&
+            s->trim.offset == v->root->membership.size_blocks * BLOCK_SIZE);
+}
+
+bool shrink_delays(const struct volume *v, const struct group_command *command)
+{
+    return !is_trimmed(v) && (command->membership.size_blocks != v->root->membership.size_blocks ||
+                              command->table_change.verb == TABLE_SNAPSHOT);
+}
+
+void shrink_complete(const struct volume *v, struct membership *to)
+{
+    const struct membership *from = &v->root->membership;
+    uint64_t end = is_trimmed(v) ? 0 : shrink_untrimmed_end(&from->label);
+    shrink_set_untrimmed_end(&to->label,
+                             to->size_blocks < from->size_blocks ? from->size_blocks : end);
+}
+
+static void on_trimmed(struct export_request *r)
+{
+    struct volume *v = r->user;
+    MARK_IF(r->error, "volume: the trim after a shrink is interrupted");
+    v->shrink.state = r->error ? SHRINK_IDLE : SHRINK_TRIMMED;
+    v->shrink.retry_ns = r->error ? io_now(v->reactor) + RETRY_NS : 0;
+    v->env.pump_again = true;
+}
+
+void shrink_pump(struct volume *v)
+{
+    struct volume_shrink *s = &v->shrink;
+    const struct membership *m = &v->root->membership;
+    if (s->state == SHRINK_TRIMMING)
+        return;
+    if (shrink_untrimmed_end(&m->label) == 0) {
+        s->state = SHRINK_IDLE;
+        s->retry_ns = 0;
+        return;
+    }
+    if (!session_has_lease(v->root) || v->root->proposer->has_uncommitted ||
+        m->label.state != LABEL_LIVE || io_now(v->reactor) < s->retry_ns)
+        return;
+    if (!is_trimmed(v)) {
+        s->state = SHRINK_TRIMMING;
+        s->trim = (struct export_request){.op = EXPORT_TRIM,
+                                          .offset = m->size_blocks * BLOCK_SIZE,
+                                          .length = untrimmed_bytes(v),
+                                          .done = on_trimmed,
+                                          .user = v};
+        v->export.submit(&v->export, &s->trim);
+    } else if (v->root->change.state == CHANGE_NONE) {
+        s->retry_ns = io_now(v->reactor) + RETRY_NS;
+        change_submit_own(v, &(struct group_command){.membership = *m});
+    }
+}

@@ -1,0 +1,216 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A command that has failed never takes effect later, and a later command ends one whose outcome is
+ * unknown. tests/failures covers the refusals under single failures. */
+#include "tests/lib/manager/cluster_rig.h"
+
+#include <inttypes.h>
+
+#include "base/proto/nbd.h"
+#include "base/proto/shrink.h"
+#include "manager/routes/routes.h"
+#include "nbdserver/volume/volume.h"
+
+#define SHRINK " {'size_bytes':1048576,'shrink':true}"
+#define OLD_SIZE " {'size_bytes':8388608}"
+
+static uint32_t delayed[16];
+static unsigned n_delayed;
+
+static const char *about_db(const char *method, const char *rest)
+{
+    return json_string_value(json_sprintf("%s /v1/volumes/%" PRIu64 "%s", method, db, rest));
+}
+
+static const char *code_of(const json_t *reply)
+{
+    return field_text(json_object_get(reply, "error"), "code");
+}
+
+static uint64_t size_mib(void)
+{
+    return field_number(ask("%s", about_db("GET", "")), "size_bytes") / SIM_MIB;
+}
+
+static void write_each_mib(void)
+{
+    connect_client("fe1", "db");
+    for (unsigned mib = 0; mib < 8; mib++)
+        assert_int_equal(write_bytes(mib * SIM_MIB, BLOCK_SIZE), 0);
+}
+
+static void expect_data_up_to(unsigned end_mib)
+{
+    char block[BLOCK_SIZE];
+    assert_int_equal(size_mib(), 8);
+    connect_client("fe2", "db");
+    for (unsigned mib = 0; mib < 8; mib++) {
+        assert_int_equal(transfer(NBD_CMD_READ, mib * SIM_MIB, block, BLOCK_SIZE, 20), 0);
+        assert_int_equal(block[0], mib < end_mib ? 'x' : 0);
+    }
+}
+
+static bool is_sent(void *request)
+{
+    return ((struct api_request *)request)->job->change.in_doubt;
+}
+
+/* Returns when the command is on its way from m1 to fe1. */
+static struct api_request *begin(const char *method, const char *rest)
+{
+    static bool done;
+    write_each_mib();
+    struct api_request *rq = parse_request(about_db(method, rest), &done);
+    api_submit(daemon_named("m1")->frontend->manager, rq);
+    assert_true(sim_run_until(cluster->world, is_sent, rq, 5 * NS_PER_S));
+    return rq;
+}
+
+/* ---- delayed commands ---- */
+
+static void delay_command(void)
+{
+    const char *address = daemon_named("fe1")->node.address;
+    n_delayed = 0;
+    for (uint32_t f = 0; (f = sim_flow_next(cluster->world, "m1", address, f));)
+        sim_flow_delay(cluster->world, delayed[n_delayed++] = f);
+}
+
+static void deliver_command(void)
+{
+    for (unsigned i = 0; i < n_delayed; i++)
+        sim_flow_release(cluster->world, delayed[i], NS_PER_S);
+    pass_s(5);
+}
+
+static void lose_leader_during(const char *method, const char *rest)
+{
+    begin(method, rest);
+    delay_command();
+    cluster_crash_frontend(daemon_named("m1")->frontend, SIM_KILL);
+    assert_int_equal(size_mib(), 8);
+}
+
+/* The next tests would prove nothing if the command were lost. */
+static void a_delayed_command_can_take_effect(void **state)
+{
+    lose_leader_during("PATCH", SHRINK);
+    deliver_command();
+    assert_int_equal(size_mib(), 1);
+}
+
+static void a_request_for_the_present_size_ends_a_shrink(void **state)
+{
+    lose_leader_during("PATCH", SHRINK);
+    ask("%s", about_db("PATCH", OLD_SIZE));
+    deliver_command();
+    expect_data_up_to(8);
+}
+
+static void a_snapshot_does_not_appear_after_its_deletion(void **state)
+{
+    lose_leader_during("POST", "/snapshots {'name':'s'}");
+    assert_string_equal(code_of(ask_manager(leader(), about_db("DELETE", "/snapshots/s"))),
+                        "not_found");
+    deliver_command();
+    assert_int_equal(json_array_size(ask("%s", about_db("GET", "/snapshots"))), 0);
+}
+
+static void a_leader_ends_the_command_that_it_has_given_up(void **state)
+{
+    power_off("m2 m3");
+    struct api_request *rq = begin("PATCH", SHRINK);
+    delay_command();
+    cut("m1", "fe1");
+    pass_s(9);
+    assert_string_equal(code_of(rq->response.json), "outcome_unknown");
+    repair_network();
+    pass_s(10);
+    deliver_command();
+    expect_data_up_to(8);
+}
+
+/* ---- a shrink with a part that is away ---- */
+
+/* The last 4 MiB of db have their majority on d4 and d5, which have nothing else. */
+static void spread_db(void)
+{
+    ask("%s", about_db("DELETE", "?now"));
+    db = id_of(ask("POST /v1/volumes {'name':'db','size_bytes':4194304}"));
+    add_disk("h2", 8 * RIG_DISK_BYTES);
+    add_disk("h3", 8 * RIG_DISK_BYTES);
+    power_off("d2");
+    ask("%s", about_db("PATCH", OLD_SIZE));
+    start("d2");
+    expect_healthy();
+}
+
+static void a_refused_shrink_destroys_nothing(void **state)
+{
+    spread_db();
+    write_each_mib();
+    power_off("d4 d5");
+    pass_s(5);
+    assert_string_equal(code_of(ask_manager("m1", about_db("PATCH", SHRINK))), "refused");
+    start("d4 d5");
+    pass_s(10);
+    expect_data_up_to(8);
+}
+
+static void another_holder_finishes_the_trim(void **state)
+{
+    spread_db();
+    struct api_request *rq = begin("PATCH", SHRINK);
+    power_off("d4 d5");
+    pass_s(6);
+    assert_int_equal(rq->response.status, 200);
+    ask("%s", about_db("PATCH", " {'iops_limit':5000}"));
+    assert_true(*code_of(ask_manager("m1", about_db("PATCH", OLD_SIZE))));
+    connect_client("fe2", "db");
+    assert_int_equal(client_size_bytes(), SIM_MIB);
+    disconnect_client();
+    power_off("fe1 fe2");
+    start("fe1 fe2");
+    start("d4 d5");
+    pass_s(20);
+    assert_int_equal(shrink_untrimmed_end(managed_label(managed_peek(rq->manager, db))), 0);
+    ask("%s", about_db("PATCH", OLD_SIZE));
+    expect_data_up_to(1);
+}
+
+/* The shrink waits in the holder for a write to the part that is away. */
+static void a_waiting_shrink_is_withdrawn(void **state)
+{
+    spread_db();
+    power_off("fe2 fe3");
+    struct api_request *rq = begin("PATCH", SHRINK);
+    delay_command();
+    cut("fe1", "d4 d5");
+    assert_int_equal(transfer(NBD_CMD_TRIM, 7 * SIM_MIB - BLOCK_SIZE, NULL, BLOCK_SIZE, 1), -1);
+    deliver_command();
+    assert_int_equal(volume_export(peek_volume(daemon_named("fe1")->frontend, db))->size_bytes,
+                     SIM_MIB);
+    pass_s(3);
+    assert_string_equal(code_of(rq->response.json), "outcome_unknown");
+    ask("%s", about_db("PATCH", OLD_SIZE));
+    repair_network();
+    start("fe2");
+    pass_s(10);
+    expect_data_up_to(8);
+}
+
+#define WIDE(f) cmocka_unit_test_setup_teardown(f, rig_setup_wide, rig_teardown)
+
+int main(int argc, char **argv)
+{
+    const struct CMUnitTest tests[] = {
+        WIDE(a_delayed_command_can_take_effect),
+        WIDE(a_request_for_the_present_size_ends_a_shrink),
+        WIDE(a_snapshot_does_not_appear_after_its_deletion),
+        WIDE(a_leader_ends_the_command_that_it_has_given_up),
+        WIDE(a_refused_shrink_destroys_nothing),
+        WIDE(another_holder_finishes_the_trim),
+        WIDE(a_waiting_shrink_is_withdrawn),
+    };
+    cmocka_set_test_filter(argv[1]);
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
