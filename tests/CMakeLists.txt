@@ -13,6 +13,7 @@ endfunction()
 if(CMOCKA_FOUND)
   add_subdirectory(lib)
   add_subdirectory(unit)
+  add_subdirectory(failures)
 endif()
 foreach(suite sim plan mutants model nbd cluster compat chaos kernel csi monitoring package fuzz
     bench)

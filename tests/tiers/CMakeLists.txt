@@ -30,6 +30,8 @@ set(rows
   "sim/load                     full     nightly  -     10"
   "sim/load_*                   nightly  -        -     60"
   "sim/*                        full     full     -     20"
+  "failures/sample              full     -        -     90"
+  "failures/all                 nightly  -        -     180"
   "plan/years_100               quick    -        -     9"
   "plan/width                   nightly  -        -     3"
   "plan/years_1000              nightly  -        -     200"
