@@ -166,6 +166,7 @@ static void on_described(struct snapshot_run *run, const struct schedule *s)
     size_t i;
     json_array_foreach(problems, i, problem)
         is_damaged |= strcmp(field_text(problem, "code"), "blocks_damaged") == 0 ||
+                      strcmp(field_text(problem, "code"), "blocks_missing") == 0 ||
                       strcmp(field_text(problem, "code"), "data_unreadable") == 0;
     if (succeeded(run, NULL))
         expire(run, s, is_damaged);
