@@ -191,6 +191,8 @@ struct cluster {
     void (*on_went_back)(void *user, struct machine *n);
     void (*on_sent)(void *user, const char *host, const struct segment *segs, unsigned n);
     bool (*may_damage)(void *user); /* Returns true if all groups would survive a lost disk. */
+    /* Returns false if a user has given the group up. It is NULL without managers. */
+    bool (*must_survive)(void *user, uint64_t group);
     void *user;
     /* how often what was done */
     struct {

@@ -260,6 +260,7 @@ static void on_item(void *user, const struct image_item *item)
     struct audit *a = user;
     if (item->level == IMAGE_HEADS)
         audit_row(a, item);
+    ck_note_holding(&a->disk->audited, a->model ? a->member : NULL, item);
     if (item->level == IMAGE_LEAF)
         find_views(a, item);
     if (pointer_has_place(item->pointer) || pointer_has_page(item->pointer))
@@ -327,6 +328,8 @@ void ck_audit_root(struct ck_disk *disk, const struct root *r, bool thorough)
         memset(v->audited_chunks, 0, sizeof v->audited_chunks);
     image_walk(disk->shard, r, on_item, &a);
     end_row(&a);
+    disk->ck->map_was_damaged |= !a.complete || r->replaced_pages > 0;
+    ck_check_deletions(disk);
     if (!image_is_whole(disk->shard, r)) {
         if (!disk->damaged)
             AUDIT_FAIL(&a, "%s", "a page of meta is not durable");

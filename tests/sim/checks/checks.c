@@ -255,6 +255,7 @@ void checks_damage(struct checks *ck, unsigned node)
         struct ck_disk *disk = ck_disk_of(ck, &ck->cluster->node[node].shard_at[i]);
         ck_look_at_root(disk); /* The damage may hit a root that the checker has not seen yet. */
         disk->damaged = true;
+        ck->damaged_ns = sim_now(ck->cluster->world);
     }
 }
 

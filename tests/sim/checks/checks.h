@@ -32,6 +32,7 @@
  * - The followers of a volume have its holders in the root's order, and repeat only what the root
  *   has chosen. Each snapshot is one cut through all groups.
  * - A group with a witness may lose any one disk.
+ * - No disk gives up the last readable copy of a block that a volume or a snapshot needs.
  * - Memory stays within its stated bounds.
  *
  * The checkers do not change a run, except that they add the moments at which memory is sampled.

@@ -184,10 +184,15 @@ void ck_from_frontend(struct ck_group *grp, struct ck_view *to, const char *host
         break;
     case MSG_MEMBER_COMMAND: {
         const struct member_command *command = (const void *)body;
-        if (to && command->verb == MEMBER_DROP && uuid_equal(&command->identity, &to->identity))
+        if (to && command->verb == MEMBER_DROP && uuid_equal(&command->identity, &to->identity)) {
             to->drop = (struct ck_request){.conn = conn ^ 1, .cookie = h->cookie};
+            to->evidence_ns = to->evidence_ns ? to->evidence_ns : sim_now(grp->cluster->world);
+        }
         break;
     }
+    case MSG_VERIFY:
+        ck_note_verify(grp, (const void *)body);
+        break;
     case MSG_RECOVER:
         grp->forked = true;
         break;

@@ -124,6 +124,13 @@ static const void *intact_page(const struct sim_shard *shard, const struct point
     return page && crc32c(page, BLOCK_SIZE) == p->crc ? page : NULL;
 }
 
+bool image_is_readable(const struct sim_shard *shard, const struct pointer *p)
+{
+    uint64_t off;
+    const struct sim_disk *d = image_locate(shard, p->place, &off);
+    return intact_page(shard, p) && !sim_media_spoiled(d, off, BLOCK_SIZE);
+}
+
 /* ---- tables ---- */
 
 bool image_looks_like_table(const void *page)
@@ -136,13 +143,9 @@ bool image_looks_like_table(const void *page)
 static const struct table_page *readable_copy(const struct sim_shard *shard,
                                               const struct pointer *copies)
 {
-    for (unsigned i = 0; i < TABLE_COPIES; i++) {
-        uint64_t off;
-        const struct table_page *page = intact_page(shard, &copies[i]);
-        const struct sim_disk *d = image_locate(shard, copies[i].place, &off);
-        if (page && !sim_media_spoiled(d, off, BLOCK_SIZE))
-            return page;
-    }
+    for (unsigned i = 0; i < TABLE_COPIES; i++)
+        if (image_is_readable(shard, &copies[i]))
+            return image_block(shard, copies[i].place);
     return NULL;
 }
 

@@ -25,6 +25,8 @@ uint64_t image_place(const struct sim_disk *extent, uint64_t off);
 bool image_is_extent(const struct sim_disk *d);
 /* Returns the block at this place, or NULL if no extent has it. */
 const void *image_block(const struct sim_shard *shard, uint64_t place);
+/* Returns true if the page or block that the pointer points to can be read and has its checksum. */
+bool image_is_readable(const struct sim_shard *shard, const struct pointer *p);
 /* Returns true if the bytes are 256 pointers or packed versions. The workloads' data rarely is. */
 bool image_looks_like_map(const void *page);
 /* Returns true if the page begins with the pointers of a table's page. */

@@ -102,6 +102,13 @@ struct ck_request {
     uint64_t open_until; /* The count of messages at the reply, or UINT64_MAX before it. */
 };
 
+/* The data blocks of one durable root (deletions.c). */
+struct ck_holdings {
+    struct ck_holding *at;
+    uint32_t n, cap;
+    struct pointer path[IMAGE_BLOCK + 1]; /* The pointers above the last item, by their level. */
+};
+
 struct ck_disk {
     struct checks *ck;
     const struct machine *node;
@@ -119,7 +126,8 @@ struct ck_disk {
     uint64_t root_checkpoint, root_tail_lsn;
     struct ck_owner *owner; /* For each place. */
     uint32_t n_owners, audits;
-    struct ck_reference *reference; /* For each slab, the newest record that refers to it. */
+    struct ck_holdings held, audited; /* Of that root, and of the one that is being audited. */
+    struct ck_reference *reference;   /* For each slab, the newest record that refers to it. */
     uint32_t n_references;
     unsigned starts;
     bool want_start;  /* The running process's START batch has not been read yet. */
@@ -169,6 +177,8 @@ struct ck_view {
     uint64_t caught_up_at;                         /* The count of messages at its last CATCHUP. */
     struct ck_request reader[MODEL_SNAPSHOTS_MAX]; /* The last request for each snapshot. */
     struct ck_request drop;
+    uint64_t verify_id;   /* Of the last VERIFY that has named it as a former member. */
+    uint64_t evidence_ns; /* When that verification began, or else when its drop was ordered. */
 };
 
 struct ck_stream {
@@ -239,6 +249,8 @@ struct checks {
     struct cluster *cluster;
     bool over;
     uint64_t n_messages;
+    uint64_t damaged_ns; /* The last call of checks_damage(). */
+    bool map_was_damaged;
     struct ck_stream stream[CK_STREAMS];
     struct ck_disk *disk[SIM_NODES_MAX][SIM_SHARDS]; /* The newest of each machine, or NULL. */
     struct ck_group *volumes;                        /* All groups that are not private. */
@@ -419,6 +431,13 @@ void ck_check_roles(struct ck_group *grp);
  * all data if `thorough` is true. */
 void ck_audit_root(struct ck_disk *disk, const struct root *r, bool thorough);
 void ck_audit_disk(struct ck_disk *disk);
+
+/* ---- deletions.c ---- */
+/* The audit passes each item of a root, and then has the root compared with the previous one.
+ * `member` is NULL for a dropped member, and for one that the checkers do not follow. */
+void ck_note_holding(struct ck_holdings *h, struct ck_view *member, const struct image_item *item);
+void ck_check_deletions(struct ck_disk *disk);
+void ck_note_verify(struct ck_group *grp, const struct verify_request *order);
 
 /* ---- disk.c ---- */
 void ck_note_crcs(struct checks *ck, const struct ck_entry *e);

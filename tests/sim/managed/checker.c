@@ -391,8 +391,16 @@ static void on_sent(void *user, const char *host, const struct segment *segs, un
         managed_spring_trap(s, host);
 }
 
+static bool must_survive(void *user, uint64_t id)
+{
+    struct managed *s = ((struct trial *)user)->managed;
+    const struct group *g = group_of(s, id);
+    return checker_must_survive(s, g);
+}
+
 void checker_start(struct managed *s)
 {
     s->trial.checks = checks_new(s->cluster);
     s->cluster->on_sent = on_sent;
+    s->cluster->must_survive = must_survive;
 }

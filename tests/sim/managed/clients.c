@@ -329,8 +329,9 @@ void clients_stop(struct managed *s)
 void clients_resume(struct managed *s)
 {
     for (struct client *c = s->clients; c < s->clients + CLIENT_HOSTS; c++) {
+        if (c->stopped)
+            think(c);
         c->stopped = false;
-        think(c);
     }
 }
 

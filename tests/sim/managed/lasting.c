@@ -438,10 +438,6 @@ void lasting_play(struct managed *s)
     }
     for (unsigned round = 0; round < ROUNDS && !s->cluster->broken; round++) {
         struct daemon *d = draw_sound_disk(s);
-        /* Two copies do not survive damage to one and the loss of the other. */
-        const struct machine *damaged = faults_damaged_node(s->trial.faults);
-        if (s->has_witnesses && damaged && round == 0 && is_disk(daemon_of_host(s, damaged->host)))
-            d = daemon_of_host(s, damaged->host);
         enum lasting kind = LASTING_HANG;
         for (uint64_t x = pick(s, 0, 99); x >= kinds[kind].percent; kind++)
             x -= kinds[kind].percent;

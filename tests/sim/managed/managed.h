@@ -13,6 +13,7 @@
 #include "base/util/json.h"
 #include "base/util/mark.h"
 #include "base/util/text.h"
+#include "tests/sim/exemptions.h"
 #include "tests/sim/faults/guests.h"
 
 #define DAEMONS_MAX 64u /* In a whole run. */
@@ -264,6 +265,11 @@ void family_start(struct managed *s);
 void family_act(struct managed *s);
 void family_check_end(struct managed *s);
 
+/* ---- last_copy.c ---- */
+
+/* Takes the place of the random actions of a run. */
+void last_copy_play(struct managed *s);
+
 /* ---- lasting.c ---- */
 
 /* Injects faults that never end into a healthy cluster, and waits until it has healed. */
@@ -278,6 +284,7 @@ void trash_watch(const struct daemon *disk);
 
 bool witness_only(const struct daemon *disk);
 unsigned witness_count_data_hosts(struct managed *s);
+void witness_set_replicas(struct managed *s, struct user_volume *v, int n);
 /* Asks for another number of replicas, unless the volume might not survive that. */
 void witness_convert(struct managed *s, struct user_volume *v);
 /* These functions return NULL, or say what is wrong. */

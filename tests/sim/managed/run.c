@@ -332,7 +332,7 @@ void run_managed_seed(const struct run_options *o, struct run_result *ret)
         family_start(s);
     found_cluster(s);
     managed_faults_start(s);
-    run_actions(s);
+    (o->beyond && o->seed % 2 == 0 ? last_copy_play : run_actions)(s);
     finish(s);
     faults_fill_result(&s->trial, ret);
     guests_fill_result(&s->trial, ret);

@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Volumes with two copies and a witness (docs/internals/witness.md). Two fifths of the runs create
  * and convert them. In half of those, one host takes only witnesses and the catalog. */
-#include <errno.h>
 #include <inttypes.h>
 
 #include "tests/sim/managed/managed.h"
@@ -24,18 +23,8 @@ unsigned witness_count_data_hosts(struct managed *s)
     return (unsigned)__builtin_popcount(hosts);
 }
 
-/* A single copy cannot hide a read error that was planted for later. */
-static void cancel_read_errors(struct managed *s)
+void witness_set_replicas(struct managed *s, struct user_volume *v, int n)
 {
-    for_each_daemon(d, s)
-        for (struct sim_disk *f = NULL; d->machine && (f = sim_dir_next(d->machine->dir, f));)
-            sim_disk_fail(f, SIM_READ, 0, 0, EIO);
-}
-
-static void set_replicas(struct managed *s, struct user_volume *v, int n)
-{
-    if (n == 1)
-        cancel_read_errors(s);
     v->was_converted = true;
     v->may_have_one_copy |= n == 1;
     if (n == 1)
@@ -47,7 +36,7 @@ static void set_replicas(struct managed *s, struct user_volume *v, int n)
 void witness_convert(struct managed *s, struct user_volume *v)
 {
     if (managed_is_undamaged(s))
-        set_replicas(s, v, chance(s, 10) ? 5 : (int)pick(s, v->in_family ? 2 : 1, 3));
+        witness_set_replicas(s, v, chance(s, 10) ? 5 : (int)pick(s, v->in_family ? 2 : 1, 3));
 }
 
 /* ---- the checks ---- */
@@ -155,7 +144,7 @@ static void end_absence(struct absence *a)
     if (way == 0) {
         MARK("absence: the operator accepts one copy");
         a->n_wanted = 1;
-        set_replicas(s, a->volume, 1);
+        witness_set_replicas(s, a->volume, 1);
     } else if (way == 1 && daemon_add_disk(s, a->copy->host_number)) {
         MARK("absence: a new disk replaces the copy");
         operator_ask(s, NULL, "POST /v1/disks/%s/lost", uuid_format(&a->copy->node.identity, id));

@@ -128,6 +128,8 @@ static void complete_write(struct sim_op *o)
             !d->may_misdirect(d->may_misdirect_user, d, &o->info, d->misdirect_off))
             d->misdirect_nth = d->count[SIM_WRITE] + 1;
         o->info.misdirected = o->info.nth == d->misdirect_nth;
+        if (o->info.misdirected)
+            d->world->damaged_ns = sim_now(d->world);
         uint64_t off = o->info.misdirected ? d->misdirect_off : o->info.off;
         assert(o->info.len <= d->size_bytes && off <= d->size_bytes - o->info.len);
         sim_media_write(d, o->info.nth, off, o->data, o->info.len, o->info.flags & IO_DURABLE);

@@ -375,6 +375,7 @@ static void contents_change(uint8_t **data, uint32_t in, const uint8_t *from, si
 void sim_disk_poke(struct sim_disk *d, uint64_t off, const void *from, size_t len)
 {
     assert(off <= d->size_bytes && len <= d->size_bytes - off);
+    d->world->damaged_ns = sim_now(d->world);
     for (const uint8_t *at = from; len > 0;) {
         uint32_t in = (uint32_t)(off % BLOCK_SIZE);
         size_t part = len < BLOCK_SIZE - in ? len : BLOCK_SIZE - in;
@@ -406,6 +407,12 @@ void sim_disk_spoil(struct sim_disk *d, uint64_t off, uint64_t len)
              (unsigned long long)len, (unsigned long long)off);
     for (uint64_t i = 0; i < len; i += BLOCK_SIZE)
         page_get(d, (off + i) / BLOCK_SIZE)->spoiled = true;
+    d->world->damaged_ns = sim_now(d->world);
+}
+
+uint64_t sim_damaged_ns(const struct sim_world *w)
+{
+    return w->damaged_ns;
 }
 
 void sim_disk_refuse(struct sim_disk *d, uint64_t off, uint64_t len)

@@ -46,6 +46,7 @@ struct sim_host {
 struct sim_net; /* tests/sim/world/net.c's */
 
 struct sim_world {
+    uint64_t damaged_ns;
     struct sim_config config;
     uint64_t now_ns;
     uint64_t hash;

@@ -270,6 +270,8 @@ void sim_disk_set_misdirect(struct sim_disk *d,
                             bool (*may)(void *user, struct sim_disk *d,
                                         const struct sim_io_info *io, uint64_t to_off),
                             void *user);
+/* Returns when a planted fault last changed or spoiled a page of any disk, or 0. */
+uint64_t sim_damaged_ns(const struct sim_world *w);
 /* Rot. */
 void sim_disk_flip(struct sim_disk *d, uint64_t byte_off, unsigned bit);
 /* Reads the current or the durable contents, at any offset and length. */

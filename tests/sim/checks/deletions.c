@@ -1,0 +1,222 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Checks qbd's own deletions, under any number of faults.
+ *
+ * Each durable root is compared with the disk's previous one, so it does not matter which code has
+ * removed a block: a drop, a resync, a repair or the erasing of a witness. If the block was
+ * readable there, and the volume or a snapshot still has that version, some disk must still supply
+ * it. */
+#include <stdlib.h>
+
+#include "base/util/mark.h"
+#include "tests/sim/checks/internal.h"
+#include "tests/sim/exemptions.h"
+
+struct ck_holding {
+    struct ck_view *member;
+    uint64_t block;
+    struct pointer data, page[3]; /* A read of the data needs these pages of the map. */
+    bool is_supplied;
+};
+
+/* Returns true, and fills in *ret, if the item is a block with data. */
+static bool follow_path(struct pointer *path, const struct image_item *item, struct ck_holding *ret)
+{
+    path[item->level] = *item->pointer;
+    if (item->level == IMAGE_LEAF && item->until == IMAGE_HEAD)
+        path[IMAGE_HISTORY] = (struct pointer){0};
+    if (item->level != IMAGE_BLOCK || item->pointer->state != POINTER_DATA)
+        return false;
+    *ret = (struct ck_holding){
+        .block = item->block,
+        .data = *item->pointer,
+        .page = {path[item->until == IMAGE_HEAD ? IMAGE_HEADS : IMAGE_HISTORIES],
+                 path[IMAGE_HISTORY], path[IMAGE_LEAF]}};
+    return true;
+}
+
+static bool is_readable(const struct sim_shard *shard, const struct ck_holding *h)
+{
+    for (unsigned i = 0; i < ARRAY_LEN(h->page); i++)
+        if (pointer_has_page(&h->page[i]) && !image_is_readable(shard, &h->page[i]))
+            return false;
+    return image_is_readable(shard, &h->data);
+}
+
+static struct model_version *version_of(const struct ck_holding *h)
+{
+    return (void *)model_version_at(h->member->group->model, h->block, h->data.birth);
+}
+
+void ck_note_holding(struct ck_holdings *all, struct ck_view *member, const struct image_item *item)
+{
+    struct ck_holding h;
+    if (!follow_path(all->path, item, &h) || !member)
+        return;
+    h.member = member;
+    if (all->n == all->cap)
+        all->at = store_reserve(all->at, &all->cap, all->n + 1, sizeof h);
+    all->at[all->n++] = h;
+    struct model_version *v = version_of(&h);
+    if (v)
+        v->stored_by |= UINT64_C(1) << member->index;
+}
+
+void ck_note_verify(struct ck_group *grp, const struct verify_request *order)
+{
+    for (unsigned i = 0; i < grp->n_views; i++) {
+        struct ck_view *v = grp->view[i];
+        if (v->verify_id == order->id || v->drop.cookie)
+            continue;
+        for (unsigned k = 0; k < order->n_former; k++) {
+            if (uuid_same_disk(&order->former[k], &v->node->identity)) {
+                v->verify_id = order->id;
+                v->evidence_ns = sim_now(grp->cluster->world);
+            }
+        }
+    }
+}
+
+/* ---- the removed blocks ---- */
+
+static bool is_dropped(const struct ck_view *v)
+{
+    return v->dropped || v->drop.cookie;
+}
+
+static bool is_needed(const struct ck_holding *h)
+{
+    const struct ck_group *grp = h->member->group;
+    const struct cluster *c = grp->cluster;
+    const struct model *m = grp->model;
+    const struct model_version *newest = model_version_at(m, h->block, m->chosen);
+    if (!newest || (newest->slot != h->data.birth &&
+                    !model_version_is_held(m, h->block, h->data.birth, m->chosen)))
+        return false;
+    if (!ck_is_followed(h->member) || m->all->stale || model_is_deleted(m))
+        return false;
+    /* Without managers, a drop is an operator's own command. */
+    return c->must_survive ? c->must_survive(c->user, grp->id) : !is_dropped(h->member);
+}
+
+static bool was_removed(struct ck_disk *disk, const struct ck_holding *h)
+{
+    const struct ck_owner *o = ck_owner(disk, h->data.place);
+    return o->audit != disk->audits || o->member != h->member ||
+           !pointer_equal(&o->pointer, &h->data);
+}
+
+/* ---- the search on all disks ---- */
+
+struct search {
+    struct checks *ck;
+    struct ck_holdings *removed; /* Sorted by their blocks. */
+    const struct sim_shard *shard;
+    const struct root *root;
+    const struct group_page *group;
+};
+
+static int compare_blocks(const void *a, const void *b)
+{
+    const struct ck_holding *x = a, *y = b;
+    return (x->block > y->block) - (x->block < y->block);
+}
+
+static void on_item(void *user, const struct image_item *item)
+{
+    struct search *s = user;
+    struct ck_holding found, *first = s->removed->at, *h;
+    if (item->level == IMAGE_HEADS)
+        s->group = image_meta_page(s->shard, s->root, item->row->group_page);
+    if (item->level != IMAGE_BLOCK && pointer_has_page(item->pointer))
+        s->ck->map_was_damaged |= !image_is_readable(s->shard, item->pointer);
+    if (!follow_path(s->removed->path, item, &found) || !s->group ||
+        (s->group->flags & GROUP_FLAG_DROPPED))
+        return;
+    h = bsearch(&found, first, s->removed->n, sizeof found, compare_blocks);
+    while (h && h > first && h[-1].block == found.block)
+        h--;
+    for (; h && h < first + s->removed->n && h->block == found.block; h++)
+        if (!h->is_supplied && h->member->group->id == group_of_key(s->group->group) &&
+            h->data.birth == found.data.birth && h->data.crc == found.data.crc)
+            h->is_supplied = is_readable(s->shard, &found);
+}
+
+/* Returns false if damage to some disk's meta hides what that disk has. */
+static bool search_disks(struct checks *ck, struct ck_holdings *removed)
+{
+    bool is_whole = true;
+    qsort(removed->at, removed->n, sizeof *removed->at, compare_blocks);
+    for (const struct machine *n = ck->cluster->node; n < ck->cluster->node + ck->cluster->n_nodes;
+         n++) {
+        for (unsigned i = 0; i < cluster_n_shards(ck->cluster) && !n->absent && !n->formatting;
+             i++) {
+            const struct sim_disk *meta = sim_dir_find(n->shard_at[i].dir, "meta");
+            const struct ck_disk *known = ck->disk[n->index][i];
+            struct search s = {ck, removed, &n->shard_at[i],
+                               .root = meta ? image_root(meta) : NULL};
+            if (s.root)
+                image_walk(s.shard, s.root, on_item, &s);
+            is_whole &= s.root && image_is_whole(s.shard, s.root) &&
+                        (!known || s.root->checkpoint >= known->root_checkpoint);
+        }
+    }
+    return is_whole;
+}
+
+/* A restart would replay the write from a copy's WAL. */
+static bool is_in_a_log(const struct ck_holding *h)
+{
+    const struct ck_group *grp = h->member->group;
+    for (unsigned i = 0; i < grp->n_views; i++) {
+        const struct ck_view *v = grp->view[i];
+        bool is_empty = member_is_witness(&v->identity) && h->data.birth <= grp->stable;
+        if (!ck_is_gone(v) && !v->dropped && !is_empty && v->root_applied < h->data.birth &&
+            h->data.birth <= v->last)
+            return true;
+    }
+    return false;
+}
+
+static bool all_copies_have_stored(const struct ck_holding *h)
+{
+    const struct ck_group *grp = h->member->group;
+    unsigned n = 0;
+    for (unsigned i = 0; i < grp->n_views; i++)
+        n += !member_is_witness(&grp->view[i]->identity) &&
+             ((version_of(h)->stored_by >> i & 1) || ck_view_hash(grp->view[i], h->data.birth));
+    return n >= 2;
+}
+
+static void judge_loss(struct checks *ck, const struct ck_holding *h)
+{
+    const struct ck_view *v = h->member;
+    uint64_t damaged_ns = max_u64(ck->damaged_ns, sim_damaged_ns(ck->cluster->world));
+    bool is_erased = member_is_witness(&v->identity) && h->data.birth <= v->group->stable;
+    if (EXEMPT(damage_after_the_evidence, is_dropped(v) && damaged_ns >= v->evidence_ns) ||
+        EXEMPT(damage_on_both_copies, is_erased && all_copies_have_stored(h)) ||
+        EXEMPT(block_without_proof, !is_dropped(v) && ck->map_was_damaged))
+        return;
+    VIEW_FAIL(v, "deletion: %s the last readable copy of block %llu, which slot %llu has written",
+              is_dropped(v) ? "its drop destroys"
+              : is_erased   ? "this witness erases"
+                            : "it discards",
+              LLU(h->block), LLU(h->data.birth));
+}
+
+void ck_check_deletions(struct ck_disk *disk)
+{
+    struct ck_holdings removed = disk->held;
+    removed.n = 0;
+    for (uint32_t i = 0; i < disk->held.n; i++) {
+        const struct ck_holding *h = &disk->held.at[i];
+        if (was_removed(disk, h) && is_needed(h) && is_readable(disk->shard, h))
+            removed.at[removed.n++] = *h;
+    }
+    if (removed.n > 0 && !EXEMPT(damaged_disk, !search_disks(disk->ck, &removed)))
+        for (const struct ck_holding *h = removed.at; h < removed.at + removed.n; h++)
+            if (!h->is_supplied && !is_in_a_log(h))
+                judge_loss(disk->ck, h);
+    removed.n = 0;
+    disk->held = disk->audited;
+    disk->audited = removed;
+}
