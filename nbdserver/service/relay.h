@@ -38,9 +38,8 @@ struct relay {
     /* The remaining fields are private. */
     bool is_wanted;
     bool closing;
-    uint64_t cut_off_since_ns; /* Since when attachments have waited for the replicas, or 0. */
-    uint64_t
-        shut_out_since_ns; /* Since when clients have waited for an unreachable holder, or 0. */
+    uint64_t cut_off_since_ns;  /* Since when attachments have waited for the replicas, or 0. */
+    uint64_t shut_out_since_ns; /* Since when clients have not reached the holder, or 0. */
     struct list clients;
     struct timer timer;
     struct error_filter log_filter;

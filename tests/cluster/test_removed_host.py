@@ -42,7 +42,8 @@ class Announcer:
         plain = socket.create_connection(server.node("manager")["address"].rsplit(":", 1))
         secure = Api(server, host).context.wrap_socket(plain, server_hostname=server.address)
         self.stream = secure.makefile("rwb")
-        hello = struct.pack("<II8x16s16x64s", wire.VERSION, ROLE_TOOL, cluster, b"test")
+        fields = wire.VERSION, ROLE_TOOL, wire.LEVEL, wire.LEVEL, cluster, b"test"
+        hello = struct.pack("<IIHH4x16s16x64s", *fields)
         self.peer.call(self.stream, [self.peer.frame(wire.HELLO, 0, hello)], wire.HELLO)
 
     def announce(self):

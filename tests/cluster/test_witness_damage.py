@@ -76,6 +76,7 @@ def scenario(t):
     while not client.aio_command_completed(cookie):
         client.poll(-1)
     require(found.to_bytearray() == data, "the read has returned wrong data")
+    wait_until("the block is repaired", lambda: " repaired" in c.a.read("logs/a-disk1.log"))
     c.wait_healthy()
     stop(c.b)
     require(client.pread(len(data), OFFSET) == data, "the block was not repaired")

@@ -114,10 +114,10 @@ struct plan_input {
     const struct plan_disk *disks;
     const struct plan_group *groups;
     uint32_t n_disks, n_groups;
-    bool
-        has_second_members; /* The format level lets a disk have a copy and a witness of a group. */
-    bool rebalance;         /* The setting of this name. */
-    bool rebalancing;       /* plan_output.rebalancing of the previous call, or false. */
+    /* The format level lets a disk have a copy and a witness of a group. */
+    bool has_second_members;
+    bool rebalance;   /* The setting of this name. */
+    bool rebalancing; /* plan_output.rebalancing of the previous call, or false. */
     uint64_t seed;
 };
 

@@ -273,6 +273,24 @@ static void a_volume_grows_on_full_disks(void **state)
     ask("PATCH " VOLUME " {'size_bytes':134217728}", db);
 }
 
+static void simultaneous_creations_keep_the_limit_on_parts(void **state)
+{
+    bool done[24];
+    struct store_stats st;
+    for (unsigned i = 0; i < ARRAY_LEN(done); i++) {
+        char request[128];
+        snprintf(request, sizeof request, "POST /v1/volumes {'name':'v%u','size_bytes':8388608}",
+                 i);
+        api_submit(daemon_named(leader())->frontend->manager, parse_request(request, &done[i]));
+    }
+    for (unsigned tenths = 0; tenths < 300; tenths++) {
+        sim_run_for(cluster->world, NS_PER_S / 10);
+        store_get_stats(peek_store(main_shard(daemon_named("d1")->machine)), &st);
+        assert_true(100 * st.groups < FILL_NO_VOLUMES_PERCENT * st.groups_max);
+    }
+    assert_true(100 * st.groups > FILL_WARNING_PERCENT * st.groups_max);
+}
+
 static void a_creation_fails_if_a_copy_misses_it(void **state)
 {
     make_d3_the_witness();
@@ -377,6 +395,7 @@ int main(void)
         WIDE_TEST(new_parts_get_their_second_copy_later),
         WIDE_TEST(the_witness_alone_fills_the_second_copy),
         WIDE_TEST(a_volume_grows_on_full_disks),
+        WIDE_TEST(simultaneous_creations_keep_the_limit_on_parts),
         TEST(a_creation_fails_if_a_copy_misses_it),
         TEST(a_full_witness_gets_only_advice_that_helps),
         TEST(a_full_witness_is_relieved_by_the_returning_copy),
