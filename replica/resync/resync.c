@@ -205,9 +205,11 @@ static void on_resync_started(void *user)
 static bool is_history_doubtful(const struct replica_group *g)
 {
     const struct membership *own = &g->acceptor.committed, *now = &g->resync->listing->membership;
-    /* A witness relies on the data of each voter, even if that voter has missed its promotion. */
-    if (replica_is_witness(g) || g->resync->listing->is_partial ||
-        (membership_count_witnesses(now) > 0 && membership_has_voter(now, &g->acceptor.identity)))
+    /* The others rely on the data of a voter, even if that voter has missed its promotion. */
+    bool is_relied_on =
+        membership_has_voter(now, &g->acceptor.identity) &&
+        (membership_count_witnesses(now) > 0 || own->label.recoveries == now->label.recoveries);
+    if (replica_is_witness(g) || g->resync->listing->is_partial || is_relied_on)
         return false;
     return !acceptor_is_voter(&g->acceptor) && !membership_same_voters(own, now);
 }
