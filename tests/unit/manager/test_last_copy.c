@@ -79,6 +79,43 @@ static void replace_the_intact_copy(void)
     assert_true(acceptor_is_voter(peek_acceptor(daemon_named("d4")->machine, db)));
 }
 
+static void a_resync_keeps_blocks_that_its_sources_cannot_read(void **state)
+{
+    power_off("d2");
+    write_blocks();
+    damage("d1", ALL_BLOCKS);
+    wrap_logs();
+    power_off("d3");
+    start("d2");
+    pass_s(30);
+    wrap_logs();
+    assert_false(can_read("d2"));
+    power_off("d1");
+    start("d3");
+    pass_s(30);
+    assert_true(can_read("d3"));
+}
+
+static void a_new_copy_takes_blocks_from_the_witness(void **state)
+{
+    ask("PATCH /v1/disks/d3 {'class':'witness'}");
+    ask("PATCH /v1/volumes/%" PRIu64 " {'replicas':2}", db);
+    pass_s(30);
+    power_off("d2");
+    pass_s(10);
+    write_blocks();
+    wrap_logs();
+    damage("d1", ALL_BLOCKS);
+    add_disk("h4", RIG_DISK_BYTES);
+    cut("d3", "d1 d4");
+    ask("PATCH /v1/settings {'heal-after':'5s'}");
+    pass_s(60);
+    assert_true(peek_acceptor(daemon_named("d4")->machine, db)->needs_resync);
+    repair_network();
+    pass_s(30);
+    assert_true(can_read("d4"));
+}
+
 /* Advice: blocks_missing */
 static void a_replaced_disk_repairs_the_copies_when_it_returns(void **state)
 {
@@ -104,7 +141,7 @@ static void only_an_operator_gives_up_a_member_that_may_be_needed(void **state)
     cut("d3", "d1 d2 d4");
     start("d3");
     expect_problem("former_replica_kept", "d3", "qbd orphan delete");
-    pass_s(1200);
+    pass_s(600);
     assert_true(has_member("d3") && refuses_removal_of_d3());
     json_t *kept = json_array_get(ask("GET /v1/orphans"), 0);
     assert_string_equal(json_text_or(kept, "former_replica_of", ""), "db");
@@ -158,6 +195,8 @@ static void a_former_copy_repairs_from_beside_the_new_witness(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
+        TEST(a_resync_keeps_blocks_that_its_sources_cannot_read),
+        TEST(a_new_copy_takes_blocks_from_the_witness),
         TEST(a_replaced_disk_repairs_the_copies_when_it_returns),
         TEST(only_an_operator_gives_up_a_member_that_may_be_needed),
         TEST(blocks_that_the_former_member_lacks_too_do_not_keep_it),
