@@ -50,6 +50,7 @@ struct snapshot_run {
     bool waiting, resumed, forced;
     struct api_request rq;
     char path[192];
+    size_t n_listed; /* All snapshots of the volume. */
     json_t *expired; /* The snapshots that are left to delete, oldest first. */
     struct why why;  /* The first failure, or "". */
 };

@@ -146,13 +146,17 @@ static bool is_kept(const struct schedule *s, size_t i, size_t n)
 }
 
 /* A new snapshot shares the volume's unreadable blocks, so an old one may be the last that can be
- * read completely. The new snapshot then replaces the one before it, which bounds their number. */
+ * read completely. The oldest ones then stay in addition to the newest ones. Without room for
+ * more snapshots, each run deletes the first one after the oldest. */
 static void expire(struct snapshot_run *run, const struct schedule *s, bool is_damaged)
 {
     size_t n = json_array_size(run->expired);
-    for (size_t i = n; i-- > 0;)
-        if (is_damaged ? i < s->keep || i + 1 == n : is_kept(s, i, n))
+    bool lacks_room = run->n_listed > SCHEDULE_KEEP_MAX || (s->n_forced && !run->why.text[0]);
+    for (size_t i = n; i-- > 0;) {
+        bool is_recent = i + 1 == n || (n - i <= s->keep && !(lacks_room && i == s->keep));
+        if (is_damaged ? i < s->keep || is_recent : is_kept(s, i, n))
             json_array_remove(run->expired, i);
+    }
     if (is_damaged && n > s->keep && !run->why.text[0])
         because(&run->why, "its oldest snapshots do not expire, because the volume has damaged "
                            "blocks that they may have intact; see `qbd status`");
@@ -180,6 +184,7 @@ static void on_listed(struct snapshot_run *run, const struct schedule *s)
     struct schedule changed;
     size_t i;
     run->expired = json_array();
+    run->n_listed = json_array_size(all);
     json_array_foreach(all, i, snapshot)
         if (strcmp(field_text(snapshot, "state"), "live") == 0 &&
             schedule_owns(s, field_text(snapshot, "name")))

@@ -526,11 +526,11 @@ static void retention_keeps_the_last_readable_snapshot(void **state)
     pass_s(120);
     expect_problem("schedule_failed", "", "");
     json_t *all = ask("GET /v1/snapshots");
-    assert_int_equal(json_array_size(all), 3);
+    assert_int_equal(json_array_size(all), 4); /* The oldest two and the newest two. */
     assert_string_equal(field_text(json_array_get(all, 0), "name"), good);
 
     fill("db", BLOCK_SIZE);
-    for (size_t i = 1; i < 3; i++)
+    for (size_t i = 1; i < json_array_size(all); i++)
         ask("DELETE /v1/volumes/%" PRIu64 "/snapshots/%s", db,
             field_text(json_array_get(all, i), "name"));
     scrub("d1 d2 d3");
