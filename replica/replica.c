@@ -171,6 +171,7 @@ static void on_store_bad_view(void *user, uint64_t group, uint64_t view, uint64_
             (unsigned long long)block, (unsigned long long)(block + nblocks - 1));
     r->stats.last_error_ns = io_now(r->reactor);
     inventory_watch(g);
+    verify_note_damage(g, block);
     repair_wanted(g, view, block, nblocks);
 }
 

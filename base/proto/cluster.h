@@ -311,10 +311,11 @@ struct verify_request {
     /* The member must have this count of recoveries, and must have applied this slot. */
     uint64_t slot;
     uint32_t recoveries;
+    uint8_t is_urgent; /* Healing may wait for the drop. This may change under the same id. */
     /* The former members, which may supply the blocks that the copy cannot read. Each identity
      * begins like the present one of its disk, which may have changed (docs/internals/stamps.md).
      */
-    uint16_t n_former;
+    uint8_t n_former;
     uint16_t same_log; /* Bit i is set if the log of former[i] has not forked from the group's. */
     struct uuid former[FORMER_MAX];
 };

@@ -143,6 +143,10 @@ static void ask_copies(struct managed_group *g)
     struct evidence *e = g->evidence;
     struct msg request = {.type = MSG_VERIFY, .group = g->id, .u.verify = &e->order};
     uint64_t pause_ns = manager_backoff_ns(m, e->started_ns);
+    /* A disk takes no new copy while it has a former one. */
+    e->order.is_urgent =
+        g->membership.n_learners == 0 &&
+        (g->unplaced || rule_count_copies(g) < managed_label(g->volume)->n_replicas);
     for (unsigned i = 0; i < MEMBERS_MAX; i++) {
         const struct inventory_member *copy = find_copy(g, i);
         struct copy_evidence *c = &e->copy[i];
@@ -168,7 +172,7 @@ static void start(struct managed_group *g, const struct inventory_member **forme
     e->order = (struct verify_request){.id = draw_token(g->manager),
                                        .slot = g->membership.slot,
                                        .recoveries = g->membership.label.recoveries,
-                                       .n_former = (uint16_t)n};
+                                       .n_former = (uint8_t)n};
     for (unsigned i = 0; i < n; i++) {
         const struct member_row *row = &former[i]->row;
         e->member[i] = e->order.former[i] = row->identity;

@@ -2,6 +2,7 @@
 /* Describes the cluster to the planner, and carries out its steps. */
 #include <stdlib.h>
 
+#include "manager/control/evidence.h"
 #include "manager/control/rules.h"
 
 /* The pause between two plans grows with the cluster, which bounds their share of the CPU. */
@@ -130,8 +131,8 @@ static void survey_group(struct move_survey *s, const struct managed_group *g, s
                 *(member_is_witness(&m->row.identity) ? &p->former_witnesses : &p->former_copies) |=
                     (uint8_t)(1u << p->n_leftovers);
             p->leftover[p->n_leftovers++] = m->disk->index;
-            p->awaits_drop |=
-                inventory_member_works(m) && s->disks[m->disk->index].state == PLAN_DISK_UP;
+            p->awaits_drop |= !evidence_obstacle(g, m) && inventory_member_works(m) &&
+                              s->disks[m->disk->index].state == PLAN_DISK_UP;
         }
     }
     /* Without the root, a follower has no holder. Its moves must not delay other volumes. */

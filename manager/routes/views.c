@@ -84,6 +84,15 @@ static void take_former_members(struct view *view, const struct managed_group *g
     }
 }
 
+/* Returns true if the group needs no further disk, because one of its own will soon be free. */
+static bool awaits_former_disk(const struct managed_group *g)
+{
+    for (const struct inventory_member *m = group_members(g); m; m = m->next)
+        if (evidence_for(g, m) == EVIDENCE_PENDING && !disk_facts(g->manager, m->disk).draining)
+            return true;
+    return false;
+}
+
 void view_take(struct manager *m, struct view *view)
 {
     const struct inventory_nodes *disks = &m->inventory->disks;
@@ -115,7 +124,7 @@ void view_take(struct manager *m, struct view *view)
             view->in.n_orphan_pins++;
         for_each_group(g, v) {
             take_former_members(view, g);
-            if (g->unplaced)
+            if (g->unplaced && !awaits_former_disk(g))
                 view->unplaced[view->in.n_unplaced++] =
                     (struct health_unplaced){g->id, g->obstacle};
         }

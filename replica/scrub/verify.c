@@ -5,7 +5,8 @@
  *   SAVING -> QUEUED -> (its pass) -> PAUSING -> SAVING ...    while blocks are unreadable
  *                                  -> CONCLUDING -> RESTING    with a result
  *
- * The first pass reads all regions, and the later ones those with unreadable blocks.
+ * The first pass reads all regions, and the later ones those in which any read has found damage.
+ * The shard cannot start without its meta pages and the superblock, so they are read as well.
  *
  * Invariants:
  * - A checkpoint precedes each pass, because a pass reads only the extents.
@@ -26,6 +27,7 @@
 /* So many passes must fail alike, so that a transient error of either disk proves nothing. */
 #define FAILED_PASSES 3u
 #define PASS_PAUSE_NS (2 * REPAIR_RETRY_NS)
+#define META_RETRY_NS (10 * NS_PER_MS)
 #define ORDER_LIFE_NS (30 * NS_PER_S) /* An order ends when no manager repeats it. */
 #define RETRY_MIN_NS (2 * NS_PER_S)
 #define RETRY_MAX_NS (300 * NS_PER_S)
@@ -45,7 +47,7 @@ struct verification {
     uint64_t checkpoints;     /* The count of checkpoints that it waits for. */
     uint64_t repaired_blocks; /* The store's count when that wait began. */
     /* The current attempt. */
-    uint32_t first_region, last_region;
+    uint32_t first_region, last_region; /* Of the next pass. Without any, the first is higher. */
     uint64_t fewest_unreadable, busy_ns;
     uint32_t needed, n_failed_passes;
 };
@@ -55,14 +57,17 @@ struct verifier {
     struct list queue;
     struct timer timer; /* Starts the next step. */
     bool in_store;
+    bool is_urgent; /* An urgent verification runs or waits, so no pass pauses for clients. */
     uint64_t n_steps, step_ns;
+    uint64_t meta_sound_ns; /* The start of the last pass that has found all meta pages intact. */
+    struct store_scrub_meta meta;
     struct store_scrub step;
     struct former_repair repair;
     struct pass {
         struct verification *of; /* NULL between passes. */
         uint32_t region, last_region;
-        uint64_t unreadable;
-        bool rewrites_pages;
+        uint64_t started_ns, unreadable;
+        bool reads_meta, rewrites_pages;
     } pass;
 };
 
@@ -123,8 +128,32 @@ static void begin_attempt(struct verification *v)
     await_checkpoint(v, false);
 }
 
+static void pause_before_pass(struct verification *v)
+{
+    v->state = PAUSING;
+    set_timer(v->group->replica, &v->timer, PASS_PAUSE_NS);
+}
+
+/* V2: a pass without findings is no evidence once another read has failed. */
+static bool is_outdated(const struct verification *v)
+{
+    return v->fewest_unreadable == 0 && v->first_region <= v->last_region;
+}
+
+static void withdraw_result(struct verification *v)
+{
+    MARK("verify: a read finds damage after the pass");
+    v->result.has_result = 0;
+    v->fewest_unreadable = UINT64_MAX;
+    pause_before_pass(v);
+}
+
 static void publish(struct verification *v)
 {
+    if (is_outdated(v)) {
+        withdraw_result(v);
+        return;
+    }
     struct replica_group *g = v->group;
     struct replica *r = g->replica;
     uint64_t now_ns = io_now(r->reactor);
@@ -178,8 +207,7 @@ static void end_pass(struct verifier *all)
     }
     v->needed |= all->repair.needed;
     if (p->unreadable > 0 && ++v->n_failed_passes < FAILED_PASSES) {
-        v->state = PAUSING;
-        set_timer(all->replica, &v->timer, PASS_PAUSE_NS);
+        pause_before_pass(v);
     } else if (p->rewrites_pages || stats_of(all->replica).repaired_blocks != v->repaired_blocks) {
         await_checkpoint(v, true); /* The pass may have read a block that is only in memory. */
     } else {
@@ -204,11 +232,37 @@ static void on_repaired(struct former_repair *f)
 static void repair_found_blocks(struct verifier *all)
 {
     struct pass *p = &all->pass;
-    if (p->unreadable == 0)
-        p->of->first_region = p->region;
-    p->of->last_region = p->region;
+    verify_note_damage(p->of->group, all->step.chunk_block);
     p->unreadable += bits_count(all->step.found, CHUNK_BLOCKS);
     former_repair_start(&all->repair); /* The store has started the repair from the voters. */
+}
+
+static void schedule_step(struct verifier *all)
+{
+    struct replica *r = all->replica;
+    uint64_t took_ns = io_now(r->reactor) - all->step_ns;
+    bool yields = store_has_clients(r->store) && !all->is_urgent;
+    set_timer(r, &all->timer, yields ? min_u64(PAUSE_PER_STEP_TIME * took_ns, NS_PER_S / 10) : 0);
+}
+
+static void on_meta_step(struct store_scrub_meta *m)
+{
+    struct verifier *all = container_of(m, struct verifier, meta);
+    struct pass *p = &all->pass;
+    all->in_store = false;
+    all->n_steps += m->err == 0;
+    p->rewrites_pages |= m->n_bad > 0;
+    p->reads_meta = m->err != -ENOENT;
+    if (m->n_bad > 0)
+        log_warning("a superblock copy or a checkpoint page is damaged on this disk; rewriting it "
+                    "from memory; replace the disk if this happens often");
+    if (!p->reads_meta && !p->rewrites_pages)
+        all->meta_sound_ns = p->started_ns;
+    if (m->err && p->reads_meta)
+        set_timer(all->replica, &all->timer, META_RETRY_NS);
+    else
+        schedule_step(all);
+    replica_end_operation(all->replica);
 }
 
 static void on_step(struct store_scrub *c)
@@ -232,18 +286,35 @@ static void on_step(struct store_scrub *c)
     } else if (bits_any(c->found, CHUNK_BLOCKS)) {
         repair_found_blocks(all);
     } else {
-        uint64_t pause_ns = min_u64(PAUSE_PER_STEP_TIME * took_ns, NS_PER_S / 10);
-        set_timer(r, &all->timer, store_has_clients(r->store) ? pause_ns : 0);
+        schedule_step(all);
     }
     replica_end_operation(r);
 }
 
+static struct verification *choose_next(const struct verifier *all)
+{
+    list_for_each(l, &all->queue) {
+        struct verification *v = container_of(l, struct verification, link);
+        if (v->order.is_urgent)
+            return v;
+    }
+    return container_of(all->queue.next, struct verification, link);
+}
+
+/* One reading of the meta pages serves all verifications that were waiting at its start. */
 static void begin_pass(struct verifier *all, struct verification *v)
 {
+    all->is_urgent = v->order.is_urgent;
     list_remove(&v->link);
-    all->pass = (struct pass){.of = v, .last_region = v->last_region};
+    all->pass = (struct pass){.of = v,
+                              .last_region = v->last_region,
+                              .started_ns = io_now(all->replica->reactor),
+                              .reads_meta = v->order.id && all->meta_sound_ns <= v->created_ns};
+    all->meta = (struct store_scrub_meta){.needs_superblock = true, .fn = on_meta_step};
     all->repair = (struct former_repair){all->replica, &v->order, &all->step, .done = on_repaired};
     begin_region(all, v->first_region);
+    v->first_region = UINT32_MAX;
+    v->last_region = 0;
 }
 
 static void run_step(struct timer *t)
@@ -252,17 +323,20 @@ static void run_step(struct timer *t)
     if (all->in_store || (!all->pass.of && list_empty(&all->queue)))
         return;
     if (!all->pass.of)
-        begin_pass(all, container_of(all->queue.next, struct verification, link));
+        begin_pass(all, choose_next(all));
     if (!is_wanted(all->pass.of)) {
         verify_stop(all->pass.of->group);
-    } else if (all->pass.region > all->pass.last_region) {
+    } else if (!all->pass.reads_meta && all->pass.region > all->pass.last_region) {
         end_pass(all);
     } else {
         all->in_store = true;
         all->step_ns = io_now(all->replica->reactor);
         all->step.fn = on_step;
         replica_begin_operation(all->replica);
-        store_scrub_next(all->replica->store, &all->step);
+        if (all->pass.reads_meta)
+            store_scrub_meta_next(all->replica->store, &all->meta);
+        else
+            store_scrub_next(all->replica->store, &all->step);
     }
 }
 
@@ -278,6 +352,8 @@ static void start(struct replica_group *g, const struct verify_request *order)
                                .created_ns = io_now(g->replica->reactor),
                                .resync_start = resync_start_of(g)};
     list_init(&v->link);
+    if (order->id)
+        store_rewrite_table(g->replica->store, g->id);
     begin_attempt(v);
 }
 
@@ -290,9 +366,22 @@ bool verify_order(struct replica_group *g, const struct verify_request *order,
     if (!g->verification || g->verification->order.id != order->id || !is_wanted(g->verification))
         start(g, order);
     g->verification->ordered_ns = io_now(g->replica->reactor);
+    g->verification->order.is_urgent = order->is_urgent;
+    g->replica->verifier->is_urgent |= order->is_urgent && g->verification->state == QUEUED;
     *ret = g->verification->result;
     ret->n_steps = g->replica->verifier->n_steps;
     return true;
+}
+
+void verify_note_damage(struct replica_group *g, uint64_t block)
+{
+    struct verification *v = g->verification;
+    if (!v)
+        return;
+    v->first_region = (uint32_t)min_u64(v->first_region, block / REGION_BLOCKS);
+    v->last_region = (uint32_t)max_u64(v->last_region, block / REGION_BLOCKS);
+    if (v->state == RESTING && is_outdated(v))
+        withdraw_result(v);
 }
 
 void verify_if_lacking(struct replica_group *g)

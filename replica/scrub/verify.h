@@ -17,6 +17,8 @@ void verify_close(struct replica *r);
  * false if the member is no complete copy, or has not reached the position of the request. */
 MUST_USE bool verify_order(struct replica_group *g, const struct verify_request *order,
                            struct verify_reply *ret);
+/* Call it when any read finds a damaged block. A verification then reads its region again. */
+void verify_note_damage(struct replica_group *g, uint64_t block);
 /* If the member lacks blocks, it verifies its data now, and repeats that until it has them. */
 void verify_if_lacking(struct replica_group *g);
 

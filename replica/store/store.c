@@ -254,8 +254,8 @@ static void init_background_work(struct store *s)
     repairs_init(&s->repairs, &s->blocks, &s->budget);
     resyncs_init(&s->resyncs, &s->checkpoint, &s->repairs);
     s->meta_scrub.checkpoint = &s->checkpoint;
-    if (s->superblock_writer == &s->own_superblock_writer)
-        s->meta_scrub.superblock_writer = s->superblock_writer;
+    s->meta_scrub.superblock_writer = s->superblock_writer;
+    s->meta_scrub.is_first_shard = s->superblock_writer == &s->own_superblock_writer;
     s->again_timer.fn = on_again_timer;
     s->idle_timer.fn = on_idle_timer;
     s->hook.fn = on_iteration;

@@ -322,6 +322,9 @@ void store_resync_complete(struct store *s, uint64_t group, void (*fn)(void *use
 
 /* ---- Scrub (docs/internals/resync.md#9-scrub) ---- */
 void store_scrub_place(const struct store *s, uint64_t group, struct store_scrub_place *ret);
+/* Makes the next checkpoint write the group's table of snapshots again, if there is space. Only a
+ * restart reads its pages, so this takes the place of their scrub. */
+void store_rewrite_table(struct store *s, uint64_t group);
 /* Sets the progress. With `soon`, the store becomes dirty, so that a checkpoint will save it. */
 void store_scrub_set_place(struct store *s, uint64_t group, const struct store_scrub_place *place,
                            bool soon);

@@ -165,17 +165,24 @@ void store_scrub_place(const struct store *s, uint64_t group, struct store_scrub
     *ret = g ? g->scrub : (struct store_scrub_place){0};
 }
 
+void store_rewrite_table(struct store *s, uint64_t group)
+{
+    struct group *g = existing_group(s, group);
+    uint32_t blocks = TABLE_COPIES * table_pages_count(g->snapshots.table);
+    if (blocks == 0 || blocks > budget_spare(&s->budget, LEVEL_OVERWRITE))
+        return;
+    group_set_table(&s->groups, g, table_copy(g->snapshots.table));
+    group_touch(&s->groups, g);
+}
+
 void store_scrub_set_place(struct store *s, uint64_t group, const struct store_scrub_place *place,
                            bool soon)
 {
     struct group *g = groups_find(&s->groups, group);
     if (!g)
         return;
-    /* Only a restart reads the table's pages. So each pass of the scrub writes them again. */
-    uint32_t blocks = TABLE_COPIES * table_pages_count(g->snapshots.table);
-    if (place->passes != g->scrub.passes && blocks > 0 &&
-        blocks <= budget_spare(&s->budget, LEVEL_OVERWRITE))
-        group_set_table(&s->groups, g, table_copy(g->snapshots.table));
+    if (place->passes != g->scrub.passes)
+        store_rewrite_table(s, group);
     g->scrub = *place;
     group_touch(&s->groups, g);
     if (soon)

@@ -186,11 +186,11 @@ static void check_former_members(const struct health_input *in, struct problems 
     for (uint32_t i = 0; i < in->n_kept; i++) {
         const struct health_former *f = &in->kept[i];
         problems_select(p, f->volume, f->volume_name);
-        problems_add(
-            p, HEALTH_WARNING, "former_replica_kept", f->disk,
-            "Keep this disk running, and solve the other problems first. To give up the replica "
-            "and its blocks, see `qbd orphan list` and run `qbd orphan delete ID`.",
-            "a former replica is not deleted, because %s", f->obstacle);
+        problems_add(p, HEALTH_WARNING, "former_replica_kept", f->disk,
+                     "Keep this disk running, and solve the other problems first. It takes no new "
+                     "copy of the volume meanwhile. To give up the replica "
+                     "and its blocks, see `qbd orphan list` and run `qbd orphan delete ID`.",
+                     "a former replica is not deleted, because %s", f->obstacle);
     }
     problems_select(p, 0, NULL);
 }

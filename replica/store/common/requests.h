@@ -321,11 +321,12 @@ struct store_scrub {
 
 /* One step of the scrub of the superblock, the root and the meta pages. */
 struct store_scrub_meta {
-    uint32_t page; /* The position. The caller sets it to 0, and each step advances it. */
+    uint32_t page;         /* The position. The caller sets it to 0, and each step advances it. */
+    bool needs_superblock; /* Otherwise only the first shard checks the superblock. */
     void (*fn)(struct store_scrub_meta *m);
     void *user;
-    /* 0; -ENOENT after the last page; -EAGAIN if a checkpoint is writing meta (try again after a
-     * moment); -EIO if the store is dead. */
+    /* 0; -ENOENT after the last page; -EAGAIN if a checkpoint or another step uses meta (try again
+     * after a moment); -EIO if the store is dead. */
     int err;
     uint32_t read_bytes;
     uint32_t n_bad; /* Pages that were bad on disk and are rewritten from memory. */

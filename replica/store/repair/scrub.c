@@ -394,13 +394,17 @@ static void on_meta_read(struct io_op *op)
 void meta_scrub_next(struct meta_scrub *s, struct store_scrub_meta *m)
 {
     struct checkpoint *c = s->checkpoint;
-    assert(!s->request);
-    s->request = m;
     m->n_bad = m->read_bytes = 0;
+    if (s->request) {
+        m->err = -EAGAIN;
+        m->fn(m);
+        return;
+    }
+    s->request = m;
     env_begin_operation(c->env);
     if (c->env->dead) {
         end_meta_step(s, -EIO);
-    } else if (m->page == 0 && s->superblock_writer) {
+    } else if (m->page == 0 && (s->is_first_shard || m->needs_superblock)) {
         m->page++;
         m->read_bytes = SUPERBLOCK_BYTES;
         s->superblock_check.op = SUPERBLOCK_WRITER_CHECK;

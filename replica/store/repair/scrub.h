@@ -16,7 +16,8 @@
 struct meta_scrub {
     /* Set by the owner. The other fields start at zero. */
     struct checkpoint *checkpoint;
-    struct superblock_writer *superblock_writer; /* NULL if another shard checks the superblock. */
+    struct superblock_writer *superblock_writer;
+    bool is_first_shard;
 
     struct store_scrub_meta *request;
     struct superblock_writer_request superblock_check;

@@ -661,7 +661,7 @@ static void make_command_samples(void)
 
 static void make_verify_samples(void)
 {
-    static const struct verify_request request = {1, 2, 3, 1, 1, {{{4}}}};
+    static const struct verify_request request = {1, 2, 3, 1, 1, 1, {{{4}}}};
     static const struct verify_reply reply = {1, 2, 3, 1};
     sample(MSG_VERIFY)->u.verify = &request;
     sample(MSG_VERIFY_REPLY)->u.verify_reply = &reply;

@@ -3,6 +3,7 @@
 #include <inttypes.h>
 
 #include "replica/group/group.h"
+#include "replica/store/store_internal.h"
 #include "tests/lib/manager/cluster_rig.h"
 
 #define N_BLOCKS 4u
@@ -54,7 +55,7 @@ static bool can_read(const char *disk)
     int err = 1;
     struct store_read r = {.group = db, .nblocks = N_BLOCKS, .fn = on_read, .user = &err};
     store_read(peek_store(main_shard(daemon_named(disk)->machine)), &r);
-    pass_s(2);
+    pass_s(4);
     assert_true(err <= 0);
     return err == 0;
 }
@@ -192,7 +193,125 @@ static void a_former_copy_repairs_from_beside_the_new_witness(void **state)
     assert_true(has_member("d3") && can_read("d1") && can_read("d2"));
 }
 
-int main(void)
+/* Leaves d1 as the only disk that can keep a copy, and starts the change to one copy. */
+static void keep_only_d1(uint64_t volume)
+{
+    ask("PATCH /v1/disks/d2 {'class':'witness'}");
+    ask("PATCH /v1/disks/d3 {'class':'witness'}");
+    ask("PATCH /v1/volumes/%" PRIu64 " {'replicas':1}", volume);
+}
+
+/* Damages each page of d1 that has these bytes, except in the WAL. */
+static void damage_pages_with(const void *bytes, size_t length)
+{
+    unsigned n = 0;
+    for (struct sim_disk *f = NULL; (f = sim_dir_next(daemon_named("d1")->machine->dir, f));) {
+        for (uint64_t off = 0; !strstr(sim_disk_name(f), "wal") && off < sim_disk_size(f);
+             off += BLOCK_SIZE) {
+            if (memmem(sim_disk_page(f, off, true), BLOCK_SIZE, bytes, length)) {
+                sim_disk_flip(f, off + 100, 0);
+                n++;
+            }
+        }
+    }
+    assert_true(n > 0);
+}
+
+static void expect_that_d1_restarts_as_the_only_copy(void)
+{
+    keep_only_d1(db);
+    pass_s(30);
+    assert_false(has_member("d2") || has_member("d3"));
+    power_off("d1");
+    start("d1");
+    pass_s(10);
+    assert_true(has_member("d1") && can_read("d1"));
+}
+
+static void the_checkpoint_of_the_only_copy_is_repaired_first(void **state)
+{
+    ask("POST /v1/volumes {'name':'idle-volume','size_bytes':1048576}");
+    write_blocks();
+    pass_s(60);
+    damage_pages_with("idle-volume", strlen("idle-volume"));
+    expect_that_d1_restarts_as_the_only_copy();
+}
+
+static void the_superblock_of_the_only_copy_is_repaired_first(void **state)
+{
+    write_blocks();
+    const struct store *s = peek_store(main_shard(daemon_named("d1")->machine));
+    damage_pages_with(&s->superblock_writer->now, sizeof(struct superblock));
+    expect_that_d1_restarts_as_the_only_copy();
+}
+
+static void the_snapshot_table_of_the_only_copy_is_repaired_first(void **state)
+{
+    write_blocks();
+    ask("POST /v1/volumes/%" PRIu64 "/snapshots {'name':'monday'}", db);
+    pass_s(30);
+    const struct group_table *t =
+        store_table(peek_store(main_shard(daemon_named("d1")->machine)), db);
+    damage_pages_with(t, table_bytes(t));
+    expect_that_d1_restarts_as_the_only_copy();
+}
+
+/* A verification then takes 4 seconds for each MiB. */
+static void slow_down_reads_of_d1(void)
+{
+    for (struct sim_disk *f = NULL; (f = sim_dir_next(daemon_named("d1")->machine->dir, f));)
+        if (strchr(sim_disk_name(f), '/'))
+            sim_disk_timing(f)->read_ns = (struct sim_range){NS_PER_S / 2, NS_PER_S / 2};
+}
+
+static void damage_that_a_read_finds_behind_the_pass_is_repaired(void **state)
+{
+    write_blocks();
+    assert_int_equal(write_bytes(SIM_MIB, 5 * SIM_MIB), 0);
+    pass_s(10);
+    slow_down_reads_of_d1();
+    keep_only_d1(db);
+    pass_s(10);
+    damage("d1", ALL_BLOCKS);
+    assert_true(!can_read("d1") && has_member("d2"));
+    pass_s(120);
+    assert_true(can_read("d1") && !has_member("d2"));
+}
+
+static void a_group_that_needs_the_disk_again_is_verified_first(void **state)
+{
+    uint64_t other[8];
+    unsigned n_waiting = 0;
+    for (unsigned i = 0; i < ARRAY_LEN(other); i++) {
+        json_t *volume = ask("POST /v1/volumes {'name':'v%u','size_bytes':2097152}", i);
+        other[i] = id_of(volume);
+        connect_client("fe1", json_text_or(volume, "name", ""));
+        assert_int_equal(write_bytes(0, 2 * SIM_MIB), 0);
+    }
+    write_blocks();
+    slow_down_reads_of_d1();
+    for (unsigned i = 0; i < ARRAY_LEN(other); i++)
+        keep_only_d1(other[i]);
+    pass_s(3);
+    keep_only_d1(db);
+    pass_s(3);
+    ask("PATCH /v1/disks/d2 {'class':'ssd'}");
+    ask("PATCH /v1/disks/d3 {'class':'ssd'}");
+    ask("PATCH /v1/volumes/%" PRIu64 " {'replicas':3}", db);
+    pass_s(1);
+    json_t *problems = json_object_get(status(), "problems"), *problem;
+    size_t k;
+    assert_true(json_array_size(problems) > 0);
+    json_array_foreach(problems, k, problem)
+        assert_string_not_equal(json_text_or(problem, "code", ""), "no_placement");
+    pass_s(35);
+    assert_int_equal(peek_acceptor(daemon_named("d1")->machine, db)->committed.n_voters, 3);
+    for (unsigned i = 0; i < ARRAY_LEN(other); i++)
+        n_waiting += peek_member(daemon_named("d2")->machine, other[i]) != NULL;
+    assert_true(n_waiting > 0);
+}
+
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         TEST(a_resync_keeps_blocks_that_its_sources_cannot_read),
@@ -202,6 +321,12 @@ int main(void)
         TEST(blocks_that_the_former_member_lacks_too_do_not_keep_it),
         TEST(the_only_remaining_copy_is_repaired_first),
         TEST(a_former_copy_repairs_from_beside_the_new_witness),
+        TEST(the_checkpoint_of_the_only_copy_is_repaired_first),
+        TEST(the_superblock_of_the_only_copy_is_repaired_first),
+        TEST(the_snapshot_table_of_the_only_copy_is_repaired_first),
+        TEST(damage_that_a_read_finds_behind_the_pass_is_repaired),
+        TEST(a_group_that_needs_the_disk_again_is_verified_first),
     };
+    cmocka_set_test_filter(argv[1]);
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
