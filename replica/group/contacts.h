@@ -30,6 +30,7 @@ struct contact {
         /* The member hangs or needs a resync itself. Until this time, no request waits for blocks
          * that it may have later. */
         uint64_t unavailable_until_ns;
+        uint64_t refuses_since_ns; /* Its first refusal since it last sent blocks, or 0. */
     } source;
 };
 

@@ -22,6 +22,8 @@
 #define EXHAUSTED_NS (5 * NS_PER_S)
 static_assert(RESYNC_UNAVAILABLE_NS >= EXHAUSTED_NS + PEER_ANSWER_NS,
               "a failed source must stay excluded until blocks are declared unrecoverable");
+/* A source whose writes hang still answers, but it stays behind for ever. */
+#define BEHIND_MAX_NS (30 * NS_PER_S)
 
 /* ---- beginning and ending ---- */
 
@@ -473,12 +475,23 @@ static void take(struct resync_request *rq, const struct msg *m, struct buf *pay
     r->stats.bytes_resynced += m->u.blocks_reply.payload_len;
     pace_refund(&r->pace, (uint64_t)rq->c.most * BLOCK_SIZE - m->u.blocks_reply.payload_len);
     resync_source(f, rq->request.peer)->asked_bytes -= round_bytes(rq->c.most);
+    resync_source(f, rq->request.peer)->refuses_since_ns = 0;
     peer_request_end(&rq->request);
     rq->state = RESYNC_INSTALLING;
     copy_reply(rq, m, payload);
     store_resync_install(r->store, &rq->c); /* This may free rq. */
     if (m->u.blocks_reply.at.slot > g->acceptor.commit)
         resync_is_ahead(f, &m->u.blocks_reply.at);
+}
+
+static void note_refusal(struct resync_source *source, uint32_t status, uint64_t now)
+{
+    if (source->refuses_since_ns == 0)
+        source->refuses_since_ns = now;
+    bool is_stuck = now - source->refuses_since_ns >= BEHIND_MAX_NS;
+    MARK_IF(is_stuck && status != SOURCE_INCOMPLETE, "resync: a source stays behind");
+    if (status == SOURCE_INCOMPLETE || is_stuck)
+        source->unavailable_until_ns = now + RESYNC_UNAVAILABLE_NS;
 }
 
 static void on_reply(struct peer_request *q, const struct msg *m, struct buf *payload)
@@ -495,9 +508,7 @@ static void on_reply(struct peer_request *q, const struct msg *m, struct buf *pa
         status = SOURCE_INCOMPLETE;
     if (status != SOURCE_OK) {
         MARK("resync: a source that can't give a block range");
-        if (status == SOURCE_INCOMPLETE)
-            resync_source(f, rq->request.peer)->unavailable_until_ns =
-                io_now(f->group->replica->reactor) + RESYNC_UNAVAILABLE_NS;
+        note_refusal(resync_source(f, q->peer), status, io_now(f->group->replica->reactor));
         resync_blocks_failed(rq, resync_avoid_ns(status));
     } else if (m->u.blocks_reply.block != rq->c.block + rq->first ||
                m->u.blocks_reply.nblocks != rq->nblocks ||
