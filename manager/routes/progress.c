@@ -137,6 +137,38 @@ json_t *progress_of(struct manager *m, const struct inventory_node *disk,
         "left_bytes", p.left_bytes, "volumes_blocked", p.n_blocked, "volumes", p.volumes);
 }
 
+bool move_excludes_copies(const struct managed_volume *v, const struct uuid *from,
+                          unsigned n_copies)
+{
+    const struct inventory_node *source = inventory_find_node(v->manager->inventory, from);
+    struct plan_group g = {.id = v->id,
+                           .n_wanted = (uint8_t)n_copies,
+                           .class_id = plan_class_id(managed_label(v)->disk_class),
+                           .ignores_data = true};
+    uint32_t disks[MEMBERS_MAX];
+    struct move_survey s;
+    if (!source)
+        return false;
+    move_survey_take(v->manager, &s);
+    bool fits_with_source = plan_place(&s.input, &g, disks) == 0;
+    /* A silent disk may never return. */
+    for (uint32_t i = 0; i < s.input.n_disks; i++)
+        s.disks[i].draining |= i == source->index || s.disks[i].state != PLAN_DISK_UP;
+    bool excludes = fits_with_source && plan_place(&s.input, &g, disks) < 0;
+    move_survey_free(&s);
+    return excludes;
+}
+
+static bool lacks_members(const struct managed_volume *v)
+{
+    unsigned wanted = managed_label(v)->n_replicas;
+    for_each_group(g, v)
+        if (group_is_wanted(g) && (membership_count_copies(&g->membership) < wanted ||
+                                   g->membership.n_voters < plan_count_voters(wanted)))
+            return true;
+    return false;
+}
+
 static const char *check_part(const struct move_survey *s, const struct managed_group *g,
                               uint32_t from, uint32_t to)
 {
@@ -168,6 +200,9 @@ static const char *check_move(const struct managed_volume *v, const struct inven
     if (!has_part) /* The root then explains the refusal. */
         obstacle = check_part(&s, &v->first, from->index, PLAN_NONE);
     move_survey_free(&s);
+    if (!obstacle && lacks_members(v) &&
+        move_excludes_copies(v, &from->node.identity, managed_label(v)->n_replicas))
+        return "it is getting more replicas, and needs the source disk for them; add a disk";
     return obstacle;
 }
 
@@ -184,6 +219,10 @@ static void start_move(struct api_job *job)
     const char *obstacle = check_move(v, from, to);
     if (obstacle) {
         job_fail(job, 409, "refused", "%s; see `qbd volume show %s`", obstacle, managed_name(v));
+        return;
+    }
+    if (v->n_jobs > 0) { /* That command may raise the number of replicas. */
+        job_retry(job, start_move, "another command is changing it");
         return;
     }
     json_t *changes =

@@ -255,6 +255,9 @@ route_fn route_log_in, route_get_session, route_log_out, route_list_users, route
     route_change_user, route_delete_user;
 route_fn route_list_events, route_get_history, route_get_trace, route_list_backups;
 route_fn route_move, route_get_move, route_cancel_move;
+/* Returns true if the volume needs the disk `from` for n_copies, so a move off it would not end. */
+bool move_excludes_copies(const struct managed_volume *v, const struct uuid *from,
+                          unsigned n_copies);
 route_fn route_drain, route_get_drain, route_cancel_drain, route_lost, route_get_lost,
     route_cancel_lost, route_change_disk, route_remove_disk, route_change_host, route_remove_host;
 route_fn route_list_clients, route_remove_client;

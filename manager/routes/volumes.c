@@ -284,6 +284,14 @@ static bool check_hosts(struct alteration *a)
         a->replicas > wanted.n_replicas || (a->replicas == 2 && wanted.n_replicas != 2);
     if (!adds_member && !(g.class_id && asks_for(a, "class")))
         return true;
+    struct uuid from = group_move(&v->first).from;
+    if (a->replicas > wanted.n_replicas && move_excludes_copies(v, &from, g.n_wanted)) {
+        job_fail(&a->job, 409, "refused",
+                 "it is moving off a disk that it needs for %u replicas; wait for the move, or run "
+                 "`qbd volume move %s --cancel`",
+                 g.n_wanted, managed_name(v));
+        return false;
+    }
     move_survey_take(v->manager, &s);
     /* A lack of space can pass, and must not hide a lack of hosts. */
     for (uint32_t i = 0; i < s.input.n_disks; i++)

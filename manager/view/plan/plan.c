@@ -601,6 +601,11 @@ const char *plan_check_move(const struct plan_input *in, const struct plan_group
     if (voter == g->n_voters)
         return "the volume has no replica on the source disk";
     settled.n_learners = 0;
+    /* The planner only waits during a change of roles, so look at the time after the drop. */
+    if (g->awaits_drop && count_copies(g) == 2) {
+        settled.awaits_drop = false;
+        settled.n_leftovers = 0;
+    }
     /* Healing may use the disk of a failed voter again, but a move has to leave that disk. */
     settled.voter[voter].state = PLAN_MEMBER_COMPLETE;
     planner_init(&p, in);

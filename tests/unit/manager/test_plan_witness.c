@@ -165,6 +165,9 @@ static void an_operators_move_never_leads_to_two_voters(void **state)
     m.groups->has_move = true;
     m.groups->move_to = PLAN_NONE;
     assert_non_null(plan_check_move(&m.in, m.groups));
+    struct plan_group converted = *m.groups;
+    converted.awaits_drop = true;
+    assert_non_null(plan_check_move(&m.in, &converted));
     expect_roles("ccw");
     add_disks("d");
     assert_null(plan_check_move(&m.in, m.groups));

@@ -104,6 +104,23 @@ static void a_wide_volume_stays_where_the_operator_has_moved_it(void **state)
     assert_int_equal(field_number(ask("GET /v1/disks/d5"), "volumes"), 1);
 }
 
+static void a_move_and_a_third_copy_do_not_need_the_same_disk(void **state)
+{
+    char move[100], grow[100];
+    snprintf(move, sizeof move, "POST " VOLUME "/move {'from':'d1'}", db);
+    snprintf(grow, sizeof grow, "PATCH " VOLUME " {'replicas':3}", db);
+    make_d3_the_witness();
+    add_disk("h4", RIG_DISK_BYTES);
+    ask("%s", move);
+    expect_refusal(grow, "wait for the move");
+    expect_roles(db, "-cwc");
+    pass_s(30);
+    ask("%s", grow);
+    snprintf(move, sizeof move, "POST " VOLUME "/move {'from':'d2'}", db);
+    expect_refusal(move, "it is getting more replicas");
+    expect_roles(db, "cc-c");
+}
+
 /* After both copies have moved, the witness is the first voter. */
 static void only_copies_tell_the_space(void **state)
 {
@@ -384,6 +401,7 @@ int main(void)
         WIDE_TEST(a_wide_volume_is_converted_while_in_use),
         WIDE_TEST(a_wide_volume_grows_and_is_cloned),
         WIDE_TEST(a_wide_volume_stays_where_the_operator_has_moved_it),
+        WIDE_TEST(a_move_and_a_third_copy_do_not_need_the_same_disk),
         TEST(only_copies_tell_the_space),
         TEST(a_closed_volume_is_opened_for_its_witness),
         TEST(the_witness_must_not_stop_while_the_servers_are_cut_apart),
