@@ -472,20 +472,11 @@ static bool is_drawn(unsigned kind)
     return kind != FAULT_RESTART_AFTER_ERROR && kind != FAULT_REFUSED_START;
 }
 
-/* A full disk is noticed where stores must grow: the volume is larger than what they begin with.
- * Without the kinds of damage that cost blocks at once: their replacement is what a reserve is kept
- * for, which is none of so small a store. */
+/* A full disk is noticed where stores must grow: the volume is larger than what they begin with. */
 static void make_room_scarce(struct faults *f, struct fault_rng *g)
 {
-    static const enum fault costly[] = {
-        FAULT_LATENT_DATA,      FAULT_LATENT_MAP,  FAULT_FLIP_MAP,  FAULT_FLIP_DATA,
-        FAULT_MISDIRECTED_DATA, FAULT_WRITE_ERROR, FAULT_READ_ERROR};
     if (f->weight[FAULT_FULL_DISK] == 0 || f->run->scale.large || fault_chance(g, 3))
         return;
-    for (unsigned i = 0; i < ARRAY_LEN(costly); i++) {
-        f->total -= f->weight[costly[i]];
-        f->weight[costly[i]] = 0;
-    }
     f->weight[FAULT_FULL_DISK] += 50;
     f->total += 50;
     f->run->scale.sizes.extent_bytes = 2 * SIM_MIB;

@@ -149,7 +149,10 @@ static void on_replied(struct nbd_client *nbd, struct nbd_io *io)
     unsigned first = (unsigned)(io->offset / BLOCK_SIZE) - c->volume->shift_blocks;
     if (io->error) {
         bool is_full = io->error == NBD_ENOSPC && (c->sim->trial.may_be_full || c->fill_blocks);
-        bool is_lost = io->error == NBD_EIO && c->sim->trial.may_be_unreadable;
+        bool is_lost = io->error == NBD_EIO &&
+                       (EXEMPT(beyond_redundancy, c->sim->trial.may_be_unreadable) ||
+                        EXEMPT(single_copy, witness_only_copy_fails(c->sim, c->volume)) ||
+                        EXEMPT(intact_copy_away, c->volume->lacks_intact_copy));
         if (!is_full && !is_lost && io->error != NBD_ESHUTDOWN &&
             checker_must_survive(c->sim, c->volume->group))
             fail_block(c, first, strerror((int)io->error));
@@ -358,6 +361,7 @@ void clients_verify(struct managed *s, struct user_volume *v)
         managed_wait(s, &c->verified, 20 * NS_PER_S);
         clients_stop(s);
     }
-    if (!c->verified && !s->options->beyond)
+    if (!c->verified && !EXEMPT(beyond_redundancy, s->options->beyond) &&
+        !EXEMPT(intact_copy_away, v->lacks_intact_copy))
         fail_block(c, 0, "the status is ok, but the volume cannot be read");
 }

@@ -3,6 +3,7 @@
  * finds another disk. That search reads the simulated daemons, and uses no code of the manager. */
 #include <inttypes.h>
 
+#include "tests/sim/checks/image.h"
 #include "tests/sim/managed/managed.h"
 
 #define FOREVER_NS (NS_PER_S * 86400)
@@ -29,6 +30,60 @@ static const struct {
 static bool is_disk(const struct daemon *d)
 {
     return d->machine && daemon_is_in_cluster(d);
+}
+
+/* ---- damage beside a lasting fault ---- */
+
+struct damage_search {
+    const struct sim_shard *shard;
+    const struct root *root;
+    uint64_t key;
+    bool is_in_group, is_found;
+};
+
+static void note_unreadable(void *user, const struct image_item *item)
+{
+    struct damage_search *w = user;
+    if (item->level == IMAGE_HEADS) {
+        const struct group_page *g = image_meta_page(w->shard, w->root, item->row->group_page);
+        w->is_in_group = !g || g->group == w->key;
+    }
+    w->is_found |= w->is_in_group && pointer_has_page(item->pointer) &&
+                   !image_is_readable(w->shard, item->pointer);
+}
+
+static bool has_unreadable_block(const struct machine *n, const struct group *g)
+{
+    struct damage_search w = {machine_shard_of(n, g->id), .key = peek_key(n, g->id)};
+    w.root = image_root(sim_dir_find(w.shard->dir, "meta"));
+    if (w.root)
+        image_walk(w.shard, w.root, note_unreadable, &w);
+    return w.is_found;
+}
+
+/* Finds the volumes of which `d` has the only intact copy of some block. */
+static void note_last_copies(const struct daemon *d)
+{
+    struct managed *s = d->sim;
+    const struct machine *damaged = faults_damaged_node(s->trial.faults);
+    for (const struct group *g = s->groups; g && damaged && damaged->ready; g = g->next) {
+        const struct membership *m = &g->membership;
+        unsigned n_affected = 0;
+        for (const struct uuid *id = m->voter; id < m->voter + m->n_voters; id++)
+            n_affected += !member_is_witness(id) && (uuid_same_disk(id, &d->node.identity) ||
+                                                     uuid_same_disk(id, &damaged->identity));
+        if (n_affected == 2 && membership_count_copies(m) == 2 && has_unreadable_block(damaged, g))
+            checker_volume_of(s, g->root)->lacks_intact_copy = true;
+    }
+}
+
+static bool is_needed_for_repair(struct managed *s)
+{
+    for (const struct user_volume *v = s->volume; v < s->volume + s->n_volumes; v++)
+        if (v->lacks_intact_copy)
+            return operator_sees_problem(s, "code", "blocks_missing") ||
+                   operator_sees_problem(s, "code", "former_replica_kept");
+    return false;
 }
 
 /* ---- the faults ---- */
@@ -79,6 +134,8 @@ static void afflict(struct daemon *d, enum lasting kind)
     struct managed *s = d->sim;
     uint64_t ns = kind == LASTING_CRAWL ? pick(s, 250, 2000) * NS_PER_MS : FOREVER_NS;
     d->lasting = kind;
+    if (kind != LASTING_FULL)
+        note_last_copies(d);
     fault_count(s->trial.faults, FAULT_LASTING);
     managed_tell(s, "from now on, %s %s", d->host, kinds[kind].text);
     for (unsigned i = 0; i < cluster_n_shards(s->cluster); i++) {
@@ -254,6 +311,8 @@ static const char *is_removed(struct daemon *d)
     const char *verb = s->options->seed & 16 ? "lost" : "drain";
     char id[37];
     uuid_format(&d->node.identity, id);
+    if (EXEMPT(intact_copy_away, is_needed_for_repair(s)))
+        return NULL;
     if (!json_is_true(
             json_object_get(operator_ask(s, NULL, "POST /v1/disks/%s/%s", id, verb), "done")))
         return "the command that empties it does not end";
@@ -370,8 +429,11 @@ static void play_partition(struct daemon *d)
     managed_wait(s, NULL, 15 * NS_PER_S);
     demand_committed_slots(s);
     await(d, is_healed);
-    /* The final reads use any front end, which has to reach the holder. */
-    faults_net_stop(s->trial.faults);
+    /* The final reads use any front end, which has to reach a majority. */
+    for (const struct group *g = s->groups; g; g = g->next)
+        if (EXEMPT(degraded_creation, checker_must_survive(s, g) &&
+                                          checker_count_existing(s, g) < g->membership.n_voters))
+            faults_net_stop(s->trial.faults);
 }
 
 static const char *has_space_again(struct daemon *d)
@@ -436,6 +498,10 @@ void lasting_play(struct managed *s)
         (chance(s, 4) ? play_full_disks : play_full_disks_with_trash)(s);
         return;
     }
+    struct machine *damaged =
+        s->has_witnesses && chance(s, 2) ? faults_victim(s->trial.faults, &s->rng) : NULL;
+    if (damaged)
+        faults_rot_data(s->trial.faults, damaged, &s->rng, 16);
     for (unsigned round = 0; round < ROUNDS && !s->cluster->broken; round++) {
         struct daemon *d = draw_sound_disk(s);
         enum lasting kind = LASTING_HANG;

@@ -118,9 +118,10 @@ struct user_volume {
     bool in_family;               /* family.c writes it and deletes it. */
     bool has_guests;              /* Only the guests write it, and it is never deleted. */
     bool pin_ordered;             /* It is a clone, and a PIN was sent for it. */
-    bool was_converted, may_have_one_copy; /* The operator has asked for that. */
-    unsigned n_filled;                     /* The blocks that clients_fill() has written. */
-    unsigned shift_blocks; /* Clients add it to each address, to reach several groups. */
+    bool may_have_one_copy;       /* The operator has asked for that. */
+    unsigned n_filled;            /* The blocks that clients_fill() has written. */
+    unsigned shift_blocks;        /* Clients add it to each address, to reach several groups. */
+    bool lacks_intact_copy; /* One of two copies has an unreadable block, and the other fails. */
     unsigned n_writes;
     struct write {
         enum write_state state;
@@ -149,6 +150,7 @@ struct managed {
     bool is_wide; /* Volumes have up to ten groups. Otherwise each has one. */
     bool has_witnesses, has_witness_host; /* See witness.c. */
     uint64_t converts_until_ns; /* A request for a single copy may take effect until then. */
+    bool fails_reads;           /* witness.c has planted read errors after the random faults. */
     bool lost_to_damage;    /* Damage has made a disk refuse to start, or take a new identity. */
     bool may_have_orphans;  /* A member may have outlasted its tombstone. */
     bool catalog_in_doubt;  /* The newest catalog may have a single voter that has not reported. */
@@ -287,6 +289,8 @@ unsigned witness_count_data_hosts(struct managed *s);
 void witness_set_replicas(struct managed *s, struct user_volume *v, int n);
 /* Asks for another number of replicas, unless the volume might not survive that. */
 void witness_convert(struct managed *s, struct user_volume *v);
+/* Returns true if the volume has a single copy, and that disk may be failing its reads now. */
+bool witness_only_copy_fails(struct managed *s, const struct user_volume *v);
 /* These functions return NULL, or say what is wrong. */
 const char *witness_check_roles(struct managed *s, const struct group *g,
                                 const struct membership *old);

@@ -386,11 +386,6 @@ static void clean_up_volume(struct managed *s, const struct group *g)
         if (label_is_in_trash(label) && (g->id % 2 || label->trash.keep_s > KEEP_TRASH_S))
             operator_ask(s, json_pack("{so}", "name", json_sprintf("back%" PRIu64, g->id)),
                          "POST /v1/volumes/%" PRIu64 "/undelete", g->id);
-        /* A conversion or a witness may have taken the only host to which a replica could move. */
-        if ((checker_volume_of(s, g)->was_converted || label->n_replicas == 2) &&
-            json_number_or(operator_ask(s, NULL, "GET /v1/volumes/%" PRIu64 "/move", g->id),
-                           "volumes_blocked", 0) > 0)
-            operator_ask(s, NULL, "DELETE /v1/volumes/%" PRIu64 "/move", g->id);
         /* Fewer than five hosts may be left. */
         int most = (int)min_u64(witness_count_data_hosts(s), 3);
         if (label->n_replicas > most || label->n_replicas == 1)

@@ -67,10 +67,8 @@ static void draw_scale(struct managed *s)
     z->follower_idle_ns = s->is_wide && chance(s, 2) ? 6 * NS_PER_S : 0;
     z->volume_bytes +=
         s->fills_disks ? FILLED_BLOCKS * BLOCK_SIZE : s->has_witnesses * CHUNK_BLOCKS * BLOCK_SIZE;
-    /* A run with witnesses has few disks, so it cannot do without the smallest ones. */
-    unsigned smallest = s->has_witnesses && !s->fills_disks ? 2 : 0;
     for (unsigned i = 0; i < SIM_NODES_MAX; i++)
-        z->capacity_bytes[i] = is_uneven ? 24 * SIM_MIB << pick(s, smallest, 5) : 1024 * SIM_MIB;
+        z->capacity_bytes[i] = is_uneven ? 24 * SIM_MIB << pick(s, 0, 5) : 1024 * SIM_MIB;
     scale->request_max_bytes = (uint32_t)(z->wal_bytes / 32);
     scale->fault_ns = 20 * NS_PER_S;
 }

@@ -1,8 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Volumes with two copies and a witness (docs/internals/witness.md). Two fifths of the runs create
  * and convert them. In half of those, one host takes only witnesses and the catalog. */
+#include <errno.h>
 #include <inttypes.h>
 
+#include "tests/sim/checks/image.h"
 #include "tests/sim/managed/managed.h"
 
 #define REQUEST_LIFETIME_NS (35 * NS_PER_S) /* A request's attempts, and the longest delay. */
@@ -25,7 +27,6 @@ unsigned witness_count_data_hosts(struct managed *s)
 
 void witness_set_replicas(struct managed *s, struct user_volume *v, int n)
 {
-    v->was_converted = true;
     v->may_have_one_copy |= n == 1;
     if (n == 1)
         s->converts_until_ns = sim_now(s->world) + REQUEST_LIFETIME_NS;
@@ -35,11 +36,22 @@ void witness_set_replicas(struct managed *s, struct user_volume *v, int n)
 /* A clone would inherit a single copy. */
 void witness_convert(struct managed *s, struct user_volume *v)
 {
-    if (managed_is_undamaged(s))
-        witness_set_replicas(s, v, chance(s, 10) ? 5 : (int)pick(s, v->in_family ? 2 : 1, 3));
+    int n = chance(s, 10) ? 5 : (int)pick(s, v->in_family ? 2 : 1, 3);
+    if (!EXEMPT(single_copy, n == 1 && !managed_is_undamaged(s)))
+        witness_set_replicas(s, v, n);
 }
 
 /* ---- the checks ---- */
+
+bool witness_only_copy_fails(struct managed *s, const struct user_volume *v)
+{
+    for (const struct group *g = s->groups; g; g = g->next) {
+        const struct daemon *d = daemon_of_member(s, &g->membership.voter[0]);
+        if (g->root == v->group && g->membership.n_voters == 1 && d && d->machine->io_failed)
+            return !s->trial.faults_over || s->fails_reads;
+    }
+    return false;
+}
 
 /* Returns true if a voter has left whose disk still has its data, and was not given up. */
 static bool loses_usable_voter(struct managed *s, const struct membership *old,
@@ -154,6 +166,41 @@ static void end_absence(struct absence *a)
     }
 }
 
+static void use_volume(const struct absence *a)
+{
+    a->sim->cluster->focus.group = a->volume->group->id;
+    clients_resume(a->sim);
+    clients_hurry(a->sim, 4 * NS_PER_S);
+    managed_wait(a->sim, NULL, 3 * NS_PER_S);
+    clients_stop(a->sim);
+}
+
+static void plant_read_errors(const struct daemon *d, const struct group *g, uint32_t times)
+{
+    struct sim_dir *dir = machine_shard_of(d->machine, g->id)->dir;
+    for (struct sim_disk *f = NULL; (f = sim_dir_next(dir, f));)
+        if (image_is_extent(f))
+            sim_disk_fail(f, SIM_READ, 0, times, EIO);
+}
+
+/* Requests may fail while the only copy has read errors, but no block may stay unreadable. */
+static void fail_only_copy(const struct absence *a)
+{
+    struct managed *s = a->sim;
+    const struct group *g = a->volume->group;
+    const struct daemon *d = daemon_of_member(s, &g->membership.voter[0]);
+    use_volume(a);
+    managed_wait(s, NULL, 2 * s->trial.scale.sizes.checkpoint_idle_ns);
+    managed_tell(s, "%s has the only copy, and fails some reads", d->host);
+    s->fails_reads = d->machine->io_failed = true;
+    plant_read_errors(d, g, (uint32_t)pick(s, 1, 30));
+    use_volume(a);
+    plant_read_errors(d, g, 0);
+    managed_wait(s, NULL, 60 * NS_PER_S);
+    s->fails_reads = false;
+    use_volume(a);
+}
+
 /* M25: the volume begins on one copy and the witness. That copy then leaves, and only afterwards
  * does the disk of the other copy return. */
 static void create_without_copy(struct absence *a)
@@ -201,4 +248,6 @@ void witness_play(struct managed *s)
         create_without_copy(&a);
     end_absence(&a);
     await(&a, is_whole);
+    if (a.n_wanted == 1 && !s->cluster->broken)
+        fail_only_copy(&a);
 }
