@@ -74,14 +74,19 @@ static bool is_uncreated(const struct managed_group *g, const struct uuid *voter
                 : is_unclaimed(m, catalog_get(m->term.catalog, KIND, key.text));
 }
 
-/* A slow or unreliable disk gets the voter only if the group cannot heal without it. */
+/* A disk counts as unreliable for a day. Meanwhile, a witness would fill up for an absent copy. */
+static bool needs_every_voter(const struct managed_group *g)
+{
+    return membership_count_witnesses(&g->membership) > 0 || !rule_has_majority(g, 0);
+}
+
 bool founder_is_due(const struct managed_group *g, const struct uuid *voter)
 {
     const struct inventory_node *disk = inventory_find_node(g->manager->inventory, voter);
     if (!disk || !is_uncreated(g, voter))
         return false;
     struct judgment j = disk_judgment(g->manager, disk);
-    return j.plan == PLAN_DISK_UP && (j.condition == PLAN_DISK_SOUND || !rule_has_majority(g, 0));
+    return j.plan == PLAN_DISK_UP && (j.condition == PLAN_DISK_SOUND || needs_every_voter(g));
 }
 
 /* Returns true when this term's claim is durable. */
