@@ -81,7 +81,7 @@ static int check_no_resync(const struct recovery *r, struct why *why)
             return because(why,
                            "%s is fetching the newer writes of %s from the witness; wait for that, "
                            "because it loses nothing. If qbd status says that it cannot finish, "
-                           "stop that disk and run this command again",
+                           "stop the disk of the witness and run this command again",
                            m->disk->node.name, r->name.s);
     return 0;
 }
