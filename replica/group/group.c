@@ -48,6 +48,12 @@ struct replica_group *replica_find_foremost(struct replica *r, uint64_t group)
                : a;
 }
 
+bool group_has_live_stream(const struct replica_group *g)
+{
+    const struct acceptor *a = &g->acceptor;
+    return a->stream != ACCEPTOR_NO_LINK && io_now(g->replica->reactor) < a->in_use_until_ns;
+}
+
 bool replica_applied_pos(const struct replica_group *g, struct log_pos *ret)
 {
     ret->slot = store_applied(g->replica->store, g->id);

@@ -78,6 +78,10 @@ static inline uint64_t group_volume(const struct replica_group *g)
     return label_volume(&g->acceptor.committed.label, group_of_key(g->id));
 }
 
+/* Returns true if a holder will deliver the entries that the member lacks. That needs recent beats,
+ * because a broken link can leave a stream open for hours. */
+bool group_has_live_stream(const struct replica_group *g);
+
 /* Returns the volume's number for a block of the group. Messages for people must name that one. */
 unsigned long long group_volume_block(const struct replica_group *g, uint64_t block);
 

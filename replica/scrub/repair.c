@@ -140,7 +140,7 @@ static void ask(struct repair *rp, struct peer *p)
 static void look_ahead(struct repair *rp)
 {
     struct replica_group *g = rp->group;
-    if (rp->at.slot <= g->acceptor.commit || g->acceptor.stream != ACCEPTOR_NO_LINK)
+    if (rp->at.slot <= g->acceptor.commit || group_has_live_stream(g))
         return;
     MARK("repair: catches up to a block range");
     catchup_wanted(g, &rp->at);

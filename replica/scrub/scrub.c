@@ -589,7 +589,7 @@ json_t *scrub_json(const struct replica *r, struct replica_group *const *listed,
     if (sc->state != SCRUB_IDLE) {
         json_t *now = report_json(&sc->now);
         json_object_set_new(now, "rate_bytes_per_s", json_integer((json_int_t)sc->rate));
-        json_object_set_new(now, "group", json_integer((json_int_t)sc->group));
+        json_object_set_new(now, "group", json_integer((json_int_t)group_of_key(sc->group)));
         json_object_set_new(o, "now", now);
     }
     if (sc->last.id != 0)

@@ -41,7 +41,7 @@ static void reach(struct replica_group *g, const struct log_pos *at)
         return;
     replica_step(g, &(struct acceptor_event){.type = ACCEPTOR_CAUGHT_UP, .through = *at});
     MARK_IF(at->slot <= g->acceptor.commit, "snapshot: a reader confirms the own log");
-    if (at->slot > g->acceptor.commit && g->acceptor.stream == ACCEPTOR_NO_LINK)
+    if (at->slot > g->acceptor.commit && !group_has_live_stream(g))
         catchup_wanted(g, &(struct log_pos){0});
 }
 
@@ -146,6 +146,10 @@ void serve_table(struct caller *c, const struct msg *m)
     const struct log_pos *at = &m->u.table.at;
     if (snapshots_are_served(g))
         reach(g, at);
+    /* A reader learns a snapshot's position in a follower only from this table. */
+    if (snapshots_are_served(g) && label_is_follower(&g->acceptor.committed.label) &&
+        at->slot == 0 && !m->u.table.wants_space && !group_has_live_stream(g))
+        catchup_wanted(g, &(struct log_pos){0});
     enum source_status status = table_status(g, was_discarded(g, at) ? 0 : at->slot);
     if (status == SOURCE_OK && m->u.table.wants_space &&
         (r->stats.space_queries == SPACE_QUERIES_MAX || replica_is_witness(g)))
