@@ -317,6 +317,8 @@ enum proposer_credit {
 MUST_USE int proposer_check_credit(const struct proposer *p, uint64_t now_ns,
                                    enum proposer_credit kind, uint32_t charge);
 
+/* Returns true if both copies keep up, so that the witness gets only empty entries (T2). */
+bool proposer_witness_is_idle(const struct proposer *p);
 /* Returns true if both copies beside a witness answer and have room, but one of them still catches
  * up. A full witness then delays writes only until that ends. Unless the write `needs_space`,
  * the copy that is up to date may be full. */

@@ -66,6 +66,11 @@ static bool serves_with_witness(const struct proposer *p)
     return p->state == PROPOSER_SERVING && membership_lists_witness(&p->committed);
 }
 
+bool proposer_witness_is_idle(const struct proposer *p)
+{
+    return serves_with_witness(p) && survey(p).all_stream && !p->witness.is_late;
+}
+
 bool proposer_awaits_copy(const struct proposer *p, uint64_t now_ns, bool needs_space)
 {
     struct data_voters d = survey(p);

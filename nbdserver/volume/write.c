@@ -221,6 +221,16 @@ static bool records_zeroes(const struct volume *v)
     return (m->label.flags & LABEL_CLONE) || membership_lists_witness(m);
 }
 
+/* An idle witness records nothing. The whole range is then better, because one copy may have a hole
+ * where the other one has a zeroed block that still takes space. */
+static bool needs_survey(struct volume *v, const struct group_range *to, uint32_t n_groups)
+{
+    bool needs = v->root->membership.label.flags & LABEL_CLONE;
+    for (uint32_t i = 0; i < n_groups && !needs && records_zeroes(v); i++)
+        needs = !proposer_witness_is_idle(volume_session(v, to[i].index, false)->proposer);
+    return needs;
+}
+
 /* Begins at most one entry in each group of a row, or a survey that finds these entries. */
 static void cut_row(struct volume *v, struct export_request *r)
 {
@@ -232,7 +242,7 @@ static void cut_row(struct volume *v, struct export_request *r)
         min_u64(unit - (from - row.block) % unit, min_u64(s->rest.end, row_end(&row)) - from);
     struct group_range to[LAYOUT_WIDTH_MAX];
     uint32_t n_groups = row_split(&row, (struct block_range){from, (uint32_t)n}, to);
-    bool surveys = records_zeroes(v);
+    bool surveys = needs_survey(v, to, n_groups);
     s->rest.next += n;
     /* The status lacks the writes under way. One whose client has gone must not outlast the trim.
      */
