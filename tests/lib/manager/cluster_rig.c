@@ -425,13 +425,28 @@ int await_reply(unsigned seconds)
     return await(&rig.has_reply, seconds) ? (int)rig.io.error : -1;
 }
 
-int transfer(uint16_t type, uint64_t offset, void *data, uint32_t length, unsigned seconds)
+static int submit_io(struct nbd_io io, unsigned seconds)
 {
     assert_true(rig.is_connected && rig.client.n_pending == 0);
     rig.has_reply = false;
-    rig.io = (struct nbd_io){.type = type, .offset = offset, .length = length, .data = data};
+    rig.io = io;
     nbd_client_submit(&rig.client, &rig.io);
     return await_reply(seconds);
+}
+
+int transfer(uint16_t type, uint64_t offset, void *data, uint32_t length, unsigned seconds)
+{
+    struct nbd_io io = {.type = type, .offset = offset, .length = length, .data = data};
+    return submit_io(io, seconds);
+}
+
+int zero_without_hole(uint64_t offset, uint32_t length)
+{
+    struct nbd_io io = {.type = NBD_CMD_WRITE_ZEROES,
+                        .flags = NBD_CMD_FLAG_NO_HOLE,
+                        .offset = offset,
+                        .length = length};
+    return submit_io(io, 3);
 }
 
 int write_bytes(uint64_t offset, uint64_t length)

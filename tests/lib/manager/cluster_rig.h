@@ -82,6 +82,7 @@ int transfer(uint16_t type, uint64_t offset, void *data, uint32_t length, unsign
 void attach_client(const char *frontend); /* Connects to db, as `qbd attach` does. */
 /* Writes the byte 'x'. Returns 0, an NBD error, or -1 if a request has waited for three seconds. */
 int write_bytes(uint64_t offset, uint64_t length);
+int zero_without_hole(uint64_t offset, uint32_t length); /* The result is the same. */
 /* Waits for the reply after write_bytes() has returned -1. The result is the same. */
 int await_reply(unsigned seconds);
 

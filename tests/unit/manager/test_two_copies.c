@@ -42,10 +42,15 @@ static void make_d3_the_witness(void)
     connect_client("fe1", "db");
 }
 
+static uint64_t stored_bytes(const char *disk)
+{
+    const struct machine *n = daemon_named(disk)->machine;
+    return store_used_bytes(peek_store(machine_shard_of(n, db)), peek_key(n, db));
+}
+
 static uint64_t witness_bytes(void)
 {
-    const struct machine *n = daemon_named("d3")->machine;
-    return store_used_bytes(peek_store(machine_shard_of(n, db)), peek_key(n, db));
+    return stored_bytes("d3");
 }
 
 static void expect_refusal(const char *request, const char *words)
@@ -187,6 +192,46 @@ static void an_idle_volume_is_opened_across_a_broken_cable(void **state)
     assert_int_equal(write_bytes(0, SIM_MIB), 0);
 }
 
+/* No holder tells d2 of the snapshot, and its connection from fe1 never closes. */
+static void a_clone_reads_its_base_across_a_broken_cable(void **state)
+{
+    uint8_t block[BLOCK_SIZE];
+    make_d3_the_witness();
+    assert_int_equal(write_bytes(4 * SIM_MIB, 4 * SIM_MIB), 0);
+    cut("h1", "h2");
+    pass_s(30);
+    assert_int_equal(write_bytes(0, 4 * SIM_MIB), 0);
+    ask("POST " VOLUME "/snapshots {'name':'s'}", db);
+    ask("POST /v1/volumes {'name':'c','from':{'volume_id':'%" PRIu64 "','snapshot':'s'}}", db);
+    connect_client("fe2", "c");
+    for (unsigned i = 0; i < 4; i++) {
+        assert_int_equal(transfer(NBD_CMD_READ, i * SIM_MIB, block, sizeof block, 40), 0);
+        assert_int_equal(block[0], 'x');
+    }
+}
+
+static void a_clone_reads_a_wide_base_across_a_broken_cable(void **state)
+{
+    a_clone_reads_its_base_across_a_broken_cable(state);
+}
+
+/* The resync gives d4 holes where d2 has zeroed blocks that keep their places. */
+static void a_trim_frees_zeroed_blocks_on_both_copies(void **state)
+{
+    make_d3_the_witness();
+    assert_int_equal(write_bytes(0, 32 * SIM_MIB), 0);
+    assert_int_equal(zero_without_hole(0, 32 * SIM_MIB), 0);
+    add_disk("h1", RIG_DISK_BYTES);
+    ask("POST " VOLUME "/move {'from':'d1'}", db);
+    expect_roles(db, "-cwc");
+    pass_s(10);
+    assert_true(stored_bytes("d2") > 16 * SIM_MIB && stored_bytes("d4") == 0);
+    for (unsigned i = 0; i < 32; i++)
+        assert_int_equal(transfer(NBD_CMD_TRIM, i * SIM_MIB, NULL, SIM_MIB, 3), 0);
+    pass_s(30);
+    assert_int_equal(stored_bytes("d2"), 0);
+}
+
 /* ---- a disk changes its role ---- */
 
 static void the_witness_votes_until_the_copy_beside_it_is_complete(void **state)
@@ -278,6 +323,20 @@ static void the_witness_alone_fills_the_second_copy(void **state)
     power_off("h1");
     start("h2");
     expect_new_parts_on_d2();
+}
+
+static void a_server_that_has_crashed_often_gets_its_copies(void **state)
+{
+    make_d3_the_witness();
+    for (unsigned i = 0; i < 5; i++, pass_s(65)) {
+        assert_int_equal(write_bytes(0, BLOCK_SIZE), 0);
+        power_off("d2");
+        start("d2");
+    }
+    expect_problem("disk_unreliable", "d2", "");
+    uint64_t id = id_of(ask("POST /v1/volumes {'name':'a','size_bytes':4096}"));
+    pass_s(60);
+    assert_int_equal(field_number(ask("GET " VOLUME, id), "copies_up_to_date"), 2);
 }
 
 static void a_volume_grows_on_full_disks(void **state)
@@ -406,12 +465,16 @@ int main(void)
         TEST(a_closed_volume_is_opened_for_its_witness),
         TEST(the_witness_must_not_stop_while_the_servers_are_cut_apart),
         TEST(an_idle_volume_is_opened_across_a_broken_cable),
+        TEST(a_clone_reads_its_base_across_a_broken_cable),
+        WIDE_TEST(a_clone_reads_a_wide_base_across_a_broken_cable),
+        TEST(a_trim_frees_zeroed_blocks_on_both_copies),
         TEST(the_witness_votes_until_the_copy_beside_it_is_complete),
         TEST(the_disk_of_the_witness_replaces_a_lost_host),
         cmocka_unit_test_setup_teardown(a_change_of_roles_waits_for_the_format_level,
                                         rig_setup_level_1, rig_teardown),
         WIDE_TEST(new_parts_get_their_second_copy_later),
         WIDE_TEST(the_witness_alone_fills_the_second_copy),
+        TEST(a_server_that_has_crashed_often_gets_its_copies),
         WIDE_TEST(a_volume_grows_on_full_disks),
         WIDE_TEST(simultaneous_creations_keep_the_limit_on_parts),
         TEST(a_creation_fails_if_a_copy_misses_it),
