@@ -226,7 +226,8 @@ static int give_up(const struct recovery *r, const struct uuid *member, struct w
     const struct membership *m = &r->group->membership;
     const struct uuid *own = &r->survivor->row.identity;
     if (member_is_witness(member) && disk && !disk->up && !inventory_is_removed(disk) &&
-        membership_has_voter(m, member) && membership_has_voter(m, own) && can_vote(r, own))
+        membership_has_voter(m, member) && membership_has_voter(m, own) &&
+        inventory_member_works(r->survivor))
         printf("%s: %s has the witness. If you can start it, do that instead: no recovery is "
                "needed then, and no write is lost\n",
                r->name.s, disk->node.name);
