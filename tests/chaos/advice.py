@@ -70,6 +70,7 @@ class Operator:
                 problem = {"code": "command", "subject": host.name, "message": "it has failed"}
                 self.remove_causes(problem | {"advice": host.complaints.pop()})
 
+    # EXEMPT(operator_decides)
     def follow(self, problem):
         if not self.remove_causes(problem):
             for host, words in self.commands(problem):

@@ -116,10 +116,12 @@ class Client:
     def handle(self, error):
         self.troubled_at = time.monotonic()
         code = getattr(error, "errnum", None)
-        if code == errno.ENOSPC:
+        # EXEMPT(full_disk)
+        if code == errno.ENOSPC and self.lab.round <= self.lab.may_be_full_through:
             return
         text = f"the client of {self.volume} at {self.host.name}: {error}"
         is_reply = code and self.connection and self.connection.nbd.aio_is_ready()
+        # EXEMPT(waiting_and_retrying)
         require(not is_reply or code == errno.ESHUTDOWN, text)
         note(text)
         self.connection, self.waiting_since = None, time.monotonic()

@@ -84,6 +84,8 @@ class Fill(Fault):
     variants = ("data disk", "data disk", "system disk")
 
     def begin(self):
+        # A replica may notice the free space only when the next round has begun.
+        self.lab.may_be_full_through = self.lab.round + 1
         directory = self.host.disk() if self.variant == "data disk" else self.host.dir
         self.path, space = f"{directory}/filler", os.statvfs(directory)
         run(["fallocate", "-l", str(space.f_bavail * space.f_frsize), self.path], check=False)

@@ -116,6 +116,7 @@ class Lab:
     def __init__(self, t, volumes_bytes, bulk_bytes):
         """Each disk has room for all volumes. The bulk data gets no snapshots or copies."""
         self.t, self.clients, self.errors = t, [], []
+        self.round, self.may_be_full_through = 0, -1  # Both are numbers of rounds.
         self.faults = []  # These have begun, and have not ended.
         self.is_copying = False  # A backup, a restore or a comparison is a client too.
         self.lost_disks = set()

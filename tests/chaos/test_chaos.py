@@ -38,6 +38,7 @@ def draw_faults(lab, hosts, rng):
     """Only the first fault may destroy something, because the redundancy is still complete."""
     faults = []
     for host in hosts[: rng.choice((1, 2, 2, 3, 3))]:
+        # EXEMPT(one_loss_at_a_time)
         kinds = [kind for kind in FAULTS if not (faults and kind.destroys)]
         (kind,) = rng.choices(kinds, [kind.weight for kind in kinds])
         faults.append(kind(lab, host, rng))
@@ -67,6 +68,7 @@ def play_round(lab, operator, number):
     if options.soak_gib:
         hosts.sort(key=lambda host: host is not lab.desk)
     lab.desk, serviced, *others = hosts
+    lab.round = number
     note(f"ROUND {number}")
     heal_after = rng.choice(("10s", "10s", "15m"))
     lab.finish("a setting changes", lab.desk.insist, "cluster", "set", "heal-after", heal_after)
@@ -88,6 +90,7 @@ def play_round(lab, operator, number):
         function(*args)
     lab.sleep(length_s - now_s)
 
+    # EXEMPT(waiting_and_retrying)
     if len(faults) == 1 and not action:
         for c, acked in [(c, c.acked) for c in lab.clients]:
             lab.wait(f"{c.volume} serves despite a single fault", lambda: c.acked > acked)
@@ -95,6 +98,7 @@ def play_round(lab, operator, number):
     for fault in list(lab.faults):
         operator.end_fault(fault, "the cluster is healthy despite it")
     lab.wait("the remaining faults end", lambda: not lab.faults)
+    # EXEMPT(no_place)
     operator.start("replacing removed disks", replace_removed_disks, lab)
     operator.heal()
 

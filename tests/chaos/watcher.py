@@ -30,6 +30,7 @@ class Watcher:
             if client.waited_s() < PROMISE_S:
                 continue
             self.n_outages += 1
+            # EXEMPT(status_delay)
             is_hidden = any(fault.hides(host) for fault in list(self.lab.faults))
             if not any(
                 p["level"] == "error" or (is_hidden and host.name in text_of(p)) for p in problems
@@ -39,6 +40,7 @@ class Watcher:
     def false_alarms(self, problems):
         served = {c.volume for c in self.lab.clients if c.served_s() > PROMISE_S}
         for p in problems:
+            # EXEMPT(status_delay)
             if p["level"] != "error" or (self.lab.is_copying and p["code"].startswith("requests_")):
                 continue
             if served.intersection(p["volumes"]) or (
@@ -71,5 +73,6 @@ class Watcher:
                 found = {"the command fails"}
             self.repeats = {text: self.repeats.get(text, 0) + 1 for text in found}
             for text, count in self.repeats.items():
+                # EXEMPT(status_delay)
                 require(count < REPEATS, f"wrong status: {text}")
             time.sleep(1)

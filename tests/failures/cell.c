@@ -144,6 +144,7 @@ static void send_command(void)
     json_t *reply = operator_try(c->request, NULL);
     uint64_t took_ns = sim_now(cluster->world) - began_ns;
     const char *message = reply_error(reply, "message");
+    /* EXEMPT(waiting_and_retrying) */
     bool was_done = interrupts && !has_code(reply, "outcome_unknown") && probe_holds(c->effect) &&
                     (!c->may_be_in_effect || has_code(reply, "login_required"));
     awaits_upgrade = strstr(json_dumps(reply, 0), "run `qbd cluster upgrade`");
@@ -191,7 +192,8 @@ void cell_run(void)
 {
     const struct command *c = cell.command;
     const struct failure *f = cell.failure;
-    /* A single copy stops with its disk. New data needs room on two disks, or on the only one. */
+    /* A single copy stops with its disk. New data needs room on two disks, or on the only one.
+     * EXEMPT(single_copy), EXEMPT(full_disk) */
     bool serves = cell.layout->n_copies > 1 || !f->stops_d2;
     bool writes = serves && (cell.layout->n_copies > 2 || !f->fills_d2);
     if (c->needs_no_client)
@@ -212,6 +214,7 @@ void cell_run(void)
     stage = "after the failure";
     cell_tell("the failure ends");
     f->end();
+    /* EXEMPT(no_place) */
     if (awaits_upgrade)
         operator_must("POST /v1/upgrade {}");
     if (cell.refusal) {
@@ -220,6 +223,7 @@ void cell_run(void)
     } else {
         await_probe(c->result);
     }
+    /* EXEMPT(single_copy) */
     if (cell.layout->n_copies > 1 || !f->damages_d2) {
         await_probe((struct probe){"/v1/volumes", "!'unavailable'"});
         await_probe((struct probe){"/v1/volumes", "!'degraded'"});

@@ -45,6 +45,7 @@ static void check_block(const char *age, unsigned mib, unsigned index)
     char block[BLOCK_SIZE], expected[BLOCK_SIZE];
     fill(expected, age, mib, index);
     int error = transfer(NBD_CMD_READ, offset_of(mib, index), block, BLOCK_SIZE, PATIENCE_S);
+    /* EXEMPT(single_copy) */
     if (error == NBD_EIO && cell.failure->damages_d2 && cell.layout->n_copies == 1 &&
         data_is_victim((const uint8_t *)expected))
         return;

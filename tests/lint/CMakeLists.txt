@@ -7,8 +7,8 @@ function(lint name)
   set_tests_properties(lint/${name} PROPERTIES LABELS lint SKIP_RETURN_CODE 77 TIMEOUT 900)
 endfunction()
 
-foreach(name advice errors failure_table format line_length links nbd_rules openapi python
-    python_format shell units)
+foreach(name advice errors exemptions failure_table format line_length links nbd_rules openapi
+    python python_format shell units)
   lint(${name} ${CMAKE_SOURCE_DIR})
 endforeach()
 lint(layers ${CMAKE_SOURCE_DIR} ${CMAKE_BINARY_DIR} ${CMAKE_NM})

@@ -9,6 +9,7 @@
 
 #define COMPARE_TRIES 20u
 
+/* EXEMPT(damaged_disk) */
 static bool takes_part(const struct machine *n)
 {
     return n->ready && !n->refused && cluster_votes(&n->cluster->members, n) &&

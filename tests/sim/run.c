@@ -127,7 +127,7 @@ static void check_liveness(struct trial *r)
     recovery_play(r);
 }
 
-/* Nothing need be answered; what is, must be right. */
+/* Nothing need be answered; what is, must be right. EXEMPT(beyond_redundancy) */
 static void try_to_read_all(struct trial *r)
 {
     sim_run_until(r->world, all_idle, r, BEYOND_NS);
@@ -145,7 +145,8 @@ static void finish(struct trial *r)
     if (r->cluster->broken && r->faults->scenario_kind != SCENARIO_WITNESS &&
         !(cluster_can_recover(r->cluster) && snapshot_work_has_majorities(r)) &&
         strncmp(r->cluster->broken, "liveness:", 9) == 0) {
-        /* A majority is damaged, or the last complete replica has lost data. */
+        /* A majority is damaged, or the last complete replica has lost data.
+         * EXEMPT(beyond_redundancy) */
         r->cluster->broken = NULL;
         r->unavailable = true;
     }

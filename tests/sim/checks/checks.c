@@ -249,6 +249,7 @@ static const struct ck_view *first_view(const struct ck_disk *disk)
     return v && uuid_equal(&v->identity, &disk->node->member) ? v : NULL;
 }
 
+/* EXEMPT(damaged_disk) */
 void checks_damage(struct checks *ck, unsigned node)
 {
     for (unsigned i = 0; ck && i < cluster_n_shards(ck->cluster); i++) {
@@ -259,6 +260,7 @@ void checks_damage(struct checks *ck, unsigned node)
     }
 }
 
+/* EXEMPT(restored_disk) */
 void checks_restored(struct checks *ck, unsigned node)
 {
     for (unsigned i = 0; i < cluster_n_shards(ck->cluster); i++)

@@ -83,6 +83,7 @@ static bool is_dropped(const struct ck_view *v)
     return v->dropped || v->drop.cookie;
 }
 
+/* EXEMPT(user_deletion), EXEMPT(recovery) */
 static bool is_needed(const struct ck_holding *h)
 {
     const struct ck_group *grp = h->member->group;

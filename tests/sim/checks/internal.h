@@ -278,13 +278,14 @@ static inline bool ck_is_gone(const struct ck_view *v)
 }
 
 /* Returns true if the rules of consensus apply. A private group has no replica to survive damage.
+ * EXEMPT(recovery), EXEMPT(single_copy)
  */
 static inline bool ck_is_followed(const struct ck_view *v)
 {
     return v && !v->group->forked && !(v->group->is_private && v->disk->damaged);
 }
 
-/* A forced takeover and a stopped clock both break the promise of a lease. */
+/* A forced takeover and a stopped clock both break the promise of a lease. EXEMPT(broken_lease) */
 static inline bool ck_leases_hold(const struct ck_group *grp)
 {
     return sim_now(grp->cluster->world) >=

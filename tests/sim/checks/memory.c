@@ -29,6 +29,7 @@ static void sample_scrub(struct checks *ck, const struct sim_shard *shard)
     const struct machine *n = shard->node;
     const struct scrub *sc = peek_replica(shard)->scrub;
     const struct scrub_report *report[] = {&sc->now, &sc->last};
+    /* EXEMPT(beyond_redundancy) */
     for (unsigned i = 0; i < ARRAY_LEN(report) && !ck->cluster->beyond; i++)
         if (report[i]->divergent_blocks + report[i]->divergent_peer_blocks +
                 report[i]->undecided.blocks >
@@ -115,7 +116,8 @@ static void sample_member(const struct ck_view *v)
     if (slots > STORE_SLOTS_MAX || g->acceptor.n_lost > LOST_MAX)
         VIEW_FAIL(v, "its log has %llu slots", LLU(slots));
     acceptor_check(&g->acceptor);
-    /* Unless damage goes beyond a minority, no replica forgets an acknowledgement. */
+    /* Unless damage goes beyond a minority, no replica forgets an acknowledgement.
+     * EXEMPT(beyond_redundancy) */
     if (!v->group->cluster->beyond && ck_is_followed(v) &&
         (g->divergence.frontend_slot != 0 ||
          store_divergence(peek_store(v->disk->shard), v->key)->n_peers > 0))

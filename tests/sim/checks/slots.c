@@ -264,6 +264,7 @@ void ck_choose(struct ck_group *grp, uint64_t slot, uint64_t hash, uint32_t ball
     while (n && n->hash != hash)
         n = n->next;
     if (!n && hash == CK_UNSEEN) {
+        /* EXEMPT(damaged_disk) */
         grp->model->all->stale = true;
         return;
     }

@@ -159,7 +159,7 @@ static void poll_frontend(struct cluster *c, struct inventory *inv, struct inven
     }
 }
 
-/* This cluster has no manager, and its disks are tiny. */
+/* This cluster has no manager, and its disks are tiny. EXEMPT(status_delay) */
 static bool is_expected(json_t *problem)
 {
     static const char *const codes[] = {"no_manager", "catalog_unavailable", "space_low",
@@ -246,7 +246,8 @@ void status_note_reply(struct trial *r, const struct frontend *f, uint64_t began
     s->failing[f->index].last_ns = now;
 }
 
-/* Returns a front end at which a client has waited for more than the limit, or NULL. */
+/* Returns a front end at which a client has waited for more than the limit, or NULL.
+ * EXEMPT(status_delay) */
 static const struct frontend *keeps_waiting(const struct trial *r)
 {
     for (uint32_t i = 0; i < r->workload->n_lanes; i++) {

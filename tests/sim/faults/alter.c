@@ -143,6 +143,7 @@ static bool is_running_copy(const struct machine *n, const struct membership *me
     return a && membership_stores_data(members, &a->identity);
 }
 
+/* EXEMPT(wrong_checksum) */
 const char *alter_and_scrub(struct trial *r, const struct membership *members)
 {
     struct cluster *c = r->cluster;

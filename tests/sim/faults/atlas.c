@@ -21,6 +21,7 @@ struct machine *atlas_damaged_node(const struct atlas *a)
                                                                    : NULL;
 }
 
+/* EXEMPT(one_loss_at_a_time) */
 struct machine *atlas_choose(struct atlas *a, struct fault_rng *g)
 {
     unsigned any = (unsigned)fault_draw(g, 0, SIM_REPLICAS - 1);
@@ -50,6 +51,7 @@ static bool holds_all(struct checks *ck, const struct machine *n, uint64_t *comm
     return checks_durable_commit(ck, n->index) >= c->members.slot;
 }
 
+/* EXEMPT(one_loss_at_a_time) */
 bool atlas_may_retire(const struct atlas *a, struct checks *ck, const struct machine *n)
 {
     struct cluster *c = a->cluster;
@@ -84,6 +86,7 @@ void atlas_new_disk(struct atlas *a, const struct machine *n)
 /*
  * The other replicas must have all committed entries, and each must be within reach of the other's
  * log. Otherwise they would need a resync.
+ * EXEMPT(one_loss_at_a_time)
  */
 bool atlas_may_lose(const struct atlas *a, const struct machine *n)
 {
@@ -158,7 +161,8 @@ static void find_batches(struct sim_disk *wal, const uint8_t salt[16], struct ba
     }
 }
 
-/* Keeps the batches of the current log that a durable batch confirms as durable. */
+/* Keeps the batches of the current log that a durable batch confirms as durable.
+ * EXEMPT(unconfirmed_writes) */
 static void keep_proven(struct batches *all, uint64_t wal_bytes)
 {
     uint64_t incarnation = 0, start = 0, proven = 0, head = 0;
@@ -308,6 +312,7 @@ static void unconfirmed_in_memory(const struct store *st, uint64_t proven_lsn,
     }
 }
 
+/* EXEMPT(unconfirmed_writes) */
 static void find_unconfirmed(struct machine *n, struct unconfirmed *s)
 {
     struct superblock sb;
@@ -497,7 +502,7 @@ bool atlas_reference(struct machine *n, struct fault_rng *g, struct spot *ret)
 
 /* ---- the rest ---- */
 
-/* Within bounds one copy always stays: a replica must start with it. */
+/* Within bounds one copy always stays: a replica must start with it. EXEMPT(damaged_disk) */
 bool atlas_superblock(struct atlas *a, struct machine *n, struct fault_rng *g, struct spot *ret)
 {
     unsigned copy = (unsigned)fault_draw(g, 0, SUPERBLOCK_COPIES - 1),
@@ -540,6 +545,7 @@ static bool last_superblock_is_unreadable(const struct atlas *a, const struct ma
            sim_media_spoiled(d, (uint64_t)__builtin_ctz(spared) * SUPERBLOCK_STRIDE, BLOCK_SIZE);
 }
 
+/* EXEMPT(damaged_disk) */
 bool atlas_excuses_refusal(const struct atlas *a, const struct machine *n)
 {
     unsigned damage = a->damage[n->index];

@@ -13,7 +13,8 @@
 
 #define GROW_GRACE_NS (15 * NS_PER_S) /* a store that found no room tries again after 5 s */
 #define FAILED_STARTS_MAX 5u
-/* A store may give up a disk on which every new place that it tries is bad too. */
+/* A store may give up a disk on which every new place that it tries is bad too.
+ * EXEMPT(damaged_disk) */
 #define WORN_AHEAD_MAX 3u
 
 /* A process that will crash at one of its operations. */
@@ -49,6 +50,7 @@ static struct machine *any_node(struct faults *f, struct fault_rng *g)
 
 /* ---- every operation passes here ---- */
 
+/* EXEMPT(damaged_disk) */
 static void count_error(struct faults *f, struct machine *n, const struct sim_io_info *io)
 {
     f->disk->errors[n->index]++;
@@ -410,6 +412,7 @@ static void misdirect_wal(struct faults *f, struct fault_rng *g)
  * Spare the data of large writes. If such a write is misdirected and nothing confirms it as
  * durable, recovery takes it for torn, like the newest batch of the WAL. Nor to where such a one
  * has just come.
+ * EXEMPT(unconfirmed_writes)
  */
 static bool may_misdirect(void *user, struct sim_disk *d, const struct sim_io_info *io, uint64_t to)
 {
@@ -577,6 +580,7 @@ void faults_fill_disk(struct faults *f, struct machine *n, uint64_t ns)
 {
     uint64_t until = sim_now(f->run->world) + ns + GROW_GRACE_NS;
     fault_say(f, "%s: its file system is full for %.3f s", n->host, (double)ns / 1e9);
+    /* EXEMPT(full_disk) */
     f->run->may_be_full = true;
     f->disk->full_until_ns = f->disk->full_until_ns > until ? f->disk->full_until_ns : until;
     sim_dir_set_capacity(n->dir, sim_dir_used(n->dir));
@@ -644,7 +648,7 @@ bool faults_disk_apply(struct faults *f, enum fault kind, struct fault_rng *g)
 
 /* The blocks that an unreadable page of the map pointed to stay allocated and unused
  * (docs/guide/troubleshooting.md "Effects of failures"). With --beyond, all such pages of a tiny
- * store are hit again and again. */
+ * store are hit again and again. EXEMPT(damaged_disk) */
 static bool is_out_of_space(const struct faults *f, const struct machine *n, bool refused, int err)
 {
     return f->run->options->beyond && !refused && err == -ENOSPC &&
@@ -652,7 +656,7 @@ static bool is_out_of_space(const struct faults *f, const struct machine *n, boo
 }
 
 /* A replica ended by itself. It is started again, as a service manager would do; but a disk that it
- * finds rotten time after time it will always find rotten. */
+ * finds rotten time after time it will always find rotten. EXEMPT(damaged_disk) */
 static bool on_node_failed(void *user, struct machine *n, bool refused, int err, const char *what)
 {
     struct trial *r = user;
@@ -677,7 +681,8 @@ static bool on_node_failed(void *user, struct machine *n, bool refused, int err,
     return true;
 }
 
-/* Damage to the newest batches, or to their slabs, looks like an interrupted write. */
+/* Damage to the newest batches, or to their slabs, looks like an interrupted write.
+ * EXEMPT(unconfirmed_writes) */
 static bool may_have_forgotten(void *user, const struct machine *n)
 {
     const struct trial *r = user;

@@ -18,7 +18,7 @@
 #include "tests/sim/workload/snapshot_work.h"
 
 /* Two clocks that differ by less than this hold a lease's promise: the holder counts 63/64 of it
- * (P8), and (1 + x) / (1 - x) <= 64/63 for x <= 1/127. */
+ * (P8), and (1 + x) / (1 - x) <= 64/63 for x <= 1/127. EXEMPT(broken_lease) */
 #define DRIFT_MAX_PPM 7800
 
 static const char *const names[FAULT_KINDS] = {
@@ -237,6 +237,7 @@ static void resume_frontend(struct frontend *f)
     struct cluster *c = f->cluster;
     if (f->stopped_clock_ns) {
         sim_set_clock(f->reactor, f->stopped_clock_ns);
+        /* EXEMPT(broken_lease) */
         history_excuse_session(((struct trial *)c->user)->history, f->session);
         c->false_leases_until_ns = sim_now(c->world) + c->lease_ms * NS_PER_MS;
         f->stopped_clock_ns = 0;
@@ -581,6 +582,7 @@ void faults_start(struct trial *r)
     struct fault_rng g = fault_stream(r->faults, UINT64_MAX - 1);
     r->faults->n_hosts = r->cluster->n_nodes + r->cluster->n_services + r->scale.sizes.spares;
     faults_disk_start(r->faults, &g);
+    /* EXEMPT(beyond_redundancy) */
     r->may_be_unreadable = r->options->beyond;
     if (r->faults->total > 0)
         plan(r->faults);

@@ -47,6 +47,7 @@ void full_draw(struct faults *f, struct fault_rng *g)
     s->side_groups = fault_chance(g, 2);
     s->requests = (uint32_t)fault_draw(g, 400, 1000);
     s->fault_ns = fault_draw(g, 2, 25) * NS_PER_S;
+    /* EXEMPT(full_disk) */
     f->run->may_be_full = true;
 }
 

@@ -85,6 +85,7 @@ static bool replace(struct sim_disk *file, const struct sim_disk *by)
     return true;
 }
 
+/* EXEMPT(restored_disk) */
 static bool lose(struct faults_lost *l, struct machine *n)
 {
     struct sim_disk *file = file_of(n, l->kind), *meta = sim_dir_find(n->dir, "meta");

@@ -379,6 +379,7 @@ void recovery_play(struct trial *r)
         !fault_chance(&s.g, r->faults->scenario_kind == SCENARIO_WIDE ? 2 : 6) ||
         !choose_survivor(&s))
         return;
+    /* EXEMPT(recovery) */
     checks_end(r->checks);
     r->evicts_below = UINT64_MAX;
     s.reactor = sim_reactor_new(r->world, self.name, 4 * SIM_MIB);

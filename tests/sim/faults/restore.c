@@ -186,6 +186,7 @@ static bool has_committed_newest_session(const struct machine *n)
 static void go_back(struct restore *s)
 {
     struct trial *r = s->run;
+    /* EXEMPT(restored_disk) */
     checks_end(r->checks);
     cluster_crash_node(s->restored, SIM_POWER);
     cluster_restore(s->restored, &s->backup);

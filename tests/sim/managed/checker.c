@@ -59,7 +59,8 @@ static bool is_catalog(const struct group *g)
     return g->membership.label.flags & LABEL_CATALOG;
 }
 
-/* A disk reports a new catalog before it is durable, so a crash can undo its creation. */
+/* A disk reports a new catalog before it is durable, so a crash can undo its creation.
+ * EXEMPT(waiting_and_retrying) */
 static bool was_never_founded(const struct managed *s, const struct group *g)
 {
     const struct daemon *d = daemon_of_member((struct managed *)s, &g->membership.voter[0]);
@@ -86,6 +87,7 @@ struct user_volume *checker_volume_of(struct managed *s, const struct group *g)
                                          : &s->volume[g->membership.size_blocks % VOLUMES_MAX];
 }
 
+/* EXEMPT(user_deletion) */
 bool checker_must_survive(struct managed *s, const struct group *g)
 {
     if (is_catalog(g))
@@ -249,6 +251,7 @@ static void learn(struct managed *s, struct group *g, const struct membership *m
     }
     for (struct attachment *a = g->attachments; a; a = a->next)
         a->over |= is_over(g, a);
+    /* EXEMPT(recovery) */
     if (!recovered)
         check_voters(s, g, &old);
     if (!checker_volume_of(s, g))
@@ -287,6 +290,7 @@ static void on_row(struct managed *s, const struct member_row *row)
     member->recoveries = row->membership.label.recoveries;
     member->durable_slot = row->durable_slot;
     note_durability(g, &row->membership);
+    /* EXEMPT(recovery) */
     if ((row->flags & MEMBER_DIVERGED) && !is_catalog(g))
         fail_group(s, g, "the logs of its members contradict each other");
 }
@@ -314,6 +318,7 @@ static void on_member_command(struct managed *s, struct group *g,
         return;
     member->dropped = true;
     g->abandoned |= !member->quarantined && membership_lists(&g->membership, &command->identity);
+    /* EXEMPT(restored_disk) */
     if (is_catalog(g) || member->quarantined || !checker_must_survive(s, g))
         return;
     if (membership_lists(&g->membership, &command->identity))

@@ -148,7 +148,8 @@ static void on_replied(struct nbd_client *nbd, struct nbd_io *io)
     struct client *c = nbd->user;
     unsigned first = (unsigned)(io->offset / BLOCK_SIZE) - c->volume->shift_blocks;
     if (io->error) {
-        bool is_full = io->error == NBD_ENOSPC && (c->sim->trial.may_be_full || c->fill_blocks);
+        bool is_full = io->error == NBD_ENOSPC && io->type != NBD_CMD_READ &&
+                       EXEMPT(full_disk, c->sim->trial.may_be_full || c->fill_blocks);
         bool is_lost = io->error == NBD_EIO &&
                        (EXEMPT(beyond_redundancy, c->sim->trial.may_be_unreadable) ||
                         EXEMPT(single_copy, witness_only_copy_fails(c->sim, c->volume)) ||
@@ -354,6 +355,7 @@ void clients_verify(struct managed *s, struct user_volume *v)
 {
     struct client *c = &s->clients[CLIENT_HOSTS];
     c->verified = false;
+    /* EXEMPT(waiting_and_retrying) */
     for (unsigned tries = 0; tries < 2 && !c->verified && !s->cluster->broken; tries++) {
         if (tries > 0)
             managed_wait(s, NULL, FENCE_NOTICE_NS);

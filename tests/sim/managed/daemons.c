@@ -120,6 +120,7 @@ struct daemon *daemon_add_disk(struct managed *s, unsigned host)
     return d;
 }
 
+/* EXEMPT(no_place) */
 void daemon_replace_disk(struct daemon *d)
 {
     struct managed *s = d->sim;

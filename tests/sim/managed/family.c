@@ -136,7 +136,9 @@ static bool transfer(struct family *f, const struct user_volume *v, const struct
     managed_wait(s, NULL, 2 * NS_PER_MS);
     managed_tell(s, "request %u to %s: %s", f->io.type, f->export_name,
                  f->replied ? strerror((int)f->io.error) : "no reply");
-    bool is_full = f->io.error == NBD_ENOSPC && s->trial.may_be_full;
+    bool is_full = f->io.error == NBD_ENOSPC && f->io.type != NBD_CMD_READ &&
+                   EXEMPT(full_disk, s->trial.may_be_full);
+    /* EXEMPT(user_deletion) */
     if (f->replied && f->io.error && !is_full && f->io.error != NBD_ESHUTDOWN &&
         v->n_deletes == 0 && !(shot && shot->discarded))
         managed_fail(s, "export %s: %s", f->export_name, strerror((int)f->io.error));
@@ -455,6 +457,7 @@ void family_start(struct managed *s)
 
 /* ---- the end ---- */
 
+/* EXEMPT(waiting_and_retrying) */
 static void must_read(struct family *f, const struct user_volume *v, struct shot *shot)
 {
     for (unsigned tries = 0; tries < 2; tries++) {

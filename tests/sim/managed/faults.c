@@ -112,6 +112,7 @@ static void power_failure(struct managed *s)
             daemon_crash(d, SIM_POWER, draw_outage(&s->rng));
 }
 
+/* EXEMPT(operator_decides) */
 static void new_address(struct managed *s)
 {
     struct daemon *d = draw_victim(s);
@@ -172,6 +173,7 @@ static bool may_be_live(struct managed *s, const struct group *g)
     return state == LABEL_LIVE || (state == LABEL_CREATING && g->first_label_ordered);
 }
 
+/* EXEMPT(one_loss_at_a_time), EXEMPT(single_copy) */
 static bool may_damage(void *user)
 {
     struct managed *s = ((struct trial *)user)->managed;
@@ -189,7 +191,7 @@ bool managed_is_undamaged(struct managed *s)
     return !faults_damaged_node(s->trial.faults);
 }
 
-/* No disk may have damage, except for that of n, which may be NULL. */
+/* No disk may have damage, except for that of n, which may be NULL. EXEMPT(one_loss_at_a_time) */
 static bool may_lose(struct managed *s, const struct machine *n)
 {
     const struct machine *damaged = faults_damaged_node(s->trial.faults);
@@ -211,7 +213,8 @@ static void destroy_disk(struct managed *s)
                          damaged ? daemon_of_host(s, damaged->host) : daemon_draw(s, ROLE_REPLICA));
 }
 
-/* A restore can be caught only if an observer reaches the disk, so no outage may overlap it. */
+/* A restore can be caught only if an observer reaches the disk, so no outage may overlap it.
+ * EXEMPT(restored_disk) */
 static void wait_for_calm(struct managed *s)
 {
     daemons_end_outages(s);
@@ -250,7 +253,8 @@ static void restore_or_copy_disk(struct managed *s)
 
 /* ---- the catalog ---- */
 
-/* The old catalog still exists, and its leader may go on for a while. */
+/* The old catalog still exists, and its leader may go on for a while.
+ * EXEMPT(one_loss_at_a_time) */
 void managed_rebuild_catalog(struct managed *s)
 {
     if (faults_damaged_node(s->trial.faults))
@@ -267,7 +271,8 @@ static void on_recovered(void *user, const struct rpc_result *result)
     *(bool *)user = true;
 }
 
-/* A member misses some changes, and `qbd recover` then makes it the catalog's only voter. */
+/* A member misses some changes, and `qbd recover` then makes it the catalog's only voter.
+ * EXEMPT(one_loss_at_a_time) */
 static void recover_stale_catalog(struct managed *s)
 {
     const struct group *g = checker_catalog(s);
@@ -341,6 +346,7 @@ static void lasting_fault(struct managed *s)
                              (shape == 1 ? other : d)->index, 1400);
 }
 
+/* EXEMPT(full_disk) */
 void managed_data_faults(struct managed *s)
 {
     draw_focus(s);

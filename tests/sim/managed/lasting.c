@@ -116,7 +116,7 @@ static void fail_again(void *user)
     struct managed *s = d->sim;
     uint64_t now = sim_now(s->world);
     /* Earlier damage to the WAL may keep the daemon from ever starting again. */
-    if (d->lasting == LASTING_CRASHES && d->machine->refused)
+    if (EXEMPT(damaged_disk, d->lasting == LASTING_CRASHES && d->machine->refused))
         d->lasting = LASTING_AWAY;
     if (d->lasting == LASTING_CRASHES) {
         daemon_crash(d, SIM_KILL, fault_draw_log(&s->rng, NS_PER_MS, 8 * NS_PER_S));
@@ -202,6 +202,7 @@ static uint64_t bytes_of(struct managed *s, const struct group *g)
     return most;
 }
 
+/* EXEMPT(no_place) */
 static bool can_take(struct daemon *d, const struct group *g, unsigned voter)
 {
     struct store_stats st;
@@ -282,7 +283,8 @@ static bool has_namesake(const struct daemon *d)
 static bool obstacle_is_reported(struct managed *s)
 {
     for_each_daemon(d, s)
-        if (d->cut_from && s->has_witnesses && operator_sees_problem(s, "code", "resync_stalled"))
+        if (EXEMPT(no_place, d->cut_from && s->has_witnesses &&
+                                 operator_sees_problem(s, "code", "resync_stalled")))
             return true;
     return operator_sees_problem(s, "code", "no_placement");
 }
@@ -291,7 +293,8 @@ static const char *is_healed(struct daemon *d)
 {
     const char *state = kinds[d->lasting].state;
     const struct group *placeable;
-    if (state && !has_state(d, state) && !(has_namesake(d) && has_state(d, "lost")))
+    if (state && !has_state(d, state) &&
+        !EXEMPT(restored_disk, has_namesake(d) && has_state(d, "lost")))
         return "its state does not say so";
     if (kinds[d->lasting].code && !operator_sees_problem(d->sim, "code", kinds[d->lasting].code))
         return "the status has no problem for it";
@@ -374,7 +377,8 @@ static void create_without(struct daemon *d)
                      kinds[d->lasting].text);
 }
 
-/* Returns true if no voter is left on a bad disk, so that all volumes survive a further fault. */
+/* Returns true if no voter is left on a bad disk, so that all volumes survive a further fault.
+ * EXEMPT(one_loss_at_a_time) */
 static bool play_bad_disk(struct daemon *d, enum lasting kind)
 {
     struct managed *s = d->sim;

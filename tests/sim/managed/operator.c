@@ -38,6 +38,7 @@ static void on_done(struct api_request *rq)
     c->done = true;
     managed_tell(c->sim, "  %s %s: %u %s", c->method, c->path, rq->response.status,
                  json_text_or(json_object_get(rq->response.json, "error"), "message", ""));
+    /* EXEMPT(waiting_and_retrying) */
     if (c->check && rq->response.status != OUTCOME_UNKNOWN)
         c->check(c);
 }
@@ -358,10 +359,12 @@ static void clean_up_disk(struct managed *s, json_t *disk)
         managed_fail(s, "a disk has the id '%s'", id);
     } else if (!daemon_of_member(s, &identity)) {
         /* The cluster must heal by itself, unless this looks like a mass failure. */
-        if (several_destroyed_disks_vote(s) && operator_sees_problem(s, "code", "healing_paused"))
+        if (EXEMPT(operator_decides, several_destroyed_disks_vote(s) &&
+                                         operator_sees_problem(s, "code", "healing_paused")))
             operator_ask(s, NULL, "POST /v1/disks/%s/lost", id);
         operator_ask(s, NULL, "DELETE /v1/disks/%s", id);
     } else if (strcmp(state, "up") != 0) {
+        /* EXEMPT(no_place) */
         operator_ask(s, NULL, "DELETE /v1/disks/%s/drain", id);
     }
 }
@@ -382,20 +385,22 @@ static void clean_up_volume(struct managed *s, const struct group *g)
 {
     const struct label *label = &g->membership.label;
     if (checker_must_survive(s, g)) {
-        /* An entry has the default time if the setting was lost with the catalog. */
+        /* An entry has the default time if the setting was lost with the catalog.
+         * EXEMPT(recovery) */
         if (label_is_in_trash(label) && (g->id % 2 || label->trash.keep_s > KEEP_TRASH_S))
             operator_ask(s, json_pack("{so}", "name", json_sprintf("back%" PRIu64, g->id)),
                          "POST /v1/volumes/%" PRIu64 "/undelete", g->id);
         /* Fewer than five hosts may be left. */
         int most = (int)min_u64(witness_count_data_hosts(s), 3);
-        if (label->n_replicas > most || label->n_replicas == 1)
+        if (EXEMPT(no_place, label->n_replicas > most) || label->n_replicas == 1)
             operator_ask(s, json_pack("{si}", "replicas", label->n_replicas == 1 ? 2 : most),
                          "PATCH /v1/volumes/%" PRIu64, g->id);
         return;
     }
     /* A forced deletion may have had an unknown outcome. Any other deletion leaves something behind
      * only if its tombstone was lost, or a member has appeared after the tombstone was removed. */
-    if (label->state != LABEL_LIVE && !s->may_have_orphans && !is_undecidable(s, g))
+    if (label->state != LABEL_LIVE && !EXEMPT(operator_decides, s->may_have_orphans) &&
+        !EXEMPT(operator_decides, is_undecidable(s, g)))
         return;
     checker_volume_of(s, g)->n_deletes++;
     if (label->attached_to[0])
@@ -410,7 +415,8 @@ void operator_clean_up(struct managed *s)
     size_t i;
     if (!operator_configure(s))
         return;
-    if (operator_sees_problem(s, "advice", health_obstacle_text(FIT_NEEDS_LEVEL).remedy)) {
+    if (EXEMPT(no_place,
+               operator_sees_problem(s, "advice", health_obstacle_text(FIT_NEEDS_LEVEL).remedy))) {
         MARK("operator: the level is raised for a change of roles");
         operator_ask(s, json_object(), "POST /v1/upgrade");
     }

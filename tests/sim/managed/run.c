@@ -125,6 +125,7 @@ static void found_cluster(struct managed *s)
     managed_wait(s, NULL, pick(s, 0, 3000) * NS_PER_MS);
 }
 
+/* EXEMPT(damaged_disk) */
 static void replace_refused_disks(struct managed *s)
 {
     for_each_daemon(d, s)
@@ -220,7 +221,8 @@ static const char *check_cluster(struct managed *s, char text[400])
     return NULL;
 }
 
-/* The simulated network has no TCP keepalive to end the connections of a dead standby. */
+/* The simulated network has no TCP keepalive to end the connections of a dead standby.
+ * EXEMPT(waiting_and_retrying) */
 static void keepalive(void *user)
 {
     struct managed *s = user;
@@ -261,6 +263,7 @@ static void verify_volumes(struct managed *s)
             clients_verify(s, v);
 }
 
+/* EXEMPT(operator_decides) */
 static void correct_clocks(struct managed *s)
 {
     for_each_daemon(d, s)
@@ -278,7 +281,7 @@ static void finish(struct managed *s)
     clients_stop(s);
     sim_at(s->world, began + KEEPALIVE_NS, keepalive, s);
     managed_wait(s, NULL, max_u64(s->delays_end_ns, began) - began);
-    if (s->options->beyond) {
+    if (EXEMPT(beyond_redundancy, s->options->beyond)) {
         verify_volumes(s); /* Reads may fail or wait, but must not return wrong data. */
         return;
     }
@@ -292,7 +295,7 @@ static void finish(struct managed *s)
         managed_tell(s, "the cluster is checked: %s", wrong ? wrong : "healthy");
         if (!wrong || sim_now(s->world) - began <= RECOVERY_NS)
             continue;
-        s->result->unavailable = needs_recovery(s);
+        s->result->unavailable = EXEMPT(degraded_creation, needs_recovery(s));
         if (s->result->unavailable)
             return;
         managed_fail(s, "the cluster does not heal: %s", wrong);

@@ -53,7 +53,8 @@ bool witness_only_copy_fails(struct managed *s, const struct user_volume *v)
     return false;
 }
 
-/* Returns true if a voter has left whose disk still has its data, and was not given up. */
+/* Returns true if a voter has left whose disk still has its data, and was not given up.
+ * EXEMPT(no_place) */
 static bool loses_usable_voter(struct managed *s, const struct membership *old,
                                const struct membership *m)
 {
@@ -231,7 +232,8 @@ static void create_without_copy(struct absence *a)
 void witness_play(struct managed *s)
 {
     struct absence a = {s, operator_create_now(s, CHUNK_BLOCKS), .n_wanted = 2};
-    if (!a.volume || !a.volume->group || faults_damaged_node(s->trial.faults) ||
+    if (!a.volume || !a.volume->group ||
+        EXEMPT(one_loss_at_a_time, faults_damaged_node(s->trial.faults)) ||
         !operator_ask(s, json_pack("{ss ss}", "heal-after", "1h", "rebalance", "off"),
                       "PATCH /v1/settings"))
         return;

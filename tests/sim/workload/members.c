@@ -525,7 +525,7 @@ static void disturb(struct fault_action *a)
 static bool renew_target(struct members *m)
 {
     struct machine *n = m->target;
-    /* A damaged disk may never finish dropping its former voter. */
+    /* A damaged disk may never finish dropping its former voter. EXEMPT(damaged_disk) */
     bool unfit = n && (n->refused || (uuid_equal(&n->member, &m->former) && !n->paused &&
                                       checks_is_damaged(m->run->checks, n->index)));
     if (!unfit || n->formatting)
@@ -671,7 +671,8 @@ static bool begin(struct members *m)
     case 2:
         return begin_add(m);
     case 3:
-        /* Fewer voters do not survive damage, which only the runs without a scenario have. */
+        /* Fewer voters do not survive damage, which only the runs without a scenario have.
+         * EXEMPT(single_copy) */
         if (m->run->scale.sizes.has_witness && m->run->faults->scenario_kind != SCENARIO_NONE &&
             x >= 6 && x < 9)
             return begin_remove(m);

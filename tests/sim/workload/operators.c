@@ -154,7 +154,7 @@ static void ask_status(struct workload *w)
 /* After a front end's death, for an operator who knows that it is dead and does not want to wait:
  * all replicas let in this one alone, before the dead one's lease is over. While another runs it
  * would be wrong (leases are what reads rest on), so nobody does it then, and cluster.c sees to it
- * that none comes back before the force is over. */
+ * that none comes back before the force is over. EXEMPT(broken_lease) */
 static void force(struct workload *w)
 {
     struct cluster *c = w->run->cluster;

@@ -460,6 +460,7 @@ static const char *check_error(const struct request *q)
 {
     const struct trial *r = q->lane->workload->run;
     uint32_t error = q->io.error;
+    /* EXEMPT(waiting_and_retrying) */
     if (error == NBD_ESHUTDOWN) {
         MARK("client: ESHUTDOWN");
         return lane_may_be_shut(q->lane) ? NULL : "ESHUTDOWN from a front end that serves";
@@ -476,12 +477,14 @@ static const char *check_error(const struct request *q)
         MARK("client: beyond the end of a volume that shrank");
         return NULL;
     }
-    /* Under a snapshot or at a witness, a trim frees nothing and needs space for the map. */
+    /* Under a snapshot or at a witness, a trim frees nothing and needs space for the map.
+     * EXEMPT(full_disk) */
     if (error == NBD_ENOSPC && q->write &&
         (grows || snapshot_work_takes_any(r) || r->scale.sizes.has_witness)) {
         MARK("client: ENOSPC");
         return r->may_be_full ? NULL : "ENOSPC, but no disk is full";
     }
+    /* EXEMPT(waiting_and_retrying) */
     if (error == NBD_EIO && r->cluster->fail_after_ns) {
         MARK("client: EIO, no majority in time");
         return NULL;

@@ -62,6 +62,7 @@ static void fill_block(const struct client *c, uint64_t slot, uint64_t block, ui
 static void complain(struct client *c, const char *what)
 {
     struct trial *r = c->all->run;
+    /* EXEMPT(single_copy) */
     if (!checks_is_damaged(r->checks, c->node->index))
         cluster_fail(r->cluster, "side group of %s, generation %llu: %s", c->node->host,
                      (unsigned long long)c->generation, what);

@@ -669,6 +669,7 @@ static bool survives(struct tended *t, const struct machine *lost)
     return is_listed(t) && m->n_learners == 0 && t->confirmed >= t->model->moved_at;
 }
 
+/* EXEMPT(one_loss_at_a_time) */
 bool snapshot_work_allow_loss(const struct trial *r, const struct machine *n)
 {
     for (struct tended *t = r->snapshots ? r->snapshots->volume->next : NULL; t; t = t->next)

@@ -140,7 +140,8 @@ static bool is_any_disk_faulty(const struct cluster *c)
     return any;
 }
 
-/* A damaged map has only upper bounds for births, so more blocks may count as changed. */
+/* A damaged map has only upper bounds for births, so more blocks may count as changed.
+ * EXEMPT(damaged_disk) */
 static bool bit_fits(const struct snapshot_reader *rd, const struct model_snapshot *s,
                      const struct model_snapshot *since, uint64_t block, uint64_t status)
 {

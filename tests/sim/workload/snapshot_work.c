@@ -57,6 +57,7 @@ void snapshot_work_draw_range(struct snapshot_work *all, uint64_t end, uint64_t 
     io->length = (uint32_t)fault_draw_log(&all->g, 1, min_u64(most, end - block)) * BLOCK_SIZE;
 }
 
+/* EXEMPT(waiting_and_retrying), EXEMPT(user_deletion) */
 bool snapshot_work_excuse_error(const struct tended *t, uint32_t error)
 {
     const struct trial *r = t->all->run;
@@ -226,6 +227,7 @@ void snapshot_work_settle(struct trial *r)
     struct snapshot_work *all = r->snapshots;
     if (!goes_on(all))
         return;
+    /* EXEMPT(full_disk) */
     if (r->faults->scenario_kind != SCENARIO_FULL) /* There, a job may wait for space. */
         await(all, pending_command);
     await(all, pending_read);
