@@ -591,11 +591,12 @@ const char *acceptor_may_recover(const struct acceptor *a, uint64_t now_ns)
 {
     if (member_is_witness(&a->identity))
         return "it is a witness, which has no copy of the data";
-    if (a->needs_resync)
-        return "it needs a resync itself";
+    if (a->needs_resync && a->commit == 0)
+        return "it needs a resync, and has no data yet";
     if (a->retired)
         return "it was voted out of the group";
-    if (acceptor_is_voter(a) && a->committed.n_voters == 1 && !a->has_uncommitted)
+    if (acceptor_is_voter(a) && a->committed.n_voters == 1 && !a->has_uncommitted &&
+        !a->needs_resync)
         return "it is the group's only voter already";
     if (current_lease(a, now_ns).holder || now_ns < a->in_use_until_ns)
         return "a front end or a manager holds a lease of it: stop that daemon, and try again when "

@@ -11,6 +11,9 @@ manager that led.
 A witness is no survivor, because it has no copy. But one copy and its witness are a majority, and
 need no recovery even if that copy is outdated.
 
+A copy that has not finished its resync is the last resort, and needs *--zero-lost*. The command
+lists the ranges that may then read as older data or as zeroes.
+
 Each recovered volume has a single replica, and the manager adds more as soon as enough hosts have
 disks. Attach the volumes again, and check each file system or database before you use it.
 

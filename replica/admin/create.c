@@ -13,6 +13,7 @@
 #include "base/util/mark.h"
 #include "replica/admin/member.h"
 #include "replica/resync/catchup.h"
+#include "replica/resync/resync.h"
 #include "replica/server/connection.h"
 #include "replica/server/level.h"
 
@@ -130,6 +131,9 @@ static const char *refuse_recovery(const struct replica_group *g, const struct u
     const char *why = acceptor_may_recover(&renamed, io_now(g->replica->reactor));
     if (why)
         return why;
+    why = resync_may_give_up(g);
+    if (why)
+        return why;
     if (m->u.recover.recoveries <= g->acceptor.committed.label.recoveries)
         return "it was recovered in the meantime";
     if (uuid_is_zero(&m->ballot.proposer))
@@ -183,6 +187,7 @@ void replica_recover_group(struct caller *c, const struct msg *m)
         return;
     }
     g->acceptor.identity = identity;
+    resync_stop(g);
     recover(g, m);
     /* This record comes last, so that an interrupted recovery leaves the member quarantined. */
     if (g->life == GROUP_QUARANTINED) {
@@ -191,6 +196,8 @@ void replica_recover_group(struct caller *c, const struct msg *m)
                          ++g->acceptor.seq);
         quarantine_set(g, false);
     }
+    if (g->acceptor.needs_resync)
+        resync_give_up(g);
     replica_reply_when_durable(
         g, c, &(struct msg){.type = MSG_DONE, .cookie = m->cookie, .group = g->id});
 }

@@ -19,6 +19,8 @@
 #include "replica/server/storage_watch.h"
 #include "replica/shard/problem.h"
 
+#define STALE_RANGES_MAX 1000u /* They must fit into one message. */
+
 static const char *state_text(enum group_state state)
 {
     static const char *const text[] = {
@@ -57,6 +59,38 @@ static json_t *resync_json(struct replica_group *g, uint64_t now)
     if (c->refused)
         json_object_set_new(o, "refused", json_string(c->refused));
     return o;
+}
+
+/* Returns pairs [first, end) of chunks that cover all stale chunks. It rounds their ends up to a
+ * multiple of `step`, which it doubles until there are few enough. */
+static json_t *stale_chunks_json(const struct replica_group *g, uint64_t step)
+{
+    json_t *ranges = json_array(), *last = NULL;
+    for (uint64_t at, end = 0;
+         (at = store_find_stale(g->replica->store, g->id, end)) != UINT64_MAX;) {
+        if (!last || at >= end + step)
+            json_array_append_new(ranges, last = json_pack("[I, i]", (json_int_t)at, 0));
+        end = (at / step + 1) * step;
+        json_integer_set(json_array_get(last, 1), (json_int_t)end);
+        if (json_array_size(ranges) > STALE_RANGES_MAX) {
+            json_decref(ranges);
+            return stale_chunks_json(g, 2 * step);
+        }
+    }
+    return ranges;
+}
+
+/* Describes the data that an incomplete member lacks, for qbd recover. */
+static json_t *stale_json(const struct replica_group *g)
+{
+    const struct group_table *table = store_table(g->replica->store, g->id);
+    const char *first = NULL;
+    struct store_resync_state st;
+    store_resync_state(g->replica->store, g->id, &st);
+    for (unsigned i = 0; i < table_n_rows(table) && !first; i++)
+        if (snapshot_has_data(&table->row[i]) && table->row[i].ref.at.slot > st.exact_through)
+            first = table->row[i].name;
+    return json_pack("{s:o, s:s*}", "chunks", stale_chunks_json(g, 1), "first_snapshot", first);
 }
 
 static json_t *ids_json(const struct uuid *id, unsigned n)
@@ -451,6 +485,9 @@ json_t *replica_status_of(struct replica *r, uint64_t only)
     unsigned n = select_groups(r, only, listed);
     for (unsigned i = 0; i < n; i++)
         json_array_append_new(groups, group_json(listed[i], now));
+    for (unsigned i = 0; only && i < n; i++)
+        if (listed[i]->acceptor.needs_resync)
+            json_object_set_new(json_array_get(groups, i), "stale", stale_json(listed[i]));
     json_t *o = json_pack("{s:s, s:s, s:s, s:s, s:s, s:i, s:s, s:I, s:o, s:o, s:o}", "name",
                           r->superblock.name, "role", "replica", "identity",
                           uuid_format(&r->superblock.identity, identity), "cluster",

@@ -329,6 +329,55 @@ static void look_at_drain(struct replica_group *g)
     resync_set_timer(g, DRAIN_LOOK_NS);
 }
 
+/* ---- recovery by an operator (docs/internals/resync.md#an-incomplete-survivor) ---- */
+
+const char *resync_may_give_up(const struct replica_group *g)
+{
+    enum resync_phase phase = g->resync->phase;
+    struct store_resync_state st;
+    store_resync_state(g->replica->store, g->id, &st);
+    if (st.stale_chunks > 0 && (g->acceptor.committed.label.flags & LABEL_CATALOG))
+        return "it has only a part of the catalog; run qbd cluster rebuild-catalog";
+    bool is_saving = phase == RESYNC_MARKING || phase == RESYNC_BEGINNING ||
+                     phase == RESYNC_COMPLETING || phase == RESYNC_UNMARKING;
+    return is_saving ? "it is saving the state of its resync; try again" : NULL;
+}
+
+static void on_given_up(void *user, int err)
+{
+    if (!err && !is_stopped(user))
+        be_complete(user);
+}
+
+static void on_recovery_durable(void *user, int err)
+{
+    struct replica_group *g = user;
+    struct store *store = g->replica->store;
+    struct store_resync_state st;
+    if (err || is_stopped(g))
+        return;
+    store_resync_state(store, g->id, &st);
+    log_warning(
+        "%s: qbd recover has ended the resync; up to %llu MiB stay outdated; check the data",
+        g->label, (unsigned long long)st.stale_chunks);
+    g->resync->phase = st.resyncing ? RESYNC_COMPLETING : RESYNC_UNMARKING;
+    if (st.resyncing)
+        store_resync_give_up(store, g->id, on_given_up, g);
+    else
+        store_needs_resync(store, g->id, false, on_given_up, g);
+}
+
+/* The mark is written again to wait for the recovery's records. If a checkpoint saved the end of
+ * the resync first, a crash would leave a voter of the old membership with outdated blocks. */
+void resync_give_up(struct replica_group *g)
+{
+    struct resync *c = g->resync;
+    c->retired = c->waits_for_space = c->wanted_again = false;
+    c->refused = NULL;
+    c->phase = RESYNC_MARKING;
+    store_needs_resync(g->replica->store, g->id, true, on_recovery_durable, g);
+}
+
 /* ---- lifecycle ---- */
 
 static void on_timer(struct timer *t)

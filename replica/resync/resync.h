@@ -67,6 +67,11 @@ void resync_log_suffices(struct replica_group *g);
 /* Returns true if the message was queued until the start of a resync is durable. */
 bool resync_defers_open(const struct caller *c, struct replica_group *g, const struct msg *m);
 void resync_stop(struct replica_group *g);
+/* Returns NULL if a recovery may end the resync now, or else a static text with the reason. */
+const char *resync_may_give_up(const struct replica_group *g);
+/* Makes the member complete with the data that it has, so that stale blocks stay outdated. Call it
+ * after resync_stop(), when the records of a recovery were appended. */
+void resync_give_up(struct replica_group *g);
 /* Frees the memory of a resync that was not stopped. It calls neither the store nor the reactor. */
 void resync_free(struct replica_group *g);
 /* These functions are for the other files of the resync. */

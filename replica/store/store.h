@@ -319,6 +319,11 @@ void store_set_resync_rate(struct store *s, uint64_t bytes_per_s);
  * fn receives -ECANCELED if the resync begins again or store_needs_resync() sets the flag. */
 void store_resync_complete(struct store *s, uint64_t group, void (*fn)(void *user, int err),
                            void *user);
+/* The same, but it first declares the present contents of all stale chunks valid. */
+void store_resync_give_up(struct store *s, uint64_t group, void (*fn)(void *user, int err),
+                          void *user);
+/* Returns the first chunk from `chunk` on that is marked as stale, or UINT64_MAX. */
+uint64_t store_find_stale(const struct store *s, uint64_t group, uint64_t chunk);
 
 /* ---- Scrub (docs/internals/resync.md#9-scrub) ---- */
 void store_scrub_place(const struct store *s, uint64_t group, struct store_scrub_place *ret);

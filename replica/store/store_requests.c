@@ -157,6 +157,30 @@ void store_resync_complete(struct store *s, uint64_t group, void (*fn)(void *use
     resync_complete(&s->resyncs, existing_group(s, group), (struct callback){fn, user});
 }
 
+void store_resync_give_up(struct store *s, uint64_t group, void (*fn)(void *user, int err),
+                          void *user)
+{
+    struct map_group *regions = &s->map.group[existing_group(s, group)->page];
+    for (uint32_t k = 0; k < regions->n; k++)
+        for (unsigned i = 0; i < REGION_CHUNKS; i++)
+            map_set_stale(&s->map, regions->ref[k].region, i, false);
+    regions->settled_chunks = 0;
+    store_resync_complete(s, group, fn, user);
+}
+
+uint64_t store_find_stale(const struct store *s, uint64_t group, uint64_t chunk)
+{
+    const struct map_group *regions = &s->map.group[groups_find(&s->groups, group)->page];
+    for (uint32_t k = map_lower_bound(regions, chunk / REGION_CHUNKS); k < regions->n; k++) {
+        uint64_t first = (uint64_t)regions->ref[k].number * REGION_CHUNKS;
+        uint32_t i = bits_next(regions->ref[k].region->row.stale, (uint32_t)minus_u64(chunk, first),
+                               REGION_CHUNKS);
+        if (i < REGION_CHUNKS)
+            return first + i;
+    }
+    return UINT64_MAX;
+}
+
 /* ---- scrub ---- */
 
 void store_scrub_place(const struct store *s, uint64_t group, struct store_scrub_place *ret)

@@ -90,6 +90,7 @@ set(rows
   "cluster/lost_managers        nightly  -        -     50"
   "cluster/join                 full     -        -     40"
   "cluster/renew                full     -        -     45"
+  "cluster/recover_resync       nightly  -        -     25"
   "cluster/recover              full     -        -     35"
   "cluster/heal                 full     -        -     35"
   "cluster/diverged             full     -        -     35"

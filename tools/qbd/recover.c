@@ -30,7 +30,9 @@ static const struct argp_option options[] = {
      "host's address book lacks (repeatable)",
      2},
     {"zero-lost", OPT_ZERO_LOST, NULL, 0,
-     "Replace the parts of the volume that have no survivor by empty parts", 2},
+     "Give up the ranges of the volume that no survivor has. They then read as zeroes, or as older "
+     "data",
+     2},
     {"i-accept-data-loss", OPT_ACCEPT, NULL, 0,
      "Perform the recovery (default: only show what it would do)", 2},
     {0},

@@ -23,7 +23,8 @@ static struct advice advice_to_recover(const struct verdict *v)
         return advice_format("A witness has no copy of the data. Start a disk that still has a "
                              "copy for `qbd recover`, or restore a backup.");
     if (!best)
-        return advice_format("Start a disk that still has the data. `qbd recover` needs it.");
+        return advice_format("Start a disk that still has the data. `qbd recover` needs it. As a "
+                             "last resort, it accepts a replica that has not finished its resync.");
     const struct label *label = &v->root->membership.label;
     struct advice from = advice_format("--from %s ", best->name);
     return advice_format("If their data cannot be restored, check what a recovery would lose: run "

@@ -220,8 +220,8 @@ static void test_who_has_nothing_to_say_is_not_recovered(void **state)
     survivor(r, (struct acceptor_state){0});
     assert_null(acceptor_may_recover(&r->a, r->now));
     acceptor_set_needs_resync(&r->a, true);
-    assert_true(refused_for(r, "needs a resync"));
-    acceptor_set_needs_resync(&r->a, false);
+    assert_true(refused_for(r, "has no data yet"));
+    survivor(r, (struct acceptor_state){.commit = 3, .needs_resync = true});
     assert_null(acceptor_may_recover(&r->a, r->now));
     survivor(r, (struct acceptor_state){.committed = {.n_voters = 2, .voter = {two, three}},
                                         .retired = true});

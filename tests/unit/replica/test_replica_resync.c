@@ -9,9 +9,11 @@
 #include "tests/lib/replica/resync_sources.h"
 
 #include <errno.h>
+#include <jansson.h>
 #include <limits.h>
 #include "base/util/crc32c.h"
 #include "replica/admin/drop.h"
+#include "replica/admin/status.h"
 #include "replica/resync/catchup.h"
 #include "replica/server/connection.h"
 
@@ -556,6 +558,92 @@ static bool is_in_awaited_phase(void *user)
 }
 
 /* The request is passed on directly, because some phases are shorter than a round trip. */
+static struct rr_probe *order_recovery(struct rr *rr, uint32_t recoveries)
+{
+    struct rr_probe *p = rr_greet(rr, ROLE_TOOL);
+    rr_say(p, (struct msg){.type = MSG_RECOVER,
+                           .target = rr->disk[0].identity,
+                           .ballot = rr_ballot(1),
+                           .u.recover.recoveries = recoveries});
+    return p;
+}
+
+static void read_stale_chunks(struct rr *rr, bool ret[CHUNKS])
+{
+    json_t *status = replica_status_of(rr->replica, RR_GROUP), *chunks, *range;
+    size_t i;
+    assert_int_equal(json_unpack(status, "{s[{s{so}}]}", "groups", "stale", "chunks", &chunks), 0);
+    json_array_foreach(chunks, i, range) {
+        int first, end;
+        assert_int_equal(json_unpack(range, "[ii]", &first, &end), 0);
+        while (first < end)
+            ret[first++] = true;
+    }
+    json_decref(status);
+}
+
+/* Each block must be as of the slot. One in a listed chunk may also be as before the resync. */
+static void check_recovered(struct rr *rr, uint64_t slot, const bool is_listed[CHUNKS])
+{
+    struct rr_probe *p = rr_greet(rr, ROLE_REPLICA);
+    for (uint64_t block = 0; block < RR_BLOCKS; block += CHUNK_BLOCKS) {
+        rr_ask_blocks(p, 0, block, CHUNK_BLOCKS, acceptor_commit_pos(&rr_group(rr)->acceptor));
+        struct rr_got *g = rr_take(p, MSG_BLOCKS_REPLY);
+        assert_int_equal(g->m.u.blocks_reply.status, SOURCE_OK);
+        assert_false(bits_any(g->bad, CHUNK_BLOCKS) || bits_any(g->lost, CHUNK_BLOCKS));
+        for (uint32_t i = 0, n = 0; i < CHUNK_BLOCKS; i++) {
+            uint8_t got = bit_get(g->zero, i) ? 0 : g->data[n++ * BLOCK_SIZE + 77];
+            assert_true(got == fill_at(block + i, slot) ||
+                        (is_listed[block / CHUNK_BLOCKS] && got == fill_at(block + i, KNOWN)));
+        }
+    }
+}
+
+static bool sources_are_lost;
+
+static void serve_until_lost(struct rr_probe *p, const struct msg *m)
+{
+    if (!sources_are_lost)
+        serve(p, m);
+}
+
+static bool has_fetched_blocks(void *user)
+{
+    return model.sent_blocks > 0;
+}
+
+/* The power fails at another moment of the recovery in each run. */
+static void a_recovery_keeps_what_an_unfinished_resync_has(void **state)
+{
+    for (unsigned i = 0; i < 60; i++) {
+        struct rr *rr = left_behind(400 + i);
+        bool is_listed[CHUNKS] = {false}, has_begun = i % 3 > 0;
+        sources_are_lost = false;
+        for (unsigned k = 1; k < RR_REPLICAS; k++) {
+            model.source[k].answers = 1;
+            rr_source(rr, k, serve_until_lost);
+        }
+        tell_target(rr);
+        awaited_phase = RESYNC_MARKING;
+        assert_true(sim_run_until(rr->world, has_begun ? has_fetched_blocks : is_in_awaited_phase,
+                                  rr, 60 * NS_PER_S));
+        sources_are_lost = true;
+        rr_run(rr, 10 * NS_PER_S);
+        read_stale_chunks(rr, is_listed);
+        order_recovery(rr, 1);
+        rr_run(rr, i * i * 3000);
+        rr_crash(rr, SIM_POWER);
+        rr_start_ok(rr);
+        rr_run(rr, 10 * NS_PER_S);
+        if (rr_group(rr)->acceptor.needs_resync)
+            assert_int_equal(rr_take(order_recovery(rr, 2), MSG_DONE)->m.u.done.error, 0);
+        rr_run(rr, NS_PER_S);
+        assert_int_equal(rr_group(rr)->acceptor.committed.n_voters, 1);
+        check_recovered(rr, has_begun ? POS : KNOWN, is_listed);
+        rr_free(rr);
+    }
+}
+
 static void a_group_can_be_dropped_in_every_phase(void **state)
 {
     static const enum resync_phase phases[] = {RESYNC_MARKING, RESYNC_DRAINING,
@@ -885,6 +973,7 @@ int main(void)
         cmocka_unit_test(a_full_target_frees_nothing_for_a_trim_that_it_has_not_applied),
         cmocka_unit_test(a_full_target_waits_for_later_trims),
         cmocka_unit_test(a_resync_skips_entries_that_do_not_fit),
+        cmocka_unit_test(a_recovery_keeps_what_an_unfinished_resync_has),
         cmocka_unit_test(a_group_can_be_dropped_in_every_phase),
         cmocka_unit_test(a_full_target_takes_blocks_that_have_a_place),
         cmocka_unit_test(wrong_blocks_are_asked_elsewhere),

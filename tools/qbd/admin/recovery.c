@@ -63,6 +63,18 @@ static bool has_all_data(const struct inventory_member *m)
     return (m->row.flags & MEMBER_COMPLETE) && !member_is_witness(&m->row.identity);
 }
 
+/* A copy that needs a resync is the last resort. */
+static bool has_some_data(const struct inventory_member *m)
+{
+    return has_all_data(m) || (m->row.commit > 0 && !member_is_witness(&m->row.identity));
+}
+
+static bool can_survive(const struct inventory_member *m)
+{
+    return has_all_data(m) && !(m->shard->summary.flags & SHARD_STORAGE_LOST) &&
+           membership_lists(&m->group->membership, &m->row.identity);
+}
+
 static bool has_working_witness(const struct recovery *r)
 {
     for (const struct inventory_member *m = r->group->members; m; m = m->next)
@@ -182,6 +194,49 @@ static int check_rival(const struct recovery *r, json_t *own, const struct inven
     return 0;
 }
 
+/* Lists what an incomplete survivor lacks. `stale` is that part of its status, or NULL. */
+static int check_incomplete(const struct recovery *r, json_t *stale, struct why *why)
+{
+    const char *disk = r->survivor->disk->node.name;
+    const struct label *label = &r->group->membership.label;
+    json_t *chunks = json_object_get(stale, "chunks");
+    for (const struct inventory_member *m = r->group->members; m; m = m->next)
+        if (can_survive(m))
+            return because(why, "%s does not have all data of %s; recover from %s instead", disk,
+                           r->name.s, m->disk->node.name);
+    if (!stale)
+        return because(why,
+                       "%s has not said which data of %s it lacks; upgrade qbd on its host if it "
+                       "runs version 0.2, and run this command again",
+                       disk, r->name.s);
+    if (json_array_size(chunks) == 0) {
+        printf("%s: warning: %s was waiting for a resync, so its data may be much older than the "
+               "last write\n",
+               r->name.s, disk);
+        return 0;
+    }
+    if (label->flags & LABEL_CATALOG)
+        return because(why,
+                       "%s has only a part of the catalog; recover from another disk, or run "
+                       "qbd cluster rebuild-catalog",
+                       disk);
+    struct membership root = parts_find_root(r->inv, label_volume(label, r->group->id));
+    printf("%s: warning: %s has not finished its resync, so the result is NOT crash-consistent. "
+           "These ranges may read as older data or as zeroes:\n",
+           r->name.s, disk);
+    parts_print_chunks(&root, r->group->id, chunks);
+    if (json_object_get(stale, "first_snapshot"))
+        printf("%s: warning: the same applies to the snapshot %s, to all later ones, and to their "
+               "clones\n",
+               r->name.s, json_text_or(stale, "first_snapshot", ""));
+    if (r->request->zeroes_lost)
+        return 0;
+    return because(why,
+                   "no disk that answers has all data of %s; start its other disks, or give up "
+                   "the listed ranges with --volume %s --zero-lost",
+                   r->name.s, root.label.name);
+}
+
 static int check_survivor(const struct recovery *r, struct why *why)
 {
     if (check_no_resync(r, why) < 0)
@@ -191,11 +246,13 @@ static int check_survivor(const struct recovery *r, struct why *why)
                        "%s has only the witness of %s, which is no copy of the data; start a disk "
                        "with a copy and recover from that, or restore a backup",
                        r->survivor->disk->node.name, r->name.s);
-    if (!has_all_data(r->survivor))
-        return because(why, "%s does not have all data of %s; recover from another disk",
+    if (!has_some_data(r->survivor))
+        return because(why, "%s has no data of %s yet; recover from another disk",
                        r->survivor->disk->node.name, r->name.s);
     json_t *own = ask_member(r, r->survivor, why);
     int err = own ? 0 : -1;
+    if (own && !has_all_data(r->survivor))
+        err = check_incomplete(r, json_object_get(own, "stale"), why);
     for (const struct inventory_member *m = r->group->members; m && !err; m = m->next)
         if (m != r->survivor)
             err = check_rival(r, own, m, why);
@@ -262,6 +319,7 @@ static int wait_until_durable(const struct recovery *r, uint32_t recoveries, str
             return -1;
         int64_t slot = json_number_or(m, "membership_slot", 0);
         bool durable = json_number_or(m, "recoveries", 0) == recoveries &&
+                       json_is_true(json_object_get(m, "complete")) &&
                        json_number_or(m, "applied", 0) >= slot &&
                        json_number_or(m, "membership_durable_slot", -1) == slot;
         json_decref(m);
@@ -322,12 +380,6 @@ static int recover_group(const struct recovery *r, struct why *why)
 
 /* ---- the groups of a volume ---- */
 
-static bool can_survive(const struct inventory_member *m)
-{
-    return has_all_data(m) && !(m->shard->summary.flags & SHARD_STORAGE_LOST) &&
-           membership_lists(&m->group->membership, &m->row.identity);
-}
-
 /* Makes the group the current one. Its first survivor is NULL only if no disk has the group. */
 static void enter_group(struct recovery *r, uint64_t id, struct part_name name)
 {
@@ -345,11 +397,27 @@ static void enter_group(struct recovery *r, uint64_t id, struct part_name name)
     }
 }
 
+/* Compares incomplete copies. A voter lacks only recent writes, while a learner may lack anything.
+ */
+static bool lacks_less(const struct inventory_member *a, const struct inventory_member *b)
+{
+    bool votes = membership_has_voter(&a->group->membership, &a->row.identity);
+    if (votes != membership_has_voter(&b->group->membership, &b->row.identity))
+        return votes;
+    return a->row.resync_left_bytes != b->row.resync_left_bytes
+               ? a->row.resync_left_bytes < b->row.resync_left_bytes
+               : a->row.commit > b->row.commit;
+}
+
 /* A member that is no longer listed has old data, which is still better than none. */
 static void choose_best_survivor(struct recovery *r)
 {
     struct why ignored; /* check_survivor() reports a disk that cannot be asked. */
     for (const struct inventory_member *m = r->group->members; m; m = m->next) {
+        const struct inventory_member *s = r->survivor;
+        if (has_some_data(m) && !has_all_data(s) &&
+            (!has_some_data(s) || (s->disk != r->disk && lacks_less(m, s))))
+            r->survivor = m;
         if (m == r->survivor || !has_all_data(m))
             continue;
         json_t *own = ask_member(r, r->survivor, &ignored), *other = ask_member(r, m, &ignored);
@@ -369,7 +437,7 @@ static int replace_lost(const struct recovery *r, const struct membership *root,
         return -1;
     if (!r->request->zeroes_lost)
         return because(why,
-                       "no disk that answers has all data of part %u of %s; start its disks, or "
+                       "no disk that answers has data of part %u of %s; start its disks, or "
                        "give up its data with --volume %s --zero-lost",
                        index, name, name);
     printf("%s: part %u has no survivor, so it will read as %s, and its part of each snapshot is "
@@ -402,7 +470,8 @@ static int recover_parts(struct recovery *r, const struct membership *root, stru
         if (r->group)
             choose_best_survivor(r);
         source[i] = r->survivor && has_all_data(r->survivor) ? r->survivor : NULL;
-        if ((source[i] ? recover_group(r, why) : replace_lost(r, root, i, why)) < 0) {
+        bool survives = r->survivor && has_some_data(r->survivor);
+        if ((survives ? recover_group(r, why) : replace_lost(r, root, i, why)) < 0) {
             printf("%s: failed: %s\n", r->name.s, why->text);
             n_failed++;
         }

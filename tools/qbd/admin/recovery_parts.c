@@ -77,6 +77,29 @@ void parts_print_range(const struct membership *root, uint32_t index)
            row_volume_block(&row, index, 0) * BLOCK_SIZE, row_end(&row) * BLOCK_SIZE);
 }
 
+void parts_print_chunks(const struct membership *root, uint64_t group, json_t *ranges)
+{
+    struct layout layout = layout_of(group, &root->label);
+    uint32_t index = layout_index(&layout, group);
+    struct layout_row row = layout_row_of(&layout, index);
+    json_t *range;
+    size_t i;
+    json_array_foreach(ranges, i, range) {
+        uint64_t first = (uint64_t)json_integer_value(json_array_get(range, 0)) * CHUNK_BLOCKS;
+        uint64_t end =
+            min_u64((uint64_t)json_integer_value(json_array_get(range, 1)) * CHUNK_BLOCKS,
+                    row.group_blocks);
+        if (first >= end)
+            continue;
+        printf("%s:   ", root->label.name);
+        if (row.width > 1 && end - first > CHUNK_BLOCKS)
+            printf("the first of every %u MiB of ", row.width);
+        printf("the bytes from %" PRIu64 " up to %" PRIu64 "\n",
+               row_volume_block(&row, index, first) * BLOCK_SIZE,
+               (row_volume_block(&row, index, end - 1) + 1) * BLOCK_SIZE);
+    }
+}
+
 /* ---- groups without a survivor ---- */
 
 /* The manager moves the new member if its disk does not suit the volume. */

@@ -12,11 +12,13 @@
 struct membership parts_find_root(const struct inventory *inv, uint64_t volume);
 /* Prints which bytes of the volume a group holds. */
 void parts_print_range(const struct membership *root, uint32_t index);
+/* Prints the bytes of the volume for each pair [first, end) of chunks of this group. */
+void parts_print_chunks(const struct membership *root, uint64_t group, json_t *ranges);
 /* Founds a group anew, with one empty voter and this count of recoveries. Returns 0 or -1. */
 MUST_USE int parts_found_anew(const struct inventory *inv, const struct membership *root,
                               uint32_t index, uint32_t recoveries, struct why *why);
 /* Prints what a recovery means for the volume, and its newest snapshot that all groups have.
- * source[i] is the member whose data group i keeps, or NULL. */
+ * source[i] is the member whose data group i keeps, or NULL if no member has all of it. */
 void parts_print_outcome(const struct inventory *inv, const struct membership *root,
                          const struct inventory_member *const *source);
 
