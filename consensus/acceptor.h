@@ -135,8 +135,8 @@ enum acceptor_event_type {
     ACCEPTOR_DURABLE,   /* All persist effects with seq <= durable_seq are durable. */
     ACCEPTOR_LINK_DOWN, /* The link closed, which also ends its stream. */
     /* A7: `entries` are the slots from.slot + 1 to through.slot, all committed at a peer.
-     * Without entries, the event only says that `through` is committed. That position is then
-     * committed here too if the local log contains it. */
+     * Without entries, the event only says that `through` is committed. The local entries of its
+     * ballot are then committed too, up to that slot. */
     ACCEPTOR_CAUGHT_UP,
     /* Raises the log's base to `trim`, which is at most the slot of the last COMMIT effect. */
     ACCEPTOR_TRIM,

@@ -311,12 +311,16 @@ bool acceptor_take(struct acceptor *a, struct acceptor_effects *fx, struct entry
 
 /* A7 without values. If the local log contains the entry that a peer has committed at `at`, it
  * also contains the peer's entries below it. They are committed here too, up to the first LOST
- * slot. */
+ * slot. A ballot proposes only one log, so the same holds for an earlier entry of that ballot. */
 static void confirmed(struct acceptor *a, const struct log_pos *at)
 {
-    if (!paxos_log_holds(&a->log, at))
+    uint64_t slot = 0;
+    for (uint32_t i = 0; i < a->log.n; i++)
+        if (ballot_equal(&a->log.run[i].e, &at->e) && a->log.run[i].first <= at->slot)
+            slot = min_u64(a->log.run[i].last, at->slot);
+    if (slot == 0)
         return;
-    uint64_t slot = a->n_lost > 0 && a->lost[0] <= at->slot ? a->lost[0] - 1 : at->slot;
+    slot = a->n_lost > 0 && a->lost[0] <= slot ? a->lost[0] - 1 : slot;
     MARK_IF(slot > a->commit, "acceptor: the floor of a peer's log confirms the own one");
     acceptor_commit_to(a, slot);
     acceptor_find_durable(a);

@@ -317,6 +317,18 @@ static void note_conflict(struct replica_group *g, const struct uuid *identity, 
     compare_in(g, 0);
 }
 
+/* A member that was away may not know that its last entries are committed. A resync would discard
+ * them, and only its sources would have that data until it has finished. */
+static void confirm_tail(struct replica_group *g, const struct log_history *h)
+{
+    struct acceptor *a = &g->acceptor;
+    if (a->needs_resync || a->stream != ACCEPTOR_NO_LINK || divergence_is_unresolved(g))
+        return;
+    for (uint64_t i = 0; i < h->n && a->commit < paxos_log_last(&a->log).slot; i++)
+        replica_step(g, &(struct acceptor_event){.type = ACCEPTOR_CAUGHT_UP,
+                                                 .through = {h->run[i].last, h->run[i].e}});
+}
+
 static void compare_with(struct replica_group *g, const struct uuid *identity, const struct msg *m)
 {
     struct log_history own;
@@ -325,6 +337,7 @@ static void compare_with(struct replica_group *g, const struct uuid *identity, c
     if (slot != 0) {
         note_conflict(g, identity, slot, m->u.history.outvoted);
     } else if (!divergence_is_outvoted(g) && log_history_agree(&own, m->u.history.log)) {
+        confirm_tail(g, m->u.history.log);
         struct divergence_record d = current_record(g, identity);
         (void)save_record(g, &d);
     }

@@ -53,7 +53,7 @@ static void test_the_floor_of_a_peers_log_confirms_for_the_own_one(void **state)
     fill(r, A(1), 1, 6, A(1));
     all_durable(r);
     step(r, (struct acceptor_event){.type = ACCEPTOR_CAUGHT_UP, .through = pos(4, B(1))});
-    step(r, (struct acceptor_event){.type = ACCEPTOR_CAUGHT_UP, .through = pos(7, A(1))});
+    step(r, (struct acceptor_event){.type = ACCEPTOR_CAUGHT_UP, .through = pos(7, B(1))});
     assert_int_equal(r->a.commit, 0); /* by number it would do */
     step(r, (struct acceptor_event){.type = ACCEPTOR_CAUGHT_UP, .through = pos(4, A(1))});
     assert_int_equal(r->a.commit, 4);
@@ -61,6 +61,8 @@ static void test_the_floor_of_a_peers_log_confirms_for_the_own_one(void **state)
     assert_true(holds(r, 6, A(1)));
     step(r, (struct acceptor_event){.type = ACCEPTOR_CAUGHT_UP, .through = pos(2, A(1))});
     assert_int_equal(r->a.commit, 4);
+    step(r, (struct acceptor_event){.type = ACCEPTOR_CAUGHT_UP, .through = pos(7, A(1))});
+    assert_int_equal(r->a.commit, 6); /* A ballot proposes only one log. */
 
     begin_with_lost(r, 6, 4, 2);
     step(r, (struct acceptor_event){.type = ACCEPTOR_CAUGHT_UP, .through = pos(5, A(1))});

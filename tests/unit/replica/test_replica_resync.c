@@ -618,6 +618,8 @@ static void a_recovery_keeps_what_an_unfinished_resync_has(void **state)
     for (unsigned i = 0; i < 60; i++) {
         struct rr *rr = left_behind(400 + i);
         bool is_listed[CHUNKS] = {false}, has_begun = i % 3 > 0;
+        rr_crash(rr, SIM_KILL); /* It forgets that its entries are committed. */
+        rr_start_ok(rr);
         sources_are_lost = false;
         for (unsigned k = 1; k < RR_REPLICAS; k++) {
             model.source[k].answers = 1;
