@@ -321,8 +321,10 @@ MUST_USE int proposer_check_credit(const struct proposer *p, uint64_t now_ns,
 bool proposer_witness_is_idle(const struct proposer *p);
 /* Returns true if both copies beside a witness answer and have room, but one of them still catches
  * up. A full witness then delays writes only until that ends. Unless the write `needs_space`,
- * the copy that is up to date may be full. */
-bool proposer_awaits_copy(const struct proposer *p, uint64_t now_ns, bool needs_space);
+ * the copy that is up to date may be full. So may the other one, for a short time after queued_ns.
+ */
+bool proposer_awaits_copy(const struct proposer *p, uint64_t now_ns, uint64_t queued_ns,
+                          bool needs_space);
 /* Returns true if each copy whose credit T9 requires has answered a BEAT sent after after_ns. */
 bool proposer_copies_have_answered(const struct proposer *p, uint64_t now_ns, uint64_t after_ns);
 

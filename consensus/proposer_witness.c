@@ -24,7 +24,7 @@
 /* The data voters of the committed and of any uncommitted membership. */
 struct data_voters {
     bool all_stream;       /* They are complete and have open streams. */
-    bool all_can_catch_up; /* The others have room or expect it. */
+    bool all_can_catch_up; /* The others have room. */
     bool awaits_growth;    /* One of them lacks credit, and expects space. */
     uint64_t least_acked, most_acked, least_recorded;
     uint64_t least_credit_blocks, oldest_answer_ns;
@@ -48,8 +48,7 @@ static struct data_voters survey(const struct proposer *p)
             const struct proposer_replica *r = &p->replica[p->voter_link[which][v]];
             bool streams = r->stream == STREAM_OPEN && !r->needs_resync;
             d.all_stream &= streams;
-            d.all_can_catch_up &=
-                streams || r->credits.growing || r->credits.blocks >= CHARGE_MAX_BLOCKS;
+            d.all_can_catch_up &= streams || r->credits.blocks >= CHARGE_MAX_BLOCKS;
             d.awaits_growth |= r->credits.growing && r->credits.blocks < CHARGE_MAX_BLOCKS;
             d.least_acked = min_u64(d.least_acked, r->acked);
             d.most_acked = max_u64(d.most_acked, r->acked);
@@ -71,12 +70,14 @@ bool proposer_witness_is_idle(const struct proposer *p)
     return serves_with_witness(p) && survey(p).all_stream && !p->witness.is_late;
 }
 
-bool proposer_awaits_copy(const struct proposer *p, uint64_t now_ns, bool needs_space)
+bool proposer_awaits_copy(const struct proposer *p, uint64_t now_ns, uint64_t queued_ns,
+                          bool needs_space)
 {
     struct data_voters d = survey(p);
+    uint64_t until_ns = min_u64(p->witness.catches_up_until_ns, queued_ns + CREDIT_GROWTH_NS);
     return serves_with_witness(p) && !d.all_stream &&
            (needs_space ? d.least_credit_blocks >= CHARGE_MAX_BLOCKS
-                        : now_ns < p->witness.catches_up_until_ns) &&
+                        : d.all_can_catch_up || now_ns < until_ns) &&
            now_ns < d.oldest_answer_ns + p->params.lease_ns + CREDIT_LAG_NS;
 }
 

@@ -335,8 +335,9 @@ static json_t *most_regions_json(const struct replica *r)
     list_for_each(l, &r->groups->live) {
         const struct replica_group *g = container_of(l, struct replica_group, link);
         char id[24];
-        snprintf(id, sizeof id, "%llu",
-                 (unsigned long long)label_volume(&g->acceptor.committed.label, g->id));
+        snprintf(
+            id, sizeof id, "%llu",
+            (unsigned long long)label_volume(&g->acceptor.committed.label, group_of_key(g->id)));
         json_int_t rows =
             json_integer_value(json_object_get(sums, id)) + store_count_regions(r->store, g->id);
         json_object_set_new(sums, id, json_integer(rows));

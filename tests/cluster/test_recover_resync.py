@@ -3,6 +3,7 @@
 """A wide volume is recovered from a disk in a resync. Only the listed ranges are outdated."""
 import re
 
+import nbd
 from hosts import refused
 from qbdtest import MIB, main, require, wait_until
 
@@ -16,13 +17,21 @@ def listed_mibs(text):
 
 
 def is_resyncing(c):
-    source, target = (c.component(f"replica-{i}")["status"]["groups"] for i in (1, 3))
-    written = {g["group"] for g in source if g["name"] == "db" and g["used_bytes"]}
-    return written and written <= {g["group"] for g in target if g["state"] == "resyncing"}
+    begun = re.findall(r"volume (db.*): resync started", c.log("replica-3"))
+    return len(set(begun)) == len(c.status("db")["parts"])
 
 
 def is_level(c):
     return not any(m["behind"] for m in c.status("db")["members"])
+
+
+def read_mibs(c, uri):
+    """The holder changes the token after a recovery, and disconnects its first clients."""
+    try:
+        client = c.hold(uri)
+        return [set(client.pread(MIB, i * MIB)) for i in range(CHANGED_MIB.stop)]
+    except nbd.Error:
+        return None
 
 
 def scenario(t):
@@ -39,8 +48,9 @@ def scenario(t):
     for at in range(CHANGED_MIB.start * MIB, CHANGED_MIB.stop * MIB, MIB // 32):
         client.pwrite(b"n" * (MIB // 32), at)
     c.tool("snapshot", "create", "db@after")
+    c.kill("nbdserver-1")  # It may still have all entries of some parts in memory.
     c.restart("replica-3")
-    wait_until("the written parts resync", lambda: is_resyncing(c), 30, 0.1)
+    wait_until("all parts resync", lambda: is_resyncing(c), 15, 0.1)
     c.kill("all")
     c.restart("replica-3")
     command = "recover", "--volume", "db", "--i-accept-data-loss"
@@ -49,12 +59,11 @@ def scenario(t):
     require("the snapshot after," in text and "db@after" not in text, text)
     listed = set(listed_mibs(text))
     c.restart("nbdserver-1")
-    client = c.hold(uri)
-    for i in range(CHANGED_MIB.stop):
+    for i, values in enumerate(wait_until("the volume is read", lambda: read_mibs(c, uri), 60)):
         allowed = set(b"n" if i in CHANGED_MIB else b"o")
         if i in listed:
             allowed |= set(b"o" if i < OLD_MIB else b"\0")
-        require(set(client.pread(MIB, i * MIB)) <= allowed, f"MiB {i} is wrong after: {text}")
+        require(values <= allowed, f"MiB {i} is wrong after: {text}")
 
 
 main(scenario)

@@ -73,7 +73,7 @@ unit_tests(manager health health_witness inventory metrics USES health_rig)
 target_compile_definitions(test_metrics PRIVATE QBD_DOCS="${CMAKE_SOURCE_DIR}/docs")
 
 unit_tests(manager catalog events logins USES catalog_rig)
-unit_tests(manager advice outages outcomes parts last_copy two_copies USES cluster_rig)
+unit_tests(manager advice full_disks outages outcomes parts last_copy two_copies USES cluster_rig)
 unit_tests(manager https quota USES qbd_http)
 unit_tests(manager rules USES qbd_manager health_rig nbd_harness)
 unit_tests(manager schedule schedule_year USES schedule_rig)

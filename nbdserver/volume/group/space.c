@@ -236,7 +236,7 @@ static int refuse_or_wait(struct session_write *w)
 {
     struct group_session *g = w->group;
     uint64_t slot = max_u64(w->trim_slot, g->space.write_slot), last = g->proposer->next - 1;
-    if (proposer_awaits_copy(g->proposer, io_now(g->reactor), w->needs_space)) {
+    if (proposer_awaits_copy(g->proposer, io_now(g->reactor), w->queued_ns, w->needs_space)) {
         MARK("witness: a write waits for the copy that catches up");
         return -EAGAIN;
     }

@@ -1,0 +1,88 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The trash and volumes with two copies on full disks, on simulated daemons. */
+#include <inttypes.h>
+
+#include "base/proto/nbd.h"
+#include "tests/lib/manager/cluster_rig.h"
+
+static void put_in_trash(const char *name, uint64_t bytes)
+{
+    uint64_t id = id_of(ask("POST /v1/volumes {'name':'%s','size_bytes':67108864}", name));
+    connect_client("fe1", name);
+    assert_int_equal(write_bytes(0, bytes), 0);
+    connect_client("fe1", "db");
+    pass_s(10);
+    ask("DELETE /v1/volumes/%" PRIu64, id);
+}
+
+static void fill_file_system(const char *disk)
+{
+    struct sim_dir *dir = daemon_named(disk)->machine->dir;
+    sim_dir_set_capacity(dir, sim_dir_used(dir));
+}
+
+/* Returns how many MiB of db were written before ENOSPC. */
+static unsigned write_mibs(unsigned n)
+{
+    for (unsigned i = 0; i < 8 * n; i++) {
+        int rc = write_bytes(i * SIM_MIB / 8, SIM_MIB / 8);
+        rc = rc < 0 ? await_reply(30) : rc;
+        if (rc == NBD_ENOSPC)
+            return i / 8;
+        assert_int_equal(rc, 0);
+    }
+    return n;
+}
+
+static void expect_purges(size_t n)
+{
+    pass_s(30);
+    assert_int_equal(json_array_size(events("trash_emptied")), n);
+}
+
+static void a_disk_that_would_stay_full_purges_nothing(void **state)
+{
+    put_in_trash("a", 4 * SIM_MIB);
+    fill_file_system("d3");
+    assert_int_equal(write_mibs(36), 36);
+    expect_problem("disk_full", "d3", "The trash holds");
+    expect_purges(0);
+}
+
+static void only_the_entry_that_helps_is_purged(void **state)
+{
+    put_in_trash("small", BLOCK_SIZE);
+    put_in_trash("large", 30 * SIM_MIB);
+    assert_int_equal(write_mibs(36), 36);
+    expect_purges(1);
+    assert_non_null(strstr(json_string_value(json_array_get(events("trash_emptied"), 0)), "large"));
+    assert_true(write_mibs(64) < 64);
+    expect_purges(1);
+}
+
+static void a_volume_with_a_full_copy_takes_overwrites(void **state)
+{
+    ask("PATCH /v1/disks/d3 {'class':'witness'}");
+    ask("PATCH /v1/volumes/%" PRIu64 " {'replicas':2}", db);
+    pass_s(30);
+    expect_healthy();
+    fill_file_system("d1");
+    fill_file_system("d3");
+    connect_client("fe1", "db");
+    unsigned n = write_mibs(64);
+    assert_in_range(n, 1, 63);
+    pass_s(20);
+    expect_problem("no_space", "", "Make room");
+    for (unsigned round = 0; round < 3; round++)
+        assert_int_equal(write_mibs(n), n);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(a_disk_that_would_stay_full_purges_nothing),
+        TEST(only_the_entry_that_helps_is_purged),
+        TEST(a_volume_with_a_full_copy_takes_overwrites),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
