@@ -53,6 +53,12 @@ static inline bool uuid_is_zero(const struct uuid *a)
 #define NS_PER_MS UINT64_C(1000000)
 #define NS_PER_S UINT64_C(1000000000)
 
+/* Returns a - b, or 0 if b is larger. */
+static inline uint64_t minus_u64(uint64_t a, uint64_t b)
+{
+    return a > b ? a - b : 0;
+}
+
 static inline uint64_t min_u64(uint64_t a, uint64_t b)
 {
     return a < b ? a : b;

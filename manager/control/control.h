@@ -171,7 +171,7 @@ struct term {
     bool rebalancing;
     bool may_have_trash;
     uint64_t trash_saved_ns, trash_purged_ns;
-    uint64_t trash_needed_ns;   /* When a purge could last have ended a shortage. */
+    uint64_t trash_needed_ns;   /* When a purge could last have let writes continue. */
     uint64_t shortage_since_ns; /* Since when the next early purge has been due, or 0. */
 };
 

@@ -72,11 +72,6 @@ static struct entries list_entries(struct manager *m)
 
 /* ---- whether a purge suffices ---- */
 
-static uint64_t subtract(uint64_t a, uint64_t b)
-{
-    return a - min_u64(a, b);
-}
-
 static uint64_t stored_bytes(const struct inventory_member *m)
 {
     return m->row.used_bytes + m->row.snapshot_bytes;
@@ -129,16 +124,16 @@ static bool suffices(const struct need *need, const struct gain *gain)
     struct plan_shard s = health_shard_space(need->disk, need->shard);
     /* Members do not report their rows. The entries have at least those that the others cannot. */
     uint64_t rows =
-        max_u64(gain->least_rows, subtract(s.regions, need->most_rows - gain->most_rows));
+        max_u64(gain->least_rows, minus_u64(s.regions, need->most_rows - gain->most_rows));
     if (need->is_for_writes && health_shard_lacks_rows(&need->shard->summary))
         return rows >= WRITE_ROOM_ROWS;
     if (need->is_for_writes)
         return gain->bytes + (shards_share_space(need->shard) ? gain->bytes_of_other_shards : 0) >=
                need->lacking_bytes + WRITE_ROOM_BYTES;
-    s.used_bytes = subtract(s.used_bytes + need->lacking_bytes, gain->bytes);
-    s.others_used_bytes = subtract(s.others_used_bytes, gain->bytes_of_other_shards);
-    s.regions = (uint32_t)subtract(s.regions, rows);
-    s.groups = (uint32_t)subtract(s.groups + 1, gain->parts);
+    s.used_bytes = minus_u64(s.used_bytes + need->lacking_bytes, gain->bytes);
+    s.others_used_bytes = minus_u64(s.others_used_bytes, gain->bytes_of_other_shards);
+    s.regions = (uint32_t)minus_u64(s.regions, rows);
+    s.groups = (uint32_t)minus_u64(s.groups + 1, gain->parts);
     return plan_fill_percent(&s) < FILL_NO_VOLUMES_PERCENT;
 }
 
@@ -198,10 +193,12 @@ static struct shortage find_for_writes(const struct entries *e, const struct inv
     return of_copy.entry || membership_has_quorum(voters, n_with_room) ? of_copy : found;
 }
 
-static bool is_nearly_full(const struct inventory_node *disk, const struct inventory_shard *shard)
+/* Returns true if the shard refuses writes, or has no place for a new volume. A high fill alone is
+ * no reason, because another program may take the space only for a while. */
+static bool is_short(const struct inventory_shard *shard)
 {
     const struct shard_summary *s = &shard->summary;
-    return shard->up && (health_shard_fill_percent(disk, shard) >= FILL_NO_VOLUMES_PERCENT ||
+    return shard->up && ((s->flags & SHARD_FULL) ||
                          100 * (s->groups + 1) >= FILL_NO_VOLUMES_PERCENT * s->groups_max);
 }
 
@@ -226,7 +223,7 @@ struct shortage shortage_find(struct manager *m)
     for (uint32_t i = 0; i < m->inventory->disks.n; i++) {
         const struct inventory_node *disk = m->inventory->disks.at[i];
         for (uint32_t k = 0; k < disk->n_shards && !best.stops_writes; k++) {
-            if (!is_nearly_full(disk, &disk->shard[k]))
+            if (!is_short(&disk->shard[k]))
                 continue;
             if (!e.at)
                 e = list_entries(m);
@@ -243,7 +240,8 @@ const struct inventory_node *shortage_find_disk(const struct managed_volume *v)
 {
     for_each_group(g, v)
         for (const struct inventory_member *m = group_members(g); m; m = m->next)
-            if (is_nearly_full(m->disk, m->shard))
+            if (is_short(m->shard) ||
+                health_shard_fill_percent(m->disk, m->shard) >= FILL_NO_VOLUMES_PERCENT)
                 return m->disk;
     return NULL;
 }

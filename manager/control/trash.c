@@ -9,6 +9,7 @@
 
 #define FREEING_POLLS 10u     /* A disk gets this time to report the space that it has freed. */
 #define FREEING_FULL_POLLS 3u /* The same time for a full disk, on which writes wait. */
+#define LASTING_POLLS 60u     /* A shortage that stops no client must last this long. */
 #define STALLED_POLLS 60u     /* Without progress for this time, writes fail instead of waiting. */
 
 static bool is_in_trash(const struct managed_volume *v)
@@ -186,7 +187,7 @@ static void make_room(struct manager *m)
 {
     struct shortage s = shortage_find(m);
     struct why reason;
-    if (s.entry)
+    if (s.stops_writes)
         m->term.trash_needed_ns = manager_now(m);
     if (!s.entry || group_is_busy(&s.entry->first) || is_freeing(m, s.disk)) {
         m->term.shortage_since_ns = 0;
@@ -194,7 +195,7 @@ static void make_room(struct manager *m)
     }
     if (!m->term.shortage_since_ns)
         m->term.shortage_since_ns = manager_now(m);
-    unsigned polls = s.stops_writes ? FREEING_FULL_POLLS : FREEING_POLLS;
+    unsigned polls = s.stops_writes ? FREEING_FULL_POLLS : LASTING_POLLS;
     if (manager_now(m) - m->term.shortage_since_ns < polls * m->timing.poll_ns)
         return;
     if (s.entry->trash.announced != managed_label(s.entry)->token)
@@ -202,7 +203,7 @@ static void make_room(struct manager *m)
     m->term.shortage_since_ns = 0;
     MARK("manager: an entry of the trash ends a shortage");
     because(&reason, "disk %s is %s", s.disk->node.name,
-            s.stops_writes ? "full, and writes need the space" : "nearly full");
+            s.stops_writes ? "full, and writes need the space" : "full or takes no more volumes");
     purge(s.entry, "warning", reason.text);
 }
 

@@ -386,9 +386,8 @@ static void on_deleted(struct api_job *job)
         json_object_set_new(
             reply, "warnings",
             json_pack("[o]",
-                      json_sprintf(
-                          "disk %s is nearly full, so the trash may lose the volume within seconds",
-                          full->node.name)));
+                      json_sprintf("disk %s is nearly full, so the trash may lose the volume early",
+                                   full->node.name)));
     api_reply(job->rq, 200, reply);
 }
 

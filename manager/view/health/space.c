@@ -6,16 +6,18 @@
 #define WEEK_S (7.0 * 86400)
 /* With this many hosts or fewer, a lost host's replicas have no other place whatever the space. */
 #define HOSTS_WITHOUT_SPARE 3u
+/* A shard keeps a part of its rows back, and needs at most so many further rows to give credit. */
+#define ROWS_KEPT_DIVISOR 64u
+#define ROWS_FOR_CREDIT 64u
 
 static const char make_room[] = "Add a disk with `qbd disk add DIR`, or delete snapshots, or trim "
                                 "volumes, or delete them with --now. If "
                                 "other files fill the file systems of the disks, free space there.";
 
-/* A shard keeps 1/64 of its rows back, and needs some more to give credit. */
 bool health_shard_lacks_rows(const struct shard_summary *s)
 {
     return (s->flags & SHARD_FULL) && s->regions_max > 0 &&
-           s->regions + s->regions_max / 64 + 64 >= s->regions_max;
+           s->regions + s->regions_max / ROWS_KEPT_DIVISOR + ROWS_FOR_CREDIT >= s->regions_max;
 }
 
 struct plan_shard health_shard_space(const struct inventory_node *disk,

@@ -7,12 +7,6 @@
 
 #define MIB_BLOCKS (UINT64_C(1) << (20 - BLOCK_SHIFT))
 
-/* Returns a - b, or 0 if b is larger. */
-static inline uint64_t minus_u64(uint64_t a, uint64_t b)
-{
-    return a > b ? a - b : 0;
-}
-
 /* These functions abort if there is no memory, because a restart is better than an incomplete
  * index. The caller releases the memory with free(). */
 

@@ -8,6 +8,8 @@
 #include "base/util/mark.h"
 #include "replica/group/group.h"
 #include "tests/sim/checks/image.h"
+#include "tests/sim/exemptions.h"
+#include "tests/sim/peek.h"
 #include "tests/sim/workload/mover.h"
 #include "tests/sim/workload/snapshot_work.h"
 #include "tests/sim/workload/workload_internal.h"
@@ -102,6 +104,23 @@ static uint32_t fill(struct trial *r)
     return block;
 }
 
+/* A copy that was too slow has fallen behind, and neither it nor the witness has room. */
+static bool lacks_second_disk(const struct trial *r)
+{
+    struct cluster *c = r->cluster;
+    struct layout layout = layout_of(SIM_GROUP, &c->members.label);
+    if (!c->sizes.has_witness || !is_limited(&c->sizes, c->sizes.witness))
+        return false;
+    for (unsigned i = 0; i < SIM_REPLICAS; i++) {
+        for (uint32_t k = 0; k < layout.n_groups && i != c->sizes.witness; k++) {
+            const struct acceptor *a = peek_acceptor(&c->node[i], layout_group(&layout, k));
+            if (a && a->needs_resync && is_limited(&c->sizes, i))
+                return true;
+        }
+    }
+    return false;
+}
+
 static void use_full_volume(struct trial *r, uint32_t written)
 {
     MARK("full: the volume is full");
@@ -109,7 +128,11 @@ static void use_full_volume(struct trial *r, uint32_t written)
          left -= (uint32_t)min_u64(left, n + CHARGE_MAP_PAGES)) {
         uint32_t block = (uint32_t)draw(r, 0, written - 1);
         n = (uint32_t)draw(r, 1, min_u64(piece_at(r, block), written - block));
-        require(r, NBD_CMD_WRITE, block, n, "an overwrite of data on a full volume");
+        if (workload_run_request(r, NBD_CMD_WRITE, block, n) != ENOSPC)
+            continue;
+        if (!EXEMPT(overwrite_without_second_disk, lacks_second_disk(r)))
+            cluster_fail(r->cluster, "space: an overwrite of data on a full volume gets ENOSPC");
+        break;
     }
     for (uint64_t i = draw(r, 0, 20); i > 0; i--)
         require(r, NBD_CMD_TRIM, (uint32_t)draw(r, 0, area_of(r)->n_blocks - 1), 1, "a trim");

@@ -50,8 +50,7 @@ static bool lowers_fill(const struct daemon *d, const struct store *store)
     store_get_stats(store, &st);
     uint64_t most = st.capacity_bytes - st.held_back_bytes;
     uint64_t used = min_u64(st.provisioned_bytes - st.free_bytes + st.reserved_bytes, most);
-    uint64_t limit = (store_is_full(store) ? used : most) * NEARLY_FULL_PERCENT / 100;
-    return used >= limit && used <= limit + deleted_bytes(d);
+    return deleted_bytes(d) >= used - used * NEARLY_FULL_PERCENT / 100;
 }
 
 static bool lets_writes_continue(struct managed *s, const struct group *g)
@@ -76,9 +75,9 @@ static bool trash_ends_shortage(const struct daemon *d)
 {
     for (const struct group *g = d->sim->groups; g; g = g->next) {
         const struct store *store = store_with(d, g);
-        if (store && (lowers_fill(d, store) ||
-                      (store_is_full(store) && !is_deleted(g) && g != checker_catalog(d->sim) &&
-                       lets_writes_continue(d->sim, g))))
+        if (store && store_is_full(store) &&
+            (lowers_fill(d, store) ||
+             (!is_deleted(g) && g != checker_catalog(d->sim) && lets_writes_continue(d->sim, g))))
             return true;
     }
     return false;

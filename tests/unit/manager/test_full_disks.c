@@ -36,7 +36,7 @@ static unsigned write_mibs(unsigned n)
 
 static void expect_purges(size_t n)
 {
-    pass_s(30);
+    pass_s(70);
     assert_int_equal(json_array_size(events("trash_emptied")), n);
 }
 
@@ -53,6 +53,9 @@ static void only_the_entry_that_helps_is_purged(void **state)
 {
     put_in_trash("small", BLOCK_SIZE);
     put_in_trash("large", 30 * SIM_MIB);
+    assert_int_equal(write_mibs(22), 22);
+    expect_problem("space_low", NULL, "The trash holds");
+    expect_purges(0);
     assert_int_equal(write_mibs(36), 36);
     expect_purges(1);
     assert_non_null(strstr(json_string_value(json_array_get(events("trash_emptied"), 0)), "large"));

@@ -248,8 +248,10 @@ static void a_trim_of_a_hole_follows_a_write_under_way(void **state)
 {
     struct rig *rig = rig_attached(5);
     struct rig *clone = rig_clone(rig);
-    for (unsigned i = 0; i < REPLICAS; i++)
+    for (unsigned i = 0; i < REPLICAS; i++) {
+        rig->replica[i].reports_holes = true;
         clone->replica[i].durable_ns = (struct sim_range){100 * NS_PER_MS, 100 * NS_PER_MS};
+    }
     submit(clone->frontend, EXPORT_WRITE, 0, 4 * KIB, NULL, 1, 0);
     assert_int_equal(trim(clone, 0, MIB), 0);
     await_all(clone);
