@@ -2,6 +2,7 @@
 /* A former member stays until the copies can read its data (docs/internals/verification.md). */
 #include <inttypes.h>
 
+#include "base/proto/nbd.h"
 #include "replica/group/group.h"
 #include "replica/store/store_internal.h"
 #include "tests/lib/manager/cluster_rig.h"
@@ -102,6 +103,9 @@ static void a_new_copy_takes_blocks_from_the_witness(void **state)
     ask("PATCH /v1/disks/d3 {'class':'witness'}");
     ask("PATCH /v1/volumes/%" PRIu64 " {'replicas':2}", db);
     pass_s(30);
+    connect_client("fe1", "db");
+    assert_int_equal(transfer(NBD_CMD_WRITE, SIM_MIB, (char[BLOCK_SIZE]){1}, BLOCK_SIZE, 10), 0);
+    pass_s(10);
     power_off("d2");
     pass_s(10);
     write_blocks();
