@@ -125,6 +125,8 @@ enum member_flag {
     MEMBER_AWAITS_STABLE = 1 << 11,
     /* It cannot read some blocks, and no member that it could ask has supplied them. */
     MEMBER_LACKS_BLOCKS = 1 << 12,
+    /* It is a witness that has left out no block, so a recovery can make it a copy (T12). */
+    MEMBER_CAN_BECOME_COPY = 1 << 13,
 };
 
 struct member_row {

@@ -110,17 +110,31 @@ void replica_create_group(struct caller *c, const struct msg *m)
 
 /* ---- recovery by an operator ---- */
 
-/* A quarantined member may have forgotten promises, so its identity must never vote again. */
+/* A quarantined member may have forgotten promises, so its identity must never vote again. A
+ * witness that becomes a copy needs a new identity too, because the identity names the role. */
 static struct uuid identity_after_recovery(const struct replica_group *g)
 {
     struct uuid id = g->acceptor.identity;
-    while (g->life == GROUP_QUARANTINED && (uuid_equal(&id, &g->acceptor.identity) ||
-                                            membership_lists(&g->acceptor.committed, &id))) {
+    enum member_position position = id.b[MEMBER_POSITION_BYTE];
+    if (group_can_become_copy(g))
+        position = member_is_second(&id) ? POSITION_SECOND_COPY : POSITION_COPY;
+    else if (g->life != GROUP_QUARANTINED)
+        return id;
+    while (uuid_equal(&id, &g->acceptor.identity) ||
+           membership_lists(&g->acceptor.committed, &id)) {
         uint32_t random;
         io_random(g->replica->reactor, &random, sizeof random);
-        id = member_identity(&g->replica->superblock.identity, random, id.b[MEMBER_POSITION_BYTE]);
+        id = member_identity(&g->replica->superblock.identity, random, position);
     }
     return id;
+}
+
+/* The record also saves the member's identity. */
+static void record_quarantine(struct replica_group *g, bool on)
+{
+    struct wal_quarantine record = {.group = g->id, .on = on, .identity = g->acceptor.identity};
+    store_quarantine(g->replica->store, &record, ++g->acceptor.seq);
+    quarantine_set(g, on);
 }
 
 static const char *refuse_recovery(const struct replica_group *g, const struct uuid *identity,
@@ -186,16 +200,14 @@ void replica_recover_group(struct caller *c, const struct msg *m)
         connection_send_done(s, m, EPERM, why);
         return;
     }
+    if (replica_is_witness(g) && g->life != GROUP_QUARANTINED)
+        record_quarantine(g, true);
     g->acceptor.identity = identity;
     resync_stop(g);
     recover(g, m);
     /* This record comes last, so that an interrupted recovery leaves the member quarantined. */
-    if (g->life == GROUP_QUARANTINED) {
-        store_quarantine(s->replica->store,
-                         &(struct wal_quarantine){.group = g->id, .identity = identity},
-                         ++g->acceptor.seq);
-        quarantine_set(g, false);
-    }
+    if (g->life == GROUP_QUARANTINED)
+        record_quarantine(g, false);
     if (g->acceptor.needs_resync)
         resync_give_up(g);
     replica_reply_when_durable(

@@ -40,6 +40,7 @@ static uint32_t flags_of(struct replica_group *g)
            (drop_is_unused(g) ? MEMBER_UNUSED : 0) |
            (store_awaits_stable(g->replica->store, g->id) ? MEMBER_AWAITS_STABLE : 0) |
            (store_lacks_blocks(g->replica->store, g->id) ? MEMBER_LACKS_BLOCKS : 0) |
+           (group_can_become_copy(g) ? MEMBER_CAN_BECOME_COPY : 0) |
            (status_group_has_problem(g) ? MEMBER_HAS_PROBLEM : 0);
 }
 

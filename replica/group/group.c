@@ -299,6 +299,13 @@ void quarantine_set(struct replica_group *g, bool on)
     inventory_watch(g);
 }
 
+bool group_can_become_copy(const struct replica_group *g)
+{
+    return replica_is_witness(g) && !g->acceptor.needs_resync &&
+           !store_has_stable_entries(g->replica->store, g->id) &&
+           !replica_find_member(g->replica, sibling_key(g->id));
+}
+
 void group_release_if_dropped(struct replica_group *g)
 {
     if (g->life != GROUP_DROPPED || g->n_store_reads > 0)

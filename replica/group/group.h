@@ -139,6 +139,8 @@ void replica_discard_deferred(struct replica_group *g);
 bool replica_applied_pos(const struct replica_group *g, struct log_pos *ret);
 /* Moves a member between groups.live and groups.quarantined, and does nothing else. */
 void quarantine_set(struct replica_group *g, bool on);
+/* Returns true for a witness that has all blocks, and no copy beside it on this disk. */
+bool group_can_become_copy(const struct replica_group *g);
 /* Frees the group if it was dropped and nothing refers to it any more. */
 void group_release_if_dropped(struct replica_group *g);
 

@@ -170,6 +170,8 @@ uint64_t store_recorded(const struct store *s, uint64_t group);
 /* Raises the stable slot, but not above the applied slot. The next checkpoint saves it. */
 void store_raise_stable(struct store *s, uint64_t group, uint64_t slot);
 uint64_t store_stable(const struct store *s, uint64_t group);
+/* Returns true if the stable slot is above 0, or will be when the rest of the log is applied. */
+bool store_has_stable_entries(const struct store *s, uint64_t group);
 /* Returns true if this is a witness that keeps blocks or trims until the stable slot rises. */
 bool store_awaits_stable(const struct store *s, uint64_t group);
 

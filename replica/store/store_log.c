@@ -470,6 +470,19 @@ uint64_t store_stable(const struct store *s, uint64_t group)
     return g ? g->stable : 0;
 }
 
+bool store_has_stable_entries(const struct store *s, uint64_t group)
+{
+    const struct group *g = groups_find(&s->groups, group);
+    if (!g || g->stable > 0)
+        return true;
+    for (uint64_t slot = g->applied + 1; slot <= g->log.last; slot++) {
+        const struct entry *e = slot_at(&g->log, slot)->entry;
+        if (e && e->kind == ENTRY_EMPTY)
+            return true;
+    }
+    return false;
+}
+
 bool store_awaits_stable(const struct store *s, uint64_t group)
 {
     const struct group *g = groups_find(&s->groups, group);

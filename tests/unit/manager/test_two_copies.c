@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The manager's work on volumes with two copies and a witness, on simulated daemons. */
+#include <errno.h>
 #include <inttypes.h>
 #include <stdio.h>
 
@@ -325,6 +326,46 @@ static void the_witness_alone_fills_the_second_copy(void **state)
     expect_new_parts_on_d2();
 }
 
+static void on_recovered(void *user, const struct rpc_result *result)
+{
+    *(int *)user = member_result(result);
+}
+
+static int recover_from_d3(uint64_t group)
+{
+    int err = 1;
+    struct msg m = {
+        .type = MSG_RECOVER, .group = group, .ballot.proposer = {{1}}, .u.recover.recoveries = 1};
+    rpc_call(rig_rpc(), &daemon_named("d3")->node.identity, &m, 5 * NS_PER_S, on_recovered, &err);
+    pass_s(6);
+    return err;
+}
+
+static void a_witness_with_all_blocks_is_recovered(void **state)
+{
+    char data[BLOCK_SIZE];
+    make_d3_the_witness();
+    assert_int_equal(write_bytes(0, BLOCK_SIZE), 0);
+    pass_s(10);
+    power_off("h2");
+    pass_s(10);
+    uint64_t late = id_of(ask("POST /v1/volumes {'name':'late','size_bytes':1048576}"));
+    connect_client("fe1", "late");
+    assert_int_equal(write_bytes(0, BLOCK_SIZE), 0);
+    power_off("h1 fe3");
+    pass_s(10);
+    assert_int_equal(recover_from_d3(db), -EPERM);
+    assert_int_equal(recover_from_d3(late), 0);
+    start("h1 h2 fe3");
+    pass_s(60);
+    ask("PATCH " VOLUME " {'replicas':2}", late);
+    pass_s(60);
+    expect_roles(late, "ccw");
+    connect_client("fe2", "late");
+    assert_int_equal(transfer(NBD_CMD_READ, 0, data, sizeof data, 10), 0);
+    assert_memory_equal(data, "xxxx", 4);
+}
+
 static void a_server_that_has_crashed_often_gets_its_copies(void **state)
 {
     make_d3_the_witness();
@@ -483,6 +524,7 @@ int main(void)
         TEST(writes_wait_while_the_other_copy_resyncs),
         TEST(a_full_witness_is_relieved_by_a_new_disk),
         TEST(a_full_witness_is_given_up_for_one_copy),
+        TEST(a_witness_with_all_blocks_is_recovered),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -42,7 +42,8 @@ static json_t *ask_member(const struct recovery *r, const struct inventory_membe
     size_t i;
     json_array_foreach(json_object_get(status, "groups"), i, each)
         if (!member &&
-            json_is_true(json_object_get(each, "witness")) == member_is_witness(&m->row.identity))
+            ((m->row.flags & MEMBER_CAN_BECOME_COPY) ||
+             json_is_true(json_object_get(each, "witness")) == member_is_witness(&m->row.identity)))
             member = json_incref(each);
     json_decref(status);
     if (!member)
@@ -60,7 +61,8 @@ static bool can_vote(const struct recovery *r, const struct uuid *identity)
 
 static bool has_all_data(const struct inventory_member *m)
 {
-    return (m->row.flags & MEMBER_COMPLETE) && !member_is_witness(&m->row.identity);
+    return m->row.flags &
+           (member_is_witness(&m->row.identity) ? MEMBER_CAN_BECOME_COPY : MEMBER_COMPLETE);
 }
 
 /* A copy that needs a resync is the last resort. */
@@ -241,7 +243,7 @@ static int check_survivor(const struct recovery *r, struct why *why)
 {
     if (check_no_resync(r, why) < 0)
         return -1;
-    if (member_is_witness(&r->survivor->row.identity))
+    if (member_is_witness(&r->survivor->row.identity) && !has_all_data(r->survivor))
         return because(why,
                        "%s has only the witness of %s, which is no copy of the data; start a disk "
                        "with a copy and recover from that, or restore a backup",
@@ -299,6 +301,10 @@ static int describe(const struct recovery *r, struct why *why)
            "committed up to slot %llu\n",
            r->name.s, r->survivor->disk->node.name, (unsigned long long)row->last,
            (unsigned long long)row->commit);
+    if (row->flags & MEMBER_CAN_BECOME_COPY)
+        printf("%s: this witness becomes a copy. It has kept all blocks that it has received, "
+               "because it has never seen both copies up to date\n",
+               r->name.s);
     if (row->flags & MEMBER_QUARANTINED)
         printf("%s: warning: this replica is quarantined, so its data may be much older than the "
                "last write\n",
