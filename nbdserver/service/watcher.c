@@ -109,10 +109,17 @@ static void try_next_frontend(struct watcher *s)
     }
     for (uint32_t cursor = 0; book_next(s->book, ROLE_FRONTEND, &cursor, &node);)
         n++;
-    uint32_t skipped = n ? (shard_of_group(s->name.group, n) + s->n_tried++) % n : 0;
-    for (uint32_t cursor = 0; book_next(s->book, ROLE_FRONTEND, &cursor, &node);)
-        if (skipped-- == 0)
+    for (uint32_t i = 0; i < n; i++) {
+        uint32_t cursor = 0, skipped = (shard_of_group(s->name.group, n) + s->n_tried++) % n;
+        while (book_next(s->book, ROLE_FRONTEND, &cursor, &node) && skipped > 0)
+            skipped--;
+        /* An attempt across a broken link takes seconds, so the others come first. */
+        bool has_just_failed = s->is_unreachable && strcmp(node.name, s->holder.name) == 0;
+        if (!has_just_failed && strcmp(node.name, s->name.via) != 0) {
             follow(s, node.name);
+            return;
+        }
+    }
 }
 
 static void open_link(struct watcher *s, uint64_t now)
@@ -150,7 +157,7 @@ void watcher_set_searching(struct watcher *s, bool searches)
         return;
     s->name.standby =
         !searches; /* The watcher of a standby does not make its peer open the volume. */
-    s->tries_next = false;
+    s->tries_next = s->is_unreachable;
     nbd_link_close(&s->link);
 }
 

@@ -4,8 +4,8 @@
 
     test_upgrade_baseline.py COMMIT
 
-Clients verify their data meanwhile. All storage hosts are upgraded, return to the old build, and are
-upgraded again. The format level then rises. A client host keeps the old build throughout.
+Clients verify their data meanwhile. All storage hosts are upgraded, return to the old build, and
+are upgraded again. The format level then rises. A client host keeps the old build throughout.
 """
 import json
 import os
