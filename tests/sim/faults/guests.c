@@ -224,7 +224,7 @@ static bool depose(struct faults *f, struct fault_rng *g, unsigned forwarder)
     struct trial *r = f->run;
     const struct frontend *holder =
         cluster_serving(r->cluster, fault_draw(g, 0, SIM_FRONTENDS - 1));
-    if (!holder)
+    if (!holder || holder->index >= SIM_FRONTENDS) /* The guests know only the first ones. */
         return false;
     uint64_t ns = draw_outage(f, g);
     cut_from_replicas(f, holder->index, ns);
@@ -270,7 +270,7 @@ static bool advance_scene(struct faults *f, struct ticket_scene *s, struct guest
     bool has_written = g->n_writes > s->n_writes;
     switch (s->stage) {
     case AT_OLD_HOLDER:
-        if (!has_written || !holder)
+        if (!has_written || !holder || holder->index >= SIM_FRONTENDS)
             return false;
         s->old_holder = holder->index;
         cut_from_replicas(f, s->old_holder, 4 * g->lease_ns + NS_PER_S / 2);
