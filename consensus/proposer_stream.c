@@ -12,7 +12,6 @@
 
 #include <errno.h>
 
-#include "base/proto/shrink.h"
 #include "base/util/mark.h"
 
 static uint64_t entry_bytes(const struct entry *e)
@@ -636,7 +635,7 @@ static int check_submit(struct proposer *p, uint64_t now_ns, const struct entry 
     if (p->state != PROPOSER_SERVING)
         return -ENOTCONN;
     uint64_t end = e->block + e->nblocks;
-    bool ends_shrink = e->kind == ENTRY_TRIM && end <= shrink_untrimmed_end(&p->committed.label);
+    bool ends_shrink = e->kind == ENTRY_TRIM && end <= label_untrimmed_end(&p->committed.label);
     if (e->kind == ENTRY_SESSION || (end > proposer_size_blocks(p) && !ends_shrink))
         return -EINVAL;
     if (p->next - p->chosen > p->params.ring_slots / 2 ||

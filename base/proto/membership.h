@@ -234,7 +234,10 @@ struct label {
     /* In a root: 0, or the slot of the first change that some follower may not have repeated. */
     uint64_t unsettled_from;
     uint32_t handled_recoveries; /* The count of recoveries that a holder has acted upon. */
-    uint32_t root_table_version; /* A follower is listed only at this version. Root: shrink.h. */
+    union {
+        uint32_t root_table_version; /* In a follower: the root may list it only at this version. */
+        uint32_t untrimmed_end_mib;  /* In a root. See label_untrimmed_end(). */
+    };
     struct span span[SPANS_MAX]; /* Unused spans are zero. */
     struct rate_limit limit;
     struct trash_entry trash;
@@ -253,6 +256,22 @@ static inline bool label_is_follower(const struct label *l)
 static inline uint64_t label_volume(const struct label *l, uint64_t group)
 {
     return label_is_follower(l) ? l->root : group;
+}
+
+/* After a shrink, the root's label says how far data may still lie beyond the volume's end
+ * (docs/internals/resize.md). Version 0.2 keeps that field of a root and ignores it. */
+#define SHRINK_UNIT_BLOCKS UINT64_C(256)
+
+/* Returns the block at which the untrimmed range ends, or 0 if there is no such range. */
+static inline uint64_t label_untrimmed_end(const struct label *l)
+{
+    return label_is_follower(l) ? 0 : l->untrimmed_end_mib * SHRINK_UNIT_BLOCKS;
+}
+
+/* The spans of a volume cover at most 2^28 MiB, so the end fits. */
+static inline void label_set_untrimmed_end(struct label *root, uint64_t block)
+{
+    root->untrimmed_end_mib = (uint32_t)((block + SHRINK_UNIT_BLOCKS - 1) / SHRINK_UNIT_BLOCKS);
 }
 
 /* Returns true if `qbd recover` has changed the group, and no holder has acted upon that yet. It

@@ -9,7 +9,6 @@
 
 #include "manager/control/evidence.h"
 #include "manager/control/rules.h"
-#include "base/proto/shrink.h"
 #include "base/util/units.h"
 
 /* A front end keeps a volume open for 10 s after a command. */
@@ -384,6 +383,6 @@ void reconcile(struct managed_volume *v)
     if (label->unsettled_from && !managed_knows_snapshots(v)) /* The status names pending ones. */
         managed_fetch_snapshots(v);
     if (v->id != m->term.group && (label->job || label->unsettled_from ||
-                                   shrink_untrimmed_end(label) || needs_holder(&v->first, reports)))
+                                   label_untrimmed_end(label) || needs_holder(&v->first, reports)))
         keep_open(&v->first);
 }

@@ -3,7 +3,6 @@
 #include <inttypes.h>
 #include <stdio.h>
 
-#include "base/proto/shrink.h"
 #include "base/proto/client_list.h"
 #include "base/proto/disk_class.h"
 #include "base/rpc/draft.h"
@@ -149,7 +148,7 @@ static int check_resize(struct change *c, const struct membership *m, uint64_t s
                              "%u does not answer; start their disks (see `qbd status`)",
                              stalled->index);
     /* A newer holder waits for the trim by itself. */
-    if (size_blocks > m->size_blocks && shrink_untrimmed_end(&m->label) > m->size_blocks &&
+    if (size_blocks > m->size_blocks && label_untrimmed_end(&m->label) > m->size_blocks &&
         c->frontend.level_max == LEVEL_MIN)
         return change_refuse(c, -EAGAIN,
                              "the range that its last shrink has removed is not trimmed yet; "

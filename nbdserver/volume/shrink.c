@@ -7,8 +7,6 @@
  * - The size does not change while the trim is under way.
  * - The label has the range until all of it is trimmed, so any holder can finish the work.
  */
-#include "base/proto/shrink.h"
-
 #include "base/util/mark.h"
 #include "nbdserver/volume/volume_internal.h"
 
@@ -21,7 +19,7 @@ static uint64_t untrimmed_bytes(const struct volume *v)
     /* A recovered root may have forgotten a later growth, whose data its followers still have. */
     if (label_is_newly_recovered(&m->label) && v->layout.n_groups > 1)
         return 0;
-    uint64_t end = min_u64(shrink_untrimmed_end(&m->label), v->layout.n_blocks);
+    uint64_t end = min_u64(label_untrimmed_end(&m->label), v->layout.n_blocks);
     return (end - min_u64(end, m->size_blocks)) * BLOCK_SIZE;
 }
 
@@ -42,9 +40,9 @@ bool shrink_delays(const struct volume *v, const struct group_command *command)
 void shrink_complete(const struct volume *v, struct membership *to)
 {
     const struct membership *from = &v->root->membership;
-    uint64_t end = is_trimmed(v) ? 0 : shrink_untrimmed_end(&from->label);
-    shrink_set_untrimmed_end(&to->label,
-                             to->size_blocks < from->size_blocks ? from->size_blocks : end);
+    uint64_t end = is_trimmed(v) ? 0 : label_untrimmed_end(&from->label);
+    label_set_untrimmed_end(&to->label,
+                            to->size_blocks < from->size_blocks ? from->size_blocks : end);
 }
 
 static void on_trimmed(struct export_request *r)
@@ -62,7 +60,7 @@ void shrink_pump(struct volume *v)
     const struct membership *m = &v->root->membership;
     if (s->state == SHRINK_TRIMMING)
         return;
-    if (shrink_untrimmed_end(&m->label) == 0) {
+    if (label_untrimmed_end(&m->label) == 0) {
         s->state = SHRINK_IDLE;
         s->retry_ns = 0;
         return;

@@ -4,7 +4,6 @@
  * and the new voters (protocol.md "Quorum Q"). */
 #include <stdlib.h>
 
-#include "base/proto/shrink.h"
 #include "base/util/crc32c.h"
 #include "consensus/paxos.h"
 #include "tests/sim/checks/internal.h"
@@ -140,7 +139,7 @@ void ck_range_chosen(struct ck_group *grp, const struct entry_format *f)
 {
     uint64_t size = size_blocks(grp, ck_members(grp));
     if (f->kind == ENTRY_TRIM)
-        size = max_u64(size, shrink_untrimmed_end(&ck_members(grp)->label));
+        size = max_u64(size, label_untrimmed_end(&ck_members(grp)->label));
     if (f->block + f->nblocks > size)
         GROUP_FAIL(grp, "size: slot %llu is of blocks %llu+%u, and there are %llu", LLU(f->slot),
                    LLU(f->block), f->nblocks, LLU(size));
@@ -153,7 +152,7 @@ static void check_beyond(struct ck_group *grp, uint64_t slot)
     const struct membership *is = ck_members(grp), *was = &grp->members[grp->n_members - 2].m;
     uint64_t size = size_blocks(grp, is) > size_blocks(grp, was)
                         ? size_blocks(grp, was)
-                        : max_u64(size_blocks(grp, is), shrink_untrimmed_end(&is->label));
+                        : max_u64(size_blocks(grp, is), label_untrimmed_end(&is->label));
     if (all->stale || grp->model->index > 0)
         return;
     for (uint64_t b = max_u64(size, all->first_block); b < all->end_block; b++) {

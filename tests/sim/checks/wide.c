@@ -6,7 +6,6 @@
  * snapshot must have had its slot by then, and every other write is chosen later. No write in the
  * snapshot can then depend on a write outside of it, so the snapshot is one cut of the volume.
  */
-#include "base/proto/shrink.h"
 #include "base/util/mark.h"
 #include "tests/sim/checks/internal.h"
 
@@ -108,7 +107,7 @@ static void check_data(struct ck_group *grp, const struct model *root, const str
                    LLU(f->slot));
     /* The trim after a shrink opens the follower, which may choose a former holder's write first.
      * check_beyond() demands that the trim removes it. */
-    uint64_t untrimmed = shrink_untrimmed_end(l);
+    uint64_t untrimmed = label_untrimmed_end(l);
     if (model_volume_block(grp->model, f->block + f->nblocks - 1) >=
         max_u64(root->membership.size_blocks, untrimmed))
         GROUP_FAIL(grp, "size: slot %llu lies beyond the end of the volume", LLU(f->slot));

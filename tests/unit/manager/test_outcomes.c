@@ -6,7 +6,6 @@
 #include <inttypes.h>
 
 #include "base/proto/nbd.h"
-#include "base/proto/shrink.h"
 #include "manager/routes/routes.h"
 #include "nbdserver/volume/volume.h"
 
@@ -172,7 +171,7 @@ static void another_holder_finishes_the_trim(void **state)
     start("fe1 fe2");
     start("d4 d5");
     pass_s(20);
-    assert_int_equal(shrink_untrimmed_end(managed_label(managed_peek(rq->manager, db))), 0);
+    assert_int_equal(label_untrimmed_end(managed_label(managed_peek(rq->manager, db))), 0);
     ask("%s", about_db("PATCH", OLD_SIZE));
     expect_data_up_to(1);
 }

@@ -11,7 +11,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/proto/shrink.h"
 #include "nbdserver/volume/volume_internal.h"
 #include "tests/lib/nbdserver/volume_harness.h"
 
@@ -27,7 +26,7 @@ static void begin(struct rig *rig, struct rig_command *z, uint64_t bytes)
 static bool is_trimmed(void *user)
 {
     const struct group_session *root = ((struct rig *)user)->frontend[0].volume->root;
-    return shrink_untrimmed_end(&root->membership.label) == 0 && root->change.state == CHANGE_NONE;
+    return label_untrimmed_end(&root->membership.label) == 0 && root->change.state == CHANGE_NONE;
 }
 
 /* The end of a trim is a change of its own, after which a manager would repeat its command. */
