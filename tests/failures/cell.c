@@ -6,9 +6,9 @@
 
 #include "tests/failures/table.h"
 
-#define PROMPT_S 5u /* A simulated manager gives a request up after 8 s. */
-#define PATIENCE_S 60u
-#define LATER_S 35u /* A holder gives a command up after 30 s. */
+#define PROMPT_S 5u     /* A simulated manager gives a request up after 8 s. */
+#define PATIENCE_S 120u /* The planner may avoid a disk for 60 s after it was full. */
+#define LATER_S 35u     /* A holder gives a command up after 30 s. */
 
 struct cell cell;
 static json_t *state_before;
