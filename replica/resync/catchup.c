@@ -582,7 +582,16 @@ static void on_end(struct replica_group *g, const struct msg *m)
             ask(g);
             return;
         }
+        bool is_new = !contact_of(g, c->request.peer)->too_old;
         note_too_old(g, m);
+        /* The peer's history may confirm a tail of an earlier ballot, which a resync would discard.
+         * It arrives before the answer to the repeated request. */
+        if (is_new && has_tail(g) && !g->acceptor.needs_resync) {
+            MARK("catchup: asks for the history before a resync");
+            divergence_ask(g, c->request.peer);
+            ask(g);
+            return;
+        }
     }
     contact_of(g, c->request.peer)->asked = true;
     if (m->u.catchup_end.status != CATCHUP_TOO_OLD &&

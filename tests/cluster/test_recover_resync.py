@@ -39,12 +39,15 @@ def scenario(t):
     c.small("--no-polling")
     uri = c.create("db", "8G")
     client = c.hold(uri)
-    client.pwrite(b"o" * OLD_MIB * MIB, 0)
     c.tool("snapshot", "create", "db@before")
     for bound in ("resync-floor", "resync-ceiling"):
         c.set(bound, "256K")
+    client.pwrite(b"o" * OLD_MIB * MIB, 0)
     wait_until("all disks have the data", lambda: is_level(c), 60, 0.1)
-    c.kill("replica-3")
+    c.kill("replica-3")  # It has not recorded that its last entries are committed.
+    c.kill("nbdserver-1")  # The later entries have another ballot.
+    c.restart("nbdserver-1")
+    client = c.hold(uri)
     for at in range(CHANGED_MIB.start * MIB, CHANGED_MIB.stop * MIB, MIB // 32):
         client.pwrite(b"n" * (MIB // 32), at)
     c.tool("snapshot", "create", "db@after")
@@ -61,7 +64,7 @@ def scenario(t):
     c.restart("nbdserver-1")
     for i, values in enumerate(wait_until("the volume is read", lambda: read_mibs(c, uri), 60)):
         allowed = set(b"n" if i in CHANGED_MIB else b"o")
-        if i in listed:
+        if i in listed and i in CHANGED_MIB:
             allowed |= set(b"o" if i < OLD_MIB else b"\0")
         require(values <= allowed, f"MiB {i} is wrong after: {text}")
 
