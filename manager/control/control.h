@@ -19,6 +19,8 @@
 #include "base/util/why.h"
 
 #define RETRY_MIN_NS (10 * NS_PER_MS)
+/* The pause between two plans grows with the cluster, which bounds their share of the CPU. */
+#define PLAN_PAUSE_PER_GROUP_NS 20000u
 /* These limits keep a returning disk from causing thousands of commands at once. */
 #define BACKGROUND_OPENS_PER_POLL 32u
 #define MEMBER_COMMANDS_MAX 64u
@@ -541,8 +543,14 @@ void move_survey_free(struct move_survey *s);
 /* Returns the group's entry in the survey, or NULL. */
 struct plan_group *move_survey_find(const struct move_survey *s, uint64_t id);
 uint8_t moves_default_copies(struct manager *m, const char *disk_class);
-/* Has the planner run soon. */
-void moves_wake(struct manager *m);
 void moves_on_timer(struct timer *timer);
+
+/* Has the planner run soon. */
+static inline void moves_wake(struct manager *m)
+{
+    uint64_t pause_ns = RETRY_MIN_NS + (uint64_t)groups_count(m) * PLAN_PAUSE_PER_GROUP_NS;
+    if (m->term.leading)
+        manager_wake(m, &m->plan_timer, max_u64(manager_now(m), m->term.planned_ns + pause_ns));
+}
 
 #endif

@@ -20,11 +20,6 @@ static void wake(struct manager *m)
     manager_wake(m, &m->timer, manager_now(m));
 }
 
-bool manager_leads(const struct manager *m)
-{
-    return m->term.leading && !m->term.fenced && volume_has_lease(m->term.volume);
-}
-
 const char *leader_name(const struct manager *m)
 {
     if (manager_leads(m))

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "manager/control/rules.h"
+#include "nbdserver/volume/volume.h"
 
 #define JOB_SILENT_NS (60 * NS_PER_S)
 
@@ -252,4 +253,9 @@ void managed_load_all(struct manager *m)
     }
     for (uint32_t i = 0; i < m->inventory->n_groups; i++)
         group_notice(m, m->inventory->groups[i]->id);
+}
+
+bool manager_leads(const struct manager *m)
+{
+    return m->term.leading && !m->term.fenced && volume_has_lease(m->term.volume);
 }

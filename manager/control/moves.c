@@ -5,8 +5,6 @@
 #include "manager/control/evidence.h"
 #include "manager/control/rules.h"
 
-/* The pause between two plans grows with the cluster, which bounds their share of the CPU. */
-#define PLAN_PAUSE_PER_GROUP_NS 20000u
 /* Changes of the disks' fill cause no event, so the planner also runs after this many polls. */
 #define PLAN_IDLE_POLLS 10u
 #define MOVE_DEADLINE_POLLS 180u /* For a move that copies nothing. */
@@ -322,13 +320,6 @@ static struct membership apply_step(const struct managed_group *g, const struct 
     m.label.n_replicas =
         m.label.flags & LABEL_CATALOG ? m.n_voters : managed_label(g->volume)->n_replicas;
     return m;
-}
-
-void moves_wake(struct manager *m)
-{
-    uint64_t pause_ns = RETRY_MIN_NS + (uint64_t)groups_count(m) * PLAN_PAUSE_PER_GROUP_NS;
-    if (m->term.leading)
-        manager_wake(m, &m->plan_timer, max_u64(manager_now(m), m->term.planned_ns + pause_ns));
 }
 
 void moves_on_timer(struct timer *timer)

@@ -445,7 +445,8 @@ static bool needs_attention(const struct planner *p, const struct plan_group *g)
            conflicts(p, g, 0) > 0;
 }
 
-/* The catalog comes first, then degraded groups by their copies, then the operator's moves. */
+/* The catalog comes first, then degraded groups by their copies, then the operator's moves. A group
+ * whose moves stall falls back, so that it cannot occupy a disk for ever. */
 static uint64_t urgency_rank(const struct plan_group *g)
 {
     unsigned copies = count_complete_copies(g, 0);
@@ -453,7 +454,7 @@ static uint64_t urgency_rank(const struct plan_group *g)
         count_complete(g->voter, g->n_voters, 0) < plan_count_voters(copies_wanted(g));
     if (g->is_catalog)
         return 0;
-    return is_degraded ? copies : MEMBERS_MAX + (g->has_move ? 0u : 1u);
+    return (is_degraded ? copies : MEMBERS_MAX + (g->has_move ? 0u : 1u)) + 2u * g->memory.n_stalls;
 }
 
 void plan(const struct plan_input *in, struct plan_output *ret)
@@ -502,7 +503,9 @@ struct plan_memory plan_remember(const struct plan_group *g, const struct plan_s
         m.freed_disk = step->from;
     }
     if (step->promote)
-        m.n_avoided = 0;
+        m.n_stalls = m.n_avoided = 0;
+    if (step->unlist && m.is_stalled && m.n_stalls < UINT16_MAX)
+        m.n_stalls++;
     for (const struct plan_member *l = g->learner; step->unlist && l < g->learner + g->n_learners;
          l++) {
         if (l->state == PLAN_MEMBER_COMPLETE || (m.n_avoided > 0 && m.avoided[0] == l->disk))

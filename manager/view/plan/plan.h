@@ -74,9 +74,10 @@ struct plan_member {
 
 /* What the leader remembers of a group's moves. If it is lost, at most one move is wasted. */
 struct plan_memory {
-    bool is_stalled; /* The present move has passed its deadline. */
-    bool frees_disk; /* The present move has the reason PLAN_ROOM, and leaves `freed_disk`. */
-    bool rebalances; /* Likewise, with the reason PLAN_REBALANCE. */
+    bool is_stalled;   /* The present move has passed its deadline. */
+    uint16_t n_stalls; /* The moves that have done so since the last successful one. */
+    bool frees_disk;   /* The present move has the reason PLAN_ROOM, and leaves `freed_disk`. */
+    bool rebalances;   /* Likewise, with the reason PLAN_REBALANCE. */
     uint8_t n_avoided;
     uint32_t freed_disk;
     uint32_t avoided[PLAN_AVOIDED_MAX]; /* The targets of failed moves, the newest first. */

@@ -332,6 +332,22 @@ static void a_stalled_move_tries_each_other_disk_in_turn(void **state)
     assert_int_equal(tried[3], tried[0]);
 }
 
+static void stalled_moves_give_way_to_other_groups(void **state)
+{
+    unsigned tried = 0;
+    start(3, 0, 6);
+    model_add_disk(&m, 3, PLAN_NONE);
+    model_set_state(&m, 0, PLAN_DISK_LOST);
+    for (unsigned round = 0; round < 12; round++) {
+        assert_true(model_step(&m));
+        for (unsigned i = 0; i < 6; i++) {
+            m.groups[i].memory.is_stalled = m.groups[i].n_learners > 0;
+            tried |= (unsigned)m.groups[i].memory.is_stalled << i;
+        }
+    }
+    assert_int_equal(__builtin_popcount(tried), 6);
+}
+
 static void a_healed_disk_does_not_count_toward_a_mass_failure(void **state)
 {
     start(5, 0, 20);
@@ -443,6 +459,7 @@ int main(void)
         TEST(a_shard_may_use_the_free_space_of_the_others),
         TEST(a_failing_disk_is_emptied_and_a_suspect_one_gets_nothing),
         TEST(a_stalled_move_tries_each_other_disk_in_turn),
+        TEST(stalled_moves_give_way_to_other_groups),
         TEST(a_healed_disk_does_not_count_toward_a_mass_failure),
         TEST(a_new_volume_needs_only_a_majority_of_its_disks),
         TEST(a_new_volume_avoids_a_dead_disk_without_replicas),
