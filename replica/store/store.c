@@ -75,7 +75,9 @@ static void run_background_work(struct store *s)
 
 static void try_close(struct store *s)
 {
-    bool working = !s->env.dead && s->env.ready && s->checkpoint.state != CHECKPOINT_IDLE;
+    bool paused = write_back_is_paused(&s->write_back) && s->env.durable_token >= s->env.token;
+    bool working =
+        !s->env.dead && s->env.ready && s->checkpoint.state != CHECKPOINT_IDLE && !paused;
     if (!s->on_closed || working || s->env.n_operations > 0 || extents_are_busy(&s->extents))
         return;
     void (*done)(void *user) = s->on_closed;
@@ -122,6 +124,14 @@ static void on_chunk_rotten(void *user, uint32_t group_page, uint64_t chunk)
 {
     struct store *s = user;
     blocks_on_rotten(&s->blocks, group_page, chunk);
+}
+
+static bool is_only_copy(void *user, uint32_t group_page)
+{
+    const struct store *s = user;
+    const struct group *g = s->groups.by_page[group_page];
+    return !g->dropped && membership_count_copies(&g->committed) == 1 &&
+           membership_stores_data(&g->committed, &g->identity);
 }
 
 static void fill_meta_page(void *user, uint32_t page, void *to)
@@ -172,6 +182,7 @@ static struct store_options with_defaults(struct store_options o)
     o.overlay_bytes = o.overlay_bytes ? o.overlay_bytes : UINT64_C(256) << 20;
     o.map_cache_bytes = o.map_cache_bytes ? o.map_cache_bytes : UINT64_C(512) << 20;
     o.checkpoint_idle_ns = o.checkpoint_idle_ns ? o.checkpoint_idle_ns : 5 * NS_PER_S;
+    o.map_wait_ns = o.map_wait_ns ? o.map_wait_ns : 300 * NS_PER_S;
     o.write_back_depth = o.write_back_depth ? o.write_back_depth : 16;
     o.write_back_depth = (unsigned)min_u64(o.write_back_depth, WRITE_BACK_DEPTH_MAX);
     return o;
@@ -209,8 +220,10 @@ static void init_disk(struct store *s, const struct store_devices *d, const stru
 static void init_contents(struct store *s, const struct superblock *sb)
 {
     map_init(&s->map, &s->env, &s->extents, &s->prober, &sb->meta,
-             &(struct map_callbacks){
-                 .on_dirty = on_rows_dirty, .on_rotten = on_chunk_rotten, .user = s});
+             &(struct map_callbacks){.on_dirty = on_rows_dirty,
+                                     .on_rotten = on_chunk_rotten,
+                                     .is_only_copy = is_only_copy,
+                                     .user = s});
     overlay_init(&s->overlay);
     large_init(&s->large, &s->env, s->wal, s->wal_dev->size_bytes, &s->extents, &s->prober,
                store_on_large_rewritten, s);

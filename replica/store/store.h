@@ -116,7 +116,8 @@ void store_format(struct reactor *r, const struct store_devices *d, const struct
 #define CLIENTS_NS NS_PER_S
 void store_note_client(struct store *s);
 bool store_has_clients(const struct store *s);
-/* Stops the store cleanly: writes a checkpoint and then calls done. */
+/* Stops the store cleanly: writes a checkpoint and then calls done. It abandons a checkpoint
+ * that waits for an unreadable page of the map. */
 void store_close(struct store *s, void (*done)(void *user), void *user);
 void store_free(struct store *s);
 

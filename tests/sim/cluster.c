@@ -349,6 +349,7 @@ void cluster_start_node(struct machine *n)
         .store = {.overlay_bytes = c->sizes.overlay_bytes,
                   .map_cache_bytes = c->sizes.map_cache_bytes,
                   .checkpoint_idle_ns = c->sizes.checkpoint_idle_ns,
+                  .map_wait_ns = 30 * NS_PER_S,
                   .write_back_depth = 8,
                   .wal_small_in_flight = c->seed % 4 == 0 ? 0 : 2, /* mostly what the daemon does */
                   .direct_reads = c->seed % 8 == 5},

@@ -298,6 +298,23 @@ static void unpin(const struct map_hold *h, struct held_page *pin)
         page_cache_chill(left);
 }
 
+static bool may_recover(const struct map *m, const struct cached_page *p)
+{
+    return p && p->rotten && p->failed_ns && m->cb.is_only_copy &&
+           m->cb.is_only_copy(m->cb.user, p->id.group_page);
+}
+
+bool map_hold_may_recover(const struct map_hold *h)
+{
+    for (uint32_t i = 0; i < n_pins(h); i++)
+        if (may_recover(h->map, h->pin[i].page))
+            return true;
+    for (uint32_t i = 0; i < h->n_past; i++)
+        if (may_recover(h->map, h->past[i].page))
+            return true;
+    return false;
+}
+
 /* One attempt to pin all pages of a hold. */
 struct search {
     struct map_hold *hold;
@@ -312,6 +329,9 @@ static bool pin_page(struct search *s, struct held_page *pin, const struct point
     struct cached_page *p = pin->page;
     if (!p || !p->listed || p->self.place != to->place) {
         p = page_cache_get(&s->hold->map->cache, to, id);
+        if (may_recover(s->hold->map, p) && p->pins == 1 &&
+            io_now(p->cache->env->reactor) - p->failed_ns >= MAP_RETRY_NS)
+            page_cache_retry(p);
         unpin(s->hold, pin);
         *pin = (struct held_page){.page = p, .was_read = p->reading};
     }

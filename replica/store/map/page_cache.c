@@ -153,6 +153,7 @@ static void make_rotten(struct cached_page *p)
 {
     MARK("map: a page is rotten");
     p->rotten = true;
+    p->failed_ns = p->op.result < 0 ? io_now(p->cache->env->reactor) : 0;
     for (unsigned i = 0; i < PAGE_POINTERS; i++)
         p->page->pointer[i] = (struct pointer){.state = POINTER_UNKNOWN, .birth = p->self.birth};
     p->cache->on_rotten(p->cache->user, p);
@@ -233,6 +234,13 @@ void page_cache_wait(struct cached_page *p, struct page_waiter *w)
 {
     assert(p->reading);
     list_push_back(&p->waiters, &w->link);
+}
+
+void page_cache_retry(struct cached_page *p)
+{
+    assert(p->pins == 1 && p->rotten);
+    p->rotten = false;
+    begin_read(p, p->page);
 }
 
 void page_cache_verify(struct cached_page *p)

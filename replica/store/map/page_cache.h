@@ -32,6 +32,8 @@ struct cached_page {
     uint32_t pins;
     bool reading; /* Users must wait for the page (page_cache_wait()). */
     bool rotten;  /* The page on disk is unusable, and `page` is its replacement. */
+    /* For a rotten page: when its read ended with an I/O error, or 0 if its contents were wrong. */
+    uint64_t failed_ns;
     /* The result of page_cache_verify(). Such a page stays pinned until it loses its place. */
     bool bad_on_disk;
     /* Private to the cache. */
@@ -90,6 +92,8 @@ void page_cache_unpin(struct cached_page *p);
 void page_cache_chill(struct cached_page *p);
 /* Starts to compare a cached page with the disk. The page must not be pinned or rotten. */
 void page_cache_verify(struct cached_page *p);
+/* Starts to read a rotten page again. The caller must have the only pin. */
+void page_cache_retry(struct cached_page *p);
 
 /* For write-back, which keeps the page pinned until it is written: */
 

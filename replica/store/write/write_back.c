@@ -4,6 +4,7 @@
 
 #include <stdlib.h>
 
+#include "base/util/log.h"
 #include "base/util/mark.h"
 
 /* The limits of a batch and of its operations. */
@@ -27,6 +28,11 @@ static const struct limits *limits_of(const struct write_back *w)
     return w->throttle.input.gentle ? &gentle : &full_speed;
 }
 
+static void on_pause_over(struct timer *timer)
+{
+    env_kick(container_of(timer, struct write_back, pause)->env);
+}
+
 void write_back_init(struct write_back *w, struct store_env *env, struct overlay *overlay,
                      struct map *map, struct extents *extents)
 {
@@ -34,6 +40,7 @@ void write_back_init(struct write_back *w, struct store_env *env, struct overlay
     w->env = env;
     w->overlay = overlay;
     w->extents = extents;
+    w->pause.fn = on_pause_over;
     list_init(&w->tables);
     w->batch.map = map;
     w->batch.allocator = extents->allocator;
@@ -42,6 +49,8 @@ void write_back_init(struct write_back *w, struct store_env *env, struct overlay
 void write_back_free(struct write_back *w)
 {
     throttle_end(&w->throttle);
+    if (write_back_is_paused(w))
+        timer_cancel(w->env->reactor, &w->pause);
     for (unsigned i = 0; i < WRITE_BACK_DEPTH_MAX; i++)
         buf_unref(w->op[i].gathered);
     batch_free(&w->batch);
@@ -54,6 +63,7 @@ void write_back_begin(struct write_back *w)
     assert(!w->region && w->state == WRITE_BACK_COLLECT);
     w->region = overlay_freeze(w->overlay, &w->n_regions);
     w->next_region = 0;
+    w->give_up_ns = 0;
     w->batch.last_heads_place = w->batch.last_histories_place = UINT64_MAX;
     const struct overlay_generation *frozen = &w->overlay->frozen;
     throttle_begin(&w->throttle, w->env, max_u64(frozen->need, frozen->n_chunks) * BLOCK_SIZE);
@@ -101,6 +111,34 @@ static void on_loaded(struct map_hold *h)
     env_kick(((struct write_back *)c->user)->env);
 }
 
+/* The merge replaces rotten pages, and an only copy loses the blocks below them for good. The wait
+ * has a limit, because all groups of the shard need the checkpoint. */
+static bool pause_for_unreadable_page(struct write_back *w)
+{
+    struct batch *b = &w->batch;
+    bool may_recover = false;
+    for (uint32_t i = 0; i < b->n_chunks; i++)
+        may_recover |= map_hold_may_recover(&b->chunk[i].hold);
+    if (!may_recover)
+        return false;
+    uint64_t now_ns = io_now(w->env->reactor), wait_ns = w->env->options.map_wait_ns;
+    if (!w->give_up_ns) {
+        w->give_up_ns = now_ns + wait_ns;
+        log_error("this disk cannot read a page of the map of a volume with one copy; writes may "
+                  "wait while it tries again for %u s, and then that page's blocks are lost; to "
+                  "keep them, stop this daemon and check the disk",
+                  (unsigned)(wait_ns / NS_PER_S));
+    }
+    if (now_ns >= w->give_up_ns)
+        return false;
+    MARK("write-back: waits for an unreadable page of an only copy");
+    for (uint32_t i = 0; i < b->n_chunks; i++)
+        map_release(&b->chunk[i].hold);
+    w->next_load = w->n_past = 0;
+    timer_set(w->env->reactor, &w->pause, now_ns + MAP_RETRY_NS);
+    return true;
+}
+
 /* Returns true when all pages are in memory. */
 static bool load(struct write_back *w)
 {
@@ -119,7 +157,7 @@ static bool load(struct write_back *w)
         if (map_hold(b->map, &c->hold))
             note_loaded(c);
     }
-    return w->next_load == b->n_chunks && w->n_loading == 0;
+    return w->next_load == b->n_chunks && w->n_loading == 0 && !pause_for_unreadable_page(w);
 }
 
 static bool check(struct write_back *w, int err)
@@ -260,6 +298,8 @@ static void end_batch(struct write_back *w)
 
 bool write_back_advance(struct write_back *w, const struct throttle_input *input)
 {
+    if (write_back_is_paused(w))
+        return false;
     w->throttle.input = *input;
     if (w->state == WRITE_BACK_WRITE && write_batch(w)) {
         end_batch(w);

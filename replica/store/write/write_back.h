@@ -36,7 +36,9 @@ struct write_back {
     uint32_t n_regions, next_region;
     struct list tables; /* Of struct table_pages. The owner adds them after write_back_begin(). */
     uint32_t next_load, n_loading;
-    uint32_t n_past; /* The pages of histories that the batch holds. */
+    uint32_t n_past;     /* The pages of histories that the batch holds. */
+    struct timer pause;  /* Runs until the batch's pages are loaded again after a read error. */
+    uint64_t give_up_ns; /* This write-back begins no pause after this time. 0 before the first. */
     uint32_t next_write, in_flight;
     unsigned rounds;
     int write_error; /* Of the current round. */
@@ -52,5 +54,11 @@ void write_back_begin(struct write_back *w);
 /* Continues the write-back. Returns true when all its writes have completed. They are not flushed
  * yet. Otherwise the module calls env_kick() when it can continue, or env_fail(). */
 bool write_back_advance(struct write_back *w, const struct throttle_input *input);
+
+/* A paused write-back has no I/O in flight, so the store may close. The WAL has the changes. */
+static inline bool write_back_is_paused(const struct write_back *w)
+{
+    return w->pause.heap_index != 0;
+}
 
 #endif

@@ -451,6 +451,8 @@ static unsigned create(struct store_test *t, uint64_t id, uint64_t size_blocks, 
                                 .size_blocks = size_blocks,
                                 .membership = t_membership(id),
                                 .identity = t->sb.identity};
+    if (!t->has_no_peer)
+        created.membership.voter[created.membership.n_voters++] = (struct uuid){{0xee}};
     created.membership.label.flags = clone ? LABEL_CLONE : 0;
     if (!t->crashed) {
         assert_true(store_can_create(t->store, id));

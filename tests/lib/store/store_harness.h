@@ -102,6 +102,7 @@ struct store_test {
 
     /* A test may change these fields at any time. */
     bool reads_for_client;
+    bool has_no_peer;          /* The following groups get one voter instead of two. */
     bool may_lose;             /* A slot may have lost its value. */
     bool may_be_bad;           /* t_check_image() skips the blocks that the store calls bad. */
     bool write_twice;          /* Large writes get no slabs, so their data goes to the WAL. */

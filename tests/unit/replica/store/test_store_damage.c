@@ -501,6 +501,63 @@ static void test_failed_write_beside_an_unreadable_leaf(void **state)
     check_retired(&t, 1, 1);
 }
 
+/* Creates an only copy, and lets a read find its map unreadable. */
+static void with_unreadable_only_copy(struct store_test *t)
+{
+    t_begin(t, 45);
+    t->has_no_peer = true;
+    t_create(t, 2048);
+    t_append(t, 0, ENTRY_WRITE, 100, 5);
+    t_commit_all(t);
+    t_stop(t);
+    assert_int_equal(t_start(t), 0);
+    sim_disk_fail(t_extent(t, 0), SIM_READ, 0, UINT32_MAX, EIO);
+    assert_int_equal(t_read_error(t, 0, 100, 1), -EBADMSG);
+}
+
+static void test_only_copy_reads_its_map_again(void **state)
+{
+    struct store_test t;
+    with_unreadable_only_copy(&t);
+    sim_disk_fail(t_extent(&t, 0), SIM_READ, 0, 0, EIO);
+    t_run(&t, 2 * MAP_RETRY_NS);
+    t_check_image(&t, 0);
+    t_end(&t);
+}
+
+static void test_only_copy_survives_minutes_of_read_errors(void **state)
+{
+    for (unsigned stops = 0; stops < 2; stops++) {
+        struct store_test t;
+        with_unreadable_only_copy(&t);
+        t_append(&t, 0, ENTRY_WRITE, 101, 1);
+        t_commit_all(&t);
+        t_run(&t, 240 * NS_PER_S);
+        assert_true(t_stats(&t).checkpointing);
+        if (stops)
+            t_stop(&t);
+        sim_disk_fail(t_extent(&t, 0), SIM_READ, 0, 0, EIO);
+        if (stops)
+            t_start_ok(&t);
+        t_checkpoint(&t);
+        t_check_image(&t, 0);
+        t_end(&t);
+    }
+}
+
+/* The other groups of the shard need checkpoints. */
+static void test_only_copy_gives_up_a_page_at_last(void **state)
+{
+    struct store_test t;
+    struct t_audit a;
+    with_unreadable_only_copy(&t);
+    write_and_checkpoint(&t, 101);
+    t_stop(&t);
+    t_audit(&t, &a);
+    assert_int_equal(a.root.replaced_pages, 1);
+    t_free(&t);
+}
+
 /* If the whole disk fails to read for a while, the store stops instead of replacing the map. */
 static void test_a_failed_disk_is_not_damage(void **state)
 {
@@ -590,6 +647,9 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_blocks_get_other_places),
         cmocka_unit_test(test_map_pages_get_other_places),
         cmocka_unit_test(test_failed_write_beside_an_unreadable_leaf),
+        cmocka_unit_test(test_only_copy_reads_its_map_again),
+        cmocka_unit_test(test_only_copy_survives_minutes_of_read_errors),
+        cmocka_unit_test(test_only_copy_gives_up_a_page_at_last),
         cmocka_unit_test(test_a_failed_disk_is_not_damage),
         cmocka_unit_test(test_crash_while_blocks_get_other_places),
         cmocka_unit_test(test_fatal_errors),
