@@ -248,8 +248,6 @@ void cluster_draw_member(struct machine *n);
 bool cluster_votes(const struct membership *m, const struct machine *n);
 struct machine *cluster_node_of(struct cluster *c,
                                 const struct uuid *identity); /* NULL: that member is gone */
-/* A majority has usable disks, and one of them is complete. */
-bool cluster_can_recover(struct cluster *c);
 void cluster_start_frontend(struct frontend *f);
 void cluster_crash_frontend(struct frontend *f, enum sim_crash how);
 /* As SIGTERM: it drains, releases the volume and ends by itself. */

@@ -142,14 +142,6 @@ static void finish(struct trial *r)
         try_to_read_all(r);
     else
         check_liveness(r);
-    if (r->cluster->broken && r->faults->scenario_kind != SCENARIO_WITNESS &&
-        !(cluster_can_recover(r->cluster) && snapshot_work_has_majorities(r)) &&
-        strncmp(r->cluster->broken, "liveness:", 9) == 0) {
-        /* A majority is damaged, or the last complete replica has lost data.
-         * EXEMPT(beyond_redundancy) */
-        r->cluster->broken = NULL;
-        r->unavailable = true;
-    }
     check_history(r);
 }
 
@@ -193,7 +185,6 @@ static void fill_result(struct trial *r, struct run_result *ret)
     ret->cuts = c->count.cuts;
     ret->resets = c->count.resets;
     ret->longest_wait_ns = r->longest_wait_ns;
-    ret->unavailable = r->unavailable;
     faults_fill_result(r, ret);
     guests_fill_result(r, ret);
     if (c->broken) {

@@ -53,7 +53,6 @@ struct trial {
                            workload_start() */
     uint32_t n_cells;
     bool faults_over, reading_all;
-    bool unavailable; /* liveness can't be asked for: see run_result */
     bool may_be_full; /* some replica's disk is full, or was until a moment ago: ENOSPC is an answer
                        */
     bool may_be_unreadable; /* more than replication can survive was damaged: EIO is an answer */

@@ -328,7 +328,6 @@ void ck_audit_root(struct ck_disk *disk, const struct root *r, bool thorough)
         memset(v->audited_chunks, 0, sizeof v->audited_chunks);
     image_walk(disk->shard, r, on_item, &a);
     end_row(&a);
-    disk->ck->map_was_damaged |= !a.complete || r->replaced_pages > 0;
     ck_check_deletions(disk);
     if (!image_is_whole(disk->shard, r)) {
         if (!disk->damaged)

@@ -47,9 +47,25 @@ static struct model_version *version_of(const struct ck_holding *h)
     return (void *)model_version_at(h->member->group->model, h->block, h->data.birth);
 }
 
+static void note_map_damage(struct ck_group *grp, const struct image_item *item, bool is_bad_page)
+{
+    if (is_bad_page && (item->level == IMAGE_HEADS || item->level == IMAGE_HISTORIES))
+        memset(grp->damaged_maps, 0xff, sizeof grp->damaged_maps);
+    else if (is_bad_page || item->pointer->state == POINTER_UNKNOWN)
+        bit_set(grp->damaged_maps, item->block / CHUNK_BLOCKS % REGION_CHUNKS);
+}
+
+static bool is_map_page(const struct image_item *item)
+{
+    return item->level != IMAGE_BLOCK && item->level != IMAGE_TABLE &&
+           pointer_has_page(item->pointer);
+}
+
 void ck_note_holding(struct ck_holdings *all, struct ck_view *member, const struct image_item *item)
 {
     struct ck_holding h;
+    if (member)
+        note_map_damage(member->group, item, is_map_page(item) && !item->page);
     if (!follow_path(all->path, item, &h) || !member)
         return;
     h.member = member;
@@ -114,6 +130,7 @@ struct search {
     const struct sim_shard *shard;
     const struct root *root;
     const struct group_page *group;
+    struct ck_group *known; /* The checkers' record of `group`, or NULL. */
 };
 
 static int compare_blocks(const void *a, const void *b)
@@ -126,10 +143,13 @@ static void on_item(void *user, const struct image_item *item)
 {
     struct search *s = user;
     struct ck_holding found, *first = s->removed->at, *h;
-    if (item->level == IMAGE_HEADS)
+    if (item->level == IMAGE_HEADS) {
         s->group = image_meta_page(s->shard, s->root, item->row->group_page);
-    if (item->level != IMAGE_BLOCK && pointer_has_page(item->pointer))
-        s->ck->map_was_damaged |= !image_is_readable(s->shard, item->pointer);
+        s->known = s->group ? ck_find_volume(s->ck, group_of_key(s->group->group)) : NULL;
+    }
+    if (s->known)
+        note_map_damage(s->known, item,
+                        is_map_page(item) && !image_is_readable(s->shard, item->pointer));
     if (!follow_path(s->removed->path, item, &found) || !s->group ||
         (s->group->flags & GROUP_FLAG_DROPPED))
         return;
@@ -193,9 +213,10 @@ static void judge_loss(struct checks *ck, const struct ck_holding *h)
     const struct ck_view *v = h->member;
     uint64_t damaged_ns = max_u64(ck->damaged_ns, sim_damaged_ns(ck->cluster->world));
     bool is_erased = member_is_witness(&v->identity) && h->data.birth <= v->group->stable;
+    bool lacks_proof = bit_get(v->group->damaged_maps, h->block / CHUNK_BLOCKS % REGION_CHUNKS);
     if (EXEMPT(damage_after_the_evidence, is_dropped(v) && damaged_ns >= v->evidence_ns) ||
         EXEMPT(damage_on_both_copies, is_erased && all_copies_have_stored(h)) ||
-        EXEMPT(block_without_proof, !is_dropped(v) && ck->map_was_damaged))
+        EXEMPT(block_without_proof, !is_dropped(v) && lacks_proof))
         return;
     VIEW_FAIL(v, "deletion: %s the last readable copy of block %llu, which slot %llu has written",
               is_dropped(v) ? "its drop destroys"

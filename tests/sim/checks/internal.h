@@ -243,6 +243,8 @@ struct ck_group {
     uint32_t n_open, cap_open;
     /* For a follower: the newest holder in its log, and the epoch of the root's last cut. */
     uint64_t root_session, cut_epoch;
+    /* The chunks whose map was ever damaged on some member, by their index in the region. */
+    uint64_t damaged_maps[REGION_CHUNKS / 64];
 };
 
 struct checks {
@@ -250,7 +252,6 @@ struct checks {
     bool over;
     uint64_t n_messages;
     uint64_t damaged_ns; /* The last call of checks_damage(). */
-    bool map_was_damaged;
     struct ck_stream stream[CK_STREAMS];
     struct ck_disk *disk[SIM_NODES_MAX][SIM_SHARDS]; /* The newest of each machine, or NULL. */
     struct ck_group *volumes;                        /* All groups that are not private. */

@@ -346,6 +346,7 @@ static void look(void *user)
     bool wanted = c->count.frontend_kills == s->frontend_kills &&
                   (c->frontend[0].reactor || c->frontend[1].reactor);
     s->frontend_kills = c->count.frontend_kills;
+    /* EXEMPT(status_delay) */
     if (served || !wanted || c->count.attached == 0 || c->count.frontend_stops > 0)
         s->served_ns = now; /* a volume that was never used, or whose front end was stopped, may be
                                out of use */
@@ -513,6 +514,7 @@ void status_start(struct trial *r)
     fault_later(r->faults, r->scale.fault_ns - TRIAL_NS - NS_PER_S, begin_trial, 0, 0, 0);
 }
 
+/* EXEMPT(status_delay) */
 void status_finish(struct trial *r)
 {
     struct status_check *s = check_of(r);

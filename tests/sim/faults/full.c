@@ -86,7 +86,7 @@ static void require(struct trial *r, uint16_t type, uint32_t block, uint32_t n, 
 }
 
 /* Returns the number of blocks from the start that have been written. While a replica with enough
- * space is still catching up, the volume depends on the full replica. */
+ * space is still catching up, the volume depends on the full replica. EXEMPT(full_disk) */
 static uint32_t fill(struct trial *r)
 {
     uint64_t deadline_ns = sim_now(r->world) + REJOIN_NS;

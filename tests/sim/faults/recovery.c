@@ -334,6 +334,7 @@ static void check_recovered(struct recovery *s, int newest)
             "a rollback to an intact snapshot fails");
 }
 
+/* EXEMPT(recovery) */
 static struct machine *find_intact_disk(const struct trial *r, const struct uuid *member)
 {
     for (struct machine *n = r->cluster->node; n < r->cluster->node + r->cluster->n_nodes; n++)

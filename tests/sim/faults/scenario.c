@@ -25,6 +25,7 @@ const char *scenario_name(unsigned scenario_kind)
     return scenario_kind < SCENARIO_KINDS && names[scenario_kind] ? names[scenario_kind] : "?";
 }
 
+/* EXEMPT(one_loss_at_a_time) */
 static enum scenario_kind choose(const struct trial *r, struct fault_rng *g)
 {
     bool any = fault_chance(g, 4);

@@ -113,6 +113,7 @@ static void damage_entry(void *user, const char *host, uint32_t conn, const char
     }
 }
 
+/* EXEMPT(wrong_checksum) */
 void load_play_damaged(struct load *l)
 {
     struct load_volume *blocked = start_bystanders(l, DISKS(0, 1, 2), DISKS(0, 1, 2), UINT32_MAX);

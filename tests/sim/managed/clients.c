@@ -153,7 +153,6 @@ static void on_replied(struct nbd_client *nbd, struct nbd_io *io)
         bool is_lost = io->error == NBD_EIO &&
                        (EXEMPT(beyond_redundancy, c->sim->trial.may_be_unreadable) ||
                         EXEMPT(single_copy, witness_only_copy_fails(c->sim, c->volume)) ||
-                        EXEMPT(unreadable_map, c->volume->has_lost_map) ||
                         EXEMPT(intact_copy_away, c->volume->lacks_intact_copy));
         if (!is_full && !is_lost && io->error != NBD_ESHUTDOWN &&
             checker_must_survive(c->sim, c->volume->group))
@@ -365,6 +364,6 @@ void clients_verify(struct managed *s, struct user_volume *v)
         clients_stop(s);
     }
     if (!c->verified && !EXEMPT(beyond_redundancy, s->options->beyond) &&
-        !EXEMPT(unreadable_map, v->has_lost_map) && !EXEMPT(intact_copy_away, v->lacks_intact_copy))
+        !EXEMPT(intact_copy_away, v->lacks_intact_copy))
         fail_block(c, 0, "the status is ok, but the volume cannot be read");
 }

@@ -417,6 +417,15 @@ static void demand_committed_slots(struct managed *s)
     }
 }
 
+static bool has_manager_elsewhere(struct managed *s, unsigned host_a, unsigned host_b)
+{
+    for_each_daemon(d, s)
+        if (d->node.role == ROLE_MANAGER && !d->destroyed && d->host_number != host_a &&
+            d->host_number != host_b)
+            return true;
+    return false;
+}
+
 static void play_partition(struct daemon *d)
 {
     struct managed *s = d->sim;
@@ -433,6 +442,8 @@ static void play_partition(struct daemon *d)
     managed_wait(s, NULL, 15 * NS_PER_S);
     demand_committed_slots(s);
     await(d, is_healed);
+    if (has_manager_elsewhere(s, d->host_number, other))
+        return;
     /* The final reads use any front end, which has to reach a majority. */
     for (const struct group *g = s->groups; g; g = g->next)
         if (EXEMPT(degraded_creation, checker_must_survive(s, g) &&

@@ -122,7 +122,6 @@ struct user_volume {
     unsigned n_filled;            /* The blocks that clients_fill() has written. */
     unsigned shift_blocks;        /* Clients add it to each address, to reach several groups. */
     bool lacks_intact_copy; /* One of two copies has an unreadable block, and the other fails. */
-    bool has_lost_map;      /* Its only copy has replaced a page of the map after read errors. */
     unsigned n_writes;
     struct write {
         enum write_state state;

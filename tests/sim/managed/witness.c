@@ -184,12 +184,6 @@ static void plant_read_errors(const struct daemon *d, const struct group *g, uin
             sim_disk_fail(f, SIM_READ, 0, times, EIO);
 }
 
-static uint64_t count_replaced_pages(const struct daemon *d, const struct group *g)
-{
-    return image_root(sim_dir_find(machine_shard_of(d->machine, g->id)->dir, "meta"))
-        ->replaced_pages;
-}
-
 /* Requests may fail while the only copy has read errors. Its blocks must return afterwards. */
 static void fail_only_copy(const struct absence *a)
 {
@@ -199,14 +193,12 @@ static void fail_only_copy(const struct absence *a)
     use_volume(a);
     managed_wait(s, NULL, 2 * s->trial.scale.sizes.checkpoint_idle_ns);
     managed_tell(s, "%s has the only copy, and fails some reads", d->host);
-    uint64_t n_replaced = count_replaced_pages(d, g);
     s->fails_reads = d->machine->io_failed = true;
     plant_read_errors(d, g, (uint32_t)pick(s, 1, 30));
     use_volume(a);
     plant_read_errors(d, g, 0);
     managed_wait(s, NULL, 60 * NS_PER_S);
     s->fails_reads = false;
-    a->volume->has_lost_map = count_replaced_pages(d, g) > n_replaced;
     use_volume(a);
 }
 

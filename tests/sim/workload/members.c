@@ -10,6 +10,7 @@
 #include "base/proto/wire.h"
 #include "nbdserver/volume/volume_internal.h"
 #include "replica/group/group.h"
+#include "tests/sim/exemptions.h"
 #include "tests/sim/faults/atlas.h"
 #include "tests/sim/workload/mover.h"
 
@@ -525,10 +526,7 @@ static void disturb(struct fault_action *a)
 static bool renew_target(struct members *m)
 {
     struct machine *n = m->target;
-    /* A damaged disk may never finish dropping its former voter. EXEMPT(damaged_disk) */
-    bool unfit = n && (n->refused || (uuid_equal(&n->member, &m->former) && !n->paused &&
-                                      checks_is_damaged(m->run->checks, n->index)));
-    if (!unfit || n->formatting)
+    if (!n || !EXEMPT(damaged_disk, n->refused) || n->formatting)
         return false;
     MARK("operator: a refused disk of who joins is replaced");
     tell(m, "a disk is refused, and replaced, of", n);

@@ -133,13 +133,23 @@ static void finish(void *user)
     m->done(m->user);
 }
 
+/* Damage may hide the newest root or the record of the drop from the checkers. */
+static bool has_freed_former(const struct mover *m, const struct machine *n)
+{
+    struct store_stats stats;
+    if (!checks_is_damaged(m->run->checks, n->index))
+        return checks_member_is_gone(m->run->checks, n->index);
+    store_get_stats(n->replica->store, &stats);
+    return stats.dropped_groups == 0;
+}
+
 /* The former member's space must become free before the disk gets a new member. */
 static void replace_former(struct mover *m)
 {
     struct machine *n = m->goal.target;
     if (!n->ready || replica_find_group(n->replica, SIM_GROUP)) {
         drop(m, &n->member);
-    } else if (!checks_member_is_gone(m->run->checks, n->index)) {
+    } else if (!has_freed_former(m, n)) {
         retry(m, "the former voter's space is not free yet");
     } else {
         MARK("operator: the disk of a former voter gets a new member");

@@ -167,6 +167,7 @@ static void ask_next(struct client *c)
 
 /* ---- answers ---- */
 
+/* EXEMPT(single_copy) */
 static void on_promise(struct client *c, const struct msg *m)
 {
     struct log_pos last = m->u.promise.last;
@@ -211,6 +212,7 @@ static uint32_t expected_crc(const struct client *c, uint64_t block)
     return CRC32C_ZERO_BLOCK;
 }
 
+/* EXEMPT(single_copy) */
 static void on_data(struct client *c, const struct msg *m)
 {
     c->is_read = m->u.data.status != DATA_BEHIND && fault_chance(&c->g, 2);

@@ -474,7 +474,7 @@ static void wish_rollback(struct tended *t, const struct model_snapshot *s, stru
     o->flags = chance(t, 4) ? 0 : COMMAND_FORCE;
     l->job = LABEL_JOB_ROLLBACK;
     l->rollback_to = s->slot;
-    /* A rollback that replaces another one would wait for more room forever. */
+    /* A rollback that replaces another one would wait for more room forever. EXEMPT(full_disk) */
     l->rollback_room_bytes =
         t->model->membership.label.job == LABEL_JOB_NONE && chance(t, 4) ? BLOCK_SIZE : 0;
     l->token++;
@@ -675,19 +675,5 @@ bool snapshot_work_allow_loss(const struct trial *r, const struct machine *n)
     for (struct tended *t = r->snapshots ? r->snapshots->volume->next : NULL; t; t = t->next)
         if (!survives(t, n))
             return false;
-    return true;
-}
-
-bool snapshot_work_has_majorities(const struct trial *r)
-{
-    for (const struct tended *t = r->snapshots ? r->snapshots->volume->next : NULL; t;
-         t = t->next) {
-        const struct membership *m = &t->model->membership;
-        unsigned n = 0;
-        for (unsigned i = 0; i < m->n_voters; i++)
-            n += machine_of(t, &m->voter[i]) != NULL;
-        if (t != t->root && !tended_is_deleted(t) && !membership_has_quorum(m, n))
-            return false;
-    }
     return true;
 }

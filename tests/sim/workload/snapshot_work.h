@@ -23,8 +23,6 @@ bool snapshot_work_takes_any(const struct trial *r);
 /* Adds the spans that this membership of the first volume needs for its size. Returns false while
  * their groups are being created. */
 bool snapshot_work_cover(struct trial *r, struct membership *m);
-/* Returns false if a follower has lost the disks of a majority. */
-bool snapshot_work_has_majorities(const struct trial *r);
 /* Returns true if the cluster may have several volumes, and therefore no default export. */
 bool snapshot_work_add_volumes(const struct trial *r);
 /* Returns true if the other members of every further group have all of its data. */
