@@ -279,9 +279,10 @@ static void on_row(struct managed *s, const struct member_row *row)
     g->reported = true;
     learn(s, g, &row->membership);
     struct member *member = member_of(g, &row->identity);
-    /* A learner's CREATE may arrive after the tombstone has gone (M14). */
-    s->may_have_orphans |= !member->reported && g->root->membership.label.state == LABEL_DELETED &&
-                           membership_has_learner(&row->membership, &row->identity);
+    /* The CREATE of a learner or a follower may arrive after the tombstone has gone (M14). */
+    s->may_have_orphans |=
+        !member->reported && g->root->membership.label.state == LABEL_DELETED &&
+        (g != g->root || membership_has_learner(&row->membership, &row->identity));
     member->reported = true;
     g->was_complete = g->was_complete || checker_count_existing(s, g) == g->membership.n_voters;
     if ((row->flags & MEMBER_COMPLETE) && !membership_is_later(&g->membership, &row->membership))

@@ -206,6 +206,7 @@ static uint64_t bytes_of(struct managed *s, const struct group *g)
 static bool can_take(struct daemon *d, const struct group *g, unsigned voter)
 {
     struct store_stats st;
+    const struct user_volume *volume = checker_volume_of(d->sim, g->root);
     bool needs_data_disk =
         !member_is_witness(&g->membership.voter[voter]) && g != checker_catalog(d->sim);
     if (d->lasting || !store_of(d, g) || (needs_data_disk && witness_only(d)))
@@ -214,8 +215,10 @@ static bool can_take(struct daemon *d, const struct group *g, unsigned voter)
         const struct daemon *other = daemon_of_member(d->sim, &g->membership.voter[i]);
         if (i == voter || !other)
             continue;
-        bool is_only_source = needs_data_disk && membership_count_copies(&g->membership) == 2 &&
-                              !member_is_witness(&g->membership.voter[i]);
+        /* V6: a learner gives no damaged block up before the witness has answered. */
+        bool is_only_source =
+            needs_data_disk && membership_count_copies(&g->membership) == 2 &&
+            (!member_is_witness(&g->membership.voter[i]) || (volume && volume->lacks_intact_copy));
         if (other->host_number == d->host_number || (is_only_source && other == d->cut_from))
             return false;
     }
