@@ -319,7 +319,11 @@ static void note_limit(const struct shard_summary *s, uint64_t now_ns, struct hi
         *limit = (struct hidden_limit){0};
         return;
     }
-    if (now_ns >= limit->until_ns)
+    /* A shard needs room for two of the largest writes of each open group. On a small disk, that
+     * explains the shortage without any quota, and it ends when the groups close. */
+    if (s->capacity_bytes - s->used_bytes < 2ull * s->groups * CHARGE_MAX_BLOCKS * BLOCK_SIZE)
+        limit->period_ns = LIMIT_MIN_NS;
+    else if (now_ns >= limit->until_ns)
         limit->period_ns = min_u64(max_u64(2 * limit->period_ns, LIMIT_MIN_NS), LIMIT_MAX_NS);
     limit->bytes = max_u64(s->used_bytes, 1);
     limit->until_ns = now_ns + limit->period_ns;

@@ -336,8 +336,10 @@ static const char *is_still_unreliable(struct daemon *d)
 static const char *is_trusted_again(struct daemon *d)
 {
     operator_ask(d->sim, NULL, "DELETE /v1/disks/%s/drain", d->node.name);
-    return operator_sees_problem(d->sim, "subject", d->node.name) ? "its problem stays"
-                                                                  : is_healed(d);
+    bool has_problem = EXEMPT(intact_copy_away, is_needed_for_repair(d->sim))
+                           ? has_state(d, "unreliable")
+                           : operator_sees_problem(d->sim, "subject", d->node.name);
+    return has_problem ? "its problem stays" : is_healed(d);
 }
 
 /* ---- the rounds ---- */
