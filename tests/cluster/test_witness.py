@@ -5,9 +5,10 @@
 Under a verifying load, server b stops, writes and snapshots go on, server a is destroyed, and b
 returns. The volume then heals, and is converted between one, two and three copies.
 """
+import re
 import shutil
 
-from qbdtest import BLOCK, MIB, main, require, say, verify
+from qbdtest import BLOCK, MIB, main, require, say, verify, wait_until
 from two_servers import TwoServers, stop
 
 IMAGE_MIB = 48
@@ -75,6 +76,11 @@ def stop_the_witness(c, load):
     c.wait_healthy()
 
 
+def count_witnesses(c):
+    events = re.findall(r"volume db[^:]*: (created|dropped)", c.small.log("small-disk1"))
+    return events.count("created") - events.count("dropped")
+
+
 def convert(c, load):
     c.add_server("d")
     for copies, witnesses in (3, []), (2, ["small"]), (1, []), (2, ["small"]):
@@ -82,6 +88,8 @@ def convert(c, load):
         c.qbd("volume", "set", "db", "replicas", copies)
         c.wait_parts("db", copies, witnesses)
         load.wait_progress(30)
+        if not witnesses:  # Otherwise the next witness would go to another disk.
+            wait_until("the former witnesses are dropped", lambda: count_witnesses(c) == 0, 90)
 
 
 def scenario(t):
