@@ -221,12 +221,13 @@ static bool needs_merge(const struct overlay_chunk *changes)
 static void prepare_region(struct batch *b, struct batch_chunk *first, struct batch_chunk *last)
 {
     struct region *r = region_of(b, first);
-    bool heads = false, histories = false;
+    bool heads = false, histories = false, facts = false;
     for (struct batch_chunk *c = first; c <= last; c++) {
         if (changes_of(c)->settled)
             settle(b, r, c->index);
         if (needs_merge(changes_of(c)))
             merge_chunk(b, c, r);
+        facts |= changes_of(c)->facts != NULL;
         heads |= c->head_changed;
         histories |= c->history_changed;
         if (!c->head_changed && !c->history_changed)
@@ -237,10 +238,14 @@ static void prepare_region(struct batch *b, struct batch_chunk *first, struct ba
         r->row.changed_at = max_u64(r->row.changed_at, overlay_changed_at(changes_of(c)));
     }
     /* If a rotten page of heads became readable again, it would lead to the blocks that were freed
-     * with a dropped version. */
-    const struct cached_page *old_heads = histories ? map_leaf(b->map, &r->row.heads) : NULL;
-    MARK_IF(!heads && old_heads && old_heads->rotten, "write-back: rotten heads go with a version");
-    if (heads || (old_heads && old_heads->rotten))
+     * with a dropped version, or to outdated blocks that the facts of a resync have not reached. */
+    const struct cached_page *old_heads =
+        histories || facts ? map_leaf(b->map, &r->row.heads) : NULL;
+    bool is_rotten = old_heads && old_heads->rotten;
+    MARK_IF(!heads && is_rotten && histories, "write-back: rotten heads go with a version");
+    MARK_IF(!heads && is_rotten && facts, "write-back: rotten heads go with an overridden fact");
+    heads |= is_rotten;
+    if (heads)
         change_heads(b, r, last);
     if (histories)
         change_histories(b, r, first, last);

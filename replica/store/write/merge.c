@@ -84,7 +84,8 @@ static uint32_t skip_versions(struct merge *m, const struct history *h)
 }
 
 /* A rotten leaf is replaced at once. If it became readable again, it would point to blocks that
- * this merge has released. */
+ * this merge has released. It would also lack the facts that its substitute's births have
+ * overridden, and show outdated blocks after a resync. */
 static void load_versions(struct merge *m, const struct history *h)
 {
     const struct map_hold *hold = &m->c->hold;
@@ -97,7 +98,7 @@ static void load_versions(struct merge *m, const struct history *h)
                     (is_head && hold->view == VIEW_HEAD) || history_is_near_unseen(h, k, m->views);
         if (v->loaded && (v->leaf = map_leaf(m->b->map, &v->v.pointer)))
             page_cache_pin(v->leaf);
-        v->changed = v->leaf && v->leaf->rotten && h->n > 1;
+        v->changed = v->leaf && v->leaf->rotten && (h->n > 1 || (m->changes && m->changes->facts));
         if (m->changes && m->changes->rewrite)
             v->changed |= is_head || (v->leaf && v->leaf->bad_on_disk);
         if (!is_head && !v->unseen)

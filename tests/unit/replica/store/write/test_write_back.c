@@ -383,6 +383,23 @@ static void a_rotten_page_is_replaced_and_counted(void **state)
     assert_int_equal(model.n_rotten, 1 + 2);
 }
 
+/* The substitute of a rotten page has a higher birth than the fact, which thus changes nothing. */
+static void a_rotten_page_does_not_outlast_an_older_fact(void **state)
+{
+    write_blocks(0, 0, 10);
+    write_blocks(0, 20, 1);
+    run_and_audit();
+    for (unsigned level = 1; level <= 2; level++) {
+        struct overlay_block outdated = {{.state = POINTER_UNKNOWN, .birth = 1}};
+        rig_flip(&rig,
+                 level == 1 ? head_of(0).place : map_find_region(&map, 0, 0)->row.heads.place);
+        overlay_add_fact(&overlay, change(0), 3, &outdated, 1);
+        run();
+        assert_int_equal(head_of(0).state, POINTER_UNKNOWN);
+        assert_int_equal(write_back.batch.replaced_pages, level);
+    }
+}
+
 static void a_block_leaves_a_place_that_cannot_be_written(void **state)
 {
     write_blocks(0, 0, 1);
@@ -488,6 +505,7 @@ int main(void)
         TEST(a_partial_trim_of_holes_takes_no_space),
         TEST(a_settled_chunk_is_no_longer_stale),
         TEST(a_rotten_page_is_replaced_and_counted),
+        TEST(a_rotten_page_does_not_outlast_an_older_fact),
         TEST(a_block_leaves_a_place_that_cannot_be_written),
         TEST(a_disk_that_writes_nothing_is_fatal),
         TEST(nothing_is_written_without_free_blocks),
