@@ -53,7 +53,27 @@ bool batch_erases_chunk(const struct batch *b, const struct batch_chunk *c)
            map_head(b->map, region_of(b, c), c->index).birth <= through;
 }
 
-/* A block of a dropped version may be in a version behind an UNKNOWN pointer. */
+/* Returns true if the version may lack a block that both the previous and a later version hold.
+ * Only a later birth proves that an entry has replaced the block. A repair, in contrast, turns a
+ * ZERO with a place into a HOLE with the same birth. `dropped` is the previous version, or NULL if
+ * that stays. */
+static bool may_interrupt_sharing(const struct map *m, const struct version *v,
+                                  const struct version *dropped)
+{
+    const struct cached_page *leaf = map_leaf(m, &v->pointer),
+                             *older = dropped ? map_leaf(m, &dropped->pointer) : NULL;
+    for (unsigned i = 0; i < CHUNK_BLOCKS; i++) {
+        const struct pointer *p = leaf ? &leaf->page->pointer[i] : &v->pointer,
+                             *old = older ? &older->page->pointer[i] : NULL;
+        if (p->state == POINTER_UNKNOWN)
+            return true;
+        if (old && pointer_has_place(old) && !pointer_equal(old, p) &&
+            (p->state == POINTER_LOST || p->birth <= old->birth))
+            return true;
+    }
+    return false;
+}
+
 bool batch_needs_all_versions(const struct batch *b, const struct batch_chunk *c)
 {
     struct history h;
@@ -65,11 +85,10 @@ bool batch_needs_all_versions(const struct batch *b, const struct batch_chunk *c
     for (uint32_t k = history_count_current(&h, c->changes->views); k + 1 < h.n; k++) {
         if (!history_is_near_unseen(&h, k, c->changes->views))
             continue;
-        const struct pointer *to = &h.version[k].pointer;
-        const struct cached_page *leaf = map_leaf(b->map, to);
-        for (unsigned i = 0; i < (leaf ? CHUNK_BLOCKS : 1); i++)
-            if ((leaf ? &leaf->page->pointer[i] : to)->state == POINTER_UNKNOWN)
-                return true;
+        bool follows_dropped = k > 0 && !history_is_seen(&h, k - 1, c->changes->views);
+        if (may_interrupt_sharing(b->map, &h.version[k],
+                                  follows_dropped ? &h.version[k - 1] : NULL))
+            return true;
     }
     return false;
 }

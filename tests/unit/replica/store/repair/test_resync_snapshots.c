@@ -585,6 +585,31 @@ static void rot_is_repaired_after_the_history_has_changed(void **state)
     }
 }
 
+/* All versions share the place of block 9, until the repair leaves a hole in the second one. */
+static void a_zeroed_block_keeps_its_place_behind_a_repaired_leaf(void **state)
+{
+    uint64_t slot[3];
+    x_begin(x, 405);
+    write_blocks(0, 10);
+    x_source(x, ENTRY_ZERO, 9, 1);
+    for (unsigned n = 0; n < ARRAY_LEN(slot); n++) {
+        slot[n] = take();
+        write_blocks(0, 2);
+    }
+    follow();
+    t_checkpoint(target);
+    restart_target();
+    const struct region *r =
+        map_find_region(&target->store->map, t_store_group(target, 0)->page, 0);
+    rot(pointer_on_disk(pointer_on_disk(r->row.histories, 0), 1));
+    assert_true(scrub().found > 0);
+    delete_snapshot(slot[0]);
+    follow();
+    assert_int_equal(audit(target).mapped, audit(source).mapped);
+    expect_same_views();
+    x_free(x);
+}
+
 /* No source has the block when the snapshot is fetched. A source has it for the head. */
 static void a_later_view_brings_a_block_that_no_source_had(void **state)
 {
@@ -629,6 +654,7 @@ int main(int argc, char **argv)
         TEST(a_scrub_repairs_rot_in_each_kind_of_page),
         TEST(a_scrub_rewrites_rotten_pages_that_are_in_memory),
         TEST(rot_is_repaired_after_the_history_has_changed),
+        TEST(a_zeroed_block_keeps_its_place_behind_a_repaired_leaf),
         TEST(a_later_view_brings_a_block_that_no_source_had),
     };
     if (argc > 1)
