@@ -390,7 +390,7 @@ static void a_rotten_page_does_not_outlast_an_older_fact(void **state)
     write_blocks(0, 20, 1);
     run_and_audit();
     for (unsigned level = 1; level <= 2; level++) {
-        struct overlay_block outdated = {{.state = POINTER_UNKNOWN, .birth = 1}};
+        struct overlay_block outdated = {.pointer = {.state = POINTER_UNKNOWN, .birth = 1}};
         rig_flip(&rig,
                  level == 1 ? head_of(0).place : map_find_region(&map, 0, 0)->row.heads.place);
         overlay_add_fact(&overlay, change(0), 3, &outdated, 1);
