@@ -28,6 +28,7 @@ struct evidence {
     struct uuid member[FORMER_MAX];         /* The reported identities, or zero. */
     uint32_t waived;                        /* A mask of those members. */
     struct copy_evidence copy[MEMBERS_MAX]; /* In the order of the membership's voters. */
+    uint64_t membership_slot;               /* Of the membership at the start. */
     uint64_t started_ns, progress_ns;
 };
 
@@ -47,7 +48,7 @@ static const struct inventory_member *find_copy(const struct managed_group *g, u
         i < g->membership.n_voters
             ? inventory_find_member(group_reports(g), &g->membership.voter[i])
             : NULL;
-    return m && rule_is_working_copy(g, m) && m->row.membership.slot >= g->evidence->order.slot
+    return m && rule_is_working_copy(g, m) && m->row.membership.slot >= g->evidence->membership_slot
                ? m
                : NULL;
 }
@@ -169,6 +170,7 @@ static void start(struct managed_group *g, const struct inventory_member **forme
     evidence_forget(g);
     struct evidence *e = g->evidence = calloc_must(1, sizeof *e);
     e->started_ns = e->progress_ns = manager_now(g->manager);
+    e->membership_slot = g->membership.slot;
     e->order = (struct verify_request){.id = draw_token(g->manager),
                                        .slot = g->membership.slot,
                                        .recoveries = g->membership.label.recoveries,
@@ -183,6 +185,18 @@ static void start(struct managed_group *g, const struct inventory_member **forme
     }
     for (unsigned i = 0; i < g->membership.n_voters; i++)
         collector_poll(g->manager->collector, &g->membership.voter[i]);
+}
+
+/* V2: a former member may have caught up after it has left. A copy that is behind it proves nothing
+ * about those writes. The copy answers again when it has them, and does not read its data twice. */
+static void cover_later_writes(struct evidence *e, const struct inventory_member *m)
+{
+    if (!(e->order.same_log & mask_of(e, m)) || m->row.commit <= e->order.slot)
+        return;
+    MARK("manager: a former member has later writes");
+    e->order.slot = m->row.commit;
+    for (unsigned i = 0; i < MEMBERS_MAX; i++)
+        forget_copy(&e->copy[i]);
 }
 
 void evidence_collect(struct managed_group *g)
@@ -206,5 +220,7 @@ void evidence_collect(struct managed_group *g)
     if (!e || (uint32_t)__builtin_popcount(covered) < n ||
         e->order.recoveries != g->membership.label.recoveries)
         start(g, former, n);
+    for (unsigned i = 0; i < n; i++)
+        cover_later_writes(g->evidence, former[i]);
     ask_copies(g);
 }
