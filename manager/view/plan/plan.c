@@ -309,6 +309,9 @@ static enum fit find_successor(struct planner *p, const struct plan_group *g, un
     enum plan_reason reason = has_failed                 ? PLAN_HEAL
                               : must_leave_disk(p, g, m) ? PLAN_DRAIN
                                                          : PLAN_MOVE;
+    /* An accepted move must remain possible when its source returns, or its drain is canceled. */
+    if (p->only_checks && step->reason == PLAN_MOVE)
+        reason = PLAN_MOVE;
     enum fit other = witness_make_way(p, g, voter, reason, step);
     return other >= FIT_BUSY ? other : fit;
 }
