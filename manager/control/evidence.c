@@ -32,11 +32,13 @@ struct evidence {
     uint64_t started_ns, progress_ns;
 };
 
-/* Returns the member's bit in the masks of the order, or 0. */
+/* Returns the member's bit in the masks of the order, or 0. A disk and its image report the same
+ * identities. */
 static uint32_t mask_of(const struct evidence *e, const struct inventory_member *m)
 {
     for (unsigned i = 0; e && i < e->order.n_former; i++)
-        if (uuid_equal(&e->member[i], &m->row.identity))
+        if (uuid_equal(&e->member[i], &m->row.identity) &&
+            uuid_same_disk(&e->order.former[i], &m->disk->node.identity))
             return 1u << i;
     return 0;
 }
@@ -92,6 +94,17 @@ const char *evidence_obstacle(const struct managed_group *g, const struct invent
         [EVIDENCE_MEMBER_NEEDED] = "it may have blocks that the other replicas cannot read",
     };
     return text[evidence_for(g, m)];
+}
+
+/* The member's identity alone would not do: late founders of several groups share one, and so do a
+ * disk and its image. */
+struct uuid evidence_orphan_id(const struct inventory_member *m)
+{
+    struct uuid id = m->row.identity;
+    memcpy(&id, &m->disk->node.identity, MEMBER_DISK_BYTES);
+    for (unsigned i = 0; i < sizeof m->row.group; i++)
+        id.b[i] ^= (uint8_t)(m->row.group >> 8 * i);
+    return id;
 }
 
 void evidence_waive(struct managed_group *g, const struct inventory_member *m)

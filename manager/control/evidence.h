@@ -28,5 +28,7 @@ enum evidence_state evidence_for(const struct managed_group *g, const struct inv
 const char *evidence_obstacle(const struct managed_group *g, const struct inventory_member *m);
 /* Permits the drop of a member that has an obstacle, because an operator accepts the loss. */
 void evidence_waive(struct managed_group *g, const struct inventory_member *m);
+/* Returns the id under which an operator lists and deletes a former member. */
+struct uuid evidence_orphan_id(const struct inventory_member *m);
 
 #endif

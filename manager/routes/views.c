@@ -394,13 +394,15 @@ static void add_orphan_pins(json_t *all, const struct managed_volume *v)
 /* The name is empty, because clients take an orphan with a name for the volume itself. */
 static void add_kept_members(json_t *all, const struct managed_group *g)
 {
-    for (const struct inventory_member *m = g->evidence ? group_members(g) : NULL; m; m = m->next)
+    for (const struct inventory_member *m = g->evidence ? group_members(g) : NULL; m; m = m->next) {
+        struct uuid id = evidence_orphan_id(m);
         if (evidence_obstacle(g, m))
             json_array_append_new(
-                all, json_pack("{so ss sI s[s] ss}", "id", identity_to_json(&m->row.identity),
-                               "name", "", "used_bytes",
+                all, json_pack("{so ss sI s[s] ss}", "id", identity_to_json(&id), "name", "",
+                               "used_bytes",
                                (json_int_t)(m->row.used_bytes + m->row.snapshot_bytes), "disks",
                                m->disk->node.name, "former_replica_of", managed_name(g->volume)));
+    }
 }
 
 static json_t *describe_orphan(const struct managed_volume *v)

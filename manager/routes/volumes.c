@@ -499,11 +499,12 @@ static bool give_up_former_member(struct api_request *rq)
     if (uuid_parse(rq->argument, &id) < 0)
         return false;
     for (uint32_t i = 0; (g = groups_next(rq->manager, &i));) {
-        const struct inventory_member *m =
-            group_reports(g) ? inventory_find_member(group_reports(g), &id) : NULL;
-        if (m && evidence_obstacle(g, m)) {
-            evidence_waive(g, m);
-            return true;
+        for (const struct inventory_member *m = group_members(g); m; m = m->next) {
+            struct uuid own = evidence_orphan_id(m);
+            if (uuid_equal(&own, &id) && evidence_obstacle(g, m)) {
+                evidence_waive(g, m);
+                return true;
+            }
         }
     }
     return false;
