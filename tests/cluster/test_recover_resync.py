@@ -36,8 +36,9 @@ def read_mibs(c, uri):
 
 def scenario(t):
     c = t.cluster()
-    c.small("--no-polling")
-    uri = c.create("db", "8G")
+    c.small("--no-polling", "--capacity", "8G")
+    uri = c.create("db", "4G")
+    require(len(c.status("db")["parts"]) > 1, "the volume is not wide")
     client = c.hold(uri)
     c.tool("snapshot", "create", "db@before")
     for bound in ("resync-floor", "resync-ceiling"):
