@@ -149,8 +149,8 @@ static bool has_former_member(struct managed *s, const struct group *g)
     return n_former > 0 && membership_has_quorum(&g->membership, n_complete);
 }
 
-/* A former member is kept if nobody can tell whether it has a missing block. The check of deletions
- * does not know of this command, so it fails if the member did have that block. */
+/* A former member is kept if no copy can tell whether it has a missing block. The check of
+ * deletions does not know of this command, so it fails if the member did have that block. */
 static void accept_losses(struct managed *s)
 {
     json_t *list = operator_ask(s, NULL, "GET /v1/orphans"), *item;
