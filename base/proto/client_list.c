@@ -3,8 +3,11 @@
 #include "base/proto/client_list.h"
 
 #include <arpa/inet.h>
+#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
+
+#include "base/util/text.h"
 
 #define IPV4_PREFIX_BITS 96u
 
@@ -97,11 +100,13 @@ bool client_list_has_address(const char *list, const struct in6_addr *address)
 
 bool label_admits_name(const struct label *l, const char *name)
 {
+    const char *list = label_clients(l);
+    struct host_token t;
     if (!*name)
         return false;
     /* With a colon, a name from another CA could equal an element of another kind. */
-    return find(l->clients, CLIENT_ALL) || (!strchr(name, ':') && find(l->clients, name)) ||
-           ((l->flags & LABEL_ADMITS_ATTACHED) && strcmp(l->attached_to, name) == 0);
+    return find(list, CLIENT_ALL) || (!strchr(name, ':') && find(list, name)) ||
+           (label_find_attachment(l, name, &t) && t.admits);
 }
 
 /* ---- changes ---- */
@@ -171,4 +176,181 @@ void client_list_remove(char list[LABEL_CLIENTS_BYTES], json_t *elements)
         memmove(list + kept, rest, n);
         memset(list + kept + n, 0, LABEL_CLIENTS_BYTES - kept - n);
     }
+}
+
+/* ---- the tokens in a label ----
+ *
+ * The field `clients` has one line for each token, and then the list. A line is SERIAL=HOST, or
+ * SERIAL+HOST if it admits the host. The token is the label's token XOR the serial number, so a new
+ * token of the label ends all of them. To save room, a host that the list names is written as
+ * #OFFSET of that element. Numbers are hexadecimal.
+ *
+ * The host in `attached_to` needs no line. Without one, it has the label's own token. */
+
+const char *label_clients(const struct label *l)
+{
+    const char *end = strrchr(l->clients, '\n');
+    return end ? end + 1 : l->clients;
+}
+
+/* Accepts any text. A malformed line gives a token to a host that does not exist. */
+static bool next_line(const struct label *l, struct host_token *t)
+{
+    const char *line = l->clients + (t->cursor ? t->cursor - 1 : 0), *list = label_clients(l);
+    if (line >= list)
+        return false;
+    const char *sign = line + strcspn(line, "=+\n"), *host = sign + (*sign != '\n');
+    if (*host == '#')
+        host = list + min_u64(strtoull(host + 1, NULL, 16), strlen(list));
+    *t = (struct host_token){.token = l->token ^ strtoull(line, NULL, 16),
+                             .admits = *sign == '+',
+                             .cursor = (uint32_t)(strchr(line, '\n') + 1 - l->clients) + 1};
+    memcpy(t->host, host, min_u64(strcspn(host, ",\n"), sizeof t->host - 1));
+    return true;
+}
+
+static bool has_line(const struct label *l, const char *host)
+{
+    for (struct host_token t = {0}; next_line(l, &t);)
+        if (strcmp(t.host, host) == 0)
+            return true;
+    return false;
+}
+
+bool label_next_attachment(const struct label *l, struct host_token *t)
+{
+    if (t->cursor == 0 && l->attached_to[0] && !has_line(l, l->attached_to)) {
+        *t = (struct host_token){.token = l->token, .cursor = 1};
+        TEXT_SET(t->host, l->attached_to);
+    } else if (!next_line(l, t)) {
+        return false;
+    }
+    t->admits |= (l->flags & LABEL_ADMITS_ATTACHED) && strcmp(t->host, l->attached_to) == 0;
+    return true;
+}
+
+static bool find_attachment(const struct label *l, const char *host, uint64_t token,
+                            struct host_token *ret)
+{
+    for (struct host_token t = {0}; label_next_attachment(l, &t);) {
+        if (host ? strcmp(t.host, host) != 0 : t.token != token)
+            continue;
+        if (ret)
+            *ret = t;
+        return true;
+    }
+    return false;
+}
+
+bool label_find_attachment(const struct label *l, const char *host, struct host_token *ret)
+{
+    return find_attachment(l, host, 0, ret);
+}
+
+bool label_find_token(const struct label *l, uint64_t token, struct host_token *ret)
+{
+    return find_attachment(l, NULL, token, ret);
+}
+
+bool label_accepts_token(const struct label *l, uint64_t token)
+{
+    return label_find_token(l, token, NULL) || (!l->attached_to[0] && token == l->token);
+}
+
+bool label_may_exclude(const struct label *from, const struct label *to)
+{
+    for (struct host_token t = {0}; label_next_attachment(from, &t);)
+        if (!label_accepts_token(to, t.token))
+            return true;
+    return strcmp(label_clients(from), label_clients(to)) != 0;
+}
+
+/* Returns the length that the text would have with enough room. */
+static size_t append_line(char text[LABEL_CLIENTS_BYTES], size_t used, const struct label *l,
+                          const char *list, const struct host_token *t)
+{
+    char offset[24];
+    const char *element = find(list, t->host);
+    snprintf(offset, sizeof offset, "#%tx", element ? element - list : 0);
+    if (used >= LABEL_CLIENTS_BYTES)
+        return used;
+    return used + (size_t)snprintf(text + used, LABEL_CLIENTS_BYTES - used, "%" PRIx64 "%c%s\n",
+                                   t->token ^ l->token, t->admits ? '+' : '=',
+                                   element && strlen(offset) < strlen(t->host) ? offset : t->host);
+}
+
+/* Writes the field anew. `removed` and `added` may be NULL. */
+static bool rewrite_field(struct label *l, const char *list, const char *removed,
+                          const struct host_token *added)
+{
+    char text[LABEL_CLIENTS_BYTES];
+    size_t used = 0;
+    for (struct host_token t = {0}; next_line(l, &t);)
+        if (!removed || strcmp(t.host, removed) != 0)
+            used = append_line(text, used, l, list, &t);
+    if (added)
+        used = append_line(text, used, l, list, added);
+    if (used + strlen(list) >= sizeof text)
+        return false;
+    memcpy(text + used, list, strlen(list) + 1);
+    TEXT_SET(l->clients, text);
+    return true;
+}
+
+bool label_set_clients(struct label *l, const char *list)
+{
+    assert(!strchr(list, '\n'));
+    return rewrite_field(l, list, NULL, NULL);
+}
+
+void label_reset_attachments(struct label *l, const char *host, uint64_t token)
+{
+    char list[LABEL_CLIENTS_BYTES];
+    TEXT_SET(list, label_clients(l));
+    TEXT_SET(l->clients, list);
+    TEXT_SET(l->attached_to, host);
+    l->flags &= ~LABEL_ADMITS_ATTACHED;
+    l->token = token;
+}
+
+/* Only one change can follow a membership, so no committed label has had this token. A recovery
+ * uses slots again, and keeps the lines from before it. */
+static uint64_t next_token(const struct membership *m)
+{
+    return m->label.token ^ ((uint64_t)m->label.recoveries << 48) ^ (m->slot + 1);
+}
+
+bool membership_add_attachment(struct membership *m, const char *host, bool admits)
+{
+    struct label *l = &m->label;
+    struct host_token t = {.token = next_token(m), .admits = admits};
+    assert(*host && !strpbrk(host, "#,\n") && !label_find_attachment(l, host, NULL));
+    TEXT_SET(t.host, host);
+    if (!rewrite_field(l, label_clients(l), NULL, &t))
+        return false;
+    l->level = (uint8_t)max_u64(l->level, HOST_TOKEN_LEVEL);
+    return true;
+}
+
+void label_remove_attachment(struct label *l, const char *host, uint64_t new_token)
+{
+    struct host_token heir = {0};
+    bool is_first = *host && strcmp(l->attached_to, host) == 0;
+    if (!rewrite_field(l, label_clients(l), host, NULL) || (is_first && !next_line(l, &heir))) {
+        label_reset_attachments(l, "", new_token);
+    } else if (is_first) {
+        TEXT_SET(l->attached_to, heir.host);
+        l->flags &= ~LABEL_ADMITS_ATTACHED;
+    }
+}
+
+bool membership_revives_token(const struct membership *from, const struct label *to)
+{
+    if (to->token != from->label.token)
+        return false;
+    for (struct host_token t = {0}, old; label_next_attachment(to, &t);)
+        if (label_find_token(&from->label, t.token, &old) ? strcmp(old.host, t.host) != 0
+                                                          : t.token != next_token(from))
+            return true;
+    return !from->label.attached_to[0] != !to->attached_to[0];
 }

@@ -1,5 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A volume's list of clients (docs/guide/security.md). Commas separate its elements:
+/* Who may use a volume: its list of clients (docs/guide/security.md), and the tokens of its
+ * attached hosts (docs/internals/fencing.md). Both are stored in the label's field `clients`.
+ *
+ * Commas separate the elements of the list:
  *
  *   NAME                 the certificate with this common name
  *   psk:NAME             the pre-shared key with this name
@@ -41,5 +44,48 @@ void client_list_remove(char list[LABEL_CLIENTS_BYTES], json_t *elements);
 /* Takes the address from the peer of a connection. IPv4 is mapped into IPv6, and a unix socket
  * counts as 127.0.0.1. */
 MUST_USE bool client_address_parse(const char *peer, struct in6_addr *ret);
+
+/* ---- the list and the tokens in a label ---- */
+
+#define HOST_TOKEN_LEVEL                                                    \
+    2u /* Below this format level, a volume has only the label's own token. \
+        */
+
+/* A host that has attached the volume. */
+struct host_token {
+    char host[NAME_MAX_BYTES];
+    uint64_t token;
+    bool admits;     /* An operator has attached the host, so it needs no element in the list. */
+    uint32_t cursor; /* Private to label_next_attachment(). */
+};
+
+/* Returns the label's list of clients, which lives as long as the label. */
+const char *label_clients(const struct label *label);
+/* Replaces the list and keeps the tokens. Returns false, and changes nothing, if it does not fit.
+ */
+MUST_USE bool label_set_clients(struct label *label, const char *list);
+
+/* Iterates over the attached hosts, oldest first. Start with a zeroed *t. */
+bool label_next_attachment(const struct label *label, struct host_token *t);
+/* These functions return false if there is no such attachment. `ret` may be NULL. */
+bool label_find_attachment(const struct label *label, const char *host, struct host_token *ret);
+bool label_find_token(const struct label *label, uint64_t token, struct host_token *ret);
+/* Returns true for the token of an attached host, and for the label's token of a shared volume. */
+bool label_accepts_token(const struct label *label, uint64_t token);
+/* Returns true if `to` has another list than `from`, or ends the token of an attached host. */
+bool label_may_exclude(const struct label *from, const struct label *to);
+
+/* Ends all tokens. The volume becomes exclusive to `host`, or shared if that is "". `token` must be
+ * random. */
+void label_reset_attachments(struct label *label, const char *host, uint64_t token);
+/* Gives a token to a host that has none. `m` must be an edit of the committed membership, whose
+ * slot makes the token unique. Returns false, and changes nothing, if the label has no room. */
+MUST_USE bool membership_add_attachment(struct membership *m, const char *host, bool admits);
+/* Ends the host's token, if it has one. When the last host of an exclusive volume leaves, the
+ * volume becomes shared under `new_token`, which must be random. */
+void label_remove_attachment(struct label *label, const char *host, uint64_t new_token);
+/* Returns true if `to` accepts a token that may have ended before `from`, or makes the volume
+ * shared or exclusive while its clients stay connected. */
+bool membership_revives_token(const struct membership *from, const struct label *to);
 
 #endif

@@ -9,6 +9,7 @@
 
 #include "manager/control/evidence.h"
 #include "manager/control/rules.h"
+#include "base/proto/client_list.h"
 #include "base/util/units.h"
 
 /* A front end keeps a volume open for 10 s after a command. */
@@ -280,14 +281,13 @@ static void keep_open(struct managed_group *g)
 /* A removed host can never detach its volumes itself. */
 static void release_from_removed_host(struct managed_volume *v)
 {
-    const char *host = managed_label(v)->attached_to;
-    if (!*host || !book_host_is_removed(v->manager->book, host) || group_is_busy(&v->first))
-        return;
-    struct membership wanted = v->first.membership;
-    TEXT_SET(wanted.label.attached_to, "");
-    wanted.label.flags &= ~LABEL_ADMITS_ATTACHED;
-    wanted.label.token = draw_token(v->manager);
-    change_in_background(&v->first, &wanted);
+    for (struct host_token t = {0}; label_next_attachment(managed_label(v), &t);) {
+        if (!book_host_is_removed(v->manager->book, t.host) || group_is_busy(&v->first))
+            continue;
+        struct membership wanted = v->first.membership;
+        label_remove_attachment(&wanted.label, t.host, draw_token(v->manager));
+        change_in_background(&v->first, &wanted);
+    }
 }
 
 static void watch_lease(struct managed_group *g, const struct inventory_group *reports)

@@ -1,19 +1,25 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The routes that attach a volume to one host, and make it shared again (M16). */
+/* The routes that give a host a token for a volume, and end it (docs/internals/fencing.md). */
 #include <inttypes.h>
 #include <stdio.h>
 
 #include "base/proto/client_list.h"
 #include "base/rpc/draft.h"
+#include "base/rpc/principal.h"
 #include "manager/routes/routes.h"
 
 #define TOKEN_TEXT_BYTES 17
 
 struct attachment {
     struct api_job job;
-    const char *host; /* "" if an operator names none. */
+    const char *host;   /* "" if an operator names none. */
+    const char *beside; /* The other host that keeps its token, or NULL. */
     bool shared, force, restores;
-    struct label label; /* The result. The group's own label may already be newer. */
+    bool is_only;                 /* Even with force, the request detaches no other host. */
+    bool was_found;               /* An attempt has found the token that the request ends. */
+    char subject[NAME_MAX_BYTES]; /* The host that was attached or detached, or "". */
+    uint64_t token;               /* The result. */
+    struct label label;           /* The result. The group's own label may already be newer. */
 };
 
 static char *token_text(uint64_t token, char text[TOKEN_TEXT_BYTES])
@@ -29,71 +35,224 @@ static void reply(struct api_job *job)
     char token[TOKEN_TEXT_BYTES];
     bool attaches = job->rq->route->handle == route_attach;
     api_reply(job->rq, 200,
-              json_pack("{ss ss ss? ss* ss}", "id", group_key(job->volume->id).text, "name",
-                        a->label.name, "attached_to", *host ? host : NULL, "token",
-                        attaches ? token_text(a->label.token, token) : NULL, "holder",
-                        job->volume->holder.name));
+              json_pack("{ss* ss ss ss? ss* ss}", "host", a->subject[0] ? a->subject : NULL, "id",
+                        group_key(job->volume->id).text, "name", a->label.name, "attached_to",
+                        *host ? host : NULL, "token", attaches ? token_text(a->token, token) : NULL,
+                        "holder", job->volume->holder.name));
 }
 
-/* Every change of the attachment has a new token, which ends the connections of the old one. */
-static void set_attachment(struct attachment *a, struct label *label, const char *host)
+static int finish_edit(struct attachment *a, const struct label *before, const struct label *after)
 {
-    TEXT_SET(label->attached_to, host);
-    label->flags &= ~LABEL_ADMITS_ATTACHED;
-    label->token = draw_token(a->job.manager);
-    a->job.rq->without_event = false;
+    struct host_token own;
+    a->job.rq->without_event &= memcmp(before, after, sizeof *after) == 0 || a->restores;
+    a->label = *after;
+    a->token =
+        !a->restores && label_find_attachment(after, a->host, &own) ? own.token : after->token;
+    return 0;
+}
+
+static bool has_host_tokens(const struct attachment *a)
+{
+    return book_settings(a->job.manager->book).level >= HOST_TOKEN_LEVEL;
+}
+
+static int refuse_exclusive(struct change *c, const char *host)
+{
+    return change_refuse(c, -EPERM,
+                         "it is attached exclusively to %s; detach it there, or use --force", host);
+}
+
+static int attach_beside(struct change *c, struct membership *m)
+{
+    const struct attachment *a = c->user;
+    const struct label before = m->label;
+    bool is_attached = label_find_attachment(&before, a->host, NULL);
+    bool is_operator = a->job.rq->role > API_CLIENT;
+    if (!is_attached && !has_host_tokens(a))
+        return change_refuse(c, -EOPNOTSUPP,
+                             "--beside needs format level 2; run `qbd cluster upgrade`");
+    if (a->shared && before.attached_to[0])
+        return refuse_exclusive(c, before.attached_to);
+    /* The guest of a fenced host must not escape from the fence by migrating. */
+    if (!label_find_attachment(&before, a->beside, NULL))
+        return change_refuse(c, -EPERM,
+                             "%s has no token for it, because it is detached or fenced, or has "
+                             "shared it since format level 1; see `qbd volume show %s`",
+                             a->beside, before.name);
+    for (struct host_token t = {0}; label_next_attachment(&before, &t);) {
+        if (strcmp(t.host, a->host) == 0 || strcmp(t.host, a->beside) == 0)
+            continue;
+        if (!is_operator)
+            return change_refuse(c, -EPERM,
+                                 "it is also attached to %s; detach it there, or run `qbd detach "
+                                 "%s --host %s --force` on a host with disks",
+                                 t.host, before.name, t.host);
+        label_remove_attachment(&m->label, t.host, draw_token(a->job.manager));
+        c->flags |= COMMAND_FORCE;
+    }
+    if (!is_attached &&
+        !membership_add_attachment(m, a->host, is_operator && before.attached_to[0]))
+        return change_refuse(c, -EINVAL,
+                             "its list of clients leaves no room for a second token; shorten it");
+    return 0;
+}
+
+static int attach_alone_or_shared(struct change *c, struct membership *m)
+{
+    const struct attachment *a = c->user;
+    struct label *l = &m->label;
+    bool is_exclusive = l->attached_to[0];
+    bool resets =
+        a->force ||
+        (a->shared ? is_exclusive : !is_exclusive || !label_find_attachment(l, a->host, NULL));
+    for (struct host_token t = {0}; resets && is_exclusive && label_next_attachment(l, &t);)
+        if (!a->force && !book_host_is_removed(a->job.manager->book, t.host))
+            return refuse_exclusive(c, t.host);
+    if (resets)
+        label_reset_attachments(l, a->shared ? "" : a->host, draw_token(a->job.manager));
+    if (!a->shared && a->job.rq->role > API_CLIENT && strcmp(l->attached_to, a->host) == 0)
+        l->flags |= LABEL_ADMITS_ATTACHED;
+    /* Without a token of its own, the host gets the label's token, and the status reports that. */
+    if (a->shared && !a->restores && has_host_tokens(a) && name_is_valid(a->host) &&
+        !label_find_attachment(l, a->host, NULL) && !membership_add_attachment(m, a->host, false))
+        log_warning("volume %s has no room for a token of %s, which therefore cannot be fenced "
+                    "alone; shorten its list of clients, or detach other hosts",
+                    l->name, a->host);
+    return 0;
 }
 
 static int attach(struct change *c, struct membership *m)
 {
     struct attachment *a = c->user;
-    const char *wanted = a->shared ? "" : a->host, *present = m->label.attached_to;
-    bool differs = strcmp(present, wanted) != 0;
-    if (!label_is_visible(&m->label))
+    const struct label before = m->label;
+    int err = 0;
+    if (!label_is_visible(&before))
         return -EIDRM;
-    if (a->job.rq->role < API_CSI && !label_admits_name(&m->label, a->host))
+    if (a->job.rq->role < API_CSI && !label_admits_name(&before, a->host))
         return change_refuse(
             c, -EACCES,
             "its client list does not admit %s; run `qbd volume allow %s %s` on a host with disks",
-            a->host, m->label.name, a->host);
-    if (name_is_draft(m->label.name) && !a->restores)
+            a->host, before.name, a->host);
+    if (name_is_draft(before.name) && !a->restores)
         return change_refuse(c, -EPERM, "only a restore may write to it; " DRAFT_ADVICE);
     if (a->restores && a->force) { /* It fences earlier runs, but no user of a finished volume. */
-        if (name_is_draft(m->label.name))
+        if (name_is_draft(before.name))
             m->label.token = draw_token(c->group->manager);
-        a->label = m->label;
-        return 0;
+    } else {
+        err = a->beside ? attach_beside(c, m) : attach_alone_or_shared(c, m);
     }
-    if (*present && differs && !a->force && !book_host_is_removed(a->job.manager->book, present))
-        return change_refuse(c, -EPERM,
-                             "it is attached exclusively to %s; detach it there, or use --force",
-                             present);
-    if (differs || (a->force && !a->shared))
-        set_attachment(a, &m->label, wanted);
-    if (!a->shared && a->job.rq->role > API_CLIENT)
-        m->label.flags |= LABEL_ADMITS_ATTACHED;
-    a->label = m->label;
-    return 0;
+    return err < 0 ? err : finish_edit(a, &before, &m->label);
+}
+
+/* Finds the attachment that a request names. With force, a token alone is enough. */
+static bool find_named(const struct attachment *a, const struct label *l, const char *token,
+                       struct host_token *ret)
+{
+    char text[TOKEN_TEXT_BYTES];
+    for (*ret = (struct host_token){0}; label_next_attachment(l, ret);)
+        if ((!*token || strcmp(token, token_text(ret->token, text)) == 0) &&
+            (strcmp(ret->host, a->host) == 0 || (*token && a->force && !a->is_only)))
+            return true;
+    return false;
 }
 
 static int detach(struct change *c, struct membership *m)
 {
     struct attachment *a = c->user;
-    const char *present = m->label.attached_to, *token = field_text(a->job.rq->query, "token");
-    char current[TOKEN_TEXT_BYTES];
-    if (!*present && name_is_draft(m->label.name))
+    const struct label before = m->label;
+    const char *token = field_text(a->job.rq->query, "token");
+    bool is_exclusive = before.attached_to[0];
+    struct host_token t;
+    if (!is_exclusive && name_is_draft(before.name))
         return change_refuse(c, -EPERM, "it is an incomplete restore, and is not attached");
-    if (*present && !a->force && strcmp(present, a->host) != 0)
-        return change_refuse(c, -EPERM,
-                             "it is attached exclusively to %s; detach it there, or use --force",
-                             present);
-    if (*present && *token && strcmp(token, token_text(m->label.token, current)) != 0)
-        return change_refuse(c, -EPERM, "it has been attached to %s again meanwhile", present);
-    if (*present)
-        set_attachment(a, &m->label, "");
-    a->label = m->label;
+    /* The CSI controller unpublishes a shared volume without force, and expects a fence. */
+    if (!is_exclusive && !a->is_only && client_list_count(label_clients(&before), CLIENT_CSI) > 0)
+        c->flags |= COMMAND_FORCE;
+    if (is_exclusive && a->force && !a->is_only && !*token) {
+        label_reset_attachments(&m->label, "", draw_token(a->job.manager));
+    } else if (find_named(a, &before, token, &t)) {
+        label_remove_attachment(&m->label, t.host, draw_token(a->job.manager));
+        a->was_found = true;
+        TEXT_SET(a->subject, t.host);
+    } else if (a->is_only && !a->was_found) {
+        return change_refuse(c, -ENOENT, "%s has no token for it; see `qbd volume show %s`",
+                             a->host, before.name);
+    } else if (is_exclusive && !a->was_found) {
+        if (!a->force && !label_find_attachment(&before, a->host, NULL))
+            return refuse_exclusive(c, before.attached_to);
+        return change_refuse(c, -EPERM, "it has been attached to %s again meanwhile",
+                             a->force ? before.attached_to : a->host);
+    }
+    return finish_edit(a, &before, &m->label);
+}
+
+/* ---- a new list of clients ---- */
+
+static bool list_lets_write(const struct book *book, const char *list, const char *host)
+{
+    struct node n;
+    bool is_storage = false;
+    for (uint32_t cursor = 0; !is_storage && book_next(book, ROLE_FRONTEND, &cursor, &n);)
+        is_storage = strcmp(n.host, host) == 0;
+    return client_list_has(list, CLIENT_ALL) || client_list_has(list, host) ||
+           (is_storage && !principal_list_limits_storage(book, list));
+}
+
+/* Returns true if the old list had writers, and the new one keeps none of them. */
+static bool replaces_all_writers(const struct book *book, const char *from, const char *to)
+{
+    json_auto_t *elements = client_list_split(from);
+    json_t *element;
+    size_t i;
+    bool had_writer = false;
+    if (!principal_list_limits_storage(book, from) || client_list_has(from, CLIENT_ALL) ||
+        client_list_count(from, CLIENT_PLAIN) > 0)
+        return false;
+    json_array_foreach(elements, i, element) {
+        const char *name = json_string_value(element);
+        if (strcmp(name, CLIENT_STORAGE_LISTED) == 0)
+            continue;
+        if (client_list_count(name, CLIENT_CSI) > 0 || list_lets_write(book, to, name))
+            return false;
+        had_writer = true;
+    }
+    return had_writer;
+}
+
+int attachment_set_clients(struct change *c, struct label *l, const char *list, bool only_adds)
+{
+    struct manager *m = c->group->manager;
+    const struct label before = *l;
+    const char *old = label_clients(&before);
+    for (struct host_token t = {0}; label_next_attachment(&before, &t);) {
+        bool was_listed =
+            t.admits ? client_list_has(old, t.host) : list_lets_write(m->book, old, t.host);
+        if (!was_listed || list_lets_write(m->book, list, t.host))
+            continue;
+        if (only_adds)
+            return change_refuse(
+                c, -EINVAL,
+                "a list that names a storage host excludes the others, which "
+                "would fence %s; name all attached hosts in one command, or detach it",
+                t.host);
+        MARK("manager: a list of clients ends a token");
+        label_remove_attachment(l, t.host, draw_token(m));
+        c->flags |= COMMAND_FORCE;
+    }
+    /* Hosts without a token of their own share that of the label, and can lose it only together. */
+    if (!label_next_attachment(l, &(struct host_token){0}) && !name_is_draft(l->name) &&
+        l->job != LABEL_JOB_ROLLBACK && replaces_all_writers(m->book, old, list)) {
+        label_reset_attachments(l, "", draw_token(m));
+        c->flags |= COMMAND_FORCE;
+    }
+    if (!label_set_clients(l, list))
+        return change_refuse(c, -EINVAL,
+                             "the tokens of its attached hosts leave no room for such a long list "
+                             "of clients; remove some clients, or use all");
     return 0;
 }
+
+/* ---- the requests ---- */
 
 static bool may_act_for(const struct api_request *rq, const char *host, bool force)
 {
@@ -125,14 +284,17 @@ static struct attachment *start(struct api_request *rq, const char *verb, const 
 
 void route_attach(struct api_request *rq)
 {
-    const char *host = "";
+    const char *host = "", *beside = NULL;
     int shared = 0, force = 0, restore = 0;
-    if (!request_unpack(rq, "{s?s s?b s?b s?b}", "host", &host, "shared", &shared, "force", &force,
-                        "restore", &restore))
+    if (!request_unpack(rq, "{s?s s?b s?b s?b s?s}", "host", &host, "shared", &shared, "force",
+                        &force, "restore", &restore, "beside", &beside))
         return;
     struct attachment *a = start(rq, "attach", host, force);
-    if (!a || (!shared && !request_check_name(rq, "host", a->host)))
+    if (!a || ((!shared || beside) && !request_check_name(rq, "host", a->host)) ||
+        (beside && !request_check_name(rq, "host", beside)))
         return;
+    a->beside = beside;
+    TEXT_SET(a->subject, name_is_valid(a->host) ? a->host : "");
     a->shared = shared;
     a->restores = restore && rq->role == API_OPERATOR;
     job_change(&a->job, attach, reply);
@@ -140,8 +302,11 @@ void route_attach(struct api_request *rq)
 
 void route_detach(struct api_request *rq)
 {
-    struct attachment *a =
-        start(rq, "detach", field_text(rq->query, "host"), request_has_flag(rq, "force"));
-    if (a)
-        job_change(&a->job, detach, reply);
+    bool is_only = json_object_get(rq->query, "only");
+    const char *host = field_text(rq->query, is_only ? "only" : "host");
+    struct attachment *a = start(rq, "detach", host, request_has_flag(rq, "force"));
+    if (!a || (is_only && !request_check_name(rq, "host", host)))
+        return;
+    a->is_only = is_only;
+    job_change(&a->job, detach, reply);
 }

@@ -6,6 +6,7 @@
  * removes what an interrupted job leaves behind. */
 #include <inttypes.h>
 
+#include "base/proto/client_list.h"
 #include "base/util/units.h"
 #include "manager/routes/routes.h"
 
@@ -237,7 +238,7 @@ static void inherit(struct creation *c, const struct managed_volume *origin,
     label->flags = LABEL_CLONE | (label->flags & LABEL_CSI) | (from->flags & LABEL_SMALL_SECTORS);
     label->base = (struct clone_base){origin->id, row->ref, row->size_blocks};
     if (!json_object_get(c->job.rq->body, "clients"))
-        TEXT_SET(label->clients, from->clients);
+        TEXT_SET(label->clients, label_clients(from));
     label->limit = from->limit;
     TEXT_SET(label->disk_class, from->disk_class);
     request_set_properties(c->job.rq, label);

@@ -11,7 +11,7 @@ static const struct parameters {
     {"GET", "/v1/volumes", "resyncing hidden trash detailed poll",
      "name search health disk base sort offset limit"},
     {"DELETE", "/v1/volumes/{}", "now force deferred", ""},
-    {"DELETE", "/v1/volumes/{}/attachment", "force", "host token"},
+    {"DELETE", "/v1/volumes/{}/attachment", "force", "host only token"},
     {"GET", "/v1/volumes/{}/snapshots", "space", ""},
     {"GET", "/v1/volumes/{}/snapshots/{}", "space bookmark", ""},
     {"DELETE", "/v1/volumes/{}/snapshots/{}", "deferred bookmark", ""},

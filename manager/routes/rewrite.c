@@ -3,6 +3,7 @@
  * job into the label. Every holder of the volume continues it, and removes it when it is done. */
 #include <stdlib.h>
 
+#include "base/proto/client_list.h"
 #include "base/util/text.h"
 #include "base/util/units.h"
 #include "manager/routes/routes.h"
@@ -213,7 +214,7 @@ static int begin_rollback(struct change *c, struct membership *m)
     r->token_slot = m->slot;
     label->job = LABEL_JOB_ROLLBACK;
     label->rollback_to = row->ref.at.slot;
-    label->token = r->token;
+    label_reset_attachments(label, "", r->token);
     struct bottleneck b = find_bottleneck(c);
     label->rollback_room_bytes = b.member ? max_u64(job_room_bytes(b), 1) : 0;
     return 0;

@@ -63,10 +63,11 @@ bool name_is_promised(const struct manager *m, const char *name, bool if_unknown
     bool found = client_list_has(settings_default_clients(m), name);
     const struct managed_volume *v;
     for (uint32_t i = 0; !found && (v = managed_next(m, &i));)
-        found = managed_is_missing(v)
-                    ? if_unknown
-                    : managed_is_wanted(v) && (client_list_has(managed_label(v)->clients, name) ||
-                                               strcmp(managed_label(v)->attached_to, name) == 0);
+        found =
+            managed_is_missing(v)
+                ? if_unknown
+                : managed_is_wanted(v) && (client_list_has(label_clients(managed_label(v)), name) ||
+                                           label_find_attachment(managed_label(v), name, NULL));
     return found;
 }
 
@@ -105,7 +106,7 @@ static unsigned count_jobs(const struct managed_volume *v, const char *host)
 static bool check_client(struct api_request *rq, const struct managed_volume *v)
 {
     if (v && managed_has_label(v) && !label_admits_name(managed_label(v), rq->host) &&
-        strcmp(managed_label(v)->attached_to, rq->host) != 0) {
+        !label_find_attachment(managed_label(v), rq->host, NULL)) {
         api_fail(rq, 403, "not_admitted",
                  "the client list of volume %s does not admit %s; run `qbd volume allow %s %s` on "
                  "a host with disks",

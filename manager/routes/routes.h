@@ -213,6 +213,10 @@ bool job_check_properties(struct api_job *job);
 void request_set_properties(const struct api_request *rq, struct label *label);
 /* Adds the elements of the array to the list. `clients` may be NULL. */
 bool job_take_clients(struct api_job *job, json_t *clients, char list[LABEL_CLIENTS_BYTES]);
+/* For an edit: replaces the label's list of clients, and fences the attached hosts that lose their
+ * place in it. With `only_adds`, it refuses to fence. Returns 0 or a refusal of the change. */
+MUST_USE int attachment_set_clients(struct change *c, struct label *label, const char *list,
+                                    bool only_adds);
 /* Finds a disk by its id or name. Of two disks with one name, `older` selects the replaced one. */
 struct inventory_node *request_disk(struct api_request *rq, const char *text, bool older);
 bool request_check_unused(struct api_request *rq, const struct inventory_node *disk);

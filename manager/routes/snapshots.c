@@ -118,7 +118,8 @@ static int check_fill(struct change *c)
 static bool may_snapshot(const struct api_request *rq, const struct label *label)
 {
     return rq->role >= API_CSI ||
-           (strcmp(label->attached_to, rq->host) == 0 && label_admits_name(label, rq->host));
+           (label->attached_to[0] && label_find_attachment(label, rq->host, NULL) &&
+            label_admits_name(label, rq->host));
 }
 
 static uint32_t owner_of(const struct api_request *rq)

@@ -119,19 +119,20 @@ static bool lifts_storage_limit(const struct alteration *a)
 }
 
 /* Removing the last storage host from a list must fence that host, and not admit all of them. */
-static int alter_clients(const struct alteration *a, struct label *l, struct why *why)
+static int alter_clients(const struct alteration *a, char list[LABEL_CLIENTS_BYTES],
+                         struct why *why)
 {
     const struct book *book = a->job.manager->book;
-    bool keeps_limit = principal_list_limits_storage(book, l->clients) && !lifts_storage_limit(a);
+    bool keeps_limit = principal_list_limits_storage(book, list) && !lifts_storage_limit(a);
     if (a->clients)
-        TEXT_SET(l->clients, a->client_list);
-    client_list_remove(l->clients, a->remove_clients);
-    if (a->add_clients && client_list_add(l->clients, a->add_clients, why) < 0)
+        text_set(list, a->client_list, LABEL_CLIENTS_BYTES);
+    client_list_remove(list, a->remove_clients);
+    if (a->add_clients && client_list_add(list, a->add_clients, why) < 0)
         return -1;
-    if (!keeps_limit || principal_list_limits_storage(book, l->clients))
+    if (!keeps_limit || principal_list_limits_storage(book, list))
         return 0;
     json_auto_t *limit = client_list_split(CLIENT_STORAGE_LISTED);
-    return client_list_add(l->clients, limit, why);
+    return client_list_add(list, limit, why);
 }
 
 static int check_resize(struct change *c, const struct membership *m, uint64_t size_blocks)
@@ -172,14 +173,19 @@ static int alter(struct change *c, struct membership *m)
     /* A restore must notice that other clients could write while its volume had another name. */
     if (a->name && name_is_draft(a->name) && !name_is_draft(m->label.name) &&
         !m->label.attached_to[0])
-        m->label.token = draw_token(a->job.manager);
+        label_reset_attachments(&m->label, "", draw_token(a->job.manager));
     if (a->name)
         TEXT_SET(m->label.name, a->name);
     if (a->replicas)
         m->label.n_replicas = (uint8_t)a->replicas;
     struct why why;
-    if (alter_clients(a, &m->label, &why) < 0)
+    char list[LABEL_CLIENTS_BYTES];
+    TEXT_SET(list, label_clients(&m->label));
+    if (alter_clients(a, list, &why) < 0)
         return change_refuse(c, -EINVAL, "%s", why.text);
+    err = attachment_set_clients(c, &m->label, list, !a->clients && !a->remove_clients);
+    if (err < 0)
+        return err;
     if (asks_for(a, "read_only"))
         m->label.flags = (m->label.flags & ~LABEL_READ_ONLY) | (a->read_only ? LABEL_READ_ONLY : 0);
     if (asks_for(a, "csi"))
@@ -411,7 +417,7 @@ static int move_to_trash(struct change *c, struct label *label)
     label->trash.keep_s = settings_keep_trash_s(m);
     label->trash.deleted_s = (uint32_t)wall_clock_s(m->reactor);
     TEXT_SET(label->trash.name, label->name);
-    label->token = draw_token(m);
+    label_reset_attachments(label, "", draw_token(m));
     hide(label, c->group->id);
     return 0;
 }

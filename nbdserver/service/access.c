@@ -53,14 +53,14 @@ static bool has_names(const char *list)
 static bool list_admits(const struct label *l, const struct client_identity *who,
                         const struct access_policy *p)
 {
-    if (is_local(who, p) && !has_names(l->clients))
+    if (is_local(who, p) && !has_names(label_clients(l)))
         return true;
     if (who->host[0])
         return label_admits_name(l, who->host);
     if (who->psk[0])
-        return client_list_has(l->clients, CLIENT_ALL) ||
-               client_list_has(l->clients, element_of(who).text);
-    return is_in_networks(l->clients, who) && !book_settings(p->book).require_tls;
+        return client_list_has(label_clients(l), CLIENT_ALL) ||
+               client_list_has(label_clients(l), element_of(who).text);
+    return is_in_networks(label_clients(l), who) && !book_settings(p->book).require_tls;
 }
 
 bool access_is_listed(const struct label *label, const struct client_identity *who,
@@ -100,15 +100,16 @@ static void check_exclusive(const struct label *l, const struct export_client *c
                             struct export_answer *ret)
 {
     char text[TLS_SUBJECT_MAX];
-    if (!c->asked.has_token)
+    struct host_token owner;
+    if (!c->asked.has_token || !label_find_token(l, c->asked.token, &owner))
         export_answer_set(
             ret, EXPORT_FORBIDDEN,
             "%s is attached exclusively to %s; use %s+ro to read it, or detach it there", l->name,
             l->attached_to, l->name);
-    else if (has_tls && strcmp(c->who.host, l->attached_to) != 0)
+    else if (has_tls && strcmp(c->who.host, owner.host) != 0)
         export_answer_set(ret, EXPORT_DENIED,
                           "%s is attached exclusively to %s, so its token is not valid for %s",
-                          l->name, l->attached_to, describe(c, text));
+                          l->name, owner.host, describe(c, text));
 }
 
 static void check_writer(const struct label *l, const struct export_client *c,
@@ -121,7 +122,7 @@ static void check_writer(const struct label *l, const struct export_client *c,
         export_answer_set(ret, EXPORT_FORBIDDEN, "only a restore may write to %s; " DRAFT_ADVICE,
                           l->name);
     else if (!name_is_draft(l->name) && !list_admits(l, &c->who, p) &&
-             principal_list_limits_storage(p->book, l->clients))
+             principal_list_limits_storage(p->book, label_clients(l)))
         export_answer_code(ret, EXPORT_DENIED, NBD_REFUSAL_NOT_LISTED,
                            "writing to volume %s is denied for %.80s, which is not in its list of "
                            "clients; admit it with: qbd volume allow %s %s",
@@ -133,8 +134,8 @@ void access_check(const struct label *l, const struct export_client *c,
 {
     const struct export_name *n = &c->asked;
     bool is_listed = access_is_listed(l, &c->who, p);
-    bool is_stale =
-        (n->has_token && n->token != l->token) || (n->is_bound && n->bound_token != l->token);
+    bool is_stale = (n->has_token && !label_accepts_token(l, n->token)) ||
+                    (n->is_bound && n->bound_token != l->token);
     bool by_name = export_name_selects_by_name(n) && !n->is_bound;
     bool renamed = by_name && strcmp(n->volume, l->name) != 0;
     ret->verdict = EXPORT_ADMIT;

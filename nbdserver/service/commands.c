@@ -8,6 +8,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/proto/client_list.h"
 #include "base/util/text.h"
 #include "nbdserver/service/served.h"
 #include "nbdserver/service/threads.h"
@@ -101,25 +102,36 @@ void commands_request(struct caller *c, const struct msg *m)
 
 /* ---- connected clients ---- */
 
-static bool is_client(const struct export_client *c)
+static bool is_client(const struct export_client *c, const struct label *next)
 {
     return !c->asked.watcher;
 }
 
-static bool writes_by_name(const struct export_client *c)
+static bool writes(const struct export_client *c, const struct label *next)
+{
+    return nbd_client_writes(c);
+}
+
+static bool loses_token(const struct export_client *c, const struct label *next)
+{
+    return nbd_client_writes(c) && c->asked.has_token && !label_accepts_token(next, c->asked.token);
+}
+
+static bool writes_by_name(const struct export_client *c, const struct label *next)
 {
     return nbd_client_writes(c) && export_name_selects_by_name(&c->asked);
 }
 
 /* Returns the number of connections, and lists as many of their addresses as fit. */
 static unsigned list_clients(const struct served_volume *sv,
-                             bool (*counts)(const struct export_client *), char *text, size_t cap)
+                             bool (*counts)(const struct export_client *, const struct label *),
+                             const struct label *next, char *text, size_t cap)
 {
     unsigned count = 0;
     size_t len = 0;
     list_for_each(n, &sv->admissions) {
         const struct export_client *c = admission_client(n);
-        if (!nbd_client_is_active(c) || !counts(c))
+        if (!nbd_client_is_active(c) || !counts(c, next))
             continue;
         count++;
         if (len < cap)
@@ -131,36 +143,42 @@ static unsigned list_clients(const struct served_volume *sv,
     return count;
 }
 
-bool commands_evict_clients(void *served_volume, struct volume *v,
-                            const struct group_command *command, struct why *why)
+void commands_evict_clients(void *served_volume, const struct group_command *command)
 {
     struct served_volume *sv = served_volume;
-    const struct label *from = &volume_membership(v)->label, *to = &command->membership.label;
+    const struct label *from = &volume_membership(sv->volume)->label,
+                       *to = &command->membership.label;
     bool ends_service = rules_ends_service(from, to);
-    char addresses[120];
-    unsigned n =
-        list_clients(sv, ends_service ? is_client : nbd_client_writes, addresses, sizeof addresses);
-    if (n > 0 && !(command->flags & COMMAND_FORCE)) {
-        because(why, "volume %.63s is in use by %u connection%s from %s", volume_export(v)->name, n,
-                n == 1 ? "" : "s", addresses);
-        return false;
-    }
     admission_drop_all(sv, rules_starts_rollback(from, to) ? "the volume is being rolled back"
                            : ends_service                  ? "the volume is being deleted"
                                           : "the attachment of the volume is being changed");
-    return true;
 }
 
-/* C1: a writer that connects again by name would reach the next volume that gets this name. */
-bool commands_allow_rename(void *served_volume, struct why *why)
+bool commands_allow_change(void *served_volume, const struct group_command *command,
+                           struct why *why)
 {
     struct served_volume *sv = served_volume;
-    char addresses[64];
-    if (list_clients(sv, writes_by_name, addresses, sizeof addresses) == 0)
+    const struct label *from = &volume_membership(sv->volume)->label,
+                       *to = &command->membership.label;
+    bool ends_service = rules_ends_service(from, to);
+    char addresses[120], by_name[64];
+    unsigned n = list_clients(sv,
+                              ends_service               ? is_client
+                              : from->token != to->token ? writes
+                                                         : loses_token,
+                              to, addresses, sizeof addresses);
+    if (n > 0 && !(command->flags & COMMAND_FORCE)) {
+        because(why, "volume %.63s is in use by %u connection%s from %s", sv->relay.export.name, n,
+                n == 1 ? "" : "s", addresses);
+        return false;
+    }
+    /* C1: a writer that connects again by name would reach the next volume that gets this name. */
+    if (ends_service || strcmp(from->name, to->name) == 0 ||
+        list_clients(sv, writes_by_name, to, by_name, sizeof by_name) == 0)
         return true;
     because(why,
             "volume %.63s is in use under this name by %s; stop that client first, or let it "
             "select the volume with +id=",
-            sv->relay.export.name, addresses);
+            sv->relay.export.name, by_name);
     return false;
 }

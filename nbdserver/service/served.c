@@ -12,6 +12,7 @@
 
 #include <stdlib.h>
 
+#include "base/proto/client_list.h"
 #include "base/util/log.h"
 
 /*
@@ -93,7 +94,7 @@ static void follow_label(struct served_volume *sv)
     if (!volume_admits(sv->volume))
         return;
     /* C10: a removed client must not write later, even if it has sent DISC and left. */
-    if (strcmp(label->clients, sv->label.clients) != 0)
+    if (label_may_exclude(&sv->label, label))
         nbd_server_abandon_orphans(&sv->service->nbd, session);
     sv->label = *label;
 }
@@ -149,7 +150,7 @@ static int open_session(struct served_volume *sv, const struct membership *hint)
     struct volume_callbacks cb = {.on_state = on_state,
                                   .on_fenced = on_fenced,
                                   .evict_clients = commands_evict_clients,
-                                  .allows_rename = commands_allow_rename,
+                                  .allows_change = commands_allow_change,
                                   .user = sv};
     int rc = volume_open(s->reactor, &o, &cb, &sv->volume);
     if (rc < 0)

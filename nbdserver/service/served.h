@@ -165,9 +165,9 @@ void snapshots_close(struct service *s);
  * and volumes ----
  */
 void commands_request(struct caller *c, const struct msg *m);
-bool commands_evict_clients(void *served_volume, struct volume *v,
-                            const struct group_command *command, struct why *why);
-bool commands_allow_rename(void *served_volume, struct why *why);
+bool commands_allow_change(void *served_volume, const struct group_command *command,
+                           struct why *why);
+void commands_evict_clients(void *served_volume, const struct group_command *command);
 /* Measures the traffic that the status reports. Call it about once a second. */
 void status_measure(struct served_volume *sv);
 void status_request(struct caller *c, const struct msg *m);

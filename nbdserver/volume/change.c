@@ -5,6 +5,7 @@
  */
 #include "nbdserver/volume/volume_internal.h"
 
+#include "base/proto/client_list.h"
 #include "base/util/mark.h"
 #include "nbdserver/volume/rules.h"
 
@@ -54,23 +55,12 @@ static int check_rules(struct volume *v, const char **why)
 /* P13: no request that was admitted under the old token gets a slot after the new label. */
 static void evict(struct volume *v)
 {
-    struct member_change *c = &v->root->change;
-    struct why why = {"clients are connected"};
     v->change.evicted = true;
     v->admitted = false; /* The owner is told when this ends, even if it ends at once. */
-    bool agreed = !v->cb.evict_clients || v->cb.evict_clients(v->cb.user, v, &c->command, &why);
-    if (v->closing)
-        return;
-    if (agreed)
+    if (v->cb.evict_clients)
+        v->cb.evict_clients(v->cb.user, &v->root->change.command);
+    if (!v->closing)
         requests_fail_all(v, ESHUTDOWN);
-    else
-        change_end(v->root, EUSERS, why.text);
-}
-
-/* Returns true if the command changes the name of a volume that stays in service. */
-static bool renames(const struct label *from, const struct label *to)
-{
-    return strcmp(from->name, to->name) != 0 && !rules_ends_service(from, to);
 }
 
 static void change_begin(struct volume *v)
@@ -85,8 +75,7 @@ static void change_begin(struct volume *v)
         error = io_now(v->reactor) - c->since_ns > TRIM_WAIT_NS ? EAGAIN : -EAGAIN;
         why = "the range that its last shrink has removed is still being trimmed; try again later";
     }
-    if (!error && renames(&from->label, &to->label) && v->cb.allows_rename &&
-        !v->cb.allows_rename(v->cb.user, &users)) {
+    if (!error && v->cb.allows_change && !v->cb.allows_change(v->cb.user, &c->command, &users)) {
         error = EUSERS;
         why = users.text;
     }
@@ -151,8 +140,9 @@ static void on_proposed(struct volume *v)
 {
     const struct label *from = &v->root->membership.label,
                        *to = &v->root->change.command.membership.label;
-    /* C10: no write of a client that the new list removes may get a slot after this entry. */
-    v->client_list_is_new |= strcmp(from->clients, to->clients) != 0;
+    /* C10: no write of a client that loses its token or its place in the list may get a slot after
+     * this entry. */
+    v->client_list_is_new |= !v->change.evicted && label_may_exclude(from, to);
     if (v->client_list_is_new || v->change.evicted || from->job != to->job)
         followers_drain(v);
 }

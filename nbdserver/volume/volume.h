@@ -69,14 +69,12 @@ struct volume_callbacks {
      * Called once before a command changes the token, or deletes or hides the volume.
      * volume_admits() is false from this call until the outcome is known.
      *
-     * To refuse the command, describe the connected clients in `why` and return false. Otherwise,
-     * close all client connections, submit no further requests of theirs and return true. The
-     * volume then fails the requests that have no slot with ESHUTDOWN (P11).
+     * Close all client connections, and submit no further requests of theirs. The volume then fails
+     * the requests that have no slot with ESHUTDOWN (P11).
      */
-    bool (*evict_clients)(void *user, struct volume *v, const struct group_command *command,
-                          struct why *why);
-    /* Called before a command renames the volume. It refuses the command like evict_clients(). */
-    bool (*allows_rename)(void *user, struct why *why);
+    void (*evict_clients)(void *user, const struct group_command *command);
+    /* Called before each change. To refuse it, describe the clients in `why` and return false. */
+    bool (*allows_change)(void *user, const struct group_command *command, struct why *why);
     void *user;
 };
 

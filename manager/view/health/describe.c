@@ -105,7 +105,7 @@ static void add_details(json_t *o, const struct verdict *v)
     const struct label *label = &v->group->membership.label;
     json_object_set_new(o, "read_only", json_boolean(label->flags & LABEL_READ_ONLY));
     json_object_set_new(o, "csi", json_boolean(label->flags & LABEL_CSI));
-    json_object_set_new(o, "clients", client_list_split(label->clients));
+    json_object_set_new(o, "clients", client_list_split(label_clients(label)));
     health_count(o, "voters", v->weakest.n_voters);
     health_count(o, "up_to_date", v->weakest.n_up_to_date);
     health_count(o, "copies", v->weakest.n_voters - v->weakest.n_witnesses);

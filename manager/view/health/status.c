@@ -79,7 +79,7 @@ static void count_volume(const struct health_input *in, struct totals *t, struct
         t->unconnected = &m->label;
     }
     t->n_in_use += v->leased;
-    t->n_plain += client_list_count(m->label.clients, CLIENT_PLAIN) > 0;
+    t->n_plain += client_list_count(label_clients(&m->label), CLIENT_PLAIN) > 0;
     t->size_bytes += size_bytes;
     t->provisioned_bytes += size_bytes * max_u64(membership_count_copies(m), m->label.n_replicas);
     do

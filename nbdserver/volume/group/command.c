@@ -15,6 +15,7 @@
 
 #include <stdlib.h>
 
+#include "base/proto/client_list.h"
 #include "base/util/mark.h"
 #include "base/util/text.h"
 #include "base/util/version.h"
@@ -218,7 +219,7 @@ static const char *illegal_step(const struct membership *from, const struct memb
         return "the kind and the generation of a volume never change";
     if (b->level < a->level || b->level > LEVEL_MAX)
         return "the format level cannot fall, or exceed the level that this front end supports";
-    if (strcmp(a->attached_to, b->attached_to) != 0 && a->token == b->token)
+    if (membership_revives_token(from, b))
         return "a change of the attachment needs a new token";
     return NULL;
 }

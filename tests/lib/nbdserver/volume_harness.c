@@ -10,6 +10,7 @@
 #include "base/io/error.h"
 #include "base/util/log.h"
 #include "base/util/text.h"
+#include "nbdserver/volume/rules.h"
 #include "tests/lib/base/record.h"
 #include "tests/lib/nbdserver/volume_harness.h"
 
@@ -97,16 +98,21 @@ static void on_fenced(void *user, struct volume *v)
         f->unanswered_at_fence += q->frontend == f && !q->done;
 }
 
-static bool evict_clients(void *user, struct volume *v, const struct group_command *command,
-                          struct why *why)
+static bool allows_change(void *user, const struct group_command *command, struct why *why)
+{
+    const struct rig_frontend *f = user;
+    const struct label *from = &volume_membership(f->volume)->label,
+                       *to = &command->membership.label;
+    because(why, "a writer is connected");
+    return !f->has_writers || (command->flags & COMMAND_FORCE) ||
+           (from->token == to->token && !rules_ends_service(from, to));
+}
+
+static void evict_clients(void *user, const struct group_command *command)
 {
     struct rig_frontend *f = user;
-    assert_false(volume_admits(v));
-    because(why, "a writer is connected");
-    if (f->has_writers && !(command->flags & COMMAND_FORCE))
-        return false;
+    assert_false(volume_admits(f->volume));
     f->evictions++;
-    return true;
 }
 
 void rig_start_frontend(struct rig *rig, unsigned i, uint64_t fail_after_ns)
@@ -126,8 +132,11 @@ void rig_start_frontend(struct rig *rig, unsigned i, uint64_t fail_after_ns)
                                .budget = rig->budget,
                                .frontend_name = host,
                                .fail_after_ns = fail_after_ns};
-    struct volume_callbacks cb = {
-        .on_state = on_state, .on_fenced = on_fenced, .evict_clients = evict_clients, .user = f};
+    struct volume_callbacks cb = {.on_state = on_state,
+                                  .on_fenced = on_fenced,
+                                  .evict_clients = evict_clients,
+                                  .allows_change = allows_change,
+                                  .user = f};
     assert_int_equal(volume_open(f->reactor, &o, &cb, &f->volume), 0);
     f->export = volume_export(f->volume);
 }

@@ -113,8 +113,8 @@ static bool is_over(const struct group *g, const struct attachment *a)
 {
     const struct membership *now = &g->membership;
     return now->label.state == LABEL_DELETED ||
-           (now->slot > a->after_slot &&
-            (now->label.token != a->token || (now->label.attached_to[0] != 0) != a->exclusive));
+           (now->slot > a->after_slot && (!label_accepts_token(&now->label, a->token) ||
+                                          (now->label.attached_to[0] != 0) != a->exclusive));
 }
 
 bool checker_may_write(const struct group *g, const struct admission *admission)
@@ -126,13 +126,12 @@ bool checker_may_write(const struct group *g, const struct admission *admission)
     return false;
 }
 
-static void note_attachment(struct managed *s, struct group *g, const struct membership *wanted)
+static void note_token(struct managed *s, struct group *g, const struct membership *wanted,
+                       uint64_t token)
 {
-    if (label_is_follower(&wanted->label))
-        return;
     struct attachment *a = calloc_must(1, sizeof *a);
     *a = (struct attachment){.next = g->attachments,
-                             .token = wanted->label.token,
+                             .token = token,
                              .exclusive = wanted->label.attached_to[0] != 0,
                              .ordered_ns = sim_now(s->world),
                              .after_slot = wanted->slot};
@@ -141,6 +140,16 @@ static void note_attachment(struct managed *s, struct group *g, const struct mem
             fail_group(s, g, "a token returns, and would admit the devices that it once fenced");
     a->over = is_over(g, a);
     g->attachments = a;
+}
+
+static void note_attachment(struct managed *s, struct group *g, const struct membership *wanted)
+{
+    if (label_is_follower(&wanted->label))
+        return;
+    if (!wanted->label.attached_to[0])
+        note_token(s, g, wanted, wanted->label.token);
+    for (struct host_token t = {0}; label_next_attachment(&wanted->label, &t);)
+        note_token(s, g, wanted, t.token);
 }
 
 /* ---- committed memberships ---- */

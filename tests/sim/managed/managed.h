@@ -9,6 +9,7 @@
 
 #include "base/rpc/discovery.h"
 #include "base/io/error.h"
+#include "base/proto/client_list.h"
 #include "base/proto/layout.h"
 #include "base/util/json.h"
 #include "base/util/mark.h"

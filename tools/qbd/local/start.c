@@ -6,6 +6,7 @@
 #include <stdio.h>
 #include <unistd.h>
 
+#include "base/proto/client_list.h"
 #include "base/util/json.h"
 #include "base/util/text.h"
 #include "tools/qbd/common/outcome.h"
@@ -218,7 +219,7 @@ static bool cannot_be_probed(struct local_dir *d)
     struct found_group found;
     struct why ignored;
     if (cluster_find_volume(&d->cluster, d->volume, &found, &ignored) == 0)
-        return found.membership.label.clients[0];
+        return *label_clients(&found.membership.label);
     json_t *list = ask_leader(d, 0, &ignored);
     bool gone = list && json_array_size(list) == 0;
     json_decref(list);

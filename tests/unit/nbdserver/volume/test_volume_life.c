@@ -66,11 +66,9 @@ static void on_state(void *user, struct volume *v)
     count_down(o);
 }
 
-static bool evict_clients(void *user, struct volume *v, const struct group_command *command,
-                          struct why *why)
+static void evict_clients(void *user, const struct group_command *command)
 {
     count_down(user);
-    return true;
 }
 
 static void a_volume_may_close_in_any_callback(void **state)
