@@ -180,38 +180,40 @@ void client_list_remove(char list[LABEL_CLIENTS_BYTES], json_t *elements)
 
 /* ---- the tokens in a label ----
  *
- * The field `clients` has one line for each token, and then the list. A line is SERIAL=HOST, or
- * SERIAL+HOST if it admits the host. The token is the label's token XOR the serial number, so a new
- * token of the label ends all of them. To save room, a host that the list names is written as
- * #OFFSET of that element. Numbers are hexadecimal.
+ * The field `clients` has one grant for each token, and then the list. A grant is " SERIAL=HOST,",
+ * or " SERIAL+HOST," if it admits the host. No element of a list begins with a space. The token is
+ * the label's token XOR the serial number, so a new token of the label ends all of them. To save
+ * room, a host that the list names is written as #OFFSET of that element. Numbers are hexadecimal.
  *
- * The host in `attached_to` needs no line. Without one, it has the label's own token. */
+ * The host in `attached_to` needs no grant. Without one, it has the label's own token. */
 
 const char *label_clients(const struct label *l)
 {
-    const char *end = strrchr(l->clients, '\n');
-    return end ? end + 1 : l->clients;
+    const char *at = l->clients;
+    while (*at == ' ')
+        at = next_element(at);
+    return at;
 }
 
-/* Accepts any text. A malformed line gives a token to a host that does not exist. */
-static bool next_line(const struct label *l, struct host_token *t)
+/* Accepts any text. A malformed grant gives a token to a host that does not exist. */
+static bool next_grant(const struct label *l, struct host_token *t)
 {
-    const char *line = l->clients + (t->cursor ? t->cursor - 1 : 0), *list = label_clients(l);
-    if (line >= list)
+    const char *grant = l->clients + (t->cursor ? t->cursor - 1 : 0), *list = label_clients(l);
+    if (grant >= list)
         return false;
-    const char *sign = line + strcspn(line, "=+\n"), *host = sign + (*sign != '\n');
+    const char *sign = grant + strcspn(grant, "=+,"), *host = sign + strspn(sign, "=+");
     if (*host == '#')
         host = list + min_u64(strtoull(host + 1, NULL, 16), strlen(list));
-    *t = (struct host_token){.token = l->token ^ strtoull(line, NULL, 16),
+    *t = (struct host_token){.token = l->token ^ strtoull(grant, NULL, 16),
                              .admits = *sign == '+',
-                             .cursor = (uint32_t)(strchr(line, '\n') + 1 - l->clients) + 1};
-    memcpy(t->host, host, min_u64(strcspn(host, ",\n"), sizeof t->host - 1));
+                             .cursor = (uint32_t)(next_element(grant) - l->clients) + 1};
+    memcpy(t->host, host, min_u64(strcspn(host, ","), sizeof t->host - 1));
     return true;
 }
 
-static bool has_line(const struct label *l, const char *host)
+static bool has_grant(const struct label *l, const char *host)
 {
-    for (struct host_token t = {0}; next_line(l, &t);)
+    for (struct host_token t = {0}; next_grant(l, &t);)
         if (strcmp(t.host, host) == 0)
             return true;
     return false;
@@ -219,10 +221,10 @@ static bool has_line(const struct label *l, const char *host)
 
 bool label_next_attachment(const struct label *l, struct host_token *t)
 {
-    if (t->cursor == 0 && l->attached_to[0] && !has_line(l, l->attached_to)) {
+    if (t->cursor == 0 && l->attached_to[0] && !has_grant(l, l->attached_to)) {
         *t = (struct host_token){.token = l->token, .cursor = 1};
         TEXT_SET(t->host, l->attached_to);
-    } else if (!next_line(l, t)) {
+    } else if (!next_grant(l, t)) {
         return false;
     }
     t->admits |= (l->flags & LABEL_ADMITS_ATTACHED) && strcmp(t->host, l->attached_to) == 0;
@@ -266,15 +268,15 @@ bool label_may_exclude(const struct label *from, const struct label *to)
 }
 
 /* Returns the length that the text would have with enough room. */
-static size_t append_line(char text[LABEL_CLIENTS_BYTES], size_t used, const struct label *l,
-                          const char *list, const struct host_token *t)
+static size_t append_grant(char text[LABEL_CLIENTS_BYTES], size_t used, const struct label *l,
+                           const char *list, const struct host_token *t)
 {
     char offset[24];
     const char *element = find(list, t->host);
     snprintf(offset, sizeof offset, "#%tx", element ? element - list : 0);
     if (used >= LABEL_CLIENTS_BYTES)
         return used;
-    return used + (size_t)snprintf(text + used, LABEL_CLIENTS_BYTES - used, "%" PRIx64 "%c%s\n",
+    return used + (size_t)snprintf(text + used, LABEL_CLIENTS_BYTES - used, " %" PRIx64 "%c%s,",
                                    t->token ^ l->token, t->admits ? '+' : '=',
                                    element && strlen(offset) < strlen(t->host) ? offset : t->host);
 }
@@ -285,11 +287,11 @@ static bool rewrite_field(struct label *l, const char *list, const char *removed
 {
     char text[LABEL_CLIENTS_BYTES];
     size_t used = 0;
-    for (struct host_token t = {0}; next_line(l, &t);)
+    for (struct host_token t = {0}; next_grant(l, &t);)
         if (!removed || strcmp(t.host, removed) != 0)
-            used = append_line(text, used, l, list, &t);
+            used = append_grant(text, used, l, list, &t);
     if (added)
-        used = append_line(text, used, l, list, added);
+        used = append_grant(text, used, l, list, added);
     if (used + strlen(list) >= sizeof text)
         return false;
     memcpy(text + used, list, strlen(list) + 1);
@@ -299,7 +301,7 @@ static bool rewrite_field(struct label *l, const char *list, const char *removed
 
 bool label_set_clients(struct label *l, const char *list)
 {
-    assert(!strchr(list, '\n'));
+    assert(*list != ' ');
     return rewrite_field(l, list, NULL, NULL);
 }
 
@@ -314,7 +316,7 @@ void label_reset_attachments(struct label *l, const char *host, uint64_t token)
 }
 
 /* Only one change can follow a membership, so no committed label has had this token. A recovery
- * uses slots again, and keeps the lines from before it. */
+ * uses slots again, and keeps the grants from before it. */
 static uint64_t next_token(const struct membership *m)
 {
     return m->label.token ^ ((uint64_t)m->label.recoveries << 48) ^ (m->slot + 1);
@@ -324,7 +326,7 @@ bool membership_add_attachment(struct membership *m, const char *host, bool admi
 {
     struct label *l = &m->label;
     struct host_token t = {.token = next_token(m), .admits = admits};
-    assert(*host && !strpbrk(host, "#,\n") && !label_find_attachment(l, host, NULL));
+    assert(*host && !strpbrk(host, "#,=+") && !label_find_attachment(l, host, NULL));
     TEXT_SET(t.host, host);
     if (!rewrite_field(l, label_clients(l), NULL, &t))
         return false;
@@ -336,7 +338,7 @@ void label_remove_attachment(struct label *l, const char *host, uint64_t new_tok
 {
     struct host_token heir = {0};
     bool is_first = *host && strcmp(l->attached_to, host) == 0;
-    if (!rewrite_field(l, label_clients(l), host, NULL) || (is_first && !next_line(l, &heir))) {
+    if (!rewrite_field(l, label_clients(l), host, NULL) || (is_first && !next_grant(l, &heir))) {
         label_reset_attachments(l, "", new_token);
     } else if (is_first) {
         TEXT_SET(l->attached_to, heir.host);
