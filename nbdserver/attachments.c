@@ -91,6 +91,20 @@ static bool is_record(const char *file)
     return fnmatch("*.json", file, FNM_PATHNAME) == 0;
 }
 
+/* A command that cannot write a record leaves its change in the record's copy. */
+static int load_record(const struct attachments *a, const char *file, json_t **ret, struct why *why)
+{
+    char copies[PATH_MAX + sizeof NODE_RECORD_COPIES];
+    json_t *copy = NULL;
+    snprintf(copies, sizeof copies, "%s/" NODE_RECORD_COPIES, a->socket_dir);
+    if (json_file_load(copies, file, &copy, why) == 0 && json_object_get(copy, "unsaved")) {
+        *ret = copy;
+        return 0;
+    }
+    json_decref(copy);
+    return json_file_load(a->record_dir, file, ret, why);
+}
+
 static void read_record(const struct attachments *a, const char *file, struct request *rq)
 {
     struct record *r = &rq->record;
@@ -98,7 +112,7 @@ static void read_record(const struct attachments *a, const char *file, struct re
     json_t *json = NULL;
     *rq = (struct request){0};
     TEXT_SET(r->file, file);
-    int err = json_file_load(a->record_dir, file, &json, &why);
+    int err = load_record(a, file, &json, &why);
     const char *name = json_text_or(json, "socket", "");
     TEXT_SET(r->export, json_text_or(json, "export", ""));
     r->owner = (uid_t)json_number_or(json, "owner", 0);

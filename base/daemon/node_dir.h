@@ -32,6 +32,7 @@ struct node_config {
 };
 
 /* These two files are in that directory as well (docs/internals/attach.md#sockets). */
+#define NODE_RECORD_COPIES ".records"
 #define NODE_CONTROL_SOCKET ".control"
 #define NODE_RESIZE_LOCK ".resize"
 

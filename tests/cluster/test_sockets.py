@@ -83,7 +83,7 @@ def fencing(t, uri, client, b):
     connect(taken).pwrite(NEW, OFFSET)
     require_error("the fenced host can write", lambda: writer.pwrite(OLD, OFFSET))
     require_error("the fenced host can connect", lambda: connect(uri))
-    refused(client.qbd("attach", "db", "--socket", check=False), "stale token")
+    refused(client.qbd("attach", "renamed", "--socket", check=False), "exclusively to b")
     expect_states(client, {"db": "refused"})
     client.qbd("detach", "db")
     require(not os.path.exists(f"{client.sockets}/db.sock"), "the socket is left behind")

@@ -108,7 +108,7 @@ def detaching_by_force_during_an_outage(vm, hosts):
     vm.finish("put", 1)
     signal_replica(hosts[0], signal.SIGCONT)
     vm.sh("cp /run/stored/* /var/lib/qbd/attach")
-    vm.require_failure("qbd attach db --shared", "detached by force")
+    vm.require_failure("qbd attach db --shared", "still in use")
     require(not vm.holds(PUT), "the device can still be written")
     vm.sh(CLOSE)
     vm.expect("test ! -e /sys/block/nbd0/pid")

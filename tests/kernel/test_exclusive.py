@@ -44,7 +44,8 @@ def first_host_is_fenced(vm, storage):
     vm.sh(f"kill {opener}")
     vm.expect("test ! -e /sys/block/nbd0/pid")
     vm.expect("grep -q 'has lost its volume' /var/lib/qbd/logs/attach-nbd0.log")
-    vm.require_failure("qbd attach vol0", "stale token")  # The same happens after a reboot.
+    vm.require_failure("qbd attach vol0", "exclusively to second")
+    vm.require_failure("qbd attach vol0 --foreground", "stale token")  # The unit does this at boot.
     vm.sh(f"qbd detach vol0 && {has('new', '/dev/qbd/vol0')}")
 
 

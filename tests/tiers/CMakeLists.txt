@@ -66,6 +66,7 @@ set(rows
   "cluster/restored             full     nightly  -     40"
   "cluster/full                 full     -        -     100"
   "cluster/full_replica         full     -        -     60"
+  "cluster/records              nightly  -        -     20"
   "cluster/many_attachments     nightly  -        -     200"
   "cluster/many_groups          nightly  -        -     45"
   "cluster/backup_history       full     nightly  -     5"

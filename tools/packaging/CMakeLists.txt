@@ -24,7 +24,7 @@ install(FILES monitoring/alerts.yml monitoring/dashboard.json
   DESTINATION ${CMAKE_INSTALL_DATADIR}/qbd/monitoring)
 install(FILES systemd/sysusers.conf DESTINATION lib/sysusers.d RENAME qbd.conf)
 install(FILES systemd/tmpfiles.conf DESTINATION lib/tmpfiles.d RENAME qbd.conf)
-install(FILES systemd/udev.rules DESTINATION lib/udev/rules.d RENAME 60-qbd.rules)
+install(FILES systemd/udev.rules DESTINATION lib/udev/rules.d RENAME 59-qbd.rules)
 
 # The manual pages. To read one before it is installed, run `man -M build/release/man qbd`.
 find_program(SCDOC scdoc)

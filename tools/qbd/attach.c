@@ -12,27 +12,34 @@
 #include "base/daemon/daemon.h"
 #include "base/util/log.h"
 #include "base/util/parse.h"
+#include "base/util/text.h"
 #include "base/util/thread.h"
 
 #include <errno.h>
 #include <fcntl.h>
+#include <inttypes.h>
+#include <linux/blkpg.h>
+#include <linux/fs.h>
 #include <pwd.h>
 #include <signal.h>
 #include <spawn.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/ioctl.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
 #define KEY_MAX_BYTES 8192u
-#define EXIT_LOCKED 3 /* The unit does not start again after this status. */
+#define PARTITIONS_MAX 256 /* The limit of the kernel. */
+#define DISABLE_MS 5000u   /* A fenced device that is not open disappears within this time. */
+#define EXIT_LOCKED 3      /* The unit does not start again after this status. */
 
 struct attach_arguments {
     struct cluster_option cluster;
-    bool shared, force, foreground, socket, list, json, format, has_owner, has_fail_after;
-    const char *volume, *key_file;
+    bool shared, guest, force, foreground, socket, list, json, format, has_owner, has_fail_after;
+    const char *volume, *key_file, *beside;
     uid_t owner;
     uint32_t index, fail_after_s;
 };
@@ -46,6 +53,8 @@ enum {
     OPTION_FORCE,
     OPTION_SHARED,
     OPTION_KEY_FILE,
+    OPTION_GUEST,
+    OPTION_BESIDE,
     OPTION_FORMAT,
     OPTION_FOREGROUND
 };
@@ -55,6 +64,12 @@ static const struct argp_option attach_options[] = {
      "Leave the volume shared, so that other hosts can also write to it", 0},
     {"force", OPTION_FORCE, NULL, 0,
      "Take the volume from the host or the clients that use it. They get I/O errors", 0},
+    {"beside", OPTION_BESIDE, "HOST", 0,
+     "Attach the volume in addition to HOST, for a live migration. All other hosts are fenced", 0},
+    {"guest", OPTION_GUEST, NULL, 0,
+     "The device is a disk of a virtual machine. Keep this host from using the partitions, "
+     "LVM and RAID inside it",
+     0},
     {"key-file", OPTION_KEY_FILE, "FILE", 0,
      "Open an encrypted volume (LUKS) with the key in FILE, as /dev/mapper/qbd-VOLUME", 0},
     {"format", OPTION_FORMAT, NULL, 0,
@@ -97,10 +112,12 @@ static void check_arguments(struct attach_arguments *a, struct argp_state *state
         usage_error(state, "--owner needs --socket");
     if (a->format && !a->key_file)
         usage_error(state, "--format needs --key-file");
+    if (a->guest && a->socket)
+        usage_error(state, "--guest needs a device; this host never looks inside a socket");
     if (a->key_file && a->socket)
         usage_error(state, "--key-file needs a device; with --socket, give the key to qemu");
-    if (a->list && (a->volume || a->key_file || a->socket || a->shared || a->force ||
-                    a->foreground || a->has_fail_after))
+    if (a->list && (a->volume || a->key_file || a->socket || a->shared || a->force || a->guest ||
+                    a->beside || a->foreground || a->has_fail_after))
         usage_error(state, "--list takes no volume, and none of the options for attaching");
     if (a->list)
         return;
@@ -115,6 +132,9 @@ static void check_arguments(struct attach_arguments *a, struct argp_state *state
         usage_error(state, "'%s' is not the name of a volume or a snapshot; " NAME_RULE, a->volume);
     if (strchr(a->volume, '@') && a->force)
         usage_error(state, "any host can attach a snapshot, so --force has no meaning here");
+    if (a->beside && (a->force || a->foreground || a->format || strchr(a->volume, '@')))
+        usage_error(state, "--beside is a step of a migration, so it takes no snapshot, and none "
+                           "of --force, --foreground and --format");
     a->shared |= strchr(a->volume, '@') != NULL;
     if (a->format && a->shared)
         usage_error(
@@ -134,6 +154,14 @@ static error_t parse_attach(int key, char *arg, struct argp_state *state)
         return 0;
     case OPTION_KEY_FILE:
         a->key_file = arg;
+        return 0;
+    case OPTION_BESIDE:
+        if (!name_is_valid(arg))
+            usage_error(state, "--beside: '%s' is not the name of a host", arg);
+        a->beside = arg;
+        return 0;
+    case OPTION_GUEST:
+        a->guest = true;
         return 0;
     case OPTION_FORMAT:
         a->format = true;
@@ -194,6 +222,7 @@ struct attach_command {
     struct host_frontend frontend;
     bool is_tentative; /* This command has acquired the attachment, which is not in use yet. */
     int report_fd;     /* The socket to the waiting command, or -1. An empty text means success. */
+    bool is_confirmed; /* The cluster has just accepted the recorded token. */
     bool had_device, had_mapping; /* They existed before this command. */
     uint8_t key[KEY_MAX_BYTES + 1];
     size_t key_bytes;
@@ -250,11 +279,15 @@ static int abandon(struct attach_command *c, struct why *why)
 
 /* ---- the attachment ---- */
 
-/* Returns the name of the user of a device, or NULL if `a` can have it. */
-static const char *device_user(const struct attachment *a, const struct attachment *all, size_t n)
+/* Returns the name of the user of a device, or NULL if `a` can have it. Another record only prefers
+ * its number, except that the mounts of qbd-csi may outlive their device. */
+static const char *device_user(const struct attach_command *c, const struct attachment *all,
+                               size_t n, bool is_demanded)
 {
+    const struct attachment *a = &c->attachment;
     for (size_t i = 0; i < n; i++)
-        if (all[i].index == a->index && !attachment_is_same(&all[i], a))
+        if (all[i].index == a->index && !attachment_is_same(&all[i], a) &&
+            (!is_demanded || all[i].staged_at[0] || attachment_has_device(&c->cluster, &all[i])))
             return all[i].volume;
     return nbd_device_is_attached(a->index) ? "another program" : NULL;
 }
@@ -264,14 +297,17 @@ static int choose_device(struct attach_command *c, struct why *why)
 {
     struct attachment *a = &c->attachment, *all;
     size_t n;
-    uint32_t wanted = c->arguments.index != ATTACHMENT_NO_DEVICE ? c->arguments.index : a->index;
-    int err = attachment_list(&c->cluster, &all, &n, why);
-    a->index = wanted != ATTACHMENT_NO_DEVICE ? wanted : 0;
-    /* A damaged file of another volume must not keep this one from its own device at boot. */
-    if (!err || wanted != ATTACHMENT_NO_DEVICE)
-        err = link_check(&c->cluster, a, why);
-    for (const char *user; !err && (user = device_user(a, all, n)); a->index++)
-        if (wanted != ATTACHMENT_NO_DEVICE)
+    bool is_named = c->arguments.index != ATTACHMENT_NO_DEVICE,
+         is_demanded = is_named || a->staged_at[0];
+    (void)!attachment_list(&c->cluster, &all, &n, why); /* A damaged record reserves no number. */
+    if (is_named)
+        a->index = c->arguments.index;
+    else if (a->index == ATTACHMENT_NO_DEVICE)
+        a->index = 0;
+    int err = link_check(&c->cluster, a, why);
+    uint32_t next = 0;
+    for (const char *user; !err && (user = device_user(c, all, n, is_demanded)); a->index = next++)
+        if (is_demanded)
             err = because(why, "%s is in use by %s; choose another device, or detach it first",
                           device_path(a).s, user);
     free(all);
@@ -284,13 +320,19 @@ static bool changes_socket(const struct attach_arguments *args, const struct att
            (args->has_fail_after && args->fail_after_s != a->fail_after_s);
 }
 
+/* With a valid exclusive token, --force only has to fence the other hosts. */
+static bool needs_token(const struct attach_command *c)
+{
+    return c->arguments.force && (!c->is_confirmed || c->attachment.shared || c->arguments.shared);
+}
+
 /* Fails if the arguments contradict the attachment that this host already has. */
 static int check_existing(const struct attach_command *c, struct why *why)
 {
     const struct attach_arguments *args = &c->arguments;
     const struct attachment *a = &c->attachment;
     /* qbd-csi runs this command with the name that it has put into the file. */
-    if (a->staged_at[0] && (args->force || strcmp(args->volume, a->volume) != 0))
+    if (a->staged_at[0] && (args->force || args->beside || strcmp(args->volume, a->volume) != 0))
         return because(why, "qbd-csi has staged %s on this host; stop the pods that use it first",
                        args->volume);
     if (args->socket != (a->index == ATTACHMENT_NO_DEVICE))
@@ -301,12 +343,15 @@ static int check_existing(const struct attach_command *c, struct why *why)
                        args->volume);
     if (!args->key_file && a->is_encrypted && !a->staged_at[0] && !c->had_mapping)
         return because(why, "%s is encrypted; add --key-file, or detach it first", args->volume);
+    if (args->guest && !a->is_guest && c->had_device)
+        return because(why, "this host has attached %s without --guest; detach it first",
+                       args->volume);
     /* A client never gets a new token, because its cache may be older than that token. */
     if (attachment_has_device(&c->cluster, a) &&
-        (args->force || (args->index != ATTACHMENT_NO_DEVICE && args->index != a->index)))
+        (needs_token(c) || (args->index != ATTACHMENT_NO_DEVICE && args->index != a->index)))
         return because(why, "%s is already attached as %s; detach it first", args->volume,
                        device_path(a).s);
-    if (args->socket && a->socket[0] && (args->force || changes_socket(args, a)))
+    if (args->socket && a->socket[0] && (needs_token(c) || changes_socket(args, a)))
         return because(why, "%s is already attached as %s; stop its clients and detach it first",
                        args->volume, frontend_path(&c->frontend, a->socket).s);
     if (!args->force && a->shared != args->shared)
@@ -319,15 +364,126 @@ static int acquire(struct attach_command *c, struct why *why)
 {
     struct attachment *a = &c->attachment;
     struct socket_state state;
-    /* The volume is not taken from another host unless this host can serve it. */
-    if (attachment_sync(&c->frontend, a, &state, why) < 0)
+    /* The volume is not taken from another host unless this host can serve it. No volume has the
+     * id 0, so a damaged record does not matter. */
+    if (frontend_sync(&c->frontend, "0.json", FRONTEND_SYNC_MS, &state, why) < 0)
         return -1;
     a->shared = c->arguments.shared;
     if (uuid_is_zero(&a->snapshot) &&
-        attachment_acquire(&c->cluster, a, c->arguments.force, why) < 0)
+        attachment_acquire(&c->cluster, a, c->arguments.force, c->arguments.beside, why) < 0)
         return -1;
     c->is_tentative = true;
     cluster_refresh(&c->cluster);
+    return 0;
+}
+
+/* Discards a record whose token has ended. Its file stays until there is a new token, because it
+ * keeps the unit from attaching the volume. Returns 1 if the record is valid, 0 if not, or -1. */
+static int check_token(struct attach_command *c, struct why *why)
+{
+    struct attachment *a = &c->attachment;
+    struct socket_state state;
+    enum token_state token = attachment_check_token(&c->frontend, a, FRONTEND_SYNC_MS);
+    c->is_confirmed = token == TOKEN_VALID;
+    if (a->socket[0] ? token != TOKEN_ENDED : attachment_has_device(&c->cluster, a))
+        return 1;
+    /* A user never gets a new token, because its cache may be older than that token. */
+    for (uint64_t until_ms = now_ms() + DISABLE_MS;; sleep_ms(50)) {
+        if (attachment_sync(&c->frontend, a, &state, why) < 0)
+            return -1;
+        if (!state.clients && !attachment_has_device(&c->cluster, a))
+            break;
+        if (now_ms() > until_ms)
+            return because(why,
+                           "this host was fenced from %s, and its old attachment is still in use; "
+                           "unmount it or stop its user, and run qbd detach --force %s%s first",
+                           a->volume, a->volume, c->cluster.option);
+    }
+    *a = (struct attachment){.id = a->id,
+                             .snapshot = a->snapshot,
+                             .is_guest = a->is_guest && !c->arguments.socket,
+                             .index = c->arguments.socket ? ATTACHMENT_NO_DEVICE : a->index};
+    TEXT_SET(a->volume, c->arguments.volume);
+    return 0;
+}
+
+/* Detaches the volume that had the name before, unless it is in use. */
+static int free_name(struct attach_command *c, struct why *why)
+{
+    struct attachment *a = &c->attachment;
+    struct why cause;
+    if (detach_attachment(&c->cluster, a, false, &cause) < 0)
+        return because(
+            why,
+            "this host has attached an earlier volume under the name %s, and cannot detach it: %s",
+            a->volume, cause.text);
+    fprintf(stderr, "qbd attach: detached the unused volume that had the name %s before\n",
+            a->volume);
+    return 0;
+}
+
+/*
+ * Finds the record of the volume that has the name now. Returns 1, or 0 if the volume needs a new
+ * attachment, or -1. The unit runs unattended, so it never takes a volume back after a fence, and
+ * it continues with a volume that was only renamed.
+ */
+static int find_record(struct attach_command *c, struct why *why)
+{
+    struct attachment *a = &c->attachment;
+    const char *name = c->arguments.volume;
+    bool is_unit = c->arguments.foreground;
+    int found = attachment_of_name(&c->cluster, name, a, why);
+    if (found < 0 ||
+        (found && (a->staged_at[0] || (is_unit && attachment_has_device(&c->cluster, a)))))
+        return found;
+    switch (found ? attachment_check_name(&c->cluster, a, why) : NAME_CURRENT) {
+    case NAME_CURRENT:
+        break;
+    case NAME_UNKNOWN:
+        fprintf(stderr,
+                "qbd attach: no manager answers, so %s means the volume that this host has "
+                "attached under that name before\n",
+                name);
+        return 1;
+    case NAME_UNUSED:
+        return is_unit
+                   ? 1
+                   : why_append(why, "this host's attachment of that name is for a volume that was "
+                                     "renamed or deleted, or that no longer admits this host");
+    case NAME_REUSED:
+        if (free_name(c, why) < 0)
+            return -1;
+        found = 0;
+    }
+    if (!found)
+        found = attachment_of_volume(&c->cluster, name, a, why);
+    if (found <= 0 || a->staged_at[0])
+        return found;
+    if (a->index != ATTACHMENT_NO_DEVICE && !attachment_has_device(&c->cluster, a))
+        TEXT_SET(a->volume, name); /* A new device gets the present name. */
+    return is_unit ? 1 : check_token(c, why);
+}
+
+/* Applies --beside or --force to a recorded attachment, whose users keep their token. */
+static int fence_others(struct attach_command *c, struct why *why)
+{
+    const char *beside = c->arguments.beside;
+    struct attachment a = c->attachment;
+    if (!beside && (!c->arguments.force || needs_token(c)))
+        return 0;
+    if (!beside) { /* A manager of qbd 0.2 knows neither a second host nor "beside". */
+        json_auto_t *volume =
+            cluster_call(&c->cluster, "GET", NULL, why, "/v1/volumes/%" PRIu64, a.id);
+        if (!json_object_get(volume, "attached_hosts"))
+            return volume ? 0 : -1;
+    }
+    if (attachment_acquire(&c->cluster, &a, false, beside ? beside : c->cluster.host, why) < 0)
+        return -1;
+    if (a.token != c->attachment.token)
+        return because(why,
+                       "this host's attachment of %s has an older token; detach it, and run the "
+                       "same command again",
+                       a.volume);
     return 0;
 }
 
@@ -335,7 +491,7 @@ static int obtain(struct attach_command *c, struct why *why)
 {
     const struct attach_arguments *args = &c->arguments;
     struct attachment *a = &c->attachment;
-    int found = attachment_of_volume(&c->cluster, args->volume, a, why);
+    int found = find_record(c, why);
     c->had_device = found > 0 && attachment_has_device(&c->cluster, a);
     c->had_mapping = c->had_device && mapping_find(a->index, NULL);
     if (found < 0 || (found && check_existing(c, why) < 0))
@@ -343,10 +499,15 @@ static int obtain(struct attach_command *c, struct why *why)
     /* A device that is in use needs its agent, even if the key file is gone. */
     if (args->key_file && read_key(c, why) < 0 && !(c->had_mapping && args->foreground))
         return -1;
+    if (found && fence_others(c, why) < 0)
+        return -1;
+    a->is_guest |= args->guest;
     a->is_encrypted |= args->key_file != NULL;
     if (c->had_device) {
-        if (a->socket[0] && !changes_socket(args, a))
+        if (a->socket[0] && !changes_socket(args, a)) {
+            (void)!attachment_save(&c->cluster, a, why); /* The record may lack its copy. */
             return 0;
+        }
         /* The front end will replace the socket, which it must not do during a resize. */
         if (agent_stop(a->index, device_path(a).s, why) < 0)
             return -1;
@@ -358,7 +519,7 @@ static int obtain(struct attach_command *c, struct why *why)
     if (args->has_fail_after)
         a->fail_after_s = args->fail_after_s;
     if (attachment_name_socket(&c->frontend, a, why) < 0 ||
-        ((!found || args->force) && acquire(c, why) < 0))
+        ((!found || needs_token(c)) && acquire(c, why) < 0))
         return -1;
     return attachment_save(&c->cluster, a, why);
 }
@@ -477,12 +638,17 @@ static void on_attached(struct agent *a)
     }
 }
 
-/* The kernel reads the partition table at the first open. udev does that too, but only later. */
+/* The kernel reads the partition table at the first open. udev does that too, but only later. The
+ * kernel also keeps the flag of blockdev --setro from the number's previous user. */
 static void scan_partitions(const struct attachment *a)
 {
     int fd = open(device_path(a).s, O_RDONLY | O_CLOEXEC);
-    if (fd >= 0)
-        close(fd);
+    if (fd < 0)
+        return;
+    ioctl(fd, BLKROSET, &(int){0});
+    for (struct blkpg_partition p = {.pno = 1}; a->is_guest && p.pno < PARTITIONS_MAX; p.pno++)
+        ioctl(fd, BLKPG, &(struct blkpg_ioctl_arg){BLKPG_DEL_PARTITION, 0, sizeof p, &p});
+    close(fd);
 }
 
 /* Finishes the command while the agent runs in the background. */

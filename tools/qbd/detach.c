@@ -10,26 +10,30 @@
 #include "tools/qbd/common/outcome.h"
 
 #include "base/util/json.h"
+#include "base/util/parse.h"
 
 #include <errno.h>
 #include <fcntl.h>
+#include <fnmatch.h>
 #include <inttypes.h>
 #include <signal.h>
 #include <stdio.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
-#define DETACH_MS 10000u
 #define LOOKERS_MS 2000u
+#define RETRY_MS 200u
 #define SILENCE_S 5u
 
-enum { OPTION_FORCE = 256 };
+enum { OPTION_FORCE = 256, OPTION_HOST };
 
 struct detach_arguments {
     struct cluster_option cluster;
     const char *volume; /* NULL if a device was given. */
+    const char *host;   /* NULL for this host. */
     uint32_t index;
     bool force;
+    bool is_path; /* The volume was given by a path of this host. */
 };
 
 static const struct argp_option detach_options[] = {
@@ -39,6 +43,8 @@ static const struct argp_option detach_options[] = {
      "programs that use the device get errors. If another host has attached the volume, end its "
      "attachment",
      0},
+    {"host", OPTION_HOST, "HOST", 0,
+     "End only the attachment of HOST. If it still uses the volume, this needs --force", 0},
     {0},
 };
 
@@ -53,6 +59,11 @@ static error_t parse_detach(int key, char *arg, struct argp_state *state)
     case ARGP_KEY_ARG:
         if (state->arg_num > 0)
             usage_error(state, "unexpected argument '%s'", arg);
+        a->is_path = arg[0] == '/';
+        if (fnmatch("/*.sock", arg, 0) == 0 && strncmp(arg, LINK_DIR "/", sizeof LINK_DIR) != 0) {
+            *strrchr(arg, '.') = '\0';
+            arg = strrchr(arg, '/') + 1;
+        }
         if (strncmp(arg, LINK_DIR "/", sizeof LINK_DIR) == 0)
             arg += sizeof LINK_DIR;
         else if (strncmp(arg, MAPPING_DIR MAPPING_PREFIX, strlen(MAPPING_DIR MAPPING_PREFIX)) == 0)
@@ -61,6 +72,15 @@ static error_t parse_detach(int key, char *arg, struct argp_state *state)
             a->volume = arg;
         else if (nbd_device_parse(arg, &a->index, &why) < 0)
             usage_error(state, "%s", why.text);
+        return 0;
+    case OPTION_HOST:
+        if (!name_is_valid(arg))
+            usage_error(state, "--host: '%s' is not the name of a host", arg);
+        a->host = arg;
+        return 0;
+    case ARGP_KEY_END:
+        if (a->host && (a->is_path || !a->volume || !name_is_valid(a->volume)))
+            usage_error(state, "--host needs the name of a volume");
         return 0;
     case ARGP_KEY_NO_ARGS:
         usage_error(state, "specify the device or the volume: qbd detach /dev/nbdN|VOLUME");
@@ -119,13 +139,27 @@ static void end_reminder(pid_t child)
     waitpid(child, NULL, 0);
 }
 
+static int explain_use(const char *device, const char *otherwise, struct why *why)
+{
+    char user[PATH_MAX];
+    uint32_t index;
+    if (nbd_device_parse(device, &index, why) == 0 && disk_swap_find(index, user))
+        return because(why, "%s is in use as swap; run swapoff %s first", device, user);
+    if (disk_stacked_find(device, user))
+        return because(why,
+                       "%s is in use by %s; unmount and remove that device first, with losetup -d, "
+                       "vgchange -an or mdadm --stop",
+                       device, user);
+    return because(why, "%s is in use: %s (see lsblk %s)", device, otherwise, device);
+}
+
 /* Opens the device exclusively and flushes its writes to the front end. Returns the descriptor, or
  * -1. The device cannot be mounted until the caller closes the descriptor. */
 static int quiesce(const char *device, struct why *why)
 {
     int fd = open(device, O_RDONLY | O_EXCL | O_CLOEXEC);
     if (fd < 0 && errno == EBUSY)
-        return because(why, "%s is in use: unmount it first (see lsblk %s)", device, device);
+        return explain_use(device, "unmount it first, also in containers", why);
     if (fd < 0)
         return because(why, "cannot open %s: %s", device, strerror(errno));
     if (check_unused(device, why) == 0) {
@@ -150,11 +184,31 @@ static int close_mapping(uint32_t index, struct why *why)
     return mapping_close(index, false, why);
 }
 
+static int disconnect_unused(struct nbd_driver *d, uint32_t index, const char *device,
+                             struct why *why)
+{
+    int rc = -EBUSY;
+    for (unsigned i = 0; rc == -EBUSY && i < LOOKERS_MS / RETRY_MS; i++) {
+        sleep_ms(i ? RETRY_MS : 0);
+        if (!nbd_device_is_attached(index))
+            return 0;
+        int fd = quiesce(device, why);
+        if (fd < 0)
+            return -1;
+        rc = nbd_driver_disconnect_unused(d, index, fd);
+    }
+    if (rc == -EBUSY)
+        return explain_use(device, "a container or the kernel has it open; stop that user first",
+                           why);
+    if (rc == -EPERM)
+        return because(why, "detaching a device needs root (CAP_SYS_ADMIN)");
+    return rc < 0 ? because(why, "the kernel cannot detach %s: %s", device, strerror(-rc)) : 0;
+}
+
 static int detach_device(struct nbd_driver *d, uint32_t index, bool force, bool keeps_mapping,
                          struct why *why)
 {
     char device[24];
-    int fd = -1;
     snprintf(device, sizeof device, "/dev/nbd%u", (unsigned)index);
     if (!nbd_device_is_attached(index))
         return because(why, "%s is not attached", device);
@@ -162,44 +216,33 @@ static int detach_device(struct nbd_driver *d, uint32_t index, bool force, bool 
                            device);
     if (!force) {
         pid_t child = start_reminder(index, device);
-        fd = close_mapping(index, why) < 0 ? -1 : quiesce(device, why);
+        int err = close_mapping(index, why) < 0 ? -1 : disconnect_unused(d, index, device, why);
         end_reminder(child);
-        if (fd < 0)
-            return -1;
+        if (err || nbd_device_is_attached(index)) /* The number may have a new user already. */
+            return err;
+        link_remove(index);
+        return agent_stop(index, device, why);
     }
     /* The agent would reconnect a device that is still open. */
-    if (agent_stop(index, device, why) < 0) {
-        if (fd >= 0)
-            close(fd);
+    if (agent_stop(index, device, why) < 0)
         return -1;
-    }
     link_remove(index);
     int rc = nbd_driver_disconnect(d, index);
-    if (fd >= 0)
-        close(fd);
     if (rc == -EPERM)
         return because(why, "detaching a device needs root (CAP_SYS_ADMIN)");
     if (rc < 0)
         return because(why, "the kernel cannot detach %s: %s", device, strerror(-rc));
     /* A process that still has the device open keeps the device's name in use. Make sure that this
      * process gets errors, regardless of the state of the network. */
-    if (force && nbd_device_is_attached(index) && (rc = nbd_driver_void(d, index)) < 0 &&
-        rc != -EINVAL)
+    if (nbd_device_is_attached(index) && (rc = nbd_driver_void(d, index)) < 0 && rc != -EINVAL)
         return because(why,
                        "%s is in use, and the kernel cannot release it (%s); unmount it or stop "
                        "the program that uses it (see lsblk %s)",
                        device, strerror(-rc), device);
-    if (force && !keeps_mapping && mapping_close(index, true, why) < 0)
+    if (!keeps_mapping && mapping_close(index, true, why) < 0)
         return -1;
-    for (uint64_t until = now_ms() + (force ? LOOKERS_MS : DETACH_MS);
-         nbd_device_is_attached(index) && now_ms() < until;)
+    for (uint64_t until = now_ms() + LOOKERS_MS; nbd_device_is_attached(index) && now_ms() < until;)
         sleep_ms(10);
-    if (!force && nbd_device_is_attached(index))
-        return because(
-            why,
-            "%s is disconnected, but the kernel has not released it within %u s; it will when no "
-            "process has the device open (lsblk %s). It is safe to run the same command again",
-            device, DETACH_MS / 1000, device);
     if (nbd_device_is_attached(index))
         fprintf(stderr,
                 "qbd detach: programs that still use %s now get I/O errors; it can be attached "
@@ -244,6 +287,7 @@ static int detach_unrecorded(struct cluster_handle *c, const struct attachment *
                             t->id, force ? "force=true" : "host=", force ? "" : c->host)
              : NULL;
     int err = reply ? 0 : -1;
+    host = json_text_or(reply, "host", host);
     if (reply && host)
         printf("ended the attachment of %s to %s\n", t->volume, host);
     else if (reply)
@@ -253,6 +297,20 @@ static int detach_unrecorded(struct cluster_handle *c, const struct attachment *
     json_decref(reply);
     json_decref(list);
     return err;
+}
+
+static int detach_other_host(struct cluster_handle *c, const struct detach_arguments *a,
+                             struct why *why)
+{
+    struct attachment t;
+    if (attachment_of_volume(c, a->volume, &t, why) < 0)
+        return -1;
+    json_auto_t *reply =
+        cluster_call(c, "DELETE", NULL, why, "/v1/volumes/%" PRIu64 "/attachment?only=%s%s", t.id,
+                     a->host, a->force ? "&force=true" : "");
+    if (reply)
+        printf("ended the attachment of %s to %s\n", a->volume, a->host);
+    return reply ? 0 : -1;
 }
 
 /* A device of another cluster must be detached there, or its volume would stay exclusive. */
@@ -307,6 +365,51 @@ int detach_end_device(const struct cluster_handle *c, struct attachment *t, bool
     return disconnect(t->index, force, t->is_raw, why);
 }
 
+int detach_attachment(struct cluster_handle *c, struct attachment *t, bool force, struct why *why)
+{
+    bool is_device = t->index != ATTACHMENT_NO_DEVICE;
+    if (is_device && detach_end_device(c, t, force, why) < 0)
+        return -1;
+    if (!is_device && t->socket[0] && !force && check_socket_unused(c, t, why) < 0)
+        return -1;
+    outcome_if_interrupted(
+        "%s may still be exclusive to this host. It is safe to run the same command again",
+        t->volume);
+    return attachment_release(c, t, why);
+}
+
+/* The recorded name comes first, because qbd attach --list shows it, and it needs no manager. */
+static int find_by_name(struct cluster_handle *c, const struct detach_arguments *a,
+                        struct attachment *t, struct why *why)
+{
+    int found = attachment_of_name(c, a->volume, t, why);
+    if (found == 0)
+        return attachment_of_volume(c, a->volume, t, why);
+    if (found > 0 && a->force && !a->is_path && !t->staged_at[0] &&
+        attachment_check_name(c, t, why) == NAME_REUSED)
+        return because(why,
+                       "%s is now the name of another volume than the one that this host has "
+                       "attached, so nothing was changed. To detach the old one, omit --force, or "
+                       "give its path from qbd attach --list",
+                       a->volume);
+    return found;
+}
+
+/* A socket outlives a record that is lost or damaged. Returns 1 if there was one, 0, or -1. */
+static int end_leftovers(const struct cluster_handle *c, struct attachment *t, bool force,
+                         struct why *why)
+{
+    struct host_frontend f;
+    struct socket_state state = {0};
+    if (frontend_find(c, &f, why) == 0)
+        (void)!attachment_sync(&f, t, &state, why);
+    if (state.clients && !force)
+        return because(
+            why, "%s is in use: a client is connected to its socket; stop it first, or use --force",
+            t->volume);
+    return attachment_forget(c, t, why) < 0 && state.is_open ? -1 : state.is_open;
+}
+
 static int detach(struct cluster_handle *c, const struct detach_arguments *a, struct why *why)
 {
     struct attachment t;
@@ -314,24 +417,21 @@ static int detach(struct cluster_handle *c, const struct detach_arguments *a, st
     if (cluster_open(c, &a->cluster, why) < 0)
         return a->force && !a->volume ? disconnect(a->index, true, false, why) : -1;
     c->api.command = "qbd detach";
-    int found = a->volume ? attachment_of_volume(c, a->volume, &t, why)
-                          : attachment_of_device(c, a->index, &t, why);
-    if (found < 0)
+    if (a->host && strcmp(a->host, c->host) != 0)
+        return detach_other_host(c, a, why);
+    int found =
+        a->volume ? find_by_name(c, a, &t, why) : attachment_of_device(c, a->index, &t, why);
+    if (!a->volume && (!found || (found < 0 && a->force)))
+        return detach_unknown_device(c, a, why);
+    int leftovers = found ? 0 : end_leftovers(c, &t, a->force, why);
+    if (found < 0 || leftovers < 0)
         return -1;
-    if (!found && a->volume && !uuid_is_zero(&t.snapshot))
-        return because(why, "%s is not attached to this host", a->volume);
+    if (!found && !uuid_is_zero(&t.snapshot))
+        return leftovers ? 0 : because(why, "%s is not attached to this host", a->volume);
+    /* A path, or a socket without a record, concerns only this host. It fences no other one. */
     if (!found)
-        return a->volume ? detach_unrecorded(c, &t, a->force, why)
-                         : detach_unknown_device(c, a, why);
-    bool is_device = t.index != ATTACHMENT_NO_DEVICE;
-    if (is_device && detach_end_device(c, &t, a->force, why) < 0)
-        return -1;
-    if (!is_device && t.socket[0] && !a->force && check_socket_unused(c, &t, why) < 0)
-        return -1;
-    outcome_if_interrupted(
-        "%s may still be exclusive to this host. It is safe to run the same command again",
-        t.volume);
-    if (attachment_release(c, &t, why) < 0)
+        return detach_unrecorded(c, &t, a->force && !a->is_path && !a->host && !leftovers, why);
+    if (detach_attachment(c, &t, a->force, why) < 0)
         return -1;
     warn_of_next_boot(t.volume);
     return 0;

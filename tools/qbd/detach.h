@@ -9,4 +9,8 @@
 MUST_USE int detach_end_device(const struct cluster_handle *c, struct attachment *t, bool force,
                                struct why *why);
 
+/* Ends the device or the socket, and releases the attachment. Returns 0 or -1. */
+MUST_USE int detach_attachment(struct cluster_handle *c, struct attachment *t, bool force,
+                               struct why *why);
+
 #endif

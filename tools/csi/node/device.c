@@ -27,6 +27,8 @@
 #include "tools/qbd/common/process.h"
 #include "tools/qbd/common/program.h"
 
+#define CLOSE_ATTEMPTS 20u /* udev opens a device briefly after it was written to. */
+#define CLOSE_RETRY_MS 200u
 #define MANAGER_MS 5000u /* It delays each staging while no manager leads. */
 #define ROUND_MS 1000u
 #define RETRY_MS 10000u    /* After an agent could not be started. */
@@ -109,12 +111,13 @@ static int choose_index(const struct devices *d, struct attachment *a, struct wh
     struct mounts mounts = {0};
     bool is_reserved[DEVICES_MAX] = {0};
     size_t n;
-    int err = attachment_list(&d->cluster, &all, &n, why);
+    /* The device or the mounts of a damaged record still reserve its number. */
+    (void)!attachment_list(&d->cluster, &all, &n, why);
     for (size_t i = 0; i < n; i++)
         if (all[i].index < DEVICES_MAX)
             is_reserved[all[i].index] = true;
     free(all);
-    if (err || mounts_read(&mounts, why) < 0)
+    if (mounts_read(&mounts, why) < 0)
         return -1;
     bool is_free = false;
     for (uint32_t i = 0, first = d->first_index; i < DEVICES_MAX && !is_free; i++) {
@@ -210,6 +213,25 @@ static enum device_result flush(const struct attachment *a, struct device_path p
     return DEVICE_DONE;
 }
 
+/* A loop device or a process of another container may have the device open without claiming it. */
+static bool disconnect_if_unused(const struct attachment *a, struct why *why)
+{
+    struct nbd_driver driver;
+    if (nbd_driver_open(&driver, why) < 0)
+        return false;
+    int rc = -EBUSY;
+    for (unsigned i = 0; rc == -EBUSY && i < CLOSE_ATTEMPTS; i++) {
+        sleep_ms(i ? CLOSE_RETRY_MS : 0);
+        int fd = open(device_path(a).s, O_RDONLY | O_CLOEXEC);
+        rc = fd < 0 ? -errno : nbd_driver_disconnect_unused(&driver, a->index, fd);
+    }
+    nbd_driver_close(&driver);
+    if (rc < 0)
+        because(why, "cannot disconnect %s: %s; see losetup and fuser on the node",
+                device_path(a).s, strerror(-rc));
+    return rc == 0;
+}
+
 enum device_result device_detach(struct devices *d, const struct attachment *a, struct why *why)
 {
     struct why ignored;
@@ -224,6 +246,8 @@ enum device_result device_detach(struct devices *d, const struct attachment *a, 
     /* The kernel would keep the flag for the next user of this number. */
     if (a->is_raw && (has_device || !nbd_device_is_attached(a->index)))
         (void)!device_set_read_only(device_path(a), false, &ignored);
+    if (device_is_usable(d, a) && !disconnect_if_unused(a, why))
+        return DEVICE_BUSY;
     return disconnect(d, a, why) < 0 ? DEVICE_FAILED : DEVICE_DONE;
 }
 

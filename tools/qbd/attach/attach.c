@@ -123,7 +123,10 @@ static int connect_device(struct agent *a, struct why *why)
     a->setup.size_bytes = x.size_bytes;
     a->setup.block_bytes = x.sector_bytes;
     a->setup.flags = x.flags;
-    link_remove(a->setup.index); /* A link that is left over must not lead to this volume. */
+    if (link_prepare(a->cluster, a->attachment, why) < 0) {
+        nbd_leave(fd);
+        return -1;
+    }
     uint64_t until_ms = now_ms() + BUSY_MS;
     while ((rc = nbd_driver_connect(&a->driver, &a->setup, fd)) == -EBUSY && now_ms() < until_ms)
         sleep_ms(PAUSE_MS);

@@ -20,10 +20,12 @@
 #include "base/util/log.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
+#include "tools/qbd/attach/record_copy.h"
 
 /* After a device is detached, the holder may need this long to see its connections end. */
 #define CLOSING_MS 10000u
 #define REFUSAL_MS 3000u /* A front end that has just refused a client answers at once. */
+#define BRIEF_MS 3000u   /* The wait for a manager, where a command can also do without it. */
 
 struct path {
     char s[PATH_MAX + 80];
@@ -91,6 +93,7 @@ bool attachment_from_json(json_t *json, struct attachment *ret)
     snprintf(a.staged_at, sizeof a.staged_at, "%s", json_text_or(json, "staged_at", ""));
     a.is_raw = json_is_true(json_object_get(json, "raw"));
     a.is_encrypted = json_is_true(json_object_get(json, "encrypted"));
+    a.is_guest = json_is_true(json_object_get(json, "guest"));
     *ret = a;
     return true;
 }
@@ -108,6 +111,21 @@ static json_t *export_name(const struct attachment *a)
                         snapshot_id_text(&a->snapshot).s, device, limit);
 }
 
+/* Only a new token must be durable. After a reboot, the old record serves for any other change. */
+static int store(const struct cluster_handle *c, const char *file, json_t *json, struct why *why)
+{
+    json_t *old = NULL;
+    (void)!json_file_load(directory(c).s, file, &old, why);
+    int err = json_equal(old, json) ? 0 : json_file_save(directory(c).s, file, json, why);
+    bool keeps_token = json_equal(json_object_get(old, "token"), json_object_get(json, "token"));
+    json_decref(old);
+    if (err && !keeps_token)
+        return -1;
+    if (err)
+        json_object_set_new(json, "unsaved", json_true());
+    return record_copy_save(c, file, json) || !err ? 0 : -1;
+}
+
 int attachment_save(const struct cluster_handle *c, const struct attachment *a, struct why *why)
 {
     json_t *json =
@@ -121,13 +139,15 @@ int attachment_save(const struct cluster_handle *c, const struct attachment *a, 
         json_object_set_new(json, "snapshot", json_string(snapshot_id_text(&a->snapshot).s));
     if (a->is_encrypted)
         json_object_set_new(json, "encrypted", json_true());
+    if (a->is_guest)
+        json_object_set_new(json, "guest", json_true());
     int err = 0;
     if (a->staged_at[0] &&
         json_object_update_new(
             json, json_pack("{ss sb}", "staged_at", a->staged_at, "raw", a->is_raw)) < 0)
         err = because(why, "the staging path of %s is not valid UTF-8", a->volume);
     if (!err)
-        err = json_file_save(directory(c).s, file_name(a).s, json, why);
+        err = store(c, file_name(a).s, json, why);
     json_decref(json);
     return err ? -1 : 0;
 }
@@ -142,62 +162,120 @@ static int load(const char *dir, const char *name, struct attachment *ret, struc
     bool is_valid = attachment_from_json(json, ret);
     json_decref(json);
     return is_valid ? 1
-                    : because(why, "%s/%s is damaged; remove it, and attach that volume again", dir,
-                              name);
+                    : because(why,
+                              "%s/%s is damaged; attach or detach the volume with that id again, "
+                              "or remove the file",
+                              dir, name);
+}
+
+static int remove_record(const struct cluster_handle *c, const struct attachment *a,
+                         struct why *why)
+{
+    struct path file;
+    snprintf(file.s, sizeof file.s, "%s/attach/%s", c->root, file_name(a).s);
+    int err = unlink(file.s) < 0 ? -errno : file_sync_dir(directory(c).s);
+    if (err && err != -ENOENT)
+        return because(why, "%s cannot be removed: %s", file.s, strerror(-err));
+    record_copy_remove(c, file_name(a).s);
+    return 0;
+}
+
+struct records {
+    struct attachment *all;
+    size_t n;
+    json_t *damaged; /* It maps the name of each unreadable file to the reason. */
+};
+
+static void append(struct records *r, const struct attachment *a)
+{
+    r->all = realloc_must(r->all, (r->n + 1) * sizeof *r->all);
+    r->all[r->n++] = *a;
+}
+
+static void apply_copy(const struct cluster_handle *c, struct records *r, json_t *copy)
+{
+    struct attachment a;
+    struct why ignored;
+    bool is_recorded = false;
+    if (!attachment_from_json(copy, &a))
+        return;
+    for (size_t i = 0; i < r->n; i++) {
+        bool is_same = attachment_is_same(&r->all[i], &a);
+        is_recorded |= is_same || strcmp(r->all[i].volume, a.volume) == 0;
+        if (is_same && json_object_get(copy, "unsaved"))
+            r->all[i] = a;
+    }
+    /* qbd 0.2 removes no copies, so only the device or the socket proves that it still exists. */
+    if (is_recorded || !a.socket[0] ||
+        !(a.index == ATTACHMENT_NO_DEVICE ? json_is_true(json_object_get(copy, "has_socket_file"))
+                                          : attachment_has_device(c, &a)))
+        return;
+    (void)!attachment_save(c, &a, &ignored);
+    json_object_del(r->damaged, file_name(&a).s);
+    append(r, &a);
+}
+
+/* It fails only if the directory is unreadable. The caller always frees both members of *r. */
+static int read_records(const struct cluster_handle *c, struct records *r, struct why *why)
+{
+    struct path path = directory(c);
+    struct attachment a;
+    struct why damage;
+    const char *file;
+    *r = (struct records){.damaged = json_object()};
+    DIR *dir = opendir(path.s);
+    if (!dir && errno != ENOENT)
+        return because(why, "cannot read %s: %s", path.s, strerror(errno));
+    for (const struct dirent *e; dir && (e = readdir(dir));) {
+        int loaded =
+            fnmatch("*.json", e->d_name, 0) == 0 ? load(path.s, e->d_name, &a, &damage) : 0;
+        if (loaded < 0)
+            json_object_set_new(r->damaged, e->d_name, json_lossy_string(damage.text));
+        else if (loaded)
+            append(r, &a);
+    }
+    if (dir)
+        closedir(dir);
+    json_t *copies = record_copy_load_all(c), *copy;
+    json_object_foreach(copies, file, copy)
+        apply_copy(c, r, copy);
+    json_decref(copies);
+    return 0;
 }
 
 int attachment_list(const struct cluster_handle *c, struct attachment **ret, size_t *ret_n,
                     struct why *why)
 {
-    struct path path = directory(c);
-    struct why ignored;
-    int err = 0;
-    *ret = NULL;
-    *ret_n = 0;
-    DIR *dir = opendir(path.s);
-    if (!dir)
-        return errno == ENOENT ? 0 : because(why, "cannot read %s: %s", path.s, strerror(errno));
-    for (const struct dirent *e; (e = readdir(dir));) {
-        if (fnmatch("*.json", e->d_name, 0) != 0)
-            continue;
-        *ret = realloc_must(*ret, (*ret_n + 1) * sizeof **ret);
-        int loaded = load(path.s, e->d_name, *ret + *ret_n, err ? &ignored : why);
-        if (loaded < 0)
-            err = -1;
-        else
-            *ret_n += (size_t)loaded;
-    }
-    closedir(dir);
+    struct records r;
+    int err = read_records(c, &r, why);
+    json_t *reason = json_object_iter_value(json_object_iter(r.damaged));
+    if (reason)
+        err = because(why, "%s", json_string_value(reason));
+    json_decref(r.damaged);
+    *ret = r.all;
+    *ret_n = r.n;
     return err;
 }
 
-/*
- * Finds an attachment that has the name, the id or the device of `key`. An unreadable file is an
- * error only if no other file matches, because then it may be the one.
- */
-static int find(const struct cluster_handle *c, struct attachment key, struct attachment *ret,
-                struct why *why)
+/* Finds an attachment that has the name or the id of `key`. With `is_strict`, an unreadable file
+ * with that id is an error. */
+static int find(const struct cluster_handle *c, const struct attachment *key, bool is_strict,
+                struct attachment *ret, struct why *why)
 {
-    struct attachment *all;
-    size_t n;
-    int found = attachment_list(c, &all, &n, why);
-    for (const struct attachment *a = all; n > 0 && found != 1; a++, n--)
-        if (attachment_is_same(a, &key) ||
-            (key.index != ATTACHMENT_NO_DEVICE && a->index == key.index) ||
-            strcmp(a->volume, key.volume) == 0) {
-            *ret = *a;
+    struct records r;
+    int found = read_records(c, &r, why);
+    const char *damage = json_text_or(r.damaged, file_name(key).s, NULL);
+    for (size_t i = 0; i < r.n && !found; i++)
+        if (key->id ? attachment_is_same(&r.all[i], key)
+                    : strcmp(r.all[i].volume, key->volume) == 0) {
+            *ret = r.all[i];
             found = 1;
         }
-    free(all);
+    if (damage && is_strict)
+        found = because(why, "%s", damage);
+    json_decref(r.damaged);
+    free(r.all);
     return found;
-}
-
-/* Lets a front end that runs as another user read the files, but not change them. */
-static bool share_directory(int fd, const struct host_frontend *f)
-{
-    struct stat st;
-    return fstat(fd, &st) == 0 && (st.st_uid == f->user ||
-                                   (fchown(fd, st.st_uid, f->group) == 0 && fchmod(fd, 0750) == 0));
 }
 
 int attachment_lock(const struct cluster_handle *c, struct why *why)
@@ -210,7 +288,7 @@ int attachment_lock(const struct cluster_handle *c, struct why *why)
     if (mkdir(path.s, 0700) == 0 ? file_sync_dir(c->root) < 0 : errno != EEXIST)
         return because(why, "cannot create %s: %s", path.s, strerror(errno));
     int fd = open(path.s, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
-    if (fd >= 0 && share_directory(fd, &f) && flock(fd, LOCK_EX) == 0)
+    if (fd >= 0 && frontend_share_directory(&f, fd) && flock(fd, LOCK_EX) == 0)
         return fd;
     because(why, "cannot lock %s: %s", path.s, strerror(errno));
     if (fd >= 0)
@@ -221,14 +299,35 @@ int attachment_lock(const struct cluster_handle *c, struct why *why)
 int attachment_of_device(const struct cluster_handle *c, uint32_t index, struct attachment *ret,
                          struct why *why)
 {
-    return find(c, (struct attachment){.index = index}, ret, why);
+    struct attachment *all;
+    size_t n;
+    int found = attachment_list(c, &all, &n, why);
+    /* Other records may prefer the same number. */
+    for (size_t i = 0; i < n; i++)
+        if (all[i].index == index && (all[i].staged_at[0] || attachment_has_device(c, &all[i]) ||
+                                      (found != 1 && !nbd_device_is_attached(index)))) {
+            *ret = all[i];
+            found = 1;
+        }
+    free(all);
+    return found;
 }
 
 int attachment_of_id(const struct cluster_handle *c, uint64_t volume_id, struct attachment *ret,
                      struct why *why)
 {
-    return find(c, (struct attachment){.id = volume_id, .index = ATTACHMENT_NO_DEVICE}, ret, why);
+    return find(c, &(struct attachment){.id = volume_id}, true, ret, why);
 }
+
+int attachment_of_name(const struct cluster_handle *c, const char *name, struct attachment *ret,
+                       struct why *why)
+{
+    struct attachment key = {0};
+    TEXT_SET(key.volume, name);
+    return find(c, &key, false, ret, why);
+}
+
+/* ---- names ---- */
 
 static int resolve_snapshot(struct cluster_handle *c, struct attachment *a, const char *name,
                             struct why *why)
@@ -244,29 +343,54 @@ static int resolve_snapshot(struct cluster_handle *c, struct attachment *a, cons
     return err;
 }
 
-int attachment_of_volume(struct cluster_handle *c, const char *name, struct attachment *ret,
-                         struct why *why)
+static int resolve(struct cluster_handle *c, const char *name, struct attachment *key,
+                   struct why *why)
 {
-    struct attachment key = {.index = ATTACHMENT_NO_DEVICE};
-    TEXT_SET(key.volume, name);
-    int found = find(c, key, ret, why);
-    if (found != 0)
-        return found;
+    *key = (struct attachment){.index = ATTACHMENT_NO_DEVICE};
+    TEXT_SET(key->volume, name);
     int len = (int)strcspn(name, "@");
     json_t *list = cluster_call(c, "GET", NULL, why, "/v1/volumes?name=%.*s", len, name);
     if (!list)
         return -1;
-    bool exists = take_number(json_array_get(list, 0), "id", 10, &key.id);
+    bool exists = take_number(json_array_get(list, 0), "id", 10, &key->id);
     json_decref(list);
     if (!exists)
         return because(why, "the cluster has no volume %.*s; see qbd volume list%s", len, name,
                        c->option);
-    if (name[len] && resolve_snapshot(c, &key, name + len + 1, why) < 0)
-        return -1;
-    found = find(c, key, ret, why);
+    return name[len] ? resolve_snapshot(c, key, name + len + 1, why) : 0;
+}
+
+int attachment_of_volume(struct cluster_handle *c, const char *name, struct attachment *ret,
+                         struct why *why)
+{
+    struct attachment key;
+    int found = resolve(c, name, &key, why) < 0 ? -1 : find(c, &key, false, ret, why);
     if (found == 0)
         *ret = key;
     return found;
+}
+
+enum name_state attachment_check_name(struct cluster_handle *c, const struct attachment *a,
+                                      struct why *why)
+{
+    struct api_client patient = c->api;
+    struct attachment key;
+    struct found_group group;
+    c->api.wait_ms = 0;
+    c->api.answer_ms = BRIEF_MS;
+    int err = resolve(c, a->volume, &key, why);
+    bool has_answered = c->api.status == 200 || c->api.status == 404;
+    c->api = patient;
+    if (!err)
+        return attachment_is_same(a, &key) ? NAME_CURRENT : NAME_REUSED;
+    if (has_answered)
+        return NAME_UNUSED;
+    /* The disks know the names too, but they answer only a storage host. */
+    key.volume[strcspn(key.volume, "@")] = '\0';
+    if (strcmp(c->role, "client") != 0 && cluster_find_volume(c, key.volume, &group, why) == 0 &&
+        group.group != a->id)
+        return NAME_REUSED;
+    return NAME_UNKNOWN;
 }
 
 /* ---- the device ---- */
@@ -286,12 +410,32 @@ void attachment_backend(const struct cluster_handle *c, const struct attachment 
              a->volume);
 }
 
+/* Hosts with different root directories may share a kernel, and give their devices for one volume
+ * the same backend. This file says "BACKEND/HOST". A device of qbd 0.2 has none. */
+#define OWNER_FILE "qbd-owner-nbd%" PRIu32
+
+void attachment_claim_device(const struct cluster_handle *c, const struct attachment *a)
+{
+    char file[32], backend[NBD_BACKEND_BYTES];
+    attachment_backend(c, a, backend);
+    snprintf(file, sizeof file, OWNER_FILE, a->index);
+    (void)!file_replace("/run", file, 0644, "%s/%s\n", backend, c->host);
+}
+
+static bool is_of_other_host(const struct cluster_handle *c, uint32_t index, const char *backend)
+{
+    char text[NBD_BACKEND_BYTES + NAME_MAX_BYTES + 2], *host = text;
+    file_read_text(text, sizeof text, "/run/" OWNER_FILE, index);
+    return strcmp(strsep(&host, "/"), backend) == 0 && host && strcmp(host, c->host) != 0;
+}
+
 bool attachment_has_device(const struct cluster_handle *c, const struct attachment *a)
 {
     char ours[NBD_BACKEND_BYTES], backend[NBD_BACKEND_BYTES];
     attachment_backend(c, a, ours);
     nbd_device_backend(a->index, backend);
-    return nbd_device_is_attached(a->index) && strcmp(backend, ours) == 0;
+    return nbd_device_is_attached(a->index) && strcmp(backend, ours) == 0 &&
+           !is_of_other_host(c, a->index, ours);
 }
 
 /* ---- the socket ---- */
@@ -333,13 +477,38 @@ enum nbd_refusal attachment_refusal(const struct host_frontend *f, const struct 
     return state.refusal;
 }
 
+enum token_state attachment_check_token(const struct host_frontend *f, const struct attachment *a,
+                                        unsigned timeout_ms)
+{
+    char address[ADDRESS_MAX_BYTES];
+    struct socket_state state;
+    struct stream s = {.fd = -1};
+    struct nbd_export x;
+    struct why ignored;
+    frontend_address(f, a->socket, address);
+    if (frontend_sync(f, file_name(a).s, timeout_ms, &state, &ignored) < 0 || !state.is_open)
+        return TOKEN_UNKNOWN;
+    if (nbd_ask(&s, address, timeout_ms, &x, &ignored) < 0)
+        return attachment_refusal(f, a) == NBD_REFUSAL_STALE_TOKEN ? TOKEN_ENDED : TOKEN_UNKNOWN;
+    stream_close(&s);
+    return TOKEN_VALID;
+}
+
+int attachment_forget(const struct cluster_handle *c, struct attachment *a, struct why *why)
+{
+    a->socket[0] = '\0';
+    return remove_record(c, a, why) < 0 ? -1 : attachment_close_socket(c, a, why);
+}
+
 int attachment_close_socket(const struct cluster_handle *c, struct attachment *a, struct why *why)
 {
     struct host_frontend f;
     struct socket_state state;
     bool was_open = a->socket[0];
     a->socket[0] = '\0';
-    if (frontend_find(c, &f, why) < 0 || (was_open && attachment_save(c, a, why) < 0))
+    /* A removal needs no free space, and qbd detach can also end an attachment without a record. */
+    if (frontend_find(c, &f, why) < 0 ||
+        (was_open && attachment_save(c, a, why) < 0 && remove_record(c, a, why) < 0))
         return -1;
     if (attachment_sync(&f, a, &state, why) == 0 || state.is_down)
         return 0;
@@ -349,9 +518,11 @@ int attachment_close_socket(const struct cluster_handle *c, struct attachment *a
 
 /* ---- the manager ---- */
 
-int attachment_acquire(struct cluster_handle *c, struct attachment *a, bool force, struct why *why)
+int attachment_acquire(struct cluster_handle *c, struct attachment *a, bool force,
+                       const char *beside, struct why *why)
 {
-    json_t *body = json_pack("{ss sb sb}", "host", c->host, "shared", a->shared, "force", force);
+    json_t *body = json_pack("{ss sb sb ss*}", "host", c->host, "shared", a->shared, "force", force,
+                             "beside", beside);
     json_t *reply = cluster_call(c, "POST", body, why, "/v1/volumes/%" PRIu64 "/attachment", a->id);
     if (!reply)
         return -1;
@@ -360,7 +531,7 @@ int attachment_acquire(struct cluster_handle *c, struct attachment *a, bool forc
     return has_token ? 0 : because(why, "the manager's reply has no token for %s", a->volume);
 }
 
-static int make_shared(struct cluster_handle *c, const struct attachment *a, struct why *why)
+static int end_token(struct cluster_handle *c, const struct attachment *a, struct why *why)
 {
     for (uint64_t until_ms = now_ms() + CLOSING_MS;; sleep_ms(100)) {
         json_t *reply = cluster_call(c, "DELETE", NULL, why,
@@ -380,20 +551,34 @@ static int make_shared(struct cluster_handle *c, const struct attachment *a, str
     }
 }
 
+/* A token that stays keeps no other host from a shared volume, so this needs no manager. */
+static void end_shared_token(struct cluster_handle *c, const struct attachment *a)
+{
+    struct api_client patient = c->api;
+    struct why why;
+    c->api.wait_ms = BRIEF_MS;
+    if (end_token(c, a, &why) < 0)
+        fprintf(stderr,
+                "qbd: %s is detached, but the cluster may still list this host: %s. Run qbd detach "
+                "%s%s later\n",
+                a->volume, why.text, a->volume, c->option);
+    c->api = patient;
+}
+
 int attachment_release(struct cluster_handle *c, struct attachment *a, struct why *why)
 {
-    struct path file;
     struct why cause;
     if (attachment_close_socket(c, a, why) < 0)
         return -1;
-    if (!a->shared && !a->staged_at[0] && make_shared(c, a, &cause) < 0)
+    if (!a->shared && !a->staged_at[0] && end_token(c, a, &cause) < 0)
         return because(why,
                        "%s is detached here, but may still be exclusive to this host: %s. Run "
                        "qbd detach %s%s later",
                        a->volume, cause.text, a->volume, c->option);
-    snprintf(file.s, sizeof file.s, "%s/attach/%s", c->root, file_name(a).s);
-    int err = unlink(file.s) < 0 && errno != ENOENT ? -errno : file_sync_dir(directory(c).s);
-    return err ? because(why, "%s is detached, but %s cannot be removed: %s", a->volume, file.s,
-                         strerror(-err))
-               : 0;
+    if (a->shared && !a->staged_at[0] && uuid_is_zero(&a->snapshot))
+        end_shared_token(c, a);
+    if (remove_record(c, a, &cause) < 0)
+        fprintf(stderr, "qbd: %s is detached, but stays in qbd attach --list, because %s\n",
+                a->volume, cause.text);
+    return 0;
 }

@@ -25,6 +25,7 @@ struct attachment {
     uid_t owner;           /* This user may connect to the socket too. */
     uint32_t fail_after_s; /* With 0, requests wait indefinitely. */
     bool shared;
+    bool is_guest;     /* This host does not look inside the device (link_prepare()). */
     bool is_encrypted; /* It is used through a mapping (mapping.h). */
     /*
      * The path at which qbd-csi has staged the volume, or "". The CSI controller grants and ends
@@ -44,7 +45,7 @@ MUST_USE bool attachment_from_json(json_t *json, struct attachment *ret);
 /* Waits until no other command changes attachments. Returns a descriptor that holds the lock. */
 MUST_USE int attachment_lock(const struct cluster_handle *c, struct why *why);
 /* Lists this host's attachments. Returns -1 if a file is unreadable, but still lists the others.
- * The caller always frees *ret. */
+ * It restores the lost or damaged file from its copy. The caller always frees *ret. */
 MUST_USE int attachment_list(const struct cluster_handle *c, struct attachment **ret, size_t *ret_n,
                              struct why *why);
 /* These functions return 1 if this host has such an attachment, and 0 if not. */
@@ -52,9 +53,21 @@ MUST_USE int attachment_of_device(const struct cluster_handle *c, uint32_t index
                                   struct attachment *ret, struct why *why);
 MUST_USE int attachment_of_id(const struct cluster_handle *c, uint64_t volume_id,
                               struct attachment *ret, struct why *why);
-/* It asks a manager for the id if no attachment has the name. With 0, *ret has the name and id. */
+/* The name is the recorded one. In the cluster, it may belong to another volume by now. */
+MUST_USE int attachment_of_name(const struct cluster_handle *c, const char *name,
+                                struct attachment *ret, struct why *why);
+/* It asks a manager which volume has the name now. With 0, *ret has the name and the id. */
 MUST_USE int attachment_of_volume(struct cluster_handle *c, const char *name,
                                   struct attachment *ret, struct why *why);
+
+enum name_state {
+    NAME_CURRENT, /* The recorded volume or snapshot still has the recorded name. */
+    NAME_REUSED,  /* Another one has it. */
+    NAME_UNUSED,  /* None that this host may see has it, and `why` says so. */
+    NAME_UNKNOWN, /* No manager has answered at the first attempt. */
+};
+enum name_state attachment_check_name(struct cluster_handle *c, const struct attachment *a,
+                                      struct why *why);
 
 struct device_path {
     char s[24];
@@ -64,6 +77,8 @@ struct device_path device_path(const struct attachment *a);
 /* Writes the text by which the kernel's device identifies the volume. */
 void attachment_backend(const struct cluster_handle *c, const struct attachment *a,
                         char ret[NBD_BACKEND_BYTES]);
+/* Notes that the device which is about to be connected belongs to this host. */
+void attachment_claim_device(const struct cluster_handle *c, const struct attachment *a);
 /* Returns true if the attachment's device is attached, and not to something else. */
 bool attachment_has_device(const struct cluster_handle *c, const struct attachment *a);
 
@@ -75,17 +90,23 @@ enum nbd_refusal attachment_refusal(const struct host_frontend *f, const struct 
 /* Calls frontend_sync() for the attachment's file. */
 MUST_USE int attachment_sync(const struct host_frontend *f, const struct attachment *a,
                              struct socket_state *state, struct why *why);
+enum token_state { TOKEN_VALID, TOKEN_ENDED, TOKEN_UNKNOWN };
+/* Presents the token to the cluster through the socket, which needs no manager. */
+enum token_state attachment_check_token(const struct host_frontend *f, const struct attachment *a,
+                                        unsigned timeout_ms);
+/* Removes the file and the socket that a damaged or lost record has left. */
+MUST_USE int attachment_forget(const struct cluster_handle *c, struct attachment *a,
+                               struct why *why);
 /* Closes the socket for good, which disconnects its clients. */
 MUST_USE int attachment_close_socket(const struct cluster_handle *c, struct attachment *a,
                                      struct why *why);
 
-/* Gets a->token from a manager. */
+/* Gets a->token from a manager. `beside` is the only other host that keeps its token, or NULL. */
 MUST_USE int attachment_acquire(struct cluster_handle *c, struct attachment *a, bool force,
-                                struct why *why);
+                                const char *beside, struct why *why);
 MUST_USE int attachment_save(const struct cluster_handle *c, const struct attachment *a,
                              struct why *why);
-/* Closes the socket, makes the volume shared if this attachment is still its exclusive one, and
- * removes the file. */
+/* Closes the socket, ends the token if it is still valid, and removes the file. */
 MUST_USE int attachment_release(struct cluster_handle *c, struct attachment *a, struct why *why);
 
 #endif

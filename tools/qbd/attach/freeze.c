@@ -2,7 +2,6 @@
 /* See freeze.h. */
 #include "tools/qbd/attach/freeze.h"
 
-#include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <linux/fs.h>
@@ -18,59 +17,14 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include "base/util/file.h"
 #include "base/io/error.h"
+#include "tools/qbd/attach/disk_user.h"
 #include "tools/qbd/common/outcome.h"
 #include "tools/qbd/common/process.h"
 
-#define STACK_DEPTH_MAX 16u
 #define LOCK_POLL_MS 5u
 
 /* ---- finding the file systems ---- */
-
-static bool read_attribute(dev_t device, const char *name, char text[PATH_MAX])
-{
-    return file_read_text(text, PATH_MAX, "/sys/dev/block/%u:%u/%s", major(device), minor(device),
-                          name);
-}
-
-/* Returns the device whose number is in the attribute, or 0. */
-static dev_t read_device(dev_t device, const char *name)
-{
-    char text[PATH_MAX], *end;
-    read_attribute(device, name, text);
-    unsigned long first = strtoul(text, &end, 10);
-    return *end == ':' ? makedev(first, strtoul(end + 1, NULL, 10)) : 0;
-}
-
-static dev_t device_at(const char *path)
-{
-    struct stat st;
-    return stat(path, &st) == 0 && S_ISBLK(st.st_mode) ? st.st_rdev : 0;
-}
-
-/* Follows partitions, loop devices, and the members of device-mapper and RAID devices. */
-/* NOLINTNEXTLINE(misc-no-recursion) */
-static bool rests_on(dev_t device, dev_t disk, unsigned depth)
-{
-    char text[PATH_MAX];
-    if (device == disk || !device || depth == STACK_DEPTH_MAX)
-        return device == disk;
-    if (read_attribute(device, "partition", text))
-        return rests_on(read_device(device, "../dev"), disk, depth + 1);
-    if (read_attribute(device, "loop/backing_file", text))
-        return strncmp(text, "/dev/", 5) == 0 && rests_on(device_at(text), disk, depth + 1);
-    snprintf(text, sizeof text, "/sys/dev/block/%u:%u/slaves", major(device), minor(device));
-    DIR *dir = opendir(text);
-    bool found = false;
-    for (const struct dirent *e; dir && !found && (e = readdir(dir));) {
-        snprintf(text, sizeof text, "slaves/%s/dev", e->d_name);
-        found = e->d_name[0] != '.' && rests_on(read_device(device, text), disk, depth + 1);
-    }
-    if (dir)
-        closedir(dir);
-    return found;
-}
 
 /* Other mount points are not touched, because a network file system may hang. */
 static dev_t device_of_mount(const struct mntent *m)
@@ -78,7 +32,7 @@ static dev_t device_of_mount(const struct mntent *m)
     struct stat st;
     if (m->mnt_fsname[0] != '/' || m->mnt_fsname[1] == '/')
         return 0;
-    dev_t device = device_at(m->mnt_fsname);
+    dev_t device = disk_at(m->mnt_fsname);
     return device || stat(m->mnt_dir, &st) < 0 ? device : st.st_dev;
 }
 
@@ -112,7 +66,7 @@ static int find_mounts(struct freeze *f, dev_t disk, struct why *why)
     int err = mounts ? 0 : because(why, "cannot read /proc/self/mounts: %s", strerror(errno));
     while (!err && getmntent_r(mounts, &m, text, sizeof text)) {
         dev_t device = device_of_mount(&m);
-        if (rests_on(device, disk, 0))
+        if (disk_rests_on(device, disk))
             err = add_mount(f, &m, device, why);
     }
     if (mounts)

@@ -46,6 +46,17 @@ int frontend_find(const struct cluster_handle *c, struct host_frontend *ret, str
     return 0;
 }
 
+bool frontend_share_directory(const struct host_frontend *f, int fd)
+{
+    struct stat st;
+    if (fstat(fd, &st) < 0)
+        return false;
+    /* The file system may be read-only. */
+    if (st.st_uid == f->user || (st.st_gid == f->group && (st.st_mode & 0777) == 0750))
+        return true;
+    return fchown(fd, st.st_uid, f->group) == 0 && fchmod(fd, 0750) == 0;
+}
+
 struct socket_path frontend_path(const struct host_frontend *f, const char *socket)
 {
     struct socket_path p;

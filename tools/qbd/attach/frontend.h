@@ -39,6 +39,8 @@ struct socket_path {
 /* Reads the root directory, and contacts no daemon. */
 MUST_USE int frontend_find(const struct cluster_handle *c, struct host_frontend *ret,
                            struct why *why);
+/* Lets a front end that runs as another user read a directory. Returns false with errno. */
+bool frontend_share_directory(const struct host_frontend *f, int fd);
 struct socket_path frontend_path(const struct host_frontend *f, const char *socket);
 /* Writes "unix:PATH". attachment_name_socket() has chosen a name that fits. */
 void frontend_address(const struct host_frontend *f, const char *socket,

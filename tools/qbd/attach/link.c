@@ -8,6 +8,8 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "tools/qbd/attach/mapping.h"
+
 struct link_path {
     char s[sizeof LINK_DIR + NAME_MAX + 1];
 };
@@ -45,19 +47,45 @@ int link_check(const struct cluster_handle *c, const struct attachment *a, struc
         link_path(a->volume).s, (unsigned)index);
 }
 
-int link_create(const struct attachment *a, struct why *why)
+static int create(const char *name, uint32_t index, struct why *why)
 {
-    struct link_path path = link_path(a->volume);
+    struct link_path path = link_path(name);
     char target[32];
-    if (target_of(a->volume) == a->index)
+    if (target_of(name) == index)
         return 0;
-    snprintf(target, sizeof target, "../nbd%u", (unsigned)a->index);
+    snprintf(target, sizeof target, "../nbd%u", (unsigned)index);
     if (mkdir(LINK_DIR, 0755) == 0)
         chmod(LINK_DIR, 0755);
     unlink(path.s);
     if (symlink(target, path.s) == 0 || errno == EEXIST) /* udev may have been faster. */
         return 0;
     return because(why, "cannot create %s: %s", path.s, strerror(errno));
+}
+
+int link_create(const struct attachment *a, struct why *why)
+{
+    return create(a->volume, a->index, why);
+}
+
+static int mark_as_guest(const char *device, uint32_t index, struct why *why)
+{
+    char name[NAME_MAX];
+    snprintf(name, sizeof name, ".guest-%s", strrchr(device, '/') + 1);
+    return create(name, index, why);
+}
+
+int link_prepare(const struct cluster_handle *c, const struct attachment *a, struct why *why)
+{
+    if (nbd_device_is_attached(a->index))
+        return because(why, "another program has just taken %s; run the same command again",
+                       device_path(a).s);
+    link_remove(a->index);
+    attachment_claim_device(c, a);
+    if (!a->is_guest && !a->is_raw)
+        return 0;
+    if (mark_as_guest(device_path(a).s, a->index, why) < 0)
+        return -1;
+    return mark_as_guest(mapping_path(a).s, a->index, why);
 }
 
 void link_remove(uint32_t index)

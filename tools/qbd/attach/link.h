@@ -14,6 +14,11 @@
 /* Fails if a device of another cluster has the name. */
 MUST_USE int link_check(const struct cluster_handle *c, const struct attachment *a,
                         struct why *why);
+/* Call it just before the device is connected. It removes the links that the number's previous user
+ * has left. It marks the disk of a guest or a pod with a hidden link, so that udev ignores its
+ * contents from the first event on. */
+MUST_USE int link_prepare(const struct cluster_handle *c, const struct attachment *a,
+                          struct why *why);
 MUST_USE int link_create(const struct attachment *a, struct why *why);
 /* Removes the links to /dev/nbd<index>. */
 void link_remove(uint32_t index);

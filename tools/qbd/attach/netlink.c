@@ -9,12 +9,17 @@
 #include <libmnl/libmnl.h>
 #include <linux/genetlink.h>
 #include <linux/nbd-netlink.h>
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
 #include "base/util/file.h"
+#include "tools/qbd/common/program.h"
+
+/* From linux/nbd.h, whose other names clash with those of base/proto/nbd.h. */
+#define NBD_CFLAG_DISCONNECT_ON_CLOSE (1u << 1)
 
 /* A buffer for one netlink message. */
 struct message {
@@ -178,6 +183,36 @@ int nbd_driver_void(struct nbd_driver *d, uint32_t index)
     struct nlmsghdr *h = begin_change(d, &m, index);
     mnl_attr_put_u64(h, NBD_ATTR_SIZE_BYTES, 0);
     return call(d, h, NULL, NULL);
+}
+
+static int set_client_flags(struct nbd_driver *d, uint32_t index, const char *backend,
+                            uint64_t flags)
+{
+    struct message m;
+    struct nlmsghdr *h = begin_device(d, &m, NBD_CMD_RECONFIGURE, index);
+    mnl_attr_put_strz(h, NBD_ATTR_BACKEND_IDENTIFIER, backend);
+    mnl_attr_put_u64(h, NBD_ATTR_CLIENT_FLAGS, flags);
+    return call(d, h, NULL, NULL);
+}
+
+/* The driver counts the openers under the lock that each open takes, so it misses none. */
+int nbd_driver_disconnect_unused(struct nbd_driver *d, uint32_t index, int fd)
+{
+    char before[NBD_BACKEND_BYTES], after[NBD_BACKEND_BYTES];
+    sigset_t all, previous;
+    nbd_device_backend(index, before);
+    /* A flag that stayed would disconnect the device when its last user closes it. */
+    sigfillset(&all);
+    pthread_sigmask(SIG_BLOCK, &all, &previous);
+    int rc = set_client_flags(d, index, before, NBD_CFLAG_DISCONNECT_ON_CLOSE);
+    program_close(fd);
+    if (rc == 0 && nbd_device_is_attached(index))
+        rc = set_client_flags(d, index, before, 0);
+    pthread_sigmask(SIG_SETMASK, &previous, NULL);
+    nbd_device_backend(index, after);
+    if (!nbd_device_is_attached(index) || strcmp(before, after) != 0)
+        return 0;
+    return rc == 0 || rc == -EINVAL ? -EBUSY : rc; /* A disabled device gives -EINVAL. */
 }
 
 bool nbd_driver_is_disabled(struct nbd_driver *d, uint32_t index)

@@ -56,6 +56,9 @@ MUST_USE int nbd_driver_disconnect(struct nbd_driver *d, uint32_t index);
  * gets new sockets. Returns -EINVAL if the device accepts no sockets anyway (Linux 6.1).
  */
 MUST_USE int nbd_driver_void(struct nbd_driver *d, uint32_t index);
+/* Closes `fd`, a descriptor of the device, and disconnects the device if that was its last opener.
+ * Returns -EBUSY, and leaves the device as it is, if a process or the kernel still uses it. */
+MUST_USE int nbd_driver_disconnect_unused(struct nbd_driver *d, uint32_t index, int fd);
 /* Returns true if a device that is still open was disconnected, and will never work again. */
 bool nbd_driver_is_disabled(struct nbd_driver *d, uint32_t index);
 
