@@ -31,6 +31,7 @@
 #include "base/util/text.h"
 #include "base/util/thread.h"
 #include "base/util/why.h"
+#include "nbdserver/processes.h"
 #include "nbdserver/service/sockets.h"
 
 #define PRIVATE_UMASK 0177
@@ -44,6 +45,7 @@ struct record {
     char address[ADDRESS_MAX_BYTES]; /* "" if the attachment has no socket. */
     char export[EXPORT_NAME_MAX_BYTES];
     uid_t owner;
+    bool is_shared;
 };
 
 struct open_socket {
@@ -63,6 +65,7 @@ struct request {
 
 struct attachments {
     struct service *service;
+    struct socket_users *users;
     const char *socket_dir;
     char record_dir[PATH_MAX], short_dir[PATH_MAX];
     int control, wakeup, resize_lock;
@@ -116,6 +119,7 @@ static void read_record(const struct attachments *a, const char *file, struct re
     const char *name = json_text_or(json, "socket", "");
     TEXT_SET(r->export, json_text_or(json, "export", ""));
     r->owner = (uid_t)json_number_or(json, "owner", 0);
+    r->is_shared = json_is_true(json_object_get(json, "shared"));
     if (err && err != -ENOENT)
         because(&rq->why, "%s", why.text);
     else if (name[0] && (strchr(name, '/') || !format_address(a, name, r->address)))
@@ -179,6 +183,7 @@ static struct open_socket *open_socket(struct attachments *a, const struct recor
             attachment_socket_close(socket);
         return NULL;
     }
+    attachment_socket_guard(socket, a->users, !r->is_shared);
     struct open_socket *k = calloc_must(1, sizeof *k);
     *k = (struct open_socket){.record = *r, .socket = socket};
     list_push_back(&a->sockets, &k->link);
@@ -195,8 +200,10 @@ static void close_outdated(struct attachments *a, const struct record *r)
         if (!same_file && !same_address)
             continue;
         if (same_file && same_address && k->record.owner == r->owner &&
-            strcmp(k->record.export, r->export) == 0)
+            k->record.is_shared == r->is_shared && strcmp(k->record.export, r->export) == 0)
             continue;
+        if (!r->address[0])
+            attachment_socket_fence(k->socket);
         attachment_socket_close(k->socket);
         list_remove(&k->link);
         free(k);
@@ -306,6 +313,9 @@ static int open_control(struct attachments *a)
     char lock[ADDRESS_MAX_BYTES], control[ADDRESS_MAX_BYTES];
     if ((mkdir(a->socket_dir, 0755) < 0 && errno != EEXIST) || chmod(a->socket_dir, 0755) < 0)
         return -errno;
+    int err = processes_open(a->service->reactor, a->socket_dir, &a->users);
+    if (err)
+        return err;
     node_short_path(a->socket_dir, a->short_dir);
     if (!format_address(a, NODE_CONTROL_SOCKET, control) ||
         !format_address(a, NODE_RESIZE_LOCK, lock))

@@ -176,6 +176,11 @@ struct conn *uring_conn_accepted(struct uring *u, int fd, const char *local_addr
     return &c->conn;
 }
 
+int uring_conn_fd(const struct conn *conn)
+{
+    return container_of(conn, struct uconn, conn)->fd;
+}
+
 void uring_conn_start(struct conn *conn)
 {
     uconn_arm_recv(uconn_of(conn));

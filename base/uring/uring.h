@@ -39,6 +39,8 @@ MUST_USE int uring_run_blocking(struct reactor *r, void (*run)(void *arg), void 
 /* Returns an eventfd, or -errno. After any thread has written to it, the loop of r calls fn(arg).
  * uring_reactor_free() closes it. */
 MUST_USE int uring_wakeup_new(struct reactor *r, void (*fn)(void *arg), void *arg);
+/* Returns the socket of an open connection, for getsockopt(). The connection keeps owning it. */
+int uring_conn_fd(const struct conn *conn);
 /* Returns a listening socket for a library that does its own I/O, or an error of io_listen(). */
 MUST_USE int uring_listen_socket(const char *address);
 

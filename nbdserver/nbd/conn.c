@@ -288,6 +288,13 @@ bool nbd_client_is_active(const struct export_client *client)
 
 /* ---- closing ---- */
 
+static void end_use(struct nbd_conn *c, bool has_hung_up)
+{
+    socket_users_leave(&c->use, c->said_disc  ? SOCKET_CLOSED
+                                : has_hung_up ? SOCKET_HUNG_UP
+                                              : SOCKET_DROPPED);
+}
+
 /* Takes the connection out of service and releases its resources. */
 static void detach(struct nbd_conn *c)
 {
@@ -310,6 +317,7 @@ void nbd_conn_close(struct nbd_conn *c)
 {
     if (c->state == NBD_CLOSED)
         return;
+    end_use(c, c->use.users && conn_has_ended(c->conn));
     detach(c);
     conn_close(c->conn); /* A payload buffer that is being filled stays until on_closed. */
 }
@@ -343,6 +351,7 @@ void nbd_finish(struct nbd_conn *c)
         return;
     assert(c->in_flight == 0);
     stop_waiting(c);
+    end_use(c, false);
     c->state = NBD_FINISHING;
     nbd_pause(c, NBD_PAUSE_END);
     conn_finish(c->conn);
@@ -423,6 +432,7 @@ static void on_closed(struct conn *conn, int err)
             nbd_client_log(&c->client, LOG_INFO, " disconnected from %s", c->export->name);
         else
             log_debug("NBD client %s disconnected during the handshake", conn->peer);
+        end_use(c, true);
         detach(c);
     }
     if (c->payload)

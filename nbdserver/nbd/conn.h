@@ -14,6 +14,7 @@
 
 #include "base/io/io.h"
 #include "nbdserver/nbd/directory.h"
+#include "nbdserver/nbd/users.h"
 
 /*
  * Restricts the clients of an attachment's socket to one export, and gives them an identity without
@@ -22,6 +23,9 @@
 struct nbd_binding {
     struct export_name name;
     struct client_identity who;
+    struct socket_users *users; /* NULL if the socket does not tell processes apart. */
+    struct socket_key key;
+    bool has_one_writer;
     atomic_uint refs;      /* The socket and each connection hold a reference. */
     atomic_uint n_clients; /* The connections in the transmission phase. */
     /* When a client was last seen to have waited for seconds, or 0. */

@@ -174,6 +174,7 @@ struct nbd_conn {
     struct export *export; /* Set in the transmission phase. */
     uint32_t contexts;     /* Those for which the client may send BLOCK_STATUS. */
     struct export_client client;
+    struct socket_use use;
     /* handshake */
     struct nbd_go go;
     uint32_t option; /* For NBD_OPTION_SKIP: the option, its remaining bytes and its reply. */

@@ -9,6 +9,7 @@
 #include <stdarg.h>
 #include <stdio.h>
 
+#include "base/io/error.h"
 #include "base/util/mark.h"
 #include "nbdserver/nbd/option.h"
 
@@ -210,6 +211,67 @@ static void explain_to_relay(struct nbd_conn *c, const struct export_answer *a)
                              : (struct bytes){(const uint8_t *)&code, sizeof code});
 }
 
+/*
+ * Applies the directory's verdict to an attachment's socket and to the client's process. Returns
+ * false if the client has to ask again as a reader.
+ *
+ * The directory admits a writer only after the writers that have hung up are disconnected, so a
+ * process that has just ended is not in the way of its successor.
+ */
+static bool check_process(struct nbd_conn *c, struct export_answer *a)
+{
+    struct export_client *k = &c->client;
+    struct nbd_binding *b = k->binding;
+    bool is_stale = a->code == NBD_REFUSAL_STALE_TOKEN;
+    int64_t writer_pid = 0;
+    if (!b || c->go.option == NBD_OPT_LIST)
+        return true;
+    /* The refusal of one process says nothing about the attachment, so it does not count here. */
+    b->refusal = a->code;
+    b->was_refused = a->verdict != EXPORT_ADMIT && a->verdict != EXPORT_WAIT;
+    if (!b->users)
+        return true;
+    /* This process may have used the socket under a build that kept no table. */
+    if (is_stale || a->code == NBD_REFUSAL_NOT_LISTED)
+        socket_users_fence(b->users, &b->key,
+                           is_stale && c->go.option != NBD_OPT_INFO ? c->conn : NULL);
+    if (a->verdict != EXPORT_ADMIT || k->only_asks)
+        return true;
+    int err = socket_users_enter(b->users, &b->key, c->conn, b->has_one_writer && !k->read_only,
+                                 &c->use, &writer_pid);
+    if (err == -EBUSY)
+        nbd_client_log(k, LOG_WARNING,
+                       " may only read %s, because process %lld writes to this exclusive socket; "
+                       "stop that process first",
+                       b->name.volume, (long long)writer_pid);
+    else if (err == -ESRCH)
+        nbd_client_log(k, LOG_WARNING,
+                       " of %s is outside this PID namespace, so it cannot be told from a fenced "
+                       "process; run the front end in the host's namespace",
+                       b->name.volume);
+    else if (err == -ESTALE)
+        export_answer_set(a, EXPORT_FORBIDDEN,
+                          "this process is fenced from %s, because it has used an earlier "
+                          "attachment; stop the process, and start it again",
+                          b->name.volume);
+    else if (err)
+        export_answer_set(
+            a, EXPORT_ELSEWHERE,
+            "cannot record this process as a user of %s: %s; check the socket's file system",
+            b->name.volume, error_text(err));
+    if (a->verdict != EXPORT_ADMIT)
+        nbd_client_log(k, LOG_WARNING, ": refused: %s", a->why.text);
+    return err != -EBUSY;
+}
+
+/* NBD does not tell whether a client means to write, so a refusal would also keep readers out. */
+static void ask_again_as_reader(struct nbd_conn *c)
+{
+    nbd_leave_directory(c);
+    c->client.read_only = c->client.asked.read_only = true;
+    nbd_client_wake(&c->client);
+}
+
 static void end_wait(struct nbd_conn *c, struct export_answer *a)
 {
     struct reactor *r = c->server->reactor;
@@ -221,10 +283,6 @@ static void end_wait(struct nbd_conn *c, struct export_answer *a)
     timer_set(r, &c->timer, c->handshake_deadline_ns);
     c->state = NBD_OPTION;
     c->go.export = a->export;
-    if (c->client.binding && c->go.option != NBD_OPT_LIST) {
-        c->client.binding->refusal = a->code;
-        c->client.binding->was_refused = a->verdict != EXPORT_ADMIT && a->verdict != EXPORT_WAIT;
-    }
     if (a->verdict == EXPORT_ADMIT && has_outdated_bitmaps(c, a->export)) {
         MARK("nbd: a snapshot is replaced after its bitmaps were selected");
         export_answer_set(a, EXPORT_UNKNOWN,
@@ -250,8 +308,10 @@ static void end_wait(struct nbd_conn *c, struct export_answer *a)
         meta_context_answer(c, c->go.option, &c->go.queries, a);
     else
         go_accept(c);
-    if (!nbd_in_transmission(c))
+    if (!nbd_in_transmission(c)) {
+        socket_users_leave(&c->use, SOCKET_DROPPED);
         nbd_leave_directory(c);
+    }
     if (c->state != NBD_CLOSED)
         nbd_resume(c, NBD_PAUSE_ATTACHING);
 }
@@ -288,8 +348,10 @@ void nbd_attach_check(struct nbd_conn *c, bool may_move)
         nbd_client_wake(&c->client);
     else if (a.verdict == EXPORT_WAIT && io_now(s->reactor) < c->go.deadline_ns)
         set_attach_timer(c);
-    else
+    else if (check_process(c, &a))
         end_wait(c, &a);
+    else
+        ask_again_as_reader(c);
 }
 
 void nbd_client_wake(struct export_client *client)

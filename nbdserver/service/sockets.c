@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "base/io/error.h"
+#include "base/util/crc32c.h"
 #include "base/util/text.h"
 #include "nbdserver/service/threads.h"
 
@@ -42,6 +43,26 @@ int attachment_socket_open(struct service *s, const char *address, const struct 
     list_push_back(&s->sockets, &k->link);
     *ret = k;
     return 0;
+}
+
+void attachment_socket_guard(struct attachment_socket *k, struct socket_users *users,
+                             bool is_exclusive)
+{
+    struct nbd_binding *b = k->binding;
+    const char *file = strrchr(k->listener->address, '/');
+    assert(file);
+    b->users = b->name.device ? NULL : users;
+    b->has_one_writer = is_exclusive;
+    b->key = (struct socket_key){.path = crc32c(file, strlen(file)),
+                                 .group = b->name.group,
+                                 .token = b->name.token,
+                                 .snapshot = b->name.snapshot_id};
+}
+
+void attachment_socket_fence(struct attachment_socket *k)
+{
+    if (k->binding->users)
+        socket_users_fence(k->binding->users, &k->binding->key, NULL);
 }
 
 struct socket_status attachment_socket_status(const struct attachment_socket *k)

@@ -18,6 +18,15 @@ struct attachment_socket;
  */
 MUST_USE int attachment_socket_open(struct service *s, const char *address,
                                     const struct export_name *name, struct attachment_socket **ret);
+/*
+ * Makes a new socket refuse fenced processes, and with `is_exclusive` admit one writing process.
+ * `users` must outlive the service. The socket of a device stays as it is, because the host's
+ * service connects the devices of all attachments.
+ */
+void attachment_socket_guard(struct attachment_socket *k, struct socket_users *users,
+                             bool is_exclusive);
+/* Fences the socket's processes, even if the next attachment has the same token. */
+void attachment_socket_fence(struct attachment_socket *k);
 /* Listens anew, which restores a deleted socket file. The clients stay. Returns 0 or -errno. */
 MUST_USE int attachment_socket_listen(struct attachment_socket *k, const char *address);
 /* Stops listening, disconnects the socket's clients on all threads, and frees the socket. */
