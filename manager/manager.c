@@ -35,6 +35,7 @@ static void on_term_end(struct manager *m)
     jobs_abort(m);
     scheduler_abort(m->scheduler);
     observer_end(m);
+    json_object_clear(m->host_reports);
 }
 
 int manager_open(struct reactor *r, const struct manager_options *o, struct manager **ret)

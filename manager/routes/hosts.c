@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The routes that change and remove hosts. */
+/* The routes that change and remove hosts, and take their reports. */
 #include "manager/routes/routes.h"
 
 static bool next_on_host(const struct book *book, const char *host, uint32_t *cursor,
@@ -101,4 +101,52 @@ void route_remove_host(struct api_request *rq)
                     COLLECT_HEALTH, remove_host);
     else
         fail_unknown(rq);
+}
+
+/* A later version may report further states. */
+static const char *known_state(const char *state)
+{
+    static const char *const states[] = {"connected",  "idle", "waiting", "disconnected",
+                                         "unattended", "swap", "fenced"};
+    for (size_t i = 0; i < ARRAY_LEN(states); i++)
+        if (strcmp(state, states[i]) == 0)
+            return states[i];
+    return "unknown";
+}
+
+static void keep_report(struct manager *m, const char *host, json_t *volumes)
+{
+    json_t *kept = json_object(), *one;
+    const char *id;
+    json_object_foreach(volumes, id, one)
+        json_object_set_new(kept, id,
+                            json_pack("{ss ss}", "token", field_text(one, "token"), "state",
+                                      known_state(field_text(one, "state"))));
+    json_object_set_new(
+        m->host_reports, host,
+        json_pack("{sI so}", "received_ns", (json_int_t)manager_now(m), "volumes", kept));
+    /* The next leader must know that this host's silence has a meaning. If the catalog is full, the
+     * next report tries again. */
+    if (json_object_size(volumes) > 0 &&
+        !field_flag(catalog_get(m->term.catalog, "host", host), "reports"))
+        (void)!catalog_update(m->term.catalog, "host", host, json_pack("{sb}", "reports", true));
+}
+
+void route_report_attachments(struct api_request *rq)
+{
+    const char *host = rq->argument;
+    json_t *volumes;
+    rq->without_event = true;
+    if (!request_unpack(rq, "{so}", "volumes", &volumes))
+        return;
+    if (rq->role != API_OPERATOR && (!rq->host || strcmp(rq->host, host) != 0)) {
+        api_fail(rq, 403, "forbidden", "a host may report only its own attachments");
+    } else if (!json_is_object(volumes)) {
+        api_fail(rq, 400, "invalid", "volumes must be an object; see /v1/openapi.json");
+    } else if (!has_nodes(rq->manager->book, host)) {
+        fail_unknown(rq);
+    } else {
+        keep_report(rq->manager, host, volumes);
+        api_reply(rq, 200, json_object());
+    }
 }

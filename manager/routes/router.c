@@ -55,6 +55,7 @@ static const struct api_route builtin[] = {
     {"GET", "/v1/hosts/{}/ok-to-stop", API_VIEWER, false, route_ok_to_stop},
     {"POST", "/v1/hosts/{}/restart", API_OPERATOR, false, route_begin_restart},
     {"DELETE", "/v1/hosts/{}/restart", API_OPERATOR, false, route_end_restart},
+    {"PUT", "/v1/hosts/{}/attachments", API_CLIENT, false, route_report_attachments},
     {"GET", "/v1/clients", API_OPERATOR, false, route_list_clients},
     {"DELETE", "/v1/clients/{}", API_OPERATOR, false, route_remove_client},
     {"GET", "/v1/schedules", API_VIEWER, false, route_list_schedules},
@@ -97,6 +98,7 @@ void api_add_routes(struct manager *m, const struct api_route *routes, size_t n,
 void routes_init(struct manager *m)
 {
     m->client_changes = json_object();
+    m->host_reports = json_object();
     api_add_routes(m, builtin, ARRAY_LEN(builtin), NULL);
 }
 
@@ -105,6 +107,7 @@ void routes_free(struct manager *m)
     for (struct route_table *table; (table = m->routes); free(table))
         m->routes = table->next;
     json_decref(m->client_changes);
+    json_decref(m->host_reports);
 }
 
 /* ---- dispatch ---- */

@@ -254,7 +254,7 @@ route_fn route_create_snapshot, route_get_snapshots, route_list_snapshots, route
 route_fn route_flatten, route_get_flatten, route_cancel_flatten, route_rollback, route_get_rollback,
     route_cancel_rollback;
 route_fn route_attach, route_detach;
-route_fn route_begin_restart, route_end_restart;
+route_fn route_begin_restart, route_end_restart, route_report_attachments;
 route_fn route_log_in, route_get_session, route_log_out, route_list_users, route_add_user,
     route_change_user, route_delete_user;
 route_fn route_list_events, route_get_history, route_get_trace, route_list_backups;

@@ -108,6 +108,8 @@ void view_take(struct manager *m, struct view *view)
     view->in.heal_after_ns = settings_heal_after_ns(m);
     view->in.guard = m->term.guard;
     view->in.restarting = restarting_host(m->term.catalog);
+    view->in.host_reports = m->host_reports;
+    view->in.host_records = catalog_all(m->term.catalog, "host");
     view->in.is_hidden = is_hidden;
     view->in.snapshots_of = snapshots_of;
     view->in.job_obstacle = job_obstacle;

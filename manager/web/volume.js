@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The screen of one volume. */
 import { get, path, query } from "./api.js";
+import { attachedHosts, attachmentsCard } from "./attachments.js";
 import { backUp } from "./backup_actions.js";
 import { backupsCard, watchBackups } from "./backups.js";
 import { h } from "./dom.js";
@@ -54,7 +55,7 @@ function figures(volume) {
             format.plural(volume.snapshots, "snapshot")],
         load && ["Load", `${format.compact(load.read_iops + load.write_iops)} IOPS`,
             format.rate(load.read_bytes_per_second + load.write_bytes_per_second)],
-        ["Attached to", volume.attached_to ?? "No host",
+        ["Attached to", attachedHosts(volume) || "No host",
             `Admits ${volume.clients?.join(", ") || "storage hosts"}`],
         limits(volume));
 }
@@ -114,7 +115,8 @@ function disksByRole(members) {
 }
 
 function replicasCard(volume) {
-    const { attached_to: host, connections = 0, connected, holder, members } = volume;
+    const { connections = 0, connected, holder, members } = volume;
+    const host = volume.attached_to && attachedHosts(volume);
     const byDisk = (a, b) => String(a.disk).localeCompare(b.disk);
     if (!members)
         return card("Replicas", null, empty("disk", "No disk that answers has a replica"));
@@ -162,6 +164,7 @@ export function openVolume({ id }) {
     const details = (v) => [
         rollbackNotice(v),
         h("section.card", { "aria-label": "Summary" }, problems(v.problems ?? []), figures(v)),
+        attachmentsCard(v),
         h("div.columns", replicasCard(v), traceCard(trace, v.load)),
         layoutCard(v),
         treeCard(tree, v),

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The list of volumes. The manager searches and pages it, so its length costs the page nothing. */
 import { query, request } from "./api.js";
+import { attachedHosts } from "./attachments.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
 import { icon } from "./icons.js";
@@ -18,7 +19,7 @@ function name(volume) {
 }
 
 function user(volume) {
-    return volume.attached_to ??
+    return attachedHosts(volume) ||
         (volume.connected?.join(", ") || muted(volume.connections ? "shared" : format.UNKNOWN));
 }
 

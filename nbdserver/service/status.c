@@ -137,19 +137,31 @@ static struct why name_client(const struct client_identity *who)
     return text;
 }
 
-/* Returns [interval in milliseconds, the counters of struct traffic, the names of the clients]. */
+/*
+ * Returns an array with the interval in milliseconds, the counters of struct traffic, the names of
+ * the clients, the token of each host whose attachment writes, and the names of the clients that
+ * use no attachment.
+ */
 static json_t *describe_usage(const struct served_volume *sv)
 {
-    json_t *counts = json_array(), *names = json_array();
+    json_t *counts = json_array(), *names = json_array(), *writers = json_object(),
+           *direct = json_array();
     for (unsigned i = 0; i < TRAFFIC_COUNTERS; i++)
         json_array_append_new(counts, json_integer((json_int_t)sv->traffic.count[i]));
     list_for_each(n, &sv->admissions) {
         const struct export_client *c = admission_client(n);
-        if (nbd_client_is_active(c) && !c->asked.standby && !c->asked.watcher &&
-            json_array_size(names) < LISTED_MAX)
+        if (!nbd_client_is_active(c) || c->asked.watcher)
+            continue;
+        if (c->is_local && c->asked.has_token && c->who.host[0] && nbd_client_writes(c) &&
+            json_object_size(writers) < LISTED_MAX)
+            json_object_set_new(writers, c->who.host, json_sprintf("%" PRIx64, c->asked.token));
+        if (!c->binding && !c->asked.relay && json_array_size(direct) < LISTED_MAX)
+            json_add_unique(direct, json_lossy_string(name_client(&c->who).text));
+        if (!c->asked.standby && json_array_size(names) < LISTED_MAX)
             json_add_unique(names, json_lossy_string(name_client(&c->who).text));
     }
-    return json_pack("[I o o]", (json_int_t)(sv->interval_ns / NS_PER_MS), counts, names);
+    return json_pack("[I o o o o]", (json_int_t)(sv->interval_ns / NS_PER_MS), counts, names,
+                     writers, direct);
 }
 
 struct ranked_volume {

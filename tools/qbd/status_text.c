@@ -122,6 +122,19 @@ static void print_clients(FILE *f, json_t *o)
     fputc('\n', f);
 }
 
+static void print_attachments(FILE *f, json_t *counts)
+{
+    const char *state, *separator = "attached:  ";
+    json_t *n;
+    json_object_foreach(counts, state, n) {
+        fprintf(f, "%s%lld %s", separator, json_integer_value(n),
+                strcmp(state, "host_down") == 0 ? "on a host that is down" : state);
+        separator = ", ";
+    }
+    if (json_object_size(counts) > 0)
+        fputs("; see `qbd volume list`\n", f);
+}
+
 static void print_resync(FILE *f, json_t *o)
 {
     uint64_t n = number(o, "replicas"), left = number(o, "left_bytes");
@@ -166,6 +179,7 @@ void status_print(FILE *f, json_t *status, bool all)
     print_snapshots(f, status);
     print_trash(f, status);
     print_clients(f, json_object_get(status, "clients"));
+    print_attachments(f, json_object_get(status, "attachments"));
     print_resync(f, json_object_get(status, "resync"));
     if (json_object_get(status, "page"))
         fprintf(f, "page:      %s\n", json_text_or(status, "page", ""));

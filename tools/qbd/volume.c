@@ -122,10 +122,34 @@ static int create_volume(struct invocation *in)
 }
 
 /* Adds the texts that the table and the fields show for a volume's base and job. */
+/* Returns HOST, or HOST(REMARK) if the attachment needs attention. */
+static json_t *attachment_text(json_t *a)
+{
+    const char *host = json_text_or(a, "host", ""), *state = json_text_or(a, "state", "");
+    if (strcmp(state, "connected") != 0 && strcmp(state, "idle") != 0 &&
+        strcmp(state, "unknown") != 0)
+        return json_sprintf("%s(%s)", host, state);
+    return json_sprintf("%s%s", host,
+                        json_is_false(json_object_get(a, "can_be_fenced")) ? "(cannot_be_fenced)"
+                                                                           : "");
+}
+
+static json_t *attachment_texts(json_t *volume)
+{
+    json_t *texts = json_array(), *a;
+    size_t i;
+    json_array_foreach(json_object_get(volume, "attachments"), i, a)
+        json_array_append_new(texts, attachment_text(a));
+    if (i == 0) /* A manager of 0.2 names only the exclusive host. */
+        json_array_append(texts, json_object_get(volume, "attached_to"));
+    return texts;
+}
+
 static void add_texts(json_t *volume)
 {
     json_t *base = json_object_get(volume, "base");
     const char *job = json_text_or(volume, "job", NULL);
+    json_object_set_new(volume, "attached_text", attachment_texts(volume));
     json_object_set(volume, "rollback_text",
                     json_object_get(json_object_get(volume, "rollback"), "message"));
     int64_t n_connections = json_number_or(volume, "connections", 0);
@@ -152,7 +176,7 @@ static int list_volumes(struct invocation *in)
                                             {"SNAPSHOTS", "snapshots"},
                                             {"SNAPSHOT_USED", "snapshot_bytes"},
                                             {"HEALTH", "health_text"},
-                                            {"ATTACHED_TO", "attached_to"},
+                                            {"ATTACHED_TO", "attached_text"},
                                             {"CLIENTS", "connected"},
                                             {"BASE", "base_text"},
                                             {"DISKS", "disks"},
@@ -206,6 +230,23 @@ static void print_members(json_t *volume)
     output_table(json_object_get(volume, "members"), columns);
 }
 
+static void print_attachments(json_t *volume)
+{
+    static const struct column columns[] = {{"ATTACHED_TO", "host"},
+                                            {"STATE", "state"},
+                                            {"SHARED", "shared"},
+                                            {"CAN_BE_FENCED", "can_be_fenced"},
+                                            {0}};
+    json_t *all = json_object_get(volume, "attachments"), *a;
+    size_t i;
+    if (json_array_size(all) == 0)
+        return;
+    json_array_foreach(all, i, a)
+        json_object_set_new(a, "shared", json_boolean(!json_text_or(volume, "attached_to", NULL)));
+    putchar('\n');
+    output_table(all, columns);
+}
+
 static int show_volume(struct invocation *in)
 {
     static const struct column fields[] = {{"name:", "name"},
@@ -222,7 +263,7 @@ static int show_volume(struct invocation *in)
                                            {"health:", "health"},
                                            {"redundancy:", "redundancy"},
                                            {"parts:", "part_count"},
-                                           {"attached to:", "attached_to"},
+                                           {"attached to:", "attached_text"},
                                            {"holder:", "holder"},
                                            {"connections:", "connections"},
                                            {"connected:", "connected"},
@@ -249,6 +290,7 @@ static int show_volume(struct invocation *in)
     output_fields(volume, fields);
     putchar('\n');
     print_members(volume);
+    print_attachments(volume);
     json_array_foreach(json_object_get(volume, "problems"), i, p)
         printf("%s%s: %s\n  %s\n", i ? "" : "\n", json_text_or(p, "level", ""),
                json_text_or(p, "message", ""), json_text_or(p, "advice", ""));

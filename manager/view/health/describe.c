@@ -225,7 +225,11 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
     health_count(o, "bandwidth_limit_bytes", (uint64_t)label->limit.kib_per_s << 10);
     if (label_is_in_trash(label) && in->trash_entry)
         json_object_set_new(o, "trash", in->trash_entry(in->user, g));
-    json_t *connected = json_array();
+    json_t *connected = json_array(), *hosts = json_array();
+    for (struct host_token t = {0}; label_next_attachment(label, &t);)
+        json_array_append_new(hosts, json_lossy_string(t.host));
+    json_object_set_new(o, "attached_hosts", hosts);
+    json_object_set_new(o, "attachments", health_attachments(in, g));
     json_object_set_new(o, "load", health_load(health_volume_usage(in, g->id, connected)));
     json_object_set_new(o, "connected", connected);
     health_count(o, "connections", v.n_clients);

@@ -228,7 +228,9 @@ void health_check_reports(const struct health_input *in, const struct verdict *v
                          " s; the requests of clients that still use it wait or fail",
                          report->age_ms / 1000);
     }
-    if (!is_served(v) && p->volume_level < HEALTH_ERROR && is_abandoned(in, v))
+    /* The writer of an exclusive volume has gone down with its host, so it does not wait. */
+    if (!is_served(v) && p->volume_level < HEALTH_ERROR && is_abandoned(in, v) &&
+        !health_owner_is_down(in, &v->root->membership.label))
         problems_add(p, HEALTH_ERROR, "no_frontend", "",
                      "Start the front end, or connect the clients to another front end. If its "
                      "host is gone for good, remove that host.",

@@ -54,6 +54,8 @@ struct health_input {
     uint32_t n_orphans, n_orphan_pins;
     json_t *schedules;       /* An array of SCHEDULE (openapi.json). */
     uint32_t n_ok_schedules; /* Further schedules in the state ok, which the array lacks. */
+    json_t *host_reports;    /* A host -> its HostReport (openapi.json), with `received_ns`. */
+    json_t *host_records;    /* A host -> its record in the catalog. */
     /* Returns true for a group that is labeled live but is no volume: it has a tombstone, or it is
      * an orphan. */
     bool (*is_hidden)(void *user, const struct inventory_group *g);

@@ -25,6 +25,15 @@ void health_check_witness(const struct health_input *in, const struct verdict *v
 bool health_check_witness_full(const struct verdict *v, struct problems *p);
 bool health_check_witness_alone(const struct verdict *v, struct problems *p);
 
+/* ---- attachments.c ---- */
+
+/* Returns the member `attachments` of a VOLUME (openapi.json). */
+json_t *health_attachments(const struct health_input *in, const struct inventory_group *g);
+void health_check_attachments(const struct health_input *in, const struct inventory_group *g,
+                              struct problems *p);
+/* Returns true if the volume is exclusive, and one of its hosts is down. */
+bool health_owner_is_down(const struct health_input *in, const struct label *label);
+
 /* ---- clones.c ---- */
 
 json_t *describe_base(const struct health_input *in, const struct clone_base *base);
@@ -105,6 +114,8 @@ struct traffic_rates {
 /* Also adds the names of the clients to an array, unless that is NULL. */
 struct traffic_rates health_volume_usage(const struct health_input *in, uint64_t id,
                                          json_t *clients);
+/* Returns an object that maps each host with a connected, writing attachment to its token. */
+json_t *health_volume_writers(const struct health_input *in, uint64_t id);
 struct traffic_rates health_disk_usage(const struct inventory_node *disk);
 json_t *health_load(struct traffic_rates r); /* Returns a LOAD (openapi.json). */
 /* Computes a member of a LOAD, "iops" or "throughput". Returns false for any other name. */

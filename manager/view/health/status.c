@@ -6,6 +6,8 @@
 
 #include <stdlib.h>
 
+#define UNFENCED_NAMED 10u
+
 /* Sums over all volumes. */
 struct totals {
     uint64_t n_volumes, by_level[HEALTH_ERROR + 1], n_in_use, n_plain;
@@ -18,6 +20,9 @@ struct totals {
     int may_fail;
     uint64_t n_drafts, n_unconnected, n_pending;
     const struct label *draft, *unconnected, *pending; /* One example of each. */
+    json_t *attachments; /* A state -> the number of attachments in it. */
+    uint64_t n_unfenced;
+    char unfenced[UNFENCED_NAMED * (2 * NAME_MAX_BYTES + 8)];
 };
 
 static void count_snapshots(const struct health_input *in, struct totals *t,
@@ -63,6 +68,22 @@ static void count_part(struct totals *t, const struct verdict *v)
     }
 }
 
+static void count_attachments(const struct health_input *in, struct totals *t,
+                              const struct inventory_group *g)
+{
+    json_auto_t *all = health_attachments(in, g);
+    json_t *one;
+    size_t i;
+    json_array_foreach(all, i, one) {
+        size_t used = strlen(t->unfenced);
+        health_count(t->attachments, json_text_or(one, "state", ""), 1);
+        if (json_is_false(json_object_get(one, "can_be_fenced")) &&
+            t->n_unfenced++ < UNFENCED_NAMED)
+            snprintf(t->unfenced + used, sizeof t->unfenced - used, "%s%s on %.63s",
+                     used ? ", " : "", g->membership.label.name, json_text_or(one, "host", ""));
+    }
+}
+
 static void count_volume(const struct health_input *in, struct totals *t, struct verdict *v)
 {
     const struct membership *m = &v->group->membership;
@@ -71,10 +92,12 @@ static void count_volume(const struct health_input *in, struct totals *t, struct
         t->may_fail = v->may_fail;
     t->by_level[v->level]++;
     count_snapshots(in, t, v->group);
+    count_attachments(in, t, v->group);
     if (name_is_draft(m->label.name)) {
         t->n_drafts++;
         t->draft = &m->label;
-    } else if (m->label.attached_to[0] && !v->leased && v->level < HEALTH_ERROR) {
+    } else if (m->label.attached_to[0] && !v->leased && v->level < HEALTH_ERROR &&
+               !health_owner_is_down(in, &m->label)) {
         t->n_unconnected++;
         t->unconnected = &m->label;
     }
@@ -357,6 +380,16 @@ static void add_note(json_t *notes, const char *code, json_t *message)
     json_array_append_new(notes, json_pack("{s:s, s:o}", "code", code, "message", message));
 }
 
+static json_t *describe_unfenced(const struct health_input *in, const struct totals *t)
+{
+    bool needs_level = book_settings(in->inventory->book).level < HOST_TOKEN_LEVEL;
+    return json_sprintf("these shared attachments have no token of their own, so they cannot be "
+                        "fenced one by one: %s%s; %sdetach them and attach them again",
+                        t->unfenced,
+                        t->n_unfenced > UNFENCED_NAMED ? " and more (see `qbd volume list`)" : "",
+                        needs_level ? "run `qbd cluster upgrade`, then " : "");
+}
+
 static json_t *notes_json(json_t *status, const struct health_input *in, const struct totals *t)
 {
     json_t *notes = json_array(), *disks = json_object_get(status, "disks");
@@ -404,6 +437,8 @@ static json_t *notes_json(json_t *status, const struct health_input *in, const s
                          ", such as %s; unless its restore or import is running, repeat that or "
                          "delete the volume",
                          t->n_drafts, t->draft->name));
+    if (t->n_unfenced > 0)
+        add_note(notes, "cannot_be_fenced", describe_unfenced(in, t));
     if (t->unconnected)
         add_note(
             notes, "host_not_connected",
@@ -421,7 +456,7 @@ json_t *health_status(const struct health_input *in)
 {
     const struct inventory *inv = in->inventory;
     struct problems p = {.covers_cluster = true};
-    struct totals t = {0};
+    struct totals t = {.attachments = json_object()};
     char id[37];
     check_management(in, &p);
     check_former_members(in, &p);
@@ -440,6 +475,7 @@ json_t *health_status(const struct health_input *in)
                   nodes_json(&inv->frontends), "volumes", volumes_json(&t), "clients",
                   clients_json(&inv->frontends));
     add_disks(status, in, &t);
+    json_object_set_new(status, "attachments", t.attachments);
     if (schedules)
         json_object_set_new(status, "schedules", schedules);
     json_object_set_new(status, "notes", notes_json(status, in, &t));

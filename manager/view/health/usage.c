@@ -3,7 +3,7 @@
  * clients that are connected to it, whichever front end holds the volume. */
 #include "manager/view/health/health_internal.h"
 
-enum { AT_INTERVAL_MS, AT_COUNTERS, AT_CLIENTS }; /* See nbdserver/service/status.c. */
+enum { AT_INTERVAL_MS, AT_COUNTERS, AT_CLIENTS, AT_WRITERS }; /* See nbdserver/service/status.c. */
 
 struct traffic_rates health_volume_usage(const struct health_input *in, uint64_t id,
                                          json_t *clients)
@@ -26,6 +26,20 @@ struct traffic_rates health_volume_usage(const struct health_input *in, uint64_t
                 json_add_unique(clients, json_copy(name));
     }
     return sum;
+}
+
+json_t *health_volume_writers(const struct health_input *in, uint64_t id)
+{
+    const struct inventory_nodes *all = &in->inventory->frontends;
+    json_t *writers = json_object();
+    char key[24];
+    snprintf(key, sizeof key, "%" PRIu64, id);
+    for (uint32_t i = 0; i < all->n; i++) {
+        json_t *usage = json_object_get(json_object_get(all->at[i]->status.json, "usage"), key);
+        if (all->at[i]->up)
+            json_object_update(writers, json_array_get(usage, AT_WRITERS));
+    }
+    return writers;
 }
 
 struct traffic_rates health_disk_usage(const struct inventory_node *disk)

@@ -318,6 +318,7 @@ void health_check_volume(const struct health_input *in, const struct inventory_g
     /* A stalled job leaves the volume available, unless a rollback keeps clients out. */
     bool serves = p->volume_level < HEALTH_ERROR && g->membership.label.job != LABEL_JOB_ROLLBACK;
     check_job(in, v, p);
+    health_check_attachments(in, g, p); /* Other hosts could still use the volume. */
     v->level = serves && p->volume_level == HEALTH_ERROR ? HEALTH_WARNING : p->volume_level;
     problems_select(p, 0, NULL);
 }

@@ -413,9 +413,16 @@ void connect_reader(const char *frontend, const char *export)
 
 void attach_client(const char *frontend)
 {
+    attach_client_with_token(frontend, "");
+}
+
+void attach_client_with_token(const char *frontend, const char *token)
+{
     struct frontend *f = daemon_named(frontend)->frontend;
-    struct export_name name = {.volume = "db", .group = db};
+    struct export_name name = {
+        .volume = "db", .group = db, .has_token = *token, .token = strtoull(token, NULL, 16)};
     struct attachment_socket *socket;
+    f->service->options.host = daemon_named(frontend)->node.host;
     assert_int_equal(attachment_socket_open(f->service, f->guests_address, &name, &socket), 0);
     connect_to(f->guests_address, "", false);
 }

@@ -80,6 +80,7 @@ uint64_t client_size_bytes(void);
 /* Sends one NBD request. Returns 0, an NBD error, or -1 if it has waited for so many seconds. */
 int transfer(uint16_t type, uint64_t offset, void *data, uint32_t length, unsigned seconds);
 void attach_client(const char *frontend); /* Connects to db, as `qbd attach` does. */
+void attach_client_with_token(const char *frontend, const char *token); /* From the API. */
 /* Writes the byte 'x'. Returns 0, an NBD error, or -1 if a request has waited for three seconds. */
 int write_bytes(uint64_t offset, uint64_t length);
 int zero_without_hole(uint64_t offset, uint32_t length); /* The result is the same. */

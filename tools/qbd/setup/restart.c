@@ -5,6 +5,7 @@
 #include "base/util/text.h"
 #include "tools/qbd/admin/api_client.h"
 #include "tools/qbd/common/outcome.h"
+#include "tools/qbd/setup/disruption.h"
 #include "tools/qbd/setup/service.h"
 
 #define POLL_MS 300u
@@ -79,6 +80,8 @@ int restart_host(const struct host *h, bool force, struct why *why)
         .host = h, .force = force, .api = {.tls_dir = tls.s, .wait_ms = API_CLIENT_WAIT_MS}};
     if (host_check_level(h, why) < 0)
         return why_append(why, "nothing was restarted");
+    if (disruption_confirm(h, why) < 0)
+        return -1;
     outcome_if_interrupted("%s may be under maintenance, with a daemon stopped. Run qbd host "
                            "restart again",
                            h->name);

@@ -1,0 +1,61 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The hosts that have attached a volume. */
+import { path, query, request } from "./api.js";
+import { ask } from "./dialog.js";
+import { h } from "./dom.js";
+import { action, badge, card, muted, row, table } from "./parts.js";
+
+/* The tone and the explanation of each state. */
+const STATES = {
+    connected: ["ok", ""],
+    idle: ["unknown", "No client is connected."],
+    unknown: ["unknown", "The host has not reported this attachment."],
+    fenced: ["unknown", "The host can no longer use the volume. Detach it there."],
+    waiting: ["error", "Its requests wait."],
+    disconnected: ["error", "It is not connected to the host's front end."],
+    unattended: ["warning", "No service would reconnect its device."],
+    swap: ["error", "The host swaps to this volume."],
+    host_down: ["warning", "The host is down or cut off."],
+};
+
+/* Returns the names of the hosts that can use the volume, or "". */
+export function attachedHosts({ attachments = [], attached_to: exclusive }) {
+    return attachments.filter(({ state }) => state !== "fenced").map(({ host }) => host)
+        .join(", ") || (exclusive ?? "");
+}
+
+function detachByForce({ id, name }, host) {
+    ask({
+        title: `Detach ${name} from ${host}`,
+        confirm: "Detach by force",
+        isDestructive: true,
+        body: () => h("p", `The programs and guests that use ${name} on ${host} get I/O errors. `,
+            h("strong", "They lose the data that they have not yet written to the volume."),
+            " Other hosts stay attached."),
+        async submit() {
+            await request("DELETE",
+                path`/v1/volumes/${id}/attachment` + query({ only: host, force: true }));
+            return `The volume ${name} was detached from ${host}.`;
+        },
+    });
+}
+
+const meaning = ({ state }) => STATES[state] ?? STATES.unknown;
+
+const COLUMNS = [
+    { title: "Host", kind: "text", cell: (a) => a.host },
+    { title: "State", cell: (a) => badge(a.state.replace("_", " "), meaning(a)[0]) },
+    { title: "Remark", kind: "text optional", cell: (a) => muted(meaning(a)[1],
+        !a.can_be_fenced && " It has no token of its own, so it cannot be fenced alone.") },
+    { title: "Actions", kind: "buttons", cell: ({ volume, host, can_be_fenced: canBeFenced }) =>
+        canBeFenced && volume.attached_hosts.includes(host) &&
+        action("Detach by force", () => detachByForce(volume, host),
+            { kind: "small risky", subject: host }) },
+];
+
+export function attachmentsCard(volume) {
+    return volume.attachments?.length > 0 &&
+        card("Attachments", muted(volume.attached_to ? "Exclusive" : "Shared"),
+            table(COLUMNS, h("tbody",
+                volume.attachments.map((a) => row(COLUMNS, { ...a, volume }, { key: a.host })))));
+}

@@ -1,0 +1,135 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The attachments in the status. Each test follows the advice of its problems. */
+#include "tests/lib/manager/cluster_rig.h"
+
+#include <inttypes.h>
+
+#include "base/rpc/principal.h"
+#include "base/util/text.h"
+
+static char token[17];
+
+static void attach(const char *members)
+{
+    TEXT_SET(token, json_text_or(ask("POST /v1/volumes/%" PRIu64 "/attachment {%s}", db, members),
+                                 "token", ""));
+}
+
+static void report(const char *host, const char *state)
+{
+    ask("PUT /v1/hosts/%s/attachments {'volumes':{'%" PRIu64 "':{'token':'%s','state':'%s'}}}",
+        host, db, token, state);
+}
+
+static void expect_volume(const char *health, const char *state)
+{
+    json_t *volume = ask("GET /v1/volumes/%" PRIu64, db);
+    json_t *first = json_array_get(json_object_get(volume, "attachments"), 0);
+    assert_string_equal(json_text_or(first, "state", ""), state);
+    assert_string_equal(json_text_or(volume, "health", ""), health);
+}
+
+static void add_client_host(void)
+{
+    struct node app = principal_make("app", PRINCIPAL_CLIENT, &(struct pki_digest){{1}});
+    TEXT_SET(app.host, "app");
+    app.principal.expires_s = UINT32_MAX;
+    book_merge(daemon_named("m1")->book, &app);
+    pass_s(5);
+}
+
+/* Advice: attached_host_down */
+static void the_volume_of_a_dead_host_is_taken_over(void **state)
+{
+    attach("'host':'h2'");
+    pass_s(20);
+    attach_client_with_token("fe2", token);
+    assert_int_equal(write_bytes(0, BLOCK_SIZE), 0);
+    pass_s(10);
+    expect_volume("healthy", "connected");
+    power_off("h2");
+    pass_s(40);
+    expect_problem("attached_host_down", "h2", "`qbd attach --force VOLUME`");
+    expect_volume("degraded", "host_down");
+    attach("'host':'h1','force':true");
+    expect_only("host_down");
+}
+
+static void a_new_leader_misses_a_client_host_that_has_reported(void **state)
+{
+    add_client_host();
+    attach("'host':'app'");
+    pass_s(70);
+    expect_volume("healthy", "unknown");
+    report("app", "idle");
+    pass_s(50);
+    expect_volume("healthy", "idle");
+    power_off("m1 m2 m3");
+    start("m1 m2 m3");
+    pass_s(30);
+    expect_volume("healthy", "unknown");
+    pass_s(50);
+    expect_problem("attached_host_down", "app", "--host app --force");
+    ask("DELETE /v1/volumes/%" PRIu64 "/attachment?force", db);
+    expect_healthy();
+}
+
+/* Advice: attachment_stuck, swap_on_volume */
+static void a_host_reports_its_trouble_and_the_repair(void **state)
+{
+    static const char *const cases[][4] = {
+        {"disconnected", "attachment_stuck", "qbd cluster start", "error"},
+        {"waiting", "attachment_stuck", "qbd doctor", "error"},
+        {"unattended", "attachment_stuck", "qbd attach VOLUME", "warning"},
+        {"swap", "swap_on_volume", "swapoff", "error"}};
+    add_client_host();
+    attach("'host':'app'");
+    for (size_t i = 0; i < ARRAY_LEN(cases); i++) {
+        report("app", cases[i][0]);
+        json_t *problem = expect_problem(cases[i][1], "app", cases[i][2]);
+        assert_string_equal(json_text_or(problem, "level", ""), cases[i][3]);
+        expect_volume("degraded", cases[i][0]);
+        report("app", "connected");
+        expect_volume("healthy", "connected");
+    }
+    report("app", "disconnected");
+    attach("'host':'app','force':true");
+    expect_volume("healthy", "unknown");
+}
+
+static bool has_note(const char *text)
+{
+    json_t *notes = json_object_get(status(), "notes"), *note;
+    size_t i;
+    json_array_foreach(notes, i, note)
+        if (strstr(json_text_or(note, "message", ""), text))
+            return true;
+    return false;
+}
+
+static void an_attachment_without_its_own_token_is_named(void **state)
+{
+    attach("'host':'h2','shared':true");
+    attach_client_with_token("fe2", token);
+    assert_true(has_note("db on h2; run `qbd cluster upgrade`"));
+    ask("POST /v1/upgrade {}");
+    pass_s(10);
+    assert_true(has_note("db on h2; detach"));
+    disconnect_client();
+    attach("'host':'h2','shared':true");
+    report("h2", "idle");
+    pass_s(5);
+    assert_false(has_note("db on h2"));
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(the_volume_of_a_dead_host_is_taken_over),
+        TEST(a_new_leader_misses_a_client_host_that_has_reported),
+        TEST(a_host_reports_its_trouble_and_the_repair),
+        cmocka_unit_test_setup_teardown(an_attachment_without_its_own_token_is_named,
+                                        rig_setup_level_1, rig_teardown),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

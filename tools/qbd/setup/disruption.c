@@ -1,0 +1,131 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See disruption.h. During an upgrade, the front end that is asked here may still run 0.2. */
+#include "tools/qbd/setup/disruption.h"
+
+#include <stdarg.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+#include "base/rpc/principal.h"
+#include "base/util/json.h"
+#include "tools/qbd/attach/attachment.h"
+
+#define STATUS_MS 5000u
+#define RESTART_S 30u /* A front end on a busy host stops and serves again within this time. */
+
+enum { AT_CLIENTS = 2, AT_DIRECT = 4 }; /* See describe_usage() in nbdserver/service/status.c. */
+
+struct disruption {
+    struct cluster_handle cluster;
+    unsigned n_warnings;
+};
+
+static PRINTF_LIKE(2, 3) void warn_of(struct disruption *d, const char *format, ...)
+{
+    va_list ap;
+    va_start(ap, format);
+    fputs("warning: ", stderr);
+    vfprintf(stderr, format, ap);
+    fputc('\n', stderr);
+    va_end(ap);
+    d->n_warnings++;
+}
+
+static void check_device(struct disruption *d, const struct attachment *a)
+{
+    if (a->fail_after_s != 0 && a->fail_after_s < RESTART_S &&
+        attachment_has_device(&d->cluster, a))
+        warn_of(d,
+                "volume %s: %s has --fail-after, and returns I/O errors if the restart takes more "
+                "than %u s",
+                a->volume, device_path(a).s, a->fail_after_s);
+}
+
+static void check_attachments(struct disruption *d)
+{
+    struct host_frontend f;
+    struct socket_state socket = {.has_answered = true};
+    struct attachment *all;
+    struct why why;
+    size_t n;
+    if (frontend_find(&d->cluster, &f, &why) < 0)
+        return;
+    if (attachment_list(&d->cluster, &all, &n, &why) < 0)
+        warn_of(d, "cannot check all attachments: %s", why.text);
+    for (size_t i = 0; i < n; i++) {
+        if (all[i].index != ATTACHMENT_NO_DEVICE) {
+            check_device(d, &all[i]);
+            continue;
+        }
+        if (socket.has_answered)
+            (void)!attachment_sync(&f, &all[i], &socket, &why);
+        if (socket.clients > 0 || (!socket.has_answered && !socket.is_down))
+            warn_of(d,
+                    "volume %s: the client of %s gets I/O errors unless it reconnects, as qemu "
+                    "does with reconnect-delay",
+                    all[i].volume, frontend_path(&f, all[i].socket).s);
+    }
+    free(all);
+}
+
+/* `client` has the form NAME@ADDRESS, or is one of these parts. */
+static bool is_host(const struct book *book, const char *client)
+{
+    size_t len = strcspn(client, "@");
+    struct node n;
+    for (uint32_t cursor = 0; principal_next(book, &cursor, &n);)
+        if (strlen(n.host) == len && strncmp(n.host, client, len) == 0)
+            return true;
+    return false;
+}
+
+static const char *name_of(json_t *volumes, const char *id)
+{
+    json_t *volume;
+    size_t i;
+    json_array_foreach(volumes, i, volume)
+        if (strcmp(json_text_or(volume, "id", ""), id) == 0)
+            return json_text_or(volume, "name", id);
+    return id;
+}
+
+static int check_direct_clients(void *user, const struct node_config *c, struct why *why)
+{
+    struct disruption *d = user;
+    struct node frontend;
+    if (c->node.role != ROLE_FRONTEND || !book_find(d->cluster.book, &c->node.identity, &frontend))
+        return 0;
+    json_auto_t *status = cluster_node_status(&d->cluster, &frontend, 0, STATUS_MS, why);
+    json_t *by_volume = json_object_get(status, "usage"), *usage, *client;
+    if (!status)
+        warn_of(d, "cannot ask %s for its NBD clients: %s", frontend.name, why->text);
+    if (json_object_size(by_volume) == 0)
+        return 0;
+    json_auto_t *volumes = cluster_call(&d->cluster, "GET", NULL, why, "/v1/volumes?poll=false");
+    const char *id;
+    size_t i;
+    json_object_foreach(by_volume, id, usage) {
+        /* 0.2 does not say which clients use an attachment. Those of hosts usually do. */
+        json_t *direct = json_array_get(usage, AT_DIRECT);
+        json_array_foreach(direct ? direct : json_array_get(usage, AT_CLIENTS), i, client)
+            if (json_is_string(client) &&
+                (direct || !is_host(d->cluster.book, json_string_value(client))))
+                warn_of(d, "volume %s: the NBD client %s gets I/O errors unless it reconnects",
+                        name_of(volumes, id), json_string_value(client));
+    }
+    return 0;
+}
+
+int disruption_confirm(const struct host *h, struct why *why)
+{
+    struct disruption d = {0};
+    if (cluster_open(&d.cluster, &(struct cluster_option){.root = h->root}, why) < 0)
+        return -1;
+    d.cluster.api.wait_ms = 0;
+    check_attachments(&d);
+    int err = host_each_node(h, check_direct_clients, &d, why);
+    cluster_close(&d.cluster);
+    if (err || d.n_warnings == 0 || !isatty(STDIN_FILENO))
+        return err;
+    return confirm("disconnects these clients, unless you stop or migrate them first", why);
+}
