@@ -63,6 +63,15 @@ const struct command commands[] = {
     {"detach", "DELETE " DB "/attachment?force",
         {DB, "'attached_to':null"}, .before = {"POST " DB "/attachment {'host':'h2'}"},
         .closes_db = true},
+    {"attach-beside", "POST " DB "/attachment {'host':'h3','beside':'h2'}",
+        {DB, "'attached_hosts':['h2','h3']"}, .before = {"POST " DB "/attachment {'host':'h2'}"},
+        .closes_db = true, .removes_db = true, .new_export = "db+token=$token"},
+    {"attach-shared", "POST " DB "/attachment {'host':'h3','shared':true,'force':true}",
+        {DB, "'attached_to':null"}, .before = {"POST " DB "/attachment {'host':'h2'}"},
+        .closes_db = true},
+    {"detach-host", "DELETE " DB "/attachment?only=h2&force",
+        {DB, "'attached_hosts':[]"}, .before = {"POST " DB "/attachment {'host':'h2'}"},
+        .closes_db = true},
     {"move", "POST " DB "/move {'from':'d2','to':'d4'}",
         {DB, "'disk':'d4'"}, {DB, "!'disk':'d2'"}, .prepare = add_spare_host},
     {"move-cancel", "DELETE " DB "/move",
@@ -166,10 +175,12 @@ const struct command commands[] = {
 
 /* The first matching entry applies. Each cell that it matches must be refused. */
 const struct refusal refusals[] = {
+    {"attach-beside", "level-1", "*", "qbd cluster upgrade",
+        "A label of format level 1 has only one token."},
     {"rebuild-catalog", "*", "*", "has a majority and works",
         "One failure leaves the catalog a majority, and a rebuild would discard its records."},
-    {"clone grow shrink rename read-only limit allow replicas-[23] delete* undelete attach detach "
-     "move snapshot* rollback", "one-copy*", "host-down disk-hung", "majority",
+    {"clone grow shrink rename read-only limit allow replicas-[23] delete* undelete attach* "
+     "detach* move snapshot* rollback", "one-copy*", "host-down disk-hung", "majority",
         "The command is an entry in the volume's log or needs its data, and both are only on d2."},
     {"replicas-1 rollback-cancel flatten*", "one-copy*", "host-down", "majority",
         "Only d2 can confirm that there is nothing to do."},

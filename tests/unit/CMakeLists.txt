@@ -75,6 +75,7 @@ target_compile_definitions(test_metrics PRIVATE QBD_DOCS="${CMAKE_SOURCE_DIR}/do
 unit_tests(manager catalog events logins USES catalog_rig)
 unit_tests(manager advice full_disks outages outcomes parts last_copy two_copies USES cluster_rig)
 unit_tests(manager attachments USES cluster_rig)
+unit_tests(manager tokens USES cluster_rig)
 unit_tests(manager https quota USES qbd_http)
 unit_tests(manager rules USES qbd_manager health_rig nbd_harness)
 unit_tests(manager schedule schedule_year USES schedule_rig)

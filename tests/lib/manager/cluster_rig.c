@@ -229,7 +229,11 @@ struct api_request *parse_request(const char *request, bool *done)
         .method = strsep(&rest, " "), .role = API_OPERATOR, .done = on_answer, .user = done};
     char *flag = strsep(&rest, " ");
     rq->path = strsep(&flag, "?");
-    rq->query = flag ? json_pack("{ss}", flag, "true") : NULL;
+    rq->query = flag ? json_object() : NULL;
+    for (char *value; (value = strsep(&flag, "&"));) {
+        const char *key = strsep(&value, "=");
+        json_object_set_new(rq->query, key, json_string(value ? value : "true"));
+    }
     rq->body = rest ? json_loads(rest, 0, NULL) : NULL;
     *done = false;
     return rq;

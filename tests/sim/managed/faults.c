@@ -103,6 +103,15 @@ static void disturb_one(struct managed *s)
     disturb(draw_victim(s), &s->rng);
 }
 
+void managed_disturb(struct managed *s)
+{
+    s->trap.rng.state = pick(s, 0, UINT32_MAX);
+    if (chance(s, 2))
+        s->trap.type = chance(s, 2) ? MSG_COMMAND : MSG_COMMAND_REPLY;
+    else
+        disturb(chance(s, 2) ? daemon_draw(s, ROLE_FRONTEND) : draw_victim(s), &s->rng);
+}
+
 static void power_failure(struct managed *s)
 {
     bool only_managers = chance(s, 2);

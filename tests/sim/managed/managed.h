@@ -268,6 +268,11 @@ void family_start(struct managed *s);
 void family_act(struct managed *s);
 void family_check_end(struct managed *s);
 
+/* ---- hypervisors.c ---- */
+
+/* Hosts attach a new volume of a healthy cluster, and are fenced. It must be the last step. */
+void hypervisors_play(struct managed *s);
+
 /* ---- last_copy.c ---- */
 
 /* Takes the place of the random actions of a run. */
@@ -311,6 +316,8 @@ const char *pins_check_end(const struct managed *s, const struct group *g);
 void managed_faults_start(struct managed *s);
 /* Injects a fault of the control plane. */
 void managed_fault(struct managed *s);
+/* Interrupts a daemon for a while, now or at its next command. No data is damaged. */
+void managed_disturb(struct managed *s);
 /* Injects a few faults of tests/sim/faults/, while the clients are busy. */
 void managed_data_faults(struct managed *s);
 /* Does nothing if a volume that must survive could lose its majority. */

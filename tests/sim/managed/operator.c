@@ -66,8 +66,11 @@ static struct call *send_va(struct managed *s, json_t *body, const char *format,
                                  .done = on_done,
                                  .user = d->frontend->manager};
     c->rq.query = json_object();
-    for (const char *flag = strchr(line, '?'); flag; flag = strchr(flag + 1, '&'))
-        json_object_setn_new(c->rq.query, flag + 1, strcspn(flag + 1, "&"), json_string("true"));
+    for (const char *flag = strchr(line, '?'); flag; flag = strchr(flag + 1, '&')) {
+        size_t n = strcspn(flag + 1, "=&");
+        const char *value = flag[n + 1] == '=' ? flag + n + 2 : "true";
+        json_object_setn_new(c->rq.query, flag + 1, n, json_stringn(value, strcspn(value, "&")));
+    }
     json_object_del(c->rq.query, ""); /* The HTTP server also drops an empty name. */
     managed_tell(s, "%s is asked: %s %s", d->host, line,
                  body && s->options->say_faults ? json_dumps(body, 0) : "");

@@ -311,6 +311,8 @@ static void finish(struct managed *s)
     } else if (s->has_witnesses && !s->cluster->broken && chance(s, 2)) {
         witness_play(s);
         verify_volumes(s);
+    } else if (chance(s, 2)) {
+        hypervisors_play(s);
     } else {
         alter_a_volume(s);
     }

@@ -32,13 +32,21 @@ static void start(void *user)
     open_socket(h);
 }
 
+void client_host_start_named(struct client_host *h, struct sim_world *w, struct book *book,
+                             const char *name)
+{
+    *h = (struct client_host){.world = w, .book = book};
+    snprintf(h->name, sizeof h->name, "%.15s", name);
+    snprintf(h->address, sizeof h->address, "unix:%.15s", name);
+    start(h);
+}
+
 void client_host_start(struct client_host *h, struct sim_world *w, struct book *book,
                        unsigned number)
 {
-    *h = (struct client_host){.world = w, .book = book};
-    snprintf(h->name, sizeof h->name, "forwarder%u", number % 100);
-    snprintf(h->address, sizeof h->address, "unix:forwarder%u", number);
-    start(h);
+    char name[sizeof h->name];
+    snprintf(name, sizeof name, "forwarder%u", number % 100);
+    client_host_start_named(h, w, book, name);
 }
 
 void client_host_attach(struct client_host *h, const struct export_name *name)

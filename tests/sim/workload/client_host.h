@@ -21,6 +21,9 @@ struct client_host {
 
 void client_host_start(struct client_host *h, struct sim_world *w, struct book *book,
                        unsigned number);
+/* The name is also the address that other hosts see. */
+void client_host_start_named(struct client_host *h, struct sim_world *w, struct book *book,
+                             const char *name);
 /* Replaces the attachment, which disconnects its clients. The front end must not be suspended. */
 void client_host_attach(struct client_host *h, const struct export_name *name);
 /* Suspends or kills the front end for outage_ns. Returns a text that says which. */

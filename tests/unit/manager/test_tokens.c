@@ -1,0 +1,128 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Which commands end the token of which host (docs/internals/fencing.md). */
+#include "tests/lib/manager/cluster_rig.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/proto/client_list.h"
+
+static json_t *request(const char *method, const char *rest)
+{
+    char text[400];
+    snprintf(text, sizeof text, "%s /v1/volumes/%" PRIu64 "%s", method, db, rest);
+    return ask_manager(leader(), text);
+}
+
+static void expect_refusal(const char *method, const char *rest, const char *words)
+{
+    const char *message =
+        json_text_or(json_object_get(request(method, rest), "error"), "message", "");
+    if (!strstr(message, words))
+        fail_msg("%s %s is answered with '%s'", method, rest, message);
+}
+
+static uint64_t attach(const char *members)
+{
+    json_t *reply = ask("POST /v1/volumes/%" PRIu64 "/attachment {%s}", db, members);
+    return strtoull(json_text_or(reply, "token", ""), NULL, 16);
+}
+
+static void set_clients(const char *elements)
+{
+    ask("PATCH /v1/volumes/%" PRIu64 " {'clients':[%s]}", db, elements);
+}
+
+static bool is_valid(uint64_t token)
+{
+    pass_s(1);
+    return label_accepts_token(&peek_acceptor(daemon_named("d1")->machine, db)->committed.label,
+                               token);
+}
+
+static void connect_with(uint64_t token)
+{
+    static char name[64];
+    snprintf(name, sizeof name, "db+token=%016" PRIx64, token);
+    connect_client("fe1", name);
+}
+
+static void a_migration_disconnects_neither_host(void **state)
+{
+    uint64_t source = attach("'host':'h1'");
+    connect_with(source);
+    uint64_t target = attach("'host':'h2','beside':'h1'");
+    assert_int_equal(write_bytes(0, BLOCK_SIZE), 0);
+    expect_refusal("DELETE", "/attachment?host=h1", "in use");
+    expect_refusal("POST", "/attachment {'host':'h3'}", "exclusively");
+    connect_with(target);
+    ask("DELETE /v1/volumes/%" PRIu64 "/attachment?host=h1", db);
+    assert_int_equal(write_bytes(0, BLOCK_SIZE), 0);
+    assert_true(is_valid(attach("'host':'h1','beside':'h2'")));
+    assert_false(is_valid(source));
+}
+
+static void admitting_a_host_fences_no_other(void **state)
+{
+    uint64_t token = attach("'host':'h2','shared':true");
+    expect_refusal("PATCH", " {'add_clients':['h1']}", "would fence h2");
+    assert_true(is_valid(token));
+    token = attach("'host':'h2'");
+    set_clients("'h1'");
+    assert_true(is_valid(token));
+}
+
+static void a_clone_gets_the_list_but_no_token(void **state)
+{
+    set_clients("'app'");
+    attach("'host':'app','shared':true");
+    ask("POST /v1/volumes/%" PRIu64 "/snapshots {'name':'s'}", db);
+    json_t *clone =
+        ask("POST /v1/volumes {'name':'c','from':{'volume_id':'%" PRIu64 "','snapshot':'s'}}", db);
+    pass_s(1);
+    assert_string_equal(
+        peek_acceptor(daemon_named("d1")->machine, id_of(clone))->committed.label.clients, "app");
+}
+
+static void level_1_ends_the_shared_token_when_no_writer_stays(void **state)
+{
+    set_clients("'h1','h2'");
+    uint64_t token = attach("'host':'h2','shared':true");
+    set_clients("'h2'");
+    assert_true(is_valid(token));
+    set_clients("'h1'");
+    assert_false(is_valid(token));
+}
+
+static void a_full_label_keeps_its_tokens(void **state)
+{
+    struct membership m = {.label = {.token = 77, .clients = "all,a-host-with-the-number-3"}};
+    char host[NAME_MAX_BYTES];
+    do
+        snprintf(host, sizeof host, "a-host-with-the-number-%" PRIu64, ++m.slot);
+    while (membership_add_attachment(&m, host, false));
+    struct label full = m.label;
+    assert_false(label_set_clients(&m.label, "a-list-that-is-longer-than-any-token,and-so-on"));
+    assert_memory_equal(&full, &m.label, sizeof full);
+    label_remove_attachment(&m.label, "a-host-with-the-number-1", 78);
+    assert_true(label_set_clients(&m.label, "a-host-with-the-number-4"));
+    unsigned n = 0;
+    for (struct host_token t = {0}, old; label_next_attachment(&m.label, &t); n++)
+        assert_true(label_find_attachment(&full, t.host, &old) && old.token == t.token);
+    assert_int_equal(n, m.slot - 2);
+    assert_true(membership_revives_token(&m, &full));
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(a_migration_disconnects_neither_host),
+        TEST(admitting_a_host_fences_no_other),
+        TEST(a_clone_gets_the_list_but_no_token),
+        cmocka_unit_test_setup_teardown(level_1_ends_the_shared_token_when_no_writer_stays,
+                                        rig_setup_level_1, rig_teardown),
+        cmocka_unit_test(a_full_label_keeps_its_tokens),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
