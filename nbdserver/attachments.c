@@ -56,7 +56,7 @@ struct open_socket {
 
 struct request {
     struct record record;
-    bool is_readable, lacks_socket_file;
+    bool is_readable, lacks_socket_file, drops_clients;
     /* The results. `why` is set if the socket is not as the record describes it. */
     bool is_open;
     struct socket_status status;
@@ -220,6 +220,18 @@ static struct open_socket *find_socket(struct attachments *a, const char *file)
     return NULL;
 }
 
+/* Replaces a socket with an equal one that has no clients. Returns NULL with the reason in `why`.
+ */
+static struct open_socket *reopen_socket(struct attachments *a, struct open_socket *k,
+                                         struct why *why)
+{
+    struct record record = k->record;
+    attachment_socket_close(k->socket);
+    list_remove(&k->link);
+    free(k);
+    return open_socket(a, &record, why);
+}
+
 static void apply(struct attachments *a, struct request *rq)
 {
     if (rq->is_readable)
@@ -227,6 +239,8 @@ static void apply(struct attachments *a, struct request *rq)
     struct open_socket *k = find_socket(a, rq->record.file);
     if (!k && rq->is_readable && rq->record.address[0])
         k = open_socket(a, &rq->record, &rq->why);
+    else if (k && rq->drops_clients)
+        k = reopen_socket(a, k, &rq->why);
     else if (k && rq->lacks_socket_file)
         listen_privately(a, &k->record, &k->socket, &rq->why);
     rq->is_open = k != NULL;
@@ -271,12 +285,14 @@ static void on_request(void *arg)
 static void answer(struct attachments *a, int fd)
 {
     struct timeval timeout = {.tv_sec = REQUEST_TIMEOUT_S};
-    char file[NAME_MAX_BYTES] = "", text[2 * WHY_MAX];
+    char file[sizeof NODE_CONTROL_DROP + NAME_MAX_BYTES] = "", text[2 * WHY_MAX];
     struct request rq;
     setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout);
     if (recv(fd, file, sizeof file - 1, 0) <= 0 || !is_record(file))
         return;
-    read_record(a, file, &rq);
+    bool drops = strncmp(file, NODE_CONTROL_DROP, strlen(NODE_CONTROL_DROP)) == 0;
+    read_record(a, drops ? file + strlen(NODE_CONTROL_DROP) : file, &rq);
+    rq.drops_clients = drops;
     a->request = &rq;
     (void)eventfd_write(a->wakeup, 1); /* A single increment cannot overflow the counter. */
     while (sem_wait(&a->answered) < 0)

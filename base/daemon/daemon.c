@@ -305,6 +305,12 @@ void daemon_tell_ready(void)
         send_ready(NULL);
 }
 
+void daemon_tell_ready_now(void)
+{
+    if (getenv("NOTIFY_SOCKET"))
+        send_ready(NULL);
+}
+
 void daemon_delay_stop(void)
 {
     notify("EXTEND_TIMEOUT_USEC=60000000", MSG_DONTWAIT);

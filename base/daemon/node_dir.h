@@ -35,6 +35,8 @@ struct node_config {
 #define NODE_RECORD_COPIES ".records"
 #define NODE_CONTROL_SOCKET ".control"
 #define NODE_RESIZE_LOCK ".resize"
+/* With this prefix, a request to the control socket also disconnects the clients of the record. */
+#define NODE_CONTROL_DROP "drop "
 
 /* Writes a path to that directory which leaves room for a name in a socket's address. For a long
  * directory, the path leads through a descriptor that stays open.

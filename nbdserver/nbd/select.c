@@ -371,7 +371,7 @@ static const char *apply_binding(const struct export_name *bound, struct export_
         (!uuid_is_zero(&wish.snapshot_id) && !uuid_equal(&wish.snapshot_id, &bound->snapshot_id)))
         return "no such export: this socket belongs to another volume or snapshot; see qbd attach "
                "--list";
-    /* Another client would write beneath the device, and the agent would take it for the kernel. */
+    /* Another client would write beneath the device, and would be taken for the kernel. */
     if (bound->device && !wish.device)
         return "no such export: this socket belongs to a block device; use that device, or detach "
                "it and run qbd attach --socket";

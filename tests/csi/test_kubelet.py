@@ -16,7 +16,7 @@ from controller import api_address, start_controller
 from csitest import DRIVER_NAME
 from hosts import Host
 from kubelet_vm import BUSYBOX_IMAGE, DRIVER_IMAGE, KubeletVm
-from node_vm import AGENTS
+from node_vm import SERVICE
 from qbdtest import MIB, main, require, say, wait_until
 from sidecars import ATTACHMENTS, VOLUMES, Sidecars, size_bytes
 
@@ -120,7 +120,7 @@ class Scenario:
         drivers = node["spec"]["drivers"] if status == 200 else None
         return [(d["name"], d["nodeID"]) for d in drivers or []] == [(DRIVER_NAME, self.vm.name)]
 
-    def pids(self, command=f"pidof qbd-csi; {AGENTS}"):
+    def pids(self, command=f"pidof qbd-csi; {SERVICE}"):
         return self.vm.sh(command, check=False).stdout.split()
 
     def progress(self):
@@ -169,14 +169,14 @@ class Scenario:
         require(volume["attached_to"] == self.vm.name, f"it is not exclusive: {volume}")
 
     def kill_driver(self):
-        """The agent dies with the container. Only a new agent can connect the device again."""
+        """The service dies with the container. Only a new one can connect the device again."""
         old = self.pids()
-        require(len(old) == 2, f"expected the driver and one agent: {self.vm.sh('ps').stdout}")
+        require(len(old) > 1, f"expected the driver and a service: {self.vm.sh('ps').stdout}")
         self.vm.sh("kill -9 $(pidof qbd-csi)")
         self.wait("the driver is killed", lambda: not set(old) & set(self.pids()))
-        self.wait("the restarted driver has an agent", lambda: self.pids(AGENTS))
+        self.wait("the restarted driver has a service", lambda: self.pids(SERVICE))
         self.restart_front_end()
-        self.wait_for_writes("through the new agent")
+        self.wait_for_writes("through the new service")
 
     def replace_driver_pod(self):
         """The device loses all connections while the node has no driver."""
@@ -187,7 +187,7 @@ class Scenario:
 
         def has_only_writer():
             running = [p for p in self.k.get(PODS)["items"] if p["spec"].get("nodeName")]
-            return len(running) == 1 and not self.pids()
+            return len(running) == 1 and not self.pids("pidof qbd-csi")
 
         select_nodes("none")
         self.wait("the driver's pod is deleted", has_only_writer)

@@ -16,7 +16,7 @@ from csitest import CallError, Client, block, enum_name, mount
 
 import nbd
 from hosts import Api, Host
-from node_vm import AGENTS, DRIVER_PROGRAMS, NodeVm, write
+from node_vm import DRIVER_PROGRAMS, KILL_SERVICE, SERVICE, NodeVm, write
 from qbdtest import BLOCK, MIB, main, require, say, wait_until
 
 SOCKET = "/csi/csi.sock"
@@ -70,9 +70,9 @@ class Rig:
         self.csi = Client(self.vm.forward(SOCKET))
 
     def kill_driver(self):
-        """The end of process 1 also kills the agents."""
+        """The end of process 1 also kills the container's device service."""
         self.sh("kill -9 $(pidof qbd-csi)")
-        self.expect(f'test -z "$(pidof qbd-csi; {AGENTS})"')
+        self.expect(f'test -z "$(pidof qbd-csi; {SERVICE})"')
 
     def start_driver(self):
         self.sh(START_DRIVER)
@@ -366,8 +366,8 @@ def foreign_data(rig, unreadable):
 
 
 def by_hand(rig, v):
-    """Attaches a volume by hand, and ends its agent. The driver must leave it alone."""
-    rig.sh(f"qbd attach {v.name} /dev/nbd0 && mkdir -p {v.staging} && kill -9 $({AGENTS})")
+    """Attaches a volume by hand, and ends the host's service. The driver must leave it alone."""
+    rig.sh(f"qbd attach {v.name} /dev/nbd0 && mkdir -p {v.staging} && {KILL_SERVICE}")
     require("by hand" in v.stage("FAILED_PRECONDITION", publish_context={"token": "1"}), "text")
     v.down()
 
@@ -395,14 +395,14 @@ def outage(rig, ext4, xfs):
     rig.kill_driver()
     require(isinstance(staging.exception(), CallError), "the call has survived the driver")
     require_progress()
-    rig.storage.kill_frontend()  # The loss of the holder needs no agent.
+    rig.storage.kill_frontend()  # The loss of the holder needs no service.
     rig.storage.qbd("cluster", "start")
     require_progress()
     rig.sh(f"cp /tmp/data {xfs.target}/unsynced")
     rig.vm.kill_frontend()
     rig.start_driver()
 
-    say("a call that waits for a dead device delays no other call, and no new agent")
+    say("a call that waits for a dead device delays no other call, and no new service")
     for v in ext4, xfs:
         v.await_condition(True, "no front end serves")
     xfs.unpublish()
@@ -412,14 +412,15 @@ def outage(rig, ext4, xfs):
     ext4.publish(target_path=ext4.target + "2")
     ext4.unpublish(target_path=ext4.target + "2")
     rig.sh("echo damaged >/var/lib/qbd/attach/1.json")  # It must not affect other volumes.
-    agents = rig.sh(f"pids=$({AGENTS}); kill -9 $pids 2>/dev/null; echo $pids").stdout.split()
-    require(len(agents) >= 2 and all(map(str.isdigit, agents)), f"the agents are {agents}")
-    rig.expect(" && ".join(f"test ! -e /proc/{pid}" for pid in agents))  # No zombie stays.
-    ext4.await_condition(True, "no front end serves")  # Only a new agent reports that.
+    pids = rig.sh(f"pids=$({SERVICE}); kill -9 $pids 2>/dev/null; echo $pids").stdout.split()
+    require(len(pids) >= 2 and all(map(str.isdigit, pids)), f"the processes are {pids}")
+    rig.expect(" && ".join(f"test ! -e /proc/{pid}" for pid in pids))  # No zombie stays.
+    ext4.await_condition(True, "no front end serves")  # Only a new service reports that.
     rig.sh("rm /var/lib/qbd/attach/1.json")
     require(not unstaging.done(), "a file system was unmounted without its device")
-    rig.sh("qbd cluster start")
+    rig.sh("qbd cluster start")  # The host's service takes over from that of the container.
     unstaging.result()
+    rig.expect("! ps | grep 'devices.*--stage[d]'")
     require_progress()
     rig.sh("touch /tmp/stop")
     rig.expect("test -e /tmp/ended")
@@ -427,8 +428,8 @@ def outage(rig, ext4, xfs):
     new.up().down()
     xfs.up()
     rig.sh(f"cmp /tmp/data {xfs.target}/unsynced")
-    rig.sh("test -e /sys/block/nbd0/pid && ! grep -q 'taken over /dev/nbd0' /var/log/driver.log")
-    rig.sh(f"qbd detach --force {hand.name}")
+    rig.sh("test -e /sys/block/nbd0/pid")
+    rig.sh(f"qbd detach --force {hand.name}; kill -9 $({SERVICE}); true")
 
 
 def fenced(rig, v):

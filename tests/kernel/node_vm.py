@@ -27,8 +27,10 @@ DRIVER_PROGRAMS = [
     os.path.join(BIN, "qbd-csi"),
     *"mkfs.ext4 e2fsck mkfs.xfs".split(),
 ]
-# A shell command that prints the process IDs of the agents of qbd attach.
-AGENTS = "for p in $(pidof qbd); do grep -q attach /proc/$p/cmdline && echo $p; done 2>/dev/null"
+# A shell command that prints the process IDs of the device service.
+SERVICE = "for p in $(pidof qbd); do grep -q devices /proc/$p/cmdline && echo $p; done 2>/dev/null"
+# The processes restart each other, so they must all be killed at once.
+KILL_SERVICE = f'while pids=$({SERVICE}); [ -n "$pids" ]; do kill -9 $pids; usleep 100000; done'
 FORWARDS = 4  # the number of sockets that forward() can serve
 END_OF_OUTPUT = b"\nthe exit status of the test's command is "
 

@@ -1,17 +1,16 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""Tests the agent of qbd attach, and qbd detach, with a real Linux kernel on a client host."""
+"""Tests qbd attach, qbd detach and the device service with a real kernel on a client host."""
 import json
 import os
 import signal
 
-from node_vm import AGENTS, NodeVm
+from node_vm import KILL_SERVICE, SERVICE, NodeVm
 
 from hosts import Host, next_token
 from qbdtest import BIN, main, require, say, wait_until
 
 PUT = "dd if=/dev/zero of=/dev/nbd0 bs=4k count=1 oflag=direct"
-KILL_AGENT = f'kill -9 $({AGENTS}); while [ -n "$({AGENTS})" ]; do usleep 100000; done'
 # A virtual machine opens a device without claiming it.
 KEEP_OPEN = "sleep 100000 <>/dev/nbd0 >/dev/null 2>&1 & echo $! >/run/opener"
 CLOSE = "kill $(cat /run/opener)"
@@ -39,26 +38,34 @@ def device_settings(vm, hosts):
         queue = f"cd /sys/block/{device}/queue; cat logical_block_size io_timeout max_sectors_kb"
         vm.expect(f'test "$({queue} | xargs)" = "{sector} 3000 1024"')
     vm.sh("qbd detach /dev/qbd/old && test ! -L /dev/qbd/old")
-    vm.require_failure("qbd attach db --foreground", "another qbd attach")
     vm.sh(KEEP_OPEN)
     vm.require_failure("qbd detach /dev/nbd0", "has it open")
     vm.sh(CLOSE)
     expect_state(vm, "connected")
 
 
-def without_agent_and_managers(vm, hosts):
+def service_survives_kills(vm, hosts):
+    """The oldest process is killed each time, which hits the main process and its successors."""
+    for size_mib in 260, 264, 268:
+        vm.expect(f"test $({SERVICE} | wc -l) = 3")
+        vm.sh(f"kill -9 $({SERVICE} | sort -n | head -1)")
+        hosts[0].qbd("volume", "resize", "db", f"{size_mib}M")
+        vm.expect(f"test $(cat /sys/block/nbd0/size) = {size_mib * 2048} && {PUT}")
+
+
+def without_service_and_managers(vm, hosts):
     vm.spawn("rewrite", "rewrite /dev/nbd0")
     name = wait_until("a holder", lambda: hosts[0].json("volume", "show", "db")["holder"])
     (holder,) = (pid for host in hosts for pid in host.pids(name))
     for host in hosts:
         host.kill("*-manager")
-    vm.sh(KILL_AGENT)
+    vm.sh(KILL_SERVICE)
     expect_state(vm, "no-agent")
     # When the holder resumes, the old requests are still in its sockets.
     for signo in signal.SIGSTOP, signal.SIGCONT:
         os.kill(holder, signo)
         vm.wait_for_requests(500)
-    vm.sh("qbd host restart && qbd attach db")
+    vm.sh("qbd host restart")
     vm.wait_for_requests(500)
     vm.sh("qbd host restart")
     vm.wait_for_requests(500)
@@ -69,12 +76,12 @@ def without_agent_and_managers(vm, hosts):
 
 
 def detaching_waits_for_a_connection(vm, hosts):
-    vm.sh(f"{KILL_AGENT}; qbd host restart")
+    vm.sh(KILL_SERVICE)
+    vm.kill_frontend()
     vm.spawn("detach", "qbd detach /dev/nbd0")
     vm.expect("grep -q 'run qbd attach again' /var/log/detach.log")
-    vm.spawn("agent", "qbd attach db --foreground")
+    vm.sh("qbd cluster start")
     vm.finish("detach")
-    vm.finish("agent")
     vm.sh("test ! -e /sys/block/nbd0/pid")
 
 
@@ -125,7 +132,8 @@ def scenario(t):
     vm.boot()
     for step in (
         device_settings,
-        without_agent_and_managers,
+        service_survives_kills,
+        without_service_and_managers,
         detaching_waits_for_a_connection,
         requests_fail_after_a_time,
         detaching_by_force_during_an_outage,

@@ -6,7 +6,7 @@ The second host is refused. After the first host is fenced, none of its writes t
 device also follows a new size, a limit and a new name. The second host freezes its file system for
 a snapshot, which the first host attaches.
 """
-from node_vm import NodeVm
+from node_vm import SERVICE, NodeVm
 
 from hosts import Host
 from qbdtest import main, require, say
@@ -43,7 +43,7 @@ def first_host_is_fenced(vm, storage):
     require(not vm.holds(put("old", "/dev/nbd0")), "the first host can still write")
     vm.sh(f"kill {opener}")
     vm.expect("test ! -e /sys/block/nbd0/pid")
-    vm.expect("grep -q 'has lost its volume' /var/lib/qbd/logs/attach-nbd0.log")
+    vm.expect("grep -q 'has lost its volume' /var/lib/qbd/logs/devices.log")
     vm.require_failure("qbd attach vol0", "exclusively to second")
     vm.require_failure("qbd attach vol0 --foreground", "stale token")  # The unit does this at boot.
     vm.sh(f"qbd detach vol0 && {has('new', '/dev/qbd/vol0')}")
@@ -85,14 +85,14 @@ def host_is_removed(vm, storage):
 
 
 def volume_is_deleted(vm, storage):
-    """The agent is suspended meanwhile, so it never learns that its token has become stale."""
-    vm.spawn("agent", "sh -c 'echo $$ >/run/agent; exec qbd attach db --foreground'")
-    vm.expect("test -b /dev/qbd/db")
-    vm.sh("kill -STOP $(cat /run/agent)")
+    """The service is suspended meanwhile, so it never learns that the token is stale."""
+    vm.spawn("attach", "qbd attach db --foreground")
+    vm.expect("grep -q ^/dev/nbd /var/log/attach.log")
+    vm.sh(f"kill -STOP $({SERVICE})")
     storage.qbd("detach", "--force", "db")
     storage.qbd("volume", "delete", "db", "--yes")
-    vm.sh("kill -CONT $(cat /run/agent)")
-    vm.finish("agent")
+    vm.sh(f"kill -CONT $({SERVICE})")
+    vm.finish("attach")
     vm.expect("test ! -e /sys/block/nbd0/pid")
 
 

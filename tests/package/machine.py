@@ -55,8 +55,8 @@ class Machine(VM):
     )
     boot_limit_s = 600
 
-    def __init__(self, t, package, name, address, neighbors):
-        """The package is in /root. `neighbors` are the addresses of the test's side of the link."""
+    def __init__(self, t, package, name, address, neighbors, files=()):
+        """The package and `files` are in /root. `neighbors` are the addresses of the test."""
         deb.need("qemu-system-x86_64", "busybox", "lz4", "ip", "mke2fs")
         system = deb.system(deb.dependencies(package))
         kernel = Kernel()
@@ -66,7 +66,7 @@ class Machine(VM):
         self.devices += ("-smp", "1")
         self._connect(neighbors)
         self._write_initrd()
-        self._write_disk(system, package, name, address)
+        self._write_disk(system, [package, *files], name, address)
 
     def _connect(self, neighbors):
         tap = ["ip", "tuntap", "add", "tap0", "mode", "tap"]
@@ -88,11 +88,12 @@ class Machine(VM):
             a.file(f"modules/{number:02}.ko", path)
         a.write(self.initrd)
 
-    def _write_disk(self, system, package, name, address):
+    def _write_disk(self, system, files, name, address):
         root = self.test.path("root")
         run(["cp", "-a", system, root], 600)
         run(["cp", "-a", f"{self.kernel.cache}/root/lib/modules", f"{root}/usr/lib/"], 600)
-        shutil.copy(package, f"{root}/root")
+        for path in files:
+            shutil.copy(path, f"{root}/root")
         network = f"[Match]\nType=ether\n[Network]\nAddress={address}/24\nLinkLocalAddressing=no\n"
         for path, text in {
             "etc/hostname": f"{name}\n",
@@ -138,11 +139,17 @@ class Machine(VM):
             raise Failure(f"the exit status of this script is {actual}: {script}")
         return output.strip()
 
-    def reboot(self):
+    def shut_down(self):
+        """Returns the output of the console."""
         self._send("systemctl reboot")
         try:
             self.process.wait(400 * SCALE)
         except subprocess.TimeoutExpired:
             raise Failure(f"the machine does not shut down:\n{self.console()[-3000:]}") from None
+        console = self.console()
         self.end()
+        return console
+
+    def reboot(self):
+        self.shut_down()
         self.boot()

@@ -16,7 +16,7 @@ from qbdtest import SCALE, main, require, wait_until
 
 ADDRESS, NEIGHBORS = "192.0.2.11", ["192.0.2.12", "192.0.2.13"]  # The first one is in deploy.md.
 UNITS = ["qbd-replica@host-1-disk1", "qbd-nbdserver@host-1-frontend", "qbd-manager@host-1-manager"]
-UNITS += ["qbd-renew", "qbd-attach@db"]
+UNITS += ["qbd-renew", "qbd-devices", "qbd-attach@db"]
 # It writes and reads past the page cache until /run/stop exists, and ends at the first error.
 LOAD = """
 until [ -e /run/stop ]; do

@@ -31,7 +31,7 @@ void grpc_socket_close(struct grpc_socket *socket);
 
 /* Serves all routes on each of the open sockets, until `stop_fd` is readable. Then it cancels the
  * running calls, waits for them without a limit, and sends their results. A call may wait for a
- * device, whose agent would end with this process. Returns 0 or -1. After -1, handlers may still be
+ * device, whose service may end with this process. Returns 0 or -1. After -1, handlers may still be
  * running, so the caller must end the process with _exit(). */
 MUST_USE int grpc_serve(struct grpc_socket *sockets, size_t n_sockets,
                         const struct grpc_route *routes, int stop_fd, struct why *why);

@@ -10,7 +10,7 @@ add_dependencies(product qbd qbd-replica qbd-nbdserver qbd-manager qbd-csi manua
 
 # The units name the programs by their full path. They are written during the installation, because
 # `cmake --install --prefix` can change that path after the configuration.
-foreach(name attach@ encrypted manager@ nbdserver@ renew replica@)
+foreach(name attach@ devices encrypted manager@ nbdserver@ renew replica@ shutdown)
   set(unit qbd-${name}.service)
   install(CODE "
     get_filename_component(prefix \"\${CMAKE_INSTALL_PREFIX}/\" ABSOLUTE)

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd attach. It gets the attachment, has the front end open its socket, chooses a
- * device and starts the agent (see tools/qbd/attach/). */
+ * device and connects it (see tools/qbd/attach/). */
 #include "tools/qbd/attach/attach.h"
 #include "tools/qbd/attach/attachment.h"
 #include "tools/qbd/attach/link.h"
@@ -13,28 +13,23 @@
 #include "base/util/log.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
-#include "base/util/thread.h"
 
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
-#include <linux/blkpg.h>
 #include <linux/fs.h>
 #include <pwd.h>
-#include <signal.h>
 #include <spawn.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/ioctl.h>
-#include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
 #define KEY_MAX_BYTES 8192u
-#define PARTITIONS_MAX 256 /* The limit of the kernel. */
-#define DISABLE_MS 5000u   /* A fenced device that is not open disappears within this time. */
-#define EXIT_LOCKED 3      /* The unit does not start again after this status. */
+#define DISABLE_MS 5000u /* A fenced device that is not open disappears within this time. */
+#define EXIT_LOCKED 3    /* The unit does not start again after this status. */
 
 struct attach_arguments {
     struct cluster_option cluster;
@@ -124,8 +119,7 @@ static void check_arguments(struct attach_arguments *a, struct argp_state *state
     if (a->json)
         usage_error(state, "--json needs --list");
     if (a->socket && (a->foreground || a->index != ATTACHMENT_NO_DEVICE))
-        usage_error(state,
-                    "--socket needs no agent, so it takes neither a device nor --foreground");
+        usage_error(state, "--socket takes neither a device nor --foreground");
     if (!a->volume)
         usage_error(state, "specify a volume: qbd attach VOLUME [/dev/nbdN]");
     if (!attachment_name_is_valid(a->volume))
@@ -207,9 +201,8 @@ static const struct argp attach_argp = {
     .parser = parse_attach,
     .args_doc = "VOLUME[@SNAPSHOT] [/dev/nbdN]\n--list",
     .doc = "Attach a volume as a block device of this host, and print the device. /dev/qbd/VOLUME "
-           "points to it. No other host can write to the volume until qbd detach. An agent in the "
-           "background keeps the device connected to this host's front end. If the agent ends, the "
-           "device stays attached, and the same command starts a new agent. A snapshot is attached "
+           "points to it. No other host can write to the volume until qbd detach. The host's "
+           "device service keeps the device connected. A snapshot is attached "
            "read-only, on any number of hosts.",
     .children = cluster_option_children,
 };
@@ -218,15 +211,13 @@ struct attach_command {
     struct attach_arguments arguments;
     struct cluster_handle cluster;
     struct attachment attachment;
-    struct agent agent;
     struct host_frontend frontend;
     bool is_tentative; /* This command has acquired the attachment, which is not in use yet. */
-    int report_fd;     /* The socket to the waiting command, or -1. An empty text means success. */
     bool is_confirmed; /* The cluster has just accepted the recorded token. */
     bool had_device, had_mapping; /* They existed before this command. */
     uint8_t key[KEY_MAX_BYTES + 1];
     size_t key_bytes;
-    _Atomic enum luks_result unlocking; /* A failure is stored after its reason. */
+    enum luks_result unlocking;
     struct why unlock_failure;
 };
 
@@ -496,7 +487,7 @@ static int obtain(struct attach_command *c, struct why *why)
     c->had_mapping = c->had_device && mapping_find(a->index, NULL);
     if (found < 0 || (found && check_existing(c, why) < 0))
         return -1;
-    /* A device that is in use needs its agent, even if the key file is gone. */
+    /* The unit of a device that is in use must start, even if the key file is gone. */
     if (args->key_file && read_key(c, why) < 0 && !(c->had_mapping && args->foreground))
         return -1;
     if (found && fence_others(c, why) < 0)
@@ -509,7 +500,7 @@ static int obtain(struct attach_command *c, struct why *why)
             return 0;
         }
         /* The front end will replace the socket, which it must not do during a resize. */
-        if (agent_stop(a->index, device_path(a).s, why) < 0)
+        if (keeper_pause(&c->cluster, a->index, why) < 0)
             return -1;
     } else if (!args->socket && choose_device(c, why) < 0) {
         return -1;
@@ -580,62 +571,13 @@ static int publish_socket(struct attach_command *c, struct why *why)
     return 0;
 }
 
-/* ---- the agent ---- */
-
-static void report(struct attach_command *c, const char *text)
-{
-    if (c->report_fd < 0)
-        return;
-    send(c->report_fd, text, strlen(text) + 1, MSG_NOSIGNAL);
-    close(c->report_fd);
-    c->report_fd = -1;
-}
+/* ---- the device ---- */
 
 static void announce(const struct attach_command *c)
 {
     daemon_tell_ready();
     puts(mapping_path(&c->attachment).s);
     outcome_flush_stdout();
-}
-
-static void end_locked(struct attach_command *c, enum luks_result result)
-{
-    if (c->had_mapping) {
-        log_error("%s stays open, but %s may not open it at the next boot: %s",
-                  c->attachment.volume, c->arguments.key_file, c->unlock_failure.text);
-        return;
-    }
-    c->unlocking = result;
-    kill(getpid(), SIGTERM);
-}
-
-/* This is a thread, because its I/O may need a new connection from the agent. */
-static void *unlock_beside_agent(void *user)
-{
-    struct attach_command *c = user;
-    enum luks_result result = unlock(c);
-    if (result != LUKS_OPEN)
-        end_locked(c, result);
-    else if (!c->had_mapping)
-        announce(c);
-    return NULL;
-}
-
-static void on_attached(struct agent *a)
-{
-    struct attach_command *c = container_of(a, struct attach_command, agent);
-    c->is_tentative = false;
-    if (!c->arguments.foreground) {
-        setsid(); /* Until now, an interrupt at the terminal has also reached the agent. */
-        report(c, "");
-        return;
-    }
-    if (!c->arguments.key_file || c->had_mapping)
-        announce(c);
-    if (c->arguments.key_file && thread_start(unlock_beside_agent, c) < 0) {
-        because(&c->unlock_failure, "cannot start the thread that opens %s", c->attachment.volume);
-        end_locked(c, LUKS_FAILED);
-    }
 }
 
 /* The kernel reads the partition table at the first open. udev does that too, but only later. The
@@ -646,16 +588,25 @@ static void scan_partitions(const struct attachment *a)
     if (fd < 0)
         return;
     ioctl(fd, BLKROSET, &(int){0});
-    for (struct blkpg_partition p = {.pno = 1}; a->is_guest && p.pno < PARTITIONS_MAX; p.pno++)
-        ioctl(fd, BLKPG, &(struct blkpg_ioctl_arg){BLKPG_DEL_PARTITION, 0, sizeof p, &p});
+    if (a->is_guest)
+        nbd_device_remove_partitions(fd);
     close(fd);
 }
 
-/* Finishes the command while the agent runs in the background. */
 static int publish_device(struct attach_command *c)
 {
-    c->unlocking = c->arguments.key_file ? unlock(c) : LUKS_OPEN;
-    if (c->unlocking != LUKS_OPEN)
+    /* The unit of a volume that is already open starts even if the key no longer fits. */
+    bool is_open = c->had_mapping && c->arguments.foreground;
+    if (is_open)
+        announce(c);
+    enum luks_result result = c->arguments.key_file ? unlock(c) : LUKS_OPEN;
+    if (is_open && result != LUKS_OPEN)
+        log_error("%s stays open, but %s may not open it at the next boot: %s",
+                  c->attachment.volume, c->arguments.key_file, c->unlock_failure.text);
+    if (is_open)
+        return 0;
+    c->unlocking = result;
+    if (result != LUKS_OPEN)
         return -1;
     if (!c->had_device && !c->attachment.staged_at[0])
         scan_partitions(&c->attachment);
@@ -663,59 +614,15 @@ static int publish_device(struct attach_command *c)
     return 0;
 }
 
-static int run_agent(struct attach_command *c, struct why *why)
+static int attach_device(struct attach_command *c, struct why *why)
 {
-    log_open("qbd attach", LOG_INFO);
-    if (log_start_writer() < 0)
-        return because(why, "cannot start the thread that writes the log");
-    c->agent = (struct agent){.cluster = &c->cluster,
-                              .attachment = &c->attachment,
-                              .frontend = &c->frontend,
-                              .on_attached = on_attached};
-    return agent_run(&c->agent, why);
-}
-
-/* Leaves the agent with none of the caller's descriptors, for which the caller might wait. */
-static int leave_caller(struct attach_command *c, struct why *why)
-{
-    char path[PATH_MAX + 64];
-    int len = snprintf(path, sizeof path, "%s/logs", c->cluster.root);
-    mkdir(path, 0755);
-    snprintf(path + len, sizeof path - (size_t)len, "/attach-nbd%u.log",
-             (unsigned)c->attachment.index);
-    int null = open("/dev/null", O_RDWR),
-        log = open(path, O_WRONLY | O_CREAT | O_APPEND | O_NOFOLLOW, 0644);
-    if (log < 0 || null < 0 || dup2(null, 0) < 0 || dup2(null, 1) < 0 || dup2(log, 2) < 0 ||
-        chdir("/") < 0 || dup2(c->report_fd, 3) < 0)
-        return because(why, "cannot open the agent's log %s: %s", path, strerror(errno));
-    c->report_fd = 3;
-    closefrom(4);
-    return frontend_find(&c->cluster, &c->frontend, why); /* It may have had a descriptor. */
-}
-
-/* Returns twice: in the command once the device is attached, and in the agent when it ends. */
-static int run_in_background(struct attach_command *c, struct why *why)
-{
-    int ends[2];
-    pid_t child = socketpair(AF_UNIX, SOCK_SEQPACKET, 0, ends) < 0 ? -1 : fork();
-    if (child < 0)
-        return because(why, "cannot start the agent: %s", strerror(errno));
-    if (child == 0) {
-        explicit_bzero(c->key, sizeof c->key);
-        c->report_fd = ends[1];
-        return leave_caller(c, why) < 0 ? -1 : run_agent(c, why);
-    }
-    c->is_tentative = false; /* The agent is responsible now. */
-    close(ends[1]);
-    ssize_t n = read(ends[0], why->text, sizeof why->text);
-    close(ends[0]);
-    if (n <= 0)
-        return because(why,
-                       "the agent ended unexpectedly; see %s/logs, and run the same command again",
-                       c->cluster.root);
-    if (why->text[0])
+    log_open("qbd attach", c->arguments.foreground ? LOG_INFO : LOG_WARNING);
+    if (device_connect(&c->cluster, &c->frontend, &c->attachment, why) < 0)
         return -1;
-    return publish_device(c);
+    c->is_tentative = false;
+    if (keeper_await(&c->cluster, &c->attachment, why) < 0 || publish_device(c) < 0)
+        return -1;
+    return c->arguments.foreground ? device_await_end(&c->cluster, &c->attachment, why) : 0;
 }
 
 static int attach(struct attach_command *c, struct why *why)
@@ -727,25 +634,13 @@ static int attach(struct attach_command *c, struct why *why)
         return attach_list(&c->cluster, &c->frontend, c->arguments.json, why);
     if (prepare(c, why) < 0)
         return -1;
-    if (c->arguments.socket)
-        return publish_socket(c, why);
-    uint32_t index = c->attachment.index;
-    /* A unit's agent replaces one that was started by hand. */
-    if (c->arguments.foreground && getenv("NOTIFY_SOCKET") &&
-        agent_stop(index, device_path(&c->attachment).s, why) < 0)
-        return -1;
-    if (c->arguments.foreground)
-        return run_agent(c, why);
-    if (agent_of(index) == 0 || !nbd_device_is_attached(index))
-        return run_in_background(c, why);
-    return publish_device(c);
+    return c->arguments.socket ? publish_socket(c, why) : attach_device(c, why);
 }
 
 int command_attach(int argc, char **argv)
 {
     static struct attach_command c;
     c.arguments = (struct attach_arguments){.index = ATTACHMENT_NO_DEVICE};
-    c.report_fd = -1;
     struct why why, second;
     parse_arguments(&attach_argp, argc, argv, &c.arguments);
     int err = attach(&c, &why);
@@ -755,8 +650,6 @@ int command_attach(int argc, char **argv)
         struct why first = why;
         because(&why, "%s. %s", first.text, second.text);
     }
-    if (err)
-        report(&c, why.text);
     int status = command_end("qbd attach", err, &why);
     return c.unlocking == LUKS_REFUSED ? EXIT_LOCKED : status;
 }

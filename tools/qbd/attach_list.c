@@ -31,12 +31,14 @@ static const char *state_of(const struct cluster_handle *c, const struct attachm
         return state_of_socket(socket);
     if (!attachment_has_device(c, a))
         return "no-device";
-    /* The agents of qbd-csi may run in a container, where this command cannot see them. */
-    if (!a->staged_at[0] && agent_of(a->index) == 0)
+    unsigned flags = keeper_flags(c, a->index);
+    if (flags & DEVICE_FENCED)
+        return "fenced";
+    if (!(flags & DEVICE_KEPT))
         return "no-agent";
     if (a->is_encrypted && !mapping_find(a->index, NULL))
         return "locked";
-    return socket->clients && !agent_is_waiting(a->index) ? "connected" : "waiting";
+    return socket->clients && !(flags & DEVICE_WAITING) ? "connected" : "waiting";
 }
 
 static json_t *describe(const struct cluster_handle *c, const struct host_frontend *f,

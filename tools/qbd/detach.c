@@ -93,7 +93,7 @@ static const struct argp detach_argp = {
     .options = detach_options,
     .parser = parse_detach,
     .args_doc = "/dev/nbdN|VOLUME[@SNAPSHOT]",
-    .doc = "Flush and detach a block device that qbd attach has attached, and end its agent, or "
+    .doc = "Flush and detach a block device that qbd attach has attached, or "
            "close the socket of qbd attach --socket. Other "
            "hosts can then attach the volume.",
     .children = cluster_option_children,
@@ -115,7 +115,7 @@ static int check_unused(const char *device, struct why *why)
 /* Forks a child that explains the delay after SILENCE_S seconds. While no front end serves the
  * device, the flush blocks in the kernel and no signal can interrupt it, so this process cannot
  * print the message itself. */
-static pid_t start_reminder(uint32_t index, const char *device)
+static pid_t start_reminder(const struct cluster_handle *c, uint32_t index, const char *device)
 {
     pid_t child = fork();
     if (child != 0)
@@ -125,8 +125,8 @@ static pid_t start_reminder(uint32_t index, const char *device)
             "qbd detach: still waiting to flush %s: %s, or discard the unflushed writes with qbd "
             "detach --force %s\n",
             device,
-            agent_of(index) ? "check qbd attach --list and qbd status"
-                            : "run qbd attach again to reconnect the device",
+            keeper_flags(c, index) & DEVICE_KEPT ? "check qbd attach --list and qbd status"
+                                                 : "run qbd attach again to reconnect the device",
             device);
     _exit(0);
 }
@@ -205,8 +205,8 @@ static int disconnect_unused(struct nbd_driver *d, uint32_t index, const char *d
     return rc < 0 ? because(why, "the kernel cannot detach %s: %s", device, strerror(-rc)) : 0;
 }
 
-static int detach_device(struct nbd_driver *d, uint32_t index, bool force, bool keeps_mapping,
-                         struct why *why)
+static int detach_device(const struct cluster_handle *c, struct nbd_driver *d, uint32_t index,
+                         bool force, bool keeps_mapping, struct why *why)
 {
     char device[24];
     snprintf(device, sizeof device, "/dev/nbd%u", (unsigned)index);
@@ -215,16 +215,16 @@ static int detach_device(struct nbd_driver *d, uint32_t index, bool force, bool 
     outcome_if_interrupted("%s may still be attached. It is safe to run the same command again",
                            device);
     if (!force) {
-        pid_t child = start_reminder(index, device);
+        pid_t child = start_reminder(c, index, device);
         int err = close_mapping(index, why) < 0 ? -1 : disconnect_unused(d, index, device, why);
         end_reminder(child);
         if (err || nbd_device_is_attached(index)) /* The number may have a new user already. */
             return err;
         link_remove(index);
-        return agent_stop(index, device, why);
+        return keeper_pause(c, index, why);
     }
-    /* The agent would reconnect a device that is still open. */
-    if (agent_stop(index, device, why) < 0)
+    /* The service would reconnect a device that is still open. */
+    if (keeper_pause(c, index, why) < 0)
         return -1;
     link_remove(index);
     int rc = nbd_driver_disconnect(d, index);
@@ -265,12 +265,13 @@ static void warn_of_next_boot(const char *volume)
                 volume, volume);
 }
 
-static int disconnect(uint32_t index, bool force, bool keeps_mapping, struct why *why)
+static int disconnect(const struct cluster_handle *c, uint32_t index, bool force,
+                      bool keeps_mapping, struct why *why)
 {
     struct nbd_driver d;
     if (nbd_driver_open(&d, why) < 0)
         return -1;
-    int err = detach_device(&d, index, force, keeps_mapping, why);
+    int err = detach_device(c, &d, index, force, keeps_mapping, why);
     nbd_driver_close(&d);
     return err;
 }
@@ -322,7 +323,7 @@ static int detach_unknown_device(const struct cluster_handle *c, const struct de
                        "%s/attach has no attachment for /dev/nbd%u; name its cluster with --dir or "
                        "--root, or use --force",
                        c->root, (unsigned)a->index);
-    return disconnect(a->index, a->force, false, why);
+    return disconnect(c, a->index, a->force, false, why);
 }
 
 static int check_socket_unused(const struct cluster_handle *c, const struct attachment *t,
@@ -351,18 +352,17 @@ int detach_end_device(const struct cluster_handle *c, struct attachment *t, bool
 {
     if (!nbd_device_is_attached(t->index)) {
         link_remove(t->index);
-        return agent_stop(t->index, t->volume, why); /* It may wait for its first connection. */
+        return keeper_pause(c, t->index, why); /* qbd attach may wait for a connection. */
     }
     if (!attachment_has_device(c, t))
         return 0;
     /* The driver cannot disconnect while it waits to send a request, so the front end closes the
-     * connection first. The agent stops before that, so that no resize is in progress. */
-    if (force &&
-        (agent_stop(t->index, device_path(t).s, why) < 0 || attachment_close_socket(c, t, why) < 0))
+     * connection first. The service pauses before that, so that no resize is in progress. */
+    if (force && (keeper_pause(c, t->index, why) < 0 || attachment_close_socket(c, t, why) < 0))
         return -1;
     /* A pod may have a node with the mapping's number, which no other volume may get. qbd-csi
      * closes the mapping when that pod is gone. */
-    return disconnect(t->index, force, t->is_raw, why);
+    return disconnect(c, t->index, force, t->is_raw, why);
 }
 
 int detach_attachment(struct cluster_handle *c, struct attachment *t, bool force, struct why *why)
@@ -415,7 +415,7 @@ static int detach(struct cluster_handle *c, const struct detach_arguments *a, st
     struct attachment t;
     /* A device can outlive the directory of a local cluster. */
     if (cluster_open(c, &a->cluster, why) < 0)
-        return a->force && !a->volume ? disconnect(a->index, true, false, why) : -1;
+        return a->force && !a->volume ? disconnect(c, a->index, true, false, why) : -1;
     c->api.command = "qbd detach";
     if (a->host && strcmp(a->host, c->host) != 0)
         return detach_other_host(c, a, why);

@@ -5,7 +5,7 @@
 
 #include "tools/qbd/attach/attachment.h"
 
-/* Ends the attachment's agent and device, but does not release it. Returns 0 or -1. */
+/* Ends the attachment's device, but does not release it. Returns 0 or -1. */
 MUST_USE int detach_end_device(const struct cluster_handle *c, struct attachment *t, bool force,
                                struct why *why);
 

@@ -9,7 +9,7 @@
 
 struct luks_request {
     const struct cluster_handle *cluster;
-    const struct attachment *attachment; /* Its device must have an agent. */
+    const struct attachment *attachment; /* Its device must be kept connected. */
     const void *key;
     size_t key_bytes;
     bool may_format;    /* It has an effect only for an empty volume that is exclusive. */

@@ -5,7 +5,7 @@
  * - The attachment's file exists before the device does, and until no mount refers to the device.
  *   It reserves the device's number, so that an old mount never leads to another volume.
  * - qbd attach finds the token in that file, so it never asks a manager for one.
- * - The supervisor only takes over devices that exist. It does not wait for any call. */
+ * - The supervisor starts a device service if the host has none. It does not wait for any call. */
 #include "tools/csi/node/device.h"
 
 #include <errno.h>
@@ -23,7 +23,7 @@
 #include "base/util/json.h"
 #include "base/util/log.h"
 #include "base/util/thread.h"
-#include "tools/qbd/attach/attach.h"
+#include "tools/qbd/attach/keeper.h"
 #include "tools/qbd/common/process.h"
 #include "tools/qbd/common/program.h"
 
@@ -31,17 +31,18 @@
 #define CLOSE_RETRY_MS 200u
 #define MANAGER_MS 5000u /* It delays each staging while no manager leads. */
 #define ROUND_MS 1000u
-#define RETRY_MS 10000u    /* After an agent could not be started. */
 #define REMINDER_MS 60000u /* Between two messages about a fault that needs an administrator. */
 
-/* An agent ends when it has disabled its device, so only a device without one is examined. */
 bool device_is_usable(const struct devices *d, const struct attachment *a)
 {
     struct nbd_driver driver;
     struct why ignored;
     if (!attachment_has_device(&d->cluster, a))
         return false;
-    if (agent_of(a->index) != 0 || nbd_driver_open(&driver, &ignored) < 0)
+    unsigned flags = keeper_flags(&d->cluster, a->index);
+    if (flags & DEVICE_KEPT)
+        return !(flags & DEVICE_FENCED);
+    if (nbd_driver_open(&driver, &ignored) < 0)
         return true;
     bool is_disabled = nbd_driver_is_disabled(&driver, a->index);
     nbd_driver_close(&driver);
@@ -100,7 +101,7 @@ static int run_qbd(const struct devices *d, const char *command, const struct at
     return program_run(argv, why) == 0 ? 0 : -1;
 }
 
-static int start_agent(const struct devices *d, const struct attachment *a, struct why *why)
+static int connect_device(const struct devices *d, const struct attachment *a, struct why *why)
 {
     return run_qbd(d, "attach", a, a->shared ? "--shared" : NULL, why);
 }
@@ -142,11 +143,7 @@ static int reserve(const struct devices *d, struct attachment *a, struct why *wh
 /* The caller has flushed the device. --force only keeps qbd detach from waiting for its I/O. */
 static int disconnect(struct devices *d, const struct attachment *a, struct why *why)
 {
-    pthread_mutex_lock(&d->lock);
-    int err = run_qbd(d, "detach", a, "--force", why);
-    d->next_try_ms[a->index % DEVICES_MAX] = 0;
-    pthread_mutex_unlock(&d->lock);
-    return err;
+    return run_qbd(d, "detach", a, "--force", why);
 }
 
 int device_set_read_only(struct device_path path, bool read_only, struct why *why)
@@ -179,7 +176,7 @@ enum device_result device_attach(struct devices *d, struct attachment *a, struct
     snprintf(a->volume, sizeof a->volume, "csi-%" PRIu64, a->id);
     if (reserve(d, a, why) < 0)
         return DEVICE_FAILED;
-    if (start_agent(d, a, why) == 0 && device_set_read_only(device_path(a), false, why) == 0)
+    if (connect_device(d, a, why) == 0 && device_set_read_only(device_path(a), false, why) == 0)
         return DEVICE_DONE;
     bool is_denied = was_denied(d, a);
     /* The kernel refuses a free device while a process has it open. The next call takes another. */
@@ -253,58 +250,43 @@ enum device_result device_detach(struct devices *d, const struct attachment *a, 
 
 /* ---- the supervisor ---- */
 
-static bool lacks_agent(const struct devices *d, const struct attachment *a)
-{
-    return a->staged_at[0] && attachment_has_device(&d->cluster, a) && agent_of(a->index) == 0;
-}
-
-/* Returns how long to leave the device alone. */
-static unsigned replace_agent(const struct devices *d, const struct attachment *a)
+/* Returns false after it has logged a problem. */
+static bool supervise_device(const struct devices *d, const struct attachment *a, bool may_log)
 {
     struct why why;
-    if (!device_is_usable(d, a)) {
-        log_error("volume %" PRIu64
-                  ": %s returns I/O errors, because this node has lost the volume; "
-                  "delete the pods that use it. See %s/logs/attach-nbd%" PRIu32 ".log",
-                  a->id, device_path(a).s, d->cluster.root, a->index);
-        return REMINDER_MS;
-    }
-    if (start_agent(d, a, &why) < 0) {
-        log_error("volume %" PRIu64 ": %s has no agent, so lost connections are not replaced: %s",
-                  a->id, device_path(a).s, why.text);
-        return RETRY_MS;
-    }
-    log_info("volume %" PRIu64 ": a new agent has taken over %s", a->id, device_path(a).s);
-    return 0;
-}
-
-static void supervise_device(struct devices *d, const struct attachment *a)
-{
-    uint64_t *next_try_ms = &d->next_try_ms[a->index % DEVICES_MAX];
-    struct attachment now;
-    struct why ignored;
-    pthread_mutex_lock(&d->lock);
-    /* The device may have been detached since the list was read. */
-    if (now_ms() >= *next_try_ms && attachment_of_id(&d->cluster, a->id, &now, &ignored) == 1 &&
-        now.index == a->index && lacks_agent(d, &now))
-        *next_try_ms = now_ms() + replace_agent(d, &now);
-    pthread_mutex_unlock(&d->lock);
+    if (!a->staged_at[0] || !attachment_has_device(&d->cluster, a))
+        return true;
+    int err = keeper_start(&d->cluster, a, &why);
+    if (!err && keeper_flags(&d->cluster, a->index) & DEVICE_FENCED)
+        err = because(&why,
+                      "%s returns I/O errors, because this node has lost the volume; delete the "
+                      "pods that use it",
+                      device_path(a).s);
+    if (!err || !may_log)
+        return true;
+    log_error("volume %" PRIu64 ": %s", a->id, why.text);
+    return false;
 }
 
 static void *supervise(void *user)
 {
     struct devices *d = user;
+    int dir = -1;
     for (uint64_t next_complaint_ms = 0;; sleep_ms(ROUND_MS)) {
         struct attachment *all;
         struct why why;
         size_t n;
-        if (attachment_list(&d->cluster, &all, &n, &why) < 0 && now_ms() >= next_complaint_ms) {
-            log_error("cannot supervise every agent: %s", why.text);
+        bool may_log = now_ms() >= next_complaint_ms;
+        if (dir < 0) /* The first attachment creates the directory. */
+            dir = keeper_open(&d->cluster);
+        device_flag_set(dir, DEVICES_HOST, DEVICES_PLUGIN, true);
+        if (attachment_list(&d->cluster, &all, &n, &why) < 0 && may_log) {
+            log_error("cannot supervise every device: %s", why.text);
             next_complaint_ms = now_ms() + REMINDER_MS;
         }
         for (size_t i = 0; i < n; i++)
-            if (lacks_agent(d, &all[i]))
-                supervise_device(d, &all[i]);
+            if (!supervise_device(d, &all[i], may_log))
+                next_complaint_ms = now_ms() + REMINDER_MS;
         free(all);
         program_reap_orphans();
     }
@@ -338,7 +320,6 @@ int devices_start(struct devices *d, const struct cluster_option *o, struct why 
     unsetenv("NOTIFY_SOCKET"); /* qbd attach would then wait for a front end without a limit. */
     /* cryptsetup would wait forever for the host's udev, which is in another IPC namespace. */
     setenv("DM_DISABLE_UDEV", "1", 1);
-    pthread_mutex_init(&d->lock, NULL);
     if (forget_leftovers(d, why) < 0)
         log_warning("%s", why->text);
     int err = thread_start(supervise, d);

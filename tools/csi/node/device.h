@@ -1,12 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The devices of staged volumes, and the supervision of their agents (docs/internals/csi.md).
+/* The devices of staged volumes (docs/internals/csi.md).
  *
  * A device is an attachment of this host whose `staged_at` is set. Only one thread at a time may
  * change a volume's device. Functions that return int return 0 or -1, unless stated otherwise. */
 #ifndef QBD_TOOLS_CSI_NODE_DEVICE_H
 #define QBD_TOOLS_CSI_NODE_DEVICE_H
-
-#include <pthread.h>
 
 #include "tools/csi/node/mounts.h"
 #include "tools/qbd/attach/mapping.h"
@@ -18,10 +16,6 @@ struct devices {
     /* The remaining fields are private. */
     char qbd[PATH_MAX];
     _Atomic uint32_t first_index; /* The search for a free device starts here. */
-    /* It keeps the supervisor from starting an agent for a device that is being detached. Its
-     * holder never waits for a device's I/O. It also protects the array. */
-    pthread_mutex_t lock;
-    uint64_t next_try_ms[DEVICES_MAX];
 };
 
 /* Opens the cluster, and starts the supervisor. `d` must stay valid until the process exits. */

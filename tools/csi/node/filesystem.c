@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See filesystem.h. Growing uses system calls instead of programs, because a program that waits for
- * a dead device would keep its container from ending after the agents were killed. */
+ * a dead device would keep its container from ending after its device service was killed. */
 #include "tools/csi/node/filesystem.h"
 
 #include <errno.h>

@@ -11,12 +11,12 @@
 #include <sys/statvfs.h>
 
 #include "base/util/log.h"
-#include "tools/qbd/attach/attach.h"
+#include "tools/qbd/attach/keeper.h"
 #include "tools/csi/node/filesystem.h"
 
 /* A device has 5 connections, and a front end with one thread accepts 256. */
 #define MAX_VOLUMES_DEFAULT 500u
-#define GROWTH_MS 10000u /* The agent usually passes on a new size within a second. */
+#define GROWTH_MS 20000u /* A busy device needs several seconds to get its new size. */
 #define GROWTH_POLL_MS 100u
 
 static struct node_service {
@@ -144,11 +144,12 @@ static const char *device_problem(const struct node_volume *v)
 {
     if (!device_is_usable(v->devices, &v->attachment))
         return lost_text;
-    if (agent_is_waiting(v->attachment.index))
+    unsigned flags = keeper_flags(&v->devices->cluster, v->attachment.index);
+    if (flags & DEVICE_WAITING)
         return "no front end serves the volume, so its I/O waits; run qbd status, and qbd doctor "
                "on the node";
-    if (agent_of(v->attachment.index) == 0)
-        return "the device has no agent, so lost connections are not replaced; see the driver's "
+    if (!(flags & DEVICE_KEPT))
+        return "no device service runs, so lost connections are not replaced; see the driver's "
                "log";
     return NULL;
 }

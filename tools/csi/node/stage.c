@@ -145,7 +145,7 @@ static int require_device(struct node_volume *v, const struct attachment *wanted
         a->is_encrypted != wanted->is_encrypted)
         return node_fail(v, GRPC_ALREADY_EXISTS,
                          "it is staged with another access type, mode or encryption");
-    /* If the device's token is the stale one, the agent is about to disable the device. */
+    /* If the device's token is the stale one, the service is about to disable the device. */
     if (a->token != wanted->token)
         return node_fail(v, GRPC_FAILED_PRECONDITION,
                          "it is staged with the token of another ControllerPublishVolume");

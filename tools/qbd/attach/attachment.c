@@ -440,7 +440,7 @@ bool attachment_has_device(const struct cluster_handle *c, const struct attachme
 
 /* ---- the socket ---- */
 
-/* Only the agent of a device can use the short form of the directory. */
+/* Only a device can use the short form of the directory. */
 static bool socket_fits(const struct host_frontend *f, const struct attachment *a)
 {
     const char *dir = a->index == ATTACHMENT_NO_DEVICE ? f->sockets : f->short_dir;
@@ -467,6 +467,19 @@ int attachment_sync(const struct host_frontend *f, const struct attachment *a,
                     struct socket_state *state, struct why *why)
 {
     return frontend_sync(f, file_name(a).s, FRONTEND_SYNC_MS, state, why);
+}
+
+/* A front end of version 0.2 takes the request for the name of a record that does not exist. */
+int attachment_drop_clients(const struct host_frontend *f, const struct attachment *a)
+{
+    struct socket_state state;
+    struct why ignored;
+    char request[sizeof NODE_CONTROL_DROP + sizeof(struct file_name)];
+    snprintf(request, sizeof request, NODE_CONTROL_DROP "%s", file_name(a).s);
+    int err = frontend_sync(f, request, FRONTEND_SYNC_MS, &state, &ignored);
+    if (state.is_open)
+        return 0;
+    return err ? -EIO : -ENOTSUP;
 }
 
 enum nbd_refusal attachment_refusal(const struct host_frontend *f, const struct attachment *a)

@@ -97,6 +97,9 @@ enum token_state attachment_check_token(const struct host_frontend *f, const str
 /* Removes the file and the socket that a damaged or lost record has left. */
 MUST_USE int attachment_forget(const struct cluster_handle *c, struct attachment *a,
                                struct why *why);
+/* Disconnects a device from its socket, which stays open. Returns 0, -ENOTSUP if the front end is
+ * of version 0.2, or -EIO. */
+MUST_USE int attachment_drop_clients(const struct host_frontend *f, const struct attachment *a);
 /* Closes the socket for good, which disconnects its clients. */
 MUST_USE int attachment_close_socket(const struct cluster_handle *c, struct attachment *a,
                                      struct why *why);

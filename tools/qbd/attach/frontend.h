@@ -53,7 +53,7 @@ MUST_USE int frontend_sync(const struct host_frontend *f, const char *record, un
 /* Returns a descriptor, and the front end delays a clean stop until it is closed. Returns -1 if the
  * front end is already stopping. */
 MUST_USE int frontend_begin_resize(const struct host_frontend *f);
-/* Returns true if any agent has such a descriptor for the front end with this directory. */
+/* Returns true if any process has such a descriptor for the front end with this directory. */
 bool frontend_is_resizing(const char *sockets);
 
 #endif

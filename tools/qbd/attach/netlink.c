@@ -7,12 +7,15 @@
 
 #include <errno.h>
 #include <libmnl/libmnl.h>
+#include <linux/blkpg.h>
 #include <linux/genetlink.h>
 #include <linux/nbd-netlink.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/ioctl.h>
 #include <sys/socket.h>
+#include <sys/uio.h>
 #include <unistd.h>
 
 #include "base/util/file.h"
@@ -20,6 +23,9 @@
 
 /* From linux/nbd.h, whose other names clash with those of base/proto/nbd.h. */
 #define NBD_CFLAG_DISCONNECT_ON_CLOSE (1u << 1)
+
+#define PARTITIONS_MAX 256 /* The limit of the kernel. */
+#define DRAINED_LIMIT_S 3u
 
 /* A buffer for one netlink message. */
 struct message {
@@ -132,6 +138,14 @@ static void put_socket(struct nlmsghdr *h, const struct nbd_setup *s, int fd)
     mnl_attr_nest_end(h, sockets);
 }
 
+static void put_limits(struct nlmsghdr *h, const struct nbd_setup *s, uint64_t request_s,
+                       uint64_t socket_s)
+{
+    mnl_attr_put_u64(h, NBD_ATTR_TIMEOUT, request_s);
+    mnl_attr_put_u64(h, NBD_ATTR_DEAD_CONN_TIMEOUT, socket_s);
+    mnl_attr_put_strz(h, NBD_ATTR_BACKEND_IDENTIFIER, s->backend);
+}
+
 int nbd_driver_connect(struct nbd_driver *d, const struct nbd_setup *s, int fd)
 {
     struct message m;
@@ -158,6 +172,33 @@ int nbd_driver_resize(struct nbd_driver *d, const struct nbd_setup *s)
     mnl_attr_put_u64(h, NBD_ATTR_SIZE_BYTES, s->size_bytes);
     mnl_attr_put_strz(h, NBD_ATTR_BACKEND_IDENTIFIER, s->backend);
     return call(d, h, NULL, NULL);
+}
+
+/*
+ * Three messages set time limits, resize, and remove the limits. They are sent in one system call,
+ * so that no signal can separate them. A limit that expires disables the device, and only a new
+ * socket enables it again. The second message therefore has one, which is already closed.
+ */
+int nbd_driver_resize_drained(struct nbd_driver *d, const struct nbd_setup *s)
+{
+    struct message m[3];
+    struct nlmsghdr *h[ARRAY_LEN(m)];
+    struct iovec parts[ARRAY_LEN(m)];
+    int ends[2];
+    if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) < 0)
+        return -errno;
+    close(ends[1]);
+    for (size_t i = 0; i < ARRAY_LEN(m); i++)
+        h[i] = begin_device(d, &m[i], NBD_CMD_RECONFIGURE, s->index);
+    put_limits(h[0], s, DRAINED_LIMIT_S, DRAINED_LIMIT_S);
+    mnl_attr_put_u64(h[1], NBD_ATTR_SIZE_BYTES, s->size_bytes);
+    put_socket(h[1], s, ends[0]);
+    put_limits(h[2], s, 0, s->socket_timeout_s);
+    for (size_t i = 0; i < ARRAY_LEN(m); i++)
+        parts[i] = (struct iovec){h[i], h[i]->nlmsg_len};
+    int rc = writev(mnl_socket_get_fd(d->calls), parts, ARRAY_LEN(parts)) < 0 ? -errno : 0;
+    close(ends[0]);
+    return rc;
 }
 
 int nbd_driver_disconnect(struct nbd_driver *d, uint32_t index)
@@ -259,6 +300,12 @@ struct nbd_work nbd_device_work(uint32_t index)
     for (unsigned i = 0; i < ARRAY_LEN(v); i++)
         v[i] = strtoull(at, &at, 10);
     return (struct nbd_work){.requests = v[0] + v[4] + v[11], .under_way = v[8]};
+}
+
+void nbd_device_remove_partitions(int fd)
+{
+    for (struct blkpg_partition p = {.pno = 1}; p.pno < PARTITIONS_MAX; p.pno++)
+        ioctl(fd, BLKPG, &(struct blkpg_ioctl_arg){BLKPG_DEL_PARTITION, 0, sizeof p, &p});
 }
 
 void nbd_device_announce(uint32_t index)

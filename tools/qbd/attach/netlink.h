@@ -47,6 +47,12 @@ MUST_USE int nbd_driver_offer(struct nbd_driver *d, const struct nbd_setup *s, i
  */
 MUST_USE int nbd_driver_resize(struct nbd_driver *d, const struct nbd_setup *s);
 /*
+ * Does the same for a device whose requests are about to end. If they do not, they fail after a few
+ * seconds, and the device then waits for a new socket. It resets queue/io_timeout. It returns no
+ * error of the driver, and `d` can only be closed afterwards.
+ */
+MUST_USE int nbd_driver_resize_drained(struct nbd_driver *d, const struct nbd_setup *s);
+/*
  * Disconnects the device. While a process has it open, it continues to exist and would accept new
  * sockets: see nbd_driver_void.
  */
@@ -72,6 +78,8 @@ struct nbd_work {
     uint64_t under_way; /* requests in flight now */
 };
 struct nbd_work nbd_device_work(uint32_t index);
+/* Makes the kernel forget the partitions of an open device. The data does not change. */
+void nbd_device_remove_partitions(int fd);
 /* Makes udev read the device again. Linux 6.1 announces a device before it has its backend. */
 void nbd_device_announce(uint32_t index);
 /*

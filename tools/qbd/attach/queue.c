@@ -5,9 +5,11 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/util/file.h"
 #include "base/util/log.h"
 
 #define DEPTH_MIN 4u   /* The kernel accepts no less. */
@@ -29,7 +31,7 @@ struct queue_shape queue_shape_for(struct rate_limit limit)
     return (struct queue_shape){(unsigned)max_u64(depth, DEPTH_MIN), (unsigned)request_kib};
 }
 
-/* A write to sysfs. It is prepared before the fork, because the agent has threads. */
+/* A write to sysfs. */
 struct setting {
     char path[64], value[16];
 };
@@ -72,21 +74,24 @@ bool queue_is_settled(struct device_queue *q)
 
 /*
  * The kernel waits for all requests in flight before it changes the queue. These may need a new
- * connection from the agent, so another process does the waiting.
+ * connection from the worker, so another process does the waiting.
  */
 void queue_fit(struct device_queue *q, struct queue_shape shape)
 {
-    if (!queue_is_settled(q) ||
-        (shape.depth == q->shape.depth && shape.request_kib == q->shape.request_kib))
+    bool is_new = shape.depth != q->shape.depth || shape.request_kib != q->shape.request_kib;
+    if (!queue_is_settled(q) || (!is_new && !q->is_altered))
         return;
     struct setting timer = setting_of(q->index, "io_timeout", QUEUE_TIMER_MS),
                    depth = setting_of(q->index, "nr_requests", shape.depth),
                    size = setting_of(q->index, "max_sectors_kb", shape.request_kib);
     q->shape = shape;
-    log_info("/dev/nbd%u takes %u requests of up to %u KiB", (unsigned)q->index, shape.depth,
-             shape.request_kib);
+    q->is_altered = false;
+    if (is_new)
+        log_info("/dev/nbd%u takes %u requests of up to %u KiB", (unsigned)q->index, shape.depth,
+                 shape.request_kib);
     pid_t pid = fork();
     if (pid == 0) {
+        closefrom(3);
         write_or_exit(&timer);
         write_or_exit(&depth);
         write_or_exit(&size);
@@ -96,4 +101,22 @@ void queue_fit(struct device_queue *q, struct queue_shape shape)
         warn(q, errno);
     else
         q->writer = pid;
+}
+
+/* Every kernel freezes the queue for a new depth. */
+void queue_freeze(struct device_queue *q)
+{
+    q->is_altered = true;
+    pid_t pid = fork();
+    if (pid == 0) {
+        char text[16];
+        closefrom(3);
+        file_read_text(text, sizeof text, "/sys/block/nbd%u/queue/nr_requests", (unsigned)q->index);
+        unsigned present = (unsigned)strtoul(text, NULL, 10);
+        struct setting depth =
+            setting_of(q->index, "nr_requests", present > DEPTH_MIN ? present - 1 : DEPTH_MIN + 1);
+        write_or_exit(&depth);
+        _exit(0);
+    }
+    q->writer = pid < 0 ? 0 : pid;
 }

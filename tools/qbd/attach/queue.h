@@ -31,12 +31,16 @@ struct queue_shape queue_shape_for(struct rate_limit limit);
 struct device_queue {
     uint32_t index; /* The device's number. The caller sets it, and zeroes the other fields. */
     struct queue_shape shape;
-    pid_t writer; /* The child process that is changing the queue, or 0. */
+    bool is_altered; /* queue_freeze() has changed that shape. */
+    pid_t writer;    /* The child process that is changing the queue, or 0. */
 };
 
 /* Returns true if no change of the queue is in progress. */
 bool queue_is_settled(struct device_queue *q);
 /* Starts to give the queue this shape, and logs failures. It never waits. Call it regularly. */
 void queue_fit(struct device_queue *q, struct queue_shape shape);
+/* Starts a change that freezes a settled queue: new requests wait until the present ones have
+ * ended. It never waits. The next queue_fit() undoes the change. */
+void queue_freeze(struct device_queue *q);
 
 #endif

@@ -17,7 +17,7 @@ MUST_USE int program_capture(const char *const argv[], int output, struct why *w
  * a device that was opened with O_EXCL is free afterwards. */
 void program_close(int fd);
 
-/* Process 1 of a container inherits all orphans, such as agents. This reaps those that have ended.
+/* Process 1 of a container inherits all orphans. This reaps those that have ended.
  */
 void program_reap_orphans(void);
 

@@ -88,7 +88,7 @@ int restart_host(const struct host *h, bool force, struct why *why)
     /* An interrupted run may have left a daemon stopped, which the leader may need. */
     if (service_start_all(h, why) < 0)
         return -1;
-    if (service_each(h, restart_daemon, &r, why) < 0 || service_restart_agents(h, why) < 0 ||
+    if (service_each(h, restart_daemon, &r, why) < 0 || service_restart_devices(h, why) < 0 ||
         (r.has_turn && await_leader(&r, "DELETE", why) < 0))
         return r.has_turn ? why_append(why,
                                        "%s stays under maintenance, and other hosts wait, until "

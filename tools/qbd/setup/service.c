@@ -12,7 +12,7 @@
 #include <unistd.h>
 
 #include "base/util/text.h"
-#include "tools/qbd/attach/frontend.h"
+#include "tools/qbd/attach/keeper.h"
 
 #define STOP_WAIT_MS 60000u
 #define READY_POLL_MS 50
@@ -274,9 +274,12 @@ int service_restart_node(const struct host *h, const struct node *n, struct why 
     return service_stop_node(h, n, false, why) < 0 ? -1 : service_start_node(h, n, why);
 }
 
-int service_restart_agents(const struct host *h, struct why *why)
+int service_restart_devices(const struct host *h, struct why *why)
 {
-    return h->systemd ? control_unit(h, "try-restart", "qbd-attach@*.service", why) : 0;
+    if (h->systemd && (control_unit(h, "try-restart", KEEPER_UNIT, why) < 0 ||
+                       control_unit(h, "try-restart", "qbd-attach@*.service", why) < 0))
+        return -1;
+    return keeper_await_all(h->root, true, why);
 }
 
 struct pass {
@@ -323,7 +326,8 @@ int service_each(const struct host *h, host_node_fn *fn, void *user, struct why 
 
 int service_start_all(const struct host *h, struct why *why)
 {
-    return visit_all((struct pass){.host = h, .start = true}, why);
+    int err = visit_all((struct pass){.host = h, .start = true}, why);
+    return keeper_await_all(h->root, false, why) < 0 ? -1 : err;
 }
 
 int service_stop_all(const struct host *h, struct why *why)

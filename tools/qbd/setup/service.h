@@ -20,8 +20,8 @@ MUST_USE int service_stop_node(const struct host *h, const struct node *n, bool 
                                struct why *why);
 /* Stops a daemon, starts it from the installed program, and waits until it is ready. */
 MUST_USE int service_restart_node(const struct host *h, const struct node *n, struct why *why);
-/* Restarts the running units of qbd attach. Their devices stay attached. */
-MUST_USE int service_restart_agents(const struct host *h, struct why *why);
+/* Restarts the device service and the units of qbd attach. The devices stay attached. */
+MUST_USE int service_restart_devices(const struct host *h, struct why *why);
 /* Calls fn for each process that should run, in the order of stopping, until a call fails. */
 MUST_USE int service_each(const struct host *h, host_node_fn *fn, void *user, struct why *why);
 /* These functions continue after a failure, and report the last one. */

@@ -1,0 +1,30 @@
+# DESCRIPTION
+
+The device service reconnects the devices of *qbd attach* after this host's front end has restarted.
+It passes on a volume's new size, and makes the device of a fenced host return I/O errors. A restart
+of the service does not affect the devices.
+
+With systemd, it is the unit *qbd-devices*. Otherwise *qbd attach* starts it in the background.
+
+The unit *qbd-shutdown* runs the command with *--shutdown* before the front end stops. The command
+waits for at most a minute for a device that makes no progress. The volumes stay attached to this
+host in the cluster.
+
+# EXAMPLES
+
+Read the log of the service:
+
+```
+journalctl -u qbd-devices
+```
+
+In the shutdown script of a host without systemd, after the applications have stopped:
+
+```
+qbd devices --shutdown
+qbd cluster stop
+```
+
+# SEE ALSO
+
+*qbd*(8), *qbd-attach*(8), *qbd-detach*(8)
