@@ -282,17 +282,30 @@ static void on_request(void *arg)
     sem_post(&a->answered);
 }
 
+static bool parse_request(const struct attachments *a, char *text, struct request *rq)
+{
+    bool drops = strncmp(text, NODE_CONTROL_DROP, strlen(NODE_CONTROL_DROP)) == 0;
+    const char *file = strsep(&text, NODE_CONTROL_PEEK);
+    if (!is_record(file))
+        return false;
+    if (text) { /* Without a readable record, the socket stays as it is. */
+        *rq = (struct request){0};
+        TEXT_SET(rq->record.file, file);
+    } else {
+        read_record(a, drops ? file + strlen(NODE_CONTROL_DROP) : file, rq);
+        rq->drops_clients = drops;
+    }
+    return true;
+}
+
 static void answer(struct attachments *a, int fd)
 {
     struct timeval timeout = {.tv_sec = REQUEST_TIMEOUT_S};
     char file[sizeof NODE_CONTROL_DROP + NAME_MAX_BYTES] = "", text[2 * WHY_MAX];
     struct request rq;
     setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout);
-    if (recv(fd, file, sizeof file - 1, 0) <= 0 || !is_record(file))
+    if (recv(fd, file, sizeof file - 1, 0) <= 0 || !parse_request(a, file, &rq))
         return;
-    bool drops = strncmp(file, NODE_CONTROL_DROP, strlen(NODE_CONTROL_DROP)) == 0;
-    read_record(a, drops ? file + strlen(NODE_CONTROL_DROP) : file, &rq);
-    rq.drops_clients = drops;
     a->request = &rq;
     (void)eventfd_write(a->wakeup, 1); /* A single increment cannot overflow the counter. */
     while (sem_wait(&a->answered) < 0)

@@ -35,6 +35,9 @@ struct node_config {
 #define NODE_RECORD_COPIES ".records"
 #define NODE_CONTROL_SOCKET ".control"
 #define NODE_RESIZE_LOCK ".resize"
+/* A request with this suffix only asks for the state of a socket. Version 0.2 does not answer it.
+ */
+#define NODE_CONTROL_PEEK "?"
 /* With this prefix, a request to the control socket also disconnects the clients of the record. */
 #define NODE_CONTROL_DROP "drop "
 

@@ -165,6 +165,15 @@ def test_properties(c, b):
         b.see(first, "tbody tr:first-child")
 
 
+def test_detach(c, b):
+    c.tool("attach", "db", "--socket")
+    (host,) = c.status("db")["attached_hosts"]
+    open_volume(b, "db")
+    change(b, f"Detach by force: {host}", {}, "Detach by force")
+    require(not c.status("db")["attached_hosts"], "the host is still attached")
+    c.tool("detach", "db")
+
+
 def test_mishap(t, c, b):
     """A deleted volume comes back from the trash, and also from its backup."""
     t.write_random(c.create("mail", "4M"), "data", 4)
@@ -367,6 +376,7 @@ def scenario(t):
         test_search(b)
         test_hosts(c, b)
         test_properties(c, b)
+        test_detach(c, b)
         test_mishap(t, c, b)
         say("the daily actions work")
         test_charts(t, c, b)

@@ -69,6 +69,7 @@ set(rows
   "cluster/records              nightly  -        -     20"
   "cluster/many_attachments     nightly  -        -     200"
   "cluster/many_groups          nightly  -        -     45"
+  "cluster/socket_clients       nightly  -        -     25"
   "cluster/backup_history       full     nightly  -     5"
   "cluster/backup_restore       nightly  nightly  -     25"
   "cluster/completion           full     -        -     8"

@@ -10,6 +10,7 @@
 #include "base/util/text.h"
 #include "tools/qbd/setup/credentials.h"
 #include "tools/qbd/setup/managers.h"
+#include "tools/qbd/setup/reporter.h"
 #include "tools/qbd/setup/restart.h"
 #include "tools/qbd/setup/service.h"
 #include "tools/qbd/setup/setup.h"
@@ -475,5 +476,6 @@ int command_cluster_renew(int argc, char **argv)
     if (a.host.user[0] && !a.host.systemd && daemon_become(a.host.user, NULL) < 0)
         return 1;
     daemon_tell_ready();
+    reporter_start(&a.host);
     credentials_watch(&a.host);
 }

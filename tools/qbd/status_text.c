@@ -124,14 +124,14 @@ static void print_clients(FILE *f, json_t *o)
 
 static void print_attachments(FILE *f, json_t *counts)
 {
-    const char *state, *separator = "attached:  ";
-    json_t *n;
-    json_object_foreach(counts, state, n) {
-        fprintf(f, "%s%lld %s", separator, json_integer_value(n),
+    json_t *one;
+    size_t i;
+    json_array_foreach(counts, i, one) {
+        const char *state = json_text_or(one, "state", "");
+        fprintf(f, "%s%" PRIu64 " %s", i ? ", " : "attached:  ", number(one, "count"),
                 strcmp(state, "host_down") == 0 ? "on a host that is down" : state);
-        separator = ", ";
     }
-    if (json_object_size(counts) > 0)
+    if (i > 0)
         fputs("; see `qbd volume list`\n", f);
 }
 

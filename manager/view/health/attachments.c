@@ -25,7 +25,7 @@ static const struct trouble {
     {"unattended", HEALTH_WARNING,
      "no service keeps a device on this host connected, so it will hang when the front end "
      "restarts",
-     "Run `qbd attach VOLUME` on that host again. On a Kubernetes node, start the node plugin."},
+     "Run `qbd cluster start` on that host. On a Kubernetes node, start the node plugin."},
 };
 
 static bool is_silent_since(const struct health_input *in, uint64_t ns)
@@ -121,8 +121,8 @@ json_t *health_attachments(const struct health_input *in, const struct inventory
     return all;
 }
 
-static void check_attachment(const struct health_input *in, const char *host, const char *state,
-                             struct problems *p)
+static void check_attachment(const struct health_input *in, const struct label *label,
+                             const char *host, const char *state, struct problems *p)
 {
     if (strcmp(state, "host_down") == 0)
         problems_add(
@@ -137,6 +137,10 @@ static void check_attachment(const struct health_input *in, const char *host, co
         problems_add(p, HEALTH_ERROR, "swap_on_volume", host,
                      "Run `swapoff` for that swap space on the host, and use a local disk instead.",
                      "this host swaps to a volume, so it can hang when its memory is short");
+    if (strcmp(state, "fenced") == 0 && label_find_attachment(label, host, NULL))
+        problems_add(p, HEALTH_WARNING, "attachment_stuck", host,
+                     "Detach the volume on that host, and attach it again.",
+                     "a device on this host was disconnected for good, and returns I/O errors");
     /* The front end of a storage host reports its waiting requests itself, with their cause. */
     if (strcmp(state, "waiting") == 0 && is_polled(in, host))
         return;
@@ -152,5 +156,6 @@ void health_check_attachments(const struct health_input *in, const struct invent
     json_t *one;
     size_t i;
     json_array_foreach(all, i, one)
-        check_attachment(in, json_text_or(one, "host", ""), json_text_or(one, "state", ""), p);
+        check_attachment(in, &g->membership.label, json_text_or(one, "host", ""),
+                         json_text_or(one, "state", ""), p);
 }

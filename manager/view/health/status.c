@@ -319,6 +319,15 @@ static json_t *volumes_json(const struct totals *t)
     return o;
 }
 
+static json_t *attachments_json(const struct totals *t)
+{
+    json_t *all = json_array(), *count;
+    const char *state;
+    json_object_foreach(t->attachments, state, count)
+        json_array_append_new(all, json_pack("{s:s, s:O}", "state", state, "count", count));
+    return all;
+}
+
 /* A rate needs two samples. Its key is left out until there is one. */
 static void count_rate(json_t *o, const char *key, const struct inventory_rate *rate)
 {
@@ -475,7 +484,8 @@ json_t *health_status(const struct health_input *in)
                   nodes_json(&inv->frontends), "volumes", volumes_json(&t), "clients",
                   clients_json(&inv->frontends));
     add_disks(status, in, &t);
-    json_object_set_new(status, "attachments", t.attachments);
+    json_object_set_new(status, "attachments", attachments_json(&t));
+    json_decref(t.attachments);
     if (schedules)
         json_object_set_new(status, "schedules", schedules);
     json_object_set_new(status, "notes", notes_json(status, in, &t));

@@ -80,7 +80,8 @@ static void a_host_reports_its_trouble_and_the_repair(void **state)
     static const char *const cases[][4] = {
         {"disconnected", "attachment_stuck", "qbd cluster start", "error"},
         {"waiting", "attachment_stuck", "qbd doctor", "error"},
-        {"unattended", "attachment_stuck", "qbd attach VOLUME", "warning"},
+        {"unattended", "attachment_stuck", "qbd cluster start", "warning"},
+        {"fenced", "attachment_stuck", "attach it again", "warning"},
         {"swap", "swap_on_volume", "swapoff", "error"}};
     add_client_host();
     attach("'host':'app'");

@@ -463,6 +463,16 @@ int attachment_name_socket(const struct host_frontend *f, struct attachment *a, 
                    a->volume, f->sockets);
 }
 
+struct socket_state attachment_peek(const struct host_frontend *f, const struct attachment *a)
+{
+    char request[sizeof(struct file_name) + sizeof NODE_CONTROL_PEEK];
+    struct socket_state state;
+    struct why ignored;
+    snprintf(request, sizeof request, "%s" NODE_CONTROL_PEEK, file_name(a).s);
+    (void)!frontend_sync(f, request, REFUSAL_MS, &state, &ignored);
+    return state;
+}
+
 int attachment_sync(const struct host_frontend *f, const struct attachment *a,
                     struct socket_state *state, struct why *why)
 {

@@ -87,6 +87,8 @@ MUST_USE int attachment_name_socket(const struct host_frontend *f, struct attach
                                     struct why *why);
 /* Asks the front end why it has refused the most recent client of the attachment's socket. */
 enum nbd_refusal attachment_refusal(const struct host_frontend *f, const struct attachment *a);
+/* Asks the front end for the state of the socket, and changes nothing. */
+struct socket_state attachment_peek(const struct host_frontend *f, const struct attachment *a);
 /* Calls frontend_sync() for the attachment's file. */
 MUST_USE int attachment_sync(const struct host_frontend *f, const struct attachment *a,
                              struct socket_state *state, struct why *why);

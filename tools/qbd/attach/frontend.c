@@ -100,6 +100,7 @@ int frontend_sync(const struct host_frontend *f, const char *record, unsigned ti
         close(fd);
     *state = (struct socket_state){.is_down = !reply && (cause == ENOENT || cause == ECONNREFUSED),
                                    .has_answered = reply != NULL,
+                                   .has_timed_out = !reply && cause == ETIMEDOUT,
                                    .is_open = json_is_true(json_object_get(reply, "open")),
                                    .waits = json_is_true(json_object_get(reply, "waits")),
                                    .was_refused = json_is_true(json_object_get(reply, "refused")),

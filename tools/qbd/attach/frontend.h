@@ -27,7 +27,7 @@ struct host_frontend {
 
 struct socket_state {
     bool is_down; /* The front end does not run. */
-    bool has_answered, is_open, waits, was_refused;
+    bool has_answered, has_timed_out, is_open, waits, was_refused;
     enum nbd_refusal refusal; /* That of the most recent client. */
     unsigned clients;
 };

@@ -1,0 +1,159 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See reporter.h. The thread runs as the daemons' user, without /dev and without most of /proc. */
+#include "tools/qbd/setup/reporter.h"
+
+#include <inttypes.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+#include "base/io/error.h"
+#include "base/util/json.h"
+#include "base/util/log.h"
+#include "base/util/thread.h"
+#include "tools/qbd/attach/keeper.h"
+
+#define LOOK_MS 5000u
+#define REPEAT_MS 15000u
+/* So many attachments fit into one request. The last places are kept for those with a fault. */
+#define REPORTED_MAX 850u
+#define REPORTED_WORKING_MAX 750u
+
+struct reporter {
+    /* Each is the member `volumes` of a HostReport (openapi.json), or NULL. */
+    json_t *seen, *sent;
+    uint64_t due_ms;
+    struct error_filter filter;
+};
+
+static const char *state_of_device(const struct cluster_handle *c, const struct attachment *a,
+                                   const struct socket_state *socket)
+{
+    if (!attachment_has_device(c, a))
+        return "idle";
+    unsigned flags = keeper_flags(c, a->index);
+    if (flags & DEVICE_FENCED)
+        return "fenced";
+    if (flags & DEVICE_SWAP)
+        return "swap";
+    if (socket->waits)
+        return "waiting";
+    if (socket->clients == 0)
+        return "disconnected";
+    return flags & DEVICE_KEPT ? "connected" : "unattended";
+}
+
+static const char *state_of_socket(const struct socket_state *socket)
+{
+    if (!socket->is_open)
+        return "disconnected";
+    if (socket->waits)
+        return "waiting";
+    if (socket->clients > 0)
+        return "connected";
+    return socket->refusal == NBD_REFUSAL_STALE_TOKEN ? "fenced" : "idle";
+}
+
+static const char *state_of(const struct cluster_handle *c, const struct attachment *a,
+                            const struct socket_state *socket)
+{
+    /* During an upgrade, the front end may be too old for the question. */
+    if (!socket->has_answered && !socket->is_down)
+        return socket->has_timed_out ? "waiting" : "unknown";
+    return a->index == ATTACHMENT_NO_DEVICE ? state_of_socket(socket)
+                                            : state_of_device(c, a, socket);
+}
+
+static json_t *look(const struct cluster_handle *c)
+{
+    struct socket_state socket = {.has_answered = true};
+    struct host_frontend f;
+    struct attachment *all;
+    struct why ignored;
+    json_t *volumes = json_object();
+    size_t n;
+    if (frontend_find(c, &f, &ignored) < 0)
+        return volumes;
+    (void)!attachment_list(c, &all, &n, &ignored);
+    for (size_t i = 0; i < n; i++) {
+        const struct attachment *a = &all[i];
+        char id[24];
+        if (!a->socket[0] || !uuid_is_zero(&a->snapshot))
+            continue;
+        if (socket.has_answered) /* A front end that hangs costs only one timeout. */
+            socket = attachment_peek(&f, a);
+        snprintf(id, sizeof id, "%" PRIu64, a->id);
+        json_object_set_new(volumes, id,
+                            json_pack("{so ss}", "token", json_sprintf("%" PRIx64, a->token),
+                                      "state", state_of(c, a, &socket)));
+    }
+    free(all);
+    if (f.short_fd >= 0)
+        close(f.short_fd);
+    return volumes;
+}
+
+static bool has_fault(json_t *one)
+{
+    const char *state = json_text_or(one, "state", "idle");
+    return strcmp(state, "idle") != 0 && strcmp(state, "connected") != 0;
+}
+
+/* An attach or a restart looks like a fault for a moment, so a new fault waits for a second look.
+ */
+static json_t *settle(json_t *seen, json_t *seen_before)
+{
+    json_t *volumes = json_object(), *one;
+    const char *id;
+    json_object_foreach(seen, id, one) {
+        if (has_fault(one) && !has_fault(json_object_get(seen_before, id)))
+            one = json_object_get(seen_before, id);
+        if (one &&
+            json_object_size(volumes) < (has_fault(one) ? REPORTED_MAX : REPORTED_WORKING_MAX))
+            json_object_set(volumes, id, one);
+    }
+    return volumes;
+}
+
+static void report(struct reporter *r, struct cluster_handle *c)
+{
+    struct why why;
+    json_auto_t *seen_before = r->seen, *sent_before = r->sent;
+    r->seen = look(c);
+    r->sent = settle(r->seen, seen_before);
+    if (now_ms() < r->due_ms && json_equal(r->sent, sent_before))
+        return;
+    c->api.wait_ms = 0;
+    c->api.answer_ms = LOOK_MS;
+    json_auto_t *reply = cluster_call(c, "PUT", json_pack("{sO}", "volumes", r->sent), &why,
+                                      "/v1/hosts/%s/attachments", c->host);
+    /* A leader of 0.2 has no such route. */
+    bool failed = !reply && strcmp(c->api.code, "not_found") != 0;
+    r->due_ms = failed ? 0 : now_ms() + REPEAT_MS;
+    if (failed && json_object_size(r->sent) > 0 &&
+        error_filter_admits(&r->filter, now_ms() * NS_PER_MS, c->api.code))
+        log_warning("cannot report the attachments of %s, and will try again: %s", c->host,
+                    why.text);
+}
+
+static void *keep_reporting(void *arg)
+{
+    const struct host *h = arg;
+    struct reporter r = {0};
+    for (;;) {
+        struct cluster_handle c;
+        struct why ignored;
+        sleep_ms(LOOK_MS);
+        if (cluster_open(&c, &(struct cluster_option){.root = h->root}, &ignored) == 0)
+            report(&r, &c);
+        cluster_close(&c);
+    }
+    return NULL;
+}
+
+void reporter_start(struct host *h)
+{
+    int err = thread_start(keep_reporting, h);
+    if (err)
+        log_error("cannot report the attachments of %s: %s; restart this service", h->name,
+                  error_text(err));
+}

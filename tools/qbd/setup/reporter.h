@@ -1,0 +1,12 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Tells the leader the state of this host's attachments (docs/internals/attach.md#reports). */
+#ifndef QBD_TOOLS_QBD_SETUP_REPORTER_H
+#define QBD_TOOLS_QBD_SETUP_REPORTER_H
+
+#include "tools/qbd/setup/host.h"
+
+/* Starts a thread that reports until the process exits. `h` must live as long. It logs a failure.
+ */
+void reporter_start(struct host *h);
+
+#endif
