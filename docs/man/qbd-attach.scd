@@ -1,7 +1,19 @@
 # DESCRIPTION
 
 The command needs root and the kernel's nbd driver, on a host that has joined the cluster. It takes
-the first free device unless you name one.
+the device that you name, or else the volume's previous device, or else the first free one.
+
+_VOLUME_ is the volume that has this name now. If this host has attached an earlier volume under
+that name, the command detaches that one, unless it is in use. After this host was fenced, the
+command makes a new attachment, unless the old device is still open. With *--foreground*, as in the
+unit, it fails instead, so that a boot never takes a volume back. An attachment that this host
+already has needs no manager.
+
+*--beside* lets two hosts write during a live migration, and needs format level 2. *--force* fences
+all other hosts. If this host has a valid exclusive attachment, its users continue.
+
+With *--guest*, udev does not examine the device, and the partitions that the kernel finds are
+removed. The attachment keeps this option. *qbd doctor* checks that LVM commands ignore the device.
 
 Requests pass through this host's front end. They wait while it is stopped or the volume is
 unavailable. With *--fail-after* they fail instead, and if the front end itself is away for that
@@ -12,7 +24,7 @@ Always mount with the option *\_netdev*. Without it, a shutdown stops the networ
 the file system. With *--shared*, nothing prevents a mount on a second host, which destroys a file
 system such as ext4 or XFS.
 
-With *--socket*, the command needs neither the driver nor an agent. The socket leads only to this
+With *--socket*, the command needs no kernel driver. The socket leads only to this
 volume, needs no TLS, and returns by itself after a reboot.
 
 With *--key-file*, the command opens the volume with cryptsetup. The key is the whole file, and
@@ -35,9 +47,13 @@ wrong, or if the volume has no LUKS header and gets none. The unit does not star
 	The device has no connection, or the requests of the device or a client make no progress.
 	See *qbd status* and *qbd doctor*.
 
+*fenced*
+	The attachment has ended for good. Stop its users, and detach it or attach it again. With
+	*--json*, the member _fenced_ is true instead.
+
 *refused*
-	The socket's last client was refused, for example because this host was fenced or the volume
-	was deleted. The same *qbd attach* command prints the reason.
+	The socket's last client was refused, for example because the volume was deleted.
+	The same *qbd attach* command prints the reason.
 
 *no-client*
 	The socket has no client.
@@ -45,14 +61,20 @@ wrong, or if the volume has no LUKS header and gets none. The unit does not star
 *no-socket*
 	The host's front end does not answer, or cannot open the socket. See *qbd doctor*.
 
-*no-agent*, *no-device*
-	The agent has ended, or the host was rebooted or fenced. Run *qbd attach* again.
+*no-agent*
+	The service *qbd-devices* does not keep the device connected. Run *qbd attach* again.
+
+*no-device*
+	The device is gone, for example after a reboot. Run *qbd attach* again.
 
 *locked*
 	The volume is encrypted and not open. Run *qbd attach* with *--key-file* again.
 
 *incomplete*
 	*qbd detach* has not finished. Run it again.
+
+The state ends with *,swap* if this host swaps to the volume, which can freeze the host. With
+*--json*, the member _swap_ has the path to give to *swapoff*(8).
 
 # FILES
 
@@ -70,10 +92,8 @@ _/etc/qbd/attach-VOLUME.env_
 	*OPTIONS="/dev/nbd3 --fail-after 600"*.
 
 _/var/lib/qbd/attach_
-	The fencing token of each volume that this host has attached.
-
-_/var/lib/qbd/logs/attach-nbdN.log_
-	The log of an agent in the background. The unit logs to the journal instead.
+	The fencing token of each volume that this host has attached. If a file is lost or damaged,
+	*qbd attach* writes it again.
 
 # EXAMPLES
 
@@ -99,6 +119,12 @@ Encrypt a new volume:
 
 ```
 qbd attach vault --key-file /etc/luks/vault.key --format
+```
+
+Attach the disk of a guest that is about to migrate here from host-1:
+
+```
+qbd attach vm1 --guest --beside host-1
 ```
 
 Make a socket for qemu:

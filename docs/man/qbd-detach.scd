@@ -1,8 +1,12 @@
 # DESCRIPTION
 
-The command refuses while the device is mounted or open in a process. It cannot detect a loop device
-on top of the device, or a process in another container. It refuses to close a socket that has a
-client.
+The command refuses while the device or one of its partitions has any user, such as a mount, a
+process in any container, swap, a loop device, LVM or RAID. It refuses to close a socket that has a
+client. It works even if the host's root file system is full or read-only.
+
+You can give the name or the path that *qbd attach --list* shows, or the present name of a renamed
+volume. If another volume has taken the listed name, *--force* needs the path. A path never ends the
+attachment of another host.
 
 If no manager answers, the command detaches the device and then fails, because the volume is still
 exclusive to this host. Run it again later.
@@ -23,6 +27,12 @@ On a storage host, end the attachment of another host that has failed:
 
 ```
 qbd detach --force db
+```
+
+Fence only the target of a failed migration:
+
+```
+qbd detach vm1 --host host-2 --force
 ```
 
 # SEE ALSO

@@ -5,6 +5,9 @@ clock, the certificates and the installed programs. On each disk, the command tr
 of a replica on a temporary file that has no name. It also reports whether the disks and the
 host's keys are on LUKS.
 
+It shows each attachment of the host, and reports an error if one is stuck, fenced, not served, or
+used as swap. It warns if udev or LVM would look inside the disk of a guest.
+
 It sends a request to every port of every daemon, and exchanges large messages with each host. If a
 port does not answer, it tries again with smaller packets. It can therefore tell an MTU black hole
 from a daemon that hangs.

@@ -4,6 +4,9 @@
 
 A guest boots from a volume and writes files without end. It migrates live, survives the loss of
 both its front ends, and is fenced. A second copy then boots, and must find every durable file.
+
+The hypervisors run on this machine's kernel, so they use the guide's variant with sockets.
+test_device_users.py covers --guest and --beside with devices.
 """
 import ctypes
 import os
@@ -72,6 +75,10 @@ class Guest:
         say(f"the guest writes {when} ({enough} files)")
 
 
+def steps(heading):
+    return [s.replace("--guest", "--socket --owner libvirt-qemu") for s in guide(PAGE, heading)]
+
+
 def state(hypervisor):
     return hypervisor.sh("virsh domstate --reason vm1")
 
@@ -93,7 +100,7 @@ def start_cluster(t):
 
 
 def migrate(source, target, guest):
-    prepare, commands = guide(PAGE, "Migrate it live")
+    prepare, commands = steps("Migrate it live")
     target.sh(prepare)
     before = len(guest.files("wrote"))
     source.sh(commands.replace("qemu+ssh://host-2/system", f"'{target.uri}'"))
@@ -124,12 +131,13 @@ def restart_frontend(host, hypervisor, guest):
 
 
 def fence(host, old, new, guest):
-    """The old copy must be unable to write from the moment at which the guide starts a new one."""
-    (commands,) = guide(PAGE, "When a hypervisor fails")
+    """The old copy must be unable to write from the moment at which the guide starts a new one,
+    even if its host attaches the volume again."""
+    (commands,) = steps("When a hypervisor fails")
     exclude, start = commands.split("&&", 1)
     new.sh(f"{exclude} && qbd snapshot create vm1@fenced")
     wait_paused(old)
-    old.sh("virsh resume vm1")
+    old.sh(f"qbd attach vm1 --socket --beside {new.name} && virsh resume vm1")
     wait_paused(old)
     host.qbd("snapshot", "create", "vm1@later")
     changes = host.json("snapshot", "diff", "vm1@fenced", "vm1@later")
@@ -151,10 +159,10 @@ def scenario(t):
     kernel = Kernel()
     disk_image.build(t, t.path("image.qcow2"), kernel, os.path.join(HERE, "test_libvirt.sh"))
     with open(t.path("vm1.xml"), "w") as f:
-        f.write(DOMAIN.format(disk=guide(PAGE, "Create a guest", "xml")[0]))
+        f.write(DOMAIN.format(disk=guide(PAGE, "Use a socket instead of a device", "xml")[0]))
     hosts, guest = start_cluster(t), Guest(t)
     first, second = (Hypervisor(t, host, hosts) for host in hosts[:2])
-    first.sh("".join(guide(PAGE, "Create a guest")))
+    first.sh("".join(steps("Create a guest")))
     guest.wait_for_writes("after its boot")
     migrate(first, second, guest)
     for host in hosts[:2]:
