@@ -81,6 +81,8 @@ def reused_names(a, b):
 
 def ended_token(a, b):
     a.qbd("detach", "vm", "--force")
+    require("fenced" in b.qbd("attach", "--list").stdout, "the list does not show the fence")
+    require("is fenced" in b.qbd("doctor", check=False).stdout, "the doctor misses the fence")
     require_size(b.attach_socket("vm"), 16)
     require_hosts(a, "vm", ["b"])
 

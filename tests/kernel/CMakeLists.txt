@@ -18,7 +18,7 @@ kernel_test(image test_image.py)
 kernel_test(libvirt test_libvirt.py)
 
 # These tests run with the distribution's default kernel, and with Linux 6.12.
-foreach(name attach client_host exclusive)
+foreach(name attach client_host device_users exclusive)
   kernel_test(${name} test_${name}.py)
   kernel_test(${name}_6.12 test_${name}.py)
   set_property(TEST kernel/${name}_6.12 APPEND PROPERTY ENVIRONMENT QBD_KERNEL=6.12)

@@ -7,9 +7,13 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/util/json.h"
 #include "tools/qbd/attach/attach.h"
+#include "tools/qbd/attach/disk_user.h"
 #include "tools/qbd/attach/mapping.h"
 #include "tools/qbd/manage/output.h"
+
+#define PROBE_MS 3000u /* For the tokens of all attachments together. */
 
 static const char *state_of_socket(const struct socket_state *socket)
 {
@@ -42,18 +46,23 @@ static const char *state_of(const struct cluster_handle *c, const struct attachm
 }
 
 static json_t *describe(const struct cluster_handle *c, const struct host_frontend *f,
-                        const struct attachment *a, const struct socket_state *socket)
+                        const struct attachment *a, const struct socket_state *socket,
+                        bool is_fenced)
 {
+    char swap[PATH_MAX];
     bool is_device = a->index != ATTACHMENT_NO_DEVICE;
+    bool has_swap = attachment_has_device(c, a) && disk_swap_find(a->index, swap);
     const struct passwd *user = getpwuid(a->owner);
     json_t *path = json_lossy_string(is_device ? mapping_path(a).s : frontend_path(f, a->socket).s);
     json_t *owner =
         user ? json_lossy_string(user->pw_name) : json_sprintf("%u", (unsigned)a->owner);
-    return json_pack("{ss so ss so so sb sb sI si ss}", "volume", a->volume, "id",
+    return json_pack("{ss so ss so so sb sb sI si ss sb sb sb so}", "volume", a->volume, "id",
                      json_sprintf("%" PRIu64, a->id), "type", is_device ? "device" : "socket",
                      "path", path, "owner", owner, "shared", a->shared, "encrypted",
                      a->is_encrypted, "fail_after_seconds", (json_int_t)a->fail_after_s,
-                     "connections", (int)socket->clients, "state", state_of(c, a, socket));
+                     "connections", (int)socket->clients, "state", state_of(c, a, socket), "guest",
+                     a->is_guest || a->is_raw, "csi", a->staged_at[0] != 0, "fenced", is_fenced,
+                     "swap", has_swap ? json_lossy_string(swap) : json_null());
 }
 
 static int by_name(const void *a, const void *b)
@@ -62,27 +71,68 @@ static int by_name(const void *a, const void *b)
                       ((const struct attachment *)b)->volume);
 }
 
+int attach_list_collect(const struct cluster_handle *c, const struct host_frontend *f,
+                        unsigned timeout_ms, json_t *rows, struct why *why)
+{
+    struct attachment *all;
+    struct socket_state socket;
+    struct why problem;
+    size_t n;
+    int err = attachment_list(c, &all, &n, why);
+    bool answers = n > 0 && frontend_sync(f, "0.json", timeout_ms, &socket, &problem) == 0;
+    uint64_t until_ms = now_ms() + min_u64(timeout_ms, PROBE_MS);
+    if (n > 0)
+        qsort(all, n, sizeof *all, by_name);
+    for (size_t i = 0; i < n; i++) {
+        socket = (struct socket_state){0};
+        bool has_failed = !answers || attachment_sync(f, &all[i], &socket, &problem) < 0;
+        bool is_fenced = socket.refusal == NBD_REFUSAL_STALE_TOKEN;
+        answers = socket.has_answered;
+        /* A fence disconnects the clients. Without a client, only a handshake reveals it. */
+        uint64_t at_ms = now_ms();
+        if (socket.is_open && !socket.clients && !is_fenced && at_ms < until_ms)
+            is_fenced =
+                attachment_check_token(f, &all[i], (unsigned)(until_ms - at_ms)) == TOKEN_ENDED;
+        socket.was_refused |= is_fenced;
+        json_t *row = describe(c, f, &all[i], &socket, is_fenced);
+        if (has_failed)
+            json_object_set_new(row, "error", json_lossy_string(problem.text));
+        json_array_append_new(rows, row);
+    }
+    free(all);
+    return err;
+}
+
+/* The JSON keeps the states that scripts know, and has further members instead. */
+static void explain_state(json_t *row)
+{
+    const char *state =
+        json_is_true(json_object_get(row, "fenced")) ? "fenced" : json_text_or(row, "state", "");
+    json_object_set_new(
+        row, "state", json_sprintf("%s%s", state, json_text_or(row, "swap", NULL) ? ",swap" : ""));
+}
+
 int attach_list(const struct cluster_handle *c, const struct host_frontend *f, bool as_json,
                 struct why *why)
 {
     static const struct column columns[] = {{"VOLUME", "volume"}, {"PATH", "path"},
                                             {"OWNER", "owner"},   {"SHARED", "shared"},
                                             {"STATE", "state"},   {0}};
-    struct attachment *all;
-    size_t n;
-    int err = attachment_list(c, &all, &n, why);
-    json_t *rows = json_array();
-    bool answers = true;
-    if (n > 0)
-        qsort(all, n, sizeof *all, by_name);
-    for (size_t i = 0; i < n; i++) {
-        struct socket_state socket = {0};
-        struct why problem;
-        if (answers && attachment_sync(f, &all[i], &socket, &problem) < 0) {
-            fprintf(stderr, "qbd attach: %s\n", problem.text);
-            answers = socket.has_answered;
-        }
-        json_array_append_new(rows, describe(c, f, &all[i], &socket));
+    json_t *rows = json_array(), *row;
+    int err = attach_list_collect(c, f, FRONTEND_SYNC_MS, rows, why);
+    size_t i, n = json_array_size(rows);
+    const char *said = "";
+    json_array_foreach(rows, i, row) {
+        const char *error = json_text_or(row, "error", said),
+                   *swap = json_text_or(row, "swap", NULL);
+        if (strcmp(error, said) != 0)
+            fprintf(stderr, "qbd attach: %s\n", error);
+        said = error;
+        if (swap)
+            fprintf(stderr, "qbd attach: swap on %s can freeze this host; run swapoff %s\n",
+                    json_text_or(row, "volume", ""), swap);
+        if (!as_json)
+            explain_state(row);
     }
     if (as_json && (n > 0 || !err))
         output_json(rows);
@@ -91,6 +141,5 @@ int attach_list(const struct cluster_handle *c, const struct host_frontend *f, b
     else if (!err)
         puts("this host has attached no volumes");
     json_decref(rows);
-    free(all);
     return err;
 }

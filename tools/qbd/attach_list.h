@@ -5,6 +5,10 @@
 
 #include "tools/qbd/attach/frontend.h"
 
+/* Appends the objects of --list --json to `rows`. It waits timeout_ms for the front end, and at
+ * most as long for the cluster. Returns 0, or -1 if the list is incomplete. */
+MUST_USE int attach_list_collect(const struct cluster_handle *c, const struct host_frontend *f,
+                                 unsigned timeout_ms, json_t *rows, struct why *why);
 /* Prints this host's attachments. Returns 0, or -1 if the list is incomplete. */
 MUST_USE int attach_list(const struct cluster_handle *c, const struct host_frontend *f,
                          bool as_json, struct why *why);

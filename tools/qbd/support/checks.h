@@ -2,7 +2,8 @@
 /* The checks of qbd doctor. Each runs in a subtask, and prints a line of JSON for each finding at
  * once, so that a later step that hangs loses nothing.
  *
- * Invariant: a check changes nothing. It creates no name in a directory and loads no module. */
+ * Invariant: a check changes nothing. It creates no name in a directory and loads no module.
+ * The only exception is that attachment_list() restores a lost record. */
 #ifndef QBD_TOOLS_QBD_SUPPORT_CHECKS_H
 #define QBD_TOOLS_QBD_SUPPORT_CHECKS_H
 
@@ -40,8 +41,8 @@ void found(struct topic t, enum level level, const char *advice, const char *for
 typedef void check_fn(const struct examination *e, const char *subject);
 
 /* These checks have no subject. */
-check_fn check_kernel, check_modules, check_frontend, check_resources, check_clock,
-    check_credentials, check_programs;
+check_fn check_kernel, check_modules, check_frontend, check_attachments, check_resources,
+    check_clock, check_credentials, check_programs;
 /* The subject is a directory. The first finding names the `device` of its file system. */
 check_fn check_disk;
 /* The subject is a directory. check_disk includes this check. */

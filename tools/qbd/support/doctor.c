@@ -124,6 +124,7 @@ static void choose_checks(struct doctor *d, const struct doctor_request *rq)
     if (!d->examination.cluster)
         return;
     add_check(d, "attach", check_frontend, "");
+    add_check(d, "attachment", check_attachments, "");
     add_paths(d);
 }
 
