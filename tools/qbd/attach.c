@@ -5,7 +5,7 @@
 #include "tools/qbd/attach/attachment.h"
 #include "tools/qbd/attach/link.h"
 #include "tools/qbd/common/outcome.h"
-#include "tools/qbd/attach_list.h"
+#include "tools/qbd/manage/attach_list.h"
 #include "tools/qbd/detach.h"
 #include "tools/qbd/luks.h"
 

@@ -7,7 +7,7 @@
 
 #include "base/util/json.h"
 #include "tools/qbd/attach/link.h"
-#include "tools/qbd/attach_list.h"
+#include "tools/qbd/manage/attach_list.h"
 #include "tools/qbd/common/program.h"
 #include "tools/qbd/support/checks.h"
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See attach_list.h. docs/man/qbd-attach.scd explains the states. */
-#include "tools/qbd/attach_list.h"
+#include "tools/qbd/manage/attach_list.h"
 
 #include <inttypes.h>
 #include <pwd.h>

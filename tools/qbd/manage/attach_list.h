@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd attach --list. It needs no manager. */
-#ifndef QBD_TOOLS_QBD_ATTACH_LIST_H
-#define QBD_TOOLS_QBD_ATTACH_LIST_H
+#ifndef QBD_TOOLS_QBD_MANAGE_ATTACH_LIST_H
+#define QBD_TOOLS_QBD_MANAGE_ATTACH_LIST_H
 
 #include "tools/qbd/attach/frontend.h"
 
