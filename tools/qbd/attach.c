@@ -207,6 +207,14 @@ static const struct argp attach_argp = {
     .children = cluster_option_children,
 };
 
+/* The cluster's answers about a record. */
+struct record_check {
+    struct attachment record;
+    enum name_state name;
+    enum token_state token;
+    struct why why; /* It explains NAME_UNUSED. */
+};
+
 struct attach_command {
     struct attach_arguments arguments;
     struct cluster_handle cluster;
@@ -214,6 +222,7 @@ struct attach_command {
     struct host_frontend frontend;
     bool is_tentative; /* This command has acquired the attachment, which is not in use yet. */
     bool is_confirmed; /* The cluster has just accepted the recorded token. */
+    struct record_check check;
     bool had_device, had_mapping; /* They existed before this command. */
     uint8_t key[KEY_MAX_BYTES + 1];
     size_t key_bytes;
@@ -368,13 +377,35 @@ static int acquire(struct attach_command *c, struct why *why)
     return 0;
 }
 
+/* qbd-csi selects its volumes by id, and a unit that restarts continues with its device. */
+static bool needs_check(const struct attach_command *c, const struct attachment *a)
+{
+    return !a->staged_at[0] && !(c->arguments.foreground && attachment_has_device(&c->cluster, a));
+}
+
+/* Asks the cluster about c->attachment, unless this command has done so already. */
+static const struct record_check *check_record(struct attach_command *c)
+{
+    const struct attachment *a = &c->attachment;
+    struct record_check *k = &c->check;
+    if (attachment_is_same(a, &k->record) && a->token == k->record.token)
+        return k;
+    *k = (struct record_check){.record = *a, .token = TOKEN_UNKNOWN};
+    k->name = attachment_check_name(&c->cluster, a, &k->why);
+    if (k->name != NAME_UNKNOWN && !c->arguments.foreground &&
+        (k->name == NAME_CURRENT || strcmp(a->volume, c->arguments.volume) != 0 ||
+         attachment_has_device(&c->cluster, a)))
+        k->token = attachment_check_token(&c->frontend, a, FRONTEND_SYNC_MS);
+    return k;
+}
+
 /* Discards a record whose token has ended. Its file stays until there is a new token, because it
  * keeps the unit from attaching the volume. Returns 1 if the record is valid, 0 if not, or -1. */
 static int check_token(struct attach_command *c, struct why *why)
 {
     struct attachment *a = &c->attachment;
     struct socket_state state;
-    enum token_state token = attachment_check_token(&c->frontend, a, FRONTEND_SYNC_MS);
+    enum token_state token = check_record(c)->token;
     c->is_confirmed = token == TOKEN_VALID;
     if (a->socket[0] ? token != TOKEN_ENDED : attachment_has_device(&c->cluster, a))
         return 1;
@@ -403,6 +434,12 @@ static int free_name(struct attach_command *c, struct why *why)
 {
     struct attachment *a = &c->attachment;
     struct why cause;
+    /* A flush that waits for the volume would keep the lock from all other commands. */
+    if (c->check.token == TOKEN_UNKNOWN && attachment_has_device(&c->cluster, a))
+        return because(why,
+                       "this host has attached an earlier volume under the name %s, which does not "
+                       "answer; detach %s first",
+                       a->volume, device_path(a).s);
     if (detach_attachment(&c->cluster, a, false, &cause) < 0)
         return because(
             why,
@@ -424,10 +461,9 @@ static int find_record(struct attach_command *c, struct why *why)
     const char *name = c->arguments.volume;
     bool is_unit = c->arguments.foreground;
     int found = attachment_of_name(&c->cluster, name, a, why);
-    if (found < 0 ||
-        (found && (a->staged_at[0] || (is_unit && attachment_has_device(&c->cluster, a)))))
+    if (found < 0 || (found && !needs_check(c, a)))
         return found;
-    switch (found ? attachment_check_name(&c->cluster, a, why) : NAME_CURRENT) {
+    switch (found ? check_record(c)->name : NAME_CURRENT) {
     case NAME_CURRENT:
         break;
     case NAME_UNKNOWN:
@@ -437,6 +473,7 @@ static int find_record(struct attach_command *c, struct why *why)
                 name);
         return 1;
     case NAME_UNUSED:
+        *why = c->check.why;
         return is_unit
                    ? 1
                    : why_append(why, "this host's attachment of that name is for a volume that was "
@@ -545,6 +582,10 @@ static int prepare(struct attach_command *c, struct why *why)
     outcome_if_interrupted(
         "%s may be attached to this host. Run the same command again, or run qbd detach %s",
         c->arguments.volume, c->arguments.volume);
+    /* The units of a host that boots without its cluster must not wait for each other's checks. */
+    if (attachment_of_name(&c->cluster, c->arguments.volume, &c->attachment, why) == 1 &&
+        needs_check(c, &c->attachment))
+        check_record(c);
     int lock = attachment_lock(&c->cluster, why);
     if (lock < 0)
         return -1;

@@ -311,6 +311,8 @@ static int detach_other_host(struct cluster_handle *c, const struct detach_argum
                      a->host, a->force ? "&force=true" : "");
     if (reply)
         printf("ended the attachment of %s to %s\n", a->volume, a->host);
+    else if (strcmp(c->api.code, "in_use") == 0)
+        why_append(why, "stop that user, or use --force");
     return reply ? 0 : -1;
 }
 

@@ -376,7 +376,8 @@ enum name_state attachment_check_name(struct cluster_handle *c, const struct att
     struct api_client patient = c->api;
     struct attachment key;
     struct found_group group;
-    c->api.wait_ms = 0;
+    c->api.command = NULL;
+    c->api.wait_ms = BRIEF_MS;
     c->api.answer_ms = BRIEF_MS;
     int err = resolve(c, a->volume, &key, why);
     bool has_answered = c->api.status == 200 || c->api.status == 404;

@@ -64,7 +64,7 @@ enum name_state {
     NAME_CURRENT, /* The recorded volume or snapshot still has the recorded name. */
     NAME_REUSED,  /* Another one has it. */
     NAME_UNUSED,  /* None that this host may see has it, and `why` says so. */
-    NAME_UNKNOWN, /* No manager has answered at the first attempt. */
+    NAME_UNKNOWN, /* No manager has answered within a few seconds. */
 };
 enum name_state attachment_check_name(struct cluster_handle *c, const struct attachment *a,
                                       struct why *why);
