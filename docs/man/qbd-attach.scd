@@ -34,7 +34,8 @@ an empty volume, opens a volume that already has a header, and refuses any other
 # EXIT STATUS
 
 0 on success, 1 after a failure, and 2 if the command line is wrong. The status is 3 if the key is
-wrong, or if the volume has no LUKS header and gets none. The unit does not start again after that.
+wrong, if the volume has no LUKS header and gets none, or if *--foreground* finds this host fenced.
+The unit does not start again after that.
 
 # STATES
 
@@ -49,7 +50,7 @@ wrong, or if the volume has no LUKS header and gets none. The unit does not star
 
 *fenced*
 	The attachment has ended for good. Stop its users, and detach it or attach it again. With
-	*--json*, the member _fenced_ is true instead.
+	*--json*, the member _fenced_ is true, and _state_ may be *refused* or *no-device*.
 
 *refused*
 	The socket's last client was refused, for example because the volume was deleted.

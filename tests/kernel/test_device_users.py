@@ -89,8 +89,15 @@ def fenced_device(vm, storage):
     vm.require_failure("qbd attach db", "still in use")
     vm.sh("losetup -d /dev/loop0")
     vm.expect("test ! -e /sys/block/nbd0/pid")
-    vm.require_failure("qbd attach db --foreground", "stale token")
+    vm.sh("qbd attach db --foreground; test $? = 3")
     vm.sh(f"qbd attach db && {put('/dev/nbd0')}")
+
+
+def reused_name(vm, storage):
+    storage.qbd("volume", "rename", "db", "old")
+    storage.qbd("volume", "create", "db", "8M", "--replicas", 1)
+    vm.require_failure("exec 4</dev/nbd0; qbd attach db", "an earlier volume")
+    vm.sh("qbd attach db && test $(blockdev --getsize64 /dev/qbd/db) = 8388608")
 
 
 def scenario(t):
@@ -108,6 +115,7 @@ def scenario(t):
         taken_number_and_read_only_record,
         two_hosts_on_one_kernel,
         fenced_device,
+        reused_name,
     ):
         say(step.__name__.replace("_", " "))
         step(vm, storage)

@@ -29,7 +29,7 @@
 
 #define KEY_MAX_BYTES 8192u
 #define DISABLE_MS 5000u /* A fenced device that is not open disappears within this time. */
-#define EXIT_LOCKED 3    /* The unit does not start again after this status. */
+#define EXIT_FINAL 3     /* The unit does not start again after this status. */
 
 struct attach_arguments {
     struct cluster_option cluster;
@@ -445,6 +445,7 @@ static int free_name(struct attach_command *c, struct why *why)
             why,
             "this host has attached an earlier volume under the name %s, and cannot detach it: %s",
             a->volume, cause.text);
+    keeper_resume();
     fprintf(stderr, "qbd attach: detached the unused volume that had the name %s before\n",
             a->volume);
     return 0;
@@ -692,5 +693,9 @@ int command_attach(int argc, char **argv)
         because(&why, "%s. %s", first.text, second.text);
     }
     int status = command_end("qbd attach", err, &why);
-    return c.unlocking == LUKS_REFUSED ? EXIT_LOCKED : status;
+    /* A fenced unit that kept trying would take the volume as soon as qbd detach removes the
+     * record. */
+    bool is_fenced = err && c.arguments.foreground && c.attachment.socket[0] &&
+                     attachment_refusal(&c.frontend, &c.attachment) == NBD_REFUSAL_STALE_TOKEN;
+    return c.unlocking == LUKS_REFUSED || is_fenced ? EXIT_FINAL : status;
 }

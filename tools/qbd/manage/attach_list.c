@@ -51,6 +51,8 @@ static json_t *describe(const struct cluster_handle *c, const struct host_fronte
 {
     char swap[PATH_MAX];
     bool is_device = a->index != ATTACHMENT_NO_DEVICE;
+    const char *state = state_of(c, a, socket);
+    is_fenced |= strcmp(state, "fenced") == 0;
     bool has_swap = attachment_has_device(c, a) && disk_swap_find(a->index, swap);
     const struct passwd *user = getpwuid(a->owner);
     json_t *path = json_lossy_string(is_device ? mapping_path(a).s : frontend_path(f, a->socket).s);
@@ -60,7 +62,7 @@ static json_t *describe(const struct cluster_handle *c, const struct host_fronte
                      json_sprintf("%" PRIu64, a->id), "type", is_device ? "device" : "socket",
                      "path", path, "owner", owner, "shared", a->shared, "encrypted",
                      a->is_encrypted, "fail_after_seconds", (json_int_t)a->fail_after_s,
-                     "connections", (int)socket->clients, "state", state_of(c, a, socket), "guest",
+                     "connections", (int)socket->clients, "state", state, "guest",
                      a->is_guest || a->is_raw, "csi", a->staged_at[0] != 0, "fenced", is_fenced,
                      "swap", has_swap ? json_lossy_string(swap) : json_null());
 }
