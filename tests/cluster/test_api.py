@@ -38,8 +38,10 @@ def roles(a, client):
     guest.expect(403, "DELETE", f"{snapshots}/backup-2")
     a.qbd("volume", "set", "db", "clients", "other")
     guest.expect(403, "DELETE", f"{snapshots}/backup-1")
-    require("token" not in guest.expect(200, "DELETE", attachment), "a detach reveals the token")
+    guest.expect(403, "DELETE", attachment, None, "not_admitted")
+    require(a.json("volume", "show", "db")["attached_hosts"] == [], "the list is no fence")
     a.qbd("volume", "set", "db", "clients", "client")
+    require("token" not in guest.expect(200, "DELETE", attachment), "a detach reveals the token")
     guest.expect(403, "DELETE", f"{snapshots}/backup-1")
 
     found = run(["grep", "-rlF", token["token"], a.dir, f"{a.disk()}/wal"], check=False).stdout

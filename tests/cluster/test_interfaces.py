@@ -170,6 +170,8 @@ def use_clone(call):
     (other,) = {"a-disk1", "b-disk1"} - {source}
     for method, path, body in (
         ("POST", "/attachment", {"host": "a", "shared": False, "restore": False, "force": False}),
+        ("POST", "/attachment", {"host": "b", "beside": "a"}),
+        ("DELETE", "/attachment?only=b", None),
         ("DELETE", "/attachment", None),
         ("POST", "/flatten", {"force": False}),
         ("DELETE", "/flatten", None),
