@@ -75,6 +75,8 @@ bool nbd_client_is_active(const struct export_client *client);
  */
 void nbd_client_drop(struct export_client *client, const char *why);
 
+/* Returns the time at which bytes last arrived from an active client. */
+uint64_t nbd_client_heard_ns(const struct export_client *client);
 /* Returns true if the client is known to have hung up. Its earlier requests may still be unread. */
 bool nbd_client_has_hung_up(const struct export_client *client);
 /*

@@ -23,6 +23,11 @@ bool nbd_client_has_hung_up(const struct export_client *client)
     return c->state >= NBD_FINISHING || conn_has_ended(c->conn);
 }
 
+uint64_t nbd_client_heard_ns(const struct export_client *client)
+{
+    return container_of(client, struct nbd_conn, client)->conn->received_ns;
+}
+
 static void check_paused(struct timer *t)
 {
     struct nbd_server *s = container_of(t, struct nbd_server, hangup_timer);

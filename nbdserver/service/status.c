@@ -137,6 +137,26 @@ static struct why name_client(const struct client_identity *who)
     return text;
 }
 
+static const char *sender_of(const struct export_client *c)
+{
+    return c->peer ? c->peer->name : "";
+}
+
+/* The connection of a dead host lingers for minutes, but the pings of its watcher stop at once. */
+static bool host_is_heard(const struct served_volume *sv, const struct export_client *c)
+{
+    if (!c->asked.relay)
+        return true;
+    list_for_each(n, &sv->admissions) {
+        const struct export_client *other = admission_client(n);
+        if (other->asked.relay && nbd_client_is_active(other) &&
+            strcmp(sender_of(other), sender_of(c)) == 0 &&
+            io_now(sv->service->reactor) < nbd_client_heard_ns(other) + REPORT_FRESH_NS)
+            return true;
+    }
+    return false;
+}
+
 /*
  * Returns an array with the interval in milliseconds, the counters of struct traffic, the names of
  * the clients, the token of each host whose attachment writes, and the names of the clients that
@@ -152,9 +172,12 @@ static json_t *describe_usage(const struct served_volume *sv)
         const struct export_client *c = admission_client(n);
         if (!nbd_client_is_active(c) || c->asked.watcher)
             continue;
-        if (c->is_local && c->asked.has_token && c->who.host[0] && nbd_client_writes(c) &&
-            json_object_size(writers) < LISTED_MAX)
-            json_object_set_new(writers, c->who.host, json_sprintf("%" PRIx64, c->asked.token));
+        /* Without TLS, only the export name tells the host of a relayed client. */
+        const char *host =
+            c->asked.relay && !sv->service->policy.has_tls ? c->asked.client.host : c->who.host;
+        if (c->is_local && c->asked.has_token && *host && nbd_client_writes(c) &&
+            json_object_size(writers) < LISTED_MAX && host_is_heard(sv, c))
+            json_object_set_new(writers, host, json_sprintf("%" PRIx64, c->asked.token));
         if (!c->binding && !c->asked.relay && json_array_size(direct) < LISTED_MAX)
             json_add_unique(direct, json_lossy_string(name_client(&c->who).text));
         if (!c->asked.standby && json_array_size(names) < LISTED_MAX)

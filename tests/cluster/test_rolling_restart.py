@@ -7,6 +7,7 @@ restarts also wait for a host that is down, and for a restart that has failed.
 """
 import json
 import os
+import re
 import shutil
 import subprocess
 
@@ -50,6 +51,7 @@ def a_failed_restart_keeps_its_turn(t, a, b):
     for name in "qbd", "qbd-manager":
         shutil.copy(os.path.join(os.path.dirname(qbd), name), t.path(name))
     r = run([t.path("qbd"), "host", "restart", "--root", b.dir], check=False)
+    r.stderr = re.sub(r"(?m)^warning: volume .*\n", "", r.stderr)  # The load may be connected.
     refused(r, "b stays under maintenance")
     require(under_maintenance(a) == ["b"], "b is not under maintenance")
     refused(a.qbd("host", "ok-to-stop", "a", check=False), "while b is restarting")

@@ -55,6 +55,18 @@ static void the_volume_of_a_dead_host_is_taken_over(void **state)
     expect_only("host_down");
 }
 
+static void a_lingering_connection_does_not_hide_a_dead_host(void **state)
+{
+    attach("'host':'h2'");
+    attach_client_with_token("fe2", token);
+    cut("fe2", "d1 d2 d3 m1 m2 m3"); /* Another front end must hold db and report the writer. */
+    pass_s(40);
+    expect_volume("healthy", "connected");
+    cut("h2", "h1 h3");
+    pass_s(30);
+    expect_volume("degraded", "host_down");
+}
+
 static void a_new_leader_misses_a_client_host_that_has_reported(void **state)
 {
     add_client_host();
@@ -127,6 +139,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(the_volume_of_a_dead_host_is_taken_over),
+        TEST(a_lingering_connection_does_not_hide_a_dead_host),
         TEST(a_new_leader_misses_a_client_host_that_has_reported),
         TEST(a_host_reports_its_trouble_and_the_repair),
         cmocka_unit_test_setup_teardown(an_attachment_without_its_own_token_is_named,
