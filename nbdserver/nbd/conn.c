@@ -648,7 +648,7 @@ void nbd_server_drop_bound(struct nbd_server *s, const struct nbd_binding *bindi
     list_for_each(n, &s->connections) {
         struct nbd_conn *c = container_of(n, struct nbd_conn, link);
         if (c->client.binding == binding)
-            nbd_client_drop(&c->client, c->export ? "the volume was detached" : NULL);
+            nbd_client_drop(&c->client, c->export ? "the attachment has ended or changed" : NULL);
     }
 }
 

@@ -12,7 +12,7 @@ VOLUMES = 500
 
 
 def connect(uri):
-    """Like the agent of a device, each client leaves a second connection in the handshake."""
+    """Like the worker of a device, each client leaves a second connection in the handshake."""
     client, info = nbd.NBD(), nbd.NBD()
     client.connect_uri(uri)
     info.set_opt_mode(True)

@@ -233,6 +233,8 @@ static int open_directory(struct device_service *s, struct why *why)
     struct stat st;
     if (fstat(s->dir, &st) == 0 && st.st_nlink > 0)
         return 0;
+    if (s->dir >= 0 && s->n_workers == 0) /* The whole root directory may be about to go. */
+        return because(why, "stopping, because %s/attach was deleted", s->cluster.root);
     int dir = keeper_open(&s->cluster);
     if (dir < 0) {
         int lock = attachment_lock(&s->cluster, why); /* It creates the directory. */

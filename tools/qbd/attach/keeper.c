@@ -213,7 +213,9 @@ int keeper_await_all(const char *root, bool anew, struct why *why)
     struct attachment *all;
     struct why ignored;
     size_t n;
-    if (geteuid() != 0 || access("/sys/module/nbd", F_OK) < 0)
+    char records[PATH_MAX + 16];
+    snprintf(records, sizeof records, "%s/attach", root);
+    if (geteuid() != 0 || access("/sys/module/nbd", F_OK) < 0 || access(records, F_OK) < 0)
         return 0;
     if (cluster_open(&c, &(struct cluster_option){.root = root}, why) < 0)
         return -1;

@@ -60,8 +60,8 @@ node:
   affinity: {}
   tolerations:
     - operator: Exists
-  # Set no memory limit. The pod runs one agent for each volume, and a volume cannot change to
-  # another front end while its agent is dead.
+  # Set no memory limit. If the host has no device service, the pod runs one process for each
+  # volume, and a device cannot reconnect while that process is dead.
   resources:
     requests: {cpu: 10m, memory: 128Mi}
 

@@ -61,9 +61,9 @@ spec:
             # The kernel creates nbd devices on demand, and only the host's /dev shows them.
             - {name: dev, mountPath: /dev}
             # The plugin reads the host's certificate and address book, which the host renews. The
-            # agents write their records and logs there too.
+            # records of the attachments are there too.
             - {name: qbd, mountPath: /var/lib/qbd}
-            # The agents and cryptsetup keep their locks here.
+            # qbd attach and cryptsetup keep their locks here.
             - {name: run, mountPath: /run}
             # The host's front end has a socket here for each attached volume.
             - {name: sockets, mountPath: /run/qbd}
