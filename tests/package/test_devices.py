@@ -58,7 +58,7 @@ class Rig:
 
     def mount(self):
         """Checks the synced files, and starts the load that adds more."""
-        self.until("test -e /dev/data/lv")
+        self.until("vgchange -ay data")
         self.sh("mount /dev/data/lv /srv; xargs -r cat <synced | cmp - synced; wc -l synced")
         self.sh(f"systemd-run --unit=files bash -eo pipefail -c {shlex.quote(FILES)}")
         self.require_files()
@@ -141,8 +141,11 @@ def reboot_with_the_cluster(rig):
 
 
 def reboot_without_the_cluster(rig):
+    """systemd unmounts the encrypted volume early, and the logical volume late."""
+    rig.storage.qbd("volume", "create", "vault", "32M", "--replicas", 1)
+    rig.sh("echo secret >key; mkfs.ext4 -q $(qbd attach vault /dev/nbd2 --key-file key --format)")
+    rig.sh("mount -o _netdev /dev/mapper/qbd-vault /mnt; echo lost | tee /mnt/lost >/srv/lost")
     run(["ip", "link", "set", "tap0", "down"])
-    rig.sh("echo lost >/srv/lost &")
     console = rig.m.shut_down()
     require("writes that were not synced are lost" in console, console[-3000:])
     run(["ip", "link", "set", "tap0", "up"])
@@ -153,13 +156,13 @@ def reboot_without_the_cluster(rig):
 def scenario(t):
     rig = Rig(t)
     for step in (
+        reboot_with_the_cluster,
+        reboot_without_the_cluster,
         front_end_is_killed,
         service_is_killed,
         majority_is_lost,
         host_is_fenced,
         device_is_detached_by_force,
-        reboot_with_the_cluster,
-        reboot_without_the_cluster,
     ):
         say(step.__name__.replace("_", " "))
         step(rig)

@@ -117,6 +117,7 @@ set(rows
   "csi/nomad                    full     -        -     30"
   "csi/*                        full     -        -     60"
   "package/debian13_clients     full     -        -     60"
+  "package/devices              nightly  -        -     700"
   "package/*                    nightly  -        -     240"
   "bench/memory_runs            nightly  -        -     620"
   "bench/*                      nightly  -        -     30")
