@@ -26,8 +26,9 @@ struct data_voters {
     bool all_stream;       /* They are complete and have open streams. */
     bool all_can_catch_up; /* The others have room. */
     bool awaits_growth;    /* One of them lacks credit, and expects space. */
+    bool has_full_copy;    /* One of them lacks credit, and expects no space. */
     uint64_t least_acked, most_acked, least_recorded;
-    uint64_t least_credit_blocks, oldest_answer_ns;
+    uint64_t oldest_answer_ns;
 };
 
 static struct data_voters survey(const struct proposer *p)
@@ -36,7 +37,6 @@ static struct data_voters survey(const struct proposer *p)
                             .all_can_catch_up = true,
                             .least_acked = UINT64_MAX,
                             .least_recorded = UINT64_MAX,
-                            .least_credit_blocks = UINT64_MAX,
                             .oldest_answer_ns = UINT64_MAX};
     for (unsigned which = 0; which < 1u + p->has_uncommitted; which++) {
         const struct membership *m = which ? &p->uncommitted : &p->committed;
@@ -44,7 +44,7 @@ static struct data_voters survey(const struct proposer *p)
             if (member_is_witness(&m->voter[v]))
                 continue;
             if (p->voter_link[which][v] == PROPOSER_NOBODY)
-                return (struct data_voters){0};
+                return (struct data_voters){.has_full_copy = true};
             const struct proposer_replica *r = &p->replica[p->voter_link[which][v]];
             bool streams = r->stream == STREAM_OPEN && !r->needs_resync;
             d.all_stream &= streams;
@@ -53,7 +53,7 @@ static struct data_voters survey(const struct proposer *p)
             d.least_acked = min_u64(d.least_acked, r->acked);
             d.most_acked = max_u64(d.most_acked, r->acked);
             d.least_recorded = min_u64(d.least_recorded, r->recorded);
-            d.least_credit_blocks = min_u64(d.least_credit_blocks, r->credits.blocks);
+            d.has_full_copy |= !r->credits.growing && r->credits.blocks < CHARGE_MAX_BLOCKS;
             d.oldest_answer_ns = min_u64(d.oldest_answer_ns, r->answered_beat_ns);
         }
     }
@@ -76,8 +76,9 @@ bool proposer_awaits_copy(const struct proposer *p, uint64_t now_ns, uint64_t qu
     struct data_voters d = survey(p);
     uint64_t until_ns = min_u64(p->witness.catches_up_until_ns, queued_ns + CREDIT_GROWTH_NS);
     return serves_with_witness(p) && !d.all_stream &&
-           (needs_space ? d.least_credit_blocks >= CHARGE_MAX_BLOCKS
-                        : d.all_can_catch_up || now_ns < until_ns) &&
+           (needs_space
+                ? !d.has_full_copy && !(d.awaits_growth && proposer_growth_is_overdue(p, now_ns))
+                : d.all_can_catch_up || now_ns < until_ns) &&
            now_ns < d.oldest_answer_ns + p->params.lease_ns + CREDIT_LAG_NS;
 }
 
