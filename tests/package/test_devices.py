@@ -143,7 +143,8 @@ def reboot_with_the_cluster(rig):
 def reboot_without_the_cluster(rig):
     """systemd unmounts the encrypted volume early, and the logical volume late."""
     rig.storage.qbd("volume", "create", "vault", "32M", "--replicas", 1)
-    rig.sh("echo secret >key; mkfs.ext4 -q $(qbd attach vault /dev/nbd2 --key-file key --format)")
+    rig.sh("head -c 32 /dev/urandom >key")
+    rig.sh("mkfs.ext4 -q $(qbd attach vault /dev/nbd2 --key-file key --format)")
     rig.sh("mount -o _netdev /dev/mapper/qbd-vault /mnt; echo lost | tee /mnt/lost >/srv/lost")
     run(["ip", "link", "set", "tap0", "down"])
     console = rig.m.shut_down()
