@@ -14,8 +14,9 @@ import re
 import shutil
 import sys
 
+import nbd
 from hosts import Host
-from qbdtest import BIN, BLOCK, MIB, SKIPPED, main, require, run, say, wait_until
+from qbdtest import BIN, BLOCK, MIB, SKIPPED, Failure, main, require, run, say, wait_until
 from samples import SOURCE, Model, require_contents
 from upgrades import PROGRAMS, finish_load, require_runs_from, start_load, wait_healthy
 
@@ -91,9 +92,10 @@ class Work:
             self.models[volume] = Model(host.uri(volume))
         require(host.json("volume", "show", "wide")["part_count"] > 1, "the volume is not wide")
         require(host.json("volume", "show", "pair")["witnesses"], "the volume has no witness")
-        host.qbd("volume", "create", "attached", "64M")
-        socket = client.attach_socket("attached")
-        self.loads[socket] = start_load(t, socket, "attached")
+        for volume, options in ("attached", []), ("shared", ["--shared"]):
+            host.qbd("volume", "create", volume, "64M")
+            socket = client.attach_socket(volume, *options)
+            self.loads[socket] = start_load(t, socket, volume)
 
     def advance(self, name):
         """Each host's qbd takes a snapshot, and each host's front end reads it."""
@@ -153,6 +155,35 @@ def convert(host, volume, n_copies):
     wait_until(f"{volume} has {n_copies} copies", is_converted, 120, 0.2)
 
 
+def wait_named_as_unfenced(host, attachment):
+    def is_named():
+        notes = {note["code"]: note["message"] for note in host.json("status")["notes"]}
+        return f": {attachment};" in notes.get("cannot_be_fenced", "")
+
+    wait_until(f"the status names only {attachment}", is_named, 60, 0.2)
+
+
+def check_fence(host, client, volume, *options):
+    """The list of clients admits the client host throughout, so only its token keeps it out."""
+    host.qbd("volume", "create", volume, "8M")
+    uri = client.attach_socket(volume, *options)
+    old, new = nbd.NBD(), nbd.NBD()
+    old.connect_uri(uri)
+    old.pwrite(b"a" * BLOCK, 0)
+    host.qbd("detach", volume, "--host", client.name, "--force")
+    for attempt in lambda: old.pwrite(b"b" * BLOCK, 0), lambda: nbd.NBD().connect_uri(uri):
+        try:
+            attempt()
+        except nbd.Error:
+            continue
+        raise Failure(f"the fenced host can use {volume}")
+    client.qbd("detach", volume)
+    new.connect_uri(client.attach_socket(volume, *options))
+    require(new.pread(BLOCK, 0) == b"a" * BLOCK, f"a fenced write has changed {volume}")
+    new.shutdown()
+    client.qbd("detach", volume)
+
+
 def scenario(t):
     old = build_baseline(t, sys.argv[1])
     hosts = a, b, c = [InstalledHost(t, name, old) for name in "abc"]
@@ -180,6 +211,10 @@ def scenario(t):
     client.change_to(old)  # It must also start and attach volumes at the new level.
     require_contents(client.attach_socket("upgrade-a"), work.snapshots["upgrade-a"])
     client.qbd("detach", "upgrade-a")
+    check_fence(a, client, "fenced-exclusive")
+    check_fence(a, client, "fenced-shared", "--shared")
+    if highest_level(old) == 1:
+        wait_named_as_unfenced(a, "shared on client")
     work.finish()
 
     b.qbd("backup", "create", "wide@after", target)
