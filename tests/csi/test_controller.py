@@ -324,6 +324,11 @@ def sharing(lab):
     csi.unpublish(clone, "")
     require(write_fails(storage_host) and csi.nodes(clone) == [], "a storage host can still write")
 
+    say("the tokens of other hosts leave no room for a node")
+    for host in [f"h{n:062}" for n in range(31)] + [f"h{n}" for n in range(12)]:
+        lab.api("POST", f"volumes/{clone}/attachment", {"host": host, "shared": True})
+    csi.refuses("RESOURCE_EXHAUSTED", "ControllerPublishVolume", **publication(clone, "n1", SHARED))
+
     say("an administrator's client list stays")
     lab.api("PATCH", f"volumes/{v}", {"clients": ["n1"]})
     csi.refuses("FAILED_PRECONDITION", "ControllerPublishVolume", **publication(v, "n1", SHARED))

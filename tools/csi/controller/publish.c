@@ -71,7 +71,13 @@ static int store_nodes(struct grpc_call *call, const struct volume_view *v, json
         json_array_append_new(list, json_sprintf(CLIENT_CSI "%s", v->id));
     json_array_extend(list, nodes);
     json_t *body = json_pack("{so}", "clients", list);
-    return managers_ask(call, "PATCH", body, "/v1/volumes/%s", v->id).json ? 0 : -1;
+    struct answer a = managers_ask(call, "PATCH", body, "/v1/volumes/%s", v->id);
+    /* The names are valid, but only the manager knows how much room the tokens leave for them. */
+    if (answer_is(&a, "invalid") || answer_is(&a, "refused"))
+        return grpc_fail(call, GRPC_RESOURCE_EXHAUSTED,
+                         "volume %s cannot have %zu nodes, so use it on fewer: %s", v->name,
+                         json_array_size(nodes), grpc_message(call));
+    return a.json ? 0 : -1;
 }
 
 static struct answer attach(struct grpc_call *call, const struct volume_view *v, json_t *body)
@@ -138,13 +144,6 @@ static int add_node(struct grpc_call *call, struct volume_view *v, const char *n
     json_t *nodes = shared_nodes(call, v);
     if (has_node(nodes, node))
         return 0;
-    char list[LABEL_CLIENTS_BYTES];
-    client_list_join(list, json_object_get(v->json, "clients"));
-    if (first_of(nodes) && strlen(list) + 1 + strlen(node) >= LABEL_CLIENTS_BYTES)
-        return grpc_fail(call, GRPC_RESOURCE_EXHAUSTED,
-                         "volume %s is published to %zu nodes, and its client list has no room for "
-                         "%s; use it on fewer nodes",
-                         v->name, json_array_size(nodes), node);
     json_array_append_new(nodes, json_string(node));
     return store_nodes(call, v, nodes);
 }
