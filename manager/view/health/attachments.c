@@ -82,6 +82,21 @@ static void take_state(json_t *by_host, const struct label *label, const char *h
         set_state(by_host, host, state, true);
 }
 
+/* A client host may lie, and can compute the other tokens of a volume from one that it has had. */
+static bool may_report(const struct health_input *in, const struct label *label, const char *host)
+{
+    return label_find_attachment(label, host, NULL) || label_admits_name(label, host) ||
+           is_polled(in, host);
+}
+
+static bool has_foreign_token(const struct label *label, const char *host, json_t *reported)
+{
+    struct host_token owner;
+    return label_find_token(label, strtoull(json_text_or(reported, "token", ""), NULL, 16),
+                            &owner) &&
+           strcmp(owner.host, host) != 0;
+}
+
 static void take_host_reports(const struct health_input *in, const struct inventory_group *g,
                               json_t *writers, json_t *by_host)
 {
@@ -92,8 +107,11 @@ static void take_host_reports(const struct health_input *in, const struct invent
     json_object_foreach(in->host_reports, host, report) {
         json_t *one = json_object_get(json_object_get(report, "volumes"), id);
         const char *state = json_text_or(one, "state", "");
+        if (!one || !may_report(in, &g->membership.label, host) ||
+            has_foreign_token(&g->membership.label, host, one))
+            continue;
         /* The front ends were polled a moment ago, so they know better that a client is there. */
-        if (one && !is_silent_since(in, received_ns(report)) &&
+        if (!is_silent_since(in, received_ns(report)) &&
             !(json_object_get(writers, host) && strcmp(state, "idle") == 0))
             take_state(by_host, &g->membership.label, host, json_text_or(one, "token", ""), state);
     }

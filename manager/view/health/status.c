@@ -18,8 +18,8 @@ struct totals {
     uint64_t n_resyncs, resync_done_bytes, resync_left_bytes;
     uint64_t queued_bytes; /* Of the lost copies whose replacement has not begun. */
     int may_fail;
-    uint64_t n_drafts, n_unconnected, n_pending;
-    const struct label *draft, *unconnected, *pending; /* One example of each. */
+    uint64_t n_drafts, n_unconnected, n_pending, n_migrating;
+    const struct label *draft, *unconnected, *pending, *migrating; /* One example of each. */
     json_t *attachments; /* A state -> the number of attachments in it. */
     uint64_t n_unfenced;
     char unfenced[UNFENCED_NAMED * (2 * NAME_MAX_BYTES + 8)];
@@ -74,13 +74,21 @@ static void count_attachments(const struct health_input *in, struct totals *t,
     json_auto_t *all = health_attachments(in, g);
     json_t *one;
     size_t i;
+    const struct label *label = &g->membership.label;
+    unsigned n_hosts = 0;
+    for (struct host_token h = {0}; label_next_attachment(label, &h);)
+        n_hosts++;
+    if (label->attached_to[0] && n_hosts > 1) {
+        t->n_migrating++;
+        t->migrating = label;
+    }
     json_array_foreach(all, i, one) {
         size_t used = strlen(t->unfenced);
         health_count(t->attachments, json_text_or(one, "state", ""), 1);
         if (json_is_false(json_object_get(one, "can_be_fenced")) &&
             t->n_unfenced++ < UNFENCED_NAMED)
             snprintf(t->unfenced + used, sizeof t->unfenced - used, "%s%s on %.63s",
-                     used ? ", " : "", g->membership.label.name, json_text_or(one, "host", ""));
+                     used ? ", " : "", label->name, json_text_or(one, "host", ""));
     }
 }
 
@@ -446,6 +454,12 @@ static json_t *notes_json(json_t *status, const struct health_input *in, const s
                          ", such as %s; unless its restore or import is running, repeat that or "
                          "delete the volume",
                          t->n_drafts, t->draft->name));
+    if (t->migrating)
+        add_note(notes, "attached_twice",
+                 json_sprintf("exclusive volumes that two hosts can write to: %" PRIu64
+                              ", such as %s; unless its guest is migrating, detach it on the host "
+                              "that does not run the guest",
+                              t->n_migrating, t->migrating->name));
     if (t->n_unfenced > 0)
         add_note(notes, "cannot_be_fenced", describe_unfenced(in, t));
     if (t->unconnected)

@@ -135,12 +135,36 @@ static void an_attachment_without_its_own_token_is_named(void **state)
     assert_false(has_note("db on h2"));
 }
 
+static void an_unfinished_migration_is_named(void **state)
+{
+    attach("'host':'h1'");
+    attach("'host':'h2','beside':'h1'");
+    assert_true(has_note("two hosts can write to: 1, such as db"));
+    ask("DELETE /v1/volumes/%" PRIu64 "/attachment?host=h1", db);
+    assert_false(has_note("two hosts"));
+}
+
+static void a_client_host_cannot_report_on_the_volume_of_another(void **state)
+{
+    add_client_host();
+    ask("PATCH /v1/volumes/%" PRIu64 " {'clients':['h1']}", db);
+    TEXT_SET(token, "0");
+    report("app", "fenced");
+    expect_volume("healthy", "");
+    ask("PATCH /v1/volumes/%" PRIu64 " {'clients':['all']}", db);
+    attach("'host':'h1'");
+    report("app", "swap");
+    expect_volume("healthy", "unknown");
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(the_volume_of_a_dead_host_is_taken_over),
         TEST(a_lingering_connection_does_not_hide_a_dead_host),
         TEST(a_new_leader_misses_a_client_host_that_has_reported),
+        TEST(an_unfinished_migration_is_named),
+        TEST(a_client_host_cannot_report_on_the_volume_of_another),
         TEST(a_host_reports_its_trouble_and_the_repair),
         cmocka_unit_test_setup_teardown(an_attachment_without_its_own_token_is_named,
                                         rig_setup_level_1, rig_teardown),
