@@ -312,9 +312,10 @@ static void answer(struct attachments *a, int fd)
         ;
     a->request = NULL;
     json_t *reply =
-        json_pack("{sb sb sb si si so}", "open", rq.is_open, "waits", rq.status.waits, "refused",
+        json_pack("{sb sb sb si si si so}", "open", rq.is_open, "waits", rq.status.waits, "refused",
                   rq.status.was_refused, "refusal", (int)rq.status.refusal, "clients",
-                  (int)rq.status.n_clients, "error", json_lossy_string(rq.why.text));
+                  (int)rq.status.n_clients, "absent_pid", (int)rq.status.absent_pid, "error",
+                  json_lossy_string(rq.why.text));
     size_t len = json_dumpb(reply, text, sizeof text, JSON_COMPACT);
     json_decref(reply);
     send(fd, text, min_u64(len, sizeof text), MSG_NOSIGNAL | MSG_DONTWAIT);

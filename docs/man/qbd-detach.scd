@@ -2,7 +2,8 @@
 
 The command refuses while the device or one of its partitions has any user, such as a mount, a
 process in any container, swap, a loop device, LVM or RAID. It refuses to close a socket that has a
-client. It works even if the host's root file system is full or read-only.
+client, even one that has not yet reconnected after a restart of the front end.
+It works even if the host's root file system is full or read-only.
 
 You can give the name or the path that *qbd attach --list* shows, or the present name of a renamed
 volume. If another volume has taken the listed name, *--force* needs the path. A path never ends the

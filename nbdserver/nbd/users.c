@@ -188,6 +188,20 @@ void socket_users_leave(struct socket_use *use, enum socket_exit how)
     *use = (struct socket_use){0};
 }
 
+int64_t socket_users_find_absent(struct socket_users *u, const struct socket_key *key)
+{
+    int64_t pid = 0;
+    pthread_mutex_lock(&u->lock);
+    for (struct entry *e = u->at; !pid && e < u->at + u->n; e++) {
+        bool has_hung_up = e->lacks_disc && !e->was_dropped && !e->row.is_writer;
+        if (is_same_attachment(&e->row.key, key) && !e->row.is_fenced && e->n_connections == 0 &&
+            !has_hung_up && !user_is_gone(u, e))
+            pid = e->row.process.pid;
+    }
+    pthread_mutex_unlock(&u->lock);
+    return pid;
+}
+
 void socket_users_fence(struct socket_users *u, const struct socket_key *key, const struct conn *c)
 {
     struct process_id process = c ? u->io->identify(u->io, c) : (struct process_id){0};

@@ -77,6 +77,9 @@ enum socket_exit {
 };
 /* Ends a use, and zeroes it. Accepts a zeroed use. */
 void socket_users_leave(struct socket_use *use, enum socket_exit how);
+/* Returns the pid of a running process that has lost its connections without closing them, or 0.
+ * qemu connects again only for its next request, which an idle or paused guest does not send. */
+int64_t socket_users_find_absent(struct socket_users *u, const struct socket_key *key);
 /* Fences all processes of an attachment. Unless `c` is NULL, its process counts among them. */
 void socket_users_fence(struct socket_users *u, const struct socket_key *key, const struct conn *c);
 

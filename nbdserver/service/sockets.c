@@ -69,11 +69,12 @@ struct socket_status attachment_socket_status(const struct attachment_socket *k)
 {
     const struct nbd_binding *b = k->binding;
     uint64_t stalled_ns = b->stalled_ns, now = io_now(k->service->reactor);
-    return (struct socket_status){.n_clients = b->n_clients,
-                                  .waits =
-                                      stalled_ns != 0 && now < stalled_ns + 2 * REPORT_INTERVAL_NS,
-                                  .was_refused = b->was_refused,
-                                  .refusal = b->refusal};
+    return (struct socket_status){
+        .n_clients = b->n_clients,
+        .absent_pid = b->users ? socket_users_find_absent(b->users, &b->key) : 0,
+        .waits = stalled_ns != 0 && now < stalled_ns + 2 * REPORT_INTERVAL_NS,
+        .was_refused = b->was_refused,
+        .refusal = b->refusal};
 }
 
 static void stop_listening(struct attachment_socket *k)

@@ -34,6 +34,7 @@ void attachment_socket_close(struct attachment_socket *k);
 
 struct socket_status {
     uint32_t n_clients; /* The clients in the transmission phase. */
+    int64_t absent_pid; /* See socket_users_find_absent(). */
     bool waits;         /* A request or a handshake has been waiting for seconds. */
     bool was_refused;   /* The cluster has refused the most recent client. */
     enum nbd_refusal refusal;

@@ -7,7 +7,7 @@ import subprocess
 import sys
 
 import nbd
-from hosts import Host
+from hosts import Host, refused
 from qbdtest import BLOCK, Failure, main, require, run, say, wait_until
 
 
@@ -62,6 +62,7 @@ def scenario(t):
     expect_state(a, "connected")
     require("volume db" in client.qbd("host", "restart").stderr, "the restart gives no warning")
     require(not another_process_writes(uri), "a restart has freed the socket")
+    refused(client.qbd("detach", "db", check=False), f"process {os.getpid()} has lost")
 
     say("it stays fenced after the next attachment")
     a.qbd("detach", "db", "--force")

@@ -44,7 +44,7 @@ static const struct argp_option detach_options[] = {
      "attachment",
      0},
     {"host", OPTION_HOST, "HOST", 0,
-     "End only the attachment of HOST. If it still uses the volume, this needs --force", 0},
+     "End only the attachment of HOST. For another host, this needs --force", 0},
     {0},
 };
 
@@ -304,15 +304,19 @@ static int detach_other_host(struct cluster_handle *c, const struct detach_argum
                              struct why *why)
 {
     struct attachment t;
+    /* The user of a host that is cut off, or whose front end restarts, has no connection. */
+    if (!a->force)
+        return because(why,
+                       "only %s can tell whether it still uses %s; run qbd detach there, or fence "
+                       "that host with --force",
+                       a->host, a->volume);
     if (attachment_of_volume(c, a->volume, &t, why) < 0)
         return -1;
     json_auto_t *reply =
-        cluster_call(c, "DELETE", NULL, why, "/v1/volumes/%" PRIu64 "/attachment?only=%s%s", t.id,
-                     a->host, a->force ? "&force=true" : "");
+        cluster_call(c, "DELETE", NULL, why,
+                     "/v1/volumes/%" PRIu64 "/attachment?only=%s&force=true", t.id, a->host);
     if (reply)
         printf("ended the attachment of %s to %s\n", a->volume, a->host);
-    else if (strcmp(c->api.code, "in_use") == 0)
-        why_append(why, "stop that user, or use --force");
     return reply ? 0 : -1;
 }
 
@@ -340,8 +344,14 @@ static int check_socket_unused(const struct cluster_handle *c, const struct atta
             return why_append(why,
                               "a client of %s may be waiting to reconnect; if none is, use --force",
                               t->volume);
-        if (state.clients == 0)
+        if (state.clients == 0 &&
+            (!state.absent_pid || attachment_check_token(&f, t, FRONTEND_SYNC_MS) == TOKEN_ENDED))
             return 0;
+        if (state.clients == 0 && now_ms() > until)
+            return because(why,
+                           "%s is in use: process %d has lost its connection to %s, and may "
+                           "connect again; stop it first, or use --force",
+                           t->volume, state.absent_pid, frontend_path(&f, t->socket).s);
         if (now_ms() > until)
             return because(
                 why, "%s is in use: a client is connected to %s; stop it first, or use --force",

@@ -105,6 +105,7 @@ int frontend_sync(const struct host_frontend *f, const char *record, unsigned ti
                                    .waits = json_is_true(json_object_get(reply, "waits")),
                                    .was_refused = json_is_true(json_object_get(reply, "refused")),
                                    .refusal = (enum nbd_refusal)json_number_or(reply, "refusal", 0),
+                                   .absent_pid = (int)json_number_or(reply, "absent_pid", 0),
                                    .clients = (unsigned)json_number_or(reply, "clients", 0)};
     if (state->is_down)
         return because(why,

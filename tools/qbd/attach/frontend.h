@@ -30,6 +30,7 @@ struct socket_state {
     bool has_answered, has_timed_out, is_open, waits, was_refused;
     enum nbd_refusal refusal; /* That of the most recent client. */
     unsigned clients;
+    int absent_pid; /* A process that the front end has disconnected and that may return, or 0. */
 };
 
 struct socket_path {
