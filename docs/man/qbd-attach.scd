@@ -10,7 +10,8 @@ unit, it fails instead, so that a boot never takes a volume back. An attachment 
 already has needs no manager.
 
 *--beside* lets two hosts write during a live migration, and needs format level 2. *--force* fences
-all other hosts. If this host has a valid exclusive attachment, its users continue.
+all other hosts. If this host has a valid exclusive attachment, its users continue. While two hosts
+have an exclusive volume, attaching it again needs one of these options.
 
 With *--guest*, udev does not examine the device, and the partitions that the kernel finds are
 removed. The attachment keeps this option. *qbd doctor* checks that LVM commands ignore the device.

@@ -79,6 +79,11 @@ static int attach_beside(struct change *c, struct membership *m)
                              "%s has no token for it, because it is detached or fenced, or has "
                              "shared it since format level 1; see `qbd volume show %s`",
                              a->beside, before.name);
+    if (!a->shared && !before.attached_to[0])
+        return change_refuse(c, -EPERM,
+                             "%s has attached it with --shared, and it cannot become exclusive "
+                             "while that lasts; add --shared",
+                             a->beside);
     for (struct host_token t = {0}; label_next_attachment(&before, &t);) {
         if (strcmp(t.host, a->host) == 0 || strcmp(t.host, a->beside) == 0)
             continue;
@@ -175,8 +180,9 @@ static int detach(struct change *c, struct membership *m)
         a->was_found = true;
         TEXT_SET(a->subject, t.host);
     } else if (a->is_only && !a->was_found) {
-        return change_refuse(c, -ENOENT, "%s has no token for it; see `qbd volume show %s`",
-                             a->host, before.name);
+        return change_refuse(c, -ENOENT, "%s has no token for it; see `qbd volume show %s`%s",
+                             a->host, before.name,
+                             is_exclusive ? "" : ", or fence all hosts with `qbd attach --force`");
     } else if (is_exclusive && !a->was_found) {
         if (!a->force && !label_find_attachment(&before, a->host, NULL))
             return refuse_exclusive(c, before.attached_to);

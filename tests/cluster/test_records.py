@@ -92,7 +92,6 @@ def migration(a, b):
     source = connect(a.attach_socket("guest"))
     target = connect(b.attach_socket("guest", "--beside", "a"))
     write(target)
-    refused(a.qbd("detach", "guest", "--host", "b", check=False), "--force")
     a.attach_socket("guest", "--force")
     try:
         write(target)
@@ -102,6 +101,8 @@ def migration(a, b):
     for _ in range(2):
         b.attach_socket("guest", "--beside", "a")
     require_hosts(a, "guest", ["a", "b"])
+    refused(b.qbd("attach", "guest", "--socket", check=False), "also attached to a")
+    refused(a.qbd("detach", "guest", "--host", "b", check=False), "--force")
     a.qbd("detach", "guest", "--host", "b", "--force")
     write(source)
     b.attach_socket("db", "--shared")

@@ -516,6 +516,21 @@ static int fence_others(struct attach_command *c, struct why *why)
     return 0;
 }
 
+/* After an interrupted migration both hosts have a token, and either of them may run the guest. */
+static int check_alone(struct attach_command *c, struct why *why)
+{
+    const struct attach_arguments *args = &c->arguments;
+    const struct attachment *a = &c->attachment;
+    char other[NAME_MAX_BYTES];
+    if (args->shared || args->force || args->beside || c->had_device || a->staged_at[0] ||
+        c->check.name == NAME_UNKNOWN || !attachment_find_second_host(&c->cluster, a, other))
+        return 0;
+    return because(why,
+                   "%s is also attached to %s for a migration, and may be in use there; detach it "
+                   "there, fence that host with --force, or migrate with --beside %s",
+                   args->volume, other, other);
+}
+
 static int obtain(struct attach_command *c, struct why *why)
 {
     const struct attach_arguments *args = &c->arguments;
@@ -528,7 +543,7 @@ static int obtain(struct attach_command *c, struct why *why)
     /* The unit of a device that is in use must start, even if the key file is gone. */
     if (args->key_file && read_key(c, why) < 0 && !(c->had_mapping && args->foreground))
         return -1;
-    if (found && fence_others(c, why) < 0)
+    if (check_alone(c, why) < 0 || (found && fence_others(c, why) < 0))
         return -1;
     a->is_guest |= args->guest;
     a->is_encrypted |= args->key_file != NULL;

@@ -63,6 +63,13 @@ static void a_migration_disconnects_neither_host(void **state)
     assert_false(is_valid(source));
 }
 
+static void a_shared_volume_gives_no_exclusive_token(void **state)
+{
+    attach("'host':'h1','shared':true");
+    expect_refusal("POST", "/attachment {'host':'h2','beside':'h1'}", "add --shared");
+    assert_true(is_valid(attach("'host':'h2','beside':'h1','shared':true")));
+}
+
 static void admitting_a_host_fences_no_other(void **state)
 {
     uint64_t token = attach("'host':'h2','shared':true");
@@ -118,6 +125,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(a_migration_disconnects_neither_host),
+        TEST(a_shared_volume_gives_no_exclusive_token),
         TEST(admitting_a_host_fences_no_other),
         TEST(a_clone_gets_the_list_but_no_token),
         cmocka_unit_test_setup_teardown(level_1_ends_the_shared_token_when_no_writer_stays,

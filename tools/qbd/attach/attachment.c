@@ -394,6 +394,24 @@ enum name_state attachment_check_name(struct cluster_handle *c, const struct att
     return NAME_UNKNOWN;
 }
 
+bool attachment_find_second_host(struct cluster_handle *c, const struct attachment *a,
+                                 char ret[NAME_MAX_BYTES])
+{
+    struct api_client patient = c->api;
+    struct why ignored;
+    const char *first, *second;
+    c->api.command = NULL;
+    c->api.wait_ms = c->api.answer_ms = BRIEF_MS;
+    json_auto_t *volume = cluster_call(c, "GET", NULL, &ignored, "/v1/volumes/%" PRIu64, a->id);
+    c->api = patient;
+    if (!json_text_or(volume, "attached_to", NULL) ||
+        json_unpack(volume, "{s[ss]}", "attached_hosts", &first, &second) < 0)
+        return false;
+    bool is_first = strcmp(first, c->host) == 0;
+    text_set(ret, is_first ? second : first, NAME_MAX_BYTES);
+    return is_first || strcmp(second, c->host) == 0;
+}
+
 /* ---- the device ---- */
 
 struct device_path device_path(const struct attachment *a)

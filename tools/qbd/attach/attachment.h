@@ -68,6 +68,10 @@ enum name_state {
 };
 enum name_state attachment_check_name(struct cluster_handle *c, const struct attachment *a,
                                       struct why *why);
+/* Finds the host that has an exclusive volume beside this host. Returns false if there is none, or
+ * if no manager answers within a few seconds. */
+bool attachment_find_second_host(struct cluster_handle *c, const struct attachment *a,
+                                 char ret[NAME_MAX_BYTES]);
 
 struct device_path {
     char s[24];
