@@ -16,7 +16,7 @@ from csitest import CallError, block, mount
 
 from controller import start_controller
 from qbdtest import BLOCK, MIB, main, require, say, wait_until
-from test_node import HANGING_MKFS, Rig, Volume
+from test_node import HANGING_MKFS, SERVICE, Rig, Volume
 
 KEY, WRONG, SECRET, PLAIN = (os.urandom(24).hex() for _ in range(4))
 HEADER = 2 * MIB
@@ -254,6 +254,7 @@ def scenario(t):
     rig.vm.finish("attach")
     # This also resets the device that the snapshot has made read-only.
     rig.sh("dd if=/run/plain of=$(qbd attach plain /dev/nbd1) conv=fsync && qbd detach plain")
+    rig.sh(f"kill -9 $({SERVICE}); :")  # The driver must use the service of its container.
     rig.install_driver()
     for step in file_system_claim, block_claim:
         say(step.__name__.replace("_", " "))
