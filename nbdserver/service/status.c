@@ -159,8 +159,8 @@ static bool host_is_heard(const struct served_volume *sv, const struct export_cl
 
 /*
  * Returns an array with the interval in milliseconds, the counters of struct traffic, the names of
- * the clients, the token of each host whose attachment writes, and the names of the clients that
- * use no attachment.
+ * the clients, the token and the kind of each attachment that writes, and the names of the clients
+ * that use no attachment.
  */
 static json_t *describe_usage(const struct served_volume *sv)
 {
@@ -177,7 +177,9 @@ static json_t *describe_usage(const struct served_volume *sv)
             c->asked.relay && !sv->service->policy.has_tls ? c->asked.client.host : c->who.host;
         if (c->is_local && c->asked.has_token && *host && nbd_client_writes(c) &&
             json_object_size(writers) < LISTED_MAX && host_is_heard(sv, c))
-            json_object_set_new(writers, host, json_sprintf("%" PRIx64, c->asked.token));
+            json_object_set_new(writers, host,
+                                json_sprintf("%" PRIx64 " %s", c->asked.token,
+                                             c->asked.device ? "device" : "socket"));
         if (!c->binding && !c->asked.relay && json_array_size(direct) < LISTED_MAX)
             json_add_unique(direct, json_lossy_string(name_client(&c->who).text));
         if (!c->asked.standby && json_array_size(names) < LISTED_MAX)

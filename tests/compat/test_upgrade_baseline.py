@@ -158,9 +158,9 @@ def convert(host, volume, n_copies):
 def wait_named_as_unfenced(host, attachment):
     def is_named():
         notes = {note["code"]: note["message"] for note in host.json("status")["notes"]}
-        return f": {attachment};" in notes.get("cannot_be_fenced", "")
+        return attachment in notes.get("cannot_be_fenced", "")
 
-    wait_until(f"the status names only {attachment}", is_named, 60, 0.2)
+    wait_until(f"the status names {attachment}", is_named, 120, 0.2)
 
 
 def check_fence(host, client, volume, *options):
@@ -215,6 +215,7 @@ def scenario(t):
     check_fence(a, client, "fenced-shared", "--shared")
     if highest_level(old) == 1:
         wait_named_as_unfenced(a, "shared on client")
+        wait_named_as_unfenced(a, "attached on client")  # Version 0.2 does not guard a socket.
     work.finish()
 
     b.qbd("backup", "create", "wide@after", target)

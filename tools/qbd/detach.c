@@ -288,9 +288,16 @@ static int detach_unrecorded(struct cluster_handle *c, const struct attachment *
                             t->id, force ? "force=true" : "host=", force ? "" : c->host)
              : NULL;
     int err = reply ? 0 : -1;
+    const char *sharer = json_string_value(
+        json_array_get(json_object_get(json_array_get(list, 0), "attached_hosts"), 0));
     host = json_text_or(reply, "host", host);
     if (reply && host)
         printf("ended the attachment of %s to %s\n", t->volume, host);
+    else if (reply && force && sharer) /* The caller must not take this for a fence. */
+        err = because(why,
+                      "%s is shared and not attached to this host, so nothing was changed; to "
+                      "fence one of its hosts, add an option such as --host %s",
+                      t->volume, sharer);
     else if (reply)
         printf("%s is not attached to this host, and no other host has it exclusively; nothing was "
                "changed\n",

@@ -47,14 +47,26 @@ static bool is_polled(const struct health_input *in, const char *host)
     return false;
 }
 
+static bool sends_no_reports(const struct health_input *in, const char *host)
+{
+    uint64_t heard_ns = received_ns(json_object_get(in->host_reports, host));
+    return is_silent_since(in, max_u64(heard_ns, in->leading_since_ns));
+}
+
+/* On a client host of version 0.2, a fenced process can use the socket of the next attachment. */
+static bool is_unguarded_socket(const struct health_input *in, json_t *writers, const char *host)
+{
+    return in->host_records && strstr(json_text_or(writers, host, ""), "socket") &&
+           !is_polled(in, host) && sends_no_reports(in, host);
+}
+
 /* The silence of a client host that has never reported means nothing, because it may run 0.2. */
 static bool attached_host_is_down(const struct health_input *in, const char *host)
 {
     if (is_polled(in, host))
         return health_host_is_down(in, host);
-    uint64_t heard_ns = received_ns(json_object_get(in->host_reports, host));
     return json_is_true(json_object_get(json_object_get(in->host_records, host), "reports")) &&
-           is_silent_since(in, max_u64(heard_ns, in->leading_since_ns));
+           sends_no_reports(in, host);
 }
 
 bool health_owner_is_down(const struct health_input *in, const struct label *label)
@@ -134,6 +146,8 @@ json_t *health_attachments(const struct health_input *in, const struct inventory
         bool is_fenced = strcmp(json_text_or(value, "state", ""), "fenced") == 0;
         if (!is_fenced && !json_object_get(writers, host) && attached_host_is_down(in, host))
             json_put_text(value, "state", "host_down");
+        if (is_unguarded_socket(in, writers, host))
+            json_object_set_new(value, "can_be_fenced", json_false());
         json_array_append(all, value);
     }
     return all;

@@ -400,11 +400,11 @@ static void add_note(json_t *notes, const char *code, json_t *message)
 static json_t *describe_unfenced(const struct health_input *in, const struct totals *t)
 {
     bool needs_level = book_settings(in->inventory->book).level < HOST_TOKEN_LEVEL;
-    return json_sprintf("these shared attachments have no token of their own, so they cannot be "
-                        "fenced one by one: %s%s; %sdetach them and attach them again",
-                        t->unfenced,
-                        t->n_unfenced > UNFENCED_NAMED ? " and more (see `qbd volume list`)" : "",
-                        needs_level ? "run `qbd cluster upgrade`, then " : "");
+    return json_sprintf(
+        "a fence may not be final for these attachments, which share a token or are sockets of qbd "
+        "0.2: %s%s; upgrade their hosts, then %sdetach them and attach them again",
+        t->unfenced, t->n_unfenced > UNFENCED_NAMED ? " and more (see `qbd volume list`)" : "",
+        needs_level ? "run `qbd cluster upgrade`, then " : "");
 }
 
 static json_t *notes_json(json_t *status, const struct health_input *in, const struct totals *t)

@@ -124,10 +124,10 @@ static void an_attachment_without_its_own_token_is_named(void **state)
 {
     attach("'host':'h2','shared':true");
     attach_client_with_token("fe2", token);
-    assert_true(has_note("db on h2; run `qbd cluster upgrade`"));
+    assert_true(has_note("db on h2; upgrade their hosts, then run `qbd cluster upgrade`"));
     ask("POST /v1/upgrade {}");
     pass_s(10);
-    assert_true(has_note("db on h2; detach"));
+    assert_true(has_note("db on h2; upgrade their hosts, then detach"));
     disconnect_client();
     attach("'host':'h2','shared':true");
     report("h2", "idle");
