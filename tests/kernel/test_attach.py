@@ -115,7 +115,8 @@ def detaching_by_force_during_an_outage(vm, hosts):
     vm.finish("put", 1)
     signal_replica(hosts[0], signal.SIGCONT)
     vm.sh("cp /run/stored/* /var/lib/qbd/attach")
-    vm.require_failure("qbd attach db --shared", "still in use")
+    # The reason depends on whether the detach could end the token during the outage.
+    vm.require_failure("qbd attach db --shared", "unmount it or stop")
     require(not vm.holds(PUT), "the device can still be written")
     vm.sh(CLOSE)
     vm.expect("test ! -e /sys/block/nbd0/pid")

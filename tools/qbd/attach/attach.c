@@ -317,7 +317,10 @@ void device_tell_console(const struct attachment *a, const char *text)
     int fd = open("/dev/kmsg", O_WRONLY | O_CLOEXEC);
     if (fd < 0)
         return;
-    dprintf(fd, "<2>qbd: volume %s (%s) %s\n", a->volume, device_path(a).s, text);
+    /* dprintf() fails on this device, because it tries to seek. */
+    char line[WHY_MAX];
+    snprintf(line, sizeof line, "<2>qbd: volume %s (%s) %s\n", a->volume, device_path(a).s, text);
+    (void)!write(fd, line, strlen(line));
     close(fd);
 }
 
