@@ -35,8 +35,8 @@ an empty volume, opens a volume that already has a header, and refuses any other
 # EXIT STATUS
 
 0 on success, 1 after a failure, and 2 if the command line is wrong. The status is 3 if the key is
-wrong, if the volume has no LUKS header and gets none, or if *--foreground* finds this host fenced.
-The unit does not start again after that.
+wrong, if the volume has no LUKS header and gets none, or if *--foreground* finds this host fenced
+or is stopped before it has a device. The unit does not start again after that.
 
 # STATES
 

@@ -637,16 +637,25 @@ static void announce(const struct attach_command *c)
     outcome_flush_stdout();
 }
 
-/* The kernel reads the partition table at the first open. udev does that too, but only later. The
- * kernel also keeps the flag of blockdev --setro from the number's previous user. */
+/* The kernel reads the partition table at the first open. udev does that too, but only later. */
 static void scan_partitions(const struct attachment *a)
 {
     int fd = open(device_path(a).s, O_RDONLY | O_CLOEXEC);
     if (fd < 0)
         return;
-    ioctl(fd, BLKROSET, &(int){0});
     if (a->is_guest)
         nbd_device_remove_partitions(fd);
+    close(fd);
+}
+
+/* The kernel keeps the flag of blockdev --setro from the number's previous user. An encrypted
+ * mapping would inherit it. */
+static void clear_read_only(const struct attachment *a)
+{
+    int fd = open(device_path(a).s, O_RDONLY | O_CLOEXEC);
+    if (fd < 0)
+        return;
+    ioctl(fd, BLKROSET, &(int){0});
     close(fd);
 }
 
@@ -656,6 +665,9 @@ static int publish_device(struct attach_command *c)
     bool is_open = c->had_mapping && c->arguments.foreground;
     if (is_open)
         announce(c);
+    bool is_new = !c->had_device && !c->attachment.staged_at[0];
+    if (is_new)
+        clear_read_only(&c->attachment);
     enum luks_result result = c->arguments.key_file ? unlock(c) : LUKS_OPEN;
     if (is_open && result != LUKS_OPEN)
         log_error("%s stays open, but %s may not open it at the next boot: %s",
@@ -665,7 +677,7 @@ static int publish_device(struct attach_command *c)
     c->unlocking = result;
     if (result != LUKS_OPEN)
         return -1;
-    if (!c->had_device && !c->attachment.staged_at[0])
+    if (is_new)
         scan_partitions(&c->attachment);
     announce(c);
     return 0;
@@ -694,6 +706,15 @@ static int attach(struct attach_command *c, struct why *why)
     return c->arguments.socket ? publish_socket(c, why) : attach_device(c, why);
 }
 
+/* Returns true if the unit was fenced, or stopped by qbd detach while it waited for the volume. If
+ * it started again, it would take the volume as soon as the record is gone. */
+static bool has_lost_claim(const struct attach_command *c)
+{
+    return device_was_interrupted() ||
+           (c->attachment.socket[0] &&
+            attachment_refusal(&c->frontend, &c->attachment) == NBD_REFUSAL_STALE_TOKEN);
+}
+
 int command_attach(int argc, char **argv)
 {
     static struct attach_command c;
@@ -708,9 +729,6 @@ int command_attach(int argc, char **argv)
         because(&why, "%s. %s", first.text, second.text);
     }
     int status = command_end("qbd attach", err, &why);
-    /* A fenced unit that kept trying would take the volume as soon as qbd detach removes the
-     * record. */
-    bool is_fenced = err && c.arguments.foreground && c.attachment.socket[0] &&
-                     attachment_refusal(&c.frontend, &c.attachment) == NBD_REFUSAL_STALE_TOKEN;
-    return c.unlocking == LUKS_REFUSED || is_fenced ? EXIT_FINAL : status;
+    bool is_over = err && c.arguments.foreground && has_lost_claim(&c);
+    return c.unlocking == LUKS_REFUSED || is_over ? EXIT_FINAL : status;
 }

@@ -219,11 +219,18 @@ static void start_standby(struct device_service *s)
 
 /* ---- the service ---- */
 
-/* A service in the background gives way to any other service that covers its devices. */
+/* A second service of the same kind ends before it has a worker. The first one must stay, because
+ * commands have relied on it. If two start at once and both end, their callers start another. */
+static bool is_duplicate(const struct device_service *s)
+{
+    return s->background && device_flags(s->dir, DEVICES_HOST) &
+                                (DEVICES_SERVED | (s->staged ? DEVICES_STAGED_SERVED : 0));
+}
+
+/* The service of qbd-csi gives way to that of the host. */
 static bool is_needed(const struct device_service *s, unsigned flags)
 {
-    unsigned reasons_to_end =
-        DEVICES_SERVED | (s->staged ? DEVICES_STAGED_SERVED : DEVICES_RESTART);
+    unsigned reasons_to_end = s->staged ? DEVICES_SERVED : DEVICES_RESTART;
     return !s->background || (!(flags & reasons_to_end) && now_ms() - s->needed_ms < IDLE_MS);
 }
 
@@ -256,8 +263,11 @@ static int serve(struct device_service *s, struct why *why)
 {
     int err = 0;
     closefrom(3);
-    if (cluster_open(&s->cluster, &s->option, why) < 0 || open_directory(s, why) < 0 ||
-        (s->background && leave_caller(s, why) < 0))
+    if (cluster_open(&s->cluster, &s->option, why) < 0 || open_directory(s, why) < 0)
+        return -1;
+    if (is_duplicate(s))
+        return 0;
+    if (s->background && leave_caller(s, why) < 0)
         return -1;
     log_open("qbd devices", LOG_INFO);
     signal(SIGTERM, on_signal);

@@ -94,6 +94,17 @@ static int count_clients(struct worker *w)
     return state.is_open ? (int)state.clients : -1;
 }
 
+/* If a device has lost its record, a later attachment with its name gets the path of its socket. */
+static bool is_replaced(const struct worker *w)
+{
+    const struct attachment *own = w->attachment;
+    struct attachment now;
+    struct why ignored;
+    return attachment_of_name(w->cluster, own->volume, &now, &ignored) == 1 &&
+           strcmp(now.socket, own->socket) == 0 &&
+           (!attachment_is_same(&now, own) || now.token != own->token || now.index != own->index);
+}
+
 /* Returns a new connection, or -1 with the reason in w->refusal. */
 static int open_connection(struct worker *w, unsigned timeout_ms, struct nbd_export *ret)
 {
@@ -104,6 +115,11 @@ static int open_connection(struct worker *w, unsigned timeout_ms, struct nbd_exp
         w->missing_ms = 0;
     else if (!w->missing_ms)
         w->missing_ms = now_ms();
+    if (fd >= 0 && is_replaced(w)) {
+        nbd_leave(fd);
+        w->is_fenced = true;
+        return because(&w->refusal, "a newer attachment of this host has replaced it");
+    }
     if (fd >= 0)
         return fd;
     /* A host that is no longer admitted is refused before it can show its token. Its waiting writes
@@ -343,9 +359,9 @@ static void publish_state(struct worker *w)
     w->work = work;
     bool is_waiting = (w->lost_ms && now_ms() >= w->hurry_ms) || now_ms() - w->moved_ms > STALL_MS;
     device_flag_set(w->dir, w->setup.index, DEVICE_WAITING, is_waiting);
-    if (!is_waiting) {
+    if (!is_waiting || !(device_flags(w->dir, DEVICES_HOST) & DEVICES_SHUTDOWN)) {
         w->give_up_ms = 0;
-    } else if (!w->give_up_ms && device_flags(w->dir, DEVICES_HOST) & DEVICES_SHUTDOWN) {
+    } else if (!w->give_up_ms) {
         w->give_up_ms = now_ms() + DEVICE_SHUTDOWN_WAIT_MS;
         device_tell_console(w->attachment,
                             "is unreachable; the shutdown waits for it for less than a minute");
@@ -433,7 +449,7 @@ static int check_device(struct worker *w, struct why *why)
 {
     char backend[NBD_BACKEND_BYTES];
     nbd_device_backend(w->setup.index, backend);
-    if (strcmp(backend, w->setup.backend) != 0)
+    if (!has_device(w))
         return because(why, "%s is in use (%s); choose another device, or detach it first",
                        w->device, backend[0] ? backend : "by another program");
     if (nbd_driver_is_disabled(&w->driver, w->setup.index))
@@ -460,16 +476,17 @@ int device_connect(const struct cluster_handle *c, const struct host_frontend *f
 {
     struct worker w = {.cluster = c, .attachment = t, .frontend = f};
     struct sigaction act = {.sa_handler = on_signal}, on_term, on_int;
-    int err;
     configure(&w);
     if (keeper_start(c, t, why) < 0 || nbd_driver_open(&w.driver, why) < 0)
         return -1;
     sigaction(SIGTERM, &act, &on_term);
     sigaction(SIGINT, &act, &on_int);
+    int err = nbd_device_is_attached(t->index) ? 0 : keeper_reserve(c, t->index, why);
+    /* Another command may have connected the device while this one has waited for it. */
     if (nbd_device_is_attached(t->index))
         err = check_device(&w, why);
-    else
-        err = keeper_reserve(c, t->index, why) < 0 ? -1 : connect_device(&w, why);
+    else if (!err)
+        err = connect_device(&w, why);
     keeper_resume();
     sigaction(SIGTERM, &on_term, NULL);
     sigaction(SIGINT, &on_int, NULL);
@@ -477,6 +494,11 @@ int device_connect(const struct cluster_handle *c, const struct host_frontend *f
         log_warning("%s; use %s instead", why->text, w.device);
     nbd_driver_close(&w.driver);
     return err;
+}
+
+bool device_was_interrupted(void)
+{
+    return stop_asked;
 }
 
 int device_await_end(const struct cluster_handle *c, const struct attachment *t, struct why *why)
@@ -517,6 +539,7 @@ int device_keep(const struct cluster_handle *c, const struct attachment *t, stru
     if (log_start_writer() < 0)
         return because(why, "cannot start the thread that writes the log");
     daemon_lock_memory();
+    attachment_ensure_copy(c, t); /* A command pauses this worker before it ends the record. */
     log_info("keeping %s connected to volume %s", w.device, t->volume);
     /* A fenced device has no connection to drop, and its socket must remember the refusal. */
     if (watch(&w) && has_device(&w) && device_disable(w.is_fenced ? NULL : &frontend, t, why) < 0)

@@ -15,6 +15,8 @@
  * SIGTERM make it fail. Call keeper_await() afterwards. */
 MUST_USE int device_connect(const struct cluster_handle *c, const struct host_frontend *f,
                             const struct attachment *a, struct why *why);
+/* Returns true if device_connect() has received one of those signals. */
+bool device_was_interrupted(void);
 /* Waits until the device is detached or disabled, or until SIGINT or SIGTERM arrives. */
 MUST_USE int device_await_end(const struct cluster_handle *c, const struct attachment *a,
                               struct why *why);

@@ -152,6 +152,17 @@ int attachment_save(const struct cluster_handle *c, const struct attachment *a, 
     return err ? -1 : 0;
 }
 
+void attachment_ensure_copy(const struct cluster_handle *c, const struct attachment *a)
+{
+    struct why ignored;
+    json_auto_t *copies = record_copy_load_all(c);
+    json_auto_t *record = NULL;
+    if (!json_object_get(json_object_get(copies, file_name(a).s), "unsaved") &&
+        json_file_load(directory(c).s, file_name(a).s, &record, &ignored) == 0 &&
+        attachment_from_json(record, &(struct attachment){0}))
+        (void)!record_copy_save(c, file_name(a).s, record);
+}
+
 /* Returns 1, 0 if another process has just removed the file, or -1. */
 static int load(const char *dir, const char *name, struct attachment *ret, struct why *why)
 {

@@ -113,6 +113,8 @@ MUST_USE int attachment_close_socket(const struct cluster_handle *c, struct atta
 /* Gets a->token from a manager. `beside` is the only other host that keeps its token, or NULL. */
 MUST_USE int attachment_acquire(struct cluster_handle *c, struct attachment *a, bool force,
                                 const char *beside, struct why *why);
+/* Copies a record that has no current copy, as those of qbd 0.2 do. It ignores failures. */
+void attachment_ensure_copy(const struct cluster_handle *c, const struct attachment *a);
 MUST_USE int attachment_save(const struct cluster_handle *c, const struct attachment *a,
                              struct why *why);
 /* Closes the socket, ends the token if it is still valid, and removes the file. */

@@ -1,0 +1,96 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""Commands, device services and a shutdown that overlap never cut off or revive a device."""
+from node_vm import KILL_SERVICE, NodeVm
+
+from hosts import Host
+from qbdtest import main, say
+
+RECORDS = "/var/lib/qbd/attach"
+COPIES = "$(find /run /var/lib/qbd -name .records)"
+PROGRAMS = ["cryptsetup", "dmsetup"]
+MODULES = ["ecb", "xts", "aesni_intel", "algif_skcipher", "dm_crypt"]
+
+
+def put(device):
+    return f"dd if=/dev/zero of={device} bs=4k seek=1 count=1 oflag=direct conv=notrunc"
+
+
+def detach_stops_waiting_unit(vm, storage):
+    vm.sh("qbd attach a /dev/nbd0 && qbd detach --force /dev/nbd0 --root /nowhere")
+    vm.kill_frontend()
+    vm.spawn("unit", "NOTIFY_SOCKET=/nowhere qbd attach a --foreground")
+    vm.expect('grep -q "POSIX.*:$(stat -c %i /run/qbd-attach-nbd0) " /proc/locks')
+    vm.sh("qbd detach a && qbd cluster start")
+    vm.finish("unit", status=3)
+
+
+def two_commands_attach_one_volume(vm, storage):
+    vm.sh(KILL_SERVICE)
+    for name in "first", "second":
+        vm.spawn(name, "qbd attach a")
+    vm.expect("test -s /run/first.status && test -s /run/second.status")
+    vm.sh(f"test -b /dev/qbd/a && {put('/dev/qbd/a')} && qbd detach a")
+
+
+def encrypted_volume_follows_read_only_device(vm, storage):
+    vm.sh("qbd attach a /dev/nbd1 && blockdev --setro /dev/nbd1 && qbd detach a")
+    vm.sh("head -c 32 /dev/urandom >/key")
+    vm.sh("qbd attach vault /dev/nbd1 --key-file /key --format", timeout=300)
+    vm.sh(f"{put('/dev/mapper/qbd-vault')} && qbd detach vault")
+
+
+def device_without_record_gets_no_new_token(vm, storage):
+    vm.sh("qbd attach b /dev/nbd2")
+    vm.sh(f"rm {COPIES}/*.json {RECORDS}/*.json")
+    vm.expect("grep -q 'nbd2 has no connection' /var/lib/qbd/logs/devices.log")
+    vm.spawn("old", put("/dev/nbd2"))
+    storage.qbd("detach", "--force", "b")
+    vm.sh("qbd attach b /dev/nbd3; qbd detach --force /dev/nbd3 --root /nowhere; true")
+    vm.finish("old", status=1)
+    vm.sh("qbd detach b")
+
+
+def service_copies_record_of_older_version(vm, storage):
+    vm.sh(f"qbd attach a && rm {COPIES}/*.json && {KILL_SERVICE}; qbd cluster start")
+    vm.expect(f"ls {COPIES}/*.json")
+    vm.sh(f"rm {RECORDS}/*.json && qbd host restart && {put('/dev/qbd/a')} && qbd detach a")
+
+
+def shutdown_flushes_all_devices_first(vm, storage):
+    vm.sh("qbd attach a /dev/nbd4 && qbd attach vault /dev/nbd5")
+    # Any user can take the lock of a freeze. It delays the flush of one device by 10 s.
+    lock = r"qbd/freeze-$(sed 's/:/\\:/' /sys/block/nbd5/dev)"
+    vm.spawn("lock", f'socat -u "ABSTRACT-LISTEN:{lock},unix-tightsocklen=0" -')
+    vm.expect("grep -q @qbd/freeze /proc/net/unix")
+    start = int(vm.sh("date +%s").stdout)
+    vm.spawn("shutdown", "qbd devices --shutdown")
+    vm.expect("test ! -e /sys/block/nbd4/pid")
+    vm.sh(f"test $(date +%s) -ge {start + 10}")
+    vm.finish("shutdown")
+    vm.expect("test ! -e /sys/block/nbd5/pid")
+
+
+STEPS = (
+    detach_stops_waiting_unit,
+    two_commands_attach_one_volume,
+    encrypted_volume_follows_read_only_device,
+    device_without_record_gets_no_new_token,
+    service_copies_record_of_older_version,
+    shutdown_flushes_all_devices_first,
+)
+
+
+def scenario(t):
+    storage = Host(t, "storage")
+    storage.init("--fixed-address")
+    for name in "a", "b", "vault":
+        storage.qbd("volume", "create", name, "32M", "--replicas", 1)
+    vm = NodeVm(t, storage, PROGRAMS, MODULES)
+    vm.boot()
+    for step in STEPS:
+        say(step.__name__.replace("_", " "))
+        step(vm, storage)
+
+
+main(scenario)
