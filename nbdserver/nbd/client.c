@@ -102,8 +102,8 @@ static void send_context(struct nbd_link *l)
 
 static void send_go(struct nbd_link *l)
 {
-    uint16_t infos[] = {htobe16(3), htobe16(NBD_INFO_QBD_SECTOR), htobe16(NBD_INFO_QBD_TOKEN),
-                        htobe16(NBD_INFO_QBD_LIMIT)};
+    uint16_t infos[] = {htobe16(4), htobe16(NBD_INFO_NAME), htobe16(NBD_INFO_QBD_SECTOR),
+                        htobe16(NBD_INFO_QBD_TOKEN), htobe16(NBD_INFO_QBD_LIMIT)};
     send_named(l, l->only_asks ? NBD_OPT_INFO : NBD_OPT_GO, infos, sizeof infos, NBD_LINK_GO);
     if (l->admission_ns != 0)
         timer_set(l->reactor, &l->timer, io_now(l->reactor) + l->admission_ns);
@@ -162,6 +162,9 @@ static void on_info(struct nbd_link *l, const uint8_t *data, uint32_t len)
         l->sector_bytes = be32toh(info.sector.sector_bytes);
     } else if (type == NBD_INFO_QBD_REFUSAL && len == sizeof info.type_and_code) {
         l->refusal_code = be16toh(info.type_and_code[1]);
+    } else if (type == NBD_INFO_NAME && len > sizeof type) {
+        snprintf(l->canonical_name, sizeof l->canonical_name, "%.*s", (int)(len - sizeof type),
+                 (const char *)data + sizeof type);
     } else if (type == NBD_INFO_QBD_HOLDER && len > sizeof type) {
         snprintf(l->holder, sizeof l->holder, "%.*s", (int)(len - sizeof type),
                  (const char *)data + sizeof type);

@@ -57,7 +57,8 @@ struct nbd_link {
     enum nbd_link_state state;
     uint64_t size_bytes;
     uint32_t sector_bytes;
-    bool told; /* The server has reported the size. */
+    char canonical_name[2 * NAME_MAX_BYTES]; /* From NBD_INFO_NAME, or "". */
+    bool told;                               /* The server has reported the size. */
     bool read_only;
     bool has_token; /* The holder has reported the token to which the link is bound. */
     uint64_t token;

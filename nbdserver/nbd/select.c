@@ -89,7 +89,7 @@ static void send_infos(struct nbd_conn *c)
     }
     if (go->want_name) {
         uint16_t type = htobe16(NBD_INFO_NAME);
-        const char *name = x->name;
+        const char *name = x->canonical_name ? x->canonical_name : x->name;
         option_reply_2(c, go->option, NBD_REP_INFO,
                        (struct bytes){(const uint8_t *)&type, sizeof type},
                        (struct bytes){(const uint8_t *)name, strlen(name)});
@@ -397,6 +397,7 @@ void go_start(struct nbd_conn *c, const struct nbd_go *go, struct bytes name)
     uint64_t now = io_now(c->server->reactor);
     k->read_only = k->asked.read_only || k->asked.watcher || export_name_has_snapshot(&k->asked);
     k->only_asks = go->option != NBD_OPT_GO && go->option != NBD_OPT_EXPORT_NAME;
+    k->wants_name = go->want_name;
     nbd_identify(c);
     nbd_party_join(c, NULL);
     c->go = *go;

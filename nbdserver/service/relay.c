@@ -172,10 +172,20 @@ static void take_properties(struct relay *r, const struct nbd_link *l)
     r->export.sector_bytes = l->sector_bytes;
 }
 
+/* A client host reads no label, so only the holder can tell it about a rename. */
+static void take_name(struct relay *r, const struct nbd_link *l)
+{
+    if (r->volume || !l->canonical_name[0])
+        return;
+    memcpy(r->canonical_name, l->canonical_name, sizeof r->canonical_name);
+    r->export.canonical_name = r->canonical_name;
+}
+
 static void on_link_up(struct nbd_link *l)
 {
     struct relay_client *k = l->user;
     take_properties(k->relay, l);
+    take_name(k->relay, l);
     k->name.ticket = l->ticket;
     k->progress_ns = io_now(l->reactor);
     k->pumping = true;
@@ -375,7 +385,8 @@ void relay_admit(struct relay *r, struct export_client *client, struct export_an
     if (r->own ||
         (!k && nbd_client_writes(client) && !nbd_earlier_writers_have_ended(client, &r->export)))
         return;
-    if (!k && client->only_asks && holder_has_admitted(r, client)) {
+    bool needs_name = client->wants_name && !r->volume; /* No link reports a later rename. */
+    if (!k && client->only_asks && !needs_name && holder_has_admitted(r, client)) {
         ret->verdict = EXPORT_ADMIT;
         return;
     }

@@ -25,6 +25,7 @@ struct relay {
     void *user;
     /* The export that clients use. */
     struct export export;
+    char canonical_name[2 * NAME_MAX_BYTES]; /* What the holder has called the export last. */
     /*
      * The local session serves, or has served since it was last fenced. No request goes to another
      * front end.

@@ -110,20 +110,32 @@ def migration(a, b):
     require_hosts(a, "db", [])
 
 
-def without_managers(a, b):
+def without_managers(a, b, client):
+    for name in "kept", "taken":
+        create(a, name, 8)
+        client.attach_socket(name)
+    user = connect(client.attach_socket("taken"))
+    a.qbd("volume", "rename", "taken", "former")
+    create(a, "taken", 12)
     b.attach_socket("db", "--shared")
     for host in a, b:
         host.kill("*-manager")
     require_size(b.attach_socket("vm"), 16)
     b.qbd("detach", "db")
+    require_size(client.attach_socket("kept"), 8)
+    refused(client.qbd("attach", "taken", "--socket", check=False), "renamed to former")
+    write(user)
 
 
 def scenario(t):
-    a, b = (Host(t, name).shorten_sockets() for name in "ab")
+    a, b, client = (Host(t, name).shorten_sockets() for name in "abc")
     b.join(next_token(a.init("--fixed-address")), "--fixed-address", b.disk())
-    for step in lost_and_damaged, reused_names, ended_token, migration, without_managers:
+    for step in lost_and_damaged, reused_names, ended_token, migration:
         say(step.__name__.replace("_", " "))
         step(a, b)
+    say("without managers")
+    client.join(a.token("--role", "client"))
+    without_managers(a, b, client)
 
 
 main(scenario)

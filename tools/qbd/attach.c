@@ -29,6 +29,8 @@
 
 #define KEY_MAX_BYTES 8192u
 #define DISABLE_MS 5000u /* A fenced device that is not open disappears within this time. */
+#define START_MS 30000u  /* How long to wait for a front end that is starting. */
+#define BRIEF_MS 5000u   /* How long to wait for the name of a device that exists. */
 #define EXIT_FINAL 3     /* The unit does not start again after this status. */
 
 struct attach_arguments {
@@ -222,6 +224,7 @@ struct attach_command {
     struct host_frontend frontend;
     bool is_tentative; /* This command has acquired the attachment, which is not in use yet. */
     bool is_confirmed; /* The cluster has just accepted the recorded token. */
+    bool has_unconfirmed_name; /* No manager has said that the recorded volume has the name. */
     struct record_check check;
     bool had_device, had_mapping; /* They existed before this command. */
     uint8_t key[KEY_MAX_BYTES + 1];
@@ -468,10 +471,7 @@ static int find_record(struct attach_command *c, struct why *why)
     case NAME_CURRENT:
         break;
     case NAME_UNKNOWN:
-        fprintf(stderr,
-                "qbd attach: no manager answers, so %s means the volume that this host has "
-                "attached under that name before\n",
-                name);
+        c->has_unconfirmed_name = true;
         return 1;
     case NAME_UNUSED:
         *why = c->check.why;
@@ -610,21 +610,52 @@ static int prepare(struct attach_command *c, struct why *why)
     return err;
 }
 
-/* Prints the socket's path once the volume can be reached through it. */
-static int publish_socket(struct attach_command *c, struct why *why)
+static int ask_volume(struct attach_command *c, struct nbd_export *ret, struct why *why)
 {
     const struct attachment *a = &c->attachment;
     char address[ADDRESS_MAX_BYTES];
     struct socket_state state;
-    struct stream s = {.fd = -1};
-    struct nbd_export x;
     struct why cause;
+    unsigned timeout_ms = c->had_device ? BRIEF_MS : FRONTEND_HANDSHAKE_MS;
+    uint64_t until_ms = c->had_device || c->arguments.socket ? 0 : now_ms() + START_MS;
+    int err;
     frontend_address(&c->frontend, a->socket, address);
-    if (attachment_sync(&c->frontend, a, &state, &cause) < 0 ||
-        nbd_ask(&s, address, FRONTEND_HANDSHAKE_MS, &x, &cause) < 0)
+    while ((err = attachment_sync(&c->frontend, a, &state, &cause)) < 0 && now_ms() < until_ms)
+        sleep_ms(100);
+    if (err || nbd_ask_name(address, timeout_ms, ret, &cause) < 0)
         return because(why, "cannot use %s: %s", a->volume, cause.text);
-    stream_close(&s);
-    puts(frontend_path(&c->frontend, a->socket).s);
+    return 0;
+}
+
+/* Without a manager, the volume's holder tells its name. The unit continues after a rename anyway,
+ * and a device that exists must get its service back even while its volume is unreachable. */
+static int confirm_name(struct attach_command *c, struct why *why)
+{
+    const struct attachment *a = &c->attachment;
+    struct nbd_export x = {0};
+    if (!c->arguments.foreground && uuid_is_zero(&a->snapshot) && ask_volume(c, &x, why) < 0 &&
+        !c->had_device)
+        return -1;
+    if (!x.name[0])
+        fprintf(stderr,
+                "qbd attach: no manager answers, so %s means the volume that this host has "
+                "attached under that name before\n",
+                a->volume);
+    else if (strcmp(x.name, a->volume) != 0)
+        return because(why,
+                       "the volume that this host has attached as %s was renamed to %s, and no "
+                       "manager answers; run the same command again when one does",
+                       a->volume, x.name);
+    return 0;
+}
+
+/* Prints the socket's path once the volume can be reached through it. */
+static int publish_socket(struct attach_command *c, struct why *why)
+{
+    struct nbd_export x;
+    if (ask_volume(c, &x, why) < 0)
+        return -1;
+    puts(frontend_path(&c->frontend, c->attachment.socket).s);
     return 0;
 }
 
@@ -701,7 +732,7 @@ static int attach(struct attach_command *c, struct why *why)
         return -1;
     if (c->arguments.list)
         return attach_list(&c->cluster, &c->frontend, c->arguments.json, why);
-    if (prepare(c, why) < 0)
+    if (prepare(c, why) < 0 || (c->has_unconfirmed_name && confirm_name(c, why) < 0))
         return -1;
     return c->arguments.socket ? publish_socket(c, why) : attach_device(c, why);
 }

@@ -66,7 +66,8 @@ struct export_client {
     /* The client uses a unix socket, here or at the front end that relays its requests. */
     bool is_local;
     struct nbd_binding *binding; /* That of an attachment's socket, or NULL. */
-    bool only_asks; /* Its option is a question such as INFO, which no transmission follows. */
+    bool only_asks;  /* Its option is a question such as INFO, which no transmission follows. */
+    bool wants_name; /* It has requested NBD_INFO_NAME. */
     /* The directory sets these fields when it admits the client. */
     uint64_t token; /* The fencing token to which the connection is bound. */
     bool read_only;
@@ -142,6 +143,7 @@ struct export_request {
 struct export
 {
     const char *name;
+    const char *canonical_name; /* NULL, or the answer to NBD_INFO_NAME if `name` may be old. */
     const char *description;
     uint64_t size_bytes;
     uint32_t sector_bytes; /* The sector size for devices, or 0 if it is unknown. */

@@ -188,6 +188,8 @@ static void take_info(const char *text, uint32_t len, struct nbd_export *ret)
         memcpy(&x, text, sizeof x);
         ret->size_bytes = be64toh(x.size_bytes);
         ret->flags = be16toh(x.flags);
+    } else if (be16toh(type) == NBD_INFO_NAME) {
+        snprintf(ret->name, sizeof ret->name, "%.*s", (int)(len - sizeof type), text + sizeof type);
     } else if (be16toh(type) == NBD_INFO_QBD_LIMIT && len == sizeof l) {
         memcpy(&l, text, sizeof l);
         ret->limit = (struct rate_limit){be32toh(l.iops), be32toh(l.kib_per_s)};
@@ -250,15 +252,16 @@ static int nbd_agree(struct stream *s, uint32_t option, const void *data, uint32
     return -1;
 }
 
-static int nbd_go(struct stream *s, uint32_t option, const char *volume, uint64_t until_ms,
-                  struct nbd_export *ret, struct why *why)
+/* It requests the sector size, and the information of the type `info`. */
+static int nbd_go(struct stream *s, uint32_t option, uint16_t info, const char *volume,
+                  uint64_t until_ms, struct nbd_export *ret, struct why *why)
 {
     assert(strlen(volume) < NBD_EXPORT_BYTES);
     char name[NBD_EXPORT_BYTES + sizeof NBD_HOLDER];
     uint32_t name_len = (uint32_t)snprintf(name, sizeof name, "%s%s", volume,
                                            *volume ? NBD_HOLDER : NBD_DEVICE),
              be_name_len = htobe32(name_len);
-    uint16_t infos[] = {htobe16(2), htobe16(NBD_INFO_QBD_SECTOR), htobe16(NBD_INFO_QBD_LIMIT)};
+    uint16_t infos[] = {htobe16(2), htobe16(NBD_INFO_QBD_SECTOR), htobe16(info)};
     uint8_t go[4 + sizeof name + sizeof infos], *p = go;
     struct nbd_export told = {.sector_bytes = BLOCK_SIZE};
     p = mempcpy(p, &be_name_len, 4);
@@ -285,7 +288,7 @@ static int nbd_connect(struct stream *s, const char *address, const char *volume
     if (!err && secure)
         err = stream_secure(s, until_ms, NULL, why);
     if (!err && volume)
-        err = nbd_go(s, NBD_OPT_GO, volume, until_ms, ret, why);
+        err = nbd_go(s, NBD_OPT_GO, NBD_INFO_QBD_LIMIT, volume, until_ms, ret, why);
     if (err)
         stream_close(s);
     return err;
@@ -325,12 +328,22 @@ int nbd_ask(struct stream *s, const char *address, unsigned timeout_ms, struct n
             struct why *why)
 {
     if (s->fd >= 0 || nbd_connect(s, address, NULL, false, timeout_ms, ret, why) == 0) {
-        if (nbd_go(s, NBD_OPT_INFO, "", now_ms() + timeout_ms, ret, why) == 0)
+        if (nbd_go(s, NBD_OPT_INFO, NBD_INFO_QBD_LIMIT, "", now_ms() + timeout_ms, ret, why) == 0)
             return 0;
         stream_close(s);
     }
     s->fd = -1;
     return -1;
+}
+
+int nbd_ask_name(const char *address, unsigned timeout_ms, struct nbd_export *ret, struct why *why)
+{
+    struct stream s;
+    if (nbd_connect(&s, address, NULL, false, timeout_ms, ret, why) < 0)
+        return -1;
+    int err = nbd_go(&s, NBD_OPT_INFO, NBD_INFO_NAME, "", now_ms() + timeout_ms, ret, why);
+    stream_close(&s);
+    return err;
 }
 
 /* The disconnect request. It tells the server that the client closes the connection on purpose. */

@@ -66,7 +66,8 @@ struct nbd_export {
     uint64_t size_bytes;
     uint16_t flags; /* NBD's transmission flags */
     uint32_t sector_bytes;
-    struct rate_limit limit; /* All zero if the volume has none. */
+    struct rate_limit limit;       /* All zero if the volume has none. */
+    char name[2 * NAME_MAX_BYTES]; /* Its present name, or "" if the server has sent none. */
 };
 
 /*
@@ -82,6 +83,9 @@ MUST_USE int nbd_open(const char *address, unsigned timeout_ms, struct nbd_expor
  */
 MUST_USE int nbd_ask(struct stream *s, const char *address, unsigned timeout_ms,
                      struct nbd_export *ret, struct why *why);
+/* Asks that socket once, for the volume's name in place of its limit. Returns 0 or -1. */
+MUST_USE int nbd_ask_name(const char *address, unsigned timeout_ms, struct nbd_export *ret,
+                          struct why *why);
 /* Sends NBD_CMD_DISC and closes the socket. */
 void nbd_leave(int fd);
 /*
