@@ -20,7 +20,7 @@
 struct gate {
     int kernel, frontend;
     _Atomic unsigned n_threads, n_waiting;
-    _Atomic uint64_t moved_ms;
+    _Atomic uint64_t moved_ms, wanted_offset;
     _Atomic bool is_broken, wants_reply, is_holding;
     pthread_mutex_t replying; /* Its holder may write to the kernel. */
     struct slot {
@@ -94,7 +94,7 @@ static bool deliver(struct gate *g, const struct nbd_request_header *r,
                     struct nbd_simple_reply *reply)
 {
     uint32_t len = reply->error ? 0 : length_if(r, NBD_CMD_READ);
-    if (g->wants_reply && len > 0 && r->offset == 0) {
+    if (g->wants_reply && len > 0 && be64toh(r->offset) == g->wanted_offset) {
         g->wants_reply = false;
         g->held = *reply;
         g->held_bytes = len;
@@ -172,8 +172,9 @@ struct gate_state gate_state(struct gate *g)
     return (struct gate_state){g->is_broken, g->is_holding, g->n_waiting, g->moved_ms};
 }
 
-void gate_hold(struct gate *g)
+void gate_hold(struct gate *g, uint64_t offset_bytes)
 {
+    g->wanted_offset = offset_bytes;
     g->wants_reply = true;
 }
 

@@ -26,8 +26,8 @@ struct gate *gate_open(int kernel, int frontend);
 void gate_close(struct gate *g);
 struct gate_state gate_state(struct gate *g);
 
-/* Makes the gate hold the next successful reply to a read at offset 0. */
-void gate_hold(struct gate *g);
+/* Makes the gate hold the next successful reply to a read at this offset. */
+void gate_hold(struct gate *g, uint64_t offset_bytes);
 /* Sends the header of that reply. The kernel then waits for the data, and ignores the request's
  * timer. No other reply passes until gate_finish_release(). */
 void gate_begin_release(struct gate *g);

@@ -81,11 +81,14 @@ static int open_device(const struct nbd_setup *s)
     return open(path, O_RDONLY | O_DIRECT | O_CLOEXEC);
 }
 
-static int read_first_block(const struct nbd_setup *s)
+/* Each attempt reads another block, so that a lost block cannot prevent a resize. */
+static uint64_t held_offset;
+
+static int read_held_block(const struct nbd_setup *s)
 {
     _Alignas(BLOCK_SIZE) char block[BLOCK_SIZE];
     int fd = open_device(s);
-    return fd < 0 || read(fd, block, sizeof block) < 0;
+    return fd < 0 || pread(fd, block, sizeof block, (off_t)held_offset) < 0;
 }
 
 static int remove_partitions(const struct nbd_setup *s)
@@ -127,8 +130,11 @@ static bool settle(const struct resize *r)
 /* Returns true if the queue is frozen, and only the reply in the gate keeps it from being empty. */
 static bool drain(const struct resize *r)
 {
-    gate_hold(r->gate);
-    pid_t reader = start_child(read_first_block, r->setup);
+    uint64_t n_blocks =
+        min_u64(r->setup->size_bytes, nbd_device_size_bytes(r->setup->index)) / BLOCK_SIZE;
+    held_offset = now_ms() % max_u64(n_blocks, 1) * BLOCK_SIZE;
+    gate_hold(r->gate, held_offset);
+    pid_t reader = start_child(read_held_block, r->setup);
     while (!gate_state(r->gate).is_holding && !has_ended(reader) && may_wait(r))
         ;
     reap_later(reader);
