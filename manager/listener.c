@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "base/rpc/discovery.h"
+#include "manager/control/late.h"
 #include "manager/routes/routes.h"
 #include "manager/view/inventory/reach.h"
 
@@ -23,7 +24,10 @@ static void on_book(struct caller *c, const struct msg *request)
     struct manager_caller *from = container_of(c, struct manager_caller, caller);
     const struct uuid *sender = &request->u.book->sender.identity;
     const struct inventory_node *known = inventory_find_node(m->inventory, sender);
-    discovery_answer(m->book, &c->peer, request);
+    if (exchange_answer(m->book, &c->peer, request))
+        late_note_informed(m, &c->identity);
+    /* The address of a cloned host changes back quickly, and the inventory must see each change. */
+    collector_read_book(m->collector);
     if (!uuid_is_zero(sender) && !(known && known->up && from->announced))
         collector_poll(m->collector, sender);
     from->announced = true;

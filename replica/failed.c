@@ -55,7 +55,7 @@ static void on_inventory(struct caller *c, const struct msg *m)
 
 static void on_book(struct caller *c, const struct msg *m)
 {
-    discovery_answer(failed_of(c)->book, &c->peer, m);
+    exchange_answer(failed_of(c)->book, &c->peer, m);
 }
 
 /* This is not logged, because the repeated attempts would bury the error that explains it. */

@@ -99,7 +99,7 @@ static void on_verify(struct caller *c, const struct msg *m)
 
 static void on_book(struct caller *c, const struct msg *m)
 {
-    discovery_answer(connection_of(c)->replica->book, &c->peer, m);
+    exchange_answer(connection_of(c)->replica->book, &c->peer, m);
 }
 
 static bool is_for_us(struct connection *s, const struct msg *m)

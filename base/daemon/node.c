@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <sys/stat.h>
 
+#include "base/daemon/minority.h"
 #include "base/rpc/book_json.h"
 #include "base/daemon/host_address.h"
 #include "base/io/error.h"
@@ -14,8 +15,8 @@
 
 #define WATCH_INTERVAL_NS NS_PER_S
 
-/* The qbd command saves the managers' book in the first place. On a client host, which runs no
- * discovery, the renewer saves it in the second. */
+/* Root saves the host's book in the first place. On a client host, which runs no discovery, the
+ * renewer saves it in the second. */
 static const char *const host_books[] = {"../..", "../renew"};
 
 struct node_watch {
@@ -29,6 +30,10 @@ struct node_watch {
     struct node found; /* Has the addresses that the host has now. */
     uint64_t saved_digest;
     struct timespec credentials_changed, book_changed[ARRAY_LEN(host_books)];
+    /* The ids of root's order --minority, of the one that discovery has got, and of one whose end
+     * is not saved yet. */
+    int64_t minority_ordered, minority_applied, minority_ended;
+    bool has_news; /* Discovery should act at once. */
     bool renewed, save_failed;
 };
 
@@ -48,14 +53,44 @@ static bool credentials_have_changed(struct node_watch *w)
     return directory_has_changed(w->node->config.tls, &w->credentials_changed);
 }
 
+static void load_hints(struct book *book, const char *root)
+{
+    struct book *hints = book_new(book_cluster(book));
+    struct why ignored;
+    struct node n, saved;
+    json_auto_t *json = NULL;
+    if (json_file_load(root, NODE_HINTS_FILE, &json, &ignored) == 0 &&
+        !book_merge_json(hints, json))
+        for (uint32_t i = 0; book_get(hints, i, &n); i++)
+            if (n.address[0] &&
+                !(book_find(book, &n.identity, &saved) && strcmp(n.address, saved.address) == 0))
+                book_gate_add_hint(book_gate(book), &n);
+    book_free(hints);
+}
+
+/* R7: only root can write these files on a storage host, so they pass a closed gate. */
+static int load_host_files(struct node_watch *w, const char *dir)
+{
+    struct book *own = w->node->book, *book = book_new(book_cluster(own));
+    struct why ignored;
+    bool discovers = !node_only_forwards(&w->configured);
+    int err = book_load(dir, book, &ignored);
+    book_take_all(own, book, BOOK_VERIFIED | (discovers ? BOOK_HEARSAY : 0));
+    book_free(book);
+    if (discovers) {
+        load_hints(own, dir);
+        w->minority_ordered = minority_in_force(dir);
+    }
+    w->has_news |= !err;
+    return err;
+}
+
 static void merge_host_books(struct node_watch *w)
 {
-    struct why why;
     char dir[PATH_MAX];
     for (size_t i = 0; i < (node_only_forwards(&w->configured) ? 2 : 1); i++) {
         snprintf(dir, sizeof dir, "%s/%s", w->node->dir, host_books[i]);
-        if (directory_has_changed(dir, &w->book_changed[i]) &&
-            book_load(dir, w->node->book, &why) < 0)
+        if (directory_has_changed(dir, &w->book_changed[i]) && load_host_files(w, dir) < 0)
             w->book_changed[i] = (struct timespec){0};
     }
 }
@@ -66,7 +101,13 @@ static void save_book(struct node_watch *w)
     uint64_t digest = book_digest(w->node->book);
     if (digest == w->saved_digest)
         return;
+    /* R6: the daemon reports a removal only after it has saved it. */
+    uint32_t removals = book_removals(w->node->book);
     int err = book_save(w->node->dir, w->node->book, &why);
+    if (!err && removals != book_saved_removals(w->node->book)) {
+        book_note_saved(w->node->book, removals);
+        w->has_news = true;
+    }
     if (!err)
         w->saved_digest = digest;
     else if (!w->save_failed)
@@ -82,6 +123,8 @@ static void inspect_host(void *arg)
         host_address_follow(w->node->book, &w->configured, &w->found);
     merge_host_books(w);
     w->renewed = credentials_have_changed(w);
+    if (w->minority_ended && minority_save(w->node->dir, w->minority_ended, &(struct why){0}) == 0)
+        w->minority_ended = 0;
     save_book(w);
 }
 
@@ -95,6 +138,23 @@ static bool take_addresses(struct node_watch *w)
     TEXT_SET(self->address, w->found.address);
     TEXT_SET(self->client_address, w->found.client_address);
     return true;
+}
+
+static void inform_discovery(struct node_watch *w)
+{
+    if (!w->discovery)
+        return;
+    if (w->minority_ordered && w->minority_ordered != w->minority_applied) {
+        log_info("--minority lets this daemon serve without half of the hosts");
+        w->minority_applied = w->minority_ordered;
+        discovery_waive_half(w->discovery);
+    } else if (w->minority_ordered && !discovery_waives_half(w->discovery)) {
+        w->minority_ended = w->minority_ordered;
+        w->minority_ordered = 0;
+    }
+    if (w->has_news)
+        discovery_wake(w->discovery);
+    w->has_news = false;
 }
 
 static void schedule(struct node_watch *w)
@@ -112,6 +172,7 @@ static void on_inspected(void *arg)
         host_address_move_others(n->book, &n->config.node);
         discovery_update(w->discovery, &n->config.node);
     }
+    inform_discovery(w);
     if (w->renewed) {
         daemon_tls_reload(&n->tls, w->reactor);
         if (n->on_renewed)
@@ -188,6 +249,9 @@ int daemon_node_open(struct daemon_node *n, const char *dir, enum node_role role
         daemon_node_close(n);
         return -EPROTONOSUPPORT;
     }
+    book_note_saved(n->book, book_removals(n->book));
+    if (!node_only_forwards(&n->config.node))
+        book_gate_close(book_gate(n->book));
     struct node_watch *w = n->watch = calloc_must(1, sizeof *w);
     *w = (struct node_watch){.node = n,
                              .timer.fn = on_timer,
@@ -212,9 +276,11 @@ void daemon_node_start(struct daemon_node *n, struct reactor *r)
 {
     n->watch->reactor = r;
     n->watch->is_started = true;
+    merge_host_books(n->watch);
     host_address_move_others(n->book, &n->config.node);
     if (!node_only_forwards(&n->config.node))
         n->watch->discovery = discovery_start(r, n->book, &n->config.node, n->tls.tls);
+    inform_discovery(n->watch);
     daemon_tls_watch(&n->tls, r);
     schedule(n->watch);
 }

@@ -31,6 +31,10 @@ struct node_config {
     char sockets[PATH_MAX]; /* A front end's directory for the sockets of attachments, or "". */
 };
 
+/* This address book in the host's root directory comes from qbd cluster reconnect. No key has
+ * vouched for it, so the daemons only try its addresses. */
+#define NODE_HINTS_FILE "hints.json"
+
 /* These two files are in that directory as well (docs/internals/attach.md#sockets). */
 #define NODE_RECORD_COPIES ".records"
 #define NODE_CONTROL_SOCKET ".control"

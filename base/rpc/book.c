@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* See book.h. Merging is commutative and idempotent, so books that exchange their entries in any
- * order become equal. */
+/* See book.h. Merging records is commutative and idempotent, so books that exchange them in any
+ * order become equal. Addresses become equal once each daemon has spoken for itself. */
 #include "base/rpc/book.h"
 
 #include <pthread.h>
@@ -15,7 +15,9 @@
 struct book {
     struct uuid cluster;
     _Atomic uint64_t digest; /* The sum of the hashes of the settings and of all nodes. */
-    _Atomic bool outdated;
+    _Atomic uint32_t removals;
+    _Atomic int64_t saved_removals; /* Or -1. */
+    struct book_gate *gate;
     pthread_mutex_t lock; /* Protects the fields below. It is never held during I/O. */
     struct cluster_settings settings;
     struct node **nodes;
@@ -34,7 +36,7 @@ static void unlock(const struct book *b)
 }
 
 /* The square keeps equal changes of two entries from cancelling each other in the sum. */
-static uint64_t hash_of(const void *p, size_t len)
+uint64_t book_hash(const void *p, size_t len)
 {
     uint64_t crc = crc32c(p, len);
     return crc * crc + 1;
@@ -44,8 +46,10 @@ struct book *book_new(const struct uuid *cluster)
 {
     struct book *b = calloc_must(1, sizeof *b);
     b->cluster = *cluster;
+    b->gate = book_gate_new();
+    b->saved_removals = -1;
     b->settings = (struct cluster_settings){.lease_ms = LEASE_DEFAULT_MS, .level = LEVEL_MIN};
-    b->digest = hash_of(&b->settings, sizeof b->settings);
+    b->digest = book_hash(&b->settings, sizeof b->settings);
     pthread_mutex_init(&b->lock, NULL);
     return b;
 }
@@ -57,6 +61,7 @@ void book_free(struct book *b)
     for (uint32_t i = 0; i < b->n_nodes; i++)
         free(b->nodes[i]);
     free(b->nodes);
+    book_gate_free(b->gate);
     hash_free(&b->by_identity);
     pthread_mutex_destroy(&b->lock);
     free(b);
@@ -70,6 +75,27 @@ const struct uuid *book_cluster(const struct book *b)
 uint64_t book_digest(const struct book *b)
 {
     return b->digest;
+}
+
+struct book_gate *book_gate(const struct book *b)
+{
+    return b->gate;
+}
+
+uint32_t book_removals(const struct book *b)
+{
+    return b->removals;
+}
+
+uint32_t book_saved_removals(const struct book *b)
+{
+    int64_t saved = b->saved_removals;
+    return saved < 0 ? b->removals : (uint32_t)saved;
+}
+
+void book_note_saved(struct book *b, uint32_t removals)
+{
+    b->saved_removals = removals;
 }
 
 /* Returns the key under which the identity is stored, or would be stored. */
@@ -101,6 +127,9 @@ static bool supersedes(const struct node *n, const struct node *old)
         return n->principal.role > old->principal.role;
     if (n->version != old->version)
         return n->version > old->version;
+    /* No daemon can outbid the highest version, so the later entry must win. */
+    if (n->version == NODE_VERSION_MAX && !node_is_principal(n) && !is_removed(n))
+        return memcmp(n, old, sizeof *n) != 0;
     /* Any fixed order will do. If the wrong entry wins, its daemon publishes a higher version. */
     return memcmp(n, old, sizeof *n) > 0;
 }
@@ -113,7 +142,10 @@ static bool merge(struct book *b, struct node n)
         return false;
     if (entry ? !supersedes(&n, entry) : b->n_nodes == BOOK_NODES_MAX)
         return false;
-    b->digest += hash_of(&n, sizeof n) - (entry ? hash_of(entry, sizeof *entry) : 0);
+    if (node_is_principal(&n) && is_removed(&n) && !(entry && is_removed(entry)))
+        b->removals += crc32c(&n.identity, sizeof n.identity);
+    /* A thread that sees the new digest also sees the removal. */
+    b->digest += book_hash(&n, sizeof n) - (entry ? book_hash(entry, sizeof *entry) : 0);
     if (!entry) {
         entry = calloc_must(1, sizeof *entry);
         b->nodes = realloc_must(b->nodes, (b->n_nodes + 1) * sizeof(struct node *));
@@ -124,12 +156,63 @@ static bool merge(struct book *b, struct node n)
     return true;
 }
 
-bool book_merge(struct book *b, const struct node *n)
+/* R4: a book that may lack a removal takes nothing on the word of a single peer. */
+static bool passes_gate(const struct book *b, unsigned flags)
 {
+    return (flags & BOOK_VERIFIED) || book_gate_state(b->gate) == BOOK_GATE_OPEN;
+}
+
+static bool has_moved(const struct node *n, const struct node *old)
+{
+    return strcmp(n->address, old->address) != 0 || strcmp(n->host, old->host) != 0 ||
+           strcmp(n->client_address, old->client_address) != 0 || n->role != old->role ||
+           !uuid_equal(&n->identity, &old->identity);
+}
+
+/* Returns the version with which `n` replaces the old entry if it differs. */
+static uint64_t winning_version(const struct node *n, struct node old)
+{
+    uint64_t version = old.version;
+    old.version = n->version;
+    version += memcmp(n, &old, sizeof old) != 0;
+    return min_u64(max_u64(version, n->version), NODE_VERSION_MAX);
+}
+
+/* R5: a known address changes only on its own daemon's word, and only in an open book. */
+static bool take_daemon(struct book *b, struct node n, unsigned flags)
+{
+    const struct node *old = find(b, &n.identity);
+    bool may_store = passes_gate(b, flags), is_hearsay = old && (flags & BOOK_HEARSAY);
+    if (old && is_removed(old))
+        return false;
+    if ((!old || has_moved(&n, old)) && (!may_store || is_hearsay)) {
+        book_gate_add_hint(b->gate, &n);
+        return false;
+    }
+    if (!may_store || (is_hearsay && n.version <= old->version))
+        return false;
+    if (old && (flags & BOOK_OWN_WORD)) {
+        n.version = winning_version(&n, *old);
+        book_gate_drop_hints(b->gate, &n.identity, NULL);
+    }
+    return merge(b, n);
+}
+
+bool book_take(struct book *b, const struct node *n, unsigned flags)
+{
+    struct node entry = *n;
+    node_make_canonical(&entry);
+    bool is_record = node_is_principal(n) || is_removed(n);
     lock(b);
-    bool changed = merge(b, *n);
+    bool changed =
+        is_record ? passes_gate(b, flags) && merge(b, entry) : take_daemon(b, entry, flags);
     unlock(b);
     return changed;
+}
+
+bool book_merge(struct book *b, const struct node *n)
+{
+    return book_take(b, n, 0);
 }
 
 static const struct node *find_name(const struct book *b, const char *name)
@@ -169,7 +252,7 @@ void book_remove(struct book *b, const struct uuid *identity)
     if (!book_find(b, identity, &n))
         return;
     n.flags |= NODE_REMOVED;
-    book_merge(b, &n);
+    book_take(b, &n, BOOK_VERIFIED);
 }
 
 static bool copy_and_unlock(const struct book *b, const struct node *n, struct node *ret)
@@ -232,16 +315,6 @@ bool book_host_is_removed(const struct book *b, const char *host)
     return n_nodes > 0 && n_removed == n_nodes;
 }
 
-void book_set_outdated(struct book *b, bool outdated)
-{
-    b->outdated = outdated;
-}
-
-bool book_is_outdated(const struct book *b)
-{
-    return b->outdated;
-}
-
 struct cluster_settings book_settings(const struct book *b)
 {
     lock(b);
@@ -256,26 +329,28 @@ static bool settings_are_newer(const struct cluster_settings *s, const struct cl
                                             : s->version > old->version;
 }
 
-void book_merge_settings(struct book *b, const struct cluster_settings *s)
+static void take_settings(struct book *b, const struct cluster_settings *s, unsigned flags)
 {
+    if (!passes_gate(b, flags))
+        return;
     lock(b);
     struct cluster_settings merged = settings_are_newer(s, &b->settings) ? *s : b->settings;
     merged.level = (uint16_t)max_u64(s->level, b->settings.level);
-    b->digest += hash_of(&merged, sizeof merged) - hash_of(&b->settings, sizeof merged);
+    b->digest += book_hash(&merged, sizeof merged) - book_hash(&b->settings, sizeof merged);
     b->settings = merged;
     unlock(b);
 }
 
-bool book_entry_needs_manager(const struct node *n)
+void book_merge_settings(struct book *b, const struct cluster_settings *s)
 {
-    return node_is_principal(n) || is_removed(n);
+    take_settings(b, s, 0);
 }
 
-void book_merge_reply(struct book *b, const struct book_reply *reply, bool is_trusted)
+void book_take_all(struct book *b, const struct book *from, unsigned flags)
 {
-    if (!b->outdated)
-        book_merge_settings(b, &reply->settings);
-    for (uint32_t i = 0; i < reply->n; i++)
-        if ((is_trusted && !b->outdated) || !book_entry_needs_manager(&reply->node[i]))
-            book_merge(b, &reply->node[i]);
+    struct cluster_settings settings = book_settings(from);
+    struct node n;
+    take_settings(b, &settings, flags);
+    for (uint32_t i = 0; book_get(from, i, &n); i++)
+        book_take(b, &n, flags);
 }

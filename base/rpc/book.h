@@ -2,12 +2,16 @@
 /* The address book: the daemons of the cluster, its principals, and the shared settings.
  *
  * Each process has one book, and all its threads may use it. Lookups therefore copy an entry.
- * Entries are never deleted, so an index stays valid. An address is only a hint: a peer proves its
- * identity in HELLO, and the log of a group decides who its members are. */
+ * Entries are never deleted, so an index stays valid. An address proves nothing: a peer proves its
+ * identity in HELLO, and the log of a group decides who its members are.
+ *
+ * Keys, removals and settings are records. They cannot be taken back, so the book refuses them
+ * while its gate is not open (docs/internals/trust.md, R4). */
 #ifndef QBD_BASE_RPC_BOOK_H
 #define QBD_BASE_RPC_BOOK_H
 
 #include "base/proto/cluster.h"
+#include "base/rpc/book_gate.h"
 
 #define LEASE_DEFAULT_MS 2000u
 #define BOOK_NODES_MAX 65536u
@@ -20,14 +24,34 @@ void book_free(struct book *b); /* Accepts NULL. */
 const struct uuid *book_cluster(const struct book *b);
 /* Returns a hash of the contents. It takes no lock, so a timer may poll it to notice changes. */
 uint64_t book_digest(const struct book *b);
+/* The digest is the sum of this hash over the settings and all nodes. */
+uint64_t book_hash(const void *p, size_t len);
+struct book_gate *book_gate(const struct book *b); /* It lives as long as the book. */
 
-/* Adds a node, or replaces an entry with a lower version. A removal replaces any entry and is
- * final. Returns true if the book has changed. */
+/* Returns a hash of the set of removed keys, or 0 if there are none. */
+uint32_t book_removals(const struct book *b);
+/* The same for the book's file. A book without a call of book_note_saved() counts as saved. */
+uint32_t book_saved_removals(const struct book *b);
+void book_note_saved(struct book *b, uint32_t removals);
+
+/* The origin of an entry. Without the first two flags, the higher version of an address wins. */
+enum book_flag {
+    BOOK_HEARSAY = 1,  /* Another address of a known daemon becomes only a hint (R5). */
+    BOOK_OWN_WORD = 2, /* The daemon itself has sent the entry, so its version does not matter. */
+    BOOK_VERIFIED = 4, /* It comes from a round or from this host, and passes any gate. */
+};
+
+/* Adds or replaces an entry. A removal replaces any entry and is final. Returns true if the book
+ * has changed. */
+bool book_take(struct book *b, const struct node *n, unsigned flags);
+/* Takes the settings and all entries of another book. */
+void book_take_all(struct book *b, const struct book *from, unsigned flags);
+/* The same as book_take() without flags. */
 bool book_merge(struct book *b, const struct node *n);
 /* Adds or replaces the entry of this process's own daemon, and chooses its version. Returns true
  * if the book has changed. */
 bool book_publish(struct book *b, const struct node *self);
-/* Marks a node as removed, if the book has it. */
+/* Marks a node as removed, if the book has it. The caller has checked the gate. */
 void book_remove(struct book *b, const struct uuid *identity);
 
 /* These functions return false if there is no such node. */
@@ -44,16 +68,8 @@ uint32_t book_size(const struct book *b);
 /* Returns true if the host has nodes, and all of them are removed. */
 bool book_host_is_removed(const struct book *b, const char *host);
 
-/* Discovery marks the book while it may lack the removal of a host (book_review.h). */
-void book_set_outdated(struct book *b, bool outdated);
-bool book_is_outdated(const struct book *b);
-
 struct cluster_settings book_settings(const struct book *b);
 /* Takes the settings if they are newer. The level never falls. */
 void book_merge_settings(struct book *b, const struct cluster_settings *s);
-/* Merges the settings and the nodes of a BOOK_REPLY. */
-void book_merge_reply(struct book *b, const struct book_reply *reply, bool is_trusted);
-/* Only managers record keys and remove nodes. Neither can be undone. */
-bool book_entry_needs_manager(const struct node *n);
 
 #endif

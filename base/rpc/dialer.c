@@ -10,6 +10,8 @@
 #include "base/util/mark.h"
 
 #define CANNOT_CONNECT "cannot connect: "
+#define GATE_POLL_MIN_NS (5 * NS_PER_MS)
+#define GATE_POLL_MAX_NS (200 * NS_PER_MS)
 
 static void report(struct dialer *d, int error, const char *opening, const char *cause)
 {
@@ -46,6 +48,24 @@ static void fail_for_identity(struct dialer *d, const struct msg *hello)
     fail(d, -EPROTO, "", why);
 }
 
+/* R1: a closed daemon sends nothing to a peer, because the peer may have been removed. */
+static void pass_gate(struct timer *t)
+{
+    struct dialer *d = container_of(t, struct dialer, timer);
+    if (!d->handler->ignores_gate && book_gate_is_closed(book_gate(d->self->book))) {
+        uint64_t now = io_now(d->self->reactor);
+        t->fn = pass_gate;
+        timer_set(d->self->reactor, t,
+                  now + min_u64(GATE_POLL_MIN_NS + (now - d->opened_ns) / 8, GATE_POLL_MAX_NS));
+    } else if (principal_recheck(d->self->book, d->wire.conn->identity, &d->book_digest)) {
+        fail(d, -EACCES, "", "its host was removed from the cluster");
+    } else {
+        d->state = DIALER_UP;
+        d->wire.pending_conn = false;
+        d->handler->on_up(d);
+    }
+}
+
 static void on_hello(struct dialer *d, const struct msg *m)
 {
     const char *wrong = hello_check(d->self->book, d->wire.conn->identity, m);
@@ -57,10 +77,8 @@ static void on_hello(struct dialer *d, const struct msg *m)
         fail(d, -EPROTO, "", "it has too many shards; run the same version of qbd on all hosts");
     } else {
         timer_cancel(d->self->reactor, &d->timer);
-        d->state = DIALER_UP;
-        d->wire.pending_conn = false;
         d->n_shards = (uint32_t)max_u64(m->u.hello.n_shards, 1);
-        d->handler->on_up(d);
+        pass_gate(&d->timer);
     }
 }
 
@@ -72,7 +90,8 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
     d->heard_ns = io_iteration_now(d->self->reactor);
     MARK_IF(m->type == MSG_REFUSED, "dialer: refused");
     if (m->type == MSG_REFUSED && m->link == 0)
-        fail(d, -EACCES, "refused: ", m->u.refused.reason);
+        fail(d, strstr(m->u.refused.reason, BOOK_GATE_REFUSAL) ? -EBUSY : -EACCES,
+             "refused: ", m->u.refused.reason);
     else if (d->state != DIALER_UP)
         on_hello(d, m);
     else if (principal_recheck(d->self->book, p->conn->identity, &d->book_digest))
@@ -124,6 +143,8 @@ const char *dialer_describe_wait(const struct dialer *d)
 {
     if (d->state == DIALER_UP)
         return "it does not answer";
+    if (d->timer.fn == pass_gate)
+        return "the caller does not serve yet";
     return error_text_timeout(d->wire.conn, d->state == DIALER_GREETING, d->self->tls);
 }
 

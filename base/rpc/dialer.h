@@ -5,6 +5,7 @@
  *
  * Invariants:
  * - Messages are sent and delivered only in the state DIALER_UP.
+ * - While this daemon is closed, a connection waits after the exchange of HELLO (R1).
  * - Each dialer_open() that succeeds ends with one call of on_closed, in a later iteration.
  * - Unless the owner has closed the connection, on_problem has given the reason before that. */
 #ifndef QBD_BASE_RPC_DIALER_H
@@ -21,7 +22,7 @@ struct dialer;
 
 /* Says why a connection has failed, or is late. The texts are valid during the callback. */
 struct dialer_problem {
-    int error;         /* -errno, and -EACCES for a refusal. */
+    int error;         /* -errno, -EBUSY if the peer is closed, and -EACCES for another refusal. */
     const char *text;  /* For a log, such as "cannot connect: Connection refused". */
     const char *cause; /* The same without its opening words, for use in another sentence. */
 };
@@ -35,6 +36,7 @@ struct dialer_handler {
     void (*on_problem)(struct dialer *d, const struct dialer_problem *problem);
     void (*on_closed)(struct dialer *d); /* The owner may free or open the dialer again. */
     void (*on_room)(struct dialer *d);   /* See struct wire_handler. It may be NULL. */
+    bool ignores_gate;                   /* The connection carries only BOOK. */
 };
 
 enum dialer_state { DIALER_CLOSED, DIALER_CONNECTING, DIALER_GREETING, DIALER_UP, DIALER_CLOSING };

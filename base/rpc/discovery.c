@@ -1,226 +1,606 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* See discovery.h. */
+/* See discovery.h.
+ *
+ * Invariants:
+ * - An answer counts for the host of the key that has sent it, whichever daemon was called.
+ * - While the gate is not open, a peer's records reach the book only through round_decide(), or
+ * from a daemon of the own host that already serves.
+ * - A round asks every host anew, and ends early only if each has answered or failed. */
 #include "base/rpc/discovery.h"
 
 #include <stdlib.h>
 
 #include "base/io/error.h"
-#include "base/rpc/book_review.h"
-#include "base/rpc/principal.h"
+#include "base/rpc/round.h"
 #include "base/util/log.h"
 
-#define TIMEOUT_NS (3 * NS_PER_S)
-#define QUICK_ROUNDS 4u
-#define ANNOUNCEMENTS_PER_ROUND 64u /* Limits the connections of a daemon in a large cluster. */
-#define ROUNDS_PER_RANDOM_PEER 15u  /* While a manager answers. Otherwise every round has one. */
-/* A daemon that was switched off may not know that its peer was removed, and that peer could invent
- * principals and removals. So they are taken from other daemons only if no manager has answered for
- * this long. */
-#define MANAGERS_SILENT_NS (8 * NS_PER_S)
-#define OUTDATED_NS (60 * NS_PER_S) /* Without an answer from any other host. */
+#define QUICK_POLLS 4u
+#define CALLS_PER_POLL 64u        /* Limits the connections of a daemon in a large cluster. */
+#define POLLS_PER_RANDOM_PEER 15u /* While a manager answers. Otherwise every poll has one. */
+#define RETRY_NS (5 * NS_PER_S)   /* After a new connection has failed. */
+#define NEXT_DAEMON_NS (500 * NS_PER_MS) /* A hung daemon must not make its host look silent. */
+#define ROUND_LIMIT_NS (ROUND_LIMIT_MS * NS_PER_MS)
+#define PAUSE_STEP_NS (50 * NS_PER_MS) /* The pause between two rounds grows by this time. */
+#define PAUSE_STEPS 20u                /* Or one step for each host, if that is more. */
+/* An overloaded host may answer after the end of its round. The next rounds use that answer. */
+#define ANSWER_LIFE_NS (20 * NS_PER_S)
+
+/* What discovery knows about the daemon with the same index in the book. */
+struct acquaintance {
+    struct round_host *host; /* Or NULL. */
+    /* The digests of both books after the last exchange. They differ while an address is a hint. */
+    uint64_t own_digest, its_digest;
+};
+
+/* The requests to the host with the same index in the round. */
+struct inquiry {
+    uint64_t heard_ns, asked_ns, due_ns;
+    uint32_t n_daemons, n_untried;
+    uint32_t cursor; /* The index of the daemon that was asked last. */
+    bool is_waiting;
+};
+
+enum purpose {
+    CALL_PROBE,   /* A new connection to a saved address. */
+    CALL_MANAGER, /* The connection stays open. */
+    CALL_HINT,
+};
+
+struct contact {
+    struct exchange exchange;
+    struct list link;
+    struct discovery *discovery;
+    enum purpose purpose;
+    uint32_t index; /* In the book. A hint has none. */
+    uint64_t began_ns;
+};
 
 struct discovery {
     struct reactor *reactor;
     struct book *book;
+    struct book_gate *gate;
     struct node self;
     struct tls *tls;
-    struct rpc *rpc;
     struct timer timer;
-    struct list exchanges;
-    uint64_t round;
+    struct list contacts;
+
+    uint64_t book_digest; /* The next four fields belong to the book with this digest. */
+    struct round round;
+    struct inquiry *inquiries;
+    struct acquaintance *daemons;
+    uint32_t n_daemons;
+
+    uint64_t round_ends_ns; /* 0 between rounds. */
+    uint64_t next_round_ns, open_until_ns, waived_ns;
+    uint32_t n_failed_rounds;
+    bool waives_half, has_warned;
+    struct error_filter log_filter;
+
+    uint64_t n_polls, next_poll_ns, announced_version;
     /* The nodes at these indices of the book have not been told this daemon's address yet. */
     uint32_t announce_next, announce_end;
-    bool manager_answered; /* In the current round. */
-    uint64_t manager_heard_ns, other_host_heard_ns;
-    struct book_review review;
-    uint64_t review_began_ns;
-    struct error_filter log_filter;
+    uint32_t next_hint;
+    bool manager_answered; /* Since the last poll. */
 };
 
-/* Fetches the book of one peer, page by page. */
-struct exchange {
-    struct list link;
-    struct discovery *discovery;
-    struct uuid peer;
-    bool with_manager;
-    uint64_t first;
-    struct book *received; /* Only while the own book is outdated. */
-};
+static void on_exchanged(struct exchange *x);
 
-static void ask(struct exchange *x);
-
-/* The daemons of a host start together, so a manager may be only a moment late. */
-static void hasten_first_rounds(struct discovery *d)
+static bool is_open(const struct discovery *d)
 {
-    if (d->round > QUICK_ROUNDS || d->manager_answered)
-        return;
-    uint64_t at_ns = io_now(d->reactor) + (DISCOVERY_INTERVAL_NS >> (QUICK_ROUNDS + 1 - d->round));
-    timer_set(d->reactor, &d->timer, min_u64(at_ns, d->timer.at_ns));
+    return book_gate_state(d->gate) == BOOK_GATE_OPEN;
 }
 
-static void announce_again(struct discovery *d)
+static uint64_t draw_below(const struct discovery *d, uint64_t limit)
 {
-    d->announce_next = 0;
-    d->announce_end = book_size(d->book);
+    uint64_t random;
+    io_random(d->reactor, &random, sizeof random);
+    return random % limit;
 }
 
-/* A review compares the books of other hosts, so it needs at least two such hosts. */
-static void begin_review(struct discovery *d)
+static void wake_at(struct discovery *d, uint64_t at_ns)
 {
-    book_set_outdated(d->book, book_review_count_hosts(d->book, d->self.host) > 1);
-    d->review_began_ns = d->other_host_heard_ns = io_now(d->reactor);
-    if (book_is_outdated(d->book))
-        announce_again(d);
+    if (!d->timer.heap_index || at_ns < d->timer.at_ns)
+        timer_set(d->reactor, &d->timer, at_ns);
 }
 
-static void finish_review(struct discovery *d)
+/* ---- the hosts of the book ---- */
+
+static bool is_peer(const struct discovery *d, const struct node *n)
 {
-    bool has_answers = d->review.n > 1;
-    if (book_review_finish(&d->review, d->book))
-        book_set_outdated(d->book, false);
-    else if (has_answers && error_filter_admits(&d->log_filter, io_now(d->reactor), "review"))
-        log_warning("other hosts list each other as removed, so this daemon takes no new keys or "
-                    "settings; switch the removed host off");
-    if (book_is_outdated(d->book))
-        begin_review(d);
+    return !(n->flags & NODE_REMOVED) && n->address[0] &&
+           !uuid_equal(&n->identity, &d->self.identity);
 }
 
-static void exchange_free(struct exchange *x)
+static struct inquiry *inquiry_of(const struct discovery *d, const struct round_host *h)
 {
-    list_remove(&x->link);
-    book_free(x->received);
-    free(x);
+    return &d->inquiries[h - d->round.host];
 }
 
-/* `host` is NULL without TLS. The book's entry then names the host. */
-static void note_answer(struct exchange *x, const char *host)
+static void forget_answer(struct round_host *h)
 {
-    struct discovery *d = x->discovery;
-    struct node peer = {0};
-    book_find(d->book, &x->peer, &peer);
-    host = host ? host : peer.host;
-    if (strcmp(host, d->self.host) == 0)
-        return;
-    d->other_host_heard_ns = io_now(d->reactor);
-    if (!x->received || !book_is_outdated(d->book))
-        return;
-    book_review_add(&d->review, d->book, host, x->received);
-    x->received = NULL;
-    if (d->review.n >= book_review_count_hosts(d->book, d->self.host))
-        finish_review(d);
+    book_free(h->answer);
+    h->answer = NULL;
 }
 
-static void on_reply(void *user, const struct rpc_result *result)
+static void list_hosts_again(struct discovery *d)
 {
-    struct exchange *x = user;
-    if (result->error == 0 && result->reply->type == MSG_BOOK_REPLY) {
-        const struct book_reply *reply = result->reply->u.book_reply;
-        struct discovery *d = x->discovery;
-        if (x->with_manager)
-            d->manager_heard_ns = io_now(d->reactor);
-        book_merge_reply(d->book, reply,
-                         x->with_manager ||
-                             io_now(d->reactor) - d->manager_heard_ns > MANAGERS_SILENT_NS);
-        d->manager_answered |= x->with_manager;
-        if (x->received)
-            book_merge_reply(x->received, reply, true);
-        x->first += reply->n;
-        if (reply->more && x->first < BOOK_NODES_MAX) {
-            ask(x);
-            return;
+    struct round round = round_begin(d->book, d->self.host, false);
+    struct inquiry *inquiries = calloc_must(round.n_hosts + 1, sizeof *inquiries);
+    struct node key;
+    for (uint32_t i = 0; i < round.n_hosts; i++) {
+        struct round_host *old = round_find(&d->round, round.host[i].name);
+        if (old && book_find(d->book, &old->key, &key) && !(key.flags & NODE_REMOVED)) {
+            round.host[i] = *old;
+            old->answer = NULL;
+            inquiries[i] = *inquiry_of(d, old);
+            inquiries[i].n_daemons = 0;
+        } else {
+            inquiries[i].cursor = (uint32_t)draw_below(d, book_size(d->book));
+            d->round_ends_ns = 0; /* The round begins again, so that it asks this host too. */
         }
-        note_answer(x, result->host);
     }
-    if (result->error && x->with_manager)
-        hasten_first_rounds(x->discovery);
-    exchange_free(x);
+    round_end(&d->round);
+    free(d->inquiries);
+    d->round = round;
+    d->inquiries = inquiries;
 }
 
-static void ask(struct exchange *x)
+static void follow_own_book(struct discovery *d)
 {
-    struct discovery *d = x->discovery;
-    struct book_request request = {.digest = book_digest(d->book), .first = x->first};
-    book_find(d->book, &d->self.identity, &request.sender);
-    rpc_call(d->rpc, &x->peer, &(struct msg){.type = MSG_BOOK, .u.book = &request}, TIMEOUT_NS,
-             on_reply, x);
+    struct node n;
+    if (d->book_digest == book_digest(d->book))
+        return;
+    d->book_digest = book_digest(d->book);
+    list_hosts_again(d);
+    uint32_t size = book_size(d->book);
+    d->daemons = realloc_must(d->daemons, size * sizeof *d->daemons);
+    for (d->n_daemons = 0; d->n_daemons < size && book_get(d->book, d->n_daemons, &n);) {
+        struct round_host *h = is_peer(d, &n) ? round_find(&d->round, n.host) : NULL;
+        d->daemons[d->n_daemons++] = (struct acquaintance){.host = h};
+        if (h)
+            inquiry_of(d, h)->n_daemons++;
+    }
 }
 
-/* Returns false if the node is no peer, or if an exchange with it is already under way. */
-static bool exchange_with(struct discovery *d, const struct node *n)
+/* ---- calls ---- */
+
+static void free_contact(struct exchange *x)
 {
-    if ((n->flags & NODE_REMOVED) || !n->address[0] || uuid_equal(&n->identity, &d->self.identity))
+    free(container_of(x, struct contact, exchange));
+}
+
+static void end_contact(struct contact *c)
+{
+    list_remove(&c->link);
+    exchange_close(&c->exchange);
+}
+
+static struct contact *contact_for(struct discovery *d, const struct node *n, enum purpose purpose)
+{
+    list_for_each(l, &d->contacts) {
+        struct contact *c = container_of(l, struct contact, link);
+        if (c->purpose == purpose && uuid_equal(&c->exchange.peer.identity, &n->identity) &&
+            strcmp(c->exchange.peer.address, n->address) == 0)
+            return c;
+    }
+    struct contact *c = calloc_must(1, sizeof *c);
+    c->exchange.self = endpoint_of(d->reactor, d->book, &d->self, d->tls);
+    c->exchange.peer = *n;
+    c->exchange.done = on_exchanged;
+    c->exchange.closed = free_contact;
+    c->discovery = d;
+    c->purpose = purpose;
+    list_push_back(&d->contacts, &c->link);
+    return c;
+}
+
+/* Returns false if the node is no peer, or if the same call is already under way. */
+static bool call_node(struct discovery *d, const struct node *n, uint32_t index,
+                      enum purpose purpose)
+{
+    struct contact *c = is_peer(d, n) ? contact_for(d, n, purpose) : NULL;
+    if (!c || c->exchange.is_busy)
         return false;
-    list_for_each(l, &d->exchanges)
-        if (uuid_equal(&container_of(l, struct exchange, link)->peer, &n->identity))
-            return false;
-    struct exchange *x = calloc_must(1, sizeof *x);
-    *x = (struct exchange){
-        .discovery = d, .peer = n->identity, .with_manager = n->role == ROLE_MANAGER};
-    if (book_is_outdated(d->book))
-        x->received = book_new(book_cluster(d->book));
-    list_push_back(&d->exchanges, &x->link);
-    ask(x);
+    uint64_t digest = book_digest(d->book);
+    if (is_open(d) && index < d->n_daemons && d->daemons[index].own_digest == digest)
+        digest = d->daemons[index].its_digest;
+    c->index = index;
+    c->began_ns = io_now(d->reactor);
+    exchange_start(&c->exchange, digest);
     return true;
 }
 
-static void exchange_with_random_peer(struct discovery *d)
+static bool probe_daemon(struct discovery *d, uint32_t index)
 {
-    uint32_t size = book_size(d->book), start;
     struct node n;
-    io_random(d->reactor, &start, sizeof start);
-    for (uint32_t i = 0; i < size; i++)
-        if (book_get(d->book, (start % size + i) % size, &n) && exchange_with(d, &n))
+    return book_get(d->book, index, &n) && call_node(d, &n, index, CALL_PROBE);
+}
+
+/* Version 0.2 and the commands let the highest version of an entry win. */
+static void outbid(struct discovery *d, const struct node *wrong)
+{
+    struct node self = d->self;
+    self.version = min_u64(wrong->version + 1, NODE_VERSION_MAX);
+    book_take(d->book, &self, BOOK_OWN_WORD | BOOK_VERIFIED);
+}
+
+/* A hint that is older than the saved address gets one attempt. Any other hint stays until its
+ * daemon has answered. */
+static void try_hints(struct discovery *d)
+{
+    struct node hint, saved;
+    for (uint32_t n_calls = 0; n_calls < CALLS_PER_POLL;) {
+        if (!book_gate_get_hint(d->gate, d->next_hint, &hint)) {
+            d->next_hint = 0;
+            return;
+        }
+        bool is_known = book_find(d->book, &hint.identity, &saved);
+        bool is_useless = is_known && !is_peer(d, &saved);
+        if (uuid_equal(&hint.identity, &d->self.identity))
+            outbid(d, &hint);
+        n_calls += !is_useless && call_node(d, &hint, UINT32_MAX, CALL_HINT);
+        if (is_useless || (is_open(d) && (!is_known || hint.version < saved.version)))
+            book_gate_drop_hints(d->gate, &hint.identity, hint.address);
+        else
+            d->next_hint++;
+    }
+}
+
+/* ---- asking a host ---- */
+
+static void begin_inquiry(struct inquiry *q)
+{
+    q->is_waiting = true;
+    q->n_untried = q->n_daemons;
+}
+
+static bool is_calling(const struct discovery *d, const char *host)
+{
+    list_for_each(l, &d->contacts) {
+        const struct exchange *x = &container_of(l, struct contact, link)->exchange;
+        if (x->is_busy && strcmp(x->peer.host, host) == 0)
+            return true;
+    }
+    return false;
+}
+
+/* Calls the host's daemons in turn until one answers. The next inquiry begins with the next one. */
+static void continue_inquiry(struct discovery *d, const struct round_host *h)
+{
+    struct inquiry *q = inquiry_of(d, h);
+    uint64_t now = io_now(d->reactor);
+    q->n_untried = (uint32_t)min_u64(q->n_untried, q->n_daemons);
+    if (q->n_untried > 0 && (now >= q->asked_ns + NEXT_DAEMON_NS || !is_calling(d, h->name))) {
+        do
+            q->cursor = (q->cursor + 1) % d->n_daemons;
+        while (d->daemons[q->cursor].host != h);
+        q->n_untried--;
+        q->asked_ns = now;
+        probe_daemon(d, q->cursor);
+    }
+    if (q->n_untried > 0)
+        wake_at(d, q->asked_ns + NEXT_DAEMON_NS);
+    else
+        q->is_waiting = is_calling(d, h->name);
+}
+
+/* Returns true if another host has neither answered nor failed. */
+static bool continue_inquiries(struct discovery *d)
+{
+    bool waits = false;
+    for (uint32_t i = 0; i < d->round.n_hosts; i++) {
+        if (d->inquiries[i].is_waiting)
+            continue_inquiry(d, &d->round.host[i]);
+        waits |= d->inquiries[i].is_waiting && !d->round.host[i].is_own;
+    }
+    return waits;
+}
+
+/* ---- an open daemon ---- */
+
+static uint32_t count_heard_since(const struct discovery *d, uint64_t since_ns)
+{
+    uint32_t n = 0;
+    for (uint32_t i = 0; i < d->round.n_hosts; i++)
+        n += d->round.host[i].is_own || d->inquiries[i].heard_ns >= since_ns;
+    return n;
+}
+
+/* R3: the daemon takes records for a minute after half of the hosts have answered. */
+static void stay_open(struct discovery *d)
+{
+    uint32_t n_returned = count_heard_since(d, d->waived_ns + 1);
+    if (d->waives_half && n_returned > 1 && round_is_half(&d->round, n_returned)) {
+        log_info("half of the hosts answer again, so --minority has ended");
+        d->waives_half = false;
+    }
+    bool needs_others = !d->waives_half && !round_is_half(&d->round, 1);
+    if (!needs_others)
+        d->open_until_ns = io_now(d->reactor) + DISCOVERY_ISOLATION_NS;
+    for (uint32_t i = 0; i < d->round.n_hosts; i++) {
+        uint64_t heard_ns = d->inquiries[i].heard_ns;
+        if (heard_ns && heard_ns + DISCOVERY_ISOLATION_NS > d->open_until_ns &&
+            round_is_half(&d->round, count_heard_since(d, heard_ns)))
+            d->open_until_ns = heard_ns + DISCOVERY_ISOLATION_NS;
+    }
+    book_gate_open_until(d->gate, needs_others ? d->open_until_ns : UINT64_MAX);
+}
+
+static void announce_address(struct discovery *d)
+{
+    struct node self = {0};
+    /* A peer may have returned an outdated entry of this daemon with a higher version. */
+    book_publish(d->book, &d->self);
+    book_find(d->book, &d->self.identity, &self);
+    if (self.version != d->announced_version) {
+        d->announced_version = self.version;
+        d->announce_next = 0;
+        d->announce_end = book_size(d->book);
+    }
+    for (uint32_t sent = 0; sent < CALLS_PER_POLL && d->announce_next < d->announce_end;)
+        sent += probe_daemon(d, d->announce_next++);
+}
+
+static void repeat_failed_probes(struct discovery *d)
+{
+    struct book_gate_probe p;
+    for (uint32_t i = 0, sent = 0; i < d->n_daemons && sent < CALLS_PER_POLL; i++)
+        if (book_gate_get_probe(d->gate, i, &p) && p.error &&
+            io_now(d->reactor) >= p.at_ns + RETRY_NS)
+            sent += probe_daemon(d, i);
+}
+
+static void probe_random_daemon(struct discovery *d)
+{
+    uint32_t start = (uint32_t)draw_below(d, d->n_daemons);
+    for (uint32_t i = 0; i < d->n_daemons; i++)
+        if (probe_daemon(d, (start + i) % d->n_daemons))
             return;
 }
 
-static void on_round(struct timer *t)
+static void call_managers(struct discovery *d)
 {
-    struct discovery *d = container_of(t, struct discovery, timer);
     struct node n;
-    if (book_is_outdated(d->book) && io_now(d->reactor) - d->review_began_ns > TIMEOUT_NS)
-        finish_review(d);
-    else if (io_now(d->reactor) - d->other_host_heard_ns > OUTDATED_NS)
-        begin_review(d);
-    /* A peer may have returned an outdated entry of this daemon with a higher version. */
-    if (book_publish(d->book, &d->self))
-        announce_again(d);
     for (uint32_t cursor = 0; book_next(d->book, ROLE_MANAGER, &cursor, &n);)
-        exchange_with(d, &n);
-    for (uint32_t sent = 0; sent < ANNOUNCEMENTS_PER_ROUND && d->announce_next < d->announce_end;)
-        sent += book_get(d->book, d->announce_next++, &n) && exchange_with(d, &n);
-    if (++d->round % ROUNDS_PER_RANDOM_PEER == 0 || !d->manager_answered)
-        exchange_with_random_peer(d);
-    d->manager_answered = d->self.role == ROLE_MANAGER;
-    timer_set(d->reactor, t, io_now(d->reactor) + DISCOVERY_INTERVAL_NS);
+        call_node(d, &n, cursor - 1, CALL_MANAGER);
+    /* The connections that are still idle lead to managers that have moved or left. */
+    list_for_each_safe(l, &d->contacts)
+        if (!container_of(l, struct contact, link)->exchange.is_busy)
+            end_contact(container_of(l, struct contact, link));
 }
 
-static void cancel_exchanges(struct discovery *d)
+static void poll_peers(struct discovery *d)
 {
-    rpc_free(d->rpc);
-    list_for_each_safe(l, &d->exchanges)
-        exchange_free(container_of(l, struct exchange, link));
+    uint64_t now = io_now(d->reactor);
+    stay_open(d);
+    try_hints(d);
+    announce_address(d);
+    for (struct inquiry *q = d->inquiries; q < d->inquiries + d->round.n_hosts; q++) {
+        if (now >= q->due_ns) {
+            begin_inquiry(q);
+            q->due_ns = now + DISCOVERY_HOST_INTERVAL_NS;
+        }
+    }
+    call_managers(d);
+    repeat_failed_probes(d);
+    if (++d->n_polls % POLLS_PER_RANDOM_PEER == 0 || !d->manager_answered)
+        probe_random_daemon(d);
+    d->manager_answered = d->self.role == ROLE_MANAGER;
+    d->next_poll_ns = now + DISCOVERY_INTERVAL_NS;
+}
+
+/* ---- rounds ---- */
+
+static void open_gate(struct discovery *d)
+{
+    if (d->has_warned)
+        log_info("enough hosts have confirmed the address book, so this daemon works normally");
+    /* The random times spread the connections of a site that boots at once. */
+    for (uint32_t i = 0; i < d->round.n_hosts; i++) {
+        forget_answer(&d->round.host[i]);
+        d->inquiries[i].due_ns = io_now(d->reactor) + draw_below(d, DISCOVERY_HOST_INTERVAL_NS);
+    }
+    d->has_warned = false;
+    d->n_failed_rounds = 0;
+    d->next_poll_ns = 0;
+    d->announced_version = UINT64_MAX;
+    stay_open(d);
+}
+
+static void pause_after_round(struct discovery *d, const struct why *why)
+{
+    uint64_t now = io_now(d->reactor);
+    uint64_t n_steps = min_u64(++d->n_failed_rounds, max_u64(PAUSE_STEPS, d->round.n_hosts));
+    d->next_round_ns = now + n_steps * PAUSE_STEP_NS;
+    book_gate_set_reason(d->gate, why);
+    /* The first rounds usually fail when a whole site boots. */
+    if (d->n_failed_rounds < PAUSE_STEPS / 2 ||
+        !error_filter_admits(&d->log_filter, now, why->text))
+        return;
+    d->has_warned = true;
+    log_warning("this daemon %s, because %s; see qbd status",
+                book_gate_is_closed(d->gate)
+                    ? "does not serve yet"
+                    : "serves, but takes no new keys, addresses or settings",
+                why->text);
+}
+
+static void finish_round(struct discovery *d)
+{
+    struct why why;
+    d->round_ends_ns = 0;
+    for (uint32_t i = 0; i < d->round.n_hosts; i++)
+        if (io_now(d->reactor) > d->inquiries[i].heard_ns + ANSWER_LIFE_NS)
+            forget_answer(&d->round.host[i]);
+    if (round_decide(&d->round, d->book, BOOK_HEARSAY, d->waives_half, &why))
+        open_gate(d);
+    else
+        pause_after_round(d, &why);
+}
+
+static bool is_stale(const struct contact *c)
+{
+    return io_now(c->discovery->reactor) > c->began_ns + ANSWER_LIFE_NS;
+}
+
+static void start_round(struct discovery *d)
+{
+    list_for_each_safe(l, &d->contacts)
+        if (is_stale(container_of(l, struct contact, link)))
+            end_contact(container_of(l, struct contact, link));
+    d->round_ends_ns = io_now(d->reactor) + ROUND_LIMIT_NS;
+    for (uint32_t i = 0; i < d->round.n_hosts; i++)
+        begin_inquiry(&d->inquiries[i]);
+    try_hints(d);
+}
+
+static void continue_round(struct discovery *d)
+{
+    uint64_t now = io_now(d->reactor);
+    /* A process that was suspended has not given the hosts their time. */
+    bool was_suspended = d->round_ends_ns && now > d->round_ends_ns + ROUND_LIMIT_NS;
+    if (was_suspended || (!d->round_ends_ns && now >= d->next_round_ns))
+        start_round(d);
+    bool waits = continue_inquiries(d);
+    if (d->round_ends_ns && (!waits || now >= d->round_ends_ns))
+        finish_round(d);
+    wake_at(d, d->round_ends_ns ? d->round_ends_ns : max_u64(now, d->next_round_ns));
+}
+
+static void on_discovery_timer(struct timer *t)
+{
+    struct discovery *d = container_of(t, struct discovery, timer);
+    book_gate_check_time(d->gate, io_now(d->reactor));
+    follow_own_book(d);
+    if (!is_open(d)) {
+        continue_round(d);
+        return;
+    }
+    if (io_now(d->reactor) >= d->next_poll_ns)
+        poll_peers(d);
+    continue_inquiries(d);
+    wake_at(d, d->next_poll_ns);
+}
+
+/* ---- answers ---- */
+
+/* Unless the gate is open, the book takes only hints from this. */
+static void merge_answer(struct discovery *d, const struct contact *c)
+{
+    const struct exchange *x = &c->exchange;
+    struct node n;
+    book_take_all(d->book, x->news, BOOK_HEARSAY);
+    /* An entry that is missing from the news is equal to the saved one. */
+    if ((book_find(x->news, &x->peer.identity, &n) || book_find(d->book, &x->peer.identity, &n)) &&
+        (!x->host[0] || strcmp(n.host, x->host) == 0))
+        book_take(d->book, &n, BOOK_OWN_WORD);
+    follow_own_book(d);
+    if (is_open(d) && c->index < d->n_daemons) {
+        d->daemons[c->index].own_digest = d->book_digest;
+        d->daemons[c->index].its_digest = x->digest;
+    }
+}
+
+static void count_answer(struct discovery *d, const struct contact *c, struct round_host *h)
+{
+    const struct exchange *x = &c->exchange;
+    struct inquiry *q = inquiry_of(d, h);
+    /* The answer may have waited in a socket, so only the time of the request is certain. */
+    q->heard_ns = max_u64(q->heard_ns, c->began_ns);
+    if (is_open(d)) {
+        q->is_waiting &= c->purpose == CALL_MANAGER;
+        return;
+    }
+    q->is_waiting &= h->is_own && !x->peer_serves;
+    if (!uuid_equal(&h->key, &x->key))
+        forget_answer(h);
+    if (!h->answer)
+        h->answer = book_new(book_cluster(d->book));
+    book_take_all(h->answer, x->news, 0);
+    h->key = x->key;
+    /* R1: a daemon that restarts on a serving host admits only the parties that the host admits. */
+    if (h->is_own && x->peer_serves && book_gate_is_closed(d->gate)) {
+        book_take_all(d->book, x->news, BOOK_HEARSAY | BOOK_VERIFIED);
+        book_gate_isolate(d->gate);
+    }
+}
+
+static void on_exchanged(struct exchange *x)
+{
+    struct contact *c = container_of(x, struct contact, exchange);
+    struct discovery *d = c->discovery;
+    uint64_t now = io_now(d->reactor);
+    book_gate_check_time(d->gate, now);
+    if (c->purpose == CALL_PROBE)
+        book_gate_note_probe(d->gate, c->index, now, x->error, x->why);
+    if (!x->error) {
+        merge_answer(d, c);
+        struct round_host *h = round_find(&d->round, x->host);
+        if (h && (is_open(d) || !is_stale(c)))
+            count_answer(d, c, h);
+        d->manager_answered |= c->purpose == CALL_MANAGER;
+    } else if (c->purpose == CALL_MANAGER && d->n_polls <= QUICK_POLLS && !d->manager_answered) {
+        /* The daemons of a host start together, so a manager may be only a moment late. */
+        d->next_poll_ns = min_u64(d->next_poll_ns,
+                                  now + (DISCOVERY_INTERVAL_NS >> (QUICK_POLLS + 1 - d->n_polls)));
+    }
+    if (x->error || c->purpose != CALL_MANAGER)
+        end_contact(c);
+    wake_at(d, now);
+}
+
+/* ---- the interface ---- */
+
+void discovery_wake(struct discovery *d)
+{
+    d->next_poll_ns = d->next_round_ns = 0;
+    wake_at(d, io_now(d->reactor));
+}
+
+void discovery_waive_half(struct discovery *d)
+{
+    d->waives_half = true;
+    d->waived_ns = io_now(d->reactor);
+    discovery_wake(d);
+}
+
+bool discovery_waives_half(const struct discovery *d)
+{
+    return d->waives_half;
+}
+
+static void end_contacts(struct discovery *d)
+{
+    list_for_each_safe(l, &d->contacts)
+        end_contact(container_of(l, struct contact, link));
 }
 
 void discovery_update(struct discovery *d, const struct node *self)
 {
     /* Connections from the old address no longer work. */
-    cancel_exchanges(d);
+    end_contacts(d);
     d->self = *self;
-    d->rpc = rpc_new(d->reactor, d->book, self, d->tls);
+    d->round_ends_ns = 0;
+    d->announced_version = UINT64_MAX;
     book_publish(d->book, self);
-    announce_again(d);
-    timer_set(d->reactor, &d->timer, io_now(d->reactor));
+    discovery_wake(d);
 }
 
 struct discovery *discovery_start(struct reactor *r, struct book *book, const struct node *self,
                                   struct tls *tls)
 {
     struct discovery *d = calloc_must(1, sizeof *d);
-    *d = (struct discovery){.reactor = r, .book = book, .tls = tls, .timer.fn = on_round};
-    d->manager_heard_ns = io_now(r);
-    list_init(&d->exchanges);
+    *d = (struct discovery){.reactor = r,
+                            .book = book,
+                            .gate = book_gate(book),
+                            .tls = tls,
+                            .timer.fn = on_discovery_timer};
+    list_init(&d->contacts);
+    book_gate_close(d->gate);
     discovery_update(d, self);
-    begin_review(d);
+    follow_own_book(d);
+    if (d->round.n_hosts == (round_find(&d->round, self->host) ? 1 : 0))
+        open_gate(d);
     return d;
 }
 
@@ -229,30 +609,9 @@ void discovery_free(struct discovery *d)
     if (!d)
         return;
     timer_cancel(d->reactor, &d->timer);
-    cancel_exchanges(d);
-    book_review_clear(&d->review);
+    end_contacts(d);
+    round_end(&d->round);
+    free(d->inquiries);
+    free(d->daemons);
     free(d);
-}
-
-void discovery_answer(struct book *book, struct wire_peer *peer, const struct msg *request)
-{
-    const struct book_request *q = request->u.book;
-    const struct tls_identity *who = peer->conn->identity;
-    bool from_manager = !who || principal_role_of(who->unit) == PRINCIPAL_MANAGER;
-    bool may_send =
-        !book_entry_needs_manager(&q->sender) || (from_manager && !book_is_outdated(book));
-    /* A new entry would undo a host's removal. The host still gets the reply, to learn of it. */
-    if (!uuid_is_zero(&q->sender.identity) && may_send && !principal_check(book, who))
-        book_merge(book, &q->sender);
-    uint32_t size = book_size(book);
-    uint32_t first = q->digest == book_digest(book) ? size : (uint32_t)min_u64(q->first, size);
-    uint32_t n = (uint32_t)min_u64(size - first, BOOK_REPLY_NODES);
-    struct book_reply *reply = calloc_must(1, sizeof *reply + n * sizeof reply->node[0]);
-    *reply = (struct book_reply){.settings = book_settings(book), .n = n, .more = first + n < size};
-    for (uint32_t i = 0; i < n; i++)
-        book_get(book, first + i, &reply->node[i]);
-    wire_peer_send(
-        peer,
-        &(struct msg){.type = MSG_BOOK_REPLY, .cookie = request->cookie, .u.book_reply = reply});
-    free(reply);
 }

@@ -1,28 +1,34 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Keeps a daemon's address book up to date, and tells the other daemons where it is.
+/* Keeps a daemon's address book up to date, tells the other daemons where it is, and decides when
+ * the daemon may serve (docs/internals/trust.md).
  *
- * A BOOK request carries the sender's own entry, and the reply carries the receiver's book. A
- * daemon sends the request to every other daemon when it starts and when its address changes.
- * Otherwise it asks a manager regularly, and a random daemon now and then. Daemons therefore find
- * each other without a manager, as long as one of them keeps its address. */
+ * Until its gate is open, a daemon repeats rounds with all storage hosts. It then tells its address
+ * to every daemon, asks the managers often, and asks each storage host regularly over a new
+ * connection. Daemons find each other without a manager, as long as one keeps its address. */
 #ifndef QBD_BASE_RPC_DISCOVERY_H
 #define QBD_BASE_RPC_DISCOVERY_H
 
+#include "base/rpc/exchange.h"
 #include "base/rpc/rpc.h"
 
-#define DISCOVERY_INTERVAL_NS (2 * NS_PER_S)
+#define DISCOVERY_INTERVAL_NS (2 * NS_PER_S)       /* Between two requests to a manager. */
+#define DISCOVERY_HOST_INTERVAL_NS (20 * NS_PER_S) /* Between two requests to a storage host. */
+#define DISCOVERY_ISOLATION_NS (60 * NS_PER_S)     /* Without answers from half of the hosts. */
 
 struct discovery;
 
-/* Publishes `self` in the book and starts. The book and the credentials must outlive the result. */
+/* Closes the book's gate, publishes `self` and starts. If the book has no other host, the gate is
+ * open again on return. The book and the credentials must outlive the result. */
 struct discovery *discovery_start(struct reactor *r, struct book *book, const struct node *self,
                                   struct tls *tls);
 /* Publishes new addresses of this daemon. */
 void discovery_update(struct discovery *d, const struct node *self);
+/* Sends the next requests at once, because the daemon has news. */
+void discovery_wake(struct discovery *d);
 void discovery_free(struct discovery *d); /* Accepts NULL. */
 
-/* Answers a BOOK request on a connection that has passed HELLO. Every daemon's listener calls it.
- */
-void discovery_answer(struct book *book, struct wire_peer *peer, const struct msg *request);
+/* R7: the daemon does not need half of the hosts, until half of them have answered again. */
+void discovery_waive_half(struct discovery *d);
+bool discovery_waives_half(const struct discovery *d);
 
 #endif

@@ -179,7 +179,6 @@ static void on_reply(struct dialer *d, const struct msg *m, struct buf *payload)
                 ch->slow_reply_ns = d->heard_ns;
             c->result.reply = m;
             c->result.payload = payload;
-            c->result.host = d->wire.conn->identity ? d->wire.conn->identity->name : NULL;
             call_finish(c);
             return;
         }

@@ -29,7 +29,6 @@ struct rpc_result {
     bool sent;               /* With an error: the peer may have received the request. */
     const char *why;         /* With an error: a phrase that describes it. */
     const struct msg *reply; /* Its type is not checked. It is valid during the callback. */
-    const char *host;        /* With a reply over TLS: the name in the peer's certificate. */
     struct buf *payload;     /* The reply's blocks, or NULL. To keep them, call buf_ref(). */
 };
 typedef void rpc_done_fn(void *user, const struct rpc_result *result);

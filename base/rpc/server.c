@@ -303,6 +303,14 @@ static void on_reset(struct caller *c, struct caller *link)
     wire_peer_send(&c->peer, &reply);
 }
 
+/* R1: a closed daemon only exchanges BOOK and reports its status. A manager gets the refusal as the
+ * status, so that it does not take the daemon for a working one. */
+static bool gate_refuses(const struct caller *c, const struct msg *m)
+{
+    return book_gate_is_closed(book_gate(c->server->self.book)) && m->type != MSG_BOOK &&
+           (m->type != MSG_STATUS || c->role != ROLE_TOOL);
+}
+
 static void on_request(struct caller *c, const struct msg *m)
 {
     const struct server_handler *h = c->server->handler;
@@ -312,6 +320,9 @@ static void on_request(struct caller *c, const struct msg *m)
         caller_refuse(c, "its host was removed from the cluster");
     else if (c->foreign && m->type != MSG_STATUS)
         caller_refuse(c, "it belongs to another cluster");
+    else if (gate_refuses(c, m))
+        wire_peer_refuse(&c->peer, BOOK_GATE_REFUSAL "%s",
+                         book_gate_reason(book_gate(c->server->self.book)).text);
     else if (link && m->type == MSG_RESET)
         on_reset(c, link);
     else if (link && m->type == MSG_REFUSED)

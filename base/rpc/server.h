@@ -5,6 +5,7 @@
  * Invariants:
  * - A handler sees a message only if the caller's certificate permits its role, the route permits
  *   that role, and the caller's host has not been removed. Any other message ends the connection.
+ * - A closed daemon accepts only BOOK, and STATUS from a tool (book_gate.h).
  * - A tool of another cluster may send only STATUS.
  * - A connection is pending until its HELLO, and again after a refusal. It then gets no memory for
  *   messages, and is closed after HELLO_TIMEOUT_NS.

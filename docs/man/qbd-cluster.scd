@@ -18,6 +18,9 @@ A reinstalled host keeps its name with a token from *token --name*. *reconnect* 
 after all addresses have changed. *recover-manager* creates a manager and a certificate authority
 after the hosts of all managers are lost.
 
+A storage host that boots serves once half of the storage hosts answer it. If most hosts are lost,
+run *start --minority* on each of the others. See _guide/rescue.md_.
+
 A token for a storage host gives access to all data. Protect it like a root password until it is
 used.
 

@@ -164,6 +164,8 @@ struct term {
     uint32_t n_disks;
     uint32_t usual_incidents; /* The median of all disks. */
     uint64_t book_digest;
+    bool has_loaded_nodes;  /* The book has taken the catalog's records. */
+    uint64_t late_since_ns; /* Since when a daemon that answers has been late (late.h), or 0. */
     bool nodes_changed;
     unsigned n_opens, n_member_commands, n_verify_requests;
     uint64_t n_learners_created; /* For volumes, and not for the catalog. */

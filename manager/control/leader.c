@@ -7,6 +7,7 @@
 #include <stdlib.h>
 
 #include "manager/control/rules.h"
+#include "manager/control/late.h"
 #include "manager/view/inventory/reach.h"
 #include "nbdserver/volume/volume.h"
 
@@ -244,6 +245,7 @@ static void on_timer(struct timer *timer)
         return;
     settings_publish(m);
     nodes_check(m);
+    late_tick(m);
     founders_prune(m);
     if (term->nodes_changed)
         managed_wake_all(m);

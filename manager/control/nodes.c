@@ -47,9 +47,25 @@ static void take_rack(struct manager *m, const struct node *n)
         warn_full(m, n);
 }
 
+/* R3: an isolated manager takes no records, not even from the catalog. */
+static void merge_records(struct manager *m)
+{
+    json_t *records = catalog_all(m->term.catalog, "node"), *record;
+    const char *key;
+    struct node n;
+    json_object_foreach(records, key, record)
+        if (!node_from_json(json_object_get(record, "node"), &n))
+            book_take(m->book, &n, BOOK_HEARSAY);
+    m->term.has_loaded_nodes = book_gate_state(book_gate(m->book)) == BOOK_GATE_OPEN;
+}
+
 void nodes_register(struct manager *m)
 {
     struct node n;
+    if (!m->term.has_loaded_nodes)
+        merge_records(m);
+    if (!m->term.has_loaded_nodes) /* The book could overwrite a removal that it lacks. */
+        return;
     m->term.book_digest = book_digest(m->book);
     for (uint32_t i = 0; book_get(m->book, i, &n); i++) {
         if (node_is_principal(&n))
@@ -72,11 +88,11 @@ void nodes_load(struct manager *m)
 {
     json_t *records = catalog_all(m->term.catalog, "node"), *record;
     const char *key;
+    merge_records(m);
     json_object_foreach(records, key, record) {
         struct node n;
         if (node_from_json(json_object_get(record, "node"), &n))
             continue;
-        book_merge(m->book, &n);
         json_t *stamps = json_object_get(record, "stamps");
         for (uint32_t i = 0; n.role == ROLE_REPLICA && i < INVENTORY_SHARDS_MAX; i++) {
             struct stamp stamp = catalog_stamp_decode(json_array_get(stamps, i));

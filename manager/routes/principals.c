@@ -5,20 +5,43 @@
  * them before it replies, so that the caller's next command finds the change in effect. */
 #include "base/rpc/book_json.h"
 #include "base/rpc/principal.h"
+#include "manager/control/late.h"
 #include "manager/routes/routes.h"
 
 #define ANNOUNCE_TIMEOUT_NS (3 * NS_PER_S)
+#define REPORTS_WAIT_NS (5 * NS_PER_S)
+#define REPORTS_POLL_NS (50 * NS_PER_MS)
 
 struct announcement {
     struct api_job job;
     char name[NAME_MAX_BYTES];
     unsigned n_waiting;
+    uint64_t began_ns;
 };
+
+/* R6: the reply to a removal names each host that has not saved it. */
+static void await_reports(struct api_job *job)
+{
+    struct announcement *a = container_of(job, struct announcement, job);
+    struct manager *m = job->manager;
+    /* A leader that has removed its own host gets no further reports. Its successor does. */
+    bool has_left = book_host_is_removed(m->book, m->self.host);
+    if (!has_left && late_awaits_report(m) && manager_now(m) < a->began_ns + REPORTS_WAIT_NS) {
+        job_sleep(job, REPORTS_POLL_NS, await_reports);
+        return;
+    }
+    json_object_set_new(job->result, "late_hosts", late_hosts(m, has_left));
+    api_reply(job->rq, job->status, json_incref(job->result));
+}
 
 static void on_announced(void *user, const struct rpc_result *result)
 {
     struct announcement *a = user;
-    if (--a->n_waiting == 0)
+    if (--a->n_waiting > 0)
+        return;
+    if (strcmp(a->job.rq->method, "DELETE") == 0)
+        await_reports(&a->job);
+    else
         api_reply(a->job.rq, a->job.status, json_incref(a->job.result));
 }
 
@@ -47,6 +70,7 @@ static void announce(struct api_job *job)
     struct node n;
     collector_read_book(job->manager->collector);
     a->n_waiting = 1;
+    a->began_ns = manager_now(job->manager);
     for (uint32_t i = 0; book_get(job->manager->book, i, &n); i++)
         if (node_is_principal(&n) && strcmp(n.name, a->name) == 0)
             send_to_all(a, &n);

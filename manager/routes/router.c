@@ -179,6 +179,38 @@ static bool leaves_to_next_leader(const struct api_request *rq, const struct api
            reach_find_better(rq->manager->inventory, &rq->manager->self.identity);
 }
 
+static bool changes_records(const struct api_route *route)
+{
+    static const char *const routes[][2] = {
+        {"POST", "/v1/join"},       {"POST", "/v1/clients"},    {"DELETE", "/v1/clients/{}"},
+        {"DELETE", "/v1/hosts/{}"}, {"DELETE", "/v1/disks/{}"}, {"PATCH", "/v1/settings"},
+        {"POST", "/v1/upgrade"},    {"POST", "/v1/catalog"}};
+    for (size_t i = 0; i < ARRAY_LEN(routes); i++)
+        if (strcmp(route->method, routes[i][0]) == 0 && strcmp(route->path, routes[i][1]) == 0)
+            return true;
+    return false;
+}
+
+/* R1, R3: a closed manager only describes itself and renews certificates. An isolated one changes
+ * no keys, removals or settings, but can pass such a request to the leader. */
+static bool waits_for_hosts(const struct api_request *rq, const struct api_route *route)
+{
+    struct book_gate *gate = book_gate(rq->manager->book);
+    book_gate_check_time(gate, manager_now(rq->manager));
+    if (!route->without_leader && !rq->catalog)
+        return book_gate_is_closed(gate);
+    return book_gate_state(gate) != BOOK_GATE_OPEN && changes_records(route);
+}
+
+static void refuse_without_hosts(struct manager *m, struct api_request *rq)
+{
+    struct why reason = book_gate_reason(book_gate(m->book));
+    api_fail(rq, 503, "no_leader",
+             "%s cannot take this request, because %s; see `qbd status`. If most hosts are lost, "
+             "run `qbd cluster start --minority` on each remaining host",
+             m->self.name, rq->role == API_ANONYMOUS ? "it waits for other hosts" : reason.text);
+}
+
 static void dispatch(struct manager *m, struct api_request *rq, const struct api_route *route)
 {
     rq->catalog = manager_leads(m) ? m->term.catalog : NULL;
@@ -197,6 +229,8 @@ static void dispatch(struct manager *m, struct api_request *rq, const struct api
                  "a DELETE request takes no body, so nothing was deleted; see /v1/openapi.json");
     } else if (m->on_closed) {
         api_fail(rq, 503, "no_leader", "%s is shutting down; try again", m->self.name);
+    } else if (waits_for_hosts(rq, route)) {
+        refuse_without_hosts(m, rq);
     } else if (!role_is_known || (!route->without_leader && !rq->catalog)) {
         refer_to_leader(m, rq);
     } else if (leaves_to_next_leader(rq, route)) {

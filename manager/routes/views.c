@@ -6,6 +6,7 @@
 #include "base/rpc/principal.h"
 #include "base/util/units.h"
 #include "manager/control/evidence.h"
+#include "manager/control/late.h"
 #include "manager/routes/routes.h"
 #include "manager/schedule/scheduler.h"
 
@@ -110,6 +111,7 @@ void view_take(struct manager *m, struct view *view)
     view->in.restarting = restarting_host(m->term.catalog);
     view->in.host_reports = m->host_reports;
     view->in.host_records = catalog_all(m->term.catalog, "host");
+    view->in.late_hosts = late_hosts(m, true);
     view->in.is_hidden = is_hidden;
     view->in.snapshots_of = snapshots_of;
     view->in.job_obstacle = job_obstacle;
@@ -137,6 +139,7 @@ void view_take(struct manager *m, struct view *view)
 
 void view_free(struct view *v)
 {
+    json_decref(v->in.late_hosts);
     free(v->disks);
     free(v->outlooks);
     free(v->unplaced);

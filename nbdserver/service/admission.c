@@ -61,7 +61,14 @@ static bool check_hosts(const struct service *s, const struct export_client *c,
 static bool check_peer(const struct service *s, const struct export_client *c,
                        struct export_answer *ret)
 {
-    if (!c->peer && !c->binding && book_settings(s->options.book).require_tls)
+    const struct book_gate *gate = book_gate(s->options.book);
+    /* R1: a closed front end admits no client, because it may not know that one was removed. */
+    if (book_gate_is_closed(gate))
+        export_answer_set(
+            ret, EXPORT_WAIT,
+            "%s does not serve until the other hosts have answered it; see qbd status",
+            s->options.name);
+    else if (!c->peer && !c->binding && book_settings(s->options.book).require_tls)
         export_answer_set(ret, EXPORT_DENIED,
                           "the cluster's setting require-tls is on, and this connection has no "
                           "TLS; " NBD_TLS_ADVICE);

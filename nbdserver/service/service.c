@@ -206,7 +206,7 @@ bool service_free(struct service *s)
 
 static void on_book(struct caller *c, const struct msg *m)
 {
-    discovery_answer(container_of(c->server, struct service, server)->options.book, &c->peer, m);
+    exchange_answer(container_of(c->server, struct service, server)->options.book, &c->peer, m);
 }
 
 static const struct server_route routes[] = {

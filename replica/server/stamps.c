@@ -131,10 +131,21 @@ static void wait_until(struct replica *r, uint64_t at_ns)
     timer_set(r->reactor, &r->stamps->timer, at_ns);
 }
 
+/* No manager can poll a closed daemon, so the managers' time begins when the daemon serves. */
+static void begin_wait(struct timer *t)
+{
+    struct replica *r = container_of(t, struct stamp_checks, timer)->replica;
+    wait_until(r, io_now(r->reactor) + STAMPS_WAIT_NS);
+    if (book_gate_is_closed(book_gate(r->book))) {
+        t->fn = begin_wait;
+        timer_set(r->reactor, t, io_now(r->reactor) + STAMPS_WAIT_NS / 16);
+    }
+}
+
 void stamps_start(struct replica *r)
 {
     if (!list_empty(&r->groups->live) && count_managers(r) > 0)
-        wait_until(r, io_now(r->reactor) + STAMPS_WAIT_NS);
+        begin_wait(&r->stamps->timer);
 }
 
 void stamps_stop(struct replica *r)

@@ -103,9 +103,9 @@ class Host:
             if stat[0] != "Z" and stat[19] == started:
                 yield int(pid)
 
-    def kill(self, pattern="*"):
+    def kill(self, pattern="*", number=signal.SIGKILL):
         for pid in self.pids(pattern):
-            os.kill(pid, signal.SIGKILL)
+            os.kill(pid, number)
 
     def end(self):
         if any(self.pids()):

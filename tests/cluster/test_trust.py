@@ -1,7 +1,8 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
 """Tries each party of the guide's trust table against each route of the API, each message on each
-kind of daemon, each option of an export name and each NBD option.
+kind of daemon, each option of an export name and each NBD option. It then tries each party against
+a host that has missed a removal, while that host boots and while it runs.
 
 The guide and the source supply only the names. The tables here say who is admitted, and the test
 fails if a name has no row."""
@@ -11,11 +12,13 @@ import json
 import os
 import pathlib
 import re
+import signal
 import socket
 import ssl
 import struct
 import time
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 
 import nbd
 
@@ -56,6 +59,7 @@ ROUTES = [
     (ATTACHERS, "GET", "book"),
     (ATTACHERS, "POST", "V/attachment V/snapshots"),
     (ATTACHERS, "DELETE", "V/attachment V/snapshots/{}"),
+    (ATTACHERS, "PUT", "hosts/{}/attachments"),
     (PROVISIONERS, "POST", "volumes V/flatten"),
     (PROVISIONERS, "PATCH", "V"),
     (PROVISIONERS, "DELETE", "V V/schedule"),
@@ -167,7 +171,7 @@ class Identity:
 
 
 def log_in(a, role):
-    api, login = Api(a), {"name": role, "password": "correct horse"}
+    api, login = Api(a), {"name": f"{role}-{os.urandom(4).hex()}", "password": "correct horse"}
     Api(a, a).expect(201, "POST", "/v1/users", login | {"role": role})
     api.headers = Browser(f"https://{api.address}/", api.context).log_in(**login).headers
     return api
@@ -400,6 +404,83 @@ def judge(subject, attempts):
     say(f"{subject}: {len(attempts)} attempts, of which {sum(a[3] for a in attempts)} are admitted")
 
 
+# ---- a late host ----
+
+
+def try_late_ports(parties, late, is_open):
+    node, cluster = late.node("disk1"), uuid.UUID(json.loads(late.read("host.json"))["cluster"])
+    peer = wire.Replica(cluster.bytes, uuid.UUID(node["id"]).bytes, node["address"])
+    frames = sample_frames(peer)
+    fields = wire.VERSION, 1, wire.LEVEL, wire.LEVEL, cluster.bytes, b"\1" * 16, b"test"
+    hello = peer.frame(wire.HELLO, 0, struct.pack("<IIHH4x16s16s64s", *fields))
+    for party, api in parties.items():
+        _, why = exchange(api, peer.address, hello + frames["FIND"] + frames["DONE"])
+        yield party, f"FIND ({why})", is_open and party in STORAGE, "accept DONE" in why
+        there = copy.copy(api)
+        there.address = Api(late).address
+        there.headers = {k: v for k, v in api.headers.items() if k != "Origin"}
+        response, reply = there.call("GET", "/v1/settings")
+        yield party, f"the API ({reply})", is_open and party in READERS, response.status == 200
+
+
+def begin_late_nbd(parties, late):
+    pool = ThreadPoolExecutor(len(parties))
+    return {p: pool.submit(nbd_admits, p, api, late, "GO", "db+ro") for p, api in parties.items()}
+
+
+def judge_late_host(subject, parties, a, late, attempts):
+    judge(f"NBD at {subject}", ((p, "GO", p in LISTED, f.result()) for p, f in attempts.items()))
+    await_daemons(a)
+    wait_until(
+        "it finds the leader", lambda: Api(late, a).call("GET", "/v1/hosts")[0].status == 200
+    )
+    for party, role in ("read-only user", "viewer"), ("CSI login", "csi"), ("operator", "operator"):
+        parties[party] = log_in(a, role)
+    judge(subject, try_late_ports(parties, late, True))
+
+
+def await_daemons(a):
+    def all_are_up():
+        status = a.json("status")
+        is_up = all(
+            status[k]["up"] == status[k]["total"] for k in ("disks", "frontends", "managers")
+        )
+        return status["leader"] and is_up
+
+    wait_until("all daemons are up", all_are_up, 120 * SCALE, 0.3)
+
+
+def remove_unnoticed(t, a, late, name, interrupt):
+    """Returns a storage host that `late` has known, and whose removal it has missed."""
+    thief = Identity(t, name).join(a, "storage")
+    require(nbd_admits("storage host", thief, late, "GO", "db+ro"), "it was never admitted")
+    interrupt()
+    wait_until("it is down", lambda: a.json("host", "show", late.name)["state"] == "down", 60)
+    require(late.name in a.json("host", "remove", name)["late_hosts"], "the late host is not named")
+    return thief
+
+
+def try_late_host(t, parties, a, b):
+    late = Host(t, "late")
+    late.join(a.token(), late.disk())
+    parties["removed host"] = remove_unnoticed(t, a, late, "e", lambda: late.qbd("cluster", "stop"))
+    for host in a, b:
+        host.qbd("cluster", "stop")
+    late.qbd("cluster", "start")
+    judge("a closed host", try_late_ports(parties, late, False))
+    attempts = begin_late_nbd(parties, late)
+    for host in a, b:
+        host.qbd("cluster", "start")
+    judge_late_host("a late host that boots", parties, a, late, attempts)
+
+    parties["removed host"] = remove_unnoticed(
+        t, a, late, "f", lambda: late.kill("*", signal.SIGSTOP)
+    )
+    late.kill("*", signal.SIGCONT)
+    wait_until("it has the removal", lambda: not a.json("host", "remove", "f")["late_hosts"], 60)
+    judge_late_host("a late host that runs", parties, a, late, begin_late_nbd(parties, late))
+
+
 def scenario(t):
     a, b = Host(t, "a"), Host(t, "b")
     a.init(clients="")
@@ -420,6 +501,7 @@ def scenario(t):
     judge("NBD", try_nbd(parties, (a, b), facts))
     for daemon in "disk1", "frontend", "manager":
         judge(f"the port of the {daemon}", try_messages(parties, a, daemon))
+    try_late_host(t, parties, a, b)
 
 
 main(scenario)

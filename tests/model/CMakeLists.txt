@@ -14,5 +14,5 @@ add_test(NAME model/mutations COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/run mutations)
 add_test(NAME model/wide COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/run --wide check)
 add_test(NAME model/wide_mutations COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/run --wide mutations)
 add_test(NAME model/trust COMMAND /usr/bin/python3 -B ${CMAKE_CURRENT_SOURCE_DIR}/trust.py)
-set_tests_properties(model/qbd model/mutations model/wide model/wide_mutations model/trust PROPERTIES
-  LABELS model SKIP_RETURN_CODE 77 TIMEOUT 1500)
+set_tests_properties(model/qbd model/mutations model/wide model/wide_mutations model/trust
+  PROPERTIES LABELS model SKIP_RETURN_CODE 77 TIMEOUT 1500)

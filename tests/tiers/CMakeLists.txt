@@ -89,6 +89,7 @@ set(rows
   "cluster/health               full     -        -     45"
   "cluster/wiped                full     -        -     35"
   "cluster/adopt                nightly  -        -     40"
+  "cluster/late_host            nightly  -        -     60"
   "cluster/lost_managers        nightly  -        -     50"
   "cluster/join                 full     -        -     40"
   "cluster/renew                full     -        -     45"

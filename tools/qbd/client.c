@@ -86,10 +86,13 @@ static int list_clients(struct invocation *in)
 static int remove_client(struct invocation *in)
 {
     const char *name = in->argument[0];
-    return output_result(in, verb_call(in, "DELETE", NULL, "/v1/clients/%s", name),
-                         "removed the client %s; its connections end, and its certificate is no "
-                         "longer accepted",
-                         name);
+    json_t *reply = verb_call(in, "DELETE", NULL, "/v1/clients/%s", name);
+    int err = output_result(in, reply,
+                            "removed the client %s; its connections end, and its certificate is no "
+                            "longer accepted",
+                            name);
+    output_removal(in, reply);
+    return err;
 }
 
 int command_client(int argc, char **argv)

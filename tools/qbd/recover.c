@@ -1,5 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command line of qbd recover. tools/qbd/admin/recovery.c does the work. */
+#include <errno.h>
+
 #include <stdio.h>
 
 #include "base/util/log.h"
@@ -106,6 +108,20 @@ static void print_next_step(const struct cluster_handle *c, const struct recover
     printf("%s --i-accept-data-loss`\n", c->option);
 }
 
+/* Such a disk may have the newest copy, and the recovery would take it for a lost one. */
+static int check_none_closed(const struct inventory *inv, struct why *why)
+{
+    for (uint32_t i = 0; i < inv->disks.n; i++) {
+        const struct inventory_node *disk = inv->disks.at[i];
+        if (disk->error == -EBUSY)
+            return because(why,
+                           "nothing was changed, because %s cannot list its replicas: %s. If the "
+                           "other hosts are lost, run qbd cluster start --minority on %s first",
+                           disk->node.name, disk->why.text, disk->node.host);
+    }
+    return 0;
+}
+
 int command_recover(int argc, char **argv)
 {
     struct recover_arguments a = {0};
@@ -117,6 +133,8 @@ int command_recover(int argc, char **argv)
     int err = cluster_open(&c, &a.cluster, &why);
     if (!err)
         err = cluster_survey_take(&survey, c.book, c.tls, COLLECT_HEALTH, &why);
+    if (!err)
+        err = check_none_closed(survey.inventory, &why);
     if (!err)
         err = recovery_run(survey.inventory, &a.request, &why);
     if (!err)

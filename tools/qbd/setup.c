@@ -26,7 +26,7 @@ struct arguments {
     struct new_disks disks;
     uint64_t certificate_life_ns;
     struct pki_digest key;
-    bool has_key, watch, force, yes;
+    bool has_key, watch, force, yes, minority;
 };
 
 enum {
@@ -48,6 +48,7 @@ enum {
     OPT_WATCH,
     OPT_KEY,
     OPT_WITNESS,
+    OPT_MINORITY,
     OPT_FORCE
 };
 
@@ -175,6 +176,9 @@ static error_t parse_option(int key, char *arg, struct argp_state *state)
         return 0;
     case OPT_WATCH:
         a->watch = true;
+        return 0;
+    case OPT_MINORITY:
+        a->minority = true;
         return 0;
     case OPT_FORCE:
         a->force = true;
@@ -347,7 +351,9 @@ int command_cluster_reconnect(int argc, char **argv)
         {"address", OPT_ADDRESS, "ADDRESS", 0,
          "Also change the address of this host, and restart its daemons", 0},
         {"manager-key", OPT_KEY, "SHA256", 0,
-         "Trust the manager with this key, and accept its certificate authority", 0},
+         "Trust the manager with this key, and accept its address book and its certificate "
+         "authority",
+         0},
         {0},
     };
     struct argp argp = {
@@ -395,34 +401,43 @@ int command_host_demote(int argc, char **argv)
     return command_end(argv[0], err ? err : managers_demote(&a.host, &why), &why);
 }
 
-static int control(int argc, char **argv, const char *doc,
-                   int (*action)(const struct host *h, struct why *why))
-{
-    struct arguments a = {.groups = for_any};
-    struct why why;
-    bool good = parse((struct argp){.doc = doc}, argc, argv, &a, &why) == 0 &&
-                host_load(&a.host, &why) == 0 && host_lock(&a.host, &why) == 0;
-    return command_end(argv[0], good ? action(&a.host, &why) : -1, &why);
-}
-
-static int repair_and_start(const struct host *h, struct why *why)
-{
-    if (credentials_repair(h, why) < 0 || host_check_level(h, why) < 0)
-        return -1;
-    return service_start_all(h, why);
-}
-
 int command_cluster_start(int argc, char **argv)
 {
-    return control(argc, argv, "Start the daemons of this host that do not run.", repair_and_start);
+    static const struct argp_option options[] = {
+        {"minority", OPT_MINORITY, NULL, 0,
+         "Serve although fewer than half of the storage hosts answer, until half answer again. "
+         "This "
+         "host may then admit a host or client that was removed while it was away",
+         0},
+        {0},
+    };
+    struct argp argp = {.options = options,
+                        .doc = "Start the daemons of this host that do not run."};
+    struct arguments a = {.groups = for_any};
+    struct why why;
+    bool good = parse(argp, argc, argv, &a, &why) == 0 && host_load(&a.host, &why) == 0 &&
+                host_lock(&a.host, &why) == 0 && credentials_repair(&a.host, &why) == 0 &&
+                host_check_level(&a.host, &why) == 0 &&
+                (!a.minority || host_allow_minority(&a.host, &why) == 0) &&
+                service_start_all(&a.host, &why) == 0;
+    if (good && a.minority)
+        printf(
+            "Within seconds, %s serves without half of the storage hosts. That ends when half of "
+            "them answer again. Each volume still needs its own majority.\n",
+            a.host.name);
+    return command_end(argv[0], good ? 0 : -1, &why);
 }
 
 int command_cluster_stop(int argc, char **argv)
 {
-    return control(argc, argv,
-                   "Stop the daemons of this host. The other hosts keep running. The volumes that "
-                   "this host has attached wait until qbd cluster start.",
-                   service_stop_all);
+    struct argp argp = {
+        .doc = "Stop the daemons of this host. The other hosts keep running. The volumes that "
+               "this host has attached wait until qbd cluster start."};
+    struct arguments a = {.groups = for_any};
+    struct why why;
+    bool good = parse(argp, argc, argv, &a, &why) == 0 && host_load(&a.host, &why) == 0 &&
+                host_lock(&a.host, &why) == 0;
+    return command_end(argv[0], good ? service_stop_all(&a.host, &why) : -1, &why);
 }
 
 int command_host_promote(int argc, char **argv)

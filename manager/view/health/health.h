@@ -55,6 +55,7 @@ struct health_input {
     json_t *schedules;       /* An array of SCHEDULE (openapi.json). */
     uint32_t n_ok_schedules; /* Further schedules in the state ok, which the array lacks. */
     json_t *host_reports;    /* A host -> its HostReport (openapi.json), with `received_ns`. */
+    json_t *late_hosts;      /* The names of the storage hosts that may lack a removal. */
     json_t *host_records;    /* A host -> its record in the catalog. */
     /* Returns true for a group that is labeled live but is no volume: it has a tombstone, or it is
      * an orphan. */

@@ -3,6 +3,7 @@
 #include "manager/view/health/health_internal.h"
 
 #include "base/rpc/principal.h"
+#include "base/rpc/round.h"
 #include "base/util/parse.h"
 
 static void set_text(json_t *o, const char *key, const char *text)
@@ -179,6 +180,24 @@ static json_t *stop_message(const char *host, json_t *names, uint32_t count, boo
     return json_sprintf("%s may stop: every volume keeps a majority without it", host);
 }
 
+/* R2: a host that boots serves only if half of the storage hosts answer it. */
+static bool leaves_half(const struct health_input *in, const char *host)
+{
+    struct round round = round_begin(in->inventory->book, host, false);
+    json_auto_t *hosts = hosts_by_name(in);
+    uint32_t n_others = 0;
+    bool counts = false;
+    for (uint32_t i = 0; i < round.n_hosts; i++) {
+        bool is_up =
+            json_number_or(json_object_get(hosts, round.host[i].name), "daemons_up", 0) > 0;
+        n_others += is_up && !round.host[i].is_own;
+        counts |= is_up && round.host[i].is_own;
+    }
+    bool is_enough = !counts || round_is_half(&round, n_others);
+    round_end(&round);
+    return is_enough;
+}
+
 bool health_awaits_turn(const struct health_input *in, const char *host)
 {
     return in->restarting && strcmp(in->restarting, host) != 0;
@@ -210,6 +229,14 @@ json_t *health_ok_to_stop(const struct health_input *in, const char *host)
                              "repeat it, or run `qbd host maintenance %s off`",
                              host, in->restarting, in->restarting)
               : stop_message(host, names, count, has_catalog, has_only_copy, n_one_copy);
+    if (count == 0 && !has_catalog && !waits && !leaves_half(in, host)) {
+        waits = true;
+        json_decref(message);
+        message = json_sprintf("%s must not stop: fewer than half of the storage hosts would run, "
+                               "so none of them would serve after a reboot; start or remove the "
+                               "hosts that are down first",
+                               host);
+    }
     return json_pack("{s:s, s:b, s:o, s:i, s:o}", "host", host, "ok",
                      count == 0 && !has_catalog && !waits, "message", message, "volume_count",
                      (int)count, "volumes", names);

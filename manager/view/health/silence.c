@@ -3,6 +3,8 @@
  * The advice says what will become of the replicas. */
 #include "manager/view/health/health_internal.h"
 
+#include <errno.h>
+
 /* ---- healing ---- */
 
 struct obstacle_text health_obstacle_text(enum fit fit)
@@ -127,7 +129,7 @@ bool health_host_is_down(const struct health_input *in, const char *host)
             const struct inventory_node *n = roles[r]->at[i];
             if (strcmp(n->node.host, host) != 0)
                 continue;
-            if (n->up || reach_is_cut_off(inv, n, in->now_ns))
+            if (n->up || n->error == -EBUSY || reach_is_cut_off(inv, n, in->now_ns))
                 return false;
             has_disk |= n->node.role == ROLE_REPLICA;
             has_other |= n->node.role != ROLE_REPLICA && !inventory_is_removed(n);
@@ -178,6 +180,17 @@ static struct advice advice_for_disk(const struct health_input *in,
         describe_healing(in, outlook_of(in, disk), host, time_to_healing_ns(in, disk)).s);
 }
 
+static void add_closed_host(const struct inventory_node *n, struct problems *p)
+{
+    struct advice advice = advice_format(
+        "Start the hosts that do not answer, and switch removed hosts off. If most hosts stay "
+        "down, "
+        "run `qbd cluster start --minority` on %s. If they were replaced, run `qbd cluster "
+        "reconnect ADDRESS --manager-key SHA256` there.",
+        n->node.host);
+    problems_add(p, HEALTH_WARNING, "host_closed", n->node.host, advice.s, "%s", n->why.text);
+}
+
 void health_check_silence(const struct health_input *in, const struct inventory_node *n,
                           struct problems *p)
 {
@@ -187,7 +200,9 @@ void health_check_silence(const struct health_input *in, const struct inventory_
                                           : advice_format("is unreachable");
     if (health_check_paths(in, n, NULL, p) || n->up)
         return;
-    if (health_host_is_down(in, host))
+    if (n->error == -EBUSY)
+        add_closed_host(n, p);
+    else if (health_host_is_down(in, host))
         problems_add(p, HEALTH_WARNING, "host_down", host, advice_for_host(in, host).s,
                      "this host %s: %s", state.s, why);
     else if (n->node.role == ROLE_FRONTEND)

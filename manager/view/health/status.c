@@ -226,6 +226,18 @@ static void check_former_members(const struct health_input *in, struct problems 
     problems_select(p, 0, NULL);
 }
 
+static void check_late_hosts(const struct health_input *in, struct problems *p)
+{
+    json_t *name;
+    size_t i;
+    json_array_foreach(in->late_hosts, i, name)
+        problems_add(p, HEALTH_WARNING, "host_late", json_string_value(name),
+                     "Start all its daemons where they reach the other hosts, or remove the host. "
+                     "If they run, read their logs, and switch the removed machine off.",
+                     "this host has not confirmed that it has saved the removal of a key, so it "
+                     "could admit that key while it is cut off from the other hosts");
+}
+
 static void check_management(const struct health_input *in, struct problems *p)
 {
     if (!in->leader)
@@ -486,6 +498,7 @@ json_t *health_status(const struct health_input *in)
     health_check_certificates(in, &p);
     health_check_layout(in, &p);
     check_daemons(in, &p);
+    check_late_hosts(in, &p);
     health_check_space(in, &p);
     check_volumes(in, &p, &t);
     health_check_outages(in, &p);

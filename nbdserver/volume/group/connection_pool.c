@@ -141,6 +141,9 @@ static void on_room(struct dialer *d)
 
 static void on_problem(struct dialer *d, const struct dialer_problem *problem)
 {
+    /* A closed disk accepts the handshake, which has reset the pause. */
+    if (problem->error == -EBUSY)
+        container_of(d, struct shard_connection, dialer)->backoff_ns = BACKOFF_MAX_NS;
     note_problem(connection_of(d), problem->text);
 }
 

@@ -8,6 +8,7 @@
 
 #include "base/proto/nbd.h"
 #include "base/rpc/discovery.h"
+#include "base/rpc/principal.h"
 #include "base/util/log.h"
 #include "base/util/text.h"
 #include "manager/manager.h"
@@ -23,6 +24,7 @@
 struct cluster *cluster;
 uint64_t db;
 
+static const struct node command = {.identity = {{1}}, .role = ROLE_TOOL, .name = "qbd"};
 static struct {
     struct rig_daemon daemon[SIM_NODES_MAX + SIM_PROPOSERS_MAX];
     unsigned n_daemons, n_disks;
@@ -98,7 +100,7 @@ const char *leader(void)
 static void on_listening(void *user, const char *name, struct sim_reactor *first)
 {
     struct rig_daemon *d = daemon_named(name);
-    discovery_start(sim_reactor_io(first), d->book, &d->node, NULL);
+    d->discovery = discovery_start(sim_reactor_io(first), d->book, &d->node, NULL);
     sim_wake(first);
 }
 
@@ -149,6 +151,20 @@ void add_disk(const char *host, uint64_t capacity_bytes)
         assert_true(i < 10);
         pass_s(1);
     }
+}
+
+void rig_record_hosts(void)
+{
+    for_each_named(d, NULL) {
+        struct node key = principal_make(
+            d->node.host, d->node.role == ROLE_MANAGER ? PRINCIPAL_MANAGER : PRINCIPAL_STORAGE,
+            &(struct pki_digest){{'k', (uint8_t)d->node.host[1]}});
+        TEXT_SET(key.host, key.name);
+        key.principal.life_s = PKI_HOST_DAYS * PKI_DAY_S;
+        key.principal.expires_s = PRINCIPAL_TIME_MAX_S - 1;
+        book_merge(daemon_named(leader())->book, &key);
+    }
+    pass_s(5);
 }
 
 void power_off(const char *names)
@@ -273,12 +289,17 @@ json_t *status(void)
     json_t *reply = *leader() ? ask_manager(leader(), "GET /v1/status") : NULL;
     if (json_object_get(reply, "health"))
         return reply;
-    struct inventory *inv = inventory_new(rig.daemon[0].book);
-    struct collector *c = collector_start(rig.tool, rig.rpc, inv);
+    /* A command has a book of its own, which is never closed. */
+    struct book *book = book_new(&cluster->id);
+    book_take_all(book, rig.daemon[0].book, 0);
+    struct rpc *rpc = rpc_new(rig.tool, book, &command, NULL);
+    struct inventory *inv = inventory_new(book);
+    struct collector *c = collector_start(rig.tool, rpc, inv);
     bool done = false;
     collector_refresh(c, COLLECT_HEALTH, set_flag, &done);
     assert_true(await(&done, PATIENCE_S));
     collector_free(c);
+    rpc_free(rpc);
     return health_status(&(struct health_input){.inventory = inv, .now_ns = io_now(rig.tool)});
 }
 
@@ -511,8 +532,7 @@ void rig_start(uint32_t group_chunks, uint16_t level, struct launcher *launcher)
             ask_manager("m1", "POST /v1/catalog {}");
     }
     rig.tool = sim_reactor_io(sim_reactor_new(world, "tool", 16 * SIM_MIB));
-    rig.rpc = rpc_new(rig.tool, rig.daemon[0].book,
-                      &(struct node){.identity = {{1}}, .role = ROLE_TOOL, .name = "qbd"}, NULL);
+    rig.rpc = rpc_new(rig.tool, rig.daemon[0].book, &command, NULL);
     nbd_client_init(&rig.client, rig.tool, &handler, NULL);
     ask("PATCH /v1/settings {'rebalance':'off'}");
 }

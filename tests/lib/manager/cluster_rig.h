@@ -21,8 +21,9 @@
 struct rig_daemon {
     struct node node;
     struct book *book;
-    struct machine *machine;   /* For a disk. */
-    struct frontend *frontend; /* For a front end or a manager. */
+    struct discovery *discovery; /* Valid while the daemon runs. */
+    struct machine *machine;     /* For a disk. */
+    struct frontend *frontend;   /* For a front end or a manager. */
 };
 
 extern struct cluster *cluster;
@@ -45,6 +46,8 @@ struct rig_daemon *daemon_named(const char *name);
 const char *leader(void); /* Returns "" if no manager leads. */
 /* The disks are named d4, d5 and so on. */
 void add_disk(const char *host, uint64_t capacity_bytes);
+/* Gives each host a key, as a join does. Only then do the daemons need half of the hosts. */
+void rig_record_hosts(void);
 void power_off(const char *names);
 void start(const char *names);
 void cut(const char *names, const char *other_names);

@@ -36,7 +36,7 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
         hello.u.hello.identity = d->self.identity;
         wire_peer_send(p, &hello);
     } else if (m->type == MSG_BOOK) {
-        discovery_answer(d->book, p, m);
+        exchange_answer(d->book, p, m);
     } else {
         d->n_status++;
     }
@@ -187,68 +187,6 @@ static void a_certificate_needs_the_recorded_name_role_and_key(void **state)
     assert_non_null(principal_recheck(book, &who, &digest));
 }
 
-static void principals_and_removals_come_from_other_daemons_only_without_a_manager(void **state)
-{
-    struct node n = principal_make("app", PRINCIPAL_NBD, &(struct pki_digest){{9}}), found;
-    struct node second = daemons[1].self;
-    second.role = ROLE_MANAGER;
-    daemons[1].self = second;
-    discovery_update(daemons[1].discovery, &second);
-    sim_run_for(world, 4 * DISCOVERY_INTERVAL_NS);
-    book_merge(daemons[2].book, &n);
-    book_remove(daemons[2].book, &daemons[4].self.identity);
-    sim_run_for(world, 600 * NS_PER_S);
-    for (unsigned i = 0; i < DAEMONS; i++) {
-        assert_int_equal(book_find(daemons[i].book, &n.identity, &found), i == 2);
-        assert_int_equal(book_host_is_removed(daemons[i].book, "host-4"), i == 2);
-    }
-    for (unsigned i = 0; i < 2; i++)
-        sim_pause(daemons[i].process);
-    sim_run_for(world, 60 * NS_PER_S);
-    assert_true(book_find(daemons[3].book, &n.identity, &found));
-    assert_true(book_host_is_removed(daemons[3].book, "host-4"));
-    for (unsigned i = 0; i < 2; i++)
-        sim_resume(daemons[i].process);
-}
-
-static void a_daemon_that_was_off_does_not_believe_a_removed_manager(void **state)
-{
-    struct node host[DAEMONS], found;
-    struct node invented = principal_make("thief", PRINCIPAL_STORAGE, &(struct pki_digest){{99}});
-    struct daemon *thief = &daemons[0], *late = &daemons[1];
-    for (uint8_t i = 0; i < DAEMONS; i++) {
-        host[i] =
-            principal_make(daemons[i].self.host, PRINCIPAL_MANAGER, &(struct pki_digest){{9, i}});
-        memcpy(host[i].host, host[i].name, sizeof host[i].host);
-        for (unsigned k = 0; k < DAEMONS; k++)
-            book_merge(daemons[k].book, &host[i]);
-        discovery_free(daemons[i].discovery);
-        daemons[i].discovery = NULL;
-    }
-    book_merge(thief->book, &invented);
-    book_merge_settings(thief->book, &(struct cluster_settings){.version = 9, .lease_ms = 1});
-    for (unsigned i = 2; i < DAEMONS; i++) {
-        book_remove(thief->book, &host[i].identity);
-        book_remove(daemons[i].book, &host[0].identity);
-        book_remove(daemons[i].book, &thief->self.identity);
-    }
-    /* At first, only one host contradicts the thief. */
-    for (unsigned i = 3; i < DAEMONS; i++)
-        sim_pause(daemons[i].process);
-    late->discovery = discovery_start(late->reactor, late->book, &late->self, NULL);
-    sim_run_for(world, 31 * NS_PER_S);
-    assert_true(book_is_outdated(late->book));
-    for (unsigned i = 3; i < DAEMONS; i++)
-        sim_resume(daemons[i].process);
-    sim_run_for(world, 30 * NS_PER_S);
-    assert_false(book_is_outdated(late->book) || book_find(late->book, &invented.identity, &found));
-    assert_int_equal(book_settings(late->book).lease_ms, LEASE_DEFAULT_MS);
-    for (unsigned i = 0; i < DAEMONS; i++) {
-        assert_true(book_find(late->book, &host[i].identity, &found));
-        assert_int_equal(found.flags, i == 0 ? NODE_REMOVED : 0);
-    }
-}
-
 static void on_result(void *user, const struct rpc_result *result)
 {
     *(struct rpc_result *)user = *result;
@@ -338,9 +276,7 @@ int main(void)
         TEST(one_unchanged_address_is_enough_without_a_manager),
         TEST(a_daemon_corrects_an_outdated_entry_with_a_higher_version),
         TEST(a_removal_is_final),
-        TEST(a_daemon_that_was_off_does_not_believe_a_removed_manager),
         TEST(a_certificate_needs_the_recorded_name_role_and_key),
-        TEST(principals_and_removals_come_from_other_daemons_only_without_a_manager),
         TEST(an_unanswered_request_is_not_repeated),
         TEST(a_late_peer_keeps_its_connection_and_gets_few_requests),
         TEST(replies_to_later_requests_do_not_postpone_a_timeout),

@@ -11,12 +11,12 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "base/rpc/book_json.h"
 #include "base/daemon/node_dir.h"
 #include "base/io/error.h"
 #include "base/util/json.h"
 #include "base/util/log.h"
 #include "base/util/text.h"
+#include "tools/qbd/admin/book_refresh.h"
 #include "tools/qbd/common/outcome.h"
 
 #define FIND_TIMEOUT_MS 1500u
@@ -157,15 +157,14 @@ void cluster_close(struct cluster_handle *c)
 
 void cluster_refresh(struct cluster_handle *c)
 {
-    struct api_client once = c->api;
     struct why ignored;
     uint64_t before = book_digest(c->book);
-    once.wait_ms = 0;
     cluster_load_books(c->root, c->book, &ignored);
-    json_t *json = api_client_call(&once, "GET", "/v1/book", NULL, &ignored);
-    if (json && !book_merge_json(c->book, json) && book_digest(c->book) != before)
+    book_refresh(c->book, NULL, c->tls, &ignored);
+    /* R4: the daemons of a storage host believe this file, and the managers may be fewer than half
+     * of the hosts. */
+    if (strcmp(c->role, "client") == 0 && book_digest(c->book) != before)
         (void)!book_save(c->root, c->book, &ignored);
-    json_decref(json);
 }
 
 json_t *cluster_call(struct cluster_handle *c, const char *method, json_t *body, struct why *why,

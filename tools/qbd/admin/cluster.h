@@ -48,7 +48,7 @@ void cluster_close(struct cluster_handle *c); /* It is safe after a failed clust
 /* Merges the address books below a root. They hold only hints, so it fails only if none is
  * readable. */
 int cluster_load_books(const char *root, struct book *book, struct why *why);
-/* Updates the book from this host's files and from a manager, and saves it if the user may. */
+/* Updates the book from this host's files and from the managers. Only a client host saves it. */
 void cluster_refresh(struct cluster_handle *c);
 
 /* Like api_client_call(), with a formatted path. c->api has the status and the error code. */

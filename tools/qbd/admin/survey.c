@@ -44,7 +44,8 @@ static bool all_have_answered(const struct inventory *inv)
     for (size_t r = 0; r < ARRAY_LEN(roles); r++) {
         for (uint32_t i = 0; i < roles[r]->n; i++) {
             const struct inventory_node *n = roles[r]->at[i];
-            if (!n->up && !inventory_is_removed(n) && n->error != -ECONNREFUSED)
+            if (!n->up && !inventory_is_removed(n) && n->error != -ECONNREFUSED &&
+                n->error != -EBUSY)
                 return false;
         }
     }

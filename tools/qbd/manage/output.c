@@ -133,6 +133,9 @@ void output_warnings(const struct invocation *in, json_t *reply)
 void output_removal(const struct invocation *in, json_t *reply)
 {
     static const struct column lines[] = {
+        {"these hosts have not saved the removal yet, and could admit it while they are cut off "
+         "from the others (see qbd status):",
+         "late_hosts"},
         {"these tokens, which it had created, are revoked:", "revoked_tokens"},
         {"it has added these users or set their passwords, and they can still log in:", "users"},
         {"it has admitted these hosts and clients, which keep their access:", "admitted"}};

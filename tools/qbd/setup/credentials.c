@@ -14,6 +14,7 @@
 #include "base/util/log.h"
 #include "base/util/text.h"
 #include "tools/qbd/admin/api_client.h"
+#include "tools/qbd/admin/book_refresh.h"
 #include "tools/qbd/setup/address.h"
 
 #define CHECK_INTERVAL_MAX_MS \
@@ -22,6 +23,9 @@
 #define CHECKS_IN_LIFE 30
 #define CHECKS_PER_REQUEST 6 /* While the certificate is good by this host's clock. */
 #define RENEWAL_ANSWER_MS 10000u
+#define ADVICE_MANAGER_KEY                                                               \
+    "if most managers were replaced, run qbd cluster reconnect with --manager-key (see " \
+    "docs/guide/rescue.md)"
 
 /* What this host asks a CA to sign. */
 struct application {
@@ -489,14 +493,12 @@ int credentials_renew(const struct host *h, struct why *why)
 /* The front end of a client host runs no discovery, and reads this book instead. */
 static int refresh_book(const struct application *a, struct why *why)
 {
-    struct api_client api = {.book = a->book, .tls_dir = a->dir.s};
-    json_t *reply = api_client_call(&api, "GET", "/v1/book", NULL, why);
     uint64_t known = book_digest(a->book);
-    int err = reply ? 0 : -1;
-    if (reply && (book_merge_json(a->book, reply) || book_digest(a->book) != known))
-        err = host_take_book(a->book, reply, host_path(a->host, "nodes/" HOST_RENEWER).s, why);
-    json_decref(reply);
-    return err;
+    int err = book_refresh(a->book, NULL, a->dir.s, why);
+    if (book_digest(a->book) != known &&
+        book_save(host_path(a->host, "nodes/" HOST_RENEWER).s, a->book, why) < 0)
+        return -1;
+    return err ? why_append(why, ADVICE_MANAGER_KEY) : 0;
 }
 
 /* Returns the expiry of a certificate that this host can go on using, or 0. */
@@ -514,6 +516,29 @@ static int64_t usable_until(const struct application *a, const char *file, int64
     return good ? c.expires_s : 0;
 }
 
+/* R7: without its key from the operator, the manager may be a removed one. Its book then only says
+ * where to look for the other hosts. */
+static int take_hints(const struct application *a, json_t *json, struct why *why)
+{
+    const struct host *h = a->host;
+    struct book *hints = book_new(&h->cluster);
+    const char *wrong = book_merge_json(hints, json);
+    int err;
+    if (wrong)
+        err = because(why, "the manager has sent an invalid address book: %s", wrong);
+    else if (!host_is(h, "client"))
+        err = json_file_save(h->root, NODE_HINTS_FILE, json, why);
+    else if (book_refresh(a->book, hints, a->dir.s, why) < 0)
+        err = why_append(why, ADVICE_MANAGER_KEY);
+    else
+        err = book_save(h->root, a->book, why);
+    /* The next command needs the addresses. They may have to wait for further hosts, though. */
+    if (!err)
+        host_await_book(h, hints, why);
+    book_free(hints);
+    return err ? -1 : 0;
+}
+
 /* A usable certificate stays, because other hosts and clients may not have a new CA yet. */
 static int take_reconnection(const struct application *a, json_t *reply, bool accepts_authority,
                              struct why *why)
@@ -523,10 +548,13 @@ static int take_reconnection(const struct application *a, json_t *reply, bool ac
     if (accepts_authority ? pki_verify(text, authority, why) : verify(a->dir.s, text, why))
         return why_append(why, "this host does not accept the manager's certificates. Compare the "
                                "clocks. After qbd cluster recover-manager, add --manager-key");
-    if ((accepts_authority && pki_write(a->dir.s, "ca-cert", authority, why) < 0) ||
-        host_take_book(a->book, json_object_get(reply, "book"), a->host->root, why) < 0)
+    json_t *book = json_object_get(reply, "book");
+    if (accepts_authority && (pki_write(a->dir.s, "ca-cert", authority, why) < 0 ||
+                              host_take_book(a->book, book, a->host->root, why) < 0))
         return -1;
-    return usable_until(a, "client-cert", &(int64_t){0}) ? 0 : install(a, text, why);
+    if (!usable_until(a, "client-cert", &(int64_t){0}) && install(a, text, why) < 0)
+        return -1;
+    return accepts_authority ? 0 : take_hints(a, book, why);
 }
 
 int credentials_reconnect(const struct host *h, const char *manager, const struct pki_digest *key,

@@ -12,6 +12,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/daemon/minority.h"
 #include "base/io/error.h"
 #include "base/rpc/book_json.h"
 #include "base/util/json.h"
@@ -20,6 +21,9 @@
 #include "base/util/text.h"
 #include "base/util/version.h"
 #include "tools/qbd/admin/cluster.h"
+
+#define BOOK_WAIT_MS 6000u
+#define BOOK_POLL_MS 100u
 
 struct host_path host_path(const struct host *h, const char *format, ...)
 {
@@ -280,13 +284,41 @@ static json_t *fetch_book(const struct host *h, const struct book *known, struct
     return api_client_call(&api, "GET", "/v1/book", NULL, why);
 }
 
+int host_await_book(const struct host *h, const struct book *wanted, struct why *why)
+{
+    for (uint64_t until = now_ms() + BOOK_WAIT_MS; now_ms() < until; sleep_ms(BOOK_POLL_MS)) {
+        struct book *book = host_book(h);
+        uint64_t saved = book_digest(book);
+        book_take_all(book, wanted, 0);
+        bool has_all = book_digest(book) == saved;
+        book_free(book);
+        if (has_all)
+            return 0;
+    }
+    return because(why, "the daemons of %s do not have the manager's address book yet", h->name);
+}
+
 int host_refresh_book(const struct host *h, struct why *why)
 {
     struct book *book = host_book(h);
     json_auto_t *reply = fetch_book(h, book, why);
-    int err = reply ? host_take_book(book, reply, h->root, why) : -1;
+    const char *wrong = reply ? book_merge_json(book, reply) : NULL;
+    if (wrong)
+        because(why, "the manager has sent an invalid address book: %s", wrong);
+    int err = reply && !wrong ? host_await_book(h, book, why) : -1;
     book_free(book);
     return err;
+}
+
+int host_allow_minority(const struct host *h, struct why *why)
+{
+    struct uuid random;
+    uint32_t id;
+    if (host_is(h, "client"))
+        return because(why, "%s is a client host; use --minority on the storage hosts", h->name);
+    random_uuid(&random);
+    memcpy(&id, random.b, sizeof id);
+    return minority_save(h->root, (int64_t)id + 1, why) < 0 ? -1 : 0;
 }
 
 /* A host that was away must learn the level from a manager, because the other daemons refuse it. */

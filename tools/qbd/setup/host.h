@@ -85,7 +85,12 @@ bool host_node_is_removed(const struct book *book, const char *name);
 bool host_node_has_left(const struct book *book, const struct node *own);
 /* Merges a reply of the API into the book, and saves the book in `dir`. */
 MUST_USE int host_take_book(struct book *book, json_t *json, const char *dir, struct why *why);
-/* Merges the book of a manager into this host's book.json. It asks each manager once. */
+/* Waits a few seconds until the daemons of this host have saved all that `wanted` has. A command
+ * must not save such a book itself, because it may come from a removed manager (R4). */
+int host_await_book(const struct host *h, const struct book *wanted, struct why *why);
+/* The same for the book of a manager. It asks each manager once. */
 int host_refresh_book(const struct host *h, struct why *why);
+/* R7: lets the daemons serve without half of the hosts, until half of them answer again. */
+MUST_USE int host_allow_minority(const struct host *h, struct why *why);
 
 #endif

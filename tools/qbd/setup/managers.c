@@ -21,6 +21,7 @@
 #define SPREAD_WAIT_MS 60000u
 #define POLL_MS 200u
 #define PROBE_MS 5000u
+#define CLIENT_HOSTS_MS 15000u /* A client host asks the managers every ten seconds. */
 /* This file exists while a recovery is incomplete. It is not empty if the host had not joined. */
 #define RECOVERY_FILE "recovering"
 
@@ -58,6 +59,22 @@ static bool removal_has_spread(const struct host *h, const struct node *manager,
     return known;
 }
 
+/* R4: a client host needs half of the managers that it knows. It would lose them if several left
+ * between two of its requests. */
+static void wait_for_client_hosts(const struct host *h)
+{
+    struct book *book = host_book(h);
+    struct node n;
+    bool found = false;
+    for (uint32_t cursor = 0; !found && principal_next(book, &cursor, &n);)
+        found = n.principal.role == PRINCIPAL_CLIENT;
+    book_free(book);
+    if (!found)
+        return;
+    printf("Waiting %u s, so that the client hosts learn of the change.\n", CLIENT_HOSTS_MS / 1000);
+    sleep_ms(CLIENT_HOSTS_MS);
+}
+
 /* The manager itself tells the others of its removal. The other daemons do so only now and then. */
 static int retire_manager(void *user, const struct node_config *c, struct why *why)
 {
@@ -67,6 +84,7 @@ static int retire_manager(void *user, const struct node_config *c, struct why *w
     for (uint64_t until = now_ms() + SPREAD_WAIT_MS;
          now_ms() < until && !removal_has_spread(h, &c->node, why);)
         sleep_ms(POLL_MS);
+    wait_for_client_hosts(h);
     return nodes_retire(h, &c->node, why);
 }
 
@@ -130,8 +148,9 @@ int managers_reconnect(struct host *h, const char *address, const struct pki_dig
         (wanted.ip[0] && change_address(h, wanted.ip, why) < 0) ||
         credentials_reconnect(h, manager, key, why) < 0)
         return -1;
-    printf("%s has the cluster's addresses%s from %s. Its daemons connect within seconds.\n",
-           h->name, key ? " and its new certificate authority" : "", manager);
+    printf("%s has the cluster's addresses%s from %s. Its daemons connect within seconds, once "
+           "half of the storage hosts can reach each other.\n",
+           h->name, key ? ", keys and certificate authority" : "", manager);
     return 0;
 }
 
@@ -265,7 +284,8 @@ int managers_recover(struct host *h, struct new_disks *disks, bool confirmed, st
         return -1;
     TEXT_SET(h->role, "manager");
     if (host_each_node(h, stop_manager, h, why) < 0 || credentials_refound(h, &key, why) < 0 ||
-        revoke_lost(h, &key, why) < 0 || setup_bring_up(h, disks, why) < 0 ||
+        revoke_lost(h, &key, why) < 0 || host_allow_minority(h, why) < 0 ||
+        setup_bring_up(h, disks, why) < 0 ||
         (file_read_text(text, sizeof text, "%s", marker.s) &&
          revoke_from_catalog(h, &key, why) < 0))
         return why_append(why, SETUP_REPEAT);

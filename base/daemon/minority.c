@@ -1,0 +1,41 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See minority.h. */
+#include "base/daemon/minority.h"
+
+#include <dirent.h>
+#include <stdio.h>
+
+#include "base/daemon/node_dir.h"
+#include "base/util/json.h"
+
+#define FILE_NAME "minority.json"
+
+int minority_save(const char *dir, int64_t id, struct why *why)
+{
+    json_auto_t *json = json_pack("{sI}", "id", (json_int_t)id);
+    return json_file_save(dir, FILE_NAME, json, why);
+}
+
+static int64_t load_id(const char *dir)
+{
+    struct why ignored;
+    json_auto_t *json = NULL;
+    return json_file_load(dir, FILE_NAME, &json, &ignored) < 0 ? 0 : json_number_or(json, "id", 0);
+}
+
+int64_t minority_in_force(const char *root)
+{
+    char path[PATH_MAX + NAME_MAX + 16];
+    int64_t id = load_id(root);
+    snprintf(path, sizeof path, "%s/nodes", root);
+    DIR *dir = id ? opendir(path) : NULL;
+    if (!dir)
+        return 0;
+    for (const struct dirent *e; id && (e = readdir(dir));) {
+        snprintf(path, sizeof path, "%s/nodes/%s", root, e->d_name);
+        if (e->d_name[0] != '.' && load_id(path) == id)
+            id = 0;
+    }
+    closedir(dir);
+    return id;
+}

@@ -1,0 +1,121 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See book_refresh.h. */
+#include "tools/qbd/admin/book_refresh.h"
+
+#include <curl/curl.h>
+#include <pthread.h>
+#include <stdlib.h>
+
+#include "base/io/error.h"
+#include "base/rpc/book_json.h"
+#include "base/rpc/principal.h"
+#include "base/rpc/round.h"
+#include "base/util/text.h"
+#include "tools/qbd/admin/api_client.h"
+
+#define ANSWER_MS 10000u /* For a manager that has shown that it runs. */
+
+/* Each host has a thread, so that silent hosts do not add up their timeouts. */
+struct question {
+    struct round_host *host;
+    const struct book *book;
+    struct api_client api;
+    char address[ADDRESS_MAX_BYTES]; /* The one that was tried last. */
+    struct why why;
+    pthread_t thread;
+    bool has_thread;
+};
+
+/* Only the keys of the asked host are accepted, so that no host can answer for another. */
+static void *ask_for_book(void *user)
+{
+    struct question *q = user;
+    struct book *keys = book_new(book_cluster(q->book)), *answer = book_new(book_cluster(q->book));
+    struct node n;
+    for (uint32_t cursor = 0; principal_next(q->book, &cursor, &n);)
+        if (strcmp(n.host, q->host->name) == 0 && n.principal.role == PRINCIPAL_MANAGER)
+            book_merge(keys, &n);
+    q->api.book = keys;
+    TEXT_SET(q->api.manager, q->address);
+    json_auto_t *reply =
+        book_size(keys) > 0 ? api_client_call(&q->api, "GET", "/v1/book", NULL, &q->why) : NULL;
+    if (reply && !book_merge_json(answer, reply))
+        q->host->answer = answer;
+    else
+        book_free(answer);
+    book_free(keys);
+    return NULL;
+}
+
+static bool take_new_address(struct question *q, const struct book *addresses)
+{
+    struct node n;
+    for (uint32_t cursor = 0; book_next(addresses, ROLE_MANAGER, &cursor, &n);) {
+        if (strcmp(n.host, q->host->name) == 0 && strcmp(n.client_address, q->address) != 0) {
+            TEXT_SET(q->address, n.client_address);
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Asks each host that has not answered, if `addresses` has a further address for it. */
+static void ask_silent_hosts(struct question *all, uint32_t n, const struct book *addresses)
+{
+    for (struct question *q = all; addresses && q < all + n; q++) {
+        if (q->host->answer || !take_new_address(q, addresses))
+            continue;
+        q->has_thread = pthread_create(&q->thread, NULL, ask_for_book, q) == 0;
+        if (!q->has_thread)
+            ask_for_book(q);
+    }
+    for (struct question *q = all; q < all + n; q++) {
+        if (q->has_thread)
+            pthread_join(q->thread, NULL);
+        q->has_thread = false;
+    }
+}
+
+/* The managers of a local cluster share one key, so none of them can be a removed one. */
+static int ask_any_manager(struct book *book, const char *tls_dir, struct why *why)
+{
+    struct api_client api = {.book = book, .tls_dir = tls_dir};
+    json_auto_t *reply = api_client_call(&api, "GET", "/v1/book", NULL, why);
+    if (!reply)
+        return -1;
+    const char *wrong = book_merge_json(book, reply);
+    return wrong ? because(why, "the manager has sent an invalid address book: %s", wrong) : 0;
+}
+
+int book_refresh(struct book *book, const struct book *hints, const char *tls_dir, struct why *why)
+{
+    struct round round = round_begin(book, "", true);
+    struct why cause;
+    if (round.n_hosts == 0)
+        return ask_any_manager(book, tls_dir, why);
+    curl_easy_cleanup(curl_easy_init()); /* This initializes libcurl before the threads start. */
+    struct question *all = calloc_must(round.n_hosts, sizeof *all);
+    for (uint32_t i = 0; i < round.n_hosts; i++)
+        all[i] = (struct question){.host = &round.host[i],
+                                   .book = book,
+                                   .api = {.tls_dir = tls_dir, .answer_ms = ANSWER_MS}};
+    ask_silent_hosts(all, round.n_hosts, book);
+    ask_silent_hosts(all, round.n_hosts, hints);
+    for (uint32_t i = 0; i < round.n_hosts; i++)
+        ask_silent_hosts(all, round.n_hosts, round.host[i].answer);
+    int err =
+        round_decide(&round, book, 0, false, &cause)
+            ? 0
+            : because(why,
+                      "this host cannot confirm its address book with the managers, because %s",
+                      cause.text);
+    for (uint32_t i = 0; err && i < round.n_hosts; i++) {
+        if (!round.host[i].answer && all[i].why.text[0]) {
+            why_append(why, "%s", all[i].why.text);
+            break;
+        }
+    }
+    free(all);
+    round_end(&round);
+    return err;
+}

@@ -1,0 +1,15 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Updates the address book of a command or of a client host from the managers.
+ *
+ * The book may lack the removal of a manager's host, so no single manager is believed. All are
+ * asked, and a round decides (docs/internals/trust.md, R4). */
+#ifndef QBD_TOOLS_QBD_ADMIN_BOOK_REFRESH_H
+#define QBD_TOOLS_QBD_ADMIN_BOOK_REFRESH_H
+
+#include "base/rpc/book.h"
+
+/* Changes the book only in memory. The managers' addresses in `hints`, which may be NULL, are tried
+ * besides the saved ones. Returns 0 or -1. The book may have changed after a failure too. */
+int book_refresh(struct book *book, const struct book *hints, const char *tls_dir, struct why *why);
+
+#endif
