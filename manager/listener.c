@@ -4,7 +4,7 @@
 
 #include <stdlib.h>
 
-#include "base/rpc/discovery.h"
+#include "base/discovery/discovery.h"
 #include "manager/control/late.h"
 #include "manager/routes/routes.h"
 #include "manager/view/inventory/reach.h"

@@ -7,7 +7,7 @@
 #include <jansson.h>
 #include <stdlib.h>
 
-#include "base/rpc/discovery.h"
+#include "base/discovery/discovery.h"
 #include "base/util/text.h"
 #include "replica/replica.h"
 #include "replica/server/connection.h"

@@ -9,7 +9,7 @@
  */
 #include "replica/routes.h"
 
-#include "base/rpc/discovery.h"
+#include "base/discovery/discovery.h"
 #include "base/util/mark.h"
 #include "base/util/text.h"
 #include "replica/admin/all_shards.h"

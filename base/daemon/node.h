@@ -6,7 +6,7 @@
 #ifndef QBD_BASE_DAEMON_NODE_H
 #define QBD_BASE_DAEMON_NODE_H
 
-#include "base/rpc/discovery.h"
+#include "base/discovery/discovery.h"
 #include "base/daemon/daemon.h"
 #include "base/daemon/node_dir.h"
 

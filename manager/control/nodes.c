@@ -3,7 +3,7 @@
 #include <stdlib.h>
 
 #include "base/rpc/book_json.h"
-#include "base/rpc/discovery.h"
+#include "base/discovery/discovery.h"
 #include "base/util/text.h"
 #include "manager/control/rules.h"
 #include "manager/history/events.h"

@@ -10,7 +10,7 @@
 #include <errno.h>
 #include <stdio.h>
 
-#include "base/rpc/discovery.h"
+#include "base/discovery/discovery.h"
 #include "base/io/error.h"
 #include "base/util/log.h"
 #include "base/util/text.h"

@@ -3,7 +3,7 @@
 #include "manager/view/health/health_internal.h"
 
 #include "base/rpc/principal.h"
-#include "base/rpc/round.h"
+#include "base/discovery/round.h"
 #include "base/util/parse.h"
 
 static void set_text(json_t *o, const char *key, const char *text)

@@ -7,7 +7,7 @@
 #include <stdlib.h>
 
 #include "base/proto/nbd.h"
-#include "base/rpc/discovery.h"
+#include "base/discovery/discovery.h"
 #include "base/rpc/principal.h"
 #include "base/util/log.h"
 #include "base/util/text.h"

@@ -7,7 +7,7 @@
 #ifndef QBD_TESTS_SIM_MANAGED_MANAGED_H
 #define QBD_TESTS_SIM_MANAGED_MANAGED_H
 
-#include "base/rpc/discovery.h"
+#include "base/discovery/discovery.h"
 #include "base/io/error.h"
 #include "base/proto/client_list.h"
 #include "base/proto/layout.h"

@@ -8,7 +8,7 @@
 
 #include <cmocka.h>
 
-#include "base/rpc/discovery.h"
+#include "base/discovery/discovery.h"
 #include "base/rpc/principal.h"
 #include "base/io/error.h"
 #include "tests/sim/world/simio.h"

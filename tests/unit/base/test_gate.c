@@ -11,7 +11,7 @@
 
 #include <cmocka.h>
 
-#include "base/rpc/discovery.h"
+#include "base/discovery/discovery.h"
 #include "base/rpc/principal.h"
 #include "base/rpc/server.h"
 #include "base/util/log.h"

@@ -7,7 +7,7 @@
 #include <inttypes.h>
 
 #include "base/proto/nbd.h"
-#include "base/rpc/discovery.h"
+#include "base/discovery/discovery.h"
 #include "base/rpc/principal.h"
 #include "base/rpc/server.h"
 #include "base/util/crc32c.h"

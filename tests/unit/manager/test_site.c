@@ -4,7 +4,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/rpc/discovery.h"
+#include "base/discovery/discovery.h"
 #include "base/rpc/principal.h"
 #include "tests/lib/manager/cluster_rig.h"
 

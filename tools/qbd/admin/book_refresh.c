@@ -9,7 +9,7 @@
 #include "base/io/error.h"
 #include "base/rpc/book_json.h"
 #include "base/rpc/principal.h"
-#include "base/rpc/round.h"
+#include "base/discovery/round.h"
 #include "base/util/text.h"
 #include "tools/qbd/admin/api_client.h"
 

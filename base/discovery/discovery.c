@@ -6,12 +6,12 @@
  * - While the gate is not open, a peer's records reach the book only through round_decide(), or
  * from a daemon of the own host that already serves.
  * - A round asks every host anew, and ends early only if each has answered or failed. */
-#include "base/rpc/discovery.h"
+#include "base/discovery/discovery.h"
 
 #include <stdlib.h>
 
 #include "base/io/error.h"
-#include "base/rpc/round.h"
+#include "base/discovery/round.h"
 #include "base/util/log.h"
 
 #define QUICK_POLLS 4u

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See round.h. */
-#include "base/rpc/round.h"
+#include "base/discovery/round.h"
 
 #include <stdio.h>
 #include <stdlib.h>

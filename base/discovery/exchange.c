@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See exchange.h. */
-#include "base/rpc/exchange.h"
+#include "base/discovery/exchange.h"
 
 #include <stdlib.h>
 

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Decides which hosts to believe when an address book may lack a removal (docs/internals/trust.md,
  * R2). The caller asks the hosts and enters their answers. These functions do no I/O. */
-#ifndef QBD_BASE_RPC_ROUND_H
-#define QBD_BASE_RPC_ROUND_H
+#ifndef QBD_BASE_DISCOVERY_ROUND_H
+#define QBD_BASE_DISCOVERY_ROUND_H
 
 #include "base/rpc/book.h"
 

@@ -5,10 +5,10 @@
  * Until its gate is open, a daemon repeats rounds with all storage hosts. It then tells its address
  * to every daemon, asks the managers often, and asks each storage host regularly over a new
  * connection. Daemons find each other without a manager, as long as one keeps its address. */
-#ifndef QBD_BASE_RPC_DISCOVERY_H
-#define QBD_BASE_RPC_DISCOVERY_H
+#ifndef QBD_BASE_DISCOVERY_DISCOVERY_H
+#define QBD_BASE_DISCOVERY_DISCOVERY_H
 
-#include "base/rpc/exchange.h"
+#include "base/discovery/exchange.h"
 #include "base/rpc/rpc.h"
 
 #define DISCOVERY_INTERVAL_NS (2 * NS_PER_S)       /* Between two requests to a manager. */

@@ -4,8 +4,8 @@
  * A request carries the sender's own entry, and the replies carry the receiver's book, page by
  * page. An exchange has a connection of its own, so it can try any address, and works while the
  * daemon is closed. It only collects the reply. Discovery decides whether to believe it. */
-#ifndef QBD_BASE_RPC_EXCHANGE_H
-#define QBD_BASE_RPC_EXCHANGE_H
+#ifndef QBD_BASE_DISCOVERY_EXCHANGE_H
+#define QBD_BASE_DISCOVERY_EXCHANGE_H
 
 #include "base/rpc/dialer.h"
 
