@@ -101,7 +101,7 @@ STANDBY = "+id={id}+standby+watch+host=" + b"listed".hex()
 EXPORTS = [
     (LISTED, "db db@s db+ro db+single db+device db+fail-after=9 db+holder"),
     (LISTED, "x+id={id} db+token={token} db+snapshot={snapshot}"),
-    (LISTED, "db+relay+watch db+relay+watch+local db+relay+watch+bound={token}"),
+    (LISTED, "db+relay+watch db+relay+watch+local db+relay+watch+bound=0"),
     (LISTED, "db+relay+watch+session=1+serial=1"),
     (STORAGE, f"db{STANDBY} db{STANDBY}+via=62+psk=62+from=62"),
     (STORAGE, "db+id={id}+standby+watch+operator other other+ro other@s"),

@@ -112,6 +112,7 @@ static void set_port(struct node *n, unsigned port)
 static void install(unsigned n_hosts, unsigned n_further_daemons)
 {
     world = sim_world_new(1);
+    sim_config(world)->whole_chunks = true;
     n_daemons = n_hosts + n_further_daemons;
     for (unsigned i = 0; i < n_daemons; i++)
         site[i] = (struct daemon){.book = book_new(&(struct uuid){{7}})};
@@ -474,7 +475,6 @@ static uint64_t count_bytes(void)
 static void a_hundred_hosts_cause_little_traffic(void **state)
 {
     install(HOSTS_MAX, 0);
-    sim_config(world)->whole_chunks = true;
     pin_address(A, HOSTS_MAX - 1);
     for (unsigned i = 0; i < HOSTS_MAX - 1; i++)
         boot_daemon(&site[i]);
@@ -490,7 +490,7 @@ static void a_hundred_hosts_cause_little_traffic(void **state)
 
 #define TEST(f) cmocka_unit_test_teardown(f, tear_down)
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         TEST(a_closed_daemon_does_nothing_in_either_direction),
@@ -509,8 +509,10 @@ int main(void)
         TEST(a_site_boots_if_one_host_keeps_its_address),
         TEST(the_highest_version_does_not_pin_an_address),
         TEST(a_minority_still_runs_a_round_and_ends_with_half),
-        TEST(a_hundred_hosts_cause_little_traffic),
     };
+    const struct CMUnitTest traffic[] = {TEST(a_hundred_hosts_cause_little_traffic)};
     log_open("test", LOG_ERROR);
+    if (argc > 1 && strcmp(argv[1], "traffic") == 0)
+        return cmocka_run_group_tests(traffic, NULL, NULL);
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
