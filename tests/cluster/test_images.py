@@ -39,6 +39,7 @@ def bad_images(a):
         ("overlay.qcow2", "backing file"),
         ("split.qcow2", "data file"),
         ("flat.vmdk", "--follow-backing"),
+        ("flat.vmdk", "refers to another file"),  # The sandbox keeps qemu-img from opening it.
         ("missing", "No such file"),
     ):
         result = shell(a, f"{IMPORT} {source} bad", check=False)

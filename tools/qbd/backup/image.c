@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See image.h. An image may come from a stranger, and can name any file of this host as its
- * backing file, data file or extent. */
+ * backing file, data file or extent. Its owner can also change it after the inspection, which
+ * therefore only explains a refusal. The protection is the sandbox of qemu's programs. */
 #include "tools/qbd/backup/image.h"
 
 #include <errno.h>
@@ -9,15 +10,19 @@
 #include <libgen.h>
 #include <libnbd.h>
 #include <poll.h>
+#include <signal.h>
 #include <stdlib.h>
 #include <sys/mman.h>
+#include <sys/socket.h>
 #include <sys/stat.h>
+#include <sys/un.h>
+#include <sys/wait.h>
 #include <unistd.h>
 
 #include "base/util/json.h"
 #include "base/util/text.h"
 #include "tools/qbd/backup/io/task.h"
-#include "tools/qbd/common/program.h"
+#include "tools/qbd/common/sandbox.h"
 
 #define POLL_MS 100
 #define STATUS_BYTES (UINT64_C(1) << 30)
@@ -48,30 +53,94 @@ static int fail(const struct image *im, const char *verb, int error, struct why 
                    strerror(error ? error : EIO));
 }
 
-static int start_server(struct image *im, const char *path, bool writes, struct why *why)
+static struct sandbox sandbox_of(const struct image *im)
 {
-    const char *argv[] = {"qemu-nbd", writes ? "--cache=writeback" : "--read-only",
-                          "--format", im->format,
-                          path,       NULL};
-    im->nbd = nbd_create();
-    if (!im->nbd || nbd_add_meta_context(im->nbd, LIBNBD_CONTEXT_BASE_ALLOCATION) < 0 ||
-        nbd_connect_systemd_socket_activation(im->nbd, (char **)argv) < 0)
-        return because(why, "qemu-nbd cannot open %s: %s", im->name, nbd_get_error());
-    return 0;
+    return (struct sandbox){.file = im->fd,
+                            .writes = im->temporary[0],
+                            .reads_all = im->follows,
+                            .output = memfd_create("output", MFD_CLOEXEC),
+                            .errors = memfd_create("errors", MFD_CLOEXEC)};
 }
 
-/* Returns the exit status, or -1. `why` gets the first line of the errors. */
-static int run_qemu_img(const char *const argv[], json_t **ret, struct why *why)
+/* Closes the outputs of a program, and returns the first line of its errors. */
+static struct why take_errors(const struct sandbox *s)
 {
-    int fd = memfd_create("qemu-img", MFD_CLOEXEC), status = program_capture(argv, fd, why);
+    struct why line = {""};
+    (void)!pread(s->errors, line.text, sizeof line.text / 2, 0);
+    line.text[strcspn(line.text, "\n")] = '\0';
+    TEXT_SET(line.text, line.text);
+    close(s->output);
+    close(s->errors);
+    return line;
+}
+
+/* Returns a connection that waits at `listener`, or -1 with errno. The socket loses its name, so no
+ * other process can connect. */
+static int connect_privately(int listener)
+{
+    char dir[] = "/tmp/qbd-XXXXXX";
+    struct sockaddr_un address = {.sun_family = AF_UNIX};
+    if (!mkdtemp(dir))
+        return -1;
+    snprintf(address.sun_path, sizeof address.sun_path, "%s/socket", dir);
+    int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    if (fd >= 0 &&
+        (bind(listener, (struct sockaddr *)&address, sizeof address) < 0 ||
+         listen(listener, 1) < 0 || connect(fd, (struct sockaddr *)&address, sizeof address) < 0)) {
+        close(fd);
+        fd = -1;
+    }
+    unlink(address.sun_path);
+    rmdir(dir);
+    return fd;
+}
+
+static int start_server(struct image *im, const char *path, struct why *why)
+{
+    struct sandbox s = sandbox_of(im);
+    const char *argv[] = {"qemu-nbd", s.writes ? "--cache=writeback" : "--read-only",
+                          "--format", im->format,
+                          path,       NULL};
+    s.listener = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    int fd = connect_privately(s.listener);
+    im->server =
+        fd < 0 ? fail(im, "create a socket in /tmp for", errno, why) : sandbox_start(&s, argv, why);
+    close(s.listener);
+    im->nbd = im->server > 0 ? nbd_create() : NULL;
+    bool is_prepared =
+        im->nbd && nbd_add_meta_context(im->nbd, LIBNBD_CONTEXT_BASE_ALLOCATION) == 0;
+    if (!is_prepared && fd >= 0)
+        close(fd);
+    int err = is_prepared ? nbd_connect_socket(im->nbd, fd) : -1;
+    struct why cause = take_errors(&s);
+    if (err && im->server > 0)
+        because(why, "qemu-nbd cannot open %s: %s", im->name,
+                cause.text[0] ? cause.text : nbd_get_error());
+    return err;
+}
+
+/* Returns the exit status, or -1. `why` gets the first line of the errors. For a new image, the
+ * program runs in the image's directory. */
+static int run_qemu_img(const struct image *im, const char *const argv[], json_t **ret,
+                        struct why *why)
+{
+    char dir[PATH_MAX];
+    struct sandbox s = sandbox_of(im);
+    int status = 0;
+    s.dir = s.writes ? dirname(memcpy(dir, im->temporary, sizeof dir)) : NULL;
+    pid_t pid = sandbox_start(&s, argv, why);
+    bool has_exited =
+        pid > 0 && TEMP_FAILURE_RETRY(waitpid(pid, &status, 0)) == pid && WIFEXITED(status);
     if (ret)
-        *ret = lseek(fd, 0, SEEK_SET) == 0 ? json_loadfd(fd, 0, NULL) : NULL;
-    close(fd);
-    why->text[strcspn(why->text, "\n")] = '\0';
-    TEXT_SET(why->text, why->text);
-    if (status < 0 && strstr(why->text, "cannot run"))
-        why_append(why, "install qemu-utils, or pass raw data through a pipe with - as the file");
-    return status;
+        *ret = lseek(s.output, 0, SEEK_SET) == 0 ? json_loadfd(s.output, 0, NULL) : NULL;
+    struct why cause = take_errors(&s);
+    if (pid < 0)
+        return why_append(why,
+                          "install qemu-utils, or pass raw data through a pipe with - as the file");
+    if (!has_exited)
+        return because(why, "qemu-img was killed by signal %d", WTERMSIG(status));
+    because(why, "qemu-img exited with status %d: %s", WEXITSTATUS(status), cause.text);
+    return WEXITSTATUS(status) == SANDBOX_FAILED ? -1 : WEXITSTATUS(status);
 }
 
 /* A signal does not end a read or a write of a pipe. */
@@ -151,43 +220,52 @@ static int check_references(const struct image *im, const char *path, json_t *in
 }
 
 /* qemu reads the missing end of a truncated image as zeroes. Only its check notices that. */
-static int check_layer(json_t *info, struct why *why)
+static int check_layer(const struct image *im, json_t *info, struct why *why)
 {
     const char *path = json_text_or(info, "filename", ""),
                *format = json_text_or(info, "format", "");
+    const char *name = im->follows ? path : im->name;
     struct why cause;
     if (json_is_true(json_object_get(info, "encrypted")))
-        return because(why, "%s is encrypted; decrypt it with qemu-img convert", path);
+        return because(why, "%s is encrypted; decrypt it with qemu-img convert", name);
     if (strcmp(format, "raw") == 0)
         return 0;
-    int status =
-        run_qemu_img((const char *[]){"qemu-img", "check", "-f", format, path, NULL}, NULL, &cause);
+    int status = run_qemu_img(im, (const char *[]){"qemu-img", "check", "-f", format, path, NULL},
+                              NULL, &cause);
     if (status == 0 || status == CHECK_FOUND_LEAKS)
         return 0;
     return because(why,
                    "%s is damaged or incomplete (%.200s); get it again, or try qemu-img check -r "
                    "all on a copy",
-                   path, cause.text);
+                   name, cause.text);
 }
 
-static int inspect(const struct image *im, const char *path, bool follows, struct why *why)
+/* qemu-img opens the extents of a vmdk image at once, and fails in the sandbox. */
+static bool names_other_file(const char *error)
+{
+    return strstr(error, SANDBOX_FILE "': Could not open '") != NULL;
+}
+
+static int inspect(const struct image *im, const char *path, struct why *why)
 {
     const char *argv[] = {"qemu-img", "info",     "--output=json",
-                          "-f",       im->format, follows ? "--backing-chain" : "--",
+                          "-f",       im->format, im->follows ? "--backing-chain" : "--",
                           path,       NULL};
     json_t *info, *layer;
     struct why cause;
     size_t i;
-    int err = run_qemu_img(argv, &info, &cause);
+    int err = run_qemu_img(im, argv, &info, &cause);
     if (err < 0)
         *why = cause;
+    else if (err && !im->follows && names_other_file(cause.text))
+        err = refuse_reference(im, "another file", "", why);
     else if (err || !info)
         err = because(why, "%s is damaged, in use, or no %s image: %s", im->name, im->format,
                       cause.text);
-    else if (!follows)
-        err = check_references(im, path, info, why) < 0 ? -1 : check_layer(info, why);
+    else if (!im->follows)
+        err = check_references(im, path, info, why) < 0 ? -1 : check_layer(im, info, why);
     json_array_foreach(info, i, layer)
-        err = err ? err : check_layer(layer, why);
+        err = err ? err : check_layer(im, layer, why);
     json_decref(info);
     return err;
 }
@@ -217,7 +295,16 @@ int image_open(struct image *im, bool follows, struct why *why)
     if (!follows && strcmp(im->format, "qcow2") == 0 && memcmp(start, "QFI\xfb\0\0\0\3", 8) == 0 &&
         (start[79] & 4))
         return refuse_reference(im, "an external data file", "", why);
-    if (inspect(im, path, follows, why) < 0 || start_server(im, path, false, why) < 0)
+    if (!follows && strcmp(im->format, "raw") != 0 && !sandbox_limits_files())
+        return because(
+            why,
+            "%s could name any file of this host, and the kernel has no Landlock to prevent that; "
+            "enable Landlock, or add --follow-backing if you trust the image",
+            im->name);
+    /* The names of backing files are relative to the image's real path. */
+    const char *source = follows ? path : SANDBOX_FILE;
+    im->follows = follows;
+    if (inspect(im, source, why) < 0 || start_server(im, source, why) < 0)
         return -1;
     im->size_bytes = (uint64_t)nbd_get_size(im->nbd);
     return 0;
@@ -304,11 +391,11 @@ int image_create(struct image *im, uint64_t size_bytes, struct why *why)
         (im->fd = open(im->temporary, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600)) < 0)
         return fail(im, "create", errno, why);
     snprintf(size, sizeof size, "%" PRIu64, size_bytes);
-    if (run_qemu_img(
-            (const char *[]){"qemu-img", "create", "-f", im->format, im->temporary, size, NULL},
-            NULL, why) != 0)
+    snprintf(path, sizeof path, ".%s", strrchr(im->temporary, '/'));
+    if (run_qemu_img(im, (const char *[]){"qemu-img", "create", "-f", im->format, path, size, NULL},
+                     NULL, why) != 0)
         return -1;
-    return start_server(im, im->temporary, true, why);
+    return start_server(im, SANDBOX_FILE, why);
 }
 
 /* With NULL as `data`, it writes zeroes. */
@@ -340,9 +427,14 @@ int image_write(struct image *im, uint64_t offset, const uint8_t *data, size_t l
 
 static void stop_server(struct image *im)
 {
-    if (im->nbd && nbd_shutdown(im->nbd, 0) < 0)
-        nbd_kill_subprocess(im->nbd, 0);
-    nbd_close(im->nbd); /* It waits for the process. */
+    if (im->server <= 0)
+        return;
+    /* A server that only reads has nothing to save, and a subverted one might never end. */
+    if (!im->temporary[0] || !im->nbd || nbd_shutdown(im->nbd, 0) < 0)
+        kill(im->server, SIGKILL);
+    nbd_close(im->nbd);
+    TEMP_FAILURE_RETRY(waitpid(im->server, NULL, 0));
+    im->server = 0;
     im->nbd = NULL;
 }
 

@@ -5,6 +5,7 @@
 #define QBD_TOOLS_QBD_BACKUP_IMAGE_H
 
 #include <limits.h>
+#include <sys/types.h>
 
 #include "tools/qbd/common/cli.h"
 
@@ -17,7 +18,9 @@ struct image {
     char temporary[PATH_MAX]; /* The path of a new file until it is complete, or "". */
     /* Private: */
     struct nbd_handle *nbd; /* NULL for a stream. */
+    pid_t server;           /* The process of qemu-nbd, if it is positive. */
     int fd;
+    bool follows;
 };
 
 bool image_format_is_known(const char *format);
