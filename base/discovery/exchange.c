@@ -16,7 +16,8 @@ static uint64_t report_of(const struct book *b)
            book_saved_removals(b);
 }
 
-/* Finds the principal of a connection, and returns true if the book admits it. The simulator has no
+/* Finds the principal of a connection, and returns true if the book admits it. An operator key
+ * never speaks for its host, because the informed hosts might not know it. The simulator has no
  * TLS, so the peer's entry names its host there. *ret is zero if that host has no key. */
 static bool identify_peer(const struct book *b, const struct conn *conn, const struct node *peer,
                           struct node *ret)
@@ -24,7 +25,8 @@ static bool identify_peer(const struct book *b, const struct conn *conn, const s
     struct node n;
     *ret = (struct node){0};
     if (conn->identity)
-        return !principal_check(b, conn->identity) && principal_find(b, &conn->identity->key, ret);
+        return !principal_check(b, conn->identity) &&
+               principal_find(b, &conn->identity->key, ret) && !principal_is_operator(ret);
     for (uint32_t i = 0; peer->host[0] && !node_is_principal(peer) && book_get(b, i, &n); i++) {
         if (!node_is_principal(&n) || strcmp(n.host, peer->host) != 0)
             continue;

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See join_token.h. The text is a prefix and the base64url form of these bytes: struct header, the
- * NUL-terminated addresses, and NULs up to a multiple of three bytes. */
+ * NUL-terminated addresses, a byte with the number of keys, the keys, and NULs up to a multiple of
+ * three bytes. Version 0.2 ignores all that follows the addresses. */
 #include "base/rpc/join_token.h"
 
 #include <openssl/evp.h>
@@ -45,13 +46,19 @@ void join_token_format(const struct join_token *t, char text[JOIN_TOKEN_TEXT_MAX
 {
     struct encoded e = {.header = {.storage = t->storage,
                                    .reinstalls = t->reinstalls,
-                                   .n_managers = (uint16_t)t->n_managers,
                                    .cluster = t->cluster,
                                    .authority = t->authority}};
     memcpy(e.header.secret, t->secret, sizeof t->secret);
     char *end = e.addresses;
-    for (unsigned i = 0; i < t->n_managers; i++)
-        end = stpcpy(end, t->manager[i]) + 1;
+    size_t keys_bytes = t->n_keys * sizeof *t->key;
+    const char *limit = end + sizeof e.addresses - (t->n_keys ? 1 + keys_bytes : 0);
+    while (e.header.n_managers < t->n_managers &&
+           strlen(t->manager[e.header.n_managers]) < (size_t)(limit - end))
+        end = stpcpy(end, t->manager[e.header.n_managers++]) + 1;
+    if (t->n_keys) {
+        *end++ = (char)t->n_keys;
+        end = mempcpy(end, t->key, keys_bytes);
+    }
     size_t len = (sizeof e.header + (size_t)(end - e.addresses) + 2) / 3 * 3;
     e.header.crc = checksum(&e, len);
     EVP_EncodeBlock((uint8_t *)stpcpy(text, PREFIX), (const uint8_t *)&e, (int)len);
@@ -94,6 +101,11 @@ const char *join_token_parse(const char *text, struct join_token *ret)
         TEXT_SET(t.manager[i], address);
         address += len + 1;
     }
+    size_t left = sizeof e.addresses - (size_t)(address - e.addresses);
+    t.n_keys = left ? (uint8_t)*address++ : 0;
+    if (t.n_keys > JOIN_MANAGERS_MAX || (t.n_keys && t.n_keys * sizeof *t.key >= left))
+        return "its number of keys is invalid";
+    memcpy(t.key, address, t.n_keys * sizeof *t.key);
     *ret = t;
     return NULL;
 }

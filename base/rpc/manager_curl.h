@@ -6,8 +6,10 @@
 
 #include <curl/curl.h>
 #include <openssl/evp.h>
+#include <unistd.h>
 
 #include "base/rpc/principal.h"
+#include "base/tls/pki_dir.h"
 
 /* It must live as long as the transfer. */
 struct manager_route {
@@ -27,15 +29,24 @@ static inline void manager_curl_route(CURL *curl, const char *address, struct ma
     curl_easy_setopt(curl, CURLOPT_CAINFO, NULL);
 }
 
-/* The directory may belong to another user, and libcurl itself would follow links. */
-static inline bool manager_curl_credentials(CURL *curl, const char *dir, struct why *why)
+static inline bool manager_curl_has_operator_key(const char *dir)
 {
-    static const struct {
+    return dir && access(pki_path(dir, PKI_OPERATOR_CERT).s, F_OK) == 0 &&
+           access(pki_path(dir, PKI_OPERATOR_KEY).s, R_OK) == 0;
+}
+
+/* The directory may belong to another user, and libcurl itself would follow links. With `operates`,
+ * it prefers the host's operator key, if this user may read it. */
+static inline bool manager_curl_credentials(CURL *curl, const char *dir, bool operates,
+                                            struct why *why)
+{
+    operates = operates && manager_curl_has_operator_key(dir);
+    const struct {
         CURLoption option;
         const char *name;
     } files[] = {{CURLOPT_CAINFO_BLOB, "ca-cert"},
-                 {CURLOPT_SSLCERT_BLOB, "client-cert"},
-                 {CURLOPT_SSLKEY_BLOB, "client-key"}};
+                 {CURLOPT_SSLCERT_BLOB, operates ? PKI_OPERATOR_CERT : "client-cert"},
+                 {CURLOPT_SSLKEY_BLOB, operates ? PKI_OPERATOR_KEY : "client-key"}};
     for (size_t i = 0; i < ARRAY_LEN(files); i++) {
         char *text = pki_read(dir, files[i].name, why);
         if (!text)

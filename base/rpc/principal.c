@@ -3,7 +3,10 @@
 #include "base/rpc/principal.h"
 
 #include "base/proto/client_list.h"
+#include "base/util/log.h"
 #include "base/util/text.h"
+
+#define HOST_PREFIX "host:" /* No rack has a colon in its name. */
 
 static const char *const role_names[] = {[PRINCIPAL_NONE] = "",
                                          [PRINCIPAL_NBD] = "nbd",
@@ -39,16 +42,78 @@ struct node principal_make(const char *name, enum principal_role role, const str
     return n;
 }
 
+static bool has_lost_host(const struct book *b, const struct node *n)
+{
+    struct uuid identity;
+    struct node host;
+    return uuid_parse(n->principal.rack + strlen(HOST_PREFIX), &identity) == 0 &&
+           book_find(b, &identity, &host) && (host.flags & NODE_REMOVED);
+}
+
 bool principal_find(const struct book *b, const struct pki_digest *key, struct node *ret)
 {
     struct uuid identity = identity_of(key);
-    return book_find(b, &identity, ret) && node_is_principal(ret) &&
-           memcmp(ret->principal.key, key->bytes, sizeof key->bytes) == 0;
+    if (!book_find(b, &identity, ret) || !node_is_principal(ret) ||
+        memcmp(ret->principal.key, key->bytes, sizeof key->bytes) != 0)
+        return false;
+    if (principal_is_operator(ret) && has_lost_host(b, ret))
+        ret->flags |= NODE_REMOVED;
+    return true;
 }
 
 bool principal_next(const struct book *b, uint32_t *cursor, struct node *ret)
 {
-    return book_next(b, ROLE_TOOL, cursor, ret);
+    while (book_next(b, ROLE_TOOL, cursor, ret))
+        if (!principal_is_operator(ret))
+            return true;
+    return false;
+}
+
+bool principal_find_host(const struct book *b, const char *name, struct node *ret)
+{
+    for (uint32_t cursor = 0; principal_next(b, &cursor, ret);)
+        if (ret->principal.role >= PRINCIPAL_CLIENT && strcmp(ret->name, name) == 0)
+            return true;
+    return false;
+}
+
+struct node principal_make_operator(const struct node *host, const struct pki_digest *key)
+{
+    struct node n = principal_make(host->name, PRINCIPAL_STORAGE, key);
+    TEXT_SET(n.host, host->host);
+    uuid_format(&host->identity, stpcpy(n.principal.rack, HOST_PREFIX));
+    n.principal.life_s = PKI_UNLIMITED_DAYS * PKI_DAY_S;
+    return n;
+}
+
+bool principal_is_operator(const struct node *n)
+{
+    return strncmp(n->principal.rack, HOST_PREFIX, strlen(HOST_PREFIX)) == 0;
+}
+
+bool principal_is_operator_of(const struct node *n, const struct node *host)
+{
+    char identity[37];
+    return principal_is_operator(n) && strcmp(n->principal.rack + strlen(HOST_PREFIX),
+                                              uuid_format(&host->identity, identity)) == 0;
+}
+
+bool principal_next_operator(const struct book *b, const struct node *host, uint32_t *cursor,
+                             struct node *ret)
+{
+    while (book_get(b, (*cursor)++, ret))
+        if (principal_is_operator_of(ret, host))
+            return true;
+    return false;
+}
+
+bool principal_may_operate(const struct book *b, const struct pki_digest *key)
+{
+    struct node own, n;
+    bool may = principal_find(b, key, &own) && own.principal.role >= PRINCIPAL_STORAGE;
+    for (uint32_t cursor = 0; may && principal_next_operator(b, &own, &cursor, &n);)
+        may = n.principal.expires_s == 0;
+    return may;
 }
 
 bool principal_runs_manager(const struct book *b, const struct node *host)

@@ -16,10 +16,13 @@ const char *principal_role_name(enum principal_role role); /* That OU, or "". */
 /* Returns an entry without a host and without dates. The key determines its identity. */
 struct node principal_make(const char *name, enum principal_role role,
                            const struct pki_digest *key);
-/* Finds the entry of a key, even a removed one. */
+/* Finds the entry of a key, even a removed one. An operator key is removed with its host's key. */
 bool principal_find(const struct book *b, const struct pki_digest *key, struct node *ret);
-/* Iterates over the entries that are not removed. Start with *cursor = 0. */
+/* Iterates over the entries that are not removed, without the operator keys. Start with *cursor =
+ * 0. */
 bool principal_next(const struct book *b, uint32_t *cursor, struct node *ret);
+/* Finds the present key of the host with this name. */
+bool principal_find_host(const struct book *b, const char *name, struct node *ret);
 /* Returns true if the host runs a manager, or is about to start its first. A demoted host keeps the
  * role of its entry. */
 bool principal_runs_manager(const struct book *b, const struct node *host);
@@ -28,6 +31,21 @@ bool principal_owns_daemon(const struct node *host, const struct node *n);
 /* Returns true if a volume's client list also limits which storage hosts may write. The writers of
  * a shared volume have no token of their own, so only the list can fence one of them. */
 bool principal_list_limits_storage(const struct book *b, const char *list);
+
+/* An operator key is a second key of a storage host, which only root and the manager can read
+ * (docs/internals/hardening.md#the-operator-key). It needs format level 2. Client hosts of version
+ * 0.2 refuse a new role, so its entry has the role storage. In place of a rack, it has the identity
+ * of the host's key. It has no expiry until the host has installed it. */
+#define PRINCIPAL_OPERATOR_LEVEL 2
+struct node principal_make_operator(const struct node *host, const struct pki_digest *key);
+bool principal_is_operator(const struct node *n);
+bool principal_is_operator_of(const struct node *n, const struct node *host);
+/* Iterates over the operator keys of a host's key, including the removed ones. */
+bool principal_next_operator(const struct book *b, const struct node *host, uint32_t *cursor,
+                             struct node *ret);
+/* Returns true if the key has the role operator in the API. The key of a storage host loses that
+ * role for good when the host installs an operator key. */
+bool principal_may_operate(const struct book *b, const struct pki_digest *key);
 
 /* Returns NULL if the book admits the certificate, and otherwise a static phrase about its holder.
  * It does not look at dates. `who` is NULL in the simulator, which has no TLS. */

@@ -15,23 +15,23 @@
 #include <unistd.h>
 
 #include "base/io/error.h"
+#include "base/tls/pki_dir.h"
 #include "base/util/file.h"
 
-struct pem_path {
-    /* A path that is too long is still too long after truncation, so the kernel refuses it. */
-    char s[PATH_MAX + 48];
-};
-
-static struct pem_path pem_path(const char *dir, const char *name)
+struct pki_path pki_path(const char *dir, const char *name)
 {
-    struct pem_path p;
-    snprintf(p.s, sizeof p.s, "%.*s/%.20s.pem", PATH_MAX, dir, name);
+    struct pki_path p;
+    size_t len = strlen("client");
+    bool is_moved =
+        strncmp(name, "client", len) == 0 && access(pki_path(dir, PKI_OPERATOR_CERT).s, F_OK) == 0;
+    snprintf(p.s, sizeof p.s, "%.*s/%s%.30s.pem", PATH_MAX, dir, is_moved ? "daemon" : "",
+             is_moved ? name + len : name);
     return p;
 }
 
 char *pki_read(const char *dir, const char *name, struct why *why)
 {
-    struct pem_path path = pem_path(dir, name);
+    struct pki_path path = pki_path(dir, name);
     char *text = NULL;
     size_t cap = 0;
     FILE *f = file_open_stream(path.s);
@@ -47,7 +47,7 @@ char *pki_read(const char *dir, const char *name, struct why *why)
 
 int pki_write(const char *dir, const char *name, const char *text, struct why *why)
 {
-    struct pem_path path = pem_path(dir, name);
+    struct pki_path path = pki_path(dir, name);
     struct stat st;
     int err = file_make_dir(dir, 0700);
     if (err && err != -EEXIST)
@@ -102,7 +102,7 @@ int pki_credentials_save(const char *dir, const char *ca_certificate, const char
 int pki_init(const char *dir, int days, struct why *why)
 {
     struct pki_authority a;
-    if (access(pem_path(dir, "ca-key").s, F_OK) == 0)
+    if (access(pki_path(dir, "ca-key").s, F_OK) == 0)
         return because(why,
                        "%s already contains a certificate authority; a new authority would "
                        "invalidate all its certificates (to replace it, remove ca-key.pem first)",

@@ -7,6 +7,7 @@
  *   keys. */
 #include "base/io/error.h"
 #include "base/tls/tls.h"
+#include "base/tls/pki_dir.h"
 #include "base/util/file.h"
 
 #include <errno.h>
@@ -206,17 +207,16 @@ static void file_path(const struct tls *t, const char *end, const char *suffix,
 }
 
 /* Loads this process's certificate and private key. */
-static int take_own(const struct tls *t, SSL_CTX *ctx, const char *end, struct why *why)
+static int take_own(const struct tls *t, SSL_CTX *ctx, bool server, struct why *why)
 {
-    char cert[PATH_BYTES + 32], key[PATH_BYTES + 32];
-    file_path(t, end, "-cert.pem", cert);
-    file_path(t, end, "-key.pem", key);
-    FILE_PIN cert_pin = file_pin(cert);
-    FILE_PIN key_pin = file_pin(key);
+    struct pki_path cert = pki_path(t->certificates, server ? "server-cert" : "client-cert");
+    struct pki_path key = pki_path(t->certificates, server ? "server-key" : "client-key");
+    FILE_PIN cert_pin = file_pin(cert.s);
+    FILE_PIN key_pin = file_pin(key.s);
     if (SSL_CTX_use_certificate_chain_file(ctx, cert_pin.path) != 1)
-        return file_problem(cert, why);
+        return file_problem(cert.s, why);
     if (SSL_CTX_use_PrivateKey_file(ctx, key_pin.path, SSL_FILETYPE_PEM) != 1)
-        return file_problem(key, why);
+        return file_problem(key.s, why);
     return 0;
 }
 
@@ -295,7 +295,7 @@ static int fill_server(const struct tls *t, SSL_CTX *ctx, struct why *why)
     file_path(t, "ca", "-cert.pem", ca);
     bool verify = t->certificates[0] && (!t->any_client || access(ca, F_OK) == 0);
     if (t->certificates[0])
-        err = take_own(t, ctx, "server", why);
+        err = take_own(t, ctx, true, why);
     if (!err && verify)
         err = take_authority(t, ctx, why);
     if (!err && verify)
@@ -316,7 +316,7 @@ static int fill_server(const struct tls *t, SSL_CTX *ctx, struct why *why)
 static int fill_client(const struct tls *t, SSL_CTX *ctx, struct why *why)
 {
     SSL_CTX_set_verify(ctx, SSL_VERIFY_PEER, NULL);
-    int err = take_own(t, ctx, "client", why);
+    int err = take_own(t, ctx, false, why);
     return err ? err : take_authority(t, ctx, why);
 }
 

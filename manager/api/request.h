@@ -49,6 +49,8 @@ struct api_request {
     const char *host; /* The verified name of the caller's host, or NULL without TLS. */
     /* The certificate that the caller has shown to this manager, or NULL. Its key is recorded. */
     const struct pki_certificate *certificate;
+    /* The key of the caller, also in a forwarded request, or NULL if it is not known. */
+    const struct pki_digest *key;
     /* The token of a session, or NULL. If it is set, its user determines the role. */
     const char *session;
     char token[24];   /* "token:ID" if a token has given the role, or "". */

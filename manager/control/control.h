@@ -295,6 +295,8 @@ void nodes_check(struct manager *m);
 /* Like catalog_update() for a node's record. */
 MUST_USE int node_update(struct manager *m, const struct uuid *identity, json_t *changes);
 void node_remove(struct manager *m, const struct uuid *identity);
+/* Removes a host's key, and adds the consequences to `removal` (revocation.h). */
+void node_revoke(struct manager *m, const struct node *key, json_t *removal);
 struct judgment disk_judgment(const struct manager *m, const struct inventory_node *disk);
 struct health_disk disk_facts(const struct manager *m, const struct inventory_node *disk);
 /* Returns the number of groups that still need a member on the disk. */

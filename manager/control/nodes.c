@@ -4,7 +4,9 @@
 
 #include "base/rpc/book_json.h"
 #include "base/discovery/discovery.h"
+#include "base/rpc/principal.h"
 #include "base/util/text.h"
+#include "manager/control/revocation.h"
 #include "manager/control/rules.h"
 #include "manager/history/events.h"
 
@@ -40,7 +42,7 @@ static void save(struct manager *m, const struct node *n, json_t *changes)
 /* The rack of the join applies until an operator sets another one, and again in a new catalog. */
 static void take_rack(struct manager *m, const struct node *n)
 {
-    if (n->principal.rack[0] &&
+    if (n->principal.rack[0] && !principal_is_operator(n) &&
         !json_object_get(catalog_get(m->term.catalog, "host", n->host), "rack") &&
         catalog_update(m->term.catalog, "host", n->host,
                        json_pack("{ss}", "rack", n->principal.rack)) < 0)
@@ -59,6 +61,32 @@ static void merge_records(struct manager *m)
     m->term.has_loaded_nodes = book_gate_state(book_gate(m->book)) == BOOK_GATE_OPEN;
 }
 
+/* The records are saved last, so that the next leader repeats an interrupted revocation. */
+static void revoke_key(struct manager *m, const struct node *key, json_t *removal)
+{
+    struct node n;
+    revocation_of_key(m, key, removal);
+    for (uint32_t i = 0; book_get(m->book, i, &n); i++)
+        if (uuid_equal(&n.identity, &key->identity) || principal_is_operator_of(&n, key))
+            save(m, &n, json_pack("{so}", "node", node_to_json(&n)));
+}
+
+/* R8: a revocation has the same consequences if it comes through the book, as that of qbd cluster
+ * recover-manager does. */
+static void follow_revocations(struct manager *m)
+{
+    struct node n, key;
+    for (uint32_t i = 0; book_get(m->book, i, &n); i++) {
+        if (n.principal.role < PRINCIPAL_STORAGE ||
+            !principal_find(m->book, (const void *)n.principal.key, &key) ||
+            !(key.flags & NODE_REMOVED) ||
+            field_flag(json_object_get(node_record(m, &n.identity), "node"), "removed"))
+            continue;
+        json_auto_t *removal = revocation_new(key.name);
+        revoke_key(m, &key, removal);
+    }
+}
+
 void nodes_register(struct manager *m)
 {
     struct node n;
@@ -67,6 +95,7 @@ void nodes_register(struct manager *m)
     if (!m->term.has_loaded_nodes) /* The book could overwrite a removal that it lacks. */
         return;
     m->term.book_digest = book_digest(m->book);
+    follow_revocations(m);
     for (uint32_t i = 0; book_get(m->book, i, &n); i++) {
         if (node_is_principal(&n))
             take_rack(m, &n);
@@ -82,6 +111,12 @@ void node_remove(struct manager *m, const struct uuid *identity)
     nodes_register(m);
     /* The planner reads the inventory, and must not choose a disk that has just been removed. */
     collector_read_book(m->collector);
+}
+
+void node_revoke(struct manager *m, const struct node *key, json_t *removal)
+{
+    revoke_key(m, key, removal);
+    nodes_register(m);
 }
 
 void nodes_load(struct manager *m)

@@ -120,7 +120,8 @@ static json_t *describe(const json_t *event, bool is_public)
 
 static bool matches(const json_t *event, const struct event_filter *filter)
 {
-    static const char *const hidden[] = {"login", "user_", "password_", "token_", "backup_job_"};
+    static const char *const hidden[] = {"login",  "user_", "password_",
+                                         "token_", "key_",  "backup_job_"};
     const char *id = text_at(event, AT_VOLUME), *code = text_at(event, AT_CODE);
     for (size_t i = 0; filter->is_public && code && i < ARRAY_LEN(hidden); i++)
         if (strncmp(code, hidden[i], strlen(hidden[i])) == 0)

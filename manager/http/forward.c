@@ -31,10 +31,11 @@ struct forward {
 static char *describe_caller(const struct http_request *r)
 {
     const struct api_request *a = &r->api;
-    json_t *caller =
-        json_pack("{so ss ss si ss* ss*}", "method", json_lossy_string(a->method), "address",
-                  a->address, "bearer", r->bearer, "role", a->host ? a->role : API_ANONYMOUS,
-                  "host", a->host, "session", a->session);
+    char key[PKI_DIGEST_TEXT_BYTES];
+    json_t *caller = json_pack("{so ss ss si ss* ss* ss*}", "method", json_lossy_string(a->method),
+                               "address", a->address, "bearer", r->bearer, "role",
+                               a->host ? a->role : API_ANONYMOUS, "host", a->host, "session",
+                               a->session, "key", a->key ? pki_digest_text(a->key, key) : NULL);
     char *text = json_dumps(caller, JSON_COMPACT | JSON_ENSURE_ASCII), *header;
     if (!text || asprintf(&header, FORWARD_HEADER ": %s", text) < 0)
         header = NULL;
@@ -43,15 +44,44 @@ static char *describe_caller(const struct http_request *r)
     return header;
 }
 
+/* The front end shares the key of a manager's host, so a manager uses the operator key if it has
+ * one. */
+static bool is_from_manager(const struct api_request *a, const struct book *book)
+{
+    struct node own, host;
+    /* The dates of a certificate were not checked if the path is that of a renewal. */
+    if (!a->certificate || a->certificate->expires_s < time(NULL) || a->role != API_OPERATOR)
+        return false;
+    return principal_role_of(a->certificate->unit) == PRINCIPAL_MANAGER ||
+           (principal_find(book, &a->certificate->key, &own) &&
+            principal_find_host(book, own.name, &host) && principal_is_operator_of(&own, &host) &&
+            host.principal.role == PRINCIPAL_MANAGER);
+}
+
+/* The standby may not know yet that the key is revoked, or has lost its role. A standby of version
+ * 0.2 does not name the key. */
+static void check_forwarded_key(struct http_request *r, const struct book *book)
+{
+    struct node n;
+    if (!pki_digest_parse(json_text_or(r->forwarded, "key", ""), &r->forwarded_key))
+        return;
+    r->api.key = &r->forwarded_key;
+    if (!principal_find(book, r->api.key, &n))
+        return;
+    if (n.flags & NODE_REMOVED)
+        http_request_fail(r, 403, "forbidden", "the key of this host was revoked; join again");
+    else if (!principal_may_operate(book, r->api.key))
+        r->api.role = API_CLIENT;
+}
+
 void forward_accept(struct http_request *r, const struct book *book, const char *header)
 {
     struct api_request *a = &r->api;
-    /* The dates of a certificate were not checked if the path is that of a renewal. */
-    bool from_manager = a->certificate && a->certificate->expires_s >= time(NULL) &&
-                        principal_role_of(a->certificate->unit) == PRINCIPAL_MANAGER;
+    bool from_manager = is_from_manager(a, book);
     const char *address, *bearer;
     int role;
     a->certificate = NULL;
+    a->key = NULL;
     a->host = a->session = NULL;
     r->forwarded = from_manager && header ? json_loads(header, 0, NULL) : NULL;
     if (json_unpack(r->forwarded, "{ss ss ss si s?s s?s}", "method", &a->method, "address",
@@ -71,6 +101,7 @@ void forward_accept(struct http_request *r, const struct book *book, const char 
     a->role = (enum api_role)role;
     TEXT_SET(a->address, address);
     TEXT_SET(r->bearer, bearer);
+    check_forwarded_key(r, book);
 }
 
 /* ---- the transfer ---- */
@@ -180,7 +211,7 @@ void forward_send(struct http_request *r, struct http_queue *queue, const struct
     CURLcode result = CURLE_OUT_OF_MEMORY;
     if (!manager_curl_pin(f.curl, book, f.leader.host))
         f.cause = "its key is not recorded as that of a manager";
-    else if (!manager_curl_credentials(f.curl, tls_dir, &why))
+    else if (!manager_curl_credentials(f.curl, tls_dir, true, &why))
         f.cause = why.text;
     else if (reply)
         result = transfer(&f, reply);

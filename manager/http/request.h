@@ -3,6 +3,7 @@
 #ifndef QBD_MANAGER_HTTP_REQUEST_H
 #define QBD_MANAGER_HTTP_REQUEST_H
 
+#include "base/tls/pki.h"
 #include "manager/routes/router.h"
 #include "manager/http/page.h"
 
@@ -35,6 +36,7 @@ struct http_request {
     struct session_token session;       /* From the cookie. */
     char *body;
     size_t body_len;
+    struct pki_digest forwarded_key;
     json_t *forwarded; /* The caller as a standby has described it, or NULL. */
 
     /* These fields complete api.response. */

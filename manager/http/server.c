@@ -228,7 +228,8 @@ static void check_certificate(struct http_server *s, struct client *c)
     if (refusal) {
         http_request_fail(r, 403, refusal, why.text);
     } else if (who->name[0]) {
-        r->api.role = principal_role_of(who->unit) >= PRINCIPAL_STORAGE ? API_OPERATOR : API_CLIENT;
+        r->api.key = &who->key;
+        r->api.role = principal_may_operate(s->options.book, &who->key) ? API_OPERATOR : API_CLIENT;
         r->api.host = who->name;
         r->api.certificate = who;
     }

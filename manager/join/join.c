@@ -16,6 +16,7 @@
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "manager/control/control.h"
+#include "manager/control/revocation.h"
 #include "manager/join/tokens.h"
 #include "manager/routes/routes.h"
 
@@ -25,6 +26,7 @@ struct applicant {
     const char *csr, *rack; /* `rack` may be NULL. */
     struct pki_digest key;
     char public_key[PKI_DIGEST_TEXT_BYTES];
+    const char *dns_name; /* A further name that it claims, or NULL. */
     bool replaces; /* It is a reinstalled host, whose new key takes the place of the old one. */
 };
 
@@ -40,12 +42,41 @@ static bool has_authority(struct api_request *rq)
     return j->authority.key != NULL;
 }
 
-/* Any other name could be that of a web site, whose visitors may trust the cluster's CA. */
-static bool may_claim(const struct applicant *a, const char *address)
+static bool is_plain(const struct applicant *a, const char *address)
 {
     struct in6_addr ip;
     return inet_pton(strchr(address, ':') ? AF_INET6 : AF_INET, address, &ip) == 1 ||
            strcmp(address, "localhost") == 0 || strcmp(address, a->request.name) == 0;
+}
+
+static bool is_address_of(const struct book *book, const char *host, const char *name)
+{
+    struct host_port parts;
+    struct node n;
+    for (uint32_t i = 0; book_get(book, i, &n); i++)
+        if (!(n.flags & NODE_REMOVED) && strcmp(n.host, host) == 0 &&
+            parse_host_port(n.address, &parts) == 0 && strcasecmp(parts.host, name) == 0)
+            return true;
+    return false;
+}
+
+/* A DNS name could be that of a web site, whose visitors may trust the cluster's CA. A renewal
+ * therefore gets only the name at which the host's daemons are registered. A host that reconnects
+ * cannot register a new name before the reply, and gets it with its next renewal. */
+static bool check_dns_name(struct api_request *rq, struct applicant *a, bool is_new_storage)
+{
+    if (!a->dns_name)
+        return true;
+    if (is_new_storage || is_address_of(rq->manager->book, a->request.name, a->dns_name)) {
+        a->request.host[a->request.n_hosts++] = a->dns_name;
+    } else if (!field_flag(rq->body, "reconnect")) {
+        api_fail(rq, 400, "invalid",
+                 "%s cannot get a certificate for the name %.100s, because none of its daemons has "
+                 "that address; run qbd cluster start there",
+                 a->request.name, a->dns_name);
+        return false;
+    }
+    return true;
 }
 
 static int parse_applicant(json_t *body, struct applicant *a, struct why *why)
@@ -62,9 +93,13 @@ static int parse_applicant(json_t *body, struct applicant *a, struct why *why)
         return because(why, "addresses must be an array of at most %d strings", PKI_HOSTS_MAX);
     for (size_t i = 0; i < json_array_size(addresses); i++) {
         const char *address = json_string_value(json_array_get(addresses, i));
-        if (!address || !may_claim(a, address))
-            return because(why, "each address must be an IP address, localhost or the host's name");
-        a->request.host[a->request.n_hosts++] = address;
+        if (address && is_plain(a, address))
+            a->request.host[a->request.n_hosts++] = address;
+        else if (address && !a->dns_name)
+            a->dns_name = address;
+        else
+            return because(
+                why, "all addresses but one must be IP addresses, localhost or the host's name");
     }
     if (pki_check_csr(a->csr, &a->key, why) < 0)
         return -1;
@@ -135,7 +170,8 @@ static bool take_entry(struct api_request *rq, const struct applicant *a, enum p
     const struct join *j = rq->route_user;
     struct why why;
     bool is_known = principal_find(j->book, &a->key, ret);
-    if (is_known && !(ret->flags & NODE_REMOVED) && strcmp(ret->name, a->request.name) == 0 &&
+    if (is_known && !(ret->flags & NODE_REMOVED) && !principal_is_operator(ret) &&
+        strcmp(ret->name, a->request.name) == 0 &&
         min_u64(ret->principal.role, PRINCIPAL_STORAGE) == role) {
         ret->version++;
         return true;
@@ -167,7 +203,7 @@ static void add_client(struct api_request *rq)
         !take_applicant(rq, name, &a) || !take_entry(rq, &a, PRINCIPAL_NBD, &entry))
         return;
     json_auto_t *certificate = sign(rq, &a, &entry);
-    if (certificate && api_record_principal(rq, &entry, request_party(rq).text))
+    if (certificate && api_record_principal(rq, &entry, NULL))
         api_reply_when_announced(rq, entry.name, 201,
                                  json_pack("{s:s, s:s, s:o}", "name", entry.name, "key_sha256",
                                            a.public_key, "certificate", json_copy(certificate)));
@@ -287,18 +323,31 @@ static void complete_host(const struct book *book, const struct applicant *a, st
 }
 
 /* The old key is revoked last, so that a repeated join completes the work after a crash. The host
- * has no new daemons before it gets its reply. */
-static void revoke_former_self(struct manager *m, const struct node *entry)
+ * has no new daemons before it gets its reply. Returns a Removal (openapi.json), or NULL. */
+static json_t *revoke_former_self(struct manager *m, const struct node *entry)
 {
     struct node old, n;
+    json_t *removal = NULL;
     for (uint32_t cursor = 0; principal_next(m->book, &cursor, &old);) {
         if (strcmp(old.host, entry->host) != 0 || uuid_equal(&old.identity, &entry->identity))
             continue;
         for (uint32_t i = 0; book_get(m->book, i, &n); i++)
             if (principal_owns_daemon(&old, &n))
                 node_remove(m, &n.identity);
-        node_remove(m, &old.identity);
+        removal = removal ? removal : revocation_new(entry->name);
+        node_revoke(m, &old, removal);
     }
+    return removal;
+}
+
+/* A host needs the key of the CA only until it has set its manager up. */
+static bool has_manager(const struct book *book, const struct node *host)
+{
+    struct node n;
+    for (uint32_t cursor = 0; book_next(book, ROLE_MANAGER, &cursor, &n);)
+        if (strcmp(n.host, host->name) == 0)
+            return true;
+    return false;
 }
 
 static bool use_token(struct api_request *rq, const struct applicant *a, const char *token_id)
@@ -323,19 +372,20 @@ static void admit_host(struct api_request *rq, struct applicant *a, struct node 
     json_auto_t *certificate = sign(rq, a, entry);
     /* The token comes first, so that no crash leaves it unused beside the host's record. */
     if (!certificate || !use_token(rq, a, token_id) ||
-        !api_record_principal(
-            rq, entry, record_text(catalog_get(rq->catalog, "token", token_id), "created_by")))
+        !api_record_principal(rq, entry, catalog_get(rq->catalog, "token", token_id)))
         return;
+    json_t *removal = NULL;
     if (record_has(catalog_get(rq->catalog, "token", token_id), "name", entry->name))
-        revoke_former_self(rq->manager, entry);
+        removal = revoke_former_self(rq->manager, entry);
     const char *role = manages ? "manager" : record_text(rq->body, "role");
     log_info("issued a certificate to the %s host %s, which joins with the token %s", role,
              entry->name, token_id);
-    api_reply_when_announced(rq, entry->name, 200,
-                             json_pack("{s:s, s:o, s:o, s:s*, s:s*}", "role", role, "certificate",
-                                       json_copy(certificate), "book", book_to_json(j->book),
-                                       "authority_key", manages ? j->authority.key : NULL,
-                                       "former_key", a->replaces ? "revoked" : NULL));
+    api_reply_when_announced(
+        rq, entry->name, 200,
+        json_pack("{s:s, s:o, s:o, s:s*, s:s*, s:o*}", "role", role, "certificate",
+                  json_copy(certificate), "book", book_to_json(j->book), "authority_key",
+                  manages && !has_manager(j->book, entry) ? j->authority.key : NULL, "former_key",
+                  a->replaces ? "revoked" : NULL, "removal", removal));
 }
 
 static void join_host(struct api_request *rq)
@@ -347,7 +397,8 @@ static void join_host(struct api_request *rq)
     json_t *token = tokens_find(rq, record_text(rq->body, "secret"));
     TEXT_SET(token_id, record_text(token, "key"));
     if (token && take_applicant(rq, record_text(rq->body, "host"), &a) &&
-        token_admits(rq, token, &a, storage) && check_reinstallation(rq, token, &a, storage) &&
+        token_admits(rq, token, &a, storage) && check_dns_name(rq, &a, storage) &&
+        check_reinstallation(rq, token, &a, storage) &&
         take_entry(rq, &a, storage ? PRINCIPAL_STORAGE : PRINCIPAL_CLIENT, &entry))
         admit_host(rq, &a, &entry, token_id);
 }
@@ -366,6 +417,55 @@ static void note_expiry(struct book *book, struct node *entry, uint64_t expires_
     }
 }
 
+/* The host's key has the role operator until its first operator key is installed, so it gains
+ * nothing from choosing that key. Only root can record a later one, in the host's book.json. */
+static bool take_operator_entry(struct api_request *rq, const struct applicant *a,
+                                const struct node *host, struct node *ret)
+{
+    const struct book *book = rq->manager->book;
+    bool is_allowed;
+    if (principal_find(book, &a->key, ret)) {
+        is_allowed = principal_is_operator_of(ret, host) && !(ret->flags & NODE_REMOVED);
+    } else {
+        is_allowed = rq->role == API_OPERATOR && !principal_is_operator(host) &&
+                     rq->certificate->expires_s >= (int64_t)wall_clock_s(rq->manager->reactor) &&
+                     book_settings(book).level >= PRINCIPAL_OPERATOR_LEVEL &&
+                     !principal_next_operator(book, host, &(uint32_t){0}, ret);
+        *ret = principal_make_operator(host, &a->key);
+    }
+    if (!is_allowed)
+        api_fail(rq, 403, "forbidden",
+                 "this key is not recorded as the operator key of %s; run qbd cluster renew as "
+                 "root there",
+                 host->name);
+    return is_allowed;
+}
+
+static void sign_operator_key(struct api_request *rq, struct applicant *a, const struct node *host)
+{
+    struct node entry;
+    if (!take_operator_entry(rq, a, host, &entry))
+        return;
+    struct node installed = entry;
+    installed.version++;
+    a->request.n_hosts = 0;
+    json_auto_t *certificate = sign(rq, a, &installed);
+    if (!certificate)
+        return;
+    struct node wanted = record_has(rq->body, "operator_key", "installed") ? installed : entry;
+    if (!entry.principal.expires_s)
+        book_merge(rq->manager->book, &wanted);
+    if (principal_find(rq->manager->book, &a->key, &entry) &&
+        (entry.principal.expires_s || !wanted.principal.expires_s))
+        api_reply(rq, 200,
+                  json_pack("{s:s, s:o}", "role", a->request.kind->unit, "certificate",
+                            json_copy(certificate)));
+    else
+        api_fail(rq, 503, "unavailable",
+                 "%s cannot record the operator key of %s now; see qbd status",
+                 rq->manager->self.name, host->name);
+}
+
 /* It needs only the book, because the catalog cannot open while certificates are expired. */
 static void renew(struct api_request *rq)
 {
@@ -378,8 +478,12 @@ static void renew(struct api_request *rq)
         api_fail(rq, 403, "forbidden", "a renewal needs the host's present certificate");
         return;
     }
-    if (!take_applicant(rq, present->name, &a))
+    if (!take_applicant(rq, present->name, &a) || !check_dns_name(rq, &a, false))
         return;
+    if (json_object_get(rq->body, "operator_key")) {
+        sign_operator_key(rq, &a, &entry);
+        return;
+    }
     if (memcmp(&a.key, &present->key, sizeof a.key) != 0) {
         api_fail(rq, 403, "forbidden", "%s can renew only the key with which it has joined",
                  present->name);

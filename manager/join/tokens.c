@@ -5,9 +5,11 @@
 #include <time.h>
 
 #include "base/rpc/join_token.h"
+#include "base/rpc/principal.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "manager/control/control.h"
+#include "manager/control/revocation.h"
 
 #define TOKENS_MAX 1024u
 #define ID_BYTES 17
@@ -87,13 +89,35 @@ struct host_history tokens_host_history(const struct book *book, const char *nam
             continue;
         h.exists |= !(n.flags & NODE_REMOVED);
         h.is_storage |= n.principal.role != PRINCIPAL_CLIENT;
-        h.n_keys += node_is_principal(&n);
+        h.n_keys += node_is_principal(&n) && !principal_is_operator(&n);
     }
     return h;
 }
 
-/* Returns false if other hosts cannot reach the API. */
-static bool draw_join_token(const struct join *j, const struct node *leader, struct join_token *t)
+static void add_manager(const struct book *book, const struct node *manager, const char *except,
+                        struct join_token *t)
+{
+    struct node host;
+    if (t->n_managers == JOIN_MANAGERS_MAX || (except && strcmp(manager->host, except) == 0))
+        return;
+    text_set(t->manager[t->n_managers++], manager->client_address, ADDRESS_MAX_BYTES);
+    if (principal_find_host(book, manager->host, &host))
+        memcpy(&t->key[t->n_keys++], host.principal.key, sizeof *t->key);
+}
+
+static json_t *keys_to_json(const struct join_token *t)
+{
+    char text[PKI_DIGEST_TEXT_BYTES];
+    json_t *keys = json_array();
+    for (unsigned i = 0; i < t->n_keys; i++)
+        json_array_append_new(keys, json_string(pki_digest_text(&t->key[i], text)));
+    return keys;
+}
+
+/* The host `name` may be reinstalled after a break-in, so its own manager is the last resort.
+ * Returns false if other hosts cannot reach the API. */
+static bool draw_join_token(const struct join *j, const struct node *leader, const char *name,
+                            struct join_token *t)
 {
     struct node n;
     if (!j->authority.key)
@@ -102,10 +126,12 @@ static bool draw_join_token(const struct join *j, const struct node *leader, str
     t->authority = pki_digest(j->authority.certificate, strlen(j->authority.certificate));
     io_random(j->reactor, t->secret, sizeof t->secret);
     if (book_find(j->book, &leader->identity, &n))
-        text_set(t->manager[t->n_managers++], n.client_address, ADDRESS_MAX_BYTES);
+        add_manager(j->book, &n, name, t);
     for (uint32_t cursor = 0; book_next(j->book, ROLE_MANAGER, &cursor, &n);)
-        if (t->n_managers < JOIN_MANAGERS_MAX && !uuid_equal(&n.identity, &leader->identity))
-            text_set(t->manager[t->n_managers++], n.client_address, ADDRESS_MAX_BYTES);
+        if (!uuid_equal(&n.identity, &leader->identity))
+            add_manager(j->book, &n, name, t);
+    if (t->n_managers == 0 && book_find(j->book, &leader->identity, &n))
+        add_manager(j->book, &n, NULL, t);
     return t->n_managers > 0;
 }
 
@@ -116,7 +142,7 @@ static void add_token(struct api_request *rq, const char *role, const char *name
     struct join_token t = {.storage = strcmp(role, "storage") == 0};
     struct host_history host = tokens_host_history(j->book, name);
     t.reinstalls = t.storage && host.exists && host.is_storage;
-    if (!draw_join_token(j, &rq->manager->self, &t)) {
+    if (!draw_join_token(j, &rq->manager->self, name, &t)) {
         api_fail(rq, 409, "refused",
                  "the leading manager could not read the certificate authority, so it cannot "
                  "create tokens; see its log");
@@ -129,9 +155,11 @@ static void add_token(struct api_request *rq, const char *role, const char *name
     forget_expired(rq->catalog, now_s(j));
     if (is_full(rq->catalog) ||
         catalog_update(rq->catalog, "token", hash.id,
-                       json_pack("{s:s, s:s*, s:s, s:s, s:I, s:i}", "created_by",
+                       json_pack("{s:s, s:s*, s:s, s:s, s:I, s:i, s:s, s:o*}", "created_by",
                                  request_party(rq).text, "name", name, "hash", hash.text, "role",
-                                 role, "expires_s", expires_s, "n_keys", (int)host.n_keys)) < 0) {
+                                 role, "expires_s", expires_s, "n_keys", (int)host.n_keys,
+                                 "created_by_key", request_party(rq).key, "manager_keys",
+                                 is_bearer(role) ? NULL : keys_to_json(&t))) < 0) {
         api_fail(rq, 507, "no_space",
                  "the catalog has no room for another token; remove one with qbd cluster token "
                  "--revoke");
@@ -185,23 +213,15 @@ void tokens_revoke(struct api_request *rq)
     api_reply_when_durable(rq, 200, json_pack("{s:s}", "id", rq->argument));
 }
 
-/* The address book may have spread a removal whose changes of the catalog were lost in a crash. */
-static bool is_from_removed_host(const struct join *j, const json_t *record)
-{
-    const char *creator = record_text(record, "created_by");
-    size_t len = strlen("host ");
-    return strncmp(creator, "host ", len) == 0 && book_host_is_removed(j->book, creator + len);
-}
-
 json_t *tokens_find(struct api_request *rq, const char *secret)
 {
     /* The time of the comparison depends only on the hash, which does not reveal the secret. */
     struct secret_hash hash = hash_secret(secret);
     json_t *record = catalog_get(rq->catalog, "token", hash.id);
-    if (!record_has(record, "hash", hash.text) || is_from_removed_host(rq->route_user, record))
+    if (!record_has(record, "hash", hash.text) || revocation_ends_token(rq->manager->book, record))
         api_fail(rq, 401, "token_unknown",
-                 "the cluster does not know this token, or it was revoked, or its creator was "
-                 "removed; create a new one with qbd cluster token");
+                 "the cluster does not know this token, or it was revoked, or a manager or its "
+                 "creator was removed; create a new one with qbd cluster token");
     else if (is_expired(record, now_s(rq->route_user)))
         api_fail(rq, 401, "token_expired",
                  "the token has expired; create a new one with qbd cluster token");

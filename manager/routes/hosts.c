@@ -1,5 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The routes that change and remove hosts, and take their reports. */
+#include "base/rpc/principal.h"
+#include "manager/control/revocation.h"
 #include "manager/routes/routes.h"
 
 static bool next_on_host(const struct book *book, const char *host, uint32_t *cursor,
@@ -54,11 +56,18 @@ static bool has_manager_elsewhere(const struct manager *m, const char *host)
     return found;
 }
 
-static void remove_nodes(struct manager *m, const char *host)
+/* Returns a Removal (openapi.json). */
+static json_t *remove_nodes(struct manager *m, const char *host)
 {
     struct node n;
+    json_t *removal = revocation_new(host);
+    json_object_set_new(removal, "has_authority_key", json_false());
+    for (uint32_t cursor = 0; principal_next(m->book, &cursor, &n);)
+        if (strcmp(n.host, host) == 0)
+            node_revoke(m, &n, removal);
     for (uint32_t i = 0; next_on_host(m->book, host, &i, &n);)
         node_remove(m, &n.identity);
+    return removal;
 }
 
 static void remove_host(struct api_job *job)
@@ -75,20 +84,11 @@ static void remove_host(struct api_job *job)
         job_fail(job, 409, "refused", "no other host runs a manager; start or join one first");
         return;
     }
-    /* The tokens come first, so that no crash leaves them valid after the removal. */
-    json_t *removal = party_revoke(m->term.catalog, "host", host);
-    bool has_key = false;
-    struct node n;
-    for (uint32_t i = 0; next_on_host(m->book, host, &i, &n);)
-        has_key |= node_is_principal(&n) && n.principal.role == PRINCIPAL_MANAGER;
-    json_object_set_new(removal, "has_authority_key", json_boolean(has_key));
     json_t *changes = json_pack("{sb}", "removed", true);
-    if (!request_check_stored(rq, catalog_update(m->term.catalog, "host", host, changes))) {
-        json_decref(removal);
+    if (!request_check_stored(rq, catalog_update(m->term.catalog, "host", host, changes)))
         return;
-    }
     log_info("host %s was removed from the cluster", host);
-    remove_nodes(m, host);
+    json_t *removal = remove_nodes(m, host);
     managed_wake_all(m);
     api_reply_when_announced(rq, host, 200, removal);
 }

@@ -9,6 +9,7 @@
 
 #include "base/util/parse.h"
 #include "base/util/why.h"
+#include "manager/control/revocation.h"
 #include "manager/history/events.h"
 #include "manager/login/throttle.h"
 #include "manager/routes/routes.h"
@@ -254,8 +255,9 @@ void route_add_user(struct api_request *rq)
                  USERS_MAX);
     else
         store_user(rq, 201, name, password,
-                   json_pack("{ss ss sI}", "role", role, "created_by", request_party(rq).text,
-                             "created_s", (json_int_t)wall_clock_s(rq->manager->reactor)));
+                   json_pack("{ss ss ss sI}", "role", role, "created_by_key", request_party(rq).key,
+                             "created_by", request_party(rq).text, "created_s",
+                             (json_int_t)wall_clock_s(rq->manager->reactor)));
 }
 
 static bool request_check_user(struct api_request *rq)
@@ -271,11 +273,16 @@ void route_change_user(struct api_request *rq)
     const char *password;
     if (request_check_user(rq) && request_unpack(rq, "{ss}", "password", &password))
         store_user(rq, 200, rq->argument, password,
-                   json_pack("{ss}", "password_by", request_party(rq).text));
+                   json_pack("{ss ss}", "password_by_key", request_party(rq).key, "password_by",
+                             request_party(rq).text));
 }
 
 void route_delete_user(struct api_request *rq)
 {
-    if (request_check_user(rq))
-        api_reply_when_durable(rq, 200, party_revoke(rq->catalog, "user", rq->argument));
+    if (!request_check_user(rq))
+        return;
+    json_t *removal = revocation_new(rq->argument);
+    revocation_of_user(rq->manager, rq->argument, removal);
+    catalog_delete(rq->catalog, USER_KIND, rq->argument);
+    api_reply_when_durable(rq, 200, removal);
 }

@@ -90,12 +90,18 @@ void api_reply_when_announced(struct api_request *rq, const char *name, unsigned
     job_sync(&a->job, announce);
 }
 
-bool api_record_principal(struct api_request *rq, const struct node *entry, const char *created_by)
+bool api_record_principal(struct api_request *rq, const struct node *entry, const json_t *token)
 {
     struct manager *m = rq->manager;
     bool is_new = !book_find(m->book, &entry->identity, &(struct node){0});
-    json_t *changes = json_pack("{so ss*}", "node", node_to_json(entry), "created_by",
-                                is_new ? created_by : NULL);
+    struct party caller = request_party(rq);
+    json_t *changes = json_pack("{so}", "node", node_to_json(entry));
+    if (is_new)
+        json_object_update_new(changes,
+                               json_pack("{ss ss}", "created_by",
+                                         token ? field_text(token, "created_by") : caller.text,
+                                         "created_by_key",
+                                         token ? field_text(token, "created_by_key") : caller.key));
     if (!request_check_stored(rq, node_update(m, &entry->identity, changes)))
         return false;
     book_merge(m->book, entry);

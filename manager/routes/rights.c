@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What a caller may do beyond the role of a route, and what ends when the caller is removed
- * (docs/guide/security.md#trust-model). */
+/* What a caller may do beyond the role of a route (docs/guide/security.md#trust-model). */
 #include <stdio.h>
 
 #include "base/proto/client_list.h"
 #include "base/rpc/draft.h"
+#include "base/rpc/principal.h"
 #include "manager/routes/routes.h"
 
 /* A change keeps the control loop and other requests away from its volume. The burst lets a host
@@ -16,44 +16,19 @@
 
 /* ---- creators ---- */
 
-static struct party party_named(const char *noun, const char *name)
-{
-    struct party p;
-    snprintf(p.text, sizeof p.text, "%s %s", noun, name);
-    return p;
-}
-
 struct party request_party(const struct api_request *rq)
 {
-    return rq->user_name[0] ? party_named("user", rq->user_name)
-                            : party_named("host", rq->host ? rq->host : rq->manager->self.host);
-}
-
-static json_t *made_by(const struct catalog *c, const char *kind, const struct party *p)
-{
-    const char *key;
-    json_t *record, *names = json_array(), *all = catalog_all(c, kind);
-    json_object_foreach(all, key, record) {
-        const json_t *node = json_object_get(record, "node");
-        if (!field_flag(node, "removed") &&
-            (strcmp(field_text(record, "created_by"), p->text) == 0 ||
-             strcmp(field_text(record, "password_by"), p->text) == 0))
-            json_array_append_new(names, json_string(node ? field_text(node, "name") : key));
-    }
-    return names;
-}
-
-json_t *party_revoke(struct catalog *c, const char *noun, const char *name)
-{
-    struct party p = party_named(noun, name);
-    json_t *id, *tokens = made_by(c, "token", &p);
-    size_t i;
-    json_array_foreach(tokens, i, id)
-        catalog_delete(c, "token", json_string_value(id));
-    if (strcmp(noun, "user") == 0)
-        catalog_delete(c, USER_KIND, name);
-    return json_pack("{ss so so so}", "name", name, "revoked_tokens", tokens, "users",
-                     made_by(c, USER_KIND, &p), "admitted", made_by(c, "node", &p));
+    const char *host = rq->host ? rq->host : rq->manager->self.host;
+    bool is_user = rq->user_name[0];
+    struct party p = {0};
+    struct node n;
+    snprintf(p.text, sizeof p.text, "%s %s", is_user ? "user" : "host",
+             is_user ? rq->user_name : host);
+    if (!is_user && rq->key)
+        pki_digest_text(rq->key, p.key);
+    else if (!is_user && principal_find_host(rq->manager->book, host, &n))
+        pki_digest_text((const void *)n.principal.key, p.key);
+    return p;
 }
 
 /* ---- client lists ---- */

@@ -162,14 +162,15 @@ static void refuse_role(struct api_request *rq)
         api_fail(rq, 401, "login_required", "%s",
                  rq->session ? "the session has ended; log in again"
                              : "this request needs a login, a token or the certificate of a host; "
-                               "run the qbd command as root or as the user of the daemons");
+                               "run the qbd command as root");
     else if (rq->user_name[0])
         api_fail(rq, 403, "forbidden", "the user %s %s, and is not allowed to %s %s", rq->user_name,
                  rq->role == API_CSI ? "has the role csi" : "is read-only", rq->method, rq->path);
     else
-        api_fail(rq, 403, "forbidden",
-                 "this caller is not allowed to %s %s; run the command on a host with disks",
-                 rq->method, rq->path);
+        api_fail(
+            rq, 403, "forbidden",
+            "this caller is not allowed to %s %s; run the command as root on a host with disks",
+            rq->method, rq->path);
 }
 
 /* M1: a leader that is about to give way takes working disks for dead, or has a wrong clock. */

@@ -3,6 +3,7 @@
 #ifndef QBD_MANAGER_ROUTES_ROUTER_H
 #define QBD_MANAGER_ROUTES_ROUTER_H
 
+#include "base/tls/pki.h"
 #include "manager/api/request.h"
 
 void api_submit(struct manager *m, struct api_request *rq);
@@ -30,14 +31,16 @@ void api_reply_when_announced(struct api_request *rq, const char *name, unsigned
                               json_t *json);
 void api_fail(struct api_request *rq, unsigned status, const char *code, const char *format, ...)
     PRINTF_LIKE(4, 5);
-/* Adds or updates a principal. It ends the request if it returns false. */
-bool api_record_principal(struct api_request *rq, const struct node *entry, const char *created_by);
+/* Adds or updates a principal, whose creator is the caller or that of `token`, unless it is NULL.
+ * It ends the request if it returns false. */
+bool api_record_principal(struct api_request *rq, const struct node *entry, const json_t *token);
 
 /* ---- rights.c ---- */
 
-/* "host NAME" or "user NAME". Records store it as created_by. */
+/* The creator of a record (manager/control/revocation.h). */
 struct party {
     char text[sizeof "host " + NAME_MAX_BYTES];
+    char key[PKI_DIGEST_TEXT_BYTES]; /* "" for a user. */
 };
 struct party request_party(const struct api_request *rq);
 /* Returns true if a client list, an attachment or default-clients has this name. A volume that no

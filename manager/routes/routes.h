@@ -16,9 +16,6 @@ void routes_free(struct manager *m);
 
 /* Applies the limits of the caller's role to rq->route. It ends the request if it returns false. */
 bool request_check_rights(struct api_request *rq);
-/* Deletes the tokens of a "host" or "user", and then a user's record. Returns a REMOVAL
- * (openapi.json). */
-json_t *party_revoke(struct catalog *c, const char *noun, const char *name);
 
 /* ---- parameters.c ---- */
 

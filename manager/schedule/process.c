@@ -66,7 +66,8 @@ static bool is_reserved(const struct child *c, const char path[PATH_MAX])
     (void)!readlink("/proc/self/fd/0", real, sizeof real - 1);
     close(STDIN_FILENO);
     const char *own = below(real, c->launcher->root);
-    return below(real, "/proc") || below(own, "/ca") || below(own, "/tls") || below(own, "/nodes");
+    return below(real, "/proc") || below(own, "/ca") || below(own, "/tls") ||
+           below(own, "/operator") || below(own, "/nodes");
 }
 
 static void check_paths(const struct child *c, const struct launch *l)

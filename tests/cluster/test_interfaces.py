@@ -217,6 +217,7 @@ def use_credentials(t, call, a):
     call("DELETE", "/v1/tokens/{id}", id=token["id"])
     own = csr("-key", f"{a.dir}/tls/client-key.pem")
     call("POST", "/v1/certificate", {"csr": own, "reconnect": True, "addresses": [a.address]})
+    call("POST", "/v1/certificate", {"csr": csr(), "operator_key": "new"})
     for _ in range(2):  # The second time replaces the host's key.
         token = call("POST", "/v1/tokens", {"role": "storage", "name": "new"})["token"]
         secret = base64.urlsafe_b64decode(token[5:])[56:72].hex()  # See base/rpc/join_token.c.

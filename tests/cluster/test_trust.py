@@ -31,12 +31,13 @@ SOURCE = pathlib.Path(__file__).resolve().parents[2]
 
 NOBODY = set()
 MANAGER = {"manager's host"}
-STORAGE = MANAGER | {"storage host"}
+ROOTS = MANAGER | {"storage host"}
+STORAGE = ROOTS | {"daemon"}
 HOSTS = STORAGE | {"client host"}
 LISTED = HOSTS | {"listed NBD client"}
-OPERATORS = STORAGE | {"operator"}
+OPERATORS = ROOTS | {"operator"}
 PROVISIONERS = OPERATORS | {"CSI login"}
-ATTACHERS = PROVISIONERS | {"client host"}
+ATTACHERS = PROVISIONERS | {"client host", "daemon"}
 READERS = ATTACHERS | {"viewer", "read-only user"}
 USERS = {"operator", "CSI login", "read-only user"}
 PUBLIC = READERS | {"stranger"}  # The API refuses a bad certificate even where it needs none.
@@ -177,6 +178,14 @@ def log_in(a, role):
     return api
 
 
+def make_daemon(t, a):
+    """Returns the first key of a storage host that has installed an operator key."""
+    daemon = Identity(t, "daemon").join(a, "storage")
+    body = {"csr": Identity(t, "daemon").csr.read_text(), "operator_key": "installed"}
+    daemon.expect(200, "POST", "/v1/certificate", body)
+    return daemon
+
+
 def make_parties(t, a):
     """Each false certificate differs from the storage host's in only one respect."""
     removed, d, ca = Identity(t, "c").join(a, "storage"), Identity(t, "d"), f"{a.dir}/ca"
@@ -198,6 +207,7 @@ def make_parties(t, a):
         "client host": Identity(t, "guest").join(a, "client"),
         "CSI login": log_in(a, "csi"),
         "operator": log_in(a, "operator"),
+        "daemon": make_daemon(t, a),
         "storage host": d.sign(a, ca, 9),
         "manager's host": Api(a, a),
     }
@@ -327,7 +337,7 @@ def try_messages(parties, a, daemon):
                 continue
             for name, (daemons, roles, _) in rows.items():
                 expected = daemon in daemons.split() and role in roles.split()
-                if party in MANAGER and role != "manager" and not expected:
+                if party != "storage host" and role != "manager" and not expected:
                     continue  # Each refusal costs a handshake, and the storage host tries this one.
                 # Some messages have no reply, so a message follows that is always refused.
                 last = "DONE" if name != "DONE" else "CREATED"
@@ -490,7 +500,7 @@ def scenario(t):
     own, other = (
         a.json("volume", "create", v, "1M", "--replicas", 1)["id"] for v in ("db", "other")
     )
-    a.qbd("volume", "set", "db", "clients", "c,guest,listed")
+    a.qbd("volume", "set", "db", "clients", "c,daemon,guest,listed")
     a.qbd("volume", "set", "db", "csi", "on")
     a.qbd("snapshot", "create", "other@s")
     a.qbd("snapshot", "create", "db@old")

@@ -104,7 +104,8 @@ def may(user, *argv):
 def users_are_separate(host):
     (pid,) = host.pids("*-manager")
     for path, readers in {
-        "tls/client-key.pem": [UID, MANAGER],
+        "tls/client-key.pem": [MANAGER],
+        "tls/daemon-key.pem": [UID, MANAGER],
         "tls/server-key.pem": [UID, MANAGER],
         "ca/ca-key.pem": [MANAGER],
         f"nodes/{host.name}-manager/book.json": [MANAGER],
@@ -127,13 +128,13 @@ def jobs_keep_out_of_the_state():
 def root_refuses_planted_files(host):
     """Each link leads to a private copy of the right contents, so following it would succeed."""
     plants = os.symlink, os.link, lambda _, to: os.mkfifo(to)
-    key, path = host.read("tls/client-key.pem"), f"{host.dir}/tls/client-key.pem"
+    key, path = host.read("tls/daemon-key.pem"), f"{host.dir}/tls/daemon-key.pem"
     write("/var/lib/private", key + "only for root", 0o600)
     for plant in plants:
         plant("/var/lib/private", path + ".new")
         os.rename(path + ".new", path)
         host.qbd("cluster", "renew")  # It restores the key from its second copy.
-        require(os.path.isfile(path) and host.read("tls/client-key.pem") == key, "it was followed")
+        require(os.path.isfile(path) and host.read("tls/daemon-key.pem") == key, "it was followed")
     write("/var/lib/private", host.read("nodes/a-frontend/node.json"), 0o600)
     path = f"{host.dir}/nodes/a-frontend/node.json"
     os.rename(path, "/var/lib/original")

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The steps of test_controller.py with concurrent calls and with failures."""
+import os
 import threading
 from functools import partial
 
@@ -262,3 +263,7 @@ def logins(lab):
     message = lab.proxied.refuses("UNAVAILABLE", "ListVolumes")
     require("certificate" in message and not requests, message)
     write_secret(lab.t, "ca-cert.pem", a.read("tls/ca-cert.pem"))
+    write_secret(lab.t, "manager-keys", "ab" * 32)
+    message = lab.proxied.refuses("UNAVAILABLE", "ListVolumes")
+    require("known manager" in message and not requests, message)
+    os.remove(lab.t.path("secret/manager-keys"))

@@ -21,6 +21,7 @@ static void try_text(const char *text)
     MUST(uuid_equal(&t.cluster, &again.cluster) && t.storage == again.storage);
     MUST(memcmp(&t.authority, &again.authority, sizeof t.authority) == 0);
     MUST(memcmp(t.secret, again.secret, sizeof t.secret) == 0);
+    MUST(t.n_keys == again.n_keys && memcmp(t.key, again.key, sizeof t.key) == 0);
     MUST(memcmp(t.manager, again.manager, sizeof t.manager) == 0);
 }
 

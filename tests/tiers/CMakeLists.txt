@@ -98,6 +98,7 @@ set(rows
   "cluster/heal                 full     -        -     35"
   "cluster/diverged             full     -        -     35"
   "cluster/rolling_restart      full     -        -     65"
+  "cluster/keys                 nightly  -        -     40"
   "cluster/pause                full     -        -     35"
   "cluster/*                    full     -        -     25"
   "compat/formats               quick    -        -     1"

@@ -66,6 +66,8 @@ unit_tests(nbdserver/service service threads USES volume_harness nbd_harness Pkg
 
 unit_tests(tools backup bench* book_refresh histogram client disk_user freeze queue USES qbd_tools)
 set_tests_properties(unit/tools/test_freeze PROPERTIES SKIP_RETURN_CODE 77)
+unit_tests(tools sandbox USES qbd_tools)
+set_tests_properties(unit/tools/test_sandbox PROPERTIES SKIP_RETURN_CODE 77)
 unit_tests(tools backup_faults USES backup_world)
 set_tests_properties(unit/tools/test_backup_faults PROPERTIES TIMEOUT ${long_timeout_s})
 unit_tests(tools csi_format USES qbd_csi_node)
@@ -79,6 +81,7 @@ unit_tests(manager advice full_disks outages outcomes parts last_copy two_copies
 unit_tests(manager attachments USES cluster_rig)
 unit_tests(manager tokens USES cluster_rig)
 unit_tests(manager site USES cluster_rig)
+unit_tests(manager revocation USES qbd_http cluster_rig)
 unit_tests(manager https quota USES qbd_http)
 unit_tests(manager rules USES qbd_manager health_rig nbd_harness)
 unit_tests(manager schedule schedule_year USES schedule_rig)

@@ -10,6 +10,7 @@
 #include "base/util/text.h"
 #include "tools/qbd/setup/credentials.h"
 #include "tools/qbd/setup/managers.h"
+#include "tools/qbd/setup/operator_key.h"
 #include "tools/qbd/setup/reporter.h"
 #include "tools/qbd/setup/restart.h"
 #include "tools/qbd/setup/service.h"
@@ -26,7 +27,7 @@ struct arguments {
     struct new_disks disks;
     uint64_t certificate_life_ns;
     struct pki_digest key;
-    bool has_key, watch, force, yes, minority;
+    bool has_key, watch, prepare, force, yes, minority;
 };
 
 enum {
@@ -46,6 +47,7 @@ enum {
     OPT_LIFE,
     OPT_REPLACE,
     OPT_WATCH,
+    OPT_PREPARE,
     OPT_KEY,
     OPT_WITNESS,
     OPT_MINORITY,
@@ -173,6 +175,9 @@ static error_t parse_option(int key, char *arg, struct argp_state *state)
         return 0;
     case OPT_WITNESS:
         a->host.witness = true;
+        return 0;
+    case OPT_PREPARE:
+        a->prepare = true;
         return 0;
     case OPT_WATCH:
         a->watch = true;
@@ -476,6 +481,7 @@ int command_host_restart(int argc, char **argv)
 int command_cluster_renew(int argc, char **argv)
 {
     static const struct argp_option options[] = {
+        {"prepare", OPT_PREPARE, NULL, OPTION_HIDDEN, "Only create the operator key", 0},
         {"watch", OPT_WATCH, NULL, 0,
          "Keep running, and renew whenever that is due. Every host already runs this", 0},
         {0},
@@ -485,6 +491,8 @@ int command_cluster_renew(int argc, char **argv)
     struct why why;
     if (parse(argp, argc, argv, &a, &why) < 0 || host_load(&a.host, &why) < 0)
         return command_end(argv[0], -1, &why);
+    if (a.prepare)
+        return command_end(argv[0], operator_key_prepare(&a.host, &why), &why);
     if (!a.watch)
         return command_end(argv[0], credentials_renew(&a.host, &why), &why);
     log_open(HOST_RENEWER, LOG_INFO);

@@ -9,7 +9,9 @@
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <unistd.h>
 
+#include "base/rpc/principal.h"
 #include "base/util/log.h"
 #include "base/util/text.h"
 #include "tools/csi/controller/controller.h"
@@ -38,6 +40,27 @@ static int read_credential(const struct managers *m, const char *name, struct cr
         len--;
     ret->text[len] = '\0';
     return len > 0 ? 0 : because(why, "the file %s is empty; see `man qbd-csi`", path);
+}
+
+/* The driver has no address book, and a removed manager still has a certificate of the CA. */
+static int read_manager_keys(const struct managers *m, struct book *keys, struct why *why)
+{
+    char path[PATH_MAX], *rest;
+    struct credential all;
+    struct pki_digest key;
+    snprintf(path, sizeof path, "%s/manager-keys", m->credentials);
+    if (access(path, F_OK) < 0 && errno == ENOENT)
+        return 0;
+    if (read_credential(m, "manager-keys", &all, why) < 0)
+        return -1;
+    for (char *line = strtok_r(all.text, "\r\n", &rest); line;
+         line = strtok_r(NULL, "\r\n", &rest)) {
+        if (!pki_digest_parse(line, &key))
+            return because(why, "each line of %s must be a SHA-256 hash; see `man qbd-csi`", path);
+        struct node n = principal_make(PKI_MANAGER_NAME, PRINCIPAL_MANAGER, &key);
+        book_merge(keys, &n);
+    }
+    return 0;
 }
 
 int managers_start(struct managers *m, struct why *why)
@@ -210,12 +233,17 @@ static struct answer ask(struct grpc_call *call, CURL *curl, const char *method,
         grpc_fail(call, GRPC_ABORTED, "the call was canceled before it was finished; repeat it");
         return answer;
     }
-    if (read_credential(m, "ca-cert.pem", &authority, &why) < 0) {
+    struct book *keys = book_new(book_cluster(m->book));
+    if (read_credential(m, "ca-cert.pem", &authority, &why) < 0 ||
+        read_manager_keys(m, keys, &why) < 0) {
+        book_free(keys);
         grpc_fail(call, GRPC_UNAVAILABLE, "%s", why.text);
         return answer;
     }
+    api.keys = keys;
     api.authority = authority.text;
     answer.json = controller_keep(call, send_with_session(m, &api, method, path, body, &why));
+    book_free(keys);
     TEXT_SET(answer.code, api.code);
     if (!answer.json)
         grpc_fail(call, code_for(api.code), "%s", why.text);

@@ -51,10 +51,10 @@ static size_t on_header(char *line, size_t size, size_t n, void *user)
 
 static bool set_tls(CURL *curl, const struct api_client *c, struct why *why)
 {
-    if (manager_curl_pin(curl, c->book, NULL) && c->renews)
+    if (manager_curl_pin(curl, c->keys ? c->keys : c->book, NULL) && c->renews)
         curl_easy_setopt(curl, CURLOPT_SSL_VERIFYPEER, 0L);
     if (c->tls_dir)
-        return manager_curl_credentials(curl, c->tls_dir, why);
+        return manager_curl_credentials(curl, c->tls_dir, !c->renews, why);
     if (c->authority) {
         struct curl_blob blob = {(char *)c->authority, strlen(c->authority), CURL_BLOB_COPY};
         curl_easy_setopt(curl, CURLOPT_CAINFO_BLOB, &blob);
@@ -100,10 +100,13 @@ static bool transfer(struct api_client *c, struct exchange *x, struct why *why)
     if (result == CURLE_OK)
         curl_easy_getinfo(curl, CURLINFO_RESPONSE_CODE, &c->status);
     else if (has_credentials)
-        because(why, "the manager at %s does not answer: %s", c->manager,
-                cause      ? error_text((int)-cause)
-                : error[0] ? error
-                           : curl_easy_strerror(result));
+        because(
+            why, "the manager at %s does not answer: %s", c->manager,
+            result == CURLE_SSL_PINNEDPUBKEYNOTMATCH
+                ? "the server there does not have the key of a known manager, so nothing was sent"
+            : cause    ? error_text((int)-cause)
+            : error[0] ? error
+                       : curl_easy_strerror(result));
     if (c->curl)
         curl_easy_reset(curl);
     else
@@ -132,7 +135,11 @@ static bool ask(struct api_client *c, struct exchange *x, struct why *why)
         return false;
     c->status = 0;
     x->len = 0;
+    bool had_key = manager_curl_has_operator_key(c->tls_dir);
     bool sent = transfer(c, x, why);
+    /* The daemons' key has lost its role during this request, which has changed nothing. */
+    if (c->status == 403 && !had_key && manager_curl_has_operator_key(c->tls_dir))
+        return ask(c, x, why);
     if (!c->status) {
         bool unknown = sent && !c->renews && strcmp(x->method, "GET") != 0;
         TEXT_SET(c->code, unknown ? "outcome_unknown" : "no_leader");

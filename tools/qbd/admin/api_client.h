@@ -13,6 +13,7 @@
 
 struct api_client {
     const struct book *book; /* It lists the managers. */
+    const struct book *keys; /* It has their keys, or is NULL if `book` has them. */
     /* HTTPS needs one of these three fields. */
     const char *tls_dir;   /* The host's credentials. */
     const char *authority; /* The CA's certificate as PEM text, for any other caller. */

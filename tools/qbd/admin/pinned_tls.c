@@ -8,6 +8,7 @@
 
 #include "base/io/error.h"
 #include "base/tls/pki.h"
+#include "base/tls/pki_dir.h"
 #include "base/util/text.h"
 #include "tools/qbd/common/cli.h"
 
@@ -17,7 +18,7 @@ const char *pinned_tls_open(struct pinned_tls *p, const char *dir, const char *s
     static const char *const names[] = {"ca-cert", "ca-crl", "client-cert", "client-key"};
     /* The manager's unit cannot write to /tmp. */
     *p = (struct pinned_tls){.temporary = "/dev/shm/qbd-XXXXXX"};
-    if (!server && !file_is_foreign(dir))
+    if (!server && !file_is_foreign(dir) && access(pki_path(dir, PKI_OPERATOR_CERT).s, F_OK) < 0)
         return dir;
     if (access("/dev/shm", W_OK) < 0)
         TEXT_SET(p->temporary, "/tmp/qbd-XXXXXX");
@@ -26,12 +27,12 @@ const char *pinned_tls_open(struct pinned_tls *p, const char *dir, const char *s
         return NULL;
     }
     for (size_t i = 0; i < ARRAY_LEN(names); i++) {
-        char path[PATH_MAX + 32], link[64];
-        snprintf(path, sizeof path, "%s/%s.pem", dir, names[i]);
+        struct pki_path path = pki_path(dir, names[i]);
+        char link[64];
         snprintf(link, sizeof link, "%s/%s.pem", p->temporary, names[i]);
-        p->pin[p->n_pins++] = file_pin(path);
+        p->pin[p->n_pins++] = file_pin(path.s);
         if (p->pin[i].fd < 0 ? errno != ENOENT : symlink(p->pin[i].path, link) < 0) {
-            because(why, "cannot use %s: %s", path, error_text(-errno));
+            because(why, "cannot use %s: %s", path.s, error_text(-errno));
             return NULL;
         }
     }

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 
 #include "base/io/error.h"
+#include "tools/qbd/common/removal.h"
 #include "tools/qbd/common/table.h"
 
 #define COLUMNS_MAX 12u
@@ -132,23 +133,6 @@ void output_warnings(const struct invocation *in, json_t *reply)
 
 void output_removal(const struct invocation *in, json_t *reply)
 {
-    static const struct column lines[] = {
-        {"these hosts have not saved the removal yet, and could admit it while they are cut off "
-         "from the others (see qbd status):",
-         "late_hosts"},
-        {"these tokens, which it had created, are revoked:", "revoked_tokens"},
-        {"it has added these users or set their passwords, and they can still log in:", "users"},
-        {"it has admitted these hosts and clients, which keep their access:", "admitted"}};
-    if (in->option[VERB_JSON])
-        return;
-    for (const struct column *l = lines; l < lines + ARRAY_LEN(lines); l++) {
-        json_t *name, *names = json_object_get(reply, l->key);
-        size_t i;
-        json_array_foreach(names, i, name)
-            printf("%s %s%s", i ? "," : l->heading, json_string_value(name),
-                   i + 1 == json_array_size(names) ? "\n" : "");
-    }
-    if (json_is_true(json_object_get(reply, "has_authority_key")))
-        puts("it still has the key of the CA; erase its /var/lib/qbd, or replace the CA if it was "
-             "stolen (docs/reference/tls.md)");
+    if (!in->option[VERB_JSON])
+        removal_print(reply);
 }

@@ -10,12 +10,15 @@
 #include "base/io/error.h"
 #include "base/rpc/book_json.h"
 #include "base/rpc/principal.h"
+#include "base/tls/pki_dir.h"
 #include "base/util/json.h"
 #include "base/util/log.h"
 #include "base/util/text.h"
 #include "tools/qbd/admin/api_client.h"
 #include "tools/qbd/admin/book_refresh.h"
+#include "tools/qbd/common/removal.h"
 #include "tools/qbd/setup/address.h"
+#include "tools/qbd/setup/operator_key.h"
 
 #define CHECK_INTERVAL_MAX_MS \
     10000u /* For the certificate, the address and a client host's book. */
@@ -44,7 +47,7 @@ static int application_open_in(struct application *a, const struct host *h, cons
 {
     *a = (struct application){.host = h, .dir = host_path(h, "%s", dir), .book = host_book(h)};
     address_current_ip(h, a->book, a->ip);
-    a->key_is_new = access(host_path(h, "%s/client-key.pem", dir).s, F_OK) < 0 && errno == ENOENT;
+    a->key_is_new = access(pki_path(a->dir.s, "client-key").s, F_OK) < 0 && errno == ENOENT;
     a->key = a->key_is_new ? pki_new_key(why) : pki_read(a->dir.s, "client-key", why);
     if (!a->key || (a->key_is_new && (host_make_daemon_dir(h, a->dir.s, 0700, why) < 0 ||
                                       pki_write(a->dir.s, "client-key", a->key, why) < 0)))
@@ -211,6 +214,10 @@ static struct book *book_of_token(const struct join_token *t)
         TEXT_SET(n.client_address, t->manager[i]);
         book_publish(book, &n);
     }
+    for (unsigned i = 0; i < t->n_keys; i++) {
+        struct node n = principal_make(PKI_MANAGER_NAME, PRINCIPAL_MANAGER, &t->key[i]);
+        book_merge(book, &n);
+    }
     return book;
 }
 
@@ -273,6 +280,10 @@ static int send_token(struct host *h, const struct application *a, struct api_cl
         sleep_ms(CHECK_INTERVAL_MIN_MS);
     json_decref(body);
     int err = reply ? save_admission(h, a, api->authority, reply, why) : -1;
+    if (json_object_get(reply, "removal")) {
+        printf("The former key of %s is revoked.\n", h->name);
+        removal_print(json_object_get(reply, "removal"));
+    }
     json_decref(reply);
     bool refused = api->status / 100 == 4;
     if (refused && a->key_is_new && unlink(host_path(h, "tls/client-key.pem").s) == 0)
@@ -487,7 +498,7 @@ int credentials_renew(const struct host *h, struct why *why)
         return -1;
     int result = application_open(&a, h, why) < 0 ? -1 : renew(&a, 0, why);
     application_close(&a);
-    return result < 0 ? -1 : 0;
+    return result < 0 ? -1 : operator_key_renew(h, why);
 }
 
 /* The front end of a client host runs no discovery, and reads this book instead. */
@@ -608,6 +619,7 @@ void credentials_watch(const struct host *h)
         struct why why;
         bool failed = credentials_repair(h, &why) < 0 || application_open(&a, h, &why) < 0 ||
                       renew_if_due(&a, round % CHECKS_PER_REQUEST == 0, &life_s, &why) < 0 ||
+                      operator_key_certify(h, false, &why) < 0 ||
                       (host_is(h, "client") && refresh_book(&a, &why) < 0);
         application_close(&a);
         if (failed && error_filter_admits(&filter, now_ms() * NS_PER_MS, why.text))

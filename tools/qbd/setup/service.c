@@ -13,6 +13,7 @@
 
 #include "base/util/text.h"
 #include "tools/qbd/attach/keeper.h"
+#include "tools/qbd/setup/operator_key.h"
 
 #define STOP_WAIT_MS 60000u
 #define READY_POLL_MS 50
@@ -326,6 +327,9 @@ int service_each(const struct host *h, host_node_fn *fn, void *user, struct why 
 
 int service_start_all(const struct host *h, struct why *why)
 {
+    /* The daemons do not need that key, so they start even on a full system disk. */
+    if (operator_key_prepare(h, why) < 0)
+        printf("Warning: %s has no operator key: %s\n", h->name, why->text);
     int err = visit_all((struct pass){.host = h, .start = true}, why);
     return keeper_await_all(h->root, false, why) < 0 ? -1 : err;
 }

@@ -15,6 +15,7 @@
 #include "tools/qbd/setup/address.h"
 #include "tools/qbd/setup/credentials.h"
 #include "tools/qbd/setup/data_dir.h"
+#include "tools/qbd/setup/operator_key.h"
 #include "tools/qbd/setup/service.h"
 
 #define DISK_WAIT_MS 60000u
@@ -196,9 +197,11 @@ int setup_init(struct host *h, struct new_disks *disks, int64_t certificate_life
                        h->root);
     if (setup_begin(h, joined, disks, why) < 0)
         return -1;
+    /* The renewal reveals now what would otherwise fail only months later. */
     if (credentials_found(h, certificate_life_s, why) < 0 ||
         (!joined && write_first_book(h, why) < 0) || setup_bring_up(h, disks, why) < 0 ||
-        found_catalog(h, why) < 0 || wait_for_disks(h, disks, why) < 0)
+        found_catalog(h, why) < 0 || wait_for_disks(h, disks, why) < 0 ||
+        credentials_renew(h, why) < 0)
         return why_append(why, SETUP_REPEAT);
     h->founding = false;
     if (host_save(h, why) < 0)
@@ -238,7 +241,8 @@ int setup_join(struct host *h, const char *token, struct new_disks *disks, struc
             rmdir(h->root);
         return -1;
     }
-    if (setup_bring_up(h, disks, why) < 0 || wait_for_disks(h, disks, why) < 0)
+    if (setup_bring_up(h, disks, why) < 0 || wait_for_disks(h, disks, why) < 0 ||
+        operator_key_renew(h, why) < 0)
         return why_append(why, SETUP_REPEAT);
     printf("%s has joined the cluster as a %s host%s.\n", h->name,
            host_is(h, "client") ? "client"

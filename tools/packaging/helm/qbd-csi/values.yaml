@@ -11,6 +11,8 @@ managers: []
 # The Secret in the release's namespace that has the keys ca-cert.pem, user and password.
 # Create that user with `qbd user add NAME --csi`.
 credentialsSecret: qbd-csi
+# The secret also has manager-keys, and the controller logs in only at those managers.
+checkManagerKeys: false
 
 storageClass:
   create: true

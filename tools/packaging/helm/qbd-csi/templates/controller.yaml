@@ -103,6 +103,9 @@ spec:
               - {key: ca-cert.pem, path: ca-cert.pem}
               - {key: user, path: user}
               - {key: password, path: password}
+              {{- if .Values.checkManagerKeys }}
+              - {key: manager-keys, path: manager-keys}
+              {{- end }}
         - name: token
           projected:
             sources:

@@ -1,0 +1,155 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See revocation.h. */
+#include "manager/control/revocation.h"
+
+#include <stdio.h>
+
+#include "base/rpc/principal.h"
+#include "manager/control/control.h"
+#include "manager/history/events.h"
+#include "manager/login/sessions.h"
+
+struct creator {
+    const struct book *book;
+    const struct node *key; /* NULL for a user. */
+    char text[sizeof "host " + NAME_MAX_BYTES];
+};
+
+static bool find_key(const struct book *book, const json_t *text, struct node *ret)
+{
+    struct pki_digest key;
+    return json_is_string(text) && pki_digest_parse(json_string_value(text), &key) &&
+           principal_find(book, &key, ret);
+}
+
+/* The token of a reinstallation outlives the old key, so that the new key can repeat its join. */
+static bool has_replaced(const struct book *book, const json_t *token, const struct node *old)
+{
+    struct node n;
+    return find_key(book, json_object_get(token, "public_key"), &n) && !(n.flags & NODE_REMOVED) &&
+           strcmp(n.name, old->name) == 0;
+}
+
+static bool ends_with(const struct book *book, const json_t *token, const json_t *key)
+{
+    struct node n;
+    return find_key(book, key, &n) && (n.flags & NODE_REMOVED) && !has_replaced(book, token, &n);
+}
+
+bool revocation_ends_token(const struct book *book, const json_t *token)
+{
+    const char *creator = field_text(token, "created_by");
+    size_t len = strlen("host "), i;
+    json_t *key;
+    /* A joining host would send its secret to the thief of such a key. */
+    json_array_foreach(json_object_get(token, "manager_keys"), i, key)
+        if (ends_with(book, token, key))
+            return true;
+    return ends_with(book, token, json_object_get(token, "created_by_key")) ||
+           (strncmp(creator, "host ", len) == 0 && book_host_is_removed(book, creator + len));
+}
+
+static bool is_named(const struct creator *c, const json_t *record, const char *by,
+                     const char *by_key)
+{
+    struct node n;
+    if (strcmp(field_text(record, by), c->text) != 0)
+        return false;
+    if (!c->key)
+        return true;
+    /* Version 0.2 writes no key, and leaves the key of an earlier author in the record. */
+    if (!find_key(c->book, json_object_get(record, by_key), &n) ||
+        strcmp(n.name, c->key->name) != 0)
+        return !principal_is_operator(c->key);
+    return uuid_equal(&n.identity, &c->key->identity) || principal_is_operator_of(&n, c->key);
+}
+
+static bool has_made(const struct creator *c, const json_t *record)
+{
+    return is_named(c, record, "created_by", "created_by_key") ||
+           is_named(c, record, "password_by", "password_by_key");
+}
+
+static void delete_tokens(struct catalog *catalog, const struct creator *c, json_t *ids)
+{
+    const char *id;
+    size_t first = json_array_size(ids);
+    json_t *token, *all = catalog_all(catalog, "token");
+    json_object_foreach(all, id, token)
+        if (revocation_ends_token(c->book, token) ||
+            (has_made(c, token) && !(c->key && has_replaced(c->book, token, c->key))))
+            json_array_append_new(ids, json_string(id));
+    for (size_t i = first; i < json_array_size(ids); i++)
+        catalog_delete(catalog, "token", json_string_value(json_array_get(ids, i)));
+}
+
+static void list_made(json_t *records, const struct creator *c, json_t *names)
+{
+    const char *key;
+    json_t *record;
+    json_object_foreach(records, key, record) {
+        const json_t *node = json_object_get(record, "node");
+        const char *name = node ? field_text(node, "name") : key;
+        bool is_itself = !node && !c->key && strcmp(name, c->text + strlen("user ")) == 0;
+        if (!field_flag(node, "removed") && !is_itself && has_made(c, record))
+            json_array_append_new(names, json_string(name));
+    }
+}
+
+static void revoke_creator(struct catalog *catalog, const struct creator *c, json_t *removal)
+{
+    delete_tokens(catalog, c, json_object_get(removal, "revoked_tokens"));
+    list_made(catalog_all(catalog, USER_KIND), c, json_object_get(removal, "users"));
+    list_made(catalog_all(catalog, "node"), c, json_object_get(removal, "admitted"));
+}
+
+static struct why join_names(const json_t *names)
+{
+    struct why all = {"none"};
+    for (size_t i = 0, len = 0; i < json_array_size(names) && len < sizeof all.text; i++)
+        len += (size_t)snprintf(all.text + len, sizeof all.text - len, "%s%s", i ? ", " : "",
+                                json_string_value(json_array_get(names, i)));
+    return all;
+}
+
+/* No command waits for the result after qbd cluster recover-manager. */
+static void add_event(struct manager *m, const char *name, const json_t *removal)
+{
+    const json_t *users = json_object_get(removal, "users"),
+                 *admitted = json_object_get(removal, "admitted");
+    struct why text;
+    if (json_array_size(users) + json_array_size(admitted) == 0)
+        return;
+    because(&text,
+            "a key of %s is revoked, but the parties that it has admitted keep their access; "
+            "remove those that you do not trust. Users: %s. Hosts and clients: %s",
+            name, join_names(users).text, join_names(admitted).text);
+    events_add(m->reactor, m->term.catalog,
+               &(struct event){.severity = "warning", .code = "key_revoked", .message = text.text});
+}
+
+json_t *revocation_new(const char *name)
+{
+    return json_pack("{ss s[] s[] s[]}", "name", name, "revoked_tokens", "users", "admitted");
+}
+
+void revocation_of_key(struct manager *m, const struct node *key, json_t *removal)
+{
+    struct creator c = {m->book, key, ""};
+    struct node n;
+    snprintf(c.text, sizeof c.text, "host %s", key->name);
+    book_remove(m->book, &key->identity);
+    for (uint32_t cursor = 0; principal_next_operator(m->book, key, &cursor, &n);)
+        book_remove(m->book, &n.identity);
+    revoke_creator(m->term.catalog, &c, removal);
+    if (key->principal.role == PRINCIPAL_MANAGER)
+        json_object_set_new(removal, "has_authority_key", json_true());
+    add_event(m, key->name, removal);
+}
+
+void revocation_of_user(struct manager *m, const char *name, json_t *removal)
+{
+    struct creator c = {m->book, NULL, ""};
+    snprintf(c.text, sizeof c.text, "user %s", name);
+    revoke_creator(m->term.catalog, &c, removal);
+}

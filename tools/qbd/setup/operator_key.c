@@ -1,0 +1,235 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See operator_key.h. The daemons' key keeps its role until the certificate is installed, so no
+ * interruption locks root out. Root and qbd-renew may take the same step at the same time. */
+#include "tools/qbd/setup/operator_key.h"
+
+#include <errno.h>
+#include <pwd.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/io/error.h"
+#include "base/rpc/book_json.h"
+#include "base/rpc/principal.h"
+#include "base/tls/pki_dir.h"
+#include "base/util/json.h"
+#include "base/util/text.h"
+#include "tools/qbd/admin/api_client.h"
+
+#define REQUEST "operator-request" /* It is in the host's root, where only root can replace it. */
+#define ANSWER_MS 10000u
+#define SPREAD_WAIT_MS 45000u
+#define POLL_MS 500u
+
+static bool is_wanted(const struct host *h)
+{
+    return !host_is(h, "client") && strcmp(h->user, h->manager_user) != 0;
+}
+
+/* ---- root's part ---- */
+
+static int make_dir(const struct host *h, const char *dir, struct why *why)
+{
+    const struct passwd *manager = getpwnam(h->manager_user);
+    if (!manager)
+        return because(why, "the user %s does not exist; create it and try again", h->manager_user);
+    if (host_make_dir(dir, 0700, why) < 0)
+        return -1;
+    if (chown(dir, 0, manager->pw_gid) < 0 || chmod(dir, FILE_SHARED_DIR_MODE) < 0)
+        return because(why, "cannot let %s read %s: %s", h->manager_user, dir, error_text(-errno));
+    return 0;
+}
+
+/* Returns a signing request for the saved key, or NULL if the key is missing, damaged or revoked.
+ */
+static char *request_for(const char *dir, const struct book *book, struct pki_digest *ret,
+                         struct why *why)
+{
+    struct node n;
+    char *key = pki_read(dir, "operator-key", why), *csr = key ? pki_new_csr(key, why) : NULL;
+    pki_text_free(key);
+    if (csr && pki_check_csr(csr, ret, why) == 0 &&
+        !(principal_find(book, ret, &n) && (n.flags & NODE_REMOVED)))
+        return csr;
+    pki_text_free(csr);
+    return NULL;
+}
+
+static int create_key(const struct host *h, const char *dir, struct why *why)
+{
+    char *key = make_dir(h, dir, why) < 0 ? NULL : pki_new_key(why);
+    int err = key ? pki_write(dir, "operator-key", key, why) : -1;
+    pki_text_free(key);
+    return err;
+}
+
+/* Returns the saved signing request, or NULL. */
+static char *read_request(const struct host *h, struct pki_digest *ret, struct why *why)
+{
+    char *csr = pki_read(h->root, REQUEST, why);
+    if (csr && pki_check_csr(csr, ret, why) == 0)
+        return csr;
+    pki_text_free(csr);
+    return NULL;
+}
+
+static int save_request(const struct host *h, const char *csr, const struct pki_digest *key,
+                        struct why *why)
+{
+    struct pki_digest saved = {0};
+    pki_text_free(read_request(h, &saved, why));
+    return memcmp(&saved, key, sizeof saved) == 0 ? 0 : pki_write(h->root, REQUEST, csr, why);
+}
+
+/* The managers record only a host's first operator key. The daemons spread what root writes here.
+ */
+static int replace_others(const struct host *h, struct book *book, const struct pki_digest *key,
+                          struct why *why)
+{
+    struct node host, n;
+    uint64_t before = book_digest(book);
+    if (!principal_find_host(book, h->name, &host))
+        return 0;
+    struct node own = principal_make_operator(&host, key);
+    for (uint32_t cursor = 0; principal_next_operator(book, &host, &cursor, &n);) {
+        if (uuid_equal(&n.identity, &own.identity))
+            continue;
+        if (!(n.flags & NODE_REMOVED)) {
+            printf("Revoked an operator key that %s does not have, and the tokens that it has "
+                   "created.\n",
+                   h->name);
+            book_remove(book, &n.identity);
+        }
+        book_merge(book, &own);
+    }
+    return book_digest(book) != before && book_save(h->root, book, why) < 0 ? -1 : 0;
+}
+
+int operator_key_prepare(const struct host *h, struct why *why)
+{
+    struct host_path dir = host_path(h, "operator");
+    struct pki_digest key;
+    if (!is_wanted(h) || geteuid() != 0)
+        return 0;
+    struct book *book = host_book(h);
+    char *csr = request_for(dir.s, book, &key, why);
+    if (!csr && create_key(h, dir.s, why) == 0)
+        csr = request_for(dir.s, book, &key, why);
+    int err = csr && save_request(h, csr, &key, why) == 0 ? replace_others(h, book, &key, why) : -1;
+    pki_text_free(csr);
+    book_free(book);
+    return err;
+}
+
+/* ---- the part that the daemons' user can do ---- */
+
+struct enrollment {
+    struct host_path tls;
+    struct book *book;
+    char *csr;
+    struct pki_digest key;
+    bool is_refused;
+};
+
+static bool is_usable(const struct enrollment *e, const char *certificate, struct why *why)
+{
+    struct pki_certificate c;
+    char *trusted = certificate ? pki_read(e->tls.s, "ca-cert", why) : NULL;
+    bool good = trusted && pki_verify(certificate, trusted, why) == 0 &&
+                pki_describe(certificate, &c, why) == 0 &&
+                memcmp(&c.key, &e->key, sizeof c.key) == 0;
+    pki_text_free(trusted);
+    return good;
+}
+
+/* Every manager that answers must know the key before it is used. Returns a reply, or NULL. */
+static json_t *ask_managers(struct enrollment *e, const char *state, struct why *why)
+{
+    json_auto_t *best = NULL;
+    struct node n;
+    because(why, "this host knows no manager");
+    for (uint32_t cursor = 0; !e->is_refused && book_next(e->book, ROLE_MANAGER, &cursor, &n);) {
+        struct api_client api = {
+            .book = e->book, .tls_dir = e->tls.s, .renews = true, .answer_ms = ANSWER_MS};
+        TEXT_SET(api.manager, n.client_address);
+        json_auto_t *reply =
+            api_client_call(&api, "POST", "/v1/certificate",
+                            json_pack("{ss ss}", "csr", e->csr, "operator_key", state), why);
+        e->is_refused = strcmp(api.code, "forbidden") == 0;
+        if (!best && is_usable(e, json_text_or(reply, "certificate", NULL), why))
+            best = json_incref(reply);
+    }
+    return e->is_refused ? NULL : json_incref(best);
+}
+
+static int copy_file(const char *dir, const char *from, const char *to, struct why *why)
+{
+    char *text = pki_read(dir, from, why);
+    int err = text ? pki_write(dir, to, text, why) : -1;
+    pki_text_free(text);
+    return err;
+}
+
+static int ensure_link(const char *dir, const char *name, const char *target, struct why *why)
+{
+    char present[64] = "", temporary[64];
+    FILE_PIN pin = file_pin(dir);
+    if (readlinkat(pin.fd, name, present, sizeof present - 1) > 0 && strcmp(present, target) == 0)
+        return 0;
+    snprintf(temporary, sizeof temporary, "%s.%d", name, getpid());
+    if (symlinkat(target, pin.fd, temporary) < 0 || renameat(pin.fd, temporary, pin.fd, name) < 0)
+        return because(why, "cannot replace %s/%s: %s", dir, name, error_text(-errno));
+    return 0;
+}
+
+/* The certificate is last, because its file switches all programs to the others (pki_dir.h). */
+static int fetch_certificate(struct enrollment *e, struct why *why)
+{
+    json_auto_t *reply = ask_managers(e, "new", why);
+    if (!reply || copy_file(e->tls.s, "server-key", "daemon-key", why) < 0 ||
+        copy_file(e->tls.s, "server-cert", "daemon-cert", why) < 0)
+        return -1;
+    return pki_write(e->tls.s, PKI_OPERATOR_CERT, json_text_or(reply, "certificate", ""), why);
+}
+
+static int enroll(struct enrollment *e, bool always, struct why *why)
+{
+    struct node entry;
+    char *present = pki_read(e->tls.s, PKI_OPERATOR_CERT, why);
+    bool is_due = always || !is_usable(e, present, why);
+    pki_text_free(present);
+    if ((is_due && fetch_certificate(e, why) < 0) ||
+        ensure_link(e->tls.s, "client-key.pem", PKI_OPERATOR_KEY ".pem", why) < 0 ||
+        ensure_link(e->tls.s, "client-cert.pem", PKI_OPERATOR_CERT ".pem", why) < 0)
+        return -1;
+    if (principal_find(e->book, &e->key, &entry) && entry.principal.expires_s)
+        return 0;
+    json_auto_t *reply = ask_managers(e, "installed", why);
+    return reply ? 0 : -1;
+}
+
+int operator_key_certify(const struct host *h, bool always, struct why *why)
+{
+    if (!is_wanted(h))
+        return 0;
+    struct enrollment e = {.tls = host_path(h, "tls"), .book = host_book(h)};
+    int err = 0;
+    if (book_settings(e.book).level >= PRINCIPAL_OPERATOR_LEVEL) {
+        e.csr = read_request(h, &e.key, why);
+        err = e.csr ? enroll(&e, always, why) : why_append(why, "run qbd cluster renew as root");
+    }
+    pki_text_free(e.csr);
+    book_free(e.book);
+    return err;
+}
+
+int operator_key_renew(const struct host *h, struct why *why)
+{
+    if (operator_key_prepare(h, why) < 0)
+        return -1;
+    for (uint64_t until = now_ms() + SPREAD_WAIT_MS; operator_key_certify(h, true, why) < 0;
+         sleep_ms(POLL_MS))
+        if (now_ms() >= until)
+            return -1;
+    return 0;
+}
