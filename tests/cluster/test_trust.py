@@ -102,7 +102,7 @@ STANDBY = "+id={id}+standby+watch+host=" + b"listed".hex()
 EXPORTS = [
     (LISTED, "db db@s db+ro db+single db+device db+fail-after=9 db+holder"),
     (LISTED, "x+id={id} db+token={token} db+snapshot={snapshot}"),
-    (LISTED, "db+relay+watch db+relay+watch+local db+relay+watch+bound=0"),
+    (LISTED, "db+relay+watch db+relay+watch+local db+relay+watch+bound={token}"),
     (LISTED, "db+relay+watch+session=1+serial=1"),
     (STORAGE, f"db{STANDBY} db{STANDBY}+via=62+psk=62+from=62"),
     (STORAGE, "db+id={id}+standby+watch+operator other other+ro other@s"),
@@ -438,9 +438,10 @@ def begin_late_nbd(parties, late):
     return {p: pool.submit(nbd_admits, p, api, late, "GO", "db+ro") for p, api in parties.items()}
 
 
-def judge_late_host(subject, parties, a, late, attempts):
-    judge(f"NBD at {subject}", ((p, "GO", p in LISTED, f.result()) for p, f in attempts.items()))
+def judge_late_host(subject, parties, a, late):
     await_daemons(a)
+    attempts = begin_late_nbd(parties, late).items()
+    judge(f"NBD at {subject}", ((p, "GO", p in LISTED, f.result()) for p, f in attempts))
     wait_until(
         "it finds the leader", lambda: Api(late, a).call("GET", "/v1/hosts")[0].status == 200
     )
@@ -481,14 +482,17 @@ def try_late_host(t, parties, a, b):
     attempts = begin_late_nbd(parties, late)
     for host in a, b:
         host.qbd("cluster", "start")
-    judge_late_host("a late host that boots", parties, a, late, attempts)
+    # Even a listed client is refused if the volume's only disk starts too late.
+    admitted = {party for party, attempt in attempts.items() if attempt.result()}
+    require(admitted <= LISTED, f"these clients have waited, and were admitted: {admitted}")
+    judge_late_host("a late host that boots", parties, a, late)
 
     parties["removed host"] = remove_unnoticed(
         t, a, late, "f", lambda: late.kill("*", signal.SIGSTOP)
     )
     late.kill("*", signal.SIGCONT)
     wait_until("it has the removal", lambda: not a.json("host", "remove", "f")["late_hosts"], 60)
-    judge_late_host("a late host that runs", parties, a, late, begin_late_nbd(parties, late))
+    judge_late_host("a late host that runs", parties, a, late)
 
 
 def scenario(t):
@@ -504,7 +508,10 @@ def scenario(t):
     a.qbd("volume", "set", "db", "csi", "on")
     a.qbd("snapshot", "create", "other@s")
     a.qbd("snapshot", "create", "db@old")
-    facts = Api(a, a).expect(200, "POST", f"/v1/volumes/{own}/attachment", {"shared": True})
+    # A request without a host gets the token of the volume itself, which +bound names.
+    facts = parties["operator"].expect(
+        200, "POST", f"/v1/volumes/{own}/attachment", {"shared": True}
+    )
     facts["snapshot"] = a.json("snapshot", "create", "db@s")["id"]
     limits_of_csi(parties["CSI login"], own, other)
     judge("the API", try_routes(parties, own, other, b))
