@@ -26,6 +26,7 @@ static void on_tick(struct manager *m)
     if (!manager_leads(m))
         return;
     scheduler_tick(m->scheduler);
+    leftovers_tick(m);
     observer_tick(m);
     trash_tick(m);
 }
@@ -36,6 +37,7 @@ static void on_term_end(struct manager *m)
     scheduler_abort(m->scheduler);
     observer_end(m);
     json_object_clear(m->host_reports);
+    json_object_clear(m->leftovers);
 }
 
 int manager_open(struct reactor *r, const struct manager_options *o, struct manager **ret)

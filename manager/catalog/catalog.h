@@ -9,7 +9,8 @@
  *   settings  cluster   version, level, and each setting that was changed
  *   node      identity  node (base/rpc/book_json.h), draining, lost, replaced, former, stamps,
  *                       drive, class
- *   host      name      rack, role, maintenance, restarting, removed
+ *   host      name      rack, role, removed, maintenance, restarting, and for the last two
+ *                       MARK_by and MARK_s (manager/routes/leftovers.c)
  *   volume    id        name, new_name, state ("creating", "live" or "deleted"), members, move,
  *                       base, trash_age_s, health
  *   uncreated identity  recoveries, claimed (manager/control/founders.c)

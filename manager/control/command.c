@@ -58,7 +58,8 @@ static bool is_refusal(int err)
 {
     return err == -EUSERS || err == -EINVAL || err == -EPERM || err == -EIDRM || err == -ENOSPC ||
            err == -EFBIG || err == -EACCES || err == -EOPNOTSUPP || err == -EEXIST ||
-           err == -ENOENT || err == -EMLINK || err == -EDQUOT || err == -EINPROGRESS;
+           err == -ENOENT || err == -EMLINK || err == -EDQUOT || err == -EINPROGRESS ||
+           err == -EBADE;
 }
 
 static void end_attempt(struct change *c, int err)

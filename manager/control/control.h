@@ -219,6 +219,7 @@ struct manager {
     bool founding;
     struct route_table *routes;
     json_t *client_changes; /* A client host -> when it has regained its whole burst of changes */
+    json_t *leftovers;      /* As in struct health_input. */
     json_t *host_reports;   /* As in struct health_input. */
     struct server server;
     struct timer close_timer;

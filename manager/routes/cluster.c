@@ -103,6 +103,8 @@ static void found(struct api_job *job)
     uint64_t highest = max_u64(reported, book_settings(m->book).generation);
     unsigned n_working = g && reported == highest ? inventory_working_voters(g) : 0;
     f->generation = highest + 1;
+    if (!request_check_expected(job->rq, json_pack("{sI}", "generation", (json_int_t)highest)))
+        return;
     if (!f->rebuild && highest)
         job_fail(job, 409, "catalog_exists", "the cluster already has one");
     else if (n_working && membership_has_quorum(&g->membership, n_working))
@@ -158,7 +160,8 @@ void route_set_settings(struct api_request *rq)
     struct why why = {"the request names no setting"};
     if (!json_object_size(rq->body) || settings_check(rq->manager, rq->body, &why) < 0)
         api_fail(rq, 400, "invalid", "%s", why.text);
-    else if (request_check_stored(rq, settings_update(rq->manager, json_deep_copy(rq->body))))
+    else if (request_check_expected(rq, settings_to_json(rq->manager)) &&
+             request_check_stored(rq, settings_update(rq->manager, json_deep_copy(rq->body))))
         api_reply_when_durable(rq, 200, settings_to_json(rq->manager));
 }
 

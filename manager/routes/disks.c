@@ -32,12 +32,21 @@ struct inventory_node *request_disk(struct api_request *rq, const char *text, bo
     return found;
 }
 
+static bool check_expected(struct api_request *rq, const struct inventory_node *disk)
+{
+    struct view v;
+    view_take(rq->manager, &v);
+    json_t *present = health_disk(&v.in, disk);
+    view_free(&v);
+    return request_check_expected(rq, present);
+}
+
 void route_change_disk(struct api_request *rq)
 {
     const struct inventory_node *disk = request_disk(rq, rq->argument, false);
     const char *name;
     struct view v;
-    if (!disk || !request_unpack(rq, "{ss}", "class", &name))
+    if (!disk || !check_expected(rq, disk) || !request_unpack(rq, "{ss}", "class", &name))
         return;
     if (!*name || !class_is_valid(name)) {
         api_fail(rq, 400, "invalid", "cannot change disk %s: " CLASS_RULE, disk->node.name);
@@ -94,7 +103,7 @@ static void mark(struct api_job *job)
     struct api_request *rq = job->rq;
     const struct inventory_node *disk = request_disk(rq, rq->argument, is_lost(job));
     int dry_run = 0;
-    if (!disk || !request_unpack(rq, "{s?b}", "dry_run", &dry_run))
+    if (!disk || !check_expected(rq, disk) || !request_unpack(rq, "{s?b}", "dry_run", &dry_run))
         return;
     rq->without_event = dry_run;
     if (is_lost(job) && is_sound(job->manager, disk))
@@ -190,7 +199,7 @@ static void remove_disk(struct api_job *job)
 {
     struct api_request *rq = job->rq;
     const struct inventory_node *disk = request_disk(rq, rq->argument, true);
-    if (!disk || !request_check_unused(rq, disk))
+    if (!disk || !check_expected(rq, disk) || !request_check_unused(rq, disk))
         return;
     log_info("disk %s was removed from the cluster", disk->node.name);
     node_remove(job->manager, &disk->node.identity);

@@ -24,27 +24,62 @@ static void fail_unknown(struct api_request *rq)
     api_fail(rq, 404, "not_found", "there is no host %s; see `qbd host list`", rq->argument);
 }
 
-void route_change_host(struct api_request *rq)
+static void store_changes(struct api_request *rq)
 {
-    const char *rack = "";
-    int maintenance;
-    if (!has_nodes(rq->manager->book, rq->argument)) {
-        fail_unknown(rq);
-        return;
-    }
-    if (!request_unpack(rq, "{s?b s?s}", "maintenance", &maintenance, "rack", &rack) ||
-        (*rack && !request_check_name(rq, "rack", rack)))
-        return;
     json_t *changes = json_deep_copy(rq->body);
+    json_object_del(changes, "force");
     /* This releases the turn of a host that cannot finish its restart. */
     if (json_is_false(json_object_get(changes, "maintenance")))
         json_object_set_new(changes, "restarting", json_null());
-    if (!request_check_stored(rq, catalog_update(rq->catalog, "host", rq->argument, changes)))
+    leftovers_sign(rq, "maintenance", changes);
+    if (!request_check_stored(
+            rq, catalog_update(rq->manager->term.catalog, "host", rq->argument, changes)))
         return;
     struct view v;
     view_take(rq->manager, &v);
     api_reply_when_durable(rq, 200, health_host(&v.in, rq->argument));
     view_free(&v);
+}
+
+/* A host that is already down needs no turn, because its mark only pauses the healing. */
+static void take_turn(struct api_job *job)
+{
+    struct api_request *rq = job->rq;
+    const char *host = rq->argument;
+    struct view v;
+    view_take(job->manager, &v);
+    bool needs_turn = field_flag(rq->body, "maintenance") && !field_flag(rq->body, "force") &&
+                      !field_flag(json_object_get(v.in.host_records, host), "maintenance") &&
+                      !health_host_is_down(&v.in, host);
+    json_auto_t *obstacle = needs_turn ? health_turn_obstacle(&v.in, host) : NULL;
+    json_auto_t *verdict = health_ok_to_stop(&v.in, host);
+    view_free(&v);
+    if (!has_nodes(job->manager->book, host))
+        fail_unknown(rq);
+    else if (obstacle)
+        api_fail(rq, 409, "refused", "%s; to stop both hosts anyway, add --force",
+                 json_string_value(obstacle));
+    else if (request_check_expected(rq, json_incref(verdict)))
+        store_changes(rq);
+}
+
+void route_change_host(struct api_request *rq)
+{
+    const char *rack = "";
+    int maintenance = 0, force;
+    if (!has_nodes(rq->manager->book, rq->argument)) {
+        fail_unknown(rq);
+        return;
+    }
+    if (!request_unpack(rq, "{s?b s?b s?s}", "maintenance", &maintenance, "force", &force, "rack",
+                        &rack) ||
+        (*rack && !request_check_name(rq, "rack", rack)))
+        return;
+    if (maintenance || request_is_conditional(rq))
+        job_refresh(job_start(rq, sizeof(struct api_job), "change host %s", rq->argument),
+                    COLLECT_HEALTH, take_turn);
+    else
+        store_changes(rq);
 }
 
 static bool has_manager_elsewhere(const struct manager *m, const char *host)

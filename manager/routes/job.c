@@ -183,11 +183,11 @@ void job_fail_change(struct api_job *job, const struct change *c, int err)
         int err;
         unsigned status;
         const char *code;
-    } refusals[] = {{-EACCES, 403, "forbidden"},      {-EIDRM, 404, "not_found"},
-                    {-ENOENT, 404, "not_found"},      {-EUSERS, 409, "in_use"},
-                    {-EPERM, 409, "attached"},        {-EEXIST, 409, "name_taken"},
-                    {-EMLINK, 409, "has_clones"},     {-ENOSPC, 507, "no_space"},
-                    {-EHOSTDOWN, 503, "unavailable"}, {0, 409, "refused"}};
+    } refusals[] = {
+        {-EACCES, 403, "forbidden"},  {-EIDRM, 404, "not_found"}, {-ENOENT, 404, "not_found"},
+        {-EUSERS, 409, "in_use"},     {-EPERM, 409, "attached"},  {-EEXIST, 409, "name_taken"},
+        {-EMLINK, 409, "has_clones"}, {-ENOSPC, 507, "no_space"}, {-EHOSTDOWN, 503, "unavailable"},
+        {-EBADE, 412, "changed"},     {0, 409, "refused"}};
     size_t i = 0;
     while (refusals[i].err && refusals[i].err != err)
         i++;
@@ -220,7 +220,8 @@ void job_change(struct api_job *job, int (*edit)(struct change *c, struct member
         return;
     }
     job->step = step;
-    job->change.edit = edit;
+    job->edit = edit;
+    job->change.edit = request_is_conditional(job->rq) ? edit_if_expected : edit;
     job->change.done = on_change_done;
     job->change.requested = true;
     job->change.user = job;

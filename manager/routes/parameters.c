@@ -10,21 +10,30 @@ static const struct parameters {
 } known[] = {
     {"GET", "/v1/volumes", "resyncing hidden trash detailed poll",
      "name search health disk base sort offset limit"},
-    {"DELETE", "/v1/volumes/{}", "now force deferred", ""},
-    {"DELETE", "/v1/volumes/{}/attachment", "force", "host only token"},
+    {"DELETE", "/v1/volumes/{}", "now force deferred", "expect"},
+    {"DELETE", "/v1/volumes/{}/attachment", "force", "host only token expect"},
     {"GET", "/v1/volumes/{}/snapshots", "space", ""},
     {"GET", "/v1/volumes/{}/snapshots/{}", "space bookmark", ""},
-    {"DELETE", "/v1/volumes/{}/snapshots/{}", "deferred bookmark", ""},
+    {"DELETE", "/v1/volumes/{}/snapshots/{}", "deferred bookmark", "expect"},
     {"GET", "/v1/volumes/{}/snapshots/{}/changes", "", "since offset"},
     {"GET", "/v1/snapshots", "space", ""},
-    {"DELETE", "/v1/disks/{}", "force", ""},
+    {"DELETE", "/v1/disks/{}", "force", "expect"},
     {"GET", "/v1/schedules", "", "volume_id"},
     {"GET", "/v1/volumes/{}/schedule", "", "name"},
-    {"PUT", "/v1/volumes/{}/schedule", "", "name"},
-    {"DELETE", "/v1/volumes/{}/schedule", "", "name"},
+    {"PUT", "/v1/volumes/{}/schedule", "", "name expect"},
+    {"DELETE", "/v1/volumes/{}/schedule", "", "name expect"},
     {"GET", "/v1/events", "", "before after limit volume_id"},
     {"GET", "/v1/volumes/{}/trace", "", "seconds"},
     {"GET", "/v1/volumes/{}/backups", "", "name"},
+    {"PATCH", "/v1/volumes/{}", "", "expect"},
+    {"POST", "/v1/volumes/{}/rollback", "", "expect"},
+    {"DELETE", "/v1/volumes/{}/rollback", "", "expect"},
+    {"PATCH", "/v1/disks/{}", "", "expect"},
+    {"POST", "/v1/disks/{}/drain", "", "expect"},
+    {"PATCH", "/v1/hosts/{}", "", "expect"},
+    {"PATCH", "/v1/settings", "", "expect"},
+    {"POST", "/v1/catalog", "", "expect"},
+    {"DELETE", "/v1/orphans/{}", "", "expect"},
 };
 
 /* A restore job adds these to each of its requests. See restore_jobs_admit(). */
@@ -51,6 +60,11 @@ bool request_check_parameters(struct api_request *rq)
     struct parameters p = parameters_of(rq->route);
     const char *key;
     json_t *value;
+    json_auto_t *expected = request_expectation(rq);
+    if (request_is_conditional(rq) && !json_is_object(expected)) {
+        api_fail(rq, 400, "invalid", "the parameter expect must be a JSON object");
+        return false;
+    }
     json_object_foreach(rq->query, key, value) {
         if (has_word(p.others, key) || has_word(RESTORE_PARAMETERS, key))
             continue;

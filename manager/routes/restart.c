@@ -21,6 +21,8 @@ static void mark(struct api_request *rq, const struct view *v, json_t *obstacle,
 {
     const char *host = rq->argument;
     json_t *known = health_host(&v->in, host);
+    json_auto_t *changes = json_pack("{s:o?}", "restarting", restarting ? json_true() : NULL);
+    leftovers_sign(rq, "restarting", changes);
     rq->without_event =
         restarting ==
         field_flag(catalog_get(rq->manager->term.catalog, "host", host), "restarting");
@@ -28,9 +30,8 @@ static void mark(struct api_request *rq, const struct view *v, json_t *obstacle,
         api_fail(rq, 404, "not_found", "there is no host %s; see `qbd host list`", host);
     else if (obstacle)
         api_fail(rq, 409, "refused", "%s", json_string_value(obstacle));
-    else if (request_check_stored(rq, catalog_update(rq->manager->term.catalog, "host", host,
-                                                     json_pack("{s:o?}", "restarting",
-                                                               restarting ? json_true() : NULL))))
+    else if (request_check_stored(
+                 rq, catalog_update(rq->manager->term.catalog, "host", host, json_incref(changes))))
         api_reply_when_durable(rq, 200,
                                json_pack("{s:s, s:b}", "name", host, "restarting", restarting));
     json_decref(known);

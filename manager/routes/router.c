@@ -37,6 +37,7 @@ static const struct api_route builtin[] = {
     {"GET", "/v1/volumes/{}/snapshots/{}", API_VIEWER, false, route_get_snapshots},
     {"DELETE", "/v1/volumes/{}/snapshots/{}", API_CLIENT, false, route_delete_snapshot},
     {"GET", "/v1/volumes/{}/snapshots/{}/changes", API_VIEWER, false, route_get_changes},
+    {"PUT", "/v1/volumes/{}/snapshots/{}/use", API_CLIENT, false, route_renew_snapshot},
     {"GET", "/v1/snapshots", API_VIEWER, false, route_list_snapshots},
     {"GET", "/v1/disks", API_VIEWER, false, route_list_disks},
     {"GET", "/v1/disks/{}", API_VIEWER, false, route_get_disk},
@@ -108,6 +109,7 @@ void routes_free(struct manager *m)
         m->routes = table->next;
     json_decref(m->client_changes);
     json_decref(m->host_reports);
+    json_decref(m->leftovers);
 }
 
 /* ---- dispatch ---- */

@@ -38,6 +38,27 @@ bool request_number(struct api_request *rq, const char *key, uint64_t least, uin
 
 bool request_has_flag(const struct api_request *rq, const char *key); /* In its query. */
 
+/* ---- expect.c ---- */
+
+bool request_is_conditional(const struct api_request *rq);
+/* Returns the parameter `expect`, which the caller owns, or NULL if it is missing or not JSON. */
+json_t *request_expectation(const struct api_request *rq);
+/* Compares that parameter with `present`, which may be NULL, and takes the reference to it. It ends
+ * the request if it returns false. job_change() makes this check by itself. */
+bool request_check_expected(struct api_request *rq, json_t *present);
+json_t *expect_describe_volume(const struct managed_volume *v, const struct membership *m);
+/* Calls the job's `edit`, or refuses with -EBADE if the volume is not as the request expects. */
+int edit_if_expected(struct change *c, struct membership *m);
+
+/* ---- leftovers.c ---- */
+
+/* Updates m->leftovers. Call it about once a second while the manager leads. */
+void leftovers_tick(struct manager *m);
+/* Restarts the deadline of a temporary snapshot. It ignores any other snapshot. */
+void leftovers_renew(const struct managed_volume *v, const char *snapshot_id);
+/* Adds the owner and the time of the mark "maintenance" or "restarting" to a host's changes. */
+void leftovers_sign(const struct api_request *rq, const char *mark, json_t *changes);
+
 /* ---- audit.c ---- */
 
 /* Notes the name of the request's subject, which the handler may change or delete. */
@@ -78,6 +99,7 @@ struct api_job {
     struct list link;
     struct timer timer, deadline;
     job_step_fn *step;
+    int (*edit)(struct change *c, struct membership *m);
     unsigned status;
     json_t *result;
 };
@@ -179,6 +201,7 @@ void view_free(struct view *v);
 json_t *view_volume(const struct view *view, const struct managed_volume *v);
 /* Returns texts about a size or a client in the request that is probably a mistake. */
 json_t *view_warnings(const struct view *view, const struct managed_volume *v, json_t *request);
+json_t *view_orphans(const struct manager *m); /* Returns an array of ORPHAN (openapi.json). */
 json_t *view_status(const struct manager *m, const struct view *v); /* Only during a term. */
 /* Returns the URL of a manager's web page, or NULL if it is unknown. */
 json_t *view_page(const struct manager *m, const struct uuid *manager);
@@ -247,7 +270,7 @@ route_fn route_list_schedules, route_get_schedule, route_set_schedule, route_del
 route_fn route_list_backup_jobs, route_start_backup_job, route_get_backup_job,
     route_cancel_backup_job;
 route_fn route_create_snapshot, route_get_snapshots, route_list_snapshots, route_delete_snapshot,
-    route_get_changes;
+    route_get_changes, route_renew_snapshot;
 route_fn route_flatten, route_get_flatten, route_cancel_flatten, route_rollback, route_get_rollback,
     route_cancel_rollback;
 route_fn route_attach, route_detach;

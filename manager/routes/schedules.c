@@ -40,6 +40,15 @@ static bool host_has_problem(void *user, const char *key)
     return false;
 }
 
+static bool host_lacks_snapshot(void *user, const char *key, const char *name)
+{
+    const struct managed_volume *v = managed_peek(user, group_key_parse(key));
+    if (!v || !managed_knows_snapshots(v))
+        return false;
+    const struct snapshot_row *row = table_find_name(v->snapshots, name);
+    return !row || row->state != SNAPSHOT_LIVE;
+}
+
 static void host_submit(void *user, struct api_request *rq)
 {
     api_submit(user, rq);
@@ -47,8 +56,9 @@ static void host_submit(void *user, struct api_request *rq)
 
 struct scheduler *schedules_open(struct manager *m, struct launcher *launcher)
 {
-    struct scheduler_host host = {host_catalog,           host_volume_name, host_submit,     m,
-                                  *book_cluster(m->book), host_is_in_trash, host_has_problem};
+    struct scheduler_host host = {
+        host_catalog,           host_volume_name, host_submit,      m,
+        *book_cluster(m->book), host_is_in_trash, host_has_problem, host_lacks_snapshot};
     return scheduler_new(m->reactor, &host, launcher, m->self.name);
 }
 
@@ -86,6 +96,13 @@ static json_t *describe(struct api_request *rq, const struct managed_volume *v,
     return NULL;
 }
 
+static bool check_expected(struct api_request *rq, const struct managed_volume *v,
+                           const struct schedule_key *key)
+{
+    bool exists = catalog_get(rq->catalog, SCHEDULE_KIND, key->text);
+    return request_check_expected(rq, exists ? describe(rq, v, key) : NULL);
+}
+
 void route_list_schedules(struct api_request *rq)
 {
     api_reply(rq, 200,
@@ -109,7 +126,7 @@ void route_set_schedule(struct api_request *rq)
     const struct managed_volume *v = request_schedule(rq, &key);
     struct schedule old;
     struct why why;
-    if (!v)
+    if (!v || !check_expected(rq, v, &key))
         return;
     bool exists = schedule_find(rq->catalog, key.text, &old);
     json_t *changes = NULL;
@@ -135,7 +152,7 @@ void route_delete_schedule(struct api_request *rq)
 {
     struct schedule_key key;
     const struct managed_volume *v = request_schedule(rq, &key);
-    json_t *schedule = v ? describe(rq, v, &key) : NULL;
+    json_t *schedule = v && check_expected(rq, v, &key) ? describe(rq, v, &key) : NULL;
     if (!schedule)
         return;
     catalog_delete(rq->catalog, SCHEDULE_KIND, key.text);

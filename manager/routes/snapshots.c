@@ -247,6 +247,16 @@ void route_create_snapshot(struct api_request *rq)
     }
 }
 
+void route_renew_snapshot(struct api_request *rq)
+{
+    rq->without_event = true;
+    const struct managed_volume *v = request_volume(rq);
+    if (!v || !request_unpack(rq, "{}"))
+        return;
+    leftovers_renew(v, rq->second_argument);
+    api_reply(rq, 200, json_object());
+}
+
 /* ---- deleting ---- */
 
 struct deletion {

@@ -109,6 +109,7 @@ void view_take(struct manager *m, struct view *view)
     view->in.heal_after_ns = settings_heal_after_ns(m);
     view->in.guard = m->term.guard;
     view->in.restarting = restarting_host(m->term.catalog);
+    view->in.leftovers = m->leftovers;
     view->in.host_reports = m->host_reports;
     view->in.host_records = catalog_all(m->term.catalog, "host");
     view->in.late_hosts = late_hosts(m, true);
@@ -423,11 +424,11 @@ static json_t *describe_orphan(const struct managed_volume *v)
                      "used_bytes", (json_int_t)bytes, "disks", disks);
 }
 
-static json_t *render_orphans(struct api_request *rq, const struct view *view)
+json_t *view_orphans(const struct manager *m)
 {
     json_t *all = json_array();
     const struct managed_volume *v;
-    for (uint32_t i = 0; (v = managed_next(rq->manager, &i));) {
+    for (uint32_t i = 0; (v = managed_next(m, &i));) {
         add_orphan_pins(all, v);
         for_each_group(g, v)
             add_kept_members(all, g);
@@ -435,6 +436,11 @@ static json_t *render_orphans(struct api_request *rq, const struct view *view)
             json_array_append_new(all, describe_orphan(v));
     }
     return all;
+}
+
+static json_t *render_orphans(struct api_request *rq, const struct view *view)
+{
+    return view_orphans(rq->manager);
 }
 
 void route_list_orphans(struct api_request *rq)

@@ -455,11 +455,12 @@ static void delete_volume(struct api_job *job)
     job->change.needs_snapshots = true;
     if (rule_has_majority(&job->volume->first, 0))
         job_change(job, mark_deleted, on_deleted);
-    else if (request_has_flag(job->rq, "force") && !request_has_flag(job->rq, "deferred"))
-        reply_deleted(job->rq, job->volume);
-    else
+    else if (!request_has_flag(job->rq, "force") || request_has_flag(job->rq, "deferred"))
         job_fail(job, 503, "unavailable",
                  "a majority of its replicas does not answer; start their disks, or use --force");
+    else if (request_check_expected(
+                 job->rq, expect_describe_volume(job->volume, &job->volume->first.membership)))
+        reply_deleted(job->rq, job->volume);
 }
 
 void route_delete_volume(struct api_request *rq)
@@ -516,8 +517,21 @@ static bool give_up_former_member(struct api_request *rq)
     return false;
 }
 
+static bool check_orphan(struct api_request *rq)
+{
+    json_auto_t *all = view_orphans(rq->manager);
+    json_t *orphan;
+    size_t i;
+    json_array_foreach(all, i, orphan)
+        if (strcmp(field_text(orphan, "id"), rq->argument) == 0)
+            return request_check_expected(rq, json_incref(orphan));
+    return request_check_expected(rq, NULL);
+}
+
 static void delete_orphan(struct api_job *job)
 {
+    if (!check_orphan(job->rq))
+        return;
     struct managed_volume *v = find_argument(job->rq);
     const struct managed_volume *origin =
         find_pinned(job->manager, group_key_parse(job->rq->argument));

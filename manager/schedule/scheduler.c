@@ -66,6 +66,13 @@ static unsigned count_snapshot_runs(const struct scheduler *s, const char *key)
     return n;
 }
 
+/* Returns true if a backup has failed, and cannot be repeated because its snapshot was deleted. */
+static bool has_lost_snapshot(const struct scheduler *s, const struct schedule *c)
+{
+    return *c->target && *c->backup_error && s->host.lacks_snapshot &&
+           s->host.lacks_snapshot(s->host.user, c->volume.text, c->snapshot);
+}
+
 /* A schedule that fails goes to the end of the line, so that it cannot starve the others. */
 static void consider(const struct scheduler *s, const struct schedule *c, uint64_t now_s,
                      struct shortlist *snapshots, struct shortlist *backups)
@@ -74,9 +81,14 @@ static void consider(const struct scheduler *s, const struct schedule *c, uint64
     if ((due || (*c->pending && schedule_may_retry(c, c->retry_s, now_s))) &&
         !count_snapshot_runs(s, c->key))
         nominate(snapshots, c, due ? c->due_s : min_u64(c->retry_s, now_s));
-    if (*c->target && strcmp(c->snapshot, c->finished) != 0 &&
+    if (*c->target && strcmp(c->snapshot, c->finished) != 0 && !has_lost_snapshot(s, c) &&
         schedule_may_retry(c, c->backup_retry_s, now_s) && backup_run_may_start(s, c))
         nominate(backups, c, max_u64(c->backup_s + c->every_s, min_u64(c->backup_retry_s, now_s)));
+    /* This adds one run, and leaves the time of the next regular run as it is. */
+    if (!due && !*c->pending && has_lost_snapshot(s, c))
+        schedule_update(s->catalog, schedule_ref(c).key.text,
+                        json_pack("{so sI}", "pending", schedule_new_name(c, now_s), "pending_s",
+                                  (json_int_t)now_s));
 }
 
 /* Corrects the times in the record, and reads it again. Returns false if that fails. */

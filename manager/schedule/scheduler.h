@@ -34,6 +34,8 @@ struct scheduler_host {
     bool (*is_in_trash)(void *user, const char *key);
     /* Optional. Returns true if a member of the volume reports a problem of any kind. */
     bool (*has_problem)(void *user, const char *key);
+    /* Optional. Returns true if the volume is known to have no snapshot with this name. */
+    bool (*lacks_snapshot)(void *user, const char *key, const char *name);
 };
 
 /* Identifies a schedule. The tag tells it from a later schedule with the same key. */

@@ -79,3 +79,36 @@ export async function request(method, url, body, signal) {
 export async function get(url, signal) {
     return (await request("GET", url, undefined, signal)).body;
 }
+
+/* Returns these members of an object. Without an object, they are null. */
+export function pick(object, ...keys) {
+    return Object.fromEntries(keys.map((key) => [key, object ? object[key] : null]));
+}
+
+async function readAgain(subject, shown) {
+    const present = await get(subject).catch((error) => {
+        if (error.status !== 404)
+            throw error;
+        return pick(null, ...Object.keys(shown));
+    });
+    for (const [key, value] of Object.entries(shown))
+        if (key in present && JSON.stringify(present[key]) !== JSON.stringify(value))
+            throw new ApiError(412, "changed", `The value of '${key}' has changed meanwhile.`);
+}
+
+/* Like request(), but fails with the code "changed" unless the object at the URL `subject` still
+ * has the members that the dialog has shown. The page compares them itself if the leader runs
+ * version 0.2, or if they do not fit into a URL. */
+export async function requestIf(subject, shown, method, url, body) {
+    const ascii = JSON.stringify(shown).replace(/[^ -~]/g,
+        (c) => `\\u${c.charCodeAt(0).toString(16).padStart(4, "0")}`);
+    const condition = (url.includes("?") ? "&" : "?") + path`expect=${ascii}`;
+    try {
+        return await request(method, url + condition, body);
+    } catch (error) {
+        if (error.status !== 414 && !error.message.includes("no parameter 'expect'"))
+            throw error;
+    }
+    await readAgain(subject, JSON.parse(ascii));
+    return request(method, url, body);
+}

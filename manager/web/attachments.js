@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The hosts that have attached a volume. */
-import { path, query, request } from "./api.js";
+import { path, query, requestIf } from "./api.js";
 import { ask } from "./dialog.js";
 import { h } from "./dom.js";
 import { action, badge, card, muted, row, table } from "./parts.js";
@@ -33,7 +33,7 @@ function detachByForce({ id, name }, host) {
             h("strong", "They lose the data that they have not yet written to the volume."),
             " Other hosts stay attached."),
         async submit() {
-            await request("DELETE",
+            await requestIf(path`/v1/volumes/${id}`, { name }, "DELETE",
                 path`/v1/volumes/${id}/attachment` + query({ only: host, force: true }));
             return `The volume ${name} was detached from ${host}.`;
         },

@@ -2,7 +2,7 @@
 /* The dialogs that make and restore backups, and change schedules.
  *
  * A place is { target, key_file }. The browser remembers the last one, as the default. */
-import { get, path, request } from "./api.js";
+import { get, path, pick, request, requestIf } from "./api.js";
 import { ask, field, optionalField } from "./dialog.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
@@ -108,6 +108,9 @@ export function cancelJob(job) {
     });
 }
 
+const settingsOf = (schedule) =>
+    pick(schedule, "every", "at", "keep", "keep_backups", "target", "key_file", "rate_bytes");
+
 /* Without `old`, it adds a schedule. */
 export function setSchedule(volume, old) {
     const s = old ?? { name: "daily", every: "1d", keep: 7 };
@@ -128,7 +131,8 @@ export function setSchedule(volume, old) {
         async submit({ name = s.name, every, at, keep, keep_backups: backups, ...place }, all) {
             if (!old && all.some((other) => other.name === name))
                 throw new Error(`The schedule ${name} exists already. Choose another name.`);
-            await request("PUT", path`/v1/volumes/${volume.id}/schedule?name=${name}`, {
+            const url = path`/v1/volumes/${volume.id}/schedule?name=${name}`;
+            await requestIf(url, settingsOf(old), "PUT", url, {
                 every, at: at || undefined, keep: Number(keep),
                 ...place.target && {
                     ...placeOf(place), keep_backups: Number(backups) || undefined,
@@ -140,14 +144,15 @@ export function setSchedule(volume, old) {
     });
 }
 
-export function deleteSchedule({ name, volume_id: id }) {
+export function deleteSchedule({ name, volume_id: id, target }) {
     ask({
         title: `Delete the schedule ${name}`,
         confirm: "Delete schedule",
         isDestructive: true,
         body: () => h("p", "Its snapshots and backups stay, but no new ones are made."),
         async submit() {
-            await request("DELETE", path`/v1/volumes/${id}/schedule?name=${name}`);
+            const url = path`/v1/volumes/${id}/schedule?name=${name}`;
+            await requestIf(url, { target }, "DELETE", url);
             return `The schedule ${name} was deleted.`;
         },
     });

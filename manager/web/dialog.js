@@ -83,6 +83,9 @@ class Dialog {
             this.element.close();
         } catch (error) {
             this.error = error;
+            /* The dialog shows a state that has ended, so the user must open it again. */
+            if (error.code === "changed")
+                this.element.close();
             if (!this.element.open)
                 toast("error", `${this.options.title}: ${error.message}`);
         }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The screen of hosts, disks and resyncs, with the actions for draining and maintenance. */
-import { get, path, query, request } from "./api.js";
+import { get, path, query, pick, request, requestIf } from "./api.js";
 import { ask, field, optionalField } from "./dialog.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
@@ -24,8 +24,9 @@ function startMaintenance(host) {
                 "away. Its volumes have less redundancy while it is stopped."),
             notice(check.ok ? "ok" : "warning", prose(check.message)),
         ],
-        async submit() {
-            await request("PATCH", path`/v1/hosts/${host.name}`, { maintenance: true });
+        async submit(values, { ok }) {
+            const url = path`/v1/hosts/${host.name}`;
+            await requestIf(`${url}/ok-to-stop`, { ok }, "PATCH", url, { maintenance: true });
             return `The host ${host.name} is under maintenance.`;
         },
     });
@@ -57,15 +58,18 @@ function startDrain(disk) {
     ask({
         title: `Drain ${disk.name}`,
         confirm: "Drain",
-        prepare: async () => (await request("POST", url, { dry_run: true })).body,
+        prepare: async () => ({
+            shown: pick(await get(path`/v1/disks/${disk.id}`), "volumes"),
+            ...(await request("POST", url, { dry_run: true })).body,
+        }),
         body: (plan) => [
             h("p", `This moves ${format.plural(plan.volumes_left, "replica")} with `,
                 `${format.size(plan.left_bytes)} to other disks, and the disk gets no new ones. `,
                 "The volumes stay in use and keep their redundancy."),
             obstacle(plan) && notice("warning", obstacle(plan)),
         ],
-        async submit() {
-            await request("POST", url, {});
+        async submit(values, { shown }) {
+            await requestIf(path`/v1/disks/${disk.id}`, shown, "POST", url, {});
             return `The disk ${disk.name} is draining.`;
         },
     });
@@ -90,7 +94,8 @@ function setClass(disk) {
         body: () => field("Class", { name: "class", value: disk.class },
             "Such as ssd, hdd or nvme. Volumes of another class move to other disks."),
         async submit(values) {
-            await request("PATCH", path`/v1/disks/${disk.id}`, values);
+            const url = path`/v1/disks/${disk.id}`;
+            await requestIf(url, pick(disk, "class"), "PATCH", url, values);
             return `The disk ${disk.name} has the class ${values.class}.`;
         },
     });
@@ -109,7 +114,8 @@ function changeSettings() {
         async submit(values, old) {
             const changes = Object.entries(values).filter(([name, value]) => value !== old[name]);
             if (changes.length > 0)
-                await request("PATCH", "/v1/settings", Object.fromEntries(changes));
+                await requestIf("/v1/settings", pick(old, ...changes.map(([name]) => name)),
+                    "PATCH", "/v1/settings", Object.fromEntries(changes));
             return `${format.plural(changes.length, "setting")} changed.`;
         },
     });

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The dialogs that create, change and delete volumes and snapshots. */
-import { get, path, query, request } from "./api.js";
+import { get, path, pick, query, request, requestIf } from "./api.js";
 import { ask, choice, field, optionalField, warn } from "./dialog.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
@@ -83,7 +83,9 @@ export function cloneSnapshot(snapshot) {
 }
 
 async function patch(volume, changes) {
-    warn((await request("PATCH", path`/v1/volumes/${volume.id}`, changes)).body);
+    const url = path`/v1/volumes/${volume.id}`;
+    const shown = pick(volume, "name", ...Object.keys(changes));
+    warn((await requestIf(url, shown, "PATCH", url, changes)).body);
 }
 
 const PROPERTY_PARSERS = {
@@ -139,7 +141,8 @@ export function rollBack({ id, name, volume, volume_id: volumeId, created_at: at
             usersNotice(present),
         ],
         async submit() {
-            await request("POST", path`/v1/volumes/${volumeId}/rollback`, { snapshot: id });
+            const url = path`/v1/volumes/${volumeId}`;
+            await requestIf(url, { name: volume }, "POST", `${url}/rollback`, { snapshot: id });
             return `The rollback of ${volume} has begun.`;
         },
     });
@@ -157,7 +160,7 @@ export function flatten({ id, name }) {
     });
 }
 
-export function stopJob({ id, name, job }) {
+export function stopJob({ id, name, job, rollback }) {
     ask({
         title: `Stop the ${job} of ${name}`,
         confirm: "Stop",
@@ -165,7 +168,9 @@ export function stopJob({ id, name, job }) {
         body: () => h("p", job === "flatten" ? "The clone keeps its base."
             : "If the copy has begun, the volume is inconsistent until you roll it back again."),
         async submit() {
-            await request("DELETE", path`/v1/volumes/${id}/${job}`);
+            const url = path`/v1/volumes/${id}`;
+            await (job === "flatten" ? request("DELETE", `${url}/flatten`)
+                : requestIf(url, { name, rollback }, "DELETE", `${url}/rollback`));
             return `The ${job} of ${name} was stopped.`;
         },
     });
@@ -238,7 +243,8 @@ export function deleteSnapshot(snapshot) {
             clonesNotice(clones, "snapshot"),
         ],
         async submit(values, { clones }) {
-            await request("DELETE", url + query({ deferred: clones.length > 0 }));
+            await requestIf(path`/v1/volumes/${snapshot.volume_id}`, { name: snapshot.volume },
+                "DELETE", url + query({ deferred: clones.length > 0 }));
             return `The snapshot ${name} was deleted.`;
         },
     });
@@ -283,11 +289,15 @@ export function deleteVolume({ id, name, trash }) {
             clonesNotice(clones, "volume"),
             field("Type the volume's name to confirm", { name: "name" }),
         ],
-        async submit(values, { clones }) {
+        async submit(values, { volume, keep, clones }) {
             if (values.name !== name)
                 throw new Error(`That is not the name ${name}. Nothing was deleted.`);
-            const { body } =
-                await request("DELETE", url + query({ deferred: clones.length > 0, now: !!trash }));
+            const shown = {
+                ...pick(volume, "size_bytes", "snapshots"), name: trash ? volume.name : name,
+                "keep-trash": keep,
+            };
+            const { body } = await requestIf(url, shown, "DELETE",
+                url + query({ deferred: clones.length > 0, now: !!trash }));
             warn(body);
             location.hash = trash ? "#/trash" : "#/volumes";
             return `The volume ${name} ${body.trash_seconds ? "is in the trash" : "was deleted"}.`;

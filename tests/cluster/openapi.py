@@ -77,6 +77,8 @@ class Description:
 
     def operation(self, name, operation, shared_parameters):
         parameters = shared_parameters + operation.get("parameters", [])
+        named = self.root["components"].get("parameters")
+        parameters = [named[name_of(p)] if "$ref" in p else p for p in parameters]
         query = [p for p in parameters if p["in"] == "query"]
         required = ",".join(sorted(p["name"] for p in query if p.get("required")))
         facts = [operation["operationId"], operation["x-role"], f"requires({required})"]

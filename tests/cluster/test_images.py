@@ -77,6 +77,20 @@ def round_trips(t, a):
     require(not a.json("snapshot", "list") + glob.glob(t.path("*.partial-*")), "something is left")
 
 
+def partial_files(t, a):
+    """An export removes the directory of a killed export, but not that of a paused one."""
+    shell(a, "qbd snapshot create vm@s; qbd volume set vm bandwidth-limit 1M")
+    command = t.popen(a.argv("volume", "export", "vm@s", t.path("slow.raw")))
+    (file,) = wait_until("the export writes", lambda: glob.glob(t.path("*.partial-*/slow.raw")))
+    command.send_signal(signal.SIGSTOP)
+    shell(a, "qbd volume export v0 beside.raw")
+    require(os.path.exists(file), "the file of a running export was removed")
+    command.kill()
+    command.wait()
+    shell(a, "qbd volume export v0 after.raw")
+    require(not glob.glob(t.path("*.partial-*")), "the directory of a killed export is left")
+
+
 def long_stream(a):
     """The draft must grow, and the data does not end with a whole block."""
     shell(a, f"echo a >long; truncate -s 1100M long; echo z >>long; {IMPORT} - long <long")
@@ -91,6 +105,7 @@ def scenario(t):
     bad_images(a)
     interruptions(t, a)
     round_trips(t, a)
+    partial_files(t, a)
     long_stream(a)
 
 

@@ -141,6 +141,7 @@ def create_volume(call, a, target):
         call("POST", VOLUME + "/snapshots", {"name": "s", "id": "1" * 32, "force": False})
     a.qbd("bench", "db", "--workload", "write", "--overwrite", "--ops", 8, "--size", MIB)
     call.arguments["snapshot"] = call("POST", VOLUME + "/snapshots", {"name": "t"})["id"]
+    call("PUT", VOLUME + "/snapshots/{snapshot}/use")
     schedule = {"every": "1d", "at": "02:00", "keep": 1, "keep_backups": 1, "rate_bytes": 1 << 30}
     call("PUT", VOLUME + "/schedule", schedule | target)
     wait_until("the first backup", lambda: call("GET", VOLUME + "/schedule")["last_backup"])
@@ -229,7 +230,7 @@ def use_credentials(t, call, a):
 def use_hosts(call, b):
     call("PATCH", "/v1/settings", {"rebalance": "off"})
     call("POST", "/v1/upgrade")
-    call("PATCH", "/v1/hosts/{name}", {"rack": "r1", "maintenance": False})
+    call("PATCH", "/v1/hosts/{name}", {"rack": "r1", "maintenance": False, "force": False})
     call("PUT", "/v1/hosts/{name}/attachments", {"volumes": {}})
     call("POST", "/v1/hosts/{name}/restart", {"force": True})
     call("DELETE", "/v1/hosts/{name}/restart")

@@ -60,7 +60,7 @@ ROUTES = [
     (ATTACHERS, "GET", "book"),
     (ATTACHERS, "POST", "V/attachment V/snapshots"),
     (ATTACHERS, "DELETE", "V/attachment V/snapshots/{}"),
-    (ATTACHERS, "PUT", "hosts/{}/attachments"),
+    (ATTACHERS, "PUT", "hosts/{}/attachments V/snapshots/{}/use"),
     (PROVISIONERS, "POST", "volumes V/flatten"),
     (PROVISIONERS, "PATCH", "V"),
     (PROVISIONERS, "DELETE", "V V/schedule"),

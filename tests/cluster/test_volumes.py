@@ -3,6 +3,7 @@
 """The life of a volume through the qbd command, and the answers to bad input."""
 import os
 import pty
+import subprocess
 
 from qbdtest import BIN, MIB, main, require, run, wait_until
 
@@ -101,6 +102,32 @@ def delete_on_terminal(c, answer):
     return r.returncode
 
 
+def changes_during_a_command(c):
+    def start(*words, **options):
+        return subprocess.Popen([os.path.join(BIN, "qbd"), *words, "--dir", c.dir], **options)
+
+    def is_refused(question, change):
+        master, terminal = pty.openpty()
+        command = start(*question.split(), stdin=terminal, stderr=subprocess.PIPE)
+        require(b"Continue?" in os.read(command.stderr.fileno(), 4096), f"{question} did not ask")
+        c.tool(*change.split())
+        os.write(master, b"y\n")
+        error = str(command.communicate()[1])
+        require(command.returncode == 1 and "changed meanwhile" in error, f"{question}: {error}")
+        os.close(master)
+        os.close(terminal)
+
+    c.tool("volume", "create", "a", "4M")
+    is_refused("volume resize a 1M --shrink", "volume resize a +4M")
+    is_refused("volume delete a --force", "snapshot create a@s")
+    is_refused("volume rollback a@s", "volume rename a b")
+    c.tool("volume", "delete", "b", "--yes")
+    is_refused("volume delete b --now", "volume undelete b")
+    commands = [start("volume", "resize", "b", "+1M") for _ in range(6)]
+    require(not any(command.wait() for command in commands), "a resize has failed")
+    require(c.json("volume", "show", "b")["size_bytes"] == 14 * MIB, "a resize was lost")
+
+
 def delete_while_a_disk_is_away(c):
     def used():
         return next(d["used_bytes"] for d in c.json("disk", "list") if d["name"] == away)
@@ -133,6 +160,7 @@ def scenario(t):
     delete_while_a_disk_is_away(c)
     client_rates(t, c)
     host_properties(c)
+    changes_during_a_command(c)
 
 
 main(scenario)

@@ -83,6 +83,8 @@ const struct command commands[] = {
     /* Snapshots and backups */
     {"snapshot", "POST " DB "/snapshots {'name':'new'}",
         {DB "/snapshots/new", "'state':'live'"}, .new_export = "db@new"},
+    {"snapshot-use", "PUT " DB "/snapshots/old/use {}",
+        {DB, "'name':'db'"}, .may_be_in_effect = true},
     {"snapshot-delete", "DELETE " DB "/snapshots/old",
         {DB "/snapshots", "!'old'"}},
     {"rollback", "POST " DB "/rollback {'snapshot':'old'}",

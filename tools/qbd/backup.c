@@ -465,6 +465,29 @@ static int confirm_loss(struct invocation *in, const struct choice *c)
                         label(first).s, label(last).s);
 }
 
+/* The choice relies on the backups that stay, which another prune may have deleted meanwhile. */
+static int check_kept(struct invocation *in, struct choice *c)
+{
+    bool deletes = false;
+    for (size_t i = 0; !deletes && i < c->list.n; i++)
+        deletes = has_expired(in, c, i);
+    if (!deletes || !in->option[VERB_KEEP])
+        return 0;
+    struct backups now = {0};
+    int err = repo_list_backups(&c->repo, NULL, &now, &in->why);
+    for (size_t i = 0; !err && i < c->list.n; i++) {
+        const struct backup *b = &c->list.backup[i];
+        bool is_missing = b->is_chosen && !has_expired(in, c, i);
+        for (size_t k = 0; is_missing && k < now.n; k++)
+            is_missing = !uuid_equal(&now.backup[k].id, &b->id);
+        if (is_missing)
+            err = because(&in->why, "the backup %s was to be kept, but it was deleted meanwhile",
+                          label(b).s);
+    }
+    backups_clear(&now);
+    return err ? why_append(&in->why, "nothing was deleted; repeat the command") : 0;
+}
+
 static int delete_expired(struct invocation *in, struct choice *c, json_t *deleted)
 {
     for (size_t i = 0; i < c->list.n; i++) {
@@ -570,7 +593,7 @@ static int prune_chosen(struct invocation *in, struct choice *c)
         return -1;
     if (in->option[VERB_KEEP] && keep_option(in) > 0 && find_damage(in, c, &c->lineages) < 0)
         return why_append(&in->why, "nothing was deleted");
-    if (confirm_loss(in, c) < 0 || delete_expired(in, c, deleted) < 0)
+    if (confirm_loss(in, c) < 0 || check_kept(in, c) < 0 || delete_expired(in, c, deleted) < 0)
         return -1;
     return sweep_and_report(in, c, deleted);
 }

@@ -83,11 +83,15 @@ static int manage_tokens(struct invocation *in)
 static int rebuild_catalog(struct invocation *in)
 {
     bool force = in->option[VERB_FORCE];
+    json_t *old = NULL;
+    if (force && !in->option[VERB_YES] && !(old = verb_call(in, "GET", NULL, "/v1/catalog")))
+        return -1;
+    struct basis basis = verb_basis(in, old, old ? "generation" : "", "/v1/catalog");
     if (force && verb_confirm(in, "discards the settings, the schedules, the tokens and the "
                                   "unfinished deletions of the old catalog") < 0)
         return -1;
     json_t *body = json_pack("{s:b, s:b}", "rebuild", true, "force", force);
-    return output_result(in, verb_call(in, "POST", body, "/v1/catalog"),
+    return output_result(in, verb_call_if(in, basis, "POST", body, "/v1/catalog"),
                          "created a new catalog, which adopts the volumes that the disks report; "
                          "set the schedules again, and check the settings with qbd cluster get%s",
                          in->cluster.option);

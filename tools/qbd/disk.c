@@ -94,16 +94,34 @@ static int drain_disk(struct invocation *in)
     return 0;
 }
 
+/* Returns the disk or NULL. Of two disks with this name, the first request finds the replaced one.
+ */
+static json_t *confirm_removal(struct invocation *in, const char *name)
+{
+    json_t *disk = verb_call(in, "GET", NULL, "/v1/disks/%s/lost", name);
+    if (disk)
+        disk = verb_call(in, "GET", NULL, "/v1/disks/%s", json_text_or(disk, "id", ""));
+    if (!disk || verb_confirm(in,
+                              "gives up all replicas on %s (state: %s, volumes: %d) for good, even "
+                              "the last replica of a volume",
+                              name, json_text_or(disk, "state", ""),
+                              (int)json_number_or(disk, "volumes", 0)) < 0)
+        return NULL;
+    return disk;
+}
+
 static int remove_disk(struct invocation *in)
 {
     const char *disk = in->argument[0];
     bool force = in->option[VERB_FORCE];
-    if (force &&
-        verb_confirm(in, "gives up all replicas on %s for good, even the last replica of a volume",
-                     disk) < 0)
+    json_t *shown = NULL;
+    if (force && !in->option[VERB_YES] && !(shown = confirm_removal(in, disk)))
         return -1;
+    const char *id = json_text_or(shown, "id", disk);
+    struct basis basis = verb_basis(in, shown, shown ? "state volumes" : "", "/v1/disks/%s", id);
     return output_result(
-        in, verb_call(in, "DELETE", NULL, "/v1/disks/%s%s", disk, force ? "?force=true" : ""),
+        in,
+        verb_call_if(in, basis, "DELETE", NULL, "/v1/disks/%s%s", id, force ? "?force=true" : ""),
         "removed the disk %s; qbd disk adopt can bring it back", disk);
 }
 

@@ -48,6 +48,10 @@ static int set_maintenance(struct invocation *in)
     bool on = verb_switch(in, in->argument[1]);
     json_t *reply =
         verb_call(in, "PATCH", json_pack("{s:b}", "maintenance", on), "/v1/hosts/%s", host);
+    /* A leader of version 0.2 has no turns, and would not accept `force`. */
+    if (!reply && in->option[VERB_FORCE] && strcmp(in->cluster.api.code, "refused") == 0)
+        reply = verb_call(in, "PATCH", json_pack("{s:b, s:b}", "maintenance", on, "force", true),
+                          "/v1/hosts/%s", host);
     return output_result(in, reply, "%s is %s", host,
                          on ? "under maintenance; its replicas are not replaced while it is away"
                             : "no longer under maintenance");
@@ -108,7 +112,9 @@ int command_host(int argc, char **argv)
         {"list", "", "List the hosts", list_hosts, .options = TAKES(JSON)},
         {"show", "HOST", "Show a host and its disks", show_host, .options = TAKES(JSON)},
         {"maintenance", "HOST on|off", "Pause or resume the healing of a host's disks",
-         set_maintenance, .options = TAKES(JSON)},
+         set_maintenance, .options = TAKES(JSON) | TAKES(FORCE),
+         .details = "It also takes the host's turn to stop. Without --force, a running host gets "
+                    "no turn while a volume needs it in place of another host that has one."},
         {"rack", "HOST RACK", "Change the rack of a host", set_rack, .options = TAKES(JSON)},
         {"ok-to-stop", "HOST", "Check that all volumes can serve without a host", ok_to_stop,
          .options = TAKES(JSON), .details = "The exit status is 0 only if the host may stop."},

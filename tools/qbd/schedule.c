@@ -91,7 +91,7 @@ static int confirm_replacement(struct invocation *in, json_t *old, json_t *reque
 static int set_schedule(struct invocation *in)
 {
     const char *name = schedule_name(in);
-    json_t *request = request_of(in), *old;
+    json_t *request = request_of(in), *old = NULL, *each;
     json_array_append_new(in->replies, request);
     const char *id = find_volume_id(in);
     json_t *all = id ? verb_call(in, "GET", NULL, "/v1/schedules?volume_id=%s", id) : NULL;
@@ -99,12 +99,15 @@ static int set_schedule(struct invocation *in)
     size_t i;
     if (!all)
         return -1;
-    json_array_foreach(all, i, old)
-        if (strcmp(json_text_or(old, "name", ""), name) == 0 &&
-            confirm_replacement(in, old, request) < 0)
-            return -1;
-    json_t *reply =
-        verb_call(in, "PUT", json_incref(request), "/v1/volumes/%s/schedule?name=%s", id, name);
+    json_array_foreach(all, i, each)
+        if (strcmp(json_text_or(each, "name", ""), name) == 0)
+            old = each;
+    if (confirm_replacement(in, old, request) < 0)
+        return -1;
+    struct basis basis = verb_basis(in, old, in->option[VERB_YES] ? "" : "target keep keep_backups",
+                                    "/v1/volumes/%s/schedule?name=%s", id, name);
+    json_t *reply = verb_call_if(in, basis, "PUT", json_incref(request),
+                                 "/v1/volumes/%s/schedule?name=%s", id, name);
     if (in->option[VERB_BACKUP])
         snprintf(backups, sizeof backups, ", and %d as backups in %s",
                  (int)json_number_or(reply, "keep_backups", 0), json_text_or(reply, "target", ""));

@@ -112,9 +112,10 @@ static json_t *confirm_deletion(struct invocation *in, const char *title)
 
 static int delete_snapshot(struct invocation *in, const char *title, json_t *snapshot)
 {
-    json_t *reply = verb_call(in, "DELETE", NULL, "/v1/volumes/%s/snapshots/%s%s",
-                              text_of(snapshot, "volume_id"), text_of(snapshot, "id"),
-                              in->option[VERB_DEFERRED] ? "?deferred=true" : "");
+    json_t *reply =
+        verb_call_if(in, snapshot_basis(in, snapshot), "DELETE", NULL,
+                     "/v1/volumes/%s/snapshots/%s%s", text_of(snapshot, "volume_id"),
+                     text_of(snapshot, "id"), in->option[VERB_DEFERRED] ? "?deferred=true" : "");
     if (json_is_true(json_object_get(reply, "deferred")))
         return output_result(in, reply, "hid the snapshot %s; it is freed with its last clone",
                              title);

@@ -297,7 +297,7 @@ static int show_volume(struct invocation *in)
     return 0;
 }
 
-static int resize_volume(struct invocation *in)
+static int try_resize(struct invocation *in)
 {
     const char *name = in->argument[0];
     bool relative = in->argument[1][0] == '+', shrink = in->option[VERB_SHRINK];
@@ -317,8 +317,12 @@ static int resize_volume(struct invocation *in)
     if (bytes < old &&
         verb_confirm(in, "destroys the last %s of %s", size_text(old - bytes).s, name) < 0)
         return -1;
-    volume = patch(in, volume,
-                   json_pack("{s:I, s:b}", "size_bytes", (json_int_t)bytes, "shrink", bytes < old));
+    struct basis basis = verb_basis(in, volume, relative || bytes < old ? "name size_bytes" : "",
+                                    "/v1/volumes/%s", id_of(volume));
+    json_t *change =
+        json_pack("{s:I, s:b}", "size_bytes", (json_int_t)bytes, "shrink", bytes < old);
+    volume = verb_call_if(in, basis, "PATCH", change, "/v1/volumes/%s", id_of(volume));
+    output_warnings(in, volume);
     /* Repeating a relative size could grow the volume twice. */
     if (!volume && verb_outcome_is_unknown(in))
         return why_append(&in->why,
@@ -329,6 +333,18 @@ static int resize_volume(struct invocation *in)
                           name, bytes, shrink ? " --shrink --yes" : "", in->cluster.option);
     return output_result(in, volume, "%s has %s (%" PRIu64 " bytes)", name, size_text(bytes).s,
                          bytes);
+}
+
+#define RESIZE_ATTEMPTS 100u
+
+/* If another command has changed the size first, a relative size is added to the new size. */
+static int resize_volume(struct invocation *in)
+{
+    for (unsigned n = 1; try_resize(in) < 0; n++)
+        if (in->option[VERB_SHRINK] || n == RESIZE_ATTEMPTS ||
+            strcmp(in->cluster.api.code, "changed") != 0)
+            return -1;
+    return 0;
 }
 
 static int rename_volume(struct invocation *in)
@@ -567,7 +583,8 @@ static int roll_back_volume(struct invocation *in)
         return -1;
     json_t *body =
         json_pack("{ss sb}", "snapshot", id_of(snapshot), "force", in->option[VERB_FORCE] != NULL);
-    json_t *job = verb_call(in, "POST", body, "/v1/volumes/%s/rollback", id);
+    json_t *job =
+        verb_call_if(in, snapshot_basis(in, snapshot), "POST", body, "/v1/volumes/%s/rollback", id);
     if (in->option[VERB_NO_WAIT])
         return output_result(in, job,
                              "%s is being rolled back, and admits no client meanwhile; qbd volume "
@@ -705,7 +722,10 @@ static int delete_orphan(struct invocation *in)
             continue;
         if (confirm_orphan(in, o) < 0)
             return -1;
-        return output_result(in, verb_call(in, "DELETE", NULL, "/v1/orphans/%s", id),
+        struct basis basis = verb_basis(
+            in, o, in->option[VERB_YES] ? "" : "id name used_bytes pins former_replica_of",
+            "/v1/orphans");
+        return output_result(in, verb_call_if(in, basis, "DELETE", NULL, "/v1/orphans/%s", id),
                              "deleted the orphan %s", id);
     }
     return because(&in->why, "there is no orphan with the id %s; qbd orphan list%s lists them", id,

@@ -32,6 +32,8 @@ struct health_former {
     const char *obstacle; /* A phrase that says why. */
 };
 
+enum leftover_kind { LEFTOVER_SNAPSHOT, LEFTOVER_JOIN, LEFTOVER_MAINTENANCE, LEFTOVER_RESTART };
+
 struct health_input {
     const struct inventory *inventory;
     uint64_t now_ns;
@@ -57,6 +59,9 @@ struct health_input {
     json_t *host_reports;    /* A host -> its HostReport (openapi.json), with `received_ns`. */
     json_t *late_hosts;      /* The names of the storage hosts that may lack a removal. */
     json_t *host_records;    /* A host -> its record in the catalog. */
+    /* What commands have begun and not ended. Each value has `kind` (enum leftover_kind),
+     * `subject`, `owner`, `age_s` and `deadline_s`, which is the age from which it is a problem. */
+    json_t *leftovers;
     /* Returns true for a group that is labeled live but is no volume: it has a tombstone, or it is
      * an orphan. */
     bool (*is_hidden)(void *user, const struct inventory_group *g);
@@ -114,12 +119,14 @@ json_t *health_volumes(const struct health_input *in, const struct volume_select
 json_t *health_disks(const struct health_input *in);
 json_t *health_hosts(const struct health_input *in);
 
-/* Says whether every volume and the catalog keep a majority without this host, and no other host
- * is restarting. The result has `host`, `ok`, `message`, `volume_count`, and some of those volumes'
- * names in `volumes`. */
+/* Says whether every volume and the catalog keep a majority without this host and those under
+ * maintenance, and no other host is restarting. The result has `host`, `ok`, `message`,
+ * `volume_count`, and some of those volumes' names in `volumes`. */
 json_t *health_ok_to_stop(const struct health_input *in, const char *host);
 /* Returns true if no daemon of a storage host is known to run. */
 bool health_host_is_down(const struct health_input *in, const char *host);
+/* Returns a string that names another host whose turn to stop excludes this host, or NULL. */
+json_t *health_turn_obstacle(const struct health_input *in, const char *host);
 /* Returns true if another host is restarting. */
 bool health_awaits_turn(const struct health_input *in, const char *host);
 /* Returns a string that names a daemon of the host that is not up, or counts its members that are

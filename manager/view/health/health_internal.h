@@ -99,6 +99,10 @@ void health_check_layout(const struct health_input *in, struct problems *p);
 /* Returns sentences to append to the advice while no manager leads, or "". */
 struct advice advice_for_silent_managers(const struct inventory *inv);
 
+/* ---- leftovers.c ---- */
+
+void health_check_leftovers(const struct health_input *in, struct problems *p);
+
 /* ---- space.c ---- */
 
 void health_check_space(const struct health_input *in, struct problems *p);

@@ -180,6 +180,12 @@ static json_t *stop_message(const char *host, json_t *names, uint32_t count, boo
     return json_sprintf("%s may stop: every volume keeps a majority without it", host);
 }
 
+static bool is_under_maintenance(const json_t *host)
+{
+    return json_is_true(json_object_get(host, "maintenance")) &&
+           !json_is_true(json_object_get(host, "removed"));
+}
+
 /* R2: a host that boots serves only if half of the storage hosts answer it. */
 static bool leaves_half(const struct health_input *in, const char *host)
 {
@@ -190,7 +196,8 @@ static bool leaves_half(const struct health_input *in, const char *host)
     for (uint32_t i = 0; i < round.n_hosts; i++) {
         bool is_up =
             json_number_or(json_object_get(hosts, round.host[i].name), "daemons_up", 0) > 0;
-        n_others += is_up && !round.host[i].is_own;
+        n_others += is_up && !round.host[i].is_own &&
+                    !is_under_maintenance(json_object_get(in->host_records, round.host[i].name));
         counts |= is_up && round.host[i].is_own;
     }
     bool is_enough = !counts || round_is_half(&round, n_others);
@@ -201,6 +208,48 @@ static bool leaves_half(const struct health_input *in, const char *host)
 bool health_awaits_turn(const struct health_input *in, const char *host)
 {
     return in->restarting && strcmp(in->restarting, host) != 0;
+}
+
+/* Returns another host with a voter of this part that is under maintenance, or NULL. */
+static const char *find_maintenance(const struct health_input *in, const struct inventory_group *g,
+                                    const char *host)
+{
+    for (unsigned i = 0; g && i < g->membership.n_voters; i++) {
+        const struct inventory_node *disk =
+            inventory_find_node(in->inventory, &g->membership.voter[i]);
+        if (disk && disk_marks(in, disk).maintenance && strcmp(disk->node.host, host) != 0)
+            return disk->node.host;
+    }
+    return NULL;
+}
+
+json_t *health_turn_obstacle(const struct health_input *in, const char *host)
+{
+    const struct inventory_group *catalog = inventory_find_catalog(in->inventory);
+    const char *other;
+    if (health_awaits_turn(in, host))
+        return json_sprintf("%s must not stop while %s is restarting; if that restart has failed, "
+                            "repeat it, or run `qbd host maintenance %s off`",
+                            host, in->restarting, in->restarting);
+    for (uint32_t i = 0; i < in->inventory->n_groups; i++) {
+        const struct inventory_group *g = in->inventory->groups[i];
+        if (g != catalog && !health_is_volume(in, g))
+            continue;
+        other = find_maintenance(in, needs_host(in, g, host), host);
+        if (other)
+            return json_sprintf(
+                "%s must not stop while %s is under maintenance, because %s would have no "
+                "majority; when that host is back, run `qbd host maintenance %s off`",
+                host, other, g == catalog ? "the catalog" : g->membership.label.name, other);
+    }
+    json_t *record;
+    json_object_foreach(in->host_records, other, record)
+        if (is_under_maintenance(record) && strcmp(other, host) != 0 && !leaves_half(in, host))
+            return json_sprintf("%s must not stop while %s is under maintenance, because fewer "
+                                "than half of the storage hosts would run; when that host is back, "
+                                "run `qbd host maintenance %s off`",
+                                host, other, other);
+    return NULL;
 }
 
 json_t *health_ok_to_stop(const struct health_input *in, const char *host)
@@ -223,22 +272,17 @@ json_t *health_ok_to_stop(const struct health_input *in, const char *host)
         if (count++ < PROBLEM_VOLUMES_NAMED)
             json_array_append_new(names, json_lossy_string(g->membership.label.name));
     }
-    bool waits = health_awaits_turn(in, host);
+    json_t *obstacle = health_turn_obstacle(in, host);
+    if (count == 0 && !has_catalog && !obstacle && !leaves_half(in, host))
+        obstacle = json_sprintf("%s must not stop: fewer than half of the storage hosts would run, "
+                                "so none of them would serve after a reboot; start or remove the "
+                                "hosts that are down first",
+                                host);
     json_t *message =
-        waits ? json_sprintf("%s must not stop while %s is restarting; if that restart has failed, "
-                             "repeat it, or run `qbd host maintenance %s off`",
-                             host, in->restarting, in->restarting)
-              : stop_message(host, names, count, has_catalog, has_only_copy, n_one_copy);
-    if (count == 0 && !has_catalog && !waits && !leaves_half(in, host)) {
-        waits = true;
-        json_decref(message);
-        message = json_sprintf("%s must not stop: fewer than half of the storage hosts would run, "
-                               "so none of them would serve after a reboot; start or remove the "
-                               "hosts that are down first",
-                               host);
-    }
+        obstacle ? obstacle
+                 : stop_message(host, names, count, has_catalog, has_only_copy, n_one_copy);
     return json_pack("{s:s, s:b, s:o, s:i, s:o}", "host", host, "ok",
-                     count == 0 && !has_catalog && !waits, "message", message, "volume_count",
+                     count == 0 && !has_catalog && !obstacle, "message", message, "volume_count",
                      (int)count, "volumes", names);
 }
 

@@ -502,6 +502,7 @@ json_t *health_status(const struct health_input *in)
     health_check_space(in, &p);
     check_volumes(in, &p, &t);
     health_check_outages(in, &p);
+    health_check_leftovers(in, &p);
     json_t *schedules = check_schedules(in, &p);
     json_t *problems = problems_finish(&p);
     json_t *status =

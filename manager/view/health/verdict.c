@@ -161,9 +161,11 @@ bool verdict_works_without(const struct health_input *in, const struct verdict *
         struct absence away = {host, .impaired = true};
         for (unsigned i = 0; i < v->n_copies; i++)
             if (is_path_broken(in, c->disk, v->copy[i].disk) ||
-                is_path_broken(in, v->copy[i].disk, c->disk))
+                is_path_broken(in, v->copy[i].disk, c->disk) ||
+                (v->copy[i].disk && disk_marks(in, v->copy[i].disk).maintenance))
                 away.cut_off |= 1u << i;
-        if (takes_writes(c, away) && margin_without(v, away) >= 0)
+        if (!(away.cut_off >> (c - v->copy) & 1) && takes_writes(c, away) &&
+            margin_without(v, away) >= 0)
             return true;
     }
     return false;

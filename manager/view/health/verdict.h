@@ -99,7 +99,8 @@ struct disk_share *verdict_shares(const struct health_input *in, const struct ve
                                   uint32_t *ret_n);
 /* Adds the problems of one part's members. */
 void health_check_part(const struct health_input *in, struct verdict *v, struct problems *p);
-/* Returns true if some voter still reaches a majority without this host and the impaired disks. */
+/* Returns true if some voter still reaches a majority without this host and the impaired disks.
+ * Hosts under maintenance count as stopped. */
 bool verdict_works_without(const struct health_input *in, const struct verdict *v,
                            const char *host);
 /* Takes the verdict of a volume or of the catalog, and adds its problems. */

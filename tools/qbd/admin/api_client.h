@@ -9,6 +9,7 @@
 #include "tools/qbd/common/cli.h"
 
 #define API_CLIENT_WAIT_MS 15000u
+#define API_PATH_BYTES 1024 /* With the query. A manager accepts no longer one. */
 #define API_COOKIE_BYTES 128
 
 struct api_client {

@@ -170,7 +170,7 @@ void cluster_refresh(struct cluster_handle *c)
 json_t *cluster_call(struct cluster_handle *c, const char *method, json_t *body, struct why *why,
                      const char *path, ...)
 {
-    char text[512];
+    char text[API_PATH_BYTES];
     va_list ap;
     va_start(ap, path);
     vsnprintf(text, sizeof text, path, ap);

@@ -18,6 +18,7 @@
 #include "tools/qbd/backup/copy.h"
 #include "tools/qbd/backup/lock.h"
 #include "tools/qbd/backup/io/task.h"
+#include "tools/qbd/manage/snapshot_use.h"
 #include "tools/qbd/common/process.h"
 #include "tools/qbd/manage/snapshot.h"
 
@@ -42,6 +43,7 @@ struct creation {
     struct lock lock;
     union own_id own;
     int own_lock_fd;
+    struct snapshot_use *use;
     struct copy_out copy;
     struct backups earlier;      /* The backups of this volume, oldest first. */
     const struct backup *parent; /* One of them, or NULL. */
@@ -151,6 +153,7 @@ static int take_snapshot(struct creation *c, struct why *why)
     c->m->snapshot_id = c->own.id;
     json_t *snapshot =
         snapshot_take(c->cluster, c->m->volume_id, name, &c->m->snapshot_id, c->rq->freeze, why);
+    c->use = snapshot_use_begin(c->cluster, c->m->volume_id, &c->own.id);
     c->may_own_snapshot = snapshot || strcmp(c->cluster->api.code, "outcome_unknown") == 0;
     json_array_extend(c->result->warnings, json_object_get(snapshot, "warnings"));
     json_decref(snapshot);
@@ -515,6 +518,7 @@ int backup_create(struct cluster_handle *cluster, const struct backup_request *r
                          .own_lock_fd = -1};
     result->warnings = json_array();
     int err = back_up(&c, why);
+    snapshot_use_end(c.use);
     if (c.may_own_snapshot)
         release_snapshot(&c, !err);
     if (c.own_lock_fd >= 0)

@@ -21,6 +21,7 @@
 
 #include "base/util/json.h"
 #include "base/util/text.h"
+#include "tools/qbd/backup/io/partial.h"
 #include "tools/qbd/backup/io/task.h"
 #include "tools/qbd/common/sandbox.h"
 
@@ -385,6 +386,7 @@ int image_create(struct image *im, uint64_t size_bytes, struct why *why)
     snprintf(path, sizeof path, "%s%s.partial-XXXXXX", im->name[0] == '/' ? "" : "./", im->name);
     if (!mkdtemp(path))
         return fail(im, "create", errno, why);
+    im->lock_fd = partial_claim(path);
     const char *slash = strrchr(im->name, '/');
     if (snprintf(im->temporary, PATH_MAX, "%s/%s", path, slash ? slash + 1 : im->name) >=
             PATH_MAX ||
@@ -458,6 +460,6 @@ void image_close(struct image *im)
         close(im->fd);
     if (im->temporary[0]) {
         unlink(im->temporary);
-        rmdir(dirname(im->temporary));
+        partial_release(dirname(im->temporary), im->lock_fd);
     }
 }

@@ -21,6 +21,7 @@ struct image {
     pid_t server;           /* The process of qemu-nbd, if it is positive. */
     int fd;
     bool follows;
+    int lock_fd; /* From partial_claim(), if `temporary` is set. */
 };
 
 bool image_format_is_known(const char *format);

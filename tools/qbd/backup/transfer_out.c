@@ -11,6 +11,7 @@
 #include "base/util/text.h"
 #include "tools/qbd/backup/copy.h"
 #include "tools/qbd/backup/io/task.h"
+#include "tools/qbd/manage/snapshot_use.h"
 #include "tools/qbd/common/process.h"
 #include "tools/qbd/manage/output.h"
 
@@ -121,7 +122,9 @@ static int export_present(struct invocation *in, const char *volume_id, struct i
     json_t *snapshot =
         snapshot_take(c, volume_id, name, &id, !in->option[VERB_NO_FREEZE], &in->why);
     output_warnings(in, snapshot);
+    struct snapshot_use *use = snapshot_use_begin(c, volume_id, &id);
     int err = snapshot ? export_snapshot(in, snapshot, im) : -1;
+    snapshot_use_end(use);
     if ((snapshot || verb_outcome_is_unknown(in)) && !drop_snapshot(c, volume_id, name, &why))
         fprintf(stderr, "%s: warning: the snapshot %s@%s is left: %s\n", in->name, in->argument[0],
                 name, why.text);

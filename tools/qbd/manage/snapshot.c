@@ -104,3 +104,18 @@ json_t *snapshot_get(struct invocation *in, const struct snapshot_name *name, bo
                               with_space ? "?space=true" : "")
                   : NULL;
 }
+
+json_t *volume_find_clones(struct invocation *in, json_t *volume)
+{
+    json_t *all = verb_call(in, "GET", NULL, "/v1/volumes?hidden=true&poll=false&base=%s",
+                            json_text_or(volume, "id", ""));
+    json_put_count(volume, "clones", json_array_size(all));
+    return all;
+}
+
+struct basis snapshot_basis(struct invocation *in, json_t *snapshot)
+{
+    json_auto_t *volume = json_pack("{ss}", "name", json_text_or(snapshot, "volume", ""));
+    return verb_basis(in, volume, "name", "/v1/volumes/%s",
+                      json_text_or(snapshot, "volume_id", ""));
+}

@@ -54,10 +54,7 @@ static int confirm_deletion(struct invocation *in, json_t *volume)
     char snapshots[96] = "", clones[160] = "";
     int64_t n = json_number_or(volume, "snapshots", 0);
     /* The manager cannot refuse a forced deletion for the sake of the clones. */
-    json_t *all = in->option[VERB_FORCE]
-                      ? verb_call(in, "GET", NULL, "/v1/volumes?hidden=true&poll=false&base=%s",
-                                  text_of(volume, "id"))
-                      : NULL;
+    json_t *all = in->option[VERB_FORCE] ? volume_find_clones(in, volume) : NULL;
     size_t n_clones = json_array_size(all);
     if (n > 0)
         snprintf(snapshots, sizeof snapshots, ", and its %" PRId64 " snapshot%s with %s more", n,
@@ -75,11 +72,17 @@ static int confirm_deletion(struct invocation *in, json_t *volume)
 
 static int delete_one(struct invocation *in, const char *name, json_t *volume)
 {
-    json_t *reply = verb_call(in, "DELETE", NULL, "/v1/volumes/%s?now=%s%s", text_of(volume, "id"),
-                              in->option[VERB_NOW] ? "true" : "false",
-                              in->option[VERB_FORCE]      ? "&force=true"
-                              : in->option[VERB_DEFERRED] ? "&deferred=true"
-                                                          : "");
+    /* The name also changes when a volume leaves the trash. */
+    bool is_in_trash = json_object_get(volume, "trash");
+    const char *shown = in->option[VERB_YES]     ? (is_in_trash ? "name" : "")
+                        : in->option[VERB_FORCE] ? "name size_bytes snapshots clones"
+                                                 : "name size_bytes snapshots";
+    struct basis basis = verb_basis(in, volume, shown, "/v1/volumes/%s", text_of(volume, "id"));
+    json_t *reply = verb_call_if(in, basis, "DELETE", NULL, "/v1/volumes/%s?now=%s%s",
+                                 text_of(volume, "id"), in->option[VERB_NOW] ? "true" : "false",
+                                 in->option[VERB_FORCE]      ? "&force=true"
+                                 : in->option[VERB_DEFERRED] ? "&deferred=true"
+                                                             : "");
     uint64_t keep_s = (uint64_t)json_number_or(reply, "trash_seconds", 0);
     output_warnings(in, reply);
     if (keep_s > 0)

@@ -328,7 +328,7 @@ bool verb_outcome_is_unknown(const struct invocation *in)
 json_t *verb_call(struct invocation *in, const char *method, json_t *body, const char *path, ...)
 {
     bool changes = strcmp(method, "GET") != 0;
-    char text[512];
+    char text[API_PATH_BYTES];
     va_list ap;
     va_start(ap, path);
     vsnprintf(text, sizeof text, path, ap);

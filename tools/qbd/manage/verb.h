@@ -92,6 +92,19 @@ _Noreturn void verb_misused(struct invocation *in, const char *fmt, ...) PRINTF_
  * the invocation owns, or NULL. After a failed change, in->why also states the outcome. */
 json_t *verb_call(struct invocation *in, const char *method, json_t *body, const char *path, ...)
     PRINTF_LIKE(4, 5);
+/* The state on which a change is based, because a question has shown it or a value depends on it.
+ */
+struct basis {
+    json_t *expected; /* The invocation owns it. */
+    char path[256];   /* A GET of this path returns the subject, or a list that has it. */
+};
+/* Takes the members `keys`, which are separated by spaces, from `subject`, which may be NULL. */
+struct basis verb_basis(struct invocation *in, json_t *subject, const char *keys, const char *path,
+                        ...) PRINTF_LIKE(4, 5);
+/* Like verb_call(), but fails with the code "changed" unless the basis still holds. Use it for
+ * every request that follows verb_confirm(). */
+json_t *verb_call_if(struct invocation *in, struct basis basis, const char *method, json_t *body,
+                     const char *path, ...) PRINTF_LIKE(5, 6);
 /* Returns true if the last call may have changed something although it failed. */
 bool verb_outcome_is_unknown(const struct invocation *in);
 /* Says what would be lost, and asks on a terminal, unless --yes was given. Returns 0 or -1. */

@@ -17,17 +17,21 @@ enum { AT_CLIENTS = 2, AT_DIRECT = 4 }; /* See describe_usage() in nbdserver/ser
 
 struct disruption {
     struct cluster_handle cluster;
-    unsigned n_warnings;
+    json_t *shown;
+    unsigned n_warnings; /* Only the new ones. */
 };
 
 static PRINTF_LIKE(2, 3) void warn_of(struct disruption *d, const char *format, ...)
 {
+    char text[2 * WHY_MAX];
     va_list ap;
     va_start(ap, format);
-    fputs("warning: ", stderr);
-    vfprintf(stderr, format, ap);
-    fputc('\n', stderr);
+    vsnprintf(text, sizeof text, format, ap);
     va_end(ap);
+    if (json_object_get(d->shown, text))
+        return;
+    json_object_set_new_nocheck(d->shown, text, json_true());
+    fprintf(stderr, "warning: %s\n", text);
     d->n_warnings++;
 }
 
@@ -116,9 +120,9 @@ static int check_direct_clients(void *user, const struct node_config *c, struct 
     return 0;
 }
 
-int disruption_confirm(const struct host *h, struct why *why)
+int disruption_confirm(const struct host *h, json_t *shown, struct why *why)
 {
-    struct disruption d = {0};
+    struct disruption d = {.shown = shown};
     if (cluster_open(&d.cluster, &(struct cluster_option){.root = h->root}, why) < 0)
         return -1;
     d.cluster.api.wait_ms = 0;
@@ -127,5 +131,6 @@ int disruption_confirm(const struct host *h, struct why *why)
     cluster_close(&d.cluster);
     if (err || d.n_warnings == 0 || !isatty(STDIN_FILENO))
         return err;
-    return confirm("disconnects these clients, unless you stop or migrate them first", why);
+    return confirm("disconnects these clients, unless you stop or migrate them first", why) < 0 ? -1
+                                                                                                : 1;
 }

@@ -6,7 +6,8 @@
 #include "tools/qbd/setup/host.h"
 
 /* Prints a warning for each such client. If there is one, it asks on a terminal whether to
- * continue, and returns -1 unless the user agrees. Otherwise it returns 0. */
-MUST_USE int disruption_confirm(const struct host *h, struct why *why);
+ * continue. It skips the warnings that are keys of the object `shown`, and adds the others to it.
+ * The result is 1 if the operator has agreed, 0 if there was no question, and otherwise -1. */
+MUST_USE int disruption_confirm(const struct host *h, json_t *shown, struct why *why);
 
 #endif

@@ -247,6 +247,9 @@ static int begin_recovery(const struct host *h, bool confirmed, struct why *why)
                  "authority that every host and NBD client must accept",
                  why) < 0))
         return -1;
+    /* A manager may have returned while the question was open. */
+    if (!confirmed && check_all_lost(h, why) < 0)
+        return -1;
     int err = file_replace(h->root, RECOVERY_FILE, 0644, "%s", host_has_joined(h) ? "" : "new\n");
     return err ? because(why, "cannot write to %s: %s", h->root, strerror(-err)) : 0;
 }

@@ -15,6 +15,7 @@
 struct restart {
     const struct host *host;
     bool force, has_turn;
+    json_t *warnings; /* Those that the operator has seen. */
     struct api_client api;
 };
 
@@ -63,10 +64,16 @@ static int await_leader(struct restart *r, const char *method, struct why *why)
 static int restart_daemon(void *user, const struct node_config *c, struct why *why)
 {
     struct restart *r = user;
-    if (!host_is(r->host, "client")) {
-        if (await_leader(r, "POST", why) < 0)
+    /* Clients may connect during the wait for the turn, and hosts may fail during a question. */
+    for (int asked = 1; asked;) {
+        if (!host_is(r->host, "client")) {
+            if (await_leader(r, "POST", why) < 0)
+                return -1;
+            r->has_turn = true;
+        }
+        asked = c->node.role == ROLE_FRONTEND ? disruption_confirm(r->host, r->warnings, why) : 0;
+        if (asked < 0)
             return -1;
-        r->has_turn = true;
     }
     printf("restarting %s\n", c->node.name);
     outcome_flush_stdout();
@@ -76,11 +83,14 @@ static int restart_daemon(void *user, const struct node_config *c, struct why *w
 int restart_host(const struct host *h, bool force, struct why *why)
 {
     struct host_path tls = host_path(h, "tls");
-    struct restart r = {
-        .host = h, .force = force, .api = {.tls_dir = tls.s, .wait_ms = API_CLIENT_WAIT_MS}};
+    json_auto_t *warnings = json_object();
+    struct restart r = {.host = h,
+                        .force = force,
+                        .warnings = warnings,
+                        .api = {.tls_dir = tls.s, .wait_ms = API_CLIENT_WAIT_MS}};
     if (host_check_level(h, why) < 0)
         return why_append(why, "nothing was restarted");
-    if (disruption_confirm(h, why) < 0)
+    if (disruption_confirm(h, warnings, why) < 0)
         return -1;
     outcome_if_interrupted("%s may be under maintenance, with a daemon stopped. Run qbd host "
                            "restart again",

@@ -343,7 +343,8 @@ int setup_promote(struct host *h, struct why *why)
     if (!host_is(h, "manager"))
         return because(why,
                        "%s stays a storage host, because the cluster already has three managers; "
-                       "if the host of one is lost, run qbd host remove first, or else run qbd "
+                       "if the host of one is lost or has not finished its join (see qbd status), "
+                       "run qbd host remove first, or else run qbd "
                        "host demote there",
                        h->name);
     /* The renewer reads the host's role only when it starts. */

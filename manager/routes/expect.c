@@ -1,0 +1,88 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Conditional changes (docs/reference/api.md#conditional-changes).
+ *
+ * Invariant: nothing can change the subject between the check and the action. A change of the
+ * catalog follows its check in the same callback. A change of a volume is checked against the
+ * membership that its compare-and-swap replaces. */
+#include "base/proto/client_list.h"
+#include "base/rpc/expectation.h"
+#include "manager/routes/routes.h"
+
+json_t *request_expectation(const struct api_request *rq)
+{
+    return json_loads(field_text(rq->query, "expect"), JSON_REJECT_DUPLICATES, NULL);
+}
+
+bool request_is_conditional(const struct api_request *rq)
+{
+    return json_object_get(rq->query, "expect");
+}
+
+static bool is_as_expected(const struct api_request *rq, json_t *present, struct why *why)
+{
+    json_auto_t *expected = request_expectation(rq);
+    int err = expectation_check(expected, present, why);
+    json_decref(present);
+    return err == 0;
+}
+
+bool request_check_expected(struct api_request *rq, json_t *present)
+{
+    struct why why;
+    if (is_as_expected(rq, present, &why))
+        return true;
+    if (rq->job)
+        job_fail(rq->job, 412, "changed", "%s", why.text);
+    else
+        api_fail(rq, 412, "changed", "cannot change %s: %s", rq->path, why.text);
+    return false;
+}
+
+static unsigned count_clones(const struct managed_volume *origin)
+{
+    const struct managed_volume *v;
+    unsigned n = 0;
+    for (uint32_t i = 0; (v = managed_next(origin->manager, &i));)
+        n += managed_label(v)->base.group == origin->id && managed_is_wanted(v) &&
+             group_reports(&v->first);
+    return n;
+}
+
+json_t *expect_describe_volume(const struct managed_volume *v, const struct membership *m)
+{
+    const struct label *l = &m->label;
+    const struct inventory_group *reports = group_reports(&v->first);
+    if (!reports) /* As in health_missing_volume(). */
+        return json_pack("{ss si si si}", "name", managed_name(v), "size_bytes", 0, "snapshots", 0,
+                         "clones", count_clones(v));
+    json_auto_t *settings = settings_to_json(v->manager);
+    json_t *o = json_pack("{sb so so sO}", "read_only", l->flags & LABEL_READ_ONLY, "clients",
+                          client_list_split(label_clients(l)), "rollback", health_rollback(l),
+                          "keep-trash", json_object_get(settings, "keep-trash"));
+    json_put_text(o, "name", l->name);
+    json_put_text(o, "class", l->disk_class);
+    json_put_count(o, "size_bytes", m->size_blocks * BLOCK_SIZE);
+    json_put_count(o, "replicas", l->n_replicas);
+    json_put_count(o, "iops_limit", l->limit.iops);
+    json_put_count(o, "bandwidth_limit_bytes", (uint64_t)l->limit.kib_per_s << 10);
+    json_put_count(o, "clones", count_clones(v));
+    json_put_count(o, "snapshots",
+                   managed_knows_snapshots(v) ? table_count_snapshots(v->snapshots)
+                                              : inventory_space(reports).n_snapshots);
+    return o;
+}
+
+int edit_if_expected(struct change *c, struct membership *m)
+{
+    const struct api_job *job = c->user;
+    const struct membership before = *m;
+    struct why why;
+    if (m->label.state == LABEL_DELETED ||
+        is_as_expected(job->rq, expect_describe_volume(job->volume, m), &why))
+        return job->edit(c, m);
+    /* The difference may be the work of this request's last attempt, whose reply was lost. */
+    if (c->in_doubt && job->edit(c, m) == 0 && !c->table_change.verb &&
+        memcmp(m, &before, sizeof before) == 0)
+        return 0;
+    return change_refuse(c, -EBADE, "%s", why.text);
+}

@@ -1,0 +1,195 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Finds what commands have begun and not ended, with its owner and its deadline
+ * (docs/internals/cluster.md#leftovers).
+ *
+ * Invariant: a deadline only makes the status name the leftover. Nothing is deleted or released
+ * here, because a silent command may still run. */
+#include <endian.h>
+#include <fnmatch.h>
+#include <stdlib.h>
+
+#include "base/rpc/principal.h"
+#include "base/util/parse.h"
+#include "manager/routes/routes.h"
+#include "manager/schedule/schedule.h"
+
+#define JOIN_DEADLINE_S 30u
+#define SNAPSHOT_DEADLINE_S 60u           /* A command reports six times in this period. */
+#define UNREPORTED_DEADLINE_S (6 * 3600u) /* For a command that may be unable to report. */
+#define RESTART_DEADLINE_S 3600u
+#define MAINTENANCE_DEADLINE_S 86400u
+#define FETCHES_PER_TICK 32u
+
+#define DIGITS_2 "[0-9][0-9]"
+#define DIGITS_6 DIGITS_2 DIGITS_2 DIGITS_2
+#define HEX_4 "[0-9a-f][0-9a-f][0-9a-f][0-9a-f]"
+#define EXPORT_PREFIX BACKUP_SNAPSHOT_PREFIX "export-"
+#define BACKUP_PATTERN BACKUP_SNAPSHOT_PREFIX DIGITS_2 DIGITS_6 "-" DIGITS_6 "-" HEX_4
+#define HOST_HASH_OFFSET 8u /* See union own_id in tools/qbd/backup/create.c. */
+
+struct survey {
+    struct manager *manager;
+    json_t *found;
+    unsigned n_fetches;
+};
+
+static struct why key_of(const char *prefix, const char *name)
+{
+    struct why key;
+    because(&key, "%s_%s", prefix, name);
+    return key;
+}
+
+/* Returns the entry. Its age counts from the tick in which this leader has first seen it. */
+static json_t *note(struct survey *s, const char *key, enum leftover_kind kind, const char *subject,
+                    unsigned deadline_s)
+{
+    uint64_t now_ns = manager_now(s->manager);
+    json_t *entry = json_incref(json_object_get(s->manager->leftovers, key));
+    if (!entry)
+        entry = json_pack("{si si sI}", "kind", kind, "deadline_s", deadline_s, "since_ns",
+                          (json_int_t)now_ns);
+    json_put_text(entry, "subject", subject);
+    json_put_count(entry, "age_s", (now_ns - field_number(entry, "since_ns")) / NS_PER_S);
+    json_object_set_new(s->found, key, entry);
+    return entry;
+}
+
+/* ---- temporary snapshots ---- */
+
+/* The name of an export's snapshot and the id of a backup's snapshot have a hash of their host. */
+static json_t *find_owner(const struct book *book, const struct snapshot_row *row, bool is_export)
+{
+    uint32_t hash =
+        is_export ? htobe32((uint32_t)strtoul(row->name + strlen(EXPORT_PREFIX), NULL, 16)) : 0;
+    struct node n;
+    if (!is_export)
+        memcpy(&hash, row->ref.id.b + HOST_HASH_OFFSET, sizeof hash);
+    for (uint32_t i = 0; book_get(book, i, &n); i++)
+        if (n.host[0] && memcmp(pki_digest(n.host, strlen(n.host)).bytes, &hash, sizeof hash) == 0)
+            return json_sprintf("host:%s", n.host);
+    return json_string("an unknown host");
+}
+
+static void note_snapshot(struct survey *s, const struct managed_volume *v,
+                          const struct snapshot_row *row)
+{
+    const struct book *book = s->manager->book;
+    bool is_export = fnmatch(EXPORT_PREFIX HEX_4 HEX_4, row->name, 0) == 0;
+    bool is_csi = fnmatch("csi.clone-*", row->name, 0) == 0;
+    if (!is_export && !is_csi && fnmatch(BACKUP_PATTERN, row->name, 0) != 0)
+        return;
+    struct why title;
+    because(&title, "%s@%s", managed_name(v), row->name);
+    bool reports = !is_csi && book_settings(book).level > LEVEL_MIN;
+    json_t *entry =
+        note(s, key_of(group_key(v->id).text, snapshot_id_text(&row->ref.id).s).text,
+             LEFTOVER_SNAPSHOT, title.text, reports ? SNAPSHOT_DEADLINE_S : UNREPORTED_DEADLINE_S);
+    if (!json_object_get(entry, "owner"))
+        json_object_set_new(entry, "owner",
+                            is_csi ? json_string("the CSI driver")
+                                   : find_owner(book, row, is_export));
+}
+
+/* While a newer table is fetched, the last one keeps the ages of its snapshots. */
+static void survey_volume(struct survey *s, struct managed_volume *v)
+{
+    if (!managed_label(v)->table_version || !managed_is_wanted(v) || managed_is_hidden(v))
+        return;
+    if (!managed_knows_snapshots(v) && rule_has_majority(&v->first, 0) &&
+        s->n_fetches++ < FETCHES_PER_TICK)
+        managed_fetch_snapshots(v);
+    for (unsigned i = 0; i < table_n_rows(v->snapshots); i++) {
+        const struct snapshot_row *row = &v->snapshots->row[i];
+        /* Most snapshots belong to schedules, and matching their names would cost time. */
+        if (row->state == SNAPSHOT_LIVE &&
+            strncmp(row->name, SCHEDULE_PREFIX, strlen(SCHEDULE_PREFIX)) != 0)
+            note_snapshot(s, v, row);
+    }
+}
+
+void leftovers_renew(const struct managed_volume *v, const char *snapshot_id)
+{
+    json_t *entry =
+        json_object_get(v->manager->leftovers, key_of(group_key(v->id).text, snapshot_id).text);
+    if (!entry)
+        return;
+    json_put_count(entry, "since_ns", manager_now(v->manager));
+    json_put_count(entry, "deadline_s", SNAPSHOT_DEADLINE_S);
+}
+
+/* ---- joins ---- */
+
+static bool has_daemon(const struct inventory_nodes *all, const char *host)
+{
+    for (uint32_t i = 0; i < all->n; i++)
+        if (!inventory_is_removed(all->at[i]) && strcmp(all->at[i]->node.host, host) == 0)
+            return true;
+    return false;
+}
+
+static void survey_join(struct survey *s, const struct node *host)
+{
+    const struct manager *m = s->manager;
+    char id[37];
+    if (host->principal.role < PRINCIPAL_STORAGE || !host->host[0] ||
+        has_daemon(&m->inventory->managers, host->host))
+        return;
+    bool manages = principal_runs_manager(m->book, host);
+    if (!manages && (has_daemon(&m->inventory->frontends, host->host) ||
+                     has_daemon(&m->inventory->disks, host->host)))
+        return;
+    json_t *record = catalog_get(m->term.catalog, "node", uuid_format(&host->identity, id));
+    json_t *entry = note(s, id, LEFTOVER_JOIN, host->host, JOIN_DEADLINE_S);
+    json_put_text(entry, "owner", json_text_or(record, "created_by", "an operator"));
+    json_object_set_new(entry, "manages", json_boolean(manages));
+}
+
+/* ---- maintenance and restarts ---- */
+
+void leftovers_sign(const struct api_request *rq, const char *mark, json_t *changes)
+{
+    if (!json_object_get(changes, mark))
+        return;
+    json_object_update_new(
+        changes,
+        field_flag(changes, mark)
+            ? json_pack("{ss sI}", key_of(mark, "by").text, request_party(rq).text,
+                        key_of(mark, "s").text, (json_int_t)wall_clock_s(rq->manager->reactor))
+            : json_pack("{sn sn}", key_of(mark, "by").text, key_of(mark, "s").text));
+}
+
+/* These deadlines may be longer than a term, so they use the date in the record. A mark of version
+ * 0.2 has none. */
+static void survey_mark(struct survey *s, json_t *host, const char *mark, enum leftover_kind kind,
+                        unsigned deadline_s)
+{
+    if (!field_flag(host, mark) || field_flag(host, "removed"))
+        return;
+    const char *name = field_text(host, "key");
+    uint64_t now_s = wall_clock_s(s->manager->reactor),
+             since_s = field_number(host, key_of(mark, "s").text);
+    json_t *entry = note(s, key_of(mark, name).text, kind, name, deadline_s);
+    json_put_text(entry, "owner", json_text_or(host, key_of(mark, "by").text, "an operator"));
+    if (since_s && since_s <= now_s)
+        json_put_count(entry, "age_s", now_s - since_s);
+}
+
+void leftovers_tick(struct manager *m)
+{
+    struct survey s = {.manager = m, .found = json_object()};
+    struct managed_volume *v;
+    struct node n;
+    const char *name;
+    json_t *host, *hosts = catalog_all(m->term.catalog, "host");
+    json_object_foreach(hosts, name, host) {
+        survey_mark(&s, host, "maintenance", LEFTOVER_MAINTENANCE, MAINTENANCE_DEADLINE_S);
+        survey_mark(&s, host, "restarting", LEFTOVER_RESTART, RESTART_DEADLINE_S);
+    }
+    for (uint32_t cursor = 0; principal_next(m->book, &cursor, &n);)
+        survey_join(&s, &n);
+    for (uint32_t i = 0; (v = managed_next(m, &i));)
+        survey_volume(&s, v);
+    json_decref(m->leftovers);
+    m->leftovers = s.found;
+}

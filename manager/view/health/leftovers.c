@@ -1,0 +1,72 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The problems of what a command has left behind (docs/internals/cluster.md#leftovers). */
+#include "manager/view/health/health_internal.h"
+
+#define SNAPSHOTS_NAMED 10u /* The size of the status must not depend on the number of volumes. */
+
+static void add_problem(json_t *leftover, struct problems *p)
+{
+    const char *subject = json_text_or(leftover, "subject", ""),
+               *owner = json_text_or(leftover, "owner", "");
+    uint64_t deadline_ns = (uint64_t)json_number_or(leftover, "deadline_s", 0) * NS_PER_S;
+    switch (json_number_or(leftover, "kind", 0)) {
+    case LEFTOVER_SNAPSHOT:
+        problems_add(
+            p, HEALTH_WARNING, "snapshot_abandoned", subject,
+            advice_format("Check that its command has ended, because a paused command or qbd 0.2 "
+                          "does not report. Then run `qbd snapshot delete %s --deferred`. An "
+                          "export also leaves a directory FILE.partial-* on its host.",
+                          subject)
+                .s,
+            "this temporary snapshot takes space, and its export, backup or clone (by %s) has not "
+            "reported for over %s",
+            owner, duration_text(deadline_ns).s);
+        break;
+    case LEFTOVER_JOIN:
+        problems_add(
+            p, HEALTH_WARNING, "join_unfinished", subject,
+            advice_format("Unless `qbd cluster join` or `qbd host promote` still runs there, "
+                          "repeat it. To give the host up, run `qbd host remove %s`, and then `qbd "
+                          "host promote` on another host if a manager is missing.",
+                          subject)
+                .s,
+            "this host was admitted by %s, but %s", owner,
+            json_is_true(json_object_get(leftover, "manages"))
+                ? "its manager has never started; it holds the place of a manager and the key of "
+                  "the CA"
+                : "its daemons have never started");
+        break;
+    case LEFTOVER_MAINTENANCE:
+        problems_add(p, HEALTH_WARNING, "maintenance_overdue", subject,
+                     advice_format("Run `qbd host maintenance %s off`. If the work continues, run "
+                                   "`qbd host maintenance %s on` again.",
+                                   subject, subject)
+                         .s,
+                     "its maintenance (by %s) has lasted for over %s; its replicas are not healed, "
+                     "and other hosts cannot stop",
+                     owner, duration_text(deadline_ns).s);
+        break;
+    default:
+        problems_add(p, HEALTH_WARNING, "restart_unfinished", subject,
+                     advice_format("Unless `qbd host restart` still runs there, repeat it, or run "
+                                   "`qbd host maintenance %s off`.",
+                                   subject)
+                         .s,
+                     "its restart (by %s) has lasted for over %s; its replicas are not healed, and "
+                     "other hosts cannot stop",
+                     owner, duration_text(deadline_ns).s);
+    }
+}
+
+void health_check_leftovers(const struct health_input *in, struct problems *p)
+{
+    unsigned n_snapshots = 0;
+    const char *key;
+    json_t *one;
+    problems_select(p, 0, NULL);
+    json_object_foreach(in->leftovers, key, one)
+        if (json_number_or(one, "age_s", 0) >= json_number_or(one, "deadline_s", 0) &&
+            (json_number_or(one, "kind", 0) != LEFTOVER_SNAPSHOT ||
+             n_snapshots++ < SNAPSHOTS_NAMED))
+            add_problem(one, p);
+}

@@ -1,0 +1,210 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A check and its action are one step, and the status names what a command has left behind. */
+#include "tests/lib/manager/cluster_rig.h"
+
+#include <inttypes.h>
+
+#include "base/rpc/principal.h"
+#include "base/util/text.h"
+#include "manager/routes/routes.h"
+
+#define DB "/v1/volumes/%" PRIu64
+
+static PRINTF_LIKE(2, 3) void refused(const char *code, const char *format, ...)
+{
+    char request[256];
+    va_list args;
+    va_start(args, format);
+    vsnprintf(request, sizeof request, format, args);
+    va_end(args);
+    assert_string_equal(
+        field_text(json_object_get(ask_manager(leader(), request), "error"), "code"), code);
+}
+
+static struct manager *leading(void)
+{
+    return daemon_named(leader())->frontend->manager;
+}
+
+static void assert_no_problem(void)
+{
+    assert_string_equal(field_text(status(), "health"), "ok");
+}
+
+/* ---- conditions ---- */
+
+static struct api_request *begin_growth(uint64_t from_bytes, bool *done)
+{
+    struct why text;
+    because(&text, "PATCH " DB "?expect={'size_bytes':%" PRIu64 "} {'size_bytes':%" PRIu64 "}", db,
+            from_bytes, from_bytes + BLOCK_SIZE);
+    struct api_request *rq = parse_request(text.text, done);
+    api_submit(leading(), rq);
+    return rq;
+}
+
+static void one_of_two_equal_resizes_succeeds(void **state)
+{
+    uint64_t size = field_number(ask("GET " DB, db), "size_bytes");
+    bool done;
+    struct api_request *first = begin_growth(size, &done), *second = begin_growth(size, &done);
+    pass_s(10);
+    assert_int_equal(first->response.status, 200);
+    assert_int_equal(second->response.status, 412);
+}
+
+static void a_resize_recognizes_its_own_work_after_a_lost_reply(void **state)
+{
+    uint64_t size = field_number(ask("GET " DB, db), "size_bytes");
+    bool done;
+    connect_client("fe2", "db");
+    pass_s(5);
+    struct api_request *rq = begin_growth(size, &done);
+    while (!rq->job->change.in_doubt)
+        assert_true(sim_step(cluster->world));
+    lower_mtu("fe2", "m1");
+    pass_s(2);
+    assert_false(done);
+    power_off("fe2");
+    pass_s(30);
+    assert_int_equal(rq->response.status, 200);
+    assert_int_equal(field_number(rq->response.json, "size_bytes"), size + BLOCK_SIZE);
+}
+
+static void each_change_checks_its_condition(void **state)
+{
+    ask("POST " DB "/snapshots {'name':'s'}", db);
+    ask("PUT " DB "/schedule?expect={'keep':null} {'every':'1h','keep':2}", db);
+    refused("invalid", "DELETE " DB "?expect=db", db);
+    refused("changed", "DELETE " DB "?expect={'snapshots':0}", db);
+    refused("changed", "DELETE " DB "/snapshots/s?expect={'name':'old'}", db);
+    refused("changed", "DELETE " DB "/attachment?force&only=h1&expect={'name':'old'}", db);
+    refused("changed", "POST " DB "/rollback?expect={'name':'old'} {'snapshot':'s'}", db);
+    refused("changed", "PUT " DB "/schedule?expect={'keep':null} {'every':'1h','keep':1}", db);
+    refused("changed", "DELETE " DB "/schedule?expect={'keep':1}", db);
+    refused("changed", "DELETE /v1/disks/d3?force&expect={'state':'down'}");
+    refused("changed", "POST /v1/disks/d3/drain?expect={'volumes':0}");
+    refused("changed", "PATCH /v1/disks/d3?expect={'class':'old'} {'class':'new'}");
+    refused("changed", "PATCH /v1/hosts/h3?expect={'ok':false} {'maintenance':true}");
+    refused("changed", "PATCH /v1/settings?expect={'rebalance':'on'} {'rebalance':'on'}");
+    refused("changed", "POST /v1/catalog?expect={'generation':0} {'rebuild':true}");
+    refused("changed", "DELETE /v1/orphans/7?expect={'name':'old'}");
+    ask("DELETE " DB "?expect={'name':'db','snapshots':5,'clones':0}", db);
+}
+
+/* ---- turns ---- */
+
+static bool may_stop(const char *host)
+{
+    return field_flag(ask("GET /v1/hosts/%s/ok-to-stop", host), "ok");
+}
+
+static void maintenance_takes_the_turn_to_stop(void **state)
+{
+    add_disk("h4", RIG_DISK_BYTES);
+    pass_s(5);
+    assert_true(may_stop("h2") && may_stop("h3"));
+    ask("PATCH /v1/hosts/h2 {'maintenance':true}");
+    refused("refused", "PATCH /v1/hosts/h3 {'maintenance':true}");
+    ask("PATCH /v1/hosts/h4 {'maintenance':true}"); /* It shares no volume with h2. */
+    assert_true(may_stop("h2") && !may_stop("h3") && may_stop("h4"));
+    ask("PATCH /v1/hosts/h3 {'maintenance':true,'force':true}");
+    assert_false(may_stop("h2") || may_stop("h3"));
+    ask("PATCH /v1/hosts/h3 {'maintenance':false}");
+    power_off("h3");
+    expect_problem("host_down", "h3", "");
+    ask("PATCH /v1/hosts/h3 {'maintenance':true}");
+    assert_false(may_stop("h2"));
+}
+
+/* ---- leftovers ---- */
+
+static void backdate(const char *key, uint64_t by_s)
+{
+    struct catalog *c = leading()->term.catalog;
+    uint64_t since_s = field_number(catalog_get(c, "host", "h2"), key);
+    pass_s(5);
+    assert_no_problem();
+    assert_int_equal(
+        catalog_update(c, "host", "h2", json_pack("{sI}", key, (json_int_t)(since_s - by_s))), 0);
+}
+
+/* Advice: maintenance_overdue, restart_unfinished */
+static void a_forgotten_turn_is_named(void **state)
+{
+    ask("POST /v1/hosts/h2/restart {}");
+    backdate("restarting_s", 3600);
+    expect_problem("restart_unfinished", "h2", "`qbd host maintenance h2 off`");
+    refused("refused", "PATCH /v1/hosts/h3 {'maintenance':true}");
+    ask("PATCH /v1/hosts/h2 {'maintenance':false}");
+    ask("PATCH /v1/hosts/h2 {'maintenance':true}");
+    backdate("maintenance_s", 86400);
+    json_t *problem = expect_problem("maintenance_overdue", "h2", "`qbd host maintenance h2 on`");
+    assert_non_null(strstr(field_text(problem, "message"), "h1"));
+    ask("PATCH /v1/hosts/h2 {'maintenance':true}");
+    expect_healthy();
+}
+
+/* Advice: join_unfinished */
+static void an_abandoned_join_is_named(void **state)
+{
+    struct node host = principal_make("new", PRINCIPAL_STORAGE, &(struct pki_digest){{99}});
+    TEXT_SET(host.host, "new");
+    host.principal.life_s = PKI_DAY_S;
+    host.principal.expires_s = wall_clock_s(leading()->reactor) + PKI_DAY_S;
+    book_publish(leading()->book, &host);
+    pass_s(20);
+    assert_no_problem();
+    expect_problem("join_unfinished", "new", "`qbd host remove new`");
+    ask("DELETE /v1/hosts/new");
+    expect_healthy();
+}
+
+/* Advice: snapshot_abandoned */
+static void a_temporary_snapshot_is_named_when_its_reports_end(void **state)
+{
+    const char *name = "backup-export-97fb5f85"; /* The hash of h3. */
+    ask("POST " DB "/snapshots {'name':'backup-monday'}", db);
+    const char *id = field_text(ask("POST " DB "/snapshots {'name':'%s'}", db, name), "id");
+    for (unsigned i = 0; i < 9; i++) {
+        pass_s(10);
+        assert_no_problem();
+        ask("PUT " DB "/snapshots/%s/use", db, id);
+    }
+    pass_s(60);
+    json_t *problem = expect_problem("snapshot_abandoned", NULL, "`qbd snapshot delete db@backup-");
+    assert_non_null(strstr(field_text(problem, "message"), "h3"));
+    ask("DELETE " DB "/snapshots/%s?deferred", db, name);
+    expect_healthy();
+}
+
+/* The rig has no launcher, so each backup fails. */
+static void a_schedule_replaces_the_deleted_snapshot_of_a_failed_backup(void **state)
+{
+    ask("PUT " DB "/schedule {'every':'1d','keep':5,'target':'/b'}", db);
+    expect_problem("schedule_failed", "", "");
+    json_t *before = ask("GET " DB "/schedule", db);
+    ask("DELETE " DB "/snapshots/%s", db, field_text(before, "last_snapshot"));
+    pass_s(30);
+    json_t *after = ask("GET " DB "/schedule", db), *all = ask("GET /v1/snapshots");
+    assert_int_equal(json_array_size(all), 1);
+    assert_string_equal(field_text(after, "last_snapshot"),
+                        field_text(json_array_get(all, 0), "name"));
+    assert_string_equal(field_text(after, "next_at"), field_text(before, "next_at"));
+}
+
+int main(int argc, char **argv)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(one_of_two_equal_resizes_succeeds),
+        TEST(a_resize_recognizes_its_own_work_after_a_lost_reply),
+        TEST(each_change_checks_its_condition),
+        TEST(maintenance_takes_the_turn_to_stop),
+        TEST(a_forgotten_turn_is_named),
+        TEST(an_abandoned_join_is_named),
+        TEST(a_temporary_snapshot_is_named_when_its_reports_end),
+        TEST(a_schedule_replaces_the_deleted_snapshot_of_a_failed_backup),
+    };
+    cmocka_set_test_filter(argv[1]);
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
