@@ -7,13 +7,18 @@
 #include <sys/stat.h>
 
 #include "base/daemon/minority.h"
+#include "base/daemon/write_check.h"
 #include "base/rpc/book_json.h"
 #include "base/daemon/host_address.h"
 #include "base/io/error.h"
+#include "base/rpc/findings.h"
+#include "base/discovery/port_check.h"
 #include "base/uring/uring.h"
+#include "base/util/json.h"
 #include "base/util/text.h"
 
 #define WATCH_INTERVAL_NS NS_PER_S
+#define INSPECTIONS_PER_WRITE 20u
 
 /* Root saves the host's book in the first place. On a client host, which runs no discovery, the
  * renewer saves it in the second. */
@@ -23,6 +28,8 @@ struct node_watch {
     struct daemon_node *node;
     struct reactor *reactor;
     struct discovery *discovery; /* NULL on a client host. */
+    struct port_check *ports;    /* NULL unless the daemon is a front end. */
+    uint64_t moved_until_ns;
     bool is_started;
     struct timer timer;
     struct node configured; /* Has the addresses of node.json. */
@@ -34,7 +41,9 @@ struct node_watch {
      * is not saved yet. */
     int64_t minority_ordered, minority_applied, minority_ended;
     bool has_news; /* Discovery should act at once. */
-    bool renewed, save_failed;
+    bool renewed, save_failed, write_failed;
+    uint64_t n_inspections;
+    json_t *saved_findings;
 };
 
 /* Files are replaced by rename, which changes the time of their directory. */
@@ -95,6 +104,13 @@ static void merge_host_books(struct node_watch *w)
     }
 }
 
+static void note_write(struct node_watch *w, int err, const struct why *why)
+{
+    w->write_failed = err != 0;
+    findings_set(book_findings(w->node->book), FINDING_STATE,
+                 err ? json_lossy_string(why->text) : NULL);
+}
+
 static void save_book(struct node_watch *w)
 {
     struct why why;
@@ -114,6 +130,26 @@ static void save_book(struct node_watch *w)
         log_warning("%s; after a restart, this daemon will begin with outdated addresses",
                     why.text);
     w->save_failed = err != 0;
+    note_write(w, err, &why);
+}
+
+/* A book that could not be saved is the better test, because it may be larger. */
+static void rehearse_write(struct node_watch *w)
+{
+    struct why why;
+    bool is_due = ++w->n_inspections % INSPECTIONS_PER_WRITE == 0 || w->write_failed;
+    if (is_due && w->saved_digest == book_digest(w->node->book))
+        note_write(w, write_check(w->node->dir, &why), &why);
+}
+
+static void save_findings(struct node_watch *w)
+{
+    json_auto_t *findings = findings_copy(book_findings(w->node->book));
+    if (json_equal(findings, w->saved_findings) ||
+        json_file_save(w->node->dir, FINDINGS_FILE, findings, &(struct why){0}) < 0)
+        return;
+    json_decref(w->saved_findings);
+    w->saved_findings = json_incref(findings);
 }
 
 static void inspect_host(void *arg)
@@ -126,6 +162,9 @@ static void inspect_host(void *arg)
     if (w->minority_ended && minority_save(w->node->dir, w->minority_ended, &(struct why){0}) == 0)
         w->minority_ended = 0;
     save_book(w);
+    rehearse_write(w);
+    if (node_only_forwards(&w->configured))
+        save_findings(w);
 }
 
 /* Returns true if the addresses have changed. */
@@ -157,6 +196,14 @@ static void inform_discovery(struct node_watch *w)
     w->has_news = false;
 }
 
+static void publish_address(const struct node_watch *w)
+{
+    struct findings *f = book_findings(w->node->book);
+    bool differs = strcmp(w->configured.address, w->found.address) != 0;
+    findings_set(f, FINDING_ADDRESS, differs ? json_lossy_string(w->configured.address) : NULL);
+    findings_set(f, FINDING_MOVED, io_now(w->reactor) < w->moved_until_ns ? json_true() : NULL);
+}
+
 static void schedule(struct node_watch *w)
 {
     timer_set(w->reactor, &w->timer, io_now(w->reactor) + WATCH_INTERVAL_NS);
@@ -169,10 +216,12 @@ static void on_inspected(void *arg)
     if (!w->is_started)
         return;
     if (take_addresses(w)) {
+        w->moved_until_ns = io_now(w->reactor) + FINDING_MOVED_S * NS_PER_S;
         host_address_move_others(n->book, &n->config.node);
         discovery_update(w->discovery, &n->config.node);
     }
     inform_discovery(w);
+    publish_address(w);
     if (w->renewed) {
         daemon_tls_reload(&n->tls, w->reactor);
         if (n->on_renewed)
@@ -281,6 +330,8 @@ void daemon_node_start(struct daemon_node *n, struct reactor *r)
     if (!node_only_forwards(&n->config.node))
         n->watch->discovery = discovery_start(r, n->book, &n->config.node, n->tls.tls);
     inform_discovery(n->watch);
+    if (n->config.node.role == ROLE_FRONTEND)
+        n->watch->ports = port_check_start(r, n->book, &n->config.node);
     daemon_tls_watch(&n->tls, r);
     schedule(n->watch);
 }
@@ -293,13 +344,17 @@ void daemon_node_stop(struct daemon_node *n)
     timer_cancel(w->reactor, &w->timer);
     discovery_free(w->discovery);
     w->discovery = NULL;
+    port_check_free(w->ports);
+    w->ports = NULL;
     w->is_started = false;
 }
 
 void daemon_node_close(struct daemon_node *n)
 {
-    if (n->watch)
+    if (n->watch) {
         save_book(n->watch);
+        json_decref(n->watch->saved_findings);
+    }
     tls_free(n->tls.tls);
     book_free(n->book);
     free(n->watch);

@@ -8,6 +8,7 @@
 #include <stdlib.h>
 
 #include "base/io/error.h"
+#include "base/rpc/findings.h"
 #include "base/util/crc32c.h"
 #include "base/util/hash.h"
 #include "base/util/version.h"
@@ -18,6 +19,7 @@ struct book {
     _Atomic uint32_t removals;
     _Atomic int64_t saved_removals; /* Or -1. */
     struct book_gate *gate;
+    struct findings *findings;
     pthread_mutex_t lock; /* Protects the fields below. It is never held during I/O. */
     struct cluster_settings settings;
     struct node **nodes;
@@ -47,6 +49,7 @@ struct book *book_new(const struct uuid *cluster)
     struct book *b = calloc_must(1, sizeof *b);
     b->cluster = *cluster;
     b->gate = book_gate_new();
+    b->findings = findings_new();
     b->saved_removals = -1;
     b->settings = (struct cluster_settings){.lease_ms = LEASE_DEFAULT_MS, .level = LEVEL_MIN};
     b->digest = book_hash(&b->settings, sizeof b->settings);
@@ -62,6 +65,7 @@ void book_free(struct book *b)
         free(b->nodes[i]);
     free(b->nodes);
     book_gate_free(b->gate);
+    findings_free(b->findings);
     hash_free(&b->by_identity);
     pthread_mutex_destroy(&b->lock);
     free(b);
@@ -75,6 +79,11 @@ const struct uuid *book_cluster(const struct book *b)
 uint64_t book_digest(const struct book *b)
 {
     return b->digest;
+}
+
+struct findings *book_findings(const struct book *b)
+{
+    return b->findings;
 }
 
 struct book_gate *book_gate(const struct book *b)

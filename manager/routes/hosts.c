@@ -3,6 +3,7 @@
 #include "base/rpc/principal.h"
 #include "manager/control/revocation.h"
 #include "manager/routes/routes.h"
+#include "base/rpc/findings.h"
 
 static bool next_on_host(const struct book *book, const char *host, uint32_t *cursor,
                          struct node *ret)
@@ -149,7 +150,34 @@ static const char *known_state(const char *state)
     return "unknown";
 }
 
-static void keep_report(struct manager *m, const char *host, json_t *volumes)
+/* The text comes from a client host, and is shown on an operator's terminal. */
+static void keep_printable(json_t *to, json_t *from, const char *key)
+{
+    char text[400];
+    snprintf(text, sizeof text, "%s", field_text(from, key));
+    for (char *c = text; *c; c++)
+        if (*c < ' ' || *c > '~')
+            *c = '?';
+    if (text[0])
+        json_object_set_new(to, key, json_string(text));
+}
+
+static json_t *known_findings(json_t *findings)
+{
+    json_t *kept = json_object(), *ports = json_object_get(findings, FINDING_PORTS), *cause;
+    json_auto_t *kept_ports = json_object();
+    const char *address;
+    keep_printable(kept, findings, FINDING_STATE);
+    keep_printable(kept, findings, FINDING_RENEWAL);
+    json_object_foreach(ports, address, cause)
+        if (json_object_size(kept_ports) < FINDING_PORTS_MAX)
+            keep_printable(kept_ports, ports, address);
+    if (json_object_size(kept_ports) > 0)
+        json_object_set(kept, FINDING_PORTS, kept_ports);
+    return kept;
+}
+
+static void keep_report(struct manager *m, const char *host, json_t *volumes, json_t *findings)
 {
     json_t *kept = json_object(), *one;
     const char *id;
@@ -157,9 +185,10 @@ static void keep_report(struct manager *m, const char *host, json_t *volumes)
         json_object_set_new(kept, id,
                             json_pack("{ss ss}", "token", field_text(one, "token"), "state",
                                       known_state(field_text(one, "state"))));
-    json_object_set_new(
-        m->host_reports, host,
-        json_pack("{sI so}", "received_ns", (json_int_t)manager_now(m), "volumes", kept));
+    json_object_set_new(m->host_reports, host,
+                        json_pack("{sI so so*}", "received_ns", (json_int_t)manager_now(m),
+                                  "volumes", kept, "findings",
+                                  findings ? known_findings(findings) : NULL));
     /* The next leader must know that this host's silence has a meaning. If the catalog is full, the
      * next report tries again. */
     if (json_object_size(volumes) > 0 &&
@@ -170,9 +199,9 @@ static void keep_report(struct manager *m, const char *host, json_t *volumes)
 void route_report_attachments(struct api_request *rq)
 {
     const char *host = rq->argument;
-    json_t *volumes;
+    json_t *volumes, *findings = NULL;
     rq->without_event = true;
-    if (!request_unpack(rq, "{so}", "volumes", &volumes))
+    if (!request_unpack(rq, "{so s?o}", "volumes", &volumes, "findings", &findings))
         return;
     if (rq->role != API_OPERATOR && (!rq->host || strcmp(rq->host, host) != 0)) {
         api_fail(rq, 403, "forbidden", "a host may report only its own attachments");
@@ -181,7 +210,7 @@ void route_report_attachments(struct api_request *rq)
     } else if (!has_nodes(rq->manager->book, host)) {
         fail_unknown(rq);
     } else {
-        keep_report(rq->manager, host, volumes);
+        keep_report(rq->manager, host, volumes, findings);
         api_reply(rq, 200, json_object());
     }
 }

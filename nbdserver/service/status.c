@@ -9,6 +9,7 @@
 #include <stdlib.h>
 
 #include "base/util/json.h"
+#include "base/rpc/findings.h"
 #include "base/util/log.h"
 #include "base/util/mark.h"
 #include "base/util/parse.h"
@@ -328,6 +329,7 @@ static json_t *describe_process(const struct service *s)
                           s->stopping ? "stopping" : "up", "accept_error", service_accept_error(s));
     json_put_count(o, "uptime_ms", (io_now(s->reactor) - s->started_ns) / NS_PER_MS);
     json_put_count(o, "log_lines_dropped", log_dropped_lines());
+    json_object_set_new(o, "findings", findings_copy(book_findings(s->options.book)));
     if (s->pool) {
         json_put_count(o, "threads", s->pool->n);
         json_object_set_new(o, "missing_threads", json_array());

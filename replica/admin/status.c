@@ -9,6 +9,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/daemon/write_check.h"
+#include "base/rpc/findings.h"
+#include "base/util/json.h"
 #include "replica/group/obstacles.h"
 #include "replica/resync/catchup.h"
 #include "replica/resync/resync.h"
@@ -222,6 +225,10 @@ static json_t *replica_problems(const struct replica *r)
                     "cannot open new connections to it.",
                     "cannot accept connections on %s: %s", r->server.listener->address,
                     error_text(r->server.listener->error));
+    json_auto_t *findings = findings_copy(book_findings(r->book));
+    if (json_object_get(findings, FINDING_STATE))
+        problem_add(problems, "state_unwritable", WRITE_CHECK_ADVICE, "%s",
+                    json_text_or(findings, FINDING_STATE, ""));
     uint64_t wait_ns = symptoms_wait_ns(r->storage->symptoms);
     if (storage_watch_wait_ns(r) >= REPORT_STALL_NS)
         problem_add(

@@ -95,6 +95,7 @@ set(rows
   "cluster/renew                full     -        -     45"
   "cluster/recover_resync       nightly  -        -     25"
   "cluster/recover              full     -        -     35"
+  "cluster/rehearsals           nightly  -        -     180"
   "cluster/heal                 full     -        -     35"
   "cluster/diverged             full     -        -     35"
   "cluster/rolling_restart      full     -        -     65"

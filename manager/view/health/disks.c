@@ -28,8 +28,10 @@ static void check_flags(const struct inventory_node *disk, struct problems *p)
 {
     uint32_t flags = inventory_disk_summary(disk).flags;
     problems_add_bad_key(p, disk->node.name, disk->status.bad_key);
-    if (flags)
-        problems_add_reported(p, disk->node.name, disk->status.problems, disk->status.n_problems);
+    /* rehearsals_check() reports an unwritable state once for the whole host. */
+    for (size_t i = 0; flags && i < disk->status.n_problems; i++)
+        if (strcmp(disk->status.problems[i].code, "state_unwritable") != 0)
+            problems_add_reported(p, disk->node.name, &disk->status.problems[i], 1);
     if (disk->status.json)
         return;
     if (flags & SHARD_STORAGE_LOST)

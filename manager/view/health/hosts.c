@@ -5,6 +5,7 @@
 #include "base/rpc/principal.h"
 #include "base/discovery/round.h"
 #include "base/util/parse.h"
+#include "manager/view/health/rehearsals.h"
 
 static void set_text(json_t *o, const char *key, const char *text)
 {
@@ -163,7 +164,7 @@ static json_t *stop_message(const char *host, json_t *names, uint32_t count, boo
                              ? "the host has the only replica of a volume, so add replicas, or "
                                "accept a pause with `qbd host restart --force`"
                              : "bring the other replicas up to date first, on disks without a "
-                               "problem or a broken path (see `qbd status`)";
+                               "problem, a blocked port or a broken path (see `qbd status`)";
     const char *first = json_string_value(json_array_get(names, 0));
     if (count > 1)
         return json_sprintf("%s must not stop: %" PRIu32 " volumes, such as %s, would have no "
@@ -252,6 +253,16 @@ json_t *health_turn_obstacle(const struct health_input *in, const char *host)
     return NULL;
 }
 
+static json_t *state_obstacle(const struct health_input *in, const char *host)
+{
+    const char *error = rehearsals_state_error(in, host);
+    return error ? json_sprintf("%s must not stop: its daemons may not start again, or only with "
+                                "outdated addresses and keys (%s); repair that first, or accept "
+                                "that the host may stay down",
+                                host, error)
+                 : NULL;
+}
+
 json_t *health_ok_to_stop(const struct health_input *in, const char *host)
 {
     const struct inventory *inv = in->inventory;
@@ -278,6 +289,8 @@ json_t *health_ok_to_stop(const struct health_input *in, const char *host)
                                 "so none of them would serve after a reboot; start or remove the "
                                 "hosts that are down first",
                                 host);
+    if (count == 0 && !has_catalog && !obstacle)
+        obstacle = state_obstacle(in, host);
     json_t *message =
         obstacle ? obstacle
                  : stop_message(host, names, count, has_catalog, has_only_copy, n_one_copy);

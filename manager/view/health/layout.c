@@ -2,6 +2,7 @@
 /* Finds the problems of where the managers and the hosts run (docs/guide/rescue.md). */
 #include "manager/view/health/health_internal.h"
 
+#include "base/rpc/findings.h"
 #include "base/rpc/principal.h"
 #include "manager/view/inventory/reach.h"
 
@@ -53,11 +54,13 @@ static void check_spread(const struct health_input *in, struct problems *p)
     }
 }
 
-/* Each of two daemons with the same identity keeps replacing the address of the other. */
+/* Each of two daemons with the same identity keeps replacing the address of the other. The
+ * address then alternates, although the process that answers has not changed its own. */
 static void check_clone(const struct health_input *in, const struct inventory_node *n,
                         struct problems *p)
 {
     if (inventory_is_removed(n) || n->n_returns < CLONE_RETURNS_MIN ||
+        (n->own_move_ns && in->now_ns < n->own_move_ns + FINDING_MOVED_S * NS_PER_S) ||
         in->now_ns >= n->moved_ns + INVENTORY_RETURN_NS)
         return;
     const char *a = n->node.address, *b = n->former_address;

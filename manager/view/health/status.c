@@ -3,6 +3,7 @@
 #include "base/proto/client_list.h"
 #include "base/rpc/draft.h"
 #include "manager/view/health/health_internal.h"
+#include "manager/view/health/rehearsals.h"
 
 #include <stdlib.h>
 
@@ -499,6 +500,7 @@ json_t *health_status(const struct health_input *in)
     health_check_layout(in, &p);
     check_daemons(in, &p);
     check_late_hosts(in, &p);
+    rehearsals_check(in, &p);
     health_check_space(in, &p);
     check_volumes(in, &p, &t);
     health_check_outages(in, &p);

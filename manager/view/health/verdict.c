@@ -3,6 +3,7 @@
  *
  * Invariant: a voter counts only on the evidence of a fresh row. */
 #include "manager/view/health/health_internal.h"
+#include "manager/view/health/rehearsals.h"
 
 #include <stdlib.h>
 
@@ -152,7 +153,7 @@ static bool is_path_broken(const struct health_input *in, const struct inventory
         if (strcmp(managers->at[i]->node.host, from->node.host) == 0 &&
             reach_is_broken(in->inventory, managers->at[i], to, in->now_ns))
             return true;
-    return false;
+    return from && to && rehearsals_path_is_blocked(in, from->node.host, to);
 }
 
 bool verdict_works_without(const struct health_input *in, const struct verdict *v, const char *host)

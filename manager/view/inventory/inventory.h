@@ -66,6 +66,7 @@ struct inventory_node {
     char former_address[ADDRESS_MAX_BYTES];
     uint64_t moved_ns;
     uint32_t n_returns;
+    uint64_t own_move_ns; /* When a front end last said that it has changed its address itself. */
 
     /* Only for a disk: */
     uint32_t n_shards;  /* 0 until it has answered. */

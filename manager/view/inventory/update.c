@@ -6,6 +6,7 @@
  */
 #include "manager/view/inventory/update.h"
 
+#include "base/rpc/findings.h"
 #include "base/util/log.h"
 #include "base/rpc/principal.h"
 #include "base/util/json.h"
@@ -329,6 +330,8 @@ void inventory_take_status(struct inventory *inv, struct inventory_node *n, json
         return;
     }
     n->status = status_decode_frontend(status);
+    if (json_object_get(json_object_get(status, "findings"), FINDING_MOVED))
+        n->own_move_ns = now_ns;
     sample_counter(&n->reads, n, "reads");
     sample_counter(&n->writes, n, "writes");
     sample_counter(&n->read_bytes, n, "read_bytes");

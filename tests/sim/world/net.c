@@ -510,7 +510,8 @@ static void syn_arrives(struct sim_event *e)
         wire_set_target(w, listener->reactor->host);
     bool is_full = listener && world->config.listen_backlog &&
                    listener->n_backlog >= world->config.listen_backlog;
-    if (is_full || w->pipe[0].link->down || w->pipe[1].link->down ||
+    bool is_blocked = w->pipe[0].link->blocked && strcmp(w->pipe[0].link->blocked, w->address) == 0;
+    if (is_full || is_blocked || w->pipe[0].link->down || w->pipe[1].link->down ||
         (w->host[1]->silent && !w->is_unix)) {
         if (world->now_ns >= w->syn_deadline_ns) {
             sim_sock_fail(w->end[0], ETIMEDOUT);

@@ -342,6 +342,7 @@ uint64_t sim_handshakes(const struct sim_world *w); /* How many the listening si
  * repeats them); new connections time out. */
 struct sim_link {
     bool down;
+    const char *blocked; /* A firewall drops new connections to this address. May be NULL. */
     struct sim_range latency_ns;
     uint32_t tail_one_in; /* one in so many pieces is late by tail_ns more; 0: none */
     struct sim_range tail_ns;

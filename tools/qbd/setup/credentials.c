@@ -19,6 +19,7 @@
 #include "tools/qbd/common/removal.h"
 #include "tools/qbd/setup/address.h"
 #include "tools/qbd/setup/operator_key.h"
+#include "tools/qbd/setup/reporter.h"
 
 #define CHECK_INTERVAL_MAX_MS \
     10000u /* For the certificate, the address and a client host's book. */
@@ -594,7 +595,8 @@ int credentials_reconnect(const struct host *h, const char *manager, const struc
     return err;
 }
 
-/* A certificate is replaced when a new one would last a third of the life longer. */
+/* A certificate is replaced when a new one would last a third of the life longer. An earlier
+ * request is a rehearsal, whose certificate is checked and discarded. */
 static int renew_if_due(const struct application *a, bool always_ask, int64_t *life_s,
                         struct why *why)
 {
@@ -606,7 +608,7 @@ static int renew_if_due(const struct application *a, bool always_ask, int64_t *l
     int result = is_due || always_ask ? renew(a, wanted_s, why) : 0;
     if (result > 0)
         log_info("renewed the certificate of %s", a->host->name);
-    return result < 0 && is_due ? -1 : 0;
+    return result < 0 ? -1 : 0;
 }
 
 void credentials_watch(const struct host *h)
@@ -614,12 +616,15 @@ void credentials_watch(const struct host *h)
     struct error_filter filter = {0};
     int64_t life_s = PKI_HOST_DAYS * PKI_DAY_S;
     uint64_t retry_ms = CHECK_INTERVAL_MIN_MS;
+    bool cannot_renew = false;
     for (uint64_t round = 1;; round++) {
         struct application a = {0};
         struct why why;
-        bool failed = credentials_repair(h, &why) < 0 || application_open(&a, h, &why) < 0 ||
-                      renew_if_due(&a, round % CHECKS_PER_REQUEST == 0, &life_s, &why) < 0 ||
-                      operator_key_certify(h, false, &why) < 0 ||
+        bool asks = cannot_renew || round % CHECKS_PER_REQUEST == 0;
+        cannot_renew = credentials_repair(h, &why) < 0 || application_open(&a, h, &why) < 0 ||
+                       renew_if_due(&a, asks, &life_s, &why) < 0;
+        reporter_note_renewal(cannot_renew ? &why : NULL);
+        bool failed = cannot_renew || operator_key_certify(h, false, &why) < 0 ||
                       (host_is(h, "client") && refresh_book(&a, &why) < 0);
         application_close(&a);
         if (failed && error_filter_admits(&filter, now_ms() * NS_PER_MS, why.text))

@@ -3,10 +3,13 @@
 #include "tools/qbd/setup/reporter.h"
 
 #include <inttypes.h>
+#include <pthread.h>
 #include <stdlib.h>
 #include <unistd.h>
 
+#include "base/daemon/write_check.h"
 #include "base/io/error.h"
+#include "base/rpc/findings.h"
 #include "base/util/json.h"
 #include "base/util/log.h"
 #include "base/util/thread.h"
@@ -14,16 +17,61 @@
 
 #define LOOK_MS 5000u
 #define REPEAT_MS 15000u
+#define RENEWAL_PATIENCE_MS 9000u /* Within this time, a report notices that no manager leads. */
 /* So many attachments fit into one request. The last places are kept for those with a fault. */
-#define REPORTED_MAX 850u
-#define REPORTED_WORKING_MAX 750u
+#define REPORTED_MAX 800u
+#define REPORTED_WORKING_MAX 700u
 
 struct reporter {
     /* Each is the member `volumes` of a HostReport (openapi.json), or NULL. */
     json_t *seen, *sent;
     uint64_t due_ms;
+    uint64_t settled_ms; /* Until then, the findings may date from a time without a network. */
     struct error_filter filter;
 };
+
+/* The renewals that have failed in a row while the leader was reachable. */
+static struct {
+    pthread_mutex_t mutex;
+    uint64_t first_ms, last_ms; /* 0 if there are none. */
+    struct why why;
+} failed_renewals = {.mutex = PTHREAD_MUTEX_INITIALIZER};
+
+void reporter_note_renewal(const struct why *failure)
+{
+    pthread_mutex_lock(&failed_renewals.mutex);
+    failed_renewals.last_ms = failure ? now_ms() : 0;
+    if (!failure || !failed_renewals.first_ms)
+        failed_renewals.first_ms = failed_renewals.last_ms;
+    if (failure)
+        failed_renewals.why = *failure;
+    pthread_mutex_unlock(&failed_renewals.mutex);
+}
+
+static bool renewal_has_failed(void)
+{
+    pthread_mutex_lock(&failed_renewals.mutex);
+    bool has_failed = failed_renewals.first_ms != 0;
+    pthread_mutex_unlock(&failed_renewals.mutex);
+    return has_failed;
+}
+
+static json_t *collect_findings(const struct host *h, bool is_settled)
+{
+    json_t *findings = NULL;
+    struct why why;
+    if (!is_settled || !host_is(h, "client") ||
+        json_file_load(host_path(h, "nodes/%s-frontend", h->name).s, FINDINGS_FILE, &findings,
+                       &why) < 0)
+        findings = json_object();
+    if (write_check(host_path(h, "tls").s, &why) < 0)
+        json_put_text(findings, FINDING_STATE, why.text);
+    pthread_mutex_lock(&failed_renewals.mutex);
+    if (failed_renewals.last_ms - failed_renewals.first_ms >= RENEWAL_PATIENCE_MS)
+        json_put_text(findings, FINDING_RENEWAL, failed_renewals.why.text);
+    pthread_mutex_unlock(&failed_renewals.mutex);
+    return findings;
+}
 
 static const char *state_of_device(const struct cluster_handle *c, const struct attachment *a,
                                    const struct socket_state *socket)
@@ -114,21 +162,27 @@ static json_t *settle(json_t *seen, json_t *seen_before)
     return volumes;
 }
 
-static void report(struct reporter *r, struct cluster_handle *c)
+static void report(struct reporter *r, const struct host *h, struct cluster_handle *c)
 {
     struct why why;
     json_auto_t *seen_before = r->seen, *sent_before = r->sent;
     r->seen = look(c);
     r->sent = settle(r->seen, seen_before);
-    if (now_ms() < r->due_ms && json_equal(r->sent, sent_before))
+    if (now_ms() < r->due_ms && json_equal(r->sent, sent_before) && !renewal_has_failed())
         return;
+    json_auto_t *findings = collect_findings(h, now_ms() >= r->settled_ms);
     c->api.wait_ms = 0;
     c->api.answer_ms = LOOK_MS;
-    json_auto_t *reply = cluster_call(c, "PUT", json_pack("{sO}", "volumes", r->sent), &why,
-                                      "/v1/hosts/%s/attachments", c->host);
+    json_auto_t *reply =
+        cluster_call(c, "PUT", json_pack("{sO sO}", "volumes", r->sent, "findings", findings), &why,
+                     "/v1/hosts/%s/attachments", c->host);
     /* A leader of 0.2 has no such route. */
     bool failed = !reply && strcmp(c->api.code, "not_found") != 0;
-    r->due_ms = failed ? 0 : now_ms() + REPEAT_MS;
+    r->due_ms = failed || json_object_size(findings) > 0 ? 0 : now_ms() + REPEAT_MS;
+    if (failed) {
+        reporter_note_renewal(NULL);
+        r->settled_ms = now_ms() + REPEAT_MS + LOOK_MS;
+    }
     if (failed && json_object_size(r->sent) > 0 &&
         error_filter_admits(&r->filter, now_ms() * NS_PER_MS, c->api.code))
         log_warning("cannot report the attachments of %s, and will try again: %s", c->host,
@@ -144,7 +198,7 @@ static void *keep_reporting(void *arg)
         struct why ignored;
         sleep_ms(LOOK_MS);
         if (cluster_open(&c, &(struct cluster_option){.root = h->root}, &ignored) == 0)
-            report(&r, &c);
+            report(&r, h, &c);
         cluster_close(&c);
     }
     return NULL;

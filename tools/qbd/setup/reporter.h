@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Tells the leader the state of this host's attachments (docs/internals/attach.md#reports). */
+/* Tells the leader the state of this host's attachments (docs/internals/attach.md#reports), and
+ * the findings of its rehearsals (docs/internals/inventory.md#rehearsals). */
 #ifndef QBD_TOOLS_QBD_SETUP_REPORTER_H
 #define QBD_TOOLS_QBD_SETUP_REPORTER_H
 
@@ -8,5 +9,7 @@
 /* Starts a thread that reports until the process exits. `h` must live as long. It logs a failure.
  */
 void reporter_start(struct host *h);
+/* Takes the result of an attempt to renew the certificate, from any thread. NULL means success. */
+void reporter_note_renewal(const struct why *failure);
 
 #endif

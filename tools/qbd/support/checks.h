@@ -42,7 +42,7 @@ typedef void check_fn(const struct examination *e, const char *subject);
 
 /* These checks have no subject. */
 check_fn check_kernel, check_modules, check_frontend, check_attachments, check_resources,
-    check_clock, check_credentials, check_programs;
+    check_clock, check_credentials, check_programs, check_state;
 /* The subject is a directory. The first finding names the `device` of its file system. */
 check_fn check_disk;
 /* The subject is a directory. check_disk includes this check. */

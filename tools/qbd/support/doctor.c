@@ -123,6 +123,7 @@ static void choose_checks(struct doctor *d, const struct doctor_request *rq)
         add_check(d, "disk", check_disk, rq->dirs[i]);
     if (!d->examination.cluster)
         return;
+    add_check(d, "state", check_state, "");
     add_check(d, "attach", check_frontend, "");
     add_check(d, "attachment", check_attachments, "");
     add_paths(d);

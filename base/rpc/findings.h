@@ -1,0 +1,31 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The results of a daemon's rehearsals (docs/internals/inventory.md#rehearsals).
+ *
+ * They form a JSON object, which is empty while all is well. All threads may use it. */
+#ifndef QBD_BASE_RPC_FINDINGS_H
+#define QBD_BASE_RPC_FINDINGS_H
+
+#include <jansson.h>
+
+#define FINDING_PORTS "ports"     /* An object that maps an address to the cause of its failure. */
+#define FINDING_STATE "state"     /* Why a state directory cannot be written. */
+#define FINDING_RENEWAL "renewal" /* Why the certificate cannot be renewed. */
+#define FINDING_ADDRESS "address" /* The configured address, while the daemon uses another one. */
+#define FINDING_MOVED "moved"     /* True for FINDING_MOVED_S after its address has changed. */
+#define FINDING_MOVED_S 60u
+#define FINDING_PORTS_MAX 80u
+/* No manager polls the front end of a client host. It leaves this file for the host's reporter. */
+#define FINDINGS_FILE "findings.json"
+
+struct book;
+
+struct findings *findings_new(void); /* It aborts if there is no memory. */
+void findings_free(struct findings *f);
+/* Returns the findings of the process that owns the book. They live as long as the book. */
+struct findings *book_findings(const struct book *b);
+
+/* Takes the only reference to `value`. NULL deletes the finding. */
+void findings_set(struct findings *f, const char *key, json_t *value);
+json_t *findings_copy(struct findings *f); /* The caller owns the result. */
+
+#endif

@@ -1,0 +1,16 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Judges the findings of the hosts' rehearsals (docs/internals/inventory.md#rehearsals). */
+#ifndef QBD_MANAGER_VIEW_HEALTH_REHEARSALS_H
+#define QBD_MANAGER_VIEW_HEALTH_REHEARSALS_H
+
+#include "manager/view/health/health.h"
+
+void rehearsals_check(const struct health_input *in, struct problems *p);
+/* Returns true if a storage host cannot open a connection to this disk, or to the front end or the
+ * manager on the disk's host. */
+bool rehearsals_path_is_blocked(const struct health_input *in, const char *from_host,
+                                const struct inventory_node *disk);
+/* Returns why a daemon of the host cannot write its state, or NULL. The inventory owns the text. */
+const char *rehearsals_state_error(const struct health_input *in, const char *host);
+
+#endif

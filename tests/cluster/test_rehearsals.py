@@ -1,0 +1,81 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""The status reports the faults that only a later restart or renewal would reveal."""
+import json
+import os
+
+from hosts import enter_network, expect_finding, ip, make_host, make_switch
+from qbdtest import main, require, run, wait_until
+
+CODES = "port_blocked", "state_unwritable", "renewal_fails", "address_changed"
+
+
+def expect(host, *wanted):
+    def found():
+        problems = host.json("status")["problems"]
+        return {(p["code"], p["subject"]) for p in problems if p["code"] in CODES}
+
+    wait_until(f"the problems are {wanted}", lambda: found() == set(wanted), 150, 1)
+
+
+def doctor(host):
+    return json.loads(host.qbd("doctor", "--json", check=False).stdout)["checks"]
+
+
+# Advice: port_blocked, state_unwritable
+def hidden_faults(a, b, c, client):
+    rule = f"to {b.address} ipproto tcp dport 10809 prohibit"
+    ip(f"rule add {rule}", client.prefix)
+    state = f"{c.dir}/nodes/{c.name}-disk1"
+    run(["mount", "--bind", "-o", "ro", state, state])
+    try:
+        expect(a, ("port_blocked", b.name), ("state_unwritable", c.name))
+        expect_finding(doctor(c), "rehearsal", "warning", "Read-only")
+        require(c.qbd("host", "ok-to-stop", c.name, check=False).returncode, "it may stop")
+    finally:
+        run(["umount", "--lazy", state])
+    ip(f"rule del {rule}", client.prefix)
+    expect(a)
+
+
+# Advice: renewal_fails
+def lost_authority(a, client):
+    key, certificate = f"{a.dir}/ca/ca-key.pem", client.read("tls/client-cert.pem")
+    for old, new, hosts in (key, key + "~", [a, client]), (key + "~", key, []):
+        a.qbd("cluster", "stop")
+        os.rename(old, new)
+        a.qbd("cluster", "start")
+        expect(a, *[("renewal_fails", host.name) for host in hosts])
+    require(client.read("tls/client-cert.pem") == certificate, "a rehearsal has renewed it")
+
+
+def move(host, address, observer):
+    ip("address flush dev eth0", host.prefix)
+    ip(f"address add {address}/24 dev eth0", host.prefix)
+    wait_until("the new address", lambda: address in observer.qbd("host", "list").stdout, 60, 0.5)
+
+
+# Advice: address_changed
+def flapping_address(a, c):
+    for address in "192.0.2.99", c.address, "192.0.2.99":
+        move(c, address, a)
+    expect(a, ("address_changed", c.name))
+    require("host_cloned" not in a.qbd("events", "--json").stdout, "it was called a clone")
+    c.qbd("cluster", "reconnect", a.address, "--address", "192.0.2.99")
+    wait_until("the health is ok", lambda: a.json("status")["health"] == "ok", 90, 1)
+
+
+def scenario(t):
+    make_switch()
+    a, b, c, client = [make_host(t, number) for number in range(1, 5)]
+    a.init()
+    client.join(a.token("--role", "client"))
+    lost_authority(a, client)
+    for host in b, c:
+        host.join(a.token(), host.disk())
+    hidden_faults(a, b, c, client)
+    flapping_address(a, c)
+
+
+enter_network()
+main(scenario)

@@ -1,0 +1,130 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The status reports failed rehearsals, and nothing else. tests/cluster/test_rehearsals.py has the
+ * real file systems, addresses and certificates. */
+#include "tests/lib/manager/cluster_rig.h"
+
+#include <errno.h>
+
+#include "base/discovery/discovery.h"
+#include "base/rpc/findings.h"
+#include "base/discovery/port_check.h"
+#include "base/util/text.h"
+
+static void check_ports_from(const char *frontend)
+{
+    /* The simulated managers have no API port. */
+    for (const char *const *name = (const char *[]){"m1", "m2", "m3", NULL}; *name; name++) {
+        struct rig_daemon *m = daemon_named(*name);
+        TEXT_SET(m->node.client_address, "");
+        discovery_update(m->discovery, &m->node);
+        sim_wake(m->frontend->reactor);
+    }
+    struct rig_daemon *d = daemon_named(frontend);
+    port_check_start(sim_reactor_io(d->frontend->reactor), d->book, &d->node);
+    sim_wake(d->frontend->reactor);
+    pass_s(40);
+}
+
+static bool may_stop(const char *host)
+{
+    return json_is_true(json_object_get(ask("GET /v1/hosts/%s/ok-to-stop", host), "ok"));
+}
+
+static void expect_never(const char *code, unsigned seconds)
+{
+    for (unsigned i = 0; i < seconds; i++, pass_s(1))
+        assert_null(strstr(json_dumps(json_object_get(status(), "problems"), 0), code));
+}
+
+static void block_and_open(const char *daemon, const char *address)
+{
+    sim_link(cluster->world, "fe2", daemon)->blocked = address;
+    pass_s(45);
+    assert_false(may_stop("h1"));
+    assert_true(may_stop("h3"));
+    expect_problem("port_blocked", "h3", strchr(address, ':') + 1);
+    sim_link(cluster->world, "fe2", daemon)->blocked = NULL;
+    expect_healthy();
+    assert_true(may_stop("h1"));
+}
+
+/* Advice: port_blocked */
+static void each_blocked_port_is_named_until_it_is_opened(void **state)
+{
+    check_ports_from("fe2");
+    block_and_open("d3", daemon_named("d3")->node.address);
+    block_and_open("m3", daemon_named("m3")->node.address);
+    block_and_open("fe3", daemon_named("fe3")->node.address);
+    block_and_open("fe3", daemon_named("fe3")->node.client_address);
+}
+
+static void a_refused_handshake_counts_although_the_port_is_open(void **state)
+{
+    struct rig_daemon *d = daemon_named("fe2");
+    check_ports_from("fe2");
+    discovery_free(d->discovery);
+    for (uint32_t i = 0; i < 3 * book_size(d->book); i++)
+        book_gate_note_probe(book_gate(d->book), i / 3, 1, -EPROTO, "unknown CA");
+    json_t *p = expect_problem("port_blocked", "h3", "`qbd doctor` on h2");
+    assert_non_null(strstr(json_text_or(p, "message", ""), "unknown CA"));
+}
+
+static void a_reboot_blocks_no_port(void **state)
+{
+    check_ports_from("fe2");
+    for (unsigned down_s = 1; down_s < 70; down_s += 13) {
+        power_off("h3");
+        expect_never("port_blocked", down_s);
+        start("h3");
+        expect_never("port_blocked", 40);
+    }
+}
+
+static void a_slow_link_or_a_past_partition_blocks_no_port(void **state)
+{
+    check_ports_from("fe2");
+    cut("h2", "h1 h3");
+    expect_never("port_blocked", 60);
+    repair_network();
+    sim_link(cluster->world, "fe2", "d3")->latency_ns =
+        (struct sim_range){3 * NS_PER_S, 6 * NS_PER_S};
+    expect_never("port_blocked", 120);
+}
+
+static void each_daemon_reports_its_unwritable_state(void **state)
+{
+    for (const char *const *name = (const char *[]){"d2", "fe2", "m2", NULL}; *name; name++) {
+        struct findings *f = book_findings(daemon_named(*name)->book);
+        findings_set(f, FINDING_STATE, json_string("no space"));
+        expect_problem("state_unwritable", "h2", "Free space");
+        expect_only("state_unwritable");
+        assert_false(may_stop("h2"));
+        findings_set(f, FINDING_STATE, NULL);
+        expect_healthy();
+        assert_true(may_stop("h2"));
+    }
+}
+
+static void a_renewer_fails_and_then_stops(void **state)
+{
+    ask("PUT /v1/hosts/h2/attachments {'volumes':{},'findings':{'renewal':'a\\u001bb'}}");
+    json_t *p = expect_problem("renewal_fails", "h2", "qbd cluster renew");
+    assert_non_null(strstr(json_text_or(p, "message", ""), "a?b"));
+    pass_s(60);
+    expect_problem("renewal_fails", "h2", "qbd cluster start");
+    ask("PUT /v1/hosts/h2/attachments {'volumes':{},'findings':{}}");
+    expect_healthy();
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(each_blocked_port_is_named_until_it_is_opened),
+        TEST(a_refused_handshake_counts_although_the_port_is_open),
+        TEST(a_reboot_blocks_no_port),
+        TEST(a_slow_link_or_a_past_partition_blocks_no_port),
+        TEST(each_daemon_reports_its_unwritable_state),
+        TEST(a_renewer_fails_and_then_stops),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

@@ -1,0 +1,50 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Checks that this host can write its state, and shows the failed rehearsals that concern it. */
+#include <errno.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+#include "base/daemon/write_check.h"
+#include "base/util/json.h"
+#include "tools/qbd/support/checks.h"
+#include "tools/qbd/support/subtask.h"
+
+/* Only the status knows whether other hosts reach this one, and what the daemons' users may do. */
+static int print_failed_rehearsals(const void *argument, struct why *why)
+{
+    static const char *const codes[] = {"port_blocked", "state_unwritable", "renewal_fails",
+                                        "address_changed"};
+    const struct examination *e = argument;
+    struct api_client api = {.book = e->cluster->book, .tls_dir = e->cluster->tls};
+    json_auto_t *status = api_client_call(&api, "GET", "/v1/status", NULL, why);
+    json_t *problems = json_object_get(status, "problems"), *p;
+    size_t i;
+    json_array_foreach(problems, i, p)
+        for (size_t k = 0; k < ARRAY_LEN(codes); k++)
+            if (strcmp(json_text_or(p, "code", ""), codes[k]) == 0 &&
+                strcmp(json_text_or(p, "subject", ""), e->host.name) == 0)
+                found((struct topic){"rehearsal", e->host.name}, LEVEL_WARNING,
+                      json_text_or(p, "advice", ""), "%s", json_text_or(p, "message", ""));
+    return 0;
+}
+
+void check_state(const struct examination *e, const char *subject)
+{
+    struct topic t = {"state", ""};
+    struct subtask task;
+    struct why why;
+    int err = write_check(e->host.root, &why);
+    if (err)
+        found(t, LEVEL_ERROR,
+              err == -EACCES && geteuid() ? "Run the command as root." : WRITE_CHECK_ADVICE, "%s",
+              why.text);
+    else
+        found_ok(t, "%s is writable", e->host.root);
+    if (e->cluster->local)
+        return;
+    /* check_paths() reports the managers that do not answer. */
+    subtask_start(&task, print_failed_rehearsals, e);
+    if (subtask_finish(&task, now_ms() + 2 * (uint64_t)e->step_ms) == 0)
+        dprintf(STDOUT_FILENO, "%s", task.output);
+    free(task.output);
+}
