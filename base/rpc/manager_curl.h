@@ -29,6 +29,13 @@ static inline void manager_curl_route(CURL *curl, const char *address, struct ma
     curl_easy_setopt(curl, CURLOPT_CAINFO, NULL);
 }
 
+/* Ends a transfer after this time with almost no bytes. A long reply may thus take longer. */
+static inline void manager_curl_limit_silence(CURL *curl, long seconds)
+{
+    curl_easy_setopt(curl, CURLOPT_LOW_SPEED_LIMIT, 512L); /* bytes per second */
+    curl_easy_setopt(curl, CURLOPT_LOW_SPEED_TIME, seconds);
+}
+
 static inline bool manager_curl_has_operator_key(const char *dir)
 {
     return dir && access(pki_path(dir, PKI_OPERATOR_CERT).s, F_OK) == 0 &&

@@ -149,7 +149,7 @@ static CURLcode transfer(struct forward *f, FILE *reply)
     curl_easy_setopt(curl, CURLOPT_POSTFIELDS, r->body ? r->body : "");
     curl_easy_setopt(curl, CURLOPT_POSTFIELDSIZE, (long)r->body_len);
     curl_easy_setopt(curl, CURLOPT_CONNECTTIMEOUT, CONNECT_S);
-    curl_easy_setopt(curl, CURLOPT_TIMEOUT, ANSWER_S);
+    manager_curl_limit_silence(curl, ANSWER_S);
     curl_easy_setopt(curl, CURLOPT_PREREQFUNCTION, on_connected);
     curl_easy_setopt(curl, CURLOPT_PREREQDATA, f);
     curl_easy_setopt(curl, CURLOPT_XFERINFOFUNCTION, on_progress);

@@ -127,7 +127,30 @@ def prune_over_a_bad_link(t, minio):
     without_cluster("verify", TARGET, check=True)
 
 
+def moving_bytes_are_progress(t):
+    """A schedule cancels a command that prints no progress. This reply never becomes complete."""
+    with socket.create_server(("127.0.0.1", 0)) as server, open(t.path("slow.log"), "w") as log:
+        env = dict(AWS_ACCESS_KEY_ID=USER, AWS_SECRET_ACCESS_KEY=PASSWORD, no_proxy="*")
+        env["AWS_ENDPOINT_URL_S3"] = f"http://127.0.0.1:{server.getsockname()[1]}"
+        argv = [QBD, "backup", "verify", TARGET, "--json"]
+        command = t.popen(argv, env=os.environ | env, stdout=log, stderr=log)
+        server.settimeout(60)
+        with server.accept()[0] as client:
+            client.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 1000000\r\n\r\n")
+
+            def reports_progress():
+                client.sendall(bytes(100))
+                return os.path.getsize(log.name) > 0
+
+            wait_until("the command reports progress", reports_progress, 60, 0.1)
+            command.kill()
+            command.wait()
+    with open(log.name) as log:
+        require("done_bytes" in log.read(), "the line is no report of progress")
+
+
 def scenario(t):
+    moving_bytes_are_progress(t)
     if not shutil.which("minio") or not shutil.which("curl"):
         print("SKIP: minio or curl is not on the PATH; see tools/install-conda minio-server")
         raise SystemExit(SKIPPED)

@@ -11,7 +11,7 @@
 #include "tools/qbd/admin/printable.h"
 
 #define CONNECT_MS 3000L
-#define ANSWER_MS 45000L /* Longer than the manager's own limit for a request. */
+#define ANSWER_S 45L /* Longer than the manager's own limit for a request. */
 #define PROBE_MS 1500L
 #define RETRY_MS 100u
 #define ANNOUNCE_MS 1000u
@@ -21,8 +21,8 @@ struct exchange {
     const char *method, *path;
     char *body, *text;
     size_t len;
-    long timeout_ms;
-    long extra_ms; /* Grows while no manager answers, because this host may just be slow. */
+    long timeout_ms; /* For the whole exchange. With 0, only silence ends it. */
+    long extra_ms;   /* Grows while no manager answers, because this host may just be slow. */
     json_t *reply;
 };
 
@@ -87,6 +87,7 @@ static bool transfer(struct api_client *c, struct exchange *x, struct why *why)
         curl_easy_setopt(curl, CURLOPT_POSTFIELDS, x->body);
     curl_easy_setopt(curl, CURLOPT_CONNECTTIMEOUT_MS, CONNECT_MS + x->extra_ms);
     curl_easy_setopt(curl, CURLOPT_TIMEOUT_MS, x->timeout_ms);
+    manager_curl_limit_silence(curl, ANSWER_S);
     curl_easy_setopt(curl, CURLOPT_WRITEFUNCTION, on_data);
     curl_easy_setopt(curl, CURLOPT_WRITEDATA, x);
     curl_easy_setopt(curl, CURLOPT_HEADERFUNCTION, on_header);
@@ -188,7 +189,7 @@ json_t *api_client_call(struct api_client *c, const char *method, const char *pa
                         struct why *why)
 {
     struct exchange x = {.method = method, .path = path, .body = json_dumps(body, JSON_COMPACT)};
-    x.timeout_ms = c->answer_ms ? c->answer_ms : ANSWER_MS;
+    x.timeout_ms = c->answer_ms;
     json_decref(body);
     c->status = 0;
     TEXT_SET(c->code, "no_leader");

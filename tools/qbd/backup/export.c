@@ -37,6 +37,8 @@ static int wait_for_server(struct nbd_handle *nbd, struct why *why)
         if (task_check(why) < 0)
             return -1;
         int n = nbd_poll(nbd, POLL_MS);
+        if (n > 0 && nbd_aio_in_flight(nbd) > 0)
+            task_advance(0); /* A part of a request or of a reply has moved. */
         if (n > 0)
             return 0;
         if (n < 0 && nbd_get_errno() != EINTR)

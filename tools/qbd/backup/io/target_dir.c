@@ -16,6 +16,7 @@
 #include "base/util/text.h"
 #include "tools/qbd/backup/io/digest.h"
 
+#define PIECE_BYTES (256u << 10) /* Each piece of a file counts as progress. */
 #define TIMEOUT_MS 300000u
 #define FOLDER_FLAGS (O_RDONLY | O_DIRECTORY | O_CLOEXEC)
 
@@ -80,8 +81,10 @@ static int read_file(int fd, struct blob *ret)
         return -EBADMSG;
     struct blob b = {realloc_must(NULL, (size_t)st.st_size + 1), 0};
     ssize_t n;
-    while ((n = read(fd, b.p + b.len, (size_t)st.st_size - b.len)) > 0)
+    while ((n = read(fd, b.p + b.len, min_u64((size_t)st.st_size - b.len, PIECE_BYTES))) > 0) {
         b.len += (size_t)n;
+        target_note_progress();
+    }
     if (n < 0) {
         int err = -errno;
         free(b.p);
@@ -118,6 +121,18 @@ static int make_top(const struct target *t, struct why *why)
     return err;
 }
 
+/* On a slow share, fsync() alone would show no progress until the whole file has arrived. */
+static int sync_in_pieces(int fd, size_t len)
+{
+    bool has_begun = len > PIECE_BYTES && sync_file_range(fd, 0, 0, SYNC_FILE_RANGE_WRITE) == 0;
+    for (size_t at = 0; has_begun && at < len; at += PIECE_BYTES) {
+        if (sync_file_range(fd, (off_t)at, PIECE_BYTES, SYNC_FILE_RANGE_WAIT_BEFORE) < 0)
+            return -errno; /* fsync() would not report this error again. */
+        target_note_progress();
+    }
+    return fsync(fd) < 0 ? -errno : 0;
+}
+
 static int write_new_file(int objects, int folder, const char *name, const struct blob *data)
 {
     int fd = openat(folder, name, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600), err = 0;
@@ -129,8 +144,8 @@ static int write_new_file(int objects, int folder, const char *name, const struc
         err = n < 0 ? -errno : 0;
         done += (size_t)n;
     }
-    if (!err && data->len && fsync(fd) < 0)
-        err = -errno;
+    if (!err && data->len)
+        err = sync_in_pieces(fd, data->len);
     return close(fd) < 0 && !err ? -errno : err;
 }
 

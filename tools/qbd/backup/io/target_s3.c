@@ -4,6 +4,8 @@
 #include "tools/qbd/backup/io/target.h"
 
 #include <curl/curl.h>
+#include <netinet/in.h>
+#include <netinet/tcp.h>
 #include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -17,6 +19,7 @@
 #define WORD "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-"
 #define PREFIX_BYTES 512u
 #define CONNECT_S 10L
+#define KERNEL_UNSENT_BYTES (128 << 10)
 #define STALL_S 60L
 #define STALL_BYTES_PER_S 512L
 /* These end a listing that a server would continue forever. A page has up to 1000 names. */
@@ -45,6 +48,7 @@ struct request {
     const char *method, *key, *query; /* It has either a key or a query. */
     const struct blob *body;
     bool only_if_new;
+    curl_off_t moved_bytes; /* The most of any attempt, because a repetition is no progress. */
     /* The result. The status is 0 without a whole reply. The caller frees reply.p. */
     CURLcode result;
     long status;
@@ -95,10 +99,24 @@ static size_t on_data(char *data, size_t size, size_t n, void *user)
     return n;
 }
 
-static int on_progress(void *user, curl_off_t a, curl_off_t b, curl_off_t c, curl_off_t d)
+static int on_progress(void *user, curl_off_t to_receive, curl_off_t received, curl_off_t to_send,
+                       curl_off_t sent)
 {
+    struct request *r = user;
     struct why ignored;
+    if (received + sent > r->moved_bytes) {
+        r->moved_bytes = received + sent;
+        task_advance(0);
+    }
     return task_check(&ignored) < 0;
+}
+
+/* libcurl counts the bytes that the kernel takes. Without this limit, the kernel could take a whole
+ * object at once, and a slow upload would then look stalled. */
+static int on_socket(void *user, curl_socket_t fd, curlsocktype purpose)
+{
+    (void)setsockopt(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &(int){KERNEL_UNSENT_BYTES}, sizeof(int));
+    return CURL_SOCKOPT_OK;
 }
 
 static struct curl_slist *add_header(struct curl_slist *list, const char *header)
@@ -138,6 +156,7 @@ static void set_server(CURL *curl, const struct s3 *s)
     curl_easy_setopt(curl, CURLOPT_UPLOAD_BUFFERSIZE, 1L << 19);
     curl_easy_setopt(curl, CURLOPT_BUFFERSIZE, 1L << 19);
     curl_easy_setopt(curl, CURLOPT_XFERINFOFUNCTION, on_progress);
+    curl_easy_setopt(curl, CURLOPT_SOCKOPTFUNCTION, on_socket);
     curl_easy_setopt(curl, CURLOPT_NOPROGRESS, 0L);
 }
 
@@ -158,6 +177,7 @@ static void transfer(struct s3 *s, struct request *r)
     }
     curl_easy_setopt(curl, CURLOPT_WRITEFUNCTION, on_data);
     curl_easy_setopt(curl, CURLOPT_WRITEDATA, r);
+    curl_easy_setopt(curl, CURLOPT_XFERINFODATA, r);
     curl_easy_setopt(curl, CURLOPT_ERRORBUFFER, error);
     r->reply.len = 0;
     r->status = 0;

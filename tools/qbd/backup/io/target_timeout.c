@@ -36,6 +36,16 @@ struct call {
     void *user;
 };
 
+static _Thread_local struct call *running_call;
+
+void target_note_progress(void)
+{
+    struct why ignored;
+    if (running_call && task_check(&ignored) == 0) /* An interrupted call gets no more time. */
+        running_call->idle_ms = 0;
+    task_advance(0);
+}
+
 static void guard_release(struct target *t)
 {
     struct guard *g = container_of(t, struct guard, target);
@@ -80,6 +90,7 @@ static void *run_call(void *user)
 {
     struct call *c = user;
     struct target *t = c->guard->inner;
+    running_call = c;
     sigset_t all;
     sigfillset(&all);
     pthread_sigmask(SIG_BLOCK, &all, NULL); /* A blocked thread could not run the handler. */
