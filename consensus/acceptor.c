@@ -387,8 +387,9 @@ static void on_beat(struct acceptor *a, struct acceptor_effects *fx,
     r->u.beat_ack.needs_resync = a->needs_resync;
     r->u.beat_ack.retired = a->retired;
     /* A late OPEN on an older connection may have taken the stream, which then ended with that
-     * connection. Without this NACK, an idle proposer would never notice. */
-    if (a->stream != ev->link)
+     * connection. Without this NACK, an idle proposer would never notice. A beat with a cookie is
+     * a copy, which never arrives on the link of the stream. */
+    if (a->stream != ev->link && m->cookie == 0)
         nack(a, fx, ev);
 }
 

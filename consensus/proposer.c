@@ -139,6 +139,16 @@ static void on_beat_ack(struct step *x, uint32_t i, const struct msg *m)
     proposer_on_progress(x, i);
 }
 
+static void on_lease(struct step *x, uint32_t i, const struct msg *ack)
+{
+    struct proposer *p = x->p;
+    bool is_current = p->state >= PROPOSER_PREPARING && p->state <= PROPOSER_SERVING &&
+                      ack->group == p->params.group && ballot_equal(&ack->ballot, &p->ballot);
+    if (is_current && i < p->params.n_replicas && proposer_linked(p, i) &&
+        !ack->u.beat_ack.needs_resync)
+        proposer_count_lease(x, &p->replica[i], ack->u.beat_ack.t_ns, ack->u.beat_ack.lease_ns);
+}
+
 /* ---- refusals ---- */
 
 static void on_nack(struct step *x, uint32_t i, const struct msg *m)
@@ -275,10 +285,10 @@ static void on_link_down(struct step *x, uint32_t i)
     proposer_forget_asked(x, i, false);
 }
 
-static void on_tick(struct step *x)
+static void on_tick(struct step *x, uint64_t delay_ns)
 {
     struct proposer *p = x->p;
-    bool late = x->now_ns >= p->attempt_deadline_ns;
+    bool late = x->now_ns >= p->attempt_deadline_ns + delay_ns;
     switch (p->state) {
     case PROPOSER_QUERYING:
         if (late || p->waits_to_prepare)
@@ -440,7 +450,7 @@ void proposer_step(struct proposer *p, const struct proposer_event *ev, struct p
         proposer_set_unchecked(&x, ev->links);
         break;
     case PROPOSER_TICK:
-        on_tick(&x);
+        on_tick(&x, ev->delay_ns);
         break;
     case PROPOSER_BEAT:
         if (p->state == PROPOSER_SERVING)
@@ -457,6 +467,9 @@ void proposer_step(struct proposer *p, const struct proposer_event *ev, struct p
         break;
     case PROPOSER_MSG:
         on_msg(&x, ev->link, ev->msg);
+        break;
+    case PROPOSER_LEASE:
+        on_lease(&x, ev->link, ev->msg);
         break;
     case PROPOSER_SESSION_ENTRY:
         on_session_entry(&x, ev->entry);

@@ -242,6 +242,8 @@ enum proposer_event_type {
     /* The promises of `links` do not count until the next such event, because their disks may have
      * gone back in time (docs/internals/stamps.md). */
     PROPOSER_UNCHECKED,
+    /* `msg` is a BEAT_ACK that may have passed other replies of `link`. Only its lease counts. */
+    PROPOSER_LEASE,
 };
 
 struct proposer_event {
@@ -256,6 +258,8 @@ struct proposer_event {
     uint32_t links; /* for UNCHECKED: a mask */
     /* The driver has too many sessions that are starting, so this step sends no first PREPARE. */
     bool start_must_wait;
+    /* For TICK: an attempt gets this much more time, because its messages wait behind blocks. */
+    uint64_t delay_ns;
 };
 
 enum proposer_effect_type {

@@ -108,6 +108,12 @@ struct conn {
     const char *why;
 };
 
+/* The kernel's view of the sent bytes, including those of TLS. A unix socket reports zeroes. */
+struct conn_delivery {
+    uint64_t acknowledged_bytes; /* by the peer's host, since the connection began */
+    uint64_t pending_bytes;      /* taken by this host's kernel, and not acknowledged yet */
+};
+
 struct listener {
     struct reactor *reactor;
     /* Must set c->handler and c->user, even if it then calls conn_close(c). */
@@ -196,6 +202,7 @@ struct io_vtable {
     void (*conn_recv_into)(struct conn *, void *, size_t);
     void (*conn_recv_pause)(struct conn *, bool);
     size_t (*conn_unsent)(const struct conn *);
+    struct conn_delivery (*conn_delivery)(const struct conn *);
     bool (*conn_has_ended)(const struct conn *);
     void (*conn_set_low_water)(struct conn *, size_t);
     void (*conn_close)(struct conn *);
@@ -401,6 +408,17 @@ static inline void conn_recv_pause(struct conn *c, bool on)
 static inline size_t conn_unsent(const struct conn *c)
 {
     return c->reactor->io->conn_unsent(c);
+}
+
+/* Returns true if the first `end` of the queued_bytes are still on their way, and some have arrived
+ * since the last call. Later bytes do not count, because the host of a hung peer acknowledges them
+ * too. The caller keeps *mark between the calls. Each call costs system calls. */
+static inline bool conn_is_delivering(const struct conn *c, uint64_t end, uint64_t *mark)
+{
+    struct conn_delivery d = c->reactor->io->conn_delivery(c);
+    bool has_moved = d.acknowledged_bytes > *mark;
+    *mark = d.acknowledged_bytes;
+    return has_moved && c->queued_bytes < end + conn_unsent(c) + d.pending_bytes;
 }
 
 /* Returns true if this host knows that the peer has hung up, even if bytes that the peer sent

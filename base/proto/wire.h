@@ -112,6 +112,11 @@ static inline bool wire_peer_awaits_payload(const struct wire_peer *p)
 {
     return p->payload && !p->paused;
 }
+/* Returns the header of a frame that has arrived only in part, or NULL. */
+static inline const struct wire_header *wire_peer_partial_frame(const struct wire_peer *p)
+{
+    return p->have_header ? &p->header : NULL;
+}
 /* Sends REFUSED with the formatted reason, then closes the connection. If the peer does not read,
  * wire_peer_close() ends the wait. */
 void wire_peer_refuse(struct wire_peer *p, const char *fmt, ...) PRINTF_LIKE(2, 3);

@@ -115,6 +115,10 @@ static const char *check_progress(struct caller *c, bool is_short)
         p->sent_bytes = sent_bytes(c);
         p->sent_ns = now;
     }
+    /* The kernel takes bytes in large steps, which are far apart on a slow link. */
+    if (conn_is_delivering(c->peer.conn, c->peer.conn->queued_bytes, &p->delivery_mark))
+        p->sent_ns = now;
+    p->received_ns = max_u64(p->received_ns, c->peer.conn->received_ns);
     if (!wire_peer_awaits_payload(&c->peer))
         p->received_ns = now;
     if (now - p->sent_ns >= STALL_TIMEOUT_NS)

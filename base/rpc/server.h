@@ -37,8 +37,9 @@ enum {
 
 /* The progress of a caller whose replies or requests stand still (backpressure.c). */
 struct caller_progress {
-    struct list link;   /* In server.monitored, or linked to itself. */
-    int64_t sent_bytes; /* The bytes that were sent until sent_ns. */
+    struct list link;       /* In server.monitored, or linked to itself. */
+    uint64_t delivery_mark; /* For conn_is_delivering(). */
+    int64_t sent_bytes;     /* The bytes that were sent until sent_ns. */
     uint64_t sent_ns;
     uint64_t received_ns; /* The last time at which no partial message was outstanding. */
     bool is_slow;         /* It is paused because it does not read its replies. */

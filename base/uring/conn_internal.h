@@ -21,6 +21,7 @@
 #include <stdlib.h>
 #include <sys/socket.h>
 
+#include "base/io/send_window.h"
 #include "base/tls/stream.h"
 
 #define IOVS_MAX 128
@@ -63,6 +64,8 @@ struct conn_output {
     struct buf *tx;
     uint32_t tx_off;
     struct outgoing *armed; /* the message that the ring is sending */
+    struct send_window window;
+    struct __kernel_timespec pause; /* While the window is full, `send` is a timeout. */
 };
 
 /* When the ring only waits for the socket on behalf of a transfer, it moves at most this much. */
@@ -214,5 +217,8 @@ bool uconn_offload_fill(struct uconn *c);
 
 /* base/uring/migrate.c */
 void uconn_leave(struct uconn *c); /* Call this when no operation is in flight. */
+
+/* Returns how many of the queued bytes the kernel may get now, up to `most`. */
+size_t uconn_send_room(struct uconn *c, size_t most);
 
 #endif

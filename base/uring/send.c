@@ -5,8 +5,12 @@
  * With TLS, queued bytes are encrypted just before they are sent. */
 #include "base/uring/conn_internal.h"
 
+#include <linux/sockios.h>
+#include <linux/tcp.h>
 #include <poll.h>
+#include <sys/ioctl.h>
 
+#define TCP_STATE_CLOSED 7   /* TCP_CLOSE of <netinet/tcp.h>, which conflicts with <linux/tcp.h> */
 #define TX_BYTES (16u << 10) /* a transmit buffer for copied bytes */
 /* The most bytes in one ring send. Progress is visible only when a send completes, and a peer
  * that shows no progress is disconnected. */
@@ -105,6 +109,39 @@ size_t uring_conn_unsent(const struct conn *conn)
     return c->out.unsent + (c->tls ? tls_stream_unsent(c->tls) : 0);
 }
 
+/* Returns false unless c is a working TCP connection. */
+static bool take_sample(const struct uconn *c, struct send_sample *ret)
+{
+    struct tcp_info info = {0};
+    socklen_t len = sizeof info;
+    int pending = 0;
+    if (c->state != CONN_OPEN || c->is_unix ||
+        getsockopt(c->fd, IPPROTO_TCP, TCP_INFO, &info, &len) < 0 ||
+        info.tcpi_state == TCP_STATE_CLOSED || ioctl(c->fd, SIOCOUTQ, &pending) < 0)
+        return false;
+    *ret = (struct send_sample){.delivery = {info.tcpi_bytes_acked, (uint64_t)pending},
+                                .segment_bytes = info.tcpi_snd_mss,
+                                .round_trip_ns = info.tcpi_rtt * UINT64_C(1000),
+                                .shortest_round_trip_ns = info.tcpi_min_rtt * UINT64_C(1000)};
+    return true;
+}
+
+struct conn_delivery uring_conn_delivery(const struct conn *conn)
+{
+    struct send_sample s;
+    return take_sample(uconn_of(conn), &s) ? s.delivery : (struct conn_delivery){0};
+}
+
+size_t uconn_send_room(struct uconn *c, size_t most)
+{
+    struct send_sample s;
+    uint64_t now = io_iteration_now(c->conn.reactor);
+    most = min_u64(most, c->out.unsent);
+    if (most <= send_window_room(&c->out.window, now) || !take_sample(c, &s))
+        return most;
+    return min_u64(most, send_window_update(&c->out.window, now, &s));
+}
+
 bool uring_conn_has_ended(const struct conn *conn)
 {
     const struct uconn *c = uconn_of(conn);
@@ -133,6 +170,7 @@ void uconn_dequeue(struct uconn *c, size_t n)
 {
     assert(n <= c->out.unsent);
     c->out.unsent -= n;
+    send_window_use(&c->out.window, n);
     c->plain_left -= n < c->plain_left ? n : c->plain_left;
     while (n) {
         assert(c->out.q_head != c->out.q_tail);
@@ -207,7 +245,9 @@ static void encrypt_queued(struct uconn *c, struct iovec *iov)
     size_t bytes;
     if (tls_stream_unsent(t) > 0 || c->out.unsent == 0)
         return;
-    uconn_dequeue(c, tls_stream_write(t, iov, uconn_gather(c, iov, TLS_BUFFER_BYTES, &bytes)));
+    size_t room = uconn_send_room(c, TLS_BUFFER_BYTES);
+    if (room > 0)
+        uconn_dequeue(c, tls_stream_write(t, iov, uconn_gather(c, iov, room, &bytes)));
     if (t->failed && !c->finishing)
         uconn_tls_failed(c);
 }
@@ -220,6 +260,7 @@ static size_t next_bytes(struct uconn *c, struct outgoing *o, size_t most)
     o->msg = (struct msghdr){.msg_iov = o->iov, .msg_iovlen = 1};
     c->sends_records = t && !c->plain_left;
     if (!c->sends_records) {
+        most = uconn_send_room(c, most);
         o->msg.msg_iovlen = uconn_gather(
             c, o->iov, c->plain_left && c->plain_left < most ? c->plain_left : most, &bytes);
         return bytes;
@@ -253,6 +294,17 @@ void uconn_arm_send(struct uconn *c, size_t most)
     c->ops++;
 }
 
+/* The kernel has no event for an acknowledgement, so the connection looks again after a pause. */
+static void await_window(struct uconn *c)
+{
+    struct io_uring_sqe *sqe = uring_sqe(uconn_ring(c), &c->out.send);
+    c->out.pause = (struct __kernel_timespec){.tv_nsec = (long long)c->out.window.pause_ns};
+    io_uring_prep_timeout(sqe, &c->out.pause, 0, 0);
+    uring_sqe_set(sqe, &c->out.send);
+    c->out.send_armed = true;
+    c->ops++;
+}
+
 /* Sends without blocking. Returns the number of bytes taken, or -errno. */
 static ssize_t give(struct uconn *c, const struct msghdr *m)
 {
@@ -269,6 +321,11 @@ static bool try_send(struct uconn *c)
     struct outgoing o;
     while (c->state == CONN_OPEN && !c->out.send_armed) {
         size_t bytes = next_bytes(c, &o, SIZE_MAX);
+        if (bytes == 0 && c->out.unsent > 0 && c->out.window.room_bytes == 0 && !c->is_unix &&
+            (!c->sends_records || (c->tls->ready && !c->tls->failed))) {
+            await_window(c);
+            return true;
+        }
         if (bytes == 0)
             return false;
         ssize_t n = give(c, &o.msg);
@@ -322,6 +379,8 @@ static void sent_moving(struct uconn *c, int res)
 void uconn_on_sent(struct ureq *q, int res, unsigned flags)
 {
     struct uconn *c = container_of(q, struct uconn, out.send);
+    if (res == -ETIME)
+        res = -EAGAIN; /* See await_window(). */
     if (c->is_transferring) {
         c->transfer->send = (struct postponed){true, res, flags};
         return;

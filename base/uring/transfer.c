@@ -171,7 +171,7 @@ static void start_transfer(struct uconn *c, bool fills)
                            .fill = fills ? c->in.into : NULL,
                            .fill_bytes = fills ? c->in.into_left : 0};
     if (t->sends)
-        t->n_iov = uconn_gather(c, t->iov, SEND_BYTES_MAX, &t->send_bytes);
+        t->n_iov = uconn_gather(c, t->iov, uconn_send_room(c, SEND_BYTES_MAX), &t->send_bytes);
     c->is_transferring = true;
     c->ops++;
     offload_submit(&uconn_ring(c)->offload, &t->job);
@@ -180,7 +180,7 @@ static void start_transfer(struct uconn *c, bool fills)
 bool uconn_offload_send(struct uconn *c)
 {
     if (uring_conn_unsent(&c->conn) < uconn_ring(c)->offload.min_bytes || c->out.send_armed ||
-        !is_established(c))
+        !is_established(c) || (c->out.unsent > 0 && uconn_send_room(c, 1) == 0))
         return false;
     start_transfer(c, false);
     return true;

@@ -423,7 +423,6 @@ static size_t on_data(struct conn *c, const uint8_t *data, size_t len)
 {
     struct nbd_link *l = c->user;
     size_t used = 0, n = 1;
-    l->n_received++;
     while (n > 0 && l->state != NBD_LINK_CLOSING) {
         n = l->state == NBD_LINK_GREETING ? on_greeting(l, data + used, len - used)
             : l->state == NBD_LINK_UP     ? on_reply(l, data + used, len - used)
@@ -439,7 +438,6 @@ static void on_filled(struct conn *c)
     struct export_request *r = l->reading;
     if (l->state != NBD_LINK_UP)
         return;
-    l->n_received++;
     if (++l->piece < r->n_pieces) {
         receive_piece(l);
         return;

@@ -66,7 +66,6 @@ struct nbd_link {
     struct rate_limit limit;
     char holder[NAME_MAX_BYTES]; /* The front end that a refusal has named as the holder, or "". */
     bool was_silent;             /* The handshake timed out before it came to GO. */
-    uint64_t n_received;         /* Counts the arrivals of data. */
     uint32_t refusal;            /* The type of the error reply to the last GO, or 0. */
     uint16_t refusal_code;       /* Its enum nbd_refusal. */
     char problem[384];           /* The reason why the link was last closed, or "". */

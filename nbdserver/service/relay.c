@@ -45,7 +45,7 @@ struct relay_client {
     char name_text[EXPORT_NAME_MAX_BYTES];
     uint32_t refusal; /* The holder's final refusal, or 0. to_holder.problem has the reason. */
     uint64_t next_open_ns;
-    uint64_t progress, progress_ns, stall_ns;
+    uint64_t delivery_mark, progress_ns, stall_ns;
 };
 
 static void client_pump(struct relay_client *k);
@@ -248,8 +248,9 @@ static void replace_stalled_link(struct relay_client *k, uint64_t now)
         return;
     if (list_empty(&l->sent))
         k->stall_ns = STALL_NS;
-    if (list_empty(&l->sent) || l->n_received != k->progress) {
-        k->progress = l->n_received;
+    k->progress_ns = max_u64(k->progress_ns, l->conn->received_ns);
+    if (list_empty(&l->sent) ||
+        conn_is_delivering(l->conn, l->conn->queued_bytes, &k->delivery_mark)) {
         k->progress_ns = now;
     } else if (now - max_u64(k->progress_ns, k->relay->watcher.awake_ns) > k->stall_ns) {
         MARK("relay: a stalled connection is replaced");

@@ -85,7 +85,8 @@ static const char *wait_cause(const struct volume *v, const struct volume_client
     if (request_read_is_stalled(oldest))
         return "no reachable replica has an intact copy of a requested block";
     if (!export_op_writes(oldest->op))
-        return io_now(v->reactor) < g->reads.answered_ns + REPORT_INTERVAL_NS
+        return io_now(v->reactor) < g->reads.answered_ns + REPORT_INTERVAL_NS ||
+                       report_network_is_saturated(g)
                    ? "reads proceed, but the network or the disks are saturated"
                    : "the replicas do not answer reads";
     if (!list_empty(&g->writes.inflight))

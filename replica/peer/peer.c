@@ -45,7 +45,7 @@ void peer_timed_out(struct peer *p)
     set_problem(p, PEER_UNRESPONSIVE_TEXT);
     /* If its host has lost power, TCP would notice that only after many minutes. */
     uint64_t now = io_now(p->peers->self->reactor);
-    if (p->dialer.heard_ns >= p->timed_out_ns)
+    if (p->dialer.wire.conn->received_ns >= p->timed_out_ns)
         p->timed_out_ns = now;
     else if (now - p->timed_out_ns >= PEER_SILENT_NS)
         dialer_close(&p->dialer);
@@ -96,9 +96,19 @@ void peer_request_send(struct peer_request *q, struct peer *p, struct msg *m)
     dialer_send(&p->dialer, m);
 }
 
+bool peer_request_is_receiving(const struct peer_request *q)
+{
+    const struct wire_peer *wire = &q->peer->dialer.wire;
+    const struct wire_header *h = wire_peer_partial_frame(wire);
+    return h && h->cookie != 0 && h->cookie <= q->cookie &&
+           io_now(wire->conn->reactor) < wire->conn->received_ns + PEER_ANSWER_NS;
+}
+
 bool peer_request_is_overdue(const struct peer_request *q)
 {
     const struct peer *p = q->peer;
+    if (peer_request_is_receiving(q))
+        return false;
     uint64_t progress_ns = max_u64(q->sent_ns, p->reply_cookie <= q->cookie ? p->reply_ns : 0);
     return io_now(p->peers->self->reactor) - progress_ns >= PEER_ANSWER_NS;
 }

@@ -337,6 +337,8 @@ static void on_timer(struct timer *t)
              io_now(g->replica->reactor) - c->request.peer->gave_log_ns < CATCHUP_TIMEOUT_NS) {
         MARK("catchup: a source gives another group's log first");
         set_timer(g, CATCHUP_TIMEOUT_NS);
+    } else if (c->state == CATCHUP_RECEIVING && !peer_request_is_overdue(&c->request)) {
+        set_timer(g, NS_PER_S);
     } else if (c->state == CATCHUP_CONNECTING || c->state == CATCHUP_RECEIVING) {
         MARK("catchup: a peer did not answer in time");
         peer_timed_out(c->request.peer);

@@ -330,8 +330,12 @@ void scrub_compare_run(struct scrub *sc)
     if (!sc->waiting)
         ask_all(sc);
     bool awaited = false;
-    for (unsigned i = 0; i < sc->n_answers; i++)
-        awaited |= sc->answer[i].request.active;
+    for (unsigned i = 0; i < sc->n_answers; i++) {
+        const struct peer_request *q = &sc->answer[i].request;
+        awaited |= q->active;
+        if (q->active && peer_request_is_receiving(q))
+            sc->deadline_ns = now_ns(sc) + SCRUB_ANSWER_NS;
+    }
     if (awaited && now_ns(sc) < sc->deadline_ns)
         scrub_schedule(sc, sc->deadline_ns);
     else

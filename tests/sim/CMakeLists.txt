@@ -16,6 +16,7 @@ add_executable(qbd-sim main.c
   faults/lost.c faults/net.c faults/restore.c faults/scenario.c faults/scene.c faults/storage.c
   faults/recovery.c faults/storm.c faults/wide.c faults/witness.c
   load/clients.c load/daemons.c load/isolation.c load/run.c load/shares.c load/storms.c
+  load/slow_link.c
   managed/checker.c managed/clients.c managed/daemons.c managed/faults.c managed/operator.c
   managed/hypervisors.c managed/last_copy.c managed/trash.c
   managed/family.c managed/lasting.c managed/pins.c managed/run.c managed/witness.c
@@ -60,7 +61,9 @@ add_test(NAME sim/load COMMAND qbd-sim --load --seeds 12..23 --jobs 2)
 add_test(NAME sim/load_variants COMMAND qbd-sim --load --seeds 24..131 --jobs 2)
 add_test(NAME sim/load_storm COMMAND qbd-sim --load=storm --seeds 1..3 --jobs 2)
 add_test(NAME sim/load_peer_storm COMMAND qbd-sim --load=peer-storm --seeds 1..2 --jobs 2)
+add_test(NAME sim/load_slow_link COMMAND qbd-sim --load=slow-link --seeds 1..2 --jobs 2)
 set_tests_properties(sim/load sim/load_variants sim/load_storm sim/load_peer_storm
+  sim/load_slow_link
   sim/managers sim/managers_beyond sim/fresh_managers
   sim/campaign sim/fresh sim/beyond sim/members sim/resize sim/lost sim/restore
   sim/full sim/snapshots sim/status sim/threads sim/beyond_resync sim/stamps sim/guests sim/wide

@@ -62,6 +62,7 @@ set(rows
   "cluster/four_hosts           full     -        -     70"
   "cluster/doctor               nightly  -        -     5"
   "cluster/doctor_paths         nightly  -        -     20"
+  "cluster/slow_link            nightly  -        -     15"
   "cluster/support_bundle       nightly  nightly  -     12"
   "cluster/restored             full     nightly  -     40"
   "cluster/full                 full     -        -     100"

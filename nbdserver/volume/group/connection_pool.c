@@ -11,6 +11,8 @@
 
 #define TICK_NS (200 * NS_PER_MS)
 #define IDLE_NS (5 * NS_PER_S)
+/* A connection is saturated if its bytes move and a probe still takes this long. */
+#define LATE_PROBE_NS NS_PER_S
 /* For a peer that has accepted a connection and not finished the handshake. It is overloaded. */
 #define BACKOFF_OVERLOADED_NS (8 * NS_PER_S)
 
@@ -39,6 +41,12 @@ void back_off(struct reactor *r, struct timer *t, uint64_t *backoff_ns, uint64_t
 
 /* ---- failures ---- */
 
+static void close_beats(struct shard_connection *c)
+{
+    beat_connection_free(c->beats);
+    c->beats = NULL;
+}
+
 /* The links of a daemon's other shards wait for the same handshake, so they get the reason too. */
 static void note_problem(struct shard_connection *c, const char *why)
 {
@@ -46,6 +54,8 @@ static void note_problem(struct shard_connection *c, const char *why)
         log_warning("%s (%s): %s", c->disk.name, c->disk.address, why);
     if (c->probes.unanswered_since_ns == 0)
         c->probes.unanswered_since_ns = now_of(c);
+    close_beats(c);
+    c->saturated_ns = 0;
     links_on_down(c, why);
     list_for_each(l, &c->pool->connections) {
         struct shard_connection *o = connection_at(l);
@@ -73,6 +83,27 @@ static void retry_later(struct shard_connection *c, uint64_t max_ns)
 
 /* ---- probes ---- */
 
+void shard_connection_ask(struct shard_connection *c)
+{
+    if (c->asked_ns != 0)
+        return;
+    c->asked_ns = io_iteration_now(c->pool->self.reactor);
+    c->asked_end = c->dialer.wire.conn->queued_bytes;
+}
+
+static uint64_t probe_delay_ns(const struct shard_connection *c)
+{
+    const struct probes *p = &c->probes;
+    bool waits = p->n_unanswered > 0 && p->sent_ns != 0;
+    return max_u64(p->round_trip_ns, waits ? now_of(c) - p->sent_ns : 0);
+}
+
+uint64_t shard_connection_delay_ns(const struct shard_connection *c)
+{
+    bool is_saturated = c->saturated_ns != 0 && now_of(c) < c->saturated_ns + REPORT_STALL_NS;
+    return is_saturated ? probe_delay_ns(c) : 0;
+}
+
 static void probe(struct shard_connection *c)
 {
     struct probes *p = &c->probes;
@@ -83,8 +114,21 @@ static void probe(struct shard_connection *c)
     p->n_unanswered++;
     if (p->unanswered_since_ns == 0)
         p->unanswered_since_ns = p->sent_ns;
-    if (c->asked_ns == 0)
-        c->asked_ns = p->sent_ns;
+    shard_connection_ask(c);
+}
+
+static void on_probe_ack(struct shard_connection *c)
+{
+    uint64_t sent_ns = c->probes.sent_ns, now = now_of(c);
+    c->probes = (struct probes){.sent_ns = sent_ns,
+                                .answered_ns = now,
+                                .handled_ns = sent_ns,
+                                .round_trip_ns = now - sent_ns};
+    /* It opens before it is needed, because a handshake on a busy link can outlast a lease. */
+    if (!c->beats && strncmp(c->disk.address, "unix:", strlen("unix:")) != 0) {
+        c->beats = beat_connection_new(links_on_beat_reply, c);
+        beat_connection_poll(c->beats, &c->pool->self, &c->disk, 0);
+    }
 }
 
 /* ---- the dialer's events ---- */
@@ -105,7 +149,7 @@ static void on_up(struct dialer *d)
 {
     struct shard_connection *c = connection_of(d);
     c->backoff_ns = BACKOFF_MIN_NS;
-    c->asked_ns = c->probes.sent_ns = 0;
+    c->asked_ns = c->probes.sent_ns = c->probes.round_trip_ns = 0;
     c->log_filter = (struct error_filter){0};
     log_info("connected to %s (%s)", c->disk.name, d->wire.conn->peer);
     end_handshake(c->pool, c);
@@ -118,13 +162,13 @@ static void on_msg(struct dialer *d, const struct msg *m, struct buf *payload)
     uint64_t sent_ns = c->probes.sent_ns;
     /* While a probe is unanswered, no further question may come that would restart the limit. */
     c->asked_ns = m->type != MSG_PROBE_ACK && c->probes.n_unanswered > 0 ? now_of(c) : 0;
+    c->asked_end = d->wire.conn->queued_bytes;
     /* The first probe follows the replica's first answer. Sent earlier, it would share a large
      * packet with the first reports, and a path with a wrong MTU would drop them too. */
     if (sent_ns == 0)
         probe(c);
     if (m->type == MSG_PROBE_ACK)
-        c->probes =
-            (struct probes){.sent_ns = sent_ns, .answered_ns = now_of(c), .handled_ns = sent_ns};
+        on_probe_ack(c);
     else
         links_on_msg(c, m, payload);
 }
@@ -222,6 +266,7 @@ static void retire(struct shard_connection *c)
     timer_cancel(c->pool->self.reactor, &c->retry);
     list_remove(&c->link);
     end_handshake(c->pool, c);
+    close_beats(c);
     hash_free(&c->links_by_number);
     c->pool = NULL;
     if (c->dialer.state == DIALER_CLOSED)
@@ -250,11 +295,26 @@ static void follow_book(struct connection_pool *pool)
     }
 }
 
+/* One frame can take longer than the limit for silence, so each of its bytes counts. */
+static void note_movement(struct shard_connection *c, uint64_t now)
+{
+    const struct wire_peer *wire = &c->dialer.wire;
+    bool sends = conn_is_delivering(wire->conn, c->asked_end, &c->delivery_mark);
+    bool receives = wire_peer_partial_frame(wire) && now <= wire->conn->received_ns + TICK_NS;
+    c->asked_ns = max_u64(c->asked_ns, sends ? now : wire->conn->received_ns);
+    if ((sends || receives) && probe_delay_ns(c) >= LATE_PROBE_NS)
+        c->saturated_ns = now;
+}
+
 /* A power cut leaves a half-open connection. Reconnecting detects that, and releases the unsent
  * bytes and the unanswered reads. */
 static void watch(struct shard_connection *c, uint64_t now, uint64_t lease_ns)
 {
     const struct probes *p = &c->probes;
+    if (c->asked_ns != 0)
+        note_movement(c, now);
+    if (c->beats)
+        beat_connection_poll(c->beats, &c->pool->self, &c->disk, SILENT_LEASES * lease_ns);
     if (c->asked_ns != 0 && now > c->asked_ns + SILENT_LEASES * lease_ns) {
         MARK("volume: silent link dropped");
         reconnect(c,

@@ -5,7 +5,7 @@
  *
  * Invariants:
  * - A connection with links reconnects by itself, with jittered backoff.
- * - The thread has one handshake at a time with each daemon.
+ * - The thread has one handshake at a time with each daemon, besides those of beat connections.
  * - Only a fault of the whole peer ends a connection. The fault of a group resets its link.
  */
 #ifndef QBD_NBDSERVER_VOLUME_GROUP_CONNECTION_POOL_H
@@ -13,7 +13,7 @@
 
 #include "base/io/error.h"
 #include "base/io/fair_queue.h"
-#include "base/rpc/dialer.h"
+#include "nbdserver/volume/group/beat_connection.h"
 
 #define BACKOFF_MIN_NS (20 * NS_PER_MS)
 #define BACKOFF_MAX_NS (1000 * NS_PER_MS)
@@ -40,7 +40,8 @@ struct probes {
     uint64_t handled_ns;
     /* Since then a probe is unanswered, or there is no connection to send one on. Otherwise 0. */
     uint64_t unanswered_since_ns;
-    uint32_t n_unanswered; /* Each TCP connection adds at most one. */
+    uint64_t round_trip_ns; /* That of the last answered probe. */
+    uint32_t n_unanswered;  /* Each TCP connection adds at most one. */
 };
 
 struct shard_connection {
@@ -54,7 +55,10 @@ struct shard_connection {
     bool waits_for_handshake; /* Another connection to the same daemon is in its handshake. */
     struct error_filter log_filter;
     uint64_t used_ns;  /* When it last had a link. */
-    uint64_t asked_ns; /* Since when the peer has been silent with a question open, or 0. */
+    uint64_t asked_ns; /* Since when no byte has moved while a question is open, or 0. */
+    uint64_t asked_end, delivery_mark; /* For conn_is_delivering(). */
+    uint64_t saturated_ns;             /* When bytes last moved while the probes were late, or 0. */
+    struct beat_connection *beats;     /* NULL until this TCP connection has carried a probe. */
     struct probes probes;
     /* The remaining fields belong to replica_link.c. */
     struct list links;
@@ -74,6 +78,10 @@ struct shard_connection *connection_pool_get(struct connection_pool *pool,
                                              const struct uuid *member, uint64_t group);
 /* Makes a closed connection try soon, because it has a new link. */
 void shard_connection_wake(struct shard_connection *c);
+/* Starts the limit for silence, unless it runs. Call it after sending a question. */
+void shard_connection_ask(struct shard_connection *c);
+/* Returns the time of a round trip if the connection works but is saturated, and otherwise 0. */
+uint64_t shard_connection_delay_ns(const struct shard_connection *c);
 /* Sets the timer to between half of *backoff_ns and all of it, and doubles it up to max_ns. */
 void back_off(struct reactor *r, struct timer *t, uint64_t *backoff_ns, uint64_t max_ns);
 

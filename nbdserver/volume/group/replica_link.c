@@ -6,6 +6,12 @@
 #include "base/util/mark.h"
 #include "base/util/text.h"
 
+/* Beats are copied until the data connection has stood still for this many leases. On a full link,
+ * TCP may need more than one lease to repeat a lost packet. */
+#define STANDSTILL_LEASES 2u
+/* The limit for the copies of a link within one lease, and for its unanswered copies. */
+#define COPIES_MAX 8u
+
 /* Stands in links_by_number for a link whose RESET is not answered yet. */
 static char was_reset;
 
@@ -71,6 +77,7 @@ static void open_link(struct replica_link *l)
     l->is_up = true;
     l->up_ns = io_now(reactor_of(l));
     l->asked_ns = l->n_beats = l->n_queries = 0;
+    memset(&l->copies, 0, sizeof l->copies);
     l->connects++;
     l->problem[0] = 0;
     l->handler->up(l);
@@ -166,8 +173,37 @@ void replica_link_send(struct replica_link *l, const struct msg *m)
     ++*(m->type == MSG_BEAT ? &l->n_beats : &l->n_queries);
     if (l->asked_ns == 0)
         l->asked_ns = io_iteration_now(reactor_of(l));
-    if (c->asked_ns == 0)
-        c->asked_ns = io_iteration_now(reactor_of(l));
+    shard_connection_ask(c);
+}
+
+void replica_link_copy_beat(struct replica_link *l, const struct msg *beat,
+                            const struct stamp *stamp)
+{
+    struct shard_connection *c = l->connection;
+    uint64_t now = beat->u.beat.t_ns, lease_ns = beat->u.beat.lease_ns;
+    if (!l->is_up || !c->beats || lease_ns == 0 || now < l->copies.sent_ns + lease_ns / COPIES_MAX)
+        return;
+    if (l->n_beats == 0 && !replica_link_waits_for_network(l))
+        return;
+    /* F17: a holder that cannot move blocks must lose its leases. */
+    if (c->asked_ns != 0 && now > c->asked_ns + STANDSTILL_LEASES * lease_ns)
+        return;
+    /* F2: a new connection may reach a restored disk, which must grant no lease. */
+    if (l->copies.opened_ns != c->beats->dialer.opened_ns) {
+        struct msg check = {
+            .type = MSG_CHECK, .group = l->group, .target = l->member, .u.check = {*stamp}};
+        if (!beat_connection_send(c->beats, &check))
+            return;
+        l->copies.opened_ns = c->beats->dialer.opened_ns;
+        l->copies.n_unanswered = 0;
+    }
+    struct msg copy = *beat;
+    copy.cookie = l->number;
+    if (l->copies.n_unanswered < COPIES_MAX && beat_connection_send(c->beats, &copy)) {
+        MARK("link: a beat is copied");
+        l->copies.n_unanswered++;
+        l->copies.sent_ns = now;
+    }
 }
 
 bool replica_link_may_send(struct replica_link *l, uint64_t flow, uint32_t payload_bytes)
@@ -254,6 +290,18 @@ void links_on_msg(struct shard_connection *c, const struct msg *m, struct buf *p
         count_answer(l, m);
         l->handler->msg(l, m, payload);
     }
+}
+
+/* A refusal means nothing here, because the copy may have passed a PREPARE or an OPEN. */
+void links_on_beat_reply(void *shard_connection, const struct msg *m)
+{
+    struct replica_link *l = find(shard_connection, &(struct msg){.link = (uint16_t)m->cookie});
+    if (!l || !l->is_up)
+        return;
+    l->copies.n_unanswered -= l->copies.n_unanswered > 0;
+    /* An older beat belongs to an earlier link with this number, and so maybe to another member. */
+    if (m->type == MSG_BEAT_ACK && m->u.beat_ack.t_ns > l->up_ns)
+        l->handler->lease(l, m);
 }
 
 struct buf *links_payload_buf(struct shard_connection *c, const struct msg *m, uint32_t len)

@@ -25,6 +25,8 @@ struct replica_link_handler {
     void (*msg)(struct replica_link *l, const struct msg *m, struct buf *payload);
     /* See struct wire_handler. */
     struct buf *(*payload_buf)(struct replica_link *l, const struct msg *m, uint32_t len);
+    /* Delivers the BEAT_ACK for replica_link_copy_beat(), in no order with other messages. */
+    void (*lease)(struct replica_link *l, const struct msg *m);
     void (*turn)(struct replica_link *l);    /* The next replica_link_may_send() returns true. */
     void (*stopped)(struct replica_link *l); /* The last callback, after replica_link_stop(). */
 };
@@ -51,6 +53,11 @@ struct replica_link {
     uint64_t up_ns;
     uint64_t asked_ns; /* When the first question since the member's last message was sent, or 0. */
     uint32_t n_beats, n_queries; /* Those that are unanswered. */
+    struct {
+        uint64_t sent_ns;
+        uint64_t opened_ns; /* Identifies the beat connection that has got this link's CHECK. */
+        uint32_t n_unanswered;
+    } copies; /* Of beats. */
     struct fair_item item;
     /*
      * The reason why the link is down, for the log and the status. It is "" while the link is up or
@@ -64,6 +71,10 @@ struct replica_link {
 void replica_link_start(struct replica_link *l, struct connection_pool *pool);
 /* Sends the message if the link is up, and otherwise does nothing. */
 void replica_link_send(struct replica_link *l, const struct msg *m);
+/* Sends a copy of a beat on the beat connection if the link would probably deliver it late. Call it
+ * before sending the beat itself. `stamp` is the newest one of the member. */
+void replica_link_copy_beat(struct replica_link *l, const struct msg *beat,
+                            const struct stamp *stamp);
 /* Returns true if the owner may send an entry with this payload now. Otherwise `turn` or `down`
  * follows. `flow` is as in fair_push(). */
 bool replica_link_may_send(struct replica_link *l, uint64_t flow, uint32_t payload_bytes);
@@ -82,16 +93,17 @@ static inline bool replica_link_is_up(const struct replica_link *l)
     return l->is_up;
 }
 
-/* Returns true if an entry waits because the socket is full. */
+/* Returns true if an entry waits because the socket is full, or if the connection is saturated. */
 static inline bool replica_link_waits_for_network(const struct replica_link *l)
 {
-    return l->item.flow != NULL;
+    return l->item.flow != NULL || (l->is_up && shard_connection_delay_ns(l->connection) > 0);
 }
 
 /* ---- the events of a connection, for connection_pool.c ---- */
 void links_on_up(struct shard_connection *c);
 void links_on_down(struct shard_connection *c, const char *why);
 void links_on_msg(struct shard_connection *c, const struct msg *m, struct buf *payload);
+void links_on_beat_reply(void *shard_connection, const struct msg *m);
 void links_on_room(struct shard_connection *c);
 struct buf *links_payload_buf(struct shard_connection *c, const struct msg *m, uint32_t len);
 void links_copy_name(struct shard_connection *c);

@@ -32,7 +32,8 @@ static struct slot_mark overdue_slots(struct session_health *h, const struct pro
     return (struct slot_mark){0};
 }
 
-/* A replica whose next entry has not left this host is not at fault, as long as it answers. */
+/* A replica whose next entry has not left this host is not at fault, as long as it answers.
+ * Neither is a replica whose entries or answers move slowly through the network. */
 static void note_progress(struct group_session *g, uint32_t i, uint64_t now)
 {
     struct link_progress *p = &g->health.link[i];
@@ -40,6 +41,8 @@ static void note_progress(struct group_session *g, uint32_t i, uint64_t now)
     bool awaits_turn = replica_link_waits_for_network(&g->link[i]) && r->received + 1 == r->next &&
                        g->link[i].n_beats == 0;
     if (r->received > p->received || awaits_turn)
+        p->advanced_ns = now;
+    if (replica_link_is_up(&g->link[i]) && shard_connection_delay_ns(g->link[i].connection) > 0)
         p->advanced_ns = now;
     p->received = r->received;
 }
@@ -77,7 +80,7 @@ static bool describe_stall(const struct group_session *g, uint32_t i, uint64_t n
     const struct replica_link *l = &g->link[i];
     const struct link_progress *p = &g->health.link[i];
     const struct probes *probes = &l->connection->probes;
-    uint64_t silent_ns = probes->unanswered_since_ns;
+    uint64_t silent_ns = shard_connection_delay_ns(l->connection) ? 0 : probes->unanswered_since_ns;
     if (silent_ns == 0 && !replica_link_is_up(l))
         silent_ns = p->down_since_ns;
     bool silent = silent_ns != 0 && now >= silent_ns + REPORT_STALL_NS;
@@ -118,10 +121,19 @@ bool report_reaches_majority(const struct group_session *g)
     for (uint32_t i = 0; i < g->n_links; i++) {
         if (!(voters >> i & 1) || !replica_link_is_up(&g->link[i]) || !g->observer.link[i].greeted)
             continue;
-        uint64_t answered_ns = g->link[i].connection->probes.answered_ns;
+        const struct shard_connection *c = g->link[i].connection;
+        uint64_t answered_ns = max_u64(c->probes.answered_ns, c->saturated_ns);
         n += answered_ns != 0 && io_now(g->reactor) - answered_ns < 2 * PROBE_INTERVAL_NS;
     }
     return membership_has_quorum(&g->membership, n);
+}
+
+bool report_network_is_saturated(const struct group_session *g)
+{
+    for (const struct replica_link *l = g->link; l < g->link + g->n_links; l++)
+        if (replica_link_is_up(l) && shard_connection_delay_ns(l->connection) > 0)
+            return true;
+    return false;
 }
 
 bool report_names_bottleneck(const struct group_session *g, char *text, size_t cap)
@@ -154,10 +166,6 @@ static void send_report(struct group_session *g, uint32_t i)
         return;
     const struct conn *conn = g->link[i].connection->dialer.wire.conn;
     uint64_t now = io_now(g->reactor);
-    /* A report that follows another at once has news. A periodic one would only fill the queue. */
-    if (conn->queued_bytes < p->report_end + conn_unsent(conn) && p->report_end != 0 &&
-        now - p->reported_ns > REPORT_INTERVAL_NS / 2 && g->health.report.role != REPORT_STOPPED)
-        return;
     struct msg m = {
         .type = MSG_REPORT,
         .group = g->id,
@@ -165,6 +173,15 @@ static void send_report(struct group_session *g, uint32_t i)
         .ballot = {.round = g->proposer->ballot.round, .proposer = g->proposer_id},
         .u.report = &g->health.report,
     };
+    /* A report that waits behind blocks would make this front end look silent. */
+    const struct replica_link *l = &g->link[i];
+    if (now < l->copies.sent_ns + REPORT_INTERVAL_NS ||
+        shard_connection_delay_ns(l->connection) > 0)
+        beat_connection_send(l->connection->beats, &m);
+    /* A report that follows another at once has news. A periodic one would only fill the queue. */
+    if (conn->queued_bytes < p->report_end + conn_unsent(conn) && p->report_end != 0 &&
+        now - p->reported_ns > REPORT_INTERVAL_NS / 2 && g->health.report.role != REPORT_STOPPED)
+        return;
     replica_link_send(&g->link[i], &m);
     p->reported_ns = now;
     p->report_end = conn->queued_bytes;

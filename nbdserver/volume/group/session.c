@@ -15,6 +15,8 @@
 /* A periodic message is skipped while this many of its kind are unanswered. */
 #define UNANSWERED_MAX 2u
 #define ATTACH_TIMEOUT_NS (2000 * NS_PER_MS)
+/* One step of an attempt needs up to two round trips, and their times vary. */
+#define ATTACH_ROUND_TRIPS 4u
 
 /* SplitMix64 is good enough for jitter and avoids a system call per message. */
 uint64_t session_random(struct group_session *g)
@@ -27,6 +29,9 @@ uint64_t session_random(struct group_session *g)
 static void send_message(struct group_session *g, const struct proposer_effect *e)
 {
     struct replica_link *l = &g->link[e->link];
+    const struct observed_member *member = &g->observer.link[e->link];
+    if (e->msg.type == MSG_BEAT && member->greeted && session_may(g, SESSION_LEASE))
+        replica_link_copy_beat(l, &e->msg, &member->newest);
     if (e->is_periodic && (e->msg.type == MSG_BEAT ? l->n_beats : l->n_queries) >= UNANSWERED_MAX) {
         MARK("volume: a periodic message is skipped");
         return;
@@ -96,6 +101,24 @@ static void on_effect(struct proposer_sink *sink, const struct proposer_effect *
     }
 }
 
+/* Returns the time in which a majority of the voters can answer on saturated connections, or 0. */
+static uint64_t majority_delay_ns(const struct group_session *g)
+{
+    uint64_t delay_ns[SESSION_LINKS_MAX];
+    uint32_t voters = members_voter_links(g), n = 0;
+    for (uint32_t i = 0; i < g->n_links; i++) {
+        if (!(voters >> i & 1) || !replica_link_is_up(&g->link[i]))
+            continue;
+        uint64_t ns = shard_connection_delay_ns(g->link[i].connection);
+        uint32_t at = n++;
+        for (; at > 0 && delay_ns[at - 1] > ns; at--)
+            delay_ns[at] = delay_ns[at - 1];
+        delay_ns[at] = ns;
+    }
+    uint32_t needed = quorum_size(g->membership.n_voters);
+    return n >= needed ? delay_ns[needed - 1] : 0;
+}
+
 void session_step(struct group_session *g, struct proposer_event ev)
 {
     if (!session_has_begun(g))
@@ -109,6 +132,8 @@ void session_step(struct group_session *g, struct proposer_event ev)
         *n_starting >= (p->attempts > 0 || g->index > 0 ? STARTS_MAX / 2 : STARTS_MAX) ||
         (p->state != PROPOSER_SERVING &&
          (ev.now_ns < g->env->next_start_ns || !session_may(g, SESSION_LEASE)));
+    if (ev.type == PROPOSER_TICK && p->state != PROPOSER_SERVING)
+        ev.delay_ns = ATTACH_ROUND_TRIPS * majority_delay_ns(g);
     proposer_step(g->proposer, &ev, &g->sink);
     *n_starting -= g->is_starting;
     g->is_starting = p->state >= PROPOSER_PREPARING && p->state <= PROPOSER_STARTING &&
@@ -328,6 +353,13 @@ static void link_msg(struct replica_link *l, const struct msg *m, struct buf *pa
     g->env->cb->pump(g);
 }
 
+static void link_lease(struct replica_link *l, const struct msg *m)
+{
+    struct group_session *g = l->user;
+    session_step(g, (struct proposer_event){.type = PROPOSER_LEASE, .link = l->index, .msg = m});
+    g->env->cb->pump(g);
+}
+
 static struct buf *link_payload_buf(struct replica_link *l, const struct msg *m, uint32_t len)
 {
     struct group_session *g = l->user;
@@ -357,6 +389,7 @@ const struct replica_link_handler session_link_handler = {
     .down = link_down,
     .msg = link_msg,
     .payload_buf = link_payload_buf,
+    .lease = link_lease,
     .turn = link_turn,
     .stopped = link_stopped,
 };

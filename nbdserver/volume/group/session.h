@@ -273,6 +273,8 @@ void report_stopped(struct group_session *g);
 /* Adds the stalls of the replicas to the report, and sends it to them. */
 void report_send(struct group_session *g, const struct report *report);
 bool report_reaches_majority(const struct group_session *g);
+/* Returns true if the connection to any member is saturated. */
+bool report_network_is_saturated(const struct group_session *g);
 /* If the voters make progress, writes a phrase about the network or the disk whose queue delays the
  * writes, and returns true. */
 bool report_names_bottleneck(const struct group_session *g, char *text, size_t cap);

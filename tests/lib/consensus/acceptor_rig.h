@@ -121,7 +121,7 @@ static void say(struct rig *r, uint32_t link, struct msg m)
 {
     m.group = GROUP;
     m.target = r->identity;
-    m.cookie = 42;
+    m.cookie = m.type == MSG_BEAT ? 0 : 42; /* Only the copy of a beat has a cookie. */
     step(r, (struct acceptor_event){.type = ACCEPTOR_MSG, .link = link, .msg = &m});
 }
 

@@ -7,7 +7,7 @@
 #include "tests/sim/load/load.h"
 
 #define STEP_NS (10 * NS_PER_MS)
-#define SLOW_SCENES 2u /* The last scenes run only on request. */
+#define SLOW_SCENES 3u /* The last scenes run only on request. */
 
 static const struct scene_entry {
     const char *name;
@@ -27,6 +27,7 @@ static const struct scene_entry {
     {"pause", load_play_pause},
     {"storm", load_play_storm},
     {"peer-storm", load_play_peer_storm},
+    {"slow-link", load_play_slow_link},
 };
 
 static const struct scene_entry *find_scene(const char *name)

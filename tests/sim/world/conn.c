@@ -231,6 +231,15 @@ size_t sim_net_unsent(const struct conn *c)
     return sock_of(c)->unsent;
 }
 
+struct conn_delivery sim_net_delivery(const struct conn *c)
+{
+    const struct sim_sock *s = sock_of(c);
+    if (!s->wire || s->wire->is_unix)
+        return (struct conn_delivery){0};
+    const struct sim_pipe *p = &s->wire->pipe[s->side];
+    return (struct conn_delivery){p->arrived_bytes, p->held - p->rx_n};
+}
+
 bool sim_net_has_ended(const struct conn *c)
 {
     const struct sim_sock *s = sock_of(c);

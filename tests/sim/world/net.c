@@ -247,6 +247,7 @@ static void data_arrives(struct sim_pipe *p, struct sim_piece *piece, struct sim
     sim_fold(p->wire->world, crc32c(piece->data, len));
     memcpy(pipe_rx_tail(p, len), piece->data, len);
     p->rx_n += len;
+    p->arrived_bytes += len;
     p->held -= piece->len - len;
     to->fresh = true;
     sim_sock_wake(to);

@@ -30,7 +30,7 @@ struct sim_pipe {
     struct list pieces;       /* in flight */
     struct sim_event arrival; /* of the first piece */
     struct sim_event space;   /* the sender hears that there is room again */
-    uint64_t last_at_ns;
+    uint64_t last_at_ns, arrived_bytes;
     uint64_t retry_ns; /* how long the next attempt waits while the link is down */
     size_t held;       /* bytes that are unsent, in flight or unread */
     uint8_t *rx;       /* arrived and unread: up to config.pipe_bytes */

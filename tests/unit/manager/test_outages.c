@@ -94,7 +94,9 @@ static void a_leader_with_a_wrong_clock_gives_way(void **state)
 /* The manager keeps opening the idle volume for the replica, and the holder keeps releasing it. */
 static void a_replica_that_no_holder_reaches_never_counts_and_is_replaced(void **state)
 {
+    ask("PATCH /v1/hosts/h3 {'maintenance':true}"); /* The other volume must not need d3. */
     ask("POST /v1/volumes {'name':'other','size_bytes':1048576,'replicas':1}");
+    ask("PATCH /v1/hosts/h3 {'maintenance':false}");
     connect_client("fe1", "db");
     expect_service_for(2);
     cut("fe1 fe2 fe3 d1 d2", "d3");

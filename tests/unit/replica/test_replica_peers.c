@@ -92,6 +92,21 @@ static void catchup_fetches_the_log_in_pieces(void **state)
     rr_free(rr);
 }
 
+/* Each entry takes longer than the limit for silence. */
+static void a_slow_entry_is_no_silence(void **state)
+{
+    struct rr *rr = behind(1);
+    sim_config(rr->world)->chunk_max = 1000;
+    rr_source(rr, 1, serve);
+    rr_source(rr, 2, serve);
+    tell_target(rr);
+    *sim_port(rr->world, "r1", SIM_IN) = (struct sim_port){1000, NS_PER_MS};
+    rr_run(rr, 40 * NS_PER_S);
+    assert_int_equal(source.asked, 1);
+    assert_int_equal(rr_group(rr)->catchup->state, CATCHUP_RECEIVING);
+    rr_free(rr);
+}
+
 /* The replica detects each of these faults, loses only time, and asks the next source. */
 static void wrong_sources_harm_nothing(void **state)
 {
@@ -931,6 +946,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(catchup_fetches_the_log_in_pieces),
+        cmocka_unit_test(a_slow_entry_is_no_silence),
         cmocka_unit_test(wrong_sources_harm_nothing),
         cmocka_unit_test(a_resync_is_needed_when_no_log_reaches_back),
         cmocka_unit_test(catchup_does_not_wait_for_a_lost_peer),

@@ -79,6 +79,7 @@ static void test_overwritten_samples_ignore_late_events(void **state)
     struct rig *rig = rig_attached(71);
     struct write_trace *t = trace_of(rig);
     write_until_slot(rig, TRACE_EVERY);
+    sim_run_for(rig->world, 100 * NS_PER_MS); /* The replica may be the last to acknowledge. */
     cut(rig, 0, 1);
     write_until_slot(rig, (TRACE_KEPT + 3) * TRACE_EVERY);
     assert_int_equal(t->ack[1].n, 1);
