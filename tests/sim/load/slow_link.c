@@ -118,7 +118,7 @@ void load_play_slow_link(struct load *l)
     if (!LOAD_AWAIT(l, has_lease(late), 3 * PATIENCE_NS))
         load_fail(l, "a volume does not open beside the busy ones");
     load_print(l, "one more volume has opened");
-    limit_packets(l, direction, 1400);
+    limit_packets(l, direction, 8000); /* A burst of beats and reports still passes. */
     expect_no_leases(l);
     limit_packets(l, direction, 0);
     *port = fast;
