@@ -516,9 +516,10 @@ def scenario(t):
     limits_of_csi(parties["CSI login"], own, other)
     judge("the API", try_routes(parties, own, other, b))
     judge("NBD", try_nbd(parties, (a, b), facts))
+    try_late_host(t, parties, a, b)
+    # This is last, because the sample of BOOK adds a front end that never answers.
     for daemon in "disk1", "frontend", "manager":
         judge(f"the port of the {daemon}", try_messages(parties, a, daemon))
-    try_late_host(t, parties, a, b)
 
 
 main(scenario)
