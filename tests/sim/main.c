@@ -15,6 +15,7 @@
 #include <unistd.h>
 
 #include "tests/sim/campaign.h"
+#include "base/tls/pki.h"
 #include "tests/sim/shrink.h"
 
 struct arguments {
@@ -300,6 +301,8 @@ static int run_one(const struct arguments *a)
 
 int main(int argc, char **argv)
 {
+    /* OpenSSL allocates its state at the first call. The end of a run would free it. */
+    (void)!pki_digest_parse("", &(struct pki_digest){0});
     static struct arguments a = {.campaign = {.jobs = 1, .n = 2000}};
     static char buffer[1 << 16]; /* stdio's own would be a run's memory */
     setvbuf(stdout, buffer, _IOFBF, sizeof buffer);

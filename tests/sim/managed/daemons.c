@@ -4,6 +4,7 @@
 #include <stdio.h>
 
 #include "base/proto/disk_class.h"
+#include "base/rpc/principal.h"
 #include "manager/manager.h"
 #include "nbdserver/service/sockets.h"
 #include "replica/shard/shard.h"
@@ -64,6 +65,17 @@ void daemon_new_address(struct daemon *d)
     TEXT_SET(d->frontend->nbd_address, d->node.client_address);
 }
 
+/* With keys, a daemon serves only after half of the hosts have answered it (trust.md). */
+static void record_host(struct managed *s, const struct daemon *d)
+{
+    struct node key = principal_make(
+        d->node.host, d->node.role == ROLE_MANAGER ? PRINCIPAL_MANAGER : PRINCIPAL_STORAGE,
+        &(struct pki_digest){{'k', (uint8_t)d->host_number}});
+    TEXT_SET(key.host, key.name);
+    key.principal.expires_s = PRINCIPAL_TIME_MAX_S - 1;
+    book_take(s->daemon[0].book, &key, BOOK_VERIFIED);
+}
+
 static struct daemon *add(struct managed *s, enum node_role role, unsigned index, unsigned host)
 {
     assert(s->n_daemons < DAEMONS_MAX);
@@ -76,6 +88,8 @@ static struct daemon *add(struct managed *s, enum node_role role, unsigned index
                          .book = book_new(&s->cluster->id),
                          .node = {.role = role, .level_min = LEVEL_MIN, .level_max = LEVEL_MAX}};
     snprintf(d->node.host, sizeof d->node.host, "host%u", host);
+    if (s->has_keys)
+        record_host(s, d);
     /* A join gives the daemon a manager's book. */
     book_merge_settings(d->book,
                         &(struct cluster_settings){.level = book_settings(s->cluster->book).level});
@@ -149,6 +163,8 @@ void daemons_start(struct managed *s, bool for_guests)
     c->user = &s->trial;
     c->on_listening = on_listening;
     c->on_went_back = on_went_back;
+    /* With keys and a single manager, the status would always advise a second one. */
+    s->has_keys = n_managers > 1;
     checker_start(s);
     for (unsigned i = 0; i < n_managers; i++)
         add_frontend(s, &c->frontend[n_frontends + i], ROLE_MANAGER, i);

@@ -148,6 +148,7 @@ struct managed {
     struct uuid lost_disk;      /* The last disk that has lost its data, or zero. */
     struct uuid destroyed_disk; /* The last disk that will never answer again, or zero. */
     bool has_lasting_faults, fills_disks; /* See lasting.c. */
+    bool has_keys;                        /* The address books have a key for each host. */
     bool is_wide; /* Volumes have up to ten groups. Otherwise each has one. */
     bool has_witnesses, has_witness_host; /* See witness.c. */
     uint64_t converts_until_ns; /* A request for a single copy may take effect until then. */
