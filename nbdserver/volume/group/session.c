@@ -115,8 +115,10 @@ static uint64_t majority_delay_ns(const struct group_session *g)
             delay_ns[at] = delay_ns[at - 1];
         delay_ns[at] = ns;
     }
-    uint32_t needed = quorum_size(g->membership.n_voters);
-    return n >= needed ? delay_ns[needed - 1] : 0;
+    for (uint32_t i = 0; i < n; i++)
+        if (membership_has_quorum(&g->membership, i + 1))
+            return delay_ns[i];
+    return 0;
 }
 
 void session_step(struct group_session *g, struct proposer_event ev)
