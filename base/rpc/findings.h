@@ -7,11 +7,12 @@
 
 #include <jansson.h>
 
-#define FINDING_PORTS "ports"     /* An object that maps an address to the cause of its failure. */
-#define FINDING_STATE "state"     /* Why a state directory cannot be written. */
-#define FINDING_RENEWAL "renewal" /* Why the certificate cannot be renewed. */
-#define FINDING_ADDRESS "address" /* The configured address, while the daemon uses another one. */
-#define FINDING_MOVED "moved"     /* True for FINDING_MOVED_S after its address has changed. */
+#define FINDING_PORTS "ports"      /* An object that maps an address to the cause of its failure. */
+#define FINDING_STATE "state"      /* Why a state directory cannot be written. */
+#define FINDING_RENEWAL "renewal"  /* Why the certificate cannot be renewed. */
+#define FINDING_KEY "operator_key" /* Why the operator key cannot be installed. */
+#define FINDING_ADDRESS "address"  /* The configured address, while the daemon uses another one. */
+#define FINDING_MOVED "moved"      /* True for FINDING_MOVED_S after its address has changed. */
 #define FINDING_MOVED_S 60u
 #define FINDING_PORTS_MAX 80u
 /* No manager polls the front end of a client host. It leaves this file for the host's reporter. */

@@ -15,7 +15,7 @@ struct pki_path {
 };
 
 /* Returns DIR/NAME.pem, which pki_read() and pki_write() use too. Beside PKI_OPERATOR_CERT, the
- * files client-* are links for root's other programs, and these names select the files daemon-*
+ * files client-* are copies for root's other programs, and these names select the files daemon-*
  * instead. */
 struct pki_path pki_path(const char *dir, const char *name);
 

@@ -179,8 +179,10 @@ static bool take_entry(struct api_request *rq, const struct applicant *a, enum p
     if (!a->replaces && check_name(j->book, a->request.name, &why) < 0) {
         api_fail(rq, 409, "name_taken", "%s; %s", why.text,
                  role == PRINCIPAL_NBD ? "choose another name"
-                                       : "join with another --name, or create the token with "
-                                         "--name if this host was reinstalled");
+                 : !tokens_host_history(j->book, a->request.name).exists
+                     ? "join with another --name"
+                     : "join with another --name, or create the token with "
+                       "--name if this host was reinstalled");
         return false;
     }
     if (is_known) {

@@ -169,6 +169,7 @@ static json_t *known_findings(json_t *findings)
     const char *address;
     keep_printable(kept, findings, FINDING_STATE);
     keep_printable(kept, findings, FINDING_RENEWAL);
+    keep_printable(kept, findings, FINDING_KEY);
     json_object_foreach(ports, address, cause)
         if (json_object_size(kept_ports) < FINDING_PORTS_MAX)
             keep_printable(kept_ports, ports, address);

@@ -7,6 +7,7 @@ import json
 import os
 import socket
 import ssl
+import stat
 import sys
 
 from hosts import Api, Host
@@ -52,6 +53,25 @@ def only_root_operates(host, managers):
             api.expect(421, "FORWARD", "/v1/users")
 
 
+def version_0_2_can_read(host):
+    """Its CSI node plugin refuses links and root's private files in the daemons' directory."""
+    for name in "client-key", "client-cert":
+        mode = os.lstat(f"{host.dir}/tls/{name}.pem").st_mode
+        require(stat.S_ISREG(mode) and mode & stat.S_IROTH, f"{name} has the mode {mode:o}")
+
+
+# Advice: operator_key_missing
+def failed_installation_is_named(a, b):
+    def named():
+        problems = a.json("status")["problems"]
+        return [p["subject"] for p in problems if p["code"] == "operator_key_missing"]
+
+    os.remove(f"{b.dir}/operator-request.pem")
+    wait_until("the status names the host", lambda: named() == ["b"], 90 * SCALE, 1)
+    b.qbd("cluster", "renew")
+    wait_until("the problem ends", lambda: not named(), 90 * SCALE, 1)
+
+
 def lost_operator_key(a, b):
     old, token = Api(a, b), Api(a, bearer=b.token("--role", "viewer"))
     os.remove(f"{b.dir}/operator/operator-key.pem")
@@ -87,9 +107,11 @@ def scenario(t):
     for host in a, b:
         host.qbd("cluster", "renew")
         only_root_operates(host, [a, b])
+        version_0_2_can_read(host)
         argv = ["nbdinfo", "--size", f"nbds{host.uri('db')[3:]}?tls-certificates={host.dir}/tls"]
         wait_until("a stock client is admitted", lambda: not run(argv, check=False).returncode)
     require(not any(h["rack"] for h in a.json("host", "list")), "a key was taken for a rack")
+    failed_installation_is_named(a, b)
     lost_operator_key(a, b)
     impostor_gets_no_request(t, a, b, c)
 

@@ -8,7 +8,7 @@ import pathlib
 import uuid
 
 from hosts import Host, refused
-from qbdtest import SCALE, main, require, wait_until
+from qbdtest import SCALE, main, require, run, wait_until
 
 
 def wait(what, condition):
@@ -44,6 +44,11 @@ def control(verb, *hosts):
         host.qbd("cluster", verb)
 
 
+def add_user(host):
+    argv = host.argv("user", "add", "anna")
+    return run(["sh", "-c", 'echo a long password | "$@"', "-", *argv], check=False)
+
+
 def steal(host):
     """The thief invents a storage host."""
     path = pathlib.Path(host.dir, f"nodes/{host.name}-manager/book.json")
@@ -63,6 +68,7 @@ def commands_believe_no_thief(a, b, late, thief, client):
     control("stop", a, b)
     for host in late, client:
         host.qbd("scrub", check=False)
+    refused(add_user(client), "password was not sent")
     late.qbd("cluster", "reconnect", thief.address)
     refused(client.qbd("cluster", "reconnect", thief.address, check=False), "--manager-key")
     control("start", a, b, late, client)
@@ -70,12 +76,14 @@ def commands_believe_no_thief(a, b, late, thief, client):
         wait(f"{host.name} has the removal", lambda: has_removal(host, "thief"))
         require(not entries(host, "ghost"), f"{host.name} has taken a key from the thief")
     thief.end()
+    wait("a password is sent", lambda: add_user(late).returncode == 0)
 
 
 def minority(a, b, late):
     control("stop", a, b, late)
     control("start", late)
     wait("it is closed", lambda: is_closed(late))
+    refused(add_user(late), "password was not sent")
     refused(late.qbd("recover", "--all", check=False), "--minority on late")
     late.qbd("cluster", "start", "--minority")
     wait("it serves", lambda: disks_up(late) == 1)
@@ -98,6 +106,8 @@ def scenario(t):
     a.qbd("volume", "create", "db", "1M")
     a.qbd("disk", "drain", "thief-disk1", "--quiet")
     commands_believe_no_thief(a, b, late, thief, client)
+    join = Host(t, "new").join(a.token(), "--name", "thief", check=False)
+    require(join.stderr.endswith("join with another --name\n"), join.stderr)
     minority(a, b, late)
 
 

@@ -2,7 +2,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """Managers are spread over racks and moved, all hosts get new addresses, and the last manager is
 lost with the key of the CA."""
+import json
+import os
 import shutil
+import signal
+import threading
 
 import nbd
 
@@ -47,13 +51,34 @@ def renumber(hosts, client):
     expect(client, "managers_not_spread")
 
 
+def signal_daemons(host, number):
+    for pid in host.pids("*"):
+        os.kill(pid, number)
+
+
+def miss_a_demotion(late, host):
+    def managers():
+        nodes = json.loads(late.read(f"nodes/{late.name}-frontend/book.json"))["nodes"]
+        return [n["host"] for n in nodes if n["role"] == "manager" and not n["removed"]]
+
+    host.qbd("host", "promote")
+    wait_until("the promotion is known", lambda: host.name in managers(), 60, 0.3)
+    signal_daemons(late, signal.SIGSTOP)
+    host.qbd("host", "demote")
+
+
 def recover(t, a, b, others):
     refused(b.qbd("cluster", "recover-manager", "--yes", check=False), "answers")
     writer = nbd.NBD()
     writer.connect_uri(others[0].uri("db"))
     a.end()
     refused(b.qbd("cluster", "recover-manager", check=False), "--yes")
+    a.qbd("cluster", "start")
+    miss_a_demotion(b, others[1])
+    a.end()
+    threading.Timer(5, signal_daemons, (b, signal.SIGCONT)).start()
     text = b.qbd("cluster", "recover-manager", "--yes").stdout
+    require(text.count("Revoked the key") == 1, text)
     command = text.split("\n  qbd ")[1].splitlines()[0].split()
     for host in others:
         writer.pwrite(bytes(4096), 8 << 20)

@@ -181,6 +181,12 @@ static void check_host_report(const struct health_input *in, const char *host, j
                      "that host tries again at once.",
                      "this host cannot renew its certificate: %s",
                      json_text_or(findings, FINDING_RENEWAL, ""));
+    if (json_object_get(findings, FINDING_KEY))
+        problems_add(p, HEALTH_WARNING, "operator_key_missing", host,
+                     "Run `qbd cluster renew` as root on that host.",
+                     "this host cannot install its operator key, so its daemons may still have an "
+                     "operator's rights: %s",
+                     json_text_or(findings, FINDING_KEY, ""));
 }
 
 void rehearsals_check(const struct health_input *in, struct problems *p)

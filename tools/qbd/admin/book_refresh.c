@@ -12,6 +12,7 @@
 #include "base/discovery/round.h"
 #include "base/util/text.h"
 #include "tools/qbd/admin/api_client.h"
+#include "tools/qbd/admin/client.h"
 
 #define ANSWER_MS 10000u /* For a manager that has shown that it runs. */
 
@@ -59,21 +60,29 @@ static bool take_new_address(struct question *q, const struct book *addresses)
     return false;
 }
 
-/* Asks each host that has not answered, if `addresses` has a further address for it. */
-static void ask_silent_hosts(struct question *all, uint32_t n, const struct book *addresses)
+static void start_question(struct question *q, void *(*ask)(void *))
 {
-    for (struct question *q = all; addresses && q < all + n; q++) {
-        if (q->host->answer || !take_new_address(q, addresses))
-            continue;
-        q->has_thread = pthread_create(&q->thread, NULL, ask_for_book, q) == 0;
-        if (!q->has_thread)
-            ask_for_book(q);
-    }
+    q->has_thread = pthread_create(&q->thread, NULL, ask, q) == 0;
+    if (!q->has_thread)
+        ask(q);
+}
+
+static void await_questions(struct question *all, uint32_t n)
+{
     for (struct question *q = all; q < all + n; q++) {
         if (q->has_thread)
             pthread_join(q->thread, NULL);
         q->has_thread = false;
     }
+}
+
+/* Asks each host that has not answered, if `addresses` has a further address for it. */
+static void ask_silent_hosts(struct question *all, uint32_t n, const struct book *addresses)
+{
+    for (struct question *q = all; addresses && q < all + n; q++)
+        if (!q->host->answer && take_new_address(q, addresses))
+            start_question(q, ask_for_book);
+    await_questions(all, n);
 }
 
 /* The managers of a local cluster share one key, so none of them can be a removed one. */
@@ -118,4 +127,71 @@ int book_refresh(struct book *book, const struct book *hints, const char *tls_di
     free(all);
     round_end(&round);
     return err;
+}
+
+/* ---- asking the storage hosts ---- */
+
+/* Returns the daemon's book, or NULL. */
+static struct book *read_book_of(const struct node *daemon, const struct book *keys,
+                                 struct why *why)
+{
+    struct book_request request = {0};
+    struct msg m = {.type = MSG_BOOK, .cookie = 1, .target = daemon->identity, .u.book = &request};
+    struct msg reply;
+    struct client client;
+    if (client_open(&client, daemon->address, keys, &daemon->identity, ROUND_LIMIT_MS, why) < 0)
+        return NULL;
+    struct book *book = book_new(book_cluster(keys));
+    bool more = true;
+    client.until_ms = now_ms() + ANSWER_MS;
+    while (more && request.first < BOOK_NODES_MAX &&
+           client_continue(&client, &m, MSG_BOOK_REPLY, &reply, why) == 0) {
+        for (uint32_t i = 0; i < reply.u.book_reply->n; i++)
+            book_merge(book, &reply.u.book_reply->node[i]);
+        request.first += reply.u.book_reply->n;
+        more = reply.u.book_reply->more;
+    }
+    client_close(&client);
+    if (more)
+        book_free(book);
+    return more ? NULL : book;
+}
+
+static void *ask_daemons_for_book(void *user)
+{
+    struct question *q = user;
+    struct book *keys = book_new(book_cluster(q->book));
+    struct node n;
+    uint64_t until_ms = now_ms() + ROUND_LIMIT_MS;
+    struct cluster_settings settings = book_settings(q->book);
+    book_merge_settings(keys, &settings);
+    if (book_find(q->book, &q->host->key, &n))
+        book_merge(keys, &n);
+    for (uint32_t i = 0; !q->host->answer && now_ms() < until_ms && book_get(q->book, i, &n); i++)
+        if (!node_is_principal(&n) && !(n.flags & NODE_REMOVED) &&
+            strcmp(n.host, q->host->name) == 0)
+            q->host->answer = read_book_of(&n, keys, &q->why);
+    book_free(keys);
+    return NULL;
+}
+
+int book_refresh_from_hosts(struct book *book, const char *own_host, bool waives_half,
+                            struct why *why)
+{
+    struct round round = round_begin(book, own_host, false);
+    struct why cause;
+    if (round.n_hosts == 0)
+        return 0;
+    struct question *all = calloc_must(round.n_hosts, sizeof *all);
+    for (uint32_t i = 0; i < round.n_hosts; i++) {
+        all[i] = (struct question){.host = &round.host[i], .book = book};
+        start_question(&all[i], ask_daemons_for_book);
+    }
+    await_questions(all, round.n_hosts);
+    bool is_confirmed = round_decide(&round, book, 0, waives_half, &cause);
+    free(all);
+    round_end(&round);
+    return is_confirmed
+               ? 0
+               : because(why, "this host cannot confirm its address book, because %s", cause.text);
 }

@@ -11,5 +11,9 @@
 /* Changes the book only in memory. The managers' addresses in `hints`, which may be NULL, are tried
  * besides the saved ones. Returns 0 or -1. The book may have changed after a failure too. */
 int book_refresh(struct book *book, const struct book *hints, const char *tls_dir, struct why *why);
+/* The same on a storage host, but it asks the daemons of all storage hosts, with the credentials of
+ * stream.h. It needs no manager. round_decide() explains `waives_half`. */
+int book_refresh_from_hosts(struct book *book, const char *own_host, bool waives_half,
+                            struct why *why);
 
 #endif

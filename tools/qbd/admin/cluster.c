@@ -11,6 +11,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/daemon/minority.h"
 #include "base/daemon/node_dir.h"
 #include "base/io/error.h"
 #include "base/util/json.h"
@@ -167,6 +168,15 @@ void cluster_refresh(struct cluster_handle *c)
         (void)!book_save(c->root, c->book, &ignored);
 }
 
+/* The book may lack the removal of a manager's host. A daemon that serves proves nothing, because
+ * it may be isolated. */
+static int confirm_managers(struct cluster_handle *c, struct why *why)
+{
+    if (strcmp(c->role, "client") == 0)
+        return book_refresh(c->book, NULL, c->tls, why);
+    return book_refresh_from_hosts(c->book, c->host, minority_in_force(c->root) != 0, why);
+}
+
 json_t *cluster_call(struct cluster_handle *c, const char *method, json_t *body, struct why *why,
                      const char *path, ...)
 {
@@ -175,6 +185,13 @@ json_t *cluster_call(struct cluster_handle *c, const char *method, json_t *body,
     va_start(ap, path);
     vsnprintf(text, sizeof text, path, ap);
     va_end(ap);
+    if (json_object_get(body, "password") && confirm_managers(c, why) < 0) {
+        why_append(why, "the password was not sent, because a removed manager could receive it");
+        c->api.status = 0;
+        TEXT_SET(c->api.code, "no_leader");
+        json_decref(body);
+        return NULL;
+    }
     return api_client_call(&c->api, method, text, body, why);
 }
 

@@ -244,7 +244,8 @@ static int check_layer(const struct image *im, json_t *info, struct why *why)
 /* qemu-img opens the extents of a vmdk image at once, and fails in the sandbox. */
 static bool names_other_file(const char *error)
 {
-    return strstr(error, SANDBOX_FILE "': Could not open '") != NULL;
+    return strstr(error, SANDBOX_FILE "': Could not open '") &&
+           !strstr(error, "': Could not open '" SANDBOX_FILE "'");
 }
 
 static int inspect(const struct image *im, const char *path, struct why *why)

@@ -9,6 +9,7 @@
 
 #include "base/io/error.h"
 #include "base/rpc/book_json.h"
+#include "base/rpc/findings.h"
 #include "base/rpc/principal.h"
 #include "base/tls/pki_dir.h"
 #include "base/util/json.h"
@@ -623,9 +624,9 @@ void credentials_watch(const struct host *h)
         bool asks = cannot_renew || round % CHECKS_PER_REQUEST == 0;
         cannot_renew = credentials_repair(h, &why) < 0 || application_open(&a, h, &why) < 0 ||
                        renew_if_due(&a, asks, &life_s, &why) < 0;
-        reporter_note_renewal(cannot_renew ? &why : NULL);
-        bool failed = cannot_renew || operator_key_certify(h, false, &why) < 0 ||
-                      (host_is(h, "client") && refresh_book(&a, &why) < 0);
+        bool failed = cannot_renew || operator_key_certify(h, false, &why) < 0;
+        reporter_note_renewal(cannot_renew ? FINDING_RENEWAL : FINDING_KEY, failed ? &why : NULL);
+        failed = failed || (host_is(h, "client") && refresh_book(&a, &why) < 0);
         application_close(&a);
         if (failed && error_filter_admits(&filter, now_ms() * NS_PER_MS, why.text))
             log_warning("cannot keep the certificate of %s up to date, and will try again: %s",

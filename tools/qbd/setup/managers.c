@@ -12,6 +12,8 @@
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "tools/qbd/admin/api_client.h"
+#include "tools/qbd/admin/book_refresh.h"
+#include "tools/qbd/admin/stream.h"
 #include "tools/qbd/setup/address.h"
 #include "tools/qbd/setup/credentials.h"
 #include "tools/qbd/setup/data_dir.h"
@@ -181,6 +183,42 @@ static int check_all_lost(const struct host *h, struct why *why)
     return err;
 }
 
+/* Finds a manager whose promotion or demotion is missing from this host's files. */
+static bool find_missed_change(const struct host *h, const struct book *latest, struct node *ret)
+{
+    struct book *saved = host_book(h);
+    struct node n;
+    bool found = false;
+    for (uint32_t i = 0; !found && book_get(latest, i, ret); i++)
+        found = ret->role == ROLE_MANAGER &&
+                (!book_find(saved, &ret->identity, &n) || (ret->flags & ~n.flags & NODE_REMOVED));
+    book_free(saved);
+    return found;
+}
+
+/* The book decides which hosts are revoked for good. The answers are not saved here, because only
+ * the daemons may take records from other hosts (R4). */
+static int await_latest_managers(const struct host *h, struct why *why)
+{
+    struct book *latest = host_book(h);
+    struct node n;
+    stream_use_tls(host_path(h, "tls").s);
+    book_refresh_from_hosts(latest, h->name, true, why);
+    bool is_late = find_missed_change(h, latest, &n);
+    if (is_late)
+        printf("Waiting until %s has learned of a change of the manager on %s.\n", h->name, n.host);
+    for (uint64_t until = now_ms() + SPREAD_WAIT_MS; is_late && now_ms() < until; sleep_ms(POLL_MS))
+        is_late = find_missed_change(h, latest, &n);
+    book_free(latest);
+    if (is_late)
+        return because(
+            why,
+            "%s has missed the promotion or demotion of %s, so nothing was changed; run qbd "
+            "cluster start here, with --minority if most hosts are lost, and try again",
+            h->name, n.host);
+    return 0;
+}
+
 static bool is_own_daemon(const struct host *h, const struct node *n)
 {
     struct node_config c;
@@ -241,14 +279,14 @@ static int begin_recovery(const struct host *h, bool confirmed, struct why *why)
     if (host_is(h, "manager") && access(host_path(h, "ca/ca-key.pem").s, F_OK) == 0)
         return because(why, "%s has a manager and the key of the CA; run qbd cluster start",
                        h->name);
-    if (check_all_lost(h, why) < 0 ||
+    if (await_latest_managers(h, why) < 0 || check_all_lost(h, why) < 0 ||
         (!confirmed &&
          confirm("revokes the hosts of all other managers for good, and creates a certificate "
                  "authority that every host and NBD client must accept",
                  why) < 0))
         return -1;
     /* A manager may have returned while the question was open. */
-    if (!confirmed && check_all_lost(h, why) < 0)
+    if (!confirmed && (await_latest_managers(h, why) < 0 || check_all_lost(h, why) < 0))
         return -1;
     int err = file_replace(h->root, RECOVERY_FILE, 0644, "%s", host_has_joined(h) ? "" : "new\n");
     return err ? because(why, "cannot write to %s: %s", h->root, strerror(-err)) : 0;

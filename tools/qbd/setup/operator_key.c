@@ -4,7 +4,9 @@
 #include "tools/qbd/setup/operator_key.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <pwd.h>
+#include <stdlib.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -17,6 +19,13 @@
 #include "tools/qbd/admin/api_client.h"
 
 #define REQUEST "operator-request" /* It is in the host's root, where only root can replace it. */
+/* These names are in tls/. With the dot, pki_path() does not select the daemons' files. */
+#define CLIENT_CERT "./client-cert"
+#define CLIENT_KEY "./client-key"
+#define NEXT_CLIENT_KEY "next-client-key"
+/* Version 0.2 opens root's file in the daemons' directory only if it has the bit for others. The
+ * directory keeps those users out, and the file's group keeps the daemons out. */
+#define CLIENT_KEY_MODE 0604
 #define ANSWER_MS 10000u
 #define SPREAD_WAIT_MS 45000u
 #define POLL_MS 500u
@@ -24,6 +33,21 @@
 static bool is_wanted(const struct host *h)
 {
     return !host_is(h, "client") && strcmp(h->user, h->manager_user) != 0;
+}
+
+static bool has_text(const char *dir, const char *name, const char *text)
+{
+    char *present = pki_read(dir, name, &(struct why){0});
+    bool is_equal = present && strcmp(present, text) == 0;
+    pki_text_free(present);
+    return is_equal;
+}
+
+static bool is_roots_copy(const char *tls, const char *name)
+{
+    struct stat st;
+    return lstat(pki_path(tls, name).s, &st) == 0 && st.st_uid == 0 &&
+           st.st_mode == (S_IFREG | CLIENT_KEY_MODE);
 }
 
 /* ---- root's part ---- */
@@ -105,6 +129,42 @@ static int replace_others(const struct host *h, struct book *book, const struct 
     return book_digest(book) != before && book_save(h->root, book, why) < 0 ? -1 : 0;
 }
 
+static int write_copy(const struct host *h, const char *tls, const char *key, struct why *why)
+{
+    const struct passwd *daemons = getpwnam(h->user);
+    if (!daemons)
+        return because(why, "the user %s does not exist; create it and try again", h->user);
+    FILE_PIN dir = file_pin(tls);
+    char temporary[PATH_MAX];
+    snprintf(temporary, sizeof temporary, "%s/" NEXT_CLIENT_KEY ".XXXXXX", dir.path);
+    bool is_private = dir.fd >= 0 && chmod(dir.path, FILE_SHARED_DIR_MODE) == 0;
+    int fd = is_private ? mkostemp(temporary, O_CLOEXEC) : -1;
+    if (fd < 0)
+        return because(why, "cannot write to %s: %s", tls, error_text(-errno));
+    bool good = fchown(fd, 0, daemons->pw_gid) == 0 && fchmod(fd, CLIENT_KEY_MODE) == 0 &&
+                dprintf(fd, "%s", key) > 0 && fsync(fd) == 0 &&
+                renameat(AT_FDCWD, temporary, dir.fd, NEXT_CLIENT_KEY ".pem") == 0;
+    int err = good ? file_sync_dir(tls) : -errno;
+    close(fd);
+    if (!good)
+        unlink(temporary);
+    return err ? because(why, "cannot write to %s: %s", tls, error_text(err)) : 0;
+}
+
+/* Root may not be present when the level rises. qbd-renew then renames this copy. */
+static int provide_copy(const struct host *h, const char *dir, struct why *why)
+{
+    struct host_path tls = host_path(h, "tls");
+    const char *name = is_roots_copy(tls.s, NEXT_CLIENT_KEY) ? NEXT_CLIENT_KEY : CLIENT_KEY;
+    char *key = pki_read(dir, "operator-key", why);
+    if (!key)
+        return -1;
+    bool exists = is_roots_copy(tls.s, name) && has_text(tls.s, name, key);
+    int err = exists ? 0 : write_copy(h, tls.s, key, why);
+    pki_text_free(key);
+    return err;
+}
+
 int operator_key_prepare(const struct host *h, struct why *why)
 {
     struct host_path dir = host_path(h, "operator");
@@ -118,7 +178,7 @@ int operator_key_prepare(const struct host *h, struct why *why)
     int err = csr && save_request(h, csr, &key, why) == 0 ? replace_others(h, book, &key, why) : -1;
     pki_text_free(csr);
     book_free(book);
-    return err;
+    return err ? -1 : provide_copy(h, dir.s, why);
 }
 
 /* ---- the part that the daemons' user can do ---- */
@@ -165,21 +225,22 @@ static json_t *ask_managers(struct enrollment *e, const char *state, struct why 
 static int copy_file(const char *dir, const char *from, const char *to, struct why *why)
 {
     char *text = pki_read(dir, from, why);
-    int err = text ? pki_write(dir, to, text, why) : -1;
+    if (!text)
+        return -1;
+    int err = has_text(dir, to, text) ? 0 : pki_write(dir, to, text, why);
     pki_text_free(text);
     return err;
 }
 
-static int ensure_link(const char *dir, const char *name, const char *target, struct why *why)
+/* Scripts and the CSI node plugin of version 0.2 use these files. */
+static int replace_client_files(const char *tls, struct why *why)
 {
-    char present[64] = "", temporary[64];
-    FILE_PIN pin = file_pin(dir);
-    if (readlinkat(pin.fd, name, present, sizeof present - 1) > 0 && strcmp(present, target) == 0)
-        return 0;
-    snprintf(temporary, sizeof temporary, "%s.%d", name, getpid());
-    if (symlinkat(target, pin.fd, temporary) < 0 || renameat(pin.fd, temporary, pin.fd, name) < 0)
-        return because(why, "cannot replace %s/%s: %s", dir, name, error_text(-errno));
-    return 0;
+    FILE_PIN dir = file_pin(tls);
+    if (renameat(dir.fd, NEXT_CLIENT_KEY ".pem", dir.fd, CLIENT_KEY ".pem") < 0 && errno != ENOENT)
+        return because(why, "cannot replace %s/client-key.pem: %s", tls, error_text(-errno));
+    if (!is_roots_copy(tls, CLIENT_KEY))
+        return because(why, "%s/client-key.pem is missing, or has the wrong owner or mode", tls);
+    return copy_file(tls, PKI_OPERATOR_CERT, CLIENT_CERT, why);
 }
 
 /* The certificate is last, because its file switches all programs to the others (pki_dir.h). */
@@ -198,9 +259,7 @@ static int enroll(struct enrollment *e, bool always, struct why *why)
     char *present = pki_read(e->tls.s, PKI_OPERATOR_CERT, why);
     bool is_due = always || !is_usable(e, present, why);
     pki_text_free(present);
-    if ((is_due && fetch_certificate(e, why) < 0) ||
-        ensure_link(e->tls.s, "client-key.pem", PKI_OPERATOR_KEY ".pem", why) < 0 ||
-        ensure_link(e->tls.s, "client-cert.pem", PKI_OPERATOR_CERT ".pem", why) < 0)
+    if ((is_due && fetch_certificate(e, why) < 0) || replace_client_files(e->tls.s, why) < 0)
         return -1;
     if (principal_find(e->book, &e->key, &entry) && entry.principal.expires_s)
         return 0;

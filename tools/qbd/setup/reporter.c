@@ -34,15 +34,17 @@ struct reporter {
 static struct {
     pthread_mutex_t mutex;
     uint64_t first_ms, last_ms; /* 0 if there are none. */
+    const char *finding;
     struct why why;
 } failed_renewals = {.mutex = PTHREAD_MUTEX_INITIALIZER};
 
-void reporter_note_renewal(const struct why *failure)
+void reporter_note_renewal(const char *finding, const struct why *failure)
 {
     pthread_mutex_lock(&failed_renewals.mutex);
     failed_renewals.last_ms = failure ? now_ms() : 0;
     if (!failure || !failed_renewals.first_ms)
         failed_renewals.first_ms = failed_renewals.last_ms;
+    failed_renewals.finding = finding;
     if (failure)
         failed_renewals.why = *failure;
     pthread_mutex_unlock(&failed_renewals.mutex);
@@ -68,7 +70,7 @@ static json_t *collect_findings(const struct host *h, bool is_settled)
         json_put_text(findings, FINDING_STATE, why.text);
     pthread_mutex_lock(&failed_renewals.mutex);
     if (failed_renewals.last_ms - failed_renewals.first_ms >= RENEWAL_PATIENCE_MS)
-        json_put_text(findings, FINDING_RENEWAL, failed_renewals.why.text);
+        json_put_text(findings, failed_renewals.finding, failed_renewals.why.text);
     pthread_mutex_unlock(&failed_renewals.mutex);
     return findings;
 }
@@ -180,7 +182,7 @@ static void report(struct reporter *r, const struct host *h, struct cluster_hand
     bool failed = !reply && strcmp(c->api.code, "not_found") != 0;
     r->due_ms = failed || json_object_size(findings) > 0 ? 0 : now_ms() + REPEAT_MS;
     if (failed) {
-        reporter_note_renewal(NULL);
+        reporter_note_renewal(FINDING_RENEWAL, NULL);
         r->settled_ms = now_ms() + REPEAT_MS + LOOK_MS;
     }
     if (failed && json_object_size(r->sent) > 0 &&

@@ -9,7 +9,8 @@
 /* Starts a thread that reports until the process exits. `h` must live as long. It logs a failure.
  */
 void reporter_start(struct host *h);
-/* Takes the result of an attempt to renew the certificate, from any thread. NULL means success. */
-void reporter_note_renewal(const struct why *failure);
+/* Takes the result of an attempt to renew the certificate, from any thread. NULL means success.
+ * `finding` is FINDING_RENEWAL or FINDING_KEY. */
+void reporter_note_renewal(const char *finding, const struct why *failure);
 
 #endif
