@@ -6,6 +6,9 @@
 #define QUEUE_NS (100 * NS_PER_MS)
 /* A connection that began on a busy link takes the queue for distance, so distance has a limit. */
 #define DISTANCE_MAX_NS (300 * NS_PER_MS)
+/* A new route or another program may lengthen the round trip, and a smaller window does not shorten
+ * it again. So the present round trip also counts as distance, up to this limit. */
+#define DETOUR_MAX_NS (150 * NS_PER_MS)
 #define FORGET_NS NS_PER_S
 /* The window opens in steps. Enough segments stay in flight that TCP does not delay its ACKs. */
 #define BASE_SEGMENTS 6u
@@ -25,7 +28,8 @@ uint64_t send_window_room(struct send_window *w, uint64_t now_ns)
 uint64_t send_window_update(struct send_window *w, uint64_t now_ns, const struct send_sample *s)
 {
     now_ns = max_u64(now_ns, w->sampled_ns); /* The last sample may be from another thread. */
-    uint64_t span_ns = QUEUE_NS + min_u64(2 * s->shortest_round_trip_ns, DISTANCE_MAX_NS);
+    uint64_t span_ns = QUEUE_NS + max_u64(min_u64(2 * s->shortest_round_trip_ns, DISTANCE_MAX_NS),
+                                          min_u64(s->round_trip_ns, DETOUR_MAX_NS));
     uint64_t elapsed_ns = now_ns - w->sampled_ns;
     uint64_t bytes = w->recent_bytes + s->delivery.acknowledged_bytes - w->acknowledged_bytes;
     /* At a steady rate, this converges to the bytes of span_ns. */

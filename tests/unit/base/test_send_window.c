@@ -17,7 +17,8 @@ struct outcome {
     uint64_t queue_ms, used_percent;
 };
 
-static struct outcome share(unsigned n, uint64_t bytes_per_s, uint64_t distance_ns, uint64_t ms)
+static struct outcome share(unsigned n, uint64_t bytes_per_s, uint64_t shortest_ns,
+                            uint64_t distance_ns, uint64_t ms)
 {
     static struct burst {
         struct conn_delivery *of;
@@ -35,7 +36,7 @@ static struct outcome share(unsigned n, uint64_t bytes_per_s, uint64_t distance_
             round_trip_ns = now - b->sent_ns;
         }
         for (unsigned i = 0; i < n; i++) {
-            struct send_sample s = {deliveries[i], 1448, round_trip_ns, distance_ns};
+            struct send_sample s = {deliveries[i], 1448, round_trip_ns, shortest_ns};
             if (now < windows[i].sampled_ns + windows[i].pause_ns)
                 continue;
             for (uint64_t room = send_window_update(&windows[i], now, &s); room > 0;) {
@@ -56,15 +57,21 @@ static struct outcome share(unsigned n, uint64_t bytes_per_s, uint64_t distance_
 
 static void a_slow_link_is_full_and_has_a_short_queue(void **state)
 {
-    struct outcome o = share(SENDERS_MAX, 10 * MBIT, NS_PER_MS, 10000);
+    struct outcome o = share(SENDERS_MAX, 10 * MBIT, NS_PER_MS, NS_PER_MS, 10000);
     assert_in_range(o.queue_ms, 1, 600);
     assert_in_range(o.used_percent, 99, 100);
 }
 
 static void one_sender_fills_a_fast_or_a_long_link(void **state)
 {
-    assert_in_range(share(1, 25000 * MBIT, 2 * STEP_NS, 100).used_percent, 98, 100);
-    assert_in_range(share(1, 1000 * MBIT, 100 * NS_PER_MS, 30000).used_percent, 90, 100);
+    assert_in_range(share(1, 25000 * MBIT, 2 * STEP_NS, 2 * STEP_NS, 100).used_percent, 98, 100);
+    assert_in_range(share(1, 1000 * MBIT, 100 * NS_PER_MS, 100 * NS_PER_MS, 30000).used_percent, 90,
+                    100);
+}
+
+static void one_sender_fills_a_link_that_has_become_longer(void **state)
+{
+    assert_in_range(share(1, 100 * MBIT, NS_PER_MS, 150 * NS_PER_MS, 30000).used_percent, 80, 100);
 }
 
 static void an_idle_connection_loses_its_room(void **state)
@@ -81,6 +88,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_slow_link_is_full_and_has_a_short_queue),
         cmocka_unit_test(one_sender_fills_a_fast_or_a_long_link),
+        cmocka_unit_test(one_sender_fills_a_link_that_has_become_longer),
         cmocka_unit_test(an_idle_connection_loses_its_room),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
