@@ -30,7 +30,7 @@ struct node_watch {
     struct discovery *discovery; /* NULL on a client host. */
     struct port_check *ports;    /* NULL unless the daemon is a front end. */
     uint64_t moved_until_ns;
-    bool is_started;
+    bool is_started, is_inspecting, is_overdue;
     struct timer timer;
     struct node configured; /* Has the addresses of node.json. */
     /* The helper thread owns the fields below while it runs. */
@@ -213,6 +213,8 @@ static void on_inspected(void *arg)
 {
     struct node_watch *w = arg;
     struct daemon_node *n = w->node;
+    w->write_failed |= w->is_overdue; /* The next write then ends the finding. */
+    w->is_inspecting = w->is_overdue = false;
     if (!w->is_started)
         return;
     if (take_addresses(w)) {
@@ -233,8 +235,16 @@ static void on_inspected(void *arg)
 static void on_timer(struct timer *t)
 {
     struct node_watch *w = container_of(t, struct node_watch, timer);
-    if (uring_run_blocking(w->reactor, inspect_host, on_inspected, w) < 0)
+    if (w->is_inspecting) {
+        w->is_overdue = true;
+        findings_set(book_findings(w->node->book), FINDING_STATE,
+                     json_lossy_string(write_check_describe_hang(w->node->dir).text));
+    } else if (uring_run_blocking(w->reactor, inspect_host, on_inspected, w) == 0) {
+        w->is_inspecting = true;
+        timer_set(w->reactor, t, io_now(w->reactor) + WRITE_CHECK_LIMIT_S * NS_PER_S);
+    } else {
         schedule(w);
+    }
 }
 
 static int load_config(struct daemon_node *n, enum node_role role)

@@ -3,6 +3,7 @@
 """The status reports the faults that only a later restart or renewal would reveal."""
 import json
 import os
+import subprocess
 
 from hosts import enter_network, expect_finding, ip, make_host, make_switch
 from qbdtest import main, require, run, wait_until
@@ -35,6 +36,23 @@ def hidden_faults(a, b, c, client):
     finally:
         run(["umount", "--lazy", state])
     ip(f"rule del {rule}", client.prefix)
+    expect(a)
+
+
+def hung_disk(a, c):
+    state, image = f"{c.dir}/nodes/{c.name}-disk1", f"{c.dir}.img"
+    run(["mkfs.ext4", "-q", "-d", state, image, "8M"])
+    owner = os.stat(state)
+    if subprocess.call(["mount", "-o", "loop", image, state]):
+        print("a hung disk is not tested, because there is no loop device")
+        return
+    os.chown(state, owner.st_uid, owner.st_gid)
+    run(["fsfreeze", "--freeze", state])
+    try:
+        expect(a, ("state_unwritable", c.name))
+    finally:
+        run(["fsfreeze", "--unfreeze", state])
+        run(["umount", "--lazy", state])
     expect(a)
 
 
@@ -74,6 +92,7 @@ def scenario(t):
     for host in b, c:
         host.join(a.token(), host.disk())
     hidden_faults(a, b, c, client)
+    hung_disk(a, c)
     flapping_address(a, c)
 
 
