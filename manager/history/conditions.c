@@ -42,6 +42,11 @@ void conditions_note(struct conditions *all, const struct condition *one)
                   pack_event("info", one->end_code, one->end_message, e->volume_id)));
 }
 
+bool conditions_have(struct catalog *c, const char *code, const char *subject)
+{
+    return catalog_get(c, CONDITION_KIND, key_of(code, subject).text);
+}
+
 void conditions_drop(struct catalog *c, const char *code, const char *subject)
 {
     catalog_delete(c, CONDITION_KIND, key_of(code, subject).text);

@@ -35,6 +35,8 @@ struct conditions {
 
 /* Notes that a condition holds at present. The texts are copied. */
 void conditions_note(struct conditions *all, const struct condition *one);
+/* Returns true if the condition has begun under any leader, and has not ended. */
+bool conditions_have(struct catalog *c, const char *code, const char *subject);
 /* Drops a condition without an event, for example because its disk was removed. */
 void conditions_drop(struct catalog *c, const char *code, const char *subject);
 /* Adds the events for the conditions that have begun, and for those that were not noted again since

@@ -10,6 +10,7 @@
 
 #include "base/rpc/principal.h"
 #include "base/util/parse.h"
+#include "manager/history/conditions.h"
 #include "manager/routes/routes.h"
 #include "manager/schedule/schedule.h"
 
@@ -19,12 +20,16 @@
 #define RESTART_DEADLINE_S 3600u
 #define MAINTENANCE_DEADLINE_S 86400u
 #define FETCHES_PER_TICK 32u
+#define FIRST_SURVEY_NS                                                      \
+    (60 * NS_PER_S) /* A leftover that appears later in a term is a new one. \
+                     */
 
 #define DIGITS_2 "[0-9][0-9]"
 #define DIGITS_6 DIGITS_2 DIGITS_2 DIGITS_2
 #define HEX_4 "[0-9a-f][0-9a-f][0-9a-f][0-9a-f]"
 #define EXPORT_PREFIX BACKUP_SNAPSHOT_PREFIX "export-"
 #define BACKUP_PATTERN BACKUP_SNAPSHOT_PREFIX DIGITS_2 DIGITS_6 "-" DIGITS_6 "-" HEX_4
+#define HOST_PREFIX "host:"
 #define HOST_HASH_OFFSET 8u /* See union own_id in tools/qbd/backup/create.c. */
 
 struct survey {
@@ -40,6 +45,16 @@ static struct why key_of(const char *prefix, const char *name)
     return key;
 }
 
+static bool was_overdue_in_last_term(struct manager *m, enum leftover_kind kind,
+                                     const char *subject)
+{
+    const char *code = kind == LEFTOVER_JOIN       ? "join_unfinished"
+                       : kind == LEFTOVER_SNAPSHOT ? "snapshot_abandoned"
+                                                   : NULL;
+    return code && manager_now(m) < m->term.started_ns + FIRST_SURVEY_NS &&
+           conditions_have(m->term.catalog, code, subject);
+}
+
 /* Returns the entry. Its age counts from the tick in which this leader has first seen it. */
 static json_t *note(struct survey *s, const char *key, enum leftover_kind kind, const char *subject,
                     unsigned deadline_s)
@@ -47,12 +62,23 @@ static json_t *note(struct survey *s, const char *key, enum leftover_kind kind, 
     uint64_t now_ns = manager_now(s->manager);
     json_t *entry = json_incref(json_object_get(s->manager->leftovers, key));
     if (!entry)
-        entry = json_pack("{si si sI}", "kind", kind, "deadline_s", deadline_s, "since_ns",
-                          (json_int_t)now_ns);
+        entry = json_pack("{si si sI sb}", "kind", kind, "deadline_s", deadline_s, "since_ns",
+                          (json_int_t)now_ns, "inherited",
+                          was_overdue_in_last_term(s->manager, kind, subject));
+    uint64_t earlier_s = field_flag(entry, "inherited") ? deadline_s : 0;
     json_put_text(entry, "subject", subject);
-    json_put_count(entry, "age_s", (now_ns - field_number(entry, "since_ns")) / NS_PER_S);
+    json_put_count(entry, "age_s",
+                   earlier_s + (now_ns - field_number(entry, "since_ns")) / NS_PER_S);
     json_object_set_new(s->found, key, entry);
     return entry;
+}
+
+static bool has_daemon(const struct inventory_nodes *all, const char *host)
+{
+    for (uint32_t i = 0; i < all->n; i++)
+        if (!inventory_is_removed(all->at[i]) && strcmp(all->at[i]->node.host, host) == 0)
+            return true;
+    return false;
 }
 
 /* ---- temporary snapshots ---- */
@@ -67,8 +93,18 @@ static json_t *find_owner(const struct book *book, const struct snapshot_row *ro
         memcpy(&hash, row->ref.id.b + HOST_HASH_OFFSET, sizeof hash);
     for (uint32_t i = 0; book_get(book, i, &n); i++)
         if (n.host[0] && memcmp(pki_digest(n.host, strlen(n.host)).bytes, &hash, sizeof hash) == 0)
-            return json_sprintf("host:%s", n.host);
+            return json_sprintf(HOST_PREFIX "%s", n.host);
     return json_string("an unknown host");
+}
+
+/* Version 0.2 does not report. A client host may run it at any format level. */
+static bool can_report(const struct manager *m, const char *owner)
+{
+    if (book_settings(m->book).level == LEVEL_MIN ||
+        strncmp(owner, HOST_PREFIX, strlen(HOST_PREFIX)) != 0)
+        return false;
+    const char *host = owner + strlen(HOST_PREFIX);
+    return has_daemon(&m->inventory->disks, host) || json_object_get(m->host_reports, host);
 }
 
 static void note_snapshot(struct survey *s, const struct managed_volume *v,
@@ -81,14 +117,14 @@ static void note_snapshot(struct survey *s, const struct managed_volume *v,
         return;
     struct why title;
     because(&title, "%s@%s", managed_name(v), row->name);
-    bool reports = !is_csi && book_settings(book).level > LEVEL_MIN;
-    json_t *entry =
-        note(s, key_of(group_key(v->id).text, snapshot_id_text(&row->ref.id).s).text,
-             LEFTOVER_SNAPSHOT, title.text, reports ? SNAPSHOT_DEADLINE_S : UNREPORTED_DEADLINE_S);
+    json_t *entry = note(s, key_of(group_key(v->id).text, snapshot_id_text(&row->ref.id).s).text,
+                         LEFTOVER_SNAPSHOT, title.text, UNREPORTED_DEADLINE_S);
     if (!json_object_get(entry, "owner"))
         json_object_set_new(entry, "owner",
                             is_csi ? json_string("the CSI driver")
                                    : find_owner(book, row, is_export));
+    if (field_flag(entry, "inherited") || can_report(s->manager, field_text(entry, "owner")))
+        json_put_count(entry, "deadline_s", SNAPSHOT_DEADLINE_S);
 }
 
 /* While a newer table is fetched, the last one keeps the ages of its snapshots. */
@@ -114,19 +150,12 @@ void leftovers_renew(const struct managed_volume *v, const char *snapshot_id)
         json_object_get(v->manager->leftovers, key_of(group_key(v->id).text, snapshot_id).text);
     if (!entry)
         return;
+    json_object_del(entry, "inherited");
     json_put_count(entry, "since_ns", manager_now(v->manager));
     json_put_count(entry, "deadline_s", SNAPSHOT_DEADLINE_S);
 }
 
 /* ---- joins ---- */
-
-static bool has_daemon(const struct inventory_nodes *all, const char *host)
-{
-    for (uint32_t i = 0; i < all->n; i++)
-        if (!inventory_is_removed(all->at[i]) && strcmp(all->at[i]->node.host, host) == 0)
-            return true;
-    return false;
-}
 
 static void survey_join(struct survey *s, const struct node *host)
 {

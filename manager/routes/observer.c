@@ -234,12 +234,23 @@ static struct capacity_sample measure_capacity(const struct manager *m)
 
 /* ---- the term ---- */
 
+/* A stopped renewer never reports to the new leader, which would then not miss it. */
+static void inherit_failed_renewals(struct manager *m)
+{
+    for (uint32_t i = 0; i < m->inventory->frontends.n; i++) {
+        const char *host = m->inventory->frontends.at[i]->node.host;
+        if (conditions_have(m->term.catalog, "renewal_fails", host))
+            json_object_set_new(m->host_reports, host, json_pack("{sb}", "is_missing", true));
+    }
+}
+
 void observer_begin(struct manager *m)
 {
     struct why text;
     m->observer = calloc_must(1, sizeof *m->observer);
     m->observer->manager = m;
     m->observer->looked_ns = manager_now(m);
+    inherit_failed_renewals(m);
     because(&text, "manager %s on host %s leads the cluster", m->self.name, m->self.host);
     events_add(m->reactor, m->term.catalog,
                &(struct event){.severity = "info", .code = "leader_changed", .message = text.text});

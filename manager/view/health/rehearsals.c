@@ -157,8 +157,10 @@ static void check_renewer_runs(const struct health_input *in, const struct inven
 {
     json_t *report = json_object_get(in->host_reports, n->node.host);
     uint64_t since_ns = max_u64((uint64_t)json_number_or(report, "received_ns", 0), n->changed_ns);
-    if (n->node.level_max >= 2 && json_object_get(report, "findings") &&
-        in->now_ns > since_ns + HOST_REPORT_MISSING_NS)
+    bool is_missing =
+        json_object_get(report, "is_missing") ||
+        (json_object_get(report, "findings") && in->now_ns > since_ns + HOST_REPORT_MISSING_NS);
+    if (n->node.level_max >= 2 && is_missing)
         problems_add(p, HEALTH_WARNING, "renewal_fails", n->node.host,
                      "Run `qbd cluster start` on that host, and then `qbd doctor`.",
                      "its service qbd-renew has stopped or reaches no manager, so its certificate "

@@ -112,6 +112,11 @@ static void a_renewer_fails_and_then_stops(void **state)
     assert_non_null(strstr(json_text_or(p, "message", ""), "a?b"));
     pass_s(60);
     expect_problem("renewal_fails", "h2", "qbd cluster start");
+    pass_s(35);
+    power_off("m1");
+    pass_s(20);
+    expect_problem("renewal_fails", "h2", "qbd cluster start");
+    start("m1");
     ask("PUT /v1/hosts/h2/attachments {'volumes':{},'findings':{}}");
     expect_healthy();
 }

@@ -145,6 +145,17 @@ static void a_forgotten_turn_is_named(void **state)
     expect_healthy();
 }
 
+static void expect_problem_to_outlast_the_leader(const char *code)
+{
+    pass_s(35);
+    power_off("m1");
+    pass_s(20);
+    expect_problem(code, NULL, "");
+    assert_int_equal(json_array_size(events(code)), 1);
+    assert_int_equal(json_array_size(events("problem_ended")), 0);
+    start("m1");
+}
+
 /* Advice: join_unfinished */
 static void an_abandoned_join_is_named(void **state)
 {
@@ -156,6 +167,7 @@ static void an_abandoned_join_is_named(void **state)
     pass_s(20);
     assert_no_problem();
     expect_problem("join_unfinished", "new", "`qbd host remove new`");
+    expect_problem_to_outlast_the_leader("join_unfinished");
     ask("DELETE /v1/hosts/new");
     expect_healthy();
 }
@@ -174,8 +186,24 @@ static void a_temporary_snapshot_is_named_when_its_reports_end(void **state)
     pass_s(60);
     json_t *problem = expect_problem("snapshot_abandoned", NULL, "`qbd snapshot delete db@backup-");
     assert_non_null(strstr(field_text(problem, "message"), "h3"));
+    expect_problem_to_outlast_the_leader("snapshot_abandoned");
     ask("DELETE " DB "/snapshots/%s?deferred", db, name);
     expect_healthy();
+}
+
+/* A client host may run version 0.2 at any format level. */
+static void only_a_host_that_can_report_must_report_its_snapshot(void **state)
+{
+    struct node host = principal_make("c", PRINCIPAL_CLIENT, &(struct pki_digest){{99}});
+    TEXT_SET(host.host, "c");
+    host.principal.life_s = PKI_DAY_S;
+    host.principal.expires_s = wall_clock_s(leading()->reactor) + PKI_DAY_S;
+    book_publish(leading()->book, &host);
+    ask("POST " DB "/snapshots {'name':'backup-export-2e7d2c03'}", db); /* The hash of c. */
+    pass_s(120);
+    assert_no_problem();
+    ask("PUT /v1/hosts/c/attachments {'volumes':{},'findings':{}}");
+    expect_problem("snapshot_abandoned", NULL, "");
 }
 
 /* The rig has no launcher, so each backup fails. */
@@ -203,6 +231,7 @@ int main(int argc, char **argv)
         TEST(a_forgotten_turn_is_named),
         TEST(an_abandoned_join_is_named),
         TEST(a_temporary_snapshot_is_named_when_its_reports_end),
+        TEST(only_a_host_that_can_report_must_report_its_snapshot),
         TEST(a_schedule_replaces_the_deleted_snapshot_of_a_failed_backup),
     };
     cmocka_set_test_filter(argv[1]);
