@@ -5,8 +5,9 @@
 #include "base/util/json.h"
 #include "tools/qbd/admin/survey.h"
 
-/* A leader needs two timeouts of its collector if daemons hang. */
-#define ANSWER_MS 5000u
+/* A leader needs two timeouts of its collector if daemons hang. A saturated link adds several round
+ * trips of 400 ms. */
+#define ANSWER_MS 8000u
 
 static json_t *ask_leader(struct cluster_handle *c, const char *path, struct why *why)
 {
