@@ -46,7 +46,7 @@ static bool host_is_down(void)
 /* The maintenance keeps the manager from moving db away before the command. */
 static void fill_disk(void)
 {
-    operator_must("PATCH /v1/hosts/h2 {'maintenance':true}");
+    operator_must("PATCH /v1/hosts/h2 {'maintenance':true,'force':true}");
     sim_dir_set_capacity(d2()->dir, sim_dir_used(d2()->dir));
     connect_client("fe2", "filler");
     for (unsigned i = 0; write_bytes(0, DB_MIB * SIM_MIB) == 0; i++)
