@@ -121,6 +121,35 @@ static void a_new_copy_takes_blocks_from_the_witness(void **state)
     assert_true(can_read("d4"));
 }
 
+/* A disk that hangs on writes still answers, but never reaches the slot that the resync needs. */
+static void healing_ends_beside_a_source_that_hangs_on_writes(void **state)
+{
+    write_blocks();
+    wrap_logs();
+    pass_s(10);
+    for (struct sim_disk *f = NULL; (f = sim_dir_next(daemon_named("d3")->machine->dir, f));)
+        sim_disk_timing(f)->write_ns = (struct sim_range){3600 * NS_PER_S, 3600 * NS_PER_S};
+    assert_int_equal(write_bytes(SIM_MIB / 2, BLOCK_SIZE), 0);
+    damage("d1", ALL_BLOCKS);
+    damage("d2", ALL_BLOCKS);
+    add_disk("h4", RIG_DISK_BYTES);
+    ask("PATCH /v1/settings {'heal-after':'5s'}");
+    pass_s(180);
+    assert_true(acceptor_is_voter(peek_acceptor(daemon_named("d4")->machine, db)));
+}
+
+static void a_member_that_an_earlier_leader_has_dropped_is_no_orphan(void **state)
+{
+    pass_s(10);
+    cut("m2 m3", "d3");
+    ask("DELETE /v1/volumes/%" PRIu64 "?now", db);
+    pass_s(60);
+    assert_false(has_member("d3"));
+    power_off("d3 m1");
+    pass_s(30);
+    assert_int_equal(json_array_size(ask("GET /v1/orphans")), 0);
+}
+
 /* Advice: blocks_missing */
 static void a_replaced_disk_repairs_the_copies_when_it_returns(void **state)
 {
@@ -320,6 +349,8 @@ int main(int argc, char **argv)
     const struct CMUnitTest tests[] = {
         TEST(a_resync_keeps_blocks_that_its_sources_cannot_read),
         TEST(a_new_copy_takes_blocks_from_the_witness),
+        TEST(healing_ends_beside_a_source_that_hangs_on_writes),
+        TEST(a_member_that_an_earlier_leader_has_dropped_is_no_orphan),
         TEST(a_replaced_disk_repairs_the_copies_when_it_returns),
         TEST(only_an_operator_gives_up_a_member_that_may_be_needed),
         TEST(blocks_that_the_former_member_lacks_too_do_not_keep_it),
