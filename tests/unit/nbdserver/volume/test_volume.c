@@ -454,6 +454,7 @@ static void test_crash_of_the_front_end(void **state)
     list_for_each_safe(l, &f->pool->connections) { /* No reactor is left to close them. */
         struct shard_connection *c = container_of(l, struct shard_connection, link);
         hash_free(&c->links_by_number);
+        free(c->beats);
         free(c);
     }
     free(f->pool);
