@@ -182,7 +182,8 @@ const struct refusal refusals[] = {
     {"rebuild-catalog", "*", "*", "has a majority and works",
         "One failure leaves the catalog a majority, and a rebuild would discard its records."},
     {"clone grow shrink rename read-only limit allow replicas-[23] delete* undelete attach* "
-     "detach* move snapshot snapshot-[!u]* rollback", "one-copy*", "host-down disk-hung", "majority",
+     "detach* move snapshot snapshot-[!u]* rollback",
+     "one-copy*", "host-down disk-hung", "majority",
         "The command is an entry in the volume's log or needs its data, and both are only on d2."},
     {"replicas-1 rollback-cancel flatten*", "one-copy*", "host-down", "majority",
         "Only d2 can confirm that there is nothing to do."},
