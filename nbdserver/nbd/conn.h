@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * The NBD server. Each connection performs the fixed newstyle handshake and then enters
- * transmission, as NBD's doc/proto.md specifies. docs/internals/nbd-conformance.md lists where each
+ * transmission, as NBD's doc/proto.md specifies. tests/nbd/conformance.md lists where each
  * requirement is met.
  *
  * A connection is a state machine that the conn callbacks drive. Malformed input closes only that

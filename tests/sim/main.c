@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* qbd-sim: a whole cluster in one deterministic process. One seed, one history. See
- * docs/internals/testing.md.
+ * tests/sim/README.md.
  *
  *   qbd-sim --seed N [--trace] [--log] [--faults]   replays one run
  *   qbd-sim --seed N --shrink                       makes its schedule of faults small

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* `qbd-sim --load` runs many volumes on limited networks, drives and CPUs. Each run plays one
- * scene. See docs/internals/testing.md#load.
+ * scene. See tests/sim/README.md#load.
  *
  * The checks see the daemons only from outside: through NBD, the connections and the leases.
  * Nothing is freed, because the memory of a run is dropped as a whole (tests/sim/memory.h). */

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* `qbd-sim --managers` simulates a whole managed cluster: managers, disks, front ends, several
- * volumes, an operator who uses the API, and client hosts. See docs/internals/testing.md.
+ * volumes, an operator who uses the API, and client hosts. See tests/sim/README.md.
  *
  * The daemons, the faults and the checkers of consensus and disks are those of the other mode. This
  * folder adds the workload, the faults and the checker of the control plane. */

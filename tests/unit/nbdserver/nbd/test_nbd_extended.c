@@ -3,7 +3,7 @@
  * payloads where they belong and where they don't. Everything else that the transmission phase does
  * runs with them too, in test_nbd_transmit.c and test_nbd_status.c.
  *
- * The numbers in names are those of docs/internals/nbd-conformance.md. */
+ * The numbers in names are those of tests/nbd/conformance.md. */
 #include "tests/lib/nbdserver/nbd_harness.h"
 
 #include <stdio.h>

@@ -2,7 +2,7 @@
 /* Fixed newstyle negotiation, driven over simulated connections: every option, every malformed form
  * of it, waiting for an export, limits, shutdown.
  *
- * The numbers in names are those of docs/internals/nbd-conformance.md. */
+ * The numbers in names are those of tests/nbd/conformance.md. */
 #include "tests/lib/nbdserver/nbd_harness.h"
 
 #include <stdio.h>

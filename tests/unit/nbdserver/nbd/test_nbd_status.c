@@ -2,7 +2,7 @@
 /* Metadata contexts and BLOCK_STATUS over simulated connections: which selection counts, every
  * malformed option, and extents that are true.
  *
- * The numbers in names are those of docs/internals/nbd-conformance.md. */
+ * The numbers in names are those of tests/nbd/conformance.md. */
 #include "tests/lib/nbdserver/nbd_harness.h"
 
 #include <stdio.h>
