@@ -7,10 +7,7 @@
 #include "tests/fuzz/frames.h"
 #include "tests/lib/nbdserver/volume_harness.h"
 
-#include <setjmp.h>
-#include <stdarg.h>
-
-#include <cmocka.h>
+#include "tests/lib/test.h"
 
 #define FRAMES_MAX 100u
 #define OPEN_MAX 4u

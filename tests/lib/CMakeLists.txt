@@ -8,6 +8,7 @@ function(harness name)
   target_link_libraries(${name} PUBLIC ${arg_USES} PkgConfig::CMOCKA)
 endfunction()
 
+harness(test_runner test.c)
 harness(record base/record.c USES qbd_sim)
 harness(wire_samples base/wire_samples.c USES record)
 harness(px_cluster consensus/px_cluster.c consensus/px_front.c consensus/px_message.c

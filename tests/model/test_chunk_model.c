@@ -10,14 +10,10 @@
  *  - The resync ends when the log stops growing.
  *
  * Each wrong rule must break one of them. */
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdbool.h>
-#include <stddef.h>
-#include <stdint.h>
 #include <string.h>
 
-#include <cmocka.h>
+#include "tests/lib/test.h"
 
 #define BLOCKS 3u
 #define ALL ((1u << BLOCKS) - 1)
@@ -352,7 +348,7 @@ static const char *run(enum rule rule, unsigned seed)
     return m.target.marked ? "the resync does not end" : m.failure;
 }
 
-static void the_rules_keep_every_view(void **state)
+TEST(the_rules_keep_every_view)
 {
     for (unsigned seed = 0; seed < RUNS; seed++) {
         const char *failure = run(RIGHT, seed);
@@ -361,7 +357,7 @@ static void the_rules_keep_every_view(void **state)
     }
 }
 
-static void each_wrong_rule_breaks_a_property(void **state)
+TEST(each_wrong_rule_breaks_a_property)
 {
     for (enum rule rule = RIGHT + 1; rule < N_RULES; rule++) {
         unsigned seed = 0;
@@ -371,13 +367,4 @@ static void each_wrong_rule_breaks_a_property(void **state)
             fail_msg("wrong rule %u breaks nothing", rule);
         print_message("wrong rule %u, seed %u: %s\n", rule, seed, run(rule, seed));
     }
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_rules_keep_every_view),
-        cmocka_unit_test(each_wrong_rule_breaks_a_property),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -252,6 +252,4 @@ static int free_peers(void **state)
     return remove_dir(state);
 }
 
-#define TEST(f) cmocka_unit_test_setup_teardown(f, setup_conns, teardown_reactor)
-
 #endif

@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "base/uring/uring.h"
+#include "tests/lib/test.h"
 
 static struct reactor *reactor;
 static char dir_path[] = "uring-test.XXXXXX";

@@ -3,15 +3,9 @@
 #ifndef QBD_TESTS_LIB_BASE_WIRE_SAMPLES_H
 #define QBD_TESTS_LIB_BASE_WIRE_SAMPLES_H
 
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
-
-#include <cmocka.h>
-
 #include "base/proto/wire.h"
 #include "base/proto/format.h"
+#include "tests/lib/test.h"
 
 #define SAMPLES_MAX 160
 #define FRAME_MAX (sizeof(struct wire_header) + WIRE_BODY_MAX)
@@ -38,7 +32,5 @@ const char *decode_exact(const struct wire_header *h, const uint8_t *body, struc
                          void **ret_memory);
 /* Makes the checksums of a header and its body right. */
 void seal(struct wire_header *h, const uint8_t *body);
-
-#define TEST(f) cmocka_unit_test_setup_teardown(f, samples_setup, samples_teardown)
 
 #endif

@@ -6,16 +6,11 @@
 
 #pragma GCC diagnostic ignored "-Wunused-function"
 
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
 #include <stdlib.h>
-
-#include <cmocka.h>
 
 #include "base/io/error.h"
 #include "consensus/acceptor.h"
+#include "tests/lib/test.h"
 
 #define GROUP 3
 #define MS NS_PER_MS

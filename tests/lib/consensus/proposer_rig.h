@@ -6,16 +6,12 @@
 
 #pragma GCC diagnostic ignored "-Wunused-function"
 
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
 #include <stdlib.h>
 
-#include <cmocka.h>
 #include <errno.h>
 
 #include "consensus/proposer.h"
+#include "tests/lib/test.h"
 
 #define GROUP 3
 #define MS NS_PER_MS

@@ -3,16 +3,12 @@
 #ifndef QBD_TESTS_LIB_CONSENSUS_PX_HISTORY_H
 #define QBD_TESTS_LIB_CONSENSUS_PX_HISTORY_H
 
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
 #include <stdlib.h>
 
-#include <cmocka.h>
 #include <errno.h>
 
 #include "tests/lib/consensus/px_cluster.h"
+#include "tests/lib/test.h"
 
 #define NODE(n) (1u << (n))
 #define ALL 7u
@@ -91,7 +87,5 @@ static inline void all_equal(struct px_cluster *c, unsigned f)
         if (c->node[n].up && c->node[n].a.log.base.slot == c->node[0].a.log.base.slot)
             assert_string_equal(px_log_text(c, 0, a, sizeof a), px_log_text(c, n, b, sizeof b));
 }
-
-#define T(f) cmocka_unit_test_teardown(f, teardown)
 
 #endif

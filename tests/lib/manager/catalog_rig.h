@@ -3,15 +3,12 @@
 #ifndef QBD_TESTS_LIB_MANAGER_CATALOG_RIG_H
 #define QBD_TESTS_LIB_MANAGER_CATALOG_RIG_H
 
-#include <setjmp.h>
-#include <stdarg.h>
-
 #include "manager/catalog/catalog.h"
 #include "manager/catalog/record.h"
 #include "tests/nbd/memory_export.h"
 #include "tests/sim/world/simio.h"
 
-#include <cmocka.h>
+#include "tests/lib/test.h"
 
 extern struct catalog_rig {
     struct sim_world *world;
@@ -23,7 +20,6 @@ extern struct catalog_rig {
 
 int rig_set_up(void **state);
 int rig_tear_down(void **state);
-#define TEST(name) cmocka_unit_test_setup_teardown(name, rig_set_up, rig_tear_down)
 
 /* Lets 10 seconds pass. */
 void settle(void);

@@ -6,14 +6,8 @@
 #ifndef QBD_TESTS_LIB_MANAGER_CLUSTER_RIG_H
 #define QBD_TESTS_LIB_MANAGER_CLUSTER_RIG_H
 
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
-
-#include <cmocka.h>
-
 #include "base/util/json.h"
+#include "tests/lib/test.h"
 #include "tests/sim/peek.h"
 
 #define RIG_DISK_BYTES (64 * SIM_MIB)
@@ -38,7 +32,6 @@ int rig_setup_wide(void **state);
 /* Starts the cluster without a volume. group_chunks is the size of new groups in MiB, or 0. */
 void rig_start(uint32_t group_chunks, uint16_t level, struct launcher *launcher);
 int rig_teardown(void **state);
-#define TEST(f) cmocka_unit_test_setup_teardown(f, rig_setup, rig_teardown)
 
 struct rpc *rig_rpc(void); /* The client of a tool. */
 void pass_s(unsigned seconds);

@@ -4,8 +4,6 @@
 #define QBD_TESTS_LIB_MANAGER_HEALTH_RIG_H
 
 #include <errno.h>
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -13,7 +11,7 @@
 #include "manager/view/health/health.h"
 #include "manager/view/inventory/update.h"
 
-#include <cmocka.h>
+#include "tests/lib/test.h"
 
 #define GIB (UINT64_C(1) << 30)
 #define RIG_DISKS_MAX 1000u

@@ -3,12 +3,6 @@
 #ifndef QBD_TESTS_LIB_NBDSERVER_FRONT_PAIR_H
 #define QBD_TESTS_LIB_NBDSERVER_FRONT_PAIR_H
 
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
-
-#include <cmocka.h>
 #include <errno.h>
 #include <jansson.h>
 #include <stdio.h>
@@ -18,6 +12,7 @@
 #include "base/proto/nbd.h"
 #include "nbdserver/service/served.h"
 #include "tests/lib/nbdserver/volume_harness.h"
+#include "tests/lib/test.h"
 
 #define FRONTS 2
 #define REGION (8 * BLOCK_SIZE)

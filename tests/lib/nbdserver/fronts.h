@@ -11,7 +11,6 @@
 #include "tests/lib/nbdserver/volume_harness.h"
 
 #define FRONTS 3
-#define SCENARIO(f) cmocka_unit_test_setup_teardown(f, fronts_begin, fronts_end)
 
 struct front {
     struct harness h, local; /* Only for clients, over TCP and on the unix socket. */

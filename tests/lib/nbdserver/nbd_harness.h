@@ -5,15 +5,9 @@
 #ifndef QBD_TESTS_LIB_NBDSERVER_NBD_HARNESS_H
 #define QBD_TESTS_LIB_NBDSERVER_NBD_HARNESS_H
 
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
-
-#include <cmocka.h>
-
 #include "nbdserver/nbd/conn.h"
 #include "base/proto/nbd.h"
+#include "tests/lib/test.h"
 #include "tests/nbd/memory_export.h"
 #include "tests/sim/world/simio.h"
 

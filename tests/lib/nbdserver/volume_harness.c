@@ -1,11 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Shared by tests of the volume session: see volume_harness.h. */
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
-
-#include <cmocka.h>
 
 #include "base/io/error.h"
 #include "base/util/log.h"
@@ -13,6 +9,7 @@
 #include "nbdserver/volume/rules.h"
 #include "tests/lib/base/record.h"
 #include "tests/lib/nbdserver/volume_harness.h"
+#include "tests/lib/test.h"
 
 static void quiet(void *user, enum log_level level, const char *text)
 {

@@ -4,16 +4,13 @@
 #ifndef QBD_TESTS_LIB_REPLICA_REPLICA_HARNESS_H
 #define QBD_TESTS_LIB_REPLICA_REPLICA_HARNESS_H
 
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
-
-#include <cmocka.h>
 
 #include "base/util/bits.h"
 #include "replica/group/group.h"
 #include "replica/shards.h"
+#include "tests/lib/test.h"
 #include "tests/sim/world/simio.h"
 
 #define RR_REPLICAS 3

@@ -5,14 +5,11 @@
 #ifndef QBD_TESTS_LIB_STORE_MODULE_RIG_H
 #define QBD_TESTS_LIB_STORE_MODULE_RIG_H
 
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdlib.h>
-
-#include <cmocka.h>
 
 #include "replica/store/disk/probe.h"
 #include "replica/store/space/extents.h"
+#include "tests/lib/test.h"
 #include "tests/sim/world/simio.h"
 
 #define MIB (UINT64_C(1) << 20)

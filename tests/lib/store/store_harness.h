@@ -13,15 +13,12 @@
 #ifndef QBD_TESTS_LIB_STORE_STORE_HARNESS_H
 #define QBD_TESTS_LIB_STORE_STORE_HARNESS_H
 
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 
-#include <cmocka.h>
-
 #include "base/util/crc32c.h"
 #include "replica/store/store_internal.h"
+#include "tests/lib/test.h"
 #include "tests/sim/world/simio.h"
 
 #define MIB (UINT64_C(1) << 20)

@@ -8,14 +8,11 @@
 #ifndef QBD_TESTS_LIB_STORE_WAL_HARNESS_H
 #define QBD_TESTS_LIB_STORE_WAL_HARNESS_H
 
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 
-#include <cmocka.h>
-
 #include "replica/store/wal/wal_internal.h"
+#include "tests/lib/test.h"
 #include "tests/sim/world/simio.h"
 
 enum { REC_LOST = 100 }; /* besides enum wal_record_type */

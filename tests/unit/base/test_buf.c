@@ -1,18 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The arena: size classes, the limit, reuse, memory given back. */
 #include <malloc.h>
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <stdlib.h>
 
-#include <cmocka.h>
-
 #include "base/util/buf.h"
+#include "tests/lib/test.h"
 
 #define MIB (UINT64_C(1) << 20)
 
-static void test_classes(void **state)
+TEST(test_classes)
 {
     static const struct {
         size_t len;
@@ -43,7 +39,7 @@ static void test_classes(void **state)
     arena_free(a);
 }
 
-static void test_references(void **state)
+TEST(test_references)
 {
     struct arena *a = arena_new(MIB);
     struct buf *b = buf_alloc(a, 4096);
@@ -57,7 +53,7 @@ static void test_references(void **state)
     arena_free(a);
 }
 
-static void test_limit_counts_capacity(void **state)
+TEST(test_limit_counts_capacity)
 {
     struct arena *a = arena_new(3 * 4096);
     struct buf *b[3];
@@ -121,19 +117,19 @@ static void traffic(bool huge_pages)
     arena_free(a);
 }
 
-static void test_traffic(void **state)
+TEST(test_traffic)
 {
     traffic(false);
 }
 
-static void test_traffic_in_huge_pages(void **state)
+TEST(test_traffic_in_huge_pages)
 {
     traffic(true);
 }
 
 /* Four times 512 KiB for buffers of one size, with one of them still in use; then of others: what
  * is free of a chunk is used again, whatever it was cut into. */
-static void test_chunks_are_cut_anew(void **state)
+TEST(test_chunks_are_cut_anew)
 {
     struct arena *a = arena_new(64 * MIB);
     arena_use_huge_pages(a);
@@ -177,7 +173,7 @@ static uint64_t allocated(void)
     return (uint64_t)m.uordblks + (uint64_t)m.hblkhd;
 }
 
-static void test_memory_comes_back(void **state)
+TEST(test_memory_comes_back)
 {
     uint64_t before = allocated();
     struct arena *a = arena_new(16 * MIB);
@@ -196,7 +192,7 @@ static void test_memory_comes_back(void **state)
 }
 
 /* Much was needed once. Some is needed now and then, and that stays. */
-static void test_what_is_not_needed_is_given_back(void **state)
+TEST(test_what_is_not_needed_is_given_back)
 {
     uint64_t before = allocated(), reserved;
     struct arena *a = arena_new(256 * MIB);
@@ -218,13 +214,13 @@ static void test_what_is_not_needed_is_given_back(void **state)
     arena_free(a);
 }
 #else
-static void test_what_is_not_needed_is_given_back(void **state)
+TEST(test_what_is_not_needed_is_given_back)
 {
     print_message("SKIP: a sanitizer's allocator does not say what is allocated\n");
     skip();
 }
 
-static void test_memory_comes_back(void **state)
+TEST(test_memory_comes_back)
 {
     print_message("SKIP: a sanitizer's allocator does not say what is allocated\n");
     skip();
@@ -236,7 +232,7 @@ static void test_memory_comes_back(void **state)
  * MiB, most of it freed at once, and some that stays. The reserved memory shrinks to the need,
  * although the burst has scattered the remaining buffers over it.
  */
-static void test_few_buffers_do_not_hold_much_memory(void **state)
+TEST(test_few_buffers_do_not_hold_much_memory)
 {
     enum { N = 48 * MIB / 4096 };
     struct arena *a = arena_new(256 * MIB);
@@ -307,7 +303,7 @@ static void churn_burst(struct churn *c)
 
 /* Memory is what it was soon after the burst is forgotten; and a burst that comes while chunks
  * drain takes those, not more. */
-static void test_chunks_drain(void **state)
+TEST(test_chunks_drain)
 {
     static struct churn c = {.x = 1};
     c.arena = arena_new(256 * MIB);
@@ -328,7 +324,7 @@ static void test_chunks_drain(void **state)
 }
 
 /* A crashed process's arena goes with what is in use. The leak sanitizer sees whether it does. */
-static void test_drop(void **state)
+TEST(test_drop)
 {
     struct arena *a = arena_new(16 * MIB);
     for (int i = 0; i < 100; i++)
@@ -337,22 +333,4 @@ static void test_drop(void **state)
     arena_drop(a);
     arena_drop(NULL);
     arena_free(NULL);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_classes),
-        cmocka_unit_test(test_references),
-        cmocka_unit_test(test_limit_counts_capacity),
-        cmocka_unit_test(test_traffic),
-        cmocka_unit_test(test_traffic_in_huge_pages),
-        cmocka_unit_test(test_chunks_are_cut_anew),
-        cmocka_unit_test(test_memory_comes_back),
-        cmocka_unit_test(test_what_is_not_needed_is_given_back),
-        cmocka_unit_test(test_few_buffers_do_not_hold_much_memory),
-        cmocka_unit_test(test_chunks_drain),
-        cmocka_unit_test(test_drop),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

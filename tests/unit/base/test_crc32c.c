@@ -1,13 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* CRC32C against the RFC's vectors and a table version written from the definition. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <stdlib.h>
 
-#include <cmocka.h>
-
 #include "base/util/crc32c.h"
+#include "tests/lib/test.h"
 
 static uint32_t table[256];
 
@@ -29,7 +25,7 @@ static uint32_t oracle(const uint8_t *p, size_t n)
     return ~c;
 }
 
-static void test_vectors(void **state)
+TEST(test_vectors)
 {
     /* RFC 3720, B.4 (which prints the bytes in the order of transmission). */
     uint8_t b[32];
@@ -47,14 +43,14 @@ static void test_vectors(void **state)
     assert_int_equal(crc32c(b, 0), 0);
 }
 
-static void test_zero_block(void **state)
+TEST(test_zero_block)
 {
     static const uint8_t zero[BLOCK_SIZE];
     assert_int_equal(crc32c(zero, sizeof zero), CRC32C_ZERO_BLOCK);
     assert_int_equal(oracle(zero, sizeof zero), CRC32C_ZERO_BLOCK);
 }
 
-static void test_against_table(void **state)
+TEST(test_against_table)
 {
     static uint8_t bytes[70000];
     uint32_t x = 1;
@@ -69,7 +65,7 @@ static void test_against_table(void **state)
         assert_int_equal(crc32c(bytes + 7, n), oracle(bytes + 7, n));
 }
 
-static void test_extend(void **state)
+TEST(test_extend)
 {
     static uint8_t bytes[5000];
     for (size_t i = 0; i < sizeof bytes; i++)
@@ -82,14 +78,8 @@ static void test_extend(void **state)
     }
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_vectors),
-        cmocka_unit_test(test_zero_block),
-        cmocka_unit_test(test_against_table),
-        cmocka_unit_test(test_extend),
-    };
     table_init();
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return tests_run(argv[1]);
 }

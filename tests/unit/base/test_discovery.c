@@ -1,16 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The address book, discovery and the RPC client, between simulated daemons. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
-
-#include <cmocka.h>
 
 #include "base/discovery/discovery.h"
 #include "base/rpc/principal.h"
 #include "base/io/error.h"
+#include "tests/lib/test.h"
 #include "tests/sim/world/simio.h"
 
 #define DAEMONS 5u /* The first is a manager. */
@@ -108,7 +104,7 @@ static void assert_addresses_known(unsigned first)
     }
 }
 
-static void a_large_book_and_the_settings_reach_every_daemon(void **state)
+TEST(a_large_book_and_the_settings_reach_every_daemon)
 {
     assert_addresses_known(0);
     for (unsigned i = DAEMONS; i < 1000; i++) {
@@ -124,7 +120,7 @@ static void a_large_book_and_the_settings_reach_every_daemon(void **state)
     }
 }
 
-static void one_unchanged_address_is_enough_without_a_manager(void **state)
+TEST(one_unchanged_address_is_enough_without_a_manager)
 {
     sim_pause(daemons[0].process);
     for (unsigned i = 2; i < DAEMONS; i++) {
@@ -136,7 +132,7 @@ static void one_unchanged_address_is_enough_without_a_manager(void **state)
     sim_resume(daemons[0].process);
 }
 
-static void a_daemon_corrects_an_outdated_entry_with_a_higher_version(void **state)
+TEST(a_daemon_corrects_an_outdated_entry_with_a_higher_version)
 {
     struct node outdated = daemons[1].self;
     outdated.version = 50;
@@ -146,7 +142,7 @@ static void a_daemon_corrects_an_outdated_entry_with_a_higher_version(void **sta
     assert_addresses_known(0);
 }
 
-static void a_removal_is_final(void **state)
+TEST(a_removal_is_final)
 {
     struct node n;
     book_remove(daemons[0].book, &daemons[1].self.identity);
@@ -160,7 +156,7 @@ static void a_removal_is_final(void **state)
     }
 }
 
-static void a_certificate_needs_the_recorded_name_role_and_key(void **state)
+TEST(a_certificate_needs_the_recorded_name_role_and_key)
 {
     struct book *book = daemons[0].book;
     struct tls_identity who = {.name = "node-1", .unit = "storage", .key = {{9}}};
@@ -203,7 +199,7 @@ static struct rpc_result ask_status(const struct uuid *to)
     return result;
 }
 
-static void an_unanswered_request_is_not_repeated(void **state)
+TEST(an_unanswered_request_is_not_repeated)
 {
     struct uuid member = daemons[1].self.identity;
     member.b[MEMBER_DISK_BYTES] = 9;
@@ -213,7 +209,7 @@ static void an_unanswered_request_is_not_repeated(void **state)
     assert_int_equal(daemons[1].n_status, 1);
 }
 
-static void a_late_peer_keeps_its_connection_and_gets_few_requests(void **state)
+TEST(a_late_peer_keeps_its_connection_and_gets_few_requests)
 {
     struct daemon *late = &daemons[1];
     struct rpc *rpc = rpc_new(daemons[0].reactor, daemons[0].book, &daemons[0].self, NULL);
@@ -241,7 +237,7 @@ static void a_late_peer_keeps_its_connection_and_gets_few_requests(void **state)
     rpc_free(rpc);
 }
 
-static void replies_to_later_requests_do_not_postpone_a_timeout(void **state)
+TEST(replies_to_later_requests_do_not_postpone_a_timeout)
 {
     struct rpc *rpc = rpc_new(daemons[0].reactor, daemons[0].book, &daemons[0].self, NULL);
     const struct uuid *to = &daemons[1].self.identity;
@@ -255,7 +251,7 @@ static void replies_to_later_requests_do_not_postpone_a_timeout(void **state)
     rpc_free(rpc);
 }
 
-static void a_request_never_reaches_another_daemon_at_the_same_address(void **state)
+TEST(a_request_never_reaches_another_daemon_at_the_same_address)
 {
     struct node predecessor = daemons[1].self;
     predecessor.identity.b[0] = 2;
@@ -267,20 +263,4 @@ static void a_request_never_reaches_another_daemon_at_the_same_address(void **st
     assert_int_equal(daemons[1].n_status, 0);
 }
 
-#define TEST(f) cmocka_unit_test_setup_teardown(f, setup, teardown)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(a_large_book_and_the_settings_reach_every_daemon),
-        TEST(one_unchanged_address_is_enough_without_a_manager),
-        TEST(a_daemon_corrects_an_outdated_entry_with_a_higher_version),
-        TEST(a_removal_is_final),
-        TEST(a_certificate_needs_the_recorded_name_role_and_key),
-        TEST(an_unanswered_request_is_not_repeated),
-        TEST(a_late_peer_keeps_its_connection_and_gets_few_requests),
-        TEST(replies_to_later_requests_do_not_postpone_a_timeout),
-        TEST(a_request_never_reaches_another_daemon_at_the_same_address),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(setup, teardown));

@@ -1,15 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Entries: ownership, checksums, and a decoder that takes nothing malformed. */
 #include <errno.h>
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <stdlib.h>
-
-#include <cmocka.h>
 
 #include "base/util/crc32c.h"
 #include "base/proto/entry.h"
+#include "tests/lib/test.h"
 
 #define MAX_ENCODED (sizeof(struct entry_format) + MEMBER_ENTRY_TAIL_BYTES)
 
@@ -77,7 +73,7 @@ static struct entry *make(enum entry_kind kind)
     return e;
 }
 
-static void test_ownership(void **state)
+TEST(test_ownership)
 {
     struct entry *e = make_write(0, 2);
     struct buf *payload = buf_ref(e->payload);
@@ -91,7 +87,7 @@ static void test_ownership(void **state)
     entry_unref(NULL);
 }
 
-static void test_new_at_the_limit_leaves_the_payload(void **state)
+TEST(test_new_at_the_limit_leaves_the_payload)
 {
     struct arena *small = arena_new(BLOCK_SIZE);
     struct buf *payload = buf_alloc(small, BLOCK_SIZE);
@@ -104,7 +100,7 @@ static void test_new_at_the_limit_leaves_the_payload(void **state)
     arena_free(small);
 }
 
-static void test_verify_names_the_bad_block(void **state)
+TEST(test_verify_names_the_bad_block)
 {
     struct entry *e = make_write(0, 5);
     assert_int_equal(entry_verify(e), -1);
@@ -118,7 +114,7 @@ static void test_verify_names_the_bad_block(void **state)
     entry_unref(e);
 }
 
-static void test_round_trip_and_every_truncation(void **state)
+TEST(test_round_trip_and_every_truncation)
 {
     for (unsigned kind = ENTRY_WRITE; kind <= ENTRY_MEMBER; kind++) {
         struct entry *e = make(kind);
@@ -160,7 +156,7 @@ static void test_round_trip_and_every_truncation(void **state)
     }
 }
 
-static void test_decode_takes_only_its_own_bytes(void **state)
+TEST(test_decode_takes_only_its_own_bytes)
 {
     struct entry *e = make_write(7, ENTRY_MAX_BLOCKS);
     uint8_t bytes[MAX_ENCODED + 100] = {0};
@@ -190,7 +186,7 @@ static int decode_format(const struct entry_format *f)
     return err;
 }
 
-static void test_malformed(void **state)
+TEST(test_malformed)
 {
     const struct entry_format good = {.group = 1,
                                       .slot = 1,
@@ -238,7 +234,7 @@ static void test_malformed(void **state)
     assert_int_equal(decode_format(&f), 0);
 }
 
-static void test_memberships(void **state)
+TEST(test_memberships)
 {
     struct entry *e = make(ENTRY_MEMBER);
     const struct membership good = e->u[0].membership;
@@ -274,7 +270,7 @@ static void test_memberships(void **state)
     entry_unref(e);
 }
 
-static void test_decode_at_the_limit(void **state)
+TEST(test_decode_at_the_limit)
 {
     struct arena *full = arena_new(0);
     struct entry *e = make(ENTRY_SESSION), *d;
@@ -286,18 +282,4 @@ static void test_decode_at_the_limit(void **state)
     arena_free(full);
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-#define TEST(f) cmocka_unit_test_setup_teardown(f, setup, teardown)
-        TEST(test_ownership),
-        TEST(test_new_at_the_limit_leaves_the_payload),
-        TEST(test_verify_names_the_bad_block),
-        TEST(test_round_trip_and_every_truncation),
-        TEST(test_decode_takes_only_its_own_bytes),
-        TEST(test_malformed),
-        TEST(test_memberships),
-        TEST(test_decode_at_the_limit),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(setup, teardown));

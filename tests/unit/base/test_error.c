@@ -1,15 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The filter that keeps repeated failures out of the log. */
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
-
-#include <cmocka.h>
 
 #include "base/io/error.h"
 #include "base/util/why.h"
+#include "tests/lib/test.h"
 
-static void alternating_causes_are_admitted_once_each(void **state)
+TEST(alternating_causes_are_admitted_once_each)
 {
     struct error_filter f = {0};
     for (uint64_t s = 0; s < 1000; s++)
@@ -18,14 +15,14 @@ static void alternating_causes_are_admitted_once_each(void **state)
     assert_true(error_filter_admits(&f, 1000 * NS_PER_S, "refused"));
 }
 
-static void a_cause_that_returns_after_a_pause_is_admitted_again(void **state)
+TEST(a_cause_that_returns_after_a_pause_is_admitted_again)
 {
     struct error_filter f = {0};
     assert_true(error_filter_admits(&f, 0, "refused"));
     assert_true(error_filter_admits(&f, ERROR_FILTER_FORGET_NS, "refused"));
 }
 
-static void a_full_filter_forgets_the_oldest_cause(void **state)
+TEST(a_full_filter_forgets_the_oldest_cause)
 {
     struct error_filter f = {0};
     char text[16];
@@ -37,20 +34,9 @@ static void a_full_filter_forgets_the_oldest_cause(void **state)
     assert_true(error_filter_admits(&f, 101, "cause 0"));
 }
 
-static void a_reason_has_no_control_characters(void **state)
+TEST(a_reason_has_no_control_characters)
 {
     struct why why;
     because(&why, "%s", "\033[ \xc2\x9b[ \x9b[ \xc3\x9b\n");
     assert_string_equal(why.text, " [   [  [ \xc3\x9b ");
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(alternating_causes_are_admitted_once_each),
-        cmocka_unit_test(a_cause_that_returns_after_a_pause_is_admitted_again),
-        cmocka_unit_test(a_full_filter_forgets_the_oldest_cause),
-        cmocka_unit_test(a_reason_has_no_control_characters),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,13 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Tests the order and the shares of the fair queue. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
-
-#include <cmocka.h>
 
 #include "base/io/fair_queue.h"
+#include "tests/lib/test.h"
 
 static const uint32_t bytes[] = {4u << 10, 64u << 10, 256u << 10};
 
@@ -25,7 +20,7 @@ static void serve(struct fair_queue *q, struct fair_item *item, uint64_t *served
     }
 }
 
-static void flows_get_equal_cost_and_a_new_flow_goes_first(void **state)
+TEST(flows_get_equal_cost_and_a_new_flow_goes_first)
 {
     struct fair_queue q;
     struct fair_item item[5] = {0}, *sparse = &item[3], *urgent = &item[4];
@@ -49,12 +44,4 @@ static void flows_get_equal_cost_and_a_new_flow_goes_first(void **state)
     for (unsigned i = 0; i < ARRAY_LEN(item); i++)
         fair_remove(&q, &item[i]);
     assert_true(fair_is_empty(&q) && fair_count_flows(&q) == 0);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(flows_get_equal_cost_and_a_new_flow_goes_first),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

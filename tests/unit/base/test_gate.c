@@ -3,19 +3,15 @@
  *
  * The hosts are named A, B and so on, and the first three run managers. A thief answers with any
  * book, and calls no daemon. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
-
-#include <cmocka.h>
 
 #include "base/discovery/discovery.h"
 #include "base/rpc/principal.h"
 #include "base/rpc/server.h"
 #include "base/util/log.h"
 #include "base/util/text.h"
+#include "tests/lib/test.h"
 #include "tests/sim/world/simio.h"
 
 enum { A, B, C, D, E, HOSTS_MAX = 100, INVENTED = 200 };
@@ -246,7 +242,7 @@ static int send_request(unsigned from, unsigned to)
     return error;
 }
 
-static void a_closed_daemon_does_nothing_in_either_direction(void **state)
+TEST(a_closed_daemon_does_nothing_in_either_direction)
 {
     install(5, 0);
     steal(E, "");
@@ -257,7 +253,7 @@ static void a_closed_daemon_does_nothing_in_either_direction(void **state)
     expect_reason(A, "2 of 5 hosts and needs half (no answer from B, C, D)");
 }
 
-static void half_of_the_hosts_start_at_once_if_the_others_refuse(void **state)
+TEST(half_of_the_hosts_start_at_once_if_the_others_refuse)
 {
     install(4, 0);
     struct node unfinished_join = key_of(E);
@@ -267,7 +263,7 @@ static void half_of_the_hosts_start_at_once_if_the_others_refuse(void **state)
     assert_true(state_of(C) == BOOK_GATE_OPEN && state_of(D) == BOOK_GATE_OPEN);
 }
 
-static void a_silent_host_delays_a_start_by_three_seconds(void **state)
+TEST(a_silent_host_delays_a_start_by_three_seconds)
 {
     install(3, 0);
     boot("ABC");
@@ -276,7 +272,7 @@ static void a_silent_host_delays_a_start_by_three_seconds(void **state)
     assert_int_equal(state_of(A), BOOK_GATE_OPEN);
 }
 
-static void a_daemon_restarts_at_once_on_a_host_that_serves(void **state)
+TEST(a_daemon_restarts_at_once_on_a_host_that_serves)
 {
     install(4, 1);
     boot("ABCD");
@@ -307,19 +303,19 @@ static void boot_beside_a_fast_thief(const char *accused)
     boot("ABC");
 }
 
-static void a_round_waits_for_the_informed_hosts(void **state)
+TEST(a_round_waits_for_the_informed_hosts)
 {
     boot_beside_a_fast_thief("");
     watch(C, D, 10, BOOK_GATE_OPEN);
 }
 
-static void one_host_that_is_not_accused_ends_a_dispute(void **state)
+TEST(one_host_that_is_not_accused_ends_a_dispute)
 {
     boot_beside_a_fast_thief("A");
     watch(C, D, 10, BOOK_GATE_OPEN);
 }
 
-static void a_dispute_lasts_until_the_thief_is_off(void **state)
+TEST(a_dispute_lasts_until_the_thief_is_off)
 {
     boot_beside_a_fast_thief("AB");
     watch(C, D, 30, BOOK_GATE_CLOSED);
@@ -328,7 +324,7 @@ static void a_dispute_lasts_until_the_thief_is_off(void **state)
     watch(C, D, 30, BOOK_GATE_OPEN);
 }
 
-static void a_second_late_host_does_not_end_a_dispute(void **state)
+TEST(a_second_late_host_does_not_end_a_dispute)
 {
     install(4, 0);
     note_removal("A", D);
@@ -338,7 +334,7 @@ static void a_second_late_host_does_not_end_a_dispute(void **state)
     watch(C, D, 10, BOOK_GATE_CLOSED);
 }
 
-static void two_managers_are_not_half_of_five_hosts(void **state)
+TEST(two_managers_are_not_half_of_five_hosts)
 {
     install(5, 0);
     steal(A, "CDE");
@@ -346,7 +342,7 @@ static void two_managers_are_not_half_of_five_hosts(void **state)
     watch(B, A, 10, BOOK_GATE_CLOSED);
 }
 
-static void a_closed_daemon_stores_no_address(void **state)
+TEST(a_closed_daemon_stores_no_address)
 {
     install(5, 0);
     set_port(&site[B].self, 2);
@@ -357,7 +353,7 @@ static void a_closed_daemon_stores_no_address(void **state)
 
 /* ---- a late host runs ---- */
 
-static void an_isolated_daemon_serves_and_takes_no_records(void **state)
+TEST(an_isolated_daemon_serves_and_takes_no_records)
 {
     install(5, 0);
     boot("ABCDE");
@@ -376,7 +372,7 @@ static void an_isolated_daemon_serves_and_takes_no_records(void **state)
     watch(D, E, 10, BOOK_GATE_OPEN);
 }
 
-static void a_suspended_daemon_needs_a_round(void **state)
+TEST(a_suspended_daemon_needs_a_round)
 {
     install(4, 0);
     boot("ABCD");
@@ -392,7 +388,7 @@ static void a_suspended_daemon_needs_a_round(void **state)
     assert_false(admits(D, A));
 }
 
-static void a_removal_spreads_from_any_storage_host(void **state)
+TEST(a_removal_spreads_from_any_storage_host)
 {
     install(20, 0);
     boot("ABCDEFGHIJKLMNOPQRST");
@@ -414,7 +410,7 @@ static void expect_equal_books(void)
     }
 }
 
-static void a_site_boots_if_one_host_keeps_its_address(void **state)
+TEST(a_site_boots_if_one_host_keeps_its_address)
 {
     install(5, 0);
     for_each_named(d, "ABCD")
@@ -424,7 +420,7 @@ static void a_site_boots_if_one_host_keeps_its_address(void **state)
     expect_equal_books();
 }
 
-static void the_highest_version_does_not_pin_an_address(void **state)
+TEST(the_highest_version_does_not_pin_an_address)
 {
     install(5, 0);
     pin_address(A, E);
@@ -442,7 +438,7 @@ static void the_highest_version_does_not_pin_an_address(void **state)
 
 /* ---- the operator ---- */
 
-static void a_minority_still_runs_a_round_and_ends_with_half(void **state)
+TEST(a_minority_still_runs_a_round_and_ends_with_half)
 {
     install(7, 0);
     note_removal("A", E);
@@ -472,7 +468,7 @@ static uint64_t count_bytes(void)
 }
 
 /* An address that cannot be confirmed keeps the books different, and must not add traffic. */
-static void a_hundred_hosts_cause_little_traffic(void **state)
+TEST(a_hundred_hosts_cause_little_traffic)
 {
     install(HOSTS_MAX, 0);
     pin_address(A, HOSTS_MAX - 1);
@@ -488,31 +484,11 @@ static void a_hundred_hosts_cause_little_traffic(void **state)
         assert_int_equal(state_of(i), BOOK_GATE_OPEN);
 }
 
-#define TEST(f) cmocka_unit_test_teardown(f, tear_down)
+EACH_TEST(WITH(NULL, tear_down));
 
 int main(int argc, char **argv)
 {
-    const struct CMUnitTest tests[] = {
-        TEST(a_closed_daemon_does_nothing_in_either_direction),
-        TEST(half_of_the_hosts_start_at_once_if_the_others_refuse),
-        TEST(a_silent_host_delays_a_start_by_three_seconds),
-        TEST(a_daemon_restarts_at_once_on_a_host_that_serves),
-        TEST(a_round_waits_for_the_informed_hosts),
-        TEST(one_host_that_is_not_accused_ends_a_dispute),
-        TEST(a_dispute_lasts_until_the_thief_is_off),
-        TEST(a_second_late_host_does_not_end_a_dispute),
-        TEST(two_managers_are_not_half_of_five_hosts),
-        TEST(a_closed_daemon_stores_no_address),
-        TEST(an_isolated_daemon_serves_and_takes_no_records),
-        TEST(a_suspended_daemon_needs_a_round),
-        TEST(a_removal_spreads_from_any_storage_host),
-        TEST(a_site_boots_if_one_host_keeps_its_address),
-        TEST(the_highest_version_does_not_pin_an_address),
-        TEST(a_minority_still_runs_a_round_and_ends_with_half),
-    };
-    const struct CMUnitTest traffic[] = {TEST(a_hundred_hosts_cause_little_traffic)};
     log_open("test", LOG_ERROR);
-    if (argc > 1 && strcmp(argv[1], "traffic") == 0)
-        return cmocka_run_group_tests(traffic, NULL, NULL);
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    /* The test of the traffic is slow, so it runs separately as sim/load_discovery. */
+    return tests_run(argv[1] ?: "!(*_little_traffic)");
 }

@@ -1,19 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The hash table, compared with an array. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
 #include <stdlib.h>
-#include <cmocka.h>
 
 #include "base/util/hash.h"
+#include "tests/lib/test.h"
 
 #define KEYS 3000u
 
 static char values[KEYS];
 
-static void a_zeroed_table_is_empty(void **state)
+TEST(a_zeroed_table_is_empty)
 {
     struct hash h = {0};
     assert_null(hash_get(&h, 0));
@@ -42,7 +38,7 @@ static void compare(const struct hash *h, void *const *model, unsigned n_keys, u
 }
 
 /* Few keys keep the table small, so that runs of slots often wrap around its end. */
-static void it_behaves_like_an_array(void **state)
+TEST(it_behaves_like_an_array)
 {
     for (unsigned seed = 1; seed <= 60; seed++) {
         unsigned random = seed, n_keys = seed % 10 ? 4 + seed : KEYS;
@@ -66,7 +62,7 @@ static void it_behaves_like_an_array(void **state)
     }
 }
 
-static void it_shrinks_with_its_contents(void **state)
+TEST(it_shrinks_with_its_contents)
 {
     struct hash h = {0};
     for (uint64_t key = 0; key < KEYS; key++)
@@ -89,7 +85,7 @@ static uint32_t longest_run(const struct hash *h)
 }
 
 /* The store's keys are counters, or pairs of counters in the high and the low bits. */
-static void regular_keys_do_not_form_long_runs(void **state)
+TEST(regular_keys_do_not_form_long_runs)
 {
     for (unsigned shift = 6; shift <= 56; shift++) {
         struct hash h = {0};
@@ -99,15 +95,4 @@ static void regular_keys_do_not_form_long_runs(void **state)
         assert_in_range(longest_run(&h), 1, 128);
         hash_free(&h);
     }
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_zeroed_table_is_empty),
-        cmocka_unit_test(it_behaves_like_an_array),
-        cmocka_unit_test(it_shrinks_with_its_contents),
-        cmocka_unit_test(regular_keys_do_not_form_long_runs),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -2,21 +2,17 @@
 /* Log lines and uuids as text. */
 #include <errno.h>
 #include <fcntl.h>
-#include <setjmp.h>
 #include <signal.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/resource.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include <cmocka.h>
-
 #include "base/util/log.h"
+#include "tests/lib/test.h"
 
-static void test_uuid(void **state)
+TEST(test_uuid)
 {
     struct uuid u, v;
     char text[37];
@@ -29,7 +25,7 @@ static void test_uuid(void **state)
     assert_true(uuid_equal(&u, &v));
 }
 
-static void test_uuid_malformed(void **state)
+TEST(test_uuid_malformed)
 {
     static const char good[] = "00112233-4455-6677-8899-aabbccddeeff";
     struct uuid u, before;
@@ -68,7 +64,7 @@ static void take_line(void *user, enum log_level level, const char *text)
     snprintf(l->text, sizeof l->text, "%s", text);
 }
 
-static void test_levels_and_lines(void **state)
+TEST(test_levels_and_lines)
 {
     struct lines l = {0};
     log_open("test", LOG_INFO);
@@ -105,7 +101,7 @@ static void write_to(const char *path, bool journal)
     log_info("%s", big);
 }
 
-static void test_on_stderr(void **state)
+TEST(test_on_stderr)
 {
     char path[] = "/tmp/test_log.XXXXXX", line[4096];
     int saved = dup(2);
@@ -196,7 +192,7 @@ static void expect_ending(pid_t pid, enum ending ending)
                                    : WIFSIGNALED(status) && WTERMSIG(status) == SIGABRT);
 }
 
-static void test_every_line_is_written_or_counted(void **state)
+TEST(test_every_line_is_written_or_counted)
 {
     for (enum ending ending = END_EXIT; ending <= END_ASSERTION; ending++) {
         FILE *log;
@@ -219,7 +215,7 @@ static void test_every_line_is_written_or_counted(void **state)
     }
 }
 
-static void test_a_stalled_reader_does_not_prevent_the_end(void **state)
+TEST(test_a_stalled_reader_does_not_prevent_the_end)
 {
     FILE *log[2];
     pid_t exits = start_flood(END_EXIT, &log[0]), aborts = start_flood(END_ASSERTION, &log[1]);
@@ -227,17 +223,4 @@ static void test_a_stalled_reader_does_not_prevent_the_end(void **state)
     expect_ending(aborts, END_ASSERTION);
     fclose(log[0]);
     fclose(log[1]);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_uuid),
-        cmocka_unit_test(test_uuid_malformed),
-        cmocka_unit_test(test_levels_and_lines),
-        cmocka_unit_test(test_every_line_is_written_or_counted),
-        cmocka_unit_test(test_a_stalled_reader_does_not_prevent_the_end),
-        cmocka_unit_test(test_on_stderr),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

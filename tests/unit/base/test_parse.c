@@ -1,16 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Names, sizes and durations. */
 #include <errno.h>
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
-
-#include <cmocka.h>
 
 #include "base/util/parse.h"
+#include "tests/lib/test.h"
 
-static void names_are_safe_in_paths_and_exports(void **state)
+TEST(names_are_safe_in_paths_and_exports)
 {
     static const char *const bad[] = {"",    ".a",  "-a",  "a b",     "a/b",
                                       "a@b", "a+b", "a\n", "\xc3\xa4"};
@@ -22,7 +17,7 @@ static void names_are_safe_in_paths_and_exports(void **state)
     assert_false(name_is_valid(memset(longest, 'a', NAME_MAX_BYTES)));
 }
 
-static void sizes_take_binary_suffixes(void **state)
+TEST(sizes_take_binary_suffixes)
 {
     static const char *const bad[] = {"", "G", "-1", "+1", " 1", "1 ", "1.G", "1GB", "1.5", "0x10"};
     uint64_t bytes;
@@ -43,7 +38,7 @@ static void sizes_take_binary_suffixes(void **state)
     assert_int_equal(bytes, UINT64_C(3) << 40);
 }
 
-static void durations_need_a_unit(void **state)
+TEST(durations_need_a_unit)
 {
     uint64_t ns;
     assert_int_equal(parse_duration("15m", &ns), 0);
@@ -52,16 +47,4 @@ static void durations_need_a_unit(void **state)
     assert_int_equal(ns, 15 * NS_PER_MS);
     assert_int_equal(parse_duration("15", &ns), -EINVAL);
     assert_int_equal(parse_duration("999999d", &ns), -ERANGE);
-}
-
-#define TEST(f) cmocka_unit_test(f)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(names_are_safe_in_paths_and_exports),
-        TEST(sizes_take_binary_suffixes),
-        TEST(durations_need_a_unit),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,12 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Greedy senders share a link with an unlimited queue, in simulated time. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-
-#include <cmocka.h>
 
 #include "base/io/send_window.h"
+#include "tests/lib/test.h"
 
 #define MBIT UINT64_C(125000)
 #define STEP_NS UINT64_C(50000)
@@ -55,41 +51,30 @@ static struct outcome share(unsigned n, uint64_t bytes_per_s, uint64_t shortest_
     return (struct outcome){queue_ns / NS_PER_MS, 100 * used_ns / (ms * NS_PER_MS)};
 }
 
-static void a_slow_link_is_full_and_has_a_short_queue(void **state)
+TEST(a_slow_link_is_full_and_has_a_short_queue)
 {
     struct outcome o = share(SENDERS_MAX, 10 * MBIT, NS_PER_MS, NS_PER_MS, 10000);
     assert_in_range(o.queue_ms, 1, 600);
     assert_in_range(o.used_percent, 99, 100);
 }
 
-static void one_sender_fills_a_fast_or_a_long_link(void **state)
+TEST(one_sender_fills_a_fast_or_a_long_link)
 {
     assert_in_range(share(1, 25000 * MBIT, 2 * STEP_NS, 2 * STEP_NS, 100).used_percent, 98, 100);
     assert_in_range(share(1, 1000 * MBIT, 100 * NS_PER_MS, 100 * NS_PER_MS, 30000).used_percent, 90,
                     100);
 }
 
-static void one_sender_fills_a_link_that_has_become_longer(void **state)
+TEST(one_sender_fills_a_link_that_has_become_longer)
 {
     assert_in_range(share(1, 100 * MBIT, NS_PER_MS, 150 * NS_PER_MS, 30000).used_percent, 80, 100);
 }
 
-static void an_idle_connection_loses_its_room(void **state)
+TEST(an_idle_connection_loses_its_room)
 {
     struct send_window w = {0};
     struct send_sample s = {.delivery.acknowledged_bytes = 1u << 30, .segment_bytes = 1448};
     assert_true(send_window_update(&w, NS_PER_MS, &s) > 1u << 29);
     assert_in_range(send_window_room(&w, 2 * NS_PER_S), 1, 10000);
     assert_in_range(send_window_update(&w, 2 * NS_PER_S, &s), 1, 10000);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_slow_link_is_full_and_has_a_short_queue),
-        cmocka_unit_test(one_sender_fills_a_fast_or_a_long_link),
-        cmocka_unit_test(one_sender_fills_a_link_that_has_become_longer),
-        cmocka_unit_test(an_idle_connection_loses_its_room),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -4,15 +4,12 @@
 
 #include <ftw.h>
 #include <limits.h>
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/stat.h>
 
-#include <cmocka.h>
-
 #include "base/util/types.h"
+#include "tests/lib/test.h"
 
 #define MIB (UINT64_C(1) << 20)
 #define GIB (UINT64_C(1) << 30)
@@ -24,7 +21,7 @@ static struct sizing_host host(uint64_t cores, uint64_t gib, unsigned n_disks)
     return (struct sizing_host){{cores, gib * GIB}, {cores, gib * GIB}, n_disks};
 }
 
-static void the_examples_of_the_tuning_page_hold(void **state)
+TEST(the_examples_of_the_tuning_page_hold)
 {
     static const struct {
         unsigned cores, gib, disks, frontend_threads, frontend_mib, shards, replica_mib;
@@ -45,7 +42,7 @@ static void the_examples_of_the_tuning_page_hold(void **state)
     }
 }
 
-static void the_budgets_take_half_of_any_sufficient_host(void **state)
+TEST(the_budgets_take_half_of_any_sufficient_host)
 {
     for (unsigned gib = 1; gib <= 300; gib++)
         for (unsigned disks = 0; sizing_host_min_bytes(disks) <= gib * GIB; disks++) {
@@ -57,7 +54,7 @@ static void the_budgets_take_half_of_any_sufficient_host(void **state)
         }
 }
 
-static void the_defaults_adapt_to_chosen_values(void **state)
+TEST(the_defaults_adapt_to_chosen_values)
 {
     struct sizing_host h = host(2, 2, 1);
     struct replica_size r = sizing_replica(&h, 1, (struct replica_size){.memory_bytes = 4 * GIB});
@@ -100,7 +97,7 @@ static struct sizing_host limited_by(const char *const files[][2], size_t n)
     return h;
 }
 
-static void a_slice_is_shared_and_a_unit_is_not(void **state)
+TEST(a_slice_is_shared_and_a_unit_is_not)
 {
     static const char *const files[][2] = {
         {"proc/self/cgroup", "0::/a.slice/qbd-replica@d.service"},
@@ -116,7 +113,7 @@ static void a_slice_is_shared_and_a_unit_is_not(void **state)
     assert_int_equal(sizing_replica(&h, 4, defaults).memory_bytes, GIB);
 }
 
-static void a_container_of_version_1_sees_only_its_own_cgroup(void **state)
+TEST(a_container_of_version_1_sees_only_its_own_cgroup)
 {
     static const char *const files[][2] = {
         {"proc/self/cgroup", "4:memory:/docker/c\n2:cpu,cpuacct:/docker/c\n0::/"},
@@ -128,7 +125,7 @@ static void a_container_of_version_1_sees_only_its_own_cgroup(void **state)
     assert_true(h.shared.memory_bytes == GIB && h.own.memory_bytes == GIB);
 }
 
-static void missing_and_unlimited_cgroups_change_nothing(void **state)
+TEST(missing_and_unlimited_cgroups_change_nothing)
 {
     static const char *const files[][2] = {
         {"proc/self/cgroup", "4:memory:/\n2:cpu:/\nnonsense"},
@@ -139,17 +136,4 @@ static void missing_and_unlimited_cgroups_change_nothing(void **state)
         struct sizing_host h = limited_by(files, n);
         assert_true(h.own.cores == 64 && h.own.memory_bytes == 256 * GIB);
     }
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_examples_of_the_tuning_page_hold),
-        cmocka_unit_test(the_budgets_take_half_of_any_sufficient_host),
-        cmocka_unit_test(the_defaults_adapt_to_chosen_values),
-        cmocka_unit_test(a_slice_is_shared_and_a_unit_is_not),
-        cmocka_unit_test(a_container_of_version_1_sees_only_its_own_cgroup),
-        cmocka_unit_test(missing_and_unlimited_cgroups_change_nothing),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,12 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The rules that decide whether a reactor polls, in simulated time. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-
-#include <cmocka.h>
 
 #include "base/io/spin.h"
+#include "tests/lib/test.h"
 
 #define US UINT64_C(1000)
 
@@ -30,7 +26,7 @@ static struct spin polling_fully(void)
     return s;
 }
 
-static void the_window_covers_short_waits(void **state)
+TEST(the_window_covers_short_waits)
 {
     struct spin s = {0};
     waits(&s, 100, 20 * US, 1);
@@ -40,14 +36,14 @@ static void the_window_covers_short_waits(void **state)
     assert_int_equal(spin_window_ns(&s, 0), SPIN_MAX_NS);
 }
 
-static void long_waits_cost_two_windows_in_total(void **state)
+TEST(long_waits_cost_two_windows_in_total)
 {
     struct spin s = polling_fully();
     assert_in_range(waits(&s, 1000, SPIN_MAX_NS + 1, 1), SPIN_MAX_NS, 2 * SPIN_MAX_NS);
     assert_int_equal(spin_window_ns(&s, 0), 0);
 }
 
-static void short_waits_between_disk_flushes_are_polled(void **state)
+TEST(short_waits_between_disk_flushes_are_polled)
 {
     struct spin s = {0};
     for (unsigned i = 0; i < 100; i++) {
@@ -58,7 +54,7 @@ static void short_waits_between_disk_flushes_are_polled(void **state)
     assert_int_equal(waits(&s, 1, 100 * US, 0), 100 * US);
 }
 
-static void heartbeats_and_their_replies_are_not_polled(void **state)
+TEST(heartbeats_and_their_replies_are_not_polled)
 {
     struct spin s = polling_fully();
     waits(&s, 1, 200 * NS_PER_MS, 0);
@@ -68,7 +64,7 @@ static void heartbeats_and_their_replies_are_not_polled(void **state)
     }
 }
 
-static void a_deep_queue_stops_polling(void **state)
+TEST(a_deep_queue_stops_polling)
 {
     struct spin s = polling_fully();
     waits(&s, 2, 20 * US, 32);
@@ -81,7 +77,7 @@ static void a_deep_queue_stops_polling(void **state)
     assert_int_equal(spin_window_ns(&s, 0), SPIN_MAX_NS);
 }
 
-static void a_long_yield_pauses_polling(void **state)
+TEST(a_long_yield_pauses_polling)
 {
     struct spin s = polling_fully();
     uint64_t now = 5000 * NS_PER_S;
@@ -93,7 +89,7 @@ static void a_long_yield_pauses_polling(void **state)
     assert_int_equal(spin_window_ns(&s, now + NS_PER_S), SPIN_MAX_NS);
 }
 
-static void lasting_contention_makes_attempts_rare(void **state)
+TEST(lasting_contention_makes_attempts_rare)
 {
     struct spin s = polling_fully();
     uint64_t now = 5000 * NS_PER_S, end = now + 60 * NS_PER_S;
@@ -109,18 +105,4 @@ static void lasting_contention_makes_attempts_rare(void **state)
     now += 2 * NS_PER_S;
     spin_yielded(&s, now, NS_PER_MS);
     assert_int_equal(spin_window_ns(&s, now + 20 * NS_PER_MS), SPIN_MAX_NS);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_window_covers_short_waits),
-        cmocka_unit_test(long_waits_cost_two_windows_in_total),
-        cmocka_unit_test(short_waits_between_disk_flushes_are_polled),
-        cmocka_unit_test(heartbeats_and_their_replies_are_not_polled),
-        cmocka_unit_test(a_deep_queue_stops_polling),
-        cmocka_unit_test(a_long_yield_pauses_polling),
-        cmocka_unit_test(lasting_contention_makes_attempts_rare),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

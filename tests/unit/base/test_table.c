@@ -1,15 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* A group's table: every change, every refusal, and the limits. */
 #include <errno.h>
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 
-#include <cmocka.h>
-
 #include "base/proto/table.h"
+#include "tests/lib/test.h"
 
 static struct group_table *table;
 static uint64_t slot;
@@ -80,7 +76,7 @@ static int unpin(uint64_t clone)
     return apply(&(struct table_change){.verb = TABLE_UNPIN, .clone = clone});
 }
 
-static void null_is_the_empty_table(void **state)
+TEST(null_is_the_empty_table)
 {
     assert_int_equal(table_bytes(NULL), 0);
     assert_null(table_copy(NULL));
@@ -92,7 +88,7 @@ static void null_is_the_empty_table(void **state)
     assert_int_equal(table->n_rows, 0);
 }
 
-static void a_snapshot_is_found_by_name_id_and_slot(void **state)
+TEST(a_snapshot_is_found_by_name_id_and_slot)
 {
     for (unsigned n = 1; n <= 5; n++)
         assert_int_equal(take(n), 0);
@@ -106,7 +102,7 @@ static void a_snapshot_is_found_by_name_id_and_slot(void **state)
     assert_int_equal(row_of(3)->size_blocks, 100);
 }
 
-static void a_name_is_free_again_when_its_snapshot_is_not_live(void **state)
+TEST(a_name_is_free_again_when_its_snapshot_is_not_live)
 {
     assert_int_equal(take(1), 0);
     assert_int_equal(take_named(2, 1), -EEXIST);
@@ -118,7 +114,7 @@ static void a_name_is_free_again_when_its_snapshot_is_not_live(void **state)
     assert_ptr_equal(table_find_name(table, "s1"), row_of(2));
 }
 
-static void a_pin_keeps_its_snapshot(void **state)
+TEST(a_pin_keeps_its_snapshot)
 {
     assert_int_equal(take(1), 0);
     assert_int_equal(take(2), 0);
@@ -136,7 +132,7 @@ static void a_pin_keeps_its_snapshot(void **state)
     assert_null(row_of(1));
 }
 
-static void a_hidden_snapshot_goes_with_its_last_pin(void **state)
+TEST(a_hidden_snapshot_goes_with_its_last_pin)
 {
     for (unsigned n = 1; n <= 3; n++)
         assert_int_equal(take(n), 0);
@@ -153,7 +149,7 @@ static void a_hidden_snapshot_goes_with_its_last_pin(void **state)
     assert_int_equal(table_find_pin(table, 6)->slot, row_of(2)->ref.at.slot);
 }
 
-static void an_owner_with_many_bookmarks_replaces_its_own(void **state)
+TEST(an_owner_with_many_bookmarks_replaces_its_own)
 {
     for (unsigned n = 1; n <= 2 * BOOKMARKS_MAX; n++) {
         struct table_change c = {
@@ -165,7 +161,7 @@ static void an_owner_with_many_bookmarks_replaces_its_own(void **state)
     assert_null(row_of(2));
 }
 
-static void a_full_table_refuses_snapshots_and_pins_but_replaces_bookmarks(void **state)
+TEST(a_full_table_refuses_snapshots_and_pins_but_replaces_bookmarks)
 {
     for (unsigned n = 1; n <= BOOKMARKS_MAX; n++)
         assert_int_equal(take(n) | change(TABLE_BOOKMARK, n), 0);
@@ -184,26 +180,11 @@ static void a_full_table_refuses_snapshots_and_pins_but_replaces_bookmarks(void 
     assert_int_equal(take(999), 0);
 }
 
-static void a_table_of_another_length_is_invalid(void **state)
+TEST(a_table_of_another_length_is_invalid)
 {
     assert_int_equal(take(1) | pin(1, 2), 0);
     for (size_t len = 0; len < table_bytes(table); len++)
         assert_false(table_is_valid(table, len));
 }
 
-#define TEST(f) cmocka_unit_test_teardown(f, forget_table)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(null_is_the_empty_table),
-        TEST(a_snapshot_is_found_by_name_id_and_slot),
-        TEST(a_name_is_free_again_when_its_snapshot_is_not_live),
-        TEST(a_pin_keeps_its_snapshot),
-        TEST(a_hidden_snapshot_goes_with_its_last_pin),
-        TEST(an_owner_with_many_bookmarks_replaces_its_own),
-        TEST(a_full_table_refuses_snapshots_and_pins_but_replaces_bookmarks),
-        TEST(a_table_of_another_length_is_invalid),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(NULL, forget_table));

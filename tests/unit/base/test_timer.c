@@ -1,12 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The timer heap against a list that is searched. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
-#include <cmocka.h>
 
 #include "base/io/timer.h"
+#include "tests/lib/test.h"
 
 #define N 200
 
@@ -76,7 +72,7 @@ static struct probe *model_next(void)
     return best;
 }
 
-static void fires_in_order_of_time_then_of_setting(void **state)
+TEST(fires_in_order_of_time_then_of_setting)
 {
     set(&probes[0], 30);
     set(&probes[1], 10);
@@ -103,7 +99,7 @@ static void again(struct timer *t)
     set(container_of(t, struct probe, timer), 0);
 }
 
-static void what_is_set_for_the_past_while_firing_waits_for_the_next_run(void **state)
+TEST(what_is_set_for_the_past_while_firing_waits_for_the_next_run)
 {
     probes[0].timer.fn = again;
     set(&probes[0], 5);
@@ -122,7 +118,7 @@ static void cancels_another(struct timer *t)
     probes[1].set = false;
 }
 
-static void a_timer_may_cancel_another_that_is_due(void **state)
+TEST(a_timer_may_cancel_another_that_is_due)
 {
     probes[0].timer.fn = cancels_another;
     set(&probes[0], 5);
@@ -131,7 +127,7 @@ static void a_timer_may_cancel_another_that_is_due(void **state)
     assert_int_equal(n_fired, 1);
 }
 
-static void agrees_with_a_list(void **state)
+TEST(agrees_with_a_list)
 {
     uint64_t seed = 88172645463325252u, now = 1000;
     for (unsigned step = 0; step < 20000; step++) {
@@ -169,14 +165,4 @@ static void agrees_with_a_list(void **state)
     }
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(fires_in_order_of_time_then_of_setting, setup, teardown),
-        cmocka_unit_test_setup_teardown(
-            what_is_set_for_the_past_while_firing_waits_for_the_next_run, setup, teardown),
-        cmocka_unit_test_setup_teardown(a_timer_may_cancel_another_that_is_due, setup, teardown),
-        cmocka_unit_test_setup_teardown(agrees_with_a_list, setup, teardown),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(setup, teardown));

@@ -1,11 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* TLS on connections of the real reactor, with OpenSSL's own client at the other end: who is let
  * in, as whom, and what becomes of those who are not. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
-#include <cmocka.h>
 
 #include <errno.h>
 #include <openssl/err.h>
@@ -18,6 +13,7 @@
 
 #include "base/proto/wire.h"
 #include "tests/lib/base/tls_fixture.h"
+#include "tests/lib/test.h"
 
 /* ---- the client, in a thread of its own ---- */
 
@@ -221,7 +217,7 @@ static struct tls *nbd_credentials(bool any_client)
 
 /* ---- who is let in ---- */
 
-static void certificates_say_who_it_is(void **state)
+TEST(certificates_say_who_it_is)
 {
     serve(nbd_credentials(false));
     for (int version = TLS1_2_VERSION; version <= TLS1_3_VERSION; version++) {
@@ -241,7 +237,7 @@ static void certificates_say_who_it_is(void **state)
     end();
 }
 
-static void keys_say_who_it_is(void **state)
+TEST(keys_say_who_it_is)
 {
     serve(nbd_credentials(false));
     for (int version = TLS1_2_VERSION; version <= TLS1_3_VERSION; version++) {
@@ -258,7 +254,7 @@ static void keys_say_who_it_is(void **state)
 }
 
 /* The handshake goes on without the key that was asked for: then nobody has it. */
-static void a_name_without_its_key_is_nobodys(void **state)
+TEST(a_name_without_its_key_is_nobodys)
 {
     serve(nbd_credentials(true));
     struct caller c = {.psk = "backup", .key_byte = 0x11, .suites = "TLS_AES_256_GCM_SHA384"};
@@ -269,7 +265,7 @@ static void a_name_without_its_key_is_nobodys(void **state)
     end();
 }
 
-static void a_cluster_takes_only_its_own(void **state)
+TEST(a_cluster_takes_only_its_own)
 {
     serve(tls_of("replica-1"));
     struct caller good = {.party = "pki/replica-1"};
@@ -286,7 +282,7 @@ static void a_cluster_takes_only_its_own(void **state)
 
 /* ---- who is no client ---- */
 
-static void what_is_no_handshake_ends_it(void **state)
+TEST(what_is_no_handshake_ends_it)
 {
     static const char hello[] = "NBDMAGICIHAVEOPT\0\3............................";
     static const uint8_t half[] = {22, 3, 1, 1, 0, 1, 0, 0, 0xfc, 3, 3, 1, 2, 3};
@@ -316,7 +312,7 @@ static void what_is_no_handshake_ends_it(void **state)
     end();
 }
 
-static void garbage_of_any_kind_ends_it(void **state)
+TEST(garbage_of_any_kind_ends_it)
 {
     uint8_t noise[600];
     uint64_t x = 88172645463325252u;
@@ -347,7 +343,7 @@ static void garbage_of_any_kind_ends_it(void **state)
 }
 
 /* One that says nothing more costs nobody else anything. */
-static void a_stalled_handshake_delays_no_other_connection(void **state)
+TEST(a_stalled_handshake_delays_no_other_connection)
 {
     static const uint8_t half[] = {22, 3, 1, 1, 0, 1, 0, 0, 0xfc, 3, 3, 1, 2, 3};
     struct caller quiet = {.raw = (const char *)half, .raw_len = sizeof half, .hangs = true},
@@ -366,7 +362,7 @@ static void a_stalled_handshake_delays_no_other_connection(void **state)
 }
 
 /* The alert would wait behind what the peer does not take. */
-static void who_takes_nothing_does_not_outlive_a_failure(void **state)
+TEST(who_takes_nothing_does_not_outlive_a_failure)
 {
     struct caller c = {.party = "pki/replica-1", .deaf = true};
     serve(tls_of("replica-1"));
@@ -379,7 +375,7 @@ static void who_takes_nothing_does_not_outlive_a_failure(void **state)
 
 /* ---- files ---- */
 
-static void new_files_count_for_new_connections(void **state)
+TEST(new_files_count_for_new_connections)
 {
     struct why cause;
     serve(tls_of("renewed"));
@@ -414,7 +410,7 @@ static void copy_to_end(const char *from, const char *to)
 }
 
 /* As docs/reference/tls.md says to do it: for a while both count. */
-static void one_authority_takes_over_from_another(void **state)
+TEST(one_authority_takes_over_from_another)
 {
     struct why cause;
     struct caller old = {.party = "pki/replica-1"}, new = {.party = "foreign/replica-1"};
@@ -455,7 +451,7 @@ static void make_list(int days)
     fclose(to);
 }
 
-static void an_outdated_revocation_list_causes_no_outage(void **state)
+TEST(an_outdated_revocation_list_causes_no_outage)
 {
     struct why cause;
     struct caller c = {.party = "pki/replica-1"};
@@ -472,7 +468,7 @@ static void an_outdated_revocation_list_causes_no_outage(void **state)
     assert_int_equal(unlink(in_dir("pki/heir/ca-crl.pem")), 0);
 }
 
-static void a_late_clock_does_not_shorten_a_certificate(void **state)
+TEST(a_late_clock_does_not_shorten_a_certificate)
 {
     struct why cause;
     struct pki_request r = {.kind = pki_find_kind("storage"), .name = "late", .days = -100};
@@ -488,7 +484,7 @@ static void a_late_clock_does_not_shorten_a_certificate(void **state)
     pki_text_free(trusted);
 }
 
-static void no_certificate_outlives_its_authority(void **state)
+TEST(no_certificate_outlives_its_authority)
 {
     assert_int_equal(make_party("pki", "storage", "late", 1000), 0);
     struct tls *t = tls_of("late");
@@ -502,7 +498,7 @@ static void no_certificate_outlives_its_authority(void **state)
 }
 
 /* Files that are being replaced one by one are missing for a moment. */
-static void who_is_connected_to_keeps_its_certificate(void **state)
+TEST(who_is_connected_to_keeps_its_certificate)
 {
     struct why cause;
     char path[300], away[310], dir[300];
@@ -527,7 +523,7 @@ static void who_is_connected_to_keeps_its_certificate(void **state)
     assert_int_equal(rename(away, path), 0);
 }
 
-static void wrong_files_are_named(void **state)
+TEST(wrong_files_are_named)
 {
     static const struct {
         const char *text, *says;
@@ -565,9 +561,7 @@ static int make_files(void **state)
            make_party("foreign", "storage", "replica-1", 5);
 }
 
-#define TEST(f) cmocka_unit_test_setup_teardown(f, setup_reactor, teardown_reactor)
-
-static void the_certificate_limits_the_role(void **state)
+TEST(the_certificate_limits_the_role, WITH(NULL, NULL))
 {
     static const enum node_role roles[] = {ROLE_MANAGER, ROLE_REPLICA, ROLE_FRONTEND, ROLE_TOOL};
     const struct tls_identity manager = {.unit = "manager"}, storage = {.unit = "storage"},
@@ -581,26 +575,11 @@ static void the_certificate_limits_the_role(void **state)
     }
 }
 
-int main(void)
+EACH_TEST(WITH(setup_reactor, teardown_reactor));
+ALL_TESTS(WITH(make_files, remove_dir));
+
+int main(int argc, char **argv)
 {
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_certificate_limits_the_role),
-        TEST(certificates_say_who_it_is),
-        TEST(keys_say_who_it_is),
-        TEST(a_name_without_its_key_is_nobodys),
-        TEST(a_cluster_takes_only_its_own),
-        TEST(what_is_no_handshake_ends_it),
-        TEST(garbage_of_any_kind_ends_it),
-        TEST(a_stalled_handshake_delays_no_other_connection),
-        TEST(who_takes_nothing_does_not_outlive_a_failure),
-        TEST(new_files_count_for_new_connections),
-        TEST(one_authority_takes_over_from_another),
-        TEST(an_outdated_revocation_list_causes_no_outage),
-        TEST(no_certificate_outlives_its_authority),
-        TEST(a_late_clock_does_not_shorten_a_certificate),
-        TEST(who_is_connected_to_keeps_its_certificate),
-        TEST(wrong_files_are_named),
-    };
     signal(SIGPIPE, SIG_IGN);
-    return cmocka_run_group_tests(tests, make_files, remove_dir);
+    return tests_run(argv[1]);
 }

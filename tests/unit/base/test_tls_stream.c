@@ -1,17 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Tests base/tls/stream.c against a plain OpenSSL peer in every TLS 1.3 cipher suite, including
  * forged records. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
-#include <cmocka.h>
 
 #include <openssl/err.h>
 #include <openssl/ssl.h>
 
 #include "base/tls/stream.h"
 #include "tests/lib/base/tls_fixture.h"
+#include "tests/lib/test.h"
 
 #define DATA_MAX 40000
 #define HEADER_BYTES 5
@@ -108,7 +104,7 @@ static void expect_to_come(size_t len, size_t piece, size_t bite)
     assert_memory_equal(said, heard, len);
 }
 
-static void data_of_any_size_in_any_pieces(void **state)
+TEST(data_of_any_size_in_any_pieces)
 {
     static const size_t sizes[] = {1, 5, 15, 16, 17, 255, 4096, 16383, 16384, 16385, DATA_MAX};
     for (unsigned kind = 0; kind < 4; kind++) {
@@ -124,7 +120,7 @@ static void data_of_any_size_in_any_pieces(void **state)
     }
 }
 
-static void who_asks_for_small_records_gets_them(void **state)
+TEST(who_asks_for_small_records_gets_them)
 {
     fragments = TLSEXT_max_fragment_length_512;
     begin(true);
@@ -137,7 +133,7 @@ static void who_asks_for_small_records_gets_them(void **state)
     end();
 }
 
-static void small_segments_share_a_record(void **state)
+TEST(small_segments_share_a_record)
 {
     char text[] = "hello";
     begin(true);
@@ -147,7 +143,7 @@ static void small_segments_share_a_record(void **state)
     end();
 }
 
-static void a_key_that_wears_out_is_changed(void **state)
+TEST(a_key_that_wears_out_is_changed)
 {
     begin(true);
     ours->records_left = 3;
@@ -157,7 +153,7 @@ static void a_key_that_wears_out_is_changed(void **state)
     end();
 }
 
-static void the_peer_changes_keys_and_asks_for_it(void **state)
+TEST(the_peer_changes_keys_and_asks_for_it)
 {
     begin(true);
     for (unsigned i = 0; i < 100; i++) {
@@ -170,7 +166,7 @@ static void the_peer_changes_keys_and_asks_for_it(void **state)
     end();
 }
 
-static void the_end_is_said_and_heard(void **state)
+TEST(the_end_is_said_and_heard)
 {
     char byte;
     begin(true);
@@ -216,7 +212,7 @@ static void expect_refusal(const char *cause)
     end();
 }
 
-static void any_byte_that_was_changed_is_noticed(void **state)
+TEST(any_byte_that_was_changed_is_noticed)
 {
     for (size_t at = 0; at < 5 + OVERHEAD; at++) {
         begin(true);
@@ -227,7 +223,7 @@ static void any_byte_that_was_changed_is_noticed(void **state)
     }
 }
 
-static void records_repeated_dropped_or_cut_short_are_noticed(void **state)
+TEST(records_repeated_dropped_or_cut_short_are_noticed)
 {
     begin(true);
     size_t len = intercept("hello");
@@ -251,7 +247,7 @@ static void records_repeated_dropped_or_cut_short_are_noticed(void **state)
     expect_refusal("bad record mac");
 }
 
-static void a_flood_of_key_updates_is_refused(void **state)
+TEST(a_flood_of_key_updates_is_refused)
 {
     for (unsigned n = 32; n <= 33; n++) {
         begin(true);
@@ -265,21 +261,10 @@ static void a_flood_of_key_updates_is_refused(void **state)
     }
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     static const char *const suites[] = {"TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384",
                                          "TLS_CHACHA20_POLY1305_SHA256"};
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(data_of_any_size_in_any_pieces),
-        cmocka_unit_test(who_asks_for_small_records_gets_them),
-        cmocka_unit_test(a_key_that_wears_out_is_changed),
-        cmocka_unit_test(the_peer_changes_keys_and_asks_for_it),
-        cmocka_unit_test(the_end_is_said_and_heard),
-        cmocka_unit_test(any_byte_that_was_changed_is_noticed),
-        cmocka_unit_test(records_repeated_dropped_or_cut_short_are_noticed),
-        cmocka_unit_test(a_flood_of_key_updates_is_refused),
-        cmocka_unit_test(small_segments_share_a_record),
-    };
     int failed = 0;
     if (make_dir(NULL) || make_authority("storage", "replica-1"))
         return 1;
@@ -287,7 +272,7 @@ int main(void)
     for (size_t i = 0; i < ARRAY_LEN(suites); i++) {
         suite = suites[i];
         print_message("%s\n", suite);
-        failed += cmocka_run_group_tests(tests, NULL, NULL);
+        failed += tests_run(argv[1]);
     }
     tls_free(credentials);
     return remove_dir(NULL) || failed;

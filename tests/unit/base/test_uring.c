@@ -1,11 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The io_uring reactor with real files and sockets: io.h's promises, one by one.
  * tests/unit/base/test_uring_conn.c has the connections. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
-#include <cmocka.h>
 
 #include <errno.h>
 #include <fcntl.h>
@@ -25,6 +20,7 @@
 
 #include "base/uring/uring.h"
 #include "tests/lib/base/uring_fixture.h"
+#include "tests/lib/test.h"
 
 /* ---- time ---- */
 
@@ -45,7 +41,7 @@ static void on_probe(struct timer *t)
         reactor->stopping = true;
 }
 
-static void timers_fire_in_order_and_never_early(void **state)
+TEST(timers_fire_in_order_and_never_early)
 {
     struct probe p[10] = {0};
     uint64_t now = io_now(reactor);
@@ -84,7 +80,7 @@ static void on_nudge(int signo, void *user)
 
 /* The ring's alarm outlives a sleep. Here a signal ends the sleep for a late timer, and an early
  * one is set: the alarm has to move. */
-static void a_timer_before_the_one_that_was_slept_for(void **state)
+TEST(a_timer_before_the_one_that_was_slept_for)
 {
     static const int nudge[] = {SIGALRM};
     struct timer late = {.fn = on_watchdog}, soon = {.fn = on_wake};
@@ -113,7 +109,7 @@ static void hook_b(struct iteration_hook *h)
     reactor->stopping = true;
 }
 
-static void hooks_run_in_each_iteration_in_their_order(void **state)
+TEST(hooks_run_in_each_iteration_in_their_order)
 {
     static struct iteration_hook a, b;
     a = (struct iteration_hook){.fn = hook_a};
@@ -127,7 +123,7 @@ static void hooks_run_in_each_iteration_in_their_order(void **state)
     reactor->hooks = NULL;
 }
 
-static void chance_and_clocks(void **state)
+TEST(chance_and_clocks)
 {
     uint8_t a[300] = {0}, b[300] = {0};
     io_random(reactor, a, sizeof a);
@@ -150,7 +146,7 @@ static void on_signal(int signo, void *user)
         raise(SIGUSR2);
 }
 
-static void signals_come_through_the_loop(void **state)
+TEST(signals_come_through_the_loop)
 {
     static const int signals[] = {SIGUSR1, SIGUSR2};
     n_signals = 0;
@@ -206,7 +202,7 @@ static int64_t rw(struct dev *d, bool write, void *p, size_t n, uint64_t off, un
     return finish(&op);
 }
 
-static void devices_are_made_and_hold_what_is_written(void **state)
+TEST(devices_are_made_and_hold_what_is_written)
 {
     struct dev *d = create("extents/00000", 3 << 20);
     assert_int_equal(d->size_bytes, 3 << 20);
@@ -275,7 +271,7 @@ static void on_counted(struct io_op *op)
     reactor->stopping = true;
 }
 
-static void a_cached_read_sees_every_completed_write(void **state)
+TEST(a_cached_read_sees_every_completed_write)
 {
     struct dev *d = create("extents/cached", 1 << 20);
     uint8_t *a = aligned_alloc(4096, 64 << 10), *b = aligned_alloc(4096, 64 << 10);
@@ -314,7 +310,7 @@ static bool has_two_descriptors(const char *name)
     return n == 2;
 }
 
-static void cached_reads_are_direct_where_there_is_no_descriptor(void **state)
+TEST(cached_reads_are_direct_where_there_is_no_descriptor)
 {
     struct dev *d = create("extents/few", 1 << 20);
     uint8_t *a = aligned_alloc(4096, 4096), *b = aligned_alloc(4096, 4096);
@@ -343,7 +339,7 @@ static void cached_reads_are_direct_where_there_is_no_descriptor(void **state)
     free(b);
 }
 
-static void short_reads_go_on_where_they_stopped(void **state)
+TEST(short_reads_go_on_where_they_stopped)
 {
     /* The end of the file comes in the middle of the third of five pieces: two blocks and a half
      * are read, two of them count, and the rest is an error. */
@@ -364,7 +360,7 @@ static void short_reads_go_on_where_they_stopped(void **state)
     free(p);
 }
 
-static void bad_devices_are_refused(void **state)
+TEST(bad_devices_are_refused)
 {
     static const char *const names[] = {
         "",
@@ -409,7 +405,7 @@ static void bad_devices_are_refused(void **state)
 }
 
 /* Made and not yet counted by anybody when the process died. */
-static void a_blank_device_that_was_left_is_taken(void **state)
+TEST(a_blank_device_that_was_left_is_taken)
 {
     struct stat before, after;
     uring_dev_close(create("left", 3 << 20));
@@ -457,7 +453,7 @@ static pid_t holder(const char *path, int *ret_fd)
     return pid;
 }
 
-static void a_locked_device_is_refused_then_waited_for(void **state)
+TEST(a_locked_device_is_refused_then_waited_for)
 {
     struct dev *d;
     int fd, status;
@@ -487,7 +483,7 @@ static void a_locked_device_is_refused_then_waited_for(void **state)
 }
 
 /* A child process stands in for a kernel worker thread that still refers to the open file. */
-static void closing_releases_the_lock_at_once(void **state)
+TEST(closing_releases_the_lock_at_once)
 {
     struct dev *d = create("released", 4096);
     pid_t pid = fork();
@@ -506,7 +502,7 @@ static void closing_releases_the_lock_at_once(void **state)
 
 /* The answer is late, the result and the contents are what they were; reads are as fast as ever,
  * and it can be switched off. */
-static void slow_writes_are_answered_late(void **state)
+TEST(slow_writes_are_answered_late)
 {
     struct dev_slowness s = {.on = true, .delay_ns = 30 * NS_PER_MS};
     struct dev *d = create("slow", 8 * 4096);
@@ -553,7 +549,7 @@ static void on_one_of_many(struct io_op *op)
 }
 
 /* More than the submission and the completion queue hold. */
-static void any_number_of_operations_may_be_in_flight(void **state)
+TEST(any_number_of_operations_may_be_in_flight)
 {
     enum { N = 20000 };
     struct dev *d = create("many", 64 * 4096);
@@ -584,7 +580,7 @@ static void on_created(struct io_op *op)
         reactor->stopping = true;
 }
 
-static void several_devices_are_made_at_once(void **state)
+TEST(several_devices_are_made_at_once)
 {
     struct dev_create_op ops[4] = {0};
     char name[16];
@@ -622,7 +618,7 @@ static void read_again(struct io_op *op)
 }
 
 /* The helper makes room for the reactor's own operations, and still comes to an end. */
-static void devices_are_made_beside_other_work(void **state)
+TEST(devices_are_made_beside_other_work)
 {
     struct reader r = {
         .op.fn = read_again, .d = create("busy", 4096), .iov = {aligned_alloc(4096, 4096), 4096}};
@@ -658,7 +654,7 @@ static uint64_t sparse_allocated_mib(void)
     return (uint64_t)st.st_blocks * 512 >> 20;
 }
 
-static void space_is_allocated_and_returned(void **state)
+TEST(space_is_allocated_and_returned)
 {
     const uint64_t off = SPARSE_BYTES - (8 << 20);
     struct io_op op = {.fn = on_op};
@@ -709,7 +705,7 @@ static void never(struct io_op *op)
     fail_msg("called after the reactor's end");
 }
 
-static void freeing_waits_for_what_the_kernel_has(void **state)
+TEST(freeing_waits_for_what_the_kernel_has)
 {
     struct dev *d = create("inflight", 1 << 20);
     static struct io_op ops[256];
@@ -770,7 +766,7 @@ static void forbidden(int error, const char *says)
     assert_int_equal(WEXITSTATUS(status), 0);
 }
 
-static void a_kernel_without_io_uring_gives_one_clear_line(void **state)
+TEST(a_kernel_without_io_uring_gives_one_clear_line)
 {
     forbidden(ENOSYS, "CONFIG_IO_URING");
     forbidden(EPERM, "seccomp");
@@ -793,31 +789,5 @@ static int teardown_dir(void **state)
     return teardown_reactor(state);
 }
 
-#define TEST(f) cmocka_unit_test_setup_teardown(f, setup_dir, teardown_dir)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(timers_fire_in_order_and_never_early),
-        TEST(a_timer_before_the_one_that_was_slept_for),
-        TEST(hooks_run_in_each_iteration_in_their_order),
-        TEST(chance_and_clocks),
-        TEST(signals_come_through_the_loop),
-        TEST(devices_are_made_and_hold_what_is_written),
-        TEST(a_cached_read_sees_every_completed_write),
-        TEST(cached_reads_are_direct_where_there_is_no_descriptor),
-        TEST(short_reads_go_on_where_they_stopped),
-        TEST(bad_devices_are_refused),
-        TEST(a_blank_device_that_was_left_is_taken),
-        TEST(space_is_allocated_and_returned),
-        TEST(a_locked_device_is_refused_then_waited_for),
-        TEST(closing_releases_the_lock_at_once),
-        TEST(slow_writes_are_answered_late),
-        TEST(any_number_of_operations_may_be_in_flight),
-        TEST(several_devices_are_made_at_once),
-        TEST(devices_are_made_beside_other_work),
-        TEST(freeing_waits_for_what_the_kernel_has),
-        TEST(a_kernel_without_io_uring_gives_one_clear_line),
-    };
-    return cmocka_run_group_tests(tests, make_dir, remove_dir);
-}
+EACH_TEST(WITH(setup_dir, teardown_dir));
+ALL_TESTS(WITH(make_dir, remove_dir));

@@ -1,11 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Connections of the io_uring reactor over real unix and TCP sockets: io.h's promises, one by one.
  * They hold over TLS, too. How they come about: test_uring_connect.c. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
-#include <cmocka.h>
 
 #include <errno.h>
 #include <netinet/in.h>
@@ -17,8 +12,41 @@
 #include "tests/lib/base/conn_fixture.h"
 #include "tests/lib/base/offload_fixture.h"
 #include "tests/lib/base/tls_fixture.h"
+#include "tests/lib/test.h"
+
+#define PLAIN WITH(setup_conns, teardown_reactor)
+#define TLS WITH(setup_secret, teardown_secret)
+#define OFFLOADED WITH(setup_offloaded, teardown_reactor)
+#define OFFLOADED_TLS WITH(setup_offloaded_secret, teardown_secret)
 
 /* ---- streams ---- */
+
+static int setup_offloaded(void **state)
+{
+    int err = setup_conns(state);
+    if (err == 0)
+        offload_always(reactor);
+    return err;
+}
+
+static int setup_offloaded_secret(void **state)
+{
+    secret = tls_of("replica-1");
+    return setup_offloaded(state);
+}
+
+static int setup_secret(void **state)
+{
+    secret = tls_of("replica-1");
+    return setup_conns(state);
+}
+
+static int teardown_secret(void **state)
+{
+    tls_free(secret);
+    secret = NULL;
+    return teardown_reactor(state);
+}
 
 static void finish_when_both_are_done(struct peer *p)
 {
@@ -26,7 +54,7 @@ static void finish_when_both_are_done(struct peer *p)
         conn_finish(client.conn);
 }
 
-static void large_streams_flow_both_ways(void **state)
+TEST(large_streams_flow_both_ways, PLAIN, TLS, OFFLOADED, OFFLOADED_TLS)
 {
     for (unsigned where = 0; where < 3; where++) {
         for (unsigned kind = 0; kind < 4; kind++) {
@@ -55,7 +83,7 @@ static void large_streams_flow_both_ways(void **state)
 
 /* More than the sockets hold: the kernel has a send of ours while more is queued, and takes parts
  * of it. */
-static void what_the_socket_does_not_take_is_sent_later(void **state)
+TEST(what_the_socket_does_not_take_is_sent_later, PLAIN, TLS, OFFLOADED, OFFLOADED_TLS)
 {
     for (unsigned where = 0; where < 3; where++) {
         for (unsigned kind = 0; kind < 2; kind++) {
@@ -78,7 +106,7 @@ static void what_the_socket_does_not_take_is_sent_later(void **state)
 
 /* ---- finish and close ---- */
 
-static void finish_sends_everything_first(void **state)
+TEST(finish_sends_everything_first)
 {
     for (unsigned where = 0; where < 3; where++) {
         client.received = client.queued = server.received = server.queued = 0;
@@ -101,7 +129,7 @@ static void finish_sends_everything_first(void **state)
 }
 
 /* Neither hears the other any more, and neither waits for the other to. */
-static void both_may_finish(void **state)
+TEST(both_may_finish, PLAIN)
 {
     client.to_send = server.to_send = 900 << 10;
     client.to_receive = server.to_receive = 900 << 10;
@@ -118,7 +146,7 @@ static void both_may_finish(void **state)
 }
 
 /* It has something to say, and does not listen: that nobody hears it is told all the same. */
-static void a_pause_does_not_hide_the_end_from_who_sends(void **state)
+TEST(a_pause_does_not_hide_the_end_from_who_sends, PLAIN, OFFLOADED)
 {
     client.to_send = server.to_receive = 64 << 20;
     begin(0);
@@ -136,7 +164,7 @@ static void a_pause_does_not_hide_the_end_from_who_sends(void **state)
     end();
 }
 
-static void close_drops_what_is_unsent(void **state)
+TEST(close_drops_what_is_unsent)
 {
     for (unsigned where = 0; where < 3; where++) {
         client.received = client.queued = server.received = server.queued = 0;
@@ -174,7 +202,7 @@ static size_t swallow(struct conn *c, const uint8_t *data, size_t len)
 
 /* The kernel is to send 64 MiB, and the other side takes a part of it: it is seen to take
  * something. */
-static void who_takes_slowly_is_seen_to_take(void **state)
+TEST(who_takes_slowly_is_seen_to_take, PLAIN)
 {
     static const struct conn_handler swallows = {.on_data = swallow, .on_closed = peer_on_closed};
     client.to_send = client.to_receive = server.to_send = server.received = 0;
@@ -206,7 +234,7 @@ static void who_takes_slowly_is_seen_to_take(void **state)
 
 /* The server reads nothing: the client's send and its fill stay with the kernel, until it closes.
  */
-static void close_takes_back_what_the_kernel_has(void **state)
+TEST(close_takes_back_what_the_kernel_has)
 {
     for (unsigned where = 0; where < 3; where++) {
         client.received = client.queued = server.received = server.queued = 0;
@@ -240,7 +268,7 @@ static void close_takes_back_what_the_kernel_has(void **state)
     }
 }
 
-static void paused_peers_hear_nothing(void **state)
+TEST(paused_peers_hear_nothing)
 {
     client.to_send = server.to_receive = 100000;
     begin(0);
@@ -269,7 +297,7 @@ static size_t takes_nothing(struct conn *c, const uint8_t *data, size_t len)
     return 0;
 }
 
-static void what_never_fits_the_window_ends_the_connection(void **state)
+TEST(what_never_fits_the_window_ends_the_connection, PLAIN, TLS, OFFLOADED, OFFLOADED_TLS)
 {
     static const struct conn_handler stubborn = {.on_data = takes_nothing,
                                                  .on_closed = peer_on_closed};
@@ -291,7 +319,7 @@ static void close_in_on_data(struct peer *p)
     p->paused = true;
 }
 
-static void a_handler_may_close_in_a_callback(void **state)
+TEST(a_handler_may_close_in_a_callback, PLAIN, TLS, OFFLOADED, OFFLOADED_TLS)
 {
     client.to_send = server.to_receive = 5000;
     server.when_received = close_in_on_data;
@@ -312,7 +340,7 @@ static void close_on_accept(struct listener *l, struct conn *c)
     conn_close(c);
 }
 
-static void an_acceptor_may_refuse(void **state)
+TEST(an_acceptor_may_refuse, PLAIN)
 {
     assert_int_equal(io_listen(reactor, address_of(0), close_on_accept, &server, &listener), 0);
     assert_int_equal(io_connect(reactor, listener->address, &peer_handler, &client, &client.conn),
@@ -325,7 +353,7 @@ static void an_acceptor_may_refuse(void **state)
 }
 
 /* What a peer said before it went away is heard, though our own sends to it fail. */
-static void last_words_are_heard(void **state)
+TEST(last_words_are_heard)
 {
     for (unsigned where = 0; where < 2; where++) {
         client.received = client.queued = server.received = server.queued = 0;
@@ -371,7 +399,7 @@ static void accept_client(struct listener *l, struct conn *c)
     client.conn = c;
 }
 
-static void peers_that_never_end_are_not_waited_for(void **state)
+TEST(peers_that_never_end_are_not_waited_for, PLAIN)
 {
     struct listener *second;
     char second_address[300];
@@ -416,7 +444,7 @@ static void peers_that_never_end_are_not_waited_for(void **state)
 
 /* ---- the end of a reactor ---- */
 
-static void a_reactor_may_be_freed_with_open_connections(void **state)
+TEST(a_reactor_may_be_freed_with_open_connections, PLAIN)
 {
     client.to_send = server.to_receive = 64 << 20;
     begin(1);
@@ -439,7 +467,7 @@ static void wear_out(struct iteration_hook *h)
     }
 }
 
-static void keys_are_changed_on_the_way(void **state)
+TEST(keys_are_changed_on_the_way, TLS, OFFLOADED_TLS)
 {
     static struct iteration_hook hook = {.fn = wear_out};
     reactor_add_hook(reactor, &hook);
@@ -455,7 +483,7 @@ static void keys_are_changed_on_the_way(void **state)
 
 /* ---- I/O threads ---- */
 
-static void only_a_saturated_reactor_offloads(void **state)
+TEST(only_a_saturated_reactor_offloads, OFFLOADED, OFFLOADED_TLS)
 {
     static const struct {
         unsigned load_percent;
@@ -503,7 +531,7 @@ static void run_until_transfer(struct peer *p, bool fills)
         run_two_iterations();
 }
 
-static void a_sender_may_close_during_a_transfer(void **state)
+TEST(a_sender_may_close_during_a_transfer, OFFLOADED, OFFLOADED_TLS)
 {
     run_until_transfer(&client, false);
     assert_true(conn_unsent(client.conn) >= uconn_of(client.conn)->transfer->send_bytes);
@@ -514,7 +542,7 @@ static void a_sender_may_close_during_a_transfer(void **state)
     end();
 }
 
-static void a_receiver_may_close_during_a_transfer(void **state)
+TEST(a_receiver_may_close_during_a_transfer, OFFLOADED, OFFLOADED_TLS)
 {
     run_until_transfer(&server, true);
     uint64_t received = server.received;
@@ -524,7 +552,7 @@ static void a_receiver_may_close_during_a_transfer(void **state)
     end();
 }
 
-static void a_sender_may_finish_during_a_transfer(void **state)
+TEST(a_sender_may_finish_during_a_transfer, OFFLOADED, OFFLOADED_TLS)
 {
     run_until_transfer(&client, false);
     server.to_receive = client.queued;
@@ -534,13 +562,13 @@ static void a_sender_may_finish_during_a_transfer(void **state)
     end();
 }
 
-static void a_reactor_may_be_freed_during_a_transfer(void **state)
+TEST(a_reactor_may_be_freed_during_a_transfer, OFFLOADED, OFFLOADED_TLS)
 {
     run_until_transfer(&server, true);
     listener_close(listener);
 }
 
-static void a_damaged_record_ends_a_transfer(void **state)
+TEST(a_damaged_record_ends_a_transfer, OFFLOADED_TLS)
 {
     static const uint8_t garbage[100];
     run_until_transfer(&server, true);
@@ -551,96 +579,10 @@ static void a_damaged_record_ends_a_transfer(void **state)
     end();
 }
 
-static int setup_offloaded(void **state)
-{
-    int err = setup_conns(state);
-    if (err == 0)
-        offload_always(reactor);
-    return err;
-}
-
-static int setup_offloaded_secret(void **state)
-{
-    secret = tls_of("replica-1");
-    return setup_offloaded(state);
-}
-
-static int setup_secret(void **state)
-{
-    secret = tls_of("replica-1");
-    return setup_conns(state);
-}
-
-static int teardown_secret(void **state)
-{
-    tls_free(secret);
-    secret = NULL;
-    return teardown_reactor(state);
-}
-
 static int make_files(void **state)
 {
     return make_dir(state) || make_authority("storage", "replica-1");
 }
 
-#define SECRET(f)                                          \
-    {                                                      \
-        "tls: " #f, f, setup_secret, teardown_secret, NULL \
-    }
-
-#define OFFLOADED_PLAIN(f)                                           \
-    {                                                                \
-        "offloaded: " #f, f, setup_offloaded, teardown_reactor, NULL \
-    }
-#define OFFLOADED_SECRET(f)                                                     \
-    {                                                                           \
-        "offloaded, tls: " #f, f, setup_offloaded_secret, teardown_secret, NULL \
-    }
-#define OFFLOADED(f) OFFLOADED_PLAIN(f), OFFLOADED_SECRET(f)
-
-/* test_uring_conn ["tls: *"]: all, or those of a pattern */
-int main(int argc, char **argv)
-{
-    if (argc > 1)
-        cmocka_set_test_filter(argv[1]);
-    const struct CMUnitTest tests[] = {
-        TEST(large_streams_flow_both_ways),
-        TEST(what_the_socket_does_not_take_is_sent_later),
-        TEST(finish_sends_everything_first),
-        TEST(both_may_finish),
-        TEST(a_pause_does_not_hide_the_end_from_who_sends),
-        TEST(close_drops_what_is_unsent),
-        TEST(who_takes_slowly_is_seen_to_take),
-        TEST(close_takes_back_what_the_kernel_has),
-        TEST(paused_peers_hear_nothing),
-        TEST(what_never_fits_the_window_ends_the_connection),
-        TEST(a_handler_may_close_in_a_callback),
-        TEST(an_acceptor_may_refuse),
-        TEST(last_words_are_heard),
-        TEST(peers_that_never_end_are_not_waited_for),
-        TEST(a_reactor_may_be_freed_with_open_connections),
-        SECRET(large_streams_flow_both_ways),
-        SECRET(what_the_socket_does_not_take_is_sent_later),
-        SECRET(finish_sends_everything_first),
-        SECRET(close_drops_what_is_unsent),
-        SECRET(close_takes_back_what_the_kernel_has),
-        SECRET(paused_peers_hear_nothing),
-        SECRET(what_never_fits_the_window_ends_the_connection),
-        SECRET(a_handler_may_close_in_a_callback),
-        SECRET(last_words_are_heard),
-        SECRET(keys_are_changed_on_the_way),
-        OFFLOADED(large_streams_flow_both_ways),
-        OFFLOADED(what_the_socket_does_not_take_is_sent_later),
-        OFFLOADED(what_never_fits_the_window_ends_the_connection),
-        OFFLOADED(a_handler_may_close_in_a_callback),
-        OFFLOADED(only_a_saturated_reactor_offloads),
-        OFFLOADED(a_sender_may_close_during_a_transfer),
-        OFFLOADED(a_receiver_may_close_during_a_transfer),
-        OFFLOADED(a_sender_may_finish_during_a_transfer),
-        OFFLOADED(a_reactor_may_be_freed_during_a_transfer),
-        OFFLOADED_PLAIN(a_pause_does_not_hide_the_end_from_who_sends),
-        OFFLOADED_SECRET(a_damaged_record_ends_a_transfer),
-        OFFLOADED_SECRET(keys_are_changed_on_the_way),
-    };
-    return cmocka_run_group_tests(tests, make_files, free_peers);
-}
+EACH_TEST(PLAIN, TLS);
+ALL_TESTS(WITH(make_files, free_peers));

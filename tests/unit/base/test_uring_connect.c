@@ -1,11 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* How connections of the io_uring reactor come about: addresses, names, listeners. What they carry:
  * test_uring_conn.c. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
-#include <cmocka.h>
 
 #include <arpa/inet.h>
 #include <dlfcn.h>
@@ -19,6 +14,7 @@
 #include <time.h>
 
 #include "tests/lib/base/conn_fixture.h"
+#include "tests/lib/test.h"
 
 static int connect_result(const char *address)
 {
@@ -53,7 +49,7 @@ static unsigned tcp_sockets(unsigned *ret_waiting)
 
 /* "Both the client and server SHOULD disable Nagle's algorithm", says NBD, and all that is spoken
  * here is of its kind. */
-static void small_messages_are_not_delayed(void **state)
+TEST(small_messages_are_not_delayed)
 {
     unsigned waiting;
     for (unsigned where = 1; where < 3; where++) {
@@ -70,7 +66,7 @@ static void small_messages_are_not_delayed(void **state)
     }
 }
 
-static void connecting_to_nobody_is_told(void **state)
+TEST(connecting_to_nobody_is_told)
 {
     char address[300], taken[112];
     snprintf(address, sizeof address, "unix:%s", in_dir("nobody"));
@@ -96,7 +92,7 @@ static void connecting_to_nobody_is_told(void **state)
     assert_int_equal(connect_result(longer), -ENAMETOOLONG);
 }
 
-static void a_connection_that_is_not_there_yet_may_be_closed(void **state)
+TEST(a_connection_that_is_not_there_yet_may_be_closed)
 {
     /* A listener with a full queue, which nobody accepts from: connecting waits. */
     struct sockaddr_un un = {.sun_family = AF_UNIX};
@@ -146,7 +142,7 @@ int getaddrinfo(const char *restrict name, const char *restrict service,
     return EAI_NONAME;
 }
 
-static void a_silent_name_server_delays_no_other_connection(void **state)
+TEST(a_silent_name_server_delays_no_other_connection)
 {
     struct peer left = {0}, stayed = {0}, next = {0};
     atomic_store(&stuck, true);
@@ -181,7 +177,7 @@ static void a_silent_name_server_delays_no_other_connection(void **state)
     assert_int_equal(atomic_load(&n_lookups), 2);
 }
 
-static void names_are_looked_up(void **state)
+TEST(names_are_looked_up)
 {
     assert_int_equal(io_listen(reactor, "127.0.0.1:0", on_accept, &server, &listener), 0);
     char address[128];
@@ -197,7 +193,7 @@ static void names_are_looked_up(void **state)
 }
 
 /* Whose queue is full does not answer, like a host that is down. */
-static void a_silent_address_makes_way_for_the_next(void **state)
+TEST(a_silent_address_makes_way_for_the_next)
 {
     char address[128];
     int queued[3];
@@ -230,7 +226,7 @@ static void a_silent_address_makes_way_for_the_next(void **state)
     end();
 }
 
-static void listeners_replace_stale_sockets_and_no_others(void **state)
+TEST(listeners_replace_stale_sockets_and_no_others)
 {
     struct listener *second;
     const char *address = address_of(0);
@@ -266,7 +262,7 @@ static void listeners_replace_stale_sockets_and_no_others(void **state)
 }
 
 /* A killed daemon's ring, and the listener in it, goes a moment after its process. */
-static void listeners_wait_for_one_that_is_dying(void **state)
+TEST(listeners_wait_for_one_that_is_dying)
 {
     struct sockaddr_un un = {.sun_family = AF_UNIX};
     snprintf(un.sun_path, sizeof un.sun_path, "%s", in_dir("dying"));
@@ -287,17 +283,5 @@ static void listeners_wait_for_one_that_is_dying(void **state)
     run_for(NS_PER_MS);
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(small_messages_are_not_delayed),
-        TEST(connecting_to_nobody_is_told),
-        TEST(a_connection_that_is_not_there_yet_may_be_closed),
-        TEST(names_are_looked_up),
-        TEST(a_silent_address_makes_way_for_the_next),
-        TEST(a_silent_name_server_delays_no_other_connection),
-        TEST(listeners_replace_stale_sockets_and_no_others),
-        TEST(listeners_wait_for_one_that_is_dying),
-    };
-    return cmocka_run_group_tests(tests, make_dir, free_peers);
-}
+EACH_TEST(WITH(setup_conns, teardown_reactor));
+ALL_TESTS(WITH(make_dir, free_peers));

@@ -1,17 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Peers that are gone without a word: their connections are asked whether anybody is there. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
-
-#include <cmocka.h>
 
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 #include <sys/socket.h>
 
 #include "tests/lib/base/uring_fixture.h"
+#include "tests/lib/test.h"
 
 static size_t on_data(struct conn *c, const uint8_t *data, size_t len)
 {
@@ -52,7 +47,7 @@ static int timed_out_after_s(int fd)
     return listening ? 0 : idle + interval * tries;
 }
 
-static void silent_peers_are_asked_at_both_ends(void **state)
+TEST(silent_peers_are_asked_at_both_ends)
 {
     struct listener *listener;
     struct conn *conn;
@@ -70,11 +65,5 @@ static void silent_peers_are_asked_at_both_ends(void **state)
     listener_close(listener);
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(silent_peers_are_asked_at_both_ends, setup_reactor,
-                                        teardown_reactor),
-    };
-    return cmocka_run_group_tests(tests, make_dir, remove_dir);
-}
+EACH_TEST(WITH(setup_reactor, teardown_reactor));
+ALL_TESTS(WITH(make_dir, remove_dir));

@@ -1,13 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* dir_check() on a real file system. cluster/storage_lost has the cases that need mounts. */
 #include <fcntl.h>
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-
-#include <cmocka.h>
 
 #include "tests/lib/base/uring_fixture.h"
+#include "tests/lib/test.h"
 
 static struct dir *dir;
 static struct dev *devs[2];
@@ -40,7 +36,7 @@ static void expect(enum dir_fault fault, const char *name)
     assert_string_equal(check.finding.name, name);
 }
 
-static void finds_each_change_of_a_name(void **state)
+TEST(finds_each_change_of_a_name)
 {
     assert_int_equal(mkdir(in_dir("data"), 0700), 0);
     assert_int_equal(mkdir(in_dir("data/extents"), 0700), 0);
@@ -88,7 +84,7 @@ static void on_work_done(void *arg)
     reactor->stopping = true;
 }
 
-static void the_loop_runs_while_work_blocks(void **state)
+TEST(the_loop_runs_while_work_blocks)
 {
     char byte = 0;
     assert_int_equal(pipe(gate), 0);
@@ -101,13 +97,5 @@ static void the_loop_runs_while_work_blocks(void **state)
     close(gate[1]);
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(finds_each_change_of_a_name, setup_reactor,
-                                        teardown_reactor),
-        cmocka_unit_test_setup_teardown(the_loop_runs_while_work_blocks, setup_reactor,
-                                        teardown_reactor),
-    };
-    return cmocka_run_group_tests(tests, make_dir, remove_dir);
-}
+EACH_TEST(WITH(setup_reactor, teardown_reactor));
+ALL_TESTS(WITH(make_dir, remove_dir));

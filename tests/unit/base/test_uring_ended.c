@@ -1,17 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* conn_has_ended() on a paused connection whose peer hangs up with unsent data. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
-
-#include <cmocka.h>
 
 #include <arpa/inet.h>
 #include <netinet/in.h>
 #include <sys/socket.h>
 
 #include "tests/lib/base/uring_fixture.h"
+#include "tests/lib/test.h"
 
 static struct conn *held, *sender; /* held: accepted, and not read */
 
@@ -67,7 +62,7 @@ static void fill(int fd)
             full = 0;
 }
 
-static void who_was_shut_down_answers_with_a_reset(void **state)
+TEST(who_was_shut_down_answers_with_a_reset)
 {
     struct listener *l = listen_tcp();
     int fd = connect_plain(l);
@@ -81,7 +76,7 @@ static void who_was_shut_down_answers_with_a_reset(void **state)
     listener_close(l);
 }
 
-static void an_abrupt_end_overtakes_what_is_unsent(void **state)
+TEST(an_abrupt_end_overtakes_what_is_unsent)
 {
     static uint8_t bytes[1 << 20];
     struct listener *l = listen_tcp();
@@ -96,13 +91,5 @@ static void an_abrupt_end_overtakes_what_is_unsent(void **state)
     listener_close(l);
 }
 
-#define TEST(f) cmocka_unit_test_setup_teardown(f, setup_reactor, teardown_reactor)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(who_was_shut_down_answers_with_a_reset),
-        TEST(an_abrupt_end_overtakes_what_is_unsent),
-    };
-    return cmocka_run_group_tests(tests, make_dir, remove_dir);
-}
+EACH_TEST(WITH(setup_reactor, teardown_reactor));
+ALL_TESTS(WITH(make_dir, remove_dir));

@@ -1,15 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Checks when a real reactor polls, by counting its calls of sched_yield(). A slow machine only
  * makes the waits longer, which cannot cause polling. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
-#include <cmocka.h>
 
 #include <sched.h>
 
 #include "tests/lib/base/uring_fixture.h"
+#include "tests/lib/test.h"
 
 #define SHORT_NS UINT64_C(50000)
 
@@ -44,23 +40,23 @@ static bool polls(unsigned n, unsigned events_per_burst)
     return n_yields > 0;
 }
 
-static void steady_events_are_polled(void **state)
+TEST(steady_events_are_polled)
 {
     assert_true(polls(UINT32_MAX, UINT32_MAX));
 }
 
-static void heartbeats_are_not_polled(void **state)
+TEST(heartbeats_are_not_polled)
 {
     assert_false(polls(100, 4));
 }
 
-static void a_deep_queue_is_not_polled(void **state)
+TEST(a_deep_queue_is_not_polled)
 {
     reactor->queue_depth = 32;
     assert_false(polls(2000, UINT32_MAX));
 }
 
-static void polling_can_be_turned_off(void **state)
+TEST(polling_can_be_turned_off, WITH(setup_reactor, teardown_reactor))
 {
     assert_false(polls(2000, UINT32_MAX));
 }
@@ -73,15 +69,4 @@ static int setup_polling(void **state)
     return err;
 }
 
-#define POLLING(f) cmocka_unit_test_setup_teardown(f, setup_polling, teardown_reactor)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        POLLING(steady_events_are_polled),
-        POLLING(heartbeats_are_not_polled),
-        POLLING(a_deep_queue_is_not_polled),
-        cmocka_unit_test_setup_teardown(polling_can_be_turned_off, setup_reactor, teardown_reactor),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(setup_polling, teardown_reactor));

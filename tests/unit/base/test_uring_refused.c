@@ -3,13 +3,8 @@
  * handled once. */
 #include "base/uring/uring_internal.h"
 
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
-#include <cmocka.h>
-
 #include "tests/lib/base/uring_fixture.h"
+#include "tests/lib/test.h"
 
 static unsigned let_in; /* so many submissions from now on, then one is refused; 0: none is */
 
@@ -58,7 +53,7 @@ static void on_last(struct io_op *op)
     on_op(op);
 }
 
-static void each_completion_is_handled_once(void **state)
+TEST(each_completion_is_handled_once)
 {
     struct dir *dir;
     FILE *f = fopen(in_dir("file"), "w");
@@ -79,11 +74,5 @@ static void each_completion_is_handled_once(void **state)
     uring_dir_close(dir);
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(each_completion_is_handled_once, setup_reactor,
-                                        teardown_reactor),
-    };
-    return cmocka_run_group_tests(tests, make_dir, remove_dir);
-}
+EACH_TEST(WITH(setup_reactor, teardown_reactor));
+ALL_TESTS(WITH(make_dir, remove_dir));

@@ -4,11 +4,6 @@
  *
  * Callbacks run in other threads, where cmocka's assertions may not be used: CHECK ends the
  * program. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
-#include <cmocka.h>
 
 #include <errno.h>
 #include <sys/socket.h>
@@ -17,6 +12,7 @@
 
 #include "tests/lib/base/offload_fixture.h"
 #include "tests/lib/base/tls_fixture.h"
+#include "tests/lib/test.h"
 
 #define CHECK(x)                                                    \
     do {                                                            \
@@ -88,6 +84,29 @@ static void on_numbered(struct reactor_msg *m)
         reactor_post(worker(n->to), worker(0), done);
 }
 
+static int setup_polling(void **state)
+{
+    polling = true;
+    return setup_pool(state);
+}
+
+static int offload_on_worker(void *user, unsigned i)
+{
+    offload_always(worker(i));
+    return 0;
+}
+
+static int setup_offloaded(void **state)
+{
+    return setup_pool(state) || uring_pool_each(pool, offload_on_worker, NULL);
+}
+
+static int teardown_variant(void **state)
+{
+    polling = false;
+    return teardown_pool(state);
+}
+
 /* All of them at once: many more than a queue holds. */
 static int post_all(void *user, unsigned from)
 {
@@ -101,7 +120,8 @@ static int post_all(void *user, unsigned from)
     return 0;
 }
 
-static void messages_arrive_once_and_in_order(void **state)
+TEST(messages_arrive_once_and_in_order, WITH(setup_pool, teardown_pool),
+     WITH(setup_polling, teardown_variant))
 {
     memset(next_number, 0, sizeof next_number);
     done_pairs = 0;
@@ -130,7 +150,7 @@ static void on_ball(struct reactor_msg *m)
     reactor_post(worker(from), worker(ball.at), &ball.msg);
 }
 
-static void sleepers_are_woken(void **state)
+TEST(sleepers_are_woken)
 {
     ball.msg.fn = on_ball;
     ball.at = ball.throws = 0;
@@ -160,7 +180,7 @@ static void on_last_iteration(struct timer *t)
     worker(0)->stopping = true;
 }
 
-static void the_first_may_stop_with_a_queue_that_is_full(void **state)
+TEST(the_first_may_stop_with_a_queue_that_is_full)
 {
     struct timer last = {.fn = on_last_iteration};
     heard = 0;
@@ -177,7 +197,7 @@ static int refuse_second(void *user, unsigned i)
     return i == 1 ? -EPERM : 0;
 }
 
-static void what_fails_on_one_is_told(void **state)
+TEST(what_fails_on_one_is_told)
 {
     unsigned calls = 0;
     assert_int_equal(uring_pool_each(pool, refuse_second, &calls), -EPERM);
@@ -386,7 +406,7 @@ static void end_stream(void)
     assert_int_equal(used, 0);
 }
 
-static void streams_survive_moves(void **state)
+TEST(streams_survive_moves, WITH(setup_pool, teardown_pool), WITH(setup_polling, teardown_variant))
 {
     unsigned moves = 0;
     for (unsigned round = 0; round < 12; round++) {
@@ -403,7 +423,8 @@ static void streams_survive_moves(void **state)
 }
 
 /* Records that are half read or half sent go along. */
-static void sealed_streams_survive_moves(void **state)
+TEST(sealed_streams_survive_moves, WITH(setup_pool, teardown_pool),
+     WITH(setup_offloaded, teardown_pool))
 {
     secret = tls_of("replica-1");
     streams_survive_moves(state);
@@ -418,7 +439,8 @@ static int make_files(void **state)
 
 /* The other end goes at any moment, also while nobody has the connection: on_closed comes, once,
  * wherever it is then. */
-static void connections_may_break_on_their_way(void **state)
+TEST(connections_may_break_on_their_way, WITH(setup_pool, teardown_pool),
+     WITH(setup_offloaded, teardown_pool))
 {
     for (unsigned round = 0; round < 60; round++) {
         begin_stream(4 << 20, 1000, 1 + round * 5000);
@@ -437,7 +459,8 @@ static void on_enough(struct timer *t)
     worker(0)->stopping = true;
 }
 
-static void a_pool_may_end_with_connections_under_way(void **state)
+TEST(a_pool_may_end_with_connections_under_way, WITH(setup_pool, teardown_pool),
+     WITH(setup_offloaded, teardown_pool))
 {
     struct timer enough = {.fn = on_enough};
     begin_stream(UINT64_C(1) << 40, 1000000, 0);
@@ -447,49 +470,5 @@ static void a_pool_may_end_with_connections_under_way(void **state)
     assert_int_equal(open_ends, 2);
 }
 
-static int setup_polling(void **state)
-{
-    polling = true;
-    return setup_pool(state);
-}
-
-static int offload_on_worker(void *user, unsigned i)
-{
-    offload_always(worker(i));
-    return 0;
-}
-
-static int setup_offloaded(void **state)
-{
-    return setup_pool(state) || uring_pool_each(pool, offload_on_worker, NULL);
-}
-
-static int teardown_variant(void **state)
-{
-    polling = false;
-    return teardown_pool(state);
-}
-
-#define TEST(f) cmocka_unit_test_setup_teardown(f, setup_pool, teardown_pool)
-#define OFFLOADED(f) cmocka_unit_test_setup_teardown(f, setup_offloaded, teardown_pool)
-#define POLLING(f) cmocka_unit_test_setup_teardown(f, setup_polling, teardown_variant)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(messages_arrive_once_and_in_order),
-        TEST(sleepers_are_woken),
-        TEST(the_first_may_stop_with_a_queue_that_is_full),
-        TEST(what_fails_on_one_is_told),
-        TEST(streams_survive_moves),
-        TEST(sealed_streams_survive_moves),
-        TEST(connections_may_break_on_their_way),
-        TEST(a_pool_may_end_with_connections_under_way),
-        OFFLOADED(sealed_streams_survive_moves),
-        OFFLOADED(connections_may_break_on_their_way),
-        OFFLOADED(a_pool_may_end_with_connections_under_way),
-        POLLING(messages_arrive_once_and_in_order),
-        POLLING(streams_survive_moves),
-    };
-    return cmocka_run_group_tests(tests, make_files, remove_dir);
-}
+EACH_TEST(WITH(setup_pool, teardown_pool));
+ALL_TESTS(WITH(make_files, remove_dir));

@@ -1,15 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Frames (base/proto/wire.h) over real sockets: entries one way, acknowledgements the other, and a
  * refusal at the end. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
-#include <cmocka.h>
 
 #include "base/util/crc32c.h"
 #include "base/proto/wire.h"
 #include "tests/lib/base/uring_fixture.h"
+#include "tests/lib/test.h"
 
 struct wire_end {
     struct wire_peer peer;
@@ -101,7 +97,7 @@ static void wire_on_accept(struct listener *l, struct conn *c)
     wire_peer_accept(&far_end.peer, c, &far_handler, &far_end);
 }
 
-static void frames_travel_over_sockets(void **state)
+TEST(frames_travel_over_sockets)
 {
     struct listener *listener;
     for (unsigned where = 0; where < 3; where++) {
@@ -135,13 +131,5 @@ static int teardown_polling(void **state)
     return teardown_reactor(state);
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(frames_travel_over_sockets, setup_reactor,
-                                        teardown_reactor),
-        cmocka_unit_test_setup_teardown(frames_travel_over_sockets, setup_polling,
-                                        teardown_polling),
-    };
-    return cmocka_run_group_tests(tests, make_dir, remove_dir);
-}
+EACH_TEST(WITH(setup_reactor, teardown_reactor), WITH(setup_polling, teardown_polling));
+ALL_TESTS(WITH(make_dir, remove_dir));

@@ -175,7 +175,7 @@ static void assert_same(const struct msg *a, const struct msg *b)
     assert_memory_equal(&x, &y, sizeof x);
 }
 
-static void every_type_has_a_sample(void **state)
+TEST(every_type_has_a_sample)
 {
     unsigned types = 0;
     for (unsigned t = 0; t <= UINT16_MAX; t++) {
@@ -191,7 +191,7 @@ static void every_type_has_a_sample(void **state)
     assert_int_equal(types, 64);
 }
 
-static void every_message_comes_back_as_it_was(void **state)
+TEST(every_message_comes_back_as_it_was)
 {
     static _Alignas(8) uint8_t again[FRAME_MAX];
     for (unsigned i = 0; i < n_samples; i++) {
@@ -216,7 +216,7 @@ static void every_message_comes_back_as_it_was(void **state)
     }
 }
 
-static void no_bit_of_a_header_may_change(void **state)
+TEST(no_bit_of_a_header_may_change)
 {
     for (unsigned i = 0; i < n_samples; i++) {
         struct wire_header h;
@@ -229,7 +229,7 @@ static void no_bit_of_a_header_may_change(void **state)
     }
 }
 
-static void headers_out_of_bounds_are_refused(void **state)
+TEST(headers_out_of_bounds_are_refused)
 {
     for (unsigned i = 0; i < n_samples; i++) {
         struct wire_header h;
@@ -270,7 +270,7 @@ static void headers_out_of_bounds_are_refused(void **state)
 
 /* Every length from 0 on: the checksum refuses it; with the right checksum the lengths inside do.
  */
-static void every_truncation_is_refused(void **state)
+TEST(every_truncation_is_refused)
 {
     for (unsigned i = 0; i < n_samples; i++) {
         const struct sample *s = &samples[i];
@@ -296,7 +296,7 @@ static void every_truncation_is_refused(void **state)
     }
 }
 
-static void a_body_that_is_too_long_is_refused(void **state)
+TEST(a_body_that_is_too_long_is_refused)
 {
     for (unsigned i = 0; i < n_samples; i++) {
         const struct sample *s = &samples[i];
@@ -325,7 +325,7 @@ static void a_body_that_is_too_long_is_refused(void **state)
 
 /* What wire_decode lets through, wire_encode's assertions hold for: that is what "validated at the
  * border" means. */
-static void flipped_bits_are_refused_or_harmless(void **state)
+TEST(flipped_bits_are_refused_or_harmless)
 {
     static _Alignas(8) uint8_t again[FRAME_MAX];
     unsigned accepted = 0, refused = 0;
@@ -363,7 +363,7 @@ static void flipped_bits_are_refused_or_harmless(void **state)
     assert_true(accepted > 1000 && refused > 1000);
 }
 
-static void random_bodies_are_survived(void **state)
+TEST(random_bodies_are_survived)
 {
     static _Alignas(8) uint8_t body[4096];
     for (unsigned k = 0; k < 8000; k++) {
@@ -387,7 +387,7 @@ static void random_bodies_are_survived(void **state)
     }
 }
 
-static void entries_are_made_beyond_the_limit(void **state)
+TEST(entries_are_made_beyond_the_limit)
 {
     struct arena *small = arena_new(4096);
     struct buf *all = buf_alloc(small, 4096);
@@ -405,18 +405,4 @@ static void entries_are_made_beyond_the_limit(void **state)
     arena_free(small);
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(every_type_has_a_sample),
-        TEST(every_message_comes_back_as_it_was),
-        TEST(no_bit_of_a_header_may_change),
-        TEST(headers_out_of_bounds_are_refused),
-        TEST(every_truncation_is_refused),
-        TEST(a_body_that_is_too_long_is_refused),
-        TEST(flipped_bits_are_refused_or_harmless),
-        TEST(random_bodies_are_survived),
-        TEST(entries_are_made_beyond_the_limit),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(samples_setup, samples_teardown));

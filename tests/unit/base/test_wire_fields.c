@@ -274,7 +274,7 @@ static const struct bad_field bad_fields[] = {
     BAD_BYTE(MSG_ACCEPT, 1, sizeof(struct wire_accept) + offsetof(struct entry_format, nblocks), 2),
 };
 
-static void each_bad_field_is_refused(void **state)
+TEST(each_bad_field_is_refused)
 {
     for (unsigned i = 0; i < ARRAY_LEN(bad_fields); i++) {
         const struct bad_field *f = &bad_fields[i];
@@ -294,10 +294,4 @@ static void each_bad_field_is_refused(void **state)
     }
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(each_bad_field_is_refused),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(samples_setup, samples_teardown));

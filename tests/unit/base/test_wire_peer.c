@@ -227,7 +227,7 @@ static uint8_t *bytes_of(const struct sample *only, size_t *ret_len)
     return bytes;
 }
 
-static void a_frame_may_be_split_at_every_byte(void **state)
+TEST(a_frame_may_be_split_at_every_byte)
 {
     for (unsigned i = 0; i < n_samples; i++) {
         const struct sample *s = &samples[i];
@@ -251,7 +251,7 @@ static void a_frame_may_be_split_at_every_byte(void **state)
     }
 }
 
-static void a_stream_may_come_in_any_pieces(void **state)
+TEST(a_stream_may_come_in_any_pieces)
 {
     size_t len;
     uint8_t *bytes = bytes_of(NULL, &len);
@@ -282,7 +282,7 @@ static void a_stream_may_come_in_any_pieces(void **state)
 }
 
 /* A stream that ends anywhere leaks nothing: teardown's arena_free() sees it. */
-static void a_stream_may_end_anywhere(void **state)
+TEST(a_stream_may_end_anywhere)
 {
     size_t len;
     uint8_t *bytes = bytes_of(NULL, &len);
@@ -298,7 +298,7 @@ static void a_stream_may_end_anywhere(void **state)
     free(bytes);
 }
 
-static void a_handler_may_close_or_pause_in_on_msg(void **state)
+TEST(a_handler_may_close_or_pause_in_on_msg)
 {
     size_t len;
     uint8_t *bytes = bytes_of(NULL, &len);
@@ -355,7 +355,7 @@ static void violation_at(size_t offset, const struct sample *s, const char *says
     free(bytes);
 }
 
-static void a_violation_ends_the_connection_with_its_reason(void **state)
+TEST(a_violation_ends_the_connection_with_its_reason)
 {
     const struct sample *s = nth_sample(MSG_ACCEPT, 1); /* three blocks */
     size_t body = sizeof(struct wire_accept) + WIRE_ENTRY_MIN + 12;
@@ -370,7 +370,7 @@ static void a_violation_ends_the_connection_with_its_reason(void **state)
                  s, "payload");
 }
 
-static void payloads_are_not_looked_at_unless_asked_for(void **state)
+TEST(payloads_are_not_looked_at_unless_asked_for)
 {
     const struct sample *s = nth_sample(MSG_DATA, 1);
     size_t len;
@@ -403,7 +403,7 @@ static void on_data_msg(struct wire_peer *p, const struct msg *m, struct buf *pa
     assert_memory_equal(payload->data, k->expect->payload->data, k->expect->payload_len);
 }
 
-static void data_goes_where_the_owner_wants_it(void **state)
+TEST(data_goes_where_the_owner_wants_it)
 {
     static const struct wire_handler h = {
         .on_msg = on_data_msg, .payload_buf = give_buf, .on_closed = on_closed};
@@ -424,7 +424,7 @@ static void data_goes_where_the_owner_wants_it(void **state)
     free(bytes);
 }
 
-static void a_refusal_says_why(void **state)
+TEST(a_refusal_says_why)
 {
     struct mock k;
     struct wire_header h;
@@ -443,7 +443,7 @@ static void a_refusal_says_why(void **state)
     mock_end(&k, 0);
 }
 
-static void a_packed_frame_is_short_and_is_checked(void **state)
+TEST(a_packed_frame_is_short_and_is_checked)
 {
     static uint8_t body[WIRE_BODY_MAX];
     const struct sample *s = nth_sample(MSG_INVENTORY_REPLY, 0);
@@ -469,18 +469,4 @@ static void a_packed_frame_is_short_and_is_checked(void **state)
     free(bytes);
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(a_frame_may_be_split_at_every_byte),
-        TEST(a_stream_may_come_in_any_pieces),
-        TEST(a_stream_may_end_anywhere),
-        TEST(a_handler_may_close_or_pause_in_on_msg),
-        TEST(a_violation_ends_the_connection_with_its_reason),
-        TEST(payloads_are_not_looked_at_unless_asked_for),
-        TEST(data_goes_where_the_owner_wants_it),
-        TEST(a_refusal_says_why),
-        TEST(a_packed_frame_is_short_and_is_checked),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(samples_setup, samples_teardown));

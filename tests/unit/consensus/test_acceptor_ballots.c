@@ -5,7 +5,7 @@
 
 /* ---- A1: promises ---- */
 
-static void test_promise_waits_for_its_record(void **state)
+TEST(test_promise_waits_for_its_record)
 {
     struct rig *r = *state;
     prepare(r, A(1), 0);
@@ -23,7 +23,7 @@ static void test_promise_waits_for_its_record(void **state)
     assert_true(ballot_equal(&r->a.promised, &b));
 }
 
-static void test_lower_prepare_is_refused_at_once(void **state)
+TEST(test_lower_prepare_is_refused_at_once)
 {
     struct rig *r = *state;
     prepare(r, A(5), 0); /* not yet durable */
@@ -41,7 +41,7 @@ static void test_lower_prepare_is_refused_at_once(void **state)
     assert_int_equal(r->a.stream, 1);
 }
 
-static void test_same_prepare_is_answered_again(void **state)
+TEST(test_same_prepare_is_answered_again)
 {
     struct rig *r = *state;
     prepare(r, A(5), 0);
@@ -53,7 +53,7 @@ static void test_same_prepare_is_answered_again(void **state)
 
 /* Wrong rule 9: a Promise must list the log as it stands at its record, and let no Accept of a
  * lower ballot slip in behind. */
-static void test_promise_covers_what_was_appended_and_nothing_after(void **state)
+TEST(test_promise_covers_what_was_appended_and_nothing_after)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -75,7 +75,7 @@ static void test_promise_covers_what_was_appended_and_nothing_after(void **state
     assert_null(sent(r, MSG_ACCEPTED));
 }
 
-static void test_query_changes_nothing(void **state)
+TEST(test_query_changes_nothing)
 {
     struct rig *r = *state;
     prepare(r, A(3), LEASE);
@@ -93,7 +93,7 @@ static void test_query_changes_nothing(void **state)
     assert_true(ballot_equal(&q->msg.u.holder.promised, &a));
 }
 
-static void test_another_identity_or_group_is_refused(void **state)
+TEST(test_another_identity_or_group_is_refused)
 {
     struct rig *r = *state;
     struct msg m = {.type = MSG_PREPARE, .group = GROUP, .ballot = A(1)};
@@ -117,7 +117,7 @@ static void test_another_identity_or_group_is_refused(void **state)
 
 /* ---- A2, A3: Open ---- */
 
-static void test_open_raises_promised_durably_first(void **state)
+TEST(test_open_raises_promised_durably_first)
 {
     struct rig *r = *state;
     open_on(r, 1, A(4), pos(0, A(0)));
@@ -130,7 +130,7 @@ static void test_open_raises_promised_durably_first(void **state)
 }
 
 /* Wrong rule 2: it is not the length that has to match. */
-static void test_open_needs_the_same_ballot_at_m(void **state)
+TEST(test_open_needs_the_same_ballot_at_m)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -148,7 +148,7 @@ static void test_open_needs_the_same_ballot_at_m(void **state)
 }
 
 /* Wrong rule 4, first half: what was learned as committed is not opened below. */
-static void test_open_needs_m_at_or_above_commit(void **state)
+TEST(test_open_needs_m_at_or_above_commit)
 {
     struct rig *r = *state;
     caught_up(r, pos(0, A(0)), 5, A(1));
@@ -162,7 +162,7 @@ static void test_open_needs_m_at_or_above_commit(void **state)
 }
 
 /* Wrong rule 5: an Open, be it the first of its ballot, cuts nothing. */
-static void test_open_cuts_nothing(void **state)
+TEST(test_open_cuts_nothing)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -178,7 +178,7 @@ static void test_open_cuts_nothing(void **state)
     assert_int_equal(sent(r, MSG_ACCEPTED)->msg.u.accepted.through, 4);
 }
 
-static void test_open_needs_no_lost_slot_below(void **state)
+TEST(test_open_needs_no_lost_slot_below)
 {
     struct rig *r = *state;
     begin_with_lost(r, 6, 4, 2);
@@ -203,7 +203,7 @@ static void test_open_needs_no_lost_slot_below(void **state)
     assert_int_equal(r->a.durable, 6);
 }
 
-static void test_commit_from_disk_stays_below_what_is_lost(void **state)
+TEST(test_commit_from_disk_stays_below_what_is_lost)
 {
     struct rig *r = *state;
     begin_with_lost(r, 6, 4, 5);
@@ -219,7 +219,7 @@ static void test_commit_from_disk_stays_below_what_is_lost(void **state)
 
 /* Invariant V: it leaves the stream, may come back to it, and says in all that it says that it does
  * not count. */
-static void test_a_replica_that_needs_a_resync_says_so(void **state)
+TEST(test_a_replica_that_needs_a_resync_says_so)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -242,7 +242,7 @@ static void test_a_replica_that_needs_a_resync_says_so(void **state)
 
 /* ---- A8: leases ---- */
 
-static void test_lease_keeps_others_out_until_it_ends(void **state)
+TEST(test_lease_keeps_others_out_until_it_ends)
 {
     struct rig *r = *state;
     prepare(r, A(1), LEASE);
@@ -264,7 +264,7 @@ static void test_lease_keeps_others_out_until_it_ends(void **state)
     assert_int_equal(sent(r, MSG_PROMISE)->msg.u.promise.lease_ns, 0);
 }
 
-static void test_beats_prolong_a_lease(void **state)
+TEST(test_beats_prolong_a_lease)
 {
     struct rig *r = *state;
     prepare(r, A(1), LEASE);
@@ -283,7 +283,7 @@ static void test_beats_prolong_a_lease(void **state)
 }
 
 /* Wrong rule 13: a lease that a restart would forget must not be told before it is durable ... */
-static void test_largest_lease_is_durable_before_it_is_told(void **state)
+TEST(test_largest_lease_is_durable_before_it_is_told)
 {
     struct rig *r = *state;
     prepare(r, A(1), LEASE);
@@ -302,7 +302,7 @@ static void test_largest_lease_is_durable_before_it_is_told(void **state)
 }
 
 /* ... and is honoured after it. */
-static void test_restart_waits_for_the_longest_lease(void **state)
+TEST(test_restart_waits_for_the_longest_lease)
 {
     struct rig *r = *state;
     begin(r, &(struct acceptor_state){.promised = A(3), .max_lease_ns = LEASE, .restarted = true});
@@ -322,7 +322,7 @@ static void test_restart_waits_for_the_longest_lease(void **state)
     assert_non_null(sent(r, MSG_PROMISE));
 }
 
-static void test_release(void **state)
+TEST(test_release)
 {
     struct rig *r = *state;
     prepare(r, A(1), LEASE);
@@ -343,7 +343,7 @@ static void test_release(void **state)
     assert_non_null(sent(r, MSG_PROMISE));
 }
 
-static void test_force(void **state)
+TEST(test_force)
 {
     struct rig *r = *state;
     prepare(r, A(1), LEASE);
@@ -363,7 +363,7 @@ static void test_force(void **state)
     assert_true(uuid_equal(&r->a.holder, &b.proposer));
 }
 
-static void test_leases_are_bounded(void **state)
+TEST(test_leases_are_bounded)
 {
     struct rig *r = *state;
     prepare(r, A(1), UINT64_MAX);
@@ -371,31 +371,4 @@ static void test_leases_are_bounded(void **state)
     assert_true(r->a.lease_until_ns > r->now);
 }
 
-#define T(f) cmocka_unit_test_setup_teardown(f, setup, teardown)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        T(test_promise_waits_for_its_record),
-        T(test_lower_prepare_is_refused_at_once),
-        T(test_same_prepare_is_answered_again),
-        T(test_promise_covers_what_was_appended_and_nothing_after),
-        T(test_query_changes_nothing),
-        T(test_another_identity_or_group_is_refused),
-        T(test_open_raises_promised_durably_first),
-        T(test_open_needs_the_same_ballot_at_m),
-        T(test_open_needs_m_at_or_above_commit),
-        T(test_open_cuts_nothing),
-        T(test_open_needs_no_lost_slot_below),
-        T(test_commit_from_disk_stays_below_what_is_lost),
-        T(test_a_replica_that_needs_a_resync_says_so),
-        T(test_lease_keeps_others_out_until_it_ends),
-        T(test_beats_prolong_a_lease),
-        T(test_largest_lease_is_durable_before_it_is_told),
-        T(test_restart_waits_for_the_longest_lease),
-        T(test_release),
-        T(test_force),
-        T(test_leases_are_bounded),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(setup, teardown));

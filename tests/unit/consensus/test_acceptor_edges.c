@@ -5,7 +5,7 @@
 
 /* ---- messages that come too late, too early or from nowhere ---- */
 
-static void late_accepts_of_an_older_ballot_leave_the_stream_alone(void **state)
+TEST(late_accepts_of_an_older_ballot_leave_the_stream_alone)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -20,7 +20,7 @@ static void late_accepts_of_an_older_ballot_leave_the_stream_alone(void **state)
     assert_int_equal(r->a.acked, 3);
 }
 
-static void an_accept_above_promised_raises_it_and_is_refused(void **state)
+TEST(an_accept_above_promised_raises_it_and_is_refused)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -36,7 +36,7 @@ static void an_accept_above_promised_raises_it_and_is_refused(void **state)
 }
 
 /* A data replica that accepted it would vote for a write whose data it does not have. */
-static void only_a_witness_accepts_an_empty_entry(void **state)
+TEST(only_a_witness_accepts_an_empty_entry)
 {
     struct rig *r = *state;
     for (unsigned is_witness = 0; is_witness <= 1; is_witness++) {
@@ -53,7 +53,7 @@ static void only_a_witness_accepts_an_empty_entry(void **state)
     }
 }
 
-static void what_is_no_message_for_an_acceptor_changes_nothing(void **state)
+TEST(what_is_no_message_for_an_acceptor_changes_nothing)
 {
     struct rig *r = *state;
     stream(r, A(5), pos(0, A(0)));
@@ -84,7 +84,7 @@ static void what_is_no_message_for_an_acceptor_changes_nothing(void **state)
 
 /* The group had 1000 blocks at first. Whether it has more by now only the proposer knows for sure
  * (docs/internals/resize.md S1). */
-static void entries_are_refused_without_a_ballot_but_not_for_where_they_reach(void **state)
+TEST(entries_are_refused_without_a_ballot_but_not_for_where_they_reach)
 {
     struct rig *r = *state;
     stream(r, A(5), pos(0, A(0)));
@@ -98,7 +98,7 @@ static void entries_are_refused_without_a_ballot_but_not_for_where_they_reach(vo
     assert_non_null(find(r, ACCEPTOR_APPEND));
 }
 
-static void pieces_that_do_not_add_up_are_ignored(void **state)
+TEST(pieces_that_do_not_add_up_are_ignored)
 {
     struct rig *r = *state;
     struct entry *list[4];
@@ -133,7 +133,7 @@ static void pieces_that_do_not_add_up_are_ignored(void **state)
 
 /* ---- tables ---- */
 
-static void a_full_table_of_pending_records_takes_what_extends_it_only(void **state)
+TEST(a_full_table_of_pending_records_takes_what_extends_it_only)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -166,7 +166,7 @@ static void a_full_table_of_pending_records_takes_what_extends_it_only(void **st
     fill(r, B(9), s + 1, s + 1, B(9));
 }
 
-static void a_cut_within_what_is_pending_keeps_the_rest_of_it(void **state)
+TEST(a_cut_within_what_is_pending_keeps_the_rest_of_it)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -195,7 +195,7 @@ static void a_cut_within_what_is_pending_keeps_the_rest_of_it(void **state)
     assert_int_equal(r->a.durable, 4);
 }
 
-static void the_last_run_goes_on_when_the_table_of_runs_is_full(void **state)
+TEST(the_last_run_goes_on_when_the_table_of_runs_is_full)
 {
     struct rig *r = *state;
     for (uint64_t s = 1; s <= RUNS_MAX; s++) {
@@ -209,7 +209,7 @@ static void the_last_run_goes_on_when_the_table_of_runs_is_full(void **state)
     assert_int_equal(r->a.log.n, RUNS_MAX);
 }
 
-static void a_trim_below_the_floor_is_nothing(void **state)
+TEST(a_trim_below_the_floor_is_nothing)
 {
     struct rig *r = *state;
     caught_up(r, pos(0, A(0)), 5, A(1));
@@ -250,7 +250,7 @@ static void refill(struct rig *r, uint64_t from, struct entry **list, uint32_t n
                                     .n_entries = n});
 }
 
-static void durable_stands_below_what_is_refilled_and_what_is_lost(void **state)
+TEST(durable_stands_below_what_is_refilled_and_what_is_lost)
 {
     struct rig *r = *state;
     with_lost(r, 6, 2, (uint64_t[]){3, 5}, NULL, NULL, 6);
@@ -263,7 +263,7 @@ static void durable_stands_below_what_is_refilled_and_what_is_lost(void **state)
     assert_int_equal(r->a.durable, 4); /* and 5 is still lost */
 }
 
-static void a_membership_that_was_lost_is_known_again_by_its_value(void **state)
+TEST(a_membership_that_was_lost_is_known_again_by_its_value)
 {
     struct rig *r = *state;
     /* Older than the committed one: history. */
@@ -293,7 +293,7 @@ static void a_membership_that_was_lost_is_known_again_by_its_value(void **state)
     assert_false(r->a.has_uncommitted);
 }
 
-static void a_cut_above_a_membership_keeps_it(void **state)
+TEST(a_cut_above_a_membership_keeps_it)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -307,7 +307,7 @@ static void a_cut_above_a_membership_keeps_it(void **state)
     assert_int_equal(r->a.uncommitted.n_voters, 5);
 }
 
-static void a_read_may_be_what_commits_a_membership(void **state)
+TEST(a_read_may_be_what_commits_a_membership)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -321,7 +321,7 @@ static void a_read_may_be_what_commits_a_membership(void **state)
     assert_null(find(r, ACCEPTOR_MEMBERSHIP)); /* told once */
 }
 
-static void a_restart_knows_what_its_checkpoint_knew(void **state)
+TEST(a_restart_knows_what_its_checkpoint_knew)
 {
     struct rig *r = *state;
     struct membership m = {.slot = 3, .n_voters = 5};
@@ -340,7 +340,7 @@ static void a_restart_knows_what_its_checkpoint_knew(void **state)
     assert_int_equal(r->a.commit, 7);
 }
 
-static void a_resync_that_is_complete_votes_again(void **state)
+TEST(a_resync_that_is_complete_votes_again)
 {
     struct rig *r = *state;
     acceptor_set_needs_resync(&r->a, true);
@@ -355,7 +355,7 @@ static void a_resync_that_is_complete_votes_again(void **state)
 
 /* ---- logs from outside ---- */
 
-static void malformed_logs_are_told_from_logs(void **state)
+TEST(malformed_logs_are_told_from_logs)
 {
     static struct run runs[RUNS_MAX + 1];
     static uint64_t lost[LOST_MAX + 1];
@@ -395,28 +395,4 @@ static void malformed_logs_are_told_from_logs(void **state)
         membership_has_voter(&many, &nobody)); /* and looks no further than there are places */
 }
 
-#define T(f) cmocka_unit_test_setup_teardown(f, setup, teardown)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        T(late_accepts_of_an_older_ballot_leave_the_stream_alone),
-        T(an_accept_above_promised_raises_it_and_is_refused),
-        T(only_a_witness_accepts_an_empty_entry),
-        T(what_is_no_message_for_an_acceptor_changes_nothing),
-        T(entries_are_refused_without_a_ballot_but_not_for_where_they_reach),
-        T(pieces_that_do_not_add_up_are_ignored),
-        T(a_full_table_of_pending_records_takes_what_extends_it_only),
-        T(a_cut_within_what_is_pending_keeps_the_rest_of_it),
-        T(the_last_run_goes_on_when_the_table_of_runs_is_full),
-        T(a_trim_below_the_floor_is_nothing),
-        T(durable_stands_below_what_is_refilled_and_what_is_lost),
-        T(a_membership_that_was_lost_is_known_again_by_its_value),
-        T(a_cut_above_a_membership_keeps_it),
-        T(a_read_may_be_what_commits_a_membership),
-        T(a_restart_knows_what_its_checkpoint_knew),
-        T(a_resync_that_is_complete_votes_again),
-        T(malformed_logs_are_told_from_logs),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(setup, teardown));

@@ -5,7 +5,7 @@
 
 /* ---- A4: Accept ---- */
 
-static void test_accept_replaces_another_ballots_tail(void **state)
+TEST(test_accept_replaces_another_ballots_tail)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -25,7 +25,7 @@ static void test_accept_replaces_another_ballots_tail(void **state)
 
 /* Wrong rule 4: the stream of an old proposer must not replace what catch-up has brought as
  * committed since. */
-static void test_accept_never_replaces_what_is_committed(void **state)
+TEST(test_accept_never_replaces_what_is_committed)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -44,7 +44,7 @@ static void test_accept_never_replaces_what_is_committed(void **state)
     assert_int_equal(r->a.stream, ACCEPTOR_NO_LINK);
 }
 
-static void test_duplicates_are_acknowledged_again(void **state)
+TEST(test_duplicates_are_acknowledged_again)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -54,7 +54,7 @@ static void test_duplicates_are_acknowledged_again(void **state)
     assert_null(find(r, ACCEPTOR_APPEND));
 }
 
-static void test_a_gap_is_not_acknowledged(void **state)
+TEST(test_a_gap_is_not_acknowledged)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -69,7 +69,7 @@ static void test_a_gap_is_not_acknowledged(void **state)
     fill(r, A(1), 1, 2, A(1));
 }
 
-static void test_late_bytes_of_an_old_connection(void **state)
+TEST(test_late_bytes_of_an_old_connection)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -92,7 +92,7 @@ static void test_late_bytes_of_an_old_connection(void **state)
 
 /* The stream went with a connection that nobody else knows: who has nothing to send hears it from a
  * beat. */
-static void test_a_beat_finds_the_stream_gone(void **state)
+TEST(test_a_beat_finds_the_stream_gone)
 {
     struct rig *r = *state;
     open_on(r, 1, A(1), pos(0, A(0)));
@@ -105,7 +105,7 @@ static void test_a_beat_finds_the_stream_gone(void **state)
     assert_non_null(sent(r, MSG_NACK));
 }
 
-static void test_what_cannot_be_an_entry_is_refused(void **state)
+TEST(test_what_cannot_be_an_entry_is_refused)
 {
     struct rig *r = *state;
     stream(r, A(5), pos(0, A(0)));
@@ -123,7 +123,7 @@ static void test_what_cannot_be_an_entry_is_refused(void **state)
 }
 
 /* Wrong rule 17: an assigned slot is never refused for lack of space. */
-static void test_no_credit_is_no_reason_to_refuse(void **state)
+TEST(test_no_credit_is_no_reason_to_refuse)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -135,7 +135,7 @@ static void test_no_credit_is_no_reason_to_refuse(void **state)
 
 /* ---- A5: durability ---- */
 
-static void test_accepted_only_what_is_durable(void **state)
+TEST(test_accepted_only_what_is_durable)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -155,7 +155,7 @@ static void test_accepted_only_what_is_durable(void **state)
     assert_int_equal(r->a.n_pending, 0);
 }
 
-static void test_a_cut_takes_what_was_pending_with_it(void **state)
+TEST(test_a_cut_takes_what_was_pending_with_it)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -172,7 +172,7 @@ static void test_a_cut_takes_what_was_pending_with_it(void **state)
     assert_int_equal(sent(r, MSG_ACCEPTED)->msg.u.accepted.through, 2);
 }
 
-static void test_opened_says_what_is_durable_of_the_match(void **state)
+TEST(test_opened_says_what_is_durable_of_the_match)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -186,7 +186,7 @@ static void test_opened_says_what_is_durable_of_the_match(void **state)
     assert_int_equal(sent(r, MSG_ACCEPTED)->link, 2);
 }
 
-static void test_full_pending_table_delays_acknowledgements(void **state)
+TEST(test_full_pending_table_delays_acknowledgements)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -208,7 +208,7 @@ static void test_full_pending_table_delays_acknowledgements(void **state)
 /* ---- A6: commits ---- */
 
 /* Wrong rule 3: a watermark by number would commit what never was chosen. */
-static void test_commit_only_what_was_matched_under_the_ballot(void **state)
+TEST(test_commit_only_what_was_matched_under_the_ballot)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -223,7 +223,7 @@ static void test_commit_only_what_was_matched_under_the_ballot(void **state)
     assert_null(find(r, ACCEPTOR_BEHIND)); /* the stream will bring it */
 }
 
-static void test_commit_needs_an_open_stream_of_the_ballot(void **state)
+TEST(test_commit_needs_an_open_stream_of_the_ballot)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -249,7 +249,7 @@ static void backlog_on(struct rig *r, uint32_t link, struct ballot b, uint64_t s
     step(r, (struct acceptor_event){.type = ACCEPTOR_BACKLOGGED, .link = link, .msg = &m});
 }
 
-static void test_a_backlogged_accept_advances_the_commit(void **state)
+TEST(test_a_backlogged_accept_advances_the_commit)
 {
     struct rig *r = *state;
     stream(r, A(2), pos(0, A(0)));
@@ -265,7 +265,7 @@ static void test_a_backlogged_accept_advances_the_commit(void **state)
     assert_int_equal(r->a.match, 5);
 }
 
-static void test_match_survives_its_link(void **state)
+TEST(test_match_survives_its_link)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -276,7 +276,7 @@ static void test_match_survives_its_link(void **state)
     assert_int_equal(find(r, ACCEPTOR_COMMIT)->slot, 4);
 }
 
-static void test_commit_effect_waits_for_durability(void **state)
+TEST(test_commit_effect_waits_for_durability)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -288,7 +288,7 @@ static void test_commit_effect_waits_for_durability(void **state)
     assert_int_equal(find(r, ACCEPTOR_COMMIT)->slot, 3);
 }
 
-static void test_reads(void **state)
+TEST(test_reads)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -314,7 +314,7 @@ static void test_reads(void **state)
 
 /* ---- memberships, trimming ---- */
 
-static void test_membership_entries(void **state)
+TEST(test_membership_entries)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -341,7 +341,7 @@ static void test_membership_entries(void **state)
     assert_int_equal(r->a.committed.n_voters, 5);
 }
 
-static void test_memberships_by_catchup(void **state)
+TEST(test_memberships_by_catchup)
 {
     struct rig *r = *state;
     struct entry *list[] = {entry(r, 1, A(1)), member(r, 2, A(1), 5), entry(r, 3, A(1)),
@@ -357,7 +357,7 @@ static void test_memberships_by_catchup(void **state)
     assert_false(r->a.has_uncommitted);
 }
 
-static void test_trim(void **state)
+TEST(test_trim)
 {
     struct rig *r = *state;
     caught_up(r, pos(0, A(0)), 5, A(1));
@@ -374,7 +374,7 @@ static void test_trim(void **state)
 
 /* Catch-up and a checkpoint may overtake a stream; what it still brings lies below the log's base.
  */
-static void test_a_stream_that_was_overtaken(void **state)
+TEST(test_a_stream_that_was_overtaken)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -387,7 +387,7 @@ static void test_a_stream_that_was_overtaken(void **state)
     assert_non_null(sent(r, MSG_NACK));
 }
 
-static void test_more_sessions_than_runs(void **state)
+TEST(test_more_sessions_than_runs)
 {
     struct rig *r = *state;
     for (uint64_t s = 1; s <= RUNS_MAX + 50; s++) {
@@ -411,7 +411,7 @@ static void test_more_sessions_than_runs(void **state)
     assert_true(r->a.log.base.slot > 0); /* the oldest committed ones are known by the base alone */
 }
 
-static void test_more_uncommitted_sessions_than_runs(void **state)
+TEST(test_more_uncommitted_sessions_than_runs)
 {
     struct rig *r = *state;
     for (uint64_t s = 1; s <= RUNS_MAX; s++) {
@@ -427,35 +427,4 @@ static void test_more_uncommitted_sessions_than_runs(void **state)
     assert_int_equal(r->a.log.base.slot, 0);
 }
 
-#define T(f) cmocka_unit_test_setup_teardown(f, setup, teardown)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        T(test_accept_replaces_another_ballots_tail),
-        T(test_accept_never_replaces_what_is_committed),
-        T(test_duplicates_are_acknowledged_again),
-        T(test_a_gap_is_not_acknowledged),
-        T(test_late_bytes_of_an_old_connection),
-        T(test_a_beat_finds_the_stream_gone),
-        T(test_what_cannot_be_an_entry_is_refused),
-        T(test_no_credit_is_no_reason_to_refuse),
-        T(test_accepted_only_what_is_durable),
-        T(test_a_cut_takes_what_was_pending_with_it),
-        T(test_opened_says_what_is_durable_of_the_match),
-        T(test_full_pending_table_delays_acknowledgements),
-        T(test_commit_only_what_was_matched_under_the_ballot),
-        T(test_commit_needs_an_open_stream_of_the_ballot),
-        T(test_a_backlogged_accept_advances_the_commit),
-        T(test_match_survives_its_link),
-        T(test_commit_effect_waits_for_durability),
-        T(test_reads),
-        T(test_membership_entries),
-        T(test_memberships_by_catchup),
-        T(test_trim),
-        T(test_a_stream_that_was_overtaken),
-        T(test_more_sessions_than_runs),
-        T(test_more_uncommitted_sessions_than_runs),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(setup, teardown));

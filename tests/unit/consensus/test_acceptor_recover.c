@@ -37,7 +37,7 @@ static bool refused_for(const struct rig *r, const char *what)
 /* ---- what it leaves ---- */
 
 /* What stands here is the group's, without what rot has taken. */
-static void test_a_survivor_is_made_the_group(void **state)
+TEST(test_a_survivor_is_made_the_group)
 {
     struct rig *r = *state;
     survivor(r, (struct acceptor_state){.n_lost = 1, .lost = (uint64_t[]){4}, .commit = 2});
@@ -61,7 +61,7 @@ static void test_a_survivor_is_made_the_group(void **state)
 
 /* Entries that nobody announced as chosen are the group's as well: nobody can say any more that
  * they were not. */
-static void test_a_survivor_without_rot_keeps_all_it_has(void **state)
+TEST(test_a_survivor_without_rot_keeps_all_it_has)
 {
     struct rig *r = *state;
     survivor(r, (struct acceptor_state){.commit = 2});
@@ -83,7 +83,7 @@ static void test_a_survivor_without_rot_keeps_all_it_has(void **state)
 
 /* A lone voter was about to get company, which is gone before it voted: without this no quorum
  * would ever be there again. */
-static void test_a_lone_voter_takes_back_a_change_under_way(void **state)
+TEST(test_a_lone_voter_takes_back_a_change_under_way)
 {
     struct rig *r = *state;
     struct membership alone = {.n_voters = 1, .size_blocks = 70, .voter = {r->identity}},
@@ -104,7 +104,7 @@ static void test_a_lone_voter_takes_back_a_change_under_way(void **state)
 }
 
 /* It already had all data, and was about to vote together with the only other voter. */
-static void test_a_complete_learner_is_made_the_group(void **state)
+TEST(test_a_complete_learner_is_made_the_group)
 {
     struct rig *r = *state;
     survivor(r, (struct acceptor_state){
@@ -139,14 +139,14 @@ static struct label recover_rollback(struct rig *r, uint64_t snapshot)
     return r->a.committed.label;
 }
 
-static void test_a_rollback_goes_on_in_the_shorter_log(void **state)
+TEST(test_a_rollback_goes_on_in_the_shorter_log)
 {
     struct label label = recover_rollback(*state, 2);
     assert_int_equal(label.job, LABEL_JOB_ROLLBACK);
     assert_int_equal(label.rollback_from, 2);
 }
 
-static void test_a_rollback_ends_if_its_snapshot_is_cut(void **state)
+TEST(test_a_rollback_ends_if_its_snapshot_is_cut)
 {
     struct label label = recover_rollback(*state, 3);
     assert_int_equal(label.job, LABEL_JOB_NONE);
@@ -154,7 +154,7 @@ static void test_a_rollback_ends_if_its_snapshot_is_cut(void **state)
 }
 
 /* The membership that was committed last stood behind what rot has taken. */
-static void test_a_committed_membership_is_cut_as_well(void **state)
+TEST(test_a_committed_membership_is_cut_as_well)
 {
     struct rig *r = *state;
     struct membership first = {.slot = 4,
@@ -177,7 +177,7 @@ static void test_a_committed_membership_is_cut_as_well(void **state)
 }
 
 /* Catch-up has stored the entries of a session that this replica never promised. */
-static void test_the_new_ballot_exceeds_that_of_the_log(void **state)
+TEST(test_the_new_ballot_exceeds_that_of_the_log)
 {
     struct rig *r = *state;
     struct paxos_log log = {.n = 2, .cap = 2, .run = (struct run[]){{A(1), 1, 3}, {A(7), 4, 5}}};
@@ -188,7 +188,7 @@ static void test_the_new_ballot_exceeds_that_of_the_log(void **state)
 }
 
 /* The entry is durable, but the crash came before its commit was recorded. */
-static void test_a_restart_finishes_a_recovery(void **state)
+TEST(test_a_restart_finishes_a_recovery)
 {
     struct rig *r = *state;
     struct membership alone = {
@@ -214,7 +214,7 @@ static void test_a_restart_finishes_a_recovery(void **state)
 
 /* ---- when it is refused ---- */
 
-static void test_who_has_nothing_to_say_is_not_recovered(void **state)
+TEST(test_who_has_nothing_to_say_is_not_recovered)
 {
     struct rig *r = *state;
     survivor(r, (struct acceptor_state){0});
@@ -230,7 +230,7 @@ static void test_who_has_nothing_to_say_is_not_recovered(void **state)
     assert_true(refused_for(r, "only voter already"));
 }
 
-static void test_a_witness_is_not_recovered(void **state)
+TEST(test_a_witness_is_not_recovered)
 {
     struct rig *r = *state;
     survivor(r, (struct acceptor_state){0});
@@ -239,7 +239,7 @@ static void test_a_witness_is_not_recovered(void **state)
 }
 
 /* Somebody may be reading under it, and would read what is about to be superseded. */
-static void test_not_while_somebody_may_hold_a_lease(void **state)
+TEST(test_not_while_somebody_may_hold_a_lease)
 {
     struct rig *r = *state;
     survivor(r, (struct acceptor_state){0});
@@ -268,7 +268,7 @@ static void test_not_while_somebody_may_hold_a_lease(void **state)
 }
 
 /* The membership needs a place in the tables, and there is no refusing it half way. */
-static void test_not_while_a_table_is_full(void **state)
+TEST(test_not_while_a_table_is_full)
 {
     struct rig *r = *state;
     struct paxos_log log = EMPTY_LOG;
@@ -294,24 +294,4 @@ static void test_not_while_a_table_is_full(void **state)
     assert_null(acceptor_may_recover(&r->a, r->now));
 }
 
-#define T(f) cmocka_unit_test_setup_teardown(f, setup, teardown)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        T(test_a_survivor_is_made_the_group),
-        T(test_a_survivor_without_rot_keeps_all_it_has),
-        T(test_a_lone_voter_takes_back_a_change_under_way),
-        T(test_a_complete_learner_is_made_the_group),
-        T(test_a_committed_membership_is_cut_as_well),
-        T(test_a_rollback_goes_on_in_the_shorter_log),
-        T(test_a_rollback_ends_if_its_snapshot_is_cut),
-        T(test_the_new_ballot_exceeds_that_of_the_log),
-        T(test_a_restart_finishes_a_recovery),
-        T(test_who_has_nothing_to_say_is_not_recovered),
-        T(test_a_witness_is_not_recovered),
-        T(test_not_while_somebody_may_hold_a_lease),
-        T(test_not_while_a_table_is_full),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(setup, teardown));

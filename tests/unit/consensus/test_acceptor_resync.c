@@ -7,7 +7,7 @@
 
 /* ---- A7: catch-up ---- */
 
-static void test_catchup_keeps_a_matching_tail(void **state)
+TEST(test_catchup_keeps_a_matching_tail)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -20,7 +20,7 @@ static void test_catchup_keeps_a_matching_tail(void **state)
     assert_int_equal(r->a.stream, 1);
 }
 
-static void test_catchup_replaces_from_the_first_other_entry(void **state)
+TEST(test_catchup_replaces_from_the_first_other_entry)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -46,7 +46,7 @@ static void test_catchup_replaces_from_the_first_other_entry(void **state)
 
 /* A peer's log begins above the own commit, but the own log holds its floor: the logs meet there
  * after all. */
-static void test_the_floor_of_a_peers_log_confirms_for_the_own_one(void **state)
+TEST(test_the_floor_of_a_peers_log_confirms_for_the_own_one)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -69,7 +69,7 @@ static void test_the_floor_of_a_peers_log_confirms_for_the_own_one(void **state)
     assert_int_equal(r->a.commit, 3); /* not over a value that is not here */
 }
 
-static void test_catchup_that_cuts_what_was_matched_ends_the_stream(void **state)
+TEST(test_catchup_that_cuts_what_was_matched_ends_the_stream)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -82,7 +82,7 @@ static void test_catchup_that_cuts_what_was_matched_ends_the_stream(void **state
     assert_null(find(r, ACCEPTOR_APPEND));
 }
 
-static void test_stale_and_foreign_pieces_change_nothing(void **state)
+TEST(test_stale_and_foreign_pieces_change_nothing)
 {
     struct rig *r = *state;
     caught_up(r, pos(0, A(0)), 5, A(1));
@@ -103,7 +103,7 @@ static void test_stale_and_foreign_pieces_change_nothing(void **state)
 }
 
 /* A piece ahead of the own commit, though the own log reaches that far with other entries. */
-static void test_a_piece_behind_an_uncommitted_slot_is_ignored(void **state)
+TEST(test_a_piece_behind_an_uncommitted_slot_is_ignored)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -124,7 +124,7 @@ static void resync_start(struct rig *r, struct log_pos to, const struct membersh
 
 /* It was in the majority that chose slots 4 and 5; the value of slot 2 rotted, and the peers' logs
  * begin above it. */
-static void test_a_resync_start_keeps_the_tail_above_what_the_log_holds(void **state)
+TEST(test_a_resync_start_keeps_the_tail_above_what_the_log_holds)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -155,7 +155,7 @@ static void test_a_resync_start_keeps_the_tail_above_what_the_log_holds(void **s
     assert_int_equal(p->u.promise.commit.slot, 3);
 }
 
-static void test_a_resync_start_to_what_the_log_does_not_hold_empties_it(void **state)
+TEST(test_a_resync_start_to_what_the_log_does_not_hold_empties_it)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -188,7 +188,7 @@ static void test_a_resync_start_to_what_the_log_does_not_hold_empties_it(void **
  * The entries that the stream had matched may be gone after a resync begins, so the proposer must
  * open the stream again.
  */
-static void test_a_resync_start_closes_the_stream(void **state)
+TEST(test_a_resync_start_closes_the_stream)
 {
     struct rig *r = *state;
     acceptor_set_needs_resync(&r->a, true); /* This also closes a stream, so it must come first. */
@@ -204,7 +204,7 @@ static void test_a_resync_start_closes_the_stream(void **state)
     assert_null(find(r, ACCEPTOR_APPEND));
 }
 
-static void test_a_resync_start_within_what_is_not_durable_yet(void **state)
+TEST(test_a_resync_start_within_what_is_not_durable_yet)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -219,7 +219,7 @@ static void test_a_resync_start_within_what_is_not_durable_yet(void **state)
     assert_int_equal(r->a.durable, 6);
 }
 
-static void test_a_resync_start_is_upwards_and_for_those_that_need_it(void **state)
+TEST(test_a_resync_start_is_upwards_and_for_those_that_need_it)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -234,7 +234,7 @@ static void test_a_resync_start_is_upwards_and_for_those_that_need_it(void **sta
 }
 
 /* Complete is said at once where a stream is open: the proposer counts by an Accepted alone. */
-static void test_a_resync_that_is_complete_says_so(void **state)
+TEST(test_a_resync_that_is_complete_says_so)
 {
     struct rig *r = *state;
     acceptor_set_needs_resync(&r->a, true);
@@ -252,7 +252,7 @@ static void test_a_resync_that_is_complete_says_so(void **state)
 }
 
 /* The start of a resync brings the membership that was committed at its position. */
-static void test_a_resync_start_brings_the_membership(void **state)
+TEST(test_a_resync_start_brings_the_membership)
 {
     struct rig *r = *state;
     struct uuid others[3] = {{{1}}, {{2}}, {{3}}};
@@ -296,7 +296,7 @@ static void test_a_resync_start_brings_the_membership(void **state)
  * The resync does not show whether a membership above that position is chosen. This replica's vote
  * may have chosen it.
  */
-static void test_a_resync_start_below_an_uncommitted_membership_keeps_it(void **state)
+TEST(test_a_resync_start_below_an_uncommitted_membership_keeps_it)
 {
     struct rig *r = *state;
     struct membership committed = {.n_voters = 3, .voter = {r->identity, {{2}}, {{3}}}},
@@ -329,7 +329,7 @@ static void test_a_resync_start_below_an_uncommitted_membership_keeps_it(void **
 
 /* ---- retirement ---- */
 
-static void test_a_replica_that_was_voted_out_says_so(void **state)
+TEST(test_a_replica_that_was_voted_out_says_so)
 {
     struct rig *r = *state;
     struct membership with = {.n_voters = 3, .voter = {r->identity, {{2}}, {{3}}}};
@@ -365,26 +365,4 @@ static void test_a_replica_that_was_voted_out_says_so(void **state)
     assert_false(r->a.retired || acceptor_is_voter(&r->a));
 }
 
-#define T(f) cmocka_unit_test_setup_teardown(f, setup, teardown)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        T(test_catchup_keeps_a_matching_tail),
-        T(test_catchup_replaces_from_the_first_other_entry),
-        T(test_the_floor_of_a_peers_log_confirms_for_the_own_one),
-        T(test_catchup_that_cuts_what_was_matched_ends_the_stream),
-        T(test_stale_and_foreign_pieces_change_nothing),
-        T(test_a_piece_behind_an_uncommitted_slot_is_ignored),
-        T(test_a_resync_start_keeps_the_tail_above_what_the_log_holds),
-        T(test_a_resync_start_to_what_the_log_does_not_hold_empties_it),
-        T(test_a_resync_start_closes_the_stream),
-        T(test_a_resync_start_within_what_is_not_durable_yet),
-        T(test_a_resync_start_is_upwards_and_for_those_that_need_it),
-        T(test_a_resync_that_is_complete_says_so),
-        T(test_a_resync_start_brings_the_membership),
-        T(test_a_resync_start_below_an_uncommitted_membership_keeps_it),
-        T(test_a_replica_that_was_voted_out_says_so),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(setup, teardown));

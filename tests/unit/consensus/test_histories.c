@@ -10,7 +10,7 @@
 
 /* 1. "The newest contact has the newest log." Node 2 was talked to last, but got only an old entry;
  * what 0 and 1 chose is not there. */
-static void test_1_last_contact_is_not_the_newest_log(void **state)
+TEST(test_1_last_contact_is_not_the_newest_log)
 {
     struct px_cluster *c = begin(state, 3);
     attach(c, 0, NODE(0) | NODE(1));
@@ -40,7 +40,7 @@ static void test_1_last_contact_is_not_the_newest_log(void **state)
 }
 
 /* 1, second half: entries keep the ballot of their first proposal, whoever brings them. */
-static void test_1_old_entries_keep_their_ballot(void **state)
+TEST(test_1_old_entries_keep_their_ballot)
 {
     struct px_cluster *c = begin(state, 2);
     attach(c, 0, NODE(0) | NODE(1));
@@ -73,7 +73,7 @@ static void fork_at_node_0(struct px_cluster *c, uint32_t *mine)
 }
 
 /* 2. "My log reaches slot - 1." Both are three slots long. */
-static void test_2_equal_length_is_no_match(void **state)
+TEST(test_2_equal_length_is_no_match)
 {
     struct px_cluster *c = begin(state, 2);
     uint32_t w;
@@ -88,7 +88,7 @@ static void test_2_equal_length_is_no_match(void **state)
 }
 
 /* 3. "Chosen through 3, says the ballot that I promised." But slot 3 here is another one. */
-static void test_3_watermark_of_unmatched_slots(void **state)
+TEST(test_3_watermark_of_unmatched_slots)
 {
     struct px_cluster *c = begin(state, 2);
     uint32_t w;
@@ -122,7 +122,7 @@ static void test_3_watermark_of_unmatched_slots(void **state)
 
 /* 4. The old front end's stream to node 0 is open and full; meanwhile node 0 has learned from node
  * 1 what the new one chose. */
-static void test_4_old_stream_against_catch_up(void **state)
+TEST(test_4_old_stream_against_catch_up)
 {
     struct px_cluster *c = begin(state, 2);
     attach(c, 0, ALL);
@@ -149,7 +149,7 @@ static void test_4_old_stream_against_catch_up(void **state)
 
 /* 5. "The first Accept of a ballot cuts the tail." The bytes of an earlier connection arrive after
  * a later one has brought more, which is acknowledged. */
-static void test_5_replayed_stream_cuts_nothing(void **state)
+TEST(test_5_replayed_stream_cuts_nothing)
 {
     struct px_cluster *c = begin(state, 2);
     attach(c, 0, NODE(0) | NODE(1));
@@ -181,7 +181,7 @@ static void test_5_replayed_stream_cuts_nothing(void **state)
  * 6. A change from {0,1,2} to {2,3,4} reached only node 2. A proposer that assumed it would have
  * one majority without 0 and 1, and another without 3 and 4.
  */
-static void test_6_uncommitted_membership_decides_nothing(void **state)
+TEST(test_6_uncommitted_membership_decides_nothing)
 {
     struct px_cluster *c = px_new_group(1, 5, 3, 3);
     *state = c;
@@ -218,7 +218,7 @@ static void test_6_uncommitted_membership_decides_nothing(void **state)
 }
 
 /* ... and one that is completed moves the majority. */
-static void test_6_membership_change_completes(void **state)
+TEST(test_6_membership_change_completes)
 {
     struct px_cluster *c = px_new_group(1, 5, 3, 2);
     *state = c;
@@ -249,7 +249,7 @@ static void test_6_membership_change_completes(void **state)
 
 /* 7. Node 1 lost what its peers' logs do not reach any more. It answers, but no majority is made of
  * it. */
-static void test_7_needs_resync_is_no_voter(void **state)
+TEST(test_7_needs_resync_is_no_voter)
 {
     struct px_cluster *c = begin(state, 2);
     attach(c, 0, NODE(0) | NODE(2));
@@ -283,7 +283,7 @@ static void test_7_needs_resync_is_no_voter(void **state)
  * by then. Node 1 begins a resync at node 0's applied position, which is below b. Then 0's machine
  * is away, with no disk lost: b is on 1 and must be found there.
  */
-static void test_a_resync_start_forgets_nothing_that_its_vote_chose(void **state)
+TEST(test_a_resync_start_forgets_nothing_that_its_vote_chose)
 {
     struct px_cluster *c = begin(state, 2);
     attach(c, 0, ALL);
@@ -325,7 +325,7 @@ static void test_a_resync_start_forgets_nothing_that_its_vote_chose(void **state
  * After a crash before the resync's first checkpoint is durable, the node has its old position and
  * still does not vote.
  */
-static void test_a_resync_start_that_was_not_durable_has_not_been(void **state)
+TEST(test_a_resync_start_that_was_not_durable_has_not_been)
 {
     struct px_cluster *c = begin(state, 1);
     attach(c, 0, NODE(0) | NODE(1));
@@ -352,7 +352,7 @@ static void test_a_resync_start_that_was_not_durable_has_not_been(void **state)
 
 /* 8. A checkpoint (trim) and a restart later, the promise still stands against the old stream's
  * bytes. */
-static void test_8_promise_outlives_checkpoint_and_restart(void **state)
+TEST(test_8_promise_outlives_checkpoint_and_restart)
 {
     struct px_cluster *c = begin(state, 2);
     attach(c, 0, ALL);
@@ -382,7 +382,7 @@ static void test_8_promise_outlives_checkpoint_and_restart(void **state)
 
 /* 9. An Accept of the old ballot arrives when the Promise of the new one is under way to the disk:
  * it is not in the Promise, so it must not be acknowledged. */
-static void test_9_no_accept_behind_the_promise(void **state)
+TEST(test_9_no_accept_behind_the_promise)
 {
     struct px_cluster *c = begin(state, 2);
     attach(c, 0, NODE(0) | NODE(1));
@@ -414,7 +414,7 @@ static void test_9_no_accept_behind_the_promise(void **state)
 
 /* 10. The same place, a new process: its ballots are new. The answers to the old one's Prepare
  * count for nothing. */
-static void test_10_ballots_are_never_reused(void **state)
+TEST(test_10_ballots_are_never_reused)
 {
     struct px_cluster *c = begin(state, 1);
     px_front_start(c, 0);
@@ -437,7 +437,7 @@ static void test_10_ballots_are_never_reused(void **state)
 
 /* 12. Chosen by 0 and 1; 0's value rots, 1 is away. Nobody who answers can give it, but it may be
  * chosen: no attach before 1 is back. */
-static void test_12_lost_but_maybe_chosen(void **state)
+TEST(test_12_lost_but_maybe_chosen)
 {
     struct px_cluster *c = begin(state, 2);
     attach(c, 0, NODE(0) | NODE(1));
@@ -470,7 +470,7 @@ static void test_12_lost_but_maybe_chosen(void **state)
  * ... and an entry that only node 0 ever had is discarded as soon as both other nodes say so, but
  * not before.
  */
-static void test_12_lost_and_never_chosen(void **state)
+TEST(test_12_lost_and_never_chosen)
 {
     struct px_cluster *c = begin(state, 2);
     attach(c, 0, ALL);
@@ -495,7 +495,7 @@ static void test_12_lost_and_never_chosen(void **state)
 
 /* 13. Front 0 reads under the leases of 0 and 1. Node 1 restarts: front 1, with 1 and 2, must not
  * get anything chosen while front 0 may still read. */
-static void test_13_lease_outlives_a_restart(void **state)
+TEST(test_13_lease_outlives_a_restart)
 {
     struct px_cluster *c = begin(state, 2);
     c->lease_ns = PX_LEASE_NS;
@@ -527,7 +527,7 @@ static void test_13_lease_outlives_a_restart(void **state)
     all_equal(c, 1);
 }
 
-static void test_13_holder_is_named_and_release_frees(void **state)
+TEST(test_13_holder_is_named_and_release_frees)
 {
     struct px_cluster *c = begin(state, 2);
     c->lease_ns = PX_LEASE_NS;
@@ -555,7 +555,7 @@ static void test_13_holder_is_named_and_release_frees(void **state)
 /* 14. Front 0 was cut off with writes pending; front 1 served meanwhile. What front 0 still has
  * must not come after it.
  */
-static void test_14_no_resuming_after_a_foreign_session(void **state)
+TEST(test_14_no_resuming_after_a_foreign_session)
 {
     struct px_cluster *c = begin(state, 2);
     attach(c, 0, ALL);
@@ -588,7 +588,7 @@ static void test_14_no_resuming_after_a_foreign_session(void **state)
 
 /* ... but when nobody served in between it goes on: what is found is acknowledged once, the rest is
  * proposed again, in order. */
-static void test_14_resuming_when_nobody_served_between(void **state)
+TEST(test_14_resuming_when_nobody_served_between)
 {
     struct px_cluster *c = begin(state, 2);
     attach(c, 0, ALL);
@@ -621,7 +621,7 @@ static void test_14_resuming_when_nobody_served_between(void **state)
 
 /* All at once, in the middle of it: nothing that was acknowledged is missing, whatever landed of
  * the rest. */
-static void test_power_cut_of_everything(void **state)
+TEST(test_power_cut_of_everything)
 {
     struct px_cluster *c = begin(state, 1);
     attach(c, 0, ALL);
@@ -648,30 +648,4 @@ static void test_power_cut_of_everything(void **state)
             assert_true(node_has(c, 0, i));
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        T(test_1_last_contact_is_not_the_newest_log),
-        T(test_1_old_entries_keep_their_ballot),
-        T(test_2_equal_length_is_no_match),
-        T(test_3_watermark_of_unmatched_slots),
-        T(test_4_old_stream_against_catch_up),
-        T(test_5_replayed_stream_cuts_nothing),
-        T(test_6_uncommitted_membership_decides_nothing),
-        T(test_6_membership_change_completes),
-        T(test_7_needs_resync_is_no_voter),
-        T(test_a_resync_start_forgets_nothing_that_its_vote_chose),
-        T(test_a_resync_start_that_was_not_durable_has_not_been),
-        T(test_8_promise_outlives_checkpoint_and_restart),
-        T(test_9_no_accept_behind_the_promise),
-        T(test_10_ballots_are_never_reused),
-        T(test_12_lost_but_maybe_chosen),
-        T(test_12_lost_and_never_chosen),
-        T(test_13_lease_outlives_a_restart),
-        T(test_13_holder_is_named_and_release_frees),
-        T(test_14_no_resuming_after_a_foreign_session),
-        T(test_14_resuming_when_nobody_served_between),
-        T(test_power_cut_of_everything),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(NULL, teardown));

@@ -67,7 +67,7 @@ static struct px_cluster *replacing(void **state, uint32_t *w)
 /* The front end dies after each number of steps from proposing on. Its successor has the old
  * voter list, and no more than a majority of either; whatever it finds it ends, or it was
  * nothing. Then the group serves with one more of the old ones away, if the change was made. */
-static void test_a_change_survives_the_death_of_its_proposer_at_any_point(void **state)
+TEST(test_a_change_survives_the_death_of_its_proposer_at_any_point)
 {
     bool made[2] = {false, false}, over = false;
     for (unsigned steps = 0; !over; steps++) {
@@ -109,7 +109,7 @@ static void test_a_change_survives_the_death_of_its_proposer_at_any_point(void *
 
 /* 0 was away while it was replaced. Back again it hears of it from its peers, and says so; it is no
  * part of any majority. */
-static void test_a_replaced_voter_that_returns_is_retired(void **state)
+TEST(test_a_replaced_voter_that_returns_is_retired)
 {
     uint32_t w;
     struct px_cluster *c = replacing(state, &w);
@@ -156,7 +156,7 @@ static void test_a_replaced_voter_that_returns_is_retired(void **state)
 /* 18. Node 1's disk is replaced by an empty disk, which is no voter. With that disk and node 2
  * there is no majority of {0, 1, 2}, and what 0 and 1 chose is not forgotten. As a learner it gets
  * everything and takes the lost one's place. */
-static void test_18_a_wiped_disk_is_somebody_else(void **state)
+TEST(test_18_a_wiped_disk_is_somebody_else)
 {
     struct px_cluster *c = begin(state, 2);
     attach(c, 0, NODE(0) | NODE(1));
@@ -209,7 +209,7 @@ static void test_18_a_wiped_disk_is_somebody_else(void **state)
 
 /* The complete learner alone holds the newest log: it may be chosen, and what it holds of the
  * change is found in it. */
-static void test_three_to_five_and_back(void **state)
+TEST(test_three_to_five_and_back)
 {
     struct px_cluster *c = px_new_group(1, 5, 3, 1);
     c->lease_ns = 0;
@@ -252,13 +252,4 @@ static void test_three_to_five_and_back(void **state)
     acked(c, x);
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        T(test_a_change_survives_the_death_of_its_proposer_at_any_point),
-        T(test_a_replaced_voter_that_returns_is_retired),
-        T(test_18_a_wiped_disk_is_somebody_else),
-        T(test_three_to_five_and_back),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(NULL, teardown));

@@ -5,7 +5,7 @@
 
 /* ---- logs as runs ---- */
 
-static void test_log_match(void **state)
+TEST(test_log_match)
 {
     struct paxos_log *a = &EMPTY_LOG, *b = &EMPTY_LOG;
     struct log_pos m;
@@ -40,7 +40,7 @@ static void test_log_match(void **state)
 
 /* Wrong rule 1: the ballot of the last entry decides, then the length; not the length, not the last
  * contact. */
-static void test_order_of_logs(void **state)
+TEST(test_order_of_logs)
 {
     struct log_pos longer = pos(9, A(1)), newer = pos(5, A(2)), newest = pos(6, A(2));
     assert_true(log_pos_compare(&newer, &longer) > 0);
@@ -48,7 +48,7 @@ static void test_order_of_logs(void **state)
     assert_int_equal(log_pos_compare(&newer, &newer), 0);
 }
 
-static void test_runs_from_outside_are_checked(void **state)
+TEST(test_runs_from_outside_are_checked)
 {
     struct log_pos base = pos(2, A(1));
     struct run ok[] = {{A(1), 3, 4}, {A(2), 5, 5}};
@@ -85,7 +85,7 @@ static void assert_conflict(const struct log_history *a, const struct log_histor
     assert_int_equal(log_history_conflict(b, a), slot);
 }
 
-static void test_prefixes_of_one_log_never_conflict(void **state)
+TEST(test_prefixes_of_one_log_never_conflict)
 {
     struct log_history whole = {0}, prefix = {0};
     for (uint64_t slot = 1; slot <= 30; slot++)
@@ -99,7 +99,7 @@ static void test_prefixes_of_one_log_never_conflict(void **state)
     }
 }
 
-static void test_histories_conflict_where_ballots_differ(void **state)
+TEST(test_histories_conflict_where_ballots_differ)
 {
     struct log_history a = {0}, b = {0};
     add(&a, 1, 5, A(1));
@@ -112,7 +112,7 @@ static void test_histories_conflict_where_ballots_differ(void **state)
     assert_int_equal(log_history_conflict_at(&b, &(struct log_pos){.slot = 6, .e = A(1)}), 6);
 }
 
-static void test_a_gap_proves_only_a_falling_ballot(void **state)
+TEST(test_a_gap_proves_only_a_falling_ballot)
 {
     struct log_history resynced = {0}, lower = {0}, higher = {0};
     add(&resynced, 1, 5, A(1));
@@ -124,7 +124,7 @@ static void test_a_gap_proves_only_a_falling_ballot(void **state)
     assert_conflict(&resynced, &higher, 6);
 }
 
-static void test_a_full_history_drops_its_oldest_run(void **state)
+TEST(test_a_full_history_drops_its_oldest_run)
 {
     struct log_history h = {0}, old = {0};
     add(&old, 1, 2, A(1));
@@ -137,7 +137,7 @@ static void test_a_full_history_drops_its_oldest_run(void **state)
     assert_false(log_history_agree(&h, &old));
 }
 
-static void test_the_lowest_of_several_conflicts_is_reported(void **state)
+TEST(test_the_lowest_of_several_conflicts_is_reported)
 {
     struct log_history a = {0}, b = {0};
     add(&a, 1, 10, A(1));
@@ -147,7 +147,7 @@ static void test_the_lowest_of_several_conflicts_is_reported(void **state)
     assert_conflict(&a, &b, 6);
 }
 
-static void test_a_falling_ballot_restarts_the_history(void **state)
+TEST(test_a_falling_ballot_restarts_the_history)
 {
     struct log_history h = {0}, other = {0};
     add(&h, 1, 5, B(2));
@@ -157,20 +157,4 @@ static void test_a_falling_ballot_restarts_the_history(void **state)
     assert_conflict(&h, &other, 0);
 }
 
-#define T(f) cmocka_unit_test_setup_teardown(f, setup, teardown)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        T(test_log_match),
-        T(test_order_of_logs),
-        T(test_runs_from_outside_are_checked),
-        T(test_prefixes_of_one_log_never_conflict),
-        T(test_histories_conflict_where_ballots_differ),
-        T(test_a_gap_proves_only_a_falling_ballot),
-        T(test_a_full_history_drops_its_oldest_run),
-        T(test_the_lowest_of_several_conflicts_is_reported),
-        T(test_a_falling_ballot_restarts_the_history),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(setup, teardown));

@@ -5,7 +5,7 @@
 
 /* ---- P1 ---- */
 
-static void test_a_healthy_holder_is_not_disturbed(void **state)
+TEST(test_a_healthy_holder_is_not_disturbed)
 {
     struct rig *r = *state;
     for (unsigned i = 0; i < N; i++)
@@ -30,7 +30,7 @@ static void test_a_healthy_holder_is_not_disturbed(void **state)
     assert_int_equal(r->p.ballot.round, 5); /* above everything heard */
 }
 
-static void test_no_majority_to_ask(void **state)
+TEST(test_no_majority_to_ask)
 {
     struct rig *r = *state;
     up(r, 0);
@@ -48,7 +48,7 @@ static void test_no_majority_to_ask(void **state)
     assert_int_equal(r->p.state, PROPOSER_PREPARING);
 }
 
-static void test_one_leftover_lease_does_not_stop_a_majority(void **state)
+TEST(test_one_leftover_lease_does_not_stop_a_majority)
 {
     struct rig *r = *state;
     preparing(r);
@@ -60,7 +60,7 @@ static void test_one_leftover_lease_does_not_stop_a_majority(void **state)
     assert_int_equal(r->p.state, PROPOSER_RECOVERING);
 }
 
-static void test_losers_release_and_back_off(void **state)
+TEST(test_losers_release_and_back_off)
 {
     struct rig *r = *state;
     preparing(r);
@@ -83,7 +83,7 @@ static void test_losers_release_and_back_off(void **state)
     assert_true(r->p.retry_at_ns - r->now > 4 * first);
 }
 
-static void test_two_refusals_by_lease_end_the_attempt(void **state)
+TEST(test_two_refusals_by_lease_end_the_attempt)
 {
     struct rig *r = *state;
     preparing(r);
@@ -95,7 +95,7 @@ static void test_two_refusals_by_lease_end_the_attempt(void **state)
     assert_true(r->p.retry_at_ns >= r->now + 300 * MS);
 }
 
-static void test_an_attempt_without_answers_ends(void **state)
+TEST(test_an_attempt_without_answers_ends)
 {
     struct rig *r = *state;
     preparing(r);
@@ -128,7 +128,7 @@ static void lose(struct rig *r, struct entry **e)
     assert_int_equal(r->p.ballot.round, 8);
 }
 
-static void test_own_writes_found_and_not_found(void **state)
+TEST(test_own_writes_found_and_not_found)
 {
     struct rig *r = *state;
     struct entry *e[5];
@@ -166,7 +166,7 @@ static void test_own_writes_found_and_not_found(void **state)
 
 /* An attempt that sees a shorter log fails; the next one finds the writes after all. They must not
  * have been given back in between. */
-static void test_a_place_that_comes_back(void **state)
+TEST(test_a_place_that_comes_back)
 {
     struct rig *r = *state;
     struct entry *e[5];
@@ -199,7 +199,7 @@ static void test_a_place_that_comes_back(void **state)
 }
 
 /* Wrong rule 14. */
-static void test_fenced_by_a_foreign_session_start(void **state)
+TEST(test_fenced_by_a_foreign_session_start)
 {
     struct rig *r = *state;
     struct entry *e[5];
@@ -217,7 +217,7 @@ static void test_fenced_by_a_foreign_session_start(void **state)
     assert_int_equal(r->n, 0); /* never resumes by itself */
 }
 
-static void test_fenced_by_a_foreign_base(void **state)
+TEST(test_fenced_by_a_foreign_base)
 {
     struct rig *r = *state;
     struct entry *e[5];
@@ -230,7 +230,7 @@ static void test_fenced_by_a_foreign_base(void **state)
 
 /* ---- P8: leases ---- */
 
-static void test_leases_count_from_the_send_time(void **state)
+TEST(test_leases_count_from_the_send_time)
 {
     struct rig *r = *state;
     serving(r);
@@ -251,7 +251,7 @@ static void test_leases_count_from_the_send_time(void **state)
     assert_false(proposer_can_read(&r->p, r->now + LEASE, &watermark));
 }
 
-static void test_no_reads_without_serving(void **state)
+TEST(test_no_reads_without_serving)
 {
     struct rig *r = *state;
     preparing(r);
@@ -269,7 +269,7 @@ static void test_no_reads_without_serving(void **state)
     assert_false(proposer_can_read(&r->p, r->now, &watermark));
 }
 
-static void test_no_lease_is_renewed_without_links_to_a_quorum(void **state)
+TEST(test_no_lease_is_renewed_without_links_to_a_quorum)
 {
     struct rig *r = *state;
     serving(r);
@@ -282,7 +282,7 @@ static void test_no_lease_is_renewed_without_links_to_a_quorum(void **state)
     assert_int_equal(sent(r, 0, MSG_BEAT)->msg.u.beat.lease_ns, LEASE);
 }
 
-static void test_leases_off(void **state)
+TEST(test_leases_off)
 {
     struct rig *r = *state;
     r->params.lease_ns = 0;
@@ -294,7 +294,7 @@ static void test_leases_off(void **state)
 
 /* ---- ends and dead ends ---- */
 
-static void test_detach(void **state)
+TEST(test_detach)
 {
     struct rig *r = *state;
     serving(r);
@@ -309,7 +309,7 @@ static void test_detach(void **state)
     assert_int_equal(n_sent(r, MSG_QUERY), 3);
 }
 
-static void test_a_start_that_gets_stuck_is_tried_anew(void **state)
+TEST(test_a_start_that_gets_stuck_is_tried_anew)
 {
     struct rig *r = *state;
     preparing(r);
@@ -327,27 +327,4 @@ static void test_a_start_that_gets_stuck_is_tried_anew(void **state)
     assert_int_equal(r->p.chosen, 0);
 }
 
-#define T(f) cmocka_unit_test_setup_teardown(f, setup, teardown)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        T(test_a_healthy_holder_is_not_disturbed),
-        T(test_no_majority_to_ask),
-        T(test_one_leftover_lease_does_not_stop_a_majority),
-        T(test_losers_release_and_back_off),
-        T(test_two_refusals_by_lease_end_the_attempt),
-        T(test_an_attempt_without_answers_ends),
-        T(test_own_writes_found_and_not_found),
-        T(test_a_place_that_comes_back),
-        T(test_fenced_by_a_foreign_session_start),
-        T(test_fenced_by_a_foreign_base),
-        T(test_leases_count_from_the_send_time),
-        T(test_no_reads_without_serving),
-        T(test_no_lease_is_renewed_without_links_to_a_quorum),
-        T(test_leases_off),
-        T(test_detach),
-        T(test_a_start_that_gets_stuck_is_tried_anew),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(setup, teardown));

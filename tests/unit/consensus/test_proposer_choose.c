@@ -7,7 +7,7 @@
 
 /* Wrong rule 1: by length, slot 9 of ballot 1 would win, and with it slot 5 of ballot 2, which may
  * be chosen, would be lost. */
-static void test_best_log_by_ballot_then_length(void **state)
+TEST(test_best_log_by_ballot_then_length)
 {
     struct rig *r = *state;
     preparing(r);
@@ -52,7 +52,7 @@ static void test_best_log_by_ballot_then_length(void **state)
 }
 
 /* Wrong rule 7: whoever needs a resync promises, but its log is neither chosen nor counted. */
-static void test_needs_resync_is_no_vote(void **state)
+TEST(test_needs_resync_is_no_vote)
 {
     struct rig *r = *state;
     preparing(r);
@@ -67,7 +67,7 @@ static void test_needs_resync_is_no_vote(void **state)
     assert_true(ballot_equal(&last.e, &e));
 }
 
-static void test_answers_that_cannot_be(void **state)
+TEST(test_answers_that_cannot_be)
 {
     struct rig *r = *state;
     preparing(r);
@@ -98,7 +98,7 @@ static struct log_text with_two_memberships(void)
 
 /* Wrong rule 6: the uncommitted membership in the chosen log asks for both quorums, and replaces
  * nothing. */
-static void test_uncommitted_membership_needs_both(void **state)
+TEST(test_uncommitted_membership_needs_both)
 {
     struct rig *r = *state;
     begin(r, 5);
@@ -137,7 +137,7 @@ static void test_uncommitted_membership_needs_both(void **state)
 
 /* One slot, two memberships: a disk that was put in by making the group anew on it. A majority of
  * the wrong one would not meet those that chose. */
-static void test_conflicting_memberships_are_not_believed(void **state)
+TEST(test_conflicting_memberships_are_not_believed)
 {
     struct rig *r = *state;
     preparing(r);
@@ -149,7 +149,7 @@ static void test_conflicting_memberships_are_not_believed(void **state)
     assert_int_equal(n_sent(r, MSG_RELEASE), 3);
 }
 
-static void test_new_voters_alone_are_no_quorum(void **state)
+TEST(test_new_voters_alone_are_no_quorum)
 {
     struct rig *r = *state;
     begin(r, 5);
@@ -165,7 +165,7 @@ static void test_new_voters_alone_are_no_quorum(void **state)
 
 /* The membership's value was lost at those who listed their logs: it comes with a value, and asks
  * for both all the same. */
-static void test_membership_found_by_its_value(void **state)
+TEST(test_membership_found_by_its_value)
 {
     struct rig *r = *state;
     begin(r, 4);
@@ -192,7 +192,7 @@ static void test_membership_found_by_its_value(void **state)
  * Wrong rule 12: two of three replicas have or had the entry. It may be chosen, even if they cannot
  * supply it now.
  */
-static void test_lost_slot_that_may_be_chosen_is_waited_for(void **state)
+TEST(test_lost_slot_that_may_be_chosen_is_waited_for)
 {
     struct rig *r = *state;
     preparing(r);
@@ -223,7 +223,7 @@ static void test_lost_slot_that_may_be_chosen_is_waited_for(void **state)
     assert_int_equal(r->p.session_slot, 4);
 }
 
-static void test_lost_slot_that_was_never_chosen_is_cut(void **state)
+TEST(test_lost_slot_that_was_never_chosen_is_cut)
 {
     struct rig *r = *state;
     preparing(r);
@@ -245,7 +245,7 @@ static void test_lost_slot_that_was_never_chosen_is_cut(void **state)
 }
 
 /* Its own m is below what it lost, so that the stream fills it. */
-static void test_a_replica_is_opened_below_what_it_lost(void **state)
+TEST(test_a_replica_is_opened_below_what_it_lost)
 {
     struct rig *r = *state;
     preparing(r);
@@ -273,7 +273,7 @@ static void test_a_replica_is_opened_below_what_it_lost(void **state)
     assert_int_equal(sent(r, 1, MSG_OPEN)->msg.u.open.at.slot, 3);
 }
 
-static void test_lost_at_two_is_never_shortened(void **state)
+TEST(test_lost_at_two_is_never_shortened)
 {
     struct rig *r = *state;
     preparing(r);
@@ -294,7 +294,7 @@ static void test_lost_at_two_is_never_shortened(void **state)
     assert_int_equal(r->p.state, PROPOSER_RECOVERING);
 }
 
-static void test_a_holder_that_cannot_give_it_is_not_the_last(void **state)
+TEST(test_a_holder_that_cannot_give_it_is_not_the_last)
 {
     struct rig *r = *state;
     preparing(r);
@@ -318,7 +318,7 @@ static void test_a_holder_that_cannot_give_it_is_not_the_last(void **state)
 
 /* ---- a tail that is too long ---- */
 
-static void test_a_tail_longer_than_the_ring(void **state)
+TEST(test_a_tail_longer_than_the_ring)
 {
     struct rig *r = *state;
     preparing(r);
@@ -346,7 +346,7 @@ static void test_a_tail_longer_than_the_ring(void **state)
  * (test_what_nobody_can_serve_passes_through_the_ring), and they do not fit. The group goes on with
  * what does: its committed slots are for catch-up to bring, as soon as anybody can.
  */
-static void test_what_nobody_can_serve_does_not_fit(void **state)
+TEST(test_what_nobody_can_serve_does_not_fit)
 {
     struct rig *r = *state;
     preparing(r);
@@ -379,7 +379,7 @@ static void test_what_nobody_can_serve_does_not_fit(void **state)
  * 32 values are asked for at a time. A replica answers "not found" for an entry that is not next.
  * The proposer still requests the earlier entries, and requests that entry from another replica.
  */
-static void test_not_found_before_it_was_asked_for(void **state)
+TEST(test_not_found_before_it_was_asked_for)
 {
     struct rig *r = *state;
     static struct proposer_slot ring[64];
@@ -405,7 +405,7 @@ static void test_not_found_before_it_was_asked_for(void **state)
  * the own one. The proposer abandons the ballot and keeps its entry. The next attempt finds that a
  * replica has learned of a commit.
  */
-static void test_a_log_of_as_many_sessions_as_there_are_runs(void **state)
+TEST(test_a_log_of_as_many_sessions_as_there_are_runs)
 {
     struct rig *r = *state;
     static struct proposer_slot ring[2 * RUNS_MAX];
@@ -450,27 +450,4 @@ static void test_a_log_of_as_many_sessions_as_there_are_runs(void **state)
     assert_int_equal(sent(r, 0, MSG_OPEN)->msg.u.open.at.slot, RUNS_MAX);
 }
 
-#define T(f) cmocka_unit_test_setup_teardown(f, setup, teardown)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        T(test_best_log_by_ballot_then_length),
-        T(test_needs_resync_is_no_vote),
-        T(test_answers_that_cannot_be),
-        T(test_uncommitted_membership_needs_both),
-        T(test_conflicting_memberships_are_not_believed),
-        T(test_new_voters_alone_are_no_quorum),
-        T(test_membership_found_by_its_value),
-        T(test_lost_slot_that_may_be_chosen_is_waited_for),
-        T(test_lost_slot_that_was_never_chosen_is_cut),
-        T(test_a_replica_is_opened_below_what_it_lost),
-        T(test_lost_at_two_is_never_shortened),
-        T(test_a_holder_that_cannot_give_it_is_not_the_last),
-        T(test_a_tail_longer_than_the_ring),
-        T(test_what_nobody_can_serve_does_not_fit),
-        T(test_not_found_before_it_was_asked_for),
-        T(test_a_log_of_as_many_sessions_as_there_are_runs),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(setup, teardown));

@@ -20,7 +20,7 @@ static int setup_with_learner(void **state)
     return 0;
 }
 
-static void a_learner_gets_them_together(void **state)
+TEST(a_learner_gets_them_together)
 {
     struct rig *r = *state;
     assert_int_equal(proposer_due_ns(&r->p), 0);
@@ -49,7 +49,7 @@ static void a_learner_gets_them_together(void **state)
     assert_int_equal(proposer_due_ns(&r->p), 0);
 }
 
-static void a_voter_that_needs_a_resync_waits_until_it_is_complete(void **state)
+TEST(a_voter_that_needs_a_resync_waits_until_it_is_complete)
 {
     struct rig *r = *state;
     received(r, 2, 1);
@@ -61,7 +61,7 @@ static void a_voter_that_needs_a_resync_waits_until_it_is_complete(void **state)
     assert_int_equal(sent(r, 2, MSG_ACCEPT)->slot, 2);
 }
 
-static void much_does_not_wait(void **state)
+TEST(much_does_not_wait)
 {
     struct rig *r = *state;
     for (unsigned i = 0; i < RING / 8; i++) {
@@ -74,7 +74,7 @@ static void much_does_not_wait(void **state)
     assert_int_equal(n_sent(r, MSG_ACCEPT), N + RING / 8 + 1);
 }
 
-static void who_leaves_leaves_nothing_unsent(void **state)
+TEST(who_leaves_leaves_nothing_unsent)
 {
     struct rig *r = *state;
     write_one(r);
@@ -88,7 +88,7 @@ static void who_leaves_leaves_nothing_unsent(void **state)
 
 /* Who was voted out, and is no learner any more, leaves the stream when it says next that it was
  * voted out. Until then entries may be waiting for it. */
-static void a_learner_that_was_voted_out_is_dismissed(void **state)
+TEST(a_learner_that_was_voted_out_is_dismissed)
 {
     struct rig *r = *state;
     struct msg m = answer(r, MSG_BEAT_ACK);
@@ -113,15 +113,4 @@ static void a_learner_that_was_voted_out_is_dismissed(void **state)
     assert_int_equal(r->p.floor, 5);
 }
 
-int main(void)
-{
-#define T(f) cmocka_unit_test_setup_teardown(f, setup_with_learner, teardown)
-    const struct CMUnitTest tests[] = {
-        T(a_learner_gets_them_together),
-        T(a_voter_that_needs_a_resync_waits_until_it_is_complete),
-        T(much_does_not_wait),
-        T(who_leaves_leaves_nothing_unsent),
-        T(a_learner_that_was_voted_out_is_dismissed),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(setup_with_learner, teardown));

@@ -7,7 +7,7 @@
 
 /* ---- links and messages ---- */
 
-static void links_that_are_not_there_say_nothing(void **state)
+TEST(links_that_are_not_there_say_nothing)
 {
     struct rig *r = *state;
     up(r, 0);
@@ -27,7 +27,7 @@ static void links_that_are_not_there_say_nothing(void **state)
     assert_false(r->p.replica[1].answered_query);
 }
 
-static void answers_about_something_else_are_no_answers(void **state)
+TEST(answers_about_something_else_are_no_answers)
 {
     struct rig *r = *state;
     for (unsigned i = 0; i < N; i++)
@@ -59,7 +59,7 @@ static void answers_about_something_else_are_no_answers(void **state)
 }
 
 /* A round that nothing could outbid would shut the group for ever. */
-static void rounds_beyond_all_bounds_are_damage(void **state)
+TEST(rounds_beyond_all_bounds_are_damage)
 {
     struct rig *r = *state;
     for (unsigned i = 0; i < N; i++)
@@ -76,7 +76,7 @@ static void rounds_beyond_all_bounds_are_damage(void **state)
     assert_int_equal(r->p.max_round, 1);
 }
 
-static void an_unknown_group_is_asked_again_later(void **state)
+TEST(an_unknown_group_is_asked_again_later)
 {
     struct rig *r = *state;
     serving(r);
@@ -95,7 +95,7 @@ static void an_unknown_group_is_asked_again_later(void **state)
     assert_non_null(sent(r, 2, MSG_OPEN));
 }
 
-static void a_promise_counts_once_and_a_late_refusal_not_at_all(void **state)
+TEST(a_promise_counts_once_and_a_late_refusal_not_at_all)
 {
     struct rig *r = *state;
     preparing(r);
@@ -111,7 +111,7 @@ static void a_promise_counts_once_and_a_late_refusal_not_at_all(void **state)
     assert_int_equal(r->p.state, PROPOSER_RECOVERING);
 }
 
-static void opened_elsewhere_or_twice_is_not_opened(void **state)
+TEST(opened_elsewhere_or_twice_is_not_opened)
 {
     struct rig *r = *state;
     preparing(r);
@@ -139,7 +139,7 @@ static void opened_elsewhere_or_twice_is_not_opened(void **state)
 }
 
 /* Committed there is not what stands here: whatever happened to it, no stream can begin. */
-static void a_replica_that_committed_something_else_is_left_alone(void **state)
+TEST(a_replica_that_committed_something_else_is_left_alone)
 {
     struct rig *r = *state;
     serving(r);
@@ -153,7 +153,7 @@ static void a_replica_that_committed_something_else_is_left_alone(void **state)
     assert_int_equal(n_sent(r, MSG_OPEN), 0);
 }
 
-static void a_commit_from_beyond_the_log_is_not_opened_at(void **state)
+TEST(a_commit_from_beyond_the_log_is_not_opened_at)
 {
     struct rig *r = *state;
     serving(r);
@@ -165,7 +165,7 @@ static void a_commit_from_beyond_the_log_is_not_opened_at(void **state)
 
 /* ---- the session entry ---- */
 
-static void session_entries_that_nobody_needs_are_given_back(void **state)
+TEST(session_entries_that_nobody_needs_are_given_back)
 {
     struct rig *r = *state;
     step(r, (struct proposer_event){.type = PROPOSER_SESSION_ENTRY});
@@ -202,7 +202,7 @@ static void session_entries_that_nobody_needs_are_given_back(void **state)
 
 /* ---- memberships ---- */
 
-static void promises_with_impossible_memberships_are_no_promises(void **state)
+TEST(promises_with_impossible_memberships_are_no_promises)
 {
     struct rig *r = *state;
     preparing(r);
@@ -223,7 +223,7 @@ static void promises_with_impossible_memberships_are_no_promises(void **state)
     }
 }
 
-static void other_voters_in_the_same_slot_are_a_conflict(void **state)
+TEST(other_voters_in_the_same_slot_are_a_conflict)
 {
     struct rig *r = *state;
     begin(r, 4);
@@ -237,7 +237,7 @@ static void other_voters_in_the_same_slot_are_a_conflict(void **state)
 }
 
 /* A voter without a link counts as one that never answers. */
-static void a_voter_without_a_link_may_be_missing(void **state)
+TEST(a_voter_without_a_link_may_be_missing)
 {
     struct rig *r = *state;
     begin(r, 2);
@@ -256,7 +256,7 @@ static void a_voter_without_a_link_may_be_missing(void **state)
 }
 
 /* What one replica lists as uncommitted, another one's commit makes committed. */
-static void a_listed_membership_below_w_is_the_committed_one(void **state)
+TEST(a_listed_membership_below_w_is_the_committed_one)
 {
     struct rig *r = *state;
     begin(r, 4);
@@ -277,7 +277,7 @@ static void a_listed_membership_below_w_is_the_committed_one(void **state)
 
 /* Two of them in one log, in either order of hearing: the first is committed, for the second was
  * proposed only then. */
-static void of_two_listed_memberships_the_first_is_committed(void **state)
+TEST(of_two_listed_memberships_the_first_is_committed)
 {
     struct rig *r = *state;
     for (unsigned first = 0; first < 2; first++) {
@@ -300,7 +300,7 @@ static void of_two_listed_memberships_the_first_is_committed(void **state)
     }
 }
 
-static void a_membership_of_another_log_is_not_adopted(void **state)
+TEST(a_membership_of_another_log_is_not_adopted)
 {
     struct rig *r = *state;
     preparing(r);
@@ -318,7 +318,7 @@ static void a_membership_of_another_log_is_not_adopted(void **state)
 }
 
 /* Cut with the tail that nobody can give and nobody chose. */
-static void a_membership_in_a_lost_tail_goes_with_it(void **state)
+TEST(a_membership_in_a_lost_tail_goes_with_it)
 {
     struct rig *r = *state;
     preparing(r);
@@ -345,7 +345,7 @@ static struct entry *member_of(struct rig *r, const struct membership *m)
     return e;
 }
 
-static void impossible_memberships_are_not_proposed(void **state)
+TEST(impossible_memberships_are_not_proposed)
 {
     struct rig *r = *state;
     serving(r);
@@ -367,7 +367,7 @@ static void impossible_memberships_are_not_proposed(void **state)
     assert_false(r->p.has_uncommitted);
 }
 
-static void a_membership_below_a_lost_tail_stays(void **state)
+TEST(a_membership_below_a_lost_tail_stays)
 {
     struct rig *r = *state;
     preparing(r);
@@ -388,7 +388,7 @@ static void a_membership_below_a_lost_tail_stays(void **state)
 }
 
 /* Listed, though its log does not reach there: of a tail that was cut meanwhile. */
-static void a_membership_beyond_its_own_log_is_not_adopted(void **state)
+TEST(a_membership_beyond_its_own_log_is_not_adopted)
 {
     struct rig *r = *state;
     preparing(r);
@@ -402,7 +402,7 @@ static void a_membership_beyond_its_own_log_is_not_adopted(void **state)
     assert_false(r->p.has_uncommitted);
 }
 
-static void memberships_told_by_values_take_their_place_in_the_order(void **state)
+TEST(memberships_told_by_values_take_their_place_in_the_order)
 {
     struct rig *r = *state;
     begin(r, 4);
@@ -440,7 +440,7 @@ static void memberships_told_by_values_take_their_place_in_the_order(void **stat
     assert_int_equal(r->p.uncommitted.slot, 3);
 }
 
-static void a_group_with_a_voter_without_a_link_serves(void **state)
+TEST(a_group_with_a_voter_without_a_link_serves)
 {
     struct rig *r = *state;
     begin(r, 2);
@@ -473,7 +473,7 @@ static void lost_ballot(struct rig *r)
     assert_int_equal(r->p.ballot.round, 8);
 }
 
-static void own_writes_that_others_know_to_be_chosen_are_done(void **state)
+TEST(own_writes_that_others_know_to_be_chosen_are_done)
 {
     struct rig *r = *state;
     lost_ballot(r);
@@ -495,7 +495,7 @@ static void own_writes_that_others_know_to_be_chosen_are_done(void **state)
 
 /* A session start of an attempt that came to nothing, lost by the one that has it, where own writes
  * stood before. */
-static void a_cut_where_own_writes_stood_leaves_them_unplaced(void **state)
+TEST(a_cut_where_own_writes_stood_leaves_them_unplaced)
 {
     struct rig *r = *state;
     lost_ballot(r);
@@ -528,7 +528,7 @@ static void a_cut_where_own_writes_stood_leaves_them_unplaced(void **state)
     assert_int_equal(r->effect[3].type, PROPOSER_CHOSEN);
 }
 
-static void fenced_with_own_writes_found_lets_go_of_all(void **state)
+TEST(fenced_with_own_writes_found_lets_go_of_all)
 {
     struct rig *r = *state;
     lost_ballot(r);
@@ -547,7 +547,7 @@ static void fenced_with_own_writes_found_lets_go_of_all(void **state)
     assert_int_equal(r->p.state, PROPOSER_FENCED);
 }
 
-static void a_conflict_while_it_served_does_not_shake_what_it_knows(void **state)
+TEST(a_conflict_while_it_served_does_not_shake_what_it_knows)
 {
     struct rig *r = *state;
     lost_ballot(r);
@@ -563,7 +563,7 @@ static void a_conflict_while_it_served_does_not_shake_what_it_knows(void **state
 
 /* ---- values ---- */
 
-static void values_that_are_not_what_was_asked_for_are_asked_elsewhere(void **state)
+TEST(values_that_are_not_what_was_asked_for_are_asked_elsewhere)
 {
     struct rig *r = *state;
     struct log_text t = {.n_runs = 1, .run = {{other(1), 1, 2}}, .commit = pos(1, other(1))};
@@ -597,7 +597,7 @@ static void values_that_are_not_what_was_asked_for_are_asked_elsewhere(void **st
     }
 }
 
-static void a_value_that_comes_before_the_log_is_chosen_is_not_taken(void **state)
+TEST(a_value_that_comes_before_the_log_is_chosen_is_not_taken)
 {
     struct rig *r = *state;
     preparing(r);
@@ -605,7 +605,7 @@ static void a_value_that_comes_before_the_log_is_chosen_is_not_taken(void **stat
     assert_int_equal(r->n, 0);
 }
 
-static void a_membership_that_is_known_already_changes_nothing_by_its_value(void **state)
+TEST(a_membership_that_is_known_already_changes_nothing_by_its_value)
 {
     struct rig *r = *state;
     begin(r, 4);
@@ -626,7 +626,7 @@ static void a_membership_that_is_known_already_changes_nothing_by_its_value(void
 
 /* ---- logs that can't be begun with ---- */
 
-static void a_commit_that_no_voter_holds_ends_the_attempt(void **state)
+TEST(a_commit_that_no_voter_holds_ends_the_attempt)
 {
     struct rig *r = *state;
     preparing(r);
@@ -641,7 +641,7 @@ static void a_commit_that_no_voter_holds_ends_the_attempt(void **state)
 }
 
 /* It has to pass through here, and does not fit: nothing is begun that could not be ended. */
-static void a_tail_that_no_quorum_holds_and_the_ring_cannot(void **state)
+TEST(a_tail_that_no_quorum_holds_and_the_ring_cannot)
 {
     struct rig *r = *state;
     preparing(r);
@@ -688,41 +688,4 @@ static void a_tail_that_no_quorum_holds_and_the_ring_cannot(void **state)
     assert_int_equal(r->p.state, PROPOSER_WAITING);
 }
 
-#define T(f) cmocka_unit_test_setup_teardown(f, setup, teardown)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        T(links_that_are_not_there_say_nothing),
-        T(answers_about_something_else_are_no_answers),
-        T(rounds_beyond_all_bounds_are_damage),
-        T(an_unknown_group_is_asked_again_later),
-        T(a_promise_counts_once_and_a_late_refusal_not_at_all),
-        T(opened_elsewhere_or_twice_is_not_opened),
-        T(a_replica_that_committed_something_else_is_left_alone),
-        T(a_commit_from_beyond_the_log_is_not_opened_at),
-        T(session_entries_that_nobody_needs_are_given_back),
-        T(promises_with_impossible_memberships_are_no_promises),
-        T(other_voters_in_the_same_slot_are_a_conflict),
-        T(a_voter_without_a_link_may_be_missing),
-        T(a_listed_membership_below_w_is_the_committed_one),
-        T(of_two_listed_memberships_the_first_is_committed),
-        T(a_membership_of_another_log_is_not_adopted),
-        T(a_membership_in_a_lost_tail_goes_with_it),
-        T(impossible_memberships_are_not_proposed),
-        T(a_membership_below_a_lost_tail_stays),
-        T(a_membership_beyond_its_own_log_is_not_adopted),
-        T(memberships_told_by_values_take_their_place_in_the_order),
-        T(a_group_with_a_voter_without_a_link_serves),
-        T(own_writes_that_others_know_to_be_chosen_are_done),
-        T(a_cut_where_own_writes_stood_leaves_them_unplaced),
-        T(fenced_with_own_writes_found_lets_go_of_all),
-        T(a_conflict_while_it_served_does_not_shake_what_it_knows),
-        T(values_that_are_not_what_was_asked_for_are_asked_elsewhere),
-        T(a_value_that_comes_before_the_log_is_chosen_is_not_taken),
-        T(a_membership_that_is_known_already_changes_nothing_by_its_value),
-        T(a_commit_that_no_voter_holds_ends_the_attempt),
-        T(a_tail_that_no_quorum_holds_and_the_ring_cannot),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(setup, teardown));

@@ -9,7 +9,7 @@
 /* ---- a replica that needs a resync (docs/internals/resync.md "Counting") ---- */
 
 /* It is sent everything, and nothing is chosen with it, whatever it acknowledges. */
-static void test_an_incomplete_replica_is_sent_everything_and_counts_for_nothing(void **state)
+TEST(test_an_incomplete_replica_is_sent_everything_and_counts_for_nothing)
 {
     struct rig *r = *state;
     preparing(r);
@@ -43,7 +43,7 @@ static void test_an_incomplete_replica_is_sent_everything_and_counts_for_nothing
 /* The tempting variant: `acked` from before. Node 1 acknowledged slot 2 and then found that it
  * needs a resync (its disk lost what the peers' logs do not reach): with node 0's late
  * acknowledgement slot 2 would stand on one disk. */
-static void test_what_was_acknowledged_before_needing_a_resync_does_not_count(void **state)
+TEST(test_what_was_acknowledged_before_needing_a_resync_does_not_count)
 {
     struct rig *r = *state;
     for (int how = 0; how < 3; how++) {
@@ -76,7 +76,7 @@ static void test_what_was_acknowledged_before_needing_a_resync_does_not_count(vo
     }
 }
 
-static void test_the_lease_of_an_incomplete_replica_does_not_count(void **state)
+TEST(test_the_lease_of_an_incomplete_replica_does_not_count)
 {
     struct rig *r = *state;
     serving(r);
@@ -90,7 +90,7 @@ static void test_the_lease_of_an_incomplete_replica_does_not_count(void **state)
 
 /* P10: its space is no space of a majority; and with the two others there, nobody waits for it
  * either. */
-static void test_an_incomplete_replica_gives_no_credit(void **state)
+TEST(test_an_incomplete_replica_gives_no_credit)
 {
     struct rig *r = *state;
     serving(r);
@@ -104,7 +104,7 @@ static void test_an_incomplete_replica_gives_no_credit(void **state)
 }
 
 /* P9: it may hold every entry; what it lacks is below them. */
-static void test_an_incomplete_replica_does_not_count_for_a_membership(void **state)
+TEST(test_an_incomplete_replica_does_not_count_for_a_membership)
 {
     struct rig *r = *state;
     begin(r, 4);
@@ -148,7 +148,7 @@ static bool wants_link(const struct rig *r, unsigned node)
 
 /* The initial links are {0, 1, 2}; 3 has replaced 0 since. It is asked for, and counts like any
  * other. */
-static void test_a_voter_without_a_link_is_asked_for(void **state)
+TEST(test_a_voter_without_a_link_is_asked_for)
 {
     struct rig *r = *state;
     preparing(r);
@@ -190,7 +190,7 @@ static void test_a_voter_without_a_link_is_asked_for(void **state)
 
 /* The initial links are {0, 1, 2}; 0 was replaced by 3, and 1 is down: 2 and 3 are a majority.
  * That 3 has to be asked for, 2 tells when it is asked whether the group is free. */
-static void test_a_query_tells_whom_to_ask(void **state)
+TEST(test_a_query_tells_whom_to_ask)
 {
     struct rig *r = *state;
     up(r, 2);
@@ -228,7 +228,7 @@ static void test_a_query_tells_whom_to_ask(void **state)
 }
 
 /* Said again with each attempt: somebody may have written down where it is. */
-static void test_a_missing_link_is_asked_for_again(void **state)
+TEST(test_a_missing_link_is_asked_for_again)
 {
     struct rig *r = *state;
     preparing(r);
@@ -247,7 +247,7 @@ static void test_a_missing_link_is_asked_for_again(void **state)
  * A learner was made with whatever somebody took for the membership. Even when it is complete, it
  * is not asked for the voters, alone or together with others.
  */
-static void test_a_learner_says_nothing_of_memberships(void **state)
+TEST(test_a_learner_says_nothing_of_memberships)
 {
     struct rig *r = *state;
     preparing(r);
@@ -271,7 +271,7 @@ static void test_a_learner_says_nothing_of_memberships(void **state)
 
 /* Somebody who was voted out knows who votes now, and may be the only one that this front end
  * knows. */
-static void test_one_who_was_voted_out_tells_of_its_successors(void **state)
+TEST(test_one_who_was_voted_out_tells_of_its_successors)
 {
     struct rig *r = *state;
     preparing(r);
@@ -303,7 +303,7 @@ static void test_one_who_was_voted_out_tells_of_its_successors(void **state)
 
 /* ... and says so as well when it refuses: a lease that nobody holds any more but it. It is sent
  * nothing, whoever votes. */
-static void test_one_who_was_voted_out_refuses(void **state)
+TEST(test_one_who_was_voted_out_refuses)
 {
     struct rig *r = *state;
     preparing(r);
@@ -343,7 +343,7 @@ static void test_one_who_was_voted_out_refuses(void **state)
 
 /* Two answers name different voters for one slot. The one that was heard first is as good as the
  * other: its voters are not looked for any more. */
-static void test_voters_that_are_not_believed_are_not_looked_for(void **state)
+TEST(test_voters_that_are_not_believed_are_not_looked_for)
 {
     struct rig *r = *state;
     preparing(r);
@@ -360,7 +360,7 @@ static void test_voters_that_are_not_believed_are_not_looked_for(void **state)
     assert_false(r->p.want_links);
 }
 
-static void test_a_link_that_is_not_there_is_not_removed(void **state)
+TEST(test_a_link_that_is_not_there_is_not_removed)
 {
     struct rig *r = *state;
     serving(r);
@@ -386,7 +386,7 @@ static void test_a_link_that_is_not_there_is_not_removed(void **state)
 }
 
 /* The whole replacement of 0 by 3, as the front end that serves sees it. */
-static void test_a_replacement(void **state)
+TEST(test_a_replacement)
 {
     struct rig *r = *state;
     serving(r);
@@ -449,7 +449,7 @@ static void test_a_replacement(void **state)
 }
 
 /* Only whoever serves proposes: what another state says of a change, and that it says why. */
-static void test_no_change_by_one_that_does_not_serve(void **state)
+TEST(test_no_change_by_one_that_does_not_serve)
 {
     struct rig *r = *state;
     struct membership m = voters(0, 2, 0);
@@ -476,7 +476,7 @@ static void test_no_change_by_one_that_does_not_serve(void **state)
 }
 
 /* Those that stay need not be those that chose the newest entries. */
-static void test_those_that_stay_must_hold_everything(void **state)
+TEST(test_those_that_stay_must_hold_everything)
 {
     struct rig *r = *state;
     begin(r, 5);
@@ -503,7 +503,7 @@ static void test_those_that_stay_must_hold_everything(void **state)
  * has slot 2 and lost slot 1, and replica 1 has slot 1. Neither can catch up from the other, so
  * both slots pass through the proposer.
  */
-static void test_what_nobody_can_serve_passes_through_the_ring(void **state)
+TEST(test_what_nobody_can_serve_passes_through_the_ring)
 {
     struct rig *r = *state;
     preparing(r);
@@ -540,7 +540,7 @@ static void test_what_nobody_can_serve_passes_through_the_ring(void **state)
 }
 
 /* Three to five and back, one at a time. */
-static void test_growing_and_shrinking(void **state)
+TEST(test_growing_and_shrinking)
 {
     struct rig *r = *state;
     serving(r);
@@ -575,7 +575,7 @@ static void test_growing_and_shrinking(void **state)
 
 /* Wrong rules 6, 7 and 13: from proposing it on, both memberships have to agree, on writes and on
  * leases, and the new voters must hold everything. */
-static void test_proposing_a_membership(void **state)
+TEST(test_proposing_a_membership)
 {
     struct rig *r = *state;
     begin(r, 5);
@@ -662,7 +662,7 @@ static uint64_t propose_size(struct rig *r, uint64_t size_blocks)
 
 /* S1, S3: more than there was only when that is committed, less at once. The promises told 1000
  * blocks. */
-static void test_entries_lie_within_the_smaller_size(void **state)
+TEST(test_entries_lie_within_the_smaller_size)
 {
     struct rig *r = *state;
     serving(r);
@@ -683,31 +683,4 @@ static void test_entries_lie_within_the_smaller_size(void **state)
     assert_int_equal(proposer_size_blocks(&r->p), 500);
 }
 
-#define T(f) cmocka_unit_test_setup_teardown(f, setup, teardown)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        T(test_an_incomplete_replica_is_sent_everything_and_counts_for_nothing),
-        T(test_what_was_acknowledged_before_needing_a_resync_does_not_count),
-        T(test_the_lease_of_an_incomplete_replica_does_not_count),
-        T(test_an_incomplete_replica_gives_no_credit),
-        T(test_an_incomplete_replica_does_not_count_for_a_membership),
-        T(test_a_voter_without_a_link_is_asked_for),
-        T(test_a_query_tells_whom_to_ask),
-        T(test_a_missing_link_is_asked_for_again),
-        T(test_a_learner_says_nothing_of_memberships),
-        T(test_one_who_was_voted_out_tells_of_its_successors),
-        T(test_one_who_was_voted_out_refuses),
-        T(test_voters_that_are_not_believed_are_not_looked_for),
-        T(test_a_link_that_is_not_there_is_not_removed),
-        T(test_a_replacement),
-        T(test_no_change_by_one_that_does_not_serve),
-        T(test_those_that_stay_must_hold_everything),
-        T(test_what_nobody_can_serve_passes_through_the_ring),
-        T(test_growing_and_shrinking),
-        T(test_proposing_a_membership),
-        T(test_entries_lie_within_the_smaller_size),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(setup, teardown));

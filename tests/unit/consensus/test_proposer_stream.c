@@ -5,7 +5,7 @@
 
 /* ---- P4: streams ---- */
 
-static void test_a_replica_below_the_ring_catches_up_first(void **state)
+TEST(test_a_replica_below_the_ring_catches_up_first)
 {
     struct rig *r = *state;
     preparing(r);
@@ -34,7 +34,7 @@ static void test_a_replica_below_the_ring_catches_up_first(void **state)
     assert_int_equal(r->p.state, PROPOSER_SERVING);
 }
 
-static void test_mismatch_finds_the_place(void **state)
+TEST(test_mismatch_finds_the_place)
 {
     struct rig *r = *state;
     serving(r);
@@ -57,7 +57,7 @@ static void test_mismatch_finds_the_place(void **state)
 /* A replica that needs a resync refuses the place where its log does match. It is asked again, but
  * not for ever at once.
  */
-static void test_refused_at_the_matching_place(void **state)
+TEST(test_refused_at_the_matching_place)
 {
     struct rig *r = *state;
     serving(r);
@@ -83,7 +83,7 @@ static void test_refused_at_the_matching_place(void **state)
     assert_int_equal(n_sent(r, MSG_OPEN), 0);
 }
 
-static void test_nack_of_an_unknown_stream_opens_it_again(void **state)
+TEST(test_nack_of_an_unknown_stream_opens_it_again)
 {
     struct rig *r = *state;
     serving(r);
@@ -96,7 +96,7 @@ static void test_nack_of_an_unknown_stream_opens_it_again(void **state)
     assert_int_equal(n_sent(r, MSG_ACCEPT), 1);
 }
 
-static void test_a_full_replica_is_asked_for_a_stream_now_and_then(void **state)
+TEST(test_a_full_replica_is_asked_for_a_stream_now_and_then)
 {
     struct rig *r = *state;
     serving(r);
@@ -120,7 +120,7 @@ static void test_a_full_replica_is_asked_for_a_stream_now_and_then(void **state)
 
 /* ---- P5: chosen ---- */
 
-static void test_chosen_needs_the_own_session_start(void **state)
+TEST(test_chosen_needs_the_own_session_start)
 {
     struct rig *r = *state;
     preparing(r);
@@ -147,7 +147,7 @@ static void test_chosen_needs_the_own_session_start(void **state)
     assert_int_equal(sent(r, 0, MSG_BEAT)->msg.u.beat.commit.slot, 5); /* at once */
 }
 
-static void test_answers_of_another_ballot_never_count(void **state)
+TEST(test_answers_of_another_ballot_never_count)
 {
     struct rig *r = *state;
     serving(r);
@@ -166,7 +166,7 @@ static void test_answers_of_another_ballot_never_count(void **state)
     assert_int_equal(r->p.chosen, 2);
 }
 
-static void test_entries_carry_the_commit(void **state)
+TEST(test_entries_carry_the_commit)
 {
     struct rig *r = *state;
     serving(r);
@@ -181,7 +181,7 @@ static void test_entries_carry_the_commit(void **state)
 
 /* ---- P10: space ---- */
 
-static void test_slots_within_the_space_of_a_majority(void **state)
+TEST(test_slots_within_the_space_of_a_majority)
 {
     struct rig *r = *state;
     serving(r);
@@ -209,7 +209,7 @@ static void test_slots_within_the_space_of_a_majority(void **state)
     assert_int_equal(submit(r, f), 0);
 }
 
-static void test_a_write_of_no_blocks_needs_no_space(void **state)
+TEST(test_a_write_of_no_blocks_needs_no_space)
 {
     struct rig *r = *state;
     serving(r);
@@ -236,7 +236,7 @@ static struct entry *from_reserve(struct rig *r, uint32_t nblocks)
     return e;
 }
 
-static void test_writes_from_the_reserve_are_bounded(void **state)
+TEST(test_writes_from_the_reserve_are_bounded)
 {
     struct rig *r = *state;
     serving(r);
@@ -260,7 +260,7 @@ static int emergency(struct rig *r, uint32_t charge)
     return proposer_check_credit(&r->p, r->now, CREDIT_EMERGENCY, charge);
 }
 
-static void test_emergency_credit_needs_a_majority(void **state)
+TEST(test_emergency_credit_needs_a_majority)
 {
     struct rig *r = *state;
     serving(r);
@@ -288,7 +288,7 @@ static void wait_for_timeout(struct rig *r)
     }
 }
 
-static void test_a_write_without_space_leads_to_a_new_ballot(void **state)
+TEST(test_a_write_without_space_leads_to_a_new_ballot)
 {
     struct rig *r = *state;
     serving(r);
@@ -308,7 +308,7 @@ static void report_applied(struct rig *r, uint32_t i, uint64_t slot)
     say(r, i, m);
 }
 
-static void test_credits_reflect_a_slot_one_beat_later(void **state)
+TEST(test_credits_reflect_a_slot_one_beat_later)
 {
     struct rig *r = *state;
     serving(r);
@@ -324,7 +324,7 @@ static void test_credits_reflect_a_slot_one_beat_later(void **state)
     assert_true(proposer_refresh_credits(&r->p, r->now, 2, &r->sink));
 }
 
-static void test_half_the_ring_may_be_under_way(void **state)
+TEST(test_half_the_ring_may_be_under_way)
 {
     struct rig *r = *state;
     serving(r);
@@ -352,7 +352,7 @@ static void test_half_the_ring_may_be_under_way(void **state)
 }
 
 /* Large ones are bounded by bytes: what is not chosen cannot leave the replicas' logs. */
-static void test_bytes_under_way_are_bounded(void **state)
+TEST(test_bytes_under_way_are_bounded)
 {
     struct rig *r = *state;
     serving(r);
@@ -374,7 +374,7 @@ static void test_bytes_under_way_are_bounded(void **state)
 
 /* ---- what is kept ---- */
 
-static void test_chosen_entries_wait_for_a_replica_that_is_away(void **state)
+TEST(test_chosen_entries_wait_for_a_replica_that_is_away)
 {
     struct rig *r = *state;
     serving(r);
@@ -393,7 +393,7 @@ static void test_chosen_entries_wait_for_a_replica_that_is_away(void **state)
     assert_int_equal(r->p.retained_bytes, 0);
 }
 
-static void test_a_replica_too_far_behind_is_cut_off(void **state)
+TEST(test_a_replica_too_far_behind_is_cut_off)
 {
     struct rig *r = *state;
     r->params.retain_bytes = 40000; /* eight entries of one block and their bookkeeping */
@@ -422,7 +422,7 @@ static void test_a_replica_too_far_behind_is_cut_off(void **state)
     assert_int_equal(r->p.replica[2].stream, STREAM_BEHIND);
 }
 
-static void test_nothing_unchosen_is_forgotten(void **state)
+TEST(test_nothing_unchosen_is_forgotten)
 {
     struct rig *r = *state;
     r->params.retain_bytes = 10000;
@@ -439,7 +439,7 @@ static void test_nothing_unchosen_is_forgotten(void **state)
     assert_int_equal(r->p.chosen, 11);
 }
 
-static void test_opened_too_late(void **state)
+TEST(test_opened_too_late)
 {
     struct rig *r = *state;
     r->params.retain_bytes = 10000;
@@ -459,31 +459,4 @@ static void test_opened_too_late(void **state)
                 r->p.floor); /* ends what the replica believes to be a stream */
 }
 
-#define T(f) cmocka_unit_test_setup_teardown(f, setup, teardown)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        T(test_a_replica_below_the_ring_catches_up_first),
-        T(test_mismatch_finds_the_place),
-        T(test_refused_at_the_matching_place),
-        T(test_nack_of_an_unknown_stream_opens_it_again),
-        T(test_a_full_replica_is_asked_for_a_stream_now_and_then),
-        T(test_chosen_needs_the_own_session_start),
-        T(test_answers_of_another_ballot_never_count),
-        T(test_entries_carry_the_commit),
-        T(test_slots_within_the_space_of_a_majority),
-        T(test_a_write_of_no_blocks_needs_no_space),
-        T(test_writes_from_the_reserve_are_bounded),
-        T(test_emergency_credit_needs_a_majority),
-        T(test_a_write_without_space_leads_to_a_new_ballot),
-        T(test_credits_reflect_a_slot_one_beat_later),
-        T(test_half_the_ring_may_be_under_way),
-        T(test_bytes_under_way_are_bounded),
-        T(test_chosen_entries_wait_for_a_replica_that_is_away),
-        T(test_a_replica_too_far_behind_is_cut_off),
-        T(test_nothing_unchosen_is_forgotten),
-        T(test_opened_too_late),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(setup, teardown));

@@ -49,7 +49,7 @@ static int setup_with_witness(void **state)
     return 0;
 }
 
-static void a_write_arrives_empty_when_both_copies_have_recorded_its_commit(void **state)
+TEST(a_write_arrives_empty_when_both_copies_have_recorded_its_commit)
 {
     struct rig *r = *state;
     write_one(r);
@@ -65,7 +65,7 @@ static void a_write_arrives_empty_when_both_copies_have_recorded_its_commit(void
     assert_int_equal(proposer_due_ns(&r->p), 0);
 }
 
-static void a_chosen_write_arrives_whole_if_a_copy_leaves_before_the_commit(void **state)
+TEST(a_chosen_write_arrives_whole_if_a_copy_leaves_before_the_commit)
 {
     struct rig *r = *state;
     write_one(r);
@@ -75,7 +75,7 @@ static void a_chosen_write_arrives_whole_if_a_copy_leaves_before_the_commit(void
     assert_int_equal(kind_at_witness[2], ENTRY_WRITE);
 }
 
-static void only_the_first_write_waits_for_a_paused_copy(void **state)
+TEST(only_the_first_write_waits_for_a_paused_copy)
 {
     struct rig *r = *state;
     write_one(r);
@@ -93,7 +93,7 @@ static void only_the_first_write_waits_for_a_paused_copy(void **state)
     assert_int_equal(kind_at_witness[4], 0);
 }
 
-static void a_slower_copy_that_makes_progress_sets_the_pace(void **state)
+TEST(a_slower_copy_that_makes_progress_sets_the_pace)
 {
     struct rig *r = *state;
     for (unsigned i = 0; i < 8; i++)
@@ -106,7 +106,7 @@ static void a_slower_copy_that_makes_progress_sets_the_pace(void **state)
     assert_int_equal(kind_at_witness[2], 0);
 }
 
-static void a_full_witness_refuses_overwrites_only_while_it_is_needed(void **state)
+TEST(a_full_witness_refuses_overwrites_only_while_it_is_needed)
 {
     struct rig *r = *state;
     accepted_with(r, W, 1, (struct credits){.emergency_blocks = 100, .slot_limit = 1000000});
@@ -120,7 +120,7 @@ static void a_full_witness_refuses_overwrites_only_while_it_is_needed(void **sta
     assert_int_equal(proposer_check_credit(&r->p, r->now + LEASE, CREDIT_ORDINARY, 0), 0);
 }
 
-static void a_new_copy_limits_the_stable_slot_from_its_proposal_on(void **state)
+TEST(a_new_copy_limits_the_stable_slot_from_its_proposal_on)
 {
     struct rig *r = *state;
     step(r, (struct proposer_event){
@@ -145,17 +145,4 @@ static void a_new_copy_limits_the_stable_slot_from_its_proposal_on(void **state)
     assert_int_equal(r->p.stable, 2);
 }
 
-#define WITH_WITNESS(test) cmocka_unit_test_setup_teardown(test, setup_with_witness, teardown)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        WITH_WITNESS(a_write_arrives_empty_when_both_copies_have_recorded_its_commit),
-        WITH_WITNESS(a_chosen_write_arrives_whole_if_a_copy_leaves_before_the_commit),
-        WITH_WITNESS(only_the_first_write_waits_for_a_paused_copy),
-        WITH_WITNESS(a_slower_copy_that_makes_progress_sets_the_pace),
-        WITH_WITNESS(a_full_witness_refuses_overwrites_only_while_it_is_needed),
-        WITH_WITNESS(a_new_copy_limits_the_stable_slot_from_its_proposal_on),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(setup_with_witness, teardown));

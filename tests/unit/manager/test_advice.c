@@ -43,7 +43,7 @@ static void restart_managers(void)
 
 /* Advice: no_majority, catalog_unavailable, no_manager, frontend_waiting, requests_wait */
 /* Advice: no_answer, disk_down, manager_down */
-static void daemons_are_started_again(void **state)
+TEST(daemons_are_started_again)
 {
     connect_client("fe1", "db");
     power_off("d2 d3");
@@ -62,7 +62,7 @@ static void daemons_are_started_again(void **state)
 }
 
 /* Advice: no_frontend, frontend_silent */
-static void clients_move_to_another_front_end(void **state)
+TEST(clients_move_to_another_front_end)
 {
     fill("db", BLOCK_SIZE);
     power_off("fe1");
@@ -75,7 +75,7 @@ static void clients_move_to_another_front_end(void **state)
 }
 
 /* Advice: disk_gone, no_placement, disk_lost */
-static void a_dead_disk_is_replaced(void **state)
+TEST(a_dead_disk_is_replaced)
 {
     ask("PATCH /v1/settings {'heal-after':'5s'}");
     power_off("d3");
@@ -89,7 +89,7 @@ static void a_dead_disk_is_replaced(void **state)
     expect_healthy();
 }
 
-static void a_drained_disk_is_named_as_the_obstacle(void **state)
+TEST(a_drained_disk_is_named_as_the_obstacle)
 {
     add_disk("h4", RIG_DISK_BYTES);
     pass_s(5);
@@ -101,7 +101,7 @@ static void a_drained_disk_is_named_as_the_obstacle(void **state)
     expect_only("disk_gone");
 }
 
-static void a_drain_names_a_new_disk_that_has_died(void **state)
+TEST(a_drain_names_a_new_disk_that_has_died)
 {
     add_disk("h4", RIG_DISK_BYTES);
     pass_s(5);
@@ -121,7 +121,7 @@ static void a_drain_names_a_new_disk_that_has_died(void **state)
 }
 
 /* Advice: healing_paused */
-static void disks_that_are_really_lost_are_rebuilt(void **state)
+TEST(disks_that_are_really_lost_are_rebuilt)
 {
     add_disk("h4", RIG_DISK_BYTES);
     add_disk("h5", RIG_DISK_BYTES);
@@ -135,7 +135,7 @@ static void disks_that_are_really_lost_are_rebuilt(void **state)
 }
 
 /* Advice: replica_lost, too_few_replicas */
-static void the_manager_adds_replicas_when_it_gets_a_disk(void **state)
+TEST(the_manager_adds_replicas_when_it_gets_a_disk)
 {
     uint64_t id = id_of(ask("POST /v1/volumes {'name':'a','size_bytes':1048576,'replicas':1}"));
     const char *disk = strcmp(disk_of(ask("GET /v1/volumes/%" PRIu64, id)), "d3") ? "d3" : "d2";
@@ -149,7 +149,7 @@ static void the_manager_adds_replicas_when_it_gets_a_disk(void **state)
 }
 
 /* Advice: volume_missing, base_unavailable */
-static void the_disk_of_an_origin_is_brought_back(void **state)
+TEST(the_disk_of_an_origin_is_brought_back)
 {
     json_t *origin = ask("POST /v1/volumes {'name':'a','size_bytes':1048576,'replicas':1}");
     ask("POST /v1/volumes/%" PRIu64 "/snapshots {'name':'s'}", id_of(origin));
@@ -165,7 +165,7 @@ static void the_disk_of_an_origin_is_brought_back(void **state)
 }
 
 /* Advice: orphan_pins */
-static void the_pin_of_a_lost_clone_is_deleted(void **state)
+TEST(the_pin_of_a_lost_clone_is_deleted)
 {
     ask("POST /v1/volumes/%" PRIu64 "/snapshots {'name':'s'}", db);
     json_t *clone = ask("POST /v1/volumes {'name':'b','replicas':1,'from':{'volume_id':'%" PRIu64
@@ -186,7 +186,7 @@ static void the_pin_of_a_lost_clone_is_deleted(void **state)
 }
 
 /* Advice: certificate_expiring, certificate_expired */
-static void a_host_that_no_longer_renews_is_removed(void **state)
+TEST(a_host_that_no_longer_renews_is_removed)
 {
     struct rig_daemon *m = daemon_named("m1");
     struct node host = principal_make("old", PRINCIPAL_CLIENT, &(struct pki_digest){{1}});
@@ -201,7 +201,7 @@ static void a_host_that_no_longer_renews_is_removed(void **state)
 }
 
 /* Advice: host_cloned */
-static void the_clone_of_a_host_is_stopped(void **state)
+TEST(the_clone_of_a_host_is_stopped)
 {
     struct rig_daemon *d = daemon_named("fe3");
     struct sim_reactor *clone = sim_reactor_new(cluster->world, "clone", 16 * SIM_MIB);
@@ -219,7 +219,7 @@ static void the_clone_of_a_host_is_stopped(void **state)
 /* ---- the network ---- */
 
 /* Advice: replica_stalled */
-static void a_wrong_mtu_is_corrected(void **state)
+TEST(a_wrong_mtu_is_corrected)
 {
     connect_client("fe1", "db");
     lower_mtu("fe1", "d3");
@@ -236,7 +236,7 @@ static void let_d3_miss(uint64_t bytes)
 }
 
 /* Advice: catchup_stalled, resync_stalled, replica_not_up_to_date */
-static void replicas_are_connected_to_each_other(void **state)
+TEST(replicas_are_connected_to_each_other)
 {
     cut("d3", "d1 d2");
     let_d3_miss(SIM_MIB);
@@ -260,7 +260,7 @@ static void answer_nothing(struct caller *c, const struct msg *request)
 }
 
 /* Advice: status_unreadable */
-static void a_daemon_of_another_version_is_replaced(void **state)
+TEST(a_daemon_of_another_version_is_replaced)
 {
     static const struct server_route routes[] = {[MSG_STATUS] = {FROM_ANY, answer_nothing}};
     static const struct server_handler handler = {.routes = routes,
@@ -283,7 +283,7 @@ static void a_daemon_of_another_version_is_replaced(void **state)
 /* ---- space ---- */
 
 /* Advice: cannot_grow, disk_full, no_space, requests_fail */
-static void space_is_freed_on_full_file_systems(void **state)
+TEST(space_is_freed_on_full_file_systems)
 {
     for (unsigned i = 0; i < 3; i++)
         sim_dir_set_capacity(cluster->node[i].dir, sim_dir_used(cluster->node[i].dir));
@@ -304,7 +304,7 @@ static void space_is_freed_on_full_file_systems(void **state)
 }
 
 /* Advice: space_low, no_room_to_heal */
-static void disks_are_added_to_a_cluster_that_fills_up(void **state)
+TEST(disks_are_added_to_a_cluster_that_fills_up)
 {
     fill("db", RIG_DISK_BYTES * 7 / 10);
     add_disk("h4", RIG_DISK_BYTES / 4);
@@ -318,7 +318,7 @@ static void disks_are_added_to_a_cluster_that_fills_up(void **state)
 }
 
 /* Advice: full_soon */
-static void a_volume_that_grows_fast_is_deleted(void **state)
+TEST(a_volume_that_grows_fast_is_deleted)
 {
     struct sim_reactor *manager = daemon_named("m1")->frontend->reactor;
     fill("db", 8 * SIM_MIB);
@@ -335,7 +335,7 @@ static void a_volume_that_grows_fast_is_deleted(void **state)
 }
 
 /* Advice: resync_refused */
-static void a_replica_leaves_a_disk_whose_region_table_is_too_small(void **state)
+TEST(a_replica_leaves_a_disk_whose_region_table_is_too_small)
 {
     struct meta_geometry usual = cluster->geometry;
     cluster->geometry.region_pages = 6;
@@ -357,7 +357,7 @@ static void a_replica_leaves_a_disk_whose_region_table_is_too_small(void **state
 /* ---- files and blocks ---- */
 
 /* Advice: storage_lost, storage_unchecked */
-static void a_data_directory_is_made_accessible_again(void **state)
+TEST(a_data_directory_is_made_accessible_again)
 {
     sim_dir_fail_checks(dir_of("d3"), EACCES);
     expect_problem("storage_unchecked", "d3", "Check the permissions");
@@ -385,7 +385,7 @@ static void alter_block(const char *disk, bool with_checksum)
 }
 
 /* Advice: blocks_damaged, repair_stalled, blocks_differ */
-static void all_disks_are_started_and_scrubbed(void **state)
+TEST(all_disks_are_started_and_scrubbed)
 {
     fill("db", BLOCK_SIZE);
     scrub("d3");
@@ -418,7 +418,7 @@ static void delay_writes(const char *disk, uint64_t ns)
 }
 
 /* Advice: disk_hung, disk_slow */
-static void hung_and_slow_disks_are_rebuilt(void **state)
+TEST(hung_and_slow_disks_are_rebuilt)
 {
     add_disk("h3", RIG_DISK_BYTES);
     delay_writes("d3", 3600 * NS_PER_S);
@@ -436,7 +436,7 @@ static void hung_and_slow_disks_are_rebuilt(void **state)
     expect_healthy();
 }
 
-static void half_of_the_disks_can_be_slow(void **state)
+TEST(half_of_the_disks_can_be_slow)
 {
     add_disk("h3", RIG_DISK_BYTES);
     delay_writes("d2", 300 * NS_PER_MS);
@@ -447,7 +447,7 @@ static void half_of_the_disks_can_be_slow(void **state)
 }
 
 /* Each change of the membership needs the slow disk, and outlasts the manager's command. */
-static void a_disk_is_rebuilt_beside_a_very_slow_disk(void **state)
+TEST(a_disk_is_rebuilt_beside_a_very_slow_disk)
 {
     add_disk("h3", RIG_DISK_BYTES);
     delay_writes("d2", 1800 * NS_PER_MS);
@@ -458,7 +458,7 @@ static void a_disk_is_rebuilt_beside_a_very_slow_disk(void **state)
 }
 
 /* Advice: disk_unreliable */
-static void a_disk_that_no_longer_crashes_is_trusted_again(void **state)
+TEST(a_disk_that_no_longer_crashes_is_trusted_again)
 {
     for (unsigned i = 0; i < 5; i++, pass_s(65)) {
         fill("db", BLOCK_SIZE);
@@ -470,7 +470,7 @@ static void a_disk_that_no_longer_crashes_is_trusted_again(void **state)
     expect_healthy();
 }
 
-static void half_of_the_disks_can_be_unreliable(void **state)
+TEST(half_of_the_disks_can_be_unreliable)
 {
     add_disk("h3", RIG_DISK_BYTES);
     for (unsigned i = 0; i < 5; i++) {
@@ -500,7 +500,7 @@ static size_t read_nothing(struct child *c, enum child_stream stream, char *data
 }
 
 /* Advice: schedule_overdue */
-static void a_slow_backup_gets_a_longer_interval(void **state)
+TEST(a_slow_backup_gets_a_longer_interval)
 {
     static struct launcher slow = {
         .start = start_backup, .check = keep_running, .read = read_nothing};
@@ -512,7 +512,7 @@ static void a_slow_backup_gets_a_longer_interval(void **state)
     expect_healthy();
 }
 
-static void retention_keeps_the_last_readable_snapshot(void **state)
+TEST(retention_keeps_the_last_readable_snapshot)
 {
     ask("PUT /v1/volumes/%" PRIu64 "/schedule {'every':'30s','keep':2}", db);
     pass_s(3);
@@ -539,37 +539,4 @@ static void retention_keeps_the_last_readable_snapshot(void **state)
     assert_null(strstr(json_dumps(ask("GET /v1/snapshots"), 0), good));
 }
 
-int main(int argc, char **argv)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(daemons_are_started_again),
-        TEST(clients_move_to_another_front_end),
-        TEST(a_dead_disk_is_replaced),
-        TEST(a_drained_disk_is_named_as_the_obstacle),
-        TEST(a_drain_names_a_new_disk_that_has_died),
-        TEST(disks_that_are_really_lost_are_rebuilt),
-        TEST(the_manager_adds_replicas_when_it_gets_a_disk),
-        TEST(the_disk_of_an_origin_is_brought_back),
-        TEST(the_pin_of_a_lost_clone_is_deleted),
-        TEST(a_host_that_no_longer_renews_is_removed),
-        TEST(the_clone_of_a_host_is_stopped),
-        TEST(a_wrong_mtu_is_corrected),
-        TEST(replicas_are_connected_to_each_other),
-        TEST(a_daemon_of_another_version_is_replaced),
-        TEST(space_is_freed_on_full_file_systems),
-        TEST(disks_are_added_to_a_cluster_that_fills_up),
-        TEST(a_volume_that_grows_fast_is_deleted),
-        TEST(a_replica_leaves_a_disk_whose_region_table_is_too_small),
-        TEST(a_data_directory_is_made_accessible_again),
-        TEST(all_disks_are_started_and_scrubbed),
-        TEST(hung_and_slow_disks_are_rebuilt),
-        TEST(half_of_the_disks_can_be_slow),
-        TEST(a_disk_is_rebuilt_beside_a_very_slow_disk),
-        TEST(a_disk_that_no_longer_crashes_is_trusted_again),
-        TEST(half_of_the_disks_can_be_unreliable),
-        TEST(a_slow_backup_gets_a_longer_interval),
-        TEST(retention_keeps_the_last_readable_snapshot),
-    };
-    cmocka_set_test_filter(argv[1]);
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(rig_setup, rig_teardown));

@@ -39,7 +39,7 @@ static void add_client_host(void)
 }
 
 /* Advice: attached_host_down */
-static void the_volume_of_a_dead_host_is_taken_over(void **state)
+TEST(the_volume_of_a_dead_host_is_taken_over)
 {
     attach("'host':'h2'");
     pass_s(20);
@@ -55,7 +55,7 @@ static void the_volume_of_a_dead_host_is_taken_over(void **state)
     expect_only("host_down");
 }
 
-static void a_lingering_connection_does_not_hide_a_dead_host(void **state)
+TEST(a_lingering_connection_does_not_hide_a_dead_host)
 {
     attach("'host':'h2'");
     attach_client_with_token("fe2", token);
@@ -67,7 +67,7 @@ static void a_lingering_connection_does_not_hide_a_dead_host(void **state)
     expect_volume("degraded", "host_down");
 }
 
-static void a_new_leader_misses_a_client_host_that_has_reported(void **state)
+TEST(a_new_leader_misses_a_client_host_that_has_reported)
 {
     add_client_host();
     attach("'host':'app'");
@@ -87,7 +87,7 @@ static void a_new_leader_misses_a_client_host_that_has_reported(void **state)
 }
 
 /* Advice: attachment_stuck, swap_on_volume */
-static void a_host_reports_its_trouble_and_the_repair(void **state)
+TEST(a_host_reports_its_trouble_and_the_repair)
 {
     static const char *const cases[][4] = {
         {"disconnected", "attachment_stuck", "qbd cluster start", "error"},
@@ -120,7 +120,7 @@ static bool has_note(const char *text)
     return false;
 }
 
-static void an_attachment_without_its_own_token_is_named(void **state)
+TEST(an_attachment_without_its_own_token_is_named, WITH(rig_setup_level_1, rig_teardown))
 {
     attach("'host':'h2','shared':true");
     attach_client_with_token("fe2", token);
@@ -135,7 +135,7 @@ static void an_attachment_without_its_own_token_is_named(void **state)
     assert_false(has_note("db on h2"));
 }
 
-static void an_unfinished_migration_is_named(void **state)
+TEST(an_unfinished_migration_is_named)
 {
     attach("'host':'h1'");
     attach("'host':'h2','beside':'h1'");
@@ -144,7 +144,7 @@ static void an_unfinished_migration_is_named(void **state)
     assert_false(has_note("two hosts"));
 }
 
-static void a_client_host_cannot_report_on_the_volume_of_another(void **state)
+TEST(a_client_host_cannot_report_on_the_volume_of_another)
 {
     add_client_host();
     ask("PATCH /v1/volumes/%" PRIu64 " {'clients':['h1']}", db);
@@ -157,17 +157,4 @@ static void a_client_host_cannot_report_on_the_volume_of_another(void **state)
     expect_volume("healthy", "unknown");
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(the_volume_of_a_dead_host_is_taken_over),
-        TEST(a_lingering_connection_does_not_hide_a_dead_host),
-        TEST(a_new_leader_misses_a_client_host_that_has_reported),
-        TEST(an_unfinished_migration_is_named),
-        TEST(a_client_host_cannot_report_on_the_volume_of_another),
-        TEST(a_host_reports_its_trouble_and_the_repair),
-        cmocka_unit_test_setup_teardown(an_attachment_without_its_own_token_is_named,
-                                        rig_setup_level_1, rig_teardown),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(rig_setup, rig_teardown));

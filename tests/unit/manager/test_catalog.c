@@ -12,7 +12,7 @@ static int set_rack(const char *host, const char *rack)
     return catalog_update(t.catalog, "host", host, json_pack("{ss?}", "rack", rack));
 }
 
-static void unknown_contents_are_kept(void **state)
+TEST(unknown_contents_are_kept)
 {
     memcpy(block(0), "garbage", 7);
     snprintf(block(1), BLOCK_SIZE, "{\"kind\":\"host\",\"key\":\"a\",\"rack\":\"r\",\"later\":7}");
@@ -29,7 +29,7 @@ static void unknown_contents_are_kept(void **state)
     assert_string_equal(field_text(catalog_get(t.catalog, "host", "c"), "rack"), "r3");
 }
 
-static void changes_become_durable_in_order(void **state)
+TEST(changes_become_durable_in_order)
 {
     int first = 1, second = 1;
     t.volume.mode = MEMORY_HOLD;
@@ -51,7 +51,7 @@ static void changes_become_durable_in_order(void **state)
     assert_true(second == -ESHUTDOWN && !catalog_is_durable(t.catalog, "host", "b"));
 }
 
-static void a_full_catalog_still_changes_its_records(void **state)
+TEST(a_full_catalog_still_changes_its_records)
 {
     char long_name[BLOCK_SIZE] = "";
     memset(long_name, 'x', sizeof long_name - 1);
@@ -67,12 +67,4 @@ static void a_full_catalog_still_changes_its_records(void **state)
     assert_int_equal(json_object_size(catalog_all(t.catalog, "host")), CATALOG_BLOCKS);
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(unknown_contents_are_kept),
-        TEST(changes_become_durable_in_order),
-        TEST(a_full_catalog_still_changes_its_records),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(rig_set_up, rig_tear_down));

@@ -2,14 +2,11 @@
 /* The collector polls a scripted disk with two shards over a simulated network. */
 #include "manager/view/inventory/collector.h"
 
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 
-#include <cmocka.h>
-
 #include "base/io/error.h"
+#include "tests/lib/test.h"
 #include "tests/sim/world/simio.h"
 
 #define SHARDS 2u
@@ -147,7 +144,7 @@ static int teardown(void **state)
     return 0;
 }
 
-static void an_idle_shard_costs_one_empty_poll_a_second(void **state)
+TEST(an_idle_shard_costs_one_empty_poll_a_second)
 {
     assert_true(disk()->up);
     assert_int_equal(t.inventory->n_groups, SHARDS * ROWS);
@@ -159,7 +156,7 @@ static void an_idle_shard_costs_one_empty_poll_a_second(void **state)
     assert_int_equal(t.inventory->version, version);
 }
 
-static void only_a_refresh_asks_for_the_present_figures(void **state)
+TEST(only_a_refresh_asks_for_the_present_figures)
 {
     t.n_exact_polls = 0;
     sim_run_for(t.world, 10 * NS_PER_S);
@@ -170,7 +167,7 @@ static void only_a_refresh_asks_for_the_present_figures(void **state)
     assert_int_equal(t.n_exact_polls, 2 * SHARDS);
 }
 
-static void only_a_complete_listing_proves_absence(void **state)
+TEST(only_a_complete_listing_proves_absence)
 {
     uint64_t listed_ns = inventory_listed_ns(disk());
     t.epoch++;
@@ -191,7 +188,7 @@ static bool is_any_row(void *user, const struct inventory_member *m)
     return true;
 }
 
-static void forgotten_rows_return_with_their_disk(void **state)
+TEST(forgotten_rows_return_with_their_disk)
 {
     collector_forget_silent(t.collector, is_any_row, NULL);
     assert_int_equal(t.inventory->n_groups, SHARDS * ROWS);
@@ -208,7 +205,7 @@ static void forgotten_rows_return_with_their_disk(void **state)
     assert_int_equal(t.inventory->n_groups, SHARDS * ROWS);
 }
 
-static void a_listing_has_the_time_of_its_request(void **state)
+TEST(a_listing_has_the_time_of_its_request)
 {
     sim_pause(t.disk);
     collector_poll(t.collector, &disk_node.identity);
@@ -220,7 +217,7 @@ static void a_listing_has_the_time_of_its_request(void **state)
     assert_true(inventory_listed_ns(disk()) < resumed_ns);
 }
 
-static void a_refresh_shows_the_present_in_bounded_time(void **state)
+TEST(a_refresh_shows_the_present_in_bounded_time)
 {
     sim_pause(t.disk);
     assert_true(refresh(COLLECT_HEALTH) < 2 * NS_PER_S);
@@ -232,7 +229,7 @@ static void a_refresh_shows_the_present_in_bounded_time(void **state)
     assert_true(disk()->up);
 }
 
-static void a_stamp_stays_until_the_disk_has_passed_it(void **state)
+TEST(a_stamp_stays_until_the_disk_has_passed_it)
 {
     t.batch = 20;
     refresh(COLLECT_ROWS);
@@ -246,7 +243,7 @@ static void a_stamp_stays_until_the_disk_has_passed_it(void **state)
     assert_int_equal(max_u64(disk()->shard[0].stamp.batch, disk()->shard[1].stamp.batch), 20);
 }
 
-static void a_saved_stamp_is_checked(void **state)
+TEST(a_saved_stamp_is_checked)
 {
     collector_seed_stamp(t.collector, &disk_node.identity, 1, &(struct stamp){1, 1, 11});
     refresh(COLLECT_ROWS);
@@ -254,7 +251,7 @@ static void a_saved_stamp_is_checked(void **state)
     assert_int_equal(disk()->shard[1].stamp.batch, 11);
 }
 
-static void details_are_bounded_and_expire(void **state)
+TEST(details_are_bounded_and_expire)
 {
     t.epoch++;
     t.row_flags = MEMBER_HAS_PROBLEM;
@@ -267,7 +264,7 @@ static void details_are_bounded_and_expire(void **state)
     assert_null(t.inventory->groups[0]->members->detail);
 }
 
-static void a_slow_network_is_not_silence(void **state)
+TEST(a_slow_network_is_not_silence)
 {
     sim_config(t.world)->chunk_max = 256;
     *sim_port(t.world, "h", SIM_OUT) = (struct sim_port){1024, NS_PER_MS};
@@ -287,7 +284,7 @@ static void a_slow_network_is_not_silence(void **state)
     assert_true(disk()->up);
 }
 
-static void a_canceled_refresh_does_not_call_back(void **state)
+TEST(a_canceled_refresh_does_not_call_back)
 {
     bool done = false;
     collector_refresh(t.collector, COLLECT_METRICS, set_true, &done);
@@ -296,24 +293,4 @@ static void a_canceled_refresh_does_not_call_back(void **state)
     assert_false(done);
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(an_idle_shard_costs_one_empty_poll_a_second, setup,
-                                        teardown),
-        cmocka_unit_test_setup_teardown(only_a_refresh_asks_for_the_present_figures, setup,
-                                        teardown),
-        cmocka_unit_test_setup_teardown(only_a_complete_listing_proves_absence, setup, teardown),
-        cmocka_unit_test_setup_teardown(forgotten_rows_return_with_their_disk, setup, teardown),
-        cmocka_unit_test_setup_teardown(a_listing_has_the_time_of_its_request, setup, teardown),
-        cmocka_unit_test_setup_teardown(a_refresh_shows_the_present_in_bounded_time, setup,
-                                        teardown),
-        cmocka_unit_test_setup_teardown(a_stamp_stays_until_the_disk_has_passed_it, setup,
-                                        teardown),
-        cmocka_unit_test_setup_teardown(a_saved_stamp_is_checked, setup, teardown),
-        cmocka_unit_test_setup_teardown(details_are_bounded_and_expire, setup, teardown),
-        cmocka_unit_test_setup_teardown(a_slow_network_is_not_silence, setup, teardown),
-        cmocka_unit_test_setup_teardown(a_canceled_refresh_does_not_call_back, setup, teardown),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(setup, teardown));

@@ -31,7 +31,7 @@ static uint64_t expect_newest(uint64_t newest)
     return newest - i + 1;
 }
 
-static void the_log_is_bounded_and_survives_its_leader(void **state)
+TEST(the_log_is_bounded_and_survives_its_leader)
 {
     char longest[2 * EVENT_MESSAGE_BYTES] = "";
     memset(longest, '"', sizeof longest - 1);
@@ -44,7 +44,7 @@ static void the_log_is_bounded_and_survives_its_leader(void **state)
     assert_int_equal(json_object_size(catalog_all(t.catalog, EVENTS_KIND)), EVENT_PAGES_MAX);
 }
 
-static void a_full_catalog_keeps_the_newest_events(void **state)
+TEST(a_full_catalog_keeps_the_newest_events)
 {
     add("first", 0);
     for (uint32_t i = 1; i < CATALOG_BLOCKS; i++)
@@ -54,7 +54,7 @@ static void a_full_catalog_keeps_the_newest_events(void **state)
     assert_true(expect_newest(201) > 1);
 }
 
-static void clients_do_not_displace_other_events(void **state)
+TEST(clients_do_not_displace_other_events)
 {
     char longest[EVENT_MESSAGE_BYTES] = "";
     memset(longest, '"', sizeof longest - 1);
@@ -70,7 +70,7 @@ static void clients_do_not_displace_other_events(void **state)
     json_decref(found);
 }
 
-static void a_filter_crosses_pages(void **state)
+TEST(a_filter_crosses_pages)
 {
     for (unsigned i = 1; i <= 300; i++)
         add("event", i % 100);
@@ -109,7 +109,7 @@ static void expect_messages(const char *expected)
     assert_string_equal(text, expected);
 }
 
-static void a_condition_must_last_and_has_two_events_across_leaders(void **state)
+TEST(a_condition_must_last_and_has_two_events_across_leaders)
 {
     look(1, false);
     look(0, false);
@@ -126,7 +126,7 @@ static void a_condition_must_last_and_has_two_events_across_leaders(void **state
     conditions_clear(&conditions);
 }
 
-static void many_conditions_at_once_are_one_event(void **state)
+TEST(many_conditions_at_once_are_one_event)
 {
     look(100, true);
     look(99, true);
@@ -136,7 +136,7 @@ static void many_conditions_at_once_are_one_event(void **state)
     conditions_clear(&conditions);
 }
 
-static void a_flapping_condition_ends_when_it_is_quiet(void **state)
+TEST(a_flapping_condition_ends_when_it_is_quiet)
 {
     for (unsigned i = 0; i < 1000; i++)
         look(~i & 1, true);
@@ -172,7 +172,7 @@ static void store(struct capacity_sample sample)
     capacity_store(t.catalog, &sample);
 }
 
-static void the_forecast_needs_hours_of_samples(void **state)
+TEST(the_forecast_needs_hours_of_samples)
 {
     for (uint64_t hour = 0; hour < FORECAST_HOURS_MIN; hour++) {
         expect_forecast(at_hour(hour, 10 + hour), -1, 0);
@@ -183,7 +183,7 @@ static void the_forecast_needs_hours_of_samples(void **state)
     expect_forecast(at_hour(6, 16), 24, 990);
 }
 
-static void the_forecast_follows_the_last_week(void **state)
+TEST(the_forecast_follows_the_last_week)
 {
     const uint64_t end = UINT64_C(24) * 40;
     for (uint64_t hour = 0; hour < end; hour++)
@@ -195,18 +195,4 @@ static void the_forecast_follows_the_last_week(void **state)
     expect_forecast(at_hour(2 * end, 0), -1, 0);
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(the_log_is_bounded_and_survives_its_leader),
-        TEST(a_full_catalog_keeps_the_newest_events),
-        TEST(clients_do_not_displace_other_events),
-        TEST(a_filter_crosses_pages),
-        TEST(a_condition_must_last_and_has_two_events_across_leaders),
-        TEST(many_conditions_at_once_are_one_event),
-        TEST(a_flapping_condition_ends_when_it_is_quiet),
-        TEST(the_forecast_needs_hours_of_samples),
-        TEST(the_forecast_follows_the_last_week),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(rig_set_up, rig_tear_down));

@@ -40,7 +40,7 @@ static void expect_purges(size_t n)
     assert_int_equal(json_array_size(events("trash_emptied")), n);
 }
 
-static void a_disk_that_would_stay_full_purges_nothing(void **state)
+TEST(a_disk_that_would_stay_full_purges_nothing)
 {
     put_in_trash("a", 4 * SIM_MIB);
     fill_file_system("d3");
@@ -49,7 +49,7 @@ static void a_disk_that_would_stay_full_purges_nothing(void **state)
     expect_purges(0);
 }
 
-static void only_the_entry_that_helps_is_purged(void **state)
+TEST(only_the_entry_that_helps_is_purged)
 {
     put_in_trash("small", BLOCK_SIZE);
     put_in_trash("large", 30 * SIM_MIB);
@@ -63,7 +63,7 @@ static void only_the_entry_that_helps_is_purged(void **state)
     expect_purges(1);
 }
 
-static void a_volume_with_a_full_copy_takes_overwrites(void **state)
+TEST(a_volume_with_a_full_copy_takes_overwrites)
 {
     ask("PATCH /v1/disks/d3 {'class':'witness'}");
     ask("PATCH /v1/volumes/%" PRIu64 " {'replicas':2}", db);
@@ -80,12 +80,4 @@ static void a_volume_with_a_full_copy_takes_overwrites(void **state)
         assert_int_equal(write_mibs(n), n);
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(a_disk_that_would_stay_full_purges_nothing),
-        TEST(only_the_entry_that_helps_is_purged),
-        TEST(a_volume_with_a_full_copy_takes_overwrites),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(rig_setup, rig_teardown));

@@ -69,7 +69,7 @@ static bool may_stop(const char *host)
     return ok;
 }
 
-static void closed_and_served_volumes_are_healthy(void **state)
+TEST(closed_and_served_volumes_are_healthy)
 {
     rig_start(3);
     expect("ok", 1, "");
@@ -77,7 +77,7 @@ static void closed_and_served_volumes_are_healthy(void **state)
     expect("ok", 1, "");
 }
 
-static void a_dead_disk_is_one_problem_among_100000_volumes(void **state)
+TEST(a_dead_disk_is_one_problem_among_100000_volumes)
 {
     rig_start(RIG_DISKS_MAX);
     for (unsigned i = 0; i < 100000; i++)
@@ -90,7 +90,7 @@ static void a_dead_disk_is_one_problem_among_100000_volumes(void **state)
     assert_non_null(strstr(message, "and 95 more)"));
 }
 
-static void full_disks(void **state)
+TEST(full_disks)
 {
     rig_start(3);
     rig_add_volume(8, 0);
@@ -110,7 +110,7 @@ static void expect_advice(const char *words)
     json_decref(status);
 }
 
-static void the_short_resource_and_its_user_are_named(void **state)
+TEST(the_short_resource_and_its_user_are_named)
 {
     rig_start(3);
     rig_add_volume(8, 0);
@@ -142,7 +142,7 @@ static bool has_note(const char *code)
     return found;
 }
 
-static void more_used_space_than_full_volumes_is_explained(void **state)
+TEST(more_used_space_than_full_volumes_is_explained)
 {
     rig_start(3);
     for (unsigned i = 0; i < 3; i++)
@@ -152,7 +152,7 @@ static void more_used_space_than_full_volumes_is_explained(void **state)
     assert_true(has_note("overhead"));
 }
 
-static void a_cluster_that_fills_up_warns_early(void **state)
+TEST(a_cluster_that_fills_up_warns_early)
 {
     rig_start(4);
     for (unsigned i = 0; i < 4; i++)
@@ -177,7 +177,7 @@ static void a_cluster_that_fills_up_warns_early(void **state)
     expect("warning", 1, "full_soon");
 }
 
-static void members_that_do_not_count(void **state)
+TEST(members_that_do_not_count)
 {
     static const struct {
         uint32_t flags;
@@ -199,7 +199,7 @@ static void members_that_do_not_count(void **state)
     expect("error", -1, "majority_lost disk_lost replica_lost");
 }
 
-static void a_member_of_a_closed_volume_may_be_behind_without_knowing_it(void **state)
+TEST(a_member_of_a_closed_volume_may_be_behind_without_knowing_it)
 {
     rig_start(3);
     struct member_row row = rig_row(1);
@@ -214,7 +214,7 @@ static void a_member_of_a_closed_volume_may_be_behind_without_knowing_it(void **
     expect("ok", 1, "");
 }
 
-static void a_disk_describes_its_own_fault(void **state)
+TEST(a_disk_describes_its_own_fault)
 {
     start_with_reports(REPORT("fe-1", "serving", LIVE ",'stalled':[{'replica':" ID(1) "}]"));
     expect("warning", 0, "replica_stalled");
@@ -234,7 +234,7 @@ static void expect_plan(unsigned disk, enum plan_disk_state state,
     assert_int_equal(j.condition, condition);
 }
 
-static void a_disk_is_slow_only_among_fast_ones(void **state)
+TEST(a_disk_is_slow_only_among_fast_ones)
 {
     rig_start(3);
     set_used(0, 0, SYMPTOM_DELAYED);
@@ -252,7 +252,7 @@ static void a_disk_is_slow_only_among_fast_ones(void **state)
     expect_plan(0, PLAN_DISK_UP, PLAN_DISK_SOUND);
 }
 
-static void a_disk_is_unreliable_after_more_incidents_than_the_others(void **state)
+TEST(a_disk_is_unreliable_after_more_incidents_than_the_others)
 {
     struct incidents past = {0};
     for (uint64_t now_s = 0; now_s <= 240; now_s++)
@@ -268,7 +268,7 @@ static void a_disk_is_unreliable_after_more_incidents_than_the_others(void **sta
     expect("ok", 1, "");
 }
 
-static void a_disk_with_an_expired_certificate_does_not_count(void **state)
+TEST(a_disk_with_an_expired_certificate_does_not_count)
 {
     struct node host = principal_make("host-0", PRINCIPAL_STORAGE, &(struct pki_digest){{1}});
     rig_start(3);
@@ -283,7 +283,7 @@ static void a_disk_with_an_expired_certificate_does_not_count(void **state)
     expect_plan(0, PLAN_DISK_AWAY, PLAN_DISK_SUSPECT);
 }
 
-static void a_change_of_voters_needs_both_majorities(void **state)
+TEST(a_change_of_voters_needs_both_majorities)
 {
     rig_start(3);
     set_detail(0, "uncommitted_voters", ID(0) "," ID(1) "," ID(4));
@@ -292,7 +292,7 @@ static void a_change_of_voters_needs_both_majorities(void **state)
     assert_true(may_stop("host-2"));
 }
 
-static void a_host_may_stop_if_all_majorities_remain(void **state)
+TEST(a_host_may_stop_if_all_majorities_remain)
 {
     rig_start(4);
     assert_true(may_stop("host-0"));
@@ -302,7 +302,7 @@ static void a_host_may_stop_if_all_majorities_remain(void **state)
     assert_true(may_stop("host-3"));
 }
 
-static void only_the_restarting_host_may_stop(void **state)
+TEST(only_the_restarting_host_may_stop)
 {
     rig_start(4);
     rig.in.restarting = "host-3";
@@ -317,7 +317,7 @@ static void expect_lag(const char *host, const char *words)
     json_decref(lag);
 }
 
-static void a_restart_ends_when_the_host_has_caught_up(void **state)
+TEST(a_restart_ends_when_the_host_has_caught_up)
 {
     rig_start(3);
     expect_lag("host-0", NULL);
@@ -330,7 +330,7 @@ static void a_restart_ends_when_the_host_has_caught_up(void **state)
     expect_lag("host-1", "is not up");
 }
 
-static void requests_wait_or_fail(void **state)
+TEST(requests_wait_or_fail)
 {
     start_with_reports(
         SERVING "," REPORT("fe-2", "standby", LIVE ",'waiting_ms':7000,'cause':'fe-1 is away'"));
@@ -355,7 +355,7 @@ static void set_holder(const char *name)
 
 #define OUTAGE(rest) "{'outages':[{'volume':'vol7','group':7,'cause':'no path'," rest "}]}"
 
-static void a_front_end_lists_outages_that_no_replica_knows(void **state)
+TEST(a_front_end_lists_outages_that_no_replica_knows)
 {
     rig_start(3);
     rig_status(rig.frontend, OUTAGE("'waiting_ms':7000"));
@@ -369,7 +369,7 @@ static void a_front_end_lists_outages_that_no_replica_knows(void **state)
     expect("error", 1, "frontend_waiting");
 }
 
-static void a_lost_report_of_a_release_is_no_outage(void **state)
+TEST(a_lost_report_of_a_release_is_no_outage)
 {
     start_with_reports(REPORT("fe-1", "serving", "'age_ms':30000"));
     rig_status(rig.frontend, "{'volumes_open':1,'outages':[],'missing_threads':[1]}");
@@ -378,7 +378,7 @@ static void a_lost_report_of_a_release_is_no_outage(void **state)
     expect("ok", 1, "");
 }
 
-static void an_outage_without_requests_is_no_error_while_another_front_end_serves(void **state)
+TEST(an_outage_without_requests_is_no_error_while_another_front_end_serves)
 {
     struct node other = {.identity = {{'f', 2}}, .role = ROLE_FRONTEND, .name = "fe-2"};
     start_with_reports(REPORT("fe-1", "serving", "'age_ms':9000,'clients':1"));
@@ -398,7 +398,7 @@ static void an_outage_without_requests_is_no_error_while_another_front_end_serve
     expect("error", 1, "frontend_waiting frontend_silent");
 }
 
-static void a_stopped_front_end_matters_if_it_had_clients(void **state)
+TEST(a_stopped_front_end_matters_if_it_had_clients)
 {
     start_with_reports(REPORT("fe-2", "stopped", "'age_ms':90000,'round':5,'clients':0"));
     expect("ok", 1, "");
@@ -413,7 +413,7 @@ static void a_stopped_front_end_matters_if_it_had_clients(void **state)
     expect("ok", 1, "");
 }
 
-static void the_outage_of_a_dead_holder_does_not_end_with_time(void **state)
+TEST(the_outage_of_a_dead_holder_does_not_end_with_time)
 {
     start_with_reports(REPORT("fe-1", "serving", "'age_ms':3600000,'clients':1"));
     rig.in.now_ns += 3600 * NS_PER_S;
@@ -432,7 +432,7 @@ static void the_outage_of_a_dead_holder_does_not_end_with_time(void **state)
     expect("ok", 1, "");
 }
 
-static void diverged_logs_are_an_error_although_the_volume_serves(void **state)
+TEST(diverged_logs_are_an_error_although_the_volume_serves)
 {
     rig_start(3);
     set_flags(1, MEMBER_COMPLETE | MEMBER_DIVERGED);
@@ -445,7 +445,7 @@ static void diverged_logs_are_an_error_although_the_volume_serves(void **state)
     assert_non_null(strstr(message, "at slot 9"));
 }
 
-static void an_old_report_is_forgotten(void **state)
+TEST(an_old_report_is_forgotten)
 {
     start_with_reports(SERVING "," REPORT("fe-2", "standby", "'age_ms':60000"));
     expect("warning", 1, "frontend_silent");
@@ -453,7 +453,7 @@ static void an_old_report_is_forgotten(void **state)
     expect("ok", 1, "");
 }
 
-static void two_front_ends_of_one_name(void **state)
+TEST(two_front_ends_of_one_name)
 {
     start_with_reports(SERVING "," REPORT("fe-1", "standby", LIVE ",'process':2"));
     expect("ok", 1, "");
@@ -461,7 +461,7 @@ static void two_front_ends_of_one_name(void **state)
     expect("ok", 1, "");
 }
 
-static void a_problem_is_reported_even_without_its_detail(void **state)
+TEST(a_problem_is_reported_even_without_its_detail)
 {
     rig_start(3);
     set_flags(0, MEMBER_COMPLETE | MEMBER_HAS_PROBLEM);
@@ -488,7 +488,7 @@ static void expect_all_keys_required(struct inventory_node *n, json_t *part)
     json_decref(all);
 }
 
-static void a_status_that_lacks_a_key_is_not_healthy(void **state)
+TEST(a_status_that_lacks_a_key_is_not_healthy)
 {
     rig_start(3);
     rig_status(rig.frontend, "{}");
@@ -501,14 +501,14 @@ static void a_status_that_lacks_a_key_is_not_healthy(void **state)
     expect_all_keys_required(rig_disk(0), json_array_get(json_object_get(detail, "frontends"), 0));
 }
 
-static void a_shortened_status_still_shows_damaged_blocks(void **state)
+TEST(a_shortened_status_still_shows_damaged_blocks)
 {
     rig_start(3);
     rig_status(rig_disk(0), "{'scrub':{'last':{'unrepaired_blocks':2,'undecided_blocks':0}}}");
     expect("warning", 1, "blocks_damaged");
 }
 
-static void the_manager_adds_its_knowledge(void **state)
+TEST(the_manager_adds_its_knowledge)
 {
     rig_start(3);
     rig_fail(0);
@@ -536,7 +536,7 @@ static void expect_selection(struct volume_selection s, const char *first, unsig
     json_decref(list);
 }
 
-static void a_cloned_host_is_named_until_one_machine_stops(void **state)
+TEST(a_cloned_host_is_named_until_one_machine_stops)
 {
     rig_start(3);
     struct node twin = rig.frontend->node;
@@ -552,7 +552,7 @@ static void a_cloned_host_is_named_until_one_machine_stops(void **state)
     expect("ok", 1, "");
 }
 
-static void a_list_has_the_selected_volumes(void **state)
+TEST(a_list_has_the_selected_volumes)
 {
     rig_start(6);
     rig_add_volume(10, 3);
@@ -570,40 +570,4 @@ static void a_list_has_the_selected_volumes(void **state)
     expect_selection((struct volume_selection){.base = RIG_GROUP}, "", 0);
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(closed_and_served_volumes_are_healthy),
-        cmocka_unit_test(a_dead_disk_is_one_problem_among_100000_volumes),
-        cmocka_unit_test(full_disks),
-        cmocka_unit_test(the_short_resource_and_its_user_are_named),
-        cmocka_unit_test(more_used_space_than_full_volumes_is_explained),
-        cmocka_unit_test(a_cluster_that_fills_up_warns_early),
-        cmocka_unit_test(members_that_do_not_count),
-        cmocka_unit_test(a_member_of_a_closed_volume_may_be_behind_without_knowing_it),
-        cmocka_unit_test(a_disk_describes_its_own_fault),
-        cmocka_unit_test(a_disk_is_slow_only_among_fast_ones),
-        cmocka_unit_test(a_disk_is_unreliable_after_more_incidents_than_the_others),
-        cmocka_unit_test(a_disk_with_an_expired_certificate_does_not_count),
-        cmocka_unit_test(a_change_of_voters_needs_both_majorities),
-        cmocka_unit_test(a_host_may_stop_if_all_majorities_remain),
-        cmocka_unit_test(only_the_restarting_host_may_stop),
-        cmocka_unit_test(a_restart_ends_when_the_host_has_caught_up),
-        cmocka_unit_test(requests_wait_or_fail),
-        cmocka_unit_test(a_front_end_lists_outages_that_no_replica_knows),
-        cmocka_unit_test(a_lost_report_of_a_release_is_no_outage),
-        cmocka_unit_test(an_outage_without_requests_is_no_error_while_another_front_end_serves),
-        cmocka_unit_test(a_stopped_front_end_matters_if_it_had_clients),
-        cmocka_unit_test(the_outage_of_a_dead_holder_does_not_end_with_time),
-        cmocka_unit_test(diverged_logs_are_an_error_although_the_volume_serves),
-        cmocka_unit_test(an_old_report_is_forgotten),
-        cmocka_unit_test(two_front_ends_of_one_name),
-        cmocka_unit_test(a_problem_is_reported_even_without_its_detail),
-        cmocka_unit_test(a_status_that_lacks_a_key_is_not_healthy),
-        cmocka_unit_test(a_shortened_status_still_shows_damaged_blocks),
-        cmocka_unit_test(the_manager_adds_its_knowledge),
-        cmocka_unit_test(a_cloned_host_is_named_until_one_machine_stops),
-        cmocka_unit_test(a_list_has_the_selected_volumes),
-    };
-    return cmocka_run_group_tests(tests, NULL, rig_teardown);
-}
+ALL_TESTS(WITH(NULL, rig_teardown));

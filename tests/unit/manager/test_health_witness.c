@@ -75,7 +75,7 @@ static void hold(uint64_t after_ns, uint64_t gib)
     rig_report(W, &rows[W]);
 }
 
-static void a_witness_is_no_copy_and_no_capacity(void **state)
+TEST(a_witness_is_no_copy_and_no_capacity)
 {
     expect("", "'capacity':{'capacity_bytes':214748364800,");
     expect("", "'replicas':2,'available_bytes':107374182400,'classes':[]");
@@ -87,7 +87,7 @@ static void a_witness_is_no_copy_and_no_capacity(void **state)
     expect("disk_down one_copy_reachable", "'available_bytes':10737418240,");
 }
 
-static void a_witness_may_lag_unless_it_lacks_the_stream(void **state)
+TEST(a_witness_may_lag_unless_it_lacks_the_stream)
 {
     rows[W].last = rows[W].commit = 900;
     report_all();
@@ -101,7 +101,7 @@ static void a_witness_may_lag_unless_it_lacks_the_stream(void **state)
     expect("replica_not_up_to_date", "'may_fail':0");
 }
 
-static void the_witness_is_down_or_missing(void **state)
+TEST(the_witness_is_down_or_missing)
 {
     rig_fail(W);
     expect("disk_down witness_down", "'may_fail':0");
@@ -113,7 +113,7 @@ static void the_witness_is_down_or_missing(void **state)
     expect("witness_down", "no witness");
 }
 
-static void the_forecast_covers_only_the_observed_absence(void **state)
+TEST(the_forecast_covers_only_the_observed_absence)
 {
     hold(100 * HOUR_NS, 0);
     rig_fail(B);
@@ -131,7 +131,7 @@ static void the_forecast_covers_only_the_observed_absence(void **state)
     assert_true(health_witness_full_in_s(rig_disk(W)) < 0);
 }
 
-static void the_status_sums_the_volumes(void **state)
+TEST(the_status_sums_the_volumes)
 {
     hold(0, 1);
     add_volume(RIG_GROUP + 1);
@@ -141,7 +141,7 @@ static void the_status_sums_the_volumes(void **state)
     expect_volume("the witness holds at least 1");
 }
 
-static void a_full_witness_is_an_error_only_while_it_is_needed(void **state)
+TEST(a_full_witness_is_an_error_only_while_it_is_needed)
 {
     rig.summary[W].flags = SHARD_FULL;
     hold(0, 10);
@@ -153,7 +153,7 @@ static void a_full_witness_is_an_error_only_while_it_is_needed(void **state)
     expect_volume("replicas 1");
 }
 
-static void no_current_copy_is_left(void **state)
+TEST(no_current_copy_is_left)
 {
     rows[B].last = rows[B].commit = 900;
     report_all();
@@ -170,7 +170,7 @@ static void no_current_copy_is_left(void **state)
     expect("majority_lost disk_lost disk_lost", "restore a backup");
 }
 
-static void a_witness_does_not_serve_clones(void **state)
+TEST(a_witness_does_not_serve_clones)
 {
     add_volume(RIG_GROUP + 1);
     rows[A].membership.slot++;
@@ -181,7 +181,7 @@ static void a_witness_does_not_serve_clones(void **state)
     expect_text(health_status(&rig.in), "base_unavailable");
 }
 
-static void the_last_current_copy_must_not_stop(void **state)
+TEST(the_last_current_copy_must_not_stop)
 {
     expect_text(health_ok_to_stop(&rig.in, "host-0"), "1 will have only one copy");
     expect_text(health_ok_to_stop(&rig.in, "host-2"), "keeps a majority without it'");
@@ -192,18 +192,5 @@ static void the_last_current_copy_must_not_stop(void **state)
     expect_text(health_ok_to_stop(&rig.in, "host-2"), "'ok':false");
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup(a_witness_is_no_copy_and_no_capacity, start),
-        cmocka_unit_test_setup(a_witness_may_lag_unless_it_lacks_the_stream, start),
-        cmocka_unit_test_setup(the_witness_is_down_or_missing, start),
-        cmocka_unit_test_setup(the_forecast_covers_only_the_observed_absence, start),
-        cmocka_unit_test_setup(the_status_sums_the_volumes, start),
-        cmocka_unit_test_setup(a_full_witness_is_an_error_only_while_it_is_needed, start),
-        cmocka_unit_test_setup(no_current_copy_is_left, start),
-        cmocka_unit_test_setup(a_witness_does_not_serve_clones, start),
-        cmocka_unit_test_setup(the_last_current_copy_must_not_stop, start),
-    };
-    return cmocka_run_group_tests(tests, NULL, rig_teardown);
-}
+EACH_TEST(WITH(start, NULL));
+ALL_TESTS(WITH(NULL, rig_teardown));

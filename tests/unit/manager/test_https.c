@@ -2,14 +2,10 @@
 /* Each HTTPS connection has its own thread, so the TLS library must keep nothing for a thread. */
 #include <malloc.h>
 #include <pthread.h>
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <string.h>
 
-#include <cmocka.h>
-
 #include "manager/http/https.h"
+#include "tests/lib/test.h"
 
 #define THREADS 1000u
 #define KEY_BYTES 32u
@@ -33,7 +29,7 @@ static void generate_key_in_new_thread(void)
     gnutls_free(key.data);
 }
 
-static void a_thread_that_ends_leaves_no_memory_allocated(void **state)
+TEST(a_thread_that_ends_leaves_no_memory_allocated)
 {
     generate_key_in_new_thread();
     size_t before_bytes = mallinfo2().uordblks;
@@ -43,17 +39,8 @@ static void a_thread_that_ends_leaves_no_memory_allocated(void **state)
     assert_in_range(mallinfo2().uordblks, 0, before_bytes + (size_t)THREADS * 16);
 }
 
-static void missing_credentials_are_an_error(void **state)
+TEST(missing_credentials_are_an_error)
 {
     gnutls_certificate_credentials_t credentials;
     assert_true(https_load("/nonexistent", &credentials) < 0);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_thread_that_ends_leaves_no_memory_allocated),
-        cmocka_unit_test(missing_credentials_are_an_error),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

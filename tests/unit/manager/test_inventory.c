@@ -18,7 +18,7 @@ static void commit_name(unsigned disk, uint64_t slot, uint64_t durable_slot, con
     rig_report(disk, &row);
 }
 
-static void a_membership_is_durable_when_a_majority_says_so(void **state)
+TEST(a_membership_is_durable_when_a_majority_says_so)
 {
     rig_start(3);
     commit_name(0, 5, 5, "vol7");
@@ -29,7 +29,7 @@ static void a_membership_is_durable_when_a_majority_says_so(void **state)
     assert_true(inventory_is_durable(group()));
 }
 
-static void slots_from_before_a_recovery_do_not_count(void **state)
+TEST(slots_from_before_a_recovery_do_not_count)
 {
     rig_start(3);
     commit_name(0, 90, 90, "vol7");
@@ -43,7 +43,7 @@ static void slots_from_before_a_recovery_do_not_count(void **state)
     assert_int_equal(inventory_working_voters(group()), 1);
 }
 
-static void a_diverged_member_does_not_decide_the_membership(void **state)
+TEST(a_diverged_member_does_not_decide_the_membership)
 {
     rig_start(3);
     struct member_row row = rig_row(2);
@@ -53,7 +53,7 @@ static void a_diverged_member_does_not_decide_the_membership(void **state)
     assert_int_equal(group()->membership.slot, 0);
 }
 
-static void names_follow_the_label(void **state)
+TEST(names_follow_the_label)
 {
     rig_start(3);
     rig_add_volume(8, 0);
@@ -68,7 +68,7 @@ static void names_follow_the_label(void **state)
     assert_int_equal(rig.inventory->n_groups, 1);
 }
 
-static void only_removal_forgets_the_rows_of_a_silent_disk(void **state)
+TEST(only_removal_forgets_the_rows_of_a_silent_disk)
 {
     rig_start(3);
     const struct uuid *id = &rig_disk(1)->node.identity;
@@ -79,7 +79,7 @@ static void only_removal_forgets_the_rows_of_a_silent_disk(void **state)
     assert_null(inventory_find_member(group(), id));
 }
 
-static void a_disk_is_not_silent_while_a_holder_hears_it(void **state)
+TEST(a_disk_is_not_silent_while_a_holder_hears_it)
 {
     rig_start(3);
     rig_fail(1);
@@ -93,7 +93,7 @@ static void a_disk_is_not_silent_while_a_holder_hears_it(void **state)
     assert_int_equal(inventory_silent_since_ns(rig_disk(2)), NS_PER_S);
 }
 
-static void writes_do_not_raise_the_version(void **state)
+TEST(writes_do_not_raise_the_version)
 {
     rig_start(3);
     uint64_t version = rig.inventory->version;
@@ -104,16 +104,4 @@ static void writes_do_not_raise_the_version(void **state)
     assert_int_equal(inventory_stored_bytes(group()), 4096);
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_membership_is_durable_when_a_majority_says_so),
-        cmocka_unit_test(slots_from_before_a_recovery_do_not_count),
-        cmocka_unit_test(a_diverged_member_does_not_decide_the_membership),
-        cmocka_unit_test(names_follow_the_label),
-        cmocka_unit_test(only_removal_forgets_the_rows_of_a_silent_disk),
-        cmocka_unit_test(a_disk_is_not_silent_while_a_holder_hears_it),
-        cmocka_unit_test(writes_do_not_raise_the_version),
-    };
-    return cmocka_run_group_tests(tests, NULL, rig_teardown);
-}
+ALL_TESTS(WITH(NULL, rig_teardown));

@@ -81,7 +81,7 @@ static void replace_the_intact_copy(void)
     assert_true(acceptor_is_voter(peek_acceptor(daemon_named("d4")->machine, db)));
 }
 
-static void a_resync_keeps_blocks_that_its_sources_cannot_read(void **state)
+TEST(a_resync_keeps_blocks_that_its_sources_cannot_read)
 {
     power_off("d2");
     write_blocks();
@@ -98,7 +98,7 @@ static void a_resync_keeps_blocks_that_its_sources_cannot_read(void **state)
     assert_true(can_read("d3"));
 }
 
-static void a_new_copy_takes_blocks_from_the_witness(void **state)
+TEST(a_new_copy_takes_blocks_from_the_witness)
 {
     ask("PATCH /v1/disks/d3 {'class':'witness'}");
     ask("PATCH /v1/volumes/%" PRIu64 " {'replicas':2}", db);
@@ -122,7 +122,7 @@ static void a_new_copy_takes_blocks_from_the_witness(void **state)
 }
 
 /* A disk that hangs on writes still answers, but never reaches the slot that the resync needs. */
-static void healing_ends_beside_a_source_that_hangs_on_writes(void **state)
+TEST(healing_ends_beside_a_source_that_hangs_on_writes)
 {
     write_blocks();
     wrap_logs();
@@ -138,7 +138,7 @@ static void healing_ends_beside_a_source_that_hangs_on_writes(void **state)
     assert_true(acceptor_is_voter(peek_acceptor(daemon_named("d4")->machine, db)));
 }
 
-static void a_member_that_an_earlier_leader_has_dropped_is_no_orphan(void **state)
+TEST(a_member_that_an_earlier_leader_has_dropped_is_no_orphan)
 {
     pass_s(10);
     cut("m2 m3", "d3");
@@ -151,7 +151,7 @@ static void a_member_that_an_earlier_leader_has_dropped_is_no_orphan(void **stat
 }
 
 /* Advice: blocks_missing */
-static void a_replaced_disk_repairs_the_copies_when_it_returns(void **state)
+TEST(a_replaced_disk_repairs_the_copies_when_it_returns)
 {
     replace_the_intact_copy();
     expect_problem("blocks_missing", "d4", "also those that were replaced");
@@ -169,7 +169,7 @@ static void a_replaced_disk_repairs_the_copies_when_it_returns(void **state)
 }
 
 /* Advice: former_replica_kept */
-static void only_an_operator_gives_up_a_member_that_may_be_needed(void **state)
+TEST(only_an_operator_gives_up_a_member_that_may_be_needed)
 {
     replace_the_intact_copy();
     cut("d3", "d1 d2 d4");
@@ -188,7 +188,7 @@ static void only_an_operator_gives_up_a_member_that_may_be_needed(void **state)
     expect_healthy();
 }
 
-static void blocks_that_the_former_member_lacks_too_do_not_keep_it(void **state)
+TEST(blocks_that_the_former_member_lacks_too_do_not_keep_it)
 {
     replace_the_intact_copy();
     damage("d3", ALL_BLOCKS);
@@ -198,7 +198,7 @@ static void blocks_that_the_former_member_lacks_too_do_not_keep_it(void **state)
     expect_problem("blocks_missing", "d4", "Overwrite them");
 }
 
-static void the_only_remaining_copy_is_repaired_first(void **state)
+TEST(the_only_remaining_copy_is_repaired_first)
 {
     static const char *const disks[] = {"d1", "d2", "d3"};
     unsigned n_copies = 0;
@@ -214,7 +214,7 @@ static void the_only_remaining_copy_is_repaired_first(void **state)
     assert_int_equal(n_copies, 1);
 }
 
-static void a_former_copy_repairs_from_beside_the_new_witness(void **state)
+TEST(a_former_copy_repairs_from_beside_the_new_witness)
 {
     write_blocks();
     damage("d1", ALL_BLOCKS);
@@ -261,7 +261,7 @@ static void expect_that_d1_restarts_as_the_only_copy(void)
     assert_true(has_member("d1") && can_read("d1"));
 }
 
-static void the_checkpoint_of_the_only_copy_is_repaired_first(void **state)
+TEST(the_checkpoint_of_the_only_copy_is_repaired_first)
 {
     ask("POST /v1/volumes {'name':'idle-volume','size_bytes':1048576}");
     write_blocks();
@@ -270,7 +270,7 @@ static void the_checkpoint_of_the_only_copy_is_repaired_first(void **state)
     expect_that_d1_restarts_as_the_only_copy();
 }
 
-static void the_superblock_of_the_only_copy_is_repaired_first(void **state)
+TEST(the_superblock_of_the_only_copy_is_repaired_first)
 {
     write_blocks();
     const struct store *s = peek_store(main_shard(daemon_named("d1")->machine));
@@ -278,7 +278,7 @@ static void the_superblock_of_the_only_copy_is_repaired_first(void **state)
     expect_that_d1_restarts_as_the_only_copy();
 }
 
-static void the_snapshot_table_of_the_only_copy_is_repaired_first(void **state)
+TEST(the_snapshot_table_of_the_only_copy_is_repaired_first)
 {
     write_blocks();
     ask("POST /v1/volumes/%" PRIu64 "/snapshots {'name':'monday'}", db);
@@ -297,7 +297,7 @@ static void slow_down_reads_of_d1(void)
             sim_disk_timing(f)->read_ns = (struct sim_range){NS_PER_S / 2, NS_PER_S / 2};
 }
 
-static void damage_that_a_read_finds_behind_the_pass_is_repaired(void **state)
+TEST(damage_that_a_read_finds_behind_the_pass_is_repaired)
 {
     write_blocks();
     assert_int_equal(write_bytes(SIM_MIB, 5 * SIM_MIB), 0);
@@ -311,7 +311,7 @@ static void damage_that_a_read_finds_behind_the_pass_is_repaired(void **state)
     assert_true(can_read("d1") && !has_member("d2"));
 }
 
-static void a_group_that_needs_the_disk_again_is_verified_first(void **state)
+TEST(a_group_that_needs_the_disk_again_is_verified_first)
 {
     uint64_t other[8];
     unsigned n_waiting = 0;
@@ -344,24 +344,4 @@ static void a_group_that_needs_the_disk_again_is_verified_first(void **state)
     assert_true(n_waiting > 0);
 }
 
-int main(int argc, char **argv)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(a_resync_keeps_blocks_that_its_sources_cannot_read),
-        TEST(a_new_copy_takes_blocks_from_the_witness),
-        TEST(healing_ends_beside_a_source_that_hangs_on_writes),
-        TEST(a_member_that_an_earlier_leader_has_dropped_is_no_orphan),
-        TEST(a_replaced_disk_repairs_the_copies_when_it_returns),
-        TEST(only_an_operator_gives_up_a_member_that_may_be_needed),
-        TEST(blocks_that_the_former_member_lacks_too_do_not_keep_it),
-        TEST(the_only_remaining_copy_is_repaired_first),
-        TEST(a_former_copy_repairs_from_beside_the_new_witness),
-        TEST(the_checkpoint_of_the_only_copy_is_repaired_first),
-        TEST(the_superblock_of_the_only_copy_is_repaired_first),
-        TEST(the_snapshot_table_of_the_only_copy_is_repaired_first),
-        TEST(damage_that_a_read_finds_behind_the_pass_is_repaired),
-        TEST(a_group_that_needs_the_disk_again_is_verified_first),
-    };
-    cmocka_set_test_filter(argv[1]);
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(rig_setup, rig_teardown));

@@ -19,7 +19,7 @@ static const char *user_of(struct session_token token)
     return field_text(sessions_find(&sessions, t.reactor, t.catalog, token.text), "key");
 }
 
-static void a_session_expires_although_it_is_used(void **state)
+TEST(a_session_expires_although_it_is_used)
 {
     struct session_token token = log_in("ann");
     sim_run_for(t.world, (SESSION_LIFE_S - 1) * NS_PER_S);
@@ -32,7 +32,7 @@ static void a_session_expires_although_it_is_used(void **state)
     sessions_clear(&sessions);
 }
 
-static void many_logins_displace_only_their_own_user(void **state)
+TEST(many_logins_displace_only_their_own_user)
 {
     struct session_token other = log_in("ann"), first = log_in("bob"), second = log_in("bob");
     for (unsigned i = 1; i < SESSIONS_PER_USER_MAX; i++)
@@ -43,7 +43,7 @@ static void many_logins_displace_only_their_own_user(void **state)
     sessions_clear(&sessions);
 }
 
-static void a_throttle_regains_one_use_in_each_interval(void **state)
+TEST(a_throttle_regains_one_use_in_each_interval, WITH(NULL, NULL))
 {
     static struct throttle throttle = {.burst = 3, .interval_ns = 10};
     for (unsigned i = 0; i < 3; i++)
@@ -59,12 +59,4 @@ static void a_throttle_regains_one_use_in_each_interval(void **state)
         assert_int_equal(throttle_take(&throttle, "a", 9000), i < 3);
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(a_session_expires_although_it_is_used),
-        TEST(many_logins_displace_only_their_own_user),
-        cmocka_unit_test(a_throttle_regains_one_use_in_each_interval),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(rig_set_up, rig_tear_down));

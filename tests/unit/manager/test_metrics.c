@@ -207,7 +207,7 @@ static unsigned count(const struct sheet *s, const char *text)
 
 static const char *const usual[4] = {good_replica, full_replica, good_replica, NULL};
 
-static void metrics_have_the_values_of_the_statuses(void **state)
+TEST(metrics_have_the_values_of_the_statuses)
 {
     struct sheet s;
     sheet_make(&s, usual, full_frontend);
@@ -270,7 +270,7 @@ static void metrics_have_the_values_of_the_statuses(void **state)
     free(s.text);
 }
 
-static void a_silent_daemon_has_up_0_and_nothing_else(void **state)
+TEST(a_silent_daemon_has_up_0_and_nothing_else)
 {
     struct sheet s;
     sheet_make(&s, (const char *const[4]){good_replica, NULL, NULL, NULL}, NULL);
@@ -292,7 +292,7 @@ static void a_silent_daemon_has_up_0_and_nothing_else(void **state)
     free(s.text);
 }
 
-static void a_learner_is_listed(void **state)
+TEST(a_learner_is_listed)
 {
     struct sheet s;
     sheet_make(&s, (const char *const[4]){good_replica, NULL, good_replica, NULL}, NULL);
@@ -306,7 +306,7 @@ static void a_learner_is_listed(void **state)
     free(s.text);
 }
 
-static void a_resync_from_the_log_has_bytes_left(void **state)
+TEST(a_resync_from_the_log_has_bytes_left)
 {
     rig_start(3);
     for (unsigned i = 0; i < 3; i++) {
@@ -332,7 +332,7 @@ static void a_resync_from_the_log_has_bytes_left(void **state)
     free(s.text);
 }
 
-static void a_large_cluster_lists_the_volumes_with_problems(void **state)
+TEST(a_large_cluster_lists_the_volumes_with_problems)
 {
     rig_start(4);
     for (unsigned i = 0; i < 1200; i++)
@@ -346,7 +346,7 @@ static void a_large_cluster_lists_the_volumes_with_problems(void **state)
 }
 
 /* A status is another process's: it may be of another version, or nonsense. */
-static void a_malformed_status_gives_a_valid_page(void **state)
+TEST(a_malformed_status_gives_a_valid_page)
 {
     static const char *const nonsense[] = {
         "{}",
@@ -446,7 +446,7 @@ static char *generate_reference(const struct sheet *s, const char *old)
     return text;
 }
 
-static void the_reference_has_the_generated_tables(void **state)
+TEST(the_reference_has_the_generated_tables)
 {
     static char old[1 << 18];
     struct sheet s;
@@ -480,16 +480,4 @@ static void the_reference_has_the_generated_tables(void **state)
     free(s.text);
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(metrics_have_the_values_of_the_statuses),
-        cmocka_unit_test(a_silent_daemon_has_up_0_and_nothing_else),
-        cmocka_unit_test(a_learner_is_listed),
-        cmocka_unit_test(a_resync_from_the_log_has_bytes_left),
-        cmocka_unit_test(a_large_cluster_lists_the_volumes_with_problems),
-        cmocka_unit_test(a_malformed_status_gives_a_valid_page),
-        cmocka_unit_test(the_reference_has_the_generated_tables),
-    };
-    return cmocka_run_group_tests(tests, NULL, rig_teardown);
-}
+ALL_TESTS(WITH(NULL, rig_teardown));

@@ -28,7 +28,7 @@ static void expect_service_for(unsigned seconds)
 /* ---- broken paths ---- */
 
 /* Advice: path_broken */
-static void a_leader_that_is_cut_off_gives_way(void **state)
+TEST(a_leader_that_is_cut_off_gives_way)
 {
     connect_client("fe3", "db");
     expect_service_for(12);
@@ -46,7 +46,7 @@ static void a_leader_that_is_cut_off_gives_way(void **state)
     assert_int_equal(count("outage"), 0);
 }
 
-static void managers_that_are_equally_cut_off_keep_their_leader(void **state)
+TEST(managers_that_are_equally_cut_off_keep_their_leader)
 {
     cut("m1", "d2");
     cut("m2", "d3");
@@ -56,7 +56,7 @@ static void managers_that_are_equally_cut_off_keep_their_leader(void **state)
     expect_only("path_broken path_broken path_broken");
 }
 
-static void a_leader_stays_if_the_better_manager_cannot_lead(void **state)
+TEST(a_leader_stays_if_the_better_manager_cannot_lead)
 {
     power_off("m3");
     cut("m1", "fe3");
@@ -71,7 +71,7 @@ static uint64_t clock_in_the_future(struct reactor *r)
 }
 
 /* Advice: clock_differs */
-static void a_leader_with_a_wrong_clock_gives_way(void **state)
+TEST(a_leader_with_a_wrong_clock_gives_way)
 {
     struct reactor *r = sim_reactor_io(daemon_named("m1")->frontend->reactor);
     const struct io_vtable *right = r->io;
@@ -92,7 +92,7 @@ static void a_leader_with_a_wrong_clock_gives_way(void **state)
 }
 
 /* The manager keeps opening the idle volume for the replica, and the holder keeps releasing it. */
-static void a_replica_that_no_holder_reaches_never_counts_and_is_replaced(void **state)
+TEST(a_replica_that_no_holder_reaches_never_counts_and_is_replaced)
 {
     ask("PATCH /v1/hosts/h3 {'maintenance':true}"); /* The other volume must not need d3. */
     ask("POST /v1/volumes {'name':'other','size_bytes':1048576,'replicas':1}");
@@ -110,7 +110,7 @@ static void a_replica_that_no_holder_reaches_never_counts_and_is_replaced(void *
     assert_true(mentions(json_object_get(ask("GET /v1/volumes/%" PRIu64, db), "disks"), "d4"));
 }
 
-static void a_volume_that_the_only_manager_hardly_reaches_is_available(void **state)
+TEST(a_volume_that_the_only_manager_hardly_reaches_is_available)
 {
     power_off("m2 m3");
     connect_client("fe3", "db");
@@ -120,7 +120,7 @@ static void a_volume_that_the_only_manager_hardly_reaches_is_available(void **st
     expect_problem("path_broken", "h1 and h3", "");
 }
 
-static void a_volume_whose_requests_are_forwarded_is_available(void **state)
+TEST(a_volume_whose_requests_are_forwarded_is_available)
 {
     attach_client("fe3");
     expect_service_for(12);
@@ -133,7 +133,7 @@ static void a_volume_whose_requests_are_forwarded_is_available(void **state)
 /* ---- dead hosts ---- */
 
 /* Advice: host_down */
-static void a_dead_host_is_one_problem(void **state)
+TEST(a_dead_host_is_one_problem)
 {
     ask("PATCH /v1/settings {'heal-after':'30s'}");
     power_off("h3");
@@ -161,7 +161,7 @@ static void a_dead_host_is_one_problem(void **state)
     expect_healthy();
 }
 
-static void notes_name_restores_and_absent_clients(void **state)
+TEST(notes_name_restores_and_absent_clients)
 {
     ask("POST /v1/volumes {'name':'incomplete-restore-1','size_bytes':1048576}");
     ask("POST /v1/volumes/%" PRIu64 "/attachment {'host':'h2'}", db);
@@ -180,7 +180,7 @@ static void expect_one_outage(const char *disks)
     assert_true(mentions(events("outage"), disks));
 }
 
-static void an_outage_of_the_catalog_is_shown_and_recorded(void **state)
+TEST(an_outage_of_the_catalog_is_shown_and_recorded)
 {
     power_off("h2 h3");
     pass_s(20);
@@ -189,7 +189,7 @@ static void an_outage_of_the_catalog_is_shown_and_recorded(void **state)
     expect_one_outage("d2, d3");
 }
 
-static void a_leader_records_an_outage_that_only_another_manager_saw(void **state)
+TEST(a_leader_records_an_outage_that_only_another_manager_saw)
 {
     power_off("h1 h2");
     pass_s(20);
@@ -204,7 +204,7 @@ static void a_leader_records_an_outage_that_only_another_manager_saw(void **stat
     expect_one_outage("m3: d1, d2");
 }
 
-static void an_isolated_manager_invents_no_outage(void **state)
+TEST(an_isolated_manager_invents_no_outage)
 {
     cut("h3", "h1 h2");
     pass_s(30);
@@ -215,7 +215,7 @@ static void an_isolated_manager_invents_no_outage(void **state)
     assert_int_equal(count("outage"), 0);
 }
 
-static void a_power_failure_of_all_hosts_is_recorded(void **state)
+TEST(a_power_failure_of_all_hosts_is_recorded)
 {
     pass_s(150);
     assert_int_equal(count("log_gap"), 0);
@@ -226,23 +226,4 @@ static void a_power_failure_of_all_hosts_is_recorded(void **state)
     assert_int_equal(count("log_gap"), 1);
 }
 
-int main(int argc, char **argv)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(a_leader_that_is_cut_off_gives_way),
-        TEST(managers_that_are_equally_cut_off_keep_their_leader),
-        TEST(a_leader_stays_if_the_better_manager_cannot_lead),
-        TEST(a_leader_with_a_wrong_clock_gives_way),
-        TEST(a_replica_that_no_holder_reaches_never_counts_and_is_replaced),
-        TEST(a_volume_that_the_only_manager_hardly_reaches_is_available),
-        TEST(a_volume_whose_requests_are_forwarded_is_available),
-        TEST(a_dead_host_is_one_problem),
-        TEST(notes_name_restores_and_absent_clients),
-        TEST(an_outage_of_the_catalog_is_shown_and_recorded),
-        TEST(a_leader_records_an_outage_that_only_another_manager_saw),
-        TEST(an_isolated_manager_invents_no_outage),
-        TEST(a_power_failure_of_all_hosts_is_recorded),
-    };
-    cmocka_set_test_filter(argv[1]);
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(rig_setup, rig_teardown));

@@ -90,14 +90,14 @@ static void lose_leader_during(const char *method, const char *rest)
 }
 
 /* The next tests would prove nothing if the command were lost. */
-static void a_delayed_command_can_take_effect(void **state)
+TEST(a_delayed_command_can_take_effect)
 {
     lose_leader_during("PATCH", SHRINK);
     deliver_command();
     assert_int_equal(size_mib(), 1);
 }
 
-static void a_request_for_the_present_size_ends_a_shrink(void **state)
+TEST(a_request_for_the_present_size_ends_a_shrink)
 {
     lose_leader_during("PATCH", SHRINK);
     ask("%s", about_db("PATCH", OLD_SIZE));
@@ -105,7 +105,7 @@ static void a_request_for_the_present_size_ends_a_shrink(void **state)
     expect_data_up_to(8);
 }
 
-static void a_snapshot_does_not_appear_after_its_deletion(void **state)
+TEST(a_snapshot_does_not_appear_after_its_deletion)
 {
     lose_leader_during("POST", "/snapshots {'name':'s'}");
     assert_string_equal(code_of(ask_manager(leader(), about_db("DELETE", "/snapshots/s"))),
@@ -114,7 +114,7 @@ static void a_snapshot_does_not_appear_after_its_deletion(void **state)
     assert_int_equal(json_array_size(ask("%s", about_db("GET", "/snapshots"))), 0);
 }
 
-static void a_leader_ends_the_command_that_it_has_given_up(void **state)
+TEST(a_leader_ends_the_command_that_it_has_given_up)
 {
     power_off("m2 m3");
     struct api_request *rq = begin("PATCH", SHRINK);
@@ -143,7 +143,7 @@ static void spread_db(void)
     expect_healthy();
 }
 
-static void a_refused_shrink_destroys_nothing(void **state)
+TEST(a_refused_shrink_destroys_nothing)
 {
     spread_db();
     write_each_mib();
@@ -155,7 +155,7 @@ static void a_refused_shrink_destroys_nothing(void **state)
     expect_data_up_to(8);
 }
 
-static void another_holder_finishes_the_trim(void **state)
+TEST(another_holder_finishes_the_trim)
 {
     spread_db();
     struct api_request *rq = begin("PATCH", SHRINK);
@@ -177,7 +177,7 @@ static void another_holder_finishes_the_trim(void **state)
 }
 
 /* The shrink waits in the holder for a write to the part that is away. */
-static void a_waiting_shrink_is_withdrawn(void **state)
+TEST(a_waiting_shrink_is_withdrawn)
 {
     spread_db();
     power_off("fe2 fe3");
@@ -197,19 +197,4 @@ static void a_waiting_shrink_is_withdrawn(void **state)
     expect_data_up_to(8);
 }
 
-#define WIDE(f) cmocka_unit_test_setup_teardown(f, rig_setup_wide, rig_teardown)
-
-int main(int argc, char **argv)
-{
-    const struct CMUnitTest tests[] = {
-        WIDE(a_delayed_command_can_take_effect),
-        WIDE(a_request_for_the_present_size_ends_a_shrink),
-        WIDE(a_snapshot_does_not_appear_after_its_deletion),
-        WIDE(a_leader_ends_the_command_that_it_has_given_up),
-        WIDE(a_refused_shrink_destroys_nothing),
-        WIDE(another_holder_finishes_the_trim),
-        WIDE(a_waiting_shrink_is_withdrawn),
-    };
-    cmocka_set_test_filter(argv[1]);
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(rig_setup_wide, rig_teardown));

@@ -8,7 +8,6 @@
 #include "tests/lib/manager/cluster_rig.h"
 
 #define VOLUME "/v1/volumes/%" PRIu64
-#define WIDE_TEST(f) cmocka_unit_test_setup_teardown(f, rig_setup_wide, rig_teardown)
 #define assert_has(text, part) assert_string_equal(strstr(text, part) ? (part) : (text), part)
 
 static struct manager *manager(void)
@@ -88,7 +87,7 @@ static const char *refusal(const char *method, const char *rest)
 
 /* ---- growth ---- */
 
-static void a_volume_grows_and_sums_its_space(void **state)
+TEST(a_volume_grows_and_sums_its_space)
 {
     assert_int_equal(
         field_number(ask("PATCH " VOLUME " {'size_bytes':12582912}", db), "part_count"), 8);
@@ -106,7 +105,7 @@ static void a_volume_grows_and_sums_its_space(void **state)
     assert_int_equal(field_number(ask("GET /v1/disks/d1"), "volumes"), 1);
 }
 
-static void an_unlisted_group_stays_while_a_command_could_list_it(void **state)
+TEST(an_unlisted_group_stays_while_a_command_could_list_it)
 {
     struct label root = member_on("d1", db)->committed.label;
     power_off("fe1 fe2 fe3");
@@ -122,7 +121,7 @@ static void an_unlisted_group_stays_while_a_command_could_list_it(void **state)
     expect_healthy();
 }
 
-static void a_span_is_listed_only_at_its_version(void **state)
+TEST(a_span_is_listed_only_at_its_version)
 {
     struct api_job job = {.manager = manager(), .volume = managed_peek(manager(), db)};
     struct membership wanted = job.volume->first.membership;
@@ -141,7 +140,7 @@ static void a_span_is_listed_only_at_its_version(void **state)
 
 /* ---- moves ---- */
 
-static void the_parts_move_through_the_holder_of_the_volume(void **state)
+TEST(the_parts_move_through_the_holder_of_the_volume)
 {
     add_disk("h4", RIG_DISK_BYTES);
     pass_s(15);
@@ -157,7 +156,7 @@ static void the_parts_move_through_the_holder_of_the_volume(void **state)
     assert_null(json_object_get(managed_record(managed_peek(manager(), db)), "move"));
 }
 
-static void all_parts_get_the_replicas_and_the_class_of_the_root(void **state)
+TEST(all_parts_get_the_replicas_and_the_class_of_the_root)
 {
     for (unsigned i = 1; i <= 3; i++)
         ask("PATCH /v1/disks/d%u {'class':'%s'}", i, i == 2 ? "fast" : "slow");
@@ -169,7 +168,7 @@ static void all_parts_get_the_replicas_and_the_class_of_the_root(void **state)
 
 /* ---- lost parts ---- */
 
-static void the_weakest_part_decides(void **state)
+TEST(the_weakest_part_decides)
 {
     power_off("fe1 fe2 fe3");
     drop("d1", db + 1);
@@ -185,7 +184,7 @@ static void the_weakest_part_decides(void **state)
     expect_healthy();
 }
 
-static void a_part_that_no_disk_reports_is_missing(void **state)
+TEST(a_part_that_no_disk_reports_is_missing)
 {
     ask("POST " VOLUME "/snapshots {'name':'old'}", db);
     lose(db + 2);
@@ -203,7 +202,7 @@ static void a_part_that_no_disk_reports_is_missing(void **state)
     assert_int_equal(groups_count(manager()), 1);
 }
 
-static void the_last_member_of_an_unused_part_is_recovered(void **state)
+TEST(the_last_member_of_an_unused_part_is_recovered)
 {
     uint64_t token = member_on("d3", db)->committed.label.token;
     drop("d1", db + 1);
@@ -216,7 +215,7 @@ static void the_last_member_of_an_unused_part_is_recovered(void **state)
     assert_int_not_equal(member_on("d3", db)->committed.label.token, token);
 }
 
-static void a_recovered_root_regains_its_spans(void **state)
+TEST(a_recovered_root_regains_its_spans)
 {
     power_off("d3");
     pass_s(3);
@@ -243,7 +242,7 @@ static void a_recovered_root_regains_its_spans(void **state)
     expect_healthy();
 }
 
-static void followers_without_their_root_are_one_orphan(void **state)
+TEST(followers_without_their_root_are_one_orphan)
 {
     connect_client("fe1", "db");
     assert_int_equal(write_bytes(SIM_MIB, BLOCK_SIZE), 0);
@@ -275,7 +274,7 @@ static void ignore_answer(struct api_request *rq)
 {
 }
 
-static void the_manager_has_an_unsettled_volume_opened(void **state)
+TEST(the_manager_has_an_unsettled_volume_opened)
 {
     char path[64];
     snprintf(path, sizeof path, VOLUME "/snapshots", db);
@@ -346,7 +345,7 @@ static void spread_and_attach(void)
     assert_true(holds("fe1"));
 }
 
-static void a_holder_hands_over_to_a_front_end_that_reaches_the_part(void **state)
+TEST(a_holder_hands_over_to_a_front_end_that_reaches_the_part)
 {
     spread_and_attach();
     power_off("m1 m2 m3");
@@ -363,7 +362,7 @@ static void a_holder_hands_over_to_a_front_end_that_reaches_the_part(void **stat
     assert_int_equal(write_bytes(FAR_BYTES, BLOCK_SIZE), 0);
 }
 
-static void a_part_that_no_front_end_reaches_moves_nothing(void **state)
+TEST(a_part_that_no_front_end_reaches_moves_nothing)
 {
     spread_and_attach();
     uint64_t round = root_round();
@@ -377,7 +376,7 @@ static void a_part_that_no_front_end_reaches_moves_nothing(void **state)
     assert_int_equal(await_reply(30), 0);
 }
 
-static void two_front_ends_that_each_lack_a_part_do_not_alternate(void **state)
+TEST(two_front_ends_that_each_lack_a_part_do_not_alternate)
 {
     spread_and_attach();
     grow_without("d2", 4 * FAR_BYTES);
@@ -395,7 +394,7 @@ static void two_front_ends_that_each_lack_a_part_do_not_alternate(void **state)
     assert_true(holds("fe3"));
 }
 
-static void a_tool_that_is_cut_off_believes_the_holder(void **state)
+TEST(a_tool_that_is_cut_off_believes_the_holder)
 {
     cluster->sizes.follower_idle_ns = 5 * NS_PER_S;
     power_off("fe1");
@@ -424,7 +423,7 @@ static void note_went_back(void *user, struct machine *n)
     n->went_back = true;
 }
 
-static void a_closed_follower_keeps_the_stamps_of_its_members(void **state)
+TEST(a_closed_follower_keeps_the_stamps_of_its_members)
 {
     cluster->sizes.follower_idle_ns = NS_PER_S;
     power_off("fe1");
@@ -453,7 +452,7 @@ static void note_answer(struct api_request *rq)
     *(json_t **)rq->user = rq->response.json;
 }
 
-static void the_trace_has_the_parts_that_are_written(void **state)
+TEST(the_trace_has_the_parts_that_are_written)
 {
     char path[64];
     json_t *reply = NULL;
@@ -473,26 +472,4 @@ static void the_trace_has_the_parts_that_are_written(void **state)
     assert_true(json_number_value(json_object_get(replica, "disk_us")) > 0);
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        WIDE_TEST(a_volume_grows_and_sums_its_space),
-        WIDE_TEST(an_unlisted_group_stays_while_a_command_could_list_it),
-        WIDE_TEST(a_span_is_listed_only_at_its_version),
-        WIDE_TEST(the_parts_move_through_the_holder_of_the_volume),
-        WIDE_TEST(all_parts_get_the_replicas_and_the_class_of_the_root),
-        WIDE_TEST(the_weakest_part_decides),
-        WIDE_TEST(a_part_that_no_disk_reports_is_missing),
-        WIDE_TEST(the_last_member_of_an_unused_part_is_recovered),
-        WIDE_TEST(a_recovered_root_regains_its_spans),
-        WIDE_TEST(followers_without_their_root_are_one_orphan),
-        WIDE_TEST(the_manager_has_an_unsettled_volume_opened),
-        WIDE_TEST(a_holder_hands_over_to_a_front_end_that_reaches_the_part),
-        WIDE_TEST(a_part_that_no_front_end_reaches_moves_nothing),
-        WIDE_TEST(two_front_ends_that_each_lack_a_part_do_not_alternate),
-        WIDE_TEST(a_tool_that_is_cut_off_believes_the_holder),
-        WIDE_TEST(a_closed_follower_keeps_the_stamps_of_its_members),
-        WIDE_TEST(the_trace_has_the_parts_that_are_written),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(rig_setup_wide, rig_teardown));

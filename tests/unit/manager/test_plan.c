@@ -1,13 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The planner's rules, one small cluster for each. The model checks every step as well. */
 #include <errno.h>
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
 
-#include <cmocka.h>
-
+#include "tests/lib/test.h"
 #include "tests/plan/model.h"
 
 static struct model m;
@@ -28,7 +23,7 @@ static int teardown(void **state)
     return 0;
 }
 
-static void a_new_volume_needs_hosts_and_room(void **state)
+TEST(a_new_volume_needs_hosts_and_room)
 {
     start(2, 0, 0);
     model_add_disk(&m, 0, PLAN_NONE);
@@ -42,7 +37,7 @@ static void a_new_volume_needs_hosts_and_room(void **state)
     assert_true(model_is_whole(&m, false));
 }
 
-static void a_thin_volume_counts_as_a_quarter_of_its_size(void **state)
+TEST(a_thin_volume_counts_as_a_quarter_of_its_size)
 {
     uint32_t disk[MEMBERS_MAX];
     start(2, 0, 0);
@@ -55,7 +50,7 @@ static void a_thin_volume_counts_as_a_quarter_of_its_size(void **state)
     }
 }
 
-static void healing_waits_for_the_timeout_and_for_maintenance(void **state)
+TEST(healing_waits_for_the_timeout_and_for_maintenance)
 {
     start(5, 0, 20);
     model_set_state(&m, 0, PLAN_DISK_AWAY);
@@ -68,7 +63,7 @@ static void healing_waits_for_the_timeout_and_for_maintenance(void **state)
     assert_true(model_is_whole(&m, false));
 }
 
-static void a_mass_failure_heals_only_disks_marked_as_lost(void **state)
+TEST(a_mass_failure_heals_only_disks_marked_as_lost)
 {
     start(10, 0, 0);
     for (unsigned i = 0; i < 20; i++)
@@ -82,7 +77,7 @@ static void a_mass_failure_heals_only_disks_marked_as_lost(void **state)
     assert_true(model_is_whole(&m, false));
 }
 
-static void a_group_without_a_place_stays_degraded(void **state)
+TEST(a_group_without_a_place_stays_degraded)
 {
     start(3, 0, 4);
     model_add_disk(&m, 1, PLAN_NONE);
@@ -95,7 +90,7 @@ static void a_group_without_a_place_stays_degraded(void **state)
     assert_true(model_is_whole(&m, false));
 }
 
-static void a_group_without_a_majority_gets_no_step(void **state)
+TEST(a_group_without_a_majority_gets_no_step)
 {
     start(6, 0, 1);
     model_set_state(&m, m.groups->voter[0].disk, PLAN_DISK_LOST);
@@ -103,7 +98,7 @@ static void a_group_without_a_majority_gets_no_step(void **state)
     assert_false(model_step(&m));
 }
 
-static void a_cut_off_voter_is_replaced(void **state)
+TEST(a_cut_off_voter_is_replaced)
 {
     start(4, 0, 1);
     m.groups->voter[0].state = PLAN_MEMBER_CUT_OFF;
@@ -111,7 +106,7 @@ static void a_cut_off_voter_is_replaced(void **state)
     assert_true(model_is_whole(&m, false));
 }
 
-static void a_lost_learner_is_replaced(void **state)
+TEST(a_lost_learner_is_replaced)
 {
     start(5, 0, 1);
     model_set_state(&m, m.groups->voter[0].disk, PLAN_DISK_LOST);
@@ -121,7 +116,7 @@ static void a_lost_learner_is_replaced(void **state)
     assert_true(model_is_whole(&m, false));
 }
 
-static void the_catalog_follows_the_number_of_hosts(void **state)
+TEST(the_catalog_follows_the_number_of_hosts)
 {
     static const unsigned voters[] = {[2] = 1, 3, 3, 5, 5};
     start(1, 0, 0);
@@ -140,7 +135,7 @@ static void the_catalog_follows_the_number_of_hosts(void **state)
     }
 }
 
-static void the_catalog_heals_first_and_sources_are_limited(void **state)
+TEST(the_catalog_heals_first_and_sources_are_limited)
 {
     struct plan_output out;
     start(3, 0, 30);
@@ -154,7 +149,7 @@ static void the_catalog_heals_first_and_sources_are_limited(void **state)
     plan_output_free(&out);
 }
 
-static void the_operator_changes_the_number_of_voters(void **state)
+TEST(the_operator_changes_the_number_of_voters)
 {
     start(5, 0, 1);
     m.groups->n_wanted = 5;
@@ -166,7 +161,7 @@ static void the_operator_changes_the_number_of_voters(void **state)
     assert_true(model_is_whole(&m, false));
 }
 
-static void a_protected_voter_outlasts_a_lower_number_of_voters(void **state)
+TEST(a_protected_voter_outlasts_a_lower_number_of_voters)
 {
     start(5, 0, 0);
     assert_int_equal(model_add_group(&m, 5, GIB), 0);
@@ -177,7 +172,7 @@ static void a_protected_voter_outlasts_a_lower_number_of_voters(void **state)
     assert_int_equal(m.groups->voter[0].state, PLAN_MEMBER_PROTECTED);
 }
 
-static void the_operator_moves_a_member(void **state)
+TEST(the_operator_moves_a_member)
 {
     start(3, 0, 1);
     m.groups->has_move = true;
@@ -191,7 +186,7 @@ static void the_operator_moves_a_member(void **state)
     assert_int_equal(m.disks[3].shard->groups, 1);
 }
 
-static void a_volume_stays_within_its_class(void **state)
+TEST(a_volume_stays_within_its_class)
 {
     start(6, 0, 8);
     for (unsigned i = 0; i < 6; i++)
@@ -209,7 +204,7 @@ static void a_volume_stays_within_its_class(void **state)
     assert_int_equal(m.disks[0].shard->groups, 8);
 }
 
-static void the_class_is_named_as_the_obstacle(void **state)
+TEST(the_class_is_named_as_the_obstacle)
 {
     start(3, 0, 1);
     for (unsigned i = 0; i < 3; i++)
@@ -221,7 +216,7 @@ static void the_class_is_named_as_the_obstacle(void **state)
     plan_output_free(&out);
 }
 
-static void a_move_cannot_end_on_its_source(void **state)
+TEST(a_move_cannot_end_on_its_source)
 {
     start(3, 0, 1);
     m.groups->has_move = true;
@@ -231,7 +226,7 @@ static void a_move_cannot_end_on_its_source(void **state)
     assert_non_null(plan_check_move(&m.in, m.groups));
 }
 
-static void a_third_rack_takes_a_voter_of_every_group(void **state)
+TEST(a_third_rack_takes_a_voter_of_every_group)
 {
     start(6, 2, 30);
     model_add_disk(&m, 6, 2);
@@ -240,7 +235,7 @@ static void a_third_rack_takes_a_voter_of_every_group(void **state)
     assert_true(model_is_whole(&m, true));
 }
 
-static void rebalancing_rests_although_the_hosts_prevent_an_even_fill(void **state)
+TEST(rebalancing_rests_although_the_hosts_prevent_an_even_fill)
 {
     start(3, 0, 100);
     model_add_disk(&m, 0, PLAN_NONE);
@@ -258,7 +253,7 @@ static void set_capacity(uint32_t disk, uint64_t gib)
     m.disks[disk].shard->capacity_bytes = gib * GIB;
 }
 
-static void a_full_disk_gives_its_only_volume_to_a_larger_disk(void **state)
+TEST(a_full_disk_gives_its_only_volume_to_a_larger_disk)
 {
     start(3, 0, 1);
     m.in.rebalance = false;
@@ -271,7 +266,7 @@ static void a_full_disk_gives_its_only_volume_to_a_larger_disk(void **state)
         assert_int_equal(m.disks[i].shard->groups, 0);
 }
 
-static void other_volumes_make_room_for_a_degraded_one(void **state)
+TEST(other_volumes_make_room_for_a_degraded_one)
 {
     start(1, 0, 0);
     for (unsigned i = 0; i < 6; i++)
@@ -294,7 +289,7 @@ static void other_volumes_make_room_for_a_degraded_one(void **state)
     assert_true(model_is_whole(&m, false));
 }
 
-static void a_shard_may_use_the_free_space_of_the_others(void **state)
+TEST(a_shard_may_use_the_free_space_of_the_others)
 {
     struct plan_shard s = {
         .capacity_bytes = 25, .used_bytes = 40, .limit_bytes = 100, .others_capacity_bytes = 75};
@@ -304,7 +299,7 @@ static void a_shard_may_use_the_free_space_of_the_others(void **state)
     assert_int_equal((int)plan_fill_percent(&s), 90);
 }
 
-static void a_failing_disk_is_emptied_and_a_suspect_one_gets_nothing(void **state)
+TEST(a_failing_disk_is_emptied_and_a_suspect_one_gets_nothing)
 {
     start(3, 0, 5);
     m.disks[0].condition = PLAN_DISK_FAILING;
@@ -317,7 +312,7 @@ static void a_failing_disk_is_emptied_and_a_suspect_one_gets_nothing(void **stat
     assert_int_equal(m.disks[0].shard->groups, 0);
 }
 
-static void a_stalled_move_tries_each_other_disk_in_turn(void **state)
+TEST(a_stalled_move_tries_each_other_disk_in_turn)
 {
     uint32_t tried[4];
     start(6, 0, 1);
@@ -332,7 +327,7 @@ static void a_stalled_move_tries_each_other_disk_in_turn(void **state)
     assert_int_equal(tried[3], tried[0]);
 }
 
-static void stalled_moves_give_way_to_other_groups(void **state)
+TEST(stalled_moves_give_way_to_other_groups)
 {
     unsigned tried = 0;
     start(3, 0, 6);
@@ -348,7 +343,7 @@ static void stalled_moves_give_way_to_other_groups(void **state)
     assert_int_equal(__builtin_popcount(tried), 6);
 }
 
-static void a_healed_disk_does_not_count_toward_a_mass_failure(void **state)
+TEST(a_healed_disk_does_not_count_toward_a_mass_failure)
 {
     start(5, 0, 20);
     for (uint32_t disk = 0; disk < 2; disk++) {
@@ -358,7 +353,7 @@ static void a_healed_disk_does_not_count_toward_a_mass_failure(void **state)
     }
 }
 
-static void a_new_volume_needs_only_a_majority_of_its_disks(void **state)
+TEST(a_new_volume_needs_only_a_majority_of_its_disks)
 {
     start(3, 0, 0);
     model_set_state(&m, 0, PLAN_DISK_AWAY);
@@ -367,7 +362,7 @@ static void a_new_volume_needs_only_a_majority_of_its_disks(void **state)
     assert_int_equal(model_add_group(&m, 3, GIB), -ENODEV);
 }
 
-static void a_new_volume_avoids_a_dead_disk_without_replicas(void **state)
+TEST(a_new_volume_avoids_a_dead_disk_without_replicas)
 {
     start(4, 0, 4);
     for (uint32_t disk = 0; disk < 2; disk++) {
@@ -409,7 +404,7 @@ static void start_crowded_cluster(uint64_t seed)
         set_capacity(i, m.disks[i].shard->used_bytes / GIB + (1u << model_random(&m, 10)));
 }
 
-static void a_crowded_cluster_rests_only_when_no_move_would_help(void **state)
+TEST(a_crowded_cluster_rests_only_when_no_move_would_help)
 {
     for (uint64_t seed = 1; seed <= 5000; seed++) {
         if (seed > 1)
@@ -431,39 +426,4 @@ static void a_crowded_cluster_rests_only_when_no_move_would_help(void **state)
     }
 }
 
-#define TEST(f) cmocka_unit_test_teardown(f, teardown)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(a_new_volume_needs_hosts_and_room),
-        TEST(a_thin_volume_counts_as_a_quarter_of_its_size),
-        TEST(healing_waits_for_the_timeout_and_for_maintenance),
-        TEST(a_mass_failure_heals_only_disks_marked_as_lost),
-        TEST(a_group_without_a_place_stays_degraded),
-        TEST(a_group_without_a_majority_gets_no_step),
-        TEST(a_cut_off_voter_is_replaced),
-        TEST(a_lost_learner_is_replaced),
-        TEST(the_catalog_follows_the_number_of_hosts),
-        TEST(the_catalog_heals_first_and_sources_are_limited),
-        TEST(the_operator_changes_the_number_of_voters),
-        TEST(a_protected_voter_outlasts_a_lower_number_of_voters),
-        TEST(the_operator_moves_a_member),
-        TEST(a_volume_stays_within_its_class),
-        TEST(the_class_is_named_as_the_obstacle),
-        TEST(a_move_cannot_end_on_its_source),
-        TEST(a_third_rack_takes_a_voter_of_every_group),
-        TEST(rebalancing_rests_although_the_hosts_prevent_an_even_fill),
-        TEST(a_full_disk_gives_its_only_volume_to_a_larger_disk),
-        TEST(other_volumes_make_room_for_a_degraded_one),
-        TEST(a_shard_may_use_the_free_space_of_the_others),
-        TEST(a_failing_disk_is_emptied_and_a_suspect_one_gets_nothing),
-        TEST(a_stalled_move_tries_each_other_disk_in_turn),
-        TEST(stalled_moves_give_way_to_other_groups),
-        TEST(a_healed_disk_does_not_count_toward_a_mass_failure),
-        TEST(a_new_volume_needs_only_a_majority_of_its_disks),
-        TEST(a_new_volume_avoids_a_dead_disk_without_replicas),
-        TEST(a_crowded_cluster_rests_only_when_no_move_would_help),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(NULL, teardown));

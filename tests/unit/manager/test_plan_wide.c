@@ -1,14 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The spans of wide volumes (W2), and where their groups go (W19). */
 #include <errno.h>
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
-
-#include <cmocka.h>
 
 #include "base/proto/layout.h"
+#include "tests/lib/test.h"
 #include "tests/plan/model.h"
 
 #define MIB (UINT64_C(1) << 20)
@@ -73,7 +68,7 @@ static void expect_span(struct span_bounds bounds, uint64_t bytes, unsigned n_gr
     assert_int_equal(s.group_chunks * MIB, group_bytes);
 }
 
-static void the_size_and_the_disks_determine_the_first_span(void **state)
+TEST(the_size_and_the_disks_determine_the_first_span)
 {
     start(1, 100, 1, 4 * TIB);
     expect_span(SPAN_BOUNDS_DEFAULT, BLOCK_SIZE, 1, 16 * GIB);
@@ -88,7 +83,7 @@ static void the_size_and_the_disks_determine_the_first_span(void **state)
     expect_span(SPAN_BOUNDS_DEFAULT, 16 * GIB, 64, 256 * MIB);
 }
 
-static void any_sequence_of_growth_reaches_100_tib(void **state)
+TEST(any_sequence_of_growth_reaches_100_tib)
 {
     for (uint64_t seed = 1; seed <= 1000; seed++) {
         struct membership root = {.label.n_replicas = 3};
@@ -108,7 +103,7 @@ static void any_sequence_of_growth_reaches_100_tib(void **state)
     }
 }
 
-static void each_limit_has_its_own_error(void **state)
+TEST(each_limit_has_its_own_error)
 {
     uint64_t largest = plan_size_max_blocks(&(struct label){0}) * BLOCK_SIZE;
     start(1, 3, 1, GIB);
@@ -123,7 +118,7 @@ static void each_limit_has_its_own_error(void **state)
     assert_int_equal(model_add_volume(&m, 3, GIB, 0), -ENOSPC);
 }
 
-static void empty_groups_leave_a_shard_that_has_too_many(void **state)
+TEST(empty_groups_leave_a_shard_that_has_too_many)
 {
     start(1, 3, 1, TIB);
     assert_int_equal(model_add_volume(&m, 3, TIB, 0), 0);
@@ -137,7 +132,7 @@ static void empty_groups_leave_a_shard_that_has_too_many(void **state)
 
 /* ---- rows and shares ---- */
 
-static void a_row_uses_all_disks_evenly(void **state)
+TEST(a_row_uses_all_disks_evenly)
 {
     for (uint64_t seed = 1; seed <= SEEDS; seed++) {
         for (uint32_t n_disks = 12; n_disks <= 48; n_disks += 12) {
@@ -148,7 +143,7 @@ static void a_row_uses_all_disks_evenly(void **state)
     }
 }
 
-static void a_volume_of_twice_a_disk_can_be_filled(void **state)
+TEST(a_volume_of_twice_a_disk_can_be_filled)
 {
     for (uint64_t seed = 1; seed <= SEEDS; seed++) {
         uint32_t n_shards = 1 + seed % 4;
@@ -163,7 +158,7 @@ static void a_volume_of_twice_a_disk_can_be_filled(void **state)
     }
 }
 
-static void disks_are_used_in_proportion_to_their_capacity(void **state)
+TEST(disks_are_used_in_proportion_to_their_capacity)
 {
     for (uint64_t seed = 1; seed <= SEEDS; seed++) {
         unsigned n_volumes = seed % 2 ? 1 : 40;
@@ -174,7 +169,7 @@ static void disks_are_used_in_proportion_to_their_capacity(void **state)
     }
 }
 
-static void rows_stay_spread_through_healing_and_rebalancing(void **state)
+TEST(rows_stay_spread_through_healing_and_rebalancing)
 {
     for (uint64_t seed = 1; seed <= SEEDS / 2; seed++) {
         double mean;
@@ -190,7 +185,7 @@ static void rows_stay_spread_through_healing_and_rebalancing(void **state)
     }
 }
 
-static void healing_does_not_wait_for_the_one_empty_disk(void **state)
+TEST(healing_does_not_wait_for_the_one_empty_disk)
 {
     for (uint64_t seed = 1; seed <= SEEDS; seed++) {
         start(seed, 12, 1, TIB);
@@ -202,7 +197,7 @@ static void healing_does_not_wait_for_the_one_empty_disk(void **state)
     }
 }
 
-static void a_volume_with_one_copy_uses_few_disks(void **state)
+TEST(a_volume_with_one_copy_uses_few_disks)
 {
     for (uint64_t seed = 1; seed <= SEEDS; seed++) {
         struct membership root = {.label.n_replicas = 1};
@@ -227,7 +222,7 @@ static unsigned copysets_per_disk(void)
     return 3 * model_count_sets(m.groups, m.in.n_groups, 3) / disks_in_use();
 }
 
-static void a_disk_has_about_32_copysets(void **state)
+TEST(a_disk_has_about_32_copysets)
 {
     start(1, 100, 4, 4 * TIB);
     add_volumes(128, 512 * GIB);
@@ -247,7 +242,7 @@ static void a_disk_has_about_32_copysets(void **state)
     assert_int_equal(model_row_overlap(&m), 1);
 }
 
-static void a_volume_that_shrinks_to_one_copy_is_gathered(void **state)
+TEST(a_volume_that_shrinks_to_one_copy_is_gathered)
 {
     for (uint64_t seed = 1; seed <= SEEDS; seed++) {
         start(seed, seed % 4 ? 12 : 3, 1, seed % 2 ? 512 * GIB : 4 * TIB);
@@ -260,7 +255,7 @@ static void a_volume_that_shrinks_to_one_copy_is_gathered(void **state)
     }
 }
 
-static void a_row_spreads_over_added_disks(void **state)
+TEST(a_row_spreads_over_added_disks)
 {
     for (uint64_t seed = 1; seed <= SEEDS; seed++) {
         start(seed, 3, 1, 4 * TIB);
@@ -272,7 +267,7 @@ static void a_row_spreads_over_added_disks(void **state)
     }
 }
 
-static void spreading_and_rebalancing_come_to_rest_together(void **state)
+TEST(spreading_and_rebalancing_come_to_rest_together)
 {
     for (uint64_t seed = 1; seed <= 5 * SEEDS; seed++) {
         start(seed, 3, 1, 2 * TIB);
@@ -285,25 +280,4 @@ static void spreading_and_rebalancing_come_to_rest_together(void **state)
             add_disks(1, 1, 64 * GIB << model_random(&m, 8));
         assert_in_range(model_settle(&m) / m.interval_s, 0, 300);
     }
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_size_and_the_disks_determine_the_first_span),
-        cmocka_unit_test(any_sequence_of_growth_reaches_100_tib),
-        cmocka_unit_test(each_limit_has_its_own_error),
-        cmocka_unit_test(empty_groups_leave_a_shard_that_has_too_many),
-        cmocka_unit_test(a_row_uses_all_disks_evenly),
-        cmocka_unit_test(a_volume_of_twice_a_disk_can_be_filled),
-        cmocka_unit_test(disks_are_used_in_proportion_to_their_capacity),
-        cmocka_unit_test(rows_stay_spread_through_healing_and_rebalancing),
-        cmocka_unit_test(healing_does_not_wait_for_the_one_empty_disk),
-        cmocka_unit_test(a_volume_with_one_copy_uses_few_disks),
-        cmocka_unit_test(a_disk_has_about_32_copysets),
-        cmocka_unit_test(a_volume_that_shrinks_to_one_copy_is_gathered),
-        cmocka_unit_test(a_row_spreads_over_added_disks),
-        cmocka_unit_test(spreading_and_rebalancing_come_to_rest_together),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -2,13 +2,8 @@
 /* The planner's work on groups with two copies and a witness. The model checks the roles and the
  * number of complete copies after each step. */
 #include <errno.h>
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
 
-#include <cmocka.h>
-
+#include "tests/lib/test.h"
 #include "tests/plan/model.h"
 
 static struct model m;
@@ -67,7 +62,7 @@ static void fill_witness(void)
     m.groups->witness_bytes = m.disks[2].shard->used_bytes = m.disks[2].shard->capacity_bytes;
 }
 
-static void two_copies_need_a_third_host(void **state)
+TEST(two_copies_need_a_third_host)
 {
     start("ABb");
     assert_int_equal(model_add_group(&m, 2, GIB), -ENODEV);
@@ -83,7 +78,7 @@ static void two_copies_need_a_third_host(void **state)
     assert_int_equal(plan_default_copies(&m.in, 0), 3);
 }
 
-static void only_healing_returns_to_a_disk_that_the_volume_is_leaving(void **state)
+TEST(only_healing_returns_to_a_disk_that_the_volume_is_leaving)
 {
     start_with_group("ABCd");
     m.groups->volume_has_move = true;
@@ -100,7 +95,7 @@ static void only_healing_returns_to_a_disk_that_the_volume_is_leaving(void **sta
     expect_roles("cc-w");
 }
 
-static void small_disks_take_the_witnesses_and_distort_nothing(void **state)
+TEST(small_disks_take_the_witnesses_and_distort_nothing)
 {
     start("ABCdddd");
     assert_int_equal(model_add_volume(&m, 2, 2 * TIB, 100), 0);
@@ -111,7 +106,7 @@ static void small_disks_take_the_witnesses_and_distort_nothing(void **state)
     assert_int_equal(m.moved_bytes[PLAN_REBALANCE], 0);
 }
 
-static void a_rack_for_witnesses_counts_only_for_two_copies(void **state)
+TEST(a_rack_for_witnesses_counts_only_for_two_copies)
 {
     start("ABCd");
     for (uint32_t d = 0; d < 4; d++)
@@ -121,7 +116,7 @@ static void a_rack_for_witnesses_counts_only_for_two_copies(void **state)
     assert_int_equal(model_add_group(&m, 3, GIB), 0);
 }
 
-static void a_member_is_replaced_by_one_of_its_role(void **state)
+TEST(a_member_is_replaced_by_one_of_its_role)
 {
     start_with_group("ABcc");
     model_set_state(&m, 1, PLAN_DISK_LOST);
@@ -135,7 +130,7 @@ static void a_member_is_replaced_by_one_of_its_role(void **state)
     assert_int_equal(m.n_steps_to_two_voters, 0);
 }
 
-static void a_witness_makes_way_for_a_copy(void **state)
+TEST(a_witness_makes_way_for_a_copy)
 {
     start_with_group("ABCd");
     m.disks[1].draining = true;
@@ -159,7 +154,7 @@ static void a_witness_makes_way_for_a_copy(void **state)
     assert_int_equal(m.n_steps_to_two_voters, 0);
 }
 
-static void an_operators_move_never_leads_to_two_voters(void **state)
+TEST(an_operators_move_never_leads_to_two_voters)
 {
     start_with_group("ABC");
     m.groups->has_move = true;
@@ -174,7 +169,7 @@ static void an_operators_move_never_leads_to_two_voters(void **state)
     expect_roles("-ccw");
 }
 
-static void two_hosts_keep_two_copies_but_never_one(void **state)
+TEST(two_hosts_keep_two_copies_but_never_one)
 {
     start_with_group("ABC");
     model_set_state(&m, 1, PLAN_DISK_GONE);
@@ -197,7 +192,7 @@ static void two_hosts_keep_two_copies_but_never_one(void **state)
     expect_roles("ccw-");
 }
 
-static void a_full_witness_has_ways_out(void **state)
+TEST(a_full_witness_has_ways_out)
 {
     start_with_group("ABcB");
     model_set_state(&m, 1, PLAN_DISK_AWAY);
@@ -218,7 +213,7 @@ static void a_full_witness_has_ways_out(void **state)
     expect_roles("c---");
 }
 
-static void every_conversion_ends_with_the_wanted_copies(void **state)
+TEST(every_conversion_ends_with_the_wanted_copies)
 {
     static const unsigned copies[] = {1, 2, 3, 5};
     for (unsigned i = 0; i < 16; i++) {
@@ -230,7 +225,7 @@ static void every_conversion_ends_with_the_wanted_copies(void **state)
     }
 }
 
-static void three_disks_convert_with_three_voters_or_wait(void **state)
+TEST(three_disks_convert_with_three_voters_or_wait)
 {
     start("ABC");
     assert_int_equal(model_add_volume(&m, 3, TIB, 50), 0);
@@ -245,7 +240,7 @@ static void three_disks_convert_with_three_voters_or_wait(void **state)
     }
 }
 
-static void a_witness_does_not_replace_one_of_two_working_copies(void **state)
+TEST(a_witness_does_not_replace_one_of_two_working_copies)
 {
     start("ABCc");
     assert_int_equal(model_add_group(&m, 3, GIB), 0);
@@ -273,7 +268,7 @@ static void disturb(void)
         model_settle(&m);
 }
 
-static void random_events_leave_no_group_stuck(void **state)
+TEST(random_events_leave_no_group_stuck)
 {
     static const char *const clusters[] = {"ABC", "ABCd", "ABCC", "ABCabc", "ABCD", "ABCAb"};
     for (uint64_t seed = 1; seed <= 600; seed++) {
@@ -289,24 +284,4 @@ static void random_events_leave_no_group_stuck(void **state)
         model_settle(&m);
         assert_true(model_is_whole(&m, false) && m.n_steps_to_two_voters == 0);
     }
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(two_copies_need_a_third_host),
-        cmocka_unit_test(only_healing_returns_to_a_disk_that_the_volume_is_leaving),
-        cmocka_unit_test(small_disks_take_the_witnesses_and_distort_nothing),
-        cmocka_unit_test(a_rack_for_witnesses_counts_only_for_two_copies),
-        cmocka_unit_test(a_member_is_replaced_by_one_of_its_role),
-        cmocka_unit_test(a_witness_makes_way_for_a_copy),
-        cmocka_unit_test(an_operators_move_never_leads_to_two_voters),
-        cmocka_unit_test(two_hosts_keep_two_copies_but_never_one),
-        cmocka_unit_test(a_full_witness_has_ways_out),
-        cmocka_unit_test(every_conversion_ends_with_the_wanted_copies),
-        cmocka_unit_test(three_disks_convert_with_three_voters_or_wait),
-        cmocka_unit_test(a_witness_does_not_replace_one_of_two_working_copies),
-        cmocka_unit_test(random_events_leave_no_group_stuck),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

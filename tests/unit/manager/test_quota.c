@@ -1,13 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* No caller of the HTTP server can use up what another one needs. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <stdio.h>
 
-#include <cmocka.h>
-
 #include "manager/http/quota.h"
+#include "tests/lib/test.h"
 
 static struct quota quota;
 static struct quota_connection all[4 * QUOTA_CONNECTIONS_MAX];
@@ -37,7 +33,7 @@ static int close_all(void **state)
     return 0;
 }
 
-static void the_largest_holder_loses_a_connection(void **state)
+TEST(the_largest_holder_loses_a_connection)
 {
     struct quota_connection *host = connect_as("a", 0), *browser = connect_as("", 0),
                             *busy = connect_as("b", 1);
@@ -51,7 +47,7 @@ static void the_largest_holder_loses_a_connection(void **state)
     assert_int_equal(quota.held[QUOTA_CONNECTIONS], QUOTA_CONNECTIONS_MAX);
 }
 
-static void a_caller_leaves_requests_for_others(void **state)
+TEST(a_caller_leaves_requests_for_others)
 {
     while (begins_request(connect_as("", 0)))
         continue;
@@ -65,7 +61,7 @@ static void a_caller_leaves_requests_for_others(void **state)
     assert_true(begins_request(connect_as("a", 0)));
 }
 
-static void a_slow_reader_loses_only_its_own_replies(void **state)
+TEST(a_slow_reader_loses_only_its_own_replies)
 {
     for (unsigned i = 0; i < 10; i++)
         quota_hold_reply(&quota, connect_as(i ? "b" : "a", 0), QUOTA_REPLY_MAX_BYTES / 4);
@@ -73,13 +69,10 @@ static void a_slow_reader_loses_only_its_own_replies(void **state)
         assert_int_equal(all[i].dropped, i > 0 && i < 7);
 }
 
-int main(void)
+EACH_TEST(WITH(NULL, close_all));
+
+int main(int argc, char **argv)
 {
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test_teardown(the_largest_holder_loses_a_connection, close_all),
-        cmocka_unit_test_teardown(a_caller_leaves_requests_for_others, close_all),
-        cmocka_unit_test_teardown(a_slow_reader_loses_only_its_own_replies, close_all),
-    };
     quota_init(&quota);
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return tests_run(argv[1]);
 }

@@ -49,7 +49,7 @@ static void block_and_open(const char *daemon, const char *address)
 }
 
 /* Advice: port_blocked */
-static void each_blocked_port_is_named_until_it_is_opened(void **state)
+TEST(each_blocked_port_is_named_until_it_is_opened)
 {
     check_ports_from("fe2");
     block_and_open("d3", daemon_named("d3")->node.address);
@@ -58,7 +58,7 @@ static void each_blocked_port_is_named_until_it_is_opened(void **state)
     block_and_open("fe3", daemon_named("fe3")->node.client_address);
 }
 
-static void a_refused_handshake_counts_although_the_port_is_open(void **state)
+TEST(a_refused_handshake_counts_although_the_port_is_open)
 {
     struct rig_daemon *d = daemon_named("fe2");
     check_ports_from("fe2");
@@ -69,7 +69,7 @@ static void a_refused_handshake_counts_although_the_port_is_open(void **state)
     assert_non_null(strstr(json_text_or(p, "message", ""), "unknown CA"));
 }
 
-static void a_reboot_blocks_no_port(void **state)
+TEST(a_reboot_blocks_no_port)
 {
     check_ports_from("fe2");
     for (unsigned down_s = 1; down_s < 70; down_s += 13) {
@@ -80,7 +80,7 @@ static void a_reboot_blocks_no_port(void **state)
     }
 }
 
-static void a_slow_link_or_a_past_partition_blocks_no_port(void **state)
+TEST(a_slow_link_or_a_past_partition_blocks_no_port)
 {
     check_ports_from("fe2");
     cut("h2", "h1 h3");
@@ -91,7 +91,7 @@ static void a_slow_link_or_a_past_partition_blocks_no_port(void **state)
     expect_never("port_blocked", 120);
 }
 
-static void each_daemon_reports_its_unwritable_state(void **state)
+TEST(each_daemon_reports_its_unwritable_state)
 {
     for (const char *const *name = (const char *[]){"d2", "fe2", "m2", NULL}; *name; name++) {
         struct findings *f = book_findings(daemon_named(*name)->book);
@@ -105,7 +105,7 @@ static void each_daemon_reports_its_unwritable_state(void **state)
     }
 }
 
-static void a_renewer_fails_and_then_stops(void **state)
+TEST(a_renewer_fails_and_then_stops)
 {
     ask("PUT /v1/hosts/h2/attachments {'volumes':{},'findings':{'renewal':'a\\u001bb'}}");
     json_t *p = expect_problem("renewal_fails", "h2", "qbd cluster renew");
@@ -121,15 +121,4 @@ static void a_renewer_fails_and_then_stops(void **state)
     expect_healthy();
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(each_blocked_port_is_named_until_it_is_opened),
-        TEST(a_refused_handshake_counts_although_the_port_is_open),
-        TEST(a_reboot_blocks_no_port),
-        TEST(a_slow_link_or_a_past_partition_blocks_no_port),
-        TEST(each_daemon_reports_its_unwritable_state),
-        TEST(a_renewer_fails_and_then_stops),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(rig_setup, rig_teardown));

@@ -111,7 +111,7 @@ static void remove_from_book(const struct key *k)
     book_remove(manager->book, &n.identity);
 }
 
-static void a_reinstallation_ends_what_the_old_key_has_created(void **state)
+TEST(a_reinstallation_ends_what_the_old_key_has_created)
 {
     begin();
     struct key old = add_host("x", PRINCIPAL_STORAGE), fresh = new_key("x"), guest = new_key("y");
@@ -125,7 +125,7 @@ static void a_reinstallation_ends_what_the_old_key_has_created(void **state)
 }
 
 /* This is what qbd cluster recover-manager does on a host with the name of a lost one. */
-static void a_revocation_in_the_book_spares_the_new_key_of_that_name(void **state)
+TEST(a_revocation_in_the_book_spares_the_new_key_of_that_name)
 {
     begin();
     struct key old = add_host("x", PRINCIPAL_STORAGE), fresh = add_host("x", PRINCIPAL_STORAGE);
@@ -140,7 +140,7 @@ static void a_revocation_in_the_book_spares_the_new_key_of_that_name(void **stat
     assert_non_null(strstr(json_dumps(events("key_revoked"), 0), "spy"));
 }
 
-static void a_token_of_version_0_2_ends_with_its_host(void **state)
+TEST(a_token_of_version_0_2_ends_with_its_host)
 {
     begin();
     struct key old = add_host("x", PRINCIPAL_STORAGE), fresh = new_key("x");
@@ -153,7 +153,7 @@ static void a_token_of_version_0_2_ends_with_its_host(void **state)
     assert_false(works(field_text(token, "token")));
 }
 
-static void a_join_token_ends_with_each_manager_that_it_names(void **state)
+TEST(a_join_token_ends_with_each_manager_that_it_names)
 {
     begin();
     struct key h3 = add_host("h3", PRINCIPAL_MANAGER), guest = new_key("y");
@@ -166,7 +166,7 @@ static void a_join_token_ends_with_each_manager_that_it_names(void **state)
     assert_non_null(json_object_get(join_with(&guest, token_from(&h1, NULL)), "authority_key"));
 }
 
-static void a_repeated_join_gets_no_key_of_the_authority(void **state)
+TEST(a_repeated_join_gets_no_key_of_the_authority)
 {
     begin();
     json_t *reply = join_with(&h1, token_from(&h1, NULL));
@@ -179,7 +179,8 @@ static bool enrolls(const struct key *host, const struct key *k, const char *ste
                            json_pack("{ss ss}", "csr", k->csr, "operator_key", step)));
 }
 
-static void the_daemons_choose_only_the_first_operator_key_at_level_2(void **state)
+TEST(the_daemons_choose_only_the_first_operator_key_at_level_2,
+     WITH(rig_setup_level_1, rig_teardown))
 {
     begin();
     struct key x = add_host("x", PRINCIPAL_STORAGE), root = new_key("x"), intruder = new_key("x");
@@ -197,16 +198,4 @@ static void the_daemons_choose_only_the_first_operator_key_at_level_2(void **sta
     assert_true(book_host_is_removed(manager->book, "x"));
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(a_reinstallation_ends_what_the_old_key_has_created),
-        TEST(a_revocation_in_the_book_spares_the_new_key_of_that_name),
-        TEST(a_token_of_version_0_2_ends_with_its_host),
-        TEST(a_join_token_ends_with_each_manager_that_it_names),
-        TEST(a_repeated_join_gets_no_key_of_the_authority),
-        cmocka_unit_test_setup_teardown(the_daemons_choose_only_the_first_operator_key_at_level_2,
-                                        rig_setup_level_1, rig_teardown),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(rig_setup, rig_teardown));

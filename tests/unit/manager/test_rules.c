@@ -58,7 +58,7 @@ static void report(unsigned disk, struct membership m, uint64_t durable_slot, ui
                                           .membership = m});
 }
 
-static void a_voter_is_dropped_when_a_majority_durably_knows_its_successor(void **state)
+TEST(a_voter_is_dropped_when_a_majority_durably_knows_its_successor)
 {
     struct membership m = rig_row(0).membership;
     m.slot = 5;
@@ -74,7 +74,7 @@ static void a_voter_is_dropped_when_a_majority_durably_knows_its_successor(void 
     assert_int_equal(verdict(0), KEEP);
 }
 
-static void a_recovery_outranks_later_slots(void **state)
+TEST(a_recovery_outranks_later_slots)
 {
     struct membership old = rig_row(0).membership, recovered = old;
     old.slot = 900;
@@ -96,7 +96,7 @@ static void a_recovery_outranks_later_slots(void **state)
     assert_int_equal(verdict(1), KEEP);
 }
 
-static void quarantined_data_needs_a_complete_majority(void **state)
+TEST(quarantined_data_needs_a_complete_majority)
 {
     struct membership m = rig_row(0).membership;
     report(0, m, 0, MEMBER_COMPLETE | MEMBER_QUARANTINED);
@@ -108,7 +108,7 @@ static void quarantined_data_needs_a_complete_majority(void **state)
     assert_int_equal(verdict(0), KEEP);
 }
 
-static void silence_does_not_prove_a_failed_creation(void **state)
+TEST(silence_does_not_prove_a_failed_creation)
 {
     struct membership m = rig_row(0).membership;
     m.label.state = LABEL_CREATING;
@@ -124,7 +124,7 @@ static void silence_does_not_prove_a_failed_creation(void **state)
     assert_int_equal(verdict(0), KEEP);
 }
 
-static void a_volume_that_was_never_live_has_no_last_copy(void **state)
+TEST(a_volume_that_was_never_live_has_no_last_copy)
 {
     struct membership m = rig_row(0).membership;
     m.label.state = LABEL_CREATING;
@@ -144,7 +144,7 @@ static void a_volume_that_was_never_live_has_no_last_copy(void **state)
     assert_true(rule_may_have_last_copy(group, rig_disk(2)));
 }
 
-static void a_tombstone_counts_when_durable_and_waits_for_all_disks(void **state)
+TEST(a_tombstone_counts_when_durable_and_waits_for_all_disks)
 {
     sim_run_for(world, NS_PER_S);
     assert_int_equal(verdict(0), KEEP);
@@ -160,7 +160,7 @@ static void a_tombstone_counts_when_durable_and_waits_for_all_disks(void **state
     assert_true(rule_volume_has_vanished(&managed));
 }
 
-static void a_row_without_a_record_is_outdated_unless_the_catalog_is_newer(void **state)
+TEST(a_row_without_a_record_is_outdated_unless_the_catalog_is_newer)
 {
     const struct inventory_member *member = group_reports(group)->members;
     sim_run_for(world, NS_PER_S);
@@ -173,7 +173,7 @@ static void a_row_without_a_record_is_outdated_unless_the_catalog_is_newer(void 
     sim_run_for(world, NS_PER_S);
 }
 
-static void only_an_older_catalog_is_dropped(void **state)
+TEST(only_an_older_catalog_is_dropped)
 {
     struct membership m = rig_row(0).membership;
     m.slot = 1;
@@ -201,7 +201,7 @@ static struct membership report_witness(void)
     return m;
 }
 
-static void a_former_copy_stays_while_no_copy_is_complete(void **state)
+TEST(a_former_copy_stays_while_no_copy_is_complete)
 {
     struct membership m = report_witness();
     report(3, m, 5, MEMBER_COMPLETE);
@@ -212,7 +212,7 @@ static void a_former_copy_stays_while_no_copy_is_complete(void **state)
     assert_int_equal(verdict(3), VERIFY);
 }
 
-static void a_quarantined_second_copy_goes_only_for_its_successor(void **state)
+TEST(a_quarantined_second_copy_goes_only_for_its_successor)
 {
     report(0, report_witness(), 5, MEMBER_COMPLETE | MEMBER_QUARANTINED);
     assert_int_equal(verdict(0), KEEP);
@@ -220,21 +220,4 @@ static void a_quarantined_second_copy_goes_only_for_its_successor(void **state)
     assert_int_equal(verdict(0), VERIFY);
 }
 
-#define TEST(name) cmocka_unit_test_setup_teardown(name, set_up, tear_down)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(a_voter_is_dropped_when_a_majority_durably_knows_its_successor),
-        TEST(a_recovery_outranks_later_slots),
-        TEST(quarantined_data_needs_a_complete_majority),
-        TEST(silence_does_not_prove_a_failed_creation),
-        TEST(a_volume_that_was_never_live_has_no_last_copy),
-        TEST(a_tombstone_counts_when_durable_and_waits_for_all_disks),
-        TEST(a_row_without_a_record_is_outdated_unless_the_catalog_is_newer),
-        TEST(only_an_older_catalog_is_dropped),
-        TEST(a_former_copy_stays_while_no_copy_is_complete),
-        TEST(a_quarantined_second_copy_goes_only_for_its_successor),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(set_up, tear_down));

@@ -1,13 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Schedules and backup jobs (docs/internals/cluster.md#schedules). */
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 
 #include "base/util/text.h"
 #include "tests/lib/manager/schedule_rig.h"
 
-#include <cmocka.h>
+#include "tests/lib/test.h"
 
 #define HOUR 3600u
 
@@ -62,7 +60,7 @@ static unsigned count_children(const char *action)
     return n;
 }
 
-static void retention_deletes_only_its_own_and_defers_those_with_clones(void **state)
+TEST(retention_deletes_only_its_own_and_defers_those_with_clones)
 {
     static const char *const others[] = {"mine", "auto-20200101-000000-ffffff", "auto-x-abc001"};
     for (unsigned i = 0; i < ARRAY_LEN(others); i++)
@@ -79,7 +77,7 @@ static void retention_deletes_only_its_own_and_defers_those_with_clones(void **s
     assert_string_equal(shown("state"), "ok");
 }
 
-static void a_new_leader_finishes_a_run_and_does_not_repeat_it(void **state)
+TEST(a_new_leader_finishes_a_run_and_does_not_repeat_it)
 {
     set(1, "1h", 1, NULL);
     rig_run(HOUR - 5);
@@ -96,7 +94,7 @@ static void a_new_leader_finishes_a_run_and_does_not_repeat_it(void **state)
     expect_snapshots("2");
 }
 
-static void outages_and_jumps_of_the_clock_cause_one_run(void **state)
+TEST(outages_and_jumps_of_the_clock_cause_one_run)
 {
     set(1, "1h", 3, NULL);
     rig_run(10);
@@ -112,7 +110,7 @@ static void outages_and_jumps_of_the_clock_cause_one_run(void **state)
     expect_snapshots("2 3 4");
 }
 
-static void an_old_snapshot_with_the_same_name_is_not_taken_for_the_new_one(void **state)
+TEST(an_old_snapshot_with_the_same_name_is_not_taken_for_the_new_one)
 {
     set(1, "1s", 9, NULL);
     rig_run(6);
@@ -124,7 +122,7 @@ static void an_old_snapshot_with_the_same_name_is_not_taken_for_the_new_one(void
     assert_true(rig.n_taken > 6);
 }
 
-static void a_failure_deletes_only_the_surplus_and_stays_visible(void **state)
+TEST(a_failure_deletes_only_the_surplus_and_stays_visible)
 {
     set(1, "1h", 3, NULL);
     rig_run(3 * HOUR - 10);
@@ -147,7 +145,7 @@ static void a_failure_deletes_only_the_surplus_and_stays_visible(void **state)
     assert_string_equal(shown("state"), "ok");
 }
 
-static void full_disks_stop_the_growth_but_not_the_rotation(void **state)
+TEST(full_disks_stop_the_growth_but_not_the_rotation)
 {
     static const char *const expected[] = {"1 2 3", "1 2 4", "1 2 5", "2 5 6", "5 6 7"};
     set(1, "1h", 5, NULL);
@@ -165,7 +163,7 @@ static void full_disks_stop_the_growth_but_not_the_rotation(void **state)
     assert_string_equal(shown("state"), "ok");
 }
 
-static void two_schedules_have_their_own_times_and_retention(void **state)
+TEST(two_schedules_have_their_own_times_and_retention)
 {
     struct why why;
     json_t *daily = json_pack("{ss ss si si ss}", "every", "1d", "at", "10:30", "keep", 1,
@@ -185,7 +183,7 @@ static void two_schedules_have_their_own_times_and_retention(void **state)
     assert_int_equal(schedule_check_room(rig.catalog, "1/third", 246, &why), -1);
 }
 
-static void hung_targets_are_named_and_delay_no_other(void **state)
+TEST(hung_targets_are_named_and_delay_no_other)
 {
     char target[16];
     rig.new_child_state = CHILD_RUNNING;
@@ -206,7 +204,7 @@ static void hung_targets_are_named_and_delay_no_other(void **state)
     assert_int_equal(count_children("prune"), 1 + BACKUP_RUNS_ACTIVE_MAX);
 }
 
-static void many_schedules_take_turns_and_end_with_their_volumes(void **state)
+TEST(many_schedules_take_turns_and_end_with_their_volumes)
 {
     enum { N = 1000 };
     rig.new_child_state = CHILD_RUNNING;
@@ -223,7 +221,7 @@ static void many_schedules_take_turns_and_end_with_their_volumes(void **state)
     assert_true(rig.child[0].stopped);
 }
 
-static void a_prune_follows_a_success_or_a_repeated_failure(void **state)
+TEST(a_prune_follows_a_success_or_a_repeated_failure)
 {
     set(1, "1h", 1, "/b");
     rig_run(10);
@@ -250,7 +248,7 @@ static void a_prune_follows_a_success_or_a_repeated_failure(void **state)
     assert_non_null(json_object_get(rig.bookmarks, "00000000000000000000000000000006"));
 }
 
-static void a_slow_backup_keeps_its_snapshot_and_delays_no_other(void **state)
+TEST(a_slow_backup_keeps_its_snapshot_and_delays_no_other)
 {
     rig.new_child_state = CHILD_RUNNING;
     set(1, "2m", 1, "s3://b");
@@ -277,7 +275,7 @@ static struct backup_job *add_job(void)
     return backup_job_add(&rig.scheduler->jobs, request, 0);
 }
 
-static void jobs_are_bounded_and_report_their_ends(void **state)
+TEST(jobs_are_bounded_and_report_their_ends)
 {
     struct backup_jobs *jobs = &rig.scheduler->jobs;
     struct backup_job *job[BACKUP_JOBS_RUNNING_MAX + 1];
@@ -307,7 +305,7 @@ static void jobs_are_bounded_and_report_their_ends(void **state)
     assert_int_equal(backup_jobs_count(jobs, BACKUP_DONE), BACKUP_JOBS_ENDED_MAX);
 }
 
-static void bad_requests_are_refused(void **state)
+TEST(bad_requests_are_refused)
 {
     static const char *const schedules[] = {
         "{\"every\":\"1h\"}",
@@ -339,7 +337,7 @@ static void bad_requests_are_refused(void **state)
     }
 }
 
-static void a_later_versions_schedule_is_kept_and_fails_visibly_if_it_cannot_run(void **state)
+TEST(a_later_versions_schedule_is_kept_and_fails_visibly_if_it_cannot_run)
 {
     set(1, "1h", 2, NULL);
     schedule_update(rig.catalog, "1/default", json_pack("{ss}", "calendar", "monthly"));
@@ -356,24 +354,4 @@ static void a_later_versions_schedule_is_kept_and_fails_visibly_if_it_cannot_run
     assert_string_equal(field_text(record, "calendar"), "monthly");
 }
 
-int main(void)
-{
-#define TEST(f) cmocka_unit_test_setup_teardown(f, set_up, tear_down)
-    const struct CMUnitTest tests[] = {
-        TEST(retention_deletes_only_its_own_and_defers_those_with_clones),
-        TEST(a_new_leader_finishes_a_run_and_does_not_repeat_it),
-        TEST(outages_and_jumps_of_the_clock_cause_one_run),
-        TEST(an_old_snapshot_with_the_same_name_is_not_taken_for_the_new_one),
-        TEST(a_failure_deletes_only_the_surplus_and_stays_visible),
-        TEST(full_disks_stop_the_growth_but_not_the_rotation),
-        TEST(two_schedules_have_their_own_times_and_retention),
-        TEST(hung_targets_are_named_and_delay_no_other),
-        TEST(many_schedules_take_turns_and_end_with_their_volumes),
-        TEST(a_prune_follows_a_success_or_a_repeated_failure),
-        TEST(a_slow_backup_keeps_its_snapshot_and_delays_no_other),
-        TEST(jobs_are_bounded_and_report_their_ends),
-        TEST(bad_requests_are_refused),
-        TEST(a_later_versions_schedule_is_kept_and_fails_visibly_if_it_cannot_run),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(set_up, tear_down));

@@ -62,17 +62,17 @@ static void boot_repeatedly(unsigned n_hosts)
     }
 }
 
-static void five_hosts_boot_in_any_order(void **state)
+TEST(five_hosts_boot_in_any_order)
 {
     boot_repeatedly(HOSTS);
 }
 
-static void three_of_five_hosts_boot_in_any_order(void **state)
+TEST(three_of_five_hosts_boot_in_any_order)
 {
     boot_repeatedly(3);
 }
 
-static void volumes_open_and_fail_over_without_a_manager(void **state)
+TEST(volumes_open_and_fail_over_without_a_manager)
 {
     char running[64] = "h1 h2 h3 h4 h5";
     grow_to_five_hosts();
@@ -82,7 +82,7 @@ static void volumes_open_and_fail_over_without_a_manager(void **state)
     write_through("fe2", "db");
 }
 
-static void a_volume_with_its_majority_outlives_most_hosts(void **state)
+TEST(a_volume_with_its_majority_outlives_most_hosts)
 {
     grow_to_five_hosts();
     write_through("fe1", "db");
@@ -97,7 +97,7 @@ static void a_volume_with_its_majority_outlives_most_hosts(void **state)
 }
 
 /* Advice: host_closed */
-static void a_minority_boots_on_the_operators_order(void **state)
+TEST(a_minority_boots_on_the_operators_order)
 {
     static const char *const daemons[] = {"m1", "fe1", "d1", "m2", "fe2", "d2"};
     grow_to_five_hosts();
@@ -126,7 +126,7 @@ static void expect_late_after_removal(uint8_t number, const char *hosts)
 }
 
 /* Advice: host_late */
-static void a_host_is_late_until_all_its_daemons_have_saved_a_removal(void **state)
+TEST(a_host_is_late_until_all_its_daemons_have_saved_a_removal)
 {
     rig_record_hosts();
     expect_late_after_removal(1, "[]");
@@ -143,7 +143,7 @@ static void a_host_is_late_until_all_its_daemons_have_saved_a_removal(void **sta
     expect_healthy();
 }
 
-static void a_host_must_not_stop_if_fewer_than_half_would_run(void **state)
+TEST(a_host_must_not_stop_if_fewer_than_half_would_run)
 {
     grow_to_five_hosts();
     add_disk("h6", RIG_DISK_BYTES);
@@ -165,16 +165,4 @@ static void a_host_must_not_stop_if_fewer_than_half_would_run(void **state)
     assert_non_null(strstr(json_text_or(reply, "message", ""), "3 of 7 hosts"));
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(five_hosts_boot_in_any_order),
-        TEST(three_of_five_hosts_boot_in_any_order),
-        TEST(volumes_open_and_fail_over_without_a_manager),
-        TEST(a_volume_with_its_majority_outlives_most_hosts),
-        TEST(a_minority_boots_on_the_operators_order),
-        TEST(a_host_is_late_until_all_its_daemons_have_saved_a_removal),
-        TEST(a_host_must_not_stop_if_fewer_than_half_would_run),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(rig_setup, rig_teardown));

@@ -43,7 +43,7 @@ static struct api_request *begin_growth(uint64_t from_bytes, bool *done)
     return rq;
 }
 
-static void one_of_two_equal_resizes_succeeds(void **state)
+TEST(one_of_two_equal_resizes_succeeds)
 {
     uint64_t size = field_number(ask("GET " DB, db), "size_bytes");
     bool done;
@@ -53,7 +53,7 @@ static void one_of_two_equal_resizes_succeeds(void **state)
     assert_int_equal(second->response.status, 412);
 }
 
-static void a_resize_recognizes_its_own_work_after_a_lost_reply(void **state)
+TEST(a_resize_recognizes_its_own_work_after_a_lost_reply)
 {
     uint64_t size = field_number(ask("GET " DB, db), "size_bytes");
     bool done;
@@ -71,7 +71,7 @@ static void a_resize_recognizes_its_own_work_after_a_lost_reply(void **state)
     assert_int_equal(field_number(rq->response.json, "size_bytes"), size + BLOCK_SIZE);
 }
 
-static void each_change_checks_its_condition(void **state)
+TEST(each_change_checks_its_condition)
 {
     ask("POST " DB "/snapshots {'name':'s'}", db);
     ask("PUT " DB "/schedule?expect={'keep':null} {'every':'1h','keep':2}", db);
@@ -99,7 +99,7 @@ static bool may_stop(const char *host)
     return field_flag(ask("GET /v1/hosts/%s/ok-to-stop", host), "ok");
 }
 
-static void maintenance_takes_the_turn_to_stop(void **state)
+TEST(maintenance_takes_the_turn_to_stop)
 {
     add_disk("h4", RIG_DISK_BYTES);
     pass_s(5);
@@ -130,7 +130,7 @@ static void backdate(const char *key, uint64_t by_s)
 }
 
 /* Advice: maintenance_overdue, restart_unfinished */
-static void a_forgotten_turn_is_named(void **state)
+TEST(a_forgotten_turn_is_named)
 {
     ask("POST /v1/hosts/h2/restart {}");
     backdate("restarting_s", 3600);
@@ -157,7 +157,7 @@ static void expect_problem_to_outlast_the_leader(const char *code)
 }
 
 /* Advice: join_unfinished */
-static void an_abandoned_join_is_named(void **state)
+TEST(an_abandoned_join_is_named)
 {
     struct node host = principal_make("new", PRINCIPAL_STORAGE, &(struct pki_digest){{99}});
     TEXT_SET(host.host, "new");
@@ -173,7 +173,7 @@ static void an_abandoned_join_is_named(void **state)
 }
 
 /* Advice: snapshot_abandoned */
-static void a_temporary_snapshot_is_named_when_its_reports_end(void **state)
+TEST(a_temporary_snapshot_is_named_when_its_reports_end)
 {
     const char *name = "backup-export-97fb5f85"; /* The hash of h3. */
     ask("POST " DB "/snapshots {'name':'backup-monday'}", db);
@@ -192,7 +192,7 @@ static void a_temporary_snapshot_is_named_when_its_reports_end(void **state)
 }
 
 /* A client host may run version 0.2 at any format level. */
-static void only_a_host_that_can_report_must_report_its_snapshot(void **state)
+TEST(only_a_host_that_can_report_must_report_its_snapshot)
 {
     struct node host = principal_make("c", PRINCIPAL_CLIENT, &(struct pki_digest){{99}});
     TEXT_SET(host.host, "c");
@@ -207,7 +207,7 @@ static void only_a_host_that_can_report_must_report_its_snapshot(void **state)
 }
 
 /* The rig has no launcher, so each backup fails. */
-static void a_schedule_replaces_the_deleted_snapshot_of_a_failed_backup(void **state)
+TEST(a_schedule_replaces_the_deleted_snapshot_of_a_failed_backup)
 {
     ask("PUT " DB "/schedule {'every':'1d','keep':5,'target':'/b'}", db);
     expect_problem("schedule_failed", "", "");
@@ -221,19 +221,4 @@ static void a_schedule_replaces_the_deleted_snapshot_of_a_failed_backup(void **s
     assert_string_equal(field_text(after, "next_at"), field_text(before, "next_at"));
 }
 
-int main(int argc, char **argv)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(one_of_two_equal_resizes_succeeds),
-        TEST(a_resize_recognizes_its_own_work_after_a_lost_reply),
-        TEST(each_change_checks_its_condition),
-        TEST(maintenance_takes_the_turn_to_stop),
-        TEST(a_forgotten_turn_is_named),
-        TEST(an_abandoned_join_is_named),
-        TEST(a_temporary_snapshot_is_named_when_its_reports_end),
-        TEST(only_a_host_that_can_report_must_report_its_snapshot),
-        TEST(a_schedule_replaces_the_deleted_snapshot_of_a_failed_backup),
-    };
-    cmocka_set_test_filter(argv[1]);
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(rig_setup, rig_teardown));

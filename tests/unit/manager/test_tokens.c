@@ -48,7 +48,7 @@ static void connect_with(uint64_t token)
     connect_client("fe1", name);
 }
 
-static void a_migration_disconnects_neither_host(void **state)
+TEST(a_migration_disconnects_neither_host)
 {
     uint64_t source = attach("'host':'h1'");
     connect_with(source);
@@ -63,14 +63,14 @@ static void a_migration_disconnects_neither_host(void **state)
     assert_false(is_valid(source));
 }
 
-static void a_shared_volume_gives_no_exclusive_token(void **state)
+TEST(a_shared_volume_gives_no_exclusive_token)
 {
     attach("'host':'h1','shared':true");
     expect_refusal("POST", "/attachment {'host':'h2','beside':'h1'}", "add --shared");
     assert_true(is_valid(attach("'host':'h2','beside':'h1','shared':true")));
 }
 
-static void admitting_a_host_fences_no_other(void **state)
+TEST(admitting_a_host_fences_no_other)
 {
     uint64_t token = attach("'host':'h2','shared':true");
     expect_refusal("PATCH", " {'add_clients':['h1']}", "would fence h2");
@@ -80,7 +80,7 @@ static void admitting_a_host_fences_no_other(void **state)
     assert_true(is_valid(token));
 }
 
-static void a_clone_gets_the_list_but_no_token(void **state)
+TEST(a_clone_gets_the_list_but_no_token)
 {
     set_clients("'app'");
     attach("'host':'app','shared':true");
@@ -92,7 +92,7 @@ static void a_clone_gets_the_list_but_no_token(void **state)
         peek_acceptor(daemon_named("d1")->machine, id_of(clone))->committed.label.clients, "app");
 }
 
-static void level_1_ends_the_shared_token_when_no_writer_stays(void **state)
+TEST(level_1_ends_the_shared_token_when_no_writer_stays, WITH(rig_setup_level_1, rig_teardown))
 {
     set_clients("'h1','h2'");
     uint64_t token = attach("'host':'h2','shared':true");
@@ -102,7 +102,7 @@ static void level_1_ends_the_shared_token_when_no_writer_stays(void **state)
     assert_false(is_valid(token));
 }
 
-static void a_full_label_keeps_its_tokens(void **state)
+TEST(a_full_label_keeps_its_tokens, WITH(NULL, NULL))
 {
     struct membership m = {.label = {.token = 77, .clients = "all,a-host-with-the-number-3"}};
     char host[NAME_MAX_BYTES];
@@ -121,16 +121,4 @@ static void a_full_label_keeps_its_tokens(void **state)
     assert_true(membership_revives_token(&m, &full));
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(a_migration_disconnects_neither_host),
-        TEST(a_shared_volume_gives_no_exclusive_token),
-        TEST(admitting_a_host_fences_no_other),
-        TEST(a_clone_gets_the_list_but_no_token),
-        cmocka_unit_test_setup_teardown(level_1_ends_the_shared_token_when_no_writer_stays,
-                                        rig_setup_level_1, rig_teardown),
-        cmocka_unit_test(a_full_label_keeps_its_tokens),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(rig_setup, rig_teardown));

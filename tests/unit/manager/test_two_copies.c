@@ -9,7 +9,6 @@
 #include "tests/lib/manager/cluster_rig.h"
 
 #define VOLUME "/v1/volumes/%" PRIu64
-#define WIDE_TEST(f) cmocka_unit_test_setup_teardown(f, rig_setup_wide, rig_teardown)
 
 /* Has a letter for each disk from d1 on: c for a copy, and w for a witness. */
 static void expect_roles(uint64_t group, const char *expected)
@@ -61,7 +60,7 @@ static void expect_refusal(const char *request, const char *words)
         fail_msg("the refusal lacks '%s': %s", words, field_text(error, "message"));
 }
 
-static void two_copies_are_the_default_and_need_a_third_host(void **state)
+TEST(two_copies_are_the_default_and_need_a_third_host)
 {
     make_d3_the_witness();
     expect_roles(id_of(ask("POST /v1/volumes {'name':'a','size_bytes':4096}")), "ccw");
@@ -71,7 +70,7 @@ static void two_copies_are_the_default_and_need_a_third_host(void **state)
     expect_refusal("POST /v1/volumes {'name':'b','size_bytes':4096}", "join --witness");
 }
 
-static void a_wide_volume_is_converted_while_in_use(void **state)
+TEST(a_wide_volume_is_converted_while_in_use, WITH(rig_setup_wide, rig_teardown))
 {
     static const unsigned copies[] = {2, 3, 1, 2, 1};
     connect_client("fe1", "db");
@@ -86,7 +85,7 @@ static void a_wide_volume_is_converted_while_in_use(void **state)
     assert_int_equal(json_array_size(events("no_placement")), 0);
 }
 
-static void a_wide_volume_grows_and_is_cloned(void **state)
+TEST(a_wide_volume_grows_and_is_cloned, WITH(rig_setup_wide, rig_teardown))
 {
     make_d3_the_witness();
     json_t *parts = json_object_get(ask("PATCH " VOLUME " {'size_bytes':12582912}", db), "parts");
@@ -98,7 +97,7 @@ static void a_wide_volume_grows_and_is_cloned(void **state)
         "ccw");
 }
 
-static void a_wide_volume_stays_where_the_operator_has_moved_it(void **state)
+TEST(a_wide_volume_stays_where_the_operator_has_moved_it, WITH(rig_setup_wide, rig_teardown))
 {
     add_disk("h1", RIG_DISK_BYTES);
     ask("POST " VOLUME "/move {'from':'d1'}", db);
@@ -110,7 +109,7 @@ static void a_wide_volume_stays_where_the_operator_has_moved_it(void **state)
     assert_int_equal(field_number(ask("GET /v1/disks/d5"), "volumes"), 1);
 }
 
-static void a_move_and_a_third_copy_do_not_need_the_same_disk(void **state)
+TEST(a_move_and_a_third_copy_do_not_need_the_same_disk, WITH(rig_setup_wide, rig_teardown))
 {
     char move[100], grow[100];
     snprintf(move, sizeof move, "POST " VOLUME "/move {'from':'d1'}", db);
@@ -128,7 +127,7 @@ static void a_move_and_a_third_copy_do_not_need_the_same_disk(void **state)
 }
 
 /* After both copies have moved, the witness is the first voter. */
-static void only_copies_tell_the_space(void **state)
+TEST(only_copies_tell_the_space)
 {
     make_d3_the_witness();
     assert_int_equal(write_bytes(0, SIM_MIB), 0);
@@ -145,7 +144,7 @@ static void only_copies_tell_the_space(void **state)
 }
 
 /* The witness misses only the stable slot, so its log gives no reason to open the volume. */
-static void a_closed_volume_is_opened_for_its_witness(void **state)
+TEST(a_closed_volume_is_opened_for_its_witness)
 {
     make_d3_the_witness();
     ask("POST /v1/volumes {'name':'other','size_bytes':4096}");
@@ -165,7 +164,7 @@ static void a_closed_volume_is_opened_for_its_witness(void **state)
     assert_int_equal(witness_bytes(), 0);
 }
 
-static void the_witness_must_not_stop_while_the_servers_are_cut_apart(void **state)
+TEST(the_witness_must_not_stop_while_the_servers_are_cut_apart)
 {
     make_d3_the_witness();
     connect_client("fe3", "db");
@@ -180,7 +179,7 @@ static void the_witness_must_not_stop_while_the_servers_are_cut_apart(void **sta
 }
 
 /* The manager keeps the volume open at fe1, because d2 is behind. */
-static void an_idle_volume_is_opened_across_a_broken_cable(void **state)
+TEST(an_idle_volume_is_opened_across_a_broken_cable)
 {
     make_d3_the_witness();
     ask("POST /v1/volumes {'name':'other','size_bytes':4096}");
@@ -194,7 +193,7 @@ static void an_idle_volume_is_opened_across_a_broken_cable(void **state)
 }
 
 /* No holder tells d2 of the snapshot, and its connection from fe1 never closes. */
-static void a_clone_reads_its_base_across_a_broken_cable(void **state)
+TEST(a_clone_reads_its_base_across_a_broken_cable)
 {
     uint8_t block[BLOCK_SIZE];
     make_d3_the_witness();
@@ -211,13 +210,13 @@ static void a_clone_reads_its_base_across_a_broken_cable(void **state)
     }
 }
 
-static void a_clone_reads_a_wide_base_across_a_broken_cable(void **state)
+TEST(a_clone_reads_a_wide_base_across_a_broken_cable, WITH(rig_setup_wide, rig_teardown))
 {
     a_clone_reads_its_base_across_a_broken_cable(state);
 }
 
 /* The resync gives d4 holes where d2 has zeroed blocks that keep their places. */
-static void a_trim_frees_zeroed_blocks_on_both_copies(void **state)
+TEST(a_trim_frees_zeroed_blocks_on_both_copies)
 {
     make_d3_the_witness();
     assert_int_equal(write_bytes(0, 32 * SIM_MIB), 0);
@@ -235,7 +234,7 @@ static void a_trim_frees_zeroed_blocks_on_both_copies(void **state)
 
 /* ---- a disk changes its role ---- */
 
-static void the_witness_votes_until_the_copy_beside_it_is_complete(void **state)
+TEST(the_witness_votes_until_the_copy_beside_it_is_complete)
 {
     const struct machine *d3 = daemon_named("d3")->machine;
     make_d3_the_witness();
@@ -256,7 +255,7 @@ static void the_witness_votes_until_the_copy_beside_it_is_complete(void **state)
     expect_healthy();
 }
 
-static void the_disk_of_the_witness_replaces_a_lost_host(void **state)
+TEST(the_disk_of_the_witness_replaces_a_lost_host)
 {
     make_d3_the_witness();
     assert_int_equal(write_bytes(0, SIM_MIB), 0);
@@ -269,7 +268,7 @@ static void the_disk_of_the_witness_replaces_a_lost_host(void **state)
     expect_roles(db, "c-cw");
 }
 
-static void a_change_of_roles_waits_for_the_format_level(void **state)
+TEST(a_change_of_roles_waits_for_the_format_level, WITH(rig_setup_level_1, rig_teardown))
 {
     assert_int_equal(set_replicas(2), 1);
     expect_problem("no_placement", NULL, "`qbd cluster upgrade`");
@@ -309,7 +308,7 @@ static void expect_new_parts_on_d2(void)
     assert_true(field_number(ask("GET /v1/disks/d2"), "used_bytes") >= 12 * SIM_MIB);
 }
 
-static void new_parts_get_their_second_copy_later(void **state)
+TEST(new_parts_get_their_second_copy_later, WITH(rig_setup_wide, rig_teardown))
 {
     create_parts_without_d2();
     start("h2");
@@ -318,7 +317,7 @@ static void new_parts_get_their_second_copy_later(void **state)
     expect_new_parts_on_d2();
 }
 
-static void the_witness_alone_fills_the_second_copy(void **state)
+TEST(the_witness_alone_fills_the_second_copy, WITH(rig_setup_wide, rig_teardown))
 {
     create_parts_without_d2();
     power_off("h1");
@@ -341,7 +340,7 @@ static int recover_from_d3(uint64_t group)
     return err;
 }
 
-static void a_witness_with_all_blocks_is_recovered(void **state)
+TEST(a_witness_with_all_blocks_is_recovered)
 {
     char data[BLOCK_SIZE];
     make_d3_the_witness();
@@ -366,7 +365,7 @@ static void a_witness_with_all_blocks_is_recovered(void **state)
     assert_memory_equal(data, "xxxx", 4);
 }
 
-static void a_server_that_has_crashed_often_gets_its_copies(void **state)
+TEST(a_server_that_has_crashed_often_gets_its_copies)
 {
     make_d3_the_witness();
     for (unsigned i = 0; i < 5; i++, pass_s(65)) {
@@ -380,7 +379,7 @@ static void a_server_that_has_crashed_often_gets_its_copies(void **state)
     assert_int_equal(field_number(ask("GET " VOLUME, id), "copies_up_to_date"), 2);
 }
 
-static void a_volume_grows_on_full_disks(void **state)
+TEST(a_volume_grows_on_full_disks, WITH(rig_setup_wide, rig_teardown))
 {
     ask("PATCH " VOLUME " {'size_bytes':67108864}", db);
     connect_client("fe1", "db");
@@ -390,7 +389,7 @@ static void a_volume_grows_on_full_disks(void **state)
     ask("PATCH " VOLUME " {'size_bytes':134217728}", db);
 }
 
-static void simultaneous_creations_keep_the_limit_on_parts(void **state)
+TEST(simultaneous_creations_keep_the_limit_on_parts, WITH(rig_setup_wide, rig_teardown))
 {
     bool done[24];
     struct store_stats st;
@@ -408,7 +407,7 @@ static void simultaneous_creations_keep_the_limit_on_parts(void **state)
     assert_true(100 * st.groups > FILL_WARNING_PERCENT * st.groups_max);
 }
 
-static void a_creation_fails_if_a_copy_misses_it(void **state)
+TEST(a_creation_fails_if_a_copy_misses_it)
 {
     make_d3_the_witness();
     lower_mtu("m1", "d2");
@@ -433,7 +432,7 @@ static void fill_witness(void)
     expect_roles(db, "ccw");
 }
 
-static void a_full_witness_gets_only_advice_that_helps(void **state)
+TEST(a_full_witness_gets_only_advice_that_helps)
 {
     fill_witness();
     power_off("m2 fe2");
@@ -446,7 +445,7 @@ static void expect_room(void)
     assert_int_equal(write_bytes(0, 32 * SIM_MIB), 0);
 }
 
-static void a_full_witness_is_relieved_by_the_returning_copy(void **state)
+TEST(a_full_witness_is_relieved_by_the_returning_copy)
 {
     fill_witness();
     start("d2");
@@ -462,7 +461,7 @@ static bool needs_resync(const char *disk)
 }
 
 /* The cut keeps the copy from ending its resync. */
-static void writes_wait_while_the_other_copy_resyncs(void **state)
+TEST(writes_wait_while_the_other_copy_resyncs)
 {
     fill_witness();
     start("d2");
@@ -478,7 +477,7 @@ static void writes_wait_while_the_other_copy_resyncs(void **state)
     assert_int_equal(await_reply(60), 0);
 }
 
-static void a_full_witness_is_relieved_by_a_new_disk(void **state)
+TEST(a_full_witness_is_relieved_by_a_new_disk)
 {
     fill_witness();
     add_disk("h2", RIG_DISK_BYTES);
@@ -486,7 +485,7 @@ static void a_full_witness_is_relieved_by_a_new_disk(void **state)
     expect_room();
 }
 
-static void a_full_witness_is_given_up_for_one_copy(void **state)
+TEST(a_full_witness_is_given_up_for_one_copy)
 {
     fill_witness();
     set_replicas(1);
@@ -494,37 +493,4 @@ static void a_full_witness_is_given_up_for_one_copy(void **state)
     expect_room();
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(two_copies_are_the_default_and_need_a_third_host),
-        WIDE_TEST(a_wide_volume_is_converted_while_in_use),
-        WIDE_TEST(a_wide_volume_grows_and_is_cloned),
-        WIDE_TEST(a_wide_volume_stays_where_the_operator_has_moved_it),
-        WIDE_TEST(a_move_and_a_third_copy_do_not_need_the_same_disk),
-        TEST(only_copies_tell_the_space),
-        TEST(a_closed_volume_is_opened_for_its_witness),
-        TEST(the_witness_must_not_stop_while_the_servers_are_cut_apart),
-        TEST(an_idle_volume_is_opened_across_a_broken_cable),
-        TEST(a_clone_reads_its_base_across_a_broken_cable),
-        WIDE_TEST(a_clone_reads_a_wide_base_across_a_broken_cable),
-        TEST(a_trim_frees_zeroed_blocks_on_both_copies),
-        TEST(the_witness_votes_until_the_copy_beside_it_is_complete),
-        TEST(the_disk_of_the_witness_replaces_a_lost_host),
-        cmocka_unit_test_setup_teardown(a_change_of_roles_waits_for_the_format_level,
-                                        rig_setup_level_1, rig_teardown),
-        WIDE_TEST(new_parts_get_their_second_copy_later),
-        WIDE_TEST(the_witness_alone_fills_the_second_copy),
-        TEST(a_server_that_has_crashed_often_gets_its_copies),
-        WIDE_TEST(a_volume_grows_on_full_disks),
-        WIDE_TEST(simultaneous_creations_keep_the_limit_on_parts),
-        TEST(a_creation_fails_if_a_copy_misses_it),
-        TEST(a_full_witness_gets_only_advice_that_helps),
-        TEST(a_full_witness_is_relieved_by_the_returning_copy),
-        TEST(writes_wait_while_the_other_copy_resyncs),
-        TEST(a_full_witness_is_relieved_by_a_new_disk),
-        TEST(a_full_witness_is_given_up_for_one_copy),
-        TEST(a_witness_with_all_blocks_is_recovered),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(rig_setup, rig_teardown));

@@ -50,7 +50,7 @@ static json_t *group_status(struct rr *rr, json_t **ret_all)
 
 /* ---- who is let in ---- */
 
-static void pending_connections_must_send_hello_first(void **state)
+TEST(pending_connections_must_send_hello_first)
 {
     struct rr *rr = begin(1);
     static const enum msg_type types[] = {MSG_STATUS, MSG_QUERY, MSG_RELEASE};
@@ -77,7 +77,7 @@ static void pending_connections_must_send_hello_first(void **state)
 }
 
 /* An operator of another cluster sees what is there, and can change nothing. */
-static void a_tool_of_another_cluster_gets_the_status_only(void **state)
+TEST(a_tool_of_another_cluster_gets_the_status_only)
 {
     struct rr *rr = begin(2);
     struct rr_probe *p = rr_connect(rr);
@@ -100,7 +100,7 @@ static void a_tool_of_another_cluster_gets_the_status_only(void **state)
     rr_free(rr);
 }
 
-static void messages_for_another_disk_or_role_end_the_connection(void **state)
+TEST(messages_for_another_disk_or_role_end_the_connection)
 {
     struct rr *rr = begin(3);
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
@@ -140,7 +140,7 @@ static int create_error(struct rr_probe *p, uint64_t group, uint64_t blocks,
     return g->m.u.created.error;
 }
 
-static void groups_are_created_once_and_stay(void **state)
+TEST(groups_are_created_once_and_stay)
 {
     struct rr *rr = begin(5);
     struct rr_probe *p = rr_greet(rr, ROLE_MANAGER);
@@ -181,7 +181,7 @@ static void groups_are_created_once_and_stay(void **state)
 
 /* It joins a group that was resized: the others were created with another size
  * (docs/internals/resize.md). */
-static void a_learners_membership_says_the_size(void **state)
+TEST(a_learners_membership_says_the_size)
 {
     struct rr *rr = begin(5);
     struct rr_probe *p = rr_greet(rr, ROLE_MANAGER);
@@ -200,7 +200,7 @@ static void a_learners_membership_says_the_size(void **state)
 
 /* ---- status ---- */
 
-static void the_status_says_who_holds_the_volume_and_how_far_it_is(void **state)
+TEST(the_status_says_who_holds_the_volume_and_how_far_it_is)
 {
     struct rr *rr = begin(6);
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
@@ -300,7 +300,7 @@ static struct rr_probe *written(struct rr *rr)
 
 /* The volume may have grown, and not all replicas have heard of it: whoever proposes an entry, or
  * asks for blocks, knows where it ends (docs/internals/resize.md S1, S2). */
-static void a_replica_accepts_blocks_beyond_the_volume_size(void **state)
+TEST(a_replica_accepts_blocks_beyond_the_volume_size)
 {
     static const uint64_t block[] = {RR_BLOCKS - 1, 3 * RR_BLOCKS, GROUP_BLOCKS_MAX - 2};
     struct rr *rr = begin(4);
@@ -320,7 +320,7 @@ static void a_replica_accepts_blocks_beyond_the_volume_size(void **state)
     rr_free(rr);
 }
 
-static void reads_return_the_blocks_with_their_checksums(void **state)
+TEST(reads_return_the_blocks_with_their_checksums)
 {
     struct rr *rr = begin(7);
     struct rr_probe *p = written(rr);
@@ -359,7 +359,7 @@ static struct rr_got *take_block_status(struct rr_probe *p, uint64_t cookie,
 }
 
 /* Under the same rules as a read: not below the watermark, not for a ballot that is over. */
-static void block_status_follows_the_rules_of_reads(void **state)
+TEST(block_status_follows_the_rules_of_reads)
 {
     static const struct status_extent want[] = {
         {10, STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO},
@@ -387,7 +387,7 @@ static void block_status_follows_the_rules_of_reads(void **state)
     rr_free(rr);
 }
 
-static void caching_answers_without_data(void **state)
+TEST(caching_answers_without_data)
 {
     struct rr *rr = begin(30);
     struct rr_probe *p = written(rr);
@@ -413,7 +413,7 @@ static struct rr_got *take_blocks(struct rr_probe *p, uint64_t cookie, enum sour
  * Requests between replicas need no ballot and no lease, because blocks are used only as of the
  * slot that their reply names.
  */
-static void blocks_are_given_to_other_replicas(void **state)
+TEST(blocks_are_given_to_other_replicas)
 {
     struct rr *rr = begin(27);
     struct rr_probe *p = written(rr);
@@ -460,7 +460,7 @@ static bool is_reading(void *user)
     return false;
 }
 
-static void a_source_that_becomes_incomplete_during_a_read_gives_no_blocks(void **state)
+TEST(a_source_that_becomes_incomplete_during_a_read_gives_no_blocks)
 {
     struct rr *rr = begin(27);
     written(rr);
@@ -473,7 +473,7 @@ static void a_source_that_becomes_incomplete_during_a_read_gives_no_blocks(void 
     rr_free(rr);
 }
 
-static void reads_wait_for_what_was_chosen_or_are_sent_elsewhere(void **state)
+TEST(reads_wait_for_what_was_chosen_or_are_sent_elsewhere)
 {
     struct rr *rr = begin(8);
     struct rr_probe *p = written(rr);
@@ -506,7 +506,7 @@ static void reads_wait_for_what_was_chosen_or_are_sent_elsewhere(void **state)
 
 /* Of its own memory it says nothing that a front end could take for damage: with all replicas short
  * of it, a client would get EIO for what is intact. */
-static void a_read_that_finds_no_memory_is_sent_elsewhere(void **state)
+TEST(a_read_that_finds_no_memory_is_sent_elsewhere)
 {
     struct rr *rr = begin(31);
     struct rr_probe *p = written(rr);
@@ -552,7 +552,7 @@ static void accept_session(struct rr *rr, struct rr_probe *p, uint64_t slot, uin
  * No checkpoint ends, so the log fills. Only entries wait in the backlog. Other messages on their
  * connection do not wait, and neither does a takeover with its entries from the previous session.
  */
-static void a_full_log_delays_only_entries(void **state)
+TEST(a_full_log_delays_only_entries)
 {
     struct rr_probe *p;
     struct rr *rr = with_slow_checkpoints(16, 1000 * NS_PER_S, &p);
@@ -617,7 +617,7 @@ static void a_full_log_delays_only_entries(void **state)
 /* The log is full of what a front end left without a commit, and no checkpoint can help: its
  * successor brings what is missing of that, and its session start, and with their commit there is
  * room again. */
-static void a_successor_frees_the_log(void **state)
+TEST(a_successor_frees_the_log)
 {
     struct rr_probe *p;
     struct rr *rr = with_slow_checkpoints(33, NS_PER_MS, &p);
@@ -652,7 +652,7 @@ static void a_successor_frees_the_log(void **state)
 
 /* Starts that fail, one after the other, each with a higher ballot: they are refused before nothing
  * is left for what makes room. */
-static void starts_that_fail_do_not_fill_the_log(void **state)
+TEST(starts_that_fail_do_not_fill_the_log)
 {
     struct rr_probe *p;
     struct rr *rr = with_slow_checkpoints(32, 1000 * NS_PER_S, &p);
@@ -675,7 +675,7 @@ static void starts_that_fail_do_not_fill_the_log(void **state)
 }
 
 /* The log is full of chosen entries, and only entries in the backlog say that they are chosen. */
-static void commit_numbers_in_the_backlog_make_room(void **state)
+TEST(commit_numbers_in_the_backlog_make_room)
 {
     struct rr_probe *p;
     struct rr *rr = with_slow_checkpoints(33, NS_PER_MS, &p);
@@ -695,7 +695,7 @@ static void commit_numbers_in_the_backlog_make_room(void **state)
     rr_free(rr);
 }
 
-static void the_backlog_is_accepted_in_order_when_there_is_room(void **state)
+TEST(the_backlog_is_accepted_in_order_when_there_is_room)
 {
     struct rr_probe *p;
     struct rr *rr = with_slow_checkpoints(17, 3 * NS_PER_S, &p);
@@ -723,7 +723,7 @@ static void the_backlog_is_accepted_in_order_when_there_is_room(void **state)
 
 /* Reads whose connection or replica goes before they are answered leave nothing behind (rr_free
  * looks). */
-static void unanswered_reads_are_forgotten(void **state)
+TEST(unanswered_reads_are_forgotten)
 {
     struct rr *rr = begin(9);
     struct rr_probe *p = written(rr);
@@ -747,7 +747,7 @@ static void unanswered_reads_are_forgotten(void **state)
     rr_free(rr);
 }
 
-static void fetch_gives_the_entry_that_was_named_only(void **state)
+TEST(fetch_gives_the_entry_that_was_named_only)
 {
     struct rr *rr = begin(10);
     struct rr_probe *p = written(rr);
@@ -772,7 +772,7 @@ static void fetch_gives_the_entry_that_was_named_only(void **state)
 
 /* ---- life ---- */
 
-static void a_replica_that_cannot_start_reports_the_reason(void **state)
+TEST(a_replica_that_cannot_start_reports_the_reason)
 {
     struct rr *rr = rr_new(11);
     rr->listen = "no address";
@@ -786,7 +786,7 @@ static void a_replica_that_cannot_start_reports_the_reason(void **state)
     rr_free(rr);
 }
 
-static void a_failed_log_ends_the_process_before_anything_is_answered(void **state)
+TEST(a_failed_log_ends_the_process_before_anything_is_answered)
 {
     struct rr *rr = begin(12);
     struct rr_probe *p = written(rr);
@@ -802,7 +802,7 @@ static void a_failed_log_ends_the_process_before_anything_is_answered(void **sta
 
 /* ---- the one that stays up only to say that it failed ---- */
 
-static void a_failed_replica_only_reports_its_failure(void **state)
+TEST(a_failed_replica_only_reports_its_failure)
 {
     struct rr *rr = rr_new(13);
     struct superblock sb = {
@@ -862,35 +862,4 @@ static void a_failed_replica_only_reports_its_failure(void **state)
         rr_refused(p, "has failed");
     }
     rr_free(rr);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(pending_connections_must_send_hello_first),
-        cmocka_unit_test(a_tool_of_another_cluster_gets_the_status_only),
-        cmocka_unit_test(messages_for_another_disk_or_role_end_the_connection),
-        cmocka_unit_test(a_replica_accepts_blocks_beyond_the_volume_size),
-        cmocka_unit_test(groups_are_created_once_and_stay),
-        cmocka_unit_test(a_learners_membership_says_the_size),
-        cmocka_unit_test(the_status_says_who_holds_the_volume_and_how_far_it_is),
-        cmocka_unit_test(reads_return_the_blocks_with_their_checksums),
-        cmocka_unit_test(block_status_follows_the_rules_of_reads),
-        cmocka_unit_test(caching_answers_without_data),
-        cmocka_unit_test(blocks_are_given_to_other_replicas),
-        cmocka_unit_test(a_source_that_becomes_incomplete_during_a_read_gives_no_blocks),
-        cmocka_unit_test(reads_wait_for_what_was_chosen_or_are_sent_elsewhere),
-        cmocka_unit_test(a_read_that_finds_no_memory_is_sent_elsewhere),
-        cmocka_unit_test(a_full_log_delays_only_entries),
-        cmocka_unit_test(a_successor_frees_the_log),
-        cmocka_unit_test(starts_that_fail_do_not_fill_the_log),
-        cmocka_unit_test(commit_numbers_in_the_backlog_make_room),
-        cmocka_unit_test(the_backlog_is_accepted_in_order_when_there_is_room),
-        cmocka_unit_test(unanswered_reads_are_forgotten),
-        cmocka_unit_test(fetch_gives_the_entry_that_was_named_only),
-        cmocka_unit_test(a_replica_that_cannot_start_reports_the_reason),
-        cmocka_unit_test(a_failed_log_ends_the_process_before_anything_is_answered),
-        cmocka_unit_test(a_failed_replica_only_reports_its_failure),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

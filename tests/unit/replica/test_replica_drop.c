@@ -56,7 +56,7 @@ static struct store_stats stats_of(struct rr *rr)
     return st;
 }
 
-static void a_dropped_group_is_unknown_and_its_space_is_free(void **state)
+TEST(a_dropped_group_is_unknown_and_its_space_is_free)
 {
     struct rr_probe *p;
     struct rr *rr = begin(1, &p);
@@ -75,7 +75,7 @@ static void a_dropped_group_is_unknown_and_its_space_is_free(void **state)
 }
 
 /* The second request finds no group, but its reply must wait too. */
-static void the_reply_means_that_the_drop_is_durable(void **state)
+TEST(the_reply_means_that_the_drop_is_durable)
 {
     for (uint64_t seed = 10; seed < 18; seed++) {
         struct rr_probe *p;
@@ -91,7 +91,7 @@ static void the_reply_means_that_the_drop_is_durable(void **state)
     }
 }
 
-static void the_id_can_be_used_again_at_once(void **state)
+TEST(the_id_can_be_used_again_at_once)
 {
     struct rr_probe *p;
     struct rr *rr = begin(2, &p);
@@ -112,7 +112,7 @@ static void the_id_can_be_used_again_at_once(void **state)
     rr_free(rr);
 }
 
-static void reads_and_replies_in_flight_end(void **state)
+TEST(reads_and_replies_in_flight_end)
 {
     struct rr_probe *p;
     struct rr *rr = begin(3, &p);
@@ -145,7 +145,7 @@ static void reads_and_replies_in_flight_end(void **state)
 }
 
 /* A full disk needs no space to drop a group, and the other group then goes on. */
-static void a_drop_empties_the_backlog_and_a_full_disk(void **state)
+TEST(a_drop_empties_the_backlog_and_a_full_disk)
 {
     struct rr_probe *p;
     struct rr *rr = begin(4, &p);
@@ -201,7 +201,7 @@ static bool is_repairing_and_catching_up(void *user)
            container_of(rr->replica->repairs->list.next, struct repair, link)->open > 0;
 }
 
-static void catch_up_and_repairs_end(void **state)
+TEST(catch_up_and_repairs_end)
 {
     for (unsigned with_peers = 0; with_peers < 2; with_peers++) {
         struct rr_probe *p;
@@ -236,7 +236,7 @@ static bool has_scrub_state(void *user)
     return s->scrub->state == s->state;
 }
 
-static void a_scrub_goes_on_with_the_next_group(void **state)
+TEST(a_scrub_goes_on_with_the_next_group)
 {
     for (enum scrub_state at = SCRUB_META; at <= SCRUB_DIGESTS; at++) {
         struct rr_probe *p;
@@ -261,7 +261,7 @@ static void a_scrub_goes_on_with_the_next_group(void **state)
     }
 }
 
-static void the_replica_may_stop_during_a_drop(void **state)
+TEST(the_replica_may_stop_during_a_drop)
 {
     struct rr_probe *p;
     struct rr *rr = begin(7, &p);
@@ -273,19 +273,4 @@ static void the_replica_may_stop_during_a_drop(void **state)
     rr_start_ok(rr);
     rr_expect_nothing_left(rr);
     rr_free(rr);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_dropped_group_is_unknown_and_its_space_is_free),
-        cmocka_unit_test(the_reply_means_that_the_drop_is_durable),
-        cmocka_unit_test(the_id_can_be_used_again_at_once),
-        cmocka_unit_test(reads_and_replies_in_flight_end),
-        cmocka_unit_test(a_drop_empties_the_backlog_and_a_full_disk),
-        cmocka_unit_test(catch_up_and_repairs_end),
-        cmocka_unit_test(a_scrub_goes_on_with_the_next_group),
-        cmocka_unit_test(the_replica_may_stop_during_a_drop),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

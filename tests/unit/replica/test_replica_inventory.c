@@ -59,7 +59,7 @@ static struct rr_probe *open_stream(uint64_t group)
     return p;
 }
 
-static void only_changed_rows_follow_the_first_listing(void **state)
+TEST(only_changed_rows_follow_the_first_listing)
 {
     begin(1);
     for (uint64_t group = 1; group <= 2 * ROWS_PER_MESSAGE + 9; group++)
@@ -109,7 +109,7 @@ static void write_and_wait(struct rr_probe *p, uint64_t slot, uint32_t nblocks, 
     }
 }
 
-static void a_routine_poll_delays_only_the_figures_of_a_busy_member(void **state)
+TEST(a_routine_poll_delays_only_the_figures_of_a_busy_member)
 {
     begin(1);
     create(RR_GROUP, (struct label){0});
@@ -139,7 +139,7 @@ static void a_routine_poll_delays_only_the_figures_of_a_busy_member(void **state
     rr_free(rr);
 }
 
-static void a_restart_or_many_drops_begin_a_new_listing(void **state)
+TEST(a_restart_or_many_drops_begin_a_new_listing)
 {
     begin(2);
     create(RR_GROUP, (struct label){0});
@@ -164,7 +164,7 @@ static void send_reports(struct rr_probe *p, struct report *r, unsigned seconds)
     }
 }
 
-static void a_row_summarizes_the_reports_of_front_ends(void **state)
+TEST(a_row_summarizes_the_reports_of_front_ends)
 {
     begin(3);
     create(RR_GROUP, (struct label){0});
@@ -185,7 +185,7 @@ static void a_row_summarizes_the_reports_of_front_ends(void **state)
     rr_free(rr);
 }
 
-static void uncommitted_entries_without_a_holder_are_reported(void **state)
+TEST(uncommitted_entries_without_a_holder_are_reported)
 {
     begin(4);
     create(RR_GROUP, (struct label){0});
@@ -207,7 +207,7 @@ static uint32_t count_found(struct find_request find)
     return rr_take(manager, MSG_FOUND)->m.u.found->n;
 }
 
-static void names_find_only_live_volumes(void **state)
+TEST(names_find_only_live_volumes)
 {
     begin(5);
     create(1, (struct label){.name = "a"});
@@ -226,7 +226,7 @@ static void names_find_only_live_volumes(void **state)
     rr_free(rr);
 }
 
-static void the_catalog_is_written_and_volumes_are_dropped_on_a_full_disk(void **state)
+TEST(the_catalog_is_written_and_volumes_are_dropped_on_a_full_disk)
 {
     begin(6);
     create(1, (struct label){.name = ".catalog", .flags = LABEL_CATALOG});
@@ -261,7 +261,7 @@ static uint32_t symptoms_after(unsigned seconds, uint64_t write_ms)
     return changes()->shard.flags & SYMPTOM_MASK;
 }
 
-static void an_idle_disk_reports_slow_and_hung_writes(void **state)
+TEST(an_idle_disk_reports_slow_and_hung_writes)
 {
     begin(7);
     assert_int_equal(symptoms_after(40, 30), 0);
@@ -277,7 +277,7 @@ static void an_idle_disk_reports_slow_and_hung_writes(void **state)
     rr_free(rr);
 }
 
-static void only_a_crash_is_reported_after_a_restart(void **state)
+TEST(only_a_crash_is_reported_after_a_restart)
 {
     begin(8);
     assert_int_equal(symptoms_after(1, 1), 0);
@@ -294,7 +294,7 @@ static void only_a_crash_is_reported_after_a_restart(void **state)
     rr_free(rr);
 }
 
-static void a_new_member_is_complete_only_when_it_is_durable(void **state)
+TEST(a_new_member_is_complete_only_when_it_is_durable)
 {
     begin(9);
     struct membership m = rr_founders(rr);
@@ -305,21 +305,4 @@ static void a_new_member_is_complete_only_when_it_is_durable(void **state)
     rr_take(manager, MSG_CREATED);
     assert_true(only_change()->flags & MEMBER_COMPLETE);
     rr_free(rr);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(only_changed_rows_follow_the_first_listing),
-        cmocka_unit_test(a_routine_poll_delays_only_the_figures_of_a_busy_member),
-        cmocka_unit_test(a_restart_or_many_drops_begin_a_new_listing),
-        cmocka_unit_test(a_row_summarizes_the_reports_of_front_ends),
-        cmocka_unit_test(uncommitted_entries_without_a_holder_are_reported),
-        cmocka_unit_test(names_find_only_live_volumes),
-        cmocka_unit_test(an_idle_disk_reports_slow_and_hung_writes),
-        cmocka_unit_test(only_a_crash_is_reported_after_a_restart),
-        cmocka_unit_test(a_new_member_is_complete_only_when_it_is_durable),
-        cmocka_unit_test(the_catalog_is_written_and_volumes_are_dropped_on_a_full_disk),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

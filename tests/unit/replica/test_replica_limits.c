@@ -21,7 +21,7 @@ static void expect_served(struct rr *rr)
 
 /* ---- those that do not say who they are ---- */
 
-static void a_silent_connection_is_closed_after_a_while(void **state)
+TEST(a_silent_connection_is_closed_after_a_while)
 {
     struct rr *rr = begin(1);
     struct rr_probe *p = rr_connect(rr), *greeted = rr_greet(rr, ROLE_FRONTEND);
@@ -35,7 +35,7 @@ static void a_silent_connection_is_closed_after_a_while(void **state)
     rr_free(rr);
 }
 
-static void a_flood_of_silent_connections_keeps_nobody_out(void **state)
+TEST(a_flood_of_silent_connections_keeps_nobody_out)
 {
     struct rr *rr = begin(2);
     struct rr_probe *greeted = rr_greet(rr, ROLE_FRONTEND), *silent[200];
@@ -51,7 +51,7 @@ static void a_flood_of_silent_connections_keeps_nobody_out(void **state)
 }
 
 /* Whoever does not take a refusal is not waited for either. */
-static void a_refused_connection_closes_even_if_it_does_not_read(void **state)
+TEST(a_refused_connection_closes_even_if_it_does_not_read)
 {
     struct rr *rr = begin(3);
     struct rr_probe *p = rr_greet(rr, ROLE_TOOL);
@@ -66,7 +66,7 @@ static void a_refused_connection_closes_even_if_it_does_not_read(void **state)
     rr_free(rr);
 }
 
-static void no_memory_is_taken_for_a_pending_conn(void **state)
+TEST(no_memory_is_taken_for_a_pending_conn)
 {
     struct rr *rr = begin(4);
     struct rr_probe *p = rr_connect(rr);
@@ -134,20 +134,20 @@ static void reads_no_replies(uint64_t seed, unsigned nth)
     rr_free(rr);
 }
 
-static void a_peer_that_reads_no_replies_is_paused_then_closed(void **state)
+TEST(a_peer_that_reads_no_replies_is_paused_then_closed)
 {
     reads_no_replies(5, 1);
 }
 
 /* Each answer is of a buffer of 1 MiB, and sends four blocks of it. */
-static void sparse_replies_hold_only_the_memory_of_their_data(void **state)
+TEST(sparse_replies_hold_only_the_memory_of_their_data)
 {
     reads_no_replies(6, 64);
 }
 
 /* What has no data is answered with next to nothing: that it is answered does not mean that
  * anything was taken. */
-static void more_requests_do_not_extend_the_timeout(void **state)
+TEST(more_requests_do_not_extend_the_timeout)
 {
     struct rr *rr = begin(12);
     struct rr_probe *p = writer(rr, 1);
@@ -164,7 +164,7 @@ static void more_requests_do_not_extend_the_timeout(void **state)
     rr_free(rr);
 }
 
-static void a_slow_reader_gets_all_replies(void **state)
+TEST(a_slow_reader_gets_all_replies)
 {
     struct rr *rr = begin(7);
     struct rr_probe *p = writer(rr, 1);
@@ -185,7 +185,7 @@ static void take_data(struct rr_probe *p, unsigned times)
         assert_int_equal(rr_take(p, MSG_DATA)->m.u.data.status, DATA_OK);
 }
 
-static void bursts_of_requests_do_not_close_a_connection(void **state)
+TEST(bursts_of_requests_do_not_close_a_connection)
 {
     struct rr *rr = begin(8);
     struct rr_probe *p = writer(rr, 1);
@@ -199,7 +199,7 @@ static void bursts_of_requests_do_not_close_a_connection(void **state)
 }
 
 /* The disk is what is slow, not who asks. */
-static void a_slow_disk_does_not_close_a_connection(void **state)
+TEST(a_slow_disk_does_not_close_a_connection)
 {
     struct rr *rr = begin(9);
     struct rr_probe *p = writer(rr, 1);
@@ -240,7 +240,7 @@ static void expect_reads_and_writes(struct rr *rr, struct rr_probe *p, uint64_t 
 }
 
 /* Each connection has a small reply backlog, but together they use up the memory. */
-static void slow_readers_are_closed_when_memory_is_short(void **state)
+TEST(slow_readers_are_closed_when_memory_is_short)
 {
     struct rr *rr = begin(10);
     struct rr_probe *p = writer(rr, 1), *quiet = rr_greet(rr, ROLE_FRONTEND), *greedy[40];
@@ -274,7 +274,7 @@ static void begin_entry(struct rr *rr, struct rr_probe *p)
 }
 
 /* Their buffers wait for it. */
-static void stalled_senders_are_closed_when_memory_is_short(void **state)
+TEST(stalled_senders_are_closed_when_memory_is_short)
 {
     struct rr *rr = begin(11);
     struct rr_probe *p = writer(rr, 1), *silent[250];
@@ -290,23 +290,4 @@ static void stalled_senders_are_closed_when_memory_is_short(void **state)
     assert_true(in_use(rr) < limit / 4 * 3);
     expect_reads_and_writes(rr, p, READ_BLOCKS + 1);
     rr_free(rr);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_silent_connection_is_closed_after_a_while),
-        cmocka_unit_test(a_flood_of_silent_connections_keeps_nobody_out),
-        cmocka_unit_test(a_refused_connection_closes_even_if_it_does_not_read),
-        cmocka_unit_test(no_memory_is_taken_for_a_pending_conn),
-        cmocka_unit_test(a_peer_that_reads_no_replies_is_paused_then_closed),
-        cmocka_unit_test(sparse_replies_hold_only_the_memory_of_their_data),
-        cmocka_unit_test(more_requests_do_not_extend_the_timeout),
-        cmocka_unit_test(a_slow_reader_gets_all_replies),
-        cmocka_unit_test(bursts_of_requests_do_not_close_a_connection),
-        cmocka_unit_test(a_slow_disk_does_not_close_a_connection),
-        cmocka_unit_test(slow_readers_are_closed_when_memory_is_short),
-        cmocka_unit_test(stalled_senders_are_closed_when_memory_is_short),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

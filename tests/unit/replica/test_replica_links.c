@@ -23,7 +23,7 @@ static struct rr_probe *begin(uint64_t seed, unsigned n_shards)
     return p;
 }
 
-static void a_reset_ends_the_stream_and_drops_the_late_replies(void **state)
+TEST(a_reset_ends_the_stream_and_drops_the_late_replies)
 {
     struct rr_probe *p = begin(1, 1);
     rr_say(p, (struct msg){.type = MSG_PREPARE, .ballot = rr_ballot(4)});
@@ -40,7 +40,7 @@ static void a_reset_ends_the_stream_and_drops_the_late_replies(void **state)
     rr_free(p->rr);
 }
 
-static void a_link_with_a_damaged_entry_is_ignored_and_the_others_go_on(void **state)
+TEST(a_link_with_a_damaged_entry_is_ignored_and_the_others_go_on)
 {
     struct rr_probe *p = begin(2, 1);
     struct entry *damaged = rr_entry(p->rr, 1, 3, 0, 1, 7);
@@ -53,7 +53,7 @@ static void a_link_with_a_damaged_entry_is_ignored_and_the_others_go_on(void **s
     rr_free(p->rr);
 }
 
-static void a_link_needs_its_check_and_keeps_its_group(void **state)
+TEST(a_link_needs_its_check_and_keeps_its_group)
 {
     for (unsigned other_group = 0; other_group < 2; other_group++) {
         struct rr_probe *p = begin(3, 1);
@@ -64,7 +64,7 @@ static void a_link_needs_its_check_and_keeps_its_group(void **state)
     }
 }
 
-static void a_connection_with_links_does_not_move_to_another_shard(void **state)
+TEST(a_connection_with_links_does_not_move_to_another_shard)
 {
     struct rr_probe *p = begin(4, 2);
     p->link = 0;
@@ -72,15 +72,4 @@ static void a_connection_with_links_does_not_move_to_another_shard(void **state)
     rr_run(p->rr, NS_PER_S);
     assert_true(p->closed);
     rr_free(p->rr);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_reset_ends_the_stream_and_drops_the_late_replies),
-        cmocka_unit_test(a_link_with_a_damaged_entry_is_ignored_and_the_others_go_on),
-        cmocka_unit_test(a_link_needs_its_check_and_keeps_its_group),
-        cmocka_unit_test(a_connection_with_links_does_not_move_to_another_shard),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

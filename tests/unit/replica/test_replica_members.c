@@ -67,7 +67,7 @@ static void expect_unknown(struct rr *rr, struct uuid member)
     }
 }
 
-static void another_member_of_the_same_disk_is_unknown(void **state)
+TEST(another_member_of_the_same_disk_is_unknown)
 {
     struct rr *rr = begin(1);
     struct uuid own = rr->member[0];
@@ -93,7 +93,7 @@ static void expect_refused(struct rr *rr, enum node_role role, struct msg m)
     rr_refused(p, "a replica does not accept");
 }
 
-static void each_request_needs_its_role(void **state)
+TEST(each_request_needs_its_role)
 {
     struct rr *rr = begin(2);
     struct membership m = rr_founders(rr);
@@ -115,7 +115,7 @@ static void each_request_needs_its_role(void **state)
     rr_free(rr);
 }
 
-static void a_member_with_an_uncommitted_write_is_not_unused(void **state)
+TEST(a_member_with_an_uncommitted_write_is_not_unused)
 {
     struct rr *rr = begin(3);
     assert_int_equal(command(rr, MEMBER_DROP_UNUSED), ENOTEMPTY);
@@ -135,7 +135,7 @@ static void a_member_with_an_uncommitted_write_is_not_unused(void **state)
     rr_free(rr);
 }
 
-static void a_quarantine_lasts_until_the_drop(void **state)
+TEST(a_quarantine_lasts_until_the_drop)
 {
     struct rr *rr = begin(4);
     assert_int_equal(command(rr, MEMBER_QUARANTINE), 0);
@@ -167,7 +167,7 @@ static void expect_recovered(struct rr *rr, uint32_t recoveries)
     assert_int_equal(rr_take(p, MSG_DATA)->data[0], 0xab);
 }
 
-static void a_recovery_voids_earlier_commands(void **state)
+TEST(a_recovery_voids_earlier_commands)
 {
     struct rr *rr = begin(5);
     assert_int_equal(recover(rr, ROLE_TOOL, 0), EPERM);
@@ -178,7 +178,7 @@ static void a_recovery_voids_earlier_commands(void **state)
     rr_free(rr);
 }
 
-static void a_quarantined_member_is_revived_under_a_new_identity(void **state)
+TEST(a_quarantined_member_is_revived_under_a_new_identity)
 {
     for (unsigned variant = 0; variant < 3; variant++) {
         struct rr *rr = begin(6);
@@ -212,7 +212,7 @@ static struct rr *begin_learner(uint64_t seed, struct membership *ret)
     return rr;
 }
 
-static void a_learner_never_returns_to_an_older_membership(void **state)
+TEST(a_learner_never_returns_to_an_older_membership)
 {
     for (uint64_t commit = 0; commit <= 2; commit++) {
         struct membership m;
@@ -269,7 +269,7 @@ static void set_ceiling(struct rr *rr, uint64_t bytes_per_s)
     book_merge_settings(rr->book, &s);
 }
 
-static void the_catchup_of_a_learner_obeys_the_current_ceiling(void **state)
+TEST(the_catchup_of_a_learner_obeys_the_current_ceiling)
 {
     struct membership m;
     struct rr *rr = begin_learner(8, &m);
@@ -284,7 +284,7 @@ static void the_catchup_of_a_learner_obeys_the_current_ceiling(void **state)
     rr_free(rr);
 }
 
-static void a_peer_is_reached_at_its_new_address(void **state)
+TEST(a_peer_is_reached_at_its_new_address)
 {
     struct membership m;
     struct rr *rr = begin_learner(9, &m);
@@ -297,7 +297,7 @@ static void a_peer_is_reached_at_its_new_address(void **state)
     rr_free(rr);
 }
 
-static void a_timeout_closes_a_silent_connection(void **state)
+TEST(a_timeout_closes_a_silent_connection)
 {
     struct membership m;
     struct rr *rr = begin_learner(10, &m);
@@ -311,7 +311,7 @@ static void a_timeout_closes_a_silent_connection(void **state)
 }
 
 /* The voter is the last of many disks, and the learner knows only a voter that is gone. */
-static void the_search_for_the_voters_covers_a_large_cluster(void **state)
+TEST(the_search_for_the_voters_covers_a_large_cluster)
 {
     struct membership m;
     struct rr *rr = begin_learner(11, &m);
@@ -324,22 +324,4 @@ static void the_search_for_the_voters_covers_a_large_cluster(void **state)
     rr_source(rr, 2, serve_one_entry);
     rr_applied(rr, LOG_SLOTS);
     rr_free(rr);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(another_member_of_the_same_disk_is_unknown),
-        cmocka_unit_test(each_request_needs_its_role),
-        cmocka_unit_test(a_member_with_an_uncommitted_write_is_not_unused),
-        cmocka_unit_test(a_quarantine_lasts_until_the_drop),
-        cmocka_unit_test(a_recovery_voids_earlier_commands),
-        cmocka_unit_test(a_quarantined_member_is_revived_under_a_new_identity),
-        cmocka_unit_test(a_learner_never_returns_to_an_older_membership),
-        cmocka_unit_test(the_catchup_of_a_learner_obeys_the_current_ceiling),
-        cmocka_unit_test(a_peer_is_reached_at_its_new_address),
-        cmocka_unit_test(a_timeout_closes_a_silent_connection),
-        cmocka_unit_test(the_search_for_the_voters_covers_a_large_cluster),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -20,7 +20,7 @@ static void answer(struct rr *rr, const struct peer_request *q)
     rr_run(rr, PEER_ANSWER_NS - NS_PER_S);
 }
 
-static void a_request_waits_while_the_peer_answers_earlier_ones(void **state)
+TEST(a_request_waits_while_the_peer_answers_earlier_ones)
 {
     struct rr *rr = rr_new(1);
     struct peer *p = peer_of_new_replica(rr);
@@ -65,7 +65,7 @@ static void evict(struct listener *l, struct conn *c)
     conn_close(c);
 }
 
-static void a_peer_that_ends_handshakes_gets_fewer(void **state)
+TEST(a_peer_that_ends_handshakes_gets_fewer)
 {
     struct rr *rr = rr_new(2);
     struct peer *p = peer_of_new_replica(rr);
@@ -78,13 +78,4 @@ static void a_peer_that_ends_handshakes_gets_fewer(void **state)
     }
     assert_in_range(n, 10, 20);
     rr_free(rr);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_request_waits_while_the_peer_answers_earlier_ones),
-        cmocka_unit_test(a_peer_that_ends_handshakes_gets_fewer),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -71,7 +71,7 @@ static void check_complete(struct rr *rr)
 
 /* ---- catching up ---- */
 
-static void catchup_fetches_the_log_in_pieces(void **state)
+TEST(catchup_fetches_the_log_in_pieces)
 {
     struct rr *rr = behind(1);
     rr_source(rr, 1, serve);
@@ -93,7 +93,7 @@ static void catchup_fetches_the_log_in_pieces(void **state)
 }
 
 /* Each entry takes longer than the limit for silence. */
-static void a_slow_entry_is_no_silence(void **state)
+TEST(a_slow_entry_is_no_silence)
 {
     struct rr *rr = behind(1);
     sim_config(rr->world)->chunk_max = 1000;
@@ -108,7 +108,7 @@ static void a_slow_entry_is_no_silence(void **state)
 }
 
 /* The replica detects each of these faults, loses only time, and asks the next source. */
-static void wrong_sources_harm_nothing(void **state)
+TEST(wrong_sources_harm_nothing)
 {
     static const int how[] = {GIVE_WRONG_SLOT, GIVE_OTHER_GROUP, END_ELSEWHERE, SAY_TOO_OLD,
                               SAY_UNMATCHED,   SAY_UNKNOWN,      SAY_NOTHING};
@@ -128,7 +128,7 @@ static void wrong_sources_harm_nothing(void **state)
     }
 }
 
-static void a_resync_is_needed_when_no_log_reaches_back(void **state)
+TEST(a_resync_is_needed_when_no_log_reaches_back)
 {
     struct rr *rr = behind(2);
     source.how = SAY_TOO_OLD;
@@ -166,7 +166,7 @@ static void serve_no_more(struct rr_probe *p, const struct msg *m)
 /* One peer has more, in a log that does not reach back; the other has as much as this one. Once the
  * first is gone, the two that are left are a majority that lacks nothing: this one must not take
  * itself for incomplete, nor go on doing so. */
-static void catchup_does_not_wait_for_a_lost_peer(void **state)
+TEST(catchup_does_not_wait_for_a_lost_peer)
 {
     for (unsigned late = 0; late < 2; late++) {
         struct rr *rr = behind(6);
@@ -188,7 +188,7 @@ static void catchup_does_not_wait_for_a_lost_peer(void **state)
 }
 
 /* The proposer's stream starts at 0 after all: nothing is asked for any more. */
-static void the_stream_may_be_faster(void **state)
+TEST(the_stream_may_be_faster)
 {
     struct rr *rr = behind(3);
     tell_target(rr); /* nobody listens */
@@ -210,7 +210,7 @@ static void the_stream_may_be_faster(void **state)
 }
 
 /* The name leads to another disk: it is not asked, whatever it would say. */
-static void a_peer_with_another_identity_is_not_asked(void **state)
+TEST(a_peer_with_another_identity_is_not_asked)
 {
     struct rr *rr = behind(4);
     rr->source_identity[1].b[5] ^= 1;
@@ -241,7 +241,7 @@ static struct rr *behind_with_an_old_membership(uint64_t seed)
 
 /* Its committed membership is an old one, and all of the other voters in it have been replaced
  * since: the address book names one of the new. */
-static void catchup_asks_other_members_when_the_voters_are_gone(void **state)
+TEST(catchup_asks_other_members_when_the_voters_are_gone)
 {
     struct rr *rr = behind_with_an_old_membership(6);
     source.how = SAY_UNMATCHED; /* the one voter that is left has nothing, */
@@ -267,7 +267,7 @@ static void catchup_asks_other_members_when_the_voters_are_gone(void **state)
 
 /* All others that it knows of have been replaced, and those who vote now may have nobody to ask but
  * this one: it looks for them when it starts, as long as it takes. */
-static void a_member_that_knows_no_voter_searches_the_cluster(void **state)
+TEST(a_member_that_knows_no_voter_searches_the_cluster)
 {
     struct rr *rr = fresh(8);
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
@@ -288,7 +288,7 @@ static void a_member_that_knows_no_voter_searches_the_cluster(void **state)
 }
 
 /* The member knows five voters, but the group now has three, and one of them is lost. */
-static void a_member_that_missed_a_reduction_of_the_voters_resyncs(void **state)
+TEST(a_member_that_missed_a_reduction_of_the_voters_resyncs)
 {
     struct rr *rr = fresh(9);
     struct membership five = rr_founders(rr);
@@ -306,7 +306,7 @@ static void a_member_that_missed_a_reduction_of_the_voters_resyncs(void **state)
     rr_free(rr);
 }
 
-static void a_replica_that_does_not_vote_is_not_asked_without_need(void **state)
+TEST(a_replica_that_does_not_vote_is_not_asked_without_need)
 {
     struct rr *rr = behind_with_an_old_membership(7);
     rr_source(rr, 1, serve);
@@ -318,7 +318,7 @@ static void a_replica_that_does_not_vote_is_not_asked_without_need(void **state)
     rr_free(rr);
 }
 
-static void a_peer_that_does_not_answer_is_left_for_the_other(void **state)
+TEST(a_peer_that_does_not_answer_is_left_for_the_other)
 {
     struct rr *rr = behind(5);
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
@@ -355,7 +355,7 @@ static void count_peer_warnings(void *user, enum log_level level, const char *te
 }
 
 /* One peer is down, and the other has the fault of the row. */
-static void a_stalled_catchup_names_each_peer_and_its_cause(void **state)
+TEST(a_stalled_catchup_names_each_peer_and_its_cause)
 {
     static const struct {
         int how;
@@ -411,7 +411,7 @@ static void a_stalled_catchup_names_each_peer_and_its_cause(void **state)
     }
 }
 
-static void a_shutdown_during_catchup_frees_everything(void **state)
+TEST(a_shutdown_during_catchup_frees_everything)
 {
     for (unsigned ms = 0; ms < 40; ms += 3) { /* in the middle of whatever it does */
         struct rr *rr = behind(200 + ms);
@@ -474,7 +474,7 @@ static void check_end(struct rr_probe *p, uint64_t cookie, enum catchup_status s
         assert_int_equal(g->m.u.catchup_end.through.slot, through);
 }
 
-static void a_source_sends_only_committed_entries(void **state)
+TEST(a_source_sends_only_committed_entries)
 {
     struct rr_probe *unused;
     struct rr *rr = with_log(6, &unused);
@@ -504,7 +504,7 @@ static bool is_trimmed(void *user)
     return rr_group(user)->acceptor.log.base.slot > 3;
 }
 
-static void a_source_reports_that_its_log_does_not_reach_back(void **state)
+TEST(a_source_reports_that_its_log_does_not_reach_back)
 {
     struct rr_probe *p;
     struct rr *rr = with_log(7, &p);
@@ -527,7 +527,7 @@ static void a_source_reports_that_its_log_does_not_reach_back(void **state)
  * One value in the log rots after its write is in place. Peers cannot catch up from this log, and
  * are told that they need a resync.
  */
-static void a_corrupt_entry_ends_the_transfer(void **state)
+TEST(a_corrupt_entry_ends_the_transfer)
 {
     struct rr_probe *unused;
     struct rr *rr = with_log(12, &unused);
@@ -548,7 +548,7 @@ static void a_corrupt_entry_ends_the_transfer(void **state)
  * requester that is gone costs nothing. */
 /* Its log is full of entries of which only the others know that they are chosen: that makes the
  * room that it waits for. */
-static void catchup_commits_a_log_that_is_full_of_chosen_entries(void **state)
+TEST(catchup_commits_a_log_that_is_full_of_chosen_entries)
 {
     struct rr *rr = rr_new(19);
     memset(&source, 0, sizeof source);
@@ -577,7 +577,7 @@ static void catchup_commits_a_log_that_is_full_of_chosen_entries(void **state)
 
 /* All volumes of a replica that returns ask at once, over one connection: none is left without an
  * answer. */
-static void a_connection_carries_one_piece_at_a_time(void **state)
+TEST(a_connection_carries_one_piece_at_a_time)
 {
     struct rr_probe *unused;
     struct rr *rr = with_log(8, &unused);
@@ -655,7 +655,7 @@ static void check_repaired(struct rr *rr, uint8_t fill)
 
 /* Damage is answered by BAD, never by bytes, and healed from a peer; a peer that can't help is not
  * the last word. */
-static void damaged_blocks_come_back_from_a_peer(void **state)
+TEST(damaged_blocks_come_back_from_a_peer)
 {
     static const int blocks_replies[] = {BLOCKS_GOOD, BLOCKS_OLD,         BLOCKS_BEHIND,
                                          BLOCKS_BAD,  BLOCKS_OTHER_RANGE, BLOCKS_NACK};
@@ -680,7 +680,7 @@ static void damaged_blocks_come_back_from_a_peer(void **state)
     }
 }
 
-static void a_stalled_repair_names_each_peer_and_its_cause(void **state)
+TEST(a_stalled_repair_names_each_peer_and_its_cause)
 {
     uint8_t fill, got;
     struct rr *rr = rotten(410, &fill);
@@ -703,7 +703,7 @@ static void a_stalled_repair_names_each_peer_and_its_cause(void **state)
 }
 
 /* Whether it died or hangs: what it was asked is asked elsewhere. */
-static void a_peer_that_goes_silent_is_not_waited_for(void **state)
+TEST(a_peer_that_goes_silent_is_not_waited_for)
 {
     for (unsigned dies = 0; dies < 2; dies++) {
         uint8_t fill, got;
@@ -728,7 +728,7 @@ static void a_peer_that_goes_silent_is_not_waited_for(void **state)
  * The front end died while this replica lagged, so the remaining entries never arrive on a stream.
  * The replica fetches the entries that it needs in order to use the peers' blocks.
  */
-static void blocks_from_a_later_slot_start_a_catch_up(void **state)
+TEST(blocks_from_a_later_slot_start_a_catch_up)
 {
     struct rr *rr = behind(13);
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
@@ -753,7 +753,7 @@ static void blocks_from_a_later_slot_start_a_catch_up(void **state)
     rr_free(rr);
 }
 
-static void an_overwrite_ends_a_repair(void **state)
+TEST(an_overwrite_ends_a_repair)
 {
     uint8_t fill, got;
     struct rr *rr = rotten(10, &fill);
@@ -783,7 +783,7 @@ static void serve_one_group(struct rr_probe *p, const struct msg *m)
 }
 
 /* However much is damaged of a volume that nobody can help: others are repaired meanwhile. */
-static void one_volume_does_not_take_all_repairs(void **state)
+TEST(one_volume_does_not_take_all_repairs)
 {
     uint8_t fill, got;
     struct rr *rr = rotten(14, &fill);
@@ -838,7 +838,7 @@ static void serve_other_log(struct rr_probe *p, const struct msg *m)
     wire_peer_send(&p->peer, &e);
 }
 
-static void a_replica_that_both_peers_contradict_stops_voting(void **state)
+TEST(a_replica_that_both_peers_contradict_stops_voting)
 {
     struct rr *rr = rr_new(1);
     commit_own_log(rr);
@@ -859,7 +859,7 @@ static void a_replica_that_both_peers_contradict_stops_voting(void **state)
     rr_free(rr);
 }
 
-static void one_contradicting_peer_is_reported_and_outvotes_no_replica(void **state)
+TEST(one_contradicting_peer_is_reported_and_outvotes_no_replica)
 {
     struct rr *rr = rr_new(1);
     commit_own_log(rr);
@@ -874,7 +874,7 @@ static void one_contradicting_peer_is_reported_and_outvotes_no_replica(void **st
     rr_free(rr);
 }
 
-static void a_contradicting_front_end_is_reported_without_peers(void **state)
+TEST(a_contradicting_front_end_is_reported_without_peers)
 {
     struct rr *rr = rr_new(1);
     struct rr_probe *p = commit_own_log(rr);
@@ -901,7 +901,7 @@ static void answer_history(struct rr_probe *p, const struct msg *m)
     wire_peer_send(&p->peer, m);
 }
 
-static void histories_are_compared_once_for_each_change(void **state)
+TEST(histories_are_compared_once_for_each_change)
 {
     struct rr_probe *p;
     struct rr *rr = with_log(90, &p);
@@ -923,7 +923,7 @@ static void histories_are_compared_once_for_each_change(void **state)
 }
 
 /* Ballots never fall along a log, so no peer can supply a later slot of an earlier ballot. */
-static void a_target_in_a_diverged_log_is_given_up(void **state)
+TEST(a_target_in_a_diverged_log_is_given_up)
 {
     struct rr *rr = behind(1);
     tell_target(rr);
@@ -940,41 +940,4 @@ static void a_target_in_a_diverged_log_is_given_up(void **state)
     rr_run(rr, 10 * NS_PER_S);
     assert_true(rr_group(rr)->catchup->target.slot <= 1);
     rr_free(rr);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(catchup_fetches_the_log_in_pieces),
-        cmocka_unit_test(a_slow_entry_is_no_silence),
-        cmocka_unit_test(wrong_sources_harm_nothing),
-        cmocka_unit_test(a_resync_is_needed_when_no_log_reaches_back),
-        cmocka_unit_test(catchup_does_not_wait_for_a_lost_peer),
-        cmocka_unit_test(the_stream_may_be_faster),
-        cmocka_unit_test(a_peer_with_another_identity_is_not_asked),
-        cmocka_unit_test(catchup_asks_other_members_when_the_voters_are_gone),
-        cmocka_unit_test(a_member_that_knows_no_voter_searches_the_cluster),
-        cmocka_unit_test(a_member_that_missed_a_reduction_of_the_voters_resyncs),
-        cmocka_unit_test(a_replica_that_does_not_vote_is_not_asked_without_need),
-        cmocka_unit_test(a_peer_that_does_not_answer_is_left_for_the_other),
-        cmocka_unit_test(a_stalled_catchup_names_each_peer_and_its_cause),
-        cmocka_unit_test(a_stalled_repair_names_each_peer_and_its_cause),
-        cmocka_unit_test(a_shutdown_during_catchup_frees_everything),
-        cmocka_unit_test(a_source_sends_only_committed_entries),
-        cmocka_unit_test(a_source_reports_that_its_log_does_not_reach_back),
-        cmocka_unit_test(a_corrupt_entry_ends_the_transfer),
-        cmocka_unit_test(catchup_commits_a_log_that_is_full_of_chosen_entries),
-        cmocka_unit_test(a_connection_carries_one_piece_at_a_time),
-        cmocka_unit_test(damaged_blocks_come_back_from_a_peer),
-        cmocka_unit_test(a_peer_that_goes_silent_is_not_waited_for),
-        cmocka_unit_test(blocks_from_a_later_slot_start_a_catch_up),
-        cmocka_unit_test(an_overwrite_ends_a_repair),
-        cmocka_unit_test(one_volume_does_not_take_all_repairs),
-        cmocka_unit_test(a_replica_that_both_peers_contradict_stops_voting),
-        cmocka_unit_test(one_contradicting_peer_is_reported_and_outvotes_no_replica),
-        cmocka_unit_test(a_contradicting_front_end_is_reported_without_peers),
-        cmocka_unit_test(a_target_in_a_diverged_log_is_given_up),
-        cmocka_unit_test(histories_are_compared_once_for_each_change),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

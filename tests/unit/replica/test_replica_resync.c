@@ -131,7 +131,7 @@ static unsigned block_requests(void)
 
 /* ---- the course of a resync ---- */
 
-static void only_changed_blocks_are_fetched(void **state)
+TEST(only_changed_blocks_are_fetched)
 {
     new_model();
     model.script[1] = (struct change){3 * CHUNK_BLOCKS, CHUNK_BLOCKS, false};
@@ -167,7 +167,7 @@ static void only_changed_blocks_are_fetched(void **state)
  * The resync fetches little at a time while clients are active, even if only at the sources. The
  * result is the same.
  */
-static void clients_are_not_disturbed(void **state)
+TEST(clients_are_not_disturbed)
 {
     struct rr *rr = left_behind(1);
     rr_run(rr, 2 * CLIENTS_NS);
@@ -197,7 +197,7 @@ static void serve_one_group(struct rr_probe *p, const struct msg *m)
  * Another volume's catch-up is slow, and the resync's blocks may be the traffic that fills the
  * link.
  */
-static void a_resync_yields_to_a_waiting_catchup(void **state)
+TEST(a_resync_yields_to_a_waiting_catchup)
 {
     struct rr *rr = left_behind(26);
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
@@ -216,7 +216,7 @@ static void a_resync_yields_to_a_waiting_catchup(void **state)
     rr_free(rr);
 }
 
-static void an_empty_replica_fetches_all_blocks(void **state)
+TEST(an_empty_replica_fetches_all_blocks)
 {
     struct rr *rr = rr_new(2);
     new_model();
@@ -237,7 +237,7 @@ static void an_empty_replica_fetches_all_blocks(void **state)
 }
 
 /* A round that reserved a whole chunk would let only two chunks into this replica's overlay. */
-static void many_sparse_chunks_are_in_flight(void **state)
+TEST(many_sparse_chunks_are_in_flight)
 {
     new_model();
     for (uint64_t slot = KNOWN + 1; slot <= POS; slot++)
@@ -263,7 +263,7 @@ static bool has_installed(void *user)
  * The replica restarts with a part of a chunk's new blocks. Their births are higher than those of
  * some missing blocks, so the source omits the missing blocks from its first reply.
  */
-static void an_omitted_block_that_differs_is_requested_again(void **state)
+TEST(an_omitted_block_that_differs_is_requested_again)
 {
     struct rr *rr = left_behind(28);
     for (unsigned d = 1; d <= 2; d++)
@@ -286,7 +286,7 @@ static void an_omitted_block_that_differs_is_requested_again(void **state)
  * All volumes share the space for requests in flight. A resync that no source can serve takes none
  * of it.
  */
-static void a_resync_without_sources_reserves_no_space(void **state)
+TEST(a_resync_without_sources_reserves_no_space)
 {
     struct rr *rr = left_behind(25);
     for (unsigned i = 1; i < RR_REPLICAS; i++) {
@@ -310,7 +310,7 @@ static void a_resync_without_sources_reserves_no_space(void **state)
     rr_free(rr);
 }
 
-static void the_sources_may_advance_during_a_resync(void **state)
+TEST(the_sources_may_advance_during_a_resync)
 {
     struct rr *rr = left_behind(3);
     model.grow = true;
@@ -322,7 +322,7 @@ static void the_sources_may_advance_during_a_resync(void **state)
     rr_free(rr);
 }
 
-static void a_listing_may_come_in_parts_but_of_one_position(void **state)
+TEST(a_listing_may_come_in_parts_but_of_one_position)
 {
     for (unsigned i = 0; i < 2; i++) {
         struct rr *rr = left_behind(4 + i);
@@ -337,7 +337,7 @@ static void a_listing_may_come_in_parts_but_of_one_position(void **state)
     }
 }
 
-static void a_resync_start_that_came_too_late_is_repeated(void **state)
+TEST(a_resync_start_that_came_too_late_is_repeated)
 {
     struct rr *rr = left_behind(6);
     model.trim_at_listing = true;
@@ -354,7 +354,7 @@ static void a_resync_start_that_came_too_late_is_repeated(void **state)
  * More slots were chosen than the sources know. They learn of them only when this replica counts
  * again.
  */
-static void a_resync_does_not_wait_for_unavailable_entries(void **state)
+TEST(a_resync_does_not_wait_for_unavailable_entries)
 {
     struct rr *rr = left_behind(8);
     with_sources(rr);
@@ -365,7 +365,7 @@ static void a_resync_does_not_wait_for_unavailable_entries(void **state)
     rr_free(rr);
 }
 
-static void opens_wait_until_the_resync_start_is_durable(void **state)
+TEST(opens_wait_until_the_resync_start_is_durable)
 {
     struct rr *rr = left_behind(7);
     with_sources(rr);
@@ -448,7 +448,7 @@ static bool status_says_waiting(struct rr *rr)
 }
 
 /* The chunks that need space come before the chunks that free it. */
-static void a_full_target_frees_trimmed_blocks_and_completes(void **state)
+TEST(a_full_target_frees_trimmed_blocks_and_completes)
 {
     struct rr *rr = nearly_full(30);
     fill_first_chunks(KNOWN + 1);
@@ -462,7 +462,7 @@ static void a_full_target_frees_trimmed_blocks_and_completes(void **state)
     rr_free(rr);
 }
 
-static void a_full_target_frees_nothing_for_a_trim_that_it_has_not_applied(void **state)
+TEST(a_full_target_frees_nothing_for_a_trim_that_it_has_not_applied)
 {
     struct rr *rr = nearly_full(34);
     fill_first_chunks(KNOWN + 1);
@@ -481,7 +481,7 @@ static void a_full_target_frees_nothing_for_a_trim_that_it_has_not_applied(void 
  * The trims come later, after writes for which the target has no space. The sources may go on
  * writing, so that every reply is as of a slot that the target cannot reach.
  */
-static void a_full_target_waits_for_later_trims(void **state)
+TEST(a_full_target_waits_for_later_trims)
 {
     for (unsigned grow = 0; grow < 2; grow++) {
         struct rr *rr = nearly_full(31 + grow);
@@ -513,7 +513,7 @@ static void a_full_target_waits_for_later_trims(void **state)
  * Overwrites go on at sources that are full too, so their target must be able to follow. While they
  * go on, every reply is ahead of the target.
  */
-static void a_full_target_takes_blocks_that_have_a_place(void **state)
+TEST(a_full_target_takes_blocks_that_have_a_place)
 {
     for (unsigned grow = 0; grow < 2; grow++) {
         new_model();
@@ -534,7 +534,7 @@ static void a_full_target_takes_blocks_that_have_a_place(void **state)
 }
 
 /* The sources' logs reach back, but the trims come after writes for which there is no space. */
-static void a_resync_skips_entries_that_do_not_fit(void **state)
+TEST(a_resync_skips_entries_that_do_not_fit)
 {
     struct rr *rr = nearly_full(34);
     fill_first_chunks(KNOWN + 1);
@@ -613,7 +613,7 @@ static bool has_fetched_blocks(void *user)
 }
 
 /* The power fails at another moment of the recovery in each run. */
-static void a_recovery_keeps_what_an_unfinished_resync_has(void **state)
+TEST(a_recovery_keeps_what_an_unfinished_resync_has)
 {
     for (unsigned i = 0; i < 60; i++) {
         struct rr *rr = left_behind(400 + i);
@@ -646,7 +646,7 @@ static void a_recovery_keeps_what_an_unfinished_resync_has(void **state)
     }
 }
 
-static void a_group_can_be_dropped_in_every_phase(void **state)
+TEST(a_group_can_be_dropped_in_every_phase)
 {
     static const enum resync_phase phases[] = {RESYNC_MARKING, RESYNC_DRAINING,
                                                RESYNC_LISTING, RESYNC_BEGINNING,
@@ -677,7 +677,7 @@ static void a_group_can_be_dropped_in_every_phase(void **state)
 
 /* ---- faulty sources ---- */
 
-static void wrong_blocks_are_asked_elsewhere(void **state)
+TEST(wrong_blocks_are_asked_elsewhere)
 {
     static const int how[] = {SILENT,          DIES,        CORRUPT,  SAYS_BUSY,
                               SAYS_INCOMPLETE, OTHER_RANGE, TOO_MUCH, TOO_OLD_BLOCKS};
@@ -700,7 +700,7 @@ static void wrong_blocks_are_asked_elsewhere(void **state)
 }
 
 /* Only a source that was lost afterwards knew that the slot of its blocks is committed. */
-static void blocks_of_a_slot_that_never_arrives_are_fetched_again(void **state)
+TEST(blocks_of_a_slot_that_never_arrives_are_fetched_again)
 {
     struct rr *rr = left_behind(190);
     for (unsigned d = 1; d <= 2; d++) {
@@ -714,7 +714,7 @@ static void blocks_of_a_slot_that_never_arrives_are_fetched_again(void **state)
     rr_free(rr);
 }
 
-static void damage_at_one_source_is_asked_of_the_other(void **state)
+TEST(damage_at_one_source_is_asked_of_the_other)
 {
     for (unsigned d = 1; d <= 2; d++) {
         struct rr *rr = left_behind(200 + d);
@@ -729,7 +729,7 @@ static void damage_at_one_source_is_asked_of_the_other(void **state)
 }
 
 /* Every other voter said that it has them not: they are lost, and stay so. */
-static void a_block_that_no_voter_has_is_lost(void **state)
+TEST(a_block_that_no_voter_has_is_lost)
 {
     struct rr *rr = left_behind(210);
     for (unsigned d = 1; d <= 2; d++) {
@@ -752,7 +752,7 @@ static void a_block_that_no_voter_has_is_lost(void **state)
  * The third voter is away and may have the blocks. The damage is recorded, does not delay the
  * resync, and is repaired when that voter returns.
  */
-static void nothing_is_lost_while_a_voter_is_away(void **state)
+TEST(nothing_is_lost_while_a_voter_is_away)
 {
     struct rr *rr = left_behind(211);
     model.source[1].bad_from = 5 * CHUNK_BLOCKS + 10;
@@ -769,7 +769,7 @@ static void nothing_is_lost_while_a_voter_is_away(void **state)
 }
 
 /* Nor is it waited for while one that is there can't say: it needs a resync itself, or hangs. */
-static void an_unavailable_source_is_not_waited_for(void **state)
+TEST(an_unavailable_source_is_not_waited_for)
 {
     static const int how[] = {SAYS_INCOMPLETE, SILENT};
     for (unsigned i = 0; i < ARRAY_LEN(how); i++) {
@@ -786,7 +786,7 @@ static void an_unavailable_source_is_not_waited_for(void **state)
     }
 }
 
-static void one_source_is_enough_after_a_while(void **state)
+TEST(one_source_is_enough_after_a_while)
 {
     struct rr *rr = left_behind(212);
     rr_source(rr, 2, serve);
@@ -800,7 +800,7 @@ static void one_source_is_enough_after_a_while(void **state)
     rr_free(rr);
 }
 
-static void sources_may_come_and_go(void **state)
+TEST(sources_may_come_and_go)
 {
     struct rr *rr = left_behind(213);
     for (unsigned d = 1; d <= 2; d++)
@@ -817,7 +817,7 @@ static void sources_may_come_and_go(void **state)
     rr_free(rr);
 }
 
-static void a_retired_replica_is_not_resynced(void **state)
+TEST(a_retired_replica_is_not_resynced)
 {
     struct rr *rr = left_behind(214);
     model.drop_member = true;
@@ -835,7 +835,7 @@ static void a_retired_replica_is_not_resynced(void **state)
 
 /* ---- ends at any point ---- */
 
-static void a_resync_resumes_after_a_crash_at_any_point(void **state)
+TEST(a_resync_resumes_after_a_crash_at_any_point)
 {
     for (unsigned how = 0; how < 2; how++) {
         for (unsigned at = 0; at < 60; at++) {
@@ -858,7 +858,7 @@ static void a_resync_resumes_after_a_crash_at_any_point(void **state)
     }
 }
 
-static void a_resync_shuts_down_cleanly_at_any_point(void **state)
+TEST(a_resync_shuts_down_cleanly_at_any_point)
 {
     for (unsigned at = 0; at < 40; at++) {
         struct rr *rr = left_behind(400 + at);
@@ -897,7 +897,7 @@ static uint64_t run_pace(struct pace *p, uint64_t *now, uint64_t ns, uint64_t wa
     return taken;
 }
 
-static void the_rate_falls_with_latency_and_recovers(void **state)
+TEST(the_rate_falls_with_latency_and_recovers)
 {
     struct pace p;
     uint64_t now = NS_PER_S, floor = 4 << 20, ceiling = 256 << 20;
@@ -920,7 +920,7 @@ static void the_rate_falls_with_latency_and_recovers(void **state)
  * This is true however slow the log is meanwhile, because the resync's own writes slow it down. And
  * whoever comes finds the floor, not what was before.
  */
-static void the_rate_is_the_ceiling_without_clients(void **state)
+TEST(the_rate_is_the_ceiling_without_clients)
 {
     struct pace p;
     uint64_t now = NS_PER_S, floor = 4 << 20, ceiling = 256 << 20;
@@ -942,7 +942,7 @@ static void the_rate_is_the_ceiling_without_clients(void **state)
 }
 
 /* What was not used for a while is not made up for at once while clients are there. */
-static void active_clients_prevent_bursts(void **state)
+TEST(active_clients_prevent_bursts)
 {
     struct pace p;
     uint64_t now = NS_PER_S, floor = 16 << 20;
@@ -954,44 +954,4 @@ static void active_clients_prevent_bursts(void **state)
     for (; pace_allows(&p, now); taken += 64 << 10)
         pace_take(&p, 64 << 10);
     assert_in_range(taken, 64 << 10, 192 << 10);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(only_changed_blocks_are_fetched),
-        cmocka_unit_test(clients_are_not_disturbed),
-        cmocka_unit_test(a_resync_yields_to_a_waiting_catchup),
-        cmocka_unit_test(an_empty_replica_fetches_all_blocks),
-        cmocka_unit_test(many_sparse_chunks_are_in_flight),
-        cmocka_unit_test(an_omitted_block_that_differs_is_requested_again),
-        cmocka_unit_test(a_resync_without_sources_reserves_no_space),
-        cmocka_unit_test(the_sources_may_advance_during_a_resync),
-        cmocka_unit_test(a_listing_may_come_in_parts_but_of_one_position),
-        cmocka_unit_test(a_resync_start_that_came_too_late_is_repeated),
-        cmocka_unit_test(a_resync_does_not_wait_for_unavailable_entries),
-        cmocka_unit_test(opens_wait_until_the_resync_start_is_durable),
-        cmocka_unit_test(a_full_target_frees_trimmed_blocks_and_completes),
-        cmocka_unit_test(a_full_target_frees_nothing_for_a_trim_that_it_has_not_applied),
-        cmocka_unit_test(a_full_target_waits_for_later_trims),
-        cmocka_unit_test(a_resync_skips_entries_that_do_not_fit),
-        cmocka_unit_test(a_recovery_keeps_what_an_unfinished_resync_has),
-        cmocka_unit_test(a_group_can_be_dropped_in_every_phase),
-        cmocka_unit_test(a_full_target_takes_blocks_that_have_a_place),
-        cmocka_unit_test(wrong_blocks_are_asked_elsewhere),
-        cmocka_unit_test(blocks_of_a_slot_that_never_arrives_are_fetched_again),
-        cmocka_unit_test(damage_at_one_source_is_asked_of_the_other),
-        cmocka_unit_test(a_block_that_no_voter_has_is_lost),
-        cmocka_unit_test(nothing_is_lost_while_a_voter_is_away),
-        cmocka_unit_test(an_unavailable_source_is_not_waited_for),
-        cmocka_unit_test(one_source_is_enough_after_a_while),
-        cmocka_unit_test(sources_may_come_and_go),
-        cmocka_unit_test(a_retired_replica_is_not_resynced),
-        cmocka_unit_test(a_resync_resumes_after_a_crash_at_any_point),
-        cmocka_unit_test(a_resync_shuts_down_cleanly_at_any_point),
-        cmocka_unit_test(the_rate_falls_with_latency_and_recovers),
-        cmocka_unit_test(the_rate_is_the_ceiling_without_clients),
-        cmocka_unit_test(active_clients_prevent_bursts),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

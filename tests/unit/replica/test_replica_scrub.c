@@ -228,7 +228,7 @@ static enum data_status read_block(struct rr *rr, uint64_t block, uint64_t water
     return (enum data_status)g->m.u.data.status;
 }
 
-static void a_pass_verifies_compares_and_says_so(void **state)
+TEST(a_pass_verifies_compares_and_says_so)
 {
     for (unsigned fast = 0; fast < 2; fast++) {
         struct rr *rr = with_data(1);
@@ -256,7 +256,7 @@ static void a_pass_verifies_compares_and_says_so(void **state)
     }
 }
 
-static void an_unknown_group_is_refused(void **state)
+TEST(an_unknown_group_is_refused)
 {
     struct rr *rr = with_data(2);
     struct rr_probe *p = rr_greet(rr, ROLE_TOOL);
@@ -265,7 +265,7 @@ static void an_unknown_group_is_refused(void **state)
     rr_free(rr);
 }
 
-static void corrupt_blocks_are_repaired(void **state)
+TEST(corrupt_blocks_are_repaired)
 {
     uint8_t got;
     struct rr *rr = with_data(3);
@@ -287,7 +287,7 @@ static void corrupt_blocks_are_repaired(void **state)
 }
 
 /* More than repairs there may be at a time: the pass waits for them, and leaves nothing. */
-static void one_pass_repairs_many_corrupt_blocks(void **state)
+TEST(one_pass_repairs_many_corrupt_blocks)
 {
     enum { LAST = SLOTS + 380 };
     struct rr *rr = with_data(11);
@@ -322,7 +322,7 @@ static void one_pass_repairs_many_corrupt_blocks(void **state)
 }
 
 /* Nobody there: it says what is still damaged, and the next pass repairs it. */
-static void unrepaired_blocks_are_listed(void **state)
+TEST(unrepaired_blocks_are_listed)
 {
     struct rr *rr = with_data(4);
     rr_rot(rr, fill_of(10));
@@ -344,7 +344,7 @@ static void unrepaired_blocks_are_listed(void **state)
 
 /* Lost only when all the others said so; EIO is for that block alone; a write heals it, as does
  * somebody who has it after all. */
-static void only_blocks_that_no_voter_has_are_lost(void **state)
+TEST(only_blocks_that_no_voter_has_are_lost)
 {
     for (unsigned healed_by = 0; healed_by < 2; healed_by++) {
         uint8_t got;
@@ -389,7 +389,7 @@ static void only_blocks_that_no_voter_has_are_lost(void **state)
     }
 }
 
-static void a_block_that_differs_from_the_majority_is_replaced(void **state)
+TEST(a_block_that_differs_from_the_majority_is_replaced)
 {
     uint8_t got;
     struct rr *rr = with_data(6);
@@ -412,7 +412,7 @@ static void a_block_that_differs_from_the_majority_is_replaced(void **state)
 
 /* One differs; one differs and the other is away, or has something else again: nothing is changed
  * here. */
-static void a_block_stays_unless_a_majority_differs(void **state)
+TEST(a_block_stays_unless_a_majority_differs)
 {
     for (unsigned how = 0; how < 3; how++) {
         uint8_t got;
@@ -439,7 +439,7 @@ static void a_block_stays_unless_a_majority_differs(void **state)
 }
 
 /* Other contents at other slots are no difference. */
-static void unequal_slots_are_not_compared(void **state)
+TEST(unequal_slots_are_not_compared)
 {
     for (unsigned how = 0; how < 3; how++) {
         struct rr *rr = with_data(8);
@@ -481,7 +481,7 @@ static bool has_passed(void *user)
 
 /* In the background, by itself, again and again; one that ends in the middle of it lets go of
  * everything. */
-static void the_scrub_runs_in_the_background(void **state)
+TEST(the_scrub_runs_in_the_background)
 {
     struct rr *rr;
     for (unsigned i = 0; i < 12; i++) {
@@ -503,7 +503,7 @@ static void the_scrub_runs_in_the_background(void **state)
 
 /* Block 4 was born in slot 1, and only the snapshot still holds it. The first peer that is asked
  * for the data sends the local version. */
-static void a_snapshot_is_compared_and_repaired_too(void **state)
+TEST(a_snapshot_is_compared_and_repaired_too)
 {
     struct rr *rr = with_data(90);
     struct entry *e = entry_new(sim_reactor_io(rr->others)->arena, ENTRY_MEMBER, 0, 0, NULL, 0);
@@ -538,22 +538,4 @@ static void a_snapshot_is_compared_and_repaired_too(void **state)
     assert_int_equal(read_block(rr, 4, SLOTS + 2, &got), DATA_OK);
     assert_int_equal(got, 0x77);
     rr_free(rr);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_pass_verifies_compares_and_says_so),
-        cmocka_unit_test(a_snapshot_is_compared_and_repaired_too),
-        cmocka_unit_test(an_unknown_group_is_refused),
-        cmocka_unit_test(corrupt_blocks_are_repaired),
-        cmocka_unit_test(one_pass_repairs_many_corrupt_blocks),
-        cmocka_unit_test(unrepaired_blocks_are_listed),
-        cmocka_unit_test(only_blocks_that_no_voter_has_are_lost),
-        cmocka_unit_test(a_block_that_differs_from_the_majority_is_replaced),
-        cmocka_unit_test(a_block_stays_unless_a_majority_differs),
-        cmocka_unit_test(unequal_slots_are_not_compared),
-        cmocka_unit_test(the_scrub_runs_in_the_background),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -58,7 +58,7 @@ static unsigned count(const struct list *l)
     return n;
 }
 
-static void the_id_of_a_group_names_its_shard(void **state)
+TEST(the_id_of_a_group_names_its_shard)
 {
     struct rr *rr = begin(1);
     struct rr_probe *tool = rr_greet(rr, ROLE_MANAGER);
@@ -106,7 +106,7 @@ static void count_warnings(void *user, enum log_level level, const char *text)
     ++*(unsigned *)user;
 }
 
-static void a_shard_with_too_many_streams_for_its_log_says_so(void **state)
+TEST(a_shard_with_too_many_streams_for_its_log_says_so)
 {
     struct rr *rr = begin(1);
     unsigned warnings = 0;
@@ -123,7 +123,7 @@ static void a_shard_with_too_many_streams_for_its_log_says_so(void **state)
     rr_free(rr);
 }
 
-static void a_front_end_comes_to_its_group(void **state)
+TEST(a_front_end_comes_to_its_group)
 {
     for (uint64_t seed = 10; seed < 16; seed++) {
         struct rr_probe *p;
@@ -153,7 +153,7 @@ static void a_front_end_comes_to_its_group(void **state)
 
 /* Everything that comes in one piece, in the order in which it was sent: frames that stand behind
  * the one that moves the connection go along. */
-static void a_tool_goes_from_group_to_group(void **state)
+TEST(a_tool_goes_from_group_to_group)
 {
     for (uint64_t seed = 20; seed < 40; seed++) {
         struct rr *rr = begin(seed);
@@ -184,7 +184,7 @@ static bool is_moving(void *user)
     return atomic_load(&((struct rr *)user)->shards.moving) > 0;
 }
 
-static void a_connection_may_break_on_its_way(void **state)
+TEST(a_connection_may_break_on_its_way)
 {
     for (uint64_t seed = 40; seed < 60; seed++) {
         struct rr_probe *p;
@@ -201,7 +201,7 @@ static void a_connection_may_break_on_its_way(void **state)
     }
 }
 
-static void a_connection_that_moves_to_a_closing_shard_is_closed(void **state)
+TEST(a_connection_that_moves_to_a_closing_shard_is_closed)
 {
     for (uint64_t seed = 60; seed < 80; seed++) {
         struct rr_probe *p;
@@ -231,7 +231,7 @@ static json_int_t number(json_t *o, const char *name)
     return json_integer_value(n);
 }
 
-static void the_status_is_of_all_shards(void **state)
+TEST(the_status_is_of_all_shards)
 {
     struct rr_probe *p;
     struct rr *rr = with_group(80, &p);
@@ -275,7 +275,7 @@ static void the_status_is_of_all_shards(void **state)
 }
 
 /* The status counts all groups, and lists some of them: first those that are in use. */
-static void the_status_of_many_volumes_fits(void **state)
+TEST(the_status_of_many_volumes_fits)
 {
     struct rr *rr = begin(13);
     struct rr_probe *tool = rr_greet(rr, ROLE_MANAGER);
@@ -302,7 +302,7 @@ static void the_status_of_many_volumes_fits(void **state)
 }
 
 /* Reports are longest during a fault, which is when the status is needed most. */
-static void the_status_fits_with_the_reports_of_many_front_ends(void **state)
+TEST(the_status_fits_with_the_reports_of_many_front_ends)
 {
     struct rr *rr = begin(14);
     struct rr_probe *tool = rr_greet(rr, ROLE_MANAGER);
@@ -337,7 +337,7 @@ static void the_status_fits_with_the_reports_of_many_front_ends(void **state)
     rr_free(rr);
 }
 
-static void find_covers_all_shards_and_an_inventory_only_one(void **state)
+TEST(find_covers_all_shards_and_an_inventory_only_one)
 {
     struct rr *rr = begin(81);
     struct rr_probe *p = rr_greet(rr, ROLE_MANAGER);
@@ -368,7 +368,7 @@ static json_int_t last_pass(struct rr *rr)
     return pass;
 }
 
-static void a_scrub_is_over_when_all_shards_are_through(void **state)
+TEST(a_scrub_is_over_when_all_shards_are_through)
 {
     for (uint64_t group = 0; group <= RR_GROUP; group += RR_GROUP) {
         struct rr_probe *p;
@@ -400,7 +400,7 @@ static void a_scrub_is_over_when_all_shards_are_through(void **state)
     }
 }
 
-static void a_scrub_of_a_group_that_nobody_has_is_refused(void **state)
+TEST(a_scrub_of_a_group_that_nobody_has_is_refused)
 {
     struct rr *rr = begin(90);
     struct rr_probe *p = rr_greet(rr, ROLE_MANAGER);
@@ -421,7 +421,7 @@ static bool is_answered(void *user)
 }
 
 /* Each request to all shards costs memory, and places in their queues, until they have answered. */
-static void requests_to_all_shards_are_answered_one_by_one(void **state)
+TEST(requests_to_all_shards_are_answered_one_by_one)
 {
     for (unsigned i = 0; i < 3; i++) {
         struct rr *rr = begin(100 + i);
@@ -440,7 +440,7 @@ static void requests_to_all_shards_are_answered_one_by_one(void **state)
 }
 
 /* Each of them is one of few where it is accepted, and one of many where it goes. */
-static void a_shard_has_no_more_connections_than_a_replica(void **state)
+TEST(a_shard_has_no_more_connections_than_a_replica)
 {
     struct rr_probe *p;
     struct rr *rr = with_group(103, &p);
@@ -476,7 +476,7 @@ static void take_nothing(struct rr *rr, struct rr_probe *p)
 
 /* Each shard would give it new time, and on another thread all that was not sent yet would arrive
  * as a copy. */
-static void a_connection_with_unread_replies_does_not_move(void **state)
+TEST(a_connection_with_unread_replies_does_not_move)
 {
     for (unsigned home = 1; home <= 2; home++) { /* on the other thread, and on the same */
         struct rr_probe *p;
@@ -498,7 +498,7 @@ static void a_connection_with_unread_replies_does_not_move(void **state)
     }
 }
 
-static void a_connection_moves_after_it_has_read_its_replies(void **state)
+TEST(a_connection_moves_after_it_has_read_its_replies)
 {
     struct rr_probe *p;
     struct rr *rr = with_group(105, &p);
@@ -516,7 +516,7 @@ static void a_connection_moves_after_it_has_read_its_replies(void **state)
 
 /* Two shards grow at the same time; each extent is counted by the one superblock, also when the
  * power fails. */
-static void every_shard_grows_by_its_own_extents(void **state)
+TEST(every_shard_grows_by_its_own_extents)
 {
     static uint8_t image[SUPERBLOCK_BYTES];
     struct rr *rr = begin(91);
@@ -565,7 +565,7 @@ static void every_shard_grows_by_its_own_extents(void **state)
 }
 
 /* What a capacity allows is shared out evenly. */
-static void a_capacity_is_for_all_shards(void **state)
+TEST(a_capacity_is_for_all_shards)
 {
     struct rr *rr = rr_new(92);
     rr->n_shards = 2;
@@ -579,7 +579,7 @@ static void a_capacity_is_for_all_shards(void **state)
     rr_free(rr);
 }
 
-static void a_group_in_the_wrong_shard_is_refused(void **state)
+TEST(a_group_in_the_wrong_shard_is_refused)
 {
     struct rr_probe *p;
     struct rr *rr = with_group(93, &p);
@@ -596,7 +596,7 @@ static void a_group_in_the_wrong_shard_is_refused(void **state)
     rr_free(rr);
 }
 
-static void damage_in_one_shard_keeps_the_replica_from_serving(void **state)
+TEST(damage_in_one_shard_keeps_the_replica_from_serving)
 {
     struct rr *rr = begin(94);
     rr_stop(rr);
@@ -612,7 +612,7 @@ static void damage_in_one_shard_keeps_the_replica_from_serving(void **state)
 /* ---- other replicas ---- */
 
 /* The peer's first HELLO tells how many shards it has, when all groups already wait for it. */
-static void each_shard_of_a_peer_has_one_connection(void **state)
+TEST(each_shard_of_a_peer_has_one_connection)
 {
     enum { PEER_SHARDS = 3, GROUPS = 24 };
     for (unsigned n_shards = 1; n_shards <= SHARDS; n_shards += SHARDS - 1) {
@@ -644,32 +644,4 @@ static void each_shard_of_a_peer_has_one_connection(void **state)
         assert_int_equal(rr->n_source_connects, n_shards * PEER_SHARDS);
         rr_free(rr);
     }
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_id_of_a_group_names_its_shard),
-        cmocka_unit_test(a_shard_with_too_many_streams_for_its_log_says_so),
-        cmocka_unit_test(a_front_end_comes_to_its_group),
-        cmocka_unit_test(a_tool_goes_from_group_to_group),
-        cmocka_unit_test(a_connection_may_break_on_its_way),
-        cmocka_unit_test(a_connection_that_moves_to_a_closing_shard_is_closed),
-        cmocka_unit_test(the_status_is_of_all_shards),
-        cmocka_unit_test(the_status_of_many_volumes_fits),
-        cmocka_unit_test(the_status_fits_with_the_reports_of_many_front_ends),
-        cmocka_unit_test(find_covers_all_shards_and_an_inventory_only_one),
-        cmocka_unit_test(a_scrub_is_over_when_all_shards_are_through),
-        cmocka_unit_test(a_scrub_of_a_group_that_nobody_has_is_refused),
-        cmocka_unit_test(requests_to_all_shards_are_answered_one_by_one),
-        cmocka_unit_test(a_shard_has_no_more_connections_than_a_replica),
-        cmocka_unit_test(a_connection_with_unread_replies_does_not_move),
-        cmocka_unit_test(a_connection_moves_after_it_has_read_its_replies),
-        cmocka_unit_test(every_shard_grows_by_its_own_extents),
-        cmocka_unit_test(a_capacity_is_for_all_shards),
-        cmocka_unit_test(a_group_in_the_wrong_shard_is_refused),
-        cmocka_unit_test(damage_in_one_shard_keeps_the_replica_from_serving),
-        cmocka_unit_test(each_shard_of_a_peer_has_one_connection),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -101,7 +101,7 @@ static const struct table_reply *ask_table(struct log_pos at, bool wants_space)
     return rr_take(p, MSG_TABLE_REPLY)->m.u.table_reply;
 }
 
-static void a_snapshot_is_read_until_it_is_deleted(void **state)
+TEST(a_snapshot_is_read_until_it_is_deleted)
 {
     begin(1, 0);
     write_block(0, 0xa1);
@@ -121,7 +121,7 @@ static void a_snapshot_is_read_until_it_is_deleted(void **state)
     rr_free(rr);
 }
 
-static void a_reader_raises_the_commit_when_no_holder_does(void **state)
+TEST(a_reader_raises_the_commit_when_no_holder_does)
 {
     for (unsigned by_table = 0; by_table < 2; by_table++) {
         begin(2, 0);
@@ -140,7 +140,7 @@ static void a_reader_raises_the_commit_when_no_holder_does(void **state)
     }
 }
 
-static void a_member_without_the_slot_is_behind_and_asks_its_peers(void **state)
+TEST(a_member_without_the_slot_is_behind_and_asks_its_peers)
 {
     begin(3, 0);
     write_block(0, 0xa1);
@@ -154,7 +154,7 @@ static void a_member_without_the_slot_is_behind_and_asks_its_peers(void **state)
 }
 
 /* After a recovery, the slot of a discarded snapshot may be beyond the log, or in use again. */
-static void only_the_newer_history_calls_a_snapshot_gone(void **state)
+TEST(only_the_newer_history_calls_a_snapshot_gone)
 {
     begin(4, 0);
     write_block(0, 0xa1);
@@ -164,7 +164,7 @@ static void only_the_newer_history_calls_a_snapshot_gone(void **state)
     rr_free(rr);
 }
 
-static void an_incomplete_or_quarantined_member_serves_nothing(void **state)
+TEST(an_incomplete_or_quarantined_member_serves_nothing)
 {
     begin(5, 0);
     write_block(0, 0xa1);
@@ -180,7 +180,7 @@ static void an_incomplete_or_quarantined_member_serves_nothing(void **state)
     rr_free(rr);
 }
 
-static void no_table_is_served_while_the_voters_change(void **state)
+TEST(no_table_is_served_while_the_voters_change)
 {
     begin(6, 0);
     take(true);
@@ -190,7 +190,7 @@ static void no_table_is_served_while_the_voters_change(void **state)
     rr_free(rr);
 }
 
-static void no_table_is_served_until_a_lost_commit_is_back(void **state)
+TEST(no_table_is_served_until_a_lost_commit_is_back)
 {
     begin(12, 0);
     append(rr_entry(rr, 0, ROUND, 0, 2, 0xa1), true);
@@ -215,7 +215,7 @@ static void no_table_is_served_until_a_lost_commit_is_back(void **state)
     rr_free(rr);
 }
 
-static void a_clone_tells_unwritten_trimmed_and_changed_blocks_apart(void **state)
+TEST(a_clone_tells_unwritten_trimmed_and_changed_blocks_apart)
 {
     begin(7, LABEL_CLONE);
     write_block(0, 0xa1);
@@ -234,7 +234,7 @@ static void a_clone_tells_unwritten_trimmed_and_changed_blocks_apart(void **stat
     rr_free(rr);
 }
 
-static void the_table_and_the_inventory_give_the_space_of_snapshots(void **state)
+TEST(the_table_and_the_inventory_give_the_space_of_snapshots)
 {
     begin(8, 0);
     write_block(0, 0xa1);
@@ -258,7 +258,7 @@ static void the_table_and_the_inventory_give_the_space_of_snapshots(void **state
     rr_free(rr);
 }
 
-static void a_recovery_keeps_the_snapshots_of_the_log(void **state)
+TEST(a_recovery_keeps_the_snapshots_of_the_log)
 {
     begin(9, 0);
     write_block(0, 0xa1);
@@ -327,7 +327,7 @@ static void expect_repair(struct snapshot_ref ref)
     rr_free(rr);
 }
 
-static void a_block_that_only_a_snapshot_holds_is_repaired(void **state)
+TEST(a_block_that_only_a_snapshot_holds_is_repaired)
 {
     begin_with_rot(10);
     struct snapshot_ref ref = take(true);
@@ -337,7 +337,7 @@ static void a_block_that_only_a_snapshot_holds_is_repaired(void **state)
     expect_repair(ref);
 }
 
-static void an_overwrite_does_not_end_the_repair_for_a_snapshot(void **state)
+TEST(an_overwrite_does_not_end_the_repair_for_a_snapshot)
 {
     for (unsigned found_first = 0; found_first < 2; found_first++) {
         begin_with_rot(11);
@@ -349,23 +349,4 @@ static void an_overwrite_does_not_end_the_repair_for_a_snapshot(void **state)
         write_block(0, 0xa3);
         expect_repair(ref);
     }
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_snapshot_is_read_until_it_is_deleted),
-        cmocka_unit_test(a_reader_raises_the_commit_when_no_holder_does),
-        cmocka_unit_test(a_member_without_the_slot_is_behind_and_asks_its_peers),
-        cmocka_unit_test(only_the_newer_history_calls_a_snapshot_gone),
-        cmocka_unit_test(an_incomplete_or_quarantined_member_serves_nothing),
-        cmocka_unit_test(no_table_is_served_while_the_voters_change),
-        cmocka_unit_test(no_table_is_served_until_a_lost_commit_is_back),
-        cmocka_unit_test(a_clone_tells_unwritten_trimmed_and_changed_blocks_apart),
-        cmocka_unit_test(the_table_and_the_inventory_give_the_space_of_snapshots),
-        cmocka_unit_test(a_recovery_keeps_the_snapshots_of_the_log),
-        cmocka_unit_test(a_block_that_only_a_snapshot_holds_is_repaired),
-        cmocka_unit_test(an_overwrite_does_not_end_the_repair_for_a_snapshot),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -62,7 +62,7 @@ static uint64_t overfill(struct rr *rr, struct rr_probe *p)
     return slot;
 }
 
-static void only_open_streams_share_the_credits(void **state)
+TEST(only_open_streams_share_the_credits)
 {
     struct rr *rr = begin(1);
     struct rr_probe *p = open_stream(rr, RR_GROUP), *tool = rr_greet(rr, ROLE_TOOL);
@@ -79,7 +79,7 @@ static void only_open_streams_share_the_credits(void **state)
     rr_free(rr);
 }
 
-static void a_starved_front_end_gets_credits_without_asking(void **state)
+TEST(a_starved_front_end_gets_credits_without_asking)
 {
     struct rr *rr = begin(2);
     struct rr_probe *p = open_stream(rr, RR_GROUP);
@@ -110,7 +110,7 @@ static bool waits_after(struct rr_probe *p, struct rr_probe *sender, uint64_t no
     return rr_take(p, MSG_BEAT_ACK)->m.u.beat_ack.credits.growing;
 }
 
-static void writes_wait_only_while_a_manager_promises_space(void **state)
+TEST(writes_wait_only_while_a_manager_promises_space)
 {
     struct rr *rr = begin(2);
     struct rr_probe *p = open_stream(rr, RR_GROUP);
@@ -131,7 +131,7 @@ static void writes_wait_only_while_a_manager_promises_space(void **state)
 }
 
 /* The waiting write is not chosen, so the stream stays. A successor can free space. */
-static void a_full_replica_takes_sessions_and_trims(void **state)
+TEST(a_full_replica_takes_sessions_and_trims)
 {
     struct rr *rr = begin(3);
     struct rr_probe *p = open_stream(rr, RR_GROUP), *q = rr_greet(rr, ROLE_FRONTEND);
@@ -149,7 +149,7 @@ static void a_full_replica_takes_sessions_and_trims(void **state)
 }
 
 /* The peers cannot be reached, so the replica stays in catch-up. */
-static void a_chosen_entry_that_does_not_fit_ends_the_stream(void **state)
+TEST(a_chosen_entry_that_does_not_fit_ends_the_stream)
 {
     struct rr *rr = begin(4);
     struct rr_probe *p = open_stream(rr, RR_GROUP);
@@ -167,16 +167,4 @@ static void a_chosen_entry_that_does_not_fit_ends_the_stream(void **state)
     rr_say(p, open);
     assert_int_equal(rr_take(p, MSG_NACK)->m.u.holder.full, 1);
     rr_free(rr);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(only_open_streams_share_the_credits),
-        cmocka_unit_test(a_starved_front_end_gets_credits_without_asking),
-        cmocka_unit_test(writes_wait_only_while_a_manager_promises_space),
-        cmocka_unit_test(a_full_replica_takes_sessions_and_trims),
-        cmocka_unit_test(a_chosen_entry_that_does_not_fit_ends_the_stream),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

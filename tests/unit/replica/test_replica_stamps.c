@@ -44,7 +44,7 @@ static struct rr_probe *ask_inventory(enum node_role role, struct stamp stamp)
     return p;
 }
 
-static void the_stamp_of_a_reply_covers_its_record(void **state)
+TEST(the_stamp_of_a_reply_covers_its_record)
 {
     struct rr_probe *p = begin(1);
     struct stamp created = check(p, (struct stamp){0});
@@ -65,7 +65,7 @@ static void the_stamp_of_a_reply_covers_its_record(void **state)
     end();
 }
 
-static void a_failed_check_silences_all_shards_and_quarantines_the_members(void **state)
+TEST(a_failed_check_silences_all_shards_and_quarantines_the_members)
 {
     for (unsigned n_shards = 1; n_shards <= 3; n_shards++) {
         struct rr_probe *p = begin(n_shards), *other = rr_greet(rr, ROLE_TOOL);
@@ -103,7 +103,7 @@ static bool is_other_machine(const char *address)
     return is_remote;
 }
 
-static void only_the_unused_start_of_a_cloned_host_is_ignored(void **state)
+TEST(only_the_unused_start_of_a_cloned_host_is_ignored)
 {
     enum { UNUSED_CLONE, USED_CLONE, THIS_MACHINE, OTHER_HOST };
     for (int source = UNUSED_CLONE; source <= OTHER_HOST; source++) {
@@ -133,7 +133,7 @@ static void tell(struct rr_probe *p, uint64_t round, uint64_t batch)
     rr_say(p, (struct msg){.type = MSG_STAMPS, .ballot = rr_ballot(round), .u.stamps = &stamps});
 }
 
-static void a_member_saves_the_newest_stamps_of_the_current_holder(void **state)
+TEST(a_member_saves_the_newest_stamps_of_the_current_holder)
 {
     struct rr_probe *p = begin(1);
     rr_prepare(p, 2, 0);
@@ -179,7 +179,7 @@ static void add_manager(uint8_t id)
     assert_true(book_merge(rr->book, &n));
 }
 
-static void holders_wait_for_the_check_of_a_manager(void **state)
+TEST(holders_wait_for_the_check_of_a_manager)
 {
     struct stamp none = {0}, known = check(begin(1), none);
     add_manager(1);
@@ -192,7 +192,7 @@ static void holders_wait_for_the_check_of_a_manager(void **state)
     end();
 }
 
-static void peers_and_labels_above_the_level_of_the_build_are_refused(void **state)
+TEST(peers_and_labels_above_the_level_of_the_build_are_refused)
 {
     struct rr_probe *holder = begin(1), *p = rr_connect(rr);
     struct msg hello = hello_make(rr->book, ROLE_MANAGER, &rr->member[1], "newer");
@@ -220,17 +220,4 @@ static void peers_and_labels_above_the_level_of_the_build_are_refused(void **sta
     rr_accept(holder, 1, e, 0);
     rr_refused(holder, "format level");
     end();
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_stamp_of_a_reply_covers_its_record),
-        cmocka_unit_test(a_failed_check_silences_all_shards_and_quarantines_the_members),
-        cmocka_unit_test(only_the_unused_start_of_a_cloned_host_is_ignored),
-        cmocka_unit_test(a_member_saves_the_newest_stamps_of_the_current_holder),
-        cmocka_unit_test(holders_wait_for_the_check_of_a_manager),
-        cmocka_unit_test(peers_and_labels_above_the_level_of_the_build_are_refused),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -46,7 +46,7 @@ static void expect_no_vote(struct rr *rr)
     assert_int_equal(count_in_status(rr, "\"storage_lost\""), 1);
 }
 
-static void each_deleted_file_stops_the_votes_but_not_the_peers(void **state)
+TEST(each_deleted_file_stops_the_votes_but_not_the_peers)
 {
     static const char *const names[] = {"superblock", "wal", "meta", "extents/00000"};
     for (unsigned i = 0; i < ARRAY_LEN(names); i++) {
@@ -66,7 +66,7 @@ static void each_deleted_file_stops_the_votes_but_not_the_peers(void **state)
     }
 }
 
-static void all_shards_stop_and_resume_together(void **state)
+TEST(all_shards_stop_and_resume_together)
 {
     static const char *const names[] = {"", "wal.0", "wal.2"};
     for (unsigned i = 0; i < ARRAY_LEN(names); i++) {
@@ -87,7 +87,7 @@ static void all_shards_stop_and_resume_together(void **state)
     }
 }
 
-static void a_truncated_file_stays_lost_when_it_grows_again(void **state)
+TEST(a_truncated_file_stays_lost_when_it_grows_again)
 {
     struct rr *rr = rr_new(1);
     begin(rr);
@@ -97,14 +97,4 @@ static void a_truncated_file_stays_lost_when_it_grows_again(void **state)
     rr_run(rr, NOTICED_NS);
     expect_no_vote(rr);
     rr_free(rr);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(each_deleted_file_stops_the_votes_but_not_the_peers),
-        cmocka_unit_test(all_shards_stop_and_resume_together),
-        cmocka_unit_test(a_truncated_file_stays_lost_when_it_grows_again),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -3,12 +3,10 @@
 #include "replica/group/reports.h"
 
 #include <jansson.h>
-#include <setjmp.h>
-#include <stdarg.h>
 
 #include "base/proto/cluster.h"
 
-#include <cmocka.h>
+#include "tests/lib/test.h"
 
 static uint64_t not_before_s;
 
@@ -29,7 +27,7 @@ static json_int_t deliver(struct reports *all, uint8_t process, uint64_t made_s,
     return age_ms;
 }
 
-static void test_a_delayed_report_is_old_when_it_arrives(void **state)
+TEST(test_a_delayed_report_is_old_when_it_arrives)
 {
     struct reports all;
     reports_init(&all);
@@ -44,7 +42,7 @@ static void test_a_delayed_report_is_old_when_it_arrives(void **state)
     reports_free(&all);
 }
 
-static void test_a_clock_that_stood_still_does_not_age_later_reports(void **state)
+TEST(test_a_clock_that_stood_still_does_not_age_later_reports)
 {
     struct reports all;
     reports_init(&all);
@@ -56,7 +54,7 @@ static void test_a_clock_that_stood_still_does_not_age_later_reports(void **stat
     reports_free(&all);
 }
 
-static void test_two_running_front_ends_of_one_name_are_both_kept(void **state)
+TEST(test_two_running_front_ends_of_one_name_are_both_kept)
 {
     struct reports all;
     struct report report = {.role = REPORT_SERVING};
@@ -70,7 +68,7 @@ static void test_two_running_front_ends_of_one_name_are_both_kept(void **state)
     reports_free(&all);
 }
 
-static void test_a_newer_report_of_another_front_end_does_not_hide_a_silent_one(void **state)
+TEST(test_a_newer_report_of_another_front_end_does_not_hide_a_silent_one)
 {
     struct reports all;
     struct uuid identity = {0};
@@ -85,15 +83,4 @@ static void test_a_newer_report_of_another_front_end_does_not_hide_a_silent_one(
     assert_int_equal(reports_summarize(&all, &(struct membership){0}, 2 * NS_PER_S).flags,
                      MEMBER_FRONTEND_SILENT);
     reports_free(&all);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_a_delayed_report_is_old_when_it_arrives),
-        cmocka_unit_test(test_a_clock_that_stood_still_does_not_age_later_reports),
-        cmocka_unit_test(test_two_running_front_ends_of_one_name_are_both_kept),
-        cmocka_unit_test(test_a_newer_report_of_another_front_end_does_not_hide_a_silent_one),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

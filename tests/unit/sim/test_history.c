@@ -1,12 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The linearizability checker against hand-written histories: what must pass, and what must not. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
 
-#include <cmocka.h>
-
+#include "tests/lib/test.h"
 #include "tests/sim/checks/history.h"
 
 static struct history *one_cell(void)
@@ -52,7 +47,7 @@ static void fails(struct history *h)
     history_free(h);
 }
 
-static void test_read_your_write(void **state)
+TEST(test_read_your_write)
 {
     struct history *h = one_cell();
     read_one(h, 1, 2, 1, 0);
@@ -61,7 +56,7 @@ static void test_read_your_write(void **state)
     passes(h);
 }
 
-static void test_concurrent_read_may_see_either(void **state)
+TEST(test_concurrent_read_may_see_either)
 {
     struct history *h = one_cell();
     uint32_t w = write_one(h, 10, 20, 1, false);
@@ -70,7 +65,7 @@ static void test_concurrent_read_may_see_either(void **state)
     passes(h);
 }
 
-static void test_lost_write(void **state)
+TEST(test_lost_write)
 {
     struct history *h = one_cell();
     uint32_t a = write_one(h, 1, 2, 1, false);
@@ -79,7 +74,7 @@ static void test_lost_write(void **state)
     fails(h);
 }
 
-static void test_lost_write_reads_zeroes(void **state)
+TEST(test_lost_write_reads_zeroes)
 {
     struct history *h = one_cell();
     write_one(h, 3, 4, 1, false);
@@ -87,7 +82,7 @@ static void test_lost_write_reads_zeroes(void **state)
     fails(h);
 }
 
-static void test_zeroes_after_a_zeroing(void **state)
+TEST(test_zeroes_after_a_zeroing)
 {
     struct history *h = one_cell();
     write_one(h, 3, 4, 1, false);
@@ -96,7 +91,7 @@ static void test_zeroes_after_a_zeroing(void **state)
     passes(h);
 }
 
-static void test_zeroing_lost(void **state)
+TEST(test_zeroing_lost)
 {
     struct history *h = one_cell();
     uint32_t a = write_one(h, 3, 4, 1, false);
@@ -105,7 +100,7 @@ static void test_zeroing_lost(void **state)
     fails(h);
 }
 
-static void test_new_then_old(void **state)
+TEST(test_new_then_old)
 {
     /* Both reads are concurrent with the write, but the later one goes back. */
     struct history *h = one_cell();
@@ -116,14 +111,14 @@ static void test_new_then_old(void **state)
     fails(h);
 }
 
-static void test_never_written(void **state)
+TEST(test_never_written)
 {
     struct history *h = one_cell();
     read_one(h, 1, 2, 1, 7);
     fails(h);
 }
 
-static void test_seen_before_it_was_written(void **state)
+TEST(test_seen_before_it_was_written)
 {
     struct history *h = one_cell();
     read_one(h, 1, 2, 1, 1);
@@ -131,7 +126,7 @@ static void test_seen_before_it_was_written(void **state)
     fails(h);
 }
 
-static void test_unanswered_may_or_may_not_happen(void **state)
+TEST(test_unanswered_may_or_may_not_happen)
 {
     struct history *h = one_cell();
     uint32_t a = write_one(h, 1, 2, 1, false);
@@ -141,7 +136,7 @@ static void test_unanswered_may_or_may_not_happen(void **state)
     passes(h);
 }
 
-static void test_refused_has_no_effect(void **state)
+TEST(test_refused_has_no_effect)
 {
     struct history *h = one_cell();
     uint32_t a = write_one(h, 1, 2, 1, false), b = write_one(h, 3, 0, 1, false);
@@ -156,7 +151,7 @@ static void test_refused_has_no_effect(void **state)
     fails(h);
 }
 
-static void test_ghost(void **state)
+TEST(test_ghost)
 {
     /* Session 1 dies with b unanswered; session 2 overwrites; then b appears. */
     struct history *h = one_cell();
@@ -168,7 +163,7 @@ static void test_ghost(void **state)
     fails(h);
 }
 
-static void test_ghost_that_no_read_came_before(void **state)
+TEST(test_ghost_that_no_read_came_before)
 {
     struct history *h = one_cell();
     uint32_t b = write_one(h, 3, 0, 1, false);
@@ -178,7 +173,7 @@ static void test_ghost_that_no_read_came_before(void **state)
     fails(h);
 }
 
-static void test_ghost_after_a_read_of_nothing(void **state)
+TEST(test_ghost_after_a_read_of_nothing)
 {
     /* Nobody overwrote it: the successor's first read has decided that it never was. */
     struct history *h = one_cell();
@@ -189,7 +184,7 @@ static void test_ghost_after_a_read_of_nothing(void **state)
     fails(h);
 }
 
-static void test_dead_sessions_write_seen_by_successor(void **state)
+TEST(test_dead_sessions_write_seen_by_successor)
 {
     struct history *h = one_cell();
     uint32_t b = write_one(h, 3, 0, 1, false);
@@ -199,7 +194,7 @@ static void test_dead_sessions_write_seen_by_successor(void **state)
     passes(h);
 }
 
-static void test_write_after_the_end_of_its_session(void **state)
+TEST(test_write_after_the_end_of_its_session)
 {
     struct history *h = one_cell();
     serves(h, 9, 2, 2);
@@ -207,7 +202,7 @@ static void test_write_after_the_end_of_its_session(void **state)
     fails(h);
 }
 
-static void test_read_after_the_end_of_its_session(void **state)
+TEST(test_read_after_the_end_of_its_session)
 {
     struct history *h = one_cell();
     serves(h, 9, 2, 2);
@@ -215,7 +210,7 @@ static void test_read_after_the_end_of_its_session(void **state)
     fails(h);
 }
 
-static void test_answers_may_arrive_after_the_end(void **state)
+TEST(test_answers_may_arrive_after_the_end)
 {
     struct history *h = one_cell();
     uint32_t a = write_one(h, 1, 20, 1, false);
@@ -225,7 +220,7 @@ static void test_answers_may_arrive_after_the_end(void **state)
     passes(h);
 }
 
-static void test_stale_read_of_a_front_end_that_is_over(void **state)
+TEST(test_stale_read_of_a_front_end_that_is_over)
 {
     /* The read began while session 1 was alive, so it may have any value of that time, but not one
      * from before a write answered before. */
@@ -245,7 +240,7 @@ static void test_stale_read_of_a_front_end_that_is_over(void **state)
     fails(h);
 }
 
-static void test_sessions_are_ordered_by_ballot(void **state)
+TEST(test_sessions_are_ordered_by_ballot)
 {
     /* Session 2, of a lower ballot, heard late that it had its quorum: it is over before it begins,
      * and bounds nobody. */
@@ -266,7 +261,7 @@ static void test_sessions_are_ordered_by_ballot(void **state)
     fails(h);
 }
 
-static void test_cells_are_checked_one_by_one(void **state)
+TEST(test_cells_are_checked_one_by_one)
 {
     struct history *h = history_new(4);
     serves(h, 0, 1, 1);
@@ -286,32 +281,4 @@ static void test_cells_are_checked_one_by_one(void **state)
     history_read(h, 12, 13, 1, 0, 4, (uint32_t[]){a, b, a, a});
     history_read(h, 14, 15, 1, 1, 1, (uint32_t[]){a}); /* b was seen already */
     fails(h);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_read_your_write),
-        cmocka_unit_test(test_concurrent_read_may_see_either),
-        cmocka_unit_test(test_lost_write),
-        cmocka_unit_test(test_lost_write_reads_zeroes),
-        cmocka_unit_test(test_zeroes_after_a_zeroing),
-        cmocka_unit_test(test_zeroing_lost),
-        cmocka_unit_test(test_new_then_old),
-        cmocka_unit_test(test_never_written),
-        cmocka_unit_test(test_seen_before_it_was_written),
-        cmocka_unit_test(test_unanswered_may_or_may_not_happen),
-        cmocka_unit_test(test_refused_has_no_effect),
-        cmocka_unit_test(test_ghost),
-        cmocka_unit_test(test_ghost_that_no_read_came_before),
-        cmocka_unit_test(test_ghost_after_a_read_of_nothing),
-        cmocka_unit_test(test_dead_sessions_write_seen_by_successor),
-        cmocka_unit_test(test_write_after_the_end_of_its_session),
-        cmocka_unit_test(test_read_after_the_end_of_its_session),
-        cmocka_unit_test(test_answers_may_arrive_after_the_end),
-        cmocka_unit_test(test_stale_read_of_a_front_end_that_is_over),
-        cmocka_unit_test(test_sessions_are_ordered_by_ballot),
-        cmocka_unit_test(test_cells_are_checked_one_by_one),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -2,16 +2,13 @@
 /* The simulator's devices, timers and connections: that they promise what base/io/io.h does, and
  * fail as they say. */
 #include <errno.h>
-#include <setjmp.h>
 #include <signal.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include <cmocka.h>
-
+#include "tests/lib/test.h"
 #include "tests/sim/world/simio.h"
 
 #define MIB (1u << 20)
@@ -99,7 +96,7 @@ static uint8_t byte_at(struct sim_disk *d, uint64_t off)
     return b;
 }
 
-static void test_read_gives_what_was_written(void **state)
+TEST(test_read_gives_what_was_written)
 {
     struct fixture f = fixture_new(1);
     uint8_t b;
@@ -116,7 +113,7 @@ static bool nothing_landed(void *user, struct sim_disk *d, uint64_t nth, uint64_
     return false;
 }
 
-static void test_power_cut_keeps_what_is_durable(void **state)
+TEST(test_power_cut_keeps_what_is_durable)
 {
     struct fixture f = fixture_new(2);
     sim_disk_set_landing(f.disk, nothing_landed, NULL);
@@ -133,7 +130,7 @@ static void test_power_cut_keeps_what_is_durable(void **state)
     sim_world_free(f.w);
 }
 
-static void test_kill_keeps_what_completed_but_not_durably(void **state)
+TEST(test_kill_keeps_what_completed_but_not_durably)
 {
     struct fixture f = fixture_new(3);
     sim_disk_set_landing(f.disk, nothing_landed, NULL);
@@ -147,7 +144,7 @@ static void test_kill_keeps_what_completed_but_not_durably(void **state)
 }
 
 /* A flush covers what had completed when it was submitted, not what completed while it ran. */
-static void test_flush_covers_only_earlier_completions(void **state)
+TEST(test_flush_covers_only_earlier_completions)
 {
     struct fixture f = fixture_new(4);
     sim_disk_set_landing(f.disk, nothing_landed, NULL);
@@ -169,7 +166,7 @@ static bool sector_3_of_write_2(void *user, struct sim_disk *d, uint64_t nth, ui
     return nth == 2 && off == 3 * 512;
 }
 
-static void test_sectors_land_as_told(void **state)
+TEST(test_sectors_land_as_told)
 {
     struct fixture f = fixture_new(5);
     write_and_wait(&f, 0, 1, IO_DURABLE);
@@ -185,7 +182,7 @@ static void test_sectors_land_as_told(void **state)
 }
 
 /* Over many seeds every outcome of a write that is not durable occurs: old, new, torn. */
-static void test_chance_reaches_every_outcome(void **state)
+TEST(test_chance_reaches_every_outcome)
 {
     unsigned old = 0, new = 0, torn = 0, late = 0;
     for (uint64_t seed = 0; seed < 200; seed++) {
@@ -251,7 +248,7 @@ static void writer_freed(void *user)
     ((struct writer *)user)->freed = true;
 }
 
-static void test_crash_at_every_boundary(void **state)
+TEST(test_crash_at_every_boundary)
 {
     for (uint64_t nth = 1; nth <= 4; nth++) {
         for (int complete = 0; complete <= 1; complete++) {
@@ -275,7 +272,7 @@ static void test_crash_at_every_boundary(void **state)
     }
 }
 
-static void test_faults(void **state)
+TEST(test_faults)
 {
     struct fixture f = fixture_new(7);
     uint8_t b;
@@ -310,7 +307,7 @@ static void test_faults(void **state)
     sim_world_free(f.w);
 }
 
-static void test_lock(void **state)
+TEST(test_lock)
 {
     struct fixture f = fixture_new(8);
     struct sim_reactor *other = sim_reactor_new(f.w, "a", MIB);
@@ -411,7 +408,7 @@ static int in_a_child(void (*act)(struct fixture *f, struct buf *b, struct waiti
     return status;
 }
 
-static void test_mistakes_are_assertions(void **state)
+TEST(test_mistakes_are_assertions)
 {
     static void (*const mistakes[])(struct fixture *, struct buf *, struct waiting_op *) = {
         overlapping_writes,         read_overlapping_a_write, write_overlapping_a_read,
@@ -442,7 +439,7 @@ static bool creation_done(void *user)
     return ((struct creating *)user)->done;
 }
 
-static void test_dev_create(void **state)
+TEST(test_dev_create)
 {
     struct fixture f = fixture_new(9);
     struct sim_dir *sd = sim_dir_new(f.w, "/data", 3 * MIB);
@@ -506,7 +503,7 @@ static int change_space(struct fixture *f, typeof(dev_allocate) fn, uint64_t off
     return (int)o.op.result;
 }
 
-static void test_allocation_matches_a_bitmap(void **state)
+TEST(test_allocation_matches_a_bitmap)
 {
     struct fixture f = sparse_fixture_new(1);
     uint64_t bits = 0;
@@ -525,7 +522,7 @@ static void test_allocation_matches_a_bitmap(void **state)
     sim_world_free(f.w);
 }
 
-static void test_a_full_directory(void **state)
+TEST(test_a_full_directory)
 {
     unsigned partial = 0;
     for (uint64_t seed = 1; seed <= 32; seed++) {
@@ -562,7 +559,7 @@ static void test_a_full_directory(void **state)
     assert_in_range(partial, 1, 31);
 }
 
-static void test_space_after_a_power_cut(void **state)
+TEST(test_space_after_a_power_cut)
 {
     unsigned outcomes = 0;
     for (uint64_t seed = 1; seed <= 128; seed++) {
@@ -608,7 +605,7 @@ static void see(void *user, struct sim_disk *d, const struct sim_io_info *io)
 
 /* A directory's hook hears of all its disks, also of those that are made later, and of their
  * making. */
-static void test_hook_of_a_directory(void **state)
+TEST(test_hook_of_a_directory)
 {
     struct fixture f = fixture_new(12);
     struct sim_dir *sd = sim_dir_new(f.w, "data", 4 * MIB);
@@ -690,7 +687,7 @@ static void log_iteration(struct iteration_hook *h)
     strcat(container_of(h, struct logging_hook, h)->log, "|");
 }
 
-static void test_timers(void **state)
+TEST(test_timers)
 {
     struct fixture f = fixture_new(10);
     struct reactor *r = sim_reactor_io(f.r);
@@ -729,7 +726,7 @@ static void test_timers(void **state)
     sim_world_free(f.w);
 }
 
-static void test_drift(void **state)
+TEST(test_drift)
 {
     struct fixture f = fixture_new(11);
     struct reactor *r = sim_reactor_io(f.r);
@@ -779,7 +776,7 @@ static int cached_and_wait(struct fixture *f, uint64_t off, uint8_t *first)
     return (int)o.op.result;
 }
 
-static void test_cached_reads(void **state)
+TEST(test_cached_reads)
 {
     struct fixture f = fixture_new(1);
     uint8_t b;
@@ -823,34 +820,8 @@ static void test_cached_reads(void **state)
     sim_world_free(f.w);
 }
 
-static void test_one_seed_one_history(void **state)
+TEST(test_one_seed_one_history)
 {
     assert_int_equal(hash_of_run(1), hash_of_run(1));
     assert_int_not_equal(hash_of_run(1), hash_of_run(2));
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_read_gives_what_was_written),
-        cmocka_unit_test(test_power_cut_keeps_what_is_durable),
-        cmocka_unit_test(test_kill_keeps_what_completed_but_not_durably),
-        cmocka_unit_test(test_flush_covers_only_earlier_completions),
-        cmocka_unit_test(test_sectors_land_as_told),
-        cmocka_unit_test(test_chance_reaches_every_outcome),
-        cmocka_unit_test(test_crash_at_every_boundary),
-        cmocka_unit_test(test_faults),
-        cmocka_unit_test(test_cached_reads),
-        cmocka_unit_test(test_lock),
-        cmocka_unit_test(test_mistakes_are_assertions),
-        cmocka_unit_test(test_dev_create),
-        cmocka_unit_test(test_allocation_matches_a_bitmap),
-        cmocka_unit_test(test_a_full_directory),
-        cmocka_unit_test(test_space_after_a_power_cut),
-        cmocka_unit_test(test_timers),
-        cmocka_unit_test(test_hook_of_a_directory),
-        cmocka_unit_test(test_drift),
-        cmocka_unit_test(test_one_seed_one_history),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

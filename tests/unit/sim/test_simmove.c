@@ -2,13 +2,10 @@
 /* The simulator's processes of several reactors: messages, and connections that go from one to
  * another. */
 #include <errno.h>
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 
-#include <cmocka.h>
-
+#include "tests/lib/test.h"
 #include "tests/sim/world/simio.h"
 
 #define MIB (1u << 20)
@@ -144,7 +141,7 @@ static void world_free(struct world *x)
     free(x);
 }
 
-static void streams_survive_moves(void **state)
+TEST(streams_survive_moves)
 {
     for (uint64_t seed = 0; seed < 40; seed++) {
         struct world *x = world_new(seed);
@@ -174,7 +171,7 @@ static bool is_on_its_way(void *user)
 }
 
 /* Whatever ends it while nobody has it: its new owner hears so, once. */
-static void a_connection_may_break_on_its_way(void **state)
+TEST(a_connection_may_break_on_its_way)
 {
     unsigned reset = 0, orderly = 0;
     for (uint64_t seed = 0; seed < 60; seed++) {
@@ -197,7 +194,7 @@ static void a_connection_may_break_on_its_way(void **state)
 }
 
 /* One of them ends, so all do: with a connection on its way, or in the hands of another. */
-static void a_process_dies_as_a_whole(void **state)
+TEST(a_process_dies_as_a_whole)
 {
     for (uint64_t seed = 0; seed < 60; seed++) {
         struct world *x = world_new(seed);
@@ -224,7 +221,7 @@ static void a_process_dies_as_a_whole(void **state)
     }
 }
 
-static void a_paused_process_is_paused_as_a_whole(void **state)
+TEST(a_paused_process_is_paused_as_a_whole)
 {
     struct world *x = world_new(3);
     assert_true(sim_run_until(x->w, is_on_its_way, x, 10 * NS_PER_S));
@@ -252,7 +249,7 @@ static void on_numbered(struct reactor_msg *m)
     assert_int_equal(n->number, (*n->next)++);
 }
 
-static void messages_arrive_in_order_and_after_a_while(void **state)
+TEST(messages_arrive_in_order_and_after_a_while)
 {
     struct sim_world *w = sim_world_new(1);
     struct sim_reactor *r = sim_reactor_new(w, "a", MIB), *s = sim_reactor_another(r, MIB);
@@ -271,16 +268,4 @@ static void messages_arrive_in_order_and_after_a_while(void **state)
     sim_run_for(w, NS_PER_S);
     assert_int_equal(next, ARRAY_LEN(m)); /* the dead hear nothing */
     sim_world_free(w);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(messages_arrive_in_order_and_after_a_while),
-        cmocka_unit_test(streams_survive_moves),
-        cmocka_unit_test(a_connection_may_break_on_its_way),
-        cmocka_unit_test(a_process_dies_as_a_whole),
-        cmocka_unit_test(a_paused_process_is_paused_as_a_whole),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

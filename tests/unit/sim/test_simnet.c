@@ -1,13 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The simulator's connections: the rules of base/io/io.h, and the faults of links. */
 #include <errno.h>
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 
-#include <cmocka.h>
-
+#include "tests/lib/test.h"
 #include "tests/sim/world/simio.h"
 
 #define MIB (1u << 20)
@@ -192,7 +189,7 @@ static void send_stream(struct end *e, struct arena *arena, size_t len)
     }
 }
 
-static void test_stream_arrives(void **state)
+TEST(test_stream_arrives)
 {
     for (uint64_t seed = 0; seed < 20; seed++) {
         struct net *n = net_new(seed);
@@ -218,7 +215,7 @@ static void test_stream_arrives(void **state)
     }
 }
 
-static void test_pause_holds_everything(void **state)
+TEST(test_pause_holds_everything)
 {
     struct net *n = net_new(1);
     conn_recv_pause(n->server.conn, true);
@@ -237,7 +234,7 @@ static void test_pause_holds_everything(void **state)
     net_free(n);
 }
 
-static void test_finish_sends_all(void **state)
+TEST(test_finish_sends_all)
 {
     for (uint64_t seed = 0; seed < 10; seed++) {
         struct net *n = net_new(seed);
@@ -255,7 +252,7 @@ static void test_finish_sends_all(void **state)
 }
 
 /* The peer goes away while we send: finishing ends with its error instead of never. */
-static void test_finish_to_nobody_ends(void **state)
+TEST(test_finish_to_nobody_ends)
 {
     struct net *n = net_new(5);
     conn_recv_pause(n->server.conn, true);
@@ -269,7 +266,7 @@ static void test_finish_to_nobody_ends(void **state)
     net_free(n);
 }
 
-static void test_close(void **state)
+TEST(test_close)
 {
     unsigned orderly = 0, reset = 0;
     for (uint64_t seed = 0; seed < 40; seed++) {
@@ -292,7 +289,7 @@ static void test_close(void **state)
     assert_true(orderly > 0 && reset > 0);
 }
 
-static void test_refused_and_timed_out(void **state)
+TEST(test_refused_and_timed_out)
 {
     struct net *n = net_new(3);
     listener_close(n->listener);
@@ -318,7 +315,7 @@ static void test_refused_and_timed_out(void **state)
     net_free(n);
 }
 
-static void test_addresses(void **state)
+TEST(test_addresses)
 {
     struct net *n = net_new(4);
     struct reactor *r = sim_reactor_io(n->b);
@@ -338,7 +335,7 @@ static void test_addresses(void **state)
     net_free(n);
 }
 
-static void test_cut_delays_and_loses_nothing(void **state)
+TEST(test_cut_delays_and_loses_nothing)
 {
     struct net *n = net_new(6);
     sim_cut_one_way(n->w, "a", "b");
@@ -353,7 +350,7 @@ static void test_cut_delays_and_loses_nothing(void **state)
     net_free(n);
 }
 
-static void test_reset_at_a_byte(void **state)
+TEST(test_reset_at_a_byte)
 {
     bool exact = false;
     for (uint64_t seed = 0; seed < 10; seed++) {
@@ -373,7 +370,7 @@ static void test_reset_at_a_byte(void **state)
     assert_true(exact);
 }
 
-static void test_killed_process_ends_its_connections(void **state)
+TEST(test_killed_process_ends_its_connections)
 {
     for (uint64_t seed = 0; seed < 10; seed++) {
         struct net *n = net_new(seed);
@@ -392,7 +389,7 @@ static void test_killed_process_ends_its_connections(void **state)
     }
 }
 
-static void test_power_cut_leaves_connections_half_open(void **state)
+TEST(test_power_cut_leaves_connections_half_open)
 {
     struct net *n = net_new(7);
     sim_reactor_crash(n->a, SIM_POWER);
@@ -406,7 +403,7 @@ static void test_power_cut_leaves_connections_half_open(void **state)
 }
 
 /* A stopped process accepts and receives in its kernel; its callbacks come when it goes on. */
-static void test_paused_process(void **state)
+TEST(test_paused_process)
 {
     struct net *n = net_new(8);
     conn_close(n->client.conn);
@@ -424,7 +421,7 @@ static void test_paused_process(void **state)
 }
 
 /* Old connections' bytes may arrive after the new connection's. */
-static void test_old_bytes_after_new(void **state)
+TEST(test_old_bytes_after_new)
 {
     struct net *n = net_new(9);
     struct end old = n->client;
@@ -453,7 +450,7 @@ static void test_old_bytes_after_new(void **state)
  * delayed. Then all old bytes arrive in order, and only afterwards does the receiver learn that its
  * peer is gone.
  */
-static void test_delayed_bytes_arrive_behind_a_new_connection(void **state)
+TEST(test_delayed_bytes_arrive_behind_a_new_connection)
 {
     struct net *n = net_new(12);
     struct end old = n->client, *server_old = malloc(sizeof *server_old);
@@ -483,7 +480,7 @@ static void test_delayed_bytes_arrive_behind_a_new_connection(void **state)
     free(server_old);
 }
 
-static void test_delayed_flow_outlives_its_sender(void **state)
+TEST(test_delayed_flow_outlives_its_sender)
 {
     struct net *n = net_new(1);
     uint32_t flow = sim_flow_of(n->client.conn);
@@ -504,7 +501,7 @@ static void test_delayed_flow_outlives_its_sender(void **state)
     net_free(n);
 }
 
-static void test_second_reset_leaves_no_gap(void **state)
+TEST(test_second_reset_leaves_no_gap)
 {
     struct net *n = net_new(1);
     uint32_t flow = sim_flow_of(n->client.conn);
@@ -522,7 +519,7 @@ static void test_second_reset_leaves_no_gap(void **state)
     net_free(n);
 }
 
-static void test_unix_socket_shows_its_close_at_once(void **state)
+TEST(test_unix_socket_shows_its_close_at_once)
 {
     struct net *n = net_new(1);
     n->client = n->server = (struct end){.w = n->w};
@@ -541,7 +538,7 @@ static void test_unix_socket_shows_its_close_at_once(void **state)
     net_free(n);
 }
 
-static void test_speed(void **state)
+TEST(test_speed)
 {
     struct net *n = net_new(10);
     sim_link(n->w, "a", "b")->ns_per_kib = 1000000; /* about 1 MB/s */
@@ -553,7 +550,7 @@ static void test_speed(void **state)
     net_free(n);
 }
 
-static void test_port(void **state)
+TEST(test_port)
 {
     for (enum sim_direction d = SIM_OUT; d <= SIM_IN; d++) {
         struct net *n = net_new(11);
@@ -573,7 +570,7 @@ static void test_port(void **state)
     }
 }
 
-static void test_cpu_quota(void **state)
+TEST(test_cpu_quota)
 {
     struct net *n = net_new(12);
     *sim_cpu(n->a) = SIM_CPU_TYPICAL;
@@ -739,7 +736,7 @@ static uint64_t chaos_run(uint64_t seed, struct chaos *c)
     return h;
 }
 
-static void test_chaos(void **state)
+TEST(test_chaos)
 {
     struct chaos c, again;
     for (uint64_t seed = 1; seed <= 5; seed++) {
@@ -771,39 +768,10 @@ static uint64_t hash_of_run(uint64_t seed)
  * the simulator changes it. */
 #define HASH_OF_SEED_1 UINT64_C(0x11e6af8066a5cc49)
 
-static void test_one_seed_one_history(void **state)
+TEST(test_one_seed_one_history)
 {
     assert_int_equal(hash_of_run(1), hash_of_run(1));
     assert_int_not_equal(hash_of_run(1), hash_of_run(2));
     if (hash_of_run(1) != HASH_OF_SEED_1)
         fail_msg("seed 1 gives 0x%016llx", (unsigned long long)hash_of_run(1));
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_stream_arrives),
-        cmocka_unit_test(test_pause_holds_everything),
-        cmocka_unit_test(test_finish_sends_all),
-        cmocka_unit_test(test_finish_to_nobody_ends),
-        cmocka_unit_test(test_close),
-        cmocka_unit_test(test_refused_and_timed_out),
-        cmocka_unit_test(test_addresses),
-        cmocka_unit_test(test_cut_delays_and_loses_nothing),
-        cmocka_unit_test(test_reset_at_a_byte),
-        cmocka_unit_test(test_killed_process_ends_its_connections),
-        cmocka_unit_test(test_power_cut_leaves_connections_half_open),
-        cmocka_unit_test(test_paused_process),
-        cmocka_unit_test(test_old_bytes_after_new),
-        cmocka_unit_test(test_delayed_bytes_arrive_behind_a_new_connection),
-        cmocka_unit_test(test_delayed_flow_outlives_its_sender),
-        cmocka_unit_test(test_second_reset_leaves_no_gap),
-        cmocka_unit_test(test_unix_socket_shows_its_close_at_once),
-        cmocka_unit_test(test_speed),
-        cmocka_unit_test(test_port),
-        cmocka_unit_test(test_cpu_quota),
-        cmocka_unit_test(test_chaos),
-        cmocka_unit_test(test_one_seed_one_history),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

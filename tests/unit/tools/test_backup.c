@@ -1,11 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The layers of a backup that need no cluster: maps, sealed objects, listings, locks and sweeps. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
 
-#include <cmocka.h>
 #include <semaphore.h>
 #include <stdlib.h>
 #include <sys/stat.h>
@@ -14,6 +9,7 @@
 #include <utime.h>
 
 #include "base/util/bits.h"
+#include "tests/lib/test.h"
 #include "tools/qbd/backup/lock.h"
 #include "tools/qbd/backup/io/s3_xml.h"
 #include "tools/qbd/backup/prune.h"
@@ -77,7 +73,7 @@ static void check_restore(void)
     assert_true(model.map.n_packs <= N_BLOCKS / 128 + 65);
 }
 
-static void a_long_chain_stays_right_and_compact(void **state)
+TEST(a_long_chain_stays_right_and_compact)
 {
     unsigned seed = 1;
     for (uint32_t round = 1; round <= 400; round++) {
@@ -98,7 +94,7 @@ static void a_long_chain_stays_right_and_compact(void **state)
 
 /* ---- sealed objects ---- */
 
-static void damage_never_gives_other_content(void **state)
+TEST(damage_never_gives_other_content)
 {
     struct seal_keys keys[3] = {0};
     const struct blob *content = TEXT("some data, some data, some data");
@@ -147,7 +143,7 @@ static void note_entry(void *user, const struct target_entry *e)
     "<Size>12</Size></Contents>"
 #define LAST "<IsTruncated>false</IsTruncated>"
 
-static void a_doubtful_listing_is_refused(void **state)
+TEST(a_doubtful_listing_is_refused)
 {
     static const char *const bad[] = {
         "",
@@ -228,7 +224,7 @@ static enum sweep_result sweep(void)
     return prune_sweep(&lineage, &(struct backups){0}, true, &(uint64_t){0}, &why);
 }
 
-static void a_sweep_respects_running_commands_only(void **state)
+TEST(a_sweep_respects_running_commands_only, WITH(open_repo, remove_repo))
 {
     struct repo_key remote =
         repo_key(&lineage, "locks/write.", "0000000000000001.0000000000000002.3");
@@ -254,7 +250,7 @@ static void a_sweep_respects_running_commands_only(void **state)
     lock_release(&of_another_volume);
 }
 
-static void a_sweep_removes_only_what_is_known_to_be_garbage(void **state)
+TEST(a_sweep_removes_only_what_is_known_to_be_garbage, WITH(open_repo, remove_repo))
 {
 #define UNFINISHED \
     repo_key(&lineage, REPO_OBJECTS, TARGET_UNFINISHED "00000000000000000000000000000001").s
@@ -284,7 +280,7 @@ static void a_sweep_removes_only_what_is_known_to_be_garbage(void **state)
 
 /* ---- directories ---- */
 
-static void files_are_private_and_links_are_not_followed(void **state)
+TEST(files_are_private_and_links_are_not_followed, WITH(open_repo, remove_repo))
 {
     struct target *t = repo.target;
     struct blob got;
@@ -324,7 +320,7 @@ static void note_closing(struct target *t)
     sem_post(&is_closed);
 }
 
-static void a_call_that_hangs_is_abandoned(void **state)
+TEST(a_call_that_hangs_is_abandoned)
 {
     static const struct target_ops ops = {.list = list_late, .close = note_closing};
     static struct target hung = {&ops, "hung"};
@@ -338,21 +334,4 @@ static void a_call_that_hangs_is_abandoned(void **state)
     sem_post(&may_answer);
     sem_wait(&is_closed);
     assert_int_equal(n, 0);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_long_chain_stays_right_and_compact),
-        cmocka_unit_test(damage_never_gives_other_content),
-        cmocka_unit_test(a_doubtful_listing_is_refused),
-        cmocka_unit_test_setup_teardown(a_sweep_respects_running_commands_only, open_repo,
-                                        remove_repo),
-        cmocka_unit_test_setup_teardown(a_sweep_removes_only_what_is_known_to_be_garbage, open_repo,
-                                        remove_repo),
-        cmocka_unit_test_setup_teardown(files_are_private_and_links_are_not_followed, open_repo,
-                                        remove_repo),
-        cmocka_unit_test(a_call_that_hangs_is_abandoned),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,14 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd backup with a target that misbehaves at its n-th operation, for every n and every
  * kind of fault. Further tests cover wrong clocks, recoveries and unreadable data. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
 
-#include <cmocka.h>
 #include <malloc.h>
 
+#include "tests/lib/test.h"
 #include "tests/lib/tools/backup_world.h"
 #include "tools/qbd/backup/lock.h"
 #include "tools/qbd/backup/survey.h"
@@ -198,13 +194,13 @@ static void run_all(void)
     REQUIRE(restore(2) || !needs_only_reads);
 }
 
-static void faults_in_a_whole_run(void **state)
+TEST(faults_in_a_whole_run)
 {
     make_three_backups();
     try_all_faults(run_all);
 }
 
-static void faults_in_the_first_backup(void **state)
+TEST(faults_in_the_first_backup)
 {
     try_all_faults(run_create);
 }
@@ -215,7 +211,7 @@ static void run_prune_and_create(void)
     run_create();
 }
 
-static void faults_while_only_the_oldest_backup_is_good(void **state)
+TEST(faults_while_only_the_oldest_backup_is_good)
 {
     make_three_backups();
     spoil_pack(101);
@@ -230,7 +226,7 @@ static void prune_after_a_long_time(void)
     prune();
 }
 
-static void commands_overlap_at_every_operation(void **state)
+TEST(commands_overlap_at_every_operation)
 {
     struct plan with = {.fault = FAULT_INTERLUDE, .interlude = prune_after_a_long_time};
     make_three_backups();
@@ -241,7 +237,7 @@ static void commands_overlap_at_every_operation(void **state)
 
 /* ---- single situations ---- */
 
-static void the_parts_find_damage_and_the_next_backup_heals_it(void **state)
+TEST(the_parts_find_damage_and_the_next_backup_heals_it)
 {
     int n_findings = 0;
     make_three_backups();
@@ -263,7 +259,7 @@ static void the_parts_find_damage_and_the_next_backup_heals_it(void **state)
 }
 
 /* No verification has met the damage yet, and the file has its right size. */
-static void retention_keeps_the_last_backup_that_can_be_restored(void **state)
+TEST(retention_keeps_the_last_backup_that_can_be_restored)
 {
     REQUIRE(world_run("create db@backup-of-a-user T") == 0);
     world.volume.block[3] = 77;
@@ -274,7 +270,7 @@ static void retention_keeps_the_last_backup_that_can_be_restored(void **state)
     REQUIRE(!exists(0) && restore(newest()));
 }
 
-static void objects_without_any_manifest_need_force(void **state)
+TEST(objects_without_any_manifest_need_force)
 {
     make_three_backups();
     for (struct file *f; (f = world_find("[bc]*"));)
@@ -289,7 +285,7 @@ static void objects_without_any_manifest_need_force(void **state)
     REQUIRE(prune() && !world_find("*/*"));
 }
 
-static void a_restore_needs_no_configuration_and_only_one_manifest(void **state)
+TEST(a_restore_needs_no_configuration_and_only_one_manifest)
 {
     make_three_backups();
     world_find("qbd-backup.json")->len = 5;
@@ -299,7 +295,7 @@ static void a_restore_needs_no_configuration_and_only_one_manifest(void **state)
     check_next_run();
 }
 
-static void the_order_ignores_clocks_and_positions(void **state)
+TEST(the_order_ignores_clocks_and_positions)
 {
     world.year = 90;
     world.position = 500;
@@ -317,7 +313,7 @@ static void the_order_ignores_clocks_and_positions(void **state)
     REQUIRE(world_run("prune T --keep=1 --yes") == 0 && !exists(2) && exists(3));
 }
 
-static void a_recovery_at_any_request_does_not_spoil_a_restore(void **state)
+TEST(a_recovery_at_any_request_does_not_spoil_a_restore)
 {
     make_three_backups();
     for (unsigned at = 1; plan.n_requests >= plan.recovers_at; at++) {
@@ -326,7 +322,7 @@ static void a_recovery_at_any_request_does_not_spoil_a_restore(void **state)
     }
 }
 
-static void a_salvaged_backup_never_passes_for_a_whole_one(void **state)
+TEST(a_salvaged_backup_never_passes_for_a_whole_one)
 {
     const char *lost = "lost 8192 bytes at offset 4096\nlost 4096 bytes at offset 268447744\n";
     REQUIRE(create());
@@ -342,7 +338,7 @@ static void a_salvaged_backup_never_passes_for_a_whole_one(void **state)
     REQUIRE(world_run("create db T") == 0 && restore(4));
 }
 
-static void a_pattern_must_not_mix_clusters(void **state)
+TEST(a_pattern_must_not_mix_clusters)
 {
     make_three_backups();
     world.cluster = 0xab;
@@ -354,7 +350,7 @@ static void a_pattern_must_not_mix_clusters(void **state)
     REQUIRE(restore(0) && restore(4));
 }
 
-static void a_target_that_disappears_is_not_salvaged(void **state)
+TEST(a_target_that_disappears_is_not_salvaged)
 {
     make_three_backups();
     for (unsigned at = 0; plan.n_operations > plan.at; at++) {
@@ -373,7 +369,7 @@ static void back_up_old_data_after_a_long_time(void)
     made |= 1u << newest();
 }
 
-static void a_stalled_sweep_removes_nothing_that_a_later_backup_needs(void **state)
+TEST(a_stalled_sweep_removes_nothing_that_a_later_backup_needs)
 {
     struct plan with = {.fault = FAULT_INTERLUDE, .interlude = back_up_old_data_after_a_long_time};
     make_three_backups();
@@ -389,7 +385,7 @@ static struct file *last_object(void)
     return f;
 }
 
-static void a_corrupt_map_stops_the_sweep_only_for_a_day(void **state)
+TEST(a_corrupt_map_stops_the_sweep_only_for_a_day)
 {
     make_three_backups();
     struct file *map = last_object();
@@ -411,29 +407,12 @@ static void a_corrupt_map_stops_the_sweep_only_for_a_day(void **state)
     REQUIRE(!strstr(world_output, "\"freed_bytes\": 0") && exists(2) && restore(3));
 }
 
+EACH_TEST(WITH(set_up, NULL));
+
 int main(int argc, char **argv)
 {
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup(faults_in_a_whole_run, set_up),
-        cmocka_unit_test_setup(faults_in_the_first_backup, set_up),
-        cmocka_unit_test_setup(faults_while_only_the_oldest_backup_is_good, set_up),
-        cmocka_unit_test_setup(commands_overlap_at_every_operation, set_up),
-        cmocka_unit_test_setup(the_parts_find_damage_and_the_next_backup_heals_it, set_up),
-        cmocka_unit_test_setup(retention_keeps_the_last_backup_that_can_be_restored, set_up),
-        cmocka_unit_test_setup(objects_without_any_manifest_need_force, set_up),
-        cmocka_unit_test_setup(a_restore_needs_no_configuration_and_only_one_manifest, set_up),
-        cmocka_unit_test_setup(the_order_ignores_clocks_and_positions, set_up),
-        cmocka_unit_test_setup(a_recovery_at_any_request_does_not_spoil_a_restore, set_up),
-        cmocka_unit_test_setup(a_salvaged_backup_never_passes_for_a_whole_one, set_up),
-        cmocka_unit_test_setup(a_pattern_must_not_mix_clusters, set_up),
-        cmocka_unit_test_setup(a_target_that_disappears_is_not_salvaged, set_up),
-        cmocka_unit_test_setup(a_stalled_sweep_removes_nothing_that_a_later_backup_needs, set_up),
-        cmocka_unit_test_setup(a_corrupt_map_stops_the_sweep_only_for_a_day, set_up),
-    };
-    if (argc > 1)
-        cmocka_set_test_filter(argv[1]);
     /* Otherwise page faults take most of the time. */
     mallopt(M_MMAP_THRESHOLD, 16 << 20);
     mallopt(M_TRIM_THRESHOLD, 64 << 20);
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return tests_run(argv[1]);
 }

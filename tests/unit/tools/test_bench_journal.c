@@ -3,14 +3,12 @@
  * history of writes allows, and report every other content. */
 #include "tools/qbd/bench/journal.h"
 
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include <cmocka.h>
+#include "tests/lib/test.h"
 
 #define RUN UINT64_C(0x1234)
 #define OFFSET (UINT64_C(1) << 20)
@@ -34,6 +32,12 @@ static int set_up(void **state)
                                .zeroed = *state != NULL,
                                .uri = "nbd://x"};
     return journal_create(&j, path, &h, &why);
+}
+
+static int set_up_unaligned(void **state)
+{
+    *state = &j;
+    return set_up(state);
 }
 
 static int tear_down(void **state)
@@ -63,7 +67,7 @@ static bool allows_write(uint64_t position, uint64_t seq)
     return allows(position);
 }
 
-static void test_stamps(void **state)
+TEST(test_stamps, WITH(NULL, NULL))
 {
     stamp_fill(block, RUN, 40960, 7);
     struct stamp_read s = stamp_look(block, RUN, 40960);
@@ -82,7 +86,7 @@ static void test_stamps(void **state)
     assert_int_equal(stamp_look(block, RUN, 0).kind, STAMP_NONE);
 }
 
-static void test_torn_block(void **state)
+TEST(test_torn_block, WITH(NULL, NULL))
 {
     uint8_t old[BLOCK_SIZE];
     stamp_fill(old, RUN, address(3), 1);
@@ -91,7 +95,7 @@ static void test_torn_block(void **state)
     assert_int_equal(stamp_look(block, RUN, address(3)).kind, STAMP_NONE);
 }
 
-static void test_never_written(void **state)
+TEST(test_never_written)
 {
     memset(block, 0, sizeof block);
     assert_true(allows(5));
@@ -104,7 +108,7 @@ static void test_never_written(void **state)
     assert_false(allows(5)); /* ... or that went astray */
 }
 
-static void test_unanswered_first_write(void **state)
+TEST(test_unanswered_first_write)
 {
     uint64_t seq = journal_issue(&j, 5, 1, false);
     assert_int_equal(journal_pending(&j, 5), 1);
@@ -114,7 +118,7 @@ static void test_unanswered_first_write(void **state)
     assert_false(allows_write(5, seq + 1));
 }
 
-static void test_acknowledged(void **state)
+TEST(test_acknowledged)
 {
     uint64_t first = journal_issue(&j, 5, 1, false);
     journal_ack(&j, 5, 1, j.h->last_seq);
@@ -138,7 +142,7 @@ static void test_acknowledged(void **state)
     assert_true(allows_write(5, second));
 }
 
-static void test_only_the_last_two(void **state)
+TEST(test_only_the_last_two)
 {
     uint64_t seq[3];
     for (unsigned i = 0; i < 3; i++) {
@@ -151,7 +155,7 @@ static void test_only_the_last_two(void **state)
     assert_true(allows_write(9, seq[2]));
 }
 
-static void test_a_machine_that_went_down(void **state)
+TEST(test_a_machine_that_went_down)
 {
     uint64_t seq = journal_issue(&j, 5, 1, false);
     journal_ack(&j, 5, 1, j.h->last_seq);
@@ -164,7 +168,7 @@ static void test_a_machine_that_went_down(void **state)
     assert_false(allows(5));
 }
 
-static void test_opening_again(void **state)
+TEST(test_opening_again)
 {
     struct why why;
     struct journal again;
@@ -181,7 +185,7 @@ static void test_opening_again(void **state)
     assert_non_null(strstr(why.text, "exists"));
 }
 
-static void test_what_is_no_journal(void **state)
+TEST(test_what_is_no_journal)
 {
     struct why why;
     struct journal bad;
@@ -217,7 +221,7 @@ static void test_what_is_no_journal(void **state)
     assert_non_null(strstr(why.text, "cannot open"));
 }
 
-static void test_segments_cover_the_range(void **state)
+TEST(test_segments_cover_the_range, WITH(set_up_unaligned, tear_down))
 {
     for (uint64_t i = 0; i < journal_segments(j.h, j.h->size); i++) {
         assert_true(journal_address(&j, i) < journal_address(&j, i + 1));
@@ -229,7 +233,7 @@ static void test_segments_cover_the_range(void **state)
 
 /* The last segment of a block is used, because it is never so short that two writes have the same
  * data. */
-static void test_unaligned_history(void **state)
+TEST(test_unaligned_history, WITH(set_up_unaligned, tear_down))
 {
     assert_true(allows_write(3, JOURNAL_ZEROES));
     block[1] = 1;
@@ -246,23 +250,4 @@ static void test_unaligned_history(void **state)
     assert_false(allows_write(11, first)); /* nor appear after a read did not see it */
 }
 
-#define UNALIGNED(fn) cmocka_unit_test_prestate_setup_teardown(fn, set_up, tear_down, &j)
-#define WITH_JOURNAL(fn) cmocka_unit_test_setup_teardown(fn, set_up, tear_down)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_stamps),
-        cmocka_unit_test(test_torn_block),
-        WITH_JOURNAL(test_never_written),
-        WITH_JOURNAL(test_unanswered_first_write),
-        WITH_JOURNAL(test_acknowledged),
-        WITH_JOURNAL(test_only_the_last_two),
-        WITH_JOURNAL(test_a_machine_that_went_down),
-        UNALIGNED(test_segments_cover_the_range),
-        UNALIGNED(test_unaligned_history),
-        WITH_JOURNAL(test_opening_again),
-        WITH_JOURNAL(test_what_is_no_journal),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(set_up, tear_down));

@@ -1,17 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* What commands take from a manager that may have been removed (docs/internals/trust.md, R4, R7).
  * This file replaces the API's client. The managers' hosts are a, b and c, and a is the thief. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <stdlib.h>
-
-#include <cmocka.h>
 
 #include "base/rpc/book_json.h"
 #include "base/rpc/principal.h"
 #include "base/util/file.h"
 #include "base/util/text.h"
+#include "tests/lib/test.h"
 #include "tools/qbd/admin/cluster.h"
 #include "tools/qbd/setup/credentials.h"
 
@@ -113,7 +109,7 @@ static void refresh(const char *role, const char *managers)
     cluster_close(&c);
 }
 
-static void a_client_host_needs_half_of_the_managers(void **state)
+TEST(a_client_host_needs_half_of_the_managers)
 {
     refresh("client", "a");
     assert_false(files_admit('x'));
@@ -121,13 +117,13 @@ static void a_client_host_needs_half_of_the_managers(void **state)
     assert_false(files_admit('x') || files_admit('a'));
 }
 
-static void a_command_on_a_storage_host_saves_nothing(void **state)
+TEST(a_command_on_a_storage_host_saves_nothing)
 {
     refresh("storage", "ab");
     assert_false(files_admit('x'));
 }
 
-static void a_reconnection_takes_records_only_with_the_key(void **state)
+TEST(a_reconnection_takes_records_only_with_the_key)
 {
     assert_int_equal(credentials_reconnect(&host, "a", NULL, &why), 0);
     assert_false(files_admit('x'));
@@ -137,14 +133,4 @@ static void a_reconnection_takes_records_only_with_the_key(void **state)
     assert_false(files_admit('a'));
 }
 
-#define TEST(f) cmocka_unit_test_setup_teardown(f, set_up, tear_down)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(a_client_host_needs_half_of_the_managers),
-        TEST(a_command_on_a_storage_host_saves_nothing),
-        TEST(a_reconnection_takes_records_only_with_the_key),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(set_up, tear_down));

@@ -1,18 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Tests the NBD client of the qbd command. A server sends scripted replies, and records the bytes
  * that it receives. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
 
-#include <cmocka.h>
 #include <netinet/in.h>
 #include <pthread.h>
 #include <signal.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "tests/lib/test.h"
 #include "tools/qbd/admin/client.h"
 
 #define TIMEOUT_MS 20000u
@@ -79,7 +75,7 @@ static void server_heard(struct server *s, const char *text, size_t len)
     assert_memory_equal(s->heard, text, len);
 }
 
-static void client_sends_abort_or_disc_before_closing(void **state)
+TEST(client_sends_abort_or_disc_before_closing)
 {
     struct server s;
     struct nbd_export x;
@@ -96,7 +92,7 @@ static void client_sends_abort_or_disc_before_closing(void **state)
     server_heard(&s, DISC, sizeof DISC - 1);
 }
 
-static void probe_does_not_fall_back_to_plain_text(void **state)
+TEST(probe_does_not_fall_back_to_plain_text)
 {
     struct server s;
     struct why why;
@@ -113,7 +109,7 @@ static void on_alarm(int signo)
 }
 
 /* This test must run last, because it cancels all later waits. */
-static void a_signal_ends_the_wait(void **state)
+TEST(a_signal_ends_the_wait)
 {
     struct server s = {.listener = socket(AF_INET, SOCK_STREAM, 0)};
     struct sigaction act = {.sa_handler = on_alarm};
@@ -126,12 +122,4 @@ static void a_signal_ends_the_wait(void **state)
     assert_int_equal(nbd_open(s.address, TIMEOUT_MS, &x, &why), -1);
     assert_true(now_ms() - began < TIMEOUT_MS / 2);
     close(s.listener);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {cmocka_unit_test(client_sends_abort_or_disc_before_closing),
-                                       cmocka_unit_test(probe_does_not_fall_back_to_plain_text),
-                                       cmocka_unit_test(a_signal_ends_the_wait)};
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -5,17 +5,13 @@
 
 #include <errno.h>
 #include <fcntl.h>
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include <cmocka.h>
-
 #include "base/util/bits.h"
+#include "tests/lib/test.h"
 #include "tools/qbd/backup/region.h"
 #include "tools/qbd/common/cli.h"
 
@@ -112,7 +108,7 @@ static void interrupt_mkfs(const char *type, const char *undo)
     assert_true(has_marker());
 }
 
-static void formats_an_empty_device_once(void **state)
+TEST(formats_an_empty_device_once)
 {
     static const uint8_t zeroes[BLOCK_SIZE];
     put(280 * MIB, zeroes, sizeof zeroes); /* Zeroes that were written are no data. */
@@ -128,7 +124,7 @@ static void formats_an_empty_device_once(void **state)
     expect_success(0, "xfs");
 }
 
-static void one_byte_anywhere_is_data(void **state)
+TEST(one_byte_anywhere_is_data)
 {
     const uint64_t offsets[] = {0,         4095,          MIB,           MAP_BYTES - 1,
                                 MAP_BYTES, MARKER_OFFSET, SIZE_BYTES - 1};
@@ -143,7 +139,7 @@ static void one_byte_anywhere_is_data(void **state)
     expect_refusal(-EMEDIUMTYPE, "holds data");
 }
 
-static void keeps_foreign_contents(void **state)
+TEST(keeps_foreign_contents)
 {
     put(510, "\x55\xaa", 2);
     put(446, "\0\0\0\0\x83\0\0\0\0\x08\0\0\0\x08\0\0", 16);
@@ -157,7 +153,7 @@ static void keeps_foreign_contents(void **state)
     expect_refusal(-EMEDIUMTYPE, "holds data");
 }
 
-static void keeps_what_it_cannot_read(void **state)
+TEST(keeps_what_it_cannot_read)
 {
     const char *found;
     map = MAP_FAILS;
@@ -169,13 +165,13 @@ static void keeps_what_it_cannot_read(void **state)
     assert_int_equal(lseek(image, 0, SEEK_DATA), -1);
 }
 
-static void does_not_format_for_a_reader(void **state)
+TEST(does_not_format_for_a_reader)
 {
     request.read_only = true;
     expect_refusal(-EMEDIUMTYPE, "read-only");
 }
 
-static void recovers_from_an_interrupted_mkfs(void **state)
+TEST(recovers_from_an_interrupted_mkfs)
 {
     interrupt_mkfs("ext4", WIPE_FIRST_BLOCK);
     interrupt_mkfs("xfs", SET_IN_PROGRESS);
@@ -184,7 +180,7 @@ static void recovers_from_an_interrupted_mkfs(void **state)
     shell("e2fsck -fn image >/dev/null 2>&1");
 }
 
-static void the_marker_alone_erases_nothing(void **state)
+TEST(the_marker_alone_erases_nothing)
 {
     interrupt_mkfs("ext4", "true");
     expect_success(0, "ext4");
@@ -198,7 +194,7 @@ static void the_marker_alone_erases_nothing(void **state)
 }
 
 /* xfs_repair and xfs_mdrestore set the same flag while they work. */
-static void an_unfinished_xfs_without_the_marker_is_kept(void **state)
+TEST(an_unfinished_xfs_without_the_marker_is_kept)
 {
     request.type = "xfs";
     expect_success(1, "xfs");
@@ -206,19 +202,13 @@ static void an_unfinished_xfs_without_the_marker_is_kept(void **state)
     expect_success(0, "xfs");
 }
 
-#define TEST(name) cmocka_unit_test_setup(name, new_image)
+EACH_TEST(WITH(new_image, NULL));
 
-int main(void)
+int main(int argc, char **argv)
 {
-    const struct CMUnitTest tests[] = {
-        TEST(formats_an_empty_device_once),    TEST(one_byte_anywhere_is_data),
-        TEST(keeps_foreign_contents),          TEST(keeps_what_it_cannot_read),
-        TEST(does_not_format_for_a_reader),    TEST(recovers_from_an_interrupted_mkfs),
-        TEST(the_marker_alone_erases_nothing), TEST(an_unfinished_xfs_without_the_marker_is_kept),
-    };
     char dir[] = "/tmp/qbd-format-XXXXXX";
     if (!mkdtemp(dir) || chdir(dir) < 0 || setenv("PATH", ".:/usr/sbin:/usr/bin:/sbin:/bin", 1) < 0)
         return 1;
-    int failed = cmocka_run_group_tests(tests, NULL, NULL);
+    int failed = tests_run(argv[1]);
     return file_remove_tree(dir) < 0 || failed;
 }

@@ -1,11 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Who has a disk open, with a loop device: root may make one. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
 
-#include <cmocka.h>
 #include <fcntl.h>
 #include <linux/loop.h>
 #include <signal.h>
@@ -16,6 +11,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "tests/lib/test.h"
 #include "tools/qbd/attach/disk_user.h"
 
 #define SIZE (1 << 20)
@@ -41,7 +37,7 @@ static int make_disk(char name[32])
     return disk;
 }
 
-static void a_process_that_has_it_open_is_found(void **state)
+TEST(a_process_that_has_it_open_is_found)
 {
     char name[32];
     struct disk_user u;
@@ -63,12 +59,4 @@ static void a_process_that_has_it_open_is_found(void **state)
     assert_false(disk_user_find(name, &u));
     close(pipe_fds[0]);
     close(disk);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_process_that_has_it_open_is_found),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

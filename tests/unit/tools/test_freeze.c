@@ -7,10 +7,7 @@
 #include <fcntl.h>
 #include <linux/fs.h>
 #include <sched.h>
-#include <setjmp.h>
 #include <signal.h>
-#include <stdarg.h>
-#include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/ioctl.h>
@@ -19,7 +16,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include <cmocka.h>
+#include "tests/lib/test.h"
 
 #define NO_LIMIT_MS 600000u
 #define SKIPPED 77
@@ -51,7 +48,7 @@ static void await_thaw(const char *path)
         sleep_ms(5);
 }
 
-static void freezes_each_file_system_once(void **state)
+TEST(freezes_each_file_system_once)
 {
     struct freeze f;
     struct why why;
@@ -64,7 +61,7 @@ static void freezes_each_file_system_once(void **state)
     freeze_free(&f);
 }
 
-static void thaws_at_the_limit_and_says_so(void **state)
+TEST(thaws_at_the_limit_and_says_so)
 {
     struct freeze f;
     struct why why;
@@ -75,7 +72,7 @@ static void thaws_at_the_limit_and_says_so(void **state)
     freeze_free(&f);
 }
 
-static void thaws_when_the_process_group_is_killed(void **state)
+TEST(thaws_when_the_process_group_is_killed)
 {
     struct freeze f;
     struct why why;
@@ -92,7 +89,7 @@ static void thaws_when_the_process_group_is_killed(void **state)
     await_thaw("/mnt/stacked");
 }
 
-static void thaws_when_a_guard_is_killed(void **state)
+TEST(thaws_when_a_guard_is_killed)
 {
     struct freeze f;
     struct why why;
@@ -103,7 +100,7 @@ static void thaws_when_a_guard_is_killed(void **state)
     freeze_free(&f);
 }
 
-static void keeps_the_freeze_of_another_program(void **state)
+TEST(keeps_the_freeze_of_another_program)
 {
     struct freeze f;
     struct why why;
@@ -116,7 +113,7 @@ static void keeps_the_freeze_of_another_program(void **state)
     freeze_free(&f);
 }
 
-static void notices_that_another_program_has_thawed(void **state)
+TEST(notices_that_another_program_has_thawed)
 {
     struct freeze f;
     struct why why;
@@ -132,7 +129,7 @@ static void notices_that_another_program_has_thawed(void **state)
 }
 
 /* The first freeze ends by its time limit. Without a turn, the second one would end with it. */
-static void a_second_freeze_waits_for_its_turn(void **state)
+TEST(a_second_freeze_waits_for_its_turn)
 {
     struct freeze first, second;
     struct why why;
@@ -146,7 +143,7 @@ static void a_second_freeze_waits_for_its_turn(void **state)
     freeze_free(&second);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     struct stat st;
     if (unshare(CLONE_NEWNS) < 0 || mount(NULL, "/", NULL, MS_REC | MS_PRIVATE, NULL) < 0 ||
@@ -157,14 +154,5 @@ int main(void)
         return SKIPPED;
     }
     disk = st.st_rdev;
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(freezes_each_file_system_once),
-        cmocka_unit_test(thaws_at_the_limit_and_says_so),
-        cmocka_unit_test(thaws_when_the_process_group_is_killed),
-        cmocka_unit_test(thaws_when_a_guard_is_killed),
-        cmocka_unit_test(keeps_the_freeze_of_another_program),
-        cmocka_unit_test(notices_that_another_program_has_thawed),
-        cmocka_unit_test(a_second_freeze_waits_for_its_turn),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return tests_run(argv[1]);
 }

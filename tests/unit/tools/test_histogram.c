@@ -3,11 +3,9 @@
  * percentile must be within one bucket of the exact value. */
 #include "tools/qbd/bench/histogram.h"
 
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdlib.h>
 
-#include <cmocka.h>
+#include "tests/lib/test.h"
 
 #define SAMPLES 20000u
 
@@ -21,7 +19,7 @@ static uint64_t rnd(void)
     return rng;
 }
 
-static void test_buckets_tile_all_values(void **state)
+TEST(test_buckets_tile_all_values)
 {
     assert_int_equal(histogram_bucket_first(0), 0);
     for (uint32_t i = 0; i < HISTOGRAM_BUCKETS; i++) {
@@ -41,7 +39,7 @@ static void test_buckets_tile_all_values(void **state)
                      HISTOGRAM_BUCKETS - 1);
 }
 
-static void test_small_values_are_exact(void **state)
+TEST(test_small_values_are_exact)
 {
     struct histogram *h = calloc(1, sizeof *h);
     assert_non_null(h);
@@ -61,7 +59,7 @@ static void test_small_values_are_exact(void **state)
     free(h);
 }
 
-static void test_empty(void **state)
+TEST(test_empty)
 {
     struct histogram *h = calloc(1, sizeof *h);
     assert_non_null(h);
@@ -82,7 +80,7 @@ static int compare(const void *a, const void *b)
     return (x > y) - (x < y);
 }
 
-static void test_percentiles_are_those_of_sorting(void **state)
+TEST(test_percentiles_are_those_of_sorting)
 {
     static const double percents[] = {0, 0.01, 1, 10, 25, 50, 75, 90, 99, 99.9, 99.99, 100};
     struct histogram *h = calloc(1, sizeof *h);
@@ -111,7 +109,7 @@ static void test_percentiles_are_those_of_sorting(void **state)
     free(all);
 }
 
-static void test_ranges_add_up(void **state)
+TEST(test_ranges_add_up)
 {
     struct histogram *h = calloc(1, sizeof *h);
     assert_non_null(h);
@@ -124,16 +122,4 @@ static void test_ranges_add_up(void **state)
     }
     assert_int_equal(sum + histogram_between(h, from, UINT64_MAX), h->n);
     free(h);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_buckets_tile_all_values),
-        cmocka_unit_test(test_small_values_are_exact),
-        cmocka_unit_test(test_empty),
-        cmocka_unit_test(test_percentiles_are_those_of_sorting),
-        cmocka_unit_test(test_ranges_add_up),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

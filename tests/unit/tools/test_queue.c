@@ -1,15 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The queue that qbd attach gives the device of a volume with a limit. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
 
-#include <cmocka.h>
-
+#include "tests/lib/test.h"
 #include "tools/qbd/attach/queue.h"
 
-static void a_high_limit_keeps_the_whole_queue(void **state)
+TEST(a_high_limit_keeps_the_whole_queue)
 {
     const struct rate_limit limits[] = {{0, 0}, {512, 512 << 10}, {UINT32_MAX, UINT32_MAX}};
     for (size_t i = 0; i < ARRAY_LEN(limits); i++) {
@@ -20,7 +15,7 @@ static void a_high_limit_keeps_the_whole_queue(void **state)
 }
 
 /* It begins at the lowest limits that a manager accepts. */
-static void every_limit_passes_a_full_queue_before_the_timeout(void **state)
+TEST(every_limit_passes_a_full_queue_before_the_timeout)
 {
     const unsigned timeout_s = QUEUE_TIMER_MS / 1000;
     for (uint32_t iops = 10; iops < 2000; iops += iops / 3) {
@@ -32,13 +27,4 @@ static void every_limit_passes_a_full_queue_before_the_timeout(void **state)
             assert_true(q.depth * q.request_kib < kib * timeout_s);
         }
     }
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_high_limit_keeps_the_whole_queue),
-        cmocka_unit_test(every_limit_passes_a_full_queue_before_the_timeout),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

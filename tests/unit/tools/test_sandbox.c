@@ -1,16 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* A shell stands for a program that an image has subverted. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
 
-#include <cmocka.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "tests/lib/test.h"
 #include "tools/qbd/common/sandbox.h"
 
 #define NOBODY 65534
@@ -26,7 +22,7 @@ static bool succeeds(struct sandbox s, const char *script)
     return WEXITSTATUS(status) == 0;
 }
 
-static void the_program_reaches_only_its_file(void **state)
+TEST(the_program_reaches_only_its_file)
 {
     char path[] = "/tmp/qbd-sandbox-XXXXXX";
     struct sandbox s = {.file = mkstemp(path)};
@@ -46,7 +42,7 @@ static void the_program_reaches_only_its_file(void **state)
     close(s.file);
 }
 
-static void the_caller_need_not_be_root(void **state)
+TEST(the_caller_need_not_be_root)
 {
     int status;
     fflush(stdout);
@@ -60,15 +56,11 @@ static void the_caller_need_not_be_root(void **state)
     assert_true(waitpid(pid, &status, 0) == pid && status == 0);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_program_reaches_only_its_file),
-        cmocka_unit_test(the_caller_need_not_be_root),
-    };
     if (!sandbox_limits_files()) {
         puts("SKIP: this kernel has no Landlock");
         return 77;
     }
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return tests_run(argv[1]);
 }

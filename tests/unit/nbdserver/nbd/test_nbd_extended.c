@@ -38,7 +38,7 @@ static int tear_down(void **state)
 
 /* ---- 37: agreement, and every reply ---- */
 
-static void test_37_precedence(void **state)
+TEST(test_37_precedence)
 {
     client_greet_structured(&c, &h); /* without STRUCTURED_REPLY */
     send_option(&c, NBD_OPT_STRUCTURED_REPLY, NULL, 0);
@@ -64,7 +64,7 @@ static void test_37_precedence(void **state)
 }
 
 /* "A client MUST NOT use NBD_OPT_EXPORT_NAME", which has no error reply. */
-static void test_37_export_name(void **state)
+TEST(test_37_export_name)
 {
     client_greet_structured(&c, &h);
     send_option(&c, NBD_OPT_EXPORT_NAME, "disk", 4);
@@ -73,7 +73,7 @@ static void test_37_export_name(void **state)
     client_close(&c);
 }
 
-static void test_37_every_reply_names_the_offset(void **state)
+TEST(test_37_every_reply_names_the_offset)
 {
     static const uint16_t types[] = {NBD_CMD_WRITE, NBD_CMD_TRIM, NBD_CMD_WRITE_ZEROES,
                                      NBD_CMD_CACHE, 77};
@@ -92,7 +92,7 @@ static void test_37_every_reply_names_the_offset(void **state)
 
 /* ---- 38: 64 bits ---- */
 
-static void test_38_long_requests(void **state)
+TEST(test_38_long_requests)
 {
     static const uint16_t types[] = {NBD_CMD_WRITE_ZEROES, NBD_CMD_TRIM, NBD_CMD_CACHE};
     client_enter(&c, &h, "big", true);
@@ -105,7 +105,7 @@ static void test_38_long_requests(void **state)
     client_close(&c);
 }
 
-static void test_38_long_status(void **state)
+TEST(test_38_long_status)
 {
     client_greet_structured(&c, &h);
     select_allocation(&c, "big");
@@ -121,7 +121,7 @@ static void test_38_long_status(void **state)
 }
 
 /* What is left of these in 32 bits would be in bounds. */
-static void test_38_nothing_is_truncated(void **state)
+TEST(test_38_nothing_is_truncated)
 {
     static const uint64_t lengths[] = {UINT64_C(1) << 32, (UINT64_C(1) << 32) + 4096,
                                        UINT64_C(1) << 63, UINT64_MAX};
@@ -150,7 +150,7 @@ static void test_38_nothing_is_truncated(void **state)
 
 /* ---- 38, 39: payloads ---- */
 
-static void test_38_write_without_the_flag(void **state)
+TEST(test_38_write_without_the_flag)
 {
     client_enter(&c, &h, "disk", true);
     struct nbd_extended_request r = {htobe32(NBD_EXTENDED_REQUEST_MAGIC),
@@ -167,7 +167,7 @@ static void test_38_write_without_the_flag(void **state)
     client_close(&c);
 }
 
-static void test_39_unexpected_payloads(void **state)
+TEST(test_39_unexpected_payloads)
 {
     static const uint16_t types[] = {NBD_CMD_READ,
                                      NBD_CMD_FLUSH,
@@ -188,7 +188,7 @@ static void test_39_unexpected_payloads(void **state)
     client_close(&c);
 }
 
-static void test_39_endless_payload(void **state)
+TEST(test_39_endless_payload)
 {
     static const uint16_t types[] = {NBD_CMD_WRITE, NBD_CMD_READ};
     static const uint64_t lengths[] = {32 * MIB + 1, (UINT64_C(1) << 32) + 1, UINT64_MAX};
@@ -215,7 +215,7 @@ static uint32_t ask_with(const void *payload, uint32_t len, uint64_t offset, uin
     return s.error;
 }
 
-static void test_40_status_payload(void **state)
+TEST(test_40_status_payload)
 {
     struct {
         uint64_t length;
@@ -240,7 +240,7 @@ static void test_40_status_payload(void **state)
 
 /* "Servers MUST NOT advertise this bit unless the client successfully negotiates extended headers".
  */
-static void test_40_compact_status_has_no_payload(void **state)
+TEST(test_40_compact_status_has_no_payload)
 {
     h.extended = false;
     client_greet_structured(&c, &h);
@@ -252,7 +252,7 @@ static void test_40_compact_status_has_no_payload(void **state)
     client_close(&c);
 }
 
-static void test_wrong_magic(void **state)
+TEST(test_wrong_magic)
 {
     client_enter(&c, &h, "disk", true);
     c.extended = false;
@@ -263,27 +263,5 @@ static void test_wrong_magic(void **state)
     client_close(&c);
 }
 
-/* clang-format off */
-#define BOTH(f) {#f " (byte by byte)", f, set_up_bytes, tear_down, NULL}, \
-                {#f " (in pieces)", f, set_up_pieces, tear_down, NULL}
-/* clang-format on */
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        BOTH(test_37_precedence),
-        BOTH(test_37_export_name),
-        BOTH(test_37_every_reply_names_the_offset),
-        BOTH(test_38_long_requests),
-        BOTH(test_38_long_status),
-        BOTH(test_38_nothing_is_truncated),
-        BOTH(test_38_write_without_the_flag),
-        BOTH(test_39_unexpected_payloads),
-        BOTH(test_39_endless_payload),
-        BOTH(test_40_status_payload),
-        BOTH(test_40_compact_status_has_no_payload),
-        BOTH(test_wrong_magic),
-    };
-    return cmocka_run_group_tests_name("nbd extended headers", tests, harness_buffers_make,
-                                       harness_buffers_free);
-}
+EACH_TEST(WITH(set_up_bytes, tear_down), WITH(set_up_pieces, tear_down));
+ALL_TESTS(WITH(harness_buffers_make, harness_buffers_free));

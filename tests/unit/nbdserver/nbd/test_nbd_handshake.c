@@ -68,7 +68,7 @@ static void expect_transmission(struct client *k)
 
 /* ---- 1, 2: greeting, client flags, EXPORT_NAME ---- */
 
-static void test_1_greeting(void **state)
+TEST(test_1_greeting)
 {
     client_open(&c, &h);
     static const uint8_t greeting[18] = "NBDMAGICIHAVEOPT\0\3";
@@ -77,7 +77,7 @@ static void test_1_greeting(void **state)
     client_close(&c);
 }
 
-static void test_1_client_flags(void **state)
+TEST(test_1_client_flags)
 {
     static const uint32_t bad[] = {4, 8, 0x100, 0x80000000u, 0xffffffffu, 7};
     for (uint32_t flags = 0; flags < 4; flags++) {
@@ -95,7 +95,7 @@ static void test_1_client_flags(void **state)
     assert_true(logged("unknown client flags 0x4; connection closed"));
 }
 
-static void test_2_export_name(void **state)
+TEST(test_2_export_name)
 {
     for (uint32_t flags = 0; flags < 4; flags++) {
         client_greet(&c, &h, flags);
@@ -116,7 +116,7 @@ static void test_2_export_name(void **state)
     }
 }
 
-static void test_6_export_name_refused(void **state)
+TEST(test_6_export_name_refused)
 {
     static uint8_t longest[NBD_STRING_MAX + 1];
     memset(longest, 'a', sizeof longest);
@@ -141,7 +141,7 @@ static void test_6_export_name_refused(void **state)
     client_close(&c);
 }
 
-static void test_7_longest_name(void **state)
+TEST(test_7_longest_name)
 {
     static char name[NBD_STRING_MAX + 1];
     static uint8_t data[NBD_STRING_MAX + 64];
@@ -167,7 +167,7 @@ static void test_7_longest_name(void **state)
 
 /* ---- 3, 4, 5: options ---- */
 
-static void test_3_unknown_options(void **state)
+TEST(test_3_unknown_options)
 {
     static const uint32_t numbers[] = {0,          NBD_OPT_PEEK_EXPORT, NBD_OPT_STARTTLS, 12,
                                        0x7fffffff, 0x80000000u,         0xffffffffu};
@@ -188,7 +188,7 @@ static void test_3_unknown_options(void **state)
     assert_int_equal(log_warning_count(), 0);
 }
 
-static void test_3_long_option(void **state)
+TEST(test_3_long_option)
 {
     if (chunk == 1)
         return; /* too many events, and nothing that shorter ones don't show */
@@ -223,7 +223,7 @@ static void test_3_long_option(void **state)
     free(data);
 }
 
-static void test_4_abort(void **state)
+TEST(test_4_abort)
 {
     for (uint32_t n = 0; n < 3; n++) {
         client_greet(&c, &h, 3);
@@ -245,7 +245,7 @@ static void test_4_abort(void **state)
     assert_int_equal(log_warning_count(), 0);
 }
 
-static void test_list(void **state)
+TEST(test_list)
 {
     client_greet(&c, &h, 3);
     send_option(&c, NBD_OPT_LIST, NULL, 0);
@@ -271,7 +271,7 @@ static void test_list(void **state)
     client_close(&c);
 }
 
-static void test_5_data_where_none_belongs(void **state)
+TEST(test_5_data_where_none_belongs)
 {
     static const uint32_t numbers[] = {NBD_OPT_LIST, NBD_OPT_STRUCTURED_REPLY};
     client_greet(&c, &h, 3);
@@ -288,7 +288,7 @@ static void test_5_data_where_none_belongs(void **state)
     client_close(&c);
 }
 
-static void test_wrong_option_magic(void **state)
+TEST(test_wrong_option_magic)
 {
     client_greet(&c, &h, 3);
     send_option(&c, NBD_OPT_STRUCTURED_REPLY, NULL, 0);
@@ -303,7 +303,7 @@ static void test_wrong_option_magic(void **state)
 
 /* ---- 7, 9, 10, 11, 12, 13: INFO and GO ---- */
 
-static void test_9_info_then_go(void **state)
+TEST(test_9_info_then_go)
 {
     static const uint16_t infos[] = {
         NBD_INFO_BLOCK_SIZE, NBD_INFO_NAME, NBD_INFO_DESCRIPTION, 17, 0xffff,
@@ -352,7 +352,7 @@ static void test_9_info_then_go(void **state)
     client_close(&c);
 }
 
-static void test_9_go_is_never_padded(void **state)
+TEST(test_9_go_is_never_padded)
 {
     client_greet(&c, &h, 1); /* NO_ZEROES not negotiated */
     send_go(&c, NBD_OPT_GO, "");
@@ -363,7 +363,7 @@ static void test_9_go_is_never_padded(void **state)
     client_close(&c);
 }
 
-static void test_13_transmission_flags(void **state)
+TEST(test_13_transmission_flags)
 {
     assert_int_equal(client_enter(&c, &h, "disk", false), 0xd6d);
     client_close(&c);
@@ -375,7 +375,7 @@ static void test_13_transmission_flags(void **state)
     client_close(&c);
 }
 
-static void test_10_unknown_export(void **state)
+TEST(test_10_unknown_export)
 {
     client_greet(&c, &h, 3);
     for (uint32_t option = NBD_OPT_INFO; option <= NBD_OPT_GO; option++) {
@@ -394,7 +394,7 @@ static void test_10_unknown_export(void **state)
     client_close(&c);
 }
 
-static void test_7_inner_lengths(void **state)
+TEST(test_7_inner_lengths)
 {
     uint8_t data[64];
     static const uint16_t infos[] = {NBD_INFO_NAME, NBD_INFO_BLOCK_SIZE};
@@ -427,7 +427,7 @@ static void test_7_inner_lengths(void **state)
     client_close(&c);
 }
 
-static void test_7_strings(void **state)
+TEST(test_7_strings)
 {
     static uint8_t data[NBD_STRING_MAX + 64], longest[NBD_STRING_MAX + 1];
     static const char *const bad[] = {"\x80",
@@ -480,7 +480,7 @@ static void detach_disk(const char *why, bool refused)
 
 /* An export's state may repeat what some other machine said, cut anywhere. What a client is told is
  * UTF-8 all the same. */
-static void test_7_error_texts(void **state)
+TEST(test_7_error_texts)
 {
     static const struct {
         const char *state, *told;
@@ -500,7 +500,7 @@ static void test_7_error_texts(void **state)
     client_close(&c);
 }
 
-static void test_attach_wait(void **state)
+TEST(test_attach_wait)
 {
     detach_disk("no majority of replicas", false);
     client_greet(&c, &h, 3);
@@ -518,7 +518,7 @@ static void test_attach_wait(void **state)
     client_close(&c);
 }
 
-static void test_attach_wakes_a_waiting_client(void **state)
+TEST(test_attach_wakes_a_waiting_client)
 {
     detach_disk("", false);
     client_greet(&c, &h, 3);
@@ -533,7 +533,7 @@ static void test_attach_wakes_a_waiting_client(void **state)
     client_close(&c);
 }
 
-static void test_attach_time_out(void **state)
+TEST(test_attach_time_out)
 {
     detach_disk("no majority of replicas", false);
     client_greet(&c, &h, 3);
@@ -555,7 +555,7 @@ static void test_attach_time_out(void **state)
         logged("EXPORT_NAME cannot be served: disk is not available: no majority of replicas"));
 }
 
-static void test_attach_refused(void **state)
+TEST(test_attach_refused)
 {
     detach_disk("held by nbdserver-1 (lease ends in 1.2 s)", true);
     client_greet(&c, &h, 3);
@@ -578,7 +578,7 @@ static void test_attach_refused(void **state)
     assert_true(logged("held by nbdserver-2; connection closed"));
 }
 
-static void test_attach_client_does_not_wait(void **state)
+TEST(test_attach_client_does_not_wait)
 {
     detach_disk("", false);
     client_greet(&c, &h, 3);
@@ -606,7 +606,7 @@ static void test_attach_client_does_not_wait(void **state)
 
 /* ---- limits ---- */
 
-static void test_handshake_timeout(void **state)
+TEST(test_handshake_timeout)
 {
     static const uint8_t partial[20] = {0,   0,   0,   3,   'I', 'H', 'A', 'V',
                                         'E', 'O', 'P', 'T', 0,   0,   0,   3};
@@ -632,7 +632,7 @@ static void test_handshake_timeout(void **state)
     client_close(&c);
 }
 
-static void test_connection_limit(void **state)
+TEST(test_connection_limit)
 {
     struct client k[4];
     h.server.connections_max = 3;
@@ -655,7 +655,7 @@ static void test_connection_limit(void **state)
     }
 }
 
-static void test_client_that_never_reads(void **state)
+TEST(test_client_that_never_reads)
 {
     if (chunk == 1)
         return;
@@ -679,7 +679,7 @@ static void on_drained(struct nbd_server *s)
     h.drained++;
 }
 
-static void test_shutdown_during_negotiation(void **state)
+TEST(test_shutdown_during_negotiation)
 {
     struct client busy, named, aborting, waiting, late;
     h.disk.mode = MEMORY_HOLD;
@@ -719,7 +719,7 @@ static void test_shutdown_during_negotiation(void **state)
         client_close(all[i]);
 }
 
-static void test_shutdown_without_clients(void **state)
+TEST(test_shutdown_without_clients)
 {
     nbd_server_shutdown(&h.server, on_drained);
     run_ms(&h, 10);
@@ -731,7 +731,7 @@ static void test_shutdown_without_clients(void **state)
 /* ---- hostile input ---- */
 
 /* Sends every prefix of a client's bytes, and then closes the connection. */
-static void test_truncation_everywhere(void **state)
+TEST(test_truncation_everywhere)
 {
     uint8_t script[256];
     size_t n = 0;
@@ -758,7 +758,7 @@ static void test_truncation_everywhere(void **state)
 }
 
 /* Random options, lengths and data: the server answers or closes, and others never notice. */
-static void test_garbage(void **state)
+TEST(test_garbage)
 {
     struct client bystander;
     client_greet(&bystander, &h, 3);
@@ -791,44 +791,4 @@ static void test_garbage(void **state)
     client_close(&bystander);
 }
 
-/* clang-format off */
-#define BOTH(f) {#f " (byte by byte)", f, set_up_bytes, tear_down, NULL}, \
-                {#f " (in pieces)", f, set_up_pieces, tear_down, NULL}
-/* clang-format on */
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        BOTH(test_1_greeting),
-        BOTH(test_1_client_flags),
-        BOTH(test_2_export_name),
-        BOTH(test_6_export_name_refused),
-        BOTH(test_7_longest_name),
-        BOTH(test_3_unknown_options),
-        BOTH(test_3_long_option),
-        BOTH(test_4_abort),
-        BOTH(test_list),
-        BOTH(test_5_data_where_none_belongs),
-        BOTH(test_wrong_option_magic),
-        BOTH(test_9_info_then_go),
-        BOTH(test_9_go_is_never_padded),
-        BOTH(test_13_transmission_flags),
-        BOTH(test_10_unknown_export),
-        BOTH(test_7_inner_lengths),
-        BOTH(test_7_strings),
-        BOTH(test_7_error_texts),
-        BOTH(test_attach_wait),
-        BOTH(test_attach_wakes_a_waiting_client),
-        BOTH(test_attach_time_out),
-        BOTH(test_attach_refused),
-        BOTH(test_attach_client_does_not_wait),
-        BOTH(test_handshake_timeout),
-        BOTH(test_connection_limit),
-        BOTH(test_client_that_never_reads),
-        BOTH(test_shutdown_during_negotiation),
-        BOTH(test_shutdown_without_clients),
-        BOTH(test_truncation_everywhere),
-        BOTH(test_garbage),
-    };
-    return cmocka_run_group_tests_name("nbd handshake", tests, NULL, NULL);
-}
+EACH_TEST(WITH(set_up_bytes, tear_down), WITH(set_up_pieces, tear_down));

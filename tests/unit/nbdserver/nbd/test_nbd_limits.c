@@ -34,7 +34,7 @@ static void expect_reply_of_read(struct client *k)
     assert_int_equal(take_reply(k, true, NBD_CMD_READ, 0, 0, sizeof data, data).error, 0);
 }
 
-static void test_in_flight_limit(void **state)
+TEST(test_in_flight_limit)
 {
     h.server.in_flight_max = 8;
     h.disk.mode = MEMORY_HOLD;
@@ -54,7 +54,7 @@ static void test_in_flight_limit(void **state)
 
 /* One client has a thousand requests under way. When another one comes he gets fewer, and all of
  * them again when that one is silent. */
-static void test_fair_shares(void **state)
+TEST(test_fair_shares)
 {
     struct client other;
     h.disk.mode = MEMORY_HOLD;
@@ -90,7 +90,7 @@ static void test_fair_shares(void **state)
 
 /* A TRIM of 4 GiB is as much work for the volume as 64 writes, a CACHE of it reads a MiB at a time;
  * and another client's small request is not to wait for a hundred of them. */
-static void test_fair_shares_of_large_ranges(void **state)
+TEST(test_fair_shares_of_large_ranges)
 {
     struct client other;
     h.big.mode = MEMORY_HOLD;
@@ -118,7 +118,7 @@ static void test_fair_shares_of_large_ranges(void **state)
 }
 
 /* One client alone has all of it, also where it asked for NAME+holder. */
-static void test_shares_of_a_holder(void **state)
+TEST(test_shares_of_a_holder)
 {
     struct memory_export session;
     memory_export_init(&session, sim_reactor_io(h.server_host), "disk", DISK_BYTES);
@@ -144,7 +144,7 @@ static void test_shares_of_a_holder(void **state)
  * Four clients share the memory for little more than one request. They are admitted in order, and
  * no request is lost.
  */
-static void test_payload_limit(void **state)
+TEST(test_payload_limit)
 {
     struct client k[4];
     h.server.payload_limit_bytes = 5 * MIB / 2;
@@ -193,7 +193,7 @@ static void test_payload_limit(void **state)
 }
 
 /* A volume that does not answer keeps what it holds, and has clients who wait. The others go on. */
-static void test_payload_limit_of_each_volume(void **state)
+TEST(test_payload_limit_of_each_volume)
 {
     struct client dead[3], other;
     h.server.payload_limit_bytes = 4 * MIB;
@@ -232,7 +232,7 @@ static void test_payload_limit_of_each_volume(void **state)
 
 /* What takes no memory waits for none: other front ends take a holder that does not answer a FLUSH
  * for dead. */
-static void test_flush_needs_no_memory(void **state)
+TEST(test_flush_needs_no_memory)
 {
     struct client k[2];
     h.server.payload_limit_bytes = 3 * MIB / 2;
@@ -254,7 +254,7 @@ static void test_flush_needs_no_memory(void **state)
 }
 
 /* The arena is smaller than what the clients want at once. */
-static void test_arena_used_up(void **state)
+TEST(test_arena_used_up, WITH(set_up_small_arena, tear_down))
 {
     struct client k[4];
     struct buf *taken =
@@ -284,7 +284,7 @@ static void test_arena_used_up(void **state)
 
 /* A client that does not take its replies is not read, and gets them all later. Replies are the
  * export's buffers, not copies. */
-static void test_unsent_limit(void **state)
+TEST(test_unsent_limit)
 {
     h.server.unsent_max_bytes = 4 * MIB;
     memcpy(h.disk.bytes, pattern, DISK_BYTES);
@@ -330,7 +330,7 @@ static void enter_from_afar(struct client *k, const char *host)
 }
 
 /* Several backups, and one who is fast. */
-static void test_slow_clients(void **state)
+TEST(test_slow_clients)
 {
     static const char *const hosts[] = {"far-1", "far-2", "far-3", "far-4"};
     struct client slow[4];
@@ -349,7 +349,7 @@ static void test_slow_clients(void **state)
 }
 
 /* It had all the memory before anybody else came. */
-static void test_slow_client_that_was_first(void **state)
+TEST(test_slow_client_that_was_first)
 {
     struct client slow;
     h.server.payload_limit_bytes = 32 * MIB;
@@ -369,7 +369,7 @@ static void test_slow_client_that_was_first(void **state)
 
 /* Who holds memory, makes no progress and lets others wait is dropped after a while; alone it may
  * take its time. */
-static void test_stalled_client(void **state)
+TEST(test_stalled_client)
 {
     struct client payload, replies, elsewhere;
     h.server.payload_limit_bytes = 9 * MIB;
@@ -403,7 +403,7 @@ static void test_stalled_client(void **state)
     client_close(&c);
 }
 
-static void test_stalled_but_alone(void **state)
+TEST(test_stalled_but_alone)
 {
     client_enter(&c, &h, "disk", false);
     send_request(&c, NBD_CMD_WRITE, 0, 1, 0, MIB);
@@ -417,7 +417,7 @@ static void test_stalled_but_alone(void **state)
 
 /* A payload that comes bit by bit has all the time while nobody else wants the memory, or only now
  * and then. */
-static void test_slowly_sent_payload(void **state)
+TEST(test_slowly_sent_payload)
 {
     struct client slow;
     h.server.payload_limit_bytes = 9 * MIB;
@@ -475,14 +475,14 @@ static void take_by_driblets(size_t bytes, bool enough)
     client_close(&c);
 }
 
-static void test_slowly_read_replies(void **state)
+TEST(test_slowly_read_replies)
 {
     take_by_driblets(5 * MIB / 4, true);
     take_by_driblets(4096, false);
 }
 
 /* A paused connection is not read, but its end is noticed even if no request completes. */
-static void test_throttled_and_gone(void **state)
+TEST(test_throttled_and_gone)
 {
     h.server.in_flight_max = 1;
     h.disk.mode = MEMORY_HOLD;
@@ -499,7 +499,7 @@ static void test_throttled_and_gone(void **state)
 }
 
 /* The same while the server shuts down: that it wants nothing more is not the client's DISC. */
-static void test_gone_during_a_shutdown(void **state)
+TEST(test_gone_during_a_shutdown)
 {
     h.disk.mode = MEMORY_HOLD;
     client_enter(&c, &h, "disk", false);
@@ -515,7 +515,7 @@ static void test_gone_during_a_shutdown(void **state)
 }
 
 /* 33: the requests before a DISC are executed, however long they are throttled. */
-static void test_throttled_client_disconnects(void **state)
+TEST(test_throttled_client_disconnects)
 {
     h.server.in_flight_max = 1;
     h.server.payload_limit_bytes = 4096;
@@ -538,7 +538,7 @@ static void test_throttled_client_disconnects(void **state)
 }
 
 /* Reads have no payload in the socket that would bound them. */
-static void test_reads_after_a_hangup_are_bounded(void **state)
+TEST(test_reads_after_a_hangup_are_bounded)
 {
     h.server.payload_limit_bytes = 4 * MIB;
     h.big.mode = MEMORY_HOLD;
@@ -562,7 +562,7 @@ static void test_reads_after_a_hangup_are_bounded(void **state)
 
 /* They come again and again, and say nothing, or not what they want. Who is served stays, and who
  * comes is served. */
-static void test_pending_connections_keep_no_client_out(void **state)
+TEST(test_pending_connections_keep_no_client_out)
 {
     struct client silent[8], other;
     h.server.connections_max = 7;
@@ -584,7 +584,7 @@ static void test_pending_connections_keep_no_client_out(void **state)
     client_close(&c);
 }
 
-static void test_bad_handshakes_do_not_fill_the_log(void **state)
+TEST(test_bad_handshakes_do_not_fill_the_log)
 {
     for (unsigned i = 0; i < 300; i++) {
         client_greet(&c, &h, 0xff);
@@ -596,7 +596,7 @@ static void test_bad_handshakes_do_not_fill_the_log(void **state)
 
 /* Their volume does not answer, and they said DISC and left. What they had written is done all the
  * same. */
-static void test_ended_connections_keep_no_client_out(void **state)
+TEST(test_ended_connections_keep_no_client_out)
 {
     struct client left[8], other;
     h.server.connections_max = 8;
@@ -630,7 +630,7 @@ static void test_ended_connections_keep_no_client_out(void **state)
 
 /* ---- drop and shutdown ---- */
 
-static void test_drop(void **state)
+TEST(test_drop)
 {
     struct client a, b, haggling;
     h.disk.mode = h.big.mode = MEMORY_HOLD;
@@ -670,7 +670,7 @@ static void submit_and_fence(struct export *x, struct export_request *r)
     r->done(r);
 }
 
-static void test_drop_inside_submit(void **state)
+TEST(test_drop_inside_submit)
 {
     fenced = &h.disk.x;
     h.disk.x.submit = submit_and_fence;
@@ -690,7 +690,7 @@ static void on_drained(struct nbd_server *s)
     h.drained++;
 }
 
-static void test_33_shutdown(void **state)
+TEST(test_33_shutdown)
 {
     struct client idle, busy;
     h.disk.mode = MEMORY_HOLD;
@@ -722,7 +722,7 @@ static void test_33_shutdown(void **state)
 }
 
 /* A client that does not read its last replies cannot delay a shutdown for ever. */
-static void test_33_shutdown_of_a_stopped_client(void **state)
+TEST(test_33_shutdown_of_a_stopped_client)
 {
     memcpy(h.disk.bytes, pattern, DISK_BYTES);
     client_enter(&c, &h, "disk", true);
@@ -737,40 +737,5 @@ static void test_33_shutdown_of_a_stopped_client(void **state)
     client_close(&c);
 }
 
-/* clang-format off */
-#define WITH(how, f) {#f " (" #how ")", f, how, tear_down, NULL}
-/* clang-format on */
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        WITH(set_up, test_in_flight_limit),
-        WITH(set_up, test_fair_shares),
-        WITH(set_up, test_fair_shares_of_large_ranges),
-        WITH(set_up, test_payload_limit),
-        WITH(set_up, test_payload_limit_of_each_volume),
-        WITH(set_up_small_arena, test_arena_used_up),
-        WITH(set_up, test_unsent_limit),
-        WITH(set_up, test_slow_clients),
-        WITH(set_up, test_slow_client_that_was_first),
-        WITH(set_up, test_stalled_client),
-        WITH(set_up, test_stalled_but_alone),
-        WITH(set_up, test_slowly_sent_payload),
-        WITH(set_up, test_slowly_read_replies),
-        WITH(set_up, test_shares_of_a_holder),
-        WITH(set_up, test_flush_needs_no_memory),
-        WITH(set_up, test_throttled_and_gone),
-        WITH(set_up, test_gone_during_a_shutdown),
-        WITH(set_up, test_throttled_client_disconnects),
-        WITH(set_up, test_reads_after_a_hangup_are_bounded),
-        WITH(set_up, test_pending_connections_keep_no_client_out),
-        WITH(set_up, test_bad_handshakes_do_not_fill_the_log),
-        WITH(set_up, test_ended_connections_keep_no_client_out),
-        WITH(set_up, test_drop),
-        WITH(set_up, test_drop_inside_submit),
-        WITH(set_up, test_33_shutdown),
-        WITH(set_up, test_33_shutdown_of_a_stopped_client),
-    };
-    return cmocka_run_group_tests_name("nbd limits", tests, harness_buffers_make,
-                                       harness_buffers_free);
-}
+EACH_TEST(WITH(set_up, tear_down));
+ALL_TESTS(WITH(harness_buffers_make, harness_buffers_free));

@@ -1,18 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Tests the connection between front ends against a faulty server. A malformed reply closes it
  * with a reason, and the unanswered requests return to their owner. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
 
-#include <cmocka.h>
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
 
 #include "nbdserver/nbd/client.h"
 #include "base/proto/nbd.h"
+#include "tests/lib/test.h"
 #include "tests/sim/world/simio.h"
 
 struct stage {
@@ -198,7 +194,7 @@ static void stage_free(struct stage *s)
     free(s);
 }
 
-static void bad_handshakes_close_the_link(void **state)
+TEST(bad_handshakes_close_the_link)
 {
     struct stage *s = stage_new();
     say(s, "HTTP/1.1 400 Bad Request\r\n", 26);
@@ -229,7 +225,7 @@ static void bad_handshakes_close_the_link(void **state)
     stage_free(s);
 }
 
-static void unexpected_replies_close_the_link(void **state)
+TEST(unexpected_replies_close_the_link)
 {
     struct stage *s = stage_new();
     accept_go(s);
@@ -250,7 +246,7 @@ static void unexpected_replies_close_the_link(void **state)
     stage_free(s);
 }
 
-static void an_error_fails_only_its_request(void **state)
+TEST(an_error_fails_only_its_request)
 {
     static const struct {
         uint32_t said;
@@ -275,7 +271,7 @@ static void an_error_fails_only_its_request(void **state)
 }
 
 /* Lengths of 32 bits are all that the link has; a client may ask for more at once. */
-static void a_long_zeroing_goes_part_by_part(void **state)
+TEST(a_long_zeroing_goes_part_by_part)
 {
     struct stage *s = stage_new();
     accept_go(s);
@@ -293,7 +289,7 @@ static void a_long_zeroing_goes_part_by_part(void **state)
 }
 
 /* Two pieces, of which the second does not come. */
-static void the_connection_ends_inside_a_payload(void **state)
+TEST(the_connection_ends_inside_a_payload)
 {
     static uint8_t data[(1 << 20) + 100];
     struct stage *s = stage_new();
@@ -312,7 +308,7 @@ static void the_connection_ends_inside_a_payload(void **state)
 
 /* Of 100 bytes at 5000 the first 5 have come. No read succeeds that was not answered byte for byte.
  */
-static void chunks_that_do_not_make_up_the_read(void **state)
+TEST(chunks_that_do_not_make_up_the_read)
 {
     static const struct {
         uint32_t offset, length, times;
@@ -342,7 +338,7 @@ static void chunks_that_do_not_make_up_the_read(void **state)
     }
 }
 
-static void extents_are_cut_to_the_request(void **state)
+TEST(extents_are_cut_to_the_request)
 {
     const uint32_t said[] = {
         htobe32(1), htobe32(4096), htobe32(0xff), htobe32(1 << 20), 0, htobe32(4096), 0};
@@ -373,7 +369,7 @@ static bool last_said(const struct stage *s, const void *p, size_t len)
 }
 
 /* The specification wants ABORT or DISC, and a server does what came before DISC. */
-static void an_idle_link_disconnects_cleanly(void **state)
+TEST(an_idle_link_disconnects_cleanly)
 {
     struct nbd_option_header abort = {htobe64(NBD_OPTION_MAGIC), htobe32(NBD_OPT_ABORT), 0};
     struct nbd_request_header disc = {.magic = htobe32(NBD_REQUEST_MAGIC),
@@ -406,7 +402,7 @@ static void an_idle_link_disconnects_cleanly(void **state)
 
 /* Whoever sits between the two can say no to STARTTLS, and hears nothing for it. What comes behind
  * a yes takes real sockets: tests/cluster/test_tls.py. */
-static void a_link_with_credentials_requires_tls(void **state)
+TEST(a_link_with_credentials_requires_tls)
 {
     struct nbd_option_header said[] = {{htobe64(NBD_OPTION_MAGIC), htobe32(NBD_OPT_STARTTLS), 0},
                                        {htobe64(NBD_OPTION_MAGIC), htobe32(NBD_OPT_ABORT), 0}};
@@ -419,20 +415,4 @@ static void a_link_with_credentials_requires_tls(void **state)
     assert_int_equal(s->received, sizeof s->flags + sizeof said);
     assert_true(last_said(s, said, sizeof said));
     stage_free(s);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(bad_handshakes_close_the_link),
-        cmocka_unit_test(unexpected_replies_close_the_link),
-        cmocka_unit_test(an_error_fails_only_its_request),
-        cmocka_unit_test(a_long_zeroing_goes_part_by_part),
-        cmocka_unit_test(the_connection_ends_inside_a_payload),
-        cmocka_unit_test(chunks_that_do_not_make_up_the_read),
-        cmocka_unit_test(extents_are_cut_to_the_request),
-        cmocka_unit_test(an_idle_link_disconnects_cleanly),
-        cmocka_unit_test(a_link_with_credentials_requires_tls),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -60,7 +60,7 @@ static bool finds(uint32_t option, const char *const *queries, uint32_t id)
     return true;
 }
 
-static void test_15_queries(void **state)
+TEST(test_15_queries)
 {
     static const struct {
         const char *query[4];
@@ -99,7 +99,7 @@ static bool is_told(const char *export_name)
     return s.n_extents > 0;
 }
 
-static void test_16_the_last_selection_counts(void **state)
+TEST(test_16_the_last_selection_counts)
 {
     static const char *const nothing[] = {NULL};
     uint8_t data[256];
@@ -132,7 +132,7 @@ static void test_16_the_last_selection_counts(void **state)
     assert_true(is_told("disk"));
 }
 
-static void test_17_without_structured_replies(void **state)
+TEST(test_17_without_structured_replies)
 {
     uint8_t data[64];
     uint32_t len = context_data(data, "disk", NULL, 0);
@@ -148,7 +148,7 @@ static void test_17_without_structured_replies(void **state)
 
 /* Every shorter and every longer form of a good option, and every inner length that is wrong: an
  * error, and the next option is understood. */
-static void test_17_malformed(void **state)
+TEST(test_17_malformed)
 {
     static const char *const queries[] = {"base:allocation", "x:y"};
     static const uint32_t options[] = {NBD_OPT_LIST_META_CONTEXT, NBD_OPT_SET_META_CONTEXT};
@@ -180,7 +180,7 @@ static void test_17_malformed(void **state)
     assert_true(is_told("disk"));
 }
 
-static void test_17_strings(void **state)
+TEST(test_17_strings)
 {
     static const char *const not_utf8[] = {"base:\xff"}, *const none[] = {NULL};
     uint8_t data[5000];
@@ -227,7 +227,7 @@ static void expect_extents(const struct reply_seen *s, const struct export_exten
     }
 }
 
-static void test_18_extents(void **state)
+TEST(test_18_extents)
 {
     static const struct export_extent whole[] = {{MIB, 3},
                                                  {8192, 0},
@@ -250,7 +250,7 @@ static void test_18_extents(void **state)
     client_close(&c);
 }
 
-static void test_18_32_bit_lengths(void **state)
+TEST(test_18_32_bit_lengths, WITH(set_up_pieces, tear_down))
 {
     enter("big");
     struct reply_seen s = ask(0, 4096, UINT32_MAX);
@@ -258,7 +258,7 @@ static void test_18_32_bit_lengths(void **state)
     client_close(&c);
 }
 
-static void test_18_many_extents(void **state)
+TEST(test_18_many_extents, WITH(set_up_pieces, tear_down))
 {
     enter("big");
     for (uint64_t i = 0; i < 3000; i++)
@@ -269,7 +269,7 @@ static void test_18_many_extents(void **state)
     client_close(&c);
 }
 
-static void test_19_refused(void **state)
+TEST(test_19_refused)
 {
     enter("disk");
     assert_int_equal(ask(0, DISK_BYTES - 1, 2).error, NBD_EINVAL);
@@ -285,7 +285,7 @@ static void test_19_refused(void **state)
 }
 
 /* Read-only exports are as good as others. */
-static void test_19_read_only(void **state)
+TEST(test_19_read_only, WITH(set_up_pieces, tear_down))
 {
     enter("ro-e1");
     struct reply_seen s = ask(0, 0, 4096);
@@ -295,7 +295,7 @@ static void test_19_read_only(void **state)
 
 /* ---- 32: CACHE ---- */
 
-static void test_32_cache(void **state)
+TEST(test_32_cache)
 {
     enter("big");
     send_request(&c, NBD_CMD_CACHE, 0, 3, 5, UINT32_MAX);
@@ -308,28 +308,6 @@ static void test_32_cache(void **state)
     client_close(&c);
 }
 
-/* clang-format off */
-#define EACH(f) {#f " (byte by byte)", f, set_up_bytes, tear_down, NULL}, \
-                {#f " (in pieces)", f, set_up_pieces, tear_down, NULL}, \
-                {#f " (extended headers)", f, set_up_extended, tear_down, NULL}
-#define ONCE(f) {#f, f, set_up_pieces, tear_down, NULL}
-/* clang-format on */
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        EACH(test_15_queries),
-        EACH(test_16_the_last_selection_counts),
-        EACH(test_17_without_structured_replies),
-        EACH(test_17_malformed),
-        EACH(test_17_strings),
-        EACH(test_18_extents),
-        ONCE(test_18_32_bit_lengths),
-        ONCE(test_18_many_extents),
-        EACH(test_19_refused),
-        ONCE(test_19_read_only),
-        EACH(test_32_cache),
-    };
-    return cmocka_run_group_tests_name("nbd block status", tests, harness_buffers_make,
-                                       harness_buffers_free);
-}
+EACH_TEST(WITH(set_up_bytes, tear_down), WITH(set_up_pieces, tear_down),
+          WITH(set_up_extended, tear_down));
+ALL_TESTS(WITH(harness_buffers_make, harness_buffers_free));

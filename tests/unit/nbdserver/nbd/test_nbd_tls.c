@@ -33,7 +33,7 @@ static unsigned count_listed(const char *name)
     }
 }
 
-static void forced_tls_answers_nothing_else(void **state)
+TEST(forced_tls_answers_nothing_else)
 {
     static const uint32_t numbers[] = {NBD_OPT_LIST,
                                        NBD_OPT_INFO,
@@ -67,7 +67,7 @@ static void forced_tls_answers_nothing_else(void **state)
 
 /* "The server MUST operate in NOTLS mode unless ... the client replied with
  * NBD_FLAG_C_FIXED_NEWSTYLE", and there it never says TLS_REQD. */
-static void old_clients_are_not_offered_tls(void **state)
+TEST(old_clients_are_not_offered_tls)
 {
     open_harness(true);
     client_greet(&c, &h, 0);
@@ -86,7 +86,7 @@ static void old_clients_are_not_offered_tls(void **state)
     harness_close(&h);
 }
 
-static void selective_tls_is_needed_where_clients_are_named(void **state)
+TEST(selective_tls_is_needed_where_clients_are_named)
 {
     open_harness(false);
     client_greet(&c, &h, 3);
@@ -118,7 +118,7 @@ static void selective_tls_is_needed_where_clients_are_named(void **state)
 }
 
 /* Without credentials a list of clients keeps everybody out, in the words of NOTLS. */
-static void no_tls_never_asks_for_it(void **state)
+TEST(no_tls_never_asks_for_it)
 {
     open_harness(false);
     h.server.tls = NULL;
@@ -132,7 +132,7 @@ static void no_tls_never_asks_for_it(void **state)
 }
 
 /* Only a certificate of the cluster's authority identifies a storage host. */
-static void storage_hosts_may_read_without_being_listed(void **state)
+TEST(storage_hosts_may_read_without_being_listed)
 {
     static const struct {
         const char *unit;
@@ -161,16 +161,4 @@ static void storage_hosts_may_read_without_being_listed(void **state)
         client_close(&c);
         harness_close(&h);
     }
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(forced_tls_answers_nothing_else),
-        cmocka_unit_test(old_clients_are_not_offered_tls),
-        cmocka_unit_test(selective_tls_is_needed_where_clients_are_named),
-        cmocka_unit_test(no_tls_never_asks_for_it),
-        cmocka_unit_test(storage_hosts_may_read_without_being_listed),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

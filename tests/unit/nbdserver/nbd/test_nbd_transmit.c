@@ -40,7 +40,7 @@ static int tear_down(void **state)
 
 /* ---- export_cut ---- */
 
-static void test_cut(void **state)
+TEST(test_cut, WITH(NULL, NULL))
 {
     static const uint64_t offsets[] = {0,
                                        1,
@@ -95,17 +95,17 @@ static void test_round_trips(bool structured, uint32_t step)
     client_close(&c);
 }
 
-static void test_round_trip_simple(void **state)
+TEST(test_round_trip_simple)
 {
     test_round_trips(false, 1);
 }
 
-static void test_round_trip_structured(void **state)
+TEST(test_round_trip_structured, WITH(set_up, tear_down), WITH(set_up_extended, tear_down))
 {
     test_round_trips(true, 1);
 }
 
-static void test_round_trip_byte_by_byte(void **state)
+TEST(test_round_trip_byte_by_byte, WITH(set_up_bytes, tear_down))
 {
     client_enter(&c, &h, "disk", true);
     for (uint32_t i = 0; i < 4; i++) {
@@ -119,7 +119,7 @@ static void test_round_trip_byte_by_byte(void **state)
     client_close(&c);
 }
 
-static void test_largest(void **state)
+TEST(test_largest, WITH(set_up, tear_down), WITH(set_up_extended, tear_down))
 {
     client_enter(&c, &h, "big", true);
     do_write(&c, true, 12345, pattern, 32 * MIB);
@@ -133,7 +133,7 @@ static void test_largest(void **state)
 
 /* ---- structured reads: data and holes ---- */
 
-static void test_21_holes(void **state)
+TEST(test_21_holes, WITH(set_up, tear_down), WITH(set_up_extended, tear_down))
 {
     client_enter(&c, &h, "disk", true);
     /* data in MiB 1, 2 and 5; holes elsewhere */
@@ -238,27 +238,28 @@ static void test_every_command_with_every_flag(bool structured, bool read_only)
     assert_int_equal(log_warning_count(), 0);
 }
 
-static void test_26_flags_simple(void **state)
+TEST(test_26_flags_simple, WITH(set_up, tear_down), WITH(set_up_bytes, tear_down))
 {
     test_every_command_with_every_flag(false, false);
 }
 
-static void test_26_flags_structured(void **state)
+TEST(test_26_flags_structured, WITH(set_up, tear_down), WITH(set_up_bytes, tear_down),
+     WITH(set_up_extended, tear_down))
 {
     test_every_command_with_every_flag(true, false);
 }
 
-static void test_29_read_only_simple(void **state)
+TEST(test_29_read_only_simple)
 {
     test_every_command_with_every_flag(false, true);
 }
 
-static void test_29_read_only_structured(void **state)
+TEST(test_29_read_only_structured, WITH(set_up_extended, tear_down), WITH(set_up_bytes, tear_down))
 {
     test_every_command_with_every_flag(true, true);
 }
 
-static void test_24_bounds(void **state)
+TEST(test_24_bounds, WITH(set_up_extended, tear_down), WITH(set_up, tear_down))
 {
     static const uint64_t size = DISK_BYTES;
     static const struct {
@@ -308,7 +309,8 @@ static void test_24_bounds(void **state)
     }
 }
 
-static void test_29_zero_length(void **state)
+TEST(test_29_zero_length, WITH(set_up_extended, tear_down), WITH(set_up, tear_down),
+     WITH(set_up_bytes, tear_down))
 {
     static const uint16_t types[] = {NBD_CMD_READ, NBD_CMD_WRITE, NBD_CMD_TRIM,
                                      NBD_CMD_WRITE_ZEROES};
@@ -333,7 +335,7 @@ static void test_29_zero_length(void **state)
     assert_int_equal(h.disk.submitted, 0);
 }
 
-static void test_flush_with_range(void **state)
+TEST(test_flush_with_range)
 {
     client_enter(&c, &h, "disk", true);
     send_request(&c, NBD_CMD_FLUSH, 0, 1, 0, 1);
@@ -345,7 +347,7 @@ static void test_flush_with_range(void **state)
     client_close(&c);
 }
 
-static void test_25_oversized_write(void **state)
+TEST(test_25_oversized_write)
 {
     client_enter(&c, &h, "big", false);
     send_write(&c, 0, 1, 0, pattern, 32 * MIB + 1);
@@ -361,7 +363,7 @@ static void test_25_oversized_write(void **state)
     client_close(&c);
 }
 
-static void test_28_oversized_read(void **state)
+TEST(test_28_oversized_read, WITH(set_up_extended, tear_down), WITH(set_up, tear_down))
 {
     for (int structured = 0; structured < 2; structured++) {
         client_enter(&c, &h, "big", structured);
@@ -374,7 +376,7 @@ static void test_28_oversized_read(void **state)
     }
 }
 
-static void test_30_whole_32_bit_length(void **state)
+TEST(test_30_whole_32_bit_length)
 {
     client_enter(&c, &h, "big", false);
     static const uint16_t types[] = {NBD_CMD_TRIM, NBD_CMD_WRITE_ZEROES, NBD_CMD_WRITE_ZEROES},
@@ -399,7 +401,7 @@ static void test_30_whole_32_bit_length(void **state)
 
 /* ---- errors of the export ---- */
 
-static void test_28_errors_of_the_export(void **state)
+TEST(test_28_errors_of_the_export, WITH(set_up_extended, tear_down), WITH(set_up, tear_down))
 {
     static const struct {
         int error;
@@ -448,7 +450,8 @@ static void test_28_errors_of_the_export(void **state)
 
 /* ---- order ---- */
 
-static void test_23_out_of_order(void **state)
+TEST(test_23_out_of_order, WITH(set_up_extended, tear_down), WITH(set_up, tear_down),
+     WITH(set_up_bytes, tear_down))
 {
     h.disk.mode = MEMORY_HOLD;
     memset(h.disk.bytes, 0xab, 8192);
@@ -474,7 +477,8 @@ static void test_23_out_of_order(void **state)
 
 /* 33: "The server MUST handle all outstanding requests", then close, without a reply to DISC
  * itself. */
-static void test_33_disconnect(void **state)
+TEST(test_33_disconnect, WITH(set_up_extended, tear_down), WITH(set_up, tear_down),
+     WITH(set_up_bytes, tear_down))
 {
     client_enter(&c, &h, "disk", false);
     send_request(&c, NBD_CMD_DISC, 0, 1, 0, 0);
@@ -529,7 +533,7 @@ static void test_33_disconnect(void **state)
     assert_int_equal(log_warning_count(), 0);
 }
 
-static void test_vanishing_client(void **state)
+TEST(test_vanishing_client, WITH(set_up_extended, tear_down), WITH(set_up, tear_down))
 {
     h.disk.mode = MEMORY_HOLD;
     memset(h.disk.bytes, 9, 2 * MIB);
@@ -552,7 +556,7 @@ static void test_vanishing_client(void **state)
     assert_true(logged("disconnected with 3 requests in flight"));
 }
 
-static void test_truncation_everywhere(void **state)
+TEST(test_truncation_everywhere)
 {
     uint8_t script[28 + 300];
     struct nbd_request_header r = {
@@ -573,7 +577,7 @@ static void test_truncation_everywhere(void **state)
     assert_int_equal(log_warning_count(), 0);
 }
 
-static void test_wrong_magic(void **state)
+TEST(test_wrong_magic, WITH(set_up, tear_down), WITH(set_up_bytes, tear_down))
 {
     struct client bystander;
     client_enter(&bystander, &h, "disk", false);
@@ -646,7 +650,7 @@ static uint32_t peek_slot(struct client *k)
     return (uint32_t)cookie;
 }
 
-static void test_random_connections(void **state)
+TEST(test_random_connections, WITH(NULL, NULL))
 {
     struct client k[CONNECTIONS];
     for (uint64_t seed = 10; seed < 16; seed++) {
@@ -693,7 +697,7 @@ static void test_random_connections(void **state)
 }
 
 /* Random headers: each is answered or ends that connection alone; nothing leaks. */
-static void test_garbage(void **state)
+TEST(test_garbage)
 {
     struct client bystander;
     client_enter(&bystander, &h, "disk", true);
@@ -722,57 +726,5 @@ static void test_garbage(void **state)
     client_close(&bystander);
 }
 
-/* clang-format off */
-/* A test may run more than once, with different set-ups. */
-#define WITH(how, f) {#f " (" #how ")", f, how, tear_down, NULL}
-/* clang-format on */
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_cut),
-        WITH(set_up, test_round_trip_simple),
-        WITH(set_up, test_round_trip_structured),
-        WITH(set_up_bytes, test_round_trip_byte_by_byte),
-        WITH(set_up, test_largest),
-        WITH(set_up, test_21_holes),
-        WITH(set_up, test_26_flags_simple),
-        WITH(set_up_bytes, test_26_flags_simple),
-        WITH(set_up, test_26_flags_structured),
-        WITH(set_up_bytes, test_26_flags_structured),
-        WITH(set_up_extended, test_26_flags_structured),
-        WITH(set_up_extended, test_29_read_only_structured),
-        WITH(set_up_extended, test_round_trip_structured),
-        WITH(set_up_extended, test_largest),
-        WITH(set_up_extended, test_21_holes),
-        WITH(set_up_extended, test_24_bounds),
-        WITH(set_up_extended, test_29_zero_length),
-        WITH(set_up_extended, test_28_oversized_read),
-        WITH(set_up_extended, test_28_errors_of_the_export),
-        WITH(set_up_extended, test_23_out_of_order),
-        WITH(set_up_extended, test_33_disconnect),
-        WITH(set_up_extended, test_vanishing_client),
-        WITH(set_up, test_29_read_only_simple),
-        WITH(set_up_bytes, test_29_read_only_structured),
-        WITH(set_up, test_24_bounds),
-        WITH(set_up, test_29_zero_length),
-        WITH(set_up_bytes, test_29_zero_length),
-        WITH(set_up, test_flush_with_range),
-        WITH(set_up, test_25_oversized_write),
-        WITH(set_up, test_28_oversized_read),
-        WITH(set_up, test_30_whole_32_bit_length),
-        WITH(set_up, test_28_errors_of_the_export),
-        WITH(set_up, test_23_out_of_order),
-        WITH(set_up_bytes, test_23_out_of_order),
-        WITH(set_up, test_33_disconnect),
-        WITH(set_up_bytes, test_33_disconnect),
-        WITH(set_up, test_vanishing_client),
-        WITH(set_up, test_truncation_everywhere),
-        WITH(set_up, test_wrong_magic),
-        WITH(set_up_bytes, test_wrong_magic),
-        cmocka_unit_test(test_random_connections),
-        WITH(set_up, test_garbage),
-    };
-    return cmocka_run_group_tests_name("nbd transmission", tests, harness_buffers_make,
-                                       harness_buffers_free);
-}
+EACH_TEST(WITH(set_up, tear_down));
+ALL_TESTS(WITH(harness_buffers_make, harness_buffers_free));

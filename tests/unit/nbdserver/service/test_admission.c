@@ -27,7 +27,7 @@ static int attach(unsigned i, const char *host, uint64_t token, uint32_t flags)
 
 /* ---- opening and releasing ---- */
 
-static void a_volume_is_open_while_it_has_clients(void **state)
+TEST(a_volume_is_open_while_it_has_clients)
 {
     enter(&a, 0, "vol0");
     do_write(&a, true, 0, pattern, 8192);
@@ -43,7 +43,7 @@ static void a_volume_is_open_while_it_has_clients(void **state)
     client_close(&a);
 }
 
-static void a_command_holds_a_volume_until_a_client_wants_it(void **state)
+TEST(a_command_holds_a_volume_until_a_client_wants_it)
 {
     assert_int_equal(command(0, COMMAND_CHANGE, 0, rig->members), ENOTCONN);
     open_at(0);
@@ -63,7 +63,7 @@ static void a_command_holds_a_volume_until_a_client_wants_it(void **state)
     client_close(&a);
 }
 
-static void many_commands_are_in_flight_at_once(void **state)
+TEST(many_commands_are_in_flight_at_once)
 {
     n_replies = 0;
     for (unsigned i = 0; i < 100; i++)
@@ -73,7 +73,7 @@ static void many_commands_are_in_flight_at_once(void **state)
     assert_int_equal(n_replies, 100);
 }
 
-static void idle_volumes_are_bounded(void **state)
+TEST(idle_volumes_are_bounded)
 {
     struct service *s = &front[0].service;
     struct served_volume *sv;
@@ -90,7 +90,7 @@ static void idle_volumes_are_bounded(void **state)
 
 /* ---- lookups ---- */
 
-static void bad_names_are_refused_quickly(void **state)
+TEST(bad_names_are_refused_quickly)
 {
     uint64_t began_ns = sim_now(rig->world);
     fake_finder_add(&manager, 5, ".catalog", &rig->members)->label.flags = LABEL_CATALOG;
@@ -108,7 +108,7 @@ static void bad_names_are_refused_quickly(void **state)
     assert_true(list_empty(&front[0].service.volumes));
 }
 
-static void silent_daemons_delay_a_lookup_only_briefly(void **state)
+TEST(silent_daemons_delay_a_lookup_only_briefly)
 {
     uint64_t began_ns = sim_now(rig->world);
     fake_finder_open(&stray_disk, rig->world, rig->book, ROLE_REPLICA, "stray");
@@ -119,7 +119,7 @@ static void silent_daemons_delay_a_lookup_only_briefly(void **state)
     client_close(&a);
 }
 
-static void two_claims_are_refused_unless_one_is_outvoted(void **state)
+TEST(two_claims_are_refused_unless_one_is_outvoted)
 {
     fake_finder_open(&stray_disk, rig->world, rig->book, ROLE_REPLICA, "stray");
     struct membership *m = fake_finder_add(&stray_disk, 99, "vol0", &rig->members);
@@ -136,7 +136,7 @@ static void two_claims_are_refused_unless_one_is_outvoted(void **state)
     client_close(&a);
 }
 
-static void the_label_overrules_a_hint(void **state)
+TEST(the_label_overrules_a_hint)
 {
     fake_finder_add(&manager, GROUP, "vol0", &rig->members);
     enter(&a, 0, "vol0+id=7");
@@ -160,7 +160,7 @@ static void the_label_overrules_a_hint(void **state)
     client_close(&b);
 }
 
-static void a_hint_to_a_deleted_volume_is_corrected(void **state)
+TEST(a_hint_to_a_deleted_volume_is_corrected)
 {
     fake_finder_add(&manager, 99, "vol0", &rig->members);
     client_greet(&a, &front[0].h, 3);
@@ -172,7 +172,7 @@ static void a_hint_to_a_deleted_volume_is_corrected(void **state)
     client_close(&a);
 }
 
-static void members_that_have_moved_are_found(void **state)
+TEST(members_that_have_moved_are_found)
 {
     assert_int_equal(attach(1, "", 5, 0), 0); /* The true membership is now later than the hint. */
     run_s(15);
@@ -189,7 +189,7 @@ static void members_that_have_moved_are_found(void **state)
 
 /* ---- attachments ---- */
 
-static void an_exclusive_volume_admits_its_token_and_readers(void **state)
+TEST(an_exclusive_volume_admits_its_token_and_readers)
 {
     assert_int_equal(attach(0, "host-7", 0xabc, 0), 0);
     enter(&a, 0, "vol0+token=abc");
@@ -210,7 +210,7 @@ static void an_exclusive_volume_admits_its_token_and_readers(void **state)
     client_close(&a);
 }
 
-static void writers_prevent_an_attachment_without_force(void **state)
+TEST(writers_prevent_an_attachment_without_force)
 {
     enter(&a, 0, "vol0+ro");
     enter(&b, 1, "vol0"); /* It is idle, and behind a standby. */
@@ -225,7 +225,7 @@ static void writers_prevent_an_attachment_without_force(void **state)
     client_close(&b);
 }
 
-static void a_reader_prevents_only_a_deletion(void **state)
+TEST(a_reader_prevents_only_a_deletion)
 {
     enter(&a, 0, "vol0+ro");
     struct membership m = open_at(0);
@@ -263,17 +263,17 @@ static void outlast_an_attachment(bool standby_takes_over)
     client_close(&a);
 }
 
-static void a_standby_presents_the_old_token(void **state)
+TEST(a_standby_presents_the_old_token)
 {
     outlast_an_attachment(false);
 }
 
-static void a_new_holder_checks_the_tokens_of_its_clients(void **state)
+TEST(a_new_holder_checks_the_tokens_of_its_clients)
 {
     outlast_an_attachment(true);
 }
 
-static void connected_clients_obey_a_new_label(void **state)
+TEST(connected_clients_obey_a_new_label)
 {
     enter(&a, 0, "vol0");
     enter(&b, 1, "vol0");
@@ -294,7 +294,7 @@ static void connected_clients_obey_a_new_label(void **state)
     expect_refusal(2, "vol0+ro", NBD_REP_ERR_POLICY, "is denied");
 }
 
-static void the_cluster_can_require_tls(void **state)
+TEST(the_cluster_can_require_tls)
 {
     struct cluster_settings s = book_settings(rig->book);
     s.version++;
@@ -303,7 +303,7 @@ static void the_cluster_can_require_tls(void **state)
     expect_refusal(0, "vol0", NBD_REP_ERR_POLICY, "require-tls");
 }
 
-static void tls_identifies_hosts_and_keys(void **state)
+TEST(tls_identifies_hosts_and_keys, WITH(NULL, NULL))
 {
     static const struct {
         struct client_identity who;
@@ -328,7 +328,7 @@ static void tls_identifies_hosts_and_keys(void **state)
     }
 }
 
-static void the_list_fences_a_storage_host_from_a_shared_volume(void **state)
+TEST(the_list_fences_a_storage_host_from_a_shared_volume)
 {
     struct access_policy policy = {.book = rig->book, .has_tls = true};
     struct label l = {.name = "v", .clients = "a,b"};
@@ -365,7 +365,7 @@ static void the_list_fences_a_storage_host_from_a_shared_volume(void **state)
     assert_int_equal(answer.verdict, EXPORT_ADMIT);
 }
 
-static void networks_admit_clients_without_credentials(void **state)
+TEST(networks_admit_clients_without_credentials)
 {
     static const struct {
         const char *list, *address;
@@ -393,29 +393,5 @@ static void networks_admit_clients_without_credentials(void **state)
     }
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        SCENARIO(a_volume_is_open_while_it_has_clients),
-        SCENARIO(a_command_holds_a_volume_until_a_client_wants_it),
-        SCENARIO(many_commands_are_in_flight_at_once),
-        SCENARIO(idle_volumes_are_bounded),
-        SCENARIO(bad_names_are_refused_quickly),
-        SCENARIO(silent_daemons_delay_a_lookup_only_briefly),
-        SCENARIO(two_claims_are_refused_unless_one_is_outvoted),
-        SCENARIO(the_label_overrules_a_hint),
-        SCENARIO(a_hint_to_a_deleted_volume_is_corrected),
-        SCENARIO(members_that_have_moved_are_found),
-        SCENARIO(an_exclusive_volume_admits_its_token_and_readers),
-        SCENARIO(writers_prevent_an_attachment_without_force),
-        SCENARIO(a_reader_prevents_only_a_deletion),
-        SCENARIO(a_standby_presents_the_old_token),
-        SCENARIO(a_new_holder_checks_the_tokens_of_its_clients),
-        SCENARIO(connected_clients_obey_a_new_label),
-        SCENARIO(the_cluster_can_require_tls),
-        cmocka_unit_test(tls_identifies_hosts_and_keys),
-        SCENARIO(networks_admit_clients_without_credentials),
-        SCENARIO(the_list_fences_a_storage_host_from_a_shared_volume),
-    };
-    return cmocka_run_group_tests(tests, harness_buffers_make, harness_buffers_free);
-}
+EACH_TEST(WITH(fronts_begin, fronts_end));
+ALL_TESTS(WITH(harness_buffers_make, harness_buffers_free));

@@ -172,7 +172,7 @@ static uint64_t measure(struct load **l, size_t n, uint64_t ms, uint64_t payload
 
 /* ---- scenarios ---- */
 
-static void all_connections_share_the_iops(void **state)
+TEST(all_connections_share_the_iops)
 {
     struct load *l[9];
     const enum export_op op[] = {EXPORT_READ, EXPORT_WRITE, EXPORT_TRIM};
@@ -189,7 +189,7 @@ static void all_connections_share_the_iops(void **state)
     loads_end(l, ARRAY_LEN(l));
 }
 
-static void a_high_limit_is_reached_and_shared(void **state)
+TEST(a_high_limit_is_reached_and_shared)
 {
     struct load *l[3];
     set_limit(20000, 0);
@@ -203,7 +203,7 @@ static void a_high_limit_is_reached_and_shared(void **state)
 }
 
 /* The clients offer 12 MiB at a time. The waiting writes stay in their sockets. */
-static void bandwidth_is_limited_without_holding_memory(void **state)
+TEST(bandwidth_is_limited_without_holding_memory)
 {
     struct load *l[3];
     set_limit(0, 2 * KIB);
@@ -214,7 +214,7 @@ static void bandwidth_is_limited_without_holding_memory(void **state)
     loads_end(l, ARRAY_LEN(l));
 }
 
-static void a_new_limit_applies_at_once(void **state)
+TEST(a_new_limit_applies_at_once)
 {
     set_limit(10, 0);
     struct load *l = load_start(0, "vol0", EXPORT_READ, 4 * KIB, 8);
@@ -229,7 +229,7 @@ static void a_new_limit_applies_at_once(void **state)
     loads_end(&l, 1);
 }
 
-static void the_limit_outlives_the_holder(void **state)
+TEST(the_limit_outlives_the_holder)
 {
     set_limit(10, 0);
     enter(&a, 0, "vol0");
@@ -249,7 +249,7 @@ static void the_limit_outlives_the_holder(void **state)
 }
 
 /* At 256 KiB/s, the first request leaves a debt of 12 s. */
-static void a_large_request_passes_and_the_wait_is_no_stall(void **state)
+TEST(a_large_request_passes_and_the_wait_is_no_stall)
 {
     set_limit(0, 256);
     enter(&a, 0, "vol0");
@@ -271,7 +271,7 @@ static void a_large_request_passes_and_the_wait_is_no_stall(void **state)
     client_close(&b);
 }
 
-static void leaving_forgives_no_debt(void **state)
+TEST(leaving_forgives_no_debt)
 {
     set_limit(0, 256);
     run_s(20);
@@ -294,7 +294,7 @@ static uint64_t n_entries(void)
 }
 
 /* Each client sends the requests of 2 s, and hangs up after a DISC. */
-static void hanging_up_is_no_way_around_the_limit(void **state)
+TEST(hanging_up_is_no_way_around_the_limit)
 {
     struct client c[3];
     set_limit(10, 0);
@@ -313,7 +313,7 @@ static void hanging_up_is_no_way_around_the_limit(void **state)
 }
 
 /* The client's close is stuck behind its writes, which wait for the limit. */
-static void throttled_writes_end_when_their_client_writes_elsewhere(void **state)
+TEST(throttled_writes_end_when_their_client_writes_elsewhere)
 {
     set_limit(0, KIB);
     enter(&b, 0, "vol0+single");
@@ -332,7 +332,7 @@ static void throttled_writes_end_when_their_client_writes_elsewhere(void **state
 }
 
 /* The standby's requests need several seconds to pass the holder's limit. */
-static void a_new_writer_ends_the_throttled_writes_of_a_suspended_standby(void **state)
+TEST(a_new_writer_ends_the_throttled_writes_of_a_suspended_standby)
 {
     set_limit(0, 4 * KIB);
     checker = (struct checker){0};
@@ -353,7 +353,7 @@ static void a_new_writer_ends_the_throttled_writes_of_a_suspended_standby(void *
     client_close(&a);
 }
 
-static void snapshots_share_a_limit_of_their_own(void **state)
+TEST(snapshots_share_a_limit_of_their_own)
 {
     for (const char *name = "ab"; *name; name++) {
         struct group_command o = draft(0);
@@ -376,20 +376,5 @@ static void snapshots_share_a_limit_of_their_own(void **state)
     loads_end(l, 3);
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        SCENARIO(all_connections_share_the_iops),
-        SCENARIO(a_high_limit_is_reached_and_shared),
-        SCENARIO(bandwidth_is_limited_without_holding_memory),
-        SCENARIO(a_new_limit_applies_at_once),
-        SCENARIO(the_limit_outlives_the_holder),
-        SCENARIO(a_large_request_passes_and_the_wait_is_no_stall),
-        SCENARIO(leaving_forgives_no_debt),
-        SCENARIO(hanging_up_is_no_way_around_the_limit),
-        SCENARIO(throttled_writes_end_when_their_client_writes_elsewhere),
-        SCENARIO(a_new_writer_ends_the_throttled_writes_of_a_suspended_standby),
-        SCENARIO(snapshots_share_a_limit_of_their_own),
-    };
-    return cmocka_run_group_tests(tests, harness_buffers_make, harness_buffers_free);
-}
+EACH_TEST(WITH(fronts_begin, fronts_end));
+ALL_TESTS(WITH(harness_buffers_make, harness_buffers_free));

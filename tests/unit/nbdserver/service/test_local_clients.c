@@ -69,7 +69,7 @@ static void expect_socket_refusal(const char *name, uint32_t type, const char *t
 
 /* ---- failover and handover ---- */
 
-static void a_fenced_holder_repeats_the_requests_of_its_local_clients(void **state)
+TEST(a_fenced_holder_repeats_the_requests_of_its_local_clients, WITH(fronts_begin, fronts_end))
 {
     enter_local(&a, 0, "vol0");
     enter(&b, 1, "vol0+ro");
@@ -85,7 +85,7 @@ static void a_fenced_holder_repeats_the_requests_of_its_local_clients(void **sta
     client_close(&b);
 }
 
-static void the_holder_follows_a_migrated_writer(void **state)
+TEST(the_holder_follows_a_migrated_writer, WITH(fronts_begin, fronts_end))
 {
     enter_local(&a, 0, "vol0");
     enter_local(&b, 1, "vol0");
@@ -100,7 +100,7 @@ static void the_holder_follows_a_migrated_writer(void **state)
     client_close(&b);
 }
 
-static void the_holder_stays_for_readers_and_for_writers_on_two_hosts(void **state)
+TEST(the_holder_stays_for_readers_and_for_writers_on_two_hosts, WITH(fronts_begin, fronts_end))
 {
     struct client reader, second;
     enter_local(&a, 0, "vol0");
@@ -117,7 +117,7 @@ static void the_holder_stays_for_readers_and_for_writers_on_two_hosts(void **sta
     client_close(&reader);
 }
 
-static void the_holder_does_not_follow_to_a_host_without_replicas(void **state)
+TEST(the_holder_does_not_follow_to_a_host_without_replicas, WITH(fronts_begin, fronts_end))
 {
     enter_local(&a, 0, "vol0");
     enter_local(&b, 1, "vol0");
@@ -133,7 +133,7 @@ static void the_holder_does_not_follow_to_a_host_without_replicas(void **state)
 
 /* ---- the barrier and fencing ---- */
 
-static void a_client_that_has_hung_up_does_not_block_the_volume(void **state)
+TEST(a_client_that_has_hung_up_does_not_block_the_volume, WITH(fronts_begin, fronts_end))
 {
     enter_local(&a, 0, "vol0");
     struct membership m = open_at(0);
@@ -151,7 +151,7 @@ static void a_client_that_has_hung_up_does_not_block_the_volume(void **state)
 
 /* C10: the operator who has removed a client may start its successor as soon as the command ends.
  */
-static void no_write_of_a_removed_client_follows_the_new_list(void **state)
+TEST(no_write_of_a_removed_client_follows_the_new_list, WITH(fronts_begin, fronts_end))
 {
     enter(&a, 0, "vol0");
     struct group_command o = {.verb = COMMAND_CHANGE, .membership = open_at(0)};
@@ -172,7 +172,7 @@ static void no_write_of_a_removed_client_follows_the_new_list(void **state)
     client_close(&a);
 }
 
-static void a_request_fails_after_its_own_time_limit_and_not_earlier(void **state)
+TEST(a_request_fails_after_its_own_time_limit_and_not_earlier, WITH(fronts_begin, fronts_end))
 {
     enter_local(&a, 0, "vol0+fail-after=8");
     enter_local(&b, 0, "vol0");
@@ -190,7 +190,7 @@ static void a_request_fails_after_its_own_time_limit_and_not_earlier(void **stat
 }
 
 /* C7: the rest of a long trim would otherwise follow the writes of the client's next connection. */
-static void a_single_connection_leaves_no_write_behind(void **state)
+TEST(a_single_connection_leaves_no_write_behind, WITH(fronts_begin, fronts_end))
 {
     enter(&a, 0, "vol0+single");
     do_write(&a, true, 0, pattern, 4096);
@@ -210,7 +210,7 @@ static void a_single_connection_leaves_no_write_behind(void **state)
     client_close(&b);
 }
 
-static void only_a_write_replaces_a_single_connection(void **state)
+TEST(only_a_write_replaces_a_single_connection, WITH(fronts_begin, fronts_end))
 {
     assert_false(enter(&a, 0, "vol0+single") & NBD_FLAG_CAN_MULTI_CONN);
     enter(&b, 1, "vol0+single");
@@ -225,7 +225,7 @@ static void only_a_write_replaces_a_single_connection(void **state)
 
 /* ---- the sockets of attachments ---- */
 
-static void a_socket_reaches_one_volume_as_its_host(void **state)
+TEST(a_socket_reaches_one_volume_as_its_host, WITH(fronts_begin, fronts_end))
 {
     struct membership m = open_at(0);
     TEXT_SET(m.label.clients, "frontend-1");
@@ -243,7 +243,7 @@ static void a_socket_reaches_one_volume_as_its_host(void **state)
     client_close(&a);
 }
 
-static void an_attachment_works_while_its_host_reaches_no_replica(void **state)
+TEST(an_attachment_works_while_its_host_reaches_no_replica, WITH(fronts_begin, fronts_end))
 {
     attach_at(&front[0], &vol0);
     client_enter(&a, &attached, "", true);
@@ -276,7 +276,7 @@ static void expect_write_within(unsigned seconds)
     expect_read(&a, true, 0, 0, 4096, pattern + 1);
 }
 
-static void a_client_host_finds_the_holder(void **state)
+TEST(a_client_host_finds_the_holder)
 {
     unsigned last_choice = (shard_of_group(GROUP, FRONTS) + 2) % FRONTS;
     enter(&b, last_choice, "vol0");
@@ -286,7 +286,7 @@ static void a_client_host_finds_the_holder(void **state)
     client_close(&b);
 }
 
-static void a_client_host_leaves_a_suspended_holder(void **state)
+TEST(a_client_host_leaves_a_suspended_holder)
 {
     enter_at_client_host();
     unsigned old = holder();
@@ -295,7 +295,7 @@ static void a_client_host_leaves_a_suspended_holder(void **state)
     sim_resume(front[old].sim);
 }
 
-static void a_client_host_leaves_a_holder_that_reaches_no_replica(void **state)
+TEST(a_client_host_leaves_a_holder_that_reaches_no_replica)
 {
     enter_at_client_host();
     unsigned old = holder();
@@ -304,7 +304,7 @@ static void a_client_host_leaves_a_holder_that_reaches_no_replica(void **state)
     isolate(old, false);
 }
 
-static void a_client_host_replaces_a_stalled_flow(void **state)
+TEST(a_client_host_replaces_a_stalled_flow)
 {
     enter_at_client_host();
     const char *address = front[holder()].node.client_address;
@@ -318,7 +318,7 @@ static void a_client_host_replaces_a_stalled_flow(void **state)
     expect_read(&a, true, 0, 0, 4096, pattern + 2);
 }
 
-static void a_client_host_learns_a_new_size(void **state)
+TEST(a_client_host_learns_a_new_size)
 {
     struct membership m = open_at(0);
     m.size_blocks /= 2;
@@ -331,7 +331,7 @@ static void a_client_host_learns_a_new_size(void **state)
     do_write(&a, true, VOLUME_BYTES - 4096, pattern, 4096);
 }
 
-static void a_new_token_disconnects_the_client_of_a_client_host(void **state)
+TEST(a_new_token_disconnects_the_client_of_a_client_host)
 {
     enter_at_client_host();
     struct membership m = open_at(holder());
@@ -341,7 +341,7 @@ static void a_new_token_disconnects_the_client_of_a_client_host(void **state)
     expect_end(&a);
 }
 
-static void a_removed_client_host_is_told_the_reason(void **state)
+TEST(a_removed_client_host_is_told_the_reason)
 {
     enter_at_client_host();
     struct membership m = open_at(holder());
@@ -351,7 +351,7 @@ static void a_removed_client_host_is_told_the_reason(void **state)
     expect_socket_refusal("", NBD_REP_ERR_POLICY, " is denied for ");
 }
 
-static void a_client_host_reads_a_snapshot_through_another_front_end(void **state)
+TEST(a_client_host_reads_a_snapshot_through_another_front_end)
 {
     struct group_command o = {.verb = COMMAND_CHANGE, .membership = open_at(0)};
     o.table_change =
@@ -368,7 +368,7 @@ static void a_client_host_reads_a_snapshot_through_another_front_end(void **stat
     isolate(shard_of_group(GROUP, FRONTS), false);
 }
 
-static void a_client_host_waits_while_only_other_disks_answer(void **state)
+TEST(a_client_host_waits_while_only_other_disks_answer)
 {
     static struct fake_finder other[REPLICAS + 1];
     for (unsigned i = 0; i < ARRAY_LEN(other); i++)
@@ -384,7 +384,7 @@ static void a_client_host_waits_while_only_other_disks_answer(void **state)
     expect_write_within(20);
 }
 
-static void a_socket_shows_that_its_client_waits(void **state)
+TEST(a_socket_shows_that_its_client_waits)
 {
     struct attachment_socket *k = attach_at(&app, &vol0);
     client_enter(&a, &attached, "", true);
@@ -415,7 +415,7 @@ static void expect_code(struct export_name name, uint32_t type, enum nbd_refusal
     }
 }
 
-static void a_socket_shows_the_code_of_its_last_refusal(void **state)
+TEST(a_socket_shows_the_code_of_its_last_refusal)
 {
     enter_local(&a, 0, "vol0");
     expect_code((struct export_name){.group = GROUP, .has_token = true, .token = 99},
@@ -430,7 +430,7 @@ static void a_socket_shows_the_code_of_its_last_refusal(void **state)
     expect_code(vol0, NBD_REP_ERR_POLICY, NBD_REFUSAL_NOT_LISTED);
 }
 
-static void the_socket_of_a_device_refuses_other_clients(void **state)
+TEST(the_socket_of_a_device_refuses_other_clients)
 {
     attach_at(&app, &(struct export_name){.group = GROUP, .device = true});
     expect_socket_refusal("", NBD_REP_ERR_UNKNOWN, "belongs to a block device");
@@ -438,34 +438,5 @@ static void the_socket_of_a_device_refuses_other_clients(void **state)
     do_write(&a, true, 0, pattern, 4096);
 }
 
-#define AT_CLIENT_HOST(f) cmocka_unit_test_setup_teardown(f, with_client_host, end_client_host)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        SCENARIO(a_fenced_holder_repeats_the_requests_of_its_local_clients),
-        SCENARIO(the_holder_follows_a_migrated_writer),
-        SCENARIO(the_holder_stays_for_readers_and_for_writers_on_two_hosts),
-        SCENARIO(the_holder_does_not_follow_to_a_host_without_replicas),
-        SCENARIO(a_client_that_has_hung_up_does_not_block_the_volume),
-        SCENARIO(no_write_of_a_removed_client_follows_the_new_list),
-        SCENARIO(a_request_fails_after_its_own_time_limit_and_not_earlier),
-        SCENARIO(a_single_connection_leaves_no_write_behind),
-        SCENARIO(only_a_write_replaces_a_single_connection),
-        SCENARIO(a_socket_reaches_one_volume_as_its_host),
-        SCENARIO(an_attachment_works_while_its_host_reaches_no_replica),
-        AT_CLIENT_HOST(a_client_host_finds_the_holder),
-        AT_CLIENT_HOST(a_client_host_leaves_a_suspended_holder),
-        AT_CLIENT_HOST(a_client_host_leaves_a_holder_that_reaches_no_replica),
-        AT_CLIENT_HOST(a_client_host_replaces_a_stalled_flow),
-        AT_CLIENT_HOST(a_client_host_learns_a_new_size),
-        AT_CLIENT_HOST(a_new_token_disconnects_the_client_of_a_client_host),
-        AT_CLIENT_HOST(a_removed_client_host_is_told_the_reason),
-        AT_CLIENT_HOST(a_client_host_reads_a_snapshot_through_another_front_end),
-        AT_CLIENT_HOST(a_client_host_waits_while_only_other_disks_answer),
-        AT_CLIENT_HOST(a_socket_shows_that_its_client_waits),
-        AT_CLIENT_HOST(a_socket_shows_the_code_of_its_last_refusal),
-        AT_CLIENT_HOST(the_socket_of_a_device_refuses_other_clients),
-    };
-    return cmocka_run_group_tests(tests, harness_buffers_make, harness_buffers_free);
-}
+EACH_TEST(WITH(with_client_host, end_client_host));
+ALL_TESTS(WITH(harness_buffers_make, harness_buffers_free));

@@ -2,7 +2,7 @@
 /* Tests how a standby serves its clients through the holder (docs/internals/failover.md). */
 #include "tests/lib/nbdserver/front_pair.h"
 
-static void a_standby_serves_through_the_holder(void **state)
+TEST(a_standby_serves_through_the_holder)
 {
     struct pair *p = pair_new(1);
     struct client a, b;
@@ -24,7 +24,7 @@ static void a_standby_serves_through_the_holder(void **state)
 }
 
 /* The end of a volume that has grown stays where it is while nobody holds it. */
-static void a_standby_that_waits_knows_the_size(void **state)
+TEST(a_standby_that_waits_knows_the_size)
 {
     struct pair *p = pair_new(8);
     struct client c;
@@ -60,7 +60,7 @@ static bool has_ended(void *user)
 
 /* It asked the holder in the middle of a shrink, which came to nothing: the replicas have no news,
  * and the volume is as large as it was. */
-static void a_standby_forgets_an_uncommitted_size(void **state)
+TEST(a_standby_forgets_an_uncommitted_size)
 {
     struct pair *p = pair_new(9);
     int err = 1;
@@ -102,7 +102,7 @@ static void a_standby_forgets_an_uncommitted_size(void **state)
 
 /* The holder dies, and with it most replicas: nobody is left whom a standby could ask, and its
  * clients were promised an end. */
-static void a_standby_reports_that_it_cannot_serve(void **state)
+TEST(a_standby_reports_that_it_cannot_serve)
 {
     struct pair *p = pair_new(11);
     struct client c;
@@ -130,7 +130,7 @@ static void a_standby_reports_that_it_cannot_serve(void **state)
     pair_free(p);
 }
 
-static void a_request_is_not_forwarded_twice(void **state)
+TEST(a_request_is_not_forwarded_twice)
 {
     struct pair *p = pair_new(2);
     struct client c;
@@ -152,7 +152,7 @@ static size_t count_outages(const struct pair *p, unsigned i)
     return n;
 }
 
-static void a_standby_has_an_outage_only_while_the_holder_is_silent(void **state)
+TEST(a_standby_has_an_outage_only_while_the_holder_is_silent)
 {
     struct pair *p = pair_new(3);
     sim_run_for(p->rig->world, 10 * NS_PER_S);
@@ -167,7 +167,7 @@ static void a_standby_has_an_outage_only_while_the_holder_is_silent(void **state
 }
 
 /* A remote client with an unanswered write is disconnected. The others notice only a pause. */
-static void a_standby_takes_over_with_its_clients(void **state)
+TEST(a_standby_takes_over_with_its_clients)
 {
     struct pair *p = pair_new(3);
     struct client quiet, reader, writer;
@@ -232,7 +232,7 @@ static void end_in_order(uint64_t seed)
 
 /* Nobody hears of an error: who knows of other front ends is not told "shutting down", but done
  * with and left. */
-static void a_holder_stops_cleanly(void **state)
+TEST(a_holder_stops_cleanly)
 {
     for (uint64_t seed = 1; seed <= 12; seed++)
         end_in_order(seed);
@@ -252,7 +252,7 @@ static void turn_away(struct listener *l, struct conn *conn)
 
 /* Whoever is at the holder's address has better things to do than to refuse a standby all the time.
  */
-static void a_refused_standby_retries_at_intervals(void **state)
+TEST(a_refused_standby_retries_at_intervals)
 {
     struct pair *p = pair_new(10);
     struct listener *l;
@@ -274,7 +274,7 @@ static void a_refused_standby_retries_at_intervals(void **state)
 }
 
 /* A holder that slept finds an old write in its socket, which must not reach its successor. */
-static void a_holder_that_wakes_up_undoes_nothing(void **state)
+TEST(a_holder_that_wakes_up_undoes_nothing)
 {
     struct pair *p = pair_new(4);
     struct client old, new;
@@ -329,7 +329,7 @@ static void abandon_and_repeat(uint64_t seed, unsigned stopped, uint64_t ns)
     pair_free(p);
 }
 
-static void a_resumed_front_end_drops_abandoned_requests(void **state)
+TEST(a_resumed_front_end_drops_abandoned_requests)
 {
     for (uint64_t seed = 40; seed < 48; seed++) {
         abandon_and_repeat(seed, 1, 4 * NS_PER_S);    /* the standby */
@@ -365,7 +365,7 @@ static void abandon_while_throttled(uint64_t seed, unsigned at)
     pair_free(p);
 }
 
-static void a_throttled_and_abandoned_write_undoes_nothing(void **state)
+TEST(a_throttled_and_abandoned_write_undoes_nothing)
 {
     for (uint64_t seed = 50; seed < 58; seed++) {
         abandon_while_throttled(seed, 0);
@@ -417,7 +417,7 @@ static void abandon_behind_a_stopped_standby(uint64_t seed, bool memory, bool lo
     pair_free(p);
 }
 
-static void a_standby_that_stopped_undoes_nothing(void **state)
+TEST(a_standby_that_stopped_undoes_nothing)
 {
     for (uint64_t seed = 60; seed < 68; seed++)
         abandon_behind_a_stopped_standby(seed, seed & 1, seed & 2);
@@ -425,7 +425,7 @@ static void a_standby_that_stopped_undoes_nothing(void **state)
 
 /* A standby that is being stopped still waits for the holder's answers, but not for clients that
  * are gone meanwhile. */
-static void a_standby_that_ends_undoes_nothing(void **state)
+TEST(a_standby_that_ends_undoes_nothing)
 {
     struct pair *p = pair_for_repeating(69, false);
     struct client old, waiting, new;
@@ -477,14 +477,14 @@ static void wait_behind_a_slow_holder(uint64_t seed, bool memory)
     pair_free(p);
 }
 
-static void a_client_behind_a_slow_holder_is_served(void **state)
+TEST(a_client_behind_a_slow_holder_is_served)
 {
     wait_behind_a_slow_holder(70, false);
     wait_behind_a_slow_holder(71, true);
 }
 
 /* A write that waits at a standby for a holder is forgotten with its client. */
-static void requests_of_a_disconnected_client_are_dropped(void **state)
+TEST(requests_of_a_disconnected_client_are_dropped)
 {
     struct pair *p = pair_new(5);
     struct client gone, other;
@@ -543,33 +543,9 @@ static void leave_a_standby(uint64_t seed, enum leaving how)
 }
 
 /* The writes before a DISC are executed before those of the next connection, or never. */
-static void a_client_that_left_a_standby_undoes_nothing(void **state)
+TEST(a_client_that_left_a_standby_undoes_nothing)
 {
     for (uint64_t seed = 80; seed < 88; seed++)
         for (enum leaving how = LEAVES_IN_PEACE; how <= LEAVES_WHILE_STOPPED; how++)
             leave_a_standby(seed, how);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_standby_serves_through_the_holder),
-        cmocka_unit_test(a_standby_that_waits_knows_the_size),
-        cmocka_unit_test(a_standby_forgets_an_uncommitted_size),
-        cmocka_unit_test(a_standby_reports_that_it_cannot_serve),
-        cmocka_unit_test(a_request_is_not_forwarded_twice),
-        cmocka_unit_test(a_standby_has_an_outage_only_while_the_holder_is_silent),
-        cmocka_unit_test(a_standby_takes_over_with_its_clients),
-        cmocka_unit_test(a_holder_stops_cleanly),
-        cmocka_unit_test(a_refused_standby_retries_at_intervals),
-        cmocka_unit_test(a_holder_that_wakes_up_undoes_nothing),
-        cmocka_unit_test(a_resumed_front_end_drops_abandoned_requests),
-        cmocka_unit_test(a_throttled_and_abandoned_write_undoes_nothing),
-        cmocka_unit_test(a_standby_that_stopped_undoes_nothing),
-        cmocka_unit_test(a_standby_that_ends_undoes_nothing),
-        cmocka_unit_test(a_client_behind_a_slow_holder_is_served),
-        cmocka_unit_test(requests_of_a_disconnected_client_are_dropped),
-        cmocka_unit_test(a_client_that_left_a_standby_undoes_nothing),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -142,31 +142,21 @@ static void run_load(uint64_t seed, unsigned trouble_one_in, bool slow)
     free(l);
 }
 
-static void clients_of_both_see_one_disk(void **state)
+TEST(clients_of_both_see_one_disk)
 {
     for (uint64_t seed = 100; seed < 110; seed++)
         run_load(seed, 0, false);
 }
 
 /* Holders throttle standbys. No write of a remote client is executed twice. */
-static void clients_of_slow_front_ends_see_one_disk(void **state)
+TEST(clients_of_slow_front_ends_see_one_disk)
 {
     for (uint64_t seed = 1300; seed < 1330; seed++)
         run_load(seed, seed % 2 ? 40 : 0, true);
 }
 
-static void clients_see_one_disk_while_front_ends_fail(void **state)
+TEST(clients_see_one_disk_while_front_ends_fail)
 {
     for (uint64_t seed = 1200; seed < 1260; seed++)
         run_load(seed, 12, false);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(clients_of_both_see_one_disk),
-        cmocka_unit_test(clients_of_slow_front_ends_see_one_disk),
-        cmocka_unit_test(clients_see_one_disk_while_front_ends_fail),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

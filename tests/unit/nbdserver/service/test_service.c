@@ -186,7 +186,7 @@ static void check_string(const json_t *o, const char *key, const char *want)
         fail_msg("%s: %s instead of %s", key, s ? s : "nothing", want);
 }
 
-static void the_status_lists_clients_volumes_and_replicas(void **state)
+TEST(the_status_lists_clients_volumes_and_replicas)
 {
     struct front f;
     struct client c;
@@ -222,7 +222,7 @@ static void the_status_lists_clients_volumes_and_replicas(void **state)
 }
 
 /* Whatever a replica says, or who answers at its address. */
-static void the_status_is_valid_with_any_text_from_replicas(void **state)
+TEST(the_status_is_valid_with_any_text_from_replicas)
 {
     struct front f;
     begin(&f, 10);
@@ -236,7 +236,7 @@ static void the_status_is_valid_with_any_text_from_replicas(void **state)
     end_within(&f, 10 * NS_PER_S);
 }
 
-static void the_operators_socket_takes_nothing_else(void **state)
+TEST(the_operators_socket_takes_nothing_else)
 {
     struct front f;
     struct asker a;
@@ -301,7 +301,7 @@ static bool is_closed(void *user)
     return ((struct asker *)user)->closed;
 }
 
-static void one_operator_too_many_is_dropped(void **state)
+TEST(one_operator_too_many_is_dropped)
 {
     struct front f;
     static struct asker a[SERVICE_CALLERS_MAX], more;
@@ -321,7 +321,7 @@ static void one_operator_too_many_is_dropped(void **state)
 }
 
 /* Whoever opens connections and says nothing keeps no operator out, and is gone after a while. */
-static void silent_operators_make_room(void **state)
+TEST(silent_operators_make_room)
 {
     struct front f;
     struct asker a[SERVER_PENDING_MAX];
@@ -346,7 +346,7 @@ static bool has_answered_5000(void *user)
 }
 
 /* A caller that does not read its replies is not read from, and gets all of them later. */
-static void unread_replies_do_not_pile_up(void **state)
+TEST(unread_replies_do_not_pile_up)
 {
     struct front f;
     struct asker a;
@@ -365,7 +365,7 @@ static void unread_replies_do_not_pile_up(void **state)
 }
 
 /* The client's request reaches no disk, and it is served when the network is back. */
-static void the_status_shows_clients_that_wait_for_a_lookup(void **state)
+TEST(the_status_shows_clients_that_wait_for_a_lookup)
 {
     struct front f;
     struct client c;
@@ -397,7 +397,7 @@ static size_t count_outages(struct front *f)
     return n;
 }
 
-static void the_status_lists_a_volume_without_service(void **state)
+TEST(the_status_lists_a_volume_without_service)
 {
     struct front f;
     begin(&f, 4);
@@ -418,7 +418,7 @@ static void the_status_lists_a_volume_without_service(void **state)
 
 /* ---- beginnings ---- */
 
-static void a_failure_to_serve_is_an_error(void **state)
+TEST(a_failure_to_serve_is_an_error)
 {
     struct front f;
     make(&f, 5);
@@ -440,7 +440,7 @@ static bool rival_is_attached(void *user)
     return ((struct front *)user)->rig->frontend[1].export->attached;
 }
 
-static void stopping_completes_requests_and_releases_the_volume(void **state)
+TEST(stopping_completes_requests_and_releases_the_volume)
 {
     struct front f;
     struct client c, late;
@@ -469,7 +469,7 @@ static void stopping_completes_requests_and_releases_the_volume(void **state)
     end_within(&f, 1);
 }
 
-static void without_a_majority_stopping_does_not_wait_for_ever(void **state)
+TEST(without_a_majority_stopping_does_not_wait_for_ever)
 {
     struct front f;
     struct client c;
@@ -495,7 +495,7 @@ static bool is_fenced(void *user)
     return ((struct front *)user)->fenced > 0;
 }
 
-static void clients_of_a_volume_that_another_took_are_dropped(void **state)
+TEST(clients_of_a_volume_that_another_took_are_dropped)
 {
     struct front f;
     struct client c;
@@ -520,21 +520,4 @@ static void clients_of_a_volume_that_another_took_are_dropped(void **state)
     end_within(&f, 10 * NS_PER_S);
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_status_lists_clients_volumes_and_replicas),
-        cmocka_unit_test(the_status_is_valid_with_any_text_from_replicas),
-        cmocka_unit_test(the_operators_socket_takes_nothing_else),
-        cmocka_unit_test(one_operator_too_many_is_dropped),
-        cmocka_unit_test(silent_operators_make_room),
-        cmocka_unit_test(unread_replies_do_not_pile_up),
-        cmocka_unit_test(the_status_shows_clients_that_wait_for_a_lookup),
-        cmocka_unit_test(the_status_lists_a_volume_without_service),
-        cmocka_unit_test(a_failure_to_serve_is_an_error),
-        cmocka_unit_test(stopping_completes_requests_and_releases_the_volume),
-        cmocka_unit_test(without_a_majority_stopping_does_not_wait_for_ever),
-        cmocka_unit_test(clients_of_a_volume_that_another_took_are_dropped),
-    };
-    return cmocka_run_group_tests(tests, harness_buffers_make, harness_buffers_free);
-}
+ALL_TESTS(WITH(harness_buffers_make, harness_buffers_free));

@@ -39,7 +39,7 @@ static uint64_t write_and_take(uint64_t offset, const uint8_t *data, uint32_t le
     return change(TABLE_SNAPSHOT, name, name);
 }
 
-static void every_front_end_exports_a_snapshot(void **state)
+TEST(every_front_end_exports_a_snapshot)
 {
     write_and_take(100, pattern, 2 * MIB, "a");
     write_and_take(0, pattern + 7, 3 * MIB, "b");
@@ -67,7 +67,7 @@ static void every_front_end_exports_a_snapshot(void **state)
     client_close(&b);
 }
 
-static void a_connection_keeps_its_snapshot_and_never_reads_zeroes(void **state)
+TEST(a_connection_keeps_its_snapshot_and_never_reads_zeroes)
 {
     write_and_take(0, pattern, 4096, "a");
     enter(&a, 1, "vol0@a");
@@ -84,7 +84,7 @@ static void a_connection_keeps_its_snapshot_and_never_reads_zeroes(void **state)
     client_close(&b);
 }
 
-static void a_member_that_is_behind_neither_resolves_nor_reads(void **state)
+TEST(a_member_that_is_behind_neither_resolves_nor_reads)
 {
     struct fake_replica *stale = &rig->replica[0];
     write_and_take(0, pattern, 4096, "a");
@@ -117,7 +117,7 @@ static void expect_success(struct snapshot_read *read, int error)
     assert_int_equal(error, 0);
 }
 
-static void members_are_found_although_the_manager_is_wrong(void **state)
+TEST(members_are_found_although_the_manager_is_wrong)
 {
     struct fake_replica *former = calloc_must(1, sizeof *former);
     struct node disk = {
@@ -175,7 +175,7 @@ static const char *names_in_replies(struct client *c, uint32_t option, const voi
     return names;
 }
 
-static void the_present_client_list_applies(void **state)
+TEST(the_present_client_list_applies)
 {
     write_and_take(0, pattern, 4096, "a");
     write_and_take(0, pattern, 4096, "b");
@@ -199,7 +199,7 @@ static void the_present_client_list_applies(void **state)
     client_close(&b);
 }
 
-static void a_slow_network_does_not_multiply_reads(void **state)
+TEST(a_slow_network_does_not_multiply_reads)
 {
     const unsigned n = 36; /* The last read waits for longer than the timeout of an attempt. */
     uint64_t n_reads = 0;
@@ -218,7 +218,7 @@ static void a_slow_network_does_not_multiply_reads(void **state)
     client_close(&a);
 }
 
-static void a_stop_ends_reads_that_wait(void **state)
+TEST(a_stop_ends_reads_that_wait)
 {
     write_and_take(0, pattern, 4096, "a");
     enter(&a, 1, "vol0@a");
@@ -264,7 +264,7 @@ static void take_three_snapshots(void)
     change(TABLE_BOOKMARK, "a", "");
 }
 
-static void a_snapshot_has_bitmaps_for_older_snapshots(void **state)
+TEST(a_snapshot_has_bitmaps_for_older_snapshots)
 {
     const uint32_t list = NBD_OPT_LIST_META_CONTEXT, set = NBD_OPT_SET_META_CONTEXT;
     take_three_snapshots();
@@ -312,7 +312,7 @@ static void ask_with_payload(uint32_t first_id, uint32_t second_id)
     client_send(&a, &payload, sizeof payload);
 }
 
-static void one_request_answers_several_contexts(void **state)
+TEST(one_request_answers_several_contexts)
 {
     take_three_snapshots();
     front[1].h.extended = true;
@@ -341,7 +341,7 @@ static void set_credits(uint64_t blocks)
     run_s(1);
 }
 
-static void a_rollback_keeps_the_volume_open_and_clients_out(void **state)
+TEST(a_rollback_keeps_the_volume_open_and_clients_out)
 {
     uint64_t slot = write_and_take(0, pattern, MIB, "a");
     write_and_take(0, pattern + 1, MIB, "b");
@@ -370,19 +370,5 @@ static void a_rollback_keeps_the_volume_open_and_clients_out(void **state)
     client_close(&b);
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        SCENARIO(every_front_end_exports_a_snapshot),
-        SCENARIO(a_connection_keeps_its_snapshot_and_never_reads_zeroes),
-        SCENARIO(a_member_that_is_behind_neither_resolves_nor_reads),
-        SCENARIO(members_are_found_although_the_manager_is_wrong),
-        SCENARIO(the_present_client_list_applies),
-        SCENARIO(a_slow_network_does_not_multiply_reads),
-        SCENARIO(a_stop_ends_reads_that_wait),
-        SCENARIO(a_snapshot_has_bitmaps_for_older_snapshots),
-        SCENARIO(one_request_answers_several_contexts),
-        SCENARIO(a_rollback_keeps_the_volume_open_and_clients_out),
-    };
-    return cmocka_run_group_tests(tests, harness_buffers_make, harness_buffers_free);
-}
+EACH_TEST(WITH(fronts_begin, fronts_end));
+ALL_TESTS(WITH(harness_buffers_make, harness_buffers_free));

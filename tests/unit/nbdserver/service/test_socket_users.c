@@ -127,7 +127,7 @@ static void expect_refused(int pid, const char *text)
     client_close(&c);
 }
 
-static void a_fenced_process_stays_fenced(void **state)
+TEST(a_fenced_process_stays_fenced)
 {
     assert_true(may_write(&a, GUEST));
     attach_again();
@@ -140,7 +140,7 @@ static void a_fenced_process_stays_fenced(void **state)
     assert_true(writes_once(SECOND));
 }
 
-static void a_path_does_not_lead_a_process_to_another_volume(void **state)
+TEST(a_path_does_not_lead_a_process_to_another_volume)
 {
     assert_true(writes_once(GUEST));
     crash_socket();
@@ -152,7 +152,7 @@ static void a_path_does_not_lead_a_process_to_another_volume(void **state)
     assert_true(writes_once(GUEST));
 }
 
-static void a_detach_fences_even_if_the_token_stays(void **state)
+TEST(a_detach_fences_even_if_the_token_stays)
 {
     assert_true(writes_once(GUEST));
     attachment_socket_fence(sock);
@@ -160,7 +160,7 @@ static void a_detach_fences_even_if_the_token_stays(void **state)
     expect_refused(GUEST, "is fenced");
 }
 
-static void an_unknown_process_at_a_stale_socket_is_fenced(void **state)
+TEST(an_unknown_process_at_a_stale_socket_is_fenced)
 {
     change_token();
     expect_refused(GUEST, "stale token");
@@ -168,7 +168,7 @@ static void an_unknown_process_at_a_stale_socket_is_fenced(void **state)
     expect_refused(GUEST, "is fenced");
 }
 
-static void an_unplugged_disk_can_be_plugged_in_again(void **state)
+TEST(an_unplugged_disk_can_be_plugged_in_again)
 {
     assert_true(may_write(&a, GUEST));
     send_request(&a, NBD_CMD_DISC, 0, 2, 0, 0);
@@ -178,7 +178,7 @@ static void an_unplugged_disk_can_be_plugged_in_again(void **state)
     assert_true(writes_once(GUEST));
 }
 
-static void a_reused_pid_is_a_new_process(void **state)
+TEST(a_reused_pid_is_a_new_process)
 {
     kernel.serial[GUEST] = 100;
     assert_true(writes_once(GUEST) && writes_once(SECOND));
@@ -193,7 +193,7 @@ static void a_reused_pid_is_a_new_process(void **state)
     assert_true(writes_once(GUEST) && writes_once(SECOND));
 }
 
-static void an_exclusive_socket_has_one_writing_process(void **state)
+TEST(an_exclusive_socket_has_one_writing_process)
 {
     assert_true(may_write(&a, GUEST) && may_write(&b, GUEST));
     client_close(&a);
@@ -205,7 +205,7 @@ static void an_exclusive_socket_has_one_writing_process(void **state)
     assert_true(writes_once(SECOND) && writes_once(THIRD));
 }
 
-static void the_writer_keeps_the_socket_while_it_reconnects(void **state)
+TEST(the_writer_keeps_the_socket_while_it_reconnects)
 {
     assert_true(may_write(&a, GUEST));
     restart_socket();
@@ -219,7 +219,7 @@ static void the_writer_keeps_the_socket_while_it_reconnects(void **state)
     assert_true(writes_once(SECOND));
 }
 
-static void a_process_that_cannot_be_stored_is_refused(void **state)
+TEST(a_process_that_cannot_be_stored_is_refused)
 {
     kernel.store_error = -ENOSPC;
     expect_refused(GUEST, "cannot record");
@@ -227,7 +227,7 @@ static void a_process_that_cannot_be_stored_is_refused(void **state)
     assert_true(writes_once(SECOND));
 }
 
-static void shared_sockets_and_devices_admit_more(void **state)
+TEST(shared_sockets_and_devices_admit_more)
 {
     is_exclusive = false;
     restart_socket();
@@ -238,24 +238,13 @@ static void shared_sockets_and_devices_admit_more(void **state)
     assert_true(writes_once(GUEST));
 }
 
-#define AT_SOCKET(f) cmocka_unit_test_setup_teardown(f, begin, end)
+EACH_TEST(WITH(begin, end));
+ALL_TESTS(WITH(harness_buffers_make, harness_buffers_free));
 
-int main(void)
+int main(int argc, char **argv)
 {
-    const struct CMUnitTest tests[] = {
-        AT_SOCKET(a_fenced_process_stays_fenced),
-        AT_SOCKET(a_path_does_not_lead_a_process_to_another_volume),
-        AT_SOCKET(a_detach_fences_even_if_the_token_stays),
-        AT_SOCKET(an_unknown_process_at_a_stale_socket_is_fenced),
-        AT_SOCKET(an_unplugged_disk_can_be_plugged_in_again),
-        AT_SOCKET(a_reused_pid_is_a_new_process),
-        AT_SOCKET(an_exclusive_socket_has_one_writing_process),
-        AT_SOCKET(the_writer_keeps_the_socket_while_it_reconnects),
-        AT_SOCKET(a_process_that_cannot_be_stored_is_refused),
-        AT_SOCKET(shared_sockets_and_devices_admit_more),
-    };
     int n_failed = 0;
     for (at = 0; at < 2; at++)
-        n_failed += cmocka_run_group_tests(tests, harness_buffers_make, harness_buffers_free);
+        n_failed += tests_run(argv[1]);
     return n_failed;
 }

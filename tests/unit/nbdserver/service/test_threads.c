@@ -103,7 +103,7 @@ static void end(struct front *f)
 
 /* ---- clients ---- */
 
-static void a_client_migrates_to_the_thread_of_its_volume(void **state)
+TEST(a_client_migrates_to_the_thread_of_its_volume)
 {
     struct front f;
     struct client c;
@@ -123,7 +123,7 @@ static void a_client_migrates_to_the_thread_of_its_volume(void **state)
 /* Haggling: each option that names an export is answered by the thread that has it, whoever was
  * asked before. */
 /* What it selected, and agreed on, is asked of one thread and used on another. */
-static void a_selected_context_goes_with_its_client(void **state)
+TEST(a_selected_context_goes_with_its_client)
 {
     struct front f;
     struct client c;
@@ -143,7 +143,7 @@ static void a_selected_context_goes_with_its_client(void **state)
     end(&f);
 }
 
-static void a_client_may_ask_for_one_volume_after_the_other(void **state)
+TEST(a_client_may_ask_for_one_volume_after_the_other)
 {
     static const char *const names[] = {"first", "vol0", "third"};
     for (uint64_t seed = 2; seed < 12; seed++) {
@@ -194,7 +194,7 @@ static bool is_moving(void *user)
     return atomic_load(&((struct front *)user)->service[1].nbd.n_arriving) > 0;
 }
 
-static void a_client_may_disconnect_while_it_migrates(void **state)
+TEST(a_client_may_disconnect_while_it_migrates)
 {
     for (uint64_t seed = 20; seed < 40; seed++) {
         struct front f;
@@ -211,7 +211,7 @@ static void a_client_may_disconnect_while_it_migrates(void **state)
     }
 }
 
-static void a_stopping_thread_refuses_a_migrating_client(void **state)
+TEST(a_stopping_thread_refuses_a_migrating_client)
 {
     for (uint64_t seed = 40; seed < 60; seed++) {
         struct front f;
@@ -228,7 +228,7 @@ static void a_stopping_thread_refuses_a_migrating_client(void **state)
     }
 }
 
-static void a_full_thread_refuses_a_migrating_client(void **state)
+TEST(a_full_thread_refuses_a_migrating_client)
 {
     struct front f;
     struct client c[3];
@@ -313,7 +313,7 @@ static int64_t number(const json_t *o, const char *key)
     return json_integer_value(json_object_get(o, key));
 }
 
-static void the_status_is_bounded_and_can_show_any_volume(void **state)
+TEST(the_status_is_bounded_and_can_show_any_volume)
 {
     struct front f;
     struct asker a;
@@ -339,7 +339,7 @@ static void the_status_is_bounded_and_can_show_any_volume(void **state)
     end(&f);
 }
 
-static void the_status_covers_all_threads(void **state)
+TEST(the_status_covers_all_threads)
 {
     static const char *const names[] = {"third", "first", "vol0"};
     struct front f;
@@ -385,7 +385,7 @@ static void the_status_covers_all_threads(void **state)
 
 /* One of them does nothing for a while, as if it were stuck in a system call: it is named, and what
  * it says later is nobody's. */
-static void a_thread_that_does_not_answer_is_named(void **state)
+TEST(a_thread_that_does_not_answer_is_named)
 {
     struct front f;
     struct asker a;
@@ -416,7 +416,7 @@ static void a_thread_that_does_not_answer_is_named(void **state)
     end(&f);
 }
 
-static void commands_go_to_the_thread_that_has_the_volume(void **state)
+TEST(commands_go_to_the_thread_that_has_the_volume)
 {
     struct front f;
     struct asker a;
@@ -439,19 +439,4 @@ static void commands_go_to_the_thread_that_has_the_volume(void **state)
     end(&f);
 }
 
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_client_migrates_to_the_thread_of_its_volume),
-        cmocka_unit_test(a_selected_context_goes_with_its_client),
-        cmocka_unit_test(a_client_may_ask_for_one_volume_after_the_other),
-        cmocka_unit_test(a_client_may_disconnect_while_it_migrates),
-        cmocka_unit_test(a_stopping_thread_refuses_a_migrating_client),
-        cmocka_unit_test(a_full_thread_refuses_a_migrating_client),
-        cmocka_unit_test(the_status_is_bounded_and_can_show_any_volume),
-        cmocka_unit_test(the_status_covers_all_threads),
-        cmocka_unit_test(a_thread_that_does_not_answer_is_named),
-        cmocka_unit_test(commands_go_to_the_thread_that_has_the_volume),
-    };
-    return cmocka_run_group_tests(tests, harness_buffers_make, harness_buffers_free);
-}
+ALL_TESTS(WITH(harness_buffers_make, harness_buffers_free));

@@ -1,12 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Tests which block locks conflict, and in which order they are granted. */
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdlib.h>
 
-#include <cmocka.h>
-
 #include "nbdserver/volume/block_lock.h"
+#include "tests/lib/test.h"
 
 struct owner {
     struct block_lock lock;
@@ -28,7 +25,7 @@ static void take(struct block_locks *t, struct owner *o, uint64_t block, uint64_
     o->held = block_lock_acquire(t, &o->lock, block, n, exclusive, on_granted);
 }
 
-static void test_shared_locks_are_compatible(void **state)
+TEST(test_shared_locks_are_compatible)
 {
     struct block_locks t;
     struct owner a, b;
@@ -41,7 +38,7 @@ static void test_shared_locks_are_compatible(void **state)
     assert_true(block_locks_empty(&t));
 }
 
-static void test_exclusive_waits_for_all_earlier(void **state)
+TEST(test_exclusive_waits_for_all_earlier)
 {
     struct block_locks t;
     struct owner a, b, x;
@@ -59,7 +56,7 @@ static void test_exclusive_waits_for_all_earlier(void **state)
     assert_true(block_locks_empty(&t));
 }
 
-static void test_neighbours_do_not_wait(void **state)
+TEST(test_neighbours_do_not_wait)
 {
     struct block_locks t;
     struct owner a, b, c;
@@ -72,7 +69,7 @@ static void test_neighbours_do_not_wait(void **state)
 
 /* A stream of whole-block writes must not starve a sub-block write: those that come after it wait
  * behind it. */
-static void test_fifo_fair(void **state)
+TEST(test_fifo_fair)
 {
     struct block_locks t;
     struct owner a, x, b, y;
@@ -93,7 +90,7 @@ static void test_fifo_fair(void **state)
     assert_true(y.held);
 }
 
-static void test_downgrade_lets_shared_follow_but_not_exclusive(void **state)
+TEST(test_downgrade_lets_shared_follow_but_not_exclusive)
 {
     struct block_locks t;
     struct owner x, b, y, c;
@@ -114,7 +111,7 @@ static void test_downgrade_lets_shared_follow_but_not_exclusive(void **state)
     assert_true(c.held);
 }
 
-static void test_cancel_while_waiting(void **state)
+TEST(test_cancel_while_waiting)
 {
     struct block_locks t;
     struct owner a, x, b;
@@ -159,7 +156,7 @@ static bool model_held(const struct model *m, unsigned i)
     return true;
 }
 
-static void test_random_against_model(void **state)
+TEST(test_random_against_model)
 {
     static struct owner o[OWNERS];
     static struct model m[OWNERS];
@@ -196,18 +193,4 @@ static void test_random_against_model(void **state)
         seed = keep;
     }
     assert_true(granted_later > 1000 && downgraded > 1000); /* the run has met what it is for */
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_shared_locks_are_compatible),
-        cmocka_unit_test(test_exclusive_waits_for_all_earlier),
-        cmocka_unit_test(test_neighbours_do_not_wait),
-        cmocka_unit_test(test_fifo_fair),
-        cmocka_unit_test(test_downgrade_lets_shared_follow_but_not_exclusive),
-        cmocka_unit_test(test_cancel_while_waiting),
-        cmocka_unit_test(test_random_against_model),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,14 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Rules for commands whose situations are too rare in the simulator. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
 
-#include <cmocka.h>
 #include <errno.h>
 
 #include "nbdserver/volume/rules.h"
+#include "tests/lib/test.h"
 
 /* Returns the label after a command that sets these flags during a rollback. */
 static struct label during_rollback(uint8_t flags)
@@ -24,14 +20,14 @@ static struct label during_rollback(uint8_t flags)
     return command.membership.label;
 }
 
-static void hiding_a_volume_ends_its_job(void **state)
+TEST(hiding_a_volume_ends_its_job)
 {
     struct label label = during_rollback(LABEL_HIDDEN);
     assert_int_equal(label.job, LABEL_JOB_NONE);
     assert_int_equal(label.rollback_state, ROLLBACK_PARTIAL);
 }
 
-static void another_command_keeps_the_job(void **state)
+TEST(another_command_keeps_the_job)
 {
     struct label label = during_rollback(0);
     assert_int_equal(label.job, LABEL_JOB_ROLLBACK);
@@ -49,19 +45,9 @@ static int take_snapshot(struct label label)
     return rules_check(&command.membership, NULL, &command, &why);
 }
 
-static void a_snapshot_waits_while_a_follower_may_have_its_id(void **state)
+TEST(a_snapshot_waits_while_a_follower_may_have_its_id)
 {
     assert_int_equal(take_snapshot((struct label){.unsettled_from = 5}), EAGAIN);
     assert_int_equal(take_snapshot((struct label){.recoveries = 1}), EAGAIN);
     assert_int_equal(take_snapshot((struct label){.recoveries = 1, .handled_recoveries = 1}), 0);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(hiding_a_volume_ends_its_job),
-        cmocka_unit_test(another_command_keeps_the_job),
-        cmocka_unit_test(a_snapshot_waits_while_a_follower_may_have_its_id),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,15 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Tests how requests are cut into pieces, and how the pieces are mapped to groups. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
 #include <stdlib.h>
-
-#include <cmocka.h>
 
 #include "nbdserver/volume/common/export.h"
 #include "nbdserver/volume/common/row_status.h"
+#include "tests/lib/test.h"
 
 #define FAR_BLOCK (UINT64_C(1) << 40)
 
@@ -27,7 +22,7 @@ static void check_pieces(uint64_t first, uint64_t end, uint32_t unit_blocks)
     assert_int_equal(rest.next, end);
 }
 
-static void pieces_cover_the_range_and_end_at_boundaries(void **state)
+TEST(pieces_cover_the_range_and_end_at_boundaries)
 {
     for (uint64_t first = FAR_BLOCK - 9; first < FAR_BLOCK + 9; first++)
         for (uint64_t n = 1; n < 26; n++)
@@ -35,7 +30,7 @@ static void pieces_cover_the_range_and_end_at_boundaries(void **state)
     check_pieces(1, UINT64_C(1) << 33, ENTRY_MAX_RANGE_BLOCKS);
 }
 
-static void the_blocks_of_a_read_match_its_buffers(void **state)
+TEST(the_blocks_of_a_read_match_its_buffers)
 {
     for (uint64_t offset = ENTRY_MAX_BYTES - 2; offset < ENTRY_MAX_BYTES + 2; offset++) {
         struct export_request r = {.op = EXPORT_READ, .offset = offset, .length = 32u << 20};
@@ -48,7 +43,7 @@ static void the_blocks_of_a_read_match_its_buffers(void **state)
     }
 }
 
-static void long_requests_without_data_are_shortened(void **state)
+TEST(long_requests_without_data_are_shortened)
 {
     struct export_request r = {.op = EXPORT_CACHE, .length = FAR_BLOCK * BLOCK_SIZE};
     assert_int_equal(export_blocks(&r).end, EXPORT_CACHE_MAX_BLOCKS);
@@ -56,7 +51,7 @@ static void long_requests_without_data_are_shortened(void **state)
     assert_int_equal(export_blocks(&r).end, UINT32_MAX);
 }
 
-static void a_single_group_keeps_the_block_numbers(void **state)
+TEST(a_single_group_keeps_the_block_numbers)
 {
     struct layout layout = layout_of(7, &(struct label){0});
     struct group_range to = layout_map(&layout, (struct block_range){FAR_BLOCK, UINT32_MAX});
@@ -71,7 +66,7 @@ static void a_single_group_keeps_the_block_numbers(void **state)
 static const struct membership wide = {
     .size_blocks = WIDE_BLOCKS, .label.span = {{1024, 2, 2, 3}, {4096, 3, 1, 1}, {2048, 3, 1, 8}}};
 
-static void the_addresses_of_each_group_are_dense(void **state)
+TEST(the_addresses_of_each_group_are_dense)
 {
     struct layout l = layout_of(1024, &wide.label);
     uint64_t next[WIDE_GROUPS] = {0};
@@ -93,7 +88,7 @@ static void the_addresses_of_each_group_are_dense(void **state)
     assert_int_equal(layout_index(&l, 1024 + 6), LAYOUT_NO_INDEX);
 }
 
-static void impossible_spans_are_refused(void **state)
+TEST(impossible_spans_are_refused)
 {
     struct membership m[] = {wide, wide, wide, wide, wide, wide, wide};
     m[0].size_blocks++;
@@ -126,7 +121,7 @@ static uint64_t answer(struct row_status *s, uint32_t i, const uint8_t *flags, u
     return row_volume_block(&s->row, s->ask[i].index, block);
 }
 
-static void merged_status_is_right_up_to_the_shortest_answer(void **state)
+TEST(merged_status_is_right_up_to_the_shortest_answer)
 {
     struct layout l = layout_of(1024, &wide.label);
     static uint8_t flags[WIDE_BLOCKS];
@@ -147,18 +142,4 @@ static void merged_status_is_right_up_to_the_shortest_answer(void **state)
         free(merged);
         row_status_free(&s);
     }
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(pieces_cover_the_range_and_end_at_boundaries),
-        cmocka_unit_test(the_blocks_of_a_read_match_its_buffers),
-        cmocka_unit_test(long_requests_without_data_are_shortened),
-        cmocka_unit_test(a_single_group_keeps_the_block_numbers),
-        cmocka_unit_test(the_addresses_of_each_group_are_dense),
-        cmocka_unit_test(impossible_spans_are_refused),
-        cmocka_unit_test(merged_status_is_right_up_to_the_shortest_answer),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

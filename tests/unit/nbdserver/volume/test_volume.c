@@ -1,20 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Tests a volume over fake replicas: request sizes, boundaries and the loss of the majority. */
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 
-#include <cmocka.h>
 #include <errno.h>
 
 #include "base/util/log.h"
 #include "base/util/mark.h"
 #include "tests/lib/nbdserver/volume_harness.h"
+#include "tests/lib/test.h"
 
 /* ---- the plain ways ---- */
 
-static void test_unwritten_reads_as_zero_pieces(void **state)
+TEST(test_unwritten_reads_as_zero_pieces)
 {
     struct rig *rig = rig_attached(1);
     struct request *q =
@@ -25,7 +23,7 @@ static void test_unwritten_reads_as_zero_pieces(void **state)
     rig_free(rig);
 }
 
-static void test_sizes_and_offsets(void **state)
+TEST(test_sizes_and_offsets)
 {
     static const struct {
         uint64_t offset;
@@ -62,7 +60,7 @@ static void test_sizes_and_offsets(void **state)
     rig_free(rig);
 }
 
-static void test_zero_and_trim(void **state)
+TEST(test_zero_and_trim)
 {
     struct rig *rig = rig_attached(3);
     write_value(rig, 0, (uint32_t)VOLUME_BYTES, 7);
@@ -93,7 +91,7 @@ static void test_zero_and_trim(void **state)
     rig_free(rig);
 }
 
-static void test_nothing_to_do_completes(void **state)
+TEST(test_nothing_to_do_completes)
 {
     struct rig *rig = rig_attached(4);
     static const enum export_op ops[] = {EXPORT_READ, EXPORT_WRITE, EXPORT_TRIM, EXPORT_ZERO,
@@ -108,7 +106,7 @@ static void test_nothing_to_do_completes(void **state)
 
 /* FLUSH covers what was answered before it, which is durable already: it never waits, not even
  * without a majority. */
-static void test_flush_is_free(void **state)
+TEST(test_flush_is_free)
 {
     struct rig *rig = rig_attached(5);
     write_value(rig, 0, 4096, 1);
@@ -127,7 +125,7 @@ static void test_flush_is_free(void **state)
 /* ---- sub-block writes ---- */
 
 /* Neighbours in one block, all at once: each keeps its bytes. */
-static void test_sub_block_writes_of_one_block(void **state)
+TEST(test_sub_block_writes_of_one_block)
 {
     struct rig *rig = rig_attached(60);
     for (unsigned i = 0; i < 64; i++)
@@ -143,7 +141,7 @@ static void test_sub_block_writes_of_one_block(void **state)
  * Either the later write wins as a whole, or the block contains the earlier write's bytes. No other
  * result is allowed.
  */
-static void test_sub_block_before_whole_block(void **state)
+TEST(test_sub_block_before_whole_block)
 {
     for (uint64_t seed = 61; seed < 81; seed++) {
         struct rig *rig = rig_attached(seed);
@@ -162,7 +160,7 @@ static void test_sub_block_before_whole_block(void **state)
 
 /* ---- majorities that come and go ---- */
 
-static void test_one_replica_lost_stalls_nothing(void **state)
+TEST(test_one_replica_lost_stalls_nothing)
 {
     for (unsigned lost = 0; lost < REPLICAS; lost++) {
         struct rig *rig = rig_attached(110 + lost);
@@ -207,7 +205,7 @@ static uint64_t longest_write_ns(struct rig *rig, struct fake_replica *victim, b
 
 /* The bound that tests/bench/kill_pause.py measures on real daemons, asserted here in virtual time.
  */
-static void test_replica_failure_delays_no_write_by_50_ms(void **state)
+TEST(test_replica_failure_delays_no_write_by_50_ms)
 {
     for (unsigned round = 0; round < 4 * REPLICAS; round++) {
         struct rig *rig = rig_attached(300 + round);
@@ -220,7 +218,7 @@ static void test_replica_failure_delays_no_write_by_50_ms(void **state)
     }
 }
 
-static void test_fail_after(void **state)
+TEST(test_fail_after)
 {
     struct rig *rig = rig_new(120);
     rig_start_frontend(rig, 0, 2 * NS_PER_S);
@@ -275,7 +273,7 @@ static uint64_t marked(const char *name)
  * The replicas were available all the time. The requests that waited while the front end slept are
  * answered, and no connection times out.
  */
-static void test_a_sleep_is_no_outage(void **state)
+TEST(test_a_sleep_is_no_outage)
 {
     struct rig *rig = rig_new(121);
     rig_start_frontend(rig, 0, 2 * NS_PER_S);
@@ -294,7 +292,7 @@ static void test_a_sleep_is_no_outage(void **state)
 }
 
 /* P11: gone before it got a slot: dropped, though its front end lives on. */
-static void test_abandoned_requests_get_no_slot(void **state)
+TEST(test_abandoned_requests_get_no_slot)
 {
     struct rig *rig = rig_attached(130);
     struct rig_frontend *f = &rig->frontend[0];
@@ -327,7 +325,7 @@ static void count_said(void *user, enum log_level level, const char *text)
         said->n += strstr(text, said->text) != NULL;
 }
 
-static void test_volume_that_was_never_created(void **state)
+TEST(test_volume_that_was_never_created)
 {
     struct rig *rig = rig_new(170);
     struct said said[] = {{"volume vol0 does not exist on a majority of its replicas: it was moved "
@@ -353,7 +351,7 @@ static void test_volume_that_was_never_created(void **state)
     rig_free(rig);
 }
 
-static void test_loss_and_return_of_the_majority_are_logged_once(void **state)
+TEST(test_loss_and_return_of_the_majority_are_logged_once)
 {
     struct rig *rig = rig_attached(171);
     struct said said[] = {{"volume vol0: no majority of the replicas answers; requests wait", 0},
@@ -385,7 +383,7 @@ static void test_loss_and_return_of_the_majority_are_logged_once(void **state)
 
 /* ---- links and ends ---- */
 
-static void test_wrong_identity_is_not_used(void **state)
+TEST(test_wrong_identity_is_not_used)
 {
     struct rig *rig = rig_new(170);
     rig->replica[1].identity.b[3] ^= 1; /* a new disk under the old name */
@@ -408,7 +406,7 @@ static void test_wrong_identity_is_not_used(void **state)
     rig_free(rig);
 }
 
-static void test_wrong_cluster_is_not_used(void **state)
+TEST(test_wrong_cluster_is_not_used)
 {
     struct rig *rig = rig_new(171);
     for (unsigned i = 0; i < 2; i++) {
@@ -423,7 +421,7 @@ static void test_wrong_cluster_is_not_used(void **state)
     rig_free(rig);
 }
 
-static void test_a_long_cause_ends_after_a_word(void **state)
+TEST(test_a_long_cause_ends_after_a_word)
 {
     struct rig *rig = rig_new(171);
     struct rig_frontend *f = &rig->frontend[0];
@@ -440,7 +438,7 @@ static void test_a_long_cause_ends_after_a_word(void **state)
 }
 
 /* A front end that dies in the middle of everything: no leak, no callback. */
-static void test_crash_of_the_front_end(void **state)
+TEST(test_crash_of_the_front_end)
 {
     struct rig *rig = rig_attached(172);
     struct rig_frontend *f = &rig->frontend[0];
@@ -467,29 +465,4 @@ static void test_crash_of_the_front_end(void **state)
     struct request *q = submit(&rig->frontend[1], EXPORT_WRITE, 0, 4096, NULL, 3, 0);
     assert_int_equal(await(rig, q), 0);
     rig_free(rig);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_unwritten_reads_as_zero_pieces),
-        cmocka_unit_test(test_sizes_and_offsets),
-        cmocka_unit_test(test_zero_and_trim),
-        cmocka_unit_test(test_nothing_to_do_completes),
-        cmocka_unit_test(test_flush_is_free),
-        cmocka_unit_test(test_sub_block_writes_of_one_block),
-        cmocka_unit_test(test_sub_block_before_whole_block),
-        cmocka_unit_test(test_one_replica_lost_stalls_nothing),
-        cmocka_unit_test(test_replica_failure_delays_no_write_by_50_ms),
-        cmocka_unit_test(test_fail_after),
-        cmocka_unit_test(test_a_sleep_is_no_outage),
-        cmocka_unit_test(test_abandoned_requests_get_no_slot),
-        cmocka_unit_test(test_volume_that_was_never_created),
-        cmocka_unit_test(test_loss_and_return_of_the_majority_are_logged_once),
-        cmocka_unit_test(test_wrong_identity_is_not_used),
-        cmocka_unit_test(test_wrong_cluster_is_not_used),
-        cmocka_unit_test(test_a_long_cause_ends_after_a_word),
-        cmocka_unit_test(test_crash_of_the_front_end),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

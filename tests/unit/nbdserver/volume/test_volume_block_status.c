@@ -1,14 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Tests BLOCK_STATUS and CACHE of a volume over fake replicas. */
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 
-#include <cmocka.h>
 #include <errno.h>
 
 #include "tests/lib/nbdserver/volume_harness.h"
+#include "tests/lib/test.h"
 
 static void expect_block_status(struct rig *rig, struct request *q,
                                 const struct export_extent *want, uint32_t n)
@@ -31,7 +29,7 @@ static struct rig *written(uint64_t seed)
     return rig;
 }
 
-static void test_block_status_stays_within_the_request(void **state)
+TEST(test_block_status_stays_within_the_request)
 {
     struct rig *rig = written(300);
     struct rig_frontend *f = &rig->frontend[0];
@@ -50,7 +48,7 @@ static void test_block_status_stays_within_the_request(void **state)
 }
 
 /* It is told as of the moment of the question or later, whoever is asked. */
-static void test_block_status_sees_acknowledged_writes(void **state)
+TEST(test_block_status_sees_acknowledged_writes)
 {
     struct rig *rig = rig_attached(301);
     rig->replica[1].durable_ns = (struct sim_range){30 * NS_PER_MS, 60 * NS_PER_MS};
@@ -69,7 +67,7 @@ static void test_block_status_sees_acknowledged_writes(void **state)
     rig_free(rig);
 }
 
-static void test_block_status_tries_another_replica(void **state)
+TEST(test_block_status_tries_another_replica)
 {
     struct rig *rig = written(302);
     const struct export_extent data[] = {{3 * BLOCK_SIZE, 0}};
@@ -94,7 +92,7 @@ static uint64_t cached(const struct rig *rig)
     return n;
 }
 
-static void test_cache_reaches_a_replica(void **state)
+TEST(test_cache_reaches_a_replica)
 {
     struct rig *rig = written(303);
     assert_int_equal(await(rig, submit(&rig->frontend[0], EXPORT_CACHE, 100, 1, NULL, 0, 0)), 0);
@@ -107,7 +105,7 @@ static void test_cache_reaches_a_replica(void **state)
     rig_free(rig);
 }
 
-static void test_cache_of_a_block_damaged_everywhere(void **state)
+TEST(test_cache_of_a_block_damaged_everywhere)
 {
     struct rig *rig = written(304);
     rig->replica[0].bad[3] = rig->replica[1].bad[3] = true;
@@ -121,7 +119,7 @@ static void test_cache_of_a_block_damaged_everywhere(void **state)
 }
 
 /* Nobody waits for the rest of what a client that is gone wanted. */
-static void test_cache_ends_with_its_client(void **state)
+TEST(test_cache_ends_with_its_client)
 {
     struct rig *rig = written(305);
     struct request *q = submit(&rig->frontend[0], EXPORT_CACHE, 0, 4 * MIB, NULL, 0, 0);
@@ -129,17 +127,4 @@ static void test_cache_ends_with_its_client(void **state)
     assert_int_equal(await(rig, q), 0);
     assert_int_equal(cached(rig), MIB / BLOCK_SIZE);
     rig_free(rig);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_block_status_stays_within_the_request),
-        cmocka_unit_test(test_block_status_sees_acknowledged_writes),
-        cmocka_unit_test(test_block_status_tries_another_replica),
-        cmocka_unit_test(test_cache_reaches_a_replica),
-        cmocka_unit_test(test_cache_of_a_block_damaged_everywhere),
-        cmocka_unit_test(test_cache_ends_with_its_client),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

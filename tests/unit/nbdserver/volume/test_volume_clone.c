@@ -1,16 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Clones, flattening and rollback (docs/internals/snapshots.md). */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
 #include <stdlib.h>
-
-#include <cmocka.h>
 
 #include "base/util/text.h"
 #include "nbdserver/volume/volume_internal.h"
 #include "tests/lib/nbdserver/volume_harness.h"
+#include "tests/lib/test.h"
 
 #define KIB UINT64_C(1024)
 
@@ -134,7 +129,7 @@ static void set_read_time(struct rig *rig, uint64_t ns)
 
 /* ---- clones ---- */
 
-static void a_chain_of_clones_reads_through_all_bases(void **state)
+TEST(a_chain_of_clones_reads_through_all_bases)
 {
     struct rig *rig[CLONE_DEPTH_MAX + 1] = {rig_attached(1)};
     struct image *image = image_copy(NULL);
@@ -153,7 +148,7 @@ static void a_chain_of_clones_reads_through_all_bases(void **state)
     free(image);
 }
 
-static void a_clone_that_grows_shows_no_old_data(void **state)
+TEST(a_clone_that_grows_shows_no_old_data)
 {
     struct rig *origin = rig_attached(2);
     write_value(origin, 0, VOLUME_BYTES, 1);
@@ -169,7 +164,7 @@ static void a_clone_that_grows_shows_no_old_data(void **state)
     rig_free(origin);
 }
 
-static void the_base_is_read_around_faults(void **state)
+TEST(the_base_is_read_around_faults)
 {
     struct rig *origin = rig_attached(3);
     write_value(origin, 0, VOLUME_BYTES, 1);
@@ -197,7 +192,7 @@ static void the_base_is_read_around_faults(void **state)
     rig_free(origin);
 }
 
-static void a_base_that_is_away_is_awaited_and_one_that_is_gone_fails(void **state)
+TEST(a_base_that_is_away_is_awaited_and_one_that_is_gone_fails)
 {
     struct rig *origin = rig_attached(4);
     write_value(origin, 0, MIB, 1);
@@ -225,7 +220,7 @@ static int trim(struct rig *rig, uint64_t offset, uint32_t length)
     return await(rig, submit(rig->frontend, EXPORT_TRIM, offset, length, NULL, 0, 0));
 }
 
-static void a_trim_of_holes_makes_no_entry(void **state)
+TEST(a_trim_of_holes_makes_no_entry)
 {
     struct rig *rig = rig_attached(5);
     write_value(rig, MIB + 8 * KIB, 4 * KIB, 1);
@@ -244,7 +239,7 @@ static void a_trim_of_holes_makes_no_entry(void **state)
     rig_free(rig);
 }
 
-static void a_trim_of_a_hole_follows_a_write_under_way(void **state)
+TEST(a_trim_of_a_hole_follows_a_write_under_way)
 {
     struct rig *rig = rig_attached(5);
     struct rig *clone = rig_clone(rig);
@@ -260,7 +255,7 @@ static void a_trim_of_a_hole_follows_a_write_under_way(void **state)
     rig_free(rig);
 }
 
-static void a_trim_that_frees_enough_needs_no_credit(void **state)
+TEST(a_trim_that_frees_enough_needs_no_credit)
 {
     struct rig *rig = rig_attached(5);
     write_value(rig, 0, 2 * MIB, 1);
@@ -277,7 +272,7 @@ static void a_trim_that_frees_enough_needs_no_credit(void **state)
     rig_free(rig);
 }
 
-static void a_trim_needs_space_only_where_it_may_free_nothing(void **state)
+TEST(a_trim_needs_space_only_where_it_may_free_nothing)
 {
     struct rig *rig = rig_attached(5);
     write_value(rig, 0, MIB, 1);
@@ -300,7 +295,7 @@ static void a_trim_needs_space_only_where_it_may_free_nothing(void **state)
 
 /* ---- flattening ---- */
 
-static void flattening_keeps_what_clients_write_meanwhile(void **state)
+TEST(flattening_keeps_what_clients_write_meanwhile)
 {
     for (uint64_t seed = 10; seed < 14; seed++) {
         struct rig *origin = rig_attached(seed);
@@ -327,7 +322,7 @@ static void flattening_keeps_what_clients_write_meanwhile(void **state)
     }
 }
 
-static void flattening_waits_for_a_write_in_flight(void **state)
+TEST(flattening_waits_for_a_write_in_flight)
 {
     struct rig *origin = rig_attached(20);
     write_value(origin, 0, MIB, 1);
@@ -343,7 +338,7 @@ static void flattening_waits_for_a_write_in_flight(void **state)
     rig_free(origin);
 }
 
-static void a_read_outlasts_the_flattening(void **state)
+TEST(a_read_outlasts_the_flattening)
 {
     struct rig *origin = rig_attached(21);
     write_value(origin, 0, MIB, 1);
@@ -360,7 +355,7 @@ static void a_read_outlasts_the_flattening(void **state)
     rig_free(origin);
 }
 
-static void flattening_excludes_snapshots_and_waits_for_space(void **state)
+TEST(flattening_excludes_snapshots_and_waits_for_space)
 {
     struct rig *origin = rig_attached(22);
     write_value(origin, 2 * MIB, MIB, 1);
@@ -392,7 +387,7 @@ static void flattening_excludes_snapshots_and_waits_for_space(void **state)
     rig_free(origin);
 }
 
-static void retained_entries_of_a_job_keep_only_their_own_blocks(void **state)
+TEST(retained_entries_of_a_job_keep_only_their_own_blocks)
 {
     struct rig *origin = rig_attached(23);
     for (uint64_t at = 0; at < VOLUME_BYTES; at += MIB)
@@ -412,7 +407,7 @@ static void retained_entries_of_a_job_keep_only_their_own_blocks(void **state)
 
 /* ---- rollback ---- */
 
-static void a_rollback_is_continued_or_replaced_at_any_time(void **state)
+TEST(a_rollback_is_continued_or_replaced_at_any_time)
 {
     struct rig *origin = rig_attached(30);
     struct image *image = image_copy(NULL), *saved[2];
@@ -446,7 +441,7 @@ static void a_rollback_is_continued_or_replaced_at_any_time(void **state)
     free(saved[1]);
 }
 
-static void a_rollback_serves_no_client_and_keeps_its_snapshot(void **state)
+TEST(a_rollback_serves_no_client_and_keeps_its_snapshot)
 {
     struct rig *rig = rig_attached(31);
     write_value(rig, 0, VOLUME_BYTES, 1);
@@ -490,7 +485,7 @@ static void set_bad(struct rig *rig, uint64_t block, bool bad)
         rig->replica[i].bad[block] = bad;
 }
 
-static void a_rollback_that_fails_its_check_changes_nothing(void **state)
+TEST(a_rollback_that_fails_its_check_changes_nothing)
 {
     struct rig *rig = rig_attached(32);
     write_value(rig, 0, 3 * MIB, 1);
@@ -515,7 +510,7 @@ static void a_rollback_that_fails_its_check_changes_nothing(void **state)
     rig_free(rig);
 }
 
-static void only_a_cancellation_opens_a_partly_restored_volume(void **state)
+TEST(only_a_cancellation_opens_a_partly_restored_volume)
 {
     struct rig *rig = rig_attached(33);
     write_value(rig, 0, 2 * MIB, 1);
@@ -537,28 +532,4 @@ static void only_a_cancellation_opens_a_partly_restored_volume(void **state)
     set_credits(rig, 10000);
     check_value(rig, MIB, MIB, 2);
     rig_free(rig);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_chain_of_clones_reads_through_all_bases),
-        cmocka_unit_test(a_clone_that_grows_shows_no_old_data),
-        cmocka_unit_test(the_base_is_read_around_faults),
-        cmocka_unit_test(a_base_that_is_away_is_awaited_and_one_that_is_gone_fails),
-        cmocka_unit_test(a_trim_of_holes_makes_no_entry),
-        cmocka_unit_test(a_trim_of_a_hole_follows_a_write_under_way),
-        cmocka_unit_test(a_trim_that_frees_enough_needs_no_credit),
-        cmocka_unit_test(a_trim_needs_space_only_where_it_may_free_nothing),
-        cmocka_unit_test(flattening_keeps_what_clients_write_meanwhile),
-        cmocka_unit_test(flattening_waits_for_a_write_in_flight),
-        cmocka_unit_test(a_read_outlasts_the_flattening),
-        cmocka_unit_test(flattening_excludes_snapshots_and_waits_for_space),
-        cmocka_unit_test(retained_entries_of_a_job_keep_only_their_own_blocks),
-        cmocka_unit_test(a_rollback_is_continued_or_replaced_at_any_time),
-        cmocka_unit_test(a_rollback_serves_no_client_and_keeps_its_snapshot),
-        cmocka_unit_test(a_rollback_that_fails_its_check_changes_nothing),
-        cmocka_unit_test(only_a_cancellation_opens_a_partly_restored_volume),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

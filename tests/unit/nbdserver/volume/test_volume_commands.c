@@ -1,15 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Commands that open a volume or change its label (docs/internals/protocol.md#commands). */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
-
-#include <cmocka.h>
 
 #include "base/util/text.h"
 #include "nbdserver/volume/volume_internal.h"
 #include "tests/lib/nbdserver/volume_harness.h"
+#include "tests/lib/test.h"
 
 static struct group_command attachment(struct rig *rig, const char *host)
 {
@@ -36,7 +31,7 @@ static struct group_command opening(struct rig *rig)
     return (struct group_command){.verb = COMMAND_OPEN, .membership = rig->members};
 }
 
-static void commands_wait_for_no_regular_beat(void **state)
+TEST(commands_wait_for_no_regular_beat)
 {
     struct rig *rig = rig_new(1);
     uint64_t began = sim_now(rig->world);
@@ -58,7 +53,7 @@ static void commands_wait_for_no_regular_beat(void **state)
     rig_free(rig);
 }
 
-static void an_open_says_why_it_fails(void **state)
+TEST(an_open_says_why_it_fails)
 {
     struct rig *rig = rig_new(2);
     struct group_command o = opening(rig);
@@ -86,7 +81,7 @@ static void an_open_says_why_it_fails(void **state)
     rig_free(rig);
 }
 
-static void illegal_labels_are_refused(void **state)
+TEST(illegal_labels_are_refused)
 {
     struct rig *rig = rig_attached(3);
     struct group_command o[7];
@@ -105,7 +100,7 @@ static void illegal_labels_are_refused(void **state)
     rig_free(rig);
 }
 
-static void deletion_needs_an_unused_volume_and_is_final(void **state)
+TEST(deletion_needs_an_unused_volume_and_is_final)
 {
     struct rig *rig = rig_attached(4);
     struct rig_frontend *f = &rig->frontend[0];
@@ -135,7 +130,7 @@ static void set_credits(struct rig *rig, uint64_t blocks)
     sim_run_for(rig->world, NS_PER_S);
 }
 
-static void a_label_passes_waiting_writes_and_a_new_token_drops_them(void **state)
+TEST(a_label_passes_waiting_writes_and_a_new_token_drops_them)
 {
     struct rig *rig = rig_attached(5);
     set_credits(rig, 0);
@@ -155,7 +150,7 @@ static void a_label_passes_waiting_writes_and_a_new_token_drops_them(void **stat
     rig_free(rig);
 }
 
-static void the_catalog_needs_no_credit(void **state)
+TEST(the_catalog_needs_no_credit)
 {
     struct rig *rig = rig_new(6);
     for (unsigned i = 0; i < REPLICAS; i++)
@@ -167,7 +162,7 @@ static void the_catalog_needs_no_credit(void **state)
     rig_free(rig);
 }
 
-static void no_client_is_admitted_while_a_label_is_in_doubt(void **state)
+TEST(no_client_is_admitted_while_a_label_is_in_doubt)
 {
     struct rig *rig = rig_attached(7);
     struct volume *v = rig->frontend[0].volume;
@@ -184,7 +179,7 @@ static void no_client_is_admitted_while_a_label_is_in_doubt(void **state)
 }
 
 /* Only ETIMEDOUT may leave the outcome open. */
-static void the_reply_is_true_whenever_the_volume_closes(void **state)
+TEST(the_reply_is_true_whenever_the_volume_closes)
 {
     unsigned n_open = 0, n_done = 0;
     for (uint64_t us = 0; us < 30000; us += us / 4 + 20) {
@@ -207,19 +202,4 @@ static void the_reply_is_true_whenever_the_volume_closes(void **state)
         rig_free(rig);
     }
     assert_true(n_open > 0 && n_done > 0);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(commands_wait_for_no_regular_beat),
-        cmocka_unit_test(an_open_says_why_it_fails),
-        cmocka_unit_test(illegal_labels_are_refused),
-        cmocka_unit_test(deletion_needs_an_unused_volume_and_is_final),
-        cmocka_unit_test(a_label_passes_waiting_writes_and_a_new_token_drops_them),
-        cmocka_unit_test(the_catalog_needs_no_credit),
-        cmocka_unit_test(no_client_is_admitted_while_a_label_is_in_doubt),
-        cmocka_unit_test(the_reply_is_true_whenever_the_volume_closes),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,17 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Tests successful and failed takeovers of a volume by another front end. */
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdlib.h>
 
-#include <cmocka.h>
 #include <errno.h>
 
 #include "tests/lib/nbdserver/volume_harness.h"
+#include "tests/lib/test.h"
 
 /* ---- another front end ---- */
 
-static void test_second_front_end_is_told_who_holds_it(void **state)
+TEST(test_second_front_end_is_told_who_holds_it)
 {
     struct rig *rig = rig_attached(150);
     write_value(rig, 0, 4096, 1);
@@ -44,7 +42,7 @@ static void partition_first(struct rig *rig, bool on)
 
 /* P7: the first front end is cut off, the second takes over, the first comes back: all its requests
  * fail, its clients are dropped, and it waits to attach as somebody new. */
-static void test_fenced(void **state)
+TEST(test_fenced)
 {
     struct rig *rig = rig_attached(151);
     struct rig_frontend *first = &rig->frontend[0], *second = &rig->frontend[1];
@@ -86,7 +84,7 @@ static void test_fenced(void **state)
 
 /* Many times back and forth with requests in flight: what was answered with success by either is
  * what stands there. */
-static void test_back_and_forth(void **state)
+TEST(test_back_and_forth)
 {
     struct rig *rig = rig_attached(152);
     uint8_t value = 1;
@@ -156,7 +154,7 @@ static void intruder_closed(struct wire_peer *p, int err, const char *reason)
 static const struct wire_handler intruder_wire = {
     .on_open = intruder_open, .on_msg = intruder_msg, .on_closed = intruder_closed};
 
-static void test_foreign_ballot_without_session(void **state)
+TEST(test_foreign_ballot_without_session)
 {
     for (uint64_t seed = 160; seed < 170; seed++) {
         struct rig *rig = rig_attached(seed);
@@ -194,7 +192,7 @@ static void test_foreign_ballot_without_session(void **state)
 /* A sub-block write and a whole-block write of the same block, both with slots that the new log
  * does not hold: they are proposed again in the same order, or the merged block would bury the
  * later write. */
-static void test_unplaced_writes_keep_their_order(void **state)
+TEST(test_unplaced_writes_keep_their_order)
 {
     for (uint64_t seed = 165; seed < 170; seed++) {
         struct rig *rig = rig_attached(seed);
@@ -232,16 +230,4 @@ static void test_unplaced_writes_keep_their_order(void **state)
         sim_reactor_crash(in.sim, SIM_KILL);
         rig_free(rig);
     }
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_second_front_end_is_told_who_holds_it),
-        cmocka_unit_test(test_fenced),
-        cmocka_unit_test(test_back_and_forth),
-        cmocka_unit_test(test_foreign_ballot_without_session),
-        cmocka_unit_test(test_unplaced_writes_keep_their_order),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,16 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The life of a volume in a process: closing, memory, time limits and changes of the address book.
  */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
-
-#include <cmocka.h>
 
 #include "base/util/text.h"
 #include "nbdserver/volume/volume_internal.h"
 #include "tests/lib/nbdserver/volume_harness.h"
+#include "tests/lib/test.h"
 
 /* An owner that reads, changes the token, and closes the volume inside its n-th callback. */
 struct owner {
@@ -71,7 +66,7 @@ static void evict_clients(void *user, const struct group_command *command)
     count_down(user);
 }
 
-static void a_volume_may_close_in_any_callback(void **state)
+TEST(a_volume_may_close_in_any_callback)
 {
     struct rig *rig = rig_new(1);
     struct sim_reactor *sim = sim_reactor_new(rig->world, "owner", 16 * MIB);
@@ -101,7 +96,7 @@ static void a_volume_may_close_in_any_callback(void **state)
     rig_free(rig);
 }
 
-static void an_idle_volume_returns_memory_to_the_budget(void **state)
+TEST(an_idle_volume_returns_memory_to_the_budget)
 {
     struct rig *rig = rig_new(2);
     struct volume_budget budget = {.limit_bytes = 8 * MIB};
@@ -120,7 +115,7 @@ static void an_idle_volume_returns_memory_to_the_budget(void **state)
     assert_true(budget.used_bytes == 6 * MIB && budget.n_users == 3);
 }
 
-static void a_closing_volume_waits_for_a_member_with_a_small_window(void **state)
+TEST(a_closing_volume_waits_for_a_member_with_a_small_window)
 {
     struct rig *rig = rig_new(4);
     struct fake_replica *slow = &rig->replica[2];
@@ -138,7 +133,7 @@ static void a_closing_volume_waits_for_a_member_with_a_small_window(void **state
     rig_free(rig);
 }
 
-static void a_volume_follows_the_book(void **state)
+TEST(a_volume_follows_the_book)
 {
     struct rig *rig = rig_new(3);
     struct node self = {
@@ -178,7 +173,7 @@ static void a_volume_follows_the_book(void **state)
 }
 
 /* Each request has its own time limit, however long the majority has been lost. */
-static void no_request_fails_before_its_time_limit(void **state)
+TEST(no_request_fails_before_its_time_limit)
 {
     const uint64_t limit_ns = 10 * NS_PER_S;
     struct request *requests[8];
@@ -203,16 +198,4 @@ static void no_request_fails_before_its_time_limit(void **state)
     for (unsigned i = 0; i < REPLICAS; i++)
         heal(rig, 0, i);
     rig_free(rig);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_volume_may_close_in_any_callback),
-        cmocka_unit_test(an_idle_volume_returns_memory_to_the_budget),
-        cmocka_unit_test(a_closing_volume_waits_for_a_member_with_a_small_window),
-        cmocka_unit_test(a_volume_follows_the_book),
-        cmocka_unit_test(no_request_fails_before_its_time_limit),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

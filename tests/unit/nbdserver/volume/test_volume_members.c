@@ -1,18 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* A volume's members: learners, changes of the voters under load, old hints and recoveries. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
 #include <stdlib.h>
 
-#include <cmocka.h>
 #include <errno.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "nbdserver/volume/volume_internal.h"
 #include "tests/lib/nbdserver/volume_harness.h"
+#include "tests/lib/test.h"
 
 struct test {
     struct rig *rig;
@@ -126,7 +122,7 @@ static void complete(struct test *t)
     assert_true(status_has(t, "\"learner_state\":\"complete\""));
 }
 
-static void a_disk_is_replaced_while_the_volume_serves(void **state)
+TEST(a_disk_is_replaced_while_the_volume_serves)
 {
     struct test *t = *state;
     start(t);
@@ -176,7 +172,7 @@ static void replace(struct test *t)
 
 /* Two who change the voters at once: the later one has to look again, or it would undo what the
  * earlier one did. */
-static void a_change_needs_the_current_membership(void **state)
+TEST(a_change_needs_the_current_membership)
 {
     struct test *t = *state;
     start(t);
@@ -196,7 +192,7 @@ static void a_change_needs_the_current_membership(void **state)
     assert_int_equal(ask_of(t, &two, slot_in_force(t)), 0);
 }
 
-static void a_new_front_end_finds_a_voter_that_its_hint_does_not_name(void **state)
+TEST(a_new_front_end_finds_a_voter_that_its_hint_does_not_name)
 {
     struct test *t = *state;
     replace(t);
@@ -210,7 +206,7 @@ static void a_new_front_end_finds_a_voter_that_its_hint_does_not_name(void **sta
     assert_true(status_has(t, "replica-4"));
 }
 
-static void a_voter_is_found_when_the_book_has_its_address(void **state)
+TEST(a_voter_is_found_when_the_book_has_its_address)
 {
     struct test *t = *state;
     replace(t);
@@ -227,7 +223,7 @@ static void a_voter_is_found_when_the_book_has_its_address(void **state)
 
 /* The new voter is in the stream and acknowledges nothing: writes wait for the change no longer
  * than a second. */
-static void a_failed_change_blocks_writes_only_briefly(void **state)
+TEST(a_failed_change_blocks_writes_only_briefly)
 {
     struct test *t = *state;
     start(t);
@@ -249,7 +245,7 @@ static void a_failed_change_blocks_writes_only_briefly(void **state)
 }
 
 /* A learner whose change is abandoned is released, and may join again. */
-static void learners_come_and_go(void **state)
+TEST(learners_come_and_go)
 {
     struct test *t = *state;
     start(t);
@@ -269,7 +265,7 @@ static void learners_come_and_go(void **state)
 
 /* One disk after the other fails in the same place while the front end lives: what is gone takes no
  * room for ever. */
-static void a_disk_may_be_replaced_any_number_of_times(void **state)
+TEST(a_disk_may_be_replaced_any_number_of_times)
 {
     struct test *t = *state;
     start(t);
@@ -292,7 +288,7 @@ static void a_disk_may_be_replaced_any_number_of_times(void **state)
     assert_int_equal(n, REPLICAS);
 }
 
-static void impossible_requests_are_refused(void **state)
+TEST(impossible_requests_are_refused)
 {
     struct test *t = *state;
     start(t);
@@ -312,7 +308,7 @@ static void impossible_requests_are_refused(void **state)
     assert_int_equal(ask(t, &t->rig->members), 0);
 }
 
-static void the_next_holder_knows_the_learners(void **state)
+TEST(the_next_holder_knows_the_learners)
 {
     struct test *t = *state;
     start(t);
@@ -322,7 +318,7 @@ static void the_next_holder_knows_the_learners(void **state)
     complete(t);
 }
 
-static void a_learner_votes_soon_after_its_creation(void **state)
+TEST(a_learner_votes_soon_after_its_creation)
 {
     struct test *t = *state;
     start(t);
@@ -338,7 +334,7 @@ static void a_learner_votes_soon_after_its_creation(void **state)
 }
 
 /* A DROP may be on its way to this learner. Its link lingers, so only the list excludes it. */
-static void a_learner_that_was_given_up_never_votes(void **state)
+TEST(a_learner_that_was_given_up_never_votes)
 {
     struct test *t = *state;
     start(t);
@@ -352,7 +348,7 @@ static void a_learner_that_was_given_up_never_votes(void **state)
 }
 
 /* Replica 3 misses that replica 1 is voted out. Later, the disk of replica 1 learns again. */
-static void a_new_member_does_not_vote_for_its_predecessor(void **state)
+TEST(a_new_member_does_not_vote_for_its_predecessor)
 {
     struct test *t = *state;
     struct rig *rig = t->rig;
@@ -379,7 +375,7 @@ static void a_new_member_does_not_vote_for_its_predecessor(void **state)
     rig_attach(rig, 1);
 }
 
-static void members_from_before_a_recovery_never_count(void **state)
+TEST(members_from_before_a_recovery_never_count)
 {
     struct test *t = *state;
     struct rig *rig = t->rig;
@@ -412,24 +408,4 @@ static void members_from_before_a_recovery_never_count(void **state)
     assert_false(rig->frontend[0].export->attached);
 }
 
-#define T(f) cmocka_unit_test_setup_teardown(f, setup, teardown)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        T(a_disk_is_replaced_while_the_volume_serves),
-        T(a_change_needs_the_current_membership),
-        T(a_new_front_end_finds_a_voter_that_its_hint_does_not_name),
-        T(a_voter_is_found_when_the_book_has_its_address),
-        T(a_failed_change_blocks_writes_only_briefly),
-        T(learners_come_and_go),
-        T(a_disk_may_be_replaced_any_number_of_times),
-        T(impossible_requests_are_refused),
-        T(the_next_holder_knows_the_learners),
-        T(a_learner_votes_soon_after_its_creation),
-        T(a_learner_that_was_given_up_never_votes),
-        T(a_new_member_does_not_vote_for_its_predecessor),
-        T(members_from_before_a_recovery_never_count),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(setup, teardown));

@@ -1,13 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Checks overlapping requests against a model of each byte, while replicas fail and return. */
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdlib.h>
-
-#include <cmocka.h>
 
 #include "tests/lib/nbdserver/byte_history.h"
 #include "tests/lib/nbdserver/volume_harness.h"
+#include "tests/lib/test.h"
 
 /* ---- the model: many overlapping requests at once, any order of completion ---- */
 
@@ -160,7 +157,7 @@ static void run_load(uint64_t seed, unsigned phases, unsigned max_open,
     free(l);
 }
 
-static void test_model_calm(void **state)
+TEST(test_model_calm)
 {
     for (uint64_t seed = 10; seed < 16; seed++)
         run_load(seed, 3, 4 + (unsigned)seed % 3 * 14, NULL);
@@ -187,7 +184,7 @@ static void lose_and_return(struct load *l)
     }
 }
 
-static void test_model_replicas_come_and_go(void **state)
+TEST(test_model_replicas_come_and_go)
 {
     for (uint64_t seed = 30; seed < 36; seed++)
         run_load(seed, 3, 20, lose_and_return);
@@ -205,7 +202,7 @@ static void lose_all(struct load *l)
             fake_replica_drop_connections(&l->rig->replica[i]);
 }
 
-static void test_model_all_links_break(void **state)
+TEST(test_model_all_links_break)
 {
     for (uint64_t seed = 40; seed < 46; seed++)
         run_load(seed, 3, 20, lose_all);
@@ -231,7 +228,7 @@ static void rot(struct load *l)
     l->rig->replica[draw(l, REPLICAS)].behind += 2;
 }
 
-static void test_model_rot(void **state)
+TEST(test_model_rot)
 {
     for (uint64_t seed = 50; seed < 54; seed++)
         run_load(seed, 2, 16, rot);
@@ -256,20 +253,8 @@ static void fill_up(struct load *l)
         sim_run_for(l->rig->world, NS_PER_S);
 }
 
-static void test_model_full(void **state)
+TEST(test_model_full)
 {
     for (uint64_t seed = 60; seed < 68; seed++)
         run_load(seed, 3, 20, fill_up);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_model_calm),
-        cmocka_unit_test(test_model_replicas_come_and_go),
-        cmocka_unit_test(test_model_all_links_break),
-        cmocka_unit_test(test_model_rot),
-        cmocka_unit_test(test_model_full),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,13 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The holder counts nothing from a disk that went back in time (docs/internals/stamps.md). */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-
-#include <cmocka.h>
 
 #include "base/util/log.h"
 #include "tests/lib/nbdserver/volume_harness.h"
+#include "tests/lib/test.h"
 
 #define WATCH_NS (10 * NS_PER_S)
 
@@ -22,7 +18,7 @@ static struct rig *begin(uint64_t seed)
     return rig;
 }
 
-static void a_new_connection_must_pass_the_stamp_of_the_last_write(void **state)
+TEST(a_new_connection_must_pass_the_stamp_of_the_last_write)
 {
     struct rig *rig = begin(1);
     rig_attach(rig, 0);
@@ -40,7 +36,7 @@ static void a_new_connection_must_pass_the_stamp_of_the_last_write(void **state)
 
 /* The suspect's promise comes first. No session start may follow from it, not even at the other
  * replica. */
-static void a_promise_does_not_count_before_the_stamp_in_another_has_passed(void **state)
+TEST(a_promise_does_not_count_before_the_stamp_in_another_has_passed)
 {
     for (uint64_t seed = 1; seed <= 10; seed++) {
         struct rig *rig = begin(seed);
@@ -56,7 +52,7 @@ static void a_promise_does_not_count_before_the_stamp_in_another_has_passed(void
     }
 }
 
-static void a_release_passes_on_the_stamp_of_the_last_write(void **state)
+TEST(a_release_passes_on_the_stamp_of_the_last_write)
 {
     struct rig *rig = begin(1);
     rig_attach(rig, 0);
@@ -68,7 +64,7 @@ static void a_release_passes_on_the_stamp_of_the_last_write(void **state)
     rig_free(rig);
 }
 
-static void a_label_above_the_level_of_the_build_is_not_opened(void **state)
+TEST(a_label_above_the_level_of_the_build_is_not_opened)
 {
     struct rig *rig = begin(1);
     for (unsigned i = 0; i < REPLICAS; i++)
@@ -78,14 +74,8 @@ static void a_label_above_the_level_of_the_build_is_not_opened(void **state)
     rig_free(rig);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_new_connection_must_pass_the_stamp_of_the_last_write),
-        cmocka_unit_test(a_promise_does_not_count_before_the_stamp_in_another_has_passed),
-        cmocka_unit_test(a_release_passes_on_the_stamp_of_the_last_write),
-        cmocka_unit_test(a_label_above_the_level_of_the_build_is_not_opened),
-    };
     log_open("test", LOG_ERROR);
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return tests_run(argv[1]);
 }

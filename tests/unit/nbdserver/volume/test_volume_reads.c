@@ -1,18 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Tests the routing of reads when a replica is damaged, slow, silent or disconnected. */
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 
-#include <cmocka.h>
 #include <errno.h>
 
 #include "tests/lib/nbdserver/volume_harness.h"
+#include "tests/lib/test.h"
 
 /* ---- reads ---- */
 
-static void test_bad_checksum_is_read_elsewhere(void **state)
+TEST(test_bad_checksum_is_read_elsewhere)
 {
     struct rig *rig = rig_attached(90);
     write_value(rig, 0, 64 * BLOCK_SIZE, 5);
@@ -25,7 +23,7 @@ static void test_bad_checksum_is_read_elsewhere(void **state)
     rig_free(rig);
 }
 
-static void test_bad_everywhere_is_eio(void **state)
+TEST(test_bad_everywhere_is_eio)
 {
     struct rig *rig = rig_attached(91);
     write_value(rig, 0, 64 * BLOCK_SIZE, 5);
@@ -43,7 +41,7 @@ static void test_bad_everywhere_is_eio(void **state)
 }
 
 /* Each replica has a bad block of its own: none can give the whole range, all of it is there. */
-static void test_bad_in_different_places(void **state)
+TEST(test_bad_in_different_places)
 {
     struct rig *rig = rig_attached(92);
     for (unsigned b = 0; b < 40; b++)
@@ -75,7 +73,7 @@ static void lose_block(struct rig *rig)
 }
 
 /* Bad at two, the third away: that is no reason for an error. */
-static void test_bad_waits_for_the_replica_that_is_away(void **state)
+TEST(test_bad_waits_for_the_replica_that_is_away)
 {
     struct rig *rig = rig_attached(93);
     lose_block(rig);
@@ -88,7 +86,7 @@ static void test_bad_waits_for_the_replica_that_is_away(void **state)
 }
 
 /* Nobody waits for what a client wanted that is gone, however long that could last. */
-static void test_bad_and_unrecoverable(void **state)
+TEST(test_bad_and_unrecoverable)
 {
     struct rig *rig = rig_attached(931);
     lose_block(rig);
@@ -105,7 +103,7 @@ static void test_bad_and_unrecoverable(void **state)
     rig_free(rig);
 }
 
-static void test_bad_fails_after_the_operators_bound(void **state)
+TEST(test_bad_fails_after_the_operators_bound)
 {
     struct rig *rig = rig_new(932);
     rig_start_frontend(rig, 0, 3 * NS_PER_S);
@@ -123,7 +121,7 @@ static void test_bad_fails_after_the_operators_bound(void **state)
     rig_free(rig);
 }
 
-static void test_slow_read_is_hedged(void **state)
+TEST(test_slow_read_is_hedged)
 {
     struct rig *rig = rig_attached(94);
     write_value(rig, 0, 4 * BLOCK_SIZE, 5);
@@ -147,7 +145,7 @@ static void test_slow_read_is_hedged(void **state)
 }
 
 /* A replica that takes reads and never answers costs a hedge, not an answer. */
-static void test_mute_replica(void **state)
+TEST(test_mute_replica)
 {
     struct rig *rig = rig_attached(95);
     write_value(rig, 0, MIB, 5);
@@ -159,7 +157,7 @@ static void test_mute_replica(void **state)
     rig_free(rig);
 }
 
-static void test_reads_spread_at_depth(void **state)
+TEST(test_reads_spread_at_depth)
 {
     struct rig *rig = rig_attached(96);
     write_value(rig, 0, MIB, 5);
@@ -221,7 +219,7 @@ static struct rig *rig_of_equals(uint64_t seed)
     return rig;
 }
 
-static void test_each_mib_has_a_home(void **state)
+TEST(test_each_mib_has_a_home)
 {
     struct rig *rig = rig_of_equals(961);
     unsigned home[MIBS], homes = 0;
@@ -243,7 +241,7 @@ static void test_each_mib_has_a_home(void **state)
 }
 
 /* As who warms a volume up before using it: nothing is known of any replica's reads yet. */
-static void test_cache_goes_to_the_home_replica(void **state)
+TEST(test_cache_goes_to_the_home_replica)
 {
     struct rig *rig = rig_of_equals(961);
     uint64_t expected[REPLICAS] = {0};
@@ -257,7 +255,7 @@ static void test_cache_goes_to_the_home_replica(void **state)
     rig_free(rig);
 }
 
-static void test_home_changes_only_after_many_slow_answers(void **state)
+TEST(test_home_changes_only_after_many_slow_answers)
 {
     struct rig *rig = rig_of_equals(962);
     unsigned home = home_of(rig, 0), hiccups = 0;
@@ -273,7 +271,7 @@ static void test_home_changes_only_after_many_slow_answers(void **state)
     rig_free(rig);
 }
 
-static void test_slow_home_is_left_and_found_again(void **state)
+TEST(test_slow_home_is_left_and_found_again)
 {
     struct rig *rig = rig_of_equals(963);
     unsigned home = home_of(rig, 0);
@@ -297,7 +295,7 @@ static unsigned long long status_number(struct rig_frontend *f, const char *key)
 }
 
 /* When everything becomes slow at once, asking everybody twice would make it slower. */
-static void test_hedging_has_a_budget(void **state)
+TEST(test_hedging_has_a_budget)
 {
     struct rig *rig = rig_attached(97);
     write_value(rig, 0, MIB, 5);
@@ -321,7 +319,7 @@ static void test_hedging_has_a_budget(void **state)
 /*
  * A connection whose peer has vanished times out, and a connection that only stalled is made again.
  */
-static void test_silent_link_reconnects(void **state)
+TEST(test_silent_link_reconnects)
 {
     struct rig *rig = rig_attached(98);
     write_value(rig, 0, MIB, 5);
@@ -338,7 +336,7 @@ static void test_silent_link_reconnects(void **state)
 }
 
 /* With a probe and two beats unanswered, the front end sends no further question. */
-static void test_late_message_keeps_the_time_limit(void **state)
+TEST(test_late_message_keeps_the_time_limit)
 {
     struct rig *rig = rig_attached(99);
     struct fake_replica *f = &rig->replica[0];
@@ -359,7 +357,7 @@ static void test_late_message_keeps_the_time_limit(void **state)
 
 /* ---- leases ---- */
 
-static void test_reads_wait_for_the_lease(void **state)
+TEST(test_reads_wait_for_the_lease)
 {
     struct rig *rig = rig_attached(100);
     write_value(rig, 0, 4096, 1);
@@ -376,28 +374,4 @@ static void test_reads_wait_for_the_lease(void **state)
     assert_int_equal(q->data[0], 1);
     heal(rig, 0, 1);
     rig_free(rig);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_bad_checksum_is_read_elsewhere),
-        cmocka_unit_test(test_bad_everywhere_is_eio),
-        cmocka_unit_test(test_bad_in_different_places),
-        cmocka_unit_test(test_bad_waits_for_the_replica_that_is_away),
-        cmocka_unit_test(test_bad_and_unrecoverable),
-        cmocka_unit_test(test_bad_fails_after_the_operators_bound),
-        cmocka_unit_test(test_slow_read_is_hedged),
-        cmocka_unit_test(test_mute_replica),
-        cmocka_unit_test(test_reads_spread_at_depth),
-        cmocka_unit_test(test_each_mib_has_a_home),
-        cmocka_unit_test(test_cache_goes_to_the_home_replica),
-        cmocka_unit_test(test_home_changes_only_after_many_slow_answers),
-        cmocka_unit_test(test_slow_home_is_left_and_found_again),
-        cmocka_unit_test(test_hedging_has_a_budget),
-        cmocka_unit_test(test_silent_link_reconnects),
-        cmocka_unit_test(test_late_message_keeps_the_time_limit),
-        cmocka_unit_test(test_reads_wait_for_the_lease),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

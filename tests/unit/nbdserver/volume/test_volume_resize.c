@@ -1,18 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Tests resizing under load, and crashes of the front end during it (docs/internals/resize.md). */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
 #include <stdlib.h>
 
-#include <cmocka.h>
 #include <errno.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "nbdserver/volume/volume_internal.h"
 #include "tests/lib/nbdserver/volume_harness.h"
+#include "tests/lib/test.h"
 
 #define HALF (VOLUME_BYTES / 2)
 
@@ -43,7 +39,7 @@ static int ask(struct rig *rig, enum export_op op, uint64_t offset)
     return await(rig, submit(&rig->frontend[0], op, offset, 4096, NULL, 9, 0));
 }
 
-static void a_removed_range_is_zero_after_growth(void **state)
+TEST(a_removed_range_is_zero_after_growth)
 {
     struct rig *rig = rig_attached(1);
     struct export *x = rig->frontend[0].export;
@@ -77,7 +73,7 @@ static void a_removed_range_is_zero_after_growth(void **state)
 }
 
 /* What is under way beyond the new end when it shrinks is done first, and leaves nothing behind. */
-static void requests_under_way_end_before_the_volume_does(void **state)
+TEST(requests_under_way_end_before_the_volume_does)
 {
     struct rig *rig = rig_attached(2);
     struct request *q[60];
@@ -100,7 +96,7 @@ static void requests_under_way_end_before_the_volume_does(void **state)
 /* A write across the new end waits for a part of a block before it, below the end: that is nothing
  * to the trim, which would get its slot first. (Where the new end is also an end of entries, there
  * is no such write.) */
-static void a_write_across_the_new_end_is_not_overtaken_by_the_trim(void **state)
+TEST(a_write_across_the_new_end_is_not_overtaken_by_the_trim)
 {
     const uint64_t end = HALF + 5 * 4096;
     for (unsigned seed = 1; seed <= 8; seed++) {
@@ -123,7 +119,7 @@ static void a_write_across_the_new_end_is_not_overtaken_by_the_trim(void **state
 
 /* The front end ends at some moment of a resize. Its successor finds one size or the other, and
  * whoever shrank it asks again. */
-static void any_end_of_the_front_end_leaves_one_size_or_the_other(void **state)
+TEST(any_end_of_the_front_end_leaves_one_size_or_the_other)
 {
     unsigned old = 0, new = 0;
     for (uint64_t us = 1; us < 20000; us += us / 4 + 37) {
@@ -165,7 +161,7 @@ static bool is_proposed(void *user)
 
 /* Proposed when the replicas were lost: whoever asked was told that it is open, and asks for
  * another size. */
-static void no_other_size_before_the_last_one_is_committed(void **state)
+TEST(no_other_size_before_the_last_one_is_committed)
 {
     struct rig *rig = rig_attached(5);
     struct rig_command z;
@@ -187,7 +183,7 @@ static void no_other_size_before_the_last_one_is_committed(void **state)
 }
 
 /* It may have been replaced, and the volume have another size by now. */
-static void a_resize_is_not_confirmed_without_a_lease(void **state)
+TEST(a_resize_is_not_confirmed_without_a_lease)
 {
     struct rig *rig = rig_attached(6);
     for (unsigned i = 0; i < REPLICAS; i++)
@@ -202,7 +198,7 @@ static void a_resize_is_not_confirmed_without_a_lease(void **state)
 }
 
 /* It hears from the replicas, for whoever asks it meanwhile. */
-static void a_front_end_that_stands_by_learns_the_size(void **state)
+TEST(a_front_end_that_stands_by_learns_the_size)
 {
     struct rig *rig = rig_attached(4);
     rig_start_frontend(rig, 1, 0);
@@ -216,18 +212,4 @@ static void a_front_end_that_stands_by_learns_the_size(void **state)
     sim_run_for(rig->world, 3 * NS_PER_S);
     assert_int_equal(rig->frontend[1].export->size_bytes, VOLUME_BYTES);
     rig_free(rig);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_removed_range_is_zero_after_growth),
-        cmocka_unit_test(requests_under_way_end_before_the_volume_does),
-        cmocka_unit_test(a_write_across_the_new_end_is_not_overtaken_by_the_trim),
-        cmocka_unit_test(any_end_of_the_front_end_leaves_one_size_or_the_other),
-        cmocka_unit_test(no_other_size_before_the_last_one_is_committed),
-        cmocka_unit_test(a_resize_is_not_confirmed_without_a_lease),
-        cmocka_unit_test(a_front_end_that_stands_by_learns_the_size),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,15 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The volume session when the replicas run out of space (docs/internals/full-volume.md). Virtual
  * time. */
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdlib.h>
 
-#include <cmocka.h>
 #include <errno.h>
 
 #include "nbdserver/volume/volume_internal.h"
 #include "tests/lib/nbdserver/volume_harness.h"
+#include "tests/lib/test.h"
 
 #define KIB 1024u
 
@@ -49,7 +47,7 @@ static void set_read_time(struct rig *rig, uint64_t ns)
 
 /* ---- credits ---- */
 
-static void test_no_space(void **state)
+TEST(test_no_space)
 {
     struct rig *rig = rig_attached(140);
     struct rig_frontend *f = &rig->frontend[0];
@@ -73,7 +71,7 @@ static void test_no_space(void **state)
 
 /* One full replica of three is none of the clients' business; while space is being made, writes
  * wait. */
-static void test_space_at_a_majority_and_growing(void **state)
+TEST(test_space_at_a_majority_and_growing)
 {
     struct rig *rig = rig_attached(141);
     fake_replica_set_credits(&rig->replica[0], 0, false);
@@ -91,7 +89,7 @@ static void test_space_at_a_majority_and_growing(void **state)
     rig_free(rig);
 }
 
-static void test_only_credit_ends_the_full_state(void **state)
+TEST(test_only_credit_ends_the_full_state)
 {
     struct rig *rig = rig_full(142, 0);
     const struct session_space *s = &rig->frontend[0].volume->root->space;
@@ -104,7 +102,7 @@ static void test_only_credit_ends_the_full_state(void **state)
 }
 
 /* A replica learns that a write was an overwrite only after it has applied the write. */
-static void test_a_refusal_waits_until_earlier_writes_are_applied(void **state)
+TEST(test_a_refusal_waits_until_earlier_writes_are_applied)
 {
     struct rig *rig = rig_attached(154);
     struct request *w = start(rig, EXPORT_WRITE, 0, MIB);
@@ -119,7 +117,7 @@ static void test_a_refusal_waits_until_earlier_writes_are_applied(void **state)
 
 /* ---- trims ---- */
 
-static void test_trims_pass_a_write_that_waits(void **state)
+TEST(test_trims_pass_a_write_that_waits)
 {
     struct rig *rig = rig_full(143, 0);
     offer(rig, 0, 0, true);
@@ -137,7 +135,7 @@ static void test_trims_pass_a_write_that_waits(void **state)
 }
 
 /* The merged block contains old bytes. They must not come back after the block was zeroed. */
-static void test_zero_does_not_pass_a_merged_block(void **state)
+TEST(test_zero_does_not_pass_a_merged_block)
 {
     struct rig *rig = rig_full(144, 0);
     offer(rig, 0, 0, true);
@@ -150,7 +148,7 @@ static void test_zero_does_not_pass_a_merged_block(void **state)
     rig_free(rig);
 }
 
-static void test_a_write_after_a_trim_gets_the_freed_space(void **state)
+TEST(test_a_write_after_a_trim_gets_the_freed_space)
 {
     struct rig *rig = rig_full(145, 0);
     for (unsigned i = 0; i < REPLICAS; i++)
@@ -160,7 +158,7 @@ static void test_a_write_after_a_trim_gets_the_freed_space(void **state)
     rig_free(rig);
 }
 
-static void test_futile_trims_do_not_put_off_the_refusal(void **state)
+TEST(test_futile_trims_do_not_put_off_the_refusal)
 {
     struct rig *rig = rig_full(146, 0);
     struct request *trim = start(rig, EXPORT_TRIM, 3 * MIB, MIB);
@@ -178,7 +176,7 @@ static void test_futile_trims_do_not_put_off_the_refusal(void **state)
 
 /* ---- overwrites ---- */
 
-static void test_overwrites_go_on(void **state)
+TEST(test_overwrites_go_on)
 {
     struct rig *rig = rig_full(147, 0);
     assert_int_equal(try_write(rig, 100, 5000), 0);
@@ -195,7 +193,7 @@ static void test_overwrites_go_on(void **state)
     rig_free(rig);
 }
 
-static void test_one_block_without_data_makes_a_write_fail(void **state)
+TEST(test_one_block_without_data_makes_a_write_fail)
 {
     struct rig *rig = rig_full(148, 0);
     assert_int_equal(await(rig, start(rig, EXPORT_TRIM, 128 * KIB, 4 * KIB)), 0);
@@ -206,7 +204,7 @@ static void test_one_block_without_data_makes_a_write_fail(void **state)
     rig_free(rig);
 }
 
-static void test_a_trim_in_flight_makes_a_write_fail(void **state)
+TEST(test_a_trim_in_flight_makes_a_write_fail)
 {
     struct rig *rig = rig_full(149, 0);
     for (unsigned i = 0; i < REPLICAS; i++)
@@ -216,7 +214,7 @@ static void test_a_trim_in_flight_makes_a_write_fail(void **state)
     rig_free(rig);
 }
 
-static void test_no_trim_slips_between_status_and_slot(void **state)
+TEST(test_no_trim_slips_between_status_and_slot)
 {
     struct rig *rig = rig_full(150, 0);
     set_read_time(rig, 100 * NS_PER_MS);
@@ -229,7 +227,7 @@ static void test_no_trim_slips_between_status_and_slot(void **state)
     rig_free(rig);
 }
 
-static void test_credit_arrives_before_the_status(void **state)
+TEST(test_credit_arrives_before_the_status)
 {
     struct rig *rig = rig_full(151, 0);
     set_read_time(rig, 3 * NS_PER_S);
@@ -243,7 +241,7 @@ static void test_credit_arrives_before_the_status(void **state)
 
 /* ---- emergency space ---- */
 
-static void test_only_small_writes_use_emergency_space(void **state)
+TEST(test_only_small_writes_use_emergency_space)
 {
     struct rig *rig = rig_full(152, 128);
     assert_int_equal(try_write(rig, MIB, 68 * KIB), ENOSPC);
@@ -259,7 +257,7 @@ static void test_only_small_writes_use_emergency_space(void **state)
     rig_free(rig);
 }
 
-static void test_the_allowance_returns_only_after_a_pause(void **state)
+TEST(test_the_allowance_returns_only_after_a_pause)
 {
     struct rig *rig = rig_full(153, 128);
     /* The writer sees an error before the allowance grows. The credit then covers seven writes. */
@@ -275,26 +273,4 @@ static void test_the_allowance_returns_only_after_a_pause(void **state)
     for (unsigned k = 0; k < 8; k++)
         assert_int_equal(try_write(rig, 2 * MIB + k * 64 * KIB, 64 * KIB), k < 7 ? 0 : ENOSPC);
     rig_free(rig);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_no_space),
-        cmocka_unit_test(test_space_at_a_majority_and_growing),
-        cmocka_unit_test(test_only_credit_ends_the_full_state),
-        cmocka_unit_test(test_a_refusal_waits_until_earlier_writes_are_applied),
-        cmocka_unit_test(test_trims_pass_a_write_that_waits),
-        cmocka_unit_test(test_zero_does_not_pass_a_merged_block),
-        cmocka_unit_test(test_a_write_after_a_trim_gets_the_freed_space),
-        cmocka_unit_test(test_futile_trims_do_not_put_off_the_refusal),
-        cmocka_unit_test(test_overwrites_go_on),
-        cmocka_unit_test(test_one_block_without_data_makes_a_write_fail),
-        cmocka_unit_test(test_a_trim_in_flight_makes_a_write_fail),
-        cmocka_unit_test(test_no_trim_slips_between_status_and_slot),
-        cmocka_unit_test(test_credit_arrives_before_the_status),
-        cmocka_unit_test(test_only_small_writes_use_emergency_space),
-        cmocka_unit_test(test_the_allowance_returns_only_after_a_pause),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

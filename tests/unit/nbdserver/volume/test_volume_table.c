@@ -1,14 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Commands that change the table of snapshots (docs/internals/snapshots.md#commands). */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
-
-#include <cmocka.h>
 
 #include "nbdserver/volume/volume_internal.h"
 #include "tests/lib/nbdserver/volume_harness.h"
+#include "tests/lib/test.h"
 
 static void reopen(struct rig *rig)
 {
@@ -25,7 +20,7 @@ static int relabel(struct rig *rig, enum label_state state, uint8_t flags)
     return command_run(rig, &o);
 }
 
-static void the_table_is_fetched_once_and_only_for_a_command(void **state)
+TEST(the_table_is_fetched_once_and_only_for_a_command)
 {
     struct rig *rig = rig_attached(1);
     take_snapshot(rig, "a");
@@ -50,7 +45,7 @@ static void the_table_is_fetched_once_and_only_for_a_command(void **state)
     rig_free(rig);
 }
 
-static void an_outdated_table_is_not_used(void **state)
+TEST(an_outdated_table_is_not_used)
 {
     struct rig *rig = rig_attached(2);
     take_snapshot(rig, "a");
@@ -70,7 +65,7 @@ static void an_outdated_table_is_not_used(void **state)
     rig_free(rig);
 }
 
-static void pins_keep_the_snapshot_and_the_volume(void **state)
+TEST(pins_keep_the_snapshot_and_the_volume)
 {
     struct rig *rig = rig_attached(3);
     take_snapshot(rig, "a");
@@ -92,7 +87,7 @@ static void pins_keep_the_snapshot_and_the_volume(void **state)
     rig_free(rig);
 }
 
-static void a_snapshot_delays_writes_by_about_one_round(void **state)
+TEST(a_snapshot_delays_writes_by_about_one_round)
 {
     struct rig *rig = rig_attached(4);
     struct group_command o = table_command(rig, TABLE_SNAPSHOT, "a", 0);
@@ -110,7 +105,7 @@ static void a_snapshot_delays_writes_by_about_one_round(void **state)
     rig_free(rig);
 }
 
-static void a_snapshot_outlasts_slow_writes(void **state)
+TEST(a_snapshot_outlasts_slow_writes)
 {
     struct rig *rig = rig_attached(5);
     for (unsigned i = 0; i < REPLICAS; i++)
@@ -127,7 +122,7 @@ static bool has_asked_for_status(void *user)
     return rig->frontend[0].volume->root->reads.count > 0;
 }
 
-static void a_full_volume_does_not_overwrite_what_a_snapshot_holds(void **state)
+TEST(a_full_volume_does_not_overwrite_what_a_snapshot_holds)
 {
     struct rig *rig = rig_attached(6);
     write_value(rig, 0, MIB, 1);
@@ -146,17 +141,4 @@ static void a_full_volume_does_not_overwrite_what_a_snapshot_holds(void **state)
     assert_int_equal(change_table(rig, TABLE_DELETE, "a", 0), 0);
     write_value(rig, 0, MIB, 3);
     rig_free(rig);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_table_is_fetched_once_and_only_for_a_command),
-        cmocka_unit_test(an_outdated_table_is_not_used),
-        cmocka_unit_test(pins_keep_the_snapshot_and_the_volume),
-        cmocka_unit_test(a_snapshot_delays_writes_by_about_one_round),
-        cmocka_unit_test(a_snapshot_outlasts_slow_writes),
-        cmocka_unit_test(a_full_volume_does_not_overwrite_what_a_snapshot_holds),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

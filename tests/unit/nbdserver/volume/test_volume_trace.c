@@ -1,15 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Tests that the front end records each event of a sampled write once. */
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 
-#include <cmocka.h>
 #include <jansson.h>
 
 #include "nbdserver/volume/volume_internal.h"
 #include "tests/lib/nbdserver/volume_harness.h"
+#include "tests/lib/test.h"
 
 static struct write_trace *trace_of(struct rig *rig)
 {
@@ -34,7 +32,7 @@ static void pass(struct rig *rig, uint64_t ns)
         write_value(rig, 0, BLOCK_SIZE, 1);
 }
 
-static void test_each_sampled_slot_once(void **state)
+TEST(test_each_sampled_slot_once)
 {
     struct rig *rig = rig_attached(70);
     struct write_trace *t = trace_of(rig);
@@ -74,7 +72,7 @@ static void check_status(struct rig *rig, const char *want)
 
 /* A replica that is away for longer than samples are kept, and comes back: what is gone is not
  * told, and everything else once. */
-static void test_overwritten_samples_ignore_late_events(void **state)
+TEST(test_overwritten_samples_ignore_late_events)
 {
     struct rig *rig = rig_attached(71);
     struct write_trace *t = trace_of(rig);
@@ -96,7 +94,7 @@ static void test_overwritten_samples_ignore_late_events(void **state)
 }
 
 /* As room gets less, one thing after the other is left out, and what is left is whole. */
-static void test_status_with_little_room(void **state)
+TEST(test_status_with_little_room)
 {
     static const char *const goes[] = {"\"samples\":[[", "\"traced_acks\":", "\"reads_hedged\":",
                                        "\"replicas\":", "\"state\":\"attached\""};
@@ -116,14 +114,4 @@ static void test_status_with_little_room(void **state)
         room = n;
     }
     rig_free(rig);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_each_sampled_slot_once),
-        cmocka_unit_test(test_overwritten_samples_ignore_late_events),
-        cmocka_unit_test(test_status_with_little_room),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

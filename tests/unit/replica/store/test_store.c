@@ -5,7 +5,7 @@
 
 #include <errno.h>
 
-static void test_write_read_restart(void **state)
+TEST(test_write_read_restart)
 {
     struct store_test t;
     t_begin(&t, 1);
@@ -26,7 +26,7 @@ static void test_write_read_restart(void **state)
 }
 
 /* Replay restores the committed entries that no checkpoint contains. */
-static void test_power_cut_without_checkpoint(void **state)
+TEST(test_power_cut_without_checkpoint)
 {
     struct store_test t;
     t_begin(&t, 2);
@@ -73,7 +73,7 @@ static void run_at_random(uint64_t seed, unsigned n_groups, unsigned runs, unsig
     t_end(&t);
 }
 
-static void test_random_operations(void **state)
+TEST(test_random_operations)
 {
     for (uint64_t seed = 100; seed < 108; seed++)
         run_at_random(seed, 1 + (unsigned)(seed % 3), 5, 300);
@@ -81,7 +81,7 @@ static void test_random_operations(void **state)
 
 /* The process crashes at a random I/O operation, with reads and checkpoints in flight. The variable
  * QBD_STORE_SEEDS sets the number of seeds. */
-static void test_random_crashes(void **state)
+TEST(test_random_crashes)
 {
     const char *more = getenv("QBD_STORE_SEEDS");
     for (uint64_t seed = 300; seed < 300 + (more ? strtoull(more, NULL, 10) : 12); seed++) {
@@ -112,12 +112,12 @@ static void test_random_crashes(void **state)
     }
 }
 
-static void test_many_groups(void **state)
+TEST(test_many_groups)
 {
     run_at_random(200, T_GROUPS, 4, 400);
 }
 
-static void test_can_create(void **state)
+TEST(test_can_create)
 {
     struct store_test t;
     t_begin(&t, 3);
@@ -132,7 +132,7 @@ static void test_can_create(void **state)
 
 /* Write-back frees memory before its root is durable, and new entries take that memory. After a
  * crash, replay must hold both generations, which exceeds the limit. */
-static void test_more_is_replayed_than_fits(void **state)
+TEST(test_more_is_replayed_than_fits)
 {
     struct store_test t;
     t_init(&t, 31);
@@ -163,20 +163,4 @@ static void test_more_is_replayed_than_fits(void **state)
     t_check_image(&t, g);
     t_stop(&t);
     t_free(&t);
-}
-
-int main(int argc, char **argv)
-{
-    if (argc > 1) /* The name of a test, or a pattern. */
-        cmocka_set_test_filter(argv[1]);
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_write_read_restart),
-        cmocka_unit_test(test_power_cut_without_checkpoint),
-        cmocka_unit_test(test_random_operations),
-        cmocka_unit_test(test_random_crashes),
-        cmocka_unit_test(test_many_groups),
-        cmocka_unit_test(test_can_create),
-        cmocka_unit_test(test_more_is_replayed_than_fits),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

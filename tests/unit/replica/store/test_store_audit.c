@@ -52,7 +52,7 @@ static void expect(struct disk *d, const char *text)
     t_free(&d->t);
 }
 
-static void test_wrong_leaves(void **state)
+TEST(test_wrong_leaves)
 {
     static const char *const text[] = {
         "N2: block 11 has the birth 1 instead of 3",
@@ -87,7 +87,7 @@ static void test_wrong_leaves(void **state)
     }
 }
 
-static void test_wrong_heads(void **state)
+TEST(test_wrong_heads)
 {
     struct disk *d = begin();
     d->heads.pointer[1].birth = 1;
@@ -99,7 +99,7 @@ static void test_wrong_heads(void **state)
     expect(d, "the present bit of chunk 1");
 }
 
-static void test_wrong_rows(void **state)
+TEST(test_wrong_rows)
 {
     static const char *const text[] = {
         "N2: a row's changed_at is below a birth",
@@ -126,7 +126,7 @@ static void test_wrong_rows(void **state)
     }
 }
 
-static void test_wrong_bitmap(void **state)
+TEST(test_wrong_bitmap)
 {
     for (unsigned leak = 0; leak < 2; leak++) {
         struct disk *d = begin();
@@ -137,7 +137,7 @@ static void test_wrong_bitmap(void **state)
     }
 }
 
-static void test_wrong_checksums(void **state)
+TEST(test_wrong_checksums)
 {
     static const char *const text[] = {"the data of block 10", "the map page", "a page of meta"};
     for (unsigned i = 0; i < ARRAY_LEN(text); i++) {
@@ -148,16 +148,4 @@ static void test_wrong_checksums(void **state)
         sim_disk_flip(disk, off + 4000, 0);
         expect(d, text[i]);
     }
-}
-
-int main(int argc, char **argv)
-{
-    if (argc > 1) /* The name of a test, or a pattern. */
-        cmocka_set_test_filter(argv[1]);
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_wrong_leaves),    cmocka_unit_test(test_wrong_heads),
-        cmocka_unit_test(test_wrong_rows),      cmocka_unit_test(test_wrong_bitmap),
-        cmocka_unit_test(test_wrong_checksums),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

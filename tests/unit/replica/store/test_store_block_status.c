@@ -69,7 +69,7 @@ static void begin(struct store_test *t, uint64_t seed, uint64_t size_blocks)
     t_create(t, size_blocks);
 }
 
-static void test_which_blocks_have_a_place(void **state)
+TEST(test_which_blocks_have_a_place)
 {
     enum { HOLE = STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO };
     struct store_test t;
@@ -140,7 +140,7 @@ static void check_against_model(struct store_test *t, unsigned gi)
     free(after);
 }
 
-static void test_random_operations(void **state)
+TEST(test_random_operations)
 {
     for (uint64_t seed = 400; seed < 410; seed++) {
         struct store_test t;
@@ -164,7 +164,7 @@ static void test_random_operations(void **state)
 }
 
 /* The queries run while checkpoints move the blocks from the overlay to the map. */
-static void test_while_it_changes(void **state)
+TEST(test_while_it_changes)
 {
     static struct listing l;
     struct store_test t;
@@ -185,7 +185,7 @@ static void test_while_it_changes(void **state)
     t_end(&t);
 }
 
-static void test_one_query_does_bounded_work(void **state)
+TEST(test_one_query_does_bounded_work)
 {
     static struct listing l;
     const uint64_t leaves = 270;
@@ -206,7 +206,7 @@ static void test_one_query_does_bounded_work(void **state)
 }
 
 /* A block with an unreadable leaf is not a hole. */
-static void test_rotten_leaf(void **state)
+TEST(test_rotten_leaf)
 {
     struct store_test t;
     uint8_t flags[2048];
@@ -227,7 +227,7 @@ static void test_rotten_leaf(void **state)
 }
 
 /* A flatten would take such blocks for the clone's own, and would not copy them from the base. */
-static void test_rotten_leaf_of_a_clone(void **state)
+TEST(test_rotten_leaf_of_a_clone)
 {
     static struct listing l;
     struct store_test t;
@@ -252,7 +252,7 @@ static void test_rotten_leaf_of_a_clone(void **state)
     t_free(&t);
 }
 
-static void test_refused(void **state)
+TEST(test_refused)
 {
     static struct listing l;
     struct store_test t;
@@ -266,20 +266,4 @@ static void test_refused(void **state)
     assert_int_equal(l.x.err, -ENOENT);
     t.group[0].id = 1;
     t_end(&t);
-}
-
-int main(int argc, char **argv)
-{
-    if (argc > 1) /* The name of a test, or a pattern. */
-        cmocka_set_test_filter(argv[1]);
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_which_blocks_have_a_place),
-        cmocka_unit_test(test_random_operations),
-        cmocka_unit_test(test_while_it_changes),
-        cmocka_unit_test(test_one_query_does_bounded_work),
-        cmocka_unit_test(test_rotten_leaf),
-        cmocka_unit_test(test_rotten_leaf_of_a_clone),
-        cmocka_unit_test(test_refused),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -33,7 +33,7 @@ static void rot(struct store_test *t, uint64_t block)
     sim_disk_flip(d, off + 77, 3);
 }
 
-static void a_client_need_not_wait_for_the_disk_and_a_scrub_does(void **state)
+TEST(a_client_need_not_wait_for_the_disk_and_a_scrub_does)
 {
     struct store_test t;
     with_data(&t, false);
@@ -47,7 +47,7 @@ static void a_client_need_not_wait_for_the_disk_and_a_scrub_does(void **state)
 }
 
 /* Read-ahead puts the following page into the cache without a check. */
-static void a_cached_block_with_a_wrong_checksum_is_read_from_the_disk(void **state)
+TEST(a_cached_block_with_a_wrong_checksum_is_read_from_the_disk)
 {
     struct store_test t;
     with_data(&t, false);
@@ -63,7 +63,7 @@ static void a_cached_block_with_a_wrong_checksum_is_read_from_the_disk(void **st
     t_free(&t);
 }
 
-static void one_unreadable_block_is_found_among_its_neighbours(void **state)
+TEST(one_unreadable_block_is_found_among_its_neighbours)
 {
     struct store_test t;
     with_data(&t, false);
@@ -79,7 +79,7 @@ static void one_unreadable_block_is_found_among_its_neighbours(void **state)
     t_free(&t);
 }
 
-static void long_reads_and_those_of_a_direct_store_bypass_the_cache(void **state)
+TEST(long_reads_and_those_of_a_direct_store_bypass_the_cache)
 {
     for (unsigned direct = 0; direct < 2; direct++) {
         struct store_test t;
@@ -93,7 +93,7 @@ static void long_reads_and_those_of_a_direct_store_bypass_the_cache(void **state
 }
 
 /* A read never returns a block's old contents, even if the cache has them. */
-static void a_written_block_is_read_as_it_was_written(void **state)
+TEST(a_written_block_is_read_as_it_was_written)
 {
     struct store_test t;
     with_data(&t, false);
@@ -107,18 +107,4 @@ static void a_written_block_is_read_as_it_was_written(void **state)
     }
     assert_int_equal(t.bad_reported, 0);
     t_free(&t);
-}
-
-int main(int argc, char **argv)
-{
-    if (argc > 1) /* The name of a test, or a pattern. */
-        cmocka_set_test_filter(argv[1]);
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_client_need_not_wait_for_the_disk_and_a_scrub_does),
-        cmocka_unit_test(a_cached_block_with_a_wrong_checksum_is_read_from_the_disk),
-        cmocka_unit_test(one_unreadable_block_is_found_among_its_neighbours),
-        cmocka_unit_test(long_reads_and_those_of_a_direct_store_bypass_the_cache),
-        cmocka_unit_test(a_written_block_is_read_as_it_was_written),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -29,18 +29,18 @@ static void crash_everywhere(enum sim_crash how, uint64_t seed, uint64_t step)
     assert_true(crashes > 60 / step);
 }
 
-static void test_kill_at_every_other_event(void **state)
+TEST(test_kill_at_every_other_event)
 {
     crash_everywhere(SIM_KILL, 1000, 2);
 }
 
-static void test_power_cut_at_every_event(void **state)
+TEST(test_power_cut_at_every_event)
 {
     crash_everywhere(SIM_POWER, 3000, 1);
 }
 
 /* The process crashes again while it recovers from a crash in the second checkpoint. */
-static void test_crash_while_recovering(void **state)
+TEST(test_crash_while_recovering)
 {
     for (uint64_t at = 1;; at++) {
         struct store_test t;
@@ -89,7 +89,7 @@ static void set_landing(struct store_test *t,
         sim_disk_set_landing(t_extent(t, i), fn, user);
 }
 
-static void test_torn_at_every_sector(void **state)
+TEST(test_torn_at_every_sector)
 {
     for (unsigned stage = STAGE_FLUSH; stage <= STAGE_ROOT; stage++) {
         for (unsigned i = 0; i < 16; i++) {
@@ -115,7 +115,7 @@ static void test_torn_at_every_sector(void **state)
 
 /* ---- long tails ---- */
 
-static void test_uncommitted_tail_over_laps(void **state)
+TEST(test_uncommitted_tail_over_laps)
 {
     for (unsigned variant = 0; variant < 4; variant++) {
         struct store_test t;
@@ -150,7 +150,7 @@ static void test_uncommitted_tail_over_laps(void **state)
 }
 
 /* Small uncommitted entries leave room for other groups until they take half of the WAL. */
-static void test_a_long_tail_leaves_room(void **state)
+TEST(test_a_long_tail_leaves_room)
 {
     static const unsigned entries[] = {2000, 2000, 7000}; /* They take 8, 8 and 29 MiB of 64. */
     for (unsigned variant = 0; variant < ARRAY_LEN(entries); variant++) {
@@ -180,7 +180,7 @@ static void test_a_long_tail_leaves_room(void **state)
 
 /* If too many entries are uncommitted, no checkpoint helps, and the store does not keep trying. The
  * WAL still has room for any number of attempts to start the session that commits them. */
-static void test_tails_that_are_too_long(void **state)
+TEST(test_tails_that_are_too_long)
 {
     struct store_test t;
     begin_with_wal(&t, 8200, 64u << 20);
@@ -221,7 +221,7 @@ static bool nothing_landed(void *user, struct sim_disk *d, uint64_t nth, uint64_
 
 /* The WAL wraps around, and the crash loses every write that is not durable. If the store relied on
  * a root too early, the older root would find its WAL overwritten. */
-static void test_only_what_is_durable_counts(void **state)
+TEST(test_only_what_is_durable_counts)
 {
     for (uint64_t seed = 9800; seed < 9816; seed++) {
         struct store_test t;
@@ -245,7 +245,7 @@ static bool full(struct store_test *t)
 
 /* One root moves the tail far. The ring then fills up while no further root is written, which
  * overwrites the WAL that the older root needs. */
-static void test_root_is_durable_before_the_wal_is_overwritten(void **state)
+TEST(test_root_is_durable_before_the_wal_is_overwritten)
 {
     struct store_test t;
     begin(&t, 9820);
@@ -269,7 +269,7 @@ static void test_root_is_durable_before_the_wal_is_overwritten(void **state)
 
 /* A slow read began before the freeze, and the checkpoint overwrites its blocks in place. The read
  * must end first, which the simulated disk asserts. */
-static void test_slow_reads_delay_write_back(void **state)
+TEST(test_slow_reads_delay_write_back)
 {
     struct store_test t;
     begin(&t, 9900);
@@ -297,7 +297,7 @@ static void test_slow_reads_delay_write_back(void **state)
 }
 
 /* Trimmed blocks become free only when the root is durable. */
-static void test_pending_free(void **state)
+TEST(test_pending_free)
 {
     struct store_test t;
     begin(&t, 9950);
@@ -323,7 +323,7 @@ static void test_pending_free(void **state)
 
 /* ---- groups and memberships ---- */
 
-static void test_creation_during_a_checkpoint(void **state)
+TEST(test_creation_during_a_checkpoint)
 {
     for (unsigned stage = STAGE_FLUSH; stage <= STAGE_ROOT; stage++) {
         struct store_test t;
@@ -350,7 +350,7 @@ static void test_creation_during_a_checkpoint(void **state)
     }
 }
 
-static void test_membership(void **state)
+TEST(test_membership)
 {
     struct store_test t;
     begin(&t, 9600);
@@ -378,7 +378,7 @@ static void test_membership(void **state)
 
 /* The log has two memberships and no commit. The second proves that the first was committed (P9).
  */
-static void test_a_membership_confirms_its_predecessor(void **state)
+TEST(test_a_membership_confirms_its_predecessor)
 {
     struct store_test t;
     begin(&t, 9605);
@@ -398,7 +398,7 @@ static void test_a_membership_confirms_its_predecessor(void **state)
 
 /* The commit of a membership survives a crash without a checkpoint or a later entry. The voters
  * that it replaces may be gone, and an uncommitted membership would still need them. */
-static void test_a_committed_membership_is_logged_at_once(void **state)
+TEST(test_a_committed_membership_is_logged_at_once)
 {
     struct store_test t;
     begin(&t, 9610);
@@ -417,7 +417,7 @@ static void test_a_committed_membership_is_logged_at_once(void **state)
 }
 
 /* An idle store writes one checkpoint. */
-static void test_idle_checkpoint(void **state)
+TEST(test_idle_checkpoint)
 {
     struct store_test t;
     begin(&t, 9700);
@@ -431,29 +431,4 @@ static void test_idle_checkpoint(void **state)
     t_check_image(&t, 0);
     continue_and_audit(&t);
     t_free(&t);
-}
-
-int main(int argc, char **argv)
-{
-    if (argc > 1) /* The name of a test, or a pattern. */
-        cmocka_set_test_filter(argv[1]);
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_kill_at_every_other_event),
-        cmocka_unit_test(test_power_cut_at_every_event),
-        cmocka_unit_test(test_crash_while_recovering),
-        cmocka_unit_test(test_torn_at_every_sector),
-        cmocka_unit_test(test_uncommitted_tail_over_laps),
-        cmocka_unit_test(test_a_long_tail_leaves_room),
-        cmocka_unit_test(test_tails_that_are_too_long),
-        cmocka_unit_test(test_only_what_is_durable_counts),
-        cmocka_unit_test(test_root_is_durable_before_the_wal_is_overwritten),
-        cmocka_unit_test(test_slow_reads_delay_write_back),
-        cmocka_unit_test(test_pending_free),
-        cmocka_unit_test(test_creation_during_a_checkpoint),
-        cmocka_unit_test(test_membership),
-        cmocka_unit_test(test_a_membership_confirms_its_predecessor),
-        cmocka_unit_test(test_a_committed_membership_is_logged_at_once),
-        cmocka_unit_test(test_idle_checkpoint),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -9,7 +9,7 @@ static void flip_payload(struct store_test *t, const struct wal_place *p)
     sim_disk_flip(t->wal, p->payload_lsn % t->wal_bytes + 123, 4);
 }
 
-static void test_lost_uncommitted_slot(void **state)
+TEST(test_lost_uncommitted_slot)
 {
     struct store_test t;
     begin(&t, 9000);
@@ -47,7 +47,7 @@ static void test_lost_uncommitted_slot(void **state)
 
 /* An entry is committed and partly written back, but in no checkpoint, when its value rots. Apply
  * stops before it. The checksums reveal the blocks that already have later data. */
-static void test_lost_committed_slot(void **state)
+TEST(test_lost_committed_slot)
 {
     struct store_test t;
     begin(&t, 9100);
@@ -89,7 +89,7 @@ static void test_lost_committed_slot(void **state)
 
 /* A value that was copied forward is in the WAL twice until the next root, so the loss of the copy
  * does no harm. */
-static void test_lost_copy(void **state)
+TEST(test_lost_copy)
 {
     struct store_test t;
     begin(&t, 9150);
@@ -116,7 +116,7 @@ static void test_lost_copy(void **state)
 
 /* The copy rots after the redo position has passed the original. Recovery uses the original, which
  * holds back the WAL's tail until there is a new copy. */
-static void test_lost_copy_behind_a_root(void **state)
+TEST(test_lost_copy_behind_a_root)
 {
     struct store_test t;
     begin_with_wal(&t, 9170, 64u << 20); /* A large WAL keeps more for peers. */
@@ -164,7 +164,7 @@ static void test_lost_copy_behind_a_root(void **state)
 }
 
 /* Only peers need a value that the checkpoint has applied, so its loss raises the floor. */
-static void test_lost_old_value(void **state)
+TEST(test_lost_old_value)
 {
     struct store_test t;
     begin(&t, 9200);
@@ -198,7 +198,7 @@ static void crash_and_rot_newest(struct store_test *t, unsigned batches)
 
 /* The newest batches of an idle store rot. They look like torn writes, but the checkpoint knows
  * their contents. */
-static void test_rot_of_newest_batch(void **state)
+TEST(test_rot_of_newest_batch)
 {
     for (unsigned uncommitted = 0; uncommitted < 2; uncommitted++) {
         struct store_test t;
@@ -230,7 +230,7 @@ static void test_rot_of_newest_batch(void **state)
 
 /* The rotten batches held a cut and the entry that was chosen instead. The entries that were cut
  * must not come back. */
-static void test_rot_of_a_cut(void **state)
+TEST(test_rot_of_a_cut)
 {
     for (unsigned more = 0; more < 3; more++) {
         struct store_test t;
@@ -258,7 +258,7 @@ static void test_rot_of_a_cut(void **state)
 }
 
 /* The WAL has the cut but not the entry that followed it. The checkpoint names that entry. */
-static void test_rot_behind_a_cut(void **state)
+TEST(test_rot_behind_a_cut)
 {
     struct store_test t;
     begin(&t, 9360);
@@ -286,7 +286,7 @@ static void test_rot_behind_a_cut(void **state)
 
 /* Random operations, a checkpoint, and rot in some of the newest batches, several times over. No
  * durable operation is forgotten, and no entry that was cut comes back. */
-static void test_rot_of_newest_batches_at_random(void **state)
+TEST(test_rot_of_newest_batches_at_random)
 {
     for (uint64_t seed = 9500; seed < 9540; seed++) {
         struct store_test t;
@@ -323,7 +323,7 @@ static void test_rot_of_newest_batches_at_random(void **state)
 
 /* After rot, the WAL ends before the checkpoint's redo position. A new batch then spans that
  * position, so replay can no longer begin there. */
-static void test_a_batch_across_the_old_position(void **state)
+TEST(test_a_batch_across_the_old_position)
 {
     unsigned across = 0;
     for (unsigned rotten = 2; rotten < 5; rotten++) {
@@ -367,7 +367,7 @@ static void test_a_batch_across_the_old_position(void **state)
 
 /* The operator discards a lost value and all later entries. The old commit must not apply to the
  * entries that take their slots. */
-static void test_a_commit_that_was_discarded(void **state)
+TEST(test_a_commit_that_was_discarded)
 {
     struct store_test t;
     begin(&t, 9700);
@@ -406,7 +406,7 @@ static void test_a_commit_that_was_discarded(void **state)
 
 /* After the newest root has rotted, the store either refuses to open or recovers everything from
  * the older root. */
-static void test_rot_of_newest_root(void **state)
+TEST(test_rot_of_newest_root)
 {
     unsigned started = 0, refused = 0;
     for (uint64_t seed = 9400; seed < 9464; seed++) {
@@ -434,25 +434,4 @@ static void test_rot_of_newest_root(void **state)
         t_free(&t);
     }
     assert_true(started > 0 && refused > 0);
-}
-
-int main(int argc, char **argv)
-{
-    if (argc > 1) /* The name of a test, or a pattern. */
-        cmocka_set_test_filter(argv[1]);
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_lost_uncommitted_slot),
-        cmocka_unit_test(test_lost_committed_slot),
-        cmocka_unit_test(test_lost_copy),
-        cmocka_unit_test(test_lost_copy_behind_a_root),
-        cmocka_unit_test(test_lost_old_value),
-        cmocka_unit_test(test_rot_of_newest_batch),
-        cmocka_unit_test(test_rot_of_a_cut),
-        cmocka_unit_test(test_rot_behind_a_cut),
-        cmocka_unit_test(test_rot_of_newest_batches_at_random),
-        cmocka_unit_test(test_a_batch_across_the_old_position),
-        cmocka_unit_test(test_a_commit_that_was_discarded),
-        cmocka_unit_test(test_rot_of_newest_root),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

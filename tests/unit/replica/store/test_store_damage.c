@@ -34,7 +34,7 @@ static void on_repaired(void *user, int err)
     repair_result = err;
 }
 
-static void test_rotten_data_is_found_and_repaired(void **state)
+TEST(test_rotten_data_is_found_and_repaired)
 {
     struct store_test t;
     with_data(&t, 9);
@@ -74,7 +74,7 @@ static void test_rotten_data_is_found_and_repaired(void **state)
 
 /* A block from a peer that is ahead waits until this replica has applied the peer's slot. It is not
  * needed if an entry overwrites the block first. */
-static void test_repair_waits_and_yields(void **state)
+TEST(test_repair_waits_and_yields)
 {
     for (unsigned overwritten = 0; overwritten < 2; overwritten++) {
         struct store_test t;
@@ -97,7 +97,7 @@ static void test_repair_waits_and_yields(void **state)
     }
 }
 
-static void test_unreadable_block(void **state)
+TEST(test_unreadable_block)
 {
     struct store_test t;
     with_data(&t, 11);
@@ -118,7 +118,7 @@ static void test_unreadable_block(void **state)
 }
 
 /* Blocks with holes between them are packed on disk. Damage to one affects no other. */
-static void test_every_second_block(void **state)
+TEST(test_every_second_block)
 {
     struct store_test t;
     struct store_read r;
@@ -212,13 +212,13 @@ static void check_rotten_page(bool heads, unsigned how)
     t_free(&t);
 }
 
-static void test_rotten_leaf(void **state)
+TEST(test_rotten_leaf)
 {
     for (unsigned how = 0; how < 3; how++)
         check_rotten_page(false, how);
 }
 
-static void test_rotten_heads(void **state)
+TEST(test_rotten_heads)
 {
     for (unsigned how = 0; how < 3; how++)
         check_rotten_page(true, how);
@@ -226,7 +226,7 @@ static void test_rotten_heads(void **state)
 
 /* A leaf that could not be read, and was not replaced, is used again when it can be read. No block
  * leaks. */
-static void test_unreadable_leaf_comes_back(void **state)
+TEST(test_unreadable_leaf_comes_back)
 {
     for (unsigned other_write = 0; other_write < 2; other_write++) {
         struct store_test t;
@@ -269,7 +269,7 @@ static void test_unreadable_leaf_comes_back(void **state)
 
 /* A lost or misdirected write leaves an older version of the leaf, or another leaf, in its place.
  * That page is well-formed, but the store must not use it. */
-static void test_wrong_leaf(void **state)
+TEST(test_wrong_leaf)
 {
     for (unsigned other = 0; other < 2; other++) {
         struct store_test t;
@@ -316,7 +316,7 @@ static void two_checkpoints(struct store_test *t)
 }
 
 /* A lost write leaves an older version of a page in meta. */
-static void test_older_meta_page_is_refused(void **state)
+TEST(test_older_meta_page_is_refused)
 {
     struct store_test t;
     struct t_audit a;
@@ -343,7 +343,7 @@ static void test_older_meta_page_is_refused(void **state)
     t_end(&t);
 }
 
-static void test_rotten_meta_is_refused(void **state)
+TEST(test_rotten_meta_is_refused)
 {
     struct store_test t;
     with_data(&t, 13);
@@ -370,7 +370,7 @@ static void test_rotten_meta_is_refused(void **state)
 }
 
 /* A bad sector prevents the start only if it holds a page of the current checkpoint. */
-static void test_unreadable_meta(void **state)
+TEST(test_unreadable_meta)
 {
     for (unsigned i = 0; i < 2 * PAGE_KINDS; i++) {
         struct store_test t;
@@ -393,7 +393,7 @@ static void test_unreadable_meta(void **state)
 }
 
 /* One root may be unreadable, even the newest, because the WAL reaches back to the other. */
-static void test_unreadable_root(void **state)
+TEST(test_unreadable_root)
 {
     for (unsigned place = 0; place < 2; place++) {
         struct store_test t;
@@ -442,7 +442,7 @@ static void refuse_data(struct store_test *t, uint64_t block)
 }
 
 /* The blocks of a failed write get other places, and their neighbours stay. */
-static void test_blocks_get_other_places(void **state)
+TEST(test_blocks_get_other_places)
 {
     struct store_test t;
     uint64_t before[2], after[2];
@@ -461,7 +461,7 @@ static void test_blocks_get_other_places(void **state)
 
 /* The data is written first. Then the write of the leaf and the page of heads fails several times,
  * each time at other places. */
-static void test_map_pages_get_other_places(void **state)
+TEST(test_map_pages_get_other_places)
 {
     for (unsigned times = 1; times <= 5; times++) {
         struct store_test t;
@@ -482,7 +482,7 @@ static void test_map_pages_get_other_places(void **state)
 }
 
 /* An unreadable leaf is damage that peers repair. It does not stop the checkpoint. */
-static void test_failed_write_beside_an_unreadable_leaf(void **state)
+TEST(test_failed_write_beside_an_unreadable_leaf)
 {
     struct store_test t;
     uint64_t off;
@@ -515,7 +515,7 @@ static void with_unreadable_only_copy(struct store_test *t)
     assert_int_equal(t_read_error(t, 0, 100, 1), -EBADMSG);
 }
 
-static void test_only_copy_reads_its_map_again(void **state)
+TEST(test_only_copy_reads_its_map_again)
 {
     struct store_test t;
     with_unreadable_only_copy(&t);
@@ -525,7 +525,7 @@ static void test_only_copy_reads_its_map_again(void **state)
     t_end(&t);
 }
 
-static void test_only_copy_survives_minutes_of_read_errors(void **state)
+TEST(test_only_copy_survives_minutes_of_read_errors)
 {
     for (unsigned stops = 0; stops < 2; stops++) {
         struct store_test t;
@@ -546,7 +546,7 @@ static void test_only_copy_survives_minutes_of_read_errors(void **state)
 }
 
 /* The other groups of the shard need checkpoints. */
-static void test_only_copy_gives_up_a_page_at_last(void **state)
+TEST(test_only_copy_gives_up_a_page_at_last)
 {
     struct store_test t;
     struct t_audit a;
@@ -559,7 +559,7 @@ static void test_only_copy_gives_up_a_page_at_last(void **state)
 }
 
 /* If the whole disk fails to read for a while, the store stops instead of replacing the map. */
-static void test_a_failed_disk_is_not_damage(void **state)
+TEST(test_a_failed_disk_is_not_damage)
 {
     struct store_test t;
     with_data(&t, 46);
@@ -579,7 +579,7 @@ static void test_a_failed_disk_is_not_damage(void **state)
     t_end(&t);
 }
 
-static void test_crash_while_blocks_get_other_places(void **state)
+TEST(test_crash_while_blocks_get_other_places)
 {
     unsigned crashes = 0;
     for (bool crashed = true; crashed; crashes += crashed) {
@@ -600,7 +600,7 @@ static void test_crash_while_blocks_get_other_places(void **state)
     assert_true(crashes > 20);
 }
 
-static void test_fatal_errors(void **state)
+TEST(test_fatal_errors)
 {
     for (unsigned which = 0; which < 4; which++) {
         struct store_test t;
@@ -625,34 +625,4 @@ static void test_fatal_errors(void **state)
         t_check_image(&t, 0);
         t_end(&t);
     }
-}
-
-int main(int argc, char **argv)
-{
-    if (argc > 1) /* The name of a test, or a pattern. */
-        cmocka_set_test_filter(argv[1]);
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_rotten_data_is_found_and_repaired),
-        cmocka_unit_test(test_repair_waits_and_yields),
-        cmocka_unit_test(test_unreadable_block),
-        cmocka_unit_test(test_every_second_block),
-        cmocka_unit_test(test_rotten_leaf),
-        cmocka_unit_test(test_rotten_heads),
-        cmocka_unit_test(test_unreadable_leaf_comes_back),
-        cmocka_unit_test(test_wrong_leaf),
-        cmocka_unit_test(test_older_meta_page_is_refused),
-        cmocka_unit_test(test_rotten_meta_is_refused),
-        cmocka_unit_test(test_unreadable_meta),
-        cmocka_unit_test(test_unreadable_root),
-        cmocka_unit_test(test_blocks_get_other_places),
-        cmocka_unit_test(test_map_pages_get_other_places),
-        cmocka_unit_test(test_failed_write_beside_an_unreadable_leaf),
-        cmocka_unit_test(test_only_copy_reads_its_map_again),
-        cmocka_unit_test(test_only_copy_survives_minutes_of_read_errors),
-        cmocka_unit_test(test_only_copy_gives_up_a_page_at_last),
-        cmocka_unit_test(test_a_failed_disk_is_not_damage),
-        cmocka_unit_test(test_crash_while_blocks_get_other_places),
-        cmocka_unit_test(test_fatal_errors),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

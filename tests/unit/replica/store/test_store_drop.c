@@ -223,32 +223,32 @@ static void crash_everywhere(void (*enter)(struct store_test *t))
     assert_true(crashes > 10);
 }
 
-static void test_drop_of_a_new_group(void **state)
+TEST(test_drop_of_a_new_group)
 {
     crash_everywhere(just_created);
     crash_everywhere(in_the_overlay);
 }
 
-static void test_drop_of_a_stored_group(void **state)
+TEST(test_drop_of_a_stored_group)
 {
     crash_everywhere(on_disk);
     crash_everywhere(while_it_is_read);
 }
 
-static void test_drop_during_writes(void **state)
+TEST(test_drop_during_writes)
 {
     crash_everywhere(with_uncommitted_entries);
     crash_everywhere(with_a_failing_large_write);
 }
 
-static void test_drop_during_a_checkpoint(void **state)
+TEST(test_drop_during_a_checkpoint)
 {
     crash_everywhere(after_the_freeze);
     crash_everywhere(during_write_back);
     crash_everywhere(before_the_root);
 }
 
-static void test_drop_during_a_resync(void **state)
+TEST(test_drop_during_a_resync)
 {
     crash_everywhere(while_it_is_drained);
     crash_everywhere(while_a_resync_begins);
@@ -258,7 +258,7 @@ static void test_drop_during_a_resync(void **state)
 /* ---- damage and space ---- */
 
 /* The waiting repair ends, and the successor does not inherit the damage. */
-static void test_drop_of_a_damaged_group(void **state)
+TEST(test_drop_of_a_damaged_group)
 {
     struct store_test t;
     uint64_t off;
@@ -279,7 +279,7 @@ static void test_drop_of_a_damaged_group(void **state)
 }
 
 /* The blocks under a rotten leaf leak, but the rows and the page become free. */
-static void test_drop_with_a_rotten_leaf(void **state)
+TEST(test_drop_with_a_rotten_leaf)
 {
     struct store_test t;
     struct t_audit a;
@@ -299,7 +299,7 @@ static void test_drop_with_a_rotten_leaf(void **state)
 }
 
 /* Each group takes all blocks, or all rows, and the only free page. Dropping it needs no space. */
-static void test_all_space_is_used_again(void **state)
+TEST(test_all_space_is_used_again)
 {
     struct store_test t;
     uint64_t written[2] = {0};
@@ -340,7 +340,7 @@ static void test_all_space_is_used_again(void **state)
 
 /* Groups come and go with the same ids, while the WAL still has the records of their predecessors.
  * The variable QBD_STORE_SEEDS sets the number of seeds. */
-static void test_random_drops(void **state)
+TEST(test_random_drops)
 {
     const char *more = getenv("QBD_STORE_SEEDS");
     for (uint64_t seed = 0; seed < (more ? strtoull(more, NULL, 10) : 12); seed++) {
@@ -370,22 +370,4 @@ static void test_random_drops(void **state)
         t.crash_at = 0;
         t_end(&t);
     }
-}
-
-int main(int argc, char **argv)
-{
-    if (argc > 1) /* The name of a test, or a pattern. */
-        cmocka_set_test_filter(argv[1]);
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_drop_of_a_new_group),
-        cmocka_unit_test(test_drop_of_a_stored_group),
-        cmocka_unit_test(test_drop_during_writes),
-        cmocka_unit_test(test_drop_during_a_checkpoint),
-        cmocka_unit_test(test_drop_during_a_resync),
-        cmocka_unit_test(test_drop_of_a_damaged_group),
-        cmocka_unit_test(test_drop_with_a_rotten_leaf),
-        cmocka_unit_test(test_all_space_is_used_again),
-        cmocka_unit_test(test_random_drops),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -60,7 +60,7 @@ static void count_extent_writes(void *user, struct sim_disk *d, uint64_t off, co
 /* ---- growing ---- */
 
 /* The store grows ahead of the writes and up to its capacity, without writing zeroes. */
-static void test_growth(void **state)
+TEST(test_growth)
 {
     struct store_test t;
     uint64_t written = 0;
@@ -86,7 +86,7 @@ static void test_growth(void **state)
 
 /* Entries may need more blocks than the store has provisioned, as after a restart. Their checkpoint
  * waits until the store has grown. */
-static void test_checkpoint_waits_for_growth(void **state)
+TEST(test_checkpoint_waits_for_growth)
 {
     struct store_test t;
     format(&t, 25, 2 * MIB, 16);
@@ -107,7 +107,7 @@ static void test_checkpoint_waits_for_growth(void **state)
 
 /* A crash may leave an extent that the superblock does not count, or space that is allocated but
  * not durable. The next process grows all the same. */
-static void test_crash_while_growing(void **state)
+TEST(test_crash_while_growing)
 {
     bool uncounted = false, counted = false;
     for (unsigned at = 1; !counted || at < 60; at++) {
@@ -158,7 +158,7 @@ static void run_to_write(struct store_test *t, bool superblock)
 
 /* The next process can read the last writes of a killed process, although they are not durable. It
  * must make them durable before it relies on them, because the power may fail. */
-static void test_recovered_state_is_made_durable(void **state)
+TEST(test_recovered_state_is_made_durable)
 {
     unsigned roots = 0, superblocks = 0;
     for (unsigned i = 0; i < 24; i++) {
@@ -190,7 +190,7 @@ static void test_recovered_state_is_made_durable(void **state)
 
 /* If the host's file system is full, the store is full, and says why. It can be overwritten and
  * restarted, and it grows again when the host has space. */
-static void test_the_host_is_full(void **state)
+TEST(test_the_host_is_full)
 {
     struct store_test t;
     format(&t, 7, 8 * MIB, 0);
@@ -228,7 +228,7 @@ static uint64_t fill_and_trim(struct store_test *t, bool keep_space)
 }
 
 /* The writes are too few to fill the WAL, and too frequent for the store to be idle. */
-static void test_space_is_returned_beside_a_trickle_of_writes(void **state)
+TEST(test_space_is_returned_beside_a_trickle_of_writes)
 {
     struct store_test t;
     format(&t, 31, 16 * MIB, 0);
@@ -247,7 +247,7 @@ static void test_space_is_returned_beside_a_trickle_of_writes(void **state)
     t_end(&t);
 }
 
-static void test_space_is_returned_at_a_bounded_rate(void **state)
+TEST(test_space_is_returned_at_a_bounded_rate)
 {
     struct store_test t;
     uint64_t empty = fill_and_trim(&t, false), before = allocated_bytes(&t);
@@ -269,7 +269,7 @@ static void test_space_is_returned_at_a_bounded_rate(void **state)
     t_end(&t);
 }
 
-static void test_keep_space(void **state)
+TEST(test_keep_space)
 {
     struct store_test t;
     fill_and_trim(&t, true);
@@ -292,7 +292,7 @@ static void test_keep_space(void **state)
 
 /* Random writes of 4 KiB to a new volume are packed. This is a tenth of 160 MiB on a volume of 256
  * GiB, so that as many writes share a leaf. */
-static void test_small_writes_to_a_thin_volume(void **state)
+TEST(test_small_writes_to_a_thin_volume)
 {
     enum { WRITES = 4096 };
     const uint64_t size = 25 * 1024 * MIB_BLOCKS;
@@ -323,22 +323,4 @@ static void test_small_writes_to_a_thin_volume(void **state)
     assert_int_equal(a.used, size / REGION_BLOCKS); /* Only the pages of heads remain. */
     assert_true(allocated_bytes(&t) <= empty + 32 * MIB);
     t_end(&t);
-}
-
-int main(int argc, char **argv)
-{
-    if (argc > 1) /* The name of a test, or a pattern. */
-        cmocka_set_test_filter(argv[1]);
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_growth),
-        cmocka_unit_test(test_checkpoint_waits_for_growth),
-        cmocka_unit_test(test_crash_while_growing),
-        cmocka_unit_test(test_recovered_state_is_made_durable),
-        cmocka_unit_test(test_the_host_is_full),
-        cmocka_unit_test(test_space_is_returned_at_a_bounded_rate),
-        cmocka_unit_test(test_space_is_returned_beside_a_trickle_of_writes),
-        cmocka_unit_test(test_keep_space),
-        cmocka_unit_test(test_small_writes_to_a_thin_volume),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -5,7 +5,7 @@
 
 #include <errno.h>
 
-static void test_written_once(void **state)
+TEST(test_written_once)
 {
     struct store_test t;
     large_begin(&t, 1);
@@ -84,12 +84,12 @@ static void crash_everywhere(enum sim_crash how, uint64_t seed, uint64_t step)
     assert_true(crashes > 60 / step);
 }
 
-static void test_power_cut_at_every_event(void **state)
+TEST(test_power_cut_at_every_event)
 {
     crash_everywhere(SIM_POWER, 1000, 1);
 }
 
-static void test_kill_at_every_other_event(void **state)
+TEST(test_kill_at_every_other_event)
 {
     crash_everywhere(SIM_KILL, 3000, 2);
 }
@@ -104,7 +104,7 @@ static unsigned runs_in_flight(const struct store_test *t)
 
 /* Adjacent slabs are written together, regardless of their addresses in the volume. A long run is
  * submitted at once. */
-static void test_the_slabs_of_a_batch_are_one_write(void **state)
+TEST(test_the_slabs_of_a_batch_are_one_write)
 {
     struct store_test t;
     large_begin(&t, 3);
@@ -129,7 +129,7 @@ static void test_the_slabs_of_a_batch_are_one_write(void **state)
 }
 
 /* The values go to the WAL, except that of the entry that was cut before its slab was submitted. */
-static void test_one_write_fails_for_several_entries(void **state)
+TEST(test_one_write_fails_for_several_entries)
 {
     struct store_test t;
     large_begin(&t, 4);
@@ -153,7 +153,7 @@ static void test_one_write_fails_for_several_entries(void **state)
 }
 
 /* The value goes to the WAL, and its slabs are retired. */
-static void test_slab_that_cannot_be_written(void **state)
+TEST(test_slab_that_cannot_be_written)
 {
     struct store_test t;
     large_begin(&t, 2);
@@ -187,7 +187,7 @@ static void test_slab_that_cannot_be_written(void **state)
 
 /* The write fails while an earlier entry is still being written. The value must go to a batch that
  * confirms its first record. */
-static void test_slab_that_cannot_be_written_behind_another(void **state)
+TEST(test_slab_that_cannot_be_written_behind_another)
 {
     for (unsigned crash = 0; crash < 2; crash++) {
         struct store_test t;
@@ -220,7 +220,7 @@ static void test_slab_that_cannot_be_written_behind_another(void **state)
 }
 
 /* The slabs of an entry that is cut become free, whenever the cut arrives. */
-static void test_cut_slabs_come_back(void **state)
+TEST(test_cut_slabs_come_back)
 {
     for (unsigned variant = 0; variant < 3; variant++) {
         struct store_test t;
@@ -261,7 +261,7 @@ static bool is_one_of(uint32_t slab, const struct large_value *ref)
 
 /* An entry is cut while its slabs are being written. They must not be reused before that write has
  * ended, and become free with the next root. After a crash, the late write must do no harm. */
-static void test_cut_while_it_is_written(void **state)
+TEST(test_cut_while_it_is_written)
 {
     for (unsigned variant = 0; variant < 4; variant++) {
         struct store_test t;
@@ -310,7 +310,7 @@ static void test_cut_while_it_is_written(void **state)
 
 /* Newer blocks overwrite the slabs in place, but their checkpoint does not finish. Recovery must
  * not take that for rot or for a torn write. */
-static void test_written_over_in_place_before_the_root(void **state)
+TEST(test_written_over_in_place_before_the_root)
 {
     struct store_test t;
     large_begin(&t, 22);
@@ -336,7 +336,7 @@ static void test_written_over_in_place_before_the_root(void **state)
 
 /* A peer can get a replaced value until its slabs are needed. If a block is overwritten in place,
  * the floor rises above the value. */
-static void test_values_of_what_was_replaced(void **state)
+TEST(test_values_of_what_was_replaced)
 {
     struct store_test t;
     large_begin(&t, 23);
@@ -365,7 +365,7 @@ static void test_values_of_what_was_replaced(void **state)
 }
 
 /* Small writes fill the unused rest of a large write's last slab. Its value stays in the log. */
-static void test_the_rest_of_a_slab_is_reused(void **state)
+TEST(test_the_rest_of_a_slab_is_reused)
 {
     struct store_test t;
     uint64_t slab, off;
@@ -388,7 +388,7 @@ static void test_the_rest_of_a_slab_is_reused(void **state)
 }
 
 /* Without spare slabs, a large write goes through the WAL instead of being refused. */
-static void test_nearly_full(void **state)
+TEST(test_nearly_full)
 {
     struct store_test t;
     t_init(&t, 24);
@@ -427,7 +427,7 @@ static void begin_32_mib(struct store_test *t, uint64_t seed)
 
 /* The blocks that large writes replace become free with the next root. Until then the credits say
  * that space is coming, and they stop saying so only when the disk is really full. */
-static void test_full_only_when_it_is(void **state)
+TEST(test_full_only_when_it_is)
 {
     struct store_test t;
     begin_32_mib(&t, 26);
@@ -459,7 +459,7 @@ static void test_full_only_when_it_is(void **state)
 
 /* The entries of a volume without a front end stay uncommitted and keep their slabs. The writes of
  * another volume must get ENOSPC instead of waiting for those slabs. */
-static void test_full_beside_uncommitted_entries(void **state)
+TEST(test_full_beside_uncommitted_entries)
 {
     struct store_test t;
     begin_32_mib(&t, 28);
@@ -485,7 +485,7 @@ static void test_full_beside_uncommitted_entries(void **state)
 
 /* Clients overwrite a volume sequentially several times. Almost nothing goes to the WAL, because
  * checkpoints free slabs fast enough. */
-static void test_in_sequence_for_long(void **state)
+TEST(test_in_sequence_for_long)
 {
     struct store_test t;
     t_init(&t, 25);
@@ -522,7 +522,7 @@ static void test_in_sequence_for_long(void **state)
 
 /* The overlay keeps no data of large writes. Of a small write that is mostly overwritten, it keeps
  * only the remaining blocks. */
-static void test_overlay_holds_what_it_counts(void **state)
+TEST(test_overlay_holds_what_it_counts)
 {
     struct store_test t;
     t_init(&t, 27);
@@ -556,7 +556,7 @@ static void test_overlay_holds_what_it_counts(void **state)
 
 /* The log of each volume keeps replaced slabs for peers. With several volumes these are most of the
  * free space, so the store must grow for further large writes. */
-static void test_several_volumes_for_long(void **state)
+TEST(test_several_volumes_for_long)
 {
     struct store_test t;
     t_init(&t, 26);
@@ -586,7 +586,7 @@ static void test_several_volumes_for_long(void **state)
 
 /* Other users have nearly all memory, and a small overlay takes the rest. Only a checkpoint frees
  * it. */
-static void test_small_overlay_takes_the_last_memory(void **state)
+TEST(test_small_overlay_takes_the_last_memory)
 {
     struct store_test t;
     t_init(&t, 29);
@@ -615,32 +615,4 @@ static void test_small_overlay_takes_the_last_memory(void **state)
         buf_unref(others[i]);
     t_check_image(&t, 0);
     t_end(&t);
-}
-
-int main(int argc, char **argv)
-{
-    if (argc > 1) /* The name of a test, or a pattern. */
-        cmocka_set_test_filter(argv[1]);
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_written_once),
-        cmocka_unit_test(test_power_cut_at_every_event),
-        cmocka_unit_test(test_kill_at_every_other_event),
-        cmocka_unit_test(test_the_slabs_of_a_batch_are_one_write),
-        cmocka_unit_test(test_one_write_fails_for_several_entries),
-        cmocka_unit_test(test_slab_that_cannot_be_written),
-        cmocka_unit_test(test_slab_that_cannot_be_written_behind_another),
-        cmocka_unit_test(test_cut_slabs_come_back),
-        cmocka_unit_test(test_cut_while_it_is_written),
-        cmocka_unit_test(test_written_over_in_place_before_the_root),
-        cmocka_unit_test(test_values_of_what_was_replaced),
-        cmocka_unit_test(test_the_rest_of_a_slab_is_reused),
-        cmocka_unit_test(test_nearly_full),
-        cmocka_unit_test(test_full_only_when_it_is),
-        cmocka_unit_test(test_full_beside_uncommitted_entries),
-        cmocka_unit_test(test_in_sequence_for_long),
-        cmocka_unit_test(test_overlay_holds_what_it_counts),
-        cmocka_unit_test(test_several_volumes_for_long),
-        cmocka_unit_test(test_small_overlay_takes_the_last_memory),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

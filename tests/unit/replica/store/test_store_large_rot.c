@@ -9,7 +9,7 @@
 
 /* A later batch has confirmed the entry, which is uncommitted when its slab rots. Its slot is LOST.
  */
-static void test_rot_of_an_uncommitted_value(void **state)
+TEST(test_rot_of_an_uncommitted_value)
 {
     struct store_test t;
     uint64_t off;
@@ -55,13 +55,13 @@ static void newest_slab_is_torn(bool is_unreadable)
     t_free(&t);
 }
 
-static void test_newest_slab_is_torn(void **state)
+TEST(test_newest_slab_is_torn)
 {
     newest_slab_is_torn(false);
 }
 
 /* A power failure can leave a page that was being written unreadable. */
-static void test_newest_slab_has_an_unreadable_page(void **state)
+TEST(test_newest_slab_has_an_unreadable_page)
 {
     newest_slab_is_torn(true);
 }
@@ -87,7 +87,7 @@ static bool lands_not(void *user, struct sim_disk *d, uint64_t nth, uint64_t off
 
 /* Slabs that were overwritten in place look like a torn write if nothing confirms their entry. The
  * rot of one page must not cause that. */
-static void test_written_over_in_place_and_the_newest_batch_rots(void **state)
+TEST(test_written_over_in_place_and_the_newest_batch_rots)
 {
     struct store_test t;
     large_begin(&t, 50);
@@ -153,19 +153,19 @@ static void slabs_used_again(bool root_rots)
     large_end(&t);
 }
 
-static void test_slabs_used_again(void **state)
+TEST(test_slabs_used_again)
 {
     slabs_used_again(false);
 }
 
-static void test_slabs_used_again_and_the_root_rots(void **state)
+TEST(test_slabs_used_again_and_the_root_rots)
 {
     slabs_used_again(true);
 }
 
 /* The root confirms batches that a recovery has cut. New batches get the same numbers, but their
  * slabs must still be checked. */
-static void test_numbers_that_the_root_confirms_are_reused(void **state)
+TEST(test_numbers_that_the_root_confirms_are_reused)
 {
     struct store_test t;
     uint64_t lsn[3];
@@ -198,7 +198,7 @@ static void test_numbers_that_the_root_confirms_are_reused(void **state)
 
 /* ---- read errors ---- */
 
-static void test_transient_error_while_a_value_is_read_back(void **state)
+TEST(test_transient_error_while_a_value_is_read_back)
 {
     struct store_test t;
     large_begin(&t, 53);
@@ -217,7 +217,7 @@ static void test_transient_error_while_a_value_is_read_back(void **state)
 
 /* No later batch confirms the entry. A power cut can leave a page unreadable, so the write counts
  * as torn. */
-static void test_newest_slab_cannot_be_read(void **state)
+TEST(test_newest_slab_cannot_be_read)
 {
     struct store_test t;
     uint64_t off;
@@ -238,7 +238,7 @@ static void test_newest_slab_cannot_be_read(void **state)
 
 /* After a transient error, a peer gets the value at once or with its next request. After a medium
  * error, the value is gone. */
-static void test_value_for_a_peer_after_an_error(void **state)
+TEST(test_value_for_a_peer_after_an_error)
 {
     struct store_test t;
     uint64_t off;
@@ -263,7 +263,7 @@ static void test_value_for_a_peer_after_an_error(void **state)
 /* ---- a committed entry that waits for an earlier lost entry ---- */
 
 /* The entry stays valid although a later entry has replaced some of its blocks. */
-static void test_committed_above_a_lost_entry(void **state)
+TEST(test_committed_above_a_lost_entry)
 {
     struct store_test t;
     large_begin(&t, 56);
@@ -311,7 +311,7 @@ static void test_committed_above_a_lost_entry(void **state)
 
 /* The value went to the WAL and rots there. The first record's slabs must not be used instead,
  * because they may have other contents. */
-static void test_refill_of_a_failed_slab_rots(void **state)
+TEST(test_refill_of_a_failed_slab_rots)
 {
     for (unsigned committed = 0; committed < 2; committed++) {
         struct store_test t;
@@ -358,7 +358,7 @@ static bool lands_in_part(void *user, struct sim_disk *d, uint64_t nth, uint64_t
 
 /* The disk reported a failure, but has all data in its cache. Recovery finds the value and must
  * make it durable before it relies on it. */
-static void test_failed_slab_is_whole(void **state)
+TEST(test_failed_slab_is_whole)
 {
     struct store_test t;
     large_begin(&t, 59);
@@ -387,7 +387,7 @@ static void test_failed_slab_is_whole(void **state)
 
 /* An entry that was reported as durable stays in the log when the first page that confirms its
  * batch rots. */
-static void test_page_that_confirms_a_failed_slab_rots(void **state)
+TEST(test_page_that_confirms_a_failed_slab_rots)
 {
     struct store_test t;
     large_begin(&t, 63);
@@ -408,7 +408,7 @@ static void test_page_that_confirms_a_failed_slab_rots(void **state)
 
 /* The same happens during a checkpoint that began earlier. Its root must not retire the slab before
  * the value is durable in the WAL. */
-static void test_failed_slab_is_whole_and_a_root_comes_first(void **state)
+TEST(test_failed_slab_is_whole_and_a_root_comes_first)
 {
     struct store_test t;
     large_begin(&t, 60);
@@ -444,7 +444,7 @@ static void test_failed_slab_is_whole_and_a_root_comes_first(void **state)
 
 /* The slab write of an entry fails, before or after the entry is cut. Its batch also has an
  * acknowledged entry, and the cut follows. Recovery must not take that batch for torn. */
-static void test_failed_slab_of_an_entry_that_is_cut(void **state)
+TEST(test_failed_slab_of_an_entry_that_is_cut)
 {
     for (unsigned cut_first = 0; cut_first < 2; cut_first++) {
         struct store_test t;
@@ -485,7 +485,7 @@ static bool is_closed(void *user)
 }
 
 /* Closing waits for the value to reach the WAL, and not for the idle checkpoint. */
-static void test_closed_after_a_failed_slab(void **state)
+TEST(test_closed_after_a_failed_slab)
 {
     struct store_test t;
     large_begin(&t, 58);
@@ -509,30 +509,4 @@ static void test_closed_after_a_failed_slab(void **state)
     t_stop(&t);
     t_audit(&t, &(struct t_audit){0});
     t_free(&t);
-}
-
-int main(int argc, char **argv)
-{
-    if (argc > 1) /* The name of a test, or a pattern. */
-        cmocka_set_test_filter(argv[1]);
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_rot_of_an_uncommitted_value),
-        cmocka_unit_test(test_newest_slab_is_torn),
-        cmocka_unit_test(test_newest_slab_has_an_unreadable_page),
-        cmocka_unit_test(test_written_over_in_place_and_the_newest_batch_rots),
-        cmocka_unit_test(test_slabs_used_again),
-        cmocka_unit_test(test_slabs_used_again_and_the_root_rots),
-        cmocka_unit_test(test_numbers_that_the_root_confirms_are_reused),
-        cmocka_unit_test(test_transient_error_while_a_value_is_read_back),
-        cmocka_unit_test(test_newest_slab_cannot_be_read),
-        cmocka_unit_test(test_value_for_a_peer_after_an_error),
-        cmocka_unit_test(test_committed_above_a_lost_entry),
-        cmocka_unit_test(test_refill_of_a_failed_slab_rots),
-        cmocka_unit_test(test_failed_slab_is_whole),
-        cmocka_unit_test(test_page_that_confirms_a_failed_slab_rots),
-        cmocka_unit_test(test_failed_slab_is_whole_and_a_root_comes_first),
-        cmocka_unit_test(test_failed_slab_of_an_entry_that_is_cut),
-        cmocka_unit_test(test_closed_after_a_failed_slab),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -51,7 +51,7 @@ static void assert_lost(struct store_test *t, const char *evidence)
     t_free(t);
 }
 
-static void test_wal_zeroed_from_any_page_before_the_checkpoint(void **state)
+TEST(test_wal_zeroed_from_any_page_before_the_checkpoint)
 {
     for (uint64_t from = 0;; from += BLOCK_SIZE) {
         struct store_test t;
@@ -66,7 +66,7 @@ static void test_wal_zeroed_from_any_page_before_the_checkpoint(void **state)
     }
 }
 
-static void test_older_wal(void **state)
+TEST(test_older_wal)
 {
     struct store_test t;
     begin(&t, 2);
@@ -79,7 +79,7 @@ static void test_older_wal(void **state)
 
 /* This includes the meta of a new store, which confirms no batch, with a WAL that has wrapped
  * around several times. */
-static void test_older_meta(void **state)
+TEST(test_older_meta)
 {
     for (unsigned writes = 1; writes <= 256; writes *= 16) {
         struct store_test t;
@@ -96,7 +96,7 @@ static void test_older_meta(void **state)
     }
 }
 
-static void test_older_superblock(void **state)
+TEST(test_older_superblock)
 {
     struct store_test t;
     t_init(&t, 4);
@@ -115,7 +115,7 @@ static void test_older_superblock(void **state)
     assert_lost(&t, "the superblock is older");
 }
 
-static void test_foreign_meta(void **state)
+TEST(test_foreign_meta)
 {
     for (unsigned shard = 0; shard < 2; shard++) {
         struct store_test t;
@@ -152,13 +152,13 @@ static void foreign_wal(bool checkpoint)
     assert_lost(&t, checkpoint ? "are missing" : "belongs to another replica");
 }
 
-static void test_foreign_wal(void **state)
+TEST(test_foreign_wal)
 {
     foreign_wal(true);
     foreign_wal(false);
 }
 
-static void test_shards_have_different_salts(void **state)
+TEST(test_shards_have_different_salts)
 {
     struct superblock all = {.shard_count = 2}, first, second;
     superblock_of_shard(&all, 0, &first);
@@ -168,7 +168,7 @@ static void test_shards_have_different_salts(void **state)
 
 /* The root knows nothing of these batches, but a ring that has been written once has no long run of
  * zeroes. */
-static void test_zeroes_after_the_checkpoint_in_a_used_ring(void **state)
+TEST(test_zeroes_after_the_checkpoint_in_a_used_ring)
 {
     struct store_test t;
     t_init(&t, 7);
@@ -192,7 +192,7 @@ static void test_zeroes_after_the_checkpoint_in_a_used_ring(void **state)
 
 /* The checkpoint contains the effects of that batch, so one bad sector in it does not cost the
  * replica. */
-static void test_bad_sector_in_the_last_batch_is_no_loss(void **state)
+TEST(test_bad_sector_in_the_last_batch_is_no_loss)
 {
     for (unsigned unreadable = 0; unreadable < 2; unreadable++) {
         struct store_test t;
@@ -206,22 +206,4 @@ static void test_bad_sector_in_the_last_batch_is_no_loss(void **state)
         t_start_ok(&t);
         t_end(&t);
     }
-}
-
-int main(int argc, char **argv)
-{
-    if (argc > 1) /* The name of a test, or a pattern. */
-        cmocka_set_test_filter(argv[1]);
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_wal_zeroed_from_any_page_before_the_checkpoint),
-        cmocka_unit_test(test_older_wal),
-        cmocka_unit_test(test_older_meta),
-        cmocka_unit_test(test_older_superblock),
-        cmocka_unit_test(test_foreign_meta),
-        cmocka_unit_test(test_foreign_wal),
-        cmocka_unit_test(test_shards_have_different_salts),
-        cmocka_unit_test(test_zeroes_after_the_checkpoint_in_a_used_ring),
-        cmocka_unit_test(test_bad_sector_in_the_last_batch_is_no_loss),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

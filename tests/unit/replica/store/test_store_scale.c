@@ -79,7 +79,7 @@ static unsigned count_active(const struct store_test *t)
     return n;
 }
 
-static void test_idle_groups_cost_nothing(void **state)
+TEST(test_idle_groups_cost_nothing)
 {
     struct store_test one, many;
     begin_with_idle_groups(&one, 0);
@@ -115,7 +115,7 @@ static void test_idle_groups_cost_nothing(void **state)
     t_end(&many);
 }
 
-static void test_all_groups_are_dropped_at_once(void **state)
+TEST(test_all_groups_are_dropped_at_once)
 {
     struct store_test t;
     struct t_audit a;
@@ -138,7 +138,7 @@ static void test_all_groups_are_dropped_at_once(void **state)
 
 /* Pages of meta that were never written take no I/O, so an empty disk of any size starts at once.
  */
-static void test_geometry_of_64_tib(void **state)
+TEST(test_geometry_of_64_tib)
 {
     const uint64_t size = 64 * TIB / BLOCK_SIZE;
     struct store_test t;
@@ -164,16 +164,4 @@ static void test_geometry_of_64_tib(void **state)
     assert_true(sim_disk_count(t.meta, SIM_READ) < 32);
     assert_true(t_stats(&t).provisioned_bytes <= 256 * MIB);
     t_end(&t);
-}
-
-int main(int argc, char **argv)
-{
-    if (argc > 1) /* The name of a test, or a pattern. */
-        cmocka_set_test_filter(argv[1]);
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_idle_groups_cost_nothing),
-        cmocka_unit_test(test_all_groups_are_dropped_at_once),
-        cmocka_unit_test(test_geometry_of_64_tib),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

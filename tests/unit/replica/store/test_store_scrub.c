@@ -99,7 +99,7 @@ static void with_data(struct store_test *t, uint64_t seed)
     t_stop(t);
 }
 
-static void a_pass_reads_exactly_the_stored_blocks(void **state)
+TEST(a_pass_reads_exactly_the_stored_blocks)
 {
     struct store_test t;
     struct pass p;
@@ -157,7 +157,7 @@ static bool compares_all_but(const struct store_digest *d, unsigned chunk)
     return true;
 }
 
-static void rotten_data_is_found_by_its_address(void **state)
+TEST(rotten_data_is_found_by_its_address)
 {
     static const uint64_t where[] = {100,           104,       1000, 1059, REGION_BLOCKS - 7,
                                      REGION_BLOCKS, BLOCKS - 1};
@@ -185,7 +185,7 @@ static void rotten_data_is_found_by_its_address(void **state)
     }
 }
 
-static void a_rotten_map_page_is_rewritten_if_memory_has_it(void **state)
+TEST(a_rotten_map_page_is_rewritten_if_memory_has_it)
 {
     for (unsigned i = 0; i < 4; i++) {
         bool cached = i % 2, heads = i / 2;
@@ -234,7 +234,7 @@ static void a_rotten_map_page_is_rewritten_if_memory_has_it(void **state)
     }
 }
 
-static void rotten_meta_is_rewritten(void **state)
+TEST(rotten_meta_is_rewritten)
 {
     for (unsigned how = 0; how < 7; how++) {
         struct store_test t;
@@ -267,7 +267,7 @@ static void rotten_meta_is_rewritten(void **state)
 
 /* A crash during a write of the superblock leaves older copies. The scrub rewrites them without
  * reporting damage. */
-static void an_older_superblock_is_no_damage(void **state)
+TEST(an_older_superblock_is_no_damage)
 {
     struct store_test t;
     struct pass p;
@@ -287,7 +287,7 @@ static void an_older_superblock_is_no_damage(void **state)
 }
 
 /* The scrub reports no damage while checkpoints change the blocks that it reads. */
-static void a_busy_store_gives_no_false_alarm(void **state)
+TEST(a_busy_store_gives_no_false_alarm)
 {
     for (uint64_t seed = 10; seed < 16; seed++) {
         struct store_test t;
@@ -316,7 +316,7 @@ static void a_busy_store_gives_no_false_alarm(void **state)
 
 /* A read must not overlap a write to the same place, which the simulated disks assert. A read that
  * takes longer than two checkpoints must therefore delay the reuse of its place. */
-static void checkpoints_wait_for_slow_reads(void **state)
+TEST(checkpoints_wait_for_slow_reads)
 {
     struct store_test t;
     struct pass p = {0};
@@ -409,7 +409,7 @@ static void mark_divergent_block_1100(struct store_crcs *c)
 
 /* The digest does not depend on whether the blocks are in the overlay or on disk, or on how zeroes
  * are stored. */
-static void equal_contents_have_equal_digests(void **state)
+TEST(equal_contents_have_equal_digests)
 {
     struct store_test t;
     struct asked now, then, other;
@@ -469,7 +469,7 @@ static void equal_contents_have_equal_digests(void **state)
 }
 
 /* One bit of a block differs, and its checksum matches. Only the digest shows it. */
-static void one_bit_under_a_good_checksum_is_seen(void **state)
+TEST(one_bit_under_a_good_checksum_is_seen)
 {
     struct store_test t;
     struct asked one, other;
@@ -517,7 +517,7 @@ static void one_bit_under_a_good_checksum_is_seen(void **state)
 
 /* The digests of one store at many slots stand for replicas that have applied different slots.
  * Whenever their intervals of slots overlap, the digests must be equal. */
-static void only_equal_slots_are_compared(void **state)
+TEST(only_equal_slots_are_compared)
 {
     enum { TIMES = 60 };
     static struct asked at[TIMES];
@@ -598,7 +598,7 @@ static uint64_t bad_of(struct store_test *t, uint64_t block, uint32_t n, int *re
 }
 
 /* A peer may have the same wrong data. */
-static void a_divergent_block_is_repaired_only_with_the_data_of_the_majority(void **state)
+TEST(a_divergent_block_is_repaired_only_with_the_data_of_the_majority)
 {
     struct store_test t;
 
@@ -613,7 +613,7 @@ static void a_divergent_block_is_repaired_only_with_the_data_of_the_majority(voi
     t_end(&t);
 }
 
-static void a_divergent_block_is_not_served(void **state)
+TEST(a_divergent_block_is_not_served)
 {
     int err;
     struct store_test t;
@@ -658,7 +658,7 @@ static uint32_t place_after_restart(struct store_test *t, uint32_t place)
 
 /* Only memory knows that a block is divergent. A restart before the repair must therefore begin the
  * scrub again. */
-static void a_divergent_block_is_found_again_after_a_restart(void **state)
+TEST(a_divergent_block_is_found_again_after_a_restart)
 {
     struct store_test t;
     with_data(&t, 32);
@@ -674,7 +674,7 @@ static void a_divergent_block_is_found_again_after_a_restart(void **state)
     t_end(&t);
 }
 
-static void an_unrecoverable_block_affects_no_other(void **state)
+TEST(an_unrecoverable_block_affects_no_other)
 {
     int err;
     uint64_t off;
@@ -725,7 +725,7 @@ static void an_unrecoverable_block_affects_no_other(void **state)
     t_end(&t);
 }
 
-static void a_lost_block_returns_when_the_disk_delivers_it_again(void **state)
+TEST(a_lost_block_returns_when_the_disk_delivers_it_again)
 {
     int err;
     uint64_t off;
@@ -744,7 +744,7 @@ static void a_lost_block_returns_when_the_disk_delivers_it_again(void **state)
 
 /* The other replicas had data where this replica has none, and have lost it. The block must not
  * read as zeroes. */
-static void an_unwritten_block_can_be_unrecoverable(void **state)
+TEST(an_unwritten_block_can_be_unrecoverable)
 {
     int err;
     struct store_test t;
@@ -765,29 +765,4 @@ static void an_unwritten_block_can_be_unrecoverable(void **state)
         assert_int_equal(t_start(&t), 0);
     }
     t_free(&t);
-}
-
-int main(int argc, char **argv)
-{
-    if (argc > 1) /* The name of a test, or a pattern. */
-        cmocka_set_test_filter(argv[1]);
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_pass_reads_exactly_the_stored_blocks),
-        cmocka_unit_test(rotten_data_is_found_by_its_address),
-        cmocka_unit_test(a_rotten_map_page_is_rewritten_if_memory_has_it),
-        cmocka_unit_test(rotten_meta_is_rewritten),
-        cmocka_unit_test(a_lost_block_returns_when_the_disk_delivers_it_again),
-        cmocka_unit_test(an_older_superblock_is_no_damage),
-        cmocka_unit_test(a_busy_store_gives_no_false_alarm),
-        cmocka_unit_test(checkpoints_wait_for_slow_reads),
-        cmocka_unit_test(equal_contents_have_equal_digests),
-        cmocka_unit_test(one_bit_under_a_good_checksum_is_seen),
-        cmocka_unit_test(only_equal_slots_are_compared),
-        cmocka_unit_test(a_divergent_block_is_repaired_only_with_the_data_of_the_majority),
-        cmocka_unit_test(a_divergent_block_is_not_served),
-        cmocka_unit_test(a_divergent_block_is_found_again_after_a_restart),
-        cmocka_unit_test(an_unrecoverable_block_affects_no_other),
-        cmocka_unit_test(an_unwritten_block_can_be_unrecoverable),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

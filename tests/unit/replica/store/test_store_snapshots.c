@@ -76,7 +76,7 @@ static struct region_row first_row(void)
 
 /* ---- sharing and space ---- */
 
-static void only_the_first_overwrite_after_a_snapshot_takes_space(void **state)
+TEST(only_the_first_overwrite_after_a_snapshot_takes_space)
 {
     begin_with_chunks(1, 4);
     uint64_t before = audit().used, slot = t_snapshot(&t, 0);
@@ -101,7 +101,7 @@ static void only_the_first_overwrite_after_a_snapshot_takes_space(void **state)
     t_end(&t);
 }
 
-static void the_head_costs_the_same_with_all_snapshots(void **state)
+TEST(the_head_costs_the_same_with_all_snapshots)
 {
     begin_with_chunks(1, 1);
     for (unsigned i = 0; i < SNAPSHOTS_MAX; i++) {
@@ -130,7 +130,7 @@ static void the_head_costs_the_same_with_all_snapshots(void **state)
     t_end(&t);
 }
 
-static void a_pass_continues_after_a_restart(void **state)
+TEST(a_pass_continues_after_a_restart)
 {
     t_init(&t, 1);
     t.options.overlay_bytes = 64u << 10; /* One checkpoint visits only a few chunks. */
@@ -156,7 +156,7 @@ static void a_pass_continues_after_a_restart(void **state)
     t_end(&t);
 }
 
-static void deleting_a_snapshot_frees_a_full_disk(void **state)
+TEST(deleting_a_snapshot_frees_a_full_disk)
 {
     begin_with_chunks(1, 16);
     uint64_t slot = t_snapshot(&t, 0), block = 0;
@@ -175,7 +175,7 @@ static void deleting_a_snapshot_frees_a_full_disk(void **state)
 
 /* ---- damage ---- */
 
-static void one_copy_of_the_table_is_enough(void **state)
+TEST(one_copy_of_the_table_is_enough)
 {
     begin_with_chunks(1, 1);
     for (unsigned i = 0; i < 40; i++)
@@ -247,7 +247,7 @@ static void make_versions(uint64_t seed, uint64_t slot[4])
     save();
 }
 
-static void a_shared_block_is_repaired_once_even_if_its_place_fails(void **state)
+TEST(a_shared_block_is_repaired_once_even_if_its_place_fails)
 {
     uint64_t slot[4], off;
     for (unsigned fails = 0; fails < 2; fails++) {
@@ -268,7 +268,7 @@ static void a_shared_block_is_repaired_once_even_if_its_place_fails(void **state
 }
 
 /* The oldest snapshot is deleted beside the rotten page, and the head is written. */
-static void rotten_pages_never_give_wrong_data(void **state)
+TEST(rotten_pages_never_give_wrong_data)
 {
     for (uint64_t seed = 1; seed <= 20; seed++) {
         uint64_t slot[4];
@@ -371,7 +371,7 @@ static void delete_all(unsigned g)
     assert_int_equal(store_snapshot_bytes(t.store, t.group[g].id), 0);
 }
 
-static void snapshots_survive_crashes_at_any_event(void **state)
+TEST(snapshots_survive_crashes_at_any_event)
 {
     const char *seeds = getenv("QBD_STORE_SEEDS");
     for (uint64_t seed = 1; seed <= (seeds ? strtoull(seeds, NULL, 10) : 12); seed++) {
@@ -402,19 +402,4 @@ static void snapshots_survive_crashes_at_any_event(void **state)
         assert_int_equal(audit().versions, 0);
         t_end(&t);
     }
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(only_the_first_overwrite_after_a_snapshot_takes_space),
-        cmocka_unit_test(the_head_costs_the_same_with_all_snapshots),
-        cmocka_unit_test(a_pass_continues_after_a_restart),
-        cmocka_unit_test(deleting_a_snapshot_frees_a_full_disk),
-        cmocka_unit_test(one_copy_of_the_table_is_enough),
-        cmocka_unit_test(a_shared_block_is_repaired_once_even_if_its_place_fails),
-        cmocka_unit_test(rotten_pages_never_give_wrong_data),
-        cmocka_unit_test(snapshots_survive_crashes_at_any_event),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

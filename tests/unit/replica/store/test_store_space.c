@@ -46,7 +46,7 @@ static uint64_t fill(struct store_test *t, uint32_t nblocks)
     return end;
 }
 
-static void test_full_and_trimmed(void **state)
+TEST(test_full_and_trimmed)
 {
     struct store_test t;
     begin(&t, 4);
@@ -96,7 +96,7 @@ static uint64_t fill_to_the_limit(struct store_test *t)
 }
 
 /* Overwrites of every size go on, although no ordinary write fits. They take no space for good. */
-static void test_overwrites_on_a_full_disk(void **state)
+TEST(test_overwrites_on_a_full_disk)
 {
     struct store_test t;
     begin(&t, 9);
@@ -119,7 +119,7 @@ static void test_overwrites_on_a_full_disk(void **state)
 
 /* A file system empties a full volume with small trims, between which it overwrites its metadata.
  * The writes with ENTRY_FROM_RESERVE have first taken all that they can. */
-static void test_a_full_disk_can_be_emptied(void **state)
+TEST(test_a_full_disk_can_be_emptied)
 {
     for (uint64_t seed = 10; seed < 13; seed++) {
         struct store_test t;
@@ -152,7 +152,7 @@ static void test_a_full_disk_can_be_emptied(void **state)
 
 /* After a trim of every second block, no slab is free beyond the reserve. Large writes can still
  * use all of that space. */
-static void test_large_writes_into_scattered_space(void **state)
+TEST(test_large_writes_into_scattered_space)
 {
     struct store_test t;
     begin(&t, 14);
@@ -176,7 +176,7 @@ static void test_large_writes_into_scattered_space(void **state)
 
 /* The front ends of several groups do not know about each other. All may spend their credits at
  * once, and together they can use nearly all space. */
-static void test_credit_is_shared(void **state)
+TEST(test_credit_is_shared)
 {
     struct store_test t;
     uint64_t end[2] = {0};
@@ -204,7 +204,7 @@ static void test_credit_is_shared(void **state)
 }
 
 /* Writes fail while there is no credit, so a trim starts a checkpoint at once. */
-static void test_trim_when_full(void **state)
+TEST(test_trim_when_full)
 {
     struct store_test t;
     begin(&t, 8);
@@ -230,7 +230,7 @@ static void test_trim_when_full(void **state)
 }
 
 /* Reservations follow the log. A cut returns them, and a restart computes them again. */
-static void test_reservations(void **state)
+TEST(test_reservations)
 {
     struct store_test t;
     begin(&t, 5);
@@ -271,7 +271,7 @@ static uint32_t count_taken(struct store_test *t, struct entry first, uint64_t s
 }
 
 /* Each kind of entry may use the reserve down to its own level. */
-static void test_can_take(void **state)
+TEST(test_can_take)
 {
     struct store_test t;
     begin(&t, 27);
@@ -288,7 +288,7 @@ static void test_can_take(void **state)
 
 /* The region table does not grow. When it is full, writes fail instead of waiting, and the store
  * takes no entry that it could not apply. */
-static void test_no_region_is_left(void **state)
+TEST(test_no_region_is_left)
 {
     struct store_test t;
     t_init(&t, 29);
@@ -323,7 +323,7 @@ static void test_no_region_is_left(void **state)
 
 /* mkfs trims the whole volume first. That takes no memory and no space where nothing was written.
  */
-static void test_trim_of_everything(void **state)
+TEST(test_trim_of_everything)
 {
     struct store_test t;
     struct t_audit a;
@@ -344,23 +344,4 @@ static void test_trim_of_everything(void **state)
     t_audit(&t, &a);
     assert_true(a.mapped == 0 && a.leaves == 0 && a.used == 2);
     t_free(&t);
-}
-
-int main(int argc, char **argv)
-{
-    if (argc > 1) /* The name of a test, or a pattern. */
-        cmocka_set_test_filter(argv[1]);
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_full_and_trimmed),
-        cmocka_unit_test(test_overwrites_on_a_full_disk),
-        cmocka_unit_test(test_a_full_disk_can_be_emptied),
-        cmocka_unit_test(test_large_writes_into_scattered_space),
-        cmocka_unit_test(test_credit_is_shared),
-        cmocka_unit_test(test_trim_when_full),
-        cmocka_unit_test(test_reservations),
-        cmocka_unit_test(test_can_take),
-        cmocka_unit_test(test_no_region_is_left),
-        cmocka_unit_test(test_trim_of_everything),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

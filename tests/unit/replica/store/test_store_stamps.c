@@ -44,7 +44,7 @@ static void damage_list(unsigned copy)
     sim_disk_poke(t.meta, meta_starts_offset(&t.geometry) + copy * BLOCK_SIZE + 20, "rot", 3);
 }
 
-static void an_image_of_a_running_disk_fails_however_far_it_writes_on(void **state)
+TEST(an_image_of_a_running_disk_fails_however_far_it_writes_on)
 {
     begin(1);
     struct stamp before = promise();
@@ -60,7 +60,7 @@ static void an_image_of_a_running_disk_fails_however_far_it_writes_on(void **sta
     t_free(&t);
 }
 
-static void a_copy_fails_the_stamp_of_the_other_copy(void **state)
+TEST(a_copy_fails_the_stamp_of_the_other_copy)
 {
     begin(2);
     struct sim_disk *wal = copy_of(t.wal), *meta = copy_of(t.meta);
@@ -74,7 +74,7 @@ static void a_copy_fails_the_stamp_of_the_other_copy(void **state)
     t_free(&t);
 }
 
-static void a_crash_during_a_start_loses_no_start_even_with_a_damaged_copy(void **state)
+TEST(a_crash_during_a_start_loses_no_start_even_with_a_damaged_copy)
 {
     for (unsigned i = 0; i < 80; i++) {
         begin(i + 1);
@@ -94,7 +94,7 @@ static void a_crash_during_a_start_loses_no_start_even_with_a_damaged_copy(void 
     }
 }
 
-static void a_lost_list_gives_no_verdict(void **state)
+TEST(a_lost_list_gives_no_verdict)
 {
     begin(3);
     struct stamp old = promise();
@@ -105,7 +105,7 @@ static void a_lost_list_gives_no_verdict(void **state)
     t_free(&t);
 }
 
-static void a_stamp_older_than_the_list_gives_no_verdict(void **state)
+TEST(a_stamp_older_than_the_list_gives_no_verdict)
 {
     begin(4);
     struct stamp wrong = promise();
@@ -116,16 +116,4 @@ static void a_stamp_older_than_the_list_gives_no_verdict(void **state)
     }
     assert_true(store_check_stamp(t.store, &wrong));
     t_free(&t);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(an_image_of_a_running_disk_fails_however_far_it_writes_on),
-        cmocka_unit_test(a_copy_fails_the_stamp_of_the_other_copy),
-        cmocka_unit_test(a_crash_during_a_start_loses_no_start_even_with_a_damaged_copy),
-        cmocka_unit_test(a_lost_list_gives_no_verdict),
-        cmocka_unit_test(a_stamp_older_than_the_list_gives_no_verdict),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -59,7 +59,7 @@ static uint64_t begin_checkpoint(struct store_test *t, unsigned mib)
     return done + 1;
 }
 
-static void test_full_speed_without_clients(void **state)
+TEST(test_full_speed_without_clients)
 {
     struct store_test t;
     begin(&t, 1);
@@ -70,7 +70,7 @@ static void test_full_speed_without_clients(void **state)
     end(&t);
 }
 
-static void test_evenly_while_clients_are_there(void **state)
+TEST(test_evenly_while_clients_are_there)
 {
     struct store_test t;
     uint64_t most;
@@ -82,7 +82,7 @@ static void test_evenly_while_clients_are_there(void **state)
     end(&t);
 }
 
-static void test_full_speed_after_the_clients_leave(void **state)
+TEST(test_full_speed_after_the_clients_leave)
 {
     struct store_test t;
     uint64_t most;
@@ -120,7 +120,7 @@ static void check_never_too_late(uint64_t seed, uint64_t pause_ns)
     end(&t);
 }
 
-static void test_never_too_late(void **state)
+TEST(test_never_too_late)
 {
     check_never_too_late(4, 0);
     check_never_too_late(5, 5 * NS_PER_MS);
@@ -128,7 +128,7 @@ static void test_never_too_late(void **state)
 }
 
 /* Under a steady load, about 2 MiB are written back for each 2 MiB that arrive. */
-static void test_as_evenly_as_writes_come(void **state)
+TEST(test_as_evenly_as_writes_come)
 {
     struct store_test t;
     begin(&t, 9);
@@ -161,7 +161,7 @@ static unsigned deepest(struct store_test *t, uint64_t ns)
 
 /* The WAL shares its disk with the extents, so each append waits for a queue of write-back. A queue
  * is therefore justified only by a lack of room, and not by a slow disk. */
-static void test_a_slow_disk_gets_a_queue_only_for_room(void **state)
+TEST(test_a_slow_disk_gets_a_queue_only_for_room)
 {
     struct store_test t;
     begin(&t, 10);
@@ -181,7 +181,7 @@ static void note(void *user)
 }
 
 /* Peers keep their logs for the beginning of a resync only for a limited time. */
-static void test_a_drain_is_not_throttled(void **state)
+TEST(test_a_drain_is_not_throttled)
 {
     struct store_test t;
     uint64_t most;
@@ -197,7 +197,7 @@ static void test_a_drain_is_not_throttled(void **state)
     end(&t);
 }
 
-static void test_an_end_is_not_throttled(void **state)
+TEST(test_an_end_is_not_throttled)
 {
     struct store_test t;
     uint64_t most;
@@ -213,7 +213,7 @@ static void test_an_end_is_not_throttled(void **state)
 }
 
 /* The process crashes during a throttled write-back. */
-static void test_a_crash_on_the_way(void **state)
+TEST(test_a_crash_on_the_way)
 {
     struct store_test t;
     uint64_t most;
@@ -225,22 +225,4 @@ static void test_a_crash_on_the_way(void **state)
         t_start_ok(&t);
         end(&t);
     }
-}
-
-int main(int argc, char **argv)
-{
-    if (argc > 1) /* The name of a test, or a pattern. */
-        cmocka_set_test_filter(argv[1]);
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_full_speed_without_clients),
-        cmocka_unit_test(test_evenly_while_clients_are_there),
-        cmocka_unit_test(test_full_speed_after_the_clients_leave),
-        cmocka_unit_test(test_never_too_late),
-        cmocka_unit_test(test_as_evenly_as_writes_come),
-        cmocka_unit_test(test_a_slow_disk_gets_a_queue_only_for_room),
-        cmocka_unit_test(test_a_drain_is_not_throttled),
-        cmocka_unit_test(test_an_end_is_not_throttled),
-        cmocka_unit_test(test_a_crash_on_the_way),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

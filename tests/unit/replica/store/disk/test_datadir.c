@@ -1,11 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* A replica's data directory on a real file system. An interrupted format can be repeated, a
  * directory with data is never formatted, and each refusal says what to do. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
-#include <cmocka.h>
 
 #include <errno.h>
 #include <fcntl.h>
@@ -18,6 +13,7 @@
 #include "replica/store/datadir.h"
 #include "replica/store/disk/superblock.h"
 #include "tests/lib/base/uring_fixture.h"
+#include "tests/lib/test.h"
 
 #define MIB (UINT64_C(1) << 20)
 #define GIB (UINT64_C(1) << 30)
@@ -123,7 +119,7 @@ static void write_to_wal(char c)
 
 /* ---- what format makes ---- */
 
-static void format_makes_what_open_takes(void **state)
+TEST(format_makes_what_open_takes)
 {
     struct stat st;
     static uint8_t wal[4 * MIB], zeroes[4 * MIB];
@@ -174,7 +170,7 @@ static void format_makes_what_open_takes(void **state)
     opens();
 }
 
-static void impossible_geometries_are_refused(void **state)
+TEST(impossible_geometries_are_refused)
 {
     static const struct {
         struct datadir_geometry g;
@@ -223,7 +219,7 @@ static void check_geometry(uint64_t shard_bytes, uint64_t extent_bytes)
     }
 }
 
-static void the_geometry_fits_every_capacity(void **state)
+TEST(the_geometry_fits_every_capacity, WITH(NULL, NULL))
 {
     for (uint64_t bytes = 64 * MIB; bytes < 64 * TIB; bytes += bytes / 7) {
         check_geometry(bytes, 0);
@@ -306,7 +302,7 @@ static void format_cut(unsigned step, bool begun)
         fail_msg("step %u was not reached: %d", step, WEXITSTATUS(status));
 }
 
-static void a_format_cut_short_is_made_anew(void **state)
+TEST(a_format_cut_short_is_made_anew)
 {
     static const struct {
         unsigned step;
@@ -334,7 +330,7 @@ static void a_format_cut_short_is_made_anew(void **state)
     }
 }
 
-static void another_geometry_may_follow_a_format_cut_short(void **state)
+TEST(another_geometry_may_follow_a_format_cut_short)
 {
     fresh("other-geometry");
     format_cut(FIRST_COPY, false);
@@ -347,7 +343,7 @@ static void another_geometry_may_follow_a_format_cut_short(void **state)
     datadir_close(&d);
 }
 
-static void each_shard_has_files_of_its_own(void **state)
+TEST(each_shard_has_files_of_its_own)
 {
     fresh("shards");
     assert_int_equal(datadir_count_shards(data), 1); /* nothing is there: opening says so */
@@ -417,7 +413,7 @@ static void release(pid_t pid)
     waitpid(pid, NULL, 0);
 }
 
-static void two_formats_do_not_meet(void **state)
+TEST(two_formats_do_not_meet)
 {
     fresh("two");
     format_cut(3, false);
@@ -440,7 +436,7 @@ static void fail_write(struct dev *d, const struct iovec *iov, unsigned n, uint6
     cut.real->dev_write(d, iov, n, (uint64_t)INT64_MAX / BLOCK_SIZE * BLOCK_SIZE, flags, op);
 }
 
-static void a_format_that_fails_says_where(void **state)
+TEST(a_format_that_fails_says_where)
 {
     snprintf(data, sizeof data, "%s", in_dir("no/such"));
     assert_int_equal(format(&geometry), -ENOENT);
@@ -499,7 +495,7 @@ static void unreadable_there(struct dev *d, const struct iovec *iov, unsigned n,
         cut.real->dev_read(d, iov, n, off, op);
 }
 
-static void a_bad_sector_costs_one_copy(void **state)
+TEST(a_bad_sector_costs_one_copy)
 {
     fresh("sector");
     format_ok();
@@ -512,7 +508,7 @@ static void a_bad_sector_costs_one_copy(void **state)
     reactor->io = cut.real;
 }
 
-static void data_without_a_superblock_are_kept(void **state)
+TEST(data_without_a_superblock_are_kept)
 {
     fresh("keep");
     format_ok();
@@ -563,7 +559,7 @@ static void data_without_a_superblock_are_kept(void **state)
     opens();
 }
 
-static void one_good_copy_is_enough(void **state)
+TEST(one_good_copy_is_enough)
 {
     fresh("keep");
     for (unsigned good = 0; good < SUPERBLOCK_COPIES; good++) {
@@ -593,7 +589,7 @@ static void put_superblock(const struct superblock *s)
         put("superblock", (off_t)i * SUPERBLOCK_STRIDE, &sealed, sizeof sealed);
 }
 
-static void another_versions_data_are_refused_and_kept(void **state)
+TEST(another_versions_data_are_refused_and_kept)
 {
     struct superblock s;
     char zero = 0;
@@ -621,7 +617,7 @@ static void another_versions_data_are_refused_and_kept(void **state)
     restore();
 }
 
-static void other_owners_are_named(void **state)
+TEST(other_owners_are_named)
 {
     struct datadir d;
     struct uuid other = {{0xee}};
@@ -640,7 +636,7 @@ static void other_owners_are_named(void **state)
 
 /* ---- what is not whole ---- */
 
-static void missing_and_short_files_are_named(void **state)
+TEST(missing_and_short_files_are_named)
 {
     static const char *const names[] = {"wal", "meta", "extents/00000"};
     fresh("keep");
@@ -677,7 +673,7 @@ static void missing_and_short_files_are_named(void **state)
     opens();
 }
 
-static void a_locked_directory_is_waited_for(void **state)
+TEST(a_locked_directory_is_waited_for)
 {
     fresh("keep");
     pid_t pid = holder(file("meta"));
@@ -698,26 +694,5 @@ static void a_locked_directory_is_waited_for(void **state)
     opens();
 }
 
-#define TEST(fn) cmocka_unit_test_setup_teardown(fn, setup_reactor, teardown_reactor)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(format_makes_what_open_takes),
-        TEST(impossible_geometries_are_refused),
-        cmocka_unit_test(the_geometry_fits_every_capacity),
-        TEST(a_format_cut_short_is_made_anew),
-        TEST(another_geometry_may_follow_a_format_cut_short),
-        TEST(each_shard_has_files_of_its_own),
-        TEST(two_formats_do_not_meet),
-        TEST(a_format_that_fails_says_where),
-        TEST(data_without_a_superblock_are_kept),
-        TEST(one_good_copy_is_enough),
-        TEST(a_bad_sector_costs_one_copy),
-        TEST(another_versions_data_are_refused_and_kept),
-        TEST(other_owners_are_named),
-        TEST(missing_and_short_files_are_named),
-        TEST(a_locked_directory_is_waited_for),
-    };
-    return cmocka_run_group_tests(tests, make_dir, remove_dir);
-}
+EACH_TEST(WITH(setup_reactor, teardown_reactor));
+ALL_TESTS(WITH(make_dir, remove_dir));

@@ -131,7 +131,7 @@ static void crash_later(void *user, struct sim_disk *d, const struct sim_io_info
         sim_reactor_crash(rig.sim, rig_random(&rig, 2) ? SIM_POWER : SIM_KILL);
 }
 
-static void a_commit_is_atomic(void **state)
+TEST(a_commit_is_atomic)
 {
     unsigned kept_old = 0, got_new = 0;
     for (uint64_t seed = 1; seed <= 6; seed++) {
@@ -161,7 +161,7 @@ static void a_commit_is_atomic(void **state)
     assert_true(kept_old > 10 && got_new > 10);
 }
 
-static void a_failed_write_or_flush_keeps_the_old_root(void **state)
+TEST(a_failed_write_or_flush_keeps_the_old_root)
 {
     for (uint32_t nth = 0; nth < 3; nth++) {
         begin(1, 16);
@@ -180,7 +180,7 @@ static void a_failed_write_or_flush_keeps_the_old_root(void **state)
 
 /* ---- costs ---- */
 
-static void the_largest_geometry_costs_only_its_used_pages(void **state)
+TEST(the_largest_geometry_costs_only_its_used_pages)
 {
     begin(1, META_PAGES_MAX - 2 * 8 - 1 - META_SPARE_PAGES);
     assert_int_equal(meta_pages(&meta.geometry), META_PAGES_MAX);
@@ -215,7 +215,7 @@ static struct versions begin_with_two_commits(void)
     return older;
 }
 
-static void only_damage_in_a_current_page_is_refused(void **state)
+TEST(only_damage_in_a_current_page_is_refused)
 {
     struct meta_stored p;
     unsigned n = 0;
@@ -233,7 +233,7 @@ static void only_damage_in_a_current_page_is_refused(void **state)
     rig_free(&rig);
 }
 
-static void the_older_root_replaces_a_damaged_root(void **state)
+TEST(the_older_root_replaces_a_damaged_root)
 {
     struct versions older = begin_with_two_commits();
     sim_disk_flip(rig.meta_disk, meta_root_offset(meta.root->checkpoint) + 100, 0);
@@ -244,7 +244,7 @@ static void the_older_root_replaces_a_damaged_root(void **state)
     rig_free(&rig);
 }
 
-static void a_rewrite_heals_each_stored_page(void **state)
+TEST(a_rewrite_heals_each_stored_page)
 {
     struct meta_stored p;
     begin_with_two_commits();
@@ -258,7 +258,7 @@ static void a_rewrite_heals_each_stored_page(void **state)
     rig_free(&rig);
 }
 
-static void each_refusal_gives_its_reason(void **state)
+TEST(each_refusal_gives_its_reason)
 {
     begin_with_two_commits();
     new_process(SIM_KILL);
@@ -290,18 +290,4 @@ static void each_refusal_gives_its_reason(void **state)
     assert_int_equal(reload(), -EBADMSG);
     assert_non_null(strstr(meta.why.text, "WAL positions are invalid"));
     rig_free(&rig);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_commit_is_atomic),
-        cmocka_unit_test(a_failed_write_or_flush_keeps_the_old_root),
-        cmocka_unit_test(the_largest_geometry_costs_only_its_used_pages),
-        cmocka_unit_test(only_damage_in_a_current_page_is_refused),
-        cmocka_unit_test(the_older_root_replaces_a_damaged_root),
-        cmocka_unit_test(a_rewrite_heals_each_stored_page),
-        cmocka_unit_test(each_refusal_gives_its_reason),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

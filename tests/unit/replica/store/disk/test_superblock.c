@@ -1,15 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The choice among the superblock's copies, the reasons for refusing them, and torn writes. */
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdlib.h>
-
-#include <cmocka.h>
 
 #include <errno.h>
 
 #include "base/util/crc32c.h"
 #include "replica/store/disk/superblock.h"
+#include "tests/lib/test.h"
 #include "tests/sim/world/simio.h"
 
 #define SECTOR 512u
@@ -62,7 +59,7 @@ static void refused(const struct superblock *s, const char *says)
     free(image);
 }
 
-static void the_newest_valid_copy_counts(void **state)
+TEST(the_newest_valid_copy_counts)
 {
     struct superblock a = make(7), b = make(8), bad = make(9), got;
     bad.n_extents ^= 1;
@@ -76,7 +73,7 @@ static void the_newest_valid_copy_counts(void **state)
     free(image);
 }
 
-static void refusals_are_sentences(void **state)
+TEST(refusals_are_sentences)
 {
     refused(NULL, "not a qbd data directory");
     struct superblock s = make(1);
@@ -110,7 +107,7 @@ static void refusals_are_sentences(void **state)
     free(image);
 }
 
-static void invalid_values_are_refused(void **state)
+TEST(invalid_values_are_refused)
 {
     static struct superblock s[20];
     for (unsigned i = 0; i < ARRAY_LEN(s); i++)
@@ -143,7 +140,7 @@ static void invalid_values_are_refused(void **state)
     }
 }
 
-static void each_shard_has_its_own_salt_extents_and_share(void **state)
+TEST(each_shard_has_its_own_salt_extents_and_share)
 {
     struct superblock s = make(5), shard[2];
     s.shard_count = 2;
@@ -159,7 +156,7 @@ static void each_shard_has_its_own_salt_extents_and_share(void **state)
 }
 
 /* If the newest copy has an unknown version, an older copy must not be used instead. */
-static void an_unknown_version_is_named(void **state)
+TEST(an_unknown_version_is_named)
 {
     struct superblock old = make(3), s = make(4), got;
     s.version = 77;
@@ -192,7 +189,7 @@ static int write_it(struct sim_world *w, struct dev *dev, const struct superbloc
     return err;
 }
 
-static void all_copies_are_written_durably(void **state)
+TEST(all_copies_are_written_durably)
 {
     struct sim_world *w = sim_world_new(1);
     struct sim_disk *d = sim_disk_new(w, NULL, "superblock", SUPERBLOCK_BYTES);
@@ -256,7 +253,7 @@ static struct order order_over(const uint8_t *image, const struct superblock *s)
 }
 
 /* A scrub writes the same generation again. */
-static void the_only_current_copy_is_overwritten_last(void **state)
+TEST(the_only_current_copy_is_overwritten_last)
 {
     struct superblock current = make(8), others[] = {make(7), make(8)}, next = make(9);
     others[1].crc++;
@@ -273,7 +270,7 @@ static void the_only_current_copy_is_overwritten_last(void **state)
 
 /* Power cuts in two writes, one after the other, each torn at every sector of every copy: what was
  * in force stays in force or gives way to the next, and never comes back. */
-static void no_torn_write_loses_what_is_in_force(void **state)
+TEST(no_torn_write_loses_what_is_in_force)
 {
     for (unsigned parity = 0; parity < 2; parity++) {
         uint64_t g = 20 + parity;
@@ -315,7 +312,7 @@ static void no_torn_write_loses_what_is_in_force(void **state)
 }
 
 /* The same with the simulator's power cuts, many generations long. */
-static void power_cuts_never_turn_it_back(void **state)
+TEST(power_cuts_never_turn_it_back)
 {
     for (uint64_t seed = 1; seed <= 60; seed++) {
         struct sim_world *w = sim_world_new(seed);
@@ -344,20 +341,4 @@ static void power_cuts_never_turn_it_back(void **state)
         }
         sim_world_free(w);
     }
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_newest_valid_copy_counts),
-        cmocka_unit_test(refusals_are_sentences),
-        cmocka_unit_test(invalid_values_are_refused),
-        cmocka_unit_test(each_shard_has_its_own_salt_extents_and_share),
-        cmocka_unit_test(an_unknown_version_is_named),
-        cmocka_unit_test(all_copies_are_written_durably),
-        cmocka_unit_test(the_only_current_copy_is_overwritten_last),
-        cmocka_unit_test(no_torn_write_loses_what_is_in_force),
-        cmocka_unit_test(power_cuts_never_turn_it_back),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

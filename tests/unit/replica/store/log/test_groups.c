@@ -68,7 +68,7 @@ static unsigned length_of(const struct list *l)
 
 /* ---- the life cycle ---- */
 
-static void pages_are_used_again_after_their_release(void **state)
+TEST(pages_are_used_again_after_their_release)
 {
     for (uint64_t id = 1; id <= GROUPS_MAX; id++)
         assert_int_equal(create(id << 40)->page, id - 1);
@@ -91,7 +91,7 @@ static void pages_are_used_again_after_their_release(void **state)
     assert_int_equal(length_of(&groups.dropped), 0);
 }
 
-static void a_learner_needs_a_resync_until_it_is_dropped(void **state)
+TEST(a_learner_needs_a_resync_until_it_is_dropped)
 {
     struct wal_group created = {
         7, 1000, {.n_voters = 1, .voter = {other}, .n_learners = 1, .learner = {self}}, self};
@@ -105,7 +105,7 @@ static void a_learner_needs_a_resync_until_it_is_dropped(void **state)
     assert_int_equal(page_of(g).flags, GROUP_FLAG_DROPPED);
 }
 
-static void a_former_voter_is_retired_until_it_votes_again(void **state)
+TEST(a_former_voter_is_retired_until_it_votes_again)
 {
     const struct membership with = {.n_voters = 1, .voter = {self}},
                             without = {.n_voters = 1, .voter = {other}};
@@ -123,7 +123,7 @@ static void a_former_voter_is_retired_until_it_votes_again(void **state)
 
 /* ---- the log ---- */
 
-static void removed_slots_release_what_they_have(void **state)
+TEST(removed_slots_release_what_they_have)
 {
     struct group *g = create(1);
     for (unsigned i = 0; i < 10; i++)
@@ -154,7 +154,7 @@ static void removed_slots_release_what_they_have(void **state)
     assert_true(g->log.last == 4 && slot_index_length(&g->log) == 0);
 }
 
-static void the_page_names_the_first_runs_above_the_applied_slot(void **state)
+TEST(the_page_names_the_first_runs_above_the_applied_slot)
 {
     struct group *g = create(1);
     for (unsigned i = 0; i < 3 * (GROUP_TAIL_RUNS + 5); i++)
@@ -196,7 +196,7 @@ static struct group_page sample_page(void)
     return p;
 }
 
-static void a_loaded_group_is_idle_and_has_the_same_page(void **state)
+TEST(a_loaded_group_is_idle_and_has_the_same_page)
 {
     struct group_page p = sample_page();
     struct group *g = groups_load(&groups, 0, &p);
@@ -210,7 +210,7 @@ static void a_loaded_group_is_idle_and_has_the_same_page(void **state)
     assert_true(again.flags == GROUP_FLAG_RETIRED && again.since == GROUP_SINCE_NONE);
 }
 
-static void only_a_dropped_group_may_share_its_id(void **state)
+TEST(only_a_dropped_group_may_share_its_id)
 {
     struct group_page p = sample_page();
     p.floor.slot = 10;
@@ -224,7 +224,7 @@ static void only_a_dropped_group_may_share_its_id(void **state)
     assert_int_equal(length_of(&groups.dropped), 2);
 }
 
-static void invalid_pages_are_refused(void **state)
+TEST(invalid_pages_are_refused)
 {
     static struct group_page p[8];
     for (unsigned i = 0; i < ARRAY_LEN(p); i++)
@@ -242,19 +242,4 @@ static void invalid_pages_are_refused(void **state)
     assert_int_equal(groups.n_used, 0);
 }
 
-#define TEST(fn) cmocka_unit_test_setup_teardown(fn, begin, end)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(pages_are_used_again_after_their_release),
-        TEST(a_learner_needs_a_resync_until_it_is_dropped),
-        TEST(a_former_voter_is_retired_until_it_votes_again),
-        TEST(removed_slots_release_what_they_have),
-        TEST(the_page_names_the_first_runs_above_the_applied_slot),
-        TEST(a_loaded_group_is_idle_and_has_the_same_page),
-        TEST(only_a_dropped_group_may_share_its_id),
-        TEST(invalid_pages_are_refused),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(begin, end));

@@ -38,7 +38,7 @@ static void append(struct slot_index *x, struct log_model *m, uint64_t round)
     slot_index_add_ballot(x, slot, &(struct ballot){.round = m->round[m->last] = round});
 }
 
-static void it_behaves_like_the_model(void **state)
+TEST(it_behaves_like_the_model)
 {
     static const uint64_t origins[] = {1, UINT32_MAX - 1000, BIRTH_MAX - 4 * STEPS};
     static struct log_model m;
@@ -66,7 +66,7 @@ static void it_behaves_like_the_model(void **state)
 }
 
 /* Replay adds the elements first, and their ballots at its end. */
-static void elements_may_exist_without_runs(void **state)
+TEST(elements_may_exist_without_runs)
 {
     struct slot_index x = {0};
     struct ballot e;
@@ -81,13 +81,4 @@ static void elements_may_exist_without_runs(void **state)
     slot_index_add_ballot(&x, 3, &(struct ballot){.round = 9});
     assert_int_equal(slot_index_pos(&x, 3).e.round, 9);
     slot_index_free(&x);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(it_behaves_like_the_model),
-        cmocka_unit_test(elements_may_exist_without_runs),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

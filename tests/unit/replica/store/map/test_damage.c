@@ -37,7 +37,7 @@ static void compare_group(const struct damage *d, unsigned g)
     assert_int_equal(damage_has_divergent(d, pages[g]), any_divergent);
 }
 
-static void it_behaves_like_the_model(void **state)
+TEST(it_behaves_like_the_model)
 {
     struct damage d = {0};
     uint64_t seed = 1, found = 0;
@@ -77,10 +77,4 @@ static void it_behaves_like_the_model(void **state)
     }
     assert_int_equal(d.found_blocks, found);
     damage_free(&d);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {cmocka_unit_test(it_behaves_like_the_model)};
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

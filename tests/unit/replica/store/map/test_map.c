@@ -102,7 +102,7 @@ static void store_and_reload(uint8_t model[GROUPS][NUMBERS], struct regions_page
             model[g][i] = model[g][i] == STALE ? STALE : MISSING;
 }
 
-static void the_table_behaves_like_an_array(void **state)
+TEST(the_table_behaves_like_an_array)
 {
     static struct regions_page stored[TABLE_PAGES];
     uint8_t model[GROUPS][NUMBERS] = {0};
@@ -126,7 +126,7 @@ static void the_table_behaves_like_an_array(void **state)
     assert_true(refused > 10);
 }
 
-static void used_blocks_never_become_negative(void **state)
+TEST(used_blocks_never_become_negative)
 {
     struct region *a = map_make_region(&map, 0, 0), *b = map_make_region(&map, 0, 1);
     map_add_used(&map, a, 10);
@@ -138,7 +138,7 @@ static void used_blocks_never_become_negative(void **state)
     assert_int_equal(map.group[0].used_blocks, 0);
 }
 
-static void invalid_rows_are_refused(void **state)
+TEST(invalid_rows_are_refused)
 {
     const struct pointer mapped = rig_put_block(&rig, &(struct map_page){0}, 1);
     const struct region_row invalid[] = {
@@ -199,7 +199,7 @@ static void count_held(struct map_hold *h)
 }
 
 /* The cache keeps nothing, so every page that a hold forgets to pin is missed. */
-static void concurrent_holds_have_their_pages_and_leave_none_pinned(void **state)
+TEST(concurrent_holds_have_their_pages_and_leave_none_pinned)
 {
     struct map_hold hold[6] = {0};
     put_regions();
@@ -244,7 +244,7 @@ static uint64_t reads_for(struct map_hold h)
     return reads;
 }
 
-static void a_hold_reads_only_the_pages_that_it_needs(void **state)
+TEST(a_hold_reads_only_the_pages_that_it_needs)
 {
     put_regions();
     assert_int_equal(reads_for((struct map_hold){.chunk = 4, .n_chunks = 1}), 0);
@@ -256,7 +256,7 @@ static void a_hold_reads_only_the_pages_that_it_needs(void **state)
     assert_int_equal(reads_for((struct map_hold){.chunk = 128, .n_chunks = 256}), 0);
 }
 
-static void a_hold_across_two_regions_pins_both_pages_of_heads(void **state)
+TEST(a_hold_across_two_regions_pins_both_pages_of_heads)
 {
     struct map_hold h = {.chunk = REGION_CHUNKS - 1, .n_chunks = 4};
     put_regions();
@@ -265,7 +265,7 @@ static void a_hold_across_two_regions_pins_both_pages_of_heads(void **state)
     map_release(&h);
 }
 
-static void a_scan_does_not_evict_the_pages_of_clients(void **state)
+TEST(a_scan_does_not_evict_the_pages_of_clients)
 {
     put_regions();
     map.cache.n_max = 8;
@@ -275,7 +275,7 @@ static void a_scan_does_not_evict_the_pages_of_clients(void **state)
     assert_int_equal(reads_for((struct map_hold){.n_chunks = 8}), 0);
 }
 
-static void a_rotten_leaf_affects_only_its_chunk(void **state)
+TEST(a_rotten_leaf_affects_only_its_chunk)
 {
     struct map_hold h = {.chunk = 300, .n_chunks = 4};
     put_regions();
@@ -287,7 +287,7 @@ static void a_rotten_leaf_affects_only_its_chunk(void **state)
     map_release(&h);
 }
 
-static void rotten_heads_affect_only_the_present_chunks(void **state)
+TEST(rotten_heads_affect_only_the_present_chunks)
 {
     struct map_hold h = {.chunk = 301, .n_chunks = 2};
     put_regions();
@@ -302,20 +302,4 @@ static void rotten_heads_affect_only_the_present_chunks(void **state)
     map_release(&h);
 }
 
-#define TEST(fn) cmocka_unit_test_setup_teardown(fn, begin, end)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(the_table_behaves_like_an_array),
-        TEST(used_blocks_never_become_negative),
-        TEST(invalid_rows_are_refused),
-        TEST(concurrent_holds_have_their_pages_and_leave_none_pinned),
-        TEST(a_hold_reads_only_the_pages_that_it_needs),
-        TEST(a_hold_across_two_regions_pins_both_pages_of_heads),
-        TEST(a_scan_does_not_evict_the_pages_of_clients),
-        TEST(a_rotten_leaf_affects_only_its_chunk),
-        TEST(rotten_heads_affect_only_the_present_chunks),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(begin, end));

@@ -152,7 +152,7 @@ static void checkpoint_with_changes(void)
     free(region);
 }
 
-static void it_behaves_like_the_model(void **state)
+TEST(it_behaves_like_the_model)
 {
     for (unsigned step = 0; step < 2000; step++) {
         change_at_random();
@@ -162,7 +162,7 @@ static void it_behaves_like_the_model(void **state)
     }
 }
 
-static void zero_keeps_the_place_of_the_map_or_of_an_earlier_write(void **state)
+TEST(zero_keeps_the_place_of_the_map_or_of_an_earlier_write)
 {
     const struct pointer data = {.state = POINTER_DATA, .place = 77, .birth = 1, .crc = 5},
                          zero = {.state = POINTER_ZERO, .birth = 4},
@@ -187,7 +187,7 @@ static void zero_keeps_the_place_of_the_map_or_of_an_earlier_write(void **state)
     assert_true(p.state == POINTER_ZERO && p.place == 99 && p.crc == 0);
 }
 
-static void a_trim_of_whole_chunks_needs_little_memory_and_no_leaf(void **state)
+TEST(a_trim_of_whole_chunks_needs_little_memory_and_no_leaf)
 {
     for (uint64_t chunk = 0; chunk < REGION_CHUNKS; chunk++) {
         struct overlay_chunk *c = overlay_change(&overlay, 3, chunk);
@@ -200,7 +200,7 @@ static void a_trim_of_whole_chunks_needs_little_memory_and_no_leaf(void **state)
     assert_int_equal(overlay.active.need, 2);
 }
 
-static void a_group_is_found_in_both_generations(void **state)
+TEST(a_group_is_found_in_both_generations)
 {
     uint32_t n;
     set_buffered(overlay_change(&overlay, 1, 5), 0, 1);
@@ -210,15 +210,4 @@ static void a_group_is_found_in_both_generations(void **state)
         assert_int_equal(overlay_has_group(&overlay, page), page == 1 || page == 2);
 }
 
-#define TEST(fn) cmocka_unit_test_setup_teardown(fn, begin, end)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(it_behaves_like_the_model),
-        TEST(zero_keeps_the_place_of_the_map_or_of_an_earlier_write),
-        TEST(a_trim_of_whole_chunks_needs_little_memory_and_no_leaf),
-        TEST(a_group_is_found_in_both_generations),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(begin, end));

@@ -96,7 +96,7 @@ static void evict_in_model(int64_t *used_at, const unsigned *pins)
     }
 }
 
-static void the_least_recently_used_page_is_evicted(void **state)
+TEST(the_least_recently_used_page_is_evicted)
 {
     int64_t used_at[PAGES] = {0};
     unsigned pins[PAGES] = {0};
@@ -129,7 +129,7 @@ static void on_woken(struct page_waiter *w)
     n_woken++;
 }
 
-static void users_share_one_read_and_may_leave_before_its_end(void **state)
+TEST(users_share_one_read_and_may_leave_before_its_end)
 {
     struct page_waiter waiter[2] = {{.fn = on_woken}, {.fn = on_woken}};
     cache.n_max = 0;
@@ -144,7 +144,7 @@ static void users_share_one_read_and_may_leave_before_its_end(void **state)
     assert_int_equal(cache.n_pages, 0);
 }
 
-static void a_page_follows_its_place(void **state)
+TEST(a_page_follows_its_place)
 {
     struct cached_page *p = get(0);
     page_cache_move(p, 200);
@@ -160,7 +160,7 @@ static void a_page_follows_its_place(void **state)
 
 /* ---- damage ---- */
 
-static void a_rotten_page_is_unknown_until_it_can_be_read_again(void **state)
+TEST(a_rotten_page_is_unknown_until_it_can_be_read_again)
 {
     rig_flip(&rig, stored[2].place);
     struct cached_page *p = get(2);
@@ -173,7 +173,7 @@ static void a_rotten_page_is_unknown_until_it_can_be_read_again(void **state)
 }
 
 /* The page is read twice, and a third time if the disk probe has succeeded. */
-static void only_a_lasting_read_error_makes_a_page_rotten(void **state)
+TEST(only_a_lasting_read_error_makes_a_page_rotten)
 {
     for (uint32_t errors = 1; errors <= 3; errors++) {
         sim_disk_fail(rig_disk_of(&rig, 0), SIM_READ, 0, errors, EIO);
@@ -183,7 +183,7 @@ static void only_a_lasting_read_error_makes_a_page_rotten(void **state)
     assert_int_equal(rig.fatal, 0);
 }
 
-static void a_disk_that_reads_nothing_is_fatal(void **state)
+TEST(a_disk_that_reads_nothing_is_fatal)
 {
     sim_disk_fail(rig_disk_of(&rig, 0), SIM_READ, 0, UINT32_MAX, EIO);
     sim_disk_fail(rig.meta_disk, SIM_READ, 0, UINT32_MAX, EIO);
@@ -191,7 +191,7 @@ static void a_disk_that_reads_nothing_is_fatal(void **state)
     assert_int_equal(rig.fatal, -EIO);
 }
 
-static void a_page_with_invalid_pointers_is_rotten(void **state)
+TEST(a_page_with_invalid_pointers_is_rotten)
 {
     const struct page_id heads_id = {.chunk = PAGE_OF_HEADS};
     const struct {
@@ -212,7 +212,7 @@ static void a_page_with_invalid_pointers_is_rotten(void **state)
     }
 }
 
-static void verifying_finds_damage_and_keeps_the_cached_page(void **state)
+TEST(verifying_finds_damage_and_keeps_the_cached_page)
 {
     struct cached_page *p = get(0);
     page_cache_unpin(p);
@@ -233,19 +233,4 @@ static void verifying_finds_damage_and_keeps_the_cached_page(void **state)
     assert_null(page_cache_find(&cache, 200));
 }
 
-#define TEST(fn) cmocka_unit_test_setup_teardown(fn, begin, end)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(the_least_recently_used_page_is_evicted),
-        TEST(users_share_one_read_and_may_leave_before_its_end),
-        TEST(a_page_follows_its_place),
-        TEST(a_rotten_page_is_unknown_until_it_can_be_read_again),
-        TEST(only_a_lasting_read_error_makes_a_page_rotten),
-        TEST(a_disk_that_reads_nothing_is_fatal),
-        TEST(a_page_with_invalid_pointers_is_rotten),
-        TEST(verifying_finds_damage_and_keeps_the_cached_page),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(begin, end));

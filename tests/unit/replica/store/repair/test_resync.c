@@ -30,7 +30,7 @@ static void append_unchosen(void)
 
 /* ---- without faults ---- */
 
-static void only_changed_blocks_are_fetched(void **state)
+TEST(only_changed_blocks_are_fetched)
 {
     x_begin_started(x, 1);
     struct store_resync_state s = x_state(x);
@@ -49,7 +49,7 @@ static void only_changed_blocks_are_fetched(void **state)
 }
 
 /* The target may be a source later, so a block must keep the birth that it has at the source. */
-static void the_target_ends_with_the_deltas_of_the_source(void **state)
+TEST(the_target_ends_with_the_deltas_of_the_source)
 {
     x_begin_started(x, 10);
     x_finish(x);
@@ -60,7 +60,7 @@ static void the_target_ends_with_the_deltas_of_the_source(void **state)
     x_free(x);
 }
 
-static void a_new_replica_fetches_only_chunks_that_exist(void **state)
+TEST(a_new_replica_fetches_only_chunks_that_exist)
 {
     x_begin(x, 20);
     x_source(x, ENTRY_WRITE, 100, 60);
@@ -75,7 +75,7 @@ static void a_new_replica_fetches_only_chunks_that_exist(void **state)
 }
 
 /* The group is checked in memory, after a replay, and after a checkpoint. */
-static void a_learner_needs_a_resync_from_its_creation(void **state)
+TEST(a_learner_needs_a_resync_from_its_creation)
 {
     t_begin(target, 25);
     struct wal_group created = {1, 100, t_membership(7), target->sb.identity};
@@ -98,7 +98,7 @@ static void a_learner_needs_a_resync_from_its_creation(void **state)
 
 /* ---- memberships ---- */
 
-static void a_voter_is_retired_by_an_entry_or_by_a_resync(void **state)
+TEST(a_voter_is_retired_by_an_entry_or_by_a_resync)
 {
     for (unsigned by_resync = 0; by_resync < 2; by_resync++) {
         x_begin(x, 30 + 2 * by_resync);
@@ -117,7 +117,7 @@ static void a_voter_is_retired_by_an_entry_or_by_a_resync(void **state)
     }
 }
 
-static void a_membership_is_durable_with_its_commit(void **state)
+TEST(a_membership_is_durable_with_its_commit)
 {
     x_begin(x, 36);
     t_append(target, 0, ENTRY_MEMBER, 0, 0);
@@ -129,7 +129,7 @@ static void a_membership_is_durable_with_its_commit(void **state)
     x_free(x);
 }
 
-static void the_membership_of_a_resync_is_durable_with_its_position(void **state)
+TEST(the_membership_of_a_resync_is_durable_with_its_position)
 {
     x_begin(x, 35);
     x_both(x, ENTRY_SESSION, 0, 0);
@@ -204,17 +204,17 @@ static void crash_everywhere(enum sim_crash how, uint64_t seed, uint64_t step, b
     assert_true(at > 100);
 }
 
-static void a_power_cut_at_every_event(void **state)
+TEST(a_power_cut_at_every_event)
 {
     crash_everywhere(SIM_POWER, 10000, 1, false);
 }
 
-static void a_kill_at_every_third_event(void **state)
+TEST(a_kill_at_every_third_event)
 {
     crash_everywhere(SIM_KILL, 20000, 3, false);
 }
 
-static void a_power_cut_at_every_event_with_a_kept_log(void **state)
+TEST(a_power_cut_at_every_event_with_a_kept_log)
 {
     crash_everywhere(SIM_POWER, 30000, 1, true);
 }
@@ -222,7 +222,7 @@ static void a_power_cut_at_every_event_with_a_kept_log(void **state)
 /* ---- rot after the beginning ---- */
 
 /* The older root must have the new position too, because the old log is gone. */
-static void the_newest_root_rots(void **state)
+TEST(the_newest_root_rots)
 {
     for (unsigned more = 0; more < 3; more++) {
         x_begin(x, 40 + 2 * more);
@@ -259,7 +259,7 @@ static void crash_and_rot_newest(unsigned batches)
 
 /* The entries that were never chosen must not come back. In the last variant, an uncommitted entry
  * of another group keeps the redo position before them. */
-static void the_batch_with_the_cut_rots(void **state)
+TEST(the_batch_with_the_cut_rots)
 {
     for (unsigned variant = 0; variant < 3; variant++) {
         bool keep_log = variant == 1;
@@ -288,7 +288,7 @@ static void the_batch_with_the_cut_rots(void **state)
 }
 
 /* Rot ends the log before the root's redo position. New entries there must count as new. */
-static void entries_follow_where_rot_has_ended_the_log(void **state)
+TEST(entries_follow_where_rot_has_ended_the_log)
 {
     x_begin_started(x, 52);
     x_finish(x);
@@ -310,7 +310,7 @@ static void entries_follow_where_rot_has_ended_the_log(void **state)
     x_end(x);
 }
 
-static void the_checkpoint_keeps_the_flag_whose_last_record_rots(void **state)
+TEST(the_checkpoint_keeps_the_flag_whose_last_record_rots)
 {
     for (unsigned last = 0; last < 2; last++) {
         x_begin(x, 62 + 2 * last);
@@ -334,7 +334,7 @@ static int check(struct store_resync_start start)
     return store_resync_start_check(target->store, 1, &start);
 }
 
-static void a_resync_begins_only_in_a_drained_idle_store(void **state)
+TEST(a_resync_begins_only_in_a_drained_idle_store)
 {
     const struct store_resync_start start = {.to.slot = 12};
     x_begin(x, 50);
@@ -355,7 +355,7 @@ static void a_resync_begins_only_in_a_drained_idle_store(void **state)
     x_free(x);
 }
 
-static void invalid_positions_and_listings_are_refused(void **state)
+TEST(invalid_positions_and_listings_are_refused)
 {
     x_begin(x, 80);
     x_common_past(x);
@@ -383,7 +383,7 @@ static void invalid_positions_and_listings_are_refused(void **state)
     x_free(x);
 }
 
-static void a_drain_writes_back_and_can_be_cancelled(void **state)
+TEST(a_drain_writes_back_and_can_be_cancelled)
 {
     x_begin(x, 60);
     x_both(x, ENTRY_WRITE, R + 70, 5);
@@ -397,7 +397,7 @@ static void a_drain_writes_back_and_can_be_cancelled(void **state)
     x_end(x);
 }
 
-static void a_region_that_the_source_does_not_list_is_stale(void **state)
+TEST(a_region_that_the_source_does_not_list_is_stale)
 {
     x_begin(x, 70);
     x_common_past(x);
@@ -422,7 +422,7 @@ static void crash_on_completion(void *user, int err)
 }
 
 /* The root of a checkpoint that is already running must not count. */
-static void a_completion_is_durable_when_it_is_reported(void **state)
+TEST(a_completion_is_durable_when_it_is_reported)
 {
     for (unsigned running = 0; running < 2; running++) {
         x_begin_started(x, 210 + 2 * running);
@@ -444,7 +444,7 @@ static void note_error(void *user, int err)
     *(int *)user = err;
 }
 
-static void a_new_need_cancels_the_completion(void **state)
+TEST(a_new_need_cancels_the_completion)
 {
     x_begin(x, 220);
     x_common_past(x);
@@ -468,7 +468,7 @@ static void a_new_need_cancels_the_completion(void **state)
     x_end(x);
 }
 
-static void a_drop_ends_a_resync_in_any_state(void **state)
+TEST(a_drop_ends_a_resync_in_any_state)
 {
     for (unsigned step = 0; step < 4; step++) {
         int err = -ECANCELED;
@@ -597,7 +597,7 @@ static void random_step(void)
     }
 }
 
-static void random_resyncs(void **state)
+TEST(random_resyncs)
 {
     for (uint64_t seed = 5000; seed < 5040; seed += 2) {
         x_begin(x, seed);
@@ -607,37 +607,4 @@ static void random_resyncs(void **state)
         x_finish(x);
         x_end(x);
     }
-}
-
-#define TEST(fn) cmocka_unit_test(fn)
-
-int main(int argc, char **argv)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(only_changed_blocks_are_fetched),
-        TEST(the_target_ends_with_the_deltas_of_the_source),
-        TEST(a_new_replica_fetches_only_chunks_that_exist),
-        TEST(a_learner_needs_a_resync_from_its_creation),
-        TEST(a_voter_is_retired_by_an_entry_or_by_a_resync),
-        TEST(a_membership_is_durable_with_its_commit),
-        TEST(the_membership_of_a_resync_is_durable_with_its_position),
-        TEST(a_power_cut_at_every_event),
-        TEST(a_kill_at_every_third_event),
-        TEST(a_power_cut_at_every_event_with_a_kept_log),
-        TEST(the_newest_root_rots),
-        TEST(the_batch_with_the_cut_rots),
-        TEST(entries_follow_where_rot_has_ended_the_log),
-        TEST(the_checkpoint_keeps_the_flag_whose_last_record_rots),
-        TEST(a_resync_begins_only_in_a_drained_idle_store),
-        TEST(invalid_positions_and_listings_are_refused),
-        TEST(a_drain_writes_back_and_can_be_cancelled),
-        TEST(a_region_that_the_source_does_not_list_is_stale),
-        TEST(a_completion_is_durable_when_it_is_reported),
-        TEST(a_new_need_cancels_the_completion),
-        TEST(a_drop_ends_a_resync_in_any_state),
-        TEST(random_resyncs),
-    };
-    if (argc > 1)
-        cmocka_set_test_filter(argv[1]);
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -73,7 +73,7 @@ static void finish(void)
 
 /* ---- stale blocks ---- */
 
-static void a_trim_is_recorded_in_a_stale_chunk_without_a_leaf(void **state)
+TEST(a_trim_is_recorded_in_a_stale_chunk_without_a_leaf)
 {
     x_begin_started(x, 90);
     x_both(x, ENTRY_TRIM, 3010, 10);
@@ -89,7 +89,7 @@ static void a_trim_is_recorded_in_a_stale_chunk_without_a_leaf(void **state)
     finish();
 }
 
-static void a_chunk_that_entries_have_overwritten_needs_no_round(void **state)
+TEST(a_chunk_that_entries_have_overwritten_needs_no_round)
 {
     x_begin_started(x, 92);
     x_both(x, ENTRY_WRITE, 0, 100);
@@ -106,7 +106,7 @@ static void a_chunk_that_entries_have_overwritten_needs_no_round(void **state)
 
 /* ---- deltas ---- */
 
-static void deltas_settle_unchanged_chunks_unless_they_are_too_old(void **state)
+TEST(deltas_settle_unchanged_chunks_unless_they_are_too_old)
 {
     x_begin_started(x, 120);
     struct store_deltas d = x_get_deltas(source, 0);
@@ -120,7 +120,7 @@ static void deltas_settle_unchanged_chunks_unless_they_are_too_old(void **state)
 }
 
 /* The first resync has not fetched the chunk, so the second must compare with the first's slot. */
-static void deltas_cover_all_unfinished_resyncs(void **state)
+TEST(deltas_cover_all_unfinished_resyncs)
 {
     x_begin_started(x, 122);
     x_source(x, ENTRY_WRITE, 5000, 1);
@@ -132,7 +132,7 @@ static void deltas_cover_all_unfinished_resyncs(void **state)
 }
 
 /* At the source the chunk came and went within the overlay. The target has written it back. */
-static void a_delta_frees_a_chunk_that_is_empty_at_the_source(void **state)
+TEST(a_delta_frees_a_chunk_that_is_empty_at_the_source)
 {
     for (unsigned written_here = 0; written_here < 3; written_here++) {
         x_begin(x, 130 + 2 * written_here);
@@ -156,7 +156,7 @@ static void a_delta_frees_a_chunk_that_is_empty_at_the_source(void **state)
     }
 }
 
-static void deltas_do_not_settle_a_damaged_chunk(void **state)
+TEST(deltas_do_not_settle_a_damaged_chunk)
 {
     static finder *const damaged[] = {t_find_data, t_find_leaf};
     for (unsigned i = 0; i < ARRAY_LEN(damaged); i++) {
@@ -173,7 +173,7 @@ static void deltas_do_not_settle_a_damaged_chunk(void **state)
     }
 }
 
-static void deltas_do_not_settle_a_chunk_whose_page_has_rotted_since(void **state)
+TEST(deltas_do_not_settle_a_chunk_whose_page_has_rotted_since)
 {
     for (unsigned heads = 0; heads < 2; heads++) {
         x_begin_started(x, 114 + 2 * heads);
@@ -209,7 +209,7 @@ static void compare_deltas_with_model(void)
     }
 }
 
-static void a_source_never_reports_a_change_as_too_old(void **state)
+TEST(a_source_never_reports_a_change_as_too_old)
 {
     static const enum entry_kind kinds[] = {ENTRY_WRITE, ENTRY_TRIM, ENTRY_ZERO};
     x_begin(x, 140);
@@ -231,7 +231,7 @@ static void a_source_never_reports_a_change_as_too_old(void **state)
 
 /* ---- rounds ---- */
 
-static void a_chunk_may_take_several_rounds(void **state)
+TEST(a_chunk_may_take_several_rounds)
 {
     x_begin_started(x, 100);
     x->most = 8;
@@ -249,7 +249,7 @@ static void a_chunk_may_take_several_rounds(void **state)
     finish();
 }
 
-static void blocks_that_were_installed_before_a_crash_are_not_sent_again(void **state)
+TEST(blocks_that_were_installed_before_a_crash_are_not_sent_again)
 {
     x_begin_started(x, 102);
     x->most = 29;
@@ -264,7 +264,7 @@ static void blocks_that_were_installed_before_a_crash_are_not_sent_again(void **
     finish();
 }
 
-static void an_omitted_block_stays_only_with_the_same_birth_and_checksum(void **state)
+TEST(an_omitted_block_stays_only_with_the_same_birth_and_checksum)
 {
     x_begin_started(x, 104);
     ask_and_answer(f, 0);
@@ -276,7 +276,7 @@ static void an_omitted_block_stays_only_with_the_same_birth_and_checksum(void **
     finish();
 }
 
-static void invalid_blocks_are_rejected(void **state)
+TEST(invalid_blocks_are_rejected)
 {
     x_begin_started(x, 106);
     ask_and_answer(f, 0);
@@ -295,7 +295,7 @@ static void invalid_blocks_are_rejected(void **state)
     finish();
 }
 
-static void a_reply_from_before_the_beginning_is_refused(void **state)
+TEST(a_reply_from_before_the_beginning_is_refused)
 {
     x_begin_started(x, 150);
     ask_and_answer(f, 0);
@@ -312,7 +312,7 @@ static void a_reply_from_before_the_beginning_is_refused(void **state)
     finish();
 }
 
-static void a_reply_waits_for_its_slot_and_yields_to_entries(void **state)
+TEST(a_reply_waits_for_its_slot_and_yields_to_entries)
 {
     x_begin_started(x, 160);
     x_source(x, ENTRY_WRITE, 8, 4);
@@ -343,7 +343,7 @@ static void a_reply_waits_for_its_slot_and_yields_to_entries(void **state)
 
 /* ---- repairs ---- */
 
-static void nothing_is_installed_after_a_drain(void **state)
+TEST(nothing_is_installed_after_a_drain)
 {
     int repaired;
     x_begin_started(x, 165);
@@ -366,7 +366,7 @@ static void nothing_is_installed_after_a_drain(void **state)
 }
 
 /* The repair describes a state that the target never goes through. */
-static void a_resync_cancels_a_waiting_repair(void **state)
+TEST(a_resync_cancels_a_waiting_repair)
 {
     int early, late;
     x_begin(x, 170);
@@ -392,7 +392,7 @@ static void a_resync_cancels_a_waiting_repair(void **state)
 
 /* An entry after the reply wrote the blocks 3 to 7, and the page that knew this has rotted. In the
  * last variants the page is replaced, and a restart forgets when the damage was found. */
-static void an_old_reply_does_not_undo_an_entry_in_a_rotten_page(void **state)
+TEST(an_old_reply_does_not_undo_an_entry_in_a_rotten_page)
 {
     for (unsigned variant = 0; variant < 4; variant++) {
         x_begin_started(x, 180 + 2 * variant);
@@ -423,7 +423,7 @@ static void mark_reply(uint64_t *bits, unsigned first, unsigned n)
         bit_set(bits, i);
 }
 
-static void blocks_that_no_peer_has_do_not_delay_the_completion(void **state)
+TEST(blocks_that_no_peer_has_do_not_delay_the_completion)
 {
     struct store_read r;
     x_begin_started(x, 190);
@@ -464,7 +464,7 @@ static void begin_with_unrecoverable_chunk(uint64_t seed)
 }
 
 /* A later target would take a chunk that never changed for zeroes. */
-static void an_unrecoverable_chunk_is_reported_as_changed(void **state)
+TEST(an_unrecoverable_chunk_is_reported_as_changed)
 {
     begin_with_unrecoverable_chunk(195);
     x_resync(x, 1000);
@@ -474,7 +474,7 @@ static void an_unrecoverable_chunk_is_reported_as_changed(void **state)
     x_free(x);
 }
 
-static void another_resync_asks_for_unrecoverable_blocks(void **state)
+TEST(another_resync_asks_for_unrecoverable_blocks)
 {
     begin_with_unrecoverable_chunk(196);
     x_source(x, ENTRY_WRITE, 4100, 8);
@@ -484,7 +484,7 @@ static void another_resync_asks_for_unrecoverable_blocks(void **state)
 
 /* A disaster recovery has discarded entries that the target had applied, and their slots were used
  * again. Equal births therefore mean nothing, also after a restart. */
-static void nothing_of_another_history_is_kept(void **state)
+TEST(nothing_of_another_history_is_kept)
 {
     x_begin(x, 197);
     target->next_id = 1000;
@@ -515,7 +515,7 @@ static void write_chunks(bool both, uint64_t first, uint64_t n)
     }
 }
 
-static void rounds_take_at_most_a_quarter_of_the_overlay(void **state)
+TEST(rounds_take_at_most_a_quarter_of_the_overlay)
 {
     x_begin(x, 200);
     write_chunks(false, 0, 4);
@@ -540,7 +540,7 @@ static void rounds_take_at_most_a_quarter_of_the_overlay(void **state)
 
 /* The new data comes first in the order of addresses. The trims leave a block in each old chunk, so
  * that deltas cannot free it. */
-static void a_full_target_frees_blocks_before_it_takes_more(void **state)
+TEST(a_full_target_frees_blocks_before_it_takes_more)
 {
     x_begin(x, 202);
     write_chunks(true, 100, 24);
@@ -553,7 +553,7 @@ static void a_full_target_frees_blocks_before_it_takes_more(void **state)
     x_end(x);
 }
 
-static void a_full_target_overwrites_blocks_that_have_a_place(void **state)
+TEST(a_full_target_overwrites_blocks_that_have_a_place)
 {
     x_begin(x, 204);
     write_chunks(true, 0, 27);
@@ -563,7 +563,7 @@ static void a_full_target_overwrites_blocks_that_have_a_place(void **state)
     finish();
 }
 
-static void a_target_that_is_too_small_waits_for_a_trim(void **state)
+TEST(a_target_that_is_too_small_waits_for_a_trim)
 {
     x_begin(x, 206);
     write_chunks(false, 0, 36);
@@ -578,7 +578,7 @@ static void a_target_that_is_too_small_waits_for_a_trim(void **state)
 }
 
 /* A full target may be unable to append the entries up to the reply's slot. */
-static void a_round_that_only_frees_does_not_wait_for_its_slot(void **state)
+TEST(a_round_that_only_frees_does_not_wait_for_its_slot)
 {
     x_begin(x, 208);
     write_chunks(true, 0, 27);
@@ -605,7 +605,7 @@ static bool fetch_piece(uint64_t block)
 
 /* Clients arrive when a resync at full speed has just filled its part of the overlay. Write-back is
  * then throttled, but it must make room evenly and fast enough for the resync's rate. */
-static void clients_do_not_stop_a_resync(void **state)
+TEST(clients_do_not_stop_a_resync)
 {
     const uint64_t end = 24 * CHUNK_BLOCKS, rate = 16 * MIB;
     uint64_t block = 0, most_bytes = 0;
@@ -632,42 +632,4 @@ static void clients_do_not_stop_a_resync(void **state)
                     least_ns + NS_PER_S / 2);
     assert_in_range(most_bytes, 1, MIB);
     finish();
-}
-
-#define TEST(fn) cmocka_unit_test(fn)
-
-int main(int argc, char **argv)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(a_trim_is_recorded_in_a_stale_chunk_without_a_leaf),
-        TEST(a_chunk_that_entries_have_overwritten_needs_no_round),
-        TEST(deltas_settle_unchanged_chunks_unless_they_are_too_old),
-        TEST(deltas_cover_all_unfinished_resyncs),
-        TEST(a_delta_frees_a_chunk_that_is_empty_at_the_source),
-        TEST(deltas_do_not_settle_a_damaged_chunk),
-        TEST(deltas_do_not_settle_a_chunk_whose_page_has_rotted_since),
-        TEST(a_source_never_reports_a_change_as_too_old),
-        TEST(a_chunk_may_take_several_rounds),
-        TEST(blocks_that_were_installed_before_a_crash_are_not_sent_again),
-        TEST(an_omitted_block_stays_only_with_the_same_birth_and_checksum),
-        TEST(invalid_blocks_are_rejected),
-        TEST(a_reply_from_before_the_beginning_is_refused),
-        TEST(a_reply_waits_for_its_slot_and_yields_to_entries),
-        TEST(nothing_is_installed_after_a_drain),
-        TEST(a_resync_cancels_a_waiting_repair),
-        TEST(an_old_reply_does_not_undo_an_entry_in_a_rotten_page),
-        TEST(blocks_that_no_peer_has_do_not_delay_the_completion),
-        TEST(an_unrecoverable_chunk_is_reported_as_changed),
-        TEST(another_resync_asks_for_unrecoverable_blocks),
-        TEST(nothing_of_another_history_is_kept),
-        TEST(rounds_take_at_most_a_quarter_of_the_overlay),
-        TEST(a_full_target_frees_blocks_before_it_takes_more),
-        TEST(a_full_target_overwrites_blocks_that_have_a_place),
-        TEST(a_target_that_is_too_small_waits_for_a_trim),
-        TEST(a_round_that_only_frees_does_not_wait_for_its_slot),
-        TEST(clients_do_not_stop_a_resync),
-    };
-    if (argc > 1)
-        cmocka_set_test_filter(argv[1]);
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -131,7 +131,7 @@ static void next_round(void)
 
 /* ---- resync ---- */
 
-static void a_new_member_gets_and_stores_each_block_once(void **state)
+TEST(a_new_member_gets_and_stores_each_block_once)
 {
     x_begin(x, 300);
     for (uint64_t block = 0; block < 4 * CHUNK_BLOCKS; block += 64)
@@ -152,7 +152,7 @@ static void a_new_member_gets_and_stores_each_block_once(void **state)
     finish();
 }
 
-static void snapshots_without_a_change_in_the_chunk_take_no_round(void **state)
+TEST(snapshots_without_a_change_in_the_chunk_take_no_round)
 {
     x_begin(x, 302);
     write_blocks(0, 8);
@@ -169,7 +169,7 @@ static void snapshots_without_a_change_in_the_chunk_take_no_round(void **state)
     finish();
 }
 
-static void missed_deletions_free_chunks_that_are_not_fetched(void **state)
+TEST(missed_deletions_free_chunks_that_are_not_fetched)
 {
     x_begin(x, 304);
     write_blocks(R, 32);
@@ -186,7 +186,7 @@ static void missed_deletions_free_chunks_that_are_not_fetched(void **state)
 }
 
 /* The reclaim pass is held back, as on a full disk or in a large volume. */
-static void a_chunk_that_is_only_settled_takes_no_page_for_its_history(void **state)
+TEST(a_chunk_that_is_only_settled_takes_no_page_for_its_history)
 {
     x_begin(x, 305);
     uint64_t newest = 0;
@@ -209,7 +209,7 @@ static void a_chunk_that_is_only_settled_takes_no_page_for_its_history(void **st
     x_free(x);
 }
 
-static void a_chunk_is_not_complete_because_entries_have_overwritten_it(void **state)
+TEST(a_chunk_is_not_complete_because_entries_have_overwritten_it)
 {
     x_begin(x, 306);
     write_blocks(0, 8);
@@ -220,7 +220,7 @@ static void a_chunk_is_not_complete_because_entries_have_overwritten_it(void **s
     finish();
 }
 
-static void a_delta_does_not_empty_what_a_snapshot_holds(void **state)
+TEST(a_delta_does_not_empty_what_a_snapshot_holds)
 {
     x_begin(x, 308);
     write_blocks(0, 8);
@@ -232,7 +232,7 @@ static void a_delta_does_not_empty_what_a_snapshot_holds(void **state)
 }
 
 /* The first round is of the head. The block that it leaves wanted is then only in a snapshot. */
-static void a_snapshot_between_two_rounds_gets_its_blocks(void **state)
+TEST(a_snapshot_between_two_rounds_gets_its_blocks)
 {
     x_begin(x, 310);
     write_blocks(0, 2);
@@ -249,7 +249,7 @@ static void a_snapshot_between_two_rounds_gets_its_blocks(void **state)
     finish();
 }
 
-static void blocks_of_a_deleted_snapshot_serve_the_later_views(void **state)
+TEST(blocks_of_a_deleted_snapshot_serve_the_later_views)
 {
     x_begin(x, 312);
     write_blocks(0, 8);
@@ -269,7 +269,7 @@ static void blocks_of_a_deleted_snapshot_serve_the_later_views(void **state)
 }
 
 /* The source passes over the snapshot that it has deleted. At the target, it is still live. */
-static void a_full_disk_finishes_no_view_with_an_older_table(void **state)
+TEST(a_full_disk_finishes_no_view_with_an_older_table)
 {
     x_begin(x, 314);
     write_blocks(0, 8);
@@ -288,7 +288,7 @@ static void a_full_disk_finishes_no_view_with_an_older_table(void **state)
 }
 
 /* Both logs have a snapshot in slot 2, with other data before it. */
-static void no_snapshot_keeps_data_of_another_history(void **state)
+TEST(no_snapshot_keeps_data_of_another_history)
 {
     x_begin(x, 316);
     target->next_id += 1000;
@@ -308,7 +308,7 @@ static void no_snapshot_keeps_data_of_another_history(void **state)
     finish();
 }
 
-static void in_a_clone_unwritten_and_trimmed_blocks_stay_apart(void **state)
+TEST(in_a_clone_unwritten_and_trimmed_blocks_stay_apart)
 {
     x_begin_clone(x, 318);
     x_source(x, ENTRY_TRIM, 2, 2);
@@ -378,7 +378,7 @@ static void random_run(uint64_t seed)
     finish();
 }
 
-static void random_resyncs_keep_every_view(void **state)
+TEST(random_resyncs_keep_every_view)
 {
     const char *first = getenv("QBD_SEED"), *n = getenv("QBD_SEEDS");
     for (uint64_t i = 0; i < (n ? strtoull(n, NULL, 0) : 12); i++)
@@ -534,7 +534,7 @@ static void expect_healed(void)
     x_free(x);
 }
 
-static void a_scrub_repairs_rot_in_each_kind_of_page(void **state)
+TEST(a_scrub_repairs_rot_in_each_kind_of_page)
 {
     for (enum page kind = 0; kind < N_PAGES; kind++) {
         struct pointer page[N_PAGES];
@@ -549,7 +549,7 @@ static void a_scrub_repairs_rot_in_each_kind_of_page(void **state)
     }
 }
 
-static void a_scrub_rewrites_rotten_pages_that_are_in_memory(void **state)
+TEST(a_scrub_rewrites_rotten_pages_that_are_in_memory)
 {
     for (enum page kind = OLD_LEAF; kind < N_PAGES; kind++) {
         struct pointer page[N_PAGES];
@@ -564,7 +564,7 @@ static void a_scrub_rewrites_rotten_pages_that_are_in_memory(void **state)
 }
 
 /* Entries and deletions go on between the rot and its repair. */
-static void rot_is_repaired_after_the_history_has_changed(void **state)
+TEST(rot_is_repaired_after_the_history_has_changed)
 {
     for (enum page kind = 0; kind < N_PAGES; kind++) {
         struct pointer page[N_PAGES];
@@ -586,7 +586,7 @@ static void rot_is_repaired_after_the_history_has_changed(void **state)
 }
 
 /* All versions share the place of block 9, until the repair leaves a hole in the second one. */
-static void a_zeroed_block_keeps_its_place_behind_a_repaired_leaf(void **state)
+TEST(a_zeroed_block_keeps_its_place_behind_a_repaired_leaf)
 {
     uint64_t slot[3];
     x_begin(x, 405);
@@ -611,7 +611,7 @@ static void a_zeroed_block_keeps_its_place_behind_a_repaired_leaf(void **state)
 }
 
 /* No source has the block when the snapshot is fetched. A source has it for the head. */
-static void a_later_view_brings_a_block_that_no_source_had(void **state)
+TEST(a_later_view_brings_a_block_that_no_source_had)
 {
     x_begin(x, 406);
     x->damaged = true;
@@ -632,32 +632,4 @@ static void a_later_view_brings_a_block_that_no_source_had(void **state)
     x_finish(x);
     expect_same_view(view);
     finish();
-}
-
-#define TEST(fn) cmocka_unit_test(fn)
-
-int main(int argc, char **argv)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(a_new_member_gets_and_stores_each_block_once),
-        TEST(snapshots_without_a_change_in_the_chunk_take_no_round),
-        TEST(missed_deletions_free_chunks_that_are_not_fetched),
-        TEST(a_chunk_that_is_only_settled_takes_no_page_for_its_history),
-        TEST(a_chunk_is_not_complete_because_entries_have_overwritten_it),
-        TEST(a_delta_does_not_empty_what_a_snapshot_holds),
-        TEST(a_snapshot_between_two_rounds_gets_its_blocks),
-        TEST(blocks_of_a_deleted_snapshot_serve_the_later_views),
-        TEST(a_full_disk_finishes_no_view_with_an_older_table),
-        TEST(no_snapshot_keeps_data_of_another_history),
-        TEST(in_a_clone_unwritten_and_trimmed_blocks_stay_apart),
-        TEST(random_resyncs_keep_every_view),
-        TEST(a_scrub_repairs_rot_in_each_kind_of_page),
-        TEST(a_scrub_rewrites_rotten_pages_that_are_in_memory),
-        TEST(rot_is_repaired_after_the_history_has_changed),
-        TEST(a_zeroed_block_keeps_its_place_behind_a_repaired_leaf),
-        TEST(a_later_view_brings_a_block_that_no_source_had),
-    };
-    if (argc > 1)
-        cmocka_set_test_filter(argv[1]);
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -242,7 +242,7 @@ static void check_reload(void)
 }
 
 /* The runs differ in their amount of space, and alternate between filling and emptying it. */
-static void it_behaves_like_the_model(void **state)
+TEST(it_behaves_like_the_model)
 {
     static void (*const filling[])(void) = {take, take, take, take, take_slabs, end_slab};
     static void (*const emptying[])(void) = {take, release, release, take_slabs, end_slab};
@@ -279,7 +279,7 @@ static uint64_t take_one(enum allocator_stream stream)
     return place;
 }
 
-static void each_stream_fills_its_own_slab(void **state)
+TEST(each_stream_fills_its_own_slab)
 {
     begin(1, 4);
     for (unsigned i = 0; i < 1024 / 2; i++)
@@ -292,7 +292,7 @@ static void each_stream_fills_its_own_slab(void **state)
     end();
 }
 
-static void holes_are_filled_first_only_when_they_waste_much(void **state)
+TEST(holes_are_filled_first_only_when_they_waste_much)
 {
     for (unsigned holes = 10; holes <= 20; holes += 10) {
         begin(1, 2);
@@ -307,7 +307,7 @@ static void holes_are_filled_first_only_when_they_waste_much(void **state)
     }
 }
 
-static void a_kept_slab_is_reused_last(void **state)
+TEST(a_kept_slab_is_reused_last)
 {
     uint32_t slab[UNIT_SLABS];
     begin(1, 1);
@@ -321,7 +321,7 @@ static void a_kept_slab_is_reused_last(void **state)
     end();
 }
 
-static void invalid_places_are_refused(void **state)
+TEST(invalid_places_are_refused)
 {
     struct bitmap_page page = {0};
     begin(1, 0);
@@ -342,7 +342,7 @@ static void invalid_places_are_refused(void **state)
 
 /* All zones but the last share the memory of the first zone, which has no provisioned unit. A real
  * allocator for 64 TiB needs more than 2 GiB. */
-static void places_at_64_tib_do_not_overflow(void **state)
+TEST(places_at_64_tib_do_not_overflow)
 {
     const uint32_t zone_units = ZONE_BLOCKS / UNIT_BLOCKS, n_zones = 1u << 19;
     struct allocator *a = &t.a;
@@ -366,17 +366,4 @@ static void places_at_64_tib_do_not_overflow(void **state)
     a->zone[1] = a->zone[n_zones - 1];
     a->n_zones = 2;
     allocator_free(a);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(it_behaves_like_the_model),
-        cmocka_unit_test(each_stream_fills_its_own_slab),
-        cmocka_unit_test(holes_are_filled_first_only_when_they_waste_much),
-        cmocka_unit_test(a_kept_slab_is_reused_last),
-        cmocka_unit_test(invalid_places_are_refused),
-        cmocka_unit_test(places_at_64_tib_do_not_overflow),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

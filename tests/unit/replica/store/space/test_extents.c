@@ -57,7 +57,7 @@ static void assert_asleep(void)
 
 /* ---- growing ---- */
 
-static void it_takes_only_what_is_wanted_and_writes_nothing(void **state)
+TEST(it_takes_only_what_is_wanted_and_writes_nothing)
 {
     begin(1, 256, 1024);
     want(300, 60);
@@ -69,7 +69,7 @@ static void it_takes_only_what_is_wanted_and_writes_nothing(void **state)
     assert_asleep();
 }
 
-static void the_next_extent_exists_before_it_is_needed(void **state)
+TEST(the_next_extent_exists_before_it_is_needed)
 {
     begin(1, 256, 1024);
     want(90, 5);
@@ -82,7 +82,7 @@ static void the_next_extent_exists_before_it_is_needed(void **state)
     assert_int_equal(rig.extents.n, 2);
 }
 
-static void it_stops_at_the_capacity(void **state)
+TEST(it_stops_at_the_capacity)
 {
     begin(1, 16, 70);
     want(1000, 60);
@@ -92,7 +92,7 @@ static void it_stops_at_the_capacity(void **state)
     assert_asleep();
 }
 
-static void a_full_host_is_used_to_its_last_unit_and_tried_again(void **state)
+TEST(a_full_host_is_used_to_its_last_unit_and_tried_again)
 {
     for (uint64_t seed = 1; seed <= 8; seed++) {
         if (seed > 1)
@@ -114,7 +114,7 @@ static void a_full_host_is_used_to_its_last_unit_and_tried_again(void **state)
     }
 }
 
-static void space_of_an_earlier_process_is_found_on_a_full_host(void **state)
+TEST(space_of_an_earlier_process_is_found_on_a_full_host)
 {
     begin(1, 64, 64);
     want(1, 1);
@@ -127,7 +127,7 @@ static void space_of_an_earlier_process_is_found_on_a_full_host(void **state)
 }
 
 /* A full XFS refuses every allocation, even of a range that is allocated, until it has space. */
-static void a_host_that_refuses_its_own_space_gets_one_unit_back(void **state)
+TEST(a_host_that_refuses_its_own_space_gets_one_unit_back)
 {
     begin(1, 64, 64);
     want(1, 1);
@@ -141,7 +141,7 @@ static void a_host_that_refuses_its_own_space_gets_one_unit_back(void **state)
     assert_int_equal(rig_host_bytes(&rig), (STEP_MIB - 1) * MIB);
 }
 
-static void a_file_that_cannot_be_created_is_tried_again(void **state)
+TEST(a_file_that_cannot_be_created_is_tried_again)
 {
     begin(1, 16, 32);
     struct sim_disk *obstacle = sim_disk_new(rig.world, rig.dir, "extents/00001", BLOCK_SIZE);
@@ -158,7 +158,7 @@ static void a_file_that_cannot_be_created_is_tried_again(void **state)
     assert_string_equal(rig.extents.error, "");
 }
 
-static void an_extent_that_cannot_be_counted_is_not_used(void **state)
+TEST(an_extent_that_cannot_be_counted_is_not_used)
 {
     begin(1, 16, 32);
     sim_disk_fail(rig.superblock_disk, SIM_WRITE, 0, UINT32_MAX, EIO);
@@ -170,7 +170,7 @@ static void an_extent_that_cannot_be_counted_is_not_used(void **state)
 
 /* ---- returning space ---- */
 
-static void surplus_is_returned_late_and_at_a_bounded_rate(void **state)
+TEST(surplus_is_returned_late_and_at_a_bounded_rate)
 {
     begin(1, 1024, 4096);
     want(4096, 60);
@@ -187,7 +187,7 @@ static void surplus_is_returned_late_and_at_a_bounded_rate(void **state)
     assert_asleep();
 }
 
-static void space_that_is_needed_now_and_then_stays(void **state)
+TEST(space_that_is_needed_now_and_then_stays)
 {
     begin(1, 256, 256);
     for (unsigned i = 0; i < 20; i++) {
@@ -197,7 +197,7 @@ static void space_that_is_needed_now_and_then_stays(void **state)
     assert_int_equal(rig_count(&rig, SIM_DISCARD), 0);
 }
 
-static void freed_units_wait_for_a_second_root(void **state)
+TEST(freed_units_wait_for_a_second_root)
 {
     uint32_t slab;
     begin(1, 128, 128);
@@ -213,7 +213,7 @@ static void freed_units_wait_for_a_second_root(void **state)
     assert_int_equal(rig_host_bytes(&rig), STEP_MIB * MIB);
 }
 
-static void uncertain_units_wait_for_a_root_after_a_restart(void **state)
+TEST(uncertain_units_wait_for_a_root_after_a_restart)
 {
     begin(1, 128, 128);
     want(128, 1);
@@ -228,7 +228,7 @@ static void uncertain_units_wait_for_a_root_after_a_restart(void **state)
     assert_int_equal(rig_host_bytes(&rig), 0);
 }
 
-static void keep_space_returns_nothing(void **state)
+TEST(keep_space_returns_nothing)
 {
     begin(1, 256, 256);
     rig.env.options.keep_space = true;
@@ -238,7 +238,7 @@ static void keep_space_returns_nothing(void **state)
     assert_int_equal(rig_host_bytes(&rig), 256 * MIB);
 }
 
-static void a_host_that_cannot_discard_is_not_asked_again(void **state)
+TEST(a_host_that_cannot_discard_is_not_asked_again)
 {
     begin(1, 256, 256);
     sim_disk_fail(rig_disk_of(&rig, 0), SIM_DISCARD, 0, UINT32_MAX, EOPNOTSUPP);
@@ -275,7 +275,7 @@ static void assert_durable(uint64_t place)
     assert_int_equal(word, place + 1);
 }
 
-static void exactly_the_written_extents_are_flushed(void **state)
+TEST(exactly_the_written_extents_are_flushed)
 {
     begin(1, 1, 60);
     rig_provision(&rig);
@@ -291,7 +291,7 @@ static void exactly_the_written_extents_are_flushed(void **state)
 }
 
 /* Linux reports a failed write to only one flush, which may be that of an allocation. */
-static void a_checkpoint_waits_for_the_flush_of_an_allocation(void **state)
+TEST(a_checkpoint_waits_for_the_flush_of_an_allocation)
 {
     begin(1, 64, 64);
     want(1, 1);
@@ -318,7 +318,7 @@ static void restart(const uint32_t *slab, unsigned n)
         assert_true(allocator_claim_slab(&rig.allocator, slab[i]));
 }
 
-static void used_blocks_survive_and_provisioned_blocks_can_be_written(void **state)
+TEST(used_blocks_survive_and_provisioned_blocks_can_be_written)
 {
     for (uint64_t seed = 1; seed <= 10; seed++) {
         uint32_t slab[300];
@@ -352,28 +352,4 @@ static void used_blocks_survive_and_provisioned_blocks_can_be_written(void **sta
     }
 }
 
-#define TEST(fn) cmocka_unit_test_teardown(fn, end)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(it_takes_only_what_is_wanted_and_writes_nothing),
-        TEST(the_next_extent_exists_before_it_is_needed),
-        TEST(it_stops_at_the_capacity),
-        TEST(a_full_host_is_used_to_its_last_unit_and_tried_again),
-        TEST(space_of_an_earlier_process_is_found_on_a_full_host),
-        TEST(a_host_that_refuses_its_own_space_gets_one_unit_back),
-        TEST(a_file_that_cannot_be_created_is_tried_again),
-        TEST(an_extent_that_cannot_be_counted_is_not_used),
-        TEST(surplus_is_returned_late_and_at_a_bounded_rate),
-        TEST(space_that_is_needed_now_and_then_stays),
-        TEST(freed_units_wait_for_a_second_root),
-        TEST(uncertain_units_wait_for_a_root_after_a_restart),
-        TEST(keep_space_returns_nothing),
-        TEST(a_host_that_cannot_discard_is_not_asked_again),
-        TEST(exactly_the_written_extents_are_flushed),
-        TEST(a_checkpoint_waits_for_the_flush_of_an_allocation),
-        TEST(used_blocks_survive_and_provisioned_blocks_can_be_written),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(NULL, end));

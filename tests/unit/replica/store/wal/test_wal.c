@@ -19,7 +19,7 @@ static void restart(struct wal_test *t, enum sim_crash how)
     t_start_ok(t);
 }
 
-static void begins_empty_and_comes_back(void **state)
+TEST(begins_empty_and_comes_back)
 {
     struct wal_test t;
     t_init(&t, 1, 1024 * KIB);
@@ -47,7 +47,7 @@ static void begins_empty_and_comes_back(void **state)
     t_free(&t);
 }
 
-static void an_entry_is_written_in_its_iteration(void **state)
+TEST(an_entry_is_written_in_its_iteration)
 {
     struct wal_test t;
     t_init(&t, 2, 1024 * KIB);
@@ -65,7 +65,7 @@ static void an_entry_is_written_in_its_iteration(void **state)
     t_free(&t);
 }
 
-static void no_more_than_four_in_flight_and_the_rest_in_one_batch(void **state)
+TEST(no_more_than_four_in_flight_and_the_rest_in_one_batch)
 {
     struct wal_test t;
     t_init(&t, 3, 4096 * KIB);
@@ -84,7 +84,7 @@ static void no_more_than_four_in_flight_and_the_rest_in_one_batch(void **state)
     t_free(&t);
 }
 
-static void small_batches_wait_for_each_other_and_large_ones_do_not(void **state)
+TEST(small_batches_wait_for_each_other_and_large_ones_do_not)
 {
     struct wal_test t;
     t_init(&t, 5, 16384 * KIB);
@@ -111,7 +111,7 @@ static void small_batches_wait_for_each_other_and_large_ones_do_not(void **state
 
 /* on_durable comes in order although writes complete in any order (the harness asserts it); what it
  * said is on media. */
-static void durable_means_on_media_in_order(void **state)
+TEST(durable_means_on_media_in_order)
 {
     for (uint64_t seed = 1; seed <= 40; seed++) {
         struct wal_test t;
@@ -137,7 +137,7 @@ static void durable_means_on_media_in_order(void **state)
     }
 }
 
-static void a_full_batch_is_closed_at_once_and_queues(void **state)
+TEST(a_full_batch_is_closed_at_once_and_queues)
 {
     struct wal_test t;
     t_init(&t, 4, 32768 * KIB);
@@ -163,7 +163,7 @@ static void a_full_batch_is_closed_at_once_and_queues(void **state)
 }
 
 /* Neighbours in one buffer go out as one piece, and come back as what they were. */
-static void neighbours_share_an_iovec(void **state)
+TEST(neighbours_share_an_iovec)
 {
     struct wal_test t;
     t_init(&t, 5, 4096 * KIB);
@@ -194,7 +194,7 @@ static uint64_t closed_by(struct wal_test *t, uint64_t before)
 }
 
 /* What a batch may hold, so that one summary per group names it. */
-static void batches_hold_one_range_and_cut_first(void **state)
+TEST(batches_hold_one_range_and_cut_first)
 {
     struct wal_test t;
     t_init(&t, 6, 4096 * KIB);
@@ -236,7 +236,7 @@ static void batches_hold_one_range_and_cut_first(void **state)
 }
 
 /* A front never grows beyond two pages: a batch that would need more is closed. */
-static void fronts_are_bounded(void **state)
+TEST(fronts_are_bounded)
 {
     struct wal_test t;
     t_init(&t, 7, 4096 * KIB);
@@ -270,7 +270,7 @@ static void fronts_are_bounded(void **state)
 }
 
 /* A checkpoint appends a COMMIT for each active group, even if wal_room() is 0. */
-static void the_reserve_takes_a_commit_of_every_group(void **state)
+TEST(the_reserve_takes_a_commit_of_every_group)
 {
     struct wal_test t;
     t_init(&t, 7, WAL_MIN_BYTES);
@@ -284,7 +284,7 @@ static void the_reserve_takes_a_commit_of_every_group(void **state)
     t_free(&t);
 }
 
-static void room_counts_and_keeps_a_reserve(void **state)
+TEST(room_counts_and_keeps_a_reserve)
 {
     struct wal_test t;
     t_init(&t, 8, 2048 * KIB);
@@ -331,7 +331,7 @@ static unsigned count_pads(struct wal_test *t)
     return pads;
 }
 
-static void the_ring_goes_round(void **state)
+TEST(the_ring_goes_round)
 {
     struct wal_test t;
     t_init(&t, 9, 512 * KIB);
@@ -363,7 +363,7 @@ static void the_ring_goes_round(void **state)
     t_free(&t);
 }
 
-static void positions_are_kept_for_every_batch(void **state)
+TEST(positions_are_kept_for_every_batch)
 {
     struct wal_test t;
     t_init(&t, 10, 1024 * KIB);
@@ -398,7 +398,7 @@ static void positions_are_kept_for_every_batch(void **state)
 
 /* ---- reading again ---- */
 
-static void entries_are_read_again(void **state)
+TEST(entries_are_read_again)
 {
     struct wal_test t;
     t_init(&t, 11, 1024 * KIB);
@@ -440,7 +440,7 @@ static int read_now(struct wal_test *t, struct wal_place place)
     return a.err;
 }
 
-static void reading_finds_what_is_wrong(void **state)
+TEST(reading_finds_what_is_wrong)
 {
     struct wal_test t;
     t_init(&t, 12, 1024 * KIB);
@@ -476,7 +476,7 @@ static void reading_finds_what_is_wrong(void **state)
     t_free(&t);
 }
 
-static void reading_fails_when_memory_is_short(void **state)
+TEST(reading_fails_when_memory_is_short)
 {
     struct wal_test t;
     t_init(&t, 13, 1024 * KIB);
@@ -498,7 +498,7 @@ static void reading_fails_when_memory_is_short(void **state)
 }
 
 /* The simulated disk asserts that no write overlaps a read: a slow reader makes the ring wait. */
-static void writes_wait_for_slow_readers(void **state)
+TEST(writes_wait_for_slow_readers)
 {
     struct wal_test t;
     t_init(&t, 14, 512 * KIB);
@@ -531,7 +531,7 @@ static void writes_wait_for_slow_readers(void **state)
 
 /* ---- errors ---- */
 
-static void a_write_error_is_told_once_and_ends_it(void **state)
+TEST(a_write_error_is_told_once_and_ends_it)
 {
     for (uint32_t nth = 0; nth < 4; nth++) {
         struct wal_test t;
@@ -559,7 +559,7 @@ static void a_write_error_is_told_once_and_ends_it(void **state)
     }
 }
 
-static void errors_in_recovery_are_told_with_a_sentence(void **state)
+TEST(errors_in_recovery_are_told_with_a_sentence)
 {
     static const struct {
         enum sim_io kind;
@@ -583,30 +583,4 @@ static void errors_in_recovery_are_told_with_a_sentence(void **state)
         t_start_ok(&t);
         t_free(&t);
     }
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(begins_empty_and_comes_back),
-        cmocka_unit_test(an_entry_is_written_in_its_iteration),
-        cmocka_unit_test(no_more_than_four_in_flight_and_the_rest_in_one_batch),
-        cmocka_unit_test(small_batches_wait_for_each_other_and_large_ones_do_not),
-        cmocka_unit_test(durable_means_on_media_in_order),
-        cmocka_unit_test(a_full_batch_is_closed_at_once_and_queues),
-        cmocka_unit_test(neighbours_share_an_iovec),
-        cmocka_unit_test(batches_hold_one_range_and_cut_first),
-        cmocka_unit_test(fronts_are_bounded),
-        cmocka_unit_test(the_reserve_takes_a_commit_of_every_group),
-        cmocka_unit_test(room_counts_and_keeps_a_reserve),
-        cmocka_unit_test(the_ring_goes_round),
-        cmocka_unit_test(positions_are_kept_for_every_batch),
-        cmocka_unit_test(entries_are_read_again),
-        cmocka_unit_test(reading_finds_what_is_wrong),
-        cmocka_unit_test(reading_fails_when_memory_is_short),
-        cmocka_unit_test(writes_wait_for_slow_readers),
-        cmocka_unit_test(a_write_error_is_told_once_and_ends_it),
-        cmocka_unit_test(errors_in_recovery_are_told_with_a_sentence),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -17,7 +17,7 @@ static uint32_t entries_in(const struct rotten *x, const struct t_batch *b)
     return n;
 }
 
-static void one_flipped_bit_in_every_sector(void **state)
+TEST(one_flipped_bit_in_every_sector)
 {
     uint32_t lost = 0, told = 0;
     for (uint64_t seed = 1; seed <= 1 + THOROUGH / 8; seed++) {
@@ -43,7 +43,7 @@ static void one_flipped_bit_in_every_sector(void **state)
 }
 
 /* Only the payload's entries are lost, the batch's other records are not; and a refill heals. */
-static void rot_in_payload_costs_that_entry_alone(void **state)
+TEST(rot_in_payload_costs_that_entry_alone)
 {
     struct wal_test t, f;
     t_init(&t, 3, RING);
@@ -87,7 +87,7 @@ static void rot_in_payload_costs_that_entry_alone(void **state)
 }
 
 /* Only echoes save the creation of a group, a membership and the need for a resync. */
-static void rot_in_descriptors_is_named_by_the_next(void **state)
+TEST(rot_in_descriptors_is_named_by_the_next)
 {
     struct wal_test t, f;
     t_init(&t, 4, RING);
@@ -148,7 +148,7 @@ static void rot_in_descriptors_is_named_by_the_next(void **state)
 /* An entry was copied forward and its first record was trimmed. If the copy rots, the slot must be
  * LOST, and the log must keep its length.
  */
-static void a_rotten_copy_does_not_shorten_the_log(void **state)
+TEST(a_rotten_copy_does_not_shorten_the_log)
 {
     struct wal_test t, f;
     t_init(&t, 5, RING);
@@ -180,7 +180,7 @@ static void a_rotten_copy_does_not_shorten_the_log(void **state)
 
 /* The records of a dropped group come before its DROP, and those of its successor after its GROUP,
  * whichever batch has rotted. Each record is reported with the LSN of the batch that held it. */
-static void a_drop_keeps_its_order_and_its_lsn(void **state)
+TEST(a_drop_keeps_its_order_and_its_lsn)
 {
     struct wal_test t, f;
     struct t_batch b[5];
@@ -214,7 +214,7 @@ static void a_drop_keeps_its_order_and_its_lsn(void **state)
 }
 
 /* The next batch's front can describe only some groups, so a burst takes several batches. */
-static void a_burst_of_all_groups_survives_rot_in_any_batch(void **state)
+TEST(a_burst_of_all_groups_survives_rot_in_any_batch)
 {
     static struct t_batch b[128];
     struct wal_test t;
@@ -251,7 +251,7 @@ static void a_burst_of_all_groups_survives_rot_in_any_batch(void **state)
     t_free(&t);
 }
 
-static void two_in_a_row(void **state)
+TEST(two_in_a_row)
 {
     struct rotten x;
     make_rotten(&x, 6);
@@ -293,7 +293,7 @@ static void two_in_a_row(void **state)
 }
 
 /* Many batches gone at once are no torn tail either. */
-static void a_rotten_stretch_is_refused(void **state)
+TEST(a_rotten_stretch_is_refused)
 {
     struct rotten x;
     make_rotten(&x, 7);
@@ -315,7 +315,7 @@ static void a_rotten_stretch_is_refused(void **state)
 
 /* Rot in the newest batch looks like a torn write, so the batch is cut. It counts as rot as soon as
  * a later batch confirms the batch as durable. */
-static void the_newest_is_torn_until_confirmed(void **state)
+TEST(the_newest_is_torn_until_confirmed)
 {
     for (unsigned confirmed = 0; confirmed < 2; confirmed++) {
         for (unsigned where = 0; where < 3; where++) {
@@ -352,7 +352,7 @@ static void the_newest_is_torn_until_confirmed(void **state)
 }
 
 /* Rot in the last durable batch, and batches in flight behind it of which any may have landed. */
-static void rot_and_a_torn_tail_at_once(void **state)
+TEST(rot_and_a_torn_tail_at_once)
 {
     struct wal_test t;
     t_init(&t, 9, RING);
@@ -410,7 +410,7 @@ static void rot_and_a_torn_tail_at_once(void **state)
 
 /* The batch that describes a rotten batch is cut, because its payload is torn. The START batch in
  * its place must take over its front, which the next recovery needs. */
-static void a_torn_confirming_batch_counts_and_is_replaced(void **state)
+TEST(a_torn_confirming_batch_counts_and_is_replaced)
 {
     struct wal_test t;
     t_init(&t, 10, RING);
@@ -449,7 +449,7 @@ static void a_torn_confirming_batch_counts_and_is_replaced(void **state)
 }
 
 /* Rot of a PAD loses nothing; rot of the batch before it is named by the PAD. */
-static void rot_around_a_pad(void **state)
+TEST(rot_around_a_pad)
 {
     struct rotten x;
     memset(&x, 0, sizeof x);
@@ -505,7 +505,7 @@ static void same_replay(const struct wal_test *a, const struct wal_test *b)
 
 /* Whatever the page held: a batch in the middle, the newest one, which no batch confirms as
  * durable, what is left of older laps, or nothing. */
-static void an_unreadable_page_is_as_a_rotten_one(void **state)
+TEST(an_unreadable_page_is_as_a_rotten_one)
 {
     unsigned lost = 0, cut = 0;
     for (uint64_t seed = 1; seed <= 3; seed++) {
@@ -545,7 +545,7 @@ static void an_unreadable_page_is_as_a_rotten_one(void **state)
 
 /* A disk that fails for a while, wherever that begins, hides nothing: all is found, or the start
  * refused. */
-static void errors_that_pass_are_no_damage(void **state)
+TEST(errors_that_pass_are_no_damage)
 {
     struct wal_test t, f;
     unsigned found = 0, refused = 0;
@@ -584,7 +584,7 @@ static void errors_that_pass_are_no_damage(void **state)
 }
 
 /* Many unreadable pages mean a failing disk. Recovery must not guess their contents. */
-static void a_stretch_that_cannot_be_read_is_refused(void **state)
+TEST(a_stretch_that_cannot_be_read_is_refused)
 {
     struct wal_test t;
     t_init(&t, 13, RING);
@@ -596,26 +596,4 @@ static void a_stretch_that_cannot_be_read_is_refused(void **state)
     assert_true(io_is_medium_error(t_start(&t)));
     assert_non_null(strstr(t.why, "reading the WAL"));
     t_free(&t);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(one_flipped_bit_in_every_sector),
-        cmocka_unit_test(rot_in_payload_costs_that_entry_alone),
-        cmocka_unit_test(rot_in_descriptors_is_named_by_the_next),
-        cmocka_unit_test(a_rotten_copy_does_not_shorten_the_log),
-        cmocka_unit_test(a_drop_keeps_its_order_and_its_lsn),
-        cmocka_unit_test(a_burst_of_all_groups_survives_rot_in_any_batch),
-        cmocka_unit_test(two_in_a_row),
-        cmocka_unit_test(a_rotten_stretch_is_refused),
-        cmocka_unit_test(the_newest_is_torn_until_confirmed),
-        cmocka_unit_test(rot_and_a_torn_tail_at_once),
-        cmocka_unit_test(a_torn_confirming_batch_counts_and_is_replaced),
-        cmocka_unit_test(rot_around_a_pad),
-        cmocka_unit_test(an_unreadable_page_is_as_a_rotten_one),
-        cmocka_unit_test(errors_that_pass_are_no_damage),
-        cmocka_unit_test(a_stretch_that_cannot_be_read_is_refused),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

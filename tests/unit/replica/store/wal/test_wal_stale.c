@@ -9,7 +9,7 @@
 
 /* Cut after cut in the same stretch of the ring, with good batches of earlier incarnations left
  * behind each. */
-static void what_was_cut_stays_cut(void **state)
+TEST(what_was_cut_stays_cut)
 {
     for (uint64_t seed = 1; seed <= 10 * THOROUGH; seed++) {
         struct wal_test t;
@@ -31,7 +31,7 @@ static void what_was_cut_stays_cut(void **state)
 
 /* A START has rotted, and a stale batch names the same place as its predecessor. The stale batch's
  * front must not be used for the START. */
-static void a_stale_batch_confirms_nothing(void **state)
+TEST(a_stale_batch_confirms_nothing)
 {
     struct flight x;
     fly(&x, 12);
@@ -75,7 +75,7 @@ static void a_stale_batch_confirms_nothing(void **state)
 
 /* The ring is full of good batches of the last lap: none of them continues the log or confirms a
  * batch as durable. */
-static void the_last_lap_is_over(void **state)
+TEST(the_last_lap_is_over)
 {
     struct wal_test t;
     t_init(&t, 13, RING);
@@ -118,7 +118,7 @@ static void fill_up_to(struct wal_test *t, uint64_t lsn, uint64_t rest)
 /* The root that was found is not the newest (that one has rotted): a lap from its tail on, the log
  * goes over what the newer one freed. Of the batch that was written last only the payload lies
  * there: its header is before. */
-static void a_batch_that_reaches_beyond_the_lap_tells_of_a_newer_root(void **state)
+TEST(a_batch_that_reaches_beyond_the_lap_tells_of_a_newer_root)
 {
     for (unsigned blocks = 6; blocks <= 12; blocks++) {
         struct wal_test t;
@@ -170,7 +170,7 @@ static void forge(uint8_t *to, const uint8_t *salt, uint64_t lsn, uint64_t prev_
     b->crc = salt ? wal_header_crc(salt, b) : wal_header_crc(none, b);
 }
 
-static void forged_batches_are_only_data(void **state)
+TEST(forged_batches_are_only_data)
 {
     for (unsigned way = 0; way < 3;
          way++) { /* no salt; the true salt (which must change the result); copies from elsewhere */
@@ -227,7 +227,7 @@ static void forged_batches_are_only_data(void **state)
 }
 
 /* Real batches put elsewhere byte by byte: at the head, and a lap's multiple away. */
-static void a_batch_counts_in_its_place_only(void **state)
+TEST(a_batch_counts_in_its_place_only)
 {
     struct rotten x;
     make_rotten(&x, 15);
@@ -247,7 +247,7 @@ static void a_batch_counts_in_its_place_only(void **state)
 }
 
 /* Bytes of any kind never break the scan. */
-static void garbage_is_survived(void **state)
+TEST(garbage_is_survived)
 {
     for (uint64_t seed = 1; seed <= 10 * THOROUGH; seed++) {
         struct rotten x;
@@ -272,18 +272,4 @@ static void garbage_is_survived(void **state)
         t_free(&f);
         rotten_free(&x);
     }
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(what_was_cut_stays_cut),
-        cmocka_unit_test(a_stale_batch_confirms_nothing),
-        cmocka_unit_test(the_last_lap_is_over),
-        cmocka_unit_test(a_batch_that_reaches_beyond_the_lap_tells_of_a_newer_root),
-        cmocka_unit_test(forged_batches_are_only_data),
-        cmocka_unit_test(a_batch_counts_in_its_place_only),
-        cmocka_unit_test(garbage_is_survived),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -54,7 +54,7 @@ static uint32_t changed_sectors(const uint8_t *before, const uint8_t *after, uin
     return n;
 }
 
-static void torn_at_every_sector(void **state)
+TEST(torn_at_every_sector)
 {
     uint32_t *changed = must(malloc(RING / SECTOR * sizeof *changed));
     for (enum shape shape = 0; shape < SHAPES; shape++) {
@@ -107,7 +107,7 @@ static void torn_at_every_sector(void **state)
 
 /* ---- several in flight ---- */
 
-static void any_subset_of_those_in_flight(void **state)
+TEST(any_subset_of_those_in_flight)
 {
     for (uint64_t seed = 1; seed <= 4; seed++) {
         struct flight x;
@@ -143,7 +143,7 @@ static void any_subset_of_those_in_flight(void **state)
     }
 }
 
-static void any_sectors_of_those_in_flight(void **state)
+TEST(any_sectors_of_those_in_flight)
 {
     struct flight x;
     fly(&x, 9);
@@ -214,7 +214,7 @@ static void live(struct wal_test *t)
 
 /* Everything reported durable is replayed, nothing that was cut comes back, promises never go down
  * (the list is exact). Crashes happen in recoveries too. */
-static void crashes_at_random(void **state)
+TEST(crashes_at_random)
 {
     for (uint64_t seed = 1; seed <= 100 * THOROUGH; seed++) {
         struct wal_test t;
@@ -238,7 +238,7 @@ static void crashes_at_random(void **state)
 
 /* The same with a bit of rot in each recovery, in a batch that a later batch confirms as durable.
  * Only values may be lost. */
-static void crashes_and_rot_at_random(void **state)
+TEST(crashes_and_rot_at_random)
 {
     uint32_t lost = 0, whole = 0;
     for (uint64_t seed = 1; seed <= 16 * THOROUGH; seed++) {
@@ -270,16 +270,4 @@ static void crashes_and_rot_at_random(void **state)
         t_free(&t);
     }
     assert_true(lost > 10 && whole > 10);
-}
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(torn_at_every_sector),
-        cmocka_unit_test(any_subset_of_those_in_flight),
-        cmocka_unit_test(any_sectors_of_those_in_flight),
-        cmocka_unit_test(crashes_at_random),
-        cmocka_unit_test(crashes_and_rot_at_random),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
 }

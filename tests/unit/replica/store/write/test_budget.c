@@ -84,7 +84,7 @@ static struct credits credits_of(uint64_t id)
 
 /* ---- admission ---- */
 
-static void each_kind_of_entry_stops_at_its_level(void **state)
+TEST(each_kind_of_entry_stops_at_its_level)
 {
     struct entry *overwrite = ENTRY(ENTRY_WRITE, 250, 10);
     overwrite->flags = ENTRY_FROM_RESERVE;
@@ -105,7 +105,7 @@ static void each_kind_of_entry_stops_at_its_level(void **state)
     assert_true(admits(ENTRY(ENTRY_SESSION, 0, 0)));
 }
 
-static void a_recovered_write_leaves_space_for_overwrites(void **state)
+TEST(a_recovered_write_leaves_space_for_overwrites)
 {
     leave(eighths(3) + 14);
     assert_true(budget_admits_recovered(&budget, ENTRY(ENTRY_WRITE, 0, 10)));
@@ -113,7 +113,7 @@ static void a_recovered_write_leaves_space_for_overwrites(void **state)
 }
 
 /* Such a trim takes a leaf even if the chunk has no data here, and no root returns that leaf. */
-static void partial_trims_of_stale_chunks_leave_space_for_overwrites(void **state)
+TEST(partial_trims_of_stale_chunks_leave_space_for_overwrites)
 {
     bit_set(map_make_region(&map, 0, 0)->row.stale, 1);
     map.group[0].stale_chunks = 1;
@@ -126,7 +126,7 @@ static void partial_trims_of_stale_chunks_leave_space_for_overwrites(void **stat
     assert_true(admits(ENTRY(ENTRY_TRIM, CHUNK_BLOCKS, CHUNK_BLOCKS)));
 }
 
-static void the_entries_of_one_call_share_the_space(void **state)
+TEST(the_entries_of_one_call_share_the_space)
 {
     struct entry *e[] = {ENTRY(ENTRY_WRITE, 0, 8), ENTRY(ENTRY_WRITE, 8, 8),
                          ENTRY(ENTRY_TRIM, 0, 8), ENTRY(ENTRY_WRITE, 0, 1),
@@ -148,7 +148,7 @@ static void take_snapshot(struct group *g, uint64_t slot)
 }
 
 /* Such a trim may free nothing, and takes a leaf and a history for good. */
-static void trims_beside_snapshots_leave_space_for_overwrites(void **state)
+TEST(trims_beside_snapshots_leave_space_for_overwrites)
 {
     take_snapshot(groups_find(&groups, 1), 1);
     leave(eighths(3) + zeroing_charge(0, 1));
@@ -158,7 +158,7 @@ static void trims_beside_snapshots_leave_space_for_overwrites(void **state)
 }
 
 /* The overlay takes over an entry's reservation when the entry is applied. */
-static void no_entry_needs_more_than_its_charge(void **state)
+TEST(no_entry_needs_more_than_its_charge)
 {
     static const uint8_t kinds[] = {ENTRY_WRITE, ENTRY_TRIM, ENTRY_ZERO};
     struct damage damage = {0};
@@ -189,7 +189,7 @@ static void no_entry_needs_more_than_its_charge(void **state)
     buf_unref(payload);
 }
 
-static void a_full_region_table_refuses_only_new_regions(void **state)
+TEST(a_full_region_table_refuses_only_new_regions)
 {
     uint64_t n = 0;
     for (; !budget_is_out_of_rows(&budget); n++)
@@ -207,7 +207,7 @@ static void a_full_region_table_refuses_only_new_regions(void **state)
 
 /* ---- credits ---- */
 
-static void all_credits_together_stay_above_the_reserve(void **state)
+TEST(all_credits_together_stay_above_the_reserve)
 {
     budget.n_streams = GROUPS;
     for (unsigned step = 0; step < 2000; step++) {
@@ -225,7 +225,7 @@ static void all_credits_together_stay_above_the_reserve(void **state)
     }
 }
 
-static void a_recent_writer_gets_half_of_the_space(void **state)
+TEST(a_recent_writer_gets_half_of_the_space)
 {
     leave(eighths(8) + 6400);
     assert_int_equal(credits_of(1).blocks, 6400);
@@ -238,7 +238,7 @@ static void a_recent_writer_gets_half_of_the_space(void **state)
     assert_int_equal(credits_of(1).blocks, 200);
 }
 
-static void emergency_credits_end_at_their_level(void **state)
+TEST(emergency_credits_end_at_their_level)
 {
     leave(eighths(7));
     assert_int_equal(credits_of(1).blocks, 0);
@@ -247,7 +247,7 @@ static void emergency_credits_end_at_their_level(void **state)
     assert_int_equal(credits_of(1).emergency_blocks, 7);
 }
 
-static void large_writes_go_to_slabs_only_above_the_reserve(void **state)
+TEST(large_writes_go_to_slabs_only_above_the_reserve)
 {
     struct group *g = groups_find(&groups, 1);
     assert_false(budget_note_write(&budget, g, ENTRY(ENTRY_WRITE, 0, SLAB_BLOCKS - 1)));
@@ -262,7 +262,7 @@ static void large_writes_go_to_slabs_only_above_the_reserve(void **state)
 
 /* ---- waiting for space ---- */
 
-static void a_growing_store_is_never_low(void **state)
+TEST(a_growing_store_is_never_low, WITH(begin_growing, end))
 {
     struct credits c = credits_of(1);
     assert_true(c.blocks == 0 && c.growing && !budget_is_low(&budget));
@@ -270,7 +270,7 @@ static void a_growing_store_is_never_low(void **state)
 }
 
 /* Otherwise a write could wait for a store that has stopped growing. */
-static void a_store_without_a_deficit_has_credit_for_every_stream(void **state)
+TEST(a_store_without_a_deficit_has_credit_for_every_stream)
 {
     struct allocator *a = &rig.allocator;
     for (budget.n_streams = 0; budget.n_streams <= GROUPS_MAX;
@@ -287,7 +287,7 @@ static void a_store_without_a_deficit_has_credit_for_every_stream(void **state)
     }
 }
 
-static void pending_blocks_and_dropped_groups_are_worth_waiting_for(void **state)
+TEST(pending_blocks_and_dropped_groups_are_worth_waiting_for)
 {
     uint64_t place;
     leave(eighths(8) + CHARGE_MAX_BLOCKS);
@@ -302,7 +302,7 @@ static void pending_blocks_and_dropped_groups_are_worth_waiting_for(void **state
     assert_true(credits_of(1).growing);
 }
 
-static void trims_that_free_nothing_do_not_make_writes_wait_forever(void **state)
+TEST(trims_that_free_nothing_do_not_make_writes_wait_forever)
 {
     leave(eighths(7));
     rig.env.epoch = 5;
@@ -322,7 +322,7 @@ static void trims_that_free_nothing_do_not_make_writes_wait_forever(void **state
         assert_true(credits_of(2).growing == (rig.env.epoch < 7) && !credits_of(1).growing);
 }
 
-static void overwrites_on_a_full_disk_share_a_checkpoint(void **state)
+TEST(overwrites_on_a_full_disk_share_a_checkpoint)
 {
     struct overlay_block b = {{.state = POINTER_DATA},
                               buf_alloc_must(rig.env.reactor->arena, BLOCK_SIZE)};
@@ -336,7 +336,7 @@ static void overwrites_on_a_full_disk_share_a_checkpoint(void **state)
     buf_unref(b.buf);
 }
 
-static void overwrites_do_not_hide_the_last_emergency_space(void **state)
+TEST(overwrites_do_not_hide_the_last_emergency_space)
 {
     leave(eighths(5) + eighths(1) / 2);
     assert_false(credits_of(1).growing);
@@ -346,7 +346,7 @@ static void overwrites_do_not_hide_the_last_emergency_space(void **state)
     assert_true(c.emergency_blocks == 0 && c.growing);
 }
 
-static void a_trim_or_a_waiting_entry_on_a_full_disk_starts_a_checkpoint(void **state)
+TEST(a_trim_or_a_waiting_entry_on_a_full_disk_starts_a_checkpoint)
 {
     leave(eighths(8));
     rig.env.caller_waits = true;
@@ -359,29 +359,4 @@ static void a_trim_or_a_waiting_entry_on_a_full_disk_starts_a_checkpoint(void **
     assert_true(budget_wants_checkpoint(&budget));
 }
 
-#define TEST(fn) cmocka_unit_test_setup_teardown(fn, begin, end)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(each_kind_of_entry_stops_at_its_level),
-        TEST(a_recovered_write_leaves_space_for_overwrites),
-        TEST(partial_trims_of_stale_chunks_leave_space_for_overwrites),
-        TEST(the_entries_of_one_call_share_the_space),
-        TEST(trims_beside_snapshots_leave_space_for_overwrites),
-        TEST(no_entry_needs_more_than_its_charge),
-        TEST(a_full_region_table_refuses_only_new_regions),
-        TEST(all_credits_together_stay_above_the_reserve),
-        TEST(a_recent_writer_gets_half_of_the_space),
-        TEST(emergency_credits_end_at_their_level),
-        TEST(large_writes_go_to_slabs_only_above_the_reserve),
-        cmocka_unit_test_setup_teardown(a_growing_store_is_never_low, begin_growing, end),
-        TEST(a_store_without_a_deficit_has_credit_for_every_stream),
-        TEST(pending_blocks_and_dropped_groups_are_worth_waiting_for),
-        TEST(trims_that_free_nothing_do_not_make_writes_wait_forever),
-        TEST(overwrites_on_a_full_disk_share_a_checkpoint),
-        TEST(overwrites_do_not_hide_the_last_emergency_space),
-        TEST(a_trim_or_a_waiting_entry_on_a_full_disk_starts_a_checkpoint),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(begin, end));

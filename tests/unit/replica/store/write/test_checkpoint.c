@@ -225,7 +225,7 @@ static void assert_stays_in(enum checkpoint_state state)
     assert_int_equal(s.checkpoint.state, state);
 }
 
-static void write_back_waits_for_a_durable_commit(void **state)
+TEST(write_back_waits_for_a_durable_commit)
 {
     append_and_apply(create(1), ENTRY_WRITE, 0, 1);
     sim_disk_timing(s.wal_disk)->durable_ns = (struct sim_range){9 * NS_PER_S, 9 * NS_PER_S};
@@ -236,7 +236,7 @@ static void write_back_waits_for_a_durable_commit(void **state)
     assert_int_equal(s.n_roots, 1);
 }
 
-static void write_back_waits_only_for_earlier_reads(void **state)
+TEST(write_back_waits_only_for_earlier_reads)
 {
     append_and_apply(create(1), ENTRY_WRITE, 0, 1);
     uint64_t earlier = env_begin_read(&rig.env);
@@ -255,7 +255,7 @@ static void check_extent_is_durable(void *user, struct sim_disk *d, const struct
         assert(!memcmp(sim_disk_page(extent, off, true), sim_disk_page(extent, off, false), 4096));
 }
 
-static void the_extents_are_durable_before_the_root(void **state)
+TEST(the_extents_are_durable_before_the_root)
 {
     append_and_apply(create(1), ENTRY_WRITE, 0, 20);
     sim_disk_timing(rig_disk_of(&rig, 0))->flush_ns = (struct sim_range){NS_PER_S, NS_PER_S};
@@ -264,7 +264,7 @@ static void the_extents_are_durable_before_the_root(void **state)
     assert_false(sim_disk_is_blank(rig_disk_of(&rig, 0), 0));
 }
 
-static void a_failed_flush_leaves_the_old_root(void **state)
+TEST(a_failed_flush_leaves_the_old_root)
 {
     append_and_apply(create(1), ENTRY_WRITE, 0, 1);
     sim_disk_fail(rig_disk_of(&rig, 0), SIM_FLUSH, 0, 1, EIO);
@@ -272,7 +272,7 @@ static void a_failed_flush_leaves_the_old_root(void **state)
     assert_true(rig.fatal == -EIO && s.n_roots == 0);
 }
 
-static void released_blocks_are_free_only_after_the_root(void **state)
+TEST(released_blocks_are_free_only_after_the_root)
 {
     struct group *g = create(1);
     append_and_apply(g, ENTRY_WRITE, 0, 100);
@@ -288,7 +288,7 @@ static void released_blocks_are_free_only_after_the_root(void **state)
 
 /* ---- the contents ---- */
 
-static void the_pages_describe_the_state_at_the_start(void **state)
+TEST(the_pages_describe_the_state_at_the_start)
 {
     struct group *g = create(1);
     append_and_apply(g, ENTRY_WRITE, 0, 1);
@@ -308,7 +308,7 @@ static void the_pages_describe_the_state_at_the_start(void **state)
 }
 
 /* The WAL goes round twice while one entry stays uncommitted. */
-static void redo_never_passes_an_uncommitted_entry(void **state)
+TEST(redo_never_passes_an_uncommitted_entry)
 {
     struct group *waiting = create(1), *busy = create(2);
     append(waiting, ENTRY_WRITE, 0, 1);
@@ -328,7 +328,7 @@ static void redo_never_passes_an_uncommitted_entry(void **state)
     assert_true(page_of(waiting)->n_tail == 1 && page_of(waiting)->applied.slot == 0);
 }
 
-static void a_divergent_block_restarts_the_stored_scrub(void **state)
+TEST(a_divergent_block_restarts_the_stored_scrub)
 {
     struct group *a = create(1), *b = create(2);
     a->scrub.next = b->scrub.next = 5;
@@ -339,7 +339,7 @@ static void a_divergent_block_restarts_the_stored_scrub(void **state)
 
 /* ---- when it starts, and what it costs ---- */
 
-static void a_half_full_overlay_wants_a_checkpoint(void **state)
+TEST(a_half_full_overlay_wants_a_checkpoint)
 {
     struct group *g = create(1);
     unsigned n = 0;
@@ -351,7 +351,7 @@ static void a_half_full_overlay_wants_a_checkpoint(void **state)
     assert_false(checkpoint_is_wanted(&s.checkpoint));
 }
 
-static void idle_groups_cost_nothing(void **state)
+TEST(idle_groups_cost_nothing)
 {
     struct group *g = create(1);
     append_and_apply(g, ENTRY_WRITE, 0, 1);
@@ -379,7 +379,7 @@ static unsigned run_wanted_checkpoints(void)
 }
 
 /* The group has regions that are stored, only in the overlay, only stale, and empty. */
-static void a_dropped_group_leaves_nothing(void **state)
+TEST(a_dropped_group_leaves_nothing)
 {
     struct group *g = create(1);
     for (uint64_t region = 0; region < 150; region++)
@@ -398,7 +398,7 @@ static void a_dropped_group_leaves_nothing(void **state)
         assert_null(stored_page(page));
 }
 
-static void a_dropped_group_stays_while_it_has_users(void **state)
+TEST(a_dropped_group_stays_while_it_has_users)
 {
     struct group *g = create(1);
     g->users = 1;
@@ -411,7 +411,7 @@ static void a_dropped_group_stays_while_it_has_users(void **state)
     assert_int_equal(s.groups.n_used, 0);
 }
 
-static void a_group_may_be_dropped_in_any_step(void **state)
+TEST(a_group_may_be_dropped_in_any_step)
 {
     for (enum checkpoint_state step = CHECKPOINT_COMMIT; step <= CHECKPOINT_META; step++) {
         struct group *g = create(1);
@@ -427,24 +427,4 @@ static void a_group_may_be_dropped_in_any_step(void **state)
     }
 }
 
-#define TEST(fn) cmocka_unit_test_setup_teardown(fn, begin, end)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        TEST(write_back_waits_for_a_durable_commit),
-        TEST(write_back_waits_only_for_earlier_reads),
-        TEST(the_extents_are_durable_before_the_root),
-        TEST(a_failed_flush_leaves_the_old_root),
-        TEST(released_blocks_are_free_only_after_the_root),
-        TEST(the_pages_describe_the_state_at_the_start),
-        TEST(redo_never_passes_an_uncommitted_entry),
-        TEST(a_divergent_block_restarts_the_stored_scrub),
-        TEST(a_half_full_overlay_wants_a_checkpoint),
-        TEST(idle_groups_cost_nothing),
-        TEST(a_dropped_group_leaves_nothing),
-        TEST(a_dropped_group_stays_while_it_has_users),
-        TEST(a_group_may_be_dropped_in_any_step),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(begin, end));

@@ -273,7 +273,7 @@ static void change_at_random(void)
 }
 
 /* Gentle write-back has small batches, so a region is spread over several. */
-static void the_disk_follows_the_model(void **state)
+TEST(the_disk_follows_the_model, WITH(NULL, NULL))
 {
     for (uint64_t seed = 1; seed <= 4; seed++) {
         begin_unprovisioned(seed);
@@ -291,7 +291,7 @@ static void the_disk_follows_the_model(void **state)
     }
 }
 
-static void scattered_blocks_are_packed_into_few_writes(void **state)
+TEST(scattered_blocks_are_packed_into_few_writes)
 {
     for (unsigned chunk = 0; chunk < CHUNKS; chunk++)
         write_blocks(chunk, chunk % 200, 1);
@@ -301,7 +301,7 @@ static void scattered_blocks_are_packed_into_few_writes(void **state)
     assert_int_equal(write_back.map_bytes, (CHUNKS + 3) * BLOCK_SIZE);
 }
 
-static void a_region_in_several_batches_takes_one_page_of_heads(void **state)
+TEST(a_region_in_several_batches_takes_one_page_of_heads)
 {
     for (unsigned chunk = 0; chunk < REGION_CHUNKS; chunk++)
         write_blocks(chunk, 0, 1);
@@ -310,7 +310,7 @@ static void a_region_in_several_batches_takes_one_page_of_heads(void **state)
     assert_true(write_back.map_bytes > (REGION_CHUNKS + 1) * BLOCK_SIZE);
 }
 
-static void overwritten_and_zeroed_blocks_keep_their_places(void **state)
+TEST(overwritten_and_zeroed_blocks_keep_their_places)
 {
     write_blocks(0, 0, CHUNK_BLOCKS);
     run_and_audit();
@@ -326,7 +326,7 @@ static void overwritten_and_zeroed_blocks_keep_their_places(void **state)
     assert_null(allocator_owner(&rig.allocator, (uint32_t)(place / SLAB_BLOCKS)));
 }
 
-static void a_trim_frees_everything_but_the_heads(void **state)
+TEST(a_trim_frees_everything_but_the_heads)
 {
     write_blocks(0, 0, 100);
     write_large(1, 3, 10);
@@ -339,7 +339,7 @@ static void a_trim_frees_everything_but_the_heads(void **state)
     }
 }
 
-static void a_partial_trim_of_holes_takes_no_space(void **state)
+TEST(a_partial_trim_of_holes_takes_no_space)
 {
     set_range(0, 0, CHUNK_BLOCKS, POINTER_HOLE);
     run_and_audit();
@@ -349,7 +349,7 @@ static void a_partial_trim_of_holes_takes_no_space(void **state)
     assert_int_equal(run_and_audit(), 0);
 }
 
-static void a_settled_chunk_is_no_longer_stale(void **state)
+TEST(a_settled_chunk_is_no_longer_stale)
 {
     struct region *r = map_make_region(&map, 0, 0);
     for (unsigned chunk = 0; chunk < 3; chunk++)
@@ -363,7 +363,7 @@ static void a_settled_chunk_is_no_longer_stale(void **state)
     assert_true(map.group[0].stale_chunks == 1 && map.group[0].settled_chunks == 0);
 }
 
-static void a_rotten_page_is_replaced_and_counted(void **state)
+TEST(a_rotten_page_is_replaced_and_counted)
 {
     write_blocks(0, 0, 10);
     write_blocks(1, 0, 10);
@@ -384,7 +384,7 @@ static void a_rotten_page_is_replaced_and_counted(void **state)
 }
 
 /* The substitute of a rotten page has a higher birth than the fact, which thus changes nothing. */
-static void a_rotten_page_does_not_outlast_an_older_fact(void **state)
+TEST(a_rotten_page_does_not_outlast_an_older_fact)
 {
     write_blocks(0, 0, 10);
     write_blocks(0, 20, 1);
@@ -400,7 +400,7 @@ static void a_rotten_page_does_not_outlast_an_older_fact(void **state)
     }
 }
 
-static void a_block_leaves_a_place_that_cannot_be_written(void **state)
+TEST(a_block_leaves_a_place_that_cannot_be_written)
 {
     write_blocks(0, 0, 1);
     run_and_audit();
@@ -412,7 +412,7 @@ static void a_block_leaves_a_place_that_cannot_be_written(void **state)
     assert_true(write_back.batch.retired_blocks == 1 && allocator_is_mapped(&rig.allocator, place));
 }
 
-static void a_disk_that_writes_nothing_is_fatal(void **state)
+TEST(a_disk_that_writes_nothing_is_fatal)
 {
     sim_disk_fail(rig_disk_of(&rig, 0), SIM_WRITE, 0, UINT32_MAX, EIO);
     write_blocks(0, 0, 1);
@@ -421,7 +421,7 @@ static void a_disk_that_writes_nothing_is_fatal(void **state)
     assert_non_null(overlay_find_chunk(&overlay.frozen, 0, 0));
 }
 
-static void nothing_is_written_without_free_blocks(void **state)
+TEST(nothing_is_written_without_free_blocks)
 {
     uint64_t place;
     while (allocator_available(&rig.allocator) > 2)
@@ -432,7 +432,7 @@ static void nothing_is_written_without_free_blocks(void **state)
     assert_int_equal(rig_count(&rig, SIM_WRITE), 0);
 }
 
-static void nothing_is_written_if_the_bitmap_contradicts_the_overlay(void **state)
+TEST(nothing_is_written_if_the_bitmap_contradicts_the_overlay)
 {
     write_large(0, 0, 4);
     allocator_release_slab(&rig.allocator, model.slab[0], false);
@@ -448,7 +448,7 @@ static void assert_waits(void)
     while (rig_await_kick(&rig, NS_PER_S));
 }
 
-static void it_waits_until_blocks_are_provisioned(void **state)
+TEST(it_waits_until_blocks_are_provisioned, WITH(NULL, end))
 {
     begin_unprovisioned(1);
     write_blocks(0, 0, 1);
@@ -459,7 +459,7 @@ static void it_waits_until_blocks_are_provisioned(void **state)
     audit();
 }
 
-static void a_pinned_slab_is_not_overwritten(void **state)
+TEST(a_pinned_slab_is_not_overwritten)
 {
     write_blocks(0, 0, 2 * SLAB_BLOCKS);
     run_and_audit();
@@ -477,7 +477,7 @@ static void a_pinned_slab_is_not_overwritten(void **state)
     audit();
 }
 
-static void gentle_write_back_is_slow_and_has_no_queue(void **state)
+TEST(gentle_write_back_is_slow_and_has_no_queue)
 {
     for (unsigned gentle = 0; gentle < 2; gentle++) {
         for (unsigned chunk = 0; chunk < 8; chunk++)
@@ -492,27 +492,4 @@ static void gentle_write_back_is_slow_and_has_no_queue(void **state)
     }
 }
 
-#define TEST(fn) cmocka_unit_test_setup_teardown(fn, begin, end)
-
-int main(void)
-{
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_disk_follows_the_model),
-        TEST(scattered_blocks_are_packed_into_few_writes),
-        TEST(a_region_in_several_batches_takes_one_page_of_heads),
-        TEST(overwritten_and_zeroed_blocks_keep_their_places),
-        TEST(a_trim_frees_everything_but_the_heads),
-        TEST(a_partial_trim_of_holes_takes_no_space),
-        TEST(a_settled_chunk_is_no_longer_stale),
-        TEST(a_rotten_page_is_replaced_and_counted),
-        TEST(a_rotten_page_does_not_outlast_an_older_fact),
-        TEST(a_block_leaves_a_place_that_cannot_be_written),
-        TEST(a_disk_that_writes_nothing_is_fatal),
-        TEST(nothing_is_written_without_free_blocks),
-        TEST(nothing_is_written_if_the_bitmap_contradicts_the_overlay),
-        cmocka_unit_test_teardown(it_waits_until_blocks_are_provisioned, end),
-        TEST(a_pinned_slab_is_not_overwritten),
-        TEST(gentle_write_back_is_slow_and_has_no_queue),
-    };
-    return cmocka_run_group_tests(tests, NULL, NULL);
-}
+EACH_TEST(WITH(begin, end));
