@@ -15,7 +15,7 @@ pkg_check_modules(EXPAT REQUIRED IMPORTED_TARGET expat)
 pkg_check_modules(SECCOMP REQUIRED IMPORTED_TARGET libseccomp)
 find_package(Threads REQUIRED)
 
-library(qbd_tools qbd/*/* qbd/* qbd USES qbd_view PkgConfig::SMARTCOLS
+library(qbd_tools qbd/*/* qbd/* USES qbd_view PkgConfig::SMARTCOLS
   PkgConfig::LIBNBD PkgConfig::MNL PkgConfig::CURL PkgConfig::ZSTD
   PkgConfig::EXPAT PkgConfig::SECCOMP Threads::Threads m)
 add_executable(qbd qbd/main.c)

@@ -5,7 +5,7 @@
 #include <stdio.h>
 
 #include "tools/csi/controller/controller.h"
-#include "tools/qbd/attach/mapping.h"
+#include "tools/qbd/device/mapping.h"
 
 #define HASH_DIGITS 16
 #define REQUEST_DIGITS 4

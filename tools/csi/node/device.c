@@ -23,7 +23,7 @@
 #include "base/util/json.h"
 #include "base/util/log.h"
 #include "base/util/thread.h"
-#include "tools/qbd/attach/keeper.h"
+#include "tools/qbd/device/keeper.h"
 #include "tools/qbd/common/process.h"
 #include "tools/qbd/common/program.h"
 

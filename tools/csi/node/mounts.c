@@ -12,7 +12,7 @@
 #include <unistd.h>
 
 #include "base/io/error.h"
-#include "tools/qbd/attach/mapping.h"
+#include "tools/qbd/device/mapping.h"
 
 /* A call for statistics keeps a mount busy for a moment. */
 #define UNMOUNT_TRIES 20u

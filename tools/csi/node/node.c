@@ -11,7 +11,7 @@
 #include <sys/statvfs.h>
 
 #include "base/util/log.h"
-#include "tools/qbd/attach/keeper.h"
+#include "tools/qbd/device/keeper.h"
 #include "tools/csi/node/filesystem.h"
 
 /* A device has 5 connections, and a front end with one thread accepts 256. */

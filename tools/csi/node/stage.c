@@ -12,7 +12,7 @@
 #include <unistd.h>
 
 #include "base/util/log.h"
-#include "tools/qbd/luks.h"
+#include "tools/qbd/attach/luks.h"
 #include "tools/csi/node/filesystem.h"
 #include "tools/csi/node/format.h"
 

@@ -3,12 +3,11 @@
  * qbd bench: a load generator for NBD exports, which can also verify that acknowledged writes are
  * stored (docs/man/qbd-bench.scd).
  *
- *   tools/qbd/bench.c      the command line, and the confirmation before data is destroyed
- *   tools/qbd/bench/run.c      the load: connections, requests in flight and their latencies
- *   tools/qbd/bench/report.c   the progress line and the report
- *   tools/qbd/bench/journal.c  the record of issued and acknowledged writes
- * (tools/qbd/bench/journal.h) tools/qbd/bench/verify.c   the comparison of the volume with the
- * journal
+ *   command.c  the command line, and the confirmation before data is destroyed
+ *   run.c      the load: connections, requests in flight and their latencies
+ *   report.c   the progress line and the report
+ *   journal.c  the record of issued and acknowledged writes
+ *   verify.c   the comparison of the volume with the journal
  */
 #ifndef QBD_TOOLS_QBD_BENCH_BENCH_H
 #define QBD_TOOLS_QBD_BENCH_BENCH_H

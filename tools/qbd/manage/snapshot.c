@@ -9,8 +9,8 @@
 #include "base/proto/table.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
-#include "tools/qbd/attach/attachment.h"
-#include "tools/qbd/attach/freeze.h"
+#include "tools/qbd/device/attachment.h"
+#include "tools/qbd/device/freeze.h"
 
 /* A manager that hangs must not stop the applications for long. */
 #define FREEZE_LIMIT_MS 10000u

@@ -13,7 +13,7 @@
 #include "base/util/json.h"
 #include "base/util/log.h"
 #include "base/util/thread.h"
-#include "tools/qbd/attach/keeper.h"
+#include "tools/qbd/device/keeper.h"
 
 #define LOOK_MS 5000u
 #define REPEAT_MS 15000u

@@ -12,7 +12,7 @@
 #include <unistd.h>
 
 #include "base/util/text.h"
-#include "tools/qbd/attach/keeper.h"
+#include "tools/qbd/device/keeper.h"
 #include "tools/qbd/setup/operator_key.h"
 
 #define STOP_WAIT_MS 60000u

@@ -6,8 +6,8 @@
 #include <unistd.h>
 
 #include "base/util/json.h"
-#include "tools/qbd/attach/link.h"
-#include "tools/qbd/manage/attach_list.h"
+#include "tools/qbd/device/link.h"
+#include "tools/qbd/attach/attach_list.h"
 #include "tools/qbd/common/program.h"
 #include "tools/qbd/support/checks.h"
 

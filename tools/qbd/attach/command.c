@@ -1,0 +1,765 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The command qbd attach. It gets the attachment, has the front end open its socket, chooses a
+ * device and connects it (see tools/qbd/device/). */
+#include "tools/qbd/device/device.h"
+#include "tools/qbd/device/attachment.h"
+#include "tools/qbd/device/link.h"
+#include "tools/qbd/common/outcome.h"
+#include "tools/qbd/attach/attach_list.h"
+#include "tools/qbd/attach/detach.h"
+#include "tools/qbd/attach/luks.h"
+
+#include "base/daemon/daemon.h"
+#include "base/util/log.h"
+#include "base/util/parse.h"
+#include "base/util/text.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <inttypes.h>
+#include <linux/fs.h>
+#include <pwd.h>
+#include <spawn.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/ioctl.h>
+#include <sys/stat.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#define KEY_MAX_BYTES 8192u
+#define DISABLE_MS 5000u /* A fenced device that is not open disappears within this time. */
+#define START_MS 30000u  /* How long to wait for a front end that is starting. */
+#define BRIEF_MS 5000u   /* How long to wait for the name of a device that exists. */
+#define EXIT_FINAL 3     /* The unit does not start again after this status. */
+
+struct attach_arguments {
+    struct cluster_option cluster;
+    bool shared, guest, force, foreground, socket, list, json, format, has_owner, has_fail_after;
+    const char *volume, *key_file, *beside;
+    uid_t owner;
+    uint32_t index, fail_after_s;
+};
+
+enum {
+    OPTION_SOCKET = 256,
+    OPTION_OWNER,
+    OPTION_LIST,
+    OPTION_JSON,
+    OPTION_FAIL_AFTER,
+    OPTION_FORCE,
+    OPTION_SHARED,
+    OPTION_KEY_FILE,
+    OPTION_GUEST,
+    OPTION_BESIDE,
+    OPTION_FORMAT,
+    OPTION_FOREGROUND
+};
+
+static const struct argp_option attach_options[] = {
+    {"shared", OPTION_SHARED, NULL, 0,
+     "Leave the volume shared, so that other hosts can also write to it", 0},
+    {"force", OPTION_FORCE, NULL, 0,
+     "Take the volume from the host or the clients that use it. They get I/O errors", 0},
+    {"beside", OPTION_BESIDE, "HOST", 0,
+     "Attach the volume in addition to HOST, for a live migration. All other hosts are fenced", 0},
+    {"guest", OPTION_GUEST, NULL, 0,
+     "The device is a disk of a virtual machine. Keep this host from using the partitions, "
+     "LVM and RAID inside it",
+     0},
+    {"key-file", OPTION_KEY_FILE, "FILE", 0,
+     "Open an encrypted volume (LUKS) with the key in FILE, as /dev/mapper/qbd-VOLUME", 0},
+    {"format", OPTION_FORMAT, NULL, 0,
+     "Encrypt the volume with that key if it is empty. This never erases data", 0},
+    {"foreground", OPTION_FOREGROUND, NULL, 0,
+     "Run until the device is detached, and log to stderr", 0},
+    {"socket", OPTION_SOCKET, NULL, 0,
+     "Make no device, and print the path of a unix socket for an NBD client such as qemu", 0},
+    {"owner", OPTION_OWNER, "USER", 0, "Let this user connect to that socket (default: only root)",
+     0},
+    {"fail-after", OPTION_FAIL_AFTER, "SECONDS", 0,
+     "Fail requests after the volume has been unavailable for SECONDS (default: 0, which waits "
+     "indefinitely)",
+     0},
+    {"list", OPTION_LIST, NULL, 0, "List the attachments of this host", 0},
+    {"json", OPTION_JSON, NULL, 0, "Print that list as JSON", 0},
+    {0},
+};
+
+static uid_t parse_owner(struct argp_state *state, const char *name)
+{
+    const struct passwd *user = getpwnam(name);
+    if (!user && name[strspn(name, "0123456789")])
+        usage_error(state, "--owner: this host has no user '%s'", name);
+    return user ? user->pw_uid : (uint32_t)option_number(state, "--owner", name, 0, UINT32_MAX - 1);
+}
+
+static uint32_t parse_device(struct argp_state *state, const char *device)
+{
+    uint32_t index;
+    struct why why;
+    if (nbd_device_parse(device, &index, &why) < 0)
+        usage_error(state, "%s", why.text);
+    return index;
+}
+
+static void check_arguments(struct attach_arguments *a, struct argp_state *state)
+{
+    if (a->has_owner && !a->socket)
+        usage_error(state, "--owner needs --socket");
+    if (a->format && !a->key_file)
+        usage_error(state, "--format needs --key-file");
+    if (a->guest && a->socket)
+        usage_error(state, "--guest needs a device; this host never looks inside a socket");
+    if (a->key_file && a->socket)
+        usage_error(state, "--key-file needs a device; with --socket, give the key to qemu");
+    if (a->list && (a->volume || a->key_file || a->socket || a->shared || a->force || a->guest ||
+                    a->beside || a->foreground || a->has_fail_after))
+        usage_error(state, "--list takes no volume, and none of the options for attaching");
+    if (a->list)
+        return;
+    if (a->json)
+        usage_error(state, "--json needs --list");
+    if (a->socket && (a->foreground || a->index != ATTACHMENT_NO_DEVICE))
+        usage_error(state, "--socket takes neither a device nor --foreground");
+    if (!a->volume)
+        usage_error(state, "specify a volume: qbd attach VOLUME [/dev/nbdN]");
+    if (!attachment_name_is_valid(a->volume))
+        usage_error(state, "'%s' is not the name of a volume or a snapshot; " NAME_RULE, a->volume);
+    if (strchr(a->volume, '@') && a->force)
+        usage_error(state, "any host can attach a snapshot, so --force has no meaning here");
+    if (a->beside && (a->force || a->foreground || a->format || strchr(a->volume, '@')))
+        usage_error(state, "--beside is a step of a migration, so it takes no snapshot, and none "
+                           "of --force, --foreground and --format");
+    a->shared |= strchr(a->volume, '@') != NULL;
+    if (a->format && a->shared)
+        usage_error(
+            state,
+            "--format needs an exclusive attachment, so it takes neither --shared nor a snapshot");
+}
+
+static error_t parse_attach(int key, char *arg, struct argp_state *state)
+{
+    struct attach_arguments *a = state->input;
+    switch (key) {
+    case OPTION_SHARED:
+        a->shared = true;
+        return 0;
+    case OPTION_FORCE:
+        a->force = true;
+        return 0;
+    case OPTION_KEY_FILE:
+        a->key_file = arg;
+        return 0;
+    case OPTION_BESIDE:
+        if (!name_is_valid(arg))
+            usage_error(state, "--beside: '%s' is not the name of a host", arg);
+        a->beside = arg;
+        return 0;
+    case OPTION_GUEST:
+        a->guest = true;
+        return 0;
+    case OPTION_FORMAT:
+        a->format = true;
+        return 0;
+    case OPTION_FOREGROUND:
+        a->foreground = true;
+        return 0;
+    case OPTION_SOCKET:
+        a->socket = true;
+        return 0;
+    case OPTION_OWNER:
+        a->has_owner = true;
+        a->owner = parse_owner(state, arg);
+        return 0;
+    case OPTION_LIST:
+        a->list = true;
+        return 0;
+    case OPTION_JSON:
+        a->json = true;
+        return 0;
+    case OPTION_FAIL_AFTER:
+        a->has_fail_after = true;
+        a->fail_after_s = (uint32_t)option_number(state, "--fail-after", arg, 0, UINT32_MAX);
+        return 0;
+    case ARGP_KEY_ARG:
+        if (state->arg_num > 1)
+            usage_error(state, "unexpected argument '%s'", arg);
+        if (state->arg_num == 0)
+            a->volume = arg;
+        else
+            a->index = parse_device(state, arg);
+        return 0;
+    case ARGP_KEY_END:
+        check_arguments(a, state);
+        return 0;
+    default:
+        return cluster_option_parse(key, arg, state, &a->cluster);
+    }
+}
+
+static const struct argp attach_argp = {
+    .options = attach_options,
+    .parser = parse_attach,
+    .args_doc = "VOLUME[@SNAPSHOT] [/dev/nbdN]\n--list",
+    .doc = "Attach a volume as a block device of this host, and print the device. /dev/qbd/VOLUME "
+           "points to it. No other host can write to the volume until qbd detach. The host's "
+           "device service keeps the device connected. A snapshot is attached "
+           "read-only, on any number of hosts.",
+    .children = cluster_option_children,
+};
+
+/* The cluster's answers about a record. */
+struct record_check {
+    struct attachment record;
+    enum name_state name;
+    enum token_state token;
+    struct why why; /* It explains NAME_UNUSED. */
+};
+
+struct attach_command {
+    struct attach_arguments arguments;
+    struct cluster_handle cluster;
+    struct attachment attachment;
+    struct host_frontend frontend;
+    bool is_tentative; /* This command has acquired the attachment, which is not in use yet. */
+    bool is_confirmed; /* The cluster has just accepted the recorded token. */
+    bool has_unconfirmed_name; /* No manager has said that the recorded volume has the name. */
+    struct record_check check;
+    bool had_device, had_mapping; /* They existed before this command. */
+    uint8_t key[KEY_MAX_BYTES + 1];
+    size_t key_bytes;
+    enum luks_result unlocking;
+    struct why unlock_failure;
+};
+
+/* ---- encryption ---- */
+
+static int read_key(struct attach_command *c, struct why *why)
+{
+    const char *path = c->arguments.key_file;
+    int err = 0;
+    FILE *file = fopen(path, "re");
+    if (file) {
+        setbuf(file, NULL); /* A buffer would keep a copy of the key. */
+        c->key_bytes = fread(c->key, 1, sizeof c->key, file);
+    }
+    if (!file || ferror(file))
+        err = because(why, "cannot read the key file %s: %s", path, strerror(errno));
+    else if (c->key_bytes == 0 || c->key_bytes > KEY_MAX_BYTES)
+        err = because(why, "the key file %s must have 1 to %u bytes", path, KEY_MAX_BYTES);
+    if (file)
+        fclose(file);
+    return err;
+}
+
+static enum luks_result unlock(struct attach_command *c)
+{
+    struct luks_request r = {
+        &c->cluster,
+        &c->attachment,
+        c->key,
+        c->key_bytes,
+        c->arguments.format,
+        "add --format if it is a new volume, or omit --key-file if it is not encrypted"};
+    enum luks_result result = luks_open(&r, &c->unlock_failure);
+    explicit_bzero(c->key, sizeof c->key);
+    return result;
+}
+
+/* Ends the device that this command has connected and could not unlock. Returns -1. */
+static int abandon(struct attach_command *c, struct why *why)
+{
+    struct why second;
+    *why = c->unlock_failure;
+    if (c->had_device || mapping_find(c->attachment.index, NULL))
+        return -1;
+    if (detach_end_device(&c->cluster, &c->attachment, true, &second) < 0)
+        return why_append(why, "%s", second.text);
+    c->is_tentative = true;
+    return -1;
+}
+
+/* ---- the attachment ---- */
+
+/* Returns the name of the user of a device, or NULL if `a` can have it. Another record only prefers
+ * its number, except that the mounts of qbd-csi may outlive their device. */
+static const char *device_user(const struct attach_command *c, const struct attachment *all,
+                               size_t n, bool is_demanded)
+{
+    const struct attachment *a = &c->attachment;
+    for (size_t i = 0; i < n; i++)
+        if (all[i].index == a->index && !attachment_is_same(&all[i], a) &&
+            (!is_demanded || all[i].staged_at[0] || attachment_has_device(&c->cluster, &all[i])))
+            return all[i].volume;
+    return nbd_device_is_attached(a->index) ? "another program" : NULL;
+}
+
+/* Sets the attachment's device to the requested one, or else to its previous or a free one. */
+static int choose_device(struct attach_command *c, struct why *why)
+{
+    struct attachment *a = &c->attachment, *all;
+    size_t n;
+    bool is_named = c->arguments.index != ATTACHMENT_NO_DEVICE,
+         is_demanded = is_named || a->staged_at[0];
+    (void)!attachment_list(&c->cluster, &all, &n, why); /* A damaged record reserves no number. */
+    if (is_named)
+        a->index = c->arguments.index;
+    else if (a->index == ATTACHMENT_NO_DEVICE)
+        a->index = 0;
+    int err = link_check(&c->cluster, a, why);
+    uint32_t next = 0;
+    for (const char *user; !err && (user = device_user(c, all, n, is_demanded)); a->index = next++)
+        if (is_demanded)
+            err = because(why, "%s is in use by %s; choose another device, or detach it first",
+                          device_path(a).s, user);
+    free(all);
+    return err;
+}
+
+static bool changes_socket(const struct attach_arguments *args, const struct attachment *a)
+{
+    return (args->has_owner && args->owner != a->owner) ||
+           (args->has_fail_after && args->fail_after_s != a->fail_after_s);
+}
+
+/* With a valid exclusive token, --force only has to fence the other hosts. */
+static bool needs_token(const struct attach_command *c)
+{
+    return c->arguments.force && (!c->is_confirmed || c->attachment.shared || c->arguments.shared);
+}
+
+/* Fails if the arguments contradict the attachment that this host already has. */
+static int check_existing(const struct attach_command *c, struct why *why)
+{
+    const struct attach_arguments *args = &c->arguments;
+    const struct attachment *a = &c->attachment;
+    /* qbd-csi runs this command with the name that it has put into the file. */
+    if (a->staged_at[0] && (args->force || args->beside || strcmp(args->volume, a->volume) != 0))
+        return because(why, "qbd-csi has staged %s on this host; stop the pods that use it first",
+                       args->volume);
+    if (args->socket != (a->index == ATTACHMENT_NO_DEVICE))
+        return because(why, "this host has attached %s %s --socket; detach it first", args->volume,
+                       args->socket ? "without" : "with");
+    if (args->key_file && !a->is_encrypted)
+        return because(why, "this host has attached %s without --key-file; detach it first",
+                       args->volume);
+    if (!args->key_file && a->is_encrypted && !a->staged_at[0] && !c->had_mapping)
+        return because(why, "%s is encrypted; add --key-file, or detach it first", args->volume);
+    if (args->guest && !a->is_guest && c->had_device)
+        return because(why, "this host has attached %s without --guest; detach it first",
+                       args->volume);
+    /* A client never gets a new token, because its cache may be older than that token. */
+    if (attachment_has_device(&c->cluster, a) &&
+        (needs_token(c) || (args->index != ATTACHMENT_NO_DEVICE && args->index != a->index)))
+        return because(why, "%s is already attached as %s; detach it first", args->volume,
+                       device_path(a).s);
+    if (args->socket && a->socket[0] && (needs_token(c) || changes_socket(args, a)))
+        return because(why, "%s is already attached as %s; stop its clients and detach it first",
+                       args->volume, frontend_path(&c->frontend, a->socket).s);
+    if (!args->force && a->shared != args->shared)
+        return because(why, "this host has attached %s %s --shared; detach it first", args->volume,
+                       a->shared ? "with" : "without");
+    return 0;
+}
+
+static int acquire(struct attach_command *c, struct why *why)
+{
+    struct attachment *a = &c->attachment;
+    struct socket_state state;
+    /* The volume is not taken from another host unless this host can serve it. No volume has the
+     * id 0, so a damaged record does not matter. */
+    if (frontend_sync(&c->frontend, "0.json", FRONTEND_SYNC_MS, &state, why) < 0)
+        return -1;
+    a->shared = c->arguments.shared;
+    if (uuid_is_zero(&a->snapshot) &&
+        attachment_acquire(&c->cluster, a, c->arguments.force, c->arguments.beside, why) < 0)
+        return -1;
+    c->is_tentative = true;
+    cluster_refresh(&c->cluster);
+    return 0;
+}
+
+/* qbd-csi selects its volumes by id, and a unit that restarts continues with its device. */
+static bool needs_check(const struct attach_command *c, const struct attachment *a)
+{
+    return !a->staged_at[0] && !(c->arguments.foreground && attachment_has_device(&c->cluster, a));
+}
+
+/* Asks the cluster about c->attachment, unless this command has done so already. */
+static const struct record_check *check_record(struct attach_command *c)
+{
+    const struct attachment *a = &c->attachment;
+    struct record_check *k = &c->check;
+    if (attachment_is_same(a, &k->record) && a->token == k->record.token)
+        return k;
+    *k = (struct record_check){.record = *a, .token = TOKEN_UNKNOWN};
+    k->name = attachment_check_name(&c->cluster, a, &k->why);
+    if (k->name != NAME_UNKNOWN && !c->arguments.foreground &&
+        (k->name == NAME_CURRENT || strcmp(a->volume, c->arguments.volume) != 0 ||
+         attachment_has_device(&c->cluster, a)))
+        k->token = attachment_check_token(&c->frontend, a, FRONTEND_SYNC_MS);
+    return k;
+}
+
+/* Discards a record whose token has ended. Its file stays until there is a new token, because it
+ * keeps the unit from attaching the volume. Returns 1 if the record is valid, 0 if not, or -1. */
+static int check_token(struct attach_command *c, struct why *why)
+{
+    struct attachment *a = &c->attachment;
+    struct socket_state state;
+    enum token_state token = check_record(c)->token;
+    c->is_confirmed = token == TOKEN_VALID;
+    if (a->socket[0] ? token != TOKEN_ENDED : attachment_has_device(&c->cluster, a))
+        return 1;
+    /* A user never gets a new token, because its cache may be older than that token. */
+    for (uint64_t until_ms = now_ms() + DISABLE_MS;; sleep_ms(50)) {
+        if (attachment_sync(&c->frontend, a, &state, why) < 0)
+            return -1;
+        if (!state.clients && !attachment_has_device(&c->cluster, a))
+            break;
+        if (now_ms() > until_ms)
+            return because(why,
+                           "this host was fenced from %s, and its old attachment is still in use; "
+                           "unmount it or stop its user, and run qbd detach --force %s%s first",
+                           a->volume, a->volume, c->cluster.option);
+    }
+    *a = (struct attachment){.id = a->id,
+                             .snapshot = a->snapshot,
+                             .is_guest = a->is_guest && !c->arguments.socket,
+                             .index = c->arguments.socket ? ATTACHMENT_NO_DEVICE : a->index};
+    TEXT_SET(a->volume, c->arguments.volume);
+    return 0;
+}
+
+/* Detaches the volume that had the name before, unless it is in use. */
+static int free_name(struct attach_command *c, struct why *why)
+{
+    struct attachment *a = &c->attachment;
+    struct why cause;
+    /* A flush that waits for the volume would keep the lock from all other commands. */
+    if (c->check.token == TOKEN_UNKNOWN && attachment_has_device(&c->cluster, a))
+        return because(why,
+                       "this host has attached an earlier volume under the name %s, which does not "
+                       "answer; detach %s first",
+                       a->volume, device_path(a).s);
+    if (detach_attachment(&c->cluster, a, false, &cause) < 0)
+        return because(
+            why,
+            "this host has attached an earlier volume under the name %s, and cannot detach it: %s",
+            a->volume, cause.text);
+    keeper_resume();
+    fprintf(stderr, "qbd attach: detached the unused volume that had the name %s before\n",
+            a->volume);
+    return 0;
+}
+
+/*
+ * Finds the record of the volume that has the name now. Returns 1, or 0 if the volume needs a new
+ * attachment, or -1. The unit runs unattended, so it never takes a volume back after a fence, and
+ * it continues with a volume that was only renamed.
+ */
+static int find_record(struct attach_command *c, struct why *why)
+{
+    struct attachment *a = &c->attachment;
+    const char *name = c->arguments.volume;
+    bool is_unit = c->arguments.foreground;
+    int found = attachment_of_name(&c->cluster, name, a, why);
+    if (found < 0 || (found && !needs_check(c, a)))
+        return found;
+    switch (found ? check_record(c)->name : NAME_CURRENT) {
+    case NAME_CURRENT:
+        break;
+    case NAME_UNKNOWN:
+        c->has_unconfirmed_name = true;
+        return 1;
+    case NAME_UNUSED:
+        *why = c->check.why;
+        return is_unit
+                   ? 1
+                   : why_append(why, "this host's attachment of that name is for a volume that was "
+                                     "renamed or deleted, or that no longer admits this host");
+    case NAME_REUSED:
+        if (free_name(c, why) < 0)
+            return -1;
+        found = 0;
+    }
+    if (!found)
+        found = attachment_of_volume(&c->cluster, name, a, why);
+    if (found <= 0 || a->staged_at[0])
+        return found;
+    if (a->index != ATTACHMENT_NO_DEVICE && !attachment_has_device(&c->cluster, a))
+        TEXT_SET(a->volume, name); /* A new device gets the present name. */
+    return is_unit ? 1 : check_token(c, why);
+}
+
+/* Applies --beside or --force to a recorded attachment, whose users keep their token. */
+static int fence_others(struct attach_command *c, struct why *why)
+{
+    const char *beside = c->arguments.beside;
+    struct attachment a = c->attachment;
+    if (!beside && (!c->arguments.force || needs_token(c)))
+        return 0;
+    if (!beside) { /* A manager of qbd 0.2 knows neither a second host nor "beside". */
+        json_auto_t *volume =
+            cluster_call(&c->cluster, "GET", NULL, why, "/v1/volumes/%" PRIu64, a.id);
+        if (!json_object_get(volume, "attached_hosts"))
+            return volume ? 0 : -1;
+    }
+    if (attachment_acquire(&c->cluster, &a, false, beside ? beside : c->cluster.host, why) < 0)
+        return -1;
+    if (a.token != c->attachment.token)
+        return because(why,
+                       "this host's attachment of %s has an older token; detach it, and run the "
+                       "same command again",
+                       a.volume);
+    return 0;
+}
+
+/* After an interrupted migration both hosts have a token, and either of them may run the guest. */
+static int check_alone(struct attach_command *c, struct why *why)
+{
+    const struct attach_arguments *args = &c->arguments;
+    const struct attachment *a = &c->attachment;
+    char other[NAME_MAX_BYTES];
+    if (args->shared || args->force || args->beside || c->had_device || a->staged_at[0] ||
+        c->check.name == NAME_UNKNOWN || !attachment_find_second_host(&c->cluster, a, other))
+        return 0;
+    return because(why,
+                   "%s is also attached to %s for a migration, and may be in use there; detach it "
+                   "there, fence that host with --force, or migrate with --beside %s",
+                   args->volume, other, other);
+}
+
+static int obtain(struct attach_command *c, struct why *why)
+{
+    const struct attach_arguments *args = &c->arguments;
+    struct attachment *a = &c->attachment;
+    int found = find_record(c, why);
+    c->had_device = found > 0 && attachment_has_device(&c->cluster, a);
+    c->had_mapping = c->had_device && mapping_find(a->index, NULL);
+    if (found < 0 || (found && check_existing(c, why) < 0))
+        return -1;
+    /* The unit of a device that is in use must start, even if the key file is gone. */
+    if (args->key_file && read_key(c, why) < 0 && !(c->had_mapping && args->foreground))
+        return -1;
+    if (check_alone(c, why) < 0 || (found && fence_others(c, why) < 0))
+        return -1;
+    a->is_guest |= args->guest;
+    a->is_encrypted |= args->key_file != NULL;
+    if (c->had_device) {
+        if (a->socket[0] && !changes_socket(args, a)) {
+            (void)!attachment_save(&c->cluster, a, why); /* The record may lack its copy. */
+            return 0;
+        }
+        /* The front end will replace the socket, which it must not do during a resize. */
+        if (keeper_pause(&c->cluster, a->index, why) < 0)
+            return -1;
+    } else if (!args->socket && choose_device(c, why) < 0) {
+        return -1;
+    }
+    if (args->has_owner)
+        a->owner = args->owner;
+    if (args->has_fail_after)
+        a->fail_after_s = args->fail_after_s;
+    if (attachment_name_socket(&c->frontend, a, why) < 0 ||
+        ((!found || needs_token(c)) && acquire(c, why) < 0))
+        return -1;
+    return attachment_save(&c->cluster, a, why);
+}
+
+/* The kernel does not load this driver on demand. nbd_driver_open() reports a failure. */
+static void load_driver(void)
+{
+    const char *argv[] = {"/sbin/modprobe", "-q", "nbd", NULL};
+    pid_t child;
+    if (geteuid() == 0 && access("/sys/module/nbd", F_OK) < 0 &&
+        posix_spawn(&child, argv[0], NULL, NULL, (char *const *)argv, environ) == 0)
+        waitpid(child, NULL, 0);
+}
+
+static int check_driver(struct why *why)
+{
+    struct nbd_driver driver;
+    load_driver();
+    if (nbd_driver_open(&driver, why) < 0)
+        return -1;
+    nbd_driver_close(&driver);
+    if (geteuid() != 0)
+        return because(why, "attaching a device needs root (CAP_SYS_ADMIN)");
+    return 0;
+}
+
+/* Changes nothing in the cluster unless this host can use the attachment. */
+static int prepare(struct attach_command *c, struct why *why)
+{
+    if (!c->arguments.socket && check_driver(why) < 0)
+        return -1;
+    outcome_if_interrupted(
+        "%s may be attached to this host. Run the same command again, or run qbd detach %s",
+        c->arguments.volume, c->arguments.volume);
+    /* The units of a host that boots without its cluster must not wait for each other's checks. */
+    if (attachment_of_name(&c->cluster, c->arguments.volume, &c->attachment, why) == 1 &&
+        needs_check(c, &c->attachment))
+        check_record(c);
+    int lock = attachment_lock(&c->cluster, why);
+    if (lock < 0)
+        return -1;
+    int err = obtain(c, why);
+    close(lock);
+    return err;
+}
+
+static int ask_volume(struct attach_command *c, struct nbd_export *ret, struct why *why)
+{
+    const struct attachment *a = &c->attachment;
+    char address[ADDRESS_MAX_BYTES];
+    struct socket_state state;
+    struct why cause;
+    unsigned timeout_ms = c->had_device ? BRIEF_MS : FRONTEND_HANDSHAKE_MS;
+    uint64_t until_ms = c->had_device || c->arguments.socket ? 0 : now_ms() + START_MS;
+    int err;
+    frontend_address(&c->frontend, a->socket, address);
+    while ((err = attachment_sync(&c->frontend, a, &state, &cause)) < 0 && now_ms() < until_ms)
+        sleep_ms(100);
+    if (err || nbd_ask_name(address, timeout_ms, ret, &cause) < 0)
+        return because(why, "cannot use %s: %s", a->volume, cause.text);
+    return 0;
+}
+
+/* Without a manager, the volume's holder tells its name. The unit continues after a rename anyway,
+ * and a device that exists must get its service back even while its volume is unreachable. */
+static int confirm_name(struct attach_command *c, struct why *why)
+{
+    const struct attachment *a = &c->attachment;
+    struct nbd_export x = {0};
+    if (!c->arguments.foreground && uuid_is_zero(&a->snapshot) && ask_volume(c, &x, why) < 0 &&
+        !c->had_device)
+        return -1;
+    if (!x.name[0])
+        fprintf(stderr,
+                "qbd attach: no manager answers, so %s means the volume that this host has "
+                "attached under that name before\n",
+                a->volume);
+    else if (strcmp(x.name, a->volume) != 0)
+        return because(why,
+                       "the volume that this host has attached as %s was renamed to %s, and no "
+                       "manager answers; run the same command again when one does",
+                       a->volume, x.name);
+    return 0;
+}
+
+/* Prints the socket's path once the volume can be reached through it. */
+static int publish_socket(struct attach_command *c, struct why *why)
+{
+    struct nbd_export x;
+    if (ask_volume(c, &x, why) < 0)
+        return -1;
+    puts(frontend_path(&c->frontend, c->attachment.socket).s);
+    return 0;
+}
+
+/* ---- the device ---- */
+
+static void announce(const struct attach_command *c)
+{
+    daemon_tell_ready();
+    puts(mapping_path(&c->attachment).s);
+    outcome_flush_stdout();
+}
+
+/* The kernel reads the partition table at the first open. udev does that too, but only later. */
+static void scan_partitions(const struct attachment *a)
+{
+    int fd = open(device_path(a).s, O_RDONLY | O_CLOEXEC);
+    if (fd < 0)
+        return;
+    if (a->is_guest)
+        nbd_device_remove_partitions(fd);
+    close(fd);
+}
+
+/* The kernel keeps the flag of blockdev --setro from the number's previous user. An encrypted
+ * mapping would inherit it. */
+static void clear_read_only(const struct attachment *a)
+{
+    int fd = open(device_path(a).s, O_RDONLY | O_CLOEXEC);
+    if (fd < 0)
+        return;
+    ioctl(fd, BLKROSET, &(int){0});
+    close(fd);
+}
+
+static int publish_device(struct attach_command *c)
+{
+    /* The unit of a volume that is already open starts even if the key no longer fits. */
+    bool is_open = c->had_mapping && c->arguments.foreground;
+    if (is_open)
+        announce(c);
+    bool is_new = !c->had_device && !c->attachment.staged_at[0];
+    if (is_new)
+        clear_read_only(&c->attachment);
+    enum luks_result result = c->arguments.key_file ? unlock(c) : LUKS_OPEN;
+    if (is_open && result != LUKS_OPEN)
+        log_error("%s stays open, but %s may not open it at the next boot: %s",
+                  c->attachment.volume, c->arguments.key_file, c->unlock_failure.text);
+    if (is_open)
+        return 0;
+    c->unlocking = result;
+    if (result != LUKS_OPEN)
+        return -1;
+    if (is_new)
+        scan_partitions(&c->attachment);
+    announce(c);
+    return 0;
+}
+
+static int attach_device(struct attach_command *c, struct why *why)
+{
+    log_open("qbd attach", c->arguments.foreground ? LOG_INFO : LOG_WARNING);
+    if (device_connect(&c->cluster, &c->frontend, &c->attachment, why) < 0)
+        return -1;
+    c->is_tentative = false;
+    if (keeper_await(&c->cluster, &c->attachment, why) < 0 || publish_device(c) < 0)
+        return -1;
+    return c->arguments.foreground ? device_await_end(&c->cluster, &c->attachment, why) : 0;
+}
+
+static int attach(struct attach_command *c, struct why *why)
+{
+    if (cluster_open(&c->cluster, &c->arguments.cluster, why) < 0 ||
+        frontend_find(&c->cluster, &c->frontend, why) < 0)
+        return -1;
+    if (c->arguments.list)
+        return attach_list(&c->cluster, &c->frontend, c->arguments.json, why);
+    if (prepare(c, why) < 0 || (c->has_unconfirmed_name && confirm_name(c, why) < 0))
+        return -1;
+    return c->arguments.socket ? publish_socket(c, why) : attach_device(c, why);
+}
+
+/* Returns true if the unit was fenced, or stopped by qbd detach while it waited for the volume. If
+ * it started again, it would take the volume as soon as the record is gone. */
+static bool has_lost_claim(const struct attach_command *c)
+{
+    return device_was_interrupted() ||
+           (c->attachment.socket[0] &&
+            attachment_refusal(&c->frontend, &c->attachment) == NBD_REFUSAL_STALE_TOKEN);
+}
+
+int command_attach(int argc, char **argv)
+{
+    static struct attach_command c;
+    c.arguments = (struct attach_arguments){.index = ATTACHMENT_NO_DEVICE};
+    struct why why, second;
+    parse_arguments(&attach_argp, argc, argv, &c.arguments);
+    int err = attach(&c, &why);
+    if (c.unlocking != LUKS_OPEN)
+        err = abandon(&c, &why);
+    if (err && c.is_tentative && attachment_release(&c.cluster, &c.attachment, &second) < 0) {
+        struct why first = why;
+        because(&why, "%s. %s", first.text, second.text);
+    }
+    int status = command_end("qbd attach", err, &why);
+    bool is_over = err && c.arguments.foreground && has_lost_claim(&c);
+    return c.unlocking == LUKS_REFUSED || is_over ? EXIT_FINAL : status;
+}

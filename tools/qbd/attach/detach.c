@@ -1,0 +1,468 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The command qbd detach. It flushes and disconnects the device, closes the socket, and only then
+ * releases the attachment. */
+#include "tools/qbd/attach/detach.h"
+
+#include "tools/qbd/device/device.h"
+#include "tools/qbd/device/disk_user.h"
+#include "tools/qbd/device/link.h"
+#include "tools/qbd/device/mapping.h"
+#include "tools/qbd/common/outcome.h"
+
+#include "base/util/json.h"
+#include "base/util/parse.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <fnmatch.h>
+#include <inttypes.h>
+#include <signal.h>
+#include <stdio.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#define LOOKERS_MS 2000u
+#define RETRY_MS 200u
+#define SILENCE_S 5u
+
+enum { OPTION_FORCE = 256, OPTION_HOST };
+
+struct detach_arguments {
+    struct cluster_option cluster;
+    const char *volume; /* NULL if a device was given. */
+    const char *host;   /* NULL for this host. */
+    uint32_t index;
+    bool force;
+    bool is_path; /* The volume was given by a path of this host. */
+};
+
+static const struct argp_option detach_options[] = {
+    {"force", OPTION_FORCE, NULL, 0,
+     "Detach the device or socket even if it is in use or cannot be flushed. Unflushed writes are "
+     "lost, and "
+     "programs that use the device get errors. If another host has attached the volume, end its "
+     "attachment",
+     0},
+    {"host", OPTION_HOST, "HOST", 0,
+     "End only the attachment of HOST. For another host, this needs --force", 0},
+    {0},
+};
+
+static error_t parse_detach(int key, char *arg, struct argp_state *state)
+{
+    struct detach_arguments *a = state->input;
+    struct why why;
+    switch (key) {
+    case OPTION_FORCE:
+        a->force = true;
+        return 0;
+    case ARGP_KEY_ARG:
+        if (state->arg_num > 0)
+            usage_error(state, "unexpected argument '%s'", arg);
+        a->is_path = arg[0] == '/';
+        if (fnmatch("/*.sock", arg, 0) == 0 && strncmp(arg, LINK_DIR "/", sizeof LINK_DIR) != 0) {
+            *strrchr(arg, '.') = '\0';
+            arg = strrchr(arg, '/') + 1;
+        }
+        if (strncmp(arg, LINK_DIR "/", sizeof LINK_DIR) == 0)
+            arg += sizeof LINK_DIR;
+        else if (strncmp(arg, MAPPING_DIR MAPPING_PREFIX, strlen(MAPPING_DIR MAPPING_PREFIX)) == 0)
+            arg += strlen(MAPPING_DIR MAPPING_PREFIX);
+        if (attachment_name_is_valid(arg))
+            a->volume = arg;
+        else if (nbd_device_parse(arg, &a->index, &why) < 0)
+            usage_error(state, "%s", why.text);
+        return 0;
+    case OPTION_HOST:
+        if (!name_is_valid(arg))
+            usage_error(state, "--host: '%s' is not the name of a host", arg);
+        a->host = arg;
+        return 0;
+    case ARGP_KEY_END:
+        if (a->host && (a->is_path || !a->volume || !name_is_valid(a->volume)))
+            usage_error(state, "--host needs the name of a volume");
+        return 0;
+    case ARGP_KEY_NO_ARGS:
+        usage_error(state, "specify the device or the volume: qbd detach /dev/nbdN|VOLUME");
+    default:
+        return cluster_option_parse(key, arg, state, &a->cluster);
+    }
+}
+
+static const struct argp detach_argp = {
+    .options = detach_options,
+    .parser = parse_detach,
+    .args_doc = "/dev/nbdN|VOLUME[@SNAPSHOT]",
+    .doc = "Flush and detach a block device that qbd attach has attached, or "
+           "close the socket of qbd attach --socket. Other "
+           "hosts can then attach the volume.",
+    .children = cluster_option_children,
+};
+
+/* Fails if a process keeps the device open for more than LOOKERS_MS. The wait allows for programs
+ * that open it briefly, as udev does after the device was written to. */
+static int check_unused(const char *device, struct why *why)
+{
+    const char *disk = device + strlen("/dev/");
+    struct disk_user u;
+    for (uint64_t until = now_ms() + LOOKERS_MS; disk_user_find(disk, &u); sleep_ms(20))
+        if (now_ms() > until)
+            return because(why, "%s is in use: %s (pid %d) has it open; stop that process first",
+                           device, u.name, (int)u.pid);
+    return 0;
+}
+
+/* Forks a child that explains the delay after SILENCE_S seconds. While no front end serves the
+ * device, the flush blocks in the kernel and no signal can interrupt it, so this process cannot
+ * print the message itself. */
+static pid_t start_reminder(const struct cluster_handle *c, uint32_t index, const char *device)
+{
+    pid_t child = fork();
+    if (child != 0)
+        return child;
+    sleep(SILENCE_S);
+    fprintf(stderr,
+            "qbd detach: still waiting to flush %s: %s, or discard the unflushed writes with qbd "
+            "detach --force %s\n",
+            device,
+            keeper_flags(c, index) & DEVICE_KEPT ? "check qbd attach --list and qbd status"
+                                                 : "run qbd attach again to reconnect the device",
+            device);
+    _exit(0);
+}
+
+static void end_reminder(pid_t child)
+{
+    if (child < 0)
+        return;
+    kill(child, SIGKILL);
+    waitpid(child, NULL, 0);
+}
+
+static int explain_use(const char *device, const char *otherwise, struct why *why)
+{
+    char user[PATH_MAX];
+    uint32_t index;
+    if (nbd_device_parse(device, &index, why) == 0 && disk_swap_find(index, user))
+        return because(why, "%s is in use as swap; run swapoff %s first", device, user);
+    if (disk_stacked_find(device, user))
+        return because(why,
+                       "%s is in use by %s; unmount and remove that device first, with losetup -d, "
+                       "vgchange -an or mdadm --stop",
+                       device, user);
+    return because(why, "%s is in use: %s (see lsblk %s)", device, otherwise, device);
+}
+
+/* Opens the device exclusively and flushes its writes to the front end. Returns the descriptor, or
+ * -1. The device cannot be mounted until the caller closes the descriptor. */
+static int quiesce(const char *device, struct why *why)
+{
+    int fd = open(device, O_RDONLY | O_EXCL | O_CLOEXEC);
+    if (fd < 0 && errno == EBUSY)
+        return explain_use(device, "unmount it first, also in containers", why);
+    if (fd < 0)
+        return because(why, "cannot open %s: %s", device, strerror(errno));
+    if (check_unused(device, why) == 0) {
+        if (fsync(fd) == 0)
+            return fd;
+        because(why, "cannot flush %s: %s; use --force to discard the unflushed writes", device,
+                strerror(errno));
+    }
+    close(fd);
+    return -1;
+}
+
+static int close_mapping(uint32_t index, struct why *why)
+{
+    struct mapping m;
+    if (!mapping_find(index, &m))
+        return 0;
+    int fd = quiesce(m.device.s, why);
+    if (fd < 0)
+        return -1;
+    close(fd);
+    return mapping_close(index, false, why);
+}
+
+static int disconnect_unused(struct nbd_driver *d, uint32_t index, const char *device,
+                             struct why *why)
+{
+    int rc = -EBUSY;
+    for (unsigned i = 0; rc == -EBUSY && i < LOOKERS_MS / RETRY_MS; i++) {
+        sleep_ms(i ? RETRY_MS : 0);
+        if (!nbd_device_is_attached(index))
+            return 0;
+        int fd = quiesce(device, why);
+        if (fd < 0)
+            return -1;
+        rc = nbd_driver_disconnect_unused(d, index, fd);
+    }
+    if (rc == -EBUSY)
+        return explain_use(device, "a container or the kernel has it open; stop that user first",
+                           why);
+    if (rc == -EPERM)
+        return because(why, "detaching a device needs root (CAP_SYS_ADMIN)");
+    return rc < 0 ? because(why, "the kernel cannot detach %s: %s", device, strerror(-rc)) : 0;
+}
+
+static int detach_device(const struct cluster_handle *c, struct nbd_driver *d, uint32_t index,
+                         bool force, bool keeps_mapping, struct why *why)
+{
+    char device[24];
+    snprintf(device, sizeof device, "/dev/nbd%u", (unsigned)index);
+    if (!nbd_device_is_attached(index))
+        return because(why, "%s is not attached", device);
+    outcome_if_interrupted("%s may still be attached. It is safe to run the same command again",
+                           device);
+    if (!force) {
+        pid_t child = start_reminder(c, index, device);
+        int err = close_mapping(index, why) < 0 ? -1 : disconnect_unused(d, index, device, why);
+        end_reminder(child);
+        if (err || nbd_device_is_attached(index)) /* The number may have a new user already. */
+            return err;
+        link_remove(index);
+        return keeper_pause(c, index, why);
+    }
+    /* The service would reconnect a device that is still open. */
+    if (keeper_pause(c, index, why) < 0)
+        return -1;
+    link_remove(index);
+    int rc = nbd_driver_disconnect(d, index);
+    if (rc == -EPERM)
+        return because(why, "detaching a device needs root (CAP_SYS_ADMIN)");
+    if (rc < 0)
+        return because(why, "the kernel cannot detach %s: %s", device, strerror(-rc));
+    /* A process that still has the device open keeps the device's name in use. Make sure that this
+     * process gets errors, regardless of the state of the network. */
+    if (nbd_device_is_attached(index) && (rc = nbd_driver_void(d, index)) < 0 && rc != -EINVAL)
+        return because(why,
+                       "%s is in use, and the kernel cannot release it (%s); unmount it or stop "
+                       "the program that uses it (see lsblk %s)",
+                       device, strerror(-rc), device);
+    if (!keeps_mapping && mapping_close(index, true, why) < 0)
+        return -1;
+    for (uint64_t until = now_ms() + LOOKERS_MS; nbd_device_is_attached(index) && now_ms() < until;)
+        sleep_ms(10);
+    if (nbd_device_is_attached(index))
+        fprintf(stderr,
+                "qbd detach: programs that still use %s now get I/O errors; it can be attached "
+                "again after they close it (see lsblk %s)\n",
+                device, device);
+    return 0;
+}
+
+/* Warns if the volume's systemd unit is enabled. Detaching stops the unit but does not disable
+ * it. */
+static void warn_of_next_boot(const char *volume)
+{
+    char link[256];
+    snprintf(link, sizeof link, "/etc/systemd/system/multi-user.target.wants/qbd-attach@%s.service",
+             volume);
+    if (access(link, F_OK) == 0)
+        fprintf(stderr,
+                "qbd detach: this host will attach %s again at the next boot. To prevent that, run "
+                "systemctl disable qbd-attach@%s and remove its file system from /etc/fstab\n",
+                volume, volume);
+}
+
+static int disconnect(const struct cluster_handle *c, uint32_t index, bool force,
+                      bool keeps_mapping, struct why *why)
+{
+    struct nbd_driver d;
+    if (nbd_driver_open(&d, why) < 0)
+        return -1;
+    int err = detach_device(c, &d, index, force, keeps_mapping, why);
+    nbd_driver_close(&d);
+    return err;
+}
+
+/* Ends an attachment of which this host has no file: that of another host, or one whose qbd attach
+ * was interrupted. */
+static int detach_unrecorded(struct cluster_handle *c, const struct attachment *t, bool force,
+                             struct why *why)
+{
+    json_t *list = cluster_call(c, "GET", NULL, why, "/v1/volumes?name=%s", t->volume);
+    const char *host = json_text_or(json_array_get(list, 0), "attached_to", NULL);
+    json_t *reply =
+        list ? cluster_call(c, "DELETE", NULL, why, "/v1/volumes/%" PRIu64 "/attachment?%s%s",
+                            t->id, force ? "force=true" : "host=", force ? "" : c->host)
+             : NULL;
+    int err = reply ? 0 : -1;
+    const char *sharer = json_string_value(
+        json_array_get(json_object_get(json_array_get(list, 0), "attached_hosts"), 0));
+    host = json_text_or(reply, "host", host);
+    if (reply && host)
+        printf("ended the attachment of %s to %s\n", t->volume, host);
+    else if (reply && force && sharer) /* The caller must not take this for a fence. */
+        err = because(why,
+                      "%s is shared and not attached to this host, so nothing was changed; to "
+                      "fence one of its hosts, add an option such as --host %s",
+                      t->volume, sharer);
+    else if (reply)
+        printf("%s is not attached to this host, and no other host has it exclusively; nothing was "
+               "changed\n",
+               t->volume);
+    json_decref(reply);
+    json_decref(list);
+    return err;
+}
+
+static int detach_other_host(struct cluster_handle *c, const struct detach_arguments *a,
+                             struct why *why)
+{
+    struct attachment t;
+    /* The user of a host that is cut off, or whose front end restarts, has no connection. */
+    if (!a->force)
+        return because(why,
+                       "only %s can tell whether it still uses %s; run qbd detach there, or fence "
+                       "that host with --force",
+                       a->host, a->volume);
+    if (attachment_of_volume(c, a->volume, &t, why) < 0)
+        return -1;
+    json_auto_t *reply =
+        cluster_call(c, "DELETE", NULL, why,
+                     "/v1/volumes/%" PRIu64 "/attachment?only=%s&force=true", t.id, a->host);
+    if (reply)
+        printf("ended the attachment of %s to %s\n", a->volume, a->host);
+    return reply ? 0 : -1;
+}
+
+/* A device of another cluster must be detached there, or its volume would stay exclusive. */
+static int detach_unknown_device(const struct cluster_handle *c, const struct detach_arguments *a,
+                                 struct why *why)
+{
+    if (nbd_device_is_attached(a->index) && !a->force)
+        return because(why,
+                       "%s/attach has no attachment for /dev/nbd%u; name its cluster with --dir or "
+                       "--root, or use --force",
+                       c->root, (unsigned)a->index);
+    return disconnect(c, a->index, a->force, false, why);
+}
+
+static int check_socket_unused(const struct cluster_handle *c, const struct attachment *t,
+                               struct why *why)
+{
+    struct host_frontend f;
+    struct socket_state state;
+    if (frontend_find(c, &f, why) < 0)
+        return -1;
+    for (uint64_t until = now_ms() + LOOKERS_MS;; sleep_ms(20)) {
+        if (attachment_sync(&f, t, &state, why) < 0)
+            return why_append(why,
+                              "a client of %s may be waiting to reconnect; if none is, use --force",
+                              t->volume);
+        if (state.clients == 0 &&
+            (!state.absent_pid || attachment_check_token(&f, t, FRONTEND_SYNC_MS) == TOKEN_ENDED))
+            return 0;
+        if (state.clients == 0 && now_ms() > until)
+            return because(why,
+                           "%s is in use: process %d has lost its connection to %s, and may "
+                           "connect again; stop it first, or use --force",
+                           t->volume, state.absent_pid, frontend_path(&f, t->socket).s);
+        if (now_ms() > until)
+            return because(
+                why, "%s is in use: a client is connected to %s; stop it first, or use --force",
+                t->volume, frontend_path(&f, t->socket).s);
+    }
+}
+
+int detach_end_device(const struct cluster_handle *c, struct attachment *t, bool force,
+                      struct why *why)
+{
+    if (!nbd_device_is_attached(t->index)) {
+        link_remove(t->index);
+        return keeper_pause(c, t->index, why); /* qbd attach may wait for a connection. */
+    }
+    if (!attachment_has_device(c, t))
+        return 0;
+    /* The driver cannot disconnect while it waits to send a request, so the front end closes the
+     * connection first. The service pauses before that, so that no resize is in progress. */
+    if (force && (keeper_pause(c, t->index, why) < 0 || attachment_close_socket(c, t, why) < 0))
+        return -1;
+    /* A pod may have a node with the mapping's number, which no other volume may get. qbd-csi
+     * closes the mapping when that pod is gone. */
+    return disconnect(c, t->index, force, t->is_raw, why);
+}
+
+int detach_attachment(struct cluster_handle *c, struct attachment *t, bool force, struct why *why)
+{
+    bool is_device = t->index != ATTACHMENT_NO_DEVICE;
+    if (is_device && detach_end_device(c, t, force, why) < 0)
+        return -1;
+    if (!is_device && t->socket[0] && !force && check_socket_unused(c, t, why) < 0)
+        return -1;
+    outcome_if_interrupted(
+        "%s may still be exclusive to this host. It is safe to run the same command again",
+        t->volume);
+    return attachment_release(c, t, why);
+}
+
+/* The recorded name comes first, because qbd attach --list shows it, and it needs no manager. */
+static int find_by_name(struct cluster_handle *c, const struct detach_arguments *a,
+                        struct attachment *t, struct why *why)
+{
+    int found = attachment_of_name(c, a->volume, t, why);
+    if (found == 0)
+        return attachment_of_volume(c, a->volume, t, why);
+    if (found > 0 && a->force && !a->is_path && !t->staged_at[0] &&
+        attachment_check_name(c, t, why) == NAME_REUSED)
+        return because(why,
+                       "%s is now the name of another volume than the one that this host has "
+                       "attached, so nothing was changed. To detach the old one, omit --force, or "
+                       "give its path from qbd attach --list",
+                       a->volume);
+    return found;
+}
+
+/* A socket outlives a record that is lost or damaged. Returns 1 if there was one, 0, or -1. */
+static int end_leftovers(const struct cluster_handle *c, struct attachment *t, bool force,
+                         struct why *why)
+{
+    struct host_frontend f;
+    struct socket_state state = {0};
+    if (frontend_find(c, &f, why) == 0)
+        (void)!attachment_sync(&f, t, &state, why);
+    if (state.clients && !force)
+        return because(
+            why, "%s is in use: a client is connected to its socket; stop it first, or use --force",
+            t->volume);
+    return attachment_forget(c, t, why) < 0 && state.is_open ? -1 : state.is_open;
+}
+
+static int detach(struct cluster_handle *c, const struct detach_arguments *a, struct why *why)
+{
+    struct attachment t;
+    /* A device can outlive the directory of a local cluster. */
+    if (cluster_open(c, &a->cluster, why) < 0)
+        return a->force && !a->volume ? disconnect(c, a->index, true, false, why) : -1;
+    c->api.command = "qbd detach";
+    if (a->host && strcmp(a->host, c->host) != 0)
+        return detach_other_host(c, a, why);
+    int found =
+        a->volume ? find_by_name(c, a, &t, why) : attachment_of_device(c, a->index, &t, why);
+    if (!a->volume && (!found || (found < 0 && a->force)))
+        return detach_unknown_device(c, a, why);
+    int leftovers = found ? 0 : end_leftovers(c, &t, a->force, why);
+    if (found < 0 || leftovers < 0)
+        return -1;
+    if (!found && !uuid_is_zero(&t.snapshot))
+        return leftovers ? 0 : because(why, "%s is not attached to this host", a->volume);
+    /* A path, or a socket without a record, concerns only this host. It fences no other one. */
+    if (!found)
+        return detach_unrecorded(c, &t, a->force && !a->is_path && !a->host && !leftovers, why);
+    if (detach_attachment(c, &t, a->force, why) < 0)
+        return -1;
+    warn_of_next_boot(t.volume);
+    return 0;
+}
+
+int command_detach(int argc, char **argv)
+{
+    struct detach_arguments a = {0};
+    struct cluster_handle cluster;
+    struct why why;
+    parse_arguments(&detach_argp, argc, argv, &a);
+    int err = detach(&cluster, &a, &why);
+    cluster_close(&cluster);
+    return command_end("qbd detach", err, &why);
+}

@@ -1,0 +1,140 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The command qbd cluster, and its verbs for the settings, the tokens, the catalog and the format
+ * level. */
+#include <inttypes.h>
+
+#include "base/util/parse.h"
+#include "tools/qbd/manage/output.h"
+#include "tools/qbd/setup/command.h"
+
+static int get_settings(struct invocation *in)
+{
+    const char *key = in->argument[0];
+    json_t *all = verb_call(in, "GET", NULL, "/v1/settings"), *value;
+    if (!all)
+        return -1;
+    if (key && !json_object_get(all, key))
+        return because(&in->why, "there is no setting \"%s\"; qbd cluster get%s lists the settings",
+                       key, in->cluster.option);
+    if (key)
+        return output_result(in, json_object_get(all, key), "%s", json_text_or(all, key, ""));
+    if (in->option[VERB_JSON]) {
+        output_json(all);
+        return 0;
+    }
+    json_object_foreach(all, key, value)
+        printf("%-15s %s\n", key, json_text_or(all, key, ""));
+    return 0;
+}
+
+static int set_setting(struct invocation *in)
+{
+    const char *key = in->argument[0], *value = in->argument[1];
+    json_t *all = verb_call(in, "PATCH", json_pack("{s:s}", key, value), "/v1/settings");
+    return output_result(in, all, "%s is %s", key, json_text_or(all, key, value));
+}
+
+static int upgrade(struct invocation *in)
+{
+    json_t *reply = verb_call(in, "POST", json_object(), "/v1/upgrade");
+    int64_t level = json_number_or(reply, "level", 0);
+    return output_result(in, reply, "the cluster is %s at format level %" PRId64,
+                         level == json_number_or(reply, "previous_level", 0) ? "already" : "now",
+                         level);
+}
+
+static int create_token(struct invocation *in)
+{
+    const char *role = in->option[VERB_ROLE], *life = in->option[VERB_LIFE];
+    uint64_t life_ns = 0;
+    if (role && strcmp(role, "storage") != 0 && strcmp(role, "client") != 0 &&
+        strcmp(role, "viewer") != 0 && strcmp(role, "operator") != 0)
+        verb_misused(in, "--role must be storage, client, viewer or operator");
+    if (life && (parse_duration(life, &life_ns) < 0 || life_ns < NS_PER_S))
+        verb_misused(in, "--life must be a duration of at least 1s, such as 30m or 7d");
+    json_t *body = json_pack("{s:s*, s:s*, s:I}", "role", role, "name", in->option[VERB_HOST],
+                             "life_seconds", (json_int_t)(life_ns / NS_PER_S));
+    json_t *reply = verb_call(in, "POST", body, "/v1/tokens");
+    return output_result(in, reply, "%s", json_text_or(reply, "token", ""));
+}
+
+static int manage_tokens(struct invocation *in)
+{
+    static const struct column columns[] = {{"ID", "id"},
+                                            {"ROLE", "role"},
+                                            {"NAME", "name"},
+                                            {"CREATED_BY", "created_by"},
+                                            {"EXPIRES", "expires_at"},
+                                            {"USED_BY", "used_by"},
+                                            {0}};
+    const char *id = in->option[VERB_REVOKE], *list = in->option[VERB_LIST];
+    if (!id && !list)
+        return create_token(in);
+    if ((id && list) || in->option[VERB_ROLE] || in->option[VERB_LIFE] || in->option[VERB_HOST])
+        verb_misused(in, "use only one of --list, --revoke and the options for a new token");
+    if (list)
+        return output_list(in, "/v1/tokens", columns);
+    if (!name_is_valid(id))
+        verb_misused(in, "--revoke needs an id that --list shows");
+    return output_result(in, verb_call(in, "DELETE", NULL, "/v1/tokens/%s", id),
+                         "revoked the token %s", id);
+}
+
+static int rebuild_catalog(struct invocation *in)
+{
+    bool force = in->option[VERB_FORCE];
+    json_t *old = NULL;
+    if (force && !in->option[VERB_YES] && !(old = verb_call(in, "GET", NULL, "/v1/catalog")))
+        return -1;
+    struct basis basis = verb_basis(in, old, old ? "generation" : "", "/v1/catalog");
+    if (force && verb_confirm(in, "discards the settings, the schedules, the tokens and the "
+                                  "unfinished deletions of the old catalog") < 0)
+        return -1;
+    json_t *body = json_pack("{s:b, s:b}", "rebuild", true, "force", force);
+    return output_result(in, verb_call_if(in, basis, "POST", body, "/v1/catalog"),
+                         "created a new catalog, which adopts the volumes that the disks report; "
+                         "set the schedules again, and check the settings with qbd cluster get%s",
+                         in->cluster.option);
+}
+
+int command_cluster(int argc, char **argv)
+{
+    static const struct verb verbs[] = {
+        {"init", "DIR...", "Create a cluster on this host", .command = command_cluster_init},
+        {"join", "TOKEN [DIR...]", "Add this host to a cluster", .command = command_cluster_join},
+        {"token", "", "Print a token for a new host, or for a program", manage_tokens,
+         .options =
+             TAKES(JSON) | TAKES(ROLE) | TAKES(LIFE) | TAKES(HOST) | TAKES(LIST) | TAKES(REVOKE),
+         .details = "A token admits one host, and expires after an hour. A host whose name is in a "
+                    "client list needs a token with --name. So does a reinstalled host, whose join "
+                    "then revokes its old key. A viewer's token lets a program read the status and "
+                    "the metrics. An operator's token also lets it change all but the credentials. "
+                    "These two expire only with --life."},
+        {"start", "", "Start the daemons of this host", .command = command_cluster_start},
+        {"stop", "", "Stop the daemons of this host", .command = command_cluster_stop},
+        {"get", "[KEY]", "Show the settings", get_settings, .options = TAKES(JSON)},
+        {"set", "KEY VALUE", "Change a setting", set_setting, .options = TAKES(JSON),
+         .details = "Keys:\n"
+                    "  heal-after       How long a disk may be away, such as 15m\n"
+                    "  rebalance        Even out the fill of the disks: on or off\n"
+                    "  resync-floor     A resync's lowest rate per second, such as 50M\n"
+                    "  resync-ceiling   A resync's highest rate per second\n"
+                    "  default-clients  The client list of new volumes, such as all\n"
+                    "  keep-trash       How long a deleted volume can be undeleted, such as 7d\n"
+                    "  require-tls      Refuse NBD clients without TLS: on or off\n"
+                    "  lease            The length of a front end's lease, such as 2s"},
+        {"upgrade", "", "Raise the format level after a software upgrade", upgrade,
+         .options = TAKES(JSON),
+         .details = "All daemons must support the new level. It cannot be lowered again."},
+        {"renew", "", "Renew the certificate of this host", .command = command_cluster_renew},
+        {"reconnect", "ADDRESS", "Find the cluster at a new address",
+         .command = command_cluster_reconnect},
+        {"recover-manager", "", "Replace the managers after all are lost",
+         .command = command_cluster_recover_manager},
+        {"rebuild-catalog", "", "Replace a lost catalog", rebuild_catalog,
+         .options = TAKES(JSON) | TAKES(FORCE) | TAKES(YES),
+         .details = "Start all disks first. The command refuses while a disk may still have the "
+                    "old catalog, unless you give --force."},
+    };
+    return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
+}

@@ -1,0 +1,192 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The commands qbd disk and qbd rebuild (docs/guide/replace-a-disk.md). The manager does the work.
+ * These commands only request it and watch it, so they can be interrupted and repeated. */
+#include "tools/qbd/manage/output.h"
+#include "tools/qbd/manage/progress.h"
+#include "tools/qbd/setup/command.h"
+
+static int list_disks(struct invocation *in)
+{
+    static const struct column columns[] = {{"NAME", "name"},       {"HOST", "host"},
+                                            {"STATE", "state"},     {"CAPACITY", "capacity_bytes"},
+                                            {"USED", "used_bytes"}, {"FILL", "fill_percent"},
+                                            {"VOLUMES", "volumes"}, {"CLASS", "class"},
+                                            {"DEVICE", "device"},   {"DIRECTORY", "directory"},
+                                            {"ID", "id"},           {0}};
+    return output_list(in, "/v1/disks", columns);
+}
+
+static int show_disk(struct invocation *in)
+{
+    static const struct column fields[] = {{"name:", "name"},
+                                           {"id:", "id"},
+                                           {"host:", "host"},
+                                           {"address:", "address"},
+                                           {"directory:", "directory"},
+                                           {"device:", "device"},
+                                           {"serial:", "serial"},
+                                           {"class:", "class"},
+                                           {"state:", "state"},
+                                           {"error:", "error"},
+                                           {"capacity:", "capacity_bytes"},
+                                           {"used:", "used_bytes"},
+                                           {"fill:", "fill_percent"},
+                                           {0}};
+    static const struct column columns[] = {{"VOLUME", "name"},
+                                            {"USED", "used_bytes"},
+                                            {"SNAPSHOT_USED", "snapshot_bytes"},
+                                            {"HEALTH", "health"},
+                                            {0}};
+    json_t *disk = verb_call(in, "GET", NULL, "/v1/disks/%s", in->argument[0]);
+    json_t *volumes = disk
+                          ? verb_call(in, "GET", NULL, "/v1/volumes?hidden=true&poll=false&disk=%s",
+                                      json_text_or(disk, "name", ""))
+                          : NULL;
+    return output_details(in, disk, fields, volumes, columns);
+}
+
+static int set_property(struct invocation *in)
+{
+    const char *disk = in->argument[0], *value = in->argument[2];
+    if (strcmp(in->argument[1], "class") != 0)
+        verb_misused(in, "unknown key \"%s\"; expected class", in->argument[1]);
+    json_t *reply = verb_call(in, "PATCH", json_pack("{ss}", "class", value), "/v1/disks/%s", disk);
+    return output_result(in, reply, "%s has the class %s", disk, value);
+}
+
+static json_t *request(struct invocation *in, const char *disk, const char *action, bool dry_run)
+{
+    return verb_call(in, "POST", json_pack("{s:b}", "dry_run", dry_run), "/v1/disks/%s/%s", disk,
+                     action);
+}
+
+static int end_dry_run(void)
+{
+    printf("this was a dry run; nothing was changed\n");
+    return 0;
+}
+
+static int cancel(struct invocation *in, const char *disk, const char *action)
+{
+    if (in->option[VERB_DRY_RUN])
+        verb_misused(in, "specify --cancel or --dry-run, not both");
+    return output_result(in, verb_call(in, "DELETE", NULL, "/v1/disks/%s/%s", disk, action),
+                         "the request is withdrawn; %s keeps its remaining replicas", disk);
+}
+
+static int drain_disk(struct invocation *in)
+{
+    const char *disk = in->argument[0];
+    if (in->option[VERB_CANCEL])
+        return cancel(in, disk, "drain");
+    json_t *progress = request(in, disk, "drain", in->option[VERB_DRY_RUN]);
+    if (!progress)
+        return -1;
+    progress_print_plan(progress);
+    if (in->option[VERB_DRY_RUN])
+        return end_dry_run();
+    if (in->option[VERB_NO_WAIT])
+        return 0;
+    if (progress_watch(in, progress, "disks", json_text_or(progress, "id", ""), "drain") < 0)
+        return -1;
+    printf("%s is drained; to remove it, run qbd disk remove %s%s\n", disk, disk,
+           in->cluster.option);
+    return 0;
+}
+
+/* Returns the disk or NULL. Of two disks with this name, the first request finds the replaced one.
+ */
+static json_t *confirm_removal(struct invocation *in, const char *name)
+{
+    json_t *disk = verb_call(in, "GET", NULL, "/v1/disks/%s/lost", name);
+    if (disk)
+        disk = verb_call(in, "GET", NULL, "/v1/disks/%s", json_text_or(disk, "id", ""));
+    if (!disk || verb_confirm(in,
+                              "gives up all replicas on %s (state: %s, volumes: %d) for good, even "
+                              "the last replica of a volume",
+                              name, json_text_or(disk, "state", ""),
+                              (int)json_number_or(disk, "volumes", 0)) < 0)
+        return NULL;
+    return disk;
+}
+
+static int remove_disk(struct invocation *in)
+{
+    const char *disk = in->argument[0];
+    bool force = in->option[VERB_FORCE];
+    json_t *shown = NULL;
+    if (force && !in->option[VERB_YES] && !(shown = confirm_removal(in, disk)))
+        return -1;
+    const char *id = json_text_or(shown, "id", disk);
+    struct basis basis = verb_basis(in, shown, shown ? "state volumes" : "", "/v1/disks/%s", id);
+    return output_result(
+        in,
+        verb_call_if(in, basis, "DELETE", NULL, "/v1/disks/%s%s", id, force ? "?force=true" : ""),
+        "removed the disk %s; qbd disk adopt can bring it back", disk);
+}
+
+int command_disk(int argc, char **argv)
+{
+    static const struct verb verbs[] = {
+        {"add", "DIR", "Format a directory of this host and start it", .command = command_disk_add},
+        {"adopt", "DIR", "Run a disk of the cluster on this host", .command = command_disk_adopt},
+        {"grow", "DISK", "Raise the capacity of a disk of this host", .command = command_disk_grow},
+        {"list", "", "List the disks", list_disks, .options = TAKES(JSON)},
+        {"show", "DISK", "Show a disk, its drive and its volumes", show_disk,
+         .options = TAKES(JSON)},
+        {"set", "DISK KEY VALUE", "Change a property of a disk", set_property,
+         .options = TAKES(JSON),
+         .details =
+             "Keys:\n  class  A name such as ssd, hdd or nvme; volumes of another class move away"},
+        {"drain", "DISK", "Move all replicas off a disk", drain_disk,
+         .options = TAKES(DRY_RUN) | TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET)},
+        {"remove", "DISK", "Remove a drained disk from the cluster", remove_disk,
+         .options = TAKES(FORCE) | TAKES(YES),
+         .details = "Without --force, a disk is not removed while a volume has a replica on it."},
+    };
+    return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
+}
+
+/* ---- qbd rebuild ---- */
+
+static int rebuild(struct invocation *in)
+{
+    const char *disk = in->option[VERB_LOST];
+    if (!disk)
+        verb_misused(in, "specify the lost disk with --lost DISK");
+    if (in->option[VERB_CANCEL])
+        return cancel(in, disk, "lost");
+    /* Only the id is used from here on, because a new disk may have the same name. */
+    json_t *progress = request(in, disk, "lost", true);
+    const char *id = json_text_or(progress, "id", "");
+    if (!progress)
+        return -1;
+    progress_print_plan(progress);
+    if (in->option[VERB_DRY_RUN])
+        return end_dry_run();
+    progress = request(in, id, "lost", false);
+    if (!progress || progress_watch(in, progress, "disks", id, "lost") < 0)
+        return -1;
+    struct why cause;
+    json_decref(cluster_call(&in->cluster, "DELETE", NULL, &cause, "/v1/disks/%s", id));
+    if (in->cluster.api.status != 200 && in->cluster.api.status != 404)
+        return because(&in->why,
+                       "the replicas of %s are rebuilt, but its removal is not confirmed: %s; "
+                       "this command is safe to repeat: qbd disk remove %s%s",
+                       disk, cause.text, id, in->cluster.option);
+    printf("all replicas of %s are rebuilt, and the lost disk is removed\n", disk);
+    return 0;
+}
+
+int command_rebuild(int argc, char **argv)
+{
+    static const struct verb verb = {
+        "rebuild",
+        "",
+        "Rebuild the replicas of a lost disk on other disks, and remove it",
+        rebuild,
+        .options = TAKES(LOST) | TAKES(DRY_RUN) | TAKES(CANCEL) | TAKES(QUIET),
+        .details = "The volumes stay in service. If a new disk has taken over the name, DISK means "
+                   "the old disk. If you interrupt the command, the manager continues."};
+    return verb_run(&verb, argc, argv);
+}

@@ -1,0 +1,129 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The command qbd host (docs/guide/maintenance.md). */
+#include "base/rpc/join_token.h"
+#include "tools/qbd/manage/output.h"
+#include "tools/qbd/setup/command.h"
+
+static int list_hosts(struct invocation *in)
+{
+    static const struct column columns[] = {{"NAME", "name"},
+                                            {"ROLE", "role"},
+                                            {"RACK", "rack"},
+                                            {"STATE", "state"},
+                                            {"MAINTENANCE", "maintenance"},
+                                            {"DISKS", "disks"},
+                                            {"CAPACITY", "capacity_bytes"},
+                                            {"USED", "used_bytes"},
+                                            {"ADDRESS", "address"},
+                                            {0}};
+    return output_list(in, "/v1/hosts", columns);
+}
+
+static int show_host(struct invocation *in)
+{
+    static const struct column fields[] = {{"name:", "name"},
+                                           {"address:", "address"},
+                                           {"role:", "role"},
+                                           {"rack:", "rack"},
+                                           {"state:", "state"},
+                                           {"maintenance:", "maintenance"},
+                                           {"capacity:", "capacity_bytes"},
+                                           {"used:", "used_bytes"},
+                                           {0}};
+    static const struct column columns[] = {{"DISK", "name"},         {"STATE", "state"},
+                                            {"FILL", "fill_percent"}, {"CLASS", "class"},
+                                            {"DEVICE", "device"},     {"DIRECTORY", "directory"},
+                                            {"SERIAL", "serial"},     {0}};
+    json_t *host = verb_call(in, "GET", NULL, "/v1/hosts/%s", in->argument[0]);
+    json_t *disks = host ? verb_call(in, "GET", NULL, "/v1/disks") : NULL;
+    for (size_t i = json_array_size(disks); i-- > 0;)
+        if (strcmp(json_text_or(json_array_get(disks, i), "host", ""), in->argument[0]) != 0)
+            json_array_remove(disks, i);
+    return output_details(in, host, fields, disks, columns);
+}
+
+static int set_maintenance(struct invocation *in)
+{
+    const char *host = in->argument[0];
+    bool on = verb_switch(in, in->argument[1]);
+    json_t *reply =
+        verb_call(in, "PATCH", json_pack("{s:b}", "maintenance", on), "/v1/hosts/%s", host);
+    /* A leader of version 0.2 has no turns, and would not accept `force`. */
+    if (!reply && in->option[VERB_FORCE] && strcmp(in->cluster.api.code, "refused") == 0)
+        reply = verb_call(in, "PATCH", json_pack("{s:b, s:b}", "maintenance", on, "force", true),
+                          "/v1/hosts/%s", host);
+    return output_result(in, reply, "%s is %s", host,
+                         on ? "under maintenance; its replicas are not replaced while it is away"
+                            : "no longer under maintenance");
+}
+
+static int set_rack(struct invocation *in)
+{
+    const char *host = in->argument[0], *rack = in->argument[1];
+    json_t *reply = verb_call(in, "PATCH", json_pack("{s:s}", "rack", rack), "/v1/hosts/%s", host);
+    return output_result(in, reply, "%s is in %s%s", host, *rack ? "the rack " : "no rack", rack);
+}
+
+static int ok_to_stop(struct invocation *in)
+{
+    json_t *reply = verb_call(in, "GET", NULL, "/v1/hosts/%s/ok-to-stop", in->argument[0]);
+    const char *message = json_text_or(reply, "message", "");
+    if (!reply || json_is_true(json_object_get(reply, "ok")))
+        return output_result(in, reply, "%s", message);
+    if (in->option[VERB_JSON])
+        output_json(reply);
+    return because(&in->why, "%s", message);
+}
+
+static bool could_promote(struct invocation *in)
+{
+    size_t i;
+    struct why ignored;
+    unsigned managers = 0, others = 0;
+    json_t *host, *hosts = cluster_call(&in->cluster, "GET", NULL, &ignored, "/v1/hosts");
+    json_array_foreach(hosts, i, host) {
+        managers += strcmp(json_text_or(host, "role", ""), "manager") == 0;
+        others += strcmp(json_text_or(host, "role", ""), "storage") == 0;
+    }
+    json_decref(hosts);
+    return managers < JOIN_MANAGERS_MAX && others > 0;
+}
+
+static int remove_host(struct invocation *in)
+{
+    const char *host = in->argument[0];
+    json_t *reply = verb_call(in, "DELETE", NULL, "/v1/hosts/%s", host);
+    const char *advice = reply && !in->option[VERB_JSON] && could_promote(in)
+                             ? "\nthe cluster has fewer than three managers; run qbd host promote "
+                               "on a storage host that has none"
+                             : "";
+    int err =
+        output_result(in, reply,
+                      "removed the host %s, and the cluster no longer accepts its certificate; "
+                      "if it still runs, run qbd cluster stop there%s",
+                      host, advice);
+    output_removal(in, reply);
+    return err;
+}
+
+int command_host(int argc, char **argv)
+{
+    static const struct verb verbs[] = {
+        {"list", "", "List the hosts", list_hosts, .options = TAKES(JSON)},
+        {"show", "HOST", "Show a host and its disks", show_host, .options = TAKES(JSON)},
+        {"maintenance", "HOST on|off", "Pause or resume the healing of a host's disks",
+         set_maintenance, .options = TAKES(JSON) | TAKES(FORCE),
+         .details = "It also takes the host's turn to stop. Without --force, a running host gets "
+                    "no turn while a volume needs it in place of another host that has one."},
+        {"rack", "HOST RACK", "Change the rack of a host", set_rack, .options = TAKES(JSON)},
+        {"ok-to-stop", "HOST", "Check that all volumes can serve without a host", ok_to_stop,
+         .options = TAKES(JSON), .details = "The exit status is 0 only if the host may stop."},
+        {"restart", "", "Restart the daemons of this host when that is safe",
+         .command = command_host_restart},
+        {"promote", "", "Run a manager on this storage host", .command = command_host_promote},
+        {"demote", "", "Remove the manager of this host", .command = command_host_demote},
+        {"remove", "HOST", "Remove a host whose disks are drained", remove_host,
+         .options = TAKES(JSON)},
+    };
+    return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
+}

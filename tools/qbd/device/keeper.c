@@ -1,0 +1,230 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See keeper.h. tools/qbd/attach/devices.c is the service. */
+#include "tools/qbd/device/keeper.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+#include "base/daemon/node_dir.h"
+#include "base/util/json.h"
+#include "tools/qbd/common/process.h"
+#include "tools/qbd/common/program.h"
+
+#define POLL_MS 20u
+#define ANSWER_MS 30000u /* The time that the service gets to follow a request. */
+
+static int pause_fd = -1, agent_fd = -1;
+
+int keeper_open(const struct cluster_handle *c)
+{
+    char path[PATH_MAX + 16];
+    snprintf(path, sizeof path, "%s/attach", c->root);
+    return open(path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
+}
+
+static unsigned read_flags(const struct cluster_handle *c, uint32_t index)
+{
+    int dir = keeper_open(c);
+    unsigned flags = device_flags(dir, index);
+    if (dir >= 0)
+        close(dir);
+    return flags;
+}
+
+/* ---- the agents of qbd 0.2 ---- */
+
+/* An agent locks these bytes of a file. A worker locks the first one too, so that it excludes an
+ * agent, and so that the commands of qbd 0.2 find it. */
+enum { BYTE_RUNNING, BYTE_WAITING };
+
+static int open_agent_file(uint32_t index, int flags)
+{
+    char path[64];
+    snprintf(path, sizeof path, "/run/qbd-attach-nbd%u", (unsigned)index);
+    return open(path, flags | O_NOFOLLOW | O_CLOEXEC, 0600);
+}
+
+static pid_t holder_of(uint32_t index, off_t byte)
+{
+    struct flock lock = {.l_type = F_WRLCK, .l_start = byte, .l_len = 1};
+    int fd = open_agent_file(index, O_RDONLY);
+    bool held = fd >= 0 && fcntl(fd, F_GETLK, &lock) == 0 && lock.l_type != F_UNLCK;
+    if (fd >= 0)
+        close(fd);
+    return held ? lock.l_pid : 0;
+}
+
+unsigned keeper_flags(const struct cluster_handle *c, uint32_t index)
+{
+    return read_flags(c, index) | (holder_of(index, BYTE_RUNNING) ? DEVICE_KEPT : 0) |
+           (holder_of(index, BYTE_WAITING) ? DEVICE_WAITING : 0);
+}
+
+static bool lock_agent_file(uint32_t index)
+{
+    struct flock lock = {.l_type = F_WRLCK, .l_start = BYTE_RUNNING, .l_len = 1};
+    agent_fd = open_agent_file(index, O_RDWR | O_CREAT);
+    return agent_fd < 0 || fcntl(agent_fd, F_SETLK, &lock) == 0;
+}
+
+/* Each side sets its flag before it reads the other flags, so two sides never both continue. */
+bool keeper_claim(int dir, uint32_t index)
+{
+    device_flag_set(dir, index, DEVICE_KEPT, true);
+    if (dir < 0 || device_flags(dir, index) & (DEVICE_KEPT | DEVICE_PAUSED))
+        return false;
+    return lock_agent_file(index);
+}
+
+/* ---- pausing ---- */
+
+int keeper_pause(const struct cluster_handle *c, uint32_t index, struct why *why)
+{
+    int err = 0;
+    if (pause_fd < 0)
+        pause_fd = keeper_open(c);
+    device_flag_set(pause_fd, index, DEVICE_PAUSED, true);
+    device_flag_set(pause_fd, DEVICES_HOST, DEVICES_CALLED, true);
+    for (uint64_t start_ms = now_ms(); !err && keeper_flags(c, index) & DEVICE_KEPT;
+         sleep_ms(POLL_MS)) {
+        pid_t holder = holder_of(index, BYTE_RUNNING);
+        if (holder > 0)
+            kill(holder, now_ms() - start_ms < KEEPER_KILL_MS ? SIGTERM : SIGKILL);
+        if (now_ms() - start_ms > ANSWER_MS)
+            err = because(why,
+                          "the device service has not released /dev/nbd%u within %u s; see dmesg. "
+                          "It is safe to run the same command again",
+                          (unsigned)index, ANSWER_MS / 1000);
+    }
+    device_flag_set(pause_fd, DEVICES_HOST, DEVICES_CALLED, false);
+    return err;
+}
+
+int keeper_reserve(const struct cluster_handle *c, uint32_t index, struct why *why)
+{
+    /* The worker of an earlier device with this number may still run, also for another cluster. */
+    if (read_flags(c, index) & DEVICE_KEPT && keeper_pause(c, index, why) < 0)
+        return -1;
+    for (uint64_t until_ms = now_ms() + KEEPER_KILL_MS;
+         holder_of(index, BYTE_RUNNING) && now_ms() < until_ms;)
+        sleep_ms(POLL_MS);
+    if (lock_agent_file(index))
+        return 0;
+    return because(why, "another qbd attach is connecting /dev/nbd%u; see qbd attach --list",
+                   (unsigned)index);
+}
+
+void keeper_resume(void)
+{
+    if (pause_fd >= 0)
+        close(pause_fd);
+    if (agent_fd >= 0)
+        close(agent_fd);
+    pause_fd = agent_fd = -1;
+}
+
+/* ---- starting ---- */
+
+/* It is false in a container, which cannot reach the systemd of its host. */
+static bool uses_systemd(const struct cluster_handle *c)
+{
+    json_t *host = NULL;
+    struct why ignored;
+    bool has_units = json_file_load(c->root, "host.json", &host, &ignored) == 0 &&
+                     json_is_true(json_object_get(host, "systemd"));
+    json_decref(host);
+    return has_units && access("/run/systemd/system", F_OK) == 0;
+}
+
+int keeper_start(const struct cluster_handle *c, const struct attachment *a, struct why *why)
+{
+    char qbd[PATH_MAX];
+    struct why cause;
+    bool is_staged = a->staged_at[0];
+    if (read_flags(c, DEVICES_HOST) & (DEVICES_SERVED | (is_staged ? DEVICES_STAGED_SERVED : 0)))
+        return 0;
+    if (find_program(NULL, "qbd", qbd, why) < 0)
+        return -1;
+    const char *as_unit[] = {"systemctl", "start", KEEPER_UNIT, NULL};
+    const char *directly[] = {qbd,
+                              "devices",
+                              "--background",
+                              c->local ? "--dir" : "--root",
+                              c->root,
+                              is_staged ? "--staged" : NULL,
+                              NULL};
+    if (program_run(uses_systemd(c) ? as_unit : directly, &cause) == 0)
+        return 0;
+    return because(why, "cannot start the device service, which keeps %s connected: %s", a->volume,
+                   cause.text);
+}
+
+int keeper_await(const struct cluster_handle *c, const struct attachment *a, struct why *why)
+{
+    int dir = keeper_open(c), err = 0;
+    device_flag_set(dir, DEVICES_HOST, DEVICES_CALLED, true);
+    for (uint64_t until_ms = now_ms() + ANSWER_MS; !err; sleep_ms(POLL_MS)) {
+        err = keeper_start(c, a, why);
+        if (keeper_flags(c, a->index) & DEVICE_KEPT || !attachment_has_device(c, a))
+            break;
+        if (now_ms() > until_ms)
+            err = because(why,
+                          "%s is attached as %s, but the device service does not keep it "
+                          "connected; see journalctl -u " KEEPER_UNIT " or %s/logs/devices.log",
+                          a->volume, device_path(a).s, c->root);
+    }
+    if (dir >= 0)
+        close(dir);
+    return err;
+}
+
+static int stop_service(const struct cluster_handle *c, struct why *why)
+{
+    int dir = keeper_open(c), err = 0;
+    device_flag_set(dir, DEVICES_HOST, DEVICES_RESTART, true);
+    for (uint64_t until_ms = now_ms() + ANSWER_MS;
+         !err && device_flags(dir, DEVICES_HOST) & DEVICES_SERVED; sleep_ms(POLL_MS))
+        if (now_ms() > until_ms)
+            err = because(why, "the device service does not stop; kill the processes of qbd "
+                               "devices, and run the same command again");
+    if (dir >= 0)
+        close(dir);
+    return err;
+}
+
+static int take_over(const struct cluster_handle *c, struct attachment *a, bool anew,
+                     struct why *why)
+{
+    a->staged_at[0] = '\0'; /* The caller runs on the host, so it starts the host's service. */
+    int err = keeper_start(c, a, why);
+    if (!err && anew && !(read_flags(c, a->index) & DEVICE_KEPT))
+        err = keeper_pause(c, a->index, why);
+    keeper_resume();
+    return err ? -1 : keeper_await(c, a, why);
+}
+
+int keeper_await_all(const char *root, bool anew, struct why *why)
+{
+    static struct cluster_handle c; /* stream.h keeps a pointer into it. */
+    struct attachment *all;
+    struct why ignored;
+    size_t n;
+    char records[PATH_MAX + 16];
+    snprintf(records, sizeof records, "%s/attach", root);
+    if (geteuid() != 0 || access("/sys/module/nbd", F_OK) < 0 || access(records, F_OK) < 0)
+        return 0;
+    if (cluster_open(&c, &(struct cluster_option){.root = root}, why) < 0)
+        return -1;
+    int err = anew && !uses_systemd(&c) ? stop_service(&c, why) : 0;
+    (void)!attachment_list(&c, &all, &n, &ignored); /* The service logs a damaged record. */
+    for (size_t i = 0; !err && i < n; i++)
+        if (attachment_has_device(&c, &all[i]))
+            err = take_over(&c, &all[i], anew, why);
+    free(all);
+    cluster_close(&c);
+    return err;
+}

@@ -1,0 +1,43 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * Starts, pauses and asks the device service, which keeps the devices of this host connected
+ * (docs/internals/attach.md). `index` is N of /dev/nbdN. Functions that take `why` return 0 or -1.
+ *
+ * In qbd 0.2, each device has an agent instead. These functions treat it as a part of the service.
+ */
+#ifndef QBD_TOOLS_QBD_DEVICE_KEEPER_H
+#define QBD_TOOLS_QBD_DEVICE_KEEPER_H
+
+#include "base/daemon/device_state.h"
+#include "tools/qbd/device/attachment.h"
+
+#define KEEPER_UNIT "qbd-devices.service"
+#define KEEPER_KILL_MS 3000u /* The time that a worker gets to exit. */
+
+/* Returns a descriptor for the functions of device_state.h, or -1 with errno. */
+int keeper_open(const struct cluster_handle *c);
+/* Returns the DEVICE_ flags of a device. */
+unsigned keeper_flags(const struct cluster_handle *c, uint32_t index);
+
+/* Starts a service for the attachment's device, unless one runs. */
+MUST_USE int keeper_start(const struct cluster_handle *c, const struct attachment *a,
+                          struct why *why);
+/* Does the same, and waits until the service watches the device, which must be attached. */
+MUST_USE int keeper_await(const struct cluster_handle *c, const struct attachment *a,
+                          struct why *why);
+/* Makes the service watch all devices of a root directory. With `anew`, the installed program
+ * first replaces the agents, and a service that runs without systemd. */
+MUST_USE int keeper_await_all(const char *root, bool anew, struct why *why);
+
+/* Makes the service leave a device alone, until keeper_resume() or the end of this process. */
+MUST_USE int keeper_pause(const struct cluster_handle *c, uint32_t index, struct why *why);
+/* Reserves a free device for its first connection, until keeper_resume(). Meanwhile, keeper_pause()
+ * in another process sends SIGTERM to this one. */
+MUST_USE int keeper_reserve(const struct cluster_handle *c, uint32_t index, struct why *why);
+void keeper_resume(void);
+
+/* Makes this process the only worker of a device, until it exits. Returns false if the device is
+ * paused or has a worker or an agent. The process must then exit. */
+MUST_USE bool keeper_claim(int dir, uint32_t index);
+
+#endif

@@ -1,0 +1,133 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The command qbd status prints the health of the cluster (docs/guide/monitoring.md). */
+#include "tools/qbd/admin/report.h"
+#include "tools/qbd/common/process.h"
+#include "tools/qbd/manage/output.h"
+#include "tools/qbd/inspect/status_text.h"
+
+struct status_arguments {
+    struct cluster_option where;
+    bool json, check, all;
+};
+
+enum { OPTION_JSON = 256, OPTION_CHECK, OPTION_ALL };
+enum { CHECK_OK, CHECK_WARNING, CHECK_CRITICAL, CHECK_UNKNOWN };
+
+static const struct argp_option options[] = {
+    {"json", OPTION_JSON, NULL, 0, "Print the status as JSON", 0},
+    {"check", OPTION_CHECK, NULL, 0,
+     "Print one line. Exit like a Nagios plugin: with 0 for ok, 1 for a warning, 2 if requests "
+     "wait or fail, and 3 if the check cannot run",
+     0},
+    {"all", OPTION_ALL, NULL, 0, "List all problems, even if they do not fit on one screen", 0},
+    {0},
+};
+
+static error_t parse(int key, char *arg, struct argp_state *state)
+{
+    struct status_arguments *a = state->input;
+    switch (key) {
+    case OPTION_JSON:
+        a->json = true;
+        return 0;
+    case OPTION_CHECK:
+        a->check = true;
+        return 0;
+    case OPTION_ALL:
+        a->all = true;
+        return 0;
+    default:
+        return cluster_option_parse(key, arg, state, &a->where);
+    }
+}
+
+/* Looks for --check or an abbreviation of it, because argp stops at the first wrong argument. */
+static bool asks_for_check(int argc, char **argv)
+{
+    for (int i = 1; i < argc; i++)
+        if (strlen(argv[i]) >= strlen("--c") && strncmp(argv[i], "--check", strlen(argv[i])) == 0)
+            return true;
+    return false;
+}
+
+/* Makes the commands in an advice ready to paste, by adding the option that names the cluster. */
+static json_t *with_option(const char *advice, const char *option)
+{
+    char text[4 * WHY_MAX];
+    size_t used = 0;
+    const char *begin, *end;
+    while (used < WHY_MAX && (begin = strstr(advice, "`qbd ")) && (end = strchr(begin + 1, '`')) &&
+           end - advice < WHY_MAX) {
+        used += (size_t)snprintf(text + used, sizeof text - used, "%.*s%s`", (int)(end - advice),
+                                 advice, option);
+        advice = end + 1;
+    }
+    snprintf(text + used, sizeof text - used, "%s", advice);
+    return json_lossy_string(text);
+}
+
+static bool is_paused(const struct cluster_handle *c, const char *name)
+{
+    char path[PATH_MAX + 2 * NAME_MAX_BYTES];
+    snprintf(path, sizeof path, "%s/run/%.63s.pid", c->root, name);
+    return process_find(path).state == PROCESS_PAUSED;
+}
+
+/* The manager does not know that `qbd local` runs the daemons. */
+static void adapt_advice(const struct cluster_handle *c, json_t *problem)
+{
+    const char *advice = json_text_or(problem, "advice", ""), *rest = strstr(advice, "network.");
+    const char *name = json_text_or(problem, "subject", "");
+    char local[WHY_MAX];
+    if (c->local && rest && strstr(advice, "Check qbd-") == advice) {
+        snprintf(local, sizeof local, "Run `qbd local %s %s`.%s",
+                 is_paused(c, name) ? "resume" : "restart", name, rest + strlen("network."));
+        advice = local;
+    }
+    json_object_set_new(problem, "advice", with_option(advice, c->option));
+}
+
+static int check_result(json_t *status)
+{
+    const char *health = json_text_or(status, "health", "");
+    return strcmp(health, "ok") == 0        ? CHECK_OK
+           : strcmp(health, "warning") == 0 ? CHECK_WARNING
+                                            : CHECK_CRITICAL;
+}
+
+int command_status(int argc, char **argv)
+{
+    static const struct argp argp = {
+        .options = options,
+        .parser = parse,
+        .doc = "Show the cluster's health, its problems, its space and its load. If no manager "
+               "answers, the command asks the disks.",
+        .children = cluster_option_children,
+    };
+    struct status_arguments a = {0};
+    struct cluster_handle c;
+    struct why why;
+    json_t *status = NULL, *problem;
+    size_t i;
+    if (asks_for_check(argc, argv))
+        usage_exit_status = CHECK_UNKNOWN;
+    parse_arguments(&argp, argc, argv, &a);
+    if (cluster_open(&c, &a.where, &why) == 0)
+        status = report_status(&c, &why);
+    json_array_foreach(json_object_get(status, "problems"), i, problem)
+        adapt_advice(&c, problem);
+    cluster_close(&c);
+    if (!status) {
+        int failure = command_end("qbd status", -1, &why);
+        return a.check ? CHECK_UNKNOWN : failure;
+    }
+    if (a.json)
+        output_json(status);
+    else if (a.check)
+        status_print_line(stdout, status);
+    else
+        status_print(stdout, status, a.all);
+    int result = a.check ? check_result(status) : 0;
+    json_decref(status);
+    return result;
+}

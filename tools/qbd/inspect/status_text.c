@@ -1,0 +1,210 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Prints the status of a cluster for people: see status_text.h. */
+#include "tools/qbd/inspect/status_text.h"
+
+#include <inttypes.h>
+
+#include "base/util/json.h"
+#include "base/util/units.h"
+
+#define PROBLEMS_SHOWN 6u
+
+static uint64_t number(json_t *o, const char *key)
+{
+    return (uint64_t)json_number_or(o, key, 0);
+}
+
+static const char *plural(uint64_t n)
+{
+    return n == 1 ? "" : "s";
+}
+
+static void print_volumes(FILE *f, json_t *status)
+{
+    static const char *const health[] = {"healthy", "degraded", "unavailable"};
+    json_t *volumes = json_object_get(status, "volumes");
+    int64_t may_fail = json_number_or(volumes, "may_fail", 0);
+    const char *separator = " (";
+    if (number(volumes, "total") == 0) {
+        fputs(number(json_object_get(status, "disks"), "up") ? "none" : "unknown", f);
+        return;
+    }
+    fprintf(f, "%" PRIu64, number(volumes, "total"));
+    for (size_t i = 0; i < ARRAY_LEN(health); i++) {
+        if (number(volumes, health[i]) > 0) {
+            fprintf(f, "%s%" PRIu64 " %s", separator, number(volumes, health[i]), health[i]);
+            separator = ", ";
+        }
+    }
+    fprintf(f, "), %" PRIu64 " in use; ", number(volumes, "in_use"));
+    if (strcmp(json_text_or(status, "health", ""), "error") == 0)
+        fputs(number(volumes, "unavailable") ? "requests wait or fail" : "clients are affected", f);
+    else if (may_fail > 0)
+        fprintf(f, "any %" PRId64 " disk%s may fail", may_fail, plural((uint64_t)may_fail));
+    else
+        fputs("the failure of a disk can stop a volume", f);
+}
+
+static void print_count(FILE *f, json_t *status, const char *key, const char *rest)
+{
+    json_t *o = json_object_get(status, key);
+    fprintf(f, "%" PRIu64 " of %" PRIu64 " %s", number(o, "up"), number(o, "total"), rest);
+}
+
+static void print_daemons(FILE *f, json_t *status)
+{
+    json_t *disks = json_object_get(status, "disks");
+    fputs("daemons:   ", f);
+    print_count(f, status, "disks", "disks, ");
+    print_count(f, status, "frontends", "front ends and ");
+    print_count(f, status, "managers", "managers are up; ");
+    fprintf(f, "%s leads\n", json_text_or(status, "leader", "no manager"));
+    if (number(disks, "draining") || number(disks, "maintenance"))
+        fprintf(f, "disks:     %" PRIu64 " draining or drained, %" PRIu64 " under maintenance\n",
+                number(disks, "draining"), number(disks, "maintenance"));
+}
+
+static void print_available(FILE *f, json_t *o)
+{
+    fprintf(f, "%s left for data with %" PRIu64 " replica%s\n",
+            size_text(number(o, "available_bytes")).s, number(o, "replicas"),
+            plural(number(o, "replicas")));
+}
+
+static void print_space(FILE *f, json_t *o)
+{
+    uint64_t used = number(o, "used_bytes"), capacity = number(o, "capacity_bytes");
+    json_t *classes = json_object_get(o, "classes"), *one;
+    size_t i;
+    if (capacity == 0)
+        return;
+    fputs("space:     ", f);
+    print_available(f, o);
+    json_array_foreach(json_array_size(classes) > 1 ? classes : NULL, i, one) {
+        fprintf(f, "class:     %s has %" PRIu64 " disk%s and ", json_text_or(one, "name", ""),
+                number(one, "disks"), plural(number(one, "disks")));
+        print_available(f, one);
+    }
+    fprintf(f, "raw space: %s of %s used (%u %%); full volumes would use %s\n", size_text(used).s,
+            size_text(capacity).s, (unsigned)(100.0 * (double)used / (double)capacity),
+            size_text(number(o, "provisioned_bytes")).s);
+    if (number(o, "witness_capacity_bytes") > 0)
+        fprintf(f, "witnesses: %s of %s used\n", size_text(number(o, "witness_used_bytes")).s,
+                size_text(number(o, "witness_capacity_bytes")).s);
+}
+
+static void print_snapshots(FILE *f, json_t *status)
+{
+    json_t *volumes = json_object_get(status, "volumes");
+    uint64_t held = number(json_object_get(status, "capacity"), "snapshot_bytes");
+    if (number(volumes, "snapshots") > 0)
+        fprintf(f, "snapshots: %" PRIu64 ", holding %s of the used space; %" PRIu64 " clone%s\n",
+                number(volumes, "snapshots"), size_text(held).s, number(volumes, "clones"),
+                plural(number(volumes, "clones")));
+}
+
+static void print_trash(FILE *f, json_t *status)
+{
+    uint64_t n = number(json_object_get(status, "volumes"), "trash");
+    if (n > 0)
+        fprintf(f, "trash:     %" PRIu64 " volume%s, holding %s of the used space\n", n, plural(n),
+                size_text(number(json_object_get(status, "capacity"), "trash_bytes")).s);
+}
+
+static void print_clients(FILE *f, json_t *o)
+{
+    fprintf(f, "clients:   %" PRIu64 " connection%s", number(o, "connections"),
+            plural(number(o, "connections")));
+    if (json_object_get(o, "read_iops"))
+        fprintf(f, "; %" PRIu64 " reads/s (%s/s), %" PRIu64 " writes/s (%s/s)",
+                number(o, "read_iops"), size_text(number(o, "read_bytes_per_second")).s,
+                number(o, "write_iops"), size_text(number(o, "write_bytes_per_second")).s);
+    fputc('\n', f);
+}
+
+static void print_attachments(FILE *f, json_t *counts)
+{
+    json_t *one;
+    size_t i;
+    json_array_foreach(counts, i, one) {
+        const char *state = json_text_or(one, "state", "");
+        fprintf(f, "%s%" PRIu64 " %s", i ? ", " : "attached:  ", number(one, "count"),
+                strcmp(state, "host_down") == 0 ? "on a host that is down" : state);
+    }
+    if (i > 0)
+        fputs("; see `qbd volume list`\n", f);
+}
+
+static void print_resync(FILE *f, json_t *o)
+{
+    uint64_t n = number(o, "replicas"), left = number(o, "left_bytes");
+    uint64_t rate = number(o, "bytes_per_second");
+    if (n == 0)
+        return;
+    fprintf(f, "resync:    %" PRIu64 " replica%s, %s done, at most %s left", n, plural(n),
+            size_text(number(o, "done_bytes")).s, size_text(left).s);
+    if (rate > 0)
+        fprintf(f, "; about %s at %s/s",
+                duration_text(min_u64(left / rate, UINT32_MAX) * NS_PER_S).s, size_text(rate).s);
+    fputc('\n', f);
+}
+
+/* Returns the problems to show. The first of each kind has priority, so that the many disks of a
+ * dead host do not hide another cause. */
+static json_t *select_problems(json_t *problems, size_t most)
+{
+    json_t *shown = json_array(), *first = json_object(), *p;
+    size_t i;
+    json_array_foreach(problems, i, p)
+        if (json_object_size(first) < most && !json_object_get(first, json_text_or(p, "code", "")))
+            json_object_set(first, json_text_or(p, "code", ""), p);
+    size_t room = most - json_object_size(first), n_others = 0;
+    json_array_foreach(problems, i, p)
+        if (json_object_get(first, json_text_or(p, "code", "")) == p || n_others++ < room)
+            json_array_append(shown, p);
+    json_decref(first);
+    return shown;
+}
+
+void status_print(FILE *f, json_t *status, bool all)
+{
+    json_t *problems = json_object_get(status, "problems"), *p;
+    json_t *shown = select_problems(problems, all ? SIZE_MAX : PROBLEMS_SHOWN);
+    size_t i, n_hidden = json_array_size(problems) - json_array_size(shown);
+    fprintf(f, "health:    %s\nvolumes:   ", json_text_or(status, "health", "unknown"));
+    print_volumes(f, status);
+    fputc('\n', f);
+    print_daemons(f, status);
+    print_space(f, json_object_get(status, "capacity"));
+    print_snapshots(f, status);
+    print_trash(f, status);
+    print_clients(f, json_object_get(status, "clients"));
+    print_attachments(f, json_object_get(status, "attachments"));
+    print_resync(f, json_object_get(status, "resync"));
+    if (json_object_get(status, "page"))
+        fprintf(f, "page:      %s\n", json_text_or(status, "page", ""));
+    json_array_foreach(json_object_get(status, "notes"), i, p)
+        fprintf(f, "note:      %s\n", json_text_or(p, "message", ""));
+    json_array_foreach(shown, i, p)
+        fprintf(f, "%s%s: %s\n  %s\n", i ? "" : "\n", json_text_or(p, "level", ""),
+                json_text_or(p, "message", ""), json_text_or(p, "advice", ""));
+    if (n_hidden > 0)
+        fprintf(f, "Run `qbd status --all` to see %zu more problem%s.\n", n_hidden,
+                plural(n_hidden));
+    json_decref(shown);
+}
+
+void status_print_line(FILE *f, json_t *status)
+{
+    json_t *problems = json_object_get(status, "problems"), *p;
+    json_t *shown = select_problems(problems, PROBLEMS_SHOWN);
+    size_t i, n_hidden = json_array_size(problems) - json_array_size(shown);
+    fprintf(f, "%s; volumes: ", json_text_or(status, "health", "unknown"));
+    print_volumes(f, status);
+    json_array_foreach(shown, i, p)
+        fprintf(f, "; %s", json_text_or(p, "message", ""));
+    if (n_hidden > 0)
+        fprintf(f, "; and %zu more", n_hidden);
+    fputc('\n', f);
+    json_decref(shown);
+}

@@ -1,0 +1,143 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See trash.h. */
+#include "tools/qbd/volume/trash.h"
+
+#include <inttypes.h>
+
+#include "tools/qbd/manage/output.h"
+#include "tools/qbd/manage/snapshot.h"
+
+#define TRASH_PATH "/v1/volumes?trash=true"
+
+static const char *text_of(json_t *o, const char *key)
+{
+    return json_text_or(o, key, "");
+}
+
+/* Finds a volume by the name of its entry, or by the name that it had. */
+static json_t *find_entry(struct invocation *in, const char *name)
+{
+    json_t *volume, *found = NULL, *all = verb_call(in, "GET", NULL, TRASH_PATH);
+    size_t i, n = 0;
+    json_array_foreach(all, i, volume) {
+        if (strcmp(text_of(volume, "name"), name) == 0 ||
+            strcmp(text_of(json_object_get(volume, "trash"), "name"), name) == 0) {
+            found = volume;
+            n++;
+        }
+    }
+    if (n > 1)
+        because(&in->why,
+                "the trash has %zu volumes that were named %s; choose an entry of qbd volume list "
+                "--trash%s, such as %s",
+                n, name, in->cluster.option, text_of(found, "name"));
+    else if (all && n == 0)
+        because(&in->why, "there is no volume %s in the trash; qbd volume list --trash%s lists it",
+                name, in->cluster.option);
+    return n == 1 ? found : NULL;
+}
+
+static json_t *find_deletable(struct invocation *in, const char *name)
+{
+    json_t *volume = volume_find(in, name, true);
+    struct why missing = in->why;
+    if (!volume && in->cluster.api.status == 200 && !(volume = find_entry(in, name)))
+        in->why = missing;
+    if (!json_object_get(volume, "trash") || in->option[VERB_NOW] || in->option[VERB_FORCE])
+        return volume;
+    because(&in->why, "%s is already in the trash; add --now to destroy it", name);
+    return NULL;
+}
+
+static int confirm_deletion(struct invocation *in, json_t *volume)
+{
+    char snapshots[96] = "", clones[160] = "";
+    int64_t n = json_number_or(volume, "snapshots", 0);
+    /* The manager cannot refuse a forced deletion for the sake of the clones. */
+    json_t *all = in->option[VERB_FORCE] ? volume_find_clones(in, volume) : NULL;
+    size_t n_clones = json_array_size(all);
+    if (n > 0)
+        snprintf(snapshots, sizeof snapshots, ", and its %" PRId64 " snapshot%s with %s more", n,
+                 n == 1 ? "" : "s", output_size(volume, "snapshot_bytes").s);
+    if (n_clones > 0)
+        snprintf(clones, sizeof clones, ", and the base of %zu clone%s %.63s", n_clones,
+                 n_clones == 1 ? "," : "s, such as", text_of(json_array_get(all, 0), "name"));
+    return verb_confirm(in, "destroys the volume %s (%s) and all its data%s%s%s",
+                        text_of(volume, "name"), output_size(volume, "size_bytes").s, snapshots,
+                        clones,
+                        in->option[VERB_NOW] || in->option[VERB_FORCE]
+                            ? ""
+                            : ", after the time of the setting keep-trash");
+}
+
+static int delete_one(struct invocation *in, const char *name, json_t *volume)
+{
+    /* The name also changes when a volume leaves the trash. */
+    bool is_in_trash = json_object_get(volume, "trash");
+    const char *shown = in->option[VERB_YES]     ? (is_in_trash ? "name" : "")
+                        : in->option[VERB_FORCE] ? "name size_bytes snapshots clones"
+                                                 : "name size_bytes snapshots";
+    struct basis basis = verb_basis(in, volume, shown, "/v1/volumes/%s", text_of(volume, "id"));
+    json_t *reply = verb_call_if(in, basis, "DELETE", NULL, "/v1/volumes/%s?now=%s%s",
+                                 text_of(volume, "id"), in->option[VERB_NOW] ? "true" : "false",
+                                 in->option[VERB_FORCE]      ? "&force=true"
+                                 : in->option[VERB_DEFERRED] ? "&deferred=true"
+                                                             : "");
+    uint64_t keep_s = (uint64_t)json_number_or(reply, "trash_seconds", 0);
+    output_warnings(in, reply);
+    if (keep_s > 0)
+        return output_result(in, reply,
+                             "deleted the volume %s; within %s, qbd volume undelete %s%s brings it "
+                             "back from the trash",
+                             name, duration_text(keep_s * NS_PER_S).s, name, in->cluster.option);
+    if (json_is_true(json_object_get(reply, "deferred")))
+        return output_result(in, reply, "hid the volume %s; it is freed with its last clone", name);
+    return output_result(in, reply, "deleted the volume %s", name);
+}
+
+static json_t *find_and_confirm(struct invocation *in, const char *name)
+{
+    json_t *volume = find_deletable(in, name);
+    return volume && confirm_deletion(in, volume) == 0 ? volume : NULL;
+}
+
+int trash_delete(struct invocation *in)
+{
+    if (in->option[VERB_FORCE] && in->option[VERB_DEFERRED])
+        verb_misused(in, "specify either --force or --deferred");
+    return verb_delete_each(in, find_and_confirm, delete_one);
+}
+
+int trash_list(struct invocation *in)
+{
+    static const struct column columns[] = {{"NAME", "name"},          {"SIZE", "size_bytes"},
+                                            {"USED", "used_bytes"},    {"SNAPSHOTS", "snapshots"},
+                                            {"DELETED", "deleted_at"}, {"EXPIRES", "expires_at"},
+                                            {"ENTRY", "entry"},        {0}};
+    json_t *volume, *all = verb_call(in, "GET", NULL, TRASH_PATH);
+    size_t i;
+    json_array_foreach(all, i, volume) {
+        json_object_set(volume, "entry", json_object_get(volume, "name"));
+        json_object_update(volume, json_object_get(volume, "trash"));
+    }
+    if (all && in->option[VERB_JSON])
+        output_json(all);
+    else if (all)
+        output_table(all, columns);
+    return all ? 0 : -1;
+}
+
+int trash_undelete(struct invocation *in)
+{
+    const char *name = in->argument[1] ? verb_name(in, in->argument[1]) : NULL;
+    json_t *entry = find_entry(in, in->argument[0]);
+    if (!entry)
+        return -1;
+    json_t *volume = verb_call(in, "POST", json_pack("{ss*}", "name", name),
+                               "/v1/volumes/%s/undelete", text_of(entry, "id"));
+    if (!volume && !name && strcmp(in->cluster.api.code, "name_taken") == 0)
+        return why_append(&in->why, "run qbd volume undelete %s NEW%s", in->argument[0],
+                          in->cluster.option);
+    return output_result(in, volume, "the volume %s is back, with its snapshots and schedules",
+                         text_of(volume, "name"));
+}

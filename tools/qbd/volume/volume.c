@@ -1,0 +1,744 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The commands qbd volume and qbd orphan (docs/guide/volumes.md). */
+#include <inttypes.h>
+
+#include "base/proto/client_list.h"
+#include "base/proto/table.h"
+#include "base/util/parse.h"
+#include "tools/qbd/admin/report.h"
+#include "tools/qbd/backup/io/task.h"
+#include "tools/qbd/backup/transfer.h"
+#include "tools/qbd/manage/output.h"
+#include "tools/qbd/manage/progress.h"
+#include "tools/qbd/manage/snapshot.h"
+#include "tools/qbd/volume/trash.h"
+
+static uint64_t size_argument(struct invocation *in, const char *text)
+{
+    uint64_t bytes;
+    if (parse_size(text, &bytes) < 0 || bytes == 0 || bytes % BLOCK_SIZE ||
+        bytes / BLOCK_SIZE > GROUP_BLOCKS_MAX)
+        verb_misused(in,
+                     "\"%s\" is not a valid size: use a number with K, M, G or T, such as "
+                     "500G, that is a multiple of 4K and at most %s",
+                     text, size_text(GROUP_BLOCKS_MAX * BLOCK_SIZE).s);
+    return bytes;
+}
+
+static const char *id_of(json_t *o)
+{
+    return json_text_or(o, "id", "");
+}
+
+/* Returns the volume that the first argument names, or NULL. */
+static json_t *find_volume(struct invocation *in)
+{
+    return volume_find(in, in->argument[0], true);
+}
+
+/* Takes the reference to `change`. `volume` may be NULL after a failed search. */
+static json_t *patch(struct invocation *in, json_t *volume, json_t *change)
+{
+    if (volume)
+        volume = verb_call(in, "PATCH", json_incref(change), "/v1/volumes/%s", id_of(volume));
+    json_decref(change);
+    output_warnings(in, volume);
+    return volume;
+}
+
+static int sector_size_option(struct invocation *in)
+{
+    const char *text = in->option[VERB_SECTOR_SIZE];
+    uint64_t bytes = BLOCK_SIZE;
+    if (text &&
+        (parse_size(text, &bytes) < 0 || (bytes != SMALL_SECTOR_BYTES && bytes != BLOCK_SIZE)))
+        verb_misused(in, "--sector-size must be 512 or 4096, not \"%s\"", text);
+    return (int)bytes;
+}
+
+/* Returns 0 for "none". The manager checks the range. */
+static json_int_t limit_argument(struct invocation *in, const char *text, bool is_size)
+{
+    uint64_t n = 0;
+    if (strcmp(text, "none") == 0)
+        return 0;
+    if ((!is_size && text[strspn(text, "0123456789")]) || parse_size(text, &n) < 0 || n == 0 ||
+        n > INT64_MAX)
+        verb_misused(in, "\"%s\" is not a valid limit: use %s, or none", text,
+                     is_size ? "the bytes per second with K, M or G, such as 100M"
+                             : "the number of requests per second, such as 5000");
+    return (json_int_t)n;
+}
+
+#define PROPERTIES \
+    (TAKES(REPLICAS) | TAKES(CLIENTS) | TAKES(CLASS) | TAKES(IOPS_LIMIT) | TAKES(BANDWIDTH_LIMIT))
+
+/* Returns the members that the options give a new volume. The invocation owns the object. */
+static json_t *properties_of(struct invocation *in)
+{
+    const char *const *option = in->option;
+    json_t *o = json_pack("{ss*}", "class", option[VERB_CLASS]);
+    json_array_append_new(in->replies, o);
+    if (option[VERB_REPLICAS])
+        json_put_count(o, "replicas", (uint64_t)verb_replicas(in, option[VERB_REPLICAS]));
+    if (option[VERB_SECTOR_SIZE])
+        json_put_count(o, "sector_size_bytes", (uint64_t)sector_size_option(in));
+    if (option[VERB_CLIENTS])
+        json_object_set_new(o, "clients", client_list_split(option[VERB_CLIENTS]));
+    if (option[VERB_IOPS_LIMIT])
+        json_put_count(o, "iops_limit",
+                       (uint64_t)limit_argument(in, option[VERB_IOPS_LIMIT], false));
+    if (option[VERB_BANDWIDTH_LIMIT])
+        json_put_count(o, "bandwidth_limit_bytes",
+                       (uint64_t)limit_argument(in, option[VERB_BANDWIDTH_LIMIT], true));
+    return o;
+}
+
+static json_t *post_volume(struct invocation *in, json_t *properties, json_t *body)
+{
+    json_object_update(body, properties);
+    return verb_call(in, "POST", body, "/v1/volumes");
+}
+
+static int create_volume(struct invocation *in)
+{
+    const char *name = in->argument[0];
+    uint64_t bytes = size_argument(in, in->argument[1]);
+    json_t *properties = properties_of(in);
+    json_t *volume = post_volume(
+        in, properties, json_pack("{ss sI}", "name", name, "size_bytes", (json_int_t)bytes));
+    if (!volume && verb_outcome_is_unknown(in))
+        return why_append(&in->why, "it is safe to repeat the command");
+    /* A user who expects an empty volume must not be given one that has data. */
+    if (volume && in->cluster.api.status != 201)
+        return because(&in->why,
+                       "the volume %s already exists, with this size; choose another name, "
+                       "or use that volume; nothing was changed",
+                       name);
+    output_warnings(in, volume);
+    int n = (int)json_number_or(volume, "replicas", 0);
+    return output_result(in, volume, "created the volume %s: %s, %d replica%s%s", name,
+                         size_text(bytes).s, n, n == 1 ? "" : "s", n == 2 ? " and a witness" : "");
+}
+
+/* Adds the texts that the table and the fields show for a volume's base and job. */
+/* Returns HOST, or HOST(REMARK) if the attachment needs attention. */
+static json_t *attachment_text(json_t *a)
+{
+    const char *host = json_text_or(a, "host", ""), *state = json_text_or(a, "state", "");
+    if (strcmp(state, "connected") != 0 && strcmp(state, "idle") != 0 &&
+        strcmp(state, "unknown") != 0)
+        return json_sprintf("%s(%s)", host, state);
+    return json_sprintf("%s%s", host,
+                        json_is_false(json_object_get(a, "can_be_fenced")) ? "(cannot_be_fenced)"
+                                                                           : "");
+}
+
+static json_t *attachment_texts(json_t *volume)
+{
+    json_t *texts = json_array(), *a;
+    size_t i;
+    json_array_foreach(json_object_get(volume, "attachments"), i, a)
+        json_array_append_new(texts, attachment_text(a));
+    if (i == 0) /* A manager of 0.2 names only the exclusive host. */
+        json_array_append(texts, json_object_get(volume, "attached_to"));
+    return texts;
+}
+
+static void add_texts(json_t *volume)
+{
+    json_t *base = json_object_get(volume, "base");
+    const char *job = json_text_or(volume, "job", NULL);
+    json_object_set_new(volume, "attached_text", attachment_texts(volume));
+    json_object_set(volume, "rollback_text",
+                    json_object_get(json_object_get(volume, "rollback"), "message"));
+    int64_t n_connections = json_number_or(volume, "connections", 0);
+    /* A front end with very many volumes names only the clients of the busiest ones. */
+    if (n_connections > 0 && json_array_size(json_object_get(volume, "connected")) == 0)
+        json_put_count(volume, "connected", (uint64_t)n_connections);
+    if (json_is_object(base))
+        json_object_set_new(
+            volume, "base_text",
+            json_sprintf("%s@%s", json_text_or(base, "volume", json_text_or(base, "volume_id", "")),
+                         json_text_or(base, "snapshot", json_text_or(base, "snapshot_id", ""))));
+    json_object_set_new(
+        volume, "health_text",
+        json_sprintf("%s%s%s", json_text_or(volume, "health", ""), job ? "," : "", job ? job : ""));
+}
+
+#define LISTED_DISKS_MAX 5u /* The list only counts the disks of a volume that has more. */
+
+static int list_volumes(struct invocation *in)
+{
+    static const struct column columns[] = {{"NAME", "name"},
+                                            {"SIZE", "size_bytes"},
+                                            {"USED", "used_bytes"},
+                                            {"SNAPSHOTS", "snapshots"},
+                                            {"SNAPSHOT_USED", "snapshot_bytes"},
+                                            {"HEALTH", "health_text"},
+                                            {"ATTACHED_TO", "attached_text"},
+                                            {"CLIENTS", "connected"},
+                                            {"BASE", "base_text"},
+                                            {"DISKS", "disks"},
+                                            {0}};
+    if (in->option[VERB_TRASH])
+        return trash_list(in);
+    json_t *volume, *all = verb_call(in, "GET", NULL, "/v1/volumes%s",
+                                     in->option[VERB_ALL] ? "?hidden=true" : "");
+    size_t i;
+    if (!all)
+        return -1;
+    if (in->option[VERB_JSON]) {
+        output_json(all);
+        return 0;
+    }
+    json_array_foreach(all, i, volume) {
+        size_t n_disks = json_array_size(json_object_get(volume, "disks"));
+        add_texts(volume);
+        if (n_disks > LISTED_DISKS_MAX)
+            json_object_set_new(volume, "disks", json_integer((json_int_t)n_disks));
+    }
+    output_table(all, columns);
+    return 0;
+}
+
+static void add_limit_texts(json_t *volume)
+{
+    int64_t iops = json_number_or(volume, "iops_limit", 0);
+    json_object_set_new(volume, "iops_text",
+                        iops ? json_sprintf("at most %" PRId64, iops) : json_string("no limit"));
+    json_object_set_new(
+        volume, "bandwidth_text",
+        json_number_or(volume, "bandwidth_limit_bytes", 0)
+            ? json_sprintf("at most %s/s", output_size(volume, "bandwidth_limit_bytes").s)
+            : json_string("no limit"));
+}
+
+/* Log positions can be compared only between the replicas of one part. */
+static void print_members(json_t *volume)
+{
+    bool is_wide = json_number_or(volume, "part_count", 1) > 1;
+    const struct column columns[] = {
+        {"DISK", "disk"},
+        {"HOST", "host"},
+        {"ROLE", "role"},
+        {"STATE", "state"},
+        {is_wide ? "PARTS" : "POSITION", is_wide ? "part_count" : "position"},
+        {"BEHIND_BY", "behind"},
+        {"TO_COPY", "resync_left_bytes"},
+        {0}};
+    output_table(json_object_get(volume, "members"), columns);
+}
+
+static void print_attachments(json_t *volume)
+{
+    static const struct column columns[] = {{"ATTACHED_TO", "host"},
+                                            {"STATE", "state"},
+                                            {"SHARED", "shared"},
+                                            {"CAN_BE_FENCED", "can_be_fenced"},
+                                            {0}};
+    json_t *all = json_object_get(volume, "attachments"), *a;
+    size_t i;
+    if (json_array_size(all) == 0)
+        return;
+    json_array_foreach(all, i, a)
+        json_object_set_new(a, "shared", json_boolean(!json_text_or(volume, "attached_to", NULL)));
+    putchar('\n');
+    output_table(all, columns);
+}
+
+static int show_volume(struct invocation *in)
+{
+    static const struct column fields[] = {{"name:", "name"},
+                                           {"id:", "id"},
+                                           {"size:", "size_bytes"},
+                                           {"sector size:", "sector_size_bytes"},
+                                           {"used:", "used_bytes"},
+                                           {"snapshots:", "snapshots"},
+                                           {"in snapshots:", "snapshot_bytes"},
+                                           {"in witnesses:", "witness_bytes"},
+                                           {"base:", "base_text"},
+                                           {"job:", "job"},
+                                           {"rollback:", "rollback_text"},
+                                           {"health:", "health"},
+                                           {"redundancy:", "redundancy"},
+                                           {"parts:", "part_count"},
+                                           {"attached to:", "attached_text"},
+                                           {"holder:", "holder"},
+                                           {"connections:", "connections"},
+                                           {"connected:", "connected"},
+                                           {"client list:", "clients"},
+                                           {"read-only:", "read_only"},
+                                           {"class:", "class"},
+                                           {"csi:", "csi"},
+                                           {"IOPS:", "iops_text"},
+                                           {"bandwidth:", "bandwidth_text"},
+                                           {0}};
+    size_t i;
+    if (cluster_open(&in->cluster, &in->where, &in->why) < 0)
+        return -1;
+    json_t *volume = report_volume(&in->cluster, in->argument[0], &in->why), *p;
+    if (!volume)
+        return -1;
+    json_array_append_new(in->replies, volume);
+    if (in->option[VERB_JSON]) {
+        output_json(volume);
+        return 0;
+    }
+    add_texts(volume);
+    add_limit_texts(volume);
+    output_fields(volume, fields);
+    putchar('\n');
+    print_members(volume);
+    print_attachments(volume);
+    json_array_foreach(json_object_get(volume, "problems"), i, p)
+        printf("%s%s: %s\n  %s\n", i ? "" : "\n", json_text_or(p, "level", ""),
+               json_text_or(p, "message", ""), json_text_or(p, "advice", ""));
+    return 0;
+}
+
+static int try_resize(struct invocation *in)
+{
+    const char *name = in->argument[0];
+    bool relative = in->argument[1][0] == '+', shrink = in->option[VERB_SHRINK];
+    uint64_t bytes = size_argument(in, in->argument[1] + relative);
+    if (relative && shrink)
+        verb_misused(in, "--shrink needs an absolute size");
+    json_t *volume = find_volume(in);
+    if (!volume)
+        return -1;
+    uint64_t old = (uint64_t)json_number_or(volume, "size_bytes", 0);
+    bytes += relative ? old : 0;
+    if (bytes < old && !shrink)
+        return because(&in->why,
+                       "%s has %s; add --shrink to discard the data beyond the new end; "
+                       "nothing was changed",
+                       name, size_text(old).s);
+    if (bytes < old &&
+        verb_confirm(in, "destroys the last %s of %s", size_text(old - bytes).s, name) < 0)
+        return -1;
+    struct basis basis = verb_basis(in, volume, relative || bytes < old ? "name size_bytes" : "",
+                                    "/v1/volumes/%s", id_of(volume));
+    json_t *change =
+        json_pack("{s:I, s:b}", "size_bytes", (json_int_t)bytes, "shrink", bytes < old);
+    volume = verb_call_if(in, basis, "PATCH", change, "/v1/volumes/%s", id_of(volume));
+    output_warnings(in, volume);
+    /* Repeating a relative size could grow the volume twice. */
+    if (!volume && verb_outcome_is_unknown(in))
+        return why_append(&in->why,
+                          "%sthis command is safe to repeat: qbd volume resize %s %" PRIu64 "%s%s",
+                          relative ? "do not repeat the relative size; "
+                          : shrink ? "the data beyond the new end may be gone already; "
+                                   : "",
+                          name, bytes, shrink ? " --shrink --yes" : "", in->cluster.option);
+    return output_result(in, volume, "%s has %s (%" PRIu64 " bytes)", name, size_text(bytes).s,
+                         bytes);
+}
+
+#define RESIZE_ATTEMPTS 100u
+
+/* If another command has changed the size first, a relative size is added to the new size. */
+static int resize_volume(struct invocation *in)
+{
+    for (unsigned n = 1; try_resize(in) < 0; n++)
+        if (in->option[VERB_SHRINK] || n == RESIZE_ATTEMPTS ||
+            strcmp(in->cluster.api.code, "changed") != 0)
+            return -1;
+    return 0;
+}
+
+static int rename_volume(struct invocation *in)
+{
+    json_t *volume = patch(in, find_volume(in), json_pack("{s:s}", "name", in->argument[1]));
+    return output_result(in, volume, "renamed %s to %s", in->argument[0], in->argument[1]);
+}
+
+static int set_property(struct invocation *in)
+{
+    const char *key = in->argument[1], *value = in->argument[2];
+    json_t *change;
+    if (strcmp(key, "replicas") == 0)
+        change = json_pack("{s:i}", "replicas", verb_replicas(in, value));
+    else if (strcmp(key, "clients") == 0)
+        change = json_pack("{s:o}", "clients", client_list_split(value));
+    else if (strcmp(key, "read-only") == 0)
+        change = json_pack("{s:b}", "read_only", verb_switch(in, value));
+    else if (strcmp(key, "class") == 0)
+        change = json_pack("{s:s}", "class", value);
+    else if (strcmp(key, "csi") == 0)
+        change = json_pack("{s:b}", "csi", verb_switch(in, value));
+    else if (strcmp(key, "iops-limit") == 0)
+        change = json_pack("{s:I}", "iops_limit", limit_argument(in, value, false));
+    else if (strcmp(key, "bandwidth-limit") == 0)
+        change = json_pack("{s:I}", "bandwidth_limit_bytes", limit_argument(in, value, true));
+    else
+        verb_misused(
+            in,
+            "unknown key \"%s\"; expected replicas, clients, read-only, class, csi, iops-limit or "
+            "bandwidth-limit",
+            key);
+    return output_result(in, patch(in, find_volume(in), change), "%s: %s is set to \"%s\"",
+                         in->argument[0], key, value);
+}
+
+static int change_clients(struct invocation *in, json_t *volume, const char *key)
+{
+    volume = patch(in, volume, json_pack("{s:o}", key, client_list_split(in->argument[1])));
+    char list[LABEL_CLIENTS_BYTES];
+    client_list_join(list, json_object_get(volume, "clients"));
+    return output_result(in, volume, "%s admits %s", in->argument[0],
+                         *list ? list : "only storage hosts");
+}
+
+static int allow_clients(struct invocation *in)
+{
+    return change_clients(in, find_volume(in), "add_clients");
+}
+
+/* A misspelled element must not look like a client that has lost its access. */
+static int disallow_client(struct invocation *in)
+{
+    json_t *volume = find_volume(in);
+    char list[LABEL_CLIENTS_BYTES];
+    client_list_join(list, json_object_get(volume, "clients"));
+    if (volume && !client_list_has(list, in->argument[1]))
+        return because(
+            &in->why,
+            "the client list of %s has no element %s, so nothing was changed; the list is \"%s\"",
+            in->argument[0], in->argument[1], list);
+    return change_clients(in, volume, "remove_clients");
+}
+
+static int move_volume(struct invocation *in)
+{
+    const char *name = in->argument[0], *from = in->option[VERB_FROM];
+    if (!from == !in->option[VERB_CANCEL])
+        verb_misused(in, "specify either --from DISK or --cancel");
+    json_t *volume = find_volume(in);
+    if (!volume)
+        return -1;
+    if (!from)
+        return output_result(in,
+                             verb_call(in, "DELETE", NULL, "/v1/volumes/%s/move", id_of(volume)),
+                             "the move of %s is canceled", name);
+    json_t *progress =
+        verb_call(in, "POST", json_pack("{s:s, s:s*}", "from", from, "to", in->option[VERB_TO]),
+                  "/v1/volumes/%s/move", id_of(volume));
+    if (in->option[VERB_NO_WAIT])
+        return output_result(in, progress, "the manager is moving %s off %s", name, from);
+    if (!progress || progress_watch(in, progress, "volumes", id_of(volume), "move") < 0)
+        return -1;
+    printf("%s has moved off %s\n", name, from);
+    return 0;
+}
+
+/* ---- images ---- */
+
+static struct image begin_transfer(struct invocation *in, const char *file)
+{
+    const char *format = in->option[VERB_FORMAT];
+    if (format && !image_format_is_known(format))
+        verb_misused(in, "--format must be raw, qcow2 or vmdk, not \"%s\"", format);
+    task_begin(in->option[VERB_QUIET] ? PROGRESS_NONE : PROGRESS_TEXT, 0);
+    return (struct image){.name = file, .format = format};
+}
+
+static int import_volume(struct invocation *in)
+{
+    json_t *properties = properties_of(in), *volume = NULL;
+    struct image image = begin_transfer(in, in->argument[0]);
+    if (cluster_open(&in->cluster, &in->where, &in->why) < 0)
+        return -1;
+    if (image_open(&image, in->option[VERB_FOLLOW_BACKING], &in->why) < 0)
+        why_append(&in->why, "no volume was created");
+    else
+        volume = transfer_import(&in->cluster, &image, in->argument[1], properties, &in->why);
+    image_close(&image);
+    json_array_append_new(in->replies, volume);
+    output_warnings(in, volume);
+    return output_result(
+        in, volume, "imported the %s image as the volume %s: %s, with sectors of %" PRId64 " bytes",
+        image.format, in->argument[1], output_size(volume, "size_bytes").s,
+        json_number_or(volume, "sector_size_bytes", 0));
+}
+
+static int export_volume(struct invocation *in)
+{
+    struct snapshot_name name = snapshot_or_volume_argument(in, in->argument[0]);
+    struct image image = begin_transfer(in, in->argument[1]);
+    int err = transfer_export(in, &name, &image);
+    if (!err && image.temporary[0]) /* Otherwise the standard output may have the data. */
+        printf("exported %s to %s: %s, in the format %s\n", in->argument[0], image.name,
+               size_text(image.size_bytes).s, image.format);
+    image_close(&image);
+    return err;
+}
+
+/* ---- clones and rollback ---- */
+
+static json_t *clone_snapshot(struct invocation *in, json_t *origin, const char *snapshot,
+                              json_t *properties)
+{
+    return post_volume(in, properties,
+                       json_pack("{ss s{ss ss}}", "name", in->argument[1], "from", "volume_id",
+                                 id_of(origin), "snapshot", snapshot));
+}
+
+/* The snapshot is hidden at once, so it is freed with the clone. */
+static json_t *clone_present(struct invocation *in, json_t *origin, json_t *properties)
+{
+    char name[NAME_MAX_BYTES];
+    struct uuid id;
+    struct why why;
+    random_uuid(&id);
+    snprintf(name, sizeof name, "clone-%.40s-%.8s", in->argument[1], snapshot_id_text(&id).s);
+    json_t *snapshot = snapshot_take(&in->cluster, id_of(origin), name, &id,
+                                     !in->option[VERB_NO_FREEZE], &in->why);
+    if (!snapshot)
+        return NULL;
+    json_array_append_new(in->replies, snapshot);
+    output_warnings(in, snapshot);
+    json_t *clone = clone_snapshot(in, origin, name, properties);
+    struct api_client outcome = in->cluster.api;
+    json_t *hidden = cluster_call(&in->cluster, "DELETE", NULL, &why,
+                                  "/v1/volumes/%s/snapshots/%s?deferred=true", id_of(origin), name);
+    if (!hidden)
+        fprintf(stderr, "%s: warning: the snapshot %s@%s is left: %s\n", in->name, in->argument[0],
+                name, why.text);
+    json_decref(hidden);
+    in->cluster.api = outcome;
+    return clone;
+}
+
+static int clone_volume(struct invocation *in)
+{
+    struct snapshot_name base = snapshot_or_volume_argument(in, in->argument[0]);
+    const char *name = in->argument[1];
+    json_t *properties = properties_of(in), *origin = volume_find(in, base.volume, false);
+    if (!origin)
+        return -1;
+    json_t *clone = base.snapshot[0] ? clone_snapshot(in, origin, base.snapshot, properties)
+                                     : clone_present(in, origin, properties);
+    if (!clone && verb_outcome_is_unknown(in))
+        return why_append(&in->why, "it is safe to repeat the command");
+    /* A user who expects the snapshot's data must not be given a clone that was written to. */
+    if (clone && in->cluster.api.status != 201)
+        return because(&in->why,
+                       "the volume %s already exists, as a clone of this snapshot; choose another "
+                       "name, or use that volume; nothing was changed",
+                       name);
+    output_warnings(in, clone);
+    return output_result(in, clone, "created the volume %s as a clone of %s", name,
+                         in->argument[0]);
+}
+
+static int flatten_volume(struct invocation *in)
+{
+    const char *name = in->argument[0];
+    json_t *volume = volume_find(in, name, false), *job;
+    if (!volume)
+        return -1;
+    if (in->option[VERB_CANCEL]) {
+        job = verb_call(in, "DELETE", NULL, "/v1/volumes/%s/flatten", id_of(volume));
+        return output_result(in, job,
+                             json_is_true(json_object_get(job, "done"))
+                                 ? "%s has no base, so there is nothing to cancel"
+                                 : "%s is not being flattened, and keeps its base",
+                             name);
+    }
+    job = verb_call(in, "POST", json_pack("{sb}", "force", in->option[VERB_FORCE] != NULL),
+                    "/v1/volumes/%s/flatten", id_of(volume));
+    if (in->option[VERB_NO_WAIT])
+        return output_result(in, job, "%s is being flattened", name);
+    if (!job || progress_watch(in, job, "volumes", id_of(volume), "flatten") < 0)
+        return -1;
+    printf("%s no longer needs a base\n", name);
+    return 0;
+}
+
+/* The argument may still have the @NAME of the command that began the rollback. */
+static int cancel_rollback(struct invocation *in)
+{
+    struct snapshot_name full = snapshot_or_volume_argument(in, in->argument[0]);
+    const char *name = full.volume;
+    json_t *volume = volume_find(in, name, false);
+    if (!volume)
+        return -1;
+    json_t *job = verb_call(in, "DELETE", NULL, "/v1/volumes/%s/rollback", id_of(volume));
+    return output_result(
+        in, job, "%s admits clients: %s", name,
+        json_text_or(json_object_get(job, "rollback"), "message", "it has no rollback to cancel"));
+}
+
+static int roll_back_volume(struct invocation *in)
+{
+    if (in->option[VERB_CANCEL])
+        return cancel_rollback(in);
+    struct snapshot_name name = snapshot_argument(in, in->argument[0]);
+    json_t *snapshot = snapshot_get(in, &name, false);
+    const char *id = json_text_or(snapshot, "volume_id", "");
+    if (!snapshot ||
+        verb_confirm(in, "discards all changes of %s since %s, unless a newer snapshot has them",
+                     name.volume, json_text_or(snapshot, "created_at", "")) < 0)
+        return -1;
+    json_t *body =
+        json_pack("{ss sb}", "snapshot", id_of(snapshot), "force", in->option[VERB_FORCE] != NULL);
+    json_t *job =
+        verb_call_if(in, snapshot_basis(in, snapshot), "POST", body, "/v1/volumes/%s/rollback", id);
+    if (in->option[VERB_NO_WAIT])
+        return output_result(in, job,
+                             "%s is being rolled back, and admits no client meanwhile; qbd volume "
+                             "show shows the outcome",
+                             name.volume);
+    if (!job || progress_watch(in, job, "volumes", id, "rollback") < 0)
+        return -1;
+    printf("rolled %s back to %s\n", name.volume, name.snapshot);
+    return 0;
+}
+
+static const struct verb volume_verbs[] = {
+    {"create", "NAME SIZE", "Create a thin volume", create_volume,
+     .options = PROPERTIES | TAKES(SECTOR_SIZE) | TAKES(JSON),
+     .details = "SIZE is a multiple of 4K, such as 500G. Each replica and each witness needs its "
+                "own host. The "
+                "default sector size is 4096."},
+    {"list", "", "List the volumes", list_volumes,
+     .options = TAKES(ALL) | TAKES(TRASH) | TAKES(JSON),
+     .details = "USED is the present data, and SNAPSHOT_USED is the data that only snapshots have. "
+                "Each replica takes their sum. Both may lack the most recent writes."},
+    {"show", "NAME", "Show a volume, its replicas and its problems", show_volume,
+     .options = TAKES(JSON)},
+    {"resize", "NAME SIZE", "Change the size of a volume", resize_volume,
+     .options = TAKES(SHRINK) | TAKES(YES) | TAKES(JSON),
+     .details = "SIZE is the new size, such as 2T, or an increase, such as +10G."},
+    {"rename", "OLD NEW", "Rename a volume", rename_volume, .options = TAKES(JSON)},
+    {"move", "NAME", "Move one replica to another disk", move_volume,
+     .options = TAKES(FROM) | TAKES(TO) | TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET)},
+    {"set", "NAME KEY VALUE", "Change a property of a volume", set_property, .options = TAKES(JSON),
+     .details = "Keys:\n"
+                "  replicas         1, 2 (with a witness), 3 or 5\n"
+                "  clients          The whole list (see qbd volume allow --help)\n"
+                "  read-only        on or off\n"
+                "  class            The class of its disks, such as ssd, or any\n"
+                "  csi              Let the CSI driver manage it: on or off\n"
+                "  iops-limit       Requests per second, at least 10, or none\n"
+                "  bandwidth-limit  Bytes per second, such as 100M, at least 1M, or none"},
+    {"allow", "NAME LIST", "Add clients to the list of a volume", allow_clients,
+     .options = TAKES(JSON),
+     .details = "An empty list admits only storage hosts. Commas separate the elements:\n"
+                "  NAME                A host, or a client of qbd client add\n"
+                "  all                 Every client with a certificate or a pre-shared key\n"
+                "  plain:NETWORK/BITS  Clients without TLS, such as plain:192.0.2.0/24\n"
+                "  psk:NAME            A pre-shared key\n"
+                "  storage:listed      No client; unlisted storage hosts may not write"},
+    {"disallow", "NAME ELEMENT", "Remove one element from that list", disallow_client,
+     .options = TAKES(JSON),
+     .details = "The clients that the list no longer admits are disconnected."},
+    {"import", "FILE NAME", "Create a volume from a disk image", import_volume,
+     .options = PROPERTIES | TAKES(SECTOR_SIZE) | TAKES(FORMAT) | TAKES(FOLLOW_BACKING) |
+                TAKES(QUIET) | TAKES(JSON),
+     .details =
+         "With - as FILE, raw data comes from standard input. If the suffix names no format, the "
+         "contents decide. The default sector size is that of the image's GPT, or 512."},
+    {"export", "VOLUME[@NAME] FILE", "Write a volume or a snapshot to a new disk image",
+     export_volume, .options = TAKES(FORMAT) | TAKES(NO_FREEZE) | TAKES(QUIET),
+     .details =
+         "With - as FILE, raw data goes to standard output. If the suffix names no format, the "
+         "image is raw. A volume may stay in use, because a temporary snapshot is exported."},
+    {"clone", "VOLUME[@NAME] NEW", "Create a writable copy of a volume or a snapshot", clone_volume,
+     .options = PROPERTIES | TAKES(NO_FREEZE) | TAKES(JSON),
+     .details =
+         "The clone reads what it has not written from the snapshot. Without @NAME, a hidden "
+         "snapshot is taken for it. By default, it has the properties of its origin."},
+    {"flatten", "NAME", "Copy a clone's base into it, so that it needs no base", flatten_volume,
+     .options = TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET) | TAKES(FORCE),
+     .details =
+         "Clients go on meanwhile. With --force, it starts even if the disks may lack room."},
+    {"rollback", "VOLUME@NAME", "Return a volume to a snapshot", roll_back_volume,
+     .options = TAKES(YES) | TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET) | TAKES(FORCE),
+     .details =
+         "The volume must be detached, and admits no client until the rollback has finished. "
+         "All snapshots stay. The rollback first checks the snapshot's data and, without "
+         "--force, the free space. With --cancel, the name of the volume is enough."},
+    {"delete", "NAME...", "Move volumes and their snapshots to the trash", trash_delete,
+     .options = TAKES(YES) | TAKES(NOW) | TAKES(FORCE) | TAKES(DEFERRED),
+     .details = "The trash keeps a volume for the time of the setting keep-trash, or until one "
+                "of its disks is nearly full. "
+                "A majority of the replicas must confirm that the volume is not in use. With "
+                "--force, a volume without a majority is destroyed at once."},
+    {"undelete", "NAME [NEW]", "Bring a volume back from the trash", trash_undelete,
+     .options = TAKES(JSON),
+     .details = "NAME is a name or an entry that qbd volume list --trash shows. NEW gives the "
+                "volume another name."},
+};
+
+int command_volume(int argc, char **argv)
+{
+    int status = verb_dispatch(volume_verbs, ARRAY_LEN(volume_verbs), argc, argv);
+    if (status != 0)
+        task_end();
+    return status;
+}
+
+/* ---- orphans ---- */
+
+static int list_orphans(struct invocation *in)
+{
+    static const struct column columns[] = {{"ID", "id"},
+                                            {"NAME", "name"},
+                                            {"USED", "used_bytes"},
+                                            {"DISKS", "disks"},
+                                            {"KEEPS", "pins"},
+                                            {"FORMER REPLICA OF", "former_replica_of"},
+                                            {0}};
+    return output_list(in, "/v1/orphans", columns);
+}
+
+static int confirm_orphan(struct invocation *in, json_t *orphan)
+{
+    const char *base = json_text_or(orphan, "pins", NULL);
+    const char *volume = json_text_or(orphan, "former_replica_of", NULL);
+    if (volume)
+        return verb_confirm(
+            in,
+            "destroys a former replica of %s, which may have the last intact copy of some blocks",
+            volume);
+    if (base)
+        return verb_confirm(in, "gives up a clone of %s, which is destroyed if its disks return",
+                            base);
+    return verb_confirm(in, "destroys %s of data, which may be the last copy of a volume %s",
+                        output_size(orphan, "used_bytes").s, json_text_or(orphan, "name", ""));
+}
+
+static int delete_orphan(struct invocation *in)
+{
+    const char *id = in->argument[0];
+    json_t *all = verb_call(in, "GET", NULL, "/v1/orphans"), *o;
+    size_t i;
+    if (!all)
+        return -1;
+    json_array_foreach(all, i, o) {
+        if (strcmp(id_of(o), id) != 0)
+            continue;
+        if (confirm_orphan(in, o) < 0)
+            return -1;
+        struct basis basis = verb_basis(
+            in, o, in->option[VERB_YES] ? "" : "id name used_bytes pins former_replica_of",
+            "/v1/orphans");
+        return output_result(in, verb_call_if(in, basis, "DELETE", NULL, "/v1/orphans/%s", id),
+                             "deleted the orphan %s", id);
+    }
+    return because(&in->why, "there is no orphan with the id %s; qbd orphan list%s lists them", id,
+                   in->cluster.option);
+}
+
+int command_orphan(int argc, char **argv)
+{
+    static const struct verb verbs[] = {
+        {"list", "", "List the replicas that belong to no known volume", list_orphans,
+         .options = TAKES(JSON)},
+        {"delete", "ID", "Delete such replicas and their data", delete_orphan,
+         .options = TAKES(YES)},
+    };
+    return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
+}
