@@ -3,7 +3,7 @@
  * The state that the device service shares with the other processes of its host
  * (docs/internals/attach.md#shared-state).
  *
- * Each flag is a read lock on one byte of the directory ROOT/attach. A flag therefore needs no
+ * Each flag is a read lock on one byte of the directory HOST_DIR/attach. A flag therefore needs no
  * writable disk, is visible in containers, and ends with the process that has set it. `dir` is a
  * descriptor of that directory. It does not see the flags that were set through itself.
  */

@@ -23,16 +23,16 @@ static int64_t load_id(const char *dir)
     return json_file_load(dir, FILE_NAME, &json, &ignored) < 0 ? 0 : json_number_or(json, "id", 0);
 }
 
-int64_t minority_in_force(const char *root)
+int64_t minority_in_force(const char *host_dir)
 {
     char path[PATH_MAX + NAME_MAX + 16];
-    int64_t id = load_id(root);
-    snprintf(path, sizeof path, "%s/nodes", root);
+    int64_t id = load_id(host_dir);
+    snprintf(path, sizeof path, "%s/nodes", host_dir);
     DIR *dir = id ? opendir(path) : NULL;
     if (!dir)
         return 0;
     for (const struct dirent *e; id && (e = readdir(dir));) {
-        snprintf(path, sizeof path, "%s/nodes/%s", root, e->d_name);
+        snprintf(path, sizeof path, "%s/nodes/%s", host_dir, e->d_name);
         if (e->d_name[0] != '.' && load_id(path) == id)
             id = 0;
     }

@@ -62,13 +62,13 @@ static bool credentials_have_changed(struct node_watch *w)
     return directory_has_changed(w->node->config.tls, &w->credentials_changed);
 }
 
-static void load_hints(struct book *book, const char *root)
+static void load_hints(struct book *book, const char *host_dir)
 {
     struct book *hints = book_new(book_cluster(book));
     struct why ignored;
     struct node n, saved;
     json_auto_t *json = NULL;
-    if (json_file_load(root, NODE_HINTS_FILE, &json, &ignored) == 0 &&
+    if (json_file_load(host_dir, NODE_HINTS_FILE, &json, &ignored) == 0 &&
         !book_merge_json(hints, json))
         for (uint32_t i = 0; book_get(hints, i, &n); i++)
             if (n.address[0] &&

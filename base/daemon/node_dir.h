@@ -31,7 +31,7 @@ struct node_config {
     char sockets[PATH_MAX]; /* A front end's directory for the sockets of attachments, or "". */
 };
 
-/* This address book in the host's root directory comes from qbd cluster reconnect. No key has
+/* This address book in the host directory comes from qbd cluster reconnect. No key has
  * vouched for it, so the daemons only try its addresses. */
 #define NODE_HINTS_FILE "hints.json"
 

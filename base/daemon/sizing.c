@@ -72,13 +72,14 @@ static struct resources read_cgroup(const char *dir)
 
 /* Applies the limits of a cgroup and its ancestors. A container may see only the topmost one. Any
  * cgroup but that of a daemon's systemd unit may hold the other daemons too. */
-static void apply_hierarchy(struct sizing_host *h, const char *root, const char *controllers,
+static void apply_hierarchy(struct sizing_host *h, const char *prefix, const char *controllers,
                             char *path)
 {
     for (;;) {
         char dir[PATH_MAX], *name = strrchr(path, '/');
         bool is_unit = name && strncmp(name, "/qbd-", 5) == 0 && strchr(name, '@');
-        if (snprintf(dir, sizeof dir, "%s/sys/fs/cgroup/%s%s", root, controllers, path) < PATH_MAX)
+        if (snprintf(dir, sizeof dir, "%s/sys/fs/cgroup/%s%s", prefix, controllers, path) <
+            PATH_MAX)
             lower(is_unit ? &h->own : &h->shared, read_cgroup(dir));
         if (!name)
             return;
@@ -86,15 +87,15 @@ static void apply_hierarchy(struct sizing_host *h, const char *root, const char 
     }
 }
 
-void sizing_apply_cgroups(struct sizing_host *h, const char *root)
+void sizing_apply_cgroups(struct sizing_host *h, const char *prefix)
 {
     char text[4 * PATH_MAX], *rest = text;
-    file_read_text(text, sizeof text, "%s/proc/self/cgroup", root);
+    file_read_text(text, sizeof text, "%s/proc/self/cgroup", prefix);
     for (char *line; (line = strsep(&rest, "\n"));) { /* A line is NUMBER:CONTROLLERS:PATH. */
         strsep(&line, ":");
         const char *controllers = strsep(&line, ":");
         if (line)
-            apply_hierarchy(h, root, controllers, line);
+            apply_hierarchy(h, prefix, controllers, line);
     }
     lower(&h->own, h->shared);
 }

@@ -24,9 +24,9 @@ struct sizing_host {
 /* Examines the host. `state_dir` is the directory of any daemon, and the replicas beside it count
  * as disks. With NULL, there are none. A limit that cannot be read does not apply. It blocks. */
 struct sizing_host sizing_examine(const char *state_dir);
-/* Lowers the resources to the limits of this process's cgroups, of version 1 or 2. `root` precedes
- * the paths in /proc and /sys, and is "" except in tests. */
-void sizing_apply_cgroups(struct sizing_host *h, const char *root);
+/* Lowers the resources to the limits of this process's cgroups, of version 1 or 2. `prefix`
+ * precedes the paths in /proc and /sys, and is "" except in tests. */
+void sizing_apply_cgroups(struct sizing_host *h, const char *prefix);
 void sizing_log(const struct sizing_host *h);
 
 /* The budgets are for the whole daemon. memory_bytes includes the other two. */

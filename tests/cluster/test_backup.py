@@ -142,7 +142,7 @@ def interruptions(r):
     for how in (signal.SIGINT, signal.SIGKILL):
         process = r.start("create", "db", r.target)
         wait_until("it has its snapshot", lambda: len(r.snapshots()) == 2)
-        require(not r.json("prune", r.target, "--keep", 9)["swept"], "a sweep ignored the lock")
+        require(not r.json("prune", r.target, "--keep", 9)["swept"], "a prune ignored the lock")
         if how == signal.SIGKILL:
             before.append(r.create()["name"])
             require(len(r.snapshots()) == 2, "a running backup has lost its snapshot")

@@ -14,7 +14,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     for (size_t i = 0; i < ARRAY_LEN(keys); i++) {
         struct digest name = seal_name(&keys[i], SEAL_OBJECT, &content);
         struct blob got;
-        if (unseal(&keys[i], SEAL_OBJECT, &name, &(struct blob){(uint8_t *)data, size}, 4096, &got))
+        if (seal_unwrap(&keys[i], SEAL_OBJECT, &name, &(struct blob){(uint8_t *)data, size}, 4096,
+                        &got))
             continue;
         MUST(got.len == content.len && memcmp(got.p, text, got.len) == 0);
         free(got.p);

@@ -171,8 +171,8 @@ static void shake_hands(struct connection *s, enum client who)
 }
 
 /* Encrypts `content` (at least one byte of it) and returns the length of the records. */
-static size_t seal(struct connection *s, uint8_t *record, size_t room, const uint8_t *content,
-                   size_t len)
+static size_t seal_wrap(struct connection *s, uint8_t *record, size_t room, const uint8_t *content,
+                        size_t len)
 {
     MUST(SSL_write(s->ssl, content, len ? (int)len : 1) > 0);
     return (size_t)BIO_read(SSL_get_wbio(s->ssl), record, (int)room);
@@ -187,23 +187,23 @@ static void take_step(struct connection *s, struct input *in)
     input_take(in, content, len);
     switch (what % STEPS) {
     case STEP_DATA:
-        len = seal(s, record, sizeof record, content, len);
+        len = seal_wrap(s, record, sizeof record, content, len);
         break;
     case STEP_PADDED_DATA:
         MUST(SSL_set_block_padding(s->ssl, 16u * how));
-        len = seal(s, record, sizeof record, content, len);
+        len = seal_wrap(s, record, sizeof record, content, len);
         break;
     case STEP_LONG_DATA:
-        len = seal(s, record, sizeof record, content, TLS_CONTENT_MAX - 300u * how);
+        len = seal_wrap(s, record, sizeof record, content, TLS_CONTENT_MAX - 300u * how);
         break;
     case STEP_KEY_UPDATE:
         if (SSL_version(s->ssl) == TLS1_3_VERSION)
             MUST(SSL_key_update(s->ssl,
                                 how & 1 ? SSL_KEY_UPDATE_REQUESTED : SSL_KEY_UPDATE_NOT_REQUESTED));
-        len = seal(s, record, sizeof record, content, len);
+        len = seal_wrap(s, record, sizeof record, content, len);
         break;
     case STEP_SPOILT:
-        len = seal(s, record, sizeof record, content, len);
+        len = seal_wrap(s, record, sizeof record, content, len);
         record[how % len] ^= (uint8_t)(1 << len % 8);
         s->forged = true;
         break;

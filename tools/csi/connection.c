@@ -44,7 +44,7 @@ static void stream_free(struct stream *s)
     free(s);
 }
 
-static void stream_close(struct stream *s)
+static void close_stream(struct stream *s)
 {
     list_remove(&s->link);
     s->connection = NULL;
@@ -268,7 +268,7 @@ static int on_stream_closed(nghttp2_session *session, int32_t id, uint32_t error
     struct stream *s = nghttp2_session_get_stream_user_data(session, id);
     if (s) {
         nghttp2_session_set_stream_user_data(session, id, NULL);
-        stream_close(s);
+        close_stream(s);
     }
     return 0;
 }
@@ -316,7 +316,7 @@ void grpc_connection_free(struct grpc_connection *c)
 {
     nghttp2_session_del(c->session); /* It does not report the streams as closed. */
     list_for_each_safe(link, &c->streams)
-        stream_close(container_of(link, struct stream, link));
+        close_stream(container_of(link, struct stream, link));
     free(c);
 }
 

@@ -127,17 +127,17 @@ static int renew_sockets(struct server *s, struct why *why)
 
 /* ---- calls ---- */
 
-struct grpc_job {
+struct handler_thread {
     struct grpc_call *call;
     int finished_fd;
 };
 
-static void *run_job(void *arg)
+static void *run_handler(void *arg)
 {
-    struct grpc_job job =
-        *(struct grpc_job *)arg; /* The original is freed together with the call. */
-    grpc_call_run(job.call);
-    if (write(job.finished_fd, &job.call, sizeof job.call) != sizeof job.call)
+    struct handler_thread thread =
+        *(struct handler_thread *)arg; /* The original is freed together with the call. */
+    grpc_call_run(thread.call);
+    if (write(thread.finished_fd, &thread.call, sizeof thread.call) != sizeof thread.call)
         abort();
     return NULL;
 }
@@ -150,9 +150,9 @@ static int start_call(void *user, struct grpc_call *call)
         return grpc_fail(call, GRPC_UNAVAILABLE, "the driver is stopping; try again");
     if (s->n_calls == GRPC_CALLS_MAX)
         return grpc_fail(call, GRPC_UNAVAILABLE, "%u calls are running; try again", s->n_calls);
-    struct grpc_job *job = grpc_alloc(call, sizeof *job);
-    *job = (struct grpc_job){call, s->finished[1]};
-    int err = thread_start(run_job, job);
+    struct handler_thread *thread = grpc_alloc(call, sizeof *thread);
+    *thread = (struct handler_thread){call, s->finished[1]};
+    int err = thread_start(run_handler, thread);
     if (err)
         return grpc_fail(call, GRPC_UNAVAILABLE, "cannot start a thread: %s", strerror(-err));
     s->n_calls++;

@@ -116,7 +116,7 @@ int csi_require_access(struct grpc_call *call, const Csi__V1__VolumeCapability *
 /* ---- ids ---- */
 
 /* Accepts only the shortest form, so that each volume has a single key for csi_lock(). */
-static uint64_t parse_decimal(const char *text, size_t len)
+static uint64_t parse_id(const char *text, size_t len)
 {
     char canonical[24];
     uint64_t id = strtoull(text, NULL, 10);
@@ -126,13 +126,13 @@ static uint64_t parse_decimal(const char *text, size_t len)
 
 uint64_t csi_volume_id_parse(const char *text)
 {
-    return parse_decimal(text, strlen(text));
+    return parse_id(text, strlen(text));
 }
 
 bool csi_snapshot_id_parse(const char *text, uint64_t *ret_volume, struct uuid *ret_snapshot)
 {
     const char *at = strchr(text, '@');
-    uint64_t volume = at ? parse_decimal(text, (size_t)(at - text)) : 0;
+    uint64_t volume = at ? parse_id(text, (size_t)(at - text)) : 0;
     struct uuid snapshot;
     if (!volume || !snapshot_id_parse(at + 1, &snapshot))
         return false;

@@ -239,7 +239,7 @@ const struct uuid *fake_book_cluster(const struct book *b)
 
 int fake_cluster_open(struct cluster_handle *c, const struct cluster_option *o, struct why *why)
 {
-    TEXT_SET(c->root, "/dev/null");
+    TEXT_SET(c->host_dir, "/dev/null");
     return 0;
 }
 

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The layers of a backup that need no cluster: maps, sealed objects, listings, locks and sweeps. */
+/* The layers of a backup that need no cluster: maps, sealed objects, listings, locks and garbage
+ * collection. */
 
 #include <semaphore.h>
 #include <stdlib.h>
@@ -105,19 +106,20 @@ TEST(damage_never_gives_other_content)
         const struct seal_keys *key = &keys[k];
         struct digest name = seal_name(key, SEAL_OBJECT, content);
         struct digest other = seal_name(&keys[(k + 1) % 3], SEAL_OBJECT, content);
-        struct blob stored = seal(key, content);
+        struct blob stored = seal_wrap(key, content);
         assert_false(digest_equal(&name, &other));
         assert_int_equal(memmem(stored.p, stored.len, "some data", 9) == NULL, key->is_keyed);
-        assert_null(unseal(key, SEAL_OBJECT, &name, &stored, content->len, &got));
+        assert_null(seal_unwrap(key, SEAL_OBJECT, &name, &stored, content->len, &got));
         free(got.p);
-        assert_non_null(unseal(key, SEAL_OBJECT, &name, &stored, content->len - 1, &got));
-        assert_non_null(unseal(key, SEAL_OBJECT, &other, &stored, 99, &got));
-        assert_non_null(unseal(&keys[(k + 1) % 3], SEAL_OBJECT, &other, &stored, 99, &got));
-        assert_true(!key->is_keyed || unseal(key, SEAL_MANIFEST, &name, &stored, 99, &got));
+        assert_non_null(seal_unwrap(key, SEAL_OBJECT, &name, &stored, content->len - 1, &got));
+        assert_non_null(seal_unwrap(key, SEAL_OBJECT, &other, &stored, 99, &got));
+        assert_non_null(seal_unwrap(&keys[(k + 1) % 3], SEAL_OBJECT, &other, &stored, 99, &got));
+        assert_true(!key->is_keyed || seal_unwrap(key, SEAL_MANIFEST, &name, &stored, 99, &got));
         for (size_t i = 0; i < stored.len; i++) {
-            assert_non_null(unseal(key, SEAL_OBJECT, &name, &(struct blob){stored.p, i}, 99, &got));
+            assert_non_null(
+                seal_unwrap(key, SEAL_OBJECT, &name, &(struct blob){stored.p, i}, 99, &got));
             stored.p[i] ^= 1;
-            if (!unseal(key, SEAL_OBJECT, &name, &stored, 99, &got)) {
+            if (!seal_unwrap(key, SEAL_OBJECT, &name, &stored, 99, &got)) {
                 assert_memory_equal(got.p, content->p, content->len);
                 free(got.p);
             }
@@ -167,7 +169,7 @@ TEST(a_doubtful_listing_is_refused)
     assert_int_equal(n, 1);
 }
 
-/* ---- locks and sweeps ---- */
+/* ---- locks and garbage collection ---- */
 
 static char dir[32];
 static struct repo repo;
@@ -208,7 +210,7 @@ static bool exists(const char *key)
 static struct digest put_object(const struct blob *content)
 {
     struct digest name = seal_name(&repo.keys, SEAL_OBJECT, content);
-    struct blob stored = seal(&repo.keys, content);
+    struct blob stored = seal_wrap(&repo.keys, content);
     assert_int_equal(repo_put_object(&lineage, &name, &stored, &why), 0);
     free(stored.p);
     return name;
@@ -219,38 +221,38 @@ static struct repo_key object_key(const struct digest *name)
     return repo_key(&lineage, REPO_OBJECTS, HEX(*name).s);
 }
 
-static enum sweep_result sweep(void)
+static enum gc_result collect(void)
 {
-    return prune_sweep(&lineage, &(struct backups){0}, true, &(uint64_t){0}, &why);
+    return prune_collect_garbage(&lineage, &(struct backups){0}, true, &(uint64_t){0}, &why);
 }
 
-TEST(a_sweep_respects_running_commands_only, WITH(open_repo, remove_repo))
+TEST(a_garbage_collection_respects_running_commands_only, WITH(open_repo, remove_repo))
 {
     struct repo_key remote =
         repo_key(&lineage, "locks/write.", "0000000000000001.0000000000000002.3");
     struct digest garbage = put_object(TEXT("garbage"));
     struct lock lock, of_another_volume;
     touch(remote.s, 0);
-    assert_int_equal(sweep(), SWEEP_SKIPPED);
+    assert_int_equal(collect(), GC_SKIPPED);
     touch(remote.s, 2 * LOCK_EXPIRY_S);
     assert_int_equal(lock_take(&lock, &lineage, LOCK_WRITER, &why), 0);
     assert_false(exists(remote.s));
-    assert_int_equal(sweep(), SWEEP_SKIPPED);
+    assert_int_equal(collect(), GC_SKIPPED);
     touch(lock.key, 2 * LOCK_EXPIRY_S);
     assert_int_equal(lock_confirm(&lock, &why), 0);
-    assert_int_equal(sweep(), SWEEP_SKIPPED);
+    assert_int_equal(collect(), GC_SKIPPED);
     assert_true(exists(object_key(&garbage).s));
     lock_release(&lock);
 
     touch(remote.s, -100 * LOCK_EXPIRY_S);
     assert_int_equal(
         lock_take(&of_another_volume, &(struct lineage){.repo = &repo}, LOCK_WRITER, &why), 0);
-    assert_int_equal(sweep(), SWEEP_DONE);
+    assert_int_equal(collect(), GC_DONE);
     assert_false(exists(object_key(&garbage).s));
     lock_release(&of_another_volume);
 }
 
-TEST(a_sweep_removes_only_what_is_known_to_be_garbage, WITH(open_repo, remove_repo))
+TEST(a_garbage_collection_removes_only_what_is_known_to_be_garbage, WITH(open_repo, remove_repo))
 {
 #define UNFINISHED \
     repo_key(&lineage, REPO_OBJECTS, TARGET_UNFINISHED "00000000000000000000000000000001").s
@@ -264,15 +266,15 @@ TEST(a_sweep_removes_only_what_is_known_to_be_garbage, WITH(open_repo, remove_re
     touch("objects/notes.txt", 0);
 
     assert_int_equal(unlink(path_of(object_key(&ref.map).s)), 0);
-    assert_int_equal(sweep(), SWEEP_FAILED);
+    assert_int_equal(collect(), GC_FAILED);
     assert_true(exists(object_key(&p.name).s) && exists(UNFINISHED));
 
     put_object(&map);
-    assert_int_equal(sweep(), SWEEP_DONE);
+    assert_int_equal(collect(), GC_DONE);
     assert_true(exists(object_key(&p.name).s) && !exists(UNFINISHED));
 
     assert_int_equal(repo_remove_backup(&repo, &b, &why), 0);
-    assert_int_equal(sweep(), SWEEP_DONE);
+    assert_int_equal(collect(), GC_DONE);
     assert_false(exists(object_key(&p.name).s) || exists(object_key(&ref.map).s));
     assert_true(exists("objects/notes.txt"));
     free(map.p);

@@ -181,8 +181,8 @@ static void run_create(void)
 
 static void run_prune(void)
 {
-    bool is_swept = prune() && strstr(world_output, "\"swept\": true");
-    REQUIRE(is_swept || plan.fault != FAULT_FULL);
+    bool is_collected = prune() && strstr(world_output, "\"swept\": true");
+    REQUIRE(is_collected || plan.fault != FAULT_FULL);
 }
 
 static void run_all(void)
@@ -369,7 +369,7 @@ static void back_up_old_data_after_a_long_time(void)
     made |= 1u << newest();
 }
 
-TEST(a_stalled_sweep_removes_nothing_that_a_later_backup_needs)
+TEST(a_stalled_garbage_collection_removes_nothing_that_a_later_backup_needs)
 {
     struct plan with = {.fault = FAULT_INTERLUDE, .interlude = back_up_old_data_after_a_long_time};
     make_three_backups();
@@ -385,7 +385,7 @@ static struct file *last_object(void)
     return f;
 }
 
-TEST(a_corrupt_map_stops_the_sweep_only_for_a_day)
+TEST(a_corrupt_map_stops_the_garbage_collection_only_for_a_day)
 {
     make_three_backups();
     struct file *map = last_object();

@@ -72,11 +72,11 @@ static int set_up(void **state)
                          .role = "storage",
                          .ip = "127.0.0.1",
                          .fixed_address = true};
-    assert_int_equal(host_set_root(&host, mkdtemp(root), &why), 0);
+    assert_int_equal(host_set_dir(&host, mkdtemp(root), &why), 0);
     assert_int_equal(credentials_found(&host, PKI_DAY_S, &why), 0);
     for (unsigned i = 0; i < MANAGERS; i++)
         books[i] = first_book();
-    assert_int_equal(book_save(host.root, books[0], &why), 0);
+    assert_int_equal(book_save(host.dir, books[0], &why), 0);
     book_merge(books[0], &invented);
     book_remove(books[2], &thief.identity);
     running = "abc";
@@ -87,7 +87,7 @@ static int tear_down(void **state)
 {
     for (unsigned i = 0; i < MANAGERS; i++)
         book_free(books[i]);
-    return file_remove_tree(host.root);
+    return file_remove_tree(host.dir);
 }
 
 static bool files_admit(char letter)
@@ -102,7 +102,7 @@ static bool files_admit(char letter)
 static void refresh(const char *role, const char *managers)
 {
     struct cluster_handle c = {.book = host_book(&host)};
-    snprintf(c.root, sizeof c.root, "%s", host.root);
+    snprintf(c.host_dir, sizeof c.host_dir, "%s", host.dir);
     TEXT_SET(c.role, role);
     running = managers;
     cluster_refresh(&c);

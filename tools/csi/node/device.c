@@ -53,7 +53,7 @@ struct mapping device_top(const struct attachment *a)
 {
     struct mapping m = {0};
     if (!a->is_encrypted)
-        return (struct mapping){.device = device_path(a),
+        return (struct mapping){.device = attachment_device(a),
                                 .size_bytes = nbd_device_size_bytes(a->index)};
     mapping_find(a->index, &m);
     return m;
@@ -97,7 +97,7 @@ int device_ask_size(struct devices *d, uint64_t volume_id, uint64_t *ret_bytes)
 static int run_qbd(const struct devices *d, const char *command, const struct attachment *a,
                    const char *option, struct why *why)
 {
-    const char *argv[] = {d->qbd, command, a->volume, "--root", d->cluster.root, option, NULL};
+    const char *argv[] = {d->qbd, command, a->volume, "--root", d->cluster.host_dir, option, NULL};
     return program_run(argv, why) == 0 ? 0 : -1;
 }
 
@@ -176,7 +176,8 @@ enum device_result device_attach(struct devices *d, struct attachment *a, struct
     snprintf(a->volume, sizeof a->volume, "csi-%" PRIu64, a->id);
     if (reserve(d, a, why) < 0)
         return DEVICE_FAILED;
-    if (connect_device(d, a, why) == 0 && device_set_read_only(device_path(a), false, why) == 0)
+    if (connect_device(d, a, why) == 0 &&
+        device_set_read_only(attachment_device(a), false, why) == 0)
         return DEVICE_DONE;
     bool is_denied = was_denied(d, a);
     /* The kernel refuses a free device while a process has it open. The next call takes another. */
@@ -219,13 +220,13 @@ static bool disconnect_if_unused(const struct attachment *a, struct why *why)
     int rc = -EBUSY;
     for (unsigned i = 0; rc == -EBUSY && i < CLOSE_ATTEMPTS; i++) {
         sleep_ms(i ? CLOSE_RETRY_MS : 0);
-        int fd = open(device_path(a).s, O_RDONLY | O_CLOEXEC);
+        int fd = open(attachment_device(a).s, O_RDONLY | O_CLOEXEC);
         rc = fd < 0 ? -errno : nbd_driver_disconnect_unused(&driver, a->index, fd);
     }
     nbd_driver_close(&driver);
     if (rc < 0)
         because(why, "cannot disconnect %s: %s; see losetup and fuser on the node",
-                device_path(a).s, strerror(-rc));
+                attachment_device(a).s, strerror(-rc));
     return rc == 0;
 }
 
@@ -233,7 +234,7 @@ enum device_result device_detach(struct devices *d, const struct attachment *a, 
 {
     struct why ignored;
     bool has_device = attachment_has_device(&d->cluster, a);
-    struct mapping top = {.device = device_path(a)};
+    struct mapping top = {.device = attachment_device(a)};
     bool has_mapping = has_device && mapping_find(a->index, &top);
     enum device_result result = has_device ? flush(a, top.device, why) : DEVICE_DONE;
     if (result != DEVICE_DONE)
@@ -242,7 +243,7 @@ enum device_result device_detach(struct devices *d, const struct attachment *a, 
         return DEVICE_BUSY;
     /* The kernel would keep the flag for the next user of this number. */
     if (a->is_raw && (has_device || !nbd_device_is_attached(a->index)))
-        (void)!device_set_read_only(device_path(a), false, &ignored);
+        (void)!device_set_read_only(attachment_device(a), false, &ignored);
     if (device_is_usable(d, a) && !disconnect_if_unused(a, why))
         return DEVICE_BUSY;
     return disconnect(d, a, why) < 0 ? DEVICE_FAILED : DEVICE_DONE;
@@ -261,7 +262,7 @@ static bool supervise_device(const struct devices *d, const struct attachment *a
         err = because(&why,
                       "%s returns I/O errors, because this node has lost the volume; delete the "
                       "pods that use it",
-                      device_path(a).s);
+                      attachment_device(a).s);
     if (!err || !may_log)
         return true;
     log_error("volume %" PRIu64 ": %s", a->id, why.text);
@@ -315,7 +316,7 @@ static int forget_leftovers(struct devices *d, struct why *why)
 
 int devices_start(struct devices *d, const struct cluster_option *o, struct why *why)
 {
-    if (cluster_open(&d->cluster, o, why) < 0 || find_program(NULL, "qbd", d->qbd, why) < 0)
+    if (cluster_open(&d->cluster, o, why) < 0 || program_find(NULL, "qbd", d->qbd, why) < 0)
         return -1;
     unsetenv("NOTIFY_SOCKET"); /* qbd attach would then wait for a front end without a limit. */
     /* cryptsetup would wait forever for the host's udev, which is in another IPC namespace. */

@@ -213,7 +213,7 @@ static int await_size(const struct node_volume *v, uint64_t required_bytes)
     return node_fail(v, GRPC_UNAVAILABLE,
                      "%s has not yet grown to %" PRIu64 " bytes; if this "
                      "persists, run qbd status",
-                     device_path(&v->attachment).s, required_bytes);
+                     attachment_device(&v->attachment).s, required_bytes);
 }
 
 static int expand(struct grpc_call *call, const Csi__V1__NodeExpandVolumeRequest *request,

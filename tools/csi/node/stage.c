@@ -56,7 +56,7 @@ static int take_down(struct node_volume *v)
     if (result != DEVICE_DONE)
         return node_fail(v, result == DEVICE_BUSY ? GRPC_FAILED_PRECONDITION : GRPC_INTERNAL, "%s",
                          why.text);
-    log_info("volume %" PRIu64 " was unstaged, and %s was detached", v->id, device_path(a).s);
+    log_info("volume %" PRIu64 " was unstaged, and %s was detached", v->id, attachment_device(a).s);
     v->is_attached = v->is_staged = false;
     return read_mounts_again(v);
 }
@@ -124,7 +124,7 @@ static int attach(struct node_volume *v, const struct attachment *wanted)
     if (result != DEVICE_DONE)
         return node_fail(v, GRPC_UNAVAILABLE, "%s", why.text);
     v->is_attached = v->is_staged = true;
-    log_info("volume %" PRIu64 " is attached as %s", v->id, device_path(&v->attachment).s);
+    log_info("volume %" PRIu64 " is attached as %s", v->id, attachment_device(&v->attachment).s);
     return 0;
 }
 
@@ -209,7 +209,7 @@ static int find_data(void *user, uint64_t region, uint32_t n_blocks, uint64_t *b
 static const char *prepare(const struct node_volume *v, const char *type, bool read_only)
 {
     const struct attachment *a = &v->attachment;
-    struct device_path device = device_top(a).device, below = device_path(a);
+    struct device_path device = device_top(a).device, below = attachment_device(a);
     char identity[NBD_BACKEND_BYTES];
     struct export_spec spec = luks_export(&v->devices->cluster, a);
     struct export_link link = {.spec = &spec};

@@ -30,16 +30,16 @@ enum { OPTION_ROOT = 0x7000 };
 static const struct argp_option options[] = {
     {"dir", 'd', "DIR", 0, "Use the local cluster in DIR (default: $QBD_DIR)", 0},
     {"root", OPTION_ROOT, "DIR", 0,
-     "Use DIR for this host's files (default: $QBD_ROOT, or " CLUSTER_ROOT_DEFAULT ")", 0},
+     "Use DIR for this host's files (default: $QBD_ROOT, or " HOST_DIR_DEFAULT ")", 0},
     {0},
 };
 
 static struct cluster_option default_option(void)
 {
-    const char *dir = getenv("QBD_DIR"), *root = getenv("QBD_ROOT");
+    const char *dir = getenv("QBD_DIR"), *host_dir = getenv("QBD_ROOT");
     if (dir && *dir)
-        return (struct cluster_option){.root = dir, .local = true};
-    return (struct cluster_option){.root = root && *root ? root : CLUSTER_ROOT_DEFAULT};
+        return (struct cluster_option){.host_dir = dir, .local = true};
+    return (struct cluster_option){.host_dir = host_dir && *host_dir ? host_dir : HOST_DIR_DEFAULT};
 }
 
 static error_t parse(int key, char *arg, struct argp_state *state)
@@ -49,7 +49,7 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         return ARGP_ERR_UNKNOWN;
     if (!*arg || (o->given && o->local != (key == 'd')))
         usage_error(state, "specify the cluster with either --dir DIR or --root DIR");
-    *o = (struct cluster_option){.root = arg, .local = key == 'd', .given = true};
+    *o = (struct cluster_option){.host_dir = arg, .local = key == 'd', .given = true};
     return 0;
 }
 
@@ -69,62 +69,62 @@ error_t cluster_option_parse(int key, const char *arg, struct argp_state *state,
     return 0;
 }
 
-/* ---- the root directory ---- */
+/* ---- the host directory ---- */
 
 static int no_cluster(const struct cluster_option *o, struct why *why)
 {
     if (o->local)
         return because(why, "%s contains no local cluster; create one with qbd local start",
-                       o->root);
+                       o->host_dir);
     return because(why,
                    "this host is not in a cluster, because %s/host.json does not exist; run qbd "
                    "cluster init or qbd cluster join, or name a local cluster with --dir DIR",
-                   o->root);
+                   o->host_dir);
 }
 
 /* The addresses and pids in a copy of a local cluster belong to the original's daemons. */
-static int check_place(const char *root, const char *original, struct why *why)
+static int check_place(const char *host_dir, const char *original, struct why *why)
 {
     struct stat here, there;
-    if (stat(root, &here) == 0 && stat(original, &there) == 0 && here.st_dev == there.st_dev &&
+    if (stat(host_dir, &here) == 0 && stat(original, &there) == 0 && here.st_dev == there.st_dev &&
         here.st_ino == there.st_ino)
         return 0;
     return because(why,
                    "%s was copied or moved, but a local cluster works only in its original "
                    "directory, %s",
-                   root, original);
+                   host_dir, original);
 }
 
 static int load_host(struct cluster_handle *c, const struct cluster_option *o, struct why *why)
 {
     struct uuid id;
     json_t *json = NULL;
-    if (!realpath(o->root, c->root))
+    if (!realpath(o->host_dir, c->host_dir))
         return errno == ENOENT ? no_cluster(o, why)
-                               : because(why, "cannot access %s: %s", o->root, strerror(errno));
-    int load_err = json_file_load(c->root, "host.json", &json, why);
+                               : because(why, "cannot access %s: %s", o->host_dir, strerror(errno));
+    int load_err = json_file_load(c->host_dir, "host.json", &json, why);
     if (load_err)
         return load_err == -ENOENT ? no_cluster(o, why) : -1;
     TEXT_SET(c->host, json_text_or(json, "host", ""));
     TEXT_SET(c->role, json_text_or(json, "role", ""));
-    int err = check_place(c->root, json_text_or(json, "directory", c->root), why);
+    int err = check_place(c->host_dir, json_text_or(json, "directory", c->host_dir), why);
     if (!err && uuid_parse(json_text_or(json, "cluster", ""), &id) < 0)
-        err = because(why, "%s/host.json is damaged: it does not name a cluster", c->root);
+        err = because(why, "%s/host.json is damaged: it does not name a cluster", c->host_dir);
     if (!err)
         c->book = book_new(&id);
     json_decref(json);
     return err;
 }
 
-int cluster_load_books(const char *root, struct book *book, struct why *why)
+int cluster_load_books(const char *host_dir, struct book *book, struct why *why)
 {
     struct why ignored;
     char path[PATH_MAX + NAME_MAX + 16];
-    bool loaded = book_load(root, book, why) == 0;
-    snprintf(path, sizeof path, "%s/nodes", root);
+    bool loaded = book_load(host_dir, book, why) == 0;
+    snprintf(path, sizeof path, "%s/nodes", host_dir);
     DIR *dir = opendir(path);
     for (const struct dirent *e; dir && (e = readdir(dir));) {
-        snprintf(path, sizeof path, "%s/nodes/%s", root, e->d_name);
+        snprintf(path, sizeof path, "%s/nodes/%s", host_dir, e->d_name);
         loaded |= e->d_name[0] != '.' && book_load(path, book, &ignored) == 0;
     }
     if (dir)
@@ -135,14 +135,14 @@ int cluster_load_books(const char *root, struct book *book, struct why *why)
 int cluster_open(struct cluster_handle *c, const struct cluster_option *o, struct why *why)
 {
     *c = (struct cluster_handle){.local = o->local};
-    if (load_host(c, o, why) < 0 || cluster_load_books(c->root, c->book, why) < 0) {
+    if (load_host(c, o, why) < 0 || cluster_load_books(c->host_dir, c->book, why) < 0) {
         cluster_close(c);
         return -1;
     }
     if (o->given)
         snprintf(c->option, sizeof c->option, " --%s %.1000s", o->local ? "dir" : "root",
-                 shell_word(c->root).s);
-    snprintf(c->tls, sizeof c->tls, "%s/tls", c->root);
+                 shell_word(c->host_dir).s);
+    snprintf(c->tls, sizeof c->tls, "%s/tls", c->host_dir);
     stream_use_tls(c->tls);
     c->api = (struct api_client){.book = c->book, .tls_dir = c->tls, .wait_ms = API_CLIENT_WAIT_MS};
     return 0;
@@ -160,12 +160,12 @@ void cluster_refresh(struct cluster_handle *c)
 {
     struct why ignored;
     uint64_t before = book_digest(c->book);
-    cluster_load_books(c->root, c->book, &ignored);
+    cluster_load_books(c->host_dir, c->book, &ignored);
     book_refresh(c->book, NULL, c->tls, &ignored);
     /* R4: the daemons of a storage host believe this file, and the managers may be fewer than half
      * of the hosts. */
     if (strcmp(c->role, "client") == 0 && book_digest(c->book) != before)
-        (void)!book_save(c->root, c->book, &ignored);
+        (void)!book_save(c->host_dir, c->book, &ignored);
 }
 
 /* The book may lack the removal of a manager's host. A daemon that serves proves nothing, because
@@ -174,7 +174,7 @@ static int confirm_managers(struct cluster_handle *c, struct why *why)
 {
     if (strcmp(c->role, "client") == 0)
         return book_refresh(c->book, NULL, c->tls, why);
-    return book_refresh_from_hosts(c->book, c->host, minority_in_force(c->root) != 0, why);
+    return book_refresh_from_hosts(c->book, c->host, minority_in_force(c->host_dir) != 0, why);
 }
 
 json_t *cluster_call(struct cluster_handle *c, const char *method, json_t *body, struct why *why,

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A command's access to the cluster. All that it needs is in the host's root directory:
+/* A command's access to the cluster. All that it needs is in the host directory:
  *
  *   host.json    the cluster's id, and the name and role of this host
  *   book.json    the address book of the qbd command
@@ -16,14 +16,12 @@
 #include "tools/qbd/admin/api_client.h"
 #include "tools/qbd/admin/client.h"
 
-#define CLUSTER_ROOT_DEFAULT "/var/lib/qbd"
-
 /* The options --root and --dir. A command uses cluster_option_children as the children of its argp,
  * and calls cluster_option_parse() in the default case of its parser. */
 struct cluster_option {
-    const char *root; /* From an option, QBD_DIR, QBD_ROOT or the default, in that order. */
-    bool local;       /* It came from --dir or QBD_DIR. */
-    bool given;       /* It came from an option. */
+    const char *host_dir; /* From an option, QBD_DIR, QBD_ROOT or the default, in that order. */
+    bool local;           /* It came from --dir or QBD_DIR. */
+    bool given;           /* It came from an option. */
 };
 extern const struct argp_child cluster_option_children[];
 /* Exits with a usage error if `key` is an argument. */
@@ -32,8 +30,8 @@ error_t cluster_option_parse(int key, const char *arg, struct argp_state *state,
 
 /* It must not be moved or copied while it is open. */
 struct cluster_handle {
-    char root[PATH_MAX];    /* Absolute. */
-    char tls[PATH_MAX + 8]; /* The directory with the credentials. */
+    char host_dir[PATH_MAX]; /* Absolute. */
+    char tls[PATH_MAX + 8];  /* The directory with the credentials. */
     char host[NAME_MAX_BYTES], role[NAME_MAX_BYTES];
     char option[WHY_MAX]; /* " --dir DIR", " --root DIR" or "", to append to suggested commands. */
     bool local;
@@ -41,13 +39,13 @@ struct cluster_handle {
     struct api_client api;
 };
 
-/* Reads the root directory, and selects the credentials of stream.h. It contacts no daemon. */
+/* Reads the host directory, and selects the credentials of stream.h. It contacts no daemon. */
 MUST_USE int cluster_open(struct cluster_handle *c, const struct cluster_option *option,
                           struct why *why);
 void cluster_close(struct cluster_handle *c); /* It is safe after a failed cluster_open(). */
-/* Merges the address books below a root. They hold only hints, so it fails only if none is
- * readable. */
-int cluster_load_books(const char *root, struct book *book, struct why *why);
+/* Merges the address books below a host directory. They hold only hints, so it fails only if none
+ * is readable. */
+int cluster_load_books(const char *host_dir, struct book *book, struct why *why);
 /* Updates the book from this host's files and from the managers. Only a client host saves it. */
 void cluster_refresh(struct cluster_handle *c);
 

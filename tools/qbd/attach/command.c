@@ -312,7 +312,7 @@ static int choose_device(struct attach_command *c, struct why *why)
     for (const char *user; !err && (user = device_user(c, all, n, is_demanded)); a->index = next++)
         if (is_demanded)
             err = because(why, "%s is in use by %s; choose another device, or detach it first",
-                          device_path(a).s, user);
+                          attachment_device(a).s, user);
     free(all);
     return err;
 }
@@ -353,7 +353,7 @@ static int check_existing(const struct attach_command *c, struct why *why)
     if (attachment_has_device(&c->cluster, a) &&
         (needs_token(c) || (args->index != ATTACHMENT_NO_DEVICE && args->index != a->index)))
         return because(why, "%s is already attached as %s; detach it first", args->volume,
-                       device_path(a).s);
+                       attachment_device(a).s);
     if (args->socket && a->socket[0] && (needs_token(c) || changes_socket(args, a)))
         return because(why, "%s is already attached as %s; stop its clients and detach it first",
                        args->volume, frontend_path(&c->frontend, a->socket).s);
@@ -442,7 +442,7 @@ static int free_name(struct attach_command *c, struct why *why)
         return because(why,
                        "this host has attached an earlier volume under the name %s, which does not "
                        "answer; detach %s first",
-                       a->volume, device_path(a).s);
+                       a->volume, attachment_device(a).s);
     if (detach_attachment(&c->cluster, a, false, &cause) < 0)
         return because(
             why,
@@ -671,7 +671,7 @@ static void announce(const struct attach_command *c)
 /* The kernel reads the partition table at the first open. udev does that too, but only later. */
 static void scan_partitions(const struct attachment *a)
 {
-    int fd = open(device_path(a).s, O_RDONLY | O_CLOEXEC);
+    int fd = open(attachment_device(a).s, O_RDONLY | O_CLOEXEC);
     if (fd < 0)
         return;
     if (a->is_guest)
@@ -683,7 +683,7 @@ static void scan_partitions(const struct attachment *a)
  * mapping would inherit it. */
 static void clear_read_only(const struct attachment *a)
 {
-    int fd = open(device_path(a).s, O_RDONLY | O_CLOEXEC);
+    int fd = open(attachment_device(a).s, O_RDONLY | O_CLOEXEC);
     if (fd < 0)
         return;
     ioctl(fd, BLKROSET, &(int){0});

@@ -335,7 +335,7 @@ static int detach_unknown_device(const struct cluster_handle *c, const struct de
         return because(why,
                        "%s/attach has no attachment for /dev/nbd%u; name its cluster with --dir or "
                        "--root, or use --force",
-                       c->root, (unsigned)a->index);
+                       c->host_dir, (unsigned)a->index);
     return disconnect(c, a->index, a->force, false, why);
 }
 

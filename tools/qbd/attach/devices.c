@@ -188,9 +188,9 @@ static int leave_caller(const struct device_service *s, struct why *why)
         (void)!program_run(
             (const char *[]){"systemctl", "start", "--no-block", "qbd-shutdown.service", NULL},
             &ignored);
-    snprintf(path, sizeof path, "%s/logs", s->cluster.root);
+    snprintf(path, sizeof path, "%s/logs", s->cluster.host_dir);
     mkdir(path, 0750);
-    snprintf(path, sizeof path, "%s/logs/devices.log", s->cluster.root);
+    snprintf(path, sizeof path, "%s/logs/devices.log", s->cluster.host_dir);
     if (daemon(0, 0) < 0)
         return because(why, "cannot continue in the background: %s", strerror(errno));
     int log = open(path, O_WRONLY | O_CREAT | O_APPEND | O_NOFOLLOW | O_CLOEXEC, 0644);
@@ -234,14 +234,14 @@ static bool is_needed(const struct device_service *s, unsigned flags)
     return !s->background || (!(flags & reasons_to_end) && now_ms() - s->needed_ms < IDLE_MS);
 }
 
-/* Opens ROOT/attach, which holds the flags, at the start and after it was deleted. */
+/* Opens HOST_DIR/attach, which holds the flags, at the start and after it was deleted. */
 static int open_directory(struct device_service *s, struct why *why)
 {
     struct stat st;
     if (fstat(s->dir, &st) == 0 && st.st_nlink > 0)
         return 0;
-    if (s->dir >= 0 && s->n_workers == 0) /* The whole root directory may be about to go. */
-        return because(why, "stopping, because %s/attach was deleted", s->cluster.root);
+    if (s->dir >= 0 && s->n_workers == 0) /* The whole host directory may be about to go. */
+        return because(why, "stopping, because %s/attach was deleted", s->cluster.host_dir);
     int dir = keeper_open(&s->cluster);
     if (dir < 0) {
         int lock = attachment_lock(&s->cluster, why); /* It creates the directory. */

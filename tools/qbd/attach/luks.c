@@ -149,10 +149,10 @@ static enum luks_result require_header(const struct luks_request *r, bool read_o
     enum luks_result result = LUKS_REFUSED;
     char first[BLOCK_SIZE];
     errno = EIO; /* A short read sets none. */
-    int fd = open(device_path(a).s, (may_format ? O_RDWR : O_RDONLY) | O_EXCL | O_CLOEXEC);
+    int fd = open(attachment_device(a).s, (may_format ? O_RDWR : O_RDONLY) | O_EXCL | O_CLOEXEC);
     if (fd < 0 || pread(fd, first, sizeof first, 0) != sizeof first) {
         because(why, "cannot read the LUKS header of %s: %s; see qbd status and lsblk %s",
-                a->volume, strerror(errno), device_path(a).s);
+                a->volume, strerror(errno), attachment_device(a).s);
         result = LUKS_FAILED;
     } else if (memcmp(first, LUKS_MAGIC, strlen(LUKS_MAGIC)) == 0) {
         result = LUKS_OPEN;
@@ -169,7 +169,7 @@ static enum luks_result require_header(const struct luks_request *r, bool read_o
 enum luks_result luks_open(const struct luks_request *r, struct why *why)
 {
     const struct attachment *a = r->attachment;
-    struct device_path device = device_path(a);
+    struct device_path device = attachment_device(a);
     struct mapping_path path = mapping_path(a);
     struct mapping m;
     struct why cause;

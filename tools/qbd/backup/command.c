@@ -322,7 +322,7 @@ static json_t *describe_chosen(const struct choice *c)
 
 /* ---- list and verify ---- */
 
-static void print_table(json_t *rows)
+static void print_backups(json_t *rows)
 {
     static const struct column columns[] = {{"BACKUP", "name"},      {"CLUSTER", "cluster"},
                                             {"TAKEN", "created_at"}, {"SIZE", "size_bytes"},
@@ -359,7 +359,7 @@ static int list_chosen(struct invocation *in, struct choice *c)
     if (in->option[VERB_JSON])
         output_json(rows);
     else
-        print_table(rows);
+        print_backups(rows);
     if (unreadable)
         return because(&in->why, "the backup %s cannot be read: %s", label(unreadable).s,
                        unreadable->damage);
@@ -515,18 +515,19 @@ static void add_named_lineage(struct choice *c, const char *pattern)
 }
 
 /* A problem with one volume does not stop the others. in->why gets the worst problem. */
-static enum sweep_result sweep_all(struct invocation *in, struct choice *c, uint64_t *freed_bytes)
+static enum gc_result collect_garbage(struct invocation *in, struct choice *c,
+                                      uint64_t *freed_bytes)
 {
-    enum sweep_result worst = SWEEP_DONE;
+    enum gc_result worst = GC_DONE;
     struct why why;
     if (!in->argument[1] && repo_list_lineages(&c->repo, REPO_OBJECTS, &c->lineages, &in->why) < 0)
-        return SWEEP_FAILED;
+        return GC_FAILED;
     for (size_t i = 0; i < c->lineages.n; i++) {
         struct lineage l = {&c->repo, c->lineages.tag[i]};
         if (task_check(&in->why) < 0)
-            return SWEEP_FAILED;
-        enum sweep_result result =
-            prune_sweep(&l, &c->list, in->option[VERB_FORCE], freed_bytes, &why);
+            return GC_FAILED;
+        enum gc_result result =
+            prune_collect_garbage(&l, &c->list, in->option[VERB_FORCE], freed_bytes, &why);
         if (result > worst) {
             worst = result;
             in->why = why;
@@ -555,23 +556,23 @@ static json_t *describe_kept(const struct choice *c)
                      (json_int_t)c->verification.read_bytes);
 }
 
-static int sweep_and_report(struct invocation *in, struct choice *c, json_t *deleted)
+static int collect_and_report(struct invocation *in, struct choice *c, json_t *deleted)
 {
     uint64_t freed_bytes = 0;
     json_t *o = keep(in, describe_kept(c));
-    enum sweep_result result = sweep_all(in, c, &freed_bytes);
+    enum gc_result result = collect_garbage(in, c, &freed_bytes);
     size_t n = json_array_size(deleted), n_damaged = json_array_size(json_object_get(o, "damaged"));
-    json_t *error = result == SWEEP_DONE ? json_null() : json_lossy_string(in->why.text);
+    json_t *error = result == GC_DONE ? json_null() : json_lossy_string(in->why.text);
     json_object_update_new(o, json_pack("{s:O, s:b, s:o, s:I}", "deleted", deleted, "swept",
-                                        result == SWEEP_DONE, "sweep_error", error, "freed_bytes",
+                                        result == GC_DONE, "sweep_error", error, "freed_bytes",
                                         (json_int_t)freed_bytes));
-    if (result == SWEEP_FAILED) {
+    if (result == GC_FAILED) {
         if (in->option[VERB_JSON])
             output_json(o);
         return why_append(&in->why, "%zu backup%s deleted, but not all unused space was freed", n,
                           n == 1 ? " was" : "s were");
     }
-    if (result == SWEEP_SKIPPED)
+    if (result == GC_SKIPPED)
         fprintf(stderr, "%s: warning: unused space is left for a later prune, because %s\n",
                 in->name, in->why.text);
     if (n_damaged > 0)
@@ -595,7 +596,7 @@ static int prune_chosen(struct invocation *in, struct choice *c)
         return why_append(&in->why, "nothing was deleted");
     if (confirm_loss(in, c) < 0 || check_kept(in, c) < 0 || delete_expired(in, c, deleted) < 0)
         return -1;
-    return sweep_and_report(in, c, deleted);
+    return collect_and_report(in, c, deleted);
 }
 
 static int prune(struct invocation *in)

@@ -32,7 +32,8 @@ struct region_work {
     uint64_t wanted[MAP_WORDS];     /* The blocks to read. */
 };
 
-/* `old` is NULL or an object of the parent, which no sweep removes. Equal content keeps its name.
+/* `old` is NULL or an object of the parent, which no garbage collection removes. Equal content
+ * keeps its name.
  */
 static struct digest choose_name(const struct copy_out *c, const struct blob *content,
                                  const struct digest *old)
@@ -47,7 +48,7 @@ static int store_pack(struct region_work *w, struct pack *p, struct why *why)
     struct backing_up *b = w->b;
     const struct seal_keys *keys = &b->c->lineage->repo->keys;
     struct blob content = {w->buffer, (size_t)p->n_blocks * BLOCK_SIZE};
-    struct blob stored = seal(keys, &content);
+    struct blob stored = seal_wrap(keys, &content);
     p->name = choose_name(b->c, &content, &p->name);
     p->stored_bytes = (uint32_t)stored.len;
     pthread_mutex_lock(&b->lock);
@@ -248,7 +249,7 @@ static int save_map(struct region_work *w, struct why *why)
     struct copy_out *c = w->b->c;
     struct manifest *m = w->b->manifest;
     const struct seal_keys *keys = &c->lineage->repo->keys;
-    struct blob content = region_map_encode(&w->map), stored = seal(keys, &content);
+    struct blob content = region_map_encode(&w->map), stored = seal_wrap(keys, &content);
     const struct digest *old = c->parent ? manifest_find(c->parent, w->index) : NULL;
     struct region_ref ref = {w->index, choose_name(c, &content, old)};
     int err = store_map(w, &ref.map, &stored, why);

@@ -440,9 +440,9 @@ static void remove_replaced(struct creation *c, const struct backup *b)
     }
 }
 
-/* The lock may have expired, or a sweep may not have seen it. Every sweep that begins after the
- * manifest is written keeps its objects, and lock_confirm() waits for the earlier ones. So the
- * backup is safe if all its objects exist after that.
+/* The lock may have expired, or a garbage collection may not have seen it. Every garbage collection
+ * that begins after the manifest is written keeps its objects, and lock_confirm() waits for the
+ * earlier ones. So the backup is safe if all its objects exist after that.
  *
  * A prune may already have deleted older backups in favor of this one. So a failure removes the
  * manifest only if the target serves it, and lacks one of its objects. */

@@ -22,7 +22,7 @@
 #define UNLISTED_WAITS                                                        \
     10u /* How often to wait for a listing that shows the command's own lock. \
          */
-#define SWEEP_WAITS 3600u
+#define GC_WAITS 3600u
 #define HOLDERS_MAX 1000000u
 
 static const struct blob empty;
@@ -61,12 +61,12 @@ static struct repo_key salt_key(const struct lock *l, const char *name)
     return repo_key(&(struct lineage){.tag = l->lineage}, "salts/", name);
 }
 
-/* A sweep writes its lock before each batch, so each stall gives one file. */
-static int add_salt(const struct lock *l, const char *sweep_key, int64_t written_s, struct why *why)
+/* A garbage collection writes its lock before each batch, so each stall gives one file. */
+static int add_salt(const struct lock *l, const char *gc_key, int64_t written_s, struct why *why)
 {
     struct target *t = l->target;
     char text[TARGET_KEY_BYTES + 32];
-    snprintf(text, sizeof text, "%s %" PRId64, sweep_key, written_s);
+    snprintf(text, sizeof text, "%s %" PRId64, gc_key, written_s);
     struct digest name = digest_sha256(text, strlen(text));
     int err = t->ops->put(t, salt_key(l, HEX(name).s).s, &empty, PUT_REPLACE, why);
     return err ? err : t->ops->sync(t, "salts", why);
@@ -141,7 +141,7 @@ static bool is_running(const struct holders *all, const struct holder *h)
     return strcmp(h->space, all->space.s) != 0 || kill(h->pid, 0) == 0 || errno != ESRCH;
 }
 
-/* Returns -EAGAIN if the listing is out of date. The expired lock of a sweep must
+/* Returns -EAGAIN if the listing is out of date. The expired lock of a garbage collection must
  * change the salt first. Beyond that, it does not matter whether a lock can be removed. */
 static int find_conflict(struct lock *l, struct why *why)
 {
@@ -157,13 +157,13 @@ static int find_conflict(struct lock *l, struct why *why)
     bool removes = all.has_own;
     for (size_t i = 0; !err && i < all.n; i++) {
         const struct holder *h = &all.holder[i];
-        bool is_sweep = strcmp(h->mode, "sweep") == 0;
+        bool is_gc = strcmp(h->mode, "sweep") == 0;
         if (!is_running(&all, h)) {
-            if (!is_sweep || add_salt(l, h->key, h->written_s, why) == 0)
+            if (!is_gc || add_salt(l, h->key, h->written_s, why) == 0)
                 removes = removes && t->ops->remove(t, h->key, &ignored) == 0;
             else if (l->mode == LOCK_WRITER)
                 err = -EIO;
-        } else if (l->mode == LOCK_SWEEP || is_sweep) {
+        } else if (l->mode == LOCK_GC || is_gc) {
             because(why,
                     "another command uses the volume's backups in %s (%s; a lock expires %d "
                     "minutes after its command has crashed)",
@@ -191,7 +191,7 @@ static int acquire(struct lock *l, struct why *why)
             return -EIO;
         int err = l->mode == LOCK_READER ? 0 : find_conflict(l, why);
         if (!(err == -EAGAIN && n < UNLISTED_WAITS) &&
-            !(err == -EBUSY && l->mode == LOCK_WRITER && n < SWEEP_WAITS))
+            !(err == -EBUSY && l->mode == LOCK_WRITER && n < GC_WAITS))
             return err;
         if (task_retry_after(WAIT_MS, began_ms, why->text, why) < 0)
             return -EINTR;

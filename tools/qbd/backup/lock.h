@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The lock that keeps a sweep from removing objects that another command needs
+/* The lock that keeps a garbage collection from removing objects that another command needs
  * (docs/internals/backup-format.md#locks). It covers one lineage, and is a file in the target.
  *
  * The functions that return int return 0, or a negative errno with the reason in `why`. */
@@ -14,16 +14,18 @@
 
 /* Only LOCK_WRITER needs its file. The other modes also work if the target refuses writes. */
 enum lock_mode {
-    LOCK_READER, /* It never waits, because a sweep spares the objects of all backups. */
-    LOCK_WRITER, /* It waits while a sweep runs. */
-    LOCK_SWEEP,  /* It fails with -EBUSY if another command holds any lock. */
+    LOCK_READER, /* It never waits, because a garbage collection spares the objects of all backups.
+                  */
+    LOCK_WRITER, /* It waits while a garbage collection runs. */
+    LOCK_GC,     /* It fails with -EBUSY if another command holds any lock. */
 };
 
 /* It must not be moved while it is held. */
 struct lock {
     bool is_written; /* The target has accepted the file in the last lock_confirm(). */
     int64_t now_s;   /* The time of that call, on the target's clock if the file was written. */
-    /* For LOCK_WRITER. No late removal of an earlier sweep can hit a name with this salt. */
+    /* For LOCK_WRITER. No late removal of an earlier garbage collection can hit a name with this
+     * salt. */
     uint32_t salt;
     /* The remaining fields are private. */
     struct target *target;
@@ -45,7 +47,8 @@ void lock_release(struct lock *l); /* It is safe for a zeroed lock, and after a 
 MUST_USE int lock_confirm(struct lock *l, struct why *why);
 /* Checks, without a request, that the lock cannot have expired since lock_confirm(). */
 MUST_USE int lock_check_fresh(const struct lock *l, struct why *why);
-/* A sweep calls this after a removal has failed, because the target may still perform it. */
+/* A garbage collection calls this after a removal has failed, because the target may still perform
+ * it. */
 void lock_change_salt(const struct lock *l);
 
 #endif

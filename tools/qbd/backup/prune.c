@@ -10,10 +10,10 @@
 #include "tools/qbd/backup/lock.h"
 #include "tools/qbd/backup/io/task.h"
 
-/* A sweep removes this many files, and then asks again for locks and new backups. */
+/* A garbage collection removes this many files, and then asks again for locks and new backups. */
 #define BATCH_FILES 512u
 #define UNLOCKED_BATCH_FILES 32u
-#define GARBAGE_MAX 10000000u /* The next sweep removes the rest. */
+#define GARBAGE_MAX 10000000u /* The next garbage collection removes the rest. */
 
 /* ---- retention ---- */
 
@@ -138,9 +138,9 @@ int prune_verify_successor(const struct lineage *l, struct backups *list, unsign
     return err;
 }
 
-/* ---- sweeping ---- */
+/* ---- garbage collection ---- */
 
-struct sweep {
+struct gc {
     const struct lineage *lineage;
     const struct backups *seen;
     struct lock lock;
@@ -158,50 +158,50 @@ struct sweep {
     _Atomic uint64_t freed_bytes;
 };
 
-static enum sweep_result result_of_lock(int err)
+static enum gc_result result_of_lock(int err)
 {
-    return !err ? SWEEP_DONE : err == -EBUSY ? SWEEP_SKIPPED : SWEEP_FAILED;
+    return !err ? GC_DONE : err == -EBUSY ? GC_SKIPPED : GC_FAILED;
 }
 
-static enum sweep_result changed(const struct sweep *w, const struct backup *b, const char *how,
-                                 struct why *why)
+static enum gc_result changed(const struct gc *gc, const struct backup *b, const char *how,
+                              struct why *why)
 {
     because(why, "the backup %s in %s has %s during this command", HEX(b->id).s,
-            w->lineage->repo->target->name, how);
-    return SWEEP_SKIPPED;
+            gc->lineage->repo->target->name, how);
+    return GC_SKIPPED;
 }
 
-static enum sweep_result find_kept(struct sweep *w, struct why *why)
+static enum gc_result find_kept(struct gc *gc, struct why *why)
 {
-    const struct lineage *l = w->lineage;
+    const struct lineage *l = gc->lineage;
     /* A manifest that was removed must not come back after a power cut. */
-    if (repo_load_backups(l->repo, &l->tag, &w->kept, why) < 0 ||
+    if (repo_load_backups(l->repo, &l->tag, &gc->kept, why) < 0 ||
         repo_sync_backups(l->repo, why) < 0)
-        return SWEEP_FAILED;
-    for (size_t i = 0; i < w->seen->n; i++) {
-        const struct backup *b = &w->seen->backup[i];
+        return GC_FAILED;
+    for (size_t i = 0; i < gc->seen->n; i++) {
+        const struct backup *b = &gc->seen->backup[i];
         if (!tag_equal(&b->lineage, &l->tag))
             continue;
-        if (!b->is_deleted && !backups_find(&w->kept, b))
-            return changed(w, b, "disappeared", why);
-        w->has_deleted |= b->is_deleted;
+        if (!b->is_deleted && !backups_find(&gc->kept, b))
+            return changed(gc, b, "disappeared", why);
+        gc->has_deleted |= b->is_deleted;
     }
-    for (size_t i = 0; i < w->kept.n; i++) {
-        struct backup *b = &w->kept.backup[i];
-        const struct backup *before = backups_find(w->seen, b);
+    for (size_t i = 0; i < gc->kept.n; i++) {
+        struct backup *b = &gc->kept.backup[i];
+        const struct backup *before = backups_find(gc->seen, b);
         /* A listing may still show a manifest that this command has removed. */
         b->is_chosen = !(b->is_missing && before && before->is_deleted);
-        w->keeps_any |= b->is_chosen;
+        gc->keeps_any |= b->is_chosen;
     }
-    return SWEEP_DONE;
+    return GC_DONE;
 }
 
-static int find_needed(struct sweep *w, struct why *why)
+static int find_needed(struct gc *gc, struct why *why)
 {
-    if (survey_needed(w->lineage, &w->kept, w->lock.now_s, &w->needed, why) < 0)
+    if (survey_needed(gc->lineage, &gc->kept, gc->lock.now_s, &gc->needed, why) < 0)
         return -1;
-    for (size_t i = 0; i < w->kept.n; i++) {
-        const struct backup *b = &w->kept.backup[i];
+    for (size_t i = 0; i < gc->kept.n; i++) {
+        const struct backup *b = &gc->kept.backup[i];
         if (b->is_chosen && (b->has_bad_object || !backup_is_loaded(b)))
             return because(why,
                            "it is unknown which objects the backup %s needs, because %s; repair "
@@ -214,105 +214,105 @@ static int find_needed(struct sweep *w, struct why *why)
 /* Files with other names are not qbd's, and stay. */
 static void note_garbage(void *user, const struct target_entry *e)
 {
-    struct sweep *w = user;
-    struct garbage g = {.folder = w->folder, .size_bytes = e->size_bytes};
+    struct gc *gc = user;
+    struct garbage g = {.folder = gc->folder, .size_bytes = e->size_bytes};
     struct digest name;
     size_t len = strlen(TARGET_UNFINISHED);
     bool is_garbage = hex_parse(e->name, &name, sizeof name)
-                          ? !digest_set_get(&w->needed, &name)
+                          ? !digest_set_get(&gc->needed, &name)
                           : strncmp(e->name, TARGET_UNFINISHED, len) == 0 &&
                                 hex_parse(e->name + len, &name, sizeof(struct uuid));
     task_advance(0);
-    if (!is_garbage || w->n == GARBAGE_MAX)
+    if (!is_garbage || gc->n == GARBAGE_MAX)
         return;
     TEXT_SET(g.name.s, e->name);
-    if (w->n % 1024 == 0)
-        w->garbage = realloc_must(w->garbage, (w->n + 1024) * sizeof g);
-    w->garbage[w->n++] = g;
-    w->bytes += g.size_bytes;
+    if (gc->n % 1024 == 0)
+        gc->garbage = realloc_must(gc->garbage, (gc->n + 1024) * sizeof g);
+    gc->garbage[gc->n++] = g;
+    gc->bytes += g.size_bytes;
 }
 
-static int find_garbage(struct sweep *w, const char *folder, struct why *why)
+static int find_garbage(struct gc *gc, const char *folder, struct why *why)
 {
-    struct target *t = w->lineage->repo->target;
-    w->folder = folder;
-    return t->ops->list(t, repo_key(w->lineage, folder, "").s, note_garbage, w, why);
+    struct target *t = gc->lineage->repo->target;
+    gc->folder = folder;
+    return t->ops->list(t, repo_key(gc->lineage, folder, "").s, note_garbage, gc, why);
 }
 
 /* A backup holds its lock until it has written its manifest, so the locks are listed first. */
-static enum sweep_result confirm_alone(struct sweep *w, struct why *why)
+static enum gc_result confirm_alone(struct gc *gc, struct why *why)
 {
     struct backups now = {0};
-    enum sweep_result result = result_of_lock(lock_confirm(&w->lock, why));
-    if (result == SWEEP_DONE &&
-        repo_list_backups(w->lineage->repo, &w->lineage->tag, &now, why) < 0)
-        return SWEEP_FAILED;
-    for (size_t i = 0; result == SWEEP_DONE && i < now.n; i++)
-        if (now.backup[i].is_listed && !backups_find(&w->kept, &now.backup[i]))
-            result = changed(w, &now.backup[i], "appeared", why);
+    enum gc_result result = result_of_lock(lock_confirm(&gc->lock, why));
+    if (result == GC_DONE && repo_list_backups(gc->lineage->repo, &gc->lineage->tag, &now, why) < 0)
+        return GC_FAILED;
+    for (size_t i = 0; result == GC_DONE && i < now.n; i++)
+        if (now.backup[i].is_listed && !backups_find(&gc->kept, &now.backup[i]))
+            result = changed(gc, &now.backup[i], "appeared", why);
     backups_clear(&now);
     return result;
 }
 
 static int remove_one(void *user, uint64_t i, unsigned thread, struct why *why)
 {
-    struct sweep *w = user;
-    struct target *t = w->lineage->repo->target;
-    const struct garbage *g = &w->garbage[w->n_removed + i];
-    if (lock_check_fresh(&w->lock, why) < 0 ||
-        t->ops->remove(t, repo_key(w->lineage, g->folder, g->name.s).s, why) < 0)
+    struct gc *gc = user;
+    struct target *t = gc->lineage->repo->target;
+    const struct garbage *g = &gc->garbage[gc->n_removed + i];
+    if (lock_check_fresh(&gc->lock, why) < 0 ||
+        t->ops->remove(t, repo_key(gc->lineage, g->folder, g->name.s).s, why) < 0)
         return -1;
-    w->freed_bytes += g->size_bytes;
+    gc->freed_bytes += g->size_bytes;
     task_advance(g->size_bytes);
     return 0;
 }
 
-static enum sweep_result remove_garbage(struct sweep *w, struct why *why)
+static enum gc_result remove_garbage(struct gc *gc, struct why *why)
 {
-    task_expect("freed", w->bytes);
-    for (size_t n; w->n_removed < w->n; w->n_removed += n) {
-        enum sweep_result result = confirm_alone(w, why);
-        if (result != SWEEP_DONE)
+    task_expect("freed", gc->bytes);
+    for (size_t n; gc->n_removed < gc->n; gc->n_removed += n) {
+        enum gc_result result = confirm_alone(gc, why);
+        if (result != GC_DONE)
             return result;
-        n = min_u64(w->n - w->n_removed, w->lock.is_written ? BATCH_FILES : UNLOCKED_BATCH_FILES);
-        if (task_run(n, remove_one, w, why) < 0) {
-            lock_change_salt(&w->lock);
-            return SWEEP_FAILED;
+        n = min_u64(gc->n - gc->n_removed,
+                    gc->lock.is_written ? BATCH_FILES : UNLOCKED_BATCH_FILES);
+        if (task_run(n, remove_one, gc, why) < 0) {
+            lock_change_salt(&gc->lock);
+            return GC_FAILED;
         }
     }
-    return w->keeps_any || repo_remove_index(w->lineage, why) == 0 ? SWEEP_DONE : SWEEP_FAILED;
+    return gc->keeps_any || repo_remove_index(gc->lineage, why) == 0 ? GC_DONE : GC_FAILED;
 }
 
-static enum sweep_result sweep(struct sweep *w, bool force, struct why *why)
+static enum gc_result collect(struct gc *gc, bool force, struct why *why)
 {
-    enum sweep_result result = result_of_lock(lock_take(&w->lock, w->lineage, LOCK_SWEEP, why));
-    if (result == SWEEP_DONE)
-        result = find_kept(w, why);
-    if (result != SWEEP_DONE)
+    enum gc_result result = result_of_lock(lock_take(&gc->lock, gc->lineage, LOCK_GC, why));
+    if (result == GC_DONE)
+        result = find_kept(gc, why);
+    if (result != GC_DONE)
         return result;
-    if (find_needed(w, why) < 0 || find_garbage(w, REPO_OBJECTS, why) < 0 ||
-        find_garbage(w, REPO_FLAGS, why) < 0)
-        return SWEEP_FAILED;
-    if (w->keeps_any || w->has_deleted || force || repo_index_says_none(w->lineage))
-        return remove_garbage(w, why);
+    if (find_needed(gc, why) < 0 || find_garbage(gc, REPO_OBJECTS, why) < 0 ||
+        find_garbage(gc, REPO_FLAGS, why) < 0)
+        return GC_FAILED;
+    if (gc->keeps_any || gc->has_deleted || force || repo_index_says_none(gc->lineage))
+        return remove_garbage(gc, why);
     because(why,
             "%s has %s of data in %s* and no manifest for it; bring the manifests back, or free "
             "the data with qbd backup prune --force",
-            w->lineage->repo->target->name, size_text(w->bytes).s,
-            repo_key(w->lineage, REPO_OBJECTS, "").s);
-    return w->n > 0 ? SWEEP_SKIPPED : SWEEP_DONE;
+            gc->lineage->repo->target->name, size_text(gc->bytes).s,
+            repo_key(gc->lineage, REPO_OBJECTS, "").s);
+    return gc->n > 0 ? GC_SKIPPED : GC_DONE;
 }
 
-enum sweep_result prune_sweep(const struct lineage *l, const struct backups *seen, bool force,
-                              uint64_t *freed_bytes, struct why *why)
+enum gc_result prune_collect_garbage(const struct lineage *l, const struct backups *seen,
+                                     bool force, uint64_t *freed_bytes, struct why *why)
 {
-    struct sweep w = {.lineage = l, .seen = seen};
-    enum sweep_result result = sweep(&w, force, why);
-    *freed_bytes += w.freed_bytes;
+    struct gc gc = {.lineage = l, .seen = seen};
+    enum gc_result result = collect(&gc, force, why);
+    *freed_bytes += gc.freed_bytes;
     task_expect(NULL, 0);
-    lock_release(&w.lock);
-    backups_clear(&w.kept);
-    digest_set_clear(&w.needed);
-    free(w.garbage);
+    lock_release(&gc.lock);
+    backups_clear(&gc.kept);
+    digest_set_clear(&gc.needed);
+    free(gc.garbage);
     return result;
 }

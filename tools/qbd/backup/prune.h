@@ -16,16 +16,16 @@ bool prune_has_expired(const struct backups *list, const struct backup *b, unsig
 MUST_USE int prune_verify_successor(const struct lineage *l, struct backups *list, unsigned n_kept,
                                     struct verification *v, struct why *why);
 
-enum sweep_result {
-    SWEEP_DONE,
-    SWEEP_SKIPPED, /* Another command is at work, or the target's answers leave a doubt. */
-    SWEEP_FAILED,
+enum gc_result {
+    GC_DONE,
+    GC_SKIPPED, /* Another command is at work, or the target's answers leave a doubt. */
+    GC_FAILED,
 };
 
 /* `seen` has the backups that the command has read before, with is_deleted set in those that it has
  * deleted. `force` also frees the objects of a lineage whose manifests have all disappeared. Adds
- * to *freed_bytes, and sets `why` unless the sweep is done. */
-MUST_USE enum sweep_result prune_sweep(const struct lineage *l, const struct backups *seen,
-                                       bool force, uint64_t *freed_bytes, struct why *why);
+ * to *freed_bytes, and sets `why` unless the garbage collection is done. */
+MUST_USE enum gc_result prune_collect_garbage(const struct lineage *l, const struct backups *seen,
+                                              bool force, uint64_t *freed_bytes, struct why *why);
 
 #endif

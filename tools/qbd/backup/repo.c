@@ -144,8 +144,8 @@ static int get_once(struct repo *r, const char *key, enum seal_kind kind, const 
         because(why, "%s/%s is missing", r->target->name, key);
     if (err)
         return err;
-    const char *problem = unseal(&r->keys, kind, name, &stored,
-                                 kind == SEAL_OBJECT ? PACK_BYTES : MANIFEST_MAX_BYTES, ret);
+    const char *problem = seal_unwrap(&r->keys, kind, name, &stored,
+                                      kind == SEAL_OBJECT ? PACK_BYTES : MANIFEST_MAX_BYTES, ret);
     free(stored.p);
     return problem ? damaged(r, key, problem, why) : 0;
 }
@@ -573,7 +573,7 @@ int repo_sync_backups(struct repo *r, struct why *why)
 int repo_put_backup(struct repo *r, struct backup *b, struct why *why)
 {
     struct target *t = r->target;
-    struct blob content = manifest_encode(&b->manifest), stored = seal(&r->keys, &content);
+    struct blob content = manifest_encode(&b->manifest), stored = seal_wrap(&r->keys, &content);
     b->lineage = repo_lineage(r, b->manifest.cluster, b->manifest.volume_id);
     b->sequence = b->manifest.sequence;
     b->id = b->manifest.snapshot_id;

@@ -81,7 +81,7 @@ void object_list_clear(struct object_list *list);
 int repo_flag_object(const struct lineage *l, const struct digest *name, bool is_damaged,
                      struct why *why);
 
-/* `name` is the seal_name() of the content, and `stored` is its seal(). */
+/* `name` is the seal_name() of the content, and `stored` is its seal_wrap(). */
 MUST_USE int repo_put_object(const struct lineage *l, const struct digest *name,
                              const struct blob *stored, struct why *why);
 MUST_USE int repo_check_object(const struct lineage *l, const struct digest *name, struct why *why);
@@ -140,7 +140,7 @@ MUST_USE int repo_check_backup(struct repo *r, const struct backup *b, struct wh
 /* Makes all objects durable, and then the manifest. Sets the first four fields of `b` from
  * b->manifest. */
 MUST_USE int repo_put_backup(struct repo *r, struct backup *b, struct why *why);
-/* Removes the manifest durably. Only a sweep removes objects. */
+/* Removes the manifest durably. Only a garbage collection removes objects. */
 MUST_USE int repo_remove_backup(struct repo *r, const struct backup *b, struct why *why);
 MUST_USE int repo_sync_backups(struct repo *r, struct why *why);
 

@@ -195,7 +195,7 @@ static int fill_draft(struct restore *r, struct why *why)
     char journal[PATH_MAX + 2 * NAME_MAX_BYTES];
     const char *dir = getenv("QBD_JOURNAL_DIR");
     enum pass_result result = restore_update_token(r, why) < 0 ? PASS_FAILED : PASS_AGAIN;
-    snprintf(journal, sizeof journal, "%s/%s.journal", dir && *dir ? dir : r->cluster->root,
+    snprintf(journal, sizeof journal, "%s/%s.journal", dir && *dir ? dir : r->cluster->host_dir,
              r->draft.volume);
     r->copy.journal_fd = open_journal(journal);
     for (unsigned i = 0; i < PASSES_MAX && result == PASS_AGAIN; i++)

@@ -158,7 +158,7 @@ static BIO *decrypt_blob(const struct seal_keys *k, const struct blob *stored)
 
 /* ---- the stored form ---- */
 
-struct blob seal(const struct seal_keys *k, const struct blob *content)
+struct blob seal_wrap(const struct seal_keys *k, const struct blob *content)
 {
     size_t room = ZSTD_compressBound(content->len);
     struct blob packed = {.p = realloc_must(NULL, room)};
@@ -181,8 +181,8 @@ static bool decompress(const void *packed, size_t len, size_t max_bytes, struct 
     return ZSTD_decompress(ret->p, size, packed, len) == size;
 }
 
-const char *unseal(const struct seal_keys *k, enum seal_kind kind, const struct digest *name,
-                   const struct blob *stored, size_t max_bytes, struct blob *ret)
+const char *seal_unwrap(const struct seal_keys *k, enum seal_kind kind, const struct digest *name,
+                        const struct blob *stored, size_t max_bytes, struct blob *ret)
 {
     struct blob packed = *stored, content = {0};
     const char *problem = NULL;

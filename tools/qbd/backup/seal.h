@@ -28,10 +28,10 @@ struct digest seal_name(const struct seal_keys *k, enum seal_kind kind, const st
 struct digest seal_salted(struct digest name, uint32_t salt);
 bool seal_same_content(const struct digest *a, const struct digest *b);
 /* Returns the bytes to store, which the caller frees. */
-struct blob seal(const struct seal_keys *k, const struct blob *content);
-/* Reverses seal(), and checks that the content has this name and at most max_bytes. Returns NULL,
- * or a static text that says what is wrong. The caller frees ret->p. */
-const char *unseal(const struct seal_keys *k, enum seal_kind kind, const struct digest *name,
-                   const struct blob *stored, size_t max_bytes, struct blob *ret);
+struct blob seal_wrap(const struct seal_keys *k, const struct blob *content);
+/* Reverses seal_wrap(), and checks that the content has this name and at most max_bytes. Returns
+ * NULL, or a static text that says what is wrong. The caller frees ret->p. */
+const char *seal_unwrap(const struct seal_keys *k, enum seal_kind kind, const struct digest *name,
+                        const struct blob *stored, size_t max_bytes, struct blob *ret);
 
 #endif

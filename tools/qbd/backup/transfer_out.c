@@ -135,8 +135,8 @@ static int export_present(struct invocation *in, const char *volume_id, struct i
 
 int transfer_export(struct invocation *in, const struct snapshot_name *name, struct image *im)
 {
-    json_t *found =
-        name->snapshot[0] ? snapshot_get(in, name, false) : volume_find(in, name->volume, false);
+    json_t *found = name->snapshot[0] ? snapshot_get(in, name, false)
+                                      : verb_find_volume(in, name->volume, false);
     if (!found)
         return -1;
     return name->snapshot[0] ? export_snapshot(in, found, im)

@@ -354,7 +354,7 @@ static int find_local_uri(struct bench_arguments *a, struct why *why)
 {
     static struct local_dir d;
     bool exists;
-    if (local_dir_locate(&d, a->cluster.root, &exists, why) < 0 || local_dir_load(&d, why) < 0)
+    if (local_dir_locate(&d, a->cluster.host_dir, &exists, why) < 0 || local_dir_load(&d, why) < 0)
         return -1;
     if (!a->volume)
         a->volume = d.volume;

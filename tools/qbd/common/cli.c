@@ -106,7 +106,7 @@ int file_remove_tree(const char *path)
     return remove_at(AT_FDCWD, path);
 }
 
-int confirm(const char *text, struct why *why)
+int command_confirm(const char *text, struct why *why)
 {
     char answer[16];
     if (!isatty(STDIN_FILENO))

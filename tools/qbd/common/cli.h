@@ -8,6 +8,8 @@
 
 #include <argp.h>
 
+#define HOST_DIR_DEFAULT "/var/lib/qbd"
+
 /* The exit status for a wrong command line: 2, unless a command changes it before it parses. */
 extern int usage_exit_status;
 
@@ -30,7 +32,7 @@ uint64_t option_number(const struct argp_state *state, const char *option, const
  */
 int command_end(const char *name, int err, const struct why *why);
 /* Asks on a terminal whether to continue, and fails without one. `text` follows the word "This". */
-MUST_USE int confirm(const char *text, struct why *why);
+MUST_USE int command_confirm(const char *text, struct why *why);
 
 uint64_t now_ms(void); /* CLOCK_MONOTONIC */
 void sleep_ms(unsigned ms);

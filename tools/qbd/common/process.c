@@ -340,7 +340,7 @@ int process_lock(const char *name_format, ...)
     return err;
 }
 
-int find_program(const char *dir, const char *name, char path[PATH_MAX], struct why *why)
+int program_find(const char *dir, const char *name, char path[PATH_MAX], struct why *why)
 {
     char self[PATH_MAX];
     if (dir) {

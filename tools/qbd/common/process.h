@@ -80,6 +80,6 @@ MUST_USE int process_lock(const char *name_format, ...) PRINTF_LIKE(1, 2);
  * Finds a qbd program in `dir`, or in the directory of the running executable if `dir` is NULL.
  * Returns 0 or -1.
  */
-MUST_USE int find_program(const char *dir, const char *name, char path[PATH_MAX], struct why *why);
+MUST_USE int program_find(const char *dir, const char *name, char path[PATH_MAX], struct why *why);
 
 #endif

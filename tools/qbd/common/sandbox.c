@@ -139,7 +139,7 @@ static _Noreturn void become_program(const struct sandbox *s, const char *progra
     _exit(SANDBOX_FAILED);
 }
 
-static bool find_program(const char *name, char ret[PATH_MAX])
+static bool search_path(const char *name, char ret[PATH_MAX])
 {
     const char *dirs = getenv("PATH");
     for (dirs = dirs ? dirs : "/usr/bin"; *dirs; dirs += *dirs == ':') {
@@ -156,7 +156,7 @@ static bool find_program(const char *name, char ret[PATH_MAX])
 pid_t sandbox_start(const struct sandbox *s, const char *const argv[], struct why *why)
 {
     char program[PATH_MAX];
-    pid_t pid = find_program(argv[0], program) ? fork() : -1;
+    pid_t pid = search_path(argv[0], program) ? fork() : -1;
     if (pid == 0)
         become_program(s, program, argv);
     return pid < 0 ? because(why, "cannot run %s: %s", argv[0], strerror(errno)) : pid;

@@ -34,7 +34,7 @@ struct path {
 static struct path directory(const struct cluster_handle *c)
 {
     struct path p;
-    snprintf(p.s, sizeof p.s, "%s/attach", c->root);
+    snprintf(p.s, sizeof p.s, "%s/attach", c->host_dir);
     return p;
 }
 
@@ -134,7 +134,7 @@ int attachment_save(const struct cluster_handle *c, const struct attachment *a, 
                   "shared", a->shared, "fail_after_s", (json_int_t)a->fail_after_s, "socket",
                   a->socket, "owner", (json_int_t)a->owner, "export", export_name(a));
     if (a->index != ATTACHMENT_NO_DEVICE)
-        json_object_set_new(json, "device", json_string(device_path(a).s));
+        json_object_set_new(json, "device", json_string(attachment_device(a).s));
     if (!uuid_is_zero(&a->snapshot))
         json_object_set_new(json, "snapshot", json_string(snapshot_id_text(&a->snapshot).s));
     if (a->is_encrypted)
@@ -183,7 +183,7 @@ static int remove_record(const struct cluster_handle *c, const struct attachment
                          struct why *why)
 {
     struct path file;
-    snprintf(file.s, sizeof file.s, "%s/attach/%s", c->root, file_name(a).s);
+    snprintf(file.s, sizeof file.s, "%s/attach/%s", c->host_dir, file_name(a).s);
     int err = unlink(file.s) < 0 ? -errno : file_sync_dir(directory(c).s);
     if (err && err != -ENOENT)
         return because(why, "%s cannot be removed: %s", file.s, strerror(-err));
@@ -296,7 +296,7 @@ int attachment_lock(const struct cluster_handle *c, struct why *why)
     if (frontend_find(c, &f, why) < 0)
         return -1;
     /* The directory is private, because a token gives access to a volume. */
-    if (mkdir(path.s, 0700) == 0 ? file_sync_dir(c->root) < 0 : errno != EEXIST)
+    if (mkdir(path.s, 0700) == 0 ? file_sync_dir(c->host_dir) < 0 : errno != EEXIST)
         return because(why, "cannot create %s: %s", path.s, strerror(errno));
     int fd = open(path.s, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
     if (fd >= 0 && frontend_share_directory(&f, fd) && flock(fd, LOCK_EX) == 0)
@@ -425,7 +425,7 @@ bool attachment_find_second_host(struct cluster_handle *c, const struct attachme
 
 /* ---- the device ---- */
 
-struct device_path device_path(const struct attachment *a)
+struct device_path attachment_device(const struct attachment *a)
 {
     struct device_path p;
     snprintf(p.s, sizeof p.s, "/dev/nbd%" PRIu32, a->index);
@@ -440,7 +440,7 @@ void attachment_backend(const struct cluster_handle *c, const struct attachment 
              a->volume);
 }
 
-/* Hosts with different root directories may share a kernel, and give their devices for one volume
+/* Hosts with different host directories may share a kernel, and give their devices for one volume
  * the same backend. This file says "BACKEND/HOST". A device of qbd 0.2 has none. */
 #define OWNER_FILE "qbd-owner-nbd%" PRIu32
 

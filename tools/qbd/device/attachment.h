@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * This host's attachments. A manager grants an attachment, and the host keeps it in
- * ROOT/attach/ID.json until it is released, so that reconnecting needs no manager. The
+ * HOST_DIR/attach/ID.json until it is released, so that reconnecting needs no manager. The
  * host's front end reads the same file.
  *
  * The functions that return int return -1 on failure, with the reason in `why`.
@@ -77,7 +77,7 @@ struct device_path {
     char s[24];
 };
 
-struct device_path device_path(const struct attachment *a);
+struct device_path attachment_device(const struct attachment *a);
 /* Writes the text by which the kernel's device identifies the volume. */
 void attachment_backend(const struct cluster_handle *c, const struct attachment *a,
                         char ret[NBD_BACKEND_BYTES]);

@@ -224,7 +224,7 @@ static bool may_resize(struct worker *w)
 }
 
 /* A front end of version 0.2 cannot drop a connection. It only delays its stop for a resize. */
-static void resize_without_gate(struct worker *w)
+static void resize_without_relay(struct worker *w)
 {
     int lock = frontend_begin_resize(w->frontend);
     if (lock < 0)
@@ -248,7 +248,7 @@ static void resize(struct worker *w, uint64_t size_bytes)
     if (fd >= 0)
         resize_device(&w->driver, &w->setup, &w->queue, fd, &stop_asked);
     else if (rc == -ENOTSUP)
-        resize_without_gate(w);
+        resize_without_relay(w);
     w->hurry_ms = now_ms() + ROUND_MS;
     if (nbd_device_size_bytes(w->setup.index) == size_bytes) {
         log_info("%s now has the size of volume %s, %llu MiB", w->device, w->attachment->volume,
@@ -323,19 +323,20 @@ int device_disable(const struct host_frontend *f, const struct attachment *a, st
     nbd_driver_close(&driver);
     if (rc >= 0 || rc == -EINVAL)
         return 0;
-    return because(why, "cannot disconnect %s: %s; run qbd detach --force %s", device_path(a).s,
-                   strerror(-rc), device_path(a).s);
+    return because(why, "cannot disconnect %s: %s; run qbd detach --force %s",
+                   attachment_device(a).s, strerror(-rc), attachment_device(a).s);
 }
 
 void device_tell_console(const struct attachment *a, const char *text)
 {
-    log_error("volume %s (%s) %s", a->volume, device_path(a).s, text);
+    log_error("volume %s (%s) %s", a->volume, attachment_device(a).s, text);
     int fd = open("/dev/kmsg", O_WRONLY | O_CLOEXEC);
     if (fd < 0)
         return;
     /* dprintf() fails on this device, because it tries to seek. */
     char line[WHY_MAX];
-    snprintf(line, sizeof line, "<2>qbd: volume %s (%s) %s\n", a->volume, device_path(a).s, text);
+    snprintf(line, sizeof line, "<2>qbd: volume %s (%s) %s\n", a->volume, attachment_device(a).s,
+             text);
     (void)!write(fd, line, strlen(line));
     close(fd);
 }
@@ -466,7 +467,7 @@ static void configure(struct worker *w)
     w->setup.index = w->queue.index = t->index;
     w->setup.socket_timeout_s = t->fail_after_s ? t->fail_after_s : WAIT_FOR_EVER_S;
     attachment_backend(w->cluster, t, w->setup.backend);
-    TEXT_SET(w->device, device_path(t).s);
+    TEXT_SET(w->device, attachment_device(t).s);
     frontend_address(w->frontend, t->socket, w->address);
     w->info.fd = w->dir = -1;
 }
@@ -511,7 +512,7 @@ int device_await_end(const struct cluster_handle *c, const struct attachment *t,
     while (!stop_asked && attachment_has_device(c, t) && !nbd_driver_is_disabled(&driver, t->index))
         poll(NULL, 0, ROUND_MS / 2);
     nbd_driver_close(&driver);
-    log_info("%s %s", device_path(t).s,
+    log_info("%s %s", attachment_device(t).s,
              stop_asked ? "stays attached"
                         : "was detached, or has lost its volume; see qbd attach --list");
     return 0;

@@ -23,10 +23,10 @@ int frontend_find(const struct cluster_handle *c, struct host_frontend *ret, str
     struct node_config config;
     struct stat st;
     bool found = false;
-    snprintf(path, sizeof path, "%s/nodes", c->root);
+    snprintf(path, sizeof path, "%s/nodes", c->host_dir);
     DIR *dir = opendir(path);
     for (const struct dirent *e; dir && !found && (e = readdir(dir));) {
-        snprintf(path, sizeof path, "%s/nodes/%s", c->root, e->d_name);
+        snprintf(path, sizeof path, "%s/nodes/%s", c->host_dir, e->d_name);
         found =
             node_config_load(path, &config, why) == 0 && config.sockets[0] && stat(path, &st) == 0;
     }
@@ -35,7 +35,7 @@ int frontend_find(const struct cluster_handle *c, struct host_frontend *ret, str
     if (!found)
         return because(
             why, "%s/nodes has no front end that serves attachments; run qbd cluster join again",
-            c->root);
+            c->host_dir);
     *ret =
         (struct host_frontend){.user = st.st_uid,
                                .group = st.st_gid,

@@ -37,7 +37,7 @@ struct socket_path {
     char s[PATH_MAX + ADDRESS_MAX_BYTES];
 };
 
-/* Reads the root directory, and contacts no daemon. */
+/* Reads the host directory, and contacts no daemon. */
 MUST_USE int frontend_find(const struct cluster_handle *c, struct host_frontend *ret,
                            struct why *why);
 /* Lets a front end that runs as another user read a directory. Returns false with errno. */
@@ -46,8 +46,8 @@ struct socket_path frontend_path(const struct host_frontend *f, const char *sock
 /* Writes "unix:PATH". attachment_name_socket() has chosen a name that fits. */
 void frontend_address(const struct host_frontend *f, const char *socket,
                       char ret[ADDRESS_MAX_BYTES]);
-/* Makes the front end open, keep or close a socket, as the file ROOT/attach/`record` says. It sets
- * *state even if it fails. */
+/* Makes the front end open, keep or close a socket, as the file HOST_DIR/attach/`record` says. It
+ * sets *state even if it fails. */
 MUST_USE int frontend_sync(const struct host_frontend *f, const char *record, unsigned timeout_ms,
                            struct socket_state *state, struct why *why);
 

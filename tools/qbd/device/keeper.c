@@ -22,7 +22,7 @@ static int pause_fd = -1, agent_fd = -1;
 int keeper_open(const struct cluster_handle *c)
 {
     char path[PATH_MAX + 16];
-    snprintf(path, sizeof path, "%s/attach", c->root);
+    snprintf(path, sizeof path, "%s/attach", c->host_dir);
     return open(path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
 }
 
@@ -134,7 +134,7 @@ static bool uses_systemd(const struct cluster_handle *c)
 {
     json_t *host = NULL;
     struct why ignored;
-    bool has_units = json_file_load(c->root, "host.json", &host, &ignored) == 0 &&
+    bool has_units = json_file_load(c->host_dir, "host.json", &host, &ignored) == 0 &&
                      json_is_true(json_object_get(host, "systemd"));
     json_decref(host);
     return has_units && access("/run/systemd/system", F_OK) == 0;
@@ -147,14 +147,14 @@ int keeper_start(const struct cluster_handle *c, const struct attachment *a, str
     bool is_staged = a->staged_at[0];
     if (read_flags(c, DEVICES_HOST) & (DEVICES_SERVED | (is_staged ? DEVICES_STAGED_SERVED : 0)))
         return 0;
-    if (find_program(NULL, "qbd", qbd, why) < 0)
+    if (program_find(NULL, "qbd", qbd, why) < 0)
         return -1;
     const char *as_unit[] = {"systemctl", "start", KEEPER_UNIT, NULL};
     const char *directly[] = {qbd,
                               "devices",
                               "--background",
                               c->local ? "--dir" : "--root",
-                              c->root,
+                              c->host_dir,
                               is_staged ? "--staged" : NULL,
                               NULL};
     if (program_run(uses_systemd(c) ? as_unit : directly, &cause) == 0)
@@ -175,7 +175,7 @@ int keeper_await(const struct cluster_handle *c, const struct attachment *a, str
             err = because(why,
                           "%s is attached as %s, but the device service does not keep it "
                           "connected; see journalctl -u " KEEPER_UNIT " or %s/logs/devices.log",
-                          a->volume, device_path(a).s, c->root);
+                          a->volume, attachment_device(a).s, c->host_dir);
     }
     if (dir >= 0)
         close(dir);
@@ -207,17 +207,17 @@ static int take_over(const struct cluster_handle *c, struct attachment *a, bool 
     return err ? -1 : keeper_await(c, a, why);
 }
 
-int keeper_await_all(const char *root, bool anew, struct why *why)
+int keeper_await_all(const char *host_dir, bool anew, struct why *why)
 {
     static struct cluster_handle c; /* stream.h keeps a pointer into it. */
     struct attachment *all;
     struct why ignored;
     size_t n;
     char records[PATH_MAX + 16];
-    snprintf(records, sizeof records, "%s/attach", root);
+    snprintf(records, sizeof records, "%s/attach", host_dir);
     if (geteuid() != 0 || access("/sys/module/nbd", F_OK) < 0 || access(records, F_OK) < 0)
         return 0;
-    if (cluster_open(&c, &(struct cluster_option){.root = root}, why) < 0)
+    if (cluster_open(&c, &(struct cluster_option){.host_dir = host_dir}, why) < 0)
         return -1;
     int err = anew && !uses_systemd(&c) ? stop_service(&c, why) : 0;
     (void)!attachment_list(&c, &all, &n, &ignored); /* The service logs a damaged record. */

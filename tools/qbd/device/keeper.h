@@ -25,9 +25,9 @@ MUST_USE int keeper_start(const struct cluster_handle *c, const struct attachmen
 /* Does the same, and waits until the service watches the device, which must be attached. */
 MUST_USE int keeper_await(const struct cluster_handle *c, const struct attachment *a,
                           struct why *why);
-/* Makes the service watch all devices of a root directory. With `anew`, the installed program
+/* Makes the service watch all devices of a host directory. With `anew`, the installed program
  * first replaces the agents, and a service that runs without systemd. */
-MUST_USE int keeper_await_all(const char *root, bool anew, struct why *why);
+MUST_USE int keeper_await_all(const char *host_dir, bool anew, struct why *why);
 
 /* Makes the service leave a device alone, until keeper_resume() or the end of this process. */
 MUST_USE int keeper_pause(const struct cluster_handle *c, uint32_t index, struct why *why);

@@ -78,12 +78,12 @@ int link_prepare(const struct cluster_handle *c, const struct attachment *a, str
 {
     if (nbd_device_is_attached(a->index))
         return because(why, "another program has just taken %s; run the same command again",
-                       device_path(a).s);
+                       attachment_device(a).s);
     link_remove(a->index);
     attachment_claim_device(c, a);
     if (!a->is_guest && !a->is_raw)
         return 0;
-    if (mark_as_guest(device_path(a).s, a->index, why) < 0)
+    if (mark_as_guest(attachment_device(a).s, a->index, why) < 0)
         return -1;
     return mark_as_guest(mapping_path(a).s, a->index, why);
 }

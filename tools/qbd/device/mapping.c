@@ -16,7 +16,7 @@ struct mapping_path mapping_path(const struct attachment *a)
 {
     struct mapping_path p;
     if (!a->is_encrypted)
-        snprintf(p.s, sizeof p.s, "%s", device_path(a).s);
+        snprintf(p.s, sizeof p.s, "%s", attachment_device(a).s);
     else if (strlen(a->volume) <= VOLUME_CHARS_MAX)
         snprintf(p.s, sizeof p.s, MAPPING_DIR MAPPING_PREFIX "%s", a->volume);
     else

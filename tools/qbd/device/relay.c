@@ -17,7 +17,7 @@
 #define REQUESTS_MAX 256u /* Twice the depth of the driver's queue. */
 #define COPY_BYTES (32u << 10)
 
-struct gate {
+struct resize_relay {
     int kernel, frontend;
     _Atomic unsigned n_threads, n_waiting;
     _Atomic uint64_t moved_ms, wanted_offset;
@@ -73,76 +73,77 @@ static uint32_t length_if(const struct nbd_request_header *r, uint16_t type)
     return be16toh(r->type) == type ? be32toh(r->length) : 0;
 }
 
-static bool pass_request(struct gate *g)
+static bool pass_request(struct resize_relay *relay)
 {
     struct nbd_request_header r;
-    if (!take(g->kernel, &r, sizeof r))
+    if (!take(relay->kernel, &r, sizeof r))
         return false;
-    for (struct slot *s = g->slots; s < g->slots + REQUESTS_MAX; s++) {
+    for (struct slot *s = relay->slots; s < relay->slots + REQUESTS_MAX; s++) {
         if (s->is_used)
             continue;
-        g->n_waiting++;
+        relay->n_waiting++;
         s->request = r;
         s->is_used = true;
-        return give(g->frontend, &r, sizeof r) &&
-               copy(g->kernel, g->frontend, length_if(&r, NBD_CMD_WRITE));
+        return give(relay->frontend, &r, sizeof r) &&
+               copy(relay->kernel, relay->frontend, length_if(&r, NBD_CMD_WRITE));
     }
     return false;
 }
 
-static bool deliver(struct gate *g, const struct nbd_request_header *r,
+static bool deliver(struct resize_relay *relay, const struct nbd_request_header *r,
                     struct nbd_simple_reply *reply)
 {
     uint32_t len = reply->error ? 0 : length_if(r, NBD_CMD_READ);
-    if (g->wants_reply && len > 0 && be64toh(r->offset) == g->wanted_offset) {
-        g->wants_reply = false;
-        g->held = *reply;
-        g->held_bytes = len;
-        g->held_data = realloc_must(g->held_data, len);
-        bool is_complete = take(g->frontend, g->held_data, len);
-        g->is_holding = is_complete;
+    if (relay->wants_reply && len > 0 && be64toh(r->offset) == relay->wanted_offset) {
+        relay->wants_reply = false;
+        relay->held = *reply;
+        relay->held_bytes = len;
+        relay->held_data = realloc_must(relay->held_data, len);
+        bool is_complete = take(relay->frontend, relay->held_data, len);
+        relay->is_holding = is_complete;
         return is_complete;
     }
-    pthread_mutex_lock(&g->replying);
-    bool is_sent = give(g->kernel, reply, sizeof *reply) && copy(g->frontend, g->kernel, len);
+    pthread_mutex_lock(&relay->replying);
+    bool is_sent =
+        give(relay->kernel, reply, sizeof *reply) && copy(relay->frontend, relay->kernel, len);
     /* The kernel would take the reply that is held for the missing data of this one. */
     if (!is_sent)
-        shutdown(g->kernel, SHUT_RDWR);
-    pthread_mutex_unlock(&g->replying);
+        shutdown(relay->kernel, SHUT_RDWR);
+    pthread_mutex_unlock(&relay->replying);
     return is_sent;
 }
 
-static bool pass_reply(struct gate *g)
+static bool pass_reply(struct resize_relay *relay)
 {
     struct nbd_simple_reply reply;
-    if (!take(g->frontend, &reply, sizeof reply))
+    if (!take(relay->frontend, &reply, sizeof reply))
         return false;
-    for (struct slot *s = g->slots; s < g->slots + REQUESTS_MAX; s++) {
+    for (struct slot *s = relay->slots; s < relay->slots + REQUESTS_MAX; s++) {
         if (!s->is_used || s->request.cookie != reply.cookie)
             continue;
-        if (!deliver(g, &s->request, &reply))
+        if (!deliver(relay, &s->request, &reply))
             return false;
         s->is_used = false;
-        g->moved_ms = now_ms();
-        g->n_waiting--;
+        relay->moved_ms = now_ms();
+        relay->n_waiting--;
         return true;
     }
     return false;
 }
 
-static void *end_thread(struct gate *g)
+static void *end_thread(struct resize_relay *relay)
 {
-    g->is_broken = true;
-    g->n_threads--;
+    relay->is_broken = true;
+    relay->n_threads--;
     return NULL;
 }
 
 static void *pass_requests(void *user)
 {
-    struct gate *g = user;
-    while (pass_request(g))
-        g->moved_ms = now_ms();
-    return end_thread(g);
+    struct resize_relay *relay = user;
+    while (pass_request(relay))
+        relay->moved_ms = now_ms();
+    return end_thread(relay);
 }
 
 static void *pass_replies(void *user)
@@ -152,62 +153,63 @@ static void *pass_replies(void *user)
     return end_thread(user);
 }
 
-struct gate *gate_open(int kernel, int frontend)
+struct resize_relay *resize_relay_open(int kernel, int frontend)
 {
-    struct gate *g = calloc_must(1, sizeof *g);
-    g->kernel = kernel;
-    g->frontend = frontend;
-    g->moved_ms = now_ms();
-    g->n_threads = 2;
-    pthread_mutex_init(&g->replying, NULL);
-    if (thread_start(pass_requests, g) < 0)
-        end_thread(g);
-    if (thread_start(pass_replies, g) < 0)
-        end_thread(g);
-    return g;
+    struct resize_relay *relay = calloc_must(1, sizeof *relay);
+    relay->kernel = kernel;
+    relay->frontend = frontend;
+    relay->moved_ms = now_ms();
+    relay->n_threads = 2;
+    pthread_mutex_init(&relay->replying, NULL);
+    if (thread_start(pass_requests, relay) < 0)
+        end_thread(relay);
+    if (thread_start(pass_replies, relay) < 0)
+        end_thread(relay);
+    return relay;
 }
 
-struct gate_state gate_state(struct gate *g)
+struct resize_relay_state resize_relay_state(struct resize_relay *relay)
 {
-    return (struct gate_state){g->is_broken, g->is_holding, g->n_waiting, g->moved_ms};
+    return (struct resize_relay_state){relay->is_broken, relay->is_holding, relay->n_waiting,
+                                       relay->moved_ms};
 }
 
-void gate_hold(struct gate *g, uint64_t offset_bytes)
+void resize_relay_hold(struct resize_relay *relay, uint64_t offset_bytes)
 {
-    g->wanted_offset = offset_bytes;
-    g->wants_reply = true;
+    relay->wanted_offset = offset_bytes;
+    relay->wants_reply = true;
 }
 
-void gate_begin_release(struct gate *g)
+void resize_relay_begin_release(struct resize_relay *relay)
 {
-    assert(g->is_holding);
-    pthread_mutex_lock(&g->replying);
-    give(g->kernel, &g->held, sizeof g->held);
+    assert(relay->is_holding);
+    pthread_mutex_lock(&relay->replying);
+    give(relay->kernel, &relay->held, sizeof relay->held);
 }
 
-void gate_finish_release(struct gate *g)
+void resize_relay_finish_release(struct resize_relay *relay)
 {
-    give(g->kernel, g->held_data, g->held_bytes);
-    g->is_holding = false;
-    g->moved_ms = now_ms();
-    pthread_mutex_unlock(&g->replying);
+    give(relay->kernel, relay->held_data, relay->held_bytes);
+    relay->is_holding = false;
+    relay->moved_ms = now_ms();
+    pthread_mutex_unlock(&relay->replying);
 }
 
-void gate_close(struct gate *g)
+void resize_relay_close(struct resize_relay *relay)
 {
     /* The kernel keeps a request that it cannot send, and sends it on its next connection. */
-    shutdown(g->kernel, SHUT_RD);
-    shutdown(g->frontend, SHUT_RDWR);
-    if (g->is_holding) {
-        gate_begin_release(g);
-        gate_finish_release(g);
+    shutdown(relay->kernel, SHUT_RD);
+    shutdown(relay->frontend, SHUT_RDWR);
+    if (relay->is_holding) {
+        resize_relay_begin_release(relay);
+        resize_relay_finish_release(relay);
     }
-    shutdown(g->kernel, SHUT_RDWR);
-    while (g->n_threads > 0)
+    shutdown(relay->kernel, SHUT_RDWR);
+    while (relay->n_threads > 0)
         sleep_ms(1);
-    close(g->kernel);
-    close(g->frontend);
-    pthread_mutex_destroy(&g->replying);
-    free(g->held_data);
-    free(g);
+    close(relay->kernel);
+    close(relay->frontend);
+    pthread_mutex_destroy(&relay->replying);
+    free(relay->held_data);
+    free(relay);
 }

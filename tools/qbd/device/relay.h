@@ -11,26 +11,26 @@
 
 #include "base/util/types.h"
 
-struct gate;
+struct resize_relay;
 
-struct gate_state {
+struct resize_relay_state {
     bool is_broken; /* A connection has ended. A reply that is held can still be released. */
     bool is_holding;
     unsigned n_waiting; /* The requests that the front end has not answered completely. */
     uint64_t moved_ms;  /* When the last request or reply has passed, by now_ms(). */
 };
 
-/* Takes both sockets, which must be in the transmission phase. A failure yields a broken gate. */
-struct gate *gate_open(int kernel, int frontend);
-/* Releases a reply that is held, closes both sockets, and frees the gate. */
-void gate_close(struct gate *g);
-struct gate_state gate_state(struct gate *g);
+/* Takes both sockets, which must be in the transmission phase. A failure yields a broken relay. */
+struct resize_relay *resize_relay_open(int kernel, int frontend);
+/* Releases a reply that is held, closes both sockets, and frees the relay. */
+void resize_relay_close(struct resize_relay *relay);
+struct resize_relay_state resize_relay_state(struct resize_relay *relay);
 
-/* Makes the gate hold the next successful reply to a read at this offset. */
-void gate_hold(struct gate *g, uint64_t offset_bytes);
+/* Makes the relay hold the next successful reply to a read at this offset. */
+void resize_relay_hold(struct resize_relay *relay, uint64_t offset_bytes);
 /* Sends the header of that reply. The kernel then waits for the data, and ignores the request's
- * timer. No other reply passes until gate_finish_release(). */
-void gate_begin_release(struct gate *g);
-void gate_finish_release(struct gate *g);
+ * timer. No other reply passes until resize_relay_finish_release(). */
+void resize_relay_begin_release(struct resize_relay *relay);
+void resize_relay_finish_release(struct resize_relay *relay);
 
 #endif

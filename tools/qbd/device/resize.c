@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * See resize.h. The driver waits for a device's requests under a lock that every reconnect of the
- * host needs. It is therefore asked only when the queue is already frozen, and the gate has the
+ * host needs. It is therefore asked only when the queue is already frozen, and the relay has the
  * reply to the only remaining request.
  *
  * Each call that waits for requests runs in a child without the worker's descriptors. The worker
@@ -29,7 +29,7 @@
 struct resize {
     const struct nbd_setup *setup;
     struct device_queue *queue;
-    struct gate *gate;
+    struct resize_relay *relay;
     const volatile sig_atomic_t *stop;
 };
 
@@ -115,8 +115,8 @@ static int ask_driver(const struct nbd_setup *s)
 static bool may_wait(const struct resize *r)
 {
     sleep_ms(POLL_MS);
-    struct gate_state g = gate_state(r->gate);
-    return !*r->stop && !g.is_broken && now_ms() < g.moved_ms + STALL_MS;
+    struct resize_relay_state state = resize_relay_state(r->relay);
+    return !*r->stop && !state.is_broken && now_ms() < state.moved_ms + STALL_MS;
 }
 
 static bool settle(const struct resize *r)
@@ -127,24 +127,25 @@ static bool settle(const struct resize *r)
     return true;
 }
 
-/* Returns true if the queue is frozen, and only the reply in the gate keeps it from being empty. */
+/* Returns true if the queue is frozen, and only the reply in the relay keeps it from being empty.
+ */
 static bool drain(const struct resize *r)
 {
     uint64_t n_blocks =
         min_u64(r->setup->size_bytes, nbd_device_size_bytes(r->setup->index)) / BLOCK_SIZE;
     held_offset = now_ms() % max_u64(n_blocks, 1) * BLOCK_SIZE;
-    gate_hold(r->gate, held_offset);
+    resize_relay_hold(r->relay, held_offset);
     pid_t reader = start_child(read_held_block, r->setup);
-    while (!gate_state(r->gate).is_holding && !has_ended(reader) && may_wait(r))
+    while (!resize_relay_state(r->relay).is_holding && !has_ended(reader) && may_wait(r))
         ;
     reap_later(reader);
-    if (!gate_state(r->gate).is_holding)
+    if (!resize_relay_state(r->relay).is_holding)
         return false;
     queue_freeze(r->queue);
     await_freeze(r->queue->writer);
     for (uint64_t frozen_ms = now_ms(); may_wait(r) && !queue_is_settled(r->queue);) {
-        struct gate_state g = gate_state(r->gate);
-        if (g.n_waiting == 0 && now_ms() >= max_u64(frozen_ms, g.moved_ms) + QUIET_MS &&
+        struct resize_relay_state state = resize_relay_state(r->relay);
+        if (state.n_waiting == 0 && now_ms() >= max_u64(frozen_ms, state.moved_ms) + QUIET_MS &&
             nbd_device_work(r->setup->index).under_way <= 1)
             return true;
     }
@@ -154,12 +155,12 @@ static bool drain(const struct resize *r)
 /* The queue stays frozen, because the driver joins the freeze before the last request ends. */
 static bool set_size(const struct resize *r)
 {
-    gate_begin_release(r->gate);
+    resize_relay_begin_release(r->relay);
     pid_t child = start_child(ask_driver, r->setup);
     await_freeze(child);
     if (child > 0) /* A child that has not called the driver yet must not do so later. */
         kill(child, SIGKILL);
-    gate_finish_release(r->gate);
+    resize_relay_finish_release(r->relay);
     while (!has_ended(child) && may_wait(r))
         ;
     bool is_done = has_ended(child);
@@ -192,14 +193,14 @@ void resize_device(struct nbd_driver *driver, const struct nbd_setup *setup,
         close(connection);
         return;
     }
-    struct resize r = {setup, queue, gate_open(kernel, connection), stop};
+    struct resize r = {setup, queue, resize_relay_open(kernel, connection), stop};
     struct queue_shape shape = queue->shape;
-    /* The gate cannot count the requests that were lost with the old connection. */
+    /* The relay cannot count the requests that were lost with the old connection. */
     queue_freeze(queue);
     if (settle(&r) && drain(&r) && set_size(&r) && settle(&r)) {
         queue_fit(queue, shape);
         if (settle(&r))
-            drain(&r); /* No request is lost with the gate, so none waits for its timer. */
+            drain(&r); /* No request is lost with the relay, so none waits for its timer. */
     }
-    gate_close(r.gate);
+    resize_relay_close(r.relay);
 }

@@ -55,7 +55,7 @@ static void close_file_systems(dev_t disk)
 static bool flush(const struct attachment *a)
 {
     struct stat st;
-    int fd = open(device_path(a).s, O_RDONLY | O_CLOEXEC);
+    int fd = open(attachment_device(a).s, O_RDONLY | O_CLOEXEC);
     if (fd < 0 || fstat(fd, &st) < 0)
         return false;
     close_file_systems(st.st_rdev);
@@ -107,7 +107,7 @@ static bool end_device(const struct cluster_option *option, struct attachment a)
         log_error("%s", why.text);
         return false;
     }
-    log_info("volume %s (%s) is disconnected", a.volume, device_path(&a).s);
+    log_info("volume %s (%s) is disconnected", a.volume, attachment_device(&a).s);
     return true;
 }
 

@@ -266,7 +266,7 @@ static bool stores_volume(const struct inventory *inv, const struct found_group 
 }
 
 /* Fills `t` with the disks of the volume's voters, or with all disks if `v` is NULL. Returns their
- * number. `inv` may be NULL unless the volume has followers. */
+ * number. `inv` may be NULL unless the volume has secondary groups. */
 static uint32_t choose(const struct book *book, const struct inventory *inv,
                        const struct found_group *v, struct target *t)
 {

@@ -69,7 +69,7 @@ static json_t *with_option(const char *advice, const char *option)
 static bool is_paused(const struct cluster_handle *c, const char *name)
 {
     char path[PATH_MAX + 2 * NAME_MAX_BYTES];
-    snprintf(path, sizeof path, "%s/run/%.63s.pid", c->root, name);
+    snprintf(path, sizeof path, "%s/run/%.63s.pid", c->host_dir, name);
     return process_find(path).state == PROCESS_PAUSED;
 }
 

@@ -76,7 +76,7 @@ static int kill_named(struct local_dir *d, const struct local_args *a, struct wh
     local_for_each(c, d)
         if ((all || c == only) && local_process(d, c).state != PROCESS_GONE)
             return local_kill(d, only, why);
-    return all ? because(why, "no daemon of %s is running", d->host.root)
+    return all ? because(why, "no daemon of %s is running", d->host.dir)
                : because(why, "%s is not running", a->name);
 }
 

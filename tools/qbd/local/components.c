@@ -41,7 +41,7 @@ struct local_component *local_find(struct local_dir *d, const char *name, struct
         if (strcmp(c->node.name, name) == 0)
             return c;
     because(why, "there is no component %s in %s; qbd local status lists the components", name,
-            d->host.root);
+            d->host.dir);
     return NULL;
 }
 
@@ -114,11 +114,11 @@ static int load_component(const struct local_dir *d, struct local_component *c, 
 
 int local_dir_load(struct local_dir *d, struct why *why)
 {
-    struct cluster_option option = {.root = d->host.root, .local = true, .given = true};
+    struct cluster_option option = {.host_dir = d->host.dir, .local = true, .given = true};
     json_t *o = NULL;
-    int err = json_file_load(d->host.root, "local.json", &o, why);
+    int err = json_file_load(d->host.dir, "local.json", &o, why);
     if (err == -ENOENT)
-        because(why, "%s contains no local cluster; create one with qbd local start", d->host.root);
+        because(why, "%s contains no local cluster; create one with qbd local start", d->host.dir);
     if (err)
         return -1;
     d->n = 0;
@@ -126,7 +126,7 @@ int local_dir_load(struct local_dir *d, struct why *why)
     json_decref(o);
     if (!good)
         return because(why, "%s/local.json is damaged or was written by another version of qbd",
-                       d->host.root);
+                       d->host.dir);
     if (cluster_open(&d->cluster, &option, why) < 0 || host_load(&d->host, why) < 0)
         return -1;
     local_for_each(c, d)
@@ -149,7 +149,7 @@ int local_dir_save(const struct local_dir *d, struct why *why)
         (json_int_t)s->disk.capacity_bytes, "threads", (int)s->disk.shards, "lease_ms",
         (int)s->lease_ms, "tls", d->tls, "created", d->created, "components", components);
     json_object_set_new(o, "witness", json_boolean(s->has_witness));
-    int err = json_file_save(d->host.root, "local.json", o, why);
+    int err = json_file_save(d->host.dir, "local.json", o, why);
     json_decref(o);
     return err ? -1 : 0;
 }

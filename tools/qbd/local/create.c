@@ -34,7 +34,7 @@ static int discard(struct local_dir *d, struct why *why)
         err = file_remove_tree(host_path(&d->host, "%s", files[i]).s);
     if (err)
         return because(why, "cannot remove the files that an interrupted start left in %s: %s",
-                       d->host.root, strerror(-err));
+                       d->host.dir, strerror(-err));
     local_dir_unlink_run(d);
     cluster_close(&d->cluster);
     d->n = 0;
@@ -83,7 +83,7 @@ static int found_host(struct local_dir *d, struct why *why)
     settings.lease_ms = (uint32_t)d->shape.lease_ms;
     settings.require_tls = d->tls;
     book_merge_settings(book, &settings);
-    int err = book_save(h->root, book, why);
+    int err = book_save(h->dir, book, why);
     book_free(book);
     if (err || pki_init(host_path(h, "ca").s, PKI_UNLIMITED_DAYS, why) < 0 ||
         local_ensure_credentials(d, why) < 0)

@@ -20,7 +20,7 @@
 int local_dir_locate(struct local_dir *d, const char *dir, bool *ret_exists, struct why *why)
 {
     *d = (struct local_dir){.host.local = true};
-    if (host_set_root(&d->host, dir, why) < 0)
+    if (host_set_dir(&d->host, dir, why) < 0)
         return -1;
     struct host_path file = host_path(&d->host, "local.json");
     *ret_exists = access(file.s, F_OK) == 0;
@@ -46,8 +46,8 @@ static void run_link_name(const struct local_dir *d, char *buf, size_t cap)
     const char *base = getenv("XDG_RUNTIME_DIR");
     if (!base || *base != '/' || strlen(base) > 40 || access(base, W_OK) < 0)
         base = "/tmp";
-    uint32_t a = crc32c(d->host.root, strlen(d->host.root));
-    uint32_t b = crc32c_extend(a ^ 0x9e3779b9u, d->host.root, strlen(d->host.root));
+    uint32_t a = crc32c(d->host.dir, strlen(d->host.dir));
+    uint32_t b = crc32c_extend(a ^ 0x9e3779b9u, d->host.dir, strlen(d->host.dir));
     snprintf(buf, cap, "%s/qbd-%u-%08x%08x", base, (unsigned)getuid(), a, b);
 }
 
@@ -78,17 +78,17 @@ static int make_run_link(const struct local_dir *d, const char *to, struct why *
 int local_dir_check_owner(const struct local_dir *d, struct why *why)
 {
     struct stat st;
-    if (stat(d->host.root, &st) < 0)
-        return errno == ENOENT ? 0 : because(why, "%s: %s", d->host.root, strerror(errno));
+    if (stat(d->host.dir, &st) < 0)
+        return errno == ENOENT ? 0 : because(why, "%s: %s", d->host.dir, strerror(errno));
     if (st.st_uid != 0 && st.st_uid != geteuid())
         return because(why,
                        "%s belongs to another user (uid %u); run the command as that user, use "
                        "another --dir, or chown the directory if you trust its contents",
-                       d->host.root, (unsigned)st.st_uid);
+                       d->host.dir, (unsigned)st.st_uid);
     if (st.st_mode & S_IWOTH || (st.st_mode & S_IWGRP && st.st_gid != getegid()))
         return because(why,
                        "other users can write to %s; run chmod go-w on it, or use another --dir",
-                       d->host.root);
+                       d->host.dir);
     return 0;
 }
 
@@ -98,7 +98,7 @@ int local_dir_prepare(struct local_dir *d, struct why *why)
     mode_t mask = umask(0);
     umask(mask);
     /* Another user may have created the directory a moment ago. */
-    if (host_make_dir(d->host.root, 0755 & ~mask, why) < 0 || local_dir_check_owner(d, why) < 0 ||
+    if (host_make_dir(d->host.dir, 0755 & ~mask, why) < 0 || local_dir_check_owner(d, why) < 0 ||
         host_make_dir(run.s, 0755, why) < 0)
         return -1;
     if (!*d->run) {
@@ -145,9 +145,9 @@ static bool is_ours(const struct local_dir *d, const char *name)
 
 int local_dir_check_vacant(const struct local_dir *d, struct why *why)
 {
-    DIR *dir = opendir(d->host.root);
+    DIR *dir = opendir(d->host.dir);
     if (!dir)
-        return errno == ENOENT ? 0 : because(why, "%s: %s", d->host.root, strerror(errno));
+        return errno == ENOENT ? 0 : because(why, "%s: %s", d->host.dir, strerror(errno));
     bool vacant = true;
     for (const struct dirent *e = readdir(dir); e && vacant; e = readdir(dir))
         vacant =
@@ -157,7 +157,7 @@ int local_dir_check_vacant(const struct local_dir *d, struct why *why)
     if (vacant || access(host_path(&d->host, "local.json").s, F_OK) == 0)
         return 0;
     return because(why, "%s is not empty and contains no local cluster; use another --dir",
-                   d->host.root);
+                   d->host.dir);
 }
 
 void local_dir_unlink_run(const struct local_dir *d)
@@ -214,5 +214,5 @@ int local_check_data(const struct local_dir *d, struct why *why)
     return because(why,
                    "%u of %u replicas have no data; check that %s/data is mounted. If the "
                    "data is permanently lost, run qbd local wipe NAME for each of them",
-                   missing, n, d->host.root);
+                   missing, n, d->host.dir);
 }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * The directory of a local cluster. It is a host's root directory (tools/qbd/admin/cluster.h) with
+ * The directory of a local cluster. It is a host directory (tools/qbd/admin/cluster.h) with
  * these additions:
  *
  *   DIR/local.json       the number of components, and the options of the first start

@@ -116,7 +116,7 @@ static int create_node(struct local_dir *d, struct local_component *c, struct wh
         return -1;
     c->node = config.node;
     c->has_state = true;
-    return book_save(d->host.root, d->cluster.book, why) < 0 ? -1 : 0;
+    return book_save(d->host.dir, d->cluster.book, why) < 0 ? -1 : 0;
 }
 
 /* Returns true if `present` is an address that was chosen for `wanted`, and is still free. */

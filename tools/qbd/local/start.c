@@ -48,17 +48,17 @@ static int check_same(const struct local_dir *d, struct local_args a, struct why
         return because(
             why,
             "%s already contains a cluster without --tls; omit the option, or use another --dir",
-            d->host.root);
+            d->host.dir);
     if (a.given & GIVEN_VOLUME && strcmp(a.volume, d->volume) != 0)
         return because(why,
                        "%s already contains a cluster with the volume %s; omit --volume, and use "
                        "qbd volume create to add a volume",
-                       d->host.root, d->volume);
+                       d->host.dir, d->volume);
     local_numbers(d, &a, numbers);
     for (const struct local_number *n = numbers; n < numbers + LOCAL_NUMBERS; n++)
         if (a.given & n->bit && *n->wanted != n->present)
             return because(why, "%s already contains a cluster with --%s %" PRIu64 "; %s",
-                           d->host.root, n->option, n->present, n->advice);
+                           d->host.dir, n->option, n->present, n->advice);
     return 0;
 }
 
@@ -296,7 +296,7 @@ static int prepare_for(struct local_dir *d, const struct local_kind *kind, struc
 {
     if (!d->created)
         return because(why, "the cluster in %s was never created; run qbd local start first",
-                       d->host.root);
+                       d->host.dir);
     return kind == &local_replica && local_check_data(d, why) < 0 ? -1 : local_dir_prepare(d, why);
 }
 

@@ -49,7 +49,7 @@ static int read_again(struct invocation *in, const struct basis *b)
     json_array_foreach(reply, i, item)
         if (json_equal(json_object_get(item, "id"), json_object_get(b->expected, "id")))
             present = item;
-    if (present && json_object_get(b->expected, "clones") && !volume_find_clones(in, present))
+    if (present && json_object_get(b->expected, "clones") && !verb_find_clones(in, present))
         return -1;
     if (expectation_check(b->expected, present, &in->why) == 0)
         return 0;

@@ -18,10 +18,10 @@
 
 static const char continues[] = "the manager continues the work; repeat the command to watch it";
 /* A repetition after its end would start another rollback. */
-static const char job_continues[] =
+static const char rewrite_continues[] =
     "the work goes on; qbd volume show shows whether it has ended, and --cancel ends it";
 
-static bool is_job(json_t *progress)
+static bool is_rewrite(json_t *progress)
 {
     return json_object_get(progress, "running");
 }
@@ -81,7 +81,7 @@ static void show(struct meter *m, json_t *progress)
     if (isatty(STDERR_FILENO)) {
         draw_bar(m, done, text);
     } else if (now >= m->next_line_ms) {
-        if (is_job(progress))
+        if (is_rewrite(progress))
             printf("passed %s\n", text);
         else
             printf("copied %s; replicas to go: %" PRId64 "\n", text,
@@ -94,7 +94,7 @@ static void show(struct meter *m, json_t *progress)
 static bool is_blocked(json_t *progress)
 {
     int64_t n = json_number_or(progress, "volumes_blocked", 0);
-    if (is_job(progress))
+    if (is_rewrite(progress))
         return json_is_string(json_object_get(progress, "blocked"));
     return n > 0 && n >= json_number_or(progress, "volumes_left", 0);
 }
@@ -102,10 +102,10 @@ static bool is_blocked(json_t *progress)
 static int explain_blockage(struct invocation *in, json_t *progress)
 {
     json_t *volumes = json_object_get(progress, "volumes"), *volume = json_array_get(volumes, 0);
-    if (is_job(progress))
+    if (is_rewrite(progress))
         return because(&in->why, "the work on %s waits: %s; when the cause is removed, %s",
                        json_text_or(progress, "name", ""), json_text_or(progress, "blocked", ""),
-                       job_continues);
+                       rewrite_continues);
     /* A user's volume is a better example than the catalog. */
     if (json_text_or(volume, "name", "")[0] == '.' && json_array_size(volumes) > 1)
         volume = json_array_get(volumes, 1);
@@ -130,7 +130,7 @@ int progress_watch(struct invocation *in, json_t *progress, const char *kind, co
     unsigned poll_ms = FIRST_POLL_MS;
     int64_t position = rollback_position(progress);
     int err = 0;
-    const char *outcome = is_job(progress) ? job_continues : continues;
+    const char *outcome = is_rewrite(progress) ? rewrite_continues : continues;
     outcome_if_interrupted("%s", outcome);
     outcome_flush_stdout();
     json_incref(progress);

@@ -86,7 +86,7 @@ struct snapshot_name snapshot_or_volume_argument(struct invocation *in, const ch
     return name;
 }
 
-json_t *volume_find(struct invocation *in, const char *name, bool fresh)
+json_t *verb_find_volume(struct invocation *in, const char *name, bool fresh)
 {
     json_t *found =
         verb_call(in, "GET", NULL, "/v1/volumes?name=%s%s", name, fresh ? "" : "&poll=false");
@@ -98,14 +98,14 @@ json_t *volume_find(struct invocation *in, const char *name, bool fresh)
 
 json_t *snapshot_get(struct invocation *in, const struct snapshot_name *name, bool with_space)
 {
-    json_t *volume = volume_find(in, name->volume, false);
+    json_t *volume = verb_find_volume(in, name->volume, false);
     return volume ? verb_call(in, "GET", NULL, "/v1/volumes/%s/snapshots/%s%s",
                               json_text_or(volume, "id", ""), name->snapshot,
                               with_space ? "?space=true" : "")
                   : NULL;
 }
 
-json_t *volume_find_clones(struct invocation *in, json_t *volume)
+json_t *verb_find_clones(struct invocation *in, json_t *volume)
 {
     json_t *all = verb_call(in, "GET", NULL, "/v1/volumes?hidden=true&poll=false&base=%s",
                             json_text_or(volume, "id", ""));

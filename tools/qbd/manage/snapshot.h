@@ -23,9 +23,9 @@ struct snapshot_name snapshot_or_volume_argument(struct invocation *in, const ch
 
 /* These functions return a reply that the invocation owns, or NULL. */
 /* Without `fresh`, the manager polls no daemon, and the figures may be a second old. */
-json_t *volume_find(struct invocation *in, const char *name, bool fresh);
+json_t *verb_find_volume(struct invocation *in, const char *name, bool fresh);
 /* Includes those in the trash, and sets the member `clones` of the volume to their number. */
-json_t *volume_find_clones(struct invocation *in, json_t *volume);
+json_t *verb_find_clones(struct invocation *in, json_t *volume);
 json_t *snapshot_get(struct invocation *in, const struct snapshot_name *name, bool with_space);
 
 /* A snapshot never changes, but its volume may get another name. */

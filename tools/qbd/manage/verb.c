@@ -362,7 +362,7 @@ int verb_confirm(struct invocation *in, const char *loss, ...)
     va_start(ap, loss);
     vsnprintf(text, sizeof text, loss, ap);
     va_end(ap);
-    return confirm(text, &in->why);
+    return command_confirm(text, &in->why);
 }
 
 int verb_delete_each(struct invocation *in,

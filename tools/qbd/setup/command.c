@@ -22,7 +22,7 @@ struct arguments {
     const struct argp_child *groups; /* The shared options that the command takes. */
     const char *needs; /* Describes the argument that comes before any DIR, or is NULL. */
     enum { DIRS_NONE, DIRS_OPTIONAL, DIRS_REQUIRED } dirs;
-    const char *root, *first;
+    const char *host_dir, *first;
     struct host host;
     struct new_disks disks;
     uint64_t certificate_life_ns;
@@ -56,7 +56,7 @@ enum {
 
 static const struct argp_option root_options[] = {
     {"root", OPT_ROOT, "DIR", 0,
-     "Use DIR for this host's files (default: $QBD_ROOT, or " HOST_DEFAULT_ROOT ")", 0},
+     "Use DIR for this host's files (default: $QBD_ROOT, or " HOST_DIR_DEFAULT ")", 0},
     {"dir", OPT_DIR, "DIR", OPTION_HIDDEN, NULL, 0},
     {0},
 };
@@ -115,7 +115,7 @@ static error_t parse_option(int key, char *arg, struct argp_state *state)
     struct arguments *a = state->input;
     switch (key) {
     case OPT_ROOT:
-        a->root = arg;
+        a->host_dir = arg;
         return 0;
     case OPT_DIR:
         usage_error(state,
@@ -226,7 +226,7 @@ static error_t parse_command(int key, char *arg, struct argp_state *state)
         return 0;
     case ARGP_KEY_END:
         /* The user may mean the local cluster, and must not stop this host's real daemons. */
-        if (is_set("QBD_DIR") && !a->root)
+        if (is_set("QBD_DIR") && !a->host_dir)
             usage_error(state, "QBD_DIR names a local cluster; use qbd local to start, stop or "
                                "extend it, or unset QBD_DIR to change this host");
         if (a->needs && !a->first)
@@ -248,7 +248,7 @@ static int parse(struct argp argp, int argc, char **argv, struct arguments *a, s
     argp.children = a->groups;
     a->host.systemd = true;
     parse_arguments(&argp, argc, argv, a);
-    return host_set_root(&a->host, a->root, why);
+    return host_set_dir(&a->host, a->host_dir, why);
 }
 
 int command_cluster_init(int argc, char **argv)

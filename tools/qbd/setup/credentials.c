@@ -115,7 +115,7 @@ static int record(const struct application *a, const struct pki_request *r, cons
     TEXT_SET(n.principal.rack, a->host->rack);
     TEXT_SET(n.host, a->host->local ? "" : c.name);
     book_publish(a->book, &n);
-    return book_save(a->host->root, a->book, why) < 0 ? -1 : 0;
+    return book_save(a->host->dir, a->book, why) < 0 ? -1 : 0;
 }
 
 static int sign(const struct application *a, const struct pki_request *r, struct why *why)
@@ -260,7 +260,7 @@ static int save_admission(struct host *h, const struct application *a, const cha
         return because(why, "the manager has sent an unknown role; install the same build of qbd");
     if ((authority.key && (host_make_daemon_dir(h, ca.s, 0700, why) < 0 ||
                            pki_authority_save(ca.s, &authority, why) < 0)) ||
-        host_take_book(a->book, json_object_get(reply, "book"), h->root, why) < 0)
+        host_take_book(a->book, json_object_get(reply, "book"), h->dir, why) < 0)
         return -1;
     return pki_credentials_save(a->dir.s, trusted, a->key, json_text_or(reply, "certificate", ""),
                                 why);
@@ -411,7 +411,7 @@ int credentials_repair(const struct host *h, struct why *why)
                        "%s/tls/client-key.pem is missing, unreadable or damaged; restore it, or "
                        "set the host up again with a token from qbd cluster token --name %s (see "
                        "docs/guide/rescue.md)",
-                       h->root, h->name);
+                       h->dir, h->name);
     return intact < 0 ? -1 : repair_certificates(h, &entry, why);
 }
 
@@ -540,11 +540,11 @@ static int take_hints(const struct application *a, json_t *json, struct why *why
     if (wrong)
         err = because(why, "the manager has sent an invalid address book: %s", wrong);
     else if (!host_is(h, "client"))
-        err = json_file_save(h->root, NODE_HINTS_FILE, json, why);
+        err = json_file_save(h->dir, NODE_HINTS_FILE, json, why);
     else if (book_refresh(a->book, hints, a->dir.s, why) < 0)
         err = why_append(why, ADVICE_MANAGER_KEY);
     else
-        err = book_save(h->root, a->book, why);
+        err = book_save(h->dir, a->book, why);
     /* The next command needs the addresses. They may have to wait for further hosts, though. */
     if (!err)
         host_await_book(h, hints, why);
@@ -563,7 +563,7 @@ static int take_reconnection(const struct application *a, json_t *reply, bool ac
                                "clocks. After qbd cluster recover-manager, add --manager-key");
     json_t *book = json_object_get(reply, "book");
     if (accepts_authority && (pki_write(a->dir.s, "ca-cert", authority, why) < 0 ||
-                              host_take_book(a->book, book, a->host->root, why) < 0))
+                              host_take_book(a->book, book, a->host->dir, why) < 0))
         return -1;
     if (!usable_until(a, "client-cert", &(int64_t){0}) && install(a, text, why) < 0)
         return -1;

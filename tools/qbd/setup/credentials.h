@@ -16,7 +16,7 @@ MUST_USE int credentials_refound(const struct host *h, struct pki_digest *ret_ke
  * unusable. With `key`, it trusts that manager instead of the recorded ones, and accepts its CA. */
 MUST_USE int credentials_reconnect(const struct host *h, const char *manager,
                                    const struct pki_digest *key, struct why *why);
-/* For a local cluster: signs and records a key, unless the certificate in ROOT/dir is valid and
+/* For a local cluster: signs and records a key, unless the certificate in HOST_DIR/dir is valid and
  * covers the request's hosts. */
 MUST_USE int credentials_ensure(const struct host *h, const char *dir, const struct pki_request *r,
                                 struct why *why);

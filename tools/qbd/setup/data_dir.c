@@ -22,7 +22,7 @@ int data_dir_read(const struct host *h, const char *dir, struct data_dir_label *
 {
     char program[PATH_MAX];
     struct why output;
-    if (find_program(h->launch.bin_dir, "qbd-replica", program, why) < 0)
+    if (program_find(h->launch.bin_dir, "qbd-replica", program, why) < 0)
         return -1;
     bool ran = program_run((const char *[]){program, "inspect", "--dir", dir, NULL}, &output) == 0;
     json_auto_t *json = ran ? json_loads(strrchr(output.text, '{'), 0, NULL) : NULL;
@@ -46,7 +46,7 @@ int data_dir_change(const struct host *h, const char *dir, const char *verb,
     snprintf(capacity, sizeof capacity, "--capacity=%" PRIu64, capacity_bytes);
     const char *argv[] = {program, verb, "--dir", dir, capacity, h->user[0] ? "--user" : NULL,
                           h->user, NULL};
-    if (find_program(h->launch.bin_dir, "qbd-replica", program, why) < 0)
+    if (program_find(h->launch.bin_dir, "qbd-replica", program, why) < 0)
         return -1;
     return service_run(h, "qbd-replica", argv, why);
 }

@@ -42,7 +42,7 @@ static void check_device(struct disruption *d, const struct attachment *a)
         warn_of(d,
                 "volume %s: %s has --fail-after, and returns I/O errors if the restart takes more "
                 "than %u s",
-                a->volume, device_path(a).s, a->fail_after_s);
+                a->volume, attachment_device(a).s, a->fail_after_s);
 }
 
 static void check_attachments(struct disruption *d)
@@ -123,7 +123,7 @@ static int check_direct_clients(void *user, const struct node_config *c, struct 
 int disruption_confirm(const struct host *h, json_t *shown, struct why *why)
 {
     struct disruption d = {.shown = shown};
-    if (cluster_open(&d.cluster, &(struct cluster_option){.root = h->root}, why) < 0)
+    if (cluster_open(&d.cluster, &(struct cluster_option){.host_dir = h->dir}, why) < 0)
         return -1;
     d.cluster.api.wait_ms = 0;
     check_attachments(&d);
@@ -131,6 +131,8 @@ int disruption_confirm(const struct host *h, json_t *shown, struct why *why)
     cluster_close(&d.cluster);
     if (err || d.n_warnings == 0 || !isatty(STDIN_FILENO))
         return err;
-    return confirm("disconnects these clients, unless you stop or migrate them first", why) < 0 ? -1
-                                                                                                : 1;
+    return command_confirm("disconnects these clients, unless you stop or migrate them first",
+                           why) < 0
+               ? -1
+               : 1;
 }

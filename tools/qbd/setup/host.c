@@ -29,7 +29,7 @@ struct host_path host_path(const struct host *h, const char *format, ...)
 {
     struct host_path p;
     va_list ap;
-    size_t n = (size_t)snprintf(p.s, sizeof p.s, "%s/", h->root);
+    size_t n = (size_t)snprintf(p.s, sizeof p.s, "%s/", h->dir);
     va_start(ap, format);
     vsnprintf(p.s + n, sizeof p.s - n, format, ap);
     va_end(ap);
@@ -38,7 +38,7 @@ struct host_path host_path(const struct host *h, const char *format, ...)
 
 int host_resolve(const char *path, struct host_path *ret, struct why *why)
 {
-    char parent[HOST_ROOT_MAX], last[HOST_ROOT_MAX];
+    char parent[HOST_DIR_MAX], last[HOST_DIR_MAX];
     TEXT_SET(parent, path);
     TEXT_SET(last, path);
     if (!path[0] || strcmp(parent, path) != 0)
@@ -53,8 +53,8 @@ int host_resolve(const char *path, struct host_path *ret, struct why *why)
         size_t n = ret->s[1] ? strlen(ret->s) : 0;
         snprintf(ret->s + n, sizeof ret->s - n, "/%s", basename(last));
     }
-    return strlen(ret->s) < HOST_ROOT_MAX ? 0
-                                          : because(why, "the path %.100s... is too long", ret->s);
+    return strlen(ret->s) < HOST_DIR_MAX ? 0
+                                         : because(why, "the path %.100s... is too long", ret->s);
 }
 
 int host_make_dir(const char *path, mode_t mode, struct why *why)
@@ -105,15 +105,15 @@ int host_make_daemon_dir(const struct host *h, const char *path, mode_t mode, st
     return 0;
 }
 
-int host_set_root(struct host *h, const char *root, struct why *why)
+int host_set_dir(struct host *h, const char *dir, struct why *why)
 {
     struct host_path p;
     const char *variable = getenv("QBD_ROOT");
-    if (!root)
-        root = variable && variable[0] ? variable : HOST_DEFAULT_ROOT;
-    if (host_resolve(root, &p, why) < 0)
+    if (!dir)
+        dir = variable && variable[0] ? variable : HOST_DIR_DEFAULT;
+    if (host_resolve(dir, &p, why) < 0)
         return -1;
-    TEXT_SET(h->root, strcmp(root, HOST_DEFAULT_ROOT) == 0 ? root : p.s);
+    TEXT_SET(h->dir, strcmp(dir, HOST_DIR_DEFAULT) == 0 ? dir : p.s);
     return 0;
 }
 
@@ -129,7 +129,7 @@ bool host_is(const struct host *h, const char *role)
 
 int host_lock(const struct host *h, struct why *why)
 {
-    if (host_make_dir(h->root, 0755, why) < 0)
+    if (host_make_dir(h->dir, 0755, why) < 0)
         return -1;
     /* Their owner chooses the daemons' users, and the files that this command writes. */
     static const char *const dirs[] = {"", "nodes", "logs", "run"};
@@ -138,12 +138,12 @@ int host_lock(const struct host *h, struct why *why)
             return because(why,
                            "%s/%s belongs to another user; run the command as that user, or chown "
                            "the directory if you trust its contents",
-                           h->root, dirs[i]);
+                           h->dir, dirs[i]);
     /* The file is private, because any user who can open it can hold the lock. */
     int fd = open(host_path(h, "lock").s, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
     if (fd >= 0 && flock(fd, LOCK_EX | LOCK_NB) == 0)
         return 0;
-    because(why, "cannot lock %s: %s", h->root,
+    because(why, "cannot lock %s: %s", h->dir,
             errno == EWOULDBLOCK ? "another qbd command is changing it; wait for that command"
                                  : strerror(errno));
     if (fd >= 0)
@@ -175,17 +175,17 @@ static bool host_from_json(struct host *h, json_t *json)
 int host_load(struct host *h, struct why *why)
 {
     json_t *json = NULL;
-    int err = json_file_load(h->root, "host.json", &json, why);
+    int err = json_file_load(h->dir, "host.json", &json, why);
     if (err == -ENOENT)
         return because(why,
                        "%s belongs to no cluster; run qbd cluster init or qbd cluster join first",
-                       h->root);
+                       h->dir);
     bool is_loaded =
         !err && h->local == !!json_object_get(json, "directory") && host_from_json(h, json);
     if (!err && !is_loaded)
         because(why,
                 "%s was not set up by qbd cluster init or join; for a local cluster, use qbd local",
-                h->root);
+                h->dir);
     json_decref(json);
     return is_loaded ? 0 : -1;
 }
@@ -198,15 +198,15 @@ int host_save(const struct host *h, struct why *why)
                              h->rack, "user", h->user, "manager_user", h->manager_user, "address",
                              h->ip, "fixed_address", h->fixed_address, "systemd", h->systemd,
                              "witness", h->witness, "founding", h->founding);
-    if (h->local && json_object_set_new(json, "directory", json_string(h->root)) < 0) {
+    if (h->local && json_object_set_new(json, "directory", json_string(h->dir)) < 0) {
         json_decref(json);
-        return because(why, "the path %s is not valid UTF-8; use another --dir", h->root);
+        return because(why, "the path %s is not valid UTF-8; use another --dir", h->dir);
     }
     /* After a downgrade, the file may have members that the next upgrade needs again. */
     json_auto_t *old = NULL;
-    if (json_file_load(h->root, "host.json", &old, &(struct why){0}) == 0)
+    if (json_file_load(h->dir, "host.json", &old, &(struct why){0}) == 0)
         json_object_update_missing(json, old);
-    int err = json_file_save(h->root, "host.json", json, why);
+    int err = json_file_save(h->dir, "host.json", json, why);
     json_decref(json);
     return err ? -1 : 0;
 }
@@ -224,7 +224,7 @@ static int visit_node(const struct host *h, const char *name, host_node_fn *fn, 
     if (err) /* Only root and the manager can read the manager's state. */
         return err == -EACCES && h->manager_user[0] && geteuid() != 0 ? 0 : -1;
     if (strcmp(c.node.name, name) != 0)
-        return because(why, "%s/nodes/%s has the node.json of %s; move it back", h->root, name,
+        return because(why, "%s/nodes/%s has the node.json of %s; move it back", h->dir, name,
                        c.node.name);
     return fn(user, &c, why);
 }
@@ -235,7 +235,7 @@ int host_each_node(const struct host *h, host_node_fn *fn, void *user, struct wh
     int err = 0, n = scandir(host_path(h, "nodes").s, &entries, is_node, versionsort);
     if (n < 0)
         return errno == ENOENT ? 0
-                               : because(why, "cannot read %s/nodes: %s", h->root, strerror(errno));
+                               : because(why, "cannot read %s/nodes: %s", h->dir, strerror(errno));
     for (int i = 0; i < n; i++) {
         if (!err)
             err = visit_node(h, entries[i]->d_name, fn, user, why);
@@ -249,7 +249,7 @@ struct book *host_book(const struct host *h)
 {
     struct why why;
     struct book *book = book_new(&h->cluster);
-    cluster_load_books(h->root, book, &why);
+    cluster_load_books(h->dir, book, &why);
     return book;
 }
 
@@ -318,7 +318,7 @@ int host_allow_minority(const struct host *h, struct why *why)
         return because(why, "%s is a client host; use --minority on the storage hosts", h->name);
     random_uuid(&random);
     memcpy(&id, random.b, sizeof id);
-    return minority_save(h->root, (int64_t)id + 1, why) < 0 ? -1 : 0;
+    return minority_save(h->dir, (int64_t)id + 1, why) < 0 ? -1 : 0;
 }
 
 /* A host that was away must learn the level from a manager, because the other daemons refuse it. */
@@ -353,7 +353,7 @@ int host_check_membership(const struct host *h, struct why *why)
     return because(why,
                    "the host %s was removed from the cluster; run qbd cluster stop, move %s away, "
                    "and join with a new --name and the same disks (docs/guide/maintenance.md)",
-                   h->name, h->root);
+                   h->name, h->dir);
 }
 
 json_t *host_call(const struct host *h, const char *method, const char *path, json_t *body,

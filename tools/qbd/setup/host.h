@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* This host as a member of a cluster, and its root directory (docs/guide/deploy.md#files).
+/* This host as a member of a cluster, and its host directory (docs/guide/deploy.md#files).
  *
  * All functions of this folder that return int return 0, or -1 with the reason in `why`. */
 #ifndef QBD_TOOLS_QBD_SETUP_HOST_H
@@ -10,9 +10,8 @@
 #include "base/daemon/node_dir.h"
 #include "tools/qbd/common/cli.h"
 
-#define HOST_DEFAULT_ROOT "/var/lib/qbd"
-#define HOST_DEFAULT_SOCKETS "/run/qbd/volumes" /* Another root has them in run/volumes. */
-#define HOST_ROOT_MAX 400
+#define HOST_DEFAULT_SOCKETS "/run/qbd/volumes" /* Or run/volumes in another host directory. */
+#define HOST_DIR_MAX 400
 /* The names of the daemons add a suffix to the name of their host. */
 #define HOST_NAME_LEN_MAX 54
 #define HOST_IP_MAX 96
@@ -28,9 +27,9 @@ struct host_launch {
 };
 
 struct host {
-    char root[HOST_ROOT_MAX]; /* An absolute path. */
+    char dir[HOST_DIR_MAX]; /* An absolute path. */
     struct host_launch launch;
-    bool local; /* The root belongs to qbd local. host_load() refuses a root of the other kind. */
+    bool local; /* `dir` belongs to qbd local. host_load() refuses the other kind. */
     /* The contents of host.json. */
     struct uuid cluster;
     char name[NAME_MAX_BYTES], rack[NAME_MAX_BYTES];
@@ -46,7 +45,7 @@ struct host {
 struct host_path {
     char s[PATH_MAX];
 };
-/* Returns a path below the root. */
+/* Returns a path below the host directory. */
 struct host_path host_path(const struct host *h, const char *format, ...) PRINTF_LIKE(2, 3);
 /* Makes a path absolute, and resolves the symbolic links of the part that exists. */
 MUST_USE int host_resolve(const char *path, struct host_path *ret, struct why *why);
@@ -58,10 +57,11 @@ MUST_USE int host_make_daemon_dir(const struct host *h, const char *path, mode_t
                                   struct why *why);
 
 /* NULL selects QBD_ROOT or the default. */
-MUST_USE int host_set_root(struct host *h, const char *root, struct why *why);
+MUST_USE int host_set_dir(struct host *h, const char *dir, struct why *why);
 bool host_has_joined(const struct host *h);
 bool host_is(const struct host *h, const char *role);
-/* Creates the root, and excludes other commands that change it until this process ends. */
+/* Creates the host directory, and excludes other commands that change it until this process ends.
+ */
 MUST_USE int host_lock(const struct host *h, struct why *why);
 MUST_USE int host_load(struct host *h, struct why *why);
 MUST_USE int host_save(const struct host *h, struct why *why);

@@ -41,7 +41,7 @@ static int remove_from_book(const struct host *h, struct why *why)
             book_remove(book, &n.identity);
     struct api_client api = {.book = book, .tls_dir = tls.s, .wait_ms = PROBE_MS};
     json_auto_t *reply = api_client_call(&api, "GET", "/v1/authority", NULL, &cause);
-    int err = reply ? book_save(h->root, book, why)
+    int err = reply ? book_save(h->dir, book, why)
                     : because(why,
                               "no other manager can take over from %s (%s); start one, or run qbd "
                               "host promote on another host first",
@@ -101,7 +101,7 @@ int managers_demote(struct host *h, struct why *why)
             return why_append(why, SETUP_REPEAT);
         int err = file_remove_tree(host_path(h, "ca").s);
         if (err)
-            return because(why, "cannot remove %s/ca: %s; " SETUP_REPEAT, h->root, strerror(-err));
+            return because(why, "cannot remove %s/ca: %s; " SETUP_REPEAT, h->dir, strerror(-err));
         TEXT_SET(h->role, "storage");
         if (host_save(h, why) < 0)
             return why_append(why, SETUP_REPEAT);
@@ -242,7 +242,7 @@ static int revoke_lost(const struct host *h, const struct pki_digest *own, struc
             if (principal_owns_daemon(&lost, &n) && !is_own_daemon(h, &n))
                 book_remove(book, &n.identity);
     }
-    int err = book_save(h->root, book, why);
+    int err = book_save(h->dir, book, why);
     book_free(book);
     return err ? -1 : 0;
 }
@@ -281,15 +281,16 @@ static int begin_recovery(const struct host *h, bool confirmed, struct why *why)
                        h->name);
     if (await_latest_managers(h, why) < 0 || check_all_lost(h, why) < 0 ||
         (!confirmed &&
-         confirm("revokes the hosts of all other managers for good, and creates a certificate "
-                 "authority that every host and NBD client must accept",
-                 why) < 0))
+         command_confirm(
+             "revokes the hosts of all other managers for good, and creates a certificate "
+             "authority that every host and NBD client must accept",
+             why) < 0))
         return -1;
     /* A manager may have returned while the question was open. */
     if (!confirmed && (await_latest_managers(h, why) < 0 || check_all_lost(h, why) < 0))
         return -1;
-    int err = file_replace(h->root, RECOVERY_FILE, 0644, "%s", host_has_joined(h) ? "" : "new\n");
-    return err ? because(why, "cannot write to %s: %s", h->root, strerror(-err)) : 0;
+    int err = file_replace(h->dir, RECOVERY_FILE, 0644, "%s", host_has_joined(h) ? "" : "new\n");
+    return err ? because(why, "cannot write to %s: %s", h->dir, strerror(-err)) : 0;
 }
 
 /* A manager that has run without the CA reads it only when it starts. */
@@ -311,7 +312,7 @@ static void print_next_steps(const struct host *h, const struct pki_digest *key)
            "Then copy %s/tls/ca-cert.pem to each NBD client that has not joined, and follow qbd "
            "status.\nThe tokens of the lost hosts are revoked. qbd events names the users, hosts "
            "and clients that they have admitted.\n",
-           h->name, manager.client_address, pki_digest_text(key, text), h->root);
+           h->name, manager.client_address, pki_digest_text(key, text), h->dir);
 }
 
 int managers_recover(struct host *h, struct new_disks *disks, bool confirmed, struct why *why)

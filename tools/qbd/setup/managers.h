@@ -7,7 +7,7 @@
 #include "base/tls/pki.h"
 #include "tools/qbd/setup/nodes.h"
 
-/* `h` has the root and the choices of the command line. */
+/* `h` has the host directory and the choices of the command line. */
 MUST_USE int managers_demote(struct host *h, struct why *why);
 /* `key` is NULL, or that of a recovered manager, whose CA the host then accepts. */
 MUST_USE int managers_reconnect(struct host *h, const char *address, const struct pki_digest *key,

@@ -86,7 +86,7 @@ static int commit(const struct host *h, struct book *book, const struct node *n,
         return -1;
     int err = rename(staging_dir(h, n->role).s, to.s) < 0 ? -errno : file_sync_dir(nodes.s);
     if (!err)
-        err = file_sync_dir(h->root);
+        err = file_sync_dir(h->dir);
     return err ? because(why, "cannot create %s: %s", to.s, strerror(-err)) : 0;
 }
 
@@ -106,8 +106,8 @@ static int add_daemon(const struct host *h, struct book *book, enum node_role ro
     if (node_exists(h, &c.node))
         return 0;
     if (role == ROLE_FRONTEND)
-        TEXT_SET(c.sockets, strcmp(h->root, HOST_DEFAULT_ROOT) == 0 ? HOST_DEFAULT_SOCKETS
-                                                                    : "../../run/volumes");
+        TEXT_SET(c.sockets, strcmp(h->dir, HOST_DIR_DEFAULT) == 0 ? HOST_DEFAULT_SOCKETS
+                                                                  : "../../run/volumes");
     return nodes_create_daemon(h, book, &c, why);
 }
 
@@ -220,7 +220,7 @@ static int check_disk(const struct host *h, const struct book *book, const struc
 {
     const char *path = d->path.s, *name = d->present.name;
     bool removed = name[0] && host_node_has_left(book, &d->present);
-    if (strcmp(path, h->root) == 0)
+    if (strcmp(path, h->dir) == 0)
         return because(
             why, "%s is the root directory of this host; give the disk a directory of its own",
             path);
@@ -303,7 +303,7 @@ static int format(const struct host *h, const struct node_config *c, const struc
                   struct why *why)
 {
     char program[PATH_MAX], cluster[37], identity[37];
-    if (find_program(h->launch.bin_dir, "qbd-replica", program, why) < 0 ||
+    if (program_find(h->launch.bin_dir, "qbd-replica", program, why) < 0 ||
         host_make_daemon_dir(h, c->data, 0700, why) < 0)
         return -1;
     struct {

@@ -18,7 +18,8 @@
 #include "base/util/text.h"
 #include "tools/qbd/admin/api_client.h"
 
-#define REQUEST "operator-request" /* It is in the host's root, where only root can replace it. */
+#define REQUEST \
+    "operator-request" /* It is in the host directory, where only root can replace it. */
 /* These names are in tls/. With the dot, pki_path() does not select the daemons' files. */
 #define CLIENT_CERT "./client-cert"
 #define CLIENT_KEY "./client-key"
@@ -90,7 +91,7 @@ static int create_key(const struct host *h, const char *dir, struct why *why)
 /* Returns the saved signing request, or NULL. */
 static char *read_request(const struct host *h, struct pki_digest *ret, struct why *why)
 {
-    char *csr = pki_read(h->root, REQUEST, why);
+    char *csr = pki_read(h->dir, REQUEST, why);
     if (csr && pki_check_csr(csr, ret, why) == 0)
         return csr;
     pki_text_free(csr);
@@ -102,7 +103,7 @@ static int save_request(const struct host *h, const char *csr, const struct pki_
 {
     struct pki_digest saved = {0};
     pki_text_free(read_request(h, &saved, why));
-    return memcmp(&saved, key, sizeof saved) == 0 ? 0 : pki_write(h->root, REQUEST, csr, why);
+    return memcmp(&saved, key, sizeof saved) == 0 ? 0 : pki_write(h->dir, REQUEST, csr, why);
 }
 
 /* The managers record only a host's first operator key. The daemons spread what root writes here.
@@ -126,7 +127,7 @@ static int replace_others(const struct host *h, struct book *book, const struct 
         }
         book_merge(book, &own);
     }
-    return book_digest(book) != before && book_save(h->root, book, why) < 0 ? -1 : 0;
+    return book_digest(book) != before && book_save(h->dir, book, why) < 0 ? -1 : 0;
 }
 
 static int write_copy(const struct host *h, const char *tls, const char *key, struct why *why)

@@ -199,7 +199,7 @@ static void *keep_reporting(void *arg)
         struct cluster_handle c;
         struct why ignored;
         sleep_ms(LOOK_MS);
-        if (cluster_open(&c, &(struct cluster_option){.root = h->root}, &ignored) == 0)
+        if (cluster_open(&c, &(struct cluster_option){.host_dir = h->dir}, &ignored) == 0)
             report(&r, h, &c);
         cluster_close(&c);
     }

@@ -82,13 +82,13 @@ int service_prepare(const struct host *h, struct why *why)
     char path[PATH_MAX];
     for (size_t i = 0; i < ARRAY_LEN(programs); i++)
         if ((programs[i].role == ROLE_FRONTEND || !host_is(h, "client")) &&
-            find_program(programs[i].role == ROLE_TOOL ? NULL : h->launch.bin_dir, programs[i].name,
+            program_find(programs[i].role == ROLE_TOOL ? NULL : h->launch.bin_dir, programs[i].name,
                          path, why) < 0)
             return -1;
     if (!h->systemd)
         return 0;
-    if (strcmp(h->root, HOST_DEFAULT_ROOT) != 0)
-        return because(why, "the systemd units use " HOST_DEFAULT_ROOT
+    if (strcmp(h->dir, HOST_DIR_DEFAULT) != 0)
+        return because(why, "the systemd units use " HOST_DIR_DEFAULT
                             "; for another --root, add --no-systemd");
     if (access("/run/systemd/system", F_OK) < 0)
         return because(
@@ -174,8 +174,8 @@ static int spawn(const struct host *h, const struct node *n, const char *const *
 
 static struct host_path socket_dir(const struct host *h)
 {
-    return strcmp(h->root, HOST_DEFAULT_ROOT) == 0 ? (struct host_path){HOST_DEFAULT_SOCKETS}
-                                                   : host_path(h, "run/volumes");
+    return strcmp(h->dir, HOST_DIR_DEFAULT) == 0 ? (struct host_path){HOST_DEFAULT_SOCKETS}
+                                                 : host_path(h, "run/volumes");
 }
 
 static int start_process(const struct host *h, const struct node *n, struct why *why)
@@ -183,11 +183,11 @@ static int start_process(const struct host *h, const struct node *n, struct why 
     const struct program *p = program_of(n);
     char path[PATH_MAX], options[PATH_MAX], *rest;
     struct host_path state = host_path(h, "nodes/%s", n->name);
-    if (find_program(h->launch.bin_dir, p->name, path, why) < 0)
+    if (program_find(h->launch.bin_dir, p->name, path, why) < 0)
         return -1;
     if (n->role == ROLE_TOOL)
         return spawn(h, n,
-                     (const char *[]){path, "cluster", "renew", "--watch", "--root", h->root, NULL},
+                     (const char *[]){path, "cluster", "renew", "--watch", "--root", h->dir, NULL},
                      why);
     const char *argv[ARGUMENTS_MAX + 1] = {path, "--state", state.s, "--user",
                                            n->role == ROLE_MANAGER ? h->manager_user : h->user};
@@ -216,7 +216,7 @@ int service_find_process(const struct host *h, const struct node *n, struct proc
     return ret->error ? because(why,
                                 "cannot determine whether %s is running, because %s/run/%s.pid or "
                                 "/proc cannot be read: %s",
-                                n->name, h->root, n->name, strerror(ret->error))
+                                n->name, h->dir, n->name, strerror(ret->error))
                       : 0;
 }
 
@@ -280,7 +280,7 @@ int service_restart_devices(const struct host *h, struct why *why)
     if (h->systemd && (control_unit(h, "try-restart", KEEPER_UNIT, why) < 0 ||
                        control_unit(h, "try-restart", "qbd-attach@*.service", why) < 0))
         return -1;
-    return keeper_await_all(h->root, true, why);
+    return keeper_await_all(h->dir, true, why);
 }
 
 struct pass {
@@ -331,7 +331,7 @@ int service_start_all(const struct host *h, struct why *why)
     if (operator_key_prepare(h, why) < 0)
         printf("Warning: %s has no operator key: %s\n", h->name, why->text);
     int err = visit_all((struct pass){.host = h, .start = true}, why);
-    return keeper_await_all(h->root, false, why) < 0 ? -1 : err;
+    return keeper_await_all(h->dir, false, why) < 0 ? -1 : err;
 }
 
 int service_stop_all(const struct host *h, struct why *why)

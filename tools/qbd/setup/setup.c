@@ -69,7 +69,7 @@ static int load_earlier_host(struct host *h, struct why *why)
         return -1;
     return because(why,
                    "%s already belongs to the host %s; leave out --name, or use another --root",
-                   h->root, h->name);
+                   h->dir, h->name);
 }
 
 int setup_begin(const struct host *h, bool joined, const struct new_disks *disks, struct why *why)
@@ -88,7 +88,7 @@ int setup_begin(const struct host *h, bool joined, const struct new_disks *disks
         return -1;
     if (host_has_joined(h) != joined)
         return because(why, "another qbd command has changed %s meanwhile; run this command again",
-                       h->root);
+                       h->dir);
     outcome_if_interrupted(SETUP_REPEAT);
     return 0;
 }
@@ -132,7 +132,7 @@ int setup_bring_up(const struct host *h, struct new_disks *disks, struct why *wh
         nodes_add_disks(h, disks, why) < 0)
         return -1;
     struct book *book = host_book(h);
-    int err = book_save(h->root, book, why);
+    int err = book_save(h->dir, book, why);
     book_free(book);
     return err ? -1 : service_start_all(h, why);
 }
@@ -179,7 +179,7 @@ static int write_first_book(const struct host *h, struct why *why)
 {
     struct book *book = host_book(h);
     book_merge_settings(book, &(struct cluster_settings){.level = LEVEL_MAX});
-    int err = book_save(h->root, book, why);
+    int err = book_save(h->dir, book, why);
     book_free(book);
     return err ? -1 : 0;
 }
@@ -194,7 +194,7 @@ int setup_init(struct host *h, struct new_disks *disks, int64_t certificate_life
         return -1;
     if (!h->founding)
         return because(why, "%s already belongs to a cluster; to add a disk, run qbd disk add",
-                       h->root);
+                       h->dir);
     if (setup_begin(h, joined, disks, why) < 0)
         return -1;
     /* The renewal reveals now what would otherwise fail only months later. */
@@ -224,7 +224,7 @@ int setup_join(struct host *h, const char *token, struct new_disks *disks, struc
     if (disks->n && !t.storage)
         return because(why, "this is a token for a client, which has no disks; create one with qbd "
                             "cluster token --role storage");
-    bool joined = host_has_joined(h), had_root = access(h->root, F_OK) == 0;
+    bool joined = host_has_joined(h), had_dir = access(h->dir, F_OK) == 0;
     TEXT_SET(h->role, disks->n || t.reinstalls ? "storage" : "client");
     h->cluster = t.cluster;
     if ((joined ? load_earlier_host(h, why) : setup_complete_host(h, t.manager[0], why)) < 0)
@@ -233,12 +233,12 @@ int setup_join(struct host *h, const char *token, struct new_disks *disks, struc
         return because(why,
                        "%s already belongs to another cluster; to leave that cluster, see "
                        "docs/guide/maintenance.md#remove-a-host",
-                       h->root);
+                       h->dir);
     if (setup_begin(h, joined, disks, why) < 0)
         return -1;
     if (!(joined && credentials_work(h)) && credentials_join(h, &t, why) < 0) {
-        if (!had_root && unlink(host_path(h, "lock").s) == 0)
-            rmdir(h->root);
+        if (!had_dir && unlink(host_path(h, "lock").s) == 0)
+            rmdir(h->dir);
         return -1;
     }
     if (setup_bring_up(h, disks, why) < 0 || wait_for_disks(h, disks, why) < 0 ||

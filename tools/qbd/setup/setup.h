@@ -7,7 +7,8 @@
 
 #include "tools/qbd/setup/nodes.h"
 
-/* `h` has the root and the choices of the command line. An empty text selects its default. */
+/* `h` has the host directory and the choices of the command line. An empty text selects its
+ * default. */
 MUST_USE int setup_init(struct host *h, struct new_disks *disks, int64_t certificate_life_s,
                         struct why *why);
 MUST_USE int setup_join(struct host *h, const char *token, struct new_disks *disks,

@@ -3,7 +3,7 @@
  *
  * Invariants:
  * - Only the commands and files that this source file names enter the archive. No directory is
- *   copied, and no symbolic link to a file of the host's root directory is followed.
+ *   copied, and no symbolic link to a file of the host directory is followed.
  * - Every part passes through redact.h before it is written anywhere. */
 #include "tools/qbd/support/bundle.h"
 
@@ -66,10 +66,10 @@ static const struct command system_commands[] = {
     {"host/network.txt", {"cat", "/proc/net/dev", "/proc/net/snmp"}},
 };
 
-/* Patterns below the host's root directory, and the folder of the archive that gets the files. */
+/* Patterns below the host directory, and the folder of the archive that gets the files. */
 static const struct {
     const char *pattern, *folder;
-} root_files[] = {
+} host_files[] = {
     {"host.json", "state/"},         {"local.json", "state/"}, {"book.json", "state/"},
     {"nodes/*/node.json", "state/"}, {"logs/*.log", ""},
 };
@@ -148,15 +148,15 @@ static void start_qbd(struct bundle *b, const struct command *c)
     for (const char *const *word = c->words; *word; word++)
         argv[n++] = *word;
     argv[n++] = b->where->local ? "--dir" : "--root";
-    argv[n] = b->where->root;
+    argv[n] = b->where->host_dir;
     start_part(b, c->name, subtask_execute, argv);
 }
 
 static void start_files(struct bundle *b, const char *pattern, const char *folder)
 {
     glob_t found = {0};
-    char name[sizeof b->part->name], quoted[2 * HOST_ROOT_MAX + 64], *end = quoted;
-    for (const char *c = b->host.root; *c; *end++ = *c++)
+    char name[sizeof b->part->name], quoted[2 * HOST_DIR_MAX + 64], *end = quoted;
+    for (const char *c = b->host.dir; *c; *end++ = *c++)
         if (strchr("*?[\\", *c))
             *end++ = '\\';
     snprintf(end, sizeof quoted - (size_t)(end - quoted), "/%s", pattern);
@@ -166,7 +166,7 @@ static void start_files(struct bundle *b, const char *pattern, const char *folde
         start_part(b, name, print_file, host_path(&b->host, "%s", pattern).s);
     }
     for (size_t i = 0; i < found.gl_pathc; i++) {
-        snprintf(name, sizeof name, "%s%s", folder, found.gl_pathv[i] + strlen(b->host.root) + 1);
+        snprintf(name, sizeof name, "%s%s", folder, found.gl_pathv[i] + strlen(b->host.dir) + 1);
         start_part(b, name, print_file, found.gl_pathv[i]);
     }
     globfree(&found);
@@ -201,8 +201,8 @@ static void start_parts(struct bundle *b)
         b->host.systemd = access("/run/systemd/system", F_OK) == 0;
     for (size_t i = 0; i < ARRAY_LEN(systemd_commands) && b->host.systemd; i++)
         start_part(b, systemd_commands[i].name, subtask_execute, systemd_commands[i].words);
-    for (size_t i = 0; i < ARRAY_LEN(root_files); i++)
-        start_files(b, root_files[i].pattern, root_files[i].folder);
+    for (size_t i = 0; i < ARRAY_LEN(host_files); i++)
+        start_files(b, host_files[i].pattern, host_files[i].folder);
 }
 
 /* ---- secrets ---- */
@@ -352,7 +352,7 @@ json_t *bundle_create(const struct cluster_option *where, const char *path, unsi
     struct bundle b = {.where = where};
     size_t size_bytes = 0;
     /* A wrong path is refused before the long wait, during which an interruption leaves nothing. */
-    if (host_set_root(&b.host, where->root, why) < 0 || make_stage(&b, path, why) < 0)
+    if (host_set_dir(&b.host, where->host_dir, why) < 0 || make_stage(&b, path, why) < 0)
         return NULL;
     rmdir(b.stage);
     uint64_t until_ms = now_ms() + timeout_ms;

@@ -49,20 +49,21 @@ static void report(json_t *row)
     struct why advice;
     for (const struct verdict *v = verdicts; v < verdicts + ARRAY_LEN(verdicts); v++) {
         if (strcmp(v->state, state) == 0)
-            found(t, v->level,
-                  is_for_pods && v->level != LEVEL_OK
-                      ? "See `qbd status`, and the log of the node plugin of qbd-csi."
-                      : v->advice,
-                  "the volume %s (%s) %s", t.subject, json_text_or(row, "path", ""), v->text);
+            finding_add(t, v->level,
+                        is_for_pods && v->level != LEVEL_OK
+                            ? "See `qbd status`, and the log of the node plugin of qbd-csi."
+                            : v->advice,
+                        "the volume %s (%s) %s", t.subject, json_text_or(row, "path", ""), v->text);
     }
     if (!swap)
         return;
     because(&advice, "Run `swapoff %s`, remove it from /etc/fstab, and swap to a local disk.",
             swap);
-    found(t, LEVEL_ERROR, advice.text,
-          "the volume %s is used as swap, which can freeze this host, because a write to a volume "
-          "needs memory",
-          t.subject);
+    finding_add(
+        t, LEVEL_ERROR, advice.text,
+        "the volume %s is used as swap, which can freeze this host, because a write to a volume "
+        "needs memory",
+        t.subject);
 }
 
 /* ---- the disks of guests ---- */
@@ -128,26 +129,27 @@ static void check_guests(json_t *guests)
     size_t i;
     if (access("/run/udev/control", F_OK) == 0 && access("/lib/" UDEV_RULES, F_OK) < 0 &&
         access("/usr/local/lib/" UDEV_RULES, F_OK) < 0 && access("/etc/" UDEV_RULES, F_OK) < 0)
-        found(t, LEVEL_WARNING, "Install the qbd package, or copy that file from it.",
-              "udev may activate the contents of guests' disks, because /lib/" UDEV_RULES
-              " is missing");
+        finding_add(t, LEVEL_WARNING, "Install the qbd package, or copy that file from it.",
+                    "udev may activate the contents of guests' disks, because /lib/" UDEV_RULES
+                    " is missing");
     if (!read_lvm_config(config))
         return;
     json_array_foreach(guests, i, row) {
         if (filter_hides(config, "\tglobal_filter=", row) || filter_hides(config, "\tfilter=", row))
             continue;
-        found(t, LEVEL_WARNING,
-              "Add \"r|^/dev/nbd|\" and \"r|^/dev/mapper/qbd-|\" to global_filter in "
-              "/etc/lvm/lvm.conf. If this "
-              "host has its own LVM on a volume, put \"a|^/dev/qbd/VOLUME$|\" before them.",
-              "LVM commands on this host, such as vgchange -ay, look inside the guest's disk %s",
-              json_text_or(row, "volume", ""));
+        finding_add(
+            t, LEVEL_WARNING,
+            "Add \"r|^/dev/nbd|\" and \"r|^/dev/mapper/qbd-|\" to global_filter in "
+            "/etc/lvm/lvm.conf. If this "
+            "host has its own LVM on a volume, put \"a|^/dev/qbd/VOLUME$|\" before them.",
+            "LVM commands on this host, such as vgchange -ay, look inside the guest's disk %s",
+            json_text_or(row, "volume", ""));
         return;
     }
-    found_ok(t, "LVM on this host ignores the disks of guests");
+    finding_ok(t, "LVM on this host ignores the disks of guests");
 }
 
-void check_attachments(const struct examination *e, const char *subject)
+void doctor_check_attachments(const struct examination *e, const char *subject)
 {
     json_auto_t *rows = json_array(), *guests = json_array();
     json_t *row;
@@ -155,12 +157,12 @@ void check_attachments(const struct examination *e, const char *subject)
     struct why why;
     size_t i;
     if (frontend_find(e->cluster, &f, &why) < 0)
-        return; /* check_frontend() reports that. */
+        return; /* doctor_check_frontend() reports that. */
     if (attach_list_collect(e->cluster, &f, e->step_ms, rows, &why) < 0)
-        found((struct topic){"attachment", ""}, LEVEL_WARNING,
-              geteuid() ? "Run the command as root."
-                        : "Remove the file, and attach its volume again.",
-              "an attachment was not checked: %s", why.text);
+        finding_add((struct topic){"attachment", ""}, LEVEL_WARNING,
+                    geteuid() ? "Run the command as root."
+                              : "Remove the file, and attach its volume again.",
+                    "an attachment was not checked: %s", why.text);
     json_array_foreach(rows, i, row) {
         report(row);
         if (json_is_true(json_object_get(row, "guest")))

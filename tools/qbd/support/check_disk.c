@@ -116,16 +116,17 @@ static void check_file_system(const struct place *p, bool is_local)
 {
     const char *path = p->topic.subject, *is_volatile = check_volatile_dir(p->dir.s);
     if (is_volatile)
-        found(p->topic, LEVEL_WARNING, USE_EXT4, "%s %s", path, is_volatile);
+        finding_add(p->topic, LEVEL_WARNING, USE_EXT4, "%s %s", path, is_volatile);
     else if (strcmp(p->type, "ext4") != 0 && strcmp(p->type, "xfs") != 0)
-        found(p->topic, LEVEL_WARNING, USE_EXT4, "%s is on %s, with which qbd is not tested", path,
-              p->type);
+        finding_add(p->topic, LEVEL_WARNING, USE_EXT4, "%s is on %s, with which qbd is not tested",
+                    path, p->type);
     else if (strcmp(p->mount_point, "/") == 0 && !is_local)
-        found(p->topic, LEVEL_WARNING, "Mount a file system of its own there.",
-              "%s is on the root file system, which a growing disk can fill", path);
+        finding_add(p->topic, LEVEL_WARNING, "Mount a file system of its own there.",
+                    "%s is on the root file system, which a growing disk can fill", path);
     if (p->skips_flushes)
-        found(p->topic, LEVEL_ERROR, "Remove the option from /etc/fstab, and mount it again.",
-              "%s is mounted with nobarrier, so a power cut can lose acknowledged writes", path);
+        finding_add(p->topic, LEVEL_ERROR, "Remove the option from /etc/fstab, and mount it again.",
+                    "%s is mounted with nobarrier, so a power cut can lose acknowledged writes",
+                    path);
 }
 
 static void try_operations(const struct place *p, int fd)
@@ -137,19 +138,21 @@ static void try_operations(const struct place *p, int fd)
     uint64_t took_ms = now_ms() - began_ms;
     int error = n < 0 ? errno : EIO;
     if (n != BLOCK_SIZE)
-        found(p->topic, LEVEL_ERROR,
-              error == ENOSPC ? "Free space on the file system." : "See dmesg for disk errors.",
-              "cannot write to %s: %s", path, error_text(-error));
+        finding_add(p->topic, LEVEL_ERROR,
+                    error == ENOSPC ? "Free space on the file system."
+                                    : "See dmesg for disk errors.",
+                    "cannot write to %s: %s", path, error_text(-error));
     else if (fallocate(fd, 0, BLOCK_SIZE, BLOCK_SIZE) < 0)
-        found(p->topic, LEVEL_ERROR, USE_EXT4,
-              "%s cannot allocate space in advance (fallocate): %s", path, error_text(-errno));
+        finding_add(p->topic, LEVEL_ERROR, USE_EXT4,
+                    "%s cannot allocate space in advance (fallocate): %s", path,
+                    error_text(-errno));
     else if (fallocate(fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, 0, BLOCK_SIZE) < 0)
-        found(p->topic, LEVEL_WARNING, USE_EXT4,
-              "%s cannot punch holes (%s), so freed space does not return to the file system", path,
-              strerror(errno));
+        finding_add(p->topic, LEVEL_WARNING, USE_EXT4,
+                    "%s cannot punch holes (%s), so freed space does not return to the file system",
+                    path, strerror(errno));
     else
-        found_ok(p->topic, "%s has direct I/O, fallocate and holes; a durable write took %s%u ms",
-                 path, took_ms ? "" : "under ", (unsigned)max_u64(took_ms, 1));
+        finding_ok(p->topic, "%s has direct I/O, fallocate and holes; a durable write took %s%u ms",
+                   path, took_ms ? "" : "under ", (unsigned)max_u64(took_ms, 1));
 }
 
 static void check_features(const struct place *p)
@@ -161,12 +164,12 @@ static void check_features(const struct place *p)
         try_operations(p, fd);
         close(fd);
     } else if (error == EOPNOTSUPP) {
-        found(p->topic, LEVEL_WARNING, USE_EXT4, "cannot test %s with a temporary file: %s", path,
-              strerror(error));
+        finding_add(p->topic, LEVEL_WARNING, USE_EXT4, "cannot test %s with a temporary file: %s",
+                    path, strerror(error));
     } else {
-        found(p->topic, LEVEL_ERROR,
-              error == EINVAL ? USE_EXT4 : "Check its mount options, its space and dmesg.",
-              "cannot create a file in %s: %s", path, error_text_dev_open(-error));
+        finding_add(p->topic, LEVEL_ERROR,
+                    error == EINVAL ? USE_EXT4 : "Check its mount options, its space and dmesg.",
+                    "cannot create a file in %s: %s", path, error_text_dev_open(-error));
     }
 }
 
@@ -180,10 +183,10 @@ static void check_capacity(const struct examination *e, const struct place *p)
         label.limit_bytes >= total)
         return;
     because(&advice, "Run qbd disk grow %s.", label.name);
-    found(p->topic, label.has_capacity ? LEVEL_OK : LEVEL_WARNING,
-          label.has_capacity ? "" : advice.text,
-          "%s is limited by its capacity of %s, on a file system of %s", p->topic.subject,
-          size_text(label.limit_bytes).s, size_text(total).s);
+    finding_add(p->topic, label.has_capacity ? LEVEL_OK : LEVEL_WARNING,
+                label.has_capacity ? "" : advice.text,
+                "%s is limited by its capacity of %s, on a file system of %s", p->topic.subject,
+                size_text(label.limit_bytes).s, size_text(total).s);
 }
 
 static void check_contents(const struct examination *e, const struct place *p)
@@ -197,7 +200,7 @@ static void check_contents(const struct examination *e, const struct place *p)
         *remedy = '\0';
         because(&advice, "%c%s.", toupper(remedy[2]), remedy + 3);
     }
-    found(p->topic, LEVEL_ERROR, advice.text, "%s", why.text);
+    finding_add(p->topic, LEVEL_ERROR, advice.text, "%s", why.text);
 }
 
 /* Returns true if every path from this directory of sysfs down to a drive passes dm-crypt. */
@@ -219,7 +222,7 @@ static bool is_encrypted(const char *device)
 }
 
 /* No result is a warning, because the drives or the volumes may be encrypted instead. */
-void check_encryption(const struct examination *e, const char *subject)
+void doctor_check_encryption(const struct examination *e, const char *subject)
 {
     struct place p = {.topic = {"encryption", subject}};
     struct why ignored; /* Another check reports a directory that cannot be used. */
@@ -228,29 +231,29 @@ void check_encryption(const struct examination *e, const char *subject)
         return;
     snprintf(device, sizeof device, "/sys/dev/block/%u:%u", major(p.st.st_dev), minor(p.st.st_dev));
     if (access(device, F_OK) < 0)
-        found_ok(p.topic, "%s is on %s, whose encryption is not checked", subject, p.type);
+        finding_ok(p.topic, "%s is on %s, whose encryption is not checked", subject, p.type);
     else if (is_encrypted(device))
-        found_ok(p.topic, "%s is encrypted with dm-crypt", subject);
+        finding_ok(p.topic, "%s is encrypted with dm-crypt", subject);
     else
-        found_ok(p.topic, "%s is not on LUKS, which would protect it if the drive is stolen",
-                 subject);
+        finding_ok(p.topic, "%s is not on LUKS, which would protect it if the drive is stolen",
+                   subject);
 }
 
-void check_disk(const struct examination *e, const char *subject)
+void doctor_check_disk(const struct examination *e, const char *subject)
 {
     struct place p = {.topic = {"disk", subject}};
     struct why why;
     if (locate(&p, subject, &why) < 0) {
-        found(p.topic, LEVEL_ERROR, "Check the path, and that its file system is mounted.", "%s",
-              why.text);
+        finding_add(p.topic, LEVEL_ERROR, "Check the path, and that its file system is mounted.",
+                    "%s", why.text);
         return;
     }
     check_space(&p);
-    check_encryption(e, subject);
+    doctor_check_encryption(e, subject);
     check_file_system(&p, e->cluster && e->cluster->local);
     if (access(p.dir.s, R_OK | W_OK | X_OK) < 0 && errno == EACCES) {
-        found(p.topic, LEVEL_WARNING, "Run the command as root.", "this user may not test %s",
-              subject);
+        finding_add(p.topic, LEVEL_WARNING, "Run the command as root.", "this user may not test %s",
+                    subject);
         return;
     }
     check_contents(e, &p);

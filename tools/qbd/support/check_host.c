@@ -36,23 +36,24 @@ static void check_io_uring(void)
     const char *why;
     if (uring_reactor_new(&(struct uring_options){.arena_limit_bytes = 64 * MIB}, &r, &why) == 0) {
         uring_reactor_free(r);
-        found_ok(t, "io_uring works");
+        finding_ok(t, "io_uring works");
     } else {
-        found(t, LEVEL_ERROR, "Allow io_uring, because no daemon starts without it.", "%s", why);
+        finding_add(t, LEVEL_ERROR, "Allow io_uring, because no daemon starts without it.", "%s",
+                    why);
     }
 }
 
 /* A distribution may have added features to an old kernel, so only io_uring itself is decisive. */
-void check_kernel(const struct examination *e, const char *subject)
+void doctor_check_kernel(const struct examination *e, const char *subject)
 {
     struct topic t = {"kernel", ""};
     struct utsname u = {0};
     uname(&u);
     if (strverscmp(u.release, "6.1") >= 0)
-        found_ok(t, "Linux %s on %s", u.release, u.machine);
+        finding_ok(t, "Linux %s on %s", u.release, u.machine);
     else
-        found(t, LEVEL_WARNING, "Install Linux 6.1 or newer.",
-              "Linux %s is old: qbd needs 5.19, and performs best from 6.1 on", u.release);
+        finding_add(t, LEVEL_WARNING, "Install Linux 6.1 or newer.",
+                    "Linux %s is old: qbd needs 5.19, and performs best from 6.1 on", u.release);
     check_io_uring();
 }
 
@@ -66,20 +67,21 @@ static bool module_is_installed(const struct examination *e, const char *name)
 }
 
 /* A request to the driver could load its module, so this function only reads lists. */
-void check_modules(const struct examination *e, const char *subject)
+void doctor_check_modules(const struct examination *e, const char *subject)
 {
     static const char install[] =
         "Install a kernel that has the module, if this host is to attach volumes.";
     struct topic nbd = {"nbd", ""};
     if (access("/sys/module/nbd", F_OK) == 0)
-        found_ok(nbd, "the nbd driver is loaded");
+        finding_ok(nbd, "the nbd driver is loaded");
     else if (module_is_installed(e, "nbd"))
-        found_ok(nbd, "the module nbd is installed, and qbd attach loads it");
+        finding_ok(nbd, "the module nbd is installed, and qbd attach loads it");
     else
-        found(nbd, LEVEL_WARNING, install, "the kernel has no module nbd, and qbd attach needs it");
+        finding_add(nbd, LEVEL_WARNING, install,
+                    "the kernel has no module nbd, and qbd attach needs it");
 }
 
-void check_frontend(const struct examination *e, const char *subject)
+void doctor_check_frontend(const struct examination *e, const char *subject)
 {
     struct topic t = {"attach", ""};
     struct host_frontend f;
@@ -88,16 +90,16 @@ void check_frontend(const struct examination *e, const char *subject)
     /* No volume has the id 0, so the request changes nothing. */
     if (frontend_find(e->cluster, &f, &why) == 0 &&
         frontend_sync(&f, "0.json", e->step_ms, &state, &why) == 0)
-        found_ok(t, "%s serves the volumes that this host attaches", f.name);
+        finding_ok(t, "%s serves the volumes that this host attaches", f.name);
     else
-        found(t, LEVEL_ERROR,
-              geteuid() ? "Run the command as root." : "Start the front end, or see its log.",
-              "this host cannot use attached volumes: %s", why.text);
+        finding_add(t, LEVEL_ERROR,
+                    geteuid() ? "Run the command as root." : "Start the front end, or see its log.",
+                    "this host cannot use attached volumes: %s", why.text);
 }
 
 /* ---- resources ---- */
 
-unsigned check_limits_of(const char *name, pid_t pid)
+unsigned doctor_check_limits_of(const char *name, pid_t pid)
 {
     static const struct {
         __rlimit_resource_t resource;
@@ -127,9 +129,9 @@ unsigned check_limits_of(const char *name, pid_t pid)
         because(&advice, "Set `ulimit %s %s` in the shell, or %s=%s in the systemd unit.",
                 limits[i].option, counts_files ? "65536" : "unlimited", limits[i].setting,
                 counts_files ? "65536" : "infinity");
-        found((struct topic){"limits", pid ? name : ""}, LEVEL_WARNING, advice.text,
-              "%s has a limit of %s for %s, which a daemon can exceed", name, value.s,
-              limits[i].what);
+        finding_add((struct topic){"limits", pid ? name : ""}, LEVEL_WARNING, advice.text,
+                    "%s has a limit of %s for %s, which a daemon can exceed", name, value.s,
+                    limits[i].what);
         n++;
     }
     return n;
@@ -138,58 +140,61 @@ unsigned check_limits_of(const char *name, pid_t pid)
 static void check_inherited_limits(void)
 {
     struct topic t = {"limits", ""};
-    if (check_limits_of("this shell", 0) == 0)
-        found_ok(t, "the limits of this shell suffice for the daemons that it starts");
+    if (doctor_check_limits_of("this shell", 0) == 0)
+        finding_ok(t, "the limits of this shell suffice for the daemons that it starts");
     if (daemon_lock_memory() < 0)
-        found(t, LEVEL_WARNING,
-              "If this host attaches volumes, use the systemd units or set `ulimit -l unlimited`.",
-              "daemons that this shell starts cannot lock their memory, so a volume that is "
-              "attached here can hang when memory is short");
+        finding_add(
+            t, LEVEL_WARNING,
+            "If this host attaches volumes, use the systemd units or set `ulimit -l unlimited`.",
+            "daemons that this shell starts cannot lock their memory, so a volume that is "
+            "attached here can hang when memory is short");
 }
 
-/* check_paths() looks at the limits of the daemons that run. */
-void check_resources(const struct examination *e, const char *subject)
+/* doctor_check_paths() looks at the limits of the daemons that run. */
+void doctor_check_resources(const struct examination *e, const char *subject)
 {
     struct topic t = {"memory", ""};
     uint64_t bytes = sizing_examine(NULL).shared.memory_bytes;
     uint64_t needed_bytes = sizing_host_min_bytes(e->n_disks);
     if (bytes >= needed_bytes)
-        found_ok(t, "the host has %s of memory", size_text(bytes).s);
+        finding_ok(t, "the host has %s of memory", size_text(bytes).s);
     else
-        found(t, LEVEL_WARNING, "Add memory, or move disks to other hosts.",
-              "the host has %s of memory, but its daemons can need %s", size_text(bytes).s,
-              size_text(needed_bytes).s);
+        finding_add(t, LEVEL_WARNING, "Add memory, or move disks to other hosts.",
+                    "the host has %s of memory, but its daemons can need %s", size_text(bytes).s,
+                    size_text(needed_bytes).s);
     if (e->host.systemd)
-        found_ok((struct topic){"limits", ""}, "the systemd units set the limits of the daemons");
+        finding_ok((struct topic){"limits", ""}, "the systemd units set the limits of the daemons");
     else
         check_inherited_limits();
 }
 
 /* ---- the clock ---- */
 
-/* check_paths() compares the time with that of the managers. */
-void check_clock(const struct examination *e, const char *subject)
+/* doctor_check_paths() compares the time with that of the managers. */
+void doctor_check_clock(const struct examination *e, const char *subject)
 {
     struct topic t = {"clock_source", ""}, time = {"time", ""};
     struct timex state = {0};
     char source[64];
     if (!file_read_text(source, sizeof source,
                         "/sys/devices/system/clocksource/clocksource0/current_clocksource"))
-        found(t, LEVEL_WARNING, "Mount /sys, and make sure that it is not kvm-clock.",
-              "the clock source is unknown");
+        finding_add(t, LEVEL_WARNING, "Mount /sys, and make sure that it is not kvm-clock.",
+                    "the clock source is unknown");
     else if (strcmp(source, "kvm-clock") == 0 && !is_client(e))
-        found(t, LEVEL_WARNING,
-              "Add clocksource=tsc to the kernel's command line, or never pause this machine.",
-              "the clock source kvm-clock stops while this virtual machine is paused, so a front "
-              "end could return old data after a pause");
+        finding_add(
+            t, LEVEL_WARNING,
+            "Add clocksource=tsc to the kernel's command line, or never pause this machine.",
+            "the clock source kvm-clock stops while this virtual machine is paused, so a front "
+            "end could return old data after a pause");
     else
-        found_ok(t, "the clock source is %s", source);
+        finding_ok(t, "the clock source is %s", source);
 
     if (adjtimex(&state) >= 0 && !(state.status & STA_UNSYNC))
-        found_ok(time, "the time is synchronized, to within %ld ms", state.maxerror / 1000 + 1);
+        finding_ok(time, "the time is synchronized, to within %ld ms", state.maxerror / 1000 + 1);
     else
-        found(time, LEVEL_WARNING, "Run a time service, such as systemd-timesyncd or chrony.",
-              "no time service sets the clock; certificates, tokens and schedules depend on it");
+        finding_add(
+            time, LEVEL_WARNING, "Run a time service, such as systemd-timesyncd or chrony.",
+            "no time service sets the clock; certificates, tokens and schedules depend on it");
 }
 
 /* ---- the credentials ---- */
@@ -200,24 +205,26 @@ static void report_expiry(struct expiry x)
     struct why advice;
     because(&advice, "Check the host's time. If it is right, %s.", x.remedy);
     if (x.days < 0)
-        found(t, LEVEL_ERROR, advice.text, "the %s has expired, so new connections fail", x.name);
+        finding_add(t, LEVEL_ERROR, advice.text, "the %s has expired, so new connections fail",
+                    x.name);
     else if (x.is_near)
-        found(t, LEVEL_WARNING, advice.text, "the %s expires in %lld days", x.name,
-              (long long)x.days);
+        finding_add(t, LEVEL_WARNING, advice.text, "the %s expires in %lld days", x.name,
+                    (long long)x.days);
     else if (x.days != INT64_MAX)
-        found_ok(t, "the %s is valid for %lld more days", x.name, (long long)x.days);
+        finding_ok(t, "the %s is valid for %lld more days", x.name, (long long)x.days);
 }
 
-void check_credentials(const struct examination *e, const char *subject)
+void doctor_check_credentials(const struct examination *e, const char *subject)
 {
     struct tls_options options = {
         .certificates = e->cluster->tls, .cluster = true, .connects_alone = is_client(e)};
     struct why why;
     struct tls *tls;
     if (tls_new(&options, &tls, &why) < 0) {
-        found((struct topic){"certificates", ""}, LEVEL_ERROR,
-              geteuid() ? "Run the command as root." : "See docs/reference/tls.md for the files.",
-              "%s", why.text);
+        finding_add((struct topic){"certificates", ""}, LEVEL_ERROR,
+                    geteuid() ? "Run the command as root."
+                              : "See docs/reference/tls.md for the files.",
+                    "%s", why.text);
         return;
     }
     for (enum tls_part part = 0; part < TLS_PARTS; part++)
@@ -232,7 +239,7 @@ static int compare_program(const char *name, uint64_t until_ms, struct why *why)
 {
     char path[PATH_MAX];
     struct subtask t;
-    if (find_program(NULL, name, path, why) < 0)
+    if (program_find(NULL, name, path, why) < 0)
         return -1;
     subtask_start(&t, subtask_execute, (const char *[]){path, "--version", NULL});
     int err = subtask_finish(&t, until_ms);
@@ -246,7 +253,7 @@ static int compare_program(const char *name, uint64_t until_ms, struct why *why)
     return err;
 }
 
-void check_programs(const struct examination *e, const char *subject)
+void doctor_check_programs(const struct examination *e, const char *subject)
 {
     static const char *const daemons[] = {"qbd-manager", "qbd-nbdserver", "qbd-replica"};
     uint64_t until_ms = now_ms() + 2 * (uint64_t)e->step_ms;
@@ -257,10 +264,10 @@ void check_programs(const struct examination *e, const char *subject)
             continue;
         if (compare_program(daemons[i], until_ms, &why) == 0)
             continue;
-        found((struct topic){"version", daemons[i]}, LEVEL_ERROR,
-              "Install all programs of qbd from the same build.", "%s", why.text);
+        finding_add((struct topic){"version", daemons[i]}, LEVEL_ERROR,
+                    "Install all programs of qbd from the same build.", "%s", why.text);
         good = false;
     }
     if (good)
-        found_ok((struct topic){"version", ""}, "%s", version_text());
+        finding_ok((struct topic){"version", ""}, "%s", version_text());
 }

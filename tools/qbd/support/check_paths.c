@@ -213,19 +213,20 @@ static void report_port(const struct visit *v, const struct attempt *a, unsigned
     struct topic t = {"path", n->name};
     struct unit_text waited = duration_text(v->examination->step_ms * NS_PER_MS);
     if (a->outcome == NO_CONNECTION)
-        found(t, LEVEL_ERROR, advice_to_start(v, n).text, "%s: %s", n->name, a->why.text);
+        finding_add(t, LEVEL_ERROR, advice_to_start(v, n).text, "%s: %s", n->name, a->why.text);
     else if (a->outcome == FAILED)
-        found(t, LEVEL_ERROR,
-              "Read the daemon's log. Compare the time and `qbd --version` of both hosts.",
-              "%s at %s: %s", n->name, address, a->why.text);
+        finding_add(t, LEVEL_ERROR,
+                    "Read the daemon's log. Compare the time and `qbd --version` of both hosts.",
+                    "%s at %s: %s", n->name, address, a->why.text);
     else if (mtu)
-        found(t, LEVEL_WARNING, "Check the load of its host, and the network for lost packets.",
-              "%s at %s did not answer within %s, but answered a second request", n->name, address,
-              waited.s);
+        finding_add(t, LEVEL_WARNING,
+                    "Check the load of its host, and the network for lost packets.",
+                    "%s at %s did not answer within %s, but answered a second request", n->name,
+                    address, waited.s);
     else
-        found(t, LEVEL_ERROR, "Check whether the daemon is stopped, or waits for its disk.",
-              "%s at %s accepts connections, but does not answer within %s%s", n->name, address,
-              waited.s, a->route_mtu ? ", even with small packets" : "");
+        finding_add(t, LEVEL_ERROR, "Check whether the daemon is stopped, or waits for its disk.",
+                    "%s at %s accepts connections, but does not answer within %s%s", n->name,
+                    address, waited.s, a->route_mtu ? ", even with small packets" : "");
 }
 
 static void report_black_hole(const struct visit *v, unsigned mtu, unsigned route_mtu)
@@ -235,10 +236,11 @@ static void report_black_hole(const struct visit *v, unsigned mtu, unsigned rout
             "Set the same MTU on both hosts and on all switches between them, or allow the ICMP "
             "messages for path MTU discovery. Until then, lower the MTU of both hosts to %u.",
             mtu);
-    found((struct topic){"mtu", v->host}, LEVEL_ERROR, advice.text,
-          "the path to %s is an MTU black hole: packets of %u bytes arrive, but the full size of "
-          "%u bytes is dropped without notice",
-          v->host, mtu, route_mtu);
+    finding_add(
+        (struct topic){"mtu", v->host}, LEVEL_ERROR, advice.text,
+        "the path to %s is an MTU black hole: packets of %u bytes arrive, but the full size of "
+        "%u bytes is dropped without notice",
+        v->host, mtu, route_mtu);
 }
 
 static size_t count_outcome(const struct visit *v, enum outcome outcome)
@@ -253,17 +255,18 @@ static void report_failures(const struct visit *v)
 {
     unsigned hole_mtu = UINT_MAX, route_mtu = 0;
     if (v->n > 1 && !is_this_host(v) && count_outcome(v, NO_CONNECTION) == v->n) {
-        found((struct topic){"path", v->host}, LEVEL_ERROR,
-              "Check that the host and its daemons run, and open its ports in the firewalls "
-              "(docs/guide/deploy.md#network).",
-              "%s is unreachable on all %zu ports: %s", v->host, v->n, v->first->why.text);
+        finding_add((struct topic){"path", v->host}, LEVEL_ERROR,
+                    "Check that the host and its daemons run, and open its ports in the firewalls "
+                    "(docs/guide/deploy.md#network).",
+                    "%s is unreachable on all %zu ports: %s", v->host, v->n, v->first->why.text);
         return;
     }
     if (v->first->outcome == FAILED && strstr(v->first->why.text, "refused: ") &&
         strstr(v->first->why.text, "its host was removed")) {
-        found((struct topic){"path", v->host}, LEVEL_ERROR,
-              "Join the cluster again (docs/guide/maintenance.md#remove-a-host).",
-              "%s refuses this host, which was removed from the cluster or replaced", v->host);
+        finding_add((struct topic){"path", v->host}, LEVEL_ERROR,
+                    "Join the cluster again (docs/guide/maintenance.md#remove-a-host).",
+                    "%s refuses this host, which was removed from the cluster or replaced",
+                    v->host);
         return;
     }
     for (const struct attempt *a = v->first; a < v->first + v->n; a++) {
@@ -288,8 +291,8 @@ static void report_success(const struct visit *v)
     if (v->first->route_mtu && !is_this_host(v))
         snprintf(path, sizeof path, ", also with large packets; MTU %u, round trip %.2f ms",
                  v->first->route_mtu, round_trip_us / 1000.0);
-    found_ok((struct topic){"path", v->host}, "%s answers on %zu port%s%s", v->host, v->n,
-             v->n == 1 ? "" : "s", path);
+    finding_ok((struct topic){"path", v->host}, "%s answers on %zu port%s%s", v->host, v->n,
+               v->n == 1 ? "" : "s", path);
 }
 
 static void report_time(const struct visit *v, int64_t ahead_s)
@@ -297,13 +300,13 @@ static void report_time(const struct visit *v, int64_t ahead_s)
     struct topic t = {"time", v->host};
     int64_t offset_s = imaxabs(ahead_s);
     if (offset_s < OFFSET_WARNING_S)
-        found_ok(t, "the clock of %s agrees with this host's clock", v->host);
+        finding_ok(t, "the clock of %s agrees with this host's clock", v->host);
     else
-        found(t, offset_s < OFFSET_ERROR_S ? LEVEL_WARNING : LEVEL_ERROR,
-              "Run a time service on both hosts, such as systemd-timesyncd or chrony.",
-              "the clock of %s is %s %s this host's clock", v->host,
-              duration_text(min_u64((uint64_t)offset_s, UINT32_MAX) * NS_PER_S).s,
-              ahead_s > 0 ? "ahead of" : "behind");
+        finding_add(t, offset_s < OFFSET_ERROR_S ? LEVEL_WARNING : LEVEL_ERROR,
+                    "Run a time service on both hosts, such as systemd-timesyncd or chrony.",
+                    "the clock of %s is %s %s this host's clock", v->host,
+                    duration_text(min_u64((uint64_t)offset_s, UINT32_MAX) * NS_PER_S).s,
+                    ahead_s > 0 ? "ahead of" : "behind");
 }
 
 /* In another PID namespace, the number belongs to another process. */
@@ -318,14 +321,15 @@ static void report_daemon(const struct visit *v, const struct attempt *a)
 {
     const char *name = a->port->node.name;
     if (a->version[0] && strcmp(a->version, QBD_VERSION) != 0)
-        found((struct topic){"version", name}, LEVEL_WARNING,
-              "Install the same version on all hosts, and restart their daemons "
-              "(docs/guide/upgrade.md).",
-              "%s runs version %s, but this command has version " QBD_VERSION, name, a->version);
+        finding_add((struct topic){"version", name}, LEVEL_WARNING,
+                    "Install the same version on all hosts, and restart their daemons "
+                    "(docs/guide/upgrade.md).",
+                    "%s runs version %s, but this command has version " QBD_VERSION, name,
+                    a->version);
     if (a->has_time && !is_this_host(v))
         report_time(v, a->ahead_s);
     if (is_this_host(v) && is_daemon(a->pid))
-        check_limits_of(name, a->pid);
+        doctor_check_limits_of(name, a->pid);
 }
 
 /* ---- the visit ---- */
@@ -363,7 +367,7 @@ static void retry_silent_ports(struct visit *v)
     make_attempts(v->retries, v->n_retries);
 }
 
-void check_paths(const struct examination *e, const char *subject)
+void doctor_check_paths(const struct examination *e, const char *subject)
 {
     struct visit v = {.examination = e, .host = subject};
     list_ports(&v);

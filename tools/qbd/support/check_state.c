@@ -23,26 +23,26 @@ static int print_failed_rehearsals(const void *argument, struct why *why)
         for (size_t k = 0; k < ARRAY_LEN(codes); k++)
             if (strcmp(json_text_or(p, "code", ""), codes[k]) == 0 &&
                 strcmp(json_text_or(p, "subject", ""), e->host.name) == 0)
-                found((struct topic){"rehearsal", e->host.name}, LEVEL_WARNING,
-                      json_text_or(p, "advice", ""), "%s", json_text_or(p, "message", ""));
+                finding_add((struct topic){"rehearsal", e->host.name}, LEVEL_WARNING,
+                            json_text_or(p, "advice", ""), "%s", json_text_or(p, "message", ""));
     return 0;
 }
 
-void check_state(const struct examination *e, const char *subject)
+void doctor_check_state(const struct examination *e, const char *subject)
 {
     struct topic t = {"state", ""};
     struct subtask task;
     struct why why;
-    int err = write_check(e->host.root, &why);
+    int err = write_check(e->host.dir, &why);
     if (err)
-        found(t, LEVEL_ERROR,
-              err == -EACCES && geteuid() ? "Run the command as root." : WRITE_CHECK_ADVICE, "%s",
-              why.text);
+        finding_add(t, LEVEL_ERROR,
+                    err == -EACCES && geteuid() ? "Run the command as root." : WRITE_CHECK_ADVICE,
+                    "%s", why.text);
     else
-        found_ok(t, "%s is writable", e->host.root);
+        finding_ok(t, "%s is writable", e->host.dir);
     if (e->cluster->local)
         return;
-    /* check_paths() reports the managers that do not answer. */
+    /* doctor_check_paths() reports the managers that do not answer. */
     subtask_start(&task, print_failed_rehearsals, e);
     if (subtask_finish(&task, now_ms() + 2 * (uint64_t)e->step_ms) == 0)
         dprintf(STDOUT_FILENO, "%s", task.output);

@@ -14,7 +14,8 @@
 
 /* The host under examination. */
 struct examination {
-    /* NULL unless the host has joined. With `cluster`, `host` has at least its root and cluster. */
+    /* NULL unless the host has joined. With `cluster`, `host` has at least its host directory and
+     * cluster. */
     const struct cluster_handle *cluster;
     struct host host;
     unsigned n_disks;
@@ -32,8 +33,8 @@ enum level { LEVEL_OK, LEVEL_WARNING, LEVEL_ERROR };
 json_t *finding_new(struct topic t, enum level level, const char *advice, const char *message);
 /* Prints a finding, and takes its reference. */
 void finding_print(json_t *finding);
-void found_ok(struct topic t, const char *format, ...) PRINTF_LIKE(2, 3);
-void found(struct topic t, enum level level, const char *advice, const char *format, ...)
+void finding_ok(struct topic t, const char *format, ...) PRINTF_LIKE(2, 3);
+void finding_add(struct topic t, enum level level, const char *advice, const char *format, ...)
     PRINTF_LIKE(4, 5);
 
 /* ---- the checks; `subject` is that of their findings ---- */
@@ -41,16 +42,17 @@ void found(struct topic t, enum level level, const char *advice, const char *for
 typedef void check_fn(const struct examination *e, const char *subject);
 
 /* These checks have no subject. */
-check_fn check_kernel, check_modules, check_frontend, check_attachments, check_resources,
-    check_clock, check_credentials, check_programs, check_state;
+check_fn doctor_check_kernel, doctor_check_modules, doctor_check_frontend, doctor_check_attachments,
+    doctor_check_resources, doctor_check_clock, doctor_check_credentials, doctor_check_programs,
+    doctor_check_state;
 /* The subject is a directory. The first finding names the `device` of its file system. */
-check_fn check_disk;
-/* The subject is a directory. check_disk includes this check. */
-check_fn check_encryption;
+check_fn doctor_check_disk;
+/* The subject is a directory. doctor_check_disk includes this check. */
+check_fn doctor_check_encryption;
 /* The subject is a host of the address book. */
-check_fn check_paths;
+check_fn doctor_check_paths;
 
 /* Reports the limits of a process that are too low for a daemon, and returns their number. */
-unsigned check_limits_of(const char *name, pid_t pid);
+unsigned doctor_check_limits_of(const char *name, pid_t pid);
 
 #endif

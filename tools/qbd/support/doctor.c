@@ -46,7 +46,7 @@ static void add_check(struct doctor *d, const char *name, check_fn *fn, const ch
     struct check *c = &d->check[d->n++];
     *c = (struct check){.examination = &d->examination, .name = name, .fn = fn};
     snprintf(c->subject, sizeof c->subject, "%s", subject);
-    d->examination.n_disks += fn == check_disk;
+    d->examination.n_disks += fn == doctor_check_disk;
 }
 
 static int open_cluster(struct doctor *d, const struct cluster_option *where, struct why *why)
@@ -69,10 +69,9 @@ static void identify_host(struct doctor *d, const struct cluster_option *where)
     struct host *h = &d->examination.host;
     struct why text;
     char id[37];
-    int err = host_set_root(h, where->root, &text);
+    int err = host_set_dir(h, where->host_dir, &text);
     /* This is what qbd cluster init and qbd cluster join would use. */
-    h->systemd =
-        strcmp(h->root, HOST_DEFAULT_ROOT) == 0 && access("/run/systemd/system", F_OK) == 0;
+    h->systemd = strcmp(h->dir, HOST_DIR_DEFAULT) == 0 && access("/run/systemd/system", F_OK) == 0;
     if (!err && !where->local && !host_has_joined(h))
         because(&text, "this host has not joined a cluster, so there are no paths to check");
     else if (!err && (err = open_cluster(d, where, &text)) == 0)
@@ -86,7 +85,7 @@ static int add_own_disk(void *user, const struct node_config *c, struct why *why
 {
     struct doctor *d = user;
     if (c->node.role == ROLE_REPLICA && !host_node_has_left(d->cluster.book, &c->node))
-        add_check(d, "disk", check_disk, c->data);
+        add_check(d, "disk", doctor_check_disk, c->data);
     return 0;
 }
 
@@ -94,7 +93,7 @@ static void add_paths(struct doctor *d)
 {
     struct node n;
     struct why why;
-    add_check(d, "certificates", check_credentials, "");
+    add_check(d, "certificates", doctor_check_credentials, "");
     /* Without credentials, every path would fail for the reason that the check above reports. */
     if (stream_load_tls(&why) < 0) {
         because(&why, "the paths to the daemons were not checked");
@@ -104,28 +103,28 @@ static void add_paths(struct doctor *d)
     }
     for (uint32_t i = 0; book_get(d->cluster.book, i, &n); i++)
         if (n.address[0] && !(n.flags & NODE_REMOVED))
-            add_check(d, "path", check_paths, n.host);
+            add_check(d, "path", doctor_check_paths, n.host);
 }
 
 static void choose_checks(struct doctor *d, const struct doctor_request *rq)
 {
     struct why why;
-    add_check(d, "version", check_programs, "");
-    add_check(d, "kernel", check_kernel, "");
-    add_check(d, "nbd", check_modules, "");
-    add_check(d, "limits", check_resources, "");
-    add_check(d, "clock_source", check_clock, "");
-    add_check(d, "encryption", check_encryption, d->examination.host.root);
+    add_check(d, "version", doctor_check_programs, "");
+    add_check(d, "kernel", doctor_check_kernel, "");
+    add_check(d, "nbd", doctor_check_modules, "");
+    add_check(d, "limits", doctor_check_resources, "");
+    add_check(d, "clock_source", doctor_check_clock, "");
+    add_check(d, "encryption", doctor_check_encryption, d->examination.host.dir);
     if (d->examination.cluster && host_each_node(&d->examination.host, add_own_disk, d, &why) < 0)
         note(d, (struct topic){"cluster", ""}, LEVEL_ERROR,
              "Run the command as root. If the file is damaged, the daemon cannot start.", &why);
     for (unsigned i = 0; i < rq->n_dirs; i++)
-        add_check(d, "disk", check_disk, rq->dirs[i]);
+        add_check(d, "disk", doctor_check_disk, rq->dirs[i]);
     if (!d->examination.cluster)
         return;
-    add_check(d, "state", check_state, "");
-    add_check(d, "attach", check_frontend, "");
-    add_check(d, "attachment", check_attachments, "");
+    add_check(d, "state", doctor_check_state, "");
+    add_check(d, "attach", doctor_check_frontend, "");
+    add_check(d, "attachment", doctor_check_attachments, "");
     add_paths(d);
 }
 
@@ -172,7 +171,7 @@ static void collect(struct doctor *d, struct check *c, uint64_t until_ms, json_t
     free(c->task.output);
     if (!err)
         return;
-    bool disk_hangs = c->task.timed_out && c->fn == check_disk;
+    bool disk_hangs = c->task.timed_out && c->fn == doctor_check_disk;
     if (disk_hangs)
         because(&text, "the file system of %s does not answer", c->subject);
     else

@@ -39,7 +39,7 @@ static void print_formatted(struct topic t, enum level level, const char *advice
     finding_print(finding_new(t, level, advice, message));
 }
 
-void found_ok(struct topic t, const char *format, ...)
+void finding_ok(struct topic t, const char *format, ...)
 {
     va_list ap;
     va_start(ap, format);
@@ -47,7 +47,7 @@ void found_ok(struct topic t, const char *format, ...)
     va_end(ap);
 }
 
-void found(struct topic t, enum level level, const char *advice, const char *format, ...)
+void finding_add(struct topic t, enum level level, const char *advice, const char *format, ...)
 {
     va_list ap;
     va_start(ap, format);

@@ -21,7 +21,7 @@
 static const struct pattern {
     const char *marker, *alphabet;
     size_t shortest;
-    char follower; /* The run must end with this character, unless it is 0. */
+    char terminator; /* The run must end with this character, unless it is 0. */
 } patterns[] = {
     {"qbd1-", WORD "-_", NAME_MAX_BYTES, 0}, /* A join token is longer than any name. */
     {"token=", VALUE, 1, 0},                 /* An export name with the token of an attachment. */
@@ -49,7 +49,7 @@ static void mask_pattern(char *text, const char *end, const struct pattern *p)
 {
     for (size_t n; (text = after(text, end, p->marker)); text += n) {
         n = strspn(text, p->alphabet);
-        if (n >= p->shortest && (!p->follower || text[n] == p->follower))
+        if (n >= p->shortest && (!p->terminator || text[n] == p->terminator))
             memset(text, '*', n);
     }
 }

@@ -11,7 +11,7 @@
 /* Returns the id of the volume that the first argument names, or NULL. */
 static const char *find_volume_id(struct invocation *in)
 {
-    return json_text_or(volume_find(in, verb_name(in, in->argument[0]), true), "id", NULL);
+    return json_text_or(verb_find_volume(in, verb_name(in, in->argument[0]), true), "id", NULL);
 }
 
 /* A manager has another working directory. The path need not exist on this host. */

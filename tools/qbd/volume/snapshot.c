@@ -23,7 +23,7 @@ static int create_snapshot(struct invocation *in)
     if (!name.snapshot[0])
         strftime(name.snapshot, sizeof name.snapshot, "manual-%Y%m%d-%H%M%S",
                  gmtime_r(&(time_t){time(NULL)}, &tm));
-    json_t *volume = volume_find(in, name.volume, false);
+    json_t *volume = verb_find_volume(in, name.volume, false);
     if (!volume)
         return -1;
     if (getrandom(&id, sizeof id, 0) != sizeof id)
@@ -74,7 +74,7 @@ static int list_snapshots(struct invocation *in)
                                             {"CLONES", "clones"},
                                             {0}};
     const char *name = in->argument[0] ? verb_name(in, in->argument[0]) : NULL;
-    json_t *volume = name ? volume_find(in, name, false) : NULL, *row;
+    json_t *volume = name ? verb_find_volume(in, name, false) : NULL, *row;
     if (name && !volume)
         return -1;
     json_t *rows = verb_call(in, "GET", NULL, "/v1%s%s/snapshots?space=true",

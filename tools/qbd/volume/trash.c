@@ -39,7 +39,7 @@ static json_t *find_entry(struct invocation *in, const char *name)
 
 static json_t *find_deletable(struct invocation *in, const char *name)
 {
-    json_t *volume = volume_find(in, name, true);
+    json_t *volume = verb_find_volume(in, name, true);
     struct why missing = in->why;
     if (!volume && in->cluster.api.status == 200 && !(volume = find_entry(in, name)))
         in->why = missing;
@@ -54,7 +54,7 @@ static int confirm_deletion(struct invocation *in, json_t *volume)
     char snapshots[96] = "", clones[160] = "";
     int64_t n = json_number_or(volume, "snapshots", 0);
     /* The manager cannot refuse a forced deletion for the sake of the clones. */
-    json_t *all = in->option[VERB_FORCE] ? volume_find_clones(in, volume) : NULL;
+    json_t *all = in->option[VERB_FORCE] ? verb_find_clones(in, volume) : NULL;
     size_t n_clones = json_array_size(all);
     if (n > 0)
         snprintf(snapshots, sizeof snapshots, ", and its %" PRId64 " snapshot%s with %s more", n,

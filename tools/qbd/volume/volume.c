@@ -33,7 +33,7 @@ static const char *id_of(json_t *o)
 /* Returns the volume that the first argument names, or NULL. */
 static json_t *find_volume(struct invocation *in)
 {
-    return volume_find(in, in->argument[0], true);
+    return verb_find_volume(in, in->argument[0], true);
 }
 
 /* Takes the reference to `change`. `volume` may be NULL after a failed search. */
@@ -121,7 +121,6 @@ static int create_volume(struct invocation *in)
                          size_text(bytes).s, n, n == 1 ? "" : "s", n == 2 ? " and a witness" : "");
 }
 
-/* Adds the texts that the table and the fields show for a volume's base and job. */
 /* Returns HOST, or HOST(REMARK) if the attachment needs attention. */
 static json_t *attachment_text(json_t *a)
 {
@@ -145,10 +144,11 @@ static json_t *attachment_texts(json_t *volume)
     return texts;
 }
 
+/* Adds the texts that the table and the fields show for attachments, base and rewrite. */
 static void add_texts(json_t *volume)
 {
     json_t *base = json_object_get(volume, "base");
-    const char *job = json_text_or(volume, "job", NULL);
+    const char *rewrite = json_text_or(volume, "job", NULL);
     json_object_set_new(volume, "attached_text", attachment_texts(volume));
     json_object_set(volume, "rollback_text",
                     json_object_get(json_object_get(volume, "rollback"), "message"));
@@ -161,9 +161,9 @@ static void add_texts(json_t *volume)
             volume, "base_text",
             json_sprintf("%s@%s", json_text_or(base, "volume", json_text_or(base, "volume_id", "")),
                          json_text_or(base, "snapshot", json_text_or(base, "snapshot_id", ""))));
-    json_object_set_new(
-        volume, "health_text",
-        json_sprintf("%s%s%s", json_text_or(volume, "health", ""), job ? "," : "", job ? job : ""));
+    json_object_set_new(volume, "health_text",
+                        json_sprintf("%s%s%s", json_text_or(volume, "health", ""),
+                                     rewrite ? "," : "", rewrite ? rewrite : ""));
 }
 
 #define LISTED_DISKS_MAX 5u /* The list only counts the disks of a volume that has more. */
@@ -514,7 +514,7 @@ static int clone_volume(struct invocation *in)
 {
     struct snapshot_name base = snapshot_or_volume_argument(in, in->argument[0]);
     const char *name = in->argument[1];
-    json_t *properties = properties_of(in), *origin = volume_find(in, base.volume, false);
+    json_t *properties = properties_of(in), *origin = verb_find_volume(in, base.volume, false);
     if (!origin)
         return -1;
     json_t *clone = base.snapshot[0] ? clone_snapshot(in, origin, base.snapshot, properties)
@@ -535,22 +535,22 @@ static int clone_volume(struct invocation *in)
 static int flatten_volume(struct invocation *in)
 {
     const char *name = in->argument[0];
-    json_t *volume = volume_find(in, name, false), *job;
+    json_t *volume = verb_find_volume(in, name, false), *rewrite;
     if (!volume)
         return -1;
     if (in->option[VERB_CANCEL]) {
-        job = verb_call(in, "DELETE", NULL, "/v1/volumes/%s/flatten", id_of(volume));
-        return output_result(in, job,
-                             json_is_true(json_object_get(job, "done"))
+        rewrite = verb_call(in, "DELETE", NULL, "/v1/volumes/%s/flatten", id_of(volume));
+        return output_result(in, rewrite,
+                             json_is_true(json_object_get(rewrite, "done"))
                                  ? "%s has no base, so there is nothing to cancel"
                                  : "%s is not being flattened, and keeps its base",
                              name);
     }
-    job = verb_call(in, "POST", json_pack("{sb}", "force", in->option[VERB_FORCE] != NULL),
-                    "/v1/volumes/%s/flatten", id_of(volume));
+    rewrite = verb_call(in, "POST", json_pack("{sb}", "force", in->option[VERB_FORCE] != NULL),
+                        "/v1/volumes/%s/flatten", id_of(volume));
     if (in->option[VERB_NO_WAIT])
-        return output_result(in, job, "%s is being flattened", name);
-    if (!job || progress_watch(in, job, "volumes", id_of(volume), "flatten") < 0)
+        return output_result(in, rewrite, "%s is being flattened", name);
+    if (!rewrite || progress_watch(in, rewrite, "volumes", id_of(volume), "flatten") < 0)
         return -1;
     printf("%s no longer needs a base\n", name);
     return 0;
@@ -561,13 +561,13 @@ static int cancel_rollback(struct invocation *in)
 {
     struct snapshot_name full = snapshot_or_volume_argument(in, in->argument[0]);
     const char *name = full.volume;
-    json_t *volume = volume_find(in, name, false);
+    json_t *volume = verb_find_volume(in, name, false);
     if (!volume)
         return -1;
-    json_t *job = verb_call(in, "DELETE", NULL, "/v1/volumes/%s/rollback", id_of(volume));
-    return output_result(
-        in, job, "%s admits clients: %s", name,
-        json_text_or(json_object_get(job, "rollback"), "message", "it has no rollback to cancel"));
+    json_t *rewrite = verb_call(in, "DELETE", NULL, "/v1/volumes/%s/rollback", id_of(volume));
+    return output_result(in, rewrite, "%s admits clients: %s", name,
+                         json_text_or(json_object_get(rewrite, "rollback"), "message",
+                                      "it has no rollback to cancel"));
 }
 
 static int roll_back_volume(struct invocation *in)
@@ -583,14 +583,14 @@ static int roll_back_volume(struct invocation *in)
         return -1;
     json_t *body =
         json_pack("{ss sb}", "snapshot", id_of(snapshot), "force", in->option[VERB_FORCE] != NULL);
-    json_t *job =
+    json_t *rewrite =
         verb_call_if(in, snapshot_basis(in, snapshot), "POST", body, "/v1/volumes/%s/rollback", id);
     if (in->option[VERB_NO_WAIT])
-        return output_result(in, job,
+        return output_result(in, rewrite,
                              "%s is being rolled back, and admits no client meanwhile; qbd volume "
                              "show shows the outcome",
                              name.volume);
-    if (!job || progress_watch(in, job, "volumes", id, "rollback") < 0)
+    if (!rewrite || progress_watch(in, rewrite, "volumes", id, "rollback") < 0)
         return -1;
     printf("rolled %s back to %s\n", name.volume, name.snapshot);
     return 0;

@@ -56,7 +56,7 @@ static void remove_if_abandoned(int parent, const char *name, const char *machin
     close(dir);
 }
 
-static void sweep_beside(const char *directory, const char *machine)
+static void remove_abandoned(const char *directory, const char *machine)
 {
     char path[PATH_MAX];
     snprintf(path, sizeof path, "%s", directory);
@@ -76,13 +76,13 @@ int partial_claim(const char *directory)
     uname(&names);
     (void)!file_read_text(id, sizeof id, "/etc/machine-id");
     snprintf(machine, sizeof machine, "%s %s\n", names.nodename, id);
-    sweep_beside(directory, machine);
+    remove_abandoned(directory, machine);
     int dir = open_directory(AT_FDCWD, directory);
     if (dir < 0)
         return -1;
     int fd = openat(dir, OWNER_FILE, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     close(dir);
-    /* The lock comes before the name, so that no sweep finds the name without the lock. */
+    /* The lock comes before the name, so that no other command finds the name without the lock. */
     if (fd < 0 || (flock(fd, LOCK_EX | LOCK_NB) == 0 && dprintf(fd, "%s", machine) > 0))
         return fd;
     close(fd);

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* See s3_xml.h. A listing decides what a sweep deletes, so a doubtful page is refused. */
+/* See s3_xml.h. A listing decides what a garbage collection deletes, so a doubtful page is refused.
+ */
 #include "tools/qbd/backup/io/s3_xml.h"
 
 #include <expat.h>
@@ -156,11 +157,11 @@ static bool take_entry(struct page *p)
 
 static bool take_listing(void *user, const char *path, const char *text)
 {
-    static const char root[] = "/ListBucketResult";
+    static const char top[] = "/ListBucketResult";
     struct page *p = user;
-    if (strncmp(path, root, strlen(root)) != 0)
+    if (strncmp(path, top, strlen(top)) != 0)
         return false;
-    path += strlen(root);
+    path += strlen(top);
     if (strcmp(path, "/IsTruncated") == 0) {
         p->is_truncated = strcmp(text, "true") == 0;
         p->is_last = strcmp(text, "false") == 0;
