@@ -19,7 +19,7 @@
 #include "base/util/log.h"
 #include "base/util/units.h"
 #include "replica/store/disk/meta_grow.h"
-#include "replica/store/disk/salvage.h"
+#include "replica/store/disk/tolerant_read.h"
 #include "replica/store/disk/superblock.h"
 
 /* The I/O of a killed daemon may still be in flight. The lock is released when it has ended. */
@@ -56,12 +56,12 @@ static const char *extent_name(const char *folder, uint32_t number, char to[32])
 
 struct reading {
     struct reactor *reactor;
-    struct salvage salvage;
+    struct tolerant_read tolerant_read;
 };
 
-static void on_read(struct salvage *s)
+static void on_read(struct tolerant_read *s)
 {
-    container_of(s, struct reading, salvage)->reactor->stopping = true;
+    container_of(s, struct reading, tolerant_read)->reactor->stopping = true;
 }
 
 /* Runs the reactor for this one read, which is its only work so far. Returns 0, or -errno if no
@@ -69,13 +69,13 @@ static void on_read(struct salvage *s)
 static int read_at(struct dev *dev, uint64_t off, struct buf *to, uint32_t len)
 {
     struct reading rd = {.reactor = dev->reactor};
-    salvage_read(&rd.salvage, dev, off, to->data, len, on_read);
+    tolerant_read_start(&rd.tolerant_read, dev, off, to->data, len, on_read);
     dev->reactor->stopping = false;
     int err = uring_reactor_run(dev->reactor);
     dev->reactor->stopping = false;
     if (!err)
-        err = rd.salvage.err;
-    return !err && rd.salvage.n_damaged == len / BLOCK_SIZE ? -EIO : err;
+        err = rd.tolerant_read.err;
+    return !err && rd.tolerant_read.n_damaged == len / BLOCK_SIZE ? -EIO : err;
 }
 
 /* Returns true if any copy was written by another version of qbd. Such a directory must not be
@@ -234,7 +234,7 @@ static void format_step(struct format *f)
         create(f, shard_name("wal", f->at, n, name), f->sb.wal_bytes);
         return;
     case FORMAT_META:
-        create(f, shard_name("meta", f->at, n, name), meta_bytes(&f->sb.meta));
+        create(f, shard_name("meta", f->at, n, name), meta_file_bytes(&f->sb.meta));
         return;
     case FORMAT_EXTENT:
         create(f, extent_name(shard_name("extents", f->at, n, name), 0, extent),
@@ -540,7 +540,7 @@ static int settle_growth(const struct superblock *sb, const char *path, struct w
         struct stat st;
         if (access(p.grown, F_OK) < 0 || stat(p.current, &st) < 0)
             continue;
-        bool is_committed = (uint64_t)st.st_size < meta_bytes(&sb->meta);
+        bool is_committed = (uint64_t)st.st_size < meta_file_bytes(&sb->meta);
         err = is_committed ? sync_superblock(path) : 0;
         if (!err)
             err = (is_committed ? rename(p.grown, p.current) : unlink(p.grown)) < 0
@@ -591,13 +591,13 @@ int datadir_grow(struct datadir *d, const char *path, uint64_t capacity_bytes, s
         (uint32_t)max_u64(next->meta.region_pages, old.meta.region_pages)};
     assert(superblock_geometry_is_valid(next));
     int err = sync_superblock(path);
-    bool moves_pages = meta_bytes(&next->meta) > meta_bytes(&old.meta);
+    bool moves_pages = meta_file_bytes(&next->meta) > meta_file_bytes(&old.meta);
     for (unsigned i = 0; moves_pages && i < old.shard_count && !err; i++)
         err = grow_shard(&old, next, path, i);
     if (err) {
         settle_growth(&old, path, why);
         return because(why, "cannot copy the metadata of %s, which needs %s: %s; it is unchanged",
-                       old.name, size_text(old.shard_count * meta_bytes(&next->meta)).s,
+                       old.name, size_text(old.shard_count * meta_file_bytes(&next->meta)).s,
                        error_text(err));
     }
     return save_superblock(d, path, why) < 0 || settle_growth(next, path, why) < 0 ? -1 : 0;
@@ -686,7 +686,7 @@ static int open_shard(struct datadir *data, unsigned shard, const char *path, st
         err = open_dev(d->dir, path, shard_name("meta", shard, n, meta), &d->meta, why);
     if (err)
         return err;
-    if (d->wal->size_bytes < sb.wal_bytes || d->meta->size_bytes < meta_bytes(&sb.meta)) {
+    if (d->wal->size_bytes < sb.wal_bytes || d->meta->size_bytes < meta_file_bytes(&sb.meta)) {
         because(why, "%s: %s or %s is shorter than the size in the superblock", path, wal, meta);
         return -EBADMSG;
     }
@@ -746,7 +746,7 @@ static int open_dir(struct datadir *d, unsigned shard, struct reactor *r, const 
 static int check_file_size_limit(const struct superblock *sb, const char *path, struct why *why)
 {
     struct rlimit limit;
-    uint64_t largest = meta_bytes(&sb->meta);
+    uint64_t largest = meta_file_bytes(&sb->meta);
     largest = largest < sb->wal_bytes ? sb->wal_bytes : largest;
     largest = largest < sb->extent_bytes ? sb->extent_bytes : largest;
     if (getrlimit(RLIMIT_FSIZE, &limit) < 0 || limit.rlim_cur >= largest)

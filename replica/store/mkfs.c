@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Formats a shard. An empty store has no pages in meta, so this writes only the first root. It then
- * marks the superblock as complete. */
+/* Formats a shard. An empty store has no pages in meta, so this writes only the first checkpoint
+ * header. It then marks the superblock as complete. */
 #include <stdlib.h>
 
 #include "replica/store/disk/meta.h"
@@ -26,7 +26,7 @@ static void finish(void *formatting, int err)
     done(user, err);
 }
 
-static void on_root(struct io_op *op)
+static void on_checkpoint(struct io_op *op)
 {
     struct formatting *f = container_of(op, struct formatting, op);
     if (op->result < 0 || !f->superblock_dev) {
@@ -42,20 +42,20 @@ static void on_root(struct io_op *op)
 void store_format(struct reactor *r, const struct store_devices *d, const struct superblock *sb,
                   void (*done)(void *user, int err), void *user)
 {
-    if (!superblock_geometry_is_valid(sb) || d->meta->size_bytes < meta_bytes(&sb->meta)) {
+    if (!superblock_geometry_is_valid(sb) || d->meta->size_bytes < meta_file_bytes(&sb->meta)) {
         done(user, -EINVAL);
         return;
     }
-    struct root *root = store_alloc_pages(1);
-    *root = (struct root){
+    struct checkpoint_header *header = store_alloc_pages(1);
+    *header = (struct checkpoint_header){
         .checkpoint = 1, .tail_seq = 1, .redo_seq = 1, .identity = sb->identity, .shard = d->shard};
-    root_seal(root);
+    meta_seal_header(header);
     struct formatting *f = store_calloc(1, sizeof *f);
     *f = (struct formatting){.superblock_dev = d->superblock,
                              .sb = *sb,
-                             .op.fn = on_root,
-                             .iov = {root, sizeof *root},
+                             .op.fn = on_checkpoint,
+                             .iov = {header, sizeof *header},
                              .done = done,
                              .user = user};
-    dev_write(d->meta, &f->iov, 1, meta_root_offset(root->checkpoint), IO_DURABLE, &f->op);
+    dev_write(d->meta, &f->iov, 1, meta_header_offset(header->checkpoint), IO_DURABLE, &f->op);
 }

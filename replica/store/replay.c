@@ -95,7 +95,7 @@ static struct slot_info *slot_for(struct group *g, uint64_t slot)
 
 static void make_lost(struct store *s, struct group *g, uint64_t slot, uint32_t ballot)
 {
-    group_clear_slot(&s->groups, g, slot);
+    groups_clear_slot(&s->groups, g, slot);
     *slot_at(&g->log, slot) = (struct slot_info){.state = SLOT_LOST, .ballot = ballot};
     g->n_lost++;
 }
@@ -149,7 +149,7 @@ bool replay_seed_clients(struct group *g, const struct clients_page *p)
  * were cut. Their own batch may have rotted at the end of the log. */
 static void replay_cut(struct store *s, struct group *g, uint64_t slot)
 {
-    group_cut(&s->groups, g, slot);
+    groups_cut(&s->groups, g, slot);
     if (slot <= g->replay->applied.slot || wal_replay_is_covered(s->wal)) {
         MARK("replay: cut older than the checkpoint");
         seed_tail(s, g, slot);
@@ -196,7 +196,7 @@ static struct group *group_of_record(struct store *s, uint64_t id)
         return NULL;
     }
     if (g && !covered)
-        group_touch(&s->groups, g);
+        groups_touch(&s->groups, g);
     return g;
 }
 
@@ -266,7 +266,7 @@ static void on_entry(void *user, struct entry *e, struct wal_place place, const 
     if (!i)
         return;
     MARK_IF(i->state == SLOT_LOST, "replay: the WAL has what the checkpoint named");
-    group_clear_slot(&s->groups, g, e->slot);
+    groups_clear_slot(&s->groups, g, e->slot);
     *i = (struct slot_info){.state = SLOT_VALUE, .place = place, .ballot = ballot_index(g, &e->e)};
     if (slab && !(i->large = large_recover(&s->large, e, slab, e->slot <= g->applied)))
         s->opening.problem = "an entry refers to a slab that does not exist";
@@ -309,7 +309,7 @@ static void on_needs_resync(void *user, const struct wal_needs_resync *n)
     bool old = g && (n->slot <= g->replay->applied.slot || wal_replay_is_covered(s->wal));
     MARK_IF(old, "replay: NEEDS_RESYNC older than the checkpoint");
     if (g && !old)
-        group_set_needs_resync(&s->groups, g, n->on || g->resync.since != GROUP_SINCE_NONE);
+        groups_set_needs_resync(&s->groups, g, n->on || g->resync.since != GROUP_SINCE_NONE);
 }
 
 /* ---- after the last record ---- */
@@ -347,7 +347,7 @@ static void settle_floor(struct store *s, struct group *g)
     MARK("replay: floor raised above values that are gone");
     if (floor < base.slot)
         base = (struct log_pos){floor, g->replay->ballot[slot_at(&g->log, floor)->ballot]};
-    group_set_floor(&s->groups, g, &base);
+    groups_set_floor(&s->groups, g, &base);
 }
 
 /* Returns NULL, or the reason why the log is invalid. */
@@ -362,13 +362,13 @@ static const char *settle_log(struct group *g)
         slot_index_add_ballot(&g->log, slot, &g->replay->ballot[i->ballot]);
         if (slot <= g->applied || !i->entry || i->entry->kind != ENTRY_MEMBER)
             continue;
-        group_set_uncommitted(g, &i->entry->u[0].membership, slot);
+        groups_set_uncommitted(g, &i->entry->u[0].membership, slot);
     }
     /* The checkpoint may have a membership whose entry has lost its value. */
     const struct membership *m = g->replay->uncommitted;
     if (m && !g->uncommitted && m->slot > g->applied && m->slot <= g->log.last &&
         slot_at(&g->log, m->slot)->state == SLOT_LOST)
-        group_set_uncommitted(g, m, m->slot);
+        groups_set_uncommitted(g, m, m->slot);
     if (g->n_lost > LOST_MAX)
         return "has too many lost entries";
     return g->log.last < g->applied ? "ends before the last applied slot" : NULL;
@@ -392,7 +392,7 @@ static void settle_activity(struct store *s, struct group *g)
 {
     bool dirty = g->dirty || g->log.last > g->replay->applied.slot;
     if (dirty || slot_index_length(&g->log) > 0)
-        group_touch(&s->groups, g);
+        groups_touch(&s->groups, g);
     g->dirty = dirty;
     log_space_note_group(&s->log_space, g);
 }
@@ -524,16 +524,16 @@ static void fill_values(struct store *s)
  * checkpoint contains the effects of those batches, and names their entries above `applied`. */
 static void settle_positions(struct store *s)
 {
-    const struct root *root = s->meta.root;
+    const struct checkpoint_header *header = s->meta.header;
     struct wal_stats wal;
     wal_get_stats(s->wal, &wal);
-    s->log_space.tail_lsn = root->tail_lsn;
+    s->log_space.tail_lsn = header->tail_lsn;
     /* A batch that was written there since may extend across the redo position. */
-    s->log_space.redo_lsn = wal_position_at(s->wal, min_u64(root->redo_lsn, wal.head_lsn)).lsn;
+    s->log_space.redo_lsn = wal_position_at(s->wal, min_u64(header->redo_lsn, wal.head_lsn)).lsn;
     for_each_group(g, s) {
         if (g->created_lsn > wal.start_lsn) {
             g->created_lsn = wal.start_lsn;
-            group_touch(&s->groups, g);
+            groups_touch(&s->groups, g);
         }
         /* The commit does not cover entries that are appended to these slots later. */
         g->replayed_commit = min_u64(g->replayed_commit, g->log.last);
@@ -593,5 +593,5 @@ void replay_begin(struct store *s)
         .on_done = on_done,
         .user = s,
     };
-    wal_recover(s->wal, s->meta.root, &replay);
+    wal_recover(s->wal, s->meta.header, &replay);
 }

@@ -156,7 +156,7 @@ static void on_floor(void *user, struct group *g)
 }
 
 /* The callbacks may change the list of resyncing groups, so the walk uses a copy. */
-static void on_root(void *user)
+static void on_checkpoint(void *user)
 {
     struct store *s = user;
     struct group **resyncing = NULL;
@@ -168,7 +168,7 @@ static void on_root(void *user)
     for (uint32_t i = 0; i < n && !s->env.dead; i++) {
         struct group *g = resyncing[i];
         if (!g->dropped)
-            resync_on_root(&s->resyncs, g);
+            resyncs_on_checkpoint(&s->resyncs, g);
         if (g->resync.needed && s->cb.on_resync_room)
             s->cb.on_resync_room(s->cb.user, g->id);
     }
@@ -262,7 +262,7 @@ static void init_background_work(struct store *s)
                                         .log_space = &s->log_space,
                                         .write_back = &s->write_back,
                                         .on_floor = on_floor,
-                                        .on_root = on_root,
+                                        .on_checkpoint = on_checkpoint,
                                         .user = s};
     repairs_init(&s->repairs, &s->blocks, &s->budget);
     resyncs_init(&s->resyncs, &s->checkpoint, &s->repairs);
@@ -281,7 +281,7 @@ int store_open(struct reactor *r, const struct store_devices *d, const struct su
     struct superblock own;
     superblock_of_shard(sb, d->shard, &own);
     if (!superblock_geometry_is_valid(&own) || d->n_extents < own.n_extents ||
-        d->meta->size_bytes < meta_bytes(&own.meta))
+        d->meta->size_bytes < meta_file_bytes(&own.meta))
         return -EINVAL;
     struct store *s = store_calloc(1, sizeof *s);
     s->cb = *cb;
@@ -322,7 +322,7 @@ void store_free(struct store *s)
     s->env.ready = false;
     replay_free(s);
     table_reader_free(&s->opening.tables);
-    meta_scrub_free(&s->meta_scrub);
+    scrub_meta_free(&s->meta_scrub);
     resyncs_free(&s->resyncs);
     repairs_free(&s->repairs);
     write_back_free(&s->write_back);
@@ -418,8 +418,8 @@ void store_get_stats(const struct store *s, struct store_stats *ret)
         .free_bytes = provisioned - allocator_used(a) * BLOCK_SIZE,
         .reserved_bytes = budget_reserved(&s->budget) * BLOCK_SIZE,
         .pending_bytes = a->pending_blocks * BLOCK_SIZE,
-        .retired_bytes = s->meta.root->retired_blocks * BLOCK_SIZE,
-        .replaced_pages = s->meta.root->replaced_pages,
+        .retired_bytes = s->meta.header->retired_blocks * BLOCK_SIZE,
+        .replaced_pages = s->meta.header->replaced_pages,
         .groups = s->groups.by_id.n,
         .dropped_groups = s->groups.n_used - s->groups.by_id.n,
         .groups_max = s->groups.n_pages,
@@ -428,7 +428,7 @@ void store_get_stats(const struct store *s, struct store_stats *ret)
         .overlay_bytes = overlay_bytes(&s->overlay),
         .overlay_peak_bytes = s->overlay.peak_bytes,
         .map_cache_bytes = s->map.cache.n_pages * CACHED_PAGE_BYTES,
-        .checkpoint = s->meta.root->checkpoint,
+        .checkpoint = s->meta.header->checkpoint,
         .checkpoints_done = s->checkpoint.n_done,
         .write_back_bytes = s->write_back.written_bytes,
         .map_written_bytes = s->write_back.map_bytes,

@@ -13,8 +13,8 @@
  *  - Entries are applied in slot order, and only when they are committed and locally durable (A6).
  *    An entry is written back only when a COMMIT record for its slot or a later slot is durable.
  *  - A read sees all entries up to the applied slot, and no others.
- *  - Nothing that the current root refers to is overwritten, except data blocks whose newer
- *    contents are in the WAL at or after the redo position, or will be fetched again.
+ *  - Nothing that the current checkpoint header refers to is overwritten, except data blocks whose
+ *    newer contents are in the WAL at or after the redo position, or will be fetched again.
  *  - The cost of an append and of a checkpoint does not depend on the number of idle groups. */
 #ifndef QBD_REPLICA_STORE_STORE_H
 #define QBD_REPLICA_STORE_STORE_H
@@ -106,9 +106,9 @@ struct superblock_writer *store_superblock_writer(struct store *s);
 /* Returns all devices that this store has open, in an array of *ret_n elements that the caller
  * frees. */
 struct dev **store_list_devs(const struct store *s, uint32_t *ret_n);
-/* Formats the devices, which must read as zeroes, and then calls done. It writes the first root. If
- * `d` has the superblock, it then writes the superblock with complete = 1, so the shard that has
- * the superblock must be formatted last. */
+/* Formats the devices, which must read as zeroes, and then calls done. It writes the first
+ * checkpoint header. If `d` has the superblock, it then writes the superblock with complete = 1, so
+ * the shard that has the superblock must be formatted last. */
 void store_format(struct reactor *r, const struct store_devices *d, const struct superblock *sb,
                   void (*done)(void *user, int err), void *user);
 /* store_note_client() records that a client request has arrived. For the next CLIENTS_NS,
@@ -284,9 +284,10 @@ MUST_USE int store_resync_start_check(const struct store *s, uint64_t group,
  *  - requests the checkpoint that makes these changes durable;
  *  - drops the group's waiting repairs and resync rounds, whose callbacks get -ECANCELED.
  *
- * fn is called when the changes are durable in BOTH roots. Until then the caller must not pass an
- * append, refill, cut or commit of the group (this is asserted), but it may pass promises. After a
- * crash before the first root, the group has its old position and still needs a resync. */
+ * fn is called when the changes are durable in BOTH checkpoint headers. Until then the caller must
+ * not pass an append, refill, cut or commit of the group (this is asserted), but it may pass
+ * promises. After a crash before the first checkpoint header, the group has its old position and
+ * still needs a resync. */
 void store_resync_start(struct store *s, uint64_t group, const struct store_resync_start *j,
                         void (*fn)(void *user), void *user);
 
@@ -318,8 +319,9 @@ void store_resync_abandon(struct store *s, struct store_resync *c);
  * blocks back at twice this rate, so that there is room for the following blocks. */
 void store_set_resync_rate(struct store *s, uint64_t bytes_per_s);
 /* Starts the checkpoint whose group page records that the resync is complete. It asserts that no
- * chunk is stale. fn receives 0 when that root is durable, and only then may the acceptor be told.
- * fn receives -ECANCELED if the resync begins again or store_needs_resync() sets the flag. */
+ * chunk is stale. fn receives 0 when that checkpoint header is durable, and only then may the
+ * acceptor be told. fn receives -ECANCELED if the resync begins again or store_needs_resync() sets
+ * the flag. */
 void store_resync_complete(struct store *s, uint64_t group, void (*fn)(void *user, int err),
                            void *user);
 /* The same, but it first declares the present contents of all stale chunks valid. */
@@ -366,7 +368,8 @@ struct store_stats {
     struct wal_stats wal;
     /* The extents. Of the provisioned bytes, which the host has allocated, some are used and the
      * rest is free. Reserved bytes are a part of the free bytes, and pending bytes, which the next
-     * root frees, a part of the used bytes. The store never provisions more than capacity_bytes. */
+     * checkpoint header frees, a part of the used bytes. The store never provisions more than
+     * capacity_bytes. */
     uint64_t capacity_bytes, provisioned_bytes, free_bytes, reserved_bytes, pending_bytes;
     uint64_t held_back_bytes; /* The size of the reserve, which new data cannot use. */
                               /* Used bytes that hold nothing, because a write to them failed. */

@@ -3,7 +3,7 @@
  *  - store.c connects the modules, and runs them at the end of each iteration.
  *  - store_log.c persists and applies entries.
  *  - store_requests.c passes requests to the modules.
- *  - open.c and replay.c recover the store. */
+ *  - opening.c and replay.c recover the store. */
 #ifndef QBD_REPLICA_STORE_STORE_INTERNAL_H
 #define QBD_REPLICA_STORE_STORE_INTERNAL_H
 
@@ -89,7 +89,7 @@ void store_reserve_entry(struct store *s, const struct group *g, struct slot_inf
 /* Drops the group in memory. */
 void store_forget_group(struct store *s, struct group *g);
 
-/* open.c */
+/* opening.c */
 void opening_begin(struct store *s);
 /* The callbacks for meta_load(). */
 const char *opening_load_page(void *user, uint32_t page, const void *bytes);

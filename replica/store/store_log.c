@@ -16,7 +16,7 @@ static struct group *changed_group(struct store *s, uint64_t id)
 {
     struct group *g = groups_find(&s->groups, id);
     assert(g);
-    group_touch(&s->groups, g);
+    groups_touch(&s->groups, g);
     env_note_change(&s->env);
     return g;
 }
@@ -165,7 +165,7 @@ void store_forget_group(struct store *s, struct group *g)
 {
     groups_drop(&s->groups, g);
     damage_forget_group(&s->damage, g->page);
-    resync_forget_group(&s->resyncs, g);
+    resyncs_forget_group(&s->resyncs, g);
     env_note_change(&s->env);
     env_note_room(&s->env);
 }
@@ -216,7 +216,7 @@ void store_cut(struct store *s, uint64_t group, uint64_t slot, uint64_t seq)
     struct group *g = changed_group(s, group);
     assert(slot > g->applied); /* A4: nothing committed is cut. */
     assert(g->resync.starting == RESYNC_START_NONE);
-    group_cut(&s->groups, g, slot);
+    groups_cut(&s->groups, g, slot);
     wal_append_cut(s->wal, await_record(s, g, seq), group, slot);
     env_note_room(&s->env);
 }
@@ -226,7 +226,7 @@ void store_cut(struct store *s, uint64_t group, uint64_t slot, uint64_t seq)
 void store_reserve_entry(struct store *s, const struct group *g, struct slot_info *i)
 {
     const struct entry *e = i->entry;
-    group_reserve(&s->groups, i, budget_charge(g, e) - (i->large ? e->nblocks : 0));
+    groups_reserve(&s->groups, i, budget_charge(g, e) - (i->large ? e->nblocks : 0));
     if (!group_needs_regions(g, e))
         return;
     map_make_region(&s->map, g->page, e->block / REGION_BLOCKS);
@@ -247,7 +247,7 @@ static struct slot_info *set_value(struct group *g, struct entry *e)
     struct slot_info *i = slot_at(&g->log, e->slot);
     *i = (struct slot_info){.state = SLOT_VALUE, .entry = entry_ref(e)};
     if (e->kind == ENTRY_MEMBER)
-        group_set_uncommitted(g, &e->u[0].membership, e->slot);
+        groups_set_uncommitted(g, &e->u[0].membership, e->slot);
     return i;
 }
 
@@ -299,12 +299,12 @@ void store_needs_resync(struct store *s, uint64_t group, bool on, void (*fn)(voi
     struct group *g = changed_group(s, group);
     /* No log can restore the blocks that a resync has marked stale. */
     on |= g->resync.since != GROUP_SINCE_NONE;
-    group_set_needs_resync(&s->groups, g, on);
+    groups_set_needs_resync(&s->groups, g, on);
     g->resync.on_marked = (struct callback){fn, user};
     g->awaited_token = await_record(s, g, 0);
     wal_append_needs_resync(s->wal, g->awaited_token, group, g->applied + 1, on);
     if (on)
-        resync_cancel_completion(g);
+        resyncs_cancel_completion(g);
 }
 
 void store_set_divergence(struct store *s, uint64_t group, const struct divergence_record *d)
@@ -335,11 +335,11 @@ static void apply_membership(struct store *s, struct group *g, const struct entr
     const struct group_table *table = g->snapshots.table;
     m.slot = e->slot;
     if (change->verb != TABLE_KEEP || m.label.table_version != table_version(table))
-        group_set_table(&s->groups, g,
-                        table_apply(table, change, &m, &(struct log_pos){e->slot, e->e}));
-    group_set_committed(g, &m);
+        groups_set_table(&s->groups, g,
+                         table_apply(table, change, &m, &(struct log_pos){e->slot, e->e}));
+    groups_set_committed(g, &m);
     if (g->uncommitted && g->uncommitted->slot <= e->slot)
-        group_set_uncommitted(g, NULL, 0);
+        groups_set_uncommitted(g, NULL, 0);
 }
 
 /* A6: applies entries in slot order. The overlay takes over each entry's reservation. */
@@ -357,7 +357,7 @@ void store_apply(struct store *s, struct group *g, uint64_t through)
         if (e->kind == ENTRY_EMPTY)
             stable_raise(&s->blocks, &s->budget, g, e->slot);
         log_history_add(&g->history, &(struct log_pos){.slot = g->applied, .e = e->e});
-        group_reserve(&s->groups, i, 0);
+        groups_reserve(&s->groups, i, 0);
         if (i->large)
             large_applied(&s->large, i->large);
         if (!i->copied) {
@@ -386,7 +386,7 @@ void store_commit(struct store *s, uint64_t group, uint64_t slot)
     log_space_note_group(&s->log_space, g);
     env_note_room(&s->env);
     repairs_resume(&s->repairs, g);
-    resync_resume_rounds(&s->resyncs, g);
+    resyncs_resume_rounds(&s->resyncs, g);
     if (s->cb.on_applied && !s->env.dead && !g->dropped)
         s->cb.on_applied(s->cb.user, group, g->applied);
 }

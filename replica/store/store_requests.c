@@ -62,39 +62,39 @@ uint32_t store_list_regions(const struct store *s, uint64_t group, uint32_t from
                             struct listed_region *array, uint32_t cap)
 {
     const struct group *g = groups_find(&s->groups, group);
-    return g ? resync_list_regions(&s->blocks, g, from, array, cap) : 0;
+    return g ? resyncs_list_regions(&s->blocks, g, from, array, cap) : 0;
 }
 
 void store_find_view(struct store *s, struct store_find_view *q)
 {
-    resync_find_view(&s->blocks, q);
+    resyncs_find_view(&s->blocks, q);
 }
 
 void store_get_deltas(struct store *s, struct store_chunks *c)
 {
-    resync_get_deltas(&s->blocks, c);
+    resyncs_get_deltas(&s->blocks, c);
 }
 
 void store_drain(struct store *s, uint64_t group, void (*fn)(void *user), void *user)
 {
-    resync_drain(&s->resyncs, existing_group(s, group), fn, user);
+    resyncs_drain(&s->resyncs, existing_group(s, group), fn, user);
 }
 
 void store_resync_start_cancel(struct store *s, uint64_t group)
 {
-    resync_start_cancel(&s->resyncs, existing_group(s, group));
+    resyncs_start_cancel(&s->resyncs, existing_group(s, group));
 }
 
 int store_resync_start_check(const struct store *s, uint64_t group,
                              const struct store_resync_start *j)
 {
-    return resync_start_check(&s->resyncs, groups_find(&s->groups, group), j);
+    return resyncs_start_check(&s->resyncs, groups_find(&s->groups, group), j);
 }
 
 void store_resync_start(struct store *s, uint64_t group, const struct store_resync_start *j,
                         void (*fn)(void *user), void *user)
 {
-    resync_start(&s->resyncs, existing_group(s, group), j, fn, user);
+    resyncs_start(&s->resyncs, existing_group(s, group), j, fn, user);
 }
 
 void store_resync_state(const struct store *s, uint64_t group, struct store_resync_state *ret)
@@ -102,7 +102,7 @@ void store_resync_state(const struct store *s, uint64_t group, struct store_resy
     const struct group *g = groups_find(&s->groups, group);
     *ret = (struct store_resync_state){0};
     if (g)
-        resync_get_state(&s->resyncs, g, ret);
+        resyncs_get_state(&s->resyncs, g, ret);
 }
 
 void store_set_lacks_blocks(struct store *s, uint64_t group, bool lacks)
@@ -111,7 +111,7 @@ void store_set_lacks_blocks(struct store *s, uint64_t group, bool lacks)
     if (g->resync.lacks_blocks == lacks)
         return;
     g->resync.lacks_blocks = lacks;
-    group_touch(&s->groups, g);
+    groups_touch(&s->groups, g);
     env_note_change(&s->env);
 }
 
@@ -123,27 +123,27 @@ bool store_lacks_blocks(const struct store *s, uint64_t group)
 
 void store_take_deltas(struct store *s, struct store_chunks *c)
 {
-    resync_take_deltas(&s->resyncs, c);
+    resyncs_take_deltas(&s->resyncs, c);
 }
 
 void store_stale_next(struct store *s, struct store_stale *u)
 {
-    resync_stale_next(&s->resyncs, u);
+    resyncs_stale_next(&s->resyncs, u);
 }
 
 bool store_resync_begin(struct store *s, struct store_resync *c)
 {
-    return resync_round_begin(&s->resyncs, c);
+    return resyncs_round_begin(&s->resyncs, c);
 }
 
 void store_resync_install(struct store *s, struct store_resync *c)
 {
-    resync_round_install(c);
+    resyncs_round_install(c);
 }
 
 void store_resync_abandon(struct store *s, struct store_resync *c)
 {
-    resync_round_abandon(c);
+    resyncs_round_abandon(c);
 }
 
 void store_set_resync_rate(struct store *s, uint64_t bytes_per_s)
@@ -154,7 +154,7 @@ void store_set_resync_rate(struct store *s, uint64_t bytes_per_s)
 void store_resync_complete(struct store *s, uint64_t group, void (*fn)(void *user, int err),
                            void *user)
 {
-    resync_complete(&s->resyncs, existing_group(s, group), (struct callback){fn, user});
+    resyncs_complete(&s->resyncs, existing_group(s, group), (struct callback){fn, user});
 }
 
 void store_resync_give_up(struct store *s, uint64_t group, void (*fn)(void *user, int err),
@@ -195,8 +195,8 @@ void store_rewrite_table(struct store *s, uint64_t group)
     uint32_t blocks = TABLE_COPIES * table_pages_count(g->snapshots.table);
     if (blocks == 0 || blocks > budget_spare(&s->budget, LEVEL_OVERWRITE))
         return;
-    group_set_table(&s->groups, g, table_copy(g->snapshots.table));
-    group_touch(&s->groups, g);
+    groups_set_table(&s->groups, g, table_copy(g->snapshots.table));
+    groups_touch(&s->groups, g);
 }
 
 void store_scrub_set_place(struct store *s, uint64_t group, const struct store_scrub_place *place,
@@ -208,7 +208,7 @@ void store_scrub_set_place(struct store *s, uint64_t group, const struct store_s
     if (place->passes != g->scrub.passes)
         store_rewrite_table(s, group);
     g->scrub = *place;
-    group_touch(&s->groups, g);
+    groups_touch(&s->groups, g);
     if (soon)
         env_note_change(&s->env);
 }
@@ -244,7 +244,7 @@ void store_scrub_next(struct store *s, struct store_scrub *c)
 
 void store_scrub_meta_next(struct store *s, struct store_scrub_meta *m)
 {
-    meta_scrub_next(&s->meta_scrub, m);
+    scrub_meta_next(&s->meta_scrub, m);
 }
 
 void store_digest(struct store *s, struct store_digest *d)

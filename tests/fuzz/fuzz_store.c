@@ -15,7 +15,7 @@
 #define EDITS_MAX 16u
 
 /* The kinds of pages. The first seven and the leaves are indexes into good.page. */
-enum { SUPERBLOCK, ROOT, INDEX, GROUP, BITMAP, REGIONS, HEADS, LEAF, DATA, KINDS };
+enum { SUPERBLOCK, HEADER, INDEX, GROUP, BITMAP, REGIONS, HEADS, LEAF, DATA, KINDS };
 
 struct page {
     const char *disk;
@@ -46,9 +46,10 @@ static void find_pages(void)
     t_audit(t, &a);
     MUST(a.leaves == LEAVES);
     good.page[SUPERBLOCK] = (struct page){.disk = "superblock"};
-    good.page[ROOT] = (struct page){.disk = "meta", .off = meta_root_offset(a.root.checkpoint)};
-    good.page[INDEX] = (struct page){"meta", meta_index_offset(0, bit_get(a.root.index.place, 0)),
-                                     ROOT, offsetof(struct root, index)};
+    good.page[HEADER] =
+        (struct page){.disk = "meta", .off = meta_header_offset(a.header.checkpoint)};
+    good.page[INDEX] = (struct page){"meta", meta_index_offset(0, bit_get(a.header.index.place, 0)),
+                                     HEADER, offsetof(struct checkpoint_header, index)};
     good.page[GROUP] = meta_page(0);
     good.page[BITMAP] = meta_page(meta_bitmap_page0(&t->geometry));
     good.page[REGIONS] = meta_page(meta_regions_page0(&t->geometry));
@@ -121,10 +122,10 @@ static void copy_disks(struct copy *c)
         sim_disk_copy(sim_disk_new(c->world, c->dir, sim_disk_name(d), sim_disk_size(d)), d);
 }
 
-/* Writes a page of this kind, and corrects all checksums from it up to the root. */
+/* Writes a page of this kind, and corrects all checksums from it up to the checkpoint header. */
 static void forge(struct copy *c, unsigned kind, struct page p, uint8_t *bytes)
 {
-    while (kind > ROOT) {
+    while (kind > HEADER) {
         uint32_t crc = crc32c(bytes, BLOCK_SIZE);
         size_t crc_at = p.crc_at;
         sim_disk_poke(disk_of(c, p.disk), p.off, bytes, BLOCK_SIZE);
@@ -132,8 +133,8 @@ static void forge(struct copy *c, unsigned kind, struct page p, uint8_t *bytes)
         sim_disk_peek(disk_of(c, p.disk), p.off, bytes, BLOCK_SIZE);
         memcpy(bytes + crc_at, &crc, sizeof crc);
     }
-    if (kind == ROOT)
-        root_seal((void *)bytes);
+    if (kind == HEADER)
+        meta_seal_header((void *)bytes);
     else
         superblock_seal((void *)bytes);
     sim_disk_poke(disk_of(c, p.disk), p.off, bytes, BLOCK_SIZE);
@@ -151,7 +152,7 @@ static void edit(struct copy *c, struct input *in)
     struct page p = good.page[kind >= LEAF ? LEAF + which % LEAVES : kind];
     if (kind == SUPERBLOCK)
         p.off = which % SUPERBLOCK_COPIES * SUPERBLOCK_STRIDE;
-    else if (kind == ROOT)
+    else if (kind == HEADER)
         p.off ^= which % 2 * BLOCK_SIZE;
     else if (kind == DATA)
         p.off = which * (uint64_t)BLOCK_SIZE;
@@ -218,7 +219,7 @@ static bool open_devices(struct copy *c, struct store_devices *d)
     static const char *const names[] = {"superblock", "wal", "meta"};
     if (c->sb.n_extents != EXTENTS || c->sb.extent_bytes != good.t.extent_bytes ||
         c->sb.wal_bytes != good.t.wal_bytes ||
-        meta_bytes(&c->sb.meta) != meta_bytes(&good.t.geometry))
+        meta_file_bytes(&c->sb.meta) != meta_file_bytes(&good.t.geometry))
         return false;
     *d = (struct store_devices){
         .dir = sim_dir_open(c->sim, c->dir), .extents = extents, .n_extents = EXTENTS};

@@ -102,7 +102,7 @@ static void on_formatted(void *user, int err)
 static void make_shard(struct cluster *c, struct sim_dir *dir)
 {
     sim_disk_new(c->world, dir, "wal", c->sizes.wal_bytes);
-    sim_disk_new(c->world, dir, "meta", meta_bytes(&c->geometry));
+    sim_disk_new(c->world, dir, "meta", meta_file_bytes(&c->geometry));
     sim_disk_new_sparse(c->world, dir, "extents/00000", c->sizes.extent_bytes);
 }
 
@@ -192,7 +192,7 @@ void cluster_reset_room(struct machine *n)
     const struct cluster *c = n->cluster;
     uint64_t extents = c->sizes.host_bytes[n->index];
     sim_dir_set_capacity(n->dir, extents ? SUPERBLOCK_BYTES + c->sizes.wal_bytes +
-                                               meta_bytes(&c->geometry) + extents
+                                               meta_file_bytes(&c->geometry) + extents
                                          : ROOM_BYTES);
 }
 

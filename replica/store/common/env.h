@@ -49,10 +49,10 @@ struct store_env {
     /* Tokens number the WAL records of all groups in one order. */
     uint64_t token, durable_token;
 
-    /* A checkpoint begins a new epoch, and writes nothing until all reads of the previous epoch
-     * have ended. So no place is overwritten or reused while it is being read. */
-    uint64_t epoch;
-    uint32_t n_reads[2]; /* indexed by the lowest bit of the epoch */
+    /* A checkpoint begins a new read phase, and writes nothing until all reads of the previous read
+     * phase have ended. So no place is overwritten or reused while it is being read. */
+    uint64_t read_phase;
+    uint32_t n_reads[2]; /* indexed by the lowest bit of the read phase */
 };
 
 static inline void env_kick(struct store_env *env)
@@ -113,17 +113,17 @@ static inline void env_end_operation(struct store_env *env)
         env_kick(env);
 }
 
-/* Returns the epoch that the caller must pass to env_end_read(). */
+/* Returns the read phase that the caller must pass to env_end_read(). */
 static inline uint64_t env_begin_read(struct store_env *env)
 {
-    env->n_reads[env->epoch & 1]++;
-    return env->epoch;
+    env->n_reads[env->read_phase & 1]++;
+    return env->read_phase;
 }
 
-static inline void env_end_read(struct store_env *env, uint64_t epoch)
+static inline void env_end_read(struct store_env *env, uint64_t read_phase)
 {
-    assert(env->n_reads[epoch & 1] > 0);
-    if (--env->n_reads[epoch & 1] == 0 && epoch != env->epoch)
+    assert(env->n_reads[read_phase & 1] > 0);
+    if (--env->n_reads[read_phase & 1] == 0 && read_phase != env->read_phase)
         env_kick(env);
 }
 

@@ -319,7 +319,7 @@ struct store_scrub {
     struct store_read read;
 };
 
-/* One step of the scrub of the superblock, the root and the meta pages. */
+/* One step of the scrub of the superblock, the checkpoint header and the meta pages. */
 struct store_scrub_meta {
     uint32_t page;         /* The position. The caller sets it to 0, and each step advances it. */
     bool needs_superblock; /* Otherwise only the first shard checks the superblock. */

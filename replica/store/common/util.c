@@ -36,7 +36,7 @@ void *store_reserve(void *array, uint32_t *cap, uint32_t n, size_t size)
     return larger;
 }
 
-void *pool_get(struct pool *p)
+void *store_pool_get(struct store_pool *p)
 {
     void *object = p->free;
     if (!object)
@@ -46,7 +46,7 @@ void *pool_get(struct pool *p)
     return object;
 }
 
-void pool_put(struct pool *p, void *object)
+void store_pool_put(struct store_pool *p, void *object)
 {
     if (p->n_free * p->size >= POOL_KEEP_BYTES) {
         free(object);
@@ -57,8 +57,8 @@ void pool_put(struct pool *p, void *object)
     p->n_free++;
 }
 
-void pool_drain(struct pool *p)
+void store_pool_drain(struct store_pool *p)
 {
     while (p->free)
-        free(pool_get(p));
+        free(store_pool_get(p));
 }

@@ -20,13 +20,13 @@ MUST_USE void *store_reserve(void *array, uint32_t *cap, uint32_t n, size_t size
 
 /* A free list of objects of one size, for objects that come and go with every request. It keeps a
  * limited number of them. The owner sets `size`. */
-struct pool {
+struct store_pool {
     size_t size;
     void *free;
     uint32_t n_free;
 };
-void *pool_get(struct pool *p); /* The object's contents are undefined. */
-void pool_put(struct pool *p, void *object);
-void pool_drain(struct pool *p);
+void *store_pool_get(struct store_pool *p); /* The object's contents are undefined. */
+void store_pool_put(struct store_pool *p, void *object);
+void store_pool_drain(struct store_pool *p);
 
 #endif

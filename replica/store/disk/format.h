@@ -9,14 +9,16 @@
  *    format, and when the disk gains an extent, a format level or a new identity.
  *  - wal is a ring of batches. An LSN is a 64-bit byte position that only grows. Its offset in the
  *    file is lsn % wal_bytes.
- *  - meta holds the two roots, the group pages, the allocation bitmap and the region table.
+ *  - meta holds the two checkpoint headers, the group pages, the allocation bitmap and the region
+ *    table.
  *  - extents/N is a sparse file of extent_bytes. It holds data blocks and the pages of the map. A
  *    "place" is the number of a block in the concatenation of all extents of a shard.
  *
- * Everything outside the WAL is a tree of checksums: the root has the CRCs of the index pages, they
- * have the CRCs of the other meta pages, a region's row points to its page of chunk pointers, those
- * point to leaves, and leaves point to data. The histories of chunks and the groups' tables of
- * snapshots are in this tree too. Only the root has a header. */
+ * Everything outside the WAL is a tree of checksums: the checkpoint header has the CRCs of the
+ * index pages, they have the CRCs of the other meta pages, a region's row points to its page of
+ * chunk pointers, those point to leaves, and leaves point to data. The histories of chunks and the
+ * groups' tables of snapshots are in this tree too. No other page of the tree has a magic
+ * number. */
 #ifndef QBD_REPLICA_STORE_DISK_FORMAT_H
 #define QBD_REPLICA_STORE_DISK_FORMAT_H
 
@@ -91,8 +93,8 @@ struct superblock {
     uint64_t formatted_at; /* Seconds since 1970, for information only. */
     /* n_extents of the second shard, the third and so on. 0 if the shard does not exist. */
     uint32_t more_extents[SHARDS_MAX - 1];
-    /* Both are zero unless the disk went back in time and took a new identity. The roots keep the
-     * identity that format gave the disk. */
+    /* Both are zero unless the disk went back in time and took a new identity. The checkpoint
+     * headers keep the identity that format gave the disk. */
     struct uuid former_identity, formatted_identity;
     uint8_t pad[3788];
 };
@@ -100,9 +102,10 @@ static_assert(sizeof(struct superblock) == BLOCK_SIZE, "superblock is one page")
 
 /* ---- meta ----
  *
- * The file begins with two roots. The lowest bit of the checkpoint number selects the root's place.
- * Three pages follow that are never written, for the disk probe. After them, each index page and
- * then each logical page has two adjacent places. A current page is never overwritten.
+ * The file begins with two checkpoint headers. The lowest bit of the checkpoint number selects the
+ * checkpoint header's place. Three pages follow that are never written, for the disk probe. After
+ * them, each index page and then each logical page has two adjacent places. A current page is never
+ * overwritten.
  *
  * The logical pages are the group pages, the bitmap, the region table, one client page for each
  * group page and META_SPARE_PAGES unused pages, in this order. The file ends with the two copies of
@@ -114,8 +117,8 @@ static_assert(sizeof(struct superblock) == BLOCK_SIZE, "superblock is one page")
 #define INDEX_ENTRIES 768u
 #define META_PAGES_MAX (INDEX_ENTRIES * INDEX_ENTRIES)
 
-/* Describes INDEX_ENTRIES pages. The root has one for the index pages, and index page i begins with
- * one for the logical pages from i * INDEX_ENTRIES on. */
+/* Describes INDEX_ENTRIES pages. The checkpoint header has one for the index pages, and index page
+ * i begins with one for the logical pages from i * INDEX_ENTRIES on. */
 struct page_index {
     uint32_t crc[INDEX_ENTRIES];          /* The CRC32C of the whole page, or 0 if it is absent. */
     uint64_t present[INDEX_ENTRIES / 64]; /* An absent page is all zero and is not stored. */
@@ -154,7 +157,7 @@ static inline uint32_t meta_index_pages(const struct meta_geometry *g)
 }
 
 /* These functions return byte offsets in meta. `place` is the page's bit in its page_index. */
-static inline uint64_t meta_root_offset(uint64_t checkpoint)
+static inline uint64_t meta_header_offset(uint64_t checkpoint)
 {
     return (checkpoint & 1) * BLOCK_SIZE;
 }
@@ -175,7 +178,7 @@ static inline uint64_t meta_starts_offset(const struct meta_geometry *g)
     return meta_page_offset(g, meta_pages(g), false);
 }
 
-static inline uint64_t meta_bytes(const struct meta_geometry *g)
+static inline uint64_t meta_file_bytes(const struct meta_geometry *g)
 {
     return meta_starts_offset(g) + STARTS_COPIES * BLOCK_SIZE;
 }
@@ -194,11 +197,11 @@ struct starts_page {
 };
 static_assert(sizeof(struct starts_page) == BLOCK_SIZE, "starts_page is one page");
 
-#define ROOT_MAGIC UINT64_C(0x31544f4f52444251) /* "QBDROOT1" */
+#define CHECKPOINT_HEADER_MAGIC UINT64_C(0x31544f4f52444251) /* "QBDROOT1" */
 
-/* The root of a checkpoint. The current root is the valid root with the higher checkpoint
+/* The first page of a checkpoint. The current header is the valid header with the higher checkpoint
  * number. */
-struct root {
+struct checkpoint_header {
     uint64_t magic;
     uint32_t version;
     uint32_t crc; /* Computed over the page with crc = 0. */
@@ -223,7 +226,7 @@ struct root {
     uint8_t reserved[704];
     struct page_index index;
 };
-static_assert(sizeof(struct root) == BLOCK_SIZE, "root is one page");
+static_assert(sizeof(struct checkpoint_header) == BLOCK_SIZE, "root is one page");
 
 /* ---- The map ---- */
 

@@ -14,19 +14,19 @@
 /* The number of pages that one read covers. Both places of each page are read. */
 #define WINDOW_PAGES 128u
 
-static uint32_t root_crc(const struct root *r)
+static uint32_t header_crc(const struct checkpoint_header *r)
 {
     static const uint8_t zero[sizeof r->crc];
-    size_t at = offsetof(struct root, crc), after = at + sizeof zero;
+    size_t at = offsetof(struct checkpoint_header, crc), after = at + sizeof zero;
     uint32_t crc = crc32c_extend(crc32c(r, at), zero, sizeof zero);
     return crc32c_extend(crc, (const uint8_t *)r + after, sizeof *r - after);
 }
 
-void root_seal(struct root *r)
+void meta_seal_header(struct checkpoint_header *r)
 {
-    r->magic = ROOT_MAGIC;
+    r->magic = CHECKPOINT_HEADER_MAGIC;
     r->version = DISK_VERSION;
-    r->crc = root_crc(r);
+    r->crc = header_crc(r);
 }
 
 static uint32_t dirty_bits(const struct meta *m)
@@ -37,7 +37,7 @@ static uint32_t dirty_bits(const struct meta *m)
 void meta_init(struct meta *m, struct store_env *env, struct dev *dev, const struct superblock *sb,
                unsigned shard, const struct meta_callbacks *cb)
 {
-    assert(dev->size_bytes >= meta_bytes(&sb->meta));
+    assert(dev->size_bytes >= meta_file_bytes(&sb->meta));
     *m = (struct meta){.env = env,
                        .dev = dev,
                        .geometry = sb->meta,
@@ -45,7 +45,7 @@ void meta_init(struct meta *m, struct store_env *env, struct dev *dev, const str
                                                                          : sb->formatted_identity,
                        .shard = shard,
                        .cb = *cb};
-    m->root = store_alloc_pages(1);
+    m->header = store_alloc_pages(1);
     m->next = store_alloc_pages(1);
     m->index = store_alloc_pages(meta_index_pages(&m->geometry));
     m->dirty = store_calloc(dirty_bits(m) / 64, sizeof *m->dirty);
@@ -54,7 +54,7 @@ void meta_init(struct meta *m, struct store_env *env, struct dev *dev, const str
 
 void meta_free(struct meta *m)
 {
-    free(m->root);
+    free(m->header);
     free(m->next);
     free(m->index);
     free(m->dirty);
@@ -74,11 +74,11 @@ static bool stored_at(const struct meta *m, uint32_t position, struct meta_store
 {
     *ret = (struct meta_stored){.position = position, .page = UINT32_MAX};
     if (position == 0) {
-        ret->offset = meta_root_offset(m->root->checkpoint);
-        ret->crc = crc32c(m->root, BLOCK_SIZE);
+        ret->offset = meta_header_offset(m->header->checkpoint);
+        ret->crc = crc32c(m->header, BLOCK_SIZE);
         return true;
     }
-    const struct page_index *index = &m->root->index;
+    const struct page_index *index = &m->header->index;
     uint32_t i = position - 1;
     if (position >= first_page_position(m)) {
         ret->page = position - first_page_position(m);
@@ -142,9 +142,9 @@ static const char *take_page(struct meta *m, const struct meta_stored *p, const 
 
 static void read_window(struct meta *m);
 
-static void on_window(struct salvage *v)
+static void on_window(struct tolerant_read *v)
 {
-    struct meta *m = container_of(v, struct meta, salvage);
+    struct meta *m = container_of(v, struct meta, tolerant_read);
     if (v->err) {
         refuse(m, v->err,
                "meta: cannot read the checkpoint: %s; if the error persists, replace the disk "
@@ -161,7 +161,7 @@ static void on_window(struct salvage *v)
             refuse(m, -EBADMSG, "meta: %s %u of checkpoint %llu %s",
                    p.page == UINT32_MAX ? "index page" : "page",
                    p.page == UINT32_MAX ? position - 1 : p.page,
-                   (unsigned long long)m->root->checkpoint, why);
+                   (unsigned long long)m->header->checkpoint, why);
             return;
         }
     }
@@ -180,28 +180,29 @@ static void read_window(struct meta *m)
         return;
     }
     m->cursor = first.position;
-    salvage_read(&m->salvage, m->dev, meta_index_offset(m->cursor - 1, false), m->window,
-                 2 * (uint64_t)(window_end(m) - m->cursor) * BLOCK_SIZE, on_window);
+    tolerant_read_start(&m->tolerant_read, m->dev, meta_index_offset(m->cursor - 1, false),
+                        m->window, 2 * (uint64_t)(window_end(m) - m->cursor) * BLOCK_SIZE,
+                        on_window);
 }
 
-static bool root_is_intact(const struct root *r, unsigned place)
+static bool header_is_intact(const struct checkpoint_header *r, unsigned place)
 {
-    return r->magic == ROOT_MAGIC && r->crc == root_crc(r) && r->checkpoint > 0 &&
+    return r->magic == CHECKPOINT_HEADER_MAGIC && r->crc == header_crc(r) && r->checkpoint > 0 &&
            (r->checkpoint & 1) == place;
 }
 
-const struct root *root_pick(const struct root *roots)
+const struct checkpoint_header *meta_pick_header(const struct checkpoint_header *headers)
 {
-    const struct root *best = NULL;
+    const struct checkpoint_header *best = NULL;
     for (unsigned place = 0; place < 2; place++) {
-        const struct root *r = &roots[place];
-        if (root_is_intact(r, place) && (!best || r->checkpoint > best->checkpoint))
+        const struct checkpoint_header *r = &headers[place];
+        if (header_is_intact(r, place) && (!best || r->checkpoint > best->checkpoint))
             best = r;
     }
     return best;
 }
 
-static const char *root_problem(const struct meta *m, const struct root *r)
+static const char *header_problem(const struct meta *m, const struct checkpoint_header *r)
 {
     if (r->version != DISK_VERSION)
         return "its format version is unknown";
@@ -213,22 +214,23 @@ static const char *root_problem(const struct meta *m, const struct root *r)
     return r->shard != m->shard ? "the file belongs to another shard" : NULL;
 }
 
-/* If the newer root has rotted, the older root works as long as the WAL has all later records.
- * Otherwise the WAL's recovery refuses to start, or a page fails its checksum. */
-static void on_roots(struct salvage *v)
+/* If the newer checkpoint header has rotted, the older checkpoint header works as long as the WAL
+ * has all later records. Otherwise the WAL's recovery refuses to start, or a page fails its
+ * checksum. */
+static void on_headers(struct tolerant_read *v)
 {
-    struct meta *m = container_of(v, struct meta, salvage);
+    struct meta *m = container_of(v, struct meta, tolerant_read);
     if (v->err) {
         refuse(m, v->err, "meta: cannot read the checkpoint roots: %s", strerror(-v->err));
         return;
     }
-    const struct root *best = root_pick((const void *)m->window);
-    const char *why = best ? root_problem(m, best) : "both checkpoint roots are damaged";
+    const struct checkpoint_header *best = meta_pick_header((const void *)m->window);
+    const char *why = best ? header_problem(m, best) : "both checkpoint roots are damaged";
     if (why) {
         refuse(m, -EBADMSG, "meta: no usable checkpoint (%s)", why);
         return;
     }
-    *m->root = *best;
+    *m->header = *best;
     m->cursor = 1;
     read_window(m);
 }
@@ -239,11 +241,12 @@ static void on_load_flushed(struct io_op *op)
     if (op->result < 0)
         refuse(m, (int)op->result, "meta: cannot flush the file: %s", strerror((int)-op->result));
     else
-        salvage_read(&m->salvage, m->dev, 0, m->window, 2 * BLOCK_SIZE, on_roots);
+        tolerant_read_start(&m->tolerant_read, m->dev, 0, m->window, 2 * BLOCK_SIZE, on_headers);
 }
 
-/* A killed daemon may have left a root that is not durable yet. A power cut would undo it, and
- * later state would then refer to a checkpoint that never existed. So the flush comes first. */
+/* A killed daemon may have left a checkpoint header that is not durable yet. A power cut would undo
+ * it, and later state would then refer to a checkpoint that never existed. So the flush comes
+ * first. */
 void meta_load(struct meta *m)
 {
     m->window = store_alloc_pages(2 * WINDOW_PAGES);
@@ -331,19 +334,19 @@ static bool write_indexes(struct meta *m)
     return true;
 }
 
-static void write_root(struct meta *m)
+static void write_header(struct meta *m)
 {
     struct meta_write *w = idle_write(m);
-    root_seal(m->next);
+    meta_seal_header(m->next);
     w->iov.iov_base = m->next;
-    dev_write(m->dev, &w->iov, 1, meta_root_offset(m->next->checkpoint), IO_DURABLE,
+    dev_write(m->dev, &w->iov, 1, meta_header_offset(m->next->checkpoint), IO_DURABLE,
               begin_write(w));
 }
 
-struct root *meta_commit_begin(struct meta *m)
+struct checkpoint_header *meta_commit_begin(struct meta *m)
 {
     assert(m->state == META_IDLE && m->in_flight == 0);
-    *m->next = *m->root;
+    *m->next = *m->header;
     m->next->checkpoint++;
     m->state = META_PAGES;
     m->cursor = 0;
@@ -360,12 +363,12 @@ bool meta_commit_advance(struct meta *m)
         dev_flush(m->dev, begin_write(idle_write(m)));
     }
     if (m->state == META_FLUSH && m->in_flight == 0) {
-        m->state = META_ROOT;
-        write_root(m);
+        m->state = META_HEADER;
+        write_header(m);
     }
-    if (m->state != META_ROOT || m->in_flight > 0)
+    if (m->state != META_HEADER || m->in_flight > 0)
         return false;
-    *m->root = *m->next;
+    *m->header = *m->next;
     m->state = META_IDLE;
     return true;
 }

@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A shard's meta device: logical pages that change together, with a new root (format.h has the
- * layout). This module does not interpret the pages. Their owners mark them as dirty, and supply
- * their contents when a checkpoint writes them.
+/* A shard's meta device: logical pages that change together, with a new checkpoint header (format.h
+ * has the layout). This module does not interpret the pages. Their owners mark them as dirty, and
+ * supply their contents when a checkpoint writes them.
  *
  * Invariants:
- *  - No place that the current root refers to is written.
- *  - The root is written only after all pages that it refers to are durable.
+ *  - No place that the current checkpoint header refers to is written.
+ *  - The checkpoint header is written only after all pages that it refers to are durable.
  *  - The work of a commit depends only on the number of dirty pages. */
 #ifndef QBD_REPLICA_STORE_DISK_META_H
 #define QBD_REPLICA_STORE_DISK_META_H
@@ -13,7 +13,7 @@
 #include "base/util/why.h"
 #include "replica/store/common/env.h"
 #include "replica/store/disk/format.h"
-#include "replica/store/disk/salvage.h"
+#include "replica/store/disk/tolerant_read.h"
 
 #define META_IN_FLIGHT 16u
 
@@ -29,7 +29,7 @@ struct meta_callbacks {
     void *user;
 };
 
-enum meta_state { META_IDLE, META_PAGES, META_INDEXES, META_FLUSH, META_ROOT };
+enum meta_state { META_IDLE, META_PAGES, META_INDEXES, META_FLUSH, META_HEADER };
 
 struct meta_write {
     struct io_op op;
@@ -45,10 +45,12 @@ struct meta {
     struct uuid identity;
     unsigned shard;
     struct meta_callbacks cb;
-    struct root *root;        /* The current root. */
-    struct root *next;        /* The root that a commit is about to write. */
-    struct index_page *index; /* They describe the next root while a commit is running. */
-    uint64_t *dirty;          /* One bit for each logical page. */
+    struct checkpoint_header *header; /* The current checkpoint header. */
+    /* The checkpoint header that a commit is about to write. */
+    struct checkpoint_header *next;
+    /* They describe the next checkpoint header while a commit is running. */
+    struct index_page *index;
+    uint64_t *dirty; /* One bit for each logical page. */
     uint64_t dirty_index[INDEX_ENTRIES / 64];
 
     /* The commit. */
@@ -58,22 +60,23 @@ struct meta {
     uint8_t *write_pages;
 
     /* Loading. */
-    struct salvage salvage;
+    struct tolerant_read tolerant_read;
     struct io_op op;
     uint8_t *window;
     struct why why;
 };
 
-/* Sets the root's magic, version and CRC. */
-void root_seal(struct root *r);
-/* Returns the current one of the two roots that begin the file, or NULL if both are damaged. */
-const struct root *root_pick(const struct root *roots);
+/* Sets the checkpoint header's magic, version and CRC. */
+void meta_seal_header(struct checkpoint_header *r);
+/* Returns the current one of the two checkpoint headers that begin the file, or NULL if both are
+ * damaged. */
+const struct checkpoint_header *meta_pick_header(const struct checkpoint_header *headers);
 
 /* `sb` is the shard's view of the superblock. */
 void meta_init(struct meta *m, struct store_env *env, struct dev *dev, const struct superblock *sb,
                unsigned shard, const struct meta_callbacks *cb);
 void meta_free(struct meta *m);
-/* Flushes the device, and reads the newest valid root and all its pages. */
+/* Flushes the device, and reads the newest valid checkpoint header and all its pages. */
 void meta_load(struct meta *m);
 
 static inline void meta_mark_dirty(struct meta *m, uint32_t page)
@@ -82,20 +85,22 @@ static inline void meta_mark_dirty(struct meta *m, uint32_t page)
     bit_set(m->dirty, page);
 }
 
-/* Begins a commit and returns its root, a copy of the current root with the next checkpoint number.
- * The caller sets the WAL's fields before it calls meta_commit_advance(). */
-struct root *meta_commit_begin(struct meta *m);
-/* Continues the commit. Returns true when the new root is durable and current. Otherwise the module
- * calls env_kick() when it can continue, or env_fail(). */
+/* Begins a commit and returns its checkpoint header, a copy of the current checkpoint header with
+ * the next checkpoint number. The caller sets the WAL's fields before it calls
+ * meta_commit_advance(). */
+struct checkpoint_header *meta_commit_begin(struct meta *m);
+/* Continues the commit. Returns true when the new checkpoint header is durable and current.
+ * Otherwise the module calls env_kick() when it can continue, or env_fail(). */
 bool meta_commit_advance(struct meta *m);
 
-/* A stored page of the current checkpoint, for the scrub. Positions number the root, the index
- * pages and the logical pages, in this order. */
+/* A stored page of the current checkpoint, for the scrub. Positions number the checkpoint header,
+ * the index pages and the logical pages, in this order. */
 struct meta_stored {
     uint32_t position;
     uint64_t offset;
-    uint32_t crc;  /* The CRC32C of the whole page. */
-    uint32_t page; /* The logical page, or UINT32_MAX for the root and the index pages. */
+    uint32_t crc; /* The CRC32C of the whole page. */
+    /* The logical page, or UINT32_MAX for the checkpoint header and the index pages. */
+    uint32_t page;
 };
 /* Finds the first stored page at or after position `from`. Returns false if there is none. No
  * commit may be running. */

@@ -54,8 +54,9 @@ static uint32_t renumber(const struct meta_geometry *from, const struct meta_geo
     return page;
 }
 
-/* Replaces the root's index with that of the new file. */
-static int copy_pages(const struct meta_file *from, const struct meta_file *to, struct root *root)
+/* Replaces the checkpoint header's index with that of the new file. */
+static int copy_pages(const struct meta_file *from, const struct meta_file *to,
+                      struct checkpoint_header *header)
 {
     struct index_page old, *index = store_calloc(meta_index_pages(&to->geometry), sizeof *index);
     uint8_t bytes[BLOCK_SIZE];
@@ -63,7 +64,7 @@ static int copy_pages(const struct meta_file *from, const struct meta_file *to, 
     for (uint32_t page = 0; !err && page < meta_pages(&from->geometry); page++) {
         uint32_t i = page / INDEX_ENTRIES, target = renumber(&from->geometry, &to->geometry, page);
         if (page % INDEX_ENTRIES == 0)
-            err = get_page(from, &root->index, i, meta_index_offset(i, false), &old);
+            err = get_page(from, &header->index, i, meta_index_offset(i, false), &old);
         if (!err)
             err = get_page(from, &old.index, page % INDEX_ENTRIES,
                            meta_page_offset(&from->geometry, page, false), bytes);
@@ -71,9 +72,9 @@ static int copy_pages(const struct meta_file *from, const struct meta_file *to, 
             err = put_page(to, &index[target / INDEX_ENTRIES].index, target % INDEX_ENTRIES,
                            meta_page_offset(&to->geometry, target, false), bytes);
     }
-    root->index = (struct page_index){0};
+    header->index = (struct page_index){0};
     for (uint32_t i = 0; !err && i < meta_index_pages(&to->geometry); i++)
-        err = put_page(to, &root->index, i, meta_index_offset(i, false), &index[i]);
+        err = put_page(to, &header->index, i, meta_index_offset(i, false), &index[i]);
     free(index);
     return err;
 }
@@ -82,7 +83,7 @@ static int copy_pages(const struct meta_file *from, const struct meta_file *to, 
 static int fill(const struct meta_file *f)
 {
     void *zeroes = store_calloc(1, UNIT_BYTES);
-    uint64_t size = meta_bytes(&f->geometry);
+    uint64_t size = meta_file_bytes(&f->geometry);
     int err = 0;
     for (uint64_t at = 0; !err && at < size; at += UNIT_BYTES)
         err = put(f, zeroes, min_u64(UNIT_BYTES, size - at), at);
@@ -92,21 +93,21 @@ static int fill(const struct meta_file *f)
 
 int meta_grow(const struct meta_file *from, const struct meta_file *to)
 {
-    struct root roots[2];
+    struct checkpoint_header headers[2];
     struct starts_page starts[STARTS_COPIES];
     assert(from->geometry.group_pages == to->geometry.group_pages &&
            from->geometry.bitmap_pages <= to->geometry.bitmap_pages &&
            from->geometry.region_pages <= to->geometry.region_pages);
-    int err = get(from, roots, sizeof roots, 0);
-    const struct root *current = err ? NULL : root_pick(roots);
+    int err = get(from, headers, sizeof headers, 0);
+    const struct checkpoint_header *current = err ? NULL : meta_pick_header(headers);
     if (!current)
         return err ? err : -EBADMSG;
-    struct root root = *current;
+    struct checkpoint_header header = *current;
     if ((err = get(from, starts, sizeof starts, meta_starts_offset(&from->geometry))) ||
-        (err = fill(to)) || (err = copy_pages(from, to, &root)) ||
+        (err = fill(to)) || (err = copy_pages(from, to, &header)) ||
         (err = put(to, starts, sizeof starts, meta_starts_offset(&to->geometry))))
         return err;
-    root_seal(&root);
-    err = put(to, &root, sizeof root, meta_root_offset(root.checkpoint));
+    meta_seal_header(&header);
+    err = put(to, &header, sizeof header, meta_header_offset(header.checkpoint));
     return !err && fsync(to->fd) < 0 ? -errno : err;
 }

@@ -39,7 +39,7 @@ static void append_start(struct starts *s)
 }
 
 /* The copy that the list came from is written last. */
-static void write_copy(struct starts *s)
+static void write_next_copy(struct starts *s)
 {
     uint64_t copy = (s->source + 1 + s->n_written) % STARTS_COPIES;
     s->iov = (struct iovec){s->copy, BLOCK_SIZE};
@@ -52,14 +52,14 @@ static void on_written(struct io_op *op)
     if (op->result < 0)
         s->done(s, (int)op->result);
     else if (++s->n_written < STARTS_COPIES)
-        write_copy(s);
+        write_next_copy(s);
     else
         s->done(s, 0);
 }
 
-static void on_read(struct salvage *v)
+static void on_read(struct tolerant_read *v)
 {
-    struct starts *s = container_of(v, struct starts, salvage);
+    struct starts *s = container_of(v, struct starts, tolerant_read);
     if (v->err) {
         s->done(s, v->err);
         return;
@@ -69,7 +69,7 @@ static void on_read(struct salvage *v)
         s->copy[0] = s->copy[1];
     }
     append_start(s);
-    write_copy(s);
+    write_next_copy(s);
 }
 
 void starts_add(struct starts *s, struct dev *dev, uint64_t offset, uint64_t incarnation,
@@ -82,7 +82,8 @@ void starts_add(struct starts *s, struct dev *dev, uint64_t offset, uint64_t inc
                          .recovered_batch = recovered_batch,
                          .op.fn = on_written,
                          .done = done};
-    salvage_read(&s->salvage, dev, offset, s->copy, STARTS_COPIES * BLOCK_SIZE, on_read);
+    tolerant_read_start(&s->tolerant_read, dev, offset, s->copy, STARTS_COPIES * BLOCK_SIZE,
+                        on_read);
 }
 
 bool starts_check(const struct starts *s, const struct stamp *stamp)

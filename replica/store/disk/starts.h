@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The list of a shard's starts, against which stamps are checked (docs/internals/stamps.md).
  *
- * The list is no part of a checkpoint, because recovery may use an older root without having lost
- * anything.
+ * The list is no part of a checkpoint, because recovery may use an older checkpoint header without
+ * having lost anything.
  *
  * Invariants:
  *  - Both copies have the current start before any stamp names it.
@@ -11,7 +11,7 @@
 #define QBD_REPLICA_STORE_DISK_STARTS_H
 
 #include "replica/store/disk/format.h"
-#include "replica/store/disk/salvage.h"
+#include "replica/store/disk/tolerant_read.h"
 
 struct starts {
     /* The current stamp. The owner raises `batch` before it acknowledges a batch's records. */
@@ -21,7 +21,7 @@ struct starts {
     struct dev *dev;
     uint64_t offset, recovered_batch;
     unsigned source, n_written;
-    struct salvage salvage;
+    struct tolerant_read tolerant_read;
     struct io_op op;
     struct iovec iov;
     void (*done)(struct starts *s, int err);

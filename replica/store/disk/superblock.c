@@ -164,7 +164,7 @@ struct superblock_writing {
     void *user;
 };
 
-static void write_copy(struct superblock_writing *w);
+static void write_next_copy(struct superblock_writing *w);
 
 static void copy_written(struct io_op *op)
 {
@@ -172,7 +172,7 @@ static void copy_written(struct io_op *op)
     int err = op->result == (int64_t)w->iov.iov_len ? 0 : op->result < 0 ? (int)op->result : -EIO;
     w->n++;
     if (!err && w->n < SUPERBLOCK_COPIES) {
-        write_copy(w);
+        write_next_copy(w);
         return;
     }
     void (*done)(void *, int) = w->done;
@@ -182,7 +182,7 @@ static void copy_written(struct io_op *op)
     done(user, err);
 }
 
-static void write_copy(struct superblock_writing *w)
+static void write_next_copy(struct superblock_writing *w)
 {
     uint32_t copy = 0;
     for (uint32_t i = 1; i < SUPERBLOCK_COPIES; i++)
@@ -214,7 +214,7 @@ static void copy_read(struct io_op *op)
     buf_unref(w->old);
     w->n = 0;
     w->iov.iov_base = w->page->data;
-    write_copy(w);
+    write_next_copy(w);
 }
 
 void superblock_write(struct dev *dev, const struct superblock *s,

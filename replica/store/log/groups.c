@@ -16,10 +16,10 @@ void groups_init(struct groups *all, struct large *large, uint32_t n_pages)
     list_init(&all->dropped);
 }
 
-static void group_free(struct groups *all, struct group *g)
+static void free_group(struct groups *all, struct group *g)
 {
     for (uint64_t slot = g->log.base.slot + 1; slot <= g->log.last; slot++)
-        group_clear_slot(all, g, slot);
+        groups_clear_slot(all, g, slot);
     slot_index_free(&g->log);
     snapshots_free(&g->snapshots);
     free(g->uncommitted);
@@ -32,7 +32,7 @@ void groups_free(struct groups *all)
 {
     for (uint32_t page = 0; page < all->n_pages; page++)
         if (all->by_page[page])
-            group_free(all, all->by_page[page]);
+            free_group(all, all->by_page[page]);
     free(all->by_page);
     hash_free(&all->by_id);
 }
@@ -69,8 +69,8 @@ struct group *groups_create(struct groups *all, const struct wal_group *created,
     g->committed = created->membership;
     g->resync.since = GROUP_SINCE_NONE;
     g->identity = created->identity;
-    group_set_needs_resync(all, g, membership_has_learner(&g->committed, &g->identity));
-    group_touch(all, g);
+    groups_set_needs_resync(all, g, membership_has_learner(&g->committed, &g->identity));
+    groups_touch(all, g);
     return g;
 }
 
@@ -131,7 +131,7 @@ struct group *groups_load(struct groups *all, uint32_t page, const struct group_
         list_push_back(&all->dropped, &g->dropped_link);
     } else {
         hash_put(&all->by_id, g->id, g);
-        group_set_needs_resync(all, g, p->flags & GROUP_FLAG_NEEDS_RESYNC);
+        groups_set_needs_resync(all, g, p->flags & GROUP_FLAG_NEEDS_RESYNC);
     }
     return g;
 }
@@ -142,13 +142,13 @@ void groups_drop(struct groups *all, struct group *g)
     hash_remove(&all->by_id, g->id);
     g->dropped = true;
     list_push_back(&all->dropped, &g->dropped_link);
-    group_set_needs_resync(all, g, false);
-    group_cut(all, g, g->log.base.slot + 1);
+    groups_set_needs_resync(all, g, false);
+    groups_cut(all, g, g->log.base.slot + 1);
     /* The ballot does not matter, because nothing reads this log again. */
     slot_index_set_base(&g->log, &(struct log_pos){.slot = g->applied});
     memset(&g->history, 0, sizeof g->history);
     g->replayed_commit = 0;
-    group_set_table(all, g, NULL);
+    groups_set_table(all, g, NULL);
 }
 
 void groups_release(struct groups *all, struct group *g)
@@ -159,31 +159,31 @@ void groups_release(struct groups *all, struct group *g)
     all->by_page[g->page] = NULL;
     all->n_used--;
     all->first_free = (uint32_t)min_u64(all->first_free, g->page);
-    group_free(all, g);
+    free_group(all, g);
 }
 
 /* ---- one group ---- */
 
-void group_set_table(struct groups *all, struct group *g, struct group_table *table)
+void groups_set_table(struct groups *all, struct group *g, struct group_table *table)
 {
     snapshots_replace(&g->snapshots, table);
     all->reserved_blocks -= g->table_reserved;
     g->table_reserved = TABLE_COPIES * table_pages_count(table);
     all->reserved_blocks += g->table_reserved;
     note_reclaiming(all, g);
-    group_touch(all, g);
+    groups_touch(all, g);
 }
 
-void group_reclaim(struct groups *all, struct group *g, uint64_t slot)
+void groups_reclaim(struct groups *all, struct group *g, uint64_t slot)
 {
     snapshots_request_reclaim(&g->snapshots, slot);
     note_reclaiming(all, g);
-    group_touch(all, g);
+    groups_touch(all, g);
 }
 
 /* Derives `retired` from the memberships, as the acceptor does. The store keeps the flag so that it
  * outlives those memberships. */
-void group_set_committed(struct group *g, const struct membership *m)
+void groups_set_committed(struct group *g, const struct membership *m)
 {
     if (membership_is_later(&g->committed, m))
         return;
@@ -192,7 +192,7 @@ void group_set_committed(struct group *g, const struct membership *m)
     g->retired = !membership_has_voter(m, &g->identity) && (was_voter || g->retired);
 }
 
-void group_set_needs_resync(struct groups *all, struct group *g, bool needed)
+void groups_set_needs_resync(struct groups *all, struct group *g, bool needed)
 {
     if (needed && !g->resync.needed)
         list_push_back(&all->resyncing, &g->resync.link);
@@ -201,41 +201,41 @@ void group_set_needs_resync(struct groups *all, struct group *g, bool needed)
     g->resync.needed = needed;
 }
 
-void group_reserve(struct groups *all, struct slot_info *i, uint32_t blocks)
+void groups_reserve(struct groups *all, struct slot_info *i, uint32_t blocks)
 {
     assert(blocks <= UINT16_MAX && all->reserved_blocks >= i->reserved);
     all->reserved_blocks = all->reserved_blocks - i->reserved + blocks;
     i->reserved = (uint16_t)blocks;
 }
 
-void group_clear_slot(struct groups *all, struct group *g, uint64_t slot)
+void groups_clear_slot(struct groups *all, struct group *g, uint64_t slot)
 {
     struct slot_info *i = slot_at(&g->log, slot);
     if (i->large)
         large_forget(all->large, i->large);
     g->n_lost -= i->state == SLOT_LOST;
-    group_reserve(all, i, 0);
+    groups_reserve(all, i, 0);
     entry_unref(i->entry);
     *i = (struct slot_info){.state = SLOT_NONE};
 }
 
-void group_cut(struct groups *all, struct group *g, uint64_t slot)
+void groups_cut(struct groups *all, struct group *g, uint64_t slot)
 {
     slot = max_u64(slot, g->log.base.slot + 1); /* Replay meets cuts below the floor. */
     for (uint64_t s = slot; s <= g->log.last; s++)
-        group_clear_slot(all, g, s);
+        groups_clear_slot(all, g, s);
     slot_index_cut(&g->log, slot);
     /* A cut goes below the commit only when a lost entry is discarded. */
     g->replayed_commit = min_u64(g->replayed_commit, slot - 1);
     if (g->uncommitted && g->uncommitted->slot >= slot)
-        group_set_uncommitted(g, NULL, 0);
+        groups_set_uncommitted(g, NULL, 0);
 }
 
-void group_set_floor(struct groups *all, struct group *g, const struct log_pos *base)
+void groups_set_floor(struct groups *all, struct group *g, const struct log_pos *base)
 {
     assert(base->slot <= g->applied);
     for (uint64_t s = g->log.base.slot + 1; s <= base->slot && s <= g->log.last; s++)
-        group_clear_slot(all, g, s);
+        groups_clear_slot(all, g, s);
     slot_index_set_base(&g->log, base);
 }
 
@@ -251,7 +251,7 @@ static void name_tail(const struct group *g, struct group_page *p)
     }
 }
 
-void group_set_uncommitted(struct group *g, const struct membership *m, uint64_t slot)
+void groups_set_uncommitted(struct group *g, const struct membership *m, uint64_t slot)
 {
     free(g->uncommitted);
     g->uncommitted = NULL;
@@ -262,7 +262,7 @@ void group_set_uncommitted(struct group *g, const struct membership *m, uint64_t
     g->uncommitted->slot = slot;
 }
 
-void group_fill_page(const struct group *g, struct group_page *ret)
+void groups_fill_page(const struct group *g, struct group_page *ret)
 {
     bool resyncing = g->resync.needed && g->resync.completing != COMPLETE_IN_IMAGE;
     ret->group = g->id;

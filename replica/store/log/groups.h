@@ -18,8 +18,13 @@
 
 #define STORE_SLOTS_MAX (1u << 18) /* The limit on the length of a group's log. */
 
-/* A new log position is safe only when both roots have it, because the newest root may rot. */
-enum resync_start_state { RESYNC_START_NONE, RESYNC_START_FIRST_ROOT, RESYNC_START_SECOND_ROOT };
+/* A new log position is safe only when both checkpoint headers have it, because the newest
+ * checkpoint header may rot. */
+enum resync_start_state {
+    RESYNC_START_NONE,
+    RESYNC_START_FIRST_CHECKPOINT,
+    RESYNC_START_SECOND_CHECKPOINT
+};
 enum complete_state { COMPLETE_NONE, COMPLETE_WANTED, COMPLETE_IN_IMAGE };
 
 struct callback {
@@ -85,7 +90,8 @@ struct group {
     struct list durable_link;
     uint64_t awaited_token;  /* The record for which on_marked or on_dropped waits. */
     uint64_t written_second; /* When the last WRITE arrived, in the seconds of struct budget. */
-    uint64_t trim_epoch;     /* The epoch that follows the last TRIM of written chunks, or 0. */
+    /* The read phase that follows the last TRIM of written chunks, or 0. */
+    uint64_t trim_phase;
 
     bool dropped;
     struct callback on_dropped;
@@ -140,7 +146,7 @@ void groups_release(struct groups *all, struct group *g);
          g = container_of(g->active_link.next, struct group, active_link))
 
 /* Records that the next checkpoint must write the group's page. */
-static inline void group_touch(struct groups *all, struct group *g)
+static inline void groups_touch(struct groups *all, struct group *g)
 {
     g->dirty = true;
     if (list_empty(&g->active_link))
@@ -183,24 +189,24 @@ static inline bool group_needs_regions(const struct group *g, const struct entry
 
 /* Replaces the table of snapshots, and takes ownership of `table`, which may be NULL. The next
  * checkpoint stores it and begins to free the data of the snapshots that it lacks. */
-void group_set_table(struct groups *all, struct group *g, struct group_table *table);
+void groups_set_table(struct groups *all, struct group *g, struct group_table *table);
 /* Requests a reclaim pass over the versions that snapshots from this slot on saw. */
-void group_reclaim(struct groups *all, struct group *g, uint64_t slot);
+void groups_reclaim(struct groups *all, struct group *g, uint64_t slot);
 /* Ignores a membership that is older than the current one. A learner meets such memberships in the
  * log that it fetches. */
-void group_set_committed(struct group *g, const struct membership *m);
+void groups_set_committed(struct group *g, const struct membership *m);
 /* Copies m and gives it this slot. NULL removes the uncommitted membership. */
-void group_set_uncommitted(struct group *g, const struct membership *m, uint64_t slot);
-void group_set_needs_resync(struct groups *all, struct group *g, bool needed);
+void groups_set_uncommitted(struct group *g, const struct membership *m, uint64_t slot);
+void groups_set_needs_resync(struct groups *all, struct group *g, bool needed);
 /* Sets the number of blocks that are reserved for a slot's entry. */
-void group_reserve(struct groups *all, struct slot_info *i, uint32_t blocks);
+void groups_reserve(struct groups *all, struct slot_info *i, uint32_t blocks);
 /* Releases the slot's entry, slabs and reservation, and leaves it in the state SLOT_NONE. */
-void group_clear_slot(struct groups *all, struct group *g, uint64_t slot);
+void groups_clear_slot(struct groups *all, struct group *g, uint64_t slot);
 /* Removes the slots from `slot` on. */
-void group_cut(struct groups *all, struct group *g, uint64_t slot);
+void groups_cut(struct groups *all, struct group *g, uint64_t slot);
 /* Removes the slots up to base->slot. */
-void group_set_floor(struct groups *all, struct group *g, const struct log_pos *base);
+void groups_set_floor(struct groups *all, struct group *g, const struct log_pos *base);
 /* Stores the group's state in *ret, which must be zeroed. */
-void group_fill_page(const struct group *g, struct group_page *ret);
+void groups_fill_page(const struct group *g, struct group_page *ret);
 
 #endif

@@ -117,9 +117,9 @@ static struct iovec payload_of(const struct entry *e, uint32_t first, uint32_t n
 
 /* ---- the owners of slabs ---- */
 
-/* `broken` has one bit for each slab. A broken slab is retired with the next checkpoint's root, and
- * not with the root of a running checkpoint. Until the record that replaces the reference is
- * durable, a restart may find the reference and the whole value. */
+/* `broken` has one bit for each slab. A broken slab is retired with the next checkpoint header, and
+ * not with the checkpoint header of a running checkpoint. Until the record that replaces the
+ * reference is durable, a restart may find the reference and the whole value. */
 static void release_with_generation(struct large *l, const struct large_value *v, uint32_t broken)
 {
     struct loose_list *list = &l->active;
@@ -448,7 +448,8 @@ bool large_claim_applied(struct large *l)
     uint32_t n = 0;
     for (uint32_t i = 0; i < l->active.n; i++) {
         struct loose_slab s = l->active.slab[i];
-        /* If the newest root has rotted, a slab that it freed may belong to a later entry. */
+        /* If the newest checkpoint header has rotted, a slab that it freed may belong to a later
+         * entry. */
         if (allocator_is_loose(l->allocator, (uint64_t)s.slab * SLAB_BLOCKS))
             continue;
         if (!allocator_claim_slab(l->allocator, s.slab))

@@ -117,7 +117,7 @@ void map_fill_page(const struct map *m, uint32_t page, struct regions_page *ret)
 {
     for (uint32_t i = 0; i < ROWS_PER_PAGE; i++) {
         const struct region *r = m->table[page * ROWS_PER_PAGE + i];
-        if (r && !region_is_empty(r))
+        if (r && !map_region_is_empty(r))
             ret->row[i] = r->row;
     }
 }
@@ -161,7 +161,7 @@ void map_remove_region(struct map *m, struct region *r)
 {
     struct map_group *group = &m->group[r->row.group_page];
     uint32_t at = map_lower_bound(group, r->row.region);
-    assert(region_is_empty(r) && group->ref[at].region == r);
+    assert(map_region_is_empty(r) && group->ref[at].region == r);
     memmove(group->ref + at, group->ref + at + 1, (--group->n - at) * sizeof *group->ref);
     group->used_blocks -= r->row.used_blocks;
     group->snapshot_blocks -= r->row.snapshot_blocks;
@@ -270,7 +270,7 @@ void map_history(const struct map *m, const struct region *r, unsigned chunk, st
     ret->n = n + 1;
 }
 
-uint32_t history_count_current(const struct history *h, const struct views *views)
+uint32_t map_history_count_current(const struct history *h, const struct views *views)
 {
     uint32_t n = 0;
     for (uint32_t i = 0; i < views_count(views) && views->slot[i] <= h->version[n].until; i++)
@@ -382,11 +382,12 @@ static void pin_versions(struct search *s, const struct region *r, uint64_t chun
     const struct map_hold *h = s->hold;
     struct history history;
     map_history(h->map, r, chunk % REGION_CHUNKS, &history);
-    uint32_t first = h->versions == VERSIONS_ALL ? 0 : history_count_current(&history, h->views);
+    uint32_t first =
+        h->versions == VERSIONS_ALL ? 0 : map_history_count_current(&history, h->views);
     for (uint32_t i = first; i < history.n && s->reads < HOLD_READS_MAX; i++) {
         bool is_head = i + 1 == history.n;
         if (h->versions == VERSIONS_ALL || (is_head && h->view == VIEW_HEAD) ||
-            history_is_near_unseen(&history, i, h->views))
+            map_history_is_near_unseen(&history, i, h->views))
             pin_leaf(s, chunk, &history.version[i].pointer, is_head);
     }
 }

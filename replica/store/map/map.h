@@ -120,7 +120,7 @@ void map_set_stale(struct map *m, struct region *r, unsigned chunk, bool stale);
 void map_add_used(struct map *m, struct region *r, int64_t blocks);
 void map_add_snapshot_blocks(struct map *m, struct region *r, int64_t blocks);
 
-static inline bool region_is_empty(const struct region *r)
+static inline bool map_region_is_empty(const struct region *r)
 {
     return !bits_any(r->row.present, REGION_CHUNKS) && !bits_any(r->row.stale, REGION_CHUNKS);
 }
@@ -161,19 +161,20 @@ void map_history(const struct map *m, const struct region *r, unsigned chunk, st
 
 /* Returns the number of versions at the start whose `until` is still the slot of a snapshot. They
  * need no work, and usually they are all frozen versions. */
-uint32_t history_count_current(const struct history *h, const struct views *views);
+uint32_t map_history_count_current(const struct history *h, const struct views *views);
 
 /* Returns true if the head or one of the snapshots sees version i. */
-static inline bool history_is_seen(const struct history *h, uint32_t i, const struct views *views)
+static inline bool map_history_is_seen(const struct history *h, uint32_t i,
+                                       const struct views *views)
 {
     return views_next(views, i > 0 ? h->version[i - 1].until + 1 : 0) <= h->version[i].until;
 }
 
 /* Returns true if a hold with VERSIONS_UNSEEN covers version i in any case. */
-static inline bool history_is_near_unseen(const struct history *h, uint32_t i,
-                                          const struct views *views)
+static inline bool map_history_is_near_unseen(const struct history *h, uint32_t i,
+                                              const struct views *views)
 {
-    return !history_is_seen(h, i, views) || (i > 0 && !history_is_seen(h, i - 1, views));
+    return !map_history_is_seen(h, i, views) || (i > 0 && !map_history_is_seen(h, i - 1, views));
 }
 
 #endif

@@ -18,7 +18,7 @@ static void count_bytes(struct overlay *o, uint64_t more)
 void overlay_init(struct overlay *o)
 {
     *o = (struct overlay){.chunks.size = sizeof(struct overlay_chunk),
-                          .rows.size = sizeof(struct overlay_row)};
+                          .segments.size = sizeof(struct overlay_segment)};
 }
 
 /* ---- lookups ---- */
@@ -133,7 +133,7 @@ struct overlay_chunk *overlay_change(struct overlay *o, uint32_t group_page, uin
     }
     struct overlay_chunk **c = &r->chunk[number % REGION_CHUNKS];
     if (!*c) {
-        *c = memset(pool_get(&o->chunks), 0, sizeof **c);
+        *c = memset(store_pool_get(&o->chunks), 0, sizeof **c);
         bit_set(r->changed, number % REGION_CHUNKS);
         o->active.n_chunks++;
         count_bytes(o, sizeof **c);
@@ -161,7 +161,7 @@ void overlay_seal_layer(struct overlay *o, struct overlay_chunk *c, uint64_t sna
 {
     if (c->changed_at == 0 || c->changed_at > snapshot)
         return;
-    struct overlay_chunk *earlier = memcpy(pool_get(&o->chunks), c, sizeof *c);
+    struct overlay_chunk *earlier = memcpy(store_pool_get(&o->chunks), c, sizeof *c);
     earlier->facts = NULL;
     memset(c, 0, offsetof(struct overlay_chunk, earlier));
     c->filled = false;
@@ -184,7 +184,7 @@ void overlay_reserve_history(struct overlay *o, uint32_t group_page, uint64_t nu
 
 static struct overlay_block *slot_of(struct overlay_chunk *c, unsigned i)
 {
-    return &c->row[i / OVERLAY_ROW_BLOCKS]->block[i % OVERLAY_ROW_BLOCKS];
+    return &c->segment[i / OVERLAY_SEGMENT_BLOCKS]->block[i % OVERLAY_SEGMENT_BLOCKS];
 }
 
 static void drop_buffer(struct overlay_generation *g, struct overlay_chunk *c, unsigned i)
@@ -200,12 +200,12 @@ static void clear_blocks(struct overlay *o, struct overlay_generation *g, struct
 {
     bits_for_each(i, c->set, CHUNK_BLOCKS)
         drop_buffer(g, c, i);
-    for (unsigned i = 0; i < ARRAY_LEN(c->row); i++) {
-        if (!c->row[i])
+    for (unsigned i = 0; i < ARRAY_LEN(c->segment); i++) {
+        if (!c->segment[i])
             continue;
-        pool_put(&o->rows, c->row[i]);
-        c->row[i] = NULL;
-        g->bytes -= sizeof(struct overlay_row);
+        store_pool_put(&o->segments, c->segment[i]);
+        c->segment[i] = NULL;
+        g->bytes -= sizeof(struct overlay_segment);
     }
     memset(c->set, 0, sizeof c->set);
 }
@@ -232,9 +232,9 @@ void overlay_set(struct overlay *o, struct overlay_chunk *c, unsigned i,
 {
     assert(i < CHUNK_BLOCKS && (!b->buf || b->pointer.state == POINTER_DATA));
     struct overlay_block change = combine(overlay_get(c, i), *b);
-    if (!c->row[i / OVERLAY_ROW_BLOCKS]) {
-        c->row[i / OVERLAY_ROW_BLOCKS] = pool_get(&o->rows);
-        count_bytes(o, sizeof(struct overlay_row));
+    if (!c->segment[i / OVERLAY_SEGMENT_BLOCKS]) {
+        c->segment[i / OVERLAY_SEGMENT_BLOCKS] = store_pool_get(&o->segments);
+        count_bytes(o, sizeof(struct overlay_segment));
     }
     if (change.buf)
         buf_ref(change.buf);
@@ -369,7 +369,7 @@ void overlay_remove_frozen(struct overlay *o, struct overlay_region *r, unsigned
         earlier = c->earlier;
         clear_blocks(o, g, c);
         g->bytes -= sizeof *c;
-        pool_put(&o->chunks, c);
+        store_pool_put(&o->chunks, c);
     }
     r->chunk[chunk] = NULL;
     bit_clear(r->changed, chunk);
@@ -408,6 +408,6 @@ void overlay_free(struct overlay *o)
     remove_all_frozen(o);
     o->frozen = o->active;
     remove_all_frozen(o);
-    pool_drain(&o->chunks);
-    pool_drain(&o->rows);
+    store_pool_drain(&o->chunks);
+    store_pool_drain(&o->segments);
 }

@@ -38,9 +38,9 @@ struct overlay_block {
     struct buf *buf;
 };
 
-#define OVERLAY_ROW_BLOCKS 16u
-struct overlay_row {
-    struct overlay_block block[OVERLAY_ROW_BLOCKS];
+#define OVERLAY_SEGMENT_BLOCKS 16u
+struct overlay_segment {
+    struct overlay_block block[OVERLAY_SEGMENT_BLOCKS];
 };
 
 struct overlay_fact {
@@ -62,8 +62,8 @@ struct overlay_facts {
 /* The changes to one chunk in one generation. The struct is also the newest layer. An earlier layer
  * uses only the fields up to `earlier`, and `filled`. */
 struct overlay_chunk {
-    uint64_t set[CHUNK_BLOCKS / 64]; /* The blocks that have an element in `row`. */
-    struct overlay_row *row[CHUNK_BLOCKS / OVERLAY_ROW_BLOCKS];
+    uint64_t set[CHUNK_BLOCKS / 64]; /* The blocks that have an element in `segment`. */
+    struct overlay_segment *segment[CHUNK_BLOCKS / OVERLAY_SEGMENT_BLOCKS];
     struct overlay_block fill; /* With `filled`, the state of all other blocks. */
     uint64_t changed_at;       /* The layer's highest birth. */
     uint32_t n_buffered;       /* The number of the layer's blocks with a buffer. */
@@ -107,7 +107,7 @@ struct overlay_generation {
 struct overlay {
     struct overlay_generation active, frozen;
     uint64_t peak_bytes; /* Of both generations together. */
-    struct pool chunks, rows;
+    struct store_pool chunks, segments;
 };
 
 void overlay_init(struct overlay *o);
@@ -131,7 +131,7 @@ bool overlay_has_group(const struct overlay *o, uint32_t group_page);
 static inline const struct overlay_block *overlay_get(const struct overlay_chunk *c, unsigned i)
 {
     if (c && bit_get(c->set, i))
-        return &c->row[i / OVERLAY_ROW_BLOCKS]->block[i % OVERLAY_ROW_BLOCKS];
+        return &c->segment[i / OVERLAY_SEGMENT_BLOCKS]->block[i % OVERLAY_SEGMENT_BLOCKS];
     return c && c->filled ? &c->fill : NULL;
 }
 
@@ -235,7 +235,7 @@ void overlay_date_losses(struct overlay_chunk *c, unsigned i,
                          uint64_t (*birth_at)(void *user, unsigned i, uint64_t slot), void *user);
 /* Removes a chunk of the frozen generation. The region is freed with its last chunk. */
 void overlay_remove_frozen(struct overlay *o, struct overlay_region *r, unsigned chunk);
-/* Call it when the root that contains the frozen generation is durable. */
+/* Call it when the checkpoint header that contains the frozen generation is durable. */
 void overlay_end_frozen(struct overlay *o);
 
 #endif

@@ -98,14 +98,14 @@ static void list_chunk(struct listing *k)
     struct pointer hole;
     if (!is_old_in_map(k, &v))
         blocks_view_at(k->op.blocks, k->op.group, k->at / CHUNK_BLOCKS, k->view, false, &v);
-    if (view_is_one_hole(&v, &hole)) {
+    if (blocks_view_is_one_hole(&v, &hole)) {
         add_extent(k, CHUNK_BLOCKS - k->at % CHUNK_BLOCKS,
                    flags_of(k, &(struct block_state){.pointer = hole}));
         k->work++;
         return;
     }
     for (unsigned i = k->at % CHUNK_BLOCKS; i < CHUNK_BLOCKS && k->at < k->end && !k->full; i++) {
-        struct block_state s = view_block(&v, i);
+        struct block_state s = blocks_view_block(&v, i);
         if (may_belong_to_base(k, &s))
             k->end = k->at;
         else

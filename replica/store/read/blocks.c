@@ -55,13 +55,14 @@ static const struct overlay_block *last_change(const struct overlay_chunk *c, un
     return change;
 }
 
-const struct overlay_block *view_change(const struct chunk_view *v, unsigned i, uint64_t since)
+const struct overlay_block *blocks_view_change(const struct chunk_view *v, unsigned i,
+                                               uint64_t since)
 {
     const struct overlay_block *change = last_change(v->newer, i, v->slot, since);
     return change ? change : last_change(v->older, i, v->slot, since);
 }
 
-struct block_state view_block(const struct chunk_view *v, unsigned i)
+struct block_state blocks_view_block(const struct chunk_view *v, unsigned i)
 {
     struct overlay_state o = {.pointer = v->leaf ? v->leaf->pointer[i] : v->head};
     if (v->older)
@@ -84,13 +85,13 @@ struct block_state view_block(const struct chunk_view *v, unsigned i)
     return s;
 }
 
-uint64_t view_changed_at(const struct chunk_view *v)
+uint64_t blocks_view_changed_at(const struct chunk_view *v)
 {
     uint64_t changes = max_u64(overlay_changed_at(v->newer), overlay_changed_at(v->older));
     return min_u64(max_u64(v->head.birth, changes), v->slot);
 }
 
-bool view_is_one_hole(const struct chunk_view *v, struct pointer *ret)
+bool blocks_view_is_one_hole(const struct chunk_view *v, struct pointer *ret)
 {
     const struct overlay_chunk *c = overlay_layer_of(v->newer, v->slot);
     c = c && overlay_has_changes(c) ? c : overlay_layer_of(v->older, v->slot);
@@ -169,7 +170,7 @@ static bool apply_zeroes(struct blocks *b, struct group *g, const struct entry *
     overlay_set_range(b->overlay, c, block % CHUNK_BLOCKS, n, &to);
     if (e->kind == ENTRY_TRIM) {
         b->overlay->active.frees_space = true;
-        g->trim_epoch = b->env->epoch + 1;
+        g->trim_phase = b->env->read_phase + 1;
     }
     return true;
 }
@@ -201,7 +202,7 @@ struct overlay_chunk *blocks_change(struct blocks *b, const struct group *g, uin
 {
     assert(region_of(b, g, chunk));
     if (group_is_witness(g)) /* A checkpoint frees the empty regions only of active groups (T4). */
-        group_touch(b->groups, b->groups->by_page[g->page]);
+        groups_touch(b->groups, b->groups->by_page[g->page]);
     env_note_change(b->env);
     return overlay_change(b->overlay, g->page, chunk);
 }
@@ -288,7 +289,7 @@ void blocks_on_rotten(struct blocks *b, uint32_t group_page, uint64_t chunk)
     blocks_view(b, g, chunk, &v);
     /* The resync fetches the blocks of a stale chunk. */
     for (unsigned i = 0; i < CHUNK_BLOCKS && !v.stale; i++)
-        bit_assign(bits, i, !view_change(&v, i, 0));
+        bit_assign(bits, i, !blocks_view_change(&v, i, 0));
     blocks_report(b, g, chunk, bits);
 }
 

@@ -76,7 +76,8 @@ void blocks_view_at(const struct blocks *b, const struct group *g, uint64_t chun
                     bool heads_only, struct chunk_view *ret);
 
 /* Returns the last change to block i by an entry that the view sees, or NULL. */
-static inline const struct overlay_block *view_entry_change(const struct chunk_view *v, unsigned i)
+static inline const struct overlay_block *blocks_view_entry_change(const struct chunk_view *v,
+                                                                   unsigned i)
 {
     const struct overlay_block *change = overlay_find(v->newer, i, v->slot);
     return change ? change : overlay_find(v->older, i, v->slot);
@@ -84,13 +85,14 @@ static inline const struct overlay_block *view_entry_change(const struct chunk_v
 
 /* Returns the newest change to block i, or NULL if only the map knows the block. It may be a fact
  * that is older than the block, but not one that ends before the slot `since`. */
-const struct overlay_block *view_change(const struct chunk_view *v, unsigned i, uint64_t since);
+const struct overlay_block *blocks_view_change(const struct chunk_view *v, unsigned i,
+                                               uint64_t since);
 /* Returns the state of block i. Without blocks_view_map(), an entry must have changed the block,
  * and the result may have HOLE in place of ZERO. */
-struct block_state view_block(const struct chunk_view *v, unsigned i);
+struct block_state blocks_view_block(const struct chunk_view *v, unsigned i);
 /* Returns a slot after which block i has not changed in this view, or 0 if none is known. */
-static inline uint64_t view_birth_bound(const struct chunk_view *v, unsigned i,
-                                        const struct block_state *s)
+static inline uint64_t blocks_view_birth_bound(const struct chunk_view *v, unsigned i,
+                                               const struct block_state *s)
 {
     bool is_unknown = s->condition == BLOCK_STALE || damage_is_divergent(v->damage, i);
     return is_unknown ? 0 : min_u64(s->pointer.birth, v->slot);
@@ -98,10 +100,10 @@ static inline uint64_t view_birth_bound(const struct chunk_view *v, unsigned i,
 
 /* Returns the highest birth in the chunk, or for a snapshot an upper bound. It needs only the
  * heads. */
-uint64_t view_changed_at(const struct chunk_view *v);
+uint64_t blocks_view_changed_at(const struct chunk_view *v);
 /* Returns true, with their common pointer, if all blocks are known to be the same hole. It needs
  * only the heads. */
-bool view_is_one_hole(const struct chunk_view *v, struct pointer *ret);
+bool blocks_view_is_one_hole(const struct chunk_view *v, struct pointer *ret);
 
 /* ---- Changes ---- */
 

@@ -29,7 +29,7 @@ struct fragment {
 struct reading {
     struct blocks_op op;
     struct store_read *r;
-    uint64_t epoch;
+    uint64_t read_phase;
     uint32_t n_fragments, pending;
     uint32_t n_data; /* The data blocks that have passed the filter. */
     /* The bad blocks that are not stale. The resync fetches stale blocks, so they are not
@@ -87,8 +87,8 @@ static void note_failures(struct reading *rd, const struct fragment *f)
         blocks_view(rd->op.blocks, rd->op.group, block / CHUNK_BLOCKS, &v);
         v.slot = view_of(rd->r);
         uint64_t place = f->place + (i - f->first), read_at = min_u64(v.slot, rd->r->applied);
-        if (!replaces(view_change(&v, block % CHUNK_BLOCKS, 0), place) ||
-            !replaces(view_change(&v, block % CHUNK_BLOCKS, read_at), place))
+        if (!replaces(blocks_view_change(&v, block % CHUNK_BLOCKS, 0), place) ||
+            !replaces(blocks_view_change(&v, block % CHUNK_BLOCKS, read_at), place))
             bit_set(rd->damaged, i);
     }
 }
@@ -130,7 +130,7 @@ static void finish(struct reading *rd)
         r->err = -EIO;
     }
     if (rd->n_fragments > 0)
-        env_end_read(rd->op.blocks->env, rd->epoch);
+        env_end_read(rd->op.blocks->env, rd->read_phase);
     blocks_op_free(&rd->op);
     r->fn(r);
 }
@@ -254,7 +254,8 @@ static void note_birth(struct reading *rd, uint32_t i, const struct chunk_view *
     filter->birth[i] =
         s->condition == BLOCK_GOOD
             ? s->pointer.birth
-            : min_u64(view_birth_bound(v, (rd->r->block + i) % CHUNK_BLOCKS, s), rd->r->applied);
+            : min_u64(blocks_view_birth_bound(v, (rd->r->block + i) % CHUNK_BLOCKS, s),
+                      rd->r->applied);
 }
 
 static void take(struct reading *rd, const struct chunk_view view[2])
@@ -264,7 +265,7 @@ static void take(struct reading *rd, const struct chunk_view view[2])
     if (r->filter)
         r->filter->exact_through = min_u64(r->applied, view_of(r));
     for (uint32_t i = 0, at = r->block % CHUNK_BLOCKS; i < r->nblocks; i++, at++) {
-        struct block_state s = view_block(&view[at / CHUNK_BLOCKS], at % CHUNK_BLOCKS);
+        struct block_state s = blocks_view_block(&view[at / CHUNK_BLOCKS], at % CHUNK_BLOCKS);
         if (r->filter)
             note_birth(rd, i, &view[at / CHUNK_BLOCKS], &s);
         take_block(rd, i, &s);
@@ -274,7 +275,7 @@ static void take(struct reading *rd, const struct chunk_view view[2])
         finish(rd);
         return;
     }
-    rd->epoch = env_begin_read(rd->op.blocks->env);
+    rd->read_phase = env_begin_read(rd->op.blocks->env);
     rd->pending = rd->n_fragments;
     for (uint32_t k = 0; k < rd->n_fragments; k++)
         read_fragment(&rd->fragment[k]);
@@ -310,7 +311,7 @@ static void begin(struct blocks *b, struct group *g, struct store_read *r)
         view[k].slot = view_of(r);
     }
     uint32_t at = r->block % CHUNK_BLOCKS, end = at + r->nblocks;
-    while (at < end && view_entry_change(&view[at / CHUNK_BLOCKS], at % CHUNK_BLOCKS))
+    while (at < end && blocks_view_entry_change(&view[at / CHUNK_BLOCKS], at % CHUNK_BLOCKS))
         at++;
     if (at == end) /* The overlay has all blocks, so the map is not needed. */
         take(rd, view);

@@ -38,14 +38,14 @@ static uint32_t count_snapshot(const struct count *c, uint64_t chunk, uint64_t s
     struct chunk_view own, next;
     blocks_view_at(c->op.blocks, c->op.group, chunk, slot, false, &own);
     blocks_view_at(c->op.blocks, c->op.group, chunk, views_next(views, slot + 1), false, &next);
-    if (views_next(views, slot) != slot || view_changed_at(&own) <= previous ||
-        view_changed_at(&next) <= slot)
+    if (views_next(views, slot) != slot || blocks_view_changed_at(&own) <= previous ||
+        blocks_view_changed_at(&next) <= slot)
         return 0;
     uint32_t n = 0;
     for (unsigned i = 0; i < CHUNK_BLOCKS; i++) {
-        struct pointer p = view_block(&own, i).pointer;
+        struct pointer p = blocks_view_block(&own, i).pointer;
         n += pointer_has_place(&p) && p.birth > previous &&
-             view_block(&next, i).pointer.birth > slot;
+             blocks_view_block(&next, i).pointer.birth > slot;
     }
     return n;
 }

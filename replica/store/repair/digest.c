@@ -29,9 +29,9 @@ static bool chunk_crcs(const struct blocks_op *op, uint64_t chunk, uint32_t crc[
 {
     struct chunk_view v;
     blocks_view_at(op->blocks, op->group, chunk, op->hold.view, false, &v);
-    *ret_changed_at = view_changed_at(&v);
+    *ret_changed_at = blocks_view_changed_at(&v);
     for (unsigned i = 0; i < CHUNK_BLOCKS; i++) {
-        struct block_state s = view_block(&v, i);
+        struct block_state s = blocks_view_block(&v, i);
         if (s.condition != BLOCK_GOOD)
             return false;
         crc[i] = pointer_reads_zero(&s.pointer) ? CRC32C_ZERO_BLOCK : s.pointer.crc;
@@ -72,8 +72,8 @@ static bool is_intact_hole(const struct blocks_op *op, uint64_t chunk, uint64_t 
     struct chunk_view v;
     struct pointer hole;
     blocks_view_at(op->blocks, op->group, chunk, op->hold.view, false, &v);
-    *ret_changed_at = view_changed_at(&v);
-    return view_is_one_hole(&v, &hole) && *ret_changed_at <= op->group->applied;
+    *ret_changed_at = blocks_view_changed_at(&v);
+    return blocks_view_is_one_hole(&v, &hole) && *ret_changed_at <= op->group->applied;
 }
 
 static void on_region_held(struct map_hold *h)

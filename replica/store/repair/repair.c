@@ -174,14 +174,14 @@ bool repairs_mark_divergent(struct repairs *r, uint64_t group, uint64_t block, u
     if (blocks_refusal_if_incomplete(b, g))
         return false;
     blocks_view(b, g, block / CHUNK_BLOCKS, &v);
-    if (view_change(&v, block % CHUNK_BLOCKS, 0) ||
+    if (blocks_view_change(&v, block % CHUNK_BLOCKS, 0) ||
         !map_make_region(b->map, g->page, block / REGION_BLOCKS))
         return false;
     MARK("scrub: block divergent");
     uint64_t bits[CHUNK_BLOCKS / 64] = {0};
     bit_set(bits, block % CHUNK_BLOCKS);
     damage_mark_divergent(b->damage, g->page, block, g->applied, crc);
-    group_touch(b->groups, g); /* Its page must restart the scrub. */
+    groups_touch(b->groups, g); /* Its page must restart the scrub. */
     blocks_report(b, g, block / CHUNK_BLOCKS, bits);
     return true;
 }

@@ -7,8 +7,9 @@
  *
  * Invariants:
  *  - A chunk stops being stale only when all its blocks are exact at the applied slot (Invariant
- *    U), and the root that records this also has those blocks.
- *  - From a drain until the new position is durable in both roots, nothing is installed.
+ *    U), and the checkpoint header that records this also has those blocks.
+ *  - From a drain until the new position is durable in both checkpoint headers, nothing is
+ *    installed.
  *  - Data that is requested, waiting, or installed but not yet written back takes at most a quarter
  *    of the overlay. A single request is always allowed. */
 #ifndef QBD_REPLICA_STORE_REPAIR_RESYNC_H
@@ -33,41 +34,41 @@ void resyncs_free(struct resyncs *r);
 
 /* ---- resync_begin.c ---- */
 
-void resync_drain(struct resyncs *r, struct group *g, void (*fn)(void *user), void *user);
-void resync_start_cancel(struct resyncs *r, struct group *g);
-int resync_start_check(const struct resyncs *r, const struct group *g,
-                       const struct store_resync_start *j);
-void resync_start(struct resyncs *r, struct group *g, const struct store_resync_start *j,
-                  void (*fn)(void *user), void *user);
-void resync_complete(struct resyncs *r, struct group *g, struct callback done);
+void resyncs_drain(struct resyncs *r, struct group *g, void (*fn)(void *user), void *user);
+void resyncs_start_cancel(struct resyncs *r, struct group *g);
+int resyncs_start_check(const struct resyncs *r, const struct group *g,
+                        const struct store_resync_start *j);
+void resyncs_start(struct resyncs *r, struct group *g, const struct store_resync_start *j,
+                   void (*fn)(void *user), void *user);
+void resyncs_complete(struct resyncs *r, struct group *g, struct callback done);
 /* Ends a requested completion with -ECANCELED. */
-void resync_cancel_completion(struct group *g);
+void resyncs_cancel_completion(struct group *g);
 /* Ends all work for a group that is about to be dropped. */
-void resync_forget_group(struct resyncs *r, struct group *g);
+void resyncs_forget_group(struct resyncs *r, struct group *g);
 /* Ends the drains that are over. Call it when no checkpoint is running, before one starts. */
 void resyncs_poll(struct resyncs *r);
-/* Call it for each group that needs a resync when a root is durable. */
-void resync_on_root(struct resyncs *r, struct group *g);
-void resync_get_state(const struct resyncs *r, const struct group *g,
-                      struct store_resync_state *ret);
+/* Call it for each group that needs a resync when a checkpoint header is durable. */
+void resyncs_on_checkpoint(struct resyncs *r, struct group *g);
+void resyncs_get_state(const struct resyncs *r, const struct group *g,
+                       struct store_resync_state *ret);
 
 /* ---- resync_target.c ---- */
 
-void resync_take_deltas(struct resyncs *r, struct store_chunks *c);
-void resync_stale_next(struct resyncs *r, struct store_stale *u);
-bool resync_round_begin(struct resyncs *r, struct store_resync *c);
-void resync_round_install(struct store_resync *c);
-void resync_round_abandon(struct store_resync *c);
+void resyncs_take_deltas(struct resyncs *r, struct store_chunks *c);
+void resyncs_stale_next(struct resyncs *r, struct store_stale *u);
+bool resyncs_round_begin(struct resyncs *r, struct store_resync *c);
+void resyncs_round_install(struct store_resync *c);
+void resyncs_round_abandon(struct store_resync *c);
 /* Installs the group's waiting replies whose slot it has reached. */
-void resync_resume_rounds(struct resyncs *r, struct group *g);
+void resyncs_resume_rounds(struct resyncs *r, struct group *g);
 /* Ends the group's rounds with -ECANCELED. The group must be paused. */
-void resync_cancel_rounds(struct resyncs *r, struct group *g);
+void resyncs_cancel_rounds(struct resyncs *r, struct group *g);
 
 /* ---- resync_source.c ---- */
 
-uint32_t resync_list_regions(const struct blocks *b, const struct group *g, uint32_t from,
-                             struct listed_region *array, uint32_t cap);
-void resync_get_deltas(struct blocks *b, struct store_chunks *c);
-void resync_find_view(struct blocks *b, struct store_find_view *q);
+uint32_t resyncs_list_regions(const struct blocks *b, const struct group *g, uint32_t from,
+                              struct listed_region *array, uint32_t cap);
+void resyncs_get_deltas(struct blocks *b, struct store_chunks *c);
+void resyncs_find_view(struct blocks *b, struct store_find_view *q);
 
 #endif

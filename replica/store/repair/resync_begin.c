@@ -8,10 +8,10 @@
  * next checkpoint makes them durable, and all groups that begin in the same iteration share it.
  *
  * Invariants:
- *  - No COMMIT record of the group is written before both roots have the new position.
+ *  - No COMMIT record of the group is written before both checkpoint headers have the new position.
  *  - Until then the store receives no entry above C, because a log must not have a gap.
- *  - After a crash before the first root, the group has its old position and log, and needs a
- *    resync. If the log was emptied, the old log is cut above C. */
+ *  - After a crash before the first checkpoint header, the group has its old position and log, and
+ *    needs a resync. If the log was emptied, the old log is cut above C. */
 #include "base/util/mark.h"
 #include "replica/store/repair/resync.h"
 
@@ -32,7 +32,7 @@ static struct map_group *regions_of(const struct resyncs *r, const struct group 
 
 /* ---- the drain ---- */
 
-/* Write-back is not throttled while a group waits for a drain or for its two roots. */
+/* Write-back is not throttled while a group waits for a drain or for its two checkpoint headers. */
 static void set_waiting(struct resyncs *r, struct group *g, void (*on_drained)(void *user),
                         enum resync_start_state starting)
 {
@@ -46,7 +46,7 @@ static void set_waiting(struct resyncs *r, struct group *g, void (*on_drained)(v
         list_push_back(&r->draining, &s->drain_link);
 }
 
-void resync_drain(struct resyncs *r, struct group *g, void (*fn)(void *user), void *user)
+void resyncs_drain(struct resyncs *r, struct group *g, void (*fn)(void *user), void *user)
 {
     assert(g->resync.starting == RESYNC_START_NONE);
     g->resync.paused = true;
@@ -62,10 +62,10 @@ static void unpause(struct resyncs *r, struct group *g)
     if (r->blocks->env->dead)
         return;
     repairs_resume(r->repairs, g);
-    resync_resume_rounds(r, g);
+    resyncs_resume_rounds(r, g);
 }
 
-void resync_start_cancel(struct resyncs *r, struct group *g)
+void resyncs_start_cancel(struct resyncs *r, struct group *g)
 {
     assert(g->resync.starting == RESYNC_START_NONE);
     unpause(r, g);
@@ -124,8 +124,8 @@ static int check_listing(const struct resyncs *r, const struct group *g,
     return fits ? 0 : -ENOSPC;
 }
 
-int resync_start_check(const struct resyncs *r, const struct group *g,
-                       const struct store_resync_start *j)
+int resyncs_start_check(const struct resyncs *r, const struct group *g,
+                        const struct store_resync_start *j)
 {
     const struct store_env *env = r->blocks->env;
     struct ballot e;
@@ -185,19 +185,19 @@ static void move_log(struct resyncs *r, struct group *g, const struct store_resy
     MARK_IF(!j->keep_log, "resync start: the log is emptied");
     if (!j->keep_log) {
         wal_append_cut(r->checkpoint->wal, env_next_token(r->blocks->env), g->id, j->to.slot + 1);
-        group_cut(groups, g, g->log.base.slot + 1);
+        groups_cut(groups, g, g->log.base.slot + 1);
     }
-    group_set_floor(groups, g, &j->to);
+    groups_set_floor(groups, g, &j->to);
     if (g->uncommitted && g->uncommitted->slot <= j->to.slot)
-        group_set_uncommitted(g, NULL, 0);
-    group_set_committed(g, &j->membership);
+        groups_set_uncommitted(g, NULL, 0);
+    groups_set_committed(g, &j->membership);
 }
 
-void resync_start(struct resyncs *r, struct group *g, const struct store_resync_start *j,
-                  void (*fn)(void *user), void *user)
+void resyncs_start(struct resyncs *r, struct group *g, const struct store_resync_start *j,
+                   void (*fn)(void *user), void *user)
 {
     struct group_resync *s = &g->resync;
-    int err = resync_start_check(r, g, j);
+    int err = resyncs_start_check(r, g, j);
     assert(err == 0);
     mark(r, g, j);
     damage_move_to(r->blocks->damage, g->page, j->to.slot);
@@ -208,29 +208,29 @@ void resync_start(struct resyncs *r, struct group *g, const struct store_resync_
     s->start = j->to.slot;
     move_log(r, g, j);
     if (j->anew && snapshots_have_histories(&g->snapshots))
-        group_reclaim(r->blocks->groups, g, 1);
-    group_set_table(r->blocks->groups, g, table_copy(j->table));
+        groups_reclaim(r->blocks->groups, g, 1);
+    groups_set_table(r->blocks->groups, g, table_copy(j->table));
     s->on_started = fn;
     s->user = user;
-    set_waiting(r, g, NULL, RESYNC_START_FIRST_ROOT);
-    group_touch(r->blocks->groups, g);
+    set_waiting(r, g, NULL, RESYNC_START_FIRST_CHECKPOINT);
+    groups_touch(r->blocks->groups, g);
     env_note_change(r->blocks->env);
     env_request_checkpoint(r->blocks->env);
-    resync_cancel_completion(g);
+    resyncs_cancel_completion(g);
     repairs_cancel(r->repairs, g);
-    resync_cancel_rounds(r, g);
+    resyncs_cancel_rounds(r, g);
 }
 
 /* ---- completion ---- */
 
-void resync_complete(struct resyncs *r, struct group *g, struct callback done)
+void resyncs_complete(struct resyncs *r, struct group *g, struct callback done)
 {
     struct group_resync *s = &g->resync;
     assert(s->needed && regions_of(r, g)->stale_chunks == 0 && s->since != GROUP_SINCE_NONE &&
            s->completing == COMPLETE_NONE && s->starting == RESYNC_START_NONE);
     s->completing = COMPLETE_WANTED;
     s->on_complete = done;
-    group_touch(r->blocks->groups, g);
+    groups_touch(r->blocks->groups, g);
     env_note_change(r->blocks->env);
     env_request_checkpoint(r->blocks->env);
 }
@@ -242,44 +242,44 @@ static void end_completion(struct group *g, int err)
         g->resync.on_complete.fn(g->resync.on_complete.user, err);
 }
 
-void resync_cancel_completion(struct group *g)
+void resyncs_cancel_completion(struct group *g)
 {
     if (g->resync.completing != COMPLETE_NONE)
         end_completion(g, -ECANCELED);
 }
 
-void resync_on_root(struct resyncs *r, struct group *g)
+void resyncs_on_checkpoint(struct resyncs *r, struct group *g)
 {
     struct group_resync *s = &g->resync;
-    if (s->starting == RESYNC_START_FIRST_ROOT) {
-        set_waiting(r, g, NULL, RESYNC_START_SECOND_ROOT);
+    if (s->starting == RESYNC_START_FIRST_CHECKPOINT) {
+        set_waiting(r, g, NULL, RESYNC_START_SECOND_CHECKPOINT);
         env_request_checkpoint(r->blocks->env);
-    } else if (s->starting == RESYNC_START_SECOND_ROOT) {
-        MARK("resync start: durable in both roots");
+    } else if (s->starting == RESYNC_START_SECOND_CHECKPOINT) {
+        MARK("resync start: durable in both checkpoint headers");
         unpause(r, g);
         if (s->on_started)
             s->on_started(s->user);
     } else if (s->completing == COMPLETE_IN_IMAGE) {
         MARK("resync: complete");
-        group_set_needs_resync(r->blocks->groups, g, false);
+        groups_set_needs_resync(r->blocks->groups, g, false);
         s->since = GROUP_SINCE_NONE;
         s->anew = false;
         end_completion(g, 0);
     }
 }
 
-void resync_forget_group(struct resyncs *r, struct group *g)
+void resyncs_forget_group(struct resyncs *r, struct group *g)
 {
     set_waiting(r, g, NULL, RESYNC_START_NONE);
     g->resync.paused = true;
     g->resync.on_marked.fn = NULL;
-    resync_cancel_completion(g);
+    resyncs_cancel_completion(g);
     repairs_cancel(r->repairs, g);
-    resync_cancel_rounds(r, g);
+    resyncs_cancel_rounds(r, g);
 }
 
-void resync_get_state(const struct resyncs *r, const struct group *g,
-                      struct store_resync_state *ret)
+void resyncs_get_state(const struct resyncs *r, const struct group *g,
+                       struct store_resync_state *ret)
 {
     const struct group_resync *s = &g->resync;
     const struct map_group *regions = regions_of(r, g);

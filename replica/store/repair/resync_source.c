@@ -15,8 +15,8 @@ static void add_changed(const struct overlay_generation *generation, const struc
         present[w] |= changes->changed[w];
 }
 
-uint32_t resync_list_regions(const struct blocks *b, const struct group *g, uint32_t from,
-                             struct listed_region *array, uint32_t cap)
+uint32_t resyncs_list_regions(const struct blocks *b, const struct group *g, uint32_t from,
+                              struct listed_region *array, uint32_t cap)
 {
     const struct map_group *regions = &b->map->group[g->page];
     uint32_t n = 0;
@@ -47,15 +47,15 @@ static void on_held(struct map_hold *h)
         struct chunk_view v;
         struct pointer hole;
         blocks_view_map(q->op.blocks, q->op.group, h->chunk + i, true, &v);
-        bool zero = view_is_one_hole(&v, &hole);
+        bool zero = blocks_view_is_one_hole(&v, &hole);
         bit_assign(c->deltas.zero, i, zero);
-        c->deltas.changed_at[i] = zero ? hole.birth : view_changed_at(&v);
+        c->deltas.changed_at[i] = zero ? hole.birth : blocks_view_changed_at(&v);
     }
     blocks_op_free(&q->op);
     c->fn(c);
 }
 
-void resync_get_deltas(struct blocks *b, struct store_chunks *c)
+void resyncs_get_deltas(struct blocks *b, struct store_chunks *c)
 {
     struct group *g = groups_find(b->groups, c->group);
     memset(&c->deltas, 0, sizeof c->deltas);
@@ -83,10 +83,10 @@ struct search {
 
 static bool has_birth_from(const struct chunk_view *v, uint64_t slot)
 {
-    if (view_changed_at(v) < slot)
+    if (blocks_view_changed_at(v) < slot)
         return false;
     for (unsigned i = 0; i < CHUNK_BLOCKS; i++)
-        if (view_block(v, i).pointer.birth >= slot)
+        if (blocks_view_block(v, i).pointer.birth >= slot)
             return true;
     return false;
 }
@@ -127,7 +127,7 @@ static void on_view_held(struct map_hold *h)
     search(s, look_at_view(s));
 }
 
-void resync_find_view(struct blocks *b, struct store_find_view *q)
+void resyncs_find_view(struct blocks *b, struct store_find_view *q)
 {
     struct group *g = groups_find(b->groups, q->group);
     q->view = 0;

@@ -120,7 +120,7 @@ static void on_delivery_held(struct map_hold *h)
     c->fn(c);
 }
 
-void resync_take_deltas(struct resyncs *r, struct store_chunks *c)
+void resyncs_take_deltas(struct resyncs *r, struct store_chunks *c)
 {
     struct group *g = groups_find(r->blocks->groups, c->group);
     c->settled = 0;
@@ -192,7 +192,7 @@ static bool scan_chunk(struct scan *s)
     u->since = group_omits_through(g);
     u->from_view = g->resync.since + 1;
     for (unsigned i = 0; i < CHUNK_BLOCKS; i++) {
-        struct block_state b = view_block(&v, i);
+        struct block_state b = blocks_view_block(&v, i);
         bit_assign(u->want, i, b.condition == BLOCK_STALE || (v.stale && has_snapshots));
         if (b.condition == BLOCK_STALE && b.pointer.state == POINTER_DATA && !g->resync.anew)
             u->since = max_u64(u->since, b.pointer.birth);
@@ -230,7 +230,7 @@ static void on_scan_held(struct map_hold *h)
         scan(s);
 }
 
-void resync_stale_next(struct resyncs *r, struct store_stale *u)
+void resyncs_stale_next(struct resyncs *r, struct store_stale *u)
 {
     struct group *g = groups_find(r->blocks->groups, u->group);
     u->err = blocks_refusal(r->blocks, g);
@@ -293,7 +293,7 @@ static bool has_memory(const struct resyncs *r, uint64_t bytes)
     return overlay_bytes(o) <= limit && (taken == 0 || taken + bytes <= limit / OVERLAY_FRACTION);
 }
 
-bool resync_round_begin(struct resyncs *r, struct store_resync *c)
+bool resyncs_round_begin(struct resyncs *r, struct store_resync *c)
 {
     struct group *g = groups_find(r->blocks->groups, c->group);
     assert(c->block % CHUNK_BLOCKS == 0 && c->most <= CHUNK_BLOCKS);
@@ -344,7 +344,7 @@ void resyncs_free(struct resyncs *r)
         round_free(container_of(n, struct round, link));
 }
 
-void resync_round_abandon(struct store_resync *c)
+void resyncs_round_abandon(struct store_resync *c)
 {
     round_free(c->pending);
     c->pending = NULL;
@@ -353,7 +353,7 @@ void resync_round_abandon(struct store_resync *c)
 static void end_round(struct round *round, int err)
 {
     struct store_resync *c = round->c;
-    resync_round_abandon(c);
+    resyncs_round_abandon(c);
     c->err = err;
     c->fn(c);
 }
@@ -416,7 +416,7 @@ static enum outcome decide_block(const struct round *round, const struct chunk_v
 {
     const struct store_resync *c = round->c;
     const struct group *g = round->op.group;
-    struct pointer own = view_block(v, i).pointer, *to = &ret->pointer;
+    struct pointer own = blocks_view_block(v, i).pointer, *to = &ret->pointer;
     bool same = !damage_is_bad(v->damage, i) && own.birth == c->birth[i];
     *ret = (struct overlay_block){.pointer.birth = c->birth[i]};
     /* The snapshot was deleted in the meantime, and the next view has a later version. */
@@ -472,7 +472,7 @@ static void replace(struct round *round, unsigned i, const struct overlay_block 
 /* T6: a block that a witness lacks is unchanged. If it is damaged here, the witness cannot help. */
 static enum outcome decide_absent(struct store_resync *c, const struct chunk_view *v, unsigned i)
 {
-    if (view_block(v, i).pointer.state != POINTER_UNKNOWN && !damage_is_bad(v->damage, i))
+    if (blocks_view_block(v, i).pointer.state != POINTER_UNKNOWN && !damage_is_bad(v->damage, i))
         return BLOCK_KEPT;
     MARK("witness: it lacks a block that is damaged at the target");
     bit_set(c->bad, i);
@@ -492,7 +492,7 @@ static uint32_t install_blocks(struct round *round)
         struct overlay_block to = {0};
         if (!bit_get(c->want, i))
             continue;
-        struct block_state own = view_block(&v, i);
+        struct block_state own = blocks_view_block(&v, i);
         bool is_absent = c->is_partial && bit_get(c->zero, i) && c->birth[i] == 0;
         enum outcome o = own.condition != BLOCK_STALE ? BLOCK_KEPT
                          : is_absent                  ? decide_absent(c, &v, i)
@@ -663,7 +663,7 @@ static void take_data(struct round *round)
     memcpy(round->buf->data, c->buf->data + c->buf_off, bytes);
 }
 
-void resync_round_install(struct store_resync *c)
+void resyncs_round_install(struct store_resync *c)
 {
     struct round *round = c->pending;
     assert(round && round->state == ROUND_ASKED);
@@ -687,13 +687,13 @@ static struct round *find_round(const struct resyncs *r, const struct group *g, 
     return NULL;
 }
 
-void resync_resume_rounds(struct resyncs *r, struct group *g)
+void resyncs_resume_rounds(struct resyncs *r, struct group *g)
 {
     for (struct round *round; g->resync.n_waiting > 0 && (round = find_round(r, g, true));)
         resume(round);
 }
 
-void resync_cancel_rounds(struct resyncs *r, struct group *g)
+void resyncs_cancel_rounds(struct resyncs *r, struct group *g)
 {
     assert(g->resync.paused); /* Otherwise a callback could begin another round. */
     for (struct round *round; (round = find_round(r, g, false));)

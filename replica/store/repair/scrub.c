@@ -42,19 +42,19 @@ static void collect(struct page_check *k, const struct chunk_view *v)
     c->applied = k->op.group->applied;
     c->has_crcs = false;
     for (unsigned i = 0; i < CHUNK_BLOCKS; i++) {
-        struct block_state s = view_block(v, i);
+        struct block_state s = blocks_view_block(v, i);
         uint64_t birth = s.pointer.birth;
         if (!c->view)
             c->head_birth[i] = birth;
         bool is_new = !c->view || (birth >= c->find.from && birth != c->head_birth[i]) ||
                       s.condition == BLOCK_BAD;
         bool lost = is_new && s.condition == BLOCK_LOST, found = lost || s.condition == BLOCK_BAD;
-        c->bound[i] = min_u64(view_birth_bound(v, i, &s), c->applied);
+        c->bound[i] = min_u64(blocks_view_birth_bound(v, i, &s), c->applied);
         bit_assign(c->found, i, found);
         bit_assign(c->lost, i, lost);
         bit_assign(c->seen, i, found || !is_new);
         /* A replica that has come back may have a lost block. */
-        bit_assign(report, i, found && !(lost && view_change(v, i, birth)));
+        bit_assign(report, i, found && !(lost && blocks_view_change(v, i, birth)));
         bit_assign(c->unread, i,
                    is_new && s.condition == BLOCK_GOOD && s.pointer.state == POINTER_DATA);
     }
@@ -221,7 +221,7 @@ static void check_snapshot(struct store_scrub *c)
                                        .from = c->view + 1,
                                        .skips = true,
                                        .fn = on_view_found};
-    resync_find_view(c->blocks, &c->find);
+    resyncs_find_view(c->blocks, &c->find);
 }
 
 /* ---- data ---- */
@@ -372,7 +372,7 @@ static void rewrite_meta_page(struct meta_scrub *s)
     if (page >= groups->n_pages)
         meta_rewrite(c->meta, &s->page);
     else if (groups->by_page[page]) /* A group's pages are written from its image. */
-        group_touch(groups, groups->by_page[page]);
+        groups_touch(groups, groups->by_page[page]);
     env_note_change(c->env);
     env_request_checkpoint(c->env);
 }
@@ -384,14 +384,14 @@ static void on_meta_read(struct io_op *op)
     bool good = op->result >= 0 && crc32c(s->iov.iov_base, BLOCK_SIZE) == s->page.crc;
     if (!good && !env->dead)
         rewrite_meta_page(s);
-    env_end_read(env, s->epoch);
+    env_end_read(env, s->read_phase);
     end_meta_step(s, 0);
 }
 
 /* Position 0 is the superblock. The following positions are those of struct meta_stored, plus 1. A
  * checkpoint that is running does not overwrite the current pages, and the next waits for the
  * read. */
-void meta_scrub_next(struct meta_scrub *s, struct store_scrub_meta *m)
+void scrub_meta_next(struct meta_scrub *s, struct store_scrub_meta *m)
 {
     struct checkpoint *c = s->checkpoint;
     m->n_bad = m->read_bytes = 0;
@@ -420,12 +420,12 @@ void meta_scrub_next(struct meta_scrub *s, struct store_scrub_meta *m)
         if (!s->iov.iov_base)
             s->iov = (struct iovec){store_alloc_pages(1), BLOCK_SIZE};
         s->op.fn = on_meta_read;
-        s->epoch = env_begin_read(c->env);
+        s->read_phase = env_begin_read(c->env);
         dev_read(c->meta->dev, &s->iov, 1, s->page.offset, &s->op);
     }
 }
 
-void meta_scrub_free(struct meta_scrub *s)
+void scrub_meta_free(struct meta_scrub *s)
 {
     free(s->iov.iov_base);
 }

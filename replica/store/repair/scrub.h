@@ -22,13 +22,13 @@ struct meta_scrub {
     struct store_scrub_meta *request;
     struct superblock_writer_request superblock_check;
     struct meta_stored page;
-    uint64_t epoch;
+    uint64_t read_phase;
     struct iovec iov;
     struct io_op op;
 };
 
-void meta_scrub_next(struct meta_scrub *s, struct store_scrub_meta *m);
-void meta_scrub_free(struct meta_scrub *s);
+void scrub_meta_next(struct meta_scrub *s, struct store_scrub_meta *m);
+void scrub_meta_free(struct meta_scrub *s);
 
 void scrub_next(struct blocks *b, struct store_scrub *c);
 uint32_t scrub_next_region(const struct blocks *b, const struct group *g, uint64_t from);

@@ -19,7 +19,7 @@ struct zone {
     uint16_t *pending, *loose; /* NULL while the zone has no such block */
     uint32_t n_loose;
     uint64_t kept[ZONE_SLABS / 64];
-    uint64_t young[ZONE_UNITS / 64]; /* The last root freed blocks of the unit. */
+    uint64_t young[ZONE_UNITS / 64]; /* The last checkpoint header freed blocks of the unit. */
     uint8_t unit[ZONE_UNITS];        /* enum unit_state */
     uint32_t free_blocks[FREE_KINDS];
     uint32_t units[UNIT_STATES];

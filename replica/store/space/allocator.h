@@ -5,12 +5,12 @@
  * A block is in one of these states:
  *  - free.
  *  - mapped: the map points to it, or it is retired because a write to it failed.
- *  - pending: the map no longer points to it, but the current root does.
+ *  - pending: the map no longer points to it, but the current checkpoint header does.
  *  - loose: a large write took its slab, and only the WAL refers to it.
  *
  * Invariants:
  *  - The bitmap on disk has exactly the mapped blocks (N5).
- *  - A pending block becomes free only with the next root.
+ *  - A pending block becomes free only with the next checkpoint header.
  *  - Blocks are taken only from provisioned units, for which the host's file system has allocated
  *    space. A write therefore never fails because that file system is full.
  *  - A unit with a block that is not free is provisioned.
@@ -81,7 +81,7 @@ struct allocator {
     uint32_t cursor[FREE_KINDS];           /* The slab at which the next search begins. */
     uint32_t open_slab[ALLOCATOR_STREAMS]; /* The slab that the stream is filling. */
     struct zone_list with_pending;
-    struct zone_list with_young; /* Zones in which the last root freed blocks. */
+    struct zone_list with_young; /* Zones in which the last checkpoint header freed blocks. */
     struct hash kept;            /* From a slab to its owner. */
     struct hash kept_part; /* From a kept slab to its n_blocks, if that is less than a slab. */
     struct list pins;
@@ -113,10 +113,10 @@ MUST_USE uint32_t allocator_take(struct allocator *a, enum allocator_stream stre
 void allocator_close_slab(struct allocator *a, enum allocator_stream stream);
 /* Makes a mapped block pending. Returns false, and changes nothing, if the block is not mapped. */
 MUST_USE bool allocator_release(struct allocator *a, uint64_t place);
-/* Frees the pending blocks. Call it when a root is durable. */
+/* Frees the pending blocks. Call it when a checkpoint header is durable. */
 void allocator_promote(struct allocator *a);
-/* A unit is young until the next root if the older root may refer to it. After a restart that is
- * not known, so allocator_make_young() makes all units young. */
+/* A unit is young until the next checkpoint header if the older checkpoint header may refer to it.
+ * After a restart that is not known, so allocator_make_young() makes all units young. */
 bool allocator_is_young(const struct allocator *a, uint32_t unit);
 void allocator_make_young(struct allocator *a);
 
@@ -155,8 +155,8 @@ bool allocator_is_pinned(const struct allocator *a, uint32_t slab);
 /* Returns the lowest range of at most `most` units in this state. */
 struct unit_range allocator_find_units(struct allocator *a, enum unit_state state, uint32_t most);
 /* Returns the highest range of at most `most` provisioned units that may be returned to the host.
- * They have been free for two roots, so the older root does not refer to them either. With
- * `spare_kept`, units with kept slabs are excluded. */
+ * They have been free for two checkpoint headers, so the older checkpoint header does not refer to
+ * them either. With `spare_kept`, units with kept slabs are excluded. */
 struct unit_range allocator_find_idle_units(const struct allocator *a, uint32_t most,
                                             bool spare_kept);
 /* Changes the state of free units. With UNIT_ABSENT, their slabs are no longer kept. */

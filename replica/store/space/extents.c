@@ -308,8 +308,8 @@ static struct unit_range choose_discard(struct extents *x, bool spare_kept)
     return range;
 }
 
-/* Units that the last root freed must wait for another root. */
-static bool waits_for_root(const struct extents *x)
+/* Units that the last checkpoint header freed must wait for another checkpoint header. */
+static bool waits_for_checkpoint(const struct extents *x)
 {
     const struct allocator *a = x->allocator;
     return (x->returnable > 0 || a->units[UNIT_UNCERTAIN] > 0) && a->with_young.n > 0;
@@ -325,7 +325,7 @@ static void observe(struct extents *x, int64_t surplus, uint64_t now)
         x->returnable = x->lowest_surplus > 0 ? x->lowest_surplus : 0;
         x->observed_ns = 0;
         x->next_discard_ns = now;
-        if (waits_for_root(x))
+        if (waits_for_checkpoint(x))
             env_request_checkpoint(x->env);
     }
     if (x->observed_ns == 0 || surplus < x->lowest_surplus)
@@ -340,7 +340,7 @@ static void discard(struct extents *x, bool spare_kept, uint64_t now)
 {
     struct unit_range range = choose_discard(x, spare_kept);
     if (range.n == 0) {
-        x->next_discard_ns = now + (waits_for_root(x) ? NS_PER_S : EXTENTS_IDLE_NS);
+        x->next_discard_ns = now + (waits_for_checkpoint(x) ? NS_PER_S : EXTENTS_IDLE_NS);
         return;
     }
     allocator_set_units(x->allocator, range, UNIT_ABSENT);

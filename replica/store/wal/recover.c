@@ -2,17 +2,17 @@
 /* Recovery decides which part of the ring is the log, which part is a torn tail, and which batches
  * were lost to rot (docs/internals/store.md#recovery). Rot is damage to data that was durable.
  *
- * The "walk" takes batches from the root's tail on, as long as they are valid and chained. At the
- * first batch that is not, the "survey" searches every page of the rest of the lap for headers of
- * this WAL. The highest durable_seq in those headers proves how far batches were durable. A bad
- * batch above that number was in flight. It is a torn tail, and the log ends before it. A bad batch
- * at or below that number was durable and has rotted. It is wrong to treat a batch as rot only
- * because a later batch is valid, since several were in flight. It is also wrong to treat rot as a
- * torn tail (docs/internals/protocol.md).
+ * The "walk" takes batches from the checkpoint header's tail on, as long as they are valid and
+ * chained. At the first batch that is not, the "survey" searches every page of the rest of the lap
+ * for headers of this WAL. The highest durable_seq in those headers proves how far batches were
+ * durable. A bad batch above that number was in flight. It is a torn tail, and the log ends before
+ * it. A bad batch at or below that number was durable and has rotted. It is wrong to treat a batch
+ * as rot only because a later batch is valid, since several were in flight. It is also wrong to
+ * treat rot as a torn tail (docs/internals/protocol.md).
  *
- * The current root also confirms batches as durable, and no crash can remove those. If the log ends
- * before the last of them and no trace of that batch is left, the file was zeroed or replaced.
- * Later batches may then be gone as well, so the state is lost
+ * The current checkpoint header also confirms batches as durable, and no crash can remove those. If
+ * the log ends before the last of them and no trace of that batch is left, the file was zeroed or
+ * replaced. Later batches may then be gone as well, so the state is lost
  * (docs/internals/store.md#lost-state). If that batch is only damaged, the log ends there as if it
  * were torn, because the checkpoint contains its effects. Entries that the damaged batches had cut
  * then reappear, so the caller checks batches from before the checkpoint against the checkpoint
@@ -38,7 +38,7 @@
 
 #include "base/util/mark.h"
 #include "base/util/why.h"
-#include "replica/store/disk/salvage.h"
+#include "replica/store/disk/tolerant_read.h"
 #include "replica/store/wal/wal_internal.h"
 
 /* A run of zeroes of this many maximal batches is not the result of a crash. A ring that has been
@@ -62,7 +62,7 @@ struct wal_recovery {
     struct wal *w;
     struct wal_replay replay;
     uint64_t limit_lsn; /* one lap from the tail */
-    uint64_t root_redo_lsn;
+    uint64_t checkpoint_redo_lsn;
 
     /* The walk. */
     /* The expected position, sequence number and chain values of the next batch. */
@@ -85,8 +85,8 @@ struct wal_recovery {
     struct {
         uint64_t seq, incarnation, start_lsn;
         uint32_t crc;      /* of batch seq */
-    } confirmed;           /* The last batch that the root confirms as durable. */
-    bool covered;          /* The root confirms the batch that is being reported. */
+    } confirmed;           /* The last batch that the checkpoint header confirms as durable. */
+    bool covered;          /* The checkpoint header confirms the batch that is being reported. */
     uint64_t reported_lsn; /* The LSN of that batch. */
     uint32_t flush_next;
     /* Some batch refers to slabs. They must be flushed, because the data that was read from them
@@ -100,7 +100,8 @@ struct wal_recovery {
     uint32_t n_sightings, cap_sightings;
     uint64_t proven_seq;
     uint64_t max_incarnation;
-    /* The header of the last batch that the root confirms is present, though perhaps damaged. */
+    /* The header of the last batch that the checkpoint header confirms is present, though perhaps
+     * damaged. */
     bool saw_confirmed;
     /* A page after the ring's first page looks like a header for its position, regardless of its
      * salt. */
@@ -113,7 +114,7 @@ struct wal_recovery {
     uint64_t window_lsn;
     uint32_t window_bytes;
     void (*resume)(struct wal_recovery *r);
-    struct salvage salvage;
+    struct tolerant_read tolerant_read;
     struct io_op op;
     struct iovec iov;
     struct why why;
@@ -152,12 +153,12 @@ static void refuse(struct wal_recovery *r, int err, const char *fmt, ...)
     finish(r, err);
 }
 
-/* Refuses to start, because a batch proves that a later checkpoint existed than the root that was
- * found. The space that the later checkpoint freed has been reused, so starting from the older root
- * would drop entries or read reused slabs. */
-static void refuse_stale_root(struct wal_recovery *r, uint64_t lsn)
+/* Refuses to start, because a batch proves that a later checkpoint existed than the checkpoint
+ * header that was found. The space that the later checkpoint freed has been reused, so starting
+ * from the older checkpoint header would drop entries or read reused slabs. */
+static void refuse_stale_checkpoint(struct wal_recovery *r, uint64_t lsn)
 {
-    MARK("recovery: refused, stale root");
+    MARK("recovery: refused, stale checkpoint header");
     refuse(r, -EBADMSG,
            "the batch at LSN %" PRIu64
            " belongs to a checkpoint that meta does not have: the newest checkpoint root is "
@@ -168,9 +169,9 @@ static void refuse_stale_root(struct wal_recovery *r, uint64_t lsn)
 /* ---- the window ---- */
 
 /* An unreadable page holds filler, so it is handled like a page with a wrong checksum. */
-static void window_read(struct salvage *s)
+static void window_read(struct tolerant_read *s)
 {
-    struct wal_recovery *r = container_of(s, struct wal_recovery, salvage);
+    struct wal_recovery *r = container_of(s, struct wal_recovery, tolerant_read);
     if (s->err) {
         refuse(r, s->err, "reading the WAL at byte %" PRIu64 " failed: %s",
                r->window_lsn % r->w->wal_bytes, strerror(-s->err));
@@ -194,8 +195,8 @@ static void window_load(struct wal_recovery *r, uint64_t lsn,
     r->window_lsn = lsn;
     r->window_bytes = 0;
     r->resume = resume;
-    salvage_read(&r->salvage, w->dev, lsn % w->wal_bytes, r->window->data,
-                 rest < most ? rest : most, window_read);
+    tolerant_read_start(&r->tolerant_read, w->dev, lsn % w->wal_bytes, r->window->data,
+                        rest < most ? rest : most, window_read);
 }
 
 /* Returns the window's bytes at lsn, with their count in *ret_len, or NULL if lsn is outside the
@@ -228,9 +229,9 @@ static enum wal_check window_check(const struct wal_recovery *r, uint64_t lsn,
 
 /* ---- reporting records ---- */
 
-/* Returns true if the root confirms the batch as durable. The incarnation matters, because a later
- * incarnation may have reused the sequence number. */
-static bool root_confirms(const struct wal_recovery *r, uint64_t seq, uint64_t incarnation)
+/* Returns true if the checkpoint header confirms the batch as durable. The incarnation matters,
+ * because a later incarnation may have reused the sequence number. */
+static bool checkpoint_confirms(const struct wal_recovery *r, uint64_t seq, uint64_t incarnation)
 {
     return seq <= r->confirmed.seq && incarnation <= r->confirmed.incarnation;
 }
@@ -386,9 +387,9 @@ static void refs_over(struct wal_recovery *r, bool good)
     walk(r);
 }
 
-static void refs_read(struct salvage *v)
+static void refs_read(struct tolerant_read *v)
 {
-    struct wal_recovery *r = container_of(v, struct wal_recovery, salvage);
+    struct wal_recovery *r = container_of(v, struct wal_recovery, tolerant_read);
     const struct wal_record *rec = r->refs.record;
     const struct entry_format *e = (const void *)wal_record_body(rec);
     const uint32_t *crc = (const void *)(e + 1);
@@ -441,7 +442,8 @@ static void refs_next(struct wal_recovery *r)
         k++;
     r->refs.n = k;
     r->refers = true;
-    salvage_read(&r->salvage, dev, off, r->refs.buf->data, (uint64_t)k * SLAB_BYTES, refs_read);
+    tolerant_read_start(&r->tolerant_read, dev, off, r->refs.buf->data, (uint64_t)k * SLAB_BYTES,
+                        refs_read);
 }
 
 static void refs_begin(struct wal_recovery *r, const struct wal_batch *b)
@@ -510,7 +512,7 @@ static bool report_gap(struct wal_recovery *r, const struct wal_batch *b)
     r->gap = false;
     /* The unreadable batch has the incarnation of its predecessor. Otherwise it would be a START,
      * which has no records. */
-    r->covered = root_confirms(r, r->next.seq - 1, r->incarnation);
+    r->covered = checkpoint_confirms(r, r->next.seq - 1, r->incarnation);
     r->reported_lsn = r->next.prev_lsn;
     if (b->flags & WAL_AFTER_PAD) { /* The rotten batch was a PAD, so nothing is lost. */
         MARK("recovery: a PAD was rotten");
@@ -532,7 +534,7 @@ static bool replay_records(struct wal_recovery *r, const struct wal_batch *b, bo
     struct wal *w = r->w;
     struct wal_cursor c;
     const struct wal_record *rec;
-    r->covered = root_confirms(r, b->seq, b->incarnation);
+    r->covered = checkpoint_confirms(r, b->seq, b->incarnation);
     r->reported_lsn = b->lsn;
     wal_front_clear(w->open_front);
     wal_cursor_init(&c, b);
@@ -572,8 +574,8 @@ static bool replay_records(struct wal_recovery *r, const struct wal_batch *b, bo
 static bool replay_batch(struct wal_recovery *r, const struct wal_batch *b, bool rotten)
 {
     struct wal *w = r->w;
-    if (b->redo_lsn > r->root_redo_lsn) {
-        refuse_stale_root(r, b->lsn);
+    if (b->redo_lsn > r->checkpoint_redo_lsn) {
+        refuse_stale_checkpoint(r, b->lsn);
         return false;
     }
     if (r->gap && !report_gap(r, b))
@@ -704,8 +706,8 @@ static void survey_begin(struct wal_recovery *r)
     survey(r);
 }
 
-/* The writer never overwrites the tail of the current root, so a batch that does reveals a later
- * root. */
+/* The writer never overwrites the tail of the current checkpoint header, so a batch that does
+ * reveals a later checkpoint header. */
 static bool reaches_beyond(const struct wal_recovery *r, const struct wal_batch *b)
 {
     return b->lsn + wal_batch_bytes(b) > r->limit_lsn;
@@ -720,14 +722,14 @@ static bool is_followed(const struct wal_recovery *r)
     return false;
 }
 
-/* Returns true if the last batch that the root confirms begins with a single bad sector. The page
- * at r->next must be in the window. */
+/* Returns true if the last batch that the checkpoint header confirms begins with a single bad
+ * sector. The page at r->next must be in the window. */
 static bool last_confirmed_is_unreadable(const struct wal_recovery *r)
 {
     size_t len;
     const uint8_t *page = window_at(r, r->next.lsn, &len);
-    return r->next.seq == r->confirmed.seq && salvage_is_filler(page) &&
-           (len == BLOCK_SIZE || !salvage_is_filler(page + BLOCK_SIZE));
+    return r->next.seq == r->confirmed.seq && tolerant_read_is_filler(page) &&
+           (len == BLOCK_SIZE || !tolerant_read_is_filler(page + BLOCK_SIZE));
 }
 
 /* The log seems to end at r->next. Refuses, and returns true, if no crash can have left it like
@@ -778,12 +780,13 @@ static void walk(struct wal_recovery *r)
             return;
         }
         if (ok && reaches_beyond(r, b)) {
-            refuse_stale_root(r, b->lsn);
+            refuse_stale_checkpoint(r, b->lsn);
             return;
         }
         bool good = ok && (b->flags & WAL_PAD || batch_payload_is_good(b));
         uint64_t incarnation = ok ? b->incarnation : r->linked ? r->incarnation : 0;
-        bool confirmed = r->next.seq <= r->proven_seq || root_confirms(r, r->next.seq, incarnation);
+        bool confirmed =
+            r->next.seq <= r->proven_seq || checkpoint_confirms(r, r->next.seq, incarnation);
         bool refers = good && !(b->flags & WAL_PAD) && !confirmed && batch_refers(b);
         if ((!good || refers) && !r->surveyed) {
             survey_begin(r);
@@ -796,9 +799,9 @@ static void walk(struct wal_recovery *r)
         good = good && (!refers || r->refs.good);
         bool in_checkpoint = !ok && r->next.seq > r->proven_seq && !is_followed(r);
         if (!good && (!confirmed || in_checkpoint)) { /* a torn tail */
-            if (refuse_lost_end(r, root_confirms(r, r->next.seq, incarnation)))
+            if (refuse_lost_end(r, checkpoint_confirms(r, r->next.seq, incarnation)))
                 return;
-            MARK_IF(confirmed, "recovery: the log ends before what the root confirms");
+            MARK_IF(confirmed, "recovery: the log ends before what the checkpoint header confirms");
             MARK("recovery: torn tail cut");
             MARK_IF(r->gap, "recovery: torn tail behind an unreadable batch");
             MARK_IF(ok, "recovery: torn batch with whole descriptors");
@@ -889,7 +892,8 @@ static void survey_page(struct wal_recovery *r, const uint8_t *page)
         r->blank_lsn = r->survey_lsn + BLOCK_SIZE - r->blank_bytes;
 }
 
-/* Returns true if the page at survey_lsn is a batch of a later lap than the root's tail allows. */
+/* Returns true if the page at survey_lsn is a batch of a later lap than the checkpoint header's
+ * tail allows. */
 static bool is_laps_ahead(const struct wal_recovery *r, const uint8_t *page, size_t len)
 {
     const struct wal *w = r->w;
@@ -909,14 +913,14 @@ static void survey(struct wal_recovery *r)
             return;
         }
         if (c == WAL_CHECK_OK && reaches_beyond(r, b)) {
-            refuse_stale_root(r, b->lsn);
+            refuse_stale_checkpoint(r, b->lsn);
             return;
         }
         if (c == WAL_CHECK_OK && r->survey_lsn > r->next.lsn)
             survey_note(r, b);
         const uint8_t *page = window_at(r, r->survey_lsn, &len);
         if (c == WAL_CHECK_BAD && is_laps_ahead(r, page, len)) {
-            refuse_stale_root(r, ((const struct wal_batch *)(const void *)page)->lsn);
+            refuse_stale_checkpoint(r, ((const struct wal_batch *)(const void *)page)->lsn);
             return;
         }
         survey_page(r, page);
@@ -927,24 +931,25 @@ static void survey(struct wal_recovery *r)
     survey_end(r);
 }
 
-void wal_recover(struct wal *w, const struct root *root, const struct wal_replay *replay)
+void wal_recover(struct wal *w, const struct checkpoint_header *checkpoint,
+                 const struct wal_replay *replay)
 {
     assert(w->state == WAL_NEW);
     struct wal_recovery *r = calloc_must(1, sizeof *r);
     w->state = WAL_RECOVERING;
     w->recovery = r;
-    w->redo_lsn = r->root_redo_lsn = root->redo_lsn;
-    r->confirmed.seq = root->durable_seq;
-    w->stats.recovered_seq = root->durable_seq;
-    r->confirmed.crc = root->durable_crc;
+    w->redo_lsn = r->checkpoint_redo_lsn = checkpoint->redo_lsn;
+    r->confirmed.seq = checkpoint->durable_seq;
+    w->stats.recovered_seq = checkpoint->durable_seq;
+    r->confirmed.crc = checkpoint->durable_crc;
     r->blank_lsn = UINT64_MAX;
-    r->confirmed.incarnation = root->incarnation;
-    r->confirmed.start_lsn = root->start_lsn;
-    r->max_incarnation = root->incarnation;
-    w->tail = (struct wal_position){.lsn = root->tail_lsn,
-                                    .seq = root->tail_seq,
-                                    .prev_lsn = root->tail_prev_lsn,
-                                    .prev_crc = root->tail_prev_crc};
+    r->confirmed.incarnation = checkpoint->incarnation;
+    r->confirmed.start_lsn = checkpoint->start_lsn;
+    r->max_incarnation = checkpoint->incarnation;
+    w->tail = (struct wal_position){.lsn = checkpoint->tail_lsn,
+                                    .seq = checkpoint->tail_seq,
+                                    .prev_lsn = checkpoint->tail_prev_lsn,
+                                    .prev_crc = checkpoint->tail_prev_crc};
     assert(w->tail.lsn % BLOCK_SIZE == 0 && w->tail.seq > 0);
     r->w = w;
     r->replay = *replay;

@@ -75,7 +75,8 @@ struct wal_replay {
 struct wal_stats {
     uint64_t head_lsn, durable_lsn, redo_lsn, tail_lsn;
     uint64_t durable_seq, incarnation, start_lsn;
-    /* The last batch that the root confirms, or that recovery replayed and that is no START. */
+    /* The last batch that the checkpoint header confirms, or that recovery replayed and that is no
+     * START. */
     uint64_t recovered_seq;
     uint64_t batches, bytes, records;
     uint64_t torn_batches, rotten_batches, lost_slots; /* Found by the last recovery. */
@@ -102,9 +103,10 @@ void wal_free(struct wal *w);
  * which runs after the WAL's hook. */
 void wal_kick(struct wal *w);
 
-/* Starts recovery from the root's tail (docs/internals/store.md#recovery), which ends with on_done.
- * A new store has tail_lsn = 0, tail_seq = 1 and 0 in the tail_prev fields. */
-void wal_recover(struct wal *w, const struct root *root, const struct wal_replay *replay);
+/* Starts recovery from the checkpoint header's tail (docs/internals/store.md#recovery), which ends
+ * with on_done. A new store has tail_lsn = 0, tail_seq = 1 and 0 in the tail_prev fields. */
+void wal_recover(struct wal *w, const struct checkpoint_header *checkpoint,
+                 const struct wal_replay *replay);
 /* Call this within a replay callback. It returns true if the record is older than the checkpoint.
  * The checkpoint then contains all effects of the record, and a later record that undid it may have
  * been lost to damage at the end of the log. */
@@ -167,7 +169,8 @@ struct wal_position wal_cut_position(struct wal *w);
 /* Returns the position of the oldest batch that begins at or after lsn. The positions of all
  * batches from the tail on are kept in memory. */
 struct wal_position wal_position_at(const struct wal *w, uint64_t lsn);
-/* Reports that a root with these positions is durable. The space before `tail` may be reused. */
+/* Reports that a checkpoint header with these positions is durable. The space before `tail` may be
+ * reused. */
 void wal_trim(struct wal *w, const struct wal_position *tail, uint64_t redo_lsn);
 
 /* Reads a durable entry again. fn receives a new entry and owns its reference. On failure it

@@ -82,10 +82,10 @@ bool batch_needs_all_versions(const struct batch *b, const struct batch_chunk *c
     if (batch_erases_chunk(b, c))
         return true;
     map_history(b->map, region_of(b, c), c->index, &h);
-    for (uint32_t k = history_count_current(&h, c->changes->views); k + 1 < h.n; k++) {
-        if (!history_is_near_unseen(&h, k, c->changes->views))
+    for (uint32_t k = map_history_count_current(&h, c->changes->views); k + 1 < h.n; k++) {
+        if (!map_history_is_near_unseen(&h, k, c->changes->views))
             continue;
-        bool follows_dropped = k > 0 && !history_is_seen(&h, k - 1, c->changes->views);
+        bool follows_dropped = k > 0 && !map_history_is_seen(&h, k - 1, c->changes->views);
         if (may_interrupt_sharing(b->map, &h.version[k],
                                   follows_dropped ? &h.version[k - 1] : NULL))
             return true;
@@ -222,7 +222,7 @@ static void change_histories(struct batch *b, struct region *r, struct batch_chu
     struct cached_page *p = batch_open_page(b, &r->row.histories, &id);
     bool empty = true;
     for (const struct batch_chunk *c = first; c <= last; c++)
-        if (c->history_changed) /* seal() sets the real pointer. */
+        if (c->history_changed) /* seal_batch() sets the real pointer. */
             p->page->pointer[c->index] = (struct pointer){.birth = c->n_versions > 1};
     for (unsigned i = 0; i < REGION_CHUNKS; i++)
         empty &= p->page->pointer[i].birth == 0;
@@ -370,7 +370,7 @@ static int by_place(const void *a, const void *b)
 }
 
 /* Sets the pointers to all changed pages, from the leaves up to the rows. */
-static int seal(struct batch *b)
+static int seal_batch(struct batch *b)
 {
     for (uint32_t first = 0, last = 0; last < b->n_chunks; last++) {
         if (ends_region(b, last)) {
@@ -401,7 +401,7 @@ int batch_prepare(struct batch *b)
     if (b->table)
         prepare_table(b);
     b->overdrawn_blocks += minus_u64(b->taken_blocks, limit);
-    return seal(b);
+    return seal_batch(b);
 }
 
 /* Each version that holds a block which the batch writes has a changed leaf. */
@@ -439,7 +439,7 @@ int batch_relocate(struct batch *b)
             relocate_table_page(b, w.place);
         }
     }
-    return seal(b);
+    return seal_batch(b);
 }
 
 static void unpin(struct cached_page *p)

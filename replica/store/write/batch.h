@@ -5,7 +5,7 @@
  *
  * Invariants:
  *  - A buffered block is written to its old place if no snapshot holds that. Other blocks and all
- *    changed pages of the map get places that are free in the current root.
+ *    changed pages of the map get places that are free in the current checkpoint header.
  *  - Each place is written at most once in a round of writes.
  *  - A changed page stays pinned until it is written, so readers never look for it on disk. Until
  *    then they find the changed blocks in the frozen overlay.
@@ -66,7 +66,7 @@ struct batch {
     /* The last pages of heads and of histories that this checkpoint has placed, or UINT64_MAX. If
      * the next batch continues that region, it writes the pages to the same places again. */
     uint64_t last_heads_place, last_histories_place;
-    /* Totals for the root, which the caller resets. */
+    /* Totals for the checkpoint header, which the caller resets. */
     uint64_t retired_blocks;
     uint32_t replaced_pages;
     /* The blocks that batches have taken beyond batch_need(). N6 keeps it at 0. */

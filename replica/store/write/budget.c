@@ -224,7 +224,8 @@ bool budget_has_rows(const struct budget *b, uint64_t n)
     return n <= spare_rows(b);
 }
 
-/* Returns budget_spare() after the next roots, if all writes in the overlay are overwrites. */
+/* Returns budget_spare() after the next checkpoint headers, if all writes in the overlay are
+ * overwrites. */
 static uint64_t best_spare(const struct budget *b, enum budget_level level)
 {
     const struct allocator *a = allocator_of(b);
@@ -246,9 +247,9 @@ bool budget_expects_space(const struct budget *b)
             (trims && now_of(b) >= b->trims_futile_until_ns));
 }
 
-/* Overwrites borrow the blocks of the emergency credits until the next root. Front ends then wait
- * for that root, so that overwrites cannot make a file system's small writes fail. The gap between
- * the two limits keeps each overwrite from starting a checkpoint. */
+/* Overwrites borrow the blocks of the emergency credits until the next checkpoint header. Front
+ * ends then wait for that checkpoint header, so that overwrites cannot make a file system's small
+ * writes fail. The gap between the two limits keeps each overwrite from starting a checkpoint. */
 static bool is_emergency_space_lent(const struct budget *b)
 {
     uint64_t eighth = budget_reserve(b) / LEVEL_CREDIT;
@@ -258,15 +259,15 @@ static bool is_emergency_space_lent(const struct budget *b)
 
 /* A write that follows a trim of its own volume must get the blocks which that trim frees, even if
  * earlier trims were futile. The front end limits how long its later trims prolong the wait. */
-static bool has_trim_before_root(const struct budget *b, const struct group *g)
+static bool has_unsaved_trim(const struct budget *b, const struct group *g)
 {
     uint64_t volume = label_volume(&g->committed.label, group_of_key(g->id));
     if (budget_is_out_of_rows(b))
         return false;
     list_for_each(l, &b->groups->active) {
         const struct group *o = container_of(l, struct group, active_link);
-        bool frozen = o->trim_epoch == b->env->epoch && b->overlay->frozen.frees_space;
-        if ((o->trim_epoch > b->env->epoch || frozen) &&
+        bool frozen = o->trim_phase == b->env->read_phase && b->overlay->frozen.frees_space;
+        if ((o->trim_phase > b->env->read_phase || frozen) &&
             label_volume(&o->committed.label, group_of_key(o->id)) == volume)
             return true;
     }
@@ -281,8 +282,7 @@ void budget_credits(struct budget *b, const struct group *g, struct credits *ret
     /* Few volumes use emergency credits at once, and each uses little. So they are not divided. */
     ret->emergency_blocks = (uint32_t)min_u64(min_u64(budget_spare(b, LEVEL_EMERGENCY), rows),
                                               budget_reserve(b) / LEVEL_CREDIT);
-    ret->growing =
-        budget_expects_space(b) || is_emergency_space_lent(b) || has_trim_before_root(b, g);
+    ret->growing = budget_expects_space(b) || is_emergency_space_lent(b) || has_unsaved_trim(b, g);
 }
 
 bool budget_is_low(const struct budget *b)
@@ -305,7 +305,7 @@ bool budget_wants_checkpoint(const struct budget *b)
 
 /* Writes wait while trims may free space. A stream of trims that free nothing must not make the
  * writes of other volumes wait forever. */
-void budget_on_root(struct budget *b)
+void budget_on_checkpoint(struct budget *b)
 {
     if (b->overlay->frozen.frees_space && budget_is_low(b) && now_of(b) >= b->trims_futile_until_ns)
         b->trims_futile_until_ns = now_of(b) + TRIMS_FUTILE_NS;

@@ -16,8 +16,8 @@
  *     0                    Reclaiming, other changes of a table and a resync that only frees
  *                          blocks wait.
  *
- * Overwrites and trims return their reservations with the next root. A full disk therefore always
- * has room for them again.
+ * Overwrites and trims return their reservations with the next checkpoint header. A full disk
+ * therefore always has room for them again.
  *
  * Invariant: the reservations never exceed the free blocks, so write-back can always finish
  * (N6). */
@@ -84,7 +84,7 @@ bool budget_has_rows(const struct budget *b, uint64_t n);
 
 /* Returns true if a checkpoint should start, to return reserved or trimmed blocks. */
 bool budget_wants_checkpoint(const struct budget *b);
-/* Call it when a root is durable, before overlay_end_frozen(). */
-void budget_on_root(struct budget *b);
+/* Call it when a checkpoint header is durable, before overlay_end_frozen(). */
+void budget_on_checkpoint(struct budget *b);
 
 #endif

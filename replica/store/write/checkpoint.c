@@ -30,7 +30,7 @@ bool checkpoint_is_useful(const struct checkpoint *c)
     return c->env->changes != c->saved_changes || c->blocks->overlay->active.n_chunks > 0;
 }
 
-/* The blocks that large writes replace are free only after a root. */
+/* The blocks that large writes replace are free only after a checkpoint header. */
 static uint64_t loose_limit(const struct checkpoint *c)
 {
     uint64_t limit = min_u64(LOOSE_BLOCKS_MAX, c->log_space->ring_bytes / 2 / BLOCK_SIZE);
@@ -89,7 +89,7 @@ static uint32_t erase_region(struct checkpoint *c, struct region *r)
         overlay_find_region(&overlay->active, r->row.group_page, r->row.region);
     for (unsigned i = 0; i < REGION_CHUNKS; i++)
         map_set_stale(c->blocks->map, r, i, false);
-    if (!changes && region_is_empty(r)) {
+    if (!changes && map_region_is_empty(r)) {
         map_remove_region(c->blocks->map, r);
         return 0;
     }
@@ -121,14 +121,14 @@ static void erase_dropped_groups(struct checkpoint *c)
             erased += erase_region(c, regions->ref[i].region);
         g->checkpoint.releasing = regions->n == 0 && g->users == 0;
         if (g->checkpoint.releasing)
-            group_touch(groups_of(c), g);
+            groups_touch(groups_of(c), g);
     }
 }
 
 /* ---- the start ---- */
 
-/* With an older root, the commit of a group whose resync is beginning would apply local entries
- * that were never chosen. */
+/* With an older checkpoint header, the commit of a group whose resync is beginning would apply
+ * local entries that were never chosen. */
 static void append_commits(struct checkpoint *c)
 {
     groups_for_each_active(g, groups_of(c)) if ((g->dirty || g->applied < g->log.last) &&
@@ -150,7 +150,7 @@ static void take_image(struct checkpoint *c, struct group *g)
         assert(g->resync.needed && c->blocks->map->group[g->page].stale_chunks == 0);
         g->resync.completing = COMPLETE_IN_IMAGE;
     }
-    group_fill_page(g, g->checkpoint.image);
+    groups_fill_page(g, g->checkpoint.image);
     if (*membership_end(&g->committed) || g->uncommitted) {
         struct clients_page *p = g->checkpoint.clients = store_calloc(1, sizeof *p);
         memcpy(p->committed, membership_end(&g->committed), sizeof p->committed);
@@ -197,7 +197,7 @@ void checkpoint_start(struct checkpoint *c)
     groups_for_each_active(g, groups_of(c)) take_image(c, g);
     c->saved_changes = c->env->changes;
     c->token = c->env->token;
-    c->env->epoch++;
+    c->env->read_phase++;
     c->wal_room = min_u64(log_space_checkpoint_bytes(c->log_space), wal_room(c->wal) / 2);
     c->slabs_taken = c->large->taken_blocks;
     c->slab_room = loose_limit(c) / 2;
@@ -231,16 +231,16 @@ static struct throttle_input throttle_input_of(const struct checkpoint *c)
     };
 }
 
-/* ---- the root ---- */
+/* ---- the checkpoint header ---- */
 
-static void begin_root(struct checkpoint *c)
+static void begin_header(struct checkpoint *c)
 {
     struct batch *batch = &c->write_back->batch;
-    struct root *root = meta_commit_begin(c->meta);
-    root->retired_blocks += batch->retired_blocks + large_release_frozen(c->large);
-    root->replaced_pages += batch->replaced_pages;
+    struct checkpoint_header *header = meta_commit_begin(c->meta);
+    header->retired_blocks += batch->retired_blocks + large_release_frozen(c->large);
+    header->replaced_pages += batch->replaced_pages;
     batch->retired_blocks = batch->replaced_pages = 0;
-    log_space_fill_root(c->log_space, root);
+    log_space_fill_header(c->log_space, header);
     groups_for_each_active(g, groups_of(c))
     {
         g->checkpoint.next_floor = log_space_next_floor(c->log_space, g);
@@ -268,7 +268,7 @@ static void finish_group(struct checkpoint *c, struct group *g)
     if (g->checkpoint.next_floor <= g->log.base.slot)
         return;
     struct log_pos floor = slot_index_pos(&g->log, g->checkpoint.next_floor);
-    group_set_floor(groups_of(c), g, &floor);
+    groups_set_floor(groups_of(c), g, &floor);
     c->on_floor(c->user, g);
 }
 
@@ -276,7 +276,7 @@ static void finish(struct checkpoint *c)
 {
     struct groups *groups = groups_of(c);
     allocator_promote(c->extents->allocator);
-    budget_on_root(c->budget);
+    budget_on_checkpoint(c->budget);
     overlay_end_frozen(c->blocks->overlay);
     log_space_trim(c->log_space);
     c->state = CHECKPOINT_IDLE;
@@ -292,12 +292,13 @@ static void finish(struct checkpoint *c)
             list_remove(n);
     }
     env_note_room(c->env);
-    c->on_root(c->user);
+    c->on_checkpoint(c->user);
 }
 
-/* The root frees the slabs of entries that were cut, and their batches may have been in flight when
- * the checkpoint began. Once those slabs are reused, recovery takes such a batch for torn unless it
- * is confirmed. The root confirms it, but the root may rot, so a later batch confirms it too. */
+/* The checkpoint header frees the slabs of entries that were cut, and their batches may have been
+ * in flight when the checkpoint began. Once those slabs are reused, recovery takes such a batch for
+ * torn unless it is confirmed. The checkpoint header confirms it, but the checkpoint header may
+ * rot, so a later batch confirms it too. */
 static void confirm_large_writes(struct checkpoint *c)
 {
     if (c->large->frozen.n == 0)
@@ -310,7 +311,7 @@ void checkpoint_advance(struct checkpoint *c)
 {
     const struct store_env *env = c->env;
     if (c->state == CHECKPOINT_COMMIT && env->durable_token >= c->token &&
-        env->n_reads[(env->epoch - 1) & 1] == 0) {
+        env->n_reads[(env->read_phase - 1) & 1] == 0) {
         confirm_large_writes(c);
         c->state = CHECKPOINT_WRITE_BACK;
     }
@@ -321,7 +322,7 @@ void checkpoint_advance(struct checkpoint *c)
     }
     if (c->state == CHECKPOINT_FLUSH && extents_flush(c->extents) &&
         env->durable_token >= c->token) {
-        begin_root(c);
+        begin_header(c);
         c->state = CHECKPOINT_META;
     }
     if (c->state == CHECKPOINT_META && meta_commit_advance(c->meta))

@@ -1,15 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A checkpoint writes the overlay back and makes a new root durable
+/* A checkpoint writes the overlay back and makes a new checkpoint header durable
  * (docs/internals/store.md#checkpoint; ST1). It goes through these states:
  *  - COMMIT: append COMMIT records, cut the WAL at position C, copy forward the entries that have
  *    long been uncommitted, and freeze the overlay. Then wait until those records are durable and
  *    the earlier reads have ended. Only data that a durable commit covers is written back.
- *  - WRITE_BACK: nothing that the current root refers to is overwritten, except data blocks whose
- *    newer contents are in the WAL from its redo position on, or will be fetched again.
+ *  - WRITE_BACK: nothing that the current checkpoint header refers to is overwritten, except data
+ *    blocks whose newer contents are in the WAL from its redo position on, or will be fetched
+ *    again.
  *  - FLUSH: flush the extents. Pages of the map are flushed together with the data, because nothing
- *    refers to either before the root does.
- *  - META: write the changed pages of meta, and then the root. Only then do released blocks become
- *    free, may the WAL before the new tail be overwritten, and do the logs' floors rise.
+ *    refers to either before the checkpoint header does.
+ *  - META: write the changed pages of meta, and then the checkpoint header. Only then do released
+ *    blocks become free, may the WAL before the new tail be overwritten, and do the logs' floors
+ *    rise.
  *
  * Invariants:
  *  - Only one checkpoint runs at a time.
@@ -44,8 +46,8 @@ struct checkpoint {
     struct write_back *write_back;
     /* The group's floor has risen. */
     void (*on_floor)(void *user, struct group *g);
-    /* The root is durable, and the checkpoint has ended. */
-    void (*on_root)(void *user);
+    /* The checkpoint header is durable, and the checkpoint has ended. */
+    void (*on_checkpoint)(void *user);
     void *user;
 
     /* Set by the resync module. */

@@ -283,24 +283,24 @@ static struct wal_position tail_position(const struct log_space *l)
     return wal_position_at(l->wal, max_u64(tail, l->tail_lsn));
 }
 
-void log_space_fill_root(struct log_space *l, struct root *root)
+void log_space_fill_header(struct log_space *l, struct checkpoint_header *header)
 {
     struct wal_stats wal;
     wal_get_stats(l->wal, &wal);
     l->tail = tail_position(l);
     assert(l->tail.lsn <= l->redo.lsn && l->redo.lsn <= l->cut.lsn);
-    root->tail_lsn = l->tail.lsn;
-    root->tail_seq = l->tail.seq;
-    root->tail_prev_lsn = l->tail.prev_lsn;
-    root->tail_prev_crc = l->tail.prev_crc;
-    root->redo_lsn = l->redo.lsn;
-    root->redo_seq = l->redo.seq;
-    /* The slabs that this root maps or frees may be overwritten, so recovery must not check them
-     * for these batches. */
-    root->durable_seq = l->cut.seq - 1;
-    root->durable_crc = l->cut.prev_crc;
-    root->incarnation = wal.incarnation;
-    root->start_lsn = wal.start_lsn;
+    header->tail_lsn = l->tail.lsn;
+    header->tail_seq = l->tail.seq;
+    header->tail_prev_lsn = l->tail.prev_lsn;
+    header->tail_prev_crc = l->tail.prev_crc;
+    header->redo_lsn = l->redo.lsn;
+    header->redo_seq = l->redo.seq;
+    /* The slabs that this checkpoint header maps or frees may be overwritten, so recovery must not
+     * check them for these batches. */
+    header->durable_seq = l->cut.seq - 1;
+    header->durable_crc = l->cut.prev_crc;
+    header->incarnation = wal.incarnation;
+    header->start_lsn = wal.start_lsn;
 }
 
 void log_space_trim(struct log_space *l)

@@ -17,7 +17,7 @@ struct log_space {
     struct wal *wal;
     struct groups *groups;
     uint64_t ring_bytes;
-    uint64_t tail_lsn, redo_lsn; /* Of the current root. Replay sets them first. */
+    uint64_t tail_lsn, redo_lsn; /* Of the current checkpoint header. Replay sets them first. */
 
     /* The size of the unapplied entries when the WAL's head was at counted_lsn. */
     uint64_t unapplied_bytes, counted_lsn;
@@ -50,11 +50,11 @@ bool log_space_wants_checkpoint(const struct log_space *l, bool changed);
 
 /* Fixes the checkpoint's position, copies old entries forward, and finds the redo position. */
 void log_space_cut(struct log_space *l);
-/* Chooses the tail, and sets the root's positions in the WAL. */
-void log_space_fill_root(struct log_space *l, struct root *root);
+/* Chooses the tail, and sets the checkpoint header's positions in the WAL. */
+void log_space_fill_header(struct log_space *l, struct checkpoint_header *header);
 /* Returns the floor of an active group after this checkpoint. */
 uint64_t log_space_next_floor(const struct log_space *l, struct group *g);
-/* Frees the ring before the tail, now that the root is durable. */
+/* Frees the ring before the tail, now that the checkpoint header is durable. */
 void log_space_trim(struct log_space *l);
 /* Lets applied entries that were copied forward leave memory. */
 void log_space_end_copies(struct group *g);

@@ -76,7 +76,7 @@ static uint32_t skip_versions(struct merge *m, const struct history *h)
 {
     if (m->c->hold.versions == VERSIONS_ALL)
         return 0;
-    uint32_t n = (uint32_t)minus_u64(history_count_current(h, m->views), 1);
+    uint32_t n = (uint32_t)minus_u64(map_history_count_current(h, m->views), 1);
     for (uint32_t k = 0; k < n; k++)
         add_result(m, &(struct batch_version){.v = h->version[k]});
     m->older_until = n > 0 ? h->version[n - 1].until : 0;
@@ -93,9 +93,10 @@ static void load_versions(struct merge *m, const struct history *h)
         struct merge_version *v = insert_version(m, m->n);
         bool is_head = k + 1 == h->n;
         v->v = h->version[k];
-        v->unseen = !history_is_seen(h, k, m->views);
+        v->unseen = !map_history_is_seen(h, k, m->views);
         v->loaded = v->v.pointer.state != POINTER_DATA || hold->versions == VERSIONS_ALL ||
-                    (is_head && hold->view == VIEW_HEAD) || history_is_near_unseen(h, k, m->views);
+                    (is_head && hold->view == VIEW_HEAD) ||
+                    map_history_is_near_unseen(h, k, m->views);
         if (v->loaded && (v->leaf = map_leaf(m->b->map, &v->v.pointer)))
             page_cache_pin(v->leaf);
         v->changed = v->leaf && v->leaf->rotten && (h->n > 1 || (m->changes && m->changes->facts));

@@ -61,7 +61,7 @@ void reclaim_step(struct blocks *b, const struct budget *budget)
         if (advance_pass(b, g, &visits))
             pass->slot = pass->chunk = 0;
         MARK_IF(pass->slot > 0, "reclaim: a pass continues with the next checkpoint");
-        group_touch(b->groups, g);
+        groups_touch(b->groups, g);
         if (snapshots_are_reclaiming(&g->snapshots))
             list_push_back(&later, n);
     }

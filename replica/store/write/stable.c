@@ -16,7 +16,7 @@ void stable_raise(struct blocks *b, const struct budget *budget, struct group *g
     if (slot <= g->stable)
         return;
     g->stable = slot;
-    group_touch(b->groups, g);
+    groups_touch(b->groups, g);
     env_note_change(b->env);
     if (group_is_witness(g) && b->map->group[g->page].n > 0 &&
         (resync_is_needless(b, g) || budget_is_low(budget)))
@@ -40,7 +40,7 @@ void stable_begin_checkpoint(struct blocks *b, struct group *g)
     if (ends_resync)
         regions->settled_chunks = 0;
     if (has_chunks)
-        group_reclaim(b->groups, g, 1);
+        groups_reclaim(b->groups, g, 1);
 }
 
 static bool is_awaited(const struct group *g, uint64_t region)
@@ -59,7 +59,7 @@ void stable_end_checkpoint(struct blocks *b, const struct group *g)
     const struct map_group *regions = &b->map->group[g->page];
     for (uint32_t k = group_is_witness(g) ? regions->n : 0; k-- > 0;) {
         struct region *r = regions->ref[k].region;
-        if (region_is_empty(r) &&
+        if (map_region_is_empty(r) &&
             !overlay_find_region(&b->overlay->active, g->page, r->row.region) &&
             !is_awaited(g, r->row.region))
             map_remove_region(b->map, r);

@@ -2,7 +2,8 @@
 /* Frees what a witness no longer needs (T4 in docs/internals/witness.md). Write-back erases each
  * chunk that it visits if all its births are stable. A reclaim pass makes it visit all chunks.
  *
- * Invariant: a root that lacks a chunk or a stale mark has the stable slot that allowed this. */
+ * Invariant: a checkpoint header that lacks a chunk or a stale mark has the stable slot that
+ * allowed this. */
 #ifndef QBD_REPLICA_STORE_WRITE_STABLE_H
 #define QBD_REPLICA_STORE_WRITE_STABLE_H
 

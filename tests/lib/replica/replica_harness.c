@@ -92,7 +92,7 @@ static void format(struct rr *rr)
         snprintf(extent, sizeof extent, "%s/00000", name_of(rr, "extents", i));
         rr->wal = sim_disk_new(rr->world, rr->dir, name_of(rr, "wal", i), rr->wal_bytes);
         rr->meta =
-            sim_disk_new(rr->world, rr->dir, name_of(rr, "meta", i), meta_bytes(&rr->sb.meta));
+            sim_disk_new(rr->world, rr->dir, name_of(rr, "meta", i), meta_file_bytes(&rr->sb.meta));
         sim_disk_new(rr->world, rr->dir, extent, rr->sb.extent_bytes);
         *superblock_extents(&rr->sb, i) = 1;
     }

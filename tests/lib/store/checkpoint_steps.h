@@ -89,13 +89,13 @@ static inline void history(struct store_test *t)
     t_checkpoint(t);
 }
 
-enum stage { STAGE_FLUSH, STAGE_META, STAGE_ROOT };
+enum stage { STAGE_FLUSH, STAGE_META, STAGE_HEADER };
 
 static inline bool is_at_stage(const struct store *s, enum stage stage)
 {
     if (stage == STAGE_FLUSH)
         return s->checkpoint.state == CHECKPOINT_FLUSH;
-    return s->meta.state == (stage == STAGE_META ? META_FLUSH : META_ROOT);
+    return s->meta.state == (stage == STAGE_META ? META_FLUSH : META_HEADER);
 }
 
 static inline void to_stage(struct store_test *t, enum stage stage)

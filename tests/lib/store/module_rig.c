@@ -27,10 +27,11 @@ static void format(struct rig *r, const struct rig_config *c)
     for (unsigned i = 0; i < SUPERBLOCK_COPIES; i++)
         sim_disk_poke(r->superblock_disk, i * SUPERBLOCK_STRIDE, &r->sb, sizeof r->sb);
 
-    struct root root = {.checkpoint = 1, .tail_seq = 1, .redo_seq = 1, .identity = r->sb.identity};
-    root_seal(&root);
-    r->meta_disk = sim_disk_new(r->world, NULL, "meta", meta_bytes(&r->sb.meta));
-    sim_disk_poke(r->meta_disk, meta_root_offset(1), &root, sizeof root);
+    struct checkpoint_header header = {
+        .checkpoint = 1, .tail_seq = 1, .redo_seq = 1, .identity = r->sb.identity};
+    meta_seal_header(&header);
+    r->meta_disk = sim_disk_new(r->world, NULL, "meta", meta_file_bytes(&r->sb.meta));
+    sim_disk_poke(r->meta_disk, meta_header_offset(1), &header, sizeof header);
     sim_disk_new_sparse(r->world, r->dir, "extents/00000", r->sb.extent_bytes);
 }
 

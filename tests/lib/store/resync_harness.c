@@ -465,7 +465,7 @@ void x_complete(struct resync_test *x)
     if (is_gone(x))
         return;
     store_resync_complete(x->target.store, 1, set_flag, &x->complete);
-    assert_true(x_state(x).needs_resync); /* The root is not durable yet. */
+    assert_true(x_state(x).needs_resync); /* The checkpoint header is not durable yet. */
     await(x, &x->complete);
 }
 

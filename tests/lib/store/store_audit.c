@@ -52,10 +52,10 @@ static bool is_zero(const void *bytes, size_t n)
 
 /* ---- finding pages ---- */
 
-/* The superblock and the root have their CRC at the same offset. */
+/* The superblock and the checkpoint header have their CRC at the same offset. */
 static bool is_sealed(const void *page, uint64_t magic)
 {
-    struct root copy;
+    struct checkpoint_header copy;
     memcpy(&copy, page, sizeof copy);
     uint32_t crc = copy.crc;
     copy.crc = 0;
@@ -74,13 +74,14 @@ static void read_superblock(struct store_test *t, struct superblock *ret)
     assert_true(ret->generation > 0);
 }
 
-static void read_root(struct store_test *t, struct root *ret)
+static void read_header(struct store_test *t, struct checkpoint_header *ret)
 {
     ret->checkpoint = 0;
     for (unsigned i = 0; i < 2; i++) {
-        struct root r;
+        struct checkpoint_header r;
         sim_disk_peek(t->meta, i * BLOCK_SIZE, &r, sizeof r);
-        if (is_sealed(&r, ROOT_MAGIC) && r.checkpoint % 2 == i && r.checkpoint > ret->checkpoint)
+        if (is_sealed(&r, CHECKPOINT_HEADER_MAGIC) && r.checkpoint % 2 == i &&
+            r.checkpoint > ret->checkpoint)
             *ret = r;
     }
     assert_true(ret->checkpoint > 0);
@@ -88,13 +89,13 @@ static void read_root(struct store_test *t, struct root *ret)
 
 uint64_t t_find_meta_page(struct store_test *t, uint32_t page)
 {
-    struct root root;
+    struct checkpoint_header header;
     struct index_page p;
     uint32_t i = page / INDEX_ENTRIES, k = page % INDEX_ENTRIES;
-    read_root(t, &root);
-    if (!bit_get(root.index.present, i))
+    read_header(t, &header);
+    if (!bit_get(header.index.present, i))
         return 0;
-    sim_disk_peek(t->meta, meta_index_offset(i, bit_get(root.index.place, i)), &p, sizeof p);
+    sim_disk_peek(t->meta, meta_index_offset(i, bit_get(header.index.place, i)), &p, sizeof p);
     return bit_get(p.index.present, k)
                ? meta_page_offset(&t->geometry, page, bit_get(p.index.place, k))
                : 0;
@@ -408,11 +409,11 @@ static void audit_row(struct audit *a, const struct region_row *row)
         audit_chunk(a, i, &heads.pointer[i], &histories.pointer[i]);
     REQUIRE(a,
             row->used_blocks == a->used_blocks ||
-                (row->used_blocks > a->used_blocks && a->result->root.replaced_pages > 0),
+                (row->used_blocks > a->used_blocks && a->result->header.replaced_pages > 0),
             "N5: a row counts %u blocks instead of %u", row->used_blocks, a->used_blocks);
     REQUIRE(a,
             row->used_blocks + row->snapshot_blocks == a->all_blocks ||
-                a->result->root.replaced_pages > 0,
+                a->result->header.replaced_pages > 0,
             "N5: a row counts %u blocks of snapshots instead of %u", row->snapshot_blocks,
             a->all_blocks - a->used_blocks);
     a->result->regions++;
@@ -493,7 +494,7 @@ static void for_each_page(struct audit *a, uint32_t first, uint32_t n,
     for (uint32_t page = first; page < first + n; page++) {
         uint32_t i = page / INDEX_ENTRIES, k = page % INDEX_ENTRIES;
         if ((page == first || k == 0) &&
-            !read_indexed(a, &a->result->root.index, i, meta_index_offset(i, false), &index))
+            !read_indexed(a, &a->result->header.index, i, meta_index_offset(i, false), &index))
             memset(&index, 0, sizeof index);
         if (read_indexed(a, &index.index, k, meta_page_offset(&a->sb.meta, page, false), bytes))
             fn(a, page - first, bytes);
@@ -527,8 +528,8 @@ static void audit_all(struct audit *a)
     for (uint32_t page = 0; page < g->group_pages; page++)
         audit_model(a, page);
     REQUIRE(a, is_zero(a->reached, a->n_places / 8), "N5: the bitmap lacks a place that is used");
-    uint64_t known = r->reachable + r->root.retired_blocks;
-    REQUIRE(a, r->used == known || (r->used > known && r->root.replaced_pages > 0),
+    uint64_t known = r->reachable + r->header.retired_blocks;
+    REQUIRE(a, r->used == known || (r->used > known && r->header.replaced_pages > 0),
             "N5: the bitmap has %" PRIu64 " places instead of %" PRIu64, r->used, known);
 }
 
@@ -539,7 +540,7 @@ const char *t_audit_problem(struct store_test *t, struct t_audit *ret)
     a->t = t;
     a->result = ret;
     read_superblock(t, &a->sb);
-    read_root(t, &ret->root);
+    read_header(t, &ret->header);
     a->n_places = a->sb.n_extents * (a->sb.extent_bytes / BLOCK_SIZE);
     a->reached = store_calloc(a->n_places / 64, sizeof(uint64_t));
     a->group = store_calloc(a->sb.meta.group_pages, sizeof(struct group_page *));

@@ -11,21 +11,21 @@ static void set_page(struct page_index *index, uint32_t k, const void *bytes)
 
 void t_forge_meta_page(struct store_test *t, uint32_t page, const void *bytes)
 {
-    struct root roots[2];
+    struct checkpoint_header headers[2];
     struct index_page p = {0};
     uint32_t i = page / INDEX_ENTRIES, k = page % INDEX_ENTRIES;
-    sim_disk_peek(t->meta, 0, roots, sizeof roots);
-    struct root *root = &roots[roots[1].checkpoint > roots[0].checkpoint];
-    uint64_t index_off = meta_index_offset(i, bit_get(root->index.place, i));
-    if (bit_get(root->index.present, i))
+    sim_disk_peek(t->meta, 0, headers, sizeof headers);
+    struct checkpoint_header *header = &headers[headers[1].checkpoint > headers[0].checkpoint];
+    uint64_t index_off = meta_index_offset(i, bit_get(header->index.place, i));
+    if (bit_get(header->index.present, i))
         sim_disk_peek(t->meta, index_off, &p, sizeof p);
     set_page(&p.index, k, bytes);
-    set_page(&root->index, i, &p);
-    root_seal(root);
+    set_page(&header->index, i, &p);
+    meta_seal_header(header);
     sim_disk_poke(t->meta, meta_page_offset(&t->geometry, page, bit_get(p.index.place, k)), bytes,
                   BLOCK_SIZE);
     sim_disk_poke(t->meta, index_off, &p, sizeof p);
-    sim_disk_poke(t->meta, 0, roots, sizeof roots);
+    sim_disk_poke(t->meta, 0, headers, sizeof headers);
 }
 
 static void read_first_rows(struct store_test *t, struct regions_page *ret)

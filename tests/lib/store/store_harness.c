@@ -195,7 +195,7 @@ void t_format(struct store_test *t)
     t->dir = sim_dir_new(t->world, "data", UINT64_C(1) << 40);
     t->superblock = sim_disk_new(t->world, t->dir, "superblock", SUPERBLOCK_BYTES);
     t->wal = sim_disk_new(t->world, t->dir, "wal", t->wal_bytes);
-    t->meta = sim_disk_new(t->world, t->dir, "meta", meta_bytes(&t->geometry));
+    t->meta = sim_disk_new(t->world, t->dir, "meta", meta_file_bytes(&t->geometry));
     t->sb = (struct superblock){.name = "r1",
                                 .shard_count = 1,
                                 .n_extents = t->n_extents,

@@ -157,7 +157,8 @@ struct store_stats t_stats(const struct store_test *t);
 struct credits t_credits(struct store_test *t, unsigned g);
 /* Returns the number of operations of this kind that all disks have seen. */
 uint64_t t_count_io(const struct store_test *t, enum sim_io kind);
-/* Sets the time that a plain write to meta takes. A long time stops a checkpoint before its root.
+/* Sets the time that a plain write to meta takes. A long time stops a checkpoint before its
+ * checkpoint header.
  */
 void t_set_meta_write_ns(struct store_test *t, uint64_t ns);
 /* These functions look into the store. */
@@ -264,8 +265,9 @@ void t_content(struct store_test *t, unsigned g, uint64_t block, uint64_t slot, 
 /* ---- The audit (store_audit.c) ---- */
 
 struct t_audit {
-    struct root root;
-    uint64_t used, reachable; /* The places in the bitmap, and those that the root refers to. */
+    struct checkpoint_header header;
+    /* The places in the bitmap, and those that the checkpoint header refers to. */
+    uint64_t used, reachable;
     uint64_t groups, dropped_groups, regions, leaves;
     uint64_t versions;   /* The frozen versions. */
     uint64_t mapped;     /* The places of data blocks. */
@@ -273,17 +275,18 @@ struct t_audit {
     uint64_t stale_chunks;
     char problem[256];
 };
-/* Reads the newest root and everything that it refers to, without the store's code. It checks the
- * format, the contents and births of all views against the model (N2, N4), the sharing (N3) and the
- * bitmap (N5). It may be called after a crash, too. Returns NULL, or the first problem. */
+/* Reads the newest checkpoint header and everything that it refers to, without the store's code. It
+ * checks the format, the contents and births of all views against the model (N2, N4), the sharing
+ * (N3) and the bitmap (N5). It may be called after a crash, too. Returns NULL, or the first
+ * problem. */
 const char *t_audit_problem(struct store_test *t, struct t_audit *ret);
 /* The test fails if there is a problem. */
 void t_audit(struct store_test *t, struct t_audit *ret);
 /* The test also fails if a block is bad, retired or leaked. */
 void t_audit_clean(struct store_test *t);
 
-/* These functions return a disk and store a byte offset in it. They follow the newest root, and
- * return NULL if the block has no such page. */
+/* These functions return a disk and store a byte offset in it. They follow the newest checkpoint
+ * header, and return NULL if the block has no such page. */
 struct sim_disk *t_find_data(struct store_test *t, unsigned g, uint64_t block, uint64_t *ret_off);
 struct sim_disk *t_find_leaf(struct store_test *t, unsigned g, uint64_t block, uint64_t *ret_off);
 struct sim_disk *t_find_heads(struct store_test *t, unsigned g, uint64_t block, uint64_t *ret_off);
@@ -294,7 +297,8 @@ struct sim_disk *t_extent(struct store_test *t, uint32_t number); /* NULL if it 
 
 /* ---- Damage with valid checksums (store_forge.c) ---- */
 
-/* Replaces a logical page of meta, and corrects the checksums of its index page and the root. */
+/* Replaces a logical page of meta, and corrects the checksums of its index page and the checkpoint
+ * header. */
 void t_forge_meta_page(struct store_test *t, uint32_t page, const void *bytes);
 /* These functions replace the page of heads or the leaf of a block, and correct the checksums above
  * it. The block's region must have the first row of the region table. */

@@ -342,7 +342,7 @@ void t_init(struct wal_test *t, uint64_t seed, uint64_t wal_bytes)
     memcpy(t->salt, "salt of a test..", 16);
     t->world = sim_world_new(seed);
     t->disk = sim_disk_new(t->world, NULL, "wal", wal_bytes);
-    t->root.tail_seq = 1;
+    t->checkpoint.tail_seq = 1;
 }
 
 static void crashed(void *user)
@@ -412,7 +412,7 @@ int t_start_crashing(struct wal_test *t, uint64_t nth, enum sim_crash how)
     rp.user = t;
     struct crash_at at = {t, nth, how};
     sim_disk_set_hook(t->disk, crash_hook, &at);
-    wal_recover(t->wal, &t->root, &rp);
+    wal_recover(t->wal, &t->checkpoint, &rp);
     sim_run_until(t->world, is_over, t, UINT64_C(100) * NS_PER_S);
     sim_disk_set_hook(t->disk, NULL, NULL);
     if (!t->sim)
@@ -530,7 +530,7 @@ void t_trim(struct wal_test *t, uint32_t cut)
     assert_int_equal(at.prev_lsn, found.prev_lsn);
     assert_int_equal(at.prev_crc, found.prev_crc);
     wal_trim(t->wal, &at, at.lsn);
-    t->root = (struct root){
+    t->checkpoint = (struct checkpoint_header){
         .tail_lsn = at.lsn,
         .tail_seq = at.seq,
         .tail_prev_lsn = at.prev_lsn,

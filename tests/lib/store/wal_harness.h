@@ -47,7 +47,7 @@ struct wal_test {
     uint32_t n, cap, first;
     uint64_t durable; /* records reported durable: a count */
     uint32_t placed;  /* entries before this record have their place */
-    struct root root;
+    struct checkpoint_header checkpoint;
     struct {
         struct wal_position at;
         uint32_t n; /* records below it */
@@ -103,7 +103,7 @@ struct entry *t_make_entry(struct wal_test *t, const struct rec *r);
 
 uint8_t *t_image(struct wal_test *t); /* malloc'ed copy of the disk */
 void t_put_image(struct wal_test *t, const uint8_t *image);
-/* A second process world with this image and t's list and root (deep copies). */
+/* A second process world with this image and t's list and checkpoint header (deep copies). */
 void t_fork(struct wal_test *to, const struct wal_test *t, const uint8_t *image);
 
 struct t_batch {

@@ -1,8 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The audit of a durable root. It runs for every root, and notes what the root uses each place for.
+/* The audit of a durable checkpoint header. It runs for every checkpoint header, and notes what the
+ * checkpoint header uses each place for.
  *
  * It requires that:
- *  - all pages that the root refers to are durable, and agree with their parents and rows;
+ *  - all pages that the checkpoint header refers to are durable, and agree with their parents and
+ *    rows;
  *  - the table, and each block of each view, are those that the chosen log gives (N1, N2);
  *  - the data matches its checksum, unless a newer entry may be overwriting it (N4);
  *  - consecutive versions of a chunk share their equal blocks, and nothing else is shared (N3);
@@ -13,14 +15,14 @@
 
 #define AUDIT_FAIL(a, fmt, ...)                                                         \
     CK_FAIL((a)->disk->ck, "%s: audit of checkpoint %llu: " fmt, (a)->disk->node->host, \
-            LLU((a)->root->checkpoint), __VA_ARGS__)
+            LLU((a)->header->checkpoint), __VA_ARGS__)
 
-/* During a run, each root reads another part of the data. */
+/* During a run, each checkpoint header reads another part of the data. */
 #define DATA_SAMPLE 64u
 
 struct audit {
     struct ck_disk *disk;
-    const struct root *root;
+    const struct checkpoint_header *header;
     bool thorough;
     const struct region_row *row;
     const struct group_page *group; /* The owner of the current row, or NULL if it is damaged. */
@@ -41,7 +43,7 @@ static const struct bitmap_page *bitmap_of(struct audit *a, uint32_t zone)
 {
     const struct sim_shard *n = a->disk->shard;
     if (!a->bitmap || a->zone != zone)
-        a->bitmap = image_meta_page(n, a->root, meta_bitmap_page0(&n->cluster->geometry) + zone);
+        a->bitmap = image_meta_page(n, a->header, meta_bitmap_page0(&n->cluster->geometry) + zone);
     a->zone = zone;
     return a->bitmap;
 }
@@ -79,7 +81,7 @@ static void take_place(struct audit *a, const struct image_item *item)
     if (bitmap && !(bitmap->slab[place % ZONE_BLOCKS / SLAB_BLOCKS] >> place % SLAB_BLOCKS & 1))
         AUDIT_FAIL(a, "place %llu is used, and the bitmap says that it is free", LLU(place));
     *o = (struct ck_owner){.audit = a->disk->audits,
-                           .checkpoint = a->root->checkpoint,
+                           .checkpoint = a->header->checkpoint,
                            .use = item->level != IMAGE_BLOCK ? CK_MAP : CK_DATA,
                            .member = a->member,
                            .block = item->block,
@@ -120,7 +122,7 @@ static void audit_data(struct audit *a, const struct image_item *item)
     const struct model *m = a->model;
     uint64_t birth = item->pointer->birth;
     if (disk->damaged ||
-        (!a->thorough && (item->block + a->root->checkpoint * 7) % DATA_SAMPLE != 0))
+        (!a->thorough && (item->block + a->header->checkpoint * 7) % DATA_SAMPLE != 0))
         return;
     /* The place may hold the data of a newer entry, or a torn write of it. */
     const struct model_version *newest = model_version_at(m, item->block, m->chosen);
@@ -217,7 +219,7 @@ static void end_row(struct audit *a)
 static void audit_row(struct audit *a, const struct image_item *item)
 {
     const struct region_row *row = item->row;
-    const struct group_page *g = image_meta_page(a->disk->shard, a->root, row->group_page);
+    const struct group_page *g = image_meta_page(a->disk->shard, a->header, row->group_page);
     bool live = g && !(g->flags & GROUP_FLAG_DROPPED);
     end_row(a);
     a->row = row;
@@ -275,19 +277,19 @@ static void on_item(void *user, const struct image_item *item)
  * below a replaced page stay allocated for good. */
 static void audit_totals(struct audit *a)
 {
-    uint64_t allocated = 0, known = a->n_places + a->root->retired_blocks;
+    uint64_t allocated = 0, known = a->n_places + a->header->retired_blocks;
     for (uint32_t zone = 0; zone < a->disk->ck->cluster->geometry.bitmap_pages; zone++)
         allocated += bits_count((const void *)bitmap_of(a, zone), ZONE_BLOCKS);
-    bool leaks = a->root->replaced_pages > 0;
+    bool leaks = a->header->replaced_pages > 0;
     if (leaks && !a->disk->damaged && !a->disk->node->io_failed)
         AUDIT_FAIL(a, "%u pages of the map were replaced on an intact disk",
-                   a->root->replaced_pages);
-    if (a->root->retired_blocks > 0 && !a->disk->node->io_failed)
+                   a->header->replaced_pages);
+    if (a->header->retired_blocks > 0 && !a->disk->node->io_failed)
         AUDIT_FAIL(a, "%llu blocks are retired, and no write has failed",
-                   LLU(a->root->retired_blocks));
+                   LLU(a->header->retired_blocks));
     if (leaks ? allocated < known : allocated != known)
         AUDIT_FAIL(a, "the bitmap has %llu blocks, the map uses %llu, and %llu are retired",
-                   LLU(allocated), LLU(a->n_places), LLU(a->root->retired_blocks));
+                   LLU(allocated), LLU(a->n_places), LLU(a->header->retired_blocks));
     if (!leaks && (a->counted_places != a->data_places || a->counted_heads != a->head_places))
         AUDIT_FAIL(a, "the rows count %llu blocks (%llu in heads), and the leaves have %llu (%llu)",
                    LLU(a->counted_places), LLU(a->counted_heads), LLU(a->data_places),
@@ -320,9 +322,9 @@ static void audit_group(struct audit *a, const struct group_page *g, const struc
     audit_table(a, g, v->group->model);
 }
 
-void ck_audit_root(struct ck_disk *disk, const struct root *r, bool thorough)
+void ck_audit_checkpoint(struct ck_disk *disk, const struct checkpoint_header *r, bool thorough)
 {
-    struct audit a = {.disk = disk, .root = r, .thorough = thorough, .complete = true};
+    struct audit a = {.disk = disk, .header = r, .thorough = thorough, .complete = true};
     disk->audits++;
     ck_for_each_view(v, disk)
         memset(v->audited_chunks, 0, sizeof v->audited_chunks);
@@ -347,10 +349,10 @@ void ck_audit_root(struct ck_disk *disk, const struct root *r, bool thorough)
 
 void ck_audit_disk(struct ck_disk *disk)
 {
-    ck_look_at_root(disk);
-    const struct root *r = image_root(disk->meta);
+    ck_look_at_checkpoint(disk);
+    const struct checkpoint_header *r = image_header(disk->meta);
     if (r)
-        ck_audit_root(disk, r, true);
+        ck_audit_checkpoint(disk, r, true);
     else if (!disk->damaged)
-        CK_FAIL(disk->ck, "%s: audit: no root is valid", disk->node->host);
+        CK_FAIL(disk->ck, "%s: audit: no checkpoint header is valid", disk->node->host);
 }

@@ -143,7 +143,8 @@ static void on_written(void *user, struct sim_disk *d, uint64_t off, const uint8
     if (d == disk->wal)
         ck_wal_written(disk, data, len);
     else if (d == disk->meta && off < 2 * BLOCK_SIZE)
-        ck_look_at_root(disk); /* Each root is checked before the next is written. */
+        /* Each checkpoint header is checked before the next is written. */
+        ck_look_at_checkpoint(disk);
     else if (image_is_extent(d))
         ck_extent_written(disk, d, off, data, len, flags);
 }
@@ -254,7 +255,8 @@ void checks_damage(struct checks *ck, unsigned node)
 {
     for (unsigned i = 0; ck && i < cluster_n_shards(ck->cluster); i++) {
         struct ck_disk *disk = ck_disk_of(ck, &ck->cluster->node[node].shard_at[i]);
-        ck_look_at_root(disk); /* The damage may hit a root that the checker has not seen yet. */
+        /* The damage may hit a checkpoint header that the checker has not seen yet. */
+        ck_look_at_checkpoint(disk);
         disk->damaged = true;
         ck->damaged_ns = sim_now(ck->cluster->world);
     }
@@ -299,14 +301,14 @@ bool checks_lacks_group(struct checks *ck, const struct machine *n, uint64_t gro
 bool checks_member_is_gone(struct checks *ck, unsigned node)
 {
     struct ck_disk *disk = main_disk(ck, node);
-    ck_look_at_root(disk);
-    const struct root *root = image_root(disk->meta);
-    for (uint32_t page = 0; root && page < ck->cluster->geometry.group_pages; page++) {
-        const struct group_page *g = image_meta_page(disk->shard, root, page);
+    ck_look_at_checkpoint(disk);
+    const struct checkpoint_header *header = image_header(disk->meta);
+    for (uint32_t page = 0; header && page < ck->cluster->geometry.group_pages; page++) {
+        const struct group_page *g = image_meta_page(disk->shard, header, page);
         if (g && g->group == SIM_GROUP)
             return false;
     }
-    return first_view(disk) && first_view(disk)->dropped && root;
+    return first_view(disk) && first_view(disk)->dropped && header;
 }
 
 void checks_voters_know(struct checks *ck, uint64_t group, const struct membership *m)
@@ -319,7 +321,7 @@ void checks_voters_know(struct checks *ck, uint64_t group, const struct membersh
         const struct ck_view *v = grp->view[i];
         if (!membership_has_voter(m, &v->identity))
             continue;
-        ck_look_at_root(v->disk);
+        ck_look_at_checkpoint(v->disk);
         know += ck_is_gone(v) || v->disk->damaged || v->commit >= m->slot;
     }
     if (know < quorum_size(m->n_voters))

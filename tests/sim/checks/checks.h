@@ -19,10 +19,11 @@
  * - No front end can read under its lease once another session has begun.
  * - Every block that a replica serves or stores has the checksum that a front end gave it, as of
  *   the replica's applied slot.
- * - WAL space is reused only after a durable root has released it. Only the blocks of committed
- *   entries reach the extents.
- * - Every durable root has the births of the chosen log, and its bitmap has exactly the blocks that
- *   its map uses. No space that a root or the log refers to is reused or returned to the host.
+ * - WAL space is reused only after a durable checkpoint header has released it. Only the blocks of
+ *   committed entries reach the extents.
+ * - Every durable checkpoint header has the births of the chosen log, and its bitmap has exactly
+ *   the blocks that its map uses. No space that a checkpoint header or the log refers to is reused
+ *   or returned to the host.
  * - A slot is assigned only within a quorum's credits. No replica refuses an entry that has a slot
  *   for lack of space.
  * - A replica with undamaged disks reports no damaged block, and its scrub finds nothing.

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Checks qbd's own deletions, under any number of faults.
  *
- * Each durable root is compared with the disk's previous one, so it does not matter which code has
- * removed a block: a drop, a resync, a repair or the erasing of a witness. If the block was
- * readable there, and the volume or a snapshot still has that version, some disk must still supply
- * it. */
+ * Each durable checkpoint header is compared with the disk's previous one, so it does not matter
+ * which code has removed a block: a drop, a resync, a repair or the erasing of a witness. If the
+ * block was readable there, and the volume or a snapshot still has that version, some disk must
+ * still supply it. */
 #include <stdlib.h>
 
 #include "base/util/mark.h"
@@ -128,7 +128,7 @@ struct search {
     struct checks *ck;
     struct ck_holdings *removed; /* Sorted by their blocks. */
     const struct sim_shard *shard;
-    const struct root *root;
+    const struct checkpoint_header *header;
     const struct group_page *group;
     struct ck_group *known; /* The checkers' record of `group`, or NULL. */
 };
@@ -144,7 +144,7 @@ static void on_item(void *user, const struct image_item *item)
     struct search *s = user;
     struct ck_holding found, *first = s->removed->at, *h;
     if (item->level == IMAGE_HEADS) {
-        s->group = image_meta_page(s->shard, s->root, item->row->group_page);
+        s->group = image_meta_page(s->shard, s->header, item->row->group_page);
         s->known = s->group ? ck_find_volume(s->ck, group_of_key(s->group->group)) : NULL;
     }
     if (s->known)
@@ -174,11 +174,11 @@ static bool search_disks(struct checks *ck, struct ck_holdings *removed)
             const struct sim_disk *meta = sim_dir_find(n->shard_at[i].dir, "meta");
             const struct ck_disk *known = ck->disk[n->index][i];
             struct search s = {ck, removed, &n->shard_at[i],
-                               .root = meta ? image_root(meta) : NULL};
-            if (s.root)
-                image_walk(s.shard, s.root, on_item, &s);
-            is_whole &= s.root && image_is_whole(s.shard, s.root) &&
-                        (!known || s.root->checkpoint >= known->root_checkpoint);
+                               .header = meta ? image_header(meta) : NULL};
+            if (s.header)
+                image_walk(s.shard, s.header, on_item, &s);
+            is_whole &= s.header && image_is_whole(s.shard, s.header) &&
+                        (!known || s.header->checkpoint >= known->durable_checkpoint);
         }
     }
     return is_whole;
@@ -191,7 +191,7 @@ static bool is_in_a_log(const struct ck_holding *h)
     for (unsigned i = 0; i < grp->n_views; i++) {
         const struct ck_view *v = grp->view[i];
         bool is_empty = member_is_witness(&v->identity) && h->data.birth <= grp->stable;
-        if (!ck_is_gone(v) && !v->dropped && !is_empty && v->root_applied < h->data.birth &&
+        if (!ck_is_gone(v) && !v->dropped && !is_empty && v->checkpoint_applied < h->data.birth &&
             h->data.birth <= v->last)
             return true;
     }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Checks a replica's writes to its extents, and the space that it returns to the host. audit.c
- * records how the durable root uses each place, and wal.c records the slabs that the durable log
- * refers to. */
+ * records how the durable checkpoint header uses each place, and wal.c records the slabs that the
+ * durable log refers to. */
 #include <stdlib.h>
 
 #include "base/io/error.h"
@@ -115,7 +115,7 @@ static const struct ck_reference *reference_to(const struct ck_disk *disk, uint6
     const struct ck_reference *r =
         place / SLAB_BLOCKS < disk->n_references ? &disk->reference[place / SLAB_BLOCKS] : NULL;
     const struct ck_view *v = r ? r->member : NULL;
-    bool needed = ck_is_followed(v) && !v->dropped && r->slot > v->root_applied &&
+    bool needed = ck_is_followed(v) && !v->dropped && r->slot > v->checkpoint_applied &&
                   ck_view_hash(v, r->slot) == r->hash;
     return needed && !is_unrecoverable(v, r->slot) ? r : NULL;
 }
@@ -138,7 +138,7 @@ static bool is_version_of(const struct ck_view *v, uint64_t block, const struct 
 static bool may_write_back(const struct ck_view *v, uint64_t slot)
 {
     return v && (!ck_is_followed(v) || slot <= v->commit ||
-                 (v->earliest_lsn && v->disk->root_tail_lsn <= v->created_lsn));
+                 (v->earliest_lsn && v->disk->checkpoint_tail_lsn <= v->created_lsn));
 }
 
 /* Returns what is wrong with the write, or NULL. Write-back may overwrite a block with another
@@ -147,11 +147,11 @@ static const char *check_write(struct ck_disk *disk, const struct written *w)
 {
     const struct ck_owner *o = ck_owner(disk, w->place);
     const struct ck_reference *r = reference_to(disk, w->place);
-    bool used = o->checkpoint == disk->root_checkpoint && o->checkpoint != 0;
+    bool used = o->checkpoint == disk->durable_checkpoint && o->checkpoint != 0;
     if (used && o->use == CK_MAP)
-        return "over a page of the map of the durable root";
+        return "over a page of the map of the durable checkpoint header";
     if (used && !is_version_of(o->member, o->block, w))
-        return "over another block's data of the durable root";
+        return "over another block's data of the durable checkpoint header";
     if (used && ck_is_followed(o->member) && o->pointer.state == POINTER_DATA &&
         o->pointer.crc != w->crc && !disk->ck->models.stale &&
         model_version_is_held(o->member->group->model, o->block, o->pointer.birth,
@@ -198,26 +198,27 @@ void ck_extent_written(struct ck_disk *disk, const struct sim_disk *d, uint64_t 
             DISK_FAIL(disk, "writes a block that no front end ever sent (checksum %08x)", w.crc);
         if (disk->damaged || !check_write(disk, &w))
             continue;
-        ck_look_at_root(disk);
+        ck_look_at_checkpoint(disk);
         const char *wrong = check_write(disk, &w);
         if (wrong)
             DISK_FAIL(disk, "writes at place %llu %s (checkpoint %llu)", LLU(w.place), wrong,
-                      LLU(disk->root_checkpoint));
+                      LLU(disk->durable_checkpoint));
     }
 }
 
-/* Recovery uses the older root if the newer one has rotted, so neither may refer to the space. */
+/* Recovery uses the older checkpoint header if the newer one has rotted, so neither may refer to
+ * the space. */
 void ck_extent_discarded(struct ck_disk *disk, const struct sim_disk *d, uint64_t off, uint64_t len)
 {
     uint64_t first = image_place(d, off);
-    ck_look_at_root(disk);
+    ck_look_at_checkpoint(disk);
     for (uint64_t place = first; place < first + len / BLOCK_SIZE && !disk->damaged; place++) {
         uint64_t checkpoint = ck_owner(disk, place)->checkpoint;
-        if (checkpoint != 0 && checkpoint + 1 >= disk->root_checkpoint)
+        if (checkpoint != 0 && checkpoint + 1 >= disk->durable_checkpoint)
             DISK_FAIL(disk,
                       "returns place %llu to the host, although checkpoint %llu refers to it and "
                       "the newest is %llu",
-                      LLU(place), LLU(checkpoint), LLU(disk->root_checkpoint));
+                      LLU(place), LLU(checkpoint), LLU(disk->durable_checkpoint));
         if (reference_to(disk, place))
             DISK_FAIL(disk, "returns place %llu to the host, although its log refers to it",
                       LLU(place));

@@ -145,7 +145,7 @@ void ck_member_created(struct ck_disk *disk, const struct wal_group *g, uint64_t
         v->founded = calloc_must(1, sizeof *v->founded);
         *v->founded = g->membership;
     }
-    v->root_incomplete = membership_has_learner(&g->membership, &g->identity);
+    v->checkpoint_incomplete = membership_has_learner(&g->membership, &g->identity);
 }
 
 struct ck_view *ck_view_of_sender(struct ck_disk *disk, uint64_t key)

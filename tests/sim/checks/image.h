@@ -7,16 +7,17 @@
 #include "replica/store/disk/format.h"
 #include "tests/sim/cluster.h"
 
-/* Returns the valid root with the highest checkpoint number, or NULL. */
-const struct root *image_root(const struct sim_disk *meta);
+/* Returns the valid checkpoint header with the highest checkpoint number, or NULL. */
+const struct checkpoint_header *image_header(const struct sim_disk *meta);
 /* Returns a logical page of meta. An absent page is all zero. Returns NULL if the page or its index
  * page is damaged. */
-const void *image_meta_page(const struct sim_shard *shard, const struct root *r, uint32_t page);
+const void *image_meta_page(const struct sim_shard *shard, const struct checkpoint_header *r,
+                            uint32_t page);
 /* Returns the intact page of a group that is not dropped, or NULL. */
-const struct group_page *image_group(const struct sim_shard *shard, const struct root *r,
-                                     uint64_t group);
-/* Returns true if all pages of meta that the root refers to are intact. */
-bool image_is_whole(const struct sim_shard *shard, const struct root *r);
+const struct group_page *image_group(const struct sim_shard *shard,
+                                     const struct checkpoint_header *r, uint64_t group);
+/* Returns true if all pages of meta that the checkpoint header refers to are intact. */
+bool image_is_whole(const struct sim_shard *shard, const struct checkpoint_header *r);
 
 /* Returns the extent that has this place, or NULL, and stores the place's offset in it. */
 struct sim_disk *image_locate(const struct sim_shard *shard, uint64_t place, uint64_t *ret_off);
@@ -36,7 +37,7 @@ bool image_looks_like_table(const void *page);
  * Returns false if both copies of one of its pages are damaged. */
 bool image_table(const struct sim_shard *shard, const struct group_page *g,
                  const struct group_table **ret);
-/* Returns true if the newest root has a group whose table is damaged in that way. */
+/* Returns true if the newest checkpoint header has a group whose table is damaged in that way. */
 bool image_lacks_table(const struct sim_shard *shard);
 
 enum image_level {
@@ -69,7 +70,7 @@ struct image_item {
  * below them. It goes by address, and within a chunk from the oldest version to the head. A version
  * without a leaf stands for 256 blocks with the version's pointer. The walk leaves out those blocks
  * where no client writes, chunks that are not present, and the contents of damaged pages. */
-void image_walk(const struct sim_shard *shard, const struct root *r,
+void image_walk(const struct sim_shard *shard, const struct checkpoint_header *r,
                 void (*fn)(void *user, const struct image_item *item), void *user);
 
 #endif

@@ -78,9 +78,9 @@ struct ck_view_slot {
 
 enum ck_use { CK_DATA, CK_MAP };
 
-/* The last use of a place by a durable root. */
+/* The last use of a place by a durable checkpoint header. */
 struct ck_owner {
-    uint64_t checkpoint;          /* 0 if no root has used the place. */
+    uint64_t checkpoint;          /* 0 if no checkpoint header has used the place. */
     const struct ck_view *member; /* For data. It is NULL if the member is unknown. */
     uint64_t block;
     struct pointer pointer;
@@ -102,7 +102,7 @@ struct ck_request {
     uint64_t open_until; /* The count of messages at the reply, or UINT64_MAX before it. */
 };
 
-/* The data blocks of one durable root (deletions.c). */
+/* The data blocks of one durable checkpoint header (deletions.c). */
 struct ck_holdings {
     struct ck_holding *at;
     uint32_t n, cap;
@@ -122,12 +122,13 @@ struct ck_disk {
     uint64_t lsn, seq, prev_lsn;
     uint32_t prev_crc;
     uint64_t incarnation, start_lsn;
-    /* The newest durable root that has been audited. */
-    uint64_t root_checkpoint, root_tail_lsn;
+    /* The newest durable checkpoint header that has been audited. */
+    uint64_t durable_checkpoint, checkpoint_tail_lsn;
     struct ck_owner *owner; /* For each place. */
     uint32_t n_owners, audits;
-    struct ck_holdings held, audited; /* Of that root, and of the one that is being audited. */
-    struct ck_reference *reference;   /* For each slab, the newest record that refers to it. */
+    /* Of that checkpoint header, and of the one that is being audited. */
+    struct ck_holdings held, audited;
+    struct ck_reference *reference; /* For each slab, the newest record that refers to it. */
     uint32_t n_references;
     unsigned starts;
     bool want_start;  /* The running process's START batch has not been read yet. */
@@ -145,7 +146,7 @@ struct ck_view {
     struct uuid identity;
     uint64_t key; /* From member_key(). */
 
-    /* The state according to the durable WAL and root. */
+    /* The state according to the durable WAL and checkpoint header. */
     bool dropped, replaced;
     uint64_t created_lsn;
     /* From its CREATE, or NULL. A late founder gets the voters and the size of its time (M25). */
@@ -158,11 +159,13 @@ struct ck_view {
     uint64_t cap_slots;
     uint64_t agreed;       /* The slots through this one equal the chosen log. */
     uint64_t resync_start; /* The log begins here. Earlier data came from a resync. */
-    bool root_incomplete, record_incomplete; /* The root or a record demands a resync. */
-    bool told;                               /* The process knows that this record is durable. */
-    uint64_t root_applied, record_slot;
-    bool root_resyncs; /* A resync has begun, and the blocks are exact only through root_since. */
-    uint64_t root_since;
+    /* The checkpoint header or a record demands a resync. */
+    bool checkpoint_incomplete, record_incomplete;
+    bool told; /* The process knows that this record is durable. */
+    uint64_t checkpoint_applied, record_slot;
+    /* A resync has begun, and the blocks are exact only through checkpoint_since. */
+    bool checkpoint_resyncs;
+    uint64_t checkpoint_since;
     uint64_t audited_chunks[REGION_CHUNKS / 64]; /* Present or stale in the last audit. */
 
     /* The state according to the messages. */
@@ -349,7 +352,7 @@ void ck_member_chosen(struct ck_group *grp, uint64_t slot, const uint8_t *data, 
  * (docs/internals/resize.md S1, S3). */
 void ck_range_chosen(struct ck_group *grp, const struct entry_format *f);
 /*
- * A checkpoint's root has the voters as of its applied position (ST1), also after a resync begins.
+ * A checkpoint header has the voters as of its applied position (ST1), also after a resync begins.
  */
 void ck_members_kept(struct ck_view *v, const struct group_page *g);
 /* Ballot b's session start is proposed: its proposer had the promises that it needs (P2). */
@@ -372,8 +375,8 @@ void ck_note_process(struct ck_disk *disk);
 void ck_require_start(struct ck_disk *disk, const char *what);
 /* A batch is about to be written. */
 void ck_wal_written(struct ck_disk *disk, const uint8_t *data, uint64_t len);
-/* Looks whether there is a newer durable root. */
-void ck_look_at_root(struct ck_disk *disk);
+/* Looks whether there is a newer durable checkpoint header. */
+void ck_look_at_checkpoint(struct ck_disk *disk);
 /* The own log through `slot` against what is chosen. False: it differs (told). */
 bool ck_view_agree(struct ck_view *v, uint64_t through, const char *what);
 static inline uint64_t ck_view_hash(const struct ck_view *v, uint64_t slot)
@@ -429,14 +432,15 @@ void ck_resolve_empty(struct ck_group *grp, const struct uuid *member, struct ck
 void ck_check_roles(struct ck_group *grp);
 
 /* ---- audit.c ---- */
-/* Checks a durable root and notes what it uses each place for. It reads a sample of the data, or
- * all data if `thorough` is true. */
-void ck_audit_root(struct ck_disk *disk, const struct root *r, bool thorough);
+/* Checks a durable checkpoint header and notes what it uses each place for. It reads a sample of
+ * the data, or all data if `thorough` is true. */
+void ck_audit_checkpoint(struct ck_disk *disk, const struct checkpoint_header *r, bool thorough);
 void ck_audit_disk(struct ck_disk *disk);
 
 /* ---- deletions.c ---- */
-/* The audit passes each item of a root, and then has the root compared with the previous one.
- * `member` is NULL for a dropped member, and for one that the checkers do not follow. */
+/* The audit passes each item of a checkpoint header, and then has the checkpoint header compared
+ * with the previous one. `member` is NULL for a dropped member, and for one that the checkers do
+ * not follow. */
 void ck_note_holding(struct ck_holdings *h, struct ck_view *member, const struct image_item *item);
 void ck_check_deletions(struct ck_disk *disk);
 void ck_note_verify(struct ck_group *grp, const struct verify_request *order);
@@ -457,7 +461,7 @@ void ck_extent_discarded(struct ck_disk *disk, const struct sim_disk *d, uint64_
 
 /* ---- memory.c ---- */
 void ck_sample_memory(struct checks *ck);
-/* WAL space is free to be used again only as far as the durable root says. */
+/* WAL space is free to be used again only as far as the durable checkpoint header says. */
 void ck_sample_tail(struct ck_disk *disk);
 /* Checks that the replicas have granted the leases that the front ends rely on. */
 void ck_sample_leases(struct ck_group *grp);

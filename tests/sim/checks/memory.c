@@ -46,7 +46,7 @@ static void sample_scrub(struct checks *ck, const struct sim_shard *shard)
     const struct ck_disk *disk = ck_disk_of(ck, shard);
     bool may_lack_blocks = false;
     ck_for_each_view(v, disk)
-        may_lack_blocks |= v->resync_start > 0 || v->root_incomplete || v->record_incomplete;
+        may_lack_blocks |= v->resync_start > 0 || v->checkpoint_incomplete || v->record_incomplete;
     uint64_t bad = sc->now.bad_blocks + sc->last.bad_blocks,
              pages = sc->now.rewritten_pages + sc->last.rewritten_pages;
     if (!disk->damaged && !n->io_failed && (pages > 0 || (bad > 0 && !may_lack_blocks)))
@@ -225,14 +225,15 @@ void ck_sample_memory(struct checks *ck)
 void ck_sample_tail(struct ck_disk *disk)
 {
     const struct wal *w = disk->node->ready ? peek_store(disk->shard)->wal : NULL;
-    if (!w || disk->damaged || w->tail.lsn <= disk->root_tail_lsn)
+    if (!w || disk->damaged || w->tail.lsn <= disk->checkpoint_tail_lsn)
         return;
-    ck_look_at_root(disk);
-    if (w->tail.lsn > disk->root_tail_lsn)
+    ck_look_at_checkpoint(disk);
+    if (w->tail.lsn > disk->checkpoint_tail_lsn)
         CK_FAIL(disk->ck,
-                "%s: WAL space below LSN %llu is free to be used again, and the durable root's "
+                "%s: WAL space below LSN %llu is free to be used again, and the durable checkpoint "
+                "header's "
                 "tail is %llu",
-                disk->node->host, LLU(w->tail.lsn), LLU(disk->root_tail_lsn));
+                disk->node->host, LLU(w->tail.lsn), LLU(disk->checkpoint_tail_lsn));
 }
 
 /* ---- leases (A8, P8), in the world's time ---- */

@@ -289,7 +289,7 @@ static void on_accepted(struct ck_view *v, const struct wire_header *h, const ui
         return;
     ck_says_complete(v, a->needs_resync, "ACCEPTED");
     if (a->through > v->last)
-        ck_look_at_root(v->disk); /* after a resync start, which must be durable by now */
+        ck_look_at_checkpoint(v->disk); /* after a resync start, which must be durable by now */
     if (a->through > v->last && !v->disk->damaged) {
         VIEW_FAIL(v,
                   "durability: it acknowledges slot %llu under ballot %llu, and its durable log "

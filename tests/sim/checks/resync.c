@@ -10,8 +10,8 @@ bool ck_is_incomplete(struct ck_view *v)
 {
     /* A record counts only when it is above what the root has applied, and from when the process
      * knows that it is durable. */
-    bool record = v->record_slot > v->root_applied;
-    return record ? v->record_incomplete && v->told : v->root_incomplete;
+    bool record = v->record_slot > v->checkpoint_applied;
+    return record ? v->record_incomplete && v->told : v->checkpoint_incomplete;
 }
 
 void ck_says_complete(struct ck_view *v, uint32_t needs_resync, const char *what)
@@ -22,7 +22,7 @@ void ck_says_complete(struct ck_view *v, uint32_t needs_resync, const char *what
     }
     if (v->disk->damaged || !ck_is_incomplete(v))
         return;
-    ck_look_at_root(v->disk);
+    ck_look_at_checkpoint(v->disk);
     if (ck_is_incomplete(v) && !v->group->cluster->broken)
         VIEW_FAIL(v, "completeness: its %s counts, and what is durable says that it needs a resync",
                   what);

@@ -97,7 +97,7 @@ void views_read_all(const struct model *m)
 struct search {
     const struct model *model;
     const struct sim_shard *shard;
-    const struct root *root;
+    const struct checkpoint_header *header;
     const struct group_page *group;
     const char *found;
 };
@@ -107,12 +107,12 @@ static void on_item(void *user, const struct image_item *item)
     struct search *s = user;
     if (item->level == IMAGE_LEAF && item->until != IMAGE_HEAD &&
         !model_view_within(s->model, item->after + 1, item->until + 1, s->model->chosen) &&
-        image_meta_page(s->shard, s->root, item->row->group_page) == s->group)
+        image_meta_page(s->shard, s->header, item->row->group_page) == s->group)
         s->found = "a member keeps a version that no snapshot sees";
 }
 
-/* A fault may have hidden the newest root, or a part of it. */
-static bool root_is_current(const struct sim_shard *shard, const struct root *r)
+/* A fault may have hidden the newest checkpoint header, or a part of it. */
+static bool header_is_current(const struct sim_shard *shard, const struct checkpoint_header *r)
 {
     struct store_stats stats;
     store_get_stats(peek_store(shard), &stats);
@@ -123,18 +123,18 @@ static const char *find_garbage_on(const struct model *m, const struct machine *
 {
     const struct sim_shard *shard = machine_shard_of(n, m->group);
     struct search s = {
-        .model = m, .shard = shard, .root = image_root(sim_dir_find(shard->dir, "meta"))};
-    if (!root_is_current(shard, s.root))
+        .model = m, .shard = shard, .header = image_header(sim_dir_find(shard->dir, "meta"))};
+    if (!header_is_current(shard, s.header))
         return NULL;
     if (model_is_deleted(m)) {
         for (uint32_t page = 0; page < n->cluster->geometry.group_pages; page++)
-            if (((const struct group_page *)image_meta_page(shard, s.root, page))->group ==
+            if (((const struct group_page *)image_meta_page(shard, s.header, page))->group ==
                 m->group)
                 return "a disk keeps a member of the deleted volume";
     }
-    s.group = voter_on(m, n) ? image_group(shard, s.root, m->group) : NULL;
+    s.group = voter_on(m, n) ? image_group(shard, s.header, m->group) : NULL;
     if (s.group)
-        image_walk(shard, s.root, on_item, &s);
+        image_walk(shard, s.header, on_item, &s);
     return s.found;
 }
 

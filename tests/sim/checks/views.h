@@ -11,8 +11,8 @@ bool views_are_level(const struct model *m);
 /* Runs the world while it reads every version of every block at every voter, which also makes the
  * voters repair their damage. It fails the run if a view differs from the model. */
 void views_read_all(const struct model *m);
-/* Returns NULL if the voters' durable roots keep nothing that no view needs, and otherwise a
- * description of what they keep. */
+/* Returns NULL if the voters' durable checkpoint headers keep nothing that no view needs, and
+ * otherwise a description of what they keep. */
 const char *views_find_garbage(const struct model *m);
 /* Returns false if a witness has a region of the group, although all voters are running. */
 bool views_witness_is_empty(const struct model *m);

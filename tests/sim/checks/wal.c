@@ -3,7 +3,7 @@
  *
  * It accepts a batch only if all of its pages are durable and match their checksums, it follows
  * the previous batch, and its incarnation is not lower. It replays the records into the members'
- * views. root_check() verifies that no checkpoint forgets any of this state. */
+ * views. check_header() verifies that no checkpoint forgets any of this state. */
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
 #include "replica/store/disk/superblock.h"
@@ -151,7 +151,7 @@ static void slot_reserve(struct ck_view *v, uint64_t slot)
     v->cap_slots = cap;
 }
 
-static void look_at_root(struct ck_disk *disk);
+static void look_at_header(struct ck_disk *disk);
 
 static uint32_t slabs_of(const struct ck_entry *e)
 {
@@ -193,7 +193,7 @@ static void take_entry(struct ck_view *v, const struct wal_batch *b, const struc
         n->durable |= UINT64_C(1) << v->index;
     bool refill = r->flags & WAL_REFILL;
     if (!refill && slot > v->last + 1)
-        look_at_root(v->disk); /* after a resync start, which must be durable by now */
+        look_at_header(v->disk); /* after a resync start, which must be durable by now */
     if (!v->disk->damaged &&
         (refill ? slot > v->last || (v->slot[slot].hash != e.hash && v->slot[slot].hash)
                 : slot != v->last + 1)) {
@@ -291,7 +291,7 @@ static void take_member_record(struct ck_view *v, const struct wal_batch *b,
         break;
     case WAL_COMMIT:
         if (s->slot > v->last)
-            look_at_root(v->disk); /* after a resync start, which must be durable by now */
+            look_at_header(v->disk); /* after a resync start, which must be durable by now */
         ck_view_agree(v, s->slot, "it commits");
         if (s->slot > v->commit)
             v->commit = s->slot;
@@ -406,7 +406,7 @@ static bool payload_is_durable(const struct ck_disk *disk, const struct wal_batc
  * believes it. */
 static void take_values_again(struct ck_view *v)
 {
-    for (uint64_t s = v->last; s > v->root_applied && s + 4096 > v->last; s--) {
+    for (uint64_t s = v->last; s > v->checkpoint_applied && s + 4096 > v->last; s--) {
         uint64_t lsn = v->slot[s].lsn;
         const struct wal_batch *b =
             v->slot[s].hash == 0 && lsn > 0 ? whole_batch(v->disk, lsn % v->disk->wal_bytes) : NULL;
@@ -422,7 +422,7 @@ static void take_values_again(struct ck_view *v)
     }
 }
 
-/* ---- roots ---- */
+/* ---- checkpoint headers ---- */
 
 /* Is it the entry that was chosen there? It keeps the ballot under which it was proposed, whichever
  * it was chosen under. */
@@ -436,8 +436,8 @@ static bool was_chosen(const struct ck_group *grp, const struct log_pos *at)
 }
 
 /*
- * The root records the start of a resync (docs/internals/resync.md). Its position must be chosen,
- * and the log below it no longer counts.
+ * The checkpoint header records the start of a resync (docs/internals/resync.md). Its position must
+ * be chosen, and the log below it no longer counts.
  */
 static void take_resync_start(struct ck_view *v, const struct group_page *g)
 {
@@ -471,9 +471,9 @@ static void take_resync_start(struct ck_view *v, const struct group_page *g)
         v->agreed = g->resync_start;
 }
 
-/* Checks that a restart from this root would find all that the member has promised and
+/* Checks that a restart from this checkpoint header would find all that the member has promised and
  * acknowledged. */
-static void root_check(struct ck_view *v, const struct root *r)
+static void check_header(struct ck_view *v, const struct checkpoint_header *r)
 {
     const struct group_page *g = image_group(v->disk->shard, r, v->key);
     if (!ck_view_of_page(v->disk, g))
@@ -488,10 +488,10 @@ static void root_check(struct ck_view *v, const struct root *r)
     }
     if (g) {
         take_resync_start(v, g);
-        v->root_incomplete = g->flags & GROUP_FLAG_NEEDS_RESYNC;
-        v->root_applied = g->applied.slot;
-        v->root_resyncs = g->since != GROUP_SINCE_NONE;
-        v->root_since = g->since;
+        v->checkpoint_incomplete = g->flags & GROUP_FLAG_NEEDS_RESYNC;
+        v->checkpoint_applied = g->applied.slot;
+        v->checkpoint_resyncs = g->since != GROUP_SINCE_NONE;
+        v->checkpoint_since = g->since;
         ck_note_stable(v->group, g->stable, "a checkpoint");
         ck_check_copies(v->group, "a checkpoint");
     }
@@ -520,17 +520,17 @@ static void root_check(struct ck_view *v, const struct root *r)
         }
 }
 
-static void look_at_root(struct ck_disk *disk)
+static void look_at_header(struct ck_disk *disk)
 {
-    const struct root *r = image_root(disk->meta);
-    if (!r || r->checkpoint <= disk->root_checkpoint)
+    const struct checkpoint_header *r = image_header(disk->meta);
+    if (!r || r->checkpoint <= disk->durable_checkpoint)
         return;
-    disk->root_checkpoint = r->checkpoint;
-    disk->root_tail_lsn = r->tail_lsn;
-    ck_audit_root(disk, r, false);
+    disk->durable_checkpoint = r->checkpoint;
+    disk->checkpoint_tail_lsn = r->tail_lsn;
+    ck_audit_checkpoint(disk, r, false);
     ck_for_each_view(v, disk)
         if (ck_is_followed(v))
-            root_check(v, r);
+            check_header(v, r);
 }
 
 void ck_advance(struct ck_disk *disk)
@@ -562,15 +562,15 @@ void ck_advance(struct ck_disk *disk)
             return;
     }
     if (any)
-        look_at_root(disk);
+        look_at_header(disk);
 }
 
-/* The root is compared with the whole durable log. */
-void ck_look_at_root(struct ck_disk *disk)
+/* The checkpoint header is compared with the whole durable log. */
+void ck_look_at_checkpoint(struct ck_disk *disk)
 {
     ck_advance(disk);
     if (!disk->gone && !disk->ck->cluster->broken)
-        look_at_root(disk);
+        look_at_header(disk);
 }
 
 void ck_wal_written(struct ck_disk *disk, const uint8_t *data, uint64_t len)
@@ -579,12 +579,12 @@ void ck_wal_written(struct ck_disk *disk, const uint8_t *data, uint64_t len)
     if (len < BLOCK_SIZE || b->magic != WAL_MAGIC)
         return;
     uint64_t end = b->lsn + ((uint64_t)b->desc_pages + b->payload_pages) * BLOCK_SIZE;
-    if (end <= disk->root_tail_lsn + disk->wal_bytes)
+    if (end <= disk->checkpoint_tail_lsn + disk->wal_bytes)
         return;
-    ck_look_at_root(disk);
-    if (end > disk->root_tail_lsn + disk->wal_bytes)
-        DISK_FAIL(
-            disk,
-            "the WAL batch at LSN %llu overwrites what the durable root (tail %llu) still needs",
-            LLU(b->lsn), LLU(disk->root_tail_lsn));
+    ck_look_at_checkpoint(disk);
+    if (end > disk->checkpoint_tail_lsn + disk->wal_bytes)
+        DISK_FAIL(disk,
+                  "the WAL batch at LSN %llu overwrites what the durable checkpoint header (tail "
+                  "%llu) still needs",
+                  LLU(b->lsn), LLU(disk->checkpoint_tail_lsn));
 }

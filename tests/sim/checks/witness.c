@@ -12,7 +12,8 @@ void ck_check_copies(struct ck_group *grp, const char *when)
     for (unsigned i = 0; i < grp->n_views && membership_count_witnesses(m) > 0; i++) {
         const struct ck_view *v = grp->view[i];
         /* A failed read of the WAL makes a resync begin below the commit. */
-        uint64_t exact = v->root_resyncs && !v->node->io_failed ? v->root_since : v->commit;
+        uint64_t exact =
+            v->checkpoint_resyncs && !v->node->io_failed ? v->checkpoint_since : v->commit;
         if (membership_stores_data(m, &v->identity) && !ck_is_gone(v) && !v->disk->damaged &&
             exact < grp->stable)
             VIEW_FAIL(v, "witness: at %s, slot %llu is stable, and this copy is exact through %llu",

@@ -59,7 +59,7 @@ static bool is_changed_or_bad(const struct machine *n, uint64_t block)
 {
     struct chunk_view v;
     blocks_view(&store_of(n)->blocks, group_of(n), block / CHUNK_BLOCKS, &v);
-    return view_change(&v, block % CHUNK_BLOCKS, 0) ||
+    return blocks_view_change(&v, block % CHUNK_BLOCKS, 0) ||
            damage_is_bad(v.damage, block % CHUNK_BLOCKS);
 }
 

@@ -387,13 +387,13 @@ static void add_all_written(struct candidates *c)
 static void find_candidates(struct machine *n, bool of_map, bool in_use, struct candidates *ret)
 {
     struct sim_disk *meta = sim_dir_find(n->dir, "meta");
-    const struct root *root = meta ? image_root(meta) : NULL;
+    const struct checkpoint_header *header = meta ? image_header(meta) : NULL;
     *ret = (struct candidates){.node = n, .of_map = of_map};
-    if (!root)
+    if (!header)
         return;
     find_unconfirmed(n, &ret->unconfirmed);
     if (in_use)
-        image_walk(main_shard(n), root, on_pointer, ret);
+        image_walk(main_shard(n), header, on_pointer, ret);
     if (ret->n == 0)
         add_all_written(ret);
 }
@@ -520,7 +520,7 @@ bool atlas_superblock(struct atlas *a, struct machine *n, struct fault_rng *g, s
     return true;
 }
 
-/* Each page that was ever written is equally likely, and the roots are more likely. */
+/* Each page that was ever written is equally likely, and the checkpoint headers are more likely. */
 bool atlas_meta(struct machine *n, struct fault_rng *g, struct spot *ret)
 {
     struct sim_disk *meta = sim_dir_find(n->dir, "meta");

@@ -150,7 +150,7 @@ static void write_under_snapshot(struct trial *r, uint32_t written)
     snapshot_work_delete_all(r);
 }
 
-/* After this restart, the older root may still refer to most of the free space. */
+/* After this restart, the older checkpoint header may still refer to most of the free space. */
 static void restart_and_rest(struct trial *r)
 {
     struct machine *n = &r->cluster->node[draw(r, 0, SIM_REPLICAS - 1)];
@@ -193,7 +193,7 @@ static void move(struct trial *r, struct mover_goal goal)
     }
 }
 
-/* The mover changes only the root, so a wide volume does not go down to one copy. */
+/* The mover changes only the lead group, so a wide volume does not go down to one copy. */
 static void take_way_out(struct trial *r, struct machine *away)
 {
     struct mover_goal goal = {.leaving = away->member};
@@ -270,9 +270,9 @@ void full_play(struct trial *r)
 /* Returns the allocated bytes of the extents, without the units that have a used block. */
 static uint64_t surplus_bytes(const struct machine *n)
 {
-    const struct root *root = image_root(sim_dir_find(n->dir, "meta"));
+    const struct checkpoint_header *header = image_header(sim_dir_find(n->dir, "meta"));
     const struct bitmap_page *bitmap =
-        image_meta_page(main_shard(n), root, meta_bitmap_page0(&n->cluster->geometry));
+        image_meta_page(main_shard(n), header, meta_bitmap_page0(&n->cluster->geometry));
     uint64_t bytes = 0;
     for (struct sim_disk *d = NULL; (d = sim_dir_next(n->dir, d));)
         bytes += image_is_extent(d) ? sim_disk_allocated_bytes(d) : 0;

@@ -35,17 +35,18 @@ static const struct wal_batch *header_at(const struct sim_disk *wal, uint64_t of
 /* ---- the losses; each returns false, and changes nothing, if it would leave no evidence ---- */
 
 /*
- * Writes zeroes from a batch that the root confirms as durable: either to the end of the lap, or
- * only over the next header, so that later batches survive.
+ * Writes zeroes from a batch that the checkpoint header confirms as durable: either to the end of
+ * the lap, or only over the next header, so that later batches survive.
  */
-static bool zero_run(struct sim_disk *wal, const struct root *root, struct fault_rng *g)
+static bool zero_run(struct sim_disk *wal, const struct checkpoint_header *header,
+                     struct fault_rng *g)
 {
     static const uint8_t zeroes[BLOCK_SIZE];
     uint64_t size = sim_disk_size(wal), start[CONFIRMED_MAX];
     unsigned n = 0;
-    for (uint64_t lsn = root->tail_lsn; lsn < root->redo_lsn && n < CONFIRMED_MAX;) {
+    for (uint64_t lsn = header->tail_lsn; lsn < header->redo_lsn && n < CONFIRMED_MAX;) {
         const struct wal_batch *b = header_at(wal, lsn % size);
-        if (!b || b->lsn != lsn || b->incarnation > root->incarnation)
+        if (!b || b->lsn != lsn || b->incarnation > header->incarnation)
             break;
         start[n++] = lsn;
         lsn += ((uint64_t)b->desc_pages + b->payload_pages) * BLOCK_SIZE;
@@ -53,17 +54,18 @@ static bool zero_run(struct sim_disk *wal, const struct root *root, struct fault
     if (n < 2)
         return false;
     unsigned first = n - 1 - (unsigned)fault_draw_log(g, 1, n - 1);
-    uint64_t end = fault_chance(g, 3) ? start[first + 1] + BLOCK_SIZE : root->tail_lsn + size;
+    uint64_t end = fault_chance(g, 3) ? start[first + 1] + BLOCK_SIZE : header->tail_lsn + size;
     for (uint64_t lsn = start[first]; lsn < end; lsn += BLOCK_SIZE)
         sim_disk_poke(wal, lsn % size, zeroes, BLOCK_SIZE);
     return true;
 }
 
-static bool ends_before_checkpoint(const struct sim_disk *wal, const struct root *root)
+static bool ends_before_checkpoint(const struct sim_disk *wal,
+                                   const struct checkpoint_header *header)
 {
     for (uint64_t off = 0; off < sim_disk_size(wal); off += BLOCK_SIZE) {
         const struct wal_batch *b = header_at(wal, off);
-        if (b && b->seq + 1 >= root->durable_seq)
+        if (b && b->seq + 1 >= header->durable_seq)
             return false;
     }
     return true;
@@ -73,10 +75,10 @@ static bool ends_before_checkpoint(const struct sim_disk *wal, const struct root
 static bool wal_is_newer(struct machine *n, struct sim_disk *meta)
 {
     struct spot s;
-    const struct root *root = image_root(meta);
-    if (!root || atlas_wal_newest(n, 1, &s) == 0 || sim_media_spoiled(s.disk, s.off, s.len))
+    const struct checkpoint_header *header = image_header(meta);
+    if (!header || atlas_wal_newest(n, 1, &s) == 0 || sim_media_spoiled(s.disk, s.off, s.len))
         return false;
-    return header_at(s.disk, s.off)->redo_lsn > root->redo_lsn;
+    return header_at(s.disk, s.off)->redo_lsn > header->redo_lsn;
 }
 
 static bool replace(struct sim_disk *file, const struct sim_disk *by)
@@ -90,10 +92,12 @@ static bool lose(struct faults_lost *l, struct machine *n)
 {
     struct sim_disk *file = file_of(n, l->kind), *meta = sim_dir_find(n->dir, "meta");
     const struct machine *other = &n->cluster->node[(n->index + 1) % SIM_REPLICAS];
-    const struct root *root = image_root(meta);
-    if (!root || sim_media_spoiled(meta, 0, 2 * BLOCK_SIZE)) /* recovery might use the other root */
+    const struct checkpoint_header *header = image_header(meta);
+    if (!header ||
+        sim_media_spoiled(meta, 0,
+                          2 * BLOCK_SIZE)) /* recovery might use the other checkpoint header */
         return false;
-    bool confirms = root->tail_seq < root->durable_seq,
+    bool confirms = header->tail_seq < header->durable_seq,
          has_other = !other->absent && !other->formatting;
     switch (l->kind) {
     case FAULT_BLANK_WAL:
@@ -101,9 +105,9 @@ static bool lose(struct faults_lost *l, struct machine *n)
             sim_disk_wipe(file);
         return confirms;
     case FAULT_ZEROED_RUN:
-        return zero_run(file, root, &l->g);
+        return zero_run(file, header, &l->g);
     case FAULT_OLDER_WAL:
-        return confirms && ends_before_checkpoint(l->older, root) && replace(file, l->older);
+        return confirms && ends_before_checkpoint(l->older, header) && replace(file, l->older);
     case FAULT_OLDER_META:
         return wal_is_newer(n, l->older) && replace(file, l->older);
     case FAULT_FOREIGN_WAL:

@@ -109,7 +109,7 @@ static void format_disk(struct load *l, struct load_disk *d)
         if (i == 0)
             sim_disk_new(l->world, dir, "superblock", SUPERBLOCK_BYTES);
         sim_disk_new(l->world, dir, "wal", sb.wal_bytes);
-        sim_disk_new(l->world, dir, "meta", meta_bytes(&sb.meta));
+        sim_disk_new(l->world, dir, "meta", meta_file_bytes(&sb.meta));
         sim_disk_new_sparse(l->world, dir, "extents/00000", sb.extent_bytes);
         struct store_devices devices = open_shard(d, d->process, i, &sb);
         l->n_pending++;

@@ -29,7 +29,7 @@ static struct daemon *draw_member(const struct play *p)
 struct damage_walk {
     const struct play *play;
     const struct sim_shard *shard;
-    const struct root *root;
+    const struct checkpoint_header *header;
     uint64_t salt;
     bool is_in_volume;
 };
@@ -40,7 +40,7 @@ static void damage_item(void *user, const struct image_item *item)
     struct damage_walk *w = user;
     struct managed *s = w->play->sim;
     if (item->level == IMAGE_HEADS) {
-        const struct group_page *g = image_meta_page(w->shard, w->root, item->row->group_page);
+        const struct group_page *g = image_meta_page(w->shard, w->header, item->row->group_page);
         w->is_in_volume = g && g->group != checker_catalog(s)->id;
     }
     if (!w->is_in_volume || !pointer_has_page(item->pointer))
@@ -68,10 +68,10 @@ static void damage(struct play *p)
         for (unsigned i = 0; d->machine && i < cluster_n_shards(s->cluster); i++) {
             checks_damage(s->trial.checks, d->index);
             w.shard = &d->machine->shard_at[i];
-            w.root = image_root(sim_dir_find(w.shard->dir, "meta"));
+            w.header = image_header(sim_dir_find(w.shard->dir, "meta"));
             w.is_in_volume = false;
-            if (w.root)
-                image_walk(w.shard, w.root, damage_item, &w);
+            if (w.header)
+                image_walk(w.shard, w.header, damage_item, &w);
         }
     }
 }

@@ -36,7 +36,7 @@ static bool is_disk(const struct daemon *d)
 
 struct damage_search {
     const struct sim_shard *shard;
-    const struct root *root;
+    const struct checkpoint_header *header;
     uint64_t key;
     bool is_in_group, is_found;
 };
@@ -45,7 +45,7 @@ static void note_unreadable(void *user, const struct image_item *item)
 {
     struct damage_search *w = user;
     if (item->level == IMAGE_HEADS) {
-        const struct group_page *g = image_meta_page(w->shard, w->root, item->row->group_page);
+        const struct group_page *g = image_meta_page(w->shard, w->header, item->row->group_page);
         w->is_in_group = !g || g->group == w->key;
     }
     w->is_found |= w->is_in_group && pointer_has_page(item->pointer) &&
@@ -55,9 +55,9 @@ static void note_unreadable(void *user, const struct image_item *item)
 static bool has_unreadable_block(const struct machine *n, const struct group *g)
 {
     struct damage_search w = {machine_shard_of(n, g->id), .key = peek_key(n, g->id)};
-    w.root = image_root(sim_dir_find(w.shard->dir, "meta"));
-    if (w.root)
-        image_walk(w.shard, w.root, note_unreadable, &w);
+    w.header = image_header(sim_dir_find(w.shard->dir, "meta"));
+    if (w.header)
+        image_walk(w.shard, w.header, note_unreadable, &w);
     return w.is_found;
 }
 

@@ -345,12 +345,12 @@ void side_groups_start(struct trial *r)
     }
 }
 
-/* The audit of the root then shows that no row and no block is left. */
+/* The audit of the checkpoint header then shows that no row and no block is left. */
 static bool has_no_page(const struct machine *n)
 {
-    const struct root *root = image_root(sim_dir_find(n->dir, "meta"));
-    for (uint32_t page = 0; root && page < n->cluster->geometry.group_pages; page++) {
-        const struct group_page *g = image_meta_page(main_shard(n), root, page);
+    const struct checkpoint_header *header = image_header(sim_dir_find(n->dir, "meta"));
+    for (uint32_t page = 0; header && page < n->cluster->geometry.group_pages; page++) {
+        const struct group_page *g = image_meta_page(main_shard(n), header, page);
         if (g && g->group == SIDE_GROUP)
             return false;
     }
@@ -366,12 +366,13 @@ static const struct machine *find_remains(const struct side_groups *all)
         if (!n->ready)
             continue;
         store_get_stats(n->replica->store, &stats);
-        /* A fault may have lost the newest root. The older root still has the group. */
-        const struct root *root = image_root(sim_dir_find(n->dir, "meta"));
-        bool lost_root =
-            checks_is_damaged(all->run->checks, i) && root && root->checkpoint < stats.checkpoint;
+        /* A fault may have lost the newest checkpoint header. The older checkpoint header still has
+         * the group. */
+        const struct checkpoint_header *header = image_header(sim_dir_find(n->dir, "meta"));
+        bool lost_header = checks_is_damaged(all->run->checks, i) && header &&
+                           header->checkpoint < stats.checkpoint;
         if (!has_finished(&all->client[i]) || stats.dropped_groups > 0 ||
-            (!lost_root && !has_no_page(n)))
+            (!lost_header && !has_no_page(n)))
             return n;
     }
     return NULL;

@@ -130,8 +130,8 @@ TEST(test_can_create)
     t_free(&t);
 }
 
-/* Write-back frees memory before its root is durable, and new entries take that memory. After a
- * crash, replay must hold both generations, which exceeds the limit. */
+/* Write-back frees memory before its checkpoint header is durable, and new entries take that
+ * memory. After a crash, replay must hold both generations, which exceeds the limit. */
 TEST(test_more_is_replayed_than_fits)
 {
     struct store_test t;
@@ -145,7 +145,8 @@ TEST(test_more_is_replayed_than_fits)
     t_settle(&t);
     struct sim_disk_timing *meta = sim_disk_timing(t.meta), fast = *meta;
     meta->durable_ns =
-        (struct sim_range){3600 * NS_PER_S, 3600 * NS_PER_S}; /* No root becomes durable. */
+        /* No checkpoint header becomes durable. */
+        (struct sim_range){3600 * NS_PER_S, 3600 * NS_PER_S};
     uint64_t bytes = 0;
     for (uint64_t block = 0; store_has_room(t.store); block += 16, bytes += 15 * BLOCK_SIZE) {
         t_append_anyway(&t, g, ENTRY_WRITE, block, 15);

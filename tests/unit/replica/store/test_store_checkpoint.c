@@ -91,7 +91,7 @@ static void set_landing(struct store_test *t,
 
 TEST(test_torn_at_every_sector)
 {
-    for (unsigned stage = STAGE_FLUSH; stage <= STAGE_ROOT; stage++) {
+    for (unsigned stage = STAGE_FLUSH; stage <= STAGE_HEADER; stage++) {
         for (unsigned i = 0; i < 16; i++) {
             struct tear tear = {.sector = i / 2, .only = i & 1};
             struct store_test t;
@@ -220,7 +220,7 @@ static bool nothing_landed(void *user, struct sim_disk *d, uint64_t nth, uint64_
 }
 
 /* The WAL wraps around, and the crash loses every write that is not durable. If the store relied on
- * a root too early, the older root would find its WAL overwritten. */
+ * a checkpoint header too early, the older checkpoint header would find its WAL overwritten. */
 TEST(test_only_what_is_durable_counts)
 {
     for (uint64_t seed = 9800; seed < 9816; seed++) {
@@ -243,9 +243,9 @@ static bool full(struct store_test *t)
     return !store_has_room(t->store);
 }
 
-/* One root moves the tail far. The ring then fills up while no further root is written, which
- * overwrites the WAL that the older root needs. */
-TEST(test_root_is_durable_before_the_wal_is_overwritten)
+/* One checkpoint header moves the tail far. The ring then fills up while no further checkpoint
+ * header is written, which overwrites the WAL that the older checkpoint header needs. */
+TEST(test_header_is_durable_before_the_wal_is_overwritten)
 {
     struct store_test t;
     begin(&t, 9820);
@@ -253,11 +253,11 @@ TEST(test_root_is_durable_before_the_wal_is_overwritten)
         ;
     t_commit_all(&t);
     t_checkpoint(&t);
-    uint64_t tail = t.store->meta.root->tail_lsn;
+    uint64_t tail = t.store->meta.header->tail_lsn;
     t_set_meta_write_ns(&t, 1000 * NS_PER_S);
     while (!full(&t))
         ;
-    assert_true(t.store->meta.root->tail_lsn == tail && tail > t.wal_bytes / 4);
+    assert_true(t.store->meta.header->tail_lsn == tail && tail > t.wal_bytes / 4);
     assert_true(wal_head_lsn(t.store->wal) > t.wal_bytes);
     sim_disk_set_landing(t.meta, nothing_landed, NULL);
     t_crash(&t, SIM_POWER);
@@ -296,7 +296,7 @@ TEST(test_slow_reads_delay_write_back)
     t_free(&t);
 }
 
-/* Trimmed blocks become free only when the root is durable. */
+/* Trimmed blocks become free only when the checkpoint header is durable. */
 TEST(test_pending_free)
 {
     struct store_test t;
@@ -308,7 +308,7 @@ TEST(test_pending_free)
     store_get_stats(t.store, &before);
     t_append(&t, 0, ENTRY_TRIM, 0, CHUNK_BLOCKS);
     t_commit_all(&t);
-    to_stage(&t, STAGE_ROOT);
+    to_stage(&t, STAGE_HEADER);
     store_get_stats(t.store, &during);
     assert_int_equal(during.pending_bytes, (64 + 2) * BLOCK_SIZE);
     /* The trim needs a new page of heads, and no leaf. */
@@ -325,7 +325,7 @@ TEST(test_pending_free)
 
 TEST(test_creation_during_a_checkpoint)
 {
-    for (unsigned stage = STAGE_FLUSH; stage <= STAGE_ROOT; stage++) {
+    for (unsigned stage = STAGE_FLUSH; stage <= STAGE_HEADER; stage++) {
         struct store_test t;
         begin(&t, 9500 + stage);
         t_append(&t, 0, ENTRY_WRITE, 0, 10);
@@ -339,7 +339,7 @@ TEST(test_creation_during_a_checkpoint)
         t_append(&t, 2, ENTRY_WRITE, 7, 7);
         t_settle(&t);
         t_commit(&t, 2, 1);
-        if (t.store->checkpoint.state != CHECKPOINT_IDLE && stage != STAGE_ROOT)
+        if (t.store->checkpoint.state != CHECKPOINT_IDLE && stage != STAGE_HEADER)
             to_stage(&t, stage);
         else
             t_run(&t, NS_PER_S);

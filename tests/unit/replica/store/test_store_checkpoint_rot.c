@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Recovery from a checkpoint with lost values, and with rot in the roots and the newest batches. */
+/* Recovery from a checkpoint with lost values, and with rot in the checkpoint headers and the
+ * newest batches. */
 #include "tests/lib/store/checkpoint_steps.h"
 
 /* ---- lost values ---- */
@@ -29,7 +30,7 @@ TEST(test_lost_uncommitted_slot)
     t_commit(&t, 0, 2);
     /* The log still has the slot after the WAL has been overwritten. */
     advance_wal(&t, 40);
-    assert_true(place.desc_lsn < t.store->meta.root->tail_lsn);
+    assert_true(place.desc_lsn < t.store->meta.header->tail_lsn);
     t_crash(&t, SIM_POWER);
     t_start_ok(&t);
     assert_int_equal(t.group[0].n_lost, 1);
@@ -87,8 +88,8 @@ TEST(test_lost_committed_slot)
     t_free(&t);
 }
 
-/* A value that was copied forward is in the WAL twice until the next root, so the loss of the copy
- * does no harm. */
+/* A value that was copied forward is in the WAL twice until the next checkpoint header, so the loss
+ * of the copy does no harm. */
 TEST(test_lost_copy)
 {
     struct store_test t;
@@ -103,7 +104,7 @@ TEST(test_lost_copy)
     advance_wal(&t, 2); /* These batches confirm that the copy was durable. */
     struct wal_place copy = t_slot(&t, 0, 1)->place;
     assert_true(copy.desc_lsn > original.desc_lsn &&
-                t.store->meta.root->tail_lsn <= original.desc_lsn);
+                t.store->meta.header->tail_lsn <= original.desc_lsn);
     t_crash(&t, SIM_KILL);
     t_set_meta_write_ns(&t, NS_PER_MS);
     flip_payload(&t, &copy);
@@ -116,7 +117,7 @@ TEST(test_lost_copy)
 
 /* The copy rots after the redo position has passed the original. Recovery uses the original, which
  * holds back the WAL's tail until there is a new copy. */
-TEST(test_lost_copy_behind_a_root)
+TEST(test_lost_copy_behind_a_header)
 {
     struct store_test t;
     begin_with_wal(&t, 9170, 64u << 20); /* A large WAL keeps more for peers. */
@@ -124,11 +125,11 @@ TEST(test_lost_copy_behind_a_root)
     t_append(&t, 0, ENTRY_WRITE, 4, 256); /* It stays uncommitted. */
     t_settle(&t);
     struct wal_place original = t_slot(&t, 0, 1)->place;
-    while (t.store->meta.root->redo_lsn <= original.desc_lsn)
+    while (t.store->meta.header->redo_lsn <= original.desc_lsn)
         advance_wal(&t, 1);
     struct wal_place copy = t_slot(&t, 0, 1)->place;
     assert_true(copy.desc_lsn > original.desc_lsn &&
-                t.store->meta.root->tail_lsn <= original.desc_lsn);
+                t.store->meta.header->tail_lsn <= original.desc_lsn);
     /* Leave too little room for a checkpoint to copy the entry. */
     t_set_meta_write_ns(&t, 1000 * NS_PER_S);
     store_checkpoint(t.store);
@@ -144,14 +145,14 @@ TEST(test_lost_copy_behind_a_root)
     t_set_meta_write_ns(&t, NS_PER_MS);
     flip_payload(&t, &copy);
     t_start_ok(&t);
-    uint64_t redo = t.store->meta.root->redo_lsn, done = t_stats(&t).checkpoints_done;
+    uint64_t redo = t.store->meta.header->redo_lsn, done = t_stats(&t).checkpoints_done;
     assert_true(original.desc_lsn < redo);
     for (unsigned i = 0; i < 10; i++) {
         t_checkpoint(&t);
         assert_int_equal(t.fatal, 0);
         assert_int_equal(t_slot(&t, 0, 1)->place.desc_lsn, original.desc_lsn);
-        assert_true(t.store->meta.root->tail_lsn <= original.desc_lsn &&
-                    t.store->meta.root->redo_lsn >= redo);
+        assert_true(t.store->meta.header->tail_lsn <= original.desc_lsn &&
+                    t.store->meta.header->redo_lsn >= redo);
     }
     assert_true(t_stats(&t).checkpoints_done >= done + 10);
     t_crash(&t, SIM_POWER);
@@ -186,7 +187,7 @@ TEST(test_lost_old_value)
 
 static void crash_and_rot_newest(struct store_test *t, unsigned batches)
 {
-    uint64_t lsn = wal_cut_position(t->store->wal).prev_lsn, tail = t->store->meta.root->tail_lsn;
+    uint64_t lsn = wal_cut_position(t->store->wal).prev_lsn, tail = t->store->meta.header->tail_lsn;
     t_crash(t, SIM_KILL);
     while (batches-- > 0 && lsn > tail) {
         struct wal_batch b;
@@ -337,7 +338,7 @@ TEST(test_a_batch_across_the_old_position)
                 t_settle(&t);
             }
             t_checkpoint(&t);
-            uint64_t redo = t.store->meta.root->redo_lsn;
+            uint64_t redo = t.store->meta.header->redo_lsn;
             crash_and_rot_newest(&t, rotten);
             t.may_lose = true;
             t_start_ok(&t);
@@ -404,9 +405,9 @@ TEST(test_a_commit_that_was_discarded)
     t_free(&t);
 }
 
-/* After the newest root has rotted, the store either refuses to open or recovers everything from
- * the older root. */
-TEST(test_rot_of_newest_root)
+/* After the newest checkpoint header has rotted, the store either refuses to open or recovers
+ * everything from the older checkpoint header. */
+TEST(test_rot_of_newest_header)
 {
     unsigned started = 0, refused = 0;
     for (uint64_t seed = 9400; seed < 9464; seed++) {
@@ -419,7 +420,7 @@ TEST(test_rot_of_newest_root)
             t_checkpoint(&t);
         t_append(&t, 0, ENTRY_WRITE, 0, (uint32_t)(1 + sim_rand(t.world) % 64));
         t_settle(&t);
-        uint64_t place = t.store->meta.root->checkpoint & 1;
+        uint64_t place = t.store->meta.header->checkpoint & 1;
         t_crash(&t, SIM_POWER);
         sim_disk_flip(t.meta, place * BLOCK_SIZE + 300, 2);
         int err = t_start(&t);

@@ -206,7 +206,7 @@ static void check_rotten_page(bool heads, unsigned how)
     t_stop(&t);
     t_audit(&t, &a);
     assert_int_equal(a.bad_blocks, 0);
-    assert_int_equal(a.root.replaced_pages, 1);
+    assert_int_equal(a.header.replaced_pages, 1);
     /* The blocks and leaves under the rotten page have leaked. */
     assert_int_equal(a.used - a.reachable, heads ? 5 + 60 + 3 : 5);
     t_free(&t);
@@ -295,17 +295,18 @@ TEST(test_wrong_leaf)
 enum { INDEX_PAGE, GROUP_PAGE, BITMAP_PAGE, REGIONS_PAGE, PAGE_KINDS };
 
 /* Returns the current offset of the first page of this kind. */
-static uint64_t find_meta(struct store_test *t, const struct root *root, unsigned kind)
+static uint64_t find_meta(struct store_test *t, const struct checkpoint_header *header,
+                          unsigned kind)
 {
     const struct meta_geometry *g = &t->geometry;
     if (kind == INDEX_PAGE)
-        return meta_index_offset(0, bit_get(root->index.place, 0));
+        return meta_index_offset(0, bit_get(header->index.place, 0));
     return t_find_meta_page(t, kind == GROUP_PAGE    ? 0
                                : kind == BITMAP_PAGE ? meta_bitmap_page0(g)
                                                      : meta_regions_page0(g));
 }
 
-/* Writes both roots. */
+/* Writes both checkpoint headers. */
 static void two_checkpoints(struct store_test *t)
 {
     for (unsigned i = 0; i < 2; i++) {
@@ -326,13 +327,13 @@ TEST(test_older_meta_page_is_refused)
     write_and_checkpoint(&t, 0);
     t_audit(&t, &a);
     for (unsigned kind = 0; kind < PAGE_KINDS; kind++)
-        sim_disk_peek(t.meta, find_meta(&t, &a.root, kind), was[kind], BLOCK_SIZE);
+        sim_disk_peek(t.meta, find_meta(&t, &a.header, kind), was[kind], BLOCK_SIZE);
     for (unsigned i = 1; i <= 6; i++)
         write_and_checkpoint(&t, i * REGION_BLOCKS);
     t_audit(&t, &a);
     t_crash(&t, SIM_POWER);
     for (unsigned kind = 0; kind < PAGE_KINDS; kind++) {
-        uint64_t off = find_meta(&t, &a.root, kind);
+        uint64_t off = find_meta(&t, &a.header, kind);
         sim_disk_peek(t.meta, off, is, BLOCK_SIZE);
         sim_disk_poke(t.meta, off, was[kind], BLOCK_SIZE);
         assert_int_equal(t_start(&t), -EBADMSG);
@@ -350,21 +351,21 @@ TEST(test_rotten_meta_is_refused)
     struct t_audit a;
     t_audit(&t, &a);
     for (unsigned i = 0; i < PAGE_KINDS; i++) {
-        uint64_t off = find_meta(&t, &a.root, i) + 2000;
+        uint64_t off = find_meta(&t, &a.header, i) + 2000;
         sim_disk_flip(t.meta, off, 1);
         assert_int_equal(t_start(&t), -EBADMSG);
         assert_non_null(strstr(t.why, "damaged"));
         t_crash(&t, SIM_KILL);
         sim_disk_flip(t.meta, off, 1);
     }
-    uint8_t roots[2 * BLOCK_SIZE];
-    sim_disk_peek(t.meta, 0, roots, sizeof roots);
+    uint8_t headers[2 * BLOCK_SIZE];
+    sim_disk_peek(t.meta, 0, headers, sizeof headers);
     sim_disk_flip(t.meta, 1000, 1);
     sim_disk_flip(t.meta, BLOCK_SIZE + 1000, 1);
     assert_int_equal(t_start(&t), -EBADMSG);
     assert_non_null(strstr(t.why, "both checkpoint roots"));
     t_crash(&t, SIM_KILL);
-    sim_disk_poke(t.meta, 0, roots, sizeof roots);
+    sim_disk_poke(t.meta, 0, headers, sizeof headers);
     t_start_ok(&t);
     t_end(&t);
 }
@@ -378,7 +379,7 @@ TEST(test_unreadable_meta)
         with_data(&t, 35);
         t_audit(&t, &a);
         bool current = i % 2;
-        uint64_t off = find_meta(&t, &a.root, i / 2), first = meta_index_offset(0, false);
+        uint64_t off = find_meta(&t, &a.header, i / 2), first = meta_index_offset(0, false);
         sim_disk_spoil(t.meta, current ? off : first + ((off - first) ^ BLOCK_SIZE), BLOCK_SIZE);
         if (current) {
             assert_int_equal(t_start(&t), -EBADMSG);
@@ -392,8 +393,9 @@ TEST(test_unreadable_meta)
     }
 }
 
-/* One root may be unreadable, even the newest, because the WAL reaches back to the other. */
-TEST(test_unreadable_root)
+/* One checkpoint header may be unreadable, even the newest, because the WAL reaches back to the
+ * other. */
+TEST(test_unreadable_header)
 {
     for (unsigned place = 0; place < 2; place++) {
         struct store_test t;
@@ -429,7 +431,7 @@ static void check_retired(struct store_test *t, uint64_t least, uint64_t most)
     t_stop(t);
     assert_int_equal(t->fatal, 0);
     t_audit(t, &a);
-    assert_in_range(a.root.retired_blocks, least, most);
+    assert_in_range(a.header.retired_blocks, least, most);
     assert_int_equal(a.bad_blocks, 0);
     t_free(t);
 }
@@ -554,7 +556,7 @@ TEST(test_only_copy_gives_up_a_page_at_last)
     write_and_checkpoint(&t, 101);
     t_stop(&t);
     t_audit(&t, &a);
-    assert_int_equal(a.root.replaced_pages, 1);
+    assert_int_equal(a.header.replaced_pages, 1);
     t_free(&t);
 }
 

@@ -110,7 +110,7 @@ static void during_write_back(struct store_test *t)
     run_checkpoint_to(t, CHECKPOINT_WRITE_BACK);
 }
 
-static void before_the_root(struct store_test *t)
+static void before_the_header(struct store_test *t)
 {
     run_checkpoint_to(t, CHECKPOINT_META);
 }
@@ -245,7 +245,7 @@ TEST(test_drop_during_a_checkpoint)
 {
     crash_everywhere(after_the_freeze);
     crash_everywhere(during_write_back);
-    crash_everywhere(before_the_root);
+    crash_everywhere(before_the_header);
 }
 
 TEST(test_drop_during_a_resync)
@@ -294,7 +294,7 @@ TEST(test_drop_with_a_rotten_leaf)
     wait_until_freed(&t);
     t_audit(&t, &a);
     assert_true(a.groups == 1 && a.dropped_groups == 0 && a.regions == 1 && t.bad_reported == 0);
-    assert_true(a.root.replaced_pages == 1 && a.used - a.reachable == 6);
+    assert_true(a.header.replaced_pages == 1 && a.used - a.reachable == 6);
     t_free(&t);
 }
 

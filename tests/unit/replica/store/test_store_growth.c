@@ -142,7 +142,8 @@ static bool is_volatile(const struct sim_disk *d)
     return false;
 }
 
-/* Runs until the store has submitted a new root, or a superblock that counts another extent. */
+/* Runs until the store has submitted a new checkpoint header, or a superblock that counts another
+ * extent. */
 static void run_to_write(struct store_test *t, bool superblock)
 {
     uint64_t writes = sim_disk_count(t->superblock, SIM_WRITE);
@@ -152,7 +153,7 @@ static void run_to_write(struct store_test *t, bool superblock)
         store_checkpoint(t->store);
     sim_wake(t->sim);
     while (superblock ? sim_disk_count(t->superblock, SIM_WRITE) == writes
-                      : t->store->meta.state != META_ROOT)
+                      : t->store->meta.state != META_HEADER)
         assert_true(sim_step(t->world));
 }
 
@@ -160,7 +161,7 @@ static void run_to_write(struct store_test *t, bool superblock)
  * must make them durable before it relies on them, because the power may fail. */
 TEST(test_recovered_state_is_made_durable)
 {
-    unsigned roots = 0, superblocks = 0;
+    unsigned headers = 0, superblocks = 0;
     for (unsigned i = 0; i < 24; i++) {
         struct store_test t;
         bool all = true;
@@ -175,7 +176,7 @@ TEST(test_recovered_state_is_made_durable)
         run_to_write(&t, i % 2);
         t_run(&t, i * NS_PER_MS / 4);
         t_crash(&t, SIM_KILL);
-        roots += is_volatile(t.meta);
+        headers += is_volatile(t.meta);
         superblocks += is_volatile(t.superblock);
         t_start_ok(&t);
         t_append(&t, 0, ENTRY_WRITE, 5, 3);
@@ -185,7 +186,7 @@ TEST(test_recovered_state_is_made_durable)
         t_start_ok(&t);
         t_end(&t);
     }
-    assert_true(roots > 0 && superblocks > 0);
+    assert_true(headers > 0 && superblocks > 0);
 }
 
 /* If the host's file system is full, the store is full, and says why. It can be overwritten and

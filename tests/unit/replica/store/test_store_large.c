@@ -180,7 +180,7 @@ TEST(test_slab_that_cannot_be_written)
     t_stop(&t);
     struct t_audit a;
     t_audit(&t, &a);
-    assert_in_range(a.root.retired_blocks, 64, 48 + 64);
+    assert_in_range(a.header.retired_blocks, 64, 48 + 64);
     assert_int_equal(t.fatal, 0);
     t_free(&t);
 }
@@ -234,7 +234,7 @@ TEST(test_cut_slabs_come_back)
         if (variant > 0)
             t_settle(&t);
         if (variant > 1)
-            t_checkpoint(&t); /* The entries stay uncommitted across a root. */
+            t_checkpoint(&t); /* The entries stay uncommitted across a checkpoint header. */
         t_cut(&t, 0, 2);
         t_settle(&t);
         t_checkpoint(&t);
@@ -260,7 +260,8 @@ static bool is_one_of(uint32_t slab, const struct large_value *ref)
 }
 
 /* An entry is cut while its slabs are being written. They must not be reused before that write has
- * ended, and become free with the next root. After a crash, the late write must do no harm. */
+ * ended, and become free with the next checkpoint header. After a crash, the late write must do no
+ * harm. */
 TEST(test_cut_while_it_is_written)
 {
     for (unsigned variant = 0; variant < 4; variant++) {
@@ -296,7 +297,8 @@ TEST(test_cut_while_it_is_written)
         } else {
             assert_true(sim_run_until(t.world, is_over, &t, 10 * NS_PER_S));
             assert_true(allocator_is_loose(&t.store->allocator,
-                                           old.slab[0] * SLAB_BLOCKS)); /* It needs another root. */
+                                           /* It needs another checkpoint header. */
+                                           old.slab[0] * SLAB_BLOCKS));
         }
         t_commit_all(&t);
         t_check_image(&t, 0);
@@ -310,7 +312,7 @@ TEST(test_cut_while_it_is_written)
 
 /* Newer blocks overwrite the slabs in place, but their checkpoint does not finish. Recovery must
  * not take that for rot or for a torn write. */
-TEST(test_written_over_in_place_before_the_root)
+TEST(test_written_over_in_place_before_the_header)
 {
     struct store_test t;
     large_begin(&t, 22);
@@ -322,7 +324,7 @@ TEST(test_written_over_in_place_before_the_root)
     t_commit_all(&t);
     t_set_meta_write_ns(&t, 100 * NS_PER_S);
     store_checkpoint(t.store);
-    t_run(&t, 2 * NS_PER_S); /* The data is written, but the root is not. */
+    t_run(&t, 2 * NS_PER_S); /* The data is written, but the checkpoint header is not. */
     assert_true(t_stats(&t).write_back_bytes >= 5 * BLOCK_SIZE &&
                 t_stats(&t).checkpoints_done == 1);
     t_crash(&t, SIM_KILL);
@@ -425,8 +427,8 @@ static void begin_32_mib(struct store_test *t, uint64_t seed)
     t_checkpoint(t);
 }
 
-/* The blocks that large writes replace become free with the next root. Until then the credits say
- * that space is coming, and they stop saying so only when the disk is really full. */
+/* The blocks that large writes replace become free with the next checkpoint header. Until then the
+ * credits say that space is coming, and they stop saying so only when the disk is really full. */
 TEST(test_full_only_when_it_is)
 {
     struct store_test t;

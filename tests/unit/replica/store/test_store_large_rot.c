@@ -73,11 +73,11 @@ static void flip_wal(struct store_test *t, uint64_t lsn)
     sim_disk_flip(t->wal, lsn % t->wal_bytes + 100, 2);
 }
 
-static void flip_newest_root(struct store_test *t)
+static void flip_newest_header(struct store_test *t)
 {
-    struct root root[2];
-    sim_disk_peek(t->meta, 0, root, sizeof root);
-    sim_disk_flip(t->meta, (root[1].checkpoint > root[0].checkpoint) * BLOCK_SIZE + 100, 2);
+    struct checkpoint_header header[2];
+    sim_disk_peek(t->meta, 0, header, sizeof header);
+    sim_disk_flip(t->meta, (header[1].checkpoint > header[0].checkpoint) * BLOCK_SIZE + 100, 2);
 }
 
 static bool lands_not(void *user, struct sim_disk *d, uint64_t nth, uint64_t off)
@@ -98,7 +98,7 @@ TEST(test_written_over_in_place_and_the_newest_batch_rots)
     t_commit_all(&t);
     t_set_meta_write_ns(&t, 100 * NS_PER_S);
     store_checkpoint(t.store);
-    t_run(&t, 2 * NS_PER_S); /* The data is written, but the root is not. */
+    t_run(&t, 2 * NS_PER_S); /* The data is written, but the checkpoint header is not. */
     assert_true(t_stats(&t).write_back_bytes >= 3 * BLOCK_SIZE &&
                 t_stats(&t).checkpoints_done == 1);
     uint64_t newest = t.store->wal->head.prev_lsn;
@@ -116,7 +116,7 @@ TEST(test_written_over_in_place_and_the_newest_batch_rots)
 /* The slabs of an entry that was cut are reused. The batches that were closed while its batch was
  * in flight do not confirm it. Something else must, or recovery would take the batch for torn and
  * cut acknowledged entries after it. Two pages must confirm it, because one may rot. */
-static void slabs_used_again(bool root_rots)
+static void slabs_used_again(bool header_rots)
 {
     struct store_test t;
     large_begin(&t, 27);
@@ -142,11 +142,12 @@ static void slabs_used_again(bool root_rots)
         t_append(&t, 0, ENTRY_WRITE, 256, 64);
     assert_true(allocator_is_loose(&t.store->allocator, slab * SLAB_BLOCKS));
     t_run(&t, 100 * NS_PER_MS);
-    sim_disk_set_landing(t.wal, lands_not, NULL); /* No batch mentions the newest root. */
+    /* No batch mentions the newest checkpoint header. */
+    sim_disk_set_landing(t.wal, lands_not, NULL);
     t_crash(&t, SIM_POWER);
     sim_disk_set_landing(t.wal, NULL, NULL);
-    if (root_rots)
-        flip_newest_root(&t);
+    if (header_rots)
+        flip_newest_header(&t);
     sim_disk_timing(t.wal)->durable_ns = (struct sim_range){NS_PER_MS, NS_PER_MS};
     t_start_ok(&t);
     assert_true(t.group[0].last >= 2);
@@ -158,14 +159,14 @@ TEST(test_slabs_used_again)
     slabs_used_again(false);
 }
 
-TEST(test_slabs_used_again_and_the_root_rots)
+TEST(test_slabs_used_again_and_the_header_rots)
 {
     slabs_used_again(true);
 }
 
-/* The root confirms batches that a recovery has cut. New batches get the same numbers, but their
- * slabs must still be checked. */
-TEST(test_numbers_that_the_root_confirms_are_reused)
+/* The checkpoint header confirms batches that a recovery has cut. New batches get the same numbers,
+ * but their slabs must still be checked. */
+TEST(test_numbers_that_the_header_confirms_are_reused)
 {
     struct store_test t;
     uint64_t lsn[3];
@@ -325,7 +326,7 @@ TEST(test_refill_of_a_failed_slab_rots)
         if (committed)
             t_commit_all(&t);
         t_set_meta_write_ns(&t, 100 * NS_PER_S);
-        store_checkpoint(t.store); /* It logs the commit, and writes no root. */
+        store_checkpoint(t.store); /* It logs the commit, and writes no checkpoint header. */
         t_run(&t, NS_PER_S);
         t_crash(&t, SIM_KILL);
         flip_wal(&t, value);
@@ -406,9 +407,9 @@ TEST(test_page_that_confirms_a_failed_slab_rots)
     t_free(&t);
 }
 
-/* The same happens during a checkpoint that began earlier. Its root must not retire the slab before
- * the value is durable in the WAL. */
-TEST(test_failed_slab_is_whole_and_a_root_comes_first)
+/* The same happens during a checkpoint that began earlier. Its checkpoint header must not retire
+ * the slab before the value is durable in the WAL. */
+TEST(test_failed_slab_is_whole_and_a_header_comes_first)
 {
     struct store_test t;
     large_begin(&t, 60);

@@ -120,12 +120,12 @@ TEST(test_foreign_meta)
     for (unsigned shard = 0; shard < 2; shard++) {
         struct store_test t;
         begin(&t, 5);
-        struct root root = *t.store->meta.root;
+        struct checkpoint_header header = *t.store->meta.header;
         t_crash(&t, SIM_POWER);
-        root.identity.b[0] ^= !shard;
-        root.shard = shard;
-        root_seal(&root);
-        sim_disk_poke(t.meta, (root.checkpoint & 1) * BLOCK_SIZE, &root, sizeof root);
+        header.identity.b[0] ^= !shard;
+        header.shard = shard;
+        meta_seal_header(&header);
+        sim_disk_poke(t.meta, (header.checkpoint & 1) * BLOCK_SIZE, &header, sizeof header);
         assert_lost(&t, shard ? "another shard" : "another replica");
     }
 }
@@ -166,8 +166,8 @@ TEST(test_shards_have_different_salts)
     assert_memory_not_equal(first.salt, second.salt, sizeof first.salt);
 }
 
-/* The root knows nothing of these batches, but a ring that has been written once has no long run of
- * zeroes. */
+/* The checkpoint header knows nothing of these batches, but a ring that has been written once has
+ * no long run of zeroes. */
 TEST(test_zeroes_after_the_checkpoint_in_a_used_ring)
 {
     struct store_test t;

@@ -262,7 +262,7 @@ TEST(a_shared_block_is_repaired_once_even_if_its_place_fails)
         save();
         t_check_views(&t, 0, 0);
         assert_int_equal(audit().reachable, before);
-        assert_int_equal(audit().root.retired_blocks, fails);
+        assert_int_equal(audit().header.retired_blocks, fails);
         t_free(&t);
     }
 }
@@ -292,7 +292,7 @@ TEST(rotten_pages_never_give_wrong_data)
         t_check_views(&t, 0, 0);
         t_stop(&t);
         struct t_audit a = audit();
-        assert_true(a.bad_blocks == 0 && a.root.replaced_pages == 1);
+        assert_true(a.bad_blocks == 0 && a.header.replaced_pages == 1);
         assert_int_equal(a.versions, 4);
         assert_int_equal(a.mapped, CHUNK_BLOCKS + 3 * 10 + 30); /* Each block is stored once. */
         t_free(&t);

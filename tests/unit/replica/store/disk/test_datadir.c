@@ -144,7 +144,7 @@ TEST(format_makes_what_open_takes)
     assert_int_equal(d.shard[0].wal->size_bytes, 65 * MIB);
     assert_int_equal(d.shard[0].n_extents, 1);
     assert_int_equal(d.shard[0].extents[0]->size_bytes, 66 * MIB);
-    assert_int_equal(d.shard[0].meta->size_bytes, meta_bytes(&sb->meta));
+    assert_int_equal(d.shard[0].meta->size_bytes, meta_file_bytes(&sb->meta));
     assert_true(stat(file("wal"), &st) == 0 && (uint64_t)st.st_blocks * 512 >= 65 * MIB);
     assert_true(stat(file("extents/00000"), &st) == 0 && (uint64_t)st.st_blocks * 512 < MIB);
 
@@ -212,7 +212,7 @@ static void check_geometry(uint64_t shard_bytes, uint64_t extent_bytes)
     assert_in_range(sb.meta.bitmap_pages * zone_bytes, usable, usable + zone_bytes - 1);
     assert_true((rows + ROWS_PER_PAGE) * REGION_BLOCKS * BLOCK_SIZE > 4 * usable && rows >= 32768);
     assert_int_equal(sb.meta.group_pages, GROUPS_MAX);
-    assert_true(meta_bytes(&sb.meta) <= 73 * MIB + shard_bytes / 10000);
+    assert_true(meta_file_bytes(&sb.meta) <= 73 * MIB + shard_bytes / 10000);
     if (extent_bytes == 0) {
         assert_true(extents <= 1024);
         assert_true(shard_bytes - usable < 64 * MIB || shard_bytes - usable <= shard_bytes / 16);
@@ -240,8 +240,9 @@ TEST(the_geometry_fits_every_capacity, WITH(NULL, NULL))
 
 /* ---- a format that ends early ---- */
 
-/* A format creates 4 devices, and writes the root and the 4 copies of the superblock. */
-enum { CREATES = 4, ROOT, FIRST_COPY, STEPS = FIRST_COPY + 3 };
+/* A format creates 4 devices, and writes the checkpoint header and the 4 copies of the
+ * superblock. */
+enum { CREATES = 4, HEADER, FIRST_COPY, STEPS = FIRST_COPY + 3 };
 
 static struct {
     struct io_vtable io;
@@ -307,8 +308,9 @@ TEST(a_format_cut_short_is_made_anew)
     static const struct {
         unsigned step;
         bool begun;
-    } cuts[] = {{1, true},    {2, false},          {4, false},         {4, true},     {ROOT, false},
-                {ROOT, true}, {FIRST_COPY, false}, {FIRST_COPY, true}, {STEPS, false}};
+    } cuts[] = {{1, true},           {2, false},         {4, false},
+                {4, true},           {HEADER, false},    {HEADER, true},
+                {FIRST_COPY, false}, {FIRST_COPY, true}, {STEPS, false}};
     for (unsigned i = 0; i < ARRAY_LEN(cuts); i++) {
         char name[32], command[300];
         snprintf(name, sizeof name, "cut-%u", i);

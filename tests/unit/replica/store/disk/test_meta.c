@@ -125,7 +125,7 @@ static uint64_t writes_of_commit(void)
 
 static void crash_later(void *user, struct sim_disk *d, const struct sim_io_info *io)
 {
-    /* The flush and the root are few among the operations, but matter most. */
+    /* The flush and the checkpoint header are few among the operations, but matter most. */
     bool late = io->kind == SIM_FLUSH || io->flags & IO_DURABLE;
     if (rig_random(&rig, late ? 6 : 300) == 0)
         sim_reactor_crash(rig.sim, rig_random(&rig, 2) ? SIM_POWER : SIM_KILL);
@@ -138,7 +138,7 @@ TEST(a_commit_is_atomic)
         begin(seed, seed % 2 ? 16 : 2000);
         for (uint32_t version = 1; version <= 40; version++) {
             struct versions before = current;
-            uint64_t checkpoint = meta.root->checkpoint;
+            uint64_t checkpoint = meta.header->checkpoint;
             for (uint64_t n = rig_random(&rig, 50); n > 0; n--)
                 change((uint32_t)rig_random(&rig, meta_pages(&meta.geometry)),
                        rig_random(&rig, 3) ? version : 0);
@@ -148,20 +148,20 @@ TEST(a_commit_is_atomic)
             if (committed && rig_random(&rig, 4))
                 continue;
             assert_int_equal(reload(), 0);
-            assert_in_range(meta.root->checkpoint, checkpoint + committed, checkpoint + 1);
-            kept_old += meta.root->checkpoint == checkpoint;
-            got_new += !committed && meta.root->checkpoint > checkpoint;
-            if (meta.root->checkpoint == checkpoint)
+            assert_in_range(meta.header->checkpoint, checkpoint + committed, checkpoint + 1);
+            kept_old += meta.header->checkpoint == checkpoint;
+            got_new += !committed && meta.header->checkpoint > checkpoint;
+            if (meta.header->checkpoint == checkpoint)
                 current = before;
             assert_memory_equal(&loaded, &current, sizeof loaded);
-            assert_loads(&current); /* Loading has made the root durable. */
+            assert_loads(&current); /* Loading has made the checkpoint header durable. */
         }
         rig_free(&rig);
     }
     assert_true(kept_old > 10 && got_new > 10);
 }
 
-TEST(a_failed_write_or_flush_keeps_the_old_root)
+TEST(a_failed_write_or_flush_keeps_the_old_header)
 {
     for (uint32_t nth = 0; nth < 3; nth++) {
         begin(1, 16);
@@ -233,12 +233,12 @@ TEST(only_damage_in_a_current_page_is_refused)
     rig_free(&rig);
 }
 
-TEST(the_older_root_replaces_a_damaged_root)
+TEST(the_older_header_replaces_a_damaged_header)
 {
     struct versions older = begin_with_two_commits();
-    sim_disk_flip(rig.meta_disk, meta_root_offset(meta.root->checkpoint) + 100, 0);
+    sim_disk_flip(rig.meta_disk, meta_header_offset(meta.header->checkpoint) + 100, 0);
     assert_loads(&older);
-    sim_disk_flip(rig.meta_disk, meta_root_offset(meta.root->checkpoint) + 100, 0);
+    sim_disk_flip(rig.meta_disk, meta_header_offset(meta.header->checkpoint) + 100, 0);
     assert_int_equal(reload(), -EBADMSG);
     assert_non_null(strstr(meta.why.text, "both checkpoint roots are damaged"));
     rig_free(&rig);

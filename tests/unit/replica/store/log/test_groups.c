@@ -47,14 +47,14 @@ static struct slot_info *append(struct group *g, uint64_t round)
     struct slot_info *i = slot_at(&g->log, slot);
     i->state = SLOT_VALUE;
     i->entry = entry_new(rig.env.reactor->arena, ENTRY_TRIM, 0, 1, NULL, 0);
-    group_reserve(&groups, i, 10);
+    groups_reserve(&groups, i, 10);
     return i;
 }
 
 static struct group_page page_of(const struct group *g)
 {
     struct group_page p = {0};
-    group_fill_page(g, &p);
+    groups_fill_page(g, &p);
     return p;
 }
 
@@ -97,7 +97,7 @@ TEST(a_learner_needs_a_resync_until_it_is_dropped)
         7, 1000, {.n_voters = 1, .voter = {other}, .n_learners = 1, .learner = {self}}, self};
     struct group *g = groups_create(&groups, &created, 0);
     assert_false(create(8)->resync.needed);
-    group_set_needs_resync(&groups, g, true);
+    groups_set_needs_resync(&groups, g, true);
     assert_int_equal(length_of(&groups.resyncing), 1);
     assert_int_equal(page_of(g).flags, GROUP_FLAG_NEEDS_RESYNC);
     groups_drop(&groups, g);
@@ -111,13 +111,13 @@ TEST(a_former_voter_is_retired_until_it_votes_again)
                             without = {.n_voters = 1, .voter = {other}};
     struct group *g = create(1);
     for (unsigned i = 0; i < 2; i++) {
-        group_set_committed(g, &without);
+        groups_set_committed(g, &without);
         assert_true(g->retired);
     }
-    group_set_committed(g, &with);
+    groups_set_committed(g, &with);
     assert_false(g->retired);
     g->committed = without;
-    group_set_committed(g, &without);
+    groups_set_committed(g, &without);
     assert_false(g->retired);
 }
 
@@ -131,21 +131,21 @@ TEST(removed_slots_release_what_they_have)
     struct slot_info *big = slot_at(&g->log, 9);
     big->entry->nblocks = SLAB_BLOCKS;
     big->large = large_recover(&large, big->entry, (uint32_t[]){3}, false);
-    group_clear_slot(&groups, g, 8);
+    groups_clear_slot(&groups, g, 8);
     slot_at(&g->log, 8)->state = SLOT_LOST;
     g->n_lost = 1;
     g->applied = 4;
     g->replayed_commit = 8;
-    group_set_uncommitted(g, &g->committed, 8);
+    groups_set_uncommitted(g, &g->committed, 8);
     assert_int_equal(groups.reserved_blocks, 90);
 
-    group_cut(&groups, g, 9);
+    groups_cut(&groups, g, 9);
     assert_null(allocator_owner(&rig.allocator, 3));
     assert_true(large.active.n == 1 && large.active.slab[0].slab == 3);
     assert_true(g->n_lost == 1 && g->uncommitted->slot == 8 && group_commit(g) == 8);
-    group_cut(&groups, g, 8);
+    groups_cut(&groups, g, 8);
     assert_true(g->n_lost == 0 && !g->uncommitted && group_commit(g) == 7);
-    group_set_floor(&groups, g, &(struct log_pos){.slot = 3});
+    groups_set_floor(&groups, g, &(struct log_pos){.slot = 3});
     assert_int_equal(groups.reserved_blocks, 40);
 
     groups_drop(&groups, g);

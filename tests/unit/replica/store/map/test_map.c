@@ -73,7 +73,7 @@ static void compare_table(uint8_t model[GROUPS][NUMBERS])
         for (unsigned i = 0; i < NUMBERS; i++) {
             const struct region *r = map_find_region(&map, g, number_of(i));
             assert_int_equal(map_lower_bound(&map.group[g], number_of(i)), n);
-            assert_int_equal(!r ? MISSING : region_is_empty(r) ? EMPTY : STALE, model[g][i]);
+            assert_int_equal(!r ? MISSING : map_region_is_empty(r) ? EMPTY : STALE, model[g][i]);
             assert_true(!r || (map.table[r->index] == r && r->row.group_page == g &&
                                r->row.region == number_of(i)));
             n += r != NULL;

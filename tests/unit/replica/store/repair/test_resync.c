@@ -221,8 +221,8 @@ TEST(a_power_cut_at_every_event_with_a_kept_log)
 
 /* ---- rot after the beginning ---- */
 
-/* The older root must have the new position too, because the old log is gone. */
-TEST(the_newest_root_rots)
+/* The older checkpoint header must have the new position too, because the old log is gone. */
+TEST(the_newest_header_rots)
 {
     for (unsigned more = 0; more < 3; more++) {
         x_begin(x, 40 + 2 * more);
@@ -236,7 +236,7 @@ TEST(the_newest_root_rots)
             x_resync(x, 2);
         uint64_t newest = t_stats(target).checkpoint;
         x_crash(x, SIM_KILL);
-        sim_disk_flip(target->meta, meta_root_offset(newest) + 100, 3);
+        sim_disk_flip(target->meta, meta_header_offset(newest) + 100, 3);
         target->group[0].saved_applied = 0;
         x_restart(x);
         assert_true(store_applied(target->store, 1) >= 12);
@@ -287,7 +287,8 @@ TEST(the_batch_with_the_cut_rots)
     }
 }
 
-/* Rot ends the log before the root's redo position. New entries there must count as new. */
+/* Rot ends the log before the checkpoint header's redo position. New entries there must count as
+ * new. */
 TEST(entries_follow_where_rot_has_ended_the_log)
 {
     x_begin_started(x, 52);
@@ -297,7 +298,7 @@ TEST(entries_follow_where_rot_has_ended_the_log)
         t_settle(target);
     }
     t_checkpoint(target);
-    uint64_t redo_lsn = target->store->meta.root->redo_lsn;
+    uint64_t redo_lsn = target->store->meta.header->redo_lsn;
     crash_and_rot_newest(4);
     x_restart(x);
     x_source(x, ENTRY_WRITE, 30, 4);
@@ -421,7 +422,7 @@ static void crash_on_completion(void *user, int err)
     sim_reactor_crash(target->sim, SIM_POWER);
 }
 
-/* The root of a checkpoint that is already running must not count. */
+/* The checkpoint header of a checkpoint that is already running must not count. */
 TEST(a_completion_is_durable_when_it_is_reported)
 {
     for (unsigned running = 0; running < 2; running++) {

@@ -212,7 +212,7 @@ static void compare_with_model(void)
                     takeable);
 }
 
-static void write_root(void)
+static void write_header(void)
 {
     for (uint32_t zone = 0; zone < ZONES; zone++)
         if (t.dirty[zone])
@@ -262,9 +262,9 @@ TEST(it_behaves_like_the_model)
             if (draw(100) == 0)
                 return_units();
             if (draw(200) == 0)
-                write_root();
+                write_header();
         }
-        write_root();
+        write_header();
         check_reload();
         end();
     }

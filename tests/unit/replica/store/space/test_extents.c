@@ -197,7 +197,7 @@ TEST(space_that_is_needed_now_and_then_stays)
     assert_int_equal(rig_count(&rig, SIM_DISCARD), 0);
 }
 
-TEST(freed_units_wait_for_a_second_root)
+TEST(freed_units_wait_for_a_second_header)
 {
     uint32_t slab;
     begin(1, 128, 128);
@@ -213,7 +213,7 @@ TEST(freed_units_wait_for_a_second_root)
     assert_int_equal(rig_host_bytes(&rig), STEP_MIB * MIB);
 }
 
-TEST(uncertain_units_wait_for_a_root_after_a_restart)
+TEST(uncertain_units_wait_for_a_header_after_a_restart)
 {
     begin(1, 128, 128);
     want(128, 1);

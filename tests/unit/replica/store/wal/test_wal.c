@@ -325,7 +325,7 @@ static unsigned count_pads(struct wal_test *t)
     uint8_t *image = t_image(t);
     struct t_batch b[200];
     unsigned pads = 0;
-    for (uint32_t n = t_batches(t, image, t->root.tail_lsn, b, 200); n > 0; n--)
+    for (uint32_t n = t_batches(t, image, t->checkpoint.tail_lsn, b, 200); n > 0; n--)
         pads += (b[n - 1].flags & WAL_PAD) != 0;
     free(image);
     return pads;

@@ -463,7 +463,7 @@ TEST(rot_around_a_pad)
     t_settle(&x.t);
     t_crash(&x.t, SIM_POWER);
     x.image = t_image(&x.t);
-    x.n = t_batches(&x.t, x.image, x.t.root.tail_lsn, x.b, 64);
+    x.n = t_batches(&x.t, x.image, x.t.checkpoint.tail_lsn, x.b, 64);
     x.model = model_of(x.t.rec + x.t.first, x.t.n - x.t.first);
     uint32_t pad = 0;
     while (pad < x.n && !(x.b[pad].flags & WAL_PAD))

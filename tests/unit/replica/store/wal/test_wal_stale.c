@@ -115,10 +115,10 @@ static void fill_up_to(struct wal_test *t, uint64_t lsn, uint64_t rest)
     }
 }
 
-/* The root that was found is not the newest (that one has rotted): a lap from its tail on, the log
- * goes over what the newer one freed. Of the batch that was written last only the payload lies
- * there: its header is before. */
-TEST(a_batch_that_reaches_beyond_the_lap_tells_of_a_newer_root)
+/* The checkpoint header that was found is not the newest (that one has rotted): a lap from its tail
+ * on, the log goes over what the newer one freed. Of the batch that was written last only the
+ * payload lies there: its header is before. */
+TEST(a_batch_that_reaches_beyond_the_lap_tells_of_a_newer_header)
 {
     for (unsigned blocks = 6; blocks <= 12; blocks++) {
         struct wal_test t;
@@ -126,20 +126,20 @@ TEST(a_batch_that_reaches_beyond_the_lap_tells_of_a_newer_root)
         t_start_ok(&t);
         fill_up_to(&t, RING / 3, 0);
         t_trim(&t, t_cut_position(&t));
-        struct root old = t.root;
+        struct checkpoint_header old = t.checkpoint;
         uint64_t limit = old.tail_lsn + RING;
         fill_up_to(&t, limit, 5 * BLOCK_SIZE);
-        assert_true(t.root.tail_lsn > old.tail_lsn);
+        assert_true(t.checkpoint.tail_lsn > old.tail_lsn);
         t_entry(&t, 1, blocks);
         t_settle(&t);
         assert_true(wal_head_lsn(t.wal) > limit);
         t_crash(&t, SIM_POWER);
-        struct root newest = t.root;
-        t.root = old;
+        struct checkpoint_header newest = t.checkpoint;
+        t.checkpoint = old;
         assert_int_equal(t_start(&t), -EBADMSG);
         assert_non_null(strstr(t.why, "root"));
         t_crash(&t, SIM_POWER);
-        t.root = newest;
+        t.checkpoint = newest;
         t_start_ok(&t);
         t_free(&t);
     }

@@ -251,7 +251,7 @@ TEST(crashes_and_rot_at_random)
             t_start_ok(&t); /* Its START confirms all batches as durable. */
             uint8_t *image = t_image(&t);
             struct t_batch b[256];
-            uint32_t n = t_batches(&t, image, t.root.tail_lsn, b, 256);
+            uint32_t n = t_batches(&t, image, t.checkpoint.tail_lsn, b, 256);
             if (n > 1 && n < 256) {
                 struct rotten x = {.t = t, .model = model_of(t.rec + t.first, t.n - t.first)};
                 struct wal_test f;

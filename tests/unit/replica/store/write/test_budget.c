@@ -112,7 +112,8 @@ TEST(a_recovered_write_leaves_space_for_overwrites)
     assert_false(budget_admits_recovered(&budget, ENTRY(ENTRY_WRITE, 0, 11)));
 }
 
-/* Such a trim takes a leaf even if the chunk has no data here, and no root returns that leaf. */
+/* Such a trim takes a leaf even if the chunk has no data here, and no checkpoint header returns
+ * that leaf. */
 TEST(partial_trims_of_stale_chunks_leave_space_for_overwrites)
 {
     bit_set(map_make_region(&map, 0, 0)->row.stale, 1);
@@ -142,7 +143,7 @@ static void take_snapshot(struct group *g, uint64_t slot)
     struct table_change change = {.verb = TABLE_SNAPSHOT};
     memcpy(change.id.b, &slot, sizeof slot);
     snprintf(change.name, sizeof change.name, "s%d", (int)slot);
-    group_set_table(
+    groups_set_table(
         &groups, g,
         table_apply(g->snapshots.table, &change, &g->committed, &(struct log_pos){.slot = slot}));
 }
@@ -305,21 +306,21 @@ TEST(pending_blocks_and_dropped_groups_are_worth_waiting_for)
 TEST(trims_that_free_nothing_do_not_make_writes_wait_forever)
 {
     leave(eighths(7));
-    rig.env.epoch = 5;
+    rig.env.read_phase = 5;
     overlay.active.frees_space = overlay.frozen.frees_space = true;
     unsigned waiting = 0;
     for (unsigned i = 0; i < 100; i++) {
         waiting += credits_of(1).growing;
-        budget_on_root(&budget);
+        budget_on_checkpoint(&budget);
         rig_sleep(&rig, NS_PER_S / 10);
     }
     assert_in_range(waiting, 2, 10);
 
-    /* The volume that has trimmed waits until that trim's root. */
-    budget_on_root(&budget);
-    groups_find(&groups, 2)->trim_epoch = 6;
-    for (; rig.env.epoch <= 7; rig.env.epoch++)
-        assert_true(credits_of(2).growing == (rig.env.epoch < 7) && !credits_of(1).growing);
+    /* The volume that has trimmed waits until that trim's checkpoint header. */
+    budget_on_checkpoint(&budget);
+    groups_find(&groups, 2)->trim_phase = 6;
+    for (; rig.env.read_phase <= 7; rig.env.read_phase++)
+        assert_true(credits_of(2).growing == (rig.env.read_phase < 7) && !credits_of(1).growing);
 }
 
 TEST(overwrites_on_a_full_disk_share_a_checkpoint)

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The checkpoint with the modules below it, but without the rest of the store: the order of its
- * steps, the contents of its root and pages, and its costs. The tests of the whole store cover the
- * recovery from a checkpoint. */
+ * steps, the contents of its checkpoint header and pages, and its costs. The tests of the whole
+ * store cover the recovery from a checkpoint. */
 #include "tests/lib/store/module_rig.h"
 
 #include "base/util/crc32c.h"
@@ -25,7 +25,7 @@ static struct {
     struct write_back write_back;
     struct checkpoint checkpoint;
     unsigned n_started; /* Counts meta and the WAL. */
-    uint64_t n_roots, reported_floor;
+    uint64_t n_headers, reported_floor;
 } s;
 
 /* ---- the modules ---- */
@@ -73,9 +73,9 @@ static void on_floor(void *user, struct group *g)
     s.reported_floor = g->log.base.slot;
 }
 
-static void on_root(void *user)
+static void on_checkpoint(void *user)
 {
-    s.n_roots++;
+    s.n_headers++;
 }
 
 static void on_stop(struct rig *r)
@@ -99,7 +99,7 @@ static void start_disk(void)
     s.wal_disk = sim_disk_new(rig.world, NULL, "wal", WAL_BYTES);
     s.wal = wal_new(rig.env.reactor, rig_open(&rig, s.wal_disk), rig.sb.salt,
                     &(struct wal_callbacks){.on_durable = on_durable, .on_placed = on_placed});
-    wal_recover(s.wal, s.meta.root, &(struct wal_replay){.on_done = on_started});
+    wal_recover(s.wal, s.meta.header, &(struct wal_replay){.on_done = on_started});
     RIG_STEPS_UNTIL(&rig, s.n_started == 2);
 }
 
@@ -138,7 +138,7 @@ static int begin(void **state)
                                        .log_space = &s.log_space,
                                        .write_back = &s.write_back,
                                        .on_floor = on_floor,
-                                       .on_root = on_root};
+                                       .on_checkpoint = on_checkpoint};
     return 0;
 }
 
@@ -173,7 +173,7 @@ static void append(struct group *g, enum entry_kind kind, uint64_t block, uint32
     slot_index_add_ballot(&g->log, e->slot, &e->e);
     *slot_at(&g->log, e->slot) = (struct slot_info){.state = SLOT_VALUE, .entry = e};
     wal_append_entry(s.wal, env_next_token(&rig.env), e, false);
-    group_touch(&s.groups, g);
+    groups_touch(&s.groups, g);
     env_note_change(&rig.env);
     RIG_KICKS_UNTIL(&rig, rig.env.durable_token == rig.env.token);
 }
@@ -233,7 +233,7 @@ TEST(write_back_waits_for_a_durable_commit)
     assert_stays_in(CHECKPOINT_COMMIT);
     assert_int_equal(rig_count(&rig, SIM_WRITE), 0);
     advance_to(CHECKPOINT_IDLE);
-    assert_int_equal(s.n_roots, 1);
+    assert_int_equal(s.n_headers, 1);
 }
 
 TEST(write_back_waits_only_for_earlier_reads)
@@ -255,7 +255,7 @@ static void check_extent_is_durable(void *user, struct sim_disk *d, const struct
         assert(!memcmp(sim_disk_page(extent, off, true), sim_disk_page(extent, off, false), 4096));
 }
 
-TEST(the_extents_are_durable_before_the_root)
+TEST(the_extents_are_durable_before_the_header)
 {
     append_and_apply(create(1), ENTRY_WRITE, 0, 20);
     sim_disk_timing(rig_disk_of(&rig, 0))->flush_ns = (struct sim_range){NS_PER_S, NS_PER_S};
@@ -264,15 +264,15 @@ TEST(the_extents_are_durable_before_the_root)
     assert_false(sim_disk_is_blank(rig_disk_of(&rig, 0), 0));
 }
 
-TEST(a_failed_flush_leaves_the_old_root)
+TEST(a_failed_flush_leaves_the_old_header)
 {
     append_and_apply(create(1), ENTRY_WRITE, 0, 1);
     sim_disk_fail(rig_disk_of(&rig, 0), SIM_FLUSH, 0, 1, EIO);
     assert_int_equal(run_checkpoint(), 0);
-    assert_true(rig.fatal == -EIO && s.n_roots == 0);
+    assert_true(rig.fatal == -EIO && s.n_headers == 0);
 }
 
-TEST(released_blocks_are_free_only_after_the_root)
+TEST(released_blocks_are_free_only_after_the_header)
 {
     struct group *g = create(1);
     append_and_apply(g, ENTRY_WRITE, 0, 100);
@@ -297,7 +297,7 @@ TEST(the_pages_describe_the_state_at_the_start)
     struct group *later = create(2);
     advance_to(CHECKPOINT_IDLE);
     assert_true(page_of(g)->applied.slot == 1 && !page_of(later));
-    assert_true(s.meta.root->redo_lsn <= slot_at(&g->log, 2)->place.desc_lsn);
+    assert_true(s.meta.header->redo_lsn <= slot_at(&g->log, 2)->place.desc_lsn);
     const struct regions_page *rows = stored_page(meta_regions_page0(&rig.sb.meta));
     assert_true(rows->row[0].present[0] == 1 && rows->row[1].present[0] == 0);
 
@@ -318,13 +318,15 @@ TEST(redo_never_passes_an_uncommitted_entry)
         if (!checkpoint_is_wanted(&s.checkpoint))
             continue;
         run_checkpoint();
-        const struct root *root = s.meta.root;
-        assert_in_range(root->redo_lsn, root->tail_lsn, slot_at(&waiting->log, 1)->place.desc_lsn);
-        assert_true(slot_at(&busy->log, busy->log.base.slot + 1)->place.desc_lsn >= root->tail_lsn);
+        const struct checkpoint_header *header = s.meta.header;
+        assert_in_range(header->redo_lsn, header->tail_lsn,
+                        slot_at(&waiting->log, 1)->place.desc_lsn);
+        assert_true(slot_at(&busy->log, busy->log.base.slot + 1)->place.desc_lsn >=
+                    header->tail_lsn);
         assert_int_equal(page_of(busy)->floor.slot, busy->log.base.slot);
         assert_int_equal(s.reported_floor, busy->log.base.slot);
     }
-    assert_true(s.meta.root->tail_lsn > WAL_BYTES && s.reported_floor > 0);
+    assert_true(s.meta.header->tail_lsn > WAL_BYTES && s.reported_floor > 0);
     assert_true(page_of(waiting)->n_tail == 1 && page_of(waiting)->applied.slot == 0);
 }
 

@@ -4,7 +4,7 @@
  * Invariant: a page counts as damaged only if several reads of it failed, and the disk delivered
  * another page right before the last attempt. A disk that has died or delivers nothing for a while
  * therefore gives an error, and never looks like an empty log. */
-#include "replica/store/disk/salvage.h"
+#include "replica/store/disk/tolerant_read.h"
 
 #include "base/util/mark.h"
 
@@ -14,23 +14,23 @@
 #define DAMAGED_MAX 64u
 #define DAMAGED_BYTE 0xBD
 
-static void read_page(struct salvage *s);
+static void read_page(struct tolerant_read *s);
 
-static void begin(struct salvage *s, uint64_t off, uint64_t len, void (*fn)(struct io_op *op))
+static void begin(struct tolerant_read *s, uint64_t off, uint64_t len, void (*fn)(struct io_op *op))
 {
     s->op.fn = fn;
     s->iov = (struct iovec){s->to + s->at, len};
     dev_read(s->dev, &s->iov, 1, off, &s->op);
 }
 
-static int result(const struct salvage *s)
+static int result(const struct tolerant_read *s)
 {
     if (s->op.result < 0)
         return (int)s->op.result;
     return s->op.result == (int64_t)s->iov.iov_len ? 0 : -EIO;
 }
 
-static void complete(struct salvage *s, int err)
+static void complete(struct tolerant_read *s, int err)
 {
     s->err = err;
     s->fn(s);
@@ -38,7 +38,7 @@ static void complete(struct salvage *s, int err)
 
 static void on_other(struct io_op *op)
 {
-    struct salvage *s = container_of(op, struct salvage, op);
+    struct tolerant_read *s = container_of(op, struct tolerant_read, op);
     int err = result(s);
     if (!err) {
         s->failures++;
@@ -52,7 +52,7 @@ static void on_other(struct io_op *op)
 
 /* Tests whether the disk delivers any page at all. Each attempt uses another page, because the test
  * page may be bad too. The data goes into the buffer of the failed page. */
-static void read_other(struct salvage *s)
+static void read_other(struct tolerant_read *s)
 {
     uint64_t pages = s->dev->size_bytes / BLOCK_SIZE;
     uint64_t page =
@@ -62,7 +62,7 @@ static void read_other(struct salvage *s)
 
 static void on_page(struct io_op *op)
 {
-    struct salvage *s = container_of(op, struct salvage, op);
+    struct tolerant_read *s = container_of(op, struct tolerant_read, op);
     int err = result(s);
     if (err && (!io_is_medium_error(err) || s->n_damaged == DAMAGED_MAX)) {
         complete(s, err);
@@ -73,7 +73,7 @@ static void on_page(struct io_op *op)
         return;
     }
     if (err) {
-        MARK("salvage: a page can't be read");
+        MARK("tolerant read: a page can't be read");
         memset(s->to + s->at, DAMAGED_BYTE, BLOCK_SIZE);
         s->n_damaged++;
     }
@@ -85,14 +85,14 @@ static void on_page(struct io_op *op)
         complete(s, 0);
 }
 
-static void read_page(struct salvage *s)
+static void read_page(struct tolerant_read *s)
 {
     begin(s, s->off + s->at, BLOCK_SIZE, on_page);
 }
 
 static void on_all(struct io_op *op)
 {
-    struct salvage *s = container_of(op, struct salvage, op);
+    struct tolerant_read *s = container_of(op, struct tolerant_read, op);
     int err = result(s);
     if (io_is_medium_error(err))
         read_page(s);
@@ -100,14 +100,14 @@ static void on_all(struct io_op *op)
         complete(s, err);
 }
 
-void salvage_read(struct salvage *s, struct dev *dev, uint64_t off, void *to, uint64_t len,
-                  void (*fn)(struct salvage *s))
+void tolerant_read_start(struct tolerant_read *s, struct dev *dev, uint64_t off, void *to,
+                         uint64_t len, void (*fn)(struct tolerant_read *s))
 {
-    *s = (struct salvage){.fn = fn, .dev = dev, .to = to, .off = off, .len = len};
+    *s = (struct tolerant_read){.fn = fn, .dev = dev, .to = to, .off = off, .len = len};
     begin(s, off, len, on_all);
 }
 
-bool salvage_is_filler(const uint8_t *page)
+bool tolerant_read_is_filler(const uint8_t *page)
 {
     return page[0] == DAMAGED_BYTE && memcmp(page, page + 1, BLOCK_SIZE - 1) == 0;
 }

@@ -68,7 +68,7 @@ static void on_table(struct table_reader *r, int err)
     }
     snapshots_load(&g->snapshots, r->table);
     if (r->damaged || g->dropped) {
-        group_set_table(&s->groups, g, g->dropped ? NULL : table_copy(r->table));
+        groups_set_table(&s->groups, g, g->dropped ? NULL : table_copy(r->table));
         env_note_change(&s->env);
     }
     r->table = NULL;
@@ -99,7 +99,7 @@ void opening_on_loaded(void *user, int err, const char *why)
         replay_refuse(s, err, "%s", why);
     else if ((why = map_loaded(&s->map)))
         replay_refuse(s, -EBADMSG, "meta: checkpoint %llu %s",
-                      (unsigned long long)s->meta.root->checkpoint, why);
+                      (unsigned long long)s->meta.header->checkpoint, why);
     else
         load_tables(s);
 }
