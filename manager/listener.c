@@ -45,7 +45,8 @@ static void add_found(struct find_reply *reply, const struct managed_volume *v, 
         reply->found[reply->n++] = (struct found_group){v->id, v->first.membership};
 }
 
-/* A holder asks only for listed followers, and may know of their span before the leader does. */
+/* A holder asks only for listed secondary groups, and may know of their span before the leader
+ * does. */
 static void add_by_id(struct find_reply *reply, const struct managed_group *g)
 {
     if (g && g->index == 0)
@@ -66,7 +67,7 @@ static void on_find(struct caller *c, const struct msg *request)
     else if (find->group)
         add_by_id(reply, group_peek(m, find->group));
     else if (find->name[0])
-        add_found(reply, name_user(m, find->name), find->name);
+        add_found(reply, managed_name_user(m, find->name), find->name);
     else
         for (uint32_t i = 0, skipped = 0; reply->n < most && (v = managed_next(m, &i));) {
             add_found(reply, v, "");

@@ -33,7 +33,7 @@ static void on_tick(struct manager *m)
 
 static void on_term_end(struct manager *m)
 {
-    jobs_abort(m);
+    operations_abort(m);
     scheduler_abort(m->scheduler);
     observer_end(m);
     json_object_clear(m->host_reports);
@@ -54,7 +54,7 @@ int manager_open(struct reactor *r, const struct manager_options *o, struct mana
                           .on_term_begin = observer_begin,
                           .on_tick = on_tick,
                           .on_term_end = on_term_end};
-    list_init(&m->jobs);
+    list_init(&m->operations);
     int err = manager_listen(m, o->listen ? o->listen : o->self.address);
     if (err < 0) {
         free(m);
@@ -96,7 +96,7 @@ void manager_close(struct manager *m, void (*done)(void *user), void *user)
 {
     m->on_closed = done;
     m->user = user;
-    jobs_abort(m);
+    operations_abort(m);
     leader_resign(m);
     server_close(&m->server);
     m->close_timer.fn = on_close_timer;

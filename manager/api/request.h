@@ -74,7 +74,7 @@ struct api_request {
 
     /* Private: */
     const struct api_route *route;
-    struct api_job *job;
+    struct operation *op;
     char subject[NAME_MAX_BYTES];
     struct timer audit_timer;
 };

@@ -29,7 +29,7 @@ static bool pin_is_spare(const struct managed_volume *clone)
             rule_is_durable(&clone->first));
 }
 
-bool pin_is_orphan(const struct manager *m, const struct pin_row *pin)
+bool clones_pin_is_orphan(const struct manager *m, const struct pin_row *pin)
 {
     const struct managed_volume *clone = managed_peek(m, pin->clone);
     if (!clone || managed_is_reported(clone))
@@ -84,7 +84,8 @@ bool clones_are_in_trash(const struct managed_volume *origin, const struct snaps
     bool all = true;
     size_t i;
     json_array_foreach(names, i, name) {
-        const struct managed_volume *v = name_owner(origin->manager, json_string_value(name));
+        const struct managed_volume *v =
+            managed_name_owner(origin->manager, json_string_value(name));
         all &= v && label_is_in_trash(managed_label(v));
     }
     json_decref(names);

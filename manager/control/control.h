@@ -40,7 +40,7 @@ struct snapshots_query {
     uint64_t started_ns;
     unsigned n_tried, n_pending;
     bool was_behind;
-    struct space_sum *sum; /* Set while the followers are asked for their space. */
+    struct space_sum *sum; /* Set while the secondary groups are asked for their space. */
 };
 
 enum record_state { RECORD_NONE, RECORD_CREATING, RECORD_LIVE, RECORD_DELETED, RECORD_UNKNOWN };
@@ -49,10 +49,12 @@ enum record_state { RECORD_NONE, RECORD_CREATING, RECORD_LIVE, RECORD_DELETED, R
 struct managed_group {
     struct manager *manager;
     struct managed_volume *volume;
-    struct managed_group *next; /* The volume's next follower, in no order. */
+    struct managed_group *next; /* The volume's next secondary group, in no order. */
     uint64_t id;
-    uint32_t index; /* 0 for the root, and LAYOUT_NO_INDEX if the root is not known to list it. */
-    struct timer timer;   /* Calls reconcile_follower(). A root uses the timer of its volume. */
+    uint32_t index; /* 0 for the lead group, and LAYOUT_NO_INDEX if the lead group is not known to
+                       list it. */
+    struct timer
+        timer; /* Calls reconcile_secondary(). A lead group uses the timer of its volume. */
     uint64_t opened_ns;   /* When a holder last answered a command for it, or 0. */
     uint64_t unleased_ns; /* Since when a majority answers and grants no lease, or 0. */
     /* The latest committed membership, from reports or from a holder. n_voters is 0 if unknown. */
@@ -88,8 +90,9 @@ struct managed_group {
 };
 
 /* What the leader knows about a volume. The record or tombstone, the name, the holder and the
- * clones belong to the volume. Its first group is the root, which has its label and its snapshot
- * table. It has a follower for each group that the root lists, and for each that a disk reports. */
+ * clones belong to the volume. Its first group is the lead group, which has its label and its
+ * snapshot table. It has a secondary group for each group that the lead group lists, and for each
+ * that a disk reports. */
 struct managed_volume {
     struct manager *manager;
     uint64_t id;
@@ -98,7 +101,7 @@ struct managed_volume {
     enum record_state record_state; /* A copy, because a search of the catalog is slow. */
     bool orphan;
     enum health_level health; /* At the last look of manager/routes/observer.c. */
-    unsigned n_jobs;          /* The API requests that work on the volume. */
+    unsigned n_operations;    /* The API requests that work on the volume. */
     struct {
         char name[NAME_MAX_BYTES];
         uint64_t opened_ns;  /* When it last answered a command, or 0. */
@@ -115,8 +118,8 @@ struct managed_volume {
     struct {
         uint64_t done_bytes, total_bytes;
         int error;
-        uint64_t moved_ns; /* When the job was first seen or last advanced. */
-    } progress;            /* Of the label's job, from the holder's last answer. */
+        uint64_t moved_ns; /* When the rewrite was first seen or last advanced. */
+    } progress;            /* Of the label's rewrite, from the holder's last answer. */
     struct {
         uint64_t token;           /* Of the label. It identifies one stay in the trash. */
         uint64_t seen_ns, age_ns; /* When this leader first saw that stay, and its age then. */
@@ -154,9 +157,9 @@ struct term {
     bool fenced, ending, closed;
     uint64_t started_ns, leased_ns;
 
-    struct hash volumes;   /* id -> struct managed_volume */
-    struct hash followers; /* id -> struct managed_group */
-    json_t *names;         /* A volume's name -> the id of the record that owns it */
+    struct hash volumes;     /* id -> struct managed_volume */
+    struct hash secondaries; /* id -> struct managed_group */
+    json_t *names;           /* A volume's name -> the id of the record that owns it */
     /* An identity that founders.c has claimed -> the groups that have got its CREATE. May be NULL.
      */
     json_t *founders;
@@ -215,7 +218,7 @@ struct manager {
     struct outage_watch *outages;
     struct logins *logins;
     const char *loopback_page;
-    struct list jobs;
+    struct list operations;
     bool founding;
     struct route_table *routes;
     json_t *client_changes; /* A client host -> when it has regained its whole burst of changes */
@@ -278,7 +281,7 @@ const char *settings_default_clients(const struct manager *m);
 /* Like client_list_add(), but it also applies require-tls. */
 MUST_USE int settings_check_clients(json_t *clients, bool require_tls,
                                     char list[LABEL_CLIENTS_BYTES], struct why *why);
-json_t *settings_to_json(const struct manager *m);
+json_t *settings_describe(const struct manager *m);
 /* Checks an operator's changes. Returns 0, or -EINVAL with a sentence in `why`. */
 MUST_USE int settings_check(const struct manager *m, json_t *changes, struct why *why);
 /* Like catalog_update() for the record of the settings. */
@@ -303,7 +306,7 @@ struct health_disk disk_facts(const struct manager *m, const struct inventory_no
 /* Returns the number of groups that still need a member on the disk. */
 uint32_t disk_count_groups(struct manager *m, const struct uuid *disk);
 /* Returns a group whose last copy may be on the disk, or NULL. */
-const struct managed_group *disk_find_last_copy(const struct manager *m,
+const struct managed_group *rule_find_last_copy(const struct manager *m,
                                                 const struct inventory_node *disk);
 
 /* ---- group.c ---- */
@@ -314,18 +317,18 @@ struct requested_move {
     struct uuid from, to;
 };
 
-/* Visits the root, and then the listed and the unlisted followers. */
+/* Visits the lead group, and then the listed and the unlisted secondary groups. */
 #define for_each_group(g, v) for (__typeof__(&(v)->first) g = &(v)->first; g; g = g->next)
 
 void group_init(struct managed_group *g, struct managed_volume *v, uint64_t id);
 /* Finds or adds a group of the volume. */
 struct managed_group *group_get(struct managed_volume *v, uint64_t id);
-/* Returns a root or a follower as it was last seen, or NULL. */
+/* Returns a lead group or a secondary group as it was last seen, or NULL. */
 struct managed_group *group_peek(const struct manager *m, uint64_t id);
 /* Call it when the reports of a group have changed. */
 void group_notice(struct manager *m, uint64_t id);
-void group_forget(struct managed_group *follower);
-/* Has the group reconciled. For a root, that includes the whole volume. */
+void group_forget(struct managed_group *secondary);
+/* Has the group reconciled. For a lead group, that includes the whole volume. */
 void group_wake(struct managed_group *g, uint64_t delay_ns);
 /* Returns true for a listed group of a wanted volume, if its members are known. */
 bool group_is_wanted(const struct managed_group *g);
@@ -380,13 +383,13 @@ void managed_wake(struct managed_volume *v, uint64_t delay_ns);
 bool managed_is_wanted(const struct managed_volume *v);
 /* Returns true if a disk reports any of its groups. */
 bool managed_is_reported(const struct managed_volume *v);
-/* Returns true for a live volume of the catalog whose root no disk reports. */
+/* Returns true for a live volume of the catalog whose lead group no disk reports. */
 bool managed_is_missing(const struct managed_volume *v);
 /* Returns true for a volume that is in the trash, or whose deletion was deferred. */
 bool managed_is_hidden(const struct managed_volume *v);
 const char *managed_name(const struct managed_volume *v);
-/* Returns why the label's job makes no progress, or NULL if no reason is known. */
-const char *managed_job_obstacle(const struct managed_volume *v);
+/* Returns why the label's rewrite makes no progress, or NULL if no reason is known. */
+const char *managed_rewrite_obstacle(const struct managed_volume *v);
 
 json_t *managed_record(const struct managed_volume *v);
 /* Returns the volume that may have a pin for this one according to the record, or 0. */
@@ -396,9 +399,9 @@ MUST_USE int managed_update_record(struct managed_volume *v, json_t *changes);
 MUST_USE int managed_write_tombstone(struct managed_volume *v);
 void managed_delete_record(struct managed_volume *v);
 /* Returns the volume whose record owns the name, or NULL. */
-struct managed_volume *name_owner(struct manager *m, const char *name);
-/* Like name_owner(), but also finds a volume that has the name only in its label. */
-struct managed_volume *name_user(struct manager *m, const char *name);
+struct managed_volume *managed_name_owner(struct manager *m, const char *name);
+/* Like managed_name_owner(), but also finds a volume that has the name only in its label. */
+struct managed_volume *managed_name_user(struct manager *m, const char *name);
 
 /* ---- snapshots.c ---- */
 
@@ -410,7 +413,7 @@ void snapshots_query_start(struct snapshots_query *q, const struct managed_volum
 /* Ends a query without calling `done`. Does nothing unless the query is under way. */
 void snapshots_query_cancel(struct snapshots_query *q);
 
-/* ---- command.c: commands to holders ---- */
+/* ---- change.c: commands to holders ---- */
 
 /* A compare-and-swap of a group's membership. The owner sets the fields up to `user`. */
 struct change {
@@ -438,7 +441,7 @@ struct change {
     struct snapshots_query query;
     struct node frontend;
     enum command_verb verb;
-    struct managed_group *target; /* Of the last command: the group, or first its root. */
+    struct managed_group *target; /* Of the last command: the group, or first its lead group. */
     unsigned n_failures;          /* Those of the volume's holder when the attempt began. */
     uint64_t started_ns;
     bool was_in_doubt;
@@ -452,16 +455,16 @@ int change_refuse(struct change *c, int err, const char *format, ...) PRINTF_LIK
 /* Makes one attempt to replace g->membership with `wanted`, and then creates the new learners. If
  * `wanted` is NULL, it only has the group opened. */
 void change_in_background(struct managed_group *g, const struct membership *wanted);
-/* Likewise, but it only raises the version of the root's table. */
+/* Likewise, but it only raises the version of the lead group's table. */
 void change_raise_version(struct managed_volume *v);
 /* Ends the command of a request with an unknown outcome, if that may still take effect. */
 void change_end_doubt(struct managed_group *g);
 
 /* ---- members.c: commands to disks ---- */
 
-uint64_t draw_group_id(struct manager *m);
-uint64_t draw_token(struct manager *m);
-struct uuid draw_member_identity(struct manager *m, const struct uuid *disk, bool is_witness);
+uint64_t manager_draw_group_id(struct manager *m);
+uint64_t manager_draw_token(struct manager *m);
+struct uuid member_draw_identity(struct manager *m, const struct uuid *disk, bool is_witness);
 void member_send_create(struct manager *m, uint64_t group, const struct membership *membership,
                         const struct uuid *member, rpc_done_fn *done, void *user);
 /* Returns the result of a CREATE or a MEMBER_COMMAND, as 0 or -errno. */
@@ -490,8 +493,8 @@ void founders_prune(struct manager *m);
 
 /* Takes the next step that brings a volume and its record into agreement. It may free v. */
 void reconcile(struct managed_volume *v);
-/* Takes the next step for the members of one follower. It may free g. */
-void reconcile_follower(struct managed_group *g);
+/* Takes the next step for the members of one secondary group. It may free g. */
+void reconcile_secondary(struct managed_group *g);
 
 /* ---- clones.c ---- */
 
@@ -499,7 +502,7 @@ void reconcile_follower(struct managed_group *g);
 void clones_reconcile(struct managed_volume *v);
 void clones_wake_unpinned(const struct managed_volume *origin);
 /* Returns true if no disk reports the pin's clone, and the catalog does not expect it. */
-bool pin_is_orphan(const struct manager *m, const struct pin_row *pin);
+bool clones_pin_is_orphan(const struct manager *m, const struct pin_row *pin);
 /* These functions concern the clones of one snapshot, or of all snapshots if `only` is NULL. */
 /* Returns an array of their names. An unknown clone appears with its id. */
 json_t *clones_list(const struct managed_volume *origin, const struct snapshot_row *only);

@@ -184,7 +184,7 @@ static void start(struct managed_group *g, const struct inventory_member **forme
     struct evidence *e = g->evidence = calloc_must(1, sizeof *e);
     e->started_ns = e->progress_ns = manager_now(g->manager);
     e->membership_slot = g->membership.slot;
-    e->order = (struct verify_request){.id = draw_token(g->manager),
+    e->order = (struct verify_request){.id = manager_draw_token(g->manager),
                                        .slot = g->membership.slot,
                                        .recoveries = g->membership.label.recoveries,
                                        .n_former = (uint8_t)n};

@@ -13,13 +13,13 @@ void group_init(struct managed_group *g, struct managed_volume *v, uint64_t id)
 
 static void on_timer(struct timer *timer)
 {
-    reconcile_follower(container_of(timer, struct managed_group, timer));
+    reconcile_secondary(container_of(timer, struct managed_group, timer));
 }
 
 struct managed_group *group_get(struct managed_volume *v, uint64_t id)
 {
-    struct hash *followers = &v->manager->term.followers;
-    struct managed_group *g = id == v->id ? &v->first : hash_get(followers, id);
+    struct hash *secondaries = &v->manager->term.secondaries;
+    struct managed_group *g = id == v->id ? &v->first : hash_get(secondaries, id);
     if (g)
         return g;
     g = calloc_must(1, sizeof *g);
@@ -28,14 +28,14 @@ struct managed_group *group_get(struct managed_volume *v, uint64_t id)
     g->timer.fn = on_timer;
     g->next = v->first.next;
     v->first.next = g;
-    hash_put(followers, id, g);
+    hash_put(secondaries, id, g);
     return g;
 }
 
 struct managed_group *group_peek(const struct manager *m, uint64_t id)
 {
     struct managed_volume *v = managed_peek(m, id);
-    return v ? &v->first : hash_get(&m->term.followers, id);
+    return v ? &v->first : hash_get(&m->term.secondaries, id);
 }
 
 void group_notice(struct manager *m, uint64_t id)
@@ -48,20 +48,20 @@ void group_notice(struct manager *m, uint64_t id)
         return;
     group_follow_reports(g);
     group_wake(g, 0);
-    if (!reports || !group_is_wanted(g)) /* The delay lets one check cover many followers. */
+    if (!reports || !group_is_wanted(g)) /* The delay lets one check cover many secondary groups. */
         managed_wake(g->volume, RETRY_MIN_NS);
 }
 
-void group_forget(struct managed_group *follower)
+void group_forget(struct managed_group *secondary)
 {
-    struct managed_group **p = &follower->volume->first.next;
-    group_cancel_commands(follower);
-    while (*p != follower)
+    struct managed_group **p = &secondary->volume->first.next;
+    group_cancel_commands(secondary);
+    while (*p != secondary)
         p = &(*p)->next;
-    *p = follower->next;
-    hash_remove(&follower->manager->term.followers, follower->id);
-    timer_cancel(follower->manager->reactor, &follower->timer);
-    free(follower);
+    *p = secondary->next;
+    hash_remove(&secondary->manager->term.secondaries, secondary->id);
+    timer_cancel(secondary->manager->reactor, &secondary->timer);
+    free(secondary);
 }
 
 void group_wake(struct managed_group *g, uint64_t delay_ns)
@@ -100,15 +100,15 @@ void group_cancel_commands(struct managed_group *g)
 
 uint32_t groups_count(const struct manager *m)
 {
-    return m->term.volumes.n + m->term.followers.n;
+    return m->term.volumes.n + m->term.secondaries.n;
 }
 
 struct managed_group *groups_next(const struct manager *m, uint32_t *cursor)
 {
     struct managed_volume *v = managed_next(m, cursor);
     struct managed_group *g = v ? &v->first : NULL;
-    while (!g && *cursor - m->term.volumes.cap < m->term.followers.cap)
-        g = m->term.followers.slot[(*cursor)++ - m->term.volumes.cap].value;
+    while (!g && *cursor - m->term.volumes.cap < m->term.secondaries.cap)
+        g = m->term.secondaries.slot[(*cursor)++ - m->term.volumes.cap].value;
     return g;
 }
 
@@ -123,8 +123,8 @@ const struct inventory_member *group_members(const struct managed_group *g)
     return reports ? reports->members : NULL;
 }
 
-/* A recovered root may list fewer groups than before. */
-static void index_followers(struct managed_volume *v)
+/* A recovered lead group may list fewer groups than before. */
+static void index_secondaries(struct managed_volume *v)
 {
     struct layout layout = layout_of(v->id, managed_label(v));
     for (uint32_t i = 1; i < layout.n_groups; i++)
@@ -153,7 +153,7 @@ void group_learn(struct managed_group *g, const struct membership *committed)
     g->surveyed_until_ns = 0;
     g->settled_ns = manager_now(g->manager);
     if (has_new_spans)
-        index_followers(g->volume);
+        index_secondaries(g->volume);
     member_create_listed(g);
 }
 
@@ -171,10 +171,11 @@ void group_follow_reports(struct managed_group *g)
 }
 
 /* The removal of a member does not count. It is safe at any time, and a bad disk may delay it.
- * A request does not keep a listed follower from healing, because it may be waiting for that. */
+ * A request does not keep a listed secondary group from healing, because it may be waiting for
+ * that. */
 bool group_is_busy(const struct managed_group *g)
 {
-    bool is_claimed = g->volume->n_jobs && (g->index == 0 || g->index == LAYOUT_NO_INDEX);
+    bool is_claimed = g->volume->n_operations && (g->index == 0 || g->index == LAYOUT_NO_INDEX);
     return is_claimed || g->n_creates || !list_empty(&g->changes);
 }
 

@@ -203,7 +203,7 @@ static void follow_catalog(struct manager *m)
     struct node self;
     bool removed = book_find(m->book, &m->self.identity, &self) && (self.flags & NODE_REMOVED);
     consider_giving_way(m);
-    bool competes = !m->giving_way.to && !(removed && list_empty(&m->jobs));
+    bool competes = !m->giving_way.to && !(removed && list_empty(&m->operations));
     const struct inventory_group *g = competes ? current_catalog(m) : NULL;
     if (term->closed)
         free_term(m);

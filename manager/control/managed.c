@@ -5,7 +5,7 @@
 #include "manager/control/rules.h"
 #include "nbdserver/volume/volume.h"
 
-#define JOB_SILENT_NS (60 * NS_PER_S)
+#define REWRITE_SILENT_NS (60 * NS_PER_S)
 
 static const char *const name_fields[] = {"name", "new_name"};
 
@@ -90,7 +90,7 @@ void managed_free_all(struct manager *m)
     for (uint32_t i = 0; (v = managed_next(m, &i));)
         destroy(v);
     hash_free(&m->term.volumes);
-    hash_free(&m->term.followers);
+    hash_free(&m->term.secondaries);
     json_decref(m->term.names);
     m->term.names = NULL;
 }
@@ -121,15 +121,15 @@ bool managed_is_hidden(const struct managed_volume *v)
     return managed_label(v)->flags & LABEL_HIDDEN;
 }
 
-const char *managed_job_obstacle(const struct managed_volume *v)
+const char *managed_rewrite_obstacle(const struct managed_volume *v)
 {
-    if (!rule_has_majority(&v->first, 0) || rule_find_stalled_follower(v))
+    if (!rule_has_majority(&v->first, 0) || rule_find_stalled_secondary(v))
         return "a majority of its replicas does not answer";
     if (!v->holder.opened_ns)
         return "no front end holds the volume";
     switch (v->progress.error) {
     case 0:
-        return manager_now(v->manager) - v->progress.moved_ns >= JOB_SILENT_NS
+        return manager_now(v->manager) - v->progress.moved_ns >= REWRITE_SILENT_NS
                    ? "its reads or writes get no answer"
                    : NULL;
     case ENOSPC:
@@ -221,15 +221,15 @@ void managed_delete_record(struct managed_volume *v)
     managed_wake(v, 0);
 }
 
-struct managed_volume *name_owner(struct manager *m, const char *name)
+struct managed_volume *managed_name_owner(struct manager *m, const char *name)
 {
     uint64_t id = field_number(m->term.names, name);
     return id ? managed_get(m, id) : NULL;
 }
 
-struct managed_volume *name_user(struct manager *m, const char *name)
+struct managed_volume *managed_name_user(struct manager *m, const char *name)
 {
-    struct managed_volume *v = name_owner(m, name);
+    struct managed_volume *v = managed_name_owner(m, name);
     const struct inventory_group *reports = NULL;
     while (!v && (reports = inventory_find_name(m->inventory, name, reports))) {
         struct managed_volume *labeled = managed_get(m, reports->id);

@@ -2,19 +2,19 @@
 /* The commands that create and remove members on disks. */
 #include "manager/control/control.h"
 
-uint64_t draw_group_id(struct manager *m)
+uint64_t manager_draw_group_id(struct manager *m)
 {
     return max_u64(manager_random(m) >> 11, 1) * GROUPS_PER_ALLOCATION;
 }
 
 /* M16: a token is random, so that it never returns, not even in another volume of the same name. */
-uint64_t draw_token(struct manager *m)
+uint64_t manager_draw_token(struct manager *m)
 {
     return max_u64(manager_random(m), 1);
 }
 
 /* M5: an identity that has left a membership never returns. */
-struct uuid draw_member_identity(struct manager *m, const struct uuid *disk, bool is_witness)
+struct uuid member_draw_identity(struct manager *m, const struct uuid *disk, bool is_witness)
 {
     uint32_t random;
     io_random(m->reactor, &random, sizeof random);

@@ -39,7 +39,8 @@ static void survey_disks(struct manager *m, struct move_survey *s)
         struct plan_disk *d = &s->disks[i];
         d->host = number_of(hosts, disk->node.host);
         d->rack = facts.rack ? number_of(racks, facts.rack) : PLAN_NONE;
-        struct judgment judgment = judge_disk(m->inventory, disk, facts, wall_clock_s(m->reactor));
+        struct judgment judgment =
+            judgment_of_disk(m->inventory, disk, facts, wall_clock_s(m->reactor));
         d->class_id = plan_class_id(facts.disk_class);
         d->only_witnesses = class_is_witness(facts.disk_class);
         d->state = judgment.plan;
@@ -133,7 +134,8 @@ static void survey_group(struct move_survey *s, const struct managed_group *g, s
                               s->disks[m->disk->index].state == PLAN_DISK_UP;
         }
     }
-    /* Without the root, a follower has no holder. Its moves must not delay other volumes. */
+    /* Without the lead group, a secondary group has no holder. Its moves must not delay other
+     * volumes. */
     if (g->index > 0 && !rule_has_majority(&g->volume->first, 0))
         for (unsigned i = 0; i < ms->n_voters; i++)
             p->voter[i].state = PLAN_MEMBER_INCOMPLETE;
@@ -291,7 +293,7 @@ static void append(struct uuid list[MEMBERS_MAX], uint8_t *n, struct uuid member
 static struct uuid draw_learner(const struct managed_group *g, const struct inventory_node *disk,
                                 bool is_witness)
 {
-    struct uuid id = draw_member_identity(g->manager, &disk->node.identity, is_witness);
+    struct uuid id = member_draw_identity(g->manager, &disk->node.identity, is_witness);
     for (const struct inventory_member *m = group_members(g); m; m = m->next)
         if (m->disk == disk && !member_is_second(&m->row.identity) &&
             book_settings(g->manager->book).level >= SECOND_MEMBER_LEVEL)

@@ -197,7 +197,7 @@ struct health_disk disk_facts(const struct manager *m, const struct inventory_no
 
 struct judgment disk_judgment(const struct manager *m, const struct inventory_node *disk)
 {
-    return judge_disk(m->inventory, disk, disk_facts(m, disk), wall_clock_s(m->reactor));
+    return judgment_of_disk(m->inventory, disk, disk_facts(m, disk), wall_clock_s(m->reactor));
 }
 
 uint32_t disk_count_groups(struct manager *m, const struct uuid *disk)
@@ -209,7 +209,7 @@ uint32_t disk_count_groups(struct manager *m, const struct uuid *disk)
     return n;
 }
 
-const struct managed_group *disk_find_last_copy(const struct manager *m,
+const struct managed_group *rule_find_last_copy(const struct manager *m,
                                                 const struct inventory_node *disk)
 {
     const struct managed_group *g;
@@ -393,7 +393,7 @@ static void check_disk(struct manager *m, const struct inventory_node *disk, str
         for (uint32_t i = 0; i < disk->n_shards; i++)
             note_limit(&disk->shard[i].summary, manager_now(m), &d->limit[i]);
     } else if (field_flag(node_record(m, identity), "replaced") &&
-               disk_count_groups(m, identity) == 0 && !disk_find_last_copy(m, disk)) {
+               disk_count_groups(m, identity) == 0 && !rule_find_last_copy(m, disk)) {
         node_remove(m, identity);
     }
     check_incidents(m, disk, d);

@@ -3,7 +3,8 @@
  *
  * The label is the truth, and the record follows it. reconcile() runs when the volume or a disk has
  * changed. It sets the volume's timer only while work remains, so a healthy volume costs nothing.
- * A change of a follower runs only reconcile_follower(), which does not visit the other groups. */
+ * A change of a secondary group runs only reconcile_secondary(), which does not visit the other
+ * groups. */
 #include <inttypes.h>
 #include <stdio.h>
 
@@ -62,7 +63,7 @@ static void rename_duplicate(struct managed_volume *v)
 static bool settle_name(struct managed_volume *v)
 {
     const char *name = managed_label(v)->name;
-    struct managed_volume *owner = name_owner(v->manager, name);
+    struct managed_volume *owner = managed_name_owner(v->manager, name);
     if (!owner || owner == v)
         return true;
     const struct label *other = managed_label(owner);
@@ -106,7 +107,7 @@ static void follow_live_label(struct managed_volume *v, const struct inventory_g
         MARK("manager: a volume is adopted");
         log_info("volume %s is not in the catalog; adopting it", name);
     }
-    if (v->record_state != RECORD_LIVE || name_owner(v->manager, name) != v ||
+    if (v->record_state != RECORD_LIVE || managed_name_owner(v->manager, name) != v ||
         strcmp(field_text(managed_record(v), "name"), name) != 0)
         update_record(v, json_pack("{ss ss sn}", "name", name, "state", "live", "members"));
     if (json_object_get(managed_record(v), "new_name") && !is_changing(reports))
@@ -177,15 +178,15 @@ static void reconcile_record(struct managed_volume *v, const struct inventory_gr
     }
 }
 
-/* ---- unlisted followers ---- */
+/* ---- unlisted secondary groups ---- */
 
 /* W16: the former size is lost, so the volume gets the largest size that it can have had. */
-static void list_lost_spans(struct managed_volume *v, const struct label *follower)
+static void list_lost_spans(struct managed_volume *v, const struct label *secondary)
 {
     struct membership wanted = v->first.membership;
-    MARK("manager: a recovered root lists its lost spans again");
-    memcpy(wanted.label.span, follower->span, sizeof follower->span);
-    wanted.size_blocks = layout_of(v->id, follower).n_blocks;
+    MARK("manager: a recovered lead group lists its lost spans again");
+    memcpy(wanted.label.span, secondary->span, sizeof secondary->span);
+    wanted.size_blocks = layout_of(v->id, secondary).n_blocks;
     if (error_filter_admits(&v->manager->errors, manager_now(v->manager), managed_name(v)))
         log_warning("volume %s has lost a change of its size in a recovery; enlarging it to %s, so "
                     "that all its data can be read",
@@ -285,7 +286,7 @@ static void release_from_removed_host(struct managed_volume *v)
         if (!book_host_is_removed(v->manager->book, t.host) || group_is_busy(&v->first))
             continue;
         struct membership wanted = v->first.membership;
-        label_remove_attachment(&wanted.label, t.host, draw_token(v->manager));
+        label_remove_attachment(&wanted.label, t.host, manager_draw_token(v->manager));
         change_in_background(&v->first, &wanted);
     }
 }
@@ -324,7 +325,7 @@ static bool can_be_held(const struct managed_group *g)
            rule_has_majority(g, 0);
 }
 
-void reconcile_follower(struct managed_group *g)
+void reconcile_secondary(struct managed_group *g)
 {
     const struct inventory_group *reports = group_reports(g);
     g->surveyed_until_ns = 0;

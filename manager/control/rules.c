@@ -49,7 +49,7 @@ bool rule_has_majority(const struct managed_group *g, uint32_t flags)
     return membership_has_quorum(&g->membership, count_voters(g, flags, NULL));
 }
 
-const struct managed_group *rule_find_stalled_follower(const struct managed_volume *v)
+const struct managed_group *rule_find_stalled_secondary(const struct managed_volume *v)
 {
     const struct managed_group *g = v->first.next;
     while (g && (g->index == LAYOUT_NO_INDEX || rule_has_majority(g, 0)))
@@ -111,37 +111,37 @@ bool rule_row_may_be_outdated(const struct manager *m, const struct inventory_me
            member->shard->listed_ns >= m->last_catalog.complete_since_ns;
 }
 
-/* A holder opens only the followers that a committed label lists. */
-static bool was_opened(const struct managed_group *follower)
+/* A holder opens only the secondary groups that a committed label lists. */
+static bool was_opened(const struct managed_group *secondary)
 {
-    for (const struct inventory_member *m = group_members(follower); m; m = m->next)
+    for (const struct inventory_member *m = group_members(secondary); m; m = m->next)
         if (m->row.last > 0 || m->row.membership.slot > 0)
             return true;
     return false;
 }
 
-/* A follower's generation is the root's count of recoveries at its creation. */
-static bool predates_root_recovery(const struct managed_group *follower)
+/* A secondary group's generation is the lead group's count of recoveries at its creation. */
+static bool predates_lead_recovery(const struct managed_group *secondary)
 {
-    return follower->membership.label.generation < managed_label(follower->volume)->recoveries;
+    return secondary->membership.label.generation < managed_label(secondary->volume)->recoveries;
 }
 
 bool rule_may_become_listed(const struct managed_group *g)
 {
-    const struct label *own = &g->membership.label, *root = managed_label(g->volume);
-    return own->generation > root->recoveries ||
-           (own->generation == root->recoveries && own->root_table_version >= root->table_version);
+    const struct label *own = &g->membership.label, *lead = managed_label(g->volume);
+    return own->generation > lead->recoveries ||
+           (own->generation == lead->recoveries && own->root_table_version >= lead->table_version);
 }
 
 const struct managed_group *rule_find_lost_spans(const struct managed_volume *v)
 {
-    const struct label *root = managed_label(v);
-    if (root->recoveries == 0)
+    const struct label *lead = managed_label(v);
+    if (lead->recoveries == 0)
         return NULL;
-    size_t listed_bytes = layout_of(v->id, root).n_spans * sizeof root->span[0];
+    size_t listed_bytes = layout_of(v->id, lead).n_spans * sizeof lead->span[0];
     for_each_group(g, v)
         if (g->index == LAYOUT_NO_INDEX && was_opened(g) &&
-            memcmp(g->membership.label.span, root->span, listed_bytes) == 0)
+            memcmp(g->membership.label.span, lead->span, listed_bytes) == 0)
             return g;
     return NULL;
 }
@@ -160,23 +160,24 @@ const char *rule_doubt_spans(const struct managed_volume *v)
     return NULL;
 }
 
-/* W14. After a recovery of the root, a silent disk may have data in another group of the span. */
-static bool follower_stays_unlisted(const struct managed_group *g)
+/* W14. After a recovery of the lead group, a silent disk may have data in another group of the
+ * span. */
+static bool secondary_stays_unlisted(const struct managed_group *g)
 {
     const struct managed_volume *v = g->volume;
     if (g->index != LAYOUT_NO_INDEX || !managed_has_label(v) || rule_may_become_listed(g) ||
         !rule_is_durable(&v->first))
         return false;
-    return !predates_root_recovery(g) ||
+    return !predates_lead_recovery(g) ||
            (rule_all_disks_reported(&v->first) && !rule_find_lost_spans(v));
 }
 
-/* W14: the root is created first, so it is gone if no later listing has it. */
-static bool follower_has_no_volume(const struct managed_group *g)
+/* W14: the lead group is created first, so it is gone if no later listing has it. */
+static bool secondary_has_no_volume(const struct managed_group *g)
 {
     const struct managed_volume *v = g->volume;
-    if (g->index == 0 || v->record_state == RECORD_LIVE || v->n_jobs || group_reports(&v->first) ||
-        !rule_all_disks_reported(g))
+    if (g->index == 0 || v->record_state == RECORD_LIVE || v->n_operations ||
+        group_reports(&v->first) || !rule_all_disks_reported(g))
         return false;
     for_each_group(each, v)
         if (was_opened(each))
@@ -240,7 +241,7 @@ bool rule_creation_has_failed(const struct managed_group *g)
     json_t *recorded = json_object_get(managed_record(g->volume), "members");
     bool reported = g->membership.n_voters > 0;
     size_t n = reported ? g->membership.n_voters : json_array_size(recorded), n_absent = 0;
-    if (g->volume->n_jobs || (reported && g->membership.label.state != LABEL_CREATING))
+    if (g->volume->n_operations || (reported && g->membership.label.state != LABEL_CREATING))
         return false;
     for (size_t i = 0; i < n; i++) {
         struct uuid member =
@@ -254,7 +255,7 @@ bool rule_creation_has_failed(const struct managed_group *g)
 bool rule_creation_has_no_data(const struct managed_group *g)
 {
     unsigned n_without = count_voters(g, MEMBER_UNUSED, NULL);
-    if (g->volume->n_jobs || g->membership.label.state != LABEL_CREATING ||
+    if (g->volume->n_operations || g->membership.label.state != LABEL_CREATING ||
         g->volume->record_state == RECORD_LIVE)
         return false;
     for (unsigned i = 0; i < g->membership.n_voters; i++) {
@@ -372,7 +373,7 @@ unsigned rule_member_verdict(const struct managed_group *g, const struct invento
     const struct member_row *row = &member->row;
     if (group_is_given_up(g))
         return MEMBER_DROP;
-    if ((row->flags & MEMBER_UNUSED) && (follower_stays_unlisted(g) || follower_has_no_volume(g)))
+    if ((row->flags & MEMBER_UNUSED) && (secondary_stays_unlisted(g) || secondary_has_no_volume(g)))
         return MEMBER_DROP_UNUSED;
     if (rule_is_former_member(g, member))
         return evidence_for(g, member) == EVIDENCE_SUFFICIENT ? MEMBER_DROP : 0;

@@ -131,7 +131,7 @@ static int check_default_clients(const struct manager *m, json_t *value, struct 
     return err ? err : json_string_set(value, list);
 }
 
-json_t *settings_to_json(const struct manager *m)
+json_t *settings_describe(const struct manager *m)
 {
     json_t *all = json_object();
     for (enum setting_id id = 0; id < N_SETTINGS; id++) {

@@ -9,7 +9,7 @@
 
 /* A member may need a moment to apply a change that was just committed. */
 #define QUERY_TIMEOUT_NS COLLECTOR_TIMEOUT_NS
-#define FOLLOWERS_ASKED_AT_ONCE 16u
+#define GROUPS_ASKED_AT_ONCE 16u
 
 /* Adds up what the deletion of each row would free in all groups. */
 struct space_sum {
@@ -17,10 +17,10 @@ struct space_sum {
         struct snapshots_query *query;
         uint64_t group;
         unsigned n_tried;
-    } call[FOLLOWERS_ASKED_AT_ONCE];
+    } call[GROUPS_ASKED_AT_ONCE];
     struct layout layout;
     uint32_t next_index, n_left;
-    struct group_table *table; /* The root's, when it was asked. */
+    struct group_table *table; /* The lead group's, when it was asked. */
     uint64_t space[];
 };
 
@@ -46,7 +46,7 @@ static void free_sum(struct snapshots_query *q)
 {
     if (!q->sum)
         return;
-    for (unsigned i = 0; i < FOLLOWERS_ASKED_AT_ONCE; i++)
+    for (unsigned i = 0; i < GROUPS_ASKED_AT_ONCE; i++)
         rpc_cancel(q->manager->rpc, &q->sum->call[i]);
     free(q->sum->table);
     free(q->sum);
@@ -77,9 +77,10 @@ static bool may_answer(const struct managed_group *g, const struct uuid *voter)
     return member ? inventory_member_works(member) : disk && disk->up;
 }
 
-/* ---- the space in the followers ---- */
+/* ---- the space in the secondary groups ---- */
 
-/* If a follower does not answer, or the table has changed, the query goes on without the space. */
+/* If a secondary group does not answer, or the table has changed, the query goes on without the
+ * space. */
 static void end_sum(struct snapshots_query *q)
 {
     const struct managed_volume *v = managed_find(q->manager, q->volume);
@@ -99,10 +100,10 @@ static void end_sum(struct snapshots_query *q)
     free(space);
 }
 
-static void on_follower_reply(void *user, const struct rpc_result *result);
+static void on_secondary_reply(void *user, const struct rpc_result *result);
 
 /* Returns false if no voter is left to ask. */
-static bool ask_follower(struct space_call *call)
+static bool ask_secondary(struct space_call *call)
 {
     struct manager *m = call->query->manager;
     const struct managed_group *g = group_peek(m, call->group);
@@ -111,7 +112,7 @@ static bool ask_follower(struct space_call *call)
     while (g && has_time && call->n_tried < g->membership.n_voters) {
         const struct uuid *voter = &g->membership.voter[call->n_tried++];
         if (may_answer(g, voter)) {
-            rpc_call(m->rpc, voter, &msg, m->timing.command_ns / 2, on_follower_reply, call);
+            rpc_call(m->rpc, voter, &msg, m->timing.command_ns / 2, on_secondary_reply, call);
             return true;
         }
     }
@@ -119,13 +120,13 @@ static bool ask_follower(struct space_call *call)
 }
 
 /* Returns false if the sum is complete, or cannot be completed. */
-static bool ask_next_follower(struct snapshots_query *q, struct space_call *call)
+static bool ask_next_secondary(struct snapshots_query *q, struct space_call *call)
 {
     struct space_sum *s = q->sum;
     if (s->next_index == s->layout.n_groups)
         return s->n_left > 0;
     *call = (struct space_call){.query = q, .group = layout_group(&s->layout, s->next_index++)};
-    return ask_follower(call);
+    return ask_secondary(call);
 }
 
 static void add_space(struct space_sum *s, const struct table_reply *reply)
@@ -140,7 +141,7 @@ static void add_space(struct space_sum *s, const struct table_reply *reply)
     s->n_left--;
 }
 
-static void on_follower_reply(void *user, const struct rpc_result *result)
+static void on_secondary_reply(void *user, const struct rpc_result *result)
 {
     struct space_call *call = user;
     struct snapshots_query *q = call->query;
@@ -153,28 +154,28 @@ static void on_follower_reply(void *user, const struct rpc_result *result)
         (table_reply_space(reply) || table_count_snapshots(table_reply_table(reply)) == 0);
     if (counts)
         add_space(q->sum, reply);
-    if (!(counts ? ask_next_follower(q, call) : ask_follower(call)))
+    if (!(counts ? ask_next_secondary(q, call) : ask_secondary(call)))
         end_sum(q);
 }
 
-static void begin_sum(struct snapshots_query *q, const struct table_reply *root)
+static void begin_sum(struct snapshots_query *q, const struct table_reply *lead)
 {
-    const struct group_table *table = table_reply_table(root);
+    const struct group_table *table = table_reply_table(lead);
     struct space_sum *s = q->sum =
         calloc_must(1, sizeof *s + table_n_rows(table) * sizeof s->space[0]);
     s->table = table_copy(table);
-    s->layout = layout_of(q->volume, &root->membership.label);
+    s->layout = layout_of(q->volume, &lead->membership.label);
     s->next_index = 1;
     s->n_left = s->layout.n_groups;
-    add_space(s, root);
+    add_space(s, lead);
     bool goes_on = true;
-    for (unsigned i = 0; goes_on && i < FOLLOWERS_ASKED_AT_ONCE; i++)
-        goes_on = ask_next_follower(q, &s->call[i]);
+    for (unsigned i = 0; goes_on && i < GROUPS_ASKED_AT_ONCE; i++)
+        goes_on = ask_next_secondary(q, &s->call[i]);
     if (!goes_on)
         end_sum(q);
 }
 
-/* ---- the table of the root ---- */
+/* ---- the table of the lead group ---- */
 
 static void on_reply(void *user, const struct rpc_result *result);
 

@@ -29,7 +29,7 @@
 /* These times limit a whole transfer, so a client cannot extend them by sending single bytes. */
 #define RECEIVE_S 10
 #define SEND_S 60
-#define SWEEP_INTERVAL_NS (2 * NS_PER_S)
+#define EXPIRY_INTERVAL_NS (2 * NS_PER_S)
 #define TLS_PRIORITIES "NORMAL:-VERS-ALL:+VERS-TLS1.3"
 
 struct http_server {
@@ -39,7 +39,7 @@ struct http_server {
     struct MHD_Daemon *daemon;
     struct http_listener listener;
     struct http_queue queue;
-    struct timer sweep;
+    struct timer expiry_timer;
     struct quota quota;
     _Atomic bool load_failed;
 };
@@ -65,12 +65,12 @@ static int64_t now_s(void)
     return t.tv_sec;
 }
 
-static void on_sweep(struct timer *t)
+static void on_expiry_timer(struct timer *t)
 {
-    struct http_server *s = container_of(t, struct http_server, sweep);
+    struct http_server *s = container_of(t, struct http_server, expiry_timer);
     quota_expire(&s->quota, now_s());
-    /* The sweeps coincide with the collector's polls, so that an idle process wakes rarely. */
-    timer_set(s->reactor, t, (io_now(s->reactor) / SWEEP_INTERVAL_NS + 1) * SWEEP_INTERVAL_NS);
+    /* The checks coincide with the collector's polls, so that an idle process wakes rarely. */
+    timer_set(s->reactor, t, (io_now(s->reactor) / EXPIRY_INTERVAL_NS + 1) * EXPIRY_INTERVAL_NS);
 }
 
 /* Hosts ask for PKI_MANAGER_NAME, so they never depend on the administrator's certificate. */
@@ -453,13 +453,13 @@ int http_server_open(struct reactor *r, const struct http_options *o, enum http_
 {
     struct http_server *s = calloc_must(1, sizeof *s);
     *s = (struct http_server){
-        .reactor = r, .options = *o, .site = site_of(o, kind), .sweep.fn = on_sweep};
+        .reactor = r, .options = *o, .site = site_of(o, kind), .expiry_timer.fn = on_expiry_timer};
     quota_init(&s->quota);
     if (start(s, fd, why) < 0) {
         free(s);
         return -1;
     }
-    timer_set(r, &s->sweep, io_now(r) + SWEEP_INTERVAL_NS);
+    timer_set(r, &s->expiry_timer, io_now(r) + EXPIRY_INTERVAL_NS);
     *ret = s;
     return 0;
 }
@@ -468,7 +468,7 @@ void http_server_stop(struct http_server *s)
 {
     if (!s)
         return;
-    timer_cancel(s->reactor, &s->sweep);
+    timer_cancel(s->reactor, &s->expiry_timer);
     http_queue_close(&s->queue);
 }
 

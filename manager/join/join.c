@@ -205,10 +205,11 @@ static void add_client(struct api_request *rq)
         !take_applicant(rq, name, &a) || !take_entry(rq, &a, PRINCIPAL_NBD, &entry))
         return;
     json_auto_t *certificate = sign(rq, &a, &entry);
-    if (certificate && api_record_principal(rq, &entry, NULL))
-        api_reply_when_announced(rq, entry.name, 201,
-                                 json_pack("{s:s, s:s, s:o}", "name", entry.name, "key_sha256",
-                                           a.public_key, "certificate", json_copy(certificate)));
+    if (certificate && principals_record(rq, &entry, NULL))
+        principals_announce_and_reply(rq, entry.name, 201,
+                                      json_pack("{s:s, s:s, s:o}", "name", entry.name, "key_sha256",
+                                                a.public_key, "certificate",
+                                                json_copy(certificate)));
 }
 
 static bool token_admits(struct api_request *rq, const json_t *token, const struct applicant *a,
@@ -237,13 +238,13 @@ static bool token_admits(struct api_request *rq, const json_t *token, const stru
         api_fail(rq, 403, "forbidden", "this token is for the host %s; join with --name %s", only,
                  only);
     else if (!*only && is_new &&
-             name_is_promised(rq->manager, name, record_has(token, "role", "client")))
+             rights_name_is_promised(rq->manager, name, record_has(token, "role", "client")))
         api_fail(rq, 403, "forbidden",
                  "the name %s may give access to a volume, so it needs a token of its own; create "
                  "one with qbd cluster token --role %s --name %s",
                  name, record_text(rq->body, "role"), name);
     else
-        return !repeats || request_check_rate(rq, name);
+        return !repeats || rights_check_rate(rq, name);
     return false;
 }
 
@@ -374,7 +375,7 @@ static void admit_host(struct api_request *rq, struct applicant *a, struct node 
     json_auto_t *certificate = sign(rq, a, entry);
     /* The token comes first, so that no crash leaves it unused beside the host's record. */
     if (!certificate || !use_token(rq, a, token_id) ||
-        !api_record_principal(rq, entry, catalog_get(rq->catalog, "token", token_id)))
+        !principals_record(rq, entry, catalog_get(rq->catalog, "token", token_id)))
         return;
     json_t *removal = NULL;
     if (record_has(catalog_get(rq->catalog, "token", token_id), "name", entry->name))
@@ -382,7 +383,7 @@ static void admit_host(struct api_request *rq, struct applicant *a, struct node 
     const char *role = manages ? "manager" : record_text(rq->body, "role");
     log_info("issued a certificate to the %s host %s, which joins with the token %s", role,
              entry->name, token_id);
-    api_reply_when_announced(
+    principals_announce_and_reply(
         rq, entry->name, 200,
         json_pack("{s:s, s:o, s:o, s:s*, s:s*, s:o*}", "role", role, "certificate",
                   json_copy(certificate), "book", book_to_json(j->book), "authority_key",

@@ -2,9 +2,9 @@
 /* Plans and creates the groups of a new span, for a new volume or for its growth (W14).
  *
  * Invariants:
- * - No follower is created before a majority of its root exists.
+ * - No secondary group is created before a majority of its lead group exists.
  * - The caller goes on only if every group has a majority. manager/control/reconcile.c removes what
- *   a failed job leaves behind.
+ *   a failed operation leaves behind.
  * - Beside a witness, each copy exists or can still be created (T13). */
 #include <stdlib.h>
 
@@ -15,34 +15,34 @@
 
 /* ---- planning ---- */
 
-void allocation_end(struct api_job *job)
+void allocation_end(struct operation *op)
 {
-    struct allocation *a = job->allocation;
+    struct allocation *a = op->allocation;
     if (!a)
         return;
     for (uint32_t i = 0; i < a->n_sent; i++)
         if (a->group[i].n_pending > 0)
-            rpc_cancel(job->manager->rpc, &a->group[i]);
+            rpc_cancel(op->manager->rpc, &a->group[i]);
     free(a->group);
     free(a);
-    job->allocation = NULL;
+    op->allocation = NULL;
 }
 
 static unsigned count_voters(const struct allocation *a)
 {
-    return plan_count_voters(a->root.label.n_replicas);
+    return plan_count_voters(a->lead.label.n_replicas);
 }
 
 static bool needs_all_copies(const struct allocation *a)
 {
-    return count_voters(a) > a->root.label.n_replicas;
+    return count_voters(a) > a->lead.label.n_replicas;
 }
 
 static int place(struct allocation *a, const struct move_survey *s)
 {
-    struct manager *m = a->job->manager;
+    struct manager *m = a->op->manager;
     uint32_t(*disks)[MEMBERS_MAX] = calloc_must(a->n_groups, sizeof *disks);
-    int err = plan_place_span(&s->input, &a->root, disks);
+    int err = plan_place_span(&s->input, &a->lead, disks);
     a->group = calloc_must(a->n_groups, sizeof *a->group);
     for (uint32_t i = 0; err == 0 && i < a->n_groups; i++) {
         struct new_group *g = &a->group[i];
@@ -50,8 +50,8 @@ static int place(struct allocation *a, const struct move_survey *s)
         for (unsigned k = 0; k < count_voters(a); k++) {
             const struct plan_disk *d = &s->disks[disks[i][k]];
             g->voter[k] =
-                draw_member_identity(m, &m->inventory->disks.at[disks[i][k]]->node.identity,
-                                     k == a->root.label.n_replicas);
+                member_draw_identity(m, &m->inventory->disks.at[disks[i][k]]->node.identity,
+                                     k == a->lead.label.n_replicas);
             g->is_skipped[k] = d->state != PLAN_DISK_UP || d->condition != PLAN_DISK_SOUND;
             a->is_degraded |= g->is_skipped[k];
             if (g->is_skipped[k] && founder_reserve(m, &g->voter[k]) < 0)
@@ -65,8 +65,8 @@ static int place(struct allocation *a, const struct move_survey *s)
 /* Without this, requests that arrive together would all be given the same room. */
 static void count_unreported(const struct allocation *a, struct move_survey *s)
 {
-    const struct inventory *inv = a->job->manager->inventory;
-    for (uint32_t i = 0; a->job->volume && i < a->n_groups; i++) {
+    const struct inventory *inv = a->op->manager->inventory;
+    for (uint32_t i = 0; a->op->volume && i < a->n_groups; i++) {
         uint64_t id = a->first_group + i;
         const struct inventory_group *reports = inventory_find_group(inv, id);
         for (unsigned k = 0; k < count_voters(a); k++) {
@@ -78,28 +78,28 @@ static void count_unreported(const struct allocation *a, struct move_survey *s)
     }
 }
 
-int allocation_plan(struct api_job *job, const struct membership *root)
+int allocation_plan(struct operation *op, const struct membership *lead)
 {
-    struct manager *m = job->manager;
+    struct manager *m = op->manager;
     struct move_survey s;
     struct span span;
-    allocation_end(job);
-    struct allocation *a = job->allocation = calloc_must(1, sizeof *a);
+    allocation_end(op);
+    struct allocation *a = op->allocation = calloc_must(1, sizeof *a);
     *a = (struct allocation){
-        .job = job, .root = *root, .fewest_created = plan_count_voters(root->label.n_replicas)};
+        .op = op, .lead = *lead, .fewest_created = plan_count_voters(lead->label.n_replicas)};
     move_survey_take(m, &s);
-    list_for_each(l, &m->jobs) {
-        const struct allocation *other = container_of(l, struct api_job, link)->allocation;
+    list_for_each(l, &m->operations) {
+        const struct allocation *other = container_of(l, struct operation, link)->allocation;
         if (other && other->n_groups > 0)
             count_unreported(other, &s);
     }
-    int err = plan_span(&s.input, m->span_bounds, &root->label, root->size_blocks, &span);
+    int err = plan_span(&s.input, m->span_bounds, &lead->label, lead->size_blocks, &span);
     if (err == 0) {
-        struct span *last = a->root.label.span;
+        struct span *last = a->lead.label.span;
         for (; last->first_group; last++)
             a->first_index += span_n_groups(last);
         *last = span;
-        last->first_group = a->first_group = draw_group_id(m);
+        last->first_group = a->first_group = manager_draw_group_id(m);
         a->n_groups = span_n_groups(last);
         err = place(a, &s);
     }
@@ -107,49 +107,51 @@ int allocation_plan(struct api_job *job, const struct membership *root)
     return err;
 }
 
-void job_refuse_two_copies(struct api_job *job, const char *disk_class)
+void allocation_refuse_two_copies(struct operation *op, const char *disk_class)
 {
-    job_fail(
-        job, 409, "too_few_hosts",
+    operation_fail(
+        op, 409, "too_few_hosts",
         "there are too few hosts: 2 replicas need disks%s%s on two hosts and a witness on a third; "
         "start the hosts, add a small one with `qbd cluster join --witness`, or choose 1 replica",
         *disk_class ? " of the class " : "", disk_class);
 }
 
-void allocation_refuse(struct api_job *job, int err)
+void allocation_refuse(struct operation *op, int err)
 {
-    const struct label *label = &job->allocation->root.label;
+    const struct label *label = &op->allocation->lead.label;
     unsigned n = label->n_replicas;
-    bool is_new = job->allocation->first_index == 0;
+    bool is_new = op->allocation->first_index == 0;
     if (err == -EFBIG)
-        job_fail(job, 400, "invalid", "it can have at most %s",
-                 size_text(plan_size_max_blocks(label) * BLOCK_SIZE).s);
+        operation_fail(op, 400, "invalid", "it can have at most %s",
+                       size_text(plan_size_max_blocks(label) * BLOCK_SIZE).s);
     else if (err == -EDQUOT)
-        job_fail(job, 507, "no_space", "the catalog is full; delete unused volumes");
+        operation_fail(op, 507, "no_space", "the catalog is full; delete unused volumes");
     else if (err == -ENODEV && n == 2)
-        job_refuse_two_copies(job, label->disk_class);
+        allocation_refuse_two_copies(op, label->disk_class);
     else if (err == -ENODEV && label->disk_class[0])
-        job_fail(job, 409, "too_few_hosts",
-                 "too few hosts or racks have a usable disk of the class %s for %u replica%s; see "
-                 "`qbd disk list`",
-                 label->disk_class, n, n == 1 ? "" : "s");
+        operation_fail(
+            op, 409, "too_few_hosts",
+            "too few hosts or racks have a usable disk of the class %s for %u replica%s; see "
+            "`qbd disk list`",
+            label->disk_class, n, n == 1 ? "" : "s");
     else if (err == -ENODEV)
-        job_fail(
-            job, 409, "too_few_hosts",
+        operation_fail(
+            op, 409, "too_few_hosts",
             "it needs disks on %u hosts, most of them usable, and there are too few hosts; add or "
             "start hosts%s",
             n, is_new ? ", or choose fewer --replicas" : "");
     else if (err == -EMFILE)
-        job_fail(
-            job, 507, "no_space",
+        operation_fail(
+            op, 507, "no_space",
             "the disks have no room for %u more part%s of volumes; add a disk or delete volumes",
-            job->allocation->n_groups, job->allocation->n_groups == 1 ? "" : "s");
+            op->allocation->n_groups, op->allocation->n_groups == 1 ? "" : "s");
     else
-        job_fail(job, 507, "no_space",
-                 "too few disks have room (a disk takes no new volume when it is %u %% full); add "
-                 "a disk or delete volumes",
-                 plan_fill_max_percent(
-                     &(struct plan_group){.is_new_clone = label->flags & LABEL_CLONE}));
+        operation_fail(
+            op, 507, "no_space",
+            "too few disks have room (a disk takes no new volume when it is %u %% full); add "
+            "a disk or delete volumes",
+            plan_fill_max_percent(
+                &(struct plan_group){.is_new_clone = label->flags & LABEL_CLONE}));
 }
 
 /* ---- creating ---- */
@@ -157,7 +159,7 @@ void allocation_refuse(struct api_job *job, int err)
 struct membership allocation_membership(const struct allocation *a, uint32_t i)
 {
     uint32_t index = a->first_index + i;
-    struct membership m = index == 0 ? a->root : layout_found_follower(&a->root.label, index);
+    struct membership m = index == 0 ? a->lead : layout_found_follower(&a->lead.label, index);
     m.n_voters = count_voters(a);
     memcpy(m.voter, a->group[i].voter, sizeof m.voter);
     return m;
@@ -165,31 +167,32 @@ struct membership allocation_membership(const struct allocation *a, uint32_t i)
 
 static void on_reported(void *user)
 {
-    struct api_job *job = user;
-    job->allocation->done(job);
+    struct operation *op = user;
+    op->allocation->done(op);
 }
 
-/* The status would call a listed follower missing until a disk has reported it. */
+/* The status would call a listed secondary group missing until a disk has reported it. */
 static void finish(struct allocation *a)
 {
-    struct manager *m = a->job->manager;
+    struct manager *m = a->op->manager;
     for (uint32_t i = 0; i < a->n_groups; i++)
-        group_get(a->job->volume, a->first_group + i)->settled_ns = manager_now(m);
+        group_get(a->op->volume, a->first_group + i)->settled_ns = manager_now(m);
     if (a->first_index + a->n_groups > 1)
-        collector_refresh(m->collector, COLLECT_ROWS, on_reported, a->job);
+        collector_refresh(m->collector, COLLECT_ROWS, on_reported, a->op);
     else
-        a->done(a->job);
+        a->done(a->op);
 }
 
 static void fail(const struct new_group *g)
 {
-    struct api_job *job = g->allocation->job;
+    struct operation *op = g->allocation->op;
     if (g->error == -ENOSPC)
-        job_fail(job, 507, "no_space", "the disks have no room for it; add a disk");
+        operation_fail(op, 507, "no_space", "the disks have no room for it; add a disk");
     else
-        job_fail(job, 503, "unavailable", "only %u of %u disks created %s (%s); try again",
-                 g->n_created, count_voters(g->allocation),
-                 g->allocation->first_index == 0 ? "it" : "a new part of it", error_text(g->error));
+        operation_fail(op, 503, "unavailable", "only %u of %u disks created %s (%s); try again",
+                       g->n_created, count_voters(g->allocation),
+                       g->allocation->first_index == 0 ? "it" : "a new part of it",
+                       error_text(g->error));
 }
 
 static void send_more(struct allocation *a);
@@ -230,84 +233,84 @@ static void send_more(struct allocation *a)
         struct new_group *g = &a->group[a->n_sent];
         struct membership founding = allocation_membership(a, a->n_sent);
         uint64_t id = a->first_group + a->n_sent;
-        group_learn(group_get(a->job->volume, id), &founding);
+        group_learn(group_get(a->op->volume, id), &founding);
         for (unsigned i = 0; i < founding.n_voters; i++) {
             MARK_IF(g->is_skipped[i], "manager: a volume starts degraded");
             if (g->is_skipped[i])
                 continue;
             g->n_pending++;
             member_send_create(
-                a->job->manager, id, &founding, &g->voter[i],
+                a->op->manager, id, &founding, &g->voter[i],
                 member_is_witness(&g->voter[i]) ? on_member_created : on_copy_created, g);
         }
     }
 }
 
-void allocation_create(struct api_job *job, job_step_fn *done)
+void allocation_create(struct operation *op, operation_step_fn *done)
 {
-    because(&job->why, "its disks have not answered in time");
-    job->allocation->done = done;
-    send_more(job->allocation);
+    because(&op->why, "its disks have not answered in time");
+    op->allocation->done = done;
+    send_more(op->allocation);
 }
 
 /* ---- growth ---- */
 
-static void on_growth_created(struct api_job *job)
+static void on_growth_created(struct operation *op)
 {
-    job->allocation->is_created = true;
+    op->allocation->is_created = true;
 }
 
-static void create_growth(void *job, int err)
+static void create_growth(void *op, int err)
 {
-    assert(err == 0); /* All jobs end before the catalog is closed. */
-    allocation_create(job, on_growth_created);
+    assert(err == 0); /* All operations end before the catalog is closed. */
+    allocation_create(op, on_growth_created);
 }
 
 static void plan_growth(void *user)
 {
-    struct api_job *job = user;
-    struct membership root = job->allocation->root;
-    const char *doubt = rule_doubt_spans(job->volume);
-    int err = doubt ? 0 : allocation_plan(job, &root);
+    struct operation *op = user;
+    struct membership lead = op->allocation->lead;
+    const char *doubt = rule_doubt_spans(op->volume);
+    int err = doubt ? 0 : allocation_plan(op, &lead);
     if (doubt)
-        job_fail(job, 503, "unavailable", "%s", doubt);
+        operation_fail(op, 503, "unavailable", "%s", doubt);
     else if (err < 0)
-        allocation_refuse(job, err);
+        allocation_refuse(op, err);
     else /* The catalog may have a new record of a skipped voter. */
-        catalog_sync(job->manager->term.catalog, create_growth, job);
+        catalog_sync(op->manager->term.catalog, create_growth, op);
 }
 
 /* W14: at any other version, some leader may already have dropped the new groups. */
-static bool may_list(const struct allocation *a, const struct label *root)
+static bool may_list(const struct allocation *a, const struct label *lead)
 {
-    return root->table_version == a->root.label.table_version &&
-           root->recoveries == a->root.label.recoveries &&
-           layout_count_groups(root) == a->first_index;
+    return lead->table_version == a->lead.label.table_version &&
+           lead->recoveries == a->lead.label.recoveries &&
+           layout_count_groups(lead) == a->first_index;
 }
 
 /* The change stays the volume's active one meanwhile, so no snapshot makes the growth begin anew.
  */
-int allocation_cover(struct api_job *job, struct membership *wanted)
+int allocation_cover(struct operation *op, struct membership *wanted)
 {
-    const struct allocation *a = job->allocation;
-    if (wanted->size_blocks <= layout_of(job->volume->id, &wanted->label).n_blocks) {
+    const struct allocation *a = op->allocation;
+    if (wanted->size_blocks <= layout_of(op->volume->id, &wanted->label).n_blocks) {
         /* The delayed command of an earlier request may have listed a span. The work on this one
          * must not go on, because its failure would end a request that succeeds. */
-        collector_cancel(job->manager->collector, job);
-        catalog_cancel(job->manager->term.catalog, job);
-        allocation_end(job);
+        collector_cancel(op->manager->collector, op);
+        catalog_cancel(op->manager->term.catalog, op);
+        allocation_end(op);
         return 0;
     }
     if (a && a->is_created && may_list(a, &wanted->label)) {
         MARK("manager: a volume gets a further span");
-        memcpy(wanted->label.span, a->root.label.span, sizeof wanted->label.span);
+        memcpy(wanted->label.span, a->lead.label.span, sizeof wanted->label.span);
         return 0;
     }
     if (!a || a->is_created) {
-        allocation_end(job);
-        job->allocation = calloc_must(1, sizeof *job->allocation);
-        job->allocation->root = *wanted;
-        collector_refresh(job->manager->collector, COLLECT_ROWS, plan_growth, job);
+        allocation_end(op);
+        op->allocation = calloc_must(1, sizeof *op->allocation);
+        op->allocation->lead = *wanted;
+        collector_refresh(op->manager->collector, COLLECT_ROWS, plan_growth, op);
     }
-    return change_refuse(&job->change, -EAGAIN, "the disks have not created its new parts in time");
+    return change_refuse(&op->change, -EAGAIN, "the disks have not created its new parts in time");
 }

@@ -11,7 +11,7 @@
 #define TOKEN_TEXT_BYTES 17
 
 struct attachment {
-    struct api_job job;
+    struct operation op;
     const char *host;   /* "" if an operator names none. */
     const char *beside; /* The other host that keeps its token, or NULL. */
     bool shared, force, restores;
@@ -28,23 +28,23 @@ static char *token_text(uint64_t token, char text[TOKEN_TEXT_BYTES])
     return text;
 }
 
-static void reply(struct api_job *job)
+static void reply(struct operation *op)
 {
-    const struct attachment *a = container_of(job, struct attachment, job);
+    const struct attachment *a = container_of(op, struct attachment, op);
     const char *host = a->label.attached_to;
     char token[TOKEN_TEXT_BYTES];
-    bool attaches = job->rq->route->handle == route_attach;
-    api_reply(job->rq, 200,
+    bool attaches = op->rq->route->handle == route_attach;
+    api_reply(op->rq, 200,
               json_pack("{ss* ss ss ss? ss* ss}", "host", a->subject[0] ? a->subject : NULL, "id",
-                        group_key(job->volume->id).text, "name", a->label.name, "attached_to",
+                        group_key(op->volume->id).text, "name", a->label.name, "attached_to",
                         *host ? host : NULL, "token", attaches ? token_text(a->token, token) : NULL,
-                        "holder", job->volume->holder.name));
+                        "holder", op->volume->holder.name));
 }
 
 static int finish_edit(struct attachment *a, const struct label *before, const struct label *after)
 {
     struct host_token own;
-    a->job.rq->without_event &= memcmp(before, after, sizeof *after) == 0 || a->restores;
+    a->op.rq->without_event &= memcmp(before, after, sizeof *after) == 0 || a->restores;
     a->label = *after;
     a->token =
         !a->restores && label_find_attachment(after, a->host, &own) ? own.token : after->token;
@@ -53,7 +53,7 @@ static int finish_edit(struct attachment *a, const struct label *before, const s
 
 static bool has_host_tokens(const struct attachment *a)
 {
-    return book_settings(a->job.manager->book).level >= HOST_TOKEN_LEVEL;
+    return book_settings(a->op.manager->book).level >= HOST_TOKEN_LEVEL;
 }
 
 static int refuse_exclusive(struct change *c, const char *host)
@@ -67,7 +67,7 @@ static int attach_beside(struct change *c, struct membership *m)
     const struct attachment *a = c->user;
     const struct label before = m->label;
     bool is_attached = label_find_attachment(&before, a->host, NULL);
-    bool is_operator = a->job.rq->role > API_CLIENT;
+    bool is_operator = a->op.rq->role > API_CLIENT;
     if (!is_attached && !has_host_tokens(a))
         return change_refuse(c, -EOPNOTSUPP,
                              "--beside needs format level 2; run `qbd cluster upgrade`");
@@ -92,7 +92,7 @@ static int attach_beside(struct change *c, struct membership *m)
                                  "it is also attached to %s; detach it there, or run `qbd detach "
                                  "%s --host %s --force` on a host with disks",
                                  t.host, before.name, t.host);
-        label_remove_attachment(&m->label, t.host, draw_token(a->job.manager));
+        label_remove_attachment(&m->label, t.host, manager_draw_token(a->op.manager));
         c->flags |= COMMAND_FORCE;
     }
     if (!is_attached &&
@@ -111,11 +111,11 @@ static int attach_alone_or_shared(struct change *c, struct membership *m)
         a->force ||
         (a->shared ? is_exclusive : !is_exclusive || !label_find_attachment(l, a->host, NULL));
     for (struct host_token t = {0}; resets && is_exclusive && label_next_attachment(l, &t);)
-        if (!a->force && !book_host_is_removed(a->job.manager->book, t.host))
+        if (!a->force && !book_host_is_removed(a->op.manager->book, t.host))
             return refuse_exclusive(c, t.host);
     if (resets)
-        label_reset_attachments(l, a->shared ? "" : a->host, draw_token(a->job.manager));
-    if (!a->shared && a->job.rq->role > API_CLIENT && strcmp(l->attached_to, a->host) == 0)
+        label_reset_attachments(l, a->shared ? "" : a->host, manager_draw_token(a->op.manager));
+    if (!a->shared && a->op.rq->role > API_CLIENT && strcmp(l->attached_to, a->host) == 0)
         l->flags |= LABEL_ADMITS_ATTACHED;
     /* Without a token of its own, the host gets the label's token, and the status reports that. */
     if (a->shared && !a->restores && has_host_tokens(a) && name_is_valid(a->host) &&
@@ -133,7 +133,7 @@ static int attach(struct change *c, struct membership *m)
     int err = 0;
     if (!label_is_visible(&before))
         return -EIDRM;
-    if (a->job.rq->role < API_CSI && !label_admits_name(&before, a->host))
+    if (a->op.rq->role < API_CSI && !label_admits_name(&before, a->host))
         return change_refuse(
             c, -EACCES,
             "its client list does not admit %s; run `qbd volume allow %s %s` on a host with disks",
@@ -142,7 +142,7 @@ static int attach(struct change *c, struct membership *m)
         return change_refuse(c, -EPERM, "only a restore may write to it; " DRAFT_ADVICE);
     if (a->restores && a->force) { /* It fences earlier runs, but no user of a finished volume. */
         if (name_is_draft(before.name))
-            m->label.token = draw_token(c->group->manager);
+            m->label.token = manager_draw_token(c->group->manager);
     } else {
         err = a->beside ? attach_beside(c, m) : attach_alone_or_shared(c, m);
     }
@@ -165,7 +165,7 @@ static int detach(struct change *c, struct membership *m)
 {
     struct attachment *a = c->user;
     const struct label before = m->label;
-    const char *token = field_text(a->job.rq->query, "token");
+    const char *token = field_text(a->op.rq->query, "token");
     bool is_exclusive = before.attached_to[0];
     struct host_token t;
     if (!is_exclusive && name_is_draft(before.name))
@@ -174,9 +174,9 @@ static int detach(struct change *c, struct membership *m)
     if (!is_exclusive && !a->is_only && client_list_count(label_clients(&before), CLIENT_CSI) > 0)
         c->flags |= COMMAND_FORCE;
     if (is_exclusive && a->force && !a->is_only && !*token) {
-        label_reset_attachments(&m->label, "", draw_token(a->job.manager));
+        label_reset_attachments(&m->label, "", manager_draw_token(a->op.manager));
     } else if (find_named(a, &before, token, &t)) {
-        label_remove_attachment(&m->label, t.host, draw_token(a->job.manager));
+        label_remove_attachment(&m->label, t.host, manager_draw_token(a->op.manager));
         a->was_found = true;
         TEXT_SET(a->subject, t.host);
     } else if (a->is_only && !a->was_found) {
@@ -242,13 +242,13 @@ int attachment_set_clients(struct change *c, struct label *l, const char *list, 
                 "would fence %s; name all attached hosts in one command, or detach it",
                 t.host);
         MARK("manager: a list of clients ends a token");
-        label_remove_attachment(l, t.host, draw_token(m));
+        label_remove_attachment(l, t.host, manager_draw_token(m));
         c->flags |= COMMAND_FORCE;
     }
     /* Hosts without a token of their own share that of the label, and can lose it only together. */
     if (!label_next_attachment(l, &(struct host_token){0}) && !name_is_draft(l->name) &&
         l->job != LABEL_JOB_ROLLBACK && replaces_all_writers(m->book, old, list)) {
-        label_reset_attachments(l, "", draw_token(m));
+        label_reset_attachments(l, "", manager_draw_token(m));
         c->flags |= COMMAND_FORCE;
     }
     if (!label_set_clients(l, list))
@@ -272,19 +272,20 @@ static struct attachment *start(struct api_request *rq, const char *verb, const 
     struct managed_volume *v = request_volume(rq);
     if (!v)
         return NULL;
-    struct attachment *a = job_start(rq, sizeof *a, "%s volume %s", verb, managed_name(v));
+    struct attachment *a = operation_start(rq, sizeof *a, "%s volume %s", verb, managed_name(v));
     a->host = *host || !rq->host ? host : rq->host;
     a->force = force;
     rq->without_event = true; /* Until the attachment changes. */
-    a->job.change.flags = force ? COMMAND_FORCE : 0;
+    a->op.change.flags = force ? COMMAND_FORCE : 0;
     if (!may_act_for(rq, a->host, force)) {
-        job_fail(&a->job, 403, "forbidden",
-                 "a client host may act only for itself, and without --force; run `qbd detach "
-                 "--force %s` on a host with disks",
-                 managed_name(v));
+        operation_fail(
+            &a->op, 403, "forbidden",
+            "a client host may act only for itself, and without --force; run `qbd detach "
+            "--force %s` on a host with disks",
+            managed_name(v));
         return NULL;
     }
-    job_claim(&a->job, v);
+    operation_claim(&a->op, v);
     return a;
 }
 
@@ -303,7 +304,7 @@ void route_attach(struct api_request *rq)
     TEXT_SET(a->subject, name_is_valid(a->host) ? a->host : "");
     a->shared = shared;
     a->restores = restore && rq->role == API_OPERATOR;
-    job_change(&a->job, attach, reply);
+    operation_change(&a->op, attach, reply);
 }
 
 void route_detach(struct api_request *rq)
@@ -314,5 +315,5 @@ void route_detach(struct api_request *rq)
     if (!a || (is_only && !request_check_name(rq, "host", host)))
         return;
     a->is_only = is_only;
-    job_change(&a->job, detach, reply);
+    operation_change(&a->op, detach, reply);
 }

@@ -11,7 +11,7 @@
 #define BLOCKS_PER_READ (1u << 24)
 
 struct comparison {
-    struct api_job job;
+    struct operation op;
     struct snapshot_reader *reader;
     struct snapshot_read read;
     uint64_t since_slot, next_block, end_block;
@@ -32,7 +32,7 @@ static void add_extent(json_t *extents, uint64_t offset, uint64_t length)
 static void reply(struct comparison *c)
 {
     bool more = c->next_block < c->end_block;
-    api_reply(c->job.rq, 200,
+    api_reply(c->op.rq, 200,
               json_pack("{sO so?}", "extents", c->extents, "next_offset",
                         more ? json_integer((json_int_t)c->next_block * BLOCK_SIZE) : NULL));
 }
@@ -42,12 +42,12 @@ static void read_next(struct comparison *c);
 static void on_read(struct snapshot_read *read, int error)
 {
     struct comparison *c = read->user;
-    const struct manager *m = c->job.manager;
+    const struct manager *m = c->op.manager;
     if (error) {
-        job_fail(&c->job, error == ENOENT ? 404 : 503,
-                 error == ENOENT ? "not_found" : "unavailable", "%s",
-                 error == ENOENT ? "the snapshot was deleted"
-                                 : "no replica can read its map; see `qbd status`");
+        operation_fail(&c->op, error == ENOENT ? 404 : 503,
+                       error == ENOENT ? "not_found" : "unavailable", "%s",
+                       error == ENOENT ? "the snapshot was deleted"
+                                       : "no replica can read its map; see `qbd status`");
         return;
     }
     for (uint32_t i = 0; i < read->contents.n_extents; i++) {
@@ -58,7 +58,7 @@ static void on_read(struct snapshot_read *read, int error)
     }
     contents_free(&read->contents);
     if (json_array_size(c->extents) >= EXTENTS_PER_REPLY ||
-        manager_now(m) - c->job.started_ns > m->timing.request_ns / 4)
+        manager_now(m) - c->op.started_ns > m->timing.request_ns / 4)
         reply(c);
     else
         read_next(c);
@@ -79,18 +79,18 @@ static void read_next(struct comparison *c)
     snapshot_read_start(c->reader, &c->read);
 }
 
-static void begin(struct api_job *job)
+static void begin(struct operation *op)
 {
-    struct comparison *c = container_of(job, struct comparison, job);
-    struct manager *m = job->manager;
-    const struct managed_volume *v = managed_find(m, job->query.volume);
+    struct comparison *c = container_of(op, struct comparison, op);
+    struct manager *m = op->manager;
+    const struct managed_volume *v = managed_find(m, op->query.volume);
     const struct snapshot_row *older, *newer;
-    if (!(newer = job_find_snapshot(job, v, job->rq->second_argument, false)) ||
-        !(older = job_find_snapshot(job, v, field_text(job->rq->query, "since"), true)))
+    if (!(newer = snapshots_find(op, v, op->rq->second_argument, false)) ||
+        !(older = snapshots_find(op, v, field_text(op->rq->query, "since"), true)))
         return;
     if (older->ref.at.slot > newer->ref.at.slot) {
-        job_fail(job, 400, "invalid", "%s is the newer one; name the older snapshot first",
-                 older->name[0] ? older->name : snapshot_id_text(&older->ref.id).s);
+        operation_fail(op, 400, "invalid", "%s is the newer one; name the older snapshot first",
+                       older->name[0] ? older->name : snapshot_id_text(&older->ref.id).s);
         return;
     }
     c->since_slot = older->ref.at.slot;
@@ -98,13 +98,13 @@ static void begin(struct api_job *job)
     c->reader = snapshot_reader_open(
         &(struct snapshot_reader_options){m->reactor, m->rpc, m->book, m->timing.command_ns},
         &(struct clone_base){v->id, newer->ref, newer->size_blocks}, &v->first.membership);
-    because(&job->why, "its replicas have not answered in time");
+    because(&op->why, "its replicas have not answered in time");
     read_next(c);
 }
 
-static void end(struct api_job *job)
+static void end(struct operation *op)
 {
-    struct comparison *c = container_of(job, struct comparison, job);
+    struct comparison *c = container_of(op, struct comparison, op);
     snapshot_read_cancel(&c->read);
     contents_free(&c->read.contents);
     snapshot_reader_close(c->reader);
@@ -122,9 +122,10 @@ void route_get_changes(struct api_request *rq)
         api_fail(rq, 400, "invalid", "the offset must be a multiple of 4096");
         return;
     }
-    struct comparison *c = job_start(rq, sizeof *c, "compare snapshots of %s", managed_name(v));
+    struct comparison *c =
+        operation_start(rq, sizeof *c, "compare snapshots of %s", managed_name(v));
     c->next_block = offset / BLOCK_SIZE;
     c->extents = json_array();
-    c->job.on_end = end;
-    job_fetch_snapshots(&c->job, v, false, begin);
+    c->op.on_end = end;
+    operation_fetch_snapshots(&c->op, v, false, begin);
 }

@@ -28,49 +28,50 @@ void route_get_catalog(struct api_request *rq)
 /* ---- founding a catalog ---- */
 
 struct founding {
-    struct api_job job;
+    struct operation op;
     bool rebuild, force;
     uint64_t generation;
     struct uuid member;
 };
 
-static void await_leader(struct api_job *job)
+static void await_leader(struct operation *op)
 {
-    const struct founding *f = container_of(job, struct founding, job);
-    if (job->manager->term.generation >= f->generation && leader_name(job->manager))
-        api_reply(job->rq, 201, json_pack("{sI}", "generation", (json_int_t)f->generation));
+    const struct founding *f = container_of(op, struct founding, op);
+    if (op->manager->term.generation >= f->generation && leader_name(op->manager))
+        api_reply(op->rq, 201, json_pack("{sI}", "generation", (json_int_t)f->generation));
     else
-        job_retry(job, await_leader, "no manager has opened the new catalog");
+        operation_retry(op, await_leader, "no manager has opened the new catalog");
 }
 
 static void on_catalog_created(void *user, const struct rpc_result *result)
 {
     struct founding *f = user;
     int err = member_result(result);
-    f->job.changed = err == 0 || (result->error && result->sent);
-    collector_poll(f->job.manager->collector, &f->member);
+    f->op.changed = err == 0 || (result->error && result->sent);
+    collector_poll(f->op.manager->collector, &f->member);
     if (err < 0)
-        job_fail(&f->job, 503, "unavailable", "the disk did not create it (%s)", error_text(err));
+        operation_fail(&f->op, 503, "unavailable", "the disk did not create it (%s)",
+                       error_text(err));
     else
-        await_leader(&f->job);
+        await_leader(&f->op);
 }
 
 static void create_catalog(struct founding *f, const struct inventory_node *disk)
 {
-    struct manager *m = f->job.manager;
-    f->member = draw_member_identity(m, &disk->node.identity, false);
+    struct manager *m = f->op.manager;
+    f->member = member_draw_identity(m, &disk->node.identity, false);
     struct membership first = {.n_voters = 1,
                                .size_blocks = CATALOG_BLOCKS,
                                .voter = {f->member},
                                .label = {.name = CATALOG_NAME,
-                                         .token = draw_token(m),
+                                         .token = manager_draw_token(m),
                                          .generation = f->generation,
                                          .flags = LABEL_CATALOG,
                                          .n_replicas = 1,
                                          .level = LEVEL_MIN}};
     log_info("founding catalog generation %" PRIu64 " on %s", f->generation, disk->node.name);
-    f->job.changed = true;
-    member_send_create(m, draw_group_id(m), &first, &f->member, on_catalog_created, f);
+    f->op.changed = true;
+    member_send_create(m, manager_draw_group_id(m), &first, &f->member, on_catalog_created, f);
 }
 
 /* Returns the disk with the most free space, or NULL. */
@@ -91,43 +92,44 @@ static const struct inventory_node *choose_first_disk(const struct inventory *in
     return best;
 }
 
-static job_step_fn poll_before_founding;
+static operation_step_fn poll_before_founding;
 
-static void found(struct api_job *job)
+static void check_and_found(struct operation *op)
 {
-    struct founding *f = container_of(job, struct founding, job);
-    struct manager *m = job->manager;
+    struct founding *f = container_of(op, struct founding, op);
+    struct manager *m = op->manager;
     const struct inventory_group *g = inventory_find_catalog(m->inventory);
     const struct inventory_node *disk = choose_first_disk(m->inventory);
     uint64_t reported = g ? g->membership.label.generation : 0;
     uint64_t highest = max_u64(reported, book_settings(m->book).generation);
     unsigned n_working = g && reported == highest ? inventory_working_voters(g) : 0;
     f->generation = highest + 1;
-    if (!request_check_expected(job->rq, json_pack("{sI}", "generation", (json_int_t)highest)))
+    if (!expect_verify(op->rq, json_pack("{sI}", "generation", (json_int_t)highest)))
         return;
     if (!f->rebuild && highest)
-        job_fail(job, 409, "catalog_exists", "the cluster already has one");
+        operation_fail(op, 409, "catalog_exists", "the cluster already has one");
     else if (n_working && membership_has_quorum(&g->membership, n_working))
-        job_fail(job, 409, "catalog_exists", "the present catalog has a majority and works");
+        operation_fail(op, 409, "catalog_exists", "the present catalog has a majority and works");
     else if (n_working && !f->force)
-        job_fail(job, 409, "catalog_exists",
-                 "the present catalog still has a replica; start its other disks, run `qbd recover "
-                 "%s` to keep the settings, or use --force",
-                 CATALOG_NAME);
+        operation_fail(
+            op, 409, "catalog_exists",
+            "the present catalog still has a replica; start its other disks, run `qbd recover "
+            "%s` to keep the settings, or use --force",
+            CATALOG_NAME);
     else if (!disk)
-        job_retry(job, poll_before_founding, "no disk answers");
+        operation_retry(op, poll_before_founding, "no disk answers");
     else
         create_catalog(f, disk);
 }
 
-static void poll_before_founding(struct api_job *job)
+static void poll_before_founding(struct operation *op)
 {
-    job_refresh(job, COLLECT_ROWS, found);
+    operation_refresh(op, COLLECT_ROWS, check_and_found);
 }
 
-static void end_founding(struct api_job *job)
+static void end_founding(struct operation *op)
 {
-    job->manager->founding = false;
+    op->manager->founding = false;
 }
 
 void route_found_catalog(struct api_request *rq)
@@ -135,24 +137,24 @@ void route_found_catalog(struct api_request *rq)
     int rebuild = 0, force = 0;
     if (!request_unpack(rq, "{s?b s?b}", "rebuild", &rebuild, "force", &force))
         return;
-    struct founding *f = job_start(rq, sizeof *f, "create a catalog");
+    struct founding *f = operation_start(rq, sizeof *f, "create a catalog");
     if (rq->manager->founding) {
-        job_fail(&f->job, 503, "unavailable", "another request is creating one");
+        operation_fail(&f->op, 503, "unavailable", "another request is creating one");
         return;
     }
     rq->manager->founding = true;
     f->rebuild = rebuild;
     f->force = force;
-    f->job.without_leader = true;
-    f->job.on_end = end_founding;
-    poll_before_founding(&f->job);
+    f->op.without_leader = true;
+    f->op.on_end = end_founding;
+    poll_before_founding(&f->op);
 }
 
 /* ---- settings and the format level ---- */
 
 void route_get_settings(struct api_request *rq)
 {
-    api_reply(rq, 200, settings_to_json(rq->manager));
+    api_reply(rq, 200, settings_describe(rq->manager));
 }
 
 void route_set_settings(struct api_request *rq)
@@ -160,9 +162,9 @@ void route_set_settings(struct api_request *rq)
     struct why why = {"the request names no setting"};
     if (!json_object_size(rq->body) || settings_check(rq->manager, rq->body, &why) < 0)
         api_fail(rq, 400, "invalid", "%s", why.text);
-    else if (request_check_expected(rq, settings_to_json(rq->manager)) &&
+    else if (expect_verify(rq, settings_describe(rq->manager)) &&
              request_check_stored(rq, settings_update(rq->manager, json_deep_copy(rq->body))))
-        api_reply_when_durable(rq, 200, settings_to_json(rq->manager));
+        api_reply_when_durable(rq, 200, settings_describe(rq->manager));
 }
 
 /* M19: the level rises only to one that every registered daemon supports, even one that is away. */

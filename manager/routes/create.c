@@ -2,8 +2,8 @@
 /* Creates a volume in three steps: its record, its groups, and the label "live". A clone also
  * pins its base before the last step.
  *
- * The label is the commit point, and only this job ever sets it. manager/control/reconcile.c
- * removes what an interrupted job leaves behind. */
+ * The label is the commit point, and only this operation ever sets it. manager/control/reconcile.c
+ * removes what an interrupted operation leaves behind. */
 #include <inttypes.h>
 
 #include "base/proto/client_list.h"
@@ -11,7 +11,7 @@
 #include "manager/routes/routes.h"
 
 struct creation {
-    struct api_job job;
+    struct operation op;
     struct membership first;
     bool has_polled; /* All disks have reported since the request began. */
 
@@ -22,18 +22,18 @@ struct creation {
     struct change pin; /* Its outcome does not matter to the caller if the creation fails. */
 };
 
-static void reply(struct api_job *job, const struct managed_volume *v, unsigned status)
+static void reply(struct operation *op, const struct managed_volume *v, unsigned status)
 {
     struct view view;
-    view_take(job->manager, &view);
-    json_t *volume = view_volume(&view, v), *texts = view_warnings(&view, v, job->rq->body);
+    view_take(op->manager, &view);
+    json_t *volume = view_volume(&view, v), *texts = view_warnings(&view, v, op->rq->body);
     json_t *warnings = health_space_warnings(&view.in), *warning;
     size_t i;
     json_array_foreach(warnings, i, warning)
         json_array_append_new(texts, json_sprintf("%s; %s", field_text(warning, "message"),
                                                   field_text(warning, "advice")));
     uint64_t n_voters = v->first.membership.n_voters;
-    unsigned n_created = status == 201 ? job->allocation->fewest_created : 0;
+    unsigned n_created = status == 201 ? op->allocation->fewest_created : 0;
     if (n_created > 0 && n_created < n_voters && managed_label(v)->n_replicas == 2)
         json_array_append_new(
             texts, json_string("the volume starts degraded, without one of its two replicas or its "
@@ -48,22 +48,22 @@ static void reply(struct api_job *job, const struct managed_volume *v, unsigned 
     json_object_set_new(volume, "warnings", texts);
     json_decref(warnings);
     view_free(&view);
-    job->rq->without_event |= status == 200; /* The volume existed. */
-    api_reply(job->rq, status, volume);
+    op->rq->without_event |= status == 200; /* The volume existed. */
+    api_reply(op->rq, status, volume);
 }
 
-static void on_reported(struct api_job *job)
+static void on_reported(struct operation *op)
 {
-    reply(job, job->volume, 201);
+    reply(op, op->volume, 201);
 }
 
-static void on_live(struct api_job *job)
+static void on_live(struct operation *op)
 {
-    struct managed_volume *v = job->volume;
+    struct managed_volume *v = op->volume;
     log_info("volume %s was created with id %" PRIu64, managed_name(v), v->id);
     int err = managed_update_record(v, json_pack("{ss sn}", "state", "live", "members"));
     assert(err == 0); /* The record exists, and becomes shorter. */
-    job_refresh_members(job, on_reported);
+    operation_refresh_members(op, on_reported);
 }
 
 static int make_live(struct change *c, struct membership *m)
@@ -76,16 +76,16 @@ static int make_live(struct change *c, struct membership *m)
 
 static void go_live(struct creation *c)
 {
-    job_change(&c->job, make_live, on_live);
+    operation_change(&c->op, make_live, on_live);
 }
 
 static int add_pin(struct change *pin, struct membership *m)
 {
     const struct creation *c = pin->user;
     const struct uuid *id = &c->first.label.base.snapshot.id;
-    if (!table_find_pin(pin->group->volume->snapshots, c->job.volume->id))
+    if (!table_find_pin(pin->group->volume->snapshots, c->op.volume->id))
         pin->table_change =
-            (struct table_change){.verb = TABLE_PIN, .id = *id, .clone = c->job.volume->id};
+            (struct table_change){.verb = TABLE_PIN, .id = *id, .clone = c->op.volume->id};
     return 0;
 }
 
@@ -96,73 +96,73 @@ static void on_pinned(struct change *pin, int err)
     if (err == 0)
         go_live(c);
     else if (err == -ENOENT || err == -EIDRM)
-        job_fail(&c->job, 404, "not_found", "the snapshot %s was deleted", c->snapshot);
+        operation_fail(&c->op, 404, "not_found", "the snapshot %s was deleted", c->snapshot);
     else
-        job_fail_change(&c->job, pin, err);
+        operation_fail_change(&c->op, pin, err);
 }
 
 /* N7: the origin's log decides between this clone and a deletion of the snapshot. */
 static void pin_base(struct creation *c)
 {
-    struct managed_volume *origin = managed_find(c->job.manager, c->origin);
+    struct managed_volume *origin = managed_find(c->op.manager, c->origin);
     c->pin = (struct change){
         .edit = add_pin, .done = on_pinned, .requested = true, .needs_snapshots = true, .user = c};
-    because(&c->job.why, "its origin has not confirmed the clone in time");
+    because(&c->op.why, "its origin has not confirmed the clone in time");
     if (origin && managed_has_label(origin))
         change_start(&c->pin, &origin->first);
     else
         on_pinned(&c->pin, -EIDRM);
 }
 
-static void on_groups_created(struct api_job *job)
+static void on_groups_created(struct operation *op)
 {
-    struct creation *c = container_of(job, struct creation, job);
+    struct creation *c = container_of(op, struct creation, op);
     if (c->origin)
         pin_base(c);
     else
         go_live(c);
 }
 
-static void create_groups(struct api_job *job)
+static void create_groups(struct operation *op)
 {
-    allocation_create(job, on_groups_created);
+    allocation_create(op, on_groups_created);
 }
 
 /* If no command to become live can take effect, the tombstone frees the name at once. */
-static void end_creation(struct api_job *job)
+static void end_creation(struct operation *op)
 {
-    struct managed_volume *v = job->volume;
-    change_cancel(&container_of(job, struct creation, job)->pin);
-    v->first.settled_ns = manager_now(job->manager);
-    if (!job->changed && !job->change.in_doubt && managed_write_tombstone(v) == 0)
+    struct managed_volume *v = op->volume;
+    change_cancel(&container_of(op, struct creation, op)->pin);
+    v->first.settled_ns = manager_now(op->manager);
+    if (!op->changed && !op->change.in_doubt && managed_write_tombstone(v) == 0)
         MARK("manager: a failed creation leaves a tombstone");
 }
 
 static void write_record(struct creation *c)
 {
-    struct managed_volume *v = managed_get(c->job.manager, c->job.allocation->first_group);
+    struct managed_volume *v = managed_get(c->op.manager, c->op.allocation->first_group);
     json_t *members = json_array();
-    c->first = allocation_membership(c->job.allocation, 0);
+    c->first = allocation_membership(c->op.allocation, 0);
     for (unsigned i = 0; i < c->first.n_voters; i++)
         json_array_append_new(members, identity_to_json(&c->first.voter[i]));
     json_t *record = json_pack("{ss ss so}", "name", c->first.label.name, "state", "creating",
                                "members", members);
     if (c->origin)
         json_object_set_new(record, "base", json_string(group_key(c->origin).text));
-    if (!request_check_stored(c->job.rq, managed_update_record(v, record)))
+    if (!request_check_stored(c->op.rq, managed_update_record(v, record)))
         return;
     group_learn(&v->first, &c->first);
-    job_claim(&c->job, v);
-    c->job.on_end = end_creation;
-    job_sync(&c->job, create_groups);
+    operation_claim(&c->op, v);
+    c->op.on_end = end_creation;
+    operation_sync(&c->op, create_groups);
 }
 
-static job_step_fn begin;
+static operation_step_fn begin;
 
 static void poll_and_begin(struct creation *c)
 {
     c->has_polled = true;
-    job_refresh(&c->job, COLLECT_ROWS, begin);
+    operation_refresh(&c->op, COLLECT_ROWS, begin);
 }
 
 /* A repeated request finds the volume that the first one created. */
@@ -170,50 +170,51 @@ static void meet_existing(struct creation *c, const struct managed_volume *v)
 {
     const struct membership *ms = &v->first.membership;
     if (v->orphan)
-        job_fail(&c->job, 409, "name_taken",
-                 "an orphan with the id %" PRIu64 " has this name; see `qbd status`", v->id);
-    else if (v->record_state != RECORD_LIVE || v->n_jobs || ms->label.state != LABEL_LIVE ||
+        operation_fail(&c->op, 409, "name_taken",
+                       "an orphan with the id %" PRIu64 " has this name; see `qbd status`", v->id);
+    else if (v->record_state != RECORD_LIVE || v->n_operations || ms->label.state != LABEL_LIVE ||
              strcmp(managed_name(v), c->first.label.name) != 0)
-        job_retry(&c->job, begin, "an earlier request for this name is not finished");
+        operation_retry(&c->op, begin, "an earlier request for this name is not finished");
     else if (ms->n_voters == 0)
-        job_fail(&c->job, 409, "name_taken",
-                 "a volume with this name exists, but no disk reports it; see `qbd status`");
+        operation_fail(&c->op, 409, "name_taken",
+                       "a volume with this name exists, but no disk reports it; see `qbd status`");
     else if (memcmp(&ms->label.base, &c->first.label.base, sizeof ms->label.base) != 0 ||
              strcmp(ms->label.disk_class, c->first.label.disk_class) != 0 ||
              ((ms->label.flags ^ c->first.label.flags) & LABEL_CSI))
-        job_fail(&c->job, 409, "name_taken",
-                 "a volume with this name already exists; choose another name");
+        operation_fail(&c->op, 409, "name_taken",
+                       "a volume with this name already exists; choose another name");
     else if (ms->size_blocks == c->first.size_blocks &&
              ms->label.n_replicas == c->first.label.n_replicas &&
              label_sector_bytes(&ms->label) == label_sector_bytes(&c->first.label))
-        reply(&c->job, v, 200);
+        reply(&c->op, v, 200);
     else
-        job_fail(&c->job, 409, "name_taken",
-                 "a volume with this name already exists (size %s, replicas %u, sector size %u); "
-                 "choose another name",
-                 size_text((uint64_t)ms->size_blocks * BLOCK_SIZE).s, ms->label.n_replicas,
-                 label_sector_bytes(&ms->label));
+        operation_fail(
+            &c->op, 409, "name_taken",
+            "a volume with this name already exists (size %s, replicas %u, sector size %u); "
+            "choose another name",
+            size_text((uint64_t)ms->size_blocks * BLOCK_SIZE).s, ms->label.n_replicas,
+            label_sector_bytes(&ms->label));
 }
 
-static void begin(struct api_job *job)
+static void begin(struct operation *op)
 {
-    struct creation *c = container_of(job, struct creation, job);
-    struct manager *m = job->manager;
-    const struct managed_volume *existing = name_user(m, c->first.label.name);
+    struct creation *c = container_of(op, struct creation, op);
+    struct manager *m = op->manager;
+    const struct managed_volume *existing = managed_name_user(m, c->first.label.name);
     if (c->first.label.n_replicas == 0)
         c->first.label.n_replicas = moves_default_copies(m, c->first.label.disk_class);
     if (existing) {
         meet_existing(c, existing);
         return;
     }
-    int err = allocation_plan(job, &c->first);
-    if ((err < 0 || job->allocation->is_degraded) && !c->has_polled)
+    int err = allocation_plan(op, &c->first);
+    if ((err < 0 || op->allocation->is_degraded) && !c->has_polled)
         poll_and_begin(c);
     else if (err < 0)
-        allocation_refuse(job, err);
+        allocation_refuse(op, err);
     else if (c->first.label.n_replicas > 1 &&
              managed_get(m, m->term.group)->first.membership.n_voters < 3)
-        job_retry(job, begin, "the catalog does not have three replicas yet");
+        operation_retry(op, begin, "the catalog does not have three replicas yet");
     else
         write_record(c);
 }
@@ -237,11 +238,11 @@ static void inherit(struct creation *c, const struct managed_volume *origin,
     struct label *label = &c->first.label;
     label->flags = LABEL_CLONE | (label->flags & LABEL_CSI) | (from->flags & LABEL_SMALL_SECTORS);
     label->base = (struct clone_base){origin->id, row->ref, row->size_blocks};
-    if (!json_object_get(c->job.rq->body, "clients"))
+    if (!json_object_get(c->op.rq->body, "clients"))
         TEXT_SET(label->clients, label_clients(from));
     label->limit = from->limit;
     TEXT_SET(label->disk_class, from->disk_class);
-    request_set_properties(c->job.rq, label);
+    volumes_set_properties(c->op.rq, label);
     if (c->first.size_blocks == 0)
         c->first.size_blocks = row->size_blocks;
     if (label->n_replicas == 0)
@@ -249,52 +250,54 @@ static void inherit(struct creation *c, const struct managed_volume *origin,
 }
 
 /* A clone does not wait for a poll of all disks, unless the last reports leave no place for it. */
-static void choose_base(struct api_job *job)
+static void choose_base(struct operation *op)
 {
-    struct creation *c = container_of(job, struct creation, job);
-    const struct managed_volume *origin = managed_find(job->manager, c->origin);
-    const struct snapshot_row *row = job_find_snapshot(job, origin, c->snapshot, false);
+    struct creation *c = container_of(op, struct creation, op);
+    const struct managed_volume *origin = managed_find(op->manager, c->origin);
+    const struct snapshot_row *row = snapshots_find(op, origin, c->snapshot, false);
     if (!row)
         return;
     unsigned depth = clone_depth(origin);
     inherit(c, origin, row);
     if (row->state != SNAPSHOT_LIVE || managed_is_hidden(origin))
-        job_fail(job, 404, "not_found", "the snapshot %s was deleted", c->snapshot);
+        operation_fail(op, 404, "not_found", "the snapshot %s was deleted", c->snapshot);
     else if (managed_label(origin)->level > LEVEL_MAX)
-        job_fail(job, 409, "refused", "its origin is too new for this manager; upgrade qbd");
+        operation_fail(op, 409, "refused", "its origin is too new for this manager; upgrade qbd");
     else if (depth == 0)
-        job_fail(job, 503, "unavailable", "no disk reports a base of %s; see `qbd status`",
-                 managed_name(origin));
+        operation_fail(op, 503, "unavailable", "no disk reports a base of %s; see `qbd status`",
+                       managed_name(origin));
     else if (depth > CLONE_DEPTH_MAX)
-        job_fail(job, 409, "refused",
-                 "a chain of clones is limited to a depth of %d; clone a snapshot that is closer "
-                 "to the first volume, or flatten %s",
-                 CLONE_DEPTH_MAX, managed_name(origin));
+        operation_fail(
+            op, 409, "refused",
+            "a chain of clones is limited to a depth of %d; clone a snapshot that is closer "
+            "to the first volume, or flatten %s",
+            CLONE_DEPTH_MAX, managed_name(origin));
     else if (c->first.size_blocks < row->size_blocks)
-        job_fail(job, 400, "invalid", "a clone must be at least as large as its snapshot (%s)",
-                 size_text(row->size_blocks * BLOCK_SIZE).s);
+        operation_fail(op, 400, "invalid", "a clone must be at least as large as its snapshot (%s)",
+                       size_text(row->size_blocks * BLOCK_SIZE).s);
     else if (c->asked_sector_bytes && c->asked_sector_bytes != label_sector_bytes(&c->first.label))
-        job_fail(job, 400, "invalid",
-                 "a clone must have the sector size of its snapshot (%u bytes)",
-                 label_sector_bytes(&c->first.label));
+        operation_fail(op, 400, "invalid",
+                       "a clone must have the sector size of its snapshot (%u bytes)",
+                       label_sector_bytes(&c->first.label));
     else
-        begin(job);
+        begin(op);
 }
 
 static void start_clone(struct creation *c, json_t *from)
 {
     const char *id;
     if (json_unpack(from, "{ss ss !}", "volume_id", &id, "snapshot", &c->snapshot) < 0) {
-        job_fail(&c->job, 400, "invalid", "`from` must have the strings volume_id and snapshot");
+        operation_fail(&c->op, 400, "invalid",
+                       "`from` must have the strings volume_id and snapshot");
         return;
     }
     c->origin = group_key_parse(id);
-    const struct managed_volume *origin = managed_find(c->job.manager, c->origin);
+    const struct managed_volume *origin = managed_find(c->op.manager, c->origin);
     if (origin && origin->record_state == RECORD_LIVE)
-        job_fetch_snapshots(&c->job, origin, false, choose_base);
+        operation_fetch_snapshots(&c->op, origin, false, choose_base);
     else
-        job_fail(&c->job, 404, "not_found",
-                 "there is no volume with the id %.64s; see `qbd volume list`", id);
+        operation_fail(&c->op, 404, "not_found",
+                       "there is no volume with the id %.64s; see `qbd volume list`", id);
 }
 
 static bool check_sector_size(struct api_request *rq, json_int_t bytes)
@@ -320,13 +323,13 @@ void route_create_volume(struct api_request *rq)
             &sector_bytes, "from", &from, "clients", &clients, "iops_limit", &(json_int_t){0},
             "bandwidth_limit_bytes", &(json_int_t){0}, "class", &(const char *){0}) ||
         !request_check_name(rq, "volume", name) ||
-        (has_size && !request_check_size(rq, size_bytes)) ||
+        (has_size && !volumes_check_size(rq, size_bytes)) ||
         (has_sector_size && !check_sector_size(rq, sector_bytes)) ||
-        (has_replicas && !request_check_replicas(rq, replicas)))
+        (has_replicas && !volumes_check_replicas(rq, replicas)))
         return;
-    struct creation *c = job_start(rq, sizeof *c, "create volume %s", name);
+    struct creation *c = operation_start(rq, sizeof *c, "create volume %s", name);
     c->first = (struct membership){.size_blocks = (uint64_t)size_bytes / BLOCK_SIZE,
-                                   .label = {.token = draw_token(rq->manager),
+                                   .label = {.token = manager_draw_token(rq->manager),
                                              .state = LABEL_CREATING,
                                              .n_replicas = (uint8_t)replicas,
                                              .level = LEVEL_MIN}};
@@ -336,10 +339,10 @@ void route_create_volume(struct api_request *rq)
     c->asked_sector_bytes = (uint32_t)sector_bytes;
     if (!clients)
         TEXT_SET(c->first.label.clients, settings_default_clients(rq->manager));
-    if (!job_take_clients(&c->job, clients, c->first.label.clients) ||
-        !job_check_properties(&c->job))
+    if (!volumes_take_clients(&c->op, clients, c->first.label.clients) ||
+        !volumes_check_properties(&c->op))
         return;
-    request_set_properties(rq, &c->first.label);
+    volumes_set_properties(rq, &c->first.label);
     if (from)
         start_clone(c, from);
     else

@@ -38,7 +38,7 @@ static bool check_expected(struct api_request *rq, const struct inventory_node *
     view_take(rq->manager, &v);
     json_t *present = health_disk(&v.in, disk);
     view_free(&v);
-    return request_check_expected(rq, present);
+    return expect_verify(rq, present);
 }
 
 void route_change_disk(struct api_request *rq)
@@ -61,21 +61,21 @@ void route_change_disk(struct api_request *rq)
 }
 
 struct emptying {
-    struct api_job job;
+    struct operation op;
     bool lost; /* Otherwise the disk is drained. */
 };
 
-static void start(struct api_request *rq, bool lost, job_step_fn *step)
+static void start(struct api_request *rq, bool lost, operation_step_fn *step)
 {
     struct emptying *e =
-        job_start(rq, sizeof *e, "%s disk %s", lost ? "rebuild" : "drain", rq->argument);
+        operation_start(rq, sizeof *e, "%s disk %s", lost ? "rebuild" : "drain", rq->argument);
     e->lost = lost;
-    job_refresh(&e->job, COLLECT_ROWS, step);
+    operation_refresh(&e->op, COLLECT_ROWS, step);
 }
 
-static bool is_lost(struct api_job *job)
+static bool is_lost(struct operation *op)
 {
-    return container_of(job, struct emptying, job)->lost;
+    return container_of(op, struct emptying, op)->lost;
 }
 
 static bool is_sound(const struct manager *m, const struct inventory_node *disk)
@@ -84,50 +84,50 @@ static bool is_sound(const struct manager *m, const struct inventory_node *disk)
     return j.plan == PLAN_DISK_UP && !j.is_impaired;
 }
 
-static void set_mark(struct api_job *job, const struct inventory_node *disk, bool on)
+static void set_mark(struct operation *op, const struct inventory_node *disk, bool on)
 {
-    struct manager *m = job->manager;
-    const char *mark = is_lost(job) ? "lost" : "draining";
+    struct manager *m = op->manager;
+    const char *mark = is_lost(op) ? "lost" : "draining";
     json_t *changes = json_pack("{sb}", mark, on);
     if (!on) /* Otherwise the manager would go on emptying an unreliable disk. */
         json_object_set_new(changes, "incidents", json_null());
     int err = node_update(m, &disk->node.identity, changes);
-    if (!request_check_stored(job->rq, err))
+    if (!request_check_stored(op->rq, err))
         return;
     log_info("disk %s is %s marked as %s", disk->node.name, on ? "now" : "no longer", mark);
-    api_reply_when_durable(job->rq, on ? 202 : 200, progress_of(m, disk, NULL));
+    api_reply_when_durable(op->rq, on ? 202 : 200, progress_describe(m, disk, NULL));
 }
 
-static void mark(struct api_job *job)
+static void mark(struct operation *op)
 {
-    struct api_request *rq = job->rq;
-    const struct inventory_node *disk = request_disk(rq, rq->argument, is_lost(job));
+    struct api_request *rq = op->rq;
+    const struct inventory_node *disk = request_disk(rq, rq->argument, is_lost(op));
     int dry_run = 0;
     if (!disk || !check_expected(rq, disk) || !request_unpack(rq, "{s?b}", "dry_run", &dry_run))
         return;
     rq->without_event = dry_run;
-    if (is_lost(job) && is_sound(job->manager, disk))
-        job_fail(job, 409, "refused",
-                 "it is running and has its data; use `qbd disk drain %s` to empty it",
-                 disk->node.name);
+    if (is_lost(op) && is_sound(op->manager, disk))
+        operation_fail(op, 409, "refused",
+                       "it is running and has its data; use `qbd disk drain %s` to empty it",
+                       disk->node.name);
     else if (dry_run)
-        api_reply(rq, 200, progress_of(job->manager, disk, NULL));
+        api_reply(rq, 200, progress_describe(op->manager, disk, NULL));
     else
-        set_mark(job, disk, true);
+        set_mark(op, disk, true);
 }
 
-static void unmark(struct api_job *job)
+static void unmark(struct operation *op)
 {
-    const struct inventory_node *disk = request_disk(job->rq, job->rq->argument, is_lost(job));
+    const struct inventory_node *disk = request_disk(op->rq, op->rq->argument, is_lost(op));
     if (disk)
-        set_mark(job, disk, false);
+        set_mark(op, disk, false);
 }
 
-static void report(struct api_job *job)
+static void report(struct operation *op)
 {
-    const struct inventory_node *disk = request_disk(job->rq, job->rq->argument, is_lost(job));
+    const struct inventory_node *disk = request_disk(op->rq, op->rq->argument, is_lost(op));
     if (disk)
-        api_reply(job->rq, 200, progress_of(job->manager, disk, NULL));
+        api_reply(op->rq, 200, progress_describe(op->manager, disk, NULL));
 }
 
 void route_drain(struct api_request *rq)
@@ -175,11 +175,11 @@ static bool check_former_members(struct api_request *rq, const struct inventory_
     return !g;
 }
 
-bool request_check_unused(struct api_request *rq, const struct inventory_node *disk)
+bool disks_check_unused(struct api_request *rq, const struct inventory_node *disk)
 {
     const char *name = disk->node.name;
     uint32_t n = disk_count_groups(rq->manager, &disk->node.identity);
-    const struct managed_group *last = disk_find_last_copy(rq->manager, disk);
+    const struct managed_group *last = rule_find_last_copy(rq->manager, disk);
     bool works = is_sound(rq->manager, disk);
     if (inventory_is_removed(disk) || request_has_flag(rq, "force"))
         return true;
@@ -195,14 +195,14 @@ bool request_check_unused(struct api_request *rq, const struct inventory_node *d
     return !n && !last && check_former_members(rq, disk);
 }
 
-static void remove_disk(struct api_job *job)
+static void remove_disk(struct operation *op)
 {
-    struct api_request *rq = job->rq;
+    struct api_request *rq = op->rq;
     const struct inventory_node *disk = request_disk(rq, rq->argument, true);
-    if (!disk || !check_expected(rq, disk) || !request_check_unused(rq, disk))
+    if (!disk || !check_expected(rq, disk) || !disks_check_unused(rq, disk))
         return;
     log_info("disk %s was removed from the cluster", disk->node.name);
-    node_remove(job->manager, &disk->node.identity);
+    node_remove(op->manager, &disk->node.identity);
     api_reply_when_durable(rq, 200,
                            json_pack("{so ss}", "id", identity_to_json(&disk->node.identity),
                                      "name", disk->node.name));
@@ -210,6 +210,6 @@ static void remove_disk(struct api_job *job)
 
 void route_remove_disk(struct api_request *rq)
 {
-    job_refresh(job_start(rq, sizeof(struct api_job), "remove disk %s", rq->argument), COLLECT_ROWS,
-                remove_disk);
+    operation_refresh(operation_start(rq, sizeof(struct operation), "remove disk %s", rq->argument),
+                      COLLECT_ROWS, remove_disk);
 }

@@ -8,31 +8,31 @@
 #include "base/rpc/expectation.h"
 #include "manager/routes/routes.h"
 
-json_t *request_expectation(const struct api_request *rq)
+json_t *expect_parse(const struct api_request *rq)
 {
     return json_loads(field_text(rq->query, "expect"), JSON_REJECT_DUPLICATES, NULL);
 }
 
-bool request_is_conditional(const struct api_request *rq)
+bool expect_is_given(const struct api_request *rq)
 {
     return json_object_get(rq->query, "expect");
 }
 
 static bool is_as_expected(const struct api_request *rq, json_t *present, struct why *why)
 {
-    json_auto_t *expected = request_expectation(rq);
+    json_auto_t *expected = expect_parse(rq);
     int err = expectation_check(expected, present, why);
     json_decref(present);
     return err == 0;
 }
 
-bool request_check_expected(struct api_request *rq, json_t *present)
+bool expect_verify(struct api_request *rq, json_t *present)
 {
     struct why why;
     if (is_as_expected(rq, present, &why))
         return true;
-    if (rq->job)
-        job_fail(rq->job, 412, "changed", "%s", why.text);
+    if (rq->op)
+        operation_fail(rq->op, 412, "changed", "%s", why.text);
     else
         api_fail(rq, 412, "changed", "cannot change %s: %s", rq->path, why.text);
     return false;
@@ -55,7 +55,7 @@ json_t *expect_describe_volume(const struct managed_volume *v, const struct memb
     if (!reports) /* As in health_missing_volume(). */
         return json_pack("{ss si si si}", "name", managed_name(v), "size_bytes", 0, "snapshots", 0,
                          "clones", count_clones(v));
-    json_auto_t *settings = settings_to_json(v->manager);
+    json_auto_t *settings = settings_describe(v->manager);
     json_t *o = json_pack("{sb so so sO}", "read_only", l->flags & LABEL_READ_ONLY, "clients",
                           client_list_split(label_clients(l)), "rollback", health_rollback(l),
                           "keep-trash", json_object_get(settings, "keep-trash"));
@@ -72,16 +72,16 @@ json_t *expect_describe_volume(const struct managed_volume *v, const struct memb
     return o;
 }
 
-int edit_if_expected(struct change *c, struct membership *m)
+int expect_edit(struct change *c, struct membership *m)
 {
-    const struct api_job *job = c->user;
+    const struct operation *op = c->user;
     const struct membership before = *m;
     struct why why;
     if (m->label.state == LABEL_DELETED ||
-        is_as_expected(job->rq, expect_describe_volume(job->volume, m), &why))
-        return job->edit(c, m);
+        is_as_expected(op->rq, expect_describe_volume(op->volume, m), &why))
+        return op->edit(c, m);
     /* The difference may be the work of this request's last attempt, whose reply was lost. */
-    if (c->in_doubt && job->edit(c, m) == 0 && !c->table_change.verb &&
+    if (c->in_doubt && op->edit(c, m) == 0 && !c->table_change.verb &&
         memcmp(m, &before, sizeof before) == 0)
         return 0;
     return change_refuse(c, -EBADE, "%s", why.text);

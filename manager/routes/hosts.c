@@ -43,24 +43,24 @@ static void store_changes(struct api_request *rq)
 }
 
 /* A host that is already down needs no turn, because its mark only pauses the healing. */
-static void take_turn(struct api_job *job)
+static void take_turn(struct operation *op)
 {
-    struct api_request *rq = job->rq;
+    struct api_request *rq = op->rq;
     const char *host = rq->argument;
     struct view v;
-    view_take(job->manager, &v);
+    view_take(op->manager, &v);
     bool needs_turn = field_flag(rq->body, "maintenance") && !field_flag(rq->body, "force") &&
                       !field_flag(json_object_get(v.in.host_records, host), "maintenance") &&
                       !health_host_is_down(&v.in, host);
     json_auto_t *obstacle = needs_turn ? health_turn_obstacle(&v.in, host) : NULL;
     json_auto_t *verdict = health_ok_to_stop(&v.in, host);
     view_free(&v);
-    if (!has_nodes(job->manager->book, host))
+    if (!has_nodes(op->manager->book, host))
         fail_unknown(rq);
     else if (obstacle)
         api_fail(rq, 409, "refused", "%s; to stop both hosts anyway, add --force",
                  json_string_value(obstacle));
-    else if (request_check_expected(rq, json_incref(verdict)))
+    else if (expect_verify(rq, json_incref(verdict)))
         store_changes(rq);
 }
 
@@ -76,9 +76,10 @@ void route_change_host(struct api_request *rq)
                         &rack) ||
         (*rack && !request_check_name(rq, "rack", rack)))
         return;
-    if (maintenance || request_is_conditional(rq))
-        job_refresh(job_start(rq, sizeof(struct api_job), "change host %s", rq->argument),
-                    COLLECT_HEALTH, take_turn);
+    if (maintenance || expect_is_given(rq))
+        operation_refresh(
+            operation_start(rq, sizeof(struct operation), "change host %s", rq->argument),
+            COLLECT_HEALTH, take_turn);
     else
         store_changes(rq);
 }
@@ -106,18 +107,18 @@ static json_t *remove_nodes(struct manager *m, const char *host)
     return removal;
 }
 
-static void remove_host(struct api_job *job)
+static void remove_host(struct operation *op)
 {
-    struct api_request *rq = job->rq;
-    struct manager *m = job->manager;
+    struct api_request *rq = op->rq;
+    struct manager *m = op->manager;
     const char *host = rq->argument;
     for (uint32_t i = 0; i < m->inventory->disks.n; i++) {
         const struct inventory_node *disk = m->inventory->disks.at[i];
-        if (strcmp(disk->node.host, host) == 0 && !request_check_unused(rq, disk))
+        if (strcmp(disk->node.host, host) == 0 && !disks_check_unused(rq, disk))
             return;
     }
     if (!has_manager_elsewhere(m, host)) {
-        job_fail(job, 409, "refused", "no other host runs a manager; start or join one first");
+        operation_fail(op, 409, "refused", "no other host runs a manager; start or join one first");
         return;
     }
     json_t *changes = json_pack("{sb}", "removed", true);
@@ -126,15 +127,16 @@ static void remove_host(struct api_job *job)
     log_info("host %s was removed from the cluster", host);
     json_t *removal = remove_nodes(m, host);
     managed_wake_all(m);
-    api_reply_when_announced(rq, host, 200, removal);
+    principals_announce_and_reply(rq, host, 200, removal);
 }
 
 void route_remove_host(struct api_request *rq)
 {
     if (has_nodes(rq->manager->book, rq->argument) ||
         catalog_get(rq->catalog, "host", rq->argument))
-        job_refresh(job_start(rq, sizeof(struct api_job), "remove host %s", rq->argument),
-                    COLLECT_HEALTH, remove_host);
+        operation_refresh(
+            operation_start(rq, sizeof(struct operation), "remove host %s", rq->argument),
+            COLLECT_HEALTH, remove_host);
     else
         fail_unknown(rq);
 }

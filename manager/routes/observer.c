@@ -86,7 +86,7 @@ static void note_problem(struct cluster_observer *o, const json_t *problem)
     const json_t *volumes = json_object_get(problem, "volumes");
     const struct managed_volume *v =
         json_array_size(volumes) == 1
-            ? name_owner(o->manager, json_string_value(json_array_get(volumes, 0)))
+            ? managed_name_owner(o->manager, json_string_value(json_array_get(volumes, 0)))
             : NULL;
     struct why end;
     for (size_t i = 0; i < ARRAY_LEN(repeated); i++)
@@ -145,7 +145,7 @@ static bool note_each_volume(struct cluster_observer *o, const struct health_inp
             managed_update_record(v, json_pack("{si}", "health", v->health)) < 0)
             continue;
         struct why text;
-        because(&text, "volume %s is %s%s", managed_name(v), volume_health_name(v->health),
+        because(&text, "volume %s is %s%s", managed_name(v), health_volume_level_name(v->health),
                 v->health ? "" : " again");
         events_add(m->reactor, m->term.catalog,
                    &(struct event){.severity = v->health ? health_level_name(v->health) : "info",

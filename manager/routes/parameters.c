@@ -60,8 +60,8 @@ bool request_check_parameters(struct api_request *rq)
     struct parameters p = parameters_of(rq->route);
     const char *key;
     json_t *value;
-    json_auto_t *expected = request_expectation(rq);
-    if (request_is_conditional(rq) && !json_is_object(expected)) {
+    json_auto_t *expected = expect_parse(rq);
+    if (expect_is_given(rq) && !json_is_object(expected)) {
         api_fail(rq, 400, "invalid", "the parameter expect must be a JSON object");
         return false;
     }

@@ -13,25 +13,25 @@
 #define REPORTS_POLL_NS (50 * NS_PER_MS)
 
 struct announcement {
-    struct api_job job;
+    struct operation op;
     char name[NAME_MAX_BYTES];
     unsigned n_waiting;
     uint64_t began_ns;
 };
 
 /* R6: the reply to a removal names each host that has not saved it. */
-static void await_reports(struct api_job *job)
+static void await_reports(struct operation *op)
 {
-    struct announcement *a = container_of(job, struct announcement, job);
-    struct manager *m = job->manager;
+    struct announcement *a = container_of(op, struct announcement, op);
+    struct manager *m = op->manager;
     /* A leader that has removed its own host gets no further reports. Its successor does. */
     bool has_left = book_host_is_removed(m->book, m->self.host);
     if (!has_left && late_awaits_report(m) && manager_now(m) < a->began_ns + REPORTS_WAIT_NS) {
-        job_sleep(job, REPORTS_POLL_NS, await_reports);
+        operation_sleep(op, REPORTS_POLL_NS, await_reports);
         return;
     }
-    json_object_set_new(job->result, "late_hosts", late_hosts(m, has_left));
-    api_reply(job->rq, job->status, json_incref(job->result));
+    json_object_set_new(op->result, "late_hosts", late_hosts(m, has_left));
+    api_reply(op->rq, op->status, json_incref(op->result));
 }
 
 static void on_announced(void *user, const struct rpc_result *result)
@@ -39,15 +39,15 @@ static void on_announced(void *user, const struct rpc_result *result)
     struct announcement *a = user;
     if (--a->n_waiting > 0)
         return;
-    if (strcmp(a->job.rq->method, "DELETE") == 0)
-        await_reports(&a->job);
+    if (strcmp(a->op.rq->method, "DELETE") == 0)
+        await_reports(&a->op);
     else
-        api_reply(a->job.rq, a->job.status, json_incref(a->job.result));
+        api_reply(a->op.rq, a->op.status, json_incref(a->op.result));
 }
 
 static void send_to_all(struct announcement *a, const struct node *entry)
 {
-    struct manager *m = a->job.manager;
+    struct manager *m = a->op.manager;
     const struct inventory *inv = m->inventory;
     const struct inventory_nodes *roles[] = {&inv->disks, &inv->frontends, &inv->managers};
     struct book_request request = {.sender = *entry, .first = BOOK_NODES_MAX};
@@ -64,33 +64,33 @@ static void send_to_all(struct announcement *a, const struct node *entry)
     }
 }
 
-static void announce(struct api_job *job)
+static void announce(struct operation *op)
 {
-    struct announcement *a = container_of(job, struct announcement, job);
+    struct announcement *a = container_of(op, struct announcement, op);
     struct node n;
-    collector_read_book(job->manager->collector);
+    collector_read_book(op->manager->collector);
     a->n_waiting = 1;
-    a->began_ns = manager_now(job->manager);
-    for (uint32_t i = 0; book_get(job->manager->book, i, &n); i++)
+    a->began_ns = manager_now(op->manager);
+    for (uint32_t i = 0; book_get(op->manager->book, i, &n); i++)
         if (node_is_principal(&n) && strcmp(n.name, a->name) == 0)
             send_to_all(a, &n);
     on_announced(a, NULL);
 }
 
-void api_reply_when_announced(struct api_request *rq, const char *name, unsigned status,
-                              json_t *json)
+void principals_announce_and_reply(struct api_request *rq, const char *name, unsigned status,
+                                   json_t *json)
 {
-    if (rq->job)
-        job_end(rq->job);
-    struct announcement *a = job_start(rq, sizeof *a, "%s %s", rq->method, rq->path);
+    if (rq->op)
+        operation_end(rq->op);
+    struct announcement *a = operation_start(rq, sizeof *a, "%s %s", rq->method, rq->path);
     TEXT_SET(a->name, name);
-    a->job.changed = true;
-    a->job.status = status;
-    a->job.result = json;
-    job_sync(&a->job, announce);
+    a->op.changed = true;
+    a->op.status = status;
+    a->op.result = json;
+    operation_sync(&a->op, announce);
 }
 
-bool api_record_principal(struct api_request *rq, const struct node *entry, const json_t *token)
+bool principals_record(struct api_request *rq, const struct node *entry, const json_t *token)
 {
     struct manager *m = rq->manager;
     bool is_new = !book_find(m->book, &entry->identity, &(struct node){0});
@@ -139,7 +139,8 @@ void route_remove_client(struct api_request *rq)
         }
     }
     if (found)
-        api_reply_when_announced(rq, rq->argument, 200, json_pack("{ss}", "name", rq->argument));
+        principals_announce_and_reply(rq, rq->argument, 200,
+                                      json_pack("{ss}", "name", rq->argument));
     else
         api_fail(rq, 404, "not_found",
                  "there is no client %s; see `qbd client list`, or `qbd host remove` for a host "

@@ -121,8 +121,8 @@ static void add_volume(struct progress *p, const struct managed_volume *v)
                                         "blocked", sum.obstacle));
 }
 
-json_t *progress_of(struct manager *m, const struct inventory_node *disk,
-                    const struct managed_volume *only)
+json_t *progress_describe(struct manager *m, const struct inventory_node *disk,
+                          const struct managed_volume *only)
 {
     struct progress p = {.disk = disk, .volumes = json_array()};
     const struct managed_volume *v;
@@ -137,7 +137,7 @@ json_t *progress_of(struct manager *m, const struct inventory_node *disk,
         "left_bytes", p.left_bytes, "volumes_blocked", p.n_blocked, "volumes", p.volumes);
 }
 
-bool move_excludes_copies(const struct managed_volume *v, const struct uuid *from,
+bool moves_exclude_copies(const struct managed_volume *v, const struct uuid *from,
                           unsigned n_copies)
 {
     const struct inventory_node *source = inventory_find_node(v->manager->inventory, from);
@@ -197,18 +197,18 @@ static const char *check_move(const struct managed_volume *v, const struct inven
         has_part = true;
         obstacle = check_part(&s, g, from->index, to ? to->index : PLAN_NONE);
     }
-    if (!has_part) /* The root then explains the refusal. */
+    if (!has_part) /* The lead group then explains the refusal. */
         obstacle = check_part(&s, &v->first, from->index, PLAN_NONE);
     move_survey_free(&s);
     if (!obstacle && lacks_members(v) &&
-        move_excludes_copies(v, &from->node.identity, managed_label(v)->n_replicas))
+        moves_exclude_copies(v, &from->node.identity, managed_label(v)->n_replicas))
         return "it is getting more replicas, and needs the source disk for them; add a disk";
     return obstacle;
 }
 
-static void start_move(struct api_job *job)
+static void start_move(struct operation *op)
 {
-    struct api_request *rq = job->rq;
+    struct api_request *rq = op->rq;
     const char *from_name, *to_name = NULL;
     const struct inventory_node *from, *to = NULL;
     struct managed_volume *v = request_volume(rq);
@@ -218,11 +218,12 @@ static void start_move(struct api_job *job)
         return;
     const char *obstacle = check_move(v, from, to);
     if (obstacle) {
-        job_fail(job, 409, "refused", "%s; see `qbd volume show %s`", obstacle, managed_name(v));
+        operation_fail(op, 409, "refused", "%s; see `qbd volume show %s`", obstacle,
+                       managed_name(v));
         return;
     }
-    if (v->n_jobs > 0) { /* That command may raise the number of replicas. */
-        job_retry(job, start_move, "another command is changing it");
+    if (v->n_operations > 0) { /* That command may raise the number of replicas. */
+        operation_retry(op, start_move, "another command is changing it");
         return;
     }
     json_t *changes =
@@ -231,36 +232,37 @@ static void start_move(struct api_job *job)
     /* The planner would otherwise spread the volume over the same disks again. */
     json_put_count(changes, "disks_at_move", rq->manager->inventory->disks.n);
     if (request_check_stored(rq, managed_update_record(v, changes)))
-        api_reply_when_durable(rq, 202, progress_of(rq->manager, from, v));
+        api_reply_when_durable(rq, 202, progress_describe(rq->manager, from, v));
 }
 
 void route_move(struct api_request *rq)
 {
     const struct managed_volume *v = request_volume(rq);
     if (v)
-        job_refresh(job_start(rq, sizeof(struct api_job), "move volume %s", managed_name(v)),
-                    COLLECT_ROWS, start_move);
+        operation_refresh(
+            operation_start(rq, sizeof(struct operation), "move volume %s", managed_name(v)),
+            COLLECT_ROWS, start_move);
 }
 
-static void reply_move(struct api_job *job)
+static void reply_move(struct operation *op)
 {
-    const struct managed_volume *v = request_volume(job->rq);
+    const struct managed_volume *v = request_volume(op->rq);
     if (!v)
         return;
     struct uuid from = group_move(&v->first).from;
-    api_reply(job->rq, 200,
-              progress_of(v->manager, inventory_find_node(v->manager->inventory, &from), v));
+    api_reply(op->rq, 200,
+              progress_describe(v->manager, inventory_find_node(v->manager->inventory, &from), v));
 }
 
 void route_get_move(struct api_request *rq)
 {
-    job_refresh(job_start(rq, sizeof(struct api_job), "read the progress"), COLLECT_ROWS,
-                reply_move);
+    operation_refresh(operation_start(rq, sizeof(struct operation), "read the progress"),
+                      COLLECT_ROWS, reply_move);
 }
 
 void route_cancel_move(struct api_request *rq)
 {
     struct managed_volume *v = request_volume(rq);
     if (v && request_check_stored(rq, managed_update_record(v, json_pack("{sn}", "move"))))
-        api_reply_when_durable(rq, 200, progress_of(rq->manager, NULL, v));
+        api_reply_when_durable(rq, 200, progress_describe(rq->manager, NULL, v));
 }

@@ -10,8 +10,8 @@ void api_reply(struct api_request *rq, unsigned status, json_t *json)
 {
     rq->response.status = status;
     rq->response.json = json;
-    if (rq->job)
-        job_end(rq->job);
+    if (rq->op)
+        operation_end(rq->op);
     audit_finish(rq);
 }
 

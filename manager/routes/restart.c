@@ -6,7 +6,7 @@
  * expires, so a build that does not work on one host does not reach the others. */
 #include "manager/routes/routes.h"
 
-const char *restarting_host(const struct catalog *c)
+const char *nodes_restarting_host(const struct catalog *c)
 {
     const char *name;
     json_t *record, *hosts = catalog_all(c, "host");
@@ -52,11 +52,11 @@ static json_t *other_maintenance(const struct api_request *rq)
     return NULL;
 }
 
-static void begin(struct api_job *job)
+static void begin(struct operation *op)
 {
-    struct api_request *rq = job->rq;
+    struct api_request *rq = op->rq;
     struct view v;
-    view_take(job->manager, &v);
+    view_take(op->manager, &v);
     json_t *verdict = health_ok_to_stop(&v.in, rq->argument);
     bool may_stop = field_flag(verdict, "ok") ||
                     (field_flag(rq->body, "force") && !health_awaits_turn(&v.in, rq->argument));
@@ -72,20 +72,22 @@ void route_begin_restart(struct api_request *rq)
 {
     int force;
     if (request_unpack(rq, "{s?b}", "force", &force))
-        job_refresh(job_start(rq, sizeof(struct api_job), "restart host %s", rq->argument),
-                    COLLECT_HEALTH, begin);
+        operation_refresh(
+            operation_start(rq, sizeof(struct operation), "restart host %s", rq->argument),
+            COLLECT_HEALTH, begin);
 }
 
-static void end(struct api_job *job)
+static void end(struct operation *op)
 {
     struct view v;
-    view_take(job->manager, &v);
-    mark(job->rq, &v, health_host_lag(&v.in, job->rq->argument), false);
+    view_take(op->manager, &v);
+    mark(op->rq, &v, health_host_lag(&v.in, op->rq->argument), false);
     view_free(&v);
 }
 
 void route_end_restart(struct api_request *rq)
 {
-    job_refresh(job_start(rq, sizeof(struct api_job), "end the restart of host %s", rq->argument),
-                COLLECT_HEALTH, end);
+    operation_refresh(
+        operation_start(rq, sizeof(struct operation), "end the restart of host %s", rq->argument),
+        COLLECT_HEALTH, end);
 }

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The routes for the two jobs that rewrite a volume: flatten and rollback. A request only puts the
- * job into the label. Every holder of the volume continues it, and removes it when it is done. */
+/* The routes for the two rewrites of a volume: flatten and rollback. A request only puts the
+ * rewrite into the label. Every holder of the volume continues it, and removes it when it is done.
+ */
 #include <stdlib.h>
 
 #include "base/proto/client_list.h"
@@ -9,7 +10,7 @@
 #include "manager/routes/routes.h"
 
 struct rewrite {
-    struct api_job job;
+    struct operation op;
     enum label_job kind;
     int force;
     /* Only for a rollback: */
@@ -18,33 +19,33 @@ struct rewrite {
     uint64_t token, token_slot; /* The last command's token or 0, and the revision that it named. */
 };
 
-static void reply(struct api_job *job, unsigned status)
+static void reply(struct operation *op, unsigned status)
 {
-    const struct managed_volume *v = job->volume;
+    const struct managed_volume *v = op->volume;
     const struct label *label = managed_label(v);
-    enum label_job kind = container_of(job, struct rewrite, job)->kind;
+    enum label_job kind = container_of(op, struct rewrite, op)->kind;
     bool running = label->job == kind;
-    /* A job that was canceled or has failed is neither running nor done. */
+    /* A rewrite that was canceled or has failed is neither running nor done. */
     bool done =
         kind == LABEL_JOB_FLATTEN ? !label->base.group : label->rollback_state == ROLLBACK_DONE;
     uint64_t total = running ? v->progress.total_bytes : 0;
     uint64_t left = total - min_u64(v->progress.done_bytes, total);
-    api_reply(job->rq, status,
+    api_reply(op->rq, status,
               json_pack("{ss ss sb sb sI sI ss? so*}", "id", group_key(v->id).text, "name",
                         label->name, "done", done, "running", running, "total_bytes",
                         (json_int_t)total, "left_bytes", (json_int_t)left, "blocked",
-                        running ? managed_job_obstacle(v) : NULL, "rollback",
+                        running ? managed_rewrite_obstacle(v) : NULL, "rollback",
                         kind == LABEL_JOB_ROLLBACK ? health_rollback(label) : NULL));
 }
 
-static void reply_accepted(struct api_job *job)
+static void reply_accepted(struct operation *op)
 {
-    reply(job, 202);
+    reply(op, 202);
 }
 
-static void reply_state(struct api_job *job)
+static void reply_state(struct operation *op)
 {
-    reply(job, 200);
+    reply(op, 200);
 }
 
 /* Returns NULL after it has ended the request. */
@@ -53,9 +54,9 @@ static struct rewrite *start(struct api_request *rq, enum label_job kind, const 
     struct managed_volume *v = request_volume(rq);
     if (!v)
         return NULL;
-    struct rewrite *r = job_start(rq, sizeof *r, "%s volume %s", action, managed_name(v));
+    struct rewrite *r = operation_start(rq, sizeof *r, "%s volume %s", action, managed_name(v));
     r->kind = kind;
-    job_claim(&r->job, v);
+    operation_claim(&r->op, v);
     return r;
 }
 
@@ -67,8 +68,8 @@ static uint64_t room_bytes(const struct inventory_member *m)
     return s->capacity_bytes - min_u64(s->used_bytes, s->capacity_bytes);
 }
 
-/* Estimates how much a job writes to this part, relative to the other parts. A rollback copies data
- * that only snapshots hold, and a flatten copies the range of the base. */
+/* Estimates how much a rewrite writes to this part, relative to the other parts. A rollback copies
+ * data that only snapshots hold, and a flatten copies the range of the base. */
 static double weight_of(const struct managed_group *g, enum label_job kind)
 {
     const struct label *label = managed_label(g->volume);
@@ -79,19 +80,19 @@ static double weight_of(const struct managed_group *g, enum label_job kind)
     return (double)row_blocks_before(&row, g->index, label->base.size_blocks) + 1;
 }
 
-/* The shard that a job would fill first. */
+/* The shard that a rewrite would fill first. */
 struct bottleneck {
     const struct inventory_member *member; /* NULL if the request ignores the space. */
-    double share;                          /* The fraction of the job's data that it gets. */
+    double share;                          /* The fraction of the rewrite's data that it gets. */
 };
 
-static uint64_t job_room_bytes(struct bottleneck b)
+static uint64_t rewrite_room_bytes(struct bottleneck b)
 {
     double bytes = (double)room_bytes(b.member) / b.share;
     return bytes < (double)INT64_MAX ? (uint64_t)bytes : INT64_MAX;
 }
 
-/* A witness stores the job's blocks only while a copy is missing. */
+/* A witness stores the rewrite's blocks only while a copy is missing. */
 static bool stores_new_blocks(const struct managed_group *g, const struct inventory_member *m)
 {
     return inventory_member_works(m) && membership_has_voter(&g->membership, &m->row.identity) &&
@@ -101,7 +102,7 @@ static bool stores_new_blocks(const struct managed_group *g, const struct invent
 static struct bottleneck find_bottleneck(const struct change *c)
 {
     const struct rewrite *r = c->user;
-    size_t n = (size_t)r->job.manager->inventory->disks.n * INVENTORY_SHARDS_MAX;
+    size_t n = (size_t)r->op.manager->inventory->disks.n * INVENTORY_SHARDS_MAX;
     struct bottleneck *all = calloc_must(n, sizeof *all), worst = {0};
     double total = 0;
     for_each_group(g, c->group->volume) {
@@ -118,7 +119,7 @@ static struct bottleneck find_bottleneck(const struct change *c)
     }
     for (struct bottleneck *b = all; total > 0 && b < all + n; b++) {
         b->share /= total;
-        if (b->member && (!worst.member || job_room_bytes(*b) < job_room_bytes(worst)))
+        if (b->member && (!worst.member || rewrite_room_bytes(*b) < rewrite_room_bytes(worst)))
             worst = *b;
     }
     free(all);
@@ -128,7 +129,7 @@ static struct bottleneck find_bottleneck(const struct change *c)
 static int check_room(struct change *c, uint64_t need_bytes)
 {
     struct bottleneck b = find_bottleneck(c);
-    if (!b.member || job_room_bytes(b) >= need_bytes)
+    if (!b.member || rewrite_room_bytes(b) >= need_bytes)
         return 0;
     return change_refuse(c, -ENOSPC,
                          "that may need up to %s on a disk, and %s has %s free; free "
@@ -178,8 +179,8 @@ void route_flatten(struct api_request *rq)
     struct rewrite *r = start(rq, LABEL_JOB_FLATTEN, "flatten");
     if (!r || !request_unpack(rq, "{s?b}", "force", &r->force))
         return;
-    r->job.change.needs_snapshots = true;
-    job_change(&r->job, begin_flatten, reply_accepted);
+    r->op.change.needs_snapshots = true;
+    operation_change(&r->op, begin_flatten, reply_accepted);
 }
 
 /* ---- rollback ---- */
@@ -193,10 +194,10 @@ static int begin_rollback(struct change *c, struct membership *m)
         return -EIDRM;
     if (r->token && label->token == r->token) /* An earlier attempt has taken effect. */
         return 0;
-    int err = change_find_snapshot(c, r->snapshot, &r->id, &row);
+    int err = snapshots_find_for_edit(c, r->snapshot, &r->id, &row);
     if (err < 0)
         return err;
-    TEXT_SET(r->job.rq->second_argument, row->name); /* The event names the snapshot. */
+    TEXT_SET(r->op.rq->second_argument, row->name); /* The event names the snapshot. */
     /* A repeated request joins the rollback, unless that needs a new figure for its room. */
     if (label->job == LABEL_JOB_ROLLBACK && label->rollback_to == row->ref.at.slot &&
         c->group->volume->progress.error != EDQUOT)
@@ -210,28 +211,28 @@ static int begin_rollback(struct change *c, struct membership *m)
                              label->name);
     /* M16: a token is offered for one revision only, because it may have been replaced since. */
     if (!r->token || r->token_slot != m->slot)
-        r->token = draw_token(c->group->manager);
+        r->token = manager_draw_token(c->group->manager);
     r->token_slot = m->slot;
     label->job = LABEL_JOB_ROLLBACK;
     label->rollback_to = row->ref.at.slot;
     label_reset_attachments(label, "", r->token);
     struct bottleneck b = find_bottleneck(c);
-    label->rollback_room_bytes = b.member ? max_u64(job_room_bytes(b), 1) : 0;
+    label->rollback_room_bytes = b.member ? max_u64(rewrite_room_bytes(b), 1) : 0;
     return 0;
 }
 
-static void on_rollback_begun(struct api_job *job)
+static void on_rollback_begun(struct operation *op)
 {
-    log_info("volume %s is being rolled back to %s", managed_name(job->volume),
-             container_of(job, struct rewrite, job)->snapshot);
-    reply_accepted(job);
+    log_info("volume %s is being rolled back to %s", managed_name(op->volume),
+             container_of(op, struct rewrite, op)->snapshot);
+    reply_accepted(op);
 }
 
 /* The free space must reflect the writes that led to the wish for a rollback. */
-static void command_rollback(struct api_job *job)
+static void command_rollback(struct operation *op)
 {
-    job->change.needs_snapshots = true;
-    job_change(job, begin_rollback, on_rollback_begun);
+    op->change.needs_snapshots = true;
+    operation_change(op, begin_rollback, on_rollback_begun);
 }
 
 void route_rollback(struct api_request *rq)
@@ -240,12 +241,12 @@ void route_rollback(struct api_request *rq)
     if (!r || !request_unpack(rq, "{ss s?b}", "snapshot", &r->snapshot, "force", &r->force) ||
         !request_check_name(rq, "snapshot", r->snapshot))
         return;
-    job_refresh_members(&r->job, command_rollback);
+    operation_refresh_members(&r->op, command_rollback);
 }
 
 /* ---- cancellation ---- */
 
-static int end_job(struct change *c, struct membership *m)
+static int end_rewrite(struct change *c, struct membership *m)
 {
     const struct rewrite *r = c->user;
     if (m->label.job == r->kind)
@@ -257,7 +258,7 @@ static void cancel(struct api_request *rq, enum label_job kind, const char *acti
 {
     struct rewrite *r = start(rq, kind, action);
     if (r)
-        job_change(&r->job, end_job, reply_state);
+        operation_change(&r->op, end_rewrite, reply_state);
 }
 
 void route_cancel_flatten(struct api_request *rq)
@@ -283,15 +284,15 @@ static void get_progress(struct api_request *rq, enum label_job kind)
     struct rewrite *r = start(rq, kind, "read the progress of");
     if (!r)
         return;
-    struct api_job *job = &r->job;
-    if (!managed_has_label(job->volume)) {
-        job_fail(job, 503, "unavailable", "no disk reports it; see `qbd status`");
-    } else if (managed_label(job->volume)->job != kind ||
-               !rule_has_majority(&job->volume->first, 0)) {
-        reply_state(job);
+    struct operation *op = &r->op;
+    if (!managed_has_label(op->volume)) {
+        operation_fail(op, 503, "unavailable", "no disk reports it; see `qbd status`");
+    } else if (managed_label(op->volume)->job != kind ||
+               !rule_has_majority(&op->volume->first, 0)) {
+        reply_state(op);
     } else {
-        job->change = (struct change){.done = on_asked, .user = job};
-        change_start(&job->change, &job->volume->first);
+        op->change = (struct change){.done = on_asked, .user = op};
+        change_start(&op->change, &op->volume->first);
     }
 }
 

@@ -11,7 +11,7 @@
  * attach all its volumes when it boots. */
 #define CLIENT_CHANGES_BURST 1000u
 #define CLIENT_CHANGE_INTERVAL_NS (200 * NS_PER_MS)
-#define CLIENT_JOBS_PER_VOLUME_MAX 4u
+#define CLIENT_OPERATIONS_PER_VOLUME_MAX 4u
 #define CSI_VOLUMES_MAX (CATALOG_BLOCKS / 2)
 
 /* ---- creators ---- */
@@ -33,7 +33,7 @@ struct party request_party(const struct api_request *rq)
 
 /* ---- client lists ---- */
 
-bool name_is_promised(const struct manager *m, const char *name, bool if_unknown)
+bool rights_name_is_promised(const struct manager *m, const char *name, bool if_unknown)
 {
     bool found = client_list_has(settings_default_clients(m), name);
     const struct managed_volume *v;
@@ -55,7 +55,7 @@ static bool refuse_excess(struct api_request *rq, const char *host)
     return false;
 }
 
-bool request_check_rate(struct api_request *rq, const char *host)
+bool rights_check_rate(struct api_request *rq, const char *host)
 {
     struct manager *m = rq->manager;
     uint64_t now_ns = manager_now(m);
@@ -67,12 +67,12 @@ bool request_check_rate(struct api_request *rq, const char *host)
     return true;
 }
 
-static unsigned count_jobs(const struct managed_volume *v, const char *host)
+static unsigned count_operations(const struct managed_volume *v, const char *host)
 {
     unsigned n = 0;
-    list_for_each(p, &v->manager->jobs) {
-        const struct api_job *job = container_of(p, struct api_job, link);
-        n += job->volume == v && job->rq->host && strcmp(job->rq->host, host) == 0;
+    list_for_each(p, &v->manager->operations) {
+        const struct operation *op = container_of(p, struct operation, link);
+        n += op->volume == v && op->rq->host && strcmp(op->rq->host, host) == 0;
     }
     return n;
 }
@@ -88,9 +88,9 @@ static bool check_client(struct api_request *rq, const struct managed_volume *v)
                  managed_name(v), rq->host, managed_name(v), rq->host);
         return false;
     }
-    if (v && count_jobs(v, rq->host) >= CLIENT_JOBS_PER_VOLUME_MAX)
+    if (v && count_operations(v, rq->host) >= CLIENT_OPERATIONS_PER_VOLUME_MAX)
         return refuse_excess(rq, rq->host);
-    return request_check_rate(rq, rq->host);
+    return rights_check_rate(rq, rq->host);
 }
 
 /* ---- the CSI driver ---- */
@@ -147,7 +147,7 @@ static bool changes_credentials(const struct api_request *rq)
     return found && strcmp(rq->method, "GET") != 0;
 }
 
-bool request_check_rights(struct api_request *rq)
+bool rights_check(struct api_request *rq)
 {
     /* Other credentials would outlast the expiry and the revocation of the token. */
     if (rq->token[0] && changes_credentials(rq)) {

@@ -245,7 +245,7 @@ static void dispatch(struct manager *m, struct api_request *rq, const struct api
     } else {
         rq->route = route;
         audit_begin(rq);
-        if (request_check_rights(rq) && request_check_parameters(rq))
+        if (rights_check(rq) && request_check_parameters(rq))
             route->handle(rq);
     }
 }
@@ -254,7 +254,7 @@ void api_submit(struct manager *m, struct api_request *rq)
 {
     bool path_exists = false;
     rq->manager = m;
-    rq->job = NULL;
+    rq->op = NULL;
     rq->route = NULL;
     rq->user_name[0] = '\0';
     rq->response = (struct api_response){0};

@@ -27,13 +27,13 @@ void api_reply(struct api_request *rq, unsigned status, json_t *json);
 /* Replies when the handler's changes of the catalog are durable, or with outcome_unknown. */
 void api_reply_when_durable(struct api_request *rq, unsigned status, json_t *json);
 /* Also waits until the daemons that answer know the records of the principal `name`. */
-void api_reply_when_announced(struct api_request *rq, const char *name, unsigned status,
-                              json_t *json);
+void principals_announce_and_reply(struct api_request *rq, const char *name, unsigned status,
+                                   json_t *json);
 void api_fail(struct api_request *rq, unsigned status, const char *code, const char *format, ...)
     PRINTF_LIKE(4, 5);
 /* Adds or updates a principal, whose creator is the caller or that of `token`, unless it is NULL.
  * It ends the request if it returns false. */
-bool api_record_principal(struct api_request *rq, const struct node *entry, const json_t *token);
+bool principals_record(struct api_request *rq, const struct node *entry, const json_t *token);
 
 /* ---- rights.c ---- */
 
@@ -45,8 +45,8 @@ struct party {
 struct party request_party(const struct api_request *rq);
 /* Returns true if a client list, an attachment or default-clients has this name. A volume that no
  * disk reports counts as `if_unknown`. */
-bool name_is_promised(const struct manager *m, const char *name, bool if_unknown);
+bool rights_name_is_promised(const struct manager *m, const char *name, bool if_unknown);
 /* Counts a change against the rate of a host. It ends the request if it returns false. */
-bool request_check_rate(struct api_request *rq, const char *host);
+bool rights_check_rate(struct api_request *rq, const char *host);
 
 #endif

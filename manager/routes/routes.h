@@ -15,7 +15,7 @@ void routes_free(struct manager *m);
 /* ---- rights.c ---- */
 
 /* Applies the limits of the caller's role to rq->route. It ends the request if it returns false. */
-bool request_check_rights(struct api_request *rq);
+bool rights_check(struct api_request *rq);
 
 /* ---- parameters.c ---- */
 
@@ -40,15 +40,16 @@ bool request_has_flag(const struct api_request *rq, const char *key); /* In its 
 
 /* ---- expect.c ---- */
 
-bool request_is_conditional(const struct api_request *rq);
+bool expect_is_given(const struct api_request *rq);
 /* Returns the parameter `expect`, which the caller owns, or NULL if it is missing or not JSON. */
-json_t *request_expectation(const struct api_request *rq);
+json_t *expect_parse(const struct api_request *rq);
 /* Compares that parameter with `present`, which may be NULL, and takes the reference to it. It ends
- * the request if it returns false. job_change() makes this check by itself. */
-bool request_check_expected(struct api_request *rq, json_t *present);
+ * the request if it returns false. operation_change() makes this check by itself. */
+bool expect_verify(struct api_request *rq, json_t *present);
 json_t *expect_describe_volume(const struct managed_volume *v, const struct membership *m);
-/* Calls the job's `edit`, or refuses with -EBADE if the volume is not as the request expects. */
-int edit_if_expected(struct change *c, struct membership *m);
+/* Calls the operation's `edit`, or refuses with -EBADE if the volume is not as the request expects.
+ */
+int expect_edit(struct change *c, struct membership *m);
 
 /* ---- leftovers.c ---- */
 
@@ -73,79 +74,83 @@ void logins_free(struct logins *l);
 /* Sets the role and the user of a request that has a session's token. The manager must lead. */
 void logins_identify(struct api_request *rq);
 
-/* ---- job.c ---- */
+/* ---- operation.c ---- */
 
-struct api_job;
-typedef void job_step_fn(struct api_job *job);
+struct operation;
+typedef void operation_step_fn(struct operation *op);
 
 /* A request that takes several steps. api_reply() and api_fail() cancel and free it. It fails by
  * itself at its deadline, and when the term of leadership ends. */
-struct api_job {
+struct operation {
     struct manager *manager;
     struct api_request *rq;
-    struct managed_volume *volume; /* Set by job_claim(). */
+    struct managed_volume *volume; /* Set by operation_claim(). */
     struct allocation *allocation; /* The groups that it creates, or NULL. */
     struct change change;
     struct snapshots_query query;
     const uint64_t
-        *space;   /* As in snapshots_query.done, during the step after job_fetch_snapshots(). */
-    bool changed; /* From now on, a failure is reported as an unknown outcome. */
-    bool without_leader; /* It survives the end of a term. */
-    job_step_fn *on_end; /* Optional. */
-    char action[160];    /* For messages, such as "delete volume db". */
+        *space; /* As in snapshots_query.done, during the step after operation_fetch_snapshots(). */
+    bool changed;              /* From now on, a failure is reported as an unknown outcome. */
+    bool without_leader;       /* It survives the end of a term. */
+    operation_step_fn *on_end; /* Optional. */
+    char action[160];          /* For messages, such as "delete volume db". */
     struct why why;
     uint64_t started_ns;
     /* Private: */
     struct list link;
     struct timer timer, deadline;
-    job_step_fn *step;
+    operation_step_fn *step;
     int (*edit)(struct change *c, struct membership *m);
     unsigned status;
     json_t *result;
 };
 
-/* Returns `size` zeroed bytes that begin with the job. The format gives its action. */
-void *job_start(struct api_request *rq, size_t size, const char *format, ...) PRINTF_LIKE(3, 4);
-/* Keeps the control loop away from the volume until the job ends. */
-void job_claim(struct api_job *job, struct managed_volume *v);
+/* Returns `size` zeroed bytes that begin with the operation. The format gives its action. */
+void *operation_start(struct api_request *rq, size_t size, const char *format, ...)
+    PRINTF_LIKE(3, 4);
+/* Keeps the control loop away from the volume until the operation ends. */
+void operation_claim(struct operation *op, struct managed_volume *v);
 /* Ends the request with "cannot ACTION: REASON", or with an unknown outcome. */
-void job_fail(struct api_job *job, unsigned status, const char *code, const char *format, ...)
-    PRINTF_LIKE(4, 5);
-void job_end(struct api_job *job);
-void jobs_abort(struct manager *m);
+void operation_fail(struct operation *op, unsigned status, const char *code, const char *format,
+                    ...) PRINTF_LIKE(4, 5);
+void operation_end(struct operation *op);
+void operations_abort(struct manager *m);
 
 /* Each of these functions continues with `step` later. */
 
-void job_refresh(struct api_job *job, enum collector_depth depth, job_step_fn *step);
-void job_refresh_group(struct api_job *job, uint64_t group, job_step_fn *step);
-void job_refresh_members(struct api_job *job, job_step_fn *step); /* Of the claimed volume. */
-/* During `step`, job->query.volume exists and its snapshots are known. A failure ends the job. */
-void job_fetch_snapshots(struct api_job *job, const struct managed_volume *v, bool wants_space,
-                         job_step_fn *step);
-void job_sync(struct api_job *job, job_step_fn *step);
-void job_sleep(struct api_job *job, uint64_t delay_ns, job_step_fn *step);
+void operation_refresh(struct operation *op, enum collector_depth depth, operation_step_fn *step);
+void operation_refresh_group(struct operation *op, uint64_t group, operation_step_fn *step);
+void operation_refresh_members(struct operation *op,
+                               operation_step_fn *step); /* Of the claimed volume. */
+/* During `step`, operation->query.volume exists and its snapshots are known. A failure ends the
+ * operation. */
+void operation_fetch_snapshots(struct operation *op, const struct managed_volume *v,
+                               bool wants_space, operation_step_fn *step);
+void operation_sync(struct operation *op, operation_step_fn *step);
+void operation_sleep(struct operation *op, uint64_t delay_ns, operation_step_fn *step);
 /* Waits briefly. The format says what is missing, in case the deadline passes. */
-void job_retry(struct api_job *job, job_step_fn *step, const char *format, ...) PRINTF_LIKE(3, 4);
-/* Changes the claimed volume. c->user is the job. A refusal ends the request. */
-void job_change(struct api_job *job, int (*edit)(struct change *c, struct membership *m),
-                job_step_fn *step);
+void operation_retry(struct operation *op, operation_step_fn *step, const char *format, ...)
+    PRINTF_LIKE(3, 4);
+/* Changes the claimed volume. c->user is the operation. A refusal ends the request. */
+void operation_change(struct operation *op, int (*edit)(struct change *c, struct membership *m),
+                      operation_step_fn *step);
 
 /* Ends the request after a change has failed. */
-void job_fail_change(struct api_job *job, const struct change *c, int err);
+void operation_fail_change(struct operation *op, const struct change *c, int err);
 
 /* ---- allocation.c ---- */
 
-/* The groups of one new span. It belongs to a job, and only allocation.c changes it. */
+/* The groups of one new span. It belongs to an operation, and only allocation.c changes it. */
 struct allocation {
-    struct api_job *job;
-    struct membership root; /* With the new span and the new size. */
+    struct operation *op;
+    struct membership lead; /* With the new span and the new size. */
     uint64_t first_group;
     uint32_t first_index, n_groups;
     bool is_degraded;        /* Some voter is skipped. */
     bool is_created;         /* Only for a growth. */
     unsigned fewest_created; /* The members of the group that has the fewest. */
     uint32_t n_sent, n_majorities, n_answered;
-    job_step_fn *done;
+    operation_step_fn *done;
     struct new_group {
         struct allocation *allocation;
         struct uuid voter[MEMBERS_MAX];
@@ -156,19 +161,19 @@ struct allocation {
     } * group;
 };
 
-/* Sets job->allocation to the span with which `root` covers its size. Returns 0, or an error for
- * allocation_refuse(), which ends the request. */
-MUST_USE int allocation_plan(struct api_job *job, const struct membership *root);
-void allocation_refuse(struct api_job *job, int err);
-void job_refuse_two_copies(struct api_job *job, const char *disk_class);
+/* Sets operation->allocation to the span with which `lead` covers its size. Returns 0, or an error
+ * for allocation_refuse(), which ends the request. */
+MUST_USE int allocation_plan(struct operation *op, const struct membership *lead);
+void allocation_refuse(struct operation *op, int err);
+void allocation_refuse_two_copies(struct operation *op, const char *disk_class);
 /* Returns the founding membership of the span's group i. */
 struct membership allocation_membership(const struct allocation *a, uint32_t i);
 /* Creates the planned groups for the claimed volume. A failure ends the request. */
-void allocation_create(struct api_job *job, job_step_fn *done);
+void allocation_create(struct operation *op, operation_step_fn *done);
 /* For an `edit`. It adds a span if the size needs one. Returns 0, or -EAGAIN until its groups
  * exist. */
-MUST_USE int allocation_cover(struct api_job *job, struct membership *wanted);
-void allocation_end(struct api_job *job);
+MUST_USE int allocation_cover(struct operation *op, struct membership *wanted);
+void allocation_end(struct operation *op);
 
 /* ---- snapshots.c ---- */
 
@@ -178,12 +183,12 @@ static inline bool label_is_visible(const struct label *label)
 }
 
 /* Finds a snapshot in v->snapshots by its name or id. It ends the request if it returns NULL. */
-const struct snapshot_row *job_find_snapshot(struct api_job *job, const struct managed_volume *v,
-                                             const char *text, bool or_bookmark);
+const struct snapshot_row *snapshots_find(struct operation *op, const struct managed_volume *v,
+                                          const char *text, bool or_bookmark);
 /* For an `edit`. It finds a row by `text` and sets *id, or by *id if an earlier attempt has set
  * that. Returns 0, or -ENOENT and sets *ret to NULL. */
-MUST_USE int change_find_snapshot(struct change *c, const char *text, struct uuid *id,
-                                  const struct snapshot_row **ret);
+MUST_USE int snapshots_find_for_edit(struct change *c, const char *text, struct uuid *id,
+                                     const struct snapshot_row **ret);
 
 /* ---- views.c ---- */
 
@@ -226,32 +231,32 @@ void observer_end(struct manager *m); /* Does nothing unless observer_begin() wa
 
 /* Returns the live volume whose id is the request's argument. */
 struct managed_volume *request_volume(struct api_request *rq);
-bool request_check_size(struct api_request *rq, json_int_t size_bytes);
-bool request_check_replicas(struct api_request *rq, json_int_t n);
+bool volumes_check_size(struct api_request *rq, json_int_t size_bytes);
+bool volumes_check_replicas(struct api_request *rq, json_int_t n);
 /* These two functions handle the limits and the class in the body of a request. */
-bool job_check_properties(struct api_job *job);
-void request_set_properties(const struct api_request *rq, struct label *label);
+bool volumes_check_properties(struct operation *op);
+void volumes_set_properties(const struct api_request *rq, struct label *label);
 /* Adds the elements of the array to the list. `clients` may be NULL. */
-bool job_take_clients(struct api_job *job, json_t *clients, char list[LABEL_CLIENTS_BYTES]);
+bool volumes_take_clients(struct operation *op, json_t *clients, char list[LABEL_CLIENTS_BYTES]);
 /* For an edit: replaces the label's list of clients, and fences the attached hosts that lose their
  * place in it. With `only_adds`, it refuses to fence. Returns 0 or a refusal of the change. */
 MUST_USE int attachment_set_clients(struct change *c, struct label *label, const char *list,
                                     bool only_adds);
 /* Finds a disk by its id or name. Of two disks with one name, `older` selects the replaced one. */
 struct inventory_node *request_disk(struct api_request *rq, const char *text, bool older);
-bool request_check_unused(struct api_request *rq, const struct inventory_node *disk);
+bool disks_check_unused(struct api_request *rq, const struct inventory_node *disk);
 
 /* ---- progress.c ---- */
 
 /* Describes how far the members have left a disk. If `only` is set, other volumes are ignored. With
  * no disk, the work is done. */
-json_t *progress_of(struct manager *m, const struct inventory_node *disk,
-                    const struct managed_volume *only);
+json_t *progress_describe(struct manager *m, const struct inventory_node *disk,
+                          const struct managed_volume *only);
 
 /* ---- restart.c ---- */
 
 /* Returns the host that has the turn to restart, or NULL. The name belongs to the catalog. */
-const char *restarting_host(const struct catalog *c);
+const char *nodes_restarting_host(const struct catalog *c);
 
 /* ---- schedules.c ---- */
 
@@ -280,7 +285,7 @@ route_fn route_log_in, route_get_session, route_log_out, route_list_users, route
 route_fn route_list_events, route_get_history, route_get_trace, route_list_backups;
 route_fn route_move, route_get_move, route_cancel_move;
 /* Returns true if the volume needs the disk `from` for n_copies, so a move off it would not end. */
-bool move_excludes_copies(const struct managed_volume *v, const struct uuid *from,
+bool moves_exclude_copies(const struct managed_volume *v, const struct uuid *from,
                           unsigned n_copies);
 route_fn route_drain, route_get_drain, route_cancel_drain, route_lost, route_get_lost,
     route_cancel_lost, route_change_disk, route_remove_disk, route_change_host, route_remove_host;

@@ -100,7 +100,7 @@ static bool check_expected(struct api_request *rq, const struct managed_volume *
                            const struct schedule_key *key)
 {
     bool exists = catalog_get(rq->catalog, SCHEDULE_KIND, key->text);
-    return request_check_expected(rq, exists ? describe(rq, v, key) : NULL);
+    return expect_verify(rq, exists ? describe(rq, v, key) : NULL);
 }
 
 void route_list_schedules(struct api_request *rq)
@@ -248,37 +248,37 @@ void route_cancel_backup_job(struct api_request *rq)
 /* ---- the backups of a volume ---- */
 
 struct listing {
-    struct api_job job;
+    struct operation op;
     json_t *request;
     struct backup_job *child; /* NULL while another listing runs. */
 };
 
 /* Viewers may list backups, so only one listing runs at a time. The other children are left for the
  * backups themselves. */
-static void await_listing(struct api_job *job)
+static void await_listing(struct operation *op)
 {
-    struct listing *l = container_of(job, struct listing, job);
-    struct scheduler *s = job->manager->scheduler;
+    struct listing *l = container_of(op, struct listing, op);
+    struct scheduler *s = op->manager->scheduler;
     if (!l->child && !s->is_listing) {
         s->is_listing = true;
         l->child = backup_job_add(&s->jobs, json_incref(l->request), BACKUP_SCHEDULED);
     }
     if (!l->child || !backup_job_has_ended(l->child))
-        job_retry(job, await_listing, "the target is slow, or other backup jobs came first");
+        operation_retry(op, await_listing, "the target is slow, or other backup jobs came first");
     else if (l->child->state != BACKUP_DONE)
-        job_fail(job, 503, "unavailable", "%s", l->child->why.text);
+        operation_fail(op, 503, "unavailable", "%s", l->child->why.text);
     else
-        api_reply(job->rq, 200,
+        api_reply(op->rq, 200,
                   json_pack("{ss so}", "target", field_text(l->request, "target"), "backups",
                             json_deep_copy(l->child->result)));
 }
 
-static void end_listing(struct api_job *job)
+static void end_listing(struct operation *op)
 {
-    struct listing *l = container_of(job, struct listing, job);
+    struct listing *l = container_of(op, struct listing, op);
     if (l->child) {
-        job->manager->scheduler->is_listing = false;
-        backup_job_release(&job->manager->scheduler->jobs, l->child);
+        op->manager->scheduler->is_listing = false;
+        backup_job_release(&op->manager->scheduler->jobs, l->child);
     }
     json_decref(l->request);
 }
@@ -297,9 +297,10 @@ void route_list_backups(struct api_request *rq)
                   json_pack("{ss? s[]}", "target", has_target ? s.target : NULL, "backups"));
         return;
     }
-    struct listing *l = job_start(rq, sizeof *l, "list the backups of volume %s", managed_name(v));
-    l->job.on_end = end_listing;
+    struct listing *l =
+        operation_start(rq, sizeof *l, "list the backups of volume %s", managed_name(v));
+    l->op.on_end = end_listing;
     l->request = schedule_backup_request(&s, "list");
     json_object_set_new(l->request, "backup", json_string(rq->argument));
-    await_listing(&l->job);
+    await_listing(&l->op);
 }

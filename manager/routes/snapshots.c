@@ -25,19 +25,20 @@ static const struct snapshot_row *find_row(const struct group_table *table, cons
     return snapshot_id_parse(text, &id) ? table_find_id(table, &id) : table_find_name(table, text);
 }
 
-const struct snapshot_row *job_find_snapshot(struct api_job *job, const struct managed_volume *v,
-                                             const char *text, bool or_bookmark)
+const struct snapshot_row *snapshots_find(struct operation *op, const struct managed_volume *v,
+                                          const char *text, bool or_bookmark)
 {
     const struct snapshot_row *row = find_row(v->snapshots, text);
     if (row && (or_bookmark || snapshot_has_data(row)))
         return row;
-    job_fail(job, 404, "not_found", "volume %s has no snapshot %.64s; see `qbd snapshot list %s`",
-             managed_name(v), text, managed_name(v));
+    operation_fail(op, 404, "not_found",
+                   "volume %s has no snapshot %.64s; see `qbd snapshot list %s`", managed_name(v),
+                   text, managed_name(v));
     return NULL;
 }
 
-int change_find_snapshot(struct change *c, const char *text, struct uuid *id,
-                         const struct snapshot_row **ret)
+int snapshots_find_for_edit(struct change *c, const char *text, struct uuid *id,
+                            const struct snapshot_row **ret)
 {
     const struct group_table *table = c->group->volume->snapshots;
     *ret = uuid_is_zero(id) ? find_row(table, text) : table_find_id(table, id);
@@ -81,7 +82,7 @@ static json_t *describe(const struct managed_volume *v, const struct snapshot_ro
 /* ---- taking ---- */
 
 struct taking {
-    struct api_job job;
+    struct operation op;
     struct table_change wanted;
     struct snapshot_row row; /* The result, without its position if it is new. */
     int force;               /* Nearly full disks do not prevent it. */
@@ -152,7 +153,7 @@ static int check_share(struct change *c, const struct api_request *rq)
 static int take(struct change *c, struct membership *m)
 {
     struct taking *s = c->user;
-    const struct api_request *rq = s->job.rq;
+    const struct api_request *rq = s->op.rq;
     const struct snapshot_row *row = table_find_id(c->group->volume->snapshots, &s->wanted.id);
     if (!label_is_visible(&m->label))
         return -EIDRM;
@@ -166,11 +167,12 @@ static int take(struct change *c, struct membership *m)
         return change_refuse(c, -EACCES,
                              "a client host may not use a name that begins with " SCHEDULE_PREFIX
                              ", because schedules use such names; choose another name");
-    /* W11: until the volume has settled, a follower may have a deleted snapshot with this id. */
+    /* W11: until the volume has settled, a secondary group may have a deleted snapshot with this
+     * id. */
     s->was_ordered |= c->in_doubt;
     s->is_pending = row && label_snapshot_is_pending(&m->label, row->ref.at.slot);
     s->waits = row ? s->is_pending
-                   : m->label.unsettled_from || rule_find_stalled_follower(c->group->volume);
+                   : m->label.unsettled_from || rule_find_stalled_secondary(c->group->volume);
     if (s->waits)
         return 0;
     if (row && strcmp(row->name, s->wanted.name) == 0) {
@@ -181,7 +183,7 @@ static int take(struct change *c, struct membership *m)
     if (row || table_find_name(c->group->volume->snapshots, s->wanted.name))
         return change_refuse(c, -EEXIST, "the volume already has a snapshot with this %s",
                              row ? "id" : "name; choose another name, or delete that snapshot");
-    s->wanted.created_at = io_wall_clock(s->job.manager->reactor) / NS_PER_S;
+    s->wanted.created_at = io_wall_clock(s->op.manager->reactor) / NS_PER_S;
     s->row = (struct snapshot_row){.ref.id = s->wanted.id,
                                    .size_blocks = m->size_blocks,
                                    .created_at = s->wanted.created_at,
@@ -193,32 +195,32 @@ static int take(struct change *c, struct membership *m)
     return s->force ? 0 : check_fill(c);
 }
 
-static job_step_fn order_snapshot;
+static operation_step_fn order_snapshot;
 
 /* The request waits here, so that it does not delay the other changes of the volume. */
-static void on_taken(struct api_job *job)
+static void on_taken(struct operation *op)
 {
-    const struct taking *s = container_of(job, struct taking, job);
+    const struct taking *s = container_of(op, struct taking, op);
     if (s->waits) {
         MARK("manager: a snapshot waits for the parts of its volume");
-        job->changed = s->was_ordered || s->is_pending;
+        op->changed = s->was_ordered || s->is_pending;
         const char *why = "a snapshot needs a majority of the replicas in every part of the volume";
-        if (!job->changed && rule_find_stalled_follower(job->volume) &&
-            manager_now(job->manager) - job->started_ns > manager_outage_wait_ns(job->manager))
-            job_fail(job, 503, "unavailable", "%s; see `qbd status`", why);
+        if (!op->changed && rule_find_stalled_secondary(op->volume) &&
+            manager_now(op->manager) - op->started_ns > manager_outage_wait_ns(op->manager))
+            operation_fail(op, 503, "unavailable", "%s; see `qbd status`", why);
         else
-            job_retry(job, order_snapshot, "%s", why);
+            operation_retry(op, order_snapshot, "%s", why);
         return;
     }
     if (!s->repeated)
-        log_info("snapshot %s@%s was taken", managed_name(job->volume), s->row.name);
-    job->rq->without_event |= s->repeated;
-    api_reply(job->rq, s->repeated ? 200 : 201, describe(job->volume, &s->row, NULL));
+        log_info("snapshot %s@%s was taken", managed_name(op->volume), s->row.name);
+    op->rq->without_event |= s->repeated;
+    api_reply(op->rq, s->repeated ? 200 : 201, describe(op->volume, &s->row, NULL));
 }
 
-static void order_snapshot(struct api_job *job)
+static void order_snapshot(struct operation *op)
 {
-    job_change(job, take, on_taken);
+    operation_change(op, take, on_taken);
 }
 
 void route_create_snapshot(struct api_request *rq)
@@ -230,20 +232,21 @@ void route_create_snapshot(struct api_request *rq)
     if (!v || !request_unpack(rq, "{ss s?s s?b}", "name", &name, "id", &id, "force", &force) ||
         !request_check_name(rq, "snapshot", name))
         return;
-    struct taking *s = job_start(rq, sizeof *s, "take snapshot %s@%s", managed_name(v), name);
+    struct taking *s = operation_start(rq, sizeof *s, "take snapshot %s@%s", managed_name(v), name);
     s->force = force;
     s->wanted.verb = TABLE_SNAPSHOT;
     s->wanted.owner = owner_of(rq);
     TEXT_SET(s->wanted.name, name);
     io_random(rq->manager->reactor, &s->wanted.id, sizeof s->wanted.id);
     if (snapshot_id_parse(name, &ambiguous)) {
-        job_fail(&s->job, 400, "invalid", "a name of 32 hex digits would be mistaken for an id");
+        operation_fail(&s->op, 400, "invalid",
+                       "a name of 32 hex digits would be mistaken for an id");
     } else if (id && !snapshot_id_parse(id, &s->wanted.id)) {
-        job_fail(&s->job, 400, "invalid", "the id must be 32 random lower-case hex digits");
+        operation_fail(&s->op, 400, "invalid", "the id must be 32 random lower-case hex digits");
     } else {
-        job_claim(&s->job, v);
-        s->job.change.needs_snapshots = true;
-        order_snapshot(&s->job);
+        operation_claim(&s->op, v);
+        s->op.change.needs_snapshots = true;
+        order_snapshot(&s->op);
     }
 }
 
@@ -260,7 +263,7 @@ void route_renew_snapshot(struct api_request *rq)
 /* ---- deleting ---- */
 
 struct deletion {
-    struct api_job job;
+    struct operation op;
     struct uuid id; /* A later attempt must not delete a new snapshot with the same name. */
     char name[NAME_MAX_BYTES];
     bool deferred; /* Clones still need it. */
@@ -272,17 +275,17 @@ static void name_deletion(struct deletion *d, const struct snapshot_row *row)
     if (!row || !row->name[0])
         return;
     TEXT_SET(d->name, row->name);
-    snprintf(d->job.action, sizeof d->job.action, "delete snapshot %.63s@%s",
-             managed_name(d->job.volume), d->name);
+    snprintf(d->op.action, sizeof d->op.action, "delete snapshot %.63s@%s",
+             managed_name(d->op.volume), d->name);
 }
 
 static int delete_row(struct change *c, struct membership *m)
 {
     struct deletion *d = c->user;
-    const struct api_request *rq = d->job.rq;
+    const struct api_request *rq = d->op.rq;
     bool was_found = !uuid_is_zero(&d->id), bookmark = request_has_flag(rq, "bookmark");
     const struct snapshot_row *row;
-    int err = change_find_snapshot(c, rq->second_argument, &d->id, &row);
+    int err = snapshots_find_for_edit(c, rq->second_argument, &d->id, &row);
     d->deferred = row && row->state == SNAPSHOT_HIDDEN;
     if (err < 0)
         return was_found ? 0 : err;
@@ -312,16 +315,16 @@ static int delete_row(struct change *c, struct membership *m)
     return 0;
 }
 
-static void on_row_deleted(struct api_job *job)
+static void on_row_deleted(struct operation *op)
 {
-    const struct deletion *d = container_of(job, struct deletion, job);
+    const struct deletion *d = container_of(op, struct deletion, op);
     if (uuid_is_zero(&d->id)) {
-        api_fail(job->rq, 404, "not_found", "volume %s was deleted", managed_name(job->volume));
+        api_fail(op->rq, 404, "not_found", "volume %s was deleted", managed_name(op->volume));
         return;
     }
-    log_info("snapshot %s@%s was %s", managed_name(job->volume),
-             d->name[0] ? d->name : job->rq->second_argument, d->deferred ? "hidden" : "deleted");
-    api_reply(job->rq, 200,
+    log_info("snapshot %s@%s was %s", managed_name(op->volume),
+             d->name[0] ? d->name : op->rq->second_argument, d->deferred ? "hidden" : "deleted");
+    api_reply(op->rq, 200,
               json_pack("{ss ss sb}", "id", snapshot_id_text(&d->id).s, "name", d->name, "deferred",
                         d->deferred));
 }
@@ -331,41 +334,41 @@ void route_delete_snapshot(struct api_request *rq)
     struct managed_volume *v = request_volume(rq);
     if (!v)
         return;
-    struct deletion *d =
-        job_start(rq, sizeof *d, "delete snapshot %s@%s", managed_name(v), rq->second_argument);
-    job_claim(&d->job, v);
+    struct deletion *d = operation_start(rq, sizeof *d, "delete snapshot %s@%s", managed_name(v),
+                                         rq->second_argument);
+    operation_claim(&d->op, v);
     name_deletion(d, find_row(v->snapshots, rq->second_argument));
-    d->job.change.needs_snapshots = true;
-    job_change(&d->job, delete_row, on_row_deleted);
+    d->op.change.needs_snapshots = true;
+    operation_change(&d->op, delete_row, on_row_deleted);
 }
 
 /* ---- reading ---- */
 
-static const uint64_t *frees_of(const struct api_job *job, const struct managed_volume *v,
+static const uint64_t *frees_of(const struct operation *op, const struct managed_volume *v,
                                 const struct snapshot_row *row)
 {
-    return job->space ? &job->space[row - v->snapshots->row] : NULL;
+    return op->space ? &op->space[row - v->snapshots->row] : NULL;
 }
 
-static json_t *append_rows(json_t *list, const struct api_job *job, const struct managed_volume *v)
+static json_t *append_rows(json_t *list, const struct operation *op, const struct managed_volume *v)
 {
     for (unsigned i = 0; i < table_n_rows(v->snapshots); i++) {
         const struct snapshot_row *row = &v->snapshots->row[i];
         if (snapshot_has_data(row))
-            json_array_append_new(list, describe(v, row, frees_of(job, v, row)));
+            json_array_append_new(list, describe(v, row, frees_of(op, v, row)));
     }
     return list;
 }
 
-static void reply_rows(struct api_job *job)
+static void reply_rows(struct operation *op)
 {
-    const struct managed_volume *v = managed_find(job->manager, job->query.volume);
-    const char *wanted = job->rq->second_argument;
+    const struct managed_volume *v = managed_find(op->manager, op->query.volume);
+    const char *wanted = op->rq->second_argument;
     const struct snapshot_row *row;
     if (!*wanted)
-        api_reply(job->rq, 200, append_rows(json_array(), job, v));
-    else if ((row = job_find_snapshot(job, v, wanted, request_has_flag(job->rq, "bookmark"))))
-        api_reply(job->rq, 200, describe(v, row, frees_of(job, v, row)));
+        api_reply(op->rq, 200, append_rows(json_array(), op, v));
+    else if ((row = snapshots_find(op, v, wanted, request_has_flag(op->rq, "bookmark"))))
+        api_reply(op->rq, 200, describe(v, row, frees_of(op, v, row)));
 }
 
 void route_get_snapshots(struct api_request *rq)
@@ -373,13 +376,14 @@ void route_get_snapshots(struct api_request *rq)
     const struct managed_volume *v = request_volume(rq);
     if (!v)
         return;
-    struct api_job *job = job_start(rq, sizeof *job, "read the snapshots of %s", managed_name(v));
-    job_fetch_snapshots(job, v, request_has_flag(rq, "space"), reply_rows);
+    struct operation *op =
+        operation_start(rq, sizeof *op, "read the snapshots of %s", managed_name(v));
+    operation_fetch_snapshots(op, v, request_has_flag(rq, "space"), reply_rows);
 }
 
 /* The snapshots of all volumes. A volume whose table no replica gives is left out. */
 struct listing {
-    struct api_job job;
+    struct operation op;
     json_t *volumes; /* Their names and ids, sorted by name. */
     json_t *rows;
     size_t next;
@@ -389,45 +393,44 @@ static void list_next(struct listing *l);
 
 static void on_listed(struct snapshots_query *q, int err, const uint64_t *space)
 {
-    struct listing *l = container_of(q, struct listing, job.query);
-    const struct managed_volume *v = managed_find(l->job.manager, q->volume);
-    l->job.space = space;
+    struct listing *l = container_of(q, struct listing, op.query);
+    const struct managed_volume *v = managed_find(l->op.manager, q->volume);
+    l->op.space = space;
     if (v && managed_knows_snapshots(v))
-        append_rows(l->rows, &l->job, v);
+        append_rows(l->rows, &l->op, v);
     list_next(l);
 }
 
 static void list_next(struct listing *l)
 {
-    struct api_job *job = &l->job;
+    struct operation *op = &l->op;
     const struct managed_volume *v = NULL;
     while (!v && l->next < json_array_size(l->volumes))
-        v = managed_find(job->manager, field_number(json_array_get(l->volumes, l->next++), "id"));
+        v = managed_find(op->manager, field_number(json_array_get(l->volumes, l->next++), "id"));
     if (!v) {
-        api_reply(job->rq, 200, json_incref(l->rows));
+        api_reply(op->rq, 200, json_incref(l->rows));
         return;
     }
     /* A list with some unknown figures is better than a request that runs out of time. */
-    bool has_time =
-        manager_now(job->manager) - job->started_ns < job->manager->timing.request_ns / 4;
-    job->query.wants_space = has_time && request_has_flag(job->rq, "space");
-    job->query.done = on_listed;
-    snapshots_query_start(&job->query, v);
+    bool has_time = manager_now(op->manager) - op->started_ns < op->manager->timing.request_ns / 4;
+    op->query.wants_space = has_time && request_has_flag(op->rq, "space");
+    op->query.done = on_listed;
+    snapshots_query_start(&op->query, v);
 }
 
-static void end_listing(struct api_job *job)
+static void end_listing(struct operation *op)
 {
-    struct listing *l = container_of(job, struct listing, job);
+    struct listing *l = container_of(op, struct listing, op);
     json_decref(l->volumes);
     json_decref(l->rows);
 }
 
 void route_list_snapshots(struct api_request *rq)
 {
-    struct listing *l = job_start(rq, sizeof *l, "list the snapshots");
+    struct listing *l = operation_start(rq, sizeof *l, "list the snapshots");
     const struct managed_volume *v;
-    l->job.on_end = end_listing;
-    because(&l->job.why, "the replicas have not answered in time");
+    l->op.on_end = end_listing;
+    because(&l->op.why, "the replicas have not answered in time");
     l->volumes = json_array();
     l->rows = json_array();
     for (uint32_t i = 0; (v = managed_next(rq->manager, &i));)

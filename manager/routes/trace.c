@@ -16,11 +16,12 @@ struct question {
 };
 
 struct tracing {
-    struct api_job job;
+    struct operation op;
     uint64_t volume, interval_ns;
     struct node holder;
     struct list questions;
-    /* The holder's descriptions of the root and of the followers that are being written. */
+    /* The holder's descriptions of the lead group and of the secondary groups that are being
+     * written. */
     json_t *before, *now;
 };
 
@@ -34,12 +35,12 @@ static void reply(struct tracing *t)
                       part, false);
         json_array_append_new(volumes, trace_to_json(&report));
     }
-    api_reply(t->job.rq, 200,
+    api_reply(t->op.rq, 200,
               json_pack("{sI so}", "interval_ms", (json_int_t)(t->interval_ns / NS_PER_MS),
                         "volumes", volumes));
 }
 
-static job_step_fn begin_round;
+static operation_step_fn begin_round;
 
 static void end_round_if_complete(struct tracing *t)
 {
@@ -50,7 +51,7 @@ static void end_round_if_complete(struct tracing *t)
     } else {
         t->before = t->now;
         t->now = NULL;
-        job_sleep(&t->job, t->interval_ns, begin_round);
+        operation_sleep(&t->op, t->interval_ns, begin_round);
     }
 }
 
@@ -67,7 +68,7 @@ static void on_replica_status(void *user, const struct rpc_result *result)
 
 static void ask_replicas(struct tracing *t, json_t *part)
 {
-    struct manager *m = t->job.manager;
+    struct manager *m = t->op.manager;
     struct msg ask = {.type = MSG_STATUS, .group = (uint64_t)json_number_or(part, "group", 0)};
     const struct inventory_group *g = inventory_find_group(m->inventory, ask.group);
     for (const struct inventory_member *k = g ? g->members : NULL; k; k = k->next) {
@@ -81,35 +82,35 @@ static void ask_replicas(struct tracing *t, json_t *part)
     }
 }
 
-static void on_holder_status(void *job, const struct rpc_result *result)
+static void on_holder_status(void *op, const struct rpc_result *result)
 {
-    struct tracing *t = container_of(job, struct tracing, job);
+    struct tracing *t = container_of(op, struct tracing, op);
     json_auto_t *status = collector_parse_status(result);
-    json_t *root = json_array_get(json_object_get(status, "volumes"), 0), *part;
+    json_t *lead = json_array_get(json_object_get(status, "volumes"), 0), *part;
     size_t i;
-    if (root) {
-        t->now = json_pack("[O]", root);
-        json_array_extend(t->now, json_object_get(root, "parts"));
+    if (lead) {
+        t->now = json_pack("[O]", lead);
+        json_array_extend(t->now, json_object_get(lead, "parts"));
     }
     json_array_foreach(t->now, i, part)
         ask_replicas(t, part);
     end_round_if_complete(t);
 }
 
-static void begin_round(struct api_job *job)
+static void begin_round(struct operation *op)
 {
-    struct tracing *t = container_of(job, struct tracing, job);
-    rpc_call(job->manager->rpc, &t->holder.identity,
+    struct tracing *t = container_of(op, struct tracing, op);
+    rpc_call(op->manager->rpc, &t->holder.identity,
              &(struct msg){.type = MSG_STATUS, .group = t->volume}, COLLECTOR_TIMEOUT_NS,
-             on_holder_status, job);
+             on_holder_status, op);
 }
 
-static void end(struct api_job *job)
+static void end(struct operation *op)
 {
-    struct tracing *t = container_of(job, struct tracing, job);
+    struct tracing *t = container_of(op, struct tracing, op);
     list_for_each_safe(l, &t->questions) {
         struct question *q = container_of(l, struct question, link);
-        rpc_cancel(job->manager->rpc, q);
+        rpc_cancel(op->manager->rpc, q);
         free(q);
     }
     json_decref(t->before);
@@ -123,14 +124,14 @@ void route_get_trace(struct api_request *rq)
     if (!volume || !request_number(rq, "seconds", 1, SECONDS_MAX, &seconds))
         return;
     const struct inventory_group *g = group_reports(&volume->first);
-    struct tracing *t = job_start(rq, sizeof *t, "trace volume %s", managed_name(volume));
-    t->job.on_end = end;
+    struct tracing *t = operation_start(rq, sizeof *t, "trace volume %s", managed_name(volume));
+    t->op.on_end = end;
     t->volume = volume->id;
     list_init(&t->questions);
     t->interval_ns = seconds * NS_PER_S;
-    because(&t->job.why, "its daemons have not answered in time");
+    because(&t->op.why, "its daemons have not answered in time");
     if (g && book_find_name(rq->manager->book, inventory_holder(g, NULL), &t->holder))
-        begin_round(&t->job);
+        begin_round(&t->op);
     else
         reply(t);
 }

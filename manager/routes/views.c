@@ -25,14 +25,14 @@ static bool snapshots_of(void *user, uint64_t group, const struct group_table **
     return v && managed_knows_snapshots(v);
 }
 
-/* A restart of a daemon blocks a job for a few seconds. */
-static const char *job_obstacle(void *user, uint64_t group)
+/* A restart of a daemon blocks a rewrite for a few seconds. */
+static const char *rewrite_obstacle(void *user, uint64_t group)
 {
     const struct manager *m = user;
     const struct managed_volume *v = managed_peek(m, group);
     if (!v || !managed_label(v)->job || manager_now(m) - v->progress.moved_ns < 10 * NS_PER_S)
         return NULL;
-    return managed_job_obstacle(v);
+    return managed_rewrite_obstacle(v);
 }
 
 static json_t *describe_trash_entry(void *user, const struct inventory_group *g)
@@ -51,7 +51,7 @@ static const struct pin_row *next_orphan_pin(const struct managed_volume *v, uns
     while (*cursor < table_n_pins(v->snapshots) && managed_knows_snapshots(v) &&
            managed_is_wanted(v)) {
         const struct pin_row *pin = &table_pins(v->snapshots)[(*cursor)++];
-        if (pin_is_orphan(v->manager, pin))
+        if (clones_pin_is_orphan(v->manager, pin))
             return pin;
     }
     return NULL;
@@ -108,14 +108,14 @@ void view_take(struct manager *m, struct view *view)
     view->in.missing = view->missing = calloc_must(m->term.volumes.n, sizeof *view->missing);
     view->in.heal_after_ns = settings_heal_after_ns(m);
     view->in.guard = m->term.guard;
-    view->in.restarting = restarting_host(m->term.catalog);
+    view->in.restarting = nodes_restarting_host(m->term.catalog);
     view->in.leftovers = m->leftovers;
     view->in.host_reports = m->host_reports;
     view->in.host_records = catalog_all(m->term.catalog, "host");
     view->in.late_hosts = late_hosts(m, true);
     view->in.is_hidden = is_hidden;
     view->in.snapshots_of = snapshots_of;
-    view->in.job_obstacle = job_obstacle;
+    view->in.rewrite_obstacle = rewrite_obstacle;
     view->in.trash_entry = describe_trash_entry;
     view->in.user = m;
     view->in.leading_since_ns = m->term.started_ns;
@@ -133,7 +133,7 @@ void view_take(struct manager *m, struct view *view)
                 view->unplaced[view->in.n_unplaced++] =
                     (struct health_unplaced){g->id, g->obstacle};
         }
-        if (!v->n_jobs && managed_is_missing(v))
+        if (!v->n_operations && managed_is_missing(v))
             view->missing[view->in.n_missing++] = (struct health_missing){v->id, managed_name(v)};
     }
 }
@@ -189,25 +189,25 @@ json_t *view_warnings(const struct view *view, const struct managed_volume *v, j
 typedef json_t *render_fn(struct api_request *rq, const struct view *v);
 
 struct viewing {
-    struct api_job job;
+    struct operation op;
     render_fn *render;
 };
 
-static void render(struct api_job *job)
+static void render(struct operation *op)
 {
     struct view v;
-    view_take(job->manager, &v);
-    json_t *body = container_of(job, struct viewing, job)->render(job->rq, &v);
+    view_take(op->manager, &v);
+    json_t *body = container_of(op, struct viewing, op)->render(op->rq, &v);
     view_free(&v);
     if (body)
-        api_reply(job->rq, 200, body);
+        api_reply(op->rq, 200, body);
 }
 
-static struct api_job *start_viewing(struct api_request *rq, render_fn *fn)
+static struct operation *start_viewing(struct api_request *rq, render_fn *fn)
 {
-    struct viewing *v = job_start(rq, sizeof *v, "read %s", rq->path);
+    struct viewing *v = operation_start(rq, sizeof *v, "read %s", rq->path);
     v->render = fn;
-    return &v->job;
+    return &v->op;
 }
 
 json_t *view_status(const struct manager *m, const struct view *v)
@@ -240,7 +240,7 @@ static json_t *render_status(struct api_request *rq, const struct view *v)
 
 void route_status(struct api_request *rq)
 {
-    job_refresh(start_viewing(rq, render_status), COLLECT_HEALTH, render);
+    operation_refresh(start_viewing(rq, render_status), COLLECT_HEALTH, render);
 }
 
 static json_t *render_metrics(struct api_request *rq, const struct view *v)
@@ -248,7 +248,7 @@ static json_t *render_metrics(struct api_request *rq, const struct view *v)
     const struct manager *m = rq->manager;
     struct health_input in = v->in;
     in.schedules = m->term.leading ? scheduler_describe(m->scheduler, m->term.catalog, "") : NULL;
-    rq->response.text = health_metrics(&in);
+    rq->response.text = metrics_describe(&in);
     json_decref(in.schedules);
     api_reply(rq, 200, NULL);
     return NULL;
@@ -256,9 +256,9 @@ static json_t *render_metrics(struct api_request *rq, const struct view *v)
 
 void route_metrics(struct api_request *rq)
 {
-    struct api_job *job = start_viewing(rq, render_metrics);
-    job->without_leader = true;
-    job_refresh(job, COLLECT_METRICS, render);
+    struct operation *op = start_viewing(rq, render_metrics);
+    op->without_leader = true;
+    operation_refresh(op, COLLECT_METRICS, render);
 }
 
 static json_t *render_all_volumes(struct api_request *rq, const struct view *v)
@@ -296,7 +296,7 @@ static json_t *render_volumes(struct api_request *rq, const struct view *view)
     if (!json_object_get(rq->query, "name"))
         return render_all_volumes(rq, view);
     const char *name = field_text(rq->query, "name");
-    const struct managed_volume *v = name_owner(rq->manager, name);
+    const struct managed_volume *v = managed_name_owner(rq->manager, name);
     if (!v || v->record_state != RECORD_LIVE || strcmp(managed_name(v), name) != 0)
         return json_array();
     return json_pack("[o]", view_volume(view, v));
@@ -304,14 +304,14 @@ static json_t *render_volumes(struct api_request *rq, const struct view *view)
 
 void route_list_volumes(struct api_request *rq)
 {
-    const struct managed_volume *v = name_owner(rq->manager, field_text(rq->query, "name"));
-    struct api_job *job = start_viewing(rq, render_volumes);
+    const struct managed_volume *v = managed_name_owner(rq->manager, field_text(rq->query, "name"));
+    struct operation *op = start_viewing(rq, render_volumes);
     if (strcmp(field_text(rq->query, "poll"), "false") == 0)
-        render(job);
+        render(op);
     else if (v)
-        job_refresh_group(job, v->id, render);
+        operation_refresh_group(op, v->id, render);
     else
-        job_refresh(job, COLLECT_HEALTH, render);
+        operation_refresh(op, COLLECT_HEALTH, render);
 }
 
 static json_t *render_volume(struct api_request *rq, const struct view *view)
@@ -324,7 +324,7 @@ void route_get_volume(struct api_request *rq)
 {
     const struct managed_volume *v = request_volume(rq);
     if (v)
-        job_refresh_group(start_viewing(rq, render_volume), v->id, render);
+        operation_refresh_group(start_viewing(rq, render_volume), v->id, render);
 }
 
 static json_t *render_disks(struct api_request *rq, const struct view *v)
@@ -334,7 +334,7 @@ static json_t *render_disks(struct api_request *rq, const struct view *v)
 
 void route_list_disks(struct api_request *rq)
 {
-    job_refresh(start_viewing(rq, render_disks), COLLECT_HEALTH, render);
+    operation_refresh(start_viewing(rq, render_disks), COLLECT_HEALTH, render);
 }
 
 static json_t *render_disk(struct api_request *rq, const struct view *v)
@@ -345,7 +345,7 @@ static json_t *render_disk(struct api_request *rq, const struct view *v)
 
 void route_get_disk(struct api_request *rq)
 {
-    job_refresh(start_viewing(rq, render_disk), COLLECT_HEALTH, render);
+    operation_refresh(start_viewing(rq, render_disk), COLLECT_HEALTH, render);
 }
 
 static json_t *render_hosts(struct api_request *rq, const struct view *v)
@@ -355,7 +355,7 @@ static json_t *render_hosts(struct api_request *rq, const struct view *v)
 
 void route_list_hosts(struct api_request *rq)
 {
-    job_refresh(start_viewing(rq, render_hosts), COLLECT_HEALTH, render);
+    operation_refresh(start_viewing(rq, render_hosts), COLLECT_HEALTH, render);
 }
 
 static json_t *render_host(struct api_request *rq, const struct view *v)
@@ -368,7 +368,7 @@ static json_t *render_host(struct api_request *rq, const struct view *v)
 
 void route_get_host(struct api_request *rq)
 {
-    job_refresh(start_viewing(rq, render_host), COLLECT_HEALTH, render);
+    operation_refresh(start_viewing(rq, render_host), COLLECT_HEALTH, render);
 }
 
 static json_t *render_ok_to_stop(struct api_request *rq, const struct view *v)
@@ -382,7 +382,7 @@ static json_t *render_ok_to_stop(struct api_request *rq, const struct view *v)
 
 void route_ok_to_stop(struct api_request *rq)
 {
-    job_refresh(start_viewing(rq, render_ok_to_stop), COLLECT_HEALTH, render);
+    operation_refresh(start_viewing(rq, render_ok_to_stop), COLLECT_HEALTH, render);
 }
 
 static void add_orphan_pins(json_t *all, const struct managed_volume *v)
@@ -445,5 +445,5 @@ static json_t *render_orphans(struct api_request *rq, const struct view *view)
 
 void route_list_orphans(struct api_request *rq)
 {
-    job_refresh(start_viewing(rq, render_orphans), COLLECT_ROWS, render);
+    operation_refresh(start_viewing(rq, render_orphans), COLLECT_ROWS, render);
 }

@@ -26,7 +26,7 @@ struct managed_volume *request_volume(struct api_request *rq)
     return NULL;
 }
 
-bool request_check_size(struct api_request *rq, json_int_t size_bytes)
+bool volumes_check_size(struct api_request *rq, json_int_t size_bytes)
 {
     uint64_t most_blocks = plan_size_max_blocks(&(struct label){0});
     if (size_bytes > 0 && size_bytes % BLOCK_SIZE == 0 &&
@@ -37,7 +37,7 @@ bool request_check_size(struct api_request *rq, json_int_t size_bytes)
     return false;
 }
 
-bool request_check_replicas(struct api_request *rq, json_int_t n)
+bool volumes_check_replicas(struct api_request *rq, json_int_t n)
 {
     if (n == 1 || n == 2 || n == 3 || n == 5)
         return true;
@@ -45,13 +45,13 @@ bool request_check_replicas(struct api_request *rq, json_int_t n)
     return false;
 }
 
-bool job_take_clients(struct api_job *job, json_t *clients, char list[LABEL_CLIENTS_BYTES])
+bool volumes_take_clients(struct operation *op, json_t *clients, char list[LABEL_CLIENTS_BYTES])
 {
     struct why why;
-    if (!clients || settings_check_clients(clients, book_settings(job->manager->book).require_tls,
+    if (!clients || settings_check_clients(clients, book_settings(op->manager->book).require_tls,
                                            list, &why) == 0)
         return true;
-    job_fail(job, 400, "invalid", "%s", why.text);
+    operation_fail(op, 400, "invalid", "%s", why.text);
     return false;
 }
 
@@ -63,28 +63,29 @@ bool job_take_clients(struct api_job *job, json_t *clients, char list[LABEL_CLIE
 #define BANDWIDTH_LIMIT_MIN_BYTES (INT64_C(1) << 20)
 #define BANDWIDTH_LIMIT_MAX_BYTES (INT64_C(1) << 40)
 
-bool job_check_properties(struct api_job *job)
+bool volumes_check_properties(struct operation *op)
 {
-    json_int_t iops = json_number_or(job->rq->body, "iops_limit", 0);
-    json_int_t bytes = json_number_or(job->rq->body, "bandwidth_limit_bytes", 0);
+    json_int_t iops = json_number_or(op->rq->body, "iops_limit", 0);
+    json_int_t bytes = json_number_or(op->rq->body, "bandwidth_limit_bytes", 0);
     if (iops != 0 && (iops < IOPS_LIMIT_MIN || iops > IOPS_LIMIT_MAX))
-        job_fail(job, 400, "invalid", "an IOPS limit must be from %d to %d", IOPS_LIMIT_MIN,
-                 IOPS_LIMIT_MAX);
+        operation_fail(op, 400, "invalid", "an IOPS limit must be from %d to %d", IOPS_LIMIT_MIN,
+                       IOPS_LIMIT_MAX);
     else if (bytes != 0 && (bytes < BANDWIDTH_LIMIT_MIN_BYTES ||
                             bytes > BANDWIDTH_LIMIT_MAX_BYTES || bytes % 1024 != 0))
-        job_fail(job, 400, "invalid",
-                 "a bandwidth limit must be a multiple of 1K, from 1M to 1T bytes per second");
-    else if (!class_is_valid(class_of_volume(field_text(job->rq->body, "class"))))
-        job_fail(job, 400, "invalid", CLASS_RULE);
-    else if (class_is_witness(field_text(job->rq->body, "class")))
-        job_fail(job, 400, "invalid",
-                 "disks of the class witness store no volumes; choose another class");
+        operation_fail(
+            op, 400, "invalid",
+            "a bandwidth limit must be a multiple of 1K, from 1M to 1T bytes per second");
+    else if (!class_is_valid(class_of_volume(field_text(op->rq->body, "class"))))
+        operation_fail(op, 400, "invalid", CLASS_RULE);
+    else if (class_is_witness(field_text(op->rq->body, "class")))
+        operation_fail(op, 400, "invalid",
+                       "disks of the class witness store no volumes; choose another class");
     else
         return true;
     return false;
 }
 
-void request_set_properties(const struct api_request *rq, struct label *label)
+void volumes_set_properties(const struct api_request *rq, struct label *label)
 {
     label->limit.iops = (uint32_t)json_number_or(rq->body, "iops_limit", label->limit.iops);
     if (json_object_get(rq->body, "bandwidth_limit_bytes"))
@@ -94,7 +95,7 @@ void request_set_properties(const struct api_request *rq, struct label *label)
 }
 
 struct alteration {
-    struct api_job job;
+    struct operation op;
     const char *name;
     json_int_t size_bytes, replicas;
     int shrink, read_only, csi;
@@ -105,7 +106,7 @@ struct alteration {
 
 static bool asks_for(const struct alteration *a, const char *key)
 {
-    return json_object_get(a->job.rq->body, key);
+    return json_object_get(a->op.rq->body, key);
 }
 
 static bool lifts_storage_limit(const struct alteration *a)
@@ -122,7 +123,7 @@ static bool lifts_storage_limit(const struct alteration *a)
 static int alter_clients(const struct alteration *a, char list[LABEL_CLIENTS_BYTES],
                          struct why *why)
 {
-    const struct book *book = a->job.manager->book;
+    const struct book *book = a->op.manager->book;
     bool keeps_limit = principal_list_limits_storage(book, list) && !lifts_storage_limit(a);
     if (a->clients)
         text_set(list, a->client_list, LABEL_CLIENTS_BYTES);
@@ -138,7 +139,7 @@ static int alter_clients(const struct alteration *a, char list[LABEL_CLIENTS_BYT
 static int check_resize(struct change *c, const struct membership *m, uint64_t size_blocks)
 {
     const struct alteration *a = c->user;
-    const struct managed_group *stalled = rule_find_stalled_follower(c->group->volume);
+    const struct managed_group *stalled = rule_find_stalled_secondary(c->group->volume);
     if (size_blocks < m->size_blocks && !a->shrink)
         return change_refuse(c, -EINVAL,
                              "it has %s, and a smaller size discards data; use --shrink to do that",
@@ -164,7 +165,7 @@ static int alter(struct change *c, struct membership *m)
     uint64_t size_blocks = a->size_bytes ? (uint64_t)a->size_bytes / BLOCK_SIZE : m->size_blocks;
     if (m->label.state == LABEL_DELETED)
         return -EIDRM;
-    if ((m->label.flags & LABEL_HIDDEN) && json_object_size(a->job.rq->body) > (a->replicas > 0))
+    if ((m->label.flags & LABEL_HIDDEN) && json_object_size(a->op.rq->body) > (a->replicas > 0))
         return change_refuse(c, -EINVAL, "it was deleted, and only its replicas can be changed");
     int err = check_resize(c, m, size_blocks);
     if (err < 0)
@@ -173,7 +174,7 @@ static int alter(struct change *c, struct membership *m)
     /* A restore must notice that other clients could write while its volume had another name. */
     if (a->name && name_is_draft(a->name) && !name_is_draft(m->label.name) &&
         !m->label.attached_to[0])
-        label_reset_attachments(&m->label, "", draw_token(a->job.manager));
+        label_reset_attachments(&m->label, "", manager_draw_token(a->op.manager));
     if (a->name)
         TEXT_SET(m->label.name, a->name);
     if (a->replicas)
@@ -190,7 +191,7 @@ static int alter(struct change *c, struct membership *m)
         m->label.flags = (m->label.flags & ~LABEL_READ_ONLY) | (a->read_only ? LABEL_READ_ONLY : 0);
     if (asks_for(a, "csi"))
         m->label.flags = (m->label.flags & ~LABEL_CSI) | (a->csi ? LABEL_CSI : 0);
-    request_set_properties(a->job.rq, &m->label);
+    volumes_set_properties(a->op.rq, &m->label);
     return allocation_cover(c->user, m);
 }
 
@@ -208,13 +209,13 @@ static int undelete(struct change *c, struct membership *m)
     return 0;
 }
 
-static void warn_of_level(const struct api_job *job, json_t *warnings)
+static void warn_of_level(const struct operation *op, json_t *warnings)
 {
     struct move_survey s;
-    if (!json_object_get(job->rq->body, "replicas") && !json_object_get(job->rq->body, "class"))
+    if (!json_object_get(op->rq->body, "replicas") && !json_object_get(op->rq->body, "class"))
         return;
-    move_survey_take(job->manager, &s);
-    if (plan_needs_level(&s.input, job->volume->id))
+    move_survey_take(op->manager, &s);
+    if (plan_needs_level(&s.input, op->volume->id))
         json_array_append_new(warnings,
                               json_string("the change waits, because a disk must change between a "
                                           "replica and a witness, which is safe only from format "
@@ -222,45 +223,47 @@ static void warn_of_level(const struct api_job *job, json_t *warnings)
     move_survey_free(&s);
 }
 
-static void reply_altered(struct api_job *job)
+static void reply_altered(struct operation *op)
 {
     struct view v;
-    view_take(job->manager, &v);
-    json_t *volume = view_volume(&v, job->volume);
-    json_object_set_new(volume, "warnings", view_warnings(&v, job->volume, job->rq->body));
-    warn_of_level(job, json_object_get(volume, "warnings"));
-    api_reply(job->rq, 200, volume);
+    view_take(op->manager, &v);
+    json_t *volume = view_volume(&v, op->volume);
+    json_object_set_new(volume, "warnings", view_warnings(&v, op->volume, op->rq->body));
+    warn_of_level(op, json_object_get(volume, "warnings"));
+    api_reply(op->rq, 200, volume);
     view_free(&v);
 }
 
-static void on_altered(struct api_job *job)
+static void on_altered(struct operation *op)
 {
-    const struct alteration *a = container_of(job, struct alteration, job);
+    const struct alteration *a = container_of(op, struct alteration, op);
     if (a->name &&
-        managed_update_record(job->volume, json_pack("{ss sn}", "name", a->name, "new_name")))
-        job_fail(job, 507, "no_space", "its record is too long");
+        managed_update_record(op->volume, json_pack("{ss sn}", "name", a->name, "new_name")))
+        operation_fail(op, 507, "no_space", "its record is too long");
     else
-        job_refresh(job, COLLECT_ROWS, reply_altered);
+        operation_refresh(op, COLLECT_ROWS, reply_altered);
 }
 
-static void send_alteration(struct api_job *job)
+static void send_alteration(struct operation *op)
 {
-    job_change(job, job->rq->route->handle == route_undelete_volume ? undelete : alter, on_altered);
+    operation_change(op, op->rq->route->handle == route_undelete_volume ? undelete : alter,
+                     on_altered);
 }
 
 /* The record owns both names until the label has changed, so a new leader gives away neither. */
 static void reserve_name(struct alteration *a)
 {
-    struct managed_volume *v = a->job.volume, *user = name_user(v->manager, a->name);
+    struct managed_volume *v = a->op.volume, *user = managed_name_user(v->manager, a->name);
     const char *pending = field_text(managed_record(v), "new_name");
     if (user && user != v)
-        job_fail(&a->job, 409, "name_taken",
-                 "a volume named %s already exists; choose another name", a->name);
+        operation_fail(&a->op, 409, "name_taken",
+                       "a volume named %s already exists; choose another name", a->name);
     else if (*pending && strcmp(pending, a->name) != 0)
-        job_fail(&a->job, 409, "refused", "it is being renamed to %s; try again later", pending);
-    else if (request_check_stored(a->job.rq,
+        operation_fail(&a->op, 409, "refused", "it is being renamed to %s; try again later",
+                       pending);
+    else if (request_check_stored(a->op.rq,
                                   managed_update_record(v, json_pack("{ss}", "new_name", a->name))))
-        job_sync(&a->job, send_alteration);
+        operation_sync(&a->op, send_alteration);
 }
 
 static bool check_clients(struct alteration *a)
@@ -268,18 +271,18 @@ static bool check_clients(struct alteration *a)
     char removed[LABEL_CLIENTS_BYTES] = "";
     struct why why;
     if (a->remove_clients && client_list_add(removed, a->remove_clients, &why) < 0) {
-        job_fail(&a->job, 400, "invalid", "%s", why.text);
+        operation_fail(&a->op, 400, "invalid", "%s", why.text);
         return false;
     }
-    return job_take_clients(&a->job, a->clients, a->client_list) &&
-           job_take_clients(&a->job, a->add_clients, a->client_list);
+    return volumes_take_clients(&a->op, a->clients, a->client_list) &&
+           volumes_take_clients(&a->op, a->add_clients, a->client_list);
 }
 
 static bool check_hosts(struct alteration *a)
 {
-    const struct managed_volume *v = a->job.volume;
+    const struct managed_volume *v = a->op.volume;
     struct label wanted = *managed_label(v);
-    request_set_properties(a->job.rq, &wanted);
+    volumes_set_properties(a->op.rq, &wanted);
     struct plan_group g = {.id = v->id,
                            .n_wanted = a->replicas ? (uint8_t)a->replicas : wanted.n_replicas,
                            .class_id = plan_class_id(wanted.disk_class)};
@@ -290,11 +293,12 @@ static bool check_hosts(struct alteration *a)
     if (!adds_member && !(g.class_id && asks_for(a, "class")))
         return true;
     struct uuid from = group_move(&v->first).from;
-    if (a->replicas > wanted.n_replicas && move_excludes_copies(v, &from, g.n_wanted)) {
-        job_fail(&a->job, 409, "refused",
-                 "it is moving off a disk that it needs for %u replicas; wait for the move, or run "
-                 "`qbd volume move %s --cancel`",
-                 g.n_wanted, managed_name(v));
+    if (a->replicas > wanted.n_replicas && moves_exclude_copies(v, &from, g.n_wanted)) {
+        operation_fail(
+            &a->op, 409, "refused",
+            "it is moving off a disk that it needs for %u replicas; wait for the move, or run "
+            "`qbd volume move %s --cancel`",
+            g.n_wanted, managed_name(v));
         return false;
     }
     move_survey_take(v->manager, &s);
@@ -305,11 +309,11 @@ static bool check_hosts(struct alteration *a)
     int err = plan_place(&s.input, &g, disks);
     move_survey_free(&s);
     if (err == -ENODEV && g.n_wanted == 2)
-        job_refuse_two_copies(&a->job, wanted.disk_class);
+        allocation_refuse_two_copies(&a->op, wanted.disk_class);
     else if (err == -ENODEV)
-        job_fail(&a->job, 409, "too_few_hosts",
-                 "it needs a usable disk%s%s on each of %u hosts; add or start hosts",
-                 g.class_id ? " of the class " : "", wanted.disk_class, g.n_wanted);
+        operation_fail(&a->op, 409, "too_few_hosts",
+                       "it needs a usable disk%s%s on each of %u hosts; add or start hosts",
+                       g.class_id ? " of the class " : "", wanted.disk_class, g.n_wanted);
     return err != -ENODEV;
 }
 
@@ -318,8 +322,8 @@ void route_change_volume(struct api_request *rq)
     struct managed_volume *v = request_volume(rq);
     if (!v)
         return;
-    struct alteration *a = job_start(rq, sizeof *a, "change volume %s", managed_name(v));
-    job_claim(&a->job, v);
+    struct alteration *a = operation_start(rq, sizeof *a, "change volume %s", managed_name(v));
+    operation_claim(&a->op, v);
     if (!request_unpack(rq, "{s?s s?I s?b s?I s?o s?o s?o s?b s?I s?I s?b s?s}", "name", &a->name,
                         "size_bytes", &a->size_bytes, "shrink", &a->shrink, "replicas",
                         &a->replicas, "clients", &a->clients, "add_clients", &a->add_clients,
@@ -327,16 +331,16 @@ void route_change_volume(struct api_request *rq)
                         "iops_limit", &(json_int_t){0}, "bandwidth_limit_bytes", &(json_int_t){0},
                         "csi", &a->csi, "class", &(const char *){0}) ||
         (a->name && !request_check_name(rq, "volume", a->name)) ||
-        (asks_for(a, "size_bytes") && !request_check_size(rq, a->size_bytes)) ||
-        (asks_for(a, "replicas") && !request_check_replicas(rq, a->replicas)) ||
-        !check_clients(a) || !job_check_properties(&a->job) || !check_hosts(a))
+        (asks_for(a, "size_bytes") && !volumes_check_size(rq, a->size_bytes)) ||
+        (asks_for(a, "replicas") && !volumes_check_replicas(rq, a->replicas)) ||
+        !check_clients(a) || !volumes_check_properties(&a->op) || !check_hosts(a))
         return;
     if (a->name)
         reserve_name(a);
     else if (a->shrink)
-        job_refresh_members(&a->job, send_alteration);
+        operation_refresh_members(&a->op, send_alteration);
     else
-        send_alteration(&a->job);
+        send_alteration(&a->op);
 }
 
 void route_undelete_volume(struct api_request *rq)
@@ -346,8 +350,8 @@ void route_undelete_volume(struct api_request *rq)
         return;
     const char *name =
         label_is_in_trash(managed_label(v)) ? managed_label(v)->trash.name : managed_name(v);
-    struct alteration *a = job_start(rq, sizeof *a, "undelete volume %s", name);
-    job_claim(&a->job, v);
+    struct alteration *a = operation_start(rq, sizeof *a, "undelete volume %s", name);
+    operation_claim(&a->op, v);
     TEXT_SET(a->former_name, name);
     a->name = a->former_name;
     if (request_unpack(rq, "{s?s}", "name", &a->name) && request_check_name(rq, "volume", a->name))
@@ -357,7 +361,7 @@ void route_undelete_volume(struct api_request *rq)
 /* ---- deleting ---- */
 
 struct deletion {
-    struct api_job job;
+    struct operation op;
     bool hides; /* The last command has left the label live. */
 };
 
@@ -370,16 +374,15 @@ static void reply_deleted(struct api_request *rq, struct managed_volume *v)
                            json_pack("{ss sb}", "id", group_key(v->id).text, "deferred", false));
 }
 
-static void on_deleted(struct api_job *job)
+static void on_deleted(struct operation *op)
 {
-    struct managed_volume *v = job->volume;
-    if (managed_label(v)->state == LABEL_DELETED ||
-        !container_of(job, struct deletion, job)->hides) {
-        reply_deleted(job->rq, v);
+    struct managed_volume *v = op->volume;
+    if (managed_label(v)->state == LABEL_DELETED || !container_of(op, struct deletion, op)->hides) {
+        reply_deleted(op->rq, v);
         return;
     }
     json_t *changes = json_pack("{ss sn}", "name", managed_name(v), "new_name");
-    if (!request_check_stored(job->rq, managed_update_record(v, changes)))
+    if (!request_check_stored(op->rq, managed_update_record(v, changes)))
         return;
     const struct label *label = managed_label(v);
     const struct inventory_node *full = shortage_find_disk(v);
@@ -393,7 +396,7 @@ static void on_deleted(struct api_job *job)
             json_pack("[o]",
                       json_sprintf("disk %s is nearly full, so the trash may lose the volume early",
                                    full->node.name)));
-    api_reply(job->rq, 200, reply);
+    api_reply(op->rq, 200, reply);
 }
 
 /* The new name frees the old one, and lets an operator still address the volume. */
@@ -417,7 +420,7 @@ static int move_to_trash(struct change *c, struct label *label)
     label->trash.keep_s = settings_keep_trash_s(m);
     label->trash.deleted_s = (uint32_t)wall_clock_s(m->reactor);
     TEXT_SET(label->trash.name, label->name);
-    label_reset_attachments(label, "", draw_token(m));
+    label_reset_attachments(label, "", manager_draw_token(m));
     hide(label, c->group->id);
     return 0;
 }
@@ -425,8 +428,8 @@ static int move_to_trash(struct change *c, struct label *label)
 static int mark_deleted(struct change *c, struct membership *m)
 {
     struct deletion *d = c->user;
-    bool now = request_has_flag(d->job.rq, "now") || name_is_draft(m->label.name);
-    now |= request_has_flag(d->job.rq, "force") && rule_find_stalled_follower(c->group->volume);
+    bool now = request_has_flag(d->op.rq, "now") || name_is_draft(m->label.name);
+    now |= request_has_flag(d->op.rq, "force") && rule_find_stalled_secondary(c->group->volume);
     d->hides = true;
     if (label_is_in_trash(&m->label) && !now)
         return 0;
@@ -436,10 +439,10 @@ static int mark_deleted(struct change *c, struct membership *m)
     if (clones_release_first(c, NULL))
         return 0;
     int err = clones_refuse(c, NULL);
-    if (err < 0 && !request_has_flag(d->job.rq, "deferred") && !label_is_in_trash(&m->label) &&
+    if (err < 0 && !request_has_flag(d->op.rq, "deferred") && !label_is_in_trash(&m->label) &&
         !clones_are_in_trash(c->group->volume, NULL))
         return err;
-    if (!now && label_is_visible(&m->label) && settings_keep_trash_s(d->job.manager) > 0)
+    if (!now && label_is_visible(&m->label) && settings_keep_trash_s(d->op.manager) > 0)
         return move_to_trash(c, &m->label);
     m->label.trash = (struct trash_entry){0};
     d->hides = err < 0;
@@ -450,17 +453,18 @@ static int mark_deleted(struct change *c, struct membership *m)
     return 0;
 }
 
-static void delete_volume(struct api_job *job)
+static void delete_volume(struct operation *op)
 {
-    job->change.needs_snapshots = true;
-    if (rule_has_majority(&job->volume->first, 0))
-        job_change(job, mark_deleted, on_deleted);
-    else if (!request_has_flag(job->rq, "force") || request_has_flag(job->rq, "deferred"))
-        job_fail(job, 503, "unavailable",
-                 "a majority of its replicas does not answer; start their disks, or use --force");
-    else if (request_check_expected(
-                 job->rq, expect_describe_volume(job->volume, &job->volume->first.membership)))
-        reply_deleted(job->rq, job->volume);
+    op->change.needs_snapshots = true;
+    if (rule_has_majority(&op->volume->first, 0))
+        operation_change(op, mark_deleted, on_deleted);
+    else if (!request_has_flag(op->rq, "force") || request_has_flag(op->rq, "deferred"))
+        operation_fail(
+            op, 503, "unavailable",
+            "a majority of its replicas does not answer; start their disks, or use --force");
+    else if (expect_verify(op->rq,
+                           expect_describe_volume(op->volume, &op->volume->first.membership)))
+        reply_deleted(op->rq, op->volume);
 }
 
 void route_delete_volume(struct api_request *rq)
@@ -469,10 +473,10 @@ void route_delete_volume(struct api_request *rq)
     if (v && v->record_state == RECORD_DELETED) {
         reply_deleted(rq, v);
     } else if (request_volume(rq)) {
-        struct api_job *job =
-            job_start(rq, sizeof(struct deletion), "delete volume %s", managed_name(v));
-        job_claim(job, v);
-        job_refresh(job, COLLECT_ROWS, delete_volume);
+        struct operation *op =
+            operation_start(rq, sizeof(struct deletion), "delete volume %s", managed_name(v));
+        operation_claim(op, v);
+        operation_refresh(op, COLLECT_ROWS, delete_volume);
     }
 }
 
@@ -482,7 +486,7 @@ static const struct managed_volume *find_pinned(const struct manager *m, uint64_
     const struct managed_volume *v;
     for (uint32_t i = 0; (v = managed_next(m, &i));) {
         const struct pin_row *pin = table_find_pin(v->snapshots, clone);
-        if (pin && pin_is_orphan(m, pin))
+        if (pin && clones_pin_is_orphan(m, pin))
             break;
     }
     return v;
@@ -524,29 +528,30 @@ static bool check_orphan(struct api_request *rq)
     size_t i;
     json_array_foreach(all, i, orphan)
         if (strcmp(field_text(orphan, "id"), rq->argument) == 0)
-            return request_check_expected(rq, json_incref(orphan));
-    return request_check_expected(rq, NULL);
+            return expect_verify(rq, json_incref(orphan));
+    return expect_verify(rq, NULL);
 }
 
-static void delete_orphan(struct api_job *job)
+static void delete_orphan(struct operation *op)
 {
-    if (!check_orphan(job->rq))
+    if (!check_orphan(op->rq))
         return;
-    struct managed_volume *v = find_argument(job->rq);
+    struct managed_volume *v = find_argument(op->rq);
     const struct managed_volume *origin =
-        find_pinned(job->manager, group_key_parse(job->rq->argument));
+        find_pinned(op->manager, group_key_parse(op->rq->argument));
     if (v && v->orphan && !rule_has_majority(&v->first, 0))
-        reply_deleted(job->rq, v);
+        reply_deleted(op->rq, v);
     else if (origin)
-        delete_orphan_pin(job->rq, origin);
-    else if (give_up_former_member(job->rq))
-        api_reply(job->rq, 200, json_pack("{ss}", "id", job->rq->argument));
+        delete_orphan_pin(op->rq, origin);
+    else if (give_up_former_member(op->rq))
+        api_reply(op->rq, 200, json_pack("{ss}", "id", op->rq->argument));
     else
-        job_fail(job, 404, "not_found", "there is no orphan with this id");
+        operation_fail(op, 404, "not_found", "there is no orphan with this id");
 }
 
 void route_delete_orphan(struct api_request *rq)
 {
-    job_refresh(job_start(rq, sizeof(struct api_job), "delete the orphan %s", rq->argument),
-                COLLECT_ROWS, delete_orphan);
+    operation_refresh(
+        operation_start(rq, sizeof(struct operation), "delete the orphan %s", rq->argument),
+        COLLECT_ROWS, delete_orphan);
 }

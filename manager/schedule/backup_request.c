@@ -63,13 +63,14 @@ static int check_values(json_t *request, struct why *why)
 {
     static const char *const numbers[] = {"keep", "rate_bytes", "replicas"};
     const char *target = field_text(request, "target"), *key = field_text(request, "key_file");
-    if (!is_printable(target, TARGET_MAX_BYTES) || (target[0] != '/' && !target_is_s3(target)))
+    if (!is_printable(target, TARGET_MAX_BYTES) ||
+        (target[0] != '/' && !launcher_target_is_s3(target)))
         return because(why,
                        "the target must be an absolute path or s3://BUCKET/PREFIX, with at most %u "
                        "ASCII characters",
                        TARGET_MAX_BYTES);
     /* Viewers can read the target of a schedule. */
-    if (target_is_s3(target) && strcspn(target + 5, ":@") < strcspn(target + 5, "/"))
+    if (launcher_target_is_s3(target) && strcspn(target + 5, ":@") < strcspn(target + 5, "/"))
         return because(why, "the name of a bucket cannot contain ':' or '@'; credentials and the "
                             "server's address belong into /etc/qbd/backup.env");
     if (json_object_get(request, "key_file") &&

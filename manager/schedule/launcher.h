@@ -43,7 +43,7 @@ struct launcher {
     void (*free)(struct child *c);
 };
 
-static inline bool target_is_s3(const char *target)
+static inline bool launcher_target_is_s3(const char *target)
 {
     return strncmp(target, "s3://", 5) == 0;
 }

@@ -166,7 +166,7 @@ static bool has_variable(const char *name)
 
 static struct child *start(struct launcher *self, const struct launch *l, struct why *why)
 {
-    if (target_is_s3(l->target) &&
+    if (launcher_target_is_s3(l->target) &&
         (!has_variable("AWS_ACCESS_KEY_ID") || !has_variable("AWS_SECRET_ACCESS_KEY"))) {
         because(why, "the manager has no credentials for S3; put AWS_ACCESS_KEY_ID and "
                      "AWS_SECRET_ACCESS_KEY into /etc/qbd/backup.env on the host of each manager, "
@@ -177,7 +177,7 @@ static struct child *start(struct launcher *self, const struct launch *l, struct
     struct child *c = calloc_must(1, sizeof *c);
     c->launcher = container_of(self, struct process_launcher, launcher);
     c->fd[CHILD_STDOUT] = c->fd[CHILD_STDERR] = c->fd[CHILD_REPORT] = -1;
-    TEXT_SET(c->directory, target_is_s3(l->target) ? "" : l->target);
+    TEXT_SET(c->directory, launcher_target_is_s3(l->target) ? "" : l->target);
     TEXT_SET(c->key_file, l->key_file ? l->key_file : "");
     snprintf(c->config, sizeof c->config, "%s/qbd-backup.json", c->directory);
     snprintf(c->manifests, sizeof c->manifests, "%s/backups", c->directory);

@@ -109,8 +109,8 @@ static bool has_ended(void *request)
 
 static bool is_in_doubt_or_ended(void *request)
 {
-    const struct api_job *job = ((struct api_request *)request)->job;
-    return has_ended(request) || (job && (job->changed || job->change.in_doubt));
+    const struct operation *op = ((struct api_request *)request)->op;
+    return has_ended(request) || (op && (op->changed || op->change.in_doubt));
 }
 
 static void remember(const struct api_response *r)
@@ -247,7 +247,7 @@ void add_orphan(void)
     struct membership first = {
         .n_voters = 3,
         .size_blocks = CHUNK_BLOCKS,
-        .voter = {draw_member_identity(m, &daemon_named("d3")->node.identity, false), {{1}}, {{2}}},
+        .voter = {member_draw_identity(m, &daemon_named("d3")->node.identity, false), {{1}}, {{2}}},
         .label = {
             .name = "stray", .token = 1, .state = LABEL_LIVE, .n_replicas = 3, .level = LEVEL_MIN}};
     member_send_create(m, 4711, &first, &first.voter[0], on_created, NULL);

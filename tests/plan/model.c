@@ -169,7 +169,8 @@ unsigned model_row_overlap(const struct model *m)
     uint8_t *on_disk = calloc_must(m->in.n_disks, 1);
     uint64_t most = 0;
     for (const struct plan_group *g = m->groups; g < m->groups + m->in.n_groups; g++) {
-        if (g > m->groups && (!g->volume || g->volume != g[-1].volume || g->row != g[-1].row))
+        if (g > m->groups &&
+            (!g->volume || g->volume != g[-1].volume || g->stripe_set != g[-1].stripe_set))
             memset(on_disk, 0, m->in.n_disks);
         for (unsigned i = 0; i < g->n_voters; i++)
             if (!g->voter[i].is_witness)

@@ -16,7 +16,7 @@ static const struct snapshot_row *find_row(const struct health_input *in,
     return row;
 }
 
-json_t *describe_base(const struct health_input *in, const struct clone_base *base)
+json_t *health_describe_base(const struct health_input *in, const struct clone_base *base)
 {
     if (!base->group)
         return json_null();
@@ -46,13 +46,13 @@ static int count_sources(const struct health_input *in, const struct inventory_g
 }
 
 /* The rows beyond the end of the snapshot do not matter to its clones. */
-static int count_fewest_sources(const struct health_input *in, const struct inventory_group *root,
+static int count_fewest_sources(const struct health_input *in, const struct inventory_group *lead,
                                 uint64_t size_blocks)
 {
-    if (!root)
+    if (!lead)
         return 0;
-    struct layout layout = layout_of(root->id, &root->membership.label);
-    int fewest = count_sources(in, root);
+    struct layout layout = layout_of(lead->id, &lead->membership.label);
+    int fewest = count_sources(in, lead);
     for (uint32_t i = 1; i < layout.n_groups && layout_row_of(&layout, i).block < size_blocks;
          i++) {
         int n = count_sources(in, inventory_find_group(in->inventory, layout_group(&layout, i)));

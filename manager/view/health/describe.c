@@ -84,7 +84,7 @@ static json_t *member_json(const struct disk_share *s)
 static json_t *redundancy_json(const struct verdict *v)
 {
     const struct weakest_part *w = &v->weakest;
-    uint32_t n_parts = layout_count_groups(&v->root->membership.label);
+    uint32_t n_parts = layout_count_groups(&v->lead->membership.label);
     char margin[32], parts[48] = "";
     if (w->n_alike < n_parts)
         snprintf(parts, sizeof parts, "%u of %u parts %s ", w->n_alike, n_parts,
@@ -138,12 +138,12 @@ static void add_disks(json_t *o, const struct health_input *in, const struct ver
         if (detailed)
             json_array_append_new(json_object_get(o, "members"), member_json(s));
     }
-    if (detailed && layout_count_groups(&v->root->membership.label) > 1)
+    if (detailed && layout_count_groups(&v->lead->membership.label) > 1)
         sort_by(json_object_get(o, "members"), "disk");
     free(shares);
 }
 
-const char *volume_health_name(enum health_level level)
+const char *health_volume_level_name(enum health_level level)
 {
     static const char *const health[] = {
         [HEALTH_OK] = "healthy", [HEALTH_WARNING] = "degraded", [HEALTH_ERROR] = "unavailable"};
@@ -211,11 +211,11 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
                   json_lossy_string(label->name), "id", json_sprintf("%" PRIu64, g->id),
                   "size_bytes", (json_int_t)g->membership.size_blocks * BLOCK_SIZE, "used_bytes",
                   (json_int_t)space.used_bytes, "snapshot_bytes", (json_int_t)space.snapshot_bytes,
-                  "health", volume_health_name(v.level), "attached_to",
+                  "health", health_volume_level_name(v.level), "attached_to",
                   text_or_null(label->attached_to), "disks", disks, "replicas", label->n_replicas,
                   "may_fail", v.may_fail, "holder", text_or_null(v.leased ? v.holder : ""));
     json_object_update_new(o, json_pack("{s:i, s:o, s:s?, s:b}", "snapshots", space.n_snapshots,
-                                        "base", describe_base(in, &label->base), "job",
+                                        "base", health_describe_base(in, &label->base), "job",
                                         label->job < ARRAY_LEN(job) ? job[label->job] : NULL,
                                         "hidden", label->flags & LABEL_HIDDEN));
     health_count(o, "part_count", layout_count_groups(label));
@@ -243,29 +243,29 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
     return o;
 }
 
-json_t *health_parts(const struct health_input *in, const struct inventory_group *root)
+json_t *health_parts(const struct health_input *in, const struct inventory_group *lead)
 {
-    struct layout layout = layout_of(root->id, &root->membership.label);
+    struct layout layout = layout_of(lead->id, &lead->membership.label);
     json_t *parts = json_array();
     for (uint32_t i = 0; i < layout.n_groups; i++) {
         struct layout_row row = layout_row_of(&layout, i);
         uint64_t n_blocks = row_end(&row) - row.block;
-        json_array_append_new(parts,
-                              json_pack("{si so sI sI si si ss s[] s[]}", "index", (int)i, "id",
-                                        json_sprintf("%" PRIu64, layout_group(&layout, i)),
-                                        "offset_bytes", (json_int_t)row.block * BLOCK_SIZE,
-                                        "length_bytes", (json_int_t)n_blocks * BLOCK_SIZE, "width",
-                                        (int)row.width, "used_bytes", 0, "health",
-                                        volume_health_name(HEALTH_ERROR), "disks", "witnesses"));
+        json_array_append_new(
+            parts,
+            json_pack("{si so sI sI si si ss s[] s[]}", "index", (int)i, "id",
+                      json_sprintf("%" PRIu64, layout_group(&layout, i)), "offset_bytes",
+                      (json_int_t)row.block * BLOCK_SIZE, "length_bytes",
+                      (json_int_t)n_blocks * BLOCK_SIZE, "width", (int)row.width, "used_bytes", 0,
+                      "health", health_volume_level_name(HEALTH_ERROR), "disks", "witnesses"));
     }
     struct problems scratch = {0};
     struct verdict v;
-    verdict_take(in, root, &v);
+    verdict_take(in, lead, &v);
     do {
         json_t *part = json_array_get(parts, v.index);
         problems_select(&scratch, 0, NULL);
         health_check_part(in, &v, &scratch);
-        json_put_text(part, "health", volume_health_name(scratch.volume_level));
+        json_put_text(part, "health", health_volume_level_name(scratch.volume_level));
         health_count(part, "used_bytes", inventory_space(v.group).used_bytes);
         for (unsigned i = 0; i < v.n_voters; i++)
             list_voter(part, &v.copy[i]);
@@ -293,16 +293,16 @@ static uint32_t *count_volumes(const struct health_input *in)
     uint32_t *counts = calloc_must(inv->disks.n + 1, sizeof *counts);
     uint64_t *last = calloc_must(inv->disks.n + 1, sizeof *last);
     for (uint32_t i = 0; i < inv->n_groups; i++) {
-        const struct inventory_group *root = inv->groups[i], *g;
-        if (!health_is_volume(in, root))
+        const struct inventory_group *lead = inv->groups[i], *g;
+        if (!health_is_volume(in, lead))
             continue;
-        for (uint32_t part = 0; (g = inventory_next_part(inv, root, &part));) {
+        for (uint32_t part = 0; (g = inventory_next_part(inv, lead, &part));) {
             for (unsigned k = 0; k < g->membership.n_voters; k++) {
                 const struct inventory_node *n = inventory_find_node(inv, &g->membership.voter[k]);
                 if (!n || n->node.role != ROLE_REPLICA)
                     continue;
-                counts[n->index] += last[n->index] != root->id;
-                last[n->index] = root->id;
+                counts[n->index] += last[n->index] != lead->id;
+                last[n->index] = lead->id;
             }
         }
     }
@@ -321,7 +321,7 @@ static json_t *disk_json(const struct health_input *in, const struct inventory_n
                           "address", json_lossy_string(disk->node.address));
     health_count(o, "capacity_bytes", sum.capacity_bytes);
     health_count(o, "used_bytes", sum.used_bytes);
-    health_count(o, "fill_percent", (uint64_t)disk_fill_percent(disk));
+    health_count(o, "fill_percent", (uint64_t)health_disk_fill_percent(disk));
     health_count(o, "volumes", n_volumes);
     static const char *const keys[] = {"directory", "device", "serial"};
     struct health_disk marks = disk_marks(in, disk);

@@ -10,7 +10,7 @@ struct health_disk disk_marks(const struct health_input *in, const struct invent
 
 struct judgment health_judge(const struct health_input *in, const struct inventory_node *disk)
 {
-    return judge_disk(in->inventory, disk, disk_marks(in, disk), in->wall_clock_s);
+    return judgment_of_disk(in->inventory, disk, disk_marks(in, disk), in->wall_clock_s);
 }
 
 /* A status is out of date if the shards no longer flag anything. */

@@ -21,7 +21,8 @@ static bool is_live(const struct relayed_report *report)
            report->role != REPORT_STOPPED;
 }
 
-const struct reported_stall *report_stall(const struct relayed_report *report, const struct copy *c)
+const struct reported_stall *health_report_stall(const struct relayed_report *report,
+                                                 const struct copy *c)
 {
     for (size_t i = 0; report && i < report->n_stalls; i++)
         if (uuid_equal(&report->stalls[i].replica, c->identity))
@@ -83,10 +84,10 @@ static uint32_t voters_heard(const struct verdict *v)
 bool verdict_holder_hears(const struct verdict *v, const struct copy *c, uint64_t now_ns)
 {
     if (v->serving)
-        return !report_stall(v->serving, c);
+        return !health_report_stall(v->serving, c);
     if (v->index == 0 || voters_heard(v))
         return voters_heard(v) >> (c - v->copy) & 1;
-    /* A served volume has closed followers. Other groups may show that their disks run. */
+    /* A served volume has closed secondary groups. Other groups may show that their disks run. */
     return c->disk->holder_heard_ns != 0 && now_ns - c->disk->holder_heard_ns < REPORT_FRESH_NS;
 }
 
@@ -173,7 +174,7 @@ static bool is_forgotten(const struct relayed_report *report)
 }
 
 /* A front end that has restarted opens the volume again when a client returns. */
-bool report_is_obsolete(const struct health_input *in, const struct relayed_report *report)
+bool health_report_is_obsolete(const struct health_input *in, const struct relayed_report *report)
 {
     if (is_live(report))
         return false;
@@ -199,7 +200,7 @@ static bool is_abandoned(const struct health_input *in, const struct verdict *v)
         if (is_later(v->report[i], last))
             last = v->report[i];
     if (last && !is_forgotten(last))
-        return !report_is_obsolete(in, last);
+        return !health_report_is_obsolete(in, last);
     /* The rows name a holder until it releases the volume. Its clients may wait without limit. */
     const struct inventory_node *n = *v->holder ? health_find_frontend(in, v->holder) : NULL;
     return n && !n->up && !inventory_is_removed(n);
@@ -219,7 +220,7 @@ void health_check_reports(const struct health_input *in, const struct verdict *v
         const struct relayed_report *report = v->report[i];
         if (is_live(report))
             check_live(v, report, p);
-        else if (report->role != REPORT_STOPPED && !report_is_obsolete(in, report) &&
+        else if (report->role != REPORT_STOPPED && !health_report_is_obsolete(in, report) &&
                  !is_down(in, report->name) &&
                  !(is_served(v) && has_status(health_find_frontend(in, report->name))))
             problems_add(p, HEALTH_WARNING, "frontend_silent", report->name,
@@ -230,7 +231,7 @@ void health_check_reports(const struct health_input *in, const struct verdict *v
     }
     /* The writer of an exclusive volume has gone down with its host, so it does not wait. */
     if (!is_served(v) && p->volume_level < HEALTH_ERROR && is_abandoned(in, v) &&
-        !health_owner_is_down(in, &v->root->membership.label))
+        !health_owner_is_down(in, &v->lead->membership.label))
         problems_add(p, HEALTH_ERROR, "no_frontend", "",
                      "Start the front end, or connect the clients to another front end. If its "
                      "host is gone for good, remove that host.",

@@ -37,7 +37,7 @@ enum leftover_kind { LEFTOVER_SNAPSHOT, LEFTOVER_JOIN, LEFTOVER_MAINTENANCE, LEF
 struct health_input {
     const struct inventory *inventory;
     uint64_t now_ns;
-    uint64_t wall_clock_s; /* Since the epoch. */
+    uint64_t wall_clock_s; /* Since 1970. */
 
     /* The remaining fields are optional. They are zero if no manager leads. */
     const char *leader;              /* The name of the leading manager. */
@@ -67,8 +67,8 @@ struct health_input {
     bool (*is_hidden)(void *user, const struct inventory_group *g);
     /* Sets *ret to the last known table of a group, and returns true if that table is current. */
     bool (*snapshots_of)(void *user, uint64_t group, const struct group_table **ret);
-    /* Returns why the job of a group has stalled, or NULL if it has not. */
-    const char *(*job_obstacle)(void *user, uint64_t group);
+    /* Returns why the rewrite of a group has stalled, or NULL if it has not. */
+    const char *(*rewrite_obstacle)(void *user, uint64_t group);
     /* Returns the member `trash` of a VOLUME (openapi.json). */
     json_t *(*trash_entry)(void *user, const struct inventory_group *g);
     void *user;
@@ -84,8 +84,8 @@ json_t *health_status(const struct health_input *in);
 /* Describes a volume. With `detailed`, the result also has `members` and `problems`. */
 json_t *health_volume(const struct health_input *in, const struct inventory_group *g,
                       bool detailed);
-/* Returns an array with a PART (openapi.json) for each group that the root lists. */
-json_t *health_parts(const struct health_input *in, const struct inventory_group *root);
+/* Returns an array with a PART (openapi.json) for each group that the lead group lists. */
+json_t *health_parts(const struct health_input *in, const struct inventory_group *lead);
 json_t *health_missing_volume(const struct health_missing *volume);
 json_t *health_disk(const struct health_input *in, const struct inventory_node *disk);
 /* Returns NULL if the book has no such host. */
@@ -110,7 +110,7 @@ struct volume_selection {
 bool health_can_sort(const char *key);
 enum health_level health_volume_level(const struct health_input *in,
                                       const struct inventory_group *g);
-const char *volume_health_name(enum health_level level);
+const char *health_volume_level_name(enum health_level level);
 
 /* These functions return arrays that are sorted by name. They leave out removed nodes, the
  * catalog, and groups that are hidden or not live. */
@@ -148,7 +148,7 @@ double health_shard_fill_percent(const struct inventory_node *disk,
 /* Returns true if the shard is full because of its region table. */
 bool health_shard_lacks_rows(const struct shard_summary *s);
 /* Returns the fill of the disk's fullest shard. */
-double disk_fill_percent(const struct inventory_node *disk);
+double health_disk_fill_percent(const struct inventory_node *disk);
 /* Returns true if the disk takes only witnesses and the catalog, so it has no room for data. */
 bool health_is_witness_disk(const struct health_input *in, const struct inventory_node *disk);
 /* Returns the time until a disk is full on which witnesses stand in for copies, but at most a year.
@@ -159,6 +159,6 @@ json_t *health_sort(json_t *array);
 
 /* Returns the metrics in the text format of Prometheus. The caller frees the text. Call
  * collector_refresh(COLLECT_METRICS) first. */
-char *health_metrics(const struct health_input *in);
+char *metrics_describe(const struct health_input *in);
 
 #endif

@@ -36,7 +36,7 @@ bool health_owner_is_down(const struct health_input *in, const struct label *lab
 
 /* ---- clones.c ---- */
 
-json_t *describe_base(const struct health_input *in, const struct clone_base *base);
+json_t *health_describe_base(const struct health_input *in, const struct clone_base *base);
 /* Adds the problems of a clone's bases, and lowers may_fail to what they allow. */
 void health_check_bases(const struct health_input *in, struct verdict *v, struct problems *p);
 
@@ -48,10 +48,10 @@ bool verdict_holder_hears(const struct verdict *v, const struct copy *c, uint64_
 /* Returns the front end with this name, or NULL. */
 const struct inventory_node *health_find_frontend(const struct health_input *in, const char *name);
 /* Returns true for the last report of a front end that no longer affects any client. */
-bool report_is_obsolete(const struct health_input *in, const struct relayed_report *report);
+bool health_report_is_obsolete(const struct health_input *in, const struct relayed_report *report);
 /* Returns the part of a report that says that this copy makes no progress, or NULL. */
-const struct reported_stall *report_stall(const struct relayed_report *report,
-                                          const struct copy *c);
+const struct reported_stall *health_report_stall(const struct relayed_report *report,
+                                                 const struct copy *c);
 void health_check_reports(const struct health_input *in, const struct verdict *v,
                           struct problems *p);
 void health_check_frontend(const struct inventory_node *n, struct problems *p);
@@ -97,7 +97,7 @@ const char *health_guard_text(enum plan_guard guard);
 
 void health_check_layout(const struct health_input *in, struct problems *p);
 /* Returns sentences to append to the advice while no manager leads, or "". */
-struct advice advice_for_silent_managers(const struct inventory *inv);
+struct advice health_advice_for_silent_managers(const struct inventory *inv);
 
 /* ---- leftovers.c ---- */
 

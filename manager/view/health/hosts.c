@@ -120,13 +120,13 @@ static bool is_on_host(const struct inventory_group *g, const char *host)
 /* Returns a part that needs the host, or NULL. A part that has no majority even now needs each of
  * its remaining members to come back. */
 static const struct inventory_group *
-needs_host(const struct health_input *in, const struct inventory_group *root, const char *host)
+needs_host(const struct health_input *in, const struct inventory_group *lead, const char *host)
 {
     const struct inventory_group *g;
-    bool is_used = !label_is_in_trash(&root->membership.label);
-    for (const struct inventory_member *m = root->members; m; m = m->next)
+    bool is_used = !label_is_in_trash(&lead->membership.label);
+    for (const struct inventory_member *m = lead->members; m; m = m->next)
         is_used |= m->row.n_pins > 0;
-    for (uint32_t i = 0; is_used && (g = inventory_next_part(in->inventory, root, &i));) {
+    for (uint32_t i = 0; is_used && (g = inventory_next_part(in->inventory, lead, &i));) {
         struct verdict v;
         if (!is_on_host(g, host))
             continue;
@@ -138,11 +138,11 @@ needs_host(const struct health_input *in, const struct inventory_group *root, co
 }
 
 /* Returns true if a part would have only one current copy and its witness without the host. */
-static bool leaves_one_copy(const struct health_input *in, const struct inventory_group *root,
+static bool leaves_one_copy(const struct health_input *in, const struct inventory_group *lead,
                             const char *host)
 {
     const struct inventory_group *g;
-    for (uint32_t i = 0; (g = inventory_next_part(in->inventory, root, &i));) {
+    for (uint32_t i = 0; (g = inventory_next_part(in->inventory, lead, &i));) {
         struct verdict v;
         if (!membership_lists_witness(&g->membership) || !is_on_host(g, host))
             continue;

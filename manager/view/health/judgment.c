@@ -91,8 +91,8 @@ static enum plan_disk_state plan_state(enum disk_state state, struct health_disk
     return marks.unchecked ? PLAN_DISK_AWAY : PLAN_DISK_UP;
 }
 
-struct judgment judge_disk(const struct inventory *inv, const struct inventory_node *disk,
-                           struct health_disk marks, uint64_t wall_clock_s)
+struct judgment judgment_of_disk(const struct inventory *inv, const struct inventory_node *disk,
+                                 struct health_disk marks, uint64_t wall_clock_s)
 {
     static const char *const names[] = {
         [DISK_REMOVED] = "removed", [DISK_LOST] = "lost",

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The one judgment of each disk (docs/internals/placement.md#the-judgment-of-a-disk).
  *
- * The status, the planner and the commands that empty a disk or stop a host all use judge_disk().
- * The functions are pure. The leading manager keeps the time and the disk's past. */
+ * The status, the planner and the commands that empty a disk or stop a host all use
+ * judgment_of_disk(). The functions are pure. The leading manager keeps the time and the disk's
+ * past. */
 #ifndef QBD_MANAGER_VIEW_HEALTH_JUDGMENT_H
 #define QBD_MANAGER_VIEW_HEALTH_JUDGMENT_H
 
@@ -46,15 +47,15 @@ struct judgment {
     enum plan_disk_condition condition;
 };
 
-struct judgment judge_disk(const struct inventory *inv, const struct inventory_node *disk,
-                           struct health_disk marks, uint64_t wall_clock_s);
+struct judgment judgment_of_disk(const struct inventory *inv, const struct inventory_node *disk,
+                                 struct health_disk marks, uint64_t wall_clock_s);
 
 #define INCIDENTS_UNRELIABLE 5u
 
 /* The crashes, hangs, outages and findings of damage of one disk. */
 struct incidents {
     uint32_t n;
-    uint64_t last_s; /* Since the epoch. */
+    uint64_t last_s; /* Since 1970. */
 };
 
 /* Returns the number that still counts. A day without an incident ends all. */

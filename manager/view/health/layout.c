@@ -92,7 +92,7 @@ void health_check_layout(const struct health_input *in, struct problems *p)
         check_clock(in, in->inventory->managers.at[i], p);
 }
 
-struct advice advice_for_silent_managers(const struct inventory *inv)
+struct advice health_advice_for_silent_managers(const struct inventory *inv)
 {
     struct advice tried = {""};
     struct node n;

@@ -68,7 +68,7 @@ static void sort_matches(const struct health_input *in, const char *key, struct 
 static bool matches_verdict(const struct health_input *in, const struct volume_selection *s,
                             struct verdict *v)
 {
-    if (*s->health && strcmp(s->health, volume_health_name(v->level)) != 0)
+    if (*s->health && strcmp(s->health, health_volume_level_name(v->level)) != 0)
         return false;
     bool resyncs = false, has_disk = false;
     do {

@@ -47,7 +47,7 @@ double health_shard_fill_percent(const struct inventory_node *disk,
     return space.capacity_bytes > 0 ? plan_fill_percent(&space) : 0;
 }
 
-double disk_fill_percent(const struct inventory_node *disk)
+double health_disk_fill_percent(const struct inventory_node *disk)
 {
     double most = 0;
     for (uint32_t i = 0; i < disk->n_shards; i++) {
@@ -86,7 +86,7 @@ static const struct inventory_shard *fullest_shard(const struct inventory_node *
 
 enum measure { DATA_BYTES, SNAPSHOT_BYTES, ROWS, PARTS };
 
-static uint64_t measure_on(const struct inventory *inv, const struct inventory_group *root,
+static uint64_t measure_on(const struct inventory *inv, const struct inventory_group *lead,
                            const struct inventory_node *disk, enum measure what)
 {
     const struct inventory_group *g;
@@ -94,9 +94,9 @@ static uint64_t measure_on(const struct inventory *inv, const struct inventory_g
     if (what == ROWS) {
         json_t *store = json_object_get(disk->status.json, "store");
         return (uint64_t)json_number_or(json_object_get(store, "regions_by_volume"),
-                                        advice_format("%" PRIu64, root->id).s, 0);
+                                        advice_format("%" PRIu64, lead->id).s, 0);
     }
-    for (uint32_t i = 0; (g = inventory_next_part(inv, root, &i));)
+    for (uint32_t i = 0; (g = inventory_next_part(inv, lead, &i));)
         for (const struct inventory_member *m = g->members; m; m = m->next)
             if (m->disk == disk)
                 sum += what == PARTS        ? 1
@@ -195,10 +195,10 @@ static void check_fill(const struct health_input *in, struct problems *p)
         for (uint32_t k = 0; k < disk->n_shards; k++)
             check_full(in, disk, &disk->shard[k], p);
         if (!disk->up || (inventory_disk_summary(disk).flags & SHARD_FULL) ||
-            disk_fill_percent(disk) < FILL_WARNING_PERCENT)
+            health_disk_fill_percent(disk) < FILL_WARNING_PERCENT)
             continue;
         n++;
-        if (!worst || disk_fill_percent(disk) > disk_fill_percent(worst))
+        if (!worst || health_disk_fill_percent(disk) > health_disk_fill_percent(worst))
             worst = disk;
     }
     if (!worst)
@@ -211,7 +211,7 @@ static void check_fill(const struct health_input *in, struct problems *p)
                  "%" PRIu32 " %s at least %u %% full (%s: %.0f %% of %s); a disk takes no new "
                  "volumes or snapshots from %u %%, and no healing from %u %%",
                  n, n == 1 ? "disk is" : "disks are", FILL_WARNING_PERCENT, worst->node.name,
-                 disk_fill_percent(worst), names[resource], FILL_NO_VOLUMES_PERCENT,
+                 health_disk_fill_percent(worst), names[resource], FILL_NO_VOLUMES_PERCENT,
                  FILL_NO_HEALING_PERCENT);
 }
 

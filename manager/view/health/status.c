@@ -49,7 +49,7 @@ static void count_snapshots(const struct health_input *in, struct totals *t,
 
 static void count_part(struct totals *t, const struct verdict *v)
 {
-    bool hidden = v->root->membership.label.flags & LABEL_HIDDEN;
+    bool hidden = v->lead->membership.label.flags & LABEL_HIDDEN;
     for (const struct inventory_member *m = v->group->members; m; m = m->next) {
         if (member_is_witness(&m->row.identity))
             continue;
@@ -121,11 +121,11 @@ static void count_volume(const struct health_input *in, struct totals *t, struct
 
 /* No client waits for such a volume. Its clones report the problems that affect them. */
 static void count_trash(const struct inventory *inv, struct totals *t,
-                        const struct inventory_group *root)
+                        const struct inventory_group *lead)
 {
     const struct inventory_group *g;
     t->n_trashed++;
-    for (uint32_t i = 0; (g = inventory_next_part(inv, root, &i));)
+    for (uint32_t i = 0; (g = inventory_next_part(inv, lead, &i));)
         for (const struct inventory_member *m = g->members; m; m = m->next)
             t->trash_bytes += m->disk->up && !member_is_witness(&m->row.identity)
                                   ? m->row.used_bytes + m->row.snapshot_bytes
@@ -244,7 +244,7 @@ static void check_management(const struct health_input *in, struct problems *p)
     if (!in->leader)
         problems_add(p, HEALTH_WARNING, "no_manager", "",
                      advice_format("%s%s", advice_for_leader(in->inventory),
-                                   advice_for_silent_managers(in->inventory).s)
+                                   health_advice_for_silent_managers(in->inventory).s)
                          .s,
                      "no leading manager answers, so healing and changes of volumes wait; I/O "
                      "does not need a manager");
@@ -255,14 +255,14 @@ static void check_management(const struct health_input *in, struct problems *p)
                      "automatic healing is paused, because %s", health_guard_text(in->guard));
     for (uint32_t i = 0; i < in->n_unplaced; i++) {
         const struct inventory_group *g = inventory_find_group(in->inventory, in->unplaced[i].id);
-        const struct inventory_group *root =
+        const struct inventory_group *lead =
             g ? inventory_find_group(in->inventory, label_volume(&g->membership.label, g->id))
               : NULL;
-        if (!root || label_is_in_trash(&root->membership.label) ||
+        if (!lead || label_is_in_trash(&lead->membership.label) ||
             health_host_explains_obstacle(in, g))
             continue;
-        problems_select(p, root->id,
-                        health_is_volume(in, root) ? root->membership.label.name : NULL);
+        problems_select(p, lead->id,
+                        health_is_volume(in, lead) ? lead->membership.label.name : NULL);
         add_obstacle(in, in->unplaced[i].obstacle, p);
     }
     problems_select(p, 0, NULL);

@@ -50,7 +50,7 @@ static enum copy_state state_of_row(const struct verdict *v, const struct copy *
                                                                 : COPY_NEEDS_RESYNC;
     if (row->flags & MEMBER_BEHIND)
         return COPY_BEHIND;
-    if (report_stall(v->serving, c))
+    if (health_report_stall(v->serving, c))
         return COPY_STALLED;
     /* The rows were taken at different moments, so the positions in a stream are not comparable.
      * Without a lease, the stream may be a half-open connection of an earlier session. */
@@ -197,7 +197,7 @@ static void add_copy(const struct health_input *in, struct verdict *v, const str
 
 void verdict_take(const struct health_input *in, const struct inventory_group *g, struct verdict *v)
 {
-    *v = (struct verdict){.group = g, .root = g, .n_voters = g->membership.n_voters};
+    *v = (struct verdict){.group = g, .lead = g, .n_voters = g->membership.n_voters};
     for (unsigned i = 0; i < g->membership.n_voters; i++)
         add_copy(in, v, &g->membership.voter[i]);
     for (unsigned i = 0; i < g->membership.n_learners; i++)
@@ -225,12 +225,12 @@ void verdict_take(const struct health_input *in, const struct inventory_group *g
 bool verdict_next_part(const struct health_input *in, struct verdict *v)
 {
     uint32_t cursor = v->index + 1;
-    const struct inventory_group *root = v->root;
-    const struct inventory_group *g = inventory_next_part(in->inventory, root, &cursor);
+    const struct inventory_group *lead = v->lead;
+    const struct inventory_group *g = inventory_next_part(in->inventory, lead, &cursor);
     if (!g)
         return false;
     verdict_take(in, g, v);
-    v->root = root;
+    v->lead = lead;
     v->index = cursor - 1;
     return true;
 }
@@ -264,17 +264,18 @@ static void add_to_share(struct disk_share *s, const struct verdict *v, const st
     s->resync_left_bytes += verdict_resync_left_bytes(v, c);
 }
 
-struct disk_share *verdict_shares(const struct health_input *in, const struct verdict *root,
+struct disk_share *verdict_shares(const struct health_input *in, const struct verdict *lead,
                                   uint32_t *ret_n)
 {
-    uint32_t n_parts = layout_count_groups(&root->group->membership.label), n = 0;
-    struct disk_share *all = calloc_must(n_parts * ARRAY_LEN(root->copy), sizeof *all);
+    uint32_t n_parts = layout_count_groups(&lead->group->membership.label), n = 0;
+    struct disk_share *all = calloc_must(n_parts * ARRAY_LEN(lead->copy), sizeof *all);
     struct hash by_disk = {0};
-    struct verdict v = *root;
+    struct verdict v = *lead;
     do {
         for (const struct copy *c = v.copy; c < v.copy + v.n_copies; c++) {
             uint64_t key = (uintptr_t)c->disk + c->is_witness;
-            /* The root's members stay apart, even a lost voter and its successor on one disk. */
+            /* The lead group's members stay apart, even a lost voter and its successor on one disk.
+             */
             struct disk_share *s = v.index > 0 ? hash_get(&by_disk, key) : NULL;
             s = s ? s : &all[n++];
             hash_put(&by_disk, key, s);

@@ -47,9 +47,9 @@ struct weakest_part {
 };
 
 /* What is known about one group. It borrows from the inventory. After health_check_volume(), it is
- * that of the root, but `weakest`, `level` and `may_fail` are those of the whole volume. */
+ * that of the lead group, but `weakest`, `level` and `may_fail` are those of the whole volume. */
 struct verdict {
-    const struct inventory_group *group, *root;
+    const struct inventory_group *group, *lead;
     uint32_t index;
     struct weakest_part weakest;
     enum health_level level;
@@ -79,7 +79,7 @@ struct disk_share {
     uint64_t position, behind, used_bytes, snapshot_bytes, resync_done_bytes, resync_left_bytes;
 };
 
-/* Returns true for the root of a live volume. */
+/* Returns true for the lead group of a live volume. */
 bool health_is_volume(const struct health_input *in, const struct inventory_group *g);
 const char *copy_state_name(enum copy_state state);
 bool copy_is_full(const struct copy *c);
@@ -87,15 +87,15 @@ bool copy_is_full(const struct copy *c);
 bool copy_catches_up(const struct copy *c);
 /* Returns the witness among the voters, or NULL. */
 const struct copy *verdict_witness(const struct verdict *v);
-/* Takes the verdict of a group as if it were a root, without `level` and `weakest`. */
+/* Takes the verdict of a group as if it were a lead group, without `level` and `weakest`. */
 void verdict_take(const struct health_input *in, const struct inventory_group *g,
                   struct verdict *v);
 /* Replaces v with the verdict of the volume's next reported part. Returns false at the end. */
 bool verdict_next_part(const struct health_input *in, struct verdict *v);
 /* Returns the bytes that a reported member of this part still has to copy. */
 uint64_t verdict_resync_left_bytes(const struct verdict *v, const struct copy *c);
-/* Returns the shares of the volume with this root's verdict. The caller frees the array. */
-struct disk_share *verdict_shares(const struct health_input *in, const struct verdict *root,
+/* Returns the shares of the volume with this lead group's verdict. The caller frees the array. */
+struct disk_share *verdict_shares(const struct health_input *in, const struct verdict *lead,
                                   uint32_t *ret_n);
 /* Adds the problems of one part's members. */
 void health_check_part(const struct health_input *in, struct verdict *v, struct problems *p);

@@ -25,7 +25,7 @@ static struct advice advice_to_recover(const struct verdict *v)
     if (!best)
         return advice_format("Start a disk that still has the data. `qbd recover` needs it. As a "
                              "last resort, it accepts a replica that has not finished its resync.");
-    const struct label *label = &v->root->membership.label;
+    const struct label *label = &v->lead->membership.label;
     struct advice from = advice_format("--from %s ", best->name);
     return advice_format("If their data cannot be restored, check what a recovery would lose: run "
                          "`qbd recover %s--volume %s`.",
@@ -38,7 +38,7 @@ static unsigned count_hidden_voters(const struct health_input *in, const struct 
 {
     unsigned n = 0;
     for (const struct copy *c = v->copy; c < v->copy + v->n_voters; c++) {
-        if (c->state != COPY_UNREACHABLE || !c->disk || report_stall(v->serving, c))
+        if (c->state != COPY_UNREACHABLE || !c->disk || health_report_stall(v->serving, c))
             continue;
         bool may_run = c->disk->error == -ETIMEDOUT || reach_is_steady(c->disk, in->now_ns);
         n += (may_run && verdict_holder_hears(v, c, in->now_ns)) ||
@@ -94,10 +94,10 @@ static void check_stalls(const struct health_input *in, const struct verdict *v,
         return;
     for (unsigned i = 0; i < v->n_reports; i++) {
         const struct relayed_report *report = v->report[i];
-        const struct reported_stall *stall = report_stall(report, c);
+        const struct reported_stall *stall = health_report_stall(report, c);
         /* If no front end serves, the reports of those that try are the best evidence. */
         if (!stall || (v->serving ? report != v->serving : report->role == REPORT_STANDBY) ||
-            report->role == REPORT_STOPPED || report_is_obsolete(in, report))
+            report->role == REPORT_STOPPED || health_report_is_obsolete(in, report))
             continue;
         const struct inventory_node *frontend = health_find_frontend(in, report->name);
         if (frontend && health_check_paths(in, c->member->disk, frontend->node.host, p))
@@ -184,10 +184,12 @@ static void check_undescribed(uint32_t flags, struct problems *p)
                      "a replica or a front end reports a problem");
 }
 
-static void check_job(const struct health_input *in, const struct verdict *v, struct problems *p)
+static void check_rewrite(const struct health_input *in, const struct verdict *v,
+                          struct problems *p)
 {
     const struct label *l = &v->group->membership.label;
-    const char *why = l->job && in->job_obstacle ? in->job_obstacle(in->user, v->group->id) : NULL;
+    const char *why =
+        l->job && in->rewrite_obstacle ? in->rewrite_obstacle(in->user, v->group->id) : NULL;
     const char *verb = l->job == LABEL_JOB_ROLLBACK ? "rollback" : "flatten";
     if (why)
         problems_add(
@@ -223,7 +225,7 @@ static void check_failed_reads(const struct verdict *v, struct problems *p)
                 "Start all disks and run `qbd scrub --now`, which lists all such blocks. Overwrite "
                 "them with data from a backup, or delete the snapshot that has them.",
                 "no replica can read the block at byte %" PRId64 " of %s%s%s", read->offset,
-                v->root->membership.label.name, *read->snapshot ? "@" : "", read->snapshot);
+                v->lead->membership.label.name, *read->snapshot ? "@" : "", read->snapshot);
             p->volume_level = level == HEALTH_ERROR ? level : HEALTH_WARNING;
             return;
         }
@@ -236,7 +238,7 @@ void health_check_part(const struct health_input *in, struct verdict *v, struct 
     for (unsigned i = 0; i < v->n_copies; i++)
         check_copy(in, v, &v->copy[i], i < v->n_voters, p);
     if (!is_catalog(v) &&
-        membership_count_copies(&v->group->membership) < v->root->membership.label.n_replicas)
+        membership_count_copies(&v->group->membership) < v->lead->membership.label.n_replicas)
         problems_add(p, HEALTH_WARNING, "too_few_replicas", "",
                      "The manager adds replicas if enough hosts have a disk with room.",
                      "there are fewer replicas than wanted");
@@ -254,7 +256,7 @@ void health_add_missing(struct problems *p)
         "no disk that answers has a replica");
 }
 
-/* W17: a volume is as weak as the weakest part that its root lists. */
+/* W17: a volume is as weak as the weakest part that its lead group lists. */
 static void weigh_part(struct verdict *volume, const struct verdict *part)
 {
     struct weakest_part *w = &volume->weakest;
@@ -280,7 +282,7 @@ static void weigh_part(struct verdict *volume, const struct verdict *part)
 static uint32_t check_parts(const struct health_input *in, struct verdict *volume,
                             struct problems *p)
 {
-    const struct label *label = &volume->root->membership.label;
+    const struct label *label = &volume->lead->membership.label;
     struct verdict part = *volume;
     uint32_t flags = 0;
     volume->may_fail = MEMBERS_MAX;
@@ -315,9 +317,9 @@ void health_check_volume(const struct health_input *in, const struct inventory_g
         health_check_reports(in, v, p);
         check_undescribed(undescribed, p);
     }
-    /* A stalled job leaves the volume available, unless a rollback keeps clients out. */
+    /* A stalled rewrite leaves the volume available, unless a rollback keeps clients out. */
     bool serves = p->volume_level < HEALTH_ERROR && g->membership.label.job != LABEL_JOB_ROLLBACK;
-    check_job(in, v, p);
+    check_rewrite(in, v, p);
     health_check_attachments(in, g, p); /* Other hosts could still use the volume. */
     v->level = serves && p->volume_level == HEALTH_ERROR ? HEALTH_WARNING : p->volume_level;
     problems_select(p, 0, NULL);

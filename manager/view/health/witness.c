@@ -105,7 +105,7 @@ static struct advice describe_holdings(const struct health_input *in, const stru
     struct holdings h = {.first_full = verdict_witness(v)->member};
     for (uint32_t i = 0; of_cluster && i < inv->n_groups; i++)
         add_holdings(&h, inv->groups[i], absent->identity);
-    for (uint32_t i = 0; !of_cluster && (g = inventory_next_part(inv, v->root, &i));)
+    for (uint32_t i = 0; !of_cluster && (g = inventory_next_part(inv, v->lead, &i));)
         add_holdings(&h, g, absent->identity);
     struct advice forecast = describe_forecast(in, h.first_full);
     /* A row counts only the blocks that were written back. */
@@ -184,7 +184,7 @@ static void check_absent(const struct health_input *in, const struct verdict *v,
     if (!absent || copy_is_full(verdict_witness(v)) ||
         (absent->state == COPY_BEHIND && !verdict_witness(v)->member->row.used_bytes))
         return;
-    bool is_urgent = disk_fill_percent(verdict_witness(v)->disk) >= FILL_NO_HEALING_PERCENT;
+    bool is_urgent = health_disk_fill_percent(verdict_witness(v)->disk) >= FILL_NO_HEALING_PERCENT;
     bool is_described = problems_have(p, "one_copy_reachable", absent->name);
     problems_add(p, HEALTH_WARNING, "one_copy_reachable", absent->name,
                  advice_format("%s Writes fail when the witness is full.%s",
@@ -208,7 +208,7 @@ void health_check_witness(const struct health_input *in, const struct verdict *v
                          .s,
                      "this witness does not work; there are two copies, but one more failure stops "
                      "the volume");
-    else if (v->n_voters == 2 && v->root->membership.label.n_replicas == 2)
+    else if (v->n_voters == 2 && v->lead->membership.label.n_replicas == 2)
         problems_add(p, HEALTH_WARNING, "witness_down", "",
                      "The manager adds a witness if a third host has a disk with room.",
                      "there are two copies but no witness, so one failure stops the volume");

@@ -54,8 +54,8 @@ enum collector_depth {
  * collector. */
 void collector_refresh(struct collector *c, enum collector_depth depth, void (*done)(void *user),
                        void *user);
-/* Like COLLECT_HEALTH, but gets only the details of this root's members, and of the flagged members
- * of its followers. */
+/* Like COLLECT_HEALTH, but gets only the details of this lead group's members, and of the flagged
+ * members of its secondary groups. */
 void collector_refresh_group(struct collector *c, uint64_t group, void (*done)(void *user),
                              void *user);
 /* Like COLLECT_ROWS, but polls only the disks of these voters. */

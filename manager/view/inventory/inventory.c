@@ -3,7 +3,7 @@
  *
  * Invariants:
  * - A group exists as long as it has a member, and has at most one member on each disk.
- * - A root is in the chain of the name in its membership's label. */
+ * - A lead group is in the chain of the name in its membership's label. */
 #include "manager/view/inventory/inventory_internal.h"
 
 #include <stdlib.h>
@@ -223,7 +223,7 @@ void inventory_remove_member(struct inventory *inv, struct inventory_member *m)
     list_remove(&m->detail_link);
     m->disk->n_members--;
     m->disk->n_flagged -= is_flagged(&m->row);
-    member_detail_free(m->detail);
+    status_free_member(m->detail);
     free(m);
     if (g->members)
         choose_membership(inv, g);
@@ -246,7 +246,7 @@ struct inventory *inventory_new(const struct book *book)
 static void free_nodes(struct inventory_nodes *nodes)
 {
     for (uint32_t i = 0; i < nodes->n; i++) {
-        daemon_status_clear(&nodes->at[i]->status);
+        status_clear(&nodes->at[i]->status);
         free(nodes->at[i]);
     }
     free(nodes->at);
@@ -259,7 +259,7 @@ void inventory_free(struct inventory *inv)
     for (uint32_t i = 0; i < inv->n_groups; i++) {
         for (struct inventory_member *m = inv->groups[i]->members, *next; m; m = next) {
             next = m->next;
-            member_detail_free(m->detail);
+            status_free_member(m->detail);
             free(m);
         }
         free(inv->groups[i]);

@@ -70,7 +70,7 @@ struct inventory_node {
 
     /* Only for a disk: */
     uint32_t n_shards;  /* 0 until it has answered. */
-    uint64_t expires_s; /* Of its host's certificate, since the epoch, or 0. */
+    uint64_t expires_s; /* Of its host's certificate, since 1970, or 0. */
     struct drive drive;
     uint32_t n_members;
     uint32_t n_flagged; /* The members that have one of INVENTORY_DETAIL_FLAGS. */
@@ -141,13 +141,14 @@ void inventory_free(struct inventory *inv); /* Accepts NULL. */
 /* Finds a node, even a removed one, by its identity, or a disk by that of one of its members. */
 struct inventory_node *inventory_find_node(const struct inventory *inv, const struct uuid *id);
 struct inventory_group *inventory_find_group(const struct inventory *inv, uint64_t id);
-/* Iterates over the roots whose label has this name, in any state. Start with after = NULL. */
+/* Iterates over the lead groups whose label has this name, in any state. Start with after = NULL.
+ */
 struct inventory_group *inventory_find_name(const struct inventory *inv, const char *name,
                                             const struct inventory_group *after);
-/* Iterates over the reported groups that a root lists, itself first. Start with *cursor = 0. The
- * result has the index *cursor - 1. `root` may be NULL. */
+/* Iterates over the reported groups that a lead group lists, itself first. Start with *cursor = 0.
+ * The result has the index *cursor - 1. `lead` may be NULL. */
 const struct inventory_group *inventory_next_part(const struct inventory *inv,
-                                                  const struct inventory_group *root,
+                                                  const struct inventory_group *lead,
                                                   uint32_t *cursor);
 struct inventory_member *inventory_find_member(const struct inventory_group *g,
                                                const struct uuid *identity);
@@ -190,9 +191,10 @@ struct inventory_space {
     uint32_t n_snapshots;
 };
 struct inventory_space inventory_space(const struct inventory_group *g);
-/* Returns the sums over the groups that the root lists, and the root's number of snapshots. */
+/* Returns the sums over the groups that the lead group lists, and the lead group's number of
+ * snapshots. */
 struct inventory_space inventory_volume_space(const struct inventory *inv,
-                                              const struct inventory_group *root);
+                                              const struct inventory_group *lead);
 /* Returns the sum of both sizes, which is what a new member has to copy. */
 uint64_t inventory_stored_bytes(const struct inventory_group *g);
 /* Returns what the voting witness holds, or 0 if none works. */

@@ -56,12 +56,12 @@ struct inventory_member *inventory_find_member(const struct inventory_group *g,
 }
 
 const struct inventory_group *inventory_next_part(const struct inventory *inv,
-                                                  const struct inventory_group *root,
+                                                  const struct inventory_group *lead,
                                                   uint32_t *cursor)
 {
-    if (!root || *cursor >= layout_count_groups(&root->membership.label))
+    if (!lead || *cursor >= layout_count_groups(&lead->membership.label))
         return NULL;
-    struct layout layout = layout_of(root->id, &root->membership.label);
+    struct layout layout = layout_of(lead->id, &lead->membership.label);
     const struct inventory_group *g = NULL;
     while (!g && *cursor < layout.n_groups)
         g = inventory_find_group(inv, layout_group(&layout, (*cursor)++));
@@ -177,11 +177,11 @@ struct inventory_space inventory_space(const struct inventory_group *g)
 }
 
 struct inventory_space inventory_volume_space(const struct inventory *inv,
-                                              const struct inventory_group *root)
+                                              const struct inventory_group *lead)
 {
-    struct inventory_space sum = inventory_space(root);
+    struct inventory_space sum = inventory_space(lead);
     const struct inventory_group *g;
-    for (uint32_t i = 1; (g = inventory_next_part(inv, root, &i));) {
+    for (uint32_t i = 1; (g = inventory_next_part(inv, lead, &i));) {
         struct inventory_space space = inventory_space(g);
         sum.used_bytes += space.used_bytes;
         sum.snapshot_bytes += space.snapshot_bytes;

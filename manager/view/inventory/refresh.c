@@ -187,16 +187,16 @@ static bool uses_many_rows(const struct inventory_node *disk)
 static void ask_for_details(struct refresh *f)
 {
     const struct inventory *inv = f->collector->inventory;
-    const struct inventory_group *root = inventory_find_group(inv, f->group), *g;
+    const struct inventory_group *lead = inventory_find_group(inv, f->group), *g;
     for (uint32_t i = 0; i < inv->disks.n; i++) {
         struct inventory_node *disk = inv->disks.at[i];
         if (disk->up && (f->depth == COLLECT_METRICS || inventory_disk_summary(disk).flags ||
                          uses_many_rows(disk)))
             ask(f, disk, 0);
     }
-    for (uint32_t i = 0; f->n_details < DETAILS_MAX && (g = inventory_next_part(inv, root, &i));)
+    for (uint32_t i = 0; f->n_details < DETAILS_MAX && (g = inventory_next_part(inv, lead, &i));)
         for (const struct inventory_member *m = g->members; m; m = m->next)
-            if (m->shard->up && (g == root || urgency_of(m) != NO_DETAIL))
+            if (m->shard->up && (g == lead || urgency_of(m) != NO_DETAIL))
                 ask(f, m->disk, g->id);
     if (!f->group) {
         ask_all_members(f, URGENT);

@@ -119,7 +119,7 @@ struct member_detail *status_decode_member(json_t *json)
     return d;
 }
 
-void member_detail_free(struct member_detail *d)
+void status_free_member(struct member_detail *d)
 {
     if (!d)
         return;
@@ -210,7 +210,7 @@ struct daemon_status status_decode_manager(json_t *json)
     return s;
 }
 
-void daemon_status_clear(struct daemon_status *s)
+void status_clear(struct daemon_status *s)
 {
     free(s->problems);
     free(s->unrepaired.groups);

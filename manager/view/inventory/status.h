@@ -91,7 +91,7 @@ struct daemon_status status_decode_frontend(json_t *json);
 struct daemon_status status_decode_manager(json_t *json);
 struct member_detail *status_decode_member(json_t *json);
 
-void daemon_status_clear(struct daemon_status *s);
-void member_detail_free(struct member_detail *d); /* Accepts NULL. */
+void status_clear(struct daemon_status *s);
+void status_free_member(struct member_detail *d); /* Accepts NULL. */
 
 #endif

@@ -82,7 +82,7 @@ bool inventory_forget_rows(struct inventory *inv, struct inventory_shard *s,
 static void forget_node(struct inventory *inv, struct inventory_node *n)
 {
     forget_shards(inv, n, 0);
-    daemon_status_clear(&n->status);
+    status_clear(&n->status);
     TEXT_SET(n->why.text, "it was removed from the cluster");
     set_up(inv, n, false);
 }
@@ -281,7 +281,7 @@ void inventory_take_failure(struct inventory *inv, struct inventory_node *n, uin
     n->shard[shard].up = false;
     n->error = error;
     TEXT_SET(n->why.text, why);
-    daemon_status_clear(&n->status);
+    status_clear(&n->status);
     set_up(inv, n, false);
 }
 
@@ -300,7 +300,7 @@ void inventory_take_details(struct inventory *inv, struct inventory_node *disk, 
             inventory_member_on(inv, has_id ? member_key(group, &id) : group, disk);
         if (!m)
             continue;
-        member_detail_free(m->detail);
+        status_free_member(m->detail);
         m->detail = status_decode_member(json_incref(detail));
         m->detail_ns = now_ns;
         list_remove(&m->detail_link);
@@ -318,7 +318,7 @@ static void sample_counter(struct inventory_rate *r, const struct inventory_node
 void inventory_take_status(struct inventory *inv, struct inventory_node *n, json_t *status,
                            uint64_t now_ns)
 {
-    daemon_status_clear(&n->status);
+    status_clear(&n->status);
     n->status_ns = now_ns;
     if (n->node.role == ROLE_REPLICA) {
         n->status = status_decode_disk(status);
@@ -344,12 +344,12 @@ void inventory_expire_details(struct inventory *inv, uint64_t before_ns)
 {
     for (uint32_t i = 0; i < inv->disks.n; i++)
         if (inv->disks.at[i]->status_ns < before_ns)
-            daemon_status_clear(&inv->disks.at[i]->status);
+            status_clear(&inv->disks.at[i]->status);
     list_for_each_safe(l, &inv->detailed) {
         struct inventory_member *m = container_of(l, struct inventory_member, detail_link);
         if (m->detail_ns >= before_ns)
             break;
-        member_detail_free(m->detail);
+        status_free_member(m->detail);
         m->detail = NULL;
         list_remove(l);
     }

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The metrics of a cluster: see health_metrics() and docs/reference/metrics.md. */
+/* The metrics of a cluster: see metrics_describe() and docs/reference/metrics.md. */
 #include <stdlib.h>
 
 #include "base/io/error.h"
@@ -241,7 +241,7 @@ static void put_disk(struct page *p, const struct inventory_node *n)
     info = metrics_label(&info, "host", n->node.host);
     put_with(p, METRIC_REPLICA_INFO, &info, "version", json_text_or(n->status.json, "version", ""),
              1);
-    put(p, METRIC_REPLICA_FILL_RATIO, &labels, disk_fill_percent(n) / 100);
+    put(p, METRIC_REPLICA_FILL_RATIO, &labels, health_disk_fill_percent(n) / 100);
     if (health_witness_full_in_s(n) >= 0)
         put(p, METRIC_REPLICA_WITNESS_LEFT, &labels, health_witness_full_in_s(n));
     json_t *scrub = json_object_get(n->status.json, "scrub");
@@ -318,7 +318,7 @@ static void put_nodes(struct page *p, const struct inventory_nodes *nodes,
     }
 }
 
-char *health_metrics(const struct health_input *in)
+char *metrics_describe(const struct health_input *in)
 {
     const struct inventory *inv = in->inventory;
     struct page p = {.in = in};

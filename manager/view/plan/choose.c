@@ -20,15 +20,15 @@
 
 /* What the other groups of the volume have on one disk. */
 struct presence {
-    uint32_t in_volume, in_row;
+    uint32_t in_volume, in_stripe_set;
     uint64_t size_bytes[PLAN_SHARDS_MAX], used_bytes[PLAN_SHARDS_MAX];
 };
 
 struct choice {
     struct planner *planner;
     struct presence *on_disk;
-    uint32_t *row_in_domain;
-    uint32_t row_members;
+    uint32_t *stripe_set_in_domain;
+    uint32_t stripe_set_members;
     bool packs;
     double share;           /* The part of each shard's room that an even spread would take. */
     uint64_t pending_bytes; /* The size of this group, and of those that may follow it. */
@@ -36,7 +36,15 @@ struct choice {
 
 /* Lower values are better, and each criterion only breaks the ties of those before it. A copyset
  * is reused only if that adds to none of the first FLAWS criteria. */
-enum { ABOVE_SHARE, CROWDED, ROW_ON_DISK, FLAWS, ROW_IN_DOMAIN = FLAWS, VOLUME_ON_SHARD, CRITERIA };
+enum {
+    ABOVE_SHARE,
+    CROWDED,
+    STRIPE_SET_ON_DISK,
+    FLAWS,
+    STRIPE_SET_IN_DOMAIN = FLAWS,
+    VOLUME_ON_SHARD,
+    CRITERIA
+};
 /* The criteria for a volume with one copy. */
 enum { OVERFLOWS, ADDS_DISK, LEFT_OVER };
 
@@ -98,7 +106,7 @@ void choose_sum_up_class(struct planner *p, uint32_t class_id)
 }
 
 /* Returns the bytes that the group stores on disks that may receive members. */
-static uint64_t add_presence(struct choice *c, const struct placement *o, bool in_row)
+static uint64_t add_presence(struct choice *c, const struct placement *o, bool in_stripe_set)
 {
     const struct planner *p = c->planner;
     uint64_t used_bytes = 0;
@@ -107,29 +115,30 @@ static uint64_t add_presence(struct choice *c, const struct placement *o, bool i
             continue;
         unsigned shard = shard_of_group(o->group->id, p->in->disks[*d].n_shards);
         c->on_disk[*d].in_volume++;
-        c->on_disk[*d].in_row += in_row;
+        c->on_disk[*d].in_stripe_set += in_stripe_set;
         c->on_disk[*d].size_bytes[shard] += max_u64(o->group->size_bytes, o->group->used_bytes);
         c->on_disk[*d].used_bytes[shard] += o->group->used_bytes;
-        c->row_in_domain[place_domain(p, *d)] += in_row;
+        c->stripe_set_in_domain[place_domain(p, *d)] += in_stripe_set;
         used_bytes += o->group->used_bytes;
     }
     return used_bytes;
 }
 
-/* The later rows of a new span do not count for the share, because a volume may never use them. */
+/* The later stripe sets of a new span do not count for the share, because a volume may never use
+ * them. */
 static void survey_volume(struct choice *c, const struct search *s)
 {
     struct planner *p = c->planner;
     const struct plan_group *g = s->group;
     uint64_t size_bytes = g->size_bytes, used_bytes = 0;
-    c->row_members = s->n_copies;
+    c->stripe_set_members = s->n_copies;
     c->pending_bytes = g->size_bytes;
     for (const struct placement *o = NULL; (o = index_next(p, g, SAME_VOLUME, o));) {
-        bool in_row = o->group->row == g->row;
-        used_bytes += add_presence(c, o, in_row);
-        c->row_members += in_row ? s->n_copies : 0;
+        bool in_stripe_set = o->group->stripe_set == g->stripe_set;
+        used_bytes += add_presence(c, o, in_stripe_set);
+        c->stripe_set_members += in_stripe_set ? s->n_copies : 0;
         c->packs = s->n_copies == 1;
-        if (o->disks.n > 0 || in_row)
+        if (o->disks.n > 0 || in_stripe_set)
             size_bytes += max_u64(o->group->size_bytes, o->group->used_bytes);
         if (o->disks.n == 0 || (g->n_voters > 0 && o->disks.disk[0] == g->voter[0].disk))
             c->pending_bytes += o->group->size_bytes;
@@ -159,9 +168,10 @@ static struct rank rank_to_spread(const struct choice *c, const struct plan_grou
         [ABOVE_SHARE] =
             share > SHARE_TOLERANCE * c->share ? share_on(c, g, disk, g->size_bytes) : 0,
         [CROWDED] = expected_fill(p, g, disk) > CROWDED_FACTOR * mean_fill + CROWDED_MARGIN,
-        [ROW_ON_DISK] = c->on_disk[disk].in_row,
-        /* Otherwise the unused disks for the row's last group may all be in one domain. */
-        [ROW_IN_DOMAIN] = (double)c->row_in_domain[domain] / fmax(p->targets_in_domain[domain], 1),
+        [STRIPE_SET_ON_DISK] = c->on_disk[disk].in_stripe_set,
+        /* Otherwise the unused disks for the stripe set's last group may all be in one domain. */
+        [STRIPE_SET_IN_DOMAIN] =
+            (double)c->stripe_set_in_domain[domain] / fmax(p->targets_in_domain[domain], 1),
         [VOLUME_ON_SHARD] = share,
     }};
 }
@@ -230,13 +240,13 @@ static uint32_t best_disk(const struct choice *c, const struct search *s, enum f
     return best;
 }
 
-/* A move waits for a busy disk rather than use a bad one. A row may exceed the mean by one member,
- * because all moves would otherwise wait for the one disk that replaces a lost one. */
+/* A move waits for a busy disk rather than use a bad one. A stripe set may exceed the mean by one
+ * member, because all moves would otherwise wait for the one disk that replaces a lost one. */
 static bool is_bad(const struct choice *c, uint32_t disk)
 {
     if (c->packs)
         return c->on_disk[disk].in_volume == 0;
-    return c->on_disk[disk].in_row * c->planner->totals.n_disks > c->row_members;
+    return c->on_disk[disk].in_stripe_set * c->planner->totals.n_disks > c->stripe_set_members;
 }
 
 /* A way to complete a search. */
@@ -304,7 +314,7 @@ static struct option reuse_copyset(const struct choice *c, const struct option *
     struct option best = *fresh;
     double lowest = HUGE_VAL;
     for (uint32_t i = 0; i < sets->n; i++) {
-        if (!copyset_suits(sets->at[i], &start->search))
+        if (!index_copyset_suits(sets->at[i], &start->search))
             continue;
         struct option o = *start;
         double cost = add_copyset(c, &o, sets->at[i]);
@@ -322,13 +332,14 @@ static struct choice choice_new(struct planner *p)
 {
     return (struct choice){.planner = p,
                            .on_disk = calloc_must(p->in->n_disks, sizeof(struct presence)),
-                           .row_in_domain = calloc_must(p->in->n_disks, 2 * sizeof(uint32_t))};
+                           .stripe_set_in_domain =
+                               calloc_must(p->in->n_disks, 2 * sizeof(uint32_t))};
 }
 
 static void choice_free(struct choice *c)
 {
     free(c->on_disk);
-    free(c->row_in_domain);
+    free(c->stripe_set_in_domain);
 }
 
 bool choose_best(struct planner *p, const struct search *s, struct disk_set *disks)
@@ -355,15 +366,15 @@ bool choose_packs(struct planner *p, const struct plan_group *g)
     return g->n_voters == 1 && index_next(p, g, SAME_VOLUME, NULL);
 }
 
-bool choose_keeps_row_spread(struct planner *p, const struct plan_group *g, uint32_t from,
-                             uint32_t to)
+bool choose_keeps_stripe_set_spread(struct planner *p, const struct plan_group *g, uint32_t from,
+                                    uint32_t to)
 {
     const struct plan_shard *target = planner_shard(p, g, to);
     double capacity_bytes = (double)(target->capacity_bytes + target->others_capacity_bytes);
     uint32_t on_source = 1, on_target = 0, n_members = count_copies(g);
     index_build(p);
     choose_sum_up_class(p, g->class_id);
-    for (const struct placement *o = NULL; (o = index_next(p, g, SAME_ROW, o));) {
+    for (const struct placement *o = NULL; (o = index_next(p, g, SAME_STRIPE_SET, o));) {
         on_source += disk_set_has(&o->disks, from);
         on_target += disk_set_has(&o->disks, to);
         n_members += count_copies(o->group);
@@ -402,9 +413,9 @@ static uint32_t find_least_used_disk(const struct choice *c)
 }
 
 /* A group moves only to a disk with at least as much of the volume, so the moves come to an end. */
-void choose_gather(struct planner *p, const struct plan_group *root)
+void choose_gather(struct planner *p, const struct plan_group *lead)
 {
-    const struct plan_group all = {.volume = root->volume};
+    const struct plan_group all = {.volume = lead->volume};
     struct choice c = choice_new(p);
     struct {
         const struct plan_group *group;

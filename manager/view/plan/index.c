@@ -29,12 +29,12 @@ static struct bucket *bucket_of(const struct plan_index *x, uint64_t hash)
     return &x->buckets[(hash >> 32) * x->cap >> 32];
 }
 
-/* ---- volumes and rows ---- */
+/* ---- volumes and stripe sets ---- */
 
 static struct placement **chain_of(const struct plan_index *x, const struct plan_group *g,
                                    enum relation relation)
 {
-    uint64_t key = g->volume + (relation == SAME_ROW ? g->row : 0);
+    uint64_t key = g->volume + (relation == SAME_STRIPE_SET ? g->stripe_set : 0);
     return &bucket_of(x, mix(key))->placements[relation];
 }
 
@@ -57,7 +57,7 @@ const struct placement *index_next(const struct planner *p, const struct plan_gr
     const struct placement *o =
         previous ? previous->next[relation] : *chain_of(p->index, g, relation);
     while (o && (o->group->volume != g->volume || o->group->id == g->id ||
-                 (relation == SAME_ROW && o->group->row != g->row)))
+                 (relation == SAME_STRIPE_SET && o->group->stripe_set != g->stripe_set)))
         o = o->next[relation];
     return o;
 }
@@ -72,7 +72,7 @@ static bool includes(const struct disk_set *set, const struct disk_set *subset)
     return true;
 }
 
-bool copyset_suits(const struct copyset *c, const struct search *s)
+bool index_copyset_suits(const struct copyset *c, const struct search *s)
 {
     return c->n_copies == s->n_copies && includes(&c->disks, &s->kept);
 }
@@ -123,7 +123,8 @@ void index_set_disks(struct planner *p, struct placement *placement, struct disk
 
 /* ---- the whole index ---- */
 
-/* The source still counts for the volume and the row, because it stays if another voter fails. */
+/* The source still counts for the volume and the stripe set, because it stays if another voter
+ * fails. */
 static void set_moving(struct planner *p, struct placement *placement, struct disk_set disks,
                        struct plan_memory memory)
 {

@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Finds the groups of a volume or of a row, and the copysets of a disk. A *copyset* is the set of
- * the disks with a group's copies. The index has no witnesses. It includes the moves under way, and
- * those planned so far. */
+/* Finds the groups of a volume or of a stripe set, and the copysets of a disk. A *copyset* is the
+ * set of the disks with a group's copies. The index has no witnesses. It includes the moves under
+ * way, and those planned so far. */
 #ifndef QBD_MANAGER_VIEW_PLAN_INDEX_H
 #define QBD_MANAGER_VIEW_PLAN_INDEX_H
 
 #include "manager/view/plan/planner.h"
 
-enum relation { SAME_VOLUME, SAME_ROW, RELATIONS };
+enum relation { SAME_VOLUME, SAME_STRIPE_SET, RELATIONS };
 
 struct placement {
     const struct plan_group *group;
@@ -36,11 +36,11 @@ struct placement *index_add(struct planner *p, const struct plan_group *g);
 void index_set_disks(struct planner *p, struct placement *placement, struct disk_set disks);
 void index_note_step(struct planner *p, const struct plan_step *step);
 
-/* Iterates over the other groups of g's volume or row. It begins and ends with NULL. */
+/* Iterates over the other groups of g's volume or stripe set. It begins and ends with NULL. */
 const struct placement *index_next(const struct planner *p, const struct plan_group *g,
                                    enum relation relation, const struct placement *previous);
 const struct copysets *index_copysets(const struct planner *p, uint32_t disk);
 /* Returns true if the search could end with this copyset, because it has all kept disks. */
-bool copyset_suits(const struct copyset *c, const struct search *s);
+bool index_copyset_suits(const struct copyset *c, const struct search *s);
 
 #endif

@@ -397,10 +397,10 @@ static bool lacks_groups(const struct planner *p, const struct plan_group *g)
     return at_least(0, n, s->groups_max) >= plan_fill_max_percent(g);
 }
 
-int plan_place_span(const struct plan_input *in, const struct membership *root,
+int plan_place_span(const struct plan_input *in, const struct membership *lead,
                     uint32_t (*ret_disk)[MEMBERS_MAX])
 {
-    struct layout l = layout_of(0, &root->label);
+    struct layout l = layout_of(0, &lead->label);
     const struct layout_span *span = &l.span[l.n_spans - 1];
     struct {
         struct plan_group group;
@@ -412,10 +412,10 @@ int plan_place_span(const struct plan_input *in, const struct membership *root,
     p.n_new_groups = span->n_groups;
     index_build(&p);
     for (uint32_t i = 0; i < span->n_groups; i++) {
-        plan_describe(&added[i].group, span->first_group + i, root);
+        plan_describe(&added[i].group, span->first_group + i, lead);
         added[i].group.volume = l.span[0].first_group;
-        added[i].group.n_wanted = root->label.n_replicas;
-        added[i].group.is_new_clone = l.n_spans == 1 && (root->label.flags & LABEL_CLONE);
+        added[i].group.n_wanted = lead->label.n_replicas;
+        added[i].group.is_new_clone = l.n_spans == 1 && (lead->label.flags & LABEL_CLONE);
         added[i].placement = index_add(&p, &added[i].group);
     }
     for (uint32_t i = 0; i < span->n_groups && err == 0; i++) {

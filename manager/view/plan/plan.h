@@ -85,10 +85,10 @@ struct plan_memory {
 
 struct plan_group {
     uint64_t id;
-    uint64_t volume; /* The id of its root. With 0, the group is related to no other. */
-    uint64_t size_bytes, used_bytes; /* Of this group alone, also in a root. */
+    uint64_t volume; /* The id of its lead group. With 0, the group is related to no other. */
+    uint64_t size_bytes, used_bytes; /* Of this group alone, also in a lead group. */
     uint64_t witness_bytes;          /* What its witness holds. */
-    uint32_t row;                    /* The index of the first group of its row. */
+    uint32_t stripe_set;             /* The index of the first group of its stripe set. */
     uint32_t class_id;               /* The class of the disks that it may use, or 0 for all. */
     bool is_catalog;                 /* The planner chooses its number of voters: 1, 3 or 5. */
     bool busy;        /* A command is under way, or the reports are stale. It gets no step. */
@@ -197,8 +197,9 @@ static inline bool plan_adds_witness(const struct plan_step *step, unsigned i)
     return step->adds_witness && i + 1 == step->n_add;
 }
 
-/* Sets id, volume, row, size_bytes and class_id from the group's own valid membership. Only the
- * root's label has the class, so the caller must then set the class_id of a follower. */
+/* Sets id, volume, stripe set, size_bytes and class_id from the group's own valid membership. Only
+ * the lead group's label has the class, so the caller must then set the class_id of a secondary
+ * group. */
 void plan_describe(struct plan_group *g, uint64_t id, const struct membership *m);
 
 /* Computes the next steps. Release *ret with plan_output_free(). */
@@ -228,20 +229,20 @@ struct span_bounds {
 #define SPAN_BOUNDS_DEFAULT ((struct span_bounds){1u << 10, 16u << 10, 128u << 10})
 
 /* Computes the span with which a volume reaches size_blocks (W2). The size must exceed what the
- * spans of `root` cover. A label without spans stands for a new volume. The function also reads
+ * spans of `lead` cover. A label without spans stands for a new volume. The function also reads
  * the label's n_replicas and disk_class, and the input's disks. The caller sets ret->first_group.
  * Returns 0, or -EFBIG if the size exceeds plan_size_max_blocks(). */
 MUST_USE int plan_span(const struct plan_input *in, struct span_bounds bounds,
-                       const struct label *root, uint64_t size_blocks, struct span *ret);
+                       const struct label *lead, uint64_t size_blocks, struct span *ret);
 /* Returns the size to which the volume can grow: almost 256 TiB if it has no span yet. */
-uint64_t plan_size_max_blocks(const struct label *root);
+uint64_t plan_size_max_blocks(const struct label *lead);
 
-/* Chooses the disks for all groups of the LAST span of `root`, which already has the new span with
+/* Chooses the disks for all groups of the LAST span of `lead`, which already has the new span with
  * its first_group, and the new size. The label gives n_replicas, the class and LABEL_CLONE. The
  * input should have all existing groups. ret_disk has an element for each group of the span, and
  * is undefined after a failure. Returns the results of plan_place(), or:
  * - -EMFILE: the disks have room, but their shards cannot hold that many more groups. */
-MUST_USE int plan_place_span(const struct plan_input *in, const struct membership *root,
+MUST_USE int plan_place_span(const struct plan_input *in, const struct membership *lead,
                              uint32_t (*ret_disk)[MEMBERS_MAX]);
 
 /* Checks the operator's move in g. Returns NULL, or a static phrase that says what prevents it. */

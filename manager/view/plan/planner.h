@@ -194,13 +194,14 @@ bool choose_best(struct planner *p, const struct search *s, struct disk_set *dis
 bool choose_has_enough_copysets(const struct planner *p, const struct disk_set *disks);
 /* Returns true if the group should stay with the others of its volume, which has one copy. */
 bool choose_packs(struct planner *p, const struct plan_group *g);
-/* Returns true if `to` has less of the group's row than `from`, or than its capacity calls for. */
-bool choose_keeps_row_spread(struct planner *p, const struct plan_group *g, uint32_t from,
-                             uint32_t to);
+/* Returns true if `to` has less of the group's stripe set than `from`, or than its capacity calls
+ * for. */
+bool choose_keeps_stripe_set_spread(struct planner *p, const struct plan_group *g, uint32_t from,
+                                    uint32_t to);
 
 /* Adds moves that take a volume with one copy off the disk that has the least of it, if its other
  * disks have room. The volume must have no move. */
-void choose_gather(struct planner *p, const struct plan_group *root);
+void choose_gather(struct planner *p, const struct plan_group *lead);
 
 /* ---- witness.c ---- */
 
@@ -227,8 +228,8 @@ unsigned room_next_threshold(double fill_percent);
 
 /* ---- rebalance.c ---- */
 
-/* Adds moves that even out the fill, or else spread rows and gather volumes with one copy. Returns
- * true while it evens out the fill. */
+/* Adds moves that even out the fill, or else spread stripe sets and gather volumes with one copy.
+ * Returns true while it evens out the fill. */
 bool rebalance(struct planner *p, bool moves_under_way);
 
 #endif

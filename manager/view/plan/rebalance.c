@@ -115,7 +115,7 @@ static bool try_move(struct balance *b, const struct search *s, uint32_t from, u
 {
     struct planner *p = b->planner;
     if (!move_pays(b, s->group, from, to) || place_fit(p, s, to) != FIT_OK ||
-        !choose_keeps_row_spread(p, s->group, from, to))
+        !choose_keeps_stripe_set_spread(p, s->group, from, to))
         return false;
     planner_add_move(p, s->group, PLAN_REBALANCE, from, to);
     update_targets(b);
@@ -130,7 +130,7 @@ static bool move_to_copyset(struct balance *b, const struct search *s, uint32_t 
     const struct copysets *sets = index_copysets(p, s->kept.n ? s->kept.disk[0] : PLAN_NONE);
     for (uint32_t i = 0; i < sets->n; i++) {
         const struct disk_set *disks = &sets->at[i]->disks;
-        if (!copyset_suits(sets->at[i], s))
+        if (!index_copyset_suits(sets->at[i], s))
             continue;
         for (const uint32_t *to = disks->disk; to < disks->disk + disks->n; to++)
             if (*to != from && !disk_set_has(&s->kept, *to) && planner_is_up(p, *to) &&
@@ -222,24 +222,24 @@ static bool all_may_move(const struct planner *p, const struct plan_group *g,
     return may_move(p, g);
 }
 
-/* Counts the copies of the group's row on one disk, or on all disks for PLAN_NONE. */
-static unsigned count_row(const struct planner *p, const struct plan_group *g, uint32_t disk)
+/* Counts the copies of the group's stripe set on one disk, or on all disks for PLAN_NONE. */
+static unsigned count_stripe_set(const struct planner *p, const struct plan_group *g, uint32_t disk)
 {
     struct disk_set own = place_copies(g, 0);
     unsigned n = disk == PLAN_NONE ? own.n : disk_set_has(&own, disk);
-    for (const struct placement *o = NULL; (o = index_next(p, g, SAME_ROW, o));)
+    for (const struct placement *o = NULL; (o = index_next(p, g, SAME_STRIPE_SET, o));)
         n += disk == PLAN_NONE ? o->disks.n : disk_set_has(&o->disks, disk);
     return n;
 }
 
-/* Returns how many copies of the row the disk's capacity calls for. */
-static double row_share(struct planner *p, const struct plan_group *g, uint32_t disk)
+/* Returns how many copies of the stripe set the disk's capacity calls for. */
+static double stripe_set_share(struct planner *p, const struct plan_group *g, uint32_t disk)
 {
     double capacity_bytes = 0;
     for (uint32_t i = 0; i < p->in->disks[disk].n_shards; i++)
         capacity_bytes += (double)p->in->disks[disk].shard[i].capacity_bytes;
     choose_sum_up_class(p, g->class_id);
-    return count_row(p, g, PLAN_NONE) * capacity_bytes / p->totals.capacity_bytes;
+    return count_stripe_set(p, g, PLAN_NONE) * capacity_bytes / p->totals.capacity_bytes;
 }
 
 /* Returns the fill when half of the group has arrived (sign 1) or left (sign -1). */
@@ -250,24 +250,25 @@ static double halfway_fill(const struct planner *p, const struct plan_group *g, 
     return future_fill(s, planner_load(p, g, disk)) + sign * percent_of(s, g->used_bytes) / 2;
 }
 
-/* The move makes the row more even, and does not raise the variance of the fill. The moves for the
- * fill lower that variance, so the two kinds cannot form a cycle. */
+/* The move makes the stripe set more even, and does not raise the variance of the fill. The moves
+ * for the fill lower that variance, so the two kinds cannot form a cycle. */
 static void spread_voter(struct planner *p, const struct plan_group *g, unsigned voter)
 {
     uint32_t from = g->voter[voter].disk, best = PLAN_NONE;
-    unsigned on_source = count_row(p, g, from), fewest = on_source - 1;
-    if (on_source < 2 || on_source <= row_share(p, g, from) || !all_may_move(p, g, SAME_ROW))
+    unsigned on_source = count_stripe_set(p, g, from), fewest = on_source - 1;
+    if (on_source < 2 || on_source <= stripe_set_share(p, g, from) ||
+        !all_may_move(p, g, SAME_STRIPE_SET))
         return;
     struct search s = place_successor(g, voter, FILL_WARNING_PERCENT);
     s.n_avoided = g->memory.n_avoided;
     for (uint32_t to = 0; to < p->in->n_disks; to++) {
         if (place_fit(p, &s, to) != FIT_OK)
             continue;
-        unsigned n = count_row(p, g, to);
+        unsigned n = count_stripe_set(p, g, to);
         double fill = halfway_fill(p, g, to, 1);
         bool is_better =
             n < fewest || (n == fewest && best != PLAN_NONE && fill < halfway_fill(p, g, best, 1));
-        if (is_better && n < row_share(p, g, to) &&
+        if (is_better && n < stripe_set_share(p, g, to) &&
             (g->used_bytes == 0 || fill <= halfway_fill(p, g, from, -1))) {
             best = to;
             fewest = n;
@@ -277,10 +278,10 @@ static void spread_voter(struct planner *p, const struct plan_group *g, unsigned
         planner_add_move(p, g, PLAN_REBALANCE, from, best);
 }
 
-static bool is_scattered(const struct planner *p, const struct plan_group *root)
+static bool is_scattered(const struct planner *p, const struct plan_group *lead)
 {
-    for (const struct placement *o = NULL; (o = index_next(p, root, SAME_VOLUME, o));)
-        if (o->disks.disk[0] != root->voter[0].disk)
+    for (const struct placement *o = NULL; (o = index_next(p, lead, SAME_VOLUME, o));)
+        if (o->disks.disk[0] != lead->voter[0].disk)
             return true;
     return false;
 }

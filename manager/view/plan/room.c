@@ -128,11 +128,11 @@ static bool stays_above(const struct planner *p, const struct plan_group *g, uin
     return plan_fill_percent(&shard) >= threshold;
 }
 
-/* A mere warning is no reason to put more of a row on one disk. */
-static bool suits_row(struct planner *p, const struct search *s, uint32_t from, uint32_t to)
+/* A mere warning is no reason to put more of a stripe set on one disk. */
+static bool suits_stripe_set(struct planner *p, const struct search *s, uint32_t from, uint32_t to)
 {
     return s->for_witness || s->fill_max_percent > FILL_WARNING_PERCENT ||
-           choose_keeps_row_spread(p, s->group, from, to);
+           choose_keeps_stripe_set_spread(p, s->group, from, to);
 }
 
 static void relieve_voter(struct planner *p, struct relief *r, const struct plan_group *g,
@@ -153,9 +153,10 @@ static void relieve_voter(struct planner *p, struct relief *r, const struct plan
     struct plan_step step = {0};
     bool has_target = false;
     for (uint32_t i = 0; i < r->n_targets && !has_target; i++)
-        has_target =
-            place_fit(p, &s, r->targets[i]) == FIT_OK && suits_row(p, &s, from, r->targets[i]);
-    if (!has_target || place_choose(p, &s, &step) != FIT_OK || !suits_row(p, &s, from, step.add[0]))
+        has_target = place_fit(p, &s, r->targets[i]) == FIT_OK &&
+                     suits_stripe_set(p, &s, from, r->targets[i]);
+    if (!has_target || place_choose(p, &s, &step) != FIT_OK ||
+        !suits_stripe_set(p, &s, from, step.add[0]))
         return;
     planner_add_move(p, g, PLAN_ROOM, from, step.add[0]);
     r->n_targets = planner_drop_busy(p, r->targets, r->n_targets);

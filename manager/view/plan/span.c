@@ -13,7 +13,7 @@
 #define SMALL_GROUPS_PER_SHARD 8u
 #define LARGE_GROUPS_PER_SHARD 4u
 #define FREE_GROUPS_DIVISOR 32u
-/* Every volume can grow to 100 TiB. The rest allows for groups that do not fill a row. */
+/* Every volume can grow to 100 TiB. The rest allows for groups that do not fill a stripe set. */
 #define REACHABLE_CHUNKS (UINT64_C(104) << 20)
 
 /* What the disks offer to one volume. The sums are divided by its number of replicas. */
@@ -26,11 +26,11 @@ static uint64_t divide_up(uint64_t a, uint64_t b)
     return (a + b - 1) / b;
 }
 
-static struct supply survey_supply(const struct plan_input *in, const struct label *root)
+static struct supply survey_supply(const struct plan_input *in, const struct label *lead)
 {
     const struct planner p = {.in = in};
     uint64_t *sizes = calloc_must(in->n_disks + 1, PLAN_SHARDS_MAX * sizeof *sizes);
-    uint32_t class_id = plan_class_id(root->disk_class), n = 0;
+    uint32_t class_id = plan_class_id(lead->disk_class), n = 0;
     struct supply sum = {0};
     for (uint32_t d = 0; d < in->n_disks; d++) {
         if (!planner_is_target(&p, d) || !place_suits_class(&p, class_id, d))
@@ -45,14 +45,14 @@ static struct supply survey_supply(const struct plan_input *in, const struct lab
     }
     qsort(sizes, n, sizeof *sizes, planner_compare_u64);
     sum.median_shard_chunks = max_u64(sizes[n / 2], SMALL_GROUPS_PER_SHARD);
-    sum.chunks /= max_u64(root->n_replicas, 1);
-    sum.free_groups /= max_u64(root->n_replicas, 1);
+    sum.chunks /= max_u64(lead->n_replicas, 1);
+    sum.free_groups /= max_u64(lead->n_replicas, 1);
     free(sizes);
     return sum;
 }
 
-/* A span with several rows has the full width. */
-static uint64_t round_down_to_rows(uint64_t n_groups)
+/* A span with several stripe sets has the full width. */
+static uint64_t round_down_to_stripe_sets(uint64_t n_groups)
 {
     return n_groups <= LAYOUT_WIDTH_MAX ? n_groups : n_groups - n_groups % LAYOUT_WIDTH_MAX;
 }
@@ -60,22 +60,22 @@ static uint64_t round_down_to_rows(uint64_t n_groups)
 static uint64_t groups_for(uint64_t chunks, uint64_t group_chunks)
 {
     uint64_t n = divide_up(chunks, group_chunks);
-    return n <= LAYOUT_WIDTH_MAX ? n : round_down_to_rows(n + LAYOUT_WIDTH_MAX - 1);
+    return n <= LAYOUT_WIDTH_MAX ? n : round_down_to_stripe_sets(n + LAYOUT_WIDTH_MAX - 1);
 }
 
-static struct layout present_layout(const struct label *root)
+static struct layout present_layout(const struct label *lead)
 {
-    return root->span[0].first_group ? layout_of(0, root) : (struct layout){0};
+    return lead->span[0].first_group ? layout_of(0, lead) : (struct layout){0};
 }
 
 static uint64_t groups_left(const struct layout *l)
 {
-    return l->n_spans < SPANS_MAX ? round_down_to_rows(LAYOUT_GROUPS_MAX - l->n_groups) : 0;
+    return l->n_spans < SPANS_MAX ? round_down_to_stripe_sets(LAYOUT_GROUPS_MAX - l->n_groups) : 0;
 }
 
-uint64_t plan_size_max_blocks(const struct label *root)
+uint64_t plan_size_max_blocks(const struct label *lead)
 {
-    struct layout l = present_layout(root);
+    struct layout l = present_layout(lead);
     return l.n_blocks + groups_left(&l) * GROUP_CHUNKS_MAX * CHUNK_BLOCKS;
 }
 
@@ -86,20 +86,20 @@ static uint64_t affordable_groups(const struct layout *l, struct supply supply, 
         divide_up(REACHABLE_CHUNKS - min_u64(REACHABLE_CHUNKS, total), GROUP_CHUNKS_MAX);
     uint64_t n = max_u64(supply.free_groups / FREE_GROUPS_DIVISOR,
                          min_u64(supply.free_groups / 2, LAYOUT_WIDTH_MAX));
-    /* Each later span may need a row, however little it covers. */
+    /* Each later span may need a stripe set, however little it covers. */
     later += later ? (SPANS_MAX - l->n_spans) * LAYOUT_WIDTH_MAX : 0;
     uint64_t spare = groups_left(l) - min_u64(groups_left(l), later);
-    return round_down_to_rows(min_u64(n, max_u64(spare, LAYOUT_WIDTH_MAX)));
+    return round_down_to_stripe_sets(min_u64(n, max_u64(spare, LAYOUT_WIDTH_MAX)));
 }
 
-int plan_span(const struct plan_input *in, struct span_bounds bounds, const struct label *root,
+int plan_span(const struct plan_input *in, struct span_bounds bounds, const struct label *lead,
               uint64_t size_blocks, struct span *ret)
 {
-    struct layout l = present_layout(root);
+    struct layout l = present_layout(lead);
     assert(size_blocks > l.n_blocks);
-    if (size_blocks > plan_size_max_blocks(root))
+    if (size_blocks > plan_size_max_blocks(lead))
         return -EFBIG;
-    struct supply supply = survey_supply(in, root);
+    struct supply supply = survey_supply(in, lead);
     uint64_t present = l.n_blocks / CHUNK_BLOCKS;
     uint64_t total = max_u64(divide_up(size_blocks, CHUNK_BLOCKS), 2 * present);
     uint64_t smallest =
@@ -131,7 +131,7 @@ void plan_describe(struct plan_group *g, uint64_t id, const struct membership *m
     struct layout_row row = layout_row_of(&l, index == LAYOUT_NO_INDEX ? 0 : index);
     g->id = id;
     g->volume = label_volume(&m->label, id);
-    g->row = row.first_index;
+    g->stripe_set = row.first_index;
     g->size_bytes = min_u64(m->size_blocks, row.group_blocks) * BLOCK_SIZE;
     g->class_id = plan_class_id(m->label.disk_class);
 }

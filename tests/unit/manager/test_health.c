@@ -97,7 +97,7 @@ TEST(full_disks)
     set_used(0, 100, SHARD_FULL);
     expect("warning", 0, "disk_full");
     set_used(0, 10, SHARD_FULL);
-    assert_true(disk_fill_percent(rig_disk(0)) == 100);
+    assert_true(health_disk_fill_percent(rig_disk(0)) == 100);
     set_used(1, 100, SHARD_FULL);
     expect("error", -1, "no_space disk_full disk_full");
 }
@@ -229,7 +229,7 @@ static void expect_plan(unsigned disk, enum plan_disk_state state,
                         enum plan_disk_condition condition)
 {
     struct judgment j =
-        judge_disk(rig.inventory, rig_disk(disk), rig.marks[disk], rig.in.wall_clock_s);
+        judgment_of_disk(rig.inventory, rig_disk(disk), rig.marks[disk], rig.in.wall_clock_s);
     assert_int_equal(j.plan, state);
     assert_int_equal(j.condition, condition);
 }

@@ -123,7 +123,7 @@ TEST(the_forecast_covers_only_the_observed_absence)
     expect("disk_down one_copy_reachable", "more than a year");
     hold(HOUR_NS, 4);
     expect("disk_down one_copy_reachable", "disk-2 is full in about 12 h");
-    char *metrics = health_metrics(&rig.in);
+    char *metrics = metrics_describe(&rig.in);
     assert_non_null(strstr(metrics, "qbd_replica_witness_left_seconds{"));
     free(metrics);
     rig_report(B, NULL);

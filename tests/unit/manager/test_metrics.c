@@ -170,7 +170,7 @@ static void check_format(const struct sheet *s)
 
 static void sheet_write(struct sheet *s)
 {
-    s->text = health_metrics(&rig.in);
+    s->text = metrics_describe(&rig.in);
     assert_true(s->text[strlen(s->text) - 1] == '\n');
     for (char *p = s->text, *end; (end = strchr(p, '\n')); p = end + 1) {
         *end = '\0';
@@ -339,7 +339,7 @@ TEST(a_large_cluster_lists_the_volumes_with_problems)
         rig_add_volume(10 + i, 0);
     rig_add_volume(5000, 1);
     rig_fail(3);
-    char *text = health_metrics(&rig.in);
+    char *text = metrics_describe(&rig.in);
     assert_non_null(strstr(text, "\"vol5000\""));
     assert_null(strstr(text, "\"vol1200\""));
     free(text);

@@ -50,7 +50,7 @@ static void expect_data_up_to(unsigned end_mib)
 
 static bool is_sent(void *request)
 {
-    return ((struct api_request *)request)->job->change.in_doubt;
+    return ((struct api_request *)request)->op->change.in_doubt;
 }
 
 /* Returns when the command is on its way from m1 to fe1. */

@@ -65,12 +65,12 @@ static void recover(const char *disk, uint64_t group)
     pass_s(1);
 }
 
-/* Creates a follower on d1, as the growth of a former leader would. Returns its id. */
-static uint64_t leave_unlisted(struct label root)
+/* Creates a secondary group on d1, as the growth of a former leader would. Returns its id. */
+static uint64_t leave_unlisted(struct label lead)
 {
-    uint64_t id = draw_group_id(manager());
-    root.span[1] = (struct span){.first_group = id, .group_chunks = 8, .n_rows = 1, .width = 1};
-    struct membership m = layout_found_follower(&root, 4);
+    uint64_t id = manager_draw_group_id(manager());
+    lead.span[1] = (struct span){.first_group = id, .group_chunks = 8, .n_rows = 1, .width = 1};
+    struct membership m = layout_found_follower(&lead, 4);
     m.voter[m.n_voters++] = daemon_named("d1")->node.identity;
     member_send_create(manager(), id, &m, &m.voter[0], ignore_reply, NULL);
     pass_s(10);
@@ -107,11 +107,11 @@ TEST(a_volume_grows_and_sums_its_space)
 
 TEST(an_unlisted_group_stays_while_a_command_could_list_it)
 {
-    struct label root = member_on("d1", db)->committed.label;
+    struct label lead = member_on("d1", db)->committed.label;
     power_off("fe1 fe2 fe3");
-    uint64_t unlisted = leave_unlisted(root);
-    root.recoveries++; /* The disks that answer may not know of a recovery. */
-    uint64_t after_recovery = leave_unlisted(root);
+    uint64_t unlisted = leave_unlisted(lead);
+    lead.recoveries++; /* The disks that answer may not know of a recovery. */
+    uint64_t after_recovery = leave_unlisted(lead);
     assert_non_null(member_on("d1", unlisted));
     start("fe1 fe2 fe3");
     pass_s(20);
@@ -123,17 +123,17 @@ TEST(an_unlisted_group_stays_while_a_command_could_list_it)
 
 TEST(a_span_is_listed_only_at_its_version)
 {
-    struct api_job job = {.manager = manager(), .volume = managed_peek(manager(), db)};
-    struct membership wanted = job.volume->first.membership;
+    struct operation op = {.manager = manager(), .volume = managed_peek(manager(), db)};
+    struct membership wanted = op.volume->first.membership;
     wanted.size_blocks *= 2;
-    assert_int_equal(allocation_plan(&job, &wanted), 0);
-    job.allocation->is_created = true;
+    assert_int_equal(allocation_plan(&op, &wanted), 0);
+    op.allocation->is_created = true;
     struct membership later = wanted;
     later.label.table_version++;
-    assert_int_equal(allocation_cover(&job, &wanted), 0);
-    assert_int_equal(allocation_cover(&job, &later), -EAGAIN);
+    assert_int_equal(allocation_cover(&op, &wanted), 0);
+    assert_int_equal(allocation_cover(&op, &later), -EAGAIN);
     /* The first command takes effect after all, so the second span is not created. */
-    assert_int_equal(allocation_cover(&job, &wanted), 0);
+    assert_int_equal(allocation_cover(&op, &wanted), 0);
     pass_s(5);
     assert_int_equal(manager()->inventory->n_groups, 1 + 4);
 }
@@ -156,7 +156,7 @@ TEST(the_parts_move_through_the_holder_of_the_volume)
     assert_null(json_object_get(managed_record(managed_peek(manager(), db)), "move"));
 }
 
-TEST(all_parts_get_the_replicas_and_the_class_of_the_root)
+TEST(all_parts_get_the_replicas_and_the_class_of_the_lead)
 {
     for (unsigned i = 1; i <= 3; i++)
         ask("PATCH /v1/disks/d%u {'class':'%s'}", i, i == 2 ? "fast" : "slow");
@@ -215,7 +215,7 @@ TEST(the_last_member_of_an_unused_part_is_recovered)
     assert_int_not_equal(member_on("d3", db)->committed.label.token, token);
 }
 
-TEST(a_recovered_root_regains_its_spans)
+TEST(a_recovered_lead_regains_its_spans)
 {
     power_off("d3");
     pass_s(3);
@@ -242,7 +242,7 @@ TEST(a_recovered_root_regains_its_spans)
     expect_healthy();
 }
 
-TEST(followers_without_their_root_are_one_orphan)
+TEST(secondaries_without_their_lead_are_one_orphan)
 {
     connect_client("fe1", "db");
     assert_int_equal(write_bytes(SIM_MIB, BLOCK_SIZE), 0);
@@ -265,7 +265,7 @@ TEST(followers_without_their_root_are_one_orphan)
 
 /* ---- pending snapshots ---- */
 
-static bool root_has_proposal(void *user)
+static bool lead_has_proposal(void *user)
 {
     return member_on("d1", db)->has_uncommitted && member_on("d2", db)->has_uncommitted;
 }
@@ -284,7 +284,7 @@ TEST(the_manager_has_an_unsettled_volume_opened)
                              .role = API_OPERATOR,
                              .done = ignore_answer};
     api_submit(manager(), &rq);
-    assert_true(sim_run_until(cluster->world, root_has_proposal, NULL, 5 * NS_PER_S));
+    assert_true(sim_run_until(cluster->world, lead_has_proposal, NULL, 5 * NS_PER_S));
     power_off("fe1");
     drop("d1", db + 1);
     drop("d2", db + 1);
@@ -319,7 +319,7 @@ static bool holds(const char *frontend)
     return volume_at(frontend) && volume_has_lease(volume_at(frontend));
 }
 
-static uint64_t root_round(void)
+static uint64_t lead_round(void)
 {
     return member_on("d1", db)->promised.round;
 }
@@ -334,7 +334,7 @@ static void grow_without(const char *disk, uint64_t size_bytes)
     expect_healthy();
 }
 
-/* The root stays on d1, d2 and d3. The parts from FAR_BYTES on are on d1, d2 and d4. */
+/* The lead group stays on d1, d2 and d3. The parts from FAR_BYTES on are on d1, d2 and d4. */
 static void spread_and_attach(void)
 {
     add_disk("h4", RIG_DISK_BYTES);
@@ -352,10 +352,10 @@ TEST(a_holder_hands_over_to_a_front_end_that_reaches_the_part)
     cut("fe1 fe2", "d2 d4");
     assert_int_equal(write_bytes(FAR_BYTES, BLOCK_SIZE), -1);
     assert_int_equal(await_reply(20), 0);
-    uint64_t round = root_round();
+    uint64_t round = lead_round();
     pass_s(60);
     assert_true(holds("fe3"));
-    assert_int_equal(root_round(), round);
+    assert_int_equal(lead_round(), round);
     repair_network();
     pass_s(15);
     assert_true(holds("fe1"));
@@ -365,12 +365,12 @@ TEST(a_holder_hands_over_to_a_front_end_that_reaches_the_part)
 TEST(a_part_that_no_front_end_reaches_moves_nothing)
 {
     spread_and_attach();
-    uint64_t round = root_round();
+    uint64_t round = lead_round();
     power_off("d2 d4");
     assert_int_equal(write_bytes(FAR_BYTES, BLOCK_SIZE), -1);
     assert_int_equal(await_reply(90), -1);
     expect_problem("no_majority", "", "");
-    assert_int_equal(root_round(), round);
+    assert_int_equal(lead_round(), round);
     cut("fe1", "d4");
     start("d4");
     assert_int_equal(await_reply(30), 0);
@@ -385,10 +385,10 @@ TEST(two_front_ends_that_each_lack_a_part_do_not_alternate)
     cut("fe2", "d3 d4");
     assert_int_equal(write_bytes(FAR_BYTES, BLOCK_SIZE), -1);
     assert_int_equal(await_reply(25), 0);
-    uint64_t round = root_round();
+    uint64_t round = lead_round();
     assert_int_equal(write_bytes(2 * FAR_BYTES, BLOCK_SIZE), -1);
     assert_int_equal(await_reply(60), -1);
-    assert_int_equal(root_round(), round);
+    assert_int_equal(lead_round(), round);
     start("fe3");
     assert_int_equal(await_reply(60), 0);
     assert_true(holds("fe3"));
@@ -408,7 +408,7 @@ TEST(a_tool_that_is_cut_off_believes_the_holder)
         assert_int_equal(write_bytes(FAR_BYTES, BLOCK_SIZE), 0);
     assert_int_equal(volume_at("fe1")->followers.n_open, 1);
     assert_null(strstr(json_dumps(status(), 0), "no_majority"));
-    power_off("d2"); /* The far parts now need d4, of which the root's reports say nothing. */
+    power_off("d2"); /* The far parts now need d4, of which the lead group's reports say nothing. */
     for (unsigned i = 0; i < 20; i++, pass_s(1))
         assert_int_equal(write_bytes(FAR_BYTES, BLOCK_SIZE), 0);
     assert_null(strstr(json_dumps(status(), 0), "no_majority"));
@@ -416,14 +416,14 @@ TEST(a_tool_that_is_cut_off_believes_the_holder)
     expect_problem("no_majority", "", "");
 }
 
-/* ---- closed followers ---- */
+/* ---- closed secondary groups ---- */
 
 static void note_went_back(void *user, struct machine *n)
 {
     n->went_back = true;
 }
 
-TEST(a_closed_follower_keeps_the_stamps_of_its_members)
+TEST(a_closed_secondary_keeps_the_stamps_of_its_members)
 {
     cluster->sizes.follower_idle_ns = NS_PER_S;
     power_off("fe1");

@@ -86,19 +86,19 @@ TEST(the_size_and_the_disks_determine_the_first_span)
 TEST(any_sequence_of_growth_reaches_100_tib)
 {
     for (uint64_t seed = 1; seed <= 1000; seed++) {
-        struct membership root = {.label.n_replicas = 3};
+        struct membership lead = {.label.n_replicas = 3};
         start(seed, 3u << seed % 9, 1, 256 * MIB << seed % 17);
         for (uint64_t covered = 0, i = 0; covered < 100 * TIB / BLOCK_SIZE; i++) {
             struct span s;
             bool leaps = model_random(&m, 4) < seed % 4;
             uint64_t more = 1 + (leaps ? model_random(&m, 3 * covered + GIB / 64) : 0);
-            root.size_blocks = min_u64(covered + more, 100 * TIB / BLOCK_SIZE);
+            lead.size_blocks = min_u64(covered + more, 100 * TIB / BLOCK_SIZE);
             assert_int_equal(
-                plan_span(&m.in, SPAN_BOUNDS_DEFAULT, &root.label, root.size_blocks, &s), 0);
+                plan_span(&m.in, SPAN_BOUNDS_DEFAULT, &lead.label, lead.size_blocks, &s), 0);
             s.first_group = 1024 * (i + 1);
-            root.label.span[i] = s;
-            assert_true(layout_is_valid(&root));
-            covered = layout_of(0, &root.label).n_blocks;
+            lead.label.span[i] = s;
+            assert_true(layout_is_valid(&lead));
+            covered = layout_of(0, &lead.label).n_blocks;
         }
     }
 }
@@ -132,7 +132,7 @@ TEST(empty_groups_leave_a_shard_that_has_too_many)
 
 /* ---- rows and shares ---- */
 
-TEST(a_row_uses_all_disks_evenly)
+TEST(a_stripe_set_uses_all_disks_evenly)
 {
     for (uint64_t seed = 1; seed <= SEEDS; seed++) {
         for (uint32_t n_disks = 12; n_disks <= 48; n_disks += 12) {
@@ -147,13 +147,13 @@ TEST(a_volume_of_twice_a_disk_can_be_filled)
 {
     for (uint64_t seed = 1; seed <= SEEDS; seed++) {
         uint32_t n_shards = 1 + seed % 4;
-        struct membership root = {.label.n_replicas = 3};
+        struct membership lead = {.label.n_replicas = 3};
         start(seed, 12, 1 + seed % 3, 12 * GIB / n_shards);
         for (struct plan_disk *d = m.disks; d < m.disks + 12; d++)
             while (d->n_shards < n_shards)
                 d->shard[d->n_shards++] = d->shard[0];
         for (uint64_t gib = seed > SEEDS / 2 ? 6 : 24; gib <= 24; gib *= 2)
-            assert_int_equal(model_grow_volume(&m, &root, gib * GIB, 100), 0);
+            assert_int_equal(model_grow_volume(&m, &lead, gib * GIB, 100), 0);
         assert_in_range(highest_fill(), 50, n_shards == 1 ? 63 : 80);
     }
 }
@@ -200,17 +200,17 @@ TEST(healing_does_not_wait_for_the_one_empty_disk)
 TEST(a_volume_with_one_copy_uses_few_disks)
 {
     for (uint64_t seed = 1; seed <= SEEDS; seed++) {
-        struct membership root = {.label.n_replicas = 1};
+        struct membership lead = {.label.n_replicas = 1};
         start(seed, 6, 1, TIB);
         add_disks(6, 1, TIB / 4);
-        assert_int_equal(model_grow_volume(&m, &root, 400 * GIB, 100), 0);
-        assert_int_equal(model_grow_volume(&m, &root, 800 * GIB, 100), 0);
+        assert_int_equal(model_grow_volume(&m, &lead, 400 * GIB, 100), 0);
+        assert_int_equal(model_grow_volume(&m, &lead, 800 * GIB, 100), 0);
         assert_false(model_step(&m));
         assert_int_equal(disks_in_use(), 1);
         m.disks[m.groups->voter[0].disk].draining = true;
         model_settle(&m);
         assert_int_equal(disks_in_use(), 1);
-        assert_int_equal(model_grow_volume(&m, &root, 1600 * GIB, 100), 0);
+        assert_int_equal(model_grow_volume(&m, &lead, 1600 * GIB, 100), 0);
         assert_int_equal(disks_in_use(), 2);
     }
 }
@@ -255,7 +255,7 @@ TEST(a_volume_that_shrinks_to_one_copy_is_gathered)
     }
 }
 
-TEST(a_row_spreads_over_added_disks)
+TEST(a_stripe_set_spreads_over_added_disks)
 {
     for (uint64_t seed = 1; seed <= SEEDS; seed++) {
         start(seed, 3, 1, 4 * TIB);

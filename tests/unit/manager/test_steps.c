@@ -60,7 +60,7 @@ TEST(a_resize_recognizes_its_own_work_after_a_lost_reply)
     connect_client("fe2", "db");
     pass_s(5);
     struct api_request *rq = begin_growth(size, &done);
-    while (!rq->job->change.in_doubt)
+    while (!rq->op->change.in_doubt)
         assert_true(sim_step(cluster->world));
     lower_mtu("fe2", "m1");
     pass_s(2);

@@ -53,7 +53,7 @@ char *report_metrics(struct cluster_handle *c, struct why *why)
     json_decref(page);
     if (text || ask_daemons(c, COLLECT_METRICS, &s, why) < 0)
         return text;
-    text = health_metrics(&s.health);
+    text = metrics_describe(&s.health);
     cluster_survey_free(&s);
     return text;
 }

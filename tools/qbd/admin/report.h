@@ -6,7 +6,7 @@
 
 #include "tools/qbd/admin/cluster.h"
 
-/* These functions return the results of health_status() and health_metrics(), or NULL. The caller
+/* These functions return the results of health_status() and metrics_describe(), or NULL. The caller
  * owns them. */
 json_t *report_status(struct cluster_handle *c, struct why *why);
 char *report_metrics(struct cluster_handle *c, struct why *why);

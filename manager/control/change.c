@@ -5,7 +5,8 @@
  * and sends it back as a compare-and-swap. A group has one attempt in flight at a time. The leader
  * is itself the holder of the catalog, and of no other volume.
  *
- * W15: an attempt for a follower first has the root opened, and stays with that front end. */
+ * W15: an attempt for a secondary group first has the lead group opened, and stays with that front
+ * end. */
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -339,19 +340,19 @@ static void on_attempt(struct timer *timer)
 {
     struct change *c = container_of(timer, struct change, timer);
     struct manager *m = c->group->manager;
-    struct managed_group *g = c->group, *root = &g->volume->first;
+    struct managed_group *g = c->group, *lead = &g->volume->first;
     group_follow_reports(g);
     c->n_failures = g->volume->holder.n_failures;
     int err = check_lease(c);
     c->frontend = m->self;
-    if (err == 0 && root->membership.label.state == LABEL_DELETED)
+    if (err == 0 && lead->membership.label.state == LABEL_DELETED)
         err = change_refuse(c, -EIDRM, "it was deleted");
     if (err == 0 && g->id != m->term.group)
         err = choose_frontend(c);
     if (err < 0)
         end_attempt(c, err);
     else
-        send_command(c, root, COMMAND_OPEN, &root->membership);
+        send_command(c, lead, COMMAND_OPEN, &lead->membership);
 }
 
 void change_start(struct change *c, struct managed_group *g)
@@ -440,7 +441,7 @@ void change_end_doubt(struct managed_group *g)
         start_background(g, &g->membership);
 }
 
-/* No volume has the id 1 (see draw_group_id()), so this removes no pin. */
+/* No volume has the id 1 (see manager_draw_group_id()), so this removes no pin. */
 void change_raise_version(struct managed_volume *v)
 {
     start_background(&v->first, &v->first.membership)->table_change =
