@@ -11,173 +11,165 @@
 #include "base/proto/wire.h"
 #include "base/proto/cluster.h"
 #include "base/proto/codec.h"
-#include "base/proto/format.h"
 
+/* A body has a fixed part, and may have a tail with lists or an entry. All sizes are in bytes. */
 struct codec {
     const char *name;
-    uint32_t body_min, body_max;
-    uint32_t payload_max;
-    size_t (*encode)(const struct msg *m, uint8_t *to);
-    const char *(*decode)(const struct body *b, struct msg *m);
+    uint32_t fixed_bytes, tail_min, tail_max;
+    uint32_t shared_bytes; /* The body and msg.u begin with this many equal bytes. */
+    bool is_pointer;       /* msg.u is a pointer to the whole body instead. */
+    bool has_payload;
+    /* A text goes into logs and the status, so it must be canonical (base/util/text.h). */
+    struct {
+        uint16_t offset, size;
+        bool is_ascii;
+    } text;
+    wire_encoder *encode;
+    wire_decoder *decode;
 };
 
-static size_t encode_empty(const struct msg *m, uint8_t *to)
-{
-    return 0;
-}
+#define FIXED(type) .fixed_bytes = sizeof(struct type), .shared_bytes = sizeof(struct type)
+#define POINTER(type) .fixed_bytes = sizeof(struct type), .is_pointer = true
+#define CODEC(what) .encode = wire_encode_##what, .decode = wire_decode_##what
+/* msg.u equals the wire struct before the member `first_different`. */
+#define WITH_POINTERS(what, first_different)                \
+    .fixed_bytes = sizeof(struct wire_##what), CODEC(what), \
+    .shared_bytes = offsetof(struct msg, u.first_different) - offsetof(struct msg, u)
+#define TEXT(type, field) \
+    .text.offset = offsetof(struct type, field), .text.size = sizeof((struct type *)0)->field
+#define NAME(type, field) TEXT(type, field), .text.is_ascii = true
+#define CRCS_BYTES (ENTRY_MAX_BLOCKS * sizeof(uint32_t))
 
-static const char *decode_empty(const struct body *b, struct msg *m)
+static const char *decode_hello(const struct body *b, struct msg *m)
 {
+    if (m->u.hello.role < ROLE_FRONTEND || m->u.hello.role > ROLE_MANAGER)
+        return "a HELLO with an unknown role";
     return NULL;
 }
 
-/* ---- connection setup ---- */
-
-static size_t wire_encode_hello(const struct msg *m, uint8_t *to)
-{
-    struct wire_hello w = {
-        .version = m->u.hello.version,
-        .role = m->u.hello.role,
-        .level_min = m->u.hello.level_min,
-        .level_max = m->u.hello.level_max,
-        .n_shards = m->u.hello.n_shards,
-        .cluster = m->u.hello.cluster,
-        .identity = m->u.hello.identity,
-    };
-    wire_encode_name(w.name, m->u.hello.name, sizeof w.name);
-    memcpy(to, &w, sizeof w);
-    return sizeof w;
-}
-
-static const char *wire_decode_hello(const struct body *b, struct msg *m)
-{
-    const struct wire_hello *w = (const void *)b->p;
-    if (w->role < ROLE_FRONTEND || w->role > ROLE_MANAGER)
-        return "a HELLO with an unknown role";
-    m->u.hello.version = w->version;
-    m->u.hello.role = w->role;
-    m->u.hello.level_min = w->level_min;
-    m->u.hello.level_max = w->level_max;
-    m->u.hello.n_shards = w->n_shards;
-    m->u.hello.cluster = w->cluster;
-    m->u.hello.identity = w->identity;
-    return wire_decode_name(m->u.hello.name, w->name, sizeof w->name);
-}
-
-static size_t wire_encode_refused(const struct msg *m, uint8_t *to)
-{
-    wire_encode_name((char *)to, m->u.refused.reason, WIRE_REASON_MAX);
-    return WIRE_REASON_MAX;
-}
-
-static const char *wire_decode_refused(const struct body *b, struct msg *m)
-{
-    return wire_decode_text(m->u.refused.reason, (const char *)b->p, WIRE_REASON_MAX);
-}
-
-/* ---- frames ---- */
-
-#define FIXED(what)                                                                \
-    sizeof(struct wire_##what), sizeof(struct wire_##what), 0, wire_encode_##what, \
-        wire_decode_##what
-/* For the bodies of base/proto/cluster.h, without and with a list at their end. */
-#define STRUCT(what) \
-    sizeof(struct what), sizeof(struct what), 0, wire_encode_##what, wire_decode_##what
-#define LIST(what) sizeof(struct what), WIRE_BODY_MAX, 0, wire_encode_##what, wire_decode_##what
-#define EMPTY 0, 0, 0, encode_empty, decode_empty
-
 static const struct codec codecs[] = {
-    [MSG_HELLO] = {"HELLO", FIXED(hello)},
-    [MSG_REFUSED] = {"REFUSED", FIXED(refused)},
-    [MSG_RESET] = {"RESET", EMPTY},
-    [MSG_QUERY] = {"QUERY", EMPTY},
-    [MSG_QUERY_ACK] = {"QUERY_ACK", FIXED(holder)},
-    [MSG_PREPARE] = {"PREPARE", FIXED(prepare)},
-    [MSG_PROMISE] = {"PROMISE", sizeof(struct wire_promise), WIRE_BODY_MAX, 0, wire_encode_promise,
-                     wire_decode_promise},
-    [MSG_NACK] = {"NACK", FIXED(holder)},
-    [MSG_FETCH] = {"FETCH", FIXED(fetch)},
-    [MSG_VALUE] = {"VALUE", sizeof(struct wire_value), sizeof(struct wire_value) + WIRE_ENTRY_MAX,
-                   WIRE_PAYLOAD_MAX, wire_encode_value, wire_decode_value},
-    [MSG_OPEN] = {"OPEN", FIXED(open)},
-    [MSG_OPENED] = {"OPENED", FIXED(opened)},
-    [MSG_MISMATCH] = {"MISMATCH", sizeof(struct wire_mismatch), WIRE_BODY_MAX, 0,
-                      wire_encode_mismatch, wire_decode_mismatch},
-    [MSG_ACCEPT] = {"ACCEPT", sizeof(struct wire_accept) + WIRE_ENTRY_MIN,
-                    sizeof(struct wire_accept) + WIRE_ENTRY_MAX, WIRE_PAYLOAD_MAX,
-                    wire_encode_accept, wire_decode_accept},
-    [MSG_ACCEPTED] = {"ACCEPTED", FIXED(accepted)},
-    [MSG_BEAT] = {"BEAT", FIXED(beat)},
-    [MSG_BEAT_ACK] = {"BEAT_ACK", FIXED(beat_ack)},
-    [MSG_RELEASE] = {"RELEASE", EMPTY},
-    [MSG_FORCE] = {"FORCE", FIXED(force)},
-    [MSG_CHECK] = {"CHECK", FIXED(check)},
-    [MSG_CHECKED] = {"CHECKED", FIXED(checked)},
-    [MSG_STAMPS] = {"STAMPS", STRUCT(peer_stamps)},
-    [MSG_READ] = {"READ", FIXED(read)},
-    [MSG_DATA] = {"DATA", sizeof(struct wire_data),
-                  sizeof(struct wire_data) + ENTRY_MAX_BLOCKS * sizeof(uint32_t), WIRE_PAYLOAD_MAX,
-                  wire_encode_data, wire_decode_data},
-    [MSG_CACHE] = {"CACHE", FIXED(read)},
-    [MSG_BLOCK_STATUS] = {"BLOCK_STATUS", FIXED(read)},
-    [MSG_BLOCK_STATUS_REPLY] = {"BLOCK_STATUS_REPLY", sizeof(struct wire_block_status_reply),
-                                sizeof(struct wire_block_status_reply) +
-                                    STATUS_EXTENTS_PER_MESSAGE * sizeof(struct status_extent),
-                                0, wire_encode_block_status_reply, wire_decode_block_status_reply},
-    [MSG_TABLE] = {"TABLE", FIXED(table)},
-    [MSG_TABLE_REPLY] = {"TABLE_REPLY", LIST(table_reply)},
-    [MSG_REPORT] = {"REPORT", offsetof(struct report, stall), sizeof(struct report), 0,
-                    wire_encode_report, wire_decode_report},
-    [MSG_PROBE] = {"PROBE", PROBE_BYTES, PROBE_BYTES, 0, wire_encode_probe, wire_decode_probe},
-    [MSG_PROBE_ACK] = {"PROBE_ACK", PROBE_BYTES, PROBE_BYTES, 0, wire_encode_probe,
-                       wire_decode_probe},
-    [MSG_CATCHUP] = {"CATCHUP", FIXED(catchup)},
-    [MSG_CATCHUP_ENTRY] = {"CATCHUP_ENTRY", WIRE_ENTRY_MIN, WIRE_ENTRY_MAX, WIRE_PAYLOAD_MAX,
-                           wire_encode_catchup_entry, wire_decode_catchup_entry},
-    [MSG_CATCHUP_END] = {"CATCHUP_END", FIXED(catchup_end)},
-    [MSG_REGIONS] = {"REGIONS", FIXED(regions)},
-    [MSG_REGIONS_REPLY] = {"REGIONS_REPLY", sizeof(struct wire_regions_reply),
-                           sizeof(struct wire_regions_reply) +
-                               REGIONS_PER_MESSAGE * sizeof(struct listed_region),
-                           0, wire_encode_regions_reply, wire_decode_regions_reply},
-    [MSG_CHUNKS] = {"CHUNKS", FIXED(chunks)},
-    [MSG_CHUNKS_REPLY] = {"CHUNKS_REPLY", sizeof(struct wire_chunks_reply),
-                          sizeof(struct wire_chunks_reply) + REGION_CHUNKS * sizeof(uint64_t), 0,
-                          wire_encode_chunks_reply, wire_decode_chunks_reply},
-    [MSG_BLOCKS] = {"BLOCKS", FIXED(blocks)},
-    [MSG_BLOCKS_REPLY] = {"BLOCKS_REPLY", sizeof(struct wire_blocks_reply),
-                          WIRE_BLOCKS_REPLY_BYTES(ENTRY_MAX_BLOCKS), WIRE_PAYLOAD_MAX,
-                          wire_encode_blocks_reply, wire_decode_blocks_reply},
-    [MSG_DIGESTS] = {"DIGESTS", FIXED(digests)},
-    [MSG_DIGESTS_REPLY] = {"DIGESTS_REPLY", sizeof(struct wire_digests_reply),
-                           sizeof(struct wire_digests_reply) +
-                               REGION_CHUNKS * sizeof(struct chunk_digest),
-                           0, wire_encode_digests_reply, wire_decode_digests_reply},
-    [MSG_CRCS] = {"CRCS", FIXED(crcs)},
-    [MSG_CRCS_REPLY] = {"CRCS_REPLY", sizeof(struct wire_crcs_reply),
-                        sizeof(struct wire_crcs_reply) + ENTRY_MAX_BLOCKS * sizeof(uint32_t), 0,
-                        wire_encode_crcs_reply, wire_decode_crcs_reply},
-    [MSG_HISTORY] = {"HISTORY", FIXED(history)},
-    [MSG_CREATE] = {"CREATE", FIXED(create)},
-    [MSG_CREATED] = {"CREATED", FIXED(created)},
-    [MSG_STATUS] = {"STATUS", EMPTY},
-    [MSG_STATUS_REPLY] = {"STATUS_REPLY", 0, WIRE_BODY_MAX, 0, wire_encode_status_reply,
-                          wire_decode_status_reply},
-    [MSG_DONE] = {"DONE", FIXED(done)},
-    [MSG_SCRUB] = {"SCRUB", FIXED(scrub)},
-    [MSG_RECOVER] = {"RECOVER", FIXED(recover)},
-    [MSG_BOOK] = {"BOOK", STRUCT(book_request)},
-    [MSG_BOOK_REPLY] = {"BOOK_REPLY", LIST(book_reply)},
-    [MSG_INVENTORY] = {"INVENTORY", STRUCT(inventory_request)},
-    [MSG_INVENTORY_REPLY] = {"INVENTORY_REPLY", LIST(inventory_reply)},
-    [MSG_FIND] = {"FIND", STRUCT(find_request)},
-    [MSG_FOUND] = {"FOUND", LIST(find_reply)},
-    [MSG_COMMAND] = {"COMMAND", STRUCT(group_command)},
-    [MSG_COMMAND_REPLY] = {"COMMAND_REPLY", STRUCT(command_reply)},
-    [MSG_MEMBER_COMMAND] = {"MEMBER_COMMAND", STRUCT(member_command)},
-    [MSG_VERIFY] = {"VERIFY", STRUCT(verify_request)},
-    [MSG_VERIFY_REPLY] = {"VERIFY_REPLY", STRUCT(verify_reply)},
+    [MSG_HELLO] = {"HELLO", FIXED(wire_hello), NAME(wire_hello, name), .decode = decode_hello},
+    [MSG_REFUSED] = {"REFUSED", FIXED(wire_refused), TEXT(wire_refused, reason)},
+    [MSG_RESET] = {.name = "RESET"},
+    [MSG_QUERY] = {.name = "QUERY"},
+    [MSG_QUERY_ACK] = {"QUERY_ACK", WITH_POINTERS(holder, holder.membership),
+                       NAME(wire_holder, name)},
+    [MSG_PREPARE] = {"PREPARE", FIXED(wire_prepare), NAME(wire_prepare, name)},
+    [MSG_PROMISE] = {"PROMISE", WITH_POINTERS(promise, promise.runs), .tail_max = WIRE_BODY_MAX},
+    [MSG_NACK] = {"NACK", WITH_POINTERS(holder, holder.membership), NAME(wire_holder, name)},
+    [MSG_FETCH] = {"FETCH", FIXED(wire_fetch)},
+    [MSG_VALUE] = {"VALUE", WITH_POINTERS(value, value.entry), .tail_max = WIRE_ENTRY_MAX,
+                   .has_payload = true},
+    [MSG_OPEN] = {"OPEN", FIXED(wire_open), NAME(wire_open, name)},
+    [MSG_OPENED] = {"OPENED", FIXED(wire_opened), .decode = wire_decode_opened},
+    [MSG_MISMATCH] = {"MISMATCH", WITH_POINTERS(mismatch, mismatch.runs),
+                      .tail_max = WIRE_BODY_MAX},
+    [MSG_ACCEPT] = {"ACCEPT", WITH_POINTERS(accept, accept.entry), .tail_max = WIRE_ENTRY_MAX,
+                    .has_payload = true, .tail_min = WIRE_ENTRY_MIN},
+    [MSG_ACCEPTED] = {"ACCEPTED", FIXED(wire_accepted), .decode = wire_decode_accepted},
+    [MSG_BEAT] = {"BEAT", FIXED(wire_beat)},
+    [MSG_BEAT_ACK] = {"BEAT_ACK", FIXED(wire_beat_ack), .decode = wire_decode_beat_ack},
+    [MSG_RELEASE] = {.name = "RELEASE"},
+    [MSG_FORCE] = {"FORCE", FIXED(wire_force)},
+    [MSG_CHECK] = {"CHECK", FIXED(wire_check)},
+    [MSG_CHECKED] = {"CHECKED", FIXED(wire_checked)},
+    [MSG_STAMPS] = {"STAMPS", POINTER(peer_stamps)},
+    [MSG_READ] = {"READ", FIXED(wire_read), .decode = wire_decode_read},
+    [MSG_DATA] = {"DATA", WITH_POINTERS(data, data.crc), .tail_max = CRCS_BYTES,
+                  .has_payload = true},
+    [MSG_CACHE] = {"CACHE", FIXED(wire_read), .decode = wire_decode_read},
+    [MSG_BLOCK_STATUS] = {"BLOCK_STATUS", FIXED(wire_read), .decode = wire_decode_read},
+    [MSG_BLOCK_STATUS_REPLY] = {"BLOCK_STATUS_REPLY",
+                                WITH_POINTERS(block_status_reply, block_status.extent),
+                                .tail_max =
+                                    STATUS_EXTENTS_PER_MESSAGE * sizeof(struct status_extent)},
+    [MSG_TABLE] = {"TABLE", FIXED(wire_table), .decode = wire_decode_table},
+    [MSG_TABLE_REPLY] = {"TABLE_REPLY", POINTER(table_reply), CODEC(table_reply),
+                         .tail_max = WIRE_BODY_MAX},
+    [MSG_REPORT] = {"REPORT", .fixed_bytes = offsetof(struct report, stall), .is_pointer = true,
+                    .tail_max = MEMBERS_MAX * sizeof(struct report_stall), CODEC(report),
+                    TEXT(report, cause)},
+    [MSG_PROBE] = {"PROBE", .fixed_bytes = PROBE_BYTES, .decode = wire_decode_probe},
+    [MSG_PROBE_ACK] = {"PROBE_ACK", .fixed_bytes = PROBE_BYTES, .decode = wire_decode_probe},
+    [MSG_CATCHUP] = {"CATCHUP", FIXED(wire_catchup)},
+    [MSG_CATCHUP_ENTRY] = {"CATCHUP_ENTRY", CODEC(catchup_entry), .tail_max = WIRE_ENTRY_MAX,
+                           .has_payload = true, .tail_min = WIRE_ENTRY_MIN},
+    [MSG_CATCHUP_END] = {"CATCHUP_END", FIXED(wire_catchup_end), .decode = wire_decode_catchup_end},
+    [MSG_REGIONS] = {"REGIONS", FIXED(wire_regions)},
+    [MSG_REGIONS_REPLY] = {"REGIONS_REPLY", WITH_POINTERS(regions_reply, regions_reply.stable),
+                           .tail_max = REGIONS_PER_MESSAGE * sizeof(struct listed_region)},
+    [MSG_CHUNKS] = {"CHUNKS", FIXED(wire_chunks), .decode = wire_decode_chunks},
+    [MSG_CHUNKS_REPLY] = {"CHUNKS_REPLY", WITH_POINTERS(chunks_reply, chunks_reply.stable),
+                          .tail_max = REGION_CHUNKS * sizeof(uint64_t)},
+    [MSG_BLOCKS] = {"BLOCKS", FIXED(wire_blocks), .decode = wire_decode_blocks},
+    [MSG_BLOCKS_REPLY] = {"BLOCKS_REPLY", WITH_POINTERS(blocks_reply, blocks_reply.stable),
+                          .tail_max = ENTRY_MAX_BLOCKS * sizeof(uint64_t) + CRCS_BYTES,
+                          .has_payload = true},
+    [MSG_DIGESTS] = {"DIGESTS", FIXED(wire_digests), .decode = wire_decode_digests},
+    [MSG_DIGESTS_REPLY] = {"DIGESTS_REPLY", WITH_POINTERS(digests_reply, digests_reply.chunk),
+                           .tail_max = REGION_CHUNKS * sizeof(struct chunk_digest)},
+    [MSG_CRCS] = {"CRCS", FIXED(wire_crcs), .decode = wire_decode_crcs},
+    [MSG_CRCS_REPLY] = {"CRCS_REPLY", WITH_POINTERS(crcs_reply, crcs_reply.crc),
+                        .tail_max = CRCS_BYTES},
+    [MSG_HISTORY] = {"HISTORY", WITH_POINTERS(history, history.log)},
+    [MSG_CREATE] = {"CREATE", WITH_POINTERS(create, create.membership)},
+    [MSG_CREATED] = {"CREATED", FIXED(wire_created), .decode = wire_decode_created},
+    [MSG_STATUS] = {.name = "STATUS"},
+    [MSG_STATUS_REPLY] = {"STATUS_REPLY", CODEC(status_reply), .tail_max = WIRE_BODY_MAX},
+    [MSG_DONE] = {"DONE", FIXED(wire_done), .decode = wire_decode_done, TEXT(wire_done, text)},
+    [MSG_SCRUB] = {"SCRUB", FIXED(wire_scrub), .decode = wire_decode_scrub},
+    [MSG_RECOVER] = {"RECOVER", FIXED(wire_recover), .decode = wire_decode_recover},
+    [MSG_BOOK] = {"BOOK", POINTER(book_request), CODEC(book_request)},
+    [MSG_BOOK_REPLY] = {"BOOK_REPLY", POINTER(book_reply), CODEC(book_reply),
+                        .tail_max = WIRE_BODY_MAX},
+    [MSG_INVENTORY] = {"INVENTORY", POINTER(inventory_request),
+                       .decode = wire_decode_inventory_request},
+    [MSG_INVENTORY_REPLY] = {"INVENTORY_REPLY", POINTER(inventory_reply), CODEC(inventory_reply),
+                             .tail_max = WIRE_BODY_MAX},
+    [MSG_FIND] = {"FIND", POINTER(find_request), TEXT(find_request, name)},
+    [MSG_FOUND] = {"FOUND", POINTER(find_reply), CODEC(find_reply), .tail_max = WIRE_BODY_MAX},
+    [MSG_COMMAND] = {"COMMAND", POINTER(group_command), .decode = wire_decode_group_command},
+    [MSG_COMMAND_REPLY] = {"COMMAND_REPLY", POINTER(command_reply), CODEC(command_reply)},
+    [MSG_MEMBER_COMMAND] = {"MEMBER_COMMAND", POINTER(member_command),
+                            .decode = wire_decode_member_command},
+    [MSG_VERIFY] = {"VERIFY", POINTER(verify_request), .decode = wire_decode_verify_request},
+    [MSG_VERIFY_REPLY] = {"VERIFY_REPLY", POINTER(verify_reply),
+                          .decode = wire_decode_verify_reply},
 };
+
+static bool body_len_is_valid(const struct codec *c, size_t len, bool is_packed)
+{
+    return (is_packed || len >= c->fixed_bytes + c->tail_min) &&
+           len <= min_u64(c->fixed_bytes + c->tail_max, WIRE_BODY_MAX);
+}
+
+static size_t encode_body(const struct codec *c, const struct msg *m, uint8_t *to)
+{
+    assert((uintptr_t)to % sizeof(uint64_t) == 0);
+    size_t len = c->is_pointer ? wire_put(to, m->u.body, c->fixed_bytes)
+                               : wire_put(to, &m->u, c->shared_bytes);
+    memset(to + len, 0, c->fixed_bytes - len);
+    char *text = (char *)to + c->text.offset;
+    if (c->text.size > 0)
+        text_set(text, text, c->text.size);
+    len = c->encode ? c->encode(m, to) : c->fixed_bytes;
+    assert(body_len_is_valid(c, len, false));
+    return len;
+}
+
+static const char *decode_body(const struct codec *c, const struct body *b, struct msg *m)
+{
+    const char *text = (const char *)b->p + c->text.offset;
+    if (c->text.size > 0 && !text_is_canonical(text, c->text.size))
+        return "a string with control characters or without a terminating NUL";
+    if (c->text.is_ascii && !text_is_ascii(text, c->text.size))
+        return "a name with non-ASCII characters";
+    if (c->is_pointer)
+        m->u.body = b->p;
+    else
+        wire_put(&m->u, b->p, c->shared_bytes);
+    return c->decode ? c->decode(b, m) : NULL;
+}
 
 const char *wire_type_name(uint16_t type)
 {
@@ -226,8 +218,7 @@ size_t wire_encode(const struct msg *m, uint32_t payload_len, uint8_t *to)
                            : e                           ? entry_payload_bytes(e)
                                                          : 0));
 
-    size_t body_len = c->encode(m, to + sizeof(struct wire_header));
-    assert(body_len >= c->body_min && body_len <= c->body_max);
+    size_t body_len = encode_body(c, m, to + sizeof(struct wire_header));
     struct wire_header h = {
         .magic = WIRE_MAGIC,
         .type = m->type,
@@ -258,9 +249,10 @@ const char *wire_check_header(const struct wire_header *h)
     if (h->link != 0 && (h->type == MSG_HELLO || h->type > MSG_REPORT))
         return "a frame of a type that no link carries";
     const struct codec *c = &codecs[h->type];
-    if ((h->body_len < c->body_min && !is_packed) || h->body_len > c->body_max)
+    if (!body_len_is_valid(c, h->body_len, is_packed))
         return "a frame with an invalid body length for its type";
-    if (h->payload_len > c->payload_max || h->payload_len % BLOCK_SIZE != 0)
+    if (h->payload_len > (c->has_payload ? WIRE_PAYLOAD_MAX : 0) ||
+        h->payload_len % BLOCK_SIZE != 0)
         return "a frame with an invalid payload length for its type";
     return NULL;
 }
@@ -285,5 +277,5 @@ const char *wire_decode(struct arena *a, const struct wire_header *h, const uint
     ret->ballot.round = h->ballot_round;
     memcpy(ret->target.b, h->target, sizeof h->target);
     memcpy(ret->ballot.proposer.b, h->ballot_proposer, sizeof h->ballot_proposer);
-    return codecs[h->type].decode(&b, ret);
+    return decode_body(&codecs[h->type], &b, ret);
 }

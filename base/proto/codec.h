@@ -6,6 +6,7 @@
 #define QBD_BASE_PROTO_CODEC_H
 
 #include "base/proto/wire.h"
+#include "base/util/text.h"
 
 /* A frame's body that is being decoded. */
 struct body {
@@ -20,11 +21,8 @@ uint32_t wire_header_crc(const struct wire_header *h);
 
 /* ---- codec_common.c: checks and decoders return NULL or a description of the error ---- */
 
-/* Writes a name into a field of `size` bytes and pads it with zeroes. */
-void wire_encode_name(char *to, const char *name, size_t size);
-MUST_USE const char *wire_decode_text(char *to, const char *from, size_t size);
-MUST_USE const char *wire_decode_name(char *to, const char *from, size_t size);
-struct credits wire_encode_credits(const struct credits *c);
+/* Copies len bytes and returns len. `from` may be NULL if len is 0. */
+size_t wire_put(void *to, const void *from, size_t len);
 MUST_USE const char *wire_check_credits(const struct credits *c);
 void wire_encode_membership(uint8_t *to, const struct membership *m);
 bool wire_range_valid(uint64_t block, uint64_t nblocks);
@@ -42,81 +40,47 @@ size_t wire_encode_entry(uint8_t *to, const struct msg *m, const struct entry *e
 
 /* ---- messages ----
  *
- * Encoders return the body's length in bytes. Decoders return NULL or a description of the
- * error. */
+ * codec.c copies the leading fields of a body in both directions, and handles its text. An encoder
+ * completes the body at `to`, and returns its length in bytes. A decoder checks the fields and sets
+ * the message's pointers. It returns NULL or a description of the error. A message has each of
+ * these functions only if something is left to do. */
+typedef size_t wire_encoder(const struct msg *m, uint8_t *to);
+typedef const char *wire_decoder(const struct body *b, struct msg *m);
 
-#define WIRE_CODEC(what)                                         \
-    size_t wire_encode_##what(const struct msg *m, uint8_t *to); \
-    MUST_USE const char *wire_decode_##what(const struct body *b, struct msg *m)
+/* codec_consensus.c */
+wire_encoder wire_encode_holder, wire_encode_promise, wire_encode_value, wire_encode_mismatch,
+    wire_encode_accept;
+wire_decoder wire_decode_holder, wire_decode_promise, wire_decode_value, wire_decode_opened,
+    wire_decode_mismatch, wire_decode_accept, wire_decode_accepted, wire_decode_beat_ack;
 
-/* base/proto/codec_consensus.c. `holder` is the body of QUERY_ACK and NACK. */
-WIRE_CODEC(holder);
-WIRE_CODEC(prepare);
-WIRE_CODEC(promise);
-WIRE_CODEC(fetch);
-WIRE_CODEC(value);
-WIRE_CODEC(open);
-WIRE_CODEC(opened);
-WIRE_CODEC(mismatch);
-WIRE_CODEC(accept);
-WIRE_CODEC(accepted);
-WIRE_CODEC(beat);
-WIRE_CODEC(beat_ack);
-WIRE_CODEC(force);
+/* codec_read.c */
+wire_encoder wire_encode_data, wire_encode_block_status_reply, wire_encode_table_reply,
+    wire_encode_catchup_entry;
+wire_decoder wire_decode_read, wire_decode_data, wire_decode_block_status_reply, wire_decode_table,
+    wire_decode_table_reply, wire_decode_catchup_entry, wire_decode_catchup_end;
 
-/* base/proto/codec_consensus.c */
-WIRE_CODEC(check);
-WIRE_CODEC(checked);
-WIRE_CODEC(peer_stamps);
+/* codec_resync.c */
+wire_encoder wire_encode_regions_reply, wire_encode_chunks_reply, wire_encode_blocks_reply,
+    wire_encode_history;
+wire_decoder wire_decode_regions_reply, wire_decode_chunks, wire_decode_chunks_reply,
+    wire_decode_blocks, wire_decode_blocks_reply, wire_decode_history;
 
-/* base/proto/codec_read.c */
-WIRE_CODEC(read);
-WIRE_CODEC(data);
-WIRE_CODEC(block_status_reply);
-WIRE_CODEC(table);
-WIRE_CODEC(table_reply);
-WIRE_CODEC(catchup);
-WIRE_CODEC(catchup_entry);
-WIRE_CODEC(catchup_end);
+/* codec_scrub.c */
+wire_encoder wire_encode_digests_reply, wire_encode_crcs_reply;
+wire_decoder wire_decode_digests, wire_decode_digests_reply, wire_decode_crcs,
+    wire_decode_crcs_reply, wire_decode_scrub;
 
-/* `probe` is the body of PROBE and PROBE_ACK. */
-WIRE_CODEC(report);
-WIRE_CODEC(probe);
+/* codec_admin.c */
+wire_encoder wire_encode_create, wire_encode_status_reply, wire_encode_report;
+wire_decoder wire_decode_create, wire_decode_created, wire_decode_recover, wire_decode_status_reply,
+    wire_decode_done, wire_decode_report, wire_decode_probe;
 
-/* base/proto/codec_resync.c */
-WIRE_CODEC(regions);
-WIRE_CODEC(regions_reply);
-WIRE_CODEC(chunks);
-WIRE_CODEC(chunks_reply);
-WIRE_CODEC(blocks);
-WIRE_CODEC(blocks_reply);
-WIRE_CODEC(history);
-
-/* base/proto/codec_scrub.c */
-WIRE_CODEC(digests);
-WIRE_CODEC(digests_reply);
-WIRE_CODEC(crcs);
-WIRE_CODEC(crcs_reply);
-WIRE_CODEC(scrub);
-
-/* base/proto/codec_cluster.c */
-WIRE_CODEC(book_request);
-WIRE_CODEC(book_reply);
-WIRE_CODEC(inventory_request);
-WIRE_CODEC(inventory_reply);
-WIRE_CODEC(find_request);
-WIRE_CODEC(find_reply);
-WIRE_CODEC(group_command);
-WIRE_CODEC(command_reply);
-WIRE_CODEC(member_command);
-WIRE_CODEC(verify_request);
-WIRE_CODEC(verify_reply);
-
-/* base/proto/codec_admin.c */
-WIRE_CODEC(recover);
-WIRE_CODEC(create);
-WIRE_CODEC(created);
-WIRE_CODEC(status_reply);
-WIRE_CODEC(done);
+/* codec_cluster.c */
+wire_encoder wire_encode_book_request, wire_encode_book_reply, wire_encode_inventory_reply,
+    wire_encode_find_reply, wire_encode_command_reply;
+wire_decoder wire_decode_book_request, wire_decode_book_reply, wire_decode_inventory_request,
+    wire_decode_inventory_reply, wire_decode_find_reply, wire_decode_group_command,
+    wire_decode_command_reply, wire_decode_member_command, wire_decode_verify_request,
+    wire_decode_verify_reply;
 
 #endif

@@ -5,19 +5,12 @@
 #include "base/proto/codec.h"
 #include "base/proto/disk_class.h"
 #include "base/util/parse.h"
-#include "base/util/text.h"
 
 static_assert(sizeof(struct book_reply) + BOOK_REPLY_NODES * sizeof(struct node) <= WIRE_BODY_MAX,
               "a page of the book fits into a body");
 static_assert(sizeof(struct inventory_reply) + ROWS_PER_MESSAGE * sizeof(struct member_row) <=
                   WIRE_BODY_MAX,
               "a page of the inventory fits into a body");
-
-static size_t put(uint8_t *to, const void *from, size_t len)
-{
-    memcpy(to, from, len);
-    return len;
-}
 
 /* ---- the address book ---- */
 
@@ -59,12 +52,12 @@ size_t wire_encode_book_request(const struct msg *m, uint8_t *to)
 {
     struct book_request w = *m->u.book;
     node_make_canonical(&w.sender);
-    return put(to, &w, sizeof w);
+    return wire_put(to, &w, sizeof w);
 }
 
 const char *wire_decode_book_request(const struct body *b, struct msg *m)
 {
-    const struct book_request *w = m->u.book = (const void *)b->p;
+    const struct book_request *w = m->u.book;
     if (!node_is_valid(&w->sender) && !bytes_are_zero(&w->sender, sizeof w->sender))
         return "a BOOK with an invalid sender";
     return NULL;
@@ -74,12 +67,12 @@ size_t wire_encode_book_reply(const struct msg *m, uint8_t *to)
 {
     const struct book_reply *w = m->u.book_reply;
     assert(w->n <= BOOK_REPLY_NODES);
-    return put(to, w, sizeof *w + w->n * sizeof w->node[0]);
+    return wire_put(to, w, sizeof *w + w->n * sizeof w->node[0]);
 }
 
 const char *wire_decode_book_reply(const struct body *b, struct msg *m)
 {
-    const struct book_reply *w = m->u.book_reply = (const void *)b->p;
+    const struct book_reply *w = m->u.book_reply;
     if (w->n > BOOK_REPLY_NODES || b->len != sizeof *w + w->n * sizeof w->node[0] ||
         w->more > (w->n > 0) || !cluster_settings_are_valid(&w->settings))
         return "a malformed BOOK_REPLY";
@@ -91,14 +84,8 @@ const char *wire_decode_book_reply(const struct body *b, struct msg *m)
 
 /* ---- the inventory ---- */
 
-size_t wire_encode_inventory_request(const struct msg *m, uint8_t *to)
-{
-    return put(to, m->u.inventory, sizeof *m->u.inventory);
-}
-
 const char *wire_decode_inventory_request(const struct body *b, struct msg *m)
 {
-    m->u.inventory = (const void *)b->p;
     const struct shard_notice *n = &m->u.inventory->notice;
     if (n->space > SPACE_WITHDRAWN || !TEXT_IS_ASCII(n->disk_class) ||
         !class_is_valid(n->disk_class))
@@ -110,11 +97,11 @@ size_t wire_encode_inventory_reply(const struct msg *m, uint8_t *to)
 {
     const struct inventory_reply *w = m->u.inventory_reply;
     assert(w->n <= ROWS_PER_MESSAGE);
-    size_t len = put(to, w, sizeof *w);
+    size_t len = wire_put(to, w, sizeof *w);
     for (uint32_t i = 0; i < w->n; i++) {
         struct member_row row = w->row[i];
         TEXT_SET(row.holder, row.holder);
-        len += put(to + len, &row, sizeof row);
+        len += wire_put(to + len, &row, sizeof row);
     }
     return len;
 }
@@ -136,7 +123,7 @@ static bool drive_is_valid(const struct drive *d)
 
 const char *wire_decode_inventory_reply(const struct body *b, struct msg *m)
 {
-    const struct inventory_reply *w = m->u.inventory_reply = (const void *)b->p;
+    const struct inventory_reply *w = m->u.inventory_reply;
     if (w->n > ROWS_PER_MESSAGE || b->len != sizeof *w + w->n * sizeof w->row[0] || w->more > 1 ||
         w->shard.n_shards > REACTORS_MAX || !drive_is_valid(&w->drive))
         return "a malformed INVENTORY_REPLY";
@@ -148,30 +135,16 @@ const char *wire_decode_inventory_reply(const struct body *b, struct msg *m)
 
 /* ---- finding volumes ---- */
 
-size_t wire_encode_find_request(const struct msg *m, uint8_t *to)
-{
-    struct find_request w = *m->u.find;
-    TEXT_SET(w.name, w.name);
-    return put(to, &w, sizeof w);
-}
-
-const char *wire_decode_find_request(const struct body *b, struct msg *m)
-{
-    m->u.find = (const void *)b->p;
-    return text_is_canonical(m->u.find->name, NAME_MAX_BYTES) ? NULL
-                                                              : "a FIND with an invalid name";
-}
-
 size_t wire_encode_find_reply(const struct msg *m, uint8_t *to)
 {
     const struct find_reply *w = m->u.found;
     assert(w->n <= ROWS_PER_MESSAGE);
-    return put(to, w, sizeof *w + w->n * sizeof w->found[0]);
+    return wire_put(to, w, sizeof *w + w->n * sizeof w->found[0]);
 }
 
 const char *wire_decode_find_reply(const struct body *b, struct msg *m)
 {
-    const struct find_reply *w = m->u.found = (const void *)b->p;
+    const struct find_reply *w = m->u.found;
     if (w->n > ROWS_PER_MESSAGE || b->len != sizeof *w + w->n * sizeof w->found[0] || w->unsure > 1)
         return "a malformed FOUND";
     for (uint32_t i = 0; i < w->n; i++)
@@ -182,15 +155,9 @@ const char *wire_decode_find_reply(const struct body *b, struct msg *m)
 
 /* ---- commands ---- */
 
-size_t wire_encode_group_command(const struct msg *m, uint8_t *to)
-{
-    assert(membership_is_valid(&m->u.command->membership));
-    return put(to, m->u.command, sizeof *m->u.command);
-}
-
 const char *wire_decode_group_command(const struct body *b, struct msg *m)
 {
-    const struct group_command *w = m->u.command = (const void *)b->p;
+    const struct group_command *w = m->u.command;
     if (w->verb < COMMAND_OPEN || w->verb > COMMAND_CHANGE ||
         (w->flags & ~(uint32_t)COMMAND_FORCE) || !membership_is_valid(&w->membership) ||
         !table_change_is_valid(&w->table_change))
@@ -203,12 +170,12 @@ size_t wire_encode_command_reply(const struct msg *m, uint8_t *to)
     struct command_reply w = *m->u.command_reply;
     TEXT_SET(w.text, w.text);
     TEXT_SET(w.holder, w.holder);
-    return put(to, &w, sizeof w);
+    return wire_put(to, &w, sizeof w);
 }
 
 const char *wire_decode_command_reply(const struct body *b, struct msg *m)
 {
-    const struct command_reply *w = m->u.command_reply = (const void *)b->p;
+    const struct command_reply *w = m->u.command_reply;
     if (w->error < 0 || w->error > 4095 || w->job_error < 0 || w->job_error > 4095 ||
         w->job_done_bytes > w->job_total_bytes || !text_is_canonical(w->text, sizeof w->text) ||
         !TEXT_IS_ASCII(w->holder))
@@ -219,37 +186,21 @@ const char *wire_decode_command_reply(const struct body *b, struct msg *m)
     return NULL;
 }
 
-size_t wire_encode_member_command(const struct msg *m, uint8_t *to)
-{
-    return put(to, m->u.member_command, sizeof *m->u.member_command);
-}
-
 const char *wire_decode_member_command(const struct body *b, struct msg *m)
 {
-    const struct member_command *w = m->u.member_command = (const void *)b->p;
+    const struct member_command *w = m->u.member_command;
     if (w->verb < MEMBER_DROP || w->verb > MEMBER_QUARANTINE || uuid_is_zero(&w->identity))
         return "a malformed MEMBER_COMMAND";
     return NULL;
 }
 
-size_t wire_encode_verify_request(const struct msg *m, uint8_t *to)
-{
-    return put(to, m->u.verify, sizeof *m->u.verify);
-}
-
 const char *wire_decode_verify_request(const struct body *b, struct msg *m)
 {
-    const struct verify_request *w = m->u.verify = (const void *)b->p;
+    const struct verify_request *w = m->u.verify;
     return w->id == 0 || w->n_former > FORMER_MAX ? "a malformed VERIFY" : NULL;
-}
-
-size_t wire_encode_verify_reply(const struct msg *m, uint8_t *to)
-{
-    return put(to, m->u.verify_reply, sizeof *m->u.verify_reply);
 }
 
 const char *wire_decode_verify_reply(const struct body *b, struct msg *m)
 {
-    m->u.verify_reply = (const void *)b->p;
     return m->u.verify_reply->has_result > 1 ? "a malformed VERIFY_REPLY" : NULL;
 }

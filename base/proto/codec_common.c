@@ -1,49 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Codecs for the parts that several messages share: names, credits, memberships, runs and entries.
+/* Codecs for the parts that several messages share: credits, memberships, runs and entries.
  *
  * Invariant: as in base/proto/codec.c, data that passes a decoder or a check needs no further
  * check. */
 #include "base/proto/codec.h"
-#include "base/proto/format.h"
 
-void wire_encode_name(char *to, const char *name, size_t size)
+size_t wire_put(void *to, const void *from, size_t len)
 {
-    size_t n = strnlen(name, size);
-    assert(n < size);
-    memcpy(to, name, n);
-    memset(to + n, 0, size - n);
-}
-
-/* Texts go into log lines and the status. So a text must end within its field, be padded with
- * zeroes and contain no control characters. */
-const char *wire_decode_text(char *to, const char *from, size_t size)
-{
-    size_t n = strnlen(from, size);
-    if (n == size)
-        return "a string without a terminating NUL";
-    for (size_t i = 0; i < size; i++)
-        if (i < n ? (uint8_t)from[i] < ' ' || from[i] == 0x7f : from[i] != 0)
-            return "a string with control characters";
-    memcpy(to, from, size);
-    return NULL;
-}
-
-/* A name follows the rules for a text and must also be ASCII. */
-const char *wire_decode_name(char *to, const char *from, size_t size)
-{
-    for (size_t i = 0; i < size; i++)
-        if ((uint8_t)from[i] >= 0x80)
-            return "a name with non-ASCII characters";
-    return wire_decode_text(to, from, size);
-}
-
-struct credits wire_encode_credits(const struct credits *c)
-{
-    return (struct credits){.blocks = c->blocks,
-                            .slot_limit = c->slot_limit,
-                            .emergency_blocks = c->emergency_blocks,
-                            .window_shift = c->window_shift,
-                            .growing = c->growing ? 1 : 0};
+    if (len > 0)
+        memcpy(to, from, len);
+    return len;
 }
 
 const char *wire_check_credits(const struct credits *c)
@@ -81,11 +47,8 @@ size_t wire_encode_runs(uint8_t *to, uint64_t base, const struct run *runs, uint
 {
     assert(n_runs <= RUNS_MAX && n_lost <= LOST_MAX);
     assert(wire_check_runs(base, runs, n_runs, lost, n_lost) == NULL);
-    if (n_runs)
-        memcpy(to, runs, n_runs * sizeof *runs);
-    if (n_lost)
-        memcpy(to + n_runs * sizeof *runs, lost, n_lost * sizeof *lost);
-    return n_runs * sizeof *runs + n_lost * sizeof *lost;
+    size_t len = wire_put(to, runs, n_runs * sizeof *runs);
+    return len + wire_put(to + len, lost, n_lost * sizeof *lost);
 }
 
 bool wire_range_valid(uint64_t block, uint64_t nblocks)

@@ -4,8 +4,6 @@
  * Invariant: as in base/proto/codec.c, a decoder checks every field. */
 #include "base/util/crc32c.h"
 #include "base/proto/codec.h"
-#include "base/proto/format.h"
-#include "base/util/text.h"
 
 /* ---- reads ---- */
 
@@ -17,22 +15,6 @@ static bool read_is_possible(uint16_t type, uint32_t nblocks, uint32_t most)
 }
 
 /* READ, CACHE and BLOCK_STATUS */
-size_t wire_encode_read(const struct msg *m, uint8_t *to)
-{
-    struct wire_read w = {
-        .block = m->u.read.block,
-        .nblocks = m->u.read.nblocks,
-        .most = m->u.read.most,
-        .watermark = m->u.read.watermark,
-        .snapshot = m->u.read.snapshot,
-        .born_after = m->u.read.born_after,
-        .born_through = m->u.read.born_through,
-    };
-    assert(read_is_possible(m->type, w.nblocks, w.most));
-    memcpy(to, &w, sizeof w);
-    return sizeof w;
-}
-
 const char *wire_decode_read(const struct body *b, struct msg *m)
 {
     const struct wire_read *w = (const void *)b->p;
@@ -43,13 +25,6 @@ const char *wire_decode_read(const struct body *b, struct msg *m)
         return "a READ, CACHE or BLOCK_STATUS with an invalid snapshot";
     if (w->born_after > w->born_through || (w->born_through && m->type != MSG_BLOCK_STATUS))
         return "a READ, CACHE or BLOCK_STATUS with an invalid range of births";
-    m->u.read.snapshot = w->snapshot;
-    m->u.read.born_after = w->born_after;
-    m->u.read.born_through = w->born_through;
-    m->u.read.block = w->block;
-    m->u.read.nblocks = w->nblocks;
-    m->u.read.most = w->most;
-    m->u.read.watermark = w->watermark;
     return NULL;
 }
 
@@ -72,26 +47,16 @@ static uint32_t data_payload_bytes(const uint64_t zero[WIRE_ZERO_WORDS], const u
 
 size_t wire_encode_data(const struct msg *m, uint8_t *to)
 {
-    struct wire_data w = {
-        .status = m->u.data.status,
-        .nblocks = m->u.data.nblocks,
-        .block = m->u.data.block,
-        .applied = m->u.data.applied,
-    };
-    assert(w.status <= DATA_CACHED && w.nblocks <= ENTRY_MAX_BLOCKS);
-    if (w.status != DATA_OK) {
-        assert(m->u.data.payload_len == 0);
-        memcpy(to, &w, sizeof w);
-        return sizeof w;
-    }
-    assert(w.nblocks >= 1);
-    memcpy(w.zero, m->u.data.zero, sizeof w.zero);
+    struct wire_data *w = (void *)to;
+    assert(w->status <= DATA_CACHED && w->nblocks <= ENTRY_MAX_BLOCKS);
+    assert(w->status == DATA_OK ? w->nblocks >= 1 : m->u.data.payload_len == 0);
+    if (w->status != DATA_OK)
+        return sizeof *w;
+    memcpy(w->zero, m->u.data.zero, sizeof w->zero);
     if (m->u.data.never)
-        memcpy(w.never, m->u.data.never, sizeof w.never);
-    assert(data_payload_bytes(w.zero, m->u.data.crc, w.nblocks) == m->u.data.payload_len);
-    memcpy(to, &w, sizeof w);
-    memcpy(to + sizeof w, m->u.data.crc, w.nblocks * sizeof(uint32_t));
-    return sizeof w + w.nblocks * sizeof(uint32_t);
+        memcpy(w->never, m->u.data.never, sizeof w->never);
+    assert(data_payload_bytes(w->zero, m->u.data.crc, w->nblocks) == m->u.data.payload_len);
+    return sizeof *w + wire_put(w + 1, m->u.data.crc, w->nblocks * sizeof(uint32_t));
 }
 
 const char *wire_decode_data(const struct body *b, struct msg *m)
@@ -104,10 +69,6 @@ const char *wire_decode_data(const struct body *b, struct msg *m)
         return "a DATA with an invalid range or status";
     if (b->len != sizeof *w + (ok ? w->nblocks * sizeof(uint32_t) : 0))
         return "a DATA whose length does not match its checksums";
-    m->u.data.status = w->status;
-    m->u.data.nblocks = w->nblocks;
-    m->u.data.block = w->block;
-    m->u.data.applied = w->applied;
     m->u.data.payload_len = b->payload_len;
     m->u.data.crc = ok ? (const void *)(b->p + sizeof *w) : NULL;
     m->u.data.zero = ok ? w->zero : NULL;
@@ -151,19 +112,11 @@ static bool extents_are_valid(uint64_t block, const struct status_extent *extent
 
 size_t wire_encode_block_status_reply(const struct msg *m, uint8_t *to)
 {
-    struct wire_block_status_reply w = {
-        .status = m->u.block_status.status,
-        .n = m->u.block_status.n,
-        .block = m->u.block_status.block,
-        .applied = m->u.block_status.applied,
-    };
-    assert(w.status == DATA_OK ? w.n >= 1 && w.n <= STATUS_EXTENTS_PER_MESSAGE
-                               : (w.status == DATA_BEHIND || w.status == DATA_GONE) && w.n == 0);
-    assert(extents_are_valid(w.block, m->u.block_status.extent, w.n));
-    memcpy(to, &w, sizeof w);
-    if (w.n > 0)
-        memcpy(to + sizeof w, m->u.block_status.extent, w.n * sizeof(struct status_extent));
-    return sizeof w + w.n * sizeof(struct status_extent);
+    struct wire_block_status_reply *w = (void *)to;
+    const struct status_extent *extent = m->u.block_status.extent;
+    assert(w->n <= STATUS_EXTENTS_PER_MESSAGE && (w->status == DATA_OK) == (w->n > 0));
+    assert(extents_are_valid(w->block, extent, w->n));
+    return sizeof *w + wire_put(w + 1, extent, w->n * sizeof *extent);
 }
 
 const char *wire_decode_block_status_reply(const struct body *b, struct msg *m)
@@ -177,31 +130,17 @@ const char *wire_decode_block_status_reply(const struct body *b, struct msg *m)
         return "a BLOCK_STATUS_REPLY with an unknown status or without extents";
     if (!extents_are_valid(w->block, extent, w->n))
         return "a BLOCK_STATUS_REPLY with invalid extents";
-    m->u.block_status.status = w->status;
-    m->u.block_status.n = w->n;
-    m->u.block_status.block = w->block;
-    m->u.block_status.applied = w->applied;
     m->u.block_status.extent = w->n > 0 ? extent : NULL;
     return NULL;
 }
 
 /* ---- tables ---- */
 
-size_t wire_encode_table(const struct msg *m, uint8_t *to)
-{
-    struct wire_table w = {.at = m->u.table.at, .wants_space = m->u.table.wants_space};
-    memcpy(to, &w, sizeof w);
-    return sizeof w;
-}
-
 const char *wire_decode_table(const struct body *b, struct msg *m)
 {
     const struct wire_table *w = (const void *)b->p;
     if (w->wants_space > 1 || w->reserved != 0)
         return "a malformed TABLE";
-    m->u.table.at = w->at;
-    m->u.table.wants_space = w->wants_space;
-    m->u.table.reserved = 0;
     return NULL;
 }
 
@@ -215,14 +154,12 @@ static size_t table_reply_bytes(const struct table_reply *r)
 
 size_t wire_encode_table_reply(const struct msg *m, uint8_t *to)
 {
-    size_t len = table_reply_bytes(m->u.table_reply);
-    memcpy(to, m->u.table_reply, len);
-    return len;
+    return wire_put(to, m->u.table_reply, table_reply_bytes(m->u.table_reply));
 }
 
 const char *wire_decode_table_reply(const struct body *b, struct msg *m)
 {
-    const struct table_reply *w = m->u.table_reply = (const void *)b->p;
+    const struct table_reply *w = m->u.table_reply;
     const struct group_table *t = table_reply_table(w);
     bool ok = w->status == SOURCE_OK;
     if (w->status > SOURCE_BUSY || w->has_space > ok || !membership_is_valid(&w->membership) ||
@@ -236,21 +173,6 @@ const char *wire_decode_table_reply(const struct body *b, struct msg *m)
 
 /* ---- catch-up ---- */
 
-size_t wire_encode_catchup(const struct msg *m, uint8_t *to)
-{
-    struct wire_catchup w = {.from = m->u.catchup.from, .max_bytes = m->u.catchup.max_bytes};
-    memcpy(to, &w, sizeof w);
-    return sizeof w;
-}
-
-const char *wire_decode_catchup(const struct body *b, struct msg *m)
-{
-    const struct wire_catchup *w = (const void *)b->p;
-    m->u.catchup.from = w->from;
-    m->u.catchup.max_bytes = w->max_bytes;
-    return NULL;
-}
-
 size_t wire_encode_catchup_entry(const struct msg *m, uint8_t *to)
 {
     return wire_encode_entry(to, m, m->u.catchup_entry.entry);
@@ -261,28 +183,10 @@ const char *wire_decode_catchup_entry(const struct body *b, struct msg *m)
     return wire_decode_entry(b, 0, &m->u.catchup_entry.entry);
 }
 
-size_t wire_encode_catchup_end(const struct msg *m, uint8_t *to)
-{
-    struct wire_catchup_end w = {
-        .status = m->u.catchup_end.status,
-        .through = m->u.catchup_end.through,
-        .commit = m->u.catchup_end.commit,
-        .stable = m->u.catchup_end.stable,
-    };
-    assert(w.status <= CATCHUP_UNMATCHED);
-    memcpy(to, &w, sizeof w);
-    return sizeof w;
-}
-
 const char *wire_decode_catchup_end(const struct body *b, struct msg *m)
 {
     const struct wire_catchup_end *w = (const void *)b->p;
     if (w->status > CATCHUP_UNMATCHED || w->reserved != 0)
         return "a malformed CATCHUP_END";
-    m->u.catchup_end.status = w->status;
-    m->u.catchup_end.reserved = 0;
-    m->u.catchup_end.through = w->through;
-    m->u.catchup_end.commit = w->commit;
-    m->u.catchup_end.stable = w->stable;
     return NULL;
 }

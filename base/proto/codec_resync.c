@@ -9,30 +9,8 @@
 #include "base/util/bits.h"
 #include "base/util/crc32c.h"
 #include "base/proto/codec.h"
-#include "base/proto/format.h"
-
-static bool is_zero(const void *p, size_t n)
-{
-    const uint8_t *b = p;
-    while (n > 0 && *b == 0)
-        b++, n--;
-    return n == 0;
-}
 
 /* ---- listings ---- */
-
-size_t wire_encode_regions(const struct msg *m, uint8_t *to)
-{
-    struct wire_regions w = {.at = m->u.regions.at};
-    memcpy(to, &w, sizeof w);
-    return sizeof w;
-}
-
-const char *wire_decode_regions(const struct body *b, struct msg *m)
-{
-    m->u.regions.at = ((const struct wire_regions *)(const void *)b->p)->at;
-    return NULL;
-}
 
 static bool regions_are_valid(const struct listed_region *region, uint32_t n)
 {
@@ -44,22 +22,16 @@ static bool regions_are_valid(const struct listed_region *region, uint32_t n)
 
 size_t wire_encode_regions_reply(const struct msg *m, uint8_t *to)
 {
-    struct wire_regions_reply w = {.status = m->u.regions_reply.status};
-    assert(w.status <= SOURCE_BUSY);
-    if (w.status == SOURCE_OK) {
-        assert(m->u.regions_reply.n <= REGIONS_PER_MESSAGE &&
-               membership_is_valid(m->u.regions_reply.membership));
-        assert(regions_are_valid(m->u.regions_reply.region, m->u.regions_reply.n));
-        w.n = m->u.regions_reply.n;
-        w.more = m->u.regions_reply.more ? 1 : 0;
-        w.at = m->u.regions_reply.at;
-        w.stable = m->u.regions_reply.stable;
-        w.membership = *m->u.regions_reply.membership;
-        if (w.n)
-            memcpy(to + sizeof w, m->u.regions_reply.region, w.n * sizeof(struct listed_region));
+    struct wire_regions_reply *w = (void *)to;
+    if (w->status != SOURCE_OK) {
+        *w = (struct wire_regions_reply){.status = w->status};
+        return sizeof *w;
     }
-    memcpy(to, &w, sizeof w);
-    return sizeof w + w.n * sizeof(struct listed_region);
+    const struct listed_region *region = m->u.regions_reply.region;
+    assert(w->n <= REGIONS_PER_MESSAGE && regions_are_valid(region, w->n));
+    w->stable = m->u.regions_reply.stable;
+    wire_encode_membership((uint8_t *)&w->membership, m->u.regions_reply.membership);
+    return sizeof *w + wire_put(w + 1, region, w->n * sizeof *region);
 }
 
 const char *wire_decode_regions_reply(const struct body *b, struct msg *m)
@@ -72,13 +44,8 @@ const char *wire_decode_regions_reply(const struct body *b, struct msg *m)
         return "a REGIONS_REPLY whose length does not match its list";
     if (w->status == SOURCE_OK
             ? !membership_is_valid(&w->membership) || !regions_are_valid(region, w->n)
-            : !is_zero((const uint8_t *)w + sizeof w->status, sizeof *w - sizeof w->status))
+            : !bytes_are_zero((const uint8_t *)w + sizeof w->status, sizeof *w - sizeof w->status))
         return "a REGIONS_REPLY with a malformed membership or list";
-    m->u.regions_reply.status = w->status;
-    m->u.regions_reply.n = w->n;
-    m->u.regions_reply.more = w->more;
-    m->u.regions_reply.reserved = 0;
-    m->u.regions_reply.at = w->at;
     m->u.regions_reply.stable = w->stable;
     m->u.regions_reply.membership = w->status == SOURCE_OK ? &w->membership : NULL;
     m->u.regions_reply.region = region;
@@ -87,39 +54,25 @@ const char *wire_decode_regions_reply(const struct body *b, struct msg *m)
 
 /* ---- deltas ---- */
 
-size_t wire_encode_chunks(const struct msg *m, uint8_t *to)
-{
-    struct wire_chunks w = {.at = m->u.chunks.at, .region = m->u.chunks.region};
-    memcpy(to, &w, sizeof w);
-    return sizeof w;
-}
-
 const char *wire_decode_chunks(const struct body *b, struct msg *m)
 {
     const struct wire_chunks *w = (const void *)b->p;
     if (w->reserved != 0)
         return "a malformed CHUNKS";
-    m->u.chunks.at = w->at;
-    m->u.chunks.region = w->region;
-    m->u.chunks.reserved = 0;
     return NULL;
 }
 
 size_t wire_encode_chunks_reply(const struct msg *m, uint8_t *to)
 {
-    struct wire_chunks_reply w = {.status = m->u.chunks_reply.status,
-                                  .region = m->u.chunks_reply.region};
-    assert(w.status <= SOURCE_BUSY);
-    if (w.status != SOURCE_OK) {
-        memcpy(to, &w, sizeof w);
-        return sizeof w;
+    struct wire_chunks_reply *w = (void *)to;
+    if (w->status != SOURCE_OK) {
+        *w = (struct wire_chunks_reply){.status = w->status, .region = w->region};
+        return sizeof *w;
     }
-    w.at = m->u.chunks_reply.at;
-    w.stable = m->u.chunks_reply.stable;
-    memcpy(w.zero, m->u.chunks_reply.zero, sizeof w.zero);
-    memcpy(to, &w, sizeof w);
-    memcpy(to + sizeof w, m->u.chunks_reply.changed_at, REGION_CHUNKS * sizeof(uint64_t));
-    return sizeof w + REGION_CHUNKS * sizeof(uint64_t);
+    w->stable = m->u.chunks_reply.stable;
+    memcpy(w->zero, m->u.chunks_reply.zero, sizeof w->zero);
+    return sizeof *w +
+           wire_put(w + 1, m->u.chunks_reply.changed_at, REGION_CHUNKS * sizeof(uint64_t));
 }
 
 const char *wire_decode_chunks_reply(const struct body *b, struct msg *m)
@@ -129,12 +82,9 @@ const char *wire_decode_chunks_reply(const struct body *b, struct msg *m)
     if (w->status > SOURCE_BUSY ||
         b->len != sizeof *w + (ok ? REGION_CHUNKS * sizeof(uint64_t) : 0))
         return "a CHUNKS_REPLY with an unknown status or a wrong length";
-    if (!ok &&
-        (bits_any(w->zero, REGION_CHUNKS) || !is_zero(&w->at, sizeof w->at) || w->stable != 0))
+    if (!ok && (bits_any(w->zero, REGION_CHUNKS) || !bytes_are_zero(&w->at, sizeof w->at) ||
+                w->stable != 0))
         return "a CHUNKS_REPLY with unexpected content for its status";
-    m->u.chunks_reply.status = w->status;
-    m->u.chunks_reply.region = w->region;
-    m->u.chunks_reply.at = w->at;
     m->u.chunks_reply.stable = w->stable;
     m->u.chunks_reply.zero = ok ? w->zero : NULL;
     m->u.chunks_reply.changed_at = ok ? (const void *)(b->p + sizeof *w) : NULL;
@@ -151,38 +101,11 @@ static bool blocks_are_valid(const struct wire_blocks *w)
            bits_next(w->want, w->nblocks, ENTRY_MAX_BLOCKS) == ENTRY_MAX_BLOCKS;
 }
 
-size_t wire_encode_blocks(const struct msg *m, uint8_t *to)
-{
-    struct wire_blocks w = {.at = m->u.blocks.at,
-                            .block = m->u.blocks.block,
-                            .nblocks = m->u.blocks.nblocks,
-                            .most = m->u.blocks.most,
-                            .since = m->u.blocks.since,
-                            .until = m->u.blocks.until,
-                            .view = m->u.blocks.view,
-                            .skips = m->u.blocks.skips,
-                            .flags = m->u.blocks.flags};
-    memcpy(w.want, m->u.blocks.want, sizeof w.want);
-    assert(blocks_are_valid(&w));
-    memcpy(to, &w, sizeof w);
-    return sizeof w;
-}
-
 const char *wire_decode_blocks(const struct body *b, struct msg *m)
 {
     const struct wire_blocks *w = (const void *)b->p;
     if (!blocks_are_valid(w) || !wire_range_valid(w->block, w->nblocks))
         return "a BLOCKS with an invalid range or view";
-    m->u.blocks.at = w->at;
-    m->u.blocks.block = w->block;
-    m->u.blocks.nblocks = w->nblocks;
-    m->u.blocks.most = w->most;
-    m->u.blocks.since = w->since;
-    m->u.blocks.until = w->until;
-    m->u.blocks.view = w->view;
-    m->u.blocks.skips = w->skips;
-    m->u.blocks.flags = w->flags;
-    memcpy(m->u.blocks.want, w->want, sizeof w->want);
     return NULL;
 }
 
@@ -210,35 +133,23 @@ static uint32_t blocks_payload_bytes(const struct wire_blocks_reply *w, const ui
 
 size_t wire_encode_blocks_reply(const struct msg *m, uint8_t *to)
 {
-    struct wire_blocks_reply w = {
-        .status = m->u.blocks_reply.status,
-        .nblocks = m->u.blocks_reply.nblocks,
-        .block = m->u.blocks_reply.block,
-    };
-    assert(w.status <= SOURCE_BUSY && w.nblocks >= 1 && w.nblocks <= ENTRY_MAX_BLOCKS);
-    if (w.status != SOURCE_OK) {
-        assert(m->u.blocks_reply.payload_len == 0);
-        memcpy(to, &w, sizeof w);
-        return sizeof w;
+    struct wire_blocks_reply *w = (void *)to;
+    if (w->status != SOURCE_OK) {
+        *w = (struct wire_blocks_reply){
+            .status = w->status, .nblocks = w->nblocks, .block = w->block};
+        return sizeof *w;
     }
-    w.at = m->u.blocks_reply.at;
-    w.stable = m->u.blocks_reply.stable;
-    w.snapshot = m->u.blocks_reply.snapshot;
-    w.table_version = m->u.blocks_reply.table_version;
-    w.flags = m->u.blocks_reply.flags;
-    w.wal_ns = m->u.blocks_reply.wal_ns;
-    w.wal_quiet_ns = m->u.blocks_reply.wal_quiet_ns;
-    memcpy(w.zero, m->u.blocks_reply.zero, sizeof w.zero);
-    memcpy(w.bad, m->u.blocks_reply.bad, sizeof w.bad);
-    memcpy(w.lost, m->u.blocks_reply.lost, sizeof w.lost);
-    memcpy(w.omitted, m->u.blocks_reply.omitted, sizeof w.omitted);
-    assert(blocks_payload_bytes(&w, m->u.blocks_reply.birth, m->u.blocks_reply.crc) ==
+    assert(w->nblocks >= 1 && w->nblocks <= ENTRY_MAX_BLOCKS);
+    w->stable = m->u.blocks_reply.stable;
+    memcpy(w->zero, m->u.blocks_reply.zero, sizeof w->zero);
+    memcpy(w->bad, m->u.blocks_reply.bad, sizeof w->bad);
+    memcpy(w->lost, m->u.blocks_reply.lost, sizeof w->lost);
+    memcpy(w->omitted, m->u.blocks_reply.omitted, sizeof w->omitted);
+    assert(blocks_payload_bytes(w, m->u.blocks_reply.birth, m->u.blocks_reply.crc) ==
            m->u.blocks_reply.payload_len);
-    size_t birth_bytes = w.nblocks * sizeof(uint64_t);
-    memcpy(to, &w, sizeof w);
-    memcpy(to + sizeof w, m->u.blocks_reply.birth, birth_bytes);
-    memcpy(to + sizeof w + birth_bytes, m->u.blocks_reply.crc, w.nblocks * sizeof(uint32_t));
-    return WIRE_BLOCKS_REPLY_BYTES(w.nblocks);
+    size_t len =
+        sizeof *w + wire_put(w + 1, m->u.blocks_reply.birth, w->nblocks * sizeof(uint64_t));
+    return len + wire_put(to + len, m->u.blocks_reply.crc, w->nblocks * sizeof(uint32_t));
 }
 
 const char *wire_decode_blocks_reply(const struct body *b, struct msg *m)
@@ -253,22 +164,13 @@ const char *wire_decode_blocks_reply(const struct body *b, struct msg *m)
     const uint64_t *birth = ok ? (const void *)(b->p + sizeof *w) : NULL;
     const uint32_t *crc = ok ? (const void *)(birth + w->nblocks) : NULL;
     if (!ok && (b->payload_len != 0 ||
-                !is_zero(&w->at, sizeof *w - offsetof(struct wire_blocks_reply, at))))
+                !bytes_are_zero(&w->at, sizeof *w - offsetof(struct wire_blocks_reply, at))))
         return "a BLOCKS_REPLY with unexpected content for its status";
     if (w->snapshot > w->at.slot || w->flags > BLOCKS_FLAGS)
         return "a BLOCKS_REPLY with an invalid snapshot";
     if (ok && blocks_payload_bytes(w, birth, crc) != b->payload_len)
         return "a BLOCKS_REPLY whose payload length does not match its bitmaps";
-    m->u.blocks_reply.status = w->status;
-    m->u.blocks_reply.nblocks = w->nblocks;
-    m->u.blocks_reply.block = w->block;
-    m->u.blocks_reply.at = w->at;
     m->u.blocks_reply.stable = w->stable;
-    m->u.blocks_reply.snapshot = w->snapshot;
-    m->u.blocks_reply.table_version = w->table_version;
-    m->u.blocks_reply.flags = w->flags;
-    m->u.blocks_reply.wal_ns = w->wal_ns;
-    m->u.blocks_reply.wal_quiet_ns = w->wal_quiet_ns;
     m->u.blocks_reply.birth = birth;
     m->u.blocks_reply.crc = crc;
     m->u.blocks_reply.zero = ok ? w->zero : NULL;
@@ -283,22 +185,19 @@ const char *wire_decode_blocks_reply(const struct body *b, struct msg *m)
 
 size_t wire_encode_history(const struct msg *m, uint8_t *to)
 {
-    const struct log_history *log = m->u.history.log;
-    assert(log->n <= HISTORY_RUNS);
-    struct wire_history w = {.outvoted = m->u.history.outvoted ? 1 : 0, .log.n = log->n};
-    memcpy(w.log.run, log->run, log->n * sizeof log->run[0]);
-    memcpy(to, &w, sizeof w);
-    return sizeof w;
+    struct wire_history *w = (void *)to;
+    w->log.n = m->u.history.log->n;
+    assert(w->log.n <= HISTORY_RUNS);
+    memcpy(w->log.run, m->u.history.log->run, w->log.n * sizeof w->log.run[0]);
+    return sizeof *w;
 }
 
 const char *wire_decode_history(const struct body *b, struct msg *m)
 {
     const struct wire_history *w = (const void *)b->p;
     if (w->outvoted > 1 || w->reserved != 0 || !log_history_is_valid(&w->log) ||
-        !is_zero(w->log.run + w->log.n, (HISTORY_RUNS - w->log.n) * sizeof w->log.run[0]))
+        !bytes_are_zero(w->log.run + w->log.n, (HISTORY_RUNS - w->log.n) * sizeof w->log.run[0]))
         return "a malformed HISTORY";
-    m->u.history.outvoted = w->outvoted;
-    m->u.history.reserved = 0;
     m->u.history.log = &w->log;
     return NULL;
 }

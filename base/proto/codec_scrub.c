@@ -8,45 +8,28 @@
  * - A chunk that is not comparable has no digest. */
 #include "base/util/bits.h"
 #include "base/proto/codec.h"
-#include "base/proto/format.h"
-
-size_t wire_encode_digests(const struct msg *m, uint8_t *to)
-{
-    struct wire_digests w = {.region = m->u.digests.region, .view = m->u.digests.view};
-    memcpy(to, &w, sizeof w);
-    return sizeof w;
-}
 
 const char *wire_decode_digests(const struct body *b, struct msg *m)
 {
     const struct wire_digests *w = (const void *)b->p;
     if (w->reserved != 0)
         return "a malformed DIGESTS";
-    m->u.digests.region = w->region;
-    m->u.digests.reserved = 0;
-    m->u.digests.view = w->view;
     return NULL;
 }
 
 size_t wire_encode_digests_reply(const struct msg *m, uint8_t *to)
 {
-    struct wire_digests_reply w = {.status = m->u.digests_reply.status,
-                                   .region = m->u.digests_reply.region};
-    assert(w.status <= SOURCE_BUSY);
-    if (w.status != SOURCE_OK) {
-        memcpy(to, &w, sizeof w);
-        return sizeof w;
+    struct wire_digests_reply *w = (void *)to;
+    if (w->status != SOURCE_OK) {
+        *w = (struct wire_digests_reply){.status = w->status, .region = w->region};
+        return sizeof *w;
     }
-    struct chunk_digest *chunk = (void *)(to + sizeof w);
-    w.applied = m->u.digests_reply.applied;
-    memcpy(w.comparable, m->u.digests_reply.comparable, sizeof w.comparable);
-    w.next = m->u.digests_reply.next;
-    assert(w.next > w.region || w.next == UINT32_MAX);
-    memcpy(to, &w, sizeof w);
+    struct chunk_digest *chunk = (void *)(w + 1);
+    assert(w->next > w->region || w->next == UINT32_MAX);
     for (unsigned i = 0; i < REGION_CHUNKS; i++)
         chunk[i] =
-            bit_get(w.comparable, i) ? m->u.digests_reply.chunk[i] : (struct chunk_digest){0, 0};
-    return sizeof w + REGION_CHUNKS * sizeof *chunk;
+            bit_get(w->comparable, i) ? m->u.digests_reply.chunk[i] : (struct chunk_digest){0, 0};
+    return sizeof *w + REGION_CHUNKS * sizeof *chunk;
 }
 
 const char *wire_decode_digests_reply(const struct body *b, struct msg *m)
@@ -65,22 +48,8 @@ const char *wire_decode_digests_reply(const struct body *b, struct msg *m)
         if (bit_get(w->comparable, i) ? chunk[i].changed_at > w->applied
                                       : chunk[i].changed_at != 0 || chunk[i].digest != 0)
             return "a DIGESTS_REPLY with an invalid chunk";
-    m->u.digests_reply.status = w->status;
-    m->u.digests_reply.region = w->region;
-    m->u.digests_reply.applied = w->applied;
-    memcpy(m->u.digests_reply.comparable, w->comparable, sizeof w->comparable);
-    m->u.digests_reply.next = w->next;
-    m->u.digests_reply.reserved = 0;
     m->u.digests_reply.chunk = ok ? chunk : NULL;
     return NULL;
-}
-
-size_t wire_encode_crcs(const struct msg *m, uint8_t *to)
-{
-    struct wire_crcs w = {.block = m->u.crcs.block, .view = m->u.crcs.view};
-    assert(w.block % ENTRY_MAX_BLOCKS == 0);
-    memcpy(to, &w, sizeof w);
-    return sizeof w;
 }
 
 const char *wire_decode_crcs(const struct body *b, struct msg *m)
@@ -88,24 +57,18 @@ const char *wire_decode_crcs(const struct body *b, struct msg *m)
     const struct wire_crcs *w = (const void *)b->p;
     if (w->block % ENTRY_MAX_BLOCKS != 0 || !wire_range_valid(w->block, 1))
         return "a CRCS whose block is not the start of a chunk";
-    m->u.crcs.block = w->block;
-    m->u.crcs.view = w->view;
     return NULL;
 }
 
 size_t wire_encode_crcs_reply(const struct msg *m, uint8_t *to)
 {
-    struct wire_crcs_reply w = {.status = m->u.crcs_reply.status, .block = m->u.crcs_reply.block};
-    assert(w.status <= SOURCE_BUSY);
-    if (w.status == SOURCE_OK) {
-        w.nblocks = m->u.crcs_reply.nblocks;
-        w.applied = m->u.crcs_reply.applied;
-        w.changed_at = m->u.crcs_reply.changed_at;
-        assert(w.nblocks >= 1 && w.nblocks <= ENTRY_MAX_BLOCKS && w.changed_at <= w.applied);
-        memcpy(to + sizeof w, m->u.crcs_reply.crc, w.nblocks * sizeof(uint32_t));
+    struct wire_crcs_reply *w = (void *)to;
+    if (w->status != SOURCE_OK) {
+        *w = (struct wire_crcs_reply){.status = w->status, .block = w->block};
+        return sizeof *w;
     }
-    memcpy(to, &w, sizeof w);
-    return sizeof w + w.nblocks * sizeof(uint32_t);
+    assert(w->nblocks >= 1 && w->nblocks <= ENTRY_MAX_BLOCKS && w->changed_at <= w->applied);
+    return sizeof *w + wire_put(w + 1, m->u.crcs_reply.crc, w->nblocks * sizeof(uint32_t));
 }
 
 const char *wire_decode_crcs_reply(const struct body *b, struct msg *m)
@@ -119,21 +82,8 @@ const char *wire_decode_crcs_reply(const struct body *b, struct msg *m)
         return "a CRCS_REPLY whose length does not match its checksums";
     if (w->changed_at > w->applied || (!ok && w->applied != 0))
         return "a CRCS_REPLY with invalid slots";
-    m->u.crcs_reply.status = w->status;
-    m->u.crcs_reply.nblocks = w->nblocks;
-    m->u.crcs_reply.block = w->block;
-    m->u.crcs_reply.applied = w->applied;
-    m->u.crcs_reply.changed_at = w->changed_at;
     m->u.crcs_reply.crc = ok ? (const void *)(b->p + sizeof *w) : NULL;
     return NULL;
-}
-
-size_t wire_encode_scrub(const struct msg *m, uint8_t *to)
-{
-    struct wire_scrub w = {.flags = m->u.scrub.flags};
-    assert((w.flags & ~SCRUB_AT_FULL_RATE) == 0);
-    memcpy(to, &w, sizeof w);
-    return sizeof w;
 }
 
 const char *wire_decode_scrub(const struct body *b, struct msg *m)
@@ -141,7 +91,5 @@ const char *wire_decode_scrub(const struct body *b, struct msg *m)
     const struct wire_scrub *w = (const void *)b->p;
     if ((w->flags & ~SCRUB_AT_FULL_RATE) != 0 || w->reserved != 0)
         return "a malformed SCRUB";
-    m->u.scrub.flags = w->flags;
-    m->u.scrub.reserved = 0;
     return NULL;
 }

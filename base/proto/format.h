@@ -1,17 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The byte layout of frame bodies (docs/internals/formats.md#wire). Only the wire code and its
- * tests include this header.
+/* The bodies of the messages on the data path, as they are on the wire
+ * (docs/internals/formats.md#wire). base/proto/msg.h explains the fields of those that have a list,
+ * an entry or a membership.
  *
  * A body is one of these structs. Where noted, arrays or an encoded entry follow it directly.
  * Reserved bytes are zero. In the receiver's memory, a body is aligned to 8 bytes and every array
- * is aligned for its elements, so a decoded message can point into the body. QUERY, RELEASE, STATUS
- * and RECOVER have no body. The body of STATUS_REPLY is JSON text. */
+ * is aligned for its elements, so a decoded message can point into the body. QUERY, RELEASE, RESET
+ * and STATUS have no body. The body of STATUS_REPLY is JSON text. */
 #ifndef QBD_BASE_PROTO_FORMAT_H
 #define QBD_BASE_PROTO_FORMAT_H
 
-#include "base/proto/msg.h"
-#include "base/proto/wire.h"
+#include "base/proto/entry.h"
 
+#define WIRE_BODY_MAX (128u << 10)
 #define WIRE_REASON_MAX 256
 #define WIRE_ZERO_WORDS (ENTRY_MAX_BLOCKS / 64)
 #define WIRE_MEMBERSHIPS_MAX 2u
@@ -20,11 +21,190 @@ static_assert(sizeof(struct uuid) == 16 && sizeof(struct ballot) == 24 &&
                   sizeof(struct log_pos) == 32,
               "identities, ballots and places have no padding");
 
+/* The flags of a BLOCKS. A reply with SOURCE_OK repeats them. Send them only if node_verifies() is
+ * true for the receiver. */
+enum blocks_flag {
+    /* The births of bad and lost blocks are upper bounds instead of 0. A block has not changed
+     * since its bound. 0 still means that nothing is known. */
+    BLOCKS_WITH_BOUNDS = 1,
+    /* The target is as in VERIFY. It answers in any state, even if it has not reached `at`.
+     * A zero ballot in `at` means "unknown". See docs/internals/verification.md. */
+    BLOCKS_OF_FORMER = 2,
+};
+#define BLOCKS_FLAGS (BLOCKS_WITH_BOUNDS | BLOCKS_OF_FORMER)
+
+#define DONE_TEXT_BYTES 240u
+#define SCRUB_AT_FULL_RATE 1u
+
+enum node_role { ROLE_FRONTEND = 1, ROLE_REPLICA = 2, ROLE_TOOL = 3, ROLE_MANAGER = 4 };
+
+/* Consecutive slots whose entries were first proposed under the same ballot. */
+struct run {
+    struct ballot e;
+    uint64_t first, last;
+};
+static_assert(sizeof(struct run) == 40, "run has no padding");
+
+/* The stamps that a member keeps of the other voters. An unused element is all zero. The layout is
+ * fixed: it is used on the wire and on disk. */
+struct peer_stamps {
+    struct peer_stamp {
+        struct uuid member;
+        struct stamp stamp;
+    } peer[MEMBERS_MAX];
+};
+static_assert(sizeof(struct peer_stamps) == 280, "peer_stamps has no padding");
+
+#define HISTORY_RUNS 32u
+
+/* The newest runs of a committed log, oldest first. They are kept after the log itself is trimmed,
+ * so that replicas can compare their logs. Slots and ballots rise strictly. There is a gap where a
+ * resync skipped slots. The layout is fixed: it is used on the wire and on disk. */
+struct log_history {
+    uint64_t n;
+    struct run run[HISTORY_RUNS]; /* zero from n on */
+};
+static_assert(sizeof(struct log_history) == 8 + HISTORY_RUNS * sizeof(struct run),
+              "log_history has no padding");
+
+static inline bool log_history_is_valid(const struct log_history *h)
+{
+    if (h->n > HISTORY_RUNS)
+        return false;
+    for (uint64_t i = 0; i < h->n; i++) {
+        const struct run *r = &h->run[i];
+        if (r->first == 0 || r->last < r->first ||
+            (i > 0 && (r->first <= r[-1].last || ballot_compare(&r->e, &r[-1].e) <= 0)))
+            return false;
+    }
+    return true;
+}
+
+#define RUNS_MAX 1024u
+#define LOST_MAX 4096u /* an acceptor with more LOST slots than this does not vote */
+
+/* The space that a replica offers to the front end of one group. The front end proposes only
+ * entries that fit, because a chosen entry cannot be refused (P10). A write costs entry_charge()
+ * blocks. */
+struct credits {
+    /* The group's share of the free blocks above the replica's reserve. It already accounts for the
+     * entries that the replica has appended. */
+    uint64_t blocks;
+    uint64_t slot_limit; /* the highest slot for which the log has room */
+    /* Blocks of the reserve, for the small writes that a file system needs to delete files. */
+    uint32_t emergency_blocks;
+    /* 1 if more space is about to come. Writes then wait instead of failing with ENOSPC. */
+    uint8_t growing;
+    uint8_t window_shift; /* See credits_window_bytes(). At most WINDOW_CLOSED. */
+    uint8_t reserved[2];
+};
+static_assert(sizeof(struct credits) == 24, "credits has no padding");
+
+#define WINDOW_MAX_BYTES (16u << 20)
+#define WINDOW_CLOSED 25u
+
+/* A front end sends an entry only while fewer bytes than this are unacknowledged. */
+static inline uint32_t credits_window_bytes(const struct credits *c)
+{
+    return WINDOW_MAX_BYTES >> c->window_shift;
+}
+
+enum data_status {
+    DATA_OK = 0,
+    DATA_BEHIND = 1, /* the replica lacks the watermark or the snapshot's slot, or is incomplete */
+    DATA_BAD = 2,    /* a block is damaged and its repair has begun; ask another replica */
+    DATA_GONE = 3,   /* the replica has applied the snapshot's slot and has no such snapshot */
+    DATA_CACHED = 4, /* the reply to CACHE: the blocks are in memory */
+};
+
+/* The block status of consecutive blocks, as a replica knows it without reading them. ZERO is as
+ * reliable as zeroes returned by a READ. Without flags, the blocks hold data or their status is
+ * undetermined. */
+enum status_extent_flag {
+    STATUS_EXTENT_HOLE = 1, /* the blocks are not allocated; valid only together with ZERO */
+    STATUS_EXTENT_ZERO = 2, /* the blocks read as zeroes */
+    /* Only in a group with LABEL_CLONE, and only together with HOLE: the blocks were never written,
+     * so the base has their contents. */
+    STATUS_EXTENT_NEVER = 4,
+    /* Only for the volume itself: a snapshot may hold the blocks, so overwriting them takes space.
+     */
+    STATUS_EXTENT_SHARED = 8,
+    /* The only flag in the reply to a request for changes: the blocks' births are in its range. */
+    STATUS_EXTENT_CHANGED = 16,
+};
+#define STATUS_EXTENTS_PER_MESSAGE 4096u /* the maximum in one reply */
+
+struct status_extent {
+    uint32_t nblocks;
+    uint32_t flags;
+};
+static_assert(sizeof(struct status_extent) == 8, "status_extent has no padding");
+
+enum catchup_status {
+    CATCHUP_OK = 0,
+    /* The source's log no longer reaches back to `from`. The requester needs a resync, unless its
+     * own log contains the entry at `through`. */
+    CATCHUP_TOO_OLD = 1,
+    /* `from` is above the source's commit, or the source has a different entry in that slot. */
+    CATCHUP_UNMATCHED = 2,
+};
+
+/* The status of a replica's reply to a request for its stored data (docs/internals/resync.md). */
+enum source_status {
+    SOURCE_OK = 0,
+    SOURCE_BEHIND = 1, /* the source has not applied the requested position and is catching up */
+    SOURCE_INCOMPLETE = 2, /* the source needs a resync itself */
+    SOURCE_BUSY = 3,       /* try again later, or ask another replica */
+};
+
+/* A region in a source's listing. */
+struct listed_region {
+    uint32_t region;
+    uint32_t reserved;
+    uint64_t changed_at; /* no later slot, up to the source's position, touched the region */
+    uint64_t present[REGION_CHUNKS / 64]; /* one bit for each chunk that was ever written */
+};
+static_assert(sizeof(struct listed_region) == 48, "listed_region has no padding");
+
+/* The summary of a chunk (1 MiB) that replicas compare. The chunk had the same contents at every
+ * slot from changed_at to the reply's applied slot. */
+struct chunk_digest {
+    uint64_t changed_at;
+    uint64_t digest; /* a hash of the checksums of the chunk's blocks */
+};
+static_assert(sizeof(struct chunk_digest) == 16, "chunk_digest has no padding");
+
+/* The body of TABLE_REPLY. A member that is unknown answers NACK instead. */
+struct table_reply {
+    /* enum source_status. With SOURCE_OK, the table belongs to the membership. Otherwise there is
+     * no table. */
+    uint32_t status;
+    /* 1 if a uint64_t for each row follows the table: the bytes that deleting it would free. */
+    uint32_t has_space;
+    struct membership membership; /* Committed. size_blocks is never 0. */
+    /* With SOURCE_OK, a struct group_table follows. */
+};
+
+/* Both functions need a reply with SOURCE_OK. */
+static inline const struct group_table *table_reply_table(const struct table_reply *r)
+{
+    return (const struct group_table *)(r + 1);
+}
+
+static inline const uint64_t *table_reply_space(const struct table_reply *r)
+{
+    const struct group_table *t = table_reply_table(r);
+    return r->has_space ? (const uint64_t *)(table_pins(t) + t->n_pins) : NULL;
+}
+
+#define REGIONS_PER_MESSAGE 2048u
+
 struct wire_hello {
     uint32_t version;
-    uint32_t role;
+    uint32_t role; /* enum node_role */
+    /* The format levels at which the sender can work. 0 stands for the first level. */
     uint16_t level_min, level_max;
-    uint32_t n_shards;
+    uint32_t n_shards; /* of a replica; 0 from other senders */
     struct uuid cluster;
     struct uuid identity;
     char name[NAME_MAX_BYTES];
@@ -51,8 +231,8 @@ struct wire_holder {
 static_assert(sizeof(struct wire_holder) == 3088, "wire_holder has no padding");
 
 struct wire_prepare {
-    uint64_t lease_ns;
-    uint64_t t_ns;
+    uint64_t lease_ns; /* 0 requests no lease */
+    uint64_t t_ns;     /* the sender's clock, echoed */
     char name[NAME_MAX_BYTES];
 };
 static_assert(sizeof(struct wire_prepare) == 80, "wire_prepare has no padding");
@@ -80,8 +260,6 @@ static_assert(sizeof(struct wire_promise) + RUNS_MAX * sizeof(struct run) +
                       WIRE_MEMBERSHIPS_MAX * sizeof(struct membership) <=
                   WIRE_BODY_MAX,
               "the largest promise fits into a body");
-static_assert(sizeof(struct wire_header) + WIRE_BODY_MAX <= CONN_WINDOW,
-              "header and body are seen whole in the window");
 
 struct wire_fetch {
     struct log_pos at;
@@ -97,7 +275,7 @@ struct wire_value {
 static_assert(sizeof(struct wire_value) == 40, "wire_value has no padding");
 
 struct wire_open {
-    struct log_pos at;
+    struct log_pos at; /* the slot m and its ballot */
     char name[NAME_MAX_BYTES];
 };
 static_assert(sizeof(struct wire_open) == 96, "wire_open has no padding");
@@ -105,6 +283,8 @@ static_assert(sizeof(struct wire_open) == 96, "wire_open has no padding");
 struct wire_opened {
     uint64_t m;
     struct credits credits;
+    /* 1 if the replica's data is incomplete, so that its replies do not count
+     * (docs/internals/resync.md#5-counting). The same applies in the messages below. */
     uint32_t needs_resync;
     uint32_t reserved;
 };
@@ -128,35 +308,39 @@ static_assert(sizeof(struct wire_accept) == 8, "wire_accept has no padding");
 struct wire_accepted {
     uint64_t through;
     struct credits credits;
-    uint32_t needs_resync;
+    uint32_t needs_resync; /* 0 also means that its acknowledgements count from now on */
     uint32_t reserved;
     struct stamp stamp;
-    uint64_t recorded;
+    uint64_t recorded; /* see struct acceptor */
 };
 static_assert(sizeof(struct wire_accepted) == 72, "wire_accepted has no padding");
 
 struct wire_beat {
     uint64_t t_ns;
     uint64_t lease_ns;
+    /* The highest chosen slot and its ballot. A replica that is behind must catch up to
+     * this position. */
     struct log_pos commit;
-    uint64_t stable;
+    uint64_t stable; /* T1: all data voters have durably recorded this commit */
 };
 static_assert(sizeof(struct wire_beat) == 56, "wire_beat has no padding");
 
 struct wire_beat_ack {
     uint64_t t_ns;
-    uint64_t lease_ns;
+    uint64_t lease_ns; /* the lease granted; 0 for none */
     uint64_t commit;
     uint64_t applied;
     uint64_t last;
     struct credits credits;
     uint32_t needs_resync;
-    uint32_t retired;
+    uint32_t retired; /* as in promise */
     struct stamp stamp;
 };
 static_assert(sizeof(struct wire_beat_ack) == 96, "wire_beat_ack has no padding");
 
 struct wire_force {
+    /* For this long after receipt, the acceptor refuses PREPAREs of other proposers, and
+     * `ballot.proposer` may break the lease. */
     uint64_t expiry_ns;
 };
 static_assert(sizeof(struct wire_force) == 8, "wire_force has no padding");
@@ -167,24 +351,32 @@ struct wire_check {
 static_assert(sizeof(struct wire_check) == 24, "wire_check has no padding");
 
 struct wire_checked {
-    struct stamp passed, stamp;
+    struct stamp passed; /* that of the request */
+    struct stamp stamp;  /* the current one */
 };
 static_assert(sizeof(struct wire_checked) == 48, "wire_checked has no padding");
 
 /* The body of READ, CACHE and BLOCK_STATUS. */
 struct wire_read {
     uint64_t block;
-    uint32_t nblocks;
+    uint32_t nblocks; /* 1..ENTRY_MAX_BLOCKS; for BLOCK_STATUS, any value except 0 */
+    /* For BLOCK_STATUS, the maximum number of extents in the reply,
+     * 1..STATUS_EXTENTS_PER_MESSAGE. Otherwise 0. */
     uint32_t most;
     uint64_t watermark;
+    /* Selects a snapshot instead of the volume itself. Any complete member then answers,
+     * and the ballot and the watermark are zero. */
     struct snapshot_ref snapshot;
+    /* Only for BLOCK_STATUS. If born_through is not 0, this is a request for changes: for
+     * the blocks with born_after < birth <= born_through. */
     uint64_t born_after, born_through;
 };
 static_assert(sizeof(struct wire_read) == 88, "wire_read has no padding");
 
 struct wire_table {
+    /* A committed position, or zero. A member whose log has it raises its commit to it. */
     struct log_pos at;
-    uint32_t wants_space;
+    uint32_t wants_space; /* 1 asks for table_reply.has_space, which may take a while. */
     uint32_t reserved;
 };
 static_assert(sizeof(struct wire_table) == 40, "wire_table has no padding");
@@ -215,7 +407,7 @@ static_assert(sizeof(struct wire_block_status_reply) +
               "the longest list of extents fits into a body");
 
 struct wire_catchup {
-    struct log_pos from;
+    struct log_pos from; /* the requester's commit; it asks for the entries after it */
     uint64_t max_bytes;
 };
 static_assert(sizeof(struct wire_catchup) == 40, "wire_catchup has no padding");
@@ -223,14 +415,19 @@ static_assert(sizeof(struct wire_catchup) == 40, "wire_catchup has no padding");
 /* CATCHUP_ENTRY has no struct, because its body is just an encoded entry. */
 
 struct wire_catchup_end {
-    uint32_t status;
+    uint32_t status; /* enum catchup_status */
     uint32_t reserved;
+    /* The last entry sent, which is committed. For CATCHUP_TOO_OLD, the source's log begins
+     * right after this position. */
     struct log_pos through;
-    struct log_pos commit;
-    uint64_t stable;
+    struct log_pos commit; /* the source's commit */
+    uint64_t stable;       /* the source's stable slot (docs/internals/witness.md) */
 };
 static_assert(sizeof(struct wire_catchup_end) == 80, "wire_catchup_end has no padding");
 
+/* REGIONS, CHUNKS and BLOCKS ask for the source's state at position `at` or later. The
+ * requester guarantees that `at` is committed, so a source whose log contains that position
+ * raises its own commit to it. */
 struct wire_regions {
     struct log_pos at;
 };
@@ -269,17 +466,24 @@ struct wire_chunks_reply {
 };
 static_assert(sizeof(struct wire_chunks_reply) == 80, "wire_chunks_reply has no padding");
 
+/* Asks for the state of all blocks in the range, and for the data of the first `most`
+ * blocks that are in `want` and were born after `since` and no later than `until`. A
+ * block's birth is the slot of the entry that last set it. */
 struct wire_blocks {
     struct log_pos at;
     uint64_t block;
-    uint32_t nblocks;
-    uint32_t most;
+    uint32_t nblocks; /* 1..ENTRY_MAX_BLOCKS */
+    uint32_t most;    /* 0..nblocks */
     uint64_t since;
-    uint64_t until;
+    uint64_t until; /* 0 sets no limit */
+    /* Selects the first snapshot with data at or after this slot, or else the volume
+     * itself. 0 always selects the volume itself. */
     uint64_t view;
+    /* 1 passes over the snapshots in which no block of the chunk was born at or after
+     * `view`. The range must then be within one chunk. */
     uint32_t skips;
-    uint32_t flags;
-    uint64_t want[WIRE_ZERO_WORDS];
+    uint32_t flags;                       /* enum blocks_flag */
+    uint64_t want[ENTRY_MAX_BLOCKS / 64]; /* bit 0 is `block`; zero from nblocks on */
 };
 static_assert(sizeof(struct wire_blocks) == 112, "wire_blocks has no padding");
 
@@ -307,7 +511,7 @@ static_assert(sizeof(struct wire_blocks_reply) == 216, "wire_blocks_reply has no
 struct wire_digests {
     uint32_t region;
     uint32_t reserved;
-    uint64_t view;
+    uint64_t view; /* the slot of a snapshot, or 0 for the volume itself */
 };
 static_assert(sizeof(struct wire_digests) == 16, "wire_digests has no padding");
 
@@ -323,8 +527,8 @@ struct wire_digests_reply {
 static_assert(sizeof(struct wire_digests_reply) == 56, "wire_digests_reply has no padding");
 
 struct wire_crcs {
-    uint64_t block;
-    uint64_t view;
+    uint64_t block; /* the first block of a chunk */
+    uint64_t view;  /* as in DIGESTS */
 };
 static_assert(sizeof(struct wire_crcs) == 16, "wire_crcs has no padding");
 
@@ -346,12 +550,13 @@ struct wire_history {
 static_assert(sizeof(struct wire_history) == 1296, "wire_history has no padding");
 
 struct wire_scrub {
-    uint32_t flags;
+    uint32_t flags; /* SCRUB_AT_FULL_RATE */
     uint32_t reserved;
 };
 static_assert(sizeof(struct wire_scrub) == 8, "wire_scrub has no padding");
 
 struct wire_recover {
+    /* The new count, which must be above that of every known member of the group. */
     uint32_t recoveries;
     uint32_t reserved;
 };
@@ -364,15 +569,15 @@ struct wire_create {
 static_assert(sizeof(struct wire_create) == 2968, "wire_create has no padding");
 
 struct wire_created {
-    int32_t error;
+    int32_t error; /* 0 or an errno */
     uint32_t reserved;
 };
 static_assert(sizeof(struct wire_created) == 8, "wire_created has no padding");
 
 struct wire_done {
-    int32_t error;
+    int32_t error; /* 0 or an errno */
     uint32_t reserved;
-    char text[DONE_TEXT_BYTES];
+    char text[DONE_TEXT_BYTES]; /* for the operator: the problem and its remedy */
 };
 static_assert(sizeof(struct wire_done) == 248, "wire_done has no padding");
 

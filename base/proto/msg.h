@@ -9,7 +9,7 @@
 #ifndef QBD_BASE_PROTO_MSG_H
 #define QBD_BASE_PROTO_MSG_H
 
-#include "base/proto/entry.h"
+#include "base/proto/format.h"
 #include "base/proto/report.h"
 
 enum msg_type {
@@ -91,65 +91,6 @@ enum msg_type {
     MSG_VERIFY_REPLY,
 };
 
-/* The flags of a BLOCKS. A reply with SOURCE_OK repeats them. Send them only if node_verifies() is
- * true for the receiver. */
-enum blocks_flag {
-    /* The births of bad and lost blocks are upper bounds instead of 0. A block has not changed
-     * since its bound. 0 still means that nothing is known. */
-    BLOCKS_WITH_BOUNDS = 1,
-    /* The target is as in VERIFY. It answers in any state, even if it has not reached `at`.
-     * A zero ballot in `at` means "unknown". See docs/internals/verification.md. */
-    BLOCKS_OF_FORMER = 2,
-};
-#define BLOCKS_FLAGS (BLOCKS_WITH_BOUNDS | BLOCKS_OF_FORMER)
-
-#define DONE_TEXT_BYTES 240u
-#define SCRUB_AT_FULL_RATE 1u
-
-enum node_role { ROLE_FRONTEND = 1, ROLE_REPLICA = 2, ROLE_TOOL = 3, ROLE_MANAGER = 4 };
-
-/* Consecutive slots whose entries were first proposed under the same ballot. */
-struct run {
-    struct ballot e;
-    uint64_t first, last;
-};
-static_assert(sizeof(struct run) == 40, "run has no padding");
-
-/* The stamps that a member keeps of the other voters. An unused element is all zero. The layout is
- * fixed: it is used on the wire and on disk. */
-struct peer_stamps {
-    struct peer_stamp {
-        struct uuid member;
-        struct stamp stamp;
-    } peer[MEMBERS_MAX];
-};
-static_assert(sizeof(struct peer_stamps) == 280, "peer_stamps has no padding");
-
-#define HISTORY_RUNS 32u
-
-/* The newest runs of a committed log, oldest first. They are kept after the log itself is trimmed,
- * so that replicas can compare their logs. Slots and ballots rise strictly. There is a gap where a
- * resync skipped slots. The layout is fixed: it is used on the wire and on disk. */
-struct log_history {
-    uint64_t n;
-    struct run run[HISTORY_RUNS]; /* zero from n on */
-};
-static_assert(sizeof(struct log_history) == 8 + HISTORY_RUNS * sizeof(struct run),
-              "log_history has no padding");
-
-static inline bool log_history_is_valid(const struct log_history *h)
-{
-    if (h->n > HISTORY_RUNS)
-        return false;
-    for (uint64_t i = 0; i < h->n; i++) {
-        const struct run *r = &h->run[i];
-        if (r->first == 0 || r->last < r->first ||
-            (i > 0 && (r->first <= r[-1].last || ballot_compare(&r->e, &r[-1].e) <= 0)))
-            return false;
-    }
-    return true;
-}
-
 /* Front ends and replicas record the timing of each write whose slot is a multiple of this number,
  * so both ends sample the same writes. */
 #define TRACE_EVERY 64u
@@ -160,124 +101,6 @@ static inline bool log_history_is_valid(const struct log_history *h)
  * sequential streams. The disk delivers those as fast as memcpy, and caching them would evict data
  * that is read repeatedly. */
 #define READ_CACHED_MAX_BLOCKS 16u
-
-#define RUNS_MAX 1024u
-#define LOST_MAX 4096u /* an acceptor with more LOST slots than this does not vote */
-
-/* The space that a replica offers to the front end of one group (P10). A write costs
- * entry_charge() blocks. */
-struct credits {
-    /* The group's share of the free blocks above the replica's reserve. It already accounts for the
-     * entries that the replica has appended. */
-    uint64_t blocks;
-    uint64_t slot_limit; /* the highest slot for which the log has room */
-    /* Blocks of the reserve, for the small writes that a file system needs to delete files. */
-    uint32_t emergency_blocks;
-    /* 1 if more space is about to come. Writes then wait instead of failing with ENOSPC. */
-    uint8_t growing;
-    uint8_t window_shift; /* See credits_window_bytes(). At most WINDOW_CLOSED. */
-    uint8_t reserved[2];
-};
-static_assert(sizeof(struct credits) == 24, "credits has no padding");
-
-#define WINDOW_MAX_BYTES (16u << 20)
-#define WINDOW_CLOSED 25u
-
-/* A front end sends an entry only while fewer bytes than this are unacknowledged. */
-static inline uint32_t credits_window_bytes(const struct credits *c)
-{
-    return WINDOW_MAX_BYTES >> c->window_shift;
-}
-
-enum data_status {
-    DATA_OK = 0,
-    DATA_BEHIND = 1, /* the replica lacks the watermark or the snapshot's slot, or is incomplete */
-    DATA_BAD = 2,    /* a block is damaged and its repair has begun; ask another replica */
-    DATA_GONE = 3,   /* the replica has applied the snapshot's slot and has no such snapshot */
-    DATA_CACHED = 4, /* the reply to CACHE: the blocks are in memory */
-};
-
-/* The block status of consecutive blocks, as a replica knows it without reading them. ZERO is as
- * reliable as zeroes returned by a READ. Without flags, the blocks hold data or their status is
- * undetermined. */
-enum status_extent_flag {
-    STATUS_EXTENT_HOLE = 1, /* the blocks are not allocated; valid only together with ZERO */
-    STATUS_EXTENT_ZERO = 2, /* the blocks read as zeroes */
-    /* Only in a group with LABEL_CLONE, and only together with HOLE: the blocks were never written,
-     * so the base has their contents. */
-    STATUS_EXTENT_NEVER = 4,
-    /* Only for the volume itself: a snapshot may hold the blocks, so overwriting them takes space.
-     */
-    STATUS_EXTENT_SHARED = 8,
-    /* The only flag in the reply to a request for changes: the blocks' births are in its range. */
-    STATUS_EXTENT_CHANGED = 16,
-};
-#define STATUS_EXTENTS_PER_MESSAGE 4096u /* the maximum in one reply */
-
-struct status_extent {
-    uint32_t nblocks;
-    uint32_t flags;
-};
-static_assert(sizeof(struct status_extent) == 8, "span has no padding");
-
-enum catchup_status {
-    CATCHUP_OK = 0,
-    /* The source's log no longer reaches back to `from`. The requester needs a resync, unless its
-     * own log contains the entry at `through`. */
-    CATCHUP_TOO_OLD = 1,
-    /* `from` is above the source's commit, or the source has a different entry in that slot. */
-    CATCHUP_UNMATCHED = 2,
-};
-
-/* The status of a replica's reply to a request for its stored data (docs/internals/resync.md). */
-enum source_status {
-    SOURCE_OK = 0,
-    SOURCE_BEHIND = 1, /* the source has not applied the requested position and is catching up */
-    SOURCE_INCOMPLETE = 2, /* the source needs a resync itself */
-    SOURCE_BUSY = 3,       /* try again later, or ask another replica */
-};
-
-/* A region in a source's listing. */
-struct listed_region {
-    uint32_t region;
-    uint32_t reserved;
-    uint64_t changed_at; /* no later slot, up to the source's position, touched the region */
-    uint64_t present[REGION_CHUNKS / 64]; /* one bit for each chunk that was ever written */
-};
-static_assert(sizeof(struct listed_region) == 48, "listed_region has no padding");
-
-/* The summary of a chunk (1 MiB) that replicas compare. The chunk had the same contents at every
- * slot from changed_at to the reply's applied slot. */
-struct chunk_digest {
-    uint64_t changed_at;
-    uint64_t digest; /* a hash of the checksums of the chunk's blocks */
-};
-static_assert(sizeof(struct chunk_digest) == 16, "chunk_digest has no padding");
-
-/* The body of TABLE_REPLY. A member that is unknown answers NACK instead. */
-struct table_reply {
-    /* enum source_status. With SOURCE_OK, the table belongs to the membership. Otherwise there is
-     * no table. */
-    uint32_t status;
-    /* 1 if a uint64_t for each row follows the table: the bytes that deleting it would free. */
-    uint32_t has_space;
-    struct membership membership; /* Committed. size_blocks is never 0. */
-    /* With SOURCE_OK, a struct group_table follows. */
-};
-
-/* Both functions need a reply with SOURCE_OK. */
-static inline const struct group_table *table_reply_table(const struct table_reply *r)
-{
-    return (const struct group_table *)(r + 1);
-}
-
-static inline const uint64_t *table_reply_space(const struct table_reply *r)
-{
-    const struct group_table *t = table_reply_table(r);
-    return r->has_space ? (const uint64_t *)(table_pins(t) + t->n_pins) : NULL;
-}
-
-#define REGIONS_PER_MESSAGE 2048u
 
 /* A group's id is a random allocation times this number, plus an index. */
 #define GROUPS_PER_ALLOCATION 1024u
@@ -299,20 +122,11 @@ struct msg {
      * message. */
     struct uuid target;
     struct ballot ballot;
+    /* A small body is its wire struct. A body with a list, an entry or a membership begins like its
+     * wire struct, and has pointers in place of the large parts. Flags are 0 or 1. */
     union {
-        struct {
-            uint32_t version;
-            uint32_t role; /* enum node_role */
-            /* The format levels at which the sender can work. 0 stands for the first level. */
-            uint16_t level_min, level_max;
-            uint32_t n_shards; /* of a replica; 0 from other senders */
-            struct uuid cluster;
-            struct uuid identity;
-            char name[NAME_MAX_BYTES];
-        } hello;
-        struct {
-            char reason[256];
-        } refused;
+        struct wire_hello hello;
+        struct wire_refused refused;
         /* QUERY_ACK and NACK. In a NACK, unknown != 0 means that the replica has no such group. In
          * a NACK to an OPEN, full != 0 means that the disk is too full for a stream. `retired` is
          * as in promise. */
@@ -327,11 +141,7 @@ struct msg {
             char holder_name[NAME_MAX_BYTES];
             const struct membership *membership; /* committed; NULL if it is not reported */
         } holder;
-        struct {
-            uint64_t lease_ns; /* 0 requests no lease */
-            uint64_t t_ns;     /* the sender's clock, echoed */
-            char name[NAME_MAX_BYTES];
-        } prepare;
+        struct wire_prepare prepare;
         struct {
             uint64_t t_ns;
             uint64_t lease_ns; /* the lease granted, counted from receipt; 0 for none */
@@ -348,32 +158,20 @@ struct msg {
             /* 1 if the replica was a voter and the committed membership no longer contains it. */
             uint32_t retired;
             uint32_t reserved;
+            struct stamp stamp;
             const struct run *runs; /* slots > base.slot, ascending, without gaps */
             const uint64_t *lost;
             const struct membership *memberships;
-            struct stamp stamp;
         } promise;
-        struct {
-            struct log_pos at;
-        } fetch;
+        struct wire_fetch fetch;
         struct {
             struct log_pos at;
             uint32_t found;
             uint32_t reserved;
             struct entry *entry; /* set if `found` is 1 */
         } value;
-        struct {
-            struct log_pos at; /* the slot m and its ballot */
-            char name[NAME_MAX_BYTES];
-        } open;
-        struct {
-            uint64_t m;
-            struct credits credits;
-            /* 1 if the replica's data is incomplete, so that its replies do not count
-             * (docs/internals/resync.md#5-counting). The same applies in the messages below. */
-            uint32_t needs_resync;
-            uint32_t reserved;
-        } opened;
+        struct wire_open open;
+        struct wire_opened opened;
         struct {
             struct log_pos base;
             struct log_pos commit;
@@ -386,67 +184,15 @@ struct msg {
             uint64_t commit;
             struct entry *entry;
         } accept;
-        struct {
-            uint64_t through;
-            struct credits credits;
-            uint32_t needs_resync; /* 0 also means that its acknowledgements count from now on */
-            uint32_t reserved;
-            struct stamp stamp;
-            uint64_t recorded; /* see struct acceptor */
-        } accepted;
-        struct {
-            uint64_t t_ns;
-            uint64_t lease_ns;
-            /* The highest chosen slot and its ballot. A replica that is behind must catch up to
-             * this position. */
-            struct log_pos commit;
-            uint64_t stable; /* T1: all data voters have durably recorded this commit */
-        } beat;
-        struct {
-            uint64_t t_ns;
-            uint64_t lease_ns; /* the lease granted; 0 for none */
-            uint64_t commit;
-            uint64_t applied;
-            uint64_t last;
-            struct credits credits;
-            uint32_t needs_resync;
-            uint32_t retired; /* as in promise */
-            struct stamp stamp;
-        } beat_ack;
-        struct {
-            /* For this long after receipt, the acceptor refuses PREPAREs of other proposers, and
-             * `ballot.proposer` may break the lease. */
-            uint64_t expiry_ns;
-        } force;
-        struct {
-            struct stamp stamp;
-        } check;
-        struct {
-            struct stamp passed; /* that of the request */
-            struct stamp stamp;  /* the current one */
-        } checked;
+        struct wire_accepted accepted;
+        struct wire_beat beat;
+        struct wire_beat_ack beat_ack;
+        struct wire_force force;
+        struct wire_check check;
+        struct wire_checked checked;
         const struct peer_stamps *stamps;
-        /* READ, CACHE and BLOCK_STATUS */
-        struct {
-            uint64_t block;
-            uint32_t nblocks; /* 1..ENTRY_MAX_BLOCKS; for BLOCK_STATUS, any value except 0 */
-            /* For BLOCK_STATUS, the maximum number of extents in the reply,
-             * 1..STATUS_EXTENTS_PER_MESSAGE. Otherwise 0. */
-            uint32_t most;
-            uint64_t watermark;
-            /* Selects a snapshot instead of the volume itself. Any complete member then answers,
-             * and the ballot and the watermark are zero. */
-            struct snapshot_ref snapshot;
-            /* Only for BLOCK_STATUS. If born_through is not 0, this is a request for changes: for
-             * the blocks with born_after < birth <= born_through. */
-            uint64_t born_after, born_through;
-        } read;
-        struct {
-            /* A committed position, or zero. A member whose log has it raises its commit to it. */
-            struct log_pos at;
-            uint32_t wants_space; /* 1 asks for table_reply.has_space, which may take a while. */
-            uint32_t reserved;
-        } table;
+        struct wire_read read;
+        struct wire_table table;
         const struct table_reply *table_reply;
         struct {
             uint32_t status; /* enum data_status */
@@ -470,28 +216,12 @@ struct msg {
             uint64_t applied; /* each block's status is as of this slot or a later slot */
             const struct status_extent *extent;
         } block_status;
-        struct {
-            struct log_pos from; /* the requester's commit; it asks for the entries after it */
-            uint64_t max_bytes;
-        } catchup;
+        struct wire_catchup catchup;
         struct {
             struct entry *entry;
         } catchup_entry;
-        struct {
-            uint32_t status; /* enum catchup_status */
-            uint32_t reserved;
-            /* The last entry sent, which is committed. For CATCHUP_TOO_OLD, the source's log begins
-             * right after this position. */
-            struct log_pos through;
-            struct log_pos commit; /* the source's commit */
-            uint64_t stable;       /* the source's stable slot (docs/internals/witness.md) */
-        } catchup_end;
-        /* REGIONS, CHUNKS and BLOCKS ask for the source's state at position `at` or later. The
-         * requester guarantees that `at` is committed, so a source whose log contains that position
-         * raises its own commit to it. */
-        struct {
-            struct log_pos at;
-        } regions;
+        struct wire_catchup_end catchup_end;
+        struct wire_regions regions;
         /* Lists all of the source's regions in one iteration. The listing may take several replies,
          * which all describe the same position. A TABLE_REPLY with the same cookie precedes them
          * unless the table's version is 0. */
@@ -505,11 +235,7 @@ struct msg {
             const struct membership *membership; /* committed at that position */
             const struct listed_region *region;  /* n regions in ascending order */
         } regions_reply;
-        struct {
-            struct log_pos at;
-            uint32_t region;
-            uint32_t reserved;
-        } chunks;
+        struct wire_chunks chunks;
         struct {
             uint32_t status; /* enum source_status */
             uint32_t region;
@@ -521,30 +247,18 @@ struct msg {
             const uint64_t *changed_at;
             const uint64_t *zero;
         } chunks_reply;
-        /* Asks for the state of all blocks in the range, and for the data of the first `most`
-         * blocks that are in `want` and were born after `since` and no later than `until`. A
-         * block's birth is the slot of the entry that last set it. */
-        struct {
-            struct log_pos at;
-            uint64_t block;
-            uint32_t nblocks; /* 1..ENTRY_MAX_BLOCKS */
-            uint32_t most;    /* 0..nblocks */
-            uint64_t since;
-            uint64_t until; /* 0 sets no limit */
-            /* Selects the first snapshot with data at or after this slot, or else the volume
-             * itself. 0 always selects the volume itself. */
-            uint64_t view;
-            /* 1 passes over the snapshots in which no block of the chunk was born at or after
-             * `view`. The range must then be within one chunk. */
-            uint32_t skips;
-            uint32_t flags;                       /* enum blocks_flag */
-            uint64_t want[ENTRY_MAX_BLOCKS / 64]; /* bit 0 is `block`; zero from nblocks on */
-        } blocks;
+        struct wire_blocks blocks;
         struct {
             uint32_t status; /* enum source_status */
             uint32_t nblocks;
             uint64_t block;
             struct log_pos at; /* the blocks reflect all entries up to here and no later entry */
+            uint64_t snapshot; /* the slot of the snapshot that was read; 0 for the volume itself */
+            uint32_t table_version; /* the version of the source's table at `at` */
+            uint32_t flags;         /* enum blocks_flag */
+            /* The latency of a WAL batch at the source: now (0 if it has no clients), and when it
+             * is nearly idle. */
+            uint64_t wal_ns, wal_quiet_ns;
             union {
                 /* The source's stable slot. A witness reports the blocks that were born at or
                  * before it as never written. */
@@ -552,12 +266,6 @@ struct msg {
                 /* With BLOCKS_OF_FORMER: no block has changed after its birth through this slot. */
                 uint64_t exact_through;
             };
-            uint64_t snapshot; /* the slot of the snapshot that was read; 0 for the volume itself */
-            uint32_t table_version; /* the version of the source's table at `at` */
-            uint32_t flags;         /* enum blocks_flag */
-            /* The latency of a WAL batch at the source: now (0 if it has no clients), and when it
-             * is nearly idle. */
-            uint64_t wal_ns, wal_quiet_ns;
             /* nblocks births and CRCs. Both are 0 for bad and lost blocks. Blocks in the zero map
              * have CRC32C_ZERO_BLOCK. These pointers and the bitmaps are NULL unless SOURCE_OK. */
             const uint64_t *birth;
@@ -570,11 +278,7 @@ struct msg {
             const uint64_t *omitted; /* the block has data, but the request did not ask for it */
             uint32_t payload_len;
         } blocks_reply;
-        struct {
-            uint32_t region;
-            uint32_t reserved;
-            uint64_t view; /* the slot of a snapshot, or 0 for the volume itself */
-        } digests;
+        struct wire_digests digests;
         struct {
             uint32_t status; /* enum source_status; unless SOURCE_OK, only `region` is also set */
             uint32_t region;
@@ -585,10 +289,7 @@ struct msg {
             uint32_t reserved;
             const struct chunk_digest *chunk; /* REGION_CHUNKS digests; zero if not comparable */
         } digests_reply;
-        struct {
-            uint64_t block; /* the first block of a chunk */
-            uint64_t view;  /* as in DIGESTS */
-        } crcs;
+        struct wire_crcs crcs;
         struct {
             /* enum source_status; also SOURCE_BUSY if the chunk is not comparable */
             uint32_t status;
@@ -609,23 +310,10 @@ struct msg {
             /* It lists the message's target, as a learner or as a voter of slot 0. */
             const struct membership *membership;
         } create;
-        struct {
-            /* The new count, which must be above that of every known member of the group. */
-            uint32_t recoveries;
-        } recover;
-        struct {
-            int32_t error; /* 0 or an errno */
-            uint32_t reserved;
-        } created;
-        struct {
-            int32_t error; /* 0 or an errno */
-            uint32_t reserved;
-            char text[DONE_TEXT_BYTES]; /* for the operator: the problem and its remedy */
-        } done;
-        struct {
-            uint32_t flags; /* SCRUB_AT_FULL_RATE */
-            uint32_t reserved;
-        } scrub;
+        struct wire_recover recover;
+        struct wire_created created;
+        struct wire_done done;
+        struct wire_scrub scrub;
         struct {
             const char *json; /* not NUL-terminated */
             uint32_t len;
@@ -643,6 +331,7 @@ struct msg {
         const struct member_command *member_command;
         const struct verify_request *verify;
         const struct verify_reply *verify_reply;
+        const void *body; /* The codec sees each of the pointers as this one. */
     } u;
 };
 /* Messages are zeroed and copied for each write, so large bodies must be pointers. */

@@ -14,7 +14,6 @@
 
 #define WIRE_MAGIC 0x31444251u        /* "QBD1" */
 #define WIRE_MAGIC_PACKED 0x50444251u /* "QBDP" */
-#define WIRE_BODY_MAX (128u << 10)
 #define WIRE_PAYLOAD_MAX ENTRY_MAX_BYTES
 #define WIRE_LINKS_MAX 16384u /* on one connection */
 
@@ -35,6 +34,8 @@ struct wire_header {
     uint8_t ballot_proposer[16];
 };
 static_assert(sizeof(struct wire_header) == 80, "wire_header has no padding");
+static_assert(sizeof(struct wire_header) + WIRE_BODY_MAX <= CONN_WINDOW,
+              "header and body are seen whole in the window");
 
 /* Queues a message on c. The payload is that of the message's entry if it has one, and otherwise
  * data_payload. It is shared by reference, not copied. */
@@ -129,7 +130,7 @@ const char *wire_check_identity(const struct tls_identity *who, const struct msg
 /* The following functions work without a connection, for tests and fuzzers.
  *
  * wire_encode() writes the header and the body, but not the payload, and returns their length in
- * bytes. `to` must have room for sizeof(struct wire_header) + WIRE_BODY_MAX bytes. */
+ * bytes. `to` must be aligned to 8 bytes, and have room for wire_frame_bound() bytes. */
 size_t wire_encode(const struct msg *m, uint32_t payload_len, uint8_t *to);
 /* Returns an upper bound in bytes for m's header and body. */
 size_t wire_frame_bound(const struct msg *m);

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 add_executable(test_chunk_model test_chunk_model.c)
-target_link_libraries(test_chunk_model PRIVATE PkgConfig::CMOCKA)
+target_link_libraries(test_chunk_model PRIVATE test_runner)
 add_test(NAME model/test_chunk_model COMMAND test_chunk_model)
 set_tests_properties(model/test_chunk_model PROPERTIES LABELS model TIMEOUT 300)
 

@@ -74,7 +74,7 @@ static void assert_same(const struct msg *a, const struct msg *b)
     case MSG_STAMPS:
     case MSG_BOOK ... MSG_VERIFY_REPLY: {
         /* Each of these messages has a single pointer, to a struct that is its whole body. */
-        static uint8_t encoded[FRAME_MAX];
+        static _Alignas(8) uint8_t encoded[FRAME_MAX];
         assert_memory_equal(a->u.book, b->u.book,
                             wire_encode(a, 0, encoded) - sizeof(struct wire_header));
         x.u.book = y.u.book = NULL;
