@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Runs the planner through years of failures and growth, and prints the figures of
- * docs/internals/placement.md. A broken rule fails an assertion.
+/* Runs the planner through years of failures and growth, and prints the cost of its moves
+ * (docs/internals/placement.md). A broken rule fails an assertion.
  *
  *   qbd-plan-years [--width] DISKS
  *
