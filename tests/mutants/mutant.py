@@ -77,17 +77,6 @@ def read_all():
     return mutants
 
 
-def record(m, key, value):
-    """Sets one field of a mutant in its file."""
-    lines = m.file.read_text().splitlines(keepends=True)
-    at = lines.index(f"[{m.name}]\n")
-    while not lines[at].startswith((key + ":", "in ")):
-        at += 1
-    replaced = 1 if lines[at].startswith(key + ":") else 0
-    lines[at : at + replaced] = [f"{key}: {value}\n"]
-    m.file.write_text("".join(lines))
-
-
 def tokenize(text):
     """Returns the tokens and their (start, end) offsets. All string literals compare equal."""
     found = [t for t in TOKEN.finditer(text) if t.lastgroup != "ignored"]
