@@ -3,7 +3,8 @@ add_compile_options(${QBD_COVERAGE_OPTIONS})
 
 # The qbd command links this library too, so that it works without a manager.
 library(qbd_view view/* USES qbd_base m)
-library(qbd_manager catalog history login control schedule routes . USES qbd_view qbd_volume)
+library(qbd_manager catalog history login control api schedule watch routes .
+  USES qbd_view qbd_volume)
 
 pkg_check_modules(HTTPS IMPORTED_TARGET libmicrohttpd>=0.9.71 gnutls libcrypt libcurl>=7.84)
 find_file(QBD_CHART_JS chart.min.js PATHS /usr/share/javascript/chart.js)

@@ -79,4 +79,13 @@ struct api_request {
     struct timer audit_timer;
 };
 
+struct api_route {
+    const char *method;
+    const char *path;   /* Up to two segments may be "{}". */
+    enum api_role role; /* The lowest role that may use it. */
+    bool without_leader;
+    /* It ends the request with api_reply() or the like. rq->body is an object or NULL. */
+    void (*handle)(struct api_request *rq);
+};
+
 #endif

@@ -10,14 +10,14 @@
  *   node      identity  node (base/rpc/book_json.h), draining, lost, replaced, former, stamps,
  *                       drive, class
  *   host      name      rack, role, removed, maintenance, restarting, and for the last two
- *                       MARK_by and MARK_s (manager/routes/leftovers.c)
+ *                       MARK_by and MARK_s (manager/watch/leftovers.c)
  *   volume    id        name, new_name, state ("creating", "live" or "deleted"), members, move,
  *                       base, trash_age_s, health
  *   uncreated identity  recoveries, claimed (manager/control/founders.c)
  *   schedule  id/name   see manager/schedule/schedule.h
  *   restore   job id    see manager/schedule/restore_job.h
  *   token     any       defined by the routes that join hosts
- *   watch     cluster   led_s, outage_s (manager/routes/outage.c)
+ *   watch     cluster   led_s, outage_s (manager/watch/outage.c)
  *   user      name      see manager/login/sessions.h
  *
  * manager/history/ defines the kinds of events, condition and capacity. */

@@ -11,13 +11,6 @@
 
 #define CLONES_NAMED 5u
 
-static bool needs_base(const struct managed_volume *v)
-{
-    const struct label *label = managed_label(v);
-    return managed_has_label(v) && label->base.group && label->state == LABEL_LIVE &&
-           v->record_state != RECORD_DELETED;
-}
-
 /* N7: both facts stay true. A clone that the catalog lacks may be on disks that are away. */
 static bool pin_is_spare(const struct managed_volume *clone)
 {
@@ -39,20 +32,6 @@ bool clones_pin_is_orphan(const struct manager *m, const struct pin_row *pin)
                                       !json_object_get(managed_record(clone), "name"));
 }
 
-static bool lacks_pin(const struct managed_volume *clone, const struct managed_volume *origin)
-{
-    return managed_label(clone)->base.group == origin->id && needs_base(clone) &&
-           !table_find_pin(origin->snapshots, clone->id);
-}
-
-void clones_wake_unpinned(const struct managed_volume *origin)
-{
-    struct managed_volume *v;
-    for (uint32_t i = 0; origin->is_origin && (v = managed_next(origin->manager, &i));)
-        if (lacks_pin(v, origin))
-            managed_wake(v, 0);
-}
-
 /* ---- the names of clones ---- */
 
 json_t *clones_list(const struct managed_volume *origin, const struct snapshot_row *only)
@@ -71,7 +50,7 @@ json_t *clones_list(const struct managed_volume *origin, const struct snapshot_r
     /* After `qbd recover`, a clone may lack its pin for a while. */
     for (uint32_t i = 0; origin->is_origin && (v = managed_next(origin->manager, &i));) {
         const struct uuid *id = &managed_label(v)->base.snapshot.id;
-        if (lacks_pin(v, origin) &&
+        if (managed_lacks_pin(v, origin) &&
             (only ? uuid_equal(id, &only->ref.id) : table_find_id(origin->snapshots, id) != NULL))
             json_array_append_new(names, json_string(managed_name(v)));
     }
@@ -143,7 +122,7 @@ static int edit_origin(struct change *c, struct membership *m)
     c->table_change = *wanted;
     if (wanted->verb == TABLE_KEEP)
         m->label.state = LABEL_DELETED;
-    if (wanted->verb == TABLE_PIN && !(clone && needs_base(clone)))
+    if (wanted->verb == TABLE_PIN && !(clone && managed_needs_base(clone)))
         return change_refuse(c, -ESTALE, "the clone no longer needs its base");
     return wanted->verb == TABLE_KEEP || (wanted->verb == TABLE_DELETE && row)
                ? clones_refuse(c, row)
@@ -220,8 +199,8 @@ static void keep_base(struct managed_volume *v, struct managed_volume *origin)
     origin->is_origin = true;
     const struct snapshot_row *row = table_find_id(origin->snapshots, &base->snapshot.id);
     if (managed_knows_snapshots(origin) && managed_is_wanted(origin) &&
-        !managed_is_hidden(origin) && lacks_pin(v, origin) && row && row->state == SNAPSHOT_LIVE &&
-        rule_has_majority(&v->first, 0)) {
+        !managed_is_hidden(origin) && managed_lacks_pin(v, origin) && row &&
+        row->state == SNAPSHOT_LIVE && rule_has_majority(&v->first, 0)) {
         command_origin(v, origin,
                        (struct table_change){.verb = TABLE_PIN, .id = row->ref.id, .clone = v->id});
     }
@@ -274,7 +253,7 @@ void clones_reconcile(struct managed_volume *v)
 {
     const struct inventory_group *reports = group_reports(&v->first);
     uint64_t recorded = managed_recorded_origin(v);
-    if (needs_base(v))
+    if (managed_needs_base(v))
         keep_base(v, managed_find(v->manager, managed_label(v)->base.group));
     else if (recorded && pin_is_spare(v))
         release_base(v, managed_find(v->manager, recorded));

@@ -2,7 +2,17 @@
 /* The state of a manager, and the parts of its control loop (docs/internals/cluster.md).
  *
  * The inventory lives as long as the manager. All other knowledge belongs to one term of
- * leadership, and is forgotten when that term ends. */
+ * leadership, and is forgotten when that term ends. Except for those of leader.c, the functions
+ * are only for use during a term. The caller owns returned JSON, unless it is a record.
+ *
+ * Each line of files calls only itself and the lines below it:
+ *
+ *   leader                                      begins and ends a term, and runs the timers
+ *   reconcile, moves, disk_watch                decide the next step
+ *   clones, trash, shortage, founders           take the steps of one feature
+ *   change, snapshots                           send commands to holders, and fetch tables
+ *   rules, evidence                             say what is safe
+ *   managed, group, members, nodes, disk, ...   hold what the leader knows */
 #ifndef QBD_MANAGER_CONTROL_CONTROL_H
 #define QBD_MANAGER_CONTROL_CONTROL_H
 
@@ -53,8 +63,7 @@ struct managed_group {
     uint64_t id;
     uint32_t index; /* 0 for the lead group, and LAYOUT_NO_INDEX if the lead group is not known to
                        list it. */
-    struct timer
-        timer; /* Calls reconcile_secondary(). A lead group uses the timer of its volume. */
+    struct timer timer;   /* Calls manager.reconcile. */
     uint64_t opened_ns;   /* When a holder last answered a command for it, or 0. */
     uint64_t unleased_ns; /* Since when a majority answers and grants no lease, or 0. */
     /* The latest committed membership, from reports or from a holder. n_voters is 0 if unknown. */
@@ -97,10 +106,9 @@ struct managed_volume {
     struct manager *manager;
     uint64_t id;
     struct managed_group first;
-    struct timer timer;             /* Calls reconcile(). */
     enum record_state record_state; /* A copy, because a search of the catalog is slow. */
     bool orphan;
-    enum health_level health; /* At the last look of manager/routes/observer.c. */
+    enum health_level health; /* At the last look of manager/watch/observer.c. */
     unsigned n_operations;    /* The API requests that work on the volume. */
     struct {
         char name[NAME_MAX_BYTES];
@@ -205,6 +213,8 @@ struct manager {
         const struct inventory_node *to; /* That manager, or NULL. */
         uint64_t equal_ns;               /* When there was last no better manager. */
     } giving_way;
+    /* reconcile_group(). It is a pointer, because the groups that wake it are a lower layer. */
+    void (*reconcile)(struct managed_group *g);
     struct timer timer, plan_timer;
     uint64_t ticked_ns;
     struct error_filter errors;
@@ -292,22 +302,31 @@ void settings_publish(struct manager *m);
 /* ---- nodes.c ---- */
 
 /* Gives the catalog's nodes to the address book, and its stamps to the collector. */
-void nodes_register(struct manager *m); /* Copies the book to the catalog. */
 void nodes_load(struct manager *m);
-/* Registers new nodes, saves stamps, and notices disks that are gone, restored or copied. */
-void nodes_check(struct manager *m);
-/* Like catalog_update() for a node's record. */
+void nodes_register(struct manager *m); /* Copies the book to the catalog. */
+/* Returns the host that has the turn to restart, or NULL. The name belongs to the catalog. */
+const char *nodes_restarting_host(const struct catalog *c);
+/* Like catalog_get() and catalog_update() for a node's record. node_save() only logs an error. */
+json_t *node_record(const struct manager *m, const struct uuid *identity);
 MUST_USE int node_update(struct manager *m, const struct uuid *identity, json_t *changes);
+void node_save(struct manager *m, const struct node *n, json_t *changes);
 void node_remove(struct manager *m, const struct uuid *identity);
 /* Removes a host's key, and adds the consequences to `removal` (revocation.h). */
 void node_revoke(struct manager *m, const struct node *key, json_t *removal);
+
+/* ---- disk.c and disk_watch.c ---- */
+
+/* Registers new nodes, saves stamps, and notices disks that are gone, restored or copied. */
+void disk_watch_tick(struct manager *m);
+/* Returns the disk that this one was before it went back in time. Returns NULL if there is none, or
+ * once the leader has decided whether this disk replaces it or is a copy of it (M18). */
+struct inventory_node *disk_unchecked_former(const struct manager *m,
+                                             const struct inventory_node *disk);
+struct incidents disk_incidents(const json_t *record);
 struct judgment disk_judgment(const struct manager *m, const struct inventory_node *disk);
 struct health_disk disk_facts(const struct manager *m, const struct inventory_node *disk);
 /* Returns the number of groups that still need a member on the disk. */
 uint32_t disk_count_groups(struct manager *m, const struct uuid *disk);
-/* Returns a group whose last copy may be on the disk, or NULL. */
-const struct managed_group *rule_find_last_copy(const struct manager *m,
-                                                const struct inventory_node *disk);
 
 /* ---- group.c ---- */
 
@@ -327,14 +346,12 @@ struct managed_group *group_get(struct managed_volume *v, uint64_t id);
 struct managed_group *group_peek(const struct manager *m, uint64_t id);
 /* Call it when the reports of a group have changed. */
 void group_notice(struct manager *m, uint64_t id);
-void group_forget(struct managed_group *secondary);
 /* Has the group reconciled. For a lead group, that includes the whole volume. */
 void group_wake(struct managed_group *g, uint64_t delay_ns);
 /* Returns true for a listed group of a wanted volume, if its members are known. */
 bool group_is_wanted(const struct managed_group *g);
 struct part_name group_name(const struct managed_group *g);
 uint32_t groups_count(const struct manager *m);
-void group_cancel_commands(struct managed_group *g);
 /* Like managed_next(), for the groups of all volumes. */
 struct managed_group *groups_next(const struct manager *m, uint32_t *cursor);
 /* Takes a committed membership, if it is later than the known one. */
@@ -350,6 +367,11 @@ bool group_lists_disk(const struct managed_group *g, const struct uuid *disk);
 struct requested_move group_move(const struct managed_group *g);
 
 /* ---- managed.c: volumes ---- */
+
+static inline bool label_is_visible(const struct label *label)
+{
+    return label->state == LABEL_LIVE && !(label->flags & LABEL_HIDDEN);
+}
 
 /* The label is all zeroes until a disk or a holder has reported it. */
 static inline const struct label *managed_label(const struct managed_volume *v)
@@ -369,7 +391,6 @@ static inline struct managed_volume *managed_peek(const struct manager *m, uint6
 }
 
 void managed_load_all(struct manager *m);
-void managed_free_all(struct manager *m);
 void managed_wake_all(struct manager *m);
 /* Iterates over the volumes. Start with *cursor = 0, and add no volume meanwhile. */
 struct managed_volume *managed_next(const struct manager *m, uint32_t *cursor);
@@ -377,7 +398,6 @@ struct managed_volume *managed_next(const struct manager *m, uint32_t *cursor);
 struct managed_volume *managed_get(struct manager *m, uint64_t id);
 /* Like managed_get(), but returns NULL instead of adding a volume. */
 struct managed_volume *managed_find(struct manager *m, uint64_t id);
-void managed_forget(struct managed_volume *v);
 void managed_wake(struct managed_volume *v, uint64_t delay_ns);
 /* Returns true for the current catalog, and for a volume that is not deleted or an orphan. */
 bool managed_is_wanted(const struct managed_volume *v);
@@ -387,9 +407,11 @@ bool managed_is_reported(const struct managed_volume *v);
 bool managed_is_missing(const struct managed_volume *v);
 /* Returns true for a volume that is in the trash, or whose deletion was deferred. */
 bool managed_is_hidden(const struct managed_volume *v);
+/* Returns true for a live clone that is not flattened. */
+bool managed_needs_base(const struct managed_volume *v);
+/* Returns true for such a clone of `origin` if the origin's last known table has no pin for it. */
+bool managed_lacks_pin(const struct managed_volume *clone, const struct managed_volume *origin);
 const char *managed_name(const struct managed_volume *v);
-/* Returns why the label's rewrite makes no progress, or NULL if no reason is known. */
-const char *managed_rewrite_obstacle(const struct managed_volume *v);
 
 json_t *managed_record(const struct managed_volume *v);
 /* Returns the volume that may have a pin for this one according to the record, or 0. */
@@ -491,16 +513,16 @@ void founders_prune(struct manager *m);
 
 /* ---- reconcile.c ---- */
 
-/* Takes the next step that brings a volume and its record into agreement. It may free v. */
-void reconcile(struct managed_volume *v);
-/* Takes the next step for the members of one secondary group. It may free g. */
-void reconcile_secondary(struct managed_group *g);
+/* Takes the next step for the members of a group. For a lead group, it also brings the volume and
+ * its record into agreement. It may free the group and the volume. */
+void reconcile_group(struct managed_group *g);
+/* Frees all volumes at the end of a term. Their changes end with -ECANCELED. */
+void reconcile_forget_all(struct manager *m);
 
 /* ---- clones.c ---- */
 
 /* Takes the next step for the volume as a clone and as an origin. */
 void clones_reconcile(struct managed_volume *v);
-void clones_wake_unpinned(const struct managed_volume *origin);
 /* Returns true if no disk reports the pin's clone, and the catalog does not expect it. */
 bool clones_pin_is_orphan(const struct manager *m, const struct pin_row *pin);
 /* These functions concern the clones of one snapshot, or of all snapshots if `only` is NULL. */

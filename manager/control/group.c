@@ -2,18 +2,19 @@
 /* The leader's knowledge of one group: its membership, its move and its commands in flight. */
 #include <stdlib.h>
 
-#include "manager/control/evidence.h"
-
-void group_init(struct managed_group *g, struct managed_volume *v, uint64_t id)
-{
-    *g = (struct managed_group){.manager = v->manager, .volume = v, .id = id};
-    g->settled_ns = manager_now(g->manager);
-    list_init(&g->changes);
-}
+#include "manager/control/control.h"
 
 static void on_timer(struct timer *timer)
 {
-    reconcile_secondary(container_of(timer, struct managed_group, timer));
+    struct managed_group *g = container_of(timer, struct managed_group, timer);
+    g->manager->reconcile(g);
+}
+
+void group_init(struct managed_group *g, struct managed_volume *v, uint64_t id)
+{
+    *g = (struct managed_group){.manager = v->manager, .volume = v, .id = id, .timer.fn = on_timer};
+    g->settled_ns = manager_now(g->manager);
+    list_init(&g->changes);
 }
 
 struct managed_group *group_get(struct managed_volume *v, uint64_t id)
@@ -25,7 +26,6 @@ struct managed_group *group_get(struct managed_volume *v, uint64_t id)
     g = calloc_must(1, sizeof *g);
     group_init(g, v, id);
     g->index = LAYOUT_NO_INDEX;
-    g->timer.fn = on_timer;
     g->next = v->first.next;
     v->first.next = g;
     hash_put(secondaries, id, g);
@@ -52,23 +52,10 @@ void group_notice(struct manager *m, uint64_t id)
         managed_wake(g->volume, RETRY_MIN_NS);
 }
 
-void group_forget(struct managed_group *secondary)
-{
-    struct managed_group **p = &secondary->volume->first.next;
-    group_cancel_commands(secondary);
-    while (*p != secondary)
-        p = &(*p)->next;
-    *p = secondary->next;
-    hash_remove(&secondary->manager->term.secondaries, secondary->id);
-    timer_cancel(secondary->manager->reactor, &secondary->timer);
-    free(secondary);
-}
-
 void group_wake(struct managed_group *g, uint64_t delay_ns)
 {
     g->surveyed_until_ns = 0;
-    manager_wake(g->manager, g->index == 0 ? &g->volume->timer : &g->timer,
-                 manager_now(g->manager) + delay_ns);
+    manager_wake(g->manager, &g->timer, manager_now(g->manager) + delay_ns);
 }
 
 bool group_is_wanted(const struct managed_group *g)
@@ -82,20 +69,6 @@ struct part_name group_name(const struct managed_group *g)
     struct layout own = layout_of(g->id, &g->membership.label);
     return layout_part_name(managed_name(g->volume),
                             g->index == LAYOUT_NO_INDEX ? layout_index(&own, g->id) : g->index);
-}
-
-void group_cancel_commands(struct managed_group *g)
-{
-    while (!list_empty(&g->changes)) {
-        struct change *c = container_of(g->changes.next, struct change, link);
-        change_cancel(c);
-        c->done(c, -ECANCELED);
-    }
-    evidence_forget(g);
-    if (g->n_creates || g->n_member_commands)
-        rpc_cancel(g->manager->rpc, g);
-    g->manager->term.n_member_commands -= g->n_member_commands;
-    g->n_member_commands = 0;
 }
 
 uint32_t groups_count(const struct manager *m)

@@ -45,7 +45,7 @@ static void stop_leading(struct manager *m)
 {
     m->term.leading = false;
     collector_cancel(m->collector, m);
-    managed_free_all(m);
+    reconcile_forget_all(m);
     timer_cancel(m->reactor, &m->plan_timer);
 }
 
@@ -244,7 +244,7 @@ static void on_timer(struct timer *timer)
     if (!manager_leads(m))
         return;
     settings_publish(m);
-    nodes_check(m);
+    disk_watch_tick(m);
     late_tick(m);
     founders_prune(m);
     if (term->nodes_changed)
@@ -265,6 +265,7 @@ static void on_inventory_change(void *user, uint64_t group)
 
 void leader_start(struct manager *m)
 {
+    m->reconcile = reconcile_group;
     m->timer.fn = on_timer;
     m->plan_timer.fn = moves_on_timer;
     m->inventory->on_change = on_inventory_change;

@@ -2,10 +2,8 @@
 /* The leader's volumes, their records in the catalog, and the owners of their names. */
 #include <stdlib.h>
 
-#include "manager/control/rules.h"
+#include "manager/control/control.h"
 #include "nbdserver/volume/volume.h"
-
-#define REWRITE_SILENT_NS (60 * NS_PER_S)
 
 static const char *const name_fields[] = {"name", "new_name"};
 
@@ -26,18 +24,12 @@ static void read_record_state(struct managed_volume *v)
                                                        : RECORD_UNKNOWN;
 }
 
-static void on_timer(struct timer *timer)
-{
-    struct managed_volume *v = container_of(timer, struct managed_volume, timer);
-    reconcile(managed_get(v->manager, v->id));
-}
-
 struct managed_volume *managed_get(struct manager *m, uint64_t id)
 {
     struct managed_volume *v = managed_peek(m, id);
     if (!v) {
         v = calloc_must(1, sizeof *v);
-        *v = (struct managed_volume){.manager = m, .id = id, .timer.fn = on_timer};
+        *v = (struct managed_volume){.manager = m, .id = id};
         group_init(&v->first, v, id);
         read_record_state(v);
         hash_put(&m->term.volumes, id, v);
@@ -50,23 +42,6 @@ struct managed_volume *managed_get(struct manager *m, uint64_t id)
 struct managed_volume *managed_find(struct manager *m, uint64_t id)
 {
     return managed_peek(m, id) ? managed_get(m, id) : NULL;
-}
-
-static void destroy(struct managed_volume *v)
-{
-    group_cancel_commands(&v->first);
-    while (v->first.next)
-        group_forget(v->first.next);
-    timer_cancel(v->manager->reactor, &v->timer);
-    snapshots_query_cancel(&v->fetch);
-    free(v->snapshots);
-    free(v);
-}
-
-void managed_forget(struct managed_volume *v)
-{
-    hash_remove(&v->manager->term.volumes, v->id);
-    destroy(v);
 }
 
 struct managed_volume *managed_next(const struct manager *m, uint32_t *cursor)
@@ -82,17 +57,6 @@ void managed_wake_all(struct manager *m)
     struct managed_volume *v;
     for (uint32_t i = 0; (v = managed_next(m, &i));)
         managed_wake(v, 0);
-}
-
-void managed_free_all(struct manager *m)
-{
-    struct managed_volume *v;
-    for (uint32_t i = 0; (v = managed_next(m, &i));)
-        destroy(v);
-    hash_free(&m->term.volumes);
-    hash_free(&m->term.secondaries);
-    json_decref(m->term.names);
-    m->term.names = NULL;
 }
 
 bool managed_is_wanted(const struct managed_volume *v)
@@ -121,35 +85,24 @@ bool managed_is_hidden(const struct managed_volume *v)
     return managed_label(v)->flags & LABEL_HIDDEN;
 }
 
-const char *managed_rewrite_obstacle(const struct managed_volume *v)
-{
-    if (!rule_has_majority(&v->first, 0) || rule_find_stalled_secondary(v))
-        return "a majority of its replicas does not answer";
-    if (!v->holder.opened_ns)
-        return "no front end holds the volume";
-    switch (v->progress.error) {
-    case 0:
-        return manager_now(v->manager) - v->progress.moved_ns >= REWRITE_SILENT_NS
-                   ? "its reads or writes get no answer"
-                   : NULL;
-    case ENOSPC:
-        return "its disks are full; delete snapshots or volumes, or add a disk";
-    case EDQUOT:
-        return "its disks lack room; free space, and order the rollback again";
-    case ENOTCONN:
-        return "no replica answers with the snapshot from which it copies";
-    case ENOENT:
-        return "the snapshot from which it copies no longer exists";
-    default:
-        return "no replica can read a block that it needs";
-    }
-}
-
 const char *managed_name(const struct managed_volume *v)
 {
     const char *name =
         managed_has_label(v) ? managed_label(v)->name : field_text(managed_record(v), "name");
     return !*name && v->first.next ? v->first.next->membership.label.name : name;
+}
+
+bool managed_needs_base(const struct managed_volume *v)
+{
+    const struct label *label = managed_label(v);
+    return managed_has_label(v) && label->base.group && label->state == LABEL_LIVE &&
+           v->record_state != RECORD_DELETED;
+}
+
+bool managed_lacks_pin(const struct managed_volume *clone, const struct managed_volume *origin)
+{
+    return managed_label(clone)->base.group == origin->id && managed_needs_base(clone) &&
+           !table_find_pin(origin->snapshots, clone->id);
 }
 
 /* ---- records and names ---- */

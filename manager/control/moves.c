@@ -184,7 +184,7 @@ static void find_cut_off_voters(const struct move_survey *s, struct managed_grou
 
 static bool is_at_rest(const struct managed_group *g, const struct plan_group *p)
 {
-    bool at_rest = g->unleased_ns && !g->timer.heap_index && !g->volume->timer.heap_index &&
+    bool at_rest = g->unleased_ns && !g->timer.heap_index && !g->volume->first.timer.heap_index &&
                    !p->busy && !p->n_learners;
     for (unsigned i = 0; i < p->n_voters; i++)
         at_rest &= p->voter[i].state == PLAN_MEMBER_COMPLETE;
@@ -217,7 +217,7 @@ static void check_deadline(const struct move_survey *s, struct managed_group *g,
 static void add_group(struct move_survey *s, struct managed_group *g, uint64_t now_ns)
 {
     if (now_ns >= g->surveyed_until_ns || g->manager->term.nodes_changed ||
-        g->volume->timer.heap_index || group_is_busy(g)) {
+        g->volume->first.timer.heap_index || group_is_busy(g)) {
         g->surveyed_until_ns = 0;
         if (!group_is_wanted(g))
             return;

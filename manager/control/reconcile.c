@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Compares a volume's reports with its record, and finishes the work of any earlier leader.
  *
- * The label is the truth, and the record follows it. reconcile() runs when the volume or a disk has
- * changed. It sets the volume's timer only while work remains, so a healthy volume costs nothing.
- * A change of a secondary group runs only reconcile_secondary(), which does not visit the other
- * groups. */
+ * The label is the truth, and the record follows it. reconcile_volume() runs when the volume or a
+ * disk has changed. It sets the volume's timer only while work remains, so a healthy volume costs
+ * nothing. A change of a secondary group runs only reconcile_secondary(), which does not visit the
+ * other groups. */
 #include <inttypes.h>
 #include <stdio.h>
+#include <stdlib.h>
 
 #include "manager/control/evidence.h"
 #include "manager/control/rules.h"
@@ -43,6 +44,56 @@ static void update_record(struct managed_volume *v, json_t *changes)
         log_warning("the catalog has no room for volume %s; delete unused volumes",
                     managed_name(v));
     managed_wake(v, m->timing.command_ns);
+}
+
+/* ---- forgetting ---- */
+
+static void cancel_commands(struct managed_group *g)
+{
+    while (!list_empty(&g->changes)) {
+        struct change *c = container_of(g->changes.next, struct change, link);
+        change_cancel(c);
+        c->done(c, -ECANCELED);
+    }
+    evidence_forget(g);
+    if (g->n_creates || g->n_member_commands)
+        rpc_cancel(g->manager->rpc, g);
+    g->manager->term.n_member_commands -= g->n_member_commands;
+    g->n_member_commands = 0;
+}
+
+static void forget_secondary(struct managed_group *secondary)
+{
+    struct managed_group **p = &secondary->volume->first.next;
+    cancel_commands(secondary);
+    while (*p != secondary)
+        p = &(*p)->next;
+    *p = secondary->next;
+    hash_remove(&secondary->manager->term.secondaries, secondary->id);
+    timer_cancel(secondary->manager->reactor, &secondary->timer);
+    free(secondary);
+}
+
+static void free_volume(struct managed_volume *v)
+{
+    cancel_commands(&v->first);
+    while (v->first.next)
+        forget_secondary(v->first.next);
+    timer_cancel(v->manager->reactor, &v->first.timer);
+    snapshots_query_cancel(&v->fetch);
+    free(v->snapshots);
+    free(v);
+}
+
+void reconcile_forget_all(struct manager *m)
+{
+    struct managed_volume *v;
+    for (uint32_t i = 0; (v = managed_next(m, &i));)
+        free_volume(v);
+    hash_free(&m->term.volumes);
+    hash_free(&m->term.secondaries);
+    json_decref(m->term.names);
+    m->term.names = NULL;
 }
 
 /* ---- names ---- */
@@ -325,18 +376,17 @@ static bool can_be_held(const struct managed_group *g)
            rule_has_majority(g, 0);
 }
 
-void reconcile_secondary(struct managed_group *g)
+static void reconcile_secondary(struct managed_group *g)
 {
     const struct inventory_group *reports = group_reports(g);
     g->surveyed_until_ns = 0;
-    group_follow_reports(g);
     watch_lease(g, reports);
     evidence_collect(g);
     if (!may_act(g))
         return;
     if (!reports) {
         if (g->index == LAYOUT_NO_INDEX)
-            group_forget(g);
+            forget_secondary(g);
         return;
     }
     remove_members(g, reports);
@@ -351,7 +401,7 @@ void reconcile_secondary(struct managed_group *g)
     }
 }
 
-void reconcile(struct managed_volume *v)
+static void reconcile_volume(struct managed_volume *v)
 {
     struct manager *m = v->manager;
     const struct inventory_group *reports = group_reports(&v->first);
@@ -364,7 +414,8 @@ void reconcile(struct managed_volume *v)
     if (!may_act(&v->first))
         return;
     if (!managed_is_reported(v) && !managed_record(v)) {
-        managed_forget(v);
+        hash_remove(&m->term.volumes, v->id);
+        free_volume(v);
         return;
     }
     if (!(label->flags & LABEL_CATALOG))
@@ -386,4 +437,13 @@ void reconcile(struct managed_volume *v)
     if (v->id != m->term.group && (label->job || label->unsettled_from ||
                                    label_untrimmed_end(label) || needs_holder(&v->first, reports)))
         keep_open(&v->first);
+}
+
+void reconcile_group(struct managed_group *g)
+{
+    group_follow_reports(g);
+    if (g == &g->volume->first)
+        reconcile_volume(g->volume);
+    else
+        reconcile_secondary(g);
 }

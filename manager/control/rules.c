@@ -5,6 +5,8 @@
 
 #include "manager/control/evidence.h"
 
+#define REWRITE_SILENT_NS (60 * NS_PER_S)
+
 static const struct inventory_member *find_member(const struct managed_group *g,
                                                   const struct uuid *id)
 {
@@ -401,4 +403,38 @@ bool rule_needs_former_disk(const struct managed_group *g, const struct inventor
         lacks_blocks |= is_listed && (m->row.flags & MEMBER_LACKS_BLOCKS);
     }
     return may_be_there && lacks_blocks;
+}
+
+const char *rule_rewrite_obstacle(const struct managed_volume *v)
+{
+    if (!rule_has_majority(&v->first, 0) || rule_find_stalled_secondary(v))
+        return "a majority of its replicas does not answer";
+    if (!v->holder.opened_ns)
+        return "no front end holds the volume";
+    switch (v->progress.error) {
+    case 0:
+        return manager_now(v->manager) - v->progress.moved_ns >= REWRITE_SILENT_NS
+                   ? "its reads or writes get no answer"
+                   : NULL;
+    case ENOSPC:
+        return "its disks are full; delete snapshots or volumes, or add a disk";
+    case EDQUOT:
+        return "its disks lack room; free space, and order the rollback again";
+    case ENOTCONN:
+        return "no replica answers with the snapshot from which it copies";
+    case ENOENT:
+        return "the snapshot from which it copies no longer exists";
+    default:
+        return "no replica can read a block that it needs";
+    }
+}
+
+const struct managed_group *rule_find_last_copy(const struct manager *m,
+                                                const struct inventory_node *disk)
+{
+    const struct managed_group *g;
+    for (uint32_t i = 0; (g = groups_next(m, &i));)
+        if (rule_may_have_last_copy(g, disk))
+            break;
+    return g;
 }

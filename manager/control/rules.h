@@ -59,5 +59,10 @@ bool rule_may_have_last_copy(const struct managed_group *g, const struct invento
 /* V7: returns true if the disk must stay in the cluster, because it has or may have a former member
  * whose blocks the group may still need. */
 bool rule_needs_former_disk(const struct managed_group *g, const struct inventory_node *disk);
+/* Returns why the label's rewrite makes no progress, or NULL if no reason is known. */
+const char *rule_rewrite_obstacle(const struct managed_volume *v);
+/* Returns a group whose last copy may be on the disk, or NULL. */
+const struct managed_group *rule_find_last_copy(const struct manager *m,
+                                                const struct inventory_node *disk);
 
 #endif

@@ -31,6 +31,14 @@ bool managed_knows_snapshots(const struct managed_volume *v)
            (!v->snapshots || v->snapshots_recoveries == label->recoveries);
 }
 
+static void wake_unpinned_clones(const struct managed_volume *origin)
+{
+    struct managed_volume *v;
+    for (uint32_t i = 0; origin->is_origin && (v = managed_next(origin->manager, &i));)
+        if (managed_lacks_pin(v, origin))
+            managed_wake(v, 0);
+}
+
 static void keep(struct managed_volume *v, const struct group_table *table)
 {
     if (managed_knows_snapshots(v))
@@ -39,7 +47,7 @@ static void keep(struct managed_volume *v, const struct group_table *table)
     v->snapshots = table_version(table) ? table_copy(table) : NULL;
     v->snapshots_recoveries = managed_label(v)->recoveries;
     managed_wake(v, 0);
-    clones_wake_unpinned(v);
+    wake_unpinned_clones(v);
 }
 
 static void free_sum(struct snapshots_query *q)

@@ -10,6 +10,7 @@
 #include "base/util/text.h"
 #include "manager/control/control.h"
 #include "manager/control/revocation.h"
+#include "manager/routes/routes.h"
 
 #define TOKENS_MAX 1024u
 #define ID_BYTES 17

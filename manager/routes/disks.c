@@ -3,35 +3,6 @@
 #include "base/proto/disk_class.h"
 #include "manager/routes/routes.h"
 
-static bool replaces(const struct inventory_node *a, const struct inventory_node *b)
-{
-    return a->up != b->up ? a->up : a->node.version > b->node.version;
-}
-
-static struct inventory_node *find_by_id(const struct inventory *inv, const char *text)
-{
-    struct uuid id;
-    struct inventory_node *n = uuid_parse(text, &id) == 0 ? inventory_find_node(inv, &id) : NULL;
-    return n && n->node.role == ROLE_REPLICA ? n : NULL;
-}
-
-struct inventory_node *request_disk(struct api_request *rq, const char *text, bool older)
-{
-    const struct inventory *inv = rq->manager->inventory;
-    struct inventory_node *found = find_by_id(inv, text);
-    if (found)
-        return found;
-    for (uint32_t i = 0; i < inv->disks.n; i++) {
-        struct inventory_node *disk = inv->disks.at[i];
-        if (!inventory_is_removed(disk) && strcmp(disk->node.name, text) == 0 &&
-            (!found || replaces(disk, found) != older))
-            found = disk;
-    }
-    if (!found)
-        api_fail(rq, 404, "not_found", "there is no disk %.64s; see `qbd disk list`", text);
-    return found;
-}
-
 static bool check_expected(struct api_request *rq, const struct inventory_node *disk)
 {
     struct view v;

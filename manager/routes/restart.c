@@ -6,16 +6,6 @@
  * expires, so a build that does not work on one host does not reach the others. */
 #include "manager/routes/routes.h"
 
-const char *nodes_restarting_host(const struct catalog *c)
-{
-    const char *name;
-    json_t *record, *hosts = catalog_all(c, "host");
-    json_object_foreach(hosts, name, record)
-        if (field_flag(record, "restarting") && !field_flag(record, "removed"))
-            return name;
-    return NULL;
-}
-
 /* Stores the mark, unless `obstacle` is set. Takes the reference to `obstacle`. */
 static void mark(struct api_request *rq, const struct view *v, json_t *obstacle, bool restarting)
 {

@@ -34,7 +34,7 @@ static void reply(struct operation *op, unsigned status)
               json_pack("{ss ss sb sb sI sI ss? so*}", "id", group_key(v->id).text, "name",
                         label->name, "done", done, "running", running, "total_bytes",
                         (json_int_t)total, "left_bytes", (json_int_t)left, "blocked",
-                        running ? managed_rewrite_obstacle(v) : NULL, "rollback",
+                        running ? rule_rewrite_obstacle(v) : NULL, "rollback",
                         kind == LABEL_JOB_ROLLBACK ? health_rollback(label) : NULL));
 }
 

@@ -14,23 +14,6 @@
 #define CLIENT_OPERATIONS_PER_VOLUME_MAX 4u
 #define CSI_VOLUMES_MAX (CATALOG_BLOCKS / 2)
 
-/* ---- creators ---- */
-
-struct party request_party(const struct api_request *rq)
-{
-    const char *host = rq->host ? rq->host : rq->manager->self.host;
-    bool is_user = rq->user_name[0];
-    struct party p = {0};
-    struct node n;
-    snprintf(p.text, sizeof p.text, "%s %s", is_user ? "user" : "host",
-             is_user ? rq->user_name : host);
-    if (!is_user && rq->key)
-        pki_digest_text(rq->key, p.key);
-    else if (!is_user && principal_find_host(rq->manager->book, host, &n))
-        pki_digest_text((const void *)n.principal.key, p.key);
-    return p;
-}
-
 /* ---- client lists ---- */
 
 bool rights_name_is_promised(const struct manager *m, const char *name, bool if_unknown)

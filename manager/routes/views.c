@@ -1,189 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The routes that only describe the cluster. Each polls the daemons first. */
-#include <stdlib.h>
-
-#include "base/proto/client_list.h"
-#include "base/rpc/principal.h"
-#include "base/util/units.h"
-#include "manager/control/evidence.h"
-#include "manager/control/late.h"
+/* The routes that only describe the cluster. Most of them poll the daemons first. */
+#include "manager/history/events.h"
 #include "manager/routes/routes.h"
 #include "manager/schedule/scheduler.h"
 
-static bool is_hidden(void *user, const struct inventory_group *reports)
-{
-    const struct manager *m = user;
-    const struct managed_volume *v = managed_peek(m, reports->id);
-    return v && !managed_is_wanted(v);
-}
-
-static bool snapshots_of(void *user, uint64_t group, const struct group_table **ret)
-{
-    const struct manager *m = user;
-    const struct managed_volume *v = managed_peek(m, group);
-    *ret = v ? v->snapshots : NULL;
-    return v && managed_knows_snapshots(v);
-}
-
-/* A restart of a daemon blocks a rewrite for a few seconds. */
-static const char *rewrite_obstacle(void *user, uint64_t group)
-{
-    const struct manager *m = user;
-    const struct managed_volume *v = managed_peek(m, group);
-    if (!v || !managed_label(v)->job || manager_now(m) - v->progress.moved_ns < 10 * NS_PER_S)
-        return NULL;
-    return managed_rewrite_obstacle(v);
-}
-
-static json_t *describe_trash_entry(void *user, const struct inventory_group *g)
-{
-    const struct manager *m = user;
-    const struct managed_volume *v = managed_peek(m, g->id);
-    const struct trash_entry *e = &g->membership.label.trash;
-    uint64_t left_s = v ? trash_left_ns(v) / NS_PER_S : e->keep_s;
-    return json_pack("{ss so so}", "name", e->name, "deleted_at", time_to_json(e->deleted_s),
-                     "expires_at", time_to_json(wall_clock_s(m->reactor) + left_s));
-}
-
-/* Iterates over a volume's orphan pins. Start with *cursor = 0. */
-static const struct pin_row *next_orphan_pin(const struct managed_volume *v, unsigned *cursor)
-{
-    while (*cursor < table_n_pins(v->snapshots) && managed_knows_snapshots(v) &&
-           managed_is_wanted(v)) {
-        const struct pin_row *pin = &table_pins(v->snapshots)[(*cursor)++];
-        if (clones_pin_is_orphan(v->manager, pin))
-            return pin;
-    }
-    return NULL;
-}
-
-static void take_outlooks(struct manager *m, struct view *view)
-{
-    const struct inventory_nodes *disks = &m->inventory->disks;
-    struct move_survey s;
-    bool all_answer = true;
-    for (uint32_t i = 0; i < disks->n; i++)
-        all_answer &= disks->at[i]->up || inventory_is_removed(disks->at[i]);
-    if (all_answer)
-        return;
-    view->in.outlooks = view->outlooks = calloc_must(disks->n, sizeof *view->outlooks);
-    move_survey_take(m, &s);
-    view->in.guard = plan_foresee(&s.input, view->outlooks);
-    move_survey_free(&s);
-}
-
-static void take_former_members(struct view *view, const struct managed_group *g)
-{
-    for (const struct inventory_member *m = g->evidence ? group_members(g) : NULL; m; m = m->next) {
-        view->in.n_verifying += evidence_for(g, m) == EVIDENCE_PENDING;
-        if (!evidence_obstacle(g, m))
-            continue;
-        view->in.kept = view->kept =
-            realloc_must(view->kept, (view->in.n_kept + 1) * sizeof *view->kept);
-        view->kept[view->in.n_kept++] = (struct health_former){
-            g->volume->id, managed_name(g->volume), m->disk->node.name, evidence_obstacle(g, m)};
-    }
-}
-
-/* Returns true if the group needs no further disk, because one of its own will soon be free. */
-static bool awaits_former_disk(const struct managed_group *g)
-{
-    for (const struct inventory_member *m = group_members(g); m; m = m->next)
-        if (evidence_for(g, m) == EVIDENCE_PENDING && !disk_facts(g->manager, m->disk).draining)
-            return true;
-    return false;
-}
-
-void view_take(struct manager *m, struct view *view)
-{
-    const struct inventory_nodes *disks = &m->inventory->disks;
-    *view = (struct view){.in = {.inventory = m->inventory,
-                                 .now_ns = manager_now(m),
-                                 .wall_clock_s = io_wall_clock(m->reactor) / NS_PER_S,
-                                 .leader = leader_name(m)}};
-    if (!m->term.leading)
-        return;
-    view->in.disks = view->disks = calloc_must(disks->n, sizeof *view->disks);
-    view->in.unplaced = view->unplaced = calloc_must(groups_count(m), sizeof *view->unplaced);
-    view->in.missing = view->missing = calloc_must(m->term.volumes.n, sizeof *view->missing);
-    view->in.heal_after_ns = settings_heal_after_ns(m);
-    view->in.guard = m->term.guard;
-    view->in.restarting = nodes_restarting_host(m->term.catalog);
-    view->in.leftovers = m->leftovers;
-    view->in.host_reports = m->host_reports;
-    view->in.host_records = catalog_all(m->term.catalog, "host");
-    view->in.late_hosts = late_hosts(m, true);
-    view->in.is_hidden = is_hidden;
-    view->in.snapshots_of = snapshots_of;
-    view->in.rewrite_obstacle = rewrite_obstacle;
-    view->in.trash_entry = describe_trash_entry;
-    view->in.user = m;
-    view->in.leading_since_ns = m->term.started_ns;
-    take_outlooks(m, view);
-    for (uint32_t i = 0; i < disks->n; i++)
-        view->disks[i] = disk_facts(m, disks->at[i]);
-    const struct managed_volume *v;
-    for (uint32_t i = 0; (v = managed_next(m, &i));) {
-        view->in.n_orphans += v->orphan;
-        for (unsigned k = 0; next_orphan_pin(v, &k);)
-            view->in.n_orphan_pins++;
-        for_each_group(g, v) {
-            take_former_members(view, g);
-            if (g->unplaced && !awaits_former_disk(g))
-                view->unplaced[view->in.n_unplaced++] =
-                    (struct health_unplaced){g->id, g->obstacle};
-        }
-        if (!v->n_operations && managed_is_missing(v))
-            view->missing[view->in.n_missing++] = (struct health_missing){v->id, managed_name(v)};
-    }
-}
-
-void view_free(struct view *v)
-{
-    json_decref(v->in.late_hosts);
-    free(v->disks);
-    free(v->outlooks);
-    free(v->unplaced);
-    free(v->missing);
-    free(v->kept);
-}
-
-json_t *view_volume(const struct view *view, const struct managed_volume *v)
-{
-    const struct inventory_group *reports = group_reports(&v->first);
-    if (!reports)
-        return health_missing_volume(&(struct health_missing){v->id, managed_name(v)});
-    json_t *volume = health_volume(&view->in, reports, true);
-    json_object_set_new(volume, "parts", health_parts(&view->in, reports));
-    return volume;
-}
-
-static bool is_unknown_client(const struct book *book, const char *element)
-{
-    struct node n;
-    bool is_unknown = !strchr(element, ':') && strcmp(element, CLIENT_ALL) != 0;
-    for (uint32_t cursor = 0; is_unknown && principal_next(book, &cursor, &n);)
-        is_unknown = strcmp(n.name, element) != 0;
-    return is_unknown;
-}
-
-json_t *view_warnings(const struct view *view, const struct managed_volume *v, json_t *request)
-{
-    json_t *texts = json_array(), *clients = json_object_get(request, "clients"), *element;
-    uint64_t most = health_volume_capacity_bytes(&view->in, managed_label(v));
-    size_t i;
-    if (field_number(request, "size_bytes") > most)
-        json_array_append_new(texts, json_sprintf("the volume is larger than the disks can hold, "
-                                                  "so its writes fail before it has %s of data",
-                                                  size_text(most).s));
-    json_array_foreach(clients ? clients : json_object_get(request, "add_clients"), i, element)
-        if (is_unknown_client(v->manager->book, json_string_value(element)))
-            json_array_append_new(texts,
-                                  json_sprintf("no host or client has the name %s yet; check it "
-                                               "with `qbd host list` and `qbd client list`",
-                                               json_string_value(element)));
-    return texts;
-}
+#define EVENTS_DEFAULT 100u
+#define EVENTS_PER_REPLY_MAX 1000u
 
 /* Returns the body, or NULL after it has ended the request. */
 typedef json_t *render_fn(struct api_request *rq, const struct view *v);
@@ -208,27 +30,6 @@ static struct operation *start_viewing(struct api_request *rq, render_fn *fn)
     struct viewing *v = operation_start(rq, sizeof *v, "read %s", rq->path);
     v->render = fn;
     return &v->op;
-}
-
-json_t *view_status(const struct manager *m, const struct view *v)
-{
-    struct health_input in = v->in;
-    in.schedules = scheduler_describe_faults(m->scheduler, m->term.catalog, &in.n_ok_schedules);
-    json_t *status = health_status(&in);
-    json_decref(in.schedules);
-    return status;
-}
-
-json_t *view_page(const struct manager *m, const struct uuid *manager)
-{
-    struct node n;
-    if (m->loopback_page)
-        return *m->loopback_page && uuid_equal(manager, &m->self.identity)
-                   ? json_string(m->loopback_page)
-                   : NULL;
-    if (!book_find(m->book, manager, &n) || !n.client_address[0])
-        return NULL;
-    return json_sprintf("https://%s/", n.client_address);
 }
 
 static json_t *render_status(struct api_request *rq, const struct view *v)
@@ -385,59 +186,6 @@ void route_ok_to_stop(struct api_request *rq)
     operation_refresh(start_viewing(rq, render_ok_to_stop), COLLECT_HEALTH, render);
 }
 
-static void add_orphan_pins(json_t *all, const struct managed_volume *v)
-{
-    const struct pin_row *pin;
-    for (unsigned i = 0; (pin = next_orphan_pin(v, &i));) {
-        const struct snapshot_row *row = table_find_slot(v->snapshots, pin->slot);
-        json_t *base = json_sprintf("%s@%s", managed_name(v),
-                                    row->name[0] ? row->name : snapshot_id_text(&row->ref.id).s);
-        json_array_append_new(all, json_pack("{ss ss si s[] so}", "id", group_key(pin->clone).text,
-                                             "name", "", "used_bytes", 0, "disks", "pins", base));
-    }
-}
-
-/* The name is empty, because clients take an orphan with a name for the volume itself. */
-static void add_kept_members(json_t *all, const struct managed_group *g)
-{
-    for (const struct inventory_member *m = g->evidence ? group_members(g) : NULL; m; m = m->next) {
-        struct uuid id = evidence_orphan_id(m);
-        if (evidence_obstacle(g, m))
-            json_array_append_new(
-                all, json_pack("{so ss sI s[s] ss}", "id", identity_to_json(&id), "name", "",
-                               "used_bytes",
-                               (json_int_t)(m->row.used_bytes + m->row.snapshot_bytes), "disks",
-                               m->disk->node.name, "former_replica_of", managed_name(g->volume)));
-    }
-}
-
-static json_t *describe_orphan(const struct managed_volume *v)
-{
-    json_t *disks = json_array();
-    uint64_t bytes = 0;
-    for_each_group(g, v) {
-        bytes += group_reports(g) ? inventory_stored_bytes(group_reports(g)) : 0;
-        for (const struct inventory_member *m = group_members(g); m; m = m->next)
-            json_add_unique(disks, json_string(m->disk->node.name));
-    }
-    return json_pack("{ss ss sI so}", "id", group_key(v->id).text, "name", managed_name(v),
-                     "used_bytes", (json_int_t)bytes, "disks", disks);
-}
-
-json_t *view_orphans(const struct manager *m)
-{
-    json_t *all = json_array();
-    const struct managed_volume *v;
-    for (uint32_t i = 0; (v = managed_next(m, &i));) {
-        add_orphan_pins(all, v);
-        for_each_group(g, v)
-            add_kept_members(all, g);
-        if (v->orphan && managed_is_reported(v))
-            json_array_append_new(all, describe_orphan(v));
-    }
-    return all;
-}
-
 static json_t *render_orphans(struct api_request *rq, const struct view *view)
 {
     return view_orphans(rq->manager);
@@ -446,4 +194,19 @@ static json_t *render_orphans(struct api_request *rq, const struct view *view)
 void route_list_orphans(struct api_request *rq)
 {
     operation_refresh(start_viewing(rq, render_orphans), COLLECT_ROWS, render);
+}
+
+void route_list_events(struct api_request *rq)
+{
+    struct event_filter filter = {.limit = EVENTS_DEFAULT, .is_public = rq->role < API_OPERATOR};
+    if (request_number(rq, "before", 0, UINT64_MAX, &filter.before) &&
+        request_number(rq, "after", 0, UINT64_MAX, &filter.after) &&
+        request_number(rq, "volume_id", 1, UINT64_MAX, &filter.volume_id) &&
+        request_number(rq, "limit", 1, EVENTS_PER_REPLY_MAX, &filter.limit))
+        api_reply(rq, 200, events_list(rq->catalog, &filter));
+}
+
+void route_get_history(struct api_request *rq)
+{
+    api_reply(rq, 200, observer_describe_history(rq->manager));
 }

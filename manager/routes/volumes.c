@@ -16,16 +16,6 @@ static struct managed_volume *find_argument(struct api_request *rq)
     return managed_find(rq->manager, group_key_parse(rq->argument));
 }
 
-struct managed_volume *request_volume(struct api_request *rq)
-{
-    struct managed_volume *v = find_argument(rq);
-    if (v && v->record_state == RECORD_LIVE)
-        return v;
-    api_fail(rq, 404, "not_found", "there is no volume with the id %s; see `qbd volume list`",
-             rq->argument);
-    return NULL;
-}
-
 bool volumes_check_size(struct api_request *rq, json_int_t size_bytes)
 {
     uint64_t most_blocks = plan_size_max_blocks(&(struct label){0});

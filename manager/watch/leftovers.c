@@ -11,8 +11,8 @@
 #include "base/rpc/principal.h"
 #include "base/util/parse.h"
 #include "manager/history/conditions.h"
-#include "manager/routes/routes.h"
 #include "manager/schedule/schedule.h"
+#include "manager/watch/watch.h"
 
 #define JOIN_DEADLINE_S 30u
 #define SNAPSHOT_DEADLINE_S 60u           /* A command reports six times in this period. */

@@ -12,14 +12,12 @@
 #include "manager/history/capacity.h"
 #include "manager/history/conditions.h"
 #include "manager/history/load.h"
-#include "manager/routes/routes.h"
 #include "manager/view/inventory/reach.h"
+#include "manager/watch/watch.h"
 
 /* Some problems, such as a failed schedule, do not change the inventory's version. */
 #define LOOK_INTERVAL_NS (10 * NS_PER_S)
 #define HEALTH_EVENTS_PER_LOOK 32u
-#define EVENTS_DEFAULT 100u
-#define EVENTS_PER_REPLY_MAX 1000u
 
 /* It exists during one term of leadership. */
 struct cluster_observer {
@@ -281,23 +279,10 @@ void observer_end(struct manager *m)
     m->observer = NULL;
 }
 
-/* ---- routes ---- */
-
-void route_list_events(struct api_request *rq)
+json_t *observer_describe_history(const struct manager *m)
 {
-    struct event_filter filter = {.limit = EVENTS_DEFAULT, .is_public = rq->role < API_OPERATOR};
-    if (request_number(rq, "before", 0, UINT64_MAX, &filter.before) &&
-        request_number(rq, "after", 0, UINT64_MAX, &filter.after) &&
-        request_number(rq, "volume_id", 1, UINT64_MAX, &filter.volume_id) &&
-        request_number(rq, "limit", 1, EVENTS_PER_REPLY_MAX, &filter.limit))
-        api_reply(rq, 200, events_list(rq->catalog, &filter));
-}
-
-void route_get_history(struct api_request *rq)
-{
-    struct capacity_sample now = measure_capacity(rq->manager);
-    api_reply(rq, 200,
-              json_pack("{si so so}", "interval_seconds", LOAD_INTERVAL_S, "samples",
-                        load_describe(&rq->manager->observer->load), "capacity",
-                        capacity_describe(rq->catalog, &now)));
+    struct capacity_sample now = measure_capacity(m);
+    return json_pack("{si so so}", "interval_seconds", LOAD_INTERVAL_S, "samples",
+                     load_describe(&m->observer->load), "capacity",
+                     capacity_describe(m->term.catalog, &now));
 }

@@ -6,7 +6,7 @@
  * membership that its compare-and-swap replaces. */
 #include "base/proto/client_list.h"
 #include "base/rpc/expectation.h"
-#include "manager/routes/routes.h"
+#include "manager/api/operation.h"
 
 json_t *expect_parse(const struct api_request *rq)
 {

@@ -8,8 +8,8 @@
 #include <stdlib.h>
 
 #include "manager/history/conditions.h"
-#include "manager/routes/routes.h"
 #include "manager/view/inventory/reach.h"
+#include "manager/watch/watch.h"
 
 #define WATCH_KIND "watch"
 #define ACCOUNT_KEPT_NS (20 * NS_PER_S) /* After a manager has begun to lead. */

@@ -2,9 +2,10 @@
 /* Answers requests, and checks their arguments. */
 #include <inttypes.h>
 
+#include "base/rpc/principal.h"
 #include "base/util/json.h"
 #include "base/util/parse.h"
-#include "manager/routes/routes.h"
+#include "manager/api/operation.h"
 
 void api_reply(struct api_request *rq, unsigned status, json_t *json)
 {
@@ -84,4 +85,58 @@ bool request_number(struct api_request *rq, const char *key, uint64_t least, uin
 bool request_has_flag(const struct api_request *rq, const char *key)
 {
     return strcmp(field_text(rq->query, key), "true") == 0;
+}
+
+struct managed_volume *request_volume(struct api_request *rq)
+{
+    struct managed_volume *v = managed_find(rq->manager, group_key_parse(rq->argument));
+    if (v && v->record_state == RECORD_LIVE)
+        return v;
+    api_fail(rq, 404, "not_found", "there is no volume with the id %s; see `qbd volume list`",
+             rq->argument);
+    return NULL;
+}
+
+static bool replaces(const struct inventory_node *a, const struct inventory_node *b)
+{
+    return a->up != b->up ? a->up : a->node.version > b->node.version;
+}
+
+static struct inventory_node *find_by_id(const struct inventory *inv, const char *text)
+{
+    struct uuid id;
+    struct inventory_node *n = uuid_parse(text, &id) == 0 ? inventory_find_node(inv, &id) : NULL;
+    return n && n->node.role == ROLE_REPLICA ? n : NULL;
+}
+
+struct inventory_node *request_disk(struct api_request *rq, const char *text, bool older)
+{
+    const struct inventory *inv = rq->manager->inventory;
+    struct inventory_node *found = find_by_id(inv, text);
+    if (found)
+        return found;
+    for (uint32_t i = 0; i < inv->disks.n; i++) {
+        struct inventory_node *disk = inv->disks.at[i];
+        if (!inventory_is_removed(disk) && strcmp(disk->node.name, text) == 0 &&
+            (!found || replaces(disk, found) != older))
+            found = disk;
+    }
+    if (!found)
+        api_fail(rq, 404, "not_found", "there is no disk %.64s; see `qbd disk list`", text);
+    return found;
+}
+
+struct party request_party(const struct api_request *rq)
+{
+    const char *host = rq->host ? rq->host : rq->manager->self.host;
+    bool is_user = rq->user_name[0];
+    struct party p = {0};
+    struct node n;
+    snprintf(p.text, sizeof p.text, "%s %s", is_user ? "user" : "host",
+             is_user ? rq->user_name : host);
+    if (!is_user && rq->key)
+        pki_digest_text(rq->key, p.key);
+    else if (!is_user && principal_find_host(rq->manager->book, host, &n))
+        pki_digest_text((const void *)n.principal.key, p.key);
+    return p;
 }

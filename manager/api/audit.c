@@ -7,7 +7,7 @@
 
 #include "base/util/units.h"
 #include "manager/history/events.h"
-#include "manager/routes/routes.h"
+#include "manager/api/operation.h"
 
 /* A placeholder in braces stands for:
  *   subject   the name that the path's volume or disk had, or else the path's first argument

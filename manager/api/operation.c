@@ -4,7 +4,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "manager/routes/routes.h"
+#include "manager/api/operation.h"
 
 void operation_fail(struct operation *op, unsigned status, const char *code, const char *format,
                     ...)

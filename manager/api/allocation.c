@@ -9,7 +9,7 @@
 #include <stdlib.h>
 
 #include "base/util/units.h"
-#include "manager/routes/routes.h"
+#include "manager/api/operation.h"
 
 #define GROUPS_CREATED_AT_ONCE 64u
 

@@ -1,0 +1,74 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What the leader knows about a disk, from its reports and its record. Nothing is changed here. */
+#include "manager/control/control.h"
+
+struct inventory_node *disk_unchecked_former(const struct manager *m,
+                                             const struct inventory_node *disk)
+{
+    struct uuid former = inventory_disk_summary(disk).former_identity;
+    if (uuid_is_zero(&former) || field_flag(node_record(m, &disk->node.identity), "former"))
+        return NULL;
+    struct inventory_node *old = inventory_find_node(m->inventory, &former);
+    return old && old != disk && !inventory_is_removed(old) ? old : NULL;
+}
+
+/* A new leader counts a disk's silence from the start of its term. */
+static bool disk_is_gone(const struct manager *m, const struct inventory_node *disk)
+{
+    uint64_t since_ns = max_u64(inventory_silent_since_ns(disk), m->term.started_ns);
+    return disk->polled && !disk->up && manager_now(m) - since_ns >= settings_heal_after_ns(m);
+}
+
+static bool disk_is_overdue(const struct manager *m, const struct inventory_node *disk)
+{
+    uint64_t since_ns =
+        disk->index < m->term.n_disks ? m->term.disks[disk->index].impaired_since_ns : 0;
+    return since_ns && manager_now(m) - since_ns >= settings_heal_after_ns(m);
+}
+
+struct incidents disk_incidents(const json_t *record)
+{
+    return (struct incidents){(uint32_t)field_number(record, "incidents"),
+                              field_number(record, "incident_s")};
+}
+
+static const char *class_of(json_t *record, const struct inventory_node *disk)
+{
+    const char *saved = json_text_or(json_object_get(record, "drive"), "class", NULL);
+    return json_text_or(record, "class",
+                        disk->drive.disk_class[0] ? disk->drive.disk_class : saved);
+}
+
+struct health_disk disk_facts(const struct manager *m, const struct inventory_node *disk)
+{
+    json_t *record = node_record(m, &disk->node.identity);
+    json_t *host = catalog_get(m->term.catalog, "host", disk->node.host);
+    const char *rack = field_text(host, "rack");
+    return (struct health_disk){
+        .draining = field_flag(record, "draining"),
+        .lost = field_flag(record, "lost"),
+        .gone = disk_is_gone(m, disk),
+        .overdue = disk_is_overdue(m, disk),
+        .unchecked = disk_unchecked_former(m, disk) != NULL,
+        .n_incidents = incidents_count(disk_incidents(record), wall_clock_s(m->reactor)),
+        .usual_incidents = m->term.usual_incidents,
+        .incident = field_text(record, "incident"),
+        .maintenance = field_flag(host, "maintenance") || field_flag(host, "restarting"),
+        .drive = json_object_get(record, "drive"),
+        .disk_class = class_of(record, disk),
+        .rack = *rack && !inventory_is_removed(disk) ? rack : NULL};
+}
+
+struct judgment disk_judgment(const struct manager *m, const struct inventory_node *disk)
+{
+    return judgment_of_disk(m->inventory, disk, disk_facts(m, disk), wall_clock_s(m->reactor));
+}
+
+uint32_t disk_count_groups(struct manager *m, const struct uuid *disk)
+{
+    uint32_t n = 0;
+    struct managed_group *g;
+    for (uint32_t i = 0; (g = groups_next(m, &i));)
+        n += group_lists_disk(g, disk) && group_is_wanted(g);
+    return n;
+}
