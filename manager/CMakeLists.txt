@@ -3,8 +3,14 @@ add_compile_options(${QBD_COVERAGE_OPTIONS})
 
 # The qbd command links this library too, so that it works without a manager.
 library(qbd_view view/* USES qbd_base m)
-library(qbd_manager catalog history login control api schedule watch routes .
+library(qbd_manager catalog history login control api schedule watch routes join .
   USES qbd_view qbd_volume)
+
+set(generated ${CMAKE_CURRENT_BINARY_DIR}/generated)
+execute_process(COMMAND ./generate_routes http/openapi.json ${generated}
+  WORKING_DIRECTORY ${CMAKE_CURRENT_SOURCE_DIR} COMMAND_ERROR_IS_FATAL ANY)
+set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS generate_routes http/openapi.json)
+target_include_directories(qbd_manager PUBLIC ${generated})
 
 pkg_check_modules(HTTPS IMPORTED_TARGET libmicrohttpd>=0.9.71 gnutls libcrypt libcurl>=7.84)
 find_file(QBD_CHART_JS chart.min.js PATHS /usr/share/javascript/chart.js)
@@ -13,7 +19,7 @@ if(NOT HTTPS_FOUND OR NOT QBD_CHART_JS)
     "7.84 or newer and Chart.js. Run 'tools/install-packages build' (Debian packages: "
     "libmicrohttpd-dev, libgnutls28-dev, libcrypt-dev, libcurl4-openssl-dev, libjs-chart.js).")
 endif()
-library(qbd_http join http USES qbd_manager PkgConfig::HTTPS)
+library(qbd_http http USES qbd_manager PkgConfig::HTTPS)
 
 # Makes a file part of the program, to be served at this path (http/page.c).
 function(embed path source)
@@ -31,7 +37,7 @@ function(embed path source)
   set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${source})
 endfunction()
 
-embed(/v1/openapi.json ${CMAKE_CURRENT_SOURCE_DIR}/http/openapi.json)
+embed(/v1/openapi.json ${generated}/openapi.json)
 embed(/assets/chart.js ${QBD_CHART_JS})
 file(GLOB web_files CONFIGURE_DEPENDS RELATIVE ${CMAKE_CURRENT_SOURCE_DIR}/web
   web/*.html web/*.css web/*.js web/*.svg)
@@ -40,7 +46,6 @@ foreach(name ${web_files})
   embed(${path} ${CMAKE_CURRENT_SOURCE_DIR}/web/${name})
 endforeach()
 file(CONFIGURE OUTPUT generated/page_files.h CONTENT "${page_files}" @ONLY)
-target_include_directories(qbd_http PRIVATE ${CMAKE_CURRENT_BINARY_DIR}/generated)
 
 add_executable(qbd-manager main.c)
 target_link_libraries(qbd-manager PRIVATE qbd_http)

@@ -12,7 +12,6 @@
 #include "manager/manager.h"
 #include "manager/http/page.h"
 #include "manager/http/server.h"
-#include "manager/join/join.h"
 #include "manager/schedule/process.h"
 
 struct daemon {
@@ -21,7 +20,7 @@ struct daemon {
     struct daemon_node node;
     struct process_launcher launcher;
     struct manager *manager;
-    struct join join;
+    struct pki_authority authority;
     struct http_options http;
     struct https_web web;
     const char *web_listen;
@@ -113,7 +112,7 @@ static void load_authority(struct daemon *d)
     char dir[PATH_MAX + 16];
     struct why why;
     snprintf(dir, sizeof dir, "%.*s/../../ca", PATH_MAX, d->common.state);
-    if (pki_authority_load(dir, &d->join.authority, &why) < 0)
+    if (pki_authority_load(dir, &d->authority, &why) < 0)
         log_warning("%s; this manager renews no certificate, and no host can join while it leads",
                     why.text);
 }
@@ -170,7 +169,9 @@ static int start(struct daemon *d, struct why *why)
     char root[PATH_MAX + 8];
     snprintf(root, sizeof root, "%.*s/../..", PATH_MAX, d->common.state);
     process_launcher_init(&d->launcher, root);
+    load_authority(d);
     struct manager_options mo = {.book = n->book,
+                                 .authority = d->authority,
                                  .tls = n->tls.tls,
                                  .self = n->config.node,
                                  .listen = n->listen,
@@ -180,9 +181,6 @@ static int start(struct daemon *d, struct why *why)
     err = manager_open(d->reactor, &mo, &d->manager);
     if (err)
         return because(why, "cannot listen on %s: %s", n->listen, error_text_listen(err));
-    d->join = (struct join){.reactor = d->reactor, .book = n->book};
-    load_authority(d);
-    join_add_routes(d->manager, &d->join);
     return open_servers(d, why);
 }
 
@@ -206,7 +204,7 @@ static int run(struct daemon *d)
         http_server_free(d->servers[i]);
     manager_free(d->manager);
     uring_reactor_free(d->reactor);
-    pki_authority_free(&d->join.authority);
+    pki_authority_free(&d->authority);
     daemon_node_close(&d->node);
     log_info("stopped");
     return 0;

@@ -11,6 +11,11 @@
 
 #define CLOSE_POLL_NS (2 * NS_PER_MS)
 
+static const struct api_route routes[] = {
+#include <route_table.h>
+    {0},
+};
+
 static struct manager_timing with_defaults(struct manager_timing t)
 {
     return (struct manager_timing){.poll_ns = t.poll_ns ? t.poll_ns : NS_PER_S,
@@ -46,6 +51,8 @@ int manager_open(struct reactor *r, const struct manager_options *o, struct mana
     *m = (struct manager){.reactor = r,
                           .book = o->book,
                           .tls = o->tls,
+                          .authority = o->authority,
+                          .routes = routes,
                           .self = o->self,
                           .timing = with_defaults(o->timing),
                           .span_bounds =
@@ -67,7 +74,8 @@ int manager_open(struct reactor *r, const struct manager_options *o, struct mana
     m->scheduler = schedules_open(m, o->launcher);
     m->outages = outage_watch_new(m);
     m->logins = logins_new();
-    routes_init(m);
+    m->client_changes = json_object();
+    m->host_reports = json_object();
     leader_start(m);
     *ret = m;
     return 0;
@@ -108,7 +116,9 @@ void manager_free(struct manager *m)
     if (!m)
         return;
     assert(!m->rpc);
-    routes_free(m);
+    json_decref(m->client_changes);
+    json_decref(m->host_reports);
+    json_decref(m->leftovers);
     outage_watch_free(m->outages);
     logins_free(m->logins);
     inventory_free(m->inventory);

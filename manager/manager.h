@@ -8,6 +8,7 @@
 
 #include "base/rpc/book.h"
 #include "base/io/io.h"
+#include "base/tls/pki.h"
 #include "manager/control/leader.h"
 #include "manager/view/plan/plan.h"
 
@@ -17,6 +18,8 @@ struct manager_options {
     /* The book and the credentials must outlive the manager. The owner runs discovery. */
     struct book *book;
     struct tls *tls; /* NULL selects plain text. */
+    /* The cluster's CA. Its texts are not copied. If they are NULL, no host can join or renew. */
+    struct pki_authority authority;
     struct node self;
     const char *listen; /* For the wire protocol. NULL selects self.address. */
     struct manager_timing timing;

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Records each order in the event log. api_reply() passes every reply through this file, so no
- * handler can forget it. A route without an entry in `wordings` is recorded by its path. */
+ * handler can forget it. A route without an event_text is recorded by its path. */
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -8,76 +8,6 @@
 #include "base/util/units.h"
 #include "manager/history/events.h"
 #include "manager/api/operation.h"
-
-/* A placeholder in braces stands for:
- *   subject   the name that the path's volume or disk had, or else the path's first argument
- *   second    the path's second argument
- *   goal      the snapshot to which a volume is rolled back
- *   address   the caller's network address
- *   origin    the snapshot from which a volume is cloned
- *   body      all members of the body; never use it for a body that can contain a secret
- *   KEY       that member of the body, or else of the reply
- * A part in square brackets is left out if one of its placeholders has no value. */
-static const struct wording {
-    const char *method, *path, *code, *text;
-} wordings[] = {
-    {"POST", "/v1/catalog", "catalog_created", "created the catalog"},
-    {"PATCH", "/v1/settings", "settings_changed", "changed the settings: {body}"},
-    {"POST", "/v1/upgrade", "level_raised", "raised the format level[ to {level}]"},
-    {"POST", "/v1/volumes", "volume_created",
-     "created volume {name}[ of {size_bytes}][ as a clone of {origin}]"},
-    {"PATCH", "/v1/volumes/{}", "volume_changed", "changed volume {subject}: {body}"},
-    {"DELETE", "/v1/volumes/{}", "volume_deleted",
-     "deleted volume {subject}[, which the trash keeps for {trash_seconds}]"},
-    {"POST", "/v1/volumes/{}/undelete", "volume_undeleted",
-     "brought volume {name} back from the trash"},
-    {"POST", "/v1/volumes/{}/move", "move_ordered",
-     "ordered a move of volume {subject} from disk {from}[ to {to}]"},
-    {"DELETE", "/v1/volumes/{}/move", "move_canceled", "canceled the move of volume {subject}"},
-    {"POST", "/v1/volumes/{}/attachment", "volume_attached",
-     "attached volume {subject}[ to host {host}][ beside {beside}]"},
-    {"DELETE", "/v1/volumes/{}/attachment", "volume_detached",
-     "detached volume {subject}[ from host {host}]"},
-    {"POST", "/v1/volumes/{}/flatten", "flatten_ordered", "began to flatten volume {subject}"},
-    {"DELETE", "/v1/volumes/{}/flatten", "flatten_canceled",
-     "canceled the flattening of volume {subject}"},
-    {"POST", "/v1/volumes/{}/rollback", "rollback_ordered",
-     "began to roll volume {subject} back to its snapshot {goal}"},
-    {"DELETE", "/v1/volumes/{}/rollback", "rollback_canceled",
-     "canceled the rollback of volume {subject}"},
-    {"POST", "/v1/volumes/{}/snapshots", "snapshot_created", "took snapshot {subject}@{name}"},
-    {"DELETE", "/v1/volumes/{}/snapshots/{}", "snapshot_deleted",
-     "deleted snapshot {subject}@{second}"},
-    {"PUT", "/v1/volumes/{}/schedule", "schedule_set",
-     "set the schedule {name} of volume {subject}: every {every}[ at {at}], keep {keep}[, backups "
-     "in {target}]"},
-    {"DELETE", "/v1/volumes/{}/schedule", "schedule_deleted",
-     "deleted the schedule {name} of volume {subject}"},
-    {"PATCH", "/v1/disks/{}", "disk_changed", "changed disk {subject}: {body}"},
-    {"DELETE", "/v1/disks/{}", "disk_removed", "removed disk {subject}"},
-    {"POST", "/v1/disks/{}/drain", "drain_ordered", "began to drain disk {subject}"},
-    {"DELETE", "/v1/disks/{}/drain", "drain_canceled", "canceled the drain of disk {subject}"},
-    {"POST", "/v1/disks/{}/lost", "rebuild_ordered", "marked disk {subject} as lost"},
-    {"DELETE", "/v1/disks/{}/lost", "rebuild_canceled", "marked disk {subject} as not lost"},
-    {"PATCH", "/v1/hosts/{}", "host_changed", "changed host {subject}: {body}"},
-    {"POST", "/v1/hosts/{}/restart", "restart_began", "began to restart host {subject}"},
-    {"DELETE", "/v1/hosts/{}/restart", "restart_ended", "finished the restart of host {subject}"},
-    {"DELETE", "/v1/hosts/{}", "host_removed", "removed host {subject}"},
-    {"POST", "/v1/backup-jobs", "backup_job_started", "started backup job {id}: {action}"},
-    {"DELETE", "/v1/backup-jobs/{}", "backup_job_canceled", "canceled backup job {subject}"},
-    {"DELETE", "/v1/orphans/{}", "orphan_deleted", "deleted the orphan {subject}"},
-    {"POST", "/v1/tokens", "token_created",
-     "created a token[ with the id {id}][ for the role {role}][ and the host {name}]"},
-    {"DELETE", "/v1/tokens/{}", "token_revoked", "revoked the token {subject}"},
-    {"POST", "/v1/join", "host_joined",
-     "host {host} has joined the cluster from {address}[, and its former key is {former_key}]"},
-    {"POST", "/v1/clients", "client_added", "added the client {name}"},
-    {"DELETE", "/v1/clients/{}", "client_removed", "removed the client {subject}"},
-    {"POST", "/v1/session", "login", "logged in from {address}"},
-    {"POST", "/v1/users", "user_added", "added the user {name} with the role {role}"},
-    {"PATCH", "/v1/users/{}", "password_changed", "set the password of the user {subject}"},
-    {"DELETE", "/v1/users/{}", "user_deleted", "deleted the user {subject}"},
-};
 
 /* ---- messages ---- */
 
@@ -157,6 +87,15 @@ static void put_placeholder(struct message *to, const struct api_request *rq, co
         put_value(to, key, member ? member : json_object_get(rq->response.json, key));
 }
 
+/* In a route's event_text, a placeholder in braces stands for:
+ *   subject   the name that the path's volume or disk had, or else the path's first argument
+ *   second    the path's second argument
+ *   goal      the snapshot to which a volume is rolled back
+ *   address   the caller's network address
+ *   origin    the snapshot from which a volume is cloned
+ *   body      all members of the body; never use it for a body that can contain a secret
+ *   KEY       that member of the body, or else of the reply
+ * A part in square brackets is left out if one of its placeholders has no value. */
 static void put_wording(struct message *to, const struct api_request *rq, const char *text)
 {
     size_t part_start = 0;
@@ -219,14 +158,12 @@ static const char *host_of(const struct api_request *rq)
 static void record(const struct api_request *rq)
 {
     struct manager *m = rq->manager;
-    const struct wording *w = wordings, *end = wordings + ARRAY_LEN(wordings);
+    const struct api_route *route = rq->route;
     struct message message = {0};
     bool in_doubt = rq->response.status == 504;
-    while (w < end && (strcmp(w->method, rq->method) != 0 || strcmp(w->path, rq->route->path) != 0))
-        w++;
     put(&message, "%s", in_doubt ? "the outcome of this order is unknown: " : "");
-    if (w < end)
-        put_wording(&message, rq, w->text);
+    if (route->event_text)
+        put_wording(&message, rq, route->event_text);
     else
         put(&message, "sent %s %s", rq->method, rq->path);
     /* Every backup forces its snapshot, which only overrides the check for space. */
@@ -237,7 +174,7 @@ static void record(const struct api_request *rq)
     const char *id = rq->argument[0] ? rq->argument : field_text(rq->response.json, "id");
     events_add(m->reactor, m->term.catalog,
                &(struct event){.severity = in_doubt ? "warning" : "info",
-                               .code = w < end ? w->code : "order",
+                               .code = route->event_code ? route->event_code : "order",
                                .message = message.text,
                                .user = *user ? user : NULL,
                                .host = *user ? NULL : host_of(rq),

@@ -70,7 +70,6 @@ struct api_request {
     char argument[NAME_MAX_BYTES]; /* The part of the path that matched "{}". */
     char second_argument[NAME_MAX_BYTES]; /* The part that matched a second "{}", or "". */
     char user_name[NAME_MAX_BYTES];       /* The user of the session, or "". */
-    void *route_user;
 
     /* Private: */
     const struct api_route *route;
@@ -79,13 +78,20 @@ struct api_request {
     struct timer audit_timer;
 };
 
+/* It ends the request with api_reply() or the like (operation.h). rq->body is an object or NULL. */
+typedef void api_handler_fn(struct api_request *rq);
+
+/* manager/generate_routes makes one of these from each operation in openapi.json. */
 struct api_route {
     const char *method;
     const char *path;   /* Up to two segments may be "{}". */
     enum api_role role; /* The lowest role that may use it. */
-    bool without_leader;
-    /* It ends the request with api_reply() or the like. rq->body is an object or NULL. */
-    void (*handle)(struct api_request *rq);
+    /* The names of the query's boolean and other parameters, separated by spaces. */
+    const char *flags, *parameters;
+    bool without_leader; /* Any manager answers it. */
+    bool changes_book;   /* It changes keys, removals or settings, so the book gate must be open. */
+    const char *event_code, *event_text; /* For the event log (audit.c), or NULL. */
+    api_handler_fn *handle;
 };
 
 #endif

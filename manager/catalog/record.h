@@ -23,6 +23,11 @@ static inline const char *field_text(const json_t *object, const char *key)
     return text ? text : "";
 }
 
+static inline bool field_equals(const json_t *object, const char *key, const char *text)
+{
+    return strcmp(field_text(object, key), text) == 0;
+}
+
 static inline bool field_flag(const json_t *object, const char *key)
 {
     return json_is_true(json_object_get(object, key));

@@ -18,6 +18,7 @@
 
 #include "base/rpc/server.h"
 #include "base/io/error.h"
+#include "base/tls/pki.h"
 #include "base/util/log.h"
 #include "base/util/mark.h"
 #include "base/util/text.h"
@@ -230,7 +231,8 @@ struct manager {
     const char *loopback_page;
     struct list operations;
     bool founding;
-    struct route_table *routes;
+    const struct api_route *routes; /* The last one has no path. */
+    struct pki_authority authority; /* As in struct manager_options. */
     json_t *client_changes; /* A client host -> when it has regained its whole burst of changes */
     json_t *leftovers;      /* As in struct health_input. */
     json_t *host_reports;   /* As in struct health_input. */

@@ -34,12 +34,12 @@ struct applicant {
 
 static bool has_authority(struct api_request *rq)
 {
-    const struct join *j = rq->route_user;
-    if (!j->authority.key)
+    const struct manager *m = rq->manager;
+    if (!m->authority.key)
         api_fail(
             rq, 409, "refused",
             "this manager has no certificate authority; see its log and docs/reference/tls.md");
-    return j->authority.key != NULL;
+    return m->authority.key != NULL;
 }
 
 static bool is_plain(const struct applicant *a, const char *address)
@@ -120,7 +120,7 @@ static bool take_applicant(struct api_request *rq, const char *name, struct appl
 /* Returns the certificate, or fails the request. It updates the expiry in *entry. */
 static json_t *sign(struct api_request *rq, struct applicant *a, struct node *entry)
 {
-    const struct join *j = rq->route_user;
+    const struct manager *m = rq->manager;
     struct principal *p = &entry->principal;
     struct pki_certificate c;
     struct why why;
@@ -128,7 +128,7 @@ static json_t *sign(struct api_request *rq, struct applicant *a, struct node *en
     a->request.kind = pki_find_kind(principal_role_name((enum principal_role)p->role));
     a->request.seconds = (int64_t)p->life_s;
     a->request.earliest_expiry_s = (int64_t)p->expires_s; /* This manager's clock may be behind. */
-    char *text = pki_sign(&j->authority, a->csr, &a->request, &why);
+    char *text = pki_sign(&m->authority, a->csr, &a->request, &why);
     if (text && pki_describe(text, &c, &why) == 0) {
         json = json_string(text);
         p->expires_s = (uint64_t)c.expires_s;
@@ -167,19 +167,19 @@ static int check_name(const struct book *book, const char *name, struct why *why
 static bool take_entry(struct api_request *rq, const struct applicant *a, enum principal_role role,
                        struct node *ret)
 {
-    const struct join *j = rq->route_user;
+    const struct manager *m = rq->manager;
     struct why why;
-    bool is_known = principal_find(j->book, &a->key, ret);
+    bool is_known = principal_find(m->book, &a->key, ret);
     if (is_known && !(ret->flags & NODE_REMOVED) && !principal_is_operator(ret) &&
         strcmp(ret->name, a->request.name) == 0 &&
         min_u64(ret->principal.role, PRINCIPAL_STORAGE) == role) {
         ret->version++;
         return true;
     }
-    if (!a->replaces && check_name(j->book, a->request.name, &why) < 0) {
+    if (!a->replaces && check_name(m->book, a->request.name, &why) < 0) {
         api_fail(rq, 409, "name_taken", "%s; %s", why.text,
                  role == PRINCIPAL_NBD ? "choose another name"
-                 : !tokens_host_history(j->book, a->request.name).exists
+                 : !tokens_host_history(m->book, a->request.name).exists
                      ? "join with another --name"
                      : "join with another --name, or create the token with "
                        "--name if this host was reinstalled");
@@ -196,7 +196,7 @@ static bool take_entry(struct api_request *rq, const struct applicant *a, enum p
     return true;
 }
 
-static void add_client(struct api_request *rq)
+void route_add_client(struct api_request *rq)
 {
     struct applicant a;
     struct node entry;
@@ -215,34 +215,34 @@ static void add_client(struct api_request *rq)
 static bool token_admits(struct api_request *rq, const json_t *token, const struct applicant *a,
                          bool storage)
 {
-    const struct join *j = rq->route_user;
-    bool repeats = record_has(token, "used_by", a->request.name) &&
-                   record_has(token, "public_key", a->public_key);
-    const char *name = a->request.name, *only = record_text(token, "name");
+    const struct manager *m = rq->manager;
+    bool repeats = field_equals(token, "used_by", a->request.name) &&
+                   field_equals(token, "public_key", a->public_key);
+    const char *name = a->request.name, *only = field_text(token, "name");
     /* take_entry() refuses a known key under any name but its own. */
-    bool is_new = !principal_find(j->book, &a->key, &(struct node){0});
+    bool is_new = !principal_find(m->book, &a->key, &(struct node){0});
     rq->without_event = repeats;
-    if (!storage && !record_has(rq->body, "role", "client"))
+    if (!storage && !field_equals(rq->body, "role", "client"))
         api_fail(rq, 400, "invalid", "the role of a host must be storage or client");
-    else if (!record_has(token, "role", "storage") &&
-             (storage || !record_has(token, "role", "client")))
+    else if (!field_equals(token, "role", "storage") &&
+             (storage || !field_equals(token, "role", "client")))
         api_fail(rq, 403, "forbidden",
                  "this is a token for a %s; create one with qbd cluster token --role %s",
-                 record_text(token, "role"), record_text(rq->body, "role"));
+                 field_text(token, "role"), field_text(rq->body, "role"));
     else if (json_object_get(token, "used_by") && !repeats)
         api_fail(
             rq, 401, "token_used",
             "the token was already used by the host %s; create a new one with qbd cluster token",
-            record_text(token, "used_by"));
+            field_text(token, "used_by"));
     else if (*only && strcmp(only, name) != 0)
         api_fail(rq, 403, "forbidden", "this token is for the host %s; join with --name %s", only,
                  only);
     else if (!*only && is_new &&
-             rights_name_is_promised(rq->manager, name, record_has(token, "role", "client")))
+             rights_name_is_promised(rq->manager, name, field_equals(token, "role", "client")))
         api_fail(rq, 403, "forbidden",
                  "the name %s may give access to a volume, so it needs a token of its own; create "
                  "one with qbd cluster token --role %s --name %s",
-                 name, record_text(rq->body, "role"), name);
+                 name, field_text(rq->body, "role"), name);
     else
         return !repeats || rights_check_rate(rq, name);
     return false;
@@ -263,7 +263,7 @@ static bool check_reinstallation(struct api_request *rq, const json_t *token, st
     const struct manager *m = rq->manager;
     const char *name = a->request.name;
     struct host_history host = tokens_host_history(m->book, name);
-    a->replaces = host.exists && record_has(token, "name", name) &&
+    a->replaces = host.exists && field_equals(token, "name", name) &&
                   field_number(token, "n_keys") == host.n_keys &&
                   !principal_find(m->book, &a->key, &(struct node){0});
     if (a->replaces && host.is_storage && !storage)
@@ -285,7 +285,7 @@ static bool check_reinstallation(struct api_request *rq, const json_t *token, st
 static const char *rack_of(const struct api_request *rq, const struct node *host)
 {
     const json_t *record = catalog_get(rq->catalog, "host", host->name);
-    return json_object_get(record, "rack") ? record_text(record, "rack") : host->principal.rack;
+    return json_object_get(record, "rack") ? field_text(record, "rack") : host->principal.rack;
 }
 
 /* A storage host runs a manager if one is missing, or if all others are in one other rack. qbd host
@@ -367,8 +367,8 @@ static bool use_token(struct api_request *rq, const struct applicant *a, const c
 static void admit_host(struct api_request *rq, struct applicant *a, struct node *entry,
                        const char *token_id)
 {
-    const struct join *j = rq->route_user;
-    complete_host(j->book, a, entry);
+    const struct manager *m = rq->manager;
+    complete_host(m->book, a, entry);
     bool manages = entry->principal.role >= PRINCIPAL_STORAGE && needs_manager(rq, entry);
     if (manages)
         entry->principal.role = PRINCIPAL_MANAGER;
@@ -378,28 +378,28 @@ static void admit_host(struct api_request *rq, struct applicant *a, struct node 
         !principals_record(rq, entry, catalog_get(rq->catalog, "token", token_id)))
         return;
     json_t *removal = NULL;
-    if (record_has(catalog_get(rq->catalog, "token", token_id), "name", entry->name))
+    if (field_equals(catalog_get(rq->catalog, "token", token_id), "name", entry->name))
         removal = revoke_former_self(rq->manager, entry);
-    const char *role = manages ? "manager" : record_text(rq->body, "role");
+    const char *role = manages ? "manager" : field_text(rq->body, "role");
     log_info("issued a certificate to the %s host %s, which joins with the token %s", role,
              entry->name, token_id);
     principals_announce_and_reply(
         rq, entry->name, 200,
         json_pack("{s:s, s:o, s:o, s:s*, s:s*, s:o*}", "role", role, "certificate",
-                  json_copy(certificate), "book", book_to_json(j->book), "authority_key",
-                  manages && !has_manager(j->book, entry) ? j->authority.key : NULL, "former_key",
+                  json_copy(certificate), "book", book_to_json(m->book), "authority_key",
+                  manages && !has_manager(m->book, entry) ? m->authority.key : NULL, "former_key",
                   a->replaces ? "revoked" : NULL, "removal", removal));
 }
 
-static void join_host(struct api_request *rq)
+void route_join(struct api_request *rq)
 {
     struct applicant a;
     struct node entry;
     char token_id[NAME_MAX_BYTES];
-    bool storage = record_has(rq->body, "role", "storage");
-    json_t *token = tokens_find(rq, record_text(rq->body, "secret"));
-    TEXT_SET(token_id, record_text(token, "key"));
-    if (token && take_applicant(rq, record_text(rq->body, "host"), &a) &&
+    bool storage = field_equals(rq->body, "role", "storage");
+    json_t *token = tokens_find(rq, field_text(rq->body, "secret"));
+    TEXT_SET(token_id, field_text(token, "key"));
+    if (token && take_applicant(rq, field_text(rq->body, "host"), &a) &&
         token_admits(rq, token, &a, storage) && check_dns_name(rq, &a, storage) &&
         check_reinstallation(rq, token, &a, storage) &&
         take_entry(rq, &a, storage ? PRINCIPAL_STORAGE : PRINCIPAL_CLIENT, &entry))
@@ -455,7 +455,7 @@ static void sign_operator_key(struct api_request *rq, struct applicant *a, const
     json_auto_t *certificate = sign(rq, a, &installed);
     if (!certificate)
         return;
-    struct node wanted = record_has(rq->body, "operator_key", "installed") ? installed : entry;
+    struct node wanted = field_equals(rq->body, "operator_key", "installed") ? installed : entry;
     if (!entry.principal.expires_s)
         book_merge(rq->manager->book, &wanted);
     if (principal_find(rq->manager->book, &a->key, &entry) &&
@@ -470,14 +470,14 @@ static void sign_operator_key(struct api_request *rq, struct applicant *a, const
 }
 
 /* It needs only the book, because the catalog cannot open while certificates are expired. */
-static void renew(struct api_request *rq)
+void route_renew_certificate(struct api_request *rq)
 {
-    const struct join *j = rq->route_user;
+    const struct manager *m = rq->manager;
     const struct pki_certificate *present = rq->certificate;
     struct applicant a;
     struct node entry;
     rq->without_event = true;
-    if (!present || !principal_find(j->book, &present->key, &entry)) {
+    if (!present || !principal_find(m->book, &present->key, &entry)) {
         api_fail(rq, 403, "forbidden", "a renewal needs the host's present certificate");
         return;
     }
@@ -492,35 +492,20 @@ static void renew(struct api_request *rq)
                  present->name);
         return;
     }
-    note_expiry(j->book, &entry, (uint64_t)present->expires_s);
+    note_expiry(m->book, &entry, (uint64_t)present->expires_s);
     entry.principal.expires_s = max_u64(entry.principal.expires_s, (uint64_t)present->expires_s);
     json_t *certificate = sign(rq, &a, &entry);
     bool reconnects = field_flag(rq->body, "reconnect");
     if (certificate)
         api_reply(rq, 200,
                   json_pack("{s:s, s:o, s:o*, s:s*}", "role", a.request.kind->unit, "certificate",
-                            certificate, "book", reconnects ? book_to_json(j->book) : NULL,
-                            "authority", reconnects ? j->authority.certificate : NULL));
+                            certificate, "book", reconnects ? book_to_json(m->book) : NULL,
+                            "authority", reconnects ? m->authority.certificate : NULL));
 }
 
-static void get_authority(struct api_request *rq)
+void route_get_authority(struct api_request *rq)
 {
-    const struct join *j = rq->route_user;
+    const struct manager *m = rq->manager;
     if (has_authority(rq))
-        api_reply(rq, 200, json_pack("{s:s}", "certificate", j->authority.certificate));
-}
-
-void join_add_routes(struct manager *m, struct join *j)
-{
-    static const struct api_route routes[] = {
-        {"POST", "/v1/tokens", API_OPERATOR, false, tokens_create},
-        {"GET", "/v1/tokens", API_OPERATOR, false, tokens_list},
-        {"DELETE", "/v1/tokens/{}", API_OPERATOR, false, tokens_revoke},
-        {"POST", JOIN_TOKEN_CHECK_PATH, API_OPERATOR, false, tokens_check_bearer},
-        {"GET", "/v1/authority", API_ANONYMOUS, true, get_authority},
-        {"POST", "/v1/join", API_ANONYMOUS, false, join_host},
-        {"POST", "/v1/certificate", API_CLIENT, true, renew},
-        {"POST", "/v1/clients", API_OPERATOR, false, add_client},
-    };
-    api_add_routes(m, routes, ARRAY_LEN(routes), j);
+        api_reply(rq, 200, json_pack("{s:s}", "certificate", m->authority.certificate));
 }

@@ -12,13 +12,4 @@
 #define JOIN_TOKEN_CHECK_PATH "/v1/token-check"
 #define JOIN_RENEWAL_PATH "/v1/certificate"
 
-struct join {
-    struct reactor *reactor;
-    struct book *book;
-    struct pki_authority authority; /* Its texts are NULL if it could not be read. */
-};
-
-/* `j` must outlive the manager. */
-void join_add_routes(struct manager *m, struct join *j);
-
 #endif

@@ -32,9 +32,9 @@ static struct secret_hash hash_secret(const char *secret)
 }
 
 /* An expiry must survive a change of the leader, so it uses the wall clock as certificates do. */
-static int64_t now_s(const struct join *j)
+static int64_t now_s(const struct manager *m)
 {
-    return (int64_t)(io_wall_clock(j->reactor) / NS_PER_S);
+    return (int64_t)(io_wall_clock(m->reactor) / NS_PER_S);
 }
 
 static bool is_expired(const json_t *record, int64_t at_s)
@@ -49,11 +49,11 @@ static json_t *describe(const json_t *record)
     struct tm tm;
     time_t at = json_integer_value(json_object_get(record, "expires_s"));
     bool ends = at && gmtime_r(&at, &tm) && strftime(expires, sizeof expires, "%FT%TZ", &tm);
-    return json_pack("{s:s, s:s, s:s?, s:s?, s:s?, s:s}", "id", record_text(record, "key"), "role",
-                     record_text(record, "role"), "expires_at", ends ? expires : NULL, "used_by",
+    return json_pack("{s:s, s:s, s:s?, s:s?, s:s?, s:s}", "id", field_text(record, "key"), "role",
+                     field_text(record, "role"), "expires_at", ends ? expires : NULL, "used_by",
                      json_string_value(json_object_get(record, "used_by")), "name",
                      json_string_value(json_object_get(record, "name")), "created_by",
-                     record_text(record, "created_by"));
+                     field_text(record, "created_by"));
 }
 
 /* Such a token admits a program to the API, and lets no host join. */
@@ -117,33 +117,33 @@ static json_t *keys_to_json(const struct join_token *t)
 
 /* The host `name` may be reinstalled after a break-in, so its own manager is the last resort.
  * Returns false if other hosts cannot reach the API. */
-static bool draw_join_token(const struct join *j, const struct node *leader, const char *name,
+static bool draw_join_token(const struct manager *m, const struct node *leader, const char *name,
                             struct join_token *t)
 {
     struct node n;
-    if (!j->authority.key)
+    if (!m->authority.key)
         return false;
-    t->cluster = *book_cluster(j->book);
-    t->authority = pki_digest(j->authority.certificate, strlen(j->authority.certificate));
-    io_random(j->reactor, t->secret, sizeof t->secret);
-    if (book_find(j->book, &leader->identity, &n))
-        add_manager(j->book, &n, name, t);
-    for (uint32_t cursor = 0; book_next(j->book, ROLE_MANAGER, &cursor, &n);)
+    t->cluster = *book_cluster(m->book);
+    t->authority = pki_digest(m->authority.certificate, strlen(m->authority.certificate));
+    io_random(m->reactor, t->secret, sizeof t->secret);
+    if (book_find(m->book, &leader->identity, &n))
+        add_manager(m->book, &n, name, t);
+    for (uint32_t cursor = 0; book_next(m->book, ROLE_MANAGER, &cursor, &n);)
         if (!uuid_equal(&n.identity, &leader->identity))
-            add_manager(j->book, &n, name, t);
-    if (t->n_managers == 0 && book_find(j->book, &leader->identity, &n))
-        add_manager(j->book, &n, NULL, t);
+            add_manager(m->book, &n, name, t);
+    if (t->n_managers == 0 && book_find(m->book, &leader->identity, &n))
+        add_manager(m->book, &n, NULL, t);
     return t->n_managers > 0;
 }
 
 static void add_token(struct api_request *rq, const char *role, const char *name, int64_t life_s)
 {
-    const struct join *j = rq->route_user;
+    const struct manager *m = rq->manager;
     char secret[JOIN_SECRET_TEXT_BYTES], text[JOIN_TOKEN_TEXT_MAX];
     struct join_token t = {.storage = strcmp(role, "storage") == 0};
-    struct host_history host = tokens_host_history(j->book, name);
+    struct host_history host = tokens_host_history(m->book, name);
     t.reinstalls = t.storage && host.exists && host.is_storage;
-    if (!draw_join_token(j, &rq->manager->self, name, &t)) {
+    if (!draw_join_token(m, &rq->manager->self, name, &t)) {
         api_fail(rq, 409, "refused",
                  "the leading manager could not read the certificate authority, so it cannot "
                  "create tokens; see its log");
@@ -152,8 +152,8 @@ static void add_token(struct api_request *rq, const char *role, const char *name
     join_token_secret(&t, secret);
     join_token_format(&t, text);
     struct secret_hash hash = hash_secret(secret);
-    json_int_t expires_s = life_s ? now_s(j) + life_s : 0;
-    forget_expired(rq->catalog, now_s(j));
+    json_int_t expires_s = life_s ? now_s(m) + life_s : 0;
+    forget_expired(rq->catalog, now_s(m));
     if (is_full(rq->catalog) ||
         catalog_update(rq->catalog, "token", hash.id,
                        json_pack("{s:s, s:s*, s:s, s:s, s:I, s:i, s:s, s:o*}", "created_by",
@@ -171,7 +171,7 @@ static void add_token(struct api_request *rq, const char *role, const char *name
     api_reply_when_durable(rq, 201, reply);
 }
 
-void tokens_create(struct api_request *rq)
+void route_create_token(struct api_request *rq)
 {
     const char *role = "storage", *name = NULL;
     json_int_t life_s = 0;
@@ -192,18 +192,18 @@ void tokens_create(struct api_request *rq)
                  "the role of a token must be storage, client, viewer or operator");
 }
 
-void tokens_list(struct api_request *rq)
+void route_list_tokens(struct api_request *rq)
 {
     const char *key;
     json_t *record, *list = json_array(), *all = catalog_all(rq->catalog, "token");
     json_object_foreach(all, key, record) {
-        if (!is_expired(record, now_s(rq->route_user)))
+        if (!is_expired(record, now_s(rq->manager)))
             json_array_append_new(list, describe(record));
     }
     api_reply(rq, 200, list);
 }
 
-void tokens_revoke(struct api_request *rq)
+void route_revoke_token(struct api_request *rq)
 {
     if (!catalog_get(rq->catalog, "token", rq->argument)) {
         api_fail(rq, 404, "not_found",
@@ -219,11 +219,12 @@ json_t *tokens_find(struct api_request *rq, const char *secret)
     /* The time of the comparison depends only on the hash, which does not reveal the secret. */
     struct secret_hash hash = hash_secret(secret);
     json_t *record = catalog_get(rq->catalog, "token", hash.id);
-    if (!record_has(record, "hash", hash.text) || revocation_ends_token(rq->manager->book, record))
+    if (!field_equals(record, "hash", hash.text) ||
+        revocation_ends_token(rq->manager->book, record))
         api_fail(rq, 401, "token_unknown",
                  "the cluster does not know this token, or it was revoked, or a manager or its "
                  "creator was removed; create a new one with qbd cluster token");
-    else if (is_expired(record, now_s(rq->route_user)))
+    else if (is_expired(record, now_s(rq->manager)))
         api_fail(rq, 401, "token_expired",
                  "the token has expired; create a new one with qbd cluster token");
     else
@@ -231,11 +232,11 @@ json_t *tokens_find(struct api_request *rq, const char *secret)
     return NULL;
 }
 
-void tokens_check_bearer(struct api_request *rq)
+void route_check_token(struct api_request *rq)
 {
     rq->without_event = true;
-    json_t *record = tokens_find(rq, record_text(rq->body, "token"));
-    if (is_bearer(record_text(record, "role")))
+    json_t *record = tokens_find(rq, field_text(rq->body, "token"));
+    if (is_bearer(field_text(record, "role")))
         api_reply(rq, 200, describe(record));
     else if (record)
         api_fail(

@@ -5,7 +5,7 @@
 #include "base/rpc/book_json.h"
 #include "manager/routes/routes.h"
 
-void route_book(struct api_request *rq)
+void route_get_book(struct api_request *rq)
 {
     api_reply(rq, 200, book_to_json(rq->manager->book));
 }
@@ -157,7 +157,7 @@ void route_get_settings(struct api_request *rq)
     api_reply(rq, 200, settings_describe(rq->manager));
 }
 
-void route_set_settings(struct api_request *rq)
+void route_change_settings(struct api_request *rq)
 {
     struct why why = {"the request names no setting"};
     if (!json_object_size(rq->body) || settings_check(rq->manager, rq->body, &why) < 0)

@@ -101,7 +101,7 @@ static void report(struct operation *op)
         api_reply(op->rq, 200, progress_describe(op->manager, disk, NULL));
 }
 
-void route_drain(struct api_request *rq)
+void route_drain_disk(struct api_request *rq)
 {
     start(rq, false, mark);
 }
@@ -116,17 +116,17 @@ void route_cancel_drain(struct api_request *rq)
     start(rq, false, unmark);
 }
 
-void route_lost(struct api_request *rq)
+void route_lose_disk(struct api_request *rq)
 {
     start(rq, true, mark);
 }
 
-void route_get_lost(struct api_request *rq)
+void route_get_rebuild(struct api_request *rq)
 {
     start(rq, true, report);
 }
 
-void route_cancel_lost(struct api_request *rq)
+void route_cancel_rebuild(struct api_request *rq)
 {
     start(rq, true, unmark);
 }

@@ -268,7 +268,7 @@ static bool request_check_user(struct api_request *rq)
     return false;
 }
 
-void route_change_user(struct api_request *rq)
+void route_set_password(struct api_request *rq)
 {
     const char *password;
     if (request_check_user(rq) && request_unpack(rq, "{ss}", "password", &password))

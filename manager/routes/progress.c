@@ -235,7 +235,7 @@ static void start_move(struct operation *op)
         api_reply_when_durable(rq, 202, progress_describe(rq->manager, from, v));
 }
 
-void route_move(struct api_request *rq)
+void route_move_volume(struct api_request *rq)
 {
     const struct managed_volume *v = request_volume(rq);
     if (v)

@@ -1,118 +1,47 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Finds the route of a request, and checks the caller's role. */
-#include <stdlib.h>
-
+/* Finds the route of a request, and checks the caller's role and the query. */
 #include "manager/routes/routes.h"
 #include "manager/schedule/restore_job.h"
 #include "manager/view/inventory/reach.h"
 
-static const struct api_route builtin[] = {
-    {"GET", "/metrics", API_VIEWER, true, route_metrics},
-    {"GET", "/v1/status", API_VIEWER, false, route_status},
-    {"GET", "/v1/book", API_CLIENT, true, route_book},
-    {"GET", "/v1/catalog", API_VIEWER, true, route_get_catalog},
-    {"POST", "/v1/catalog", API_OPERATOR, true, route_found_catalog},
-    {"GET", "/v1/settings", API_VIEWER, false, route_get_settings},
-    {"PATCH", "/v1/settings", API_OPERATOR, false, route_set_settings},
-    {"POST", "/v1/upgrade", API_OPERATOR, false, route_upgrade},
-    {"GET", "/v1/volumes", API_VIEWER, false, route_list_volumes},
-    {"POST", "/v1/volumes", API_CSI, false, route_create_volume},
-    {"GET", "/v1/volumes/{}", API_VIEWER, false, route_get_volume},
-    {"PATCH", "/v1/volumes/{}", API_CSI, false, route_change_volume},
-    {"DELETE", "/v1/volumes/{}", API_CSI, false, route_delete_volume},
-    {"POST", "/v1/volumes/{}/undelete", API_OPERATOR, false, route_undelete_volume},
-    {"GET", "/v1/volumes/{}/move", API_VIEWER, false, route_get_move},
-    {"POST", "/v1/volumes/{}/move", API_OPERATOR, false, route_move},
-    {"DELETE", "/v1/volumes/{}/move", API_OPERATOR, false, route_cancel_move},
-    {"POST", "/v1/volumes/{}/attachment", API_CLIENT, false, route_attach},
-    {"DELETE", "/v1/volumes/{}/attachment", API_CLIENT, false, route_detach},
-    {"GET", "/v1/volumes/{}/flatten", API_VIEWER, false, route_get_flatten},
-    {"POST", "/v1/volumes/{}/flatten", API_CSI, false, route_flatten},
-    {"DELETE", "/v1/volumes/{}/flatten", API_OPERATOR, false, route_cancel_flatten},
-    {"GET", "/v1/volumes/{}/rollback", API_VIEWER, false, route_get_rollback},
-    {"POST", "/v1/volumes/{}/rollback", API_OPERATOR, false, route_rollback},
-    {"DELETE", "/v1/volumes/{}/rollback", API_OPERATOR, false, route_cancel_rollback},
-    {"GET", "/v1/volumes/{}/snapshots", API_VIEWER, false, route_get_snapshots},
-    {"POST", "/v1/volumes/{}/snapshots", API_CLIENT, false, route_create_snapshot},
-    {"GET", "/v1/volumes/{}/snapshots/{}", API_VIEWER, false, route_get_snapshots},
-    {"DELETE", "/v1/volumes/{}/snapshots/{}", API_CLIENT, false, route_delete_snapshot},
-    {"GET", "/v1/volumes/{}/snapshots/{}/changes", API_VIEWER, false, route_get_changes},
-    {"PUT", "/v1/volumes/{}/snapshots/{}/use", API_CLIENT, false, route_renew_snapshot},
-    {"GET", "/v1/snapshots", API_VIEWER, false, route_list_snapshots},
-    {"GET", "/v1/disks", API_VIEWER, false, route_list_disks},
-    {"GET", "/v1/disks/{}", API_VIEWER, false, route_get_disk},
-    {"PATCH", "/v1/disks/{}", API_OPERATOR, false, route_change_disk},
-    {"DELETE", "/v1/disks/{}", API_OPERATOR, false, route_remove_disk},
-    {"GET", "/v1/disks/{}/drain", API_VIEWER, false, route_get_drain},
-    {"POST", "/v1/disks/{}/drain", API_OPERATOR, false, route_drain},
-    {"DELETE", "/v1/disks/{}/drain", API_OPERATOR, false, route_cancel_drain},
-    {"GET", "/v1/disks/{}/lost", API_VIEWER, false, route_get_lost},
-    {"POST", "/v1/disks/{}/lost", API_OPERATOR, false, route_lost},
-    {"DELETE", "/v1/disks/{}/lost", API_OPERATOR, false, route_cancel_lost},
-    {"GET", "/v1/hosts", API_VIEWER, false, route_list_hosts},
-    {"GET", "/v1/hosts/{}", API_VIEWER, false, route_get_host},
-    {"PATCH", "/v1/hosts/{}", API_OPERATOR, false, route_change_host},
-    {"DELETE", "/v1/hosts/{}", API_OPERATOR, false, route_remove_host},
-    {"GET", "/v1/hosts/{}/ok-to-stop", API_VIEWER, false, route_ok_to_stop},
-    {"POST", "/v1/hosts/{}/restart", API_OPERATOR, false, route_begin_restart},
-    {"DELETE", "/v1/hosts/{}/restart", API_OPERATOR, false, route_end_restart},
-    {"PUT", "/v1/hosts/{}/attachments", API_CLIENT, false, route_report_attachments},
-    {"GET", "/v1/clients", API_OPERATOR, false, route_list_clients},
-    {"DELETE", "/v1/clients/{}", API_OPERATOR, false, route_remove_client},
-    {"GET", "/v1/schedules", API_VIEWER, false, route_list_schedules},
-    {"GET", "/v1/volumes/{}/schedule", API_VIEWER, false, route_get_schedule},
-    {"PUT", "/v1/volumes/{}/schedule", API_OPERATOR, false, route_set_schedule},
-    {"DELETE", "/v1/volumes/{}/schedule", API_CSI, false, route_delete_schedule},
-    {"GET", "/v1/backup-jobs", API_OPERATOR, false, route_list_backup_jobs},
-    {"POST", "/v1/backup-jobs", API_OPERATOR, false, route_start_backup_job},
-    {"GET", "/v1/backup-jobs/{}", API_OPERATOR, false, route_get_backup_job},
-    {"DELETE", "/v1/backup-jobs/{}", API_OPERATOR, false, route_cancel_backup_job},
-    {"GET", "/v1/orphans", API_VIEWER, false, route_list_orphans},
-    {"DELETE", "/v1/orphans/{}", API_OPERATOR, false, route_delete_orphan},
-    {"GET", "/v1/events", API_VIEWER, false, route_list_events},
-    {"GET", "/v1/history", API_VIEWER, false, route_get_history},
-    {"GET", "/v1/volumes/{}/trace", API_VIEWER, false, route_get_trace},
-    {"GET", "/v1/volumes/{}/backups", API_VIEWER, false, route_list_backups},
-    {"POST", "/v1/session", API_ANONYMOUS, false, route_log_in},
-    {"GET", "/v1/session", API_ANONYMOUS, false, route_get_session},
-    {"DELETE", "/v1/session", API_ANONYMOUS, false, route_log_out},
-    {"GET", "/v1/users", API_OPERATOR, false, route_list_users},
-    {"POST", "/v1/users", API_OPERATOR, false, route_add_user},
-    {"PATCH", "/v1/users/{}", API_OPERATOR, false, route_change_user},
-    {"DELETE", "/v1/users/{}", API_OPERATOR, false, route_delete_user},
-};
+/* A restore job adds these to each of its requests. See restore_jobs_admit(). */
+#define RESTORE_PARAMETERS "restore_run checkpoint"
 
-struct route_table {
-    const struct api_route *routes;
-    size_t n;
-    void *user;
-    struct route_table *next;
-};
-
-void api_add_routes(struct manager *m, const struct api_route *routes, size_t n, void *user)
+static bool has_word(const char *words, const char *word)
 {
-    struct route_table *table = calloc_must(1, sizeof *table);
-    *table = (struct route_table){routes, n, user, m->routes};
-    m->routes = table;
+    for (size_t len; (len = strcspn(words, " ")); words += len + (words[len] == ' '))
+        if (len == strlen(word) && memcmp(words, word, len) == 0)
+            return true;
+    return false;
 }
 
-void routes_init(struct manager *m)
+/* Refuses the parameters that a route does not know. A later version may add a condition or a
+ * filter, and a manager that ignored it would delete or list more than the caller has asked for. */
+static bool check_parameters(struct api_request *rq)
 {
-    m->client_changes = json_object();
-    m->host_reports = json_object();
-    api_add_routes(m, builtin, ARRAY_LEN(builtin), NULL);
+    const char *key;
+    json_t *value;
+    json_auto_t *expected = expect_parse(rq);
+    if (expect_is_given(rq) && !json_is_object(expected)) {
+        api_fail(rq, 400, "invalid", "the parameter expect must be a JSON object");
+        return false;
+    }
+    json_object_foreach(rq->query, key, value) {
+        if (has_word(rq->route->parameters, key) || has_word(RESTORE_PARAMETERS, key))
+            continue;
+        if (!has_word(rq->route->flags, key))
+            api_fail(rq, 400, "invalid",
+                     "%s %s has no parameter '%.64s' in version " QBD_VERSION
+                     "; see /v1/openapi.json",
+                     rq->method, rq->path, key);
+        else if (!has_word("true false", json_string_value(value)))
+            api_fail(rq, 400, "invalid", "the parameter %s must be true or false", key);
+        else
+            continue;
+        return false;
+    }
+    return true;
 }
-
-void routes_free(struct manager *m)
-{
-    for (struct route_table *table; (table = m->routes); free(table))
-        m->routes = table->next;
-    json_decref(m->client_changes);
-    json_decref(m->host_reports);
-    json_decref(m->leftovers);
-}
-
-/* ---- dispatch ---- */
 
 /* Sets the request's arguments. */
 static bool path_matches(const char *pattern, struct api_request *rq)
@@ -182,18 +111,6 @@ static bool leaves_to_next_leader(const struct api_request *rq, const struct api
            reach_find_better(rq->manager->inventory, &rq->manager->self.identity);
 }
 
-static bool changes_records(const struct api_route *route)
-{
-    static const char *const routes[][2] = {
-        {"POST", "/v1/join"},       {"POST", "/v1/clients"},    {"DELETE", "/v1/clients/{}"},
-        {"DELETE", "/v1/hosts/{}"}, {"DELETE", "/v1/disks/{}"}, {"PATCH", "/v1/settings"},
-        {"POST", "/v1/upgrade"},    {"POST", "/v1/catalog"}};
-    for (size_t i = 0; i < ARRAY_LEN(routes); i++)
-        if (strcmp(route->method, routes[i][0]) == 0 && strcmp(route->path, routes[i][1]) == 0)
-            return true;
-    return false;
-}
-
 /* R1, R3: a closed manager only describes itself and renews certificates. An isolated one changes
  * no keys, removals or settings, but can pass such a request to the leader. */
 static bool waits_for_hosts(const struct api_request *rq, const struct api_route *route)
@@ -202,7 +119,7 @@ static bool waits_for_hosts(const struct api_request *rq, const struct api_route
     book_gate_check_time(gate, manager_now(rq->manager));
     if (!route->without_leader && !rq->catalog)
         return book_gate_is_closed(gate);
-    return book_gate_state(gate) != BOOK_GATE_OPEN && changes_records(route);
+    return book_gate_state(gate) != BOOK_GATE_OPEN && route->changes_book;
 }
 
 static void refuse_without_hosts(struct manager *m, struct api_request *rq)
@@ -245,7 +162,7 @@ static void dispatch(struct manager *m, struct api_request *rq, const struct api
     } else {
         rq->route = route;
         audit_begin(rq);
-        if (rights_check(rq) && request_check_parameters(rq))
+        if (rights_check(rq) && check_parameters(rq))
             route->handle(rq);
     }
 }
@@ -258,16 +175,13 @@ void api_submit(struct manager *m, struct api_request *rq)
     rq->route = NULL;
     rq->user_name[0] = '\0';
     rq->response = (struct api_response){0};
-    for (const struct route_table *table = m->routes; table; table = table->next) {
-        for (const struct api_route *r = table->routes; r < table->routes + table->n; r++) {
-            if (!path_matches(r->path, rq))
-                continue;
-            path_exists = true;
-            if (strcmp(r->method, rq->method) == 0) {
-                rq->route_user = table->user;
-                dispatch(m, rq, r);
-                return;
-            }
+    for (const struct api_route *r = m->routes; r->path; r++) {
+        if (!path_matches(r->path, rq))
+            continue;
+        path_exists = true;
+        if (strcmp(r->method, rq->method) == 0) {
+            dispatch(m, rq, r);
+            return;
         }
     }
     /* During an upgrade, the leader may have routes that this manager lacks. */

@@ -6,11 +6,7 @@
 #include "base/tls/pki.h"
 #include "manager/api/request.h"
 
+/* Starts a request. It always ends with a call of rq->done, and errors are in its response. */
 void api_submit(struct manager *m, struct api_request *rq);
-
-/* ---- for the handlers of routes ---- */
-
-/* Adds routes, which are not copied. Their handlers find `user` in rq->route_user. */
-void api_add_routes(struct manager *m, const struct api_route *routes, size_t n, void *user);
 
 #endif

@@ -7,10 +7,7 @@
 #include "manager/schedule/launcher.h"
 #include "manager/watch/watch.h"
 
-/* ---- router.c ---- */
-
-void routes_init(struct manager *m);
-void routes_free(struct manager *m);
+#include <route_handlers.h> /* manager/generate_routes declares one for each operation. */
 
 /* ---- principals.c ---- */
 
@@ -32,11 +29,6 @@ bool rights_check_rate(struct api_request *rq, const char *host);
 /* Applies the limits of the caller's role to rq->route. It ends the request if it returns false. */
 bool rights_check(struct api_request *rq);
 
-/* ---- parameters.c ---- */
-
-/* Checks the query against rq->route. It ends the request if it returns false. */
-bool request_check_parameters(struct api_request *rq);
-
 /* ---- logins.c ---- */
 
 struct logins *logins_new(void);
@@ -54,7 +46,7 @@ const struct snapshot_row *snapshots_find(struct operation *op, const struct man
 MUST_USE int snapshots_find_for_edit(struct change *c, const char *text, struct uuid *id,
                                      const struct snapshot_row **ret);
 
-/* ---- volumes.c, disks.c: these functions end the request if they return NULL or false ---- */
+/* ---- volumes.c, disks.c: these functions end the request if they return false ---- */
 
 bool volumes_check_size(struct api_request *rq, json_int_t size_bytes);
 bool volumes_check_replicas(struct api_request *rq, json_int_t n);
@@ -75,38 +67,12 @@ bool disks_check_unused(struct api_request *rq, const struct inventory_node *dis
  * no disk, the work is done. */
 json_t *progress_describe(struct manager *m, const struct inventory_node *disk,
                           const struct managed_volume *only);
+/* Returns true if the volume needs the disk `from` for n_copies, so a move off it would not end. */
+bool moves_exclude_copies(const struct managed_volume *v, const struct uuid *from,
+                          unsigned n_copies);
 
 /* ---- schedules.c ---- */
 
 struct scheduler *schedules_open(struct manager *m, struct launcher *launcher);
-
-/* ---- the handlers ---- */
-
-typedef void route_fn(struct api_request *rq);
-route_fn route_status, route_metrics, route_list_volumes, route_get_volume, route_list_disks,
-    route_get_disk, route_list_hosts, route_get_host, route_ok_to_stop, route_list_orphans;
-route_fn route_book, route_get_catalog, route_found_catalog, route_get_settings, route_set_settings,
-    route_upgrade;
-route_fn route_create_volume, route_change_volume, route_delete_volume, route_undelete_volume,
-    route_delete_orphan;
-route_fn route_list_schedules, route_get_schedule, route_set_schedule, route_delete_schedule;
-route_fn route_list_backup_jobs, route_start_backup_job, route_get_backup_job,
-    route_cancel_backup_job;
-route_fn route_create_snapshot, route_get_snapshots, route_list_snapshots, route_delete_snapshot,
-    route_get_changes, route_renew_snapshot;
-route_fn route_flatten, route_get_flatten, route_cancel_flatten, route_rollback, route_get_rollback,
-    route_cancel_rollback;
-route_fn route_attach, route_detach;
-route_fn route_begin_restart, route_end_restart, route_report_attachments;
-route_fn route_log_in, route_get_session, route_log_out, route_list_users, route_add_user,
-    route_change_user, route_delete_user;
-route_fn route_list_events, route_get_history, route_get_trace, route_list_backups;
-route_fn route_move, route_get_move, route_cancel_move;
-/* Returns true if the volume needs the disk `from` for n_copies, so a move off it would not end. */
-bool moves_exclude_copies(const struct managed_volume *v, const struct uuid *from,
-                          unsigned n_copies);
-route_fn route_drain, route_get_drain, route_cancel_drain, route_lost, route_get_lost,
-    route_cancel_lost, route_change_disk, route_remove_disk, route_change_host, route_remove_host;
-route_fn route_list_clients, route_remove_client;
 
 #endif

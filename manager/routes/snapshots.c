@@ -371,7 +371,7 @@ static void reply_rows(struct operation *op)
         api_reply(op->rq, 200, describe(v, row, frees_of(op, v, row)));
 }
 
-void route_get_snapshots(struct api_request *rq)
+void route_get_snapshot(struct api_request *rq)
 {
     const struct managed_volume *v = request_volume(rq);
     if (!v)
@@ -379,6 +379,11 @@ void route_get_snapshots(struct api_request *rq)
     struct operation *op =
         operation_start(rq, sizeof *op, "read the snapshots of %s", managed_name(v));
     operation_fetch_snapshots(op, v, request_has_flag(rq, "space"), reply_rows);
+}
+
+void route_list_volume_snapshots(struct api_request *rq)
+{
+    route_get_snapshot(rq); /* The path names no snapshot, so the reply has all. */
 }
 
 /* The snapshots of all volumes. A volume whose table no replica gives is left out. */

@@ -117,7 +117,7 @@ static void end(struct operation *op)
     json_decref(t->now);
 }
 
-void route_get_trace(struct api_request *rq)
+void route_trace_volume(struct api_request *rq)
 {
     const struct managed_volume *volume = request_volume(rq);
     uint64_t seconds = SECONDS_DEFAULT;

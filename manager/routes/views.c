@@ -39,7 +39,7 @@ static json_t *render_status(struct api_request *rq, const struct view *v)
     return status;
 }
 
-void route_status(struct api_request *rq)
+void route_get_status(struct api_request *rq)
 {
     operation_refresh(start_viewing(rq, render_status), COLLECT_HEALTH, render);
 }
@@ -55,7 +55,7 @@ static json_t *render_metrics(struct api_request *rq, const struct view *v)
     return NULL;
 }
 
-void route_metrics(struct api_request *rq)
+void route_get_metrics(struct api_request *rq)
 {
     struct operation *op = start_viewing(rq, render_metrics);
     op->without_leader = true;

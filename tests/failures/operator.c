@@ -88,17 +88,11 @@ char *operator_expand(const char *text)
 
 static struct manager *await_leader(void)
 {
-    static unsigned starts[SIM_PROPOSERS_MAX];
-    static struct join joins[SIM_PROPOSERS_MAX];
     for (unsigned i = 0; !*leader(); i++, pass_s(1))
         if (i == PATIENCE_S)
             cell_fail("no manager leads");
     struct frontend *f = daemon_named(leader())->frontend;
-    if (starts[f->index] != f->starts) {
-        starts[f->index] = f->starts;
-        joins[f->index] = (struct join){f->manager->reactor, f->book, authority};
-        join_add_routes(f->manager, &joins[f->index]);
-    }
+    f->manager->authority = authority;
     return f->manager;
 }
 

@@ -45,11 +45,8 @@ static struct key add_host(const char *name, enum principal_role role)
 
 static void begin(void)
 {
-    static struct join join;
     manager = daemon_named(leader())->frontend->manager;
-    join = (struct join){.reactor = manager->reactor, .book = manager->book};
-    assert_int_equal(pki_authority_new(1, &join.authority, &(struct why){0}), 0);
-    join_add_routes(manager, &join);
+    assert_int_equal(pki_authority_new(1, &manager->authority, &(struct why){0}), 0);
     h1 = add_host("h1", PRINCIPAL_MANAGER);
 }
 
