@@ -16,7 +16,8 @@ harness(px_cluster consensus/px_cluster.c consensus/px_front.c consensus/px_mess
 harness(health_rig manager/health_rig.c USES qbd_view)
 harness(nbd_harness nbdserver/nbd_harness.c ../nbd/memory_export.c USES qbd_nbdserver qbd_sim)
 harness(catalog_rig manager/catalog_rig.c USES qbd_manager nbd_harness)
-harness(cluster_rig manager/cluster_rig.c ../sim/cluster.c ../sim/peek.c ../sim/checks/model.c
+harness(cluster_rig manager/cluster_rig.c manager/rig_messages.c manager/rig_model.c
+  ../sim/cluster.c ../sim/peek.c ../sim/checks/model.c
   ../sim/workload/nbd_client.c USES qbd_sim qbd_replica qbd_nbdserver qbd_manager)
 harness(schedule_rig manager/schedule_rig.c USES qbd_manager nbd_harness)
 harness(volume_harness nbdserver/byte_history.c nbdserver/fake_finder.c nbdserver/fake_replica.c

@@ -16,7 +16,7 @@
 #include "manager/view/health/health.h"
 #include "manager/view/inventory/collector.h"
 #include "nbdserver/service/sockets.h"
-#include "tests/sim/workload/nbd_client.h"
+#include "tests/lib/manager/rig_internal.h"
 
 #define HOSTS 3u
 #define PATIENCE_S 120u
@@ -86,6 +86,14 @@ struct rig_daemon *daemon_named(const char *name)
         return d;
     }
     abort();
+}
+
+bool rig_is_among(const char *daemon, const char *names)
+{
+    for_each_named(d, daemon) {
+        return is_among(d, names);
+    }
+    return !names || strstr(names, daemon);
 }
 
 const char *leader(void)
@@ -386,6 +394,7 @@ static void on_refused(struct nbd_client *c, uint32_t type)
 static void on_replied(struct nbd_client *c, struct nbd_io *io)
 {
     rig.has_reply = true;
+    rig_model_note(io, io->error == 0);
 }
 
 static void on_lost(struct nbd_client *c, struct nbd_io *io)
@@ -403,6 +412,11 @@ static void on_wrong(struct nbd_client *c, const char *what)
     fail_msg("%s", what);
 }
 
+bool rig_has_client(void)
+{
+    return rig.is_connected;
+}
+
 void disconnect_client(void)
 {
     if (rig.is_connected)
@@ -418,6 +432,7 @@ uint64_t client_size_bytes(void)
 static void connect_to(const char *address, const char *volume, bool read_only)
 {
     disconnect_client();
+    rig_model_select(*volume ? volume : "db");
     nbd_client_connect(&rig.client, &(struct nbd_client_options){.address = address,
                                                                  .export_name = volume,
                                                                  .read_only = read_only,
@@ -462,6 +477,7 @@ static int submit_io(struct nbd_io io, unsigned seconds)
     assert_true(rig.is_connected && rig.client.n_pending == 0);
     rig.has_reply = false;
     rig.io = io;
+    rig_model_note(&io, false);
     nbd_client_submit(&rig.client, &rig.io);
     return await_reply(seconds);
 }
@@ -518,6 +534,8 @@ void rig_start(uint32_t group_chunks, uint16_t level, struct launcher *launcher)
                                         .lease_ms = LEASE_DEFAULT_MS};
     struct sim_world *world = sim_world_new(1);
     memset(&rig, 0, sizeof rig);
+    rig_messages_reset();
+    rig_model_reset();
     rig.first_level = level;
     log_set_sink(print_log, world);
     cluster = cluster_new_empty(world, 1, &sizes, SIM_NODES_MAX, 2 * HOSTS);

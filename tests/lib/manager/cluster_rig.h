@@ -48,6 +48,21 @@ void cut(const char *names, const char *other_names);
 void lower_mtu(const char *from_names, const char *to_names);
 void repair_network(void);
 
+/* These functions affect the messages of one type that the daemons `from` send to the daemons `to`
+ * from now on. NULL selects all daemons. Each returns a counter of these messages, which keeps
+ * counting until the test ends. */
+#define ANY_MESSAGE 0
+const unsigned *count_messages(const char *from, const char *to, uint16_t type);
+const unsigned *drop(const char *from, const char *to, uint16_t type);
+/* Messages of other types overtake the held ones. */
+const unsigned *hold(const char *from, const char *to, uint16_t type);
+/* `edit` may inspect or change each message, but not the length of its payload. */
+const unsigned *tamper(const char *from, const char *to, uint16_t type,
+                       void (*edit)(struct msg *m));
+void await_message(const unsigned *count); /* Runs until the counter is not zero. */
+/* Ends all these faults, and sends the held messages whose connections still exist. */
+void release_messages(void);
+
 /* Returns an operator's request for api_submit(). Its end sets *done. */
 struct api_request *parse_request(const char *request, bool *done);
 /* Sends a request such as "POST /v1/volumes {'name':'a'}" to a manager, and returns its reply. */
@@ -82,5 +97,15 @@ int write_bytes(uint64_t offset, uint64_t length);
 int zero_without_hole(uint64_t offset, uint32_t length); /* The result is the same. */
 /* Waits for the reply after write_bytes() has returned -1. The result is the same. */
 int await_reply(unsigned seconds);
+
+/* A model has the acknowledged writes, zeroes and trims of the client, by export name. */
+void write_data(uint64_t offset, uint64_t length);     /* Each block is unique. It must succeed. */
+void copy_model(const char *volume, const char *copy); /* For a snapshot or a clone. */
+/* Flips a bit in each stored copy of the block that write_data() has put at this offset. */
+void corrupt(const char *disks, uint64_t offset);
+/* The next two functions connect the client to fe1, unless it already uses the volume. This one
+ * overwrites 32 KiB at offset 512 KiB until no WAL has an earlier entry. */
+void write_until_logs_wrap(const char *volume);
+void expect_data(const char *volume); /* Reads all written ranges, and compares them. */
 
 #endif

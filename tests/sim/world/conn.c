@@ -191,9 +191,8 @@ void sim_net_kick(struct sim_reactor *r)
         sock_pump(container_of(l, struct sim_sock, kick_node));
 }
 
-void sim_net_send(struct conn *c, const struct segment *segs, unsigned n)
+static void sock_send(struct sim_sock *s, const struct segment *segs, unsigned n)
 {
-    struct sim_sock *s = sock_of(c);
     if (s->reactor->gone || s->closed || s->failed || s->finishing)
         return;
     const struct sim_tap *tap = &s->reactor->world->tap;
@@ -224,6 +223,26 @@ void sim_net_send(struct conn *c, const struct segment *segs, unsigned n)
         list_push_back(&s->out, &o->node);
     }
     sock_want_kick(s);
+}
+
+void sim_net_send(struct conn *c, const struct segment *segs, unsigned n)
+{
+    struct sim_sock *s = sock_of(c);
+    const struct sim_config *config = &s->reactor->world->config;
+    const struct sim_host *to = s->wire ? s->wire->host[1 - s->side] : NULL;
+    if (config->filter && to && n > 0)
+        config->filter(s->reactor->host->name, to->name, sim_flow_of(c), segs, n);
+    else
+        sock_send(s, segs, n);
+}
+
+void sim_flow_send(struct sim_world *w, uint32_t flow, const struct segment *bytes)
+{
+    list_for_each(l, &w->net->wires) {
+        struct sim_wire *wire = container_of(l, struct sim_wire, node);
+        if (wire->id == flow / 2 && wire->end[flow % 2])
+            sock_send(wire->end[flow % 2], bytes, 1);
+    }
 }
 
 size_t sim_net_unsent(const struct conn *c)

@@ -88,6 +88,9 @@ struct sim_config {
     struct sim_drive drive; /* of new directories */
     struct sim_cpu cpu;     /* of new processes */
     uint64_t connect_timeout_ns;
+    /* Unless it is NULL, it gets all sent bytes, and passes them on with sim_flow_send(). */
+    void (*filter)(const char *from, const char *to, uint32_t flow, const struct segment *segs,
+                   unsigned n);
     bool cuts_spoil; /* a host's power cut leaves a page that was being written unreadable, as some
                         drives do */
 };
@@ -384,6 +387,8 @@ void sim_flow_delay(struct sim_world *w, uint32_t flow);
 /* Delivers the bytes now. If the sender has closed the flow, the close follows close_after_ns
  * later. Both calls ignore unix sockets and flows that no longer exist. */
 void sim_flow_release(struct sim_world *w, uint32_t flow, uint64_t close_after_ns);
+/* Sends bytes without the filter. It does nothing if the sender has closed the flow. */
+void sim_flow_send(struct sim_world *w, uint32_t flow, const struct segment *bytes);
 /* Like sim_break(), but for the sender of one flow. */
 void sim_flow_break(struct sim_world *w, uint32_t flow);
 

@@ -41,7 +41,7 @@ static void restart_managers(void)
     pass_s(15);
 }
 
-static void drop(const char *disk, uint64_t group)
+static void drop_member(const char *disk, uint64_t group)
 {
     struct member_command command = {.verb = MEMBER_DROP,
                                      .identity = member_on(disk, group)->identity};
@@ -51,9 +51,9 @@ static void drop(const char *disk, uint64_t group)
 
 static void lose(uint64_t group)
 {
-    drop("d1", group);
-    drop("d2", group);
-    drop("d3", group);
+    drop_member("d1", group);
+    drop_member("d2", group);
+    drop_member("d3", group);
     pass_s(2);
 }
 
@@ -171,8 +171,8 @@ TEST(all_parts_get_the_replicas_and_the_class_of_the_lead)
 TEST(the_weakest_part_decides)
 {
     power_off("fe1 fe2 fe3");
-    drop("d1", db + 1);
-    drop("d1", db + 3);
+    drop_member("d1", db + 1);
+    drop_member("d1", db + 3);
     assert_has(field_text(expect_problem("replica_lost", "d1", ""), "message"),
                "(volume db in 2 of 4 parts)");
     assert_has(field_text(show(), "redundancy"), "2 of 4 parts have 2 of 3 replicas");
@@ -205,8 +205,8 @@ TEST(a_part_that_no_disk_reports_is_missing)
 TEST(the_last_member_of_an_unused_part_is_recovered)
 {
     uint64_t token = member_on("d3", db)->committed.label.token;
-    drop("d1", db + 1);
-    drop("d2", db + 1);
+    drop_member("d1", db + 1);
+    drop_member("d2", db + 1);
     pass_s(20);
     assert_non_null(member_on("d3", db + 1));
     expect_problem("majority_lost", "", "`qbd recover --volume db`");
@@ -226,8 +226,8 @@ TEST(a_recovered_lead_regains_its_spans)
     connect_client("fe1", "db");
     assert_int_equal(write_bytes(16 * SIM_MIB, BLOCK_SIZE), 0);
     power_off("fe1 fe2 fe3");
-    drop("d1", db);
-    drop("d2", db);
+    drop_member("d1", db);
+    drop_member("d2", db);
     pass_s(1);
     start("d3");
     pass_s(5);
@@ -286,8 +286,8 @@ TEST(the_manager_has_an_unsettled_volume_opened)
     api_submit(manager(), &rq);
     assert_true(sim_run_until(cluster->world, lead_has_proposal, NULL, 5 * NS_PER_S));
     power_off("fe1");
-    drop("d1", db + 1);
-    drop("d2", db + 1);
+    drop_member("d1", db + 1);
+    drop_member("d2", db + 1);
     pass_s(1);
     restart_managers();
     power_off("fe2 fe3");
