@@ -46,8 +46,8 @@ void store_format(struct reactor *r, const struct store_devices *d, const struct
         done(user, -EINVAL);
         return;
     }
-    struct checkpoint_header *header = store_alloc_pages(1);
-    *header = (struct checkpoint_header){
+    struct root *header = store_alloc_pages(1);
+    *header = (struct root){
         .checkpoint = 1, .tail_seq = 1, .redo_seq = 1, .identity = sb->identity, .shard = d->shard};
     meta_seal_header(header);
     struct formatting *f = store_calloc(1, sizeof *f);

@@ -524,7 +524,7 @@ static void fill_values(struct store *s)
  * checkpoint contains the effects of those batches, and names their entries above `applied`. */
 static void settle_positions(struct store *s)
 {
-    const struct checkpoint_header *header = s->meta.header;
+    const struct root *header = s->meta.header;
     struct wal_stats wal;
     wal_get_stats(s->wal, &wal);
     s->log_space.tail_lsn = header->tail_lsn;

@@ -49,7 +49,7 @@ static void find_pages(void)
     good.page[HEADER] =
         (struct page){.disk = "meta", .off = meta_header_offset(a.header.checkpoint)};
     good.page[INDEX] = (struct page){"meta", meta_index_offset(0, bit_get(a.header.index.place, 0)),
-                                     HEADER, offsetof(struct checkpoint_header, index)};
+                                     HEADER, offsetof(struct root, index)};
     good.page[GROUP] = meta_page(0);
     good.page[BITMAP] = meta_page(meta_bitmap_page0(&t->geometry));
     good.page[REGIONS] = meta_page(meta_regions_page0(&t->geometry));

@@ -199,9 +199,9 @@ static_assert(sizeof(struct starts_page) == BLOCK_SIZE, "starts_page is one page
 
 #define CHECKPOINT_HEADER_MAGIC UINT64_C(0x31544f4f52444251) /* "QBDROOT1" */
 
-/* The first page of a checkpoint. The current header is the valid header with the higher checkpoint
- * number. */
-struct checkpoint_header {
+/* The checkpoint header, whose stored name is "root". Of the two valid headers, the one with the
+ * higher checkpoint number is current. */
+struct root {
     uint64_t magic;
     uint32_t version;
     uint32_t crc; /* Computed over the page with crc = 0. */
@@ -226,7 +226,7 @@ struct checkpoint_header {
     uint8_t reserved[704];
     struct page_index index;
 };
-static_assert(sizeof(struct checkpoint_header) == BLOCK_SIZE, "root is one page");
+static_assert(sizeof(struct root) == BLOCK_SIZE, "root is one page");
 
 /* ---- The map ---- */
 

@@ -14,15 +14,15 @@
 /* The number of pages that one read covers. Both places of each page are read. */
 #define WINDOW_PAGES 128u
 
-static uint32_t header_crc(const struct checkpoint_header *r)
+static uint32_t header_crc(const struct root *r)
 {
     static const uint8_t zero[sizeof r->crc];
-    size_t at = offsetof(struct checkpoint_header, crc), after = at + sizeof zero;
+    size_t at = offsetof(struct root, crc), after = at + sizeof zero;
     uint32_t crc = crc32c_extend(crc32c(r, at), zero, sizeof zero);
     return crc32c_extend(crc, (const uint8_t *)r + after, sizeof *r - after);
 }
 
-void meta_seal_header(struct checkpoint_header *r)
+void meta_seal_header(struct root *r)
 {
     r->magic = CHECKPOINT_HEADER_MAGIC;
     r->version = DISK_VERSION;
@@ -185,24 +185,24 @@ static void read_window(struct meta *m)
                         on_window);
 }
 
-static bool header_is_intact(const struct checkpoint_header *r, unsigned place)
+static bool header_is_intact(const struct root *r, unsigned place)
 {
     return r->magic == CHECKPOINT_HEADER_MAGIC && r->crc == header_crc(r) && r->checkpoint > 0 &&
            (r->checkpoint & 1) == place;
 }
 
-const struct checkpoint_header *meta_pick_header(const struct checkpoint_header *headers)
+const struct root *meta_pick_header(const struct root *headers)
 {
-    const struct checkpoint_header *best = NULL;
+    const struct root *best = NULL;
     for (unsigned place = 0; place < 2; place++) {
-        const struct checkpoint_header *r = &headers[place];
+        const struct root *r = &headers[place];
         if (header_is_intact(r, place) && (!best || r->checkpoint > best->checkpoint))
             best = r;
     }
     return best;
 }
 
-static const char *header_problem(const struct meta *m, const struct checkpoint_header *r)
+static const char *header_problem(const struct meta *m, const struct root *r)
 {
     if (r->version != DISK_VERSION)
         return "its format version is unknown";
@@ -224,7 +224,7 @@ static void on_headers(struct tolerant_read *v)
         refuse(m, v->err, "meta: cannot read the checkpoint roots: %s", strerror(-v->err));
         return;
     }
-    const struct checkpoint_header *best = meta_pick_header((const void *)m->window);
+    const struct root *best = meta_pick_header((const void *)m->window);
     const char *why = best ? header_problem(m, best) : "both checkpoint roots are damaged";
     if (why) {
         refuse(m, -EBADMSG, "meta: no usable checkpoint (%s)", why);
@@ -343,7 +343,7 @@ static void write_header(struct meta *m)
               begin_write(w));
 }
 
-struct checkpoint_header *meta_commit_begin(struct meta *m)
+struct root *meta_commit_begin(struct meta *m)
 {
     assert(m->state == META_IDLE && m->in_flight == 0);
     *m->next = *m->header;

@@ -45,9 +45,9 @@ struct meta {
     struct uuid identity;
     unsigned shard;
     struct meta_callbacks cb;
-    struct checkpoint_header *header; /* The current checkpoint header. */
+    struct root *header; /* The current checkpoint header. */
     /* The checkpoint header that a commit is about to write. */
-    struct checkpoint_header *next;
+    struct root *next;
     /* They describe the next checkpoint header while a commit is running. */
     struct index_page *index;
     uint64_t *dirty; /* One bit for each logical page. */
@@ -67,10 +67,10 @@ struct meta {
 };
 
 /* Sets the checkpoint header's magic, version and CRC. */
-void meta_seal_header(struct checkpoint_header *r);
+void meta_seal_header(struct root *r);
 /* Returns the current one of the two checkpoint headers that begin the file, or NULL if both are
  * damaged. */
-const struct checkpoint_header *meta_pick_header(const struct checkpoint_header *headers);
+const struct root *meta_pick_header(const struct root *headers);
 
 /* `sb` is the shard's view of the superblock. */
 void meta_init(struct meta *m, struct store_env *env, struct dev *dev, const struct superblock *sb,
@@ -88,7 +88,7 @@ static inline void meta_mark_dirty(struct meta *m, uint32_t page)
 /* Begins a commit and returns its checkpoint header, a copy of the current checkpoint header with
  * the next checkpoint number. The caller sets the WAL's fields before it calls
  * meta_commit_advance(). */
-struct checkpoint_header *meta_commit_begin(struct meta *m);
+struct root *meta_commit_begin(struct meta *m);
 /* Continues the commit. Returns true when the new checkpoint header is durable and current.
  * Otherwise the module calls env_kick() when it can continue, or env_fail(). */
 bool meta_commit_advance(struct meta *m);

@@ -55,8 +55,7 @@ static uint32_t renumber(const struct meta_geometry *from, const struct meta_geo
 }
 
 /* Replaces the checkpoint header's index with that of the new file. */
-static int copy_pages(const struct meta_file *from, const struct meta_file *to,
-                      struct checkpoint_header *header)
+static int copy_pages(const struct meta_file *from, const struct meta_file *to, struct root *header)
 {
     struct index_page old, *index = store_calloc(meta_index_pages(&to->geometry), sizeof *index);
     uint8_t bytes[BLOCK_SIZE];
@@ -93,16 +92,16 @@ static int fill(const struct meta_file *f)
 
 int meta_grow(const struct meta_file *from, const struct meta_file *to)
 {
-    struct checkpoint_header headers[2];
+    struct root headers[2];
     struct starts_page starts[STARTS_COPIES];
     assert(from->geometry.group_pages == to->geometry.group_pages &&
            from->geometry.bitmap_pages <= to->geometry.bitmap_pages &&
            from->geometry.region_pages <= to->geometry.region_pages);
     int err = get(from, headers, sizeof headers, 0);
-    const struct checkpoint_header *current = err ? NULL : meta_pick_header(headers);
+    const struct root *current = err ? NULL : meta_pick_header(headers);
     if (!current)
         return err ? err : -EBADMSG;
-    struct checkpoint_header header = *current;
+    struct root header = *current;
     if ((err = get(from, starts, sizeof starts, meta_starts_offset(&from->geometry))) ||
         (err = fill(to)) || (err = copy_pages(from, to, &header)) ||
         (err = put(to, starts, sizeof starts, meta_starts_offset(&to->geometry))))

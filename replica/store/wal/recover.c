@@ -931,8 +931,7 @@ static void survey(struct wal_recovery *r)
     survey_end(r);
 }
 
-void wal_recover(struct wal *w, const struct checkpoint_header *checkpoint,
-                 const struct wal_replay *replay)
+void wal_recover(struct wal *w, const struct root *checkpoint, const struct wal_replay *replay)
 {
     assert(w->state == WAL_NEW);
     struct wal_recovery *r = calloc_must(1, sizeof *r);

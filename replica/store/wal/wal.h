@@ -105,8 +105,7 @@ void wal_kick(struct wal *w);
 
 /* Starts recovery from the checkpoint header's tail (docs/internals/store.md#recovery), which ends
  * with on_done. A new store has tail_lsn = 0, tail_seq = 1 and 0 in the tail_prev fields. */
-void wal_recover(struct wal *w, const struct checkpoint_header *checkpoint,
-                 const struct wal_replay *replay);
+void wal_recover(struct wal *w, const struct root *checkpoint, const struct wal_replay *replay);
 /* Call this within a replay callback. It returns true if the record is older than the checkpoint.
  * The checkpoint then contains all effects of the record, and a later record that undid it may have
  * been lost to damage at the end of the log. */

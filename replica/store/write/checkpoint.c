@@ -236,7 +236,7 @@ static struct throttle_input throttle_input_of(const struct checkpoint *c)
 static void begin_header(struct checkpoint *c)
 {
     struct batch *batch = &c->write_back->batch;
-    struct checkpoint_header *header = meta_commit_begin(c->meta);
+    struct root *header = meta_commit_begin(c->meta);
     header->retired_blocks += batch->retired_blocks + large_release_frozen(c->large);
     header->replaced_pages += batch->replaced_pages;
     batch->retired_blocks = batch->replaced_pages = 0;

@@ -283,7 +283,7 @@ static struct wal_position tail_position(const struct log_space *l)
     return wal_position_at(l->wal, max_u64(tail, l->tail_lsn));
 }
 
-void log_space_fill_header(struct log_space *l, struct checkpoint_header *header)
+void log_space_fill_header(struct log_space *l, struct root *header)
 {
     struct wal_stats wal;
     wal_get_stats(l->wal, &wal);

@@ -51,7 +51,7 @@ bool log_space_wants_checkpoint(const struct log_space *l, bool changed);
 /* Fixes the checkpoint's position, copies old entries forward, and finds the redo position. */
 void log_space_cut(struct log_space *l);
 /* Chooses the tail, and sets the checkpoint header's positions in the WAL. */
-void log_space_fill_header(struct log_space *l, struct checkpoint_header *header);
+void log_space_fill_header(struct log_space *l, struct root *header);
 /* Returns the floor of an active group after this checkpoint. */
 uint64_t log_space_next_floor(const struct log_space *l, struct group *g);
 /* Frees the ring before the tail, now that the checkpoint header is durable. */

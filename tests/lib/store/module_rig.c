@@ -27,7 +27,7 @@ static void format(struct rig *r, const struct rig_config *c)
     for (unsigned i = 0; i < SUPERBLOCK_COPIES; i++)
         sim_disk_poke(r->superblock_disk, i * SUPERBLOCK_STRIDE, &r->sb, sizeof r->sb);
 
-    struct checkpoint_header header = {
+    struct root header = {
         .checkpoint = 1, .tail_seq = 1, .redo_seq = 1, .identity = r->sb.identity};
     meta_seal_header(&header);
     r->meta_disk = sim_disk_new(r->world, NULL, "meta", meta_file_bytes(&r->sb.meta));

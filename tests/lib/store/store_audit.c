@@ -55,7 +55,7 @@ static bool is_zero(const void *bytes, size_t n)
 /* The superblock and the checkpoint header have their CRC at the same offset. */
 static bool is_sealed(const void *page, uint64_t magic)
 {
-    struct checkpoint_header copy;
+    struct root copy;
     memcpy(&copy, page, sizeof copy);
     uint32_t crc = copy.crc;
     copy.crc = 0;
@@ -74,11 +74,11 @@ static void read_superblock(struct store_test *t, struct superblock *ret)
     assert_true(ret->generation > 0);
 }
 
-static void read_header(struct store_test *t, struct checkpoint_header *ret)
+static void read_header(struct store_test *t, struct root *ret)
 {
     ret->checkpoint = 0;
     for (unsigned i = 0; i < 2; i++) {
-        struct checkpoint_header r;
+        struct root r;
         sim_disk_peek(t->meta, i * BLOCK_SIZE, &r, sizeof r);
         if (is_sealed(&r, CHECKPOINT_HEADER_MAGIC) && r.checkpoint % 2 == i &&
             r.checkpoint > ret->checkpoint)
@@ -89,7 +89,7 @@ static void read_header(struct store_test *t, struct checkpoint_header *ret)
 
 uint64_t t_find_meta_page(struct store_test *t, uint32_t page)
 {
-    struct checkpoint_header header;
+    struct root header;
     struct index_page p;
     uint32_t i = page / INDEX_ENTRIES, k = page % INDEX_ENTRIES;
     read_header(t, &header);

@@ -11,11 +11,11 @@ static void set_page(struct page_index *index, uint32_t k, const void *bytes)
 
 void t_forge_meta_page(struct store_test *t, uint32_t page, const void *bytes)
 {
-    struct checkpoint_header headers[2];
+    struct root headers[2];
     struct index_page p = {0};
     uint32_t i = page / INDEX_ENTRIES, k = page % INDEX_ENTRIES;
     sim_disk_peek(t->meta, 0, headers, sizeof headers);
-    struct checkpoint_header *header = &headers[headers[1].checkpoint > headers[0].checkpoint];
+    struct root *header = &headers[headers[1].checkpoint > headers[0].checkpoint];
     uint64_t index_off = meta_index_offset(i, bit_get(header->index.place, i));
     if (bit_get(header->index.present, i))
         sim_disk_peek(t->meta, index_off, &p, sizeof p);

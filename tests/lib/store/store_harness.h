@@ -265,7 +265,7 @@ void t_content(struct store_test *t, unsigned g, uint64_t block, uint64_t slot, 
 /* ---- The audit (store_audit.c) ---- */
 
 struct t_audit {
-    struct checkpoint_header header;
+    struct root header;
     /* The places in the bitmap, and those that the checkpoint header refers to. */
     uint64_t used, reachable;
     uint64_t groups, dropped_groups, regions, leaves;

@@ -530,7 +530,7 @@ void t_trim(struct wal_test *t, uint32_t cut)
     assert_int_equal(at.prev_lsn, found.prev_lsn);
     assert_int_equal(at.prev_crc, found.prev_crc);
     wal_trim(t->wal, &at, at.lsn);
-    t->checkpoint = (struct checkpoint_header){
+    t->checkpoint = (struct root){
         .tail_lsn = at.lsn,
         .tail_seq = at.seq,
         .tail_prev_lsn = at.prev_lsn,

@@ -47,7 +47,7 @@ struct wal_test {
     uint32_t n, cap, first;
     uint64_t durable; /* records reported durable: a count */
     uint32_t placed;  /* entries before this record have their place */
-    struct checkpoint_header checkpoint;
+    struct root checkpoint;
     struct {
         struct wal_position at;
         uint32_t n; /* records below it */

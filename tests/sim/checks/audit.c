@@ -22,7 +22,7 @@
 
 struct audit {
     struct ck_disk *disk;
-    const struct checkpoint_header *header;
+    const struct root *header;
     bool thorough;
     const struct region_row *row;
     const struct group_page *group; /* The owner of the current row, or NULL if it is damaged. */
@@ -322,7 +322,7 @@ static void audit_group(struct audit *a, const struct group_page *g, const struc
     audit_table(a, g, v->group->model);
 }
 
-void ck_audit_checkpoint(struct ck_disk *disk, const struct checkpoint_header *r, bool thorough)
+void ck_audit_checkpoint(struct ck_disk *disk, const struct root *r, bool thorough)
 {
     struct audit a = {.disk = disk, .header = r, .thorough = thorough, .complete = true};
     disk->audits++;
@@ -350,7 +350,7 @@ void ck_audit_checkpoint(struct ck_disk *disk, const struct checkpoint_header *r
 void ck_audit_disk(struct ck_disk *disk)
 {
     ck_look_at_checkpoint(disk);
-    const struct checkpoint_header *r = image_header(disk->meta);
+    const struct root *r = image_header(disk->meta);
     if (r)
         ck_audit_checkpoint(disk, r, true);
     else if (!disk->damaged)

@@ -302,7 +302,7 @@ bool checks_member_is_gone(struct checks *ck, unsigned node)
 {
     struct ck_disk *disk = main_disk(ck, node);
     ck_look_at_checkpoint(disk);
-    const struct checkpoint_header *header = image_header(disk->meta);
+    const struct root *header = image_header(disk->meta);
     for (uint32_t page = 0; header && page < ck->cluster->geometry.group_pages; page++) {
         const struct group_page *g = image_meta_page(disk->shard, header, page);
         if (g && g->group == SIM_GROUP)

@@ -128,7 +128,7 @@ struct search {
     struct checks *ck;
     struct ck_holdings *removed; /* Sorted by their blocks. */
     const struct sim_shard *shard;
-    const struct checkpoint_header *header;
+    const struct root *header;
     const struct group_page *group;
     struct ck_group *known; /* The checkers' record of `group`, or NULL. */
 };

@@ -11,17 +11,17 @@
 
 /* ---- meta ---- */
 
-static uint32_t header_crc(const struct checkpoint_header *r)
+static uint32_t header_crc(const struct root *r)
 {
-    struct checkpoint_header copy = *r;
+    struct root copy = *r;
     copy.crc = 0;
     return crc32c(&copy, sizeof copy);
 }
 
-const struct checkpoint_header *image_header(const struct sim_disk *meta)
+const struct root *image_header(const struct sim_disk *meta)
 {
-    const struct checkpoint_header *r[2] = {(const void *)sim_disk_page(meta, 0, true),
-                                            (const void *)sim_disk_page(meta, BLOCK_SIZE, true)};
+    const struct root *r[2] = {(const void *)sim_disk_page(meta, 0, true),
+                               (const void *)sim_disk_page(meta, BLOCK_SIZE, true)};
     unsigned newer = r[1]->checkpoint > r[0]->checkpoint;
     for (unsigned i = 0; i < 2; i++)
         if (r[newer ^ i]->magic == CHECKPOINT_HEADER_MAGIC &&
@@ -43,8 +43,8 @@ static const void *indexed_page(const struct sim_disk *meta, const struct page_i
 
 /* Returns the first page in [*page, end) that is not absent, and stores its number in *page. If
  * there is none, *page becomes `end`. Returns NULL then, and for a damaged page. */
-static const void *next_stored(const struct sim_shard *shard, const struct checkpoint_header *r,
-                               uint32_t *page, uint32_t end)
+static const void *next_stored(const struct sim_shard *shard, const struct root *r, uint32_t *page,
+                               uint32_t end)
 {
     const struct sim_disk *meta = sim_dir_find(shard->dir, "meta");
     while (*page < end) {
@@ -62,8 +62,7 @@ static const void *next_stored(const struct sim_shard *shard, const struct check
     return NULL;
 }
 
-const void *image_meta_page(const struct sim_shard *shard, const struct checkpoint_header *r,
-                            uint32_t page)
+const void *image_meta_page(const struct sim_shard *shard, const struct root *r, uint32_t page)
 {
     static const _Alignas(8) uint8_t absent[BLOCK_SIZE];
     uint32_t found = page;
@@ -71,8 +70,8 @@ const void *image_meta_page(const struct sim_shard *shard, const struct checkpoi
     return found == page ? bytes : absent;
 }
 
-const struct group_page *image_group(const struct sim_shard *shard,
-                                     const struct checkpoint_header *r, uint64_t group)
+const struct group_page *image_group(const struct sim_shard *shard, const struct root *r,
+                                     uint64_t group)
 {
     for (uint32_t page = 0, end = shard->cluster->geometry.group_pages; page < end; page++) {
         const struct group_page *g = next_stored(shard, r, &page, end);
@@ -82,7 +81,7 @@ const struct group_page *image_group(const struct sim_shard *shard,
     return NULL;
 }
 
-bool image_is_whole(const struct sim_shard *shard, const struct checkpoint_header *r)
+bool image_is_whole(const struct sim_shard *shard, const struct root *r)
 {
     for (uint32_t page = 0, end = meta_pages(&shard->cluster->geometry); page < end; page++)
         if (!next_stored(shard, r, &page, end) && page < end)
@@ -170,7 +169,7 @@ bool image_table(const struct sim_shard *shard, const struct group_page *g,
 
 bool image_lacks_table(const struct sim_shard *shard)
 {
-    const struct checkpoint_header *r = image_header(sim_dir_find(shard->dir, "meta"));
+    const struct root *r = image_header(sim_dir_find(shard->dir, "meta"));
     const struct group_table *table;
     for (uint32_t page = 0, end = shard->cluster->geometry.group_pages; r && page < end; page++) {
         const struct group_page *g = next_stored(shard, r, &page, end);
@@ -288,7 +287,7 @@ static void visit_region(const struct walk *w, const struct region_row *row)
     }
 }
 
-void image_walk(const struct sim_shard *shard, const struct checkpoint_header *r,
+void image_walk(const struct sim_shard *shard, const struct root *r,
                 void (*fn)(void *user, const struct image_item *item), void *user)
 {
     const struct meta_geometry *g = &shard->cluster->geometry;

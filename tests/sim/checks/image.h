@@ -8,16 +8,15 @@
 #include "tests/sim/cluster.h"
 
 /* Returns the valid checkpoint header with the highest checkpoint number, or NULL. */
-const struct checkpoint_header *image_header(const struct sim_disk *meta);
+const struct root *image_header(const struct sim_disk *meta);
 /* Returns a logical page of meta. An absent page is all zero. Returns NULL if the page or its index
  * page is damaged. */
-const void *image_meta_page(const struct sim_shard *shard, const struct checkpoint_header *r,
-                            uint32_t page);
+const void *image_meta_page(const struct sim_shard *shard, const struct root *r, uint32_t page);
 /* Returns the intact page of a group that is not dropped, or NULL. */
-const struct group_page *image_group(const struct sim_shard *shard,
-                                     const struct checkpoint_header *r, uint64_t group);
+const struct group_page *image_group(const struct sim_shard *shard, const struct root *r,
+                                     uint64_t group);
 /* Returns true if all pages of meta that the checkpoint header refers to are intact. */
-bool image_is_whole(const struct sim_shard *shard, const struct checkpoint_header *r);
+bool image_is_whole(const struct sim_shard *shard, const struct root *r);
 
 /* Returns the extent that has this place, or NULL, and stores the place's offset in it. */
 struct sim_disk *image_locate(const struct sim_shard *shard, uint64_t place, uint64_t *ret_off);
@@ -70,7 +69,7 @@ struct image_item {
  * below them. It goes by address, and within a chunk from the oldest version to the head. A version
  * without a leaf stands for 256 blocks with the version's pointer. The walk leaves out those blocks
  * where no client writes, chunks that are not present, and the contents of damaged pages. */
-void image_walk(const struct sim_shard *shard, const struct checkpoint_header *r,
+void image_walk(const struct sim_shard *shard, const struct root *r,
                 void (*fn)(void *user, const struct image_item *item), void *user);
 
 #endif

@@ -434,7 +434,7 @@ void ck_check_roles(struct ck_group *grp);
 /* ---- audit.c ---- */
 /* Checks a durable checkpoint header and notes what it uses each place for. It reads a sample of
  * the data, or all data if `thorough` is true. */
-void ck_audit_checkpoint(struct ck_disk *disk, const struct checkpoint_header *r, bool thorough);
+void ck_audit_checkpoint(struct ck_disk *disk, const struct root *r, bool thorough);
 void ck_audit_disk(struct ck_disk *disk);
 
 /* ---- deletions.c ---- */

@@ -97,7 +97,7 @@ void views_read_all(const struct model *m)
 struct search {
     const struct model *model;
     const struct sim_shard *shard;
-    const struct checkpoint_header *header;
+    const struct root *header;
     const struct group_page *group;
     const char *found;
 };
@@ -112,7 +112,7 @@ static void on_item(void *user, const struct image_item *item)
 }
 
 /* A fault may have hidden the newest checkpoint header, or a part of it. */
-static bool header_is_current(const struct sim_shard *shard, const struct checkpoint_header *r)
+static bool header_is_current(const struct sim_shard *shard, const struct root *r)
 {
     struct store_stats stats;
     store_get_stats(peek_store(shard), &stats);

@@ -473,7 +473,7 @@ static void take_resync_start(struct ck_view *v, const struct group_page *g)
 
 /* Checks that a restart from this checkpoint header would find all that the member has promised and
  * acknowledged. */
-static void check_header(struct ck_view *v, const struct checkpoint_header *r)
+static void check_header(struct ck_view *v, const struct root *r)
 {
     const struct group_page *g = image_group(v->disk->shard, r, v->key);
     if (!ck_view_of_page(v->disk, g))
@@ -522,7 +522,7 @@ static void check_header(struct ck_view *v, const struct checkpoint_header *r)
 
 static void look_at_header(struct ck_disk *disk)
 {
-    const struct checkpoint_header *r = image_header(disk->meta);
+    const struct root *r = image_header(disk->meta);
     if (!r || r->checkpoint <= disk->durable_checkpoint)
         return;
     disk->durable_checkpoint = r->checkpoint;

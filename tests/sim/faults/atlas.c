@@ -387,7 +387,7 @@ static void add_all_written(struct candidates *c)
 static void find_candidates(struct machine *n, bool of_map, bool in_use, struct candidates *ret)
 {
     struct sim_disk *meta = sim_dir_find(n->dir, "meta");
-    const struct checkpoint_header *header = meta ? image_header(meta) : NULL;
+    const struct root *header = meta ? image_header(meta) : NULL;
     *ret = (struct candidates){.node = n, .of_map = of_map};
     if (!header)
         return;

@@ -270,7 +270,7 @@ void full_play(struct trial *r)
 /* Returns the allocated bytes of the extents, without the units that have a used block. */
 static uint64_t surplus_bytes(const struct machine *n)
 {
-    const struct checkpoint_header *header = image_header(sim_dir_find(n->dir, "meta"));
+    const struct root *header = image_header(sim_dir_find(n->dir, "meta"));
     const struct bitmap_page *bitmap =
         image_meta_page(main_shard(n), header, meta_bitmap_page0(&n->cluster->geometry));
     uint64_t bytes = 0;

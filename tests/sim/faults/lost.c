@@ -38,8 +38,7 @@ static const struct wal_batch *header_at(const struct sim_disk *wal, uint64_t of
  * Writes zeroes from a batch that the checkpoint header confirms as durable: either to the end of
  * the lap, or only over the next header, so that later batches survive.
  */
-static bool zero_run(struct sim_disk *wal, const struct checkpoint_header *header,
-                     struct fault_rng *g)
+static bool zero_run(struct sim_disk *wal, const struct root *header, struct fault_rng *g)
 {
     static const uint8_t zeroes[BLOCK_SIZE];
     uint64_t size = sim_disk_size(wal), start[CONFIRMED_MAX];
@@ -60,8 +59,7 @@ static bool zero_run(struct sim_disk *wal, const struct checkpoint_header *heade
     return true;
 }
 
-static bool ends_before_checkpoint(const struct sim_disk *wal,
-                                   const struct checkpoint_header *header)
+static bool ends_before_checkpoint(const struct sim_disk *wal, const struct root *header)
 {
     for (uint64_t off = 0; off < sim_disk_size(wal); off += BLOCK_SIZE) {
         const struct wal_batch *b = header_at(wal, off);
@@ -75,7 +73,7 @@ static bool ends_before_checkpoint(const struct sim_disk *wal,
 static bool wal_is_newer(struct machine *n, struct sim_disk *meta)
 {
     struct spot s;
-    const struct checkpoint_header *header = image_header(meta);
+    const struct root *header = image_header(meta);
     if (!header || atlas_wal_newest(n, 1, &s) == 0 || sim_media_spoiled(s.disk, s.off, s.len))
         return false;
     return header_at(s.disk, s.off)->redo_lsn > header->redo_lsn;
@@ -92,7 +90,7 @@ static bool lose(struct faults_lost *l, struct machine *n)
 {
     struct sim_disk *file = file_of(n, l->kind), *meta = sim_dir_find(n->dir, "meta");
     const struct machine *other = &n->cluster->node[(n->index + 1) % SIM_REPLICAS];
-    const struct checkpoint_header *header = image_header(meta);
+    const struct root *header = image_header(meta);
     if (!header ||
         sim_media_spoiled(meta, 0,
                           2 * BLOCK_SIZE)) /* recovery might use the other checkpoint header */

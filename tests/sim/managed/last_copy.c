@@ -29,7 +29,7 @@ static struct daemon *draw_member(const struct play *p)
 struct damage_walk {
     const struct play *play;
     const struct sim_shard *shard;
-    const struct checkpoint_header *header;
+    const struct root *header;
     uint64_t salt;
     bool is_in_volume;
 };

@@ -36,7 +36,7 @@ static bool is_disk(const struct daemon *d)
 
 struct damage_search {
     const struct sim_shard *shard;
-    const struct checkpoint_header *header;
+    const struct root *header;
     uint64_t key;
     bool is_in_group, is_found;
 };

@@ -348,7 +348,7 @@ void side_groups_start(struct trial *r)
 /* The audit of the checkpoint header then shows that no row and no block is left. */
 static bool has_no_page(const struct machine *n)
 {
-    const struct checkpoint_header *header = image_header(sim_dir_find(n->dir, "meta"));
+    const struct root *header = image_header(sim_dir_find(n->dir, "meta"));
     for (uint32_t page = 0; header && page < n->cluster->geometry.group_pages; page++) {
         const struct group_page *g = image_meta_page(main_shard(n), header, page);
         if (g && g->group == SIDE_GROUP)
@@ -368,7 +368,7 @@ static const struct machine *find_remains(const struct side_groups *all)
         store_get_stats(n->replica->store, &stats);
         /* A fault may have lost the newest checkpoint header. The older checkpoint header still has
          * the group. */
-        const struct checkpoint_header *header = image_header(sim_dir_find(n->dir, "meta"));
+        const struct root *header = image_header(sim_dir_find(n->dir, "meta"));
         bool lost_header = checks_is_damaged(all->run->checks, i) && header &&
                            header->checkpoint < stats.checkpoint;
         if (!has_finished(&all->client[i]) || stats.dropped_groups > 0 ||

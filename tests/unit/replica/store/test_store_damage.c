@@ -295,8 +295,7 @@ TEST(test_wrong_leaf)
 enum { INDEX_PAGE, GROUP_PAGE, BITMAP_PAGE, REGIONS_PAGE, PAGE_KINDS };
 
 /* Returns the current offset of the first page of this kind. */
-static uint64_t find_meta(struct store_test *t, const struct checkpoint_header *header,
-                          unsigned kind)
+static uint64_t find_meta(struct store_test *t, const struct root *header, unsigned kind)
 {
     const struct meta_geometry *g = &t->geometry;
     if (kind == INDEX_PAGE)

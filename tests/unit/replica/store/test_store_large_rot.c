@@ -75,7 +75,7 @@ static void flip_wal(struct store_test *t, uint64_t lsn)
 
 static void flip_newest_header(struct store_test *t)
 {
-    struct checkpoint_header header[2];
+    struct root header[2];
     sim_disk_peek(t->meta, 0, header, sizeof header);
     sim_disk_flip(t->meta, (header[1].checkpoint > header[0].checkpoint) * BLOCK_SIZE + 100, 2);
 }

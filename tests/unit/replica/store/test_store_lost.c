@@ -120,7 +120,7 @@ TEST(test_foreign_meta)
     for (unsigned shard = 0; shard < 2; shard++) {
         struct store_test t;
         begin(&t, 5);
-        struct checkpoint_header header = *t.store->meta.header;
+        struct root header = *t.store->meta.header;
         t_crash(&t, SIM_POWER);
         header.identity.b[0] ^= !shard;
         header.shard = shard;

@@ -241,7 +241,7 @@ TEST(rotten_meta_is_rewritten)
         struct pass p;
         with_data(&t, 4);
         t_start_ok(&t);
-        const struct checkpoint_header *r = t.store->meta.header;
+        const struct root *r = t.store->meta.header;
         uint32_t page[] = {0, meta_bitmap_page0(&t.geometry), meta_regions_page0(&t.geometry)};
         struct sim_disk *d = how < 5 ? t.meta : t.superblock;
         uint64_t off = how < 3    ? t_find_meta_page(&t, page[how])

@@ -126,7 +126,7 @@ TEST(a_batch_that_reaches_beyond_the_lap_tells_of_a_newer_header)
         t_start_ok(&t);
         fill_up_to(&t, RING / 3, 0);
         t_trim(&t, t_cut_position(&t));
-        struct checkpoint_header old = t.checkpoint;
+        struct root old = t.checkpoint;
         uint64_t limit = old.tail_lsn + RING;
         fill_up_to(&t, limit, 5 * BLOCK_SIZE);
         assert_true(t.checkpoint.tail_lsn > old.tail_lsn);
@@ -134,7 +134,7 @@ TEST(a_batch_that_reaches_beyond_the_lap_tells_of_a_newer_header)
         t_settle(&t);
         assert_true(wal_head_lsn(t.wal) > limit);
         t_crash(&t, SIM_POWER);
-        struct checkpoint_header newest = t.checkpoint;
+        struct root newest = t.checkpoint;
         t.checkpoint = old;
         assert_int_equal(t_start(&t), -EBADMSG);
         assert_non_null(strstr(t.why, "root"));

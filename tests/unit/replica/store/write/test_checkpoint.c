@@ -318,7 +318,7 @@ TEST(redo_never_passes_an_uncommitted_entry)
         if (!checkpoint_is_wanted(&s.checkpoint))
             continue;
         run_checkpoint();
-        const struct checkpoint_header *header = s.meta.header;
+        const struct root *header = s.meta.header;
         assert_in_range(header->redo_lsn, header->tail_lsn,
                         slot_at(&waiting->log, 1)->place.desc_lsn);
         assert_true(slot_at(&busy->log, busy->log.base.slot + 1)->place.desc_lsn >=
