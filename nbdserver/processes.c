@@ -105,10 +105,10 @@ static int load(struct processes *p)
     return err;
 }
 
-static void sweep(struct timer *t)
+static void prune(struct timer *t)
 {
     struct processes *p = container_of(t, struct processes, timer);
-    socket_users_sweep(p->users);
+    socket_users_prune(p->users);
     timer_set(p->reactor, t, io_now(p->reactor) + NS_PER_S);
 }
 
@@ -121,7 +121,7 @@ int processes_open(struct reactor *r, const char *socket_dir, struct socket_user
         return -errno;
     struct processes *p = calloc_must(1, sizeof *p);
     *p = (struct processes){
-        .io = {identify, has_exited, store}, .reactor = r, .timer.fn = sweep, .fd = fd};
+        .io = {identify, has_exited, store}, .reactor = r, .timer.fn = prune, .fd = fd};
     int err = forget_earlier_boot(fd);
     if (!err)
         err = load(p);
@@ -131,7 +131,7 @@ int processes_open(struct reactor *r, const char *socket_dir, struct socket_user
         return err;
     }
     (void)!fallocate(fd, FALLOC_FL_KEEP_SIZE, 0, RESERVED_ROWS * ROW_BYTES);
-    sweep(&p->timer);
+    prune(&p->timer);
     *ret = p->users;
     return 0;
 }

@@ -5,7 +5,7 @@
 
 #include "nbdserver/nbd/users.h"
 
-/* Loads the table from the directory of the sockets, and sweeps it in the loop of r. *ret lives
+/* Loads the table from the directory of the sockets, and prunes it in the loop of r. *ret lives
  * until the process exits. Returns 0 or -errno. */
 MUST_USE int processes_open(struct reactor *r, const char *socket_dir, struct socket_users **ret);
 

@@ -240,8 +240,8 @@ struct find_reply {
 
 /* ---- COMMAND: a manager asks a front end to open the message's group, or to change it ---- */
 
-/* A command for a follower needs a front end that has its volume open, and otherwise fails with
- * ENOTCONN. It can change only the members, and the label's level and n_replicas. */
+/* A command for a secondary group needs a front end that has its volume open, and otherwise fails
+ * with ENOTCONN. It can change only the members, and the label's level and n_replicas. */
 enum command_verb {
     /* Holds the volume for a while even without clients. `membership` says where its members are.
      * The reply follows when the front end serves, or knows why it cannot. */
@@ -276,9 +276,9 @@ struct command_reply {
      * - EAGAIN, EBUSY: the command may succeed later.
      * - ETIMEDOUT: the outcome is unknown. After every other error, the membership is unchanged. */
     int32_t error;
-    /* The progress of the label's job at this holder. A new holder begins at 0, and quickly passes
-     * what is done. job_error is 0, or the errno of a failure after which the job tries again.
-     * EDQUOT means that a rollback with ROLLBACK_RECHECKING needs more than its room. */
+    /* The progress of the label's rewrite at this holder. A new holder begins at 0, and quickly
+     * passes what is done. job_error is 0, or the errno of a failure after which the rewrite tries
+     * again. EDQUOT means that a rollback with ROLLBACK_RECHECKING needs more than its room. */
     int32_t job_error;
     uint64_t job_done_bytes, job_total_bytes;
     char text[DONE_TEXT_BYTES];

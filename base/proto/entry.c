@@ -63,7 +63,7 @@ static bool base_is_valid(const struct label *l)
            b->size_blocks > 0 && b->size_blocks <= GROUP_BLOCKS_MAX;
 }
 
-static bool job_is_valid(const struct label *l)
+static bool rewrite_is_valid(const struct label *l)
 {
     return l->rollback_state <= ROLLBACK_NO_SPACE &&
            (l->job == LABEL_JOB_ROLLBACK ? l->rollback_to > 0 : l->job <= LABEL_JOB_FLATTEN);
@@ -81,7 +81,7 @@ static bool label_is_valid(const struct label *l)
     unsigned known_flags = LABEL_READ_ONLY | LABEL_CATALOG | LABEL_CLONE | LABEL_HIDDEN |
                            LABEL_SMALL_SECTORS | LABEL_CSI | LABEL_ADMITS_ATTACHED;
     return l->level > LEVEL_MAX ||
-           ((l->flags & ~known_flags) == 0 && base_is_valid(l) && job_is_valid(l) &&
+           ((l->flags & ~known_flags) == 0 && base_is_valid(l) && rewrite_is_valid(l) &&
             l->n_data_fragments == 0 && l->reserved == 0);
 }
 

@@ -30,8 +30,8 @@ bool layout_is_valid(const struct membership *m)
     if (!bytes_are_zero(l->span + n, (SPANS_MAX - n) * sizeof *l->span) ||
         layout_count_groups(l) > LAYOUT_GROUPS_MAX)
         return false;
-    return label_is_follower(l) ? l->root == l->span[0].first_group
-                                : m->size_blocks <= layout_of(0, l).n_blocks;
+    return label_is_secondary(l) ? l->root == l->span[0].first_group
+                                 : m->size_blocks <= layout_of(0, l).n_blocks;
 }
 
 uint32_t layout_count_groups(const struct label *label)
@@ -86,21 +86,21 @@ uint32_t layout_index(const struct layout *l, uint64_t group)
     return LAYOUT_NO_INDEX;
 }
 
-struct membership layout_found_follower(const struct label *root, uint32_t index)
+struct membership layout_found_secondary(const struct label *lead, uint32_t index)
 {
-    struct layout l = layout_of(0, root);
+    struct layout l = layout_of(0, lead);
     const struct layout_span *s = span_of(&l, index);
     struct membership m = {.size_blocks = s->group_blocks,
                            .label = {.root = l.span[0].first_group,
-                                     .generation = root->recoveries,
-                                     .root_table_version = root->table_version,
-                                     .flags = root->flags & (LABEL_CLONE | LABEL_SMALL_SECTORS),
-                                     .n_replicas = root->n_replicas,
-                                     .level = root->level}};
+                                     .generation = lead->recoveries,
+                                     .root_table_version = lead->table_version,
+                                     .flags = lead->flags & (LABEL_CLONE | LABEL_SMALL_SECTORS),
+                                     .n_replicas = lead->n_replicas,
+                                     .level = lead->level}};
     assert(index > 0);
-    m.label.base = root->base;
-    TEXT_SET(m.label.name, root->name);
-    memcpy(m.label.span, root->span, (size_t)(s - l.span + 1) * sizeof *root->span);
+    m.label.base = lead->base;
+    TEXT_SET(m.label.name, lead->name);
+    memcpy(m.label.span, lead->span, (size_t)(s - l.span + 1) * sizeof *lead->span);
     return m;
 }
 
@@ -114,41 +114,42 @@ struct part_name layout_part_name(const char *volume, uint32_t index)
     return name;
 }
 
-/* ---- rows ---- */
+/* ---- stripe sets ---- */
 
-static struct layout_row row_in(const struct layout_span *s, uint64_t row)
+static struct stripe_set stripe_set_in(const struct layout_span *s, uint64_t set)
 {
-    return (struct layout_row){.block = s->first_block + row * s->width * s->group_blocks,
+    return (struct stripe_set){.block = s->first_block + set * s->width * s->group_blocks,
                                .group_blocks = s->group_blocks,
-                               .first_index = s->first_index + (uint32_t)row * s->width,
+                               .first_index = s->first_index + (uint32_t)set * s->width,
                                .width = s->width};
 }
 
-struct layout_row layout_row_at(const struct layout *l, uint64_t block)
+struct stripe_set layout_stripe_set_at(const struct layout *l, uint64_t block)
 {
     assert(block < l->n_blocks);
     const struct layout_span *s = &l->span[l->n_spans - 1];
     while (s->first_block > block)
         s--;
-    return row_in(s, (block - s->first_block) / (s->width * s->group_blocks));
+    return stripe_set_in(s, (block - s->first_block) / (s->width * s->group_blocks));
 }
 
-struct layout_row layout_row_of(const struct layout *l, uint32_t index)
+struct stripe_set layout_stripe_set_of(const struct layout *l, uint32_t index)
 {
     const struct layout_span *s = span_of(l, index);
-    return row_in(s, (index - s->first_index) / s->width);
+    return stripe_set_in(s, (index - s->first_index) / s->width);
 }
 
-uint64_t row_blocks_before(const struct layout_row *r, uint32_t index, uint64_t volume_block)
+uint64_t stripe_set_blocks_before(const struct stripe_set *r, uint32_t index, uint64_t volume_block)
 {
-    uint64_t first = row_volume_block(r, index, 0), stripe = (uint64_t)r->width * CHUNK_BLOCKS;
+    uint64_t first = stripe_set_volume_block(r, index, 0),
+             stripe = (uint64_t)r->width * CHUNK_BLOCKS;
     if (volume_block <= first)
         return 0;
     uint64_t n = volume_block - first;
     return min_u64(n / stripe * CHUNK_BLOCKS + min_u64(n % stripe, CHUNK_BLOCKS), r->group_blocks);
 }
 
-uint64_t row_volume_block(const struct layout_row *r, uint32_t index, uint64_t group_block)
+uint64_t stripe_set_volume_block(const struct stripe_set *r, uint32_t index, uint64_t group_block)
 {
     uint64_t chunk = group_block / CHUNK_BLOCKS * r->width + index - r->first_index;
     return r->block + chunk * CHUNK_BLOCKS + group_block % CHUNK_BLOCKS;
@@ -166,19 +167,20 @@ struct block_range layout_cut(struct block_cursor *c, uint32_t unit_blocks)
 
 struct group_range layout_map(const struct layout *l, struct block_range range)
 {
-    struct layout_row r = layout_row_at(l, range.block);
+    struct stripe_set r = layout_stripe_set_at(l, range.block);
     uint32_t index = r.first_index + (uint32_t)((range.block - r.block) / CHUNK_BLOCKS % r.width);
     assert(l->n_groups == 1 || range.block % CHUNK_BLOCKS + range.nblocks <= CHUNK_BLOCKS);
-    return (struct group_range){index, range.nblocks, row_blocks_before(&r, index, range.block)};
+    return (struct group_range){index, range.nblocks,
+                                stripe_set_blocks_before(&r, index, range.block)};
 }
 
-uint32_t row_split(const struct layout_row *r, struct block_range range,
-                   struct group_range ret[LAYOUT_WIDTH_MAX])
+uint32_t stripe_set_split(const struct stripe_set *r, struct block_range range,
+                          struct group_range ret[LAYOUT_WIDTH_MAX])
 {
     uint32_t n = 0;
     for (uint32_t index = r->first_index; index < r->first_index + r->width; index++) {
-        uint64_t from = row_blocks_before(r, index, range.block);
-        uint64_t end = row_blocks_before(r, index, range.block + range.nblocks);
+        uint64_t from = stripe_set_blocks_before(r, index, range.block);
+        uint64_t end = stripe_set_blocks_before(r, index, range.block + range.nblocks);
         if (from < end)
             ret[n++] = (struct group_range){index, (uint32_t)(end - from), from};
     }

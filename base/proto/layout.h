@@ -3,9 +3,10 @@
  * Maps the blocks of a volume or snapshot to the blocks of its groups (docs/internals/wide.md). No
  * other code converts between the two.
  *
- * The groups of a volume have indexes from 0 on, and the root has index 0. A *row* is a range of
- * the volume that is striped over `width` consecutive groups, one chunk at a time. The addresses of
- * a group are dense, so a range within a row is one range in each of its groups.
+ * The groups of a volume have indexes from 0 on, and the lead group has index 0. A *stripe set* is
+ * a range of the volume that is striped over `width` consecutive groups, one chunk at a time. The
+ * addresses of a group are dense, so a range within a stripe set is one range in each of its
+ * groups.
  */
 #ifndef QBD_BASE_PROTO_LAYOUT_H
 #define QBD_BASE_PROTO_LAYOUT_H
@@ -23,7 +24,7 @@ struct layout {
     } span[SPANS_MAX];
 };
 
-struct layout_row {
+struct stripe_set {
     uint64_t block, group_blocks; /* Its first block in the volume, and the size of each group. */
     uint32_t first_index, width;
 };
@@ -45,9 +46,10 @@ struct block_cursor {
     uint64_t next, end;
 };
 
-/* Checks the spans of an untrusted membership, and that a root's size fits into them. */
+/* Checks the spans of an untrusted membership, and that a lead group's size fits into them. */
 MUST_USE bool layout_is_valid(const struct membership *m);
-/* Returns the layout in the valid label of this group. A follower knows it up to its own span. */
+/* Returns the layout in the valid label of this group. A secondary group knows it up to its own
+ * span. */
 struct layout layout_of(uint64_t group, const struct label *label);
 /* Returns the number of groups that a valid label lists. */
 uint32_t layout_count_groups(const struct label *label);
@@ -57,30 +59,32 @@ uint64_t layout_group(const struct layout *l, uint32_t index);
 uint32_t layout_index(const struct layout *l, uint64_t group);
 
 /* The block must be below n_blocks, and the index below n_groups. */
-struct layout_row layout_row_at(const struct layout *l, uint64_t block);
-struct layout_row layout_row_of(const struct layout *l, uint32_t index);
-static inline uint64_t row_end(const struct layout_row *r)
+struct stripe_set layout_stripe_set_at(const struct layout *l, uint64_t block);
+struct stripe_set layout_stripe_set_of(const struct layout *l, uint32_t index);
+static inline uint64_t stripe_set_end(const struct stripe_set *r)
 {
     return r->block + r->width * r->group_blocks;
 }
-/* Returns how many blocks of the row's group `index` lie before this block of the volume. */
-uint64_t row_blocks_before(const struct layout_row *r, uint32_t index, uint64_t volume_block);
-/* Returns the volume's address of a block of the row's group `index`. */
-uint64_t row_volume_block(const struct layout_row *r, uint32_t index, uint64_t group_block);
+/* Returns how many blocks of the stripe set's group `index` lie before this block of the volume. */
+uint64_t stripe_set_blocks_before(const struct stripe_set *r, uint32_t index,
+                                  uint64_t volume_block);
+/* Returns the volume's address of a block of the stripe set's group `index`. */
+uint64_t stripe_set_volume_block(const struct stripe_set *r, uint32_t index, uint64_t group_block);
 
 /* Takes the next piece, which ends at a multiple of unit_blocks or with the cursor. */
 struct block_range layout_cut(struct block_cursor *c, uint32_t unit_blocks);
 /* Maps a range that lies within one chunk. */
 struct group_range layout_map(const struct layout *l, struct block_range range);
-/* Maps the part of a range that lies in the row. Returns the number of groups that it touches. */
-uint32_t row_split(const struct layout_row *r, struct block_range range,
-                   struct group_range ret[LAYOUT_WIDTH_MAX]);
+/* Maps the part of a range that lies in the stripe set. Returns the number of groups that it
+ * touches. */
+uint32_t stripe_set_split(const struct stripe_set *r, struct block_range range,
+                          struct group_range ret[LAYOUT_WIDTH_MAX]);
 
-/* Returns the membership with which a follower is founded, without its voters. `root` is the label
- * of the root, and its spans must already include the follower. */
-struct membership layout_found_follower(const struct label *root, uint32_t index);
+/* Returns the membership with which a secondary group is founded, without its voters. `lead group`
+ * is the label of the lead group, and its spans must already include the secondary group. */
+struct membership layout_found_secondary(const struct label *lead, uint32_t index);
 
-/* "NAME" for a root, and "NAME (part 3)" for a follower. */
+/* "NAME" for a lead group, and "NAME (part 3)" for a secondary group. */
 struct part_name {
     char s[NAME_MAX_BYTES + 20];
 };

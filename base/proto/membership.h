@@ -146,7 +146,7 @@ struct clone_base {
 
 #define CLONE_DEPTH_MAX 8 /* The longest chain of bases. */
 
-/* Work that every holder of the volume continues (docs/internals/snapshots.md). */
+/* A rewrite, which every holder of the volume continues (docs/internals/snapshots.md). */
 enum label_job {
     LABEL_JOB_NONE = 0,
     LABEL_JOB_FLATTEN = 1,
@@ -188,8 +188,8 @@ struct trash_entry {
 struct span {
     uint64_t first_group;       /* The other groups have the following ids. */
     uint32_t group_chunks : 18; /* The size of each group, in MiB. */
-    uint32_t n_rows : 10;
-    uint32_t width : 4; /* The groups in each row. */
+    uint32_t n_rows : 10;       /* The number of stripe sets. */
+    uint32_t width : 4;         /* The groups in each stripe set. */
 } __attribute__((packed, aligned(4)));
 
 static inline uint32_t span_n_groups(const struct span *s)
@@ -206,8 +206,8 @@ struct label {
     /* The host to which the volume is attached exclusively, or "" if the volume is shared. */
     char attached_to[NAME_MAX_BYTES];
     uint64_t token; /* The fencing token. Client connections end when it changes. */
-    /* Managers use the catalog with the highest generation. In a follower, it is the root's count
-     * of recoveries when the follower was created. */
+    /* Managers use the catalog with the highest generation. In a secondary group, it is the lead
+     * group's count of recoveries when the secondary group was created. */
     uint64_t generation;
     uint32_t recoveries; /* `qbd recover` raises it. Slots are comparable only at equal counts. */
     uint8_t state;       /* enum label_state */
@@ -218,7 +218,7 @@ struct label {
     /* The slot of the snapshot of the current or last rollback, and the last slot before it. */
     uint64_t rollback_to, rollback_from;
     uint32_t table_version;   /* Counts the changes of the group's table (base/proto/table.h). */
-    uint8_t job;              /* enum label_job */
+    uint8_t job;              /* The rewrite: enum label_job. */
     uint8_t rollback_state;   /* enum rollback_state */
     uint8_t n_data_fragments; /* Reserved for an erasure code. It is 0 at the first format level. */
     uint8_t reserved;
@@ -228,15 +228,18 @@ struct label {
         uint64_t rollback_bad_offset; /* With ROLLBACK_UNREADABLE: the first byte of the chunk. */
     };
     /* The fields up to `span` tie the groups of a volume together (docs/internals/wide.md). */
-    uint64_t root; /* In a follower, the id of its volume. In a root, 0. */
-    /* The root raises it for each change that its followers must repeat. They then copy it. */
+    uint64_t root; /* In a secondary group, the id of its lead group. In a lead group, 0. */
+    /* The change number. The lead group raises it for each change that the secondary groups must
+     * repeat. They then copy it. */
     uint64_t epoch;
-    /* In a root: 0, or the slot of the first change that some follower may not have repeated. */
+    /* In a lead group: 0, or the slot of the first change that some secondary group may not have
+     * repeated. */
     uint64_t unsettled_from;
     uint32_t handled_recoveries; /* The count of recoveries that a holder has acted upon. */
     union {
-        uint32_t root_table_version; /* In a follower: the root may list it only at this version. */
-        uint32_t untrimmed_end_mib;  /* In a root. See label_untrimmed_end(). */
+        /* In a secondary group: the lead group may list it only at this version of its table. */
+        uint32_t root_table_version;
+        uint32_t untrimmed_end_mib; /* In a lead group. See label_untrimmed_end(). */
     };
     struct span span[SPANS_MAX]; /* Unused spans are zero. */
     struct rate_limit limit;
@@ -247,7 +250,7 @@ struct label {
 };
 static_assert(sizeof(struct label) == 2720, "label has no padding");
 
-static inline bool label_is_follower(const struct label *l)
+static inline bool label_is_secondary(const struct label *l)
 {
     return l->root != 0;
 }
@@ -255,42 +258,44 @@ static inline bool label_is_follower(const struct label *l)
 /* Returns the id of the volume to which the group with this label belongs. */
 static inline uint64_t label_volume(const struct label *l, uint64_t group)
 {
-    return label_is_follower(l) ? l->root : group;
+    return label_is_secondary(l) ? l->root : group;
 }
 
-/* After a shrink, the root's label says how far data may still lie beyond the volume's end
- * (docs/internals/resize.md). Version 0.2 keeps that field of a root and ignores it. */
+/* After a shrink, the lead group's label says how far data may still lie beyond the volume's end
+ * (docs/internals/resize.md). Version 0.2 keeps that field of a lead group and ignores it. */
 #define SHRINK_UNIT_BLOCKS UINT64_C(256)
 
 /* Returns the block at which the untrimmed range ends, or 0 if there is no such range. */
 static inline uint64_t label_untrimmed_end(const struct label *l)
 {
-    return label_is_follower(l) ? 0 : l->untrimmed_end_mib * SHRINK_UNIT_BLOCKS;
+    return label_is_secondary(l) ? 0 : l->untrimmed_end_mib * SHRINK_UNIT_BLOCKS;
 }
 
 /* The spans of a volume cover at most 2^28 MiB, so the end fits. */
-static inline void label_set_untrimmed_end(struct label *root, uint64_t block)
+static inline void label_set_untrimmed_end(struct label *lead, uint64_t block)
 {
-    root->untrimmed_end_mib = (uint32_t)((block + SHRINK_UNIT_BLOCKS - 1) / SHRINK_UNIT_BLOCKS);
+    lead->untrimmed_end_mib = (uint32_t)((block + SHRINK_UNIT_BLOCKS - 1) / SHRINK_UNIT_BLOCKS);
 }
 
 /* Returns true if `qbd recover` has changed the group, and no holder has acted upon that yet. It
- * matters only in a volume with followers. */
+ * matters only in a volume with secondary groups. */
 static inline bool label_is_newly_recovered(const struct label *l)
 {
     return l->handled_recoveries != l->recoveries;
 }
 
-/* A recovered root may have forgotten epochs, so each count of recoveries has its own range. */
-static inline uint64_t label_first_epoch(uint32_t recoveries)
+/* A recovered lead group may have forgotten change numbers, so each count of recoveries has its own
+ * range. */
+static inline uint64_t label_first_change_number(uint32_t recoveries)
 {
     return (uint64_t)recoveries << 32;
 }
 
-/* Returns true if some group may still lack the snapshot that the root has taken at this slot. */
-static inline bool label_snapshot_is_pending(const struct label *root, uint64_t slot)
+/* Returns true if some group may still lack the snapshot that the lead group has taken at this
+ * slot. */
+static inline bool label_snapshot_is_pending(const struct label *lead, uint64_t slot)
 {
-    return root->unsettled_from != 0 && slot >= root->unsettled_from;
+    return lead->unsettled_from != 0 && slot >= lead->unsettled_from;
 }
 
 static inline bool label_is_in_trash(const struct label *l)

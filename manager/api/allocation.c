@@ -159,7 +159,7 @@ void allocation_refuse(struct operation *op, int err)
 struct membership allocation_membership(const struct allocation *a, uint32_t i)
 {
     uint32_t index = a->first_index + i;
-    struct membership m = index == 0 ? a->lead : layout_found_follower(&a->lead.label, index);
+    struct membership m = index == 0 ? a->lead : layout_found_secondary(&a->lead.label, index);
     m.n_voters = count_voters(a);
     memcpy(m.voter, a->group[i].voter, sizeof m.voter);
     return m;

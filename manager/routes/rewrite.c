@@ -76,8 +76,8 @@ static double weight_of(const struct managed_group *g, enum label_job kind)
     if (kind == LABEL_JOB_ROLLBACK)
         return (double)inventory_space(group_reports(g)).snapshot_bytes + 1;
     struct layout layout = layout_of(g->volume->id, label);
-    struct layout_row row = layout_row_of(&layout, g->index);
-    return (double)row_blocks_before(&row, g->index, label->base.size_blocks) + 1;
+    struct stripe_set set = layout_stripe_set_of(&layout, g->index);
+    return (double)stripe_set_blocks_before(&set, g->index, label->base.size_blocks) + 1;
 }
 
 /* The shard that a rewrite would fill first. */

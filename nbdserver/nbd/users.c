@@ -74,7 +74,7 @@ static bool user_is_gone(struct socket_users *u, const struct entry *e)
     return e->n_connections == 0 && u->io->has_exited(u->io, e->row.process);
 }
 
-void socket_users_sweep(struct socket_users *u)
+void socket_users_prune(struct socket_users *u)
 {
     pthread_mutex_lock(&u->lock);
     for (struct entry *e = u->at; e < u->at + u->n; e++)

@@ -50,7 +50,7 @@ struct socket_users *socket_users_new(struct socket_users_io *io, const struct s
                                       uint32_t n);
 void socket_users_free(struct socket_users *u);
 /* Forgets the processes that have exited. Call it every second, because their pids are reused. */
-void socket_users_sweep(struct socket_users *u);
+void socket_users_prune(struct socket_users *u);
 
 /* An admitted connection. A zeroed struct means none. */
 struct socket_use {

@@ -251,7 +251,7 @@ static struct served_volume *offer_to_standby(struct service *s, uint64_t group,
      * forgotten, so that a client could escape the volume's limit by changing front ends.
      */
     if (sv && (served_is_wanted(sv) || limiter_has_debt(&sv->limiter) ||
-               (volume_has_job(sv->volume) &&
+               (volume_has_own_work(sv->volume) &&
                 volume_membership(sv->volume)->label.job == LABEL_JOB_ROLLBACK)))
         return sv;
     if (sv && sv->n_commands > 0) {
@@ -304,7 +304,7 @@ static void part(struct admission *a)
         sv->client_until_ns = io_now(sv->service->reactor) + SERVICE_CLIENT_LINGER_NS;
     }
     relay_set_wanted(&sv->relay, sv->is_kept || sv->n_clients > 0);
-    served_sweep_soon(sv->service);
+    served_close_unused_soon(sv->service);
 }
 
 /* ---- the decision ---- */

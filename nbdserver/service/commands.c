@@ -36,7 +36,7 @@ static void on_done(void *user, const struct command_reply *reply)
                                ? io_now(sv->service->reactor) + SERVICE_COMMAND_LINGER_NS
                                : 0;
     admission_review(sv);
-    served_sweep_soon(sv->service);
+    served_close_unused_soon(sv->service);
     o->reply = *reply;
     reactor_return(&o->call);
 }

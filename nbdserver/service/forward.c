@@ -82,7 +82,7 @@ static void on_leave(struct export_directory *d, struct export_client *c)
 /* The NBD server answers LIST itself on an attachment's socket. */
 const struct export_directory forward_directory = {.select = on_select, .leave = on_leave};
 
-void forward_sweep(struct service *s)
+void forward_prune(struct service *s)
 {
     list_for_each_safe(n, &s->forwarded) {
         struct forwarded_export *f = forwarded_of(n);

@@ -479,9 +479,9 @@ static void on_watcher_change(struct watcher *s)
 }
 
 /*
- * W23: the lease of the root would keep all other front ends from a part that only they can reach.
- * After the handover, the watcher goes on searching. That keeps the volume open at the successor,
- * and keeps this front end from asking for it again (C8).
+ * W23: the lease of the lead group would keep all other front ends from a part that only they can
+ * reach. After the handover, the watcher goes on searching. That keeps the volume open at the
+ * successor, and keeps this front end from asking for it again (C8).
  */
 static void offer_if_cut_off(struct relay *r)
 {
@@ -541,8 +541,8 @@ static void search_if_cut_off(struct relay *r)
     else if (r->cut_off_since_ns == 0)
         r->cut_off_since_ns = now;
     offer_if_cut_off(r);
-    bool lacks_root = r->cut_off_since_ns != 0 && now - r->cut_off_since_ns >= CUT_OFF_NS;
-    watcher_set_searching(&r->watcher, is_shut_out(r, now) || lacks_root || r->lacked_part != 0 ||
+    bool lacks_lead = r->cut_off_since_ns != 0 && now - r->cut_off_since_ns >= CUT_OFF_NS;
+    watcher_set_searching(&r->watcher, is_shut_out(r, now) || lacks_lead || r->lacked_part != 0 ||
                                            r->watcher.name.offer != 0);
     if (r->own && !watcher_searches(&r->watcher)) {
         watcher_stop(&r->watcher);

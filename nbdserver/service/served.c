@@ -4,7 +4,7 @@
  *
  * Invariants:
  * - A volume is released only without commands and clients of its own, unless the service stops. A
- * job keeps it open too, unless another front end has a client for it.
+ * rewrite keeps it open too, unless another front end has a client for it.
  * - It is freed when no connection, request or link to a holder points to it.
  * - Its clients are checked by a new label before the relay passes their requests to the session.
  */
@@ -109,7 +109,7 @@ static void on_state(void *user, struct volume *v)
     served_report(sv);
     admission_review(sv);
     relay_update(&sv->relay);
-    served_sweep_soon(s);
+    served_close_unused_soon(s);
     if (s->cb.on_state)
         s->cb.on_state(s->cb.user, v);
 }
@@ -126,7 +126,7 @@ static void on_fenced(void *user, struct volume *v)
     }
     relay_fenced(&sv->relay);
     sv->command_until_ns = 0;
-    served_sweep_soon(s);
+    served_close_unused_soon(s);
     if (s->cb.on_fenced)
         s->cb.on_fenced(s->cb.user, v);
 }
@@ -144,7 +144,7 @@ static int open_session(struct served_volume *sv, const struct membership *hint)
         .budget = s->budget.limit_bytes ? &s->budget : NULL,
         .inflight_bytes = s->options.inflight_bytes,
         .fail_after_ns = s->options.fail_after_ns,
-        .follower_idle_ns = s->options.follower_idle_ns,
+        .secondary_idle_ns = s->options.secondary_idle_ns,
         .pool = s->connections,
     };
     struct volume_callbacks cb = {.on_state = on_state,
@@ -260,7 +260,7 @@ static void on_closed(void *user)
 {
     struct served_volume *sv = user;
     sv->is_closed = true;
-    served_sweep_soon(sv->service);
+    served_close_unused_soon(sv->service);
     service_check_stopped(sv->service);
 }
 
@@ -327,7 +327,7 @@ static bool lingers(const struct served_volume *sv, uint64_t now)
            (now < sv->command_until_ns && !volume_holder(sv->volume));
 }
 
-void served_sweep(struct service *s)
+void served_close_unused(struct service *s)
 {
     uint64_t now = io_now(s->reactor);
     uint32_t n_idle = 0;
@@ -335,7 +335,7 @@ void served_sweep(struct service *s)
         struct served_volume *sv = container_of(n, struct served_volume, link);
         n = n->prev;
         if (s->stopping || served_is_wanted(sv) || sv->n_commands > 0 ||
-            (volume_has_job(sv->volume) && !served_is_missing(sv)))
+            (volume_has_own_work(sv->volume) && !served_is_missing(sv)))
             continue;
         if (!lingers(sv, now) || ++n_idle > SERVICE_IDLE_VOLUMES_MAX)
             release(sv, "it has no client");
@@ -346,11 +346,11 @@ void served_sweep(struct service *s)
             relay_is_idle(&sv->relay) && now >= sv->yielded_until_ns)
             served_free(sv);
     }
-    snapshots_sweep(s);
+    snapshots_close_unused(s);
 }
 
-void served_sweep_soon(struct service *s)
+void served_close_unused_soon(struct service *s)
 {
-    if (!s->closing_volumes && !s->sweep_timer.heap_index)
-        timer_set(s->reactor, &s->sweep_timer, io_now(s->reactor));
+    if (!s->closing_volumes && !s->close_timer.heap_index)
+        timer_set(s->reactor, &s->close_timer, io_now(s->reactor));
 }

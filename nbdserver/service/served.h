@@ -103,8 +103,8 @@ MUST_USE int served_open(struct service *s, uint64_t group, const struct members
 struct nbd_waiters served_waiters(const struct served_volume *sv);
 void served_report(struct served_volume *sv);
 /* Releases the volumes that are no longer needed, and frees those that are closed. */
-void served_sweep(struct service *s);
-void served_sweep_soon(struct service *s);
+void served_close_unused(struct service *s);
+void served_close_unused_soon(struct service *s);
 /* Does the periodic work, which may release the volume. Call it about once a second. */
 void served_review(struct served_volume *sv);
 /* Returns true if the volume was probably deleted while this front end could not hear of it. */
@@ -141,7 +141,7 @@ bool writers_want_handover(struct served_volume *sv);
 /* ---- nbdserver/service/forward.c ---- */
 extern const struct export_directory forward_directory;
 /* Closes the exports that are no longer needed, and frees those that are closed. */
-void forward_sweep(struct service *s);
+void forward_prune(struct service *s);
 bool forward_is_idle(const struct service *s);
 
 /* ---- nbdserver/service/snapshots.c ---- */
@@ -157,7 +157,7 @@ void snapshots_admit(struct service *s, struct admission *a, struct export_answe
 /* Follows the volumes' labels. Call it about once a second. */
 void snapshots_review(struct service *s);
 /* Frees the snapshots that have no clients. */
-void snapshots_sweep(struct service *s);
+void snapshots_close_unused(struct service *s);
 /* Fails all requests, so that the service's RPC client can be freed. */
 void snapshots_close(struct service *s);
 

@@ -43,8 +43,8 @@ static void on_report_timer(struct timer *t)
 {
     struct service *s = container_of(t, struct service, report_timer);
     service_accept_error(s); /* The first service tells the others, even if it has no volume. */
-    served_sweep(s);
-    forward_sweep(s);
+    served_close_unused(s);
+    forward_prune(s);
     list_for_each_safe(n, &s->volumes)
         served_review(container_of(n, struct served_volume, link));
     snapshots_review(s);
@@ -52,9 +52,9 @@ static void on_report_timer(struct timer *t)
     timer_set(s->reactor, t, io_now(s->reactor) + REPORT_INTERVAL_NS);
 }
 
-static void on_sweep_timer(struct timer *t)
+static void on_close_timer(struct timer *t)
 {
-    served_sweep(container_of(t, struct service, sweep_timer));
+    served_close_unused(container_of(t, struct service, close_timer));
 }
 
 static bool requires_tls(const struct service *s)
@@ -126,11 +126,11 @@ static void close_volumes(struct service *s)
     s->closing_volumes = true;
     timer_cancel(s->reactor, &s->drain_timer);
     timer_cancel(s->reactor, &s->report_timer);
-    timer_cancel(s->reactor, &s->sweep_timer);
+    timer_cancel(s->reactor, &s->close_timer);
     while (!list_empty(&s->volumes))
         served_close(container_of(s->volumes.next, struct served_volume, link));
     snapshots_close(s);
-    forward_sweep(s);
+    forward_prune(s);
     list_for_each(n, &s->pending_lookups) {
         lookup_end(&container_of(n, struct admission, link)->lookup);
         snapshots_forget_tables(container_of(n, struct admission, link));
@@ -194,8 +194,8 @@ bool service_free(struct service *s)
         return false;
     list_for_each_safe(n, &s->closing)
         served_free(container_of(n, struct served_volume, link));
-    snapshots_sweep(s);
-    forward_sweep(s);
+    snapshots_close_unused(s);
+    forward_prune(s);
     attachment_sockets_free(s);
     hash_free(&s->by_group);
     nbd_server_free(&s->nbd);
@@ -242,7 +242,7 @@ void service_init(struct service *s, struct reactor *r, const struct service_opt
     list_init(&s->snapshots);
     list_init(&s->forwarded);
     list_init(&s->sockets);
-    s->sweep_timer.fn = on_sweep_timer;
+    s->close_timer.fn = on_close_timer;
     s->report_timer.fn = on_report_timer;
     timer_set(r, &s->report_timer, s->started_ns + REPORT_INTERVAL_NS);
     nbd_server_init(&s->nbd, r);

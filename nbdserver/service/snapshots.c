@@ -209,7 +209,7 @@ void snapshots_review(struct service *s)
     }
 }
 
-void snapshots_sweep(struct service *s)
+void snapshots_close_unused(struct service *s)
 {
     list_for_each_safe(n, &s->snapshots) {
         struct served_snapshot *ss = snapshot_of(n);

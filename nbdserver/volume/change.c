@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * The volume's part of a change: the rules for snapshots and jobs, the eviction of clients, and the
- * wait before a shrink (docs/internals/resize.md). group/command.c commits the change.
+ * The volume's part of a change: the rules for snapshots and rewrites, the eviction of clients, and
+ * the wait before a shrink (docs/internals/resize.md). group/command.c commits the change.
  */
 #include "nbdserver/volume/volume_internal.h"
 
@@ -17,32 +17,32 @@
 static int open_all_groups(struct volume *v, const char **why)
 {
     uint64_t now = io_now(v->reactor);
-    const struct follower *f = epoch_find_unopened(v);
+    const struct secondary *f = open_all_find_missing(v);
     if (!f)
         return 0;
     MARK("wide: a command waits until all groups were opened");
-    epoch_open_all(v, now);
+    open_all_from(v, now);
     bool is_lost = f->session && !f->session->state.attached;
     *why = is_lost ? f->session->state.text : "the parts of the volume are still being opened";
-    /* The steps after a recovery are changes of the root, and must not wait for this one. */
-    bool is_recovering = f->was_confirmed || label_is_newly_recovered(&v->root->membership.label);
-    return is_recovering || now - v->root->change.since_ns > OPEN_WAIT_NS ? EAGAIN : -EAGAIN;
+    /* The steps after a recovery are changes of the lead group, and must not wait for this one. */
+    bool is_recovering = f->was_confirmed || label_is_newly_recovered(&v->lead->membership.label);
+    return is_recovering || now - v->lead->change.since_ns > OPEN_WAIT_NS ? EAGAIN : -EAGAIN;
 }
 
 /* Returns 0, an errno and its explanation, or -EAGAIN while the command must wait. */
 static int check_rules(struct volume *v, const char **why)
 {
-    struct member_change *c = &v->root->change;
-    const struct membership *from = &v->root->membership;
+    struct member_change *c = &v->lead->change;
+    const struct membership *from = &v->lead->membership;
     *why = "the volume is attached to a host; detach it first";
     if (rules_ends_service(&from->label, &c->command.membership.label) &&
         from->label.attached_to[0])
         return EUSERS;
-    if (rules_need_table(from, &c->command) && !snapshot_table_fetch(v->root)) {
+    if (rules_need_table(from, &c->command) && !snapshot_table_fetch(v->lead)) {
         *why = "no replica has sent the volume's table of snapshots; see qbd status";
         return io_now(v->reactor) - c->since_ns > TABLE_WAIT_NS ? EAGAIN : -EAGAIN;
     }
-    int error = rules_check(from, v->root->snapshot_table.copy, &c->command, why);
+    int error = rules_check(from, v->lead->snapshot_table.copy, &c->command, why);
     if (!error && !v->change.is_own &&
         (c->command.table_change.verb == TABLE_SNAPSHOT ||
          rules_starts_rollback(&from->label, &c->command.membership.label)))
@@ -58,18 +58,18 @@ static void evict(struct volume *v)
     v->change.evicted = true;
     v->admitted = false; /* The owner is told when this ends, even if it ends at once. */
     if (v->cb.evict_clients)
-        v->cb.evict_clients(v->cb.user, &v->root->change.command);
+        v->cb.evict_clients(v->cb.user, &v->lead->change.command);
     if (!v->closing)
         requests_fail_all(v, ESHUTDOWN);
 }
 
 static void change_begin(struct volume *v)
 {
-    struct member_change *c = &v->root->change;
-    const struct membership *from = &v->root->membership, *to = &c->command.membership;
+    struct member_change *c = &v->lead->change;
+    const struct membership *from = &v->lead->membership, *to = &c->command.membership;
     const char *why = NULL;
     struct why users;
-    int error = v->change.from_job ? 0 : check_rules(v, &why);
+    int error = v->change.from_rewrite ? 0 : check_rules(v, &why);
     if (!error && shrink_delays(v, &c->command)) {
         MARK("volume: a command waits for the trim after a shrink");
         error = io_now(v->reactor) - c->since_ns > TRIM_WAIT_NS ? EAGAIN : -EAGAIN;
@@ -80,7 +80,7 @@ static void change_begin(struct volume *v)
         why = users.text;
     }
     if (error > 0)
-        change_end(v->root, error, why);
+        change_end(v->lead, error, why);
     if (error)
         return;
     if (!v->change.is_own) {
@@ -89,14 +89,14 @@ static void change_begin(struct volume *v)
         label->unsettled_from = from->label.unsettled_from;
         label->handled_recoveries = from->label.handled_recoveries;
     }
-    rules_raise_epoch(from, &c->command);
+    rules_raise_change_number(from, &c->command);
     bool evicts =
         to->label.token != from->label.token || rules_ends_service(&from->label, &to->label);
     c->state = to->size_blocks < from->size_blocks ? CHANGE_DRAINING : CHANGE_WAITING;
     c->since_ns = io_now(v->reactor);
     c->starts_rollback = rules_starts_rollback(&from->label, &to->label);
-    /* A change of the snapshot table or the end of a job waits only for the entries in flight, and
-     * so does every later write. */
+    /* A change of the snapshot table or the end of a rewrite waits only for the entries in flight,
+     * and so does every later write. */
     c->may_block_writes = evicts || c->command.table_change.verb != TABLE_KEEP || v->change.is_own;
     v->change.relabels = memcmp(&to->label, &from->label, sizeof to->label) != 0;
     shrink_complete(v, &c->command.membership);
@@ -108,8 +108,8 @@ static void change_begin(struct volume *v)
 
 uint64_t change_size_bytes(const struct volume *v)
 {
-    const struct member_change *c = &v->root->change;
-    uint64_t size = proposer_size_blocks(v->root->proposer);
+    const struct member_change *c = &v->lead->change;
+    uint64_t size = proposer_size_blocks(v->lead->proposer);
     if (c->state > CHANGE_RECEIVED)
         size = min_u64(size, c->command.membership.size_blocks);
     return size * BLOCK_SIZE;
@@ -119,7 +119,7 @@ uint64_t change_size_bytes(const struct volume *v)
  * write that got its slot after the trim would remain. */
 static void drain_beyond_end(struct volume *v)
 {
-    struct member_change *c = &v->root->change;
+    struct member_change *c = &v->lead->change;
     uint64_t end = (uint64_t)c->command.membership.size_blocks * BLOCK_SIZE;
     bool waits = v->export.size_bytes > end;
     list_for_each(l, &v->requests) {
@@ -131,25 +131,25 @@ static void drain_beyond_end(struct volume *v)
     if (!waits)
         c->state = CHANGE_WAITING;
     else if (io_now(v->reactor) - c->since_ns > CHANGE_TIMEOUT_NS)
-        change_end(v->root, EAGAIN, "writes beyond the new end are still waiting for replicas");
+        change_end(v->lead, EAGAIN, "writes beyond the new end are still waiting for replicas");
 }
 
 /* ---- the course of a change ---- */
 
 static void on_proposed(struct volume *v)
 {
-    const struct label *from = &v->root->membership.label,
-                       *to = &v->root->change.command.membership.label;
+    const struct label *from = &v->lead->membership.label,
+                       *to = &v->lead->change.command.membership.label;
     /* C10: no write of a client that loses its token or its place in the list may get a slot after
      * this entry. */
     v->client_list_is_new |= !v->change.evicted && label_may_exclude(from, to);
     if (v->client_list_is_new || v->change.evicted || from->job != to->job)
-        followers_drain(v);
+        secondaries_drain(v);
 }
 
 void change_pump(struct volume *v)
 {
-    struct group_session *g = v->root;
+    struct group_session *g = v->lead;
     if (g->change.state == CHANGE_RECEIVED && change_check(g))
         change_begin(v);
     if (g->change.state == CHANGE_DRAINING)
@@ -162,37 +162,37 @@ void change_pump(struct volume *v)
 
 bool change_has_evicted(const struct volume *v)
 {
-    return v->change.evicted && v->root->change.state != CHANGE_NONE;
+    return v->change.evicted && v->lead->change.state != CHANGE_NONE;
 }
 
 void change_submit_own(struct volume *v, struct group_command *command)
 {
-    assert(v->root->change.state == CHANGE_NONE);
+    assert(v->lead->change.state == CHANGE_NONE);
     command->verb = COMMAND_CHANGE;
     volume_command(v, command, NULL, NULL);
     v->change.is_own = true;
 }
 
-void change_advance_job(struct volume *v, const struct membership *next)
+void change_advance_rewrite(struct volume *v, const struct membership *next)
 {
     change_submit_own(v, &(struct group_command){.membership = *next});
-    v->change.from_job = true;
+    v->change.from_rewrite = true;
 }
 
 bool volume_admits(const struct volume *v)
 {
-    const struct proposer *p = v->root->proposer;
-    if (!v->export.attached || (v->root->change.state != CHANGE_NONE && v->change.relabels))
+    const struct proposer *p = v->lead->proposer;
+    if (!v->export.attached || (v->lead->change.state != CHANGE_NONE && v->change.relabels))
         return false;
     /* A label whose command has timed out may still be committed. */
     return !p->has_uncommitted ||
-           memcmp(&p->uncommitted.label, &v->root->membership.label, sizeof(struct label)) == 0;
+           memcmp(&p->uncommitted.label, &v->lead->membership.label, sizeof(struct label)) == 0;
 }
 
 /* P17: a command that changes nothing is sent to end the earlier commands. */
 static bool withdraws_change(const struct volume *v, const struct group_command *command)
 {
-    const struct group_session *g = v->root;
+    const struct group_session *g = v->lead;
     return g->change.state != CHANGE_NONE && g->change.state != CHANGE_PROPOSED &&
            !v->change.is_own && command->verb == COMMAND_CHANGE &&
            command->table_change.verb == TABLE_KEEP &&
@@ -203,8 +203,8 @@ void volume_command(struct volume *v, const struct group_command *command, comma
                     void *user)
 {
     if (withdraws_change(v, command))
-        change_end(v->root, EAGAIN, "a later command has withdrawn it");
-    if (commands_submit(v->root, command, done, user))
+        change_end(v->lead, EAGAIN, "a later command has withdrawn it");
+    if (commands_submit(v->lead, command, done, user))
         v->change = (struct volume_change){0};
 }
 
@@ -215,14 +215,14 @@ void volume_group_command(struct volume *v, uint64_t group, const struct group_c
     if (index == 0) {
         volume_command(v, command, done, user);
     } else if (!v->export.attached || v->env.fencing) {
-        commands_refuse(v->root, v->export.refused ? EREMOTE : ENOTCONN, v->export.state, done,
+        commands_refuse(v->lead, v->export.refused ? EREMOTE : ENOTCONN, v->export.state, done,
                         user);
-    } else if (index == LAYOUT_NO_INDEX || command->membership.label.root != v->root->id) {
-        commands_refuse(v->root, ENOENT, "the volume has no such part", done, user);
+    } else if (index == LAYOUT_NO_INDEX || command->membership.label.root != v->lead->id) {
+        commands_refuse(v->lead, ENOENT, "the volume has no such part", done, user);
     } else {
         struct group_session *g = volume_session(v, index, true);
         if (command->verb == COMMAND_OPEN)
-            follower_hint(g->owner, &command->membership);
+            secondary_hint(g->owner, &command->membership);
         commands_submit(g, command, done, user);
     }
 }

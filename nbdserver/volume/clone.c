@@ -29,10 +29,10 @@ void clone_close(struct volume *v)
 
 void clone_follow_label(struct volume *v)
 {
-    const struct clone_base *base = &v->root->membership.label.base;
+    const struct clone_base *base = &v->lead->membership.label.base;
     if (base->group == v->base.group || v->closing)
         return;
-    job_stop(v);
+    rewrite_stop(v);
     MARK_IF(!list_empty(&v->reads), "volume: reads start again under another base");
     list_for_each(l, &v->reads)
         volume_read_restart(container_of(l, struct volume_read, link));

@@ -8,8 +8,8 @@
 
 #include "nbdserver/volume/volume_internal.h"
 
-struct row_read {
-    struct row_status status;
+struct stripe_read {
+    struct stripe_status status;
     struct column_read {
         struct session_read read;
         struct volume_read *whole;
@@ -20,13 +20,13 @@ static void stop_asking(struct volume_read *r)
 {
     clone_cancel_read(r);
     session_read_cancel(&r->part);
-    if (!r->row)
+    if (!r->set)
         return;
-    for (uint32_t i = 0; i < r->row->status.n; i++)
-        session_read_cancel(&r->row->column[i].read);
-    row_status_free(&r->row->status);
-    free(r->row);
-    r->row = NULL;
+    for (uint32_t i = 0; i < r->set->status.n; i++)
+        session_read_cancel(&r->set->column[i].read);
+    stripe_status_free(&r->set->status);
+    free(r->set);
+    r->set = NULL;
 }
 
 void volume_read_end(struct volume_read *r, int error)
@@ -46,8 +46,8 @@ static void on_column(struct session_read *read, int error)
 {
     struct column_read *c = container_of(read, struct column_read, read);
     struct volume_read *r = c->whole;
-    struct row_status *s = &r->row->status;
-    uint32_t i = (uint32_t)(c - r->row->column);
+    struct stripe_status *s = &r->set->status;
+    uint32_t i = (uint32_t)(c - r->set->column);
     if (error) {
         volume_read_end(r, error);
         return;
@@ -55,11 +55,11 @@ static void on_column(struct session_read *read, int error)
     /* The rollback then reads the snapshot in this group, and fails its check. */
     bool lost_snapshot =
         r->query.for_rollback && read->group->membership.label.rollback_to == 0 &&
-        row_blocks_before(&s->row, s->ask[i].index, r->volume->rollback_blocks) > 0;
-    if (!(lost_snapshot ? row_status_add_all(s, i, STATUS_EXTENT_CHANGED)
-                        : row_status_add(s, i, read->extent, read->n_status_extents)))
+        stripe_set_blocks_before(&s->set, s->ask[i].index, r->volume->rollback_blocks) > 0;
+    if (!(lost_snapshot ? stripe_status_add_all(s, i, STATUS_EXTENT_CHANGED)
+                        : stripe_status_add(s, i, read->extent, read->n_status_extents)))
         return;
-    struct status_extent *merged = row_status_merge(s, r->query.most, &r->part.n_status_extents);
+    struct status_extent *merged = stripe_status_merge(s, r->query.most, &r->part.n_status_extents);
     stop_asking(r);
     r->part.extent = merged;
     on_part(&r->part, 0);
@@ -83,11 +83,11 @@ void volume_read_restart(struct volume_read *r)
         ask_group(r, &r->part, layout_map(&r->volume->layout, range), on_part);
         return;
     }
-    r->row = calloc_must(1, sizeof *r->row);
-    r->row->status = row_status_new(&r->volume->layout, range);
-    for (uint32_t i = 0; i < r->row->status.n; i++) {
-        r->row->column[i].whole = r;
-        ask_group(r, &r->row->column[i].read, r->row->status.ask[i], on_column);
+    r->set = calloc_must(1, sizeof *r->set);
+    r->set->status = stripe_status_new(&r->volume->layout, range);
+    for (uint32_t i = 0; i < r->set->status.n; i++) {
+        r->set->column[i].whole = r;
+        ask_group(r, &r->set->column[i].read, r->set->status.ask[i], on_column);
     }
 }
 
@@ -118,9 +118,9 @@ void volume_read_cancel(struct volume_read *r)
 
 const struct session_read *volume_read_awaited(const struct volume_read *r)
 {
-    for (uint32_t i = 0; r->row && i < r->row->status.n; i++)
-        if (r->row->column[i].read.active)
-            return &r->row->column[i].read;
+    for (uint32_t i = 0; r->set && i < r->set->status.n; i++)
+        if (r->set->column[i].read.active)
+            return &r->set->column[i].read;
     return r->part.active ? &r->part : NULL;
 }
 

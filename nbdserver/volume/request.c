@@ -42,7 +42,7 @@ void op_finish(struct volume_op *op, int error)
     if (op->write.kind != 0)
         block_lock_release(&v->locks, &op->lock);
     if (op->write.state == WRITE_QUEUED)
-        follower_wake(op->write.group);
+        secondary_wake(op->write.group);
     write_release(&op->write);
     list_remove(&op->of_request);
     list_push_front(&v->ops_free, &op->link);
@@ -94,7 +94,7 @@ static bool is_beyond_end(const struct volume *v, const struct export_request *r
 /* During a rollback the volume is half restored, whichever holder has begun it. */
 static bool refuses_clients(const struct volume *v)
 {
-    const struct label *label = &v->root->membership.label;
+    const struct label *label = &v->lead->membership.label;
     return change_has_evicted(v) || label->state == LABEL_DELETED ||
            label->job == LABEL_JOB_ROLLBACK;
 }
@@ -199,12 +199,12 @@ const struct group_session *request_awaited_group(const struct volume *v, struct
         const struct session_read *read = volume_read_awaited(&op->read);
         const struct group_session *g = read ? read->group
                                         : op->to.index > 0
-                                            ? follower_at(op->volume, op->to.index)->session
-                                            : v->root;
+                                            ? secondary_at(op->volume, op->to.index)->session
+                                            : v->lead;
         if (g && (!found || !session_has_lease(g)))
             found = g;
     }
-    return found && session_has_majority(v->root) ? found : v->root;
+    return found && session_has_majority(v->lead) ? found : v->lead;
 }
 
 static uint64_t time_limit_ns(const struct volume *v, const struct export_request *r)
@@ -220,7 +220,7 @@ static bool group_is_stalled(const struct volume *v, struct export_request *r, u
         return true;
     bool has_entries =
         !list_empty(&g->writes.inflight) ||
-        (g->index > 0 && (g->proposer->has_uncommitted || v->root->proposer->has_uncommitted));
+        (g->index > 0 && (g->proposer->has_uncommitted || v->lead->proposer->has_uncommitted));
     return export_op_writes(r->op) && has_entries && now - g->chosen_ns >= time_limit_ns(v, r);
 }
 

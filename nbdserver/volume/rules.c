@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* See rules.h. One log decides about a volume's snapshots, pins and jobs, so these rules keep N7.
+/* See rules.h. One log decides about a volume's snapshots, pins and rewrites, so these rules keep
+ * N7.
  */
 #include "nbdserver/volume/rules.h"
 
 #include <errno.h>
 
 #include "base/proto/layout.h"
-#include "base/rpc/salvage.h"
+#include "base/proto/snapshot_recovery.h"
 #include "base/util/mark.h"
 
 static int refuse(int error, const char *why, const char **ret_why)
@@ -22,7 +23,7 @@ bool rules_starts_rollback(const struct label *from, const struct label *to)
             from->token != to->token);
 }
 
-static bool starts_job(const struct label *from, const struct label *to)
+static bool starts_rewrite(const struct label *from, const struct label *to)
 {
     return rules_starts_rollback(from, to) || (to->job != LABEL_JOB_NONE && to->job != from->job);
 }
@@ -37,7 +38,7 @@ bool rules_need_table(const struct membership *from, const struct group_command 
 {
     const struct label *to = &command->membership.label;
     return command->table_change.verb != TABLE_KEEP || to->state == LABEL_DELETED ||
-           starts_job(&from->label, to);
+           starts_rewrite(&from->label, to);
 }
 
 static bool is_in_use(const struct label *l)
@@ -78,8 +79,8 @@ static int check_label(const struct label *a, const struct label *b,
     return 0;
 }
 
-static int check_running_job(const struct membership *from, const struct group_command *command,
-                             const char **why)
+static int check_running_rewrite(const struct membership *from, const struct group_command *command,
+                                 const char **why)
 {
     const struct membership *to = &command->membership;
     const struct label *a = &from->label, *b = &to->label;
@@ -95,8 +96,8 @@ static int check_running_job(const struct membership *from, const struct group_c
     return 0;
 }
 
-static int check_new_job(const struct membership *from, const struct group_table *table,
-                         const struct group_command *command, const char **why)
+static int check_new_rewrite(const struct membership *from, const struct group_table *table,
+                             const struct group_command *command, const char **why)
 {
     const struct membership *to = &command->membership;
     const struct label *a = &from->label, *b = &to->label;
@@ -112,7 +113,7 @@ static int check_new_job(const struct membership *from, const struct group_table
     const struct snapshot_row *row = table_find_slot(table, b->rollback_to);
     if (!row || row->state != SNAPSHOT_LIVE)
         return refuse(ENOENT, "the volume has no such snapshot", why);
-    if (snapshot_is_salvaged(row))
+    if (snapshot_recovery_has_adopted(row))
         return refuse(EINVAL,
                       "the snapshot has lost its blocks in part 0 of the volume; rescue the rest "
                       "with qbd backup create --salvage",
@@ -128,7 +129,7 @@ static int check_table_change(const struct label *a, const struct group_table *t
     const struct table_change *c = &command->table_change;
     const struct label *b = &command->membership.label;
     bool adds = c->verb == TABLE_SNAPSHOT || c->verb == TABLE_PIN;
-    if (c->owner == SALVAGE_OWNER && salvage_is_due(a))
+    if (c->owner == SNAPSHOT_RECOVERY_OWNER && snapshot_recovery_is_due(a))
         return -table_check(table, c, why);
     if (adds && (!is_in_use(a) || !is_in_use(b)))
         return refuse(ENOENT, "the volume is being created or deleted", why);
@@ -139,7 +140,8 @@ static int check_table_change(const struct label *a, const struct group_table *t
                       "cancel it",
                       why);
     int error = -table_check(table, c, why);
-    /* W11: a follower may still have a deleted snapshot with this id, and would keep its data. */
+    /* W11: a secondary group may still have a deleted snapshot with this id, and would keep its
+     * data. */
     if (!error && c->verb == TABLE_SNAPSHOT &&
         (a->unsettled_from != 0 || (label_is_newly_recovered(a) && layout_count_groups(a) > 1)))
         return refuse(EAGAIN,
@@ -157,9 +159,9 @@ int rules_check(const struct membership *from, const struct group_table *table,
         return refuse(EINVAL, "the requested change of the table is invalid", ret_why);
     int error = check_label(a, b, table, ret_why);
     if (!error)
-        error = check_running_job(from, command, ret_why);
-    if (!error && starts_job(a, b))
-        error = check_new_job(from, table, command, ret_why);
+        error = check_running_rewrite(from, command, ret_why);
+    if (!error && starts_rewrite(a, b))
+        error = check_new_rewrite(from, table, command, ret_why);
     return error ? error : check_table_change(a, table, command, ret_why);
 }
 
@@ -171,7 +173,7 @@ static void complete_rollback(const struct label *a, struct label *b)
     bool has_copied = runs && a->rollback_state != ROLLBACK_CHECKING;
     b->rollback_from = a->rollback_from;
     if (rules_starts_rollback(a, b)) {
-        MARK_IF(has_copied, "job: a rollback replaces one that has copied blocks");
+        MARK_IF(has_copied, "rewrite: a rollback replaces one that has copied blocks");
         b->rollback_state = has_copied ? ROLLBACK_RECHECKING : ROLLBACK_CHECKING;
         return;
     }
@@ -188,25 +190,25 @@ void rules_complete(const struct membership *from, struct group_command *command
     b->table_version = from->label.table_version + (command->table_change.verb != TABLE_KEEP);
     /* No client will read a hidden volume, and its clones read only its snapshots. */
     if ((b->flags & LABEL_HIDDEN) && b->job != LABEL_JOB_NONE) {
-        MARK("job: ends because the volume is hidden");
+        MARK("rewrite: ends because the volume is hidden");
         b->job = LABEL_JOB_NONE;
     }
     complete_rollback(&from->label, b);
 }
 
-void rules_raise_epoch(const struct membership *from, struct group_command *command)
+void rules_raise_change_number(const struct membership *from, struct group_command *command)
 {
     const struct label *a = &from->label;
     struct label *b = &command->membership.label;
     uint32_t verb = command->table_change.verb;
-    bool concerns_followers = (verb != TABLE_KEEP && verb != TABLE_PIN) ||
-                              rules_starts_rollback(a, b) || strcmp(a->name, b->name) != 0 ||
-                              a->base.group != b->base.group ||
-                              a->handled_recoveries != b->handled_recoveries;
-    /* An adopted snapshot must not be pending. The end of the adoption raises the epoch. */
-    if (!concerns_followers || layout_count_groups(b) == 1 || salvage_is_due(b))
+    bool concerns_secondaries = (verb != TABLE_KEEP && verb != TABLE_PIN) ||
+                                rules_starts_rollback(a, b) || strcmp(a->name, b->name) != 0 ||
+                                a->base.group != b->base.group ||
+                                a->handled_recoveries != b->handled_recoveries;
+    /* An adopted snapshot must not be pending. The end of the adoption raises the change number. */
+    if (!concerns_secondaries || layout_count_groups(b) == 1 || snapshot_recovery_is_due(b))
         return;
-    b->epoch = max_u64(a->epoch, label_first_epoch(a->recoveries)) + 1;
+    b->epoch = max_u64(a->epoch, label_first_change_number(a->recoveries)) + 1;
     /* After a recovery, the label may name a slot that the log has lost. */
     if (a->unsettled_from == 0 || a->unsettled_from > from->slot)
         b->unsettled_from = from->slot + 1;

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * The rules for commands that concern snapshots, clones and jobs (P16 in
+ * The rules for commands that concern snapshots, clones and rewrites (P16 in
  * docs/internals/protocol.md#commands). `from` is the committed membership, and `table` is its
  * table.
  */
@@ -21,7 +21,7 @@ MUST_USE int rules_check(const struct membership *from, const struct group_table
 /* Sets the fields of an allowed command that the holder decides, except a new rollback_from. */
 void rules_complete(const struct membership *from, struct group_command *command);
 
-/* W8: raises the epoch if the followers must repeat the command. */
-void rules_raise_epoch(const struct membership *from, struct group_command *command);
+/* W8: raises the change number if the secondary groups must repeat the command. */
+void rules_raise_change_number(const struct membership *from, struct group_command *command);
 
 #endif

@@ -15,8 +15,9 @@
 /* Returns the number of bytes beyond the end that may have data. */
 static uint64_t untrimmed_bytes(const struct volume *v)
 {
-    const struct membership *m = &v->root->membership;
-    /* A recovered root may have forgotten a later growth, whose data its followers still have. */
+    const struct membership *m = &v->lead->membership;
+    /* A recovered lead group may have forgotten a later growth, whose data its secondary groups
+     * still have. */
     if (label_is_newly_recovered(&m->label) && v->layout.n_groups > 1)
         return 0;
     uint64_t end = min_u64(label_untrimmed_end(&m->label), v->layout.n_blocks);
@@ -28,18 +29,18 @@ static bool is_trimmed(const struct volume *v)
     const struct volume_shrink *s = &v->shrink;
     return untrimmed_bytes(v) == 0 ||
            (s->state == SHRINK_TRIMMED &&
-            s->trim.offset == v->root->membership.size_blocks * BLOCK_SIZE);
+            s->trim.offset == v->lead->membership.size_blocks * BLOCK_SIZE);
 }
 
 bool shrink_delays(const struct volume *v, const struct group_command *command)
 {
-    return !is_trimmed(v) && (command->membership.size_blocks != v->root->membership.size_blocks ||
+    return !is_trimmed(v) && (command->membership.size_blocks != v->lead->membership.size_blocks ||
                               command->table_change.verb == TABLE_SNAPSHOT);
 }
 
 void shrink_complete(const struct volume *v, struct membership *to)
 {
-    const struct membership *from = &v->root->membership;
+    const struct membership *from = &v->lead->membership;
     uint64_t end = is_trimmed(v) ? 0 : label_untrimmed_end(&from->label);
     label_set_untrimmed_end(&to->label,
                             to->size_blocks < from->size_blocks ? from->size_blocks : end);
@@ -57,7 +58,7 @@ static void on_trimmed(struct export_request *r)
 void shrink_pump(struct volume *v)
 {
     struct volume_shrink *s = &v->shrink;
-    const struct membership *m = &v->root->membership;
+    const struct membership *m = &v->lead->membership;
     if (s->state == SHRINK_TRIMMING)
         return;
     if (label_untrimmed_end(&m->label) == 0) {
@@ -65,7 +66,7 @@ void shrink_pump(struct volume *v)
         s->retry_ns = 0;
         return;
     }
-    if (!session_has_lease(v->root) || v->root->proposer->has_uncommitted ||
+    if (!session_has_lease(v->lead) || v->lead->proposer->has_uncommitted ||
         m->label.state != LABEL_LIVE || io_now(v->reactor) < s->retry_ns)
         return;
     if (!is_trimmed(v)) {
@@ -76,7 +77,7 @@ void shrink_pump(struct volume *v)
                                           .done = on_trimmed,
                                           .user = v};
         v->export.submit(&v->export, &s->trim);
-    } else if (v->root->change.state == CHANGE_NONE) {
+    } else if (v->lead->change.state == CHANGE_NONE) {
         s->retry_ns = io_now(v->reactor) + RETRY_NS;
         change_submit_own(v, &(struct group_command){.membership = *m});
     }

@@ -6,7 +6,7 @@
 
 static void notify(struct volume *v)
 {
-    v->root->membership_is_new = false;
+    v->lead->membership_is_new = false;
     v->admitted = volume_admits(v);
     if (v->cb.on_state && !v->closing)
         v->cb.on_state(v->cb.user, v);
@@ -22,8 +22,8 @@ static bool update_size(struct volume *v)
     uint64_t size = v->export.size_bytes;
     if (v->export.attached)
         size = change_size_bytes(v);
-    else if (!v->root->state.served)
-        size = (uint64_t)v->root->membership.size_blocks * BLOCK_SIZE;
+    else if (!v->lead->state.served)
+        size = (uint64_t)v->lead->membership.size_blocks * BLOCK_SIZE;
     if (size == v->export.size_bytes)
         return false;
     v->export.size_bytes = size;
@@ -38,16 +38,16 @@ static bool update_size(struct volume *v)
  */
 void volume_copy_state(struct volume *v)
 {
-    v->export.attached = v->root->state.attached;
-    v->export.refused = v->root->state.refused;
-    TEXT_SET(v->export.state, v->root->state.text);
+    v->export.attached = v->lead->state.attached;
+    v->export.refused = v->lead->state.refused;
+    TEXT_SET(v->export.state, v->lead->state.text);
 }
 
 void volume_update_state(struct volume *v)
 {
-    bool has_changed = session_update_state(v->root);
+    bool has_changed = session_update_state(v->lead);
     volume_copy_state(v);
-    if (update_size(v) || has_changed || v->root->membership_is_new)
+    if (update_size(v) || has_changed || v->lead->membership_is_new)
         notify(v);
 }
 
@@ -99,7 +99,7 @@ static const char *wait_cause(const struct volume *v, const struct volume_client
 
 static enum report_role role_of(const struct volume *v)
 {
-    if (v->export.attached && v->root->state.has_majority)
+    if (v->export.attached && v->lead->state.has_majority)
         return REPORT_SERVING;
     return v->export.refused ? REPORT_STANDBY : REPORT_WAITING;
 }
@@ -129,10 +129,10 @@ void volume_report(struct volume *v, const struct volume_clients *clients)
 {
     struct report r = {.t_ns = io_now(v->reactor), .role = role_of(v)};
     describe_clients(v, clients, r.t_ns, &r);
-    report_send(v->root, &r);
-    list_for_each(l, &v->followers.open) {
-        struct group_session *g = container_of(l, struct follower, open_link)->session;
-        if (r.role != REPORT_SERVING) /* The root's report has the cause. */
+    report_send(v->lead, &r);
+    list_for_each(l, &v->secondaries.open) {
+        struct group_session *g = container_of(l, struct secondary, open_link)->session;
+        if (r.role != REPORT_SERVING) /* The lead group's report has the cause. */
             report_stopped(g);
         else if (session_has_begun(g))
             report_send(g, &(struct report){.t_ns = r.t_ns, .role = r.role});
@@ -141,10 +141,10 @@ void volume_report(struct volume *v, const struct volume_clients *clients)
 
 const struct report *volume_last_report(const struct volume *v)
 {
-    return &v->root->health.report;
+    return &v->lead->health.report;
 }
 
 bool volume_reaches_majority(const struct volume *v)
 {
-    return report_reaches_majority(v->root);
+    return report_reaches_majority(v->lead);
 }

@@ -25,7 +25,7 @@
 
 static void fail_all(struct volume *v, int error)
 {
-    job_stop(v);
+    rewrite_stop(v);
     requests_fail_all(v, error);
     list_for_each(l, &v->env.sessions)
         write_fail_all(session_at(l), error);
@@ -35,12 +35,12 @@ static void fail_all(struct volume *v, int error)
 
 static void volume_restart(struct volume *v)
 {
-    followers_close(v);
+    secondaries_close(v);
     v->has_successor = false;
     v->shrink.state = SHRINK_IDLE;
-    v->layout = layout_of(v->root->id, &v->root->hint.label);
+    v->layout = layout_of(v->lead->id, &v->lead->hint.label);
     v->env.space.emergency_used = 0;
-    session_restart(v->root);
+    session_restart(v->lead);
     timer_set(v->reactor, &v->tick, io_now(v->reactor) + TICK_BUSY_NS);
 }
 
@@ -48,7 +48,7 @@ static void volume_fence(struct volume *v)
 {
     MARK("volume: fenced");
     v->env.fencing = true;
-    session_fence(v->root);
+    session_fence(v->lead);
     volume_copy_state(v);
     fail_all(v, ESHUTDOWN);
     if (v->cb.on_fenced && !v->closing)
@@ -60,9 +60,9 @@ static void volume_fence(struct volume *v)
 
 /* ---- the pump ---- */
 
-static void pump_root(struct volume *v)
+static void pump_lead(struct volume *v)
 {
-    struct group_session *g = v->root;
+    struct group_session *g = v->lead;
     if (!session_pump(g))
         return;
     clone_follow_label(v);
@@ -75,13 +75,13 @@ static void pump_root(struct volume *v)
     change_pump(v);
     commands_answer_snapshots(g);
     shrink_pump(v);
-    job_pump(v);
+    rewrite_pump(v);
     if (!v->client_list_is_new && !commands_block_writes(g)) {
         write_granted(v);
         write_pump(g);
     }
     read_pump(g);
-    followers_pump(v);
+    secondaries_pump(v);
 }
 
 /* Books a user's new amount, and returns the most that the user may have. */
@@ -111,22 +111,22 @@ void volume_share_budget(struct volume *v, struct group_session *g)
 
 static void pump_once(struct volume *v)
 {
-    bool recovered = v->root->hint.label.recoveries > v->root->recoveries;
-    if (v->root->links_are_stale && !recovered)
-        members_update_links(v->root);
+    bool recovered = v->lead->hint.label.recoveries > v->lead->recoveries;
+    if (v->lead->links_are_stale && !recovered)
+        members_update_links(v->lead);
     if (!recovered)
-        pump_root(v);
+        pump_lead(v);
     if (v->closing)
         return;
     MARK_IF(recovered, "volume: a recovery ends the session");
-    if (session_is_fenced(v->root) || v->has_successor ||
-        (recovered && (v->root->state.served || v->followers.n_open > 0)))
+    if (session_is_fenced(v->lead) || v->has_successor ||
+        (recovered && (v->lead->state.served || v->secondaries.n_open > 0)))
         volume_fence(v);
     else if (recovered)
         volume_restart(v);
     volume_update_access(v);
-    volume_share_budget(v, v->root);
-    v->env.pump_again |= v->root->links_are_stale;
+    volume_share_budget(v, v->lead);
+    v->env.pump_again |= v->lead->links_are_stale;
 }
 
 void volume_pump(struct volume *v)
@@ -140,7 +140,7 @@ void volume_pump(struct volume *v)
         pump_once(v);
     }
     if (!v->closing)
-        session_set_due_timer(v->root);
+        session_set_due_timer(v->lead);
     v->pumping = false;
 }
 
@@ -160,7 +160,7 @@ static void follow_book(struct volume *v)
  * its time waiting for the end of a lease, and can sleep until then. */
 static uint64_t next_tick_ns(const struct volume *v, bool serving)
 {
-    const struct proposer *p = v->root->proposer;
+    const struct proposer *p = v->lead->proposer;
     uint64_t now = io_now(v->reactor), interval = v->env.beat_ns / 2;
     uint64_t latest = now - now % interval + interval;
     if (serving || (p->state == PROPOSER_QUERYING && !p->waits_to_prepare))
@@ -182,19 +182,20 @@ static void on_tick(struct timer *t)
         v->awake_ns = now;
     }
     v->ticked_ns = now;
-    bool serving = session_tick(v->root);
-    bool follower_starts = followers_tick(v);
+    bool serving = session_tick(v->lead);
+    bool secondary_starts = secondaries_tick(v);
     requests_expire(v);
     if (book_digest(v->options.book) != v->book_digest ||
         v->env.beat_ns < v->env.lease_ns / BEATS_PER_LEASE)
         follow_book(v);
-    v->root->state_changed = true;   /* This refreshes the holder's remaining lease time. */
-    v->root->links_are_stale = true; /* A former member may no longer need its link. */
+    v->lead->state_changed = true;   /* This refreshes the holder's remaining lease time. */
+    v->lead->links_are_stale = true; /* A former member may no longer need its link. */
     volume_pump(v);
     if (v->closing)
         return;
-    timer_set(v->reactor, t,
-              min_u64(next_tick_ns(v, serving), follower_starts ? now + TICK_BUSY_NS : UINT64_MAX));
+    timer_set(
+        v->reactor, t,
+        min_u64(next_tick_ns(v, serving), secondary_starts ? now + TICK_BUSY_NS : UINT64_MAX));
 }
 
 /* ---- calls from a group ---- */
@@ -206,7 +207,7 @@ static struct volume *volume_of(const struct group_session *g)
 
 static void on_pump(struct group_session *g)
 {
-    follower_wake(g);
+    secondary_wake(g);
     volume_pump(volume_of(g));
 }
 
@@ -214,10 +215,10 @@ static void on_membership(struct group_session *g)
 {
     struct volume *v = volume_of(g);
     char cluster[37];
-    if (g == v->root)
+    if (g == v->lead)
         TEXT_SET(v->env.name, g->membership.label.name);
     g->name = layout_part_name(v->env.name, g->index);
-    if (g != v->root)
+    if (g != v->lead)
         return;
     /* A recovery may lose spans. Its layout applies when the session has ended. */
     if (g->membership.label.recoveries == g->recoveries &&
@@ -232,7 +233,7 @@ static void on_membership(struct group_session *g)
 
 static void complete_reply(struct group_session *g, struct command_reply *reply)
 {
-    job_progress(volume_of(g), reply);
+    rewrite_progress(volume_of(g), reply);
 }
 
 static void on_session_closed(struct group_session *g)
@@ -245,7 +246,7 @@ static void on_session_closed(struct group_session *g)
 
 static const struct session_callbacks session_callbacks = {
     .pump = on_pump,
-    .may = follower_may,
+    .may = secondary_may,
     .on_membership = on_membership,
     .complete_reply = complete_reply,
     .keeps_write = op_keeps_write,
@@ -271,7 +272,7 @@ static void volume_init(struct volume *v, struct reactor *r, const struct volume
                                       o->retain_bytes ? o->retain_bytes : RETAIN_DEFAULT_BYTES,
                                   .inflight_bytes = o->inflight_bytes};
     list_init(&v->env.sessions);
-    followers_init(v);
+    secondaries_init(v);
     TEXT_SET(v->env.name, o->hint->label.name);
     TEXT_SET(v->env.frontend_name, o->frontend_name);
     io_random(r, &v->env.random_state, sizeof v->env.random_state);
@@ -297,11 +298,11 @@ int volume_open(struct reactor *r, const struct volume_options *o,
     if (!v)
         return -ENOMEM;
     volume_init(v, r, o, cb);
-    v->root = session_new(r, &v->env, &v->layout, 0);
-    v->root->hint = *o->hint;
+    v->lead = session_new(r, &v->env, &v->layout, 0);
+    v->lead->hint = *o->hint;
     volume_copy_state(v);
     follow_book(v);
-    session_begin(v->root);
+    session_begin(v->lead);
     timer_set(r, &v->tick, io_now(r) + TICK_BUSY_NS);
     *ret = v;
     return 0;
@@ -314,17 +315,17 @@ struct export *volume_export(struct volume *v)
 
 const char *volume_holder(const struct volume *v)
 {
-    return v->export.refused ? v->root->state.holder_name : NULL;
+    return v->export.refused ? v->lead->state.holder_name : NULL;
 }
 
 const struct membership *volume_membership(const struct volume *v)
 {
-    return &v->root->membership;
+    return &v->lead->membership;
 }
 
 bool volume_has_lease(const struct volume *v)
 {
-    return session_has_lease(v->root);
+    return session_has_lease(v->lead);
 }
 
 void volume_defer_start(struct volume *v, uint64_t until_ns)
@@ -335,7 +336,7 @@ void volume_defer_start(struct volume *v, uint64_t until_ns)
 void volume_end_session(struct volume *v)
 {
     v->has_successor = true;
-    session_pump_soon(v->root);
+    session_pump_soon(v->lead);
 }
 
 bool volume_is_fencing(const struct volume *v)
@@ -345,21 +346,21 @@ bool volume_is_fencing(const struct volume *v)
 
 bool volume_needs_hint(const struct volume *v)
 {
-    return v->root->state.needs_hint;
+    return v->lead->state.needs_hint;
 }
 
 void volume_retry(struct volume *v)
 {
-    session_retry(v->root);
+    session_retry(v->lead);
 }
 
 void volume_hint(struct volume *v, const struct membership *hint)
 {
-    if (v->closing || !members_take_hint(v->root, hint))
+    if (v->closing || !members_take_hint(v->lead, hint))
         return;
     MARK("volume: a hint names a later membership");
     volume_retry(v);
-    session_pump_soon(v->root);
+    session_pump_soon(v->lead);
 }
 
 static void deliver_replies(struct volume *v)
@@ -382,15 +383,15 @@ void volume_close(struct volume *v, void (*done)(void *user), void *user)
     v->closing = true;
     v->close_done = done;
     v->close_user = user;
-    session_stop(v->root);
+    session_stop(v->lead);
     fail_all(v, ESHUTDOWN);
     clone_close(v);
     timer_cancel(v->reactor, &v->tick);
     v->tick.fn = on_closed;
-    followers_close(v);
-    session_close(v->root);
+    secondaries_close(v);
+    session_close(v->lead);
     volume_update_state(v);
-    volume_share_budget(v, v->root);
+    volume_share_budget(v, v->lead);
     deliver_replies(v);
 }
 
@@ -401,7 +402,7 @@ void volume_free(struct volume *v)
     timer_cancel(v->reactor, &v->tick);
     list_for_each_safe(l, &v->env.sessions)
         session_free(session_at(l));
-    followers_free(v);
+    secondaries_free(v);
     while (v->op_chunks) {
         struct op_chunk *chunk = v->op_chunks;
         v->op_chunks = chunk->next;

@@ -30,7 +30,8 @@ struct volume_budget {
 
 struct volume_options {
     const struct book *book; /* Gives addresses and the lease. It must outlive the volume. */
-    /* For followers, a clone's base and jobs, until volume_close(). The catalog needs none. */
+    /* For secondary groups, a clone's base and rewrites, until volume_close(). The catalog needs
+     * none. */
     struct rpc *rpc;
     struct connection_pool *pool; /* It must outlive the volume. */
     uint64_t group;
@@ -49,7 +50,8 @@ struct volume_options {
      * 0, it waits forever.
      */
     uint64_t fail_after_ns;
-    uint64_t follower_idle_ns; /* An unused follower closes after this time. 0 selects 5 minutes. */
+    uint64_t secondary_idle_ns; /* An unused secondary group closes after this time. 0 selects 5
+                                   minutes. */
 };
 
 /* All callbacks are optional. None is called from volume_open() or after volume_close(). */
@@ -101,11 +103,12 @@ void volume_defer_start(struct volume *v, uint64_t until_ns);
 bool volume_is_fencing(const struct volume *v);
 /* Returns true if a majority of the voters answers large messages. */
 bool volume_reaches_majority(const struct volume *v);
-/* Does the same for a follower, which a standby may ask too. The first call begins to connect, so
- * repeat it at least once a second. It returns false if there is no follower with this index. */
+/* Does the same for a secondary group, which a standby may ask too. The first call begins to
+ * connect, so repeat it at least once a second. It returns false if there is no secondary group
+ * with this index. */
 bool volume_reaches_part(struct volume *v, uint64_t index);
-/* Returns the index of a follower that this holder needs and has not reached for `for_ns`, or 0. It
- * chooses at random, because another front end may reach only some of them. */
+/* Returns the index of a secondary group that this holder needs and has not reached for `for_ns`,
+ * or 0. It chooses at random, because another front end may reach only some of them. */
 uint32_t volume_find_cut_off_part(struct volume *v, uint64_t for_ns);
 /*
  * Returns true if the owner may check a new client by the label. Otherwise the client must wait:
@@ -116,7 +119,7 @@ bool volume_admits(const struct volume *v);
 
 /* Returns true if this session flattens, rolls back, settles or trims the volume. The owner should
  * keep it open. */
-bool volume_has_job(const struct volume *v);
+bool volume_has_own_work(const struct volume *v);
 
 /*
  * Returns true if a majority of the known voters is unreachable or does not have the volume. The
@@ -145,8 +148,8 @@ void volume_retry(struct volume *v);
  */
 void volume_command(struct volume *v, const struct group_command *command, command_reply_fn *done,
                     void *user);
-/* Like volume_command(), for any group of the volume. It fails with ENOENT if the root does not
- * list the group. */
+/* Like volume_command(), for any group of the volume. It fails with ENOENT if the lead group does
+ * not list the group. */
 void volume_group_command(struct volume *v, uint64_t group, const struct group_command *command,
                           command_reply_fn *done, void *user);
 /* Cancels the callbacks of the commands with this `user`. The commands themselves continue. */

@@ -2,10 +2,10 @@
 /*
  * The internals of a volume session, for the files in nbdserver/volume only.
  *
- * The volume cuts requests into ops, and the layout gives each op its group. The *root* group
- * decides about the volume: its label has the name, the size, the token, the base and the job, and
- * its holder holds the volume. The other groups are *followers* (docs/internals/wide.md). All block
- * numbers are the volume's.
+ * The volume cuts requests into ops, and the layout gives each op its group. The *lead group* group
+ * decides about the volume: its label has the name, the size, the token, the base and the rewrite,
+ * and its holder holds the volume. The other groups are *secondary groups*
+ * (docs/internals/wide.md). All block numbers are the volume's.
  *
  * An op that writes first locks its blocks. A sub-block op then reads its block and merges the new
  * bytes. The op is then queued in its group. The request is answered when its last op is done.
@@ -32,7 +32,7 @@ struct volume_read {
     struct list link;      /* In the volume's reads during that time. */
     struct read_query query;
     struct session_read part; /* It has the result, including that of the base. */
-    struct row_read *row;     /* Set while a BLOCK_STATUS asks its groups. */
+    struct stripe_read *set;  /* Set while a BLOCK_STATUS asks its groups. */
     void (*done)(struct volume_read *read, int error);
     bool own_only; /* A clone's base is not asked, so the extents may have STATUS_EXTENT_NEVER. */
     struct snapshot_read *base; /* Set while the clone's base is being asked. */
@@ -69,7 +69,7 @@ struct request_state {
     /* The blocks that have no op yet. A long range has only a limited number of ops at a time. */
     struct block_cursor rest;
     enum entry_kind kind;
-    bool is_job; /* It belongs to a flatten or a rollback, and has no client. */
+    bool is_rewrite; /* It belongs to a flatten or a rollback, and has no client. */
 };
 static_assert(sizeof(struct request_state) <= sizeof(((struct export_request *)0)->scratch),
               "request_state fits the request's scratch");
@@ -79,12 +79,12 @@ static inline struct request_state *request_state(struct export_request *r)
     return (struct request_state *)r->scratch;
 }
 
-/* The volume's part of the root group's change. It is valid while that change is under way. */
+/* The volume's part of the lead group's change. It is valid while that change is under way. */
 struct volume_change {
-    bool is_own;   /* It is the holder's own command. */
-    bool from_job; /* It is also the next phase of a job. */
-    bool relabels; /* It changes the label. */
-    bool evicted;  /* The clients were disconnected for it. */
+    bool is_own;       /* It is the holder's own command. */
+    bool from_rewrite; /* It is also the next phase of a rewrite. */
+    bool relabels;     /* It changes the label. */
+    bool evicted;      /* The clients were disconnected for it. */
 };
 
 /* The trim of the range beyond the end, in the present session. */
@@ -99,20 +99,20 @@ struct own_commands {
     uint64_t slot, retry_ns;
 };
 
-/* What the holder knows about a follower. It is the `owner` of its open session. */
-struct follower {
+/* What the holder knows about a secondary group. It is the `owner` of its open session. */
+struct secondary {
     struct volume *volume;
     uint32_t index;
     uint64_t group;
     struct membership *hint; /* This field and the next are from its last session. */
     struct peer_stamps stamps;
 
-    /* These fields belong to the present session of the root. */
+    /* These fields belong to the present session of the lead group. */
     bool was_confirmed;
-    uint64_t durable_epoch; /* A majority durably knows a label with it. */
-    bool has_given_table;   /* Its snapshots are in `salvaged`. */
+    uint64_t durable_change_number; /* A majority durably knows a label with it. */
+    bool has_given_table;           /* Its snapshots are in `salvaged`. */
     uint32_t noticed_recoveries;
-    uint64_t token_at_recovery; /* The root's token when that recovery was noticed. */
+    uint64_t token_at_recovery; /* The lead group's token when that recovery was noticed. */
 
     struct group_session *session; /* NULL while it is closed. The rest belongs to this session. */
     struct list open_link, work_link, unconfirmed_link;
@@ -127,16 +127,18 @@ struct follower {
     bool asks_disks;
 };
 
-struct followers {
-    struct follower **by_index; /* The array and its elements are made on demand. */
+struct secondaries {
+    struct secondary **by_index; /* The array and its elements are made on demand. */
     struct list open, work, unconfirmed;
-    uint32_t n_open, n_lost; /* The members of a lost follower are being looked up. */
+    uint32_t n_open, n_lost; /* The members of a lost secondary group are being looked up. */
     struct timer confirm_timer;
-    uint64_t root_condition;
-    uint64_t open_all_ns; /* From this time on, the sweep opens each follower once. 0 is never. */
-    bool sweep_is_due;
-    struct own_commands own_commands; /* Those for the root. */
-    struct group_table *salvaged;     /* See salvage.c. It is NULL unless that is under way. */
+    uint64_t lead_condition;
+    uint64_t
+        open_all_ns; /* From this time on, the sweep opens each secondary group once. 0 is never. */
+    bool settle_is_due;
+    struct own_commands own_commands; /* Those for the lead group. */
+    struct group_table
+        *recovered_snapshots; /* See snapshot_recovery.c. It is NULL unless that is under way. */
 };
 
 struct volume {
@@ -147,8 +149,8 @@ struct volume {
     struct export export;
     struct layout layout;
     struct session_env env;
-    struct group_session *root;
-    struct followers followers;
+    struct group_session *lead;
+    struct secondaries secondaries;
     struct volume_change change;
     struct volume_shrink shrink;
     /* A new list of clients is proposed, and the owner has not checked its clients by it yet. */
@@ -161,10 +163,10 @@ struct volume {
     struct clone_base base;              /* The base that the reads under way were started with. */
     struct snapshot_reader *base_reader; /* NULL if there is no base. */
     struct list reads;
-    struct volume_job *job;     /* NULL unless this session works on the label's job. */
-    uint64_t rollback_blocks;   /* The size of the snapshot of that job. */
-    uint64_t client_request_ns; /* The time of the last request of a client. */
-    struct list requests;       /* The unanswered requests, in the order of arrival. */
+    struct volume_rewrite *rewrite; /* NULL unless this session works on the label's rewrite. */
+    uint64_t rollback_blocks;       /* The size of the snapshot of that rewrite. */
+    uint64_t client_request_ns;     /* The time of the last request of a client. */
+    struct list requests;           /* The unanswered requests, in the order of arrival. */
     uint64_t n_requests, requests_failed;
     struct block_locks locks;
     struct list ops_granted, ops_free;
@@ -183,51 +185,52 @@ void volume_pump(struct volume *v);
 /* Books the entries that the group retains, and applies its share of the memory. */
 void volume_share_budget(struct volume *v, struct group_session *g);
 
-/* ---- follower.c ---- */
+/* ---- secondary.c ---- */
 
 /* Returns the session of a group, and opens it if necessary. It stays open for a while if it is for
  * data, and otherwise perhaps only while it has work. */
 struct group_session *volume_session(struct volume *v, uint32_t index, bool uses_data);
-struct follower *follower_at(struct volume *v, uint32_t index);
-struct follower *follower_open(struct volume *v, uint32_t index);
-void follower_hint(struct follower *f, const struct membership *hint); /* It must be open. */
-/* Makes the pump visit the session. It always visits the root. */
-void follower_wake(struct group_session *g);
-bool follower_may(const struct group_session *g, enum session_act act);
-/* W7: the followers serve nothing until their entries in flight are chosen or withdrawn. */
-void followers_drain(struct volume *v);
-void followers_pump(struct volume *v);
-/* Returns true if a follower that was just opened does not serve yet. */
-bool followers_tick(struct volume *v);
-/* Closes all followers at the end of the root's session. They must have no reads or writes. */
-void followers_close(struct volume *v);
-void followers_init(struct volume *v);
-void followers_free(struct volume *v);
+struct secondary *secondary_at(struct volume *v, uint32_t index);
+struct secondary *secondary_open(struct volume *v, uint32_t index);
+void secondary_hint(struct secondary *f, const struct membership *hint); /* It must be open. */
+/* Makes the pump visit the session. It always visits the lead group. */
+void secondary_wake(struct group_session *g);
+bool secondary_may(const struct group_session *g, enum session_act act);
+/* W7: the secondary groups serve nothing until their entries in flight are chosen or withdrawn. */
+void secondaries_drain(struct volume *v);
+void secondaries_pump(struct volume *v);
+/* Returns true if a secondary group that was just opened does not serve yet. */
+bool secondaries_tick(struct volume *v);
+/* Closes all secondary groups at the end of the lead group's session. They must have no reads or
+ * writes. */
+void secondaries_close(struct volume *v);
+void secondaries_init(struct volume *v);
+void secondaries_free(struct volume *v);
 
-/* ---- epoch.c ---- */
+/* ---- settle.c ---- */
 
-/* Advances the follower's changes. It runs before its writes get slots. */
-void epoch_pump_follower(struct follower *f);
-/* Returns true if the sweep needs the follower to be open. */
-bool epoch_needs(const struct follower *f, uint64_t now);
-/* Makes the sweep open every follower once in this session, from this time on. */
-void epoch_open_all(struct volume *v, uint64_t at_ns);
-/* Returns a follower that was not usable in this session yet, or NULL. */
-struct follower *epoch_find_unopened(struct volume *v);
-void epoch_sweep(struct volume *v);
+/* Advances the secondary group's changes. It runs before its writes get slots. */
+void settle_pump_secondary(struct secondary *f);
+/* Returns true if the sweep needs the secondary group to be open. */
+bool open_all_needs(const struct secondary *f, uint64_t now);
+/* Makes the sweep open every secondary group once in this session, from this time on. */
+void open_all_from(struct volume *v, uint64_t at_ns);
+/* Returns a secondary group that was not usable in this session yet, or NULL. */
+struct secondary *open_all_find_missing(struct volume *v);
+void settle_pump(struct volume *v);
 
-/* ---- salvage.c ---- */
+/* ---- snapshot_recovery.c ---- */
 
-/* Returns true if the root is new, and still needs the table of this follower. */
-bool salvage_needs(const struct follower *f);
-void salvage_pump_follower(struct follower *f);
-/* Returns 1 and the next snapshot that the root must adopt, 0 if there is none, or -EAGAIN while a
- * follower has not given its table. The root's table must be current. */
-MUST_USE int salvage_next(struct volume *v, struct table_change *ret);
-void salvage_end(struct volume *v);
+/* Returns true if the lead group is new, and still needs the table of this secondary group. */
+bool snapshot_recovery_needs(const struct secondary *f);
+void snapshot_recovery_collect(struct secondary *f);
+/* Returns 1 and the next snapshot that the lead group must adopt, 0 if there is none, or -EAGAIN
+ * while a secondary group has not given its table. The lead group's table must be current. */
+MUST_USE int snapshot_recovery_next(struct volume *v, struct table_change *ret);
+void snapshot_recovery_end(struct volume *v);
 
 /* ---- state.c ---- */
-/* Copies the root group's state to the export. */
+/* Copies the lead group's state to the export. */
 void volume_copy_state(struct volume *v);
 /* Updates the export's state, and tells the owner of changes. */
 void volume_update_state(struct volume *v);
@@ -276,7 +279,8 @@ const struct session_read *volume_read_awaited(const struct volume_read *r);
 
 /* ---- write.c ---- */
 void write_submit(struct volume *v, struct export_request *r);
-/* Adds an op to a job's request. It writes the blocks at buf->data + off, or trims if buf is NULL.
+/* Adds an op to a rewrite's request. It writes the blocks at buf->data + off, or trims if buf is
+ * NULL.
  */
 void write_copy(struct volume *v, struct export_request *r, struct block_range range,
                 struct buf *buf, uint32_t off, bool only_if_never);
@@ -294,17 +298,17 @@ void change_pump(struct volume *v);
 bool change_has_evicted(const struct volume *v);
 /* Returns the size that a serving volume enforces (S3 and S4 in docs/internals/resize.md). */
 uint64_t change_size_bytes(const struct volume *v);
-/* Submits a change for the root. No other change may be under way. */
+/* Submits a change for the lead group. No other change may be under way. */
 void change_submit_own(struct volume *v, struct group_command *command);
-/* Orders the next phase of the job, or its end. No other change may be under way. */
-void change_advance_job(struct volume *v, const struct membership *next);
+/* Orders the next phase of the rewrite, or its end. No other change may be under way. */
+void change_advance_rewrite(struct volume *v, const struct membership *next);
 
 /* ---- shrink.c ---- */
 /* Trims the range that the label names, and then removes it from the label. */
 void shrink_pump(struct volume *v);
 /* Returns true if the command must wait, because it would expose or keep data beyond the end. */
 bool shrink_delays(const struct volume *v, const struct group_command *command);
-/* Sets the untrimmed range in the next membership of the root. */
+/* Sets the untrimmed range in the next membership of the lead group. */
 void shrink_complete(const struct volume *v, struct membership *to);
 
 /* ---- clone.c ---- */
@@ -317,12 +321,13 @@ void clone_close(struct volume *v);
 bool clone_read_base(struct volume_read *r);
 void clone_cancel_read(struct volume_read *r);
 
-/* ---- job.c ---- */
-/* Begins, continues or stops the label's job. It runs after the commands and before the writes. */
-void job_pump(struct volume *v);
-/* Drops the job's reads, and its writes that have no slot. */
-void job_stop(struct volume *v);
-/* Sets the reply's fields that describe the job. */
-void job_progress(const struct volume *v, struct command_reply *reply);
+/* ---- rewrite.c ---- */
+/* Begins, continues or stops the label's rewrite. It runs after the commands and before the writes.
+ */
+void rewrite_pump(struct volume *v);
+/* Drops the rewrite's reads, and its writes that have no slot. */
+void rewrite_stop(struct volume *v);
+/* Sets the reply's fields that describe the rewrite. */
+void rewrite_progress(const struct volume *v, struct command_reply *reply);
 
 #endif

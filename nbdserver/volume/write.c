@@ -30,9 +30,9 @@ static void op_enqueue(struct volume_op *op)
     op->write.nblocks = op->to.nblocks;
     op->write.arrived_ns = s->submitted_ns;
     op->write.may_use_emergency_space =
-        !s->is_job && (op->sub_block || op->request->length <= EMERGENCY_WRITE_MAX_BYTES);
+        !s->is_rewrite && (op->sub_block || op->request->length <= EMERGENCY_WRITE_MAX_BYTES);
     space_enqueue(&op->write);
-    follower_wake(op->write.group);
+    secondary_wake(op->write.group);
     if (op->lock.exclusive) {
         block_lock_downgrade(&v->locks, &op->lock);
         v->env.pump_again = true;
@@ -159,13 +159,13 @@ static void begin_zeroing(struct volume *v, struct export_request *r, struct gro
 }
 
 /* Extends the range of each group so that it ends with its part of [from, end). */
-static void cover(const struct layout_row *row, uint64_t from, uint64_t end,
+static void cover(const struct stripe_set *set, uint64_t from, uint64_t end,
                   struct group_range by_column[LAYOUT_WIDTH_MAX])
 {
     struct group_range to[LAYOUT_WIDTH_MAX];
-    uint32_t n = row_split(row, (struct block_range){from, (uint32_t)(end - from)}, to);
+    uint32_t n = stripe_set_split(set, (struct block_range){from, (uint32_t)(end - from)}, to);
     for (uint32_t i = 0; i < n; i++) {
-        struct group_range *sum = &by_column[to[i].index % row->width];
+        struct group_range *sum = &by_column[to[i].index % set->width];
         if (sum->nblocks == 0)
             *sum = to[i];
         sum->nblocks = (uint32_t)(to[i].block + to[i].nblocks - sum->block);
@@ -192,7 +192,7 @@ static void survey_done(struct volume_read *read, int error)
         op_finish(op, error);
         return;
     }
-    struct layout_row row = layout_row_at(&op->volume->layout, op->block);
+    struct stripe_set set = layout_stripe_set_at(&op->volume->layout, op->block);
     struct group_range to[LAYOUT_WIDTH_MAX] = {0};
     const struct status_extent all = {.nblocks = read->query.nblocks};
     const struct status_extent *x = error ? &all : read->part.extent;
@@ -201,10 +201,10 @@ static void survey_done(struct volume_read *read, int error)
         if (x->flags & STATUS_EXTENT_HOLE)
             continue;
         covered = min_u64(((at + x->nblocks - 1) / CHUNK_BLOCKS + 1) * CHUNK_BLOCKS, end);
-        cover(&row, max_u64(at - at % CHUNK_BLOCKS, op->block), covered, to);
+        cover(&set, max_u64(at - at % CHUNK_BLOCKS, op->block), covered, to);
     }
     MARK_IF(covered < at, "volume: a trim leaves out holes");
-    for (uint32_t i = 0; i < row.width; i++)
+    for (uint32_t i = 0; i < set.width; i++)
         if (to[i].nblocks > 0)
             begin_zeroing(op->volume, op->request, to[i]);
     if (max_u64(at, covered) < end)
@@ -217,7 +217,7 @@ static void survey_done(struct volume_read *read, int error)
  * The front end therefore leaves out the holes (docs/internals/full-volume.md#trims-of-holes). */
 static bool records_zeroes(const struct volume *v)
 {
-    const struct membership *m = &v->root->membership;
+    const struct membership *m = &v->lead->membership;
     return (m->label.flags & LABEL_CLONE) || membership_lists_witness(m);
 }
 
@@ -225,23 +225,23 @@ static bool records_zeroes(const struct volume *v)
  * where the other one has a zeroed block that still takes space. */
 static bool needs_survey(struct volume *v, const struct group_range *to, uint32_t n_groups)
 {
-    bool needs = v->root->membership.label.flags & LABEL_CLONE;
+    bool needs = v->lead->membership.label.flags & LABEL_CLONE;
     for (uint32_t i = 0; i < n_groups && !needs && records_zeroes(v); i++)
         needs = !proposer_witness_is_idle(volume_session(v, to[i].index, false)->proposer);
     return needs;
 }
 
-/* Begins at most one entry in each group of a row, or a survey that finds these entries. */
-static void cut_row(struct volume *v, struct export_request *r)
+/* Begins at most one entry in each group of a stripe set, or a survey that finds these entries. */
+static void cut_stripe_set(struct volume *v, struct export_request *r)
 {
     struct request_state *s = request_state(r);
     uint64_t from = s->rest.next;
-    struct layout_row row = layout_row_at(&v->layout, from);
-    uint64_t unit = (uint64_t)row.width * ENTRY_MAX_RANGE_BLOCKS;
-    uint64_t n =
-        min_u64(unit - (from - row.block) % unit, min_u64(s->rest.end, row_end(&row)) - from);
+    struct stripe_set set = layout_stripe_set_at(&v->layout, from);
+    uint64_t unit = (uint64_t)set.width * ENTRY_MAX_RANGE_BLOCKS;
+    uint64_t n = min_u64(unit - (from - set.block) % unit,
+                         min_u64(s->rest.end, stripe_set_end(&set)) - from);
     struct group_range to[LAYOUT_WIDTH_MAX];
-    uint32_t n_groups = row_split(&row, (struct block_range){from, (uint32_t)n}, to);
+    uint32_t n_groups = stripe_set_split(&set, (struct block_range){from, (uint32_t)n}, to);
     bool surveys = needs_survey(v, to, n_groups);
     s->rest.next += n;
     /* The status lacks the writes under way. One whose client has gone must not outlast the trim.
@@ -263,7 +263,7 @@ void write_continue_range(struct volume *v, struct export_request *r)
     const struct request_state *s = request_state(r);
     while (s->kind != 0 && s->rest.next < s->rest.end && !r->error &&
            r->pending <= (records_zeroes(v) ? SURVEYS_MAX : RANGE_OPS_MAX))
-        cut_row(v, r);
+        cut_stripe_set(v, r);
 }
 
 /*
@@ -330,7 +330,7 @@ static void cut_piece(struct volume *v, struct export_request *r, uint64_t at, u
 void write_submit(struct volume *v, struct export_request *r)
 {
     /* A predecessor may have abandoned entries anywhere. The groups that clients need go first. */
-    epoch_open_all(v, request_state(r)->submitted_ns + 2 * v->env.lease_ns);
+    open_all_from(v, request_state(r)->submitted_ns + 2 * v->env.lease_ns);
     if (r->op != EXPORT_WRITE) {
         cut_zeroes(v, r);
         return;

@@ -66,8 +66,8 @@ unsigned long long group_volume_block(const struct replica_group *g, uint64_t bl
     uint32_t index = layout_index(&layout, group_of_key(g->id));
     if (index == LAYOUT_NO_INDEX)
         return block;
-    struct layout_row row = layout_row_of(&layout, index);
-    return row_volume_block(&row, index, block);
+    struct stripe_set set = layout_stripe_set_of(&layout, index);
+    return stripe_set_volume_block(&set, index, block);
 }
 
 static void name_group(struct replica_group *g)

@@ -13,7 +13,7 @@
 
 #include <stdlib.h>
 
-#include "base/rpc/salvage.h"
+#include "base/proto/snapshot_recovery.h"
 #include "base/util/mark.h"
 #include "replica/resync/catchup.h"
 
@@ -60,7 +60,7 @@ enum data_status snapshot_check_data(const struct replica_group *g, const struct
     const struct snapshot_row *row =
         table_find_slot(store_table(g->replica->store, g->id), ref->at.slot);
     if (row && uuid_equal(&row->ref.id, &ref->id) && snapshot_has_data(row))
-        return snapshot_is_salvaged(row) ? DATA_GONE : DATA_OK;
+        return snapshot_recovery_has_adopted(row) ? DATA_GONE : DATA_OK;
     /* With a lower ballot, this member has missed a recovery, after which the slot was reused. */
     struct log_pos commit = acceptor_commit_pos(&g->acceptor);
     return ballot_compare(&commit.e, &ref->at.e) < 0 ? DATA_BEHIND : DATA_GONE;
@@ -146,8 +146,8 @@ void serve_table(struct caller *c, const struct msg *m)
     const struct log_pos *at = &m->u.table.at;
     if (snapshots_are_served(g))
         reach(g, at);
-    /* A reader learns a snapshot's position in a follower only from this table. */
-    if (snapshots_are_served(g) && label_is_follower(&g->acceptor.committed.label) &&
+    /* A reader learns a snapshot's position in a secondary group only from this table. */
+    if (snapshots_are_served(g) && label_is_secondary(&g->acceptor.committed.label) &&
         at->slot == 0 && !m->u.table.wants_space && !group_has_live_stream(g))
         catchup_wanted(g, &(struct log_pos){0});
     enum source_status status = table_status(g, was_discarded(g, at) ? 0 : at->slot);

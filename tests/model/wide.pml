@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * A volume of several groups. The rule numbers are those of docs/internals/wide.md. Group 0 is the
- * root, and the `version` of a label is its epoch.
+ * lead group, and the `version` of a label is its change number.
  *
  * Each group is a correct log, which tests/model/qbd.pml checks. An entry gets a slot, is chosen
  * and is learned in three steps. It can be chosen until another session starts in its group.
@@ -17,9 +17,9 @@
 #define renew_without_lease 4
 #define slot_without_lease 5
 #define token_without_barrier 6
-#define no_gate 7
-#define gate_closes_at_commit 8
-#define successor_skips_gate 9
+#define writes_never_wait 7
+#define wait_begins_at_commit 8
+#define successor_skips_wait 9
 #define follow_uncommitted 10
 #define settle_open_groups 11
 #define settle_keeps_old_marks 12
@@ -29,7 +29,7 @@
 #define retake_settled 16
 #define recover_keeps_token 17
 #define recover_keeps_pending 18
-#define snapshot_before_sweep 19
+#define snapshot_before_open_all 19
 #define repeat_fenced_write 20
 #define IS(x) (WRONG == x)
 
@@ -43,7 +43,8 @@ mtype = { WRITE, SNAPSHOT, DELETE, FOLLOWED, SETTLE, TOKEN, ROLLBACK, COPY, FINI
           RECOVERY, CLEAR, CHECKED, STARTED, OPEN, QUEUED, SLOTTED };
 
 /* The label and the table. Other groups than 0 use only `version`, `rows` and `recovered`. */
-typedef Label { byte version, rows, pending, token; bool unsettled, job, grown, bumped, recovered };
+typedef Label { byte version, rows, pending, token;
+                bool unsettled, rewrite, grown, bumped, recovered };
 typedef Group { Label l; byte owner = NOBODY; byte data, image[2] };
 /* What one session knows of one group, and its entries in flight there. */
 typedef Side {
@@ -77,24 +78,24 @@ byte gi, was, all, ek, ea;
 #define USABLE \
     (ME.state == OPEN && !ME.l.recovered && (!ME.drains || IS(token_without_barrier)))
 #define CURRENT (ME.l.version == VIEW.version)
-#define PROPOSES_SNAPSHOT (g > 0 && ZERO.kind[0] == SNAPSHOT && !IS(gate_closes_at_commit))
-#define SKIPS (IS(successor_skips_gate) && VIEW.version == inherited[h])
-#define GATE (((CURRENT || SKIPS) && !PROPOSES_SNAPSHOT) || IS(no_gate))
+#define PROPOSES_SNAPSHOT (g > 0 && ZERO.kind[0] == SNAPSHOT && !IS(wait_begins_at_commit))
+#define SKIPS (IS(successor_skips_wait) && VIEW.version == inherited[h])
+#define FOLLOWED (((CURRENT || SKIPS) && !PROPOSES_SNAPSHOT) || IS(writes_never_wait))
 #define MAY_FOLLOW (g > 0 && ME.n == 0 && ME.l.version < VIEW.version && USABLE)
 #define EXTRA (ME.l.rows & ~VIEW.rows)
 #define MISSING ((IS(retake_settled) -> VIEW.rows : VIEW.pending) & ROWS_OF(g) & ~ME.l.rows)
 #define LOWEST(m) (1 - ((m) & 1))
 #define MAY_ORDER (g == 0 && ME.state == OPEN && ME.n == 0 && !evicting[h])
-#define SWEPT (opened[h] == OTHERS(VIEW) || IS(snapshot_before_sweep))
-#define ADMITS (ZERO.state == OPEN && !evicting[h] && !VIEW.job)
+#define ALL_OPEN (opened[h] == OTHERS(VIEW) || IS(snapshot_before_open_all))
+#define ADMITS (ZERO.state == OPEN && !evicting[h] && !VIEW.rewrite)
 #define HAS_WRITES(s) (s.kind[0] == WRITE || s.kind[1] == WRITE)
 #define IS_FENCED (evicting[h] || (ME.drains && !IS(repeat_fenced_write)))
 #define MAY_SLOT(w) (w < W && wr[w % W].state == QUEUED && wr[w % W].at == h * G + g && USABLE && \
-                     GATE && ME.n < 2 && (HAS_LEASE || IS(slot_without_lease)))
+                     FOLLOWED && ME.n < 2 && (HAS_LEASE || IS(slot_without_lease)))
 
 inline copy_label(to, from) {
     to.version = from.version; to.rows = from.rows; to.pending = from.pending;
-    to.token = from.token; to.unsettled = from.unsettled; to.job = from.job;
+    to.token = from.token; to.unsettled = from.unsettled; to.rewrite = from.rewrite;
     to.grown = from.grown; to.bumped = from.bumped; to.recovered = from.recovered
 }
 
@@ -114,8 +115,8 @@ inline apply(x) {
     :: ek == FOLLOWED -> x.version = ea
     :: ek == SETTLE -> x.pending = 0; x.unsettled = false
     :: ek == TOKEN -> x.token++
-    :: ek == ROLLBACK -> x.token++; x.job = true
-    :: ek == FINISH -> x.job = false
+    :: ek == ROLLBACK -> x.token++; x.rewrite = true
+    :: ek == FINISH -> x.rewrite = false
     :: ek == GROW -> x.grown = true
     :: ek == BUMP -> x.bumped = true
     :: ek == CLEAR -> x.recovered = false
@@ -215,7 +216,7 @@ end:
     /* W4, W5, W6: opening and closing. */
     :: d_step { g == 0 && sessions == h ->
         sessions++; start(); ME.state = OPEN;
-        inherited[h] = IS(successor_skips_gate) * VIEW.version }
+        inherited[h] = IS(successor_skips_wait) * VIEW.version }
     :: d_step { IS(confirm_before_start) && g > 0 && !ME.state && group[0].owner == h ->
         printf("group 0 confirms session %d for group %d\n", h, g); ME.state = CHECKED }
     :: d_step { g > 0 && ME.state == (IS(confirm_before_start) -> CHECKED : 0) &&
@@ -265,9 +266,9 @@ end:
         propose(evicting[h], 0) }
 
     /* W8 to W11: group 0 decides, the others follow, and group 0 settles. */
-    :: d_step { MAY_ORDER && SWEPT && snapshots < S && rollbacks == 0 ->
+    :: d_step { MAY_ORDER && ALL_OPEN && snapshots < S && rollbacks == 0 ->
         needed[snapshots] = acked; propose(SNAPSHOT, snapshots); snapshots++ }
-    :: d_step { MAY_ORDER && deletes < DELETES && VIEW.rows && !VIEW.job ->
+    :: d_step { MAY_ORDER && deletes < DELETES && VIEW.rows && !VIEW.rewrite ->
         deletes++; propose(DELETE, LOWEST(VIEW.rows)) }
     :: d_step { MAY_FOLLOW ->
         if
@@ -283,19 +284,20 @@ end:
     :: d_step { MAY_ORDER && VIEW.unsettled && followed[h] == OTHERS(VIEW) -> propose(SETTLE, 0) }
 
     /* W13: a rollback to snapshot 0. */
-    :: d_step { MAY_ORDER && SWEPT && rollbacks < ROLLBACKS && (VIEW.rows & ~VIEW.pending & 1) ->
+    :: d_step { MAY_ORDER && ALL_OPEN && rollbacks < ROLLBACKS && (VIEW.rows & ~VIEW.pending & 1) ->
         rollbacks++; evict(ROLLBACK) }
-    :: d_step { VIEW.job && USABLE && GATE && ME.n == 0 && !(copied[h] & BIT(g)) ->
+    :: d_step { VIEW.rewrite && USABLE && FOLLOWED && ME.n == 0 && !(copied[h] & BIT(g)) ->
         if
         :: IS(rollback_skips_new_group) && !(ME.l.rows & 1) -> copied[h] = copied[h] | BIT(g)
         :: else -> propose(COPY, 0)
         fi }
-    :: d_step { MAY_ORDER && VIEW.job &&
+    :: d_step { MAY_ORDER && VIEW.rewrite &&
                 (copied[h] == (OTHERS(VIEW) | 1) || (IS(rollback_ends_early) && (copied[h] & 1))) ->
         propose(FINISH, 0) }
 
     /* W14: the last group exists. The order that lists it races with the next manager's cleanup. */
-    :: d_step { GROWS && MAY_ORDER && !VIEW.grown && !VIEW.bumped && !VIEW.job -> propose(GROW, 0) }
+    :: d_step { GROWS && MAY_ORDER && !VIEW.grown && !VIEW.bumped && !VIEW.rewrite ->
+                propose(GROW, 0) }
     :: d_step { GROWS && MAY_ORDER && !VIEW.grown && !VIEW.bumped -> propose(BUMP, 0) }
     :: d_step { GROWS && h + g == 0 && !dropped && !TRUTH.grown &&
                 (TRUTH.bumped || IS(drop_unlisted)) ->
@@ -321,7 +323,7 @@ init {
 end:
     timeout && LEASES;
     d_step {
-        CHECK(!TRUTH.unsettled && !TRUTH.job, "the volume never settles\n");
+        CHECK(!TRUTH.unsettled && !TRUTH.rewrite, "the volume never settles\n");
         for (m : 0 .. W - 1) {
             CHECK(!wr[m].state || wr[m].at / G < H - 1, "a write waits for ever\n")
         }

@@ -98,28 +98,28 @@ int model_add_group(struct model *m, unsigned n_copies, uint64_t used_bytes)
     return 0;
 }
 
-int model_grow_volume(struct model *m, struct membership *root, uint64_t size_bytes,
+int model_grow_volume(struct model *m, struct membership *lead, uint64_t size_bytes,
                       unsigned used_percent)
 {
     static uint32_t disks[LAYOUT_GROUPS_MAX][MEMBERS_MAX];
-    struct span *span = root->label.span;
-    while (span < root->label.span + SPANS_MAX && span->first_group)
+    struct span *span = lead->label.span;
+    while (span < lead->label.span + SPANS_MAX && span->first_group)
         span++;
-    int err = plan_span(&m->in, SPAN_BOUNDS_DEFAULT, &root->label, size_bytes / BLOCK_SIZE, span);
+    int err = plan_span(&m->in, SPAN_BOUNDS_DEFAULT, &lead->label, size_bytes / BLOCK_SIZE, span);
     if (err)
         return err;
     span->first_group = (1 + model_random(m, UINT64_C(1) << 52)) * 1024;
-    root->size_blocks = size_bytes / BLOCK_SIZE;
-    assert(layout_is_valid(root));
-    err = plan_place_span(&m->in, root, disks);
-    uint32_t first = layout_count_groups(&root->label) - span_n_groups(span);
+    lead->size_blocks = size_bytes / BLOCK_SIZE;
+    assert(layout_is_valid(lead));
+    err = plan_place_span(&m->in, lead, disks);
+    uint32_t first = layout_count_groups(&lead->label) - span_n_groups(span);
     for (uint32_t i = 0; err == 0 && i < span_n_groups(span); i++) {
-        struct membership own = first + i ? layout_found_follower(&root->label, first + i) : *root;
+        struct membership own = first + i ? layout_found_secondary(&lead->label, first + i) : *lead;
         assert(m->in.n_groups < m->groups_max);
         struct plan_group *g = &m->groups[m->in.n_groups++];
         plan_describe(g, span->first_group + i, &own);
         g->used_bytes = g->size_bytes * used_percent / 100;
-        g->n_wanted = root->label.n_replicas;
+        g->n_wanted = lead->label.n_replicas;
         found_group(m, g, disks[i]);
     }
     return err;
@@ -127,8 +127,8 @@ int model_grow_volume(struct model *m, struct membership *root, uint64_t size_by
 
 int model_add_volume(struct model *m, unsigned n_copies, uint64_t size_bytes, unsigned used_percent)
 {
-    struct membership root = {.label.n_replicas = (uint8_t)n_copies};
-    return model_grow_volume(m, &root, size_bytes, used_percent);
+    struct membership lead = {.label.n_replicas = (uint8_t)n_copies};
+    return model_grow_volume(m, &lead, size_bytes, used_percent);
 }
 
 static int compare_keys(const void *a, const void *b)
@@ -164,7 +164,7 @@ uint32_t model_count_sets(const struct plan_group *first, uint32_t n, unsigned s
     return n_sets;
 }
 
-unsigned model_row_overlap(const struct model *m)
+unsigned model_stripe_set_overlap(const struct model *m)
 {
     uint8_t *on_disk = calloc_must(m->in.n_disks, 1);
     uint64_t most = 0;

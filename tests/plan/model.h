@@ -37,15 +37,15 @@ uint32_t model_add_disk(struct model *m, uint32_t host, uint32_t rack);
 int model_add_group(struct model *m, unsigned n_copies, uint64_t used_bytes);
 /* Creates or grows a volume, and fills this percentage of the new groups. A new volume needs only
  * label.n_replicas. Returns the result of plan_span() or plan_place_span(). */
-int model_grow_volume(struct model *m, struct membership *root, uint64_t size_bytes,
+int model_grow_volume(struct model *m, struct membership *lead, uint64_t size_bytes,
                       unsigned used_percent);
 int model_add_volume(struct model *m, unsigned n_copies, uint64_t size_bytes,
                      unsigned used_percent);
 /* Counts the different sets of 2 or 3 disks that share one of the n groups from `first` on. Only
  * groups with three copies count. */
 uint32_t model_count_sets(const struct plan_group *first, uint32_t n, unsigned set_size);
-/* Returns the largest number of copies that any row has on one disk. */
-unsigned model_row_overlap(const struct model *m);
+/* Returns the largest number of copies that any stripe set has on one disk. */
+unsigned model_stripe_set_overlap(const struct model *m);
 unsigned model_count_copies(const struct plan_group *g, bool only_complete);
 void model_write(struct model *m, struct plan_group *g, uint64_t more_bytes);
 /* Also sets the state of the disk's voters. */

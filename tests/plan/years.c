@@ -193,8 +193,8 @@ static void run_year(struct model *m, unsigned year, uint32_t n_disks)
            m->in.n_groups, n_failed, tib(m->moved_bytes[PLAN_HEAL]),
            tib(m->moved_bytes[PLAN_REBALANCE]), mean, imbalance,
            3.0 * model_count_sets(m->groups, m->in.n_groups, 3) / m->in.n_disks,
-           model_row_overlap(m));
-    assert(model_row_overlap(m) == 1 && m->n_steps_to_two_voters == 0);
+           model_stripe_set_overlap(m));
+    assert(model_stripe_set_overlap(m) == 1 && m->n_steps_to_two_voters == 0);
     assert(model_is_whole(m, true) && m->disks[drained].shard->groups == 0 && imbalance <= 3);
     m->disks[drained].state = PLAN_DISK_LOST;
     for (unsigned i = 0; i < 10; i++) {

@@ -67,16 +67,16 @@ struct volume *peek_volume(const struct frontend *f, uint64_t group)
                    ? f->volume
                    : service_find_group(pool_service_of(f->service, group), group);
     struct volume *catalog = f->manager ? f->manager->term.volume : NULL;
-    return catalog && catalog->root->id == group ? catalog : NULL;
+    return catalog && catalog->lead->id == group ? catalog : NULL;
 }
 
 const struct proposer *peek_proposer(const struct frontend *f, uint64_t group)
 {
     const struct volume *v = peek_volume(f, group);
-    if (!v || v->root->id == group)
-        return v ? v->root->proposer : NULL;
-    list_for_each(l, &v->followers.open) {
-        const struct group_session *g = container_of(l, struct follower, open_link)->session;
+    if (!v || v->lead->id == group)
+        return v ? v->lead->proposer : NULL;
+    list_for_each(l, &v->secondaries.open) {
+        const struct group_session *g = container_of(l, struct secondary, open_link)->session;
         if (g->id == group && session_has_begun(g))
             return g->proposer;
     }

@@ -465,9 +465,9 @@ static void look_at_frontend(struct trace *t, unsigned i)
     struct frontend_seen *seen = &t->frontend[i];
     if (seen->volume != f->volume)
         *seen = (struct frontend_seen){.volume = f->volume};
-    if (!f->reactor || !f->volume || !f->volume->root->proposer)
+    if (!f->reactor || !f->volume || !f->volume->lead->proposer)
         return;
-    const struct proposer *p = f->volume->root->proposer;
+    const struct proposer *p = f->volume->lead->proposer;
     meet_proposer(t, i, &p->params.id);
     if (p->state != seen->state || !ballot_equal(&p->ballot, &seen->ballot)) {
         if (p->state == PROPOSER_SERVING)

@@ -53,8 +53,8 @@ static int count_fewest_sources(const struct health_input *in, const struct inve
         return 0;
     struct layout layout = layout_of(lead->id, &lead->membership.label);
     int fewest = count_sources(in, lead);
-    for (uint32_t i = 1; i < layout.n_groups && layout_row_of(&layout, i).block < size_blocks;
-         i++) {
+    for (uint32_t i = 1;
+         i < layout.n_groups && layout_stripe_set_of(&layout, i).block < size_blocks; i++) {
         int n = count_sources(in, inventory_find_group(in->inventory, layout_group(&layout, i)));
         fewest = n < fewest ? n : fewest;
     }

@@ -248,14 +248,14 @@ json_t *health_parts(const struct health_input *in, const struct inventory_group
     struct layout layout = layout_of(lead->id, &lead->membership.label);
     json_t *parts = json_array();
     for (uint32_t i = 0; i < layout.n_groups; i++) {
-        struct layout_row row = layout_row_of(&layout, i);
-        uint64_t n_blocks = row_end(&row) - row.block;
+        struct stripe_set set = layout_stripe_set_of(&layout, i);
+        uint64_t n_blocks = stripe_set_end(&set) - set.block;
         json_array_append_new(
             parts,
             json_pack("{si so sI sI si si ss s[] s[]}", "index", (int)i, "id",
                       json_sprintf("%" PRIu64, layout_group(&layout, i)), "offset_bytes",
-                      (json_int_t)row.block * BLOCK_SIZE, "length_bytes",
-                      (json_int_t)n_blocks * BLOCK_SIZE, "width", (int)row.width, "used_bytes", 0,
+                      (json_int_t)set.block * BLOCK_SIZE, "length_bytes",
+                      (json_int_t)n_blocks * BLOCK_SIZE, "width", (int)set.width, "used_bytes", 0,
                       "health", health_volume_level_name(HEALTH_ERROR), "disks", "witnesses"));
     }
     struct problems scratch = {0};

@@ -60,7 +60,7 @@ static uint64_t name_key(const char *name)
 
 static void link_name(struct inventory *inv, struct inventory_group *g)
 {
-    if (label_is_follower(&g->membership.label))
+    if (label_is_secondary(&g->membership.label))
         return;
     uint64_t key = name_key(g->membership.label.name);
     g->next_named = hash_get(&inv->groups_by_name, key);
@@ -69,7 +69,7 @@ static void link_name(struct inventory *inv, struct inventory_group *g)
 
 static void unlink_name(struct inventory *inv, struct inventory_group *g)
 {
-    if (label_is_follower(&g->membership.label))
+    if (label_is_secondary(&g->membership.label))
         return;
     uint64_t key = name_key(g->membership.label.name);
     struct inventory_group *first = hash_remove(&inv->groups_by_name, key), **p = &first;

@@ -128,10 +128,10 @@ void plan_describe(struct plan_group *g, uint64_t id, const struct membership *m
 {
     struct layout l = layout_of(id, &m->label);
     uint32_t index = layout_index(&l, id);
-    struct layout_row row = layout_row_of(&l, index == LAYOUT_NO_INDEX ? 0 : index);
+    struct stripe_set set = layout_stripe_set_of(&l, index == LAYOUT_NO_INDEX ? 0 : index);
     g->id = id;
     g->volume = label_volume(&m->label, id);
-    g->stripe_set = row.first_index;
-    g->size_bytes = min_u64(m->size_blocks, row.group_blocks) * BLOCK_SIZE;
+    g->stripe_set = set.first_index;
+    g->size_bytes = min_u64(m->size_blocks, set.group_blocks) * BLOCK_SIZE;
     g->class_id = plan_class_id(m->label.disk_class);
 }

@@ -331,7 +331,7 @@ bool change_propose(struct group_session *g)
 }
 
 /* W11: the reply waits while the snapshot is pending, and other changes may go on meanwhile. */
-static void await_followers(struct group_session *g)
+static void await_secondaries(struct group_session *g)
 {
     struct member_change *c = &g->change;
     c->pending->slot = c->at.slot;
@@ -346,7 +346,7 @@ void change_confirm(struct group_session *g)
     snapshot_table_apply(g, &g->change.command.table_change, &g->change.at);
     if (g->change.command.table_change.verb == TABLE_SNAPSHOT &&
         g->membership.slot == g->change.at.slot && g->membership.label.unsettled_from != 0)
-        await_followers(g);
+        await_secondaries(g);
     else if (commands_confirm_membership(g))
         change_end(g, 0, "the change is committed");
     else if (io_now(g->reactor) - g->change.since_ns > CHANGE_TIMEOUT_NS)

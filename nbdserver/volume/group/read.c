@@ -265,7 +265,7 @@ static void read_end(struct session_read *r, int error)
 /* Messages for people must name the volume's blocks. */
 static unsigned long long volume_block(const struct group_session *g, uint64_t block)
 {
-    return row_volume_block(&g->row, g->index, block);
+    return stripe_set_volume_block(&g->set, g->index, block);
 }
 
 /* Stores one block of a read that goes block by block. NULL means zeroes. */

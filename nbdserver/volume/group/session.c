@@ -5,7 +5,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/rpc/salvage.h"
+#include "base/proto/snapshot_recovery.h"
 #include "base/util/mark.h"
 
 #define RING_SLOTS_MIN 1024u
@@ -43,7 +43,7 @@ static void send_message(struct group_session *g, const struct proposer_effect *
         replica_link_send(l, &e->msg);
         return;
     }
-    /* W6: without the root's lease, this lease would only keep the next holder waiting. */
+    /* W6: without the lead group's lease, this lease would only keep the next holder waiting. */
     struct msg beat = e->msg;
     beat.u.beat.lease_ns = 0;
     replica_link_send(l, &beat);
@@ -127,7 +127,7 @@ void session_step(struct group_session *g, struct proposer_event ev)
         return;
     ev.now_ns = io_now(g->reactor);
     ev.random = session_random(g);
-    /* Followers, and groups whose starts keep failing, must leave places for the others. */
+    /* Secondary groups, and groups whose starts keep failing, must leave places for the others. */
     const struct proposer *p = g->proposer;
     uint32_t *n_starting = &g->env->pool->n_starting;
     ev.start_must_wait =
@@ -446,7 +446,7 @@ static void start_proposer(struct group_session *g)
     trace_forget(&g->trace);
     proposer_init(g->proposer, &p);
     if (g->hint.slot == 0)
-        g->proposer->max_round = salvage_first_round(&g->hint.label);
+        g->proposer->max_round = snapshot_recovery_first_round(&g->hint.label);
     members_update_links(g);
     session_step(g, (struct proposer_event){.type = PROPOSER_ATTACH});
 }
@@ -495,7 +495,8 @@ static uint32_t ring_slots_for(uint64_t retain_bytes)
 }
 
 /* One allocation is large enough for a mapping of its own. Only its used pages take memory, and all
- * of them return to the system. On the heap, a sweep would leave hundreds of megabytes behind. */
+ * of them return to the system. On the heap, opening all groups of a volume would leave hundreds of
+ * megabytes behind. */
 struct session_memory {
     struct group_session session;
     struct proposer proposer;
@@ -506,8 +507,9 @@ struct session_memory {
 struct group_session *session_new(struct reactor *r, struct session_env *env,
                                   const struct layout *layout, uint32_t index)
 {
-    /* The groups of a row share the entries of any range. */
-    uint32_t ring_slots = ring_slots_for(env->retain_bytes / layout_row_of(layout, index).width);
+    /* The groups of a stripe set share the entries of any range. */
+    uint32_t ring_slots =
+        ring_slots_for(env->retain_bytes / layout_stripe_set_of(layout, index).width);
     struct session_memory *m = calloc_must(1, sizeof *m + ring_slots * sizeof m->ring[0]);
     struct group_session *g = &m->session;
     g->reactor = r;
@@ -515,7 +517,7 @@ struct group_session *session_new(struct reactor *r, struct session_env *env,
     list_push_back(&env->sessions, &g->of_env);
     g->id = layout_group(layout, index);
     g->index = index;
-    g->row = layout_row_of(layout, index);
+    g->set = layout_stripe_set_of(layout, index);
     g->name = layout_part_name(env->name, index);
     g->sink = (struct proposer_sink){.fn = on_effect, .may_send = may_send};
     g->due_timer.fn = on_due;

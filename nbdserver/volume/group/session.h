@@ -27,7 +27,8 @@ enum session_act {
 struct session_callbacks {
     /* Asks the owner to call session_pump() and to act on the recorded events. */
     void (*pump)(struct group_session *g);
-    /* Asked before a follower acts. After false, the owner runs the pump when that may change. */
+    /* Asked before a secondary group acts. After false, the owner runs the pump when that may
+     * change. */
     bool (*may)(const struct group_session *g, enum session_act act);
     void (*on_membership)(struct group_session *g); /* g->membership was set. */
     /* Lets the owner add to a command's reply while the session serves. */
@@ -51,7 +52,7 @@ struct session_env {
     bool fencing;           /* The sessions are lost, and the next ones have not begun. */
     bool pump_again;        /* The pump has more work. */
     uint64_t random_state;
-    struct list sessions; /* All that are not freed yet. The root is the first. */
+    struct list sessions; /* All that are not freed yet. The lead group is the first. */
     struct write_totals writes;
     struct volume_space space;
     uint64_t n_entries, n_reads, n_hedges, n_retries; /* For the status. */
@@ -113,7 +114,7 @@ struct group_session {
     struct list of_env;
     uint64_t id;
     uint32_t index; /* In the volume's layout. */
-    struct layout_row row;
+    struct stripe_set set;
     struct part_name name; /* For messages. */
     void *owner;           /* This field and the next are for the owner's use. */
     uint64_t budget_bytes;

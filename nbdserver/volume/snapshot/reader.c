@@ -15,7 +15,7 @@
 #include <stdlib.h>
 
 #include "base/rpc/lookup.h"
-#include "base/rpc/salvage.h"
+#include "base/proto/snapshot_recovery.h"
 #include "base/io/error.h"
 #include "base/util/log.h"
 #include "base/util/mark.h"
@@ -29,7 +29,7 @@
 #define AVOID_NS NS_PER_S /* After a failure, other members are preferred for this long. */
 #define RETRY_MIN_NS (2 * NS_PER_MS)
 #define RETRY_DOUBLINGS_MAX 6u
-#define ROOT_CHECK_ROUNDS 16u
+#define LEAD_CHECK_ROUNDS 16u
 #define LOOKUP_INTERVAL_NS (500 * NS_PER_MS)
 
 struct voter {
@@ -53,7 +53,8 @@ struct source {
     uint32_t index;
     uint64_t group;
     struct membership membership;
-    struct snapshot_ref ref;   /* The snapshot in this group's log. A follower's needs the table. */
+    struct snapshot_ref
+        ref; /* The snapshot in this group's log. A secondary group's needs the table. */
     struct group_table *table; /* A table that has the snapshot, or NULL. */
     struct voter voter[MEMBERS_MAX];
     struct list attempts;
@@ -65,13 +66,13 @@ struct source {
 struct snapshot_reader {
     struct snapshot_reader_options options;
     struct clone_base snapshot;
-    struct layout layout;           /* All zero until a label of the root covers the snapshot. */
-    struct source root, **follower; /* The followers are made at their first use. */
+    struct layout layout; /* All zero until a label of the lead group covers the snapshot. */
+    struct source lead, **secondary; /* The secondary groups are made at their first use. */
     struct list reads;
     unsigned depth; /* The number of layers above this one. */
-    /* These fields are known when the root has its table. */
+    /* These fields are known when the lead group has its table. */
     struct snapshot_reader *base;
-    uint64_t epoch;
+    uint64_t change_number;
     bool volume_is_gone; /* According to the last lookup. */
     struct error_filter log_filter;
 };
@@ -90,7 +91,7 @@ static void complain(struct snapshot_reader *r, const char *text)
 {
     if (error_filter_admits(&r->log_filter, now_of(r), text))
         log_warning("snapshot %s of volume %s (id %llu): %s",
-                    snapshot_id_text(&r->snapshot.snapshot.id).s, r->root.membership.label.name,
+                    snapshot_id_text(&r->snapshot.snapshot.id).s, r->lead.membership.label.name,
                     (unsigned long long)r->snapshot.group, text);
 }
 
@@ -114,13 +115,13 @@ static void cancel_attempts(struct source *s)
 }
 
 /* Spans only get added, so any label that covers the snapshot gives the same addresses. */
-static void take_layout(struct snapshot_reader *r, const struct label *root)
+static void take_layout(struct snapshot_reader *r, const struct label *lead)
 {
-    struct layout layout = layout_of(r->root.group, root);
-    if (r->follower || layout.n_blocks < r->snapshot.size_blocks)
+    struct layout layout = layout_of(r->lead.group, lead);
+    if (r->secondary || layout.n_blocks < r->snapshot.size_blocks)
         return;
     r->layout = layout;
-    r->follower = calloc_must(layout.n_groups, sizeof(struct source *));
+    r->secondary = calloc_must(layout.n_groups, sizeof(struct source *));
 }
 
 static void source_hint(struct source *s, const struct membership *hint)
@@ -148,21 +149,21 @@ static void source_hint(struct source *s, const struct membership *hint)
 
 void snapshot_reader_hint(struct snapshot_reader *r, const struct membership *hint)
 {
-    source_hint(&r->root, hint);
+    source_hint(&r->lead, hint);
 }
 
 static struct source *source_at(struct snapshot_reader *r, uint32_t index)
 {
     if (index == 0)
-        return &r->root;
-    if (!r->follower[index]) {
-        struct source *s = r->follower[index] = realloc_must(NULL, sizeof *s);
+        return &r->lead;
+    if (!r->secondary[index]) {
+        struct source *s = r->secondary[index] = realloc_must(NULL, sizeof *s);
         *s = (struct source){.reader = r,
                              .index = index,
                              .group = layout_group(&r->layout, index),
                              .attempts = LIST_INIT(s->attempts)};
     }
-    return r->follower[index];
+    return r->secondary[index];
 }
 
 static void source_close(struct source *s)
@@ -216,7 +217,7 @@ static void source_look_again(struct source *s)
 
 void snapshot_reader_look_again(struct snapshot_reader *r)
 {
-    source_look_again(&r->root);
+    source_look_again(&r->lead);
 }
 
 static uint64_t silence_limit_ns(const struct source *r, uint64_t now)
@@ -282,15 +283,15 @@ static bool find_older_slot(const struct snapshot_read *read, uint64_t *ret)
     const struct snapshot_reader *r = read->layer;
     const struct source *s = read->source;
     *ret = s->index == 0 ? read->changed_after : s->ref.at.slot;
-    const struct snapshot_row *older = table_find_slot(r->root.table, read->changed_after);
-    if (snapshot_is_salvaged(older))
+    const struct snapshot_row *older = table_find_slot(r->lead.table, read->changed_after);
+    if (snapshot_recovery_has_adopted(older))
         return false;
-    if (s->index == 0 || read->changed_after >= r->root.ref.at.slot)
+    if (s->index == 0 || read->changed_after >= r->lead.ref.at.slot)
         return true;
     const struct snapshot_row *own = older ? table_find_id(s->table, &older->ref.id) : NULL;
     *ret = own ? own->ref.at.slot : 0;
-    return own ||
-           (older && row_blocks_before(&read->status.row, s->index, older->size_blocks) == 0);
+    return own || (older &&
+                   stripe_set_blocks_before(&read->status.set, s->index, older->size_blocks) == 0);
 }
 
 static void send_attempt(struct snapshot_read *read, unsigned voter)
@@ -339,12 +340,13 @@ static void read_ask(struct snapshot_read *read)
     read->tried = read->bad = 0; /* They may repair a damaged block meanwhile. */
     read_wait(read, RETRY_MIN_NS << min_u64(read->n_rounds++, RETRY_DOUBLINGS_MAX));
     source_look_again(read->source);
-    /* A follower may be missing because the volume was deleted. Only the root can tell. */
-    if (read->source->index > 0 && read->n_rounds % ROOT_CHECK_ROUNDS == 0) {
+    /* A secondary group may be missing because the volume was deleted. Only the lead group can
+     * tell. */
+    if (read->source->index > 0 && read->n_rounds % LEAD_CHECK_ROUNDS == 0) {
         read_detach(read);
-        read->source = &read->layer->root;
+        read->source = &read->layer->lead;
         read->ask = MSG_TABLE;
-        read->checks_root = true;
+        read->checks_lead = true;
     }
 }
 
@@ -355,7 +357,7 @@ void snapshot_read_cancel(struct snapshot_read *read)
     read_detach(read);
     list_remove(&read->link);
     timer_cancel(read->layer->options.reactor, &read->timer);
-    row_status_free(&read->status);
+    stripe_status_free(&read->status);
     read->layer = NULL;
 }
 
@@ -379,18 +381,18 @@ static void enter_layer(struct snapshot_read *read, struct snapshot_reader *laye
 static uint16_t choose_source(struct snapshot_read *read)
 {
     struct snapshot_reader *r = read->layer;
-    if (!r->follower)
+    if (!r->secondary)
         return MSG_TABLE;
     if (read->contents.ask != MSG_BLOCK_STATUS) {
         read->to = layout_map(&r->layout, read->range);
     } else {
         if (read->status.n == 0)
-            read->status = row_status_new(&r->layout, read->range);
+            read->status = stripe_status_new(&r->layout, read->range);
         read->to = read->status.ask[read->status.n_answered];
     }
-    /* Only the table tells whether a recovered root has the blocks of a snapshot. */
-    bool asks_root_status = read->contents.ask == MSG_BLOCK_STATUS && r->layout.n_groups > 1;
-    if ((read->to.index > 0 || asks_root_status) && !r->root.table)
+    /* Only the table tells whether a recovered lead group has the blocks of a snapshot. */
+    bool asks_lead_status = read->contents.ask == MSG_BLOCK_STATUS && r->layout.n_groups > 1;
+    if ((read->to.index > 0 || asks_lead_status) && !r->lead.table)
         return MSG_TABLE;
     read->source = source_at(r, read->to.index);
     return read->to.index > 0 && !read->source->table ? MSG_TABLE : read->contents.ask;
@@ -400,7 +402,7 @@ static uint16_t choose_source(struct snapshot_read *read)
 static uint16_t plan_request(struct snapshot_read *read)
 {
     for (;; enter_layer(read, read->layer->base)) {
-        read->source = &read->layer->root;
+        read->source = &read->layer->lead;
         read->range = contents_missing(&read->contents, read->next, read->end);
         if (read->by_block && read->range.nblocks > 0)
             read->range.nblocks = 1;
@@ -408,7 +410,7 @@ static uint16_t plan_request(struct snapshot_read *read)
             return choose_source(read);
         if (contents_missing(&read->contents, 0, read->end).nblocks == 0)
             return 0;
-        if (!read->layer->root.table)
+        if (!read->layer->lead.table)
             return MSG_TABLE;
         if (!read->layer->base)
             return 0;
@@ -421,11 +423,11 @@ static bool read_go_on(struct snapshot_read *read)
 {
     read_detach(read);
     read->tried = read->bad = 0;
-    if (!read->checks_root) {
+    if (!read->checks_lead) {
         read->n_rounds = 0;
         read->began_ns = now_of(read->layer);
     }
-    read->checks_root = false;
+    read->checks_lead = false;
     read->ask = plan_request(read);
     if (read->ask != 0)
         read_ask(read);
@@ -496,7 +498,8 @@ static uint32_t take_base(struct snapshot_reader *r, const struct msg *m)
         return DATA_BEHIND;
     /* After a recovery, the log may end before the snapshot's position for ever. */
     const struct label *label = &reply->membership.label;
-    if (salvage_is_due(label) || (reply->membership.slot < ref->at.slot && label->recoveries == 0))
+    if (snapshot_recovery_is_due(label) ||
+        (reply->membership.slot < ref->at.slot && label->recoveries == 0))
         return DATA_BEHIND;
     const struct snapshot_row *row = table_find_id(table_reply_table(reply), &ref->id);
     if (!row || !snapshot_has_data(row))
@@ -511,16 +514,17 @@ static uint32_t take_base(struct snapshot_reader *r, const struct msg *m)
         r->base->depth = r->depth + 1;
     }
     take_layout(r, &reply->membership.label);
-    if (!r->follower)
+    if (!r->secondary)
         return DATA_BEHIND;
-    if (!r->root.table) {
-        r->root.table = table_copy(table_reply_table(reply));
-        r->epoch = reply->membership.label.epoch;
+    if (!r->lead.table) {
+        r->lead.table = table_copy(table_reply_table(reply));
+        r->change_number = reply->membership.label.epoch;
     }
     return DATA_OK;
 }
 
-/* A member that has the epoch of the root's table is not merely behind if it lacks the snapshot. */
+/* A member that has the change number of the lead group's table is not merely behind if it lacks
+ * the snapshot. */
 static uint32_t take_table(struct source *s, const struct msg *m)
 {
     const struct table_reply *reply = m->u.table_reply;
@@ -529,9 +533,9 @@ static uint32_t take_table(struct source *s, const struct msg *m)
     if (m->type != MSG_TABLE_REPLY || reply->status != SOURCE_OK)
         return DATA_BEHIND;
     const struct snapshot_row *row =
-        table_find_id(table_reply_table(reply), &s->reader->root.ref.id);
+        table_find_id(table_reply_table(reply), &s->reader->lead.ref.id);
     if (!row)
-        return reply->membership.label.epoch >= s->reader->epoch ? DATA_GONE : DATA_BEHIND;
+        return reply->membership.label.epoch >= s->reader->change_number ? DATA_GONE : DATA_BEHIND;
     if (!s->table)
         s->table = table_copy(table_reply_table(reply));
     s->ref = row->ref;
@@ -541,18 +545,18 @@ static uint32_t take_table(struct source *s, const struct msg *m)
 /* Takes the status from one group, or NULL if all its blocks count as changed data. */
 static void take_status(struct snapshot_read *read, const struct msg *m)
 {
-    struct row_status *s = &read->status;
+    struct stripe_status *s = &read->status;
     MARK_IF(!m, "reader: a group cannot tell its changes");
-    if (!(m ? row_status_add(s, s->n_answered, m->u.block_status.extent, m->u.block_status.n)
-            : row_status_add_all(s, s->n_answered,
-                                 read->changed_after ? STATUS_EXTENT_CHANGED : 0)))
+    if (!(m ? stripe_status_add(s, s->n_answered, m->u.block_status.extent, m->u.block_status.n)
+            : stripe_status_add_all(s, s->n_answered,
+                                    read->changed_after ? STATUS_EXTENT_CHANGED : 0)))
         return;
     uint32_t n;
-    struct status_extent *merged = row_status_merge(s, read->contents.most, &n);
+    struct status_extent *merged = stripe_status_merge(s, read->contents.most, &n);
     contents_fill_status(&read->contents, read->range, merged, n);
     read->next = read->range.block + read->range.nblocks;
     free(merged);
-    row_status_free(s);
+    stripe_status_free(s);
 }
 
 /* Adds a successful answer to the read's contents. Returns the answer's enum data_status. */
@@ -604,7 +608,7 @@ static void read_bad(struct snapshot_read *read, unsigned voter)
 /* Returns true if the snapshot may still exist although this group lacks it. */
 static bool may_lack_snapshot(const struct source *s)
 {
-    return s->index > 0 || snapshot_is_salvaged(table_find_id(s->table, &s->ref.id));
+    return s->index > 0 || snapshot_recovery_has_adopted(table_find_id(s->table, &s->ref.id));
 }
 
 static void on_answer(void *user, const struct rpc_result *result)
@@ -630,7 +634,7 @@ static void on_answer(void *user, const struct rpc_result *result)
     if (!read)
         return;
     /* A backup can then save the other groups. Reading the blocks of this group fails. */
-    if (status == DATA_GONE && may_lack_snapshot(s) && !read->checks_root &&
+    if (status == DATA_GONE && may_lack_snapshot(s) && !read->checks_lead &&
         read->contents.ask == MSG_BLOCK_STATUS) {
         take_status(read, NULL);
         status = DATA_OK;
@@ -654,13 +658,13 @@ struct snapshot_reader *snapshot_reader_open(const struct snapshot_reader_option
     struct snapshot_reader *r = calloc_must(1, sizeof *r);
     r->options = *o;
     r->snapshot = *snapshot;
-    r->root = (struct source){.reader = r,
+    r->lead = (struct source){.reader = r,
                               .group = snapshot->group,
                               .ref = snapshot->snapshot,
-                              .attempts = LIST_INIT(r->root.attempts)};
+                              .attempts = LIST_INIT(r->lead.attempts)};
     list_init(&r->reads);
     if (hint)
-        source_hint(&r->root, hint);
+        source_hint(&r->lead, hint);
     return r;
 }
 
@@ -669,13 +673,13 @@ void snapshot_reader_close(struct snapshot_reader *r)
     while (r) {
         struct snapshot_reader *base = r->base;
         assert(list_empty(&r->reads));
-        source_close(&r->root);
+        source_close(&r->lead);
         for (uint32_t i = 1; i < r->layout.n_groups; i++) {
-            if (r->follower[i])
-                source_close(r->follower[i]);
-            free(r->follower[i]);
+            if (r->secondary[i])
+                source_close(r->secondary[i]);
+            free(r->secondary[i]);
         }
-        free(r->follower);
+        free(r->secondary);
         free(r);
         r = base;
     }
@@ -683,5 +687,5 @@ void snapshot_reader_close(struct snapshot_reader *r)
 
 const struct membership *snapshot_reader_membership(const struct snapshot_reader *r)
 {
-    return &r->root.membership;
+    return &r->lead.membership;
 }

@@ -11,7 +11,7 @@
 #define QBD_NBDSERVER_VOLUME_SNAPSHOT_READER_H
 
 #include "base/rpc/rpc.h"
-#include "nbdserver/volume/common/row_status.h"
+#include "nbdserver/volume/common/stripe_status.h"
 #include "nbdserver/volume/snapshot/contents.h"
 
 struct snapshot_reader;
@@ -33,8 +33,8 @@ struct snapshot_read {
      */
     struct contents contents;
     /*
-     * For a BLOCK_STATUS, a slot of the root other than 0 asks for changes: exactly the blocks that
-     * were written, zeroed or trimmed after this slot get STATUS_EXTENT_CHANGED.
+     * For a BLOCK_STATUS, a slot of the lead group other than 0 asks for changes: exactly the
+     * blocks that were written, zeroed or trimmed after this slot get STATUS_EXTENT_CHANGED.
      */
     uint64_t changed_after;
     uint64_t fail_after_ns; /* 0 selects the reader's time limit. */
@@ -52,10 +52,12 @@ struct snapshot_read {
     struct source *source; /* The group that is being asked. */
     struct block_range range;
     struct group_range to;
-    struct row_status status; /* A BLOCK_STATUS asks one group of a row after the other. */
+    struct stripe_status
+        status;         /* A BLOCK_STATUS asks one group of a stripe set after the other. */
     uint64_t next, end; /* The layer was asked below `next`. No layer has data from `end` on. */
     bool by_block;
-    bool checks_root;    /* A follower does not answer, so the root is asked in between. */
+    bool
+        checks_lead; /* A secondary group does not answer, so the lead group is asked in between. */
     uint32_t tried, bad; /* Bit masks of the voters, for the current round of attempts. */
     uint32_t n_rounds;
     uint64_t began_ns;

@@ -61,11 +61,12 @@ struct ck_ballot {
     uint64_t first, n_sent, cap_sent;
     uint64_t *sent;
     uint64_t next_at_open; /* The proposer's next slot when it last opened a stream. */
-    /* The remaining fields are for a follower (wide.c). */
-    uint64_t root_session; /* The slot at which its holder has taken over the root, or 0. */
-    /* The proposer's next slot at the root's last snapshot or rollback, and its last new token. */
+    /* The remaining fields are for a secondary group (wide.c). */
+    uint64_t lead_session; /* The slot at which its holder has taken over the lead group, or 0. */
+    /* The proposer's next slot at the lead group's last snapshot or rollback, and its last new
+     * token. */
     uint64_t next_at_cut, next_at_token;
-    uint64_t next_at_takeover; /* The same when another holder got the root, or 0. */
+    uint64_t next_at_takeover; /* The same when another holder got the lead group, or 0. */
     bool has_read_since_token;
 };
 
@@ -244,8 +245,9 @@ struct ck_group {
     uint64_t forced_until_ns;
     struct ck_open *open;
     uint32_t n_open, cap_open;
-    /* For a follower: the newest holder in its log, and the epoch of the root's last cut. */
-    uint64_t root_session, cut_epoch;
+    /* For a secondary group: the newest holder in its log, and the change number of the lead
+     * group's last cut. */
+    uint64_t lead_session, cut_change_number;
     /* The chunks whose map was ever damaged on some member, by their index in the region. */
     uint64_t damaged_maps[REGION_CHUNKS / 64];
 };

@@ -169,8 +169,8 @@ static bool could_announce(const struct volume *v, const struct group_session *g
     for (uint32_t i = 0; i < g->n_links; i++)
         has_link |= g->proposer->replica[i].stream == STREAM_OPEN && g->link[i].n_beats == 0;
     return has_link && session_has_lease(g) && session_may(g, SESSION_READ) &&
-           g->change.state == CHANGE_NONE && !v->root->proposer->has_uncommitted &&
-           g->membership.label.epoch == v->root->membership.label.epoch;
+           g->change.state == CHANGE_NONE && !v->lead->proposer->has_uncommitted &&
+           g->membership.label.epoch == v->lead->membership.label.epoch;
 }
 
 /* W21: chosen entries stay in the logs of the replicas until their commit is announced. */
@@ -184,7 +184,7 @@ static void sample_unannounced(struct checks *ck, const struct frontend *f)
         bytes += own;
         most = max_u64(most, own);
     }
-    if (bytes - most > f->volume->root->proposer->params.inflight_bytes / 2)
+    if (bytes - most > f->volume->lead->proposer->params.inflight_bytes / 2)
         CK_FAIL(ck, "%s: W21: it has not announced the commit of %llu bytes", f->host, LLU(bytes));
 }
 

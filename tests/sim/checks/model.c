@@ -17,9 +17,9 @@ struct model *models_add(struct models *all, uint64_t group, const struct member
                          struct model_snapshot *base)
 {
     struct model *m = calloc_must(1, sizeof *m);
-    if (label_is_follower(&first->label)) {
-        m->next_follower = all->followers;
-        all->followers = m;
+    if (label_is_secondary(&first->label)) {
+        m->next_secondary = all->secondaries;
+        all->secondaries = m;
     } else {
         assert(all->n < MODELS_MAX);
         all->volume[all->n++] = m;
@@ -29,9 +29,9 @@ struct model *models_add(struct models *all, uint64_t group, const struct member
     m->membership = *first;
     m->layout = layout_of(group, &first->label);
     m->index = layout_index(&m->layout, group);
-    struct layout_row row = layout_row_of(&m->layout, m->index);
-    m->first_block = row_blocks_before(&row, m->index, all->first_block);
-    m->end_block = row_blocks_before(&row, m->index, all->end_block);
+    struct stripe_set set = layout_stripe_set_of(&m->layout, m->index);
+    m->first_block = stripe_set_blocks_before(&set, m->index, all->first_block);
+    m->end_block = stripe_set_blocks_before(&set, m->index, all->end_block);
     m->block = calloc_must(m->end_block - m->first_block + 1, sizeof *m->block);
     m->base = base;
     m->pinned_at = m->unpinned_at = MODEL_NOT_YET;
@@ -43,16 +43,16 @@ struct model *models_find(const struct models *all, uint64_t group)
     for (unsigned i = 0; i < all->n; i++)
         if (all->volume[i]->group == group)
             return all->volume[i];
-    struct model *m = all->followers;
+    struct model *m = all->secondaries;
     while (m && m->group != group)
-        m = m->next_follower;
+        m = m->next_secondary;
     return m;
 }
 
 bool model_is_deleted(const struct model *m)
 {
-    const struct model *root = models_find(m->all, label_volume(&m->membership.label, m->group));
-    return root && root->membership.label.state == LABEL_DELETED;
+    const struct model *lead = models_find(m->all, label_volume(&m->membership.label, m->group));
+    return lead && lead->membership.label.state == LABEL_DELETED;
 }
 
 /* ---- blocks ---- */
@@ -104,8 +104,8 @@ uint64_t model_lowest_birth(const struct model *m, uint64_t block, uint64_t slot
 
 uint64_t model_volume_block(const struct model *m, uint64_t block)
 {
-    struct layout_row row = layout_row_of(&m->layout, m->index);
-    return row_volume_block(&row, m->index, block);
+    struct stripe_set set = layout_stripe_set_of(&m->layout, m->index);
+    return stripe_set_volume_block(&set, m->index, block);
 }
 
 static void add_version(struct model *m, uint64_t block, struct model_version v)
@@ -127,9 +127,9 @@ static void add_version(struct model *m, uint64_t block, struct model_version v)
         assert(b->version);
     }
     b->version[b->n++] = v;
-    const struct model *root = m->index ? models_find(m->all, m->membership.label.root) : m;
-    if (root && root->on_version)
-        root->on_version(m->all->cluster->user, model_volume_block(m, block), v.crc);
+    const struct model *lead = m->index ? models_find(m->all, m->membership.label.root) : m;
+    if (lead && lead->on_version)
+        lead->on_version(m->all->cluster->user, model_volume_block(m, block), v.crc);
 }
 
 static void apply_range(struct model *m, const struct entry_format *f, const uint8_t *crcs)
@@ -163,19 +163,19 @@ static void apply_range(struct model *m, const struct entry_format *f, const uin
 
 /* ---- volumes ---- */
 
-struct model *model_locate(const struct model *root, uint64_t *block)
+struct model *model_locate(const struct model *lead, uint64_t *block)
 {
-    if (*block >= root->layout.n_blocks)
+    if (*block >= lead->layout.n_blocks)
         return NULL;
-    struct group_range to = layout_map(&root->layout, (struct block_range){*block, 1});
+    struct group_range to = layout_map(&lead->layout, (struct block_range){*block, 1});
     *block = to.block;
-    return models_find(root->all, layout_group(&root->layout, to.index));
+    return models_find(lead->all, layout_group(&lead->layout, to.index));
 }
 
-const struct model_version *model_version_by(const struct model *root, uint64_t block,
+const struct model_version *model_version_by(const struct model *lead, uint64_t block,
                                              uint64_t tick)
 {
-    const struct model *m = model_locate(root, &block);
+    const struct model *m = model_locate(lead, &block);
     const struct model_block *b = m ? model_block(m, block) : NULL;
     for (uint32_t i = b ? b->n : 0; i-- > 0;)
         if (b->version[i].tick <= tick)
@@ -183,22 +183,22 @@ const struct model_version *model_version_by(const struct model *root, uint64_t 
     return NULL;
 }
 
-uint32_t model_crc(const struct model *root, uint64_t block, uint64_t tick)
+uint32_t model_crc(const struct model *lead, uint64_t block, uint64_t tick)
 {
-    const struct model_version *v = model_version_by(root, block, tick);
-    if (!v && root->base && block < root->base->size_blocks)
-        return model_snapshot_crc(root->base, block);
+    const struct model_version *v = model_version_by(lead, block, tick);
+    if (!v && lead->base && block < lead->base->size_blocks)
+        return model_snapshot_crc(lead->base, block);
     return v ? v->crc : CRC32C_ZERO_BLOCK;
 }
 
-bool model_had_crc(const struct model *root, uint64_t block, uint64_t first, uint64_t last,
+bool model_had_crc(const struct model *lead, uint64_t block, uint64_t first, uint64_t last,
                    uint32_t crc)
 {
     for (const struct model_version *v;
-         (v = model_version_by(root, block, last)) && v->tick > first; last = v->tick - 1)
+         (v = model_version_by(lead, block, last)) && v->tick > first; last = v->tick - 1)
         if (v->crc == crc)
             return true;
-    return model_crc(root, block, first) == crc;
+    return model_crc(lead, block, first) == crc;
 }
 
 const struct model_snapshot *model_snapshot_for(const struct model_snapshot *s, uint64_t block)
@@ -293,7 +293,7 @@ static void take_snapshot(struct model *m, const struct table_change *c)
         if (model_is_named(&m->snapshot[i], m->chosen) && !strcmp(m->snapshot[i].name, c->name))
             MODEL_FAIL(m, "a second snapshot is named %s", c->name);
     if (m->membership.label.job != LABEL_JOB_NONE || model_find_id(m, &c->id))
-        MODEL_FAIL(m, "snapshot %s is taken twice, or during a job", c->name);
+        MODEL_FAIL(m, "snapshot %s is taken twice, or during a rewrite", c->name);
     assert(m->n_snapshots < MODEL_SNAPSHOTS_MAX);
     struct model_snapshot *s = &m->snapshot[m->n_snapshots++];
     *s = (struct model_snapshot){.volume = m,
@@ -398,7 +398,7 @@ static void end_rollback(struct model *m)
         MODEL_FAIL(m, "the rollback ends in state %u, or with too small a volume", outcome);
     if (outcome == ROLLBACK_PARTIAL)
         return;
-    /* A follower may still choose earlier writes. wide.c checks that it gets no others. */
+    /* A secondary group may still choose earlier writes. wide.c checks that it gets no others. */
     for (uint64_t block = m->first_block; !done && block < m->end_block; block++)
         if (model_version_at(m, block, m->chosen) != model_version_at(m, block, m->locked_slot))
             MODEL_FAIL(m, "the rollback ends, and block %llu differs from its old contents",

@@ -4,8 +4,9 @@
  * It shares no code with the product's table. The consensus checkers decide which entries are
  * chosen.
  *
- * Each group has a model, and the root's also stands for the volume. The slots of different groups
- * are not comparable, so the time of a volume is a *tick*: the count of all chosen entries. */
+ * Each group has a model, and the lead group's also stands for the volume. The slots of different
+ * groups are not comparable, so the time of a volume is a *tick*: the count of all chosen entries.
+ */
 #ifndef QBD_TESTS_SIM_CHECKS_MODEL_H
 #define QBD_TESTS_SIM_CHECKS_MODEL_H
 
@@ -44,7 +45,7 @@ struct model_snapshot {
     struct uuid id;
     char name[NAME_MAX_BYTES];
     uint64_t slot, tick, size_blocks;
-    uint32_t n_groups;   /* This field and the next are valid in a root. */
+    uint32_t n_groups;   /* This field and the next are valid in a lead group. */
     uint64_t settled_at; /* It is 0 while the snapshot is pending. */
     struct ballot e;
     /* The slots at which it lost its name, its data, and its row. */
@@ -60,7 +61,7 @@ struct model {
     uint64_t moved_at; /* The slot of the last change of the voters or learners. */
     struct layout layout;
     uint32_t index; /* In that layout. */
-    struct model *next_follower;
+    struct model *next_secondary;
     uint64_t first_block, end_block; /* The group's part of the clients' range. */
     struct model_block *block;       /* See model_block(). */
     struct model_chunk *chunks;
@@ -85,7 +86,7 @@ struct models {
     bool stale;                      /* A chosen value could not be seen, so nothing is known. */
     struct model *volume[MODELS_MAX];
     unsigned n;
-    struct model *followers;
+    struct model *secondaries;
     uint64_t tick;
 };
 
@@ -96,8 +97,8 @@ struct model *models_add(struct models *all, uint64_t group, const struct member
 struct model *models_find(const struct models *all, uint64_t group);
 /* Returns true if the group's volume is deleted. */
 bool model_is_deleted(const struct model *m);
-/* Applies an encoded entry that is chosen. It fails the run if the entry breaks N7, or ends a job
- * that is not finished. */
+/* Applies an encoded entry that is chosen. It fails the run if the entry breaks N7, or ends a
+ * rewrite that is not finished. */
 void model_apply(struct model *m, const uint8_t *entry);
 
 /* ---- blocks, in the addresses of one group ---- */
@@ -125,14 +126,14 @@ uint64_t model_volume_block(const struct model *m, uint64_t block);
 
 /* Returns the group that has the block, and changes *block to its address there. Returns NULL if
  * there is no such group. */
-struct model *model_locate(const struct model *root, uint64_t *block);
+struct model *model_locate(const struct model *lead, uint64_t *block);
 /* Returns the version that the block has at a tick, or NULL if it was never written. */
-const struct model_version *model_version_by(const struct model *root, uint64_t block,
+const struct model_version *model_version_by(const struct model *lead, uint64_t block,
                                              uint64_t tick);
 /* Returns the checksum of the block that a client reads. */
-uint32_t model_crc(const struct model *root, uint64_t block, uint64_t tick);
+uint32_t model_crc(const struct model *lead, uint64_t block, uint64_t tick);
 /* Returns true if a client could read this checksum at some tick from `first` to `last`. */
-bool model_had_crc(const struct model *root, uint64_t block, uint64_t first, uint64_t last,
+bool model_had_crc(const struct model *lead, uint64_t block, uint64_t first, uint64_t last,
                    uint32_t crc);
 /* Returns the same snapshot in the block's group. It is all zero if that group never took it. */
 const struct model_snapshot *model_snapshot_for(const struct model_snapshot *s, uint64_t block);

@@ -123,7 +123,8 @@ static void poll_disk(struct status_check *s, struct inventory *inv, struct inve
             calloc_must(1, sizeof *reply + l->n_groups * sizeof reply->row[0]);
         reply->epoch = 1;
         reply->n = l->n_groups;
-        for (uint32_t i = l->n_groups; i-- > 0;) { /* All count as members of the root's shard. */
+        for (uint32_t i = l->n_groups;
+             i-- > 0;) { /* All count as members of the lead group's shard. */
             uint64_t group = layout_group(l, i);
             reply->shard =
                 inventory_peek(peek_replica(machine_shard_of(n, group)), group, &reply->row[i]);

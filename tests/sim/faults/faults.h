@@ -90,8 +90,8 @@ enum fault {
     /* of wide volumes (tests/sim/faults/wide.h) */
     FAULT_STOPPED_CLOCK,
     FAULT_SLOW_GROUP,
-    FAULT_RECOVERED_ROOT,
-    FAULT_RECOVERED_FOLLOWER,
+    FAULT_RECOVERED_LEAD,
+    FAULT_RECOVERED_SECONDARY,
     FAULT_KINDS
 };
 
@@ -128,8 +128,8 @@ enum scenario_kind {
  other runs has fewer of them */
     SCENARIO_GUESTS, /* clients repeat their writes on new connections. A share of the ordinary runs
                         has this scenario */
-    SCENARIO_WIDE, /* snapshots, jobs and takeovers meet slow groups and stopped clocks. A share of
-                      the ordinary runs has this scenario */
+    SCENARIO_WIDE, /* snapshots, rewrites and takeovers meet slow groups and stopped clocks. A share
+                      of the ordinary runs has this scenario */
     SCENARIO_WITNESS, /* a disk is destroyed while another member is behind. A share of the runs
                          with a witness has this scenario */
     SCENARIO_KINDS

@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * One group of the first volume, which may be the root, is recovered from a member that has missed
- * writes and snapshots (W16). The usual checkers cannot hold then, so this scene ends the run.
+ * One group of the first volume, which may be the lead group, is recovered from a member that has
+ * missed writes and snapshots (W16). The usual checkers cannot hold then, so this scene ends the
+ * run.
  *
  * A client writes ascending values to the first block of each group. It requires that:
- * - the other groups serve while a follower has no majority, and lose nothing;
+ * - the other groups serve while a secondary group has no majority, and lose nothing;
  * - the recovered group serves only under a new token;
  * - a pending snapshot is deleted, and a settled one has its old contents or reads as EIO;
  * - a diff shows the blocks that went back, and a rollback refuses a snapshot that lacks a group;
@@ -38,7 +39,7 @@ struct recovery {
     struct rpc *rpc, *tool; /* A manager may not recover a group. */
     struct nbd_client nbd;
     bool waits, succeeded;  /* Of the last request. */
-    struct membership root; /* This field and the next are from the last replies. */
+    struct membership lead; /* This field and the next are from the last replies. */
     struct group_table *table;
     struct nbd_io io;
     uint8_t data[BLOCK_SIZE];
@@ -105,8 +106,8 @@ static void on_wrong(struct nbd_client *c, const char *what)
 
 static uint64_t first_block(const struct recovery *s, uint32_t index)
 {
-    struct layout_row row = layout_row_of(s->layout, index);
-    return row_volume_block(&row, index, 0);
+    struct stripe_set set = layout_stripe_set_of(s->layout, index);
+    return stripe_set_volume_block(&set, index, 0);
 }
 
 /* Returns the block's value or its bit in the diff. Returns FAILED if "vol0@lost" gives EIO. */
@@ -165,12 +166,12 @@ static void on_result(void *user, const struct rpc_result *result)
         return;
     s->succeeded = m->type == MSG_DONE && m->u.done.error == 0;
     if (m->type == MSG_COMMAND_REPLY && m->u.command_reply->error == 0) {
-        s->root = m->u.command_reply->membership;
+        s->lead = m->u.command_reply->membership;
         s->succeeded = true;
     } else if (m->type == MSG_TABLE_REPLY && m->u.table_reply->status == SOURCE_OK) {
         free(s->table);
         s->table = table_copy(table_reply_table(m->u.table_reply));
-        s->succeeded = m->u.table_reply->membership.slot >= s->root.slot;
+        s->succeeded = m->u.table_reply->membership.slot >= s->lead.slot;
     }
 }
 
@@ -183,20 +184,20 @@ static bool call(struct recovery *s, const struct uuid *to, struct msg m, uint64
 static bool command(struct recovery *s, struct group_command c, uint64_t ns)
 {
     const struct frontend *f = cluster_serving(s->cluster, sim_rand(s->run->world));
-    c.membership = s->root;
+    c.membership = s->lead;
     c.flags = COMMAND_FORCE;
     return f && call(s, &f->identity,
                      (struct msg){.type = MSG_COMMAND, .group = SIM_GROUP, .u.command = &c}, ns);
 }
 
-/* Waits until the volume has no work left, and updates s->root and s->table. */
+/* Waits until the volume has no work left, and updates s->lead group and s->table. */
 static void await_rest(struct recovery *s)
 {
-    const struct label *l = &s->root.label;
+    const struct label *l = &s->lead.label;
     for (unsigned i = 0; goes_on(s, "the volume does not settle"); i++)
         if (command(s, (struct group_command){.verb = COMMAND_OPEN}, ATTEMPT_NS) &&
             l->unsettled_from == 0 && l->job == LABEL_JOB_NONE && !label_is_newly_recovered(l) &&
-            call(s, &s->root.voter[i % s->root.n_voters],
+            call(s, &s->lead.voter[i % s->lead.n_voters],
                  (struct msg){.type = MSG_TABLE, .group = SIM_GROUP}, 50 * NS_PER_MS))
             return;
 }
@@ -219,7 +220,7 @@ static void take_snapshot(struct recovery *s, const char *name)
 
 static enum rollback_state roll_back(struct recovery *s, const char *name)
 {
-    struct label *l = &s->root.label;
+    struct label *l = &s->lead.label;
     for (uint64_t token = l->token + 1; !s->cluster->broken && l->token != token; await_rest(s)) {
         l->job = LABEL_JOB_ROLLBACK;
         l->rollback_to = table_find_name(s->table, name)->ref.at.slot;
@@ -252,7 +253,7 @@ static int lose_group(struct recovery *s, uint64_t group)
     take_snapshot(s, "before");
     sim_run_for(s->run->world, s->cluster->lease_ms * NS_PER_MS);
     const struct acceptor *a = peek_acceptor(s->survivor, group);
-    if (a->committed.label.epoch != s->root.label.epoch || a->committed.label.unsettled_from != 0 ||
+    if (a->committed.label.epoch != s->lead.label.epoch || a->committed.label.unsettled_from != 0 ||
         a->needs_resync)
         return 0;
     if (fault_chance(&s->g, 2))
@@ -289,7 +290,7 @@ static bool recover_group(struct recovery *s, uint64_t group)
         sim_run_for(c->world, c->lease_ms * NS_PER_MS / 2);
     fault_tell(s->run, "group %llu is recovered on %s", (unsigned long long)group,
                s->survivor->host);
-    fault_count(s->run->faults, s->victim == 0 ? FAULT_RECOVERED_ROOT : FAULT_RECOVERED_FOLLOWER);
+    fault_count(s->run->faults, s->victim == 0 ? FAULT_RECOVERED_LEAD : FAULT_RECOVERED_SECONDARY);
     for (unsigned i = 0; i < SIM_FRONTENDS; i++)
         sim_heal(c->world, c->frontend[i].host, s->survivor->host);
     while (fault_chance(&s->g, 2)) { /* Any holder must be able to continue. */
@@ -316,7 +317,7 @@ static void check_lost_snapshot(struct recovery *s)
 
 static void check_recovered(struct recovery *s, int newest)
 {
-    uint64_t token = s->root.label.token;
+    uint64_t token = s->lead.label.token;
     int value = read_all(s, "vol0", newest);
     require(s, value == 1 || value == 2, "the survivor has lost its data");
     bool has_new_token = false;
@@ -346,7 +347,7 @@ static struct machine *find_intact_disk(const struct trial *r, const struct uuid
 /* Returns false unless every group has all its voters. */
 static bool choose_survivor(struct recovery *s)
 {
-    while (s->n_groups < s->layout->n_groups && first_block(s, s->n_groups) < s->root.size_blocks)
+    while (s->n_groups < s->layout->n_groups && first_block(s, s->n_groups) < s->lead.size_blocks)
         s->n_groups++;
     s->victim = (uint32_t)fault_draw(&s->g, 0, s->n_groups - 1);
     for (uint32_t i = 0; i < s->layout->n_groups; i++) {
@@ -375,7 +376,7 @@ void recovery_play(struct trial *r)
                          .g = fault_stream(r->faults, UINT64_MAX - 101),
                          .layout = &c->models->volume[0]->layout,
                          .deadline_ns = sim_now(r->world) + TIMEOUT_NS,
-                         .root = c->members};
+                         .lead = c->members};
     if (c->broken || s.layout->n_groups == 1 || r->guests || r->may_be_full ||
         !fault_chance(&s.g, r->faults->scenario_kind == SCENARIO_WIDE ? 2 : 6) ||
         !choose_survivor(&s))

@@ -10,12 +10,12 @@
 
 /* ---- layouts ---- */
 
-struct span_plan wide_draw_spans(const struct cluster_sizes *z, struct fault_rng *g, uint64_t root,
+struct span_plan wide_draw_spans(const struct cluster_sizes *z, struct fault_rng *g, uint64_t lead,
                                  unsigned n_groups)
 {
     struct span_plan plan = {0};
     uint64_t unused = z->unused_bytes / SIM_MIB, left = (z->volume_bytes + SIM_MIB - 1) / SIM_MIB;
-    uint64_t each = max_u64((left - unused) / n_groups, 1), id = root;
+    uint64_t each = max_u64((left - unused) / n_groups, 1), id = lead;
     for (struct span *s = plan.span; n_groups > 0 && left > 0; s++) {
         unsigned n = s == plan.span + SIM_SPANS - 1 || fault_chance(g, 3)
                          ? n_groups
@@ -53,7 +53,7 @@ void wide_draw(struct faults *f)
     z->plan = wide_draw_spans(z, &g, SIM_GROUP, n_groups);
     z->scrub_interval_ns *= n_groups;
     if (!fault_chance(&g, 4))
-        z->follower_idle_ns =
+        z->secondary_idle_ns =
             fault_draw_log(&g, 5 * NS_PER_MS, k == SCENARIO_WIDE ? 40 * NS_PER_MS : NS_PER_S);
     /* These scenarios count on three disks. */
     if (k != SCENARIO_FULL && k != SCENARIO_STATUS && k != SCENARIO_GUESTS && k != SCENARIO_WITNESS)
@@ -75,21 +75,22 @@ static bool has_voter_on(const struct membership *m, const struct machine *n)
     return false;
 }
 
-/* Holds back a front end's messages to the disks of the first root, or to the other disks. */
-static void cut_disks(struct faults *f, unsigned frontend, bool of_root, uint64_t ns)
+/* Holds back a front end's messages to the disks of the first lead group, or to the other disks. */
+static void cut_disks(struct faults *f, unsigned frontend, bool of_lead, uint64_t ns)
 {
     struct cluster *c = f->run->cluster;
     for (unsigned i = 0; i < c->n_nodes; i++)
-        if (has_voter_on(&c->members, &c->node[i]) == of_root)
+        if (has_voter_on(&c->members, &c->node[i]) == of_lead)
             faults_cut(f, c->n_nodes + frontend, i, ns);
 }
 
-/* W23: the holder keeps the root, so only a handover lets the guests reach the other parts. */
+/* W23: the holder keeps the lead group, so only a handover lets the guests reach the other parts.
+ */
 static void cut_off_part(struct fault_action *a)
 {
     const struct frontend *fe = cluster_serving(a->faults->run->cluster, 0);
     if (fe) {
-        fault_say(a->faults, "%s reaches only the disks of the root", fe->host);
+        fault_say(a->faults, "%s reaches only the disks of the lead group", fe->host);
         cut_disks(a->faults, fe->index, false, PART_CUT_NS);
     }
     fault_later(a->faults, fe ? PART_CUT_NS : NS_PER_S, cut_off_part, 0, 0, 0);
@@ -130,7 +131,7 @@ static void suspend(struct fault_action *a)
 void wide_stop_clock(struct faults *f, struct fault_rng *g)
 {
     const struct frontend *fe = cluster_serving(f->run->cluster, 0);
-    /* The holder may be in the middle of opening a follower, or of a snapshot. */
+    /* The holder may be in the middle of opening a secondary group, or of a snapshot. */
     bool is_busy = fault_chance(g, 3);
     uint64_t ns = is_busy ? f->run->cluster->lease_ms * NS_PER_MS / 3 : 0;
     if (!fe || sim_now(f->run->world) < f->suspended_until_ns)
@@ -153,25 +154,26 @@ static void kill_unsettled(struct fault_action *a)
     workload_hurry(r, 0);
 }
 
-/* A majority of one follower gets its entries late. If the disks allow it, the root does not. */
+/* A majority of one secondary group gets its entries late. If the disks allow it, the lead group
+ * does not. */
 bool wide_delay_group(struct faults *f, struct fault_rng *g)
 {
     struct cluster *c = f->run->cluster;
     const struct model *slow = NULL;
     unsigned n = 0, n_late = 0;
-    for (const struct model *m = c->models->followers; m; m = m->next_follower)
+    for (const struct model *m = c->models->secondaries; m; m = m->next_secondary)
         if (!model_is_deleted(m) && fault_chance(g, ++n))
             slow = m;
     if (!slow || sim_now(c->world) < f->suspended_until_ns)
         return false;
-    const struct model *root = models_find(c->models, slow->membership.label.root);
+    const struct model *lead = models_find(c->models, slow->membership.label.root);
     uint64_t lease_ns = c->lease_ms * NS_PER_MS;
     uint64_t late_ns = fault_draw_log(g, lease_ns / 8, 2 * lease_ns);
     fault_say(f, "group %llu is slow", (unsigned long long)slow->group);
     for (unsigned k = 0; k < 2 * c->n_nodes && n_late < 2; k++) {
         const struct machine *x = &c->node[k % c->n_nodes];
         if (!has_voter_on(&slow->membership, x) ||
-            has_voter_on(&root->membership, x) != (k >= c->n_nodes))
+            has_voter_on(&lead->membership, x) != (k >= c->n_nodes))
             continue;
         n_late++;
         for (unsigned i = 0; i < c->n_services; i++)

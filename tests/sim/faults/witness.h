@@ -12,7 +12,8 @@
 /* Decides whether a founder is a witness. Call it before the scenario is drawn. */
 void witness_draw(struct faults *f);
 void witness_start(struct faults *f);
-/* After the faults: runs the world until the first root's witness has freed all its blocks. */
+/* After the faults: runs the world until the first lead group's witness has freed all its blocks.
+ */
 void witness_finish(struct trial *r);
 
 #endif

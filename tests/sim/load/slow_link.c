@@ -16,7 +16,7 @@ static bool has_lease(const struct load_volume *v)
 static const char *find_false_alarm(const struct load_volume *v)
 {
     const struct load *l = v->load;
-    const struct report *r = &load_find_open(v)->root->health.report;
+    const struct report *r = &load_find_open(v)->lead->health.report;
     if (r->waiting_ns >= REPORT_STALL_NS && !strstr(r->cause, "proceed, but the network"))
         return r->cause;
     for (unsigned i = 0; i < r->n_stalls; i++)

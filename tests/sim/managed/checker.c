@@ -37,7 +37,7 @@ static struct group *group_of(struct managed *s, uint64_t id)
     if (!*g) {
         *g = calloc_must(1, sizeof **g);
         (*g)->id = id;
-        (*g)->root = *g;
+        (*g)->lead = *g;
     }
     return *g;
 }
@@ -83,7 +83,7 @@ struct group *checker_catalog(const struct managed *s)
 
 struct user_volume *checker_volume_of(struct managed *s, const struct group *g)
 {
-    return is_catalog(g) || g->root != g ? NULL
+    return is_catalog(g) || g->lead != g ? NULL
                                          : &s->volume[g->membership.size_blocks % VOLUMES_MAX];
 }
 
@@ -92,9 +92,9 @@ bool checker_must_survive(struct managed *s, const struct group *g)
 {
     if (is_catalog(g))
         return g == checker_catalog(s);
-    const struct label *label = &g->root->membership.label;
-    struct layout layout = layout_of(g->root->id, label);
-    return label->state == LABEL_LIVE && !checker_volume_of(s, g->root)->forced &&
+    const struct label *label = &g->lead->membership.label;
+    struct layout layout = layout_of(g->lead->id, label);
+    return label->state == LABEL_LIVE && !checker_volume_of(s, g->lead)->forced &&
            layout_index(&layout, g->id) != LAYOUT_NO_INDEX;
 }
 
@@ -144,7 +144,7 @@ static void note_token(struct managed *s, struct group *g, const struct membersh
 
 static void note_attachment(struct managed *s, struct group *g, const struct membership *wanted)
 {
-    if (label_is_follower(&wanted->label))
+    if (label_is_secondary(&wanted->label))
         return;
     if (!wanted->label.attached_to[0])
         note_token(s, g, wanted, wanted->label.token);
@@ -228,13 +228,13 @@ static void check_state(struct managed *s, struct group *g, const struct label *
     v->group = g;
 }
 
-static void check_groups(struct managed *s, const struct group *root)
+static void check_groups(struct managed *s, const struct group *lead)
 {
-    struct layout layout = layout_of(root->id, &root->membership.label);
-    for (uint32_t i = 0; checker_must_survive(s, root) && i < layout.n_groups; i++) {
+    struct layout layout = layout_of(lead->id, &lead->membership.label);
+    for (uint32_t i = 0; checker_must_survive(s, lead) && i < layout.n_groups; i++) {
         struct group *g = group_of(s, layout_group(&layout, i));
-        if (i > 0 && (g->root != root || g->abandoned))
-            fail_group(s, root, "it lists a group that was never created, or was dropped");
+        if (i > 0 && (g->lead != lead || g->abandoned))
+            fail_group(s, lead, "it lists a group that was never created, or was dropped");
     }
 }
 
@@ -245,7 +245,7 @@ static void learn(struct managed *s, struct group *g, const struct membership *m
     struct membership old = g->membership;
     bool recovered = m->label.recoveries != old.label.recoveries;
     g->membership = *m;
-    g->root = group_of(s, label_volume(&m->label, g->id));
+    g->lead = group_of(s, label_volume(&m->label, g->id));
     if (recovered)
         g->durable_slot = 0;
     tell_membership(s, g);
@@ -288,10 +288,11 @@ static void on_row(struct managed *s, const struct member_row *row)
     g->reported = true;
     learn(s, g, &row->membership);
     struct member *member = member_of(g, &row->identity);
-    /* The CREATE of a learner or a follower may arrive after the tombstone has gone (M14). */
+    /* The CREATE of a learner or a secondary group may arrive after the tombstone has gone (M14).
+     */
     s->may_have_orphans |=
-        !member->reported && g->root->membership.label.state == LABEL_DELETED &&
-        (g != g->root || membership_has_learner(&row->membership, &row->identity));
+        !member->reported && g->lead->membership.label.state == LABEL_DELETED &&
+        (g != g->lead || membership_has_learner(&row->membership, &row->identity));
     member->reported = true;
     g->was_complete = g->was_complete || checker_count_existing(s, g) == g->membership.n_voters;
     if ((row->flags & MEMBER_COMPLETE) && !membership_is_later(&g->membership, &row->membership))

@@ -244,9 +244,9 @@ static void connect_to(struct client *c, struct user_volume *v, uint64_t token)
                                                              .n_options = 1});
 }
 
-static bool has_group(const struct group *root, uint64_t id)
+static bool has_group(const struct group *lead, uint64_t id)
 {
-    struct layout layout = layout_of(root->id, &root->membership.label);
+    struct layout layout = layout_of(lead->id, &lead->membership.label);
     return layout_index(&layout, id) != LAYOUT_NO_INDEX;
 }
 

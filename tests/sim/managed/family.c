@@ -342,12 +342,12 @@ static void create_relative(struct family *f, struct shot *base)
         hide_clone_from_catalog(s, v->group, &base->volume->group->membership);
 }
 
-/* The job must survive its holder, even while no manager runs. */
-static void interrupt_job(struct managed *s, const struct user_volume *v)
+/* The rewrite must survive its holder, even while no manager runs. */
+static void interrupt_rewrite(struct managed *s, const struct user_volume *v)
 {
     if (chance(s, 2))
         return;
-    MARK_IF(v->group->membership.label.job, "family: a job loses its holder and the managers");
+    MARK_IF(v->group->membership.label.job, "family: a rewrite loses its holder and the managers");
     for_each_daemon(d, s)
         if (d->node.role != ROLE_REPLICA)
             daemon_crash(d, SIM_KILL,
@@ -368,7 +368,7 @@ static void roll_back(struct family *f, const struct shot *shot)
         image_add(&r->late, &shot->image);
     volume_changed(f, v);
     if (outcome == DONE) {
-        interrupt_job(f->sim, v);
+        interrupt_rewrite(f->sim, v);
         read_blocks(f, v, NULL, IO_NS);
     }
 }
@@ -382,7 +382,7 @@ static void flatten(struct family *f, struct user_volume *v)
     if (chance(f->sim, 4))
         operator_send(f->sim, NULL, "DELETE /v1/volumes/%" PRIu64 "/flatten", v->group->id);
     else
-        interrupt_job(f->sim, v);
+        interrupt_rewrite(f->sim, v);
     write_blocks(f, v);
 }
 

@@ -163,17 +163,17 @@ static bool has_all_voters(struct managed *s, const struct group *g)
 
 static bool is_fully_replicated(struct managed *s, const struct group *g)
 {
-    unsigned wanted = g->root->membership.label.n_replicas;
+    unsigned wanted = g->lead->membership.label.n_replicas;
     return g->membership.n_voters >= 3 && wanted > 1 && has_all_voters(s, g);
 }
 
 /* The label "live" may be committed although no message has shown that yet, and a forced deletion
- * may still be refused. A new follower may be listed without a further look at its disks. */
+ * may still be refused. A new secondary group may be listed without a further look at its disks. */
 static bool may_be_live(struct managed *s, const struct group *g)
 {
-    const struct user_volume *v = checker_volume_of(s, g->root);
-    uint8_t state = g->root->membership.label.state;
-    if (g->root != g)
+    const struct user_volume *v = checker_volume_of(s, g->lead);
+    uint8_t state = g->lead->membership.label.state;
+    if (g->lead != g)
         return !v->deleted && !g->abandoned && state != LABEL_DELETED &&
                (checker_count_existing(s, g) > 0 ||
                 sim_now(s->world) - g->created_ns < DELAY_MAX_NS);

@@ -73,7 +73,7 @@ static void note_last_copies(const struct daemon *d)
             n_affected += !member_is_witness(id) && (uuid_same_disk(id, &d->node.identity) ||
                                                      uuid_same_disk(id, &damaged->identity));
         if (n_affected == 2 && membership_count_copies(m) == 2 && has_unreadable_block(damaged, g))
-            checker_volume_of(s, g->root)->lacks_intact_copy = true;
+            checker_volume_of(s, g->lead)->lacks_intact_copy = true;
     }
 }
 
@@ -206,7 +206,7 @@ static uint64_t bytes_of(struct managed *s, const struct group *g)
 static bool can_take(struct daemon *d, const struct group *g, unsigned voter)
 {
     struct store_stats st;
-    const struct user_volume *volume = checker_volume_of(d->sim, g->root);
+    const struct user_volume *volume = checker_volume_of(d->sim, g->lead);
     bool needs_data_disk =
         !member_is_witness(&g->membership.voter[voter]) && g != checker_catalog(d->sim);
     if (d->lasting || !store_of(d, g) || (needs_data_disk && witness_only(d)))

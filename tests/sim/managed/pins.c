@@ -23,7 +23,7 @@ static struct group *find_group(const struct managed *s, uint64_t id)
 static bool needs(const struct group *clone, const struct group *origin)
 {
     const struct label *label = &clone->membership.label;
-    return clone->root == clone && label->state == LABEL_LIVE && label->base.group == origin->id;
+    return clone->lead == clone && label->state == LABEL_LIVE && label->base.group == origin->id;
 }
 
 static unsigned count_clones(const struct managed *s, const struct group *origin)
@@ -77,7 +77,7 @@ void pins_on_message(struct managed *s, const struct msg *m)
         on_table(s, g, m->u.table_reply);
     for (g = s->groups; g; g = g->next) {
         const struct label *label = &g->membership.label;
-        if (g->root != g || label->state != LABEL_LIVE || !label->base.group)
+        if (g->lead != g || label->state != LABEL_LIVE || !label->base.group)
             continue;
         if (g->unpinned)
             fail_clone(s, g, "it is live, but the removal of its pin was ordered");
@@ -90,14 +90,14 @@ const char *pins_check_end(const struct managed *s, const struct group *g)
 {
     const struct label *label = &g->membership.label;
     unsigned n_clones = count_clones(s, g);
-    if (g->root != g || label->state != LABEL_LIVE)
+    if (g->lead != g || label->state != LABEL_LIVE)
         return NULL;
     if (label_is_in_trash(label))
         return "it has not left the trash";
     if (label->unsettled_from)
         return "it has not settled";
     if (label->job)
-        return "its job is not finished";
+        return "its rewrite is not finished";
     if ((label->flags & LABEL_HIDDEN) && n_clones == 0)
         return "its deferred deletion is not finished";
     return g->n_pins != n_clones ? "it does not have exactly one pin for each clone" : NULL;

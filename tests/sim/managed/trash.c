@@ -21,7 +21,7 @@ static uint64_t bytes_on(const struct daemon *d, const struct group *g)
 
 static bool is_deleted(const struct group *g)
 {
-    return g->root->membership.label.flags & LABEL_HIDDEN;
+    return g->lead->membership.label.flags & LABEL_HIDDEN;
 }
 
 /* Returns the bytes of all deleted volumes on the disk. */
@@ -34,12 +34,12 @@ static uint64_t deleted_bytes(const struct daemon *d)
 }
 
 /* Returns true if the volume, or a deleted base that it keeps, has data on the disk. */
-static bool takes_space(const struct daemon *d, const struct group *root)
+static bool takes_space(const struct daemon *d, const struct group *lead)
 {
     for (const struct group *g = d->sim->groups; g; g = g->next)
-        if (g->root == root
+        if (g->lead == lead
                 ? bytes_on(d, g) > 0
-                : g->id == root->membership.label.base.group && is_deleted(g) && takes_space(d, g))
+                : g->id == lead->membership.label.base.group && is_deleted(g) && takes_space(d, g))
             return true;
     return false;
 }

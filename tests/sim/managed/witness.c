@@ -47,7 +47,7 @@ bool witness_only_copy_fails(struct managed *s, const struct user_volume *v)
 {
     for (const struct group *g = s->groups; g; g = g->next) {
         const struct daemon *d = daemon_of_member(s, &g->membership.voter[0]);
-        if (g->root == v->group && g->membership.n_voters == 1 && d && d->machine->io_failed)
+        if (g->lead == v->group && g->membership.n_voters == 1 && d && d->machine->io_failed)
             return !s->trial.faults_over || s->fails_reads;
     }
     return false;
@@ -70,7 +70,7 @@ const char *witness_check_roles(struct managed *s, const struct group *g,
                                 const struct membership *old)
 {
     const struct membership *m = &g->membership;
-    const struct user_volume *v = checker_volume_of(s, g->root);
+    const struct user_volume *v = checker_volume_of(s, g->lead);
     unsigned n_copies = membership_count_copies(m);
     if (m->n_voters % 2 == 0 && !(v && s->has_witnesses && m->n_voters == 2))
         return "it has an even number of voters";
@@ -88,7 +88,7 @@ const char *witness_check_end(struct managed *s, const struct group *g)
     const struct membership *m = &g->membership;
     if (m->label.flags & LABEL_CATALOG)
         return NULL;
-    if (membership_count_copies(m) != g->root->membership.label.n_replicas)
+    if (membership_count_copies(m) != g->lead->membership.label.n_replicas)
         return "it does not have the wanted number of copies";
     for (const struct uuid *id = m->voter; id < m->voter + m->n_voters; id++) {
         const struct daemon *d = daemon_of_member(s, id);
@@ -133,7 +133,7 @@ static const char *is_whole(const struct absence *a)
 {
     const char *wrong = NULL;
     for (const struct group *g = a->sim->groups; g && !wrong; g = g->next)
-        if (g->root == a->volume->group)
+        if (g->lead == a->volume->group)
             wrong = witness_check_end(a->sim, g);
     return wrong || reported_copies(a) == a->n_wanted ? wrong : "the status miscounts the copies";
 }

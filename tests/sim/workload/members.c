@@ -491,8 +491,8 @@ static bool change_is_open(const struct members *m)
             return true;
     }
     for (unsigned i = 0; i < SIM_PROPOSERS; i++)
-        if (c->frontend[i].volume && c->frontend[i].volume->root->proposer &&
-            c->frontend[i].volume->root->proposer->has_uncommitted)
+        if (c->frontend[i].volume && c->frontend[i].volume->lead->proposer &&
+            c->frontend[i].volume->lead->proposer->has_uncommitted)
             return true;
     return false;
 }

@@ -149,7 +149,7 @@ static void step(struct fault_action *a)
     }
     f = z->command ? NULL : cluster_serving(r->cluster, fault_draw(&z->g, 0, SIM_FRONTENDS - 1));
     uint64_t bytes = choose_size(z);
-    if (f && !f->paused && f->volume->root->change.state == CHANGE_NONE &&
+    if (f && !f->paused && f->volume->lead->change.state == CHANGE_NONE &&
         !(z->full && bytes == r->cluster->sizes.volume_bytes))
         ask(z, f, bytes);
     again(z, z->command || z->over ? AGAIN_NS

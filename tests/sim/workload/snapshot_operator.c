@@ -22,7 +22,7 @@ static struct cluster *cluster_of(const struct tended *t)
     return t->all->run->cluster;
 }
 
-/* members.c changes the members of the first root. */
+/* members.c changes the members of the first lead group. */
 static bool owns_members(const struct tended *t)
 {
     return t->model->group != SIM_GROUP;
@@ -30,7 +30,7 @@ static bool owns_members(const struct tended *t)
 
 static bool is_listed(const struct tended *t)
 {
-    return t->model->index < t->root->model->layout.n_groups;
+    return t->model->index < t->lead->model->layout.n_groups;
 }
 
 static bool chance(struct tended *t, uint32_t one_in)
@@ -105,10 +105,10 @@ static void on_reply(void *user, const struct rpc_result *result)
         check_snapshot(t, error);
     if (!reply || error == EREMOTE || error == ENOTCONN)
         t->frontend = (t->frontend + 1) % SIM_FRONTENDS;
-    if (error && t != t->root) { /* Only the holder of the root takes this command. */
-        t->root->is_open = false;
-        t->root->is_needed = true;
-        operator_wake(t->root, false);
+    if (error && t != t->lead) { /* Only the holder of the lead group takes this command. */
+        t->lead->is_open = false;
+        t->lead->is_needed = true;
+        operator_wake(t->lead, false);
     }
     if (error && strcmp(t->error, text) != 0)
         fault_tell(t->all->run, "operator: %s: %s", t->model->membership.label.name, text);
@@ -129,7 +129,7 @@ static void give_command(struct tended *t, const struct group_command *command)
     struct trial *r = t->all->run;
     uint64_t ns = r->faults_over ? CALL_NS : fault_draw_log(&t->all->g, 50 * NS_PER_MS, CALL_NS);
     if (command->verb == COMMAND_CHANGE)
-        fault_tell(r, "operator: %s at slot %llu: verb %u, snapshot %u %s, state %u, job %u",
+        fault_tell(r, "operator: %s at slot %llu: verb %u, snapshot %u %s, state %u, rewrite %u",
                    command->membership.label.name, LLU(command->membership.slot), c->verb,
                    c->id.b[0], c->name, command->membership.label.state,
                    command->membership.label.job);
@@ -149,7 +149,7 @@ static void give_command(struct tended *t, const struct group_command *command)
              on_reply, t);
 }
 
-/* ---- the members of a further volume or a follower ---- */
+/* ---- the members of a further volume or a secondary group ---- */
 
 static struct uuid member_on(const struct tended *t, const struct machine *n)
 {
@@ -254,8 +254,8 @@ static void choose_witness(struct tended *t)
 {
     struct uuid *voter = t->founders.voter;
     uint64_t k = fault_draw(&t->all->g, 0, SIM_REPLICAS - 1);
-    bool follows_root = t->all->run->faults->scenario_kind == SCENARIO_FULL || chance(t, 2);
-    for (unsigned i = 0; i < SIM_REPLICAS && follows_root; i++)
+    bool follows_lead = t->all->run->faults->scenario_kind == SCENARIO_FULL || chance(t, 2);
+    for (unsigned i = 0; i < SIM_REPLICAS && follows_lead; i++)
         k = machine_of(t, &voter[i])->index == cluster_of(t)->sizes.witness ? i : k;
     const struct machine *n = machine_of(t, &voter[k]);
     t->is_witness[n->index] = true;
@@ -278,35 +278,35 @@ static bool place_founders(struct tended *t, unsigned first)
     return m->n_voters == SIM_REPLICAS;
 }
 
-/* ---- followers ---- */
+/* ---- secondary groups ---- */
 
-static void add_follower(struct tended *root, const struct label *label, uint32_t index,
-                         uint64_t group)
+static void add_secondary(struct tended *lead, const struct label *label, uint32_t index,
+                          uint64_t group)
 {
-    struct snapshot_work *all = root->all;
+    struct snapshot_work *all = lead->all;
     struct tended *t = calloc_must(1, sizeof *t);
     sim_bury(t);
     *t = (struct tended){.all = all,
                          .model = &(struct model){.group = group},
-                         .founders = layout_found_follower(label, index)};
-    /* Most followers have a majority on the disks that the first root does not use. */
+                         .founders = layout_found_secondary(label, index)};
+    /* Most secondary groups have a majority on the disks that the first lead group does not use. */
     uint64_t first = chance(t, 3) ? fault_draw(&all->g, 0, SIM_NODES - 1)
                                   : fault_draw(&all->g, SIM_REPLICAS - 1, SIM_REPLICAS);
     /* A volume must be able to grow even after the loss of a disk. */
     if (place_founders(t, (unsigned)first) || (all->run->faults_over && t->founders.n_voters > 0))
-        operator_tend(all, t, models_add(all->models, group, &t->founders, root->model->base));
+        operator_tend(all, t, models_add(all->models, group, &t->founders, lead->model->base));
 }
 
 /* See snapshot_work_cover(). */
-static bool cover(struct tended *root, struct membership *m)
+static bool cover(struct tended *lead, struct membership *m)
 {
-    span_plan_apply(&root->plan, m);
-    struct layout l = layout_of(root->model->group, &m->label);
+    span_plan_apply(&lead->plan, m);
+    struct layout l = layout_of(lead->model->group, &m->label);
     bool all_exist = true;
     for (uint32_t i = 1; i < l.n_groups; i++) {
-        struct tended *t = find_tended(root->all, layout_group(&l, i));
+        struct tended *t = find_tended(lead->all, layout_group(&l, i));
         if (!t)
-            add_follower(root, &m->label, i, layout_group(&l, i));
+            add_secondary(lead, &m->label, i, layout_group(&l, i));
         all_exist &= t && (is_listed(t) || tend_members(t, true));
     }
     return all_exist;
@@ -390,7 +390,7 @@ static bool plan_duty(struct tended *t, struct group_command *o)
     const struct group_command none = {
         .verb = COMMAND_CHANGE, .flags = COMMAND_FORCE, .membership = t->model->membership};
     *o = none;
-    if (t != t->root)
+    if (t != t->lead)
         return is_listed(t) && plan_move(t, &o->membership);
     if (plan_creation(t, &o->membership.label) || plan_pins(t, &o->table_change) ||
         plan_clearing(t, o))
@@ -494,7 +494,7 @@ static bool wish_for_further(struct tended *t, const struct model_snapshot *s,
     } else if (x < 5 || (x < 7 && l->job == LABEL_JOB_NONE && !chance(t, 4))) {
         t->wants_flatten = x >= 4;
         return false;
-    } else if (x < 7) { /* This cancels a job, or asks for a flatten that may be forbidden. */
+    } else if (x < 7) { /* This cancels a rewrite, or asks for a flatten that may be forbidden. */
         t->wants_flatten = false;
         l->job = l->job == LABEL_JOB_NONE && l->base.group ? LABEL_JOB_FLATTEN : LABEL_JOB_NONE;
     } else if (x < 9) {
@@ -573,7 +573,7 @@ void operator_wish(struct snapshot_work *all)
 
 static bool may_wish(const struct tended *t)
 {
-    return t == t->root && t->n_wishes > 0 && t->all->wishes_left > 0 && !t->all->run->faults_over;
+    return t == t->lead && t->n_wishes > 0 && t->all->wishes_left > 0 && !t->all->run->faults_over;
 }
 
 /* Without this wait, nearly all wishes would interrupt a rollback during its check. */
@@ -591,14 +591,14 @@ static void on_timer(struct timer *timer)
     if (cluster_of(t)->broken || t->all->is_over || t->all->models->stale)
         return;
     bool members_done = tend_members(t, false), has_command = plan_duty(t, &o);
-    bool has_job = t->model->membership.label.job != LABEL_JOB_NONE ||
-                   t->model->membership.label.unsettled_from != 0;
-    /* Only the holder should open a new follower. */
-    bool is_new = t != t->root && t->model->chosen == 0 && !members_done && !has_command;
+    bool has_rewrite = t->model->membership.label.job != LABEL_JOB_NONE ||
+                       t->model->membership.label.unsettled_from != 0;
+    /* Only the holder should open a new secondary group. */
+    bool is_new = t != t->lead && t->model->chosen == 0 && !members_done && !has_command;
     if (tended_is_deleted(t) || !is_listed(t) || is_new) {
-        has_command = has_job = false;
+        has_command = has_rewrite = false;
     } else if (!t->is_open &&
-               (has_command || has_job || !members_done || t->n_wishes > 0 || t->is_needed)) {
+               (has_command || has_rewrite || !members_done || t->n_wishes > 0 || t->is_needed)) {
         o = (struct group_command){.verb = COMMAND_OPEN, .membership = t->model->membership};
         has_command = true;
     } else if (!has_command && may_wish(t) && awaits_copy(t)) {
@@ -617,8 +617,8 @@ static void on_timer(struct timer *timer)
         step_after(t, 0);
     } else {
         t->n_wishes = 0;
-        t->is_open &= !has_job && members_done;
-        step_after(t, (has_job || !members_done ? 50 : 500) * NS_PER_MS);
+        t->is_open &= !has_rewrite && members_done;
+        step_after(t, (has_rewrite || !members_done ? 50 : 500) * NS_PER_MS);
     }
 }
 
@@ -641,13 +641,13 @@ void operator_tend(struct snapshot_work *all, struct tended *t, struct model *m)
     if (all->last)
         all->last->next = t;
     all->last = t;
-    t->root = find_tended(all, label_volume(&first.label, m->group));
-    if (t == t->root && m->group != SIM_GROUP)
+    t->lead = find_tended(all, label_volume(&first.label, m->group));
+    if (t == t->lead && m->group != SIM_GROUP)
         t->client = clone_client_new(t);
     if (m->base)
         operator_wake(find_tended(all, m->base->volume->group), false);
     step_after(t, 0);
-    if (t == t->root)
+    if (t == t->lead)
         cover(t, &first);
 }
 

@@ -92,7 +92,7 @@ void snapshot_work_draw(struct faults *f)
     all->n_volumes = many || takes_none || one_volume || fault_chance(&g, in_scenario ? 3 : 2)
                          ? 0
                          : (unsigned)fault_draw(&g, 1, in_scenario ? MODEL_VOLUMES_MAX - 2 : 3);
-    if (k == SCENARIO_WIDE) /* Each of them then gets more jobs. */
+    if (k == SCENARIO_WIDE) /* Each of them then gets more rewrites. */
         all->n_volumes = (all->n_volumes + 2) / 3;
     all->requests_left = 4 * all->wishes_left;
     all->reply_one_in = 1 + 4 * r->scale.requests / all->wishes_left;
@@ -113,7 +113,7 @@ static void act(struct fault_action *a)
     if (t->client)
         clone_client_add_requests(t->client, (unsigned)fault_draw(&all->g, 1, 12));
     for (t = all->volume; t; t = t->next)
-        t->wants_move |= t != t->root && fault_chance(&all->g, 40);
+        t->wants_move |= t != t->lead && fault_chance(&all->g, 40);
     fault_later(a->faults, fault_draw(&all->g, 1, 2 * all->gap_ns), act, 0, 0, 0);
 }
 
@@ -228,7 +228,7 @@ void snapshot_work_settle(struct trial *r)
     if (!goes_on(all))
         return;
     /* EXEMPT(full_disk) */
-    if (r->faults->scenario_kind != SCENARIO_FULL) /* There, a job may wait for space. */
+    if (r->faults->scenario_kind != SCENARIO_FULL) /* There, a rewrite may wait for space. */
         await(all, pending_command);
     await(all, pending_read);
     for (struct tended *t = all->volume; t < all->volume + all->models->n && goes_on(all); t++) {

@@ -3,8 +3,8 @@
  * volumes, most of which are clones. It flattens, rolls back, moves and deletes those. Clients read
  * the snapshots, and read and write the further volumes.
  *
- * In a wide run, the operator also creates and moves the followers of all volumes, changes tokens,
- * and lets further volumes grow.
+ * In a wide run, the operator also creates and moves the secondary groups of all volumes, changes
+ * tokens, and lets further volumes grow.
  *
  * The first volume is never rolled back, because its history needs unique values. */
 #ifndef QBD_TESTS_SIM_WORKLOAD_SNAPSHOT_WORK_H
@@ -29,7 +29,7 @@ bool snapshot_work_add_volumes(const struct trial *r);
 bool snapshot_work_allow_loss(const struct trial *r, const struct machine *n);
 
 /* These functions run the world after the faults, and fail the run if they do not get done. */
-/* Finishes the jobs and moves, and reads the further volumes and some snapshots through NBD. */
+/* Finishes the rewrites and moves, and reads the further volumes and some snapshots through NBD. */
 void snapshot_work_settle(struct trial *r);
 /* Takes a snapshot of the first volume, which must have none. */
 void snapshot_work_take_one(struct trial *r);

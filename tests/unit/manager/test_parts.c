@@ -70,7 +70,7 @@ static uint64_t leave_unlisted(struct label lead)
 {
     uint64_t id = manager_draw_group_id(manager());
     lead.span[1] = (struct span){.first_group = id, .group_chunks = 8, .n_rows = 1, .width = 1};
-    struct membership m = layout_found_follower(&lead, 4);
+    struct membership m = layout_found_secondary(&lead, 4);
     m.voter[m.n_voters++] = daemon_named("d1")->node.identity;
     member_send_create(manager(), id, &m, &m.voter[0], ignore_reply, NULL);
     pass_s(10);
@@ -396,7 +396,7 @@ TEST(two_front_ends_that_each_lack_a_part_do_not_alternate)
 
 TEST(a_tool_that_is_cut_off_believes_the_holder)
 {
-    cluster->sizes.follower_idle_ns = 5 * NS_PER_S;
+    cluster->sizes.secondary_idle_ns = 5 * NS_PER_S;
     power_off("fe1");
     start("fe1");
     spread_and_attach();
@@ -406,7 +406,7 @@ TEST(a_tool_that_is_cut_off_believes_the_holder)
     sim_cut(cluster->world, "tool", "d4");
     for (unsigned i = 0; i < 20; i++, pass_s(1))
         assert_int_equal(write_bytes(FAR_BYTES, BLOCK_SIZE), 0);
-    assert_int_equal(volume_at("fe1")->followers.n_open, 1);
+    assert_int_equal(volume_at("fe1")->secondaries.n_open, 1);
     assert_null(strstr(json_dumps(status(), 0), "no_majority"));
     power_off("d2"); /* The far parts now need d4, of which the lead group's reports say nothing. */
     for (unsigned i = 0; i < 20; i++, pass_s(1))
@@ -425,14 +425,14 @@ static void note_went_back(void *user, struct machine *n)
 
 TEST(a_closed_secondary_keeps_the_stamps_of_its_members)
 {
-    cluster->sizes.follower_idle_ns = NS_PER_S;
+    cluster->sizes.secondary_idle_ns = NS_PER_S;
     power_off("fe1");
     start("fe1");
     connect_client("fe1", "db");
     power_off("m1 m2 m3");
     assert_int_equal(write_bytes(SIM_MIB, BLOCK_SIZE), 0);
     pass_s(10);
-    struct follower *f = follower_at(volume_at("fe1"), 1);
+    struct secondary *f = secondary_at(volume_at("fe1"), 1);
     struct peer_stamp *kept = f->stamps.peer;
     assert_null(f->session);
     while (!uuid_equal(&kept->member, &member_on("d3", f->group)->identity))

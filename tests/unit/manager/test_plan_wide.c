@@ -130,7 +130,7 @@ TEST(empty_groups_leave_a_shard_that_has_too_many)
     assert_int_equal(m.disks[0].shard->groups, 27);
 }
 
-/* ---- rows and shares ---- */
+/* ---- stripe sets and shares ---- */
 
 TEST(a_stripe_set_uses_all_disks_evenly)
 {
@@ -138,7 +138,7 @@ TEST(a_stripe_set_uses_all_disks_evenly)
         for (uint32_t n_disks = 12; n_disks <= 48; n_disks += 12) {
             start(seed, n_disks, 1 + seed % 4, 4 * TIB);
             add_volumes(3, TIB);
-            assert_int_equal(model_row_overlap(&m), n_disks == 12 ? 2 : 1);
+            assert_int_equal(model_stripe_set_overlap(&m), n_disks == 12 ? 2 : 1);
         }
     }
 }
@@ -169,7 +169,7 @@ TEST(disks_are_used_in_proportion_to_their_capacity)
     }
 }
 
-TEST(rows_stay_spread_through_healing_and_rebalancing)
+TEST(stripe_sets_stay_spread_through_healing_and_rebalancing)
 {
     for (uint64_t seed = 1; seed <= SEEDS / 2; seed++) {
         double mean;
@@ -177,10 +177,10 @@ TEST(rows_stay_spread_through_healing_and_rebalancing)
         add_volumes(seed % 4 ? 32 : 56, 128 * GIB); /* The latter fills the disks to 70 %. */
         model_set_state(&m, 0, PLAN_DISK_LOST);
         model_settle(&m);
-        assert_int_equal(model_row_overlap(&m), 1);
+        assert_int_equal(model_stripe_set_overlap(&m), 1);
         add_disks(4, 1, TIB);
         model_settle(&m);
-        assert_int_equal(model_row_overlap(&m), 1);
+        assert_int_equal(model_stripe_set_overlap(&m), 1);
         assert_true(model_is_whole(&m, false) && model_imbalance(&m, &mean) < 4);
     }
 }
@@ -239,7 +239,7 @@ TEST(a_disk_has_about_32_copysets)
         model_settle(&m);
     }
     assert_in_range(copysets_per_disk(), 28, 42);
-    assert_int_equal(model_row_overlap(&m), 1);
+    assert_int_equal(model_stripe_set_overlap(&m), 1);
 }
 
 TEST(a_volume_that_shrinks_to_one_copy_is_gathered)
@@ -262,7 +262,7 @@ TEST(a_stripe_set_spreads_over_added_disks)
         assert_int_equal(model_add_volume(&m, 3, 128 * GIB, seed % 2 ? 100 : 0), 0);
         add_disks(9, seed % 3 ? 1 : 3, 4 * TIB);
         model_settle(&m);
-        assert_int_equal(model_row_overlap(&m), 2);
+        assert_int_equal(model_stripe_set_overlap(&m), 2);
         assert_in_range(m.moved_bytes[PLAN_REBALANCE], 0, 20 * m.groups->used_bytes);
     }
 }

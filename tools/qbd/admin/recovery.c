@@ -222,11 +222,11 @@ static int check_incomplete(const struct recovery *r, json_t *stale, struct why 
                        "%s has only a part of the catalog; recover from another disk, or run "
                        "qbd cluster rebuild-catalog",
                        disk);
-    struct membership root = parts_find_root(r->inv, label_volume(label, r->group->id));
+    struct membership lead = parts_find_lead(r->inv, label_volume(label, r->group->id));
     printf("%s: warning: %s has not finished its resync, so the result is NOT crash-consistent. "
            "These ranges may read as older data or as zeroes:\n",
            r->name.s, disk);
-    parts_print_chunks(&root, r->group->id, chunks);
+    parts_print_chunks(&lead, r->group->id, chunks);
     if (json_object_get(stale, "first_snapshot"))
         printf("%s: warning: the same applies to the snapshot %s, to all later ones, and to their "
                "clones\n",
@@ -236,7 +236,7 @@ static int check_incomplete(const struct recovery *r, json_t *stale, struct why 
     return because(why,
                    "no disk that answers has all data of %s; start its other disks, or give up "
                    "the listed ranges with --volume %s --zero-lost",
-                   r->name.s, root.label.name);
+                   r->name.s, lead.label.name);
 }
 
 static int check_survivor(const struct recovery *r, struct why *why)
@@ -435,10 +435,10 @@ static void choose_best_survivor(struct recovery *r)
     }
 }
 
-static int replace_lost(const struct recovery *r, const struct membership *root, uint32_t index,
+static int replace_lost(const struct recovery *r, const struct membership *lead, uint32_t index,
                         struct why *why)
 {
-    const char *name = root->label.name;
+    const char *name = lead->label.name;
     if (check_no_resync(r, why) < 0)
         return -1;
     if (!r->request->zeroes_lost)
@@ -448,57 +448,58 @@ static int replace_lost(const struct recovery *r, const struct membership *root,
                        index, name, name);
     printf("%s: part %u has no survivor, so it will read as %s, and its part of each snapshot is "
            "lost\n",
-           name, index, root->label.base.group ? "the base of the clone" : "zeroes");
+           name, index, lead->label.base.group ? "the base of the clone" : "zeroes");
     if (index == 0)
         printf(
             "%s: warning: this part has described the volume. The volume and its "
             "snapshots will have a size of %llu bytes. Set its clients, limits and class again\n",
-            name, (unsigned long long)root->size_blocks * BLOCK_SIZE);
+            name, (unsigned long long)lead->size_blocks * BLOCK_SIZE);
     if (!r->request->accepted)
         return 0;
     outcome_if_interrupted("%s", outcome_unknown);
-    return parts_found_anew(r->inv, root, index, next_recoveries(r), why);
+    return parts_found_anew(r->inv, lead, index, next_recoveries(r), why);
 }
 
-/* The root comes last, so that no client uses the volume before all its groups are recovered. */
-static int recover_parts(struct recovery *r, const struct membership *root, struct why *why)
+/* The lead group comes last, so that no client uses the volume before all its groups are recovered.
+ */
+static int recover_parts(struct recovery *r, const struct membership *lead, struct why *why)
 {
     const struct inventory_member *source[LAYOUT_GROUPS_MAX];
-    struct layout layout = layout_of(0, &root->label);
+    struct layout layout = layout_of(0, &lead->label);
     unsigned n = 0, n_failed = 0;
     for (uint32_t i = layout.n_groups; i-- > 0;) {
-        enter_group(r, layout_group(&layout, i), layout_part_name(root->label.name, i));
+        enter_group(r, layout_group(&layout, i), layout_part_name(lead->label.name, i));
         source[i] = r->survivor;
         if (r->group && check_need(r, &(struct why){""}) < 0)
             continue;
         n++;
-        parts_print_range(root, i);
+        parts_print_range(lead, i);
         if (r->group)
             choose_best_survivor(r);
         source[i] = r->survivor && has_all_data(r->survivor) ? r->survivor : NULL;
         bool survives = r->survivor && has_some_data(r->survivor);
-        if ((survives ? recover_group(r, why) : replace_lost(r, root, i, why)) < 0) {
+        if ((survives ? recover_group(r, why) : replace_lost(r, lead, i, why)) < 0) {
             printf("%s: failed: %s\n", r->name.s, why->text);
             n_failed++;
         }
     }
     if (n == 0)
         return because(why, "all parts of %s have a majority, so no recovery is needed",
-                       root->label.name);
-    parts_print_outcome(r->inv, root, source);
+                       lead->label.name);
+    parts_print_outcome(r->inv, lead, source);
     return n_failed ? because(why,
                               "%u of the %u parts of %s that lack a majority cannot be recovered, "
                               "as listed above",
-                              n_failed, n, root->label.name)
+                              n_failed, n, lead->label.name)
                     : 0;
 }
 
 static int recover_volume(struct recovery *r, uint64_t id, struct why *why)
 {
-    struct membership root = parts_find_root(r->inv, id);
-    if (layout_count_groups(&root.label) > 1)
-        return recover_parts(r, &root, why);
-    enter_group(r, id, layout_part_name(root.label.name, 0));
+    struct membership lead = parts_find_lead(r->inv, id);
+    if (layout_count_groups(&lead.label) > 1)
+        return recover_parts(r, &lead, why);
+    enter_group(r, id, layout_part_name(lead.label.name, 0));
     if (!r->survivor || check_need(r, why) < 0)
         return -1;
     if (!r->disk)
@@ -513,8 +514,8 @@ static int recover_volume(struct recovery *r, uint64_t id, struct why *why)
 static uint64_t consider(struct recovery *r, const struct inventory_group *g)
 {
     uint64_t volume = label_volume(&g->membership.label, g->id);
-    const struct inventory_group *root = inventory_find_group(r->inv, volume);
-    const struct label *label = &(root ? root : g)->membership.label;
+    const struct inventory_group *lead = inventory_find_group(r->inv, volume);
+    const struct label *label = &(lead ? lead : g)->membership.label;
     enter_group(r, g->id, layout_part_name(label->name, 0));
     bool is_useful = label->state != LABEL_DELETED &&
                      (!(label->flags & LABEL_CATALOG) || g == inventory_find_catalog(r->inv));

@@ -7,7 +7,7 @@
 #include <stdlib.h>
 
 #include "base/proto/disk_class.h"
-#include "base/rpc/salvage.h"
+#include "base/proto/snapshot_recovery.h"
 #include "base/util/text.h"
 #include "tools/qbd/admin/client.h"
 #include "tools/qbd/common/outcome.h"
@@ -22,15 +22,15 @@ static bool is_used(const struct inventory_group *g)
     return false;
 }
 
-/* Takes the spans of each follower that has all spans of the root. */
+/* Takes the spans of each secondary group that has all spans of the lead group. */
 static void add_spans(const struct inventory *inv, uint64_t volume, bool unused_too,
-                      struct label *root)
+                      struct label *lead)
 {
     for (uint32_t i = 0; i < inv->n_groups; i++) {
         const struct label *l = &inv->groups[i]->membership.label;
         if (l->root == volume && (unused_too || is_used(inv->groups[i])) &&
-            memcmp(l->span, root->span, layout_of(volume, root).n_spans * sizeof *l->span) == 0)
-            memcpy(root->span, l->span, sizeof l->span);
+            memcmp(l->span, lead->span, layout_of(volume, lead).n_spans * sizeof *l->span) == 0)
+            memcpy(lead->span, l->span, sizeof l->span);
     }
 }
 
@@ -43,60 +43,60 @@ static struct label derive_label(const struct inventory *inv, uint64_t volume)
             newest = l;
     }
     assert(newest);
-    struct label root = {.flags = newest->flags,
+    struct label lead = {.flags = newest->flags,
                          .n_replicas = newest->n_replicas,
                          .level = newest->level,
                          .base = newest->base,
                          .epoch = newest->epoch,
                          .span = {newest->span[0]}};
-    TEXT_SET(root.name, newest->name);
-    return root;
+    TEXT_SET(lead.name, newest->name);
+    return lead;
 }
 
-struct membership parts_find_root(const struct inventory *inv, uint64_t volume)
+struct membership parts_find_lead(const struct inventory *inv, uint64_t volume)
 {
     const struct inventory_group *g = inventory_find_group(inv, volume);
-    struct membership root =
+    struct membership lead =
         g ? g->membership : (struct membership){.label = derive_label(inv, volume)};
-    add_spans(inv, volume, false, &root.label);
-    if (!g) { /* Only the root has known the size, which may reach into unused groups. */
-        add_spans(inv, volume, true, &root.label);
-        root.size_blocks = layout_of(volume, &root.label).n_blocks;
+    add_spans(inv, volume, false, &lead.label);
+    if (!g) { /* Only the lead group has known the size, which may reach into unused groups. */
+        add_spans(inv, volume, true, &lead.label);
+        lead.size_blocks = layout_of(volume, &lead.label).n_blocks;
     }
-    return root;
+    return lead;
 }
 
-void parts_print_range(const struct membership *root, uint32_t index)
+void parts_print_range(const struct membership *lead, uint32_t index)
 {
-    struct layout layout = layout_of(0, &root->label);
-    struct layout_row row = layout_row_of(&layout, index);
-    printf("%s: part %u holds ", root->label.name, index);
-    if (row.width > 1)
-        printf("the first of every %u MiB of ", row.width);
+    struct layout layout = layout_of(0, &lead->label);
+    struct stripe_set set = layout_stripe_set_of(&layout, index);
+    printf("%s: part %u holds ", lead->label.name, index);
+    if (set.width > 1)
+        printf("the first of every %u MiB of ", set.width);
     printf("the bytes from %" PRIu64 " up to %" PRIu64 "\n",
-           row_volume_block(&row, index, 0) * BLOCK_SIZE, row_end(&row) * BLOCK_SIZE);
+           stripe_set_volume_block(&set, index, 0) * BLOCK_SIZE, stripe_set_end(&set) * BLOCK_SIZE);
 }
 
-void parts_print_chunks(const struct membership *root, uint64_t group, json_t *ranges)
+void parts_print_chunks(const struct membership *lead, uint64_t group, json_t *ranges)
 {
-    struct layout layout = layout_of(group, &root->label);
+    struct layout layout = layout_of(group, &lead->label);
     uint32_t index = layout_index(&layout, group);
-    struct layout_row row = layout_row_of(&layout, index);
+    struct stripe_set set = layout_stripe_set_of(&layout, index);
     json_t *range;
     size_t i;
     json_array_foreach(ranges, i, range) {
         uint64_t first = (uint64_t)json_integer_value(json_array_get(range, 0)) * CHUNK_BLOCKS;
         uint64_t end =
             min_u64((uint64_t)json_integer_value(json_array_get(range, 1)) * CHUNK_BLOCKS,
-                    row.group_blocks);
+                    set.group_blocks);
         if (first >= end)
             continue;
-        printf("%s:   ", root->label.name);
-        if (row.width > 1 && end - first > CHUNK_BLOCKS)
-            printf("the first of every %u MiB of ", row.width);
+        printf("%s:   ", lead->label.name);
+        if (set.width > 1 && end - first > CHUNK_BLOCKS)
+            printf("the first of every %u MiB of ", set.width);
         printf("the bytes from %" PRIu64 " up to %" PRIu64 "\n",
-               row_volume_block(&row, index, first) * BLOCK_SIZE,
-               (row_volume_block(&row, index, end - 1) + 1) * BLOCK_SIZE);
+               stripe_set_volume_block(&set, index, first) * BLOCK_SIZE,
+               (stripe_set_volume_block(&set, index, end - 1) + 1) * BLOCK_SIZE);
     }
 }
 
@@ -119,10 +119,10 @@ static const struct node *choose_disk(const struct inventory *inv, uint64_t grou
     return NULL;
 }
 
-/* The new root has an empty log, so its label must name no slot and no table. */
-static struct membership found_root(const struct membership *root)
+/* The new lead group has an empty log, so its label must name no slot and no table. */
+static struct membership found_lead(const struct membership *lead)
 {
-    struct membership m = {.size_blocks = root->size_blocks, .label = root->label};
+    struct membership m = {.size_blocks = lead->size_blocks, .label = lead->label};
     struct uuid random;
     random_uuid(&random);
     memcpy(&m.label.token, random.b, sizeof m.label.token);
@@ -131,16 +131,16 @@ static struct membership found_root(const struct membership *root)
     m.label.rollback_state = ROLLBACK_NONE;
     m.label.rollback_to = m.label.rollback_from = m.label.unsettled_from = 0;
     m.label.table_version = 0;
-    m.label.handled_recoveries = SALVAGE_UNHANDLED;
+    m.label.handled_recoveries = SNAPSHOT_RECOVERY_DUE;
     return m;
 }
 
-int parts_found_anew(const struct inventory *inv, const struct membership *root, uint32_t index,
+int parts_found_anew(const struct inventory *inv, const struct membership *lead, uint32_t index,
                      uint32_t recoveries, struct why *why)
 {
-    struct layout layout = layout_of(0, &root->label);
+    struct layout layout = layout_of(0, &lead->label);
     struct membership m =
-        index == 0 ? found_root(root) : layout_found_follower(&root->label, index);
+        index == 0 ? found_lead(lead) : layout_found_secondary(&lead->label, index);
     struct msg created, create = {.type = MSG_CREATE,
                                   .group = layout_group(&layout, index),
                                   .u.create = {m.size_blocks, &m}};
@@ -149,7 +149,7 @@ int parts_found_anew(const struct inventory *inv, const struct membership *root,
     struct why cause;
     if (!disk)
         return because(why, "no disk can take a new part %u of %s; add a disk", index,
-                       root->label.name);
+                       lead->label.name);
     random_uuid(&create.target);
     memcpy(create.target.b, disk->identity.b, MEMBER_DISK_BYTES);
     create.target.b[MEMBER_POSITION_BYTE] = POSITION_COPY;
@@ -164,9 +164,9 @@ int parts_found_anew(const struct inventory *inv, const struct membership *root,
         return because(why,
                        "%s has not confirmed the new part %u of %s: %s. It is safe to run the same "
                        "command again",
-                       disk->name, index, root->label.name,
+                       disk->name, index, lead->label.name,
                        err ? cause.text : strerror(created.u.created.error));
-    printf("%s: part %u was created anew on %s\n", root->label.name, index, disk->name);
+    printf("%s: part %u was created anew on %s\n", lead->label.name, index, disk->name);
     return 0;
 }
 
@@ -190,27 +190,27 @@ static struct group_table *ask_table(const struct inventory *inv, const struct i
     return table;
 }
 
-void parts_print_outcome(const struct inventory *inv, const struct membership *root,
+void parts_print_outcome(const struct inventory *inv, const struct membership *lead,
                          const struct inventory_member *const *source)
 {
-    const char *name = root->label.name, *newest = NULL;
-    struct layout layout = layout_of(0, &root->label);
+    const char *name = lead->label.name, *newest = NULL;
+    struct layout layout = layout_of(0, &lead->label);
     struct group_table *table = ask_table(inv, source[0]);
     bool is_damaged[TABLE_ROWS_MAX] = {false};
     for (uint32_t i = 1; i < layout.n_groups && table_n_rows(table) > 0; i++) {
-        struct layout_row row = layout_row_of(&layout, i);
+        struct stripe_set set = layout_stripe_set_of(&layout, i);
         struct group_table *own = ask_table(inv, source[i]);
         for (unsigned k = 0; k < table->n_rows; k++) {
             const struct snapshot_row *found = table_find_id(own, &table->row[k].ref.id);
             is_damaged[k] |= (!found || !snapshot_has_data(found)) &&
-                             row_blocks_before(&row, i, table->row[k].size_blocks) > 0;
+                             stripe_set_blocks_before(&set, i, table->row[k].size_blocks) > 0;
         }
         free(own);
     }
     for (unsigned k = 0; k < table_n_rows(table); k++)
-        if (!is_damaged[k] && !snapshot_is_salvaged(&table->row[k]) &&
+        if (!is_damaged[k] && !snapshot_recovery_has_adopted(&table->row[k]) &&
             table->row[k].state == SNAPSHOT_LIVE &&
-            !label_snapshot_is_pending(&root->label, table->row[k].ref.at.slot))
+            !label_snapshot_is_pending(&lead->label, table->row[k].ref.at.slot))
             newest = table->row[k].name;
     printf("%s: warning: the result is NOT crash-consistent, because only these parts go back in "
            "time. A file system or database may be damaged beyond repair\n",

@@ -82,7 +82,7 @@ TEST(idle_volumes_are_bounded)
         assert_int_equal(served_open(s, 100 + i, &rig->members, &sv), 0);
         sv->client_until_ns = io_now(s->reactor) + SERVICE_CLIENT_LINGER_NS;
     }
-    served_sweep(s);
+    served_close_unused(s);
     assert_int_equal(s->by_group.n, SERVICE_IDLE_VOLUMES_MAX + 1);
     assert_true(holds(0) && !service_find_group(s, 104) && service_find_group(s, 105));
     client_close(&a);

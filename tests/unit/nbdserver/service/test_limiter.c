@@ -153,7 +153,7 @@ static void run_watched(uint64_t ms, uint64_t payload_bytes)
         for (unsigned i = 0; i < FRONTS; i++) {
             assert_in_range(front[i].service.nbd.payload_bytes, 0, payload_bytes);
             if (served(i))
-                assert_in_range(served(i)->volume->root->health.report.waiting_ns, 0, NS_PER_S);
+                assert_in_range(served(i)->volume->lead->health.report.waiting_ns, 0, NS_PER_S);
         }
     }
 }

@@ -167,7 +167,7 @@ TEST(no_write_of_a_removed_client_follows_the_new_list, WITH(fronts_begin, front
     }
     run_s(1);
     assert_true(reply.error == 0 && a.gone);
-    assert_int_equal(service_find_group(&front[0].service, GROUP)->root->chosen,
+    assert_int_equal(service_find_group(&front[0].service, GROUP)->lead->chosen,
                      reply.membership.slot);
     client_close(&a);
 }

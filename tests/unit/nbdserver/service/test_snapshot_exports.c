@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Snapshots as NBD exports, their dirty bitmaps, and jobs in a whole front end. */
+/* Snapshots as NBD exports, their dirty bitmaps, and rewrites in a whole front end. */
 #include "tests/lib/nbdserver/fronts.h"
 
 #include <stdio.h>
@@ -233,7 +233,7 @@ TEST(a_stop_ends_reads_that_wait)
     run_s(6);
     expect_end(&a);
     client_close(&a);
-    snapshots_sweep(&front[1].service);
+    snapshots_close_unused(&front[1].service);
 }
 
 /* ---- dirty bitmaps ---- */
@@ -332,7 +332,7 @@ TEST(one_request_answers_several_contexts)
     client_close(&a);
 }
 
-/* ---- jobs ---- */
+/* ---- rewrites ---- */
 
 static void set_credits(uint64_t blocks)
 {

@@ -54,7 +54,7 @@ static void crash_socket(void)
 static void open_socket(void)
 {
     users = socket_users_new(&io, kernel.file, ARRAY_LEN(kernel.file));
-    socket_users_sweep(users);
+    socket_users_prune(users);
     assert_int_equal(attachment_socket_open(&front[at].service, attached.address, &name, &sock), 0);
     attachment_socket_guard(sock, users, is_exclusive);
 }
@@ -188,7 +188,7 @@ TEST(a_reused_pid_is_a_new_process)
     kernel.hides_pids = false;
     kernel.serial[GUEST]++;
     kernel.has_exited[SECOND] = true;
-    socket_users_sweep(users);
+    socket_users_prune(users);
     kernel.has_exited[SECOND] = false;
     assert_true(writes_once(GUEST) && writes_once(SECOND));
 }
@@ -199,7 +199,7 @@ TEST(an_exclusive_socket_has_one_writing_process)
     client_close(&a);
     assert_false(writes_once(SECOND));
     kernel.has_exited[GUEST] = true; /* Its child has the connection. */
-    socket_users_sweep(users);
+    socket_users_prune(users);
     assert_false(writes_once(SECOND));
     client_close(&b);
     assert_true(writes_once(SECOND) && writes_once(THIRD));

@@ -20,14 +20,14 @@ static struct label during_rollback(uint8_t flags)
     return command.membership.label;
 }
 
-TEST(hiding_a_volume_ends_its_job)
+TEST(hiding_a_volume_ends_its_rewrite)
 {
     struct label label = during_rollback(LABEL_HIDDEN);
     assert_int_equal(label.job, LABEL_JOB_NONE);
     assert_int_equal(label.rollback_state, ROLLBACK_PARTIAL);
 }
 
-TEST(another_command_keeps_the_job)
+TEST(another_command_keeps_the_rewrite)
 {
     struct label label = during_rollback(0);
     assert_int_equal(label.job, LABEL_JOB_ROLLBACK);
@@ -45,7 +45,7 @@ static int take_snapshot(struct label label)
     return rules_check(&command.membership, NULL, &command, &why);
 }
 
-TEST(a_snapshot_waits_while_a_follower_may_have_its_id)
+TEST(a_snapshot_waits_while_a_secondary_may_have_its_id)
 {
     assert_int_equal(take_snapshot((struct label){.unsettled_from = 5}), EAGAIN);
     assert_int_equal(take_snapshot((struct label){.recoveries = 1}), EAGAIN);

@@ -3,7 +3,7 @@
 #include <stdlib.h>
 
 #include "nbdserver/volume/common/export.h"
-#include "nbdserver/volume/common/row_status.h"
+#include "nbdserver/volume/common/stripe_status.h"
 #include "tests/lib/test.h"
 
 #define FAR_BLOCK (UINT64_C(1) << 40)
@@ -74,15 +74,15 @@ TEST(the_addresses_of_each_group_are_dense)
     assert_int_equal(l.n_groups, WIDE_GROUPS);
     for (uint64_t block = 0; block < l.n_blocks; block++) {
         struct group_range to = layout_map(&l, (struct block_range){block, 1});
-        struct layout_row row = layout_row_of(&l, to.index);
+        struct stripe_set set = layout_stripe_set_of(&l, to.index);
         assert_int_equal(to.block, next[to.index]++);
-        assert_int_equal(row_volume_block(&row, to.index, to.block), block);
+        assert_int_equal(stripe_set_volume_block(&set, to.index, to.block), block);
     }
     for (uint32_t i = 1; i < l.n_groups; i++) {
-        struct membership follower = layout_found_follower(&wide.label, i);
-        struct layout own = layout_of(layout_group(&l, i), &follower.label);
-        assert_true(layout_is_valid(&follower));
-        assert_int_equal(follower.size_blocks, next[i]);
+        struct membership secondary = layout_found_secondary(&wide.label, i);
+        struct layout own = layout_of(layout_group(&l, i), &secondary.label);
+        assert_true(layout_is_valid(&secondary));
+        assert_int_equal(secondary.size_blocks, next[i]);
         assert_int_equal(layout_index(&own, layout_group(&l, i)), i);
     }
     assert_int_equal(layout_index(&l, 1024 + 6), LAYOUT_NO_INDEX);
@@ -104,21 +104,21 @@ TEST(impossible_spans_are_refused)
 }
 
 /* Answers with at most `most` extents. Returns the volume's first block that this leaves out. */
-static uint64_t answer(struct row_status *s, uint32_t i, const uint8_t *flags, uint32_t most)
+static uint64_t answer(struct stripe_status *s, uint32_t i, const uint8_t *flags, uint32_t most)
 {
     struct status_extent extent[8] = {{0}};
     uint32_t n = 0;
     uint64_t block = s->ask[i].block;
     for (; block < s->ask[i].block + s->ask[i].nblocks; block++) {
-        uint32_t here = flags[row_volume_block(&s->row, s->ask[i].index, block)];
+        uint32_t here = flags[stripe_set_volume_block(&s->set, s->ask[i].index, block)];
         if (n == most && extent[n - 1].flags != here)
             break;
         if (n == 0 || extent[n - 1].flags != here)
             extent[n++].flags = here;
         extent[n - 1].nblocks++;
     }
-    assert_int_equal(row_status_add(s, i, extent, n), i + 1 == s->n);
-    return row_volume_block(&s->row, s->ask[i].index, block);
+    assert_int_equal(stripe_status_add(s, i, extent, n), i + 1 == s->n);
+    return stripe_set_volume_block(&s->set, s->ask[i].index, block);
 }
 
 TEST(merged_status_is_right_up_to_the_shortest_answer)
@@ -129,17 +129,17 @@ TEST(merged_status_is_right_up_to_the_shortest_answer)
         uint32_t from = (uint32_t)random() % WIDE_BLOCKS, most = 1 + round % 40, n;
         memset(flags + from, (int)round % 3, min_u64((uint64_t)random() % 900, WIDE_BLOCKS - from));
         uint64_t at = (uint64_t)random() % WIDE_BLOCKS;
-        struct row_status s =
-            row_status_new(&l, (struct block_range){at, 1 + (uint32_t)random() % 5000});
+        struct stripe_status s =
+            stripe_status_new(&l, (struct block_range){at, 1 + (uint32_t)random() % 5000});
         uint64_t known = at + s.range.nblocks;
         for (uint32_t i = 0; i < s.n; i++)
             known = min_u64(known, answer(&s, i, flags, 1 + (uint32_t)random() % 8));
-        struct status_extent *merged = row_status_merge(&s, most, &n);
+        struct status_extent *merged = stripe_status_merge(&s, most, &n);
         for (uint32_t i = 0; i < n; i++)
             for (uint32_t k = 0; k < merged[i].nblocks; k++)
                 assert_int_equal(merged[i].flags, flags[at++]);
         assert_true(at == known || (n == most && at < known));
         free(merged);
-        row_status_free(&s);
+        stripe_status_free(&s);
     }
 }

@@ -69,25 +69,25 @@ static const struct label *label_of(struct rig *rig)
     return &volume_membership(rig->frontend[0].volume)->label;
 }
 
-static bool has_no_job(void *rig)
+static bool has_no_rewrite(void *rig)
 {
     return label_of(rig)->job == LABEL_JOB_NONE &&
            volume_admits(((struct rig *)rig)->frontend[0].volume);
 }
 
-static void await_job(struct rig *rig)
+static void await_rewrite(struct rig *rig)
 {
-    assert_true(sim_run_until(rig->world, has_no_job, rig, 60 * NS_PER_S));
+    assert_true(sim_run_until(rig->world, has_no_rewrite, rig, 60 * NS_PER_S));
     sim_run_for(rig->world, 20 * NS_PER_MS); /* The holder confirms its own command. */
 }
 
-static int set_job(struct rig *rig, enum label_job job, uint64_t rollback_to)
+static int set_rewrite(struct rig *rig, enum label_job rewrite, uint64_t rollback_to)
 {
     struct group_command o = command_draft(rig);
-    o.membership.label.job = job;
+    o.membership.label.job = rewrite;
     o.membership.label.rollback_to = rollback_to;
     o.membership.label.rollback_from = 0;
-    o.membership.label.token += job == LABEL_JOB_ROLLBACK;
+    o.membership.label.token += rewrite == LABEL_JOB_ROLLBACK;
     return command_run(rig, &o);
 }
 
@@ -305,8 +305,8 @@ TEST(flattening_keeps_what_clients_write_meanwhile)
         change_often(origin, image, 10);
         struct rig *clone = rig_clone(origin);
         set_read_time(origin, 10 * NS_PER_MS);
-        assert_int_equal(set_job(clone, LABEL_JOB_FLATTEN, 0), 0);
-        for (unsigned i = 0; !has_no_job(clone); i++) {
+        assert_int_equal(set_rewrite(clone, LABEL_JOB_FLATTEN, 0), 0);
+        for (unsigned i = 0; !has_no_rewrite(clone); i++) {
             assert_true(i < 2000);
             if (i == 5 && seed % 2)
                 reopen(clone);
@@ -328,11 +328,11 @@ TEST(flattening_waits_for_a_write_in_flight)
     write_value(origin, 0, MIB, 1);
     struct rig *clone = rig_clone(origin);
     set_read_time(origin, 20 * NS_PER_MS);
-    assert_int_equal(set_job(clone, LABEL_JOB_FLATTEN, 0), 0);
+    assert_int_equal(set_rewrite(clone, LABEL_JOB_FLATTEN, 0), 0);
     for (unsigned i = 0; i < REPLICAS; i++)
         clone->replica[i].durable_ns = (struct sim_range){300 * NS_PER_MS, 300 * NS_PER_MS};
     write_value(clone, 0, BLOCK_SIZE, 2);
-    await_job(clone);
+    await_rewrite(clone);
     check_value(clone, 0, BLOCK_SIZE, 2);
     rig_free(clone);
     rig_free(origin);
@@ -348,8 +348,8 @@ TEST(a_read_outlasts_the_flattening)
     struct request *q = submit(clone->frontend, EXPORT_READ, 0, BLOCK_SIZE, NULL, 0, 0);
     sim_run_for(origin->world, 200 * NS_PER_MS);
     set_read_time(origin, NS_PER_MS);
-    assert_int_equal(set_job(clone, LABEL_JOB_FLATTEN, 0), 0);
-    await_job(clone);
+    assert_int_equal(set_rewrite(clone, LABEL_JOB_FLATTEN, 0), 0);
+    await_rewrite(clone);
     assert_true(q->done && q->error == 0 && q->data[0] == 1);
     rig_free(clone);
     rig_free(origin);
@@ -359,13 +359,13 @@ TEST(flattening_excludes_snapshots_and_waits_for_space)
 {
     struct rig *origin = rig_attached(22);
     write_value(origin, 2 * MIB, MIB, 1);
-    assert_int_equal(set_job(origin, LABEL_JOB_FLATTEN, 0), EINVAL);
+    assert_int_equal(set_rewrite(origin, LABEL_JOB_FLATTEN, 0), EINVAL);
     struct rig *clone = rig_clone(origin);
     struct group_command o = command_draft(clone);
     o.membership.label.base = (struct clone_base){0};
     assert_int_equal(command_run(clone, &o), EINVAL);
     set_credits(clone, 0);
-    assert_int_equal(set_job(clone, LABEL_JOB_FLATTEN, 0), 0);
+    assert_int_equal(set_rewrite(clone, LABEL_JOB_FLATTEN, 0), 0);
     sim_run_for(clone->world, 3 * NS_PER_S);
     struct command_reply reply = progress(clone);
     assert_int_equal(reply.job_error, ENOSPC);
@@ -373,21 +373,21 @@ TEST(flattening_excludes_snapshots_and_waits_for_space)
     assert_int_equal(change_table(clone, TABLE_SNAPSHOT, "a", 0), EINPROGRESS);
     assert_int_equal(resize(clone, 10), EINPROGRESS);
 
-    assert_int_equal(set_job(clone, LABEL_JOB_NONE, 0), 0);
-    assert_false(volume_has_job(clone->frontend[0].volume));
+    assert_int_equal(set_rewrite(clone, LABEL_JOB_NONE, 0), 0);
+    assert_false(volume_has_own_work(clone->frontend[0].volume));
     take_snapshot(clone, "a");
-    assert_int_equal(set_job(clone, LABEL_JOB_FLATTEN, 0), EMLINK);
+    assert_int_equal(set_rewrite(clone, LABEL_JOB_FLATTEN, 0), EMLINK);
     assert_int_equal(change_table(clone, TABLE_BOOKMARK, "a", 0), 0);
-    assert_int_equal(set_job(clone, LABEL_JOB_FLATTEN, 0), 0);
+    assert_int_equal(set_rewrite(clone, LABEL_JOB_FLATTEN, 0), 0);
     set_credits(clone, 10000);
-    await_job(clone);
+    await_rewrite(clone);
     check_value(clone, 2 * MIB, MIB, 1);
     assert_int_equal(clone->replica[0].head.birth[0], 0); /* The base's zeroes take no space. */
     rig_free(clone);
     rig_free(origin);
 }
 
-TEST(retained_entries_of_a_job_keep_only_their_own_blocks)
+TEST(retained_entries_of_a_rewrite_keep_only_their_own_blocks)
 {
     struct rig *origin = rig_attached(23);
     for (uint64_t at = 0; at < VOLUME_BYTES; at += MIB)
@@ -396,9 +396,9 @@ TEST(retained_entries_of_a_job_keep_only_their_own_blocks)
     struct rig_frontend *f = &clone->frontend[0];
     uint64_t used_bytes = arena_used_bytes(f->reactor->arena);
     cut(clone, 0, 2);
-    assert_int_equal(set_job(clone, LABEL_JOB_FLATTEN, 0), 0);
-    await_job(clone);
-    assert_true(f->volume->root->proposer->retained_bytes >= VOLUME_BYTES / MIB * BLOCK_SIZE);
+    assert_int_equal(set_rewrite(clone, LABEL_JOB_FLATTEN, 0), 0);
+    await_rewrite(clone);
+    assert_true(f->volume->lead->proposer->retained_bytes >= VOLUME_BYTES / MIB * BLOCK_SIZE);
     assert_true(arena_used_bytes(f->reactor->arena) < used_bytes + MIB);
     check_value(clone, MIB, BLOCK_SIZE, 1);
     rig_free(clone);
@@ -423,14 +423,14 @@ TEST(a_rollback_is_continued_or_replaced_at_any_time)
     for (unsigned round = 0; round < 12; round++) {
         unsigned to = round % 2;
         change_often(rig, image, 20);
-        assert_int_equal(set_job(rig, LABEL_JOB_ROLLBACK, slot[to]), 0);
+        assert_int_equal(set_rewrite(rig, LABEL_JOB_ROLLBACK, slot[to]), 0);
         sim_run_for(rig->world, round * NS_PER_MS / 4);
-        n_interrupted += !has_no_job(rig);
+        n_interrupted += !has_no_rewrite(rig);
         if (round % 3 == 0)
             reopen(rig);
-        else if (set_job(rig, LABEL_JOB_ROLLBACK, slot[!to]) == 0)
+        else if (set_rewrite(rig, LABEL_JOB_ROLLBACK, slot[!to]) == 0)
             to = !to;
-        await_job(rig);
+        await_rewrite(rig);
         check_image(rig, saved[to]);
     }
     assert_true(n_interrupted > 6);
@@ -448,12 +448,12 @@ TEST(a_rollback_serves_no_client_and_keeps_its_snapshot)
     uint64_t slot = take_snapshot(rig, "a").ref.at.slot;
     assert_int_equal(resize(rig, 256), 0);
     take_snapshot(rig, "b");
-    assert_int_equal(set_job(rig, LABEL_JOB_ROLLBACK, slot + 1), ENOENT);
+    assert_int_equal(set_rewrite(rig, LABEL_JOB_ROLLBACK, slot + 1), ENOENT);
     rig->frontend[0].has_writers = true;
-    assert_int_equal(set_job(rig, LABEL_JOB_ROLLBACK, slot), EUSERS);
+    assert_int_equal(set_rewrite(rig, LABEL_JOB_ROLLBACK, slot), EUSERS);
     rig->frontend[0].has_writers = false;
     set_credits(rig, 0);
-    assert_int_equal(set_job(rig, LABEL_JOB_ROLLBACK, slot), 0);
+    assert_int_equal(set_rewrite(rig, LABEL_JOB_ROLLBACK, slot), 0);
     reopen(rig);
     assert_int_equal(await(rig, submit(rig->frontend, EXPORT_READ, 0, 1, NULL, 0, 0)), ESHUTDOWN);
     sim_run_for(rig->world, NS_PER_S);
@@ -462,7 +462,7 @@ TEST(a_rollback_serves_no_client_and_keeps_its_snapshot)
     assert_int_equal(change_table(rig, TABLE_HIDE, "a", 0), EINPROGRESS);
     assert_int_equal(change_table(rig, TABLE_DELETE, "b", 0), 0);
     set_credits(rig, 10000);
-    await_job(rig);
+    await_rewrite(rig);
     check_value(rig, 0, VOLUME_BYTES, 1);
     assert_true(rig->replica[0].head.birth[0] < slot); /* Only what has changed is written. */
     rig_free(rig);
@@ -527,7 +527,7 @@ TEST(only_a_cancellation_opens_a_partly_restored_volume)
     roll_back_within(rig, slot, 0);
     assert_int_equal(progress(rig).job_error, EIO);
     set_bad(rig, CHUNK_BLOCKS, false);
-    assert_int_equal(set_job(rig, LABEL_JOB_NONE, 0), 0);
+    assert_int_equal(set_rewrite(rig, LABEL_JOB_NONE, 0), 0);
     assert_int_equal(label_of(rig)->rollback_state, ROLLBACK_PARTIAL);
     set_credits(rig, 10000);
     check_value(rig, MIB, MIB, 2);

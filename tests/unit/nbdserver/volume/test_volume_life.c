@@ -141,7 +141,7 @@ TEST(a_volume_follows_the_book)
     book_publish(rig->book, &self);
     rig_start_frontend(rig, 0, 0);
     sim_run_for(rig->world, NS_PER_S);
-    const struct replica_link *link = rig->frontend[0].volume->root->link;
+    const struct replica_link *link = rig->frontend[0].volume->lead->link;
     struct node moved = rig->disk[0];
     TEXT_SET(moved.address, "nowhere:1");
     book_publish(rig->book, &moved);

@@ -283,8 +283,8 @@ TEST(a_disk_may_be_replaced_any_number_of_times)
         acceptor_set_needs_resync(t->spare.acceptor, true);
     }
     unsigned n = 0;
-    for (uint32_t i = 0; i < volume(t)->root->n_links; i++)
-        n += volume(t)->root->link[i].in_use;
+    for (uint32_t i = 0; i < volume(t)->lead->n_links; i++)
+        n += volume(t)->lead->link[i].in_use;
     assert_int_equal(n, REPLICAS);
 }
 

@@ -21,8 +21,8 @@ static void begin(struct rig *rig, struct rig_command *z, uint64_t bytes)
 
 static bool is_trimmed(void *user)
 {
-    const struct group_session *root = ((struct rig *)user)->frontend[0].volume->root;
-    return label_untrimmed_end(&root->membership.label) == 0 && root->change.state == CHANGE_NONE;
+    const struct group_session *lead = ((struct rig *)user)->frontend[0].volume->lead;
+    return label_untrimmed_end(&lead->membership.label) == 0 && lead->change.state == CHANGE_NONE;
 }
 
 /* The end of a trim is a change of its own, after which a manager would repeat its command. */
@@ -156,7 +156,7 @@ TEST(any_end_of_the_front_end_leaves_one_size_or_the_other)
 
 static bool is_proposed(void *user)
 {
-    return ((struct rig *)user)->frontend[0].volume->root->proposer->has_uncommitted;
+    return ((struct rig *)user)->frontend[0].volume->lead->proposer->has_uncommitted;
 }
 
 /* Proposed when the replicas were lost: whoever asked was told that it is open, and asks for

@@ -92,7 +92,7 @@ TEST(test_space_at_a_majority_and_growing)
 TEST(test_only_credit_ends_the_full_state)
 {
     struct rig *rig = rig_full(142, 0);
-    const struct session_space *s = &rig->frontend[0].volume->root->space;
+    const struct session_space *s = &rig->frontend[0].volume->lead->space;
     assert_int_equal(try_write(rig, MIB, MIB), ENOSPC);
     assert_int_equal(try_write(rig, 0, MIB), 0);
     assert_true(s->is_full);

@@ -40,7 +40,7 @@ TEST(the_table_is_fetched_once_and_only_for_a_command)
     sim_run_for(rig->world, NS_PER_S);
     assert_int_equal(rig->replica[0].n_tables, 1);
     const struct group_table *table = rig->replica[0].table;
-    assert_memory_equal(rig->frontend[0].volume->root->snapshot_table.copy, table,
+    assert_memory_equal(rig->frontend[0].volume->lead->snapshot_table.copy, table,
                         table_bytes(table));
     rig_free(rig);
 }
@@ -119,7 +119,7 @@ TEST(a_snapshot_outlasts_slow_writes)
 static bool has_asked_for_status(void *user)
 {
     const struct rig *rig = user;
-    return rig->frontend[0].volume->root->reads.count > 0;
+    return rig->frontend[0].volume->lead->reads.count > 0;
 }
 
 TEST(a_full_volume_does_not_overwrite_what_a_snapshot_holds)

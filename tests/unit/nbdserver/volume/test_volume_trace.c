@@ -11,12 +11,12 @@
 
 static struct write_trace *trace_of(struct rig *rig)
 {
-    return &rig->frontend[0].volume->root->trace;
+    return &rig->frontend[0].volume->lead->trace;
 }
 
 static uint64_t chosen(struct rig *rig)
 {
-    return rig->frontend[0].volume->root->chosen;
+    return rig->frontend[0].volume->lead->chosen;
 }
 
 static void write_until_slot(struct rig *rig, uint64_t slot)

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * The sessions of a volume's followers: how they are found, opened, confirmed and closed
+ * The sessions of a volume's secondary groups: how they are found, opened, confirmed and closed
  * (docs/internals/wide.md#takeover-and-fencing).
  *
  * Invariants:
@@ -14,20 +14,20 @@
 #include "nbdserver/volume/volume_internal.h"
 
 #define IDLE_DEFAULT_NS (300 * NS_PER_S)
-/* Beyond this number of open followers, those whose data no client uses close at once. */
+/* Beyond this number of open secondary groups, those whose data no client uses close at once. */
 #define KEPT_OPEN_MAX 32u
 #define WATCHED_NS (2 * NS_PER_S)
 #define LOOKUP_INTERVAL_NS (500 * NS_PER_MS)
 #define LOOKUPS_PER_S 32u /* For the repeated lookups of a volume. Each may ask every disk. */
 
-static void wake(struct follower *f)
+static void wake(struct secondary *f)
 {
     if (list_empty(&f->work_link))
-        list_push_back(&f->volume->followers.work, &f->work_link);
+        list_push_back(&f->volume->secondaries.work, &f->work_link);
     f->volume->env.pump_again = true;
 }
 
-void follower_wake(struct group_session *g)
+void secondary_wake(struct group_session *g)
 {
     if (g->owner)
         wake(g->owner);
@@ -35,10 +35,10 @@ void follower_wake(struct group_session *g)
 
 /* ---- opening ---- */
 
-void follower_hint(struct follower *f, const struct membership *hint)
+void secondary_hint(struct secondary *f, const struct membership *hint)
 {
     struct group_session *g = f->session;
-    if (hint->label.root != f->volume->root->id || !membership_is_valid(hint))
+    if (hint->label.root != f->volume->lead->id || !membership_is_valid(hint))
         return;
     if (!session_has_begun(g)) {
         g->hint = *hint;
@@ -52,20 +52,20 @@ void follower_hint(struct follower *f, const struct membership *hint)
 
 static void on_found(struct lookup *l)
 {
-    struct follower *f = container_of(l, struct follower, lookup);
-    MARK_IF(l->n_claims == 0, "wide: a follower is not found");
+    struct secondary *f = container_of(l, struct secondary, lookup);
+    MARK_IF(l->n_claims == 0, "wide: a secondary group is not found");
     if (l->n_claims > 0)
-        follower_hint(f, &l->claim[0].found.membership);
+        secondary_hint(f, &l->claim[0].found.membership);
     f->asks_disks = !l->skips_managers; /* A manager may be out of date. */
     lookup_end(l);
 }
 
-static void look_up(struct follower *f, uint64_t now)
+static void look_up(struct secondary *f, uint64_t now)
 {
     struct volume *v = f->volume;
     if (f->lookup.reactor || now < f->next_lookup_ns)
         return;
-    f->next_lookup_ns = now + LOOKUP_INTERVAL_NS + v->followers.n_lost * NS_PER_S / LOOKUPS_PER_S;
+    f->next_lookup_ns = now + LOOKUP_INTERVAL_NS + v->secondaries.n_lost * NS_PER_S / LOOKUPS_PER_S;
     f->lookup = (struct lookup){.reactor = v->reactor,
                                 .rpc = v->options.rpc,
                                 .book = v->options.book,
@@ -75,49 +75,49 @@ static void look_up(struct follower *f, uint64_t now)
     lookup_start(&f->lookup);
 }
 
-static void follower_free(struct follower *f)
+static void secondary_free(struct secondary *f)
 {
     if (f)
         free(f->hint);
     free(f);
 }
 
-struct follower *follower_at(struct volume *v, uint32_t index)
+struct secondary *secondary_at(struct volume *v, uint32_t index)
 {
-    struct followers *all = &v->followers;
+    struct secondaries *all = &v->secondaries;
     uint64_t group = layout_group(&v->layout, index);
     assert(index > 0);
     if (!all->by_index)
-        all->by_index = calloc_must(LAYOUT_GROUPS_MAX, sizeof(struct follower *));
-    struct follower *f = all->by_index[index];
+        all->by_index = calloc_must(LAYOUT_GROUPS_MAX, sizeof(struct secondary *));
+    struct secondary *f = all->by_index[index];
     if (f && f->group == group)
         return f;
-    assert(!f || !f->session); /* Only a recovery of the root replaces a span. */
-    follower_free(f);
+    assert(!f || !f->session); /* Only a recovery of the lead group replaces a span. */
+    secondary_free(f);
     f = all->by_index[index] = realloc_must(NULL, sizeof *f);
-    *f = (struct follower){.volume = v,
-                           .index = index,
-                           .group = group,
-                           .work_link = LIST_INIT(f->work_link),
-                           .unconfirmed_link = LIST_INIT(f->unconfirmed_link)};
+    *f = (struct secondary){.volume = v,
+                            .index = index,
+                            .group = group,
+                            .work_link = LIST_INIT(f->work_link),
+                            .unconfirmed_link = LIST_INIT(f->unconfirmed_link)};
     return f;
 }
 
-struct follower *follower_open(struct volume *v, uint32_t index)
+struct secondary *secondary_open(struct volume *v, uint32_t index)
 {
-    struct follower *f = follower_at(v, index);
+    struct secondary *f = secondary_at(v, index);
     if (f->session)
         return f;
-    MARK_IF(f->was_confirmed, "wide: a follower opens again");
+    MARK_IF(f->was_confirmed, "wide: a secondary group opens again");
     f->session = session_new(v->reactor, &v->env, &v->layout, index);
     f->session->owner = f;
     f->opened_ns = f->reached_ns = io_now(v->reactor);
     f->next_lookup_ns = 0;
     f->is_confirmed = f->drains = false;
-    list_push_back(&v->followers.open, &f->open_link);
-    v->followers.n_open++;
+    list_push_back(&v->secondaries.open, &f->open_link);
+    v->secondaries.n_open++;
     if (f->hint)
-        follower_hint(f, f->hint);
+        secondary_hint(f, f->hint);
     session_pump_soon(f->session);
     return f;
 }
@@ -125,8 +125,8 @@ struct follower *follower_open(struct volume *v, uint32_t index)
 struct group_session *volume_session(struct volume *v, uint32_t index, bool uses_data)
 {
     if (index == 0)
-        return v->root;
-    struct follower *f = follower_open(v, index);
+        return v->lead;
+    struct secondary *f = secondary_open(v, index);
     if (uses_data)
         f->used_ns = io_iteration_now(v->reactor);
     return f->session;
@@ -136,77 +136,79 @@ struct group_session *volume_session(struct volume *v, uint32_t index, bool uses
 
 static void on_confirm_timer(struct timer *t)
 {
-    struct volume *v = container_of(t, struct volume, followers.confirm_timer);
-    session_step(v->root, (struct proposer_event){.type = PROPOSER_BEAT});
+    struct volume *v = container_of(t, struct volume, secondaries.confirm_timer);
+    session_step(v->lead, (struct proposer_event){.type = PROPOSER_BEAT});
 }
 
 /* Beats are told apart by their send times, so the confirming beat leaves a moment later. */
-static void ask_for_confirmation(struct follower *f)
+static void ask_for_confirmation(struct secondary *f)
 {
     struct volume *v = f->volume;
     f->started_ns = io_now(v->reactor);
-    list_push_back(&v->followers.unconfirmed, &f->unconfirmed_link);
-    timer_set(v->reactor, &v->followers.confirm_timer, f->started_ns + 1);
+    list_push_back(&v->secondaries.unconfirmed, &f->unconfirmed_link);
+    timer_set(v->reactor, &v->secondaries.confirm_timer, f->started_ns + 1);
 }
 
 static void confirm(struct volume *v)
 {
-    list_for_each_safe(l, &v->followers.unconfirmed) {
-        struct follower *f = container_of(l, struct follower, unconfirmed_link);
-        if (!proposer_is_confirmed(v->root->proposer, f->started_ns))
+    list_for_each_safe(l, &v->secondaries.unconfirmed) {
+        struct secondary *f = container_of(l, struct secondary, unconfirmed_link);
+        if (!proposer_is_confirmed(v->lead->proposer, f->started_ns))
             return;
         list_remove(l);
-        f->is_confirmed = f->was_confirmed = v->followers.sweep_is_due = true;
+        f->is_confirmed = f->was_confirmed = v->secondaries.settle_is_due = true;
         wake(f);
     }
 }
 
 /* ---- permissions ---- */
 
-bool follower_may(const struct group_session *g, enum session_act act)
+bool secondary_may(const struct group_session *g, enum session_act act)
 {
-    const struct follower *f = g->owner;
-    if (!f || !session_has_lease(f->volume->root))
+    const struct secondary *f = g->owner;
+    if (!f || !session_has_lease(f->volume->lead))
         return false;
-    const struct label *root = &f->volume->root->membership.label;
+    const struct label *lead = &f->volume->lead->membership.label;
     if (act == SESSION_LEASE)
         return true;
-    if (!f->is_confirmed || label_is_newly_recovered(root))
+    if (!f->is_confirmed || label_is_newly_recovered(lead))
         return false;
     if (act == SESSION_CHANGE)
         return true;
-    /* A rollback reads the changes in the range of births that the follower notes. */
+    /* A rollback reads the changes in the range of births that the secondary group notes. */
     return !f->drains && !label_is_newly_recovered(&g->membership.label) &&
-           (root->job != LABEL_JOB_ROLLBACK || g->membership.label.epoch == root->epoch);
+           (lead->job != LABEL_JOB_ROLLBACK || g->membership.label.epoch == lead->epoch);
 }
 
-/* W9: from the proposal of an epoch, a follower gives no slot to data until it has that epoch. */
-static bool may_write(const struct follower *f)
+/* W9: from the proposal of a change number, a secondary group gives no slot to data until it has
+ * that change number. */
+static bool may_write(const struct secondary *f)
 {
-    const struct proposer *root = f->volume->root->proposer;
-    const struct membership *latest = root->has_uncommitted ? &root->uncommitted : &root->committed;
-    bool has_epoch = f->session->membership.label.epoch == latest->label.epoch;
-    MARK_IF(!has_epoch && !list_empty(&f->session->writes.queue), "wide: writes wait for an epoch");
-    return has_epoch && follower_may(f->session, SESSION_READ) && !f->volume->client_list_is_new &&
-           !commands_block_writes(f->session);
+    const struct proposer *lead = f->volume->lead->proposer;
+    const struct membership *latest = lead->has_uncommitted ? &lead->uncommitted : &lead->committed;
+    bool has_followed = f->session->membership.label.epoch == latest->label.epoch;
+    MARK_IF(!has_followed && !list_empty(&f->session->writes.queue),
+            "wide: writes wait for a change number");
+    return has_followed && secondary_may(f->session, SESSION_READ) &&
+           !f->volume->client_list_is_new && !commands_block_writes(f->session);
 }
 
-void followers_drain(struct volume *v)
+void secondaries_drain(struct volume *v)
 {
-    list_for_each(l, &v->followers.open) {
-        struct follower *f = container_of(l, struct follower, open_link);
+    list_for_each(l, &v->secondaries.open) {
+        struct secondary *f = container_of(l, struct secondary, open_link);
         f->drains = !list_empty(&f->session->writes.inflight);
         MARK_IF(f->drains, "wide: reads wait for the entries of former clients");
     }
 }
 
-/* ---- followers that this front end cannot reach (W23) ---- */
+/* ---- secondary groups that this front end cannot reach (W23) ---- */
 
 bool volume_reaches_part(struct volume *v, uint64_t index)
 {
     if (v->closing || index == 0 || index >= v->layout.n_groups)
         return false;
-    struct follower *f = follower_open(v, (uint32_t)index);
+    struct secondary *f = secondary_open(v, (uint32_t)index);
     f->watched_until_ns = io_now(v->reactor) + WATCHED_NS;
     return report_reaches_majority(f->session);
 }
@@ -215,11 +217,11 @@ uint32_t volume_find_cut_off_part(struct volume *v, uint64_t for_ns)
 {
     uint64_t now = io_now(v->reactor);
     uint32_t index = 0, n = 0;
-    list_for_each(l, &v->followers.open) {
-        const struct follower *f = container_of(l, struct follower, open_link);
+    list_for_each(l, &v->secondaries.open) {
+        const struct secondary *f = container_of(l, struct secondary, open_link);
         if (now - max_u64(f->reached_ns, v->awake_ns) >= for_ns &&
-            (!session_is_idle(f->session) || epoch_needs(f, now)) &&
-            session_random(v->root) % ++n == 0)
+            (!session_is_idle(f->session) || open_all_needs(f, now)) &&
+            session_random(v->lead) % ++n == 0)
             index = f->index;
     }
     return index;
@@ -228,11 +230,11 @@ uint32_t volume_find_cut_off_part(struct volume *v, uint64_t for_ns)
 /* ---- the pump ---- */
 
 /* Returns false if the volume must be fenced. */
-static bool pump_session(struct follower *f)
+static bool pump_session(struct secondary *f)
 {
     struct group_session *g = f->session;
     if (g->hint.label.recoveries > g->recoveries) {
-        MARK("wide: a follower was recovered");
+        MARK("wide: a secondary group was recovered");
         if (g->state.served)
             return false;
         session_restart(g);
@@ -249,14 +251,14 @@ static bool pump_session(struct follower *f)
     return !session_is_fenced(g);
 }
 
-static void pump_follower(struct follower *f)
+static void pump_secondary(struct secondary *f)
 {
     struct group_session *g = f->session;
     struct volume *v = f->volume;
     if (!session_has_begun(g)) {
         look_up(f, io_now(v->reactor));
     } else if (!pump_session(f)) {
-        MARK("wide: a follower fences the volume");
+        MARK("wide: a secondary group fences the volume");
         v->has_successor = true;
         return;
     }
@@ -265,8 +267,8 @@ static void pump_follower(struct follower *f)
         return;
     f->drains &= !list_empty(&g->writes.inflight);
     commands_answer_opens(g);
-    salvage_pump_follower(f);
-    epoch_pump_follower(f);
+    snapshot_recovery_collect(f);
+    settle_pump_secondary(f);
     if (may_write(f))
         write_pump(g);
     if (v->closing)
@@ -277,33 +279,33 @@ static void pump_follower(struct follower *f)
     v->env.pump_again |= g->links_are_stale && session_has_begun(g);
 }
 
-/* Returns a number that changes whenever the root may allow its followers more. */
-static uint64_t root_condition(const struct volume *v)
+/* Returns a number that changes whenever the lead group may allow its secondary groups more. */
+static uint64_t lead_condition(const struct volume *v)
 {
-    const struct group_session *root = v->root;
-    return (root->membership.slot + table_version(root->snapshot_table.copy)) << 4 |
-           (uint64_t)session_has_lease(root) << 3 | (uint64_t)root->proposer->has_uncommitted << 2 |
-           (uint64_t)(root->change.state == CHANGE_NONE) << 1 | v->client_list_is_new;
+    const struct group_session *lead = v->lead;
+    return (lead->membership.slot + table_version(lead->snapshot_table.copy)) << 4 |
+           (uint64_t)session_has_lease(lead) << 3 | (uint64_t)lead->proposer->has_uncommitted << 2 |
+           (uint64_t)(lead->change.state == CHANGE_NONE) << 1 | v->client_list_is_new;
 }
 
-void followers_pump(struct volume *v)
+void secondaries_pump(struct volume *v)
 {
-    struct followers *all = &v->followers;
+    struct secondaries *all = &v->secondaries;
     if (v->layout.n_groups == 1 || v->closing)
         return;
-    uint64_t condition = root_condition(v);
-    if (condition != all->root_condition) {
-        all->root_condition = condition;
-        all->sweep_is_due = true;
+    uint64_t condition = lead_condition(v);
+    if (condition != all->lead_condition) {
+        all->lead_condition = condition;
+        all->settle_is_due = true;
         list_for_each(l, &all->open)
-            wake(container_of(l, struct follower, open_link));
+            wake(container_of(l, struct secondary, open_link));
     }
     confirm(v);
     bool pump_again = v->env.pump_again;
     for (struct list *l; !v->has_successor && (l = list_pop_front(&all->work));) {
-        struct follower *f = container_of(l, struct follower, work_link);
+        struct secondary *f = container_of(l, struct secondary, work_link);
         v->env.pump_again = false;
-        pump_follower(f);
+        pump_secondary(f);
         if (v->closing)
             return;
         if (v->env.pump_again)
@@ -311,13 +313,13 @@ void followers_pump(struct volume *v)
         pump_again |= v->env.pump_again;
     }
     v->env.pump_again = pump_again;
-    if (all->sweep_is_due && !v->has_successor)
-        epoch_sweep(v);
+    if (all->settle_is_due && !v->has_successor)
+        settle_pump(v);
 }
 
 /* ---- closing (W5) ---- */
 
-static void follower_close(struct follower *f)
+static void secondary_close(struct secondary *f)
 {
     struct group_session *g = f->session;
     if (session_has_begun(g)) {
@@ -329,7 +331,7 @@ static void follower_close(struct follower *f)
     list_remove(&f->open_link);
     list_remove(&f->work_link);
     list_remove(&f->unconfirmed_link);
-    f->volume->followers.n_open--;
+    f->volume->secondaries.n_open--;
     f->session = NULL;
     g->owner = NULL;
     session_stop(g);
@@ -337,48 +339,49 @@ static void follower_close(struct follower *f)
     session_close(g);
 }
 
-void followers_close(struct volume *v)
+void secondaries_close(struct volume *v)
 {
-    struct followers *all = &v->followers;
+    struct secondaries *all = &v->secondaries;
     while (!list_empty(&all->open))
-        follower_close(container_of(all->open.next, struct follower, open_link));
+        secondary_close(container_of(all->open.next, struct secondary, open_link));
     for (uint32_t i = 1; all->by_index && i < LAYOUT_GROUPS_MAX; i++) {
-        struct follower *f = all->by_index[i];
+        struct secondary *f = all->by_index[i];
         if (f) {
             f->was_confirmed = f->has_given_table = false;
-            f->durable_epoch = f->noticed_recoveries = 0;
+            f->durable_change_number = f->noticed_recoveries = 0;
         }
     }
     timer_cancel(v->reactor, &all->confirm_timer);
     all->open_all_ns = 0;
-    salvage_end(v);
+    snapshot_recovery_end(v);
 }
 
 /* A learner and a member that is behind learn from the beats what they lack. */
-static bool is_idle(const struct follower *f, uint64_t now)
+static bool is_idle(const struct secondary *f, uint64_t now)
 {
     const struct volume *v = f->volume;
     const struct group_session *g = f->session;
-    uint64_t idle_ns = v->options.follower_idle_ns ? v->options.follower_idle_ns : IDLE_DEFAULT_NS;
-    if (!session_is_idle(g) || g->membership.n_learners > 0 || epoch_needs(f, now) ||
+    uint64_t idle_ns =
+        v->options.secondary_idle_ns ? v->options.secondary_idle_ns : IDLE_DEFAULT_NS;
+    if (!session_is_idle(g) || g->membership.n_learners > 0 || open_all_needs(f, now) ||
         now < f->watched_until_ns || (f->used_ns != 0 && now - f->used_ns < idle_ns))
         return false;
-    return v->followers.n_open > KEPT_OPEN_MAX || now - f->opened_ns >= idle_ns;
+    return v->secondaries.n_open > KEPT_OPEN_MAX || now - f->opened_ns >= idle_ns;
 }
 
-bool followers_tick(struct volume *v)
+bool secondaries_tick(struct volume *v)
 {
     uint64_t now = io_now(v->reactor);
     uint32_t n_lost = 0;
     bool is_starting = false;
     list_for_each_safe(l, &v->env.sessions) {
         struct group_session *g = session_at(l);
-        struct follower *f = g->owner;
+        struct secondary *f = g->owner;
         if (g->is_closed && list_empty(&g->commands.answered)) {
             session_free(g);
         } else if (f && is_idle(f, now)) {
-            MARK("wide: an idle follower closes");
-            follower_close(f);
+            MARK("wide: an idle secondary group closes");
+            secondary_close(f);
         } else if (f) {
             is_starting |= !session_tick(g) && now - f->opened_ns < v->env.lease_ns;
             if (!g->owner) /* The reset of a link runs the pump, which may end the session. */
@@ -392,22 +395,22 @@ bool followers_tick(struct volume *v)
             wake(f);
         }
     }
-    v->followers.n_lost = n_lost;
-    v->followers.sweep_is_due = true;
+    v->secondaries.n_lost = n_lost;
+    v->secondaries.settle_is_due = true;
     return is_starting;
 }
 
-void followers_init(struct volume *v)
+void secondaries_init(struct volume *v)
 {
-    list_init(&v->followers.open);
-    list_init(&v->followers.work);
-    list_init(&v->followers.unconfirmed);
-    v->followers.confirm_timer.fn = on_confirm_timer;
+    list_init(&v->secondaries.open);
+    list_init(&v->secondaries.work);
+    list_init(&v->secondaries.unconfirmed);
+    v->secondaries.confirm_timer.fn = on_confirm_timer;
 }
 
-void followers_free(struct volume *v)
+void secondaries_free(struct volume *v)
 {
-    for (uint32_t i = 1; v->followers.by_index && i < LAYOUT_GROUPS_MAX; i++)
-        follower_free(v->followers.by_index[i]);
-    free(v->followers.by_index);
+    for (uint32_t i = 1; v->secondaries.by_index && i < LAYOUT_GROUPS_MAX; i++)
+        secondary_free(v->secondaries.by_index[i]);
+    free(v->secondaries.by_index);
 }

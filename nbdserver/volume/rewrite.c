@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * The job in a volume's label: a flatten or a rollback (docs/internals/snapshots.md#jobs).
+ * The rewrite in a volume's label: a flatten or a rollback (docs/internals/snapshots.md#rewrites).
  *
  * Both copy from a snapshot, the *source*, with ordinary entries. A scan finds the chunks that may
  * need work. A worker takes one such chunk, asks which of its blocks are wanted, reads those from
- * the source and writes them. At the end the holder commits a label without the job.
+ * the source and writes them. At the end the holder commits a label without the rewrite.
  *
  * A rollback makes two such passes. The first one, the *check*, writes nothing. It shows that the
  * source is readable, and counts the space that the second pass needs.
@@ -12,11 +12,11 @@
  * Invariants:
  * - A rollback writes only under a committed label with ROLLBACK_COPYING.
  * - A rollback ends by itself only if the volume equals the snapshot, or has not changed.
- * - A finished block is no longer wanted. So a job has no durable state besides the label, and can
- *   be stopped and begun again at any time.
- * - No entry of a job gets a slot after a label that ends or replaces the job.
+ * - A finished block is no longer wanted. So a rewrite has no durable state besides the label, and
+ * can be stopped and begun again at any time.
+ * - No entry of a rewrite gets a slot after a label that ends or replaces the rewrite.
  * - A worker waits for memory before it reads. An entry's buffer is less than twice its payload.
- * - Callbacks only record results, and job_pump() acts on them.
+ * - Callbacks only record results, and rewrite_pump() acts on them.
  */
 #include "nbdserver/volume/volume_internal.h"
 
@@ -38,7 +38,7 @@
 #define WORKER_BYTES (4 * (uint64_t)CHUNK_BLOCKS * BLOCK_SIZE)
 
 struct worker {
-    struct volume_job *job;
+    struct volume_rewrite *rewrite;
     enum {
         WORKER_IDLE,
         WORKER_DUE,
@@ -75,7 +75,7 @@ struct scan {
     struct snapshot_read source; /* A flatten scans the base's data. */
 };
 
-struct volume_job {
+struct volume_rewrite {
     struct volume *volume;
     bool flattens;
     struct snapshot_reader *source;
@@ -89,30 +89,30 @@ struct volume_job {
     struct error_filter log_filter;
 };
 
-static const char *job_name(const struct volume_job *j)
+static const char *rewrite_name(const struct volume_rewrite *j)
 {
     return j->flattens ? "flattening" : "the rollback";
 }
 
-static void wake_at(struct volume_job *j, uint64_t at_ns)
+static void wake_at(struct volume_rewrite *j, uint64_t at_ns)
 {
     if (!j->timer.heap_index || at_ns < j->timer.at_ns)
         timer_set(j->volume->reactor, &j->timer, at_ns);
 }
 
-static void note_failure(struct volume_job *j, int error)
+static void note_failure(struct volume_rewrite *j, int error)
 {
     const char *why = error == ENOSPC ? "the replicas have no space; delete snapshots or add disks"
                       : error == ENOENT ? "the snapshot from which it copies no longer exists"
                                         : "blocks cannot be read or written; see qbd status";
-    MARK("job: waits after a failure");
+    MARK("rewrite: waits after a failure");
     if (error_filter_admits(&j->log_filter, io_now(j->volume->reactor), why))
-        log_warning("volume %s: %s waits, because %s", j->volume->env.name, job_name(j), why);
+        log_warning("volume %s: %s waits, because %s", j->volume->env.name, rewrite_name(j), why);
 }
 
 /* Asks the volume itself for the status of blocks, or for their changes since the snapshot. */
-static void ask_volume(struct volume_job *j, struct volume_read *read, uint64_t block, uint64_t end,
-                       bool changes, void (*done)(struct volume_read *, int))
+static void ask_volume(struct volume_rewrite *j, struct volume_read *read, uint64_t block,
+                       uint64_t end, bool changes, void (*done)(struct volume_read *, int))
 {
     struct read_query q = {.block = block,
                            .nblocks = (uint32_t)min_u64(end - block, UINT32_MAX),
@@ -123,7 +123,7 @@ static void ask_volume(struct volume_job *j, struct volume_read *read, uint64_t 
 
 /* ---- the scan ---- */
 
-static void scan_done(struct volume_job *j, const struct status_extent *extent, uint32_t n,
+static void scan_done(struct volume_rewrite *j, const struct status_extent *extent, uint32_t n,
                       int error)
 {
     struct scan *s = &j->scan;
@@ -142,19 +142,19 @@ static void scan_done(struct volume_job *j, const struct status_extent *extent, 
 
 static void on_volume_scanned(struct volume_read *read, int error)
 {
-    scan_done(container_of(read, struct volume_job, scan.own), read->part.extent,
+    scan_done(container_of(read, struct volume_rewrite, scan.own), read->part.extent,
               read->part.n_status_extents, error);
 }
 
 static void on_base_scanned(struct snapshot_read *read, int error)
 {
-    struct volume_job *j = read->user;
+    struct volume_rewrite *j = read->user;
     scan_done(j, read->contents.extent, read->contents.n_extents, error);
     contents_free(&read->contents);
     volume_pump(j->volume);
 }
 
-static void scan_ask(struct volume_job *j)
+static void scan_ask(struct volume_rewrite *j)
 {
     struct scan *s = &j->scan;
     s->waits = true;
@@ -171,7 +171,7 @@ static void scan_ask(struct volume_job *j)
 }
 
 /* Moves scan.next to a block that may need work. Returns false if none is known now. */
-static bool scan_advance(struct volume_job *j, uint64_t now)
+static bool scan_advance(struct volume_rewrite *j, uint64_t now)
 {
     struct scan *s = &j->scan;
     for (; s->i < s->n; s->begin += s->extent[s->i++].nblocks) {
@@ -195,13 +195,13 @@ static void worker_done(struct worker *w, int error)
 {
     w->waits = false;
     w->error = error;
-    w->job->volume->env.pump_again = true;
+    w->rewrite->volume->env.pump_again = true;
 }
 
 static void on_status(struct volume_read *read, int error)
 {
     struct worker *w = container_of(read, struct worker, status);
-    uint32_t flag = w->job->flattens ? STATUS_EXTENT_NEVER : STATUS_EXTENT_CHANGED;
+    uint32_t flag = w->rewrite->flattens ? STATUS_EXTENT_NEVER : STATUS_EXTENT_CHANGED;
     for (uint32_t i = 0; !error && i < read->part.n_status_extents; i++)
         for (uint32_t k = 0; k < read->part.extent[i].nblocks; k++)
             block_bit_set(w->wanted, w->n_asked++, read->part.extent[i].flags & flag);
@@ -224,7 +224,7 @@ static void on_source(struct snapshot_read *read, int error)
 {
     struct worker *w = read->user;
     worker_done(w, error);
-    volume_pump(w->job->volume);
+    volume_pump(w->rewrite->volume);
 }
 
 static void on_written(struct export_request *r)
@@ -236,25 +236,26 @@ static void worker_ask(struct worker *w)
 {
     w->state = WORKER_ASKING;
     w->waits = true;
-    ask_volume(w->job, &w->status, w->chunk.block + w->n_asked, w->chunk.block + w->chunk.nblocks,
-               !w->job->flattens, on_status);
+    ask_volume(w->rewrite, &w->status, w->chunk.block + w->n_asked,
+               w->chunk.block + w->chunk.nblocks, !w->rewrite->flattens, on_status);
 }
 
 static void worker_size(struct worker *w)
 {
     w->state = WORKER_SIZING;
     w->waits = true;
-    ask_volume(w->job, &w->status, w->chunk.block + w->n_sized, w->chunk.block + w->chunk.nblocks,
-               false, on_sized);
+    ask_volume(w->rewrite, &w->status, w->chunk.block + w->n_sized,
+               w->chunk.block + w->chunk.nblocks, false, on_sized);
 }
 
 /*
- * Returns a zeroed buffer for the chunk, or NULL. The jobs of a thread leave half of the arena to
- * the clients. Each job may have one chunk beyond that, so that stuck jobs do not stop the others.
+ * Returns a zeroed buffer for the chunk, or NULL. The rewrites of a thread leave half of the arena
+ * to the clients. Each rewrite may have one chunk beyond that, so that stuck rewrites do not stop
+ * the others.
  */
 static struct buf *alloc_chunk(const struct worker *w)
 {
-    const struct volume_job *j = w->job;
+    const struct volume_rewrite *j = w->rewrite;
     struct arena *arena = j->volume->reactor->arena;
     size_t bytes = (size_t)w->chunk.nblocks * BLOCK_SIZE;
     bool has_chunk = false;
@@ -272,8 +273,8 @@ static void worker_read(struct worker *w, uint64_t now)
 {
     struct buf *buf = alloc_chunk(w);
     if (!buf) {
-        MARK("job: waits for memory");
-        wake_at(w->job, now + MEMORY_RETRY_NS);
+        MARK("rewrite: waits for memory");
+        wake_at(w->rewrite, now + MEMORY_RETRY_NS);
         return;
     }
     w->state = WORKER_READING;
@@ -284,7 +285,7 @@ static void worker_read(struct worker *w, uint64_t now)
         .user = w};
     w->source.contents.buf = buf;
     memcpy(w->source.contents.missing, w->wanted, sizeof w->wanted);
-    snapshot_read_start(w->job->source, &w->source);
+    snapshot_read_start(w->rewrite->source, &w->source);
 }
 
 /* Returns the entry that block i of the chunk needs, or 0. */
@@ -295,14 +296,14 @@ static enum entry_kind needed_entry(const struct worker *w, uint32_t i)
         return 0;
     if (buf && !bytes_are_zero(buf->data + (size_t)i * BLOCK_SIZE, BLOCK_SIZE))
         return ENTRY_WRITE;
-    return w->job->flattens ? 0 : ENTRY_TRIM; /* Without a base, NEVER reads as zeroes. */
+    return w->rewrite->flattens ? 0 : ENTRY_TRIM; /* Without a base, NEVER reads as zeroes. */
 }
 
 /* Writes n blocks of the chunk from block i on. The proposer limits the entries that it retains by
  * their payloads, so a short entry must not keep the whole chunk in memory. */
 static void write_blocks(struct worker *w, enum entry_kind kind, uint32_t i, uint32_t n)
 {
-    struct volume *v = w->job->volume;
+    struct volume *v = w->rewrite->volume;
     struct buf *buf = kind == ENTRY_WRITE ? w->source.contents.buf : NULL, *copy = NULL;
     uint32_t off = i * BLOCK_SIZE, bytes = n * BLOCK_SIZE;
     if (buf && bytes <= buf->cap / 2) {
@@ -310,16 +311,16 @@ static void write_blocks(struct worker *w, enum entry_kind kind, uint32_t i, uin
         memcpy(copy->data, buf->data + off, bytes);
     }
     write_copy(v, &w->write, (struct block_range){w->chunk.block + i, n}, copy ? copy : buf,
-               copy ? 0 : off, w->job->flattens);
+               copy ? 0 : off, w->rewrite->flattens);
     buf_unref(copy);
 }
 
 static void worker_write(struct worker *w)
 {
-    struct volume *v = w->job->volume;
+    struct volume *v = w->rewrite->volume;
     /* Several entries must fit into the limit for the bytes in flight. */
     uint64_t most =
-        min_u64(v->root->proposer->params.inflight_bytes / 8 / BLOCK_SIZE, EXPORT_PIECE_BLOCKS);
+        min_u64(v->lead->proposer->params.inflight_bytes / 8 / BLOCK_SIZE, EXPORT_PIECE_BLOCKS);
     w->state = WORKER_WRITING;
     w->waits = true;
     w->write = (struct export_request){.op = EXPORT_WRITE,
@@ -328,7 +329,7 @@ static void worker_write(struct worker *w)
                                        .done = on_written,
                                        .user = w};
     request_begin(v, &w->write);
-    request_state(&w->write)->is_job = true;
+    request_state(&w->write)->is_rewrite = true;
     for (uint32_t i = 0, n; i < w->chunk.nblocks; i += n) {
         enum entry_kind kind = needed_entry(w, i);
         for (n = 1; i + n < w->chunk.nblocks && n < most && needed_entry(w, i + n) == kind;)
@@ -340,7 +341,7 @@ static void worker_write(struct worker *w)
     request_put(v, &w->write);
 }
 
-static bool has_clients(const struct volume_job *j, uint64_t now)
+static bool has_clients(const struct volume_rewrite *j, uint64_t now)
 {
     return j->flattens && j->volume->client_request_ns != 0 &&
            now < j->volume->client_request_ns + BESIDE_CLIENTS_NS;
@@ -349,27 +350,27 @@ static bool has_clients(const struct volume_job *j, uint64_t now)
 /* EAGAIN means that a client has written one of the blocks, so fewer are wanted now. */
 static void worker_end_attempt(struct worker *w, uint64_t now)
 {
-    uint64_t pause_ns = has_clients(w->job, now) ? min_u64(now - w->begin_ns, PAUSE_MAX_NS) : 0;
+    uint64_t pause_ns = has_clients(w->rewrite, now) ? min_u64(now - w->begin_ns, PAUSE_MAX_NS) : 0;
     contents_free(&w->source.contents);
     w->state = w->error ? WORKER_DUE : WORKER_IDLE;
     w->last_failure = w->error == EAGAIN ? 0 : w->error;
     w->error = 0;
     w->begin_ns = now + (w->last_failure ? RETRY_NS : pause_ns);
-    w->job->volume->env.pump_again = true;
+    w->rewrite->volume->env.pump_again = true;
     if (w->last_failure)
-        note_failure(w->job, w->last_failure);
+        note_failure(w->rewrite, w->last_failure);
 }
 
 /* The space that trims return does not count, because they may come last. */
 static void worker_check(struct worker *w, uint64_t now)
 {
-    struct volume_job *j = w->job;
+    struct volume_rewrite *j = w->rewrite;
     uint64_t n = 0;
     for (uint32_t i = 0; !w->error && i < w->chunk.nblocks; i++)
         n += needed_entry(w, i) == ENTRY_WRITE && !block_bit(w->has_place, i);
     if (n > 0)
         j->need_bytes += (n + CHUNK_MAP_BLOCKS) * BLOCK_SIZE;
-    if (w->error && j->volume->root->membership.label.rollback_state == ROLLBACK_CHECKING) {
+    if (w->error && j->volume->lead->membership.label.rollback_state == ROLLBACK_CHECKING) {
         j->unreadable = w->chunk;
         w->error = 0;
     }
@@ -378,7 +379,7 @@ static void worker_check(struct worker *w, uint64_t now)
 
 static void worker_begin(struct worker *w, uint64_t now)
 {
-    struct volume_job *j = w->job;
+    struct volume_rewrite *j = w->rewrite;
     struct scan *s = &j->scan;
     if (now < w->begin_ns) {
         wake_at(j, w->begin_ns);
@@ -400,7 +401,7 @@ static void worker_step(struct worker *w, uint64_t now)
 {
     if (w->state == WORKER_IDLE || w->state == WORKER_DUE)
         worker_begin(w, now);
-    else if (w->state == WORKER_READING && w->job->checks)
+    else if (w->state == WORKER_READING && w->rewrite->checks)
         worker_check(w, now);
     else if (w->error || w->state == WORKER_WRITING)
         worker_end_attempt(w, now);
@@ -408,20 +409,20 @@ static void worker_step(struct worker *w, uint64_t now)
         worker_write(w);
     else if (w->n_asked < w->chunk.nblocks)
         worker_ask(w);
-    else if (w->job->checks && w->n_sized < w->chunk.nblocks)
+    else if (w->rewrite->checks && w->n_sized < w->chunk.nblocks)
         worker_size(w);
     else
         worker_read(w, now);
 }
 
-/* ---- the job ---- */
+/* ---- the rewrite ---- */
 
 static void on_timer(struct timer *t)
 {
-    volume_pump(container_of(t, struct volume_job, timer)->volume);
+    volume_pump(container_of(t, struct volume_rewrite, timer)->volume);
 }
 
-static uint64_t job_end_block(const struct membership *m)
+static uint64_t rewrite_end_block(const struct membership *m)
 {
     return m->label.job == LABEL_JOB_FLATTEN ? min_u64(m->size_blocks, m->label.base.size_blocks)
                                              : m->size_blocks;
@@ -432,39 +433,40 @@ static bool is_checking(const struct label *l)
     return l->job == LABEL_JOB_ROLLBACK && l->rollback_state != ROLLBACK_COPYING;
 }
 
-/* Leaves v->job NULL while the source is not known. */
-static void job_begin(struct volume *v)
+/* Leaves v->rewrite NULL while the source is not known. */
+static void rewrite_begin(struct volume *v)
 {
-    const struct label *label = &v->root->membership.label;
+    const struct label *label = &v->lead->membership.label;
     struct clone_base source = label->base;
     bool flattens = label->job == LABEL_JOB_FLATTEN;
     if (!flattens) {
-        if (!snapshot_table_fetch(v->root))
+        if (!snapshot_table_fetch(v->lead))
             return;
         const struct snapshot_row *row =
-            table_find_slot(v->root->snapshot_table.copy, label->rollback_to);
+            table_find_slot(v->lead->snapshot_table.copy, label->rollback_to);
         if (!row)
-            return; /* N7 excludes this. job_progress() reports it. */
-        source = (struct clone_base){v->root->id, row->ref, row->size_blocks};
+            return; /* N7 excludes this. rewrite_progress() reports it. */
+        source = (struct clone_base){v->lead->id, row->ref, row->size_blocks};
     }
-    struct volume_job *j = v->job = calloc_must(1, sizeof *j);
+    struct volume_rewrite *j = v->rewrite = calloc_must(1, sizeof *j);
     j->volume = v;
     j->flattens = flattens;
     j->source = clone_open_reader(v, &source);
     j->checks = is_checking(label);
     v->rollback_blocks = source.size_blocks;
     /* The volume grows to the size of the snapshot only after the check. */
-    j->scan.end = max_u64(job_end_block(&v->root->membership), flattens ? 0 : source.size_blocks);
+    j->scan.end =
+        max_u64(rewrite_end_block(&v->lead->membership), flattens ? 0 : source.size_blocks);
     j->timer.fn = on_timer;
     for (unsigned i = 0; i < WORKERS_MAX; i++)
-        j->worker[i].job = j;
+        j->worker[i].rewrite = j;
     log_info("volume %s: this front end works on %s%s", v->env.name,
-             j->checks ? "the check for " : "", job_name(j));
+             j->checks ? "the check for " : "", rewrite_name(j));
 }
 
-void job_stop(struct volume *v)
+void rewrite_stop(struct volume *v)
 {
-    struct volume_job *j = v->job;
+    struct volume_rewrite *j = v->rewrite;
     if (!j)
         return;
     for (struct worker *w = j->worker; w < j->worker + WORKERS_MAX; w++) {
@@ -480,31 +482,31 @@ void job_stop(struct volume *v)
     snapshot_reader_close(j->source);
     timer_cancel(v->reactor, &j->timer);
     free(j);
-    v->job = NULL;
+    v->rewrite = NULL;
 }
 
-static bool has_job(const struct label *l)
+static bool has_rewrite(const struct label *l)
 {
     return l->job != LABEL_JOB_NONE && l->state == LABEL_LIVE;
 }
 
-static bool keeps_job(const struct label *from, const struct label *to)
+static bool keeps_rewrite(const struct label *from, const struct label *to)
 {
-    return has_job(to) && to->job == from->job && to->rollback_from == from->rollback_from;
+    return has_rewrite(to) && to->job == from->job && to->rollback_from == from->rollback_from;
 }
 
-/* A write of a replaced rollback would be born above the new job's range, and would stay. */
-static bool job_may_run(const struct volume *v)
+/* A write of a replaced rollback would be born above the new rewrite's range, and would stay. */
+static bool rewrite_may_run(const struct volume *v)
 {
-    const struct label *label = &v->root->membership.label;
-    const struct proposer *p = v->root->proposer;
-    return has_job(label) && v->export.attached && !v->closing && !change_has_evicted(v) &&
-           (!p->has_uncommitted || keeps_job(label, &p->uncommitted.label) ||
-            (v->root->change.state == CHANGE_PROPOSED && v->change.from_job));
+    const struct label *label = &v->lead->membership.label;
+    const struct proposer *p = v->lead->proposer;
+    return has_rewrite(label) && v->export.attached && !v->closing && !change_has_evicted(v) &&
+           (!p->has_uncommitted || keeps_rewrite(label, &p->uncommitted.label) ||
+            (v->lead->change.state == CHANGE_PROPOSED && v->change.from_rewrite));
 }
 
 /* Returns the first block that may still need work. */
-static uint64_t job_position(const struct volume_job *j)
+static uint64_t rewrite_position(const struct volume_rewrite *j)
 {
     uint64_t block = j->scan.next;
     for (const struct worker *w = j->worker; w < j->worker + WORKERS_MAX; w++)
@@ -513,21 +515,21 @@ static uint64_t job_position(const struct volume_job *j)
     return block;
 }
 
-static bool lacks_room(const struct volume_job *j)
+static bool lacks_room(const struct volume_rewrite *j)
 {
-    uint64_t room_bytes = j->volume->root->membership.label.rollback_room_bytes;
+    uint64_t room_bytes = j->volume->lead->membership.label.rollback_room_bytes;
     return j->checks && room_bytes != 0 && j->need_bytes > room_bytes;
 }
 
 /* Clients must not find a partly restored volume unless an operator has canceled the rollback. */
-static bool pass_is_over(const struct volume_job *j)
+static bool pass_is_over(const struct volume_rewrite *j)
 {
-    if (lacks_room(j) && j->volume->root->membership.label.rollback_state == ROLLBACK_RECHECKING)
+    if (lacks_room(j) && j->volume->lead->membership.label.rollback_state == ROLLBACK_RECHECKING)
         return false;
-    return j->unreadable.nblocks > 0 || job_position(j) == j->scan.end;
+    return j->unreadable.nblocks > 0 || rewrite_position(j) == j->scan.end;
 }
 
-static void conclude_check(const struct volume_job *j, struct membership *next)
+static void conclude_check(const struct volume_rewrite *j, struct membership *next)
 {
     struct label *l = &next->label;
     if (j->unreadable.nblocks > 0) {
@@ -541,18 +543,18 @@ static void conclude_check(const struct volume_job *j, struct membership *next)
         next->size_blocks = j->scan.end;
         return;
     }
-    MARK("job: a rollback fails its check");
+    MARK("rewrite: a rollback fails its check");
     log_warning("volume %s: the rollback ends without a change, because %s; see qbd volume show",
                 j->volume->env.name,
                 j->unreadable.nblocks > 0 ? "its snapshot cannot be read" : "the disks lack room");
     l->job = LABEL_JOB_NONE;
 }
 
-static void conclude_copy(const struct volume_job *j, struct label *next)
+static void conclude_copy(const struct volume_rewrite *j, struct label *next)
 {
-    MARK_IF(j->flattens, "job: a flatten ends");
-    MARK_IF(!j->flattens, "job: a rollback ends");
-    log_info("volume %s: %s has copied all blocks", j->volume->env.name, job_name(j));
+    MARK_IF(j->flattens, "rewrite: a flatten ends");
+    MARK_IF(!j->flattens, "rewrite: a rollback ends");
+    log_info("volume %s: %s has copied all blocks", j->volume->env.name, rewrite_name(j));
     if (j->flattens)
         next->base = (struct clone_base){0};
     else
@@ -560,49 +562,49 @@ static void conclude_copy(const struct volume_job *j, struct label *next)
     next->job = LABEL_JOB_NONE;
 }
 
-void job_pump(struct volume *v)
+void rewrite_pump(struct volume *v)
 {
-    bool may_run = job_may_run(v);
-    if (!may_run || (v->job && v->job->checks != is_checking(&v->root->membership.label)))
-        job_stop(v);
-    if (may_run && !v->job)
-        job_begin(v);
-    struct volume_job *j = v->job;
+    bool may_run = rewrite_may_run(v);
+    if (!may_run || (v->rewrite && v->rewrite->checks != is_checking(&v->lead->membership.label)))
+        rewrite_stop(v);
+    if (may_run && !v->rewrite)
+        rewrite_begin(v);
+    struct volume_rewrite *j = v->rewrite;
     if (!j)
         return;
     uint64_t now = io_now(v->reactor);
     if (!j->flattens)
-        snapshot_reader_hint(j->source, &v->root->membership);
+        snapshot_reader_hint(j->source, &v->lead->membership);
     for (struct worker *w = j->worker; w < j->worker + WORKERS_MAX; w++)
         if (!w->waits)
             worker_step(w, now);
-    if (pass_is_over(j) && v->root->change.state == CHANGE_NONE && now >= j->command_at_ns) {
-        struct membership next = v->root->membership;
+    if (pass_is_over(j) && v->lead->change.state == CHANGE_NONE && now >= j->command_at_ns) {
+        struct membership next = v->lead->membership;
         if (j->checks)
             conclude_check(j, &next);
         else
             conclude_copy(j, &next.label);
         j->command_at_ns = now + RETRY_NS;
-        change_advance_job(v, &next);
+        change_advance_rewrite(v, &next);
     }
 }
 
-void job_progress(const struct volume *v, struct command_reply *reply)
+void rewrite_progress(const struct volume *v, struct command_reply *reply)
 {
-    const struct volume_job *j = v->job;
-    const struct label *label = &v->root->membership.label;
-    if (!has_job(label))
+    const struct volume_rewrite *j = v->rewrite;
+    const struct label *label = &v->lead->membership.label;
+    if (!has_rewrite(label))
         return;
-    reply->job_total_bytes = job_end_block(&v->root->membership) * BLOCK_SIZE;
+    reply->job_total_bytes = rewrite_end_block(&v->lead->membership) * BLOCK_SIZE;
     if (!j) {
         if (label->job == LABEL_JOB_ROLLBACK &&
-            table_version(v->root->snapshot_table.copy) == label->table_version &&
-            !table_find_slot(v->root->snapshot_table.copy, label->rollback_to))
+            table_version(v->lead->snapshot_table.copy) == label->table_version &&
+            !table_find_slot(v->lead->snapshot_table.copy, label->rollback_to))
             reply->job_error = ENOENT;
         return;
     }
     reply->job_total_bytes = j->scan.end * BLOCK_SIZE;
-    reply->job_done_bytes = min_u64(job_position(j) * BLOCK_SIZE, reply->job_total_bytes);
+    reply->job_done_bytes = min_u64(rewrite_position(j) * BLOCK_SIZE, reply->job_total_bytes);
     if (!j->flattens) /* Each of the two passes counts as one half. */
         reply->job_done_bytes = (reply->job_done_bytes + !j->checks * reply->job_total_bytes) / 2;
     reply->job_error = snapshot_read_is_stuck(&j->scan.source) ? ENOTCONN : j->scan.last_failure;
@@ -612,9 +614,9 @@ void job_progress(const struct volume *v, struct command_reply *reply)
         reply->job_error = EDQUOT;
 }
 
-bool volume_has_job(const struct volume *v)
+bool volume_has_own_work(const struct volume *v)
 {
-    const struct label *l = &v->root->membership.label;
-    return v->root->state.served && (has_job(l) || v->shrink.state == SHRINK_TRIMMING ||
+    const struct label *l = &v->lead->membership.label;
+    return v->lead->state.served && (has_rewrite(l) || v->shrink.state == SHRINK_TRIMMING ||
                                      (l->unsettled_from != 0 && l->state == LABEL_LIVE));
 }

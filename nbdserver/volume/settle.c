@@ -1,32 +1,32 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * How the followers repeat the root's changes, how the volume settles, and what follows a recovery
- * (docs/internals/wide.md#snapshots-clones-and-jobs).
+ * How the secondary groups repeat the lead group's changes, how the volume settles, and what
+ * follows a recovery (docs/internals/wide.md#snapshots-clones-and-rewrites).
  *
  * Each step is derived from the committed labels and tables, and is an ordinary command. Any holder
  * can therefore continue the work, and nothing is ever undone.
  */
-#include "base/rpc/salvage.h"
+#include "base/proto/snapshot_recovery.h"
 #include "base/util/mark.h"
 #include "base/util/text.h"
 #include "nbdserver/volume/volume_internal.h"
 
-#define SWEEP_AT_ONCE 32u /* Half of a thread's session starts. */
-/* A follower that takes longer than this no longer keeps the sweep from the next one. */
-#define SWEEP_PATIENCE_NS (2 * NS_PER_S)
+#define OPEN_AT_ONCE 32u /* Half of a thread's session starts. */
+/* A secondary group that takes longer than this no longer keeps the sweep from the next one. */
+#define OPEN_PATIENCE_NS (2 * NS_PER_S)
 #define RETRY_NS (100 * NS_PER_MS)
 
-static const struct label *root_label(const struct volume *v)
+static const struct label *lead_label(const struct volume *v)
 {
-    return &v->root->membership.label;
+    return &v->lead->membership.label;
 }
 
-/* The root's table must be current. */
+/* The lead group's table must be current. */
 static const struct snapshot_row *find_pending(const struct volume *v)
 {
-    const struct group_table *t = v->root->snapshot_table.copy;
+    const struct group_table *t = v->lead->snapshot_table.copy;
     for (unsigned i = 0; i < table_n_rows(t); i++)
-        if (label_snapshot_is_pending(root_label(v), t->row[i].ref.at.slot))
+        if (label_snapshot_is_pending(lead_label(v), t->row[i].ref.at.slot))
             return &t->row[i];
     return NULL;
 }
@@ -44,24 +44,24 @@ static bool may_command(struct own_commands *last, const struct group_session *g
 
 /* ---- following (W8) ---- */
 
-/* Returns the number of changes that the follower's table needs, and sets the first one. Deletions
- * come first, so that the table always has room. */
+/* Returns the number of changes that the secondary group's table needs, and sets the first one.
+ * Deletions come first, so that the table always has room. */
 static unsigned compare_tables(const struct volume *v, const struct group_table *own,
                                struct table_change *ret)
 {
-    const struct group_table *root = v->root->snapshot_table.copy;
+    const struct group_table *lead = v->lead->snapshot_table.copy;
     unsigned n = 0;
     for (unsigned i = 0; i < table_n_rows(own); i++)
-        if (!table_find_id(root, &own->row[i].ref.id) && n++ == 0)
+        if (!table_find_id(lead, &own->row[i].ref.id) && n++ == 0)
             *ret = (struct table_change){.verb = TABLE_DELETE, .id = own->row[i].ref.id};
     for (unsigned i = 0; i < table_n_rows(own); i++) {
-        const struct snapshot_row *row = table_find_id(root, &own->row[i].ref.id);
+        const struct snapshot_row *row = table_find_id(lead, &own->row[i].ref.id);
         if (row && !snapshot_has_data(row) && snapshot_has_data(&own->row[i]) && n++ == 0)
             *ret = (struct table_change){.verb = TABLE_BOOKMARK, .id = row->ref.id};
     }
-    for (unsigned i = 0; i < table_n_rows(root); i++) {
-        const struct snapshot_row *row = &root->row[i];
-        bool is_pending = label_snapshot_is_pending(root_label(v), row->ref.at.slot);
+    for (unsigned i = 0; i < table_n_rows(lead); i++) {
+        const struct snapshot_row *row = &lead->row[i];
+        bool is_pending = label_snapshot_is_pending(lead_label(v), row->ref.at.slot);
         if (!is_pending || row->state != SNAPSHOT_LIVE || table_find_id(own, &row->ref.id) ||
             n++ > 0)
             continue;
@@ -69,76 +69,76 @@ static unsigned compare_tables(const struct volume *v, const struct group_table 
                                      .owner = row->owner,
                                      .id = row->ref.id,
                                      .created_at = row->created_at};
-        /* A snapshot that the root has hidden keeps its name in a follower. */
+        /* A snapshot that the lead group has hidden keeps its name in a secondary group. */
         TEXT_SET(ret->name,
                  table_find_name(own, row->name) ? snapshot_id_text(&row->ref.id).s : row->name);
     }
     return n;
 }
 
-static void copy_epoch(const struct follower *f, struct label *to)
+static void copy_change_number(const struct secondary *f, struct label *to)
 {
-    const struct label *root = root_label(f->volume);
-    to->epoch = root->epoch;
+    const struct label *lead = lead_label(f->volume);
+    to->epoch = lead->epoch;
     to->handled_recoveries = to->recoveries;
-    to->base = root->base;
-    TEXT_SET(to->name, root->name);
-    if (root->job != LABEL_JOB_ROLLBACK)
+    to->base = lead->base;
+    TEXT_SET(to->name, lead->name);
+    if (lead->job != LABEL_JOB_ROLLBACK)
         return;
     const struct snapshot_row *row =
-        table_find_slot(f->volume->root->snapshot_table.copy, root->rollback_to);
+        table_find_slot(f->volume->lead->snapshot_table.copy, lead->rollback_to);
     row = row ? table_find_id(f->session->snapshot_table.copy, &row->ref.id) : NULL;
-    MARK_IF(!row, "wide: a follower lacks the snapshot of a rollback");
-    to->token = root->token;
+    MARK_IF(!row, "wide: a secondary group lacks the snapshot of a rollback");
+    to->token = lead->token;
     to->rollback_to = row ? row->ref.at.slot : 0;
 }
 
 /* W16: the clients from before a recovery must not see the group go back in time, and a pending
  * snapshot would no longer be one cut. */
-static bool recovery_is_fenced(const struct follower *f)
+static bool recovery_is_fenced(const struct secondary *f)
 {
-    return root_label(f->volume)->token != f->token_at_recovery && !find_pending(f->volume) &&
-           !f->volume->root->proposer->has_uncommitted;
+    return lead_label(f->volume)->token != f->token_at_recovery && !find_pending(f->volume) &&
+           !f->volume->lead->proposer->has_uncommitted;
 }
 
-static void follow(struct follower *f)
+static void follow(struct secondary *f)
 {
     struct group_session *g = f->session;
-    bool has_root_table = snapshot_table_fetch(f->volume->root);
-    if (!snapshot_table_fetch(g) || !has_root_table ||
+    bool has_lead_table = snapshot_table_fetch(f->volume->lead);
+    if (!snapshot_table_fetch(g) || !has_lead_table ||
         (label_is_newly_recovered(&g->membership.label) && !recovery_is_fenced(f)) ||
         !may_command(&f->own_commands, g))
         return;
     struct group_command c = {.verb = COMMAND_CHANGE, .membership = g->membership};
     unsigned n = compare_tables(f->volume, g->snapshot_table.copy, &c.table_change);
-    MARK_IF(n > 1, "wide: a follower repeats several changes");
+    MARK_IF(n > 1, "wide: a secondary group repeats several changes");
     c.membership.label.table_version += n > 0;
     if (n <= 1)
-        copy_epoch(f, &c.membership.label);
+        copy_change_number(f, &c.membership.label);
     if (commands_submit(g, &c, NULL, NULL)) {
         g->change.may_block_writes = true;
         g->change.starts_rollback = c.membership.label.token != g->membership.label.token;
     }
 }
 
-static void observe(struct follower *f)
+static void observe(struct secondary *f)
 {
     struct group_session *g = f->session;
     struct volume *v = f->volume;
-    const struct label *own = &g->membership.label, *root = root_label(v);
+    const struct label *own = &g->membership.label, *lead = lead_label(v);
     if (label_is_newly_recovered(own) && f->noticed_recoveries != own->recoveries) {
         f->noticed_recoveries = own->recoveries;
-        f->token_at_recovery = root->token;
-        f->durable_epoch = 0;
-        v->followers.sweep_is_due = true;
+        f->token_at_recovery = lead->token;
+        f->durable_change_number = 0;
+        v->secondaries.settle_is_due = true;
     }
-    if (own->epoch > root->epoch) {
+    if (own->epoch > lead->epoch) {
         v->has_successor = true;
-    } else if (own->epoch < root->epoch || label_is_newly_recovered(own)) {
+    } else if (own->epoch < lead->epoch || label_is_newly_recovered(own)) {
         follow(f);
-    } else if (f->durable_epoch != own->epoch && commands_confirm_membership(g)) {
-        f->durable_epoch = own->epoch;
-        v->followers.sweep_is_due = true;
+    } else if (f->durable_change_number != own->epoch && commands_confirm_membership(g)) {
+        f->durable_change_number = own->epoch;
+        v->secondaries.settle_is_due = true;
     }
 }
 
@@ -157,11 +157,11 @@ static void begin_change(struct group_session *g)
         change_end(g, EINVAL, "a command for a part of a volume can change only its members");
 }
 
-void epoch_pump_follower(struct follower *f)
+void settle_pump_secondary(struct secondary *f)
 {
     struct group_session *g = f->session;
-    bool is_current = f->durable_epoch == root_label(f->volume)->epoch &&
-                      g->membership.label.epoch == f->durable_epoch &&
+    bool is_current = f->durable_change_number == lead_label(f->volume)->epoch &&
+                      g->membership.label.epoch == f->durable_change_number &&
                       !label_is_newly_recovered(&g->membership.label);
     if (g->change.state == CHANGE_PROPOSED)
         change_confirm(g);
@@ -175,44 +175,45 @@ void epoch_pump_follower(struct follower *f)
 
 /* ---- the sweep ---- */
 
-static bool awaits_fence(const struct follower *f)
+static bool awaits_fence(const struct secondary *f)
 {
     return f->session && f->noticed_recoveries > f->session->membership.label.handled_recoveries;
 }
 
-bool epoch_needs(const struct follower *f, uint64_t now)
+bool open_all_needs(const struct secondary *f, uint64_t now)
 {
-    const struct label *root = root_label(f->volume);
-    uint64_t open_all_ns = f->volume->followers.open_all_ns;
-    return awaits_fence(f) || salvage_needs(f) ||
-           (root->unsettled_from != 0 && f->durable_epoch != root->epoch) ||
+    const struct label *lead = lead_label(f->volume);
+    uint64_t open_all_ns = f->volume->secondaries.open_all_ns;
+    return awaits_fence(f) || snapshot_recovery_needs(f) ||
+           (lead->unsettled_from != 0 && f->durable_change_number != lead->epoch) ||
            (!f->was_confirmed && open_all_ns != 0 && now >= open_all_ns);
 }
 
-void epoch_open_all(struct volume *v, uint64_t at_ns)
+void open_all_from(struct volume *v, uint64_t at_ns)
 {
-    if (v->followers.open_all_ns != 0 && v->followers.open_all_ns <= at_ns)
+    if (v->secondaries.open_all_ns != 0 && v->secondaries.open_all_ns <= at_ns)
         return;
-    v->followers.open_all_ns = at_ns;
-    v->followers.sweep_is_due = true;
+    v->secondaries.open_all_ns = at_ns;
+    v->secondaries.settle_is_due = true;
 }
 
-struct follower *epoch_find_unopened(struct volume *v)
+struct secondary *open_all_find_missing(struct volume *v)
 {
     for (uint32_t i = 1; i < v->layout.n_groups; i++)
-        if (!follower_at(v, i)->was_confirmed || awaits_fence(follower_at(v, i)))
-            return follower_at(v, i);
+        if (!secondary_at(v, i)->was_confirmed || awaits_fence(secondary_at(v, i)))
+            return secondary_at(v, i);
     return NULL;
 }
 
-/* `f` is a follower that was recovered, or NULL for the root, whose recovery has drawn a token. */
-static void handle_recovery(struct volume *v, const struct follower *f)
+/* `f` is a secondary group that was recovered, or NULL for the lead group, whose recovery has drawn
+ * a token. */
+static void handle_recovery(struct volume *v, const struct secondary *f)
 {
-    if (!snapshot_table_fetch(v->root) || (f && recovery_is_fenced(f)))
+    if (!snapshot_table_fetch(v->lead) || (f && recovery_is_fenced(f)))
         return;
-    struct group_command c = {.flags = COMMAND_FORCE, .membership = v->root->membership};
-    int n_adopted = f ? 0 : salvage_next(v, &c.table_change);
-    if (n_adopted < 0 || !may_command(&v->followers.own_commands, v->root))
+    struct group_command c = {.flags = COMMAND_FORCE, .membership = v->lead->membership};
+    int n_adopted = f ? 0 : snapshot_recovery_next(v, &c.table_change);
+    if (n_adopted < 0 || !may_command(&v->secondaries.own_commands, v->lead))
         return;
     struct label *to = &c.membership.label;
     const struct snapshot_row *pending = find_pending(v);
@@ -225,7 +226,7 @@ static void handle_recovery(struct volume *v, const struct follower *f)
     } else if (f) {
         log_warning("volume %s was recovered, so the clients of the volume are disconnected",
                     f->session->name.s);
-        to->token = session_random(v->root) | 1;
+        to->token = session_random(v->lead) | 1;
     } else if (n_adopted > 0) {
         log_warning("volume %s: the snapshot %s has lost its blocks in part 0; the rest is kept",
                     v->env.name, c.table_change.name);
@@ -238,48 +239,48 @@ static void handle_recovery(struct volume *v, const struct follower *f)
 static void open_needed(struct volume *v, uint64_t now)
 {
     uint32_t n_busy = 0;
-    list_for_each(l, &v->followers.open) {
-        struct follower *f = container_of(l, struct follower, open_link);
-        n_busy += epoch_needs(f, now) && now - f->opened_ns < SWEEP_PATIENCE_NS;
+    list_for_each(l, &v->secondaries.open) {
+        struct secondary *f = container_of(l, struct secondary, open_link);
+        n_busy += open_all_needs(f, now) && now - f->opened_ns < OPEN_PATIENCE_NS;
         if (awaits_fence(f))
             handle_recovery(v, f);
     }
-    for (uint32_t i = 1; i < v->layout.n_groups && n_busy < SWEEP_AT_ONCE; i++) {
-        struct follower *f = follower_at(v, i);
-        if (!f->session && epoch_needs(f, now)) {
-            follower_open(v, i);
+    for (uint32_t i = 1; i < v->layout.n_groups && n_busy < OPEN_AT_ONCE; i++) {
+        struct secondary *f = secondary_at(v, i);
+        if (!f->session && open_all_needs(f, now)) {
+            secondary_open(v, i);
             n_busy++;
         }
     }
 }
 
-/* W11: the volume settles when every group durably has the root's epoch. */
+/* W11: the volume settles when every group durably has the lead group's change number. */
 static void settle(struct volume *v)
 {
     for (uint32_t i = 1; i < v->layout.n_groups; i++)
-        if (follower_at(v, i)->durable_epoch != root_label(v)->epoch)
+        if (secondary_at(v, i)->durable_change_number != lead_label(v)->epoch)
             return;
-    if (!may_command(&v->followers.own_commands, v->root))
+    if (!may_command(&v->secondaries.own_commands, v->lead))
         return;
     MARK("wide: a volume settles");
-    struct group_command c = {.membership = v->root->membership};
+    struct group_command c = {.membership = v->lead->membership};
     c.membership.label.unsettled_from = 0;
     change_submit_own(v, &c);
 }
 
-void epoch_sweep(struct volume *v)
+void settle_pump(struct volume *v)
 {
-    v->followers.sweep_is_due = false;
-    if (!session_has_lease(v->root) || root_label(v)->state == LABEL_DELETED)
+    v->secondaries.settle_is_due = false;
+    if (!session_has_lease(v->lead) || lead_label(v)->state == LABEL_DELETED)
         return;
-    if (label_is_newly_recovered(root_label(v))) {
-        if (salvage_is_due(root_label(v)))
+    if (label_is_newly_recovered(lead_label(v))) {
+        if (snapshot_recovery_is_due(lead_label(v)))
             open_needed(v, io_now(v->reactor));
         handle_recovery(v, NULL);
         return;
     }
-    salvage_end(v);
+    snapshot_recovery_end(v);
     open_needed(v, io_now(v->reactor));
-    if (root_label(v)->unsettled_from != 0)
+    if (lead_label(v)->unsettled_from != 0)
         settle(v);
 }

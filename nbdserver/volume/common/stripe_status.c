@@ -1,29 +1,30 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* See row_status.h. The time of a merge depends on the number of extents, and not on their length.
+/* See stripe_status.h. The time of a merge depends on the number of extents, and not on their
+ * length.
  */
-#include "nbdserver/volume/common/row_status.h"
+#include "nbdserver/volume/common/stripe_status.h"
 
 #include <stdlib.h>
 
 #include "base/io/error.h"
 
-struct row_status row_status_new(const struct layout *l, struct block_range range)
+struct stripe_status stripe_status_new(const struct layout *l, struct block_range range)
 {
-    struct row_status s = {.row = layout_row_at(l, range.block), .range = range};
-    s.range.nblocks = (uint32_t)min_u64(range.nblocks, row_end(&s.row) - range.block);
-    s.n = row_split(&s.row, s.range, s.ask);
+    struct stripe_status s = {.set = layout_stripe_set_at(l, range.block), .range = range};
+    s.range.nblocks = (uint32_t)min_u64(range.nblocks, stripe_set_end(&s.set) - range.block);
+    s.n = stripe_set_split(&s.set, s.range, s.ask);
     return s;
 }
 
-void row_status_free(struct row_status *s)
+void stripe_status_free(struct stripe_status *s)
 {
     for (uint32_t i = 0; i < s->n; i++)
         free(s->extent[i]);
-    *s = (struct row_status){0};
+    *s = (struct stripe_status){0};
 }
 
-bool row_status_add(struct row_status *s, uint32_t i, const struct status_extent *extent,
-                    uint32_t n)
+bool stripe_status_add(struct stripe_status *s, uint32_t i, const struct status_extent *extent,
+                       uint32_t n)
 {
     assert(i < s->n && !s->extent[i] && n > 0);
     s->extent[i] = memcpy(calloc_must(n, sizeof *extent), extent, n * sizeof *extent);
@@ -31,9 +32,9 @@ bool row_status_add(struct row_status *s, uint32_t i, const struct status_extent
     return ++s->n_answered == s->n;
 }
 
-bool row_status_add_all(struct row_status *s, uint32_t i, uint32_t flags)
+bool stripe_status_add_all(struct stripe_status *s, uint32_t i, uint32_t flags)
 {
-    return row_status_add(s, i, &(struct status_extent){s->ask[i].nblocks, flags}, 1);
+    return stripe_status_add(s, i, &(struct status_extent){s->ask[i].nblocks, flags}, 1);
 }
 
 /* The rest of one group's answer. */
@@ -50,19 +51,20 @@ static void seek(struct cursor *c, uint64_t block)
 }
 
 /* Returns the volume's first block at which some group may not have these flags. */
-static uint64_t end_of_run(const struct row_status *s, const struct cursor *all, uint32_t flags)
+static uint64_t end_of_run(const struct stripe_status *s, const struct cursor *all, uint32_t flags)
 {
     uint64_t end = s->range.block + s->range.nblocks;
     for (uint32_t i = 0; i < s->n; i++) {
         const struct cursor *c = &all[i];
         bool agrees = c->extent < c->end && c->extent->flags == flags;
         uint64_t block = agrees ? c->begin + c->extent->nblocks : c->block;
-        end = min_u64(end, row_volume_block(&s->row, s->ask[i].index, block));
+        end = min_u64(end, stripe_set_volume_block(&s->set, s->ask[i].index, block));
     }
     return end;
 }
 
-struct status_extent *row_status_merge(const struct row_status *s, uint32_t most, uint32_t *ret_n)
+struct status_extent *stripe_status_merge(const struct stripe_status *s, uint32_t most,
+                                          uint32_t *ret_n)
 {
     struct status_extent *to = calloc_must(most, sizeof *to);
     struct cursor all[LAYOUT_WIDTH_MAX];
@@ -72,8 +74,8 @@ struct status_extent *row_status_merge(const struct row_status *s, uint32_t most
     for (uint64_t at = s->range.block, end; at < s->range.block + s->range.nblocks; at = end) {
         const struct status_extent *here = NULL;
         for (uint32_t i = 0; i < s->n; i++) {
-            seek(&all[i], row_blocks_before(&s->row, s->ask[i].index, at));
-            if (row_volume_block(&s->row, s->ask[i].index, all[i].block) == at &&
+            seek(&all[i], stripe_set_blocks_before(&s->set, s->ask[i].index, at));
+            if (stripe_set_volume_block(&s->set, s->ask[i].index, all[i].block) == at &&
                 all[i].extent < all[i].end)
                 here = all[i].extent;
         }
