@@ -29,58 +29,33 @@ struct daemon {
     bool stopping;
 };
 
-enum { OPT_LISTEN = 256, OPT_CERTIFICATE, OPT_KEY, OPT_PROXY };
-
-static const struct argp_option options[] = {
-    {"web-listen", OPT_LISTEN, "IP:PORT", 0, "Serve the web page and the API at this address too",
-     0},
-    {"web-certificate", OPT_CERTIFICATE, "FILE", 0,
-     "Present this PEM certificate chain to callers that ask for one of its names", 0},
-    {"web-key", OPT_KEY, "FILE", 0, "Read the key of that certificate from this PEM file", 0},
-    {"web-proxy", OPT_PROXY, "IP", 0,
-     "Believe the header X-Forwarded-For of this reverse proxy (may be repeated)", 0},
-    {0},
-};
-
-static error_t parse(int key, char *arg, struct argp_state *state)
+static void parse_command_line(struct daemon *d, int argc, char **argv)
 {
-    struct daemon *d = state->input;
-    switch (key) {
-    case OPT_LISTEN:
-        d->web_listen = arg;
-        return 0;
-    case OPT_CERTIFICATE:
-        d->web.certificate = arg;
-        d->http.web = &d->web;
-        return 0;
-    case OPT_KEY:
-        d->web.key = arg;
-        return 0;
-    case OPT_PROXY:
-        if (d->http.n_proxies == HTTP_PROXIES_MAX ||
-            !http_address_parse(arg, &d->http.proxies[d->http.n_proxies++]))
-            argp_error(state, "--web-proxy takes one IP address, and may be given %u times",
-                       HTTP_PROXIES_MAX);
-        return 0;
-    case ARGP_KEY_ARG:
-        argp_error(state, "unexpected argument '%s'", arg);
-        return 0;
-    case ARGP_KEY_END:
-        if (!d->common.state)
-            argp_error(state, "--state is required");
-        if (!d->web.certificate != !d->web.key)
-            argp_error(state, "--web-certificate and --web-key must be given together");
-        return 0;
-    default:
-        return ARGP_ERR_UNKNOWN;
-    }
+    const char *proxies[HTTP_PROXIES_MAX];
+    const struct option_row options[] = {
+        {"web-listen", "IP:PORT", "Serve the web page and the API at this address too",
+         .text = &d->web_listen},
+        {"web-certificate", "FILE",
+         "Present this PEM certificate chain to callers that ask for one of its names",
+         .text = &d->web.certificate},
+        {"web-key", "FILE", "Read the key of that certificate from this PEM file",
+         .text = &d->web.key},
+        {"web-proxy", "IP",
+         "Believe the header X-Forwarded-For of this reverse proxy (may be repeated)",
+         .text = proxies, .count = &d->http.n_proxies, .count_max = HTTP_PROXIES_MAX},
+        {0},
+    };
+    struct command_line line = {
+        .options = options,
+        .help = "Run a qbd manager, which places and heals volumes and serves the cluster's API."};
+    daemon_parse_options(line, argc, argv, &d->common);
+    for (unsigned i = 0; i < d->http.n_proxies; i++)
+        if (!http_address_parse(proxies[i], &d->http.proxies[i]))
+            options_fail("--web-proxy must be one IP address, not '%s'", proxies[i]);
+    if (!d->web.certificate != !d->web.key)
+        options_fail("--web-certificate and --web-key must be given together");
+    d->http.web = d->web.certificate ? &d->web : NULL;
 }
-
-static const struct argp argp = {
-    .options = options,
-    .parser = parse,
-    .doc = "Run a qbd manager, which places and heals volumes and serves the cluster's API.",
-};
 
 static void on_closed(void *user)
 {
@@ -213,7 +188,7 @@ static int run(struct daemon *d)
 int main(int argc, char **argv)
 {
     static struct daemon d;
-    daemon_arguments(&argp, argc, argv, &d, &d.common);
+    parse_command_line(&d, argc, argv);
     log_open("qbd-manager", d.common.log_level);
     daemon_prepare();
     if (daemon_become(d.common.user, d.common.state) < 0 ||

@@ -6,7 +6,6 @@
  * SIGTERM starts an orderly shutdown: the daemon waits for the resize of an attached device, then
  * accepts no new requests, completes those in flight, releases its leases and exits with status 0.
  * A second signal stops it immediately. SIGHUP reloads the TLS credentials. */
-#include <argp.h>
 #include <errno.h>
 #include <signal.h>
 #include <stdio.h>
@@ -18,7 +17,6 @@
 #include "base/daemon/sizing.h"
 #include "base/io/error.h"
 #include "base/util/log.h"
-#include "base/util/parse.h"
 #include "base/util/units.h"
 #include "base/tls/tls.h"
 #include "base/uring/uring.h"
@@ -56,114 +54,52 @@ struct frontend {
     bool only_forwards, stopping;
 };
 
-enum {
-    OPT_NO_POLLING = 256,
-    OPT_PAYLOAD,
-    OPT_FAIL,
-    OPT_THREADS,
-    OPT_TLS,
-    OPT_CERTIFICATES,
-    OPT_PSK,
-    OPT_ANY_CLIENT,
-    OPT_INJECT
-};
-
-static const struct argp_option options[] = {
-    {"listen", 'l', "ADDR", 0, "Also accept NBD clients on unix:PATH or HOST:PORT (repeatable)", 0},
-    {"no-polling", OPT_NO_POLLING, NULL, 0, DAEMON_NO_POLLING_HELP, 0},
-    {"threads", OPT_THREADS, "N", 0,
-     "Spread the volumes over N threads (default: as in the state directory, or by the host's "
-     "cores)",
-     0},
-    {"payload-limit", OPT_PAYLOAD, "SIZE", 0,
-     "Keep up to SIZE bytes of client data in memory, but at least 34M per thread (default: up to "
-     "128M per thread, by the host's memory and disks)",
-     0},
-    {"fail-after", OPT_FAIL, "MS", 0,
-     "Fail requests with EIO after MS milliseconds without a quorum, or without an intact copy of "
-     "the data to read (default: wait indefinitely)",
-     0},
-    {"tls", OPT_TLS, "MODE", 0,
-     "Set the TLS mode for NBD clients: off, on (TLS is optional) or required (default: on)", 0},
-    {"tls-certificates", OPT_CERTIFICATES, "DIR", 0,
-     "Use ca-cert.pem, server-cert.pem and server-key.pem in DIR for NBD clients (default: this "
-     "host's credentials)",
-     0},
-    {"tls-psk", OPT_PSK, "FILE", 0,
-     "Read the clients' pre-shared keys from FILE, one NAME:HEX per line", 0},
-    {"tls-any-client", OPT_ANY_CLIENT, NULL, 0,
-     "Also accept TLS clients that present neither a certificate nor a pre-shared key", 0},
-    {"inject", OPT_INJECT, "FAULT", OPTION_HIDDEN, NULL, 0}, /* Only for tests. */
-    {0},
-};
-
-static void take_tls_mode(struct frontend_arguments *a, const char *arg, struct argp_state *state)
+static void parse_command_line(struct frontend_arguments *a, int argc, char **argv)
 {
-    a->tls_said = true;
-    a->tls_required = strcmp(arg, "required") == 0;
-    a->tls = a->tls_required || strcmp(arg, "on") == 0;
-    if (!a->tls && strcmp(arg, "off") != 0)
-        argp_error(state, "--tls must be off, on or required, not '%s'", arg);
+    const char *tls = "off";
+    const struct option_row options[] = {
+        {"listen", "ADDR", "Also accept NBD clients on unix:PATH or HOST:PORT (repeatable)",
+         .text = a->listen, .count = &a->n_listen, .count_max = ARRAY_LEN(a->listen),
+         .letter = 'l'},
+        {"no-polling", NULL, DAEMON_NO_POLLING_HELP, .flag = &a->no_polling},
+        {"threads", "N",
+         "Spread the volumes over N threads (default: as in the state directory, or by the host's "
+         "cores)",
+         .u32 = &a->threads, .min = 1, .max = REACTORS_MAX},
+        {"payload-limit", "SIZE",
+         "Keep up to SIZE bytes of client data in memory, but at least 34M per thread (default: up "
+         "to 128M per thread, by the host's memory and disks)",
+         .size_bytes = &a->payload_limit, .min = SIZING_PAYLOAD_MIN_BYTES},
+        {"fail-after", "MS",
+         "Fail requests with EIO after MS milliseconds without a quorum, or without an intact copy "
+         "of the data to read (default: wait indefinitely)",
+         .u64 = &a->fail_after_ms, .max = UINT32_MAX},
+        {"tls", "MODE",
+         "Set the TLS mode for NBD clients: off, on (TLS is optional) or required (default: on)",
+         .text = &tls, .choices = "off|on|required", .flag = &a->tls_said},
+        {"tls-certificates", "DIR",
+         "Use ca-cert.pem, server-cert.pem and server-key.pem in DIR for NBD clients (default: "
+         "this host's credentials)",
+         .text = &a->certificates},
+        {"tls-psk", "FILE", "Read the clients' pre-shared keys from FILE, one NAME:HEX per line",
+         .text = &a->psk},
+        {"tls-any-client", NULL,
+         "Also accept TLS clients that present neither a certificate nor a pre-shared key",
+         .flag = &a->any_client},
+        /* Only for tests. */
+        {"inject", "FAULT", NULL, .choices = "saturation", .flag = &a->acts_saturated},
+        {0},
+    };
+    struct command_line line = {.options = options,
+                                .help = "Run a qbd front end, which serves volumes to NBD clients, "
+                                        "orders their writes and sends them to the replicas."};
+    daemon_parse_options(line, argc, argv, &a->common);
+    a->tls = strcmp(tls, "off") != 0;
+    a->tls_required = strcmp(tls, "required") == 0;
+    if (!a->tls && (a->certificates || a->psk || a->any_client))
+        options_fail(
+            "--tls-certificates, --tls-psk and --tls-any-client need --tls on or --tls required");
 }
-
-static error_t parse(int key, char *arg, struct argp_state *state)
-{
-    struct frontend_arguments *a = state->input;
-    switch (key) {
-    case 'l':
-        if (a->n_listen == ARRAY_LEN(a->listen))
-            argp_error(state, "--listen can be given at most %zu times", ARRAY_LEN(a->listen));
-        a->listen[a->n_listen++] = arg;
-        return 0;
-    case OPT_INJECT:
-        if (strcmp(arg, "saturation") != 0)
-            argp_error(state, "--inject: '%s' is not valid; expected saturation", arg);
-        a->acts_saturated = true;
-        return 0;
-    case OPT_NO_POLLING:
-        a->no_polling = true;
-        return 0;
-    case OPT_THREADS:
-        a->threads = (unsigned)daemon_take_number(state, "--threads", arg, 1, REACTORS_MAX);
-        return 0;
-    case OPT_PAYLOAD:
-        if (parse_size(arg, &a->payload_limit) < 0 || a->payload_limit < SIZING_PAYLOAD_MIN_BYTES)
-            argp_error(state, "--payload-limit must be a size of at least %lluM, not '%s'",
-                       (unsigned long long)SIZING_PAYLOAD_MIN_BYTES >> 20, arg);
-        return 0;
-    case OPT_FAIL:
-        a->fail_after_ms = daemon_take_number(state, "--fail-after", arg, 0, UINT32_MAX);
-        return 0;
-    case OPT_TLS:
-        take_tls_mode(a, arg, state);
-        return 0;
-    case OPT_CERTIFICATES:
-        a->certificates = arg;
-        return 0;
-    case OPT_PSK:
-        a->psk = arg;
-        return 0;
-    case OPT_ANY_CLIENT:
-        a->any_client = true;
-        return 0;
-    case ARGP_KEY_END:
-        if (!a->common.state)
-            argp_error(state, "--state is required");
-        if (!a->tls && (a->certificates || a->psk || a->any_client))
-            argp_error(state, "--tls-certificates, --tls-psk and --tls-any-client need --tls on or "
-                              "--tls required");
-        return 0;
-    default:
-        return ARGP_ERR_UNKNOWN;
-    }
-}
-
-static const struct argp argp = {
-    .options = options,
-    .parser = parse,
-    .doc = "Run a qbd front end, which serves volumes to NBD clients, orders their writes and "
-           "sends them to the replicas.",
-};
 
 /* ---- setup before the thread pool starts ---- */
 
@@ -380,7 +316,7 @@ static int run(struct frontend_arguments *a)
 int main(int argc, char **argv)
 {
     struct frontend_arguments a = {0};
-    daemon_arguments(&argp, argc, argv, &a, &a.common);
+    parse_command_line(&a, argc, argv);
     log_open("qbd-nbdserver", a.common.log_level);
     return run(&a);
 }

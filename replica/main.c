@@ -2,7 +2,6 @@
 /* qbd-replica is the daemon of one replica (one disk), and `qbd-replica format` creates its data
  * directory. This file handles only the process: its command line, threads, signals and exit. The
  * replica's logic is in replica.c, with one instance per shard, and in shards.c. */
-#include <argp.h>
 #include <errno.h>
 #include <signal.h>
 #include <pthread.h>
@@ -19,7 +18,6 @@
 #include "base/daemon/sizing.h"
 #include "base/io/error.h"
 #include "base/util/log.h"
-#include "base/util/parse.h"
 #include "base/util/thread.h"
 #include "base/util/units.h"
 #include "replica/store/datadir.h"
@@ -45,77 +43,9 @@ struct arguments {
     struct daemon_options common;
 };
 
-enum {
-    OPT_CLUSTER = 256,
-    OPT_IDENTITY,
-    OPT_WAL,
-    OPT_EXTENT,
-    OPT_CAPACITY,
-    OPT_MEMORY,
-    OPT_OVERLAY,
-    OPT_MAP_CACHE,
-    OPT_SCRUB,
-    OPT_KEEP_SPACE,
-    OPT_INJECT,
-    OPT_THREADS,
-    OPT_NO_POLLING,
-    OPT_SHARDS
-};
+static struct arguments given = {.geometry.wal_bytes = 1ull << 30, .scrub_bytes_per_s = 8ull << 20};
 
-static const struct argp_option options[] = {
-    {"overlay", OPT_OVERLAY, "SIZE", 0,
-     "Keep up to SIZE bytes of applied writes in memory until a checkpoint (default: an eighth of "
-     "--memory, up to 256M for each shard)",
-     0},
-    {"map-cache", OPT_MAP_CACHE, "SIZE", 0,
-     "Cache up to SIZE bytes of the block map (default: a quarter of --memory)", 0},
-    {"scrub-rate", OPT_SCRUB, "SIZE", 0,
-     "Scrub SIZE bytes per second in the background, or faster if a pass would take more than a "
-     "week. 0 disables background scrubs (default: 8M)",
-     0},
-    {"keep-space", OPT_KEEP_SPACE, NULL, 0,
-     "Keep freed space for later writes (default: return it to the file system)", 0},
-    {"inject", OPT_INJECT, "FAULT", OPTION_HIDDEN, NULL, 0}, /* Only for tests. */
-    {"memory", OPT_MEMORY, "SIZE", 0,
-     "Limit all buffers to SIZE bytes in total, but give each thread at least 256M (default: 256M "
-     "to 8G, by the host's memory and disks)",
-     0},
-    {"no-polling", OPT_NO_POLLING, NULL, 0, DAEMON_NO_POLLING_HELP, 0},
-    {"threads", OPT_THREADS, "N", 0,
-     "Spread the shards over N threads, at most one thread per shard (default: as in the state "
-     "directory, or by the host's cores and disks)",
-     0},
-    {"dir", 'd', "DIR", 0, "Use the data directory DIR (required with a verb)", 1},
-    {"name", 'n', "NAME", 0, "Set the disk's name (for format; required)", 1},
-    {"cluster", OPT_CLUSTER, "UUID", 0,
-     "Set the ID of the cluster that the disk belongs to (for format; required)", 1},
-    {"identity", OPT_IDENTITY, "UUID", 0,
-     "Set the new disk's identity (for format; default: random). Never reuse the identity of "
-     "another disk, even a lost disk: doing so can lose acknowledged writes",
-     1},
-    {"shards", OPT_SHARDS, "N", 0,
-     "Create N shards, so that the replica can use N threads. Each shard has its own write-ahead "
-     "log and extents (for format; default: 1)",
-     1},
-    {"wal-size", OPT_WAL, "SIZE", 0,
-     "Set the size of each shard's write-ahead log in bytes (for format; default: 1G)", 1},
-    {"extent-size", OPT_EXTENT, "SIZE", 0,
-     "Set the size of each extent file in bytes (for format; default: 64M to 64G, by the capacity)",
-     1},
-    {"capacity", OPT_CAPACITY, "SIZE", 0,
-     "Limit the extent files to SIZE bytes in total. With 0, they grow until the file system is "
-     "full, up to twice its present size and 64T per shard (for format and grow; default: 0)",
-     1},
-    {0},
-};
-
-static void take_size(struct argp_state *state, const char *name, const char *arg, uint64_t *ret)
-{
-    if (parse_size(arg, ret) < 0)
-        argp_error(state, "%s: '%s' is not a size (use 64M, 1G, ...)", name, arg);
-}
-
-static void parse_fault(struct argp_state *state, const char *arg, struct dev_slowness *ret)
+static void parse_fault(const char *arg)
 {
     static const struct {
         const char *unit;
@@ -127,113 +57,101 @@ static void parse_fault(struct argp_state *state, const char *arg, struct dev_sl
     unsigned long n =
         value && value[1] >= '0' && value[1] <= '9' ? strtoul(value + 1, &unit, 10) : 0;
     if (n > 0 && n <= 1000000 && !errno && strncmp(arg, "wal-slow=", 9) == 0 && !*unit) {
-        *ret = (struct dev_slowness){.on = true, .factor = (unsigned)n};
+        given.wal_slowness = (struct dev_slowness){.on = true, .factor = (unsigned)n};
         return;
     }
     for (size_t i = 0; n > 0 && n <= 1000000 && !errno && i < ARRAY_LEN(units); i++)
         if (strncmp(arg, "wal-delay=", 10) == 0 && strcmp(unit, units[i].unit) == 0) {
-            *ret = (struct dev_slowness){.on = true, .delay_ns = n * units[i].ns};
+            given.wal_slowness = (struct dev_slowness){.on = true, .delay_ns = n * units[i].ns};
             return;
         }
-    argp_error(state,
-               "--inject: '%s' is not valid; expected wal-delay=TIME (such as 50ms or 200us) or "
-               "wal-slow=N",
-               arg);
+    options_fail("--inject: '%s' is not valid; expected wal-delay=TIME (such as 50ms or 200us) or "
+                 "wal-slow=N",
+                 arg);
 }
 
-static error_t parse(int key, char *arg, struct argp_state *state)
-{
-    struct arguments *a = state->input;
-    switch (key) {
-    case 'd':
-        a->dir = arg;
-        return 0;
-    case 'n':
-        if (!name_is_valid(arg))
-            argp_error(state, "--name: '%s' is not a valid name; " NAME_RULE, arg);
-        a->name = arg;
-        return 0;
-    case OPT_CLUSTER:
-    case OPT_IDENTITY: {
-        struct uuid *u = key == OPT_CLUSTER ? &a->cluster : &a->identity;
-        if (uuid_parse(arg, u) < 0 || uuid_is_zero(u))
-            argp_error(state, "'%s' is not a UUID", arg);
-        *(key == OPT_CLUSTER ? &a->have_cluster : &a->have_identity) = true;
-        return 0;
-    }
-    case OPT_WAL:
-        take_size(state, "--wal-size", arg, &a->geometry.wal_bytes);
-        return 0;
-    case OPT_EXTENT:
-        take_size(state, "--extent-size", arg, &a->geometry.extent_bytes);
-        return 0;
-    case OPT_CAPACITY:
-        take_size(state, "--capacity", arg, &a->geometry.capacity_bytes);
-        return 0;
-    case OPT_NO_POLLING:
-        a->no_polling = true;
-        return 0;
-    case OPT_THREADS:
-        a->size.threads = (unsigned)daemon_take_number(state, "--threads", arg, 1, REACTORS_MAX);
-        return 0;
-    case OPT_SHARDS:
-        a->geometry.shards = (unsigned)daemon_take_number(state, "--shards", arg, 1, SHARDS_MAX);
-        return 0;
-    case OPT_MEMORY:
-        take_size(state, "--memory", arg, &a->size.memory_bytes);
-        if (a->size.memory_bytes < SIZING_REPLICA_MIN_BYTES)
-            argp_error(state, "--memory: '%s' is too small; the daemon needs at least %lluM", arg,
-                       (unsigned long long)SIZING_REPLICA_MIN_BYTES >> 20);
-        return 0;
-    case OPT_OVERLAY:
-        take_size(state, "--overlay", arg, &a->size.overlay_bytes);
-        return 0;
-    case OPT_MAP_CACHE:
-        take_size(state, "--map-cache", arg, &a->size.map_cache_bytes);
-        return 0;
-    case OPT_SCRUB:
-        take_size(state, "--scrub-rate", arg, &a->scrub_bytes_per_s);
-        return 0;
-    case OPT_KEEP_SPACE:
-        a->keep_space = true;
-        return 0;
-    case OPT_INJECT:
-        parse_fault(state, arg, &a->wal_slowness);
-        return 0;
-    case ARGP_KEY_ARG:
-        for (enum verb v = VERB_FORMAT; v < VERBS; v++)
-            if (strcmp(arg, verb_names[v]) == 0)
-                a->verb = v;
-        if (state->arg_num > 0 || a->verb == VERB_RUN)
-            argp_error(state, "unexpected argument '%s'", arg);
-        return 0;
-    case ARGP_KEY_END:
-        if (a->verb == VERB_FORMAT && (!a->dir || !a->name))
-            argp_error(state, "--dir and --name are required for format");
-        if (a->verb == VERB_FORMAT && !a->have_cluster)
-            argp_error(state, "--cluster is required for format");
-        if (a->verb != VERB_RUN && !a->dir)
-            argp_error(state, "--dir is required for %s", verb_names[a->verb]);
-        if (a->verb == VERB_RUN && !a->common.state)
-            argp_error(state, "--state is required");
-        if (a->verb == VERB_RUN && (a->dir || a->name))
-            argp_error(state,
-                       "--dir and --name are only for format; the daemon takes them from --state");
-        return 0;
-    default:
-        return ARGP_ERR_UNKNOWN;
-    }
-}
-
-static const struct argp argp = {
-    .options = options,
-    .parser = parse,
-    .args_doc = "[format|inspect|grow|quarantine]",
-    .doc = "Run a qbd replica, which stores volumes on one disk. With `format`, create the data "
-           "directory and print its identity. The other verbs are steps of qbd disk adopt and qbd "
-           "disk grow: `inspect` describes the directory, `grow` raises its capacity, and "
-           "`quarantine` gives it a new identity.",
+static const struct option_row options[] = {
+    {"overlay", "SIZE",
+     "Keep up to SIZE bytes of applied writes in memory until a checkpoint (default: an eighth of "
+     "--memory, up to 256M for each shard)",
+     .size_bytes = &given.size.overlay_bytes},
+    {"map-cache", "SIZE",
+     "Cache up to SIZE bytes of the block map (default: a quarter of --memory)",
+     .size_bytes = &given.size.map_cache_bytes},
+    {"scrub-rate", "SIZE",
+     "Scrub SIZE bytes per second in the background, or faster if a pass would take more than a "
+     "week. 0 disables background scrubs (default: 8M)",
+     .size_bytes = &given.scrub_bytes_per_s},
+    {"keep-space", NULL,
+     "Keep freed space for later writes (default: return it to the file system)",
+     .flag = &given.keep_space},
+    /* Only for tests. */
+    {"inject", "FAULT", NULL, .take = parse_fault},
+    {"memory", "SIZE",
+     "Limit all buffers to SIZE bytes in total, but give each thread at least 256M (default: 256M "
+     "to 8G, by the host's memory and disks)",
+     .size_bytes = &given.size.memory_bytes, .min = SIZING_REPLICA_MIN_BYTES},
+    {"no-polling", NULL, DAEMON_NO_POLLING_HELP, .flag = &given.no_polling},
+    {"threads", "N",
+     "Spread the shards over N threads, at most one thread per shard (default: as in the state "
+     "directory, or by the host's cores and disks)",
+     .u32 = &given.size.threads, .min = 1, .max = REACTORS_MAX},
+    {"dir", "DIR", "Use the data directory DIR (required with a verb)", .text = &given.dir,
+     .letter = 'd', .group = 1},
+    {"name", "NAME", "Set the disk's name (for format; required)", .valid_name = &given.name,
+     .letter = 'n'},
+    {"cluster", "UUID", "Set the ID of the cluster that the disk belongs to (for format; required)",
+     .uuid = &given.cluster, .flag = &given.have_cluster},
+    {"identity", "UUID",
+     "Set the new disk's identity (for format; default: random). Never reuse the identity of "
+     "another disk, even a lost disk: doing so can lose acknowledged writes",
+     .uuid = &given.identity, .flag = &given.have_identity},
+    {"shards", "N",
+     "Create N shards, so that the replica can use N threads. Each shard has its own write-ahead "
+     "log and extents (for format; default: 1)",
+     .u32 = &given.geometry.shards, .min = 1, .max = SHARDS_MAX},
+    {"wal-size", "SIZE",
+     "Set the size of each shard's write-ahead log in bytes (for format; default: 1G)",
+     .size_bytes = &given.geometry.wal_bytes},
+    {"extent-size", "SIZE",
+     "Set the size of each extent file in bytes (for format; default: 64M to 64G, by the capacity)",
+     .size_bytes = &given.geometry.extent_bytes},
+    {"capacity", "SIZE",
+     "Limit the extent files to SIZE bytes in total. With 0, they grow until the file system is "
+     "full, up to twice its present size and 64T per shard (for format and grow; default: 0)",
+     .size_bytes = &given.geometry.capacity_bytes},
+    {0},
 };
+
+static struct arguments parse_command_line(int argc, char **argv)
+{
+    struct command_line line = {
+        .options = options,
+        .arguments = "[format|inspect|grow|quarantine]",
+        .arguments_max = 1,
+        .help = "Run a qbd replica, which stores volumes on one disk. With `format`, create the "
+                "data directory and print its identity. The other verbs are steps of qbd disk "
+                "adopt and qbd disk grow: `inspect` describes the directory, `grow` raises its "
+                "capacity, and `quarantine` gives it a new identity."};
+    const char *verb = *daemon_parse_options(line, argc, argv, &given.common);
+    for (enum verb v = VERB_FORMAT; verb && v < VERBS; v++)
+        if (strcmp(verb, verb_names[v]) == 0)
+            given.verb = v;
+    if (verb && given.verb == VERB_RUN)
+        options_fail("unexpected argument '%s'", verb);
+    if ((given.have_cluster && uuid_is_zero(&given.cluster)) ||
+        (given.have_identity && uuid_is_zero(&given.identity)))
+        options_fail("the UUID of --cluster or --identity cannot be all zeroes");
+    if (given.verb == VERB_FORMAT && (!given.dir || !given.name))
+        options_fail("--dir and --name are required for format");
+    if (given.verb == VERB_FORMAT && !given.have_cluster)
+        options_fail("--cluster is required for format");
+    if (verb && !given.dir)
+        options_fail("--dir is required for %s", verb);
+    if (!verb && (given.dir || given.name))
+        options_fail("--dir and --name are only for format; the daemon takes them from --state");
+    return given;
+}
 
 /* ---- preventing a restart loop after repeated failures ---- */
 
@@ -723,11 +641,7 @@ static int run_verb(struct arguments *a)
 
 int main(int argc, char **argv)
 {
-    struct arguments a = {
-        .geometry = {.wal_bytes = 1ull << 30},
-        .scrub_bytes_per_s = 8ull << 20,
-    };
-    daemon_arguments(&argp, argc, argv, &a, &a.common);
+    struct arguments a = parse_command_line(argc, argv);
     log_open(a.name ? a.name : "qbd-replica", a.common.log_level);
     daemon_prepare();
     if (a.verb != VERB_INSPECT && daemon_become(a.common.user, a.dir ? a.dir : a.common.state) < 0)

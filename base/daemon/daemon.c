@@ -2,6 +2,7 @@
 /* Startup code that all daemons share. See daemon.h. */
 #include "base/daemon/daemon.h"
 
+#include <argp.h>
 #include <errno.h>
 #include <grp.h>
 #include <malloc.h>
@@ -19,7 +20,6 @@
 #include "base/util/file.h"
 #include "base/daemon/checks.h"
 #include "base/io/error.h"
-#include "base/util/parse.h"
 #include "base/util/thread.h"
 #include "base/uring/uring.h"
 #include "base/util/version.h"
@@ -28,74 +28,28 @@
 #define PR_SET_IO_FLUSHER 57
 #endif
 
-bool daemon_parse_log_level(const char *text, enum log_level *ret)
+char **daemon_parse_options(struct command_line line, int argc, char **argv,
+                            struct daemon_options *ret)
 {
-    static const char *const names[] = {[LOG_ERROR] = "error",
-                                        [LOG_WARNING] = "warning",
-                                        [LOG_INFO] = "info",
-                                        [LOG_DEBUG] = "debug"};
-    for (unsigned i = 0; i < ARRAY_LEN(names); i++) {
-        if (names[i] && strcmp(text, names[i]) == 0) {
-            *ret = (enum log_level)i;
-            return true;
-        }
-    }
-    return false;
-}
-
-enum { OPT_STATE = 0x7000, OPT_LOG, OPT_USER };
-
-static const struct argp_option options[] = {
-    {"state", OPT_STATE, "DIR", 0, "The state directory that qbd cluster join or qbd local created",
-     0},
-    {"log-level", OPT_LOG, "LEVEL", 0,
-     "Set the log level: error, warning, info or debug (default: info)", 0},
-    {"user", OPT_USER, "NAME", 0,
-     "Switch from root to this user before opening any file (default: keep the current user)", 0},
-    {0},
-};
-
-struct parser_inputs {
-    struct daemon_options *common;
-    void *own;
-};
-
-static error_t parse(int key, char *arg, struct argp_state *state)
-{
-    struct parser_inputs *in = state->input;
-    if (key == ARGP_KEY_INIT)
-        state->child_inputs[0] = in->own;
-    else if (key == OPT_STATE)
-        in->common->state = arg;
-    else if (key == OPT_USER)
-        in->common->user = arg;
-    else if (key != OPT_LOG)
-        return ARGP_ERR_UNKNOWN;
-    else if (!daemon_parse_log_level(arg, &in->common->log_level))
-        argp_error(state, "--log-level: '%s' is not valid; expected error, warning, info or debug",
-                   arg);
-    return 0;
-}
-
-void daemon_arguments(const struct argp *own, int argc, char **argv, void *input,
-                      struct daemon_options *ret)
-{
-    const struct argp_child children[] = {{.argp = own}, {0}};
-    const struct argp argp = {.options = options, .parser = parse, .children = children};
-    *ret = (struct daemon_options){.log_level = LOG_INFO};
-    argp_err_exit_status = 2;
+    static const enum log_level levels[] = {LOG_ERROR, LOG_WARNING, LOG_INFO, LOG_DEBUG};
+    unsigned level = 2;
+    const struct option_row options[] = {
+        {"state", "DIR", "The state directory that qbd cluster join or qbd local created",
+         .text = &ret->state},
+        {"log-level", "LEVEL", "Set the log level: error, warning, info or debug (default: info)",
+         .choices = DAEMON_LOG_LEVELS, .choice = &level},
+        {"user", "NAME",
+         "Switch from root to this user before opening any file (default: keep the current user)",
+         .text = &ret->user},
+        {0},
+    };
+    line.shared[0] = options;
     argp_program_version = version_text();
-    argp_parse(&argp, argc, argv, 0, NULL, &(struct parser_inputs){ret, input});
-}
-
-uint64_t daemon_take_number(struct argp_state *state, const char *option, const char *arg,
-                            uint64_t min, uint64_t max)
-{
-    uint64_t n = min;
-    if (parse_decimal(arg, min, max, &n) < 0)
-        argp_error(state, "%s: '%s' is not a number from %llu to %llu", option, arg,
-                   (unsigned long long)min, (unsigned long long)max);
-    return n;
+    char **words = options_parse(&line, argc, argv);
+    if (!words[0] && !ret->state)
+        options_fail("--state is required");
+    ret->log_level = levels[level];
+    return words;
 }
 
 #define DAY_NS (86400 * NS_PER_S)

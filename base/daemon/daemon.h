@@ -3,9 +3,8 @@
 #ifndef QBD_BASE_DAEMON_DAEMON_H
 #define QBD_BASE_DAEMON_DAEMON_H
 
-#include <argp.h>
-
 #include "base/io/io.h"
+#include "base/process/options.h"
 #include "base/util/log.h"
 #include "base/tls/tls.h"
 
@@ -14,14 +13,11 @@ struct daemon_options {
     const char *state, *user; /* NULL unless they are given. */
     enum log_level log_level;
 };
-/* Parses the command line, including --version. `own` has the daemon's other options, and its
- * parser gets `input`. On an invalid argument, it prints a message and exits with status 2. */
-void daemon_arguments(const struct argp *own, int argc, char **argv, void *input,
-                      struct daemon_options *ret);
-uint64_t daemon_take_number(struct argp_state *state, const char *option, const char *arg,
-                            uint64_t min, uint64_t max);
-/* Returns false unless the text is a value of --log-level. */
-MUST_USE bool daemon_parse_log_level(const char *text, enum log_level *ret);
+/* Like options_parse(), and adds these options and --version. *ret must be zeroed. --state is
+ * required unless there is an argument, such as the verb of qbd-replica format. */
+char **daemon_parse_options(struct command_line line, int argc, char **argv,
+                            struct daemon_options *ret);
+#define DAEMON_LOG_LEVELS "error|warning|info|debug"
 #define DAEMON_NO_POLLING_HELP                                                                  \
     "Always sleep between requests instead of polling briefly. This saves CPU time and raises " \
     "the latency at low queue depths"

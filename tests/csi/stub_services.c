@@ -93,7 +93,10 @@ static void stop(void *state)
     log_info("the service has stopped");
 }
 
-static const struct argp argp = {0};
+static void parse(const struct option_row *socket_options, int argc, char **argv)
+{
+    options_parse(&(struct command_line){.options = socket_options}, argc, argv);
+}
 
-const struct csi_service csi_controller = {&argp, NULL, start, stop, methods};
-const struct csi_service csi_node = {&argp, NULL, start, stop, methods};
+const struct csi_service csi_controller = {parse, NULL, start, stop, methods};
+const struct csi_service csi_node = {parse, NULL, start, stop, methods};

@@ -13,22 +13,23 @@
 #include "tools/csi/registration.h"
 #include "tools/csi/service.h"
 
-enum { OPTION_ENDPOINT = 0x1000, OPTION_REGISTRATION };
+static const char *endpoint_url, *registration_url;
 
-static const struct argp_option node_options[] = {
-    {"registration-socket", OPTION_REGISTRATION, "PATH", 0,
+static const struct option_row node_options[] = {
+    {"registration-socket", "PATH",
      "Register with kubelet through this socket in its directory plugins_registry. kubelet must "
      "see the endpoint at the same path as the driver does",
-     1},
-    {"endpoint", OPTION_ENDPOINT, "URL", 0,
-     "Serve CSI on this socket, written as unix:///PATH (default: $CSI_ENDPOINT)", 1},
+     .text = &registration_url, .group = 1},
+    {"endpoint", "URL",
+     "Serve CSI on this socket, written as unix:///PATH (default: $CSI_ENDPOINT)",
+     .text = &endpoint_url, .group = 1},
     {0},
 };
 
 static const struct mode {
     const char *name;
     const struct csi_service *service;
-    const struct argp_option *options;
+    const struct option_row *options;
     const char *summary;
 } modes[] = {
     {"controller", &csi_controller, &node_options[1] /* all but the registration */,
@@ -43,42 +44,14 @@ struct driver {
     struct grpc_socket sockets[GRPC_SOCKETS_MAX];
 };
 
-static const char *parse_socket(const struct argp_state *state, const char *text)
+static const char *parse_socket(const char *text)
 {
     const char *path = strncmp(text, "unix://", 7) == 0 ? text + 7
                        : strncmp(text, "unix:", 5) == 0 ? text + 5
                                                         : text;
     if (path[0] != '/')
-        usage_error(state, "\"%s\" is not the absolute path of a socket; use unix:///PATH", text);
+        options_fail("\"%s\" is not the absolute path of a socket; use unix:///PATH", text);
     return path;
-}
-
-static error_t parse(int key, char *arg, struct argp_state *state)
-{
-    struct driver *d = state->input;
-    const char **endpoint = &d->sockets[SOCKET_ENDPOINT].path;
-    switch (key) {
-    case ARGP_KEY_INIT:
-        arguments_quiet(state);
-        state->child_inputs[0] = d->service->state;
-        return 0;
-    case OPTION_ENDPOINT:
-        *endpoint = parse_socket(state, arg);
-        return 0;
-    case OPTION_REGISTRATION:
-        d->sockets[SOCKET_REGISTRATION].path = parse_socket(state, arg);
-        return 0;
-    case ARGP_KEY_ARG:
-        usage_error(state, "unexpected argument \"%s\"", arg);
-    case ARGP_KEY_END:
-        if (!*endpoint && !getenv("CSI_ENDPOINT"))
-            usage_error(state, "specify --endpoint, or set CSI_ENDPOINT");
-        if (!*endpoint)
-            *endpoint = parse_socket(state, getenv("CSI_ENDPOINT"));
-        return 0;
-    default:
-        return ARGP_ERR_UNKNOWN;
-    }
 }
 
 /* Returns a descriptor that becomes readable when the process must stop, or -1. */
@@ -124,13 +97,16 @@ static int serve(struct driver *d, struct why *why)
 static int run(const struct mode *mode, int argc, char **argv)
 {
     struct driver d = {.service = mode->service};
-    const struct argp_child children[] = {{.argp = d.service->argp}, {0}};
-    const struct argp argp = {.options = mode->options, .parser = parse, .children = children};
     struct why why;
     char name[NAME_MAX_BYTES];
     snprintf(name, sizeof name, "qbd-csi %s", mode->name);
     argv[0] = name;
-    parse_arguments(&argp, argc, argv, &d);
+    endpoint_url = getenv("CSI_ENDPOINT");
+    d.service->parse(mode->options, argc, argv);
+    if (!endpoint_url)
+        options_fail("specify --endpoint, or set CSI_ENDPOINT");
+    d.sockets[SOCKET_ENDPOINT].path = parse_socket(endpoint_url);
+    d.sockets[SOCKET_REGISTRATION].path = registration_url ? parse_socket(registration_url) : NULL;
     log_open(name, LOG_INFO);
     int err = serve(&d, &why);
     grpc_socket_close(&d.sockets[SOCKET_REGISTRATION]);
@@ -162,7 +138,7 @@ int main(int argc, char **argv)
         usage(stdout);
     } else {
         usage(stderr);
-        return usage_exit_status;
+        return options_exit_status;
     }
     return 0;
 }

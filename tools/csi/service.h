@@ -12,8 +12,8 @@
 
 /* A mode of the program. main.c adds the Identity service and the options for the sockets. */
 struct csi_service {
-    /* The mode's own options. Their parser receives `state` as its input. */
-    const struct argp *argp;
+    /* Parses the command line, which has the options for the sockets and those of the mode. */
+    void (*parse)(const struct option_row *socket_options, int argc, char **argv);
     void *state; /* Handlers get it from grpc_state(). They run concurrently. */
     /* It runs after the options were parsed, and before the first call. Returns 0 or -1. */
     int (*start)(void *state, struct why *why);

@@ -101,5 +101,5 @@ int main(int argc, char **argv)
         fprintf(stderr, "qbd: unknown command \"%s\"; qbd --help lists the commands\n", argv[1]);
     else
         usage(stderr);
-    return usage_exit_status;
+    return options_exit_status;
 }

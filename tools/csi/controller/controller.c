@@ -7,15 +7,7 @@
 #include "base/util/parse.h"
 #include "base/util/text.h"
 
-enum { OPTION_MANAGERS = 0x100, OPTION_CREDENTIALS };
-
-static const struct argp_option options[] = {
-    {"managers", OPTION_MANAGERS, "LIST", 0,
-     "The addresses of the managers' API, as HOST:PORT, separated by commas", 0},
-    {"credentials", OPTION_CREDENTIALS, "DIR", 0,
-     "The directory with the files ca-cert.pem, user and password", 0},
-    {0},
-};
+static struct managers managers;
 
 static bool is_address(const char *text)
 {
@@ -24,50 +16,42 @@ static bool is_address(const char *text)
            parse_host_port(text, &parts) == 0;
 }
 
-static void add_managers(struct argp_state *state, struct managers *m, const char *list)
+static void add_managers(const char *list)
 {
     char *copy = strdup(list), *rest = copy;
-    if (!m->book)
-        m->book = book_new(&(struct uuid){0});
+    if (!managers.book)
+        managers.book = book_new(&(struct uuid){0});
     for (const char *address; (address = strsep(&rest, ","));) {
         struct node n = {.role = ROLE_MANAGER};
         if (!is_address(address))
-            usage_error(state, "'%s' in --managers is not an address such as 192.0.2.11:7400",
-                        address);
+            options_fail("'%s' in --managers is not an address such as 192.0.2.11:7400", address);
         random_uuid(&n.identity);
         TEXT_SET(n.client_address, address);
-        book_publish(m->book, &n);
+        book_publish(managers.book, &n);
     }
     free(copy);
 }
 
-static void check_options(struct argp_state *state, const struct managers *m)
+static void parse(const struct option_row *socket_options, int argc, char **argv)
 {
-    if (!m->book)
-        usage_error(state, "--managers is required");
-    if (!m->credentials)
-        usage_error(state, "the controller needs --credentials");
+    const struct option_row options[] = {
+        {"managers", "LIST",
+         "The addresses of the managers' API, as HOST:PORT, separated by commas",
+         .take = add_managers},
+        {"credentials", "DIR", "The directory with the files ca-cert.pem, user and password",
+         .text = &managers.credentials},
+        {0},
+    };
+    struct command_line line = {.options = socket_options,
+                                .shared[0] = options,
+                                .help = "Serve the Controller service of CSI, which manages "
+                                        "volumes and snapshots through the managers' API."};
+    options_parse(&line, argc, argv);
+    if (!managers.book)
+        options_fail("--managers is required");
+    if (!managers.credentials)
+        options_fail("the controller needs --credentials");
 }
-
-static error_t parse_option(int key, char *arg, struct argp_state *state)
-{
-    struct managers *m = state->input;
-    if (key == OPTION_MANAGERS)
-        add_managers(state, m, arg);
-    else if (key == OPTION_CREDENTIALS)
-        m->credentials = arg;
-    else if (key == ARGP_KEY_END)
-        check_options(state, m);
-    else
-        return ARGP_ERR_UNKNOWN;
-    return 0;
-}
-
-static const struct argp argp = {
-    .options = options,
-    .parser = parse_option,
-    .doc = "Serve the Controller service of CSI, which manages volumes and snapshots through the "
-           "managers' API."};
 
 #define CAPABILITY(name) CSI__V1__CONTROLLER_SERVICE_CAPABILITY__RPC__TYPE__##name
 
@@ -120,7 +104,5 @@ static int start(void *state, struct why *why)
     return managers_start(state, why);
 }
 
-static struct managers managers;
-
 const struct csi_service csi_controller = {
-    .argp = &argp, .state = &managers, .start = start, .methods = methods};
+    .parse = parse, .state = &managers, .start = start, .methods = methods};

@@ -21,7 +21,7 @@
 
 static struct node_service {
     struct cluster_option cluster;
-    unsigned long max_volumes;
+    uint32_t max_volumes;
     struct devices devices;
 } service = {.max_volumes = MAX_VOLUMES_DEFAULT};
 
@@ -300,32 +300,21 @@ static const struct grpc_method methods[] = {
     {0},
 };
 
-enum { OPTION_MAX_VOLUMES = 256 };
-
-static const struct argp_option options[] = {
-    {"max-volumes", OPTION_MAX_VOLUMES, "N", 0,
-     "Let the scheduler put at most N volumes on this node (default: 500, which is what one thread "
-     "of a front end serves)",
-     0},
-    {0},
-};
-
-static error_t parse(int key, char *arg, struct argp_state *state)
+static void parse(const struct option_row *socket_options, int argc, char **argv)
 {
-    struct node_service *s = state->input;
-    if (key != OPTION_MAX_VOLUMES)
-        return cluster_option_parse(key, arg, state, &s->cluster);
-    s->max_volumes = option_number(state, "--max-volumes", arg, 1, DEVICES_MAX);
-    return 0;
+    const struct option_row options[] = {
+        {"max-volumes", "N",
+         "Let the scheduler put at most N volumes on this node (default: 500, which is what one "
+         "thread of a front end serves)",
+         .u32 = &service.max_volumes, .min = 1, .max = DEVICES_MAX},
+        {0},
+    };
+    struct command_line line = {.options = socket_options,
+                                .shared[1] = options,
+                                .help = "Serve the Node service, which attaches and mounts volumes "
+                                        "on this host. The host must have joined the cluster."};
+    cluster_parse_options(line, argc, argv, &service.cluster);
 }
-
-static const struct argp argp = {
-    .options = options,
-    .parser = parse,
-    .doc = "Serve the Node service, which attaches and mounts volumes on this host. The host must "
-           "have joined the cluster.",
-    .children = cluster_option_children,
-};
 
 static int start(void *state, struct why *why)
 {
@@ -334,4 +323,4 @@ static int start(void *state, struct why *why)
 }
 
 const struct csi_service csi_node = {
-    .argp = &argp, .state = &service, .start = start, .methods = methods};
+    .parse = parse, .state = &service, .start = start, .methods = methods};

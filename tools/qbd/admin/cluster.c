@@ -25,15 +25,6 @@
 
 /* ---- the options ---- */
 
-enum { OPTION_ROOT = 0x7000 };
-
-static const struct argp_option options[] = {
-    {"dir", 'd', "DIR", 0, "Use the local cluster in DIR (default: $QBD_DIR)", 0},
-    {"root", OPTION_ROOT, "DIR", 0,
-     "Use DIR for this host's files (default: $QBD_ROOT, or " HOST_DIR_DEFAULT ")", 0},
-    {0},
-};
-
 static struct cluster_option default_option(void)
 {
     const char *dir = getenv("QBD_DIR"), *host_dir = getenv("QBD_ROOT");
@@ -42,31 +33,27 @@ static struct cluster_option default_option(void)
     return (struct cluster_option){.host_dir = host_dir && *host_dir ? host_dir : HOST_DIR_DEFAULT};
 }
 
-static error_t parse(int key, char *arg, struct argp_state *state)
+char **cluster_parse_options(struct command_line line, int argc, char **argv,
+                             struct cluster_option *ret)
 {
-    struct cluster_option *o = state->input;
-    if (key != 'd' && key != OPTION_ROOT)
-        return ARGP_ERR_UNKNOWN;
-    if (!*arg || (o->given && o->local != (key == 'd')))
-        usage_error(state, "specify the cluster with either --dir DIR or --root DIR");
-    *o = (struct cluster_option){.host_dir = arg, .local = key == 'd', .given = true};
-    return 0;
-}
-
-static const struct argp argp = {.options = options, .parser = parse};
-const struct argp_child cluster_option_children[] = {{&argp, 0, NULL, 0}, {0}};
-
-error_t cluster_option_parse(int key, const char *arg, struct argp_state *state,
-                             struct cluster_option *option)
-{
-    if (key == ARGP_KEY_ARG)
-        usage_error(state, "unexpected argument '%s'", arg);
-    if (key != ARGP_KEY_INIT)
-        return ARGP_ERR_UNKNOWN;
-    arguments_quiet(state);
-    *option = default_option();
-    state->child_inputs[0] = option;
-    return 0;
+    const char *local = NULL, *host = NULL;
+    const struct option_row options[] = {
+        {"dir", "DIR", "Use the local cluster in DIR (default: $QBD_DIR)", .text = &local,
+         .letter = 'd'},
+        {"root", "DIR",
+         "Use DIR for this host's files (default: $QBD_ROOT, or " HOST_DIR_DEFAULT ")",
+         .text = &host},
+        {0},
+    };
+    assert(!line.shared[0]);
+    line.shared[0] = options;
+    char **words = options_parse(&line, argc, argv);
+    const char *dir = local ? local : host;
+    if ((local && host) || (dir && !*dir))
+        options_fail("specify the cluster with either --dir DIR or --root DIR");
+    *ret = dir ? (struct cluster_option){.host_dir = dir, .local = local, .given = true}
+               : default_option();
+    return words;
 }
 
 /* ---- the host directory ---- */

@@ -16,17 +16,15 @@
 #include "tools/qbd/admin/api_client.h"
 #include "tools/qbd/admin/client.h"
 
-/* The options --root and --dir. A command uses cluster_option_children as the children of its argp,
- * and calls cluster_option_parse() in the default case of its parser. */
+/* The options --root and --dir. */
 struct cluster_option {
     const char *host_dir; /* From an option, QBD_DIR, QBD_ROOT or the default, in that order. */
     bool local;           /* It came from --dir or QBD_DIR. */
     bool given;           /* It came from an option. */
 };
-extern const struct argp_child cluster_option_children[];
-/* Exits with a usage error if `key` is an argument. */
-error_t cluster_option_parse(int key, const char *arg, struct argp_state *state,
-                             struct cluster_option *option);
+/* Like options_parse(), and adds those two options as line.shared[0]. */
+char **cluster_parse_options(struct command_line line, int argc, char **argv,
+                             struct cluster_option *ret);
 
 /* It must not be moved or copied while it is open. */
 struct cluster_handle {

@@ -41,173 +41,100 @@ struct attach_arguments {
     uint32_t index, fail_after_s;
 };
 
-enum {
-    OPTION_SOCKET = 256,
-    OPTION_OWNER,
-    OPTION_LIST,
-    OPTION_JSON,
-    OPTION_FAIL_AFTER,
-    OPTION_FORCE,
-    OPTION_SHARED,
-    OPTION_KEY_FILE,
-    OPTION_GUEST,
-    OPTION_BESIDE,
-    OPTION_FORMAT,
-    OPTION_FOREGROUND
-};
-
-static const struct argp_option attach_options[] = {
-    {"shared", OPTION_SHARED, NULL, 0,
-     "Leave the volume shared, so that other hosts can also write to it", 0},
-    {"force", OPTION_FORCE, NULL, 0,
-     "Take the volume from the host or the clients that use it. They get I/O errors", 0},
-    {"beside", OPTION_BESIDE, "HOST", 0,
-     "Attach the volume in addition to HOST, for a live migration. All other hosts are fenced", 0},
-    {"guest", OPTION_GUEST, NULL, 0,
-     "The device is a disk of a virtual machine. Keep this host from using the partitions, "
-     "LVM and RAID inside it",
-     0},
-    {"key-file", OPTION_KEY_FILE, "FILE", 0,
-     "Open an encrypted volume (LUKS) with the key in FILE, as /dev/mapper/qbd-VOLUME", 0},
-    {"format", OPTION_FORMAT, NULL, 0,
-     "Encrypt the volume with that key if it is empty. This never erases data", 0},
-    {"foreground", OPTION_FOREGROUND, NULL, 0,
-     "Run until the device is detached, and log to stderr", 0},
-    {"socket", OPTION_SOCKET, NULL, 0,
-     "Make no device, and print the path of a unix socket for an NBD client such as qemu", 0},
-    {"owner", OPTION_OWNER, "USER", 0, "Let this user connect to that socket (default: only root)",
-     0},
-    {"fail-after", OPTION_FAIL_AFTER, "SECONDS", 0,
-     "Fail requests after the volume has been unavailable for SECONDS (default: 0, which waits "
-     "indefinitely)",
-     0},
-    {"list", OPTION_LIST, NULL, 0, "List the attachments of this host", 0},
-    {"json", OPTION_JSON, NULL, 0, "Print that list as JSON", 0},
-    {0},
-};
-
-static uid_t parse_owner(struct argp_state *state, const char *name)
+static uid_t parse_owner(const char *name)
 {
     const struct passwd *user = getpwnam(name);
     if (!user && name[strspn(name, "0123456789")])
-        usage_error(state, "--owner: this host has no user '%s'", name);
-    return user ? user->pw_uid : (uint32_t)option_number(state, "--owner", name, 0, UINT32_MAX - 1);
+        options_fail("--owner: this host has no user '%s'", name);
+    return user ? user->pw_uid : (uint32_t)options_number("owner", name, 0, UINT32_MAX - 1);
 }
 
-static uint32_t parse_device(struct argp_state *state, const char *device)
-{
-    uint32_t index;
-    struct why why;
-    if (nbd_device_parse(device, &index, &why) < 0)
-        usage_error(state, "%s", why.text);
-    return index;
-}
-
-static void check_arguments(struct attach_arguments *a, struct argp_state *state)
+static void check_arguments(struct attach_arguments *a)
 {
     if (a->has_owner && !a->socket)
-        usage_error(state, "--owner needs --socket");
+        options_fail("--owner needs --socket");
     if (a->format && !a->key_file)
-        usage_error(state, "--format needs --key-file");
+        options_fail("--format needs --key-file");
     if (a->guest && a->socket)
-        usage_error(state, "--guest needs a device; this host never looks inside a socket");
+        options_fail("--guest needs a device; this host never looks inside a socket");
     if (a->key_file && a->socket)
-        usage_error(state, "--key-file needs a device; with --socket, give the key to qemu");
+        options_fail("--key-file needs a device; with --socket, give the key to qemu");
     if (a->list && (a->volume || a->key_file || a->socket || a->shared || a->force || a->guest ||
                     a->beside || a->foreground || a->has_fail_after))
-        usage_error(state, "--list takes no volume, and none of the options for attaching");
+        options_fail("--list takes no volume, and none of the options for attaching");
     if (a->list)
         return;
     if (a->json)
-        usage_error(state, "--json needs --list");
+        options_fail("--json needs --list");
     if (a->socket && (a->foreground || a->index != ATTACHMENT_NO_DEVICE))
-        usage_error(state, "--socket takes neither a device nor --foreground");
+        options_fail("--socket takes neither a device nor --foreground");
     if (!a->volume)
-        usage_error(state, "specify a volume: qbd attach VOLUME [/dev/nbdN]");
+        options_fail("specify a volume: qbd attach VOLUME [/dev/nbdN]");
     if (!attachment_name_is_valid(a->volume))
-        usage_error(state, "'%s' is not the name of a volume or a snapshot; " NAME_RULE, a->volume);
+        options_fail("'%s' is not the name of a volume or a snapshot; " NAME_RULE, a->volume);
     if (strchr(a->volume, '@') && a->force)
-        usage_error(state, "any host can attach a snapshot, so --force has no meaning here");
+        options_fail("any host can attach a snapshot, so --force has no meaning here");
     if (a->beside && (a->force || a->foreground || a->format || strchr(a->volume, '@')))
-        usage_error(state, "--beside is a step of a migration, so it takes no snapshot, and none "
-                           "of --force, --foreground and --format");
+        options_fail("--beside is a step of a migration, so it takes no snapshot, and none "
+                     "of --force, --foreground and --format");
     a->shared |= strchr(a->volume, '@') != NULL;
     if (a->format && a->shared)
-        usage_error(
-            state,
+        options_fail(
             "--format needs an exclusive attachment, so it takes neither --shared nor a snapshot");
 }
 
-static error_t parse_attach(int key, char *arg, struct argp_state *state)
+static void parse_command_line(struct attach_arguments *a, int argc, char **argv)
 {
-    struct attach_arguments *a = state->input;
-    switch (key) {
-    case OPTION_SHARED:
-        a->shared = true;
-        return 0;
-    case OPTION_FORCE:
-        a->force = true;
-        return 0;
-    case OPTION_KEY_FILE:
-        a->key_file = arg;
-        return 0;
-    case OPTION_BESIDE:
-        if (!name_is_valid(arg))
-            usage_error(state, "--beside: '%s' is not the name of a host", arg);
-        a->beside = arg;
-        return 0;
-    case OPTION_GUEST:
-        a->guest = true;
-        return 0;
-    case OPTION_FORMAT:
-        a->format = true;
-        return 0;
-    case OPTION_FOREGROUND:
-        a->foreground = true;
-        return 0;
-    case OPTION_SOCKET:
-        a->socket = true;
-        return 0;
-    case OPTION_OWNER:
-        a->has_owner = true;
-        a->owner = parse_owner(state, arg);
-        return 0;
-    case OPTION_LIST:
-        a->list = true;
-        return 0;
-    case OPTION_JSON:
-        a->json = true;
-        return 0;
-    case OPTION_FAIL_AFTER:
-        a->has_fail_after = true;
-        a->fail_after_s = (uint32_t)option_number(state, "--fail-after", arg, 0, UINT32_MAX);
-        return 0;
-    case ARGP_KEY_ARG:
-        if (state->arg_num > 1)
-            usage_error(state, "unexpected argument '%s'", arg);
-        if (state->arg_num == 0)
-            a->volume = arg;
-        else
-            a->index = parse_device(state, arg);
-        return 0;
-    case ARGP_KEY_END:
-        check_arguments(a, state);
-        return 0;
-    default:
-        return cluster_option_parse(key, arg, state, &a->cluster);
-    }
+    const char *owner = NULL;
+    struct why why;
+    const struct option_row options[] = {
+        {"shared", NULL, "Leave the volume shared, so that other hosts can also write to it",
+         .flag = &a->shared},
+        {"force", NULL,
+         "Take the volume from the host or the clients that use it. They get I/O errors",
+         .flag = &a->force},
+        {"beside", "HOST",
+         "Attach the volume in addition to HOST, for a live migration. All other hosts are fenced",
+         .valid_name = &a->beside},
+        {"guest", NULL,
+         "The device is a disk of a virtual machine. Keep this host from using the partitions, LVM "
+         "and RAID inside it",
+         .flag = &a->guest},
+        {"key-file", "FILE",
+         "Open an encrypted volume (LUKS) with the key in FILE, as /dev/mapper/qbd-VOLUME",
+         .text = &a->key_file},
+        {"format", NULL, "Encrypt the volume with that key if it is empty. This never erases data",
+         .flag = &a->format},
+        {"foreground", NULL, "Run until the device is detached, and log to stderr",
+         .flag = &a->foreground},
+        {"socket", NULL,
+         "Make no device, and print the path of a unix socket for an NBD client such as qemu",
+         .flag = &a->socket},
+        {"owner", "USER", "Let this user connect to that socket (default: only root)",
+         .text = &owner, .flag = &a->has_owner},
+        {"fail-after", "SECONDS",
+         "Fail requests after the volume has been unavailable for SECONDS (default: 0, which waits "
+         "indefinitely)",
+         .u32 = &a->fail_after_s, .flag = &a->has_fail_after},
+        {"list", NULL, "List the attachments of this host", .flag = &a->list},
+        {"json", NULL, "Print that list as JSON", .flag = &a->json},
+        {0},
+    };
+    struct command_line line = {
+        .options = options,
+        .arguments = "VOLUME[@SNAPSHOT] [/dev/nbdN]\n--list",
+        .arguments_max = 2,
+        .help = "Attach a volume as a block device of this host, and print the device. "
+                "/dev/qbd/VOLUME points to it. No other host can write to the volume until qbd "
+                "detach. The host's device service keeps the device connected. A snapshot is "
+                "attached read-only, on any number of hosts."};
+    char **words = cluster_parse_options(line, argc, argv, &a->cluster);
+    a->volume = words[0];
+    a->owner = owner ? parse_owner(owner) : 0;
+    if (words[0] && words[1] && nbd_device_parse(words[1], &a->index, &why) < 0)
+        options_fail("%s", why.text);
+    check_arguments(a);
 }
-
-static const struct argp attach_argp = {
-    .options = attach_options,
-    .parser = parse_attach,
-    .args_doc = "VOLUME[@SNAPSHOT] [/dev/nbdN]\n--list",
-    .doc = "Attach a volume as a block device of this host, and print the device. /dev/qbd/VOLUME "
-           "points to it. No other host can write to the volume until qbd detach. The host's "
-           "device service keeps the device connected. A snapshot is attached "
-           "read-only, on any number of hosts.",
-    .children = cluster_option_children,
-};
 
 /* The cluster's answers about a record. */
 struct record_check {
@@ -751,7 +678,7 @@ int command_attach(int argc, char **argv)
     static struct attach_command c;
     c.arguments = (struct attach_arguments){.index = ATTACHMENT_NO_DEVICE};
     struct why why, second;
-    parse_arguments(&attach_argp, argc, argv, &c.arguments);
+    parse_command_line(&c.arguments, argc, argv);
     int err = attach(&c, &why);
     if (c.unlocking != LUKS_OPEN)
         err = abandon(&c, &why);

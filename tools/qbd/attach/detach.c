@@ -25,8 +25,6 @@
 #define RETRY_MS 200u
 #define SILENCE_S 5u
 
-enum { OPTION_FORCE = 256, OPTION_HOST };
-
 struct detach_arguments {
     struct cluster_option cluster;
     const char *volume; /* NULL if a device was given. */
@@ -36,68 +34,44 @@ struct detach_arguments {
     bool is_path; /* The volume was given by a path of this host. */
 };
 
-static const struct argp_option detach_options[] = {
-    {"force", OPTION_FORCE, NULL, 0,
-     "Detach the device or socket even if it is in use or cannot be flushed. Unflushed writes are "
-     "lost, and "
-     "programs that use the device get errors. If another host has attached the volume, end its "
-     "attachment",
-     0},
-    {"host", OPTION_HOST, "HOST", 0,
-     "End only the attachment of HOST. For another host, this needs --force", 0},
-    {0},
-};
-
-static error_t parse_detach(int key, char *arg, struct argp_state *state)
+static void parse_command_line(struct detach_arguments *a, int argc, char **argv)
 {
-    struct detach_arguments *a = state->input;
     struct why why;
-    switch (key) {
-    case OPTION_FORCE:
-        a->force = true;
-        return 0;
-    case ARGP_KEY_ARG:
-        if (state->arg_num > 0)
-            usage_error(state, "unexpected argument '%s'", arg);
-        a->is_path = arg[0] == '/';
-        if (fnmatch("/*.sock", arg, 0) == 0 && strncmp(arg, LINK_DIR "/", sizeof LINK_DIR) != 0) {
-            *strrchr(arg, '.') = '\0';
-            arg = strrchr(arg, '/') + 1;
-        }
-        if (strncmp(arg, LINK_DIR "/", sizeof LINK_DIR) == 0)
-            arg += sizeof LINK_DIR;
-        else if (strncmp(arg, MAPPING_DIR MAPPING_PREFIX, strlen(MAPPING_DIR MAPPING_PREFIX)) == 0)
-            arg += strlen(MAPPING_DIR MAPPING_PREFIX);
-        if (attachment_name_is_valid(arg))
-            a->volume = arg;
-        else if (nbd_device_parse(arg, &a->index, &why) < 0)
-            usage_error(state, "%s", why.text);
-        return 0;
-    case OPTION_HOST:
-        if (!name_is_valid(arg))
-            usage_error(state, "--host: '%s' is not the name of a host", arg);
-        a->host = arg;
-        return 0;
-    case ARGP_KEY_END:
-        if (a->host && (a->is_path || !a->volume || !name_is_valid(a->volume)))
-            usage_error(state, "--host needs the name of a volume");
-        return 0;
-    case ARGP_KEY_NO_ARGS:
-        usage_error(state, "specify the device or the volume: qbd detach /dev/nbdN|VOLUME");
-    default:
-        return cluster_option_parse(key, arg, state, &a->cluster);
+    const struct option_row options[] = {
+        {"force", NULL,
+         "Detach the device or socket even if it is in use or cannot be flushed. Unflushed writes "
+         "are lost, and programs that use the device get errors. If another host has attached the "
+         "volume, end its attachment",
+         .flag = &a->force},
+        {"host", "HOST", "End only the attachment of HOST. For another host, this needs --force",
+         .valid_name = &a->host},
+        {0},
+    };
+    struct command_line line = {
+        .options = options,
+        .arguments = "/dev/nbdN|VOLUME[@SNAPSHOT]",
+        .arguments_max = 1,
+        .help = "Flush and detach a block device that qbd attach has attached, or close the socket "
+                "of qbd attach --socket. Other hosts can then attach the volume."};
+    char *arg = *cluster_parse_options(line, argc, argv, &a->cluster);
+    if (!arg)
+        options_fail("specify the device or the volume: qbd detach /dev/nbdN|VOLUME");
+    a->is_path = arg[0] == '/';
+    if (fnmatch("/*.sock", arg, 0) == 0 && strncmp(arg, LINK_DIR "/", sizeof LINK_DIR) != 0) {
+        *strrchr(arg, '.') = '\0';
+        arg = strrchr(arg, '/') + 1;
     }
+    if (strncmp(arg, LINK_DIR "/", sizeof LINK_DIR) == 0)
+        arg += sizeof LINK_DIR;
+    else if (strncmp(arg, MAPPING_DIR MAPPING_PREFIX, strlen(MAPPING_DIR MAPPING_PREFIX)) == 0)
+        arg += strlen(MAPPING_DIR MAPPING_PREFIX);
+    if (attachment_name_is_valid(arg))
+        a->volume = arg;
+    else if (nbd_device_parse(arg, &a->index, &why) < 0)
+        options_fail("%s", why.text);
+    if (a->host && (a->is_path || !a->volume || !name_is_valid(a->volume)))
+        options_fail("--host needs the name of a volume");
 }
-
-static const struct argp detach_argp = {
-    .options = detach_options,
-    .parser = parse_detach,
-    .args_doc = "/dev/nbdN|VOLUME[@SNAPSHOT]",
-    .doc = "Flush and detach a block device that qbd attach has attached, or "
-           "close the socket of qbd attach --socket. Other "
-           "hosts can then attach the volume.",
-    .children = cluster_option_children,
-};
 
 /* Fails if a process keeps the device open for more than LOOKERS_MS. The wait allows for programs
  * that open it briefly, as udev does after the device was written to. */
@@ -461,7 +435,7 @@ int command_detach(int argc, char **argv)
     struct detach_arguments a = {0};
     struct cluster_handle cluster;
     struct why why;
-    parse_arguments(&detach_argp, argc, argv, &a);
+    parse_command_line(&a, argc, argv);
     int err = detach(&cluster, &a, &why);
     cluster_close(&cluster);
     return command_end("qbd detach", err, &why);

@@ -297,46 +297,28 @@ static int serve(struct device_service *s, struct why *why)
     return err;
 }
 
-enum { OPTION_BACKGROUND = 256, OPTION_STAGED, OPTION_SHUTDOWN };
-
-static error_t parse_devices(int key, char *arg, struct argp_state *state)
-{
-    struct device_service *s = state->input;
-    if (key == OPTION_BACKGROUND)
-        s->background = true;
-    else if (key == OPTION_STAGED)
-        s->staged = true;
-    else if (key == OPTION_SHUTDOWN)
-        s->shutdown = true;
-    else
-        return cluster_option_parse(key, arg, state, &s->option);
-    return 0;
-}
-
-static const struct argp_option devices_options[] = {
-    {"background", OPTION_BACKGROUND, NULL, 0,
-     "Run in the background for as long as this host has devices, and log to ROOT/logs/devices.log",
-     0},
-    {"staged", OPTION_STAGED, NULL, OPTION_HIDDEN, "Keep only the devices of qbd-csi", 0},
-    {"shutdown", OPTION_SHUTDOWN, NULL, 0,
-     "Flush and disconnect all devices, even those in use, because the host is shutting down", 0},
-    {0},
-};
-
-static const struct argp devices_argp = {
-    .options = devices_options,
-    .parser = parse_devices,
-    .doc = "Run the service that keeps the block devices of this host connected, and grows them "
-           "with their volumes. qbd attach and qbd cluster start run it for you. To see the "
-           "devices, use qbd attach --list.",
-    .children = cluster_option_children,
-};
-
 int command_devices(int argc, char **argv)
 {
     static struct device_service s = {.dir = -1};
     struct why why;
-    parse_arguments(&devices_argp, argc, argv, &s);
+    const struct option_row options[] = {
+        {"background", NULL,
+         "Run in the background for as long as this host has devices, and log to "
+         "ROOT/logs/devices.log",
+         .flag = &s.background},
+        /* Keep only the devices of qbd-csi. */
+        {"staged", NULL, NULL, .flag = &s.staged},
+        {"shutdown", NULL,
+         "Flush and disconnect all devices, even those in use, because the host is shutting down",
+         .flag = &s.shutdown},
+        {0},
+    };
+    struct command_line line = {
+        .options = options,
+        .help = "Run the service that keeps the block devices of this host connected, and grows "
+                "them with their volumes. qbd attach and qbd cluster start run it for you. To see "
+                "the devices, use qbd attach --list."};
+    cluster_parse_options(line, argc, argv, &s.option);
     int err = s.shutdown ? shutdown_devices(&s.option, &why) : serve(&s, &why);
     return command_end("qbd devices", err, &why);
 }

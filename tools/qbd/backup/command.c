@@ -19,14 +19,10 @@
 /* Call it after all checks of the usage. */
 static void begin(struct invocation *in)
 {
-    const char *rate = in->option[VERB_RATE];
-    uint64_t bytes = 0;
-    if (rate && (parse_size(rate, &bytes) < 0 || bytes == 0))
-        verb_misused(in, "\"%s\" is not a valid rate: use bytes per second, such as 100M", rate);
     task_begin(in->option[VERB_QUIET]  ? PROGRESS_NONE
                : in->option[VERB_JSON] ? PROGRESS_JSON
                                        : PROGRESS_TEXT,
-               bytes);
+               in->number.rate_bytes);
 }
 
 static int open_cluster(struct invocation *in)
@@ -118,11 +114,11 @@ static int create(struct invocation *in)
     size_t i;
     json_t *warning;
     if (strchr(in->argument[0], '/'))
-        verb_misused(in, "the volume comes before the target; expected %s %s", in->name,
+        options_fail("the volume comes before the target; expected %s %s", in->name,
                      in->verb->arguments);
     TEXT_SET(name.volume, in->argument[0]);
     if (!name_is_valid(in->argument[0]))
-        name = snapshot_argument(in, in->argument[0]);
+        name = snapshot_argument(in->argument[0]);
     struct backup_request rq = {.volume = name.volume,
                                 .snapshot = name.snapshot[0] ? name.snapshot : NULL,
                                 .target = in->argument[1],
@@ -185,8 +181,7 @@ static struct parts parts_option(struct invocation *in)
     unsigned long last = *end == '-' ? strtoul(end + 1, &end, 10) : first;
     unsigned long total = *end == '/' ? strtoul(end + 1, &end, 10) : 0;
     if (*end || first == 0 || first > last || last > total || total > PARTS_MAX)
-        verb_misused(in,
-                     "--part needs a value such as 3/7 or 1-2/7, with at most %u parts, not \"%s\"",
+        options_fail("--part needs a value such as 3/7 or 1-2/7, with at most %u parts, not \"%s\"",
                      PARTS_MAX, text);
     return (struct parts){(uint32_t)first, (uint32_t)last, (uint32_t)total};
 }
@@ -214,11 +209,7 @@ static int with_backups(struct invocation *in, int (*act)(struct invocation *in,
 
 static unsigned keep_option(struct invocation *in)
 {
-    const char *text = in->option[VERB_KEEP];
-    size_t n = strspn(text, "0123456789");
-    if (n == 0 || n > 9 || text[n])
-        verb_misused(in, "--keep needs a number, not \"%s\"", text);
-    return (unsigned)strtoul(text, NULL, 10);
+    return (unsigned)options_number("keep", in->option[VERB_KEEP], 0, 999999999);
 }
 
 /* Sets `damage` in the chosen backups of these lineages. */
@@ -604,9 +595,9 @@ static int prune(struct invocation *in)
     if (in->option[VERB_KEEP])
         keep_option(in);
     else if (!in->argument[1])
-        verb_misused(in, "specify --keep N, or the backup to delete");
+        options_fail("specify --keep N, or the backup to delete");
     else if (in->option[VERB_PART])
-        verb_misused(in, "--part needs --keep N");
+        options_fail("--part needs --keep N");
     return with_backups(in, prune_chosen);
 }
 
@@ -619,7 +610,7 @@ static int restore_chosen(struct invocation *in, struct choice *c)
     struct restore_request rq = {&c->repo,
                                  b,
                                  name,
-                                 verb_replicas(in, replicas),
+                                 verb_replicas(replicas),
                                  in->option[VERB_SALVAGE],
                                  in->option[VERB_CLIENTS],
                                  in->option[VERB_CLASS]};
@@ -649,7 +640,7 @@ static int restore_chosen(struct invocation *in, struct choice *c)
 
 static int restore(struct invocation *in)
 {
-    verb_replicas(in, in->option[VERB_REPLICAS]);
+    verb_replicas(in->option[VERB_REPLICAS]);
     return with_backups(in, restore_chosen);
 }
 

@@ -1,28 +1,32 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd bench (docs/man/qbd-bench.scd). This file parses the command line and refuses to
  * overwrite data without --overwrite. bench.h lists the other files. */
-#include "base/util/parse.h"
 #include "tools/qbd/admin/pinned_tls.h"
 #include "tools/qbd/bench/bench.h"
 #include "tools/qbd/local/local.h"
 
-#include <errno.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <time.h>
 
 #define PROBE_TIMEOUT_MS 5000
+#define SECONDS_MAX 10000000
 
-struct bench_arguments {
+enum { LOAD = 1 }; /* The bit of each option that --check does not accept. */
+
+static struct bench_arguments {
     struct bench_options o;
     struct cluster_option cluster;
     const char *volume;
-    bool have_block, have_depth, have_seconds, have_percent;
-    bool have_load; /* an option was given that --check does not accept */
+    unsigned workload; /* An index into `workloads`. */
+    unsigned given;
+    bool have_percent;
     char uri[LOCAL_URI_MAX];
-};
+} args = {.o = {.read_percent = 70, .connections = 1}};
 
+#define WORKLOADS "read|write|mixed|seq-read|seq-write|unaligned" /* In the order of this table. \
+                                                                   */
 static const struct workload {
     const char *name;
     bool reads, writes, sequential;
@@ -38,315 +42,125 @@ static const struct workload {
     {"unaligned", true, true, false, UINT64_C(256) << 10, 8, true},
 };
 
-enum {
-    OPT_VOLUME = 256,
-    OPT_WORKLOAD,
-    OPT_PERCENT,
-    OPT_BLOCK,
-    OPT_DEPTH,
-    OPT_CONNECTIONS,
-    OPT_RUNTIME,
-    OPT_OPS,
-    OPT_RATE,
-    OPT_OFFSET,
-    OPT_SIZE,
-    OPT_FLUSH,
-    OPT_FUA,
-    OPT_OVERWRITE,
-    OPT_VERIFY,
-    OPT_CHECK,
-    OPT_JOURNAL,
-    OPT_JOURNAL_SYNC,
-    OPT_RECONNECT,
-    OPT_RESUME,
-    OPT_ZEROED,
-    OPT_HANGUP,
-    OPT_TIMELINE,
-    OPT_SEED,
-    OPT_JSON,
-    OPT_QUIET,
-};
-
-static const struct argp_option options[] = {
-    {"volume", OPT_VOLUME, "NAME", 0,
-     "Use this volume (default: the first volume of a local cluster)", 1},
-    {"workload", OPT_WORKLOAD, "NAME", 0,
+static const struct option_row options[] = {
+    {"volume", "NAME", "Use this volume (default: the first volume of a local cluster)",
+     .text = &args.volume, .group = 1},
+    {"workload", "NAME",
      "Select the workload: read, write or mixed for random I/O, seq-read or seq-write for "
      "sequential I/O, or unaligned for fault tests with --verify (default: read)",
-     2},
-    {"read-percent", OPT_PERCENT, "N", 0,
-     "Make N percent of the requests reads (for mixed and unaligned; default: 70)", 2},
-    {"block-size", OPT_BLOCK, "SIZE", 0,
+     .choices = WORKLOADS, .choice = &args.workload, .bit = LOAD, .group = 2},
+    {"read-percent", "N",
+     "Make N percent of the requests reads (for mixed and unaligned; default: 70)",
+     .u32 = &args.o.read_percent, .min = 1, .max = 99, .flag = &args.have_percent, .bit = LOAD},
+    {"block-size", "SIZE",
      "Transfer SIZE bytes per request (default: 4K; 1M for seq-read and seq-write; up to 256K for "
      "unaligned)",
-     2},
-    {"depth", OPT_DEPTH, "N", 0,
+     .size_bytes = &args.o.block_bytes, .min = 1, .max = BENCH_BLOCK_MAX, .bit = LOAD},
+    {"depth", "N",
      "Keep N requests in flight on each connection (default: 32; 8 for seq-read, seq-write and "
      "unaligned)",
-     2},
-    {"connections", OPT_CONNECTIONS, "N", 0, "Open N connections (default: 1)", 2},
-    {"runtime", OPT_RUNTIME, "SECONDS", 0,
-     "Stop after SECONDS (default: 10, or no time limit with --ops)", 2},
-    {"ops", OPT_OPS, "N", 0, "Stop after N requests (default: no limit)", 2},
-    {"rate", OPT_RATE, "N", 0,
+     .u32 = &args.o.depth, .min = 1, .max = BENCH_DEPTH_MAX, .bit = LOAD},
+    {"connections", "N", "Open N connections (default: 1)", .u32 = &args.o.connections, .min = 1,
+     .max = BENCH_CONNECTIONS_MAX, .bit = LOAD},
+    {"runtime", "SECONDS", "Stop after SECONDS (default: 10, or no time limit with --ops)",
+     .real = &args.o.seconds, .max = SECONDS_MAX, .bit = LOAD},
+    {"ops", "N", "Stop after N requests (default: no limit)", .u64 = &args.o.ops, .min = 1,
+     .bit = LOAD},
+    {"rate", "N",
      "Schedule N requests per second over all connections, and measure latency from the scheduled "
      "time (default: no limit)",
-     2},
-    {"offset", OPT_OFFSET, "SIZE", 0, "Start the tested range at this byte offset (default: 0)", 2},
-    {"size", OPT_SIZE, "SIZE", 0,
-     "Limit the tested range to SIZE bytes (default: up to the end of the volume)", 2},
-    {"flush", OPT_FLUSH, NULL, 0, "Send a FLUSH after each write, and count both as one write", 3},
-    {"fua", OPT_FUA, NULL, 0,
-     "Set the FUA flag on each write, so that it is durable when it is acknowledged", 3},
-    {"overwrite", OPT_OVERWRITE, NULL, 0,
-     "Allow the workload to destroy the data in the tested range", 3},
-    {"verify", OPT_VERIFY, NULL, 0,
-     "Stamp each written block, and record the acknowledged writes in the journal", 4},
-    {"check", OPT_CHECK, NULL, 0,
+     .real = &args.o.rate, .max = 100000000, .bit = LOAD},
+    {"offset", "SIZE", "Start the tested range at this byte offset (default: 0)",
+     .size_bytes = &args.o.offset, .bit = LOAD},
+    {"size", "SIZE", "Limit the tested range to SIZE bytes (default: up to the end of the volume)",
+     .size_bytes = &args.o.size, .min = 1, .bit = LOAD},
+    {"flush", NULL, "Send a FLUSH after each write, and count both as one write",
+     .flag = &args.o.flush, .bit = LOAD, .group = 3},
+    {"fua", NULL, "Set the FUA flag on each write, so that it is durable when it is acknowledged",
+     .flag = &args.o.fua, .bit = LOAD},
+    {"overwrite", NULL, "Allow the workload to destroy the data in the tested range",
+     .flag = &args.o.overwrite, .bit = LOAD},
+    {"verify", NULL, "Stamp each written block, and record the acknowledged writes in the journal",
+     .flag = &args.o.verify, .bit = LOAD, .group = 4},
+    {"check", NULL,
      "Check that the volume holds every write that the journal records as acknowledged, instead of "
      "running a workload",
-     4},
-    {"journal", OPT_JOURNAL, "FILE", 0, "Use FILE as the journal for --verify and --check", 4},
-    {"journal-sync", OPT_JOURNAL_SYNC, NULL, 0,
+     .flag = &args.o.check},
+    {"journal", "FILE", "Use FILE as the journal for --verify and --check",
+     .text = &args.o.journal_path},
+    {"journal-sync", NULL,
      "Count a write as acknowledged only when its journal record is durable. Use this in tests "
      "that also cut this machine's power",
-     4},
-    {"reconnect", OPT_RECONNECT, "SECONDS", 0,
-     "Continue if a lost connection can be reopened within SECONDS (default: do not reconnect)", 4},
-    {"resume", OPT_RESUME, NULL, 0, "Continue the journal of an earlier run on the same range", 4},
-    {"zeroed", OPT_ZEROED, NULL, 0,
-     "Require zeroes in bytes that were never written, as in a new volume", 4},
-    {"hangup", OPT_HANGUP, "SECONDS", OPTION_HIDDEN,
-     "Close a connection with requests in flight about every SECONDS (needs --reconnect; default: "
-     "never)",
-     4},
-    {"timeline", OPT_TIMELINE, NULL, OPTION_HIDDEN,
-     "Add the longest latency of every 10 ms to the JSON report", 5},
-    {"seed", OPT_SEED, "N", 0, "Seed the random choices with N (default: a new seed for each run)",
-     5},
-    {"json", OPT_JSON, NULL, 0, "Print the report as JSON", 5},
-    {"quiet", OPT_QUIET, NULL, 0, "Do not print a progress line every second", 5},
+     .flag = &args.o.journal_sync, .bit = LOAD},
+    {"reconnect", "SECONDS",
+     "Continue if a lost connection can be reopened within SECONDS (default: do not reconnect)",
+     .real = &args.o.reconnect_s, .max = SECONDS_MAX},
+    {"resume", NULL, "Continue the journal of an earlier run on the same range",
+     .flag = &args.o.resume, .bit = LOAD},
+    {"zeroed", NULL, "Require zeroes in bytes that were never written, as in a new volume",
+     .flag = &args.o.zeroed, .bit = LOAD},
+    /* Close a connection with requests in flight about every SECONDS (needs --reconnect; default:
+       never). */
+    {"hangup", "SECONDS", NULL, .real = &args.o.hangup_s, .max = SECONDS_MAX, .bit = LOAD},
+    /* Add the longest latency of every 10 ms to the JSON report. */
+    {"timeline", NULL, NULL, .flag = &args.o.timeline, .bit = LOAD, .group = 5},
+    {"seed", "N", "Seed the random choices with N (default: a new seed for each run)",
+     .u64 = &args.o.seed, .bit = LOAD},
+    {"json", NULL, "Print the report as JSON", .flag = &args.o.json},
+    {"quiet", NULL, "Do not print a progress line every second", .flag = &args.o.quiet},
     {0},
 };
 
-static double parse_seconds(struct argp_state *state, const char *option, const char *arg,
-                            double max)
+/* Also sets the defaults of the options that were not given. */
+static void apply_workload(struct bench_options *o, const struct workload *w)
 {
-    char *end;
-    errno = 0;
-    double v = strtod(arg, &end);
-    if (errno || end == arg || *end || !(v > 0) || v > max)
-        usage_error(state, "%s must be a number above 0 and up to %.0f, not \"%s\"", option, max,
-                    arg);
-    return v;
+    o->workload = w->name;
+    o->reads = w->reads;
+    o->writes = w->writes;
+    o->sequential = w->sequential;
+    o->unaligned = w->unaligned;
+    if (!o->block_bytes)
+        o->block_bytes = w->block_bytes;
+    if (!o->depth)
+        o->depth = w->depth;
+    if (o->seconds == 0 && !o->ops)
+        o->seconds = 10;
 }
 
-static uint64_t parse_bytes(struct argp_state *state, const char *option, const char *arg)
-{
-    uint64_t v;
-    if (parse_size(arg, &v) < 0)
-        usage_error(state, "%s must be a size such as 4K, 1M or 2G, not \"%s\"", option, arg);
-    return v;
-}
-
-static void take_workload(struct bench_arguments *a, struct argp_state *state, const char *name)
-{
-    for (size_t i = 0; i < ARRAY_LEN(workloads); i++) {
-        const struct workload *w = &workloads[i];
-        if (strcmp(w->name, name) != 0)
-            continue;
-        a->o.workload = w->name;
-        a->o.reads = w->reads;
-        a->o.writes = w->writes;
-        a->o.sequential = w->sequential;
-        a->o.unaligned = w->unaligned;
-        if (!a->have_block)
-            a->o.block_bytes = w->block_bytes;
-        if (!a->have_depth)
-            a->o.depth = w->depth;
-        return;
-    }
-    usage_error(
-        state,
-        "--workload must be read, write, mixed, seq-read, seq-write or unaligned, not \"%s\"",
-        name);
-}
-
-static bool parse_load(struct bench_arguments *a, int key, char *arg, struct argp_state *state)
-{
-    struct bench_options *o = &a->o;
-    switch (key) {
-    case OPT_WORKLOAD:
-        take_workload(a, state, arg);
-        break;
-    case OPT_PERCENT:
-        o->read_percent = (unsigned)option_number(state, "--read-percent", arg, 1, 99);
-        a->have_percent = true;
-        break;
-    case OPT_BLOCK:
-        o->block_bytes = parse_bytes(state, "--block-size", arg);
-        a->have_block = true;
-        if (o->block_bytes < 1 || o->block_bytes > BENCH_BLOCK_MAX)
-            usage_error(state, "--block-size must be from 1 byte to 32M");
-        break;
-    case OPT_DEPTH:
-        o->depth = (unsigned)option_number(state, "--depth", arg, 1, BENCH_DEPTH_MAX);
-        a->have_depth = true;
-        break;
-    case OPT_CONNECTIONS:
-        o->connections =
-            (unsigned)option_number(state, "--connections", arg, 1, BENCH_CONNECTIONS_MAX);
-        break;
-    case OPT_RUNTIME:
-        o->seconds = parse_seconds(state, "--runtime", arg, 1e7);
-        a->have_seconds = true;
-        break;
-    case OPT_OPS:
-        o->ops = option_number(state, "--ops", arg, 1, UINT64_MAX);
-        break;
-    case OPT_RATE:
-        o->rate = parse_seconds(state, "--rate", arg, 1e8);
-        break;
-    case OPT_OFFSET:
-        o->offset = parse_bytes(state, "--offset", arg);
-        break;
-    case OPT_SIZE:
-        o->size = parse_bytes(state, "--size", arg);
-        if (o->size == 0)
-            usage_error(state, "--size must be greater than 0");
-        break;
-    case OPT_RECONNECT:
-        o->reconnect_s = parse_seconds(state, "--reconnect", arg, 1e7);
-        return true; /* --check takes it too */
-    case OPT_HANGUP:
-        o->hangup_s = parse_seconds(state, "--hangup", arg, 1e7);
-        break;
-    case OPT_SEED:
-        o->seed = option_number(state, "--seed", arg, 0, UINT64_MAX);
-        break;
-    default:
-        return false;
-    }
-    a->have_load = true;
-    return true;
-}
-
-static bool parse_flag(struct bench_arguments *a, int key)
-{
-    struct bench_options *o = &a->o;
-    switch (key) {
-    case OPT_FLUSH:
-        a->have_load = o->flush = true;
-        return true;
-    case OPT_FUA:
-        a->have_load = o->fua = true;
-        return true;
-    case OPT_OVERWRITE:
-        a->have_load = o->overwrite = true;
-        return true;
-    case OPT_VERIFY:
-        a->have_load = o->verify = true;
-        return true;
-    case OPT_JOURNAL_SYNC:
-        a->have_load = o->journal_sync = true;
-        return true;
-    case OPT_RESUME:
-        a->have_load = o->resume = true;
-        return true;
-    case OPT_ZEROED:
-        a->have_load = o->zeroed = true;
-        return true;
-    case OPT_TIMELINE:
-        a->have_load = o->timeline = true;
-        return true;
-    case OPT_CHECK:
-        o->check = true;
-        return true;
-    case OPT_JSON:
-        o->json = true;
-        return true;
-    case OPT_QUIET:
-        o->quiet = true;
-        return true;
-    default:
-        return false;
-    }
-}
-
-static void check_arguments(const struct bench_arguments *a, struct argp_state *state)
+static void check_arguments(const struct bench_arguments *a)
 {
     const struct bench_options *o = &a->o;
     if (a->cluster.given && o->uri)
-        usage_error(state, "specify a URI or --dir, not both");
+        options_fail("specify a URI or --dir, not both");
     if (a->volume && o->uri)
-        usage_error(state, "omit --volume, because a URI already names its export");
+        options_fail("omit --volume, because a URI already names its export");
     if (!a->volume && !a->cluster.local && !o->uri && !o->check)
-        usage_error(state, "specify the volume by its name, with --dir DIR, or with a URI such as "
-                           "nbd+unix:///vol0?socket=PATH or nbd://HOST:PORT/vol0");
+        options_fail("specify the volume by its name, with --dir DIR, or with a URI such as "
+                     "nbd+unix:///vol0?socket=PATH or nbd://HOST:PORT/vol0");
     if ((o->verify || o->check) && !o->journal_path)
-        usage_error(state, "--%s needs --journal FILE", o->verify ? "verify" : "check");
+        options_fail("--%s needs --journal FILE", o->verify ? "verify" : "check");
     if (!o->verify && !o->check && (o->journal_path || o->journal_sync || o->resume || o->zeroed))
-        usage_error(state,
-                    "--journal, --journal-sync, --resume and --zeroed need --verify or --check");
-    if (o->check && a->have_load)
-        usage_error(state, "--check runs no workload; it accepts only --journal, --json, "
-                           "--reconnect and the volume");
+        options_fail("--journal, --journal-sync, --resume and --zeroed need --verify or --check");
+    if (o->check && (a->given & LOAD))
+        options_fail("--check runs no workload; it accepts only --journal, --json, "
+                     "--reconnect and the volume");
     if (o->verify && !o->writes)
-        usage_error(state, "--verify needs a workload that writes: --workload write, mixed, "
-                           "seq-write or unaligned");
+        options_fail("--verify needs a workload that writes: --workload write, mixed, "
+                     "seq-write or unaligned");
     if ((o->flush || o->fua || o->overwrite) && !o->writes)
-        usage_error(state, "--workload %s does not write; omit --flush, --fua and --overwrite",
-                    o->workload);
+        options_fail("--workload %s does not write; omit --flush, --fua and --overwrite",
+                     o->workload);
     if (o->unaligned && (!o->verify || o->journal_sync))
-        usage_error(state,
-                    "--workload unaligned needs --verify, and does not support --journal-sync");
+        options_fail("--workload unaligned needs --verify, and does not support --journal-sync");
     if (o->hangup_s > 0 && o->reconnect_s == 0)
-        usage_error(state, "--hangup needs --reconnect");
+        options_fail("--hangup needs --reconnect");
     if (o->timeline && !o->json)
-        usage_error(state, "--timeline needs --json");
+        options_fail("--timeline needs --json");
     if (o->flush && o->fua)
-        usage_error(state, "specify --flush or --fua, not both");
+        options_fail("specify --flush or --fua, not both");
     if (a->have_percent && !(o->reads && o->writes))
-        usage_error(state, "--read-percent needs --workload mixed or unaligned");
+        options_fail("--read-percent needs --workload mixed or unaligned");
 }
-
-static error_t parse(int key, char *arg, struct argp_state *state)
-{
-    struct bench_arguments *a = state->input;
-    switch (key) {
-    case ARGP_KEY_INIT:
-        return cluster_option_parse(key, arg, state, &a->cluster);
-    case OPT_VOLUME:
-        a->volume = arg;
-        return 0;
-    case OPT_JOURNAL:
-        a->o.journal_path = arg;
-        return 0;
-    case ARGP_KEY_ARG:
-        if (state->arg_num > 0)
-            usage_error(state, "unexpected argument '%s'", arg);
-        if (strchr(arg, ':'))
-            a->o.uri = arg;
-        else
-            a->volume = arg;
-        return 0;
-    case ARGP_KEY_END:
-        check_arguments(a, state);
-        return 0;
-    default:
-        return parse_load(a, key, arg, state) || parse_flag(a, key) ? 0 : ARGP_ERR_UNKNOWN;
-    }
-}
-
-static const struct argp argp = {
-    .children = cluster_option_children,
-    .options = options,
-    .parser = parse,
-    .args_doc = "[VOLUME|URI]",
-    .doc = "Measure the throughput and latency of an NBD export. A workload that writes needs "
-           "--overwrite.\vAfter a run with --verify, qbd bench --check --journal FILE checks that "
-           "every acknowledged write is stored, even if processes were killed during the run.",
-};
 
 /* ---- the volume under test ---- */
 
@@ -512,21 +326,28 @@ static int load(const struct bench_options *o, struct why *why)
 
 int command_bench(int argc, char **argv)
 {
-    static struct bench_arguments a = {.o = {.workload = "read",
-                                             .reads = true,
-                                             .read_percent = 70,
-                                             .block_bytes = 4096,
-                                             .depth = 32,
-                                             .connections = 1}};
+    struct command_line line = {
+        .options = options,
+        .arguments = "[VOLUME|URI]",
+        .arguments_max = 1,
+        .given = &args.given,
+        .help =
+            "Measure the throughput and latency of an NBD export. A workload that writes needs "
+            "--overwrite.\vAfter a run with --verify, qbd bench --check --journal FILE checks that "
+            "every acknowledged write is stored, even if processes were killed during the run."};
+    struct bench_options *o = &args.o;
     struct why why;
     struct uuid chance;
     random_uuid(&chance);
-    memcpy(&a.o.seed, chance.b, sizeof a.o.seed);
-    parse_arguments(&argp, argc, argv, &a);
-    struct bench_options *o = &a.o;
-    if (!a.have_seconds && !o->ops)
-        o->seconds = 10;
-    int err = find_uri(&a, &why);
+    memcpy(&o->seed, chance.b, sizeof o->seed);
+    const char *target = *cluster_parse_options(line, argc, argv, &args.cluster);
+    if (target && strchr(target, ':'))
+        o->uri = target;
+    else if (target)
+        args.volume = target;
+    apply_workload(o, &workloads[args.workload]);
+    check_arguments(&args);
+    int err = find_uri(&args, &why);
     if (!err && o->check) {
         err = bench_check(o, &why);
         if (err >= 0)
@@ -538,7 +359,5 @@ int command_bench(int argc, char **argv)
         err = ask_consent(o, &why);
     if (!err)
         err = load(o, &why);
-    if (err)
-        fprintf(stderr, "qbd bench: %s\n", why.text);
-    return err ? 1 : 0;
+    return command_end(argv[0], err, &why);
 }

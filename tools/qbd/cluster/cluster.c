@@ -3,7 +3,6 @@
  * level. */
 #include <inttypes.h>
 
-#include "base/util/parse.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/setup/command.h"
 
@@ -45,15 +44,9 @@ static int upgrade(struct invocation *in)
 
 static int create_token(struct invocation *in)
 {
-    const char *role = in->option[VERB_ROLE], *life = in->option[VERB_LIFE];
-    uint64_t life_ns = 0;
-    if (role && strcmp(role, "storage") != 0 && strcmp(role, "client") != 0 &&
-        strcmp(role, "viewer") != 0 && strcmp(role, "operator") != 0)
-        verb_misused(in, "--role must be storage, client, viewer or operator");
-    if (life && (parse_duration(life, &life_ns) < 0 || life_ns < NS_PER_S))
-        verb_misused(in, "--life must be a duration of at least 1s, such as 30m or 7d");
-    json_t *body = json_pack("{s:s*, s:s*, s:I}", "role", role, "name", in->option[VERB_HOST],
-                             "life_seconds", (json_int_t)(life_ns / NS_PER_S));
+    json_t *body =
+        json_pack("{s:s*, s:s*, s:I}", "role", in->option[VERB_ROLE], "name", in->option[VERB_HOST],
+                  "life_seconds", (json_int_t)(in->number.life_ns / NS_PER_S));
     json_t *reply = verb_call(in, "POST", body, "/v1/tokens");
     return output_result(in, reply, "%s", json_text_or(reply, "token", ""));
 }
@@ -71,11 +64,9 @@ static int manage_tokens(struct invocation *in)
     if (!id && !list)
         return create_token(in);
     if ((id && list) || in->option[VERB_ROLE] || in->option[VERB_LIFE] || in->option[VERB_HOST])
-        verb_misused(in, "use only one of --list, --revoke and the options for a new token");
+        options_fail("use only one of --list, --revoke and the options for a new token");
     if (list)
         return output_list(in, "/v1/tokens", columns);
-    if (!name_is_valid(id))
-        verb_misused(in, "--revoke needs an id that --list shows");
     return output_result(in, verb_call(in, "DELETE", NULL, "/v1/tokens/%s", id),
                          "revoked the token %s", id);
 }

@@ -49,7 +49,7 @@ static int set_property(struct invocation *in)
 {
     const char *disk = in->argument[0], *value = in->argument[2];
     if (strcmp(in->argument[1], "class") != 0)
-        verb_misused(in, "unknown key \"%s\"; expected class", in->argument[1]);
+        options_fail("unknown key \"%s\"; expected class", in->argument[1]);
     json_t *reply = verb_call(in, "PATCH", json_pack("{ss}", "class", value), "/v1/disks/%s", disk);
     return output_result(in, reply, "%s has the class %s", disk, value);
 }
@@ -69,7 +69,7 @@ static int end_dry_run(void)
 static int cancel(struct invocation *in, const char *disk, const char *action)
 {
     if (in->option[VERB_DRY_RUN])
-        verb_misused(in, "specify --cancel or --dry-run, not both");
+        options_fail("specify --cancel or --dry-run, not both");
     return output_result(in, verb_call(in, "DELETE", NULL, "/v1/disks/%s/%s", disk, action),
                          "the request is withdrawn; %s keeps its remaining replicas", disk);
 }
@@ -153,7 +153,7 @@ static int rebuild(struct invocation *in)
 {
     const char *disk = in->option[VERB_LOST];
     if (!disk)
-        verb_misused(in, "specify the lost disk with --lost DISK");
+        options_fail("specify the lost disk with --lost DISK");
     if (in->option[VERB_CANCEL])
         return cancel(in, disk, "lost");
     /* Only the id is used from here on, because a new disk may have the same name. */

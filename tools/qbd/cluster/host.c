@@ -45,7 +45,7 @@ static int show_host(struct invocation *in)
 static int set_maintenance(struct invocation *in)
 {
     const char *host = in->argument[0];
-    bool on = verb_switch(in, in->argument[1]);
+    bool on = verb_switch(in->argument[1]);
     json_t *reply =
         verb_call(in, "PATCH", json_pack("{s:b}", "maintenance", on), "/v1/hosts/%s", host);
     /* A leader of version 0.2 has no turns, and would not accept `force`. */

@@ -46,7 +46,7 @@ static int add_user(struct invocation *in)
 {
     const char *name = in->argument[0], *role = in->option[VERB_READ_ONLY] ? "viewer" : "operator";
     if (in->option[VERB_CSI] && in->option[VERB_READ_ONLY])
-        verb_misused(in, "use only one of --csi and --read-only");
+        options_fail("use only one of --csi and --read-only");
     if (in->option[VERB_CSI])
         role = "csi";
     json_t *password = read_password(in);

@@ -8,53 +8,12 @@
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
-#include <inttypes.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/random.h>
 #include <unistd.h>
 
 #include "base/io/error.h"
-#include "base/util/parse.h"
-
-int usage_exit_status = 2;
-
-/*
- * getopt prints its own error line, and argp would add a second one to err_stream. Without that
- * stream, argp also does not exit.
- */
-void arguments_quiet(struct argp_state *state)
-{
-    state->err_stream = NULL;
-}
-
-void parse_arguments(const struct argp *argp, int argc, char **argv, void *input)
-{
-    if (argp_parse(argp, argc, argv, 0, NULL, input))
-        exit(usage_exit_status);
-}
-
-void usage_error(const struct argp_state *state, const char *fmt, ...)
-{
-    va_list ap;
-    va_start(ap, fmt);
-    fprintf(stderr, "%s: ", state->name);
-    vfprintf(stderr, fmt, ap);
-    fprintf(stderr, "\n");
-    va_end(ap);
-    exit(usage_exit_status);
-}
-
-uint64_t option_number(const struct argp_state *state, const char *option, const char *arg,
-                       uint64_t min, uint64_t max)
-{
-    uint64_t n;
-    if (parse_decimal(arg, min, max, &n) < 0)
-        usage_error(state, "%s must be a number from %" PRIu64 " to %" PRIu64 ", not \"%s\"",
-                    option, min, max, arg);
-    return n;
-}
 
 int command_end(const char *name, int err, const struct why *why)
 {

@@ -3,28 +3,14 @@
 #ifndef QBD_TOOLS_QBD_COMMON_CLI_H
 #define QBD_TOOLS_QBD_COMMON_CLI_H
 
+#include "base/process/options.h"
 #include "base/util/file.h"
 #include "base/util/why.h"
 
-#include <argp.h>
+#include <errno.h>
+#include <limits.h>
 
 #define HOST_DIR_DEFAULT "/var/lib/qbd"
-
-/* The exit status for a wrong command line: 2, unless a command changes it before it parses. */
-extern int usage_exit_status;
-
-/*
- * Like argp_parse, but a wrong command line prints one line and exits with usage_exit_status. The
- * parser must call arguments_quiet at ARGP_KEY_INIT, and usage_error for the errors that it detects
- * itself.
- */
-void parse_arguments(const struct argp *argp, int argc, char **argv, void *input);
-void arguments_quiet(struct argp_state *state);
-void usage_error(const struct argp_state *state, const char *fmt, ...)
-    __attribute__((format(printf, 2, 3), noreturn));
-/* Returns the value of a numeric option, or exits with a usage error. */
-uint64_t option_number(const struct argp_state *state, const char *option, const char *arg,
-                       uint64_t min, uint64_t max);
 
 /*
  * Returns a command's exit status: 0 if `err` is 0. Otherwise prints "NAME: WHY" to stderr and
@@ -41,6 +27,7 @@ void random_uuid(struct uuid *ret);
 /* Removes `path` recursively. A missing path is not an error. Returns 0 or -errno. */
 MUST_USE int file_remove_tree(const char *path);
 
+/* The commands. argv[0] is the name for messages. Each returns its exit status. */
 int command_attach(int argc, char **argv);
 int command_backup(int argc, char **argv);
 int command_bench(int argc, char **argv);

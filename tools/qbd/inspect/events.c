@@ -2,22 +2,12 @@
 /* The command qbd events prints the cluster's event log (docs/guide/events.md). */
 #include <stdlib.h>
 
-#include "base/util/parse.h"
 #include "tools/qbd/common/outcome.h"
 #include "tools/qbd/manage/output.h"
 
 #define LIMIT_DEFAULT 50u
 #define EVENTS_PER_REQUEST 1000u
 #define FOLLOW_MS 1000u
-
-static uint64_t parse_limit(struct invocation *in)
-{
-    const char *text = in->option[VERB_LIMIT];
-    uint64_t limit = LIMIT_DEFAULT;
-    if (text && parse_decimal(text, 1, UINT64_MAX, &limit) < 0)
-        verb_misused(in, "--limit must be a number of at least 1, not \"%s\"", text);
-    return limit;
-}
 
 /* Returns the id of the selected volume, "" if none is selected, or NULL. */
 static const char *volume_id(struct invocation *in)
@@ -85,7 +75,7 @@ static int list_events(struct invocation *in)
 {
     static const struct column columns[] = {
         {"TIME", "time"}, {"SEVERITY", "severity"}, {"BY", "actor"}, {"EVENT", "message"}, {0}};
-    uint64_t limit = parse_limit(in);
+    uint64_t limit = in->number.limit ? in->number.limit : LIMIT_DEFAULT;
     const char *id = volume_id(in);
     if (id && in->option[VERB_FOLLOW])
         return follow(in, id, limit);

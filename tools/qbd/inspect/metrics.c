@@ -5,18 +5,6 @@
 
 #include "tools/qbd/admin/report.h"
 
-static error_t parse(int key, char *arg, struct argp_state *state)
-{
-    return cluster_option_parse(key, arg, state, state->input);
-}
-
-static const struct argp argp = {
-    .parser = parse,
-    .doc = "Print a cluster's metrics in the format of Prometheus. The managers serve the same "
-           "page at /metrics, but this command also works without a manager.",
-    .children = cluster_option_children,
-};
-
 static int print_metrics(struct cluster_handle *c, struct why *why)
 {
     char *text = report_metrics(c, why);
@@ -40,7 +28,10 @@ int command_metrics(int argc, char **argv)
     struct cluster_option where;
     struct cluster_handle cluster;
     struct why why;
-    parse_arguments(&argp, argc, argv, &where);
+    struct command_line line = {
+        .help = "Print a cluster's metrics in the format of Prometheus. The managers serve the "
+                "same page at /metrics, but this command also works without a manager."};
+    cluster_parse_options(line, argc, argv, &where);
     int err = cluster_open(&cluster, &where, &why) < 0 ? -1 : print_metrics(&cluster, &why);
     cluster_close(&cluster);
     return command_end("qbd metrics", err, &why);

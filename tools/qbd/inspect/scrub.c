@@ -13,7 +13,6 @@
 #include "tools/qbd/common/outcome.h"
 #include "tools/qbd/common/table.h"
 
-#include <argp.h>
 #include <errno.h>
 #include <inttypes.h>
 #include <stdio.h>
@@ -219,30 +218,6 @@ static bool print_summary(const struct cluster_handle *cluster, const struct tar
 
 /* ---- the command ---- */
 
-enum { OPTION_VOLUME = 256, OPTION_NOW };
-
-static const struct argp_option scrub_options[] = {
-    {"volume", OPTION_VOLUME, "NAME", 0, "Scrub only this volume (default: all volumes)", 0},
-    {"now", OPTION_NOW, NULL, 0,
-     "Scrub as fast as the client load allows (default: at the background rate)", 0},
-    {0},
-};
-
-static error_t parse_scrub(int key, char *arg, struct argp_state *state)
-{
-    struct scrub_args *a = state->input;
-    switch (key) {
-    case OPTION_VOLUME:
-        a->volume = arg;
-        return 0;
-    case OPTION_NOW:
-        a->now = true;
-        return 0;
-    default:
-        return cluster_option_parse(key, arg, state, &a->which);
-    }
-}
-
 static bool has_voter_on(const struct membership *m, const struct node *disk)
 {
     for (uint32_t k = 0; k < m->n_voters; k++)
@@ -330,18 +305,21 @@ static int scrub(struct cluster_handle *cluster, const struct scrub_args *a)
 
 int command_scrub(int argc, char **argv)
 {
-    static const struct argp argp = {
-        .options = scrub_options,
-        .parser = parse_scrub,
-        .doc =
-            "Make every replica verify all its data, compare it with its peers and repair damage. "
-            "The exit status is 1 if a block could not be repaired or a replica did not answer.",
-        .children = cluster_option_children,
-    };
     struct cluster_handle cluster;
     struct scrub_args a = {0};
     struct why why;
-    parse_arguments(&argp, argc, argv, &a);
+    const struct option_row options[] = {
+        {"volume", "NAME", "Scrub only this volume (default: all volumes)", .text = &a.volume},
+        {"now", NULL, "Scrub as fast as the client load allows (default: at the background rate)",
+         .flag = &a.now},
+        {0},
+    };
+    struct command_line line = {
+        .options = options,
+        .help =
+            "Make every replica verify all its data, compare it with its peers and repair damage. "
+            "The exit status is 1 if a block could not be repaired or a replica did not answer."};
+    cluster_parse_options(line, argc, argv, &a.which);
     int err = cluster_open(&cluster, &a.which, &why);
     int status = err ? command_end("qbd scrub", err, &why) : scrub(&cluster, &a);
     cluster_close(&cluster);

@@ -5,41 +5,7 @@
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/inspect/status_text.h"
 
-struct status_arguments {
-    struct cluster_option where;
-    bool json, check, all;
-};
-
-enum { OPTION_JSON = 256, OPTION_CHECK, OPTION_ALL };
 enum { CHECK_OK, CHECK_WARNING, CHECK_CRITICAL, CHECK_UNKNOWN };
-
-static const struct argp_option options[] = {
-    {"json", OPTION_JSON, NULL, 0, "Print the status as JSON", 0},
-    {"check", OPTION_CHECK, NULL, 0,
-     "Print one line. Exit like a Nagios plugin: with 0 for ok, 1 for a warning, 2 if requests "
-     "wait or fail, and 3 if the check cannot run",
-     0},
-    {"all", OPTION_ALL, NULL, 0, "List all problems, even if they do not fit on one screen", 0},
-    {0},
-};
-
-static error_t parse(int key, char *arg, struct argp_state *state)
-{
-    struct status_arguments *a = state->input;
-    switch (key) {
-    case OPTION_JSON:
-        a->json = true;
-        return 0;
-    case OPTION_CHECK:
-        a->check = true;
-        return 0;
-    case OPTION_ALL:
-        a->all = true;
-        return 0;
-    default:
-        return cluster_option_parse(key, arg, state, &a->where);
-    }
-}
 
 /* Looks for --check or an abbreviation of it, because argp stops at the first wrong argument. */
 static bool asks_for_check(int argc, char **argv)
@@ -97,37 +63,44 @@ static int check_result(json_t *status)
 
 int command_status(int argc, char **argv)
 {
-    static const struct argp argp = {
-        .options = options,
-        .parser = parse,
-        .doc = "Show the cluster's health, its problems, its space and its load. If no manager "
-               "answers, the command asks the disks.",
-        .children = cluster_option_children,
+    bool json = false, check = false, all = false;
+    const struct option_row options[] = {
+        {"json", NULL, "Print the status as JSON", .flag = &json},
+        {"check", NULL,
+         "Print one line. Exit like a Nagios plugin: with 0 for ok, 1 for a warning, 2 if requests "
+         "wait or fail, and 3 if the check cannot run",
+         .flag = &check},
+        {"all", NULL, "List all problems, even if they do not fit on one screen", .flag = &all},
+        {0},
     };
-    struct status_arguments a = {0};
+    struct command_line line = {.options = options,
+                                .help =
+                                    "Show the cluster's health, its problems, its space and its "
+                                    "load. If no manager answers, the command asks the disks."};
+    struct cluster_option where;
     struct cluster_handle c;
     struct why why;
     json_t *status = NULL, *problem;
     size_t i;
     if (asks_for_check(argc, argv))
-        usage_exit_status = CHECK_UNKNOWN;
-    parse_arguments(&argp, argc, argv, &a);
-    if (cluster_open(&c, &a.where, &why) == 0)
+        options_exit_status = CHECK_UNKNOWN;
+    cluster_parse_options(line, argc, argv, &where);
+    if (cluster_open(&c, &where, &why) == 0)
         status = report_status(&c, &why);
     json_array_foreach(json_object_get(status, "problems"), i, problem)
         adapt_advice(&c, problem);
     cluster_close(&c);
     if (!status) {
         int failure = command_end("qbd status", -1, &why);
-        return a.check ? CHECK_UNKNOWN : failure;
+        return check ? CHECK_UNKNOWN : failure;
     }
-    if (a.json)
+    if (json)
         output_json(status);
-    else if (a.check)
+    else if (check)
         status_print_line(stdout, status);
     else
-        status_print(stdout, status, a.all);
-    int result = a.check ? check_result(status) : 0;
+        status_print(stdout, status, all);
+    int result = check ? check_result(status) : 0;
     json_decref(status);
     return result;
 }

@@ -12,11 +12,7 @@
 static const char *sort_key(struct invocation *in)
 {
     const char *key = in->option[VERB_SORT] ? in->option[VERB_SORT] : "iops";
-    if (strcmp(key, "latency") == 0)
-        return "write_latency_us";
-    if (strcmp(key, "iops") != 0 && strcmp(key, "throughput") != 0)
-        verb_misused(in, "--sort must be iops, throughput or latency, not \"%s\"", key);
-    return key;
+    return strcmp(key, "latency") == 0 ? "write_latency_us" : key;
 }
 
 static void print_load(json_t *rows, const char *noun, struct column last)

@@ -7,7 +7,6 @@
 #include "tools/qbd/common/outcome.h"
 #include "tools/qbd/common/table.h"
 
-#include <argp.h>
 #include <errno.h>
 #include <inttypes.h>
 #include <stdio.h>
@@ -243,40 +242,6 @@ static uint32_t report(struct tracing *t)
     return n;
 }
 
-enum { OPTION_JSON = 256, OPTION_INTERVAL, OPTION_COUNT };
-
-static const struct argp_option options[] = {
-    {"interval", OPTION_INTERVAL, "MS", 0, "Print a report every MS milliseconds (default: 1000)",
-     1},
-    {"count", OPTION_COUNT, "N", 0, "Stop after N reports (default: no limit, or 1 with --json)",
-     1},
-    {"json", OPTION_JSON, NULL, 0, "Print each report as a JSON object", 1},
-    {0},
-};
-
-static error_t parse(int key, char *arg, struct argp_state *state)
-{
-    struct trace_args *a = state->input;
-    switch (key) {
-    case OPTION_JSON:
-        a->json = true;
-        return 0;
-    case OPTION_INTERVAL:
-        a->interval_ms = (uint32_t)option_number(state, "--interval", arg, 1, 3600000);
-        return 0;
-    case OPTION_COUNT:
-        a->count = (uint32_t)option_number(state, "--count", arg, 1, 1000000);
-        return 0;
-    case ARGP_KEY_ARG:
-        if (a->volume)
-            usage_error(state, "specify at most one volume");
-        a->volume = arg;
-        return 0;
-    default:
-        return cluster_option_parse(key, arg, state, &a->which);
-    }
-}
-
 static int trace(struct tracing *t, struct why *why)
 {
     const struct trace_args *a = t->args;
@@ -307,28 +272,34 @@ static int trace(struct tracing *t, struct why *why)
 
 int command_trace(int argc, char **argv)
 {
-    static const struct argp argp = {
-        .options = options,
-        .parser = parse,
-        .args_doc = "[VOLUME]",
-        .doc = "Show where writes spent their time during each interval, in microseconds. One "
-               "write in 64 is sampled. The \"newest\" samples may be older than the "
-               "interval. Without VOLUME, each front end reports up to 16 open volumes. Each part "
-               "of a large volume has its own table."
-               "\n\nIn the front end, `receive` lasts until a write has its slot and "
-               "excludes `checksum`. `quorum` lasts until a majority of the replicas has the "
-               "write. `reply` is the time to answer the client.\n\nFor each replica, ACK AFTER "
-               "and the bar show the time until its acknowledgement arrived. This is the sum of "
-               "receiving the write (RECEIVE), waiting for the write-ahead log (WAIT), writing to "
-               "it (DISK), sending the acknowledgement (ANSWER) and the transit in both directions "
-               "(TRANSIT). A local cluster also shows each direction separately. DECIDED shows how "
-               "often this replica's acknowledgement completed the majority.",
-        .children = cluster_option_children,
-    };
     struct trace_args a = {.interval_ms = INTERVAL_DEFAULT_MS};
     struct tracing t = {.args = &a, .tty = isatty(STDOUT_FILENO)};
     struct why why;
-    parse_arguments(&argp, argc, argv, &a);
+    const struct option_row options[] = {
+        {"interval", "MS", "Print a report every MS milliseconds (default: 1000)",
+         .u32 = &a.interval_ms, .min = 1, .max = 3600000, .group = 1},
+        {"count", "N", "Stop after N reports (default: no limit, or 1 with --json)",
+         .u32 = &a.count, .min = 1, .max = 1000000},
+        {"json", NULL, "Print each report as a JSON object", .flag = &a.json},
+        {0},
+    };
+    struct command_line line = {
+        .options = options,
+        .arguments = "[VOLUME]",
+        .arguments_max = 1,
+        .help =
+            "Show where writes spent their time during each interval, in microseconds. One write "
+            "in 64 is sampled. The \"newest\" samples may be older than the interval. Without "
+            "VOLUME, each front end reports up to 16 open volumes. Each part of a large volume has "
+            "its own table.\n\nIn the front end, `receive` lasts until a write has its slot and "
+            "excludes `checksum`. `quorum` lasts until a majority of the replicas has the write. "
+            "`reply` is the time to answer the client.\n\nFor each replica, ACK AFTER and the bar "
+            "show the time until its acknowledgement arrived. This is the sum of receiving the "
+            "write (RECEIVE), waiting for the write-ahead log (WAIT), writing to it (DISK), "
+            "sending the acknowledgement (ANSWER) and the transit in both directions (TRANSIT). A "
+            "local cluster also shows each direction separately. DECIDED shows how often this "
+            "replica's acknowledgement completed the majority."};
+    a.volume = *cluster_parse_options(line, argc, argv, &a.which);
     if (a.json && a.count == 0)
         a.count = 1;
     int err = cluster_open(&t.cluster, &a.which, &why);

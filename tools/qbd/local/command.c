@@ -6,7 +6,6 @@
 #include "base/util/parse.h"
 #include "tools/qbd/common/outcome.h"
 
-#include <argp.h>
 #include <errno.h>
 #include <signal.h>
 #include <stdio.h>
@@ -184,248 +183,162 @@ static const struct command commands[] = {
     {"add", RUN_OPTIONS, true, true, local_add},
 };
 
-struct local_parse {
-    struct local_args a;
-    const struct command *command;
-};
+static uint32_t timeout_s = 60;
+static struct local_args args = {.volume = "vol0",
+                                 .n_replicas = 3,
+                                 .n_nbdservers = 1,
+                                 .n_managers = 1,
+                                 .shape = {.size_bytes = UINT64_C(1) << 30,
+                                           .disk.wal_bytes = UINT64_C(512) << 20,
+                                           .disk.extent_bytes = UINT64_C(256) << 20,
+                                           .disk.shards = 1,
+                                           .lease_ms = LEASE_DEFAULT_MS}};
 
-/* An option's key is its GIVEN_* bit combined with OPTION_DIR, which keeps the key above the
- * characters that argp treats as short options. --dir has no GIVEN_* bit. */
-enum { OPTION_DIR = 1 << 20 };
-#define OPTION_KEY(bit) (OPTION_DIR | (bit))
-
-static const struct argp_option options[] = {
-    {"dir", OPTION_DIR, "DIR", 0,
-     "Keep the cluster's state, logs, process IDs and data in DIR (default: $QBD_DIR)", 0},
-    {"replicas", OPTION_KEY(GIVEN_REPLICAS), "N", 0,
-     "Run N replicas, each with its own disk. Two get a third as their witness (for start; "
-     "default: 3)",
-     0},
-    {"managers", OPTION_KEY(GIVEN_MANAGERS), "N", 0, "Run N managers (for start; default: 1)", 0},
-    {"capacity", OPTION_KEY(GIVEN_CAPACITY), "SIZE", 0,
-     "Limit each disk to SIZE bytes, not counting its write-ahead log (for start; default: no "
-     "limit)",
-     0},
-    {"nbdservers", OPTION_KEY(GIVEN_NBDSERVERS), "N", 0, "Run N front ends (for start; default: 1)",
-     0},
-    {"volume", OPTION_KEY(GIVEN_VOLUME), "NAME", 0,
-     "Name the volume (for start, default: vol0; for uri, default: the first volume)", 0},
-    {"size", OPTION_KEY(GIVEN_SIZE), "SIZE", 0,
-     "Set the volume's size in bytes, a multiple of 4K (for start; default: 1G)", 0},
-    {"listen", OPTION_KEY(GIVEN_LISTEN), "ADDRESS", 0,
-     "Make the first front end listen on unix:PATH (absolute), HOST:PORT or [V6]:PORT. Port 0 "
-     "selects a free port (for start; default: a socket in DIR, or 127.0.0.1:0 with --tls)",
-     0},
-    {"wal-size", OPTION_KEY(GIVEN_WAL_SIZE), "SIZE", 0,
-     "Set the size of each write-ahead log, a multiple of 1M from 64M to 64G (for start; default: "
-     "512M)",
-     0},
-    {"extent-size", OPTION_KEY(GIVEN_EXTENT_SIZE), "SIZE", 0,
-     "Set the size of each extent file, a multiple of 1M from 64M to 64G (for start; default: "
-     "256M)",
-     0},
-    {"threads", OPTION_KEY(GIVEN_THREADS), "N", 0,
-     "Give each daemon up to N threads, and each replica N shards. Each shard has its own "
-     "write-ahead log and extents (for start; default: 1)",
-     0},
-    {"lease-ms", OPTION_KEY(GIVEN_LEASE), "MS", 0,
-     "Set the duration of a front end's lease, from 100 to 600000 milliseconds (for start; "
-     "default: 2000)",
-     0},
-    {"tls", OPTION_KEY(GIVEN_TLS), NULL, 0,
-     "Require TLS from NBD clients and browsers too. The daemons always use it among themselves "
-     "(for start)",
-     0},
-    {"timeout", OPTION_KEY(GIVEN_TIMEOUT), "SECONDS", 0,
-     "Wait up to SECONDS for the daemons to become ready (for start, restart and add; default: 60)",
-     0},
-    {"log-level", OPTION_KEY(GIVEN_LOG_LEVEL), "LEVEL", 0,
-     "Set the log level of the started daemons: error, warning, info or debug (for start, restart "
-     "and add; default: info)",
-     0},
-    {"no-polling", OPTION_KEY(GIVEN_NO_POLLING), NULL, 0,
-     "Make the started daemons sleep between requests instead of polling briefly (for start, "
-     "restart and add)",
-     0},
-    {"json", OPTION_KEY(GIVEN_JSON), NULL, 0, "Print JSON (for status)", 0},
-    {"bin-dir", OPTION_KEY(GIVEN_BIN_DIR), "DIR", OPTION_HIDDEN,
-     "Run the daemons' programs from DIR", 0},
-    {0},
-};
-
-static const char args_doc[] =
-    "start\nstop\nstatus\npid NAME\nuri\nkill NAME|all\npause NAME\nresume NAME\nrestart "
-    "NAME\nwipe NAME\nadd replica|nbdserver|manager";
-static const char doc[] = "Run a complete cluster on this machine. It uses the real daemons and "
-                          "keeps its files in one directory.";
-
-static uint64_t parse_bytes(struct argp_state *state, const char *what, const char *arg)
-{
-    uint64_t v = 0;
-    if (parse_size(arg, &v) < 0 || v == 0)
-        usage_error(state, "%s must be a size such as 512M or 1G, not \"%s\"", what, arg);
-    return v;
-}
-
-/* Parses the size of a WAL or an extent, with the limits of qbd-replica format. */
-static uint64_t parse_file_size(struct argp_state *state, const char *what, const char *arg)
-{
-    uint64_t v = parse_bytes(state, what, arg);
-    if (v < LOCAL_FILE_SIZE_MIN || v > FILE_SIZE_MAX || v % FILE_SIZE_UNIT)
-        usage_error(state, "%s must be a multiple of 1M from 64M to 64G, not \"%s\"", what, arg);
-    return v;
-}
-
-static void check_listen(struct argp_state *state, const char *arg)
+static void check_listen(const char *arg)
 {
     if (strlen(arg) >= ADDRESS_MAX_BYTES)
-        usage_error(state, "--listen %.40s... is too long (up to %d bytes)", arg,
-                    (int)ADDRESS_MAX_BYTES - 1);
+        options_fail("--listen %.40s... is too long (up to %d bytes)", arg,
+                     (int)ADDRESS_MAX_BYTES - 1);
     const char *path = address_unix_path(arg);
     struct host_port parts;
     if (path && path[0] != '/')
-        usage_error(state, "the path in --listen %s must be absolute", arg);
+        options_fail("the path in --listen %s must be absolute", arg);
     if (!path && parse_host_port(arg, &parts) < 0)
-        usage_error(state,
-                    "--listen must be unix:PATH, HOST:PORT or [V6]:PORT with a port up to 65535, "
-                    "not \"%s\"",
-                    arg);
+        options_fail("--listen must be unix:PATH, HOST:PORT or [V6]:PORT with a port up to 65535, "
+                     "not \"%s\"",
+                     arg);
 }
 
-static void parse_option(struct local_args *a, int key, char *arg, struct argp_state *state)
-{
-    a->given |= (unsigned)key & ~(unsigned)OPTION_DIR;
-    switch (key & ~OPTION_DIR) {
-    case 0:
-        a->dir = arg;
-        break;
-    case GIVEN_REPLICAS:
-        a->n_replicas = option_number(state, "--replicas", arg, 1, LOCAL_REPLICAS_MAX);
-        break;
-    case GIVEN_MANAGERS:
-        a->n_managers = option_number(state, "--managers", arg, 1, LOCAL_MANAGERS_MAX);
-        break;
-    case GIVEN_CAPACITY:
-        a->shape.disk.capacity_bytes = parse_bytes(state, "--capacity", arg);
-        break;
-    case GIVEN_NBDSERVERS:
-        a->n_nbdservers = option_number(state, "--nbdservers", arg, 1, LOCAL_FRONTENDS_MAX);
-        break;
-    case GIVEN_VOLUME:
-        a->volume = arg;
-        break;
-    case GIVEN_SIZE:
-        a->shape.size_bytes = parse_bytes(state, "--size", arg);
-        if (a->shape.size_bytes % BLOCK_SIZE)
-            usage_error(state, "--size must be a multiple of 4K, not \"%s\"", arg);
-        break;
-    case GIVEN_LISTEN:
-        check_listen(state, arg);
-        a->listen = arg;
-        break;
-    case GIVEN_WAL_SIZE:
-        a->shape.disk.wal_bytes = parse_file_size(state, "--wal-size", arg);
-        break;
-    case GIVEN_EXTENT_SIZE:
-        a->shape.disk.extent_bytes = parse_file_size(state, "--extent-size", arg);
-        break;
-    case GIVEN_THREADS:
-        a->shape.disk.shards = option_number(state, "--threads", arg, 1, LOCAL_THREADS_MAX);
-        break;
-    case GIVEN_LEASE:
-        a->shape.lease_ms = option_number(state, "--lease-ms", arg, LEASE_MS_MIN, LEASE_MS_MAX);
-        break;
-    case GIVEN_TIMEOUT:
-        a->launch.timeout_ms =
-            (uint32_t)max_u64(1000 * option_number(state, "--timeout", arg, 0, 86400), 1);
-        break;
-    case GIVEN_NO_POLLING:
-        a->launch.no_polling = true;
-        break;
-    case GIVEN_LOG_LEVEL:
-        if (!daemon_parse_log_level(arg, &(enum log_level){0}))
-            usage_error(state, "--log-level must be error, warning, info or debug, not \"%s\"",
-                        arg);
-        a->launch.log_level = arg;
-        break;
-    case GIVEN_BIN_DIR:
-        a->launch.bin_dir = arg;
-        break;
-    }
-}
+static const struct option_row options[] = {
+    {"dir", "DIR",
+     "Keep the cluster's state, logs, process IDs and data in DIR (default: $QBD_DIR)",
+     .text = &args.dir},
+    {"replicas", "N",
+     "Run N replicas, each with its own disk. Two get a third as their witness (for start; "
+     "default: 3)",
+     .u64 = &args.n_replicas, .min = 1, .max = LOCAL_REPLICAS_MAX, .bit = GIVEN_REPLICAS},
+    {"managers", "N", "Run N managers (for start; default: 1)", .u64 = &args.n_managers, .min = 1,
+     .max = LOCAL_MANAGERS_MAX, .bit = GIVEN_MANAGERS},
+    {"capacity", "SIZE",
+     "Limit each disk to SIZE bytes, not counting its write-ahead log (for start; default: no "
+     "limit)",
+     .size_bytes = &args.shape.disk.capacity_bytes, .min = 1, .bit = GIVEN_CAPACITY},
+    {"nbdservers", "N", "Run N front ends (for start; default: 1)", .u64 = &args.n_nbdservers,
+     .min = 1, .max = LOCAL_FRONTENDS_MAX, .bit = GIVEN_NBDSERVERS},
+    {"volume", "NAME",
+     "Name the volume (for start, default: vol0; for uri, default: the first volume)",
+     .text = &args.volume, .bit = GIVEN_VOLUME},
+    {"size", "SIZE", "Set the volume's size in bytes, a multiple of 4K (for start; default: 1G)",
+     .size_bytes = &args.shape.size_bytes, .min = BLOCK_SIZE, .multiple = BLOCK_SIZE,
+     .bit = GIVEN_SIZE},
+    {"listen", "ADDRESS",
+     "Make the first front end listen on unix:PATH (absolute), HOST:PORT or [V6]:PORT. Port 0 "
+     "selects a free port (for start; default: a socket in DIR, or 127.0.0.1:0 with --tls)",
+     .text = &args.listen, .take = check_listen, .bit = GIVEN_LISTEN},
+    {"wal-size", "SIZE",
+     "Set the size of each write-ahead log, a multiple of 1M from 64M to 64G (for start; default: "
+     "512M)",
+     .size_bytes = &args.shape.disk.wal_bytes, .min = LOCAL_FILE_SIZE_MIN, .max = FILE_SIZE_MAX,
+     .multiple = FILE_SIZE_UNIT, .bit = GIVEN_WAL_SIZE},
+    {"extent-size", "SIZE",
+     "Set the size of each extent file, a multiple of 1M from 64M to 64G (for start; default: "
+     "256M)",
+     .size_bytes = &args.shape.disk.extent_bytes, .min = LOCAL_FILE_SIZE_MIN, .max = FILE_SIZE_MAX,
+     .multiple = FILE_SIZE_UNIT, .bit = GIVEN_EXTENT_SIZE},
+    {"threads", "N",
+     "Give each daemon up to N threads, and each replica N shards. Each shard has its own "
+     "write-ahead log and extents (for start; default: 1)",
+     .u64 = &args.shape.disk.shards, .min = 1, .max = LOCAL_THREADS_MAX, .bit = GIVEN_THREADS},
+    {"lease-ms", "MS",
+     "Set the duration of a front end's lease, from 100 to 600000 milliseconds (for start; "
+     "default: 2000)",
+     .u64 = &args.shape.lease_ms, .min = LEASE_MS_MIN, .max = LEASE_MS_MAX, .bit = GIVEN_LEASE},
+    {"tls", NULL,
+     "Require TLS from NBD clients and browsers too. The daemons always use it among themselves "
+     "(for start)",
+     .bit = GIVEN_TLS},
+    {"timeout", "SECONDS",
+     "Wait up to SECONDS for the daemons to become ready (for start, restart and add; default: 60)",
+     .u32 = &timeout_s, .max = 86400, .bit = GIVEN_TIMEOUT},
+    {"log-level", "LEVEL",
+     "Set the log level of the started daemons: error, warning, info or debug (for start, restart "
+     "and add; default: info)",
+     .text = &args.launch.log_level, .choices = DAEMON_LOG_LEVELS, .bit = GIVEN_LOG_LEVEL},
+    {"no-polling", NULL,
+     "Make the started daemons sleep between requests instead of polling briefly (for start, "
+     "restart and add)",
+     .flag = &args.launch.no_polling, .bit = GIVEN_NO_POLLING},
+    {"json", NULL, "Print JSON (for status)", .bit = GIVEN_JSON},
+    /* Run the daemons' programs from DIR. */
+    {"bin-dir", "DIR", NULL, .text = &args.launch.bin_dir, .bit = GIVEN_BIN_DIR},
+    {0},
+};
 
-static void parse_argument(struct local_parse *p, char *arg, struct argp_state *state)
+static const struct command *find_command(const char *name)
 {
-    if (p->command && p->command->takes_name && !p->a.name) {
-        p->a.name = arg;
-        return;
-    }
-    if (p->command)
-        usage_error(state, "%s: unexpected argument '%s'", p->command->name, arg);
+    if (!name)
+        options_fail("specify a command: start, stop, status, pid, uri, kill, pause, resume, "
+                     "restart, wipe or add");
     for (size_t i = 0; i < ARRAY_LEN(commands); i++)
-        if (strcmp(commands[i].name, arg) == 0)
-            p->command = &commands[i];
-    if (!p->command)
-        usage_error(state, "unknown command \"%s\"; qbd local --help lists the commands", arg);
+        if (strcmp(commands[i].name, name) == 0)
+            return &commands[i];
+    options_fail("unknown command \"%s\"; qbd local --help lists the commands", name);
 }
 
-static void check_arguments(struct local_parse *p, struct argp_state *state)
+static const struct command *parse_command_line(int argc, char **argv)
 {
-    if (!p->command)
-        usage_error(state, "specify a command: start, stop, status, pid, uri, kill, pause, resume, "
-                           "restart, wipe or add");
-    if (!p->a.dir || !*p->a.dir)
-        usage_error(state, "specify the cluster's directory with --dir DIR");
-    if (p->command->takes_name && !p->a.name)
-        usage_error(state, "%s needs a name", p->command->name);
-    if (p->command->run == local_add && !local_find_kind(p->a.name))
-        usage_error(state, "cannot add \"%s\"; expected replica, nbdserver or manager", p->a.name);
-    unsigned wrong = p->a.given & ~p->command->options;
-    for (const struct argp_option *o = options; o->name; o++)
-        if (wrong & (unsigned)o->key)
-            usage_error(state, "%s does not accept --%s", p->command->name, o->name);
+    struct command_line line = {
+        .options = options,
+        .arguments = "start\nstop\nstatus\npid NAME\nuri\nkill NAME|all\npause NAME\nresume "
+                     "NAME\nrestart NAME\nwipe NAME\nadd replica|nbdserver|manager",
+        .arguments_max = 2,
+        .given = &args.given,
+        .help = "Run a complete cluster on this machine. It uses the real daemons and keeps its "
+                "files in one directory."};
+    args.dir = getenv("QBD_DIR");
+    char **words = options_parse(&line, argc, argv);
+    const struct command *command = find_command(words[0]);
+    args.name = words[1];
+    args.launch.timeout_ms = timeout_s ? 1000 * timeout_s : 1; /* 0 would mean no limit. */
+    if (args.name && !command->takes_name)
+        options_fail("%s: unexpected argument '%s'", command->name, args.name);
+    if (!args.dir || !*args.dir)
+        options_fail("specify the cluster's directory with --dir DIR");
+    if (command->takes_name && !args.name)
+        options_fail("%s needs a name", command->name);
+    if (command->run == local_add && !local_find_kind(args.name))
+        options_fail("cannot add \"%s\"; expected replica, nbdserver or manager", args.name);
+    unsigned wrong = args.given & ~command->options;
+    for (const struct option_row *o = options; o->name; o++)
+        if (wrong & o->bit)
+            options_fail("%s does not accept --%s", command->name, o->name);
     char volume[NAME_MAX_BYTES + 1];
-    int length = (int)strcspn(p->a.volume, p->command->run == print_uri ? "@+" : "");
-    snprintf(volume, sizeof volume, "%.*s", length, p->a.volume);
+    int length = (int)strcspn(args.volume, command->run == print_uri ? "@+" : "");
+    snprintf(volume, sizeof volume, "%.*s", length, args.volume);
     if (!name_is_valid(volume))
-        usage_error(state, "the volume's name is not valid: " NAME_RULE);
+        options_fail("the volume's name is not valid: " NAME_RULE);
+    return command;
 }
 
-static error_t parse(int key, char *arg, struct argp_state *state)
-{
-    struct local_parse *p = state->input;
-    if (key == ARGP_KEY_INIT)
-        arguments_quiet(state);
-    else if (key == ARGP_KEY_ARG)
-        parse_argument(p, arg, state);
-    else if (key == ARGP_KEY_END)
-        check_arguments(p, state);
-    else if (key & OPTION_DIR && key < OPTION_DIR << 1 && key > 0)
-        parse_option(&p->a, key, arg, state);
-    else
-        return ARGP_ERR_UNKNOWN;
-    return 0;
-}
-
-static int run(struct local_dir *d, const struct local_parse *p, struct why *why)
+static int run(struct local_dir *d, const struct command *command, struct why *why)
 {
     bool exists;
-    if (local_dir_locate(d, p->a.dir, &exists, why) < 0 || local_dir_check_owner(d, why) < 0)
+    if (local_dir_locate(d, args.dir, &exists, why) < 0 || local_dir_check_owner(d, why) < 0)
         return -1;
-    d->host.launch = p->a.launch;
-    if (!p->command->run)
-        return local_start(d, exists, &p->a, why);
+    d->host.launch = args.launch;
+    if (!command->run)
+        return local_start(d, exists, &args, why);
     if (!exists)
         return because(why, "%s contains no local cluster; create one with qbd local start",
-                       p->a.dir);
+                       args.dir);
     int lock = -1;
-    if (p->command->changes)
+    if (command->changes)
         outcome_if_interrupted("nothing was changed");
-    if (p->command->changes && (lock = local_dir_lock(d, why)) < 0)
+    if (command->changes && (lock = local_dir_lock(d, why)) < 0)
         return -1;
     int err = local_dir_load(d, why);
     if (!err)
-        err = p->command->run(d, &p->a, why);
+        err = command->run(d, &args, why);
     if (lock >= 0)
         close(lock);
     return err;
@@ -433,22 +346,9 @@ static int run(struct local_dir *d, const struct local_parse *p, struct why *why
 
 int command_local(int argc, char **argv)
 {
-    static const struct argp argp = {options, parse, args_doc, doc, NULL, NULL, NULL};
     static struct local_dir d;
-    struct local_parse p = {.a = {.dir = getenv("QBD_DIR"),
-                                  .volume = "vol0",
-                                  .n_replicas = 3,
-                                  .n_nbdservers = 1,
-                                  .n_managers = 1,
-                                  .launch.timeout_ms = 60000,
-                                  .shape = {.size_bytes = UINT64_C(1) << 30,
-                                            .disk.wal_bytes = UINT64_C(512) << 20,
-                                            .disk.extent_bytes = UINT64_C(256) << 20,
-                                            .disk.shards = 1,
-                                            .lease_ms = LEASE_DEFAULT_MS}}};
     struct why why = {""};
-    parse_arguments(&argp, argc, argv, &p);
-    int err = run(&d, &p, &why);
+    int err = run(&d, parse_command_line(argc, argv), &why);
     cluster_close(&d.cluster);
     return command_end("qbd", err, &why);
 }

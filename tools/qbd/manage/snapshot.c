@@ -64,24 +64,23 @@ json_t *snapshot_take(struct cluster_handle *c, const char *volume_id, const cha
     return snapshot;
 }
 
-struct snapshot_name snapshot_argument(struct invocation *in, const char *text)
+struct snapshot_name snapshot_argument(const char *text)
 {
     struct snapshot_name name;
     if (parse_snapshot_name(text, name.volume, name.snapshot))
         return name;
     if (name_is_valid(text))
-        verb_misused(in,
-                     "expected VOLUME@NAME, not \"%s\"; name both the volume and the snapshot, as "
+        options_fail("expected VOLUME@NAME, not \"%s\"; name both the volume and the snapshot, as "
                      "in db@monday",
                      text);
-    verb_misused(in, "expected VOLUME@NAME, not \"%.140s\"; in both names, " NAME_RULE, text);
+    options_fail("expected VOLUME@NAME, not \"%.140s\"; in both names, " NAME_RULE, text);
 }
 
 struct snapshot_name snapshot_or_volume_argument(struct invocation *in, const char *text)
 {
     struct snapshot_name name = {0};
     if (strchr(text, '@'))
-        return snapshot_argument(in, text);
+        return snapshot_argument(text);
     TEXT_SET(name.volume, verb_name(in, text));
     return name;
 }

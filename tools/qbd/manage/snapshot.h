@@ -17,7 +17,7 @@ struct snapshot_name {
     char volume[NAME_MAX_BYTES], snapshot[NAME_MAX_BYTES];
 };
 /* Parses VOLUME@NAME, and exits if the text is anything else. */
-struct snapshot_name snapshot_argument(struct invocation *in, const char *text);
+struct snapshot_name snapshot_argument(const char *text);
 /* Also accepts VOLUME, for which `snapshot` is empty. */
 struct snapshot_name snapshot_or_volume_argument(struct invocation *in, const char *text);
 

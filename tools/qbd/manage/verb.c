@@ -11,136 +11,93 @@
 #include "base/util/text.h"
 #include "tools/qbd/common/outcome.h"
 
-#define FIRST_KEY 256
+static struct verb_numbers numbers;
 
-/* An option without a short form gets its key from its index. */
-static const struct argp_option all_options[VERB_OPTIONS] = {
-    [VERB_JSON] = {.name = "json", .doc = "Print the result as JSON"},
-    [VERB_YES] = {.name = "yes", .key = 'y', .doc = "Do not ask for confirmation"},
-    [VERB_FORCE] = {.name = "force", .doc = "Skip this command's safety check"},
-    [VERB_REPLICAS] = {.name = "replicas",
-                       .arg = "N",
-                       .doc = "Keep 1, 2, 3 or 5 copies. Two come with a witness (default: 3, or 2 "
-                              "with two hosts for data)"},
-    [VERB_CLIENTS] = {.name = "clients",
-                      .arg = "LIST",
-                      .doc = "Admit these clients (see qbd volume allow --help)"},
-    [VERB_SECTOR_SIZE] = {.name = "sector-size",
-                          .arg = "BYTES",
-                          .doc = "Give the volume's devices sectors of 512 or 4096 bytes"},
-    [VERB_SHRINK] = {.name = "shrink",
-                     .doc = "Allow a smaller size, which discards the data beyond the new end"},
-    [VERB_FROM] = {.name = "from", .arg = "DISK", .doc = "Move the replica that is on this disk"},
-    [VERB_TO] = {.name = "to",
-                 .arg = "DISK",
-                 .doc = "Move it to this disk (default: the manager chooses)"},
-    [VERB_LOST] = {.name = "lost", .arg = "DISK", .doc = "The name or the id of the lost disk"},
-    [VERB_DRY_RUN] = {.name = "dry-run", .doc = "Show what would be done, and change nothing"},
-    [VERB_NO_WAIT] = {.name = "no-wait", .doc = "Start the work, and do not wait for its end"},
-    [VERB_CANCEL] = {.name = "cancel", .doc = "Withdraw an earlier request"},
-    [VERB_QUIET] = {.name = "quiet", .key = 'q', .doc = "Do not show progress"},
-    [VERB_KEY_FILE] = {.name = "key-file",
-                       .arg = "FILE",
-                       .doc = "The backups are encrypted with the key in FILE"},
-    [VERB_RATE] = {.name = "rate", .arg = "SIZE", .doc = "Copy at most SIZE bytes per second"},
-    [VERB_KEEP] = {.name = "keep", .arg = "N", .doc = "Keep the newest N, and delete the others"},
-    [VERB_FULL] = {.name = "full", .doc = "Read all data, and write every object again"},
-    [VERB_SALVAGE] = {.name = "salvage",
-                      .doc = "Skip data that cannot be read, list its ranges, and exit with 1"},
-    [VERB_PART] = {.name = "part",
-                   .arg = "N/TOTAL",
-                   .doc = "Verify this part of the data, such as 3/7 or 1-2/7"},
-    [VERB_NO_FREEZE] = {.name = "no-freeze", .doc = "Do not freeze a mounted file system"},
-    [VERB_DEFERRED] = {.name = "deferred",
-                       .doc = "If clones need it, hide it now and free it with the last clone"},
-    [VERB_ALL] = {.name = "all",
-                  .doc = "Also list the trash, and deleted volumes that clones need"},
-    [VERB_ROLE] = {.name = "role",
-                   .arg = "ROLE",
-                   .doc = "storage (default), client, viewer or operator"},
-    [VERB_LIFE] = {.name = "life", .arg = "TIME", .doc = "Let the token expire after TIME"},
-    [VERB_HOST] = {.name = "name", .arg = "HOST", .doc = "Admit only a host with this name"},
-    [VERB_EVERY] = {.name = "every",
-                    .arg = "TIME",
-                    .doc = "Take a snapshot this often, such as 15m, 1h or 7d"},
-    [VERB_AT] = {.name = "at", .arg = "HH:MM", .doc = "Run at this time of day, in UTC"},
-    [VERB_SCHEDULE] = {.name = "name",
-                       .arg = "NAME",
-                       .doc = "Select one of the volume's schedules (default: default)"},
-    [VERB_KEEP_BACKUPS] = {.name = "keep-backups",
-                           .arg = "N",
-                           .doc = "Keep the newest N backups (default: as many as --keep)"},
-    [VERB_BACKUP] = {.name = "backup",
-                     .arg = "TARGET",
-                     .doc = "Also make backups, in a directory or in s3://BUCKET/PREFIX"},
-    [VERB_LIST] = {.name = "list", .doc = "List the tokens instead"},
-    [VERB_REVOKE] = {.name = "revoke", .arg = "ID", .doc = "Revoke this token instead"},
-    [VERB_READ_ONLY] = {.name = "read-only", .doc = "Let the user see all, and change nothing"},
-    [VERB_CSI] = {.name = "csi", .doc = "Give the user only the rights of the CSI driver"},
-    [VERB_LIMIT] = {.name = "limit", .arg = "N", .doc = "Show the newest N events (default: 50)"},
-    [VERB_SORT] = {.name = "sort",
-                   .arg = "FIGURE",
-                   .doc = "Sort the volumes by iops (default), throughput or latency"},
-    [VERB_ONCE] = {.name = "once", .doc = "Print the tables once, also on a terminal"},
-    [VERB_NOW] = {.name = "now",
-                  .doc = "Destroy the data at once, and do not keep it in the trash"},
-    [VERB_TRASH] = {.name = "trash", .doc = "List the deleted volumes that can be undeleted"},
-    [VERB_CLASS] = {.name = "class",
-                    .arg = "CLASS",
-                    .doc = "Use only disks of this class, such as ssd"},
-    [VERB_IOPS_LIMIT] = {.name = "iops-limit",
-                         .arg = "N",
-                         .doc = "Allow at most N requests per second"},
-    [VERB_BANDWIDTH_LIMIT] = {.name = "bandwidth-limit",
-                              .arg = "SIZE",
-                              .doc = "Allow at most SIZE bytes per second"},
-    [VERB_FOLLOW] = {.name = "follow",
-                     .key = 'f',
-                     .doc = "Wait for new events, and print one on each line"},
-    [VERB_FORMAT] = {.name = "format",
-                     .arg = "raw|qcow2|vmdk",
-                     .doc = "The format of FILE (default: its suffix)"},
-    [VERB_FOLLOW_BACKING] = {.name = "follow-backing",
-                             .doc = "Also read the other files that the image names"},
+/* parse_command_line() adds invocation.option as a destination to each row. */
+static const struct option_row all_options[VERB_OPTIONS] = {
+    [VERB_JSON] = {"json", .help = "Print the result as JSON"},
+    [VERB_YES] = {"yes", .help = "Do not ask for confirmation", .letter = 'y'},
+    [VERB_FORCE] = {"force", .help = "Skip this command's safety check"},
+    [VERB_REPLICAS] = {"replicas", "N",
+                       .help = "Keep 1, 2, 3 or 5 copies. Two come with a witness (default: 3, or "
+                               "2 with two hosts for data)"},
+    [VERB_CLIENTS] = {"clients", "LIST",
+                      .help = "Admit these clients (see qbd volume allow --help)"},
+    [VERB_SECTOR_SIZE] = {"sector-size", "BYTES",
+                          .help = "Give the volume's devices sectors of 512 or 4096 bytes"},
+    [VERB_SHRINK] = {"shrink",
+                     .help = "Allow a smaller size, which discards the data beyond the new end"},
+    [VERB_FROM] = {"from", "DISK", .help = "Move the replica that is on this disk"},
+    [VERB_TO] = {"to", "DISK", .help = "Move it to this disk (default: the manager chooses)"},
+    [VERB_LOST] = {"lost", "DISK", .help = "The name or the id of the lost disk"},
+    [VERB_DRY_RUN] = {"dry-run", .help = "Show what would be done, and change nothing"},
+    [VERB_NO_WAIT] = {"no-wait", .help = "Start the work, and do not wait for its end"},
+    [VERB_CANCEL] = {"cancel", .help = "Withdraw an earlier request"},
+    [VERB_QUIET] = {"quiet", .help = "Do not show progress", .letter = 'q'},
+    [VERB_KEY_FILE] = {"key-file", "FILE",
+                       .help = "The backups are encrypted with the key in FILE"},
+    [VERB_RATE] = {"rate", "SIZE", .help = "Copy at most SIZE bytes per second",
+                   .size_bytes = &numbers.rate_bytes, .min = 1},
+    [VERB_KEEP] = {"keep", "N", .help = "Keep the newest N, and delete the others"},
+    [VERB_FULL] = {"full", .help = "Read all data, and write every object again"},
+    [VERB_SALVAGE] = {"salvage",
+                      .help = "Skip data that cannot be read, list its ranges, and exit with 1"},
+    [VERB_PART] = {"part", "N/TOTAL", .help = "Verify this part of the data, such as 3/7 or 1-2/7"},
+    [VERB_NO_FREEZE] = {"no-freeze", .help = "Do not freeze a mounted file system"},
+    [VERB_DEFERRED] = {"deferred",
+                       .help = "If clones need it, hide it now and free it with the last clone"},
+    [VERB_ALL] = {"all", .help = "Also list the trash, and deleted volumes that clones need"},
+    [VERB_ROLE] = {"role", "ROLE", .help = "storage (default), client, viewer or operator",
+                   .choices = "storage|client|viewer|operator"},
+    [VERB_LIFE] = {"life", "TIME", .help = "Let the token expire after TIME",
+                   .duration_ns = &numbers.life_ns, .min = NS_PER_S},
+    [VERB_HOST] = {"name", "HOST", .help = "Admit only a host with this name"},
+    [VERB_EVERY] = {"every", "TIME", .help = "Take a snapshot this often, such as 15m, 1h or 7d"},
+    [VERB_AT] = {"at", "HH:MM", .help = "Run at this time of day, in UTC"},
+    [VERB_SCHEDULE] = {"name", "NAME",
+                       .help = "Select one of the volume's schedules (default: default)"},
+    [VERB_KEEP_BACKUPS] = {"keep-backups", "N",
+                           .help = "Keep the newest N backups (default: as many as --keep)",
+                           .u64 = &numbers.keep_backups, .min = 1, .max = INT64_MAX},
+    [VERB_BACKUP] = {"backup", "TARGET",
+                     .help = "Also make backups, in a directory or in s3://BUCKET/PREFIX"},
+    [VERB_LIST] = {"list", .help = "List the tokens instead"},
+    [VERB_REVOKE] = {"revoke", "ID", .help = "Revoke this token instead"},
+    [VERB_READ_ONLY] = {"read-only", .help = "Let the user see all, and change nothing"},
+    [VERB_CSI] = {"csi", .help = "Give the user only the rights of the CSI driver"},
+    [VERB_LIMIT] = {"limit", "N", .help = "Show the newest N events (default: 50)",
+                    .u64 = &numbers.limit, .min = 1},
+    [VERB_SORT] = {"sort", "FIGURE",
+                   .help = "Sort the volumes by iops (default), throughput or latency",
+                   .choices = "iops|throughput|latency"},
+    [VERB_ONCE] = {"once", .help = "Print the tables once, also on a terminal"},
+    [VERB_NOW] = {"now", .help = "Destroy the data at once, and do not keep it in the trash"},
+    [VERB_TRASH] = {"trash", .help = "List the deleted volumes that can be undeleted"},
+    [VERB_CLASS] = {"class", "CLASS", .help = "Use only disks of this class, such as ssd"},
+    [VERB_IOPS_LIMIT] = {"iops-limit", "N", .help = "Allow at most N requests per second"},
+    [VERB_BANDWIDTH_LIMIT] = {"bandwidth-limit", "SIZE",
+                              .help = "Allow at most SIZE bytes per second"},
+    [VERB_FOLLOW] = {"follow", .help = "Wait for new events, and print one on each line",
+                     .letter = 'f'},
+    [VERB_FORMAT] = {"format", "raw|qcow2|vmdk", .help = "The format of FILE (default: its suffix)",
+                     .choices = "raw|qcow2|vmdk"},
+    [VERB_FOLLOW_BACKING] = {"follow-backing",
+                             .help = "Also read the other files that the image names"},
 };
-
-static int key_of(unsigned option)
-{
-    return all_options[option].key ? all_options[option].key : FIRST_KEY + (int)option;
-}
 
 /* ---- the command line ---- */
 
-static void finish(struct invocation *in)
-{
-    free(in->argument);
-    json_decref(in->replies);
-    cluster_close(&in->cluster);
-}
-
-void verb_misused(struct invocation *in, const char *fmt, ...)
-{
-    va_list ap;
-    va_start(ap, fmt);
-    vsnprintf(in->why.text, sizeof in->why.text, fmt, ap);
-    va_end(ap);
-    TEXT_SET(in->why.text, in->why.text); /* An argument may contain a newline. */
-    fprintf(stderr, "%s: %s\n", in->name, in->why.text);
-    finish(in);
-    exit(usage_exit_status);
-}
-
-bool verb_switch(struct invocation *in, const char *text)
+bool verb_switch(const char *text)
 {
     if (strcmp(text, "on") != 0 && strcmp(text, "off") != 0)
-        verb_misused(in, "expected on or off, not \"%s\"", text);
+        options_fail("expected on or off, not \"%s\"", text);
     return strcmp(text, "on") == 0;
 }
 
-int verb_replicas(struct invocation *in, const char *text)
+int verb_replicas(const char *text)
 {
     if (text && (strlen(text) != 1 || !strchr("1235", text[0])))
-        verb_misused(in, "the number of replicas must be 1, 2, 3 or 5, not \"%s\"", text);
+        options_fail("the number of replicas must be 1, 2, 3 or 5, not \"%s\"", text);
     return text ? text[0] - '0' : 0;
 }
 
@@ -158,10 +115,10 @@ const char *verb_name(struct invocation *in, const char *text)
     if (name_is_valid(text))
         return text;
     if (parse_snapshot_name(text, volume, snapshot))
-        verb_misused(
-            in, "\"%s\" is not a valid name here, because '@' names a snapshot; expected %s %s",
-            text, in->name, in->verb->arguments);
-    verb_misused(in, "\"%.80s\" is not a valid name: " NAME_RULE, text);
+        options_fail(
+            "\"%s\" is not a valid name here, because '@' names a snapshot; expected %s %s", text,
+            in->name, in->verb->arguments);
+    options_fail("\"%.80s\" is not a valid name: " NAME_RULE, text);
 }
 
 static const char *checked(struct invocation *in, const char *kind, const char *value)
@@ -173,60 +130,62 @@ static const char *checked(struct invocation *in, const char *kind, const char *
     bool is_path = strncmp(kind, "TARGET", 6) == 0 || strncmp(kind, "FILE", 4) == 0;
     for (const char *p = value; *p; p++)
         if (text_is_control(*p) || ((unsigned char)*p >= 0x80 && !is_path))
-            verb_misused(in, "\"%.80s\" may contain only printable ASCII characters", value);
+            options_fail("\"%.80s\" may contain only printable ASCII characters", value);
     return value;
 }
 
-static error_t parse(int key, char *arg, struct argp_state *state)
+static void take_arguments(struct invocation *in, char **words)
 {
-    struct invocation *in = state->input;
-    const char *expected = word_at(in->verb->arguments, state->arg_num);
-    for (unsigned i = 0; i < VERB_OPTIONS; i++) {
-        if (key == key_of(i)) {
-            in->option[i] = all_options[i].arg ? checked(in, all_options[i].arg, arg) : "";
-            return 0;
-        }
+    const char *all = in->verb->arguments;
+    unsigned n = 0;
+    for (; words[n]; n++) {
+        const char *expected = strstr(all, "...") ? all : word_at(all, n);
+        if (!*expected)
+            options_fail("unexpected argument '%.140s'; expected %s %s", words[n], in->name, all);
+        in->argument[n] = checked(in, expected, words[n]);
     }
-    if (key == ARGP_KEY_ARG && strstr(in->verb->arguments, "..."))
-        expected = in->verb->arguments;
-    if (key == ARGP_KEY_ARG && *expected) {
-        in->argument[state->arg_num] = checked(in, expected, arg);
-        return 0;
-    }
-    if (key == ARGP_KEY_ARG && *in->verb->arguments)
-        verb_misused(in, "unexpected argument '%.140s'; expected %s %s", arg, in->name,
-                     in->verb->arguments);
-    if (key == ARGP_KEY_END && *expected && *expected != '[')
-        verb_misused(in, "an argument is missing; expected %s %s", in->name, in->verb->arguments);
-    return cluster_option_parse(key, arg, state, &in->where);
+    if (*word_at(all, n) && *word_at(all, n) != '[')
+        options_fail("an argument is missing; expected %s %s", in->name, all);
 }
 
-int verb_run(const struct verb *verb, int argc, char **argv)
+static void parse_command_line(struct invocation *in, int argc, char **argv)
 {
-    struct argp_option options[VERB_OPTIONS + 1] = {0}, *next = options;
-    struct invocation in = {.verb = verb, .name = argv[0]};
-    char doc[2048];
-    in.argument = calloc_must((size_t)argc + strlen(verb->arguments), sizeof *in.argument);
+    const struct verb *verb = in->verb;
+    struct option_row options[VERB_OPTIONS + 1] = {0}, *next = options;
+    char help[2048];
     for (unsigned i = 0; i < VERB_OPTIONS; i++) {
         bool takes = verb->options >> i & 1;
         /* A script may pass --yes to every verb. */
         if (takes || i == VERB_YES) {
             *next = all_options[i];
-            next->flags = takes ? 0 : OPTION_HIDDEN;
-            next++->key = key_of(i);
+            next->help = takes ? next->help : NULL;
+            next++->text = &in->option[i];
         }
     }
-    snprintf(doc, sizeof doc, "%s.%s%s", verb->summary, verb->details ? "\v" : "",
+    snprintf(help, sizeof help, "%s.%s%s", verb->summary, verb->details ? "\v" : "",
              verb->details ? verb->details : "");
-    struct argp argp = {.options = options,
-                        .parser = parse,
-                        .args_doc = verb->arguments,
-                        .doc = doc,
-                        .children = cluster_option_children};
-    parse_arguments(&argp, argc, argv, &in);
-    in.replies = json_array();
+    struct command_line line = {.options = options,
+                                .arguments = verb->arguments,
+                                .arguments_max = *verb->arguments ? OPTIONS_ANY_ARGUMENTS : 0,
+                                .help = help};
+    numbers = (struct verb_numbers){0};
+    char **words = cluster_parse_options(line, argc, argv, &in->where);
+    in->number = numbers;
+    for (const struct option_row *o = options; o->name; o++)
+        if (o->value && *o->text)
+            checked(in, o->value, *o->text);
+    take_arguments(in, words);
+}
+
+int verb_run(const struct verb *verb, int argc, char **argv)
+{
+    struct invocation in = {.verb = verb, .name = argv[0], .replies = json_array()};
+    in.argument = calloc_must((size_t)argc + strlen(verb->arguments), sizeof *in.argument);
+    parse_command_line(&in, argc, argv);
     int err = verb->run(&in);
-    finish(&in);
+    free(in.argument);
+    json_decref(in.replies);
+    cluster_close(&in.cluster);
     return command_end(in.name, err, &in.why);
 }
 
@@ -304,7 +263,7 @@ int verb_dispatch(const struct verb *verbs, size_t n, int argc, char **argv)
     const char *other = at < argc ? other_command(argv[0], argv[at]) : NULL;
     if (other) {
         fprintf(stderr, "%s: unknown verb \"%s\"; use %s\n", argv[0], argv[at], other);
-        return usage_exit_status;
+        return options_exit_status;
     }
     if (at < argc)
         fprintf(stderr, "%s: unknown verb \"%s\"; expected", argv[0], argv[at]);
@@ -315,7 +274,7 @@ int verb_dispatch(const struct verb *verbs, size_t n, int argc, char **argv)
     for (size_t i = 0; i < n; i++)
         fprintf(stderr, "%s %s", i == 0 ? "" : i + 1 < n ? "," : " or", verbs[i].name);
     fputc('\n', stderr);
-    return usage_exit_status;
+    return options_exit_status;
 }
 
 /* ---- requests ---- */

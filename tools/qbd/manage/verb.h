@@ -58,11 +58,17 @@ enum verb_option {
 };
 #define TAKES(option) (UINT64_C(1) << VERB_##option)
 
+/* The values of the numeric options. Each is 0 if its option was not given. */
+struct verb_numbers {
+    uint64_t rate_bytes, life_ns, limit, keep_backups;
+};
+
 struct invocation {
     const struct verb *verb;
     const char *name;      /* Such as "qbd volume create". */
     const char **argument; /* A missing argument is NULL, and so is the one after the last. */
     const char *option[VERB_OPTIONS]; /* NULL if it was not given, and "" if it has no value. */
+    struct verb_numbers number;
     struct cluster_option where;
     struct cluster_handle cluster;
     struct why why;
@@ -86,8 +92,6 @@ struct verb {
 int verb_dispatch(const struct verb *verbs, size_t n, int argc, char **argv);
 int verb_run(const struct verb *verb, int argc, char **argv);
 
-/* Prints the message, and exits with the status for wrong usage. */
-_Noreturn void verb_misused(struct invocation *in, const char *fmt, ...) PRINTF_LIKE(2, 3);
 /* Calls the API, and takes the reference to `body`, which may be NULL. Returns the reply, which
  * the invocation owns, or NULL. After a failed change, in->why also states the outcome. */
 json_t *verb_call(struct invocation *in, const char *method, json_t *body, const char *path, ...)
@@ -117,8 +121,8 @@ int verb_delete_each(struct invocation *in,
 /* Returns the text if it is a valid name, and exits otherwise. */
 const char *verb_name(struct invocation *in, const char *text);
 /* Parses "on" or "off", and exits if the text is anything else. */
-bool verb_switch(struct invocation *in, const char *text);
+bool verb_switch(const char *text);
 /* Parses a number of replicas, and exits if it is not valid. NULL gives the default. */
-int verb_replicas(struct invocation *in, const char *text); /* Returns 0 for NULL. */
+int verb_replicas(const char *text); /* Returns 0 for NULL. */
 
 #endif

@@ -15,7 +15,7 @@ static const char *find_volume_id(struct invocation *in)
 }
 
 /* A manager has another working directory. The path need not exist on this host. */
-static json_t *absolute_path(struct invocation *in, const char *path)
+static json_t *absolute_path(const char *path)
 {
     char dir[PATH_MAX], joined[2 * PATH_MAX];
     if (!path)
@@ -23,7 +23,7 @@ static json_t *absolute_path(struct invocation *in, const char *path)
     if (!path[0] || path[0] == '/' || strstr(path, "://"))
         return json_lossy_string(path);
     if (!getcwd(dir, sizeof dir))
-        verb_misused(in, "cannot resolve %s: %s; use an absolute path", path, strerror(errno));
+        options_fail("cannot resolve %s: %s; use an absolute path", path, strerror(errno));
     snprintf(joined, sizeof joined, "%s/%s", dir, path);
     return json_lossy_string(joined);
 }
@@ -35,37 +35,26 @@ static const char *schedule_name(struct invocation *in)
     return name;
 }
 
-static json_int_t parse_count(struct invocation *in, const char *option, const char *text)
-{
-    uint64_t n;
-    if (parse_decimal(text, 1, INT64_MAX, &n) < 0)
-        verb_misused(in, "%s needs a number that is at least 1, not \"%s\"", option, text);
-    return (json_int_t)n;
-}
-
 static json_t *request_of(struct invocation *in)
 {
     const char *every = in->option[VERB_EVERY], *keep = in->option[VERB_KEEP];
-    const char *rate = in->option[VERB_RATE], *backups = in->option[VERB_KEEP_BACKUPS],
-               *at = in->option[VERB_AT];
-    uint64_t every_ns, rate_bytes = 0;
+    const char *at = in->option[VERB_AT];
+    uint64_t every_ns, rate_bytes = in->number.rate_bytes;
+    json_int_t n_backups = (json_int_t)in->number.keep_backups;
     if (!every || !keep)
-        verb_misused(in, "--every and --keep are required, as in --every 1h --keep 24");
+        options_fail("--every and --keep are required, as in --every 1h --keep 24");
     if (parse_duration(every, &every_ns) < 0 || every_ns == 0 || every_ns % NS_PER_S)
-        verb_misused(
-            in, "\"%s\" is not a valid interval: use a whole number with s, m, h or d, such as 1h",
+        options_fail(
+            "\"%s\" is not a valid interval: use a whole number with s, m, h or d, such as 1h",
             every);
-    json_int_t n_keep = parse_count(in, "--keep", keep);
-    json_int_t n_backups = backups ? parse_count(in, "--keep-backups", backups) : 0;
-    if (rate && (parse_size(rate, &rate_bytes) < 0 || rate_bytes == 0))
-        verb_misused(in, "\"%s\" is not a valid rate: use bytes per second, such as 50M", rate);
-    if (!in->option[VERB_BACKUP] && (rate || backups || in->option[VERB_KEY_FILE]))
-        verb_misused(in, "--keep-backups, --key-file and --rate need --backup");
-    json_t *target = absolute_path(in, in->option[VERB_BACKUP]);
-    json_t *key_file = absolute_path(in, in->option[VERB_KEY_FILE]);
+    json_int_t n_keep = (json_int_t)options_number("keep", keep, 1, INT64_MAX);
+    if (!in->option[VERB_BACKUP] && (rate_bytes || n_backups || in->option[VERB_KEY_FILE]))
+        options_fail("--keep-backups, --key-file and --rate need --backup");
+    json_t *target = absolute_path(in->option[VERB_BACKUP]);
+    json_t *key_file = absolute_path(in->option[VERB_KEY_FILE]);
     return json_pack("{ss sI so* so* sI so* so*}", "every", every, "keep", n_keep, "target", target,
                      "key_file", key_file, "rate_bytes", (json_int_t)min_u64(rate_bytes, INT64_MAX),
-                     "keep_backups", backups ? json_integer(n_backups) : NULL, "at",
+                     "keep_backups", n_backups ? json_integer(n_backups) : NULL, "at",
                      at ? json_lossy_string(at) : NULL);
 }
 

@@ -98,7 +98,7 @@ static int list_snapshots(struct invocation *in)
 
 static json_t *confirm_deletion(struct invocation *in, const char *title)
 {
-    struct snapshot_name name = snapshot_argument(in, title);
+    struct snapshot_name name = snapshot_argument(title);
     json_t *snapshot = snapshot_get(in, &name, !in->option[VERB_YES]);
     char frees[64] = "";
     if (json_is_integer(json_object_get(snapshot, "frees_bytes")))
@@ -165,11 +165,11 @@ static void add_ranges(struct diff *d, json_t *extents)
 
 static int diff_snapshots(struct invocation *in)
 {
-    struct snapshot_name from = snapshot_argument(in, in->argument[0]);
-    struct snapshot_name to = snapshot_argument(in, in->argument[1]);
+    struct snapshot_name from = snapshot_argument(in->argument[0]);
+    struct snapshot_name to = snapshot_argument(in->argument[1]);
     struct diff d = {.json = in->option[VERB_JSON]};
     if (strcmp(from.volume, to.volume) != 0)
-        verb_misused(in, "both snapshots must belong to the same volume");
+        options_fail("both snapshots must belong to the same volume");
     /* The ids keep their meaning if a name is given to another snapshot meanwhile. */
     json_t *older = snapshot_get(in, &from, false);
     json_t *newer = older ? snapshot_get(in, &to, false) : NULL;

@@ -104,7 +104,7 @@ static json_t *find_and_confirm(struct invocation *in, const char *name)
 int trash_delete(struct invocation *in)
 {
     if (in->option[VERB_FORCE] && in->option[VERB_DEFERRED])
-        verb_misused(in, "specify either --force or --deferred");
+        options_fail("specify either --force or --deferred");
     return verb_delete_each(in, find_and_confirm, delete_one);
 }
 

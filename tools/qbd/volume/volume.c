@@ -13,13 +13,12 @@
 #include "tools/qbd/manage/snapshot.h"
 #include "tools/qbd/volume/trash.h"
 
-static uint64_t size_argument(struct invocation *in, const char *text)
+static uint64_t size_argument(const char *text)
 {
     uint64_t bytes;
     if (parse_size(text, &bytes) < 0 || bytes == 0 || bytes % BLOCK_SIZE ||
         bytes / BLOCK_SIZE > GROUP_BLOCKS_MAX)
-        verb_misused(in,
-                     "\"%s\" is not a valid size: use a number with K, M, G or T, such as "
+        options_fail("\"%s\" is not a valid size: use a number with K, M, G or T, such as "
                      "500G, that is a multiple of 4K and at most %s",
                      text, size_text(GROUP_BLOCKS_MAX * BLOCK_SIZE).s);
     return bytes;
@@ -52,19 +51,19 @@ static int sector_size_option(struct invocation *in)
     uint64_t bytes = BLOCK_SIZE;
     if (text &&
         (parse_size(text, &bytes) < 0 || (bytes != SMALL_SECTOR_BYTES && bytes != BLOCK_SIZE)))
-        verb_misused(in, "--sector-size must be 512 or 4096, not \"%s\"", text);
+        options_fail("--sector-size must be 512 or 4096, not \"%s\"", text);
     return (int)bytes;
 }
 
 /* Returns 0 for "none". The manager checks the range. */
-static json_int_t limit_argument(struct invocation *in, const char *text, bool is_size)
+static json_int_t limit_argument(const char *text, bool is_size)
 {
     uint64_t n = 0;
     if (strcmp(text, "none") == 0)
         return 0;
     if ((!is_size && text[strspn(text, "0123456789")]) || parse_size(text, &n) < 0 || n == 0 ||
         n > INT64_MAX)
-        verb_misused(in, "\"%s\" is not a valid limit: use %s, or none", text,
+        options_fail("\"%s\" is not a valid limit: use %s, or none", text,
                      is_size ? "the bytes per second with K, M or G, such as 100M"
                              : "the number of requests per second, such as 5000");
     return (json_int_t)n;
@@ -80,17 +79,16 @@ static json_t *properties_of(struct invocation *in)
     json_t *o = json_pack("{ss*}", "class", option[VERB_CLASS]);
     json_array_append_new(in->replies, o);
     if (option[VERB_REPLICAS])
-        json_put_count(o, "replicas", (uint64_t)verb_replicas(in, option[VERB_REPLICAS]));
+        json_put_count(o, "replicas", (uint64_t)verb_replicas(option[VERB_REPLICAS]));
     if (option[VERB_SECTOR_SIZE])
         json_put_count(o, "sector_size_bytes", (uint64_t)sector_size_option(in));
     if (option[VERB_CLIENTS])
         json_object_set_new(o, "clients", client_list_split(option[VERB_CLIENTS]));
     if (option[VERB_IOPS_LIMIT])
-        json_put_count(o, "iops_limit",
-                       (uint64_t)limit_argument(in, option[VERB_IOPS_LIMIT], false));
+        json_put_count(o, "iops_limit", (uint64_t)limit_argument(option[VERB_IOPS_LIMIT], false));
     if (option[VERB_BANDWIDTH_LIMIT])
         json_put_count(o, "bandwidth_limit_bytes",
-                       (uint64_t)limit_argument(in, option[VERB_BANDWIDTH_LIMIT], true));
+                       (uint64_t)limit_argument(option[VERB_BANDWIDTH_LIMIT], true));
     return o;
 }
 
@@ -103,7 +101,7 @@ static json_t *post_volume(struct invocation *in, json_t *properties, json_t *bo
 static int create_volume(struct invocation *in)
 {
     const char *name = in->argument[0];
-    uint64_t bytes = size_argument(in, in->argument[1]);
+    uint64_t bytes = size_argument(in->argument[1]);
     json_t *properties = properties_of(in);
     json_t *volume = post_volume(
         in, properties, json_pack("{ss sI}", "name", name, "size_bytes", (json_int_t)bytes));
@@ -301,9 +299,9 @@ static int try_resize(struct invocation *in)
 {
     const char *name = in->argument[0];
     bool relative = in->argument[1][0] == '+', shrink = in->option[VERB_SHRINK];
-    uint64_t bytes = size_argument(in, in->argument[1] + relative);
+    uint64_t bytes = size_argument(in->argument[1] + relative);
     if (relative && shrink)
-        verb_misused(in, "--shrink needs an absolute size");
+        options_fail("--shrink needs an absolute size");
     json_t *volume = find_volume(in);
     if (!volume)
         return -1;
@@ -358,22 +356,21 @@ static int set_property(struct invocation *in)
     const char *key = in->argument[1], *value = in->argument[2];
     json_t *change;
     if (strcmp(key, "replicas") == 0)
-        change = json_pack("{s:i}", "replicas", verb_replicas(in, value));
+        change = json_pack("{s:i}", "replicas", verb_replicas(value));
     else if (strcmp(key, "clients") == 0)
         change = json_pack("{s:o}", "clients", client_list_split(value));
     else if (strcmp(key, "read-only") == 0)
-        change = json_pack("{s:b}", "read_only", verb_switch(in, value));
+        change = json_pack("{s:b}", "read_only", verb_switch(value));
     else if (strcmp(key, "class") == 0)
         change = json_pack("{s:s}", "class", value);
     else if (strcmp(key, "csi") == 0)
-        change = json_pack("{s:b}", "csi", verb_switch(in, value));
+        change = json_pack("{s:b}", "csi", verb_switch(value));
     else if (strcmp(key, "iops-limit") == 0)
-        change = json_pack("{s:I}", "iops_limit", limit_argument(in, value, false));
+        change = json_pack("{s:I}", "iops_limit", limit_argument(value, false));
     else if (strcmp(key, "bandwidth-limit") == 0)
-        change = json_pack("{s:I}", "bandwidth_limit_bytes", limit_argument(in, value, true));
+        change = json_pack("{s:I}", "bandwidth_limit_bytes", limit_argument(value, true));
     else
-        verb_misused(
-            in,
+        options_fail(
             "unknown key \"%s\"; expected replicas, clients, read-only, class, csi, iops-limit or "
             "bandwidth-limit",
             key);
@@ -413,7 +410,7 @@ static int move_volume(struct invocation *in)
 {
     const char *name = in->argument[0], *from = in->option[VERB_FROM];
     if (!from == !in->option[VERB_CANCEL])
-        verb_misused(in, "specify either --from DISK or --cancel");
+        options_fail("specify either --from DISK or --cancel");
     json_t *volume = find_volume(in);
     if (!volume)
         return -1;
@@ -436,11 +433,8 @@ static int move_volume(struct invocation *in)
 
 static struct image begin_transfer(struct invocation *in, const char *file)
 {
-    const char *format = in->option[VERB_FORMAT];
-    if (format && !image_format_is_known(format))
-        verb_misused(in, "--format must be raw, qcow2 or vmdk, not \"%s\"", format);
     task_begin(in->option[VERB_QUIET] ? PROGRESS_NONE : PROGRESS_TEXT, 0);
-    return (struct image){.name = file, .format = format};
+    return (struct image){.name = file, .format = in->option[VERB_FORMAT]};
 }
 
 static int import_volume(struct invocation *in)
@@ -574,7 +568,7 @@ static int roll_back_volume(struct invocation *in)
 {
     if (in->option[VERB_CANCEL])
         return cancel_rollback(in);
-    struct snapshot_name name = snapshot_argument(in, in->argument[0]);
+    struct snapshot_name name = snapshot_argument(in->argument[0]);
     json_t *snapshot = snapshot_get(in, &name, false);
     const char *id = json_text_or(snapshot, "volume_id", "");
     if (!snapshot ||
