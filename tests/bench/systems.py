@@ -3,18 +3,40 @@
 
 Each takes an ExitStack, and registers its cleanup there.
 """
-import glob
 import os
+import select
+import signal
 import subprocess
+import tempfile
 import time
 import uuid
 from pathlib import Path
 
 import nbd
 
-from servers import MIB, Server, call, temporary_dir
-
+MIB = 1 << 20
 START_S = 300
+
+
+def call(*argv, **kw):
+    """Runs a command and returns its output. A failure ends the comparison."""
+    argv = [str(word) for word in argv]
+    r = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, **kw)
+    if r.returncode:
+        raise SystemExit(f"{' '.join(argv):.500}: exit status {r.returncode}: {r.stderr[-2000:]}")
+    return r.stdout
+
+
+def temporary_dir(stack, parent=None):
+    return stack.enter_context(tempfile.TemporaryDirectory(prefix="qbd-bench.", dir=parent))
+
+
+def cpu_seconds(folder):
+    """Returns the user and system time of the process or thread with this folder in /proc."""
+    stat = Path(folder, "stat").read_text().rsplit(")", 1)[1].split()
+    if stat[0] == "Z":
+        raise SystemExit(f"the daemon {folder} has ended during the run")
+    return (int(stat[11]) + int(stat[12])) / os.sysconf("SC_CLK_TCK")
 
 
 def loopback_address():
@@ -27,7 +49,7 @@ def sparse_file(path, size_mib):
         f.truncate(size_mib * MIB)
 
 
-class System(Server):
+class System:
     """create(name, size_mib) makes a volume, and returns the options with which fio reaches it."""
 
     depth_max = 1024  # The system handles this many requests of a connection at a time.
@@ -36,7 +58,7 @@ class System(Server):
     def __init__(self, stack, parent):
         self.stack, self.dir = stack, temporary_dir(stack, parent)
         self.run_dir = temporary_dir(stack)  # The path of a socket must be short.
-        self.disks, self.pids = [], []
+        self.disks, self.pids, self.volumes = [], [], {}
 
     def spawn(self, *argv):
         """The process has its own session, so that Ctrl-C does not end it before its clients."""
@@ -51,10 +73,12 @@ class System(Server):
 
     def cpu_s(self):
         """Returns the user and system time of all daemons."""
-        stats = [Path(f"/proc/{p}/stat").read_text().rsplit(")", 1)[1].split() for p in self.pids]
-        if any(stat[0] == "Z" for stat in stats):
-            raise SystemExit(f"a daemon of {type(self).__name__} has ended during the run")
-        return sum(int(stat[11]) + int(stat[12]) for stat in stats) / os.sysconf("SC_CLK_TCK")
+        return sum(cpu_seconds(f"/proc/{pid}") for pid in self.pids)
+
+    def drop_cache(self):
+        for path in (p for disk in self.disks for p in Path(disk).rglob("*") if p.is_file()):
+            with open(path, "rb") as f:
+                os.posix_fadvise(f.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
     def settle(self):
         """Waits up to 5 s until the daemons use less than an eighth of a core."""
@@ -70,31 +94,63 @@ class Qbd(System):
 
     def __init__(self, stack, parent, bin_dir, disk_options):
         super().__init__(stack, parent)
-        self.program, self.connections = f"{bin_dir}/qbd", []
-        os.makedirs(f"{self.dir}/host1/run")
-        os.symlink(self.run_dir, f"{self.dir}/host1/run/volumes")
+        self.program, self.connections, self.daemons = f"{bin_dir}/qbd", {}, {}
         for host in "host1", "host2", "host3":
             verb = ["join", self.qbd("cluster", "token")] if self.disks else ["init"]
             self.disks.append(f"{self.dir}/{host}-disk")
-            options = ["--no-systemd", "--fixed-address", "--address", loopback_address()]
-            options += ["--name", host, *disk_options]
-            stop = [self.program, "cluster", "stop", "--root", f"{self.dir}/{host}"]
-            stack.callback(subprocess.run, stop, capture_output=True)
-            self.qbd("cluster", *verb, *options, self.disks[-1], host=host)
-        stack.callback(self.connections.clear)
-        for path in glob.glob(f"{glob.escape(self.dir)}/host?/run/*.pid"):
-            self.pids.append(int(Path(path).read_text().split()[0]))
+            self.add_host(host, *verb, *disk_options, self.disks[-1])
+
+    def add_host(self, host, *command):
+        run = Path(self.dir, host, "run")
+        run.mkdir(parents=True)
+        os.symlink(temporary_dir(self.stack), run / "volumes")
+        stop = [self.program, "cluster", "stop", "--root", run.parent]
+        self.stack.callback(subprocess.run, stop, capture_output=True)
+        self.stack.callback(self.connections.clear)
+        options = "--no-systemd", "--fixed-address", "--address", loopback_address()
+        self.qbd("cluster", *command, *options, "--name", host, host=host)
+        for path in run.glob("*.pid"):
+            pid = int(path.read_text().split()[0])
+            self.pids.append(pid)
+            self.daemons[path.stem] = pid, Path(f"/proc/{pid}/cmdline").read_text().split("\0")[:-1]
 
     def qbd(self, *args, host="host1"):
         return call(self.program, *args, "--root", f"{self.dir}/{host}").strip()
 
-    def create(self, name, size_mib):
-        self.qbd("volume", "create", name, f"{size_mib}M", "--replicas", 3)
-        socket = self.qbd("attach", name, "--socket")
-        idle = nbd.NBD()  # Like a device, this connection keeps the volume open between the rounds.
-        idle.connect_unix(socket)
-        self.connections.append(idle)
-        return {"ioengine": "nbd", "uri": f"nbd+unix:///?socket={socket}"}
+    def create(self, name, size_mib, replicas=3, host="host1"):
+        self.qbd("volume", "create", name, f"{size_mib}M", "--replicas", replicas)
+        self.qbd("volume", "set", name, "clients", host)
+        socket = self.qbd("attach", name, "--socket", "--shared", host=host)
+        # Like a device, this connection keeps the volume open between the rounds.
+        self.connections[name] = nbd.NBD()
+        self.connections[name].connect_unix(socket)
+        return {"ioengine": "nbd", "uri": f"nbd+unix:///?socket={socket}", "size": f"{size_mib}M"}
+
+    def pid(self, daemon):
+        return self.daemons[daemon][0]
+
+    def kill(self, daemon):
+        if (pid := self.pid(daemon)) in self.pids:
+            self.pids.remove(pid)
+            with open(os.pidfd_open(pid)) as end:
+                os.kill(pid, signal.SIGKILL)
+                select.select([end], [], [])
+
+    def restart(self, daemon, *options, prefix=()):
+        """Starts a daemon with further options. Returns its pid when the cluster is healthy."""
+        self.kill(daemon)
+        argv = self.daemons[daemon][1]
+        self.daemons[daemon] = self.spawn(*prefix, *argv, *options).pid, argv
+        self.wait_healthy()
+        return self.pid(daemon)
+
+    def wait_healthy(self):
+        status = [self.program, "status", "--root", f"{self.dir}/host1"]
+        end = time.monotonic() + START_S
+        while (result := subprocess.run(status, capture_output=True, text=True)).returncode:
+            if time.monotonic() > end:
+                raise SystemExit(f"the cluster is not healthy: {result.stdout}{result.stderr}")
+            time.sleep(0.2)
 
 
 class QemuNbd(System):
@@ -112,7 +168,7 @@ class QemuNbd(System):
             if process.poll() is not None:
                 raise SystemExit(Path(self.dir, "log").read_text())
             time.sleep(0.02)
-        return {"ioengine": "nbd", "uri": f"nbd://{address}"}
+        return {"ioengine": "nbd", "uri": f"nbd://{address}", "size": f"{size_mib}M"}
 
 
 CEPH_CONF = """\
@@ -170,4 +226,4 @@ class Ceph(System):
         # With the feature exclusive-lock, the clients of one image would take turns.
         options = "--size", size_mib, "--image-feature", "layering"
         call("rbd", "create", name, *options, timeout=START_S)
-        return {"ioengine": "rbd", "pool": "rbd", "rbdname": name}
+        return {"ioengine": "rbd", "pool": "rbd", "rbdname": name, "size": f"{size_mib}M"}

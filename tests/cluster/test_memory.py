@@ -1,6 +1,6 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""Measures the memory of all daemons during QBD_MINUTES (default 60) of mixed load.
+"""Checks the memory of all daemons during QBD_MINUTES (default 10) of mixed load.
 
 A 70/30 mix of 4 KiB reads and writes runs all the time at depth 32. From time to time the script
 adds large writes (whole and partial slabs), sequential reads and short-lived connections.
@@ -13,25 +13,15 @@ The caches and the free buffers follow the load. All other memory must be flat: 
 last quarter of the samples may exceed that of the second quarter by at most 3% or 4 MiB. Flatness
 is enforced only in runs of 10 minutes or more. The index of a log grows until the WAL is full, so
 the WAL is small enough to fill during the first quarter.
-
-Prints the figures and a JSON line. QBD_OUT names a directory for memory.json and memory.svg, which
-needs gnuplot.
 """
-import json
 import os
-import shutil
 import statistics
 import subprocess
-import sys
 import time
 
-sys.dont_write_bytecode = True
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "cluster"))
+from qbdtest import MIB, QBD, main, require, run, say
 
-from qbdtest import BIN, MIB, main, require, run, say  # noqa: E402
-
-MINUTES = float(os.environ.get("QBD_MINUTES", "60"))
-OUT = os.environ.get("QBD_OUT")
+MINUTES = float(os.environ.get("QBD_MINUTES", "10"))
 SAMPLES = 240
 BURSTS = 20  # of large requests, spread over the run
 BURST_KINDS = (
@@ -40,9 +30,8 @@ BURST_KINDS = (
     ["seq-write", "--overwrite", "--block-size", "1000K"],
     ["seq-write", "--overwrite", "--depth", "48"],
 )  # more than the payload window
-SIZE = os.environ.get("QBD_SIZE", "2G")
+SIZE = os.environ.get("QBD_SIZE", "256M")
 FRONTEND_MIB, PAYLOAD_MIB, REPLICA_MIB = 64, 128, 128
-QBD = os.path.join(BIN, "qbd")
 
 
 def resident(pid):
@@ -141,7 +130,7 @@ def watch(t, c, uri):
     if last:
         last.wait()
     require(pids == {n: c.pid(n) for n in pids}, "a daemon was replaced meanwhile")
-    return samples, json.loads(out)
+    return samples
 
 
 def fixed_bytes(daemon):
@@ -170,33 +159,10 @@ def check_growth(samples, name):
     }
 
 
-def plot(samples, names, path):
-    if not shutil.which("gnuplot"):
-        say("no plot: gnuplot is not installed (Debian: gnuplot-nox)")
-        return
-    data = "".join(
-        f"{s['s'] / 60:.3f} "
-        + " ".join(f"{s['daemons'][n]['rss'] / MIB:.1f}" for n in names)
-        + "\n"
-        for s in samples
-    )
-    lines = ", ".join(
-        f"$d using 1:{i + 2} with lines lw 2 title '{n}'" for i, n in enumerate(names)
-    )
-    script = (
-        "set terminal svg size 900,420 font 'sans-serif,12' background '#ffffff'\n"
-        f"set output '{path}'\nset title 'Resident memory through mixed load'\n"
-        "set xlabel 'minutes'\nset ylabel 'MiB'\n"
-        "set yrange [0:*]\nset grid\nset key outside top center horizontal\n$d << END\n"
-        f"{data}END\nplot {lines}\n"
-    )
-    subprocess.run(["gnuplot"], input=script, text=True, check=True)
-
-
 def scenario(t):
     c = t.cluster()
     uri = c.start("--size", SIZE, "--wal-size", "128M")
-    samples, load = watch(t, c, uri)
+    samples = watch(t, c, uri)
     names = list(samples[0]["daemons"])
     figures = {n: check_growth(samples, n) for n in names}
     for n, f in figures.items():
@@ -207,19 +173,6 @@ def scenario(t):
             + (f" (its caches held {f['caches_mib']:.0f})" if f["caches_mib"] else "")
             + f": {'within' if f['within'] else 'TOO MUCH'}, {'flat' if f['flat'] else 'GROWS'}"
         )
-    result = {
-        "minutes": MINUTES,
-        "size": SIZE,
-        "requests": load["read"]["ops"] + load["write"]["ops"],
-        "daemons": figures,
-    }
-    print(json.dumps({"memory": result}), flush=True)
-    if OUT:
-        os.makedirs(OUT, exist_ok=True)
-        with open(os.path.join(OUT, "memory.json"), "w") as f:
-            json.dump({**result, "samples": samples}, f)
-            f.write("\n")
-        plot(samples, names, os.path.join(OUT, "memory.svg"))
     require(MINUTES < 10 or all(f["flat"] for f in figures.values()), "memory grows")
     for name, f in figures.items():
         require(

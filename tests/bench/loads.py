@@ -1,0 +1,58 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The loads of tests/bench/compare, and the lines of its tables."""
+import collections
+import dataclasses
+import json
+import math
+import time
+from pathlib import Path
+from statistics import mean
+
+from systems import call
+
+RATES, SHARES, CPU = "Rate", "Share of the rate that remains", "CPU time of the daemons, µs"
+COSTS, FIGURES = "Feature or fault", "Figure"
+
+Job = collections.namedtuple("Job", "rw bs depth volume", defaults=["main"])
+WRITER = Job("randwrite", "4k", 1)
+STREAM = Job("write", "1M", 32, "stream")
+
+
+def fio(system, common, jobs):
+    """Runs the jobs at the same time. Returns fio's figures for each job."""
+    report = Path(system.run_dir, "fio.json")
+    argv = ["fio", "--thread", "--output-format=json", f"--output={report}"]
+    argv += [f"--{key}={value}" for key, value in common.items()]
+    for job in jobs:
+        argv += ["--name=job", "--new_group", "--group_reporting"]
+        argv += [f"--{key}={value}" for key, value in job.items()]
+    call(*argv)
+    text = report.read_text()  # The engines write their messages before the report.
+    results = json.loads(text[text.index("{") :])["jobs"]
+    return [result[job["rw"].removeprefix("rand")] for job, result in zip(jobs, results)]
+
+
+def seconds(action, *args, **kw):
+    began = time.monotonic()
+    action(*args, **kw)
+    return time.monotonic() - began
+
+
+def take_turns(subjects, rounds, measure):
+    """Calls measure(subject) in the order A B, B A. Returns a list of results for each subject."""
+    results = {subject: [] for subject in subjects}
+    for i in range(rounds):
+        for subject in reversed(subjects) if i % 2 else subjects:
+            results[subject].append(measure(subject))
+    return list(results.values())
+
+
+@dataclasses.dataclass
+class Line:
+    table: str
+    title: str
+    rounds: dict  # It has a list of figures for the name of each system.
+
+    def value(self, name):
+        """A median would hide the rounds in which a system stalls."""
+        return mean(self.rounds.get(name, [math.nan]))
