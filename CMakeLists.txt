@@ -48,7 +48,7 @@ endif()
 if(QBD_COVERAGE)
   # Only the folders that tools/coverage reports use these options. Counters in base/ and tests/
   # would make the tests several times slower. SHELL keeps CMake from dropping -U as a duplicate.
-  set(QBD_COVERAGE_OPTIONS --coverage -fprofile-update=atomic -O0 "SHELL:-U _FORTIFY_SOURCE")
+  set(QBD_COVERAGE_OPTIONS --coverage -O0 "SHELL:-U _FORTIFY_SOURCE")
   add_link_options(--coverage -Wl,-u,__gcov_dump) # what ends by _exit calls it, if it is there
 endif()
 if(QBD_CHECKS)

@@ -15,4 +15,7 @@ lint(layers ${CMAKE_SOURCE_DIR} ${CMAKE_BINARY_DIR} ${CMAKE_NM})
 lint(monitoring ${CMAKE_SOURCE_DIR})
 lint(symbols $<TARGET_FILE:qbd_consensus> ${CMAKE_NM})
 lint(tidy ${CMAKE_SOURCE_DIR} ${CMAKE_BINARY_DIR})
+add_test(NAME lint/tidy_changed
+  COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/check_tidy ${CMAKE_SOURCE_DIR} ${CMAKE_BINARY_DIR} --changed)
+set_tests_properties(lint/tidy_changed PROPERTIES LABELS lint SKIP_RETURN_CODE 77 TIMEOUT 900)
 lint(manual ${CMAKE_SOURCE_DIR} ${CMAKE_BINARY_DIR})

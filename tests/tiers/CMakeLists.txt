@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# Assigns every test to one tier of tools/check, as the label tier-quick, tier-full or tier-nightly.
+# Assigns every test to one tier of tools/check, as a label such as tier-quick.
 #
 # The first row that matches a test's name applies; * matches any text. The next three columns give
 # the tier in the release build, the debug build (ASan and UBSan) and the tsan build. A dash means
@@ -8,12 +8,12 @@
 # names no test.
 set(rows
   # test                        release  debug    tsan  seconds
-  "lint/tidy                    quick    -        -     80"
+  "lint/tidy                    full     -        -     80"
   "lint/python_format           quick    -        -     15"
   "lint/symbols                 quick    full     -     1"
   "lint/*                       quick    -        -     5"
   "mutants/stale*               quick    -        -     1"
-  "mutants/*                    nightly  -        -     600"
+  "mutants/*                    nightly  -        -     1200"
   "unit/base/test_uring_conn    quick    full  nightly  4"
   "unit/base/test_uring_threads quick    full     full  4"
   "unit/tools/*_backup_faults   full     nightly  -     20"
@@ -67,6 +67,7 @@ set(rows
   "cluster/restored             full     nightly  -     40"
   "cluster/full                 full     -        -     100"
   "cluster/full_replica         full     -        -     60"
+  "cluster/memory               release  -        -     620"
   "cluster/records              nightly  -        -     20"
   "cluster/many_attachments     nightly  -        -     200"
   "cluster/many_groups          nightly  -        -     45"
@@ -107,7 +108,7 @@ set(rows
   "compat/stored_cluster        full     -        -     25"
   "compat/upgrade_*             nightly  -        -     300"
   "chaos/short                  full     -        -     150"
-  "chaos/hour                   nightly  -        -     3600"
+  "chaos/hour                   release  -        -     3600"
   "kernel/ext4                  full     -        -     120"
   "kernel/client_host_6.12      full     -        -     120"
   "kernel/exclusive             nightly  -        -     60"
@@ -121,9 +122,9 @@ set(rows
   "csi/nomad                    full     -        -     30"
   "csi/*                        full     -        -     60"
   "package/debian13_clients     full     -        -     60"
-  "package/devices              nightly  -        -     700"
-  "package/*                    nightly  -        -     240"
-  "bench/memory_runs            nightly  -        -     620"
+  "package/devices              release  -        -     700"
+  "package/systemd              release  -        -     1500"
+  "package/*                    release  -        -     240"
   "bench/*                      nightly  -        -     30")
 
 if(QBD_FUZZ OR QBD_COVERAGE)
@@ -166,7 +167,7 @@ function(add_programs tier test)
   endif()
 endfunction()
 
-foreach(tier quick full nightly)
+foreach(tier quick full nightly release)
   add_custom_target(tier-${tier})
 endforeach()
 
