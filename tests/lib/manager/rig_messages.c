@@ -32,13 +32,17 @@ static struct {
 static void edit_frame(struct segment *frame, void (*edit)(struct msg *m))
 {
     static _Alignas(8) uint8_t body[WIRE_BODY_MAX], edited[CONN_WINDOW];
-    const struct wire_header *h = frame->ptr;
+    struct wire_header h = *(const struct wire_header *)frame->ptr;
+    const uint8_t *sent = (const uint8_t *)frame->ptr + sizeof h;
     struct arena *arena = arena_new(SIM_MIB);
     struct msg m;
-    assert_int_equal(h->magic, WIRE_MAGIC);
-    assert_null(wire_decode(arena, h, memcpy(body, h + 1, h->body_len), &m));
+    if (h.magic == WIRE_MAGIC_PACKED)
+        assert_null(wire_unpack(&h, sent, body));
+    else
+        memcpy(body, sent, h.body_len);
+    assert_null(wire_decode(arena, &h, body, &m));
     edit(&m);
-    frame->len = (uint32_t)wire_encode(&m, h->payload_len, edited);
+    frame->len = (uint32_t)wire_encode(&m, h.payload_len, edited);
     frame->ptr = edited;
     arena_drop(arena);
 }

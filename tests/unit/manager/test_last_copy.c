@@ -234,6 +234,58 @@ static void keep_only_d1(uint64_t volume)
     ask("PATCH /v1/volumes/%" PRIu64 " {'replicas':1}", volume);
 }
 
+/* d3 catches up after d4 has replaced it. d4 lacks these writes, and is the only copy that answers.
+ */
+TEST(a_copy_that_is_behind_the_former_member_proves_nothing)
+{
+    drop(NULL, NULL, MSG_VERIFY);
+    power_off("d3");
+    write_blocks();
+    add_disk("h4", RIG_DISK_BYTES);
+    ask("PATCH /v1/settings {'heal-after':'5s'}");
+    pass_s(60);
+    ask("PATCH /v1/settings {'heal-after':'1h'}");
+    cut("d4", "fe1 fe2 fe3 d1 d2 d3");
+    write_blocks();
+    start("d3");
+    pass_s(20);
+    assert_true(peek_acceptor(daemon_named("d3")->machine, db)->commit >
+                peek_acceptor(daemon_named("d4")->machine, db)->commit);
+    cut("m1 m2 m3", "d1");
+    release_messages();
+    pass_s(60);
+    assert_true(has_member("d3"));
+    repair_network();
+    pass_s(60);
+    assert_false(has_member("d3"));
+}
+
+static struct uuid member_of_d2;
+
+static void report_member_of_d2(struct msg *m)
+{
+    struct inventory_reply *reply = (struct inventory_reply *)m->u.inventory_reply;
+    for (unsigned i = 0; i < reply->n; i++)
+        if (reply->row[i].group == db)
+            reply->row[i].identity = member_of_d2;
+}
+
+/* A disk that was started from an image of another disk reports the members of that disk. */
+TEST(verification_ends_although_two_disks_report_one_former_member)
+{
+    write_blocks();
+    member_of_d2 = peek_acceptor(daemon_named("d2")->machine, db)->identity;
+    drop(NULL, NULL, MSG_VERIFY);
+    keep_only_d1(db);
+    pass_s(30);
+    power_off("m1 m2 m3");
+    release_messages();
+    tamper("d3", NULL, MSG_INVENTORY_REPLY, report_member_of_d2);
+    start("m1 m2 m3");
+    pass_s(60);
+    assert_false(has_member("d2"));
+}
+
 /* Damages each page of d1 that has these bytes, except in the WAL. */
 static void damage_pages_with(const void *bytes, size_t length)
 {
