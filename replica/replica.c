@@ -8,7 +8,7 @@
 #include "replica/admin/member.h"
 #include "replica/admin/status.h"
 #include "replica/resync/catchup.h"
-#include "replica/resync/resync.h"
+#include "replica/resync/behind.h"
 #include "replica/routes.h"
 #include "replica/scrub/repair.h"
 #include "replica/scrub/scrub.h"
@@ -95,13 +95,11 @@ void replica_begin(struct replica *r)
     stamps_start(r);
     scrub_start(r);
     storage_watch_start(r);
-    struct log_pos unknown = {0};
     list_for_each(p, &r->groups->live) {
         struct replica_group *g = container_of(p, struct replica_group, link);
         divergence_start(g);
-        resync_resume(g);
         verify_if_lacking(g);
-        catchup_wanted(g, &unknown);
+        behind_tell(g, BEHIND_RESTARTED);
     }
 }
 
@@ -148,7 +146,7 @@ static void on_store_resync_room(void *user, uint64_t group)
 {
     struct replica_group *g = replica_find_group(user, group);
     if (g && !g->replica->closing)
-        resync_has_room(g);
+        behind_tell(g, BEHIND_HAS_ROOM);
 }
 
 static void on_store_room(void *user)
@@ -156,7 +154,7 @@ static void on_store_room(void *user)
     struct replica *r = user;
     if (r->closing)
         return;
-    catchup_continue(r);
+    catchups_continue(r);
     backlog_release(r);
 }
 

@@ -12,8 +12,7 @@
 #include "base/proto/layout.h"
 #include "base/util/mark.h"
 #include "replica/admin/member.h"
-#include "replica/resync/catchup.h"
-#include "replica/resync/resync.h"
+#include "replica/resync/behind.h"
 #include "replica/server/connection.h"
 #include "replica/server/level.h"
 
@@ -89,7 +88,7 @@ static struct replica_group *create(struct replica *r, const struct msg *m)
      * slot 1 could deliver every entry, and no step would declare the learner complete. */
     MARK_IF(learns, "replica: a new learner starts its own catch-up");
     if (learns)
-        catchup_wanted(g, &(struct log_pos){0});
+        behind_lacks(g, &(struct log_pos){0});
     return g;
 }
 
@@ -145,7 +144,7 @@ static const char *refuse_recovery(const struct replica_group *g, const struct u
     const char *why = acceptor_may_recover(&renamed, io_now(g->replica->reactor));
     if (why)
         return why;
-    why = resync_may_give_up(g);
+    why = behind_refuses_recovery(g);
     if (why)
         return why;
     if (m->u.recover.recoveries <= g->acceptor.committed.label.recoveries)
@@ -171,10 +170,8 @@ static void recover(struct replica_group *g, const struct msg *m)
         .type = ACCEPTOR_RECOVER, .entries = &e, .n_entries = 1, .proposer = m->ballot.proposer};
     replica_step(g, &ev);
     assert(acceptor_is_voter(&g->acceptor) || g->acceptor.has_uncommitted);
-    /* The entries that the member was missing no longer belong to the group's log. */
-    g->catchup->target = (struct log_pos){0};
-    g->chosen = g->stable = 0; /* T12: slots are used again. */
-    catchup_stop(g);
+    /* A recovery uses slots again, so earlier announcements about them are void (T12). */
+    g->chosen = g->stable = 0;
     log_warning("%s: RECOVERED by qbd recover: this replica is now the only voter, at slot %llu "
                 "(its log ended at slot %llu and had %llu lost entries); writes that only other "
                 "replicas had acknowledged are lost; check the data",
@@ -203,13 +200,12 @@ void replica_recover_group(struct caller *c, const struct msg *m)
     if (replica_is_witness(g) && g->life != GROUP_QUARANTINED)
         record_quarantine(g, true);
     g->acceptor.identity = identity;
-    resync_stop(g);
+    behind_tell(g, BEHIND_STOP);
     recover(g, m);
     /* This record comes last, so that an interrupted recovery leaves the member quarantined. */
     if (g->life == GROUP_QUARANTINED)
         record_quarantine(g, false);
-    if (g->acceptor.needs_resync)
-        resync_give_up(g);
+    behind_tell(g, BEHIND_RECOVERED);
     replica_reply_when_durable(
         g, c, &(struct msg){.type = MSG_DONE, .cookie = m->cookie, .group = g->id});
 }

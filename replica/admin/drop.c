@@ -15,7 +15,7 @@
 
 #include "base/util/mark.h"
 #include "replica/admin/member.h"
-#include "replica/resync/resync.h"
+#include "replica/resync/behind.h"
 #include "replica/scrub/repair.h"
 #include "replica/scrub/scrub.h"
 #include "replica/server/read.h"
@@ -45,7 +45,8 @@ static void stop_member(struct replica_group *g)
 void quarantine_member(struct replica_group *g)
 {
     struct acceptor *a = &g->acceptor;
-    if (g->resync->phase != RESYNC_NONE) /* The store may have the mark before the acceptor. */
+    if (behind_state(g)->phase !=
+        RESYNC_NONE) /* The store may have the mark before the acceptor. */
         acceptor_set_needs_resync(a, true);
     replica_step(g, &(struct acceptor_event){.type = ACCEPTOR_LINK_DOWN, .link = a->stream});
     stop_member(g);

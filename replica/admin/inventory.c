@@ -13,8 +13,7 @@
 #include "replica/admin/drop.h"
 #include "replica/admin/status.h"
 #include "replica/group/credits.h"
-#include "replica/resync/catchup.h"
-#include "replica/resync/resync.h"
+#include "replica/resync/behind.h"
 #include "replica/server/connection.h"
 #include "replica/server/level.h"
 #include "replica/server/stamps.h"
@@ -28,7 +27,7 @@
 static uint32_t flags_of(struct replica_group *g)
 {
     const struct acceptor *a = &g->acceptor;
-    group_note_state(g);
+    behind_note_state(g);
     /* A power failure would still erase a new member whose first record is not durable. */
     bool is_volatile = a->seq > 0 && a->durable_seq == 0 && a->commit == 0;
     return (!a->needs_resync && !is_volatile ? MEMBER_COMPLETE : 0) |
@@ -75,14 +74,14 @@ static bool fill_row(struct replica_group *g, uint64_t now_ns, struct member_row
     if (!TEXT_IS_ASCII(row->holder)) /* The receiver would refuse the whole reply. */
         TEXT_SET(row->holder, "?");
     copy_membership(g, &row->membership);
-    if (g->resync->phase != RESYNC_NONE) {
+    if (behind_state(g)->phase != RESYNC_NONE) {
         struct store_resync_state st;
         store_resync_state(store, g->id, &st);
-        row->resync_done_bytes = st.resynced_bytes + g->catchup->learned_bytes;
+        row->resync_done_bytes = st.resynced_bytes + behind_state(g)->progress.learned_bytes;
         row->resync_left_bytes = st.stale_bytes;
     }
     return row->leased || reports.is_fresh || (row->flags & MEMBER_HAS_PROBLEM) ||
-           g->resync->phase != RESYNC_NONE || g->catchup->state != CATCHUP_IDLE ||
+           behind_state(g)->phase != RESYNC_NONE || behind_state(g)->catchup != CATCHUP_IDLE ||
            g->n_repairs > 0 || !store_is_checkpointed(store, g->id);
 }
 

@@ -6,8 +6,7 @@
 
 #include "base/util/mark.h"
 #include "replica/group/obstacles.h"
-#include "replica/resync/catchup.h"
-#include "replica/resync/resync.h"
+#include "replica/resync/behind.h"
 #include "replica/scrub/failed_reads.h"
 #include "replica/scrub/verify.h"
 #include "replica/server/read.h"
@@ -16,16 +15,14 @@ struct replica_group *replica_add_group(struct replica *r, const struct acceptor
 {
     struct replica_group *g = group_new(r, s);
     g->waiting_reads = read_list_new();
-    catchup_init(g);
-    resync_init(g);
+    behind_init(g);
     return g;
 }
 
 void replica_stop_group(struct replica_group *g)
 {
     credits_stop(g);
-    catchup_stop(g);
-    resync_stop(g);
+    behind_tell(g, BEHIND_STOP);
     divergence_stop(g);
     failed_reads_stop(g);
     verify_stop(g);
@@ -33,10 +30,8 @@ void replica_stop_group(struct replica_group *g)
 
 static void free_member(struct replica_group *g)
 {
-    assert(!g->catchup->request.active);
     read_list_free(g->waiting_reads);
-    resync_free(g);
-    free(g->catchup);
+    behind_free(g);
     free(g->failed_reads);
     free(g->verification);
     group_free(g);
@@ -50,7 +45,7 @@ static void stop_voting(struct replica_group *g)
     if (g->acceptor.stream != ACCEPTOR_NO_LINK)
         replica_step(
             g, &(struct acceptor_event){.type = ACCEPTOR_LINK_DOWN, .link = g->acceptor.stream});
-    catchup_stop(g);
+    behind_tell(g, BEHIND_OUTVOTED);
 }
 
 static void on_peer_up(struct peer *p)
@@ -85,8 +80,8 @@ static bool admits_reply(struct peer *p, const struct msg *m)
 void members_init(struct replica *r)
 {
     static const struct peers_handler of_peers = {.on_up = on_peer_up, .admits = admits_reply};
-    static const struct groups_handler of_groups = {.on_behind = catchup_wanted,
-                                                    .on_divergence_changed = group_note_state,
+    static const struct groups_handler of_groups = {.on_behind = behind_lacks,
+                                                    .on_divergence_changed = behind_note_state,
                                                     .on_complete = verify_if_lacking,
                                                     .on_outvoted = stop_voting,
                                                     .on_released = free_member};

@@ -13,8 +13,7 @@
 #include "base/rpc/findings.h"
 #include "base/util/json.h"
 #include "replica/group/obstacles.h"
-#include "replica/resync/catchup.h"
-#include "replica/resync/resync.h"
+#include "replica/resync/behind.h"
 #include "replica/scrub/failed_reads.h"
 #include "replica/scrub/repair.h"
 #include "replica/scrub/scrub.h"
@@ -44,21 +43,22 @@ static const char *state_text(enum group_state state)
 /* Returns the progress of the resync, or NULL if there is none. */
 static json_t *resync_json(struct replica_group *g, uint64_t now)
 {
-    const struct resync *c = g->resync;
+    const struct behind_state *c = behind_state(g);
     struct store_resync_state st;
     store_resync_state(g->replica->store, g->id, &st);
     if (c->phase == RESYNC_NONE)
         return NULL;
-    uint64_t eta = c->progress_rate > 0 ? st.stale_bytes / c->progress_rate : 0;
+    uint64_t eta = c->progress.finish_rate > 0 ? st.stale_bytes / c->progress.finish_rate : 0;
     json_t *o = json_pack(
         "{s:I, s:I, s:I, s:I, s:o, s:I, s:I}", "done_bytes", (json_int_t)st.resynced_bytes,
         "left_bytes", (json_int_t)st.stale_bytes, "unchanged_bytes", (json_int_t)st.unchanged_bytes,
-        "rate_bytes_per_s", (json_int_t)c->rate, "eta_s",
-        c->progress_rate > 0 && st.resyncing && !c->waits_for_space ? json_integer((json_int_t)eta)
-                                                                    : json_null(),
-        "source_latency_us", (json_int_t)(c->source_ns / 1000), "since_ms",
+        "rate_bytes_per_s", (json_int_t)c->progress.data_rate, "eta_s",
+        c->progress.finish_rate > 0 && st.resyncing && !c->progress.waits_for_space
+            ? json_integer((json_int_t)eta)
+            : json_null(),
+        "source_latency_us", (json_int_t)(c->progress.source_ns / 1000), "since_ms",
         (json_int_t)((now - c->since_ns) / NS_PER_MS));
-    json_object_set_new(o, "waits_for_space", json_boolean(c->waits_for_space));
+    json_object_set_new(o, "waits_for_space", json_boolean(c->progress.waits_for_space));
     if (c->refused)
         json_object_set_new(o, "refused", json_string(c->refused));
     return o;
@@ -171,7 +171,7 @@ static json_t *member_problems(const struct replica_group *g)
     json_t *problems = json_array();
     divergence_report(g, problems);
     obstacles_report(g, repair_oldest_ns(g), problems);
-    if (g->resync->phase != RESYNC_NONE && g->resync->waits_for_space)
+    if (behind_state(g)->phase != RESYNC_NONE && behind_state(g)->progress.waits_for_space)
         problem_add(problems, "resync_stalled",
                     "Free space on its file system, or trim or delete volumes. The resync then "
                     "continues by itself.",
@@ -182,9 +182,9 @@ static json_t *member_problems(const struct replica_group *g)
             "Start all disks, also those that were replaced. If the blocks are lost, `qbd scrub "
             "--now` lists them. Overwrite them or delete their snapshot, and scrub again.",
             "it lacks blocks that no reachable replica can read");
-    if (g->resync->phase != RESYNC_NONE && g->resync->refused)
+    if (behind_state(g)->phase != RESYNC_NONE && behind_state(g)->refused)
         problem_add(problems, "resync_refused", "Replace this replica with qbd volume move.",
-                    "cannot resync the volume: %s", g->resync->refused);
+                    "cannot resync the volume: %s", behind_state(g)->refused);
     return problems;
 }
 
@@ -286,8 +286,9 @@ static json_t *group_json(struct replica_group *g, uint64_t now)
 {
     const struct acceptor *a = &g->acceptor;
     struct log_pos last = paxos_log_last(&a->log);
-    group_note_state(g);
-    uint64_t behind = g->catchup->target.slot > a->commit ? g->catchup->target.slot - a->commit : 0;
+    behind_note_state(g);
+    uint64_t behind =
+        behind_state(g)->target.slot > a->commit ? behind_state(g)->target.slot - a->commit : 0;
     json_t *o = json_pack(
         "{s:I, s:I, s:s, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:b}", "group",
         (json_int_t)group_of_key(g->id), "size_bytes",
@@ -446,7 +447,7 @@ static json_t *states_json(struct replica *r)
     json_t *o = json_object();
     list_for_each(l, &r->groups->live) {
         struct replica_group *g = container_of(l, struct replica_group, link);
-        group_note_state(g);
+        behind_note_state(g);
         count[g->state]++;
     }
     for (unsigned state = 0; state < GROUP_STATES; state++)

@@ -46,15 +46,14 @@ struct replica_group {
     struct contacts contacts;
     uint64_t peer_helped_ns; /* When a peer last sent a useful reply. */
     struct divergence divergence;
-    enum group_state state; /* The state at the last group_note_state(). */
+    enum group_state state; /* The state at the last behind_note_state(). */
     uint64_t state_since_ns;
     struct accept_trace trace;
     struct reports reports;
     struct inventory_entry inventory;
 
     /* The state of the modules above, which they define and allocate. */
-    struct catchup *catchup;
-    struct resync *resync;
+    struct behind *behind;
     struct read_list *waiting_reads;
     struct failed_reads *failed_reads; /* NULL if there are none. */
     struct verification *verification; /* NULL if there is none. */

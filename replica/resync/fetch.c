@@ -15,7 +15,6 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
-#include "replica/resync/catchup.h"
 #include "replica/resync/fill.h"
 
 /* How long to wait for the return of a peer that may have the block. */
@@ -32,11 +31,11 @@ static void note_skipped(struct resync_fill *f)
 {
     struct replica_group *g = f->group;
     MARK("resync: no space for a chunk");
-    if (!g->resync->waits_for_space && !f->skipped && !f->freed)
+    if (!f->progress->waits_for_space && !f->skipped && !f->freed)
         log_warning("%s: resync waits for space, because this disk is full; free space on its file "
                     "system or trim the volume, and the resync continues by itself",
                     g->label);
-    g->resync->waits_for_space = f->skipped = true;
+    f->progress->waits_for_space = f->skipped = true;
 }
 
 /* Begins a round for at most `most` blocks of data. rq->c.most is 0 if the disk is full. */
@@ -48,7 +47,7 @@ static bool begin_round(struct resync_request *rq, uint32_t most)
         return false;
     }
     if (rq->c.most > 0 && !rq->c.in_place)
-        rq->fill->group->resync->waits_for_space = false;
+        rq->fill->progress->waits_for_space = false;
     rq->fill->n_rounds++;
     rq->asked_ns = io_now(rq->fill->group->replica->reactor);
     return true;
@@ -241,16 +240,7 @@ static bool may_ask(const struct resync_fill *f, uint64_t now)
 {
     const struct replica_group *g = f->group;
     struct replica *r = g->replica;
-    /*
-     * Do not request blocks while a catch-up is making progress. But do not wait for a catch-up
-     * that no peer can serve: the chosen entries may be in logs that cannot learn that they are
-     * chosen until this replica counts again. On a full disk, the catch-up waits for the resync.
-     */
-    bool waits = g->catchup->state == CATCHUP_IDLE || g->catchup->state == CATCHUP_PAUSING ||
-                 store_is_full(r->store);
-    MARK_IF(g->catchup->state == CATCHUP_PAUSING && g->catchup->target.slot > g->acceptor.commit,
-            "resync: continues while catch-up is paused");
-    if (!waits && g->catchup->target.slot > g->acceptor.commit)
+    if (!behind_may_fetch_blocks(g))
         return false;
     if (pace_is_gentle(&r->pace, now) && f->n_rounds >= RESYNC_GENTLE_ROUNDS)
         return false;
@@ -386,7 +376,7 @@ static void begin_view(struct resync_request *rq)
     if (!rq->c.mismatched)
         rq->since = max_u64(rq->since, rq->c.from_view - 1);
     end_round(rq);
-    resync_fill_soon(rq->fill->group);
+    resync_fill_soon(rq->fill);
 }
 
 /* The store has ended the round. */
@@ -411,7 +401,7 @@ static void on_installed(struct store_resync *c)
     if (again && (too_old || c->rejected))
         note_rejection(rq);
     end_round(rq);
-    resync_fill_soon(rq->fill->group);
+    resync_fill_soon(rq->fill);
     if (!again)
         resync_blocks_abandon(rq);
 }
@@ -471,7 +461,7 @@ static void take(struct resync_request *rq, const struct msg *m, struct buf *pay
      */
     if (m->u.blocks_reply.wal_ns > 0)
         store_note_client(r->store);
-    g->resync->source_ns = m->u.blocks_reply.wal_ns;
+    f->progress->source_ns = m->u.blocks_reply.wal_ns;
     r->stats.bytes_resynced += m->u.blocks_reply.payload_len;
     pace_refund(&r->pace, (uint64_t)rq->c.most * BLOCK_SIZE - m->u.blocks_reply.payload_len);
     resync_source(f, rq->request.peer)->asked_bytes -= round_bytes(rq->c.most);
@@ -498,7 +488,7 @@ static void on_reply(struct peer_request *q, const struct msg *m, struct buf *pa
 {
     struct resync_request *rq = container_of(q, struct resync_request, request);
     assert(rq->state == RESYNC_ASKED);
-    resync_fill_soon(rq->fill->group);
+    resync_fill_soon(rq->fill);
     struct resync_fill *f = rq->fill;
     /* Any other message means that the peer does not have the volume. */
     uint32_t status = m->type == MSG_BLOCKS_REPLY ? m->u.blocks_reply.status : SOURCE_INCOMPLETE;
@@ -523,7 +513,7 @@ static void on_down(struct peer_request *q)
 {
     struct resync_request *rq = container_of(q, struct resync_request, request);
     assert(rq->state == RESYNC_ASKED);
-    resync_fill_soon(rq->fill->group);
+    resync_fill_soon(rq->fill);
     resync_blocks_failed(rq, 0);
 }
 

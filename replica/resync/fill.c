@@ -5,7 +5,7 @@
  * (docs/internals/resync.md#4-fetching-stale-blocks).
  *
  * There are two kinds of pass over the stale chunks. The first requests the deltas of each region,
- * which settle the chunks that did not change or are empty. The second requests blocks as space and
+ * which finish the chunks that did not change or are empty. The second requests blocks as space and
  * the throttle allow, and repeats until no chunk is stale. All durable progress is in the store.
  * After a restart, both passes begin again with less to do.
  *
@@ -19,7 +19,6 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
-#include "replica/resync/catchup.h"
 
 #define TICK_NS (50 * NS_PER_MS)
 /* How long to keep blocks that were read as of a slot beyond the local log. */
@@ -75,11 +74,10 @@ void resync_is_ahead(struct resync_fill *f, const struct log_pos *at)
         f->ahead_ns = io_now(g->replica->reactor);
     if (g->acceptor.stream == ACCEPTOR_NO_LINK) {
         MARK("resync: catches up to a block range");
-        catchup_wanted(g, at);
+        behind_lacks(g, at);
     }
 }
 
-/* Catch-up may make the resync begin again, which stops the fill. */
 static void look_ahead(struct resync_fill *f, uint64_t now)
 {
     if (f->ahead_ns == 0)
@@ -89,9 +87,8 @@ static void look_ahead(struct resync_fill *f, uint64_t now)
         return;
     }
     if (now - f->ahead_ns >= NS_PER_S) {
-        struct log_pos ahead = f->ahead;
         f->ahead_ns = now;
-        catchup_wanted(f->group, &ahead);
+        behind_lacks(f->group, &f->ahead);
     }
 }
 
@@ -142,7 +139,7 @@ static void on_taken(struct store_chunks *c)
         return;
     MARK_IF(c->settled != 0, "resync: chunks did not change");
     f->cursor = (uint64_t)(c->region + 1) * REGION_BLOCKS;
-    resync_fill_soon(f->group);
+    resync_fill_soon(f);
 }
 
 static void on_delta_down(struct peer_request *q)
@@ -195,7 +192,7 @@ static void end_pass(struct resync_fill *f)
     f->pass = PASS_OVER;
     f->checkpoints = st.checkpoints_done;
     f->retry_ns = 0;
-    resync_fill_soon(f->group);
+    resync_fill_soon(f);
 }
 
 /* Processes the stale chunk that the store has found. */
@@ -228,13 +225,13 @@ static void on_stale(struct store_stale *u)
         return;
     walk(f);
     if (f->blocked)
-        resync_fill_soon(f->group); /* The tick sets the timer for the throttle. */
+        resync_fill_soon(f); /* The tick sets the timer for the throttle. */
 }
 
 static bool may_walk(const struct resync_fill *f)
 {
     /* A single chunk shows whether the disk is still full. */
-    unsigned most = f->freed && f->group->resync->waits_for_space ? 1 : RESYNC_REQUESTS_MAX;
+    unsigned most = f->freed && f->progress->waits_for_space ? 1 : RESYNC_REQUESTS_MAX;
     return !f->in_store && !f->blocked && f->pass != PASS_OVER && f->delta.state == DELTA_NONE &&
            f->n_requests < most;
 }
@@ -267,40 +264,41 @@ static void wait_for_space(struct resync_fill *f, uint64_t now)
 
 /*
  * Runs after a pass. It waits until the requested blocks have arrived and are written back. Then it
- * completes the resync if no chunk is stale, or starts another pass. It may stop the fill.
+ * returns true if no chunk is stale, or starts another pass.
  */
-static void rest(struct resync_fill *f, uint64_t now)
+static bool finish_pass(struct resync_fill *f, uint64_t now)
 {
     struct store *store = f->group->replica->store;
     struct store_resync_state st;
     struct store_stats stats;
     if (f->pass != PASS_OVER || f->n_requests > 0)
-        return;
+        return false;
     store_resync_state(store, f->group->id, &st);
     store_get_stats(store, &stats);
     if (st.stale_chunks == 0)
-        resync_filled(f->group);
-    else if (f->skipped)
+        return true;
+    if (f->skipped)
         wait_for_space(f, now);
     else if (stats.checkpoints_done != f->checkpoints)
         begin_pass(f);
     else if (!stats.checkpointing)
         store_checkpoint(store);
+    return false;
 }
 
-bool resync_fill_is_freeing(const struct replica_group *g)
+bool resync_fill_is_freeing(const struct resync_fill *f)
 {
-    const struct resync_fill *f = g->resync->fill;
     if (!f || f->freed)
         return false;
-    return f->pass == PASS_DELTAS ? store_is_full(g->replica->store) : g->resync->waits_for_space;
+    return f->pass == PASS_DELTAS ? store_is_full(f->group->replica->store)
+                                  : f->progress->waits_for_space;
 }
 
 /* ---- events ---- */
 
-void resync_fill_soon(struct replica_group *g)
+void resync_fill_soon(struct resync_fill *f)
 {
-    resync_set_timer(g, 0);
+    timer_set(f->group->replica->reactor, &f->timer, io_now(f->group->replica->reactor));
 }
 
 static uint64_t smooth_rate(uint64_t rate, uint64_t bytes, uint64_t ns)
@@ -311,7 +309,7 @@ static uint64_t smooth_rate(uint64_t rate, uint64_t bytes, uint64_t ns)
 
 static void count(struct resync_fill *f, uint64_t now)
 {
-    struct resync *c = f->group->resync;
+    struct resync_progress *p = f->progress;
     uint64_t ns = now - f->counted_ns;
     if (ns < NS_PER_S)
         return;
@@ -319,8 +317,8 @@ static void count(struct resync_fill *f, uint64_t now)
     store_resync_state(f->group->replica->store, f->group->id, &st);
     uint64_t data = st.resynced_bytes - f->counted.resynced_bytes;
     uint64_t unchanged = st.unchanged_bytes - f->counted.unchanged_bytes;
-    c->rate = smooth_rate(c->rate, data, ns);
-    c->progress_rate = smooth_rate(c->progress_rate, data + unchanged, ns);
+    p->data_rate = smooth_rate(p->data_rate, data, ns);
+    p->finish_rate = smooth_rate(p->finish_rate, data + unchanged, ns);
     f->counted_ns = now;
     f->counted = st;
 }
@@ -358,17 +356,16 @@ static uint64_t next_tick(const struct resync_fill *f, uint64_t now)
     return f->blocked && paced > now && paced < next ? paced : next;
 }
 
-void resync_fill_tick(struct replica_group *g)
+static void on_tick(struct timer *t)
 {
-    struct resync *c = g->resync;
-    struct replica *r = g->replica;
+    struct resync_fill *f = container_of(t, struct resync_fill, timer);
+    struct replica *r = f->group->replica;
     uint64_t now = io_now(r->reactor);
-    look_ahead(c->fill, now);
-    if (c->fill)
-        rest(c->fill, now);
-    struct resync_fill *f = c->fill;
-    if (!f)
+    look_ahead(f, now);
+    if (finish_pass(f, now)) {
+        behind_tell(f->group, BEHIND_FILLED);
         return;
+    }
     uint64_t own = latency_of_clients(r);
     pace_observe(&r->pace, own, r->latency.quiet_ns, now);
     store_set_resync_rate(r->store, pace_is_gentle(&r->pace, now) ? pace_rate(&r->pace, now) : 0);
@@ -384,15 +381,16 @@ void resync_fill_tick(struct replica_group *g)
     }
     walk(f);
     uint64_t next = next_tick(f, now);
-    if (c->timer.heap_index == 0 || c->timer.at_ns > next)
-        timer_set(r->reactor, &c->timer, next);
+    if (f->timer.heap_index == 0 || f->timer.at_ns > next)
+        timer_set(r->reactor, &f->timer, next);
 }
 
-void resync_fill_begin(struct replica_group *g)
+struct resync_fill *resync_fill_begin(struct replica_group *g, struct resync_progress *progress)
 {
-    assert(!g->resync->fill);
-    struct resync_fill *f = g->resync->fill = calloc_must(1, sizeof *f);
+    struct resync_fill *f = calloc_must(1, sizeof *f);
     f->group = g;
+    f->progress = progress;
+    f->timer.fn = on_tick;
     f->pass = PASS_DELTAS;
     f->delta.request = (struct peer_request){.on_reply = on_delta, .on_down = on_delta_down};
     f->stale = (struct store_stale){.group = g->id, .fn = on_stale, .user = f};
@@ -403,30 +401,26 @@ void resync_fill_begin(struct replica_group *g)
         c->source = (struct resync_source){0};
     f->counted_ns = io_now(g->replica->reactor);
     store_resync_state(g->replica->store, g->id, &f->counted);
-    g->resync->phase = RESYNC_FILLING;
-    group_note_state(g);
-    resync_fill_soon(g);
+    resync_fill_soon(f);
+    return f;
 }
 
-void resync_fill_stop(struct replica_group *g)
+void resync_fill_stop(struct resync_fill *f)
 {
-    struct resync_fill *f = g->resync->fill;
-    timer_cancel(g->replica->reactor, &g->resync->timer);
     if (!f)
         return;
     list_for_each_safe(l, &f->requests)
         resync_blocks_abandon(container_of(l, struct resync_request, link));
     assert(f->n_requests == 0 && f->n_rounds == 0);
     peer_request_end(&f->delta.request);
-    g->resync->fill = NULL;
+    timer_cancel(f->group->replica->reactor, &f->timer);
     f->group = NULL;
     if (!f->in_store)
         free(f);
 }
 
-void resync_fill_free(struct replica_group *g)
+void resync_fill_free(struct resync_fill *f)
 {
-    struct resync_fill *f = g->resync->fill;
     for (struct list *l; f && (l = list_pop_front(&f->requests));) {
         struct resync_request *rq = container_of(l, struct resync_request, link);
         free(rq->damage);

@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The state that fill.c and fetch.c share while a resync fetches its data. */
+/* Fetches the stale blocks of a resync. It is a worker of behind.h. The structs are private to
+ * fill.c, which chooses the chunks, and fetch.c, which fetches the blocks of one chunk. */
 #ifndef QBD_REPLICA_RESYNC_FILL_H
 #define QBD_REPLICA_RESYNC_FILL_H
 
-#include "replica/resync/resync.h"
+#include "replica/resync/behind.h"
 
 #define RESYNC_REQUESTS_MAX 64u /* The limit on the chunks that are fetched at the same time. */
 /* The limit on the bytes requested from one source and not yet received. */
@@ -53,6 +54,8 @@ struct resync_request {
 struct resync_fill {
     struct replica_group *group; /* NULL if the fill was stopped while `in_store` was set. */
     bool in_store;               /* The store is working on `stale` or `delta.chunks`. */
+    struct resync_progress *progress;
+    struct timer timer;
     /* The pass over the stale chunks. */
     enum { PASS_DELTAS, PASS_BLOCKS, PASS_OVER } pass;
     uint64_t cursor; /* A block number. */
@@ -97,19 +100,20 @@ static inline uint64_t resync_avoid_ns(uint32_t status)
 }
 
 /* fill.c */
-void resync_fill_begin(struct replica_group *g);
-void resync_fill_stop(struct replica_group *g);
-void resync_fill_free(struct replica_group *g);
-void resync_fill_tick(struct replica_group *g);
-void resync_fill_soon(struct replica_group *g);
+/* Ends with BEHIND_FILLED, in a later iteration. `progress` must outlive the fill. */
+struct resync_fill *resync_fill_begin(struct replica_group *g, struct resync_progress *progress);
+/* Both free the fill, which may be NULL. The second calls neither the store nor the reactor. */
+void resync_fill_stop(struct resync_fill *f);
+void resync_fill_free(struct resync_fill *f);
+/* Makes the fill look for work as soon as possible. */
+void resync_fill_soon(struct resync_fill *f);
 /*
  * Returns true while the resync goes through a full disk to free blocks. That needs no log entries,
- * so the resync must not begin again until the pass has ended.
+ * so the resync must not begin again until the pass has ended. f may be NULL.
  */
-bool resync_fill_is_freeing(const struct replica_group *g);
+bool resync_fill_is_freeing(const struct resync_fill *f);
 void resync_avoid(struct resync_fill *f, const struct peer *p, uint64_t ns);
 void resync_confirm(const struct replica_group *g, struct log_pos *ret);
-/* It may stop the fill, because catch-up may make the resync begin again. */
 void resync_is_ahead(struct resync_fill *f, const struct log_pos *at);
 
 /* fetch.c */

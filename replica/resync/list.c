@@ -4,86 +4,58 @@
  * from them (docs/internals/resync.md#3-beginning-a-resync).
  *
  * A source replies within one iteration, in as many messages as necessary. If it cannot reply or
- * its reply is unusable, the next voter is asked. If all voters fail, catch-up decides again
- * whether a resync is needed.
+ * its reply is unusable, the next voter is asked.
  */
 #include "replica/resync/list.h"
 
 #include <stdlib.h>
 
 #include "base/util/mark.h"
-#include "replica/resync/catchup.h"
+#include "replica/peer/inquiry.h"
 
-void resync_list_drop(struct replica_group *g)
+struct resync_listing {
+    struct replica_group *group;
+    struct inquiry inquiry;
+    unsigned first_peer, peers_tried;
+    /* The pages so far, which are as of position `at`. */
+    struct log_pos at;
+    struct listed_region *region;
+    uint32_t n, cap;
+    struct group_table *table;
+    struct store_resync_start result;
+};
+
+static struct resync_listing *listing_of(struct inquiry *q)
 {
-    if (g->resync->listing) {
-        peer_request_end(&g->resync->listing->request);
-        free(g->resync->listing->region);
-        free(g->resync->listing->table);
-    }
-    free(g->resync->listing);
-    g->resync->listing = NULL;
+    return container_of(q, struct resync_listing, inquiry);
 }
 
-static void ask(struct replica_group *g)
+static struct peer *next_peer(struct inquiry *q)
 {
-    struct resync_listing *c = g->resync->listing;
+    struct resync_listing *c = listing_of(q);
+    unsigned n = peers_of_group(c->group);
+    if (c->peers_tried >= n)
+        return NULL;
+    return peer_of_group(c->group, (c->first_peer + c->peers_tried++) % n);
+}
+
+static void ask(struct inquiry *q)
+{
+    struct resync_listing *c = listing_of(q);
     c->n = 0;
     free(c->table);
     c->table = NULL;
     c->at = (struct log_pos){0};
     struct msg m = {.type = MSG_REGIONS,
-                    .group = g->id,
-                    .target = contact_of(g, c->request.peer)->member,
-                    .u.regions.at = acceptor_commit_pos(&g->acceptor)};
-    peer_request_send(&c->request, c->request.peer, &m);
-    resync_set_timer(g, PEER_ANSWER_NS);
+                    .target = contact_of(c->group, q->request.peer)->member,
+                    .u.regions.at = acceptor_commit_pos(&c->group->acceptor)};
+    inquiry_send(q, &m);
 }
 
-static void try_next(struct replica_group *g)
+static void on_exhausted(struct inquiry *q)
 {
-    struct resync_listing *c = g->resync->listing;
-    unsigned n = peers_of_group(g);
-    peer_request_end(&c->request);
-    while (c->sources_tried < n) {
-        /* Start with the peer that has the highest known commit. */
-        c->request.peer = peer_of_group(g, (g->catchup->best_peer + c->sources_tried++) % n);
-        if (peer_is_up(c->request.peer)) {
-            ask(g);
-            return;
-        }
-        peer_want(c->request.peer);
-        if (peer_is_connecting(c->request.peer)) {
-            peer_request_wait(&c->request, c->request.peer, g->id);
-            resync_set_timer(g, DIALER_CONNECT_TIMEOUT_NS);
-            return;
-        }
-    }
     MARK("resync: nobody can give a listing");
-    resync_give_way(g, 10 * CATCHUP_RETRY_NS);
-}
-
-void resync_list_timeout(struct replica_group *g)
-{
-    const struct peer_request *q = &g->resync->listing->request;
-    if (q->cookie && !peer_request_is_overdue(q)) {
-        resync_set_timer(g, NS_PER_S);
-        return;
-    }
-    MARK("resync: a source did not list in time");
-    if (q->cookie)
-        peer_timed_out(q->peer);
-    try_next(g);
-}
-
-static void on_up(struct peer_request *q)
-{
-    ask(container_of(q, struct resync_listing, request)->group);
-}
-
-static void on_down(struct peer_request *q)
-{
-    try_next(container_of(q, struct resync_listing, request)->group);
+    behind_tell(listing_of(q)->group, BEHIND_NOT_LISTED);
 }
 
 static bool take_page(struct resync_listing *c, const struct msg *m)
@@ -106,55 +78,48 @@ static bool take_page(struct resync_listing *c, const struct msg *m)
     return true;
 }
 
-static void listed(struct replica_group *g, const struct msg *m)
+static void listed(struct resync_listing *c, const struct msg *m)
 {
-    struct resync_listing *c = g->resync->listing;
-    c->at = m->u.regions_reply.at;
-    c->membership = *m->u.regions_reply.membership;
-    c->stable = m->u.regions_reply.stable;
-    c->is_partial = contact_note_stable(g, c->request.peer, c->stable);
+    struct replica_group *g = c->group;
+    struct peer *source = c->inquiry.request.peer;
+    const struct membership *members = m->u.regions_reply.membership;
+    bool is_partial = contact_note_stable(g, source, m->u.regions_reply.stable);
     /* A learner may have to discard all its data, which only a full copy can replace. */
-    if (contact_lacks_blocks(g, contact_of(g, c->request.peer)) ||
-        (c->is_partial && membership_has_learner(&c->membership, &g->acceptor.identity))) {
-        try_next(g);
+    if (contact_lacks_blocks(g, contact_of(g, source)) ||
+        (is_partial && membership_has_learner(members, &g->acceptor.identity))) {
+        inquiry_next(&c->inquiry);
         return;
     }
     if (c->at.slot <= g->acceptor.commit || c->at.slot > UINT64_MAX - 2 ||
-        c->membership.slot > c->at.slot) {
+        members->slot > c->at.slot) {
         MARK("resync: a source that is not ahead");
-        try_next(g);
+        inquiry_next(&c->inquiry);
         return;
     }
+    inquiry_stop(&c->inquiry);
+    c->result = (struct store_resync_start){.to = c->at,
+                                            .membership = *members,
+                                            .table = c->table,
+                                            .listing = c->region,
+                                            .n = c->n,
+                                            .stable = m->u.regions_reply.stable,
+                                            .is_partial = is_partial};
     /* A source that is behind may not know yet that this learner is listed. */
-    if (!membership_is_later(&g->acceptor.committed, &c->membership) &&
-        !membership_lists(&c->membership, &g->acceptor.identity)) {
-        MARK_IF(!g->resync->retired, "resync: retired, the membership names it no more");
-        if (!g->resync->retired)
-            log_error("%s: resync stopped, because this replica is no longer a member; the manager "
-                      "will remove it, no action needed",
-                      g->label);
-        g->resync->retired = true;
-        resync_give_way(g, RESYNC_REFUSED_NS);
-        return;
-    }
-    g->resync->retired = false;
-    peer_request_end(&c->request);
-    timer_cancel(g->replica->reactor, &g->resync->timer);
-    resync_listed(g);
+    bool is_member = membership_is_later(&g->acceptor.committed, members) ||
+                     membership_lists(members, &g->acceptor.identity);
+    behind_tell(g, is_member ? BEHIND_LISTED : BEHIND_RETIRED);
 }
 
-static void on_reply(struct peer_request *q, const struct msg *m, struct buf *payload)
+static void on_reply(struct inquiry *q, const struct msg *m, struct buf *payload)
 {
-    struct resync_listing *c = container_of(q, struct resync_listing, request);
-    struct replica_group *g = c->group;
-    assert(g->resync->phase == RESYNC_LISTING && g->resync->listing == c);
+    struct resync_listing *c = listing_of(q);
     if (m->type == MSG_TABLE_REPLY && m->u.table_reply->status == SOURCE_OK && !c->table) {
         c->table = table_copy(table_reply_table(m->u.table_reply));
         return;
     }
     if (m->type != MSG_REGIONS_REPLY || m->u.regions_reply.status != SOURCE_OK) {
         MARK("resync: a source that can't list");
-        try_next(g);
+        inquiry_next(q);
         return;
     }
     if (c->at.slot == 0)
@@ -162,20 +127,47 @@ static void on_reply(struct peer_request *q, const struct msg *m, struct buf *pa
     bool same = log_pos_compare(&c->at, &m->u.regions_reply.at) == 0 &&
                 table_version(c->table) == m->u.regions_reply.membership->label.table_version;
     if (!same || !take_page(c, m)) {
-        dialer_close(&q->peer->dialer); /* on_down() follows */
+        dialer_close(&q->request.peer->dialer); /* The inquiry then asks the next peer. */
         return;
     }
     if (m->u.regions_reply.more)
-        resync_set_timer(g, PEER_ANSWER_NS);
+        inquiry_wait(q, PEER_ANSWER_NS);
     else
-        listed(g, m);
+        listed(c, m);
 }
 
-void resync_list_begin(struct replica_group *g)
+struct resync_listing *resync_list_new(struct replica_group *g, unsigned first_peer)
 {
-    g->resync->phase = RESYNC_LISTING;
-    g->resync->listing = calloc_must(1, sizeof *g->resync->listing);
-    *g->resync->listing = (struct resync_listing){
-        .group = g, .request = {.on_up = on_up, .on_reply = on_reply, .on_down = on_down}};
-    try_next(g);
+    static const struct inquiry_handler handler = {.connect_ns = DIALER_CONNECT_TIMEOUT_NS,
+                                                   .next_peer = next_peer,
+                                                   .ask = ask,
+                                                   .on_reply = on_reply,
+                                                   .on_exhausted = on_exhausted};
+    struct resync_listing *c = calloc_must(1, sizeof *c);
+    c->group = g;
+    c->first_peer = first_peer;
+    inquiry_init(&c->inquiry, g->replica->reactor, g->id, &handler);
+    return c;
+}
+
+void resync_list_run(struct resync_listing *c)
+{
+    inquiry_next(&c->inquiry);
+}
+
+const struct store_resync_start *resync_list_result(const struct resync_listing *c)
+{
+    assert(c->result.to.slot > 0);
+    return &c->result;
+}
+
+void resync_list_free(struct resync_listing *c)
+{
+    if (!c)
+        return;
+    if (c->inquiry.request.active)
+        inquiry_stop(&c->inquiry);
+    free(c->region);
+    free(c->table);
+    free(c);
 }

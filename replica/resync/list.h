@@ -1,26 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Fetches a source's snapshot table and its list of regions. */
+/* Fetches a source's snapshot table and its list of regions. It is a worker of behind.h. */
 #ifndef QBD_REPLICA_RESYNC_LIST_H
 #define QBD_REPLICA_RESYNC_LIST_H
 
-#include "replica/resync/resync.h"
+#include "replica/resync/behind.h"
 
-/* A source's table and list of regions, as of position `at`. */
-struct resync_listing {
-    struct replica_group *group;
-    struct peer_request request;
-    unsigned sources_tried;
-    struct listed_region *region;
-    uint32_t n, cap;
-    struct log_pos at;
-    uint64_t stable;
-    bool is_partial;
-    struct membership membership;
-    struct group_table *table;
-};
-
-void resync_list_begin(struct replica_group *g);
-void resync_list_drop(struct replica_group *g);
-void resync_list_timeout(struct replica_group *g);
+/* first_peer is an index for peer_of_group(). */
+struct resync_listing *resync_list_new(struct replica_group *g, unsigned first_peer);
+/* Ends with BEHIND_LISTED, BEHIND_NOT_LISTED or BEHIND_RETIRED, possibly at once. */
+void resync_list_run(struct resync_listing *c);
+/* The result is valid from BEHIND_LISTED until the listing is freed. */
+const struct store_resync_start *resync_list_result(const struct resync_listing *c);
+/* Also ends the request, if one is active. c may be NULL. */
+void resync_list_free(struct resync_listing *c);
 
 #endif

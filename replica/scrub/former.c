@@ -8,37 +8,22 @@
 #include "base/util/bits.h"
 #include "base/util/mark.h"
 
-static void ask_next(struct former_repair *f);
+static struct former_repair *repair_of(struct inquiry *q)
+{
+    return container_of(q, struct former_repair, inquiry);
+}
 
 void former_repair_cancel(struct former_repair *f)
 {
-    peer_request_end(&f->request);
-    timer_cancel(f->replica->reactor, &f->timer);
+    inquiry_stop(&f->inquiry);
 }
 
-static void note_silence(struct former_repair *f)
+static void note_silence(struct inquiry *q)
 {
+    struct former_repair *f = repair_of(q);
     MARK("verify: a former member does not answer");
     f->silent |= 1u << f->source;
     f->needed |= 1u << f->source;
-}
-
-static void on_down(struct peer_request *q)
-{
-    struct former_repair *f = container_of(q, struct former_repair, request);
-    note_silence(f);
-    ask_next(f);
-}
-
-static void on_timer(struct timer *t)
-{
-    struct former_repair *f = container_of(t, struct former_repair, timer);
-    if (f->request.cookie && !peer_request_is_overdue(&f->request)) {
-        timer_set(f->replica->reactor, t, io_now(f->replica->reactor) + NS_PER_S);
-        return;
-    }
-    peer_timed_out(f->request.peer);
-    on_down(&f->request);
 }
 
 /* V3: the former member's block is current if it has the birth and the checksum of the local
@@ -79,9 +64,9 @@ static void take_block(struct former_repair *f, const struct msg *m, uint32_t k,
                                                            .crc = m->u.blocks_reply.crc[k]});
 }
 
-static void on_reply(struct peer_request *q, const struct msg *m, struct buf *payload)
+static void on_reply(struct inquiry *q, const struct msg *m, struct buf *payload)
 {
-    struct former_repair *f = container_of(q, struct former_repair, request);
+    struct former_repair *f = repair_of(q);
     const uint8_t *data = payload ? payload->data : NULL;
     bool helps = m->type == MSG_BLOCKS_REPLY && m->u.blocks_reply.status == SOURCE_OK &&
                  (m->u.blocks_reply.flags & BLOCKS_OF_FORMER) &&
@@ -97,7 +82,7 @@ static void on_reply(struct peer_request *q, const struct msg *m, struct buf *pa
             data += BLOCK_SIZE;
         }
     }
-    ask_next(f);
+    inquiry_next(&f->inquiry);
 }
 
 /* The ballot is zero if the history does not reach back to the slot. */
@@ -110,13 +95,12 @@ static struct log_pos committed_position(const struct log_history *h, uint64_t s
     return at;
 }
 
-static void send_request(struct peer_request *q)
+static void send_request(struct inquiry *q)
 {
-    struct former_repair *f = container_of(q, struct former_repair, request);
+    struct former_repair *f = repair_of(q);
     const struct store_scrub *c = f->step;
     const struct log_history *history = store_history(f->replica->store, c->group);
     struct msg m = {.type = MSG_BLOCKS,
-                    .group = c->group,
                     .target = f->order->former[f->source],
                     .u.blocks = {.at = committed_position(history, c->bound[f->first]),
                                  .block = c->chunk_block + f->first,
@@ -126,32 +110,14 @@ static void send_request(struct peer_request *q)
                                  .flags = BLOCKS_OF_FORMER}};
     for (uint32_t k = 0; k < m.u.blocks.nblocks; k++)
         bit_set(m.u.blocks.want, k);
-    peer_request_send(q, q->peer, &m);
+    inquiry_send(q, &m);
 }
 
-/* Returns false if the current member cannot be asked. */
-static bool ask(struct former_repair *f)
+/* Selects the next range of blocks. A member is asked for all ranges before the next one is. */
+static struct peer *next_peer(struct inquiry *q)
 {
-    struct replica *r = f->replica;
-    const struct uuid *former = &f->order->former[f->source];
-    struct peer *p =
-        peer_at(peer_of_disk(&r->peers, former, member_is_second(former)), f->step->group);
-    if (!node_verifies(&p->node))
-        return false;
-    peer_want(p);
-    if (!peer_is_up(p) && !peer_is_connecting(p))
-        return false;
-    timer_set(r->reactor, &f->timer, io_now(r->reactor) + PEER_ANSWER_NS);
-    peer_request_wait(&f->request, p, f->step->group);
-    if (peer_is_up(p))
-        send_request(&f->request);
-    return true;
-}
-
-static void ask_next(struct former_repair *f)
-{
+    struct former_repair *f = repair_of(q);
     const struct store_scrub *c = f->step;
-    former_repair_cancel(f);
     for (; f->source < f->order->n_former; f->source++, f->end = 0) {
         f->first = f->end = bits_next(c->found, f->end, CHUNK_BLOCKS);
         while (f->end < CHUNK_BLOCKS && bit_get(c->found, f->end) &&
@@ -159,19 +125,31 @@ static void ask_next(struct former_repair *f)
             f->end++;
         if (f->first == f->end || (f->silent >> f->source & 1))
             continue;
-        if (ask(f))
-            return;
-        note_silence(f);
+        const struct uuid *former = &f->order->former[f->source];
+        struct peer *disk = peer_of_disk(&f->replica->peers, former, member_is_second(former));
+        struct peer *p = peer_at(disk, c->group);
+        if (node_verifies(&p->node))
+            return p;
+        note_silence(q);
     }
-    f->done(f);
+    return NULL;
+}
+
+static void on_exhausted(struct inquiry *q)
+{
+    repair_of(q)->done(repair_of(q));
 }
 
 void former_repair_start(struct former_repair *f)
 {
-    f->request =
-        (struct peer_request){.on_up = send_request, .on_reply = on_reply, .on_down = on_down};
-    f->timer.fn = on_timer;
+    static const struct inquiry_handler handler = {.connect_ns = PEER_ANSWER_NS,
+                                                   .next_peer = next_peer,
+                                                   .ask = send_request,
+                                                   .on_reply = on_reply,
+                                                   .on_silent = note_silence,
+                                                   .on_exhausted = on_exhausted};
+    inquiry_init(&f->inquiry, f->replica->reactor, f->step->group, &handler);
     f->source = f->end = 0;
     replica_follow_book(f->replica);
-    ask_next(f);
+    inquiry_next(&f->inquiry);
 }

@@ -5,6 +5,7 @@
 #define QBD_REPLICA_SCRUB_FORMER_H
 
 #include "replica/group/group.h"
+#include "replica/peer/inquiry.h"
 
 /* The repairs of one pass over a group. The caller owns the struct. It sets the fields up to
  * `done`, and zeroes the others before each pass. */
@@ -20,8 +21,7 @@ struct former_repair {
     uint32_t silent;     /* These members are not asked again in this pass. */
     uint32_t source;     /* An index into order->former. */
     uint32_t first, end; /* The blocks of the chunk that are being requested. */
-    struct peer_request request;
-    struct timer timer;
+    struct inquiry inquiry;
 };
 
 /* Asks each former member for the blocks in f->step->found, and passes the proven ones to the

@@ -17,7 +17,7 @@
 
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
-#include "replica/resync/catchup.h"
+#include "replica/resync/behind.h"
 #include "replica/scrub/failed_reads.h"
 
 /* A peer must report damage this often, so that a transient read error loses no block. */
@@ -143,7 +143,7 @@ static void look_ahead(struct repair *rp)
     if (rp->at.slot <= g->acceptor.commit || group_has_live_stream(g))
         return;
     MARK("repair: catches up to a block range");
-    catchup_wanted(g, &rp->at);
+    behind_lacks(g, &rp->at);
 }
 
 static void on_timer(struct timer *t)

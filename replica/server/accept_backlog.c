@@ -19,7 +19,7 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
-#include "replica/resync/catchup.h"
+#include "replica/resync/behind.h"
 #include "replica/server/connection.h"
 
 #define WINDOW_MIN_BYTES (64u << 10)
@@ -307,7 +307,8 @@ static void end_stream_if_disk_is_full(struct connection *s, uint64_t now_ns)
         return;
     MARK("replica: a stream ends because the disk is full");
     end_stream(s, g);
-    catchup_disk_is_full(g, &pos, since_ns);
+    behind_step(
+        g, &(struct behind_event){.type = BEHIND_STREAM_FULL, .at = pos, .since_ns = since_ns});
 }
 
 static void on_timer(struct timer *t)

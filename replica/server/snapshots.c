@@ -15,7 +15,7 @@
 
 #include "base/proto/snapshot_recovery.h"
 #include "base/util/mark.h"
-#include "replica/resync/catchup.h"
+#include "replica/resync/behind.h"
 
 #define SPACE_QUERIES_MAX 64u /* The running queries for the space of snapshots. */
 
@@ -42,7 +42,7 @@ static void reach(struct replica_group *g, const struct log_pos *at)
     replica_step(g, &(struct acceptor_event){.type = ACCEPTOR_CAUGHT_UP, .through = *at});
     MARK_IF(at->slot <= g->acceptor.commit, "snapshot: a reader confirms the own log");
     if (at->slot > g->acceptor.commit && !group_has_live_stream(g))
-        catchup_wanted(g, &(struct log_pos){0});
+        behind_lacks(g, &(struct log_pos){0});
 }
 
 enum data_status snapshot_admit(struct replica_group *g, const struct snapshot_ref *ref)
@@ -149,7 +149,7 @@ void serve_table(struct caller *c, const struct msg *m)
     /* A reader learns a snapshot's position in a secondary group only from this table. */
     if (snapshots_are_served(g) && label_is_secondary(&g->acceptor.committed.label) &&
         at->slot == 0 && !m->u.table.wants_space && !group_has_live_stream(g))
-        catchup_wanted(g, &(struct log_pos){0});
+        behind_lacks(g, &(struct log_pos){0});
     enum source_status status = table_status(g, was_discarded(g, at) ? 0 : at->slot);
     if (status == SOURCE_OK && m->u.table.wants_space &&
         (r->stats.space_queries == SPACE_QUERIES_MAX || replica_is_witness(g)))

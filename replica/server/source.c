@@ -13,8 +13,7 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
-#include "replica/resync/catchup.h"
-#include "replica/resync/resync.h"
+#include "replica/resync/behind.h"
 #include "replica/server/read.h"
 #include "replica/server/snapshots.h"
 
@@ -35,7 +34,7 @@ static enum source_status source_reach(struct replica_group *g, const struct log
         replica_step(g, &ev);
         MARK_IF(at->slot <= g->acceptor.commit, "source: the requester confirms the own log");
         if (at->slot > g->acceptor.commit)
-            catchup_wanted(g, at);
+            behind_lacks(g, at);
     }
     if (store_applied(r->store, g->id) >= at->slot)
         return SOURCE_OK;
@@ -263,7 +262,7 @@ static void on_view_found(struct store_find_view *q)
 static enum source_status former_reach(struct replica_group *g, const struct log_pos *at)
 {
     const struct paxos_log *log = &g->acceptor.log;
-    enum resync_phase phase = g->resync->phase;
+    enum resync_phase phase = behind_state(g)->phase;
     bool holds = paxos_log_holds(log, at);
     bool may_commit = g->life == GROUP_LIVE && !divergence_is_outvoted(g) &&
                       (phase == RESYNC_NONE || phase == RESYNC_WAITING || phase == RESYNC_FILLING);

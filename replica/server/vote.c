@@ -5,8 +5,7 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
-#include "replica/resync/catchup.h"
-#include "replica/resync/resync.h"
+#include "replica/resync/behind.h"
 #include "replica/server/connection.h"
 #include "replica/server/level.h"
 #include "replica/server/stamps.h"
@@ -67,7 +66,7 @@ static bool refuse_full(struct connection *s, struct replica_group *g, const str
 {
     const struct store *store = s->replica->store;
     int c = ballot_compare(&m->ballot, &g->acceptor.promised);
-    bool no_space = m->type == MSG_OPEN && c >= 0 && catchup_waits_for_space(g);
+    bool no_space = m->type == MSG_OPEN && c >= 0 && behind_waits_for_space(g);
     bool no_page = (m->type == MSG_PREPARE || m->type == MSG_OPEN || m->type == MSG_ACCEPT) &&
                    c > 0 && !store_can_promise(store);
     if (!no_space && !no_page)
@@ -113,7 +112,7 @@ void serve_consensus(struct caller *c, const struct msg *m)
         stamps_send(s, g);
     if (m->type == MSG_OPEN)
         hash_put(&s->groups, g->id, s);
-    if (resync_defers_open(&s->caller, g, m))
+    if (behind_defers_open(&s->caller, g, m))
         return;
     if (m->type == MSG_OPEN)
         backlog_drop(s, g);

@@ -4,7 +4,7 @@
 #include <stdio.h>
 
 #include "base/util/crc32c.h"
-#include "replica/resync/catchup.h"
+#include "replica/resync/behind.h"
 #include "tests/sim/peek.h"
 
 #define COMPARE_TRIES 20u
@@ -65,7 +65,7 @@ void cluster_describe(struct cluster *c, char *to, size_t cap)
             (unsigned long long)store_applied(nd->replica->store, SIM_GROUP),
             (unsigned long long)g->acceptor.commit,
             (unsigned long long)paxos_log_last(&g->acceptor.log).slot,
-            g->acceptor.needs_resync ? " needs resync" : "", (int)g->catchup->state);
+            g->acceptor.needs_resync ? " needs resync" : "", (int)behind_state(g)->catchup);
     }
 }
 

@@ -10,7 +10,7 @@
 
 #include "base/proto/wire.h"
 #include "nbdserver/volume/volume_internal.h"
-#include "replica/resync/catchup.h"
+#include "replica/resync/behind.h"
 #include "tests/sim/workload/workload_internal.h"
 
 #define LLU(x) ((unsigned long long)(x))
@@ -401,9 +401,8 @@ static void on_sent(void *user, const char *from, const char *to, const struct s
 
 static void look_at_replica(struct trace *t, unsigned i)
 {
-    static const char *const catchup[] = {
-        "is not behind", "connects to a peer to catch up", "catches up from a peer",
-        "can't catch up, it has no room", "waits before it tries to catch up again"};
+    static const char *const catchup[] = {"catch-up is over", "catches up", "catch-up pauses",
+                                          "catch-up is suspended for a resync"};
     const struct machine *n = &t->run->cluster->node[i];
     struct replica_seen *seen = &t->replica[i];
     if (seen->replica != n->replica)
@@ -425,7 +424,7 @@ static void look_at_replica(struct trace *t, unsigned i)
                                .checkpoint = st.checkpoint,
                                .n_lost = a->n_lost,
                                .needs_resync = a->needs_resync,
-                               .catchup = (int)g->catchup->state};
+                               .catchup = (int)behind_state(g)->catchup};
     if (!seen->ready)
         say(t, "%s: serves; promised %s, log %llu..%llu, commit %llu, checkpoint %llu", n->host,
             ballot_text(t, &now.promised), LLU(a->log.base.slot + 1), LLU(now.last),

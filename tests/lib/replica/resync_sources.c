@@ -215,7 +215,7 @@ static void on_blocks(struct rr_probe *p, const struct msg *m)
         how = SILENT;
     struct replica_group *g =
         p->rr->replica ? rr_group(p->rr) : NULL; /* it may have ended since it asked */
-    unsigned requests = g && g->resync->fill ? g->resync->fill->n_rounds : 0;
+    unsigned requests = g ? g->replica->peers.requests_by_cookie.n : 0;
     model.most_blocks = m->u.blocks.most > model.most_blocks ? m->u.blocks.most : model.most_blocks;
     model.most_requests = requests > model.most_requests ? requests : model.most_requests;
     if (model.grow)

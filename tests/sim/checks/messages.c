@@ -7,7 +7,7 @@
 #include <stdio.h>
 
 #include "base/util/mark.h"
-#include "replica/resync/catchup.h"
+#include "replica/resync/behind.h"
 #include "tests/sim/checks/internal.h"
 
 /* ---- what is chosen ---- */
@@ -231,7 +231,7 @@ static void on_opened(struct ck_view *v, uint32_t conn, const struct wire_header
     v->opened = o->at;
     v->opened_ballot = b;
     const struct replica_group *g = peek_by_key(v->node, v->key);
-    v->stream_conn = g && g->catchup->state == CATCHUP_IDLE ? conn : 0;
+    v->stream_conn = g && behind_state(g)->catchup == CATCHUP_IDLE ? conn : 0;
     v->catchups_at_open = v->catchups;
     /* It may have waited for its promise to become durable, and peers have told of more meanwhile:
      * true when it was opened. */

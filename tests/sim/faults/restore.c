@@ -19,8 +19,7 @@
 #include <stdio.h>
 
 #include "replica/admin/status.h"
-#include "replica/resync/catchup.h"
-#include "replica/resync/resync.h"
+#include "replica/resync/behind.h"
 #include "tests/sim/faults/internal.h"
 
 #define STEP_NS (5 * NS_PER_MS)
@@ -147,7 +146,7 @@ static bool has_same_data(const struct store_digest *a, const struct store_diges
 
 static bool is_complete(const struct machine *n)
 {
-    return replica_find_group(n->replica, SIM_GROUP)->resync->phase == RESYNC_NONE;
+    return behind_state(replica_find_group(n->replica, SIM_GROUP))->phase == RESYNC_NONE;
 }
 
 static bool commit_first_log(struct restore *s)

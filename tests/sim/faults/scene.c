@@ -17,7 +17,7 @@
  * - torn log: A replica crashes repeatedly during WAL writes (disk.c). */
 #include <stdlib.h>
 
-#include "replica/resync/catchup.h"
+#include "replica/resync/behind.h"
 #include "tests/sim/faults/internal.h"
 #include "tests/sim/workload/workload_internal.h"
 
@@ -147,7 +147,7 @@ static void stale_watch(struct fault_action *a)
 {
     struct faults *f = a->faults;
     const struct replica_group *g = group_of(f, f->scene.victim);
-    if (g && g->acceptor.stream != ACCEPTOR_NO_LINK && g->catchup->state == CATCHUP_RECEIVING)
+    if (g && g->acceptor.stream != ACCEPTOR_NO_LINK && behind_state(g)->catchup == CATCHUP_RUNNING)
         stale_replaced(f);
     else if (now(f) < f->scene.until_ns)
         fault_later(f, WATCH_NS, stale_watch, 0, 0, 0);

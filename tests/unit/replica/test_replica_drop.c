@@ -7,7 +7,7 @@
 
 #include "replica/scrub/scrub_internal.h"
 #include "base/util/crc32c.h"
-#include "replica/resync/catchup.h"
+#include "replica/resync/behind.h"
 #include "replica/scrub/repair.h"
 #include "replica/server/read.h"
 
@@ -197,7 +197,8 @@ static void serve_slowly(struct rr_probe *p, const struct msg *m)
 static bool is_repairing_and_catching_up(void *user)
 {
     struct rr *rr = user;
-    return rr_group(rr)->catchup->n_entries > 0 && !list_empty(&rr->replica->repairs->list) &&
+    return behind_state(rr_group(rr))->catchup == CATCHUP_RUNNING &&
+           !list_empty(&rr->replica->repairs->list) &&
            container_of(rr->replica->repairs->list.next, struct repair, link)->open > 0;
 }
 
@@ -218,7 +219,8 @@ TEST(catch_up_and_repairs_end)
         assert_int_equal(rr_take(p, MSG_DATA)->m.u.data.status, DATA_BAD);
         assert_int_equal(sim_run_until(rr->world, is_repairing_and_catching_up, rr, 3 * NS_PER_S),
                          with_peers);
-        assert_true(rr->replica->repairs->n > 0 && rr_group(rr)->catchup->state != CATCHUP_IDLE);
+        assert_true(rr->replica->repairs->n > 0 &&
+                    behind_state(rr_group(rr))->catchup != CATCHUP_IDLE);
         rr_drop(rr);
         rr_expect_nothing_left(rr);
         rr_free(rr);

@@ -7,8 +7,7 @@
 #include <jansson.h>
 #include "base/util/crc32c.h"
 #include "replica/admin/status.h"
-#include "replica/resync/catchup.h"
-#include "replica/resync/resync.h"
+#include "replica/resync/behind.h"
 #include "replica/scrub/repair.h"
 
 static struct rr *fresh(uint64_t seed)
@@ -66,7 +65,7 @@ static void check_complete(struct rr *rr)
     rr_run(rr, 3 * NS_PER_S);
     assert_false(says_needs_resync(rr));
     assert_false(rr_group(rr)->acceptor.needs_resync);
-    assert_int_equal(rr_group(rr)->resync->phase, RESYNC_NONE);
+    assert_int_equal(behind_state(rr_group(rr))->phase, RESYNC_NONE);
 }
 
 /* ---- catching up ---- */
@@ -80,7 +79,7 @@ TEST(catchup_fetches_the_log_in_pieces)
     rr_applied(rr, BEHIND);
     check_content(rr);
     rr_run(rr, NS_PER_S);
-    assert_int_equal(rr_group(rr)->catchup->state, CATCHUP_IDLE);
+    assert_int_equal(behind_state(rr_group(rr))->catchup, CATCHUP_IDLE);
     assert_in_range(source.asked, 4, 6); /* three pieces, and that there is no more */
     assert_int_equal(rr->replica->stats.catchup_entries, BEHIND);
 
@@ -103,7 +102,7 @@ TEST(a_slow_entry_is_no_silence)
     *sim_port(rr->world, "r1", SIM_IN) = (struct sim_port){1000, NS_PER_MS};
     rr_run(rr, 40 * NS_PER_S);
     assert_int_equal(source.asked, 1);
-    assert_int_equal(rr_group(rr)->catchup->state, CATCHUP_RECEIVING);
+    assert_int_equal(behind_state(rr_group(rr))->catchup, CATCHUP_RUNNING);
     rr_free(rr);
 }
 
@@ -193,7 +192,7 @@ TEST(the_stream_may_be_faster)
     struct rr *rr = behind(3);
     tell_target(rr); /* nobody listens */
     rr_run(rr, NS_PER_S);
-    assert_int_equal(rr_group(rr)->catchup->state, CATCHUP_PAUSING);
+    assert_int_equal(behind_state(rr_group(rr))->catchup, CATCHUP_PAUSING);
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
     rr_open(p, 3, (struct log_pos){0});
     for (uint64_t slot = 1; slot <= BEHIND; slot++)
@@ -201,7 +200,7 @@ TEST(the_stream_may_be_faster)
     rr_beat(p, 3, BEHIND);
     rr_applied(rr, BEHIND);
     rr_run(rr, 2 * NS_PER_S);
-    assert_int_equal(rr_group(rr)->catchup->state, CATCHUP_IDLE);
+    assert_int_equal(behind_state(rr_group(rr))->catchup, CATCHUP_IDLE);
     rr_source(rr, 1, serve);
     rr_source(rr, 2, serve);
     rr_run(rr, 10 * NS_PER_S);
@@ -260,7 +259,7 @@ TEST(catchup_asks_other_members_when_the_voters_are_gone)
     rr_applied(rr, BEHIND);
     check_complete(rr);
     assert_false(rr_group(rr)->contacts.asks_all);
-    assert_int_equal(rr_group(rr)->catchup->state, CATCHUP_IDLE);
+    assert_int_equal(behind_state(rr_group(rr))->catchup, CATCHUP_IDLE);
     assert_true(source.asked > 0);
     rr_free(rr);
 }
@@ -283,7 +282,7 @@ TEST(a_member_that_knows_no_voter_searches_the_cluster)
     rr_source(rr, 2, serve);
     rr_applied(rr, BEHIND);
     check_complete(rr);
-    assert_int_equal(rr_group(rr)->catchup->state, CATCHUP_IDLE);
+    assert_int_equal(behind_state(rr_group(rr))->catchup, CATCHUP_IDLE);
     rr_free(rr);
 }
 
@@ -928,7 +927,7 @@ TEST(a_target_in_a_diverged_log_is_given_up)
     struct rr *rr = behind(1);
     tell_target(rr);
     rr_run(rr, NS_PER_S);
-    assert_int_equal(rr_group(rr)->catchup->target.slot, BEHIND);
+    assert_int_equal(behind_state(rr_group(rr))->target.slot, BEHIND);
 
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
     rr_run(rr, 10 * NS_PER_S);
@@ -938,6 +937,6 @@ TEST(a_target_in_a_diverged_log_is_given_up)
     rr_take(p, MSG_ACCEPTED);
     rr_beat(p, 4, 1);
     rr_run(rr, 10 * NS_PER_S);
-    assert_true(rr_group(rr)->catchup->target.slot <= 1);
+    assert_true(behind_state(rr_group(rr))->target.slot <= 1);
     rr_free(rr);
 }

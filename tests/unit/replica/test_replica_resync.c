@@ -14,7 +14,7 @@
 #include "base/util/crc32c.h"
 #include "replica/admin/drop.h"
 #include "replica/admin/status.h"
-#include "replica/resync/catchup.h"
+#include "replica/resync/behind.h"
 #include "replica/server/connection.h"
 
 /* ---- the replica ---- */
@@ -69,7 +69,7 @@ static bool is_complete(void *user)
 {
     struct rr *rr = user;
     struct replica_group *g = rr->replica ? rr_group(rr) : NULL;
-    return g && g->resync->phase == RESYNC_NONE && !g->acceptor.needs_resync &&
+    return g && behind_state(g)->phase == RESYNC_NONE && !g->acceptor.needs_resync &&
            store_applied(rr->replica->store, RR_GROUP) >= model.pos;
 }
 
@@ -78,9 +78,9 @@ static void wait_complete(struct rr *rr)
     if (sim_run_until(rr->world, is_complete, rr, 120 * NS_PER_S))
         return;
     struct replica_group *g = rr_group(rr);
-    fail_msg("phase %d, catch-up %d, applied %d of %d, %u requests", g->resync->phase,
-             g->catchup->state, (int)store_applied(rr->replica->store, RR_GROUP), (int)model.pos,
-             g->resync->fill ? g->resync->fill->n_requests : 0);
+    fail_msg("phase %d, catch-up %d, applied %d of %d", behind_state(g)->phase,
+             behind_state(g)->catchup, (int)store_applied(rr->replica->store, RR_GROUP),
+             (int)model.pos);
 }
 
 /* What it would give to others: every block is the model's; those in [bad_from, bad_to) are damaged
@@ -152,8 +152,6 @@ TEST(only_changed_blocks_are_fetched)
     assert_int_equal(model.source[1].listings + model.source[2].listings, 1);
     assert_int_equal(model.source[1].deltas + model.source[2].deltas, 1);
     assert_in_range(block_requests(), 2, 4); /* At most two rounds for each chunk. */
-    assert_null(rr_group(rr)->resync->fill);
-    assert_null(rr_group(rr)->resync->listing);
     assert_int_equal(rr_group(rr)->acceptor.log.base.slot, POS);
 
     rr_crash(rr, SIM_POWER); /* all of it is durable */
@@ -212,7 +210,7 @@ TEST(a_resync_yields_to_a_waiting_catchup)
     wait_complete(rr);
     check_content(rr);
     assert_int_equal(model.most_blocks, RESYNC_SMALL_BLOCKS);
-    assert_in_range(model.most_requests, 1, RESYNC_GENTLE_ROUNDS);
+    assert_in_range(model.most_requests, 1, RESYNC_GENTLE_ROUNDS + 1); /* With the catch-up. */
     rr_free(rr);
 }
 
@@ -299,7 +297,7 @@ TEST(a_resync_without_sources_reserves_no_space)
     unsigned idle = 0;
     for (unsigned i = 0; i < 100; i++) {
         rr_run(rr, 20 * NS_PER_MS);
-        idle += rr_group(rr)->resync->fill->n_requests > 0 &&
+        idle += behind_state(rr_group(rr))->phase == RESYNC_FILLING &&
                 rr->replica->store->resyncs.requested_bytes == 0;
     }
     assert_true(idle > 50);
@@ -372,7 +370,7 @@ TEST(opens_wait_until_the_resync_start_is_durable)
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
     rr_beat(p, 3, model.pos);
     sim_disk_timing(rr->meta)->write_ns = (struct sim_range){40 * NS_PER_MS, 40 * NS_PER_MS};
-    while (rr_group(rr)->resync->phase != RESYNC_BEGINNING)
+    while (behind_state(rr_group(rr))->phase != RESYNC_BEGINNING)
         rr_run(rr, NS_PER_MS / 4);
     assert_int_equal(rr_group(rr)->acceptor.commit, POS);
     unsigned next = p->n_got;
@@ -385,13 +383,13 @@ TEST(opens_wait_until_the_resync_start_is_durable)
                            .ballot = rr_ballot(3),
                            .u.open = {.at = pos_of(POS)}});
     rr_run(rr, 5 * NS_PER_MS);
-    assert_int_equal(rr_group(rr)->resync->phase, RESYNC_BEGINNING);
+    assert_int_equal(behind_state(rr_group(rr))->phase, RESYNC_BEGINNING);
     for (unsigned i = next; i < p->n_got; i++)
         assert_true(p->got[i].m.type != MSG_OPENED && p->got[i].m.type != MSG_MISMATCH);
     struct rr_got *g = rr_take(p, MSG_OPENED); /* the last one's answer */
     assert_int_equal(g->m.cookie, 6);
     assert_true(g->m.u.opened.needs_resync);
-    assert_int_not_equal(rr_group(rr)->resync->phase, RESYNC_BEGINNING);
+    assert_int_not_equal(behind_state(rr_group(rr))->phase, RESYNC_BEGINNING);
 
     /* The replica receives the stream while it resyncs. */
     for (uint64_t slot = POS + 1; slot <= POS + 10; slot++) {
@@ -504,7 +502,7 @@ TEST(a_full_target_waits_for_later_trims)
         wait_complete(rr);
         check_content(rr);
         assert_true(model.source[1].listings + model.source[2].listings > 1);
-        assert_false(rr_group(rr)->resync->waits_for_space);
+        assert_false(behind_state(rr_group(rr))->progress.waits_for_space);
         rr_free(rr);
     }
 }
@@ -554,7 +552,7 @@ static enum resync_phase awaited_phase;
 
 static bool is_in_awaited_phase(void *user)
 {
-    return rr_group(user)->resync->phase == awaited_phase;
+    return behind_state(rr_group(user))->phase == awaited_phase;
 }
 
 /* The request is passed on directly, because some phases are shorter than a round trip. */
@@ -825,7 +823,6 @@ TEST(a_retired_replica_is_not_resynced)
     tell_target(rr);
     rr_run(rr, 10 * NS_PER_S);
     assert_int_equal(store_applied(rr->replica->store, RR_GROUP), KNOWN);
-    assert_true(rr_group(rr)->resync->retired);
     char *json = rr_status(rr);
     assert_non_null(strstr(json, "\"state\":\"not a member\""));
     free(json);

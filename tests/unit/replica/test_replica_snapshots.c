@@ -3,7 +3,7 @@
 #include "tests/lib/replica/replica_harness.h"
 #include "base/util/crc32c.h"
 #include "replica/admin/inventory.h"
-#include "replica/resync/catchup.h"
+#include "replica/resync/behind.h"
 
 #define ROUND 3u
 
@@ -149,7 +149,7 @@ TEST(a_member_without_the_slot_is_behind_and_asks_its_peers)
     struct snapshot_ref ref = {{{1}}, {9, rr_ballot(ROUND)}};
     expect_refusal(ref, DATA_BEHIND);
     assert_int_equal(ask_table(ref.at, false)->status, SOURCE_BEHIND);
-    assert_int_not_equal(rr_group(rr)->catchup->state, CATCHUP_IDLE);
+    assert_int_not_equal(behind_state(rr_group(rr))->catchup, CATCHUP_IDLE);
     rr_free(rr);
 }
 

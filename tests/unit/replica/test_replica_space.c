@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Credits, and streams that meet a full disk. */
 #include "tests/lib/replica/replica_harness.h"
-#include "replica/resync/catchup.h"
-#include "replica/resync/resync.h"
+#include "replica/resync/behind.h"
 #include "replica/server/accept_backlog.h"
 
 #define WRITE_BLOCKS 64u
@@ -160,7 +159,7 @@ TEST(a_chosen_entry_that_does_not_fit_ends_the_stream)
     rr_beat(p, 3, slot);
     rr_run(rr, FULL_WAIT_NS);
     assert_int_equal(rr->replica->backlogs->bytes, 0);
-    group_note_state(rr_group(rr));
+    behind_note_state(rr_group(rr));
     assert_int_equal(rr_group(rr)->state, GROUP_BEHIND);
     rr_beat(p, 3, slot);
     rr_take(p, MSG_NACK); /* The front end learns that it has no stream. */
