@@ -15,7 +15,7 @@
 struct failed {
     struct server server;
     struct book *book;
-    uint64_t epoch;
+    uint64_t listing_id;
     const char *why;
     int pid;
     struct drive drive;
@@ -47,7 +47,7 @@ static void on_status(struct caller *c, const struct msg *m)
 static void on_inventory(struct caller *c, const struct msg *m)
 {
     struct inventory_reply reply = {
-        .epoch = failed_of(c)->epoch,
+        .epoch = failed_of(c)->listing_id,
         .drive = failed_of(c)->drive,
         .shard = {.flags = SHARD_HAS_PROBLEM | SHARD_STORAGE_LOST, .n_shards = 1}};
     caller_reply(c, m, (struct msg){.type = MSG_INVENTORY_REPLY, .u.inventory_reply = &reply});
@@ -91,7 +91,7 @@ int replica_open_failed(struct reactor *r, const struct replica_options *o, cons
     struct endpoint self = {r, o->book, o->tls, ROLE_REPLICA, o->superblock->identity, "", 1};
     TEXT_SET(self.name, o->superblock->name);
     *f = (struct failed){.book = o->book, .why = why, .pid = o->pid, .drive = o->drive};
-    io_random(r, &f->epoch, sizeof f->epoch);
+    io_random(r, &f->listing_id, sizeof f->listing_id);
     server_init(&f->server, &self, &handler);
     int err = server_listen(&f->server, o->listen_address);
     if (err)

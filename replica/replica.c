@@ -43,7 +43,7 @@ static void on_store_group(void *user, const struct store_group_state *st)
     struct replica_group *g = replica_add_group(r, &s);
     /* A disk that takes a new identity thereby quarantines the members of all its shards. */
     if (st->quarantined || !uuid_same_disk(&st->identity, &r->superblock.identity))
-        quarantine_set(g, true);
+        group_set_quarantine(g, true);
     /* Thousands of lines about idle groups would bury all others. */
     if (r->groups->live_by_id.n + r->groups->quarantined_by_id.n > STATUS_GROUPS_MAX &&
         !st->n_lost && !st->needs_resync)
@@ -168,7 +168,7 @@ static void on_store_bad_view(void *user, uint64_t group, uint64_t view, uint64_
     because(&r->stats.last_error, "%s: blocks %llu..%llu are damaged", g->label,
             (unsigned long long)block, (unsigned long long)(block + nblocks - 1));
     r->stats.last_error_ns = io_now(r->reactor);
-    inventory_watch(g);
+    changes_watch(g);
     verify_note_damage(g, block);
     repair_wanted(g, view, block, nblocks);
 }
@@ -203,12 +203,12 @@ int replica_open(struct reactor *reactor, const struct replica_options *o,
     r->save_class = o->save_class;
     r->started_ns = io_now(reactor);
     strncpy(r->listen_address, o->listen_address, sizeof r->listen_address - 1);
-    connections_init(r, o->tls);
+    routes_init(r, o->tls);
     serve_log_init(r);
     credits_init(r);
     backlog_init(r, o->backlog_bytes ? o->backlog_bytes : arena_limit_bytes(reactor->arena) / 8);
     members_init(r);
-    shard_inventory_init(r);
+    changes_init(r);
     catchups_init(r);
     repair_init(r);
     verify_init(r);
@@ -272,8 +272,8 @@ void replica_close(struct replica *r, void (*done)(void *user), void *user)
 void replica_free(struct replica *r)
 {
     peers_free(&r->peers);
-    shard_inventory_free(r);
-    shard_groups_free(r);
+    changes_free(r);
+    group_lists_free(r);
     reads_free(r);
     if (r->store)
         store_free(r->store);

@@ -38,6 +38,7 @@ struct replica_options {
     uint64_t scrub_interval_ns;
 };
 
+/* Starts the recovery, which ends with cb->on_ready. Returns 0 or -errno. The caller owns *ret. */
 MUST_USE int replica_open(struct reactor *r, const struct replica_options *o,
                           const struct replica_callbacks *cb, struct replica **ret);
 /*
@@ -47,6 +48,7 @@ MUST_USE int replica_open(struct reactor *r, const struct replica_options *o,
 const char *replica_bound_address(const struct replica *r);
 /* Stops the replica cleanly: it accepts no new work, writes a checkpoint and calls `done`. */
 void replica_close(struct replica *r, void (*done)(void *user), void *user);
+/* Call it after replica_close() has called `done`. */
 void replica_free(struct replica *r);
 
 /*

@@ -61,7 +61,7 @@ static void on_report(struct caller *c, const struct msg *m)
                                  .not_before_ns = connection_of(c->connection)->not_before_ns};
     if (g) {
         hash_put(&s->groups, g->id, s);
-        inventory_watch(g);
+        changes_watch(g);
         reports_take(&g->reports, &from, m, io_now(s->replica->reactor));
     }
 }
@@ -107,7 +107,7 @@ static bool is_for_us(struct connection *s, const struct msg *m)
     return uuid_same_disk(&m->target, &s->replica->superblock.identity);
 }
 
-/* T20: the code behind the routes knows a member only by its key. */
+/* A disk may have two members of a group, so the handlers know a member only by its key (T20). */
 static uint64_t key_of(const struct msg *m)
 {
     switch (m->type) {
@@ -205,14 +205,14 @@ static const struct server_route routes[] = {
     [MSG_MEMBER_COMMAND] = {FROM_MANAGER, drop_on_request},
     [MSG_VERIFY] = {FROM_MANAGER, on_verify},
     [MSG_RECOVER] = {FROM_TOOL, replica_recover_group},
-    [MSG_STATUS] = {FROM_MANAGER | FROM_TOOL, serve_status},
-    [MSG_SCRUB] = {FROM_MANAGER | FROM_TOOL, serve_scrub},
-    [MSG_INVENTORY] = {FROM_MANAGER | FROM_TOOL, serve_inventory},
+    [MSG_STATUS] = {FROM_MANAGER | FROM_TOOL, all_shards_serve_status},
+    [MSG_SCRUB] = {FROM_MANAGER | FROM_TOOL, all_shards_serve_scrub},
+    [MSG_INVENTORY] = {FROM_MANAGER | FROM_TOOL, inventory_serve},
     [MSG_BOOK] = {FROM_ANY, on_book},
-    [MSG_FIND] = {FROM_ANY, serve_find},
+    [MSG_FIND] = {FROM_ANY, all_shards_serve_find},
 };
 
-void connections_init(struct replica *r, struct tls *tls)
+void routes_init(struct replica *r, struct tls *tls)
 {
     static const struct server_handler handler = {.routes = routes,
                                                   .n_routes = ARRAY_LEN(routes),

@@ -5,6 +5,7 @@
 
 #include "replica/shard/shard.h"
 
-void connections_init(struct replica *r, struct tls *tls);
+/* Prepares r->server, but does not listen yet. With a NULL `tls`, connections are plain text. */
+void routes_init(struct replica *r, struct tls *tls);
 
 #endif

@@ -205,8 +205,9 @@ struct drive {
 };
 
 #define ROWS_PER_MESSAGE 41u
-/* Lists the rows that changed after the request's cursor. If the epoch differs from the request's,
- * the listing starts again, and the requester forgets the rows that the new listing lacks. */
+/* Lists the rows that changed after the request's cursor. `epoch` is the listing id. If it differs
+ * from the request's, the listing starts again, and the requester forgets the rows that the new
+ * listing lacks. */
 struct inventory_reply {
     uint64_t epoch, cursor;
     struct shard_summary shard;

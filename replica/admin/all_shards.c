@@ -107,7 +107,7 @@ static void on_timeout(struct timer *t)
     answer(container_of(t, struct gathering, timeout));
 }
 
-void serve_status(struct caller *c, const struct msg *m)
+void all_shards_serve_status(struct caller *c, const struct msg *m)
 {
     struct connection *s = connection_of(c);
     struct replica *r = s->replica;
@@ -163,7 +163,7 @@ static void on_searched(struct reactor_call *c)
     free(f);
 }
 
-void serve_find(struct caller *c, const struct msg *m)
+void all_shards_serve_find(struct caller *c, const struct msg *m)
 {
     struct connection *s = connection_of(c);
     struct shards *sh = s->replica->shards;
@@ -265,7 +265,7 @@ static void on_found(struct reactor_call *c)
     free(o);
 }
 
-void serve_scrub(struct caller *c, const struct msg *m)
+void all_shards_serve_scrub(struct caller *c, const struct msg *m)
 {
     struct connection *s = connection_of(c);
     struct shards *sh = s->replica->shards;

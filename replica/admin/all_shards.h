@@ -8,8 +8,9 @@
 /* The status lists a thread as missing if it has not replied within this time. */
 #define SHARDS_STATUS_WAIT_NS NS_PER_S
 
-void serve_status(struct caller *c, const struct msg *m);
-void serve_find(struct caller *c, const struct msg *m);
-void serve_scrub(struct caller *c, const struct msg *m);
+/* These handle STATUS, FIND and SCRUB. The reply follows when the shards have answered. */
+void all_shards_serve_status(struct caller *c, const struct msg *m);
+void all_shards_serve_find(struct caller *c, const struct msg *m);
+void all_shards_serve_scrub(struct caller *c, const struct msg *m);
 
 #endif

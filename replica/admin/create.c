@@ -133,7 +133,7 @@ static void record_quarantine(struct replica_group *g, bool on)
 {
     struct wal_quarantine record = {.group = g->id, .on = on, .identity = g->acceptor.identity};
     store_quarantine(g->replica->store, &record, ++g->acceptor.seq);
-    quarantine_set(g, on);
+    group_set_quarantine(g, on);
 }
 
 static const char *refuse_recovery(const struct replica_group *g, const struct uuid *identity,

@@ -27,7 +27,7 @@ static void on_durable(void *user, int err)
         return; /* The store has failed, and the daemon exits soon. */
     assert(g->life == GROUP_DROPPING);
     g->life = GROUP_DROPPED;
-    inventory_note_drop(g->replica, g->id);
+    changes_note_drop(g->replica, g->id);
     replica_send_deferred(g, UINT64_MAX);
     group_release_if_dropped(g);
 }
@@ -42,7 +42,7 @@ static void stop_member(struct replica_group *g)
     replica_discard_deferred(g);
 }
 
-void quarantine_member(struct replica_group *g)
+void drop_into_quarantine(struct replica_group *g)
 {
     struct acceptor *a = &g->acceptor;
     if (behind_state(g)->phase !=
@@ -50,7 +50,7 @@ void quarantine_member(struct replica_group *g)
         acceptor_set_needs_resync(a, true);
     replica_step(g, &(struct acceptor_event){.type = ACCEPTOR_LINK_DOWN, .link = a->stream});
     stop_member(g);
-    quarantine_set(g, true);
+    group_set_quarantine(g, true);
     reports_free(&g->reports);
     store_quarantine(g->replica->store,
                      &(struct wal_quarantine){.group = g->id, .on = 1, .identity = a->identity},
@@ -66,7 +66,7 @@ static void drop(struct replica_group *g)
     if (g->life == GROUP_LIVE)
         stop_member(g);
     group_unlist(g);
-    inventory_remove(g);
+    changes_remove_member(g);
     list_push_front(&r->groups->dropped, &g->link);
     g->life = GROUP_DROPPING;
     store_drop_group(r->store, g->id, on_durable, g);
@@ -122,7 +122,7 @@ void drop_on_request(struct caller *c, const struct msg *m)
             log_warning("%s: quarantined at the request of %s; this replica keeps its data, but no "
                         "longer votes; see qbd status",
                         g->label, s->caller.name);
-            quarantine_member(g);
+            drop_into_quarantine(g);
         }
         replica_reply_when_durable(g, &s->caller, &done);
         return;

@@ -10,6 +10,6 @@ void drop_on_request(struct caller *c, const struct msg *m);
 /* Returns true if the member has its initial membership and no data. */
 bool drop_is_unused(const struct replica_group *g);
 /* Makes a live member unknown at once, moves it to groups.quarantined, and records that. */
-void quarantine_member(struct replica_group *g);
+void drop_into_quarantine(struct replica_group *g);
 
 #endif

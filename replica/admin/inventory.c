@@ -92,7 +92,8 @@ static uint32_t state_crc(struct member_row row)
     return crc32c(&row, sizeof row);
 }
 
-/* W18. The planner needs the approximate size, so a change by an eighth does not wait. */
+/* A routine poll may delay changes of a busy member's figures, to keep replies small (W18). The
+ * planner needs the approximate size, so a change by an eighth does not wait. */
 static bool may_delay(const struct inventory_entry *e, const struct member_row *row,
                       uint64_t now_ns)
 {
@@ -113,14 +114,14 @@ static void examine(struct replica_group *g, uint64_t now_ns, bool is_routine)
     g->inventory.state_crc = state_crc(row);
     g->inventory.noted_ns = now_ns;
     g->inventory.noted_bytes = row.used_bytes + row.snapshot_bytes;
-    inventory_note_row(g, crc32c(&row, sizeof row), may_change,
-                       row.leased ? 0 : store_unapplied_bytes(g->replica->store, g->id));
+    changes_note_row(g, crc32c(&row, sizeof row), may_change,
+                     row.leased ? 0 : store_unapplied_bytes(g->replica->store, g->id));
 }
 
 static void examine_members(struct shard_inventory *all, uint64_t now_ns, bool is_routine)
 {
     for (unsigned i = 0; i < IDLE_EXAMINED && !list_empty(&all->idle); i++)
-        inventory_watch(container_of(all->idle.next, struct replica_group, inventory.link));
+        changes_watch(container_of(all->idle.next, struct replica_group, inventory.link));
     list_for_each_safe(l, &all->watched)
         examine(container_of(l, struct replica_group, inventory.link), now_ns, is_routine);
 }
@@ -216,7 +217,7 @@ static void take_notice(struct replica *r, const struct shard_notice *n)
         r->save_class(n->disk_class);
 }
 
-void serve_inventory(struct caller *c, const struct msg *m)
+void inventory_serve(struct caller *c, const struct msg *m)
 {
     struct connection *s = connection_of(c);
     struct replica *r = s->replica;
@@ -228,20 +229,20 @@ void serve_inventory(struct caller *c, const struct msg *m)
         take_notice(r, &m->u.inventory->notice);
     level_note(r, book_settings(r->book).level);
     symptoms_probe(r->storage->symptoms);
-    while (all->epoch == 0)
-        io_random(r->reactor, &all->epoch, sizeof all->epoch);
+    while (all->listing_id == 0)
+        io_random(r->reactor, &all->listing_id, sizeof all->listing_id);
     /* If each page found new changes, a busy shard would never reach the last page. */
     if (!s->inventory_continues || (s->inventory_is_routine && !m->u.inventory->is_routine))
         examine_members(all, now, m->u.inventory->is_routine);
     s->inventory_is_routine = m->u.inventory->is_routine;
     struct buf *b = buf_alloc_must(r->reactor->arena, WIRE_BODY_MAX);
     struct inventory_reply *reply = (void *)b->data;
-    *reply = (struct inventory_reply){.epoch = all->epoch,
+    *reply = (struct inventory_reply){.epoch = all->listing_id,
                                       .shard = summarize_shard(r),
                                       .drive = r->drive,
                                       .traffic = measure_traffic(r)};
     stamps_summarize(r, &reply->shard);
-    if (m->u.inventory->epoch == all->epoch)
+    if (m->u.inventory->epoch == all->listing_id)
         reply->cursor = m->u.inventory->cursor;
     list_changes(all, now, reply);
     s->inventory_continues = reply->more;

@@ -7,7 +7,8 @@
 
 /* Returns the shard's summary and one group's row, as INVENTORY would report them now. */
 struct shard_summary inventory_peek(struct replica *r, uint64_t group, struct member_row *ret);
-void serve_inventory(struct caller *c, const struct msg *m);
+/* Handles INVENTORY. The reply has the rows that have changed since the request's cursor. */
+void inventory_serve(struct caller *c, const struct msg *m);
 
 /* The size of a find_reply with all its rows. */
 #define FIND_REPLY_BYTES (sizeof(struct find_reply) + ROWS_PER_MESSAGE * sizeof(struct found_group))

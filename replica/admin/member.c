@@ -86,5 +86,5 @@ void members_init(struct replica *r)
                                                     .on_outvoted = stop_voting,
                                                     .on_released = free_member};
     peers_init(&r->peers, &r->server.self, &of_peers);
-    shard_groups_init(r, &of_groups);
+    group_lists_init(r, &of_groups);
 }

@@ -29,13 +29,13 @@ static void set_abandoned(struct replica_group *g, uint64_t bytes)
     g->inventory.abandoned_bytes = bytes;
 }
 
-void inventory_watch(struct replica_group *g)
+void changes_watch(struct replica_group *g)
 {
     if (!g->inventory.watched)
         set_watched(g, true);
 }
 
-void shard_inventory_init(struct replica *r)
+void changes_init(struct replica *r)
 {
     r->inventory = calloc_must(1, sizeof *r->inventory);
     list_init(&r->inventory->changes);
@@ -53,32 +53,32 @@ static void forget_drops(struct shard_inventory *all)
         }
     }
     all->n_drops = 0;
-    all->epoch = 0;
+    all->listing_id = 0;
 }
 
-void shard_inventory_free(struct replica *r)
+void changes_free(struct replica *r)
 {
     forget_drops(r->inventory);
     free(r->inventory);
 }
 
-void inventory_add(struct replica_group *g)
+void changes_add_member(struct replica_group *g)
 {
     list_init(&g->inventory.link);
     list_init(&g->inventory.change.link);
     note_change(g->replica->inventory, &g->inventory.change);
-    inventory_watch(g);
+    changes_watch(g);
 }
 
-void inventory_remove(struct replica_group *g)
+void changes_remove_member(struct replica_group *g)
 {
     set_abandoned(g, 0);
     list_remove(&g->inventory.link);
     list_remove(&g->inventory.change.link);
-    g->inventory.watched = true; /* inventory_watch() must not add it again. */
+    g->inventory.watched = true; /* changes_watch() must not add it again. */
 }
 
-void inventory_note_drop(struct replica *r, uint64_t group)
+void changes_note_drop(struct replica *r, uint64_t group)
 {
     if (replica_find_member(r, group))
         return; /* The row of the new member replaces that of the old member. */
@@ -90,8 +90,8 @@ void inventory_note_drop(struct replica *r, uint64_t group)
         forget_drops(r->inventory);
 }
 
-void inventory_note_row(struct replica_group *g, uint32_t crc, bool may_change,
-                        uint64_t abandoned_bytes)
+void changes_note_row(struct replica_group *g, uint32_t crc, bool may_change,
+                      uint64_t abandoned_bytes)
 {
     assert(g->inventory.watched);
     if (!may_change)

@@ -106,7 +106,7 @@ static bool may_help(const struct replica_group *g, const struct contact *c)
     return g->contacts.asks_all || contact_votes(g, c);
 }
 
-unsigned peers_of_group(struct replica_group *g)
+unsigned contacts_count_peers(struct replica_group *g)
 {
     unsigned n = 0;
     contacts_update(g);
@@ -115,7 +115,7 @@ unsigned peers_of_group(struct replica_group *g)
     return n;
 }
 
-struct peer *peer_of_group(struct replica_group *g, unsigned i)
+struct peer *contacts_peer(struct replica_group *g, unsigned i)
 {
     contacts_for_each(c, g) {
         if (may_help(g, c) && i-- == 0)

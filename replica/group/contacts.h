@@ -68,12 +68,13 @@ bool contact_note_stable(struct replica_group *g, const struct peer *p, uint64_t
 bool contact_lacks_blocks(const struct replica_group *g, const struct contact *c);
 /* Asks the next few disks of the cluster for a later membership. It limits its own rate. */
 void contacts_search(struct replica_group *g);
+/* Takes an answer to that search. */
 void contacts_on_found(struct replica *r, const struct find_reply *reply);
 /* Updates the contacts, and returns the number of peers that may have data that this replica lacks.
  * They are the committed voters, or all contacts if contacts.asks_all is set. */
-unsigned peers_of_group(struct replica_group *g);
+unsigned contacts_count_peers(struct replica_group *g);
 /* Returns the i-th of those peers, or NULL. */
-struct peer *peer_of_group(struct replica_group *g, unsigned i);
+struct peer *contacts_peer(struct replica_group *g, unsigned i);
 /* Returns true if n members are a quorum of this member's own or of the latest found membership.
  * The group may have fewer voters than when this member fell behind. */
 bool contacts_are_quorum(const struct replica_group *g, unsigned n);

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Keeps the front ends' credits current (protocol.md P10). */
+/* Keeps the front ends' credits current. Credits tell a front end how much it may send without
+ * overfilling this replica's log or disk (protocol.md P10). */
 #ifndef QBD_REPLICA_GROUP_CREDITS_H
 #define QBD_REPLICA_GROUP_CREDITS_H
 
@@ -24,6 +25,7 @@ void credits_init(struct replica *r);
 /* Call these two around each step of the group's acceptor. */
 void credits_before_step(struct replica_group *g, const struct acceptor_event *ev);
 void credits_after_step(struct replica_group *g);
+/* Removes the group from the streams that share the credits. */
 void credits_stop(struct replica_group *g);
 
 #endif

@@ -65,7 +65,7 @@ static bool save_record(struct replica_group *g, const struct divergence_record 
     if (memcmp(d, store_divergence(g->replica->store, g->id), sizeof *d) == 0)
         return false;
     store_set_divergence(g->replica->store, g->id, d);
-    inventory_watch(g);
+    changes_watch(g);
     g->replica->groups->handler->on_divergence_changed(g);
     return true;
 }

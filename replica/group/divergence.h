@@ -16,6 +16,7 @@ struct divergence {
     struct timer timer;
 };
 
+/* These begin and end the comparisons of a live group's history with those of the other voters. */
 void divergence_start(struct replica_group *g);
 void divergence_stop(struct replica_group *g);
 /* Schedules a comparison with the other voters if the committed log has grown since the last. */
@@ -37,7 +38,9 @@ bool divergence_admits_request(struct caller *from, struct replica_group *g, con
 bool divergence_admits_answer(struct peer *p, struct replica_group *g, const struct msg *m);
 /* Sends HISTORY to a peer that is up. Its answer arrives before the answer to any later request. */
 void divergence_ask(struct replica_group *g, struct peer *p);
+/* Handles a peer's HISTORY, and answers with the local one. */
 void divergence_on_history(struct caller *from, struct replica_group *g, const struct msg *m);
+/* Call it for each group when a connection to a peer has opened. */
 void divergence_peer_is_up(struct replica_group *g, struct peer *p);
 /* Appends `log_diverged` to the JSON array if there is a contradiction. */
 void divergence_report(const struct replica_group *g, struct json_t *problems);

@@ -216,11 +216,12 @@ void replica_run_effects(struct replica_group *g)
     for (uint32_t i = 0; i < fx->n; i++)
         run_effect(g, &fx->effect[i]);
     fx->n = 0;
-    inventory_watch(g);
+    changes_watch(g);
     divergence_note_commit(g);
 }
 
-/* T1. Beside an entry, the record of a commit costs no further write. Otherwise only a commit that
+/* A witness frees the blocks of slots that all copies have durably recorded as committed (T1).
+ * Beside an entry, the record of a commit costs no further write. Otherwise only a commit that
  * a beat has announced is recorded, so that reads cause no writes. */
 static void follow_stable_slot(struct replica_group *g, const struct acceptor_event *ev)
 {
@@ -262,7 +263,7 @@ struct replica_group *group_new(struct replica *r, const struct acceptor_state *
     list_init(&g->deferred);
     acceptor_init(&g->acceptor, s, realloc_must, io_now(r->reactor));
     name_group(g);
-    inventory_add(g);
+    changes_add_member(g);
     reports_init(&g->reports);
     g->state_since_ns = io_now(r->reactor);
     list_push_back(&r->groups->live, &g->link);
@@ -289,14 +290,14 @@ void group_unlist(struct replica_group *g)
     list_remove(&g->link);
 }
 
-void quarantine_set(struct replica_group *g, bool on)
+void group_set_quarantine(struct replica_group *g, bool on)
 {
     struct replica *r = g->replica;
     group_unlist(g);
     g->life = on ? GROUP_QUARANTINED : GROUP_LIVE;
     list_push_back(on ? &r->groups->quarantined : &r->groups->live, &g->link);
     hash_put(on ? &r->groups->quarantined_by_id : &r->groups->live_by_id, g->id, g);
-    inventory_watch(g);
+    changes_watch(g);
 }
 
 bool group_can_become_copy(const struct replica_group *g)
@@ -314,7 +315,7 @@ void group_release_if_dropped(struct replica_group *g)
     g->replica->groups->handler->on_released(g);
 }
 
-void shard_groups_init(struct replica *r, const struct groups_handler *handler)
+void group_lists_init(struct replica *r, const struct groups_handler *handler)
 {
     struct shard_groups *all = r->groups = calloc_must(1, sizeof *all);
     all->handler = handler;
@@ -326,7 +327,7 @@ void shard_groups_init(struct replica *r, const struct groups_handler *handler)
     all->effects.effect = realloc_must(NULL, EFFECTS_MAX * sizeof *all->effects.effect);
 }
 
-void shard_groups_free(struct replica *r)
+void group_lists_free(struct replica *r)
 {
     struct shard_groups *all = r->groups;
     struct list *lists[] = {&all->live, &all->quarantined, &all->dropped};

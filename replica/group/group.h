@@ -103,9 +103,9 @@ struct shard_groups {
     uint8_t *scratch; /* An encoding buffer for a header and WIRE_BODY_MAX bytes. */
 };
 
-void shard_groups_init(struct replica *r, const struct groups_handler *handler);
+void group_lists_init(struct replica *r, const struct groups_handler *handler);
 /* Calls on_released for all groups. */
-void shard_groups_free(struct replica *r);
+void group_lists_free(struct replica *r);
 /* Adds a live group, without the state of the modules above. */
 struct replica_group *group_new(struct replica *r, const struct acceptor_state *s);
 void group_free(struct replica_group *g);
@@ -137,7 +137,7 @@ void replica_discard_deferred(struct replica_group *g);
  */
 bool replica_applied_pos(const struct replica_group *g, struct log_pos *ret);
 /* Moves a member between groups.live and groups.quarantined, and does nothing else. */
-void quarantine_set(struct replica_group *g, bool on);
+void group_set_quarantine(struct replica_group *g, bool on);
 /* Returns true for a witness that has all blocks, and no copy beside it on this disk. */
 bool group_can_become_copy(const struct replica_group *g);
 /* Frees the group if it was dropped and nothing refers to it any more. */

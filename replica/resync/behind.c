@@ -41,7 +41,7 @@ struct behind {
     uint64_t full_since_ns; /* The next entry, which is chosen, does not fit on the full disk. */
     uint64_t stalled_ns;    /* No voter helps. */
     uint64_t too_old_ns;    /* A peer's log does not reach back. */
-    /* The source with the highest commit, as an index for peer_of_group(). */
+    /* The source with the highest commit, as an index for contacts_peer(). */
     unsigned best_peer;
     uint64_t best_commit;
     uint64_t fetched_entries;
@@ -454,7 +454,7 @@ static void after_mark_saved(struct replica_group *g)
 
 static void want_catchup(struct replica_group *g)
 {
-    inventory_watch(g);
+    changes_watch(g);
     if (g->behind->state.catchup != CATCHUP_IDLE || is_stopped(g) || divergence_is_outvoted(g))
         return;
     forget_answers(g->behind);
@@ -581,8 +581,8 @@ static void note_source(struct replica_group *g, const struct behind_event *ev)
     if (ev->at.slot <= b->best_commit)
         return;
     b->best_commit = ev->at.slot;
-    for (unsigned i = 0; i < peers_of_group(g); i++)
-        if (peer_of_group(g, i) == ev->peer)
+    for (unsigned i = 0; i < contacts_count_peers(g); i++)
+        if (contacts_peer(g, i) == ev->peer)
             b->best_peer = i;
 }
 
@@ -880,7 +880,7 @@ void behind_note_state(struct replica_group *g)
     enum group_state state = state_of(g);
     if (g->state != state) {
         g->state = state;
-        inventory_watch(g);
+        changes_watch(g);
         g->state_since_ns = io_now(g->replica->reactor);
     }
 }

@@ -124,9 +124,9 @@ static void on_throttle_timer(struct timer *t)
 static struct peer *next_peer(struct inquiry *q)
 {
     struct catchup *c = catchup_of(q);
-    unsigned n = peers_of_group(c->group);
+    unsigned n = contacts_count_peers(c->group);
     catchup_stop(c);
-    return c->failed_peers < n ? peer_of_group(c->group, c->next_peer++ % n) : NULL;
+    return c->failed_peers < n ? contacts_peer(c->group, c->next_peer++ % n) : NULL;
 }
 
 static void on_exhausted(struct inquiry *q)

@@ -122,10 +122,10 @@ static struct peer *choose(const struct resync_request *rq, bool *ret_exhausted)
     uint64_t now = io_now(g->replica->reactor);
     struct peer *best = NULL;
     bool available = false, asked = false;
-    unsigned n = peers_of_group(g);
+    unsigned n = contacts_count_peers(g);
     for (unsigned i = 0; i < n; i++) {
         /* Rotate among equally good peers. */
-        struct peer *p = peer_of_group(g, (unsigned)((i + g->replica->peers.next_cookie) % n));
+        struct peer *p = contacts_peer(g, (unsigned)((i + g->replica->peers.next_cookie) % n));
         const struct contact *c = contact_of(g, p);
         if (contact_lacks_blocks(g, c) && rq->n_damage == 0)
             continue;

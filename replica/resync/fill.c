@@ -99,8 +99,8 @@ static struct peer *delta_source(struct resync_fill *f)
     struct replica_group *g = f->group;
     uint64_t now = io_now(g->replica->reactor);
     struct peer *found = NULL;
-    for (unsigned i = 0; i < peers_of_group(g); i++) {
-        struct peer *p = peer_of_group(g, i);
+    for (unsigned i = 0; i < contacts_count_peers(g); i++) {
+        struct peer *p = contacts_peer(g, i);
         peer_want(p);
         if (!found && peer_is_up(p) && !contact_lacks_blocks(g, contact_of(g, p)) &&
             now >= resync_source(f, p)->avoid_until_ns)

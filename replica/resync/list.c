@@ -33,10 +33,10 @@ static struct resync_listing *listing_of(struct inquiry *q)
 static struct peer *next_peer(struct inquiry *q)
 {
     struct resync_listing *c = listing_of(q);
-    unsigned n = peers_of_group(c->group);
+    unsigned n = contacts_count_peers(c->group);
     if (c->peers_tried >= n)
         return NULL;
-    return peer_of_group(c->group, (c->first_peer + c->peers_tried++) % n);
+    return contacts_peer(c->group, (c->first_peer + c->peers_tried++) % n);
 }
 
 static void ask(struct inquiry *q)

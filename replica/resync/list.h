@@ -5,7 +5,7 @@
 
 #include "replica/resync/behind.h"
 
-/* first_peer is an index for peer_of_group(). */
+/* first_peer is an index for contacts_peer(). */
 struct resync_listing *resync_list_new(struct replica_group *g, unsigned first_peer);
 /* Ends with BEHIND_LISTED, BEHIND_NOT_LISTED or BEHIND_RETIRED, possibly at once. */
 void resync_list_run(struct resync_listing *c);

@@ -46,7 +46,7 @@ static void ask(struct scrub *sc, struct scrub_answer *a)
 /* Connects to the peer. Within a pass, an absent peer is tried only every SCRUB_CONNECT_NS. */
 static void want(struct scrub *sc, struct peer *p)
 {
-    uint64_t now = now_ns(sc);
+    uint64_t now = scrub_now_ns(sc);
     if (p->scrub_pass == sc->now.id && now < p->scrub_connect_ns)
         return;
     p->scrub_pass = sc->now.id;
@@ -59,13 +59,13 @@ static void on_up(struct peer_request *q)
     struct scrub_answer *a = container_of(q, struct scrub_answer, request);
     peer_request_end(q);
     ask(a->scrub, a);
-    scrub_schedule(a->scrub, now_ns(a->scrub));
+    scrub_schedule(a->scrub, scrub_now_ns(a->scrub));
 }
 
 static void on_down(struct peer_request *q)
 {
     struct scrub_answer *a = container_of(q, struct scrub_answer, request);
-    scrub_schedule(a->scrub, now_ns(a->scrub));
+    scrub_schedule(a->scrub, scrub_now_ns(a->scrub));
 }
 
 static void on_reply(struct peer_request *q, const struct msg *m, struct buf *payload)
@@ -90,17 +90,17 @@ static void on_reply(struct peer_request *q, const struct msg *m, struct buf *pa
         a->nblocks = m->u.crcs_reply.nblocks;
         memcpy(a->crc, m->u.crcs_reply.crc, a->nblocks * sizeof a->crc[0]);
     }
-    scrub_schedule(sc, now_ns(sc));
+    scrub_schedule(sc, scrub_now_ns(sc));
 }
 
 static void ask_all(struct scrub *sc)
 {
     struct replica_group *g = scrub_group(sc);
-    uint64_t now = now_ns(sc);
+    uint64_t now = scrub_now_ns(sc);
     sc->n_answers = 0;
     sc->asks++;
-    for (unsigned i = 0; g && i < peers_of_group(g) && sc->n_answers < MEMBERS_MAX; i++) {
-        struct peer *p = peer_of_group(g, i);
+    for (unsigned i = 0; g && i < contacts_count_peers(g) && sc->n_answers < MEMBERS_MAX; i++) {
+        struct peer *p = contacts_peer(g, i);
         if (!contact_votes(g, contact_of(g, p)) || replica_is_witness(g) ||
             member_is_witness(&contact_of(g, p)->member))
             continue;
@@ -129,7 +129,7 @@ void scrub_stop_waiting(struct scrub *sc)
 
 static void ask_later(struct scrub *sc)
 {
-    scrub_schedule(sc, now_ns(sc) + SCRUB_AGAIN_NS);
+    scrub_schedule(sc, scrub_now_ns(sc) + SCRUB_AGAIN_NS);
 }
 
 void scrub_compare_begin(struct scrub *sc)
@@ -152,7 +152,7 @@ static void next_chunk(struct scrub *sc)
     bit_clear(sc->differ, sc->chunk);
     sc->state = SCRUB_CRCS;
     sc->asks = 0;
-    scrub_schedule(sc, now_ns(sc));
+    scrub_schedule(sc, scrub_now_ns(sc));
 }
 
 static void compare_chunk(struct scrub *sc, unsigned c, uint64_t *later)
@@ -334,9 +334,9 @@ void scrub_compare_run(struct scrub *sc)
         const struct peer_request *q = &sc->answer[i].request;
         awaited |= q->active;
         if (q->active && peer_request_is_receiving(q))
-            sc->deadline_ns = now_ns(sc) + SCRUB_ANSWER_NS;
+            sc->deadline_ns = scrub_now_ns(sc) + SCRUB_ANSWER_NS;
     }
-    if (awaited && now_ns(sc) < sc->deadline_ns)
+    if (awaited && scrub_now_ns(sc) < sc->deadline_ns)
         scrub_schedule(sc, sc->deadline_ns);
     else
         take_own_side(sc);

@@ -111,7 +111,7 @@ void failed_reads_add(struct replica_group *g, uint64_t view, uint64_t block)
         forget(f, f->at[0].view, f->at[0].block);
     assert(f->n < FAILED_READS_MAX);
     f->at[f->n++] = (struct failed_read){.view = view, .block = block, .is_due = true};
-    inventory_watch(g);
+    changes_watch(g);
 }
 
 void failed_reads_retry(struct replica_group *g)

@@ -15,7 +15,7 @@ struct replica_group;
 void failed_reads_add(struct replica_group *g, uint64_t view, uint64_t block);
 /* Has all listed blocks read again, because they may have been repaired. */
 void failed_reads_retry(struct replica_group *g);
-/* Returns an array of {offset, [snapshot]}. */
+/* Returns an array of {offset, [snapshot]}. The caller owns the reference. */
 json_t *failed_reads_json(const struct replica_group *g);
 /* Call it when the group is no longer live, or the replica closes. */
 void failed_reads_stop(struct replica_group *g);

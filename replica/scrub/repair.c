@@ -153,7 +153,7 @@ static void on_timer(struct timer *t)
         return;
     list_for_each(l, &r->repairs->list) {
         struct repair *rp = container_of(l, struct repair, link);
-        unsigned n = peers_of_group(rp->group);
+        unsigned n = contacts_count_peers(rp->group);
         if (rp->request.cookie && peer_request_is_overdue(&rp->request)) {
             peer_timed_out(rp->request.peer);
             peer_request_end(&rp->request); /* The peer hangs. A late reply is dropped. */
@@ -162,7 +162,7 @@ static void on_timer(struct timer *t)
             look_ahead(rp);
         if (rp->request.cookie || rp->open || n == 0)
             continue;
-        struct peer *p = peer_of_group(rp->group, rp->tries++ % n);
+        struct peer *p = contacts_peer(rp->group, rp->tries++ % n);
         peer_want(p);
         if (peer_is_up(p))
             ask(rp, p);

@@ -81,7 +81,7 @@ static uint64_t full_rate(const struct scrub *sc)
 static void pay(struct scrub *sc, uint64_t bytes, uint64_t other_bytes)
 {
     struct replica *r = sc->replica;
-    uint64_t now = now_ns(sc), full = full_rate(sc);
+    uint64_t now = scrub_now_ns(sc), full = full_rate(sc);
     if (now - sc->paced_ns >= SCRUB_PACE_NS) {
         uint64_t ns = latency_now(r);
         sc->paced_ns = now;
@@ -150,7 +150,7 @@ static bool next_group(struct scrub *sc)
 static void begin_settling(struct scrub *sc)
 {
     sc->state = SCRUB_SETTLE;
-    sc->deadline_ns = now_ns(sc) + SCRUB_SETTLE_NS;
+    sc->deadline_ns = scrub_now_ns(sc) + SCRUB_SETTLE_NS;
 }
 
 static void group_over(struct scrub *sc, bool whole)
@@ -159,7 +159,7 @@ static void group_over(struct scrub *sc, bool whole)
         save_place(sc, 0, true);
     if (!next_group(sc))
         begin_settling(sc);
-    scrub_schedule(sc, now_ns(sc));
+    scrub_schedule(sc, scrub_now_ns(sc));
 }
 
 static void region_over(struct scrub *sc)
@@ -219,7 +219,7 @@ static void begin_pass(struct scrub *sc)
     sc->resumes = false;
     sc->still.blocks = sc->still.n = 0;
     sc->stalled = false;
-    sc->next_step_ns = now_ns(sc);
+    sc->next_step_ns = scrub_now_ns(sc);
     sc->meta = (struct store_scrub_meta){0};
     sc->state = SCRUB_META;
     MARK("scrub: a pass begins");
@@ -245,7 +245,7 @@ static void end_pass(struct scrub *sc)
     sc->last = sc->now;
     list_for_each(l, &sc->replica->groups->live) {
         struct replica_group *g = container_of(l, struct replica_group, link);
-        inventory_watch(g);
+        changes_watch(g);
         failed_reads_retry(g);
         verify_if_lacking(g);
     }
@@ -254,19 +254,19 @@ static void end_pass(struct scrub *sc)
     MARK_IF(sc->last.bad_blocks > 0 && sc->last.found.blocks == 0,
             "scrub: all that was found is repaired");
     sc->state = SCRUB_IDLE;
-    sc->next_pass_ns = now_ns(sc) + sc->interval_ns;
+    sc->next_pass_ns = scrub_now_ns(sc) + sc->interval_ns;
 }
 
 static bool is_due(struct scrub *sc)
 {
-    return sc->asked.id != 0 || (sc->background_rate > 0 && now_ns(sc) >= sc->next_pass_ns);
+    return sc->asked.id != 0 || (sc->background_rate > 0 && scrub_now_ns(sc) >= sc->next_pass_ns);
 }
 
 static void wait_for_pass(struct scrub *sc)
 {
     if (is_due(sc)) {
         begin_pass(sc);
-        scrub_schedule(sc, now_ns(sc));
+        scrub_schedule(sc, scrub_now_ns(sc));
     } else if (sc->background_rate > 0) {
         scrub_schedule(sc, sc->next_pass_ns);
     }
@@ -280,7 +280,7 @@ static void on_meta(struct store_scrub_meta *m)
     if (!scrub_step_ended(sc))
         return;
     if (m->err == -EAGAIN) {
-        scrub_schedule(sc, now_ns(sc) + SCRUB_AGAIN_NS);
+        scrub_schedule(sc, scrub_now_ns(sc) + SCRUB_AGAIN_NS);
         return;
     }
     sc->now.rewritten_pages += m->n_bad;
@@ -357,7 +357,7 @@ static void end_recheck(struct scrub *sc)
     sc->resumes = false;
     sc->now.found.blocks = sc->now.found.n = 0;
     sc->state = SCRUB_VERIFY;
-    scrub_schedule(sc, now_ns(sc));
+    scrub_schedule(sc, scrub_now_ns(sc));
 }
 
 static void recheck(struct scrub *sc)
@@ -384,8 +384,9 @@ static void recheck(struct scrub *sc)
 
 static void settle(struct scrub *sc)
 {
-    if (sc->now.found.blocks > 0 && sc->replica->repairs->n > 0 && now_ns(sc) < sc->deadline_ns) {
-        scrub_schedule(sc, now_ns(sc) + SCRUB_AGAIN_NS);
+    if (sc->now.found.blocks > 0 && sc->replica->repairs->n > 0 &&
+        scrub_now_ns(sc) < sc->deadline_ns) {
+        scrub_schedule(sc, scrub_now_ns(sc) + SCRUB_AGAIN_NS);
         return;
     }
     /* Blocks that are not rechecked count as unrepaired. */
@@ -410,12 +411,12 @@ static bool stalls(struct scrub *sc)
         return false;
     }
     if (!sc->stalled)
-        sc->stalled_ns = now_ns(sc) + SCRUB_SETTLE_NS;
+        sc->stalled_ns = scrub_now_ns(sc) + SCRUB_SETTLE_NS;
     sc->stalled = true;
-    if (now_ns(sc) >= sc->stalled_ns)
+    if (scrub_now_ns(sc) >= sc->stalled_ns)
         return false;
     MARK("scrub: waits for repairs");
-    scrub_schedule(sc, now_ns(sc) + SCRUB_AGAIN_NS);
+    scrub_schedule(sc, scrub_now_ns(sc) + SCRUB_AGAIN_NS);
     return true;
 }
 
@@ -480,7 +481,7 @@ void scrub_start(struct replica *r)
 {
     struct scrub *sc = r->scrub;
     sc->next_pass_ns =
-        now_ns(sc) + (sc->interval_ns < SCRUB_START_NS ? sc->interval_ns : SCRUB_START_NS);
+        scrub_now_ns(sc) + (sc->interval_ns < SCRUB_START_NS ? sc->interval_ns : SCRUB_START_NS);
     wait_for_pass(sc);
 }
 
@@ -515,7 +516,7 @@ void scrub_command(struct replica *r, uint64_t id, uint64_t group, bool full_rat
     }
     sc->asked.id = id;
     if (!sc->busy && (sc->state == SCRUB_IDLE || !sc->now.asked))
-        scrub_schedule(sc, now_ns(sc));
+        scrub_schedule(sc, scrub_now_ns(sc));
 }
 
 /* ---- the status ---- */

@@ -11,6 +11,7 @@ struct json_t *scrub_json(const struct replica *r, struct replica_group *const *
 uint64_t scrub_choose_id(struct replica *r);
 /* With bytes_per_s 0 there is no background scrub. */
 void scrub_init(struct replica *r, uint64_t bytes_per_s, uint64_t interval_ns);
+/* Call the first when the recovery has ended, and the second when the shard closes. */
 void scrub_start(struct replica *r);
 void scrub_stop(struct replica *r);
 /* Call it before the group is removed from groups.live. */

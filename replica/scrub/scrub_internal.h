@@ -136,7 +136,7 @@ void scrub_compare_run(struct scrub *sc);
 /* Ends the requests to the peers. Later replies are dropped. */
 void scrub_stop_waiting(struct scrub *sc);
 
-static inline uint64_t now_ns(const struct scrub *sc)
+static inline uint64_t scrub_now_ns(const struct scrub *sc)
 {
     return io_now(sc->replica->reactor);
 }

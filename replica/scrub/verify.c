@@ -163,7 +163,7 @@ static void publish(struct verification *v)
         .unreadable_blocks = v->fewest_unreadable, .needed = v->needed, .has_result = 1};
     store_set_lacks_blocks(r->store, g->id, v->fewest_unreadable > 0);
     failed_reads_retry(g);
-    inventory_watch(g);
+    changes_watch(g);
     v->state = RESTING;
     v->retry_ns = now_ns + max_u64(backoff_ns, RETRY_PER_BUSY_TIME * v->busy_ns);
     set_timer(r, &v->timer, RETRY_MIN_NS);

@@ -35,8 +35,10 @@ static inline struct connection *connection_of(struct caller *c)
 struct replica_group *connection_find_member(struct connection *s, const struct msg *m);
 /* The same, but it sends a NACK and returns NULL if the member is unknown or must not answer. */
 struct replica_group *connection_admit(struct connection *s, const struct msg *m);
+/* The server calls these two when a connection or a link begins, and when it ends. */
 void connection_enter(struct caller *c);
 void connection_leave(struct caller *c);
+/* Returns NULL if the connection has ended. */
 struct connection *replica_find_connection(struct replica *r, uint32_t id);
 /* Answers the request with DONE. `err` is a positive errno, or 0. */
 void connection_send_done(struct connection *s, const struct msg *request, int err,

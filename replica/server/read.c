@@ -51,8 +51,8 @@ struct pending_read {
     struct store_read read;
 };
 
-static void answer_status(struct connection *s, const struct pending_read *p,
-                          enum data_status status)
+static void send_block_status(struct connection *s, const struct pending_read *p,
+                              enum data_status status)
 {
     if (p->type == MSG_BLOCK_STATUS) {
         struct msg m = {.type = MSG_BLOCK_STATUS_REPLY,
@@ -203,11 +203,11 @@ static void on_read(struct store_read *r)
                                                 bits_next(r->lost, 0, r->nblocks)));
         /* An error such as a lack of memory is not damage, even if all replicas have it. */
         if (is_superseded(p) || (r->err && !damaged))
-            answer_status(s, p, status_of_failure(p, r->err));
+            send_block_status(s, p, status_of_failure(p, r->err));
         else if (damaged)
-            answer_status(s, p, DATA_BAD);
+            send_block_status(s, p, DATA_BAD);
         else if (p->type == MSG_CACHE)
-            answer_status(s, p, DATA_CACHED);
+            send_block_status(s, p, DATA_CACHED);
         else
             answer_data(s, p);
     }
@@ -244,7 +244,7 @@ static void on_block_status(struct store_block_status *x)
     struct pending_read *p = e->pending;
     struct connection *s = replica_find_connection(p->group->replica, p->to.caller);
     if (s && (x->err || is_superseded(p)))
-        answer_status(s, p, status_of_failure(p, x->err));
+        send_block_status(s, p, status_of_failure(p, x->err));
     else if (s)
         answer_block_status(s, p, x);
     free(e);
@@ -257,7 +257,7 @@ static void start_block_status(struct pending_read *p)
     if (!e) {
         struct connection *s = replica_find_connection(p->group->replica, p->to.caller);
         if (s)
-            answer_status(s, p, DATA_BEHIND);
+            send_block_status(s, p, DATA_BEHIND);
         end_store_read(p);
         return;
     }
@@ -281,7 +281,7 @@ static void refuse_pending(struct pending_read *p, enum data_status status)
     struct replica *r = p->group->replica;
     struct connection *s = replica_find_connection(r, p->to.caller);
     if (s)
-        answer_status(s, p, status);
+        send_block_status(s, p, status);
     pending_put(r, p);
 }
 
@@ -423,7 +423,7 @@ static void refuse_status(struct connection *s, struct replica_group *g, const s
                              .type = m->type,
                              .to = caller_defer(&s->caller, m),
                              .read = {.block = m->u.read.block, .nblocks = m->u.read.nblocks}};
-    answer_status(s, &p, status);
+    send_block_status(s, &p, status);
 }
 
 /* Returns false if it has answered the request. */
@@ -457,7 +457,7 @@ void serve_read(struct caller *c, const struct msg *m)
     if (!g)
         return;
     struct replica *r = g->replica;
-    if (replica_is_witness(g)) { /* T5: it has no copy. */
+    if (replica_is_witness(g)) { /* A witness lacks most blocks, so it serves no reads (T5). */
         refuse_status(s, g, m, DATA_BEHIND);
         return;
     }

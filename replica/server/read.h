@@ -18,7 +18,9 @@ void reads_free(struct replica *r);
 struct read_list *read_list_new(void);
 /* The reads get no reply. */
 void read_list_free(struct read_list *reads);
+/* Handles the three requests. A failure is a status in the reply. */
 void serve_read(struct caller *c, const struct msg *m);
+/* Call it when the group's applied slot has risen. */
 void serve_waiting_reads(struct replica_group *g);
 /* Call it when the caller is no longer congested, or has left. */
 void serve_parked_reads(struct caller *c);

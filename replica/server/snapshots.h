@@ -17,6 +17,7 @@ bool snapshot_table_is_current(const struct replica_group *g);
 /* Sends a TABLE_REPLY. SOURCE_OK needs a current table. `space` may be NULL. */
 void snapshot_table_send(const struct replica_group *g, struct reply_to to,
                          enum source_status status, const uint64_t *space);
+/* Handles TABLE. */
 void serve_table(struct caller *c, const struct msg *m);
 
 #endif

@@ -5,6 +5,8 @@
 
 #include "base/rpc/server.h"
 
+/* Each function handles the request of its name. If the member cannot help, the reply has an enum
+ * source_status that says why. An unknown member answers NACK. */
 void serve_regions(struct caller *c, const struct msg *m);
 void serve_chunks(struct caller *c, const struct msg *m);
 void serve_blocks(struct caller *c, const struct msg *m);

@@ -7,6 +7,7 @@
 
 /* Handles QUERY, PREPARE, OPEN, ACCEPT, BEAT, RELEASE and FORCE. */
 void serve_consensus(struct caller *c, const struct msg *m);
+/* Handles FETCH, with which a new proposer reads one entry of this member's log. */
 void serve_fetch(struct caller *c, const struct msg *m);
 
 #endif

@@ -8,8 +8,8 @@
 struct replica;
 
 struct latency {
-    uint64_t ns, quiet_ns;
-    uint64_t queue_ns; /* How long the newest entry has waited before the store. */
+    uint64_t ns, quiet_ns; /* The write time of a batch: now, and while the WAL is nearly idle. */
+    uint64_t queue_ns;     /* How long the newest entry has waited before the store. */
     uint64_t batches, risen_ns;
 };
 

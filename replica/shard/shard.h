@@ -14,7 +14,7 @@
 #include "replica/peer/peer.h"
 #include "replica/shard/latency.h"
 #include "replica/shard/sharing.h"
-#include "replica/shard/throttle.h"
+#include "replica/shard/pace.h"
 #include "replica/store/store.h"
 
 struct replica_callbacks {
@@ -135,6 +135,7 @@ void shard_call(struct shards *sh, struct reactor_call *c, unsigned shard, react
 /* These enclose an operation that delays the close. The second may call r->closed. */
 void replica_begin_operation(struct replica *r);
 void replica_end_operation(struct replica *r);
+/* Applies the cluster's bounds of the resync rate to r->pace. */
 void replica_take_settings(struct replica *r, struct cluster_settings s);
 /* Takes over changed addresses and settings. It is cheap if the book has not changed. */
 void replica_follow_book(struct replica *r);

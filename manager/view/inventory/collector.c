@@ -127,7 +127,7 @@ static void on_poll_timer(struct timer *t)
     if (!poller_is_needed(p))
         return;
     const struct inventory_shard *s = &p->node->shard[p->shard];
-    struct inventory_request rows = {.epoch = s->epoch,
+    struct inventory_request rows = {.epoch = s->listing_id,
                                      .cursor = s->cursor,
                                      .is_routine = !refresh_wants_figures(p),
                                      .stamp = s->stamp,

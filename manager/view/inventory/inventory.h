@@ -42,10 +42,10 @@ struct inventory_shard {
     uint64_t
         witness_due_ns; /* When that rate is next updated. 0 if the shard never had a witness. */
     struct inventory_rate traffic[TRAFFIC_COUNTERS];
-    uint64_t epoch, cursor; /* Those of the last reply. */
-    uint64_t listing;       /* Counts the listings that started from the beginning. */
-    bool relisting;         /* Such a listing is incomplete. */
-    struct list members;    /* Linked by inventory_member.shard_link. */
+    uint64_t listing_id, cursor; /* Those of the last reply. */
+    uint64_t listing;            /* Counts the listings that started from the beginning. */
+    bool relisting;              /* Such a listing is incomplete. */
+    struct list members;         /* Linked by inventory_member.shard_link. */
 };
 
 /* A disk, a front end or a manager. */

@@ -54,7 +54,7 @@ static void forget_shards(struct inventory *inv, struct inventory_node *n, uint3
 {
     for (uint32_t i = first; i < n->n_shards; i++) {
         n->shard[i].up = false;
-        n->shard[i].epoch = n->shard[i].cursor = n->shard[i].listed_ns = 0;
+        n->shard[i].listing_id = n->shard[i].cursor = n->shard[i].listed_ns = 0;
         n->shard[i].listing++;
         forget_unlisted(inv, &n->shard[i]);
     }
@@ -73,7 +73,7 @@ bool inventory_forget_rows(struct inventory *inv, struct inventory_shard *s,
         }
     }
     if (forgot)
-        s->epoch = s->cursor = s->listed_ns = 0;
+        s->listing_id = s->cursor = s->listed_ns = 0;
     return forgot;
 }
 
@@ -221,11 +221,11 @@ void inventory_take_rows(struct inventory *inv, struct inventory_node *disk, uin
     take_summary(inv, s, &reply->shard, now_ns);
     for (unsigned i = 0; i < TRAFFIC_COUNTERS; i++)
         sample(&s->traffic[i], reply->traffic.count[i], now_ns, RATE_WINDOW_NS);
-    if (reply->epoch != s->epoch) {
+    if (reply->epoch != s->listing_id) {
         s->listing++;
         s->relisting = true;
     }
-    s->epoch = reply->epoch;
+    s->listing_id = reply->epoch;
     s->cursor = reply->cursor;
     for (uint32_t i = 0; i < reply->n; i++) {
         struct inventory_member *m;

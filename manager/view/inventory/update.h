@@ -8,8 +8,8 @@
 
 /* Adds the book's new daemons and updates the others. Returns true if the book has changed. */
 bool inventory_take_book(struct inventory *inv, uint64_t now_ns);
-/* Takes the reply to a request that was sent at `sent_ns` with the shard's epoch and cursor. The
- * reply's number of shards must be above `shard`, and at most INVENTORY_SHARDS_MAX. */
+/* Takes the reply to a request that was sent at `sent_ns` with the shard's listing id and cursor.
+ * The reply's number of shards must be above `shard`, and at most INVENTORY_SHARDS_MAX. */
 void inventory_take_rows(struct inventory *inv, struct inventory_node *disk, uint32_t shard,
                          const struct inventory_reply *reply, uint64_t sent_ns, uint64_t now_ns);
 /* Notes that a front end or a manager has answered. */
@@ -18,7 +18,7 @@ void inventory_take_answer(struct inventory *inv, struct inventory_node *n, uint
 void inventory_take_failure(struct inventory *inv, struct inventory_node *n, uint32_t shard,
                             int error, const char *why);
 /* Forgets a shard's rows for which `is_stale` returns true. If there was one, it resets the shard's
- * epoch and cursor, and returns true. */
+ * listing id and cursor, and returns true. */
 bool inventory_forget_rows(struct inventory *inv, struct inventory_shard *s,
                            bool (*is_stale)(void *user, const struct inventory_member *m),
                            void *user);

@@ -145,7 +145,7 @@ TEST(a_restart_or_many_drops_begin_a_new_listing)
     create(RR_GROUP, (struct label){0});
     uint64_t epoch = changes()->epoch;
     for (unsigned i = 0; i <= INVENTORY_DROPS_MAX; i++)
-        inventory_note_drop(rr->replica, 100 + i);
+        changes_note_drop(rr->replica, 100 + i);
     only_change();
     assert_int_not_equal(position.epoch, epoch);
     rr_stop(rr);

@@ -7,7 +7,7 @@
  * - floor <= rate <= ceiling.
  * - In any interval, the bytes taken are at most rate * time plus one request.
  */
-#include "replica/shard/throttle.h"
+#include "replica/shard/pace.h"
 
 #define PACE_ADJUST_NS (250 * NS_PER_MS)
 #define PACE_BURST_NS (100 * NS_PER_MS) /* Unused allowance expires after this time. */

@@ -1,13 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The rate limit that all resyncs of a shard share. */
-#ifndef QBD_REPLICA_SHARD_THROTTLE_H
-#define QBD_REPLICA_SHARD_THROTTLE_H
+#ifndef QBD_REPLICA_SHARD_PACE_H
+#define QBD_REPLICA_SHARD_PACE_H
 
 #include "replica/store/store.h"
 
 struct pace {
-    uint64_t floor, ceiling; /* In bytes per second. */
-    uint64_t rate;
+    uint64_t floor, ceiling, rate; /* In bytes per second. */
     /* The bytes that may be requested now. It is negative if bytes were requested in advance. */
     int64_t allowance;
     uint64_t at_ns, adjusted_ns;
@@ -31,6 +30,7 @@ void pace_give_way(struct pace *p, uint64_t until_ns);
 bool pace_is_gentle(const struct pace *p, uint64_t now_ns);
 /* Returns the current rate in bytes per second. */
 uint64_t pace_rate(struct pace *p, uint64_t now_ns);
+/* Returns true if a request may be sent now. pace_take() then charges its bytes. */
 bool pace_allows(struct pace *p, uint64_t now_ns);
 void pace_take(struct pace *p, uint64_t bytes);
 /* Returns bytes that were taken for a request, but that its reply did not need. */
