@@ -479,7 +479,7 @@ static inline void reactor_post(struct reactor *from, struct reactor *to, struct
     from->io->post(from, to, m);
 }
 
-/* Adds a hook at the end of the list. Hooks are never removed; they live as long as the reactor. */
+/* Adds a hook at the end of the list. It must stay valid until it is removed. */
 static inline void reactor_add_hook(struct reactor *r, struct iteration_hook *h)
 {
     struct iteration_hook **p = &r->hooks;
@@ -487,6 +487,15 @@ static inline void reactor_add_hook(struct reactor *r, struct iteration_hook *h)
         p = &(*p)->next;
     h->next = NULL;
     *p = h;
+}
+
+/* Removes a hook that was added. */
+static inline void reactor_remove_hook(struct reactor *r, struct iteration_hook *h)
+{
+    struct iteration_hook **p = &r->hooks;
+    while (*p != h)
+        p = &(*p)->next;
+    *p = h->next;
 }
 
 #endif

@@ -50,7 +50,7 @@ void store_format(struct reactor *r, const struct store_devices *d, const struct
     *header = (struct root){
         .checkpoint = 1, .tail_seq = 1, .redo_seq = 1, .identity = sb->identity, .shard = d->shard};
     meta_seal_header(header);
-    struct formatting *f = store_calloc(1, sizeof *f);
+    struct formatting *f = calloc_must(1, sizeof *f);
     *f = (struct formatting){.superblock_dev = d->superblock,
                              .sb = *sb,
                              .op.fn = on_checkpoint,

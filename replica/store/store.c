@@ -203,8 +203,6 @@ static void init_disk(struct store *s, const struct store_devices *d, const stru
                                              .on_placed = store_on_wal_placed,
                                              .on_error = store_on_wal_error,
                                              .user = s});
-    if (!s->wal)
-        error_out_of_memory();
     if (s->env.options.wal_small_in_flight)
         wal_set_small_in_flight(s->wal, s->env.options.wal_small_in_flight);
     allocator_init(&s->allocator, (uint32_t)(sb->extent_bytes / UNIT_BYTES), on_zone_dirty, s);
@@ -283,7 +281,7 @@ int store_open(struct reactor *r, const struct store_devices *d, const struct su
     if (!superblock_geometry_is_valid(&own) || d->n_extents < own.n_extents ||
         d->meta->size_bytes < meta_file_bytes(&own.meta))
         return -EINVAL;
-    struct store *s = store_calloc(1, sizeof *s);
+    struct store *s = calloc_must(1, sizeof *s);
     s->cb = *cb;
     s->env = (struct store_env){
         .reactor = r, .options = with_defaults(*o), .on_fatal = cb->on_fatal, .user = cb->user};
@@ -312,11 +310,7 @@ void store_free(struct store *s)
     if (!s)
         return;
     struct reactor *r = s->env.reactor;
-    struct iteration_hook **h = &r->hooks;
-    while (*h && *h != &s->hook)
-        h = &(*h)->next;
-    if (*h)
-        *h = s->hook.next;
+    reactor_remove_hook(r, &s->hook);
     timer_cancel(r, &s->again_timer);
     timer_cancel(r, &s->idle_timer);
     s->env.ready = false;
@@ -349,7 +343,7 @@ struct superblock_writer *store_superblock_writer(struct store *s)
 
 struct dev **store_list_devs(const struct store *s, uint32_t *ret_n)
 {
-    struct dev **devs = store_calloc(s->extents.n + 3, sizeof(struct dev *));
+    struct dev **devs = calloc_must(s->extents.n + 3, sizeof(struct dev *));
     uint32_t n = 0;
     if (s->superblock_writer == &s->own_superblock_writer)
         devs[n++] = s->superblock_writer->dev;

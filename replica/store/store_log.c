@@ -33,7 +33,7 @@ static uint64_t await_record(struct store *s, struct group *g, uint64_t seq)
 {
     if (s->awaited.tail - s->awaited.head == s->awaited.cap) {
         uint64_t cap = s->awaited.cap ? 2 * s->awaited.cap : 256;
-        struct awaited_record *ring = store_calloc(cap, sizeof *ring);
+        struct awaited_record *ring = calloc_must(cap, sizeof *ring);
         for (uint64_t i = s->awaited.head; i < s->awaited.tail; i++)
             ring[i & (cap - 1)] = *awaited_at(s, i);
         free(s->awaited.record);

@@ -170,15 +170,7 @@ void store_resync_give_up(struct store *s, uint64_t group, void (*fn)(void *user
 
 uint64_t store_find_stale(const struct store *s, uint64_t group, uint64_t chunk)
 {
-    const struct map_group *regions = &s->map.group[groups_find(&s->groups, group)->page];
-    for (uint32_t k = map_lower_bound(regions, chunk / REGION_CHUNKS); k < regions->n; k++) {
-        uint64_t first = (uint64_t)regions->ref[k].number * REGION_CHUNKS;
-        uint32_t i = bits_next(regions->ref[k].region->row.stale, (uint32_t)minus_u64(chunk, first),
-                               REGION_CHUNKS);
-        if (i < REGION_CHUNKS)
-            return first + i;
-    }
-    return UINT64_MAX;
+    return map_next_stale(&s->map, existing_group(s, group)->page, chunk);
 }
 
 /* ---- scrub ---- */

@@ -8,21 +8,12 @@
 
 #define POOL_KEEP_BYTES (1u << 20)
 
-static void *checked(void *p)
-{
-    if (!p)
-        error_out_of_memory();
-    return p;
-}
-
-void *store_calloc(size_t n, size_t size)
-{
-    return checked(calloc(n ? n : 1, size));
-}
-
 void *store_alloc_pages(size_t n)
 {
-    return memset(checked(aligned_alloc(BLOCK_SIZE, n * BLOCK_SIZE)), 0, n * BLOCK_SIZE);
+    void *pages = aligned_alloc(BLOCK_SIZE, n * BLOCK_SIZE);
+    if (!pages)
+        error_out_of_memory();
+    return memset(pages, 0, n * BLOCK_SIZE);
 }
 
 void *store_reserve(void *array, uint32_t *cap, uint32_t n, size_t size)
@@ -40,7 +31,7 @@ void *store_pool_get(struct store_pool *p)
 {
     void *object = p->free;
     if (!object)
-        return checked(malloc(p->size));
+        return realloc_must(NULL, p->size);
     memcpy(&p->free, object, sizeof p->free);
     p->n_free--;
     return object;

@@ -3,6 +3,7 @@
 #ifndef QBD_REPLICA_STORE_COMMON_UTIL_H
 #define QBD_REPLICA_STORE_COMMON_UTIL_H
 
+#include "base/io/error.h"
 #include "base/util/bits.h"
 
 #define MIB_BLOCKS (UINT64_C(1) << (20 - BLOCK_SHIFT))
@@ -10,8 +11,6 @@
 /* These functions abort if there is no memory, because a restart is better than an incomplete
  * index. The caller releases the memory with free(). */
 
-/* Returns n zeroed elements. */
-void *store_calloc(size_t n, size_t size);
 /* Returns n zeroed pages that are aligned for direct I/O. */
 void *store_alloc_pages(size_t n);
 /* Makes room for at least n elements in an array of *cap elements, and returns the array. New

@@ -48,7 +48,7 @@ void meta_init(struct meta *m, struct store_env *env, struct dev *dev, const str
     m->header = store_alloc_pages(1);
     m->next = store_alloc_pages(1);
     m->index = store_alloc_pages(meta_index_pages(&m->geometry));
-    m->dirty = store_calloc(dirty_bits(m) / 64, sizeof *m->dirty);
+    m->dirty = calloc_must(dirty_bits(m) / 64, sizeof *m->dirty);
     m->write_pages = store_alloc_pages(META_IN_FLIGHT);
 }
 

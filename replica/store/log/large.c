@@ -131,7 +131,7 @@ static void release_with_generation(struct large *l, const struct large_value *v
 
 static struct large_value *value_new(struct large *l, const uint32_t *slab, uint32_t nblocks)
 {
-    struct large_value *v = store_calloc(1, sizeof *v);
+    struct large_value *v = calloc_must(1, sizeof *v);
     v->n = ref_slabs(nblocks);
     memcpy(v->slab, slab, v->n * sizeof *slab);
     for (uint32_t i = 0; i < v->n; i++)
@@ -320,7 +320,7 @@ static void add_piece(struct large *l, struct large_write *w, uint32_t first, ui
     struct large_run *run = l->open_run;
     if (!run || !extents_adjacent(l->extents, run->place + run->n_blocks - 1, place)) {
         large_submit(l);
-        run = l->open_run = store_calloc(1, sizeof *run);
+        run = l->open_run = calloc_must(1, sizeof *run);
         *run = (struct large_run){.op.fn = on_run, .place = place};
         list_push_back(&l->runs, &run->link);
     }
@@ -342,7 +342,7 @@ struct large_value *large_append(struct large *l, struct entry *e, uint64_t toke
     l->taken_blocks += n_slabs * SLAB_BLOCKS;
     struct large_value *v = value_new(l, slab, e->nblocks);
     wal_append_ref(l->wal, token, e, slab, false);
-    struct large_write *w = v->write = store_calloc(1, sizeof *w);
+    struct large_write *w = v->write = calloc_must(1, sizeof *w);
     *w = (struct large_write){.large = l,
                               .value = v,
                               .slabs = *v,
@@ -413,7 +413,7 @@ void large_read(struct large *l, const struct large_value *v, struct entry *e,
                 void (*fn)(void *user, int err), void *user)
 {
     assert(!v->write && v->n == ref_slabs(e->nblocks));
-    struct large_read *r = store_calloc(1, sizeof *r);
+    struct large_read *r = calloc_must(1, sizeof *r);
     *r = (struct large_read){.large = l, .pin.n = v->n, .e = entry_ref(e), .fn = fn, .user = user};
     memcpy(r->pin.slab, v->slab, sizeof v->slab);
     allocator_pin(l->allocator, &r->pin);

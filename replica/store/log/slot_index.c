@@ -12,7 +12,7 @@ void slot_index_extend(struct slot_index *x, uint64_t last)
         uint64_t cap = x->cap ? x->cap : 4;
         while (cap < last - x->base.slot)
             cap *= 2;
-        struct slot_info *ring = store_calloc(cap, sizeof *ring);
+        struct slot_info *ring = calloc_must(cap, sizeof *ring);
         for (uint64_t slot = x->base.slot + 1; slot <= x->last; slot++)
             ring[slot & (cap - 1)] = *slot_at(x, slot);
         free(x->slot);

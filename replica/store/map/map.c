@@ -36,8 +36,8 @@ void map_init(struct map *m, struct store_env *env, const struct extents *extent
 {
     *m = (struct map){
         .cb = *cb, .n_groups = g->group_pages, .n_rows = g->region_pages * ROWS_PER_PAGE};
-    m->group = store_calloc(m->n_groups, sizeof *m->group);
-    m->table = store_calloc(m->n_rows, sizeof(struct region *));
+    m->group = calloc_must(m->n_groups, sizeof *m->group);
+    m->table = calloc_must(m->n_rows, sizeof(struct region *));
     list_init(&m->holds);
     page_cache_init(&m->cache, env, extents, prober, on_rotten, m);
 }
@@ -62,7 +62,7 @@ static struct region *insert(struct map *m, const struct region_row *row, uint32
                              uint32_t at)
 {
     struct map_group *group = &m->group[row->group_page];
-    struct region *r = store_calloc(1, sizeof *r);
+    struct region *r = calloc_must(1, sizeof *r);
     *r = (struct region){.row = *row, .changed_at = row->changed_at, .index = index};
     group->ref = store_reserve(group->ref, &group->cap, group->n + 1, sizeof *group->ref);
     memmove(group->ref + at + 1, group->ref + at, (group->n++ - at) * sizeof *group->ref);
@@ -187,6 +187,19 @@ void map_set_stale(struct map *m, struct region *r, unsigned chunk, bool stale)
     bit_assign(r->row.stale, chunk, stale);
     m->group[r->row.group_page].stale_chunks += stale ? 1 : UINT64_MAX;
     map_mark_dirty(m, r);
+}
+
+uint64_t map_next_stale(const struct map *m, uint32_t group_page, uint64_t chunk)
+{
+    const struct map_group *group = &m->group[group_page];
+    for (uint32_t k = map_lower_bound(group, chunk / REGION_CHUNKS); k < group->n; k++) {
+        uint64_t first = (uint64_t)group->ref[k].number * REGION_CHUNKS;
+        uint32_t i = bits_next(group->ref[k].region->row.stale, (uint32_t)minus_u64(chunk, first),
+                               REGION_CHUNKS);
+        if (i < REGION_CHUNKS)
+            return first + i;
+    }
+    return UINT64_MAX;
 }
 
 static void add_count(uint32_t *of_row, uint64_t *of_group, int64_t blocks)
@@ -439,7 +452,7 @@ bool map_hold(struct map *m, struct map_hold *h)
     assert(!h->map && h->n_chunks >= 1 && h->n_chunks <= REGION_CHUNKS);
     h->map = m;
     h->pin = n_pins(h) <= ARRAY_LEN(h->few) ? memset(h->few, 0, sizeof h->few)
-                                            : store_calloc(n_pins(h), sizeof *h->pin);
+                                            : calloc_must(n_pins(h), sizeof *h->pin);
     h->waiter.fn = on_page;
     list_init(&h->waiter.link);
     list_push_back(&m->holds, &h->link);

@@ -117,6 +117,9 @@ void map_remove_region(struct map *m, struct region *r);
 /* Records a change of the row. */
 void map_mark_dirty(struct map *m, const struct region *r);
 void map_set_stale(struct map *m, struct region *r, unsigned chunk, bool stale);
+/* Returns the group's first chunk from `chunk` on that is marked as stale, or UINT64_MAX. */
+uint64_t map_next_stale(const struct map *m, uint32_t group_page, uint64_t chunk);
+/* These functions change the counts of a region and of its group, but not below 0. */
 void map_add_used(struct map *m, struct region *r, int64_t blocks);
 void map_add_snapshot_blocks(struct map *m, struct region *r, int64_t blocks);
 

@@ -78,7 +78,7 @@ void page_cache_chill(struct cached_page *p)
 
 struct cached_page *page_cache_new(struct page_cache *c, const struct page_id *id)
 {
-    struct cached_page *p = store_calloc(1, sizeof *p);
+    struct cached_page *p = calloc_must(1, sizeof *p);
     p->cache = c;
     p->id = *id;
     p->buf = buf_alloc_must(c->arena, BLOCK_SIZE);

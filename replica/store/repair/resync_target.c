@@ -160,18 +160,14 @@ static void end_scan(struct scan *s, int err)
 /* Advances s->chunk to a stale chunk. Returns false if there is none. */
 static bool find_chunk(struct scan *s)
 {
-    const struct map_group *regions = &s->op.blocks->map->group[s->op.group->page];
-    for (uint32_t k = map_lower_bound(regions, s->chunk / REGION_CHUNKS); k < regions->n; k++) {
-        uint64_t first = (uint64_t)regions->ref[k].number * REGION_CHUNKS;
-        const uint64_t *stale = regions->ref[k].region->row.stale;
-        uint32_t i = (uint32_t)minus_u64(s->chunk, first);
-        for (; (i = bits_next(stale, i, REGION_CHUNKS)) < REGION_CHUNKS; i++) {
-            struct chunk_view v;
-            blocks_view(s->op.blocks, s->op.group, first + i, &v);
-            s->chunk = first + i;
-            if (v.stale)
-                return true;
-        }
+    const struct group *g = s->op.group;
+    for (uint64_t chunk = s->chunk;
+         (chunk = map_next_stale(s->op.blocks->map, g->page, chunk)) != UINT64_MAX; chunk++) {
+        struct chunk_view v;
+        blocks_view(s->op.blocks, g, chunk, &v);
+        s->chunk = chunk;
+        if (v.stale)
+            return true;
     }
     return false;
 }

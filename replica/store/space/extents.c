@@ -17,7 +17,7 @@
 static void add_extent(struct extents *x, struct dev *dev, enum unit_state state)
 {
     x->extent = store_reserve(x->extent, &x->cap, x->n + 1, sizeof(struct extent *));
-    x->extent[x->n] = store_calloc(1, sizeof(struct extent));
+    x->extent[x->n] = calloc_must(1, sizeof(struct extent));
     *x->extent[x->n++] = (struct extent){.extents = x, .dev = dev};
     allocator_add_extent(x->allocator, state);
 }

@@ -26,17 +26,9 @@ static void wal_iteration(struct iteration_hook *h);
 struct wal *wal_new(struct reactor *r, struct dev *dev, const uint8_t salt[16],
                     const struct wal_callbacks *cb)
 {
-    struct wal *w = calloc(1, sizeof *w);
-    if (!w)
-        return NULL;
-    w->open_front = calloc(1, sizeof *w->open_front);
-    w->front = calloc(1, sizeof *w->front);
-    if (!w->open_front || !w->front) {
-        free(w->open_front);
-        free(w->front);
-        free(w);
-        return NULL;
-    }
+    struct wal *w = calloc_must(1, sizeof *w);
+    w->open_front = calloc_must(1, sizeof *w->open_front);
+    w->front = calloc_must(1, sizeof *w->front);
     w->reactor = r;
     w->dev = dev;
     w->cb = *cb;
@@ -105,13 +97,12 @@ static void desc_reserve(struct wal_write *b, uint32_t bytes)
     b->desc = more;
 }
 
-static void list_drop_writes(struct list *l, bool drop)
+static void list_drop_writes(struct list *l)
 {
     struct list *n;
     while ((n = list_pop_front(l))) {
         struct wal_write *b = container_of(n, struct wal_write, link);
-        if (drop)
-            write_drop(b);
+        write_drop(b);
         free(b);
     }
 }
@@ -120,19 +111,15 @@ void wal_free(struct wal *w)
 {
     if (!w)
         return;
-    for (struct iteration_hook **p = &w->reactor->hooks; *p; p = &(*p)->next)
-        if (*p == &w->hook) {
-            *p = w->hook.next;
-            break;
-        }
+    reactor_remove_hook(w->reactor, &w->hook);
     if (w->recovery)
         wal_recovery_free(w->recovery);
     wal_reads_free(w);
     if (w->open)
         list_push_back(&w->queue, &w->open->link);
-    list_drop_writes(&w->queue, true);
-    list_drop_writes(&w->writing, true);
-    list_drop_writes(&w->spare, false);
+    list_drop_writes(&w->queue);
+    list_drop_writes(&w->writing);
+    list_drop_writes(&w->spare);
     free(w->index.entry);
     free(w->front);
     free(w->open_front);
@@ -248,8 +235,6 @@ static void close_open(struct wal *w)
     w->front = closed;
     wal_front_clear(w->open_front);
 
-    if (!w->cb.on_placed)
-        return;
     uint64_t payload_lsn = b->lsn + (uint64_t)desc_pages * BLOCK_SIZE;
     for (uint32_t i = 0; i < b->n_entries; i++) {
         const struct wal_placed *p = &b->placed[i];
@@ -493,7 +478,6 @@ static void append(struct wal *w, uint64_t token, const struct wal_record *r, st
     open_take_token(w, token);
     if (e)
         open_add_entry(b, e, pages, at + (uint32_t)sizeof *r);
-    w->stats.records++;
 }
 
 /* Appends an ENTRY if n_slabs is 0, and a WRITE_REF otherwise. */
@@ -597,16 +581,12 @@ uint64_t wal_left(const struct wal *w)
 
 uint64_t wal_reserve(const struct wal *w)
 {
-    uint64_t reserve = w->wal_bytes / 16;
-    if (reserve < (4u << 20))
-        reserve = 4u << 20;
-    return reserve < w->wal_bytes / 4 ? reserve : w->wal_bytes / 4;
+    return min_u64(max_u64(w->wal_bytes / 16, 4u << 20), w->wal_bytes / 4);
 }
 
 uint64_t wal_room(const struct wal *w)
 {
-    uint64_t left = wal_left(w), reserve = wal_reserve(w);
-    return left > reserve ? left - reserve : 0;
+    return minus_u64(wal_left(w), wal_reserve(w));
 }
 
 uint64_t wal_head_lsn(const struct wal *w)

@@ -32,7 +32,7 @@ struct wal_callbacks {
     /* All records with tokens up to `token` are durable. The calls come in token order. */
     void (*on_durable)(void *user, uint64_t token);
     /* Reports an entry's place when its batch is closed. The place can be read once the batch is
-     * durable. The callback must not append. It may be NULL. */
+     * durable. The callback must not append. */
     void (*on_placed)(void *user, const struct entry *e, struct wal_place place);
     /* A write has failed. The WAL is dead and the daemon must exit
      * (docs/internals/store.md#errors). */
@@ -78,7 +78,7 @@ struct wal_stats {
     /* The last batch that the checkpoint header confirms, or that recovery replayed and that is no
      * START. */
     uint64_t recovered_seq;
-    uint64_t batches, bytes, records;
+    uint64_t batches, bytes;
     uint64_t torn_batches, rotten_batches, lost_slots; /* Found by the last recovery. */
     uint64_t write_ns_min;
     uint64_t write_ns_ewma;        /* The average latency of a batch write. */
@@ -86,7 +86,7 @@ struct wal_stats {
     unsigned in_flight;
 };
 
-/* Creates a WAL whose ring is the whole device, or returns NULL if memory is short. The device
+/* Creates a WAL whose ring is the whole device. The device
  * should have at least WAL_MIN_BYTES. A smaller ring, as tests use, limits batches to 1/8 of its
  * size. The WAL adds an iteration hook, which writes the open batch when another write may
  * start. */

@@ -199,9 +199,8 @@ struct wal {
     struct wal_write *open;       /* NULL if no record is waiting. */
     struct wal_front *open_front; /* The effects of the open batch so far. */
     struct wal_front *front;      /* The effects of the last closed batch, for the next batch. */
-    bool after_pad;
-    struct list queue;   /* closed, not yet submitted, in order */
-    struct list writing; /* submitted, in order; removed in order too */
+    struct list queue;            /* closed, not yet submitted, in order */
+    struct list writing;          /* submitted, in order; removed in order too */
     struct list spare;
     unsigned in_flight;
     struct list reads; /* struct wal_read */

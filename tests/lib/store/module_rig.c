@@ -95,7 +95,7 @@ struct dev *rig_open(struct rig *r, struct sim_disk *d)
 
 static void start_extents(struct rig *r)
 {
-    struct dev **devs = store_calloc(r->sb.n_extents, sizeof(struct dev *));
+    struct dev **devs = calloc_must(r->sb.n_extents, sizeof(struct dev *));
     for (uint32_t i = 0; i < r->sb.n_extents; i++) {
         char name[32];
         snprintf(name, sizeof name, "extents/%05u", i);

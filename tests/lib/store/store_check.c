@@ -65,7 +65,7 @@ void t_read(struct store_test *t, unsigned g, uint64_t block, uint32_t nblocks)
 {
     if (t->crashed)
         return;
-    struct reading *x = store_calloc(1, sizeof *x);
+    struct reading *x = calloc_must(1, sizeof *x);
     x->t = t;
     x->g = &t->group[g];
     list_push_back(&t->readings, &x->link);

@@ -100,7 +100,7 @@ static void apply(struct t_group *g, const struct t_spec *s)
         if (s->kind != ENTRY_WRITE && !g->clone && !has_data(c))
             continue;
         if (!c)
-            hash_put(&g->chunks, number, c = store_calloc(1, sizeof *c));
+            hash_put(&g->chunks, number, c = calloc_must(1, sizeof *c));
         for (; block < next; block++)
             c->block[block % CHUNK_BLOCKS] = (struct t_block){content_of(s, block), s->slot};
     }

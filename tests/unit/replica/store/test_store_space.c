@@ -256,9 +256,9 @@ TEST(test_reservations)
 /* Returns how many of n entries the store takes. The entries are `step` blocks apart. */
 static uint32_t count_taken(struct store_test *t, struct entry first, uint64_t step, uint32_t n)
 {
-    struct entry **e = store_calloc(n, sizeof(struct entry *));
+    struct entry **e = calloc_must(n, sizeof(struct entry *));
     for (uint32_t i = 0; i < n; i++) {
-        e[i] = memcpy(store_calloc(1, sizeof first), &first, sizeof first);
+        e[i] = memcpy(calloc_must(1, sizeof first), &first, sizeof first);
         e[i]->group = t->group[0].id;
         e[i]->slot = t->group[0].last + 1 + i;
         e[i]->block += i * step;

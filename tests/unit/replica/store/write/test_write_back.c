@@ -86,7 +86,7 @@ static struct overlay_chunk *change(uint64_t chunk)
 {
     assert_non_null(map_make_region(&map, 0, chunk / REGION_CHUNKS));
     if (!model.chunk[chunk])
-        model.chunk[chunk] = store_calloc(1, sizeof(struct map_page));
+        model.chunk[chunk] = calloc_must(1, sizeof(struct map_page));
     struct overlay_chunk *c = overlay_change(&overlay, 0, chunk);
     c->essential = true;
     return c;
