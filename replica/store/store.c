@@ -277,6 +277,7 @@ int store_open(struct reactor *r, const struct store_devices *d, const struct su
                const struct store_options *o, const struct store_callbacks *cb, struct store **ret)
 {
     struct superblock own;
+    assert(cb->on_ready && (d->superblock || d->superblock_writer));
     superblock_of_shard(sb, d->shard, &own);
     if (!superblock_geometry_is_valid(&own) || d->n_extents < own.n_extents ||
         d->meta->size_bytes < meta_file_bytes(&own.meta))
@@ -298,6 +299,7 @@ int store_open(struct reactor *r, const struct store_devices *d, const struct su
 
 void store_close(struct store *s, void (*done)(void *user), void *user)
 {
+    assert(done);
     s->env.closing = true;
     s->on_closed = done;
     s->closed_user = user;

@@ -77,6 +77,14 @@ struct store {
     void *closed_user;
 };
 
+/* Returns the group, for the functions of store.h that require it to exist. */
+static inline struct group *store_existing_group(const struct store *s, uint64_t id)
+{
+    struct group *g = groups_find(&s->groups, id);
+    assert(g);
+    return g;
+}
+
 /* store_log.c: the callbacks of the WAL and of large writes, whose `user` is the store. */
 void store_on_wal_durable(void *user, uint64_t token);
 void store_on_wal_placed(void *user, const struct entry *e, struct wal_place place);

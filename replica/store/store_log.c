@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The groups' logs: persistence in the order of the acceptor's effects, durability, apply, room and
- * values. store.h describes the functions. */
+ * values. store.h describes the functions. Every change of a log passes through this file, which
+ * asserts the caller's side of the contract. */
 #include <stdlib.h>
 
 #include "base/util/mark.h"
@@ -14,8 +15,7 @@
 /* Returns a group that must exist, and records that its page is about to change. */
 static struct group *changed_group(struct store *s, uint64_t id)
 {
-    struct group *g = groups_find(&s->groups, id);
-    assert(g);
+    struct group *g = store_existing_group(s, id);
     groups_touch(&s->groups, g);
     env_note_change(&s->env);
     return g;
@@ -257,6 +257,7 @@ void store_append(struct store *s, struct entry *e, uint64_t seq)
         return;
     struct group *g = changed_group(s, e->group);
     assert(e->slot == g->log.last + 1);
+    assert((e->kind == ENTRY_WRITE) == (e->payload != NULL));
     /* After a restart of the whole cluster, a front end must keep in memory all entries above the
      * highest commit that any replica still knows. So commits are not only logged by checkpoints.
      */
@@ -315,9 +316,7 @@ void store_set_divergence(struct store *s, uint64_t group, const struct divergen
 
 const struct peer_stamps *store_peer_stamps(const struct store *s, uint64_t group)
 {
-    const struct group *g = groups_find(&s->groups, group);
-    assert(g);
-    return &g->stamps;
+    return &store_existing_group(s, group)->stamps;
 }
 
 void store_set_peer_stamps(struct store *s, uint64_t group, const struct peer_stamps *stamps)
@@ -367,12 +366,19 @@ void store_apply(struct store *s, struct group *g, uint64_t through)
     }
 }
 
+/* The place of an entry that was copied forward is that of its copy, which may be in flight. */
+static bool is_durable(const struct store *s, const struct slot_info *i)
+{
+    return i->copied || (i->place.desc_lsn > 0 && i->place.desc_lsn < wal_durable_lsn(s->wal));
+}
+
 void store_commit(struct store *s, uint64_t group, uint64_t slot)
 {
     if (s->env.dead || slot <= store_applied(s, group))
         return;
     struct group *g = changed_group(s, group);
     assert(slot <= g->log.last && g->resync.starting == RESYNC_START_NONE);
+    assert(is_durable(s, slot_at(&g->log, slot)));
     uint64_t membership = g->committed.slot;
     uint32_t recoveries = g->committed.label.recoveries;
     store_apply(s, g, slot);
@@ -407,13 +413,13 @@ uint64_t store_known_commit(const struct store *s, uint64_t group)
 
 bool store_is_checkpointed(const struct store *s, uint64_t group)
 {
-    const struct group *g = groups_find(&s->groups, group);
+    const struct group *g = store_existing_group(s, group);
     return !g->dirty && !g->checkpoint.image;
 }
 
 uint64_t store_unapplied_bytes(const struct store *s, uint64_t group)
 {
-    const struct group *g = groups_find(&s->groups, group);
+    const struct group *g = store_existing_group(s, group);
     uint64_t bytes = 0;
     for (uint64_t slot = g->applied + 1; slot <= g->log.last; slot++) {
         const struct slot_info *i = slot_at(&g->log, slot);
@@ -431,21 +437,23 @@ uint64_t store_applied(const struct store *s, uint64_t group)
 
 const struct log_history *store_history(const struct store *s, uint64_t group)
 {
-    return &groups_find(&s->groups, group)->history;
+    return &store_existing_group(s, group)->history;
 }
 
 const struct divergence_record *store_divergence(const struct store *s, uint64_t group)
 {
-    return &groups_find(&s->groups, group)->divergence;
+    return &store_existing_group(s, group)->divergence;
 }
 
 /* ---- the stable slot ---- */
 
 void store_record_commit(struct store *s, uint64_t group, uint64_t wanted)
 {
-    struct group *g = groups_find(&s->groups, group);
-    if (s->env.dead || !membership_lists_witness(&g->committed) || group_is_witness(g) ||
-        g->resync.needed || g->recording >= min_u64(wanted, g->applied) || !store_can_promise(s))
+    if (s->env.dead)
+        return;
+    struct group *g = store_existing_group(s, group);
+    if (!membership_lists_witness(&g->committed) || group_is_witness(g) || g->resync.needed ||
+        g->recording >= min_u64(wanted, g->applied) || !store_can_promise(s))
         return;
     g->recording = g->logged_commit = g->applied;
     uint64_t token = await_record(s, g, 0);
@@ -456,12 +464,12 @@ void store_record_commit(struct store *s, uint64_t group, uint64_t wanted)
 
 uint64_t store_recorded(const struct store *s, uint64_t group)
 {
-    return groups_find(&s->groups, group)->recorded;
+    return store_existing_group(s, group)->recorded;
 }
 
 void store_raise_stable(struct store *s, uint64_t group, uint64_t slot)
 {
-    stable_raise(&s->blocks, &s->budget, groups_find(&s->groups, group), slot);
+    stable_raise(&s->blocks, &s->budget, store_existing_group(s, group), slot);
 }
 
 uint64_t store_stable(const struct store *s, uint64_t group)

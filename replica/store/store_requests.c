@@ -1,24 +1,22 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Passes the requests for reads, repairs, resyncs and scrubs to the store's modules. store.h
- * describes the functions. */
+ * describes the functions.
+ *
+ * Every request passes through this file, which asserts the caller's side of the contract. A value
+ * that a peer or a client can choose is never asserted. The modules answer it with an error. */
 #include "replica/store/store_internal.h"
-
-static struct group *existing_group(const struct store *s, uint64_t id)
-{
-    struct group *g = groups_find(&s->groups, id);
-    assert(g);
-    return g;
-}
 
 /* ---- reads and repairs ---- */
 
 void store_read(struct store *s, struct store_read *r)
 {
+    assert(r->fn);
     blocks_read(&s->blocks, r);
 }
 
 void store_block_status(struct store *s, struct store_block_status *x)
 {
+    assert(x->fn && (x->extent || x->most == 0));
     blocks_status(&s->blocks, x);
 }
 
@@ -53,6 +51,7 @@ uint64_t store_snapshot_bytes(const struct store *s, uint64_t group)
 
 void store_snapshot_space(struct store *s, struct store_snapshot_space *q)
 {
+    assert(q->fn);
     blocks_snapshot_space(&s->blocks, q);
 }
 
@@ -67,22 +66,28 @@ uint32_t store_list_regions(const struct store *s, uint64_t group, uint32_t from
 
 void store_find_view(struct store *s, struct store_find_view *q)
 {
+    assert(q->fn);
     resyncs_find_view(&s->blocks, q);
 }
 
 void store_get_deltas(struct store *s, struct store_chunks *c)
 {
+    assert(c->fn);
     resyncs_get_deltas(&s->blocks, c);
 }
 
 void store_drain(struct store *s, uint64_t group, void (*fn)(void *user), void *user)
 {
-    resyncs_drain(&s->resyncs, existing_group(s, group), fn, user);
+    struct group *g = store_existing_group(s, group);
+    assert(fn && g->resync.starting == RESYNC_START_NONE);
+    resyncs_drain(&s->resyncs, g, fn, user);
 }
 
 void store_resync_start_cancel(struct store *s, uint64_t group)
 {
-    resyncs_start_cancel(&s->resyncs, existing_group(s, group));
+    struct group *g = store_existing_group(s, group);
+    assert(g->resync.starting == RESYNC_START_NONE);
+    resyncs_start_cancel(&s->resyncs, g);
 }
 
 int store_resync_start_check(const struct store *s, uint64_t group,
@@ -94,7 +99,8 @@ int store_resync_start_check(const struct store *s, uint64_t group,
 void store_resync_start(struct store *s, uint64_t group, const struct store_resync_start *j,
                         void (*fn)(void *user), void *user)
 {
-    resyncs_start(&s->resyncs, existing_group(s, group), j, fn, user);
+    assert(store_resync_start_check(s, group, j) == 0);
+    resyncs_start(&s->resyncs, store_existing_group(s, group), j, fn, user);
 }
 
 void store_resync_state(const struct store *s, uint64_t group, struct store_resync_state *ret)
@@ -107,7 +113,7 @@ void store_resync_state(const struct store *s, uint64_t group, struct store_resy
 
 void store_set_lacks_blocks(struct store *s, uint64_t group, bool lacks)
 {
-    struct group *g = existing_group(s, group);
+    struct group *g = store_existing_group(s, group);
     if (g->resync.lacks_blocks == lacks)
         return;
     g->resync.lacks_blocks = lacks;
@@ -123,26 +129,31 @@ bool store_lacks_blocks(const struct store *s, uint64_t group)
 
 void store_take_deltas(struct store *s, struct store_chunks *c)
 {
+    assert(c->fn);
     resyncs_take_deltas(&s->resyncs, c);
 }
 
 void store_stale_next(struct store *s, struct store_stale *u)
 {
+    assert(u->fn);
     resyncs_stale_next(&s->resyncs, u);
 }
 
 bool store_resync_begin(struct store *s, struct store_resync *c)
 {
+    assert(c->block % CHUNK_BLOCKS == 0 && c->most <= CHUNK_BLOCKS);
     return resyncs_round_begin(&s->resyncs, c);
 }
 
 void store_resync_install(struct store *s, struct store_resync *c)
 {
+    assert(c->fn && c->pending);
     resyncs_round_install(c);
 }
 
 void store_resync_abandon(struct store *s, struct store_resync *c)
 {
+    assert(c->pending);
     resyncs_round_abandon(c);
 }
 
@@ -154,13 +165,17 @@ void store_set_resync_rate(struct store *s, uint64_t bytes_per_s)
 void store_resync_complete(struct store *s, uint64_t group, void (*fn)(void *user, int err),
                            void *user)
 {
-    resyncs_complete(&s->resyncs, existing_group(s, group), (struct callback){fn, user});
+    struct group *g = store_existing_group(s, group);
+    assert(g->resync.needed && g->resync.since != GROUP_SINCE_NONE); /* A resync has begun. */
+    assert(g->resync.starting == RESYNC_START_NONE && g->resync.completing == COMPLETE_NONE);
+    assert(s->map.group[g->page].stale_chunks == 0);
+    resyncs_complete(&s->resyncs, g, (struct callback){fn, user});
 }
 
 void store_resync_give_up(struct store *s, uint64_t group, void (*fn)(void *user, int err),
                           void *user)
 {
-    struct map_group *regions = &s->map.group[existing_group(s, group)->page];
+    struct map_group *regions = &s->map.group[store_existing_group(s, group)->page];
     for (uint32_t k = 0; k < regions->n; k++)
         for (unsigned i = 0; i < REGION_CHUNKS; i++)
             map_set_stale(&s->map, regions->ref[k].region, i, false);
@@ -170,7 +185,7 @@ void store_resync_give_up(struct store *s, uint64_t group, void (*fn)(void *user
 
 uint64_t store_find_stale(const struct store *s, uint64_t group, uint64_t chunk)
 {
-    return map_next_stale(&s->map, existing_group(s, group)->page, chunk);
+    return map_next_stale(&s->map, store_existing_group(s, group)->page, chunk);
 }
 
 /* ---- scrub ---- */
@@ -183,7 +198,7 @@ void store_scrub_place(const struct store *s, uint64_t group, struct store_scrub
 
 void store_rewrite_table(struct store *s, uint64_t group)
 {
-    struct group *g = existing_group(s, group);
+    struct group *g = store_existing_group(s, group);
     uint32_t blocks = TABLE_COPIES * table_pages_count(g->snapshots.table);
     if (blocks == 0 || blocks > budget_spare(&s->budget, LEVEL_OVERWRITE))
         return;
@@ -231,20 +246,24 @@ uint32_t store_next_region(const struct store *s, uint64_t group, uint32_t from)
 
 void store_scrub_next(struct store *s, struct store_scrub *c)
 {
+    assert(c->fn && c->block % CHUNK_BLOCKS == 0);
     scrub_next(&s->blocks, c);
 }
 
 void store_scrub_meta_next(struct store *s, struct store_scrub_meta *m)
 {
+    assert(m->fn);
     scrub_meta_next(&s->meta_scrub, m);
 }
 
 void store_digest(struct store *s, struct store_digest *d)
 {
+    assert(d->fn);
     scrub_digest(&s->blocks, d);
 }
 
 void store_crcs(struct store *s, struct store_crcs *c)
 {
+    assert(c->fn && c->block % CHUNK_BLOCKS == 0);
     scrub_crcs(&s->blocks, c);
 }

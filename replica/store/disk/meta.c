@@ -337,6 +337,7 @@ static bool write_indexes(struct meta *m)
 static void write_header(struct meta *m)
 {
     struct meta_write *w = idle_write(m);
+    assert(meta_header_offset(m->next->checkpoint) != meta_header_offset(m->header->checkpoint));
     meta_seal_header(m->next);
     w->iov.iov_base = m->next;
     dev_write(m->dev, &w->iov, 1, meta_header_offset(m->next->checkpoint), IO_DURABLE,

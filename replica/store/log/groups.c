@@ -265,6 +265,8 @@ void groups_set_uncommitted(struct group *g, const struct membership *m, uint64_
 void groups_fill_page(const struct group *g, struct group_page *ret)
 {
     bool resyncing = g->resync.needed && g->resync.completing != COMPLETE_IN_IMAGE;
+    /* The next start would refuse a page that breaks these conditions. */
+    assert(g->applied <= BIRTH_MAX && g->stable <= g->applied && g->resync.start <= g->applied);
     ret->group = g->id;
     ret->identity = g->identity;
     ret->size_blocks = g->size_blocks;

@@ -117,8 +117,11 @@ void map_fill_page(const struct map *m, uint32_t page, struct regions_page *ret)
 {
     for (uint32_t i = 0; i < ROWS_PER_PAGE; i++) {
         const struct region *r = m->table[page * ROWS_PER_PAGE + i];
-        if (r && !map_region_is_empty(r))
-            ret->row[i] = r->row;
+        if (!r || map_region_is_empty(r))
+            continue;
+        /* The next start would refuse a row that breaks this condition. */
+        assert(bits_any(r->row.present, REGION_CHUNKS) == (r->row.heads.state == POINTER_DATA));
+        ret->row[i] = r->row;
     }
 }
 

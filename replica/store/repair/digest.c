@@ -128,7 +128,6 @@ static void on_chunk_held(struct map_hold *h)
 
 void scrub_crcs(struct blocks *b, struct store_crcs *c)
 {
-    assert(c->block % CHUNK_BLOCKS == 0);
     int err = begin(b, c->group, c->view, c->block / CHUNK_BLOCKS, 1, c, on_chunk_held);
     if (err) {
         c->err = err;

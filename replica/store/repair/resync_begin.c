@@ -48,7 +48,6 @@ static void set_waiting(struct resyncs *r, struct group *g, void (*on_drained)(v
 
 void resyncs_drain(struct resyncs *r, struct group *g, void (*fn)(void *user), void *user)
 {
-    assert(g->resync.starting == RESYNC_START_NONE);
     g->resync.paused = true;
     g->resync.user = user;
     set_waiting(r, g, fn, RESYNC_START_NONE);
@@ -67,7 +66,6 @@ static void unpause(struct resyncs *r, struct group *g)
 
 void resyncs_start_cancel(struct resyncs *r, struct group *g)
 {
-    assert(g->resync.starting == RESYNC_START_NONE);
     unpause(r, g);
 }
 
@@ -197,8 +195,6 @@ void resyncs_start(struct resyncs *r, struct group *g, const struct store_resync
                    void (*fn)(void *user), void *user)
 {
     struct group_resync *s = &g->resync;
-    int err = resyncs_start_check(r, g, j);
-    assert(err == 0);
     mark(r, g, j);
     damage_move_to(r->blocks->damage, g->page, j->to.slot);
     s->anew |= j->anew;
@@ -226,8 +222,6 @@ void resyncs_start(struct resyncs *r, struct group *g, const struct store_resync
 void resyncs_complete(struct resyncs *r, struct group *g, struct callback done)
 {
     struct group_resync *s = &g->resync;
-    assert(s->needed && regions_of(r, g)->stale_chunks == 0 && s->since != GROUP_SINCE_NONE &&
-           s->completing == COMPLETE_NONE && s->starting == RESYNC_START_NONE);
     s->completing = COMPLETE_WANTED;
     s->on_complete = done;
     groups_touch(r->blocks->groups, g);

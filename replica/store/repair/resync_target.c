@@ -292,7 +292,6 @@ static bool has_memory(const struct resyncs *r, uint64_t bytes)
 bool resyncs_round_begin(struct resyncs *r, struct store_resync *c)
 {
     struct group *g = groups_find(r->blocks->groups, c->group);
-    assert(c->block % CHUNK_BLOCKS == 0 && c->most <= CHUNK_BLOCKS);
     if (blocks_refusal(r->blocks, g) || r->blocks->env->closing || g->resync.paused)
         return false;
     if (!has_memory(r, (uint64_t)c->most * BLOCK_SIZE)) {
@@ -662,7 +661,7 @@ static void take_data(struct round *round)
 void resyncs_round_install(struct store_resync *c)
 {
     struct round *round = c->pending;
-    assert(round && round->state == ROUND_ASKED);
+    assert(round->state == ROUND_ASKED);
     c->rejected = c->new_view = c->mismatched = false;
     c->installed = 0;
     take_data(round);

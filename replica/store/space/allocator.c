@@ -275,6 +275,7 @@ uint32_t allocator_take(struct allocator *a, enum allocator_stream stream, uint3
         slab = a->open_slab[stream] = choose_slab(a, stream);
     if (slab == SLAB_NONE)
         return 0;
+    assert(unit_state(a, slab / UNIT_SLABS) == UNIT_PROVISIONED && used_mask(a, slab) != SLAB_FULL);
     uint32_t used = used_mask(a, slab), first = (uint32_t)__builtin_ctz(~used);
     uint32_t n =
         (uint32_t)min_u64(most, (uint32_t)__builtin_ctz((used | 1u << SLAB_BLOCKS) >> first));
@@ -474,6 +475,7 @@ void allocator_pin(struct allocator *a, struct slab_pin *pin)
 
 void allocator_unpin(struct allocator *a, struct slab_pin *pin)
 {
+    assert(a->pinned_blocks >= pin->n * SLAB_BLOCKS);
     list_remove(&pin->link);
     a->pinned_blocks -= pin->n * SLAB_BLOCKS;
 }

@@ -69,7 +69,7 @@ void extents_free(struct extents *x)
 void extents_write(struct extents *x, uint64_t place, const struct iovec *iov, unsigned n,
                    struct io_op *op)
 {
-    assert(x->n_flushing == 0);
+    assert(x->n_flushing == 0 && !x->env->dead);
     x->extent[place / x->extent_blocks]->dirty = true;
     dev_write(extents_dev(x, place), iov, n, extents_offset(x, place), 0, op);
 }

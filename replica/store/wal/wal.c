@@ -257,6 +257,9 @@ static void submit(struct wal *w)
         /* The hook retries after the read has ended. */
         if (wal_read_conflicts(w, b->lsn, b->bytes))
             return;
+        /* The write neither wraps, nor overwrites a batch that is durable and still kept. */
+        assert(b->lsn % w->wal_bytes + b->bytes <= w->wal_bytes);
+        assert(b->lsn >= w->durable_lsn && b->lsn + b->bytes <= w->tail.lsn + w->wal_bytes);
         list_remove(&b->link);
         list_push_back(&w->writing, &b->link);
         w->in_flight++;
@@ -592,6 +595,11 @@ uint64_t wal_room(const struct wal *w)
 uint64_t wal_head_lsn(const struct wal *w)
 {
     return w->head.lsn;
+}
+
+uint64_t wal_durable_lsn(const struct wal *w)
+{
+    return w->durable_lsn;
 }
 
 uint64_t wal_durable_seq(const struct wal *w)

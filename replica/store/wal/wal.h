@@ -155,7 +155,8 @@ uint64_t wal_left(const struct wal *w);
 /* Returns the LSN of the next batch to be closed. After that batch is closed, all records that were
  * appended so far are below the head. */
 uint64_t wal_head_lsn(const struct wal *w);
-/* Returns the sequence number up to which all batches are durable. */
+/* These functions return the LSN and the sequence number up to which all batches are durable. */
+uint64_t wal_durable_lsn(const struct wal *w);
 uint64_t wal_durable_seq(const struct wal *w);
 /* wal_cut_position() closes the open batch, so that a checkpoint has a definite position. It
  * returns the LSN, sequence number and chain values of the next batch. All earlier batches are

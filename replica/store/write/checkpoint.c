@@ -198,6 +198,7 @@ void checkpoint_start(struct checkpoint *c)
     c->saved_changes = c->env->changes;
     c->token = c->env->token;
     c->env->read_phase++;
+    assert(c->env->n_reads[c->env->read_phase & 1] == 0); /* Only two phases have reads. */
     c->wal_room = min_u64(log_space_checkpoint_bytes(c->log_space), wal_room(c->wal) / 2);
     c->slabs_taken = c->large->taken_blocks;
     c->slab_room = loose_limit(c) / 2;
@@ -236,6 +237,9 @@ static struct throttle_input throttle_input_of(const struct checkpoint *c)
 static void begin_header(struct checkpoint *c)
 {
     struct batch *batch = &c->write_back->batch;
+    /* Everything that the header will refer to has been written and flushed. */
+    assert(c->blocks->overlay->frozen.regions.n == 0 && list_empty(&c->write_back->tables));
+    assert(c->write_back->in_flight == 0 && c->extents->n_flushing == 0);
     struct root *header = meta_commit_begin(c->meta);
     header->retired_blocks += batch->retired_blocks + large_release_frozen(c->large);
     header->replaced_pages += batch->replaced_pages;
@@ -250,6 +254,7 @@ static void begin_header(struct checkpoint *c)
         g->frozen_table_reserved = 0;
         if (!g->checkpoint.image)
             continue;
+        assert(g->checkpoint.image->floor.slot <= g->checkpoint.image->applied.slot);
         memcpy(g->checkpoint.image->table, g->snapshots.stored.first,
                sizeof g->checkpoint.image->table);
         meta_mark_dirty(c->meta, g->page);

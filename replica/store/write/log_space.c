@@ -289,6 +289,7 @@ void log_space_fill_header(struct log_space *l, struct root *header)
     wal_get_stats(l->wal, &wal);
     l->tail = tail_position(l);
     assert(l->tail.lsn <= l->redo.lsn && l->redo.lsn <= l->cut.lsn);
+    assert(l->cut.lsn <= wal.durable_lsn); /* The header confirms the batches before the cut. */
     header->tail_lsn = l->tail.lsn;
     header->tail_seq = l->tail.seq;
     header->tail_prev_lsn = l->tail.prev_lsn;

@@ -234,6 +234,7 @@ static void submit(struct write_back *w)
     struct write_back_op *op = w->op;
     uint32_t most = w->rounds > 0 ? 1 : limits_of(w)->merged_blocks;
     unsigned n_pieces = 0;
+    assert(b->err == 0 && w->in_flight < WRITE_BACK_DEPTH_MAX);
     while (op->n > 0)
         op++;
     op->op.fn = on_written;
@@ -241,6 +242,8 @@ static void submit(struct write_back *w)
     op->first = w->next_write;
     for (; w->next_write < b->n_writes && op->n < most; op->n++) {
         const struct batch_write *write = &b->write[w->next_write];
+        /* Readers must find a changed page of the map in memory until it is written. */
+        assert(!write->page || (write->page->pins > 0 && write->page->self.place == write->place));
         if (op->n > 0 &&
             (!extents_adjacent(w->extents, write[-1].place, write->place) || is_pinned(w, write)))
             break;
