@@ -48,6 +48,7 @@ unsigned datadir_count_shards(const char *path);
 MUST_USE int datadir_open(struct reactor *const *reactors, unsigned n, const char *path,
                           const struct uuid *cluster, const char *name, struct datadir *ret,
                           struct why *why);
+/* Closes all files and releases the lock. A second call does nothing. */
 void datadir_close(struct datadir *d);
 
 /* Returns the most bytes that the extents of all shards can have. */
@@ -57,6 +58,7 @@ uint64_t datadir_limit_bytes(const struct superblock *sb);
 /* Raises the capacity. With 0, it becomes what a format would choose for the file system. */
 MUST_USE int datadir_grow(struct datadir *d, const char *path, uint64_t capacity_bytes,
                           struct why *why);
+/* Gives the disk a new identity, under which its members are quarantined. */
 MUST_USE int datadir_quarantine(struct datadir *d, const char *path, struct why *why);
 
 #endif

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Replays the WAL at startup (docs/internals/store.md#recovery; ST1, ST2). Starting from the
+/* Replays the WAL at startup (docs/internals/store.md#recovery). Starting from the
  * checkpoint, it goes through the records in log order to restore each group's log and applied
  * slot.
  *

@@ -7,7 +7,8 @@
  *
  * A block number or count refers to the 4 KiB blocks of a group. Errors are negative errno values.
  * After on_fatal the store is "dead". common/requests.h describes the structs of the asynchronous
- * requests.
+ * requests. A call that breaks a stated precondition fails an assertion. Only the thread of the
+ * store's reactor may call the store.
  *
  * Invariants:
  *  - Entries are applied in slot order, and only when they are committed and locally durable (A6).
@@ -119,6 +120,8 @@ bool store_has_clients(const struct store *s);
 /* Stops the store cleanly: writes a checkpoint and then calls done. It abandons a checkpoint
  * that waits for an unreadable page of the map. */
 void store_close(struct store *s, void (*done)(void *user), void *user);
+/* Frees the store, which may be NULL. It must be closed, or its reactor must not run again. The
+ * devices stay open. */
 void store_free(struct store *s);
 
 /* ---- Persistence ----
@@ -143,10 +146,15 @@ void store_drop_group(struct store *s, uint64_t group, void (*fn)(void *user, in
 /* Records that the member is quarantined or revived. Its waiting repairs end with -ECANCELED. The
  * caller should check store_can_promise(). */
 void store_quarantine(struct store *s, const struct wal_quarantine *q, uint64_t seq);
+/* The group of the following four functions must exist. They do nothing if the store is dead. */
+/* Records a promise. The ballot must not be below the group's last promise. */
 void store_promise(struct store *s, uint64_t group, const struct ballot *b, uint64_t max_lease_ns,
                    uint64_t seq);
+/* Removes the slots from `slot` on, which must be above the applied slot. */
 void store_cut(struct store *s, uint64_t group, uint64_t slot, uint64_t seq);
+/* Appends the entry for the group's next slot. The store takes its own reference. */
 void store_append(struct store *s, struct entry *e, uint64_t seq);
+/* Like store_append(), for a slot that has lost its value. The ballot must be the same. */
 void store_refill(struct store *s, struct entry *e, uint64_t seq);
 /* Records that this replica's log does not reach the peers' logs (`on`), or that it does after all.
  * Clearing the flag is ignored once a resync has begun; only store_resync_complete() clears it
@@ -163,8 +171,9 @@ void store_commit(struct store *s, uint64_t group, uint64_t slot);
 
 /* ---- Groups with a witness (docs/internals/witness.md). The group must exist. ---- */
 
-/* T1: records the applied slot as committed, if this is a complete data member beside a witness and
- * has not begun to record `wanted` or a later slot. */
+/* Records the applied slot as committed, if this is a complete data member beside a witness and has
+ * not begun to record `wanted` or a later slot. The witness may free an entry's blocks only after
+ * the data members have such a record (T1). */
 void store_record_commit(struct store *s, uint64_t group, uint64_t wanted);
 /* Returns the slot of the last such record that has become durable since the start, or 0. */
 uint64_t store_recorded(const struct store *s, uint64_t group);
@@ -202,8 +211,8 @@ bool store_is_full(const struct store *s);
 bool store_is_out_of_regions(const struct store *s);
 /* Sets the number of groups that have an open stream. The credits are divided among them. */
 void store_set_streams(struct store *s, uint32_t n);
-/* Stores the group's current credits (P10) in *ret. It takes constant time. The credits of an
- * unknown group are zero. */
+/* Stores the group's credits in *ret. They limit what its front end may send (P10). It takes
+ * constant time. The credits of an unknown group are zero. */
 void store_credits(struct store *s, uint64_t group, struct credits *ret);
 
 /* ---- Values ---- */
@@ -211,8 +220,7 @@ void store_credits(struct store *s, uint64_t group, struct credits *ret);
  *  - -ENOENT: the slot is not in the log, or has another ballot.
  *  - -ENODATA: the value is LOST.
  *  - -ESTALE: the entry is an applied large write whose slabs have been overwritten since, or it is
- *   empty. The log
- *    reaches back no further than this slot.
+ *    empty. The log reaches back no further than this slot.
  *  - -EIO: the value cannot be read.
  *  - -EAGAIN or -ENOMEM: try again later.
  *
@@ -263,6 +271,7 @@ void store_get_deltas(struct store *s, struct store_chunks *c);
  * begins. A group has one drain at a time. fn is never called after store_resync_start_cancel(),
  * store_close() or on_fatal. */
 void store_drain(struct store *s, uint64_t group, void (*fn)(void *user), void *user);
+/* Ends a drain. It must not be called between store_resync_start() and its fn. */
 void store_resync_start_cancel(struct store *s, uint64_t group);
 
 /* Checks whether store_resync_start() may be called now, and changes nothing. Call it before the
@@ -291,6 +300,7 @@ MUST_USE int store_resync_start_check(const struct store *s, uint64_t group,
 void store_resync_start(struct store *s, uint64_t group, const struct store_resync_start *j,
                         void (*fn)(void *user), void *user);
 
+/* The state of an unknown group is all zero. */
 void store_resync_state(const struct store *s, uint64_t group, struct store_resync_state *ret);
 
 /* Records whether the member lacks blocks that no peer could supply. The next checkpoint saves the
@@ -327,10 +337,12 @@ void store_resync_complete(struct store *s, uint64_t group, void (*fn)(void *use
 /* The same, but it first declares the present contents of all stale chunks valid. */
 void store_resync_give_up(struct store *s, uint64_t group, void (*fn)(void *user, int err),
                           void *user);
-/* Returns the first chunk from `chunk` on that is marked as stale, or UINT64_MAX. */
+/* Returns the first chunk from `chunk` on that is marked as stale, or UINT64_MAX. The group must
+ * exist. */
 uint64_t store_find_stale(const struct store *s, uint64_t group, uint64_t chunk);
 
 /* ---- Scrub (docs/internals/resync.md#9-scrub) ---- */
+/* Gets the progress, which is all zero for an unknown group. */
 void store_scrub_place(const struct store *s, uint64_t group, struct store_scrub_place *ret);
 /* Makes the next checkpoint write the group's table of snapshots again, if there is space. Only a
  * restart reads its pages, so this takes the place of their scrub. */
@@ -410,7 +422,8 @@ bool store_is_checkpointed(const struct store *s, uint64_t group);
 /* Returns the payload of the group's entries that are in the WAL and not applied. The group must
  * exist. The call takes time for each such entry. */
 uint64_t store_unapplied_bytes(const struct store *s, uint64_t group);
-/* Adds to store_charged_bytes() until the newest record is durable. */
+/* Counts bytes that wait for the disk. A charge ends when the record that was newest at the call is
+ * durable. store_charged_bytes() returns the sum of the current charges. */
 void store_charge(struct store *s, uint32_t bytes);
 uint64_t store_charged_bytes(const struct store *s);
 /* Returns the shortest time that a durable write to the WAL has taken since the start. */

@@ -647,7 +647,8 @@ void store_value(struct store *s, uint64_t group, uint64_t slot,
         g && slot > g->log.base.slot && slot <= g->log.last ? slot_at(&g->log, slot) : NULL;
     if (!i || i->state == SLOT_LOST) {
         fn(user, NULL, i ? -ENODATA : -ENOENT);
-    } else if (i->entry && i->entry->kind == ENTRY_EMPTY) { /* T5: it is no value. */
+    } else if (i->entry && i->entry->kind == ENTRY_EMPTY) {
+        /* A witness got this entry without its contents, so it is useless to a peer (T5). */
         fn(user, NULL, -ESTALE);
     } else if (i->entry && (i->entry->payload || !i->large)) {
         fn(user, entry_ref(i->entry), 0);

@@ -26,6 +26,6 @@ struct store_pool {
 };
 void *store_pool_get(struct store_pool *p); /* The object's contents are undefined. */
 void store_pool_put(struct store_pool *p, void *object);
-void store_pool_drain(struct store_pool *p);
+void store_pool_drain(struct store_pool *p); /* Frees the objects that the pool keeps. */
 
 #endif

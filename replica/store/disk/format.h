@@ -431,7 +431,8 @@ static inline char *membership_end(struct membership *m)
 }
 
 /* A group as of the current checkpoint, which may be later than the checkpoint that wrote the page.
- * It holds all state of ST1 that is not in the WAL from the redo position on. */
+ * It holds all durable state that is not in the WAL from the redo position on, so that the older
+ * WAL can be freed (ST1). */
 struct group_page {
     uint64_t group; /* Not 0. An unused page is absent. */
     uint64_t size_blocks;

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Copies the meta file of a closed shard into a larger geometry. It blocks. */
+/* Copies the meta file of a closed shard into a larger geometry. It uses blocking I/O, and closes
+ * neither file. */
 #ifndef QBD_REPLICA_STORE_DISK_META_GROW_H
 #define QBD_REPLICA_STORE_DISK_META_GROW_H
 

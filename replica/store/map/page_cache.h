@@ -86,6 +86,7 @@ struct cached_page *page_cache_get(struct page_cache *c, const struct pointer *t
                                    const struct page_id *id);
 /* Calls w->fn when the read of the page has ended. */
 void page_cache_wait(struct cached_page *p, struct page_waiter *w);
+/* A pinned page stays in memory. After its last pin is dropped, it may be freed at once. */
 void page_cache_pin(struct cached_page *p);
 void page_cache_unpin(struct cached_page *p);
 /* Makes a page that is not pinned the next one to be evicted. */

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Installs peers' versions of damaged blocks (docs/internals/store.md#errors; ST3).
+/* Installs peers' versions of damaged blocks (docs/internals/store.md#errors). A repair never
+ * changes the contents of a volume (ST3).
  *
  * Invariants:
  *  - A peer's block as of slot D is installed once the local applied slot has reached D, and only

@@ -33,7 +33,7 @@ void scrub_meta_free(struct meta_scrub *s);
 void scrub_next(struct blocks *b, struct store_scrub *c);
 uint32_t scrub_next_region(const struct blocks *b, const struct group *g, uint64_t from);
 
-/* digest.c */
+/* The checksums that replicas compare, in digest.c. */
 void scrub_digest(struct blocks *b, struct store_digest *d);
 void scrub_crcs(struct blocks *b, struct store_crcs *c);
 uint64_t scrub_next_view(const struct blocks *b, const struct group *g, uint32_t region,

@@ -144,6 +144,7 @@ void allocator_forget(struct allocator *a, uint32_t slab);
 /* Records that a block gets other contents. Its slab's value is gone if the block is part of it. */
 void allocator_overwrite(struct allocator *a, uint64_t place);
 
+/* Keeps the slabs from being taken or overwritten. `pin` must stay valid until it is removed. */
 void allocator_pin(struct allocator *a, struct slab_pin *pin);
 void allocator_unpin(struct allocator *a, struct slab_pin *pin);
 bool allocator_is_pinned(const struct allocator *a, uint32_t slab);

@@ -116,8 +116,8 @@ uint64_t wal_replay_lsn(const struct wal *w);
 /* Appends an entry and takes a reference to it. `token` numbers the caller's records and must never
  * decrease. Appends cannot fail, because the caller has checked wal_room() before.
  *
- * `refill` means that an earlier record named the slot: this is an A4 refill, an A7 fill, or an
- * entry that is copied forward. It is not part of the batch's contiguous range. */
+ * `refill` means that an earlier record named the slot: a proposer or a peer has sent a lost value
+ * again, or the entry is copied forward. It is not part of the batch's contiguous range. */
 void wal_append_entry(struct wal *w, uint64_t token, struct entry *e, bool refill);
 /* Appends a WRITE whose blocks the caller writes to the slabs with the numbers in `slab`. The
  * batch needs a barrier until those slabs are durable. With `refill` they are durable already, and

@@ -69,7 +69,8 @@ struct batch {
     /* Totals for the checkpoint header, which the caller resets. */
     uint64_t retired_blocks;
     uint32_t replaced_pages;
-    /* The blocks that batches have taken beyond batch_need(). N6 keeps it at 0. */
+    /* The blocks that batches have taken beyond batch_need(). It stays 0, because the reservations
+     * cover every write-back (N6). */
     uint64_t overdrawn_blocks, taken_blocks;
     int err;
 };

@@ -54,12 +54,15 @@ struct budget {
     uint64_t trims_futile_until_ns; /* Trims have recently failed to make room. */
 };
 
+/* Returns the sum of all reservations, in blocks. */
 uint64_t budget_reserved(const struct budget *b);
+/* Returns the size of the reserve, in blocks. */
 uint64_t budget_reserve(const struct budget *b);
 /* Returns the unreserved blocks above the level. */
 uint64_t budget_spare(const struct budget *b, enum budget_level level);
 /* Returns the argument for extents_adjust(). */
 int64_t budget_surplus(const struct budget *b);
+/* Returns true if large writes have arrived recently. */
 bool budget_wants_slabs(const struct budget *b);
 
 /* Returns the blocks that an entry reserves until it is applied. `g` may be NULL. */

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* A checkpoint writes the overlay back and makes a new checkpoint header durable
- * (docs/internals/store.md#checkpoint; ST1). It goes through these states:
+ * (docs/internals/store.md#checkpoint). It goes through these states:
  *  - COMMIT: append COMMIT records, cut the WAL at position C, copy forward the entries that have
  *    long been uncommitted, and freeze the overlay. Then wait until those records are durable and
  *    the earlier reads have ended. Only data that a durable commit covers is written back.
@@ -66,6 +66,7 @@ struct checkpoint {
 bool checkpoint_is_useful(const struct checkpoint *c);
 /* Returns true if a checkpoint should start now, because some resource is getting short. */
 bool checkpoint_is_wanted(struct checkpoint *c);
+/* No checkpoint may be running. It ends with on_checkpoint, or with env_fail(). */
 void checkpoint_start(struct checkpoint *c);
 /* Continues a running checkpoint. Call it whenever the store was kicked. */
 void checkpoint_advance(struct checkpoint *c);

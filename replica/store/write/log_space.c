@@ -233,7 +233,8 @@ static struct wal_position batch_of(const struct log_space *l, uint64_t lsn)
     return p;
 }
 
-/* Returns the position from which recovery needs the WAL (ST1, ST2).
+/* Returns the position from which recovery needs the WAL to restore the state that the checkpoint
+ * lacks.
  *
  * An uncommitted entry may lie before the current redo position. This happens if it was copied
  * forward, the copy rotted, and recovery, which begins at the tail, found it in its old place.

@@ -126,8 +126,9 @@ struct store_test {
     bool ready, closed, formatted, crashed, room;
     int ready_err, fatal;
     char why[256];
-    uint64_t bad_reported;     /* The number of blocks that on_bad has named. */
-    uint64_t overdrawn_blocks; /* By the processes that have crashed. t_stop() requires 0 (N6). */
+    uint64_t bad_reported; /* The number of blocks that on_bad has named. */
+    /* Blocks that crashed processes took without a reservation. t_stop() requires 0 (N6). */
+    uint64_t overdrawn_blocks;
     struct list readings;
     unsigned reads; /* In flight. */
 };
