@@ -29,7 +29,7 @@ harness(resync_sources replica/resync_sources.c USES replica_harness)
 harness(scripted_peers replica/scripted_peers.c USES replica_harness)
 harness(store_harness store/large_harness.c store/store_audit.c store/store_check.c
   store/store_forge.c store/store_harness.c store/store_model.c store/store_random.c
-  store/store_snapshots.c
+  store/store_snapshots.c store/store_steps.c
   USES qbd_replica_store qbd_sim)
 harness(resync_harness store/resync_harness.c USES store_harness)
 harness(wal_harness store/wal_harness.c store/wal_recovery.c USES qbd_replica_store qbd_sim)

@@ -46,6 +46,7 @@ unit_tests(consensus paxos acceptor* proposer* USES qbd_consensus qbd_base)
 unit_tests(consensus explore histories* USES px_cluster)
 
 unit_tests(replica/store store* write_pace USES store_harness)
+unit_tests(replica/store/write write_back USES store_harness)
 unit_tests(replica/store/repair resync* USES resync_harness)
 unit_tests(replica/store/disk datadir USES qbd_replica_store)
 unit_tests(replica/store/wal * USES wal_harness)

@@ -14,9 +14,7 @@ static inline void begin_with_wal(struct store_test *t, uint64_t seed, uint64_t 
         t->wal_bytes = wal_bytes;
         t_set_extents(t, 3, wal_bytes); /* Uncommitted entries reserve space. */
     }
-    t_format(t);
-    t_start_ok(t);
-    t_create(t, 3000);
+    t_set_up(t, 3000);
     t_create(t, 600);
     t_settle(t);
 }
@@ -26,19 +24,15 @@ static inline void begin(struct store_test *t, uint64_t seed)
     begin_with_wal(t, seed, 0);
 }
 
-/* Checks that the store works after a recovery, and that its disks pass the audit. */
-static inline void continue_and_audit(struct store_test *t)
+/* Checks that the store works after a recovery, and that its disks pass the audit. Frees `t`. */
+static inline void continue_and_end(struct store_test *t)
 {
     for (unsigned g = 0; g < t->n_groups; g++) {
         t_append(t, g, ENTRY_WRITE, 5, 60);
         t_append(t, g, ENTRY_TRIM, 16, 32);
     }
     t_commit_all(t);
-    t_stop(t);
-    assert_int_equal(t->fatal, 0);
-    t_audit_clean(t);
-    t_start_ok(t);
-    t_stop(t);
+    t_end(t);
 }
 
 /* Group 1 moves the WAL's head forward, while the entries of group 0 stay uncommitted. At least
@@ -48,8 +42,7 @@ static inline void advance_wal(struct store_test *t, unsigned entries)
     bool always = t->write_twice;
     for (unsigned i = 0; i < entries; i++) {
         t->write_twice = always || i % 2;
-        t_append(t, 1, ENTRY_WRITE, (i * 37) % 536, 64);
-        t_settle(t);
+        t_persist(t, 1, ENTRY_WRITE, (i * 37) % 536, 64);
         t_commit(t, 1, t->group[1].last);
     }
     t->write_twice = always;
@@ -62,31 +55,26 @@ static inline void history(struct store_test *t)
     t_promise(t, 0, 3);
     t_append(t, 0, ENTRY_WRITE, 0, 40);
     t_append(t, 1, ENTRY_WRITE, 500, 30);
-    t_append(t, 0, ENTRY_WRITE, 1000, 64);
-    t_commit_all(t);
+    t_apply(t, 0, ENTRY_WRITE, 1000, 64);
     t_append(t, 0, ENTRY_WRITE, 3, 3); /* It stays uncommitted. */
-    t_append(t, 1, ENTRY_MEMBER, 0, 0);
-    t_settle(t);
+    t_persist(t, 1, ENTRY_MEMBER, 0, 0);
     t_checkpoint(t);
     t_append(t, 0, ENTRY_TRIM, 1000, 40);
     t_append(t, 0, ENTRY_ZERO, 20, 10);
     t_append(t, 0, ENTRY_WRITE, 10, 3);
     t_append(t, 0, ENTRY_WRITE, 1490, 60); /* It needs another leaf. */
     t_append(t, 1, ENTRY_TRIM, 0, 600);
-    t_append(t, 1, ENTRY_WRITE, 515, 1);
-    t_commit_all(t);
+    t_apply(t, 1, ENTRY_WRITE, 515, 1);
     t_append(t, 0, ENTRY_WRITE, 11, 60);
     t_promise(t, 1, 5);
     t_settle(t);
     if (!t->crashed)
         t_cut(t, 0, t->group[0].last);
-    t_append(t, 0, ENTRY_SESSION, 0, 0);
-    t_settle(t);
+    t_persist(t, 0, ENTRY_SESSION, 0, 0);
     t_checkpoint(t);
     t_append(t, 0, ENTRY_WRITE, 1000, 16); /* It may get freed blocks. */
     t_append(t, 1, ENTRY_WRITE, 100, 16);
-    t_commit_all(t);
-    t_checkpoint(t);
+    t_save(t);
 }
 
 enum stage { STAGE_FLUSH, STAGE_META, STAGE_HEADER };
@@ -101,9 +89,7 @@ static inline bool is_at_stage(const struct store *s, enum stage stage)
 static inline void to_stage(struct store_test *t, enum stage stage)
 {
     store_checkpoint(t->store);
-    sim_wake(t->sim);
-    while (!is_at_stage(t->store, stage))
-        assert_true(sim_step(t->world));
+    T_UNTIL(t, is_at_stage(t->store, stage));
 }
 
 #endif

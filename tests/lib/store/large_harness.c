@@ -12,13 +12,7 @@ void large_begin(struct store_test *t, uint64_t seed)
 void large_end(struct store_test *t)
 {
     t_commit_all(t);
-    t_check_image(t, 0);
-    t_stop(t);
-    assert_int_equal(t->fatal, 0);
-    t_audit_clean(t);
-    t_start_ok(t);
-    t_stop(t);
-    t_free(t);
+    t_end(t);
 }
 
 const struct large_value *large_slabs(struct store_test *t, uint64_t slot)

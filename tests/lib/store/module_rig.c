@@ -80,12 +80,10 @@ static void on_fatal(void *user, int err, const char *what)
 
 static void on_zone_dirty(void *user, uint32_t zone)
 {
-    struct rig *r = user;
-    if (r->on_zone_dirty)
-        r->on_zone_dirty(r, zone);
+    /* The rig stores no bitmap. */
 }
 
-struct dev *rig_open(struct rig *r, struct sim_disk *d)
+static struct dev *open_disk(struct rig *r, struct sim_disk *d)
 {
     struct dev *dev;
     assert_non_null(d);
@@ -99,7 +97,7 @@ static void start_extents(struct rig *r)
     for (uint32_t i = 0; i < r->sb.n_extents; i++) {
         char name[32];
         snprintf(name, sizeof name, "extents/%05u", i);
-        devs[i] = rig_open(r, sim_dir_find(r->dir, name));
+        devs[i] = open_disk(r, sim_dir_find(r->dir, name));
     }
     allocator_init(&r->allocator, (uint32_t)(r->sb.extent_bytes / UNIT_BYTES), on_zone_dirty, r);
     extents_init(&r->extents, &r->env, &r->allocator,
@@ -123,11 +121,11 @@ void rig_start(struct rig *r)
                                 .ready = true,
                                 .on_fatal = on_fatal,
                                 .user = r};
-    struct dev *superblock = rig_open(r, r->superblock_disk);
+    struct dev *superblock = open_disk(r, r->superblock_disk);
     sim_disk_peek(r->superblock_disk, 0, image, sizeof image);
     assert_null(superblock_pick(image, &r->sb));
     superblock_writer_init(&r->superblock_writer, superblock, &r->sb);
-    r->meta_dev = rig_open(r, r->meta_disk);
+    r->meta_dev = open_disk(r, r->meta_disk);
     prober_init(&r->prober, &r->env, r->meta_dev);
     start_extents(r);
 }
@@ -162,11 +160,6 @@ void rig_provision(struct rig *r)
 struct sim_disk *rig_disk_of(struct rig *r, uint64_t place)
 {
     return sim_dev_disk(extents_dev(&r->extents, place));
-}
-
-const void *rig_block(struct rig *r, uint64_t place)
-{
-    return sim_disk_page(rig_disk_of(r, place), extents_offset(&r->extents, place), false);
 }
 
 struct pointer rig_put_block(struct rig *r, const void *bytes, uint64_t birth)

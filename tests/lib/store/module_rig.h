@@ -36,9 +36,8 @@ struct rig {
     struct sim_disk *superblock_disk, *meta_disk;
     struct superblock sb; /* As of the last start. */
     struct store_options options;
-    /* Set by the test. They may be NULL. */
+    /* Set by the test. It may be NULL. */
     void (*on_stop)(struct rig *r); /* Frees the test's modules. */
-    void (*on_zone_dirty)(struct rig *r, uint32_t zone);
 
     /* The process. `sim` is NULL after a crash. */
     struct sim_reactor *sim;
@@ -57,7 +56,6 @@ void rig_free(struct rig *r);
 void rig_crash(struct rig *r, enum sim_crash how);
 /* Starts a new process, whose allocator is empty. */
 void rig_start(struct rig *r);
-struct dev *rig_open(struct rig *r, struct sim_disk *d);
 
 static inline uint64_t rig_random(struct rig *r, uint64_t n)
 {
@@ -84,7 +82,6 @@ void rig_provision(struct rig *r);
 /* ---- Blocks of the extents ---- */
 
 struct sim_disk *rig_disk_of(struct rig *r, uint64_t place);
-const void *rig_block(struct rig *r, uint64_t place);
 /* Stores a block in a free place, and returns the pointer to it. */
 struct pointer rig_put_block(struct rig *r, const void *bytes, uint64_t birth);
 void rig_flip(struct rig *r, uint64_t place);

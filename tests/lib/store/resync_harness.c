@@ -57,8 +57,9 @@ void x_crash(struct resync_test *x, enum sim_crash how)
     x->own_fetch.state = FETCH_IDLE;
 }
 
-void x_restart(struct resync_test *x)
+void x_restart(struct resync_test *x, enum sim_crash how)
 {
+    x_crash(x, how);
     x->asked = 0;
     x->cursor = 0;
     t_start_ok(&x->target);
@@ -74,15 +75,14 @@ static bool is_gone(const struct resync_test *x)
 static void await(struct resync_test *x, const bool *flag)
 {
     if (!is_gone(x))
-        X_UNTIL(x, *flag || is_gone(x));
+        T_UNTIL(&x->target, *flag || is_gone(x));
 }
 
 /* ---- entries ---- */
 
 void x_source(struct resync_test *x, enum entry_kind kind, uint64_t block, uint32_t nblocks)
 {
-    t_append(&x->source, 0, kind, block, nblocks);
-    t_commit_all(&x->source);
+    t_apply(&x->source, 0, kind, block, nblocks);
 }
 
 void x_feed(struct resync_test *x)
@@ -396,7 +396,7 @@ void x_install(struct fetch *f)
 void x_wait(struct fetch *f)
 {
     if (!is_gone(f->x))
-        X_UNTIL(f->x, f->state == FETCH_IDLE || is_gone(f->x));
+        T_UNTIL(&f->x->target, f->state == FETCH_IDLE || is_gone(f->x));
 }
 
 void x_abandon(struct fetch *f)
@@ -522,8 +522,7 @@ void x_end(struct resync_test *x)
     struct t_audit audit;
     assert_int_equal(x->target.store->budget.resync_reserved, 0);
     x_both(x, ENTRY_WRITE, 5, 3);
-    x_crash(x, SIM_POWER);
-    x_restart(x);
+    x_restart(x, SIM_POWER);
     x_check_complete(x);
     x_both(x, ENTRY_TRIM, 0, 64);
     t_stop(&x->target);
@@ -531,7 +530,7 @@ void x_end(struct resync_test *x)
         t_audit(&x->target, &audit);
     else
         t_audit_clean(&x->target);
-    x_restart(x);
+    x_restart(x, SIM_KILL);
     x_check_complete(x);
     x_free(x);
 }

@@ -48,11 +48,8 @@ void x_begin(struct resync_test *x, uint64_t seed);
 void x_begin_clone(struct resync_test *x, uint64_t seed); /* The group has LABEL_CLONE. */
 void x_free(struct resync_test *x);
 void x_crash(struct resync_test *x, enum sim_crash how);
-void x_restart(struct resync_test *x); /* It calls x_check(). */
-/* Runs the target until the condition holds. */
-#define X_UNTIL(x, condition)                      \
-    for (sim_wake((x)->target.sim); !(condition);) \
-    assert_true(sim_step((x)->target.world))
+/* Crashes the target if it is running, starts it, and calls x_check(). */
+void x_restart(struct resync_test *x, enum sim_crash how);
 
 /* ---- Entries ---- */
 

@@ -288,11 +288,6 @@ void t_begin(struct store_test *t, uint64_t seed)
 
 /* ---- stopping ---- */
 
-static void on_closed(void *user)
-{
-    ((struct store_test *)user)->closed = true;
-}
-
 static bool is_closed(void *user)
 {
     struct store_test *t = user;
@@ -303,9 +298,13 @@ void t_stop(struct store_test *t)
 {
     if (t->sim)
         t_settle(t);
-    if (!t->sim)
-        return;
-    store_close(t->store, on_closed, t);
+    if (t->sim)
+        t_close(t);
+}
+
+void t_close(struct store_test *t)
+{
+    store_close(t->store, t_set_flag, &t->closed);
     assert_true(sim_run_until(t->world, is_closed, t, 600 * NS_PER_S));
     if (t->crashed)
         return;
@@ -338,9 +337,13 @@ void t_free(struct store_test *t)
 
 void t_end(struct store_test *t)
 {
+    for (unsigned g = 0; g < t->n_groups; g++)
+        if (!t->group[g].dropped)
+            t_check_image(t, g);
     t_stop(t);
     assert_int_equal(t->fatal, 0);
     t_audit_clean(t);
+    t_start_ok(t);
     t_free(t);
 }
 
@@ -457,6 +460,7 @@ static unsigned create(struct store_test *t, uint64_t id, uint64_t size_blocks, 
     if (!t->crashed) {
         assert_true(store_can_create(t->store, id));
         store_create_group(t->store, &created, seq);
+        assert_false(store_can_create(t->store, id) || store_can_create(t->store, 0));
     }
     return t->n_groups++;
 }
@@ -643,11 +647,6 @@ void t_commit_all(struct store_test *t)
         t_commit(t, i, t->group[i].last);
 }
 
-static void on_repaired(void *user, int err)
-{
-    *(int *)user = err;
-}
-
 void t_repair(struct store_test *t, unsigned index, uint64_t block, uint64_t slot, int *ret_err)
 {
     struct t_group *g = &t->group[index];
@@ -662,6 +661,6 @@ void t_repair(struct store_test *t, unsigned index, uint64_t block, uint64_t slo
                                                   .birth = b.birth,
                                                   .data = b.content ? data : NULL,
                                                   .crc = crc32c(data, sizeof data),
-                                                  .done = on_repaired,
+                                                  .done = t_note_error,
                                                   .user = ret_err});
 }

@@ -146,8 +146,10 @@ int t_start(struct store_test *t);
 /* Calls t_start(), compares the store with the model, and repeats the commits that it lacks. */
 void t_start_ok(struct store_test *t);
 void t_begin(struct store_test *t, uint64_t seed); /* t_init(), t_format() and t_start_ok() */
-void t_stop(struct store_test *t);                 /* Closes the store, with a checkpoint. */
-void t_end(struct store_test *t);                  /* t_stop(), t_audit_clean() and t_free() */
+void t_close(struct store_test *t);                /* Closes the store, with a checkpoint. */
+void t_stop(struct store_test *t);                 /* t_settle() and t_close() */
+/* Compares the store with the model before and after a clean stop, audits it, and frees `t`. */
+void t_end(struct store_test *t);
 void t_crash(struct store_test *t, enum sim_crash how);
 void t_run(struct store_test *t, uint64_t ns);
 /* Waits until all operations are durable. */
@@ -201,6 +203,58 @@ void t_commit_all(struct store_test *t);                        /* It calls t_se
 void t_repair(struct store_test *t, unsigned g, uint64_t block, uint64_t slot, int *ret_err);
 /* Performs one random operation on a random group. */
 void t_random(struct store_test *t, uint32_t max_blocks);
+
+/* ---- Steps that many tests share (store_steps.c) ---- */
+
+/* Runs the simulator until the condition holds, for at most an hour of simulated time. */
+#define T_UNTIL(t, condition)                                                           \
+    for (uint64_t began_ns_ = (sim_wake((t)->sim), sim_now((t)->world)); !(condition);) \
+    assert_true(sim_step((t)->world) && sim_now((t)->world) - began_ns_ < 3600 * NS_PER_S)
+
+/* Formats and starts the store, and durably creates group 0. Call t_init() first. */
+void t_set_up(struct store_test *t, uint64_t size_blocks);
+/* t_crash() and t_start_ok() */
+void t_restart(struct store_test *t, enum sim_crash how);
+/* Stops and starts the store, but reads no block. No page of the map is in memory afterwards. */
+void t_reopen(struct store_test *t);
+/* Appends an entry, and waits until it is durable. */
+void t_persist(struct store_test *t, unsigned g, enum entry_kind kind, uint64_t block, uint32_t n);
+/* Appends an entry, and commits all entries. */
+void t_apply(struct store_test *t, unsigned g, enum entry_kind kind, uint64_t block, uint32_t n);
+/* Commits all entries, and writes a checkpoint. */
+void t_save(struct store_test *t);
+/* Runs `steps` on a new store from `begin` once for each I/O event, with a crash at that event. It
+ * audits the disks, recovers twice, and passes the store to `end`. */
+void t_crash_everywhere(void (*begin)(struct store_test *t, uint64_t seed),
+                        void (*steps)(struct store_test *t), void (*end)(struct store_test *t));
+
+/* One of t_find_data(), t_find_leaf() and t_find_heads(). */
+typedef struct sim_disk *t_finder(struct store_test *t, unsigned g, uint64_t block,
+                                  uint64_t *ret_off);
+/* Flips one bit in a page of group 0. A second call restores the bit. */
+void t_rot(struct store_test *t, t_finder *find, uint64_t block);
+void t_rot_place(struct store_test *t, uint64_t place);
+/* Makes a page of group 0 unreadable until it is written. */
+void t_spoil(struct store_test *t, t_finder *find, uint64_t block);
+/* Kills the process, and damages the headers of the newest batches above the WAL's tail. */
+void t_crash_and_rot_newest(struct store_test *t, unsigned batches);
+/* Reads up to 64 blocks of group 0, and returns one bit for each block that is bad or lost. */
+uint64_t t_bad_blocks(struct store_test *t, uint64_t block, uint32_t n);
+/* Returns the row of group 0's first region, and pointer i of a page of the map on the disk. */
+struct region_row t_first_row(struct store_test *t);
+struct pointer t_follow(struct store_test *t, struct pointer page, unsigned i);
+/* Returns a copy of the disk, which t_free() frees. */
+struct sim_disk *t_copy_disk(struct store_test *t, struct sim_disk *d);
+/* For sim_disk_set_landing(): a crash loses every write that is not durable. */
+bool t_lose_writes(void *user, struct sim_disk *d, uint64_t nth, uint64_t off);
+/* Callbacks that set the bool, or store the error in the int, at `user`. */
+void t_set_flag(void *user);
+void t_note_error(void *user, int err);
+
+static inline struct sim_range t_exactly(uint64_t ns)
+{
+    return (struct sim_range){ns, ns};
+}
 
 /* ---- Comparing the store with the model (store_check.c) ---- */
 

@@ -493,6 +493,31 @@ void t_crash(struct wal_test *t, enum sim_crash how)
     sim_reactor_crash(t->sim, how);
 }
 
+void t_begin(struct wal_test *t, uint64_t seed, uint64_t wal_bytes)
+{
+    t_init(t, seed, wal_bytes);
+    t_start_ok(t);
+}
+
+void t_restart(struct wal_test *t, enum sim_crash how)
+{
+    t_crash(t, how);
+    t_start_ok(t);
+}
+
+struct wal_stats t_stats(const struct wal_test *t)
+{
+    struct wal_stats s;
+    wal_get_stats(t->wal, &s);
+    return s;
+}
+
+void t_persist(struct wal_test *t, uint32_t blocks)
+{
+    t_entry(t, 1, blocks);
+    t_settle(t);
+}
+
 static bool is_settled(void *user)
 {
     struct wal_test *t = user;

@@ -77,6 +77,13 @@ int t_start_crashing(struct wal_test *t, uint64_t nth, enum sim_crash how);
 void t_check(struct wal_test *t);
 void t_start_ok(struct wal_test *t); /* t_start, t_check */
 void t_crash(struct wal_test *t, enum sim_crash how);
+/* Creates an empty WAL, and starts it. */
+void t_begin(struct wal_test *t, uint64_t seed, uint64_t wal_bytes);
+/* t_crash() and t_start_ok() */
+void t_restart(struct wal_test *t, enum sim_crash how);
+struct wal_stats t_stats(const struct wal_test *t);
+/* Appends the next WRITE of group 1, and waits until it is durable. */
+void t_persist(struct wal_test *t, uint32_t blocks);
 void t_settle(struct wal_test *t);    /* until all that was appended is durable */
 void t_iteration(struct wal_test *t); /* leaves no time for completions */
 

@@ -15,25 +15,23 @@ struct model *model_of(const struct rec *r, uint32_t n)
     return m;
 }
 
-void goes_on_living(struct wal_test *f)
+void append_and_recover(struct wal_test *f)
 {
-    for (int life = 0; life < 2; life++) {
+    for (int boot = 0; boot < 2; boot++) {
         for (int i = 0; i < 4; i++) {
             t_random(f, 3);
             if (i & 1)
                 t_settle(f);
         }
-        if (life)
+        if (boot)
             t_settle(f);
-        t_crash(f, SIM_POWER);
-        t_start_ok(f);
+        t_restart(f, SIM_POWER);
     }
 }
 
 void begin(struct wal_test *t, uint64_t seed, enum shape shape)
 {
-    t_init(t, seed, RING);
-    t_start_ok(t);
+    t_begin(t, seed, RING);
     t_group(t, 1, 1000);
     for (int i = 0; i < 5; i++) {
         t_entry(t, 1, 1 + (uint32_t)i % 3);
@@ -56,7 +54,7 @@ void begin(struct wal_test *t, uint64_t seed, enum shape shape)
     }
 }
 
-void fly(struct flight *x, uint64_t seed)
+void flight_write(struct flight *x, uint64_t seed)
 {
     struct wal_test *t = &x->t;
     begin(t, seed, ONE_BLOCK);
@@ -71,9 +69,7 @@ void fly(struct flight *x, uint64_t seed)
         t_promise(t, 2, ++t->e[2], 1);
         sim_run_for(t->world, NS_PER_MS);
         x->n_at[i] = t->n;
-        struct wal_stats s;
-        wal_get_stats(t->wal, &s);
-        assert_int_equal(s.in_flight, i + 1);
+        assert_int_equal(t_stats(t).in_flight, i + 1);
     }
     assert_int_equal(t->durable, x->n_before);
     t_settle(t);
@@ -82,7 +78,7 @@ void fly(struct flight *x, uint64_t seed)
     t->durable = x->n_before;
 }
 
-void fly_free(struct flight *x)
+void flight_free(struct flight *x)
 {
     free(x->before);
     free(x->after);
@@ -97,8 +93,7 @@ void copy_range(uint8_t *to, const uint8_t *from, uint64_t lsn, uint64_t bytes)
 void make_rotten(struct rotten *x, uint64_t seed)
 {
     struct wal_test *t = &x->t;
-    t_init(t, seed, RING);
-    t_start_ok(t);
+    t_begin(t, seed, RING);
     for (unsigned g = 1; g <= 3; g++)
         t_group(t, g, 1000 + g);
     t_settle(t);
@@ -107,8 +102,7 @@ void make_rotten(struct rotten *x, uint64_t seed)
             t_random(t, 4);
         t_settle(t);
     }
-    t_crash(t, SIM_POWER);
-    t_start_ok(t);
+    t_restart(t, SIM_POWER);
     x->image = t_image(t);
     x->n = t_batches(t, x->image, 0, x->b, 64);
     assert_true(x->n > 10 && x->n < 64 && (x->b[x->n - 1].flags & WAL_START));
@@ -127,20 +121,18 @@ void flip(struct wal_test *f, const struct t_batch *b, uint64_t at)
     sim_disk_flip(f->disk, (b->lsn + at) % RING, (unsigned)(at % 8));
 }
 
-uint32_t rot_is_told(struct rotten *x, struct wal_test *f, uint32_t rotten_batches)
+uint32_t count_lost_values(struct rotten *x, struct wal_test *f, uint32_t rotten_batches)
 {
     uint32_t lost = 0;
-    for (int life = 0; life < 2; life++) {
+    for (int boot = 0; boot < 2; boot++) {
         if (t_start(f))
             fail_msg("refused: %s", f->why);
         struct model *m = model_of(f->got, f->n_got);
         uint32_t now = model_check(x->model, m);
         free(m);
-        assert_true(life == 0 || now == lost);
+        assert_true(boot == 0 || now == lost);
         lost = now;
-        struct wal_stats s;
-        wal_get_stats(f->wal, &s);
-        assert_int_equal(s.rotten_batches, rotten_batches);
+        assert_int_equal(t_stats(f).rotten_batches, rotten_batches);
         t_crash(f, SIM_POWER);
     }
     return lost;

@@ -24,7 +24,7 @@ static inline void *must(void *p)
 uint8_t *image_copy(const uint8_t *image);
 struct model *model_of(const struct rec *r, uint32_t n);
 /* Appends, crashes and recovers twice, and checks each recovery. */
-void goes_on_living(struct wal_test *f);
+void append_and_recover(struct wal_test *f);
 
 /* ---- torn tails ---- */
 
@@ -54,8 +54,8 @@ struct flight {
 };
 
 /* Writes four batches that are in flight together, so none confirms another as durable. */
-void fly(struct flight *x, uint64_t seed);
-void fly_free(struct flight *x);
+void flight_write(struct flight *x, uint64_t seed);
+void flight_free(struct flight *x);
 /* Copies the bytes [lsn, lsn + bytes) of the log from one image to another. */
 void copy_range(uint8_t *to, const uint8_t *from, uint64_t lsn, uint64_t bytes);
 
@@ -76,6 +76,6 @@ void rotten_free(struct rotten *x);
 void flip(struct wal_test *f, const struct t_batch *b, uint64_t at);
 /* Recovers twice from a damaged log. Only values may be lost, and both recoveries must lose the
  * same number, which is returned. */
-uint32_t rot_is_told(struct rotten *x, struct wal_test *f, uint32_t rotten_batches);
+uint32_t count_lost_values(struct rotten *x, struct wal_test *f, uint32_t rotten_batches);
 
 #endif

@@ -30,8 +30,7 @@ static struct disk *begin(void)
     t_append(t, 0, ENTRY_WRITE, 10, 4);
     t_append(t, 0, ENTRY_WRITE, 300, 1);
     t_append(t, 0, ENTRY_WRITE, 11, 1);
-    t_append(t, 0, ENTRY_TRIM, 12, 1);
-    t_commit_all(t);
+    t_apply(t, 0, ENTRY_TRIM, 12, 1);
     t_stop(t);
     t_audit_clean(t);
     peek(t, t_find_leaf, &d.leaf);
@@ -52,7 +51,7 @@ static void expect(struct disk *d, const char *text)
     t_free(&d->t);
 }
 
-TEST(test_wrong_leaves)
+TEST(it_finds_wrong_leaves)
 {
     static const char *const text[] = {
         "N2: block 11 has the birth 1 instead of 3",
@@ -87,7 +86,7 @@ TEST(test_wrong_leaves)
     }
 }
 
-TEST(test_wrong_heads)
+TEST(it_finds_wrong_heads)
 {
     struct disk *d = begin();
     d->heads.pointer[1].birth = 1;
@@ -99,7 +98,7 @@ TEST(test_wrong_heads)
     expect(d, "the present bit of chunk 1");
 }
 
-TEST(test_wrong_rows)
+TEST(it_finds_wrong_rows)
 {
     static const char *const text[] = {
         "N2: a row's changed_at is below a birth",
@@ -126,7 +125,7 @@ TEST(test_wrong_rows)
     }
 }
 
-TEST(test_wrong_bitmap)
+TEST(it_finds_a_wrong_bitmap)
 {
     for (unsigned leak = 0; leak < 2; leak++) {
         struct disk *d = begin();
@@ -137,7 +136,7 @@ TEST(test_wrong_bitmap)
     }
 }
 
-TEST(test_wrong_checksums)
+TEST(it_finds_wrong_checksums)
 {
     static const char *const text[] = {"the data of block 10", "the map page", "a page of meta"};
     for (unsigned i = 0; i < ARRAY_LEN(text); i++) {

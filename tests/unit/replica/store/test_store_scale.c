@@ -38,11 +38,8 @@ static void begin_with_idle_groups(struct store_test *t, unsigned n)
     t->geometry =
         (struct meta_geometry){.group_pages = GROUPS_MAX, .bitmap_pages = 16, .region_pages = 256};
     t_set_extents(t, 1, 128 * MIB);
-    t_format(t);
-    t_start_ok(t);
-    t_create(t, 1024);
-    t_append(t, 0, ENTRY_WRITE, 0, 1);
-    t_commit_all(t);
+    t_set_up(t, 1024);
+    t_apply(t, 0, ENTRY_WRITE, 0, 1);
     create_idle_groups(t, n);
 }
 
@@ -61,8 +58,7 @@ static struct cost cost_of(struct store_test *t, bool checkpoint)
     struct cost before = {t_count_io(t, SIM_WRITE), t_count_io(t, SIM_FLUSH),
                           t_count_io(t, SIM_READ), 0};
     sim_set_tap(t->world, &(struct sim_tap){.written = count_bytes, .user = &before.bytes});
-    t_append(t, 0, ENTRY_WRITE, 0, 1);
-    t_commit_all(t);
+    t_apply(t, 0, ENTRY_WRITE, 0, 1);
     if (checkpoint)
         t_checkpoint(t);
     sim_set_tap(t->world, &(struct sim_tap){0});
@@ -79,7 +75,7 @@ static unsigned count_active(const struct store_test *t)
     return n;
 }
 
-TEST(test_idle_groups_cost_nothing)
+TEST(idle_groups_cost_nothing)
 {
     struct store_test one, many;
     begin_with_idle_groups(&one, 0);
@@ -95,8 +91,7 @@ TEST(test_idle_groups_cost_nothing)
             assert_in_range(b.writes, a.writes - checkpoint, a.writes + checkpoint);
             assert_int_equal(b.bytes, a.bytes);
         }
-        t_crash(&one, SIM_POWER);
-        t_start_ok(&one);
+        t_restart(&one, SIM_POWER);
         t_crash(&many, SIM_POWER);
         uint64_t reads = t_count_io(&many, SIM_READ);
         t_start_ok(&many);
@@ -105,17 +100,15 @@ TEST(test_idle_groups_cost_nothing)
     }
     /* When the WAL's tail has passed their entries, checkpoints do not even visit them. */
     many.write_twice = true;
-    for (unsigned i = 0; i < 64; i++) {
-        t_append(&many, 0, ENTRY_WRITE, 0, 256);
-        t_commit_all(&many);
-    }
+    for (unsigned i = 0; i < 64; i++)
+        t_apply(&many, 0, ENTRY_WRITE, 0, 256);
     t_checkpoint(&many);
     assert_int_equal(count_active(&many), 1);
     t_end(&one);
     t_end(&many);
 }
 
-TEST(test_all_groups_are_dropped_at_once)
+TEST(all_groups_are_dropped_at_once)
 {
     struct store_test t;
     struct t_audit a;
@@ -125,8 +118,7 @@ TEST(test_all_groups_are_dropped_at_once)
         store_drop_group(t.store, id, NULL, NULL);
     }
     t_checkpoint(&t);
-    t_crash(&t, SIM_POWER);
-    t_start_ok(&t);
+    t_restart(&t, SIM_POWER);
     assert_int_equal(t.unmodelled_found, 0);
     t_run(&t, 60 * NS_PER_S);
     t_audit(&t, &a);
@@ -138,7 +130,7 @@ TEST(test_all_groups_are_dropped_at_once)
 
 /* Pages of meta that were never written take no I/O, so an empty disk of any size starts at once.
  */
-TEST(test_geometry_of_64_tib)
+TEST(a_disk_of_64_tib_costs_only_its_used_pages)
 {
     const uint64_t size = 64 * TIB / BLOCK_SIZE;
     struct store_test t;
@@ -154,13 +146,10 @@ TEST(test_geometry_of_64_tib)
     t_create(&t, size);
     for (unsigned i = 0; i < 64; i++)
         t_append(&t, 0, ENTRY_WRITE, (i + 1) * (size / 64) - 20, i % 2 ? 20 : 1);
-    t_commit_all(&t);
-    t_checkpoint(&t);
+    t_save(&t);
     assert_true(sim_disk_count(t.meta, SIM_WRITE) < 16);
-    t_append(&t, 0, ENTRY_TRIM, size - 10, 10);
-    t_commit_all(&t);
-    t_crash(&t, SIM_POWER);
-    t_start_ok(&t);
+    t_apply(&t, 0, ENTRY_TRIM, size - 10, 10);
+    t_restart(&t, SIM_POWER);
     assert_true(sim_disk_count(t.meta, SIM_READ) < 32);
     assert_true(t_stats(&t).provisioned_bytes <= 256 * MIB);
     t_end(&t);

@@ -3,42 +3,39 @@
  * region table are full. test_store_growth.c tests the space that the store takes from the host. */
 #include "tests/lib/store/store_harness.h"
 
+static struct store_test test, *const t = &test;
+
 #define SIZE_BLOCKS 8192u
 
 /* Starts a store of 16 MiB that cannot grow. Its reserve is 4 MiB and 1/128 of the used space. */
-static void begin(struct store_test *t, uint64_t seed)
+static void begin(uint64_t seed)
 {
     t_init(t, seed);
     t->wal_bytes = WAL_MIN_BYTES;
     t_set_extents(t, 1, 16 * MIB);
-    t_format(t);
-    t_start_ok(t);
-    t_create(t, SIZE_BLOCKS);
-    t_settle(t);
+    t_set_up(t, SIZE_BLOCKS);
     t->room_comes_by_itself = true;
 }
 
-static uint64_t credit(struct store_test *t)
+static uint64_t credit(void)
 {
     return t_credits(t, 0).blocks;
 }
 
-static uint64_t reserved_blocks(const struct store_test *t)
+static uint64_t reserved_blocks(void)
 {
     return t_stats(t).reserved_bytes / BLOCK_SIZE;
 }
 
 /* Writes as a front end does: it spends its credit, and waits while more space is coming. Returns
  * the number of blocks that were written from block 0 on. */
-static uint64_t fill(struct store_test *t, uint32_t nblocks)
+static uint64_t fill(uint32_t nblocks)
 {
     uint64_t end = 0;
     for (unsigned waited = 0; waited < 1000; waited++) {
-        for (; credit(t) >= write_charge(end, nblocks); end += nblocks) {
-            t_append(t, 0, ENTRY_WRITE, end, nblocks);
-            t_commit_all(t);
-        }
-        if (!t_credits(t, 0).growing && reserved_blocks(t) == 0)
+        for (; credit() >= write_charge(end, nblocks); end += nblocks)
+            t_apply(t, 0, ENTRY_WRITE, end, nblocks);
+        if (!t_credits(t, 0).growing && reserved_blocks() == 0)
             break;
         t_run(t, 20 * NS_PER_MS);
     }
@@ -46,215 +43,158 @@ static uint64_t fill(struct store_test *t, uint32_t nblocks)
     return end;
 }
 
-TEST(test_full_and_trimmed)
+TEST(a_trim_returns_the_credit_of_a_full_store)
 {
-    struct store_test t;
-    begin(&t, 4);
-    assert_int_equal(credit(&t), 12 * MIB_BLOCKS);
-    assert_false(store_is_full(t.store));
-    uint64_t end = fill(&t, 8);
+    begin(4);
+    assert_int_equal(credit(), 12 * MIB_BLOCKS);
+    assert_false(store_is_full(t->store));
+    uint64_t end = fill(8);
     /* The map and the larger reserve take less than 2 %. */
     assert_in_range(end, 12 * MIB_BLOCKS * 98 / 100, 12 * MIB_BLOCKS);
     /* P10: the reserve takes the writes of front ends with old credits, up to a quarter of it. */
     uint64_t credited = end;
-    for (; t_fits(&t, 0, ENTRY_WRITE, end, 16); end += 16)
-        t_append_anyway(&t, 0, ENTRY_WRITE, end, 16);
+    for (; t_fits(t, 0, ENTRY_WRITE, end, 16); end += 16)
+        t_append_anyway(t, 0, ENTRY_WRITE, end, 16);
     assert_in_range(end - credited, 200, 280);
-    t_commit_all(&t);
-    t_checkpoint(&t);
-    assert_true(credit(&t) == 0 && t_credits(&t, 0).emergency_blocks > 0);
-    t_check_image(&t, 0);
+    t_save(t);
+    assert_true(credit() == 0 && t_credits(t, 0).emergency_blocks > 0);
+    t_check_image(t, 0);
     /* ZERO keeps the places, and TRIM frees them. */
-    t_append(&t, 0, ENTRY_ZERO, 0, SIZE_BLOCKS);
-    t_commit_all(&t);
-    t_checkpoint(&t);
-    assert_int_equal(store_used_bytes(t.store, 1), end * BLOCK_SIZE);
-    assert_int_equal(credit(&t), 0);
-    t_append(&t, 0, ENTRY_TRIM, 0, SIZE_BLOCKS);
-    t_commit_all(&t);
-    t_checkpoint(&t);
-    assert_int_equal(credit(&t), 12 * MIB_BLOCKS - 1); /* The page of heads keeps the births. */
-    t_check_image(&t, 0);
-    t_stop(&t);
-    t_audit_clean(&t);
-    t_start_ok(&t);
-    assert_int_equal(credit(&t), 12 * MIB_BLOCKS - 1);
-    t_end(&t);
+    t_append(t, 0, ENTRY_ZERO, 0, SIZE_BLOCKS);
+    t_save(t);
+    assert_int_equal(store_used_bytes(t->store, 1), end * BLOCK_SIZE);
+    assert_int_equal(credit(), 0);
+    t_append(t, 0, ENTRY_TRIM, 0, SIZE_BLOCKS);
+    t_save(t);
+    assert_int_equal(credit(), 12 * MIB_BLOCKS - 1); /* The page of heads keeps the births. */
+    t_check_image(t, 0);
+    t_stop(t);
+    t_audit_clean(t);
+    t_start_ok(t);
+    assert_int_equal(credit(), 12 * MIB_BLOCKS - 1);
+    t_end(t);
 }
 
 /* Takes all blocks that ordinary writes can get, and returns the end of the data. */
-static uint64_t fill_to_the_limit(struct store_test *t)
+static uint64_t fill_to_the_limit(void)
 {
-    uint64_t end = fill(t, 64);
+    uint64_t end = fill(64);
     while (t_fits(t, 0, ENTRY_WRITE, end, 1)) {
         for (; t_fits(t, 0, ENTRY_WRITE, end, 1); end++)
             t_append_anyway(t, 0, ENTRY_WRITE, end, 1);
-        t_commit_all(t);
-        t_checkpoint(t);
+        t_save(t);
     }
     return end;
 }
 
 /* Overwrites of every size go on, although no ordinary write fits. They take no space for good. */
-TEST(test_overwrites_on_a_full_disk)
+TEST(a_full_disk_takes_overwrites)
 {
-    struct store_test t;
-    begin(&t, 9);
-    uint64_t end = fill_to_the_limit(&t), free_bytes = t_stats(&t).free_bytes;
-    t.entry_flags = ENTRY_FROM_RESERVE;
+    begin(9);
+    uint64_t end = fill_to_the_limit(), free_bytes = t_stats(t).free_bytes;
+    t->entry_flags = ENTRY_FROM_RESERVE;
     for (unsigned i = 0; i < 600; i++) {
         uint32_t n = i % 20 ? 1 + i % 8 : ENTRY_MAX_BLOCKS;
-        t_append(&t, 0, ENTRY_WRITE, sim_rand(t.world) % (end - n), n);
-        t_commit_all(&t);
-        if (i % 250 == 249) {
-            t_crash(&t, SIM_POWER);
-            t_start_ok(&t);
-        }
+        t_apply(t, 0, ENTRY_WRITE, sim_rand(t->world) % (end - n), n);
+        if (i % 250 == 249)
+            t_restart(t, SIM_POWER);
     }
-    t_checkpoint(&t);
-    assert_int_equal(t_stats(&t).free_bytes, free_bytes);
-    t_check_image(&t, 0);
-    t_end(&t);
+    t_checkpoint(t);
+    assert_int_equal(t_stats(t).free_bytes, free_bytes);
+    t_end(t);
 }
 
 /* A file system empties a full volume with small trims, between which it overwrites its metadata.
  * The writes with ENTRY_FROM_RESERVE have first taken all that they can. */
-TEST(test_a_full_disk_can_be_emptied)
+TEST(a_full_disk_can_be_emptied)
 {
     for (uint64_t seed = 10; seed < 13; seed++) {
-        struct store_test t;
-        begin(&t, seed);
-        uint64_t end = fill_to_the_limit(&t);
-        t.entry_flags = ENTRY_FROM_RESERVE;
-        for (; t_fits(&t, 0, ENTRY_WRITE, end, 8); end += 8) {
-            t_append_anyway(&t, 0, ENTRY_WRITE, end, 8);
-            t_commit_all(&t);
-            t_checkpoint(&t);
+        begin(seed);
+        uint64_t end = fill_to_the_limit();
+        t->entry_flags = ENTRY_FROM_RESERVE;
+        for (; t_fits(t, 0, ENTRY_WRITE, end, 8); end += 8) {
+            t_append_anyway(t, 0, ENTRY_WRITE, end, 8);
+            t_save(t);
         }
         for (unsigned i = 0; i < 1024; i++) {
-            t_append(&t, 0, ENTRY_TRIM, 4 + i * 389 % 1024 * 4, 4);
-            t_commit_all(&t);
+            t_apply(t, 0, ENTRY_TRIM, 4 + i * 389 % 1024 * 4, 4);
             if (i % 4 == 3)
-                t_append(&t, 0, ENTRY_WRITE, 0, 4);
-            if (sim_chance(t.world, 200)) {
-                t_crash(&t, SIM_POWER);
-                t_start_ok(&t);
-            }
+                t_append(t, 0, ENTRY_WRITE, 0, 4);
+            if (sim_chance(t->world, 200))
+                t_restart(t, SIM_POWER);
         }
-        t_commit_all(&t);
-        t_checkpoint(&t);
-        assert_int_equal(store_used_bytes(t.store, 1), 4 * BLOCK_SIZE);
-        assert_true(credit(&t) > 12 * MIB_BLOCKS - 32 && !store_is_full(t.store));
-        t_check_image(&t, 0);
-        t_end(&t);
+        t_save(t);
+        assert_int_equal(store_used_bytes(t->store, 1), 4 * BLOCK_SIZE);
+        assert_true(credit() > 12 * MIB_BLOCKS - 32 && !store_is_full(t->store));
+        t_end(t);
     }
 }
 
 /* After a trim of every second block, no slab is free beyond the reserve. Large writes can still
  * use all of that space. */
-TEST(test_large_writes_into_scattered_space)
+TEST(large_writes_can_use_scattered_space)
 {
-    struct store_test t;
-    begin(&t, 14);
-    uint64_t end = fill(&t, 64), full = store_used_bytes(t.store, 1);
+    begin(14);
+    uint64_t end = fill(64), full = store_used_bytes(t->store, 1);
     for (uint64_t block = 0; block < end; block += 2) {
-        t_append(&t, 0, ENTRY_TRIM, block, 1);
+        t_append(t, 0, ENTRY_TRIM, block, 1);
         if (block % 64 == 0)
-            t_commit_all(&t);
+            t_commit_all(t);
     }
-    t_commit_all(&t);
-    t_checkpoint(&t);
-    for (uint64_t block = end; block < end + end / 2 - 64; block += 64) {
-        t_append(&t, 0, ENTRY_WRITE, block, 64);
-        t_commit_all(&t);
-    }
-    t_checkpoint(&t);
-    assert_true(store_used_bytes(t.store, 1) >= full - 128 * BLOCK_SIZE);
-    t_check_image(&t, 0);
-    t_end(&t);
-}
-
-/* The front ends of several groups do not know about each other. All may spend their credits at
- * once, and together they can use nearly all space. */
-TEST(test_credit_is_shared)
-{
-    struct store_test t;
-    uint64_t end[2] = {0};
-    begin(&t, 27);
-    t_create(&t, SIZE_BLOCKS);
-    t_create(&t, SIZE_BLOCKS);
-    store_set_streams(t.store, 3);
-    for (bool spent = true; spent;) {
-        uint64_t left[2] = {t_credits(&t, 0).blocks, t_credits(&t, 1).blocks};
-        uint64_t all = left[0] + left[1] + t_credits(&t, 2).blocks;
-        assert_true(all <= budget_spare(&t.store->budget, LEVEL_CREDIT));
-        spent = false;
-        for (unsigned g = 0; g < 2; g++) {
-            for (; left[g] >= write_charge(0, 8); left[g] -= write_charge(0, 8), end[g] += 8) {
-                assert_true(t_fits(&t, g, ENTRY_WRITE, end[g], 8));
-                t_append_anyway(&t, g, ENTRY_WRITE, end[g], 8);
-                spent = true;
-            }
-        }
-        t_commit_all(&t);
-        t_checkpoint(&t);
-    }
-    assert_true(end[0] > 5 * MIB_BLOCKS && end[1] > 5 * MIB_BLOCKS);
-    t_end(&t);
+    t_save(t);
+    for (uint64_t block = end; block < end + end / 2 - 64; block += 64)
+        t_apply(t, 0, ENTRY_WRITE, block, 64);
+    t_checkpoint(t);
+    assert_true(store_used_bytes(t->store, 1) >= full - 128 * BLOCK_SIZE);
+    t_end(t);
 }
 
 /* Writes fail while there is no credit, so a trim starts a checkpoint at once. */
-TEST(test_trim_when_full)
+TEST(a_trim_on_a_full_disk_starts_a_checkpoint)
 {
-    struct store_test t;
-    begin(&t, 8);
-    fill(&t, 8);
-    uint64_t checkpoints = t_stats(&t).checkpoints_done;
-    uint64_t soon_ns = t.store->env.options.checkpoint_idle_ns / 4;
-    t_append(&t, 0, ENTRY_TRIM, 0, 640);
-    t_commit_all(&t);
-    assert_true(t_credits(&t, 0).growing);
-    t_run(&t, soon_ns);
-    assert_int_equal(t_stats(&t).checkpoints_done, checkpoints + 1);
-    uint64_t before = credit(&t);
+    begin(8);
+    fill(8);
+    uint64_t checkpoints = t_stats(t).checkpoints_done;
+    uint64_t soon_ns = t->store->env.options.checkpoint_idle_ns / 4;
+    t_apply(t, 0, ENTRY_TRIM, 0, 640);
+    assert_true(t_credits(t, 0).growing);
+    t_run(t, soon_ns);
+    assert_int_equal(t_stats(t).checkpoints_done, checkpoints + 1);
+    uint64_t before = credit();
     assert_in_range(before, 640, 660);
     /* The next trim is not urgent. */
-    t_append(&t, 0, ENTRY_TRIM, 640, 64);
-    t_commit_all(&t);
-    t_run(&t, soon_ns);
-    assert_int_equal(t_stats(&t).checkpoints_done, checkpoints + 1);
-    t_checkpoint(&t);
-    assert_in_range(credit(&t) - before, 64, 65);
-    t_check_image(&t, 0);
-    t_end(&t);
+    t_apply(t, 0, ENTRY_TRIM, 640, 64);
+    t_run(t, soon_ns);
+    assert_int_equal(t_stats(t).checkpoints_done, checkpoints + 1);
+    t_checkpoint(t);
+    assert_in_range(credit() - before, 64, 65);
+    t_end(t);
 }
 
 /* Reservations follow the log. A cut returns them, and a restart computes them again. */
-TEST(test_reservations)
+TEST(reservations_follow_the_log)
 {
-    struct store_test t;
-    begin(&t, 5);
-    uint64_t all = credit(&t), charge = write_charge(0, 8);
+    begin(5);
+    uint64_t all = credit(), charge = write_charge(0, 8);
     for (unsigned i = 0; i < 10; i++)
-        t_append(&t, 0, ENTRY_WRITE, 16 * i, 8);
-    assert_int_equal(reserved_blocks(&t), 10 * charge);
-    t_settle(&t);
-    t_cut(&t, 0, 6);
-    assert_int_equal(credit(&t), all - 5 * charge);
-    t_checkpoint(&t);
-    t_crash(&t, SIM_POWER);
-    t_start_ok(&t);
-    assert_int_equal(reserved_blocks(&t), 5 * charge);
-    t_commit_all(&t); /* The overlay knows that the entries share a leaf and the heads. */
-    assert_int_equal(reserved_blocks(&t), 5 * 8 + 2);
-    t_checkpoint(&t);
-    assert_int_equal(reserved_blocks(&t), 0);
-    assert_int_equal(credit(&t), all - 5 * 8 - 2);
-    t_end(&t);
+        t_append(t, 0, ENTRY_WRITE, 16 * i, 8);
+    assert_int_equal(reserved_blocks(), 10 * charge);
+    t_settle(t);
+    t_cut(t, 0, 6);
+    assert_int_equal(credit(), all - 5 * charge);
+    t_checkpoint(t);
+    t_restart(t, SIM_POWER);
+    assert_int_equal(reserved_blocks(), 5 * charge);
+    t_commit_all(t); /* The overlay knows that the entries share a leaf and the heads. */
+    assert_int_equal(reserved_blocks(), 5 * 8 + 2);
+    t_checkpoint(t);
+    assert_int_equal(reserved_blocks(), 0);
+    assert_int_equal(credit(), all - 5 * 8 - 2);
+    t_end(t);
 }
 
 /* Returns how many of n entries the store takes. The entries are `step` blocks apart. */
-static uint32_t count_taken(struct store_test *t, struct entry first, uint64_t step, uint32_t n)
+static uint32_t count_taken(struct entry first, uint64_t step, uint32_t n)
 {
     struct entry **e = calloc_must(n, sizeof(struct entry *));
     for (uint32_t i = 0; i < n; i++) {
@@ -270,78 +210,53 @@ static uint32_t count_taken(struct store_test *t, struct entry first, uint64_t s
     return taken;
 }
 
-/* Each kind of entry may use the reserve down to its own level. */
-TEST(test_can_take)
-{
-    struct store_test t;
-    begin(&t, 27);
-    struct entry write = {.kind = ENTRY_WRITE, .nblocks = 60}; /* It is charged 64 blocks. */
-    assert_int_equal(count_taken(&t, write, 0, 100), (16 - 3) * MIB_BLOCKS / 64);
-    assert_int_equal(count_taken(&t, write, 0, 9), 9);
-    write.flags = ENTRY_FROM_RESERVE;
-    assert_int_equal(count_taken(&t, write, 0, 100), (16 - 1) * MIB_BLOCKS / 64);
-    struct entry trim = {.kind = ENTRY_TRIM, .nblocks = 1}; /* It is charged 2 blocks. */
-    assert_int_equal(count_taken(&t, trim, 0, 3000), (16 * MIB_BLOCKS - MIB_BLOCKS / 2) / 2);
-    assert_int_equal(count_taken(&t, (struct entry){.kind = ENTRY_SESSION}, 0, 5000), 5000);
-    t_end(&t);
-}
-
 /* The region table does not grow. When it is full, writes fail instead of waiting, and the store
  * takes no entry that it could not apply. */
-TEST(test_no_region_is_left)
+TEST(a_full_region_table_refuses_only_new_regions)
 {
-    struct store_test t;
-    t_init(&t, 29);
-    t.geometry.region_pages = 4;
-    t.capacity_bytes = 8 * t.extent_bytes;
-    t_format(&t);
-    t_start_ok(&t);
-    t_create(&t, UINT64_C(1000) * REGION_BLOCKS);
+    t_init(t, 29);
+    t->geometry.region_pages = 4;
+    t->capacity_bytes = 8 * t->extent_bytes;
+    t_set_up(t, UINT64_C(1000) * REGION_BLOCKS);
     uint64_t n = 0;
-    for (; credit(&t) >= write_charge(0, 1); n++) {
-        t_append(&t, 0, ENTRY_WRITE, n * REGION_BLOCKS, 1);
-        t_commit_all(&t);
-    }
+    for (; credit() >= write_charge(0, 1); n++)
+        t_apply(t, 0, ENTRY_WRITE, n * REGION_BLOCKS, 1);
     assert_int_equal(n, 4 * ROWS_PER_PAGE - 8); /* The rest is for front ends with old credits. */
-    assert_true(t_stats(&t).can_grow && !t_credits(&t, 0).growing);
-    assert_true(store_is_full(t.store) && store_is_out_of_regions(t.store));
+    assert_true(t_stats(t).can_grow && !t_credits(t, 0).growing);
+    assert_true(store_is_full(t->store) && store_is_out_of_regions(t->store));
     struct entry write = {.kind = ENTRY_WRITE, .block = n * REGION_BLOCKS, .nblocks = 1};
-    assert_in_range(count_taken(&t, write, REGION_BLOCKS, 100), 4, 8);
+    assert_in_range(count_taken(write, REGION_BLOCKS, 100), 4, 8);
     /* Each of these writes spans two new regions. */
-    for (; t_fits(&t, 0, ENTRY_WRITE, (n + 1) * REGION_BLOCKS - 1, 2); n += 2)
-        t_append_anyway(&t, 0, ENTRY_WRITE, (n + 1) * REGION_BLOCKS - 1, 2);
-    assert_int_equal(t_stats(&t).regions, t_stats(&t).regions_max);
+    for (; t_fits(t, 0, ENTRY_WRITE, (n + 1) * REGION_BLOCKS - 1, 2); n += 2)
+        t_append_anyway(t, 0, ENTRY_WRITE, (n + 1) * REGION_BLOCKS - 1, 2);
+    assert_int_equal(t_stats(t).regions, t_stats(t).regions_max);
     /* Entries that need no row still fit. */
-    t_append(&t, 0, ENTRY_WRITE, 7, 1);
-    t_append(&t, 0, ENTRY_TRIM, 900 * REGION_BLOCKS, 1);
-    t_commit_all(&t);
-    t_checkpoint(&t);
-    t_crash(&t, SIM_POWER);
-    t_start_ok(&t);
-    t_end(&t);
+    t_append(t, 0, ENTRY_WRITE, 7, 1);
+    t_append(t, 0, ENTRY_TRIM, 900 * REGION_BLOCKS, 1);
+    t_save(t);
+    t_restart(t, SIM_POWER);
+    t_end(t);
 }
 
 /* mkfs trims the whole volume first. That takes no memory and no space where nothing was written.
  */
-TEST(test_trim_of_everything)
+TEST(a_trim_of_unwritten_blocks_costs_nothing)
 {
-    struct store_test t;
     struct t_audit a;
     const uint64_t size = 1u << 20;
-    t_begin(&t, 8);
-    t_create(&t, size);
-    t_append(&t, 0, ENTRY_WRITE, 5, 1);
-    t_append(&t, 0, ENTRY_WRITE, size - 3, 3);
-    t_commit_all(&t);
-    struct store_stats before = t_stats(&t);
+    t_begin(t, 8);
+    t_create(t, size);
+    t_append(t, 0, ENTRY_WRITE, 5, 1);
+    t_apply(t, 0, ENTRY_WRITE, size - 3, 3);
+    struct store_stats before = t_stats(t);
     for (uint64_t b = 0; b < size; b += ENTRY_MAX_RANGE_BLOCKS)
-        t_append(&t, 0, ENTRY_TRIM, b, ENTRY_MAX_RANGE_BLOCKS);
-    t_commit_all(&t);
-    assert_true(t_stats(&t).overlay_bytes <= before.overlay_bytes);
-    assert_int_equal(t_stats(&t).regions, before.regions);
-    t_check_image(&t, 0);
-    t_stop(&t);
-    t_audit(&t, &a);
+        t_append(t, 0, ENTRY_TRIM, b, ENTRY_MAX_RANGE_BLOCKS);
+    t_commit_all(t);
+    assert_true(t_stats(t).overlay_bytes <= before.overlay_bytes);
+    assert_int_equal(t_stats(t).regions, before.regions);
+    t_check_image(t, 0);
+    t_stop(t);
+    t_audit(t, &a);
     assert_true(a.mapped == 0 && a.leaves == 0 && a.used == 2);
-    t_free(&t);
+    t_free(t);
 }

@@ -111,15 +111,24 @@ static void restore(void)
     put("superblock", 0, saved, sizeof saved);
 }
 
-/* As a replica's first batch would. */
+/* Selects a formatted directory that the tests share. Each test leaves it usable. */
+static void use_formatted(void)
+{
+    fresh("keep");
+    if (access(data, F_OK) != 0)
+        format_ok();
+    save();
+}
+
+/* Makes the WAL look as if a replica had written a batch. */
 static void write_to_wal(char c)
 {
     put("wal", 100, &c, 1);
 }
 
-/* ---- what format makes ---- */
+/* ---- formatting ---- */
 
-TEST(format_makes_what_open_takes)
+TEST(a_formatted_directory_opens_and_is_locked)
 {
     struct stat st;
     static uint8_t wal[4 * MIB], zeroes[4 * MIB];
@@ -148,7 +157,7 @@ TEST(format_makes_what_open_takes)
     assert_true(stat(file("wal"), &st) == 0 && (uint64_t)st.st_blocks * 512 >= 65 * MIB);
     assert_true(stat(file("extents/00000"), &st) == 0 && (uint64_t)st.st_blocks * 512 < MIB);
 
-    /* All of it is locked, so that no other daemon comes near. */
+    /* All files are locked against other daemons. */
     static const char *const names[] = {"superblock", "wal", "meta", "extents/00000"};
     for (unsigned i = 0; i < ARRAY_LEN(names); i++) {
         int fd = open(file(names[i]), O_RDWR);
@@ -158,7 +167,7 @@ TEST(format_makes_what_open_takes)
     assert_int_equal(format(&geometry), -EWOULDBLOCK);
     says("in use by a running daemon");
     datadir_close(&d);
-    datadir_close(&d); /* a second time is nothing */
+    datadir_close(&d); /* Closing twice is harmless. */
 
     save();
     assert_int_equal(format(&geometry), -EEXIST);
@@ -251,6 +260,15 @@ static struct {
     bool begun; /* the last step has begun when the process ends */
 } cut;
 
+/* Returns a copy of the reactor's functions, which the reactor uses from now on. */
+static struct io_vtable *intercept(void)
+{
+    cut.real = reactor->io;
+    cut.io = *cut.real;
+    reactor->io = &cut.io;
+    return &cut.io;
+}
+
 static void leave(void)
 {
     if (__gcov_dump)
@@ -287,13 +305,10 @@ static void format_cut(unsigned step, bool begun)
         prctl(PR_SET_PDEATHSIG, SIGKILL);
         if (setup_reactor(NULL) < 0)
             _exit(1);
-        cut.real = reactor->io;
-        cut.io = *reactor->io;
-        cut.io.dev_create = cut_create;
+        intercept()->dev_create = cut_create;
         cut.io.dev_write = cut_write;
         cut.last = step;
         cut.begun = begun;
-        reactor->io = &cut.io;
         _exit(format(&geometry) == 0 ? 0 : 1);
     }
     int status;
@@ -303,7 +318,7 @@ static void format_cut(unsigned step, bool begun)
         fail_msg("step %u was not reached: %d", step, WEXITSTATUS(status));
 }
 
-TEST(a_format_cut_short_is_made_anew)
+TEST(an_interrupted_format_can_be_repeated)
 {
     static const struct {
         unsigned step;
@@ -332,7 +347,7 @@ TEST(a_format_cut_short_is_made_anew)
     }
 }
 
-TEST(another_geometry_may_follow_a_format_cut_short)
+TEST(a_repeated_format_may_have_another_geometry)
 {
     fresh("other-geometry");
     format_cut(FIRST_COPY, false);
@@ -389,7 +404,7 @@ TEST(each_shard_has_files_of_its_own)
     opens();
 }
 
-/* A process holds what a daemon would. */
+/* Starts a process that locks the file, as a daemon would. */
 static pid_t holder(const char *path)
 {
     int fds[2];
@@ -415,7 +430,7 @@ static void release(pid_t pid)
     waitpid(pid, NULL, 0);
 }
 
-TEST(two_formats_do_not_meet)
+TEST(a_locked_directory_is_not_formatted)
 {
     fresh("two");
     format_cut(3, false);
@@ -466,19 +481,16 @@ TEST(a_format_that_fails_says_where)
     says("failed at wal: Is a directory");
     assert_int_equal(rmdir(file("wal.tmp")), 0);
 
-    cut.real = reactor->io;
-    cut.io = *reactor->io;
-    cut.io.dev_write = fail_write;
-    reactor->io = &cut.io;
+    intercept()->dev_write = fail_write;
     assert_int_not_equal(format(&geometry), 0);
     says("failed at the first checkpoint: ");
     reactor->io = cut.real;
     refused(-EBADMSG, "run qbd disk add");
-    format_ok(); /* nothing of it is held any more */
+    format_ok(); /* The failed format has released its locks. */
     opens();
 }
 
-/* ---- what holds data is not formatted over ---- */
+/* ---- a directory with data is never formatted ---- */
 
 static void unreadable(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
                        struct io_op *op)
@@ -501,10 +513,7 @@ TEST(a_bad_sector_costs_one_copy)
 {
     fresh("sector");
     format_ok();
-    cut.real = reactor->io;
-    cut.io = *reactor->io;
-    cut.io.dev_read = unreadable_there;
-    reactor->io = &cut.io;
+    intercept()->dev_read = unreadable_there;
     for (bad_sector = 0; bad_sector < SUPERBLOCK_BYTES; bad_sector += BLOCK_SIZE)
         opens();
     reactor->io = cut.real;
@@ -512,9 +521,7 @@ TEST(a_bad_sector_costs_one_copy)
 
 TEST(data_without_a_superblock_are_kept)
 {
-    fresh("keep");
-    format_ok();
-    save();
+    use_formatted();
     write_to_wal('x');
 
     /* Lost, all copies rotten, all zero, cut off: never formatted over, and no message recommends
@@ -550,10 +557,7 @@ TEST(data_without_a_superblock_are_kept)
     }
 
     /* A disk that reads nothing at all. */
-    cut.real = reactor->io;
-    cut.io = *reactor->io;
-    cut.io.dev_read = unreadable;
-    reactor->io = &cut.io;
+    intercept()->dev_read = unreadable;
     refused(-EBADMSG, "superblock: the file cannot be read");
     assert_null(strstr(why.text, "run qbd disk add"));
     assert_int_equal(format(&geometry), -EIO);
@@ -563,7 +567,7 @@ TEST(data_without_a_superblock_are_kept)
 
 TEST(one_good_copy_is_enough)
 {
-    fresh("keep");
+    use_formatted();
     for (unsigned good = 0; good < SUPERBLOCK_COPIES; good++) {
         uint8_t image[SUPERBLOCK_BYTES];
         memset(image, 0x5a, sizeof image);
@@ -595,7 +599,7 @@ TEST(another_versions_data_are_refused_and_kept)
 {
     struct superblock s;
     char zero = 0;
-    fresh("keep");
+    use_formatted();
     for (unsigned blank = 0; blank < 2; blank++) { /* even where nothing was written yet */
         write_to_wal(blank ? zero : 'x');
         for (unsigned i = 0; i < 3; i++) {
@@ -623,7 +627,7 @@ TEST(other_owners_are_named)
 {
     struct datadir d;
     struct uuid other = {{0xee}};
-    fresh("keep");
+    use_formatted();
     assert_int_equal(datadir_open(&reactor, 1, data, &other, "replica-1", &d, &why), -EPERM);
     says("belongs to another cluster (c1010000-");
     assert_int_equal(datadir_open(&reactor, 1, data, &cluster, "replica-2", &d, &why), -EPERM);
@@ -636,12 +640,12 @@ TEST(other_owners_are_named)
     says("run qbd disk add");
 }
 
-/* ---- what is not whole ---- */
+/* ---- missing and locked files ---- */
 
 TEST(missing_and_short_files_are_named)
 {
     static const char *const names[] = {"wal", "meta", "extents/00000"};
-    fresh("keep");
+    use_formatted();
     write_to_wal('x');
     for (unsigned i = 0; i < ARRAY_LEN(names); i++) {
         struct stat st;
@@ -668,7 +672,7 @@ TEST(missing_and_short_files_are_named)
         put_superblock(&s);
         refused(-EBADMSG, i ? "the superblock has invalid values" : "number of extents (0)");
     }
-    s.n_extents = 2; /* the second one is gone: the first is let go of in order */
+    s.n_extents = 2; /* The second extent is missing, and the first must be closed again. */
     put_superblock(&s);
     refused(-ENOENT, "extents/00001 is missing");
     restore();
@@ -677,7 +681,7 @@ TEST(missing_and_short_files_are_named)
 
 TEST(a_locked_directory_is_waited_for)
 {
-    fresh("keep");
+    use_formatted();
     pid_t pid = holder(file("meta"));
     pid_t killer = fork();
     if (killer == 0) {

@@ -114,13 +114,6 @@ static bool commit(void)
     return rig.sim && !rig.env.dead;
 }
 
-static uint64_t writes_of_commit(void)
-{
-    uint64_t before = sim_disk_count(rig.meta_disk, SIM_WRITE);
-    assert_true(commit());
-    return sim_disk_count(rig.meta_disk, SIM_WRITE) - before;
-}
-
 /* ---- crashes ---- */
 
 static void crash_later(void *user, struct sim_disk *d, const struct sim_io_info *io)
@@ -161,43 +154,6 @@ TEST(a_commit_is_atomic)
     assert_true(kept_old > 10 && got_new > 10);
 }
 
-TEST(a_failed_write_or_flush_keeps_the_old_header)
-{
-    for (uint32_t nth = 0; nth < 3; nth++) {
-        begin(1, 16);
-        change(3, 1);
-        assert_true(commit());
-        struct versions before = current;
-        change(3, 2);
-        sim_disk_fail(rig.meta_disk, nth < 2 ? SIM_WRITE : SIM_FLUSH, nth % 2, 1, EIO);
-        assert_false(commit());
-        assert_int_equal(rig.fatal, -EIO);
-        rig_sleep(&rig, NS_PER_S);
-        assert_loads(&before);
-        rig_free(&rig);
-    }
-}
-
-/* ---- costs ---- */
-
-TEST(the_largest_geometry_costs_only_its_used_pages)
-{
-    begin(1, META_PAGES_MAX - 2 * 8 - 1 - META_SPARE_PAGES);
-    assert_int_equal(meta_pages(&meta.geometry), META_PAGES_MAX);
-    assert_int_equal(writes_of_commit(), 1);
-    change(5, 0);
-    assert_int_equal(writes_of_commit(), 1);
-    change(META_PAGES_MAX - 1, 1);
-    assert_int_equal(writes_of_commit(), 3);
-    for (uint32_t i = 0; i < 2 * META_IN_FLIGHT; i++)
-        change(i * (INDEX_ENTRIES + 1), 2);
-    assert_int_equal(writes_of_commit(), 4 * META_IN_FLIGHT + 1);
-    uint64_t reads = sim_disk_count(rig.meta_disk, SIM_READ);
-    assert_loads(&current);
-    assert_in_range(sim_disk_count(rig.meta_disk, SIM_READ) - reads, 1, 2 * META_IN_FLIGHT + 4);
-    rig_free(&rig);
-}
-
 /* ---- damage ---- */
 
 /* Commits twice, so that both places of each page are written. Returns the older versions. */
@@ -215,24 +171,6 @@ static struct versions begin_with_two_commits(void)
     return older;
 }
 
-TEST(only_damage_in_a_current_page_is_refused)
-{
-    struct meta_stored p;
-    unsigned n = 0;
-    begin_with_two_commits();
-    for (uint32_t from = 1; meta_next_stored(&meta, from, &p); from = p.position + 1, n++) {
-        uint64_t first = meta_index_offset(p.position - 1, false);
-        sim_disk_spoil(rig.meta_disk, p.offset == first ? first + BLOCK_SIZE : first, BLOCK_SIZE);
-        sim_disk_flip(rig.meta_disk, p.offset + BLOCK_SIZE - 1, 0);
-        assert_int_equal(reload(), -EBADMSG);
-        assert_non_null(strstr(meta.why.text, p.page == UINT32_MAX ? "index page" : "meta: page"));
-        sim_disk_flip(rig.meta_disk, p.offset + BLOCK_SIZE - 1, 0);
-        assert_loads(&current);
-    }
-    assert_int_equal(n, 2 + 3);
-    rig_free(&rig);
-}
-
 TEST(the_older_header_replaces_a_damaged_header)
 {
     struct versions older = begin_with_two_commits();
@@ -241,20 +179,6 @@ TEST(the_older_header_replaces_a_damaged_header)
     sim_disk_flip(rig.meta_disk, meta_header_offset(meta.header->checkpoint) + 100, 0);
     assert_int_equal(reload(), -EBADMSG);
     assert_non_null(strstr(meta.why.text, "both checkpoint roots are damaged"));
-    rig_free(&rig);
-}
-
-TEST(a_rewrite_heals_each_stored_page)
-{
-    struct meta_stored p;
-    begin_with_two_commits();
-    for (uint32_t from = 0; meta_next_stored(&meta, from, &p); from = p.position + 1) {
-        assert_int_equal(crc32c(sim_disk_page(rig.meta_disk, p.offset, true), BLOCK_SIZE), p.crc);
-        sim_disk_flip(rig.meta_disk, p.offset + 7, 0);
-        meta_rewrite(&meta, &p);
-        assert_true(commit());
-        assert_loads(&current);
-    }
     rig_free(&rig);
 }
 

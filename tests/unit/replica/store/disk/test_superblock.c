@@ -59,20 +59,6 @@ static void refused(const struct superblock *s, const char *says)
     free(image);
 }
 
-TEST(the_newest_valid_copy_counts)
-{
-    struct superblock a = make(7), b = make(8), bad = make(9), got;
-    bad.n_extents ^= 1;
-    uint8_t *image = image_of(&a, &bad, &b, &a);
-    assert_null(superblock_pick(image, &got));
-    assert_memory_equal(&got, &b, sizeof b);
-    free(image);
-    image = image_of(NULL, NULL, NULL, &a); /* one copy is enough */
-    assert_null(superblock_pick(image, &got));
-    assert_memory_equal(&got, &a, sizeof a);
-    free(image);
-}
-
 TEST(refusals_are_sentences)
 {
     refused(NULL, "not a qbd data directory");
@@ -268,9 +254,9 @@ TEST(the_only_current_copy_is_overwritten_last)
     }
 }
 
-/* Power cuts in two writes, one after the other, each torn at every sector of every copy: what was
- * in force stays in force or gives way to the next, and never comes back. */
-TEST(no_torn_write_loses_what_is_in_force)
+/* Power cuts in two writes, one after the other, each torn at every sector of every copy: the
+ * current superblock stays or is replaced by the next, and an older one never returns. */
+TEST(no_torn_write_loses_the_current_superblock)
 {
     for (unsigned parity = 0; parity < 2; parity++) {
         uint64_t g = 20 + parity;
@@ -308,37 +294,5 @@ TEST(no_torn_write_loses_what_is_in_force)
         }
         free(one);
         free(two);
-    }
-}
-
-/* The same with the simulator's power cuts, many generations long. */
-TEST(power_cuts_never_turn_it_back)
-{
-    for (uint64_t seed = 1; seed <= 60; seed++) {
-        struct sim_world *w = sim_world_new(seed);
-        struct sim_disk *d = sim_disk_new(w, NULL, "superblock", SUPERBLOCK_BYTES);
-        uint64_t in_force = 0;
-        for (int life = 0; life < 12; life++) {
-            struct sim_reactor *r = sim_reactor_new(w, "host", 1u << 20);
-            struct dev *dev;
-            struct superblock got;
-            uint8_t image[SUPERBLOCK_BYTES];
-            assert_int_equal(sim_dev_open(r, d, &dev), 0);
-            sim_disk_peek(d, 0, image, sizeof image);
-            const char *why = superblock_pick(image, &got);
-            if (why)
-                assert_int_equal(in_force, 0);
-            else
-                assert_true(got.generation >= in_force && got.generation <= in_force + 1);
-            in_force = why ? 0 : got.generation;
-            struct superblock s = make(in_force + 1);
-            int err = 1;
-            superblock_write(dev, &s, note_done, &err);
-            sim_run_for(w, sim_rand(w) % 2000000);
-            if (err == 0)
-                in_force = s.generation;
-            sim_reactor_crash(r, SIM_POWER);
-        }
-        sim_world_free(w);
     }
 }

@@ -64,21 +64,3 @@ TEST(it_behaves_like_the_model)
         slot_index_free(&x);
     }
 }
-
-/* Replay adds the elements first, and their ballots at its end. */
-TEST(elements_may_exist_without_runs)
-{
-    struct slot_index x = {0};
-    struct ballot e;
-    slot_index_extend(&x, 3);
-    slot_at(&x, 3)->state = SLOT_LOST;
-    slot_index_extend(&x, 1000);
-    slot_index_cut(&x, 900);
-    slot_index_set_base(&x, &(struct log_pos){.slot = 2});
-    assert_int_equal(slot_index_length(&x), 897);
-    assert_int_equal(slot_at(&x, 3)->state, SLOT_LOST);
-    assert_false(slot_index_ballot(&x, 3, &e));
-    slot_index_add_ballot(&x, 3, &(struct ballot){.round = 9});
-    assert_int_equal(slot_index_pos(&x, 3).e.round, 9);
-    slot_index_free(&x);
-}

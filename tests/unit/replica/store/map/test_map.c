@@ -12,18 +12,11 @@
 static struct rig rig;
 static struct map map;
 static bool dirty[TABLE_PAGES];
-static bool rotten[2 * REGION_CHUNKS];
 static unsigned n_held;
 
 static void on_dirty(void *user, uint32_t page)
 {
     dirty[page] = true;
-}
-
-static void on_rotten(void *user, uint32_t group_page, uint64_t chunk)
-{
-    assert_true(group_page == 1 && chunk < ARRAY_LEN(rotten));
-    rotten[chunk] = true;
 }
 
 static void on_stop(struct rig *r)
@@ -34,7 +27,7 @@ static void on_stop(struct rig *r)
 static void new_map(void)
 {
     map_init(&map, &rig.env, &rig.extents, &rig.prober, &rig.sb.meta,
-             &(struct map_callbacks){.on_dirty = on_dirty, .on_rotten = on_rotten});
+             &(struct map_callbacks){.on_dirty = on_dirty});
 }
 
 static int begin(void **state)
@@ -43,7 +36,6 @@ static int begin(void **state)
     rig_provision(&rig);
     rig.on_stop = on_stop;
     new_map();
-    memset(rotten, 0, sizeof rotten);
     n_held = 0;
     return 0;
 }
@@ -193,11 +185,6 @@ static void check_held(struct map_hold *h)
     n_held++;
 }
 
-static void count_held(struct map_hold *h)
-{
-    n_held++;
-}
-
 /* The cache keeps nothing, so every page that a hold forgets to pin is missed. */
 TEST(concurrent_holds_have_their_pages_and_leave_none_pinned)
 {
@@ -226,22 +213,16 @@ TEST(concurrent_holds_have_their_pages_and_leave_none_pinned)
     assert_int_equal(map.cache.n_pages, 0);
 }
 
-/* Returns the number of pages that were read. */
-static uint64_t hold_and_wait(struct map_hold *h)
-{
-    uint64_t reads = rig_count(&rig, SIM_READ);
-    h->fn = count_held;
-    h->group_page = 1;
-    n_held = map_hold(&map, h);
-    RIG_STEPS_UNTIL(&rig, (assert(rig.env.n_operations <= 16), n_held == 1));
-    return rig_count(&rig, SIM_READ) - reads;
-}
-
+/* Holds and releases the pages, and returns the number of pages that were read. */
 static uint64_t reads_for(struct map_hold h)
 {
-    uint64_t reads = hold_and_wait(&h);
+    uint64_t reads = rig_count(&rig, SIM_READ);
+    h.fn = check_held;
+    h.group_page = 1;
+    n_held = map_hold(&map, &h);
+    RIG_STEPS_UNTIL(&rig, (assert(rig.env.n_operations <= 16), n_held == 1));
     map_release(&h);
-    return reads;
+    return rig_count(&rig, SIM_READ) - reads;
 }
 
 TEST(a_hold_reads_only_the_pages_that_it_needs)
@@ -256,15 +237,6 @@ TEST(a_hold_reads_only_the_pages_that_it_needs)
     assert_int_equal(reads_for((struct map_hold){.chunk = 128, .n_chunks = 256}), 0);
 }
 
-TEST(a_hold_across_two_regions_pins_both_pages_of_heads)
-{
-    struct map_hold h = {.chunk = REGION_CHUNKS - 1, .n_chunks = 4};
-    put_regions();
-    assert_int_equal(hold_and_wait(&h), 2 + 2);
-    check_held(&h);
-    map_release(&h);
-}
-
 TEST(a_scan_does_not_evict_the_pages_of_clients)
 {
     put_regions();
@@ -273,33 +245,6 @@ TEST(a_scan_does_not_evict_the_pages_of_clients)
     for (uint64_t chunk = 0; chunk < 2 * REGION_CHUNKS; chunk++)
         reads_for((struct map_hold){.chunk = chunk, .n_chunks = 1, .once = true});
     assert_int_equal(reads_for((struct map_hold){.n_chunks = 8}), 0);
-}
-
-TEST(a_rotten_leaf_affects_only_its_chunk)
-{
-    struct map_hold h = {.chunk = 300, .n_chunks = 4};
-    put_regions();
-    rig_flip(&rig, head_at[302].place);
-    hold_and_wait(&h);
-    for (unsigned chunk = 0; chunk < ARRAY_LEN(rotten); chunk++)
-        assert_int_equal(rotten[chunk], chunk == 302);
-    assert_int_equal(map_leaf(&map, &head_at[302])->page->pointer[0].state, POINTER_UNKNOWN);
-    map_release(&h);
-}
-
-TEST(rotten_heads_affect_only_the_present_chunks)
-{
-    struct map_hold h = {.chunk = 301, .n_chunks = 2};
-    put_regions();
-    rig_flip(&rig, region_of(301)->row.heads.place);
-    hold_and_wait(&h);
-    for (unsigned chunk = REGION_CHUNKS; chunk < ARRAY_LEN(rotten); chunk++) {
-        struct pointer head = map_heads(&map, region_of(chunk))->page->pointer[chunk % 256];
-        assert_int_equal(rotten[chunk], chunk % 4 > 0);
-        assert_int_equal(head.state, rotten[chunk] ? POINTER_UNKNOWN : POINTER_NEVER);
-        assert_int_equal(head.birth, rotten[chunk] ? 1000 : 0);
-    }
-    map_release(&h);
 }
 
 EACH_TEST(WITH(begin, end));

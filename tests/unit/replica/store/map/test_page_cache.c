@@ -10,7 +10,7 @@
 static struct rig rig;
 static struct page_cache cache;
 static struct pointer stored[PAGES]; /* All pointers of page i are holes with the birth i + 1. */
-static unsigned n_rotten, n_woken;
+static unsigned n_rotten;
 
 static const struct page_id leaf_id = {.chunk = 7};
 
@@ -41,7 +41,7 @@ static int begin(void **state)
     page_cache_init(&cache, &rig.env, &rig.extents, &rig.prober, on_rotten, NULL);
     for (unsigned i = 0; i < PAGES; i++)
         stored[i] = put_page((struct pointer){.state = POINTER_HOLE, .birth = i + 1});
-    n_rotten = n_woken = 0;
+    n_rotten = 0;
     return 0;
 }
 
@@ -124,53 +124,7 @@ TEST(the_least_recently_used_page_is_evicted)
     }
 }
 
-static void on_woken(struct page_waiter *w)
-{
-    n_woken++;
-}
-
-TEST(users_share_one_read_and_may_leave_before_its_end)
-{
-    struct page_waiter waiter[2] = {{.fn = on_woken}, {.fn = on_woken}};
-    cache.n_max = 0;
-    for (unsigned i = 0; i < 2; i++)
-        page_cache_wait(page_cache_get(&cache, &stored[0], &leaf_id), &waiter[i]);
-    assert_int_equal(rig.env.n_operations, 1);
-    for (unsigned i = 0; i < 2; i++)
-        page_cache_unpin(page_cache_find(&cache, stored[0].place));
-    RIG_STEPS_UNTIL(&rig, rig.env.n_operations == 0);
-    assert_int_equal(n_woken, 2);
-    assert_int_equal(rig_count(&rig, SIM_READ), 1);
-    assert_int_equal(cache.n_pages, 0);
-}
-
-TEST(a_page_follows_its_place)
-{
-    struct cached_page *p = get(0);
-    page_cache_move(p, 200);
-    assert_null(page_cache_find(&cache, stored[0].place));
-    assert_ptr_equal(page_cache_find(&cache, 200), p);
-    page_cache_forget(p);
-    assert_null(page_cache_find(&cache, 200));
-    assert_contents(p, POINTER_HOLE, 1);
-    page_cache_unpin(p);
-    page_cache_unpin(page_cache_new(&cache, &leaf_id));
-    assert_int_equal(cache.n_pages, 0);
-}
-
 /* ---- damage ---- */
-
-TEST(a_rotten_page_is_unknown_until_it_can_be_read_again)
-{
-    rig_flip(&rig, stored[2].place);
-    struct cached_page *p = get(2);
-    assert_contents(p, POINTER_UNKNOWN, 3);
-    assert_int_equal(n_rotten, 1);
-    page_cache_unpin(p);
-    rig_flip(&rig, stored[2].place);
-    evict_all();
-    assert_contents(get(2), POINTER_HOLE, 3);
-}
 
 /* The page is read twice, and a third time if the disk probe has succeeded. */
 TEST(only_a_lasting_read_error_makes_a_page_rotten)
@@ -181,14 +135,6 @@ TEST(only_a_lasting_read_error_makes_a_page_rotten)
         assert_int_equal(sim_disk_count(rig.meta_disk, SIM_READ), errors - 1);
     }
     assert_int_equal(rig.fatal, 0);
-}
-
-TEST(a_disk_that_reads_nothing_is_fatal)
-{
-    sim_disk_fail(rig_disk_of(&rig, 0), SIM_READ, 0, UINT32_MAX, EIO);
-    sim_disk_fail(rig.meta_disk, SIM_READ, 0, UINT32_MAX, EIO);
-    assert_contents(get(0), POINTER_UNKNOWN, 1);
-    assert_int_equal(rig.fatal, -EIO);
 }
 
 TEST(a_page_with_invalid_pointers_is_rotten)

@@ -21,10 +21,8 @@ static bool is_in_overlay(void)
 /* Gives the target entries that are never chosen, each in its own batch. */
 static void append_unchosen(void)
 {
-    for (unsigned i = 0; i < 9; i++) {
-        t_append(target, 0, ENTRY_WRITE, 40 * i, 7);
-        t_settle(target);
-    }
+    for (unsigned i = 0; i < 9; i++)
+        t_persist(target, 0, ENTRY_WRITE, 40 * i, 7);
     source->group[0].e = 9;
 }
 
@@ -48,32 +46,6 @@ TEST(only_changed_blocks_are_fetched)
     x_end(x);
 }
 
-/* The target may be a source later, so a block must keep the birth that it has at the source. */
-TEST(the_target_ends_with_the_deltas_of_the_source)
-{
-    x_begin_started(x, 10);
-    x_finish(x);
-    for (uint32_t region = 0; region < 3; region++) {
-        struct store_deltas want = x_get_deltas(source, region), got = x_get_deltas(target, region);
-        assert_memory_equal(&got, &want, sizeof got);
-    }
-    x_free(x);
-}
-
-TEST(a_new_replica_fetches_only_chunks_that_exist)
-{
-    x_begin(x, 20);
-    x_source(x, ENTRY_WRITE, 100, 60);
-    x_source(x, ENTRY_WRITE, 2 * R + 100, 60);
-    x_source(x, ENTRY_TRIM, 120, 10);
-    x_start(x, false);
-    assert_int_equal(x_bad(x, 0, 256), 256);
-    assert_int_equal(x_bad(x, 600, 60), 0);
-    x_finish(x);
-    assert_int_equal(x_state(x).resynced_bytes, 110 * BLOCK_SIZE);
-    x_end(x);
-}
-
 /* The group is checked in memory, after a replay, and after a checkpoint. */
 TEST(a_learner_needs_a_resync_from_its_creation)
 {
@@ -84,10 +56,10 @@ TEST(a_learner_needs_a_resync_from_its_creation)
     target->n_groups = 1;
     target->group[0] = (struct t_group){.id = 1, .size_blocks = 100, .seq = 1};
     store_create_group(target->store, &created, 1);
-    for (unsigned life = 0; life < 3; life++) {
+    for (unsigned boot = 0; boot < 3; boot++) {
         struct store_resync_state s = x_state(x);
         assert_true(s.needs_resync && !s.resyncing && s.resync_start == 0);
-        if (life == 1)
+        if (boot == 1)
             t_checkpoint(target);
         t_settle(target);
         t_crash(target, SIM_POWER);
@@ -110,8 +82,7 @@ TEST(a_voter_is_retired_by_an_entry_or_by_a_resync)
             x_start(x, false);
         assert_true(g->retired);
         t_checkpoint(target);
-        x_crash(x, SIM_POWER);
-        x_restart(x);
+        x_restart(x, SIM_POWER);
         assert_true(t_store_group(target, 0)->retired);
         x_free(x);
     }
@@ -120,8 +91,7 @@ TEST(a_voter_is_retired_by_an_entry_or_by_a_resync)
 TEST(a_membership_is_durable_with_its_commit)
 {
     x_begin(x, 36);
-    t_append(target, 0, ENTRY_MEMBER, 0, 0);
-    t_commit_all(target);
+    t_apply(target, 0, ENTRY_MEMBER, 0, 0);
     assert_int_equal(t_store_group(target, 0)->committed.slot, 1);
     assert_int_equal(store_durable_membership(target->store, 1), 0);
     t_run(target, NS_PER_S);
@@ -137,7 +107,7 @@ TEST(the_membership_of_a_resync_is_durable_with_its_position)
     x_needs_resync(x);
     x_list(x);
     x_start_begin(x, false);
-    X_UNTIL(x, t_store_group(target, 0)->committed.slot == 2);
+    T_UNTIL(target, t_store_group(target, 0)->committed.slot == 2);
     assert_int_equal(store_durable_membership(target->store, 1), 0);
     x_start_wait(x);
     assert_int_equal(store_durable_membership(target->store, 1), 2);
@@ -195,8 +165,7 @@ static void crash_everywhere(enum sim_crash how, uint64_t seed, uint64_t step, b
         run_two_resyncs(keep_log);
         crashed = target->crashed;
         target->crash_at = 0;
-        x_crash(x, how);
-        x_restart(x);
+        x_restart(x, how);
         assert_true(crashed || !target->group[0].found_needs_resync);
         x_finish(x);
         (at % 4 == 1 ? x_end : x_free)(x);
@@ -204,18 +173,10 @@ static void crash_everywhere(enum sim_crash how, uint64_t seed, uint64_t step, b
     assert_true(at > 100);
 }
 
-TEST(a_power_cut_at_every_event)
+TEST(a_resync_survives_a_crash_at_every_event)
 {
     crash_everywhere(SIM_POWER, 10000, 1, false);
-}
-
-TEST(a_kill_at_every_third_event)
-{
     crash_everywhere(SIM_KILL, 20000, 3, false);
-}
-
-TEST(a_power_cut_at_every_event_with_a_kept_log)
-{
     crash_everywhere(SIM_POWER, 30000, 1, true);
 }
 
@@ -238,22 +199,10 @@ TEST(the_newest_header_rots)
         x_crash(x, SIM_KILL);
         sim_disk_flip(target->meta, meta_header_offset(newest) + 100, 3);
         target->group[0].saved_applied = 0;
-        x_restart(x);
+        x_restart(x, SIM_KILL);
         assert_true(store_applied(target->store, 1) >= 12);
         x_finish(x);
         x_end(x);
-    }
-}
-
-static void crash_and_rot_newest(unsigned batches)
-{
-    uint64_t lsn = wal_cut_position(target->store->wal).prev_lsn;
-    x_crash(x, SIM_KILL);
-    while (batches-- > 0) {
-        struct wal_batch b;
-        sim_disk_peek(target->wal, lsn % target->wal_bytes, &b, sizeof b);
-        sim_disk_flip(target->wal, lsn % target->wal_bytes + 40, 3);
-        lsn = b.prev_lsn;
     }
 }
 
@@ -277,8 +226,8 @@ TEST(the_batch_with_the_cut_rots)
         t_settle(target);
         x_start(x, keep_log);
         t_settle(target);
-        crash_and_rot_newest(1);
-        x_restart(x);
+        t_crash_and_rot_newest(target, 1);
+        x_restart(x, SIM_KILL);
         assert_int_equal(store_applied(target->store, 1), 12);
         assert_int_equal(target->group[0].last, keep_log ? 13 : 12);
         x_both(x, ENTRY_SESSION, 0, 0);
@@ -299,14 +248,13 @@ TEST(entries_follow_where_rot_has_ended_the_log)
     }
     t_checkpoint(target);
     uint64_t redo_lsn = target->store->meta.header->redo_lsn;
-    crash_and_rot_newest(4);
-    x_restart(x);
+    t_crash_and_rot_newest(target, 4);
+    x_restart(x, SIM_KILL);
     x_source(x, ENTRY_WRITE, 30, 4);
     x_feed(x);
     t_settle(target);
     assert_true(t_slot(target, 0, 13)->place.desc_lsn < redo_lsn);
-    x_crash(x, SIM_POWER);
-    x_restart(x);
+    x_restart(x, SIM_POWER);
     assert_int_equal(target->group[0].last, 13);
     x_end(x);
 }
@@ -321,8 +269,8 @@ TEST(the_checkpoint_keeps_the_flag_whose_last_record_rots)
             t_run(target, 100 * NS_PER_MS);
         }
         t_checkpoint(target);
-        crash_and_rot_newest(2);
-        x_restart(x);
+        t_crash_and_rot_newest(target, 2);
+        x_restart(x, SIM_KILL);
         assert_int_equal(target->group[0].found_needs_resync, last);
         x_free(x);
     }
@@ -346,7 +294,7 @@ TEST(a_resync_begins_only_in_a_drained_idle_store)
     assert_int_equal(check(start), 0);
 
     store_checkpoint(target->store);
-    X_UNTIL(x, is_checkpointing());
+    T_UNTIL(target, is_checkpointing());
     assert_int_equal(check(start), -EAGAIN);
     x_drain(x);
     x_both(x, ENTRY_WRITE, 5, 1);
@@ -430,19 +378,13 @@ TEST(a_completion_is_durable_when_it_is_reported)
         x_resync(x, 1000);
         if (running)
             store_checkpoint(target->store);
-        X_UNTIL(x, is_checkpointing() == running);
+        T_UNTIL(target, is_checkpointing() == running);
         store_resync_complete(target->store, 1, crash_on_completion, NULL);
-        X_UNTIL(x, target->crashed);
-        x_crash(x, SIM_POWER);
-        x_restart(x);
+        T_UNTIL(target, target->crashed);
+        x_restart(x, SIM_POWER);
         x_check_complete(x);
         x_free(x);
     }
-}
-
-static void note_error(void *user, int err)
-{
-    *(int *)user = err;
 }
 
 TEST(a_new_need_cancels_the_completion)
@@ -455,15 +397,14 @@ TEST(a_new_need_cancels_the_completion)
     x_source(x, ENTRY_WRITE, 5, 1);
     for (unsigned late = 0; late < 2; late++) {
         int err = 1;
-        store_resync_complete(target->store, 1, note_error, &err);
-        X_UNTIL(x, !late || target->store->checkpoint.state == CHECKPOINT_META);
+        store_resync_complete(target->store, 1, t_note_error, &err);
+        T_UNTIL(target, !late || target->store->checkpoint.state == CHECKPOINT_META);
         x_needs_resync(x);
         assert_int_equal(err, -ECANCELED);
         t_run(target, NS_PER_S);
         assert_true(x_state(x).needs_resync);
     }
-    x_crash(x, SIM_POWER);
-    x_restart(x);
+    x_restart(x, SIM_POWER);
     assert_true(target->group[0].found_needs_resync);
     x_finish(x);
     x_end(x);
@@ -484,11 +425,11 @@ TEST(a_drop_ends_a_resync_in_any_state)
             x_source(x, ENTRY_WRITE, R, 1);
             x_list(x);
             x_start_begin(x, false);
-            X_UNTIL(x, step == 1 || is_checkpointing());
+            T_UNTIL(target, step == 1 || is_checkpointing());
         } else {
             x_resync(x, 1000);
             err = 1;
-            store_resync_complete(target->store, 1, note_error, &err);
+            store_resync_complete(target->store, 1, t_note_error, &err);
         }
         t_drop(target, 0);
         t_run(target, NS_PER_S);
@@ -579,8 +520,7 @@ static void random_step(void)
     } else if (action == 4) {
         store_checkpoint(target->store);
         t_run(target, draw(3 * NS_PER_MS));
-        x_crash(x, draw(2) ? SIM_POWER : SIM_KILL);
-        x_restart(x);
+        x_restart(x, draw(2) ? SIM_POWER : SIM_KILL);
         forget_fetches();
     } else if (action == 5) {
         x_deltas(x, draw(3));

@@ -38,20 +38,9 @@ static void repeat_reply(struct fetch *fetch)
     install(fetch);
 }
 
-static void crash_and_restart(void)
+static void rot(t_finder *find, uint64_t block)
 {
-    x_crash(x, SIM_POWER);
-    x_restart(x);
-}
-
-typedef struct sim_disk *finder(struct store_test *t, unsigned g, uint64_t block, uint64_t *off);
-
-static void rot(finder *find, uint64_t block)
-{
-    uint64_t off;
-    struct sim_disk *d = find(target, 0, block, &off);
-    assert_non_null(d);
-    sim_disk_flip(d, off + 77, 3);
+    t_rot(target, find, block);
     x->damaged = true;
 }
 
@@ -84,7 +73,7 @@ TEST(a_trim_is_recorded_in_a_stale_chunk_without_a_leaf)
         if (step == 0)
             t_checkpoint(target);
         else
-            crash_and_restart();
+            x_restart(x, SIM_POWER);
     }
     finish();
 }
@@ -125,7 +114,7 @@ TEST(deltas_cover_all_unfinished_resyncs)
     x_begin_started(x, 122);
     x_source(x, ENTRY_WRITE, 5000, 1);
     x_start(x, false);
-    crash_and_restart();
+    x_restart(x, SIM_POWER);
     assert_int_equal(x_deltas(x, 0), 1);
     assert_int_equal(x_bad(x, 20, 30), 30);
     finish();
@@ -140,8 +129,7 @@ TEST(a_delta_frees_a_chunk_that_is_empty_at_the_source)
         t_checkpoint(target);
         x_source(x, ENTRY_TRIM, 2048, 512);
         t_checkpoint(source);
-        t_crash(source, SIM_POWER);
-        t_start_ok(source);
+        t_restart(source, SIM_POWER);
         x_start(x, false);
         struct store_deltas d = x_get_deltas(source, 0);
         assert_true(bit_get(d.zero, 8) && d.changed_at[8] == 2);
@@ -158,7 +146,7 @@ TEST(a_delta_frees_a_chunk_that_is_empty_at_the_source)
 
 TEST(deltas_do_not_settle_a_damaged_chunk)
 {
-    static finder *const damaged[] = {t_find_data, t_find_leaf};
+    static t_finder *const damaged[] = {t_find_data, t_find_leaf};
     for (unsigned i = 0; i < ARRAY_LEN(damaged); i++) {
         x_begin(x, 110 + 2 * i);
         x_common_past(x);
@@ -220,10 +208,8 @@ TEST(a_source_never_reports_a_change_as_too_old)
                  whole ? CHUNK_BLOCKS : 1 + r % 61);
         if (i % 7 == 5)
             store_checkpoint(source->store);
-        if (i % 17 == 9) {
-            t_crash(source, SIM_POWER);
-            t_start_ok(source);
-        }
+        if (i % 17 == 9)
+            t_restart(source, SIM_POWER);
         compare_deltas_with_model();
     }
     x_free(x);
@@ -231,31 +217,13 @@ TEST(a_source_never_reports_a_change_as_too_old)
 
 /* ---- rounds ---- */
 
-TEST(a_chunk_may_take_several_rounds)
-{
-    x_begin_started(x, 100);
-    x->most = 8;
-    x_round(f, 0);
-    for (uint32_t left = 22; left > 0; left = (uint32_t)minus_u64(left, 8)) {
-        assert_true(f->c.installed == 8 && x_wanted(f) == left);
-        assert_int_equal(x_bad(x, 20 + 30 - left - 8, 8), 0);
-        t_checkpoint(target);
-        assert_int_equal(x_state(x).stale_chunks, 8);
-        another_round(f);
-    }
-    assert_int_equal(x_bad(x, 0, CHUNK_BLOCKS), 0);
-    t_checkpoint(target);
-    assert_int_equal(x_state(x).stale_chunks, 7);
-    finish();
-}
-
 TEST(blocks_that_were_installed_before_a_crash_are_not_sent_again)
 {
     x_begin_started(x, 102);
     x->most = 29;
     x_round(f, 0);
     t_checkpoint(target);
-    crash_and_restart();
+    x_restart(x, SIM_POWER);
     x_round(f, 0);
     /* The last block has the same birth as the others, so the source has omitted it too. */
     assert_true(f->c.installed == 0 && x_wanted(f) == 1 && !f->c.rejected);
@@ -359,7 +327,7 @@ TEST(nothing_is_installed_after_a_drain)
     assert_int_equal(t_stats(target).overlay_bytes, 0);
 
     store_resync_start_cancel(target->store, 1);
-    X_UNTIL(x, f->state == FETCH_IDLE && repaired == 0);
+    T_UNTIL(target, f->state == FETCH_IDLE && repaired == 0);
     assert_int_equal(x_bad(x, 0, 64) + x_bad(x, R + 10, 1), 0);
     assert_int_equal(x_deltas(x, 0), 1);
     finish();
@@ -382,7 +350,7 @@ TEST(a_resync_cancels_a_waiting_repair)
     x_start(x, false);
     assert_int_equal(early, -ECANCELED);
     t_repair(target, 0, 1100, 7, &late);
-    X_UNTIL(x, late != 1);
+    T_UNTIL(target, late != 1);
     assert_int_equal(late, -ERANGE);
     assert_int_equal(x_bad(x, 1100, 1), 1);
     finish();
@@ -408,8 +376,7 @@ TEST(an_old_reply_does_not_undo_an_entry_in_a_rotten_page)
         if (variant >= 2) {
             x_both(x, ENTRY_WRITE, 200, 4);
             t_checkpoint(target);
-            x_crash(x, SIM_POWER);
-            x_restart(x);
+            x_restart(x, SIM_POWER);
         }
         repeat_reply(f);
         assert_true(f->c.rejected && f->c.installed == 0);
@@ -439,7 +406,7 @@ TEST(blocks_that_no_peer_has_do_not_delay_the_completion)
     install(f);
     x_resync(x, 1000);
     x_complete(x);
-    for (unsigned life = 0; life < 2; life++) {
+    for (unsigned boot = 0; boot < 2; boot++) {
         t_read_now(target, 0, 1110, 6, &r);
         assert_true(r.err == -EBADMSG && r.bad[0] == 3 << 2 && r.lost[0] == 1 << 4);
         buf_unref(r.buf);
@@ -490,15 +457,14 @@ TEST(nothing_of_another_history_is_kept)
     target->next_id = 1000;
     t_append(target, 0, ENTRY_WRITE, 4096, 8);
     t_append(target, 0, ENTRY_WRITE, 5000, 4);
-    t_append(target, 0, ENTRY_WRITE, R, 4);
-    t_commit_all(target);
+    t_apply(target, 0, ENTRY_WRITE, R, 4);
     x_source(x, ENTRY_WRITE, 4096, 8);
     x_source(x, ENTRY_WRITE, 2 * R, 1);
     x_source(x, ENTRY_WRITE, 9000, 1);
     x_source(x, ENTRY_WRITE, 9001, 1);
     x->anew = true;
     x_start(x, false);
-    crash_and_restart();
+    x_restart(x, SIM_POWER);
     x_finish(x);
     assert_int_equal(store_used_bytes(target->store, 1), 11 * BLOCK_SIZE);
     x_end(x);

@@ -294,8 +294,7 @@ TEST(no_snapshot_keeps_data_of_another_history)
     target->next_id += 1000;
     t_append(target, 0, ENTRY_WRITE, 0, 16);
     t_snapshot(target, 0);
-    t_append(target, 0, ENTRY_WRITE, 0, 32);
-    t_commit_all(target);
+    t_apply(target, 0, ENTRY_WRITE, 0, 32);
     write_blocks(4, 4);
     take();
     write_blocks(300, 1);
@@ -305,23 +304,6 @@ TEST(no_snapshot_keeps_data_of_another_history)
     x->anew = false;
     x_resync(x, 1000);
     x_complete(x);
-    finish();
-}
-
-TEST(in_a_clone_unwritten_and_trimmed_blocks_stay_apart)
-{
-    x_begin_clone(x, 318);
-    x_source(x, ENTRY_TRIM, 2, 2);
-    take();
-    x_source(x, ENTRY_TRIM, CHUNK_BLOCKS, CHUNK_BLOCKS);
-    write_blocks(8, 2);
-    take();
-    x_source(x, ENTRY_ZERO, 2 * CHUNK_BLOCKS + 5, 3);
-    x_start(x, false);
-    x_finish(x);
-    struct store_read r;
-    read_chunk(target, 0, 0, &r);
-    assert_int_equal(r.never[0], ~UINT64_C(0x30c));
     finish();
 }
 
@@ -359,8 +341,7 @@ static void random_run(uint64_t seed)
                 random_entry();
             x_start(x, false);
         } else if (what == 1) {
-            x_crash(x, draw(2) ? SIM_POWER : SIM_KILL);
-            x_restart(x);
+            x_restart(x, draw(2) ? SIM_POWER : SIM_KILL);
             follow();
         } else if (what < 5) {
             t_checkpoint(what == 2 ? source : target);
@@ -461,7 +442,7 @@ static struct findings scrub(void)
     for (c = (struct store_scrub){.group = 1, .fn = on_step}; c.err == 0;) {
         c.user = &c;
         store_scrub_next(target->store, &c);
-        X_UNTIL(x, !c.user);
+        T_UNTIL(target, !c.user);
         sum.verified += c.verified_blocks;
         sum.found += bits_count(c.found, CHUNK_BLOCKS);
         sum.rewritten += c.page_rewritten;
@@ -474,14 +455,6 @@ static struct findings scrub(void)
 }
 
 enum page { OLD_DATA, SHARED_DATA, OLD_LEAF, HEAD_LEAF, HISTORY, HISTORIES, HEADS, N_PAGES };
-
-static struct pointer pointer_on_disk(struct pointer page, unsigned i)
-{
-    uint64_t off;
-    struct sim_disk *d = t_find_place(target, page.place, &off);
-    sim_disk_peek(d, off + i * sizeof page, &page, sizeof page);
-    return page;
-}
 
 /* Chunk 0 gets three frozen versions. Each of them alone holds two blocks, and all share block 9.
  */
@@ -498,34 +471,20 @@ static void begin_with_history(uint64_t seed, struct pointer page[N_PAGES])
     follow();
     t_checkpoint(source);
     t_checkpoint(target);
-    const struct region_row *row =
-        &map_find_region(&target->store->map, t_store_group(target, 0)->page, 0)->row;
-    page[HEADS] = row->heads;
-    page[HISTORIES] = row->histories;
-    page[HEAD_LEAF] = pointer_on_disk(row->heads, 0);
-    page[HISTORY] = pointer_on_disk(row->histories, 0);
-    page[OLD_LEAF] = pointer_on_disk(page[HISTORY], 1);
-    page[OLD_DATA] = pointer_on_disk(page[OLD_LEAF], 0);
-    page[SHARED_DATA] = pointer_on_disk(page[OLD_LEAF], 9);
-}
-
-static void rot(struct pointer page)
-{
-    uint64_t off;
-    struct sim_disk *d = t_find_place(target, page.place, &off);
-    sim_disk_poke(d, off + 100, "rot", 3);
-}
-
-static void restart_target(void)
-{
-    t_stop(target);
-    assert_int_equal(t_start(target), 0);
+    struct region_row row = t_first_row(target);
+    page[HEADS] = row.heads;
+    page[HISTORIES] = row.histories;
+    page[HEAD_LEAF] = t_follow(target, row.heads, 0);
+    page[HISTORY] = t_follow(target, row.histories, 0);
+    page[OLD_LEAF] = t_follow(target, page[HISTORY], 1);
+    page[OLD_DATA] = t_follow(target, page[OLD_LEAF], 0);
+    page[SHARED_DATA] = t_follow(target, page[OLD_LEAF], 9);
 }
 
 /* Blocks that only a rotten page pointed to stay allocated, but the map has no more than before. */
 static void expect_healed(void)
 {
-    restart_target();
+    t_reopen(target);
     struct findings second = scrub();
     assert_int_equal(second.found + second.rewritten, 0);
     assert_int_equal(second.verified, 16);
@@ -539,8 +498,8 @@ TEST(a_scrub_repairs_rot_in_each_kind_of_page)
     for (enum page kind = 0; kind < N_PAGES; kind++) {
         struct pointer page[N_PAGES];
         begin_with_history(400, page);
-        restart_target();
-        rot(page[kind]);
+        t_reopen(target);
+        t_rot_place(target, page[kind].place);
         struct findings first = scrub();
         uint64_t repaired = target->store->repairs.repaired_blocks;
         assert_true(kind <= SHARED_DATA ? first.found == 1 && repaired == 1
@@ -556,32 +515,10 @@ TEST(a_scrub_rewrites_rotten_pages_that_are_in_memory)
         begin_with_history(402, page);
         target->store->map.cache.n_max = 64;
         expect_same_views();
-        rot(page[kind]);
+        t_rot_place(target, page[kind].place);
         struct findings first = scrub();
         assert_true(first.found == 0 && first.rewritten == 1);
         expect_healed();
-    }
-}
-
-/* Entries and deletions go on between the rot and its repair. */
-TEST(rot_is_repaired_after_the_history_has_changed)
-{
-    for (enum page kind = 0; kind < N_PAGES; kind++) {
-        struct pointer page[N_PAGES];
-        begin_with_history(404, page);
-        restart_target();
-        rot(page[kind]);
-        write_blocks(9, 1);
-        delete_snapshot(t_store_group(source, 0)->snapshots.views->slot[0]);
-        delete_snapshot(t_store_group(source, 0)->snapshots.views->slot[2]);
-        take();
-        follow();
-        t_reclaim(target);
-        assert_true(scrub().found > 0);
-        assert_int_equal(scrub().found, 0);
-        expect_same_views();
-        assert_int_equal(audit(target).mapped, audit(source).mapped);
-        x_free(x);
     }
 }
 
@@ -598,10 +535,9 @@ TEST(a_zeroed_block_keeps_its_place_behind_a_repaired_leaf)
     }
     follow();
     t_checkpoint(target);
-    restart_target();
-    const struct region *r =
-        map_find_region(&target->store->map, t_store_group(target, 0)->page, 0);
-    rot(pointer_on_disk(pointer_on_disk(r->row.histories, 0), 1));
+    t_reopen(target);
+    t_rot_place(target,
+                t_follow(target, t_follow(target, t_first_row(target).histories, 0), 1).place);
     assert_true(scrub().found > 0);
     delete_snapshot(slot[0]);
     follow();

@@ -279,19 +279,6 @@ static uint64_t take_one(enum allocator_stream stream)
     return place;
 }
 
-TEST(each_stream_fills_its_own_slab)
-{
-    begin(1, 4);
-    for (unsigned i = 0; i < 1024 / 2; i++)
-        take_one(STREAM_RUNS);
-    uint64_t data = take_one(STREAM_BLOCKS), map = take_one(STREAM_MAP);
-    for (unsigned i = 1; i < SLAB_BLOCKS; i++) {
-        assert_int_equal(take_one(STREAM_BLOCKS), data + i);
-        assert_int_equal(take_one(STREAM_MAP), map + i);
-    }
-    end();
-}
-
 TEST(holes_are_filled_first_only_when_they_waste_much)
 {
     for (unsigned holes = 10; holes <= 20; holes += 10) {

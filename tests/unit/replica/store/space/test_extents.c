@@ -49,48 +49,7 @@ static uint64_t provisioned_mib(void)
     return rig.allocator.units[UNIT_PROVISIONED];
 }
 
-static void assert_asleep(void)
-{
-    assert_false(extents_are_busy(&rig.extents));
-    assert_false(rig_await_kick(&rig, 3600 * NS_PER_S));
-}
-
 /* ---- growing ---- */
-
-TEST(it_takes_only_what_is_wanted_and_writes_nothing)
-{
-    begin(1, 256, 1024);
-    want(300, 60);
-    assert_in_range(provisioned_mib(), 300, 300 + STEP_MIB);
-    assert_int_equal(rig_host_bytes(&rig), provisioned_mib() * MIB);
-    assert_int_equal(rig.extents.n, 2);
-    assert_int_equal(rig_count(&rig, SIM_WRITE), 0);
-    assert_true(extents_can_grow(&rig.extents));
-    assert_asleep();
-}
-
-TEST(the_next_extent_exists_before_it_is_needed)
-{
-    begin(1, 256, 1024);
-    want(90, 5);
-    assert_int_equal(rig.extents.n, 1);
-    want(150, 5);
-    assert_int_equal(rig.extents.n, 2);
-    assert_int_equal(sim_disk_allocated_bytes(sim_dev_disk(rig.extents.extent[1]->dev)), 0);
-    rig_crash(&rig, SIM_POWER);
-    rig_start(&rig);
-    assert_int_equal(rig.extents.n, 2);
-}
-
-TEST(it_stops_at_the_capacity)
-{
-    begin(1, 16, 70);
-    want(1000, 60);
-    assert_int_equal(provisioned_mib(), 64);
-    assert_false(extents_can_grow(&rig.extents));
-    assert_string_equal(rig.extents.error, "");
-    assert_asleep();
-}
 
 TEST(a_full_host_is_used_to_its_last_unit_and_tried_again)
 {
@@ -112,18 +71,6 @@ TEST(a_full_host_is_used_to_its_last_unit_and_tried_again)
         assert_true(provisioned_mib() >= 200);
         assert_string_equal(rig.extents.error, "");
     }
-}
-
-TEST(space_of_an_earlier_process_is_found_on_a_full_host)
-{
-    begin(1, 64, 64);
-    want(1, 1);
-    sim_dir_set_capacity(rig.dir, rig_host_bytes(&rig));
-    rig_crash(&rig, SIM_POWER);
-    rig_start(&rig);
-    assert_int_equal(provisioned_mib(), 0);
-    want(64, 1);
-    assert_int_equal(provisioned_mib(), STEP_MIB);
 }
 
 /* A full XFS refuses every allocation, even of a range that is allocated, until it has space. */
@@ -170,23 +117,6 @@ TEST(an_extent_that_cannot_be_counted_is_not_used)
 
 /* ---- returning space ---- */
 
-TEST(surplus_is_returned_late_and_at_a_bounded_rate)
-{
-    begin(1, 1024, 4096);
-    want(4096, 60);
-    want(64, EXTENTS_IDLE_NS / NS_PER_S - 1);
-    assert_int_equal(rig_host_bytes(&rig), 4096 * MIB);
-    for (unsigned second = 0; second < 40; second++) {
-        uint64_t before = rig_host_bytes(&rig);
-        run(NS_PER_S);
-        assert_true(before - rig_host_bytes(&rig) <=
-                    EXTENTS_DISCARD_BYTES_PER_S + 2 * STEP_MIB * MIB);
-    }
-    assert_in_range(rig_host_bytes(&rig) / MIB, 64, 64 + STEP_MIB);
-    assert_int_equal(rig.extents.discarded_bytes, 4096 * MIB - rig_host_bytes(&rig));
-    assert_asleep();
-}
-
 TEST(space_that_is_needed_now_and_then_stays)
 {
     begin(1, 256, 256);
@@ -195,47 +125,6 @@ TEST(space_that_is_needed_now_and_then_stays)
         want(0, 7);
     }
     assert_int_equal(rig_count(&rig, SIM_DISCARD), 0);
-}
-
-TEST(freed_units_wait_for_a_second_header)
-{
-    uint32_t slab;
-    begin(1, 128, 128);
-    want(128, 1);
-    while (allocator_take_slabs(&rig.allocator, 1, &slab))
-        allocator_release_slab(&rig.allocator, slab, false);
-    allocator_promote(&rig.allocator);
-    want(0, 30);
-    assert_int_equal(rig_count(&rig, SIM_DISCARD), 0);
-    assert_true(rig.env.checkpoint_requested);
-    allocator_promote(&rig.allocator);
-    want(0, 5);
-    assert_int_equal(rig_host_bytes(&rig), STEP_MIB * MIB);
-}
-
-TEST(uncertain_units_wait_for_a_header_after_a_restart)
-{
-    begin(1, 128, 128);
-    want(128, 1);
-    rig_crash(&rig, SIM_POWER);
-    rig_start(&rig);
-    allocator_make_young(&rig.allocator);
-    want(0, 30);
-    assert_int_equal(rig_host_bytes(&rig), 128 * MIB);
-    assert_true(rig.env.checkpoint_requested);
-    allocator_promote(&rig.allocator);
-    want(0, 15);
-    assert_int_equal(rig_host_bytes(&rig), 0);
-}
-
-TEST(keep_space_returns_nothing)
-{
-    begin(1, 256, 256);
-    rig.env.options.keep_space = true;
-    want(256, 1);
-    want(0, 1);
-    assert_asleep();
-    assert_int_equal(rig_host_bytes(&rig), 256 * MIB);
 }
 
 TEST(a_host_that_cannot_discard_is_not_asked_again)

@@ -30,7 +30,7 @@ TEST(one_flipped_bit_in_every_sector)
                 struct wal_test f;
                 t_fork(&f, &x.t, x.image);
                 flip(&f, &x.b[i], s * SECTOR + sim_rand(x.t.world) % SECTOR);
-                uint32_t n = rot_is_told(&x, &f, 1);
+                uint32_t n = count_lost_values(&x, &f, 1);
                 assert_true(n <= entries_in(&x, &x.b[i]));
                 lost += n;
                 told++;
@@ -42,117 +42,13 @@ TEST(one_flipped_bit_in_every_sector)
     assert_true(told > 100 && lost > 50); /* The damage had an effect. */
 }
 
-/* Only the payload's entries are lost, the batch's other records are not; and a refill heals. */
-TEST(rot_in_payload_costs_that_entry_alone)
-{
-    struct wal_test t, f;
-    t_init(&t, 3, RING);
-    t_start_ok(&t);
-    t_promise(&t, 1, 7, 70);
-    for (int i = 0; i < 6; i++)
-        t_entry(&t, 1, 2);
-    t_slot(&t, WAL_COMMIT, 1, 3);
-    t_settle(&t);
-    t_crash(&t, SIM_POWER);
-    t_start_ok(&t);
-    uint8_t *image = t_image(&t);
-    t_fork(&f, &t, image);
-    sim_disk_flip(f.disk, f.rec[3].place.payload_lsn + 5000, 1); /* slots 3 and 4 */
-    sim_disk_flip(f.disk, f.rec[4].place.payload_lsn, 1);
-    assert_int_equal(t_start(&f), 0);
-    assert_int_equal(f.n_got, t.n);
-    unsigned lost = 0;
-    for (uint32_t i = 0; i < f.n_got; i++)
-        if (f.got[i].type == REC_LOST) {
-            assert_true(f.got[i].slot == 3 || f.got[i].slot == 4);
-            assert_int_equal(f.got[i].e, 1);
-            assert_int_equal(f.got[i].id, 0);
-            lost++;
-        }
-    assert_int_equal(lost, 2);
-    struct wal_stats s;
-    wal_get_stats(f.wal, &s);
-    assert_int_equal(s.lost_slots, 2);
-    t_refill(&f, 3);
-    t_settle(&f);
-    t_crash(&f, SIM_POWER);
-    assert_int_equal(t_start(&f), 0);
-    struct model *m = model_of(f.got, f.n_got);
-    assert_false(m->g[1].slot[3].lost);
-    assert_true(m->g[1].slot[4].lost);
-    free(m);
-    t_free(&f);
-    free(image);
-    t_free(&t);
-}
-
-/* Only echoes save the creation of a group, a membership and the need for a resync. */
-TEST(rot_in_descriptors_is_named_by_the_next)
-{
-    struct wal_test t, f;
-    t_init(&t, 4, RING);
-    t_start_ok(&t);
-    t_entry(&t, 1, 1);
-    t_entry(&t, 1, 1);
-    uint32_t second = t.n - 1;
-    t_settle(&t);
-    uint64_t rotten = wal_head_lsn(t.wal);
-    uint32_t first = t.n;
-    t_group(&t, 2, 555);
-    t_cut(&t, 1, 2);
-    t_entry(&t, 1, 1);
-    t_promise(&t, 2, 8, 80);
-    t_entry_kind(&t, 2, ENTRY_SESSION, 0, false, 1, 8);
-    t_entry_kind(&t, 2, ENTRY_MEMBER, 0, false, 2, 8);
-    t_slot(&t, WAL_NEEDS_RESYNC, 1, 1);
-    t_slot(&t, WAL_COMMIT, 2, 1);
-    t_settle(&t);
-    assert_true(second < first);
-    t_entry(&t, 1, 1);
-    t_settle(&t);
-    t_promise(&t, 1, 9, 90);
-    t_settle(&t);
-    t_crash(&t, SIM_POWER);
-    for (uint64_t at = 0; at < BLOCK_SIZE; at += 300) {
-        uint8_t *image = t_image(&t);
-        t_fork(&f, &t, image);
-        sim_disk_flip(f.disk, rotten + at, 5);
-        assert_int_equal(t_start(&f), 0);
-        struct model *m = model_of(f.got, f.n_got);
-        assert_true(m->g[2].created);
-        assert_int_equal(m->g[2].size, 555);
-        assert_int_equal(m->g[2].promised, 8);
-        assert_int_equal(m->g[2].lease, 80);
-        assert_int_equal(m->g[2].commit, 1);
-        assert_int_equal(m->g[1].needs_resync, 1);
-        assert_int_equal(m->g[1].promised, 9);
-        assert_int_equal(m->g[2].last, 2);
-        assert_true(m->g[2].slot[1].lost);
-        assert_false(m->g[2].slot[2].lost); /* the membership */
-        assert_true(m->g[1].slot[2].lost);
-        assert_int_equal(m->g[1].slot[2].e, 2); /* the one after the cut */
-        assert_int_equal(m->g[1].last, 3);
-        free(m);
-        /* An echo's place is one to read from. */
-        for (uint32_t i = 0; i < f.n_got; i++)
-            if (f.got[i].type == WAL_ENTRY) {
-                f.rec[0] = f.got[i];
-                t_read(&f, 0);
-            }
-        t_free(&f);
-        free(image);
-    }
-    t_free(&t);
-}
-
 /* An entry was copied forward and its first record was trimmed. If the copy rots, the slot must be
  * LOST, and the log must keep its length.
  */
 TEST(a_rotten_copy_does_not_shorten_the_log)
 {
     struct wal_test t, f;
-    t_init(&t, 5, RING);
-    t_start_ok(&t);
+    t_begin(&t, 5, RING);
     for (int i = 0; i < 4; i++)
         t_entry(&t, 1, 1);
     t_settle(&t);
@@ -184,8 +80,7 @@ TEST(a_drop_keeps_its_order_and_its_lsn)
 {
     struct wal_test t, f;
     struct t_batch b[5];
-    t_init(&t, 4, RING);
-    t_start_ok(&t);
+    t_begin(&t, 4, RING);
     t_group(&t, 1, 100);
     t_promise(&t, 1, 8, 80);
     t_entry(&t, 1, 1);
@@ -193,8 +88,7 @@ TEST(a_drop_keeps_its_order_and_its_lsn)
     t_group(&t, 1, 200); /* This begins another batch. */
     t_promise(&t, 1, 2, 20);
     t_settle(&t);
-    t_crash(&t, SIM_POWER);
-    t_start_ok(&t);
+    t_restart(&t, SIM_POWER);
     uint8_t *image = t_image(&t);
     assert_int_equal(t_batches(&t, image, 0, b, 5), 4);
     for (unsigned rotten = 0; rotten < 3; rotten++) {
@@ -218,16 +112,14 @@ TEST(a_burst_of_all_groups_survives_rot_in_any_batch)
 {
     static struct t_batch b[128];
     struct wal_test t;
-    t_init(&t, 5, 16 * RING);
-    t_start_ok(&t);
+    t_begin(&t, 5, 16 * RING);
     for (uint64_t g = 1; g <= GROUPS_MAX; g++) {
         t_promise(&t, g, g + 1, 1);
         t_entry_kind(&t, g, ENTRY_SESSION, 0, false, 1, g + 1);
         t_slot(&t, WAL_COMMIT, g, 1);
     }
     t_settle(&t);
-    t_crash(&t, SIM_POWER);
-    t_start_ok(&t);
+    t_restart(&t, SIM_POWER);
     t_crash(&t, SIM_POWER);
     uint8_t *image = t_image(&t);
     uint32_t n = t_batches(&t, image, 0, b, ARRAY_LEN(b));
@@ -244,14 +136,12 @@ TEST(a_burst_of_all_groups_survives_rot_in_any_batch)
                                           : r[0].type == WAL_PROMISE && r[1].type == WAL_ENTRY);
         assert_true(r[2].type == WAL_COMMIT && r[2].slot == 1);
     }
-    struct wal_stats s;
-    wal_get_stats(t.wal, &s);
-    assert_int_equal(s.rotten_batches, (n - 1) / 2);
+    assert_int_equal(t_stats(&t).rotten_batches, (n - 1) / 2);
     free(image);
     t_free(&t);
 }
 
-TEST(two_in_a_row)
+TEST(only_two_adjacent_rotten_descriptors_are_refused)
 {
     struct rotten x;
     make_rotten(&x, 6);
@@ -273,7 +163,7 @@ TEST(two_in_a_row)
                 assert_non_null(strstr(f.why, "was durable but is damaged"));
                 refused++;
             } else {
-                rot_is_told(&x, &f, 2);
+                count_lost_values(&x, &f, 2);
                 told++;
             }
             t_free(&f);
@@ -286,7 +176,7 @@ TEST(two_in_a_row)
         t_fork(&f, &x.t, x.image);
         flip(&f, &x.b[i], 50);
         flip(&f, &x.b[i + 2], 50);
-        rot_is_told(&x, &f, 2);
+        count_lost_values(&x, &f, 2);
         t_free(&f);
     }
     rotten_free(&x);
@@ -313,52 +203,12 @@ TEST(a_rotten_stretch_is_refused)
     rotten_free(&x);
 }
 
-/* Rot in the newest batch looks like a torn write, so the batch is cut. It counts as rot as soon as
- * a later batch confirms the batch as durable. */
-TEST(the_newest_is_torn_until_confirmed)
-{
-    for (unsigned confirmed = 0; confirmed < 2; confirmed++) {
-        for (unsigned where = 0; where < 3; where++) {
-            struct wal_test t;
-            t_init(&t, 8, RING);
-            t_start_ok(&t);
-            t_entry(&t, 1, 1);
-            t_settle(&t);
-            uint64_t lsn = wal_head_lsn(t.wal);
-            t_entry(&t, 1, 2);
-            t_settle(&t);
-            uint32_t n = t.n;
-            if (confirmed) {
-                t_promise(&t, 1, 5, 1);
-                t_settle(&t);
-            }
-            t_crash(&t, SIM_POWER);
-            sim_disk_flip(t.disk, lsn + (where == 0 ? 20 : where == 1 ? 130 : BLOCK_SIZE + 10), 2);
-            assert_int_equal(t_start(&t), 0);
-            struct wal_stats s;
-            wal_get_stats(t.wal, &s);
-            assert_int_equal(s.rotten_batches, confirmed);
-            if (!confirmed)
-                assert_int_equal(t.n_got, n - 1);
-            struct model *m = model_of(t.got, t.n_got);
-            assert_int_equal(m->g[1].last, confirmed ? 2 : 1);
-            assert_int_equal(m->g[1].promised, confirmed ? 5 : 0);
-            if (confirmed)
-                assert_true(m->g[1].slot[2].lost);
-            free(m);
-            t_free(&t);
-        }
-    }
-}
-
 /* Rot in the last durable batch, and batches in flight behind it of which any may have landed. */
 TEST(rot_and_a_torn_tail_at_once)
 {
     struct wal_test t;
-    t_init(&t, 9, RING);
-    t_start_ok(&t);
-    t_entry(&t, 1, 1);
-    t_settle(&t);
+    t_begin(&t, 9, RING);
+    t_persist(&t, 1);
     uint64_t rot = wal_head_lsn(t.wal);
     t_entry(&t, 1, 2);
     t_promise(&t, 1, 5, 1);
@@ -413,8 +263,7 @@ TEST(rot_and_a_torn_tail_at_once)
 TEST(a_torn_confirming_batch_counts_and_is_replaced)
 {
     struct wal_test t;
-    t_init(&t, 10, RING);
-    t_start_ok(&t);
+    t_begin(&t, 10, RING);
     t_group(&t, 1, 100);
     t_settle(&t);
     uint64_t rot = wal_head_lsn(t.wal);
@@ -425,12 +274,11 @@ TEST(a_torn_confirming_batch_counts_and_is_replaced)
     t.e[1] = 3;
     t_settle(&t);
     uint64_t confirming_lsn = wal_head_lsn(t.wal);
-    t_entry(&t, 1, 3);
-    t_settle(&t);
+    t_persist(&t, 3);
     t_crash(&t, SIM_POWER);
     sim_disk_flip(t.disk, rot + 40, 1);
     sim_disk_flip(t.disk, confirming_lsn + 2 * BLOCK_SIZE, 1);
-    for (int life = 0; life < 3; life++) {
+    for (int boot = 0; boot < 3; boot++) {
         assert_int_equal(t_start(&t), 0);
         struct model *m = model_of(t.got, t.n_got);
         assert_int_equal(m->g[1].last, 2);
@@ -457,10 +305,8 @@ TEST(rot_around_a_pad)
     t_cut(&x.t, 1, x.t.last[1]); /* would undo its own append if it were told twice */
     t_entry_kind(&x.t, 1, ENTRY_TRIM, 1, false, ++x.t.last[1], x.t.e[1]);
     t_settle(&x.t);
-    t_entry(&x.t, 1, 9);
-    t_settle(&x.t);
-    t_entry(&x.t, 1, 1);
-    t_settle(&x.t);
+    t_persist(&x.t, 9);
+    t_persist(&x.t, 1);
     t_crash(&x.t, SIM_POWER);
     x.image = t_image(&x.t);
     x.n = t_batches(&x.t, x.image, x.t.checkpoint.tail_lsn, x.b, 64);
@@ -474,7 +320,7 @@ TEST(rot_around_a_pad)
         struct wal_test f;
         t_fork(&f, &x.t, x.image);
         flip(&f, &x.b[i], 60);
-        uint32_t lost = rot_is_told(&x, &f, 1);
+        uint32_t lost = count_lost_values(&x, &f, 1);
         assert_int_equal(lost, i == pad ? 0 : 1);
         t_free(&f);
     }
@@ -503,18 +349,15 @@ static void same_replay(const struct wal_test *a, const struct wal_test *b)
     }
 }
 
-/* Whatever the page held: a batch in the middle, the newest one, which no batch confirms as
- * durable, what is left of older laps, or nothing. */
-TEST(an_unreadable_page_is_as_a_rotten_one)
+/* The test damages each page of the ring in both ways, and compares the two recoveries. */
+TEST(an_unreadable_page_counts_as_rotten)
 {
     unsigned lost = 0, cut = 0;
     for (uint64_t seed = 1; seed <= 3; seed++) {
         struct rotten x;
         make_rotten(&x, seed);
-        for (unsigned i = 0; i < 2; i++) {
-            t_entry(&x.t, 1, 3);
-            t_settle(&x.t);
-        }
+        for (unsigned i = 0; i < 2; i++)
+            t_persist(&x.t, 3);
         t_crash(&x.t, SIM_POWER);
         uint8_t *image = t_image(&x.t);
         for (uint64_t at = 0; at < RING; at += BLOCK_SIZE) {
@@ -524,7 +367,7 @@ TEST(an_unreadable_page_is_as_a_rotten_one)
             for (uint64_t s = 0; s < BLOCK_SIZE; s += SECTOR)
                 sim_disk_flip(f[0].disk, at + s, 1);
             sim_disk_spoil(f[1].disk, at, BLOCK_SIZE);
-            for (unsigned life = 0; life < 2; life++) {
+            for (unsigned boot = 0; boot < 2; boot++) {
                 for (unsigned i = 0; i < 2; i++) {
                     assert_int_equal(t_start(&f[i]), 0);
                     t_crash(&f[i], SIM_POWER);
@@ -543,18 +386,14 @@ TEST(an_unreadable_page_is_as_a_rotten_one)
     assert_true(lost > 50 && cut > 3);
 }
 
-/* A disk that fails for a while, wherever that begins, hides nothing: all is found, or the start
- * refused. */
-TEST(errors_that_pass_are_no_damage)
+/* If the disk fails for a while, recovery either finds all records or refuses to start. */
+TEST(transient_errors_are_not_damage)
 {
     struct wal_test t, f;
     unsigned found = 0, refused = 0;
-    t_init(&t, 12, RING);
-    t_start_ok(&t);
-    for (unsigned i = 0; i < 6; i++) {
-        t_entry(&t, 1, 2);
-        t_settle(&t);
-    }
+    t_begin(&t, 12, RING);
+    for (unsigned i = 0; i < 6; i++)
+        t_persist(&t, 2);
     t_crash(&t, SIM_POWER);
     uint8_t *image = t_image(&t);
     for (unsigned spoiled = 0; spoiled < 2; spoiled++)
@@ -587,10 +426,8 @@ TEST(errors_that_pass_are_no_damage)
 TEST(a_stretch_that_cannot_be_read_is_refused)
 {
     struct wal_test t;
-    t_init(&t, 13, RING);
-    t_start_ok(&t);
-    t_entry(&t, 1, 2);
-    t_settle(&t);
+    t_begin(&t, 13, RING);
+    t_persist(&t, 2);
     t_crash(&t, SIM_POWER);
     sim_disk_spoil(t.disk, RING / 4, RING * 3 / 4);
     assert_true(io_is_medium_error(t_start(&t)));

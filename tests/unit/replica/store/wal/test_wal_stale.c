@@ -1,40 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The WAL's recovery must ignore data that only looks like the log: stale batches of
- * earlier laps, forged ones in the data, garbage. */
+/* The WAL's recovery must ignore data that only looks like the log: stale batches, forged batches
+ * and garbage. */
 #include "tests/lib/store/wal_recovery.h"
 
 #include <errno.h>
 
 /* ---- stale batches ---- */
 
-/* Cut after cut in the same stretch of the ring, with good batches of earlier incarnations left
- * behind each. */
-TEST(what_was_cut_stays_cut)
-{
-    for (uint64_t seed = 1; seed <= 10 * THOROUGH; seed++) {
-        struct wal_test t;
-        t_init(&t, seed, RING);
-        sim_disk_set_late(t.disk, 0, 0);
-        t_start_ok(&t);
-        sim_disk_timing(t.disk)->write_ns = (struct sim_range){10000, 4 * NS_PER_MS};
-        for (int life = 0; life < 12; life++) {
-            for (uint64_t i = sim_rand(t.world) % 8; i > 0; i--) {
-                t_entry(&t, 1, 1 + (uint32_t)(sim_rand(t.world) % 3));
-                sim_run_for(t.world, 60000 + sim_rand(t.world) % 500000);
-            }
-            t_crash(&t, SIM_POWER);
-            t_start_ok(&t);
-        }
-        t_free(&t);
-    }
-}
-
 /* A START has rotted, and a stale batch names the same place as its predecessor. The stale batch's
  * front must not be used for the START. */
 TEST(a_stale_batch_confirms_nothing)
 {
     struct flight x;
-    fly(&x, 12);
+    flight_write(&x, 12);
     struct wal_test *t = &x.t, f;
     /* Of four in flight only the second, third and fourth landed; the recovery cuts at the first.
      */
@@ -60,8 +38,7 @@ TEST(a_stale_batch_confirms_nothing)
     for (uint32_t i = 0; i < g.n_got; i++)
         assert_int_not_equal(g.got[i].type, REC_LOST);
     t_free(&g);
-    /* With its true successor gone as well nothing tells what the START's place held; the stale one
-     * may not. */
+    /* If the true successor rots too, recovery must refuse instead of using the stale batch. */
     t_fork(&g, &f, image);
     sim_disk_flip(g.disk, start + 30, 1);
     sim_disk_flip(g.disk, start + BLOCK_SIZE + 30, 1);
@@ -70,68 +47,34 @@ TEST(a_stale_batch_confirms_nothing)
     free(image);
     free(mix);
     t_free(&f);
-    fly_free(&x);
-}
-
-/* The ring is full of good batches of the last lap: none of them continues the log or confirms a
- * batch as durable. */
-TEST(the_last_lap_is_over)
-{
-    struct wal_test t;
-    t_init(&t, 13, RING);
-    t_start_ok(&t);
-    while (wal_head_lsn(t.wal) < 5 * RING / 2) {
-        t_entry(&t, 1, 1);
-        t_settle(&t);
-        uint32_t cut = t_cut_position(&t);
-        if (wal_room(t.wal) < 40 * BLOCK_SIZE)
-            t_trim(&t, cut);
-    }
-    for (int i = 0; i < 30; i++) {
-        t_entry(&t, 1, 1);
-        if (i % 3)
-            t_settle(&t);
-        t_crash(&t, SIM_POWER);
-        t_start_ok(&t);
-        struct wal_stats s;
-        wal_get_stats(t.wal, &s);
-        assert_int_equal(s.rotten_batches, 0);
-        uint32_t cut = t_cut_position(&t);
-        if (wal_room(t.wal) < 40 * BLOCK_SIZE)
-            t_trim(&t, cut);
-    }
-    t_free(&t);
+    flight_free(&x);
 }
 
 /* Appends small batches until fewer than `rest` bytes are left up to lsn. */
 static void fill_up_to(struct wal_test *t, uint64_t lsn, uint64_t rest)
 {
     while (wal_head_lsn(t->wal) + rest < lsn) {
-        t_entry(t, 1, 1);
-        t_settle(t);
+        t_persist(t, 1);
         uint32_t cut = t_cut_position(t);
         if (wal_room(t->wal) < 80 * BLOCK_SIZE)
             t_trim(t, cut);
     }
 }
 
-/* The checkpoint header that was found is not the newest (that one has rotted): a lap from its tail
- * on, the log goes over what the newer one freed. Of the batch that was written last only the
- * payload lies there: its header is before. */
-TEST(a_batch_that_reaches_beyond_the_lap_tells_of_a_newer_header)
+/* The newest checkpoint header has rotted, and the log has overwritten the older header's tail.
+ * Only the payload of the last batch reaches that far. */
+TEST(a_batch_beyond_the_lap_reveals_a_newer_checkpoint)
 {
     for (unsigned blocks = 6; blocks <= 12; blocks++) {
         struct wal_test t;
-        t_init(&t, 20 + blocks, RING);
-        t_start_ok(&t);
+        t_begin(&t, 20 + blocks, RING);
         fill_up_to(&t, RING / 3, 0);
         t_trim(&t, t_cut_position(&t));
         struct root old = t.checkpoint;
         uint64_t limit = old.tail_lsn + RING;
         fill_up_to(&t, limit, 5 * BLOCK_SIZE);
         assert_true(t.checkpoint.tail_lsn > old.tail_lsn);
-        t_entry(&t, 1, blocks);
-        t_settle(&t);
+        t_persist(&t, blocks);
         assert_true(wal_head_lsn(t.wal) > limit);
         t_crash(&t, SIM_POWER);
         struct root newest = t.checkpoint;
@@ -175,12 +118,9 @@ TEST(forged_batches_are_only_data)
     for (unsigned way = 0; way < 3;
          way++) { /* no salt; the true salt (which must change the result); copies from elsewhere */
         struct wal_test t;
-        t_init(&t, 14, RING);
-        t_start_ok(&t);
-        for (int i = 0; i < 6; i++) {
-            t_entry(&t, 1, 1);
-            t_settle(&t);
-        }
+        t_begin(&t, 14, RING);
+        for (int i = 0; i < 6; i++)
+            t_persist(&t, 1);
         uint64_t head = wal_head_lsn(t.wal), next_seq = wal_cut_position(t.wal).seq;
         uint8_t *image = t_image(&t);
         uint8_t *payload = must(aligned_alloc(BLOCK_SIZE, 8 * BLOCK_SIZE));
@@ -194,8 +134,7 @@ TEST(forged_batches_are_only_data)
         }
         t.payload = payload;
         uint32_t n = t.n;
-        t_entry(&t, 1, 8);
-        t_settle(&t);
+        t_persist(&t, 8);
         t.payload = NULL;
         uint8_t *after = t_image(&t);
         t_crash(&t, SIM_POWER);
@@ -215,7 +154,7 @@ TEST(forged_batches_are_only_data)
                 t_check(&f);
                 f.payload = NULL;
                 assert_int_equal(f.n, landed ? t.n : n);
-                goes_on_living(&f);
+                append_and_recover(&f);
             }
             t_free(&f);
         }

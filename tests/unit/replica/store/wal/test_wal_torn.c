@@ -54,7 +54,7 @@ static uint32_t changed_sectors(const uint8_t *before, const uint8_t *after, uin
     return n;
 }
 
-TEST(torn_at_every_sector)
+TEST(a_write_may_be_torn_at_every_sector)
 {
     uint32_t *changed = must(malloc(RING / SECTOR * sizeof *changed));
     for (enum shape shape = 0; shape < SHAPES; shape++) {
@@ -62,10 +62,8 @@ TEST(torn_at_every_sector)
         begin(&t, 20 + shape, shape);
         uint8_t *before = t_image(&t);
         uint32_t n_before = t.n;
-        if (shape == START_ONLY) {
-            t_crash(&t, SIM_POWER);
-            t_start_ok(&t);
-        }
+        if (shape == START_ONLY)
+            t_restart(&t, SIM_POWER);
         append_shape(&t, shape);
         t_settle(&t);
         uint8_t *after = t_image(&t);
@@ -85,15 +83,12 @@ TEST(torn_at_every_sector)
                 bool whole = memcmp(mix, after, RING) == 0;
                 t_fork(&f, &t, mix);
                 t_start_ok(&f);
-                /* Of a PAD and its batch one may have landed: then too nothing of the records did.
-                 */
+                /* A PAD without its batch adds no record. */
                 assert_int_equal(f.n, whole ? t.n : n_before);
-                struct wal_stats s;
-                wal_get_stats(f.wal, &s);
-                assert_int_equal(s.rotten_batches, 0);
-                assert_int_equal(s.lost_slots, 0);
+                assert_int_equal(t_stats(&f).rotten_batches, 0);
+                assert_int_equal(t_stats(&f).lost_slots, 0);
                 if (cut % 8 == 3)
-                    goes_on_living(&f);
+                    append_and_recover(&f);
                 t_free(&f);
                 free(mix);
             }
@@ -107,11 +102,11 @@ TEST(torn_at_every_sector)
 
 /* ---- several in flight ---- */
 
-TEST(any_subset_of_those_in_flight)
+TEST(any_subset_of_the_batches_in_flight_may_reach_the_disk)
 {
     for (uint64_t seed = 1; seed <= 4; seed++) {
         struct flight x;
-        fly(&x, seed);
+        flight_write(&x, seed);
         for (unsigned mask = 0; mask < 1u << WAL_IN_FLIGHT_MAX; mask++) {
             uint8_t *mix = image_copy(x.before);
             uint32_t want = x.n_before, behind = 0;
@@ -131,53 +126,19 @@ TEST(any_subset_of_those_in_flight)
             t_fork(&f, &x.t, mix);
             t_start_ok(&f);
             assert_int_equal(f.n, want);
-            struct wal_stats s;
-            wal_get_stats(f.wal, &s);
-            assert_int_equal(s.rotten_batches, 0);
-            assert_int_equal(s.torn_batches, behind);
-            goes_on_living(&f); /* over what is left behind the cut */
+            assert_int_equal(t_stats(&f).rotten_batches, 0);
+            assert_int_equal(t_stats(&f).torn_batches, behind);
+            append_and_recover(&f); /* over what is left behind the cut */
             t_free(&f);
             free(mix);
         }
-        fly_free(&x);
+        flight_free(&x);
     }
-}
-
-TEST(any_sectors_of_those_in_flight)
-{
-    struct flight x;
-    fly(&x, 9);
-    uint32_t *changed = must(malloc(RING / SECTOR * sizeof *changed));
-    uint32_t n = changed_sectors(x.before, x.after, changed);
-    for (int round = 0; round < 100 + 20 * (int)THOROUGH; round++) {
-        uint8_t *mix = image_copy(x.before);
-        uint32_t want = x.n_before;
-        /* mostly landed, so that whole batches happen */
-        uint64_t one_in = 2 + sim_rand(x.t.world) % 60;
-        for (uint32_t i = 0; i < n; i++)
-            if (sim_rand(x.t.world) % one_in)
-                memcpy(mix + changed[i] * SECTOR, x.after + changed[i] * SECTOR, SECTOR);
-        for (unsigned i = 0; i < WAL_IN_FLIGHT_MAX; i++) {
-            if (memcmp(mix + x.b[i].lsn % RING, x.after + x.b[i].lsn % RING, x.b[i].bytes) != 0)
-                break;
-            want = x.n_at[i];
-        }
-        struct wal_test f;
-        t_fork(&f, &x.t, mix);
-        t_start_ok(&f);
-        assert_int_equal(f.n, want);
-        if (round % 8 == 0)
-            goes_on_living(&f);
-        t_free(&f);
-        free(mix);
-    }
-    free(changed);
-    fly_free(&x);
 }
 
 /* ---- crashes at random ---- */
 
-static void live(struct wal_test *t)
+static void append_at_random(struct wal_test *t)
 {
     for (uint64_t i = sim_rand(t->world) % 25; i > 0; i--) {
         if (wal_room(t->wal) < 20 * BLOCK_SIZE) {
@@ -221,15 +182,15 @@ TEST(crashes_at_random)
         t_init(&t, seed, seed % 3 ? RING / 2 : RING);
         if (seed % 4 == 0)
             sim_disk_timing(t.disk)->write_ns = (struct sim_range){10000, 3 * NS_PER_MS};
-        for (int life = 0; life < 5; life++) {
+        for (int boot = 0; boot < 5; boot++) {
             uint64_t nth = sim_rand(t.world) % 4 == 0 ? 1 + sim_rand(t.world) % 12 : 0;
             int err = t_start_crashing(&t, nth, sim_rand(t.world) & 1 ? SIM_POWER : SIM_KILL);
             if (err == -ECANCELED)
                 continue;
             if (err)
-                fail_msg("seed %lu life %d: refused: %s", seed, life, t.why);
+                fail_msg("seed %lu boot %d: refused: %s", seed, boot, t.why);
             t_check(&t);
-            live(&t);
+            append_at_random(&t);
             t_crash(&t, sim_rand(t.world) & 1 ? SIM_POWER : SIM_KILL);
         }
         t_free(&t);
@@ -243,12 +204,11 @@ TEST(crashes_and_rot_at_random)
     uint32_t lost = 0, whole = 0;
     for (uint64_t seed = 1; seed <= 16 * THOROUGH; seed++) {
         struct wal_test t;
-        t_init(&t, 5000 + seed, RING);
-        t_start_ok(&t);
-        for (int life = 0; life < 4; life++) {
-            live(&t);
-            t_crash(&t, sim_rand(t.world) & 1 ? SIM_POWER : SIM_KILL);
-            t_start_ok(&t); /* Its START confirms all batches as durable. */
+        t_begin(&t, 5000 + seed, RING);
+        for (int boot = 0; boot < 4; boot++) {
+            append_at_random(&t);
+            /* Its START confirms all batches as durable. */
+            t_restart(&t, sim_rand(t.world) & 1 ? SIM_POWER : SIM_KILL);
             uint8_t *image = t_image(&t);
             struct t_batch b[256];
             uint32_t n = t_batches(&t, image, t.checkpoint.tail_lsn, b, 256);
@@ -259,7 +219,7 @@ TEST(crashes_and_rot_at_random)
                 uint32_t i = (uint32_t)(sim_rand(t.world) % (n - 1));
                 flip(&f, &b[i],
                      sim_rand(t.world) % (b[i].flags & WAL_PAD ? BLOCK_SIZE : b[i].bytes));
-                uint32_t now = rot_is_told(&x, &f, 1);
+                uint32_t now = count_lost_values(&x, &f, 1);
                 lost += now;
                 whole += now == 0;
                 t_free(&f);

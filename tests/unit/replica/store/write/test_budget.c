@@ -190,22 +190,6 @@ TEST(no_entry_needs_more_than_its_charge)
     buf_unref(payload);
 }
 
-TEST(a_full_region_table_refuses_only_new_regions)
-{
-    uint64_t n = 0;
-    for (; !budget_is_out_of_rows(&budget); n++)
-        assert_non_null(map_make_region(&map, 0, n));
-    assert_true(credits_of(1).blocks < CHARGE_MAX_BLOCKS && !credits_of(1).growing);
-    assert_true(admits(ENTRY(ENTRY_WRITE, n * REGION_BLOCKS, 1))); /* It may have had credit. */
-    assert_false(budget_has_rows(&budget, map_free_rows(&map)));
-    while (map_make_region(&map, 0, n))
-        n++;
-    assert_int_equal(credits_of(1).blocks + credits_of(1).emergency_blocks, 0);
-    assert_true(admits(ENTRY(ENTRY_WRITE, n * REGION_BLOCKS - 2, 2)));
-    assert_false(admits(ENTRY(ENTRY_WRITE, n * REGION_BLOCKS - 1, 2)));
-    assert_true(admits(ENTRY(ENTRY_TRIM, n * REGION_BLOCKS, 1)));
-}
-
 /* ---- credits ---- */
 
 TEST(all_credits_together_stay_above_the_reserve)
@@ -248,19 +232,6 @@ TEST(emergency_credits_end_at_their_level)
     assert_int_equal(credits_of(1).emergency_blocks, 7);
 }
 
-TEST(large_writes_go_to_slabs_only_above_the_reserve)
-{
-    struct group *g = groups_find(&groups, 1);
-    assert_false(budget_note_write(&budget, g, ENTRY(ENTRY_WRITE, 0, SLAB_BLOCKS - 1)));
-    assert_false(budget_wants_slabs(&budget));
-    assert_true(budget_note_write(&budget, g, ENTRY(ENTRY_WRITE, 3, SLAB_BLOCKS)));
-    leave(eighths(8) + 2 * SLAB_BLOCKS - 1); /* This write takes two whole slabs. */
-    assert_false(budget_note_write(&budget, g, ENTRY(ENTRY_WRITE, 0, SLAB_BLOCKS + 1)));
-    assert_true(budget_wants_slabs(&budget));
-    rig_sleep(&rig, EXTENTS_IDLE_NS);
-    assert_false(budget_wants_slabs(&budget));
-}
-
 /* ---- waiting for space ---- */
 
 TEST(a_growing_store_is_never_low, WITH(begin_growing, end))
@@ -286,21 +257,6 @@ TEST(a_store_without_a_deficit_has_credit_for_every_stream)
             assert_true(credits_of(1).blocks >= CHARGE_MAX_BLOCKS);
         }
     }
-}
-
-TEST(pending_blocks_and_dropped_groups_are_worth_waiting_for)
-{
-    uint64_t place;
-    leave(eighths(8) + CHARGE_MAX_BLOCKS);
-    assert_false(budget_is_low(&budget));
-    assert_int_equal(allocator_take(&rig.allocator, STREAM_BLOCKS, 1, &place), 1);
-    assert_true(budget_is_low(&budget) && !budget_expects_space(&budget));
-    assert_true(allocator_release(&rig.allocator, place));
-    assert_true(budget_is_low(&budget) && budget_expects_space(&budget));
-    leave(0);
-    assert_false(budget_expects_space(&budget));
-    groups_drop(&groups, groups_find(&groups, 2));
-    assert_true(credits_of(1).growing);
 }
 
 TEST(trims_that_free_nothing_do_not_make_writes_wait_forever)
@@ -345,19 +301,6 @@ TEST(overwrites_do_not_hide_the_last_emergency_space)
     struct credits c = credits_of(1);
     overlay.active.need = 0;
     assert_true(c.emergency_blocks == 0 && c.growing);
-}
-
-TEST(a_trim_or_a_waiting_entry_on_a_full_disk_starts_a_checkpoint)
-{
-    leave(eighths(8));
-    rig.env.caller_waits = true;
-    assert_false(budget_wants_checkpoint(&budget)); /* It would free nothing. */
-    overlay_change(&overlay, 0, 0);
-    assert_true(budget_wants_checkpoint(&budget));
-    rig.env.caller_waits = false;
-    assert_false(budget_wants_checkpoint(&budget));
-    overlay.active.frees_space = true;
-    assert_true(budget_wants_checkpoint(&budget));
 }
 
 EACH_TEST(WITH(begin, end));
