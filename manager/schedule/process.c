@@ -11,21 +11,18 @@
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/prctl.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
 #include "base/io/error.h"
+#include "base/process/child.h"
 #include "base/util/text.h"
 
-/* A third pipe tells why the child could not execute the program. */
 enum { CHILD_REPORT = CHILD_STDERR + 1, N_PIPES };
-#define REPORT_FILENO 3
 
-struct obstacle {
-    enum { AT_DIRECTORY, AT_CONFIG, AT_KEY_FILE, AT_RESERVED, AT_PROGRAM } at;
-    int error;
-};
+/* The actions of child_fail() for which explain() has an advice. */
+static const char at_directory[] = "use", at_config[] = "find backups in", at_key_file[] = "read",
+                  at_reserved[] = "accept", at_program[] = "run";
 
 struct child {
     const struct process_launcher *launcher;
@@ -36,12 +33,6 @@ struct child {
 };
 
 /* ---- in the child: the manager has threads, so only async-signal-safe calls are allowed ---- */
-
-static _Noreturn void give_up(struct obstacle o)
-{
-    (void)!write(REPORT_FILENO, &o, sizeof o);
-    _exit(EXIT_FAILURE);
-}
 
 static bool is_missing(const char *path)
 {
@@ -73,41 +64,28 @@ static bool is_reserved(const struct child *c, const char path[PATH_MAX])
 static void check_paths(const struct child *c, const struct launch *l)
 {
     if (is_reserved(c, c->directory) || is_reserved(c, c->key_file))
-        give_up((struct obstacle){AT_RESERVED, 0});
+        child_fail(at_reserved, "a path");
     int mode = R_OK | X_OK | (l->writes ? W_OK : 0);
     if (c->directory[0] && access(c->directory, mode) < 0 &&
         (errno != ENOENT || !l->may_create || access(c->parent, W_OK | X_OK) < 0))
-        give_up((struct obstacle){AT_DIRECTORY, errno});
+        child_fail(at_directory, c->directory);
     /* A mount point exists even while nothing is mounted on it. */
     if (c->directory[0] && !l->may_create && is_missing(c->config) && is_missing(c->manifests))
-        give_up((struct obstacle){AT_CONFIG, errno});
+        child_fail(at_config, c->directory);
     if (c->key_file[0] && access(c->key_file, R_OK) < 0)
-        give_up((struct obstacle){AT_KEY_FILE, errno});
+        child_fail(at_key_file, c->key_file);
 }
 
 static _Noreturn void become_command(const struct child *c, const struct launch *l,
-                                     char **environment, const int output[N_PIPES], pid_t manager)
+                                     char **environment)
 {
     const char *argv[LAUNCH_ARGUMENTS_MAX + 4] = {c->launcher->program, "backup", l->arguments[0],
                                                   c->launcher->cluster_option};
     memcpy(argv + 4, l->arguments + 1, sizeof l->arguments - sizeof *argv);
-    sigset_t none;
-    sigemptyset(&none);
-    /* The manager may have ended before the first call. */
-    if (prctl(PR_SET_PDEATHSIG, SIGTERM) < 0 || getppid() != manager ||
-        dup2(output[CHILD_STDOUT], STDOUT_FILENO) < 0 ||
-        dup2(output[CHILD_STDERR], STDERR_FILENO) < 0 ||
-        dup2(output[CHILD_REPORT], REPORT_FILENO) < 0 ||
-        fcntl(REPORT_FILENO, F_SETFD, FD_CLOEXEC) < 0)
-        _exit(EXIT_FAILURE);
-    /* A child that hangs must not keep the manager's sockets and locks. */
-    close_range(REPORT_FILENO + 1, ~0u, 0);
     close(STDIN_FILENO);
-    signal(SIGTERM, SIG_DFL);
-    sigprocmask(SIG_SETMASK, &none, NULL);
     check_paths(c, l);
     execve(argv[0], (char **)argv, environment);
-    give_up((struct obstacle){AT_PROGRAM, errno});
+    child_fail(at_program, argv[0]);
 }
 
 /* ---- in the manager ---- */
@@ -135,7 +113,7 @@ static char **environment_with(const char *variable)
 /* Returns 0 or -errno. */
 static int spawn(struct child *c, const struct launch *l)
 {
-    int output[N_PIPES] = {-1, -1, -1}, ends[2], err = 0;
+    int output[] = {-1, -1}, ends[2], err = 0;
     for (unsigned i = 0; !err && i < ARRAY_LEN(output); i++) {
         if (pipe2(ends, O_CLOEXEC) < 0) {
             err = -errno;
@@ -145,12 +123,15 @@ static int spawn(struct child *c, const struct launch *l)
         output[i] = ends[1];
         err = fcntl(ends[0], F_SETFL, O_NONBLOCK) < 0 ? -errno : 0;
     }
-    pid_t manager = getpid();
+    struct child_setup setup = {{CHILD_DEV_NULL, output[CHILD_STDOUT], output[CHILD_STDERR]},
+                                .n_fds = 3,
+                                .death_signal = SIGTERM,
+                                .ret_report = &c->fd[CHILD_REPORT]};
     char **environment = environment_with(l->variable);
-    if (!err && (c->pid = fork()) < 0)
+    if (!err && (c->pid = child_fork(setup)) < 0)
         err = -errno;
     if (!err && c->pid == 0)
-        become_command(c, l, environment, output, manager);
+        become_command(c, l, environment);
     free(environment);
     for (unsigned i = 0; i < ARRAY_LEN(output); i++)
         if (output[i] >= 0)
@@ -197,27 +178,29 @@ static size_t read_output(struct child *c, enum child_stream stream, char *data,
     return n > 0 ? (size_t)n : 0;
 }
 
-static void explain(const struct child *c, const struct obstacle *o, struct why *why)
+static void explain(const struct child *c, const struct child_failure *o, struct why *why)
 {
     const char *cause = strerror(o->error);
-    if (o->at == AT_PROGRAM)
+    if (o->action == at_program)
         because(why, "cannot run %s: %s; install qbd in the directory of qbd-manager",
                 c->launcher->program, cause);
-    else if (o->at == AT_RESERVED)
+    else if (o->action == at_reserved)
         because(why,
                 "the target and the key file cannot be in /proc, or among the keys and the state "
                 "in %s; use paths such as /var/backups/qbd and /etc/qbd/backup.key",
                 c->launcher->root);
-    else if (o->at == AT_CONFIG)
+    else if (o->action == at_config)
         because(why,
                 "the directory %s has no backups; mount its file system on the host of each "
                 "manager, or start the target anew with qbd backup create",
                 c->directory);
-    else if (o->at == AT_KEY_FILE)
+    else if (o->action == at_key_file)
         because(why,
                 "cannot read the key file %s: %s; copy it to the host of each manager, and let the "
                 "manager's user read it",
                 c->key_file, cause);
+    else if (o->action != at_directory)
+        because(why, "cannot %s %s for qbd backup: %s", o->action, o->object, cause);
     else
         because(why, "cannot use the directory %s: %s; %s", c->directory, cause,
                 o->error == EROFS
@@ -229,17 +212,16 @@ static void explain(const struct child *c, const struct obstacle *o, struct why 
 
 static enum child_state check(struct child *c, struct why *why)
 {
-    struct obstacle o;
+    struct child_failure o;
     int status = 0;
-    pid_t pid = waitpid(c->pid, &status, WNOHANG);
-    if (pid == 0)
+    if (!child_wait(c->pid, 0, &status))
         return CHILD_RUNNING;
+    bool has_failed = child_has_failed(c->fd[CHILD_REPORT], &o);
+    c->fd[CHILD_REPORT] = -1;
     c->pid = 0;
-    if (pid < 0)
-        because(why, "cannot wait for qbd backup: %s", strerror(errno));
-    else if (WIFSIGNALED(status))
+    if (WIFSIGNALED(status))
         because(why, "a signal has ended qbd backup (%s)", strsignal(WTERMSIG(status)));
-    else if (read(c->fd[CHILD_REPORT], &o, sizeof o) == sizeof o)
+    else if (has_failed)
         explain(c, &o, why);
     else
         return WEXITSTATUS(status) == 0 ? CHILD_SUCCEEDED : CHILD_FAILED;
@@ -264,5 +246,4 @@ void process_launcher_init(struct process_launcher *p, const char *root)
     snprintf(marker, sizeof marker, "%s/local.json", path);
     snprintf(p->cluster_option, sizeof p->cluster_option, "--%s=%s",
              access(marker, F_OK) == 0 ? "dir" : "root", path);
-    signal(SIGCHLD, SIG_DFL); /* If it were ignored, the exit status would be lost. */
 }

@@ -24,7 +24,6 @@
 #include "base/util/log.h"
 #include "base/util/thread.h"
 #include "tools/qbd/device/keeper.h"
-#include "tools/qbd/common/process.h"
 #include "tools/qbd/common/program.h"
 
 #define CLOSE_ATTEMPTS 20u /* udev opens a device briefly after it was written to. */

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd attach. It gets the attachment, has the front end open its socket, chooses a
  * device and connects it (see tools/qbd/device/). */
+#include "tools/qbd/common/program.h"
 #include "tools/qbd/device/device.h"
 #include "tools/qbd/device/attachment.h"
 #include "tools/qbd/device/link.h"
@@ -19,12 +20,10 @@
 #include <inttypes.h>
 #include <linux/fs.h>
 #include <pwd.h>
-#include <spawn.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/ioctl.h>
 #include <sys/stat.h>
-#include <sys/wait.h>
 #include <unistd.h>
 
 #define KEY_MAX_BYTES 8192u
@@ -495,20 +494,12 @@ static int obtain(struct attach_command *c, struct why *why)
     return attachment_save(&c->cluster, a, why);
 }
 
-/* The kernel does not load this driver on demand. nbd_driver_open() reports a failure. */
-static void load_driver(void)
-{
-    const char *argv[] = {"/sbin/modprobe", "-q", "nbd", NULL};
-    pid_t child;
-    if (geteuid() == 0 && access("/sys/module/nbd", F_OK) < 0 &&
-        posix_spawn(&child, argv[0], NULL, NULL, (char *const *)argv, environ) == 0)
-        waitpid(child, NULL, 0);
-}
-
 static int check_driver(struct why *why)
 {
     struct nbd_driver driver;
-    load_driver();
+    /* The kernel does not load this driver on demand. nbd_driver_open() reports a failure. */
+    if (geteuid() == 0 && access("/sys/module/nbd", F_OK) < 0)
+        (void)!program_run((const char *[]){"/sbin/modprobe", "-q", "nbd", NULL}, why);
     if (nbd_driver_open(&driver, why) < 0)
         return -1;
     nbd_driver_close(&driver);

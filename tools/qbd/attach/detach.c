@@ -3,6 +3,7 @@
  * releases the attachment. */
 #include "tools/qbd/attach/detach.h"
 
+#include "base/process/child.h"
 #include "tools/qbd/device/device.h"
 #include "tools/qbd/device/disk_user.h"
 #include "tools/qbd/device/link.h"
@@ -18,7 +19,6 @@
 #include <inttypes.h>
 #include <signal.h>
 #include <stdio.h>
-#include <sys/wait.h>
 #include <unistd.h>
 
 #define LOOKERS_MS 2000u
@@ -91,7 +91,7 @@ static int check_unused(const char *device, struct why *why)
  * print the message itself. */
 static pid_t start_reminder(const struct cluster_handle *c, uint32_t index, const char *device)
 {
-    pid_t child = fork();
+    pid_t child = child_fork((struct child_setup){0});
     if (child != 0)
         return child;
     sleep(SILENCE_S);
@@ -110,7 +110,7 @@ static void end_reminder(pid_t child)
     if (child < 0)
         return;
     kill(child, SIGKILL);
-    waitpid(child, NULL, 0);
+    child_wait(child, CHILD_NO_TIMEOUT, NULL);
 }
 
 static int explain_use(const char *device, const char *otherwise, struct why *why)

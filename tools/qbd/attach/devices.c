@@ -13,13 +13,13 @@
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/prctl.h>
 #include <sys/stat.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
 #include "base/daemon/daemon.h"
 #include "base/io/error.h"
+#include "base/process/child.h"
 #include "tools/qbd/device/device.h"
 #include "tools/qbd/device/shutdown.h"
 #include "tools/qbd/common/outcome.h"
@@ -68,12 +68,9 @@ static struct child *find_worker(struct device_service *s, uint32_t index)
 static void start_worker(struct device_service *s, const struct attachment *a)
 {
     struct why why;
-    pid_t parent = getpid(), pid = fork();
+    pid_t pid = child_fork((struct child_setup){.death_signal = SIGTERM});
     if (pid == 0) {
-        signal(SIGTERM, SIG_DFL);
-        prctl(PR_SET_PDEATHSIG, SIGTERM);
-        closefrom(3);
-        if (getppid() == parent && device_keep(&s->cluster, a, &why) < 0)
+        if (device_keep(&s->cluster, a, &why) < 0)
             log_error("cannot keep %s connected: %s", a->volume, why.text);
         log_flush();
         _exit(0);
@@ -114,11 +111,9 @@ static void probe_shutdown(struct device_service *s)
     if (s->probe > 0 || now_ms() < s->next_probe_ms)
         return;
     s->next_probe_ms = now_ms() + PROBE_MS;
-    s->probe = fork();
-    if (s->probe != 0)
-        return;
-    closefrom(3);
-    _exit(shutdown_has_begun() ? 0 : 1);
+    s->probe = child_fork((struct child_setup){0});
+    if (s->probe == 0)
+        _exit(shutdown_has_begun() ? 0 : 1);
 }
 
 static bool has_changed(const struct attachment *a, const struct attachment *b)

@@ -31,7 +31,7 @@
 
 static const char *const formats[] = {"raw", "qcow2", "vmdk"};
 
-bool image_format_is_known(const char *format)
+static bool format_is_known(const char *format)
 {
     bool found = false;
     for (size_t i = 0; i < ARRAY_LEN(formats); i++)
@@ -44,7 +44,7 @@ bool image_format_is_known(const char *format)
 static void take_suffix(struct image *im)
 {
     const char *dot = strrchr(im->name, '.');
-    if (!im->format && dot && image_format_is_known(dot + 1))
+    if (!im->format && dot && format_is_known(dot + 1))
         im->format = dot + 1;
 }
 
@@ -130,8 +130,7 @@ static int run_qemu_img(const struct image *im, const char *const argv[], json_t
     int status = 0;
     s.dir = s.writes ? dirname(memcpy(dir, im->temporary, sizeof dir)) : NULL;
     pid_t pid = sandbox_start(&s, argv, why);
-    bool has_exited =
-        pid > 0 && TEMP_FAILURE_RETRY(waitpid(pid, &status, 0)) == pid && WIFEXITED(status);
+    bool has_exited = pid > 0 && child_wait(pid, CHILD_NO_TIMEOUT, &status) && WIFEXITED(status);
     if (ret)
         *ret = lseek(s.output, 0, SEEK_SET) == 0 ? json_loadfd(s.output, 0, NULL) : NULL;
     struct why cause = take_errors(&s);
@@ -291,7 +290,7 @@ int image_open(struct image *im, bool follows, struct why *why)
                        "%s is named like a raw image, but its data has the format %s; correct its "
                        "name, or add --format raw to import these bytes as they are",
                        im->name, detected);
-    if (!image_format_is_known(im->format))
+    if (!format_is_known(im->format))
         return refuse_format(im->format, why);
     /* Even qemu-img info may open a data file (CVE-2024-4467), so its feature bit is read here. */
     if (!follows && strcmp(im->format, "qcow2") == 0 && memcmp(start, "QFI\xfb\0\0\0\3", 8) == 0 &&
@@ -436,7 +435,7 @@ static void stop_server(struct image *im)
     if (!im->temporary[0] || !im->nbd || nbd_shutdown(im->nbd, 0) < 0)
         kill(im->server, SIGKILL);
     nbd_close(im->nbd);
-    TEMP_FAILURE_RETRY(waitpid(im->server, NULL, 0));
+    child_wait(im->server, CHILD_NO_TIMEOUT, NULL);
     im->server = 0;
     im->nbd = NULL;
 }

@@ -24,8 +24,6 @@ struct image {
     int lock_fd; /* From partial_claim(), if `temporary` is set. */
 };
 
-bool image_format_is_known(const char *format);
-
 /* Refuses a damaged image. Without `follows`, it also refuses one that refers to other files. */
 MUST_USE int image_open(struct image *im, bool follows, struct why *why);
 /* Advances the position past whole blocks that are known to be zero. */

@@ -5,14 +5,12 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
-#include <linux/close_range.h>
 #include <poll.h>
 #include <signal.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/pidfd.h>
-#include <sys/prctl.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/un.h>
@@ -79,38 +77,27 @@ struct process process_find(const char *pid_file)
                             .start_ticks = start};
 }
 
-/* The step at which a child failed before exec. The strings exist before the fork, so the pointers
- * are valid in the parent too. */
-struct start_failure {
-    const char *action, *object;
-    int error;
-};
-
-static struct start_failure failed_to(const char *action, const char *object)
-{
-    return (struct start_failure){.action = action, .object = object, .error = errno};
-}
-
 /*
  * Runs in the child before exec. The child writes its own pid file, because the parent may die at
  * any moment. It overwrites the file of the previous run in place, which also works on a full disk.
- * Sets errno when it fails.
  */
-static bool write_pid_file(const char *path, uint64_t start_ticks, const char *boot_id)
+static void write_pid_file(const char *path)
 {
-    int fd = open(path, O_WRONLY | O_CREAT | O_CLOEXEC, 0644); /* closed by exec or exit */
-    if (fd < 0)
-        return false;
-    int n = dprintf(fd, "%d %llu %s\n", (int)getpid(), (unsigned long long)start_ticks, boot_id);
-    return n > 0 && ftruncate(fd, n) == 0;
+    char state, boot_id[64];
+    uint64_t start_ticks;
+    if (!read_stat(getpid(), &state, &start_ticks) ||
+        !file_read_text(boot_id, sizeof boot_id, BOOT_ID_PATH))
+        child_fail("read", "/proc");
+    int fd = open(path, O_WRONLY | O_CREAT | O_CLOEXEC, 0644);
+    int n = fd < 0 ? 0
+                   : dprintf(fd, "%d %llu %s\n", (int)getpid(), (unsigned long long)start_ticks,
+                             boot_id);
+    if (n <= 0 || ftruncate(fd, n) < 0)
+        child_fail("write", path);
 }
 
-/* Returns only if the program could not be started. */
-static struct start_failure become(const struct process_start *s, pid_t parent)
+static _Noreturn void become(const struct process_start *s)
 {
-    sigset_t none;
-    sigemptyset(&none);
-    sigprocmask(SIG_SETMASK, &none, NULL);
     signal(SIGPIPE, SIG_DFL);
     /* The daemon logs to a file, even if this command logs to the journal. */
     unsetenv("JOURNAL_STREAM");
@@ -119,80 +106,35 @@ static struct start_failure become(const struct process_start *s, pid_t parent)
         unsetenv("AWS_SECRET_ACCESS_KEY");
         unsetenv("AWS_SESSION_TOKEN");
     }
-    if (setsid() < 0)
-        return failed_to("create", "a session");
-    if (chdir(s->cwd) < 0)
-        return failed_to("change to", s->cwd);
-    int null = open("/dev/null", O_RDWR);
-    if (null < 0)
-        return failed_to("open", "/dev/null");
-    int log = open(s->log, O_WRONLY | O_CREAT | O_APPEND, 0644);
-    if (log < 0)
-        return failed_to("open", s->log);
-    if (dup2(null, STDIN_FILENO) < 0 || dup2(s->discard_stdout ? null : log, STDOUT_FILENO) < 0 ||
-        dup2(log, STDERR_FILENO) < 0)
-        return failed_to("redirect output to", s->log);
-    char state, boot_id[64];
-    uint64_t start_ticks;
-    if (s->pid_file && (!read_stat(getpid(), &state, &start_ticks) ||
-                        !file_read_text(boot_id, sizeof boot_id, BOOT_ID_PATH)))
-        return failed_to("read", "/proc");
-    if (s->pid_file && !write_pid_file(s->pid_file, start_ticks, boot_id))
-        return failed_to("write", s->pid_file);
-    if (s->dies_with_us && prctl(PR_SET_PDEATHSIG, SIGTERM) < 0)
-        return failed_to("set", "the parent-death signal");
-    if (s->dies_with_us && getppid() != parent)
-        _exit(127);
-    /*
-     * The daemon must not inherit the caller's descriptors, such as a lock or a pipe that a script
-     * reads.
-     */
-    if (close_range(3, ~0u, CLOSE_RANGE_CLOEXEC) < 0)
-        return failed_to("close", "inherited descriptors");
-    execv(s->argv[0], s->argv);
-    return failed_to("execute", "the program");
+    if (setsid() < 0 || chdir("/") < 0)
+        child_fail("create", "a session");
+    if (s->pid_file)
+        write_pid_file(s->pid_file);
+    execv(s->argv[0], (char *const *)s->argv);
+    child_fail("execute", "the program");
 }
 
 pid_t process_start(const struct process_start *s, struct why *why)
 {
-    int report[2]; /* A successful exec closes this pipe without writing to it. */
-    struct start_failure failure;
-    if (pipe2(report, O_CLOEXEC) < 0)
-        return because(why, "cannot start %s: cannot create a pipe: %s", s->argv[0],
+    int report = -1, log = open(s->log, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0644);
+    struct child_setup setup = {{CHILD_DEV_NULL, s->discard_stdout ? CHILD_DEV_NULL : log, log},
+                                .n_fds = 3,
+                                .death_signal = s->dies_with_us ? SIGTERM : 0,
+                                .ret_report = &report};
+    if (log < 0)
+        return because(why, "cannot start %s: cannot open %s: %s", s->argv[0], s->log,
                        strerror(errno));
-    pid_t parent = getpid(), pid = fork();
-    if (pid == 0) {
-        failure = become(s, parent);
-        _exit(write(report[1], &failure, sizeof failure) < 0 ? 126 : 127);
-    }
-    if (pid < 0)
-        because(why, "cannot start %s: cannot fork: %s", s->argv[0], strerror(errno));
-    close(report[1]);
-    if (pid > 0 &&
-        TEMP_FAILURE_RETRY(read(report[0], &failure, sizeof failure)) == sizeof failure) {
-        waitpid(pid, NULL, 0);
-        pid = because(why, "cannot start %s: cannot %s %s: %s", s->argv[0], failure.action,
-                      failure.object, strerror(failure.error));
-    }
-    close(report[0]);
-    return pid;
-}
-
-bool process_reap(pid_t child, unsigned timeout_ms, int *ret_status)
-{
-    uint64_t until = now_ms() + timeout_ms;
-    for (;;) {
-        pid_t got = waitpid(child, ret_status, WNOHANG);
-        if (got == child)
-            return true;
-        if (got < 0 && errno != EINTR) {
-            *ret_status = 0;
-            return true;
-        }
-        if (now_ms() >= until)
-            return false;
-        sleep_ms(5);
-    }
+    pid_t pid = child_fork(setup);
+    if (pid == 0)
+        become(s);
+    struct child_failure failure = {"create", "a process", errno};
+    close(log);
+    if (pid > 0 && !child_has_failed(report, &failure))
+        return pid;
+    if (pid > 0)
+        child_wait(pid, CHILD_NO_TIMEOUT, NULL);
+    return because(why, "cannot start %s: cannot %s %s: %s", s->argv[0], failure.action,
+                   failure.object, strerror(failure.error));
 }
 
 off_t process_log_size(const char *log)
@@ -338,23 +280,4 @@ int process_lock(const char *name_format, ...)
     if (fd >= 0)
         close(fd);
     return err;
-}
-
-int program_find(const char *dir, const char *name, char path[PATH_MAX], struct why *why)
-{
-    char self[PATH_MAX];
-    if (dir) {
-        snprintf(self, sizeof self, "%s", dir);
-    } else {
-        ssize_t n = readlink("/proc/self/exe", self, sizeof self - 1);
-        if (n < 0)
-            return because(why, "cannot determine the path of qbd: %s", strerror(errno));
-        self[n] = '\0';
-        *strrchr(self, '/') = '\0';
-    }
-    if (snprintf(path, PATH_MAX, "%s/%s", self, name) >= PATH_MAX)
-        return because(why, "the path of %s in %.100s... is too long", name, self);
-    if (access(path, X_OK) < 0)
-        return because(why, "cannot run the program %s: %s", path, strerror(errno));
-    return 0;
 }

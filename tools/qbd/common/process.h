@@ -8,6 +8,7 @@
 #ifndef QBD_TOOLS_QBD_COMMON_PROCESS_H
 #define QBD_TOOLS_QBD_COMMON_PROCESS_H
 
+#include "base/process/child.h"
 #include "tools/qbd/common/cli.h"
 
 #include <limits.h>
@@ -33,22 +34,16 @@ struct process {
 struct process process_find(const char *pid_file);
 
 struct process_start {
-    const char *cwd;
-    const char *log;      /* stderr and stdout are appended to this file */
-    bool discard_stdout;  /* send stdout to /dev/null instead */
-    const char *pid_file; /* NULL for no pid file */
-    char *const *argv;    /* argv[0] is a path */
-    bool hides_s3;        /* the child does not inherit the credentials for S3 */
-    bool dies_with_us;    /* the child gets SIGTERM when the caller exits for any reason */
+    const char *log;         /* stderr and stdout are appended to this file */
+    bool discard_stdout;     /* send stdout to /dev/null instead */
+    const char *pid_file;    /* NULL for no pid file */
+    const char *const *argv; /* argv[0] is a path */
+    bool hides_s3;           /* the child does not inherit the credentials for S3 */
+    bool dies_with_us;       /* the child gets SIGTERM when the caller exits for any reason */
 };
 
 /* Starts a child process in a new session (setsid). Returns its pid, or -1. */
 pid_t process_start(const struct process_start *s, struct why *why);
-/*
- * Waits at most timeout_ms for a child to exit; 0 checks once. Returns true if it has exited, with
- * the status from waitpid in *ret_status.
- */
-bool process_reap(pid_t child, unsigned timeout_ms, int *ret_status);
 /*
  * Returns the size of a log in bytes, or 0 if it does not exist. Take it before starting a process
  * and pass it as `log_start` to the functions below, so that they skip earlier runs.
@@ -75,11 +70,5 @@ MUST_USE bool process_wait_gone(const struct process *p, unsigned timeout_ms);
  * lock is taken, or another -errno.
  */
 MUST_USE int process_lock(const char *name_format, ...) PRINTF_LIKE(1, 2);
-
-/*
- * Finds a qbd program in `dir`, or in the directory of the running executable if `dir` is NULL.
- * Returns 0 or -1.
- */
-MUST_USE int program_find(const char *dir, const char *name, char path[PATH_MAX], struct why *why);
 
 #endif

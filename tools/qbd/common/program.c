@@ -6,10 +6,11 @@
 #include <fcntl.h>
 #include <pthread.h>
 #include <signal.h>
-#include <spawn.h>
+#include <stdio.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/process/child.h"
 #include "base/util/list.h"
 
 struct child {
@@ -21,31 +22,47 @@ struct child {
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static struct list children = LIST_INIT(children);
 
-/* Returns 0 or an errno. */
-static int spawn(const char *const argv[], int input, int output, int errors, struct child *child)
+int program_find(const char *dir, const char *name, char path[PATH_MAX], struct why *why)
 {
-    posix_spawn_file_actions_t files;
-    posix_spawnattr_t attributes;
-    sigset_t none, all;
-    sigemptyset(&none);
-    sigfillset(&all);
-    posix_spawnattr_init(&attributes);
-    posix_spawnattr_setflags(&attributes, POSIX_SPAWN_SETSIGMASK | POSIX_SPAWN_SETSIGDEF);
-    posix_spawnattr_setsigmask(&attributes, &none);
-    posix_spawnattr_setsigdefault(&attributes, &all);
-    posix_spawn_file_actions_init(&files);
-    posix_spawn_file_actions_adddup2(&files, input, STDIN_FILENO);
-    posix_spawn_file_actions_adddup2(&files, output, STDOUT_FILENO);
-    posix_spawn_file_actions_adddup2(&files, errors, STDERR_FILENO);
-    posix_spawn_file_actions_addclosefrom_np(&files, 3);
+    char self[PATH_MAX];
+    if (dir) {
+        snprintf(self, sizeof self, "%s", dir);
+    } else {
+        ssize_t n = readlink("/proc/self/exe", self, sizeof self - 1);
+        if (n < 0)
+            return because(why, "cannot determine the path of qbd: %s", strerror(errno));
+        self[n] = '\0';
+        *strrchr(self, '/') = '\0';
+    }
+    if (snprintf(path, PATH_MAX, "%s/%s", self, name) >= PATH_MAX)
+        return because(why, "the path of %s in %.100s... is too long", name, self);
+    if (access(path, X_OK) < 0)
+        return because(why, "cannot run the program %s: %s", path, strerror(errno));
+    return 0;
+}
+
+/* Returns 0 or an errno. */
+static int spawn(const char *const argv[], int input, int output, struct child *child)
+{
+    struct child_failure failure = {0};
+    int report = -1;
     pthread_mutex_lock(&lock);
-    int err = posix_spawnp(&child->pid, argv[0], &files, &attributes, (char *const *)argv, environ);
-    if (!err)
+    child->pid =
+        child_fork((struct child_setup){{input, output, output}, 3, .ret_report = &report});
+    if (child->pid == 0) {
+        for (int signo = 1; signo < NSIG; signo++)
+            signal(signo, SIG_DFL);
+        execvp(argv[0], (char *const *)argv);
+        child_fail("run", argv[0]);
+    }
+    if (child->pid < 0)
+        failure.error = errno;
+    else if (child_has_failed(report, &failure))
+        child_wait(child->pid, CHILD_NO_TIMEOUT, NULL);
+    else
         list_push_back(&children, &child->link);
     pthread_mutex_unlock(&lock);
-    posix_spawn_file_actions_destroy(&files);
-    posix_spawnattr_destroy(&attributes);
-    return err;
+    return failure.error;
 }
 
 /* Reads until the end, and keeps as much as fits. */
@@ -63,26 +80,23 @@ static void read_output(int fd, char *text, size_t cap)
     text[len] = '\0';
 }
 
-/* With a negative `out_fd`, the standard output goes to `why` too. */
-static int run(const char *const argv[], int input, int out_fd, struct why *why)
+static int run(const char *const argv[], int input, struct why *why)
 {
     char output[WHY_MAX - 200];
     struct child child;
     int ends[2], status;
     if (pipe2(ends, O_CLOEXEC) < 0)
         return because(why, "cannot run %s: %s", argv[0], strerror(errno));
-    int err = spawn(argv, input, out_fd < 0 ? ends[1] : out_fd, ends[1], &child);
+    int err = spawn(argv, input, ends[1], &child);
     close(ends[1]);
     read_output(ends[0], output, sizeof output);
     close(ends[0]);
     if (err)
         return because(why, "cannot run %s: %s", argv[0], strerror(err));
-    err = TEMP_FAILURE_RETRY(waitpid(child.pid, &status, 0)) < 0 ? errno : 0;
+    child_wait(child.pid, CHILD_NO_TIMEOUT, &status);
     pthread_mutex_lock(&lock);
     list_remove(&child.link);
     pthread_mutex_unlock(&lock);
-    if (err)
-        return because(why, "cannot wait for %s: %s", argv[0], strerror(err));
     if (WIFSIGNALED(status))
         return because(why, "%s was killed by signal %d", argv[0], WTERMSIG(status));
     because(why, "%s exited with status %d: %s", argv[0], WEXITSTATUS(status), output);
@@ -99,7 +113,7 @@ int program_feed(const char *const argv[], const void *input, size_t len, struct
         fcntl(ends[1], F_SETFL, O_NONBLOCK) == 0 && write(ends[1], input, len) == (ssize_t)len;
     close(ends[1]);
     int status =
-        fits ? run(argv, ends[0], -1, why) : because(why, "the input for %s is too long", argv[0]);
+        fits ? run(argv, ends[0], why) : because(why, "the input for %s is too long", argv[0]);
     close(ends[0]);
     return status;
 }
@@ -107,11 +121,6 @@ int program_feed(const char *const argv[], const void *input, size_t len, struct
 int program_run(const char *const argv[], struct why *why)
 {
     return program_feed(argv, "", 0, why);
-}
-
-int program_capture(const char *const argv[], int output, struct why *why)
-{
-    return run(argv, STDIN_FILENO, output, why);
 }
 
 void program_close(int fd)

@@ -9,7 +9,6 @@
 #include <linux/capability.h>
 #include <linux/landlock.h>
 #include <seccomp.h>
-#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/prctl.h>
@@ -30,19 +29,6 @@ bool sandbox_limits_files(void)
 }
 
 /* The following functions run in the child, and set errno if they return false. */
-
-static bool take_descriptors(const struct sandbox *s)
-{
-    int null = open("/dev/null", O_RDONLY);
-    int from[N_FDS] = {null, s->output, s->errors, s->listener ? s->listener : null, s->file};
-    for (int i = 0; i < N_FDS; i++)
-        from[i] = fcntl(from[i], F_DUPFD, N_FDS);
-    for (int i = 0; i < N_FDS; i++)
-        if (dup2(from[i], i) < 0)
-            return false;
-    closefrom(N_FDS);
-    return true;
-}
 
 /* A failure only leaves the path forbidden. */
 static void allow_path(long rules, const char *path, uint64_t access)
@@ -126,14 +112,10 @@ static _Noreturn void become_program(const struct sandbox *s, const char *progra
 {
     char pid[32];
     const char *environment[] = {s->listener ? "LISTEN_FDS=1" : NULL, pid, NULL};
-    sigset_t none;
     snprintf(pid, sizeof pid, "LISTEN_PID=%d", getpid());
-    sigemptyset(&none);
-    sigprocmask(SIG_SETMASK, &none, NULL);
     /* Without PR_SET_NO_NEW_PRIVS, root would get its capabilities back from execve(). */
-    if (take_descriptors(s) && (!s->dir || chdir(s->dir) == 0) &&
-        prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0 && limit_files(s, program) && drop_rights(s) &&
-        limit_calls())
+    if ((!s->dir || chdir(s->dir) == 0) && prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0 &&
+        limit_files(s, program) && drop_rights(s) && limit_calls())
         execve(program, (char **)argv, (char **)environment);
     dprintf(STDERR_FILENO, "cannot run %s in a sandbox: %s\n", program, strerror(errno));
     _exit(SANDBOX_FAILED);
@@ -156,7 +138,11 @@ static bool search_path(const char *name, char ret[PATH_MAX])
 pid_t sandbox_start(const struct sandbox *s, const char *const argv[], struct why *why)
 {
     char program[PATH_MAX];
-    pid_t pid = search_path(argv[0], program) ? fork() : -1;
+    struct child_setup setup = {
+        {CHILD_DEV_NULL, s->output, s->errors,
+         [LISTENER_FD] = s->listener ? s->listener : CHILD_DEV_NULL, [FILE_FD] = s->file},
+        .n_fds = N_FDS};
+    pid_t pid = search_path(argv[0], program) ? child_fork(setup) : -1;
     if (pid == 0)
         become_program(s, program, argv);
     return pid < 0 ? because(why, "cannot run %s: %s", argv[0], strerror(errno)) : pid;

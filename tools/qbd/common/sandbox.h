@@ -8,10 +8,12 @@
 
 #include <sys/types.h>
 
+#include "base/process/child.h"
 #include "base/util/why.h"
 
-#define SANDBOX_FILE "/proc/self/fd/4" /* The program's path for the file. */
-#define SANDBOX_FAILED 126             /* The exit status if the program could not be started. */
+#define SANDBOX_FILE "/proc/self/fd/4"   /* The program's path for the file. */
+#define SANDBOX_FAILED CHILD_NOT_STARTED /* The exit status if the program could not be started. \
+                                          */
 
 /* The caller keeps its descriptors. */
 struct sandbox {

@@ -11,7 +11,6 @@
 
 #include "base/daemon/node_dir.h"
 #include "base/util/json.h"
-#include "tools/qbd/common/process.h"
 #include "tools/qbd/common/program.h"
 
 #define POLL_MS 20u

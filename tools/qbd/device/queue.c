@@ -9,6 +9,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/process/child.h"
 #include "base/util/file.h"
 #include "base/util/log.h"
 
@@ -64,7 +65,7 @@ static void warn(const struct device_queue *q, int error)
 bool queue_is_settled(struct device_queue *q)
 {
     int status = 0;
-    if (q->writer && waitpid(q->writer, &status, WNOHANG) == 0)
+    if (q->writer && !child_wait(q->writer, 0, &status))
         return false;
     q->writer = 0;
     if (WIFEXITED(status) && WEXITSTATUS(status))
@@ -89,9 +90,8 @@ void queue_fit(struct device_queue *q, struct queue_shape shape)
     if (is_new)
         log_info("/dev/nbd%u takes %u requests of up to %u KiB", (unsigned)q->index, shape.depth,
                  shape.request_kib);
-    pid_t pid = fork();
+    pid_t pid = child_fork((struct child_setup){0});
     if (pid == 0) {
-        closefrom(3);
         write_or_exit(&timer);
         write_or_exit(&depth);
         write_or_exit(&size);
@@ -107,10 +107,9 @@ void queue_fit(struct device_queue *q, struct queue_shape shape)
 void queue_freeze(struct device_queue *q)
 {
     q->is_altered = true;
-    pid_t pid = fork();
+    pid_t pid = child_fork((struct child_setup){0});
     if (pid == 0) {
         char text[16];
-        closefrom(3);
         file_read_text(text, sizeof text, "/sys/block/nbd%u/queue/nr_requests", (unsigned)q->index);
         unsigned present = (unsigned)strtoul(text, NULL, 10);
         struct setting depth =

@@ -16,6 +16,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/process/child.h"
 #include "base/util/file.h"
 #include "base/util/thread.h"
 #include "tools/qbd/device/relay.h"
@@ -37,10 +38,9 @@ struct resize {
 
 static pid_t start_child(int (*run)(const struct nbd_setup *), const struct nbd_setup *s)
 {
-    pid_t child = fork();
+    pid_t child = child_fork((struct child_setup){0});
     if (child != 0)
         return child;
-    closefrom(3);
     _exit(run(s));
 }
 

@@ -11,11 +11,11 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/process/child.h"
 #include "base/util/log.h"
 #include "base/io/error.h"
 #include "tools/qbd/device/device.h"
 #include "tools/qbd/device/freeze.h"
-#include "tools/qbd/common/process.h"
 #include "tools/qbd/common/program.h"
 
 #define POLL_MS 100u
@@ -68,10 +68,10 @@ static bool flush_with_limit(const struct attachment *a)
 {
     uint64_t start_ms = now_ms(), moved_ms = start_ms, requests = 0;
     int status = -1;
-    pid_t child = fork();
+    pid_t child = child_fork((struct child_setup){0});
     if (child == 0)
         _exit(flush(a) ? 0 : 1);
-    while (child > 0 && !process_reap(child, POLL_MS, &status)) {
+    while (child > 0 && !child_wait(child, POLL_MS, &status)) {
         uint64_t before = requests;
         requests = nbd_device_work(a->index).requests;
         if (requests != before)
@@ -128,7 +128,7 @@ static bool for_all_devices(bool (*step)(const struct cluster_option *, struct a
         nbd_device_backend(a.index, backend);
         if (sscanf(backend, "qbd %*s %127s", a.volume) != 1)
             continue;
-        pid_t child = fork();
+        pid_t child = child_fork((struct child_setup){0});
         if (child == 0)
             _exit(step(option, a) ? 0 : 1);
         if (child < 0)

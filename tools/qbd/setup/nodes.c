@@ -21,7 +21,7 @@
 #include "base/util/version.h"
 #include "tools/qbd/admin/client.h"
 #include "tools/qbd/common/outcome.h"
-#include "tools/qbd/common/process.h"
+#include "tools/qbd/common/program.h"
 #include "tools/qbd/setup/address.h"
 #include "tools/qbd/setup/data_dir.h"
 #include "tools/qbd/setup/service.h"

@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "base/util/text.h"
+#include "tools/qbd/common/program.h"
 #include "tools/qbd/device/keeper.h"
 #include "tools/qbd/setup/operator_key.h"
 
@@ -42,18 +43,14 @@ static const struct program *program_of(const struct node *n)
 int service_run(const struct host *h, const char *what, const char *const *argv, struct why *why)
 {
     struct host_path log = host_path(h, "logs/setup.log");
-    struct process_start s = {.cwd = "/",
-                              .log = log.s,
-                              .discard_stdout = true,
-                              .hides_s3 = true,
-                              .argv = (char *const *)argv,
-                              .dies_with_us = true};
+    struct process_start s = {
+        .log = log.s, .discard_stdout = true, .hides_s3 = true, .argv = argv, .dies_with_us = true};
     off_t log_start = process_log_size(log.s);
     int status = 0;
     pid_t pid = host_make_dir(host_path(h, "logs").s, 0750, why) < 0 ? -1 : process_start(&s, why);
     if (pid < 0)
         return -1;
-    if (!process_reap(pid, UINT_MAX, &status) || status != 0)
+    if (!child_wait(pid, CHILD_NO_TIMEOUT, &status) || status != 0)
         return process_explain_exit(what, status, log.s, log_start, why);
     process_print_warnings(log.s, log_start);
     return 0;
@@ -143,11 +140,8 @@ static int spawn(const struct host *h, const struct node *n, const char *const *
     const char *name = n->name;
     struct host_path log = host_path(h, "logs/%s.log", name),
                      pid_file = host_path(h, "run/%s.pid", name);
-    struct process_start s = {.cwd = "/",
-                              .log = log.s,
-                              .pid_file = pid_file.s,
-                              .hides_s3 = n->role != ROLE_MANAGER,
-                              .argv = (char *const *)argv};
+    struct process_start s = {
+        .log = log.s, .pid_file = pid_file.s, .hides_s3 = n->role != ROLE_MANAGER, .argv = argv};
     if (host_make_dir(host_path(h, "logs").s, 0750, why) < 0 ||
         host_make_dir(host_path(h, "run").s, 0755, why) < 0)
         return -1;
@@ -160,7 +154,7 @@ static int spawn(const struct host *h, const struct node *n, const char *const *
     int status, err = pid < 0 ? -1 : 0;
     uint64_t until_ms = h->launch.timeout_ms ? now_ms() + h->launch.timeout_ms : UINT64_MAX;
     while (!err && poll(&ready, 1, READY_POLL_MS) <= 0) {
-        if (process_reap(pid, 0, &status)) {
+        if (child_wait(pid, 0, &status)) {
             err = process_explain_exit(name, status, log.s, log_start, why);
         } else if (now_ms() > until_ms) {
             because(why, "%s was started, but did not become ready within %u s", name,

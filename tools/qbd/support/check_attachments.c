@@ -2,14 +2,14 @@
 /* Checks each attachment of this host, and that the host leaves the disks of guests alone. */
 #include <regex.h>
 #include <stdio.h>
-#include <sys/mman.h>
+#include <stdlib.h>
 #include <unistd.h>
 
 #include "base/util/json.h"
 #include "tools/qbd/device/link.h"
 #include "tools/qbd/attach/attach_list.h"
-#include "tools/qbd/common/program.h"
 #include "tools/qbd/support/checks.h"
+#include "tools/qbd/support/subtask.h"
 
 #define LVM_CONFIG_BYTES 8192u
 #define UDEV_RULES "udev/rules.d/59-qbd.rules"
@@ -109,16 +109,14 @@ static bool filter_hides(const char *config, const char *setting, json_t *row)
 static bool read_lvm_config(char config[LVM_CONFIG_BYTES])
 {
     const char *argv[] = {"lvmconfig", "--typeconfig", "full", "devices", NULL};
-    struct why ignored;
-    int fd = memfd_create("lvmconfig", MFD_CLOEXEC);
-    if (fd < 0)
-        return false;
-    ssize_t n =
-        program_capture(argv, fd, &ignored) == 0 ? pread(fd, config, LVM_CONFIG_BYTES - 1, 0) : 0;
-    close(fd);
-    config[n > 0 ? n : 0] = '\0';
-    return n > 0 && !(strstr(config, "use_devicesfile=1") &&
-                      access("/etc/lvm/devices/system.devices", F_OK) == 0);
+    struct subtask t;
+    subtask_start(&t, subtask_execute, argv);
+    int err = subtask_finish(&t, UINT64_MAX); /* The whole check has a time limit. */
+    snprintf(config, LVM_CONFIG_BYTES, "%s", t.output);
+    free(t.output);
+    return !err && config[0] &&
+           !(strstr(config, "use_devicesfile=1") &&
+             access("/etc/lvm/devices/system.devices", F_OK) == 0);
 }
 
 static void check_guests(json_t *guests)

@@ -13,8 +13,8 @@
 #include "base/uring/uring.h"
 #include "base/util/units.h"
 #include "base/util/version.h"
+#include "tools/qbd/common/program.h"
 #include "tools/qbd/device/frontend.h"
-#include "tools/qbd/common/process.h"
 #include "tools/qbd/support/checks.h"
 #include "tools/qbd/support/subtask.h"
 

@@ -3,32 +3,22 @@
 #include "tools/qbd/support/subtask.h"
 
 #include <errno.h>
-#include <fcntl.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/mman.h>
-#include <sys/prctl.h>
 #include <sys/stat.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/process/child.h"
 #include "base/util/file.h"
 #include "base/io/error.h"
 #include "base/util/text.h"
-#include "tools/qbd/common/process.h"
 
-/* A child that hangs must not keep a pipe open that the caller of qbd reads. */
-static _Noreturn void run_child(const struct subtask *t, pid_t parent, subtask_fn *fn,
-                                const void *argument)
+static _Noreturn void run_child(subtask_fn *fn, const void *argument)
 {
     struct why why;
-    if (prctl(PR_SET_PDEATHSIG, SIGKILL) < 0 || getppid() != parent ||
-        dup2(t->stdout_fd, STDOUT_FILENO) < 0 || dup2(t->stderr_fd, STDERR_FILENO) < 0)
-        _exit(EXIT_FAILURE);
-    closefrom(STDERR_FILENO + 1);
-    close(STDIN_FILENO);
-    (void)!open("/dev/null", O_RDONLY);
     int err = fn(argument, &why);
     if (fflush(stdout) != 0)
         err = because(&why, "cannot write the result: %s", error_text(-errno));
@@ -39,15 +29,15 @@ static _Noreturn void run_child(const struct subtask *t, pid_t parent, subtask_f
 
 void subtask_start(struct subtask *t, subtask_fn *fn, const void *argument)
 {
-    pid_t parent = getpid();
     file_raise_limit();
-    signal(SIGCHLD, SIG_DFL); /* If it were ignored, the exit status would be lost. */
     fflush(stdout);
     *t = (struct subtask){.stdout_fd = memfd_create("stdout", MFD_CLOEXEC)};
     t->stderr_fd = t->stdout_fd < 0 ? -1 : memfd_create("stderr", MFD_CLOEXEC);
-    t->pid = t->stderr_fd < 0 ? -1 : fork();
+    struct child_setup setup = {
+        {CHILD_DEV_NULL, t->stdout_fd, t->stderr_fd}, 3, .death_signal = SIGKILL};
+    t->pid = t->stderr_fd < 0 ? -1 : child_fork(setup);
     if (t->pid == 0)
-        run_child(t, parent, fn, argument);
+        run_child(fn, argument);
     if (t->pid < 0)
         because(&t->why, "cannot start a process: %s", error_text(-errno));
 }
@@ -85,9 +75,8 @@ int subtask_finish(struct subtask *t, uint64_t until_ms)
 {
     int status = 0;
     size_t n;
-    uint64_t now = now_ms();
-    t->timed_out =
-        t->pid > 0 && !process_reap(t->pid, (unsigned)(max_u64(until_ms, now) - now), &status);
+    uint32_t left_ms = (uint32_t)min_u64(minus_u64(until_ms, now_ms()), CHILD_NO_TIMEOUT);
+    t->timed_out = t->pid > 0 && !child_wait(t->pid, left_ms, &status);
     if (t->timed_out)
         kill(t->pid, SIGKILL);
     t->output = take_file(t->stdout_fd, &t->output_bytes);

@@ -1,0 +1,74 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Child processes, and the programs that the tools run in them. */
+#include <errno.h>
+#include <fcntl.h>
+#include <signal.h>
+#include <unistd.h>
+
+#include "tests/lib/test.h"
+#include "tools/qbd/common/process.h"
+#include "tools/qbd/common/program.h"
+
+/* A command inherits this setting from its caller. The kernel then discards the exit status, and
+ * the command must not take a program that has failed for one that has succeeded. */
+TEST(a_failure_is_seen_although_the_caller_ignores_sigchld)
+{
+    const char *argv[] = {"/bin/sh", "-c", "exit 3", NULL};
+    struct process_start start = {.log = "/dev/null", .argv = argv};
+    struct why why;
+    int status = 0;
+    signal(SIGCHLD, SIG_IGN);
+    assert_true(child_wait(process_start(&start, &why), CHILD_NO_TIMEOUT, &status));
+    assert_int_equal(status, 3 << 8);
+}
+
+TEST(a_child_gets_only_the_named_descriptors)
+{
+    int ends[2], status;
+    char byte = 0;
+    assert_int_equal(pipe(ends), 0);
+    int other = fcntl(ends[0], F_DUPFD, 20);
+    /* The pipe normally has the numbers 3 and 4, so its ends change places. */
+    pid_t pid =
+        child_fork((struct child_setup){{CHILD_DEV_NULL, 1, 2, ends[1], ends[0]}, .n_fds = 5});
+    if (pid == 0)
+        _exit(read(0, &byte, 1) != 0 || write(3, "x", 1) != 1 || read(4, &byte, 1) != 1 ||
+              close(other) == 0);
+    assert_true(child_wait(pid, CHILD_NO_TIMEOUT, &status));
+    assert_int_equal(status, 0);
+}
+
+TEST(a_child_reports_the_step_that_has_failed)
+{
+    struct child_failure failure;
+    int report = -1;
+    pid_t pid = child_fork((struct child_setup){{-1}, .n_fds = 1, .ret_report = &report});
+    if (pid == 0)
+        _exit(0);
+    assert_true(child_has_failed(report, &failure));
+    assert_string_equal(failure.action, "copy");
+    assert_int_equal(failure.error, EBADF);
+    assert_true(child_wait(pid, CHILD_NO_TIMEOUT, NULL));
+}
+
+TEST(a_wait_ends_at_its_time_limit)
+{
+    pid_t pid = child_fork((struct child_setup){.death_signal = SIGKILL});
+    if (pid == 0)
+        _exit(pause());
+    assert_false(child_wait(pid, 20, NULL));
+    kill(pid, SIGKILL);
+    assert_true(child_wait(pid, CHILD_NO_TIMEOUT, NULL));
+}
+
+TEST(a_program_gets_its_input_and_explains_its_end)
+{
+    struct why why;
+    assert_int_equal(
+        program_feed((const char *[]){"sh", "-c", "cat; exit 4", NULL}, "key", 3, &why), 4);
+    assert_string_equal(why.text, "sh exited with status 4: key");
+    assert_int_equal(program_run((const char *[]){"sh", "-c", "kill $$", NULL}, &why), -1);
+    assert_string_equal(why.text, "sh was killed by signal 15");
+    assert_int_equal(program_run((const char *[]){"/missing", NULL}, &why), -1);
+    assert_string_equal(why.text, "cannot run /missing: No such file or directory");
+}
