@@ -15,6 +15,7 @@
 #include "base/util/units.h"
 #include "tools/qbd/bench/journal.h"
 #include "tools/qbd/bench/histogram.h"
+#include "tools/qbd/common/meter.h"
 
 #define BENCH_CONNECTIONS_MAX 64u
 #define BENCH_DEPTH_MAX 1024u
@@ -97,8 +98,7 @@ MUST_USE int bench_describe(const struct bench_options *o, char *buf, size_t cap
 MUST_USE int bench_check(const struct bench_options *o, struct why *why);
 
 /* The progress line and the final report (tools/qbd/bench/report.c). */
-void bench_show_second(const struct bench_options *o, const struct bench_second *s);
-void bench_hide_second(const struct bench_options *o);
+void bench_show_second(struct meter *m, const struct bench_second *s);
 MUST_USE int bench_report(const struct bench_options *o, const struct bench_result *r,
                           struct why *why);
 

@@ -7,7 +7,6 @@
 #include <jansson.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <unistd.h>
 
 #define BAR_MAX 50u
 
@@ -23,32 +22,16 @@ static double mib(uint64_t bytes)
 
 /* ---- the progress line ---- */
 
-static bool on_terminal(void)
+void bench_show_second(struct meter *m, const struct bench_second *s)
 {
-    return isatty(STDERR_FILENO);
-}
-
-void bench_show_second(const struct bench_options *o, const struct bench_second *s)
-{
-    if (o->quiet)
-        return;
-    const char *begin = on_terminal() ? "\r\033[K" : "", *end = on_terminal() ? "" : "\n";
     if (s->ops)
-        fprintf(stderr,
-                "%s%5.0f s  %8" PRIu64 " /s  %8.1f MiB/s  p50 %8.0f us  p99 %8.0f us  %4" PRIu64
-                " in flight%s",
-                begin, s->at_s, s->ops, mib(s->bytes), us(s->p50_ns), us(s->p99_ns), s->in_flight,
-                end);
+        meter_show(m,
+                   "%5.0f s  %8" PRIu64 " /s  %8.1f MiB/s  p50 %8.0f us  p99 %8.0f us  %4" PRIu64
+                   " in flight",
+                   s->at_s, s->ops, mib(s->bytes), us(s->p50_ns), us(s->p99_ns), s->in_flight);
     else
-        fprintf(stderr, "%s%5.0f s  no reply in this second, %" PRIu64 " in flight%s", begin,
-                s->at_s, s->in_flight, end);
-    fflush(stderr);
-}
-
-void bench_hide_second(const struct bench_options *o)
-{
-    if (!o->quiet && on_terminal())
-        fprintf(stderr, "\r\033[K");
+        meter_show(m, "%5.0f s  no reply in this second, %" PRIu64 " in flight", s->at_s,
+                   s->in_flight);
 }
 
 /* ---- the report ---- */

@@ -73,6 +73,7 @@ struct connection {
 
 struct bench {
     const struct bench_options *o;
+    struct meter meter;
     struct journal *j;
     struct bench_result *r;
     uint64_t begin_ns, end_ns, last_answer_ns, tick_ns, next_due_ns, hangup_ns;
@@ -102,7 +103,7 @@ static void on_signal(int signo)
     asked_to_stop++;
 }
 
-static uint64_t now_ns(void)
+static uint64_t monotonic_ns(void)
 {
     struct timespec t;
     clock_gettime(CLOCK_MONOTONIC, &t);
@@ -121,7 +122,7 @@ static uint64_t rnd(struct bench *b)
 static void stop(struct bench *b)
 {
     if (!b->stopping)
-        b->stop_ns = now_ns();
+        b->stop_ns = monotonic_ns();
     b->stopping = true;
 }
 
@@ -227,7 +228,7 @@ static int on_answer(void *user, int *error)
 {
     struct slot *s = user;
     struct bench *b = s->b;
-    s->answered_ns = now_ns();
+    s->answered_ns = monotonic_ns();
     s->error = *error;
     s->answered = true;
     s->next = NULL;
@@ -341,7 +342,7 @@ static void take_answer(struct bench *b, struct slot *s)
             s->error == ENOTCONN || s->error == ESHUTDOWN || (b->o->unaligned && s->error == EIO)) {
             b->r->lost++;
             if (b->o->unaligned) {
-                s->resume_ns = now_ns() + (c->hanging_up ? SETTLE_NS : 0);
+                s->resume_ns = monotonic_ns() + (c->hanging_up ? SETTLE_NS : 0);
                 b->n_waiting++;
                 return;
             }
@@ -383,7 +384,7 @@ static void take_answers(struct bench *b)
     struct why why;
     if (journal_sync(b->j, &why) < 0)
         fail(b, "%s", why.text);
-    uint64_t now = now_ns();
+    uint64_t now = monotonic_ns();
     for (struct slot *s = b->held, *next; s; s = next) {
         next = s->next;
         finish_write(b, s, now);
@@ -416,12 +417,12 @@ static void connection_drop(struct bench *b, struct connection *c)
     }
     take_answers(b);
     c->ready = false;
-    c->retry_ns = now_ns() + RETRY_NS;
+    c->retry_ns = monotonic_ns() + RETRY_NS;
     if (b->begin_ns == 0 && b->o->reconnect_s == 0)
         fail(b, "cannot connect to %s: %s", b->o->uri, why);
     else if (b->o->reconnect_s == 0)
         fail(b, "the connection was lost: %s", why);
-    else if ((double)(now_ns() - c->since_ns) > b->o->reconnect_s * 1e9)
+    else if ((double)(monotonic_ns() - c->since_ns) > b->o->reconnect_s * 1e9)
         fail(b, "no connection for %.0f s: %s", b->o->reconnect_s, why);
 }
 
@@ -445,13 +446,13 @@ static void connection_begin(struct bench *b, struct connection *c)
 static void connection_step(struct bench *b, struct connection *c)
 {
     if (!c->nbd) {
-        if (now_ns() >= c->retry_ns && !b->stopping)
+        if (monotonic_ns() >= c->retry_ns && !b->stopping)
             connection_begin(b, c);
         return;
     }
     if (nbd_aio_is_dead(c->nbd) || nbd_aio_is_closed(c->nbd)) {
         if (c->ready)
-            c->since_ns = now_ns();
+            c->since_ns = monotonic_ns();
         connection_drop(b, c);
         return;
     }
@@ -460,9 +461,9 @@ static void connection_step(struct bench *b, struct connection *c)
         if (b->j)
             b->j->h->connects++;
         c->ready = true;
-    } else if (!c->ready &&
-               now_ns() - c->since_ns > (b->o->reconnect_s > 0 ? (uint64_t)(b->o->reconnect_s * 1e9)
-                                                               : CONNECT_LIMIT_NS)) {
+    } else if (!c->ready && monotonic_ns() - c->since_ns >
+                                (b->o->reconnect_s > 0 ? (uint64_t)(b->o->reconnect_s * 1e9)
+                                                       : CONNECT_LIMIT_NS)) {
         because(&c->why, "the server accepted the connection but did not complete the handshake");
         connection_drop(b, c);
     }
@@ -538,7 +539,7 @@ static bool issue_one(struct bench *b, struct connection *c, uint64_t now)
             b->o->fua || (b->o->unaligned && chance(b, FUA_PERCENT)) ? LIBNBD_CMD_FLAG_FUA : 0;
         fill_buffer(b, s);
         if (b->o->rate == 0)
-            s->due_ns = now_ns(); /* Generating the data does not count as latency. */
+            s->due_ns = monotonic_ns(); /* Generating the data does not count as latency. */
     }
     send_request(b, s);
     return true;
@@ -578,7 +579,7 @@ static void maybe_hang_up(struct bench *b, uint64_t now)
 /* Sends requests round-robin, so that a limited rate is spread over all connections. */
 static void issue(struct bench *b)
 {
-    uint64_t now = now_ns();
+    uint64_t now = monotonic_ns();
     bool more = true;
     while (more && !b->stopping) {
         more = false;
@@ -600,7 +601,8 @@ static void tick(struct bench *b, uint64_t now)
         .p50_ns = histogram_percentile(&b->second, 50),
         .p99_ns = histogram_percentile(&b->second, 99),
     };
-    bench_show_second(b->o, &s);
+    if (!b->o->quiet)
+        bench_show_second(&b->meter, &s);
     memset(&b->second, 0, sizeof b->second);
     b->second_bytes = 0;
     while (b->tick_ns <= now)
@@ -648,7 +650,7 @@ static bool is_over(struct bench *b, uint64_t now)
 
 static int connect_all(struct bench *b, struct why *why)
 {
-    uint64_t begin = now_ns();
+    uint64_t begin = monotonic_ns();
     for (unsigned i = 0; i < b->o->connections; i++) {
         b->c[i].since_ns = begin;
         connection_begin(b, &b->c[i]);
@@ -662,7 +664,7 @@ static int connect_all(struct bench *b, struct why *why)
         if (n < b->o->connections)
             poll_connections(b, NS_PER_S / 20);
         if (asked_to_stop ||
-            (b->o->reconnect_s == 0 && now_ns() - begin > CONNECT_LIMIT_NS + NS_PER_S))
+            (b->o->reconnect_s == 0 && monotonic_ns() - begin > CONNECT_LIMIT_NS + NS_PER_S))
             fail(b, asked_to_stop ? "interrupted" : "could not open all connections within 10 s");
     }
     return b->stopping ? because(why, "%s", b->r->error.text) : 0;
@@ -701,10 +703,10 @@ static void run(struct bench *b)
     struct timespec t;
     clock_gettime(CLOCK_REALTIME, &t);
     b->r->began_at = (double)t.tv_sec + (double)t.tv_nsec / 1e9;
-    b->begin_ns = b->last_answer_ns = b->next_due_ns = now_ns();
+    b->begin_ns = b->last_answer_ns = b->next_due_ns = monotonic_ns();
     b->tick_ns = b->begin_ns + NS_PER_S;
     b->end_ns = b->o->seconds > 0 ? b->begin_ns + (uint64_t)(b->o->seconds * 1e9) : UINT64_MAX;
-    for (uint64_t now = b->begin_ns; !is_over(b, now); now = now_ns()) {
+    for (uint64_t now = b->begin_ns; !is_over(b, now); now = monotonic_ns()) {
         resume_lost(b, now);
         issue(b);
         maybe_hang_up(b, now);
@@ -713,9 +715,9 @@ static void run(struct bench *b)
         take_answers(b);
         for (unsigned i = 0; i < b->o->connections; i++)
             connection_step(b, &b->c[i]);
-        tick(b, now_ns());
+        tick(b, monotonic_ns());
     }
-    bench_hide_second(b->o);
+    meter_erase(&b->meter);
     b->r->seconds = (double)(b->last_answer_ns - b->begin_ns) / 1e9;
 }
 
@@ -725,7 +727,11 @@ int bench_run(const struct bench_options *o, struct journal *j, struct bench_res
     struct bench *b = calloc(1, sizeof *b);
     if (!b)
         return because(why, "out of memory");
-    *b = (struct bench){.o = o, .j = j, .r = ret, .rng = o->seed + (j ? j->h->last_seq << 32 : 0)};
+    *b = (struct bench){.o = o,
+                        .meter.stream = stderr,
+                        .j = j,
+                        .r = ret,
+                        .rng = o->seed + (j ? j->h->last_seq << 32 : 0)};
     b->answered_end = &b->answered;
     b->held_end = &b->held;
     struct sigaction action = {.sa_handler = on_signal};

@@ -79,17 +79,11 @@ static int list_events(struct invocation *in)
     const char *id = volume_id(in);
     if (id && in->option[VERB_FOLLOW])
         return follow(in, id, limit);
-    json_t *newest_first = json_array(), *rows = json_array();
+    json_auto_t *newest_first = json_array(), *rows = json_array();
     int err = id ? fetch(in, id, 0, limit, newest_first) : -1;
     for (size_t i = json_array_size(newest_first); i-- > 0;)
         json_array_append(rows, json_array_get(newest_first, i));
-    if (!err && in->option[VERB_JSON])
-        output_json(rows);
-    else if (!err)
-        output_table(rows, columns);
-    json_decref(newest_first);
-    json_decref(rows);
-    return err;
+    return err ? -1 : output_rows(in, rows, columns);
 }
 
 int command_events(int argc, char **argv)

@@ -10,8 +10,9 @@
 #include "base/util/units.h"
 #include "tools/qbd/admin/cluster.h"
 #include "tools/qbd/admin/survey.h"
+#include "tools/qbd/common/meter.h"
 #include "tools/qbd/common/outcome.h"
-#include "tools/qbd/common/table.h"
+#include "tools/qbd/common/text_table.h"
 
 #include <errno.h>
 #include <inttypes.h>
@@ -22,7 +23,6 @@
 #define ASK_TIMEOUT_MS 5000u
 #define POLL_MS 300u
 #define GONE_MS 30000u /* time out a replica that does not answer for this long */
-#define SCRUB_COLUMNS 6
 
 struct scrub_args {
     struct cluster_option which;
@@ -132,11 +132,11 @@ static void print_progress(const struct target *t, uint32_t n, uint64_t started_
     }
     uint64_t ms = now_ms() - started_ms;
     unsigned percent = total ? (unsigned)(done * 100 / total) : 0;
-    printf("\r%3u %%  %s of %s  %s/s  %" PRIu32 " of %" PRIu32 " replicas done  %" PRIu64
-           " bad blocks found\033[K",
-           percent, size_text(done).s, size_text(total).s, size_text(ms ? done * 1000 / ms : 0).s,
-           over, n, bad);
-    outcome_flush_stdout();
+    meter_show(&(struct meter){.stream = stdout},
+               "%3u %%  %s of %s  %s/s  %" PRIu32 " of %" PRIu32 " replicas done  %" PRIu64
+               " bad blocks found",
+               percent, size_text(done).s, size_text(total).s,
+               size_text(ms ? done * 1000 / ms : 0).s, over, n, bad);
 }
 
 /* ---- the summary ---- */
@@ -161,9 +161,8 @@ static void print_ranges(const struct cluster_handle *cluster, const struct targ
 
 static bool print_summary(const struct cluster_handle *cluster, const struct target *t, uint32_t n)
 {
-    static const char *const headings[SCRUB_COLUMNS] = {"REPLICA",  "VERIFIED",   "BAD",
-                                                        "REPAIRED", "UNREPAIRED", "DIFFERING"};
-    char **cells = calloc_must(n * SCRUB_COLUMNS, sizeof *cells);
+    struct text_table table = text_table_new((const char *[]){
+        "REPLICA", "VERIFIED", "BAD", "REPAIRED", "UNREPAIRED", "DIFFERING", NULL});
     bool clean = true;
     for (uint32_t i = 0; i < n; i++) {
         json_t *o = t[i].failed ? NULL : t[i].last;
@@ -171,21 +170,15 @@ static bool print_summary(const struct cluster_handle *cluster, const struct tar
         int64_t left = json_number_or(o, "unrepaired_blocks", 0),
                 differ = json_number_or(o, "undecided_blocks", 0);
         struct unit_text verified = size_text((uint64_t)json_number_or(o, "verified_bytes", 0));
-        char **c = &cells[i * SCRUB_COLUMNS];
-        int err = asprintf(&c[0], "%s", t[i].disk.name) < 0;
-        err |= asprintf(&c[1], "%s", o ? verified.s : "-") < 0;
-        err |= asprintf(&c[2], "%" PRId64, bad) < 0;
-        err |= asprintf(&c[3], "%" PRId64, json_number_or(o, "repaired_blocks", 0)) < 0;
-        err |= asprintf(&c[4], "%" PRId64, left) < 0;
-        err |= asprintf(&c[5], "%" PRId64, differ) < 0;
-        if (err)
-            abort();
+        text_table_add(&table, "%s", t[i].disk.name);
+        text_table_add(&table, "%s", o ? verified.s : "-");
+        text_table_add(&table, "%" PRId64, bad);
+        text_table_add(&table, "%" PRId64, json_number_or(o, "repaired_blocks", 0));
+        text_table_add(&table, "%" PRId64, left);
+        text_table_add(&table, "%" PRId64, differ);
         clean = clean && o && left == 0 && differ == 0;
     }
-    print_table(headings, SCRUB_COLUMNS, cells, n);
-    for (uint32_t i = 0; i < n * SCRUB_COLUMNS; i++)
-        free(cells[i]);
-    free(cells);
+    text_table_print(&table);
     for (uint32_t i = 0; i < n; i++) {
         if (t[i].failed) {
             if (t[i].may_continue)

@@ -2,10 +2,11 @@
 /* The command qbd trace shows where writes spend their time, and which replica slows them down.
  * It asks the daemons itself, and manager/view/metrics/trace.h computes the report. */
 #include "base/util/json.h"
+#include "base/util/units.h"
 #include "manager/view/metrics/trace.h"
 #include "tools/qbd/admin/cluster.h"
 #include "tools/qbd/common/outcome.h"
-#include "tools/qbd/common/table.h"
+#include "tools/qbd/common/text_table.h"
 
 #include <errno.h>
 #include <inttypes.h>
@@ -15,7 +16,6 @@
 
 #define ASK_TIMEOUT_MS 1500u
 #define INTERVAL_DEFAULT_MS 1000u
-#define COLUMNS 10u
 
 struct trace_args {
     struct cluster_option which;
@@ -94,50 +94,43 @@ static json_t *round_take(struct tracing *t)
 
 /* ---- text output ---- */
 
-static char *cell(double us)
+static struct unit_text cell(double us)
 {
-    char *s;
-    if ((us < 0 ? asprintf(&s, "-") : asprintf(&s, us < 100 ? "%.1f" : "%.0f", us)) < 0)
-        abort();
-    return s;
+    struct unit_text text = {"-"};
+    if (us >= 0)
+        snprintf(text.s, sizeof text.s, us < 100 ? "%.1f" : "%.0f", us);
+    return text;
 }
 
 static void print_replicas(const struct trace_report *v)
 {
-    static const char *const headings[COLUMNS] = {"REPLICA",   "ACKS",   "DECIDED", "ACK AFTER",
-                                                  "= RECEIVE", "+ WAIT", "+ DISK",  "+ ANSWER",
-                                                  "+ TRANSIT", ""};
-    char *cells[ARRAY_LEN(v->replica) * COLUMNS];
+    struct text_table t =
+        text_table_new((const char *[]){"REPLICA", "ACKS", "DECIDED", "ACK AFTER", "= RECEIVE",
+                                        "+ WAIT", "+ DISK", "+ ANSWER", "+ TRANSIT", "", NULL});
     double slowest = 0;
     for (uint32_t i = 0; i < v->n_replicas; i++)
         if (!v->replica[i].is_witness && v->replica[i].ack_us > slowest)
             slowest = v->replica[i].ack_us;
     for (uint32_t i = 0; i < v->n_replicas; i++) {
         const struct trace_replica *p = &v->replica[i];
-        char **c = &cells[i * COLUMNS];
-        bool bad = asprintf(&c[0], "%s", p->name) < 0;
-        bad |= (p->acks < 0 ? asprintf(&c[1], "-") : asprintf(&c[1], "%" PRId64, p->acks)) < 0;
-        bad |= (p->decided < 0 || v->writes <= 0
-                    ? asprintf(&c[2], "-")
-                    : asprintf(&c[2], "%" PRId64 " %%", p->decided * 100 / v->writes)) < 0;
-        c[3] = cell(p->ack_us);
-        for (unsigned k = 0; k < TRACE_STAGES; k++)
-            c[4 + k] = cell(p->stage_us[k]);
-        c[8] = cell(p->transit_us);
-        if (p->is_witness)
-            bad |= asprintf(&c[9], "witness") < 0;
-        else if (p->acks == 0)
-            bad |= asprintf(&c[9], "no acknowledgements") < 0;
+        text_table_add(&t, "%s", p->name);
+        text_table_add(&t, p->acks < 0 ? "-" : "%" PRId64, p->acks);
+        if (p->decided < 0 || v->writes <= 0)
+            text_table_add(&t, "-");
         else
-            bad |= asprintf(&c[9], "%.*s",
-                            slowest > 0 && p->ack_us > 0 ? (int)(p->ack_us * 20 / slowest) : 0,
-                            "####################") < 0;
-        if (bad)
-            abort();
+            text_table_add(&t, "%" PRId64 " %%", p->decided * 100 / v->writes);
+        text_table_add(&t, "%s", cell(p->ack_us).s);
+        for (unsigned k = 0; k < TRACE_STAGES; k++)
+            text_table_add(&t, "%s", cell(p->stage_us[k]).s);
+        text_table_add(&t, "%s", cell(p->transit_us).s);
+        if (p->is_witness || p->acks == 0)
+            text_table_add(&t, p->is_witness ? "witness" : "no acknowledgements");
+        else
+            text_table_add(&t, "%.*s",
+                           slowest > 0 && p->ack_us > 0 ? (int)(p->ack_us * 20 / slowest) : 0,
+                           "####################");
     }
-    print_table(headings, COLUMNS, cells, v->n_replicas);
-    for (uint32_t i = 0; i < v->n_replicas * COLUMNS; i++)
-        free(cells[i]);
+    text_table_print(&t);
 }
 
 static void print_transit(const struct trace_report *v)
@@ -196,11 +189,9 @@ static void print_volume(const struct trace_report *v)
         print_why_not(v);
         return;
     }
-    char *checksum = cell(v->checksum_us);
     printf("%" PRId64
            " sampled writes; means in us: receive %.1f, checksum %s, quorum %.1f, reply %.1f\n",
-           v->writes, v->receive_us, checksum, v->quorum_us, v->reply_us);
-    free(checksum);
+           v->writes, v->receive_us, cell(v->checksum_us).s, v->quorum_us, v->reply_us);
     print_replicas(v);
     print_transit(v);
     print_slowest(v);

@@ -4,10 +4,8 @@
 #include <stdio.h>
 
 #include "base/util/json.h"
-#include "tools/qbd/common/table.h"
 #include "tools/qbd/local/local.h"
-
-#define COLUMNS 5
+#include "tools/qbd/manage/output.h"
 
 /* Returns the slot of the first volume's log on a replica, or -1. */
 static int64_t position_of(json_t *status)
@@ -70,24 +68,9 @@ static json_t *describe(const struct local_dir *d, const struct local_component 
     return o;
 }
 
-static void print_components(json_t *components)
-{
-    static const char *const headings[COLUMNS] = {"NAME", "PID", "STATE", "DETAIL", "ADDRESS"};
-    const char *cells[LOCAL_COMPONENTS_MAX * COLUMNS], **cell = cells;
-    char pids[LOCAL_COMPONENTS_MAX][24];
-    size_t i;
-    json_t *c;
-    json_array_foreach(components, i, c) {
-        int64_t pid = json_number_or(c, "pid", 0);
-        snprintf(pids[i], sizeof pids[i], "%" PRId64, pid);
-        *cell++ = json_text_or(c, "name", "");
-        *cell++ = pid ? pids[i] : "-";
-        *cell++ = json_text_or(c, "state", "");
-        *cell++ = json_text_or(c, "detail", "");
-        *cell++ = json_text_or(c, "address", "");
-    }
-    print_table(headings, COLUMNS, (char *const *)cells, (unsigned)i);
-}
+static const struct column columns[] = {{"NAME", "name"},       {"PID", "pid"},
+                                        {"STATE", "state"},     {"DETAIL", "detail"},
+                                        {"ADDRESS", "address"}, {0}};
 
 int local_status(struct local_dir *d, const struct local_args *a, struct why *why)
 {
@@ -99,12 +82,10 @@ int local_status(struct local_dir *d, const struct local_args *a, struct why *wh
                 json_array_append_new(components, describe(d, c));
     json_t *o = json_pack("{s:o, s:s, s:o}", "dir", json_lossy_string(d->host.dir), "volume",
                           d->volume, "components", components);
-    if (a->given & GIVEN_JSON) {
-        json_dumpf(o, stdout, JSON_INDENT(2));
-        putchar('\n');
-    } else {
-        print_components(components);
-    }
+    if (a->given & GIVEN_JSON)
+        output_json(o);
+    else
+        output_table(components, columns);
     json_decref(o);
     return 0;
 }

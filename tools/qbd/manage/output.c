@@ -3,11 +3,9 @@
 #include "tools/qbd/manage/output.h"
 
 #include <stdarg.h>
-#include <stdlib.h>
 
-#include "base/io/error.h"
 #include "tools/qbd/common/removal.h"
-#include "tools/qbd/common/table.h"
+#include "tools/qbd/common/text_table.h"
 
 #define COLUMNS_MAX 12u
 #define CELL_BYTES 512u
@@ -54,7 +52,7 @@ static const char *format_word(json_t *o, const char *key, char text[CELL_BYTES]
 
 void output_table(json_t *rows, const struct column *columns)
 {
-    const char *headings[COLUMNS_MAX];
+    const char *headings[COLUMNS_MAX + 1] = {0};
     char text[CELL_BYTES];
     unsigned n = 0;
     for (; columns[n].key; n++) {
@@ -62,16 +60,14 @@ void output_table(json_t *rows, const struct column *columns)
         headings[n] = columns[n].heading;
     }
     size_t n_cells = json_array_size(rows) * n;
-    char **cells = calloc_must(n_cells + 1, sizeof *cells);
+    struct text_table t = text_table_new(headings);
     for (size_t i = 0; i < n_cells; i++)
-        cells[i] = strdup(format_word(json_array_get(rows, i / n), columns[i % n].key, text));
-    print_table(headings, n, cells, (unsigned)json_array_size(rows));
+        text_table_add(&t, "%s",
+                       format_word(json_array_get(rows, i / n), columns[i % n].key, text));
+    text_table_print(&t);
     /* A table without rows prints nothing, which would look like a failure. */
     for (unsigned i = 0; n_cells == 0 && i < n; i++)
         printf("%s%c", headings[i], i + 1 < n ? ' ' : '\n');
-    for (size_t i = 0; i < n_cells; i++)
-        free(cells[i]);
-    free(cells);
 }
 
 void output_fields(json_t *o, const struct column *columns)
@@ -94,16 +90,18 @@ int output_details(const struct invocation *in, json_t *o, const struct column *
     return rows ? 0 : -1;
 }
 
+int output_rows(const struct invocation *in, json_t *rows, const struct column *columns)
+{
+    if (rows && in->option[VERB_JSON])
+        output_json(rows);
+    else if (rows)
+        output_table(rows, columns);
+    return rows ? 0 : -1;
+}
+
 int output_list(struct invocation *in, const char *path, const struct column *columns)
 {
-    json_t *rows = verb_call(in, "GET", NULL, "%s", path);
-    if (!rows)
-        return -1;
-    if (in->option[VERB_JSON])
-        output_json(rows);
-    else
-        output_table(rows, columns);
-    return 0;
+    return output_rows(in, verb_call(in, "GET", NULL, "%s", path), columns);
 }
 
 int output_result(const struct invocation *in, json_t *reply, const char *fmt, ...)

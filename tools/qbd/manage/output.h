@@ -18,7 +18,9 @@ void output_fields(json_t *o, const struct column *columns);
 /* Prints the fields and then a table, or with --json only `o`. Returns -1 if `rows` is NULL. */
 int output_details(const struct invocation *in, json_t *o, const struct column *fields,
                    json_t *rows, const struct column *columns);
-/* Gets a list from the API, and prints it as a table or, with --json, as JSON. Returns 0 or -1. */
+/* Prints a table, or JSON with --json. Returns 0, or -1 if `rows` is NULL. */
+int output_rows(const struct invocation *in, json_t *rows, const struct column *columns);
+/* Does the same with a list that it gets from the API. Returns 0 or -1. */
 int output_list(struct invocation *in, const char *path, const struct column *columns);
 /* Prints a line, or the reply if --json was given. Returns 0, or -1 if `reply` is NULL. */
 int output_result(const struct invocation *in, json_t *reply, const char *fmt, ...)

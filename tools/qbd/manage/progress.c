@@ -5,14 +5,13 @@
 #include <inttypes.h>
 #include <unistd.h>
 
+#include "tools/qbd/common/meter.h"
 #include "tools/qbd/common/outcome.h"
 #include "tools/qbd/manage/output.h"
 
 #define BAR_WIDTH 20
-#define LINE_WIDTH 79
 #define FIRST_POLL_MS 50u
 #define POLL_MS 500u
-#define LINE_MS 5000u
 /* A restart of a daemon blocks the work for a few seconds. */
 #define BLOCKED_MS 10000u
 
@@ -26,10 +25,10 @@ static bool is_rewrite(json_t *progress)
     return json_object_get(progress, "running");
 }
 
-struct meter {
-    uint64_t began_ms, next_line_ms;
+struct watch {
+    struct meter meter;
+    uint64_t began_ms;
     uint64_t total_bytes; /* The most that was ever left. */
-    bool has_bar;
 };
 
 void progress_print_plan(json_t *progress)
@@ -56,39 +55,22 @@ void progress_print_plan(json_t *progress)
     json_decref(volumes);
 }
 
-static void draw_bar(struct meter *m, uint64_t done_bytes, const char *text)
+static void show(struct watch *w, json_t *progress)
 {
     char bar[BAR_WIDTH + 1] = "";
-    int room = LINE_WIDTH - BAR_WIDTH - 3;
+    uint64_t left = (uint64_t)json_number_or(progress, "left_bytes", 0);
+    w->total_bytes = max_u64(w->total_bytes, left);
+    w->total_bytes = max_u64(w->total_bytes, (uint64_t)json_number_or(progress, "total_bytes", 0));
+    struct meter_text text = meter_text(w->total_bytes - left, w->total_bytes, w->began_ms);
     memset(bar, '.', BAR_WIDTH);
-    memset(bar, '#', done_bytes * BAR_WIDTH / max_u64(m->total_bytes, 1));
-    fprintf(stderr, "\r[%s] %-*.*s", bar, room, room, text);
-    m->has_bar = true;
-}
-
-static void show(struct meter *m, json_t *progress)
-{
-    char text[256], time_left[64] = "";
-    uint64_t left = (uint64_t)json_number_or(progress, "left_bytes", 0), now = now_ms();
-    m->total_bytes = max_u64(m->total_bytes, left);
-    m->total_bytes = max_u64(m->total_bytes, (uint64_t)json_number_or(progress, "total_bytes", 0));
-    uint64_t done = m->total_bytes - left, rate = done / max_u64(now - m->began_ms, 1) * 1000;
-    if (rate > 0)
-        snprintf(time_left, sizeof time_left, ", %s left",
-                 duration_text(min_u64(left / rate, UINT32_MAX) * NS_PER_S).s);
-    snprintf(text, sizeof text, "%s of %s, %s/s%s", size_text(done).s, size_text(m->total_bytes).s,
-             size_text(rate).s, time_left);
-    if (isatty(STDERR_FILENO)) {
-        draw_bar(m, done, text);
-    } else if (now >= m->next_line_ms) {
-        if (is_rewrite(progress))
-            printf("passed %s\n", text);
-        else
-            printf("copied %s; replicas to go: %" PRId64 "\n", text,
+    memset(bar, '#', (w->total_bytes - left) * BAR_WIDTH / max_u64(w->total_bytes, 1));
+    if (isatty(STDERR_FILENO))
+        meter_show(&w->meter, "[%s] %s", bar, text.s);
+    else if (is_rewrite(progress))
+        meter_show(&w->meter, "passed %s", text.s);
+    else
+        meter_show(&w->meter, "copied %s; replicas to go: %" PRId64, text.s,
                    json_number_or(progress, "volumes_left", 0));
-        outcome_flush_stdout();
-        m->next_line_ms = now + LINE_MS;
-    }
 }
 
 static bool is_blocked(json_t *progress)
@@ -125,8 +107,10 @@ static int64_t rollback_position(json_t *progress)
 int progress_watch(struct invocation *in, json_t *progress, const char *kind, const char *id,
                    const char *action)
 {
-    struct meter m = {.began_ms = now_ms(), .next_line_ms = now_ms() + 1000};
-    uint64_t unblocked_ms = m.began_ms;
+    struct watch w = {
+        {isatty(STDERR_FILENO) ? stderr : stdout, METER_LINE_MS, .next_line_ms = now_ms() + 1000},
+        .began_ms = now_ms()};
+    uint64_t unblocked_ms = w.began_ms;
     unsigned poll_ms = FIRST_POLL_MS;
     int64_t position = rollback_position(progress);
     int err = 0;
@@ -136,7 +120,7 @@ int progress_watch(struct invocation *in, json_t *progress, const char *kind, co
     json_incref(progress);
     while (!err && !json_is_true(json_object_get(progress, "done"))) {
         if (!in->option[VERB_QUIET])
-            show(&m, progress);
+            show(&w, progress);
         sleep_ms(poll_ms);
         poll_ms = (unsigned)min_u64(poll_ms + FIRST_POLL_MS, POLL_MS);
         json_decref(progress);
@@ -160,8 +144,7 @@ int progress_watch(struct invocation *in, json_t *progress, const char *kind, co
         else if (now_ms() - unblocked_ms > BLOCKED_MS)
             err = explain_blockage(in, progress);
     }
-    if (m.has_bar)
-        fprintf(stderr, "\r%*s\r", LINE_WIDTH, "");
+    meter_erase(&w.meter);
     json_decref(progress);
     return err;
 }

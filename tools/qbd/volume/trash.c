@@ -120,11 +120,7 @@ int trash_list(struct invocation *in)
         json_object_set(volume, "entry", json_object_get(volume, "name"));
         json_object_update(volume, json_object_get(volume, "trash"));
     }
-    if (all && in->option[VERB_JSON])
-        output_json(all);
-    else if (all)
-        output_table(all, columns);
-    return all ? 0 : -1;
+    return output_rows(in, all, columns);
 }
 
 int trash_undelete(struct invocation *in)

@@ -10,10 +10,9 @@
 #include <unistd.h>
 
 #include "base/io/error.h"
-#include "base/util/units.h"
+#include "tools/qbd/common/meter.h"
 
 #define CHECK_MS 100u
-#define LINE_MS 5000u    /* Between two lines of text in a log. */
 #define NOTICE_MS 60000u /* Between two notices about a wait. */
 #define JSON_LINE_MS 1000u
 #define LINE_WIDTH 79
@@ -29,10 +28,10 @@ static struct {
 static struct {
     enum progress_style style;
     const char *verb; /* NULL while no progress is shown. */
-    uint64_t total_bytes, began_ms, next_line_ms;
+    uint64_t total_bytes, began_ms;
     _Atomic uint64_t done_bytes, json_line_ms, next_notice_ms;
-    bool needs_erasing;
-} meter;
+    struct meter meter;
+} progress;
 
 /* ---- interruption ---- */
 
@@ -49,8 +48,8 @@ void task_begin(enum progress_style style, uint64_t rate_bytes_per_s)
     for (size_t i = 0; i < ARRAY_LEN(signals); i++)
         if (sigaction(signals[i], NULL, &old) == 0 && old.sa_handler != SIG_IGN)
             sigaction(signals[i], &action, NULL);
-    meter.style = style;
-    meter.json_line_ms = now_ms();
+    progress.style = style;
+    progress.json_line_ms = now_ms();
     pace.bytes_per_s = rate_bytes_per_s;
 }
 
@@ -82,9 +81,9 @@ int task_sleep(uint64_t ms, struct why *why)
 
 int task_retry_after(uint64_t ms, uint64_t began_ms, const char *reason, struct why *why)
 {
-    uint64_t next_ms = meter.next_notice_ms, now = now_ms();
-    if (meter.style != PROGRESS_NONE && now >= max_u64(began_ms + LINE_MS, next_ms) &&
-        atomic_compare_exchange_strong(&meter.next_notice_ms, &next_ms, now + NOTICE_MS))
+    uint64_t next_ms = progress.next_notice_ms, now = now_ms();
+    if (progress.style != PROGRESS_NONE && now >= max_u64(began_ms + METER_LINE_MS, next_ms) &&
+        atomic_compare_exchange_strong(&progress.next_notice_ms, &next_ms, now + NOTICE_MS))
         fprintf(stderr, "%swaiting: %-*s\n", isatty(STDERR_FILENO) ? "\r" : "",
                 isatty(STDERR_FILENO) ? LINE_WIDTH : 0, reason);
     return task_sleep(ms, why);
@@ -109,54 +108,21 @@ int task_pace(uint64_t bytes, struct why *why)
 
 void task_expect(const char *verb, uint64_t total_bytes)
 {
-    meter.verb = verb;
-    meter.total_bytes = total_bytes;
-    meter.done_bytes = 0;
-    meter.began_ms = meter.next_line_ms = now_ms();
+    progress.verb = verb;
+    progress.total_bytes = total_bytes;
+    progress.done_bytes = 0;
+    progress.began_ms = now_ms();
+    progress.meter = (struct meter){stderr, .interval_ms = METER_LINE_MS};
 }
 
 void task_advance(uint64_t bytes)
 {
-    uint64_t last_ms = meter.json_line_ms, now = now_ms();
-    meter.done_bytes += bytes;
-    if (meter.style == PROGRESS_JSON && now >= last_ms + JSON_LINE_MS &&
-        atomic_compare_exchange_strong(&meter.json_line_ms, &last_ms, now))
+    uint64_t last_ms = progress.json_line_ms, now = now_ms();
+    progress.done_bytes += bytes;
+    if (progress.style == PROGRESS_JSON && now >= last_ms + JSON_LINE_MS &&
+        atomic_compare_exchange_strong(&progress.json_line_ms, &last_ms, now))
         fprintf(stderr, "{\"done_bytes\":%" PRIu64 ",\"total_bytes\":%" PRIu64 "}\n",
-                min_u64(meter.done_bytes, meter.total_bytes), meter.total_bytes);
-}
-
-static void show_progress(void)
-{
-    char text[160], time_left[48] = "";
-    uint64_t now = now_ms(), done = min_u64(meter.done_bytes, meter.total_bytes);
-    uint64_t rate = done / max_u64(now - meter.began_ms, 1) * 1000;
-    if (!meter.verb || meter.total_bytes == 0 || meter.style != PROGRESS_TEXT)
-        return;
-    if (rate > 0)
-        snprintf(
-            time_left, sizeof time_left, ", %s left",
-            duration_text(min_u64((meter.total_bytes - done) / rate, UINT32_MAX) * NS_PER_S).s);
-    snprintf(text, sizeof text, "%s %s of %s, %s/s%s", meter.verb, size_text(done).s,
-             size_text(meter.total_bytes).s, size_text(rate).s, time_left);
-    if (meter.total_bytes == UINT64_MAX)
-        snprintf(text, sizeof text, "%s %s, %s/s", meter.verb, size_text(done).s,
-                 size_text(rate).s);
-    if (isatty(STDERR_FILENO)) {
-        fprintf(stderr, "\r%-*.*s", LINE_WIDTH, LINE_WIDTH, text);
-        meter.needs_erasing = true;
-    } else if (now >= meter.next_line_ms) {
-        fprintf(stderr, "%s\n", text);
-        meter.next_line_ms = now + LINE_MS;
-    }
-}
-
-static void end_progress(void)
-{
-    if (meter.needs_erasing)
-        fprintf(stderr, "\r%*s\r", LINE_WIDTH, "");
-    meter.needs_erasing = false;
-    if (meter.done_bytes >= meter.total_bytes)
-        meter.verb = NULL;
+                min_u64(progress.done_bytes, progress.total_bytes), progress.total_bytes);
 }
 
 /* ---- threads ---- */
@@ -207,9 +173,12 @@ int task_run(uint64_t n, task_step *step, void *user, struct why *why)
         until.tv_sec++;
         if (pthread_timedjoin_np(threads[started - 1], NULL, &until) == 0)
             started--;
-        else
-            show_progress();
+        else if (progress.verb && progress.total_bytes > 0 && progress.style == PROGRESS_TEXT)
+            meter_show(&progress.meter, "%s %s", progress.verb,
+                       meter_text(progress.done_bytes, progress.total_bytes, progress.began_ms).s);
     }
-    end_progress();
+    meter_erase(&progress.meter);
+    if (progress.done_bytes >= progress.total_bytes)
+        progress.verb = NULL;
     return atomic_exchange(&has_failed, false) ? -1 : 0;
 }
