@@ -2,10 +2,10 @@
 /* See minority.h. */
 #include "base/daemon/minority.h"
 
-#include <dirent.h>
 #include <stdio.h>
 
 #include "base/daemon/node_dir.h"
+#include "base/util/file.h"
 #include "base/util/json.h"
 
 #define FILE_NAME "minority.json"
@@ -25,17 +25,12 @@ static int64_t load_id(const char *dir)
 
 int64_t minority_in_force(const char *host_dir)
 {
-    char path[PATH_MAX + NAME_MAX + 16];
     int64_t id = load_id(host_dir);
-    snprintf(path, sizeof path, "%s/nodes", host_dir);
-    DIR *dir = id ? opendir(path) : NULL;
-    if (!dir)
+    if (!id)
         return 0;
-    for (const struct dirent *e; id && (e = readdir(dir));) {
-        snprintf(path, sizeof path, "%s/nodes/%s", host_dir, e->d_name);
-        if (e->d_name[0] != '.' && load_id(path) == id)
-            id = 0;
-    }
-    closedir(dir);
-    return id;
+    FILE_WALK w = file_walk("%s/nodes", host_dir);
+    while (file_walk_next(&w))
+        if (w.name[0] != '.' && load_id(w.path) == id)
+            return 0;
+    return w.dir ? id : 0;
 }

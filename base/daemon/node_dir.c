@@ -113,7 +113,7 @@ static bool is_from_setup(const char *dir, uid_t writer)
 int node_config_load(const char *dir, struct node_config *ret, struct why *why)
 {
     struct node_config c = {0};
-    json_t *json = NULL;
+    json_auto_t *json = NULL;
     struct stat st = {0};
     int err = load(dir, "node.json", &json, &st, why);
     if (err)
@@ -122,7 +122,6 @@ int node_config_load(const char *dir, struct node_config *ret, struct why *why)
         is_from_setup(dir, st.st_uid)
             ? config_from_json(json, dir, &c)
             : "the daemon's user may have replaced it; check its contents, and give it to root";
-    json_decref(json);
     if (wrong)
         return fail(why, -EBADMSG, "use", dir, "node.json", wrong);
     *ret = c;
@@ -132,7 +131,7 @@ int node_config_load(const char *dir, struct node_config *ret, struct why *why)
 int node_config_save(const char *dir, const struct node_config *c, struct why *why)
 {
     char id[37];
-    json_t *json =
+    json_auto_t *json =
         json_pack("{s:s, s:o, s:b, s:b, s:b, s:i, s:s, s:s, s:s, s:s}", "cluster",
                   uuid_format(&c->cluster, id), "node", node_to_json(&c->node), "follow_address",
                   c->follow_address, "loopback_page", c->loopback_page, "admits_local",
@@ -140,9 +139,7 @@ int node_config_save(const char *dir, const struct node_config *c, struct why *w
                   "sockets", c->sockets, "class", c->disk_class);
     if (!json)
         return fail(why, -EINVAL, "write", dir, "node.json", "a path is not valid UTF-8");
-    int err = json_file_save(dir, "node.json", json, why);
-    json_decref(json);
-    return err;
+    return json_file_save(dir, "node.json", json, why);
 }
 
 int node_short_path(const char *dir, char ret[PATH_MAX])
@@ -157,19 +154,16 @@ int node_short_path(const char *dir, char ret[PATH_MAX])
 
 int book_load(const char *dir, struct book *b, struct why *why)
 {
-    json_t *json = NULL;
+    json_auto_t *json = NULL;
     int err = json_file_load(dir, "book.json", &json, why);
     if (err)
         return err;
     const char *wrong = book_merge_json(b, json);
-    json_decref(json);
     return wrong ? fail(why, -EBADMSG, "use", dir, "book.json", wrong) : 0;
 }
 
 int book_save(const char *dir, const struct book *b, struct why *why)
 {
-    json_t *json = book_to_json(b);
-    int err = json_file_save(dir, "book.json", json, why);
-    json_decref(json);
-    return err;
+    json_auto_t *json = book_to_json(b);
+    return json_file_save(dir, "book.json", json, why);
 }

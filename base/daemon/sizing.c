@@ -5,7 +5,6 @@
  * half of the memory. The rest is for the manager, the page cache and the host's applications. */
 #include "base/daemon/sizing.h"
 
-#include <dirent.h>
 #include <inttypes.h>
 #include <sched.h>
 #include <stdlib.h>
@@ -107,14 +106,11 @@ static unsigned count_disks(const char *state_dir)
     struct why why;
     unsigned n = 0;
     snprintf(path, sizeof path, "%s/..", state_dir);
-    DIR *dir = realpath(path, nodes) ? opendir(nodes) : NULL;
-    if (!dir)
+    if (!realpath(path, nodes))
         return 0;
-    for (const struct dirent *e; (e = readdir(dir));) {
-        snprintf(path, sizeof path, "%s/%s", nodes, e->d_name);
-        n += node_config_load(path, &c, &why) == 0 && c.node.role == ROLE_REPLICA;
-    }
-    closedir(dir);
+    FILE_WALK w = file_walk("%s", nodes);
+    while (file_walk_next(&w))
+        n += node_config_load(w.path, &c, &why) == 0 && c.node.role == ROLE_REPLICA;
     return n;
 }
 

@@ -185,6 +185,41 @@ bool file_read_text(char *text, size_t size, const char *path_format, ...)
     return n > 0;
 }
 
+void file_close(const int *fd)
+{
+    if (*fd >= 0)
+        close(*fd);
+}
+
+struct file_walk file_walk(const char *path_format, ...)
+{
+    struct file_walk w = {0};
+    va_list ap;
+    va_start(ap, path_format);
+    vsnprintf(w.path, sizeof w.path, path_format, ap);
+    va_end(ap);
+    w.dir_len = strlen(w.path);
+    w.dir = opendir(w.path);
+    return w;
+}
+
+bool file_walk_next(struct file_walk *w)
+{
+    for (const struct dirent *e; w->dir && (e = readdir(w->dir));) {
+        w->name = e->d_name;
+        snprintf(w->path + w->dir_len, sizeof w->path - w->dir_len, "/%s", e->d_name);
+        if (strcmp(w->name, ".") != 0 && strcmp(w->name, "..") != 0)
+            return true;
+    }
+    return false;
+}
+
+void file_walk_end(struct file_walk *w)
+{
+    if (w->dir)
+        closedir(w->dir);
+}
+
 void file_raise_limit(void)
 {
     struct rlimit limit;

@@ -7,6 +7,7 @@
 #ifndef QBD_BASE_UTIL_FILE_H
 #define QBD_BASE_UTIL_FILE_H
 
+#include <dirent.h>
 #include <stdio.h>
 #include <sys/types.h>
 
@@ -31,6 +32,23 @@ struct file_pin {
 struct file_pin file_pin(const char *path);
 void file_unpin(struct file_pin *pin);
 #define FILE_PIN __attribute__((cleanup(file_unpin))) struct file_pin
+
+/* A descriptor that is closed at the end of its scope, unless it is negative. */
+void file_close(const int *fd);
+#define FILE_FD __attribute__((cleanup(file_close))) int
+
+/* Visits the entries of a directory, except for "." and "..". It follows links, and a read error
+ * ends it. If the directory cannot be opened, `dir` is NULL, errno is set, and it has no entry. */
+struct file_walk {
+    DIR *dir;
+    const char *name; /* The present entry, and its whole path. */
+    char path[PATH_MAX + NAME_MAX + 1];
+    size_t dir_len;
+};
+struct file_walk file_walk(const char *path_format, ...) PRINTF_LIKE(1, 2);
+bool file_walk_next(struct file_walk *w); /* Returns false after the last entry. */
+void file_walk_end(struct file_walk *w);
+#define FILE_WALK __attribute__((cleanup(file_walk_end))) struct file_walk
 
 /* Replaces dir/name atomically and durably. The file never has wider permissions than `mode`. Root
  * gives a private file to the owner of the directory, because a daemon's user must be able to read

@@ -14,6 +14,7 @@
 #include <sys/un.h>
 #include <unistd.h>
 
+#include "base/util/file.h"
 #include "base/util/log.h"
 #include "base/util/thread.h"
 #include "tools/qbd/common/cli.h"
@@ -59,10 +60,8 @@ static int remove_stale_socket(const struct sockaddr_un *address, struct why *wh
         return 0; /* If the path is unusable, bind() reports it. */
     if (!S_ISSOCK(st.st_mode))
         return because(why, "%s exists and is not a socket; choose another path", path);
-    int fd = new_socket();
+    FILE_FD fd = new_socket();
     int err = fd < 0 || connect(fd, address, sizeof *address) < 0 ? errno : 0;
-    if (fd >= 0)
-        close(fd);
     if (err == 0 || err == EAGAIN)
         return because(why, "another process listens on %s; stop it first", path);
     if (err == ECONNREFUSED)

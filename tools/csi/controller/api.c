@@ -120,15 +120,14 @@ static bool send_login(struct managers *m, struct api_client *api, struct why *w
     api->wait_ms = 0;
     json_t *body = json_pack("{so so}", "name", json_lossy_string(user.text), "password",
                              json_lossy_string(password.text));
-    json_t *reply = api_client_call(api, "POST", "/v1/session", body, why);
+    json_auto_t *reply = api_client_call(api, "POST", "/v1/session", body, why);
     if (!reply) {
         struct why cause = *why;
         because(why, "cannot log in with the credentials in %s: %s", m->credentials, cause.text);
         return false;
     }
-    log_info("logged in as %s at the manager at %s", text_of(reply, "name"), api->manager);
+    log_info("logged in as %s at the manager at %s", answer_text(reply, "name"), api->manager);
     publish_session(m, api, true);
-    json_decref(reply);
     return true;
 }
 

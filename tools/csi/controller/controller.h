@@ -52,7 +52,7 @@ static inline bool answer_is(const struct answer *a, const char *code)
 json_t *controller_keep(struct grpc_call *call, json_t *json);
 
 /* Returns a member of an object, or "". */
-static inline const char *text_of(json_t *object, const char *key)
+static inline const char *answer_text(json_t *object, const char *key)
 {
     return json_text_or(object, key, "");
 }

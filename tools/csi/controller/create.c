@@ -130,11 +130,11 @@ static int find_existing(const struct creation *c, struct volume_view *ret)
 static json_t *create(const struct creation *c, json_t *snapshot)
 {
     struct size_range range = c->range;
-    if (!c->is_encrypted && names_header_bytes(text_of(snapshot, "volume"))) {
+    if (!c->is_encrypted && names_header_bytes(answer_text(snapshot, "volume"))) {
         grpc_fail(c->call, GRPC_INVALID_ARGUMENT,
                   "the source %s is encrypted; use a StorageClass with encrypted: \"true\" and the "
                   "same key",
-                  text_of(snapshot, "volume"));
+                  answer_text(snapshot, "volume"));
         return NULL;
     }
     if (!snapshot && range.required_bytes == 0)
@@ -145,8 +145,8 @@ static json_t *create(const struct creation *c, json_t *snapshot)
         snapshot ? "the contents of the source" : "the smallest volume of this type");
     if (size_bytes < 0)
         return NULL;
-    json_t *from = snapshot ? json_pack("{ss ss}", "volume_id", text_of(snapshot, "volume_id"),
-                                        "snapshot", text_of(snapshot, "id"))
+    json_t *from = snapshot ? json_pack("{ss ss}", "volume_id", answer_text(snapshot, "volume_id"),
+                                        "snapshot", answer_text(snapshot, "id"))
                             : NULL;
     json_t *body = json_pack("{ss sI sI sO* so* s[] ss}", "name", c->name, "size_bytes",
                              (json_int_t)size_bytes + names_header_bytes(c->name), "replicas",
@@ -158,9 +158,9 @@ static json_t *create(const struct creation *c, json_t *snapshot)
     if (answer_is(&a, "invalid")) /* The source has another sector size. */
         grpc_fail(c->call, GRPC_INVALID_ARGUMENT, "%s", grpc_message(c->call));
     if (a.json)
-        log_info("volume %s (id %s) was created with %s%s%s", c->name, text_of(a.json, "id"),
+        log_info("volume %s (id %s) was created with %s%s%s", c->name, answer_text(a.json, "id"),
                  size_text((uint64_t)size_bytes).s, snapshot ? " from a snapshot of " : "",
-                 text_of(snapshot, "volume"));
+                 answer_text(snapshot, "volume"));
     return a.json;
 }
 
@@ -259,7 +259,7 @@ static int flatten_if_needed(const struct creation *c, const struct volume_view 
                              const char **ret_defect)
 {
     struct ancestry bases;
-    if (!v->origin || *text_of(v->json, "job"))
+    if (!v->origin || *answer_text(v->json, "job"))
         return 0;
     if (survey_bases(c, v, &bases) < 0)
         return -1;

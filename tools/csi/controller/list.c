@@ -77,7 +77,7 @@ static void describe_volume(struct grpc_call *call, const struct volume_view *v,
 static void describe_condition(struct grpc_call *call, const struct volume_view *v,
                                Csi__V1__VolumeCondition *ret)
 {
-    const char *health = text_of(v->json, "health");
+    const char *health = answer_text(v->json, "health");
     json_t *problem = json_array_get(json_object_get(v->json, "problems"), 0);
     ret->abnormal = strcmp(health, "healthy") != 0;
     if (!ret->abnormal)
@@ -138,7 +138,8 @@ int controller_list_volumes(struct grpc_call *call, const Csi__V1__ListVolumesRe
     page_reserve(call, &page, json_array_size(volumes));
     json_array_foreach(volumes, i, volume)
         if (!controller_view(volume).is_deleted)
-            page_offer(&page, (struct row){grpc_text(call, "%s", text_of(volume, "id")), volume});
+            page_offer(&page,
+                       (struct row){grpc_text(call, "%s", answer_text(volume, "id")), volume});
     response->next_token = page_end(call, &page);
     for (i = 0; i < page.n_rows; i++)
         add_volume(call, page.rows[i].json, response);
@@ -164,7 +165,7 @@ static json_t *get_all_snapshots(struct grpc_call *call)
     if (!all)
         return NULL;
     json_array_foreach(all, i, item)
-        json_object_set_new(listed, text_of(item, "volume_id"), json_true());
+        json_object_set_new(listed, answer_text(item, "volume_id"), json_true());
     json_array_foreach(volumes, i, item) {
         struct volume_view v = controller_view(item);
         if (v.is_current &&
@@ -188,7 +189,7 @@ static json_t *select_snapshots(struct grpc_call *call,
         json_t *snapshot = controller_find_snapshot(call, request->snapshot_id);
         if (!snapshot)
             return NULL;
-        bool matches = !*source || strcmp(source, text_of(snapshot, "volume_id")) == 0;
+        bool matches = !*source || strcmp(source, answer_text(snapshot, "volume_id")) == 0;
         return controller_keep(call, matches ? json_pack("[O]", snapshot) : json_array());
     }
     if (!*source)
@@ -222,7 +223,7 @@ int controller_list_snapshots(struct grpc_call *call, const Csi__V1__ListSnapsho
 
 static bool takes_data(json_t *disk, const char *disk_class)
 {
-    const char *own = text_of(disk, "class");
+    const char *own = answer_text(disk, "class");
     return !class_is_witness(own) && (!*disk_class || strcmp(own, disk_class) == 0);
 }
 
@@ -233,10 +234,10 @@ static json_t *room_by_host(struct grpc_call *call, json_t *disks, const char *d
     json_t *hosts = controller_keep(call, json_object()), *disk;
     size_t i;
     json_array_foreach(disks, i, disk) {
-        const char *host = text_of(disk, "host");
+        const char *host = answer_text(disk, "host");
         int64_t room = json_number_or(disk, "capacity_bytes", 0) / 100 * FILL_NO_VOLUMES_PERCENT -
                        json_number_or(disk, "used_bytes", 0);
-        if (room > 0 && strcmp(text_of(disk, "state"), "up") == 0 &&
+        if (room > 0 && strcmp(answer_text(disk, "state"), "up") == 0 &&
             (!disk_class || takes_data(disk, disk_class)))
             json_object_set_new(hosts, host, json_integer(json_number_or(hosts, host, 0) + room));
     }
@@ -258,7 +259,7 @@ int controller_get_capacity(struct grpc_call *call, const Csi__V1__GetCapacityRe
     json_t *disks = managers_ask(call, "GET", NULL, "/v1/disks").json;
     if (!disks)
         return -1;
-    json_t *hosts = room_by_host(call, disks, text_of(settings, "class"));
+    json_t *hosts = room_by_host(call, disks, answer_text(settings, "class"));
     int64_t replicas = json_number_or(settings, "replicas", CONTROLLER_REPLICAS_DEFAULT);
     if (replicas == 2 && json_object_size(room_by_host(call, disks, NULL)) < 3)
         return 0;

@@ -167,7 +167,7 @@ int controller_publish(struct grpc_call *call,
         return -1;
     if (!was_published)
         log_info("volume %s was published to %s", v.name, node);
-    GRPC_PUT(call, response, publish_context, "token", text_of(a.json, "token"));
+    GRPC_PUT(call, response, publish_context, "token", answer_text(a.json, "token"));
     if (access.shared)
         GRPC_PUT(call, response, publish_context, "shared", "true");
     return 0;
@@ -186,7 +186,7 @@ static int detach(struct grpc_call *call, const struct volume_view *v, const cha
         a = attach(call, v, json_pack("{ss}", "host", node));
         if (a.json)
             a = managers_ask(call, "DELETE", NULL, "/v1/volumes/%s/attachment?force=true&token=%s",
-                             v->id, text_of(a.json, "token"));
+                             v->id, answer_text(a.json, "token"));
         if (a.json)
             log_warning("%s was still connected to volume %s, and was fenced", node, v->name);
     }

@@ -9,22 +9,23 @@
 
 bool controller_snapshot_is_visible(json_t *snapshot)
 {
-    return strcmp(text_of(snapshot, "state"), "live") == 0 &&
-           !names_is_temporary(text_of(snapshot, "name"));
+    return strcmp(answer_text(snapshot, "state"), "live") == 0 &&
+           !names_is_temporary(answer_text(snapshot, "name"));
 }
 
 char *controller_snapshot_id(struct grpc_call *call, json_t *snapshot)
 {
-    return grpc_text(call, "%s@%s", text_of(snapshot, "volume_id"), text_of(snapshot, "id"));
+    return grpc_text(call, "%s@%s", answer_text(snapshot, "volume_id"),
+                     answer_text(snapshot, "id"));
 }
 
 void controller_describe_snapshot(struct grpc_call *call, json_t *snapshot, Csi__V1__Snapshot *ret)
 {
     struct tm tm = {0};
-    bool has_time = strptime(text_of(snapshot, "created_at"), "%Y-%m-%dT%H:%M:%SZ", &tm);
+    bool has_time = strptime(answer_text(snapshot, "created_at"), "%Y-%m-%dT%H:%M:%SZ", &tm);
     ret->snapshot_id = controller_snapshot_id(call, snapshot);
-    ret->source_volume_id = grpc_text(call, "%s", text_of(snapshot, "volume_id"));
-    ret->size_bytes = names_capacity_bytes(text_of(snapshot, "volume"), snapshot);
+    ret->source_volume_id = grpc_text(call, "%s", answer_text(snapshot, "volume_id"));
+    ret->size_bytes = names_capacity_bytes(answer_text(snapshot, "volume"), snapshot);
     GRPC_SET(call, ret, creation_time)->seconds = has_time ? timegm(&tm) : 0;
     ret->ready_to_use = true;
 }
@@ -65,10 +66,10 @@ struct answer controller_take_snapshot(struct grpc_call *call, const struct volu
                                    "/v1/volumes/%s/snapshots", v->id);
     if (!answer_is(&a, "refused"))
         return a;
-    if (*text_of(v->json, "job"))
+    if (*answer_text(v->json, "job"))
         grpc_fail(call, GRPC_UNAVAILABLE,
                   "volume %s gets no snapshot until its %s has finished; see `qbd volume show %s`",
-                  v->name, text_of(v->json, "job"), v->name);
+                  v->name, answer_text(v->json, "job"), v->name);
     else
         grpc_fail(call, GRPC_RESOURCE_EXHAUSTED, "%s", grpc_message(call));
     return a;
@@ -80,7 +81,7 @@ static json_t *find_by_hash(json_t *snapshots, const char *hash)
     size_t i;
     json_array_foreach(snapshots, i, snapshot)
         if (controller_snapshot_is_visible(snapshot) &&
-            names_is_snapshot(text_of(snapshot, "name"), hash))
+            names_is_snapshot(answer_text(snapshot, "name"), hash))
             return snapshot;
     return NULL;
 }
@@ -92,7 +93,7 @@ static int require_unused_name(struct grpc_call *call, const char *hash)
     if (other)
         return grpc_fail(call, GRPC_ALREADY_EXISTS,
                          "snapshot %s@%s was taken for this name; choose another name",
-                         text_of(other, "volume"), text_of(other, "name"));
+                         answer_text(other, "volume"), answer_text(other, "name"));
     return all ? 0 : -1;
 }
 
@@ -157,8 +158,8 @@ int controller_delete_snapshot(struct grpc_call *call,
     if (snapshot && managers_ask(call, "DELETE", NULL, "/v1/volumes/%s/snapshots/%s?deferred=true",
                                  volume_id, snapshot_id_text(&id).s)
                         .json)
-        log_info("snapshot %s@%s was deleted", text_of(snapshot, "volume"),
-                 text_of(snapshot, "name"));
+        log_info("snapshot %s@%s was deleted", answer_text(snapshot, "volume"),
+                 answer_text(snapshot, "name"));
     else if (grpc_code(call) != GRPC_NOT_FOUND)
         return -1;
     /* An earlier call may have ended between the snapshot and its volume. */

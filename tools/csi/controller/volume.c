@@ -19,7 +19,8 @@ static int64_t count_reporting_voters(json_t *volume)
     int64_t n = 0;
     size_t i;
     json_array_foreach(json_object_get(volume, "members"), i, member)
-        n += strcmp(text_of(member, "role"), "learner") != 0 && json_object_get(member, "behind");
+        n += strcmp(answer_text(member, "role"), "learner") != 0 &&
+             json_object_get(member, "behind");
     return n;
 }
 
@@ -27,10 +28,10 @@ static int64_t count_reporting_voters(json_t *volume)
 struct volume_view controller_view(json_t *volume)
 {
     struct volume_view v = {.json = volume,
-                            .id = text_of(volume, "id"),
-                            .name = text_of(volume, "name"),
-                            .attached_to = text_of(volume, "attached_to"),
-                            .size_bytes = names_capacity_bytes(text_of(volume, "name"), volume),
+                            .id = answer_text(volume, "id"),
+                            .name = answer_text(volume, "name"),
+                            .attached_to = answer_text(volume, "attached_to"),
+                            .size_bytes = names_capacity_bytes(answer_text(volume, "name"), volume),
                             .is_hidden = json_is_true(json_object_get(volume, "hidden"))};
     v.origin = json_text_or(json_object_get(volume, "base"), "volume_id", NULL);
     v.is_current = has_quorum(json_number_or(volume, "voters", 0), count_reporting_voters(volume));
@@ -44,7 +45,7 @@ static int refuse_orphan(struct grpc_call *call, const char *id)
     json_t *orphans = managers_ask(call, "GET", NULL, "/v1/orphans").json, *orphan;
     size_t i;
     json_array_foreach(orphans, i, orphan)
-        if (strcmp(text_of(orphan, "id"), id) == 0)
+        if (strcmp(answer_text(orphan, "id"), id) == 0)
             return grpc_fail(call, GRPC_UNAVAILABLE,
                              "volume %s is not in the catalog, and too few of its replicas answer; "
                              "see `qbd orphan list`",
@@ -94,7 +95,7 @@ int controller_load(struct grpc_call *call, const char *id, struct volume_view *
 /* Schedules and backups take their snapshots without being asked, so those go with the volume. */
 static bool keeps_volume(json_t *snapshot)
 {
-    const char *name = text_of(snapshot, "name");
+    const char *name = answer_text(snapshot, "name");
     return controller_snapshot_is_visible(snapshot) &&
            strncmp(name, SCHEDULE_SNAPSHOT_PREFIX, strlen(SCHEDULE_SNAPSHOT_PREFIX)) != 0 &&
            strncmp(name, BACKUP_SNAPSHOT_PREFIX, strlen(BACKUP_SNAPSHOT_PREFIX)) != 0;
@@ -244,7 +245,7 @@ static int require_weak_clones(struct grpc_call *call, const struct volume_view 
             return grpc_fail(call, GRPC_INVALID_ARGUMENT,
                              "volume %s reads from %s, and would lose its redundancy; flatten the "
                              "first with `qbd volume flatten`, or give it fewer replicas too",
-                             text_of(clone, "name"), v->name);
+                             answer_text(clone, "name"), v->name);
     return clones ? 0 : -1;
 }
 

@@ -20,6 +20,7 @@
 #include <unistd.h>
 
 #include "base/proto/nbd.h"
+#include "base/util/file.h"
 #include "base/util/json.h"
 #include "base/util/log.h"
 #include "base/util/thread.h"
@@ -82,9 +83,8 @@ int device_ask_size(struct devices *d, uint64_t volume_id, uint64_t *ret_bytes)
     api.wait_ms = MANAGER_MS;
     cluster_refresh(&d->cluster);
     snprintf(path, sizeof path, "/v1/volumes/%" PRIu64, volume_id);
-    json_t *volume = api_client_call(&api, "GET", path, NULL, &ignored);
+    json_auto_t *volume = api_client_call(&api, "GET", path, NULL, &ignored);
     int64_t size_bytes = json_number_or(volume, "size_bytes", 0);
-    json_decref(volume);
     if (size_bytes <= 0)
         return strcmp(api.code, "not_found") == 0 ? 0 : -1;
     *ret_bytes = (uint64_t)size_bytes;
@@ -147,13 +147,13 @@ static int disconnect(struct devices *d, const struct attachment *a, struct why 
 
 int device_set_read_only(struct device_path path, bool read_only, struct why *why)
 {
-    int fd = open(path.s, O_RDONLY | O_CLOEXEC), value = read_only, err = 0;
+    FILE_FD fd = open(path.s, O_RDONLY | O_CLOEXEC);
+    int value = read_only;
     if (fd < 0 || ioctl(fd, BLKROSET, &value) < 0)
-        err = because(why, "cannot make %s %s: %s%s", path.s, read_only ? "read-only" : "writable",
-                      strerror(errno), errno == ENOENT ? "; the driver needs the host's /dev" : "");
-    if (fd >= 0)
-        close(fd);
-    return err;
+        return because(why, "cannot make %s %s: %s%s", path.s, read_only ? "read-only" : "writable",
+                       strerror(errno),
+                       errno == ENOENT ? "; the driver needs the host's /dev" : "");
+    return 0;
 }
 
 static bool was_denied(const struct devices *d, const struct attachment *a)

@@ -58,13 +58,11 @@ static int grow_ext4(int fd, uint64_t size_bytes)
 
 int filesystem_grow(const char *path, const char *type, uint64_t size_bytes, struct why *why)
 {
-    int fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC), err = 0;
+    FILE_FD fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (fd < 0 || (is_xfs(type) ? grow_xfs : grow_ext4)(fd, size_bytes) < 0)
-        err = because(why, "cannot grow %s at %s: %s; see dmesg on the node", type, path,
-                      strerror(errno));
-    if (fd >= 0)
-        close(fd);
-    return err;
+        return because(why, "cannot grow %s at %s: %s; see dmesg on the node", type, path,
+                       strerror(errno));
+    return 0;
 }
 
 /* ext4 counts its errors. XFS shuts down, and then fails even stat(). */

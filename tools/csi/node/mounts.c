@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "base/io/error.h"
+#include "base/util/file.h"
 #include "tools/qbd/device/mapping.h"
 
 /* A call for statistics keeps a mount busy for a moment. */
@@ -159,13 +160,11 @@ int mounts_mount(const char *device, const char *path, const char *type, const c
 int mounts_bind(const char *from, const char *to, bool read_only, struct why *why)
 {
     struct mount_attr attributes = {.attr_set = read_only ? MOUNT_ATTR_RDONLY : 0};
-    int tree = open_tree(AT_FDCWD, from, OPEN_TREE_CLONE | OPEN_TREE_CLOEXEC), err = 0;
+    FILE_FD tree = open_tree(AT_FDCWD, from, OPEN_TREE_CLONE | OPEN_TREE_CLOEXEC);
     if (tree < 0 || mount_setattr(tree, "", AT_EMPTY_PATH, &attributes, sizeof attributes) < 0 ||
         move_mount(tree, "", AT_FDCWD, to, MOVE_MOUNT_F_EMPTY_PATH) < 0)
-        err = because(why, "cannot bind %s to %s: %s", from, to, strerror(errno));
-    if (tree >= 0)
-        close(tree);
-    return err;
+        return because(why, "cannot bind %s to %s: %s", from, to, strerror(errno));
+    return 0;
 }
 
 int mounts_unmount(const char *path, uint32_t index, struct why *why)

@@ -148,7 +148,7 @@ static bool ask(struct api_client *c, struct exchange *x, struct why *why)
             why_append(why, "the outcome is unknown");
         return unknown;
     }
-    json_t *json = json_printable(json_loadb(x->text, x->len, 0, NULL));
+    json_auto_t *json = json_printable(json_loadb(x->text, x->len, 0, NULL));
     const char *code = "invalid", *message = "the manager's reply is not valid";
     if (c->status / 100 == 2)
         x->reply = json ? json_incref(json) : json_stringn(x->text, x->len);
@@ -157,7 +157,6 @@ static bool ask(struct api_client *c, struct exchange *x, struct why *why)
     TEXT_SET(c->code, x->reply ? "" : code);
     if (!x->reply)
         TEXT_SET(why->text, message);
-    json_decref(json);
     return strcmp(c->code, "no_leader") != 0;
 }
 

@@ -2,7 +2,6 @@
 /* See cluster.h. */
 #include "tools/qbd/admin/cluster.h"
 
-#include <dirent.h>
 #include <errno.h>
 #include <pthread.h>
 #include <stdarg.h>
@@ -85,7 +84,7 @@ static int check_place(const char *host_dir, const char *original, struct why *w
 static int load_host(struct cluster_handle *c, const struct cluster_option *o, struct why *why)
 {
     struct uuid id;
-    json_t *json = NULL;
+    json_auto_t *json = NULL;
     if (!realpath(o->host_dir, c->host_dir))
         return errno == ENOENT ? no_cluster(o, why)
                                : because(why, "cannot access %s: %s", o->host_dir, strerror(errno));
@@ -99,23 +98,16 @@ static int load_host(struct cluster_handle *c, const struct cluster_option *o, s
         err = because(why, "%s/host.json is damaged: it does not name a cluster", c->host_dir);
     if (!err)
         c->book = book_new(&id);
-    json_decref(json);
     return err;
 }
 
 int cluster_load_books(const char *host_dir, struct book *book, struct why *why)
 {
     struct why ignored;
-    char path[PATH_MAX + NAME_MAX + 16];
     bool loaded = book_load(host_dir, book, why) == 0;
-    snprintf(path, sizeof path, "%s/nodes", host_dir);
-    DIR *dir = opendir(path);
-    for (const struct dirent *e; dir && (e = readdir(dir));) {
-        snprintf(path, sizeof path, "%s/nodes/%s", host_dir, e->d_name);
-        loaded |= e->d_name[0] != '.' && book_load(path, book, &ignored) == 0;
-    }
-    if (dir)
-        closedir(dir);
+    FILE_WALK w = file_walk("%s/nodes", host_dir);
+    while (file_walk_next(&w))
+        loaded |= w.name[0] != '.' && book_load(w.path, book, &ignored) == 0;
     return loaded ? 0 : -1;
 }
 

@@ -46,11 +46,9 @@ char *report_metrics(struct cluster_handle *c, struct why *why)
 {
     struct cluster_survey s;
     /* Every manager serves /metrics, but the leader knows more. The first request finds it. */
-    json_t *settings = ask_leader(c, "/v1/settings", why);
-    json_t *page = settings ? ask_leader(c, "/metrics", why) : NULL;
+    json_auto_t *settings = ask_leader(c, "/v1/settings", why);
+    json_auto_t *page = settings ? ask_leader(c, "/metrics", why) : NULL;
     char *text = json_is_string(page) ? strdup(json_string_value(page)) : NULL;
-    json_decref(settings);
-    json_decref(page);
     if (text || ask_daemons(c, COLLECT_METRICS, &s, why) < 0)
         return text;
     text = metrics_describe(&s.health);
@@ -80,10 +78,9 @@ json_t *report_volume(struct cluster_handle *c, const char *name, struct why *wh
     struct cluster_survey s;
     char path[2 * NAME_MAX_BYTES];
     snprintf(path, sizeof path, "/v1/volumes?name=%s", name);
-    json_t *found = ask_leader(c, path, why);
+    json_auto_t *found = ask_leader(c, path, why);
     bool answered = found, exists = json_array_size(found) > 0;
     snprintf(path, sizeof path, "/v1/volumes/%s", json_text_or(json_array_get(found, 0), "id", ""));
-    json_decref(found);
     if (answered && !exists) {
         because(why, "there is no volume %s; qbd volume list%s lists the volumes", name, c->option);
         return NULL;

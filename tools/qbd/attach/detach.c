@@ -255,9 +255,9 @@ static int disconnect(const struct cluster_handle *c, uint32_t index, bool force
 static int detach_unrecorded(struct cluster_handle *c, const struct attachment *t, bool force,
                              struct why *why)
 {
-    json_t *list = cluster_call(c, "GET", NULL, why, "/v1/volumes?name=%s", t->volume);
+    json_auto_t *list = cluster_call(c, "GET", NULL, why, "/v1/volumes?name=%s", t->volume);
     const char *host = json_text_or(json_array_get(list, 0), "attached_to", NULL);
-    json_t *reply =
+    json_auto_t *reply =
         list ? cluster_call(c, "DELETE", NULL, why, "/v1/volumes/%" PRIu64 "/attachment?%s%s",
                             t->id, force ? "force=true" : "host=", force ? "" : c->host)
              : NULL;
@@ -276,8 +276,6 @@ static int detach_unrecorded(struct cluster_handle *c, const struct attachment *
         printf("%s is not attached to this host, and no other host has it exclusively; nothing was "
                "changed\n",
                t->volume);
-    json_decref(reply);
-    json_decref(list);
     return err;
 }
 

@@ -63,7 +63,8 @@ static int has_data(const struct luks_request *r, uint32_t first, struct why *wh
 static int make_header(const struct luks_request *r, uint8_t *header, struct why *why)
 {
     char path[64], offset[24], sector[24];
-    int fd = memfd_create("header", MFD_CLOEXEC), err = 0;
+    FILE_FD fd = memfd_create("header", MFD_CLOEXEC);
+    int err = 0;
     snprintf(path, sizeof path, "/proc/%d/fd/%d", (int)getpid(), fd);
     snprintf(offset, sizeof offset, "--offset=%d", LUKS_HEADER_BYTES / 512);
     file_read_text(sector, sizeof sector, "/sys/block/nbd%u/queue/logical_block_size",
@@ -88,8 +89,6 @@ static int make_header(const struct luks_request *r, uint8_t *header, struct why
         err = -1;
     else if (pread(fd, header, LUKS_HEADER_BYTES, 0) != LUKS_HEADER_BYTES)
         err = because(why, "cryptsetup has written no complete header");
-    if (fd >= 0)
-        close(fd);
     return err ? why_append(why, "%s was not formatted", r->attachment->volume) : 0;
 }
 

@@ -68,7 +68,7 @@ PRINTF_LIKE(2, 3) static void warn(struct creation *c, const char *fmt, ...)
 static int find_volume(struct creation *c, struct why *why)
 {
     const char *name = c->rq->volume;
-    json_t *list =
+    json_auto_t *list =
         cluster_call(c->cluster, "GET", NULL, why, "/v1/volumes?name=%s&poll=false", name);
     if (!list)
         return -1;
@@ -76,7 +76,6 @@ static int find_volume(struct creation *c, struct why *why)
     TEXT_SET(c->m->volume_id, json_text_or(json_array_get(list, 0), "id", ""));
     TEXT_SET(c->m->disk_class, json_text_or(json_array_get(list, 0), "class", ""));
     uuid_format(book_cluster(c->cluster->book), c->m->cluster);
-    json_decref(list);
     if (!name_is_valid(c->m->volume_id))
         return because(why, "there is no volume %s; qbd volume list%s lists the volumes", name,
                        c->cluster->option);
@@ -87,8 +86,8 @@ static int find_snapshot(struct creation *c, const char *name_or_id, struct why 
 {
     struct manifest *m = c->m;
     struct tm tm = {0};
-    json_t *snapshot = cluster_call(c->cluster, "GET", NULL, why, "/v1/volumes/%s/snapshots/%s",
-                                    m->volume_id, name_or_id);
+    json_auto_t *snapshot = cluster_call(c->cluster, "GET", NULL, why,
+                                         "/v1/volumes/%s/snapshots/%s", m->volume_id, name_or_id);
     if (!snapshot)
         return -1;
     TEXT_SET(m->snapshot, json_text_or(snapshot, "name", ""));
@@ -99,7 +98,6 @@ static int find_snapshot(struct creation *c, const char *name_or_id, struct why 
     bool is_valid =
         hex_parse(json_text_or(snapshot, "id", ""), &m->snapshot_id, sizeof m->snapshot_id) &&
         name_is_valid(m->snapshot) && m->size_bytes > 0 && strptime(m->created_at, "%FT%T", &tm);
-    json_decref(snapshot);
     c->created_s = timegm(&tm);
     return is_valid ? 0 : because(why, "%s has no such live snapshot", m->volume);
 }
@@ -151,12 +149,11 @@ static int take_snapshot(struct creation *c, struct why *why)
     strftime(date, sizeof date, "%Y%m%d-%H%M%S", gmtime_r(&(time_t){time(NULL)}, &tm));
     snprintf(name, sizeof name, BACKUP_SNAPSHOT_PREFIX "%s-%.4s", date, HEX(c->own.random).s);
     c->m->snapshot_id = c->own.id;
-    json_t *snapshot =
+    json_auto_t *snapshot =
         snapshot_take(c->cluster, c->m->volume_id, name, &c->m->snapshot_id, c->rq->freeze, why);
     c->use = snapshot_use_begin(c->cluster, c->m->volume_id, &c->own.id);
     c->may_own_snapshot = snapshot || strcmp(c->cluster->api.code, "outcome_unknown") == 0;
     json_array_extend(c->result->warnings, json_object_get(snapshot, "warnings"));
-    json_decref(snapshot);
     return snapshot ? find_snapshot(c, HEX(c->m->snapshot_id).s, why) : -1;
 }
 
@@ -164,10 +161,9 @@ static int take_snapshot(struct creation *c, struct why *why)
 static int drop_snapshot(struct creation *c, const struct uuid *id, bool leaves_bookmark,
                          struct why *why)
 {
-    json_t *reply =
+    json_auto_t *reply =
         cluster_call(c->cluster, "DELETE", NULL, why, "/v1/volumes/%s/snapshots/%s?deferred=true%s",
                      c->m->volume_id, HEX(*id).s, leaves_bookmark ? "&bookmark=true" : "");
-    json_decref(reply);
     return reply || strcmp(c->cluster->api.code, "not_found") == 0 ? 0 : -1;
 }
 
@@ -240,11 +236,10 @@ static void drop_replaced_bookmark(struct creation *c, const struct uuid *id)
     struct why why;
     if (!is_for_this_target(c, (union own_id){*id}))
         return;
-    json_t *row = get_snapshot_or_bookmark(c, id, &why);
+    json_auto_t *row = get_snapshot_or_bookmark(c, id, &why);
     if (strcmp(json_text_or(row, "state", ""), "bookmark") == 0 &&
         (uint64_t)json_number_or(row, "position", 0) < c->m->position)
         drop_snapshot(c, id, false, &why);
-    json_decref(row);
 }
 
 static void release_snapshot(struct creation *c, bool is_backed_up)
@@ -298,11 +293,10 @@ static int check_id(struct creation *c, struct why *why)
 /* Returns 1 if the volume's snapshot or bookmark with the id of `b` is the one that `b` holds. */
 static int has_snapshot_of(struct creation *c, const struct backup *b, struct why *why)
 {
-    json_t *row = get_snapshot_or_bookmark(c, &b->id, why);
+    json_auto_t *row = get_snapshot_or_bookmark(c, &b->id, why);
     if (!row)
         return strcmp(c->cluster->api.code, "not_found") == 0 ? 0 : -1;
     uint64_t position = (uint64_t)json_number_or(row, "position", 0);
-    json_decref(row);
     return position == b->manifest.position;
 }
 

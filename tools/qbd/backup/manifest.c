@@ -42,7 +42,7 @@ struct blob manifest_encode(const struct manifest *m)
         if (json_array_append_new(regions, json_pack("[I, s]", (json_int_t)m->region[i].index,
                                                      HEX(m->region[i].map).s)) < 0)
             error_out_of_memory();
-    json_t *json =
+    json_auto_t *json =
         json_pack("{s:s, s:s, s:s, s:s, s:s, s:s, s:I, s:I, s:I, s:I, s:o, s:o, s:o}", "cluster",
                   m->cluster, "volume", m->volume, "volume_id", m->volume_id, "snapshot",
                   m->snapshot, "snapshot_id", HEX(m->snapshot_id).s, "created_at", m->created_at,
@@ -54,7 +54,6 @@ struct blob manifest_encode(const struct manifest *m)
     if (m->disk_class[0] && json_object_set_new(json, "class", json_string(m->disk_class)))
         error_out_of_memory();
     char *text = json_dumps(json, JSON_COMPACT);
-    json_decref(json);
     if (!text)
         error_out_of_memory();
     return (struct blob){(uint8_t *)text, strlen(text)};
@@ -119,7 +118,7 @@ static bool take_lost(json_t *lost, struct manifest *m)
 bool manifest_decode(const struct blob *b, struct manifest *ret)
 {
     struct manifest m = {0};
-    json_t *j = json_loadb((const char *)b->p, b->len, JSON_REJECT_DUPLICATES, NULL);
+    json_auto_t *j = json_loadb((const char *)b->p, b->len, JSON_REJECT_DUPLICATES, NULL);
     TEXT_SET(m.created_at, json_text_or(j, "created_at", ""));
     m.sector_bytes = (uint64_t)json_number_or(j, "sector_size_bytes", BLOCK_SIZE);
     bool ok = take_name(j, "cluster", m.cluster) && take_name(j, "volume_id", m.volume_id) &&
@@ -137,7 +136,6 @@ bool manifest_decode(const struct blob *b, struct manifest *ret)
               take_regions(json_object_get(j, "regions"), &m) &&
               take_older(json_object_get(j, "older"), &m) &&
               take_lost(json_object_get(j, "lost"), &m);
-    json_decref(j);
     if (ok)
         *ret = m;
     else

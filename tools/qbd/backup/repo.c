@@ -66,9 +66,8 @@ static int read_config(struct repo *r, const char *key_file, struct why *why)
     int err = r->target->ops->get(r->target, CONFIG_KEY, &text, why);
     if (err)
         return err;
-    json_t *config = json_loadb((const char *)text.p, text.len, 0, NULL);
+    json_auto_t *config = json_loadb((const char *)text.p, text.len, 0, NULL);
     err = check_config(r, config, key_file, why);
-    json_decref(config);
     free(text.p);
     return err;
 }

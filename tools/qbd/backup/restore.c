@@ -58,10 +58,9 @@ json_t *restore_call(struct restore *r, const char *method, const char *suffix, 
 int restore_check_name(struct restore *r, struct why *why)
 {
     const char *name = r->rq->name;
-    json_t *list =
+    json_auto_t *list =
         cluster_call(r->cluster, "GET", NULL, why, "/v1/volumes?name=%s&poll=false", name);
     size_t n = json_array_size(list);
-    json_decref(list);
     if (n > 0)
         return because(why, "the volume %s already exists; choose another name", name);
     return list ? 0 : -1;
@@ -107,8 +106,8 @@ static json_t *create_draft_like_backup(struct restore *r, struct why *why)
 
 static int open_draft(struct restore *r, struct why *why)
 {
-    json_t *volume = r->rq->disk_class ? create_draft(r, r->rq->disk_class, why)
-                                       : create_draft_like_backup(r, why);
+    json_auto_t *volume = r->rq->disk_class ? create_draft(r, r->rq->disk_class, why)
+                                            : create_draft_like_backup(r, why);
     if (!volume && strcmp(r->cluster->api.code, "name_taken") == 0)
         return why_append(
             why,
@@ -117,20 +116,18 @@ static int open_draft(struct restore *r, struct why *why)
     r->copy.is_blank = r->cluster->api.status == 201;
     TEXT_SET(r->draft.volume_id, json_text_or(volume, "id", ""));
     TEXT_SET(r->checkpoint, r->draft.volume_id);
-    json_decref(volume);
     return volume ? 0 : -1;
 }
 
 int restore_update_token(struct restore *r, struct why *why)
 {
     json_t *body = json_pack("{s:b, s:b}", "shared", true, "restore", true);
-    json_t *reply = restore_call(r, "POST", "/attachment", body, why);
+    json_auto_t *reply = restore_call(r, "POST", "/attachment", body, why);
     if (!reply)
         return -1;
     bool differs = strcmp(r->draft.token, json_text_or(reply, "token", "")) != 0;
     TEXT_SET(r->draft.token, json_text_or(reply, "token", ""));
     bool is_exposed = !r->may_be_renamed && !name_is_draft(json_text_or(reply, "name", ""));
-    json_decref(reply);
     if (is_exposed)
         return because(why, "%s was renamed during the restore; give it that name again",
                        r->draft.volume);
@@ -256,14 +253,12 @@ static int confirm_finished(struct restore *r, json_t *attachment, struct why *w
 static int take_over(struct restore *r, struct why *why)
 {
     json_t *body = json_pack("{s:b, s:b, s:b}", "shared", true, "restore", true, "force", true);
-    json_t *reply = restore_call(r, "POST", "/attachment", body, why);
+    json_auto_t *reply = restore_call(r, "POST", "/attachment", body, why);
     if (!reply)
         return why_append(why, "repeat the job to continue, or run qbd volume delete %s%s",
                           r->draft.volume, r->cluster->option);
-    int err = name_is_draft(json_text_or(reply, "name", "")) ? fill_draft(r, why)
-                                                             : confirm_finished(r, reply, why);
-    json_decref(reply);
-    return err;
+    return name_is_draft(json_text_or(reply, "name", "")) ? fill_draft(r, why)
+                                                          : confirm_finished(r, reply, why);
 }
 
 /* ---- the command ---- */

@@ -57,14 +57,13 @@ static int resize_draft(struct restore *r, uint64_t size_bytes, struct why *why)
 /* It searches by the name, so it also finds the draft of a command that was killed. */
 static int delete_draft(struct restore *r, struct why *why)
 {
-    json_t *list =
+    json_auto_t *list =
         cluster_call(r->cluster, "GET", NULL, why, "/v1/volumes?name=%s", r->draft.volume);
     TEXT_SET(r->draft.volume_id, json_text_or(json_array_get(list, 0), "id", ""));
     int err = !list                   ? -1
               : r->draft.volume_id[0] ? change_draft(r, "DELETE", "?now=true", NULL, why)
                                       : 0;
     r->draft.volume_id[0] = '\0';
-    json_decref(list);
     return err;
 }
 
@@ -114,10 +113,9 @@ static int create_draft(struct import *i, json_t *properties, struct why *why)
         i->image->size_bytes == UINT64_MAX ? MAP_BYTES : whole_blocks(i->image->size_bytes);
     json_put_text(properties, "name", r->draft.volume);
     json_put_count(properties, "size_bytes", r->draft.size_bytes);
-    json_t *volume = restore_call(r, "POST", "", json_incref(properties), why);
+    json_auto_t *volume = restore_call(r, "POST", "", json_incref(properties), why);
     TEXT_SET(r->draft.volume_id, json_text_or(volume, "id", ""));
     json_object_set(properties, "warnings", json_object_get(volume, "warnings"));
-    json_decref(volume);
     return !volume || restore_update_token(r, why) < 0 ? -1 : 0;
 }
 

@@ -111,7 +111,7 @@ static int export_present(struct invocation *in, const char *volume_id, struct i
     struct uuid id;
     struct why why;
     snprintf(name, sizeof name, BACKUP_SNAPSHOT_PREFIX "export-%.8s", HEX(host).s);
-    int lock = process_lock("qbd/%s@%s", volume_id, name);
+    FILE_FD lock = process_lock("qbd/%s@%s", volume_id, name);
     if (lock < 0)
         return because(
             &in->why,
@@ -119,7 +119,7 @@ static int export_present(struct invocation *in, const char *volume_id, struct i
             in->argument[0]);
     drop_snapshot(c, volume_id, name, &why);
     random_uuid(&id);
-    json_t *snapshot =
+    json_auto_t *snapshot =
         snapshot_take(c, volume_id, name, &id, !in->option[VERB_NO_FREEZE], &in->why);
     output_warnings(in, snapshot);
     struct snapshot_use *use = snapshot_use_begin(c, volume_id, &id);
@@ -128,8 +128,6 @@ static int export_present(struct invocation *in, const char *volume_id, struct i
     if ((snapshot || verb_outcome_is_unknown(in)) && !drop_snapshot(c, volume_id, name, &why))
         fprintf(stderr, "%s: warning: the snapshot %s@%s is left: %s\n", in->name, in->argument[0],
                 name, why.text);
-    json_decref(snapshot);
-    close(lock);
     return err;
 }
 

@@ -78,7 +78,7 @@ static json_t *timeline_json(const struct bench_result *r)
 
 static int report_json(const struct bench_options *o, const struct bench_result *r, struct why *why)
 {
-    json_t *out =
+    json_auto_t *out =
         json_pack("{s:s, s:s, s:I, s:I, s:I, s:i, s:i, s:f, s:b, s:b, s:f, s:I, s:I, s:I, s:b}",
                   "workload", o->workload, "uri", o->uri, "block_bytes", (json_int_t)o->block_bytes,
                   "offset_bytes", (json_int_t)o->offset, "size_bytes", (json_int_t)o->size,
@@ -108,7 +108,6 @@ static int report_json(const struct bench_options *o, const struct bench_result 
         json_dumpf(out, stdout, JSON_INDENT(1) | JSON_REAL_PRECISION(9)) < 0 || putchar('\n') < 0
             ? -1
             : 0;
-    json_decref(out);
     return err ? because(why, "cannot write the report: %s", strerror(errno)) : 0;
 }
 

@@ -32,13 +32,12 @@ static json_t *read_password(struct invocation *in)
         because(&in->why, "expected a password in UTF-8 on standard input; nothing was changed");
         return NULL;
     }
-    json_t *again = isatty(STDIN_FILENO) ? read_line("Repeat it: ") : json_incref(password);
+    json_auto_t *again = isatty(STDIN_FILENO) ? read_line("Repeat it: ") : json_incref(password);
     if (!json_equal(password, again)) {
         because(&in->why, "the two passwords differ; nothing was changed");
         json_decref(password);
         password = NULL;
     }
-    json_decref(again);
     return password;
 }
 

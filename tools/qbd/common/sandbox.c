@@ -16,7 +16,7 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-enum { LISTENER_FD = 3, FILE_FD, N_FDS };
+enum { LISTENER_FD = 3, UNTRUSTED_FD, N_FDS };
 #define ACCESS_ALL ((LANDLOCK_ACCESS_FS_MAKE_SYM << 1) - 1) /* Of Landlock's first version. */
 #define ACCESS_RUN (LANDLOCK_ACCESS_FS_READ_FILE | LANDLOCK_ACCESS_FS_EXECUTE)
 #define ACCESS_WRITE (LANDLOCK_ACCESS_FS_READ_FILE | LANDLOCK_ACCESS_FS_WRITE_FILE)
@@ -61,7 +61,7 @@ static bool drop_rights(const struct sandbox *s)
     struct __user_cap_header_struct header = {.version = _LINUX_CAPABILITY_VERSION_3};
     struct __user_cap_data_struct had[2], kept[2] = {0};
     struct stat st;
-    if (fstat(FILE_FD, &st) < 0 || syscall(SYS_capget, &header, had) < 0)
+    if (fstat(UNTRUSTED_FD, &st) < 0 || syscall(SYS_capget, &header, had) < 0)
         return false;
     if (s->reads_all)
         kept[0].permitted = kept[0].effective =
@@ -140,7 +140,7 @@ pid_t sandbox_start(const struct sandbox *s, const char *const argv[], struct wh
     char program[PATH_MAX];
     struct child_setup setup = {
         {CHILD_DEV_NULL, s->output, s->errors,
-         [LISTENER_FD] = s->listener ? s->listener : CHILD_DEV_NULL, [FILE_FD] = s->file},
+         [LISTENER_FD] = s->listener ? s->listener : CHILD_DEV_NULL, [UNTRUSTED_FD] = s->file},
         .n_fds = N_FDS};
     pid_t pid = search_path(argv[0], program) ? child_fork(setup) : -1;
     if (pid == 0)

@@ -2,7 +2,6 @@
 /* The files and the API calls of attachments: see attachment.h. */
 #include "tools/qbd/device/attachment.h"
 
-#include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <fnmatch.h>
@@ -114,11 +113,10 @@ static json_t *export_name(const struct attachment *a)
 /* Only a new token must be durable. After a reboot, the old record serves for any other change. */
 static int store(const struct cluster_handle *c, const char *file, json_t *json, struct why *why)
 {
-    json_t *old = NULL;
+    json_auto_t *old = NULL;
     (void)!json_file_load(directory(c).s, file, &old, why);
     int err = json_equal(old, json) ? 0 : json_file_save(directory(c).s, file, json, why);
     bool keeps_token = json_equal(json_object_get(old, "token"), json_object_get(json, "token"));
-    json_decref(old);
     if (err && !keeps_token)
         return -1;
     if (err)
@@ -128,7 +126,7 @@ static int store(const struct cluster_handle *c, const char *file, json_t *json,
 
 int attachment_save(const struct cluster_handle *c, const struct attachment *a, struct why *why)
 {
-    json_t *json =
+    json_auto_t *json =
         json_pack("{ss so so sb sI ss sI so}", "volume", a->volume, "id",
                   json_sprintf("%" PRIu64, a->id), "token", json_sprintf("%016" PRIx64, a->token),
                   "shared", a->shared, "fail_after_s", (json_int_t)a->fail_after_s, "socket",
@@ -141,15 +139,11 @@ int attachment_save(const struct cluster_handle *c, const struct attachment *a, 
         json_object_set_new(json, "encrypted", json_true());
     if (a->is_guest)
         json_object_set_new(json, "guest", json_true());
-    int err = 0;
     if (a->staged_at[0] &&
         json_object_update_new(
             json, json_pack("{ss sb}", "staged_at", a->staged_at, "raw", a->is_raw)) < 0)
-        err = because(why, "the staging path of %s is not valid UTF-8", a->volume);
-    if (!err)
-        err = store(c, file_name(a).s, json, why);
-    json_decref(json);
-    return err ? -1 : 0;
+        return because(why, "the staging path of %s is not valid UTF-8", a->volume);
+    return store(c, file_name(a).s, json, why);
 }
 
 void attachment_ensure_copy(const struct cluster_handle *c, const struct attachment *a)
@@ -234,19 +228,16 @@ static int read_records(const struct cluster_handle *c, struct records *r, struc
     struct why damage;
     const char *file;
     *r = (struct records){.damaged = json_object()};
-    DIR *dir = opendir(path.s);
-    if (!dir && errno != ENOENT)
+    FILE_WALK w = file_walk("%s", path.s);
+    if (!w.dir && errno != ENOENT)
         return because(why, "cannot read %s: %s", path.s, strerror(errno));
-    for (const struct dirent *e; dir && (e = readdir(dir));) {
-        int loaded =
-            fnmatch("*.json", e->d_name, 0) == 0 ? load(path.s, e->d_name, &a, &damage) : 0;
+    while (file_walk_next(&w)) {
+        int loaded = fnmatch("*.json", w.name, 0) == 0 ? load(path.s, w.name, &a, &damage) : 0;
         if (loaded < 0)
-            json_object_set_new(r->damaged, e->d_name, json_lossy_string(damage.text));
+            json_object_set_new(r->damaged, w.name, json_lossy_string(damage.text));
         else if (loaded)
             append(r, &a);
     }
-    if (dir)
-        closedir(dir);
     json_t *copies = record_copy_load_all(c), *copy;
     json_object_foreach(copies, file, copy)
         apply_copy(c, r, copy);
@@ -343,13 +334,12 @@ int attachment_of_name(const struct cluster_handle *c, const char *name, struct 
 static int resolve_snapshot(struct cluster_handle *c, struct attachment *a, const char *name,
                             struct why *why)
 {
-    json_t *reply =
+    json_auto_t *reply =
         cluster_call(c, "GET", NULL, why, "/v1/volumes/%" PRIu64 "/snapshots/%s", a->id, name);
     int err = reply ? 0 : -1;
     if (reply && (strcmp(json_text_or(reply, "state", ""), "live") != 0 ||
                   !snapshot_id_parse(json_text_or(reply, "id", ""), &a->snapshot)))
         err = because(why, "the snapshot %s was deleted", a->volume);
-    json_decref(reply);
     a->shared = true;
     return err;
 }
@@ -360,11 +350,10 @@ static int resolve(struct cluster_handle *c, const char *name, struct attachment
     *key = (struct attachment){.index = ATTACHMENT_NO_DEVICE};
     TEXT_SET(key->volume, name);
     int len = (int)strcspn(name, "@");
-    json_t *list = cluster_call(c, "GET", NULL, why, "/v1/volumes?name=%.*s", len, name);
+    json_auto_t *list = cluster_call(c, "GET", NULL, why, "/v1/volumes?name=%.*s", len, name);
     if (!list)
         return -1;
     bool exists = take_number(json_array_get(list, 0), "id", 10, &key->id);
-    json_decref(list);
     if (!exists)
         return because(why, "the cluster has no volume %.*s; see qbd volume list%s", len, name,
                        c->option);
@@ -576,27 +565,26 @@ int attachment_acquire(struct cluster_handle *c, struct attachment *a, bool forc
 {
     json_t *body = json_pack("{ss sb sb ss*}", "host", c->host, "shared", a->shared, "force", force,
                              "beside", beside);
-    json_t *reply = cluster_call(c, "POST", body, why, "/v1/volumes/%" PRIu64 "/attachment", a->id);
+    json_auto_t *reply =
+        cluster_call(c, "POST", body, why, "/v1/volumes/%" PRIu64 "/attachment", a->id);
     if (!reply)
         return -1;
     bool has_token = take_number(reply, "token", 16, &a->token);
-    json_decref(reply);
     return has_token ? 0 : because(why, "the manager's reply has no token for %s", a->volume);
 }
 
 static int end_token(struct cluster_handle *c, const struct attachment *a, struct why *why)
 {
     for (uint64_t until_ms = now_ms() + CLOSING_MS;; sleep_ms(100)) {
-        json_t *reply = cluster_call(c, "DELETE", NULL, why,
-                                     "/v1/volumes/%" PRIu64 "/attachment?host=%s&token=%016" PRIx64,
-                                     a->id, c->host, a->token);
+        json_auto_t *reply = cluster_call(
+            c, "DELETE", NULL, why, "/v1/volumes/%" PRIu64 "/attachment?host=%s&token=%016" PRIx64,
+            a->id, c->host, a->token);
         /* There is nothing to release if the volume was deleted or is no longer attached here. The
          * manager releases the volumes of a removed host itself. */
         bool is_over = reply || strcmp(c->api.code, "not_found") == 0 ||
                        strcmp(c->api.code, "attached") == 0 ||
                        strcmp(c->api.code, "not_admitted") == 0 ||
                        strcmp(c->api.code, "host_removed") == 0;
-        json_decref(reply);
         if (is_over)
             return 0;
         if (strcmp(c->api.code, "in_use") != 0 || now_ms() > until_ms)

@@ -2,7 +2,6 @@
 /* See disk_user.h. */
 #include "tools/qbd/device/disk_user.h"
 
-#include <dirent.h>
 #include <fcntl.h>
 #include <limits.h>
 #include <mntent.h>
@@ -36,18 +35,12 @@ static bool is_of_disk(dev_t device, const char *disk)
 
 static bool has_open(const char *pid, const char *disk)
 {
-    char path[64];
     struct stat st;
-    bool found = false;
-    snprintf(path, sizeof path, "/proc/%.20s/fd", pid);
-    DIR *fds = opendir(path);
-    if (!fds)
-        return false; /* The process has exited. */
-    for (const struct dirent *e = readdir(fds); e && !found; e = readdir(fds))
-        found = fstatat(dirfd(fds), e->d_name, &st, 0) == 0 && S_ISBLK(st.st_mode) &&
-                is_of_disk(st.st_rdev, disk);
-    closedir(fds);
-    return found;
+    FILE_WALK w = file_walk("/proc/%s/fd", pid);
+    while (file_walk_next(&w))
+        if (stat(w.path, &st) == 0 && S_ISBLK(st.st_mode) && is_of_disk(st.st_rdev, disk))
+            return true;
+    return false;
 }
 
 static void read_name(struct disk_user *u)
@@ -58,18 +51,15 @@ static void read_name(struct disk_user *u)
 
 bool disk_user_find(const char *disk, struct disk_user *ret)
 {
-    DIR *processes = opendir("/proc");
-    bool found = false;
-    for (const struct dirent *e = processes ? readdir(processes) : NULL; e && !found;
-         e = readdir(processes)) {
-        ret->pid = (pid_t)atoi(e->d_name); /* 0 for an entry that is not a process */
-        found = ret->pid > 0 && ret->pid != getpid() && has_open(e->d_name, disk);
+    FILE_WALK w = file_walk("/proc");
+    while (file_walk_next(&w)) {
+        ret->pid = (pid_t)atoi(w.name); /* 0 for an entry that is not a process */
+        if (ret->pid > 0 && ret->pid != getpid() && has_open(w.name, disk)) {
+            read_name(ret);
+            return true;
+        }
     }
-    if (processes)
-        closedir(processes);
-    if (found)
-        read_name(ret);
-    return found;
+    return false;
 }
 
 /* ---- stacked devices and swap ---- */
@@ -128,17 +118,13 @@ static bool rests_on(dev_t device, dev_t disk, bool through_files, unsigned dept
                         : through_files                ? disk_of_file(text)
                                                        : 0,
                         disk, through_files, depth + 1);
-    snprintf(text, sizeof text, "/sys/dev/block/%u:%u/slaves", major(device), minor(device));
-    DIR *dir = opendir(text);
-    bool found = false;
-    for (const struct dirent *e; dir && !found && (e = readdir(dir));) {
-        snprintf(text, sizeof text, "slaves/%s/dev", e->d_name);
-        found = e->d_name[0] != '.' &&
-                rests_on(read_device(device, text), disk, through_files, depth + 1);
+    FILE_WALK w = file_walk("/sys/dev/block/%u:%u/slaves", major(device), minor(device));
+    while (file_walk_next(&w)) {
+        snprintf(text, sizeof text, "slaves/%s/dev", w.name);
+        if (rests_on(read_device(device, text), disk, through_files, depth + 1))
+            return true;
     }
-    if (dir)
-        closedir(dir);
-    return found;
+    return false;
 }
 
 bool disk_rests_on(dev_t device, dev_t disk)
@@ -157,16 +143,14 @@ bool disk_stacked_find(const char *device, char ret[PATH_MAX])
 {
     char name[NAME_MAX];
     dev_t disk = disk_at(device);
-    DIR *dir = disk ? opendir("/sys/block") : NULL;
+    FILE_WALK w = file_walk("/sys/block");
     bool found = false;
-    for (const struct dirent *e; dir && !found && (e = readdir(dir));) {
-        snprintf(ret, PATH_MAX, "/dev/%s", e->d_name);
+    while (disk && !found && file_walk_next(&w)) {
+        snprintf(ret, PATH_MAX, "/dev/%s", w.name);
         found = disk_at(ret) != disk && disk_rests_on(disk_at(ret), disk);
-        if (found && file_read_text(name, sizeof name, "/sys/block/%s/dm/name", e->d_name))
+        if (found && file_read_text(name, sizeof name, "/sys/block/%s/dm/name", w.name))
             snprintf(ret, PATH_MAX, "/dev/mapper/%s", name);
     }
-    if (dir)
-        closedir(dir);
     return found;
 }
 

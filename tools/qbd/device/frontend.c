@@ -2,7 +2,6 @@
 /* See frontend.h. nbdserver/attachments.c is the other side. */
 #include "tools/qbd/device/frontend.h"
 
-#include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
@@ -19,19 +18,13 @@
 
 int frontend_find(const struct cluster_handle *c, struct host_frontend *ret, struct why *why)
 {
-    char path[PATH_MAX + NAME_MAX + 16];
     struct node_config config;
     struct stat st;
     bool found = false;
-    snprintf(path, sizeof path, "%s/nodes", c->host_dir);
-    DIR *dir = opendir(path);
-    for (const struct dirent *e; dir && !found && (e = readdir(dir));) {
-        snprintf(path, sizeof path, "%s/nodes/%s", c->host_dir, e->d_name);
-        found =
-            node_config_load(path, &config, why) == 0 && config.sockets[0] && stat(path, &st) == 0;
-    }
-    if (dir)
-        closedir(dir);
+    FILE_WALK w = file_walk("%s/nodes", c->host_dir);
+    while (!found && file_walk_next(&w))
+        found = node_config_load(w.path, &config, why) == 0 && config.sockets[0] &&
+                stat(w.path, &st) == 0;
     if (!found)
         return because(
             why, "%s/nodes has no front end that serves attachments; run qbd cluster join again",
@@ -93,11 +86,9 @@ int frontend_sync(const struct host_frontend *f, const char *record, unsigned ti
 {
     struct socket_path path;
     snprintf(path.s, sizeof path.s, "%s/" NODE_CONTROL_SOCKET, f->short_dir);
-    int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
-    json_t *reply = fd < 0 ? NULL : exchange(fd, path.s, record, timeout_ms);
+    FILE_FD fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    json_auto_t *reply = fd < 0 ? NULL : exchange(fd, path.s, record, timeout_ms);
     int cause = errno == EAGAIN ? ETIMEDOUT : errno;
-    if (fd >= 0)
-        close(fd);
     *state = (struct socket_state){.is_down = !reply && (cause == ENOENT || cause == ECONNREFUSED),
                                    .has_answered = reply != NULL,
                                    .has_timed_out = !reply && cause == ETIMEDOUT,
@@ -116,9 +107,7 @@ int frontend_sync(const struct host_frontend *f, const char *record, unsigned ti
                        f->sockets, error_text(-cause),
                        cause == EACCES ? "run the command as root" : "see its log");
     const char *error = json_text_or(reply, "error", "");
-    int err = error[0] ? because(why, "this host's front end %s reports: %s", f->name, error) : 0;
-    json_decref(reply);
-    return err;
+    return error[0] ? because(why, "this host's front end %s reports: %s", f->name, error) : 0;
 }
 
 /* ---- resizing ---- */

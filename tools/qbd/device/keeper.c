@@ -27,11 +27,8 @@ int keeper_open(const struct cluster_handle *c)
 
 static unsigned read_flags(const struct cluster_handle *c, uint32_t index)
 {
-    int dir = keeper_open(c);
-    unsigned flags = device_flags(dir, index);
-    if (dir >= 0)
-        close(dir);
-    return flags;
+    FILE_FD dir = keeper_open(c);
+    return device_flags(dir, index);
 }
 
 /* ---- the agents of qbd 0.2 ---- */
@@ -50,10 +47,8 @@ static int open_agent_file(uint32_t index, int flags)
 static pid_t holder_of(uint32_t index, off_t byte)
 {
     struct flock lock = {.l_type = F_WRLCK, .l_start = byte, .l_len = 1};
-    int fd = open_agent_file(index, O_RDONLY);
+    FILE_FD fd = open_agent_file(index, O_RDONLY);
     bool held = fd >= 0 && fcntl(fd, F_GETLK, &lock) == 0 && lock.l_type != F_UNLCK;
-    if (fd >= 0)
-        close(fd);
     return held ? lock.l_pid : 0;
 }
 
@@ -131,11 +126,10 @@ void keeper_resume(void)
 /* It is false in a container, which cannot reach the systemd of its host. */
 static bool uses_systemd(const struct cluster_handle *c)
 {
-    json_t *host = NULL;
+    json_auto_t *host = NULL;
     struct why ignored;
     bool has_units = json_file_load(c->host_dir, "host.json", &host, &ignored) == 0 &&
                      json_is_true(json_object_get(host, "systemd"));
-    json_decref(host);
     return has_units && access("/run/systemd/system", F_OK) == 0;
 }
 
@@ -164,7 +158,8 @@ int keeper_start(const struct cluster_handle *c, const struct attachment *a, str
 
 int keeper_await(const struct cluster_handle *c, const struct attachment *a, struct why *why)
 {
-    int dir = keeper_open(c), err = 0;
+    FILE_FD dir = keeper_open(c);
+    int err = 0;
     device_flag_set(dir, DEVICES_HOST, DEVICES_CALLED, true);
     for (uint64_t until_ms = now_ms() + ANSWER_MS; !err; sleep_ms(POLL_MS)) {
         err = keeper_start(c, a, why);
@@ -176,22 +171,19 @@ int keeper_await(const struct cluster_handle *c, const struct attachment *a, str
                           "connected; see journalctl -u " KEEPER_UNIT " or %s/logs/devices.log",
                           a->volume, attachment_device(a).s, c->host_dir);
     }
-    if (dir >= 0)
-        close(dir);
     return err;
 }
 
 static int stop_service(const struct cluster_handle *c, struct why *why)
 {
-    int dir = keeper_open(c), err = 0;
+    FILE_FD dir = keeper_open(c);
+    int err = 0;
     device_flag_set(dir, DEVICES_HOST, DEVICES_RESTART, true);
     for (uint64_t until_ms = now_ms() + ANSWER_MS;
          !err && device_flags(dir, DEVICES_HOST) & DEVICES_SERVED; sleep_ms(POLL_MS))
         if (now_ms() > until_ms)
             err = because(why, "the device service does not stop; kill the processes of qbd "
                                "devices, and run the same command again");
-    if (dir >= 0)
-        close(dir);
     return err;
 }
 

@@ -2,7 +2,6 @@
 /* See link.h. */
 #include "tools/qbd/device/link.h"
 
-#include <dirent.h>
 #include <errno.h>
 #include <stdio.h>
 #include <sys/stat.h>
@@ -90,11 +89,8 @@ int link_prepare(const struct cluster_handle *c, const struct attachment *a, str
 
 void link_remove(uint32_t index)
 {
-    DIR *dir = opendir(LINK_DIR);
-    if (!dir)
-        return;
-    for (const struct dirent *e; (e = readdir(dir));)
-        if (target_of(e->d_name) == index)
-            unlink(link_path(e->d_name).s);
-    closedir(dir);
+    FILE_WALK w = file_walk(LINK_DIR);
+    while (file_walk_next(&w))
+        if (target_of(w.name) == index)
+            unlink(w.path);
 }

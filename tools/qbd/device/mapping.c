@@ -2,7 +2,6 @@
 /* See mapping.h. */
 #include "tools/qbd/device/mapping.h"
 
-#include <dirent.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -27,15 +26,8 @@ struct mapping_path mapping_path(const struct attachment *a)
 /* Finds the first of a disk's "holders" or "slaves". */
 static bool find_neighbor(const char *disk, const char *relation, char ret[16])
 {
-    char path[64];
-    snprintf(path, sizeof path, "/sys/block/%.16s/%s", disk, relation);
-    DIR *dir = opendir(path);
-    ret[0] = '\0';
-    for (const struct dirent *e; dir && !ret[0] && (e = readdir(dir));)
-        if (e->d_name[0] != '.')
-            snprintf(ret, 16, "%.15s", e->d_name);
-    if (dir)
-        closedir(dir);
+    FILE_WALK w = file_walk("/sys/block/%.16s/%s", disk, relation);
+    snprintf(ret, 16, "%.15s", file_walk_next(&w) ? w.name : "");
     return ret[0];
 }
 

@@ -59,11 +59,11 @@ json_t *record_copy_load_all(const struct cluster_handle *c)
 bool record_copy_save(const struct cluster_handle *c, const char *file, const json_t *record)
 {
     char temporary[32];
-    int dir = open_directory(c, true);
+    FILE_FD dir = open_directory(c, true);
     if (dir < 0)
         return false;
     snprintf(temporary, sizeof temporary, "new-%d", (int)gettid());
-    int fd = openat(dir, temporary, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0644);
+    FILE_FD fd = openat(dir, temporary, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0644);
     bool is_saved = fd >= 0 && fchmod(fd, 0644) == 0 &&
                     json_dumpfd(record, fd, JSON_COMPACT) == 0 &&
                     renameat(dir, temporary, dir, file) == 0;
@@ -71,17 +71,13 @@ bool record_copy_save(const struct cluster_handle *c, const char *file, const js
         unlinkat(dir, temporary, 0);
         unlinkat(dir, file, 0);
     }
-    if (fd >= 0)
-        close(fd);
-    close(dir);
     return is_saved;
 }
 
 void record_copy_remove(const struct cluster_handle *c, const char *file)
 {
-    int dir = open_directory(c, false);
+    FILE_FD dir = open_directory(c, false);
     if (dir < 0)
         return;
     unlinkat(dir, file, 0);
-    close(dir);
 }

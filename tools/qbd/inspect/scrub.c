@@ -47,14 +47,13 @@ static void print_volume_name(const struct cluster_handle *cluster, const struct
                               uint64_t group)
 {
     struct why why;
-    json_t *status = cluster_node_status(cluster, &t->disk, group, ASK_TIMEOUT_MS, &why);
+    json_auto_t *status = cluster_node_status(cluster, &t->disk, group, ASK_TIMEOUT_MS, &why);
     const char *name =
         json_text_or(json_array_get(json_object_get(status, "groups"), 0), "name", "");
     if (*name)
         printf("%s", name);
     else
         printf("group %" PRIu64, group);
-    json_decref(status);
 }
 
 /* ---- requests to the replicas ---- */

@@ -169,7 +169,7 @@ static json_t *select_problems(json_t *problems, size_t most)
 void status_print(FILE *f, json_t *status, bool all)
 {
     json_t *problems = json_object_get(status, "problems"), *p;
-    json_t *shown = select_problems(problems, all ? SIZE_MAX : PROBLEMS_SHOWN);
+    json_auto_t *shown = select_problems(problems, all ? SIZE_MAX : PROBLEMS_SHOWN);
     size_t i, n_hidden = json_array_size(problems) - json_array_size(shown);
     fprintf(f, "health:    %s\nvolumes:   ", json_text_or(status, "health", "unknown"));
     print_volumes(f, status);
@@ -191,13 +191,12 @@ void status_print(FILE *f, json_t *status, bool all)
     if (n_hidden > 0)
         fprintf(f, "Run `qbd status --all` to see %zu more problem%s.\n", n_hidden,
                 plural(n_hidden));
-    json_decref(shown);
 }
 
 void status_print_line(FILE *f, json_t *status)
 {
     json_t *problems = json_object_get(status, "problems"), *p;
-    json_t *shown = select_problems(problems, PROBLEMS_SHOWN);
+    json_auto_t *shown = select_problems(problems, PROBLEMS_SHOWN);
     size_t i, n_hidden = json_array_size(problems) - json_array_size(shown);
     fprintf(f, "%s; volumes: ", json_text_or(status, "health", "unknown"));
     print_volumes(f, status);
@@ -206,5 +205,4 @@ void status_print_line(FILE *f, json_t *status)
     if (n_hidden > 0)
         fprintf(f, "; and %zu more", n_hidden);
     fputc('\n', f);
-    json_decref(shown);
 }

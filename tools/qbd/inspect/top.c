@@ -63,9 +63,8 @@ static int show(struct invocation *in, size_t n_rows, const char *prefix)
         return -1;
     fputs(prefix, stdout);
     if (in->option[VERB_JSON]) {
-        json_t *both = json_pack("{sO sO}", "volumes", volumes, "disks", disks);
+        json_auto_t *both = json_pack("{sO sO}", "volumes", volumes, "disks", disks);
         output_json(both);
-        json_decref(both);
         return 0;
     }
     print_load(volumes, "VOLUME", (struct column){"CLIENTS", "connected"});

@@ -331,7 +331,7 @@ static int run(struct local_dir *d, const struct command *command, struct why *w
     if (!exists)
         return because(why, "%s contains no local cluster; create one with qbd local start",
                        args.dir);
-    int lock = -1;
+    FILE_FD lock = -1;
     if (command->changes)
         outcome_if_interrupted("nothing was changed");
     if (command->changes && (lock = local_dir_lock(d, why)) < 0)
@@ -339,8 +339,6 @@ static int run(struct local_dir *d, const struct command *command, struct why *w
     int err = local_dir_load(d, why);
     if (!err)
         err = command->run(d, &args, why);
-    if (lock >= 0)
-        close(lock);
     return err;
 }
 

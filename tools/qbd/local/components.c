@@ -115,7 +115,7 @@ static int load_component(const struct local_dir *d, struct local_component *c, 
 int local_dir_load(struct local_dir *d, struct why *why)
 {
     struct cluster_option option = {.host_dir = d->host.dir, .local = true, .given = true};
-    json_t *o = NULL;
+    json_auto_t *o = NULL;
     int err = json_file_load(d->host.dir, "local.json", &o, why);
     if (err == -ENOENT)
         because(why, "%s contains no local cluster; create one with qbd local start", d->host.dir);
@@ -123,7 +123,6 @@ int local_dir_load(struct local_dir *d, struct why *why)
         return -1;
     d->n = 0;
     bool good = from_json(d, o);
-    json_decref(o);
     if (!good)
         return because(why, "%s/local.json is damaged or was written by another version of qbd",
                        d->host.dir);
@@ -141,7 +140,7 @@ int local_dir_save(const struct local_dir *d, struct why *why)
     json_t *components = json_array();
     local_for_each(c, d)
         json_array_append_new(components, json_pack("{s:s}", "kind", c->kind->name));
-    json_t *o = json_pack(
+    json_auto_t *o = json_pack(
         "{s:i, s:s, s:s, s:s, s:I, s:I, s:I, s:I, s:I, s:i, s:i, s:b, s:b, s:o}", "format",
         LOCAL_FORMAT, "run", d->run, "listen", d->listen, "volume", d->volume, "group",
         (json_int_t)d->group, "size", (json_int_t)s->size_bytes, "wal_size",
@@ -150,7 +149,6 @@ int local_dir_save(const struct local_dir *d, struct why *why)
         (int)s->lease_ms, "tls", d->tls, "created", d->created, "components", components);
     json_object_set_new(o, "witness", json_boolean(s->has_witness));
     int err = json_file_save(d->host.dir, "local.json", o, why);
-    json_decref(o);
     return err ? -1 : 0;
 }
 

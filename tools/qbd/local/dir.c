@@ -4,7 +4,6 @@
 
 #include "base/util/crc32c.h"
 
-#include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <fnmatch.h>
@@ -113,14 +112,8 @@ int local_dir_prepare(struct local_dir *d, struct why *why)
 
 static bool is_empty_folder(const char *path)
 {
-    DIR *dir = opendir(path);
-    if (!dir)
-        return false;
-    unsigned n = 0;
-    while (readdir(dir))
-        n++;
-    closedir(dir);
-    return n <= 2;
+    FILE_WALK w = file_walk("%s", path);
+    return w.dir && !file_walk_next(&w);
 }
 
 /*
@@ -145,14 +138,12 @@ static bool is_ours(const struct local_dir *d, const char *name)
 
 int local_dir_check_vacant(const struct local_dir *d, struct why *why)
 {
-    DIR *dir = opendir(d->host.dir);
-    if (!dir)
+    FILE_WALK w = file_walk("%s", d->host.dir);
+    if (!w.dir)
         return errno == ENOENT ? 0 : because(why, "%s: %s", d->host.dir, strerror(errno));
     bool vacant = true;
-    for (const struct dirent *e = readdir(dir); e && vacant; e = readdir(dir))
-        vacant =
-            strcmp(e->d_name, ".") == 0 || strcmp(e->d_name, "..") == 0 || is_ours(d, e->d_name);
-    closedir(dir);
+    while (vacant && file_walk_next(&w))
+        vacant = is_ours(d, w.name);
     /* A concurrent `qbd local start` may be creating the cluster right now. */
     if (vacant || access(host_path(&d->host, "local.json").s, F_OK) == 0)
         return 0;

@@ -81,10 +81,9 @@ static int change_lease(struct local_dir *d, const struct local_args *a, struct 
     if (!(a->given & GIVEN_LEASE) || a->shape.lease_ms == book_settings(d->cluster.book).lease_ms)
         return 0;
     json_t *body = json_pack("{s:o}", "lease", json_sprintf("%" PRIu64 "ms", a->shape.lease_ms));
-    json_t *reply = cluster_call(&d->cluster, "PATCH", body, &cause, "/v1/settings");
+    json_auto_t *reply = cluster_call(&d->cluster, "PATCH", body, &cause, "/v1/settings");
     if (!reply)
         return because(why, "the daemons are running, but --lease-ms failed: %s", cause.text);
-    json_decref(reply);
     return 0;
 }
 
@@ -220,9 +219,8 @@ static bool cannot_be_probed(struct local_dir *d)
     struct why ignored;
     if (cluster_find_volume(&d->cluster, d->volume, &found, &ignored) == 0)
         return *label_clients(&found.membership.label);
-    json_t *list = ask_leader(d, 0, &ignored);
+    json_auto_t *list = ask_leader(d, 0, &ignored);
     bool gone = list && json_array_size(list) == 0;
-    json_decref(list);
     if (gone)
         fprintf(stderr, "qbd: %s no longer exists; get another URI with qbd local uri --volume\n",
                 d->volume);
@@ -243,11 +241,10 @@ static int wait_ready(struct local_dir *d, char uri[LOCAL_URI_MAX], struct why *
                            d->volume, d->host.launch.timeout_ms / 1000, last.text);
         sleep_ms(PROBE_INTERVAL_MS);
     }
-    json_t *list =
+    json_auto_t *list =
         ask_leader(d, (unsigned)min_u64(API_CLIENT_WAIT_MS, d->host.launch.timeout_ms), &last);
     if (!list)
         fprintf(stderr, "qbd: warning: volumes cannot be changed at the moment: %s\n", last.text);
-    json_decref(list);
     format_uri(d, holder, d->volume, uri);
     return 0;
 }
@@ -256,11 +253,10 @@ static void print_page(struct local_dir *d)
 {
     struct why ignored;
     d->cluster.api.wait_ms = 0;
-    json_t *status = cluster_call(&d->cluster, "GET", NULL, &ignored, "/v1/status");
+    json_auto_t *status = cluster_call(&d->cluster, "GET", NULL, &ignored, "/v1/status");
     if (json_object_get(status, "page"))
         printf("page %s (to create a login, run qbd user add NAME%s)\n",
                json_text_or(status, "page", ""), d->cluster.option);
-    json_decref(status);
 }
 
 /* ---- the subcommands ---- */

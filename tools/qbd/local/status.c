@@ -80,12 +80,11 @@ int local_status(struct local_dir *d, const struct local_args *a, struct why *wh
         local_for_each(c, d)
             if (c->kind == kinds[i])
                 json_array_append_new(components, describe(d, c));
-    json_t *o = json_pack("{s:o, s:s, s:o}", "dir", json_lossy_string(d->host.dir), "volume",
-                          d->volume, "components", components);
+    json_auto_t *o = json_pack("{s:o, s:s, s:o}", "dir", json_lossy_string(d->host.dir), "volume",
+                               d->volume, "components", components);
     if (a->given & GIVEN_JSON)
         output_json(o);
     else
         output_table(components, columns);
-    json_decref(o);
     return 0;
 }

@@ -29,6 +29,12 @@ int output_result(const struct invocation *in, json_t *reply, const char *fmt, .
 /* Prints the `warnings` of a reply on stderr. */
 void output_warnings(const struct invocation *in, json_t *reply);
 
+/* These two functions return a member of a reply. A missing one counts as "" or 0. */
+static inline const char *output_text(json_t *o, const char *key)
+{
+    return json_text_or(o, key, "");
+}
+
 static inline struct unit_text output_size(json_t *o, const char *key)
 {
     return size_text((uint64_t)json_number_or(o, key, 0));

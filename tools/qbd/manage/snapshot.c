@@ -20,13 +20,11 @@ static int freeze_volume(const struct cluster_handle *c, uint64_t id, struct fre
 {
     struct attachment a;
     struct stat st;
-    char device[24];
     int found = attachment_of_id(c, id, &a, why);
     if (found <= 0 || !attachment_has_device(c, &a))
         return found < 0 ? -1 : 0;
-    snprintf(device, sizeof device, "/dev/nbd%u", (unsigned)a.index);
-    if (stat(device, &st) < 0)
-        return because(why, "cannot examine %s: %s", device, strerror(errno));
+    if (stat(attachment_device(&a).s, &st) < 0)
+        return because(why, "cannot examine %s: %s", attachment_device(&a).s, strerror(errno));
     return freeze_begin(st.st_rdev, FREEZE_LIMIT_MS, ret, why);
 }
 

@@ -271,7 +271,7 @@ static int send_token(struct host *h, const struct application *a, struct api_cl
 {
     char secret[JOIN_SECRET_TEXT_BYTES];
     join_token_secret(t, secret);
-    json_t *body = body_of(a);
+    json_auto_t *body = body_of(a);
     json_object_update_new(body, json_pack("{s:s, s:s, s:s}", "secret", secret, "host", h->name,
                                            "role", host_is(h, "client") ? "client" : "storage"));
     json_t *reply;
@@ -280,7 +280,6 @@ static int send_token(struct host *h, const struct application *a, struct api_cl
          !(reply = api_client_call(api, "POST", "/v1/join", json_incref(body), why)) &&
          t->reinstalls && strcmp(api->code, "name_taken") == 0 && now_ms() < until;)
         sleep_ms(CHECK_INTERVAL_MIN_MS);
-    json_decref(body);
     int err = reply ? save_admission(h, a, api->authority, reply, why) : -1;
     if (json_object_get(reply, "removal")) {
         printf("The former key of %s is revoked.\n", h->name);
@@ -298,11 +297,10 @@ int credentials_join(struct host *h, const struct join_token *t, struct why *why
     struct application a = {0};
     struct book *managers = book_of_token(t);
     struct api_client api = {.book = managers, .wait_ms = FIRST_CONTACT_MS};
-    json_t *authority = fetch_authority(&api, t, why);
+    json_auto_t *authority = fetch_authority(&api, t, why);
     api.authority = json_text_or(authority, "certificate", NULL);
     int err = authority && application_open(&a, h, why) == 0 ? send_token(h, &a, &api, t, why) : -1;
     application_close(&a);
-    json_decref(authority);
     book_free(managers);
     return err;
 }
@@ -420,10 +418,8 @@ int credentials_repair(const struct host *h, struct why *why)
 bool credentials_work(const struct host *h)
 {
     struct why why;
-    json_t *reply = host_call(h, "GET", "/v1/book", NULL, &why);
-    bool accepted = reply != NULL;
-    json_decref(reply);
-    return accepted;
+    json_auto_t *reply = host_call(h, "GET", "/v1/book", NULL, &why);
+    return reply != NULL;
 }
 
 /* The certificate with the latest expiry that the managers have offered. */

@@ -63,15 +63,13 @@ static int give_entries(int dir_fd, const struct stat *owner, bool descends)
         struct stat st;
         if (e->d_name[0] == '.' || strcmp(e->d_name, "lost+found") == 0)
             continue;
-        int fd = openat(dir_fd, e->d_name, O_PATH | O_NOFOLLOW | O_CLOEXEC);
+        FILE_FD fd = openat(dir_fd, e->d_name, O_PATH | O_NOFOLLOW | O_CLOEXEC);
         if (fd < 0 || fstat(fd, &st) < 0 ||
             ((S_ISDIR(st.st_mode) || (S_ISREG(st.st_mode) && st.st_nlink == 1)) &&
              fchownat(fd, "", owner->st_uid, owner->st_gid, AT_EMPTY_PATH) < 0))
             err = -errno;
         else if (S_ISDIR(st.st_mode) && descends)
             err = give_entries(fd, owner, false);
-        if (fd >= 0)
-            close(fd);
     }
     closedir(dir);
     return err;

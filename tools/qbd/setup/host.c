@@ -174,7 +174,7 @@ static bool host_from_json(struct host *h, json_t *json)
 
 int host_load(struct host *h, struct why *why)
 {
-    json_t *json = NULL;
+    json_auto_t *json = NULL;
     int err = json_file_load(h->dir, "host.json", &json, why);
     if (err == -ENOENT)
         return because(why,
@@ -186,28 +186,24 @@ int host_load(struct host *h, struct why *why)
         because(why,
                 "%s was not set up by qbd cluster init or join; for a local cluster, use qbd local",
                 h->dir);
-    json_decref(json);
     return is_loaded ? 0 : -1;
 }
 
 int host_save(const struct host *h, struct why *why)
 {
     char id[37];
-    json_t *json = json_pack("{s:s, s:s, s:s, s:s, s:s, s:s, s:s, s:b, s:b, s:b, s:b}", "cluster",
-                             uuid_format(&h->cluster, id), "host", h->name, "role", h->role, "rack",
-                             h->rack, "user", h->user, "manager_user", h->manager_user, "address",
-                             h->ip, "fixed_address", h->fixed_address, "systemd", h->systemd,
-                             "witness", h->witness, "founding", h->founding);
-    if (h->local && json_object_set_new(json, "directory", json_string(h->dir)) < 0) {
-        json_decref(json);
+    json_auto_t *json = json_pack(
+        "{s:s, s:s, s:s, s:s, s:s, s:s, s:s, s:b, s:b, s:b, s:b}", "cluster",
+        uuid_format(&h->cluster, id), "host", h->name, "role", h->role, "rack", h->rack, "user",
+        h->user, "manager_user", h->manager_user, "address", h->ip, "fixed_address",
+        h->fixed_address, "systemd", h->systemd, "witness", h->witness, "founding", h->founding);
+    if (h->local && json_object_set_new(json, "directory", json_string(h->dir)) < 0)
         return because(why, "the path %s is not valid UTF-8; use another --dir", h->dir);
-    }
     /* After a downgrade, the file may have members that the next upgrade needs again. */
     json_auto_t *old = NULL;
     if (json_file_load(h->dir, "host.json", &old, &(struct why){0}) == 0)
         json_object_update_missing(json, old);
     int err = json_file_save(h->dir, "host.json", json, why);
-    json_decref(json);
     return err ? -1 : 0;
 }
 

@@ -35,10 +35,9 @@ static bool ask(struct restart *r, const char *method, struct why *why)
     bool has_force = r->force && strcmp(method, "POST") == 0;
     struct book *book = host_book(r->host);
     r->api.book = book;
-    json_t *reply = api_client_call(&r->api, method, path,
-                                    has_force ? json_pack("{s:b}", "force", true) : NULL, why);
+    json_auto_t *reply = api_client_call(&r->api, method, path,
+                                         has_force ? json_pack("{s:b}", "force", true) : NULL, why);
     bool agrees = reply != NULL;
-    json_decref(reply);
     book_free(book);
     return agrees;
 }

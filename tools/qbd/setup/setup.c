@@ -99,7 +99,7 @@ static int wait_for_disk(const struct host *h, const struct node *disk, struct w
     char path[sizeof "/v1/disks/" + NAME_MAX_BYTES];
     snprintf(path, sizeof path, "/v1/disks/%s", disk->name);
     for (uint64_t until = now_ms() + DISK_WAIT_MS; now_ms() < until; sleep_ms(DISK_POLL_MS)) {
-        json_t *reply = host_call(h, "GET", path, NULL, why);
+        json_auto_t *reply = host_call(h, "GET", path, NULL, why);
         const char *state = json_text_or(reply, "state", "");
         bool reached = json_number_or(reply, "capacity_bytes", 0) > 0 &&
                        strcmp(json_text_or(reply, "host", ""), h->name) == 0 &&
@@ -109,7 +109,6 @@ static int wait_for_disk(const struct host *h, const struct node *disk, struct w
                    disk->name, disk->name);
         if (reply)
             because(why, "the leading manager cannot reach %s", disk->address);
-        json_decref(reply);
         if (reached)
             return 0;
     }
@@ -140,7 +139,7 @@ int setup_bring_up(const struct host *h, struct new_disks *disks, struct why *wh
 static void print_next_command(const struct host *h)
 {
     struct why why;
-    json_t *reply = host_call(h, "POST", "/v1/tokens", json_object(), &why);
+    json_auto_t *reply = host_call(h, "POST", "/v1/tokens", json_object(), &why);
     if (reply)
         printf("To add a host, run this command on it within an hour, with a DIR for each disk:\n\n"
                "  qbd cluster join %s%s%s%s DIR...\n",
@@ -148,29 +147,25 @@ static void print_next_command(const struct host *h)
                !h->systemd && h->user[0] ? " --user " : "", h->systemd ? "" : h->user);
     else
         printf("To add a host, create a token with qbd cluster token.\n");
-    json_decref(reply);
 }
 
 static void print_page(const struct host *h)
 {
     struct why ignored;
-    json_t *status = host_call(h, "GET", "/v1/status", NULL, &ignored);
+    json_auto_t *status = host_call(h, "GET", "/v1/status", NULL, &ignored);
     if (json_object_get(status, "page"))
         printf("Its web page is at %s. To create a login, run qbd user add NAME.\n",
                json_text_or(status, "page", ""));
-    json_decref(status);
 }
 
 static int found_catalog(const struct host *h, struct why *why)
 {
     struct why ignored;
-    json_t *reply = host_call(h, "POST", "/v1/catalog", json_object(), why);
+    json_auto_t *reply = host_call(h, "POST", "/v1/catalog", json_object(), why);
     /* An interrupted command may have founded it. Only a leader has settings. */
     if (!reply)
         reply = host_call(h, "GET", "/v1/settings", NULL, &ignored);
-    int err = reply ? 0 : -1;
-    json_decref(reply);
-    return err;
+    return reply ? 0 : -1;
 }
 
 /* A new cluster starts at the highest format level. Its daemons learn that from the address book. A
@@ -319,11 +314,10 @@ int setup_grow_disk(struct host *h, const char *name, uint64_t capacity_bytes, b
 static int join_again(struct host *h, struct why *why)
 {
     struct join_token t;
-    json_t *reply = host_call(h, "POST", "/v1/tokens", json_object(), why);
+    json_auto_t *reply = host_call(h, "POST", "/v1/tokens", json_object(), why);
     if (!reply)
         return -1;
     const char *wrong = join_token_parse(json_text_or(reply, "token", ""), &t);
-    json_decref(reply);
     return wrong ? because(why, "the manager has sent an invalid token: %s", wrong)
                  : credentials_join(h, &t, why);
 }

@@ -135,10 +135,8 @@ struct daemon_query {
 static int print_daemon(const void *argument, struct why *why)
 {
     const struct daemon_query *q = argument;
-    json_t *status = cluster_node_status(q->cluster, &q->node, 0, STATUS_TIMEOUT_MS, why);
-    int err = status ? json_dumpf(status, stdout, JSON_INDENT(2)) : -1;
-    json_decref(status);
-    return err;
+    json_auto_t *status = cluster_node_status(q->cluster, &q->node, 0, STATUS_TIMEOUT_MS, why);
+    return status ? json_dumpf(status, stdout, JSON_INDENT(2)) : -1;
 }
 
 static void start_qbd(struct bundle *b, const struct command *c)
@@ -305,7 +303,7 @@ static int stage_parts(const struct bundle *b, json_t *list, struct why *why)
     char now[32];
     struct tm tm;
     strftime(now, sizeof now, "%FT%TZ", gmtime_r(&(time_t){time(NULL)}, &tm));
-    json_t *index = json_pack("{s:s, s:O}", "created_at", now, "parts", list);
+    json_auto_t *index = json_pack("{s:s, s:O}", "created_at", now, "parts", list);
     char *text = json_dumps(index, JSON_INDENT(2));
     int err =
         text ? stage_file(b, "index.json", text, strlen(text), why) : because(why, "out of memory");
@@ -313,7 +311,6 @@ static int stage_parts(const struct bundle *b, json_t *list, struct why *why)
         if (p->task.output_bytes > 0 || !is_missing(p))
             err = stage_file(b, p->name, p->task.output, p->task.output_bytes, why);
     free(text);
-    json_decref(index);
     return err;
 }
 
@@ -358,7 +355,7 @@ json_t *bundle_create(const struct cluster_option *where, const char *path, unsi
     uint64_t until_ms = now_ms() + timeout_ms;
     b.secrets = find_secrets();
     start_parts(&b);
-    json_t *list = finish_parts(&b, until_ms);
+    json_auto_t *list = finish_parts(&b, until_ms);
     int err = make_stage(&b, path, why);
     if (!err) {
         outcome_if_interrupted("remove the directory %s", shell_word(b.stage).s);
@@ -371,7 +368,6 @@ json_t *bundle_create(const struct cluster_option *where, const char *path, unsi
     for (size_t i = 0; i < b.n; i++)
         free(b.part[i].task.output);
     free(b.part);
-    json_decref(list);
     json_decref(b.secrets);
     cluster_close(&b.cluster);
     return result;

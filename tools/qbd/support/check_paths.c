@@ -63,11 +63,10 @@ static int speak_wire(struct attempt *a, struct stream *s, uint64_t until_ms)
     struct msg probe = {.type = MSG_PROBE, .cookie = 2, .target = n->identity}, ack;
     if (client_greet(&c, n->address, a->port->examination->cluster->book, &a->why) < 0)
         return -1;
-    json_t *status = client_ask_status(&c, 0, &a->why);
+    json_auto_t *status = client_ask_status(&c, 0, &a->why);
     int err = status ? 0 : -1;
     TEXT_SET(a->version, json_text_or(status, "version", ""));
     a->pid = (pid_t)json_number_or(status, "pid", 0);
-    json_decref(status);
     if (!err && n->role == ROLE_REPLICA)
         err = client_continue(&c, &probe, MSG_PROBE_ACK, &ack, &a->why);
     client_close(&c);

@@ -36,14 +36,12 @@ int command_doctor(int argc, char **argv)
     rq.dirs = cluster_parse_options(line, argc, argv, &rq.where);
     rq.n_dirs = (unsigned)(argv + argc - rq.dirs);
     rq.timeout_ms = (unsigned)(timeout_ns / NS_PER_MS);
-    json_t *report = doctor_examine(&rq);
+    json_auto_t *report = doctor_examine(&rq);
     if (json)
         output_json(report);
     else
         doctor_print(stdout, report);
-    int status = strcmp(json_text_or(report, "health", ""), "error") == 0;
-    json_decref(report);
-    return status;
+    return strcmp(json_text_or(report, "health", ""), "error") == 0;
 }
 
 static void print_bundle(json_t *result)
@@ -92,7 +90,7 @@ int command_support_bundle(int argc, char **argv)
     if (!json)
         fprintf(stderr, "Gathering the parts, which takes up to %s.\n",
                 duration_text(timeout_ns).s);
-    json_t *result =
+    json_auto_t *result =
         bundle_create(&where, file ? file : name, (unsigned)(timeout_ns / NS_PER_MS), &why);
     if (!result)
         return command_end("qbd support-bundle", -1, &why);
@@ -100,6 +98,5 @@ int command_support_bundle(int argc, char **argv)
         output_json(result);
     else
         print_bundle(result);
-    json_decref(result);
     return 0;
 }

@@ -196,14 +196,13 @@ json_t *doctor_examine(const struct doctor_request *rq)
 {
     struct doctor d = {.examination.step_ms = rq->timeout_ms / 3, .findings = json_array()};
     uint64_t until_ms = now_ms() + rq->timeout_ms;
-    json_t *devices = json_object();
+    json_auto_t *devices = json_object();
     identify_host(&d, &rq->where);
     choose_checks(&d, rq);
     for (size_t i = 0; i < d.n; i++)
         subtask_start(&d.check[i].task, run_check, &d.check[i]);
     for (size_t i = 0; i < d.n; i++)
         collect(&d, &d.check[i], until_ms, devices);
-    json_decref(devices);
     free(d.check);
     cluster_close(&d.cluster);
     const char *health = count_level(d.findings, "error")     ? "error"

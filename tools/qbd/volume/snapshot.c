@@ -1,19 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd snapshot (docs/guide/snapshots.md). */
-#include <errno.h>
 #include <inttypes.h>
-#include <sys/random.h>
 #include <time.h>
 
 #include "base/util/parse.h"
 #include "tools/qbd/common/outcome.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/snapshot.h"
-
-static const char *text_of(json_t *o, const char *key)
-{
-    return json_text_or(o, key, "");
-}
 
 static int create_snapshot(struct invocation *in)
 {
@@ -26,11 +19,10 @@ static int create_snapshot(struct invocation *in)
     json_t *volume = verb_find_volume(in, name.volume, false);
     if (!volume)
         return -1;
-    if (getrandom(&id, sizeof id, 0) != sizeof id)
-        return because(&in->why, "cannot draw an id: %s; nothing was changed", strerror(errno));
+    random_uuid(&id);
     outcome_if_interrupted("the snapshot may still be taken; see qbd snapshot list %s",
                            name.volume);
-    json_t *snapshot = snapshot_take(&in->cluster, text_of(volume, "id"), name.snapshot, &id,
+    json_t *snapshot = snapshot_take(&in->cluster, output_text(volume, "id"), name.snapshot, &id,
                                      !in->option[VERB_NO_FREEZE], &in->why);
     if (!snapshot && verb_outcome_is_unknown(in))
         return why_append(&in->why,
@@ -55,12 +47,12 @@ static void warn_of_gaps(struct invocation *in, json_t *snapshots)
     json_t *listed = json_object(), *o;
     size_t i;
     json_array_foreach(snapshots, i, o)
-        json_object_set_new(listed, text_of(o, "volume_id"), json_true());
+        json_object_set_new(listed, output_text(o, "volume_id"), json_true());
     json_array_foreach(volumes, i, o)
-        if (strcmp(text_of(o, "health"), "unavailable") == 0 &&
-            !json_object_get(listed, text_of(o, "id")))
+        if (strcmp(output_text(o, "health"), "unavailable") == 0 &&
+            !json_object_get(listed, output_text(o, "id")))
             fprintf(stderr, "%s: warning: volume %s is unavailable, and may have snapshots\n",
-                    in->name, text_of(o, "name"));
+                    in->name, output_text(o, "name"));
     json_decref(listed);
 }
 
@@ -78,7 +70,7 @@ static int list_snapshots(struct invocation *in)
     if (name && !volume)
         return -1;
     json_t *rows = verb_call(in, "GET", NULL, "/v1%s%s/snapshots?space=true",
-                             name ? "/volumes/" : "", text_of(volume, "id"));
+                             name ? "/volumes/" : "", output_text(volume, "id"));
     size_t i;
     if (!rows)
         return -1;
@@ -89,9 +81,10 @@ static int list_snapshots(struct invocation *in)
         return 0;
     }
     json_array_foreach(rows, i, row)
-        json_object_set_new(row, "title",
-                            json_sprintf("%s@%s", text_of(row, "volume"),
-                                         text_of(row, *text_of(row, "name") ? "name" : "id")));
+        json_object_set_new(
+            row, "title",
+            json_sprintf("%s@%s", output_text(row, "volume"),
+                         output_text(row, *output_text(row, "name") ? "name" : "id")));
     output_table(rows, columns);
     return 0;
 }
@@ -105,17 +98,17 @@ static json_t *confirm_deletion(struct invocation *in, const char *title)
         snprintf(frees, sizeof frees, ", with %s that only it holds",
                  output_size(snapshot, "frees_bytes").s);
     if (!snapshot || verb_confirm(in, "destroys the snapshot %s of %s%s", title,
-                                  text_of(snapshot, "created_at"), frees) < 0)
+                                  output_text(snapshot, "created_at"), frees) < 0)
         return NULL;
     return snapshot;
 }
 
 static int delete_snapshot(struct invocation *in, const char *title, json_t *snapshot)
 {
-    json_t *reply =
-        verb_call_if(in, snapshot_basis(in, snapshot), "DELETE", NULL,
-                     "/v1/volumes/%s/snapshots/%s%s", text_of(snapshot, "volume_id"),
-                     text_of(snapshot, "id"), in->option[VERB_DEFERRED] ? "?deferred=true" : "");
+    json_t *reply = verb_call_if(in, snapshot_basis(in, snapshot), "DELETE", NULL,
+                                 "/v1/volumes/%s/snapshots/%s%s",
+                                 output_text(snapshot, "volume_id"), output_text(snapshot, "id"),
+                                 in->option[VERB_DEFERRED] ? "?deferred=true" : "");
     if (json_is_true(json_object_get(reply, "deferred")))
         return output_result(in, reply, "hid the snapshot %s; it is freed with its last clone",
                              title);
@@ -174,15 +167,15 @@ static int diff_snapshots(struct invocation *in)
     json_t *older = snapshot_get(in, &from, false);
     json_t *newer = older ? snapshot_get(in, &to, false) : NULL;
     for (int64_t offset = 0; newer && offset >= 0;) {
-        json_t *page = cluster_call(&in->cluster, "GET", NULL, &in->why,
-                                    "/v1/volumes/%s/snapshots/%s/changes?since=%s&offset=%" PRId64,
-                                    text_of(newer, "volume_id"), text_of(newer, "id"),
-                                    text_of(older, "id"), offset);
+        json_auto_t *page =
+            cluster_call(&in->cluster, "GET", NULL, &in->why,
+                         "/v1/volumes/%s/snapshots/%s/changes?since=%s&offset=%" PRId64,
+                         output_text(newer, "volume_id"), output_text(newer, "id"),
+                         output_text(older, "id"), offset);
         if (!page)
             return offset ? why_append(&in->why, "the list is incomplete") : -1;
         add_ranges(&d, json_object_get(page, "extents"));
         offset = json_number_or(page, "next_offset", -1);
-        json_decref(page);
     }
     if (!newer)
         return -1;

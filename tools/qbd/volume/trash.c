@@ -9,19 +9,14 @@
 
 #define TRASH_PATH "/v1/volumes?trash=true"
 
-static const char *text_of(json_t *o, const char *key)
-{
-    return json_text_or(o, key, "");
-}
-
 /* Finds a volume by the name of its entry, or by the name that it had. */
 static json_t *find_entry(struct invocation *in, const char *name)
 {
     json_t *volume, *found = NULL, *all = verb_call(in, "GET", NULL, TRASH_PATH);
     size_t i, n = 0;
     json_array_foreach(all, i, volume) {
-        if (strcmp(text_of(volume, "name"), name) == 0 ||
-            strcmp(text_of(json_object_get(volume, "trash"), "name"), name) == 0) {
+        if (strcmp(output_text(volume, "name"), name) == 0 ||
+            strcmp(output_text(json_object_get(volume, "trash"), "name"), name) == 0) {
             found = volume;
             n++;
         }
@@ -30,7 +25,7 @@ static json_t *find_entry(struct invocation *in, const char *name)
         because(&in->why,
                 "the trash has %zu volumes that were named %s; choose an entry of qbd volume list "
                 "--trash%s, such as %s",
-                n, name, in->cluster.option, text_of(found, "name"));
+                n, name, in->cluster.option, output_text(found, "name"));
     else if (all && n == 0)
         because(&in->why, "there is no volume %s in the trash; qbd volume list --trash%s lists it",
                 name, in->cluster.option);
@@ -61,9 +56,9 @@ static int confirm_deletion(struct invocation *in, json_t *volume)
                  n == 1 ? "" : "s", output_size(volume, "snapshot_bytes").s);
     if (n_clones > 0)
         snprintf(clones, sizeof clones, ", and the base of %zu clone%s %.63s", n_clones,
-                 n_clones == 1 ? "," : "s, such as", text_of(json_array_get(all, 0), "name"));
+                 n_clones == 1 ? "," : "s, such as", output_text(json_array_get(all, 0), "name"));
     return verb_confirm(in, "destroys the volume %s (%s) and all its data%s%s%s",
-                        text_of(volume, "name"), output_size(volume, "size_bytes").s, snapshots,
+                        output_text(volume, "name"), output_size(volume, "size_bytes").s, snapshots,
                         clones,
                         in->option[VERB_NOW] || in->option[VERB_FORCE]
                             ? ""
@@ -77,9 +72,9 @@ static int delete_one(struct invocation *in, const char *name, json_t *volume)
     const char *shown = in->option[VERB_YES]     ? (is_in_trash ? "name" : "")
                         : in->option[VERB_FORCE] ? "name size_bytes snapshots clones"
                                                  : "name size_bytes snapshots";
-    struct basis basis = verb_basis(in, volume, shown, "/v1/volumes/%s", text_of(volume, "id"));
+    struct basis basis = verb_basis(in, volume, shown, "/v1/volumes/%s", output_text(volume, "id"));
     json_t *reply = verb_call_if(in, basis, "DELETE", NULL, "/v1/volumes/%s?now=%s%s",
-                                 text_of(volume, "id"), in->option[VERB_NOW] ? "true" : "false",
+                                 output_text(volume, "id"), in->option[VERB_NOW] ? "true" : "false",
                                  in->option[VERB_FORCE]      ? "&force=true"
                                  : in->option[VERB_DEFERRED] ? "&deferred=true"
                                                              : "");
@@ -130,10 +125,10 @@ int trash_undelete(struct invocation *in)
     if (!entry)
         return -1;
     json_t *volume = verb_call(in, "POST", json_pack("{ss*}", "name", name),
-                               "/v1/volumes/%s/undelete", text_of(entry, "id"));
+                               "/v1/volumes/%s/undelete", output_text(entry, "id"));
     if (!volume && !name && strcmp(in->cluster.api.code, "name_taken") == 0)
         return why_append(&in->why, "run qbd volume undelete %s NEW%s", in->argument[0],
                           in->cluster.option);
     return output_result(in, volume, "the volume %s is back, with its snapshots and schedules",
-                         text_of(volume, "name"));
+                         output_text(volume, "name"));
 }

@@ -494,12 +494,12 @@ static json_t *clone_present(struct invocation *in, json_t *origin, json_t *prop
     output_warnings(in, snapshot);
     json_t *clone = clone_snapshot(in, origin, name, properties);
     struct api_client outcome = in->cluster.api;
-    json_t *hidden = cluster_call(&in->cluster, "DELETE", NULL, &why,
-                                  "/v1/volumes/%s/snapshots/%s?deferred=true", id_of(origin), name);
+    json_auto_t *hidden =
+        cluster_call(&in->cluster, "DELETE", NULL, &why,
+                     "/v1/volumes/%s/snapshots/%s?deferred=true", id_of(origin), name);
     if (!hidden)
         fprintf(stderr, "%s: warning: the snapshot %s@%s is left: %s\n", in->name, in->argument[0],
                 name, why.text);
-    json_decref(hidden);
     in->cluster.api = outcome;
     return clone;
 }

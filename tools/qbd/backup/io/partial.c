@@ -2,7 +2,6 @@
 /* See partial.h. Other users may write to the parent directory, so no link is followed. */
 #include "tools/qbd/backup/io/partial.h"
 
-#include <dirent.h>
 #include <fcntl.h>
 #include <fnmatch.h>
 #include <libgen.h>
@@ -60,13 +59,10 @@ static void remove_abandoned(const char *directory, const char *machine)
 {
     char path[PATH_MAX];
     snprintf(path, sizeof path, "%s", directory);
-    DIR *parent = opendir(dirname(path));
-    if (!parent)
-        return;
-    for (const struct dirent *e; (e = readdir(parent));)
-        if (fnmatch("?*" SUFFIX, e->d_name, 0) == 0)
-            remove_if_abandoned(dirfd(parent), e->d_name, machine);
-    closedir(parent);
+    FILE_WALK w = file_walk("%s", dirname(path));
+    while (file_walk_next(&w))
+        if (fnmatch("?*" SUFFIX, w.name, 0) == 0)
+            remove_if_abandoned(dirfd(w.dir), w.name, machine);
 }
 
 int partial_claim(const char *directory)

@@ -96,15 +96,12 @@ static int read_file(int fd, struct blob *ret)
 
 static int dir_get(struct target *t, const char *key, struct blob *ret, struct why *why)
 {
-    int folder = open_folder(t, key);
+    FILE_FD folder = open_folder(t, key);
     if (folder < 0)
         return failed(folder, "read", t, key, why);
-    int fd =
+    FILE_FD fd =
         openat(folder, name_of(key), O_RDONLY | O_NONBLOCK | O_NOFOLLOW | O_NOCTTY | O_CLOEXEC);
     int err = fd < 0 ? -errno : read_file(fd, ret);
-    if (fd >= 0)
-        close(fd);
-    close(folder);
     return err ? failed(err, "read", t, key, why) : 0;
 }
 
@@ -188,23 +185,18 @@ static int dir_put(struct target *t, const char *key, const struct blob *data, e
     int err = name_of(key) == key ? make_top(t, why) : 0;
     if (err)
         return err;
-    int objects = make_folder(t, "objects/", -EBADF);
+    FILE_FD objects = make_folder(t, "objects/", -EBADF);
     if (objects < 0)
         return failed(objects, "write to", t, "objects", why);
-    int folder = make_folder(t, key, objects);
+    FILE_FD folder = make_folder(t, key, objects);
     err = folder < 0 ? folder : put_file(objects, folder, name_of(key), data, mode);
-    if (folder >= 0)
-        close(folder);
-    close(objects);
     return err ? failed(err, "write", t, key, why) : 0;
 }
 
 static int dir_remove(struct target *t, const char *key, struct why *why)
 {
-    int folder = open_folder(t, key);
+    FILE_FD folder = open_folder(t, key);
     int err = folder < 0 ? folder : unlinkat(folder, name_of(key), 0) < 0 ? -errno : 0;
-    if (folder >= 0)
-        close(folder);
     return err && err != -ENOENT ? failed(err, "remove", t, key, why) : 0;
 }
 
@@ -246,10 +238,8 @@ static int dir_sync(struct target *t, const char *folder, struct why *why)
 {
     char key[TARGET_KEY_BYTES];
     snprintf(key, sizeof key, "%s/", folder);
-    int fd = open_folder(t, key);
+    FILE_FD fd = open_folder(t, key);
     int err = fd < 0 ? fd : fsync(fd) < 0 ? -errno : 0;
-    if (fd >= 0)
-        close(fd);
     return err && err != -ENOENT ? failed(err, "sync", t, folder, why) : 0;
 }
 
