@@ -141,9 +141,9 @@ static int start(struct daemon *d, struct why *why)
     int err = uring_on_signals(d->reactor, signals, ARRAY_LEN(signals), on_signal, d);
     if (err)
         return because(why, "cannot set up signal handling: %s", error_text(err));
-    char root[PATH_MAX + 8];
-    snprintf(root, sizeof root, "%.*s/../..", PATH_MAX, d->common.state);
-    process_launcher_init(&d->launcher, root);
+    char host_dir[PATH_MAX + 8];
+    snprintf(host_dir, sizeof host_dir, "%.*s/../..", PATH_MAX, d->common.state);
+    process_launcher_init(&d->launcher, host_dir);
     load_authority(d);
     struct manager_options mo = {.book = n->book,
                                  .authority = d->authority,

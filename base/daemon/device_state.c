@@ -28,6 +28,7 @@ unsigned device_flags(int dir, uint32_t index)
 
 void device_flag_set(int dir, uint32_t index, unsigned flag, bool is_set)
 {
+    assert(__builtin_popcount(flag) == 1);
     struct flock lock = lock_of(is_set ? F_RDLCK : F_UNLCK, index, flag);
     fcntl(dir, F_OFD_SETLK, &lock);
 }

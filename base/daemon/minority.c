@@ -12,6 +12,7 @@
 
 int minority_save(const char *dir, int64_t id, struct why *why)
 {
+    assert(id != 0);
     json_auto_t *json = json_pack("{sI}", "id", (json_int_t)id);
     return json_file_save(dir, FILE_NAME, json, why);
 }

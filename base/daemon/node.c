@@ -77,7 +77,8 @@ static void load_hints(struct book *book, const char *host_dir)
     book_free(hints);
 }
 
-/* R7: only root can write these files on a storage host, so they pass a closed gate. */
+/* R7: only root can write these files on a storage host, so the daemon accepts their records even
+ * while its book gate refuses those of other hosts. */
 static int load_host_files(struct node_watch *w, const char *dir)
 {
     struct book *own = w->node->book, *book = book_new(book_cluster(own));

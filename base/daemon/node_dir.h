@@ -35,7 +35,7 @@ struct node_config {
  * vouched for it, so the daemons only try its addresses. */
 #define NODE_HINTS_FILE "hints.json"
 
-/* These two files are in that directory as well (docs/internals/attach.md#sockets). */
+/* These files are in node_config.sockets (docs/internals/attach.md#sockets). */
 #define NODE_RECORD_COPIES ".records"
 #define NODE_CONTROL_SOCKET ".control"
 #define NODE_RESIZE_LOCK ".resize"

@@ -56,7 +56,7 @@ static bool is_reserved(const struct child *c, const char path[PATH_MAX])
         *slash = '\0';
     (void)!readlink("/proc/self/fd/0", real, sizeof real - 1);
     close(STDIN_FILENO);
-    const char *own = below(real, c->launcher->root);
+    const char *own = below(real, c->launcher->host_dir);
     return below(real, "/proc") || below(own, "/ca") || below(own, "/tls") ||
            below(own, "/operator") || below(own, "/nodes");
 }
@@ -188,7 +188,7 @@ static void explain(const struct child *c, const struct child_failure *o, struct
         because(why,
                 "the target and the key file cannot be in /proc, or among the keys and the state "
                 "in %s; use paths such as /var/backups/qbd and /etc/qbd/backup.key",
-                c->launcher->root);
+                c->launcher->host_dir);
     else if (o->action == at_config)
         because(why,
                 "the directory %s has no backups; mount its file system on the host of each "
@@ -234,15 +234,15 @@ static void stop(struct child *c, bool force)
         kill(c->pid, force ? SIGKILL : SIGTERM);
 }
 
-void process_launcher_init(struct process_launcher *p, const char *root)
+void process_launcher_init(struct process_launcher *p, const char *host_dir)
 {
     char path[PATH_MAX], marker[PATH_MAX + 16];
     p->launcher = (struct launcher){start, check, read_output, stop, free_child};
     snprintf(p->program, sizeof p->program, "%s/qbd",
              realpath("/proc/self/exe", path) ? dirname(path) : "/usr/bin");
-    if (!realpath(root, path))
-        TEXT_SET(path, root);
-    TEXT_SET(p->root, path);
+    if (!realpath(host_dir, path))
+        TEXT_SET(path, host_dir);
+    TEXT_SET(p->host_dir, path);
     snprintf(marker, sizeof marker, "%s/local.json", path);
     snprintf(p->cluster_option, sizeof p->cluster_option, "--%s=%s",
              access(marker, F_OK) == 0 ? "dir" : "root", path);

@@ -11,12 +11,12 @@
 
 struct process_launcher {
     struct launcher launcher;
-    char program[PATH_MAX + 8], root[PATH_MAX];
+    char program[PATH_MAX + 8], host_dir[PATH_MAX];
     char cluster_option[PATH_MAX + 8]; /* "--root=DIR" or "--dir=DIR" */
 };
 
-/* `root` is the host's root directory (tools/qbd/admin/cluster.h). If it or the program is missing,
+/* tools/qbd/admin/cluster.h describes the host directory. If it or the program is missing,
  * each child fails with that reason. */
-void process_launcher_init(struct process_launcher *p, const char *root);
+void process_launcher_init(struct process_launcher *p, const char *host_dir);
 
 #endif

@@ -24,7 +24,8 @@ static int64_t count_reporting_voters(json_t *volume)
     return n;
 }
 
-/* P14: a majority knows every change that was answered. */
+/* The view is current if a majority of the replicas answers, because a majority knows every change
+ * that was answered (P14). */
 struct volume_view controller_view(json_t *volume)
 {
     struct volume_view v = {.json = volume,

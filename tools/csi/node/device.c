@@ -24,7 +24,7 @@
 #include "base/util/json.h"
 #include "base/util/log.h"
 #include "base/util/thread.h"
-#include "tools/qbd/device/keeper.h"
+#include "tools/qbd/device/device_service.h"
 #include "tools/qbd/common/program.h"
 
 #define CLOSE_ATTEMPTS 20u /* udev opens a device briefly after it was written to. */
@@ -39,7 +39,7 @@ bool device_is_usable(const struct devices *d, const struct attachment *a)
     struct why ignored;
     if (!attachment_has_device(&d->cluster, a))
         return false;
-    unsigned flags = keeper_flags(&d->cluster, a->index);
+    unsigned flags = device_service_flags(&d->cluster, a->index);
     if (flags & DEVICE_KEPT)
         return !(flags & DEVICE_FENCED);
     if (nbd_driver_open(&driver, &ignored) < 0)
@@ -256,8 +256,8 @@ static bool supervise_device(const struct devices *d, const struct attachment *a
     struct why why;
     if (!a->staged_at[0] || !attachment_has_device(&d->cluster, a))
         return true;
-    int err = keeper_start(&d->cluster, a, &why);
-    if (!err && keeper_flags(&d->cluster, a->index) & DEVICE_FENCED)
+    int err = device_service_start(&d->cluster, a, &why);
+    if (!err && device_service_flags(&d->cluster, a->index) & DEVICE_FENCED)
         err = because(&why,
                       "%s returns I/O errors, because this node has lost the volume; delete the "
                       "pods that use it",
@@ -278,7 +278,7 @@ static void *supervise(void *user)
         size_t n;
         bool may_log = now_ms() >= next_complaint_ms;
         if (dir < 0) /* The first attachment creates the directory. */
-            dir = keeper_open(&d->cluster);
+            dir = device_service_open(&d->cluster);
         device_flag_set(dir, DEVICES_HOST, DEVICES_PLUGIN, true);
         if (attachment_list(&d->cluster, &all, &n, &why) < 0 && may_log) {
             log_error("cannot supervise every device: %s", why.text);

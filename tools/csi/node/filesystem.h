@@ -13,7 +13,7 @@ const char *filesystem_options(const char *type);
 /* Grows the file system that is mounted writable at `path` to size_bytes. It never shrinks it. */
 MUST_USE int filesystem_grow(const char *path, const char *type, uint64_t size_bytes,
                              struct why *why);
-/* Returns true if the mounted file system of /dev/nbd<index> has met an error that needs repair. */
+/* Returns true if the mounted file system of the device has met an error that needs repair. */
 bool filesystem_has_errors(const char *device, const char *path);
 
 #endif

@@ -11,7 +11,7 @@
 #include <sys/statvfs.h>
 
 #include "base/util/log.h"
-#include "tools/qbd/device/keeper.h"
+#include "tools/qbd/device/device_service.h"
 #include "tools/csi/node/filesystem.h"
 
 /* A device has 5 connections, and a front end with one thread accepts 256. */
@@ -144,7 +144,7 @@ static const char *device_problem(const struct node_volume *v)
 {
     if (!device_is_usable(v->devices, &v->attachment))
         return lost_text;
-    unsigned flags = keeper_flags(&v->devices->cluster, v->attachment.index);
+    unsigned flags = device_service_flags(&v->devices->cluster, v->attachment.index);
     if (flags & DEVICE_WAITING)
         return "no front end serves the volume, so its I/O waits; run qbd status, and qbd doctor "
                "on the node";

@@ -27,7 +27,7 @@ MUST_USE int node_require_usable(const struct node_volume *v);
 /* Stages the volume again if its device or file system is broken or missing. kubelet does not stage
  * again when a new pod replaces an old one on the same node. It fails while a pod has the volume.
  */
-MUST_USE int node_mend(struct node_volume *v, const Csi__V1__NodePublishVolumeRequest *request);
+MUST_USE int node_restage(struct node_volume *v, const Csi__V1__NodePublishVolumeRequest *request);
 /* Removes the volume's mounts at a resolved path, and leaves any other mount alone. */
 MUST_USE int node_unmount(const struct node_volume *v, const char *path);
 

@@ -89,7 +89,7 @@ int node_publish(struct grpc_call *call, const Csi__V1__NodePublishVolumeRequest
     if (!v)
         return -1;
     bool is_elsewhere = v->is_staged && strcmp(v->attachment.staged_at, staging) != 0;
-    if (!is_elsewhere && !mounts_at(&v->mounts, t.path) && node_mend(v, request) < 0)
+    if (!is_elsewhere && !mounts_at(&v->mounts, t.path) && node_restage(v, request) < 0)
         return -1;
     if (!v->is_staged || strcmp(v->attachment.staged_at, staging) != 0)
         return node_fail(v, GRPC_FAILED_PRECONDITION,

@@ -316,7 +316,7 @@ int node_stage(struct grpc_call *call, const Csi__V1__NodeStageVolumeRequest *re
     return stage(call, request, NULL);
 }
 
-int node_mend(struct node_volume *v, const Csi__V1__NodePublishVolumeRequest *request)
+int node_restage(struct node_volume *v, const Csi__V1__NodePublishVolumeRequest *request)
 {
     /* All maps of strings have the same layout. */
     const Csi__V1__NodeStageVolumeRequest again = {

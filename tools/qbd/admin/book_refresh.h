@@ -2,7 +2,8 @@
 /* Updates the address book of a command or of a client host from the managers.
  *
  * The book may lack the removal of a manager's host, so no single manager is believed. All are
- * asked, and a round decides (docs/internals/trust.md, R4). */
+ * asked, and their answers count only together, so that a manager which another one reports as
+ * removed is ignored (docs/internals/trust.md, R4). */
 #ifndef QBD_TOOLS_QBD_ADMIN_BOOK_REFRESH_H
 #define QBD_TOOLS_QBD_ADMIN_BOOK_REFRESH_H
 

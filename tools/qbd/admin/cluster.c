@@ -141,8 +141,8 @@ void cluster_refresh(struct cluster_handle *c)
     uint64_t before = book_digest(c->book);
     cluster_load_books(c->host_dir, c->book, &ignored);
     book_refresh(c->book, NULL, c->tls, &ignored);
-    /* R4: the daemons of a storage host believe this file, and the managers may be fewer than half
-     * of the hosts. */
+    /* The daemons of a storage host believe this file. They may accept a book only after half of
+     * the hosts have answered (R4), and the managers may be fewer than that. */
     if (strcmp(c->role, "client") == 0 && book_digest(c->book) != before)
         (void)!book_save(c->host_dir, c->book, &ignored);
 }
@@ -159,6 +159,7 @@ static int confirm_managers(struct cluster_handle *c, struct why *why)
 json_t *cluster_call(struct cluster_handle *c, const char *method, json_t *body, struct why *why,
                      const char *path, ...)
 {
+    assert(c->book);
     char text[API_PATH_BYTES];
     va_list ap;
     va_start(ap, path);

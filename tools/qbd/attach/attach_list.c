@@ -35,7 +35,7 @@ static const char *state_of(const struct cluster_handle *c, const struct attachm
         return state_of_socket(socket);
     if (!attachment_has_device(c, a))
         return "no-device";
-    unsigned flags = keeper_flags(c, a->index);
+    unsigned flags = device_service_flags(c, a->index);
     if (flags & DEVICE_FENCED)
         return "fenced";
     if (!(flags & DEVICE_KEPT))

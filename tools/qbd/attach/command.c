@@ -374,7 +374,7 @@ static int free_name(struct attach_command *c, struct why *why)
             why,
             "this host has attached an earlier volume under the name %s, and cannot detach it: %s",
             a->volume, cause.text);
-    keeper_resume();
+    device_service_resume();
     fprintf(stderr, "qbd attach: detached the unused volume that had the name %s before\n",
             a->volume);
     return 0;
@@ -479,7 +479,7 @@ static int obtain(struct attach_command *c, struct why *why)
             return 0;
         }
         /* The front end will replace the socket, which it must not do during a resize. */
-        if (keeper_pause(&c->cluster, a->index, why) < 0)
+        if (device_service_pause(&c->cluster, a->index, why) < 0)
             return -1;
     } else if (!args->socket && choose_device(c, why) < 0) {
         return -1;
@@ -638,7 +638,7 @@ static int attach_device(struct attach_command *c, struct why *why)
     if (device_connect(&c->cluster, &c->frontend, &c->attachment, why) < 0)
         return -1;
     c->is_tentative = false;
-    if (keeper_await(&c->cluster, &c->attachment, why) < 0 || publish_device(c) < 0)
+    if (device_service_await(&c->cluster, &c->attachment, why) < 0 || publish_device(c) < 0)
         return -1;
     return c->arguments.foreground ? device_await_end(&c->cluster, &c->attachment, why) : 0;
 }

@@ -21,7 +21,7 @@
 #include <stdio.h>
 #include <unistd.h>
 
-#define LOOKERS_MS 2000u
+#define BRIEF_OPEN_MS 2000u
 #define RETRY_MS 200u
 #define SILENCE_S 5u
 
@@ -73,13 +73,13 @@ static void parse_command_line(struct detach_arguments *a, int argc, char **argv
         options_fail("--host needs the name of a volume");
 }
 
-/* Fails if a process keeps the device open for more than LOOKERS_MS. The wait allows for programs
- * that open it briefly, as udev does after the device was written to. */
+/* Fails if a process keeps the device open for more than BRIEF_OPEN_MS. The wait allows for
+ * programs that open it briefly, as udev does after the device was written to. */
 static int check_unused(const char *device, struct why *why)
 {
     const char *disk = device + strlen("/dev/");
     struct disk_user u;
-    for (uint64_t until = now_ms() + LOOKERS_MS; disk_user_find(disk, &u); sleep_ms(20))
+    for (uint64_t until = now_ms() + BRIEF_OPEN_MS; disk_user_find(disk, &u); sleep_ms(20))
         if (now_ms() > until)
             return because(why, "%s is in use: %s (pid %d) has it open; stop that process first",
                            device, u.name, (int)u.pid);
@@ -99,8 +99,9 @@ static pid_t start_reminder(const struct cluster_handle *c, uint32_t index, cons
             "qbd detach: still waiting to flush %s: %s, or discard the unflushed writes with qbd "
             "detach --force %s\n",
             device,
-            keeper_flags(c, index) & DEVICE_KEPT ? "check qbd attach --list and qbd status"
-                                                 : "run qbd attach again to reconnect the device",
+            device_service_flags(c, index) & DEVICE_KEPT
+                ? "check qbd attach --list and qbd status"
+                : "run qbd attach again to reconnect the device",
             device);
     _exit(0);
 }
@@ -162,7 +163,7 @@ static int disconnect_unused(struct nbd_driver *d, uint32_t index, const char *d
                              struct why *why)
 {
     int rc = -EBUSY;
-    for (unsigned i = 0; rc == -EBUSY && i < LOOKERS_MS / RETRY_MS; i++) {
+    for (unsigned i = 0; rc == -EBUSY && i < BRIEF_OPEN_MS / RETRY_MS; i++) {
         sleep_ms(i ? RETRY_MS : 0);
         if (!nbd_device_is_attached(index))
             return 0;
@@ -195,10 +196,10 @@ static int detach_device(const struct cluster_handle *c, struct nbd_driver *d, u
         if (err || nbd_device_is_attached(index)) /* The number may have a new user already. */
             return err;
         link_remove(index);
-        return keeper_pause(c, index, why);
+        return device_service_pause(c, index, why);
     }
     /* The service would reconnect a device that is still open. */
-    if (keeper_pause(c, index, why) < 0)
+    if (device_service_pause(c, index, why) < 0)
         return -1;
     link_remove(index);
     int rc = nbd_driver_disconnect(d, index);
@@ -215,7 +216,8 @@ static int detach_device(const struct cluster_handle *c, struct nbd_driver *d, u
                        device, strerror(-rc), device);
     if (!keeps_mapping && mapping_close(index, true, why) < 0)
         return -1;
-    for (uint64_t until = now_ms() + LOOKERS_MS; nbd_device_is_attached(index) && now_ms() < until;)
+    for (uint64_t until = now_ms() + BRIEF_OPEN_MS;
+         nbd_device_is_attached(index) && now_ms() < until;)
         sleep_ms(10);
     if (nbd_device_is_attached(index))
         fprintf(stderr,
@@ -318,7 +320,7 @@ static int check_socket_unused(const struct cluster_handle *c, const struct atta
     struct socket_state state;
     if (frontend_find(c, &f, why) < 0)
         return -1;
-    for (uint64_t until = now_ms() + LOOKERS_MS;; sleep_ms(20)) {
+    for (uint64_t until = now_ms() + BRIEF_OPEN_MS;; sleep_ms(20)) {
         if (attachment_sync(&f, t, &state, why) < 0)
             return why_append(why,
                               "a client of %s may be waiting to reconnect; if none is, use --force",
@@ -343,13 +345,14 @@ int detach_end_device(const struct cluster_handle *c, struct attachment *t, bool
 {
     if (!nbd_device_is_attached(t->index)) {
         link_remove(t->index);
-        return keeper_pause(c, t->index, why); /* qbd attach may wait for a connection. */
+        return device_service_pause(c, t->index, why); /* qbd attach may wait for a connection. */
     }
     if (!attachment_has_device(c, t))
         return 0;
     /* The driver cannot disconnect while it waits to send a request, so the front end closes the
      * connection first. The service pauses before that, so that no resize is in progress. */
-    if (force && (keeper_pause(c, t->index, why) < 0 || attachment_close_socket(c, t, why) < 0))
+    if (force &&
+        (device_service_pause(c, t->index, why) < 0 || attachment_close_socket(c, t, why) < 0))
         return -1;
     /* A pod may have a node with the mapping's number, which no other volume may get. qbd-csi
      * closes the mapping when that pod is gone. */

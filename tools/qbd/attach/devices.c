@@ -86,7 +86,7 @@ static void start_worker(struct device_service *s, const struct attachment *a)
 static void stop_worker(struct child *w)
 {
     if (!w->kill_ms)
-        w->kill_ms = now_ms() + KEEPER_KILL_MS;
+        w->kill_ms = now_ms() + DEVICE_SERVICE_KILL_MS;
     kill(w->pid, now_ms() < w->kill_ms ? SIGTERM : SIGKILL);
 }
 
@@ -140,7 +140,7 @@ static void scan(struct device_service *s)
         s->needed_ms = now_ms();
         if (w && has_changed(&w->attachment, a))
             stop_worker(w);
-        if (!w && !(keeper_flags(&s->cluster, a->index) & (DEVICE_KEPT | DEVICE_PAUSED)))
+        if (!w && !(device_service_flags(&s->cluster, a->index) & (DEVICE_KEPT | DEVICE_PAUSED)))
             start_worker(s, a);
     }
     free(all);
@@ -237,12 +237,12 @@ static int open_directory(struct device_service *s, struct why *why)
         return 0;
     if (s->dir >= 0 && s->n_workers == 0) /* The whole host directory may be about to go. */
         return because(why, "stopping, because %s/attach was deleted", s->cluster.host_dir);
-    int dir = keeper_open(&s->cluster);
+    int dir = device_service_open(&s->cluster);
     if (dir < 0) {
         int lock = attachment_lock(&s->cluster, why); /* It creates the directory. */
         if (lock < 0)
             return -1;
-        dir = keeper_open(&s->cluster);
+        dir = device_service_open(&s->cluster);
         close(lock);
     }
     if (s->dir >= 0)

@@ -418,6 +418,7 @@ static int write_stream(struct image *im, const uint8_t *data, uint64_t len, str
 
 int image_write(struct image *im, uint64_t offset, const uint8_t *data, size_t len, struct why *why)
 {
+    assert(offset >= im->position);
     if (im->nbd)
         return nbd_pwrite(im->nbd, data, len, offset, 0) < 0
                    ? fail(im, "write to", nbd_get_errno(), why)

@@ -14,8 +14,7 @@
 
 /* Only LOCK_WRITER needs its file. The other modes also work if the target refuses writes. */
 enum lock_mode {
-    LOCK_READER, /* It never waits, because a garbage collection spares the objects of all backups.
-                  */
+    LOCK_READER, /* It never waits, because no object of an existing backup is garbage. */
     LOCK_WRITER, /* It waits while a garbage collection runs. */
     LOCK_GC,     /* It fails with -EBUSY if another command holds any lock. */
 };

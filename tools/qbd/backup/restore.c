@@ -289,6 +289,7 @@ int restore_lock(struct restore *r, struct why *why)
 int backup_restore(struct cluster_handle *c, const struct restore_request *rq, json_t **ret_volume,
                    struct ranges *ret_lost, struct why *why)
 {
+    assert(backup_is_loaded(rq->backup));
     struct lineage lineage = {rq->repo, rq->backup->lineage};
     struct lock lock = {0};
     struct restore r = {

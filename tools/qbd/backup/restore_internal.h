@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The steps that restores and imports share. Both fill a draft, and then give it its name. */
+/* The steps that restores and imports share. Both fill a draft, and then give it its name.
+ * A function that fails returns -1 or NULL, with the reason in `why`. */
 #ifndef QBD_TOOLS_QBD_BACKUP_RESTORE_INTERNAL_H
 #define QBD_TOOLS_QBD_BACKUP_RESTORE_INTERNAL_H
 
@@ -23,7 +24,8 @@ void restore_name_draft(struct restore *r);
 /* Returns the descriptor that holds this host's lock of the draft, or -1. */
 MUST_USE int restore_lock(struct restore *r, struct why *why);
 MUST_USE int restore_check_name(struct restore *r, struct why *why);
-/* Repeats a request for the draft during an outage, so the request must be idempotent. */
+/* Repeats a request for the draft during an outage, so the request must be idempotent. It takes the
+ * reference to `body`, and the caller owns the reply. */
 json_t *restore_call(struct restore *r, const char *method, const char *suffix, json_t *body,
                      struct why *why);
 /* Returns 1 if the token differs from the last one, and 0 if not. It changes nothing. */

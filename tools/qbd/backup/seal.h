@@ -20,6 +20,7 @@ struct seal_keys {
 };
 
 void seal_keys_derive(const void *secret, size_t len, struct seal_keys *ret);
+/* Derives them from a key file. Returns 0, or a negative value with the reason in `why`. */
 MUST_USE int seal_keys_load(const char *path, struct seal_keys *ret, struct why *why);
 
 struct digest seal_name(const struct seal_keys *k, enum seal_kind kind, const struct blob *content);

@@ -59,6 +59,7 @@ struct journal {
 /* Creates and maps a new journal with the header `h`. Fails if the file exists. Returns 0 or -1. */
 MUST_USE int journal_create(struct journal *j, const char *path, const struct journal_header *h,
                             struct why *why);
+/* Maps an existing journal. Returns 0, after which the caller closes it, or -1. */
 MUST_USE int journal_open(struct journal *j, const char *path, struct why *why);
 void journal_close(struct journal *j);
 
@@ -84,6 +85,7 @@ bool journal_holds(const struct journal *j, uint64_t segment, const uint8_t *dat
  * fault in `buf`, unless `cap` is 0.
  */
 bool journal_check(struct journal *j, uint64_t segment, const uint8_t *data, char *buf, size_t cap);
+/* Makes all entries durable. Returns 0 or -1. */
 MUST_USE int journal_sync(struct journal *j, struct why *why);
 
 /* ---- stamps: one in each 4 KiB block ---- */

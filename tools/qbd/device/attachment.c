@@ -373,7 +373,7 @@ int attachment_of_volume(struct cluster_handle *c, const char *name, struct atta
 enum name_state attachment_check_name(struct cluster_handle *c, const struct attachment *a,
                                       struct why *why)
 {
-    struct api_client patient = c->api;
+    struct api_client saved = c->api;
     struct attachment key;
     struct found_group group;
     c->api.command = NULL;
@@ -381,7 +381,7 @@ enum name_state attachment_check_name(struct cluster_handle *c, const struct att
     c->api.answer_ms = BRIEF_MS;
     int err = resolve(c, a->volume, &key, why);
     bool has_answered = c->api.status == 200 || c->api.status == 404;
-    c->api = patient;
+    c->api = saved;
     if (!err)
         return attachment_is_same(a, &key) ? NAME_CURRENT : NAME_REUSED;
     if (has_answered)
@@ -397,13 +397,13 @@ enum name_state attachment_check_name(struct cluster_handle *c, const struct att
 bool attachment_find_second_host(struct cluster_handle *c, const struct attachment *a,
                                  char ret[NAME_MAX_BYTES])
 {
-    struct api_client patient = c->api;
+    struct api_client saved = c->api;
     struct why ignored;
     const char *first, *second;
     c->api.command = NULL;
     c->api.wait_ms = c->api.answer_ms = BRIEF_MS;
     json_auto_t *volume = cluster_call(c, "GET", NULL, &ignored, "/v1/volumes/%" PRIu64, a->id);
-    c->api = patient;
+    c->api = saved;
     if (!json_text_or(volume, "attached_to", NULL) ||
         json_unpack(volume, "{s[ss]}", "attached_hosts", &first, &second) < 0)
         return false;
@@ -595,7 +595,7 @@ static int end_token(struct cluster_handle *c, const struct attachment *a, struc
 /* A token that stays keeps no other host from a shared volume, so this needs no manager. */
 static void end_shared_token(struct cluster_handle *c, const struct attachment *a)
 {
-    struct api_client patient = c->api;
+    struct api_client saved = c->api;
     struct why why;
     c->api.wait_ms = BRIEF_MS;
     if (end_token(c, a, &why) < 0)
@@ -603,7 +603,7 @@ static void end_shared_token(struct cluster_handle *c, const struct attachment *
                 "qbd: %s is detached, but the cluster may still list this host: %s. Run qbd detach "
                 "%s%s later\n",
                 a->volume, why.text, a->volume, c->option);
-    c->api = patient;
+    c->api = saved;
 }
 
 int attachment_release(struct cluster_handle *c, struct attachment *a, struct why *why)

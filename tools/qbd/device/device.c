@@ -59,14 +59,14 @@ struct worker {
     struct why refusal; /* The reason why the device has no connection. */
     bool is_fenced;     /* That refusal is final. */
     bool has_swap;
-    bool frontend_waits;  /* The front end has reported a request that waits. */
-    uint64_t missing_ms;  /* Since when each refusal has said that the volume is gone, or 0. */
-    uint64_t lost_ms;     /* Since when the device has had no connection, or 0. */
-    uint64_t logged_ms;   /* When the worker last logged that. */
-    struct nbd_work work; /* The device's counters in the last round. */
-    uint64_t moved_ms;    /* When a request last completed, or none was in flight. */
-    uint64_t hurry_ms;    /* Until then, the rounds follow each other quickly. */
-    uint64_t give_up_ms;  /* When the host's shutdown stops waiting for the device, or 0. */
+    bool frontend_waits;    /* The front end has reported a request that waits. */
+    uint64_t missing_ms;    /* Since when each refusal has said that the volume is gone, or 0. */
+    uint64_t lost_ms;       /* Since when the device has had no connection, or 0. */
+    uint64_t logged_ms;     /* When the worker last logged that. */
+    struct nbd_work work;   /* The device's counters in the last round. */
+    uint64_t moved_ms;      /* When a request last completed, or none was in flight. */
+    uint64_t fast_until_ms; /* Until then, the rounds follow each other quickly. */
+    uint64_t give_up_ms;    /* When the host's shutdown stops waiting for the device, or 0. */
     uint64_t resize_after_ms, resize_pause_ms; /* They delay the next try after a failed resize. */
     /* While this flag is set, the thread that grows the mapping owns the two fields below. */
     _Atomic bool is_growing;
@@ -180,7 +180,7 @@ static int connect_device(struct worker *w, struct why *why)
     log_info("volume %s is attached as %s: %llu MiB, in sectors of %u bytes", w->attachment->volume,
              w->device, (unsigned long long)x.size_bytes >> 20, (unsigned)x.sector_bytes);
     queue_fit(&w->queue, queue_shape_for(x.limit));
-    for (until_ms = now_ms() + ROUND_MS; !queue_is_settled(&w->queue) && now_ms() < until_ms;)
+    for (until_ms = now_ms() + ROUND_MS; !queue_is_stable(&w->queue) && now_ms() < until_ms;)
         sleep_ms(POLL_MS);
     nbd_device_announce(w->setup.index);
     return 0;
@@ -220,7 +220,7 @@ static bool may_resize(struct worker *w)
 {
     if (w->attachment->staged_at[0] && !(device_flags(w->dir, DEVICES_HOST) & DEVICES_PLUGIN))
         return false;
-    return now_ms() >= w->resize_after_ms && queue_is_settled(&w->queue) && makes_progress(w);
+    return now_ms() >= w->resize_after_ms && queue_is_stable(&w->queue) && makes_progress(w);
 }
 
 /* A front end of version 0.2 cannot drop a connection. It only delays its stop for a resize. */
@@ -249,7 +249,7 @@ static void resize(struct worker *w, uint64_t size_bytes)
         resize_device(&w->driver, &w->setup, &w->queue, fd, &stop_asked);
     else if (rc == -ENOTSUP)
         resize_without_relay(w);
-    w->hurry_ms = now_ms() + ROUND_MS;
+    w->fast_until_ms = now_ms() + ROUND_MS;
     if (nbd_device_size_bytes(w->setup.index) == size_bytes) {
         log_info("%s now has the size of volume %s, %llu MiB", w->device, w->attachment->volume,
                  size_mib);
@@ -358,7 +358,8 @@ static void publish_state(struct worker *w)
     if (work.requests != w->work.requests || (work.under_way == 0 && !w->frontend_waits))
         w->moved_ms = now_ms();
     w->work = work;
-    bool is_waiting = (w->lost_ms && now_ms() >= w->hurry_ms) || now_ms() - w->moved_ms > STALL_MS;
+    bool is_waiting =
+        (w->lost_ms && now_ms() >= w->fast_until_ms) || now_ms() - w->moved_ms > STALL_MS;
     device_flag_set(w->dir, w->setup.index, DEVICE_WAITING, is_waiting);
     if (!is_waiting || !(device_flags(w->dir, DEVICES_HOST) & DEVICES_SHUTDOWN)) {
         w->give_up_ms = 0;
@@ -379,7 +380,7 @@ static void round_with_connection(struct worker *w)
     w->lost_ms = w->logged_ms = 0;
     publish_swap(w);
     publish_state(w);
-    if (now_ms() < w->hurry_ms) { /* A resize has just ended the connection. */
+    if (now_ms() < w->fast_until_ms) { /* A resize has just ended the connection. */
         sleep_ms(POLL_MS);
         return;
     }
@@ -478,17 +479,17 @@ int device_connect(const struct cluster_handle *c, const struct host_frontend *f
     struct worker w = {.cluster = c, .attachment = t, .frontend = f};
     struct sigaction act = {.sa_handler = on_signal}, on_term, on_int;
     configure(&w);
-    if (keeper_start(c, t, why) < 0 || nbd_driver_open(&w.driver, why) < 0)
+    if (device_service_start(c, t, why) < 0 || nbd_driver_open(&w.driver, why) < 0)
         return -1;
     sigaction(SIGTERM, &act, &on_term);
     sigaction(SIGINT, &act, &on_int);
-    int err = nbd_device_is_attached(t->index) ? 0 : keeper_reserve(c, t->index, why);
+    int err = nbd_device_is_attached(t->index) ? 0 : device_service_reserve(c, t->index, why);
     /* Another command may have connected the device while this one has waited for it. */
     if (nbd_device_is_attached(t->index))
         err = check_device(&w, why);
     else if (!err)
         err = connect_device(&w, why);
-    keeper_resume();
+    device_service_resume();
     sigaction(SIGTERM, &on_term, NULL);
     sigaction(SIGINT, &on_int, NULL);
     if (err == 0 && link_create(t, why) < 0)
@@ -534,8 +535,8 @@ int device_keep(const struct cluster_handle *c, const struct attachment *t, stru
     if (frontend_find(c, &frontend, why) < 0 || nbd_driver_open(&w.driver, why) < 0)
         return -1;
     configure(&w);
-    w.dir = keeper_open(c);
-    if (!keeper_claim(w.dir, t->index))
+    w.dir = device_service_open(c);
+    if (!device_service_claim(w.dir, t->index))
         return 0;
     if (log_start_writer() < 0)
         return because(why, "cannot start the thread that writes the log");

@@ -6,13 +6,13 @@
 #ifndef QBD_TOOLS_QBD_DEVICE_DEVICE_H
 #define QBD_TOOLS_QBD_DEVICE_DEVICE_H
 
-#include "tools/qbd/device/keeper.h"
+#include "tools/qbd/device/device_service.h"
 
 /* During a shutdown, a device waits this long for an unreachable volume. */
 #define DEVICE_SHUTDOWN_WAIT_MS 30000u
 
 /* Attaches the device, or checks that it is already attached to this volume and works. SIGINT and
- * SIGTERM make it fail. Call keeper_await() afterwards. */
+ * SIGTERM make it fail. Call device_service_await() afterwards. */
 MUST_USE int device_connect(const struct cluster_handle *c, const struct host_frontend *f,
                             const struct attachment *a, struct why *why);
 /* Returns true if device_connect() has received one of those signals. */

@@ -62,7 +62,7 @@ static void warn(const struct device_queue *q, int error)
                 q->shape.request_kib, (unsigned)q->index);
 }
 
-bool queue_is_settled(struct device_queue *q)
+bool queue_is_stable(struct device_queue *q)
 {
     int status = 0;
     if (q->writer && !child_wait(q->writer, 0, &status))
@@ -80,7 +80,7 @@ bool queue_is_settled(struct device_queue *q)
 void queue_fit(struct device_queue *q, struct queue_shape shape)
 {
     bool is_new = shape.depth != q->shape.depth || shape.request_kib != q->shape.request_kib;
-    if (!queue_is_settled(q) || (!is_new && !q->is_altered))
+    if (!queue_is_stable(q) || (!is_new && !q->is_altered))
         return;
     struct setting timer = setting_of(q->index, "io_timeout", QUEUE_TIMER_MS),
                    depth = setting_of(q->index, "nr_requests", shape.depth),

@@ -36,10 +36,10 @@ struct device_queue {
 };
 
 /* Returns true if no change of the queue is in progress. */
-bool queue_is_settled(struct device_queue *q);
+bool queue_is_stable(struct device_queue *q);
 /* Starts to give the queue this shape, and logs failures. It never waits. Call it regularly. */
 void queue_fit(struct device_queue *q, struct queue_shape shape);
-/* Starts a change that freezes a settled queue: new requests wait until the present ones have
+/* Starts a change that freezes a stable queue: new requests wait until the present ones have
  * ended. It never waits. The next queue_fit() undoes the change. */
 void queue_freeze(struct device_queue *q);
 

@@ -119,9 +119,9 @@ static bool may_wait(const struct resize *r)
     return !*r->stop && !state.is_broken && now_ms() < state.moved_ms + STALL_MS;
 }
 
-static bool settle(const struct resize *r)
+static bool await_stable(const struct resize *r)
 {
-    while (!queue_is_settled(r->queue))
+    while (!queue_is_stable(r->queue))
         if (!may_wait(r))
             return false;
     return true;
@@ -143,7 +143,7 @@ static bool drain(const struct resize *r)
         return false;
     queue_freeze(r->queue);
     await_freeze(r->queue->writer);
-    for (uint64_t frozen_ms = now_ms(); may_wait(r) && !queue_is_settled(r->queue);) {
+    for (uint64_t frozen_ms = now_ms(); may_wait(r) && !queue_is_stable(r->queue);) {
         struct resize_relay_state state = resize_relay_state(r->relay);
         if (state.n_waiting == 0 && now_ms() >= max_u64(frozen_ms, state.moved_ms) + QUIET_MS &&
             nbd_device_work(r->setup->index).under_way <= 1)
@@ -188,6 +188,7 @@ static int connect_kernel(struct nbd_driver *driver, const struct nbd_setup *set
 void resize_device(struct nbd_driver *driver, const struct nbd_setup *setup,
                    struct device_queue *queue, int connection, const volatile sig_atomic_t *stop)
 {
+    assert(!queue->writer);
     int kernel = connect_kernel(driver, setup);
     if (kernel < 0) {
         close(connection);
@@ -197,9 +198,9 @@ void resize_device(struct nbd_driver *driver, const struct nbd_setup *setup,
     struct queue_shape shape = queue->shape;
     /* The relay cannot count the requests that were lost with the old connection. */
     queue_freeze(queue);
-    if (settle(&r) && drain(&r) && set_size(&r) && settle(&r)) {
+    if (await_stable(&r) && drain(&r) && set_size(&r) && await_stable(&r)) {
         queue_fit(queue, shape);
-        if (settle(&r))
+        if (await_stable(&r))
             drain(&r); /* No request is lost with the relay, so none waits for its timer. */
     }
     resize_relay_close(r.relay);

@@ -10,7 +10,7 @@
 
 /*
  * Gives the device the size in `setup`, unless a connection fails, its requests stall or *stop is
- * set. The device's size shows the outcome. The queue must be settled.
+ * set. The device's size shows the outcome. The queue must be stable.
  *
  * The device must have lost its connection. The function takes `connection`, which is a new one to
  * the front end, and leaves the device without a connection again.

@@ -101,7 +101,7 @@ static bool end_device(const struct cluster_option *option, struct attachment a)
     bool is_ours = cluster_open(&c, option, &why) == 0 && frontend_find(&c, &f, &why) == 0 &&
                    attachment_of_device(&c, a.index, &record, &why) == 1 &&
                    attachment_has_device(&c, &record);
-    if (keeper_pause(&c, a.index, &why) < 0)
+    if (device_service_pause(&c, a.index, &why) < 0)
         log_warning("%s", why.text);
     if (device_disable(is_ours ? &f : NULL, is_ours ? &record : &a, &why) < 0) {
         log_error("%s", why.text);

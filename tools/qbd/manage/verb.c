@@ -179,6 +179,7 @@ static void parse_command_line(struct invocation *in, int argc, char **argv)
 
 int verb_run(const struct verb *verb, int argc, char **argv)
 {
+    assert(verb->run && !verb->command);
     struct invocation in = {.verb = verb, .name = argv[0], .replies = json_array()};
     in.argument = calloc_must((size_t)argc + strlen(verb->arguments), sizeof *in.argument);
     parse_command_line(&in, argc, argv);

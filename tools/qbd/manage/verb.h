@@ -122,7 +122,7 @@ int verb_delete_each(struct invocation *in,
 const char *verb_name(struct invocation *in, const char *text);
 /* Parses "on" or "off", and exits if the text is anything else. */
 bool verb_switch(const char *text);
-/* Parses a number of replicas, and exits if it is not valid. NULL gives the default. */
-int verb_replicas(const char *text); /* Returns 0 for NULL. */
+/* Parses a number of replicas, and exits if it is not valid. Returns 0 for NULL. */
+int verb_replicas(const char *text);
 
 #endif

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Chooses the addresses of this host's daemons. */
+/* Chooses the addresses of this host's daemons.
+ * A result of type int is 0, or -1 with the reason in `why`. */
 #ifndef QBD_TOOLS_QBD_SETUP_ADDRESS_H
 #define QBD_TOOLS_QBD_SETUP_ADDRESS_H
 

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Gets and renews this host's certificate (docs/reference/tls.md). The key never changes, so
- * replacing one file after the other never leaves a certificate beside the wrong key. */
+ * replacing one file after the other never leaves a certificate beside the wrong key.
+ * A result of type int is 0, or -1 with the reason in `why`. */
 #ifndef QBD_TOOLS_QBD_SETUP_CREDENTIALS_H
 #define QBD_TOOLS_QBD_SETUP_CREDENTIALS_H
 

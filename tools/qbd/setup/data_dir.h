@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The data directory of a disk. Only qbd-replica knows its format, so these functions run it. */
+/* The data directory of a disk. Only qbd-replica knows its format, so these functions run it.
+ * A result of type int is 0, or -1 with the reason in `why`. */
 #ifndef QBD_TOOLS_QBD_SETUP_DATA_DIR_H
 #define QBD_TOOLS_QBD_SETUP_DATA_DIR_H
 

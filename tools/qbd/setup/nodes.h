@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Creates the state directories of this host's daemons, and formats its disks. Each function may be
- * repeated after an interruption. */
+ * repeated after an interruption.
+ * A result of type int is 0, or -1 with the reason in `why`. */
 #ifndef QBD_TOOLS_QBD_SETUP_NODES_H
 #define QBD_TOOLS_QBD_SETUP_NODES_H
 

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The key with which root and the manager use the API
  * (docs/internals/hardening.md#the-operator-key). Only a storage host whose daemons and manager
- * have users of their own has one. On other hosts, these functions do nothing. */
+ * have users of their own has one. On other hosts, these functions do nothing.
+ * A result of type int is 0, or -1 with the reason in `why`. */
 #ifndef QBD_TOOLS_QBD_SETUP_OPERATOR_KEY_H
 #define QBD_TOOLS_QBD_SETUP_OPERATOR_KEY_H
 

@@ -13,7 +13,7 @@
 #include "base/util/json.h"
 #include "base/util/log.h"
 #include "base/util/thread.h"
-#include "tools/qbd/device/keeper.h"
+#include "tools/qbd/device/device_service.h"
 
 #define LOOK_MS 5000u
 #define REPEAT_MS 15000u
@@ -80,7 +80,7 @@ static const char *state_of_device(const struct cluster_handle *c, const struct 
 {
     if (!attachment_has_device(c, a))
         return "idle";
-    unsigned flags = keeper_flags(c, a->index);
+    unsigned flags = device_service_flags(c, a->index);
     if (flags & DEVICE_FENCED)
         return "fenced";
     if (flags & DEVICE_SWAP)

@@ -13,7 +13,7 @@
 
 #include "base/util/text.h"
 #include "tools/qbd/common/program.h"
-#include "tools/qbd/device/keeper.h"
+#include "tools/qbd/device/device_service.h"
 #include "tools/qbd/setup/operator_key.h"
 
 #define STOP_WAIT_MS 60000u
@@ -271,10 +271,10 @@ int service_restart_node(const struct host *h, const struct node *n, struct why 
 
 int service_restart_devices(const struct host *h, struct why *why)
 {
-    if (h->systemd && (control_unit(h, "try-restart", KEEPER_UNIT, why) < 0 ||
+    if (h->systemd && (control_unit(h, "try-restart", DEVICE_SERVICE_UNIT, why) < 0 ||
                        control_unit(h, "try-restart", "qbd-attach@*.service", why) < 0))
         return -1;
-    return keeper_await_all(h->dir, true, why);
+    return device_service_await_all(h->dir, true, why);
 }
 
 struct pass {
@@ -325,7 +325,7 @@ int service_start_all(const struct host *h, struct why *why)
     if (operator_key_prepare(h, why) < 0)
         printf("Warning: %s has no operator key: %s\n", h->name, why->text);
     int err = visit_all((struct pass){.host = h, .start = true}, why);
-    return keeper_await_all(h->dir, false, why) < 0 ? -1 : err;
+    return device_service_await_all(h->dir, false, why) < 0 ? -1 : err;
 }
 
 int service_stop_all(const struct host *h, struct why *why)

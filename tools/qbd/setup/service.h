@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Starts and stops the processes of a host, as systemd units or directly. */
+/* Starts and stops the processes of a host, as systemd units or directly.
+ * A result of type int is 0, or -1 with the reason in `why`. */
 #ifndef QBD_TOOLS_QBD_SETUP_SERVICE_H
 #define QBD_TOOLS_QBD_SETUP_SERVICE_H
 

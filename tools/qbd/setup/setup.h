@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The steps of qbd cluster init, qbd cluster join, qbd host promote and the commands that add,
  * adopt and grow disks. Each checks its input before it changes anything, and continues where an
- * interrupted call has ended. */
+ * interrupted call has ended.
+ * A result of type int is 0, or -1 with the reason in `why`. */
 #ifndef QBD_TOOLS_QBD_SETUP_SETUP_H
 #define QBD_TOOLS_QBD_SETUP_SETUP_H
 

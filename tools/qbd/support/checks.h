@@ -14,7 +14,7 @@
 
 /* The host under examination. */
 struct examination {
-    /* NULL unless the host has joined. With `cluster`, `host` has at least its host directory and
+    /* NULL unless the host has joined. With `cluster`, `host` has at least its directory and
      * cluster. */
     const struct cluster_handle *cluster;
     struct host host;

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* See keeper.h. tools/qbd/attach/devices.c is the service. */
-#include "tools/qbd/device/keeper.h"
+/* See device_service.h. tools/qbd/attach/devices.c is the service. */
+#include "tools/qbd/device/device_service.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -18,7 +18,7 @@
 
 static int pause_fd = -1, agent_fd = -1;
 
-int keeper_open(const struct cluster_handle *c)
+int device_service_open(const struct cluster_handle *c)
 {
     char path[PATH_MAX + 16];
     snprintf(path, sizeof path, "%s/attach", c->host_dir);
@@ -27,7 +27,7 @@ int keeper_open(const struct cluster_handle *c)
 
 static unsigned read_flags(const struct cluster_handle *c, uint32_t index)
 {
-    FILE_FD dir = keeper_open(c);
+    FILE_FD dir = device_service_open(c);
     return device_flags(dir, index);
 }
 
@@ -52,7 +52,7 @@ static pid_t holder_of(uint32_t index, off_t byte)
     return held ? lock.l_pid : 0;
 }
 
-unsigned keeper_flags(const struct cluster_handle *c, uint32_t index)
+unsigned device_service_flags(const struct cluster_handle *c, uint32_t index)
 {
     return read_flags(c, index) | (holder_of(index, BYTE_RUNNING) ? DEVICE_KEPT : 0) |
            (holder_of(index, BYTE_WAITING) ? DEVICE_WAITING : 0);
@@ -66,7 +66,7 @@ static bool lock_agent_file(uint32_t index)
 }
 
 /* Each side sets its flag before it reads the other flags, so two sides never both continue. */
-bool keeper_claim(int dir, uint32_t index)
+bool device_service_claim(int dir, uint32_t index)
 {
     device_flag_set(dir, index, DEVICE_KEPT, true);
     if (dir < 0 || device_flags(dir, index) & (DEVICE_KEPT | DEVICE_PAUSED))
@@ -76,18 +76,18 @@ bool keeper_claim(int dir, uint32_t index)
 
 /* ---- pausing ---- */
 
-int keeper_pause(const struct cluster_handle *c, uint32_t index, struct why *why)
+int device_service_pause(const struct cluster_handle *c, uint32_t index, struct why *why)
 {
     int err = 0;
     if (pause_fd < 0)
-        pause_fd = keeper_open(c);
+        pause_fd = device_service_open(c);
     device_flag_set(pause_fd, index, DEVICE_PAUSED, true);
     device_flag_set(pause_fd, DEVICES_HOST, DEVICES_CALLED, true);
-    for (uint64_t start_ms = now_ms(); !err && keeper_flags(c, index) & DEVICE_KEPT;
+    for (uint64_t start_ms = now_ms(); !err && device_service_flags(c, index) & DEVICE_KEPT;
          sleep_ms(POLL_MS)) {
         pid_t holder = holder_of(index, BYTE_RUNNING);
         if (holder > 0)
-            kill(holder, now_ms() - start_ms < KEEPER_KILL_MS ? SIGTERM : SIGKILL);
+            kill(holder, now_ms() - start_ms < DEVICE_SERVICE_KILL_MS ? SIGTERM : SIGKILL);
         if (now_ms() - start_ms > ANSWER_MS)
             err = because(why,
                           "the device service has not released /dev/nbd%u within %u s; see dmesg. "
@@ -98,12 +98,12 @@ int keeper_pause(const struct cluster_handle *c, uint32_t index, struct why *why
     return err;
 }
 
-int keeper_reserve(const struct cluster_handle *c, uint32_t index, struct why *why)
+int device_service_reserve(const struct cluster_handle *c, uint32_t index, struct why *why)
 {
     /* The worker of an earlier device with this number may still run, also for another cluster. */
-    if (read_flags(c, index) & DEVICE_KEPT && keeper_pause(c, index, why) < 0)
+    if (read_flags(c, index) & DEVICE_KEPT && device_service_pause(c, index, why) < 0)
         return -1;
-    for (uint64_t until_ms = now_ms() + KEEPER_KILL_MS;
+    for (uint64_t until_ms = now_ms() + DEVICE_SERVICE_KILL_MS;
          holder_of(index, BYTE_RUNNING) && now_ms() < until_ms;)
         sleep_ms(POLL_MS);
     if (lock_agent_file(index))
@@ -112,7 +112,7 @@ int keeper_reserve(const struct cluster_handle *c, uint32_t index, struct why *w
                    (unsigned)index);
 }
 
-void keeper_resume(void)
+void device_service_resume(void)
 {
     if (pause_fd >= 0)
         close(pause_fd);
@@ -133,7 +133,8 @@ static bool uses_systemd(const struct cluster_handle *c)
     return has_units && access("/run/systemd/system", F_OK) == 0;
 }
 
-int keeper_start(const struct cluster_handle *c, const struct attachment *a, struct why *why)
+int device_service_start(const struct cluster_handle *c, const struct attachment *a,
+                         struct why *why)
 {
     char qbd[PATH_MAX];
     struct why cause;
@@ -142,7 +143,7 @@ int keeper_start(const struct cluster_handle *c, const struct attachment *a, str
         return 0;
     if (program_find(NULL, "qbd", qbd, why) < 0)
         return -1;
-    const char *as_unit[] = {"systemctl", "start", KEEPER_UNIT, NULL};
+    const char *as_unit[] = {"systemctl", "start", DEVICE_SERVICE_UNIT, NULL};
     const char *directly[] = {qbd,
                               "devices",
                               "--background",
@@ -156,19 +157,21 @@ int keeper_start(const struct cluster_handle *c, const struct attachment *a, str
                    cause.text);
 }
 
-int keeper_await(const struct cluster_handle *c, const struct attachment *a, struct why *why)
+int device_service_await(const struct cluster_handle *c, const struct attachment *a,
+                         struct why *why)
 {
-    FILE_FD dir = keeper_open(c);
+    FILE_FD dir = device_service_open(c);
     int err = 0;
     device_flag_set(dir, DEVICES_HOST, DEVICES_CALLED, true);
     for (uint64_t until_ms = now_ms() + ANSWER_MS; !err; sleep_ms(POLL_MS)) {
-        err = keeper_start(c, a, why);
-        if (keeper_flags(c, a->index) & DEVICE_KEPT || !attachment_has_device(c, a))
+        err = device_service_start(c, a, why);
+        if (device_service_flags(c, a->index) & DEVICE_KEPT || !attachment_has_device(c, a))
             break;
         if (now_ms() > until_ms)
             err = because(why,
                           "%s is attached as %s, but the device service does not keep it "
-                          "connected; see journalctl -u " KEEPER_UNIT " or %s/logs/devices.log",
+                          "connected; see journalctl -u " DEVICE_SERVICE_UNIT
+                          " or %s/logs/devices.log",
                           a->volume, attachment_device(a).s, c->host_dir);
     }
     return err;
@@ -176,7 +179,7 @@ int keeper_await(const struct cluster_handle *c, const struct attachment *a, str
 
 static int stop_service(const struct cluster_handle *c, struct why *why)
 {
-    FILE_FD dir = keeper_open(c);
+    FILE_FD dir = device_service_open(c);
     int err = 0;
     device_flag_set(dir, DEVICES_HOST, DEVICES_RESTART, true);
     for (uint64_t until_ms = now_ms() + ANSWER_MS;
@@ -191,14 +194,14 @@ static int take_over(const struct cluster_handle *c, struct attachment *a, bool 
                      struct why *why)
 {
     a->staged_at[0] = '\0'; /* The caller runs on the host, so it starts the host's service. */
-    int err = keeper_start(c, a, why);
+    int err = device_service_start(c, a, why);
     if (!err && anew && !(read_flags(c, a->index) & DEVICE_KEPT))
-        err = keeper_pause(c, a->index, why);
-    keeper_resume();
-    return err ? -1 : keeper_await(c, a, why);
+        err = device_service_pause(c, a->index, why);
+    device_service_resume();
+    return err ? -1 : device_service_await(c, a, why);
 }
 
-int keeper_await_all(const char *host_dir, bool anew, struct why *why)
+int device_service_await_all(const char *host_dir, bool anew, struct why *why)
 {
     static struct cluster_handle c; /* stream.h keeps a pointer into it. */
     struct attachment *all;
