@@ -69,30 +69,30 @@ static bool allows_write(uint64_t position, uint64_t seq)
 
 TEST(test_stamps, WITH(NULL, NULL))
 {
-    stamp_fill(block, RUN, 40960, 7);
-    struct stamp_read s = stamp_look(block, RUN, 40960);
+    journal_stamp_fill(block, RUN, 40960, 7);
+    struct stamp_read s = journal_stamp_look(block, RUN, 40960);
     assert_int_equal(s.kind, STAMP_OF_RUN);
     assert_int_equal(s.seq, 7);
-    assert_int_equal(stamp_look(block, RUN, 45056).kind, STAMP_MISPLACED);
-    assert_int_equal(stamp_look(block, RUN + 1, 40960).kind, STAMP_OTHER_RUN);
+    assert_int_equal(journal_stamp_look(block, RUN, 45056).kind, STAMP_MISPLACED);
+    assert_int_equal(journal_stamp_look(block, RUN + 1, 40960).kind, STAMP_OTHER_RUN);
     for (unsigned bit = 0; bit < BLOCK_SIZE * 8; bit += 61) { /* no bit can flip unnoticed */
         block[bit / 8] ^= (uint8_t)(1u << bit % 8);
-        assert_int_equal(stamp_look(block, RUN, 40960).kind, STAMP_NONE);
+        assert_int_equal(journal_stamp_look(block, RUN, 40960).kind, STAMP_NONE);
         block[bit / 8] ^= (uint8_t)(1u << bit % 8);
     }
     memset(block, 0, sizeof block);
-    assert_int_equal(stamp_look(block, RUN, 0).kind, STAMP_ZEROES);
+    assert_int_equal(journal_stamp_look(block, RUN, 0).kind, STAMP_ZEROES);
     block[4095] = 1;
-    assert_int_equal(stamp_look(block, RUN, 0).kind, STAMP_NONE);
+    assert_int_equal(journal_stamp_look(block, RUN, 0).kind, STAMP_NONE);
 }
 
 TEST(test_torn_block, WITH(NULL, NULL))
 {
     uint8_t old[BLOCK_SIZE];
-    stamp_fill(old, RUN, address(3), 1);
-    stamp_fill(block, RUN, address(3), 2);
+    journal_stamp_fill(old, RUN, address(3), 1);
+    journal_stamp_fill(block, RUN, address(3), 2);
     memcpy(block + 512, old + 512, BLOCK_SIZE - 512);
-    assert_int_equal(stamp_look(block, RUN, address(3)).kind, STAMP_NONE);
+    assert_int_equal(journal_stamp_look(block, RUN, address(3)).kind, STAMP_NONE);
 }
 
 TEST(test_never_written)
@@ -101,10 +101,10 @@ TEST(test_never_written)
     assert_true(allows(5));
     memset(block, 0x5a, sizeof block);
     assert_true(allows(5)); /* what was there before the run */
-    stamp_fill(block, RUN + 1, address(5), 9);
+    journal_stamp_fill(block, RUN + 1, address(5), 9);
     assert_true(allows(5));
     assert_false(allows_write(5, 1)); /* a write of this run that nobody sent there */
-    stamp_fill(block, RUN, address(6), 1);
+    journal_stamp_fill(block, RUN, address(6), 1);
     assert_false(allows(5)); /* ... or that went astray */
 }
 
@@ -129,9 +129,9 @@ TEST(test_acknowledged)
     assert_false(allows(5)); /* lost */
     memset(block, 0x5a, sizeof block);
     assert_false(allows(5));
-    stamp_fill(block, RUN + 1, address(5), first);
+    journal_stamp_fill(block, RUN + 1, address(5), first);
     assert_false(allows(5));
-    stamp_fill(block, RUN, address(6), first);
+    journal_stamp_fill(block, RUN, address(6), first);
     assert_false(allows(5));
     uint64_t second = journal_issue(&j, 5, 1, false);
     assert_true(second > first);

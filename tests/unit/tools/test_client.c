@@ -81,14 +81,14 @@ TEST(client_sends_abort_or_disc_before_closing)
     struct nbd_export x;
     struct why why;
     server_start(&s, GO_BYTES, REFUSAL, sizeof REFUSAL - 1);
-    assert_int_equal(nbd_open(s.address, TIMEOUT_MS, &x, &why), -1);
+    assert_int_equal(client_nbd_open(s.address, TIMEOUT_MS, &x, &why), -1);
     assert_string_equal(why.text, "held");
     server_heard(&s, ABORT, sizeof ABORT - 1);
 
     server_start(&s, GO_BYTES, CONSENT, sizeof CONSENT - 1);
-    int fd = nbd_open(s.address, TIMEOUT_MS, &x, &why);
+    int fd = client_nbd_open(s.address, TIMEOUT_MS, &x, &why);
     assert_true(fd >= 0 && x.size_bytes == 1 << 20 && x.flags == 1);
-    nbd_leave(fd);
+    client_nbd_leave(fd);
     server_heard(&s, DISC, sizeof DISC - 1);
 }
 
@@ -97,7 +97,7 @@ TEST(probe_does_not_fall_back_to_plain_text)
     struct server s;
     struct why why;
     server_start(&s, STARTTLS_BYTES, NO_TLS, sizeof NO_TLS - 1);
-    assert_int_equal(nbd_probe(s.address, "vol0", TIMEOUT_MS, &why), -1);
+    assert_int_equal(client_nbd_probe(s.address, "vol0", TIMEOUT_MS, &why), -1);
     assert_string_equal(why.text, "none");
     server_heard(&s, ABORT, sizeof ABORT - 1);
 }
@@ -119,7 +119,7 @@ TEST(a_signal_ends_the_wait)
     sigaction(SIGALRM, &act, NULL);
     uint64_t began = now_ms();
     alarm(1);
-    assert_int_equal(nbd_open(s.address, TIMEOUT_MS, &x, &why), -1);
+    assert_int_equal(client_nbd_open(s.address, TIMEOUT_MS, &x, &why), -1);
     assert_true(now_ms() - began < TIMEOUT_MS / 2);
     close(s.listener);
 }

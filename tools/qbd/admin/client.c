@@ -294,8 +294,8 @@ static int nbd_connect(struct stream *s, const char *address, const char *volume
     return err;
 }
 
-char *nbd_fetch_certificate(struct stream *s, const struct book *book, uint64_t until_ms,
-                            struct why *why)
+char *client_nbd_fetch_certificate(struct stream *s, const struct book *book, uint64_t until_ms,
+                                   struct why *why)
 {
     struct nbd_export ignored;
     struct tls_identity who;
@@ -314,7 +314,8 @@ char *nbd_fetch_certificate(struct stream *s, const struct book *book, uint64_t 
     return text;
 }
 
-int nbd_open(const char *address, unsigned timeout_ms, struct nbd_export *ret, struct why *why)
+int client_nbd_open(const char *address, unsigned timeout_ms, struct nbd_export *ret,
+                    struct why *why)
 {
     struct timeval none = {0};
     struct stream s;
@@ -324,8 +325,8 @@ int nbd_open(const char *address, unsigned timeout_ms, struct nbd_export *ret, s
     return s.fd;
 }
 
-int nbd_ask(struct stream *s, const char *address, unsigned timeout_ms, struct nbd_export *ret,
-            struct why *why)
+int client_nbd_ask(struct stream *s, const char *address, unsigned timeout_ms,
+                   struct nbd_export *ret, struct why *why)
 {
     if (s->fd >= 0 || nbd_connect(s, address, NULL, false, timeout_ms, ret, why) == 0) {
         if (nbd_go(s, NBD_OPT_INFO, NBD_INFO_QBD_LIMIT, "", now_ms() + timeout_ms, ret, why) == 0)
@@ -336,7 +337,8 @@ int nbd_ask(struct stream *s, const char *address, unsigned timeout_ms, struct n
     return -1;
 }
 
-int nbd_ask_name(const char *address, unsigned timeout_ms, struct nbd_export *ret, struct why *why)
+int client_nbd_ask_name(const char *address, unsigned timeout_ms, struct nbd_export *ret,
+                        struct why *why)
 {
     struct stream s;
     if (nbd_connect(&s, address, NULL, false, timeout_ms, ret, why) < 0)
@@ -353,14 +355,14 @@ static struct nbd_request_header disconnect_request(void)
                                        .type = htobe16(NBD_CMD_DISC)};
 }
 
-void nbd_leave(int fd)
+void client_nbd_leave(int fd)
 {
     struct nbd_request_header request = disconnect_request();
     (void)!send(fd, &request, sizeof request, MSG_NOSIGNAL | MSG_DONTWAIT);
     close(fd);
 }
 
-int nbd_probe(const char *address, const char *volume, unsigned timeout_ms, struct why *why)
+int client_nbd_probe(const char *address, const char *volume, unsigned timeout_ms, struct why *why)
 {
     struct nbd_export ignored;
     struct stream s;
@@ -374,7 +376,7 @@ int nbd_probe(const char *address, const char *volume, unsigned timeout_ms, stru
 }
 
 /* A server must ignore the data of NBD_OPT_ABORT, and accepts this option even without TLS. */
-int nbd_send_padding(struct stream *s, uint64_t until_ms, struct why *why)
+int client_nbd_send_padding(struct stream *s, uint64_t until_ms, struct why *why)
 {
     static const uint8_t padding[PROBE_BYTES];
     struct nbd_export ignored;
@@ -398,8 +400,8 @@ static void percent_encode(const char *s, char *buf, size_t cap)
     buf[n] = '\0';
 }
 
-void nbd_uri(const char *address, const char *export, const char *certificates, char *buf,
-             size_t cap)
+void client_nbd_uri(const char *address, const char *export, const char *certificates, char *buf,
+                    size_t cap)
 {
     char name[3 * NAME_MAX_BYTES + 4], path[3 * 128 + 4], dir[PATH_MAX] = "";
     const char *tls = certificates ? "s" : "", *query = certificates ? "tls-certificates=" : "";

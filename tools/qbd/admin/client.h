@@ -75,37 +75,37 @@ struct nbd_export {
  * timeout_ms in total. Returns a blocking socket without timeouts that is ready for requests. The
  * caller owns it. Returns -1 on failure, with the server's error message if there is one.
  */
-MUST_USE int nbd_open(const char *address, unsigned timeout_ms, struct nbd_export *ret,
-                      struct why *why);
+MUST_USE int client_nbd_open(const char *address, unsigned timeout_ms, struct nbd_export *ret,
+                             struct why *why);
 /*
  * Asks that socket about its volume with NBD_OPT_INFO. It connects if s->fd is -1, and keeps the
  * connection for the next call. Returns 0, or -1 after closing the connection.
  */
-MUST_USE int nbd_ask(struct stream *s, const char *address, unsigned timeout_ms,
-                     struct nbd_export *ret, struct why *why);
+MUST_USE int client_nbd_ask(struct stream *s, const char *address, unsigned timeout_ms,
+                            struct nbd_export *ret, struct why *why);
 /* Asks that socket once, for the volume's name in place of its limit. Returns 0 or -1. */
-MUST_USE int nbd_ask_name(const char *address, unsigned timeout_ms, struct nbd_export *ret,
-                          struct why *why);
+MUST_USE int client_nbd_ask_name(const char *address, unsigned timeout_ms, struct nbd_export *ret,
+                                 struct why *why);
 /* Sends NBD_CMD_DISC and closes the socket. */
-void nbd_leave(int fd);
+void client_nbd_leave(int fd);
 /*
  * Tests whether the holder of the volume accepts an NBD connection at `address`. Uses TLS.
  * Returns 0 or -1.
  */
-MUST_USE int nbd_probe(const char *address, const char *volume, unsigned timeout_ms,
-                       struct why *why);
+MUST_USE int client_nbd_probe(const char *address, const char *volume, unsigned timeout_ms,
+                              struct why *why);
 /* Returns the certificate of the NBD server on a new stream, for pki_text_free(). Returns NULL
  * unless the book records its key as that of a storage host. */
-char *nbd_fetch_certificate(struct stream *s, const struct book *book, uint64_t until_ms,
-                            struct why *why);
+char *client_nbd_fetch_certificate(struct stream *s, const struct book *book, uint64_t until_ms,
+                                   struct why *why);
 /* Tests whether an NBD server receives PROBE_BYTES over a new stream. It opens no volume, and ends
  * the handshake. Returns 0 or -1. */
-MUST_USE int nbd_send_padding(struct stream *s, uint64_t until_ms, struct why *why);
+MUST_USE int client_nbd_send_padding(struct stream *s, uint64_t until_ms, struct why *why);
 /*
  * Writes the NBD URI of an export to `buf`. `address` has the syntax of --listen. `certificates` is
  * the directory of the client's TLS certificates, or NULL for no TLS.
  */
-void nbd_uri(const char *address, const char *export, const char *certificates, char *buf,
-             size_t cap);
+void client_nbd_uri(const char *address, const char *export, const char *certificates, char *buf,
+                    size_t cap);
 
 #endif

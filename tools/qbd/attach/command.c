@@ -540,7 +540,7 @@ static int ask_volume(struct attach_command *c, struct nbd_export *ret, struct w
     frontend_address(&c->frontend, a->socket, address);
     while ((err = attachment_sync(&c->frontend, a, &state, &cause)) < 0 && now_ms() < until_ms)
         sleep_ms(100);
-    if (err || nbd_ask_name(address, timeout_ms, ret, &cause) < 0)
+    if (err || client_nbd_ask_name(address, timeout_ms, ret, &cause) < 0)
         return because(why, "cannot use %s: %s", a->volume, cause.text);
     return 0;
 }

@@ -93,7 +93,7 @@ static char *fetch_certificate(const struct cluster_handle *c, const struct node
         return NULL;
     s.check = task_check;
     stream_use_tls(c->tls); /* The certificate of this host may have been renewed. */
-    char *text = nbd_fetch_certificate(&s, c->book, now_ms() + SILENCE_MS, why);
+    char *text = client_nbd_fetch_certificate(&s, c->book, now_ms() + SILENCE_MS, why);
     stream_close(&s);
     return text;
 }
@@ -111,7 +111,7 @@ static int handshake(struct export_link *l, const struct node *frontend, struct 
     pki_text_free(server);
     if (!tls)
         return -1;
-    nbd_uri(frontend->client_address, name, tls, uri, sizeof uri);
+    client_nbd_uri(frontend->client_address, name, tls, uri, sizeof uri);
     l->nbd = nbd_create();
     if (!l->nbd || nbd_set_uri_allow_local_file(l->nbd, true) < 0 ||
         nbd_set_pread_initialize(l->nbd, false) < 0 ||

@@ -25,8 +25,9 @@ static struct bench_arguments {
     char uri[LOCAL_URI_MAX];
 } args = {.o = {.read_percent = 70, .connections = 1}};
 
-#define WORKLOADS "read|write|mixed|seq-read|seq-write|unaligned" /* In the order of this table. \
-                                                                   */
+#define WORKLOADS                                                                  \
+    "read|write|mixed|seq-read|seq-write|unaligned" /* In the order of this table. \
+                                                     */
 static const struct workload {
     const char *name;
     bool reads, writes, sequential;
@@ -198,11 +199,11 @@ static int find_holder_uri(struct bench_arguments *a, struct why *why)
     for (int remote = 0; remote <= 1; remote++)
         for (uint32_t cursor = 0; err && book_next(c.book, ROLE_FRONTEND, &cursor, &n);)
             if ((strcmp(n.host, c.host) != 0) == remote)
-                err = nbd_probe(n.client_address, a->volume, PROBE_TIMEOUT_MS, why);
+                err = client_nbd_probe(n.client_address, a->volume, PROBE_TIMEOUT_MS, why);
     const char *tls = err ? NULL : pinned_tls_open(&credentials, c.api.tls_dir, NULL, why);
     atexit(close_credentials);
     if (tls)
-        nbd_uri(n.client_address, a->volume, tls, a->uri, sizeof a->uri);
+        client_nbd_uri(n.client_address, a->volume, tls, a->uri, sizeof a->uri);
     cluster_close(&c);
     return tls ? 0 : -1;
 }

@@ -208,7 +208,7 @@ struct stamp_format {
     uint32_t reserved;
 };
 
-void stamp_fill(uint8_t *block, uint64_t run, uint64_t address, uint64_t seq)
+void journal_stamp_fill(uint8_t *block, uint64_t run, uint64_t address, uint64_t seq)
 {
     struct stamp_format s = {.magic = STAMP_MAGIC, .run = run, .address = address, .seq = seq};
     uint64_t x = run ^ address * UINT64_C(0x9e3779b97f4a7c15) ^ seq * UINT64_C(0xbf58476d1ce4e5b9);
@@ -229,7 +229,7 @@ static bool is_zero(const uint8_t *block)
     return block[0] == 0 && memcmp(block, block + 1, BLOCK_SIZE - 1) == 0;
 }
 
-struct stamp_read stamp_look(const uint8_t *block, uint64_t run, uint64_t address)
+struct stamp_read journal_stamp_look(const uint8_t *block, uint64_t run, uint64_t address)
 {
     struct stamp_format s;
     memcpy(&s, block, sizeof s);
@@ -278,7 +278,7 @@ void journal_fill(const struct journal *j, uint64_t seq, uint64_t address, uint8
     for (uint64_t n; len > 0; to += n, address += n, len -= n) {
         uint64_t skip = address % BLOCK_SIZE;
         n = BLOCK_SIZE - skip < len ? BLOCK_SIZE - skip : len;
-        stamp_fill(block, j->h->run, address - skip, seq);
+        journal_stamp_fill(block, j->h->run, address - skip, seq);
         /* Scramble the stamp, so that even the first byte differs from write to write. */
         if (j->h->unaligned)
             for (size_t i = 0; i < sizeof(struct stamp_format); i++)
@@ -299,7 +299,7 @@ bool journal_holds(const struct journal *j, uint64_t segment, const uint8_t *dat
 static struct stamp_read identify(const struct journal *j, uint64_t segment, const uint8_t *data)
 {
     if (!j->h->unaligned)
-        return stamp_look(data, j->h->run, journal_address(j, segment));
+        return journal_stamp_look(data, j->h->run, journal_address(j, segment));
     if (journal_holds(j, segment, data, JOURNAL_ZEROES))
         return (struct stamp_read){.kind = STAMP_ZEROES};
     for (uint64_t seq = j->h->last_seq; seq > 0 && j->h->last_seq - seq < SEARCH_MAX; seq--)

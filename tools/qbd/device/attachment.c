@@ -530,7 +530,7 @@ enum token_state attachment_check_token(const struct host_frontend *f, const str
     frontend_address(f, a->socket, address);
     if (frontend_sync(f, file_name(a).s, timeout_ms, &state, &ignored) < 0 || !state.is_open)
         return TOKEN_UNKNOWN;
-    if (nbd_ask(&s, address, timeout_ms, &x, &ignored) < 0)
+    if (client_nbd_ask(&s, address, timeout_ms, &x, &ignored) < 0)
         return attachment_refusal(f, a) == NBD_REFUSAL_STALE_TOKEN ? TOKEN_ENDED : TOKEN_UNKNOWN;
     stream_close(&s);
     return TOKEN_VALID;

@@ -108,7 +108,7 @@ static bool is_replaced(const struct worker *w)
 /* Returns a new connection, or -1 with the reason in w->refusal. */
 static int open_connection(struct worker *w, unsigned timeout_ms, struct nbd_export *ret)
 {
-    int fd = nbd_open(w->address, timeout_ms, ret, &w->refusal);
+    int fd = client_nbd_open(w->address, timeout_ms, ret, &w->refusal);
     enum nbd_refusal code =
         fd >= 0 || stop_asked ? NBD_REFUSAL_OTHER : attachment_refusal(w->frontend, w->attachment);
     if (code != NBD_REFUSAL_NO_VOLUME)
@@ -116,7 +116,7 @@ static int open_connection(struct worker *w, unsigned timeout_ms, struct nbd_exp
     else if (!w->missing_ms)
         w->missing_ms = now_ms();
     if (fd >= 0 && is_replaced(w)) {
-        nbd_leave(fd);
+        client_nbd_leave(fd);
         w->is_fenced = true;
         return because(&w->refusal, "a newer attachment of this host has replaced it");
     }
@@ -165,14 +165,14 @@ static int connect_device(struct worker *w, struct why *why)
     w->setup.block_bytes = x.sector_bytes;
     w->setup.flags = x.flags;
     if (link_prepare(w->cluster, w->attachment, why) < 0) {
-        nbd_leave(fd);
+        client_nbd_leave(fd);
         return -1;
     }
     uint64_t until_ms = now_ms() + BUSY_MS;
     while ((rc = nbd_driver_connect(&w->driver, &w->setup, fd)) == -EBUSY && now_ms() < until_ms)
         sleep_ms(PAUSE_MS);
     if (rc < 0) {
-        nbd_leave(fd);
+        client_nbd_leave(fd);
         return because(why, "the kernel cannot attach %s: %s; %s", w->device, strerror(-rc),
                        rc == -EPERM ? "this needs root (CAP_SYS_ADMIN)" : "see dmesg for details");
     }
@@ -298,7 +298,7 @@ static void follow_volume(struct worker *w)
 {
     struct nbd_export x;
     struct why ignored; /* The next round notices a front end that has failed. */
-    if (nbd_ask(&w->info, w->address, INFO_MS, &x, &ignored) < 0)
+    if (client_nbd_ask(&w->info, w->address, INFO_MS, &x, &ignored) < 0)
         return;
     queue_fit(&w->queue, queue_shape_for(x.limit));
     if (x.size_bytes != nbd_device_size_bytes(w->setup.index) && may_resize(w))

@@ -171,7 +171,7 @@ static const struct local_component *find_holder(const struct local_dir *d, cons
     because(why, "no front end is running");
     local_for_each(c, d)
         if (c->kind == &local_frontend && local_process(d, c).state == PROCESS_RUNNING &&
-            nbd_probe(c->node.client_address, export, PROBE_TIMEOUT_MS, why) == 0)
+            client_nbd_probe(c->node.client_address, export, PROBE_TIMEOUT_MS, why) == 0)
             return c;
     return NULL;
 }
@@ -183,8 +183,8 @@ static void format_uri(struct local_dir *d, const struct local_component *fronte
     local_for_each(c, d)
         if (!frontend && c->kind == &local_frontend && local_process(d, c).state == PROCESS_RUNNING)
             frontend = c;
-    nbd_uri((frontend ? frontend : local_first_frontend(d))->node.client_address, export,
-            d->tls ? client.s : NULL, uri, LOCAL_URI_MAX);
+    client_nbd_uri((frontend ? frontend : local_first_frontend(d))->node.client_address, export,
+                   d->tls ? client.s : NULL, uri, LOCAL_URI_MAX);
 }
 
 int local_uri(struct local_dir *d, const char *export, char uri[LOCAL_URI_MAX], struct why *why)

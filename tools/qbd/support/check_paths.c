@@ -75,7 +75,7 @@ static int speak_wire(struct attempt *a, struct stream *s, uint64_t until_ms)
 
 static int speak_nbd(struct attempt *a, struct stream *s, uint64_t until_ms)
 {
-    int err = nbd_send_padding(s, until_ms, &a->why);
+    int err = client_nbd_send_padding(s, until_ms, &a->why);
     stream_close(s);
     return err;
 }

@@ -2,7 +2,7 @@
 /* See image.h. An image may come from a stranger, and can name any file of this host as its
  * backing file, data file or extent. Its owner can also change it after the inspection, which
  * therefore only explains a refusal. The protection is the sandbox of qemu's programs. */
-#include "tools/qbd/backup/image.h"
+#include "tools/qbd/backup/io/image.h"
 
 #include <errno.h>
 #include <fcntl.h>

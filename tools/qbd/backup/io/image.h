@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Reads or writes a disk image from its start to its end. qemu-nbd handles a file, and a stream
  * has raw data. The functions return 0, or -1 with the reason in `why`. */
-#ifndef QBD_TOOLS_QBD_BACKUP_IMAGE_H
-#define QBD_TOOLS_QBD_BACKUP_IMAGE_H
+#ifndef QBD_TOOLS_QBD_BACKUP_IO_IMAGE_H
+#define QBD_TOOLS_QBD_BACKUP_IO_IMAGE_H
 
 #include <limits.h>
 #include <sys/types.h>
