@@ -221,7 +221,7 @@ static int frontend_start(struct frontend *f)
         return -1;
     for (unsigned i = 0; i < f->size.threads; i++)
         services[i] = &f->service[i];
-    pool_init(&f->pool, services, f->size.threads);
+    thread_pool_init(&f->pool, services, f->size.threads);
     int err = f->only_forwards ? 0 : open_listeners(f);
     if (err < 0)
         return -1;
@@ -245,7 +245,7 @@ static bool try_stop(struct frontend *f)
         return false;
     }
     daemon_node_stop(&f->node);
-    pool_stop(&f->pool);
+    thread_pool_stop(&f->pool);
     return true;
 }
 

@@ -194,7 +194,7 @@ static bool awaits_payload(const struct nbd_conn *c)
  * Returns a number that changes whenever the client makes progress, or 0 if the client holds no
  * memory. No other request is submitted while a payload is outstanding.
  */
-static uint64_t progress_of(const struct nbd_conn *c)
+static uint64_t conn_progress(const struct nbd_conn *c)
 {
     if (awaits_payload(c))
         return 1 + c->submitted_ns;
@@ -223,7 +223,7 @@ static void on_stall_timer(struct timer *t)
             continue;
         }
         count_unsent(c);
-        uint64_t mark = progress_of(c);
+        uint64_t mark = conn_progress(c);
         if (mark == 0 || mark != c->stall_mark) {
             c->stall_mark = mark;
             c->stall_since_ns = now;

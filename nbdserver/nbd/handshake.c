@@ -153,15 +153,15 @@ static void on_starttls(struct nbd_conn *c, uint32_t option, struct bytes data)
  * do not implement MUST reply with NBD_REP_ERR_UNSUP". So is STARTTLS in NOTLS mode.
  */
 static const struct option options[] = {
-    {NBD_OPT_EXPORT_NAME, false, false, on_export_name},
+    {NBD_OPT_EXPORT_NAME, false, false, option_export_name},
     {NBD_OPT_ABORT, false, true, on_abort},
-    {NBD_OPT_LIST, true, false, on_list},
+    {NBD_OPT_LIST, true, false, option_list},
     {NBD_OPT_STARTTLS, true, false, on_starttls},
-    {NBD_OPT_INFO, false, false, on_info_or_go},
-    {NBD_OPT_GO, false, false, on_info_or_go},
+    {NBD_OPT_INFO, false, false, option_info_or_go},
+    {NBD_OPT_GO, false, false, option_info_or_go},
     {NBD_OPT_STRUCTURED_REPLY, true, false, on_structured_reply},
-    {NBD_OPT_LIST_META_CONTEXT, false, false, on_meta_context},
-    {NBD_OPT_SET_META_CONTEXT, false, false, on_meta_context},
+    {NBD_OPT_LIST_META_CONTEXT, false, false, option_meta_context},
+    {NBD_OPT_SET_META_CONTEXT, false, false, option_meta_context},
     {NBD_OPT_EXTENDED_HEADERS, true, false, on_extended_headers},
 };
 

@@ -147,7 +147,7 @@ void meta_context_answer(struct nbd_conn *c, uint32_t option, const struct nbd_q
 }
 
 /* Every export has base:allocation, so only a question about bitmaps looks the export up. */
-void on_meta_context(struct nbd_conn *c, uint32_t option, struct bytes data)
+void option_meta_context(struct nbd_conn *c, uint32_t option, struct bytes data)
 {
     struct queries q;
     struct nbd_go go = {.option = option};
@@ -172,7 +172,7 @@ void on_meta_context(struct nbd_conn *c, uint32_t option, struct bytes data)
         c->agreed.group = q.name.group;
     }
     if (export_name_has_snapshot(&q.name) && (go.queries.all_bitmaps || go.queries.n_bitmaps > 0))
-        go_start(c, &go, q.export_name);
+        option_select_export(c, &go, q.export_name);
     else
         meta_context_answer(c, option, &go.queries, NULL);
 }

@@ -41,16 +41,16 @@ void option_error(struct nbd_conn *c, uint32_t option, uint32_t type, const char
 const char *option_check_string(struct bytes s);
 
 /* ---- nbdserver/nbd/select.c: EXPORT_NAME, INFO, GO and LIST ---- */
-void on_export_name(struct nbd_conn *c, uint32_t option, struct bytes name);
-void on_info_or_go(struct nbd_conn *c, uint32_t option, struct bytes d);
-void on_list(struct nbd_conn *c, uint32_t option, struct bytes data);
+void option_export_name(struct nbd_conn *c, uint32_t option, struct bytes name);
+void option_info_or_go(struct nbd_conn *c, uint32_t option, struct bytes d);
+void option_list(struct nbd_conn *c, uint32_t option, struct bytes data);
 /* Asks the directory for the export `name`, and answers the option when it has decided. */
-void go_start(struct nbd_conn *c, const struct nbd_go *go, struct bytes name);
+void option_select_export(struct nbd_conn *c, const struct nbd_go *go, struct bytes name);
 /* Sends an error reply, or closes the connection if the option is EXPORT_NAME. */
 void option_refuse(struct nbd_conn *c, uint32_t option, uint32_t type, const char *why);
 
 /* ---- nbdserver/nbd/meta_context.c: LIST_META_CONTEXT and SET_META_CONTEXT ---- */
-void on_meta_context(struct nbd_conn *c, uint32_t option, struct bytes data);
+void option_meta_context(struct nbd_conn *c, uint32_t option, struct bytes data);
 /* Answers either option. `a` is the directory's admission to a snapshot, or NULL. */
 void meta_context_answer(struct nbd_conn *c, uint32_t option, const struct nbd_queries *q,
                          const struct export_answer *a);

@@ -298,7 +298,7 @@ static uint32_t wire_error(const struct nbd_request *r)
     }
 }
 
-static const char *error_text(uint32_t error)
+static const char *reply_error_text(uint32_t error)
 {
     switch (error) {
     case NBD_EPERM:
@@ -322,7 +322,7 @@ void nbd_reply_done(struct nbd_conn *c, const struct nbd_request *r)
 {
     uint32_t error = r->x.error ? wire_error(r) : 0;
     if (error) {
-        nbd_reply_error(c, &r->header, error, error_text(error));
+        nbd_reply_error(c, &r->header, error, reply_error_text(error));
     } else if (r->header.type == NBD_CMD_BLOCK_STATUS) {
         reply_extents(c, r);
     } else if (r->header.type != NBD_CMD_READ) {

@@ -384,7 +384,7 @@ static const char *apply_binding(const struct export_name *bound, struct export_
     return NULL;
 }
 
-void go_start(struct nbd_conn *c, const struct nbd_go *go, struct bytes name)
+void option_select_export(struct nbd_conn *c, const struct nbd_go *go, struct bytes name)
 {
     struct export_client *k = &c->client;
     const char *wrong = export_name_parse(name.at, name.len, &k->asked);
@@ -408,7 +408,7 @@ void go_start(struct nbd_conn *c, const struct nbd_go *go, struct bytes name)
     nbd_attach_check(c, false);
 }
 
-void on_export_name(struct nbd_conn *c, uint32_t option, struct bytes name)
+void option_export_name(struct nbd_conn *c, uint32_t option, struct bytes name)
 {
     /* "Once extended headers are successfully requested, a client MUST NOT use
      * NBD_OPT_EXPORT_NAME." */
@@ -418,11 +418,11 @@ void on_export_name(struct nbd_conn *c, uint32_t option, struct bytes name)
     if (wrong)
         option_refuse(c, option, 0, wrong);
     else
-        go_start(c, &go, name);
+        option_select_export(c, &go, name);
 }
 
 /* Data: 32 bits length of name, name, 16 bits number of information requests, 16 bits each. */
-void on_info_or_go(struct nbd_conn *c, uint32_t option, struct bytes d)
+void option_info_or_go(struct nbd_conn *c, uint32_t option, struct bytes d)
 {
     const uint32_t fixed = 4 + 2;
     /* "length of name: MUST be no larger than the option data length - 6" */
@@ -455,7 +455,7 @@ void on_info_or_go(struct nbd_conn *c, uint32_t option, struct bytes d)
         go.want_limit |= type == NBD_INFO_QBD_LIMIT;
         go.want_sector |= type == NBD_INFO_QBD_SECTOR;
     }
-    go_start(c, &go, name);
+    option_select_export(c, &go, name);
 }
 
 /* ---- LIST ---- */
@@ -475,7 +475,7 @@ void nbd_client_list(struct export_client *client, const char *name, const char 
                        (struct bytes){(const uint8_t *)text, strlen(text)});
 }
 
-void on_list(struct nbd_conn *c, uint32_t option, struct bytes data)
+void option_list(struct nbd_conn *c, uint32_t option, struct bytes data)
 {
-    go_start(c, &(struct nbd_go){.option = option}, data);
+    option_select_export(c, &(struct nbd_go){.option = option}, data);
 }

@@ -12,14 +12,14 @@
  */
 #include "nbdserver/nbd/option.h"
 
-struct group_command {
+struct command_rules {
     bool known, writes;
     uint16_t flags;      /* besides FUA */
     uint32_t beyond_end; /* "Error values": the answer to a request past the end */
     enum export_op op;
 };
 
-static const struct group_command commands[] = {
+static const struct command_rules commands[] = {
     [NBD_CMD_READ] = {true, false, NBD_CMD_FLAG_DF, NBD_EINVAL, EXPORT_READ},
     [NBD_CMD_WRITE] = {true, true, 0, NBD_ENOSPC, EXPORT_WRITE},
     [NBD_CMD_FLUSH] = {true, false, 0, NBD_EINVAL, EXPORT_FLUSH},
@@ -45,7 +45,7 @@ static bool may_have_payload(const struct nbd_conn *c, uint16_t type)
 static uint32_t check(const struct nbd_conn *c, const struct nbd_header *h, const char **why)
 {
     const struct export *x = c->export;
-    const struct group_command *k =
+    const struct command_rules *k =
         h->type < ARRAY_LEN(commands) && commands[h->type].known ? &commands[h->type] : NULL;
     *why = "unknown command"; /* "The server SHOULD return NBD_EINVAL if it receives an unknown
                                  command" */

@@ -421,7 +421,7 @@ static void on_select(struct export_directory *d, struct export_client *c,
     struct admission *a = admission_of(s, c);
     if (!check_peer(s, c, ret) || (a->found.group == 0 && !find(s, a, ret)))
         return;
-    struct service *owner = pool_service_of(s, a->found.group);
+    struct service *owner = thread_pool_service_of(s, a->found.group);
     if (owner != s) {
         *ret = (struct export_answer){.verdict = EXPORT_MOVE, .server = &owner->nbd};
         return;

@@ -97,7 +97,7 @@ void commands_request(struct caller *c, const struct msg *m)
     o->command = *m->u.command;
     caller_reserve(c, COMMAND_RESERVED_BYTES);
     uint64_t id = label_volume(&o->command.membership.label, m->group);
-    pool_call(&o->call, service, pool_service_of(service, id), execute, answer);
+    thread_pool_call(&o->call, service, thread_pool_service_of(service, id), execute, answer);
 }
 
 /* ---- connected clients ---- */

@@ -114,7 +114,7 @@ void service_check_stopped(struct service *s)
     s->stopped = true;
     connection_pool_free(s->connections);
     if (s->pool)
-        pool_service_stopped(s);
+        thread_pool_service_stopped(s);
     else if (s->cb.on_stopped)
         s->cb.on_stopped(s->cb.user);
 }

@@ -73,7 +73,7 @@ struct service {
     struct thread_pool *pool; /* NULL if this service is the whole front end. */
     /* The first service's stop command, which returns when this service has stopped. */
     struct reactor_call *stop_call;
-    uint32_t n_calls; /* The calls of pool_call() that have not returned. */
+    uint32_t n_calls; /* The calls of thread_pool_call() that have not returned. */
     struct service_options options;
     struct service_callbacks cb;
     struct access_policy policy;
@@ -103,8 +103,8 @@ void service_init(struct service *s, struct reactor *r, const struct service_opt
                   const struct service_callbacks *cb);
 /*
  * Opens a volume as a client would, and keeps it open until the service stops. `hint` says where
- * its members are. In a pool, s must be the service that pool_index() selects. Returns the volume,
- * which is valid until service_free(), or logs the error and returns NULL.
+ * its members are. In a pool, s must be the service that thread_pool_index() selects. Returns the
+ * volume, which is valid until service_free(), or logs the error and returns NULL.
  */
 struct volume *service_keep_open(struct service *s, uint64_t group, const struct membership *hint);
 /* Returns the volume of the group, or NULL if this service does not have it open. */

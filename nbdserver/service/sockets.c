@@ -117,8 +117,8 @@ void attachment_socket_close(struct attachment_socket *k)
     stop_listening(k);
     k->binding->is_revoked = true; /* This stops a connection that is between two threads. */
     nbd_server_drop_bound(&s->nbd, k->binding);
-    pool_call(&k->closing, s, pool_service_of(s, k->binding->name.group), drop_clients,
-              on_clients_dropped);
+    thread_pool_call(&k->closing, s, thread_pool_service_of(s, k->binding->name.group),
+                     drop_clients, on_clients_dropped);
 }
 
 void attachment_sockets_stop(struct service *s)

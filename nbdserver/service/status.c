@@ -360,7 +360,7 @@ void status_request(struct caller *c, const struct msg *m)
     timer_set(s->reactor, &g->timeout, io_now(s->reactor) + POOL_STATUS_WAIT_NS);
     for (unsigned i = 0; i < n; i++) {
         g->part[i] = (struct part){.gathering = g, .group = m->group};
-        pool_call(&g->part[i].call, s, s->pool ? s->pool->service[i] : s, describe, on_part);
+        thread_pool_call(&g->part[i].call, s, s->pool ? s->pool->service[i] : s, describe, on_part);
     }
     one_less(g);
 }

@@ -9,13 +9,13 @@ static struct service *first(const struct thread_pool *t)
 
 /* ---- calls ---- */
 
-struct service *pool_service_of(struct service *s, uint64_t group)
+struct service *thread_pool_service_of(struct service *s, uint64_t group)
 {
-    return s->pool ? s->pool->service[pool_index(group, s->pool->n)] : s;
+    return s->pool ? s->pool->service[thread_pool_index(group, s->pool->n)] : s;
 }
 
-void pool_call(struct reactor_call *c, struct service *from, struct service *to,
-               reactor_call_fn *there, reactor_call_fn *back)
+void thread_pool_call(struct reactor_call *c, struct service *from, struct service *to,
+                      reactor_call_fn *there, reactor_call_fn *back)
 {
     assert(to == from || from == first(from->pool));
     *c = (struct reactor_call){.from = from->reactor,
@@ -50,7 +50,7 @@ static void on_stop_back(struct reactor_call *c)
     one_stopped(s->pool);
 }
 
-void pool_service_stopped(struct service *s)
+void thread_pool_service_stopped(struct service *s)
 {
     if (s == first(s->pool))
         one_stopped(s->pool);
@@ -58,14 +58,14 @@ void pool_service_stopped(struct service *s)
         reactor_return(s->stop_call);
 }
 
-void pool_stop(struct thread_pool *t)
+void thread_pool_stop(struct thread_pool *t)
 {
     for (unsigned i = 1; i < t->n; i++)
-        pool_call(&t->stop[i], first(t), t->service[i], on_stop, on_stop_back);
+        thread_pool_call(&t->stop[i], first(t), t->service[i], on_stop, on_stop_back);
     service_stop(first(t));
 }
 
-bool pool_free(struct thread_pool *t)
+bool thread_pool_free(struct thread_pool *t)
 {
     bool idle = first(t)->n_calls == 0;
     for (unsigned i = 0; i < t->n; i++)
@@ -77,7 +77,7 @@ bool pool_free(struct thread_pool *t)
 
 /* ---- starting ---- */
 
-void pool_init(struct thread_pool *t, struct service *const *services, unsigned n)
+void thread_pool_init(struct thread_pool *t, struct service *const *services, unsigned n)
 {
     assert(n >= 1 && n <= REACTORS_MAX);
     memset(t, 0, sizeof *t);

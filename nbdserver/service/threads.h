@@ -30,7 +30,7 @@ struct thread_pool {
 };
 
 /* Returns which of n services opens the volume of a group. */
-static inline unsigned pool_index(uint64_t group, unsigned n)
+static inline unsigned thread_pool_index(uint64_t group, unsigned n)
 {
     return shard_of_group(group, n);
 }
@@ -39,26 +39,26 @@ static inline unsigned pool_index(uint64_t group, unsigned n)
  * Joins n services into a pool. None of their loops may be running. A single service is left
  * unchanged and works alone.
  */
-void pool_init(struct thread_pool *t, struct service *const *services, unsigned n);
+void thread_pool_init(struct thread_pool *t, struct service *const *services, unsigned n);
 /*
  * Calls service_stop() for all services. Call it in the first service's loop. The first service's
  * on_stopped is called when all have stopped.
  */
-void pool_stop(struct thread_pool *t);
+void thread_pool_stop(struct thread_pool *t);
 /*
  * Calls service_free() for all services. Call it after they have stopped and after the reactors'
  * last iterations. Returns false and frees nothing if a service is not idle, or if a call or a
  * connection is still between threads.
  */
-bool pool_free(struct thread_pool *t);
+bool thread_pool_free(struct thread_pool *t);
 
 /* ---- for the services ---- */
 
 /* Returns the service that opens the volume of a group. It may be s itself. */
-struct service *pool_service_of(struct service *s, uint64_t group);
+struct service *thread_pool_service_of(struct service *s, uint64_t group);
 /* Starts a call from the first service to any service. */
-void pool_call(struct reactor_call *c, struct service *from, struct service *to,
-               reactor_call_fn *there, reactor_call_fn *back);
-void pool_service_stopped(struct service *s);
+void thread_pool_call(struct reactor_call *c, struct service *from, struct service *to,
+                      reactor_call_fn *there, reactor_call_fn *back);
+void thread_pool_service_stopped(struct service *s);
 
 #endif

@@ -80,7 +80,7 @@ static void change_begin(struct volume *v)
         why = users.text;
     }
     if (error > 0)
-        change_end(v->lead, error, why);
+        commands_end_change(v->lead, error, why);
     if (error)
         return;
     if (!v->change.is_own) {
@@ -131,7 +131,8 @@ static void drain_beyond_end(struct volume *v)
     if (!waits)
         c->state = CHANGE_WAITING;
     else if (io_now(v->reactor) - c->since_ns > CHANGE_TIMEOUT_NS)
-        change_end(v->lead, EAGAIN, "writes beyond the new end are still waiting for replicas");
+        commands_end_change(v->lead, EAGAIN,
+                            "writes beyond the new end are still waiting for replicas");
 }
 
 /* ---- the course of a change ---- */
@@ -150,14 +151,14 @@ static void on_proposed(struct volume *v)
 void change_pump(struct volume *v)
 {
     struct group_session *g = v->lead;
-    if (g->change.state == CHANGE_RECEIVED && change_check(g))
+    if (g->change.state == CHANGE_RECEIVED && commands_check_change(g))
         change_begin(v);
     if (g->change.state == CHANGE_DRAINING)
         drain_beyond_end(v);
-    if (g->change.state == CHANGE_WAITING && change_propose(g))
+    if (g->change.state == CHANGE_WAITING && commands_propose_change(g))
         on_proposed(v);
     if (g->change.state == CHANGE_PROPOSED)
-        change_confirm(g);
+        commands_confirm_change(g);
 }
 
 bool change_has_evicted(const struct volume *v)
@@ -203,7 +204,7 @@ void volume_command(struct volume *v, const struct group_command *command, comma
                     void *user)
 {
     if (withdraws_change(v, command))
-        change_end(v->lead, EAGAIN, "a later command has withdrawn it");
+        commands_end_change(v->lead, EAGAIN, "a later command has withdrawn it");
     if (commands_submit(v->lead, command, done, user))
         v->change = (struct volume_change){0};
 }

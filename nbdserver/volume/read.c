@@ -132,17 +132,17 @@ static void read_op_done(struct volume_read *read, int error)
     struct export_request *r = op->request;
     r->data[op->piece] = read->part.buf; /* The request takes the reference. */
     read->part.buf = NULL;
-    op_finish(op, error);
+    volume_op_finish(op, error);
 }
 
-void read_submit(struct volume *v, struct export_request *r)
+void request_read(struct volume *v, struct export_request *r)
 {
     struct block_cursor rest = export_blocks(r);
     r->n_pieces = export_cut(r->offset, (uint32_t)r->length, r->data_off, r->data_len);
     for (uint32_t i = 0; i < r->n_pieces; i++) {
         struct block_range piece = layout_cut(&rest, EXPORT_PIECE_BLOCKS);
         struct read_query q = {.ask = MSG_READ, .block = piece.block, .nblocks = piece.nblocks};
-        struct volume_op *op = op_new(v, r);
+        struct volume_op *op = volume_op_new(v, r);
         op->piece = i;
         r->data[i] = NULL;
         volume_read_begin(v, &op->read, q, read_op_done);
@@ -156,10 +156,10 @@ static void block_status_done(struct volume_read *read, int error)
     struct volume_op *op = container_of(read, struct volume_op, read);
     if (!error)
         export_set_extents(op->request, read->part.extent, read->part.n_status_extents);
-    op_finish(op, error);
+    volume_op_finish(op, error);
 }
 
-void block_status_submit(struct volume *v, struct export_request *r)
+void request_block_status(struct volume *v, struct export_request *r)
 {
     struct block_cursor all = export_blocks(r);
     struct read_query q = {.ask = MSG_BLOCK_STATUS,
@@ -168,7 +168,7 @@ void block_status_submit(struct volume *v, struct export_request *r)
                            .most = r->most};
     assert(r->most >= 1 && r->most <= STATUS_EXTENTS_PER_MESSAGE &&
            r->data[0]->cap >= r->most * sizeof(struct export_extent));
-    volume_read_begin(v, &op_new(v, r)->read, q, block_status_done);
+    volume_read_begin(v, &volume_op_new(v, r)->read, q, block_status_done);
 }
 
 /* ---- CACHE ---- */
@@ -188,13 +188,13 @@ static void cache_done(struct volume_read *read, int error)
     struct volume_op *op = container_of(read, struct volume_op, read);
     const struct request_state *s = request_state(op->request);
     if (error || s->rest.next == s->rest.end || op->request->abandoned)
-        op_finish(op, error);
+        volume_op_finish(op, error);
     else
         cache_next(op);
 }
 
-void cache_submit(struct volume *v, struct export_request *r)
+void request_cache(struct volume *v, struct export_request *r)
 {
     request_state(r)->rest = export_blocks(r);
-    cache_next(op_new(v, r));
+    cache_next(volume_op_new(v, r));
 }

@@ -12,7 +12,7 @@
  * Creates an op for the request from the volume's pool. The pool grows to the most ops that were
  * ever in flight, which the NBD server's payload limit bounds.
  */
-struct volume_op *op_new(struct volume *v, struct export_request *r)
+struct volume_op *volume_op_new(struct volume *v, struct export_request *r)
 {
     if (list_empty(&v->ops_free)) {
         struct op_chunk *chunk =
@@ -33,7 +33,7 @@ struct volume_op *op_new(struct volume *v, struct export_request *r)
     return op;
 }
 
-void op_finish(struct volume_op *op, int error)
+void volume_op_finish(struct volume_op *op, int error)
 {
     struct volume *v = op->volume;
     struct export_request *r = op->request;
@@ -109,13 +109,13 @@ void volume_submit(struct export *x, struct export_request *r)
     else if (is_beyond_end(v, r))
         r->error = r->op == EXPORT_WRITE || r->op == EXPORT_ZERO ? ENOSPC : EINVAL;
     else if (r->op == EXPORT_READ)
-        read_submit(v, r);
+        request_read(v, r);
     else if (r->op == EXPORT_BLOCK_STATUS)
-        block_status_submit(v, r);
+        request_block_status(v, r);
     else if (r->op == EXPORT_CACHE)
-        cache_submit(v, r);
+        request_cache(v, r);
     else if (r->op != EXPORT_FLUSH)
-        write_submit(v, r);
+        volume_write_submit(v, r);
     /*
      * A FLUSH covers the writes that were answered before it. Those were chosen before they were
      * answered, so they are durable on a majority. A FLUSH therefore has nothing to do or wait for,
@@ -135,7 +135,7 @@ void request_refuse(struct volume *v, struct export_request *r, int error)
     list_for_each_safe(p, &request_state(r)->ops) {
         struct volume_op *op = container_of(p, struct volume_op, of_request);
         if (op->write.state != WRITE_INFLIGHT)
-            op_finish(op, error);
+            volume_op_finish(op, error);
     }
     request_put(v, r);
 }

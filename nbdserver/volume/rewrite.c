@@ -310,8 +310,8 @@ static void write_blocks(struct worker *w, enum entry_kind kind, uint32_t i, uin
         copy = buf_alloc_must(v->reactor->arena, bytes);
         memcpy(copy->data, buf->data + off, bytes);
     }
-    write_copy(v, &w->write, (struct block_range){w->chunk.block + i, n}, copy ? copy : buf,
-               copy ? 0 : off, w->rewrite->flattens);
+    volume_write_copy(v, &w->write, (struct block_range){w->chunk.block + i, n}, copy ? copy : buf,
+                      copy ? 0 : off, w->rewrite->flattens);
     buf_unref(copy);
 }
 

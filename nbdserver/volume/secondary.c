@@ -149,7 +149,7 @@ static void ask_for_confirmation(struct secondary *f)
     timer_set(v->reactor, &v->secondaries.confirm_timer, f->started_ns + 1);
 }
 
-static void confirm(struct volume *v)
+static void secondaries_confirm(struct volume *v)
 {
     list_for_each_safe(l, &v->secondaries.unconfirmed) {
         struct secondary *f = container_of(l, struct secondary, unconfirmed_link);
@@ -300,7 +300,7 @@ void secondaries_pump(struct volume *v)
         list_for_each(l, &all->open)
             wake(container_of(l, struct secondary, open_link));
     }
-    confirm(v);
+    secondaries_confirm(v);
     bool pump_again = v->env.pump_again;
     for (struct list *l; !v->has_successor && (l = list_pop_front(&all->work));) {
         struct secondary *f = container_of(l, struct secondary, work_link);

@@ -154,7 +154,8 @@ static void begin_change(struct group_session *g)
                                 c->command.table_change.verb == TABLE_KEEP))
         c->state = CHANGE_WAITING;
     else
-        change_end(g, EINVAL, "a command for a part of a volume can change only its members");
+        commands_end_change(g, EINVAL,
+                            "a command for a part of a volume can change only its members");
 }
 
 void settle_pump_secondary(struct secondary *f)
@@ -164,13 +165,13 @@ void settle_pump_secondary(struct secondary *f)
                       g->membership.label.epoch == f->durable_change_number &&
                       !label_is_newly_recovered(&g->membership.label);
     if (g->change.state == CHANGE_PROPOSED)
-        change_confirm(g);
+        commands_confirm_change(g);
     if (!is_current && session_has_lease(g))
         observe(f);
-    if (g->change.state == CHANGE_RECEIVED && change_check(g))
+    if (g->change.state == CHANGE_RECEIVED && commands_check_change(g))
         begin_change(g);
     if (g->change.state == CHANGE_WAITING)
-        change_propose(g);
+        commands_propose_change(g);
 }
 
 /* ---- the sweep ---- */

@@ -77,7 +77,7 @@ static void pump_lead(struct volume *v)
     shrink_pump(v);
     rewrite_pump(v);
     if (!v->client_list_is_new && !commands_block_writes(g)) {
-        write_granted(v);
+        volume_write_granted(v);
         write_pump(g);
     }
     read_pump(g);
@@ -249,8 +249,8 @@ static const struct session_callbacks session_callbacks = {
     .may = secondary_may,
     .on_membership = on_membership,
     .complete_reply = complete_reply,
-    .keeps_write = op_keeps_write,
-    .on_written = op_on_written,
+    .keeps_write = volume_write_is_wanted,
+    .on_written = volume_write_done,
     .on_closed = on_session_closed,
 };
 

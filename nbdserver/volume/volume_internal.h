@@ -256,14 +256,14 @@ void request_fail(struct volume *v, struct export_request *r, int error);
 void requests_fail_all(struct volume *v, int error);
 /* Fails the requests that are abandoned, or have exceeded their time limit. */
 void requests_expire(struct volume *v);
-struct volume_op *op_new(struct volume *v, struct export_request *r);
+struct volume_op *volume_op_new(struct volume *v, struct export_request *r);
 /* Ends an op, and releases its lock and references. A request ends with its last op. */
-void op_finish(struct volume_op *op, int error);
+void volume_op_finish(struct volume_op *op, int error);
 
 /* ---- read.c ---- */
-void read_submit(struct volume *v, struct export_request *r);
-void block_status_submit(struct volume *v, struct export_request *r);
-void cache_submit(struct volume *v, struct export_request *r);
+void request_read(struct volume *v, struct export_request *r);
+void request_block_status(struct volume *v, struct export_request *r);
+void request_cache(struct volume *v, struct export_request *r);
 /* See session_read_begin(). Only a BLOCK_STATUS may cross a boundary of 1 MiB. */
 void volume_read_begin(struct volume *v, struct volume_read *r, struct read_query query,
                        void (*done)(struct volume_read *, int));
@@ -278,19 +278,19 @@ void volume_read_end(struct volume_read *r, int error);
 const struct session_read *volume_read_awaited(const struct volume_read *r);
 
 /* ---- write.c ---- */
-void write_submit(struct volume *v, struct export_request *r);
+void volume_write_submit(struct volume *v, struct export_request *r);
 /* Adds an op to a rewrite's request. It writes the blocks at buf->data + off, or trims if buf is
  * NULL.
  */
-void write_copy(struct volume *v, struct export_request *r, struct block_range range,
-                struct buf *buf, uint32_t off, bool only_if_never);
+void volume_write_copy(struct volume *v, struct export_request *r, struct block_range range,
+                       struct buf *buf, uint32_t off, bool only_if_never);
 /* Continues the ops whose lock was granted. */
-void write_granted(struct volume *v);
+void volume_write_granted(struct volume *v);
 /* Starts the next part of a TRIM or ZERO, if there is one. */
 void write_continue_range(struct volume *v, struct export_request *r);
 /* See struct session_callbacks. */
-bool op_keeps_write(struct session_write *w);
-void op_on_written(struct session_write *w, int error);
+bool volume_write_is_wanted(struct session_write *w);
+void volume_write_done(struct session_write *w, int error);
 
 /* ---- change.c ---- */
 /* Advances the change under way. It runs before any write gets a slot. */

@@ -51,7 +51,7 @@ static void sub_block_read_done(struct volume_read *read, int error)
 {
     struct volume_op *op = container_of(read, struct volume_op, read);
     if (error) {
-        op_finish(op, error);
+        volume_op_finish(op, error);
         return;
     }
     MARK("volume: part of a block written");
@@ -80,7 +80,7 @@ static void never_status_done(struct volume_read *read, int error)
     struct volume_op *op = container_of(read, struct volume_op, read);
     if (error || !(read->part.extent[0].flags & STATUS_EXTENT_NEVER)) {
         MARK("volume: a client has written a block before the flatten");
-        op_finish(op, error ? error : EAGAIN);
+        volume_op_finish(op, error ? error : EAGAIN);
     } else if (read->part.extent[0].nblocks < op->block + op->to.nblocks - read->query.block) {
         op_ask_status(op, read->query.block + read->part.extent[0].nblocks, never_status_done);
     } else {
@@ -106,7 +106,7 @@ static void op_granted(struct block_lock *lock)
     list_push_back(&op->volume->ops_granted, &op->link);
 }
 
-void write_granted(struct volume *v)
+void volume_write_granted(struct volume *v)
 {
     while (!list_empty(&v->ops_granted))
         op_locked(container_of(list_pop_front(&v->ops_granted), struct volume_op, link));
@@ -130,7 +130,7 @@ static void op_begin(struct volume_op *op)
 static struct volume_op *op_for(struct volume *v, struct export_request *r, enum entry_kind kind,
                                 uint64_t block, uint32_t nblocks)
 {
-    struct volume_op *op = op_new(v, r);
+    struct volume_op *op = volume_op_new(v, r);
     op->write.kind = kind;
     op->block = block;
     op->to = layout_map(&v->layout, (struct block_range){block, nblocks});
@@ -152,7 +152,7 @@ static void cut_sub_block(struct volume *v, struct export_request *r, uint64_t a
 
 static void begin_zeroing(struct volume *v, struct export_request *r, struct group_range to)
 {
-    struct volume_op *op = op_new(v, r);
+    struct volume_op *op = volume_op_new(v, r);
     op->write.kind = request_state(r)->kind;
     op->to = to;
     op_begin(op);
@@ -189,7 +189,7 @@ static void survey_done(struct volume_read *read, int error)
 {
     struct volume_op *op = container_of(read, struct volume_op, read);
     if (error && error != EIO) {
-        op_finish(op, error);
+        volume_op_finish(op, error);
         return;
     }
     struct stripe_set set = layout_stripe_set_at(&op->volume->layout, op->block);
@@ -210,7 +210,7 @@ static void survey_done(struct volume_read *read, int error)
     if (max_u64(at, covered) < end)
         survey_range(op, max_u64(at, covered), end);
     else
-        op_finish(op, 0);
+        volume_op_finish(op, 0);
 }
 
 /* A clone or a witness records every TRIM and ZERO, because it does not know the older contents.
@@ -249,7 +249,7 @@ static void cut_stripe_set(struct volume *v, struct export_request *r)
     for (uint32_t i = 0; i < n_groups && surveys; i++)
         surveys = !block_locks_overlap(&v->locks, lock_address(to[i]), to[i].nblocks);
     if (surveys) {
-        struct volume_op *op = op_new(v, r);
+        struct volume_op *op = volume_op_new(v, r);
         op->block = from;
         survey_range(op, from, from + n);
         return;
@@ -327,7 +327,7 @@ static void cut_piece(struct volume *v, struct export_request *r, uint64_t at, u
         cut_sub_block(v, r, at, end, data);
 }
 
-void write_submit(struct volume *v, struct export_request *r)
+void volume_write_submit(struct volume *v, struct export_request *r)
 {
     /* A predecessor may have abandoned entries anywhere. The groups that clients need go first. */
     open_all_from(v, request_state(r)->submitted_ns + 2 * v->env.lease_ns);
@@ -343,8 +343,8 @@ void write_submit(struct volume *v, struct export_request *r)
     assert(at == r->offset + r->length);
 }
 
-void write_copy(struct volume *v, struct export_request *r, struct block_range range,
-                struct buf *buf, uint32_t off, bool only_if_never)
+void volume_write_copy(struct volume *v, struct export_request *r, struct block_range range,
+                       struct buf *buf, uint32_t off, bool only_if_never)
 {
     struct volume_op *op = op_for(v, r, buf ? ENTRY_WRITE : ENTRY_TRIM, range.block, range.nblocks);
     op->write.payload = buf ? buf_ref(buf) : NULL;
@@ -355,7 +355,7 @@ void write_copy(struct volume *v, struct export_request *r, struct block_range r
 
 /* ---- calls from the group ---- */
 
-bool op_keeps_write(struct session_write *w)
+bool volume_write_is_wanted(struct session_write *w)
 {
     struct volume_op *op = container_of(w, struct volume_op, write);
     struct export_request *r = op->request;
@@ -365,7 +365,7 @@ bool op_keeps_write(struct session_write *w)
          * and never will be.
          */
         MARK("volume: unplaced write was answered with an error meanwhile");
-        op_finish(op, 0);
+        volume_op_finish(op, 0);
         return false;
     }
     if (r->abandoned) { /* P11 */
@@ -376,11 +376,11 @@ bool op_keeps_write(struct session_write *w)
     return true;
 }
 
-void op_on_written(struct session_write *w, int error)
+void volume_write_done(struct session_write *w, int error)
 {
     struct volume_op *op = container_of(w, struct volume_op, write);
     if (error && op->request)
         request_refuse(op->volume, op->request, error);
     else
-        op_finish(op, error);
+        volume_op_finish(op, error);
 }

@@ -439,7 +439,7 @@ static void bury_services(struct frontend *f)
 static bool frontend_free(struct frontend *f)
 {
     bool two = f->first_service != f->service;
-    if (two ? !pool_free(&f->pool) : !service_free(f->service))
+    if (two ? !thread_pool_free(&f->pool) : !service_free(f->service))
         return false;
     if (two) {
         sim_reactor_free(f->first_reactor);
@@ -487,7 +487,7 @@ void cluster_stop_frontend(struct frontend *f)
     if (f->first_service == f->service) {
         service_stop(f->service);
     } else {
-        pool_stop(&f->pool);
+        thread_pool_stop(&f->pool);
         sim_wake(f->first_reactor);
     }
     sim_wake(f->reactor);
@@ -562,7 +562,7 @@ static int open_service(struct frontend *f)
     if (!c->sizes.threads)
         f->first_service = f->service;
     else if (!err)
-        pool_init(&f->pool, (struct service *[]){f->first_service, f->service}, 2);
+        thread_pool_init(&f->pool, (struct service *[]){f->first_service, f->service}, 2);
     if (!err && f->index < c->n_services) /* A tool has no clients. */
         err = service_listen(f->first_service, f->nbd_address);
     if (!err && c->sizes.forwards)

@@ -65,7 +65,7 @@ struct volume *peek_volume(const struct frontend *f, uint64_t group)
     if (f->service)
         return group == SIM_GROUP && f->volume
                    ? f->volume
-                   : service_find_group(pool_service_of(f->service, group), group);
+                   : service_find_group(thread_pool_service_of(f->service, group), group);
     struct volume *catalog = f->manager ? f->manager->term.volume : NULL;
     return catalog && catalog->lead->id == group ? catalog : NULL;
 }

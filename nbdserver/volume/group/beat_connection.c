@@ -9,19 +9,19 @@
 
 #define RETRY_NS NS_PER_S
 
-static struct beat_connection *connection_of(struct dialer *d)
+static struct beat_connection *beat_connection_of(struct dialer *d)
 {
     return container_of(d, struct beat_connection, dialer);
 }
 
 static void on_up(struct dialer *d)
 {
-    connection_of(d)->asked_ns = 0;
+    beat_connection_of(d)->asked_ns = 0;
 }
 
 static void on_reply(struct dialer *d, const struct msg *m, struct buf *payload)
 {
-    struct beat_connection *b = connection_of(d);
+    struct beat_connection *b = beat_connection_of(d);
     b->asked_ns = 0;
     b->on_msg(b->user, m);
 }
@@ -30,13 +30,13 @@ static void on_reply(struct dialer *d, const struct msg *m, struct buf *payload)
 static void on_problem(struct dialer *d, const struct dialer_problem *problem)
 {
     log_debug("a beat connection has a problem: %s", problem->text);
-    connection_of(d)->retry_ns = io_now(d->self->reactor) + RETRY_NS;
+    beat_connection_of(d)->retry_ns = io_now(d->self->reactor) + RETRY_NS;
 }
 
 static void on_closed(struct dialer *d)
 {
-    if (!connection_of(d)->user)
-        free(connection_of(d));
+    if (!beat_connection_of(d)->user)
+        free(beat_connection_of(d));
 }
 
 void beat_connection_poll(struct beat_connection *b, const struct endpoint *self,

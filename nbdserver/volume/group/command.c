@@ -72,7 +72,7 @@ void commands_deliver(struct group_session *g)
     }
 }
 
-void change_end(struct group_session *g, int error, const char *text)
+void commands_end_change(struct group_session *g, int error, const char *text)
 {
     struct member_change *c = &g->change;
     assert(c->state != CHANGE_NONE);
@@ -247,7 +247,7 @@ static int check_step(const struct group_session *g, const struct membership *to
     return rc == 0 || rc == -EAGAIN ? 0 : EAGAIN;
 }
 
-bool change_check(struct group_session *g)
+bool commands_check_change(struct group_session *g)
 {
     struct membership *to = &g->change.command.membership;
     const char *why = g->state.text;
@@ -258,7 +258,7 @@ bool change_check(struct group_session *g)
     if (error == EAGAIN)
         ask_learners(g);
     if (error)
-        change_end(g, error, why);
+        commands_end_change(g, error, why);
     return serves && !error;
 }
 
@@ -305,7 +305,7 @@ static int propose(struct group_session *g)
     return 0;
 }
 
-bool change_propose(struct group_session *g)
+bool commands_propose_change(struct group_session *g)
 {
     struct member_change *c = &g->change;
     uint64_t now = io_now(g->reactor);
@@ -326,7 +326,7 @@ bool change_propose(struct group_session *g)
     bool delays_clients = rc == -EAGAIN && !c->may_block_writes && g->proposer->blocked_slot == 0;
     if ((rc != -EAGAIN && rc != -ENOTCONN) ||
         now - c->blocking_since_ns > (delays_clients ? CHANGE_BLOCKS_WRITES_NS : CHANGE_TIMEOUT_NS))
-        change_end(g, EAGAIN, c->why);
+        commands_end_change(g, EAGAIN, c->why);
     return false;
 }
 
@@ -341,18 +341,19 @@ static void await_secondaries(struct group_session *g)
     g->env->pump_again = true;
 }
 
-void change_confirm(struct group_session *g)
+void commands_confirm_change(struct group_session *g)
 {
     snapshot_table_apply(g, &g->change.command.table_change, &g->change.at);
     if (g->change.command.table_change.verb == TABLE_SNAPSHOT &&
         g->membership.slot == g->change.at.slot && g->membership.label.unsettled_from != 0)
         await_secondaries(g);
     else if (commands_confirm_membership(g))
-        change_end(g, 0, "the change is committed");
+        commands_end_change(g, 0, "the change is committed");
     else if (io_now(g->reactor) - g->change.since_ns > CHANGE_TIMEOUT_NS)
-        change_end(g, ETIMEDOUT,
-                   "the change is not yet committed, because no majority of the old or of the new "
-                   "voters answers; it may still take effect");
+        commands_end_change(
+            g, ETIMEDOUT,
+            "the change is not yet committed, because no majority of the old or of the new "
+            "voters answers; it may still take effect");
 }
 
 /* ---- the list of commands ---- */
@@ -365,15 +366,16 @@ bool commands_block_writes(const struct group_session *g)
 void commands_unplaced(struct group_session *g)
 {
     if (g->change.state == CHANGE_PROPOSED)
-        change_end(g, EAGAIN,
-                   "the front end had to start a new session, which cancelled the change; nothing "
-                   "was changed");
+        commands_end_change(
+            g, EAGAIN,
+            "the front end had to start a new session, which cancelled the change; nothing "
+            "was changed");
 }
 
 void commands_fail(struct group_session *g, const char *text)
 {
     if (g->change.state != CHANGE_NONE)
-        change_end(g, g->change.state == CHANGE_PROPOSED ? ETIMEDOUT : ENOTCONN, text);
+        commands_end_change(g, g->change.state == CHANGE_PROPOSED ? ETIMEDOUT : ENOTCONN, text);
     while (!list_empty(&g->commands.settling))
         answer(g, command_of(g->commands.settling.next), ETIMEDOUT, text);
     while (g->closing && !list_empty(&g->commands.opening))

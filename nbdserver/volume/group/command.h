@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * The commands of a group session. The owner takes a change through its states with the change_*()
+ * The commands of a group session. The owner takes a change through its states with the last four
  * functions, and adds its own rules and preparations between them.
  */
 #ifndef QBD_NBDSERVER_VOLUME_GROUP_COMMAND_H
@@ -66,11 +66,11 @@ void commands_unplaced(struct group_session *g);
 void commands_fail(struct group_session *g, const char *text);
 
 /* P12: returns true if the received change is allowed. Otherwise it has ended, or must wait. */
-bool change_check(struct group_session *g);
+bool commands_check_change(struct group_session *g);
 /* Returns true if the waiting change has got its slot. */
-bool change_propose(struct group_session *g);
+bool commands_propose_change(struct group_session *g);
 /* Ends the proposed change once a majority durably knows that it is committed. */
-void change_confirm(struct group_session *g);
-void change_end(struct group_session *g, int error, const char *text);
+void commands_confirm_change(struct group_session *g);
+void commands_end_change(struct group_session *g, int error, const char *text);
 
 #endif

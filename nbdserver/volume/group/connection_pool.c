@@ -16,7 +16,7 @@
 /* For a peer that has accepted a connection and not finished the handshake. It is overloaded. */
 #define BACKOFF_OVERLOADED_NS (8 * NS_PER_S)
 
-static struct shard_connection *connection_of(struct dialer *d)
+static struct shard_connection *shard_connection_of(struct dialer *d)
 {
     return container_of(d, struct shard_connection, dialer);
 }
@@ -31,7 +31,7 @@ static uint64_t now_of(const struct shard_connection *c)
     return io_now(c->pool->self.reactor);
 }
 
-void back_off(struct reactor *r, struct timer *t, uint64_t *backoff_ns, uint64_t max_ns)
+void connection_back_off(struct reactor *r, struct timer *t, uint64_t *backoff_ns, uint64_t max_ns)
 {
     uint64_t random, half = min_u64(*backoff_ns, max_ns) / 2;
     io_random(r, &random, sizeof random);
@@ -78,7 +78,7 @@ static void reconnect(struct shard_connection *c, const char *why)
 static void retry_later(struct shard_connection *c, uint64_t max_ns)
 {
     c->failed_ns = now_of(c);
-    back_off(c->pool->self.reactor, &c->retry, &c->backoff_ns, max_ns);
+    connection_back_off(c->pool->self.reactor, &c->retry, &c->backoff_ns, max_ns);
 }
 
 /* ---- probes ---- */
@@ -147,7 +147,7 @@ static void end_handshake(struct connection_pool *pool, const struct shard_conne
 
 static void on_up(struct dialer *d)
 {
-    struct shard_connection *c = connection_of(d);
+    struct shard_connection *c = shard_connection_of(d);
     c->backoff_ns = BACKOFF_MIN_NS;
     c->asked_ns = c->probes.sent_ns = c->probes.round_trip_ns = 0;
     c->log_filter = (struct error_filter){0};
@@ -158,7 +158,7 @@ static void on_up(struct dialer *d)
 
 static void on_msg(struct dialer *d, const struct msg *m, struct buf *payload)
 {
-    struct shard_connection *c = connection_of(d);
+    struct shard_connection *c = shard_connection_of(d);
     uint64_t sent_ns = c->probes.sent_ns;
     /* While a probe is unanswered, no further question may come that would restart the limit. */
     c->asked_ns = m->type != MSG_PROBE_ACK && c->probes.n_unanswered > 0 ? now_of(c) : 0;
@@ -175,12 +175,12 @@ static void on_msg(struct dialer *d, const struct msg *m, struct buf *payload)
 
 static struct buf *payload_buf(struct dialer *d, const struct msg *m, uint32_t len)
 {
-    return links_payload_buf(connection_of(d), m, len);
+    return links_payload_buf(shard_connection_of(d), m, len);
 }
 
 static void on_room(struct dialer *d)
 {
-    links_on_room(connection_of(d));
+    links_on_room(shard_connection_of(d));
 }
 
 static void on_problem(struct dialer *d, const struct dialer_problem *problem)
@@ -188,12 +188,12 @@ static void on_problem(struct dialer *d, const struct dialer_problem *problem)
     /* A closed disk accepts the handshake, which has reset the pause. */
     if (problem->error == -EBUSY)
         container_of(d, struct shard_connection, dialer)->backoff_ns = BACKOFF_MAX_NS;
-    note_problem(connection_of(d), problem->text);
+    note_problem(shard_connection_of(d), problem->text);
 }
 
 static void on_closed(struct dialer *d)
 {
-    struct shard_connection *c = connection_of(d);
+    struct shard_connection *c = shard_connection_of(d);
     if (!c->pool) {
         free(c);
         return;

@@ -83,6 +83,6 @@ void shard_connection_ask(struct shard_connection *c);
 /* Returns the time of a round trip if the connection works but is saturated, and otherwise 0. */
 uint64_t shard_connection_delay_ns(const struct shard_connection *c);
 /* Sets the timer to between half of *backoff_ns and all of it, and doubles it up to max_ns. */
-void back_off(struct reactor *r, struct timer *t, uint64_t *backoff_ns, uint64_t max_ns);
+void connection_back_off(struct reactor *r, struct timer *t, uint64_t *backoff_ns, uint64_t max_ns);
 
 #endif

@@ -350,7 +350,7 @@ struct buf *read_payload_buf(struct group_session *g, uint32_t replica, const st
 static void data_ok(struct group_session *g, struct session_read *r, uint32_t replica,
                     const struct msg *m, struct buf *payload)
 {
-    int bad = data_verify(m, payload);
+    int bad = answer_verify(m, payload);
     if (bad >= 0) {
         MARK("volume: block does not match its checksum");
         log_warning("volume %s: block %llu from %s does not match its checksum; reading it from "
@@ -361,7 +361,7 @@ static void data_ok(struct group_session *g, struct session_read *r, uint32_t re
             read_try(g, r, io_now(g->reactor));
         return;
     }
-    struct buf *blocks = data_expand(g->reactor->arena, m, payload);
+    struct buf *blocks = answer_expand(g->reactor->arena, m, payload);
     if (r->by_block) {
         block_bit_set(r->never, r->at, block_bit(m->u.data.never, 0));
         read_block_done(g, r, blocks);
@@ -406,7 +406,7 @@ const char *read_answer(struct group_session *g, uint32_t replica, const struct 
     uint64_t now = io_now(g->reactor);
     struct session_read *r = a->read;
     bool refused = m->type == MSG_NACK;
-    uint32_t status = answer_status(m);
+    uint32_t status = answer_data_status(m);
     bool ok = status == DATA_OK || status == DATA_CACHED;
     if (ok) {
         const char *wrong =

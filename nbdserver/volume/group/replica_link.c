@@ -70,7 +70,7 @@ static void open_link(struct replica_link *l)
         return;
     l->number = free_number(l->connection);
     if (l->number == 0) {
-        back_off(reactor_of(l), &l->timer, &l->backoff_ns, BACKOFF_MAX_NS);
+        connection_back_off(reactor_of(l), &l->timer, &l->backoff_ns, BACKOFF_MAX_NS);
         return;
     }
     hash_put(&l->connection->links_by_number, l->number, l);
@@ -123,7 +123,7 @@ void replica_link_reset(struct replica_link *l, const char *why)
         if (error_filter_admits(&l->log_filter, now, why))
             log_warning("volume %s: %s (%s): %s", l->volume, l->name, l->connection->disk.address,
                         why);
-        back_off(reactor_of(l), &l->timer, &l->backoff_ns, BACKOFF_MAX_NS);
+        connection_back_off(reactor_of(l), &l->timer, &l->backoff_ns, BACKOFF_MAX_NS);
     } else {
         act_soon(l);
     }

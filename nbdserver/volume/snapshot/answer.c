@@ -4,7 +4,7 @@
 
 #include "base/util/crc32c.h"
 
-uint32_t answer_status(const struct msg *m)
+uint32_t answer_data_status(const struct msg *m)
 {
     if (m->type == MSG_DATA)
         return m->u.data.status;
@@ -30,7 +30,7 @@ const char *answer_check(const struct msg *m, uint16_t ask, uint64_t block, uint
                : "it sent DATA for a range that was not requested";
 }
 
-int data_verify(const struct msg *m, const struct buf *payload)
+int answer_verify(const struct msg *m, const struct buf *payload)
 {
     const uint8_t *p = payload ? payload->data : NULL;
     for (uint32_t i = 0; i < m->u.data.nblocks; i++) {
@@ -50,7 +50,7 @@ int data_verify(const struct msg *m, const struct buf *payload)
  * The payload holds the nonzero blocks in order. Moves each block to its position, starting with
  * the last, and fills the gaps with zeroes.
  */
-struct buf *data_expand(struct arena *arena, const struct msg *m, struct buf *payload)
+struct buf *answer_expand(struct arena *arena, const struct msg *m, struct buf *payload)
 {
     uint32_t n = m->u.data.nblocks, packed = m->u.data.payload_len / BLOCK_SIZE;
     if (packed == 0)

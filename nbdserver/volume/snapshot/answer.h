@@ -20,7 +20,7 @@ static inline void block_bit_set(uint64_t *bitmap, uint32_t i, bool value)
 }
 
 /* Returns the enum data_status of an answer. Any other type of message counts as DATA_BEHIND. */
-uint32_t answer_status(const struct msg *m);
+uint32_t answer_data_status(const struct msg *m);
 /*
  * Checks that a successful answer fits the request, which had the type `ask`. Returns NULL, or a
  * description of the fault.
@@ -28,11 +28,11 @@ uint32_t answer_status(const struct msg *m);
 const char *answer_check(const struct msg *m, uint16_t ask, uint64_t block, uint32_t nblocks,
                          uint32_t most);
 /* Returns the index of the first block that does not match its CRC, or -1. */
-int data_verify(const struct msg *m, const struct buf *payload);
+int answer_verify(const struct msg *m, const struct buf *payload);
 /*
  * Returns a new reference to a buffer with all blocks of the answer, or NULL if all are zero. It
  * may rearrange and return the payload.
  */
-struct buf *data_expand(struct arena *arena, const struct msg *m, struct buf *payload);
+struct buf *answer_expand(struct arena *arena, const struct msg *m, struct buf *payload);
 
 #endif

@@ -71,7 +71,7 @@ void contents_fill_data(struct contents *c, struct arena *arena, uint64_t block,
     uint32_t first = (uint32_t)(block - c->block), n = m->u.data.nblocks;
     if (n == c->nblocks && all_are_missing(c)) {
         buf_unref(c->buf);
-        c->buf = data_expand(arena, m, payload);
+        c->buf = answer_expand(arena, m, payload);
         memcpy(c->missing, m->u.data.never, sizeof c->missing);
         return;
     }

@@ -566,14 +566,14 @@ static uint32_t take_contents(struct snapshot_read *read, const struct msg *m, s
     struct block_range range = read->range;
     struct group_range asked = read->to;
     uint64_t older_slot;
-    uint32_t status = answer_status(m);
+    uint32_t status = answer_data_status(m);
     if (status != DATA_OK && status != DATA_CACHED)
         return status;
     if (answer_check(m, read->ask, asked.block, asked.nblocks, read->contents.most)) {
         complain(r, "a replica's answer does not match the request; asking another replica");
         return DATA_BEHIND;
     }
-    if (read->ask == MSG_READ && data_verify(m, payload) >= 0) {
+    if (read->ask == MSG_READ && answer_verify(m, payload) >= 0) {
         MARK("reader: block does not match its checksum");
         complain(r, "a block does not match its checksum; reading it from another replica");
         return DATA_BAD;

@@ -169,12 +169,12 @@ static void start_frontend(struct load *l, struct load_frontend *f)
         f->service[i] = calloc_must(1, sizeof *f->service[i]);
         service_init(f->service[i], sim_reactor_io(r), &o, &(struct service_callbacks){0});
     }
-    pool_init(&f->pool, f->service, l->n_threads);
+    thread_pool_init(&f->pool, f->service, l->n_threads);
 }
 
 struct volume *load_find_open(const struct load_volume *v)
 {
-    return service_find_group(pool_service_of(v->frontend->service[0], v->group), v->group);
+    return service_find_group(thread_pool_service_of(v->frontend->service[0], v->group), v->group);
 }
 
 void load_start(struct load *l)

@@ -46,7 +46,7 @@ static void add_volume(struct front *f, uint32_t i)
     snprintf(m.label.name, sizeof m.label.name, "%0*u", NAME_MAX_BYTES - 1, i);
     if (i < ARRAY_LEN(names))
         m = *fake_finder_add(&f->manager, group, names[i], &m);
-    assert_non_null(service_keep_open(&f->service[pool_index(group, THREADS)], group, &m));
+    assert_non_null(service_keep_open(&f->service[thread_pool_index(group, THREADS)], group, &m));
 }
 
 static void begin_with(struct front *f, uint64_t seed, uint32_t n_volumes)
@@ -71,7 +71,7 @@ static void begin_with(struct front *f, uint64_t seed, uint32_t n_volumes)
     }
     for (uint32_t i = 0; i < n_volumes; i++)
         add_volume(f, i);
-    pool_init(&f->pool, services, THREADS);
+    thread_pool_init(&f->pool, services, THREADS);
     assert_int_equal(service_listen(services[0], "unix:/nbd"), 0);
     assert_int_equal(service_listen_status(services[0], "frontend-1:9"), 0);
     assert_true(sim_run_until(f->rig->world, is_attached, f, 20 * NS_PER_S));
@@ -90,12 +90,12 @@ static bool is_stopped(void *user)
 static void end(struct front *f)
 {
     if (!f->service[0].stopping)
-        pool_stop(&f->pool);
+        thread_pool_stop(&f->pool);
     assert_true(sim_run_until(f->rig->world, is_stopped, f, 10 * NS_PER_S));
     assert_int_equal(f->stopped, 1);
     server_close(&f->service[0].server);
     sim_run_for(f->rig->world, 100 * NS_PER_MS);
-    assert_true(pool_free(&f->pool));
+    assert_true(thread_pool_free(&f->pool));
     for (unsigned i = 0; i < THREADS; i++)
         sim_reactor_free(f->sim[i]);
     rig_free(f->rig);
@@ -220,7 +220,7 @@ TEST(a_stopping_thread_refuses_a_migrating_client)
         client_greet(&c, &f.h, NBD_FLAG_C_FIXED_NEWSTYLE | NBD_FLAG_C_NO_ZEROES);
         send_go(&c, NBD_OPT_GO, "vol0");
         assert_true(sim_run_until(f.rig->world, is_moving, &f, NS_PER_S));
-        pool_stop(&f.pool);
+        thread_pool_stop(&f.pool);
         assert_true(sim_run_until(f.rig->world, is_stopped, &f, 10 * NS_PER_S));
         sim_run_for(f.rig->world, NS_PER_S);
         client_close(&c);
