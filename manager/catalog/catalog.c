@@ -196,7 +196,7 @@ static void submit(struct catalog *c, uint32_t block, uint32_t n_blocks, struct 
         .user = c,
     };
     c->state = REQUEST_SUBMITTED;
-    c->export->submit(c->export, &c->request);
+    export_submit(c->export, &c->request);
 }
 
 /* Changes of consecutive blocks share a write, which speeds up the adoption of many volumes. */

@@ -232,8 +232,7 @@ static size_t on_reply_to_option(struct nbd_link *l, const uint8_t *data, size_t
 static void answered(struct nbd_link *l, struct export_request *r, int error)
 {
     list_remove(&r->link);
-    r->error = error;
-    r->done(r);
+    export_complete(r, error);
     if (l->finishing)
         nbd_link_finish(l);
 }

@@ -127,7 +127,7 @@ static void pass_to_export(struct nbd_conn *c, struct nbd_request *r)
     uint32_t contexts = r->header.contexts;
     r->x.changed_after =
         contexts == 0 || (contexts & 1) ? 0 : c->agreed.changed_after[__builtin_ctz(contexts) - 1];
-    c->export->submit(c->export, &r->x); /* This may complete the request and close c. */
+    export_submit(c->export, &r->x); /* This may complete the request and close c. */
 }
 
 /* Sends one context's extents, and asks for the next. Returns false if the connection is gone. */

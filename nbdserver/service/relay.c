@@ -82,12 +82,6 @@ static bool confirm_client(struct relay_client *k)
 
 /* ---- the queue ---- */
 
-static void answer(struct export_request *q, int error)
-{
-    q->error = error;
-    q->done(q);
-}
-
 static void enqueue(struct relay_client *k, struct export_request *q)
 {
     q->scratch[0] = io_now(k->relay->reactor);
@@ -107,11 +101,11 @@ static void drop_unwanted(struct relay_client *k)
         struct export_request *q = request_of(n);
         if (q->abandoned || !k->client || k->relay->closing) {
             list_remove(n);
-            answer(q, ESHUTDOWN);
+            export_complete(q, ESHUTDOWN);
         } else if (is_overdue(k->relay, q)) {
             MARK("relay: request overdue");
             list_remove(n);
-            answer(q, EIO);
+            export_complete(q, EIO);
         }
     }
 }
@@ -146,7 +140,7 @@ static void submit_to_session(struct relay_client *k, struct export_request *q)
     k->done = q->done;
     q->done = on_session_done;
     q->user = k;
-    session->submit(session, q);
+    export_submit(session, q);
 }
 
 /* ---- the relay connection ---- */
@@ -231,7 +225,7 @@ static void on_link_closed(struct nbd_link *l)
             enqueue(k, q);
         } else {
             MARK("relay: a write in doubt");
-            answer(q, EXPORT_IN_DOUBT);
+            export_complete(q, EXPORT_IN_DOUBT);
         }
     }
     k->pumping = false;
@@ -442,7 +436,7 @@ static void relay_submit(struct export *x, struct export_request *q)
         submit_to_session(k, q);
     } else if (q->op == EXPORT_FLUSH) {
         /* A flush covers the answered writes, which are chosen and therefore durable. */
-        answer(q, 0);
+        export_complete(q, 0);
     } else {
         enqueue(k, q);
         client_pump(k);

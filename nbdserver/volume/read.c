@@ -166,8 +166,6 @@ void request_block_status(struct volume *v, struct export_request *r)
                            .block = all.next,
                            .nblocks = (uint32_t)(all.end - all.next),
                            .most = r->most};
-    assert(r->most >= 1 && r->most <= STATUS_EXTENTS_PER_MESSAGE &&
-           r->data[0]->cap >= r->most * sizeof(struct export_extent));
     volume_read_begin(v, &volume_op_new(v, r)->read, q, block_status_done);
 }
 

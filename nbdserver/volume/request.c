@@ -78,7 +78,7 @@ void request_put(struct volume *v, struct export_request *r)
     list_remove(&r->link);
     v->n_requests--;
     v->reactor->queue_depth--;
-    r->done(r);
+    export_complete(r, r->error);
 }
 
 /*

@@ -76,7 +76,7 @@ void shrink_pump(struct volume *v)
                                           .length = untrimmed_bytes(v),
                                           .done = on_trimmed,
                                           .user = v};
-        v->export.submit(&v->export, &s->trim);
+        export_submit(&v->export, &s->trim);
     } else if (v->lead->change.state == CHANGE_NONE) {
         s->retry_ns = io_now(v->reactor) + RETRY_NS;
         change_submit_own(v, &(struct group_command){.membership = *m});

@@ -340,7 +340,6 @@ void volume_write_submit(struct volume *v, struct export_request *r)
         cut_piece(v, r, at, i);
         at += r->data_len[i];
     }
-    assert(at == r->offset + r->length);
 }
 
 void volume_write_copy(struct volume *v, struct export_request *r, struct block_range range,

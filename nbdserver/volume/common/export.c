@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Converts between the bytes of a request and whole blocks: see export.h. */
+/* Asserts the contract of export.h, and converts between bytes and whole blocks. */
 #include "nbdserver/volume/common/export.h"
 
 #include "base/proto/nbd.h"
@@ -8,6 +8,61 @@
 
 static_assert(EXPORT_PIECES_MAX >= (32u << 20) / PIECE_BYTES + 1,
               "32 MiB at any offset touch one piece more than at an aligned one");
+
+/* ---- the contract ---- */
+
+static void assert_pieces(const struct export_request *r)
+{
+    uint64_t at = r->offset;
+    assert(r->n_pieces <= EXPORT_PIECES_MAX);
+    for (uint32_t i = 0; i < r->n_pieces; at += r->data_len[i++]) {
+        assert(r->data_len[i] > 0 && at % PIECE_BYTES + r->data_len[i] <= PIECE_BYTES);
+        assert(r->data_off[i] == at % BLOCK_SIZE);
+        if (r->data[i])
+            assert(r->data_off[i] + r->data_len[i] <= r->data[i]->cap);
+        else
+            assert(r->op == EXPORT_READ);
+    }
+    assert(at == r->offset + r->length);
+}
+
+static void assert_extents(const struct export_request *r)
+{
+    const struct export_extent *extent = (const void *)r->data[0]->data;
+    uint64_t left = r->length;
+    assert(r->n_status_extents >= 1 && r->n_status_extents <= r->most);
+    for (uint32_t i = 0; i < r->n_status_extents; left -= extent[i++].length)
+        assert(extent[i].length > 0 && extent[i].length <= left);
+}
+
+void export_submit(struct export *x, struct export_request *r)
+{
+    assert(r->done && r->op <= EXPORT_CACHE);
+    assert((r->length == 0) == (r->op == EXPORT_FLUSH) && r->offset <= UINT64_MAX - r->length);
+    assert((r->flags & ~(EXPORT_FUA | (r->op == EXPORT_ZERO ? EXPORT_NO_HOLE : 0))) == 0);
+    if (r->op == EXPORT_WRITE) {
+        assert_pieces(r);
+    } else if (r->op == EXPORT_BLOCK_STATUS) {
+        assert(r->most >= 1 && r->most <= STATUS_EXTENTS_PER_MESSAGE);
+        assert(r->n_pieces == 1 && r->data[0]->cap >= r->most * sizeof(struct export_extent));
+    } else {
+        assert(r->n_pieces == 0);
+    }
+    x->submit(x, r);
+}
+
+void export_complete(struct export_request *r, int error)
+{
+    assert(error >= 0 || error == EXPORT_IN_DOUBT);
+    if (!error && r->op == EXPORT_READ)
+        assert_pieces(r);
+    if (!error && r->op == EXPORT_BLOCK_STATUS)
+        assert_extents(r);
+    r->error = error;
+    r->done(r);
+}
+
+/* ---- bytes and blocks ---- */
 
 uint32_t export_cut(uint64_t offset, uint32_t length, uint32_t off[EXPORT_PIECES_MAX],
                     uint32_t len[EXPORT_PIECES_MAX])
@@ -51,6 +106,5 @@ void export_set_extents(struct export_request *r, const struct status_extent *ex
         to[k - 1].length += stop - at;
         at = stop;
     }
-    assert(k > 0);
     r->n_status_extents = k;
 }

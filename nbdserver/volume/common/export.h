@@ -5,8 +5,10 @@
  * passes requests to the local or a remote session, and nbdserver/volume/snapshot/export.c.
  *
  * Offsets and lengths are in bytes and need no alignment. The NBD server has checked that they lie
- * within the export. Requests may complete in any order. Each completes exactly once, through
- * request->done, possibly before submit returns.
+ * within the export. A volume checks that again, because it may have shrunk meanwhile.
+ *
+ * Every request begins with export_submit() and ends with export_complete(). These two functions
+ * assert the rules of struct export_request, so neither side needs to check the other.
  */
 #ifndef QBD_NBDSERVER_VOLUME_COMMON_EXPORT_H
 #define QBD_NBDSERVER_VOLUME_COMMON_EXPORT_H
@@ -88,7 +90,7 @@ struct export_request {
     enum export_op op;
     uint32_t flags;
     uint64_t offset;
-    uint64_t length; /* At most 32 MiB for READ and WRITE. */
+    uint64_t length; /* It is 0 only for FLUSH, and at most 32 MiB for READ and WRITE. */
     /*
      * The request fails with EIO after waiting this long for a holder, a majority or an intact
      * block. With 0, the front end's own limit applies.
@@ -106,7 +108,7 @@ struct export_request {
      *   can be completed in place.
      *
      * READ: n_pieces is 0 on submission. The volume fills data[] with its own buffers, by the same
-     * rules. For a piece that is all zero, data[i] is NULL and data_len[i] may have any value.
+     * rules. For a piece that is all zero, data[i] is NULL.
      * After an error, the owner drops the references in data[0..n_pieces) without reading the data.
      */
 #define EXPORT_PIECES_MAX 130 /* Enough for 32 MiB at any offset. */
@@ -124,7 +126,8 @@ struct export_request {
     uint64_t changed_after;
     /*
      * The result: 0, EXPORT_IN_DOUBT, or one of NBD's eight errors as a positive errno (EPERM, EIO,
-     * ENOMEM, EINVAL, ENOSPC, EOVERFLOW, ENOTSUP, ESHUTDOWN).
+     * ENOMEM, EINVAL, ENOSPC, EOVERFLOW, ENOTSUP, ESHUTDOWN). A relay passes on the holder's
+     * number.
      */
     int error;
     void (*done)(struct export_request *r);
@@ -188,6 +191,12 @@ struct export
      */
     struct export *session;
 };
+
+/* Hands a request to the export, which owns it until it calls r->done. That happens exactly once,
+ * possibly before this function returns. Requests may complete in any order. */
+void export_submit(struct export *x, struct export_request *r);
+/* For exports: sets r->error and calls r->done, which may free the request. */
+void export_complete(struct export_request *r, int error);
 
 /*
  * Cuts a byte range into pieces by the rules above and returns their number. For each piece, it

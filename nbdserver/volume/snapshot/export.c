@@ -33,8 +33,7 @@ static void request_end(struct export_request *r, int error)
     }
     free(s->read);
     list_remove(&r->link);
-    r->error = error;
-    r->done(r);
+    export_complete(r, error);
 }
 
 static void on_read(struct snapshot_read *read, int error);

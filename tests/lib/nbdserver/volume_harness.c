@@ -369,7 +369,7 @@ static struct request *hand_over(struct request *q)
     q->begin = ++f->rig->points;
     q->submitted_ns = sim_now(f->rig->world);
     f->rig->open++;
-    f->export->submit(f->export, &q->r);
+    export_submit(f->export, &q->r);
     return q;
 }
 

@@ -77,7 +77,7 @@ TEST(a_standby_forgets_an_uncommitted_size)
     /* The shrink waits for this request, until a later command withdraws it. */
     struct export_request trim = {
         .op = EXPORT_TRIM, .offset = VOLUME_BYTES / 2, .length = BLOCK_SIZE, .done = on_trimmed};
-    volume_export(v)->submit(volume_export(v), &trim);
+    export_submit(volume_export(v), &trim);
     volume_command(v, &shrink, on_resized, &err);
     start_front(p, 1);
     assert_true(sim_run_until(p->rig->world, all_serve, p, NS_PER_S));

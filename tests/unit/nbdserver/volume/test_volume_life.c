@@ -56,7 +56,7 @@ static void on_state(void *user, struct volume *v)
     assert_false(o->closing);
     if (volume_admits(v) && !o->asked) {
         o->asked = true;
-        volume_export(v)->submit(volume_export(v), &o->request);
+        export_submit(volume_export(v), &o->request);
     }
     count_down(o);
 }
