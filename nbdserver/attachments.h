@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Keeps a socket open for each attachment that this host has recorded in ROOT/attach
+ * Keeps a socket open for each attachment that this host has recorded in HOST_DIR/attach
  * (docs/internals/attach.md#sockets). Like main.c, this file belongs to the process, and the
  * simulator does not run it.
  */

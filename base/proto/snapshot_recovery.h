@@ -1,5 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The marks of a group that `qbd recover --zero-lost` has founded anew (W16). */
+/*
+ * The marks of a group that `qbd recover --zero-lost` has founded anew. Such a lead group has lost
+ * its table, and adopts the snapshots that its secondary groups still have (W16).
+ */
 #ifndef QBD_BASE_PROTO_SNAPSHOT_RECOVERY_H
 #define QBD_BASE_PROTO_SNAPSHOT_RECOVERY_H
 

@@ -2,7 +2,7 @@
 /* A group's table of snapshots and pins (docs/internals/snapshots.md#the-table).
  *
  * A MEMBER entry may carry one change of the table. Every member applies the same changes in the
- * same order, so members at the same applied slot have equal tables (N1). The label's table_version
+ * same order, so members at the same applied slot have equal tables. The label's table_version
  * names the table that belongs to a membership.
  *
  * The structs are also the byte layouts on the wire and on disk. Texts are padded with NULs. */

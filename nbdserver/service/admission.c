@@ -62,7 +62,8 @@ static bool check_peer(const struct service *s, const struct export_client *c,
                        struct export_answer *ret)
 {
     const struct book_gate *gate = book_gate(s->options.book);
-    /* R1: a closed front end admits no client, because it may not know that one was removed. */
+    /* While its book gate is closed, a front end admits no client, because it may not know that
+     * the client was removed (R1). */
     if (book_gate_is_closed(gate))
         export_answer_set(
             ret, EXPORT_WAIT,
@@ -343,7 +344,8 @@ static void check_as_holder(struct admission *a, struct export_answer *ret)
         relay_add_own(&sv->relay, c);
 }
 
-/* W23: a front end accepts the offer by naming itself as the holder. One that has handed the volume
+/* A holder that cannot reach a secondary group offers the volume to others (W23). A front end
+ * accepts the offer by naming itself as the holder. One that has handed the volume
  * over would only do so again. */
 static void answer_offer(const struct admission *a, struct export_answer *ret)
 {

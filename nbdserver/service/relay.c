@@ -212,7 +212,8 @@ static void on_link_closed(struct nbd_link *l)
     k->pumping = true;
     if (is_verdict(l))
         client_refused(k, l);
-    /* C7: a new relay connection would make this client newer than its own successor. */
+    /* Only the newest connection of a +single client may write (C7). A new relay connection would
+     * make this one newer than its own successor. */
     if (k->client && k->name.is_bound && k->name.single && !may_repeat(k))
         nbd_client_drop(k->client, "the connection to the volume's holder was lost");
     for (struct list *n; (n = list_pop_front(&l->sent));) {

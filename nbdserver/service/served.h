@@ -161,9 +161,7 @@ void snapshots_close_unused(struct service *s);
 /* Fails all requests, so that the service's RPC client can be freed. */
 void snapshots_close(struct service *s);
 
-/* ---- nbdserver/service/commands.c and nbdserver/service/status.c: callbacks of the admin listener
- * and volumes ----
- */
+/* ---- commands.c and status.c: callbacks of the admin listener and of volumes ---- */
 void commands_request(struct caller *c, const struct msg *m);
 bool commands_allow_change(void *served_volume, const struct group_command *command,
                            struct why *why);

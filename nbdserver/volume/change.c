@@ -3,7 +3,7 @@
  * The volume's part of a change: the rules for snapshots and rewrites, the eviction of clients, and
  * the wait before a shrink (docs/internals/resize.md). group/command.c commits the change.
  */
-#include "nbdserver/volume/volume_internal.h"
+#include "nbdserver/volume/control_internal.h"
 
 #include "base/proto/client_list.h"
 #include "base/util/mark.h"
@@ -17,11 +17,11 @@
 static int open_all_groups(struct volume *v, const char **why)
 {
     uint64_t now = io_now(v->reactor);
-    const struct secondary *f = open_all_find_missing(v);
+    const struct secondary *f = secondaries_find_unopened(v);
     if (!f)
         return 0;
     MARK("wide: a command waits until all groups were opened");
-    open_all_from(v, now);
+    secondaries_open_all(v, now);
     bool is_lost = f->session && !f->session->state.attached;
     *why = is_lost ? f->session->state.text : "the parts of the volume are still being opened";
     /* The steps after a recovery are changes of the lead group, and must not wait for this one. */

@@ -1,11 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * READ, BLOCK_STATUS and CACHE. Each piece of a request goes to the group that has its blocks.
+ * Reads a range of the volume from the groups that have its blocks. In a clone, the blocks for
+ * which a replica answers NEVER then come from the base (docs/internals/snapshots.md#clones).
  *
- * A replica describes as much of a BLOCK_STATUS as it can, and the client asks again for the rest.
+ * Invariant: an answer is combined with the base under which it was requested. After flattening,
+ * NEVER means zeroes, so a change of the base starts all reads again.
  */
 #include <stdlib.h>
 
+#include "base/util/mark.h"
 #include "nbdserver/volume/volume_internal.h"
 
 struct stripe_read {
@@ -15,6 +18,18 @@ struct stripe_read {
         struct volume_read *whole;
     } column[LAYOUT_WIDTH_MAX];
 };
+
+static void volume_read_restart(struct volume_read *r);
+
+static void clone_cancel_read(struct volume_read *r)
+{
+    if (!r->base)
+        return;
+    snapshot_read_cancel(r->base);
+    contents_free(&r->base->contents);
+    free(r->base);
+    r->base = NULL;
+}
 
 static void stop_asking(struct volume_read *r)
 {
@@ -29,11 +44,103 @@ static void stop_asking(struct volume_read *r)
     r->set = NULL;
 }
 
-void volume_read_end(struct volume_read *r, int error)
+static void volume_read_end(struct volume_read *r, int error)
 {
     volume_read_cancel(r);
     r->done(r, error);
 }
+
+/* ---- the base of a clone ---- */
+
+struct snapshot_reader *volume_open_snapshot(struct volume *v, const struct clone_base *snapshot)
+{
+    struct snapshot_reader_options o = {.reactor = v->reactor,
+                                        .rpc = v->options.rpc,
+                                        .book = v->options.book,
+                                        .fail_after_ns = v->options.fail_after_ns};
+    return snapshot_reader_open(&o, snapshot, NULL);
+}
+
+void volume_close_base(struct volume *v)
+{
+    snapshot_reader_close(v->base_reader);
+    v->base_reader = NULL;
+}
+
+void volume_change_base(struct volume *v, const struct clone_base *base)
+{
+    MARK_IF(!list_empty(&v->reads), "volume: reads start again under another base");
+    list_for_each(l, &v->reads)
+        volume_read_restart(container_of(l, struct volume_read, link));
+    volume_close_base(v);
+    v->base = *base;
+    if (base->group != 0)
+        v->base_reader = volume_open_snapshot(v, base);
+}
+
+static void on_base_read(struct snapshot_read *read, int error)
+{
+    struct volume_read *r = read->user;
+    struct volume *v = r->volume;
+    struct contents c = read->contents;
+    free(read);
+    r->base = NULL;
+    if (error == ENOENT && !r->base_was_gone) {
+        /* A later holder may have flattened the clone. The new read needs a lease, so it ends only
+         * if this front end still holds the volume. */
+        MARK("volume: a read meets a base that is gone");
+        r->base_was_gone = true;
+        volume_read_restart(r);
+    } else if (error) {
+        volume_read_end(r, EIO);
+    } else {
+        r->part.buf = c.buf;
+        c.buf = NULL;
+        r->part.extent = c.extent;
+        r->part.n_status_extents = c.n_extents;
+        volume_read_end(r, 0);
+    }
+    contents_free(&c);
+    volume_wake(v);
+}
+
+/* Returns what the clone's replica has answered. It takes r->part.buf. */
+static struct contents own_contents(struct volume_read *r)
+{
+    const struct read_query *q = &r->query;
+    struct contents c = contents_new(q->ask, q->block, q->nblocks, q->most);
+    if (q->ask == MSG_READ) {
+        memcpy(c.missing, r->part.never, sizeof c.missing);
+        c.buf = r->part.buf;
+        r->part.buf = NULL;
+    } else if (q->ask == MSG_BLOCK_STATUS) {
+        c.n_extents = r->part.n_status_extents;
+        c.extent = realloc_must(c.extent, c.n_extents * sizeof *c.extent);
+        memcpy(c.extent, r->part.extent, c.n_extents * sizeof *c.extent);
+    }
+    return c;
+}
+
+/* Returns true if the replica's answer needs the base. The read then ends later. */
+static bool clone_read_base(struct volume_read *r)
+{
+    struct volume *v = r->volume;
+    if (!v->base_reader || r->own_only)
+        return false;
+    struct contents c = own_contents(r);
+    if (contents_missing(&c, 0, v->base.size_blocks).nblocks == 0) {
+        r->part.buf = c.buf;
+        free(c.extent);
+        return false;
+    }
+    MARK("volume: a clone reads its base");
+    r->base = calloc_must(1, sizeof *r->base);
+    *r->base = (struct snapshot_read){.contents = c, .done = on_base_read, .user = r};
+    snapshot_read_start(v->base_reader, r->base);
+    return true;
+}
+
+/* ---- the groups ---- */
 
 static void on_part(struct session_read *part, int error)
 {
@@ -75,7 +182,8 @@ static void ask_group(struct volume_read *r, struct session_read *read, struct g
     session_read_begin(volume_session(r->volume, to.index, q.ask == MSG_READ), read, q, done);
 }
 
-void volume_read_restart(struct volume_read *r)
+/* Discards what the read has received, and asks again. */
+static void volume_read_restart(struct volume_read *r)
 {
     struct block_range range = {r->query.block, r->query.nblocks};
     stop_asking(r);
@@ -122,77 +230,4 @@ const struct session_read *volume_read_awaited(const struct volume_read *r)
         if (r->set->column[i].read.active)
             return &r->set->column[i].read;
     return r->part.active ? &r->part : NULL;
-}
-
-/* ---- READ ---- */
-
-static void read_op_done(struct volume_read *read, int error)
-{
-    struct volume_op *op = container_of(read, struct volume_op, read);
-    struct export_request *r = op->request;
-    r->data[op->piece] = read->part.buf; /* The request takes the reference. */
-    read->part.buf = NULL;
-    volume_op_finish(op, error);
-}
-
-void request_read(struct volume *v, struct export_request *r)
-{
-    struct block_cursor rest = export_blocks(r);
-    r->n_pieces = export_cut(r->offset, (uint32_t)r->length, r->data_off, r->data_len);
-    for (uint32_t i = 0; i < r->n_pieces; i++) {
-        struct block_range piece = layout_cut(&rest, EXPORT_PIECE_BLOCKS);
-        struct read_query q = {.ask = MSG_READ, .block = piece.block, .nblocks = piece.nblocks};
-        struct volume_op *op = volume_op_new(v, r);
-        op->piece = i;
-        r->data[i] = NULL;
-        volume_read_begin(v, &op->read, q, read_op_done);
-    }
-}
-
-/* ---- BLOCK_STATUS ---- */
-
-static void block_status_done(struct volume_read *read, int error)
-{
-    struct volume_op *op = container_of(read, struct volume_op, read);
-    if (!error)
-        export_set_extents(op->request, read->part.extent, read->part.n_status_extents);
-    volume_op_finish(op, error);
-}
-
-void request_block_status(struct volume *v, struct export_request *r)
-{
-    struct block_cursor all = export_blocks(r);
-    struct read_query q = {.ask = MSG_BLOCK_STATUS,
-                           .block = all.next,
-                           .nblocks = (uint32_t)(all.end - all.next),
-                           .most = r->most};
-    volume_read_begin(v, &volume_op_new(v, r)->read, q, block_status_done);
-}
-
-/* ---- CACHE ---- */
-
-static void cache_done(struct volume_read *read, int error);
-
-/* Caches one piece at a time. No client waits for this data, while clients do wait for reads. */
-static void cache_next(struct volume_op *op)
-{
-    struct block_range piece = layout_cut(&request_state(op->request)->rest, ENTRY_MAX_BLOCKS);
-    struct read_query q = {.ask = MSG_CACHE, .block = piece.block, .nblocks = piece.nblocks};
-    volume_read_begin(op->volume, &op->read, q, cache_done);
-}
-
-static void cache_done(struct volume_read *read, int error)
-{
-    struct volume_op *op = container_of(read, struct volume_op, read);
-    const struct request_state *s = request_state(op->request);
-    if (error || s->rest.next == s->rest.end || op->request->abandoned)
-        volume_op_finish(op, error);
-    else
-        cache_next(op);
-}
-
-void request_cache(struct volume *v, struct export_request *r)
-{
-    request_state(r)->rest = export_blocks(r);
-    cache_next(volume_op_new(v, r));
 }

@@ -50,7 +50,8 @@ void volume_op_finish(struct volume_op *op, int error)
     if (r) {
         if (error && !r->error)
             r->error = error;
-        write_continue_range(v, r);
+        if (request_state(r)->add_ops)
+            request_state(r)->add_ops(v, r);
         request_put(v, r);
     }
 }
@@ -81,48 +82,77 @@ void request_put(struct volume *v, struct export_request *r)
     export_complete(r, r->error);
 }
 
-/*
- * A request can lie beyond the end if its client was told a larger size, or if it was in transit
- * when the volume shrank.
- */
-static bool is_beyond_end(const struct volume *v, const struct export_request *r)
+/* ---- READ ---- */
+
+static void read_op_done(struct volume_read *read, int error)
 {
-    uint64_t size = min_u64(v->export.size_bytes, v->layout.n_blocks * BLOCK_SIZE);
-    return r != &v->shrink.trim && (r->length > size || r->offset > size - r->length);
+    struct volume_op *op = container_of(read, struct volume_op, read);
+    struct export_request *r = op->request;
+    r->data[op->piece] = read->part.buf; /* The request takes the reference. */
+    read->part.buf = NULL;
+    volume_op_finish(op, error);
 }
 
-/* During a rollback the volume is half restored, whichever holder has begun it. */
-static bool refuses_clients(const struct volume *v)
+void request_read(struct volume *v, struct export_request *r)
 {
-    const struct label *label = &v->lead->membership.label;
-    return change_has_evicted(v) || label->state == LABEL_DELETED ||
-           label->job == LABEL_JOB_ROLLBACK;
+    struct block_cursor rest = export_blocks(r);
+    r->n_pieces = export_cut(r->offset, (uint32_t)r->length, r->data_off, r->data_len);
+    for (uint32_t i = 0; i < r->n_pieces; i++) {
+        struct block_range piece = layout_cut(&rest, EXPORT_PIECE_BLOCKS);
+        struct read_query q = {.ask = MSG_READ, .block = piece.block, .nblocks = piece.nblocks};
+        struct volume_op *op = volume_op_new(v, r);
+        op->piece = i;
+        r->data[i] = NULL;
+        volume_read_begin(v, &op->read, q, read_op_done);
+    }
 }
 
-void volume_submit(struct export *x, struct export_request *r)
+/* ---- BLOCK_STATUS ---- */
+
+static void block_status_done(struct volume_read *read, int error)
 {
-    struct volume *v = container_of(x, struct volume, export);
-    request_begin(v, r);
-    v->client_request_ns = request_state(r)->submitted_ns;
-    if (v->env.fencing || v->closing || (r != &v->shrink.trim && refuses_clients(v)))
-        r->error = ESHUTDOWN;
-    else if (is_beyond_end(v, r))
-        r->error = r->op == EXPORT_WRITE || r->op == EXPORT_ZERO ? ENOSPC : EINVAL;
-    else if (r->op == EXPORT_READ)
-        request_read(v, r);
-    else if (r->op == EXPORT_BLOCK_STATUS)
-        request_block_status(v, r);
-    else if (r->op == EXPORT_CACHE)
-        request_cache(v, r);
-    else if (r->op != EXPORT_FLUSH)
-        volume_write_submit(v, r);
-    /*
-     * A FLUSH covers the writes that were answered before it. Those were chosen before they were
-     * answered, so they are durable on a majority. A FLUSH therefore has nothing to do or wait for,
-     * and neither has FUA.
-     */
-    request_put(v, r);
-    volume_pump(v);
+    struct volume_op *op = container_of(read, struct volume_op, read);
+    if (!error)
+        export_set_extents(op->request, read->part.extent, read->part.n_status_extents);
+    volume_op_finish(op, error);
+}
+
+void request_block_status(struct volume *v, struct export_request *r)
+{
+    struct block_cursor all = export_blocks(r);
+    struct read_query q = {.ask = MSG_BLOCK_STATUS,
+                           .block = all.next,
+                           .nblocks = (uint32_t)(all.end - all.next),
+                           .most = r->most};
+    volume_read_begin(v, &volume_op_new(v, r)->read, q, block_status_done);
+}
+
+/* ---- CACHE ---- */
+
+static void cache_done(struct volume_read *read, int error);
+
+/* Caches one piece at a time. No client waits for this data, while clients do wait for reads. */
+static void cache_next(struct volume_op *op)
+{
+    struct block_range piece = layout_cut(&request_state(op->request)->rest, ENTRY_MAX_BLOCKS);
+    struct read_query q = {.ask = MSG_CACHE, .block = piece.block, .nblocks = piece.nblocks};
+    volume_read_begin(op->volume, &op->read, q, cache_done);
+}
+
+static void cache_done(struct volume_read *read, int error)
+{
+    struct volume_op *op = container_of(read, struct volume_op, read);
+    const struct request_state *s = request_state(op->request);
+    if (error || s->rest.next == s->rest.end || op->request->abandoned)
+        volume_op_finish(op, error);
+    else
+        cache_next(op);
+}
+
+void request_cache(struct volume *v, struct export_request *r)
+{
+    request_state(r)->rest = export_blocks(r);
+    cache_next(volume_op_new(v, r));
 }
 
 /* ---- failures ---- */
@@ -163,8 +193,9 @@ void requests_fail_all(struct volume *v, int error)
 }
 
 /*
- * Drops abandoned requests (P11). This includes requests that wait for a block that no replica
- * delivers, or for the lock of such a block, because they could wait forever.
+ * Drops the requests whose clients are gone, which may have repeated them elsewhere (P11). This
+ * includes requests that wait for a block that no replica delivers, or for the lock of such a
+ * block, because they could wait forever.
  */
 static void drop_abandoned(struct volume *v)
 {

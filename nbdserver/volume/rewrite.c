@@ -18,7 +18,7 @@
  * - A worker waits for memory before it reads. An entry's buffer is less than twice its payload.
  * - Callbacks only record results, and rewrite_pump() acts on them.
  */
-#include "nbdserver/volume/volume_internal.h"
+#include "nbdserver/volume/control_internal.h"
 
 #include <stdlib.h>
 
@@ -151,7 +151,7 @@ static void on_base_scanned(struct snapshot_read *read, int error)
     struct volume_rewrite *j = read->user;
     scan_done(j, read->contents.extent, read->contents.n_extents, error);
     contents_free(&read->contents);
-    volume_pump(j->volume);
+    volume_wake(j->volume);
 }
 
 static void scan_ask(struct volume_rewrite *j)
@@ -224,7 +224,7 @@ static void on_source(struct snapshot_read *read, int error)
 {
     struct worker *w = read->user;
     worker_done(w, error);
-    volume_pump(w->rewrite->volume);
+    volume_wake(w->rewrite->volume);
 }
 
 static void on_written(struct export_request *r)
@@ -419,7 +419,7 @@ static void worker_step(struct worker *w, uint64_t now)
 
 static void on_timer(struct timer *t)
 {
-    volume_pump(container_of(t, struct volume_rewrite, timer)->volume);
+    volume_wake(container_of(t, struct volume_rewrite, timer)->volume);
 }
 
 static uint64_t rewrite_end_block(const struct membership *m)
@@ -445,13 +445,13 @@ static void rewrite_begin(struct volume *v)
         const struct snapshot_row *row =
             table_find_slot(v->lead->snapshot_table.copy, label->rollback_to);
         if (!row)
-            return; /* N7 excludes this. rewrite_progress() reports it. */
+            return; /* Only a recovery can lose this snapshot. rewrite_progress() reports it. */
         source = (struct clone_base){v->lead->id, row->ref, row->size_blocks};
     }
     struct volume_rewrite *j = v->rewrite = calloc_must(1, sizeof *j);
     j->volume = v;
     j->flattens = flattens;
-    j->source = clone_open_reader(v, &source);
+    j->source = volume_open_snapshot(v, &source);
     j->checks = is_checking(label);
     v->rollback_blocks = source.size_blocks;
     /* The volume grows to the size of the snapshot only after the check. */

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* See rules.h. One log decides about a volume's snapshots, pins and rewrites, so these rules keep
- * N7.
+/* See rules.h. One log decides about a volume's snapshots, pins and rewrites, so these rules can
+ * keep every snapshot that a clone or a rollback needs (N7).
  */
 #include "nbdserver/volume/rules.h"
 

@@ -10,6 +10,7 @@
  */
 #include <stdlib.h>
 
+#include "base/proto/snapshot_recovery.h"
 #include "base/util/mark.h"
 #include "nbdserver/volume/volume_internal.h"
 
@@ -60,7 +61,7 @@ static void on_found(struct lookup *l)
     lookup_end(l);
 }
 
-static void look_up(struct secondary *f, uint64_t now)
+void secondary_look_up(struct secondary *f, uint64_t now)
 {
     struct volume *v = f->volume;
     if (f->lookup.reactor || now < f->next_lookup_ns)
@@ -132,7 +133,44 @@ struct group_session *volume_session(struct volume *v, uint32_t index, bool uses
     return f->session;
 }
 
-/* ---- confirming (W4) ---- */
+/* ---- opening all groups ---- */
+
+bool secondary_owes_table(const struct secondary *f)
+{
+    return snapshot_recovery_is_due(&f->volume->lead->membership.label) && !f->has_given_table;
+}
+
+bool secondary_awaits_fence(const struct secondary *f)
+{
+    return f->session && f->noticed_recoveries > f->session->membership.label.handled_recoveries;
+}
+
+bool secondary_is_needed(const struct secondary *f, uint64_t now)
+{
+    const struct label *lead = &f->volume->lead->membership.label;
+    uint64_t open_all_ns = f->volume->secondaries.open_all_ns;
+    return secondary_awaits_fence(f) || secondary_owes_table(f) ||
+           (lead->unsettled_from != 0 && f->durable_change_number != lead->epoch) ||
+           (!f->was_confirmed && open_all_ns != 0 && now >= open_all_ns);
+}
+
+void secondaries_open_all(struct volume *v, uint64_t at_ns)
+{
+    if (v->secondaries.open_all_ns != 0 && v->secondaries.open_all_ns <= at_ns)
+        return;
+    v->secondaries.open_all_ns = at_ns;
+    v->secondaries.settle_is_due = true;
+}
+
+struct secondary *secondaries_find_unopened(struct volume *v)
+{
+    for (uint32_t i = 1; i < v->layout.n_groups; i++)
+        if (!secondary_at(v, i)->was_confirmed || secondary_awaits_fence(secondary_at(v, i)))
+            return secondary_at(v, i);
+    return NULL;
+}
+
+/* ---- confirming ---- */
 
 static void on_confirm_timer(struct timer *t)
 {
@@ -141,7 +179,7 @@ static void on_confirm_timer(struct timer *t)
 }
 
 /* Beats are told apart by their send times, so the confirming beat leaves a moment later. */
-static void ask_for_confirmation(struct secondary *f)
+void secondary_ask_for_confirmation(struct secondary *f)
 {
     struct volume *v = f->volume;
     f->started_ns = io_now(v->reactor);
@@ -149,7 +187,7 @@ static void ask_for_confirmation(struct secondary *f)
     timer_set(v->reactor, &v->secondaries.confirm_timer, f->started_ns + 1);
 }
 
-static void secondaries_confirm(struct volume *v)
+void secondaries_confirm(struct volume *v)
 {
     list_for_each_safe(l, &v->secondaries.unconfirmed) {
         struct secondary *f = container_of(l, struct secondary, unconfirmed_link);
@@ -180,19 +218,6 @@ bool secondary_may(const struct group_session *g, enum session_act act)
            (lead->job != LABEL_JOB_ROLLBACK || g->membership.label.epoch == lead->epoch);
 }
 
-/* W9: from the proposal of a change number, a secondary group gives no slot to data until it has
- * that change number. */
-static bool may_write(const struct secondary *f)
-{
-    const struct proposer *lead = f->volume->lead->proposer;
-    const struct membership *latest = lead->has_uncommitted ? &lead->uncommitted : &lead->committed;
-    bool has_followed = f->session->membership.label.epoch == latest->label.epoch;
-    MARK_IF(!has_followed && !list_empty(&f->session->writes.queue),
-            "wide: writes wait for a change number");
-    return has_followed && secondary_may(f->session, SESSION_READ) &&
-           !f->volume->client_list_is_new && !commands_block_writes(f->session);
-}
-
 void secondaries_drain(struct volume *v)
 {
     list_for_each(l, &v->secondaries.open) {
@@ -202,7 +227,7 @@ void secondaries_drain(struct volume *v)
     }
 }
 
-/* ---- secondary groups that this front end cannot reach (W23) ---- */
+/* ---- secondary groups that this front end cannot reach ---- */
 
 bool volume_reaches_part(struct volume *v, uint64_t index)
 {
@@ -220,104 +245,14 @@ uint32_t volume_find_cut_off_part(struct volume *v, uint64_t for_ns)
     list_for_each(l, &v->secondaries.open) {
         const struct secondary *f = container_of(l, struct secondary, open_link);
         if (now - max_u64(f->reached_ns, v->awake_ns) >= for_ns &&
-            (!session_is_idle(f->session) || open_all_needs(f, now)) &&
+            (!session_is_idle(f->session) || secondary_is_needed(f, now)) &&
             session_random(v->lead) % ++n == 0)
             index = f->index;
     }
     return index;
 }
 
-/* ---- the pump ---- */
-
-/* Returns false if the volume must be fenced. */
-static bool pump_session(struct secondary *f)
-{
-    struct group_session *g = f->session;
-    if (g->hint.label.recoveries > g->recoveries) {
-        MARK("wide: a secondary group was recovered");
-        if (g->state.served)
-            return false;
-        session_restart(g);
-    }
-    if (g->links_are_stale)
-        members_update_links(g);
-    if (!session_pump(g))
-        return false;
-    if (g->state_changed)
-        session_update_state(g);
-    g->state_changed = false;
-    if (g->state.attached && !f->is_confirmed && list_empty(&f->unconfirmed_link))
-        ask_for_confirmation(f);
-    return !session_is_fenced(g);
-}
-
-static void pump_secondary(struct secondary *f)
-{
-    struct group_session *g = f->session;
-    struct volume *v = f->volume;
-    if (!session_has_begun(g)) {
-        look_up(f, io_now(v->reactor));
-    } else if (!pump_session(f)) {
-        MARK("wide: a secondary group fences the volume");
-        v->has_successor = true;
-        return;
-    }
-    write_chosen(g);
-    if (v->closing)
-        return;
-    f->drains &= !list_empty(&g->writes.inflight);
-    commands_answer_opens(g);
-    snapshot_recovery_collect(f);
-    settle_pump_secondary(f);
-    if (may_write(f))
-        write_pump(g);
-    if (v->closing)
-        return;
-    read_pump(g);
-    volume_share_budget(v, g);
-    session_set_due_timer(g);
-    v->env.pump_again |= g->links_are_stale && session_has_begun(g);
-}
-
-/* Returns a number that changes whenever the lead group may allow its secondary groups more. */
-static uint64_t lead_condition(const struct volume *v)
-{
-    const struct group_session *lead = v->lead;
-    return (lead->membership.slot + table_version(lead->snapshot_table.copy)) << 4 |
-           (uint64_t)session_has_lease(lead) << 3 | (uint64_t)lead->proposer->has_uncommitted << 2 |
-           (uint64_t)(lead->change.state == CHANGE_NONE) << 1 | v->client_list_is_new;
-}
-
-void secondaries_pump(struct volume *v)
-{
-    struct secondaries *all = &v->secondaries;
-    if (v->layout.n_groups == 1 || v->closing)
-        return;
-    uint64_t condition = lead_condition(v);
-    if (condition != all->lead_condition) {
-        all->lead_condition = condition;
-        all->settle_is_due = true;
-        list_for_each(l, &all->open)
-            wake(container_of(l, struct secondary, open_link));
-    }
-    secondaries_confirm(v);
-    bool pump_again = v->env.pump_again;
-    for (struct list *l; !v->has_successor && (l = list_pop_front(&all->work));) {
-        struct secondary *f = container_of(l, struct secondary, work_link);
-        v->env.pump_again = false;
-        pump_secondary(f);
-        if (v->closing)
-            return;
-        if (v->env.pump_again)
-            wake(f);
-        pump_again |= v->env.pump_again;
-    }
-    v->env.pump_again = pump_again;
-    if (all->settle_is_due && !v->has_successor)
-        settle_pump(v);
-}
-
-/* ---- closing (W5) ---- */
+/* ---- closing ---- */
 
 static void secondary_close(struct secondary *f)
 {
@@ -353,7 +288,6 @@ void secondaries_close(struct volume *v)
     }
     timer_cancel(v->reactor, &all->confirm_timer);
     all->open_all_ns = 0;
-    snapshot_recovery_end(v);
 }
 
 /* A learner and a member that is behind learn from the beats what they lack. */
@@ -363,7 +297,7 @@ static bool is_idle(const struct secondary *f, uint64_t now)
     const struct group_session *g = f->session;
     uint64_t idle_ns =
         v->options.secondary_idle_ns ? v->options.secondary_idle_ns : IDLE_DEFAULT_NS;
-    if (!session_is_idle(g) || g->membership.n_learners > 0 || open_all_needs(f, now) ||
+    if (!session_is_idle(g) || g->membership.n_learners > 0 || secondary_is_needed(f, now) ||
         now < f->watched_until_ns || (f->used_ns != 0 && now - f->used_ns < idle_ns))
         return false;
     return v->secondaries.n_open > KEPT_OPEN_MAX || now - f->opened_ns >= idle_ns;
@@ -391,7 +325,7 @@ bool secondaries_tick(struct volume *v)
                 f->reached_ns = now;
             n_lost += g->state.needs_hint;
             if (g->state.needs_hint)
-                look_up(f, now);
+                secondary_look_up(f, now);
             wake(f);
         }
     }

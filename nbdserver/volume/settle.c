@@ -9,10 +9,10 @@
 #include "base/proto/snapshot_recovery.h"
 #include "base/util/mark.h"
 #include "base/util/text.h"
-#include "nbdserver/volume/volume_internal.h"
+#include "nbdserver/volume/control_internal.h"
 
 #define OPEN_AT_ONCE 32u /* Half of a thread's session starts. */
-/* A secondary group that takes longer than this no longer keeps the sweep from the next one. */
+/* A secondary group that takes longer than this no longer delays the opening of the next one. */
 #define OPEN_PATIENCE_NS (2 * NS_PER_S)
 #define RETRY_NS (100 * NS_PER_MS)
 
@@ -42,7 +42,7 @@ static bool may_command(struct own_commands *last, const struct group_session *g
     return true;
 }
 
-/* ---- following (W8) ---- */
+/* ---- repeating the changes of the lead group ---- */
 
 /* Returns the number of changes that the secondary group's table needs, and sets the first one.
  * Deletions come first, so that the table always has room. */
@@ -174,37 +174,7 @@ void settle_pump_secondary(struct secondary *f)
         commands_propose_change(g);
 }
 
-/* ---- the sweep ---- */
-
-static bool awaits_fence(const struct secondary *f)
-{
-    return f->session && f->noticed_recoveries > f->session->membership.label.handled_recoveries;
-}
-
-bool open_all_needs(const struct secondary *f, uint64_t now)
-{
-    const struct label *lead = lead_label(f->volume);
-    uint64_t open_all_ns = f->volume->secondaries.open_all_ns;
-    return awaits_fence(f) || snapshot_recovery_needs(f) ||
-           (lead->unsettled_from != 0 && f->durable_change_number != lead->epoch) ||
-           (!f->was_confirmed && open_all_ns != 0 && now >= open_all_ns);
-}
-
-void open_all_from(struct volume *v, uint64_t at_ns)
-{
-    if (v->secondaries.open_all_ns != 0 && v->secondaries.open_all_ns <= at_ns)
-        return;
-    v->secondaries.open_all_ns = at_ns;
-    v->secondaries.settle_is_due = true;
-}
-
-struct secondary *open_all_find_missing(struct volume *v)
-{
-    for (uint32_t i = 1; i < v->layout.n_groups; i++)
-        if (!secondary_at(v, i)->was_confirmed || awaits_fence(secondary_at(v, i)))
-            return secondary_at(v, i);
-    return NULL;
-}
+/* ---- recoveries and settling ---- */
 
 /* `f` is a secondary group that was recovered, or NULL for the lead group, whose recovery has drawn
  * a token. */
@@ -242,13 +212,13 @@ static void open_needed(struct volume *v, uint64_t now)
     uint32_t n_busy = 0;
     list_for_each(l, &v->secondaries.open) {
         struct secondary *f = container_of(l, struct secondary, open_link);
-        n_busy += open_all_needs(f, now) && now - f->opened_ns < OPEN_PATIENCE_NS;
-        if (awaits_fence(f))
+        n_busy += secondary_is_needed(f, now) && now - f->opened_ns < OPEN_PATIENCE_NS;
+        if (secondary_awaits_fence(f))
             handle_recovery(v, f);
     }
     for (uint32_t i = 1; i < v->layout.n_groups && n_busy < OPEN_AT_ONCE; i++) {
         struct secondary *f = secondary_at(v, i);
-        if (!f->session && open_all_needs(f, now)) {
+        if (!f->session && secondary_is_needed(f, now)) {
             secondary_open(v, i);
             n_busy++;
         }

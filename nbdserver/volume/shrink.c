@@ -8,7 +8,7 @@
  * - The label has the range until all of it is trimmed, so any holder can finish the work.
  */
 #include "base/util/mark.h"
-#include "nbdserver/volume/volume_internal.h"
+#include "nbdserver/volume/control_internal.h"
 
 #define RETRY_NS NS_PER_S
 
@@ -55,20 +55,20 @@ static void on_trimmed(struct export_request *r)
     v->env.pump_again = true;
 }
 
-void shrink_pump(struct volume *v)
+bool shrink_pump(struct volume *v)
 {
     struct volume_shrink *s = &v->shrink;
     const struct membership *m = &v->lead->membership;
     if (s->state == SHRINK_TRIMMING)
-        return;
+        return false;
     if (label_untrimmed_end(&m->label) == 0) {
         s->state = SHRINK_IDLE;
         s->retry_ns = 0;
-        return;
+        return false;
     }
     if (!session_has_lease(v->lead) || v->lead->proposer->has_uncommitted ||
         m->label.state != LABEL_LIVE || io_now(v->reactor) < s->retry_ns)
-        return;
+        return false;
     if (!is_trimmed(v)) {
         s->state = SHRINK_TRIMMING;
         s->trim = (struct export_request){.op = EXPORT_TRIM,
@@ -79,6 +79,7 @@ void shrink_pump(struct volume *v)
         export_submit(&v->export, &s->trim);
     } else if (v->lead->change.state == CHANGE_NONE) {
         s->retry_ns = io_now(v->reactor) + RETRY_NS;
-        change_submit_own(v, &(struct group_command){.membership = *m});
+        return true;
     }
+    return false;
 }

@@ -10,12 +10,7 @@
 #include <stdlib.h>
 
 #include "base/util/text.h"
-#include "nbdserver/volume/volume_internal.h"
-
-bool snapshot_recovery_needs(const struct secondary *f)
-{
-    return snapshot_recovery_is_due(&f->volume->lead->membership.label) && !f->has_given_table;
-}
+#include "nbdserver/volume/control_internal.h"
 
 /* The slots of different groups are not comparable. No diff relies on this order. */
 static void insert_by_age(struct group_table *t, const struct snapshot_row *row)
@@ -29,7 +24,7 @@ static void insert_by_age(struct group_table *t, const struct snapshot_row *row)
 void snapshot_recovery_collect(struct secondary *f)
 {
     struct secondaries *all = &f->volume->secondaries;
-    if (!snapshot_recovery_needs(f) || !f->is_confirmed || !f->session->state.attached ||
+    if (!secondary_owes_table(f) || !f->is_confirmed || !f->session->state.attached ||
         !snapshot_table_fetch(f->session))
         return;
     const struct group_table *own = f->session->snapshot_table.copy;
@@ -48,7 +43,7 @@ int snapshot_recovery_next(struct volume *v, struct table_change *ret)
     const struct group_table *lead = v->lead->snapshot_table.copy,
                              *all = v->secondaries.recovered_snapshots;
     for (uint32_t i = 1; i < v->layout.n_groups; i++)
-        if (snapshot_recovery_needs(secondary_at(v, i)))
+        if (secondary_owes_table(secondary_at(v, i)))
             return -EAGAIN;
     for (unsigned i = 0; i < table_n_rows(all); i++) {
         const struct snapshot_row *row = &all->row[i];

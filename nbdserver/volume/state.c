@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The state of a volume as its owner sees it, and the causes in its health report. */
-#include "nbdserver/volume/volume_internal.h"
+#include "nbdserver/volume/control_internal.h"
 
 #include "base/util/text.h"
 

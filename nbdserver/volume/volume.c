@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * A volume: its life cycle, its pump, its fencing and its share of the memory. volume_internal.h
+ * A volume: its life cycle, its tick and the entry of its requests. volume_internal.h
  * explains how the parts fit together.
  *
  * Guarantees:
@@ -9,7 +9,7 @@
  * - They all fail if another front end has held the volume meanwhile (P7). The volume then begins a
  *   new session under a new proposer ID, which inherits nothing from the old session.
  */
-#include "nbdserver/volume/volume_internal.h"
+#include "nbdserver/volume/control_internal.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -19,129 +19,58 @@
 
 #define RETAIN_DEFAULT_BYTES (UINT64_C(64) << 20)
 #define BEATS_PER_LEASE 5u
-#define TICK_BUSY_NS (20 * NS_PER_MS) /* The tick interval while the volume does not serve. */
 
-/* ---- sessions and fencing (P7) ---- */
+/* ---- requests ---- */
 
-static void fail_all(struct volume *v, int error)
+/*
+ * A request can lie beyond the end if its client was told a larger size, or if it was in transit
+ * when the volume shrank.
+ */
+static bool is_beyond_end(const struct volume *v, const struct export_request *r)
 {
-    rewrite_stop(v);
-    requests_fail_all(v, error);
-    list_for_each(l, &v->env.sessions)
-        write_fail_all(session_at(l), error);
-    assert(list_empty(&v->ops_granted) && block_locks_empty(&v->locks));
-    assert(list_empty(&v->reads));
+    uint64_t size = min_u64(v->export.size_bytes, v->layout.n_blocks * BLOCK_SIZE);
+    return r != &v->shrink.trim && (r->length > size || r->offset > size - r->length);
 }
 
-static void volume_restart(struct volume *v)
+/* During a rollback the volume is half restored, whichever holder has begun it. */
+static bool refuses_clients(const struct volume *v)
 {
-    secondaries_close(v);
-    v->has_successor = false;
-    v->shrink.state = SHRINK_IDLE;
-    v->layout = layout_of(v->lead->id, &v->lead->hint.label);
-    v->env.space.emergency_used = 0;
-    session_restart(v->lead);
-    timer_set(v->reactor, &v->tick, io_now(v->reactor) + TICK_BUSY_NS);
+    const struct label *label = &v->lead->membership.label;
+    return change_has_evicted(v) || label->state == LABEL_DELETED ||
+           label->job == LABEL_JOB_ROLLBACK;
 }
 
-static void volume_fence(struct volume *v)
+static void submit_write(struct volume *v, struct export_request *r)
 {
-    MARK("volume: fenced");
-    v->env.fencing = true;
-    session_fence(v->lead);
-    volume_copy_state(v);
-    fail_all(v, ESHUTDOWN);
-    if (v->cb.on_fenced && !v->closing)
-        v->cb.on_fenced(v->cb.user, v);
-    fail_all(v, ESHUTDOWN); /* Keep requests that arrived meanwhile out of the next session. */
-    if (!v->closing)
-        volume_restart(v);
+    /* A predecessor may have abandoned entries anywhere. The groups that clients need go first. */
+    secondaries_open_all(v, request_state(r)->submitted_ns + 2 * v->env.lease_ns);
+    volume_write_submit(v, r);
 }
 
-/* ---- the pump ---- */
-
-static void pump_lead(struct volume *v)
+static void volume_submit(struct export *x, struct export_request *r)
 {
-    struct group_session *g = v->lead;
-    if (!session_pump(g))
-        return;
-    clone_follow_label(v);
-    if (g->state_changed || g->membership_is_new) {
-        g->state_changed = false;
-        volume_update_state(v);
-    }
-    write_chosen(g);
-    commands_answer_opens(g);
-    change_pump(v);
-    commands_answer_snapshots(g);
-    shrink_pump(v);
-    rewrite_pump(v);
-    if (!v->client_list_is_new && !commands_block_writes(g)) {
-        volume_write_granted(v);
-        write_pump(g);
-    }
-    read_pump(g);
-    secondaries_pump(v);
-}
-
-/* Books a user's new amount, and returns the most that the user may have. */
-static uint64_t take_share(struct volume_budget *b, uint64_t old_bytes, uint64_t bytes)
-{
-    b->used_bytes = b->used_bytes - old_bytes + bytes;
-    b->n_users = b->n_users - (old_bytes > 0) + (bytes > 0);
-    return b->used_bytes > b->limit_bytes ? b->limit_bytes / b->n_users : UINT64_MAX;
-}
-
-void volume_share_budget(struct volume *v, struct group_session *g)
-{
-    struct volume_budget *own = &v->budget;
-    uint64_t bytes = g->closing ? 0 : g->proposer->retained_bytes;
-    own->limit_bytes = v->env.retain_bytes;
-    if (v->options.budget)
-        own->limit_bytes =
-            min_u64(own->limit_bytes, take_share(v->options.budget, own->used_bytes,
-                                                 own->used_bytes - g->budget_bytes + bytes));
-    uint64_t share = min_u64(own->limit_bytes, take_share(own, g->budget_bytes, bytes));
-    g->budget_bytes = bytes;
-    if (share == g->proposer->params.retain_bytes)
-        return;
-    proposer_set_retention(g->proposer, io_now(v->reactor), share, &g->sink);
-    v->env.pump_again = true;
-}
-
-static void pump_once(struct volume *v)
-{
-    bool recovered = v->lead->hint.label.recoveries > v->lead->recoveries;
-    if (v->lead->links_are_stale && !recovered)
-        members_update_links(v->lead);
-    if (!recovered)
-        pump_lead(v);
-    if (v->closing)
-        return;
-    MARK_IF(recovered, "volume: a recovery ends the session");
-    if (session_is_fenced(v->lead) || v->has_successor ||
-        (recovered && (v->lead->state.served || v->secondaries.n_open > 0)))
-        volume_fence(v);
-    else if (recovered)
-        volume_restart(v);
-    volume_update_access(v);
-    volume_share_budget(v, v->lead);
-    v->env.pump_again |= v->lead->links_are_stale;
-}
-
-void volume_pump(struct volume *v)
-{
-    v->env.pump_again = true;
-    if (v->pumping)
-        return;
-    v->pumping = true;
-    while (v->env.pump_again && !v->closing) {
-        v->env.pump_again = false;
-        pump_once(v);
-    }
-    if (!v->closing)
-        session_set_due_timer(v->lead);
-    v->pumping = false;
+    struct volume *v = container_of(x, struct volume, export);
+    request_begin(v, r);
+    v->client_request_ns = request_state(r)->submitted_ns;
+    if (v->env.fencing || v->closing || (r != &v->shrink.trim && refuses_clients(v)))
+        r->error = ESHUTDOWN;
+    else if (is_beyond_end(v, r))
+        r->error = r->op == EXPORT_WRITE || r->op == EXPORT_ZERO ? ENOSPC : EINVAL;
+    else if (r->op == EXPORT_READ)
+        request_read(v, r);
+    else if (r->op == EXPORT_BLOCK_STATUS)
+        request_block_status(v, r);
+    else if (r->op == EXPORT_CACHE)
+        request_cache(v, r);
+    else if (r->op != EXPORT_FLUSH)
+        submit_write(v, r);
+    /*
+     * A FLUSH covers the writes that were answered before it. Those were chosen before they were
+     * answered, so they are durable on a majority. A FLUSH therefore has nothing to do or wait for,
+     * and neither has FUA.
+     */
+    request_put(v, r);
+    volume_pump(v);
 }
 
 /* ---- time ---- */
@@ -384,11 +313,12 @@ void volume_close(struct volume *v, void (*done)(void *user), void *user)
     v->close_done = done;
     v->close_user = user;
     session_stop(v->lead);
-    fail_all(v, ESHUTDOWN);
-    clone_close(v);
+    volume_fail_all(v, ESHUTDOWN);
+    volume_close_base(v);
     timer_cancel(v->reactor, &v->tick);
     v->tick.fn = on_closed;
     secondaries_close(v);
+    snapshot_recovery_end(v);
     session_close(v->lead);
     volume_update_state(v);
     volume_share_budget(v, v->lead);

@@ -6,6 +6,12 @@
  * decides about the volume: its label has the name, the size, the token, the base and the rewrite,
  * and its holder holds the volume. The other groups are *secondary groups*
  * (docs/internals/wide.md). All block numbers are the volume's.
+ * Each file calls only the files to its right and below it. The I/O does not know about changes.
+ *
+ *     control  volume.c > pump.c > state.c                                    control_internal.h
+ *     changes  rewrite.c, settle.c > snapshot_recovery.c, change.c > shrink.c control_internal.h
+ *     I/O      write.c > request.c > read.c                                   this header
+ *     groups   secondary.c > budget.c                                         this header
  *
  * An op that writes first locks its blocks. A sub-block op then reads its block and merges the new
  * bytes. The op is then queued in its group. The request is answered when its last op is done.
@@ -69,6 +75,8 @@ struct request_state {
     /* The blocks that have no op yet. A long range has only a limited number of ops at a time. */
     struct block_cursor rest;
     enum entry_kind kind;
+    /* If it is not NULL, it is called after each op to go on with `rest`. */
+    void (*add_ops)(struct volume *v, struct export_request *r);
     bool is_rewrite; /* It belongs to a flatten or a rollback, and has no client. */
 };
 static_assert(sizeof(struct request_state) <= sizeof(((struct export_request *)0)->scratch),
@@ -110,7 +118,7 @@ struct secondary {
     /* These fields belong to the present session of the lead group. */
     bool was_confirmed;
     uint64_t durable_change_number; /* A majority durably knows a label with it. */
-    bool has_given_table;           /* Its snapshots are in `salvaged`. */
+    bool has_given_table;           /* Its snapshots are in recovered_snapshots. */
     uint32_t noticed_recoveries;
     uint64_t token_at_recovery; /* The lead group's token when that recovery was noticed. */
 
@@ -133,12 +141,10 @@ struct secondaries {
     uint32_t n_open, n_lost; /* The members of a lost secondary group are being looked up. */
     struct timer confirm_timer;
     uint64_t lead_condition;
-    uint64_t
-        open_all_ns; /* From this time on, the sweep opens each secondary group once. 0 is never. */
+    uint64_t open_all_ns; /* From this time on, each group is opened once. 0 means never. */
     bool settle_is_due;
-    struct own_commands own_commands; /* Those for the lead group. */
-    struct group_table
-        *recovered_snapshots; /* See snapshot_recovery.c. It is NULL unless that is under way. */
+    struct own_commands own_commands;        /* Those for the lead group. */
+    struct group_table *recovered_snapshots; /* NULL except during a snapshot recovery. */
 };
 
 struct volume {
@@ -179,69 +185,76 @@ struct volume {
     void *close_user;
 };
 
-/* ---- volume.c ---- */
-/* Acts on all recorded events. A recursive call only records that there is more work. */
-void volume_pump(struct volume *v);
+/* Has the pump act on a recorded event, in the way in which a group session does. */
+static inline void volume_wake(struct volume *v)
+{
+    v->env.cb->pump(v->lead);
+}
+
+/* ---- budget.c ---- */
 /* Books the entries that the group retains, and applies its share of the memory. */
 void volume_share_budget(struct volume *v, struct group_session *g);
 
 /* ---- secondary.c ---- */
-
 /* Returns the session of a group, and opens it if necessary. It stays open for a while if it is for
  * data, and otherwise perhaps only while it has work. */
 struct group_session *volume_session(struct volume *v, uint32_t index, bool uses_data);
 struct secondary *secondary_at(struct volume *v, uint32_t index);
 struct secondary *secondary_open(struct volume *v, uint32_t index);
 void secondary_hint(struct secondary *f, const struct membership *hint); /* It must be open. */
+/* Starts to look the members up, unless that was done a moment ago. */
+void secondary_look_up(struct secondary *f, uint64_t now);
 /* Makes the pump visit the session. It always visits the lead group. */
 void secondary_wake(struct group_session *g);
 bool secondary_may(const struct group_session *g, enum session_act act);
-/* W7: the secondary groups serve nothing until their entries in flight are chosen or withdrawn. */
+/* A new session serves only after the lead group has answered a later beat. That shows that no
+ * successor had taken the volume when the session started (W4). */
+void secondary_ask_for_confirmation(struct secondary *f);
+void secondaries_confirm(struct volume *v);
+/* Returns true if the group was recovered, and the holder has not finished acting on that. */
+bool secondary_awaits_fence(const struct secondary *f);
+/* Returns true if a snapshot recovery still needs the table of this group. */
+bool secondary_owes_table(const struct secondary *f);
+/* Returns true if the holder's own work needs the group to be open. */
+bool secondary_is_needed(const struct secondary *f, uint64_t now);
+/* Has every secondary group opened once in this session, from this time on. */
+void secondaries_open_all(struct volume *v, uint64_t at_ns);
+/* Returns a secondary group that was not usable in this session yet, or NULL. */
+struct secondary *secondaries_find_unopened(struct volume *v);
+/* Makes each group serve nothing until its entries in flight are chosen or withdrawn. A new client
+ * could otherwise see a block change under a write of a fenced client (W7). */
 void secondaries_drain(struct volume *v);
-void secondaries_pump(struct volume *v);
 /* Returns true if a secondary group that was just opened does not serve yet. */
 bool secondaries_tick(struct volume *v);
-/* Closes all secondary groups at the end of the lead group's session. They must have no reads or
- * writes. */
+/* Closes them all at the end of the lead group's session. They must have no reads or writes. */
 void secondaries_close(struct volume *v);
 void secondaries_init(struct volume *v);
 void secondaries_free(struct volume *v);
 
-/* ---- settle.c ---- */
-
-/* Advances the secondary group's changes. It runs before its writes get slots. */
-void settle_pump_secondary(struct secondary *f);
-/* Returns true if the sweep needs the secondary group to be open. */
-bool open_all_needs(const struct secondary *f, uint64_t now);
-/* Makes the sweep open every secondary group once in this session, from this time on. */
-void open_all_from(struct volume *v, uint64_t at_ns);
-/* Returns a secondary group that was not usable in this session yet, or NULL. */
-struct secondary *open_all_find_missing(struct volume *v);
-void settle_pump(struct volume *v);
-
-/* ---- snapshot_recovery.c ---- */
-
-/* Returns true if the lead group is new, and still needs the table of this secondary group. */
-bool snapshot_recovery_needs(const struct secondary *f);
-void snapshot_recovery_collect(struct secondary *f);
-/* Returns 1 and the next snapshot that the lead group must adopt, 0 if there is none, or -EAGAIN
- * while a secondary group has not given its table. The lead group's table must be current. */
-MUST_USE int snapshot_recovery_next(struct volume *v, struct table_change *ret);
-void snapshot_recovery_end(struct volume *v);
-
-/* ---- state.c ---- */
-/* Copies the lead group's state to the export. */
-void volume_copy_state(struct volume *v);
-/* Updates the export's state, and tells the owner of changes. */
-void volume_update_state(struct volume *v);
-/* Does the same for the size and for volume_admits(). It is cheap enough for every pump. */
-void volume_update_access(struct volume *v);
+/* ---- read.c ---- */
+/* See group_read_begin(). Only a BLOCK_STATUS may cross a boundary of 1 MiB. */
+void volume_read_begin(struct volume *v, struct volume_read *r, struct read_query query,
+                       void (*done)(struct volume_read *, int));
+/* Starts a BLOCK_STATUS that ignores a clone's base. */
+void volume_read_own_status(struct volume *v, struct volume_read *r, struct read_query query,
+                            void (*done)(struct volume_read *, int));
+void volume_read_cancel(struct volume_read *r);
+/* Returns a read of a group that has not answered yet, or NULL. */
+const struct session_read *volume_read_awaited(const struct volume_read *r);
+/* Returns a reader with the volume's settings, which the caller closes. */
+struct snapshot_reader *volume_open_snapshot(struct volume *v, const struct clone_base *snapshot);
+/* Call it before any read is sent under a label with another base. */
+void volume_change_base(struct volume *v, const struct clone_base *base);
+void volume_close_base(struct volume *v); /* No read may be using the base. */
 
 /* ---- request.c ---- */
-void volume_submit(struct export *x, struct export_request *r);
 /* Lists a request. It stays pending until its ops are done and request_put() was called once. */
 void request_begin(struct volume *v, struct export_request *r);
 void request_put(struct volume *v, struct export_request *r);
+/* These functions start the ops of a listed request. A BLOCK_STATUS may cover only a part. */
+void request_read(struct volume *v, struct export_request *r);
+void request_block_status(struct volume *v, struct export_request *r);
+void request_cache(struct volume *v, struct export_request *r);
 /* True if the request reads a block that none of the connected replicas could deliver. */
 bool request_read_is_stalled(struct export_request *r);
 /* Returns a group for which the request waits, and prefers one without a lease. */
@@ -260,74 +273,17 @@ struct volume_op *volume_op_new(struct volume *v, struct export_request *r);
 /* Ends an op, and releases its lock and references. A request ends with its last op. */
 void volume_op_finish(struct volume_op *op, int error);
 
-/* ---- read.c ---- */
-void request_read(struct volume *v, struct export_request *r);
-void request_block_status(struct volume *v, struct export_request *r);
-void request_cache(struct volume *v, struct export_request *r);
-/* See session_read_begin(). Only a BLOCK_STATUS may cross a boundary of 1 MiB. */
-void volume_read_begin(struct volume *v, struct volume_read *r, struct read_query query,
-                       void (*done)(struct volume_read *, int));
-/* Starts a BLOCK_STATUS that ignores a clone's base. */
-void volume_read_own_status(struct volume *v, struct volume_read *r, struct read_query query,
-                            void (*done)(struct volume_read *, int));
-void volume_read_cancel(struct volume_read *r);
-/* Discards what the read has received, and asks again. */
-void volume_read_restart(struct volume_read *r);
-void volume_read_end(struct volume_read *r, int error);
-/* Returns a read of a group that has not answered yet, or NULL. */
-const struct session_read *volume_read_awaited(const struct volume_read *r);
-
 /* ---- write.c ---- */
+/* Starts the ops of a listed WRITE, TRIM or ZERO. */
 void volume_write_submit(struct volume *v, struct export_request *r);
-/* Adds an op to a rewrite's request. It writes the blocks at buf->data + off, or trims if buf is
- * NULL.
- */
+/* Adds an op to the request of a rewrite. It takes its own reference to the blocks at
+ * buf->data + off and writes them, or trims if buf is NULL. */
 void volume_write_copy(struct volume *v, struct export_request *r, struct block_range range,
                        struct buf *buf, uint32_t off, bool only_if_never);
 /* Continues the ops whose lock was granted. */
 void volume_write_granted(struct volume *v);
-/* Starts the next part of a TRIM or ZERO, if there is one. */
-void write_continue_range(struct volume *v, struct export_request *r);
-/* See struct session_callbacks. */
+/* See keeps_write and on_written in struct session_callbacks. */
 bool volume_write_is_wanted(struct session_write *w);
 void volume_write_done(struct session_write *w, int error);
-
-/* ---- change.c ---- */
-/* Advances the change under way. It runs before any write gets a slot. */
-void change_pump(struct volume *v);
-bool change_has_evicted(const struct volume *v);
-/* Returns the size that a serving volume enforces (S3 and S4 in docs/internals/resize.md). */
-uint64_t change_size_bytes(const struct volume *v);
-/* Submits a change for the lead group. No other change may be under way. */
-void change_submit_own(struct volume *v, struct group_command *command);
-/* Orders the next phase of the rewrite, or its end. No other change may be under way. */
-void change_advance_rewrite(struct volume *v, const struct membership *next);
-
-/* ---- shrink.c ---- */
-/* Trims the range that the label names, and then removes it from the label. */
-void shrink_pump(struct volume *v);
-/* Returns true if the command must wait, because it would expose or keep data beyond the end. */
-bool shrink_delays(const struct volume *v, const struct group_command *command);
-/* Sets the untrimmed range in the next membership of the lead group. */
-void shrink_complete(const struct volume *v, struct membership *to);
-
-/* ---- clone.c ---- */
-struct snapshot_reader *clone_open_reader(struct volume *v, const struct clone_base *snapshot);
-/* Makes v->base follow the label. Call it before any read is sent under a new membership. */
-void clone_follow_label(struct volume *v);
-/* Closes the base. No read may be under way. */
-void clone_close(struct volume *v);
-/* Returns true if the replica's answer needs the base. The read then ends later. */
-bool clone_read_base(struct volume_read *r);
-void clone_cancel_read(struct volume_read *r);
-
-/* ---- rewrite.c ---- */
-/* Begins, continues or stops the label's rewrite. It runs after the commands and before the writes.
- */
-void rewrite_pump(struct volume *v);
-/* Drops the rewrite's reads, and its writes that have no slot. */
-void rewrite_stop(struct volume *v);
-/* Sets the reply's fields that describe the rewrite. */
-void rewrite_progress(const struct volume *v, struct command_reply *reply);
 
 #endif

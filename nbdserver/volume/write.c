@@ -258,10 +258,11 @@ static void cut_stripe_set(struct volume *v, struct export_request *r)
         begin_zeroing(v, r, to[i]);
 }
 
-void write_continue_range(struct volume *v, struct export_request *r)
+/* Starts the next parts of a TRIM or ZERO, as far as the limit on its ops allows. */
+static void write_continue_range(struct volume *v, struct export_request *r)
 {
     const struct request_state *s = request_state(r);
-    while (s->kind != 0 && s->rest.next < s->rest.end && !r->error &&
+    while (s->rest.next < s->rest.end && !r->error &&
            r->pending <= (records_zeroes(v) ? SURVEYS_MAX : RANGE_OPS_MAX))
         cut_stripe_set(v, r);
 }
@@ -275,6 +276,7 @@ static void cut_range(struct volume *v, struct export_request *r, enum entry_kin
 {
     struct request_state *s = request_state(r);
     s->kind = kind;
+    s->add_ops = write_continue_range;
     s->rest = (struct block_cursor){block, block + nblocks};
     write_continue_range(v, r);
 }
@@ -329,8 +331,6 @@ static void cut_piece(struct volume *v, struct export_request *r, uint64_t at, u
 
 void volume_write_submit(struct volume *v, struct export_request *r)
 {
-    /* A predecessor may have abandoned entries anywhere. The groups that clients need go first. */
-    open_all_from(v, request_state(r)->submitted_ns + 2 * v->env.lease_ns);
     if (r->op != EXPORT_WRITE) {
         cut_zeroes(v, r);
         return;
@@ -367,7 +367,7 @@ bool volume_write_is_wanted(struct session_write *w)
         volume_op_finish(op, 0);
         return false;
     }
-    if (r->abandoned) { /* P11 */
+    if (r->abandoned) { /* Its client may have written newer data elsewhere by now (P11). */
         MARK("volume: queued write of a client that is gone");
         request_refuse(op->volume, r, ESHUTDOWN);
         return false;

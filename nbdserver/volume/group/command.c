@@ -195,7 +195,7 @@ void commands_answer_snapshots(struct group_session *g)
     }
 }
 
-/* ---- checking (P12) ---- */
+/* ---- checking ---- */
 
 /* Returns the reason why `to` may not follow `from`, or NULL. */
 static const char *illegal_step(const struct membership *from, const struct membership *to)

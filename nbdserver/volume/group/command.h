@@ -65,7 +65,8 @@ void commands_unplaced(struct group_session *g);
 /* Fails the change under way. If the session is closing, it fails all commands. */
 void commands_fail(struct group_session *g, const char *text);
 
-/* P12: returns true if the received change is allowed. Otherwise it has ended, or must wait. */
+/* Returns true if the received change is allowed, and is based on the committed membership (P12).
+ * Otherwise it has ended, or must wait. */
 bool commands_check_change(struct group_session *g);
 /* Returns true if the waiting change has got its slot. */
 bool commands_propose_change(struct group_session *g);

@@ -206,7 +206,7 @@ static void on_closed(struct dialer *d)
 /* ---- connecting ---- */
 
 /* Returns true if the disk's address has changed. */
-static bool look_up(struct shard_connection *c)
+static bool secondary_look_up(struct shard_connection *c)
 {
     struct node disk;
     if (!book_find(c->pool->self.book, &c->disk.identity, &disk))
@@ -242,7 +242,7 @@ static void on_retry(struct timer *t)
     c->waits_for_handshake = daemon_is_in_handshake(c);
     if (list_empty(&c->links) || c->waits_for_handshake)
         return;
-    look_up(c);
+    secondary_look_up(c);
     if (!c->disk.address[0])
         note_problem(c, "its disk was removed, or is not in the address book yet");
     else if (dialer_open(&c->dialer, &c->pool->self, &c->disk, &handler))
@@ -285,7 +285,7 @@ static void follow_book(struct connection_pool *pool)
         TEXT_SET(pool->own_address, self.address);
     }
     list_for_each(l, &pool->connections) {
-        if (look_up(connection_at(l))) {
+        if (secondary_look_up(connection_at(l))) {
             MARK("link: the disk has a new address");
             reconnect(connection_at(l), "its address has changed");
         } else if (self_has_moved) {
@@ -380,7 +380,7 @@ struct shard_connection *connection_pool_get(struct connection_pool *pool,
                                    .links = LIST_INIT(c->links)};
     uuid_format(member, c->disk.name);
     fair_init(&c->queue);
-    look_up(c);
+    secondary_look_up(c);
     list_push_back(&pool->connections, &c->link);
     return c;
 }

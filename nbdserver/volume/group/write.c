@@ -66,7 +66,7 @@ static bool write_place(struct group_session *g, struct session_write *w)
         g->writes.own.inflight_bytes += payload_bytes(w);
         g->env->writes.inflight_bytes += payload_bytes(w);
         return true;
-    case -ENOSPC: /* P10: answered before a slot is assigned */
+    case -ENOSPC: /* Only a write without a slot can still be refused (P10). */
         MARK("volume: no space");
         g->env->cb->on_written(w, ENOSPC);
         return true;
