@@ -104,7 +104,7 @@ static void pump_secondary(struct secondary *f)
         write_pump(g);
     if (v->closing)
         return;
-    read_pump(g);
+    read_engine_pump(&g->reads);
     volume_share_budget(v, g);
     session_set_due_timer(g);
     v->env.pump_again |= g->links_are_stale && session_has_begun(g);
@@ -174,7 +174,7 @@ static void pump_lead(struct volume *v)
         volume_write_granted(v);
         write_pump(g);
     }
-    read_pump(g);
+    read_engine_pump(&g->reads);
     secondaries_pump(v);
 }
 

@@ -14,7 +14,7 @@
 struct stripe_read {
     struct stripe_status status;
     struct column_read {
-        struct session_read read;
+        struct group_read read;
         struct volume_read *whole;
     } column[LAYOUT_WIDTH_MAX];
 };
@@ -34,11 +34,11 @@ static void clone_cancel_read(struct volume_read *r)
 static void stop_asking(struct volume_read *r)
 {
     clone_cancel_read(r);
-    session_read_cancel(&r->part);
+    group_read_cancel(&r->part);
     if (!r->set)
         return;
     for (uint32_t i = 0; i < r->set->status.n; i++)
-        session_read_cancel(&r->set->column[i].read);
+        group_read_cancel(&r->set->column[i].read);
     stripe_status_free(&r->set->status);
     free(r->set);
     r->set = NULL;
@@ -142,14 +142,14 @@ static bool clone_read_base(struct volume_read *r)
 
 /* ---- the groups ---- */
 
-static void on_part(struct session_read *part, int error)
+static void on_part(struct group_read *part, int error)
 {
     struct volume_read *r = container_of(part, struct volume_read, part);
     if (error || !clone_read_base(r))
         volume_read_end(r, error);
 }
 
-static void on_column(struct session_read *read, int error)
+static void on_column(struct group_read *read, int error)
 {
     struct column_read *c = container_of(read, struct column_read, read);
     struct volume_read *r = c->whole;
@@ -161,7 +161,7 @@ static void on_column(struct session_read *read, int error)
     }
     /* The rollback then reads the snapshot in this group, and fails its check. */
     bool lost_snapshot =
-        r->query.for_rollback && read->group->membership.label.rollback_to == 0 &&
+        r->query.for_rollback && session_of_read(read)->membership.label.rollback_to == 0 &&
         stripe_set_blocks_before(&s->set, s->ask[i].index, r->volume->rollback_blocks) > 0;
     if (!(lost_snapshot ? stripe_status_add_all(s, i, STATUS_EXTENT_CHANGED)
                         : stripe_status_add(s, i, read->extent, read->n_status_extents)))
@@ -173,8 +173,8 @@ static void on_column(struct session_read *read, int error)
     free(merged);
 }
 
-static void ask_group(struct volume_read *r, struct session_read *read, struct group_range to,
-                      void (*done)(struct session_read *, int))
+static void ask_group(struct volume_read *r, struct group_read *read, struct group_range to,
+                      void (*done)(struct group_read *, int))
 {
     struct read_query q = r->query;
     q.block = to.block;
@@ -224,7 +224,7 @@ void volume_read_cancel(struct volume_read *r)
     r->volume = NULL;
 }
 
-const struct session_read *volume_read_awaited(const struct volume_read *r)
+const struct group_read *volume_read_awaited(const struct volume_read *r)
 {
     for (uint32_t i = 0; r->set && i < r->set->status.n; i++)
         if (r->set->column[i].read.active)

@@ -214,8 +214,8 @@ bool request_read_is_stalled(struct export_request *r)
 {
     list_for_each(p, &request_state(r)->ops) {
         const struct volume_op *op = container_of(p, struct volume_op, of_request);
-        const struct session_read *read = volume_read_awaited(&op->read);
-        if ((read && session_read_is_stalled(read)) || session_read_is_stalled(&op->write.status) ||
+        const struct group_read *read = volume_read_awaited(&op->read);
+        if ((read && group_read_is_stalled(read)) || group_read_is_stalled(&op->write.status) ||
             (op->read.base && snapshot_read_is_stuck(op->read.base)))
             return true;
     }
@@ -227,8 +227,8 @@ const struct group_session *request_awaited_group(const struct volume *v, struct
     const struct group_session *found = NULL;
     list_for_each(p, &request_state(r)->ops) {
         const struct volume_op *op = container_of(p, struct volume_op, of_request);
-        const struct session_read *read = volume_read_awaited(&op->read);
-        const struct group_session *g = read ? read->group
+        const struct group_read *read = volume_read_awaited(&op->read);
+        const struct group_session *g = read ? session_of_read(read)
                                         : op->to.index > 0
                                             ? secondary_at(op->volume, op->to.index)->session
                                             : v->lead;

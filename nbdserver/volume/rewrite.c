@@ -24,7 +24,7 @@
 
 #include "base/util/mark.h"
 #include "base/util/text.h"
-#include "nbdserver/volume/snapshot/answer.h"
+#include "nbdserver/volume/read/answer.h"
 
 #define WORKERS_MAX 8u /* Each holds at most one chunk in memory. */
 #define SCAN_EXTENTS 256u

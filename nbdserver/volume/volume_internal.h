@@ -37,8 +37,8 @@ struct volume_read {
     struct volume *volume; /* NULL unless the read is under way. */
     struct list link;      /* In the volume's reads during that time. */
     struct read_query query;
-    struct session_read part; /* It has the result, including that of the base. */
-    struct stripe_read *set;  /* Set while a BLOCK_STATUS asks its groups. */
+    struct group_read part;  /* It has the result, including that of the base. */
+    struct stripe_read *set; /* Set while a BLOCK_STATUS asks its groups. */
     void (*done)(struct volume_read *read, int error);
     bool own_only; /* A clone's base is not asked, so the extents may have STATUS_EXTENT_NEVER. */
     struct snapshot_read *base; /* Set while the clone's base is being asked. */
@@ -240,7 +240,7 @@ void volume_read_own_status(struct volume *v, struct volume_read *r, struct read
                             void (*done)(struct volume_read *, int));
 void volume_read_cancel(struct volume_read *r);
 /* Returns a read of a group that has not answered yet, or NULL. */
-const struct session_read *volume_read_awaited(const struct volume_read *r);
+const struct group_read *volume_read_awaited(const struct volume_read *r);
 /* Returns a reader with the volume's settings, which the caller closes. */
 struct snapshot_reader *volume_open_snapshot(struct volume *v, const struct clone_base *snapshot);
 /* Call it before any read is sent under a label with another base. */

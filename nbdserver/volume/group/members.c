@@ -97,7 +97,7 @@ static bool make_link(struct group_session *g, const struct uuid *member)
         return false;
     g->n_links += i == g->n_links;
     g->health.link[i] = (struct link_progress){0};
-    read_forget_replica(g, i);
+    read_engine_forget(&g->reads, i);
     g->link[i] = (struct replica_link){.handler = &session_link_handler,
                                        .user = g,
                                        .index = i,
@@ -115,7 +115,7 @@ static void remove_link(struct group_session *g, uint32_t i)
     g->removing |= 1u << i;
     session_step(g, (struct proposer_event){.type = PROPOSER_REMOVE_LINK, .link = i});
     replica_link_stop(&g->link[i]);
-    read_link_down(g, i);
+    session_reads_link_down(g, i);
 }
 
 void members_link_removed(struct group_session *g, uint32_t i)

@@ -280,7 +280,7 @@ static void link_down(struct replica_link *l)
     g->unknown_at &= ~(1u << l->index);
     if (!g->env->fencing)
         session_step(g, (struct proposer_event){.type = PROPOSER_LINK_DOWN, .link = l->index});
-    read_link_down(g, l->index);
+    session_reads_link_down(g, l->index);
     release_if_drained(g);
     g->env->cb->pump(g);
 }
@@ -324,7 +324,7 @@ static void link_msg(struct replica_link *l, const struct msg *m, struct buf *pa
     switch (m->type) {
     case MSG_DATA:
     case MSG_BLOCK_STATUS_REPLY:
-        wrong = read_answer(g, l->index, m, payload);
+        wrong = session_read_answer(g, l->index, m, payload);
         break;
     case MSG_NACK:
         /*
@@ -332,7 +332,7 @@ static void link_msg(struct replica_link *l, const struct msg *m, struct buf *pa
          * higher ballot in either case.
          */
         session_step(g, received);
-        wrong = read_answer(g, l->index, m, NULL);
+        wrong = session_read_answer(g, l->index, m, NULL);
         break;
     case MSG_ACCEPTED:
         trace_acked(g, l->index, m->u.accepted.through);
@@ -365,7 +365,7 @@ static void link_lease(struct replica_link *l, const struct msg *m)
 static struct buf *link_payload_buf(struct replica_link *l, const struct msg *m, uint32_t len)
 {
     struct group_session *g = l->user;
-    return m->group == g->id ? read_payload_buf(g, l->index, m, len) : NULL;
+    return m->group == g->id ? session_read_payload_buf(g, l->index, m, len) : NULL;
 }
 
 static void link_turn(struct replica_link *l)
@@ -500,7 +500,7 @@ static uint32_t ring_slots_for(uint64_t retain_bytes)
 struct session_memory {
     struct group_session session;
     struct proposer proposer;
-    struct read_attempt attempts[READ_ATTEMPTS_MAX];
+    struct link_attempt attempts[READ_ATTEMPTS_MAX];
     struct proposer_slot ring[];
 };
 
@@ -524,7 +524,7 @@ struct group_session *session_new(struct reactor *r, struct session_env *env,
     list_init(&g->writes.queue);
     list_init(&g->writes.unplaced);
     list_init(&g->writes.inflight);
-    read_init(g);
+    session_reads_init(g);
     commands_init(g);
     g->state.needs_hint = index > 0;
     snprintf(g->state.text, sizeof g->state.text,
@@ -534,7 +534,7 @@ struct group_session *session_new(struct reactor *r, struct session_env *env,
     g->ring_slots = ring_slots;
     g->ring = m->ring;
     g->proposer = &m->proposer;
-    g->reads.attempts = m->attempts;
+    g->attempts.all = m->attempts;
     return g;
 }
 

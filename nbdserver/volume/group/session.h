@@ -150,7 +150,8 @@ struct group_session {
     uint32_t unknown_at;      /* A bit mask of the links whose replica does not have the group. */
     uint32_t links_open;      /* While closing: the number of links that have not stopped. */
     struct session_state state;
-    struct session_reads reads;
+    struct read_engine reads;
+    struct link_attempts attempts;
     struct session_writes writes;
     struct session_space space;
     struct write_trace trace;
@@ -160,17 +161,14 @@ struct group_session {
     struct session_health health;
 };
 
-/* SplitMix64's finaliser: each bit of the result depends on all of z. */
-static inline uint64_t mix_u64(uint64_t z)
-{
-    z = (z ^ z >> 30) * UINT64_C(0xBF58476D1CE4E5B9);
-    z = (z ^ z >> 27) * UINT64_C(0x94D049BB133111EB);
-    return z ^ z >> 31;
-}
-
 static inline struct group_session *session_at(struct list *of_env)
 {
     return container_of(of_env, struct group_session, of_env);
+}
+
+static inline struct group_session *session_of_read(const struct group_read *r)
+{
+    return container_of(r->engine, struct group_session, reads);
 }
 
 static inline bool session_has_begun(const struct group_session *g)

@@ -66,7 +66,7 @@ void space_enqueue(struct session_write *w)
  * replica may have received the block through a resync, as a hole. A block that a snapshot shares
  * does not count either, because the write cannot take its place.
  */
-static void on_status(struct session_read *read, int error)
+static void on_status(struct group_read *read, int error)
 {
     struct session_write *w = container_of(read, struct session_write, status);
     if (error || read->extent[0].flags != 0)
@@ -77,7 +77,7 @@ static void on_status(struct session_read *read, int error)
 }
 
 /* A TRIM also takes no lasting space if it frees as many blocks as its map pages can take. */
-static void on_trim_status(struct session_read *read, int error)
+static void on_trim_status(struct group_read *read, int error)
 {
     struct session_write *w = container_of(read, struct session_write, status);
     for (uint32_t i = 0; !error && i < read->n_status_extents; i++) {
@@ -100,7 +100,7 @@ static int check_overwrite(struct session_write *w)
         return -EAGAIN;
     if (w->held_at != g->proposer->committed.slot) {
         MARK_IF(w->n_held > 0 || w->status.active, "volume: a command outdates a block status");
-        session_read_cancel(&w->status);
+        group_read_cancel(&w->status);
         w->held_at = g->proposer->committed.slot;
         w->n_held = w->n_freed = 0;
         w->needs_space = false;
@@ -275,7 +275,7 @@ int space_propose(struct session_write *w)
     }
     if (rc != 0)
         return rc == -ENOSPC ? refuse_or_wait(w) : rc;
-    session_read_cancel(&w->status); /* Credit may have arrived before the block status. */
+    group_read_cancel(&w->status); /* Credit may have arrived before the block status. */
     g->space.n_trims += e->kind == ENTRY_TRIM;
     g->env->space.n_trims += e->kind == ENTRY_TRIM;
     if (e->kind == ENTRY_TRIM)

@@ -141,7 +141,7 @@ void write_release(struct session_write *w)
 {
     if (w->state != WRITE_NEW)
         list_remove(&w->link);
-    session_read_cancel(&w->status);
+    group_read_cancel(&w->status);
     if (w->state != WRITE_INFLIGHT)
         entry_unref(w->entry);
     else

@@ -40,7 +40,7 @@ struct session_write {
     uint32_t n_held;      /* This many blocks at the start of the range have passed the check. */
     uint32_t n_freed;     /* A TRIM frees this many of them. */
     bool needs_space;     /* The next block holds no data, or its status is not available. */
-    struct session_read status;
+    struct group_read status;
 };
 
 /* The payload of entries that must stay in the logs of the replicas. */

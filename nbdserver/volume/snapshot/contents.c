@@ -5,7 +5,7 @@
 #include <stdlib.h>
 
 #include "base/io/error.h"
-#include "nbdserver/volume/snapshot/answer.h"
+#include "nbdserver/volume/read/answer.h"
 
 struct contents contents_new(uint16_t ask, uint64_t block, uint32_t nblocks, uint32_t most)
 {
@@ -66,30 +66,30 @@ static bool all_are_missing(const struct contents *c)
 }
 
 void contents_fill_data(struct contents *c, struct arena *arena, uint64_t block,
-                        const struct msg *m, struct buf *payload)
+                        struct group_read *part)
 {
-    uint32_t first = (uint32_t)(block - c->block), n = m->u.data.nblocks;
+    uint32_t first = (uint32_t)(block - c->block), n = part->query.nblocks;
+    struct buf *from = part->buf;
+    part->buf = NULL;
     if (n == c->nblocks && all_are_missing(c)) {
         buf_unref(c->buf);
-        c->buf = answer_expand(arena, m, payload);
-        memcpy(c->missing, m->u.data.never, sizeof c->missing);
+        c->buf = from;
+        memcpy(c->missing, part->never, sizeof c->missing);
         return;
     }
-    if (!c->buf && m->u.data.payload_len > 0) {
+    if (!c->buf && from) {
         c->buf = buf_alloc_must(arena, (size_t)c->nblocks * BLOCK_SIZE);
         memset(c->buf->data, 0, (size_t)c->nblocks * BLOCK_SIZE);
     }
-    for (size_t i = 0, packed = 0; i < n; i++) {
-        bool has_data = !block_bit(m->u.data.zero, (uint32_t)i);
-        uint32_t at = first + (uint32_t)i;
-        packed += has_data;
+    for (uint32_t i = 0, at = first; i < n; i++, at++) {
         if (!block_bit(c->missing, at))
             continue;
-        if (has_data)
-            memcpy(c->buf->data + (size_t)at * BLOCK_SIZE,
-                   payload->data + (packed - 1) * BLOCK_SIZE, BLOCK_SIZE);
-        block_bit_set(c->missing, at, block_bit(m->u.data.never, (uint32_t)i));
+        if (from)
+            memcpy(c->buf->data + (size_t)at * BLOCK_SIZE, from->data + (size_t)i * BLOCK_SIZE,
+                   BLOCK_SIZE);
+        block_bit_set(c->missing, at, block_bit(part->never, i));
     }
+    buf_unref(from);
 }
 
 /* ---- BLOCK_STATUS ---- */

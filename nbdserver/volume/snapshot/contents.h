@@ -8,8 +8,7 @@
 #ifndef QBD_NBDSERVER_VOLUME_SNAPSHOT_CONTENTS_H
 #define QBD_NBDSERVER_VOLUME_SNAPSHOT_CONTENTS_H
 
-#include "base/proto/msg.h"
-#include "base/proto/layout.h"
+#include "nbdserver/volume/read/engine.h"
 
 struct contents {
     uint16_t ask; /* MSG_READ, MSG_CACHE or MSG_BLOCK_STATUS */
@@ -33,9 +32,9 @@ void contents_free(struct contents *c); /* It may be repeated. */
 
 /* Returns the shortest range that has all missing blocks of [from, end). It may be empty. */
 struct block_range contents_missing(const struct contents *c, uint64_t from, uint64_t end);
-/* Takes a verified DATA for the part of the range that begins at `block`. */
+/* Takes the result of a READ, with its buffer, for the part of the range that begins at `block`. */
 void contents_fill_data(struct contents *c, struct arena *arena, uint64_t block,
-                        const struct msg *m, struct buf *payload);
+                        struct group_read *part);
 /*
  * Takes the status of `asked`, which begins at the first missing block. If
  * that status ends early, the extents end at the first missing block that it does not describe.

@@ -5,9 +5,7 @@
  *
  * Invariants:
  * - Only a verified answer fills blocks. A member that lacks the snapshot never yields zeroes.
- * - A read has at most one attempt at each member. An attempt may outlive its read, so that a
- *   member that hangs is seen to be silent.
- * - A read that is not done always has its timer set.
+ * - A read that is not done has a request in the engine of its source, or has its timer set.
  */
 #include "nbdserver/volume/snapshot/reader.h"
 
@@ -19,7 +17,7 @@
 #include "base/io/error.h"
 #include "base/util/log.h"
 #include "base/util/mark.h"
-#include "nbdserver/volume/snapshot/answer.h"
+#include "nbdserver/volume/read/answer.h"
 
 #define ATTEMPT_TIMEOUT_NS (5 * NS_PER_S)
 /* A member that has requests and answers none for this long is not waited for. The time is longer
@@ -27,13 +25,10 @@
 #define SILENT_NS (50 * NS_PER_MS)
 #define SILENT_GAPS 4u
 #define AVOID_NS NS_PER_S /* After a failure, other members are preferred for this long. */
-#define RETRY_MIN_NS (2 * NS_PER_MS)
-#define RETRY_DOUBLINGS_MAX 6u
 #define LEAD_CHECK_ROUNDS 16u
 #define LOOKUP_INTERVAL_NS (500 * NS_PER_MS)
 
 struct voter {
-    uint32_t n_attempts;
     uint64_t silent_since_ns; /* Valid while it has attempts. */
     uint64_t avoid_until_ns;
     uint64_t gap_ns, measured_ns; /* The longest recent silence before an answer with blocks. */
@@ -41,10 +36,8 @@ struct voter {
 };
 
 struct attempt {
-    struct list link, of_read;
+    struct read_attempt in_engine;
     struct source *source;
-    struct snapshot_read *read; /* NULL if no read waits for it. */
-    unsigned voter;
 };
 
 /* One group of a layer. */
@@ -53,11 +46,10 @@ struct source {
     uint32_t index;
     uint64_t group;
     struct membership membership;
-    struct snapshot_ref
-        ref; /* The snapshot in this group's log. A secondary group's needs the table. */
+    struct snapshot_ref ref;   /* In the log of this group. A secondary group needs its table. */
     struct group_table *table; /* A table that has the snapshot, or NULL. */
     struct voter voter[MEMBERS_MAX];
-    struct list attempts;
+    struct read_engine engine; /* It numbers the replicas as `membership` numbers the voters. */
     struct lookup lookup;
     uint64_t next_lookup_ns;
     bool asks_disks; /* The next lookup skips the managers, which may be out of date. */
@@ -77,14 +69,17 @@ struct snapshot_reader {
     struct error_filter log_filter;
 };
 
+static const struct read_transport rpc_transport;
+static void read_ask(struct snapshot_read *read);
+
 static uint64_t now_of(const struct snapshot_reader *r)
 {
     return io_now(r->options.reactor);
 }
 
-static void read_wait(struct snapshot_read *read, uint64_t delay_ns)
+static void review_soon(struct snapshot_read *read)
 {
-    timer_set(read->layer->options.reactor, &read->timer, now_of(read->layer) + delay_ns);
+    timer_set(read->layer->options.reactor, &read->timer, now_of(read->layer));
 }
 
 static void complain(struct snapshot_reader *r, const char *text)
@@ -97,20 +92,16 @@ static void complain(struct snapshot_reader *r, const char *text)
 
 /* ---- members ---- */
 
-static void attempt_free(struct attempt *a)
-{
-    a->source->voter[a->voter].n_attempts--;
-    list_remove(&a->link);
-    list_remove(&a->of_read);
-    free(a);
-}
-
 static void cancel_attempts(struct source *s)
 {
-    list_for_each_safe(l, &s->attempts) {
-        struct attempt *a = container_of(l, struct attempt, link);
-        rpc_cancel(s->reader->options.rpc, a);
-        attempt_free(a);
+    for (uint32_t i = 0; i < MEMBERS_MAX; i++) {
+        list_for_each_safe(l, &s->engine.replica[i].outstanding) {
+            struct attempt *a = container_of(l, struct attempt, in_engine.link);
+            rpc_cancel(s->reader->options.rpc, a);
+            read_engine_drop(&s->engine, &a->in_engine);
+            free(a);
+        }
+        read_engine_forget(&s->engine, i);
     }
 }
 
@@ -140,10 +131,8 @@ static void source_hint(struct source *s, const struct membership *hint)
     memset(s->voter, 0, sizeof s->voter);
     list_for_each(l, &s->reader->reads) {
         struct snapshot_read *read = container_of(l, struct snapshot_read, link);
-        if (read->source != s)
-            continue;
-        read->tried = read->bad = 0;
-        read_wait(read, 0);
+        if (read->source == s && read->part.active)
+            read_ask(read);
     }
 }
 
@@ -152,16 +141,21 @@ void snapshot_reader_hint(struct snapshot_reader *r, const struct membership *hi
     source_hint(&r->lead, hint);
 }
 
+static void source_init(struct source *s, struct snapshot_reader *r, uint32_t index, uint64_t group)
+{
+    *s = (struct source){.reader = r, .index = index, .group = group};
+    read_engine_init(&s->engine, r->options.reactor, group, &rpc_transport);
+    for (uint32_t i = 0; i < MEMBERS_MAX; i++)
+        s->engine.replica[i].member = &s->membership.voter[i];
+}
+
 static struct source *source_at(struct snapshot_reader *r, uint32_t index)
 {
     if (index == 0)
         return &r->lead;
     if (!r->secondary[index]) {
-        struct source *s = r->secondary[index] = realloc_must(NULL, sizeof *s);
-        *s = (struct source){.reader = r,
-                             .index = index,
-                             .group = layout_group(&r->layout, index),
-                             .attempts = LIST_INIT(s->attempts)};
+        r->secondary[index] = realloc_must(NULL, sizeof(struct source));
+        source_init(r->secondary[index], r, index, layout_group(&r->layout, index));
     }
     return r->secondary[index];
 }
@@ -169,6 +163,7 @@ static struct source *source_at(struct snapshot_reader *r, uint32_t index)
 static void source_close(struct source *s)
 {
     cancel_attempts(s);
+    timer_cancel(s->engine.reactor, &s->engine.timer);
     lookup_end(&s->lookup);
     free(s->table);
 }
@@ -220,61 +215,9 @@ void snapshot_reader_look_again(struct snapshot_reader *r)
     source_look_again(&r->lead);
 }
 
-static uint64_t silence_limit_ns(const struct source *r, uint64_t now)
-{
-    uint64_t gap_ns = UINT64_MAX;
-    for (const struct voter *v = r->voter; v < r->voter + r->membership.n_voters; v++)
-        if (v->measured_ns != 0 && now - v->measured_ns < ATTEMPT_TIMEOUT_NS)
-            gap_ns = min_u64(gap_ns, v->gap_ns);
-    return gap_ns == UINT64_MAX ? SILENT_NS : max_u64(SILENT_NS, SILENT_GAPS * gap_ns);
-}
-
-static uint64_t silence_ns(const struct voter *v, uint64_t now)
-{
-    return v->n_attempts > 0 ? now - v->silent_since_ns : 0;
-}
-
-static void note_answer(struct voter *v, bool has_blocks, uint64_t now)
-{
-    if (has_blocks) {
-        v->gap_ns = max_u64(now - v->silent_since_ns, v->gap_ns - v->gap_ns / 8);
-        v->measured_ns = now;
-    }
-    v->silent_since_ns = now;
-}
-
-/*
- * Returns the voter to ask next, or MEMBERS_MAX. Each MiB begins with another voter, so that the
- * voters share the load and cache different data. A voter that is late itself would not help a read
- * that already waits for another.
- */
-static unsigned choose_voter(const struct snapshot_read *read)
-{
-    const struct source *r = read->source;
-    unsigned copy[MEMBERS_MAX], n = 0, fallback = MEMBERS_MAX;
-    for (unsigned i = 0; i < r->membership.n_voters; i++)
-        if (!member_is_witness(&r->membership.voter[i]))
-            copy[n++] = i;
-    uint32_t taken = read->tried;
-    uint64_t now = now_of(read->layer), limit_ns = silence_limit_ns(r, now);
-    list_for_each(l, &read->attempts)
-        taken |= 1u << container_of(l, struct attempt, of_read)->voter;
-    for (unsigned k = 0; k < n; k++) {
-        unsigned i = copy[(read->to.block / CHUNK_BLOCKS + k) % n];
-        uint64_t silent_ns = silence_ns(&r->voter[i], now);
-        if (taken >> i & 1 || (silent_ns >= limit_ns / 2 && !list_empty(&read->attempts)))
-            continue;
-        if (silent_ns < limit_ns && now >= r->voter[i].avoid_until_ns)
-            return i;
-        if (fallback == MEMBERS_MAX)
-            fallback = i;
-    }
-    return fallback;
-}
-
 /* ---- asking ---- */
 
-static void on_answer(void *user, const struct rpc_result *result);
+static void on_part(struct group_read *part, int error);
 
 /* Finds the slot of the source's log that corresponds to read->changed_after. Returns false if the
  * group has lost that snapshot, and cannot tell what has changed. */
@@ -294,67 +237,28 @@ static bool find_older_slot(const struct snapshot_read *read, uint64_t *ret)
                    stripe_set_blocks_before(&read->status.set, s->index, older->size_blocks) == 0);
 }
 
-static void send_attempt(struct snapshot_read *read, unsigned voter)
-{
-    struct source *s = read->source;
-    struct attempt *a = calloc_must(1, sizeof *a);
-    *a = (struct attempt){.source = s, .read = read, .voter = voter};
-    list_push_back(&s->attempts, &a->link);
-    list_push_back(&read->attempts, &a->of_read);
-    if (s->voter[voter].n_attempts++ == 0)
-        s->voter[voter].silent_since_ns = now_of(s->reader);
-    read->tried |= 1u << voter;
-    struct msg m = {.type = read->ask, .group = s->group};
-    if (read->ask == MSG_TABLE) {
-        m.u.table.at = s->ref.at;
-    } else {
-        m.u.read.block = read->to.block;
-        m.u.read.nblocks = read->to.nblocks;
-        m.u.read.most = read->contents.most;
-        m.u.read.snapshot = s->ref;
-        if (read->changed_after) {
-            find_older_slot(read, &m.u.read.born_after);
-            m.u.read.born_through = max_u64(m.u.read.born_after, s->ref.at.slot);
-        }
-    }
-    rpc_call(s->reader->options.rpc, &s->membership.voter[voter], &m, ATTEMPT_TIMEOUT_NS, on_answer,
-             a);
-}
-
-static void read_detach(struct snapshot_read *read)
-{
-    for (struct list *l; (l = list_pop_front(&read->attempts));)
-        container_of(l, struct attempt, of_read)->read = NULL;
-}
-
-/* Asks one more voter. After the last one, it begins a new round later. */
+/* Gives the planned request to the engine of its source, in place of an earlier request. */
 static void read_ask(struct snapshot_read *read)
 {
-    unsigned voter = choose_voter(read);
-    if (voter < MEMBERS_MAX) {
-        send_attempt(read, voter);
-        read_wait(read, SILENT_NS);
-        return;
+    const struct contents *c = &read->contents;
+    struct read_query q = {.ask = read->ask, .most = c->most, .needed = read->needed};
+    if (read->ask != MSG_TABLE) {
+        q.block = read->to.block;
+        q.nblocks = read->to.nblocks;
     }
-    MARK("reader: all voters were tried");
-    read->tried = read->bad = 0; /* They may repair a damaged block meanwhile. */
-    read_wait(read, RETRY_MIN_NS << min_u64(read->n_rounds++, RETRY_DOUBLINGS_MAX));
-    source_look_again(read->source);
-    /* A secondary group may be missing because the volume was deleted. Only the lead group can
-     * tell. */
-    if (read->source->index > 0 && read->n_rounds % LEAD_CHECK_ROUNDS == 0) {
-        read_detach(read);
-        read->source = &read->layer->lead;
-        read->ask = MSG_TABLE;
-        read->checks_lead = true;
-    }
+    for (uint32_t i = 0; read->ask == MSG_READ && i < q.nblocks; i++)
+        block_bit_set(read->needed, i,
+                      block_bit(c->missing, (uint32_t)(read->range.block - c->block) + i));
+    timer_cancel(read->layer->options.reactor, &read->timer);
+    group_read_cancel(&read->part);
+    group_read_begin(&read->source->engine, &read->part, q, on_part);
 }
 
 void snapshot_read_cancel(struct snapshot_read *read)
 {
     if (!read->layer)
         return;
-    read_detach(read);
+    group_read_cancel(&read->part);
     list_remove(&read->link);
     timer_cancel(read->layer->options.reactor, &read->timer);
     stripe_status_free(&read->status);
@@ -374,7 +278,6 @@ static void enter_layer(struct snapshot_read *read, struct snapshot_reader *laye
     read->layer = layer;
     read->next = 0;
     read->end = min_u64(read->end, layer->snapshot.size_blocks);
-    read->by_block = false;
 }
 
 /* Chooses the group for the read's range. Returns MSG_TABLE if a table is needed first. */
@@ -404,8 +307,6 @@ static uint16_t plan_request(struct snapshot_read *read)
     for (;; enter_layer(read, read->layer->base)) {
         read->source = &read->layer->lead;
         read->range = contents_missing(&read->contents, read->next, read->end);
-        if (read->by_block && read->range.nblocks > 0)
-            read->range.nblocks = 1;
         if (read->range.nblocks > 0)
             return choose_source(read);
         if (contents_missing(&read->contents, 0, read->end).nblocks == 0)
@@ -421,8 +322,6 @@ static uint16_t plan_request(struct snapshot_read *read)
 /* Sends the next request. Returns false if the read is complete. */
 static bool read_go_on(struct snapshot_read *read)
 {
-    read_detach(read);
-    read->tried = read->bad = 0;
     if (!read->checks_lead) {
         read->n_rounds = 0;
         read->began_ns = now_of(read->layer);
@@ -443,15 +342,7 @@ static void read_gone(struct snapshot_read *read)
     read_end(read, ENOENT);
 }
 
-static bool expects_answer(const struct snapshot_read *read, uint64_t now)
-{
-    list_for_each(l, &read->attempts)
-        if (silence_ns(&read->source->voter[container_of(l, struct attempt, of_read)->voter], now) <
-            silence_limit_ns(read->source, now))
-            return true;
-    return false;
-}
-
+/* Ends a read that needed no request, or reviews one for which no voter is left to ask. */
 static void on_timer(struct timer *t)
 {
     struct snapshot_read *read = container_of(t, struct snapshot_read, timer);
@@ -460,15 +351,16 @@ static void on_timer(struct timer *t)
     uint64_t limit_ns = read->fail_after_ns ? read->fail_after_ns : r->options.fail_after_ns;
     if (read->ask == 0) {
         read_end(read, 0);
-    } else if (read->n_rounds > 0 && r->volume_is_gone) {
+    } else if (read->n_rounds > 1 && r->volume_is_gone) {
         read_gone(read);
-    } else if (read->n_rounds > 0 && limit_ns != 0 && now - read->began_ns >= limit_ns) {
+    } else if (limit_ns != 0 && now - read->began_ns >= limit_ns) {
         complain(r, "no replica has answered a read within --fail-after; see qbd status");
         read_end(read, EIO);
-    } else if (expects_answer(read, now)) {
-        read_wait(read, SILENT_NS);
-    } else {
-        MARK_IF(!list_empty(&read->attempts), "reader: a silent member is passed over");
+    } else if (read->source->index > 0 && read->n_rounds % LEAD_CHECK_ROUNDS == 0) {
+        /* The group may be missing because the volume was deleted. Only the lead group can tell. */
+        read->source = &r->lead;
+        read->ask = MSG_TABLE;
+        read->checks_lead = true;
         read_ask(read);
     }
 }
@@ -476,12 +368,11 @@ static void on_timer(struct timer *t)
 void snapshot_read_start(struct snapshot_reader *r, struct snapshot_read *read)
 {
     list_init(&read->link);
-    list_init(&read->attempts);
     read->timer.fn = on_timer;
     read->end = UINT64_MAX;
     enter_layer(read, r);
     if (!read_go_on(read))
-        read_wait(read, 0);
+        review_soon(read);
 }
 
 /* ---- answers ---- */
@@ -543,13 +434,13 @@ static uint32_t take_table(struct source *s, const struct msg *m)
 }
 
 /* Takes the status from one group, or NULL if all its blocks count as changed data. */
-static void take_status(struct snapshot_read *read, const struct msg *m)
+static void take_status(struct snapshot_read *read, const struct group_read *part)
 {
     struct stripe_status *s = &read->status;
-    MARK_IF(!m, "reader: a group cannot tell its changes");
-    if (!(m ? stripe_status_add(s, s->n_answered, m->u.block_status.extent, m->u.block_status.n)
-            : stripe_status_add_all(s, s->n_answered,
-                                    read->changed_after ? STATUS_EXTENT_CHANGED : 0)))
+    MARK_IF(!part, "reader: a group cannot tell its changes");
+    if (!(part ? stripe_status_add(s, s->n_answered, part->extent, part->n_status_extents)
+               : stripe_status_add_all(s, s->n_answered,
+                                       read->changed_after ? STATUS_EXTENT_CHANGED : 0)))
         return;
     uint32_t n;
     struct status_extent *merged = stripe_status_merge(s, read->contents.most, &n);
@@ -559,95 +450,197 @@ static void take_status(struct snapshot_read *read, const struct msg *m)
     stripe_status_free(s);
 }
 
-/* Adds a successful answer to the read's contents. Returns the answer's enum data_status. */
-static uint32_t take_contents(struct snapshot_read *read, const struct msg *m, struct buf *payload)
-{
-    struct snapshot_reader *r = read->layer;
-    struct block_range range = read->range;
-    struct group_range asked = read->to;
-    uint64_t older_slot;
-    uint32_t status = answer_data_status(m);
-    if (status != DATA_OK && status != DATA_CACHED)
-        return status;
-    if (answer_check(m, read->ask, asked.block, asked.nblocks, read->contents.most)) {
-        complain(r, "a replica's answer does not match the request; asking another replica");
-        return DATA_BEHIND;
-    }
-    if (read->ask == MSG_READ && answer_verify(m, payload) >= 0) {
-        MARK("reader: block does not match its checksum");
-        complain(r, "a block does not match its checksum; reading it from another replica");
-        return DATA_BAD;
-    }
-    if (read->ask == MSG_READ)
-        contents_fill_data(&read->contents, r->options.reactor->arena, range.block, m, payload);
-    if (read->ask == MSG_BLOCK_STATUS)
-        take_status(read, read->changed_after && !find_older_slot(read, &older_slot) ? NULL : m);
-    else
-        read->next = range.block + range.nblocks;
-    return DATA_OK;
-}
-
-static void read_bad(struct snapshot_read *read, unsigned voter)
-{
-    read->bad |= 1u << voter;
-    if ((unsigned)__builtin_popcount(read->bad) <
-        membership_count_copies(&read->source->membership)) {
-        read_ask(read);
-    } else if (read->ask == MSG_READ && read->range.nblocks > 1) {
-        /* Each block may be intact on a different replica. */
-        MARK("reader: read goes block by block");
-        read->by_block = true;
-        read_go_on(read);
-    } else {
-        MARK("reader: block damaged on every replica");
-        complain(read->layer, "a block is damaged on every replica, so a read fails");
-        read_end(read, EIO);
-    }
-}
-
 /* Returns true if the snapshot may still exist although this group lacks it. */
 static bool may_lack_snapshot(const struct source *s)
 {
     return s->index > 0 || snapshot_recovery_has_adopted(table_find_id(s->table, &s->ref.id));
 }
 
+static void on_part(struct group_read *part, int error)
+{
+    struct snapshot_read *read = container_of(part, struct snapshot_read, part);
+    uint64_t older_slot;
+    if (error) {
+        read_end(read, error);
+        return;
+    }
+    if (read->ask == MSG_READ)
+        contents_fill_data(&read->contents, part->engine->reactor->arena, read->range.block, part);
+    if (read->ask == MSG_BLOCK_STATUS)
+        take_status(read, read->changed_after && !find_older_slot(read, &older_slot) ? NULL : part);
+    else if (read->ask != MSG_TABLE)
+        read->next = read->range.block + read->range.nblocks;
+    if (!read_go_on(read))
+        read_end(read, 0);
+}
+
+static void on_group_lacks_snapshot(struct snapshot_read *read)
+{
+    if (!may_lack_snapshot(read->source) || read->checks_lead ||
+        read->contents.ask != MSG_BLOCK_STATUS) {
+        read_gone(read);
+        return;
+    }
+    /* A backup can then save the other groups. Reading the blocks of this group fails. */
+    take_status(read, NULL);
+    if (!read_go_on(read))
+        read_end(read, 0);
+}
+
+/* ---- the transport ---- */
+
+static struct source *source_of(const struct group_read *part)
+{
+    return container_of(part->engine, struct source, engine);
+}
+
+static uint64_t silence_limit_ns(const struct source *r, uint64_t now)
+{
+    uint64_t gap_ns = UINT64_MAX;
+    for (const struct voter *v = r->voter; v < r->voter + r->membership.n_voters; v++)
+        if (v->measured_ns != 0 && now - v->measured_ns < ATTEMPT_TIMEOUT_NS)
+            gap_ns = min_u64(gap_ns, v->gap_ns);
+    return gap_ns == UINT64_MAX ? SILENT_NS : max_u64(SILENT_NS, SILENT_GAPS * gap_ns);
+}
+
+static void note_answer(struct voter *v, bool has_blocks, uint64_t now)
+{
+    if (has_blocks) {
+        v->gap_ns = max_u64(now - v->silent_since_ns, v->gap_ns - v->gap_ns / 8);
+        v->measured_ns = now;
+    }
+    v->silent_since_ns = now;
+}
+
+static uint64_t silence_ns(const struct source *s, uint32_t voter, uint64_t now)
+{
+    return s->engine.replica[voter].n_outstanding > 0 ? now - s->voter[voter].silent_since_ns : 0;
+}
+
+static bool expects_answer(const struct group_read *part, uint64_t now)
+{
+    const struct source *s = source_of(part);
+    for (uint32_t i = 0; i < part->n_attempts; i++)
+        if (silence_ns(s, part->attempt[i]->replica, now) < silence_limit_ns(s, now))
+            return true;
+    return false;
+}
+
+/* No beats tell which voters are up, so their answers must. A voter that is late itself would not
+ * help a read that already waits for another. */
+static bool voter_targets(const struct group_read *part, uint64_t now, struct read_targets *ret)
+{
+    const struct source *s = source_of(part);
+    uint64_t limit_ns = silence_limit_ns(s, now);
+    for (uint32_t i = 0; i < s->membership.n_voters; i++) {
+        uint64_t silent_ns = silence_ns(s, i, now);
+        if (member_is_witness(&s->membership.voter[i]) ||
+            (silent_ns >= limit_ns / 2 && part->n_attempts > 0))
+            continue;
+        ret->usable |= 1u << i;
+        if (silent_ns < limit_ns && now >= s->voter[i].avoid_until_ns)
+            ret->preferred |= 1u << i;
+    }
+    return true;
+}
+
+/* Returns the enum data_status of a reply. `part` is NULL if no read waits for it. */
+static uint32_t judge_reply(struct source *s, const struct group_read *part, const struct msg *m)
+{
+    if (!part)
+        return m->type == MSG_TABLE_REPLY ? DATA_OK : answer_data_status(m);
+    if (part->query.ask == MSG_TABLE)
+        return take_table(s, m);
+    if (!answer_check(m, part))
+        return answer_data_status(m);
+    complain(s->reader, "a replica's answer does not match the request; asking another replica");
+    return DATA_BEHIND;
+}
+
 static void on_answer(void *user, const struct rpc_result *result)
 {
     struct attempt *a = user;
     struct source *s = a->source;
-    struct snapshot_read *read = a->read;
+    struct group_read *part = a->in_engine.read;
+    struct voter *v = &s->voter[a->in_engine.replica];
     const struct msg *m = result->reply;
-    unsigned i = a->voter;
-    attempt_free(a);
     uint32_t status = DATA_BEHIND;
     if (!result->error) {
-        note_answer(&s->voter[i], result->payload != NULL, now_of(s->reader));
-        s->voter[i].is_unknown = m->type == MSG_NACK && m->u.holder.unknown;
-        status = !read                    ? DATA_OK
-                 : read->ask == MSG_TABLE ? take_table(s, m)
-                                          : take_contents(read, m, result->payload);
+        note_answer(v, result->payload != NULL, now_of(s->reader));
+        v->is_unknown = m->type == MSG_NACK && m->u.holder.unknown;
+        status = judge_reply(s, part, m);
     }
     if (status == DATA_BEHIND)
-        s->voter[i].avoid_until_ns = now_of(s->reader) + AVOID_NS;
-    if (s->voter[i].is_unknown)
+        v->avoid_until_ns = now_of(s->reader) + AVOID_NS;
+    if (v->is_unknown)
         source_look_again(s);
-    if (!read)
-        return;
-    /* A backup can then save the other groups. Reading the blocks of this group fails. */
-    if (status == DATA_GONE && may_lack_snapshot(s) && !read->checks_lead &&
-        read->contents.ask == MSG_BLOCK_STATUS) {
-        take_status(read, NULL);
-        status = DATA_OK;
+    if (part && status == DATA_GONE) {
+        read_engine_drop(&s->engine, &a->in_engine);
+        on_group_lacks_snapshot(container_of(part, struct snapshot_read, part));
+    } else {
+        read_engine_answer(&s->engine, &a->in_engine, status, m, result->payload);
     }
-    if (status == DATA_GONE)
-        read_gone(read);
-    else if (status == DATA_BAD)
-        read_bad(read, i);
-    else if (status != DATA_OK)
-        read_ask(read);
-    else if (!read_go_on(read))
-        read_end(read, 0);
+    free(a);
 }
+
+static struct read_attempt *call_voter(const struct group_read *part, uint32_t voter, struct msg *m)
+{
+    const struct snapshot_read *read = container_of(part, struct snapshot_read, part);
+    struct source *s = read->source;
+    struct attempt *a = calloc_must(1, sizeof *a);
+    a->source = s;
+    if (s->engine.replica[voter].n_outstanding == 0)
+        s->voter[voter].silent_since_ns = now_of(s->reader);
+    if (m->type == MSG_TABLE) {
+        m->u.table.at = s->ref.at;
+    } else {
+        m->u.read.snapshot = s->ref;
+        if (read->changed_after) {
+            find_older_slot(read, &m->u.read.born_after);
+            m->u.read.born_through = max_u64(m->u.read.born_after, s->ref.at.slot);
+        }
+    }
+    rpc_call(s->reader->options.rpc, &s->membership.voter[voter], m, ATTEMPT_TIMEOUT_NS, on_answer,
+             a);
+    return &a->in_engine;
+}
+
+static bool voters_have_all_copies(const struct group_read *part, uint32_t voters)
+{
+    return (unsigned)__builtin_popcount(voters) >=
+           membership_count_copies(&source_of(part)->membership);
+}
+
+static uint64_t pause_and_look_again(struct group_read *part, uint64_t delay_ns)
+{
+    struct snapshot_read *read = container_of(part, struct snapshot_read, part);
+    MARK("reader: all voters were tried");
+    read->n_rounds++;
+    source_look_again(read->source);
+    review_soon(read);
+    return delay_ns;
+}
+
+static void note_snapshot_event(struct group_read *part, enum read_event event, uint32_t voter,
+                                struct block_range blocks)
+{
+    struct snapshot_reader *r = source_of(part)->reader;
+    MARK_IF(event == READ_HEDGED, "reader: a silent member is passed over");
+    if (event == READ_MISMATCHED)
+        complain(r, "a block does not match its checksum; reading it from another replica");
+    else if (event == READ_UNREADABLE)
+        complain(r, "a block is damaged on every replica, so a read fails");
+}
+
+static const struct read_transport rpc_transport = {
+    .targets = voter_targets,
+    .send = call_voter,
+    .has_all_copies = voters_have_all_copies,
+    .pause = pause_and_look_again,
+    .note = note_snapshot_event,
+    .expects_answer = expects_answer,
+    .hedge_after_ns = SILENT_NS,
+};
 
 /* ---- the reader ---- */
 
@@ -658,10 +651,8 @@ struct snapshot_reader *snapshot_reader_open(const struct snapshot_reader_option
     struct snapshot_reader *r = calloc_must(1, sizeof *r);
     r->options = *o;
     r->snapshot = *snapshot;
-    r->lead = (struct source){.reader = r,
-                              .group = snapshot->group,
-                              .ref = snapshot->snapshot,
-                              .attempts = LIST_INIT(r->lead.attempts)};
+    source_init(&r->lead, r, 0, snapshot->group);
+    r->lead.ref = snapshot->snapshot;
     list_init(&r->reads);
     if (hint)
         source_hint(&r->lead, hint);

@@ -4,8 +4,9 @@
  * (docs/internals/snapshots.md#reading-a-snapshot).
  *
  * A snapshot never changes, so a read needs no session, lease or quorum, and any voter that has the
- * snapshot may answer. Every block is verified against its CRC. A read tries the voters in turn
- * until one answers. Meanwhile the reader looks the members up again, because they may have moved.
+ * snapshot may answer. The reader is a transport of the read engine, which tries the voters until
+ * one sends intact blocks. Meanwhile the reader looks the members up again, because they may have
+ * moved.
  */
 #ifndef QBD_NBDSERVER_VOLUME_SNAPSHOT_READER_H
 #define QBD_NBDSERVER_VOLUME_SNAPSHOT_READER_H
@@ -46,20 +47,18 @@ struct snapshot_read {
     void *user;
     /* The remaining fields are private. */
     struct snapshot_reader *layer; /* The reader or base that is being asked. NULL when idle. */
-    struct list link, attempts;
+    struct list link;
     struct timer timer;
     uint16_t ask;          /* The type of the current request, or 0 if the read is complete. */
     struct source *source; /* The group that is being asked. */
     struct block_range range;
     struct group_range to;
-    struct stripe_status
-        status;         /* A BLOCK_STATUS asks one group of a stripe set after the other. */
+    struct group_read part;                 /* The current request. */
+    uint64_t needed[ENTRY_MAX_BLOCKS / 64]; /* For its query. */
+    struct stripe_status status; /* A BLOCK_STATUS asks its groups one after the other. */
     uint64_t next, end; /* The layer was asked below `next`. No layer has data from `end` on. */
-    bool by_block;
-    bool
-        checks_lead; /* A secondary group does not answer, so the lead group is asked in between. */
-    uint32_t tried, bad; /* Bit masks of the voters, for the current round of attempts. */
-    uint32_t n_rounds;
+    bool checks_lead;   /* The lead group is asked, because a secondary group does not answer. */
+    uint32_t n_rounds;  /* How often no voter was left to ask. */
     uint64_t began_ns;
 };
 

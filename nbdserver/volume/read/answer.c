@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See answer.h. */
-#include "nbdserver/volume/snapshot/answer.h"
+#include "nbdserver/volume/read/answer.h"
 
 #include "base/util/crc32c.h"
 
@@ -11,21 +11,24 @@ uint32_t answer_data_status(const struct msg *m)
     return m->type == MSG_BLOCK_STATUS_REPLY ? m->u.block_status.status : DATA_BEHIND;
 }
 
-const char *answer_check(const struct msg *m, uint16_t ask, uint64_t block, uint32_t nblocks,
-                         uint32_t most)
+const char *answer_check(const struct msg *m, const struct group_read *r)
 {
+    struct block_range asked = group_read_range(r);
+    uint32_t status = answer_data_status(m), ask = r->query.ask;
+    if (status != DATA_OK && status != DATA_CACHED)
+        return NULL;
     if (ask == MSG_BLOCK_STATUS) {
         uint64_t n = 0;
         for (uint32_t i = 0; m->type == MSG_BLOCK_STATUS_REPLY && i < m->u.block_status.n; i++)
             n += m->u.block_status.extent[i].nblocks;
-        return n > 0 && n <= nblocks && m->u.block_status.n <= most &&
-                       m->u.block_status.block == block
+        return n > 0 && n <= asked.nblocks && m->u.block_status.n <= r->query.most &&
+                       m->u.block_status.block == asked.block
                    ? NULL
                    : "it sent block status for a range that was not requested";
     }
     if (m->type != MSG_DATA || m->u.data.status != (ask == MSG_CACHE ? DATA_CACHED : DATA_OK))
         return "its reply does not match the type of the request";
-    return m->u.data.block == block && m->u.data.nblocks == nblocks
+    return m->u.data.block == asked.block && m->u.data.nblocks == asked.nblocks
                ? NULL
                : "it sent DATA for a range that was not requested";
 }

@@ -3,10 +3,10 @@
  * Checks of a replica's answer to READ, CACHE or BLOCK_STATUS, for volumes and for snapshots. The
  * wire layer has already checked that the message is consistent in itself.
  */
-#ifndef QBD_NBDSERVER_VOLUME_SNAPSHOT_ANSWER_H
-#define QBD_NBDSERVER_VOLUME_SNAPSHOT_ANSWER_H
+#ifndef QBD_NBDSERVER_VOLUME_READ_ANSWER_H
+#define QBD_NBDSERVER_VOLUME_READ_ANSWER_H
 
-#include "base/proto/msg.h"
+#include "nbdserver/volume/read/engine.h"
 
 /* For the bitmaps of a DATA message. */
 static inline bool block_bit(const uint64_t *bitmap, uint32_t i)
@@ -21,12 +21,9 @@ static inline void block_bit_set(uint64_t *bitmap, uint32_t i, bool value)
 
 /* Returns the enum data_status of an answer. Any other type of message counts as DATA_BEHIND. */
 uint32_t answer_data_status(const struct msg *m);
-/*
- * Checks that a successful answer fits the request, which had the type `ask`. Returns NULL, or a
- * description of the fault.
+/* Returns a static description of the fault if a successful answer does not fit the read, or NULL.
  */
-const char *answer_check(const struct msg *m, uint16_t ask, uint64_t block, uint32_t nblocks,
-                         uint32_t most);
+const char *answer_check(const struct msg *m, const struct group_read *r);
 /* Returns the index of the first block that does not match its CRC, or -1. */
 int answer_verify(const struct msg *m, const struct buf *payload);
 /*

@@ -12,7 +12,7 @@
  *
  * These choices affect only speed. A replica that is behind the read's watermark says so.
  */
-#include "nbdserver/volume/group/session.h"
+#include "nbdserver/volume/read/engine.h"
 
 /* A home's steady latency may be this many times the fastest replica's. */
 #define HOME_SLOWER_MAX 2u
@@ -29,7 +29,7 @@
 #define STEADY_ANSWERS 256u         /* The steady latency is the mean of about this many answers. */
 #define STEADY_NS (128 * NS_PER_MS) /* If answers are rarer, it is the mean over this time. */
 
-enum read_class route_class(const struct session_read *r)
+enum read_class route_class(const struct group_read *r)
 {
     return r->query.ask != MSG_READ                    ? READ_ASIDE
            : r->query.nblocks > READ_CACHED_MAX_BLOCKS ? READ_LARGE
@@ -81,36 +81,15 @@ static uint64_t expected_ns(const struct read_replica *rr, enum read_class class
         max_u64(l->mean_ns >> (idle_s < 16 ? idle_s : 16), oldest_read_age_ns(rr, now) / 2), 1000);
 }
 
-/*
- * Returns a bit mask of the replicas that may be asked. It prefers replicas that have the
- * watermark's slot durably, because the others may answer BEHIND.
- */
-static uint32_t candidates(const struct group_session *g, const struct session_read *r,
-                           uint64_t watermark)
-{
-    uint32_t all = 0, holders = 0;
-    for (uint32_t i = 0; i < g->n_links; i++) {
-        const struct proposer_replica *pr = &g->proposer->replica[i];
-        if (r->tried >> i & 1 || pr->stream != STREAM_OPEN || pr->needs_resync ||
-            member_is_witness(&g->link[i].member) || !replica_link_is_up(&g->link[i]) ||
-            g->reads.replica[i].n_outstanding >= READ_PER_LINK_MAX)
-            continue;
-        all |= 1u << i;
-        holders |= (uint32_t)(pr->acked >= watermark) << i;
-    }
-    return holders ? holders : all;
-}
-
 /* Returns the replica with the lowest product of latency and queue length. */
-static uint32_t soonest(const struct group_session *g, uint32_t among, enum read_class class,
+static uint32_t soonest(const struct read_engine *e, uint32_t among, enum read_class class,
                         uint64_t now)
 {
-    uint32_t best = SESSION_LINKS_MAX;
+    uint32_t best = READ_REPLICAS_MAX;
     uint64_t least = UINT64_MAX;
     for (; among; among &= among - 1) {
         uint32_t i = (uint32_t)__builtin_ctz(among);
-        uint64_t cost =
-            expected_ns(&g->reads.replica[i], class, now) * (g->reads.replica[i].n_outstanding + 1);
+        uint64_t cost = expected_ns(&e->replica[i], class, now) * (e->replica[i].n_outstanding + 1);
         if (cost < least) {
             best = i;
             least = cost;
@@ -119,19 +98,20 @@ static uint32_t soonest(const struct group_session *g, uint32_t among, enum read
     return best;
 }
 
-static uint64_t weight(const struct group_session *g, uint32_t replica, uint64_t block)
+static uint64_t weight(const struct read_engine *e, uint32_t replica, uint64_t block)
 {
     uint64_t identity[2];
-    memcpy(identity, &g->link[replica].member, sizeof identity);
-    return mix_u64(mix_u64(mix_u64(g->id ^ identity[0]) ^ identity[1]) ^ block / ENTRY_MAX_BLOCKS);
+    memcpy(identity, e->replica[replica].member, sizeof identity);
+    return mix_u64(mix_u64(mix_u64(e->group ^ identity[0]) ^ identity[1]) ^
+                   block / ENTRY_MAX_BLOCKS);
 }
 
 /* Returns the lowest steady latency, or 0 if none is known. */
-static uint64_t fastest_ns(const struct group_session *g, uint32_t among)
+static uint64_t fastest_ns(const struct read_engine *e, uint32_t among)
 {
     uint64_t least = 0;
     for (; among; among &= among - 1) {
-        uint64_t ns = g->reads.replica[__builtin_ctz(among)].latency[READ_SMALL].steady_ns;
+        uint64_t ns = e->replica[__builtin_ctz(among)].latency[READ_SMALL].steady_ns;
         if (ns && (!least || ns < least))
             least = ns;
     }
@@ -140,39 +120,42 @@ static uint64_t fastest_ns(const struct group_session *g, uint32_t among)
 
 /*
  * Returns the block's home among the replicas that are neither slow nor stuck, or
- * SESSION_LINKS_MAX.
+ * READ_REPLICAS_MAX.
  */
-static uint32_t home(const struct group_session *g, uint32_t among, uint64_t block, uint64_t now)
+static uint32_t home(const struct read_engine *e, uint32_t among, uint64_t block, uint64_t now)
 {
-    uint32_t best = SESSION_LINKS_MAX;
-    uint64_t slow_ns = HOME_SLOWER_MAX * fastest_ns(g, among),
+    uint32_t best = READ_REPLICAS_MAX;
+    uint64_t slow_ns = HOME_SLOWER_MAX * fastest_ns(e, among),
              stuck_ns = max_u64(2 * slow_ns, READ_HEDGE_MIN_NS);
-    bool probe = g->reads.count % HOME_PROBE_EVERY == 0;
+    bool probe = e->count % HOME_PROBE_EVERY == 0;
     for (; among; among &= among - 1) {
         uint32_t i = (uint32_t)__builtin_ctz(among);
-        if ((g->reads.replica[i].latency[READ_SMALL].steady_ns > slow_ns && !probe) ||
-            oldest_read_age_ns(&g->reads.replica[i], now) > stuck_ns)
+        if ((e->replica[i].latency[READ_SMALL].steady_ns > slow_ns && !probe) ||
+            oldest_read_age_ns(&e->replica[i], now) > stuck_ns)
             continue;
-        if (best == SESSION_LINKS_MAX || weight(g, i, block) > weight(g, best, block))
+        if (best == READ_REPLICAS_MAX || weight(e, i, block) > weight(e, best, block))
             best = i;
     }
     return best;
 }
 
-uint32_t route_choose(const struct group_session *g, const struct session_read *r,
-                      uint64_t watermark, uint64_t now)
+uint32_t route_choose(const struct group_read *r, const struct read_targets *targets, uint64_t now)
 {
+    const struct read_engine *e = r->engine;
     /* A CACHE request goes to the replica that the following reads will use. */
     enum read_class class = r->query.ask == MSG_CACHE ? READ_SMALL : route_class(r);
-    uint32_t among = candidates(g, r, watermark), first = soonest(g, among, class, now);
+    uint32_t among = targets->preferred & ~r->tried;
+    if (!among)
+        among = targets->usable & ~r->tried;
+    uint32_t first = soonest(e, among, class, now);
     if (!among || class != READ_SMALL)
         return first;
-    if (r->query.ask == MSG_READ && g->reads.replica[first].latency[class].mean_ns == 0)
+    if (r->query.ask == MSG_READ && e->replica[first].latency[class].mean_ns == 0)
         /* Measure each replica once, because only comparison shows that a home is slow. */
         return first;
-    uint32_t at = home(g, among, r->query.block, now);
-    return at < SESSION_LINKS_MAX && g->reads.replica[at].n_outstanding <
-                                         2 * g->reads.replica[first].n_outstanding + HOME_QUEUE_MORE
+    uint32_t at = home(e, among, r->query.block, now);
+    return at < READ_REPLICAS_MAX && e->replica[at].n_outstanding <
+                                         2 * e->replica[first].n_outstanding + HOME_QUEUE_MORE
                ? at
                : first;
 }

@@ -1,0 +1,390 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * See engine.h. route.c chooses the replica.
+ *
+ * A read goes to one replica, and also to a second if the first is late (a hedge). The first
+ * good answer wins. A later answer finds that its attempt has no read, and is dropped.
+ *
+ * If an attempt fails (the replica is behind, has damaged data, refuses or is disconnected), the
+ * read goes to a replica that was not tried yet. When all were tried, it starts again after a
+ * delay, indefinitely. It fails with EIO only if every replica reports the same block as damaged.
+ * Time limits are a matter for the owner of the read.
+ *
+ * Every block is checked against the CRC that the front end computed when the block was written.
+ * The check happens here, after the last hop, so it catches corruption anywhere on the way.
+ */
+#include "base/util/mark.h"
+#include "nbdserver/volume/read/answer.h"
+#include "nbdserver/volume/read/engine.h"
+
+/* ---- attempts ---- */
+
+/* Detaches an attempt from its read, which no longer waits for it. */
+static void attempt_detach(struct read_attempt *a)
+{
+    struct group_read *r = a->read;
+    for (uint32_t i = 0; i < r->n_attempts; i++) {
+        if (r->attempt[i] == a) {
+            r->attempt[i] = r->attempt[--r->n_attempts];
+            a->read = NULL;
+            return;
+        }
+    }
+    assert(!"an attempt is one of its read's");
+}
+
+struct group_read *read_engine_drop(struct read_engine *e, struct read_attempt *a)
+{
+    struct group_read *r = a->read;
+    if (r)
+        attempt_detach(a);
+    list_remove(&a->link);
+    e->replica[a->replica].n_outstanding--;
+    return r;
+}
+
+/* ---- sending ---- */
+
+static void read_timer_at(struct read_engine *e, uint64_t at)
+{
+    uint64_t soonest = io_iteration_now(e->reactor) + READ_TIMER_GRAIN_NS;
+    at = max_u64(at, soonest);
+    if (e->timer_ns != 0 && e->timer_ns <= at)
+        return;
+    e->timer_ns = at;
+    timer_set(e->reactor, &e->timer, at);
+}
+
+static void read_move(struct group_read *r, struct list *to)
+{
+    list_remove(&r->link);
+    list_push_back(to, &r->link);
+}
+
+/* Schedules a retry, because all replicas were tried or none is available. */
+static void read_retry_later(struct read_engine *e, struct group_read *r, uint64_t now)
+{
+    assert(r->n_attempts == 0);
+    uint64_t delay = r->retry_delay_ns ? r->retry_delay_ns : READ_RETRY_MIN_NS;
+    r->retry_delay_ns = delay * 2 < READ_RETRY_MAX_NS ? delay * 2 : READ_RETRY_MAX_NS;
+    /*
+     * Replicas may have repaired the block meanwhile. It is unrecoverable only if all of them
+     * answer BAD in the same round of attempts.
+     */
+    r->tried = r->bad = 0;
+    MARK("volume: read retried later, all were tried");
+    r->retry_at_ns = now + e->transport->pause(r, delay);
+    read_move(r, &e->retry);
+    read_timer_at(e, r->retry_at_ns);
+}
+
+static void read_send(struct read_engine *e, struct group_read *r, uint32_t replica,
+                      uint64_t watermark, uint64_t now)
+{
+    enum read_class class = route_class(r);
+    const struct read_latency *l = &e->replica[replica].latency[class];
+    uint64_t hedge_after_ns =
+        l->mean_ns ? 3 * (l->mean_ns + 3 * l->deviation_ns) : READ_HEDGE_UNKNOWN_NS;
+    if (e->transport->hedge_after_ns)
+        hedge_after_ns = e->transport->hedge_after_ns;
+    r->hedge_at_ns = now + max_u64(hedge_after_ns, READ_HEDGE_MIN_NS);
+    read_timer_at(e, r->hedge_at_ns);
+
+    struct msg m = {.type = r->query.ask, .group = e->group};
+    if (m.type != MSG_TABLE) {
+        m.u.read.block = group_read_range(r).block;
+        m.u.read.nblocks = group_read_range(r).nblocks;
+        m.u.read.most = r->query.most;
+        m.u.read.watermark = watermark;
+    }
+    struct read_attempt *a = e->transport->send(r, replica, &m);
+    *a = (struct read_attempt){
+        .read = r, .sent_ns = now, .replica = replica, .class = (uint8_t) class};
+    list_push_back(&e->replica[replica].outstanding, &a->link);
+    e->replica[replica].n_outstanding++;
+    r->attempt[r->n_attempts++] = a;
+    r->tried |= 1u << replica;
+    r->asked_ns = now;
+}
+
+/*
+ * Attempts are in flight, but no other replica can be asked now. A replica that hangs may never
+ * answer, so the replicas that have answered are asked again after a while.
+ */
+static void read_ask_later(struct read_engine *e, struct group_read *r, uint64_t now)
+{
+    r->tried = 0;
+    for (uint32_t i = 0; i < r->n_attempts; i++)
+        r->tried |= 1u << r->attempt[i]->replica;
+    r->hedge_at_ns = now + e->transport->pause(r, READ_RETRY_MAX_NS);
+    read_timer_at(e, r->hedge_at_ns);
+}
+
+/* Sends the read to one more replica. If none is available, schedules a later attempt. */
+static void read_try(struct read_engine *e, struct group_read *r, uint64_t now)
+{
+    struct read_targets targets = {0};
+    if (!e->transport->targets(r, now, &targets)) {
+        if (r->n_attempts == 0) {
+            r->tried = r->bad = 0;
+            MARK("volume: read waits for a lease");
+            read_move(r, &e->waiting);
+        } else {
+            read_ask_later(e, r, now);
+        }
+        return;
+    }
+    uint32_t replica = route_choose(r, &targets, now);
+    if (replica < READ_REPLICAS_MAX) {
+        if (r->n_attempts == 0)
+            read_move(r, &e->active);
+        read_send(e, r, replica, targets.watermark, now);
+    } else if (r->n_attempts == 0) {
+        read_retry_later(e, r, now);
+    } else {
+        read_ask_later(e, r, now);
+    }
+}
+
+void group_read_begin(struct read_engine *e, struct group_read *r, struct read_query query,
+                      void (*done)(struct group_read *, int))
+{
+    assert((query.nblocks == 0) == (query.ask == MSG_TABLE));
+    assert(query.ask == MSG_BLOCK_STATUS ? query.most > 0 : query.nblocks <= ENTRY_MAX_BLOCKS);
+    *r = (struct group_read){.engine = e, .query = query, .done = done, .active = true};
+    list_init(&r->link);
+    e->count++;
+    if (e->hedge_credit < READ_HEDGE_BURST * READ_HEDGE_EVERY)
+        e->hedge_credit++;
+    read_try(e, r, io_now(e->reactor));
+}
+
+bool group_read_is_stalled(const struct group_read *r)
+{
+    return r->active && r->retry_delay_ns != 0;
+}
+
+static void read_detach_all(struct group_read *r)
+{
+    while (r->n_attempts > 0)
+        attempt_detach(r->attempt[0]);
+}
+
+void group_read_cancel(struct group_read *r)
+{
+    if (!r->active)
+        return;
+    read_detach_all(r);
+    list_remove(&r->link);
+    r->active = false;
+    buf_unref(r->buf);
+    r->buf = NULL;
+}
+
+static void read_end(struct group_read *r, int error)
+{
+    read_detach_all(r);
+    list_remove(&r->link);
+    r->active = false;
+    if (error) {
+        buf_unref(r->buf);
+        r->buf = NULL;
+    }
+    r->done(r, error);
+}
+
+/* ---- answers ---- */
+
+/* Stores one block of a read that goes block by block. NULL means zeroes. */
+static void read_block_done(struct read_engine *e, struct group_read *r, struct buf *one)
+{
+    if (!r->buf)
+        r->buf = buf_alloc_must(e->reactor->arena, r->query.nblocks * BLOCK_SIZE);
+    uint8_t *at = r->buf->data + (size_t)r->at * BLOCK_SIZE;
+    if (one)
+        memcpy(at, one->data, BLOCK_SIZE);
+    else
+        memset(at, 0, BLOCK_SIZE);
+    buf_unref(one);
+    read_detach_all(r);
+    if (++r->at == r->query.nblocks) {
+        read_end(r, 0);
+        return;
+    }
+    while (r->query.needed && !block_bit(r->query.needed, r->at))
+        r->at++;
+    assert(r->at < r->query.nblocks);
+    r->tried = r->bad = 0;
+    r->retry_delay_ns = 0;
+    read_try(e, r, io_now(e->reactor));
+}
+
+/* Continues a read whose range is damaged on a replica. */
+static void read_bad(struct read_engine *e, struct group_read *r, uint32_t replica)
+{
+    r->bad |= 1u << replica;
+    e->replica[replica].bad++;
+    if (e->transport->has_all_copies(r, r->bad)) {
+        if (r->query.ask == MSG_CACHE || group_read_range(r).nblocks <= 1) {
+            MARK("volume: block damaged on every replica");
+            e->transport->note(r, READ_UNREADABLE, replica, group_read_range(r));
+            read_end(r, EIO);
+            return;
+        }
+        MARK("volume: read goes block by block");
+        r->by_block = true;
+        r->bad = r->tried = 0;
+        read_detach_all(r);
+    }
+    read_try(e, r, io_now(e->reactor));
+}
+
+static void data_ok(struct read_engine *e, struct group_read *r, uint32_t replica,
+                    const struct msg *m, struct buf *payload)
+{
+    int bad = answer_verify(m, payload);
+    if (bad >= 0) {
+        MARK("volume: block does not match its checksum");
+        e->transport->note(r, READ_MISMATCHED, replica,
+                           (struct block_range){m->u.data.block + (unsigned)bad, 1});
+        read_bad(e, r, replica);
+        return;
+    }
+    struct buf *blocks = answer_expand(e->reactor->arena, m, payload);
+    if (r->by_block) {
+        block_bit_set(r->never, r->at, block_bit(m->u.data.never, 0));
+        read_block_done(e, r, blocks);
+    } else {
+        memcpy(r->never, m->u.data.never, sizeof r->never);
+        r->buf = blocks;
+        read_end(r, 0);
+    }
+}
+
+static void answer_ok(struct read_engine *e, struct group_read *r, uint32_t replica,
+                      const struct msg *m, struct buf *payload)
+{
+    if (r->query.ask == MSG_READ) {
+        data_ok(e, r, replica, m, payload);
+        return;
+    }
+    if (r->query.ask == MSG_BLOCK_STATUS) {
+        r->extent = m->u.block_status.extent;
+        r->n_status_extents = m->u.block_status.n;
+    }
+    read_end(r, 0);
+}
+
+void read_engine_answer(struct read_engine *e, struct read_attempt *a, uint32_t status,
+                        const struct msg *m, struct buf *payload)
+{
+    uint64_t now = io_now(e->reactor);
+    uint32_t replica = a->replica;
+    bool ok = status == DATA_OK || status == DATA_CACHED;
+    if (ok) {
+        route_sample(&e->replica[replica].latency[a->class], now, now - a->sent_ns);
+        e->replica[replica].answers++;
+        e->answered_ns = now;
+    }
+    struct group_read *r = read_engine_drop(e, a);
+    if (!r) {
+        MARK("volume: late answer to a read that is done");
+    } else if (ok) {
+        answer_ok(e, r, replica, m, payload);
+    } else if (status == DATA_BAD) {
+        MARK("volume: replica says that a block is damaged");
+        e->transport->note(r, READ_DAMAGED, replica, group_read_range(r));
+        read_bad(e, r, replica);
+    } else {
+        read_try(e, r, now);
+    }
+}
+
+/* ---- time ---- */
+
+void read_engine_pump(struct read_engine *e)
+{
+    if (list_empty(&e->waiting))
+        return;
+    uint64_t now = io_now(e->reactor);
+    const struct group_read *first = container_of(e->waiting.next, struct group_read, link);
+    if (!e->transport->targets(first, now, &(struct read_targets){0}))
+        return;
+    struct list again = LIST_INIT(again);
+    while (!list_empty(&e->waiting))
+        read_move(container_of(e->waiting.next, struct group_read, link), &again);
+    while (!list_empty(&again))
+        read_try(e, container_of(again.next, struct group_read, link), now);
+}
+
+/* Returns true if the replica is working through the reads that precede this one. */
+static bool waits_in_queue(const struct read_engine *e, const struct read_attempt *a, uint64_t now)
+{
+    const struct read_replica *rr = &e->replica[a->replica];
+    return rr->outstanding.next != &a->link &&
+           now - rr->latency[a->class].sampled_ns < READ_HEDGE_ALWAYS_NS;
+}
+
+/* Sends a late read to another replica, if the hedge budget allows it. */
+static void read_hedge(struct read_engine *e, struct group_read *r, uint64_t now)
+{
+    if (e->transport->expects_answer && e->transport->expects_answer(r, now)) {
+        r->hedge_at_ns = now + e->transport->hedge_after_ns;
+        return;
+    }
+    bool is_old = now - r->asked_ns >= READ_HEDGE_ALWAYS_NS;
+    bool always = is_old && !waits_in_queue(e, r->attempt[r->n_attempts - 1], now);
+    if (!always && e->hedge_credit < READ_HEDGE_EVERY) {
+        r->hedge_at_ns = (is_old ? now : r->asked_ns) + READ_HEDGE_ALWAYS_NS;
+        return;
+    }
+    uint32_t before = r->n_attempts;
+    read_try(e, r, now);
+    if (r->n_attempts > before) {
+        e->hedge_credit -= e->hedge_credit < READ_HEDGE_EVERY ? e->hedge_credit : READ_HEDGE_EVERY;
+        e->transport->note(r, READ_HEDGED, r->attempt[0]->replica, group_read_range(r));
+        MARK("volume: late read sent to another replica too");
+        e->replica[r->attempt[0]->replica].hedged++;
+    }
+}
+
+static void on_timer(struct timer *t)
+{
+    struct read_engine *e = container_of(t, struct read_engine, timer);
+    uint64_t now = io_now(e->reactor), next = UINT64_MAX;
+    e->timer_ns = 0;
+    list_for_each_safe(p, &e->retry) {
+        struct group_read *r = container_of(p, struct group_read, link);
+        if (r->retry_at_ns <= now)
+            read_try(e, r, now);
+    }
+    list_for_each(p, &e->active) {
+        struct group_read *r = container_of(p, struct group_read, link);
+        if (r->hedge_at_ns <= now)
+            read_hedge(e, r, now);
+        next = min_u64(next, r->hedge_at_ns);
+    }
+    list_for_each(p, &e->retry)
+        next = min_u64(next, container_of(p, struct group_read, link)->retry_at_ns);
+    if (next != UINT64_MAX)
+        read_timer_at(e, next);
+}
+
+void read_engine_forget(struct read_engine *e, uint32_t replica)
+{
+    struct read_replica *rr = &e->replica[replica];
+    assert(rr->n_outstanding == 0);
+    *rr = (struct read_replica){.member = rr->member, .outstanding = LIST_INIT(rr->outstanding)};
+}
+
+void read_engine_init(struct read_engine *e, struct reactor *r, uint64_t group,
+                      const struct read_transport *transport)
+{
+    *e = (struct read_engine){
+        .transport = transport, .reactor = r, .group = group, .timer.fn = on_timer};
+    list_init(&e->waiting);
+    list_init(&e->retry);
+    list_init(&e->active);
+    for (uint32_t i = 0; i < READ_REPLICAS_MAX; i++)
+        read_engine_forget(e, i);
+}
