@@ -113,6 +113,9 @@ static void read_send(struct read_engine *e, struct group_read *r, uint32_t repl
  */
 static void read_ask_later(struct read_engine *e, struct group_read *r, uint64_t now)
 {
+    /* A replica that hangs may have the only intact copy. The time limits must then apply. */
+    if (r->bad != 0 && r->retry_delay_ns == 0)
+        r->retry_delay_ns = READ_RETRY_MIN_NS;
     r->tried = 0;
     for (uint32_t i = 0; i < r->n_attempts; i++)
         r->tried |= 1u << r->attempt[i]->replica;
