@@ -61,7 +61,7 @@ static void ask(struct world *w)
         uint32_t offset, length;
     } cycle[] = {{EXPORT_WRITE, 0, 4096},   {EXPORT_READ, 0, 4096},
                  {EXPORT_WRITE, 5000, 100}, {EXPORT_READ, 4096, 8192},
-                 {EXPORT_TRIM, 8192, 4096}, {EXPORT_WRITE, EDGE - 4096, 8192},
+                 {EXPORT_TRIM, 8192, 4096}, {EXPORT_WRITE, MIB - 4096, 8192},
                  {EXPORT_FLUSH, 0, 0},      {EXPORT_ZERO, 100, 9000}};
     while (w->rig->open < OPEN_MAX && w->rig->frontend[0].export->attached) {
         unsigned i = w->n_requests++ % ARRAY_LEN(cycle);

@@ -20,9 +20,9 @@ harness(cluster_rig manager/cluster_rig.c manager/rig_messages.c manager/rig_mod
   ../sim/cluster.c ../sim/peek.c ../sim/checks/model.c
   ../sim/workload/nbd_client.c USES qbd_sim qbd_replica qbd_nbdserver qbd_manager)
 harness(schedule_rig manager/schedule_rig.c USES qbd_manager nbd_harness)
-harness(volume_harness nbdserver/byte_history.c nbdserver/fake_finder.c nbdserver/fake_replica.c
+harness(volume_harness nbdserver/fake_finder.c nbdserver/fake_replica.c
   nbdserver/volume_harness.c USES qbd_nbdserver record)
-harness(front_pair nbdserver/front_pair.c USES volume_harness)
+harness(client_rig nbdserver/client_rig.c ../sim/checks/history.c USES cluster_rig)
 harness(fronts nbdserver/fronts.c USES volume_harness nbd_harness)
 harness(replica_harness replica/replica_harness.c USES qbd_replica record)
 harness(resync_sources replica/resync_sources.c USES replica_harness)

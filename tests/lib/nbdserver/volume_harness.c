@@ -82,17 +82,10 @@ struct rig *rig_new(uint64_t seed)
     return rig;
 }
 
-static void on_state(void *user, struct volume *v)
-{
-    ((struct rig_frontend *)user)->states++;
-}
-
 static void on_fenced(void *user, struct volume *v)
 {
     struct rig_frontend *f = user;
     f->fenced++;
-    for (struct request *q = f->rig->requests; q; q = q->next)
-        f->unanswered_at_fence += q->frontend == f && !q->done;
 }
 
 static bool allows_change(void *user, const struct group_command *command, struct why *why)
@@ -129,8 +122,7 @@ void rig_start_frontend(struct rig *rig, unsigned i, uint64_t fail_after_ns)
                                .budget = rig->budget,
                                .frontend_name = host,
                                .fail_after_ns = fail_after_ns};
-    struct volume_callbacks cb = {.on_state = on_state,
-                                  .on_fenced = on_fenced,
+    struct volume_callbacks cb = {.on_fenced = on_fenced,
                                   .evict_clients = evict_clients,
                                   .allows_change = allows_change,
                                   .user = f};
@@ -299,28 +291,10 @@ struct snapshot_row take_snapshot(struct rig *rig, const char *name)
 
 static void take_read(struct request *q)
 {
-    uint32_t at = 0;
-    q->data = malloc(q->r.length ? q->r.length : 1);
-    assert_non_null(q->data);
-    q->all_zero_pieces = true;
-    uint64_t offset = q->r.offset;
-    for (uint32_t i = 0; i < q->r.n_pieces; i++) {
-        uint32_t len = q->r.data_len[i];
-        assert_true(at + len <= q->r.length);
-        assert_true(offset / ENTRY_MAX_BYTES ==
-                    (offset + len - 1) / ENTRY_MAX_BYTES); /* pieces keep to 1 MiB boundaries */
-        if (q->r.data[i]) {
-            assert_int_equal(q->r.data_off[i] % BLOCK_SIZE, offset % BLOCK_SIZE);
-            assert_true(q->r.data_off[i] + len <= q->r.data[i]->cap);
-            memcpy(q->data + at, q->r.data[i]->data + q->r.data_off[i], len);
-            q->all_zero_pieces = false;
-        } else {
-            memset(q->data + at, 0, len);
-        }
-        at += len;
-        offset += len;
-    }
-    assert_int_equal(at, q->r.length);
+    q->data = calloc_must(1, q->r.length);
+    for (uint32_t i = 0, at = 0; i < q->r.n_pieces; at += q->r.data_len[i++])
+        if (q->r.data[i])
+            memcpy(q->data + at, q->r.data[i]->data + q->r.data_off[i], q->r.data_len[i]);
 }
 
 static void on_done(struct export_request *r)
@@ -329,7 +303,6 @@ static void on_done(struct export_request *r)
     assert_false(q->done);
     q->done = true;
     q->error = r->error;
-    q->end = ++q->frontend->rig->points;
     q->answered_ns = sim_now(q->frontend->rig->world);
     q->frontend->rig->open--;
     if (r->op == EXPORT_READ && !r->error)
@@ -341,7 +314,7 @@ static void on_done(struct export_request *r)
     }
     for (uint32_t i = 0; i < r->n_pieces; i++) {
         if (r->op == EXPORT_WRITE && r->data[i]->refs == 1)
-            memset(r->data[i]->data, 0xee, r->data[i]->cap); /* nobody may look at it any more */
+            memset(r->data[i]->data, 0xee, r->data[i]->cap); /* This exposes a later use. */
         buf_unref(r->data[i]);
     }
 }
@@ -366,7 +339,6 @@ static struct request *request_new(struct rig_frontend *f, enum export_op op, ui
 static struct request *hand_over(struct request *q)
 {
     struct rig_frontend *f = q->frontend;
-    q->begin = ++f->rig->points;
     q->submitted_ns = sim_now(f->rig->world);
     f->rig->open++;
     export_submit(f->export, &q->r);
@@ -485,4 +457,39 @@ size_t status_text(const struct volume *v, char *text, size_t cap)
     json_decref(status);
     assert_in_range(len, 1, cap - 1);
     return len;
+}
+
+int resize(struct rig *rig, uint64_t size_blocks)
+{
+    struct group_command o = command_draft(rig);
+    o.membership.size_blocks = size_blocks;
+    return command_run(rig, &o);
+}
+
+void reopen(struct rig *rig)
+{
+    rig_stop_frontend(rig, 0);
+    rig_start_frontend(rig, 0, 0);
+    rig_attach(rig, 0);
+}
+
+void set_read_time(struct rig *rig, uint64_t ns)
+{
+    for (unsigned i = 0; i < REPLICAS; i++)
+        rig->replica[i].read_ns = (struct sim_range){ns, ns};
+}
+
+void offer(struct rig *rig, uint64_t blocks, uint32_t emergency_blocks, bool growing)
+{
+    for (unsigned i = 0; i < REPLICAS; i++) {
+        fake_replica_set_credits(&rig->replica[i], blocks, growing);
+        rig->replica[i].acceptor->credits.emergency_blocks = emergency_blocks;
+    }
+    sim_run_for(rig->world, NS_PER_S);
+}
+
+void isolate(struct rig *rig, unsigned frontend, bool is_isolated)
+{
+    for (unsigned i = 0; i < REPLICAS; i++)
+        (is_isolated ? cut : heal)(rig, frontend, i);
 }

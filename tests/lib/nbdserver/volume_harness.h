@@ -1,6 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The fixture for tests of a volume's session. It has three fake replicas, up to two front ends,
- * and clients that record the results of their requests. */
+ * and clients that record the results of their requests.
+ *
+ * Use it only to dictate replies, such as credits, stamps or latencies. Otherwise use client_rig.h.
+ */
 #ifndef QBD_TESTS_LIB_NBDSERVER_VOLUME_HARNESS_H
 #define QBD_TESTS_LIB_NBDSERVER_VOLUME_HARNESS_H
 
@@ -12,7 +15,6 @@
 #define VOLUME_BYTES ((uint64_t)FAKE_BLOCKS * BLOCK_SIZE)
 #define GROUP 7
 #define MIB (UINT64_C(1) << 20)
-#define EDGE MIB /* a boundary of entries */
 
 struct rig;
 
@@ -24,8 +26,7 @@ struct rig_frontend {
     struct rpc *rpc;
     struct volume *volume;
     struct export *export;
-    unsigned fenced, states;
-    unsigned unanswered_at_fence;
+    unsigned fenced;
     bool closed;
     bool has_writers; /* It refuses to evict its clients, unless the command is forced. */
     unsigned evictions;
@@ -36,10 +37,8 @@ struct request {
     struct rig_frontend *frontend;
     bool done;
     int error;
-    uint64_t begin, end; /* points in time: the rig counts submissions and answers */
     uint64_t submitted_ns, answered_ns;
-    uint8_t *data; /* READ: the bytes */
-    bool all_zero_pieces;
+    uint8_t *data;                /* READ: the bytes */
     struct export_extent *extent; /* BLOCK_STATUS: r.n_status_extents of them */
     struct request *next;
 };
@@ -57,13 +56,11 @@ struct rig {
     struct fake_replica replica[REPLICAS];
     struct rig_frontend frontend[FRONTENDS];
     struct request *requests; /* all, for the end */
-    uint64_t points;
-    unsigned open; /* requests not answered */
+    unsigned open;            /* requests not answered */
 };
 
 struct rig *rig_new(uint64_t seed);
-/* World and book alone: who answers at the replicas' addresses is the caller's business.
- */
+/* Returns a rig without replicas. The caller listens at their addresses. */
 struct rig *rig_bare(uint64_t seed);
 /* Closes the front ends in order, checks that every buffer came back, drops the rest. */
 void rig_free(struct rig *rig);
@@ -71,6 +68,7 @@ void rig_start_frontend(struct rig *rig, unsigned i, uint64_t fail_after_ns);
 void rig_stop_frontend(struct rig *rig, unsigned i);
 /* Runs until it is attached; fails the test after 20 s. */
 void rig_attach(struct rig *rig, unsigned i);
+void reopen(struct rig *rig); /* Restarts the first front end, and waits until it is attached. */
 /* A rig whose first front end is attached. */
 struct rig *rig_attached(uint64_t seed);
 /*
@@ -102,6 +100,7 @@ int command_await(struct rig *rig, struct rig_command *o);
 /* Returns a COMMAND_CHANGE that repeats the first front end's membership. */
 struct group_command command_draft(struct rig *rig);
 int command_run(struct rig *rig, const struct group_command *command);
+int resize(struct rig *rig, uint64_t size_blocks);
 /* Returns the id that these functions give to the snapshot with this name. */
 struct uuid snapshot_id(const char *name);
 /* Returns a command that changes the table for the snapshot with this name. */
@@ -120,5 +119,11 @@ void compare_replicas(struct rig *rig);
 /* The network between a front end and a replica; both directions. */
 void cut(struct rig *rig, unsigned frontend, unsigned replica);
 void heal(struct rig *rig, unsigned frontend, unsigned replica);
+
+void isolate(struct rig *rig, unsigned frontend, bool is_isolated); /* From all replicas. */
+
+/* These functions set the behavior of all replicas. offer() waits until the holder knows. */
+void offer(struct rig *rig, uint64_t blocks, uint32_t emergency_blocks, bool growing);
+void set_read_time(struct rig *rig, uint64_t ns);
 
 #endif

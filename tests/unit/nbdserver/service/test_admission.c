@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Three front ends over fake replicas: volumes that open on demand, lookups, commands and tokens.
+/* Three front ends over fake replicas: volumes that open on demand, lookups and access.
  */
 #include "tests/lib/nbdserver/fronts.h"
 
@@ -15,14 +15,6 @@ static struct membership open_at(unsigned i)
 {
     assert_int_equal(command(i, COMMAND_OPEN, 0, rig->members), 0);
     return reply.membership;
-}
-
-static int attach(unsigned i, const char *host, uint64_t token, uint32_t flags)
-{
-    struct membership m = open_at(i);
-    TEXT_SET(m.label.attached_to, host);
-    m.label.token = token;
-    return command(i, COMMAND_CHANGE, flags, m);
 }
 
 /* ---- opening and releasing ---- */
@@ -174,7 +166,7 @@ TEST(a_hint_to_a_deleted_volume_is_corrected)
 
 TEST(members_that_have_moved_are_found)
 {
-    assert_int_equal(attach(1, "", 5, 0), 0); /* The true membership is now later than the hint. */
+    assert_int_equal(command(1, COMMAND_CHANGE, 0, open_at(1)), 0); /* This outdates the hint. */
     run_s(15);
     struct membership *m = fake_finder_add(&manager, GROUP, "vol0", &rig->members);
     for (unsigned i = 0; i < REPLICAS; i++)
@@ -187,112 +179,7 @@ TEST(members_that_have_moved_are_found)
     client_close(&a);
 }
 
-/* ---- attachments ---- */
-
-TEST(an_exclusive_volume_admits_its_token_and_readers)
-{
-    assert_int_equal(attach(0, "host-7", 0xabc, 0), 0);
-    enter(&a, 0, "vol0+token=abc");
-    do_write(&a, true, 0, pattern, 4096);
-    for (unsigned i = 0; i < 2; i++) { /* At the holder, and through a standby. */
-        expect_refusal(i, "vol0", NBD_REP_ERR_POLICY,
-                       "attached exclusively to host-7; use vol0+ro");
-        expect_refusal(i, "vol0+token=abd", NBD_REP_ERR_POLICY, "stale token");
-        assert_true(enter(&b, i, "vol0+ro") & NBD_FLAG_READ_ONLY);
-        send_write(&b, 0, 5, 0, pattern + 1, 4096);
-        expect_reply(&b, true, NBD_CMD_WRITE, 5, NBD_EPERM);
-        expect_read(&b, true, 0, 0, 4096, pattern);
-        client_close(&b);
-        enter(&b, i, "vol0+token=0ABC");
-        do_write(&b, true, 4096, pattern, 4096);
-        client_close(&b);
-    }
-    client_close(&a);
-}
-
-TEST(writers_prevent_an_attachment_without_force)
-{
-    enter(&a, 0, "vol0+ro");
-    enter(&b, 1, "vol0"); /* It is idle, and behind a standby. */
-    assert_int_equal(attach(0, "host-7", 11, 0), EUSERS);
-    assert_non_null(strstr(reply.text, "1 connection from client"));
-    do_write(&b, true, 0, pattern, 4096);
-    expect_alive(&a, true);
-    assert_int_equal(attach(0, "host-7", 11, COMMAND_FORCE), 0);
-    expect_end(&a);
-    expect_end(&b);
-    client_close(&a);
-    client_close(&b);
-}
-
-TEST(a_reader_prevents_only_a_deletion)
-{
-    enter(&a, 0, "vol0+ro");
-    struct membership m = open_at(0);
-    m.label.state = LABEL_DELETED;
-    assert_int_equal(command(0, COMMAND_CHANGE, 0, m), EUSERS);
-    assert_int_equal(attach(0, "host-7", 11, 0), 0);
-    expect_end(&a);
-    client_close(&a);
-}
-
-/* The standby of client b sees nothing of an exclusive attachment that comes and goes. */
-static void outlast_an_attachment(bool standby_takes_over)
-{
-    enter(&a, 0, "vol0");
-    enter(&b, 1, "vol0");
-    sim_cut(rig->world, "frontend-1", "frontend-2");
-    sim_cut(rig->world, "frontend-2", "frontend-1");
-    run_s(8);
-    assert_int_equal(attach(0, "host-7", 11, COMMAND_FORCE), 0);
-    assert_int_equal(attach(0, "", 2, 0), 0);
-    client_close(&a);
-    enter(&a, 0, "vol0");
-    do_write(&a, true, 0, pattern, 4096);
-    send_write(&b, 0, 5, 0, pattern + 1, 4096);
-    if (standby_takes_over)
-        service_stop(&front[0].service);
-    run_s(3);
-    sim_heal(rig->world, "frontend-1", "frontend-2");
-    sim_heal(rig->world, "frontend-2", "frontend-1");
-    expect_end(&b);
-    client_close(&a);
-    client_close(&b);
-    enter(&a, 2, "vol0");
-    expect_read(&a, true, 0, 0, 4096, pattern);
-    client_close(&a);
-}
-
-TEST(a_standby_presents_the_old_token)
-{
-    outlast_an_attachment(false);
-}
-
-TEST(a_new_holder_checks_the_tokens_of_its_clients)
-{
-    outlast_an_attachment(true);
-}
-
-TEST(connected_clients_obey_a_new_label)
-{
-    enter(&a, 0, "vol0");
-    enter(&b, 1, "vol0");
-    struct membership m = open_at(0);
-    m.label.flags = LABEL_READ_ONLY;
-    assert_int_equal(command(0, COMMAND_CHANGE, 0, m), 0);
-    send_write(&a, 0, 5, 0, pattern, 4096);
-    expect_reply(&a, true, NBD_CMD_WRITE, 5, NBD_EPERM);
-    send_write(&b, 0, 5, 0, pattern, 4096);
-    expect_reply(&b, true, NBD_CMD_WRITE, 5, NBD_EPERM);
-    m = reply.membership;
-    TEXT_SET(m.label.clients, "a");
-    assert_int_equal(command(0, COMMAND_CHANGE, 0, m), 0);
-    expect_end(&a);
-    expect_end(&b);
-    client_close(&a);
-    client_close(&b);
-    expect_refusal(2, "vol0+ro", NBD_REP_ERR_POLICY, "is denied");
-}
+/* ---- access ---- */
 
 TEST(the_cluster_can_require_tls)
 {

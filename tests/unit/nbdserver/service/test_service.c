@@ -1,8 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/*
- * Tests the whole front end over fake replicas: its NBD clients, its volume, its status socket, and
- * the ways in which it can end.
- */
+/* The listeners of a front end, its status, and callers that misbehave. */
 #include "tests/lib/nbdserver/nbd_harness.h"
 
 #include <errno.h>
@@ -19,18 +16,8 @@ struct front {
     struct harness h; /* for clients: world and hosts only */
     struct sim_reactor *sim;
     struct service service;
-    unsigned states, fenced, stopped;
+    unsigned stopped;
 };
-
-static void on_state(void *user, struct volume *v)
-{
-    ((struct front *)user)->states++;
-}
-
-static void on_fenced(void *user, struct volume *v)
-{
-    ((struct front *)user)->fenced++;
-}
 
 static void on_stopped(void *user)
 {
@@ -51,8 +38,7 @@ static void make(struct front *f, uint64_t seed)
                                 .name = "frontend-1",
                                 .pid = 4711,
                                 .payload_limit_bytes = 64u << 20};
-    struct service_callbacks cb = {
-        .on_state = on_state, .on_fenced = on_fenced, .on_stopped = on_stopped, .user = f};
+    struct service_callbacks cb = {.on_stopped = on_stopped, .user = f};
     service_init(&f->service, sim_reactor_io(f->sim), &o, &cb);
 }
 
@@ -221,7 +207,6 @@ TEST(the_status_lists_clients_volumes_and_replicas)
     end_within(&f, 10 * NS_PER_S);
 }
 
-/* Whatever a replica says, or who answers at its address. */
 TEST(the_status_is_valid_with_any_text_from_replicas)
 {
     struct front f;
@@ -320,7 +305,7 @@ TEST(one_operator_too_many_is_dropped)
         assert_true(a[i].closed || i == 4);
 }
 
-/* Whoever opens connections and says nothing keeps no operator out, and is gone after a while. */
+/* Silent connections keep no operator out, and are closed after a while. */
 TEST(silent_operators_make_room)
 {
     struct front f;
@@ -372,8 +357,7 @@ TEST(the_status_shows_clients_that_wait_for_a_lookup)
     make(&f, 4);
     assert_int_equal(service_listen(&f.service, "unix:/nbd"), 0);
     assert_int_equal(service_listen_status(&f.service, "frontend-1:9"), 0);
-    for (unsigned i = 0; i < REPLICAS; i++)
-        cut(f.rig, 0, i);
+    isolate(f.rig, 0, true);
     client_greet(&c, &f.h, 3);
     send_go(&c, NBD_OPT_GO, "vol0");
     sim_run_for(f.rig->world, 6 * NS_PER_S);
@@ -382,37 +366,9 @@ TEST(the_status_shows_clients_that_wait_for_a_lookup)
     check_string(lookup, "cause", "no manager leads, and only 0 of 3 disks answer");
     assert_true(json_integer_value(json_object_get(lookup, "waiting_ms")) >= 5000);
     json_decref(o);
-    for (unsigned i = 0; i < REPLICAS; i++)
-        heal(f.rig, 0, i);
+    isolate(f.rig, 0, false);
     assert_int_equal(take_option_reply(&c, NBD_OPT_GO).type, NBD_REP_INFO);
     client_close(&c);
-    end_within(&f, 10 * NS_PER_S);
-}
-
-static size_t count_outages(struct front *f)
-{
-    json_t *o = status(f);
-    size_t n = json_array_size(json_object_get(o, "outages"));
-    json_decref(o);
-    return n;
-}
-
-TEST(the_status_lists_a_volume_without_service)
-{
-    struct front f;
-    begin(&f, 4);
-    sim_run_for(f.rig->world, 2 * REPORT_STALL_NS);
-    assert_int_equal(count_outages(&f), 0);
-    for (unsigned i = 0; i < REPLICAS; i++)
-        cut(f.rig, 0, i);
-    sim_run_for(f.rig->world, 3 * NS_PER_S);
-    assert_int_equal(count_outages(&f), 0);
-    sim_run_for(f.rig->world, 7 * NS_PER_S);
-    assert_int_equal(count_outages(&f), 1);
-    for (unsigned i = 0; i < REPLICAS; i++)
-        heal(f.rig, 0, i);
-    sim_run_for(f.rig->world, 10 * NS_PER_S);
-    assert_int_equal(count_outages(&f), 0);
     end_within(&f, 10 * NS_PER_S);
 }
 
@@ -430,93 +386,6 @@ TEST(a_failure_to_serve_is_an_error)
     assert_int_equal(f.service.n_listeners, 2);
     assert_int_equal(service_listen_status(&f.service, "unix:/nbd"), -EADDRINUSE);
     assert_false(f.service.server.listener);
-    end_within(&f, 10 * NS_PER_S);
-}
-
-/* ---- ends ---- */
-
-static bool rival_is_attached(void *user)
-{
-    return ((struct front *)user)->rig->frontend[1].export->attached;
-}
-
-TEST(stopping_completes_requests_and_releases_the_volume)
-{
-    struct front f;
-    struct client c, late;
-    begin(&f, 6);
-    assert_true(f.states > 0);
-    client_enter(&c, &f.h, "vol0", true);
-    client_open(&late, &f.h); /* still in its handshake */
-    take(&late, 18);
-    for (unsigned i = 0; i < REPLICAS; i++)
-        f.rig->replica[i].durable_ns = (struct sim_range){300 * NS_PER_MS, 300 * NS_PER_MS};
-    send_write(&c, 0, 77, 0, pattern, 8192);
-    sim_run_for(f.rig->world, 100 * NS_PER_MS);
-    service_stop(&f.service);
-    assert_false(f.service.stopped);
-    expect_reply(&c, true, NBD_CMD_WRITE, 77, 0);
-    assert_true(
-        sim_run_until(f.rig->world, is_stopped, &f, 2 * NS_PER_S)); /* not the drain's timeout */
-    uint64_t at = sim_now(f.rig->world);
-    rig_start_frontend(f.rig, 1, 0);
-    assert_true(sim_run_until(f.rig->world, rival_is_attached, &f, 20 * NS_PER_S));
-    assert_true(sim_now(f.rig->world) - at <
-                book_settings(f.rig->book).lease_ms * NS_PER_MS * 9 / 10 +
-                    NS_PER_S); /* released, not waited for */
-    client_close(&c);
-    client_close(&late);
-    end_within(&f, 1);
-}
-
-TEST(without_a_majority_stopping_does_not_wait_for_ever)
-{
-    struct front f;
-    struct client c;
-    begin(&f, 7);
-    client_enter(&c, &f.h, "vol0", true);
-    for (unsigned i = 1; i < REPLICAS; i++)
-        cut(f.rig, 0, i);
-    send_write(&c, 0, 78, 0, pattern, 4096);
-    sim_run_for(f.rig->world, NS_PER_S);
-    service_stop(&f.service);
-    sim_run_for(f.rig->world, SERVICE_DRAIN_TIMEOUT_NS - NS_PER_S);
-    assert_false(f.service.stopped);
-    assert_true(sim_run_until(f.rig->world, is_stopped, &f, 3 * NS_PER_S));
-    /* Whether the write counts is unknown: its client hears nothing but the connection's end. */
-    sim_run_for(f.rig->world, 100 * NS_PER_MS);
-    assert_int_equal(unread(&c), 0);
-    client_close(&c);
-    end_within(&f, 1);
-}
-
-static bool is_fenced(void *user)
-{
-    return ((struct front *)user)->fenced > 0;
-}
-
-TEST(clients_of_a_volume_that_another_took_are_dropped)
-{
-    struct front f;
-    struct client c;
-    begin(&f, 8);
-    client_enter(&c, &f.h, "vol0+holder", true);
-    do_write(&c, true, 0, pattern, 4096);
-    for (unsigned i = 0; i < REPLICAS; i++)
-        cut(f.rig, 0, i);
-    rig_start_frontend(f.rig, 1, 0);
-    assert_true(sim_run_until(f.rig->world, rival_is_attached, &f, 20 * NS_PER_S));
-    for (unsigned i = 0; i < REPLICAS; i++)
-        heal(f.rig, 0, i);
-    assert_true(sim_run_until(f.rig->world, is_fenced, &f, 20 * NS_PER_S));
-    expect_end(&c);
-    sim_run_for(f.rig->world, 2 * NS_PER_S); /* until it has asked who has it now */
-    json_t *o = status(&f);
-    json_t *v = json_array_get(json_object_get(o, "volumes"), 0);
-    check_string(v, "holder", "frontend-2");
-    assert_int_equal(json_integer_value(json_object_get(o, "clients")), 0);
-    json_decref(o);
-    client_close(&c);
     end_within(&f, 10 * NS_PER_S);
 }
 

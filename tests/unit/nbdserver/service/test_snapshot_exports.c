@@ -334,13 +334,6 @@ TEST(one_request_answers_several_contexts)
 
 /* ---- rewrites ---- */
 
-static void set_credits(uint64_t blocks)
-{
-    for (unsigned i = 0; i < REPLICAS; i++)
-        fake_replica_set_credits(&rig->replica[i], blocks, false);
-    run_s(1);
-}
-
 TEST(a_rollback_keeps_the_volume_open_and_clients_out)
 {
     uint64_t slot = write_and_take(0, pattern, MIB, "a");
@@ -352,7 +345,7 @@ TEST(a_rollback_keeps_the_volume_open_and_clients_out)
     enter(&a, 0, "vol0+ro");
     assert_int_equal(run_command(0, &o), EUSERS);
     client_close(&a);
-    set_credits(0);
+    offer(rig, 0, 0, false);
     assert_int_equal(run_command(0, &o), 0);
     run_s(30);
     expect_refusal(0, "vol0+ro", NBD_REP_ERR_POLICY, "rolled back");
@@ -360,7 +353,7 @@ TEST(a_rollback_keeps_the_volume_open_and_clients_out)
     enter(&a, 1, "vol0@b");
     run_s(30);
     assert_true(holds(0));
-    set_credits(10000);
+    offer(rig, 10000, 0, false);
     run_s(5);
     assert_false(holds(0));
     enter(&b, 1, "vol0");

@@ -120,9 +120,7 @@ TEST(a_client_migrates_to_the_thread_of_its_volume)
     end(&f);
 }
 
-/* Haggling: each option that names an export is answered by the thread that has it, whoever was
- * asked before. */
-/* What it selected, and agreed on, is asked of one thread and used on another. */
+/* One thread negotiates the context, and another one uses it. */
 TEST(a_selected_context_goes_with_its_client)
 {
     struct front f;
@@ -369,7 +367,7 @@ TEST(the_status_covers_all_threads)
                             i == 2 ? "attached" : "waiting");
     }
     json_decref(o);
-    /* Who asks and goes is no trouble; nor is who asks much. */
+    /* A caller may send many requests at once, and may leave before a reply. */
     struct msg m = {.type = MSG_STATUS};
     for (unsigned i = 0; i < 20; i++)
         wire_peer_send(&a.peer, &m);
@@ -383,8 +381,7 @@ TEST(the_status_covers_all_threads)
     end(&f);
 }
 
-/* One of them does nothing for a while, as if it were stuck in a system call: it is named, and what
- * it says later is nobody's. */
+/* A thread is stuck, as in a system call. Its late answer is dropped. */
 TEST(a_thread_that_does_not_answer_is_named)
 {
     struct front f;
@@ -404,7 +401,7 @@ TEST(a_thread_that_does_not_answer_is_named)
     sim_run_for(f.rig->world, 5 * NS_PER_S);
     assert_int_equal(a.answers, 2);
     assert_int_equal(f.pool.service[0]->n_calls, 0);
-    /* Whoever asks on and on meanwhile waits for one answer after the other. */
+    /* Further requests of a caller wait for its first one. */
     sim_stall(f.sim[1], NS_PER_S / 2);
     for (unsigned i = 0; i < 20; i++)
         wire_peer_send(&a.peer, &(struct msg){.type = MSG_STATUS});

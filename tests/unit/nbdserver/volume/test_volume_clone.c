@@ -32,7 +32,7 @@ static void change_at_random(struct rig *rig, struct image *image)
     uint64_t offset = draw(rig, VOLUME_BYTES - length);
     uint8_t value = draw(rig, 4) ? (uint8_t)(1 + draw(rig, 255)) : 0;
     struct request *q = submit(&rig->frontend[0], value ? EXPORT_WRITE : EXPORT_ZERO, offset,
-                               length, NULL, value, draw(rig, 2) ? EXPORT_NO_HOLE : 0);
+                               length, NULL, value, draw(rig, 2) && !value ? EXPORT_NO_HOLE : 0);
     assert_int_equal(await(rig, q), 0);
     memset(image->byte + offset, value, length);
 }
@@ -91,13 +91,6 @@ static int set_rewrite(struct rig *rig, enum label_job rewrite, uint64_t rollbac
     return command_run(rig, &o);
 }
 
-static int resize(struct rig *rig, uint64_t size_blocks)
-{
-    struct group_command o = command_draft(rig);
-    o.membership.size_blocks = size_blocks;
-    return command_run(rig, &o);
-}
-
 static struct command_reply progress(struct rig *rig)
 {
     struct rig_command answer;
@@ -105,26 +98,6 @@ static struct command_reply progress(struct rig *rig)
                   &answer);
     assert_int_equal(command_await(rig, &answer), 0);
     return answer.reply;
-}
-
-static void reopen(struct rig *rig)
-{
-    rig_stop_frontend(rig, 0);
-    rig_start_frontend(rig, 0, 0);
-    rig_attach(rig, 0);
-}
-
-static void set_credits(struct rig *rig, uint64_t blocks)
-{
-    for (unsigned i = 0; i < REPLICAS; i++)
-        fake_replica_set_credits(&rig->replica[i], blocks, false);
-    sim_run_for(rig->world, NS_PER_S);
-}
-
-static void set_read_time(struct rig *rig, uint64_t ns)
-{
-    for (unsigned i = 0; i < REPLICAS; i++)
-        rig->replica[i].read_ns = (struct sim_range){ns, ns};
 }
 
 /* ---- clones ---- */
@@ -142,7 +115,8 @@ TEST(a_chain_of_clones_reads_through_all_bases)
     }
     struct rig *last = rig[CLONE_DEPTH_MAX];
     assert_int_equal(await(last, submit(last->frontend, EXPORT_CACHE, 0, MIB, NULL, 0, 0)), 0);
-    assert_int_equal(rig[0]->replica[0].n_cached, CHUNK_BLOCKS);
+    const struct fake_replica *first = rig[0]->replica;
+    assert_int_equal(first[0].n_cached + first[1].n_cached + first[2].n_cached, CHUNK_BLOCKS);
     for (unsigned depth = CLONE_DEPTH_MAX + 1; depth-- > 0;)
         rig_free(rig[depth]);
     free(image);
@@ -262,7 +236,7 @@ TEST(a_trim_that_frees_enough_needs_no_credit)
     struct rig *clone = rig_clone(rig), *both[] = {rig, clone};
     for (unsigned i = 0; i < ARRAY_LEN(both); i++) {
         write_value(both[i], MIB, 64 * KIB, 2);
-        set_credits(both[i], 0);
+        offer(both[i], 0, 0, false);
         assert_int_equal(trim(both[i], 0, MIB + 4 * KIB), ENOSPC);
         assert_int_equal(trim(both[i], MIB, 4 * KIB), 0);
         assert_int_equal(trim(both[i], 0, 2 * MIB), 0);
@@ -277,12 +251,12 @@ TEST(a_trim_needs_space_only_where_it_may_free_nothing)
     struct rig *rig = rig_attached(5);
     write_value(rig, 0, MIB, 1);
     struct rig *clone = rig_clone(rig);
-    set_credits(clone, 0);
+    offer(clone, 0, 0, false);
     assert_int_equal(await(clone, submit(clone->frontend, EXPORT_TRIM, 0, MIB, NULL, 0, 0)),
                      ENOSPC);
     for (unsigned i = 0; i < REPLICAS; i++)
         clone->replica[i].acceptor->credits.emergency_blocks = 100;
-    set_credits(rig, 0);
+    offer(rig, 0, 0, false);
     assert_int_equal(await(clone, submit(clone->frontend, EXPORT_TRIM, 0, MIB, NULL, 0, 0)), 0);
     assert_int_equal(await(rig, submit(rig->frontend, EXPORT_TRIM, 0, MIB, NULL, 0, 0)), ENOSPC);
     assert_int_equal(change_table(rig, TABLE_UNPIN, "", clone->group), 0);
@@ -364,7 +338,7 @@ TEST(flattening_excludes_snapshots_and_waits_for_space)
     struct group_command o = command_draft(clone);
     o.membership.label.base = (struct clone_base){0};
     assert_int_equal(command_run(clone, &o), EINVAL);
-    set_credits(clone, 0);
+    offer(clone, 0, 0, false);
     assert_int_equal(set_rewrite(clone, LABEL_JOB_FLATTEN, 0), 0);
     sim_run_for(clone->world, 3 * NS_PER_S);
     struct command_reply reply = progress(clone);
@@ -379,7 +353,7 @@ TEST(flattening_excludes_snapshots_and_waits_for_space)
     assert_int_equal(set_rewrite(clone, LABEL_JOB_FLATTEN, 0), EMLINK);
     assert_int_equal(change_table(clone, TABLE_BOOKMARK, "a", 0), 0);
     assert_int_equal(set_rewrite(clone, LABEL_JOB_FLATTEN, 0), 0);
-    set_credits(clone, 10000);
+    offer(clone, 10000, 0, false);
     await_rewrite(clone);
     check_value(clone, 2 * MIB, MIB, 1);
     assert_int_equal(clone->replica[0].head.birth[0], 0); /* The base's zeroes take no space. */
@@ -452,7 +426,7 @@ TEST(a_rollback_serves_no_client_and_keeps_its_snapshot)
     rig->frontend[0].has_writers = true;
     assert_int_equal(set_rewrite(rig, LABEL_JOB_ROLLBACK, slot), EUSERS);
     rig->frontend[0].has_writers = false;
-    set_credits(rig, 0);
+    offer(rig, 0, 0, false);
     assert_int_equal(set_rewrite(rig, LABEL_JOB_ROLLBACK, slot), 0);
     reopen(rig);
     assert_int_equal(await(rig, submit(rig->frontend, EXPORT_READ, 0, 1, NULL, 0, 0)), ESHUTDOWN);
@@ -461,7 +435,7 @@ TEST(a_rollback_serves_no_client_and_keeps_its_snapshot)
     assert_int_equal(change_table(rig, TABLE_SNAPSHOT, "c", 0), EINPROGRESS);
     assert_int_equal(change_table(rig, TABLE_HIDE, "a", 0), EINPROGRESS);
     assert_int_equal(change_table(rig, TABLE_DELETE, "b", 0), 0);
-    set_credits(rig, 10000);
+    offer(rig, 10000, 0, false);
     await_rewrite(rig);
     check_value(rig, 0, VOLUME_BYTES, 1);
     assert_true(rig->replica[0].head.birth[0] < slot); /* Only what has changed is written. */
@@ -518,7 +492,7 @@ TEST(only_a_cancellation_opens_a_partly_restored_volume)
     write_value(rig, MIB, MIB, 2);
     take_snapshot(rig, "b");
     write_value(rig, 2 * MIB, MIB, 2);
-    set_credits(rig, 0);
+    offer(rig, 0, 0, false);
     roll_back_within(rig, slot, 0);
     assert_int_equal(progress(rig).job_error, ENOSPC);
     roll_back_within(rig, slot, 1);
@@ -529,7 +503,7 @@ TEST(only_a_cancellation_opens_a_partly_restored_volume)
     set_bad(rig, CHUNK_BLOCKS, false);
     assert_int_equal(set_rewrite(rig, LABEL_JOB_NONE, 0), 0);
     assert_int_equal(label_of(rig)->rollback_state, ROLLBACK_PARTIAL);
-    set_credits(rig, 10000);
+    offer(rig, 10000, 0, false);
     check_value(rig, MIB, MIB, 2);
     rig_free(rig);
 }

@@ -113,9 +113,7 @@ TEST(deletion_needs_an_unused_volume_and_is_final)
     write_value(rig, 0, 4096, 1);
     f->has_writers = false;
     assert_int_equal(run(rig, deletion(rig)), 0);
-    rig_stop_frontend(rig, 0);
-    rig_start_frontend(rig, 0, 0);
-    rig_attach(rig, 0);
+    reopen(rig);
     struct group_command o = command_draft(rig);
     o.membership.label.state = LABEL_LIVE;
     assert_int_equal(run(rig, o), EIDRM);
@@ -123,17 +121,10 @@ TEST(deletion_needs_an_unused_volume_and_is_final)
     rig_free(rig);
 }
 
-static void set_credits(struct rig *rig, uint64_t blocks)
-{
-    for (unsigned i = 0; i < REPLICAS; i++)
-        fake_replica_set_credits(&rig->replica[i], blocks, true);
-    sim_run_for(rig->world, NS_PER_S);
-}
-
 TEST(a_label_passes_waiting_writes_and_a_new_token_drops_them)
 {
     struct rig *rig = rig_attached(5);
-    set_credits(rig, 0);
+    offer(rig, 0, 0, true);
     struct request *w = submit(&rig->frontend[0], EXPORT_WRITE, 0, 4096, NULL, 1, 0);
     rig->frontend[0].has_writers = true;
     struct group_command o = command_draft(rig);
@@ -144,7 +135,7 @@ TEST(a_label_passes_waiting_writes_and_a_new_token_drops_them)
     assert_false(w->done);
     o.flags = COMMAND_FORCE;
     assert_int_equal(run(rig, o), 0);
-    set_credits(rig, 10000);
+    offer(rig, 10000, 0, true);
     assert_int_equal(await(rig, w), ESHUTDOWN);
     check_value(rig, 0, 4096, 0);
     rig_free(rig);
@@ -157,7 +148,7 @@ TEST(the_catalog_needs_no_credit)
         rig->replica[i].acceptor->committed.label.flags = LABEL_CATALOG;
     rig_start_frontend(rig, 0, 0);
     rig_attach(rig, 0);
-    set_credits(rig, 0);
+    offer(rig, 0, 0, true);
     write_value(rig, 0, MIB, 1);
     rig_free(rig);
 }
@@ -166,12 +157,10 @@ TEST(no_client_is_admitted_while_a_label_is_in_doubt)
 {
     struct rig *rig = rig_attached(7);
     struct volume *v = rig->frontend[0].volume;
-    for (unsigned i = 0; i < REPLICAS; i++)
-        cut(rig, 0, i);
+    isolate(rig, 0, true);
     assert_int_equal(run(rig, attachment(rig, "host-7")), ETIMEDOUT);
     assert_false(volume_admits(v) || volume_has_lease(v));
-    for (unsigned i = 0; i < REPLICAS; i++)
-        heal(rig, 0, i);
+    isolate(rig, 0, false);
     sim_run_for(rig->world, 10 * NS_PER_S);
     assert_true(volume_admits(v) && volume_has_lease(v));
     assert_string_equal(volume_membership(v)->label.attached_to, "host-7");
@@ -202,4 +191,34 @@ TEST(the_reply_is_true_whenever_the_volume_closes)
         rig_free(rig);
     }
     assert_true(n_open > 0 && n_done > 0);
+}
+
+/* The NBD server checks the size too, but a request may wait in a relay while the volume shrinks.
+ */
+TEST(a_shrink_that_has_timed_out_may_still_take_effect)
+{
+    struct rig *rig = rig_attached(8);
+    write_value(rig, 0, VOLUME_BYTES, 1);
+    isolate(rig, 0, true);
+    assert_int_equal(resize(rig, CHUNK_BLOCKS), ETIMEDOUT);
+    assert_int_equal(resize(rig, 2 * CHUNK_BLOCKS), ENOTCONN);
+    isolate(rig, 0, false);
+    sim_run_for(rig->world, 10 * NS_PER_S);
+    assert_int_equal(await(rig, submit(rig->frontend, EXPORT_ZERO, MIB - 1, 2, NULL, 0, 0)),
+                     ENOSPC);
+    assert_int_equal(await(rig, submit(rig->frontend, EXPORT_READ, MIB, 1, NULL, 0, 0)), EINVAL);
+    assert_int_equal(resize(rig, FAKE_BLOCKS), 0);
+    check_value(rig, 0, MIB, 1);
+    check_value(rig, MIB, 3 * MIB, 0);
+    rig_free(rig);
+}
+
+/* A successor may have changed the size meanwhile. */
+TEST(the_present_size_is_not_confirmed_without_a_lease)
+{
+    struct rig *rig = rig_attached(9);
+    isolate(rig, 0, true);
+    sim_run_for(rig->world, 5 * NS_PER_S);
+    assert_int_equal(resize(rig, FAKE_BLOCKS), ENOTCONN);
+    rig_free(rig);
 }

@@ -180,8 +180,7 @@ TEST(no_request_fails_before_its_time_limit)
     struct rig *rig = rig_new(4);
     rig_start_frontend(rig, 0, limit_ns);
     rig_attach(rig, 0);
-    for (unsigned i = 0; i < REPLICAS; i++)
-        cut(rig, 0, i);
+    isolate(rig, 0, true);
     for (unsigned i = 0; i < ARRAY_LEN(requests); i++) {
         enum export_op op = i % 2 ? EXPORT_READ : EXPORT_WRITE;
         requests[i] = submit(&rig->frontend[0], op, 0, BLOCK_SIZE, NULL, 1, 0);
@@ -195,7 +194,6 @@ TEST(no_request_fails_before_its_time_limit)
         assert_in_range(requests[i]->answered_ns - requests[i]->submitted_ns, limit_ns,
                         limit_ns + NS_PER_S);
     }
-    for (unsigned i = 0; i < REPLICAS; i++)
-        heal(rig, 0, i);
+    isolate(rig, 0, false);
     rig_free(rig);
 }

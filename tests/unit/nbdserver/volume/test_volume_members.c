@@ -129,7 +129,7 @@ TEST(a_disk_is_replaced_while_the_volume_serves)
     struct membership m = replacement(t);
     assert_int_equal(ask(t, &m), EINVAL); /* It is not a listed learner. */
     take_learner(t);
-    assert_int_equal(ask(t, &m), EAGAIN); /* wrong rule 7 */
+    assert_int_equal(ask(t, &m), EAGAIN); /* The learner lacks data. */
     assert_non_null(strstr(t->answer.reply.text, "not complete"));
     write_value(t->rig, 64 << 10, 64 << 10, 2);
     complete(t);
@@ -170,8 +170,7 @@ static void replace(struct test *t)
     assert_int_equal(ask(t, &m), 0);
 }
 
-/* Two who change the voters at once: the later one has to look again, or it would undo what the
- * earlier one did. */
+/* A command that is based on an older membership would undo the change in between. */
 TEST(a_change_needs_the_current_membership)
 {
     struct test *t = *state;
@@ -215,7 +214,7 @@ TEST(a_voter_is_found_when_the_book_has_its_address)
     rig_start_frontend(t->rig, 0, 0);
     cut(t->rig, 0, 2);
     sim_run_for(t->rig->world, 10 * NS_PER_S);
-    assert_false(t->rig->frontend[0].export->attached); /* 1 and 2: a majority of nothing */
+    assert_false(t->rig->frontend[0].export->attached); /* Replica 1 no longer votes. */
     publish_spare(t, "replica-4:7000");
     rig_attach(t->rig, 0);
     write_value(t->rig, 0, 4096, 52);
@@ -263,8 +262,7 @@ TEST(learners_come_and_go)
     assert_int_equal(ask(t, &t->rig->members), 0);
 }
 
-/* One disk after the other fails in the same place while the front end lives: what is gone takes no
- * room for ever. */
+/* The session has few links, so it must reuse those of former members. */
 TEST(a_disk_may_be_replaced_any_number_of_times)
 {
     struct test *t = *state;

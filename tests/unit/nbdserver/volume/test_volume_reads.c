@@ -10,7 +10,7 @@
 
 /* ---- reads ---- */
 
-TEST(test_bad_checksum_is_read_elsewhere)
+TEST(bad_checksum_is_read_elsewhere)
 {
     struct rig *rig = rig_attached(90);
     write_value(rig, 0, 64 * BLOCK_SIZE, 5);
@@ -23,105 +23,7 @@ TEST(test_bad_checksum_is_read_elsewhere)
     rig_free(rig);
 }
 
-TEST(test_bad_everywhere_is_eio)
-{
-    struct rig *rig = rig_attached(91);
-    write_value(rig, 0, 64 * BLOCK_SIZE, 5);
-    for (unsigned i = 0; i < REPLICAS; i++)
-        rig->replica[i].bad[10] = true;
-    assert_int_equal(
-        await(rig, submit(&rig->frontend[0], EXPORT_READ, 10 * BLOCK_SIZE, 100, NULL, 0, 0)), EIO);
-    assert_int_equal(
-        await(rig, submit(&rig->frontend[0], EXPORT_READ, 0, 64 * BLOCK_SIZE, NULL, 0, 0)), EIO);
-    check_value(rig, 0, 10 * BLOCK_SIZE, 5);
-    /* a sub-block write of a block that nobody can read fails; a whole-block write heals it */
-    assert_int_equal(
-        await(rig, submit(&rig->frontend[0], EXPORT_WRITE, 10 * BLOCK_SIZE, 100, NULL, 6, 0)), EIO);
-    rig_free(rig);
-}
-
-/* Each replica has a bad block of its own: none can give the whole range, all of it is there. */
-TEST(test_bad_in_different_places)
-{
-    struct rig *rig = rig_attached(92);
-    for (unsigned b = 0; b < 40; b++)
-        write_value(rig, b * BLOCK_SIZE, BLOCK_SIZE, (uint8_t)(b + 1));
-    assert_int_equal(
-        await(rig, submit(&rig->frontend[0], EXPORT_TRIM, 20 * BLOCK_SIZE, BLOCK_SIZE, NULL, 0, 0)),
-        0);
-    for (unsigned i = 0; i < REPLICAS; i++)
-        rig->replica[i].bad[10 + i] = true;
-    rig->replica[0].corrupt[30] = rig->replica[1].bad[30] = true;
-    struct request *q = submit(&rig->frontend[0], EXPORT_READ, 5, 40 * BLOCK_SIZE - 5, NULL, 0, 0);
-    assert_int_equal(await(rig, q), 0);
-    for (uint32_t i = 0; i < q->r.length; i++) {
-        unsigned b = (i + 5) / BLOCK_SIZE;
-        assert_int_equal(q->data[i], b == 20 ? 0 : b + 1);
-    }
-    rig_free(rig);
-}
-
-/* Block 2 is damaged where it can be read, and the third replica is away. */
-static void lose_block(struct rig *rig)
-{
-    write_value(rig, 0, 4 * BLOCK_SIZE, 5);
-    sim_run_for(rig->world, NS_PER_S);
-    rig->replica[0].bad[2] = rig->replica[1].bad[2] = true;
-    cut(rig, 0, 2);
-    fake_replica_drop_connections(&rig->replica[2]);
-    sim_run_for(rig->world, NS_PER_S);
-}
-
-/* Bad at two, the third away: that is no reason for an error. */
-TEST(test_bad_waits_for_the_replica_that_is_away)
-{
-    struct rig *rig = rig_attached(93);
-    lose_block(rig);
-    struct request *q = submit(&rig->frontend[0], EXPORT_READ, 0, 4 * BLOCK_SIZE, NULL, 0, 0);
-    sim_run_for(rig->world, 5 * NS_PER_S);
-    assert_false(q->done);
-    heal(rig, 0, 2);
-    assert_int_equal(await(rig, q), 0);
-    rig_free(rig);
-}
-
-/* Nobody waits for what a client wanted that is gone, however long that could last. */
-TEST(test_bad_and_unrecoverable)
-{
-    struct rig *rig = rig_attached(931);
-    lose_block(rig);
-    struct request *read = submit(&rig->frontend[0], EXPORT_READ, 0, 4 * BLOCK_SIZE, NULL, 0, 0);
-    struct request *part = submit(&rig->frontend[0], EXPORT_WRITE, 2 * BLOCK_SIZE, 100, NULL, 6, 0);
-    struct request *whole =
-        submit(&rig->frontend[0], EXPORT_WRITE, 2 * BLOCK_SIZE, BLOCK_SIZE, NULL, 7, 0);
-    sim_run_for(rig->world, 5 * NS_PER_S);
-    assert_false(read->done || part->done || whole->done);
-    read->r.abandoned = part->r.abandoned = true;
-    assert_int_equal(await(rig, whole), 0);
-    assert_true(read->done && part->done);
-    heal(rig, 0, 2);
-    rig_free(rig);
-}
-
-TEST(test_bad_fails_after_the_operators_bound)
-{
-    struct rig *rig = rig_new(932);
-    rig_start_frontend(rig, 0, 3 * NS_PER_S);
-    rig_attach(rig, 0);
-    lose_block(rig);
-    struct request *q = submit(&rig->frontend[0], EXPORT_READ, 0, 4 * BLOCK_SIZE, NULL, 0, 0);
-    struct request *part = submit(&rig->frontend[0], EXPORT_WRITE, 2 * BLOCK_SIZE, 100, NULL, 6, 0);
-    sim_run_for(rig->world, 2 * NS_PER_S);
-    assert_false(q->done || part->done);
-    assert_int_equal(await(rig, q), EIO);
-    assert_int_equal(await(rig, part), EIO);
-    assert_in_range(q->answered_ns - q->submitted_ns, 3 * NS_PER_S, 5 * NS_PER_S);
-    check_value(rig, 0, 2 * BLOCK_SIZE, 5);
-    heal(rig, 0, 2);
-    rig_free(rig);
-}
-
-TEST(test_slow_read_is_hedged)
+TEST(slow_read_is_hedged)
 {
     struct rig *rig = rig_attached(94);
     write_value(rig, 0, 4 * BLOCK_SIZE, 5);
@@ -139,25 +41,24 @@ TEST(test_slow_read_is_hedged)
                          (unsigned long long)(q->answered_ns - q->submitted_ns) / 1000);
         }
         rig->replica[i].read_ns = fast;
-        sim_run_for(rig->world, NS_PER_S); /* the late answers come, and find nobody */
+        sim_run_for(rig->world, NS_PER_S); /* The late answers arrive. */
     }
     rig_free(rig);
 }
 
-/* A replica that takes reads and never answers costs a hedge, not an answer. */
-TEST(test_mute_replica)
+TEST(a_replica_that_answers_no_read_is_avoided)
 {
     struct rig *rig = rig_attached(95);
     write_value(rig, 0, MIB, 5);
     rig->replica[1].mute_reads = true;
     for (unsigned i = 0; i < 300; i++)
         check_value(rig, i % 200 * BLOCK_SIZE + 3, 5000, 5);
-    assert_true(rig->replica[1].n_reads < 100); /* it is avoided */
+    assert_true(rig->replica[1].n_reads < 100);
     rig->replica[1].mute_reads = false;
     rig_free(rig);
 }
 
-TEST(test_reads_spread_at_depth)
+TEST(reads_spread_at_depth)
 {
     struct rig *rig = rig_attached(96);
     write_value(rig, 0, MIB, 5);
@@ -182,7 +83,7 @@ static void reads_take(struct rig *rig, unsigned replica, uint64_t ns)
     rig->replica[replica].read_ns = (struct sim_range){ns, ns};
 }
 
-/* Reads a block. Who was asked, as bits. */
+/* Reads a block. Returns a bit mask of the replicas that were asked. */
 static unsigned asked_for(struct rig *rig, uint64_t offset)
 {
     uint64_t before[REPLICAS];
@@ -195,7 +96,7 @@ static unsigned asked_for(struct rig *rig, uint64_t offset)
     return asked;
 }
 
-/* After a while reads all over a MiB go to one replica, but for a rare look at another. */
+/* Returns the replica that gets the reads of this MiB, apart from rare probes. */
 static unsigned home_of(struct rig *rig, unsigned mib)
 {
     unsigned times[1u << REPLICAS] = {0};
@@ -219,7 +120,7 @@ static struct rig *rig_of_equals(uint64_t seed)
     return rig;
 }
 
-TEST(test_each_mib_has_a_home)
+TEST(each_mib_has_a_home)
 {
     struct rig *rig = rig_of_equals(961);
     unsigned home[MIBS], homes = 0;
@@ -240,8 +141,8 @@ TEST(test_each_mib_has_a_home)
     rig_free(rig);
 }
 
-/* As who warms a volume up before using it: nothing is known of any replica's reads yet. */
-TEST(test_cache_goes_to_the_home_replica)
+/* No latency is known yet, as when a user warms a volume up before using it. */
+TEST(cache_goes_to_the_home_replica)
 {
     struct rig *rig = rig_of_equals(961);
     uint64_t expected[REPLICAS] = {0};
@@ -255,7 +156,7 @@ TEST(test_cache_goes_to_the_home_replica)
     rig_free(rig);
 }
 
-TEST(test_home_changes_only_after_many_slow_answers)
+TEST(home_changes_only_after_many_slow_answers)
 {
     struct rig *rig = rig_of_equals(962);
     unsigned home = home_of(rig, 0), hiccups = 0;
@@ -271,7 +172,7 @@ TEST(test_home_changes_only_after_many_slow_answers)
     rig_free(rig);
 }
 
-TEST(test_slow_home_is_left_and_found_again)
+TEST(slow_home_is_left_and_found_again)
 {
     struct rig *rig = rig_of_equals(963);
     unsigned home = home_of(rig, 0);
@@ -282,7 +183,7 @@ TEST(test_slow_home_is_left_and_found_again)
     rig_free(rig);
 }
 
-/* ---- hedges, links, leases ---- */
+/* ---- hedges and links ---- */
 
 static unsigned long long status_number(struct rig_frontend *f, const char *key)
 {
@@ -294,8 +195,8 @@ static unsigned long long status_number(struct rig_frontend *f, const char *key)
     return strtoull(at + strlen(key), NULL, 10);
 }
 
-/* When everything becomes slow at once, asking everybody twice would make it slower. */
-TEST(test_hedging_has_a_budget)
+/* When all replicas become slow at once, second attempts would make them slower. */
+TEST(hedging_has_a_budget)
 {
     struct rig *rig = rig_attached(97);
     write_value(rig, 0, MIB, 5);
@@ -319,7 +220,7 @@ TEST(test_hedging_has_a_budget)
 /*
  * A connection whose peer has vanished times out, and a connection that only stalled is made again.
  */
-TEST(test_silent_link_reconnects)
+TEST(silent_link_reconnects)
 {
     struct rig *rig = rig_attached(98);
     write_value(rig, 0, MIB, 5);
@@ -336,7 +237,7 @@ TEST(test_silent_link_reconnects)
 }
 
 /* With a probe and two beats unanswered, the front end sends no further question. */
-TEST(test_late_message_keeps_the_time_limit)
+TEST(late_message_keeps_the_time_limit)
 {
     struct rig *rig = rig_attached(99);
     struct fake_replica *f = &rig->replica[0];
@@ -352,26 +253,5 @@ TEST(test_late_message_keeps_the_time_limit)
     assert_int_equal(status_number(&rig->frontend[0], "\"connects\":"), 1);
     sim_run_for(rig->world, 4 * NS_PER_S);
     assert_int_equal(status_number(&rig->frontend[0], "\"connects\":"), 2);
-    rig_free(rig);
-}
-
-/* ---- leases ---- */
-
-TEST(test_reads_wait_for_the_lease)
-{
-    struct rig *rig = rig_attached(100);
-    write_value(rig, 0, 4096, 1);
-    cut(rig, 0, 0);
-    cut(rig, 0, 1);
-    sim_run_for(rig->world, 2 * NS_PER_S); /* the lease of 1 s is over */
-    uint64_t reads = rig->replica[2].n_reads;
-    struct request *q = submit(&rig->frontend[0], EXPORT_READ, 0, 4096, NULL, 0, 0);
-    sim_run_for(rig->world, 5 * NS_PER_S);
-    assert_false(q->done);
-    assert_int_equal(rig->replica[2].n_reads, reads); /* not even asked: it might be stale */
-    heal(rig, 0, 0);
-    assert_int_equal(await(rig, q), 0);
-    assert_int_equal(q->data[0], 1);
-    heal(rig, 0, 1);
     rig_free(rig);
 }

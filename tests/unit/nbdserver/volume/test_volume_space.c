@@ -11,15 +11,6 @@
 
 #define KIB 1024u
 
-static void offer(struct rig *rig, uint64_t blocks, uint32_t emergency_blocks, bool growing)
-{
-    for (unsigned i = 0; i < REPLICAS; i++) {
-        fake_replica_set_credits(&rig->replica[i], blocks, growing);
-        rig->replica[i].acceptor->credits.emergency_blocks = emergency_blocks;
-    }
-    sim_run_for(rig->world, NS_PER_S);
-}
-
 /* Returns a volume without credit. Only its first MiB holds data, which is all ones. */
 static struct rig *rig_full(uint64_t seed, uint32_t emergency_blocks)
 {
@@ -39,15 +30,9 @@ static int try_write(struct rig *rig, uint64_t offset, uint32_t length)
     return await(rig, start(rig, EXPORT_WRITE, offset, length));
 }
 
-static void set_read_time(struct rig *rig, uint64_t ns)
-{
-    for (unsigned i = 0; i < REPLICAS; i++)
-        rig->replica[i].read_ns = (struct sim_range){ns, ns};
-}
-
 /* ---- credits ---- */
 
-TEST(test_no_space)
+TEST(a_write_without_credit_fails_and_changes_nothing)
 {
     struct rig *rig = rig_attached(140);
     struct rig_frontend *f = &rig->frontend[0];
@@ -69,9 +54,7 @@ TEST(test_no_space)
     rig_free(rig);
 }
 
-/* One full replica of three is none of the clients' business; while space is being made, writes
- * wait. */
-TEST(test_space_at_a_majority_and_growing)
+TEST(writes_ignore_one_full_replica_and_wait_for_growing_ones)
 {
     struct rig *rig = rig_attached(141);
     fake_replica_set_credits(&rig->replica[0], 0, false);
@@ -89,7 +72,7 @@ TEST(test_space_at_a_majority_and_growing)
     rig_free(rig);
 }
 
-TEST(test_only_credit_ends_the_full_state)
+TEST(only_credit_ends_the_full_state)
 {
     struct rig *rig = rig_full(142, 0);
     const struct session_space *s = &rig->frontend[0].volume->lead->space;
@@ -102,7 +85,7 @@ TEST(test_only_credit_ends_the_full_state)
 }
 
 /* A replica learns that a write was an overwrite only after it has applied the write. */
-TEST(test_a_refusal_waits_until_earlier_writes_are_applied)
+TEST(a_refusal_waits_until_earlier_writes_are_applied)
 {
     struct rig *rig = rig_attached(154);
     struct request *w = start(rig, EXPORT_WRITE, 0, MIB);
@@ -117,7 +100,7 @@ TEST(test_a_refusal_waits_until_earlier_writes_are_applied)
 
 /* ---- trims ---- */
 
-TEST(test_trims_pass_a_write_that_waits)
+TEST(trims_pass_a_write_that_waits)
 {
     struct rig *rig = rig_full(143, 0);
     offer(rig, 0, 0, true);
@@ -135,7 +118,7 @@ TEST(test_trims_pass_a_write_that_waits)
 }
 
 /* The merged block contains old bytes. They must not come back after the block was zeroed. */
-TEST(test_zero_does_not_pass_a_merged_block)
+TEST(zero_does_not_pass_a_merged_block)
 {
     struct rig *rig = rig_full(144, 0);
     offer(rig, 0, 0, true);
@@ -148,7 +131,7 @@ TEST(test_zero_does_not_pass_a_merged_block)
     rig_free(rig);
 }
 
-TEST(test_a_write_after_a_trim_gets_the_freed_space)
+TEST(a_write_after_a_trim_gets_the_freed_space)
 {
     struct rig *rig = rig_full(145, 0);
     for (unsigned i = 0; i < REPLICAS; i++)
@@ -158,7 +141,7 @@ TEST(test_a_write_after_a_trim_gets_the_freed_space)
     rig_free(rig);
 }
 
-TEST(test_futile_trims_do_not_put_off_the_refusal)
+TEST(futile_trims_do_not_put_off_the_refusal)
 {
     struct rig *rig = rig_full(146, 0);
     struct request *trim = start(rig, EXPORT_TRIM, 3 * MIB, MIB);
@@ -176,7 +159,7 @@ TEST(test_futile_trims_do_not_put_off_the_refusal)
 
 /* ---- overwrites ---- */
 
-TEST(test_overwrites_go_on)
+TEST(overwrites_go_on)
 {
     struct rig *rig = rig_full(147, 0);
     assert_int_equal(try_write(rig, 100, 5000), 0);
@@ -193,7 +176,7 @@ TEST(test_overwrites_go_on)
     rig_free(rig);
 }
 
-TEST(test_one_block_without_data_makes_a_write_fail)
+TEST(one_block_without_data_makes_a_write_fail)
 {
     struct rig *rig = rig_full(148, 0);
     assert_int_equal(await(rig, start(rig, EXPORT_TRIM, 128 * KIB, 4 * KIB)), 0);
@@ -204,7 +187,7 @@ TEST(test_one_block_without_data_makes_a_write_fail)
     rig_free(rig);
 }
 
-TEST(test_a_trim_in_flight_makes_a_write_fail)
+TEST(a_trim_in_flight_makes_a_write_fail)
 {
     struct rig *rig = rig_full(149, 0);
     for (unsigned i = 0; i < REPLICAS; i++)
@@ -214,7 +197,7 @@ TEST(test_a_trim_in_flight_makes_a_write_fail)
     rig_free(rig);
 }
 
-TEST(test_no_trim_slips_between_status_and_slot)
+TEST(no_trim_slips_between_status_and_slot)
 {
     struct rig *rig = rig_full(150, 0);
     set_read_time(rig, 100 * NS_PER_MS);
@@ -227,7 +210,7 @@ TEST(test_no_trim_slips_between_status_and_slot)
     rig_free(rig);
 }
 
-TEST(test_credit_arrives_before_the_status)
+TEST(credit_arrives_before_the_status)
 {
     struct rig *rig = rig_full(151, 0);
     set_read_time(rig, 3 * NS_PER_S);
@@ -241,7 +224,7 @@ TEST(test_credit_arrives_before_the_status)
 
 /* ---- emergency space ---- */
 
-TEST(test_only_small_writes_use_emergency_space)
+TEST(only_small_writes_use_emergency_space)
 {
     struct rig *rig = rig_full(152, 128);
     assert_int_equal(try_write(rig, MIB, 68 * KIB), ENOSPC);
@@ -257,7 +240,7 @@ TEST(test_only_small_writes_use_emergency_space)
     rig_free(rig);
 }
 
-TEST(test_the_allowance_returns_only_after_a_pause)
+TEST(the_allowance_returns_only_after_a_pause)
 {
     struct rig *rig = rig_full(153, 128);
     /* The writer sees an error before the allowance grows. The credit then covers seven writes. */

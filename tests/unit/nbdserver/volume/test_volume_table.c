@@ -5,13 +5,6 @@
 #include "tests/lib/nbdserver/volume_harness.h"
 #include "tests/lib/test.h"
 
-static void reopen(struct rig *rig)
-{
-    rig_stop_frontend(rig, 0);
-    rig_start_frontend(rig, 0, 0);
-    rig_attach(rig, 0);
-}
-
 static int relabel(struct rig *rig, enum label_state state, uint8_t flags)
 {
     struct group_command o = command_draft(rig);

@@ -32,7 +32,7 @@ static void pass(struct rig *rig, uint64_t ns)
         write_value(rig, 0, BLOCK_SIZE, 1);
 }
 
-TEST(test_each_sampled_slot_once)
+TEST(each_sampled_slot_is_recorded_once)
 {
     struct rig *rig = rig_attached(70);
     struct write_trace *t = trace_of(rig);
@@ -45,7 +45,7 @@ TEST(test_each_sampled_slot_once)
     assert_int_equal(t->quorum.n, n);
     assert_int_equal(t->reply.n, n);
     assert_int_equal(t->decided[0] + t->decided[1], n);
-    assert_int_equal(t->decided[2], 0); /* nobody waits for the slow one */
+    assert_int_equal(t->decided[2], 0); /* No write waits for the slow replica. */
     for (uint64_t i = 0; i < 5; i++) {
         const struct write_sample *s = &t->sample[i];
         assert_int_equal(s->slot, (i + 1) * TRACE_EVERY);
@@ -70,9 +70,8 @@ static void check_status(struct rig *rig, const char *want)
     assert_null(strstr(json, "does not fit"));
 }
 
-/* A replica that is away for longer than samples are kept, and comes back: what is gone is not
- * told, and everything else once. */
-TEST(test_overwritten_samples_ignore_late_events)
+/* A replica is away for longer than the samples are kept. */
+TEST(overwritten_samples_ignore_late_events)
 {
     struct rig *rig = rig_attached(71);
     struct write_trace *t = trace_of(rig);
@@ -93,8 +92,7 @@ TEST(test_overwritten_samples_ignore_late_events)
     rig_free(rig);
 }
 
-/* As room gets less, one thing after the other is left out, and what is left is whole. */
-TEST(test_status_with_little_room)
+TEST(a_status_with_little_room_omits_whole_parts)
 {
     static const char *const goes[] = {"\"samples\":[[", "\"traced_acks\":", "\"reads_hedged\":",
                                        "\"replicas\":", "\"state\":\"attached\""};

@@ -1,0 +1,232 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The sockets of attachments, at storage hosts and at the client host app. */
+#include <inttypes.h>
+
+#include "nbdserver/service/sockets.h"
+#include "tests/lib/nbdserver/client_rig.h"
+
+#define SOCKET "unix:/volumes/db.sock"
+
+static struct service *app;
+
+/* Starts the front end of the client host. */
+static int set_up(void **state)
+{
+    clients_setup(state);
+    struct service_options o = {
+        .book = daemon_named("fe1")->book, .name = "app", .only_forwards = true};
+    app = calloc_must(1, sizeof *app);
+    service_init(app, sim_reactor_io(sim_reactor_new(cluster->world, "app", 256 * MIB)), &o, NULL);
+    return 0;
+}
+
+static int tear_down(void **state)
+{
+    service_stop(app);
+    pass_s(10);
+    assert_true(service_free(app));
+    return clients_teardown(state);
+}
+
+EACH_TEST(WITH(set_up, tear_down));
+
+static struct attachment_socket *open_socket(struct service *s, struct export_name name)
+{
+    struct attachment_socket *k;
+    s->options.host = s->options.name;
+    name.group = name.group ? name.group : db;
+    assert_int_equal(attachment_socket_open(s, SOCKET, &name, &k), 0);
+    return k;
+}
+
+static struct nbd_client *attach(struct service *s)
+{
+    open_socket(s, (struct export_name){.volume = "db"});
+    return enter(SOCKET, "");
+}
+
+static void admit_only(const char *host)
+{
+    struct group_command change = draft_change();
+    TEXT_SET(change.membership.label.clients, host);
+    assert_int_equal(run_change(&change), 0);
+}
+
+static void expect_write_within(struct nbd_client *c, unsigned seconds, uint8_t value)
+{
+    uint64_t began_ns = now_ns();
+    fill(c, 0, 4096, value);
+    assert_in_range(now_ns() - began_ns, 0, seconds * NS_PER_S);
+    expect_bytes(c, 0, 4096, value);
+}
+
+TEST(a_socket_reaches_one_volume_as_its_host)
+{
+    enter("fe1", "db");
+    admit_only("fe1");
+    struct attachment_socket *k =
+        open_socket(service_of("fe1"), (struct export_name){.volume = "old-name"});
+    struct nbd_client *c = enter(SOCKET, "");
+    fill(c, 0, 4096, 1);
+    expect_refusal(SOCKET, "other", NBD_REP_ERR_UNKNOWN, "another volume");
+    expect_refusal(SOCKET, "+id=8", NBD_REP_ERR_UNKNOWN, "another volume");
+    expect_refusal(SOCKET, "old-name@monday", NBD_REP_ERR_UNKNOWN, "another volume");
+    assert_int_equal(attachment_socket_status(k).n_clients, 1);
+    attachment_socket_close(k);
+    expect_disconnected(c);
+}
+
+TEST(the_socket_of_a_device_refuses_other_clients)
+{
+    open_socket(app, (struct export_name){.device = true});
+    expect_refusal(SOCKET, "", NBD_REP_ERR_UNKNOWN, "belongs to a block device");
+    fill(enter(SOCKET, "+device"), 0, 4096, 1);
+}
+
+TEST(an_attachment_works_while_its_host_reaches_no_replica)
+{
+    struct nbd_client *c = attach(service_of("fe1"));
+    cut("fe1", ALL_DISKS);
+    expect_write_within(c, 15, 1);
+    repair_network();
+    pass_s(20);
+    assert_string_equal(holder(), "fe1");
+    expect_bytes(c, 0, 4096, 1);
+}
+
+TEST(a_client_host_goes_to_the_holder_that_a_front_end_names)
+{
+    const char last_choice[] = {'f', 'e', (char)('1' + (shard_of_group(db, 3) + 2) % 3), 0};
+    struct nbd_client *other = enter(last_choice, "db"), *c = attach(app);
+    fill(c, 0, 4096, 1);
+    expect_bytes(other, 0, 4096, 1);
+    assert_false(db_at("fe1") && db_at("fe2") && db_at("fe3"));
+    hang_up(c);
+    pass_s(5);
+    assert_true(list_empty(&app->forwarded));
+}
+
+TEST(a_client_host_leaves_a_holder_that_cannot_serve)
+{
+    struct nbd_client *c = attach(app);
+    const char *first = holder();
+    suspend(first);
+    expect_write_within(c, 6, 1);
+    resume(first);
+    pass_s(10);
+    cut(holder(), ALL_DISKS);
+    expect_write_within(c, 9, 2);
+}
+
+TEST(a_client_host_replaces_a_stalled_connection)
+{
+    struct nbd_client *c = attach(app);
+    const char *address = daemon_named(holder())->node.client_address;
+    uint32_t watcher = sim_flow_next(cluster->world, "app", address, 0);
+    uint32_t flow = sim_flow_next(cluster->world, "app", address, watcher);
+    sim_flow_delay(cluster->world, flow);
+    expect_write_within(c, 12, 1);
+    fill(c, 0, 4096, 2);
+    sim_flow_release(cluster->world, flow, NS_PER_S);
+    pass_s(2);
+    expect_bytes(c, 0, 4096, 2);
+}
+
+TEST(a_client_host_obeys_a_new_size_token_and_list)
+{
+    struct nbd_client *c = attach(app);
+    ask("PATCH /v1/volumes/%" PRIu64 " {'size_bytes':8388608}", db);
+    pass_s(1);
+    fill(c, DB_BYTES, 4096, 1);
+    struct group_command fence = draft_change();
+    fence.membership.label.token++;
+    assert_int_equal(run_change(&fence), EUSERS);
+    fence.flags = COMMAND_FORCE;
+    assert_int_equal(run_change(&fence), 0);
+    expect_disconnected(c);
+    c = enter(SOCKET, "");
+    admit_only("another-host");
+    expect_disconnected(c);
+    expect_refusal(SOCKET, "", NBD_REP_ERR_POLICY, " is denied for ");
+}
+
+/* The operator may start the client's successor as soon as the command ends. */
+TEST(no_write_of_a_removed_client_follows_the_new_list)
+{
+    struct nbd_client *c = enter("fe1", "db");
+    struct group_command change = draft_change();
+    TEXT_SET(change.membership.label.clients, "another-host");
+    slow_writes(ALL_DISKS, 100);
+    const struct command_reply *reply = begin_change(&change);
+    for (unsigned i = 0; i < 100 && c->state == NBD_CLIENT_READY; i++, pass_ms(10))
+        send_write(c, 0, 4096, 1);
+    assert_int_equal(await_change(), 0);
+    pass_s(1);
+    assert_int_equal(peek_acceptor(daemon_named("d1")->machine, db)->commit,
+                     reply->membership.slot);
+}
+
+TEST(a_client_host_reads_a_snapshot_through_another_front_end)
+{
+    struct export_name name = {0};
+    json_t *snapshot = ask("POST /v1/volumes/%" PRIu64 "/snapshots {'name':'s'}", db);
+    assert_true(snapshot_id_parse(json_text_or(snapshot, "id", ""), &name.snapshot_id));
+    open_socket(app, name);
+    struct nbd_client *c = enter(SOCKET, "+ro");
+    for (char fe[] = "fe1"; fe[2] <= '3'; fe[2]++)
+        if (!list_empty(&service_of(fe)->snapshots))
+            cut(fe, ALL_DISKS);
+    expect_bytes(c, 0, 4096, 0);
+}
+
+TEST(a_client_host_waits_while_only_other_disks_answer)
+{
+    for (unsigned i = 0; i < 4; i++)
+        add_disk("h1", RIG_DISK_BYTES);
+    struct nbd_client *c = attach(app);
+    power_off("m1 m2 m3");
+    cut("fe1 fe2 fe3", ALL_DISKS);
+    pass_s(40);
+    repair_network();
+    expect_write_within(c, 20, 1);
+}
+
+TEST(a_socket_shows_that_its_client_waits)
+{
+    struct attachment_socket *k = open_socket(app, (struct export_name){0});
+    struct nbd_client *c = enter(SOCKET, "");
+    power_off("fe1 fe2 fe3");
+    struct request *write = send_write(c, 0, 4096, 1);
+    pass_s(7);
+    assert_true(attachment_socket_status(k).waits);
+    start("fe1 fe2 fe3");
+    pass_s(20);
+    assert_true(result_of(write) == 0 && !attachment_socket_status(k).waits);
+}
+
+/* Asks at the holder, at a standby and at the client host. */
+static void expect_code(struct export_name name, uint32_t type, enum nbd_refusal code)
+{
+    struct service *services[] = {service_of("fe1"), service_of("fe2"), app};
+    for (unsigned i = 0; i < ARRAY_LEN(services); i++) {
+        struct attachment_socket *k = open_socket(services[i], name);
+        expect_refusal(SOCKET, "", type, "");
+        assert_int_equal(attachment_socket_status(k).refusal, code);
+        expect_refusal(SOCKET, "other", NBD_REP_ERR_UNKNOWN, "");
+        assert_int_equal(attachment_socket_status(k).refusal, NBD_REFUSAL_OTHER);
+        attachment_socket_close(k);
+        pass_s(1);
+    }
+}
+
+TEST(a_socket_shows_the_code_of_its_last_refusal)
+{
+    enter(local("fe1"), "db");
+    expect_code((struct export_name){.has_token = true, .token = 99}, NBD_REP_ERR_POLICY,
+                NBD_REFUSAL_STALE_TOKEN);
+    expect_code((struct export_name){.group = 8}, NBD_REP_ERR_UNKNOWN, NBD_REFUSAL_NO_VOLUME);
+    expect_code((struct export_name){.snapshot_id = {{1}}}, NBD_REP_ERR_UNKNOWN,
+                NBD_REFUSAL_NO_SNAPSHOT);
+    admit_only("another-host");
+    expect_code((struct export_name){0}, NBD_REP_ERR_POLICY, NBD_REFUSAL_NOT_LISTED);
+}
