@@ -7,7 +7,7 @@ target_link_libraries(qbd_sim PUBLIC qbd_base)
 
 # qbd-sim runs a whole cluster. It includes the logic of `qbd status`.
 add_executable(qbd-sim main.c
-  campaign.c cluster.c compare.c memory.c peek.c run.c shrink.c stats.c trace.c
+  campaign.c cluster.c compare.c daemon.c memory.c peek.c run.c shrink.c stats.c tool.c trace.c
   checks/audit.c checks/checks.c checks/disk.c checks/frontend.c checks/groups.c checks/history.c
   checks/image.c checks/members.c checks/memory.c checks/messages.c checks/model.c checks/reads.c
   checks/resync.c checks/slots.c checks/status.c checks/views.c checks/wal.c checks/wide.c

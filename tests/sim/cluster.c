@@ -7,6 +7,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/io/error.h"
 #include "base/proto/layout.h"
 #include "base/rpc/hello.h"
 #include "base/util/mark.h"
@@ -15,6 +16,7 @@
 #include "nbdserver/service/sockets.h"
 #include "replica/store/disk/superblock.h"
 #include "tests/sim/peek.h"
+#include "tests/sim/tool.h"
 
 #define ROOM_BYTES (1024 * SIM_MIB)
 #define NODE_ARENA_BYTES (256 * SIM_MIB)
@@ -37,38 +39,6 @@ static void make_uuid(struct uuid *u, uint64_t a, uint64_t b)
 }
 
 /* ---- disks ---- */
-
-static struct dev *open_disk(struct sim_reactor *r, struct sim_dir *dir, const char *name)
-{
-    struct sim_disk *d = sim_dir_find(dir, name);
-    struct dev *dev;
-    assert(d);
-    int err = sim_dev_open(r, d, &dev);
-    assert(err == 0);
-    return dev;
-}
-
-static void open_devices(struct machine *n, struct sim_reactor *r, unsigned shard,
-                         const struct superblock *all, struct store_devices *ret)
-{
-    static struct dev *extents[4096];
-    struct superblock sb;
-    struct sim_dir *dir = n->shard_at[shard].dir;
-    superblock_of_shard(all, shard, &sb);
-    *ret =
-        (struct store_devices){.shard = shard,
-                               .dir = sim_dir_open(r, dir),
-                               .superblock = shard == 0 ? open_disk(r, n->dir, "superblock") : NULL,
-                               .wal = open_disk(r, dir, "wal"),
-                               .meta = open_disk(r, dir, "meta"),
-                               .extents = extents,
-                               .n_extents = sb.n_extents};
-    for (uint32_t i = 0; i < sb.n_extents; i++) {
-        char name[32];
-        snprintf(name, sizeof name, "extents/%05u", i);
-        extents[i] = open_disk(r, dir, name);
-    }
-}
 
 static bool is_ready(void *user)
 {
@@ -99,46 +69,14 @@ static void on_formatted(void *user, int err)
     sim_at(n->cluster->world, sim_now(n->cluster->world), end_format, n);
 }
 
-static void make_shard(struct cluster *c, struct sim_dir *dir)
-{
-    sim_disk_new(c->world, dir, "wal", c->sizes.wal_bytes);
-    sim_disk_new(c->world, dir, "meta", meta_file_bytes(&c->geometry));
-    sim_disk_new_sparse(c->world, dir, "extents/00000", c->sizes.extent_bytes);
-}
-
-struct formatting {
-    struct machine *node;
-    struct superblock sb;
-};
-
 /* The second shard is: now the first, which has the superblock. */
 static void on_second_formatted(void *user, int err)
 {
-    struct formatting *f = user;
-    struct machine *n = f->node;
-    struct store_devices d;
-    open_devices(n, n->reactor, 0, &f->sb, &d);
+    struct machine *n = user;
     if (err)
         on_formatted(n, err);
     else
-        store_format(sim_reactor_io(n->reactor), &d, &f->sb, on_formatted, n);
-    free(f);
-}
-
-static void format_shards(struct machine *n, const struct superblock *sb)
-{
-    struct store_devices d;
-    if (sb->shard_count == 1) {
-        open_devices(n, n->reactor, 0, sb, &d);
-        store_format(sim_reactor_io(n->reactor), &d, sb, on_formatted, n);
-        return;
-    }
-    struct formatting *f = malloc(sizeof *f);
-    assert(f);
-    *f = (struct formatting){.node = n, .sb = *sb};
-    make_shard(n->cluster, n->other_dir);
-    open_devices(n, n->reactor, 1, sb, &d);
-    store_format(sim_reactor_io(n->reactor), &d, sb, on_second_formatted, f);
+        daemon_format_shard(n->reactor, &n->dirs, 0, &n->formatted, on_formatted, n);
 }
 
 void cluster_draw_member(struct machine *n)
@@ -181,10 +119,14 @@ static void format_begin(struct machine *n, const struct uuid *identity)
     for (unsigned i = 0; i < sizeof sb.salt; i++)
         sb.salt[i] = (uint8_t)sim_rand(c->world);
     sim_disk_new(c->world, n->dir, "superblock", SUPERBLOCK_BYTES);
-    make_shard(c, n->dir);
+    daemon_create_shard(c->world, n->dir, &sb);
     n->reactor = sim_reactor_new(c->world, n->host, NODE_ARENA_BYTES);
     n->formatting = true;
-    format_shards(n, &sb);
+    n->formatted = sb;
+    if (n->other_dir)
+        daemon_create_shard(c->world, n->other_dir, &sb);
+    daemon_format_shard(n->reactor, &n->dirs, sb.shard_count - 1, &sb,
+                        n->other_dir ? on_second_formatted : on_formatted, n);
 }
 
 void cluster_reset_room(struct machine *n)
@@ -221,26 +163,18 @@ void cluster_new_disk(struct machine *n)
     format_begin(n, &identity);
 }
 
-static void copy_directory(struct sim_world *w, struct sim_dir *to, struct sim_dir *from)
-{
-    for (struct sim_disk *d; (d = sim_dir_next(to, NULL));)
-        sim_disk_remove(d);
-    for (struct sim_disk *d = NULL; (d = sim_dir_next(from, d));)
-        sim_disk_copy(sim_disk_new_sparse(w, to, sim_disk_name(d), sim_disk_size(d)), d);
-}
-
 void cluster_back_up(const struct machine *n, struct disk_backup *ret)
 {
     for (unsigned i = 0; i < cluster_n_shards(n->cluster); i++) {
         ret->shard[i] = sim_dir_new(n->cluster->world, "backup", UINT64_MAX);
-        copy_directory(n->cluster->world, ret->shard[i], n->shard_at[i].dir);
+        daemon_copy_dir(n->cluster->world, ret->shard[i], n->shard_at[i].dir);
     }
 }
 
 void cluster_restore(struct machine *n, const struct disk_backup *backup)
 {
     for (unsigned i = 0; i < cluster_n_shards(n->cluster); i++)
-        copy_directory(n->cluster->world, n->shard_at[i].dir, backup->shard[i]);
+        daemon_copy_dir(n->cluster->world, n->shard_at[i].dir, backup->shard[i]);
 }
 
 bool cluster_votes(const struct membership *m, const struct machine *n)
@@ -282,7 +216,6 @@ static void on_ready(void *user, int err, const char *why)
 static void on_fatal(void *user, int err, const char *what)
 {
     struct machine *n = user;
-    n->cluster->count.fatal++;
     failed(n, false, err, what);
 }
 
@@ -302,22 +235,6 @@ static void on_went_back(void *user)
     n->went_back = n->refused = true;
 }
 
-/* Each shard on a reactor of its own. */
-static int open_shards(struct machine *n, struct replica_options *o,
-                       const struct replica_callbacks *cb)
-{
-    struct sim_reactor *r[2] = {n->reactor, sim_reactor_another(n->reactor, NODE_ARENA_BYTES)};
-    int err = 0;
-    n->reactor = r[n->shard];
-    shards_init(&n->shards, 2, cb);
-    for (unsigned i = 0; i < 2 && !err; i++) {
-        open_devices(n, r[i], i, o->superblock, &o->devices);
-        err = shards_open_one(&n->shards, sim_reactor_io(r[i]), o);
-    }
-    n->replica = n->shards.replica[n->shard];
-    return err;
-}
-
 void cluster_start_node(struct machine *n)
 {
     struct cluster *c = n->cluster;
@@ -326,12 +243,8 @@ void cluster_start_node(struct machine *n)
     c->count.restarts++;
     assert(!n->formatting);
     n->first_reactor = n->reactor = sim_reactor_new(c->world, n->host, NODE_ARENA_BYTES);
-    static uint8_t image[SUPERBLOCK_BYTES];
     struct superblock sb;
-    /* Like the daemon, take the lock first. No write of the previous process lands after that. */
-    sim_dev_close(open_disk(n->reactor, n->dir, "superblock"));
-    sim_disk_peek(sim_dir_find(n->dir, "superblock"), 0, image, sizeof image);
-    const char *wrong = superblock_pick(image, &sb);
+    const char *wrong = daemon_read_superblock(n->reactor, &n->dirs, &sb);
     if (wrong) {
         failed(n, true, -EBADMSG, wrong);
         return;
@@ -360,13 +273,12 @@ void cluster_start_node(struct machine *n)
     };
     struct replica_callbacks cb = {
         .on_ready = on_ready, .on_fatal = on_fatal, .on_went_back = on_went_back, .user = n};
-    int err;
-    if (sb.shard_count > 1) {
-        err = open_shards(n, &o, &cb);
-    } else {
-        open_devices(n, n->reactor, 0, &sb, &o.devices);
-        err = replica_open(sim_reactor_io(n->reactor), &o, &cb, &n->replica);
-    }
+    struct sim_reactor *r[SIM_SHARDS] = {n->reactor};
+    if (sb.shard_count > 1)
+        r[1] = sim_reactor_another(r[0], NODE_ARENA_BYTES);
+    n->reactor = r[n->shard];
+    int err = daemon_open_shards(&n->shards, r, &n->dirs, o, &cb);
+    n->replica = n->shards.replica[n->shard];
     if (err)
         cluster_fail(c, "%s: can't start: %s", n->host, strerror(-err));
 }
@@ -387,7 +299,6 @@ void cluster_crash_node(struct machine *n, enum sim_crash how)
     cluster_restore_storage(n);
     if (!n->reactor)
         return;
-    *(how == SIM_KILL ? &c->count.kills : &c->count.power_cuts) += 1;
     sim_reactor_crash(n->reactor, how);
     sim_bury(n->replica);
     if (c->sizes.threads)
@@ -531,8 +442,7 @@ static struct service *new_service(struct frontend *f, struct sim_reactor *r)
                                 .fail_after_ns = c->fail_after_ns};
     struct service_callbacks cb = {
         .on_state = on_state, .on_fenced = on_fenced, .on_stopped = on_stopped, .user = f};
-    struct service *s = calloc(1, sizeof *s);
-    assert(s);
+    struct service *s = calloc_must(1, sizeof *s);
     service_init(s, sim_reactor_io(r), &o, &cb);
     s->nbd.unsent_max_bytes = c->limits.unsent_bytes;
     s->nbd.attach_wait_ns = c->limits.attach_wait_ns;
@@ -692,18 +602,13 @@ static void make_book(struct cluster *c)
     book_merge_settings(c->book, &settings);
 }
 
-/* Sends CREATE to each founder, as a manager does. */
-struct creator {
-    struct cluster *cluster;
-    struct wire_peer peer[SIM_REPLICAS];
-    unsigned created;
-};
-
-static void creator_open(struct wire_peer *p)
+struct msg cluster_create_message(const struct cluster *c, unsigned voter)
 {
-    struct creator *cr = p->user;
-    struct msg m = hello_make(cr->cluster->book, ROLE_MANAGER, &(struct uuid){{1}}, "creator");
-    wire_peer_send(p, &m);
+    return (struct msg){.type = MSG_CREATE,
+                        .group = SIM_GROUP,
+                        .target = c->founders.voter[voter],
+                        .u.create = {.size_blocks = cluster_created_bytes(c) / BLOCK_SIZE,
+                                     .membership = &c->founders}};
 }
 
 /* Gives the first shard a group that no client uses, with this replica as its only voter. */
@@ -720,54 +625,38 @@ static void create_idle(struct wire_peer *p, struct uuid identity)
     wire_peer_send(p, &m);
 }
 
-static void creator_msg(struct wire_peer *p, const struct msg *m, struct buf *payload)
+static void creator_msg(struct tool *t, unsigned i, const struct msg *m)
 {
-    struct creator *cr = p->user;
-    struct cluster *c = cr->cluster;
-    unsigned i = (unsigned)(p - cr->peer);
-    (void)payload;
+    struct cluster *c = t->cluster;
+    struct wire_peer *p = &t->peer[i];
     if (m->type == MSG_HELLO && c->sizes.threads) {
         create_idle(p, c->node[i].member);
     } else if (m->type == MSG_HELLO ||
                (m->type == MSG_CREATED && m->group != SIM_GROUP && m->u.created.error == 0)) {
-        struct msg create = {.type = MSG_CREATE, .group = SIM_GROUP, .target = c->node[i].member};
-        create.u.create.size_blocks = cluster_created_bytes(c) / BLOCK_SIZE;
-        create.u.create.membership = &c->founders;
+        struct msg create = cluster_create_message(c, i);
         wire_peer_send(p, &create);
     } else if (m->type == MSG_CREATED && m->u.created.error == 0) {
-        cr->created++;
+        t->n_replies++;
     } else {
         cluster_fail(c, "creating the group on replica %u failed", i + 1);
     }
 }
 
-static void creator_closed(struct wire_peer *p, int err, const char *reason)
-{
-    (void)p;
-    (void)err;
-    (void)reason;
-}
-
-static const struct wire_handler creator_handler = {
-    .on_open = creator_open, .on_msg = creator_msg, .on_closed = creator_closed};
-
 static bool all_created(void *user)
 {
-    return ((struct creator *)user)->created == SIM_REPLICAS;
+    return ((struct tool *)user)->n_replies == SIM_REPLICAS;
 }
 
+/* Sends CREATE to each initial voter, as a manager does. */
 static void create_group(struct cluster *c)
 {
-    struct sim_reactor *r = sim_reactor_new(c->world, "tool", 16 * SIM_MIB);
-    struct creator cr = {.cluster = c};
-    for (unsigned i = 0; i < SIM_REPLICAS; i++) {
-        int err = wire_peer_connect(&cr.peer[i], sim_reactor_io(r), c->node[i].address,
-                                    &creator_handler, &cr);
-        assert(err == 0);
-    }
-    if (!sim_run_until(c->world, all_created, &cr, 60 * NS_PER_S))
+    struct msg hello = hello_make(c->book, ROLE_MANAGER, &(struct uuid){{1}}, "creator");
+    struct tool *t = tool_start(&(struct tool){c, hello, .on_msg = creator_msg}, "tool");
+    for (unsigned i = 0; i < SIM_REPLICAS; i++)
+        tool_connect(t, i, c->node[i].address);
+    if (!sim_run_until(c->world, all_created, t, 60 * NS_PER_S))
         cluster_fail(c, "the group was not created within a minute");
-    sim_reactor_crash(r, SIM_KILL);
+    sim_reactor_crash(t->reactor, SIM_KILL);
 }
 
 static void init_machine(struct cluster *c, unsigned i)
@@ -792,6 +681,7 @@ static void init_machine(struct cluster *c, unsigned i)
     }
     for (unsigned k = 0; k < SIM_SHARDS; k++)
         n->shard_at[k] = (struct sim_shard){c, n, k, k == n->shard ? n->dir : n->other_dir};
+    n->dirs = (struct daemon_dirs){n->dir, {n->shard_at[0].dir, n->shard_at[1].dir}};
 }
 
 static void init_frontend(struct cluster *c, unsigned i)

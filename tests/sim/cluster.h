@@ -10,8 +10,7 @@
 
 #include "base/rpc/book.h"
 #include "nbdserver/service/threads.h"
-#include "replica/shards.h"
-#include "tests/sim/world/simio.h"
+#include "tests/sim/daemon.h"
 
 #define SIM_REPLICAS 3 /* found the group */
 #define SIM_NODES 5    /* with spares */
@@ -89,6 +88,8 @@ struct machine {
     struct sim_reactor *reactor; /* of the main shard; NULL: down */
     struct replica *replica;     /* that shard */
     unsigned shard;              /* its number */
+    struct daemon_dirs dirs;
+    struct superblock formatted; /* The superblock of its last format. */
     struct shards shards;
     struct sim_shard shard_at[SIM_SHARDS];
     struct book *book;
@@ -196,8 +197,7 @@ struct cluster {
     void *user;
     /* how often what was done */
     struct {
-        uint64_t kills, power_cuts, restarts, frontend_kills, frontend_stops, fenced, attached,
-            pauses, cuts, resets, rot, fatal;
+        uint64_t restarts, frontend_kills, frontend_stops, fenced, attached;
     } count;
 };
 
@@ -254,6 +254,8 @@ void cluster_crash_frontend(struct frontend *f, enum sim_crash how);
 void cluster_stop_frontend(struct frontend *f);
 void cluster_fail(struct cluster *c, const char *fmt, ...) PRINTF_LIKE(2, 3);
 uint64_t cluster_created_bytes(const struct cluster *c);
+/* Returns the CREATE of the first volume for one of its initial voters. */
+struct msg cluster_create_message(const struct cluster *c, unsigned voter);
 /* A front end that serves now, or NULL. Starts looking at a random one. */
 struct frontend *cluster_serving(struct cluster *c, uint64_t random);
 /* All replicas up, complete, and applied to the same slot; but for those whose disks are lost. */

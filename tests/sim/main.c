@@ -171,6 +171,31 @@ static error_t parse(int key, char *arg, struct argp_state *state)
 {
     struct arguments *a = state->input;
     struct run_options *run = &a->campaign.run;
+    const struct {
+        int key;
+        bool *value;
+    } flags[] = {
+        {'l', &run->log},
+        {'f', &run->say_faults},
+        {'v', &a->campaign.verbose},
+        {KEY_STATS, &a->stats},
+        {KEY_HASH, &a->campaign.hashes},
+        {KEY_KEEP_GOING, &a->campaign.keep_going},
+        {KEY_SHRINK, &a->shrink},
+        {KEY_BEYOND, &run->beyond},
+        {KEY_MANAGERS, &run->managers},
+        {KEY_STORMS, &run->storms},
+        {KEY_WIDE, &run->wide},
+        {KEY_WITNESS, &run->witness},
+        {KEY_SNAPSHOTS, &run->snapshots},
+        {KEY_THREADS, &run->threads},
+    };
+    for (unsigned i = 0; i < ARRAY_LEN(flags); i++) {
+        if (flags[i].key == key) {
+            *flags[i].value = true;
+            return 0;
+        }
+    }
     switch (key) {
     case 's':
         a->one = run->figures = true;
@@ -194,29 +219,8 @@ static error_t parse(int key, char *arg, struct argp_state *state)
     case 't':
         run->trace = run->say_faults = true;
         return 0;
-    case 'l':
-        run->log = true;
-        return 0;
-    case 'f':
-        run->say_faults = true;
-        return 0;
-    case 'v':
-        a->campaign.verbose = true;
-        return 0;
-    case KEY_STATS:
-        a->stats = true;
-        return 0;
     case KEY_REACH:
         parse_reach(&a->campaign, arg, state);
-        return 0;
-    case KEY_HASH:
-        a->campaign.hashes = true;
-        return 0;
-    case KEY_KEEP_GOING:
-        a->campaign.keep_going = true;
-        return 0;
-    case KEY_SHRINK:
-        a->shrink = true;
         return 0;
     case KEY_SKIP:
     case KEY_ONLY:
@@ -228,31 +232,10 @@ static error_t parse(int key, char *arg, struct argp_state *state)
     case KEY_CLIENTS:
         run->clients = (uint32_t)parse_number(arg, 1, 1000, "--clients", state);
         return 0;
-    case KEY_BEYOND:
-        run->beyond = true;
-        return 0;
-    case KEY_MANAGERS:
-        run->managers = true;
-        return 0;
     case KEY_LOAD:
         if (arg && !load_has_scene(arg))
             argp_error(state, "there is no scene %s", arg);
         run->load = arg ? arg : "";
-        return 0;
-    case KEY_STORMS:
-        run->storms = true;
-        return 0;
-    case KEY_WIDE:
-        run->wide = true;
-        return 0;
-    case KEY_WITNESS:
-        run->witness = true;
-        return 0;
-    case KEY_SNAPSHOTS:
-        run->snapshots = true;
-        return 0;
-    case KEY_THREADS:
-        run->threads = true;
         return 0;
     case KEY_SCENARIO:
         for (unsigned t = SCENARIO_NONE; t < SCENARIO_KINDS; t++)

@@ -20,46 +20,41 @@
 #define LIVENESS_NS (120 * NS_PER_S)
 #define BEYOND_NS (20 * NS_PER_S)
 
-static bool is_broken(void *user)
+struct goal {
+    struct trial *run;
+    bool (*is_reached)(const struct trial *r);
+};
+
+static bool may_stop(void *user)
 {
-    struct trial *r = user;
-    trace_look(r->trace);
-    return r->cluster->broken != NULL;
+    const struct goal *g = user;
+    trace_look(g->run->trace);
+    return g->run->cluster->broken || (g->is_reached && g->is_reached(g->run));
 }
 
-static bool all_idle(void *user)
+/* Runs until the goal, which may be NULL, is reached or the run fails. Returns false after `ns`. */
+static bool run_until(struct trial *r, bool (*is_reached)(const struct trial *r), uint64_t ns)
 {
-    struct trial *r = user;
-    trace_look(r->trace);
-    return r->cluster->broken || workload_is_idle(r);
+    return sim_run_until(r->world, may_stop, &(struct goal){r, is_reached}, ns);
 }
 
-static bool voters_are_changed(void *user)
+/* Fails the run unless it reaches the goal in time. Returns false if the run has failed. */
+static bool require(struct trial *r, bool (*is_reached)(const struct trial *r),
+                    const char *otherwise)
 {
-    struct trial *r = user;
-    trace_look(r->trace);
-    return r->cluster->broken || members_are_idle(r);
+    char how[300];
+    if (!run_until(r, is_reached, LIVENESS_NS)) {
+        cluster_describe(r->cluster, how, sizeof how);
+        cluster_fail(r->cluster, "liveness: %s %u s after the last fault: %s %s", otherwise,
+                     (unsigned)(LIVENESS_NS / NS_PER_S),
+                     members_are_idle(r) ? "" : members_describe(r), how);
+    }
+    return !r->cluster->broken;
 }
 
-static bool is_resized(void *user)
+static bool is_in_sync(const struct trial *r)
 {
-    struct trial *r = user;
-    trace_look(r->trace);
-    return r->cluster->broken || resizes_are_idle(r);
-}
-
-static bool all_read(void *user)
-{
-    struct trial *r = user;
-    trace_look(r->trace);
-    return r->cluster->broken || workload_all_read(r);
-}
-
-static bool is_level(void *user)
-{
-    struct trial *r = user;
-    trace_look(r->trace);
-    return r->cluster->broken || cluster_is_level(r->cluster);
+    return cluster_is_level(r->cluster);
 }
 
 /* All answers must be correct, whatever the faults were. */
@@ -75,43 +70,17 @@ static void check_history(struct trial *r)
 static void check_liveness(struct trial *r)
 {
     struct cluster *c = r->cluster;
-    char how[300];
-    if (!sim_run_until(r->world, all_idle, r, LIVENESS_NS)) {
-        cluster_describe(c, how, sizeof how);
-        cluster_fail(c, "liveness: a request was not answered %llu s after the last fault: %s",
-                     (unsigned long long)(LIVENESS_NS / NS_PER_S), how);
+    if (!require(r, workload_is_idle, "a request was not answered") ||
+        !require(r, members_are_idle, "the voters are not changed") ||
+        !require(r, resizes_are_idle, "the volume has not got its size"))
         return;
-    }
-    if (!sim_run_until(r->world, voters_are_changed, r, LIVENESS_NS)) {
-        cluster_describe(c, how, sizeof how);
-        cluster_fail(c, "liveness: the voters are not changed %llu s after the last fault: %s %s",
-                     (unsigned long long)(LIVENESS_NS / NS_PER_S), members_describe(r), how);
-        return;
-    }
-    if (!sim_run_until(r->world, is_resized, r, LIVENESS_NS)) {
-        cluster_describe(c, how, sizeof how);
-        cluster_fail(c, "liveness: the volume has not got its size %llu s after the last fault: %s",
-                     (unsigned long long)(LIVENESS_NS / NS_PER_S), how);
-        return;
-    }
     snapshot_work_settle(r);
     full_play(r);
     guests_finish(r);
     workload_read_all(r);
-    if (!sim_run_until(r->world, all_read, r, LIVENESS_NS)) {
-        cluster_describe(c, how, sizeof how);
-        cluster_fail(c, "liveness: the volume can't be read %llu s after the last fault: %s",
-                     (unsigned long long)(LIVENESS_NS / NS_PER_S), how);
+    if (!require(r, workload_all_read, "the volume cannot be read") ||
+        !require(r, is_in_sync, "the replicas are not in sync"))
         return;
-    }
-    if (c->broken)
-        return;
-    if (!sim_run_until(r->world, is_level, r, LIVENESS_NS)) {
-        cluster_describe(c, how, sizeof how);
-        cluster_fail(c, "liveness: the replicas are not level %llu s after the last fault: %s",
-                     (unsigned long long)(LIVENESS_NS / NS_PER_S), how);
-        return;
-    }
     snapshot_work_finish(r);
     side_groups_finish(r);
     witness_finish(r);
@@ -130,9 +99,9 @@ static void check_liveness(struct trial *r)
 /* Nothing need be answered; what is, must be right. EXEMPT(beyond_redundancy) */
 static void try_to_read_all(struct trial *r)
 {
-    sim_run_until(r->world, all_idle, r, BEYOND_NS);
+    run_until(r, workload_is_idle, BEYOND_NS);
     workload_read_all(r);
-    sim_run_until(r->world, all_read, r, BEYOND_NS);
+    run_until(r, workload_all_read, BEYOND_NS);
 }
 
 static void finish(struct trial *r)
@@ -147,13 +116,11 @@ static void finish(struct trial *r)
 
 /* ---- the run ---- */
 
-static struct sim_world *logging;
-
 static void print_log(void *user, enum log_level level, const char *text)
 {
-    const bool *on = user;
-    if (*on)
-        printf("%12.6f log %d: %s\n", (double)sim_now(logging) / 1e9, (int)level, text);
+    const struct trial *r = user;
+    if (r->options->log)
+        printf("%12.6f log %d: %s\n", (double)sim_now(r->world) / 1e9, (int)level, text);
 }
 
 static void on_session_ended(void *user, uint32_t session)
@@ -175,15 +142,9 @@ static void fill_result(struct trial *r, struct run_result *ret)
     ret->writes = history_writes(r->history);
     ret->reads = history_reads(r->history);
     ret->lost_requests = r->lost;
-    ret->kills = c->count.kills;
-    ret->power_cuts = c->count.power_cuts;
     ret->restarts = c->count.restarts;
-    ret->frontend_kills = c->count.frontend_kills;
     ret->fenced = c->count.fenced;
     ret->attached = c->count.attached;
-    ret->pauses = c->count.pauses;
-    ret->cuts = c->count.cuts;
-    ret->resets = c->count.resets;
     ret->longest_wait_ns = r->longest_wait_ns;
     faults_fill_result(r, ret);
     guests_fill_result(r, ret);
@@ -253,10 +214,7 @@ void run_seed(const struct run_options *o, struct run_result *ret)
         return;
     }
     struct trial r = {.world = sim_world_new(o->seed), .options = o};
-    logging = r.world;
-    static bool log_on;
-    log_on = o->log;
-    log_set_sink(print_log, &log_on);
+    log_set_sink(print_log, &r);
     r.trace = trace_new(&r, o);
     draw_scale(&r);
     faults_draw(&r);
@@ -286,7 +244,7 @@ void run_seed(const struct run_options *o, struct run_result *ret)
         if (restore_play_observed(&r))
             finish(&r);
     } else if (!r.cluster->broken) {
-        sim_run_until(r.world, is_broken, &r, length);
+        run_until(&r, NULL, length);
         if (!r.cluster->broken)
             finish(&r);
     }

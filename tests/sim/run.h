@@ -43,8 +43,7 @@ struct run_result {
     uint64_t hash;
     uint64_t simulated_ns;
     uint64_t writes, reads, lost_requests;
-    uint64_t kills, power_cuts, restarts, frontend_kills, fenced, attached, pauses, cuts, resets,
-        rot;
+    uint64_t restarts, fenced, attached;
     uint64_t longest_wait_ns;
     uint64_t fault_ns;            /* how long faults and requests lasted */
     uint32_t n_planned;           /* faults had indices 0..n_planned-1 */

@@ -8,6 +8,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/io/error.h"
 #include "base/proto/wire.h"
 #include "nbdserver/volume/volume_internal.h"
 #include "replica/resync/behind.h"
@@ -548,7 +549,6 @@ static void on_event(void *user, uint64_t now_ns, unsigned kind, const char *tex
     struct trace *t = user;
     bool important = kind == 4 || kind == 5 || (kind >= 20 && kind < 30) ||
                      (kind >= 60 && kind <= 72) || (kind >= 80 && kind < 90);
-    (void)now_ns;
     if (t->raw || important)
         say(t, "%s", text);
 }
@@ -557,8 +557,7 @@ struct trace *trace_new(struct trial *r, const struct run_options *o)
 {
     if (!o->trace && !o->events)
         return NULL;
-    struct trace *t = calloc(1, sizeof *t);
-    assert(t);
+    struct trace *t = calloc_must(1, sizeof *t);
     t->run = r;
     t->raw = o->events;
     t->arena = arena_new(64 * SIM_MIB);

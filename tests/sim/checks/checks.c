@@ -5,6 +5,7 @@
 
 #include <stdlib.h>
 
+#include "base/io/error.h"
 #include "base/util/crc32c.h"
 #include "tests/sim/checks/internal.h"
 
@@ -40,8 +41,7 @@ static void stream_reserve(struct ck_stream *s, uint32_t need)
     if (need <= s->cap)
         return;
     s->cap = need < 4096 ? 4096 : need;
-    s->buf = realloc(s->buf, s->cap);
-    assert(s->buf);
+    s->buf = realloc_must(s->buf, s->cap);
 }
 
 /* Takes the next `len` bytes of the payload of the frame in s->buf. */
@@ -221,8 +221,7 @@ static void sample(void *user)
 
 struct checks *checks_new(struct cluster *c)
 {
-    struct checks *ck = calloc(1, sizeof *ck);
-    assert(ck);
+    struct checks *ck = calloc_must(1, sizeof *ck);
     ck->cluster = c;
     ck->models = (struct models){.cluster = c,
                                  .first_block = c->sizes.unused_bytes / BLOCK_SIZE,

@@ -123,8 +123,7 @@ static void add_version(struct model *m, uint64_t block, struct model_version v)
         v.lowest_birth = b->n > 0 || v.has_data || m->base ? v.slot : 0;
     if (b->n == b->cap) {
         b->cap = b->cap ? 2 * b->cap : 4;
-        b->version = realloc(b->version, b->cap * sizeof *b->version);
-        assert(b->version);
+        b->version = realloc_must(b->version, b->cap * sizeof *b->version);
     }
     b->version[b->n++] = v;
     const struct model *lead = m->index ? models_find(m->all, m->membership.label.root) : m;

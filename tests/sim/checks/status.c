@@ -6,6 +6,7 @@
 #include <errno.h>
 #include <stdlib.h>
 
+#include "base/io/error.h"
 #include "base/util/json.h"
 #include "base/util/mark.h"
 #include "manager/view/health/health.h"
@@ -77,8 +78,7 @@ struct status_check {
 static struct status_check *check_of(struct trial *r)
 {
     if (!r->status) {
-        r->status = calloc(1, sizeof *r->status);
-        assert(r->status);
+        r->status = calloc_must(1, sizeof *r->status);
         r->status->run = r;
     }
     return r->status;

@@ -11,6 +11,8 @@
 
 #include <stdlib.h>
 
+#include "base/io/error.h"
+
 /* ---- the process ---- */
 
 void ck_note_process(struct ck_disk *disk)
@@ -145,8 +147,7 @@ static void slot_reserve(struct ck_view *v, uint64_t slot)
     uint64_t cap = v->cap_slots ? v->cap_slots : 64;
     while (cap <= slot)
         cap *= 2;
-    v->slot = realloc(v->slot, cap * sizeof *v->slot);
-    assert(v->slot);
+    v->slot = realloc_must(v->slot, cap * sizeof *v->slot);
     memset(v->slot + v->cap_slots, 0, (cap - v->cap_slots) * sizeof *v->slot);
     v->cap_slots = cap;
 }

@@ -4,6 +4,7 @@
 
 #include <stdlib.h>
 
+#include "base/io/error.h"
 #include "replica/group/group.h"
 #include "replica/store/store_internal.h"
 #include "replica/store/wal/wal_internal.h"
@@ -128,8 +129,7 @@ static void note_batch(struct batches *all, const struct wal_batch *b)
 {
     if (all->n == all->cap) {
         all->cap = all->cap ? 2 * all->cap : 256;
-        all->batch = realloc(all->batch, all->cap * sizeof all->batch[0]);
-        assert(all->batch);
+        all->batch = realloc_must(all->batch, all->cap * sizeof all->batch[0]);
     }
     all->batch[all->n++] = (struct found_batch){.lsn = b->lsn,
                                                 .seq = b->seq,

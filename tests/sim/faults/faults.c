@@ -10,6 +10,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/io/error.h"
 #include "tests/sim/faults/guests.h"
 #include "tests/sim/faults/wide.h"
 #include "tests/sim/faults/witness.h"
@@ -183,8 +184,7 @@ static void run_action(void *user)
 
 static void schedule(struct faults *f, uint64_t ns, struct fault_action action)
 {
-    struct fault_action *act = calloc(1, sizeof *act);
-    assert(act);
+    struct fault_action *act = calloc_must(1, sizeof *act);
     *act = action;
     list_push_back(&f->actions, &act->link);
     sim_at(f->run->world, sim_now(f->run->world) + ns, run_action, act);
@@ -347,7 +347,6 @@ bool faults_pause(struct faults *f, unsigned i, uint64_t ns)
     if (!r || *paused)
         return false;
     *paused = true;
-    c->count.pauses++;
     sim_pause(r);
     fault_later(f, ns, on_resume, i, 0, 0);
     return true;
@@ -553,8 +552,7 @@ static void draw_capacities(struct trial *r)
 
 void faults_draw(struct trial *r)
 {
-    struct faults *f = calloc(1, sizeof *f);
-    assert(f);
+    struct faults *f = calloc_must(1, sizeof *f);
     r->faults = f;
     f->run = r;
     f->seed = r->options->seed;

@@ -75,23 +75,10 @@ static bool await_reply(struct recovery *s)
 
 /* ---- the client ---- */
 
-static void on_ready(struct nbd_client *c)
-{
-    nbd_client_submit(c, &((struct recovery *)c->user)->io);
-}
-
-static void on_refused(struct nbd_client *c, uint32_t type)
-{
-}
-
 static void on_replied(struct nbd_client *c, struct nbd_io *io)
 {
     ((struct recovery *)c->user)->succeeded = true;
     nbd_client_abort(c);
-}
-
-static void on_lost(struct nbd_client *c, struct nbd_io *io)
-{
 }
 
 static void on_down(struct nbd_client *c, int err, uint32_t unanswered)
@@ -115,6 +102,7 @@ static int request(struct recovery *s, const char *name, uint16_t type, uint32_t
 {
     struct nbd_client_options o = {
         .export_name = name,
+        .first_request = &s->io,
         .context = type == NBD_CMD_BLOCK_STATUS ? "qemu:dirty-bitmap:lost" : NULL,
         .read_only = strchr(name, '@'),
         .option = {NBD_OPT_STRUCTURED_REPLY, NBD_OPT_SET_META_CONTEXT, NBD_OPT_GO},
@@ -367,8 +355,8 @@ static bool choose_survivor(struct recovery *s)
 
 void recovery_play(struct trial *r)
 {
-    static const struct nbd_client_handler handler = {on_ready, on_refused, on_replied,
-                                                      on_lost,  on_down,    on_wrong};
+    static const struct nbd_client_handler handler = {
+        .replied = on_replied, .down = on_down, .wrong = on_wrong};
     static const struct node self = {.identity = {{0x3c}}, .role = ROLE_MANAGER, .name = "recover"};
     struct cluster *c = r->cluster;
     struct recovery s = {.run = r,

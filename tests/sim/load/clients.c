@@ -219,11 +219,6 @@ static void on_ready(struct nbd_client *c)
     v->load->result->attached++;
 }
 
-static void on_refused(struct nbd_client *c, uint32_t type)
-{
-    /* on_down() follows, and tries again. */
-}
-
 static void on_down(struct nbd_client *c, int err, uint32_t unanswered)
 {
     struct load_volume *v = c->user;
@@ -242,16 +237,17 @@ static void on_wrong(struct nbd_client *c, const char *what)
 
 static void on_connect_timer(struct timer *t)
 {
-    static const struct nbd_client_handler handler = {on_ready, on_refused, on_replied,
-                                                      on_lost,  on_down,    on_wrong};
+    static const struct nbd_client_handler handler = {.ready = on_ready,
+                                                      .replied = on_replied,
+                                                      .lost = on_lost,
+                                                      .down = on_down,
+                                                      .wrong = on_wrong};
     struct load_volume *v = container_of(t, struct load_volume, connect_timer);
     if (!v->wants_connection || v->nbd.state != NBD_CLIENT_DOWN)
         return;
     nbd_client_init(&v->nbd, v->load->clients, &handler, v);
-    nbd_client_connect(&v->nbd, &(struct nbd_client_options){.address = v->address,
-                                                             .export_name = "",
-                                                             .option = {NBD_OPT_GO},
-                                                             .n_options = 1});
+    nbd_client_connect(&v->nbd,
+                       &(struct nbd_client_options){.address = v->address, .export_name = ""});
 }
 
 void load_connect(struct load_volume *v)

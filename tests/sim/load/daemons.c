@@ -31,34 +31,6 @@ void load_await_pending(struct load *l)
 
 /* ---- disks ---- */
 
-static struct dev *open_file(struct sim_reactor *r, struct sim_dir *dir, const char *name)
-{
-    struct dev *dev;
-    int err = sim_dev_open(r, sim_dir_find(dir, name), &dev);
-    assert(err == 0);
-    return dev;
-}
-
-static struct store_devices open_shard(struct load_disk *d, struct sim_reactor *r, unsigned shard,
-                                       const struct superblock *all)
-{
-    struct sim_dir *dir = d->dir[shard];
-    struct superblock sb;
-    superblock_of_shard(all, shard, &sb);
-    struct dev **extents = calloc_must(sb.n_extents, sizeof(struct dev *));
-    for (uint32_t i = 0; i < sb.n_extents; i++) {
-        char name[32];
-        snprintf(name, sizeof name, "extents/%05u", i);
-        extents[i] = open_file(r, dir, name);
-    }
-    struct store_devices devices = {
-        .shard = shard, .dir = sim_dir_open(r, dir), .extents = extents, .n_extents = sb.n_extents};
-    devices.superblock = shard == 0 ? open_file(r, dir, "superblock") : NULL;
-    devices.wal = open_file(r, dir, "wal");
-    devices.meta = open_file(r, dir, "meta");
-    return devices;
-}
-
 static void on_fatal(void *user, int err, const char *what)
 {
     struct load_disk *d = user;
@@ -103,29 +75,23 @@ static void format_disk(struct load *l, struct load_disk *d)
     for (unsigned i = 1; i < l->n_shards; i++)
         sb.more_extents[i - 1] = 1;
     d->process = sim_reactor_new(l->world, d->node.host, ARENA_BYTES);
+    d->dirs.top = sim_dir_new(l->world, d->node.name, UINT64_MAX);
+    sim_disk_new(l->world, d->dirs.top, "superblock", SUPERBLOCK_BYTES);
     for (unsigned i = 0; i < l->n_shards; i++) {
-        struct sim_dir *dir = d->dir[i] = sim_dir_new(l->world, d->node.name, UINT64_MAX);
-        sim_dir_share_drive(dir, d->dir[0]);
-        if (i == 0)
-            sim_disk_new(l->world, dir, "superblock", SUPERBLOCK_BYTES);
-        sim_disk_new(l->world, dir, "wal", sb.wal_bytes);
-        sim_disk_new(l->world, dir, "meta", meta_file_bytes(&sb.meta));
-        sim_disk_new_sparse(l->world, dir, "extents/00000", sb.extent_bytes);
-        struct store_devices devices = open_shard(d, d->process, i, &sb);
+        d->dirs.shard[i] = i == 0 ? d->dirs.top : sim_dir_new(l->world, d->node.name, UINT64_MAX);
+        sim_dir_share_drive(d->dirs.shard[i], d->dirs.top);
+        daemon_create_shard(l->world, d->dirs.shard[i], &sb);
         l->n_pending++;
-        store_format(sim_reactor_io(d->process), &devices, &sb, on_formatted, d);
+        daemon_format_shard(d->process, &d->dirs, i, &sb, on_formatted, d);
     }
 }
 
 void load_start_disk(struct load_disk *d)
 {
-    static uint8_t image[SUPERBLOCK_BYTES];
     struct load *l = d->load;
     struct superblock sb;
     d->process = sim_reactor_new(l->world, d->node.host, ARENA_BYTES);
-    sim_dev_close(open_file(d->process, d->dir[0], "superblock")); /* Late writes land now. */
-    sim_disk_peek(sim_dir_find(d->dir[0], "superblock"), 0, image, sizeof image);
-    const char *wrong = superblock_pick(image, &sb);
+    const char *wrong = daemon_read_superblock(d->process, &d->dirs, &sb);
     assert(!wrong);
     struct replica_options o = {.book = l->book,
                                 .superblock = &sb,
@@ -135,13 +101,11 @@ void load_start_disk(struct load_disk *d)
     struct replica_callbacks cb = {
         .on_ready = on_ready, .on_fatal = on_fatal, .on_went_back = on_went_back, .user = d};
     l->n_pending++;
-    shards_init(&d->shards, l->n_shards, &cb);
-    for (unsigned i = 0; i < l->n_shards; i++) {
-        struct sim_reactor *r = i == 0 ? d->process : sim_reactor_another(d->process, ARENA_BYTES);
-        o.devices = open_shard(d, r, i, &sb);
-        int err = shards_open_one(&d->shards, sim_reactor_io(r), &o);
-        assert(err == 0);
-    }
+    struct sim_reactor *r[SHARDS_MAX] = {d->process};
+    for (unsigned i = 1; i < l->n_shards; i++)
+        r[i] = sim_reactor_another(d->process, ARENA_BYTES);
+    int err = daemon_open_shards(&d->shards, r, &d->dirs, o, &cb);
+    assert(err == 0);
 }
 
 void load_kill_disk(struct load_disk *d)

@@ -89,7 +89,7 @@ void load_play_lagging(struct load *l)
 {
     l->retain_bytes = 8 * MIB;
     struct load_volume *stream = start_bystanders(l, DISKS(0, 1, 2), DISKS(0, 1, 2), UINT32_MAX);
-    struct sim_drive *slow = sim_dir_drive(l->disk[load_draw(l, 0, 2)].dir[0]);
+    struct sim_drive *slow = sim_dir_drive(l->disk[load_draw(l, 0, 2)].dirs.top);
     slow->bytes_per_s = load_draw(l, 4, 16) * MIB;
     stream->is_blocked = false;
     load_run_job(stream, (struct load_job){.bytes = MIB, .depth = 8});
@@ -149,7 +149,7 @@ static enum cycle_step continue_cycle(struct load_volume *v, enum cycle_step ste
 static void set_read_latency(struct load *l, struct sim_range ns)
 {
     for (unsigned i = 0; i < l->n_disks; i++)
-        sim_disk_timing(sim_dir_find(l->disk[i].dir[0], "extents/00000"))->read_ns = ns;
+        sim_disk_timing(sim_dir_find(l->disk[i].dirs.top, "extents/00000"))->read_ns = ns;
 }
 
 /* A slow read is repeated at another disk. Its first reply then waits in the drive or in the
@@ -180,14 +180,6 @@ void load_play_reopen(struct load *l)
 
 /* ---- a restored disk ---- */
 
-static struct sim_dir *copy_of(struct load *l, struct sim_dir *dir)
-{
-    struct sim_dir *copy = sim_dir_new(l->world, "copy", UINT64_MAX);
-    for (struct sim_disk *d = NULL; (d = sim_dir_next(dir, d));)
-        sim_disk_copy(sim_disk_new_sparse(l->world, copy, sim_disk_name(d), sim_disk_size(d)), d);
-    return copy;
-}
-
 /* Disk 0 forgets writes that only it and disk 1 have. The other volumes have no stamp that shows
  * this, so their checks on the same connection pass. The newer stamp is either at the holder or at
  * disk 1. */
@@ -204,7 +196,8 @@ void load_play_restored(struct load *l)
     for (unsigned n = load_draw(l, 1, 16); n > 0; n--)
         load_add_volume(l, 0, DISKS(0, 3, 4));
     load_await_pending(l);
-    struct sim_dir *image = copy_of(l, restored->dir[0]);
+    struct sim_dir *image = sim_dir_new(l->world, "copy", UINT64_MAX);
+    daemon_copy_dir(l->world, image, restored->dirs.top);
     load_kill_disk(&l->disk[2]);
     load_run_job(v, write);
     load_drain(l);
@@ -213,7 +206,7 @@ void load_play_restored(struct load *l)
     load_settle(l);
 
     load_kill_disk(restored);
-    restored->dir[0] = image;
+    restored->dirs = (struct daemon_dirs){image, {image}};
     restored->is_restored = true;
     if (stays_open) {
         load_kill_disk(away);

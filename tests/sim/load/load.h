@@ -10,7 +10,7 @@
 #include "base/io/error.h"
 #include "base/util/text.h"
 #include "nbdserver/service/threads.h"
-#include "replica/shards.h"
+#include "tests/sim/daemon.h"
 #include "tests/sim/run.h"
 #include "tests/sim/workload/nbd_client.h"
 #include "tests/sim/world/simio.h"
@@ -29,7 +29,7 @@
 struct load_disk {
     struct load *load;
     struct node node;
-    struct sim_dir *dir[SHARDS_MAX];
+    struct daemon_dirs dirs;
     struct sim_reactor *process; /* NULL while it is down. */
     struct shards shards;
     uint64_t capacity_bytes; /* A scene may set it before load_start(). */

@@ -239,9 +239,7 @@ static void connect_to(struct client *c, struct user_volume *v, uint64_t token)
     c->volume = v;
     c->admission.token = token;
     nbd_client_connect(&c->nbd, &(struct nbd_client_options){.address = c->address,
-                                                             .export_name = c->export_name,
-                                                             .option = {NBD_OPT_GO},
-                                                             .n_options = 1});
+                                                             .export_name = c->export_name});
 }
 
 static bool has_group(const struct group *lead, uint64_t id)
@@ -324,8 +322,7 @@ void clients_stop(struct managed *s)
 {
     for (struct client *c = s->clients; c <= s->clients + CLIENT_HOSTS; c++) {
         c->stopped = true;
-        if (c->nbd.state != NBD_CLIENT_DOWN && c->nbd.state != NBD_CLIENT_CLOSING)
-            nbd_client_abort(&c->nbd);
+        nbd_client_abort(&c->nbd);
     }
     managed_wait(s, NULL, 10 * NS_PER_MS);
 }

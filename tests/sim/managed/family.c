@@ -46,7 +46,7 @@ struct family {
     struct nbd_client nbd;
     struct nbd_io io;
     char address[ADDRESS_MAX_BYTES], export_name[160];
-    bool sent, ended, replied;
+    bool ended, replied;
     uint8_t data[BLOCKS][BLOCK_SIZE];
 };
 
@@ -79,25 +79,10 @@ static void volume_changed(struct family *f, const struct user_volume *v)
 
 /* ---- I/O: each request has a connection of its own ---- */
 
-static void on_ready(struct nbd_client *nbd)
-{
-    struct family *f = nbd->user;
-    f->sent = true;
-    nbd_client_submit(nbd, &f->io);
-}
-
-static void on_refused(struct nbd_client *nbd, uint32_t type)
-{
-}
-
 static void on_replied(struct nbd_client *nbd, struct nbd_io *io)
 {
     struct family *f = nbd->user;
     f->replied = f->ended = true;
-}
-
-static void on_lost(struct nbd_client *nbd, struct nbd_io *io)
-{
 }
 
 static void on_down(struct nbd_client *nbd, int err, uint32_t unanswered)
@@ -122,17 +107,15 @@ static bool transfer(struct family *f, const struct user_volume *v, const struct
     snprintf(f->export_name, sizeof f->export_name, "%s%s+id=%" PRIu64,
              v->group->membership.label.name, suffix, v->group->id);
     TEXT_SET(f->address, daemon_draw(s, ROLE_FRONTEND)->node.client_address);
-    f->sent = f->ended = f->replied = false;
+    f->ended = f->replied = false;
     if (f->nbd.state != NBD_CLIENT_DOWN)
         return false;
     nbd_client_connect(&f->nbd, &(struct nbd_client_options){.address = f->address,
                                                              .export_name = f->export_name,
                                                              .read_only = shot,
-                                                             .option = {NBD_OPT_GO},
-                                                             .n_options = 1});
+                                                             .first_request = &f->io});
     managed_wait(s, &f->ended, limit_ns);
-    if (f->nbd.state != NBD_CLIENT_DOWN && f->nbd.state != NBD_CLIENT_CLOSING)
-        nbd_client_abort(&f->nbd);
+    nbd_client_abort(&f->nbd);
     managed_wait(s, NULL, 2 * NS_PER_MS);
     managed_tell(s, "request %u to %s: %s", f->io.type, f->export_name,
                  f->replied ? strerror((int)f->io.error) : "no reply");
@@ -156,9 +139,10 @@ static void write_blocks(struct family *f, const struct user_volume *v)
                             .offset = (uint64_t)(first_block(f) + first) * BLOCK_SIZE,
                             .length = n * BLOCK_SIZE,
                             .data = f->data[0]};
+    uint64_t n_sent = f->nbd.serial;
     bool written = transfer(f, v, NULL, IO_NS);
     f->sim->result->writes += written;
-    for (unsigned i = first; f->sent && i < first + n; i++)
+    for (unsigned i = first; f->nbd.serial > n_sent && i < first + n; i++)
         if (written)
             r->now.may[i] = UINT64_C(1) << value;
         else
@@ -443,12 +427,8 @@ void family_act(struct managed *s)
 
 void family_start(struct managed *s)
 {
-    static const struct nbd_client_handler handler = {.ready = on_ready,
-                                                      .refused = on_refused,
-                                                      .replied = on_replied,
-                                                      .lost = on_lost,
-                                                      .down = on_down,
-                                                      .wrong = on_wrong};
+    static const struct nbd_client_handler handler = {
+        .replied = on_replied, .down = on_down, .wrong = on_wrong};
     s->family = calloc_must(1, sizeof *s->family);
     s->family->sim = s;
     nbd_client_init(&s->family->nbd, sim_reactor_io(sim_reactor_new(s->world, "family", 16 << 20)),

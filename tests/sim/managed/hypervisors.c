@@ -74,9 +74,7 @@ static void on_timer(struct timer *t)
     if (d->nbd.state == NBD_CLIENT_DOWN) {
         nbd_client_connect(&d->nbd, &(struct nbd_client_options){.address = d->address,
                                                                  .export_name = d->export_name,
-                                                                 .read_only = reads,
-                                                                 .option = {NBD_OPT_GO},
-                                                                 .n_options = 1});
+                                                                 .read_only = reads});
     } else if (d->nbd.state == NBD_CLIENT_READY && d->nbd.n_pending == 0) {
         d->data[0] = d->n_answered + 1;
         d->io = (struct nbd_io){.type = reads ? NBD_CMD_READ : NBD_CMD_WRITE,

@@ -337,10 +337,6 @@ static void on_ready(struct nbd_client *c)
     go_on(c->user);
 }
 
-static void on_refused(struct nbd_client *c, uint32_t type)
-{
-}
-
 static void on_down(struct nbd_client *c, int err, uint32_t unanswered)
 {
     struct clone_client *cc = c->user;
@@ -369,12 +365,8 @@ static void wake(struct clone_client *cc)
 
 struct clone_client *clone_client_new(struct tended *t)
 {
-    static const struct nbd_client_handler handler = {.ready = on_ready,
-                                                      .refused = on_refused,
-                                                      .replied = on_replied,
-                                                      .lost = on_lost,
-                                                      .down = on_down,
-                                                      .wrong = wrong};
+    static const struct nbd_client_handler handler = {
+        .ready = on_ready, .replied = on_replied, .lost = on_lost, .down = on_down, .wrong = wrong};
     const struct models *all = t->all->models;
     struct clone_client *cc = calloc_must(1, sizeof *cc);
     cc->volume = t;

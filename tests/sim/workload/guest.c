@@ -133,9 +133,7 @@ static void connect_to(struct guest *g, struct guest_connection *c, unsigned fro
     c->was_ready = false;
     nbd_client_connect(&c->nbd,
                        &(struct nbd_client_options){.address = g->handler->address(g, frontend),
-                                                    .export_name = g->export_name,
-                                                    .option = {NBD_OPT_GO},
-                                                    .n_options = 1});
+                                                    .export_name = g->export_name});
 }
 
 static void connect_anywhere(struct guest *g, struct guest_connection *c)

@@ -5,17 +5,17 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/io/error.h"
 #include "base/rpc/hello.h"
 #include "base/util/mark.h"
-#include "base/proto/wire.h"
 #include "nbdserver/volume/volume_internal.h"
 #include "replica/group/group.h"
 #include "tests/sim/exemptions.h"
 #include "tests/sim/faults/atlas.h"
+#include "tests/sim/tool.h"
 #include "tests/sim/workload/mover.h"
 
 #define WATCH_NS (20 * NS_PER_MS)
-#define FOUNDER_STAYS_NS (2 * NS_PER_S)
 #define BEHIND_NS (NS_PER_MS / 50)
 #define BEHIND_SLOTS 8 /* a disk may be retired while its peers lack less than 32 (atlas.c) */
 
@@ -115,84 +115,35 @@ static void new_disk(struct members *m, struct machine *n)
     cluster_new_disk(n);
 }
 
-/* ---- a creation that somebody repeats ---- */
+/* ---- a repeated creation ---- */
 
-/* As the group was founded: to the identity that the disk of this machine had then. Whoever is
- * another disk must refuse it. */
-struct founder {
-    struct members *members;
-    struct sim_reactor *reactor;
-    struct wire_peer peer;
-    struct machine *node;
-};
-
-static struct uuid founding_identity(const struct cluster *c, unsigned i)
+static void on_creation_msg(struct tool *t, unsigned i, const struct msg *m)
 {
-    return c->founders.voter[i];
-}
-
-static void founder_open(struct wire_peer *p)
-{
-    struct founder *x = p->user;
-    struct msg m =
-        hello_make(x->members->run->cluster->book, ROLE_MANAGER, &(struct uuid){{1}}, "founder");
-    wire_peer_send(p, &m);
-}
-
-static void founder_msg(struct wire_peer *p, const struct msg *m, struct buf *payload)
-{
-    struct founder *x = p->user;
-    struct cluster *c = x->members->run->cluster;
-    (void)payload;
-    if (m->type == MSG_HELLO) {
-        struct msg create = {
-            .type = MSG_CREATE, .group = SIM_GROUP, .target = founding_identity(c, x->node->index)};
-        create.u.create.size_blocks = cluster_created_bytes(c) / BLOCK_SIZE;
-        create.u.create.membership = &c->founders;
-        wire_peer_send(p, &create);
-    } else if (m->type == MSG_CREATED && m->u.created.error == 0) {
-        cluster_fail(c, "%s founds the group under the identity of a disk that is lost",
-                     x->node->host);
-    } else {
+    if (m->type == MSG_HELLO)
+        wire_peer_send(&t->peer[i], &t->request);
+    else if (m->type == MSG_CREATED && m->u.created.error == 0)
+        cluster_fail(t->cluster, "%s founds the group under the identity of a disk that is lost",
+                     t->cluster->node[i].host);
+    else
         MARK("operator: a creation is repeated on a new disk");
-    }
 }
 
-static void founder_closed(struct wire_peer *p, int err, const char *reason)
+/* Repeats the CREATE for a machine's first disk. Its new disk must refuse it. */
+static void repeat_creation(struct fault_action *a)
 {
-    (void)p;
-    (void)err;
-    (void)reason;
-}
-
-static const struct wire_handler founder_handler = {
-    .on_open = founder_open, .on_msg = founder_msg, .on_closed = founder_closed};
-
-static void founder_leaves(void *user)
-{
-    struct founder *x = user;
-    sim_reactor_crash(x->reactor, SIM_KILL);
-}
-
-static void found_again(struct fault_action *a)
-{
-    struct members *m = members_of(a);
-    struct machine *n = &m->run->cluster->node[a->a];
-    struct founder *x = calloc(1, sizeof *x);
-    char name[24];
-    assert(x);
-    sim_bury(x);
-    x->members = m;
-    x->node = n;
+    struct trial *r = a->faults->run;
+    struct cluster *c = r->cluster;
+    struct machine *n = &c->node[a->a];
+    char host[24];
     if (!n->ready || n->index >= SIM_REPLICAS ||
-        uuid_same_disk(&n->identity, &m->run->cluster->founders.voter[n->index]))
+        uuid_same_disk(&n->identity, &c->founders.voter[n->index]))
         return;
-    snprintf(name, sizeof name, "founder%u", ++m->run->n_tools);
-    x->reactor = sim_reactor_new(m->run->world, name, 4 * SIM_MIB);
-    int err =
-        wire_peer_connect(&x->peer, sim_reactor_io(x->reactor), n->address, &founder_handler, x);
-    assert(err == 0);
-    sim_at(m->run->world, now(m) + FOUNDER_STAYS_NS, founder_leaves, x);
+    snprintf(host, sizeof host, "founder%u", ++r->n_tools);
+    struct msg hello = hello_make(c->book, ROLE_MANAGER, &(struct uuid){{1}}, "founder");
+    struct tool *t = tool_start(&(struct tool){c, hello, .on_msg = on_creation_msg}, host);
+    t->request = cluster_create_message(c, n->index);
+    tool_connect(t, n->index, n->address);
+    tool_exit_later(t);
 }
 
 /* ---- the front ends of a volume that is detached meanwhile ---- */
@@ -696,8 +647,8 @@ static void lose(struct members *m)
         return;
     cluster_new_disk(n);
     if (fault_chance(&m->g, 2))
-        fault_later(m->run->faults, fault_draw_log(&m->g, 10 * NS_PER_MS, NS_PER_S), found_again,
-                    n->index, 0, 0);
+        fault_later(m->run->faults, fault_draw_log(&m->g, 10 * NS_PER_MS, NS_PER_S),
+                    repeat_creation, n->index, 0, 0);
 }
 
 static void job_step(struct fault_action *a)
@@ -744,8 +695,7 @@ void members_draw(struct faults *f)
                  f->scenario_kind != SCENARIO_NONE || o->scenario_kind != SCENARIO_DRAWN;
     if (!in_scenario && (plain || !fault_chance(&g, 16)))
         return;
-    struct members *m = calloc(1, sizeof *m);
-    assert(m);
+    struct members *m = calloc_must(1, sizeof *m);
     r->members = m;
     m->run = r;
     m->g = g;

@@ -7,6 +7,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/io/error.h"
 #include "base/proto/nbd.h"
 
 #define STRING_MAX 256u /* For an export's name and for a context. */
@@ -149,7 +150,10 @@ static bool check_export(struct nbd_client *c, uint64_t size_bytes, uint16_t fla
 static void become_ready(struct nbd_client *c)
 {
     c->state = NBD_CLIENT_READY;
-    c->handler->ready(c);
+    if (c->options.first_request)
+        nbd_client_submit(c, c->options.first_request);
+    if (c->handler->ready)
+        c->handler->ready(c);
 }
 
 static size_t on_export_name(struct nbd_client *c, const uint8_t *p, size_t len)
@@ -234,7 +238,8 @@ static void on_option_error(struct nbd_client *c, uint32_t option, uint32_t type
         struct nbd_option_header h = {.magic = htobe64(NBD_OPTION_MAGIC),
                                       .option = htobe32(NBD_OPT_ABORT)};
         send_bytes(c, &h, sizeof h);
-        c->handler->refused(c, type);
+        if (c->handler->refused)
+            c->handler->refused(c, type);
         if (c->state != NBD_CLIENT_CLOSING)
             conn_finish(c->conn);
         c->state = NBD_CLIENT_CLOSING;
@@ -450,8 +455,7 @@ static size_t on_status_chunk(struct nbd_client *c, struct nbd_io *io, const uin
     if (len < n)
         return 0;
     io->n_told = (n - head) / each;
-    io->told = calloc(io->n_told, sizeof *io->told);
-    assert(io->told);
+    io->told = calloc_must(io->n_told, sizeof *io->told);
     uint64_t sum = 0;
     for (uint32_t i = 0; i < io->n_told; i++) {
         const uint8_t *at = p + head + each * i;
@@ -605,7 +609,8 @@ static void lose_all(struct nbd_client *c)
     c->conn = NULL;
     for (struct list *n; (n = list_pop_front(&c->pending));) {
         c->n_pending--;
-        c->handler->lost(c, container_of(n, struct nbd_io, link));
+        if (c->handler->lost)
+            c->handler->lost(c, container_of(n, struct nbd_io, link));
     }
     assert(c->n_pending == 0);
 }
@@ -633,9 +638,10 @@ void nbd_client_init(struct nbd_client *c, struct reactor *r, const struct nbd_c
 
 void nbd_client_connect(struct nbd_client *c, const struct nbd_client_options *o)
 {
-    assert(c->state == NBD_CLIENT_DOWN && o->n_options > 0 &&
-           o->n_options <= NBD_CLIENT_OPTIONS_MAX);
+    assert(c->state == NBD_CLIENT_DOWN && o->n_options <= NBD_CLIENT_OPTIONS_MAX);
     c->options = *o;
+    if (o->n_options == 0)
+        c->options.option[c->options.n_options++] = NBD_OPT_GO;
     c->options.context = o->context ? o->context : NBD_BASE_ALLOCATION;
     c->option = 0;
     c->structured = c->extended = c->has_info = c->disc_sent = c->has_context = c->context_failed =

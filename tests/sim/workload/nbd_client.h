@@ -30,7 +30,8 @@ struct nbd_client_options {
     bool read_only;      /* The export must be read-only. */
     uint64_t size_bytes; /* what the server must say; 0: anything */
     bool no_zeroes;
-    /* What is negotiated, in this order; the last is GO or EXPORT_NAME. */
+    struct nbd_io *first_request; /* If not NULL, it is submitted right after the handshake. */
+    /* The options to send, of which the last is GO or EXPORT_NAME. The default is only GO. */
     uint32_t option[NBD_CLIENT_OPTIONS_MAX];
     uint32_t n_options;
 };
@@ -65,6 +66,7 @@ struct nbd_io {
 
 struct nbd_client;
 
+/* `ready`, `refused` and `lost` may be NULL. */
 struct nbd_client_handler {
     void (*ready)(struct nbd_client *c);
     void (*refused)(struct nbd_client *c,
@@ -92,7 +94,7 @@ struct nbd_client {
     char refusal[256];   /* The text of the last error reply to an option. */
     uint16_t flags;      /* transmission flags */
     uint64_t size_bytes;
-    uint64_t serial;
+    uint64_t serial; /* The number of submitted requests. */
     uint64_t bytes_received;
     struct list pending;
     uint32_t n_pending;

@@ -9,12 +9,10 @@
 
 #include "base/rpc/hello.h"
 #include "base/util/mark.h"
-#include "base/proto/wire.h"
 #include "consensus/paxos.h"
 #include "nbdserver/volume/volume_internal.h"
+#include "tests/sim/tool.h"
 #include "tests/sim/workload/workload_internal.h"
-
-#define TOOL_NS (2 * NS_PER_S) /* a tool's life */
 
 enum {
     OP_STOP,
@@ -64,39 +62,14 @@ static void stop_frontend(struct workload *w)
 
 /* ---- a tool that talks to a daemon ---- */
 
-struct tool {
-    struct workload *workload;
-    struct sim_reactor *reactor;
-    struct wire_peer peer[SIM_REPLICAS];
-    unsigned n;
-    struct msg msg; /* what is asked of each; target is set for each */
-    bool is_status;
-};
-
-static void tool_end(void *user)
+static void on_tool_msg(struct tool *t, unsigned i, const struct msg *m)
 {
-    struct tool *t = user;
-    sim_reactor_crash(t->reactor, SIM_KILL);
-}
-
-static void tool_open(struct wire_peer *p)
-{
-    struct tool *t = p->user;
-    struct msg m =
-        hello_make(t->workload->run->cluster->book, ROLE_TOOL, &(struct uuid){0}, "operator");
-    wire_peer_send(p, &m);
-}
-
-static void tool_msg(struct wire_peer *p, const struct msg *m, struct buf *payload)
-{
-    struct tool *t = p->user;
-    struct cluster *c = t->workload->run->cluster;
-    (void)payload;
+    struct cluster *c = t->cluster;
+    struct wire_peer *p = &t->peer[i];
     if (m->type == MSG_HELLO) {
-        struct msg ask = t->msg;
-        if (!t->is_status)
-            ask.target = c->node[p - t->peer].member;
-        wire_peer_send(p, &ask);
+        if (t->request.type == MSG_FORCE)
+            t->request.target = c->node[i].member;
+        wire_peer_send(p, &t->request);
     } else if (m->type == MSG_STATUS_REPLY) {
         const char *json = m->u.status_reply.json;
         uint32_t len = m->u.status_reply.len;
@@ -107,38 +80,15 @@ static void tool_msg(struct wire_peer *p, const struct msg *m, struct buf *paylo
     }
 }
 
-static void tool_closed(struct wire_peer *p, int err, const char *reason)
-{
-    struct tool *t = p->user;
-    (void)err;
-    if (reason)
-        cluster_fail(t->workload->run->cluster, "a tool was answered against the protocol: %s",
-                     reason);
-}
-
-static const struct wire_handler tool_handler = {
-    .on_open = tool_open, .on_msg = tool_msg, .on_closed = tool_closed};
-
 static struct tool *tool_new(struct workload *w, const struct msg *m)
 {
-    struct trial *r = w->run;
-    struct tool *t = calloc(1, sizeof *t);
-    char name[24];
-    assert(t);
-    snprintf(name, sizeof name, "tool%u", ++w->operators.serial);
-    t->workload = w;
-    t->msg = *m;
-    t->reactor = sim_reactor_new(r->world, name, 4 * SIM_MIB);
-    sim_at(r->world, sim_now(r->world) + TOOL_NS, tool_end, t);
-    sim_bury(t);
+    struct cluster *c = w->run->cluster;
+    struct msg hello = hello_make(c->book, ROLE_TOOL, &(struct uuid){0}, "operator");
+    char host[24];
+    snprintf(host, sizeof host, "tool%u", ++w->operators.serial);
+    struct tool *t = tool_start(&(struct tool){c, hello, on_tool_msg, .request = *m}, host);
+    tool_exit_later(t);
     return t;
-}
-
-static void tool_connect(struct tool *t, const char *address)
-{
-    int err =
-        wire_peer_connect(&t->peer[t->n++], sim_reactor_io(t->reactor), address, &tool_handler, t);
-    assert(err == 0);
 }
 
 static void ask_status(struct workload *w)
@@ -146,9 +96,8 @@ static void ask_status(struct workload *w)
     struct cluster *c = w->run->cluster;
     struct tool *t = tool_new(w, &(struct msg){.type = MSG_STATUS});
     uint64_t i = draw(w->run, 0, SIM_REPLICAS + SIM_FRONTENDS - 1);
-    t->is_status = true;
-    tool_connect(t, i < SIM_REPLICAS ? c->node[i].address
-                                     : c->frontend[i - SIM_REPLICAS].status_address);
+    tool_connect(
+        t, 0, i < SIM_REPLICAS ? c->node[i].address : c->frontend[i - SIM_REPLICAS].status_address);
 }
 
 /* After a front end's death, for an operator who knows that it is dead and does not want to wait:
@@ -177,10 +126,10 @@ static void force(struct workload *w)
         .ballot = {.round = BALLOT_ROUND_MAX, .proposer = f->volume->lead->proposer_id}};
     m.u.force.expiry_ns = draw(w->run, 1, 3000) * NS_PER_MS;
     c->forced = f;
-    c->forced_until_ns = sim_now(c->world) + m.u.force.expiry_ns + TOOL_NS;
+    c->forced_until_ns = sim_now(c->world) + m.u.force.expiry_ns + TOOL_LIFETIME_NS;
     struct tool *t = tool_new(w, &m);
     for (unsigned i = 0; i < SIM_REPLICAS; i++)
-        tool_connect(t, c->node[i].address);
+        tool_connect(t, i, c->node[i].address);
 }
 
 /* ---- clients' machines ---- */
@@ -326,15 +275,11 @@ static void intruder_open(struct conn *c)
 
 static size_t intruder_data(struct conn *c, const uint8_t *data, size_t len)
 {
-    (void)c;
-    (void)data;
     return len;
 }
 
 static void intruder_closed(struct conn *c, int err)
 {
-    (void)c;
-    (void)err;
 }
 
 static const struct conn_handler intruder_handler = {

@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/io/error.h"
 #include "base/util/mark.h"
 #include "tests/sim/checks/status.h"
 #include "replica/store/disk/format.h"
@@ -237,8 +238,7 @@ static void choose_nonsense(struct request *q)
 
 static struct request *request_new(struct lane *l)
 {
-    struct request *q = calloc(1, sizeof *q);
-    assert(q);
+    struct request *q = calloc_must(1, sizeof *q);
     q->lane = l;
     q->session = l->session;
     q->began = sim_now(l->workload->run->world);

@@ -6,6 +6,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/io/error.h"
 #include "base/rpc/hello.h"
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
@@ -331,8 +332,7 @@ void side_groups_start(struct trial *r)
 {
     if (!r->scale.side_groups || r->cluster->broken)
         return;
-    struct side_groups *all = r->side_groups = calloc(1, sizeof *all);
-    assert(all);
+    struct side_groups *all = r->side_groups = calloc_must(1, sizeof *all);
     all->run = r;
     all->reactor = sim_reactor_new(r->world, "side", 64 * SIM_MIB);
     for (unsigned i = 0; i < r->cluster->n_nodes; i++) {

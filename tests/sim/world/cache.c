@@ -12,6 +12,8 @@
 
 #include <stdlib.h>
 
+#include "base/io/error.h"
+
 #define CACHE_SLOTS 128u /* page n has slot n % CACHE_SLOTS to itself or to another one */
 #define READ_AHEAD_PAGES 3u
 #define STALE_ONE_IN 16u
@@ -48,8 +50,7 @@ static void put(struct sim_disk *d, uint64_t no)
     if (find(d, no) || sim_media_spoiled(d, no * BLOCK_SIZE, BLOCK_SIZE))
         return;
     if (!d->cache)
-        d->cache = calloc(CACHE_SLOTS, sizeof d->cache[0]);
-    assert(d->cache);
+        d->cache = calloc_must(CACHE_SLOTS, sizeof d->cache[0]);
     struct sim_cached **c = &d->cache[no % CACHE_SLOTS];
     if (!*c)
         *c = malloc(sizeof **c);

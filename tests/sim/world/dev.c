@@ -10,6 +10,7 @@
 #include <errno.h>
 #include <stdlib.h>
 
+#include "base/io/error.h"
 #include "base/util/crc32c.h"
 
 struct sim_dev {
@@ -263,8 +264,7 @@ static struct sim_op *submit_op(struct sim_dev *dev, struct sim_io_info info,
     if (r->gone)
         return NULL;
 
-    struct sim_op *o = calloc(1, sizeof *o + n * sizeof o->iov[0]);
-    assert(o);
+    struct sim_op *o = calloc_must(1, sizeof *o + n * sizeof o->iov[0]);
     o->event.fn = op_complete;
     o->ready.fn = op_tell;
     list_init(&o->ready.node);
@@ -400,8 +400,7 @@ void sim_dev_discard(struct dev *dev, uint64_t off, uint64_t len, struct io_op *
 
 static struct sim_dev *dev_new(struct sim_reactor *r, struct sim_disk *disk)
 {
-    struct sim_dev *d = calloc(1, sizeof *d);
-    assert(d);
+    struct sim_dev *d = calloc_must(1, sizeof *d);
     d->dev.reactor = &r->r;
     d->dev.size_bytes = disk->size_bytes;
     strcpy(d->dev.name, disk->name);
@@ -474,8 +473,7 @@ struct sim_create {
 
 struct dir *sim_dir_open(struct sim_reactor *r, struct sim_dir *d)
 {
-    struct sim_dir_handle *h = calloc(1, sizeof *h);
-    assert(h);
+    struct sim_dir_handle *h = calloc_must(1, sizeof *h);
     h->dir.reactor = &r->r;
     strcpy(h->dir.path, d->path);
     h->sim_dir = d;
@@ -602,8 +600,7 @@ void sim_dev_create(struct dir *dir, const char *name, uint64_t size_bytes,
         if (r->gone)
             return;
     }
-    struct sim_create *c = calloc(1, sizeof *c);
-    assert(c);
+    struct sim_create *c = calloc_must(1, sizeof *c);
     c->event.fn = create_complete;
     c->ready.fn = create_tell;
     list_init(&c->ready.node);

@@ -5,6 +5,8 @@
 
 #include <stdlib.h>
 
+#include "base/io/error.h"
+
 struct sim_msg_queue {
     struct list node; /* in the receiver's list of message queues */
     struct sim_event event;
@@ -42,8 +44,7 @@ void sim_msg_queue_post(struct reactor *from_io, struct reactor *to_io, struct r
     assert(from != to && from->first == to->first && "messages stay within a process");
     if (from->gone || to->gone)
         return;
-    struct sim_msg_queue *m = calloc(1, sizeof *m);
-    assert(m);
+    struct sim_msg_queue *m = calloc_must(1, sizeof *m);
     m->to = to;
     m->msg = msg;
     m->event.fn = msg_arrives;

@@ -10,6 +10,8 @@
 #include <errno.h>
 #include <stdlib.h>
 
+#include "base/io/error.h"
+
 /* ---- the host's clock ---- */
 
 #define SHORT_NS (UINT64_C(1) << 42) /* an hour, by which a million can be multiplied */
@@ -362,8 +364,7 @@ static const struct io_vtable sim_vtable = {
 struct sim_reactor *sim_reactor_new(struct sim_world *w, const char *host,
                                     uint64_t arena_limit_bytes)
 {
-    struct sim_reactor *r = calloc(1, sizeof *r);
-    assert(r);
+    struct sim_reactor *r = calloc_must(1, sizeof *r);
     r->r.io = &sim_vtable;
     r->r.arena = arena_new(arena_limit_bytes);
     assert(r->r.arena);

@@ -6,6 +6,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/io/error.h"
+
 /* ---- chance: xoshiro256**, seeded by splitmix64 ---- */
 
 uint64_t sim_mix(uint64_t x)
@@ -103,8 +105,7 @@ void sim_event_set(struct sim_world *w, struct sim_event *e, uint64_t at_ns)
     e->at_ns = at_ns > w->now_ns ? at_ns : w->now_ns;
     if (w->n_heap + 1 >= w->cap_heap) {
         w->cap_heap = w->cap_heap ? 2 * w->cap_heap : 64;
-        w->heap = realloc(w->heap, w->cap_heap * sizeof w->heap[0]);
-        assert(w->heap);
+        w->heap = realloc_must(w->heap, w->cap_heap * sizeof w->heap[0]);
     }
     uint32_t i = e->index ? e->index : ++w->n_heap;
     heap_fill(w, i, (struct sim_queued){e->at_ns, ++w->event_seq, e});
@@ -172,8 +173,7 @@ static void user_event(struct sim_event *e)
 
 void sim_at(struct sim_world *w, uint64_t at_ns, void (*fn)(void *user), void *user)
 {
-    struct user_event *u = calloc(1, sizeof *u);
-    assert(u);
+    struct user_event *u = calloc_must(1, sizeof *u);
     *u = (struct user_event){.event.fn = user_event, .fn = fn, .user = user, .world = w};
     sim_event_set(w, &u->event, at_ns);
 }
@@ -242,8 +242,7 @@ struct sim_host *sim_host_get(struct sim_world *w, const char *name)
 
 struct sim_world *sim_world_new(uint64_t seed)
 {
-    struct sim_world *w = calloc(1, sizeof *w);
-    assert(w);
+    struct sim_world *w = calloc_must(1, sizeof *w);
     sim_rng_seed(w->rng, seed);
     w->hash = sim_mix(seed);
     list_init(&w->reactors);
@@ -309,8 +308,7 @@ static size_t n_buried;
 void sim_bury(void *p)
 {
     if ((n_buried & (n_buried - 1)) == 0) {
-        the_buried = realloc(the_buried, (n_buried ? 2 * n_buried : 1) * sizeof the_buried[0]);
-        assert(the_buried);
+        the_buried = realloc_must(the_buried, (n_buried ? 2 * n_buried : 1) * sizeof the_buried[0]);
     }
     the_buried[n_buried++] = p;
 }
