@@ -29,7 +29,7 @@
 struct board {
     uint64_t next;              /* the next run that nobody has taken */
     uint64_t running[JOBS_MAX]; /* 1 + the run that this one is at; 0: none */
-    bool reached;               /* a run has reached all required marks */
+    uint64_t missing;           /* One bit for each entry of `reach` that no run has reached. */
     uint64_t n_failed;
     uint64_t failed[CAMPAIGN_FAILED_MAX];
     uint64_t hash[];
@@ -182,18 +182,23 @@ static void note_failed(struct board *b, uint64_t seed)
         b->failed[n] = seed;
 }
 
-static bool reached_all_marks(const struct campaign *h)
+static void note_reached(const struct campaign *h, struct board *b)
 {
     for (unsigned i = 0; i < h->n_reach; i++)
-        if (mark_total(h->reach[i]) <= 0)
-            return false;
-    return true;
+        if (mark_total(h->reach[i][0]) > 0 && (!h->reach[i][1] || mark_total(h->reach[i][1]) > 0))
+            __atomic_fetch_and(&b->missing, ~(UINT64_C(1) << i), __ATOMIC_RELAXED);
+}
+
+static uint64_t count_wanted_runs(const struct campaign *h, const struct board *b)
+{
+    bool searches = __atomic_load_n(&b->missing, __ATOMIC_RELAXED) &&
+                    !__atomic_load_n(&b->n_failed, __ATOMIC_RELAXED);
+    return h->n + (searches ? CAMPAIGN_EXTRA_RUNS_MAX : 0);
 }
 
 static bool is_over(const struct campaign *h, const struct board *b)
 {
-    if (__atomic_load_n(&b->next, __ATOMIC_RELAXED) >= h->n ||
-        __atomic_load_n(&b->reached, __ATOMIC_RELAXED))
+    if (__atomic_load_n(&b->next, __ATOMIC_RELAXED) >= count_wanted_runs(h, b))
         return true;
     return !h->keep_going && __atomic_load_n(&b->n_failed, __ATOMIC_RELAXED) >= CAMPAIGN_FAILED_MAX;
 }
@@ -203,7 +208,7 @@ static void work(const struct campaign *h, struct board *b, struct stats *stats,
     unsigned runs = memory_is_ours() ? RUNS_PER_PROCESS : 1;
     for (unsigned k = 0; k < runs && !is_over(h, b); k++) {
         uint64_t i = __atomic_fetch_add(&b->next, 1, __ATOMIC_RELAXED);
-        if (i >= h->n)
+        if (i >= count_wanted_runs(h, b))
             break;
         b->running[job] = i + 1;
         struct run_options o = h->run;
@@ -218,10 +223,7 @@ static void work(const struct campaign *h, struct board *b, struct stats *stats,
             campaign_print_result(o.seed, &r);
         if (r.failed)
             note_failed(b, o.seed);
-        if (h->n_reach > 0 && reached_all_marks(h)) {
-            printf("seed %llu: reaches the required marks\n", (unsigned long long)o.seed);
-            __atomic_store_n(&b->reached, true, __ATOMIC_RELAXED);
-        }
+        note_reached(h, b);
         b->running[job] = 0;
     }
     leave();
@@ -259,7 +261,7 @@ static void progress(const struct campaign *h, const struct board *b, const stru
     double s = seconds_since(began);
     uint64_t done = stats_seeds(stats);
     fprintf(stderr, "%s%llu of %llu seeds, %llu failed, %.1f simulated hours, %.1f a second%s",
-            tty ? "\r" : "", (unsigned long long)done, (unsigned long long)h->n,
+            tty ? "\r" : "", (unsigned long long)done, (unsigned long long)max_u64(h->n, done),
             (unsigned long long)b->n_failed, (double)stats_simulated_ns(stats) / 3.6e12,
             s > 0 ? (double)done / s : 0.0, tty ? "  " : "\n");
 }
@@ -315,13 +317,18 @@ static void print_end(const struct campaign *h, const struct board *b, const str
 {
     stats_print_totals(stats, seconds);
     if (b->n_failed == 0) {
-        printf("all passed\n");
+        for (unsigned i = 0; i < h->n_reach; i++)
+            if (b->missing >> i & 1)
+                printf("FAILED: no run reaches the mark '%s'%s\n", h->reach[i][0],
+                       h->reach[i][1] ? " together with its second mark" : "");
+        if (!b->missing)
+            printf("all passed\n");
         return;
     }
     printf("%llu FAILED:", (unsigned long long)b->n_failed);
     for (uint64_t i = 0; i < b->n_failed && i < CAMPAIGN_FAILED_MAX; i++)
         printf(" %llu", (unsigned long long)b->failed[i]);
-    printf("%s\n", !b->reached && b->next < h->n       ? " (and stopped early)"
+    printf("%s\n", b->next < h->n                      ? " (and stopped early)"
                    : b->n_failed > CAMPAIGN_FAILED_MAX ? " ..."
                                                        : "");
 }
@@ -331,6 +338,7 @@ uint64_t campaign_run(const struct campaign *h, struct stats *stats)
     assert(h->jobs >= 1 && h->jobs <= JOBS_MAX);
     size_t bytes = sizeof(struct board) + (h->hashes ? h->n * sizeof(uint64_t) : 0);
     struct board *b = shared(bytes);
+    b->missing = (UINT64_C(1) << h->n_reach) - 1;
     struct timespec began;
     clock_gettime(CLOCK_MONOTONIC, &began);
     supervise(h, b, stats, &began);
@@ -339,12 +347,7 @@ uint64_t campaign_run(const struct campaign *h, struct stats *stats)
                (unsigned long long)b->hash[i]);
     if (!h->hashes)
         print_end(h, b, stats, seconds_since(&began));
-    uint64_t failed = b->n_failed;
-    if (h->n_reach > 0 && !b->reached) {
-        printf(
-            "FAILED: no seed reaches the required marks; try a larger range or another scenario\n");
-        failed++;
-    }
+    uint64_t failed = b->n_failed ? b->n_failed : b->missing != 0;
     munmap(b, bytes);
     return failed;
 }

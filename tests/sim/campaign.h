@@ -6,7 +6,9 @@
 #include "tests/sim/run.h"
 #include "tests/sim/stats.h"
 
-#define CAMPAIGN_REACH_MAX 4u
+#define CAMPAIGN_REACH_MAX 32u
+/* A mark that one run in 200 reaches is missed by this many runs with odds of 1 in 10^8. */
+#define CAMPAIGN_EXTRA_RUNS_MAX 4000u
 
 struct campaign {
     struct run_options run;
@@ -19,9 +21,9 @@ struct campaign {
     bool verbose;    /* a line for each seed */
     bool hashes;     /* "seed hash" for each, in order, and nothing else */
     bool keep_going; /* beyond CAMPAIGN_FAILED_MAX failing seeds */
-    /* Names of coverage marks. Stop after the first run that reaches them all, and count one
-     * failure if no run does. */
-    const char *reach[CAMPAIGN_REACH_MAX];
+    /* Some run must reach each of these marks, together with the second mark if that is not NULL.
+     * The campaign continues with further seeds until then. */
+    const char *reach[CAMPAIGN_REACH_MAX][2];
     unsigned n_reach;
 };
 

@@ -70,8 +70,8 @@ static const struct argp_option options[] = {
     {"stats", KEY_STATS, NULL, 0,
      "Print how often each kind of fault and each coverage mark was reached, and which never", 2},
     {"reach", KEY_REACH, "MARK", 0,
-     "Stop after the first seed that reaches this coverage mark, and fail if no seed does. Repeat "
-     "it to require several marks in one run",
+     "Continue with further seeds until a run has reached this coverage mark. 'A + B' requires two "
+     "marks in one run. The option may be repeated",
      2},
     {"verbose", 'v', NULL, 0, "Print a line for each seed", 2},
     {"hash", KEY_HASH, NULL, 0,
@@ -158,13 +158,20 @@ static void parse_schedule(struct arguments *a, const char *arg, bool only,
     a->campaign.run.n_skip = SCHEDULE_MAX;
 }
 
-static void parse_reach(struct campaign *h, const char *name, struct argp_state *state)
+static void parse_reach(struct campaign *h, char *name, struct argp_state *state)
 {
     if (h->n_reach == CAMPAIGN_REACH_MAX)
         argp_error(state, "--reach can be given at most %u times", CAMPAIGN_REACH_MAX);
-    if (mark_total(name) < 0)
-        argp_error(state, "there is no coverage mark '%s'; --stats lists all marks", name);
-    h->reach[h->n_reach++] = name;
+    char *plus = strstr(name, " + ");
+    const char **marks = h->reach[h->n_reach++];
+    marks[0] = name;
+    if (plus) {
+        *plus = '\0';
+        marks[1] = plus + strlen(" + ");
+    }
+    for (unsigned i = 0; i < 2 && marks[i]; i++)
+        if (mark_total(marks[i]) < 0)
+            argp_error(state, "there is no coverage mark '%s'; --stats lists all marks", marks[i]);
 }
 
 static error_t parse(int key, char *arg, struct argp_state *state)
@@ -247,8 +254,8 @@ static error_t parse(int key, char *arg, struct argp_state *state)
     case ARGP_KEY_END:
         if (a->one == a->many)
             argp_error(state, "one of --seed, --seeds and --commit is needed");
-        if (a->campaign.n_reach > 0 && a->one)
-            argp_error(state, "--reach needs a range of seeds; use --seeds N..N for a single seed");
+        if (a->campaign.n_reach > 0 && (a->one || a->campaign.hashes))
+            argp_error(state, "--reach needs a range of seeds, and excludes --hash");
         if (a->shrink && run->load)
             argp_error(state, "--load has no schedule of faults to shrink");
         if (a->shrink && !a->one)

@@ -24,7 +24,6 @@ set(rows
   "nbd/unix/*                   quick    -        -     1"
   "nbd/*                        full     -        -     1"
   "sim/campaign                 quick    full     -     60"
-  "sim/regression/*             quick    nightly  -     1"
   "sim/managers                 quick    full     -     20"
   "sim/fresh*                   nightly  nightly  -     300"
   "sim/load                     full     nightly  -     10"

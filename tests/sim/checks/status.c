@@ -34,6 +34,9 @@ enum lasting_fault {
     DISK_HUNG,
     DISK_FULL,
     FRONTENDS_ISOLATED,
+    /* These two faults have no trial. look() checks that the status shows the waiting clients. */
+    HOLDER_ISOLATED, /* The other front end takes over, and sends newer reports. */
+    REPORTS_LOST,    /* The front ends are isolated, and the replicas restart. */
     LASTING_FAULTS
 };
 
@@ -370,7 +373,7 @@ static void break_links(struct faults *f, enum lasting_fault fault, unsigned rep
             faults_pass_only(f, fe, replica, SMALL_BYTES);
         } else if (fault == SMALL_OUTBOUND) {
             faults_pass_only(f, replica, fe, SMALL_BYTES);
-        } else {
+        } else if (fault != HOLDER_ISOLATED || c->frontend[fe - c->n_nodes].session) {
             faults_hold(f, fe, replica);
             faults_hold(f, replica, fe);
         }
@@ -387,7 +390,9 @@ static void inject(struct fault_action *a)
                                        "small packets only, outbound",
                                        "a hung disk",
                                        "a full disk",
-                                       "isolation"};
+                                       "isolation",
+                                       "isolation from the holder",
+                                       "isolation and a restart"};
     for (unsigned i = 0; i < s->n; i++) {
         struct machine *n = victim(s, i);
         fault_tell(f->run, "lasting fault of %s: %s", n->host, name[s->fault]);
@@ -397,6 +402,8 @@ static void inject(struct fault_action *a)
             faults_fill_disk(f, n, f->run->scale.fault_ns);
         else
             break_links(f, s->fault, n->index);
+        if (s->fault == REPORTS_LOST)
+            faults_crash_node(f, n, SIM_KILL, NS_PER_MS);
     }
     fault_count(f, FAULT_LASTING);
 }
@@ -482,7 +489,7 @@ void status_draw_scenario(struct faults *f, struct fault_rng *g)
     s->fault = (enum lasting_fault)fault_draw(&s->g, 0, LASTING_FAULTS - 1);
     s->first = (unsigned)fault_draw(&s->g, 0, SIM_REPLICAS - 1);
     s->n = s->fault == NO_FAULT                                 ? 0
-           : s->fault == FRONTENDS_ISOLATED                     ? SIM_REPLICAS
+           : s->fault >= FRONTENDS_ISOLATED                     ? SIM_REPLICAS
            : fault_chance(&s->g, s->fault == DISK_FULL ? 2 : 4) ? 2
                                                                 : 1;
     s->idle = fault_chance(&s->g, 2) && s->fault != DISK_FULL;
@@ -512,7 +519,8 @@ void status_start(struct trial *r)
     if (s->idle)
         r->workload->left = 0;
     fault_later(r->faults, s->fault == DISK_FULL ? 0 : FAULT_AT_NS, inject, 0, 0, 0);
-    fault_later(r->faults, r->scale.fault_ns - TRIAL_NS - NS_PER_S, begin_trial, 0, 0, 0);
+    if (s->fault < HOLDER_ISOLATED)
+        fault_later(r->faults, r->scale.fault_ns - TRIAL_NS - NS_PER_S, begin_trial, 0, 0, 0);
 }
 
 /* EXEMPT(status_delay) */
