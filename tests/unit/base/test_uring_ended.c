@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* conn_has_ended() on a paused connection whose peer hangs up with unsent data. */
+/* Tests how a paused connection notices that its peer has hung up or vanished. */
 
 #include <arpa/inet.h>
 #include <netinet/in.h>
+#include <netinet/tcp.h>
 #include <sys/socket.h>
 
 #include "tests/lib/base/uring_fixture.h"
@@ -89,6 +90,40 @@ TEST(an_abrupt_end_overtakes_what_is_unsent)
     conn_close(sender);
     expect_end();
     listener_close(l);
+}
+
+/*
+ * Returns the seconds after which this socket's peer times out, or 0 for never or if it is not a
+ * TCP connection.
+ */
+static int timed_out_after_s(int fd)
+{
+    int kept = 0, listening = 0, idle = 0, interval = 0, tries = 0;
+    socklen_t len = sizeof kept;
+    if (getsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &kept, &len) < 0 || !kept)
+        return 0;
+    assert_int_equal(getsockopt(fd, SOL_SOCKET, SO_ACCEPTCONN, &listening, &len), 0);
+    assert_int_equal(getsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &idle, &len), 0);
+    assert_int_equal(getsockopt(fd, IPPROTO_TCP, TCP_KEEPINTVL, &interval, &len), 0);
+    assert_int_equal(getsockopt(fd, IPPROTO_TCP, TCP_KEEPCNT, &tries, &len), 0);
+    return listening ? 0 : idle + interval * tries;
+}
+
+TEST(silent_peers_are_asked_at_both_ends)
+{
+    struct listener *listener = listen_tcp();
+    assert_int_equal(io_connect(reactor, listener->address, &handler, NULL, &sender), 0);
+    for (unsigned i = 0; i < 10000 && !held; i++)
+        run_for(NS_PER_MS);
+    unsigned ends = 0;
+    for (int fd = 3; fd < 100; fd++) {
+        int s = timed_out_after_s(fd);
+        /* A network outage of one minute must end no connection. */
+        assert_true(s == 0 || (s >= 120 && s <= 600));
+        ends += s > 0;
+    }
+    assert_int_equal(ends, 2);
+    listener_close(listener);
 }
 
 EACH_TEST(WITH(setup_reactor, teardown_reactor));

@@ -1,284 +1,139 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The linearizability checker against hand-written histories: what must pass, and what must not. */
+/* Tests the linearizability checker with short histories that it must accept or reject. */
 
 #include "tests/lib/test.h"
 #include "tests/sim/checks/history.h"
 
-static struct history *one_cell(void)
+#define UNANSWERED 0
+
+/* An event of one cell. Writes and zeroings are numbered from 1. Session 1 serves from time 0. */
+struct step {
+    enum { END, WRITE, ZERO, REFUSED_WRITE, READ, SESSION } kind;
+    uint32_t session;
+    uint64_t began, answered;
+    uint32_t value; /* The write that a READ sees, or the round of a SESSION's ballot. */
+};
+
+struct example {
+    const char *name;
+    struct step steps[7];
+};
+
+static const struct example valid[] = {
+    {"a read sees the last write", {{READ, 1, 1, 2, 0}, {WRITE, 1, 3, 4, 0}, {READ, 1, 5, 6, 1}}},
+    {"a concurrent read sees either value",
+     {{WRITE, 1, 10, 20, 0}, {READ, 1, 11, 12, 0}, {READ, 1, 13, 14, 1}}},
+    {"zeroes follow a zeroing", {{WRITE, 1, 3, 4, 0}, {ZERO, 1, 5, 6, 0}, {READ, 1, 7, 8, 0}}},
+    {"an unanswered write takes effect late in its session",
+     {{WRITE, 1, 1, 2, 0}, {WRITE, 1, 3, UNANSWERED, 0}, {READ, 1, 5, 6, 1}, {READ, 1, 7, 8, 2}}},
+    {"a refused write has no effect",
+     {{WRITE, 1, 1, 2, 0}, {REFUSED_WRITE, 1, 3, UNANSWERED, 0}, {READ, 1, 5, 6, 1}}},
+    {"the next session sees an unanswered write from its start",
+     {{WRITE, 1, 3, UNANSWERED, 0},
+      {SESSION, 2, 9, 0, 2},
+      {READ, 2, 10, 11, 1},
+      {READ, 2, 20, 21, 1}}},
+    {"replies arrive after the end of their session",
+     {{WRITE, 1, 1, 20, 0}, {READ, 1, 2, 30, 0}, {SESSION, 2, 9, 0, 2}, {READ, 2, 10, 11, 1}}},
+    {"a slow read returns a value of its own session",
+     {{WRITE, 1, 1, 2, 0},
+      {SESSION, 2, 9, 0, 2},
+      {WRITE, 2, 10, 11, 0},
+      {READ, 1, 5, 30, 1},
+      {READ, 2, 12, 13, 2}}},
+    {"a late session with a lower ballot ends no other",
+     {{SESSION, 2, 9, 0, 5},
+      {WRITE, 2, 10, UNANSWERED, 0},
+      {SESSION, 3, 12, 0, 4},
+      {WRITE, 3, 13, UNANSWERED, 0},
+      {WRITE, 2, 20, UNANSWERED, 0},
+      {READ, 2, 30, 31, 1}}},
+};
+
+static const struct example invalid[] = {
+    {"a write is lost", {{WRITE, 1, 1, 2, 0}, {WRITE, 1, 3, 4, 0}, {READ, 1, 5, 6, 1}}},
+    {"a lost write reads as zeroes", {{WRITE, 1, 3, 4, 0}, {READ, 1, 5, 6, 0}}},
+    {"a zeroing is lost", {{WRITE, 1, 3, 4, 0}, {ZERO, 1, 5, 6, 0}, {READ, 1, 7, 8, 1}}},
+    {"during a write, the old value follows the new one",
+     {{WRITE, 1, 1, 2, 0}, {WRITE, 1, 10, 40, 0}, {READ, 1, 11, 12, 2}, {READ, 1, 13, 14, 1}}},
+    {"a value was never written", {{READ, 1, 1, 2, 7}}},
+    {"a value is read before its write", {{READ, 1, 1, 2, 1}, {WRITE, 1, 5, 6, 0}}},
+    {"a refused write takes effect", {{REFUSED_WRITE, 1, 3, UNANSWERED, 0}, {READ, 1, 5, 6, 1}}},
+    {"a write of an ended session replaces a value that was read",
+     {{WRITE, 1, 3, UNANSWERED, 0},
+      {SESSION, 2, 9, 0, 2},
+      {WRITE, 2, 10, 11, 0},
+      {READ, 2, 12, 13, 2},
+      {READ, 2, 20, 21, 1}}},
+    {"a write of an ended session replaces a later write",
+     {{WRITE, 1, 3, UNANSWERED, 0},
+      {SESSION, 2, 9, 0, 2},
+      {WRITE, 2, 10, 11, 0},
+      {READ, 2, 20, 21, 1}}},
+    {"a write of an ended session appears after a read without it",
+     {{WRITE, 1, 3, UNANSWERED, 0},
+      {SESSION, 2, 9, 0, 2},
+      {READ, 2, 10, 11, 0},
+      {READ, 2, 20, 21, 1}}},
+    {"a write begins after the end of its session", {{SESSION, 2, 9, 0, 2}, {WRITE, 1, 10, 11, 0}}},
+    {"a read begins after the end of its session", {{SESSION, 2, 9, 0, 2}, {READ, 1, 10, 11, 0}}},
+    {"a slow read returns a value of the next session",
+     {{WRITE, 1, 1, 2, 0}, {SESSION, 2, 9, 0, 2}, {WRITE, 2, 10, 11, 0}, {READ, 1, 5, 30, 2}}},
+    {"a late session with a lower ballot writes",
+     {{SESSION, 2, 9, 0, 5},
+      {SESSION, 3, 12, 0, 4},
+      {WRITE, 3, 13, UNANSWERED, 0},
+      {READ, 2, 30, 31, 1}}},
+};
+
+static bool is_linearizable(const struct step *s)
 {
     struct history *h = history_new(1);
     history_session(h, 0, 1, &(struct ballot){.round = 1});
-    return h;
-}
-
-static void serves(struct history *h, uint64_t now, uint32_t session, uint64_t round)
-{
-    history_session(h, now, session, &(struct ballot){.round = round});
-}
-
-static void read_one(struct history *h, uint64_t began, uint64_t now, uint32_t session,
-                     uint32_t value)
-{
-    history_read(h, began, now, session, 0, 1, &value);
-}
-
-/* answered 0: never */
-static uint32_t write_one(struct history *h, uint64_t began, uint64_t answered, uint32_t session,
-                          bool zero)
-{
-    uint32_t w = history_write(h, began, session, 0, 1, zero);
-    if (answered)
-        history_written(h, answered, w);
-    return w;
-}
-
-static void passes(struct history *h)
-{
-    const char *wrong = history_check(h);
-    if (wrong)
-        print_error("%s\n", wrong);
-    assert_null(wrong);
+    for (; s->kind != END; s++) {
+        if (s->kind == SESSION) {
+            history_session(h, s->began, s->session, &(struct ballot){.round = s->value});
+        } else if (s->kind == READ) {
+            history_read(h, s->began, s->answered, s->session, 0, 1, &s->value);
+        } else {
+            uint32_t w = history_write(h, s->began, s->session, 0, 1, s->kind == ZERO);
+            if (s->kind == REFUSED_WRITE)
+                history_refused(h, w);
+            else if (s->answered != UNANSWERED)
+                history_written(h, s->answered, w);
+        }
+    }
+    bool passes = !history_check(h);
     history_free(h);
+    return passes;
 }
 
-static void fails(struct history *h)
+TEST(valid_histories_pass)
 {
-    assert_non_null(history_check(h));
-    history_free(h);
+    for (unsigned i = 0; i < ARRAY_LEN(valid); i++)
+        if (!is_linearizable(valid[i].steps))
+            fail_msg("rejected: %s", valid[i].name);
 }
 
-TEST(test_read_your_write)
+TEST(invalid_histories_fail)
 {
-    struct history *h = one_cell();
-    read_one(h, 1, 2, 1, 0);
-    uint32_t w = write_one(h, 3, 4, 1, false);
-    read_one(h, 5, 6, 1, w);
-    passes(h);
+    for (unsigned i = 0; i < ARRAY_LEN(invalid); i++)
+        if (is_linearizable(invalid[i].steps))
+            fail_msg("accepted: %s", invalid[i].name);
 }
 
-TEST(test_concurrent_read_may_see_either)
+/* Concurrent writes may have another order in each cell, but cell 1 cannot go back from b to a. */
+TEST(cells_are_checked_separately)
 {
-    struct history *h = one_cell();
-    uint32_t w = write_one(h, 10, 20, 1, false);
-    read_one(h, 11, 12, 1, 0);
-    read_one(h, 13, 14, 1, w);
-    passes(h);
-}
-
-TEST(test_lost_write)
-{
-    struct history *h = one_cell();
-    uint32_t a = write_one(h, 1, 2, 1, false);
-    write_one(h, 3, 4, 1, false);
-    read_one(h, 5, 6, 1, a);
-    fails(h);
-}
-
-TEST(test_lost_write_reads_zeroes)
-{
-    struct history *h = one_cell();
-    write_one(h, 3, 4, 1, false);
-    read_one(h, 5, 6, 1, 0);
-    fails(h);
-}
-
-TEST(test_zeroes_after_a_zeroing)
-{
-    struct history *h = one_cell();
-    write_one(h, 3, 4, 1, false);
-    write_one(h, 5, 6, 1, true);
-    read_one(h, 7, 8, 1, 0);
-    passes(h);
-}
-
-TEST(test_zeroing_lost)
-{
-    struct history *h = one_cell();
-    uint32_t a = write_one(h, 3, 4, 1, false);
-    write_one(h, 5, 6, 1, true);
-    read_one(h, 7, 8, 1, a);
-    fails(h);
-}
-
-TEST(test_new_then_old)
-{
-    /* Both reads are concurrent with the write, but the later one goes back. */
-    struct history *h = one_cell();
-    uint32_t a = write_one(h, 1, 2, 1, false);
-    uint32_t b = write_one(h, 10, 40, 1, false);
-    read_one(h, 11, 12, 1, b);
-    read_one(h, 13, 14, 1, a);
-    fails(h);
-}
-
-TEST(test_never_written)
-{
-    struct history *h = one_cell();
-    read_one(h, 1, 2, 1, 7);
-    fails(h);
-}
-
-TEST(test_seen_before_it_was_written)
-{
-    struct history *h = one_cell();
-    read_one(h, 1, 2, 1, 1);
-    assert_int_equal(write_one(h, 5, 6, 1, false), 1);
-    fails(h);
-}
-
-TEST(test_unanswered_may_or_may_not_happen)
-{
-    struct history *h = one_cell();
-    uint32_t a = write_one(h, 1, 2, 1, false);
-    uint32_t b = write_one(h, 3, 0, 1, false);
-    read_one(h, 5, 6, 1, a);
-    read_one(h, 7, 8, 1, b); /* it happened late, in its own session */
-    passes(h);
-}
-
-TEST(test_refused_has_no_effect)
-{
-    struct history *h = one_cell();
-    uint32_t a = write_one(h, 1, 2, 1, false), b = write_one(h, 3, 0, 1, false);
-    history_refused(h, b);
-    read_one(h, 5, 6, 1, a);
-    passes(h);
-
-    h = one_cell();
-    b = write_one(h, 3, 0, 1, false);
-    history_refused(h, b);
-    read_one(h, 5, 6, 1, b);
-    fails(h);
-}
-
-TEST(test_ghost)
-{
-    /* Session 1 dies with b unanswered; session 2 overwrites; then b appears. */
-    struct history *h = one_cell();
-    uint32_t b = write_one(h, 3, 0, 1, false);
-    serves(h, 9, 2, 2);
-    uint32_t c = write_one(h, 10, 11, 2, false);
-    read_one(h, 12, 13, 2, c);
-    read_one(h, 20, 21, 2, b);
-    fails(h);
-}
-
-TEST(test_ghost_that_no_read_came_before)
-{
-    struct history *h = one_cell();
-    uint32_t b = write_one(h, 3, 0, 1, false);
-    serves(h, 9, 2, 2);
-    write_one(h, 10, 11, 2, false);
-    read_one(h, 20, 21, 2, b);
-    fails(h);
-}
-
-TEST(test_ghost_after_a_read_of_nothing)
-{
-    /* Nobody overwrote it: the successor's first read has decided that it never was. */
-    struct history *h = one_cell();
-    uint32_t b = write_one(h, 3, 0, 1, false);
-    serves(h, 9, 2, 2);
-    read_one(h, 10, 11, 2, 0);
-    read_one(h, 20, 21, 2, b);
-    fails(h);
-}
-
-TEST(test_dead_sessions_write_seen_by_successor)
-{
-    struct history *h = one_cell();
-    uint32_t b = write_one(h, 3, 0, 1, false);
-    serves(h, 9, 2, 2);
-    read_one(h, 10, 11, 2, b);
-    read_one(h, 20, 21, 2, b);
-    passes(h);
-}
-
-TEST(test_write_after_the_end_of_its_session)
-{
-    struct history *h = one_cell();
-    serves(h, 9, 2, 2);
-    write_one(h, 10, 11, 1, false);
-    fails(h);
-}
-
-TEST(test_read_after_the_end_of_its_session)
-{
-    struct history *h = one_cell();
-    serves(h, 9, 2, 2);
-    read_one(h, 10, 11, 1, 0);
-    fails(h);
-}
-
-TEST(test_answers_may_arrive_after_the_end)
-{
-    struct history *h = one_cell();
-    uint32_t a = write_one(h, 1, 20, 1, false);
-    read_one(h, 2, 30, 1, 0);
-    serves(h, 9, 2, 2);
-    read_one(h, 10, 11, 2, a);
-    passes(h);
-}
-
-TEST(test_stale_read_of_a_front_end_that_is_over)
-{
-    /* The read began while session 1 was alive, so it may have any value of that time, but not one
-     * from before a write answered before. */
-    struct history *h = one_cell();
-    uint32_t a = write_one(h, 1, 2, 1, false);
-    serves(h, 9, 2, 2);
-    uint32_t b = write_one(h, 10, 11, 2, false);
-    read_one(h, 5, 30, 1, a);
-    read_one(h, 12, 13, 2, b);
-    passes(h);
-
-    h = one_cell();
-    a = write_one(h, 1, 2, 1, false);
-    serves(h, 9, 2, 2);
-    b = write_one(h, 10, 11, 2, false);
-    read_one(h, 5, 30, 1, b); /* it saw what was written after its session was over */
-    fails(h);
-}
-
-TEST(test_sessions_are_ordered_by_ballot)
-{
-    /* Session 2, of a lower ballot, heard late that it had its quorum: it is over before it begins,
-     * and bounds nobody. */
-    struct history *h = one_cell();
-    serves(h, 9, 2, 5);
-    uint32_t b = write_one(h, 10, 0, 2, false);
-    serves(h, 12, 3, 4);
-    write_one(h, 13, 0, 3, false); /* never answered, never seen */
-    write_one(h, 20, 0, 2, false);
-    read_one(h, 30, 31, 2, b);
-    passes(h);
-
-    h = one_cell();
-    serves(h, 9, 2, 5);
-    serves(h, 12, 3, 4);
-    uint32_t c = write_one(h, 13, 0, 3, false);
-    read_one(h, 30, 31, 2, c);
-    fails(h);
-}
-
-TEST(test_cells_are_checked_one_by_one)
-{
-    struct history *h = history_new(4);
-    serves(h, 0, 1, 1);
-    uint32_t a = history_write(h, 1, 1, 0, 4, false), b = history_write(h, 2, 1, 1, 2, false);
-    history_written(h, 10, a);
-    history_written(h, 11, b);
-    history_read(h, 12, 13, 1, 0, 4,
-                 (uint32_t[]){a, b, a, a}); /* concurrent writes, in either order for each cell */
-    history_read(h, 14, 15, 1, 2, 2, (uint32_t[]){a, a});
-    passes(h);
-
-    h = history_new(4);
-    serves(h, 0, 1, 1);
-    a = history_write(h, 1, 1, 0, 4, false), b = history_write(h, 2, 1, 1, 2, false);
-    history_written(h, 10, a);
-    history_written(h, 11, b);
-    history_read(h, 12, 13, 1, 0, 4, (uint32_t[]){a, b, a, a});
-    history_read(h, 14, 15, 1, 1, 1, (uint32_t[]){a}); /* b was seen already */
-    fails(h);
+    for (uint32_t cell = 1; cell <= 2; cell++) {
+        struct history *h = history_new(4);
+        history_session(h, 0, 1, &(struct ballot){.round = 1});
+        uint32_t a = history_write(h, 1, 1, 0, 4, false), b = history_write(h, 2, 1, 1, 2, false);
+        history_written(h, 10, a);
+        history_written(h, 11, b);
+        history_read(h, 12, 13, 1, 0, 4, (uint32_t[]){a, b, a, a});
+        history_read(h, 14, 15, 1, cell, 2, (uint32_t[]){a, a});
+        assert_int_equal(history_check(h) != NULL, cell == 1);
+        history_free(h);
+    }
 }

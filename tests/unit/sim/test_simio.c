@@ -63,16 +63,18 @@ static void write_and_wait(struct fixture *f, uint64_t off, uint8_t fill, unsign
     buf_unref(b);
 }
 
-static int read_and_wait(struct fixture *f, uint64_t off, uint8_t *first)
+/* `read` is dev_read or dev_read_cached. Returns the block's first byte, or a negative errno. */
+static int read_byte(struct fixture *f, typeof(dev_read) read, uint64_t off)
 {
     struct waiting_op o = {.op.fn = waiting_done};
     struct buf *b = buf_alloc(sim_reactor_io(f->r)->arena, BLOCK_SIZE);
-    dev_read(f->dev, &(struct iovec){b->data, BLOCK_SIZE}, 1, off, &o.op);
+    read(f->dev, &(struct iovec){b->data, BLOCK_SIZE}, 1, off, &o.op);
     assert_int_equal(b->data[0], 0xE5);
     assert_true(sim_run_until(f->w, is_done, &o, NS_PER_S));
-    *first = b->data[0];
+    assert_true(o.op.result < 0 || o.op.result == BLOCK_SIZE);
+    int result = o.op.result < 0 ? (int)o.op.result : b->data[0];
     buf_unref(b);
-    return (int)o.op.result;
+    return result;
 }
 
 static int flush_and_wait(struct fixture *f)
@@ -99,12 +101,9 @@ static uint8_t byte_at(struct sim_disk *d, uint64_t off)
 TEST(test_read_gives_what_was_written)
 {
     struct fixture f = fixture_new(1);
-    uint8_t b;
-    assert_int_equal(read_and_wait(&f, 0, &b), BLOCK_SIZE);
-    assert_int_equal(b, 0);
+    assert_int_equal(read_byte(&f, dev_read, 0), 0);
     write_and_wait(&f, 8192, 7, 0);
-    assert_int_equal(read_and_wait(&f, 8192, &b), BLOCK_SIZE);
-    assert_int_equal(b, 7);
+    assert_int_equal(read_byte(&f, dev_read, 8192), 7);
     sim_world_free(f.w);
 }
 
@@ -275,19 +274,18 @@ TEST(test_crash_at_every_boundary)
 TEST(test_faults)
 {
     struct fixture f = fixture_new(7);
-    uint8_t b;
     write_and_wait(&f, 0, 9, 0);
     sim_disk_fail(f.disk, SIM_READ, 1, 1, EIO);
-    assert_int_equal(read_and_wait(&f, 0, &b), BLOCK_SIZE);
-    assert_int_equal(read_and_wait(&f, 0, &b), -EIO);
-    assert_int_equal(read_and_wait(&f, 0, &b), BLOCK_SIZE);
+    assert_int_equal(read_byte(&f, dev_read, 0), 9);
+    assert_int_equal(read_byte(&f, dev_read, 0), -EIO);
+    assert_int_equal(read_byte(&f, dev_read, 0), 9);
     sim_disk_fail(f.disk, SIM_FLUSH, 0, 1, EIO);
     assert_int_equal(flush_and_wait(&f), -EIO);
     assert_int_equal(flush_and_wait(&f), 0);
     sim_disk_spoil(f.disk, 0, BLOCK_SIZE);
-    assert_int_equal(read_and_wait(&f, 0, &b), -EIO);
+    assert_int_equal(read_byte(&f, dev_read, 0), -EIO);
     write_and_wait(&f, 0, 10, 0);
-    assert_int_equal(read_and_wait(&f, 0, &b), BLOCK_SIZE);
+    assert_int_equal(read_byte(&f, dev_read, 0), 10);
     sim_disk_refuse(f.disk, BLOCK_SIZE, BLOCK_SIZE);
     for (unsigned i = 0; i < 2; i++) {
         struct waiting_op o;
@@ -298,8 +296,7 @@ TEST(test_faults)
         buf_unref(buf);
     }
     sim_disk_flip(f.disk, 0, 0);
-    assert_int_equal(read_and_wait(&f, 0, &b), BLOCK_SIZE);
-    assert_int_equal(b, 11);
+    assert_int_equal(read_byte(&f, dev_read, 0), 11);
     sim_disk_misdirect(f.disk, sim_disk_count(f.disk, SIM_WRITE) + 1, 2 * BLOCK_SIZE);
     write_and_wait(&f, 0, 12, 0);
     assert_int_equal(byte_at(f.disk, 0), 11);
@@ -439,23 +436,23 @@ static bool creation_done(void *user)
     return ((struct creating *)user)->done;
 }
 
+static int create(struct fixture *f, struct dir *dir, const char *name, uint64_t bytes)
+{
+    struct creating c = {.op.op.fn = created};
+    dev_create(dir, name, bytes, &c.op);
+    assert_true(sim_run_until(f->w, creation_done, &c, 10 * NS_PER_S));
+    assert_true(c.op.op.result < 0 || c.op.dev->size_bytes == bytes);
+    return (int)c.op.op.result;
+}
+
 TEST(test_dev_create)
 {
     struct fixture f = fixture_new(9);
     struct sim_dir *sd = sim_dir_new(f.w, "/data", 3 * MIB);
     struct dir *dir = sim_dir_open(f.r, sd);
-    static const struct {
-        const char *name;
-        int result;
-    } steps[] = {{"extents/0", 0}, {"extents/0", -EEXIST}, {"extents/1", -ENOSPC}};
-    for (unsigned i = 0; i < ARRAY_LEN(steps); i++) {
-        struct creating c = {.op.op.fn = created};
-        dev_create(dir, steps[i].name, 2 * MIB, &c.op);
-        assert_true(sim_run_until(f.w, creation_done, &c, 10 * NS_PER_S));
-        assert_int_equal(c.op.op.result, steps[i].result);
-        if (!c.op.op.result)
-            assert_int_equal(c.op.dev->size_bytes, 2 * MIB);
-    }
+    assert_int_equal(create(&f, dir, "extents/0", 2 * MIB), 0);
+    assert_int_equal(create(&f, dir, "extents/0", 2 * MIB), -EEXIST);
+    assert_int_equal(create(&f, dir, "extents/1", 2 * MIB), -ENOSPC);
     assert_non_null(sim_dir_find(sd, "extents/0"));
     assert_null(sim_dir_find(sd, "extents/1"));
 
@@ -464,15 +461,9 @@ TEST(test_dev_create)
     sim_disk_new(f.w, sd, "extents/2", 2 * MIB);
     sim_disk_poke(sim_disk_new(f.w, sd, "extents/3", 2 * MIB), 2 * MIB - 1, "x", 1);
     sim_disk_new(f.w, sd, "extents/4", MIB);
-    static const int results[] = {0, -EEXIST, -EEXIST};
-    for (unsigned i = 0; i < ARRAY_LEN(results); i++) {
-        struct creating c = {.op.op.fn = created};
-        char name[32];
-        snprintf(name, sizeof name, "extents/%u", 2 + i);
-        dev_create(dir, name, 2 * MIB, &c.op);
-        assert_true(sim_run_until(f.w, creation_done, &c, 10 * NS_PER_S));
-        assert_int_equal(c.op.op.result, results[i]);
-    }
+    assert_int_equal(create(&f, dir, "extents/2", 2 * MIB), 0);
+    assert_int_equal(create(&f, dir, "extents/3", 2 * MIB), -EEXIST);
+    assert_int_equal(create(&f, dir, "extents/4", 2 * MIB), -EEXIST);
     sim_world_free(f.w);
 }
 
@@ -543,15 +534,10 @@ TEST(test_a_full_directory)
         assert_int_equal(sim_disk_allocated_bytes(copy), sim_dir_used(sd));
         assert_int_equal(byte_at(copy, FAR), 7);
 
-        struct buf *b = buf_alloc(sim_reactor_io(f.r)->arena, BLOCK_SIZE);
         for (unsigned discarded = 0; discarded < 2; discarded++) {
-            struct waiting_op o = {.op.fn = waiting_done};
-            dev_read_cached(f.dev, &(struct iovec){b->data, BLOCK_SIZE}, 1, FAR, &o.op);
-            assert_true(sim_run_until(f.w, is_done, &o, NS_PER_S));
-            assert_int_equal(b->data[0], discarded ? 0 : 7);
+            assert_int_equal(read_byte(&f, dev_read_cached, FAR), discarded ? 0 : 7);
             assert_int_equal(change_space(&f, dev_discard, 0, SPARSE_BYTES), 0);
         }
-        buf_unref(b);
         assert_int_equal(sim_dir_used(sd), 0);
         assert_int_equal(change_space(&f, dev_allocate, 0, MIB), 0);
         sim_world_free(f.w);
@@ -625,16 +611,8 @@ TEST(test_hook_of_a_directory)
     assert_true(s.submitted == 2 && s.completed == 2 && s.errors == 1 && s.misdirected == 1);
 
     struct dir *dir = sim_dir_open(f.r, sd);
-    static const uint64_t sizes[] = {MIB, 4 * MIB, MIB};
-    static const int results[] = {0, -ENOSPC, 0};
-    for (unsigned i = 0; i < 2; i++) {
-        struct creating c = {.op.op.fn = created};
-        char name[32];
-        snprintf(name, sizeof name, "extents/%u", i);
-        dev_create(dir, name, sizes[i], &c.op);
-        assert_true(sim_run_until(f.w, creation_done, &c, 10 * NS_PER_S));
-        assert_int_equal(c.op.op.result, results[i]);
-    }
+    assert_int_equal(create(&f, dir, "extents/0", MIB), 0);
+    assert_int_equal(create(&f, dir, "extents/1", 4 * MIB), -ENOSPC);
     assert_true(s.creates == 2 && s.made == 1 && sim_dir_refused(sd) == 1);
     assert_ptr_equal(sim_dir_next(sd, NULL), first);
     struct sim_disk *made = sim_dir_next(sd, first);
@@ -645,7 +623,7 @@ TEST(test_hook_of_a_directory)
     s.kill_at_made = f.r;
     s.made = 0;
     struct creating c = {.op.op.fn = created};
-    dev_create(dir, "extents/2", sizes[2], &c.op);
+    dev_create(dir, "extents/2", MIB, &c.op);
     sim_run_for(f.w, 10 * NS_PER_S);
     assert_true(!creation_done(&c) && sim_dir_find(sd, "extents/2"));
     sim_disk_remove(made);
@@ -755,66 +733,47 @@ static uint64_t hash_of_run(uint64_t seed)
             sim_reactor_crash(f.r, i % 20 == 9 ? SIM_POWER : SIM_KILL);
             restart(&f);
         }
-        uint8_t b;
-        read_and_wait(&f, off, &b);
-        sim_fold(f.w, b);
+        sim_fold(f.w, (uint64_t)read_byte(&f, dev_read, off));
     }
     uint64_t h = sim_hash(f.w);
     sim_world_free(f.w);
     return h;
 }
 
-static int cached_and_wait(struct fixture *f, uint64_t off, uint8_t *first)
-{
-    struct waiting_op o = {.op.fn = waiting_done};
-    struct buf *b = buf_alloc(sim_reactor_io(f->r)->arena, BLOCK_SIZE);
-    dev_read_cached(f->dev, &(struct iovec){b->data, BLOCK_SIZE}, 1, off, &o.op);
-    assert_int_equal(b->data[0], 0xE5);
-    assert_true(sim_run_until(f->w, is_done, &o, NS_PER_S));
-    *first = b->data[0];
-    buf_unref(b);
-    return (int)o.op.result;
-}
-
 TEST(test_cached_reads)
 {
     struct fixture f = fixture_new(1);
-    uint8_t b;
     write_and_wait(&f, 0, 8, 0);
     write_and_wait(&f, 4096, 16, 0);
-    assert_int_equal(cached_and_wait(&f, 0, &b), BLOCK_SIZE);
-    assert_int_equal(b, 8);
+    assert_int_equal(read_byte(&f, dev_read_cached, 0), 8);
     /* What the medium does is not seen, also in the page that was read ahead; a direct read does
      * see it. */
     sim_disk_flip(f.disk, 0, 0);
     sim_disk_flip(f.disk, 4096, 0);
     sim_disk_spoil(f.disk, 4096, BLOCK_SIZE);
     sim_disk_fail(f.disk, SIM_READ, 0, 1, EIO);
-    assert_int_equal(cached_and_wait(&f, 0, &b), BLOCK_SIZE);
-    assert_int_equal(b, 8);
-    assert_int_equal(cached_and_wait(&f, 4096, &b), BLOCK_SIZE);
-    assert_int_equal(b, 16);
-    assert_int_equal(read_and_wait(&f, 0, &b),
+    assert_int_equal(read_byte(&f, dev_read_cached, 0), 8);
+    assert_int_equal(read_byte(&f, dev_read_cached, 4096), 16);
+    assert_int_equal(read_byte(&f, dev_read, 0),
                      -EIO); /* the fault was the disk's, which had no part in those two */
-    assert_int_equal(read_and_wait(&f, 0, &b), BLOCK_SIZE);
-    assert_int_equal(b, 9);
-    assert_int_equal(read_and_wait(&f, 4096, &b), -ENODATA);
+    assert_int_equal(read_byte(&f, dev_read, 0), 9);
+    assert_int_equal(read_byte(&f, dev_read, 4096), -ENODATA);
     /* A killed process leaves the cache behind, a power cut does not. */
     sim_reactor_crash(f.r, SIM_KILL);
     restart(&f);
-    assert_int_equal(cached_and_wait(&f, 0, &b), BLOCK_SIZE);
-    assert_int_equal(b, 8);
+    assert_int_equal(read_byte(&f, dev_read_cached, 0), 8);
     sim_reactor_crash(f.r, SIM_POWER);
     restart(&f);
-    assert_int_equal(cached_and_wait(&f, 4096, &b), -ENODATA);
+    assert_int_equal(read_byte(&f, dev_read_cached, 4096), -ENODATA);
     /* Of many writes almost all are seen; a few pages stay as they were. */
     unsigned stale = 0;
     for (uint64_t i = 0; i < 400; i++) {
         uint64_t off = 65536 + i % 50 * BLOCK_SIZE;
-        (void)cached_and_wait(&f, off, &b);
+        (void)read_byte(&f, dev_read_cached, off);
         write_and_wait(&f, off, (uint8_t)(1 + i % 200), 0);
-        assert_int_equal(cached_and_wait(&f, off, &b), BLOCK_SIZE);
-        stale += b != 1 + i % 200;
+        int b = read_byte(&f, dev_read_cached, off);
+        assert_true(b >= 0);
+        stale += (unsigned)b != 1 + i % 200;
     }
     assert_in_range(stale, 1, 40);
     sim_world_free(f.w);

@@ -169,13 +169,13 @@ static void net_free(struct net *n)
 }
 
 /* Half of it by reference, half copied. */
-static void send_stream(struct end *e, struct arena *arena, size_t len)
+static void send_stream(struct end *e, size_t len)
 {
     while (len > 0) {
         uint32_t part = (uint32_t)(1 + sim_rand(e->w) % 200000);
         if (part > len)
             part = (uint32_t)len;
-        struct buf *b = buf_alloc(arena, part);
+        struct buf *b = buf_alloc(e->conn->reactor->arena, part);
         assert_non_null(b);
         for (uint32_t i = 0; i < part; i++)
             b->data[i] = stream_byte(e->sent + i);
@@ -198,7 +198,7 @@ TEST(test_stream_arrives)
         n->server.into_len = 1 + seed * 200;
         n->server.into_every = seed % 4 ? 777 : 0;
         n->server.take_max = seed % 3 ? 3000 : 0;
-        send_stream(&n->client, sim_reactor_io(n->a)->arena, 3 * MIB);
+        send_stream(&n->client, 3 * MIB);
         if (n->server.take_max && !n->server.into_every) {
             /* What was not consumed is presented again only when more has come: the last bytes may
              * stay. */
@@ -220,7 +220,7 @@ TEST(test_pause_holds_everything)
     struct net *n = net_new(1);
     conn_recv_pause(n->server.conn, true);
     conn_set_low_water(n->client.conn, 100000);
-    send_stream(&n->client, sim_reactor_io(n->a)->arena, 2 * MIB);
+    send_stream(&n->client, 2 * MIB);
     sim_run_for(n->w, NS_PER_S);
     assert_int_equal(n->server.received, 0);
     assert_int_equal(conn_unsent(n->client.conn), 2 * MIB - sim_config(n->w)->pipe_bytes);
@@ -238,7 +238,7 @@ TEST(test_finish_sends_all)
 {
     for (uint64_t seed = 0; seed < 10; seed++) {
         struct net *n = net_new(seed);
-        send_stream(&n->client, sim_reactor_io(n->a)->arena, MIB);
+        send_stream(&n->client, MIB);
         conn_finish(n->client.conn);
         assert_true(sim_run_until(n->w, server_closed, n, 10 * NS_PER_S));
         assert_int_equal(n->server.received, MIB);
@@ -256,7 +256,7 @@ TEST(test_finish_to_nobody_ends)
 {
     struct net *n = net_new(5);
     conn_recv_pause(n->server.conn, true);
-    send_stream(&n->client, sim_reactor_io(n->a)->arena, 2 * MIB);
+    send_stream(&n->client, 2 * MIB);
     conn_finish(n->client.conn);
     sim_run_for(n->w, NS_PER_S);
     assert_false(n->client.closed);
@@ -272,7 +272,7 @@ TEST(test_close)
     for (uint64_t seed = 0; seed < 40; seed++) {
         struct net *n = net_new(seed);
         n->server.echo_close = seed & 1;
-        send_stream(&n->client, sim_reactor_io(n->a)->arena, 1000);
+        send_stream(&n->client, 1000);
         if (!n->server.echo_close)
             conn_close(n->server.conn);
         assert_false(n->server.closed);
@@ -339,8 +339,8 @@ TEST(test_cut_delays_and_loses_nothing)
 {
     struct net *n = net_new(6);
     sim_cut_one_way(n->w, "a", "b");
-    send_stream(&n->client, sim_reactor_io(n->a)->arena, 100000);
-    send_stream(&n->server, sim_reactor_io(n->b)->arena, 100000);
+    send_stream(&n->client, 100000);
+    send_stream(&n->server, 100000);
     sim_run_for(n->w, 30 * NS_PER_S);
     assert_int_equal(n->server.received, 0);
     assert_int_equal(n->client.received, 100000);
@@ -356,7 +356,7 @@ TEST(test_reset_at_a_byte)
     for (uint64_t seed = 0; seed < 10; seed++) {
         struct net *n = net_new(seed);
         sim_link(n->w, "a", "b")->reset_after_bytes = 12345;
-        send_stream(&n->client, sim_reactor_io(n->a)->arena, 200000);
+        send_stream(&n->client, 200000);
         sim_run_for(n->w, NS_PER_S);
         assert_true(n->client.closed && n->server.closed);
         assert_int_equal(n->client.err, -ECONNRESET);
@@ -374,7 +374,7 @@ TEST(test_killed_process_ends_its_connections)
 {
     for (uint64_t seed = 0; seed < 10; seed++) {
         struct net *n = net_new(seed);
-        send_stream(&n->client, sim_reactor_io(n->a)->arena, 10000);
+        send_stream(&n->client, 10000);
         sim_run_for(n->w, 10000); /* what was queued is the kernel's now, and under way */
         assert_int_equal(conn_unsent(n->client.conn), 0);
         assert_int_equal(n->server.received, 0);
@@ -393,7 +393,7 @@ TEST(test_power_cut_leaves_connections_half_open)
 {
     struct net *n = net_new(7);
     sim_reactor_crash(n->a, SIM_POWER);
-    send_stream(&n->server, sim_reactor_io(n->b)->arena, 1000);
+    send_stream(&n->server, 1000);
     sim_run_for(n->w, 100 * NS_PER_S);
     assert_false(n->server.closed);
     n->a = sim_reactor_new(n->w, "a", MIB);
@@ -413,7 +413,7 @@ TEST(test_paused_process)
     sim_run_for(n->w, NS_PER_S);
     assert_true(n->client.opened);
     assert_false(n->server.opened);
-    send_stream(&n->client, sim_reactor_io(n->a)->arena, 1000);
+    send_stream(&n->client, 1000);
     sim_run_for(n->w, NS_PER_S);
     sim_resume(n->b);
     assert_true(sim_run_until(n->w, server_has_all, n, NS_PER_S));
@@ -427,7 +427,7 @@ TEST(test_old_bytes_after_new)
     struct end old = n->client;
     sim_cut_one_way(n->w, "a", "b");
     n->client.conn->user = &old;
-    send_stream(&old, sim_reactor_io(n->a)->arena, 100);
+    send_stream(&old, 100);
     sim_run_for(n->w, NS_PER_MS);
     conn_close(old.conn);
     struct end *server_old = malloc(sizeof *server_old);
@@ -460,7 +460,7 @@ TEST(test_delayed_bytes_arrive_behind_a_new_connection)
     n->server.conn->user = server_old;
     assert_int_equal(sim_break(n->w, "b", "nobody"), 0);
     sim_hold(n->w, "a", "b", 100 * NS_PER_MS);
-    send_stream(&old, sim_reactor_io(n->a)->arena, 5000);
+    send_stream(&old, 5000);
     sim_run_for(n->w, 5 * NS_PER_MS);
     assert_int_equal(server_old->received, 0);
     assert_int_equal(sim_break(n->w, "a", "b"), 1);
@@ -468,7 +468,7 @@ TEST(test_delayed_bytes_arrive_behind_a_new_connection)
     assert_true(old.closed && old.err == -ECONNRESET && !server_old->closed);
     net_connect(n);
     assert_true(sim_run_until(n->w, both_open, n, 20 * NS_PER_MS));
-    send_stream(&n->client, sim_reactor_io(n->a)->arena, 3000);
+    send_stream(&n->client, 3000);
     assert_true(sim_run_until(n->w, server_has_all, n, 20 * NS_PER_MS));
     assert_int_equal(server_old->received, 0);
     sim_run_for(n->w, 200 * NS_PER_MS);
@@ -487,7 +487,7 @@ TEST(test_delayed_flow_outlives_its_sender)
     assert_int_equal(sim_flow_next(n->w, "a", ADDRESS, 0), flow);
     assert_int_equal(sim_flow_next(n->w, "a", ADDRESS, flow), 0);
     sim_flow_delay(n->w, flow);
-    send_stream(&n->client, sim_reactor_io(n->a)->arena, 5000);
+    send_stream(&n->client, 5000);
     sim_run_for(n->w, NS_PER_MS);
     conn_close(n->client.conn);
     sim_run_for(n->w, 1000 * NS_PER_S);
@@ -506,9 +506,9 @@ TEST(test_second_reset_leaves_no_gap)
     struct net *n = net_new(1);
     uint32_t flow = sim_flow_of(n->client.conn);
     sim_flow_delay(n->w, flow);
-    send_stream(&n->client, sim_reactor_io(n->a)->arena, 200000);
+    send_stream(&n->client, 200000);
     conn_recv_pause(n->client.conn, true);
-    send_stream(&n->server, sim_reactor_io(n->b)->arena, 10);
+    send_stream(&n->server, 10);
     sim_run_for(n->w, NS_PER_MS);
     conn_close(n->client.conn); /* The unread bytes make this a reset. */
     sim_link(n->w, "a", "b")->reset_after_bytes = 100;
@@ -529,7 +529,7 @@ TEST(test_unix_socket_shows_its_close_at_once)
         io_connect(sim_reactor_io(n->a), "unix:/s", &end_handler, &n->client, &n->client.conn), 0);
     assert_true(sim_run_until(n->w, both_open, n, NS_PER_S));
     conn_recv_pause(n->server.conn, true);
-    send_stream(&n->client, sim_reactor_io(n->a)->arena, 2 * MIB);
+    send_stream(&n->client, 2 * MIB);
     sim_reset(n->w, "a", "b");
     sim_run_for(n->w, NS_PER_S);
     assert_false(conn_has_ended(n->server.conn));
@@ -543,7 +543,7 @@ TEST(test_speed)
     struct net *n = net_new(10);
     sim_link(n->w, "a", "b")->ns_per_kib = 1000000; /* about 1 MB/s */
     uint64_t start = sim_now(n->w);
-    send_stream(&n->client, sim_reactor_io(n->a)->arena, MIB);
+    send_stream(&n->client, MIB);
     assert_true(sim_run_until(n->w, server_has_all, n, 10 * NS_PER_S));
     uint64_t took = sim_now(n->w) - start;
     assert_true(took > 1000 * NS_PER_MS && took < 1100 * NS_PER_MS);
@@ -558,7 +558,7 @@ TEST(test_port)
         *sim_port(n->w, d == SIM_OUT ? "a" : "b", d) = (struct sim_port){MIB, NS_PER_MS};
         uint64_t start = sim_now(n->w);
         conn_set_low_water(n->client.conn, 1);
-        send_stream(&n->client, sim_reactor_io(n->a)->arena, MIB);
+        send_stream(&n->client, MIB);
         sim_run_for(n->w, NS_PER_MS);
         assert_in_range(MIB - conn_unsent(n->client.conn), c->notsent_lowat_bytes,
                         c->notsent_lowat_bytes + 3 * c->chunk_max);
@@ -576,7 +576,7 @@ TEST(test_cpu_quota)
     *sim_cpu(n->a) = SIM_CPU_TYPICAL;
     sim_cpu(n->a)->quota_permille = 10;
     uint64_t start = sim_now(n->w);
-    send_stream(&n->client, sim_reactor_io(n->a)->arena, MIB);
+    send_stream(&n->client, MIB);
     assert_true(sim_run_until(n->w, server_has_all, n, 10 * NS_PER_S));
     assert_in_range(sim_now(n->w) - start, 100 * NS_PER_MS, 120 * NS_PER_MS);
     net_free(n);
@@ -750,8 +750,8 @@ static uint64_t hash_of_run(uint64_t seed)
 {
     struct net *n = net_new(seed);
     for (unsigned i = 0; i < 5; i++) {
-        send_stream(&n->client, sim_reactor_io(n->a)->arena, 50000);
-        send_stream(&n->server, sim_reactor_io(n->b)->arena, 50000);
+        send_stream(&n->client, 50000);
+        send_stream(&n->server, 50000);
         sim_run_for(n->w, 300000);
     }
     sim_reset(n->w, "a", "b");
