@@ -20,15 +20,15 @@
 #include "tests/sim/world/simio.h"
 
 #define JOBS_MAX 64u
-#define RUNS_PER_PROCESS \
-    1000u /* the memory of a process's first runs is what the kernel has to make */
+/* A process is reused, because its first runs are slowed by page faults. */
+#define RUNS_PER_PROCESS 1000u
 #define RUN_TAKES_AT_MOST_S 600u
-#define SAID_MAX 4000u
+#define STDERR_MAX_BYTES 4000u
 
-/* What the processes share. */
+/* The memory that the processes share. */
 struct board {
-    uint64_t next;              /* the next run that nobody has taken */
-    uint64_t running[JOBS_MAX]; /* 1 + the run that this one is at; 0: none */
+    uint64_t next;              /* The index of the next run to start. */
+    uint64_t running[JOBS_MAX]; /* The index of each process's run plus 1, or 0. */
     uint64_t missing;           /* One bit for each entry of `reach` that no run has reached. */
     uint64_t n_failed;
     uint64_t failed[CAMPAIGN_FAILED_MAX];
@@ -37,8 +37,7 @@ struct board {
 
 extern void __gcov_dump(void) __attribute__((weak));
 
-/* A forked process ends: nothing that its parent registered runs, but what it covered is counted
- * (the coverage build). */
+/* Ends a forked process without its parent's exit handlers, but writes its coverage data. */
 static _Noreturn void leave(void)
 {
     fflush(stdout);
@@ -87,7 +86,7 @@ void campaign_print_result(uint64_t seed, const struct run_result *r)
     fflush(stdout);
 }
 
-/* The process's own time: it may be stopped for as long as anybody likes. 0: no limit. */
+/* Limits CPU time, because the process may be stopped for any real time. 0 removes the limit. */
 static void limit_cpu(unsigned seconds)
 {
     struct itimerval t = {.it_value.tv_sec = (time_t)seconds};
@@ -107,22 +106,23 @@ static void run_one(const struct run_options *o, struct run_result *ret)
 
 /* ---- a process that ends by itself ---- */
 
-static void put_back(FILE *said, char *text, size_t cap)
+static void forward_stderr(FILE *errors, char *text, size_t cap)
 {
     long n = 0;
-    if (fseek(said, 0, SEEK_END) == 0)
-        n = ftell(said);
-    rewind(said);
-    size_t got = n > 0 ? fread(text, 1, (size_t)n < cap - 1 ? (size_t)n : cap - 1, said) : 0;
+    if (fseek(errors, 0, SEEK_END) == 0)
+        n = ftell(errors);
+    rewind(errors);
+    size_t got = n > 0 ? fread(text, 1, (size_t)n < cap - 1 ? (size_t)n : cap - 1, errors) : 0;
     text[got] = 0;
     fwrite(text, 1, got, stderr);
-    text[strcspn(text, "\n")] = 0; /* an assertion's one line, or a sanitizer's first */
+    /* The first line names the assertion or the sanitizer's error. */
+    text[strcspn(text, "\n")] = 0;
 }
 
-static void describe_end(int status, FILE *said, char *why, size_t cap)
+static void describe_end(int status, FILE *errors, char *why, size_t cap)
 {
-    static char text[SAID_MAX];
-    put_back(said, text, sizeof text);
+    static char text[STDERR_MAX_BYTES];
+    forward_stderr(errors, text, sizeof text);
     if (WIFSIGNALED(status))
         snprintf(why, cap, "ended by signal %d (%s): %.400s", WTERMSIG(status),
                  WTERMSIG(status) == SIGPROF ? "it did not end by itself"
@@ -132,12 +132,12 @@ static void describe_end(int status, FILE *said, char *why, size_t cap)
         snprintf(why, cap, "ended with status %d: %.400s", WEXITSTATUS(status), text);
 }
 
-static pid_t fork_quietly(FILE **ret_said)
+static pid_t fork_quietly(FILE **ret_errors)
 {
     fflush(stdout);
     fflush(stderr);
-    FILE *said = tmpfile();
-    if (!said) {
+    FILE *errors = tmpfile();
+    if (!errors) {
         perror("tmpfile");
         exit(2);
     }
@@ -147,16 +147,16 @@ static pid_t fork_quietly(FILE **ret_said)
         exit(2);
     }
     if (pid == 0)
-        dup2(fileno(said), STDERR_FILENO);
-    *ret_said = said;
+        dup2(fileno(errors), STDERR_FILENO);
+    *ret_errors = errors;
     return pid;
 }
 
 void campaign_isolated(const struct run_options *o, struct run_result *ret)
 {
     struct run_result *r = shared(sizeof *r);
-    FILE *said;
-    pid_t pid = fork_quietly(&said);
+    FILE *errors;
+    pid_t pid = fork_quietly(&errors);
     if (pid == 0) {
         run_one(o, r);
         leave();
@@ -167,9 +167,9 @@ void campaign_isolated(const struct run_options *o, struct run_result *ret)
     *ret = *r;
     if (status != 0) {
         ret->failed = true;
-        describe_end(status, said, ret->why, sizeof ret->why);
+        describe_end(status, errors, ret->why, sizeof ret->why);
     }
-    fclose(said);
+    fclose(errors);
     munmap(r, sizeof *r);
 }
 
@@ -230,13 +230,13 @@ static void work(const struct campaign *h, struct board *b, struct stats *stats,
 }
 
 static void after_end(const struct campaign *h, struct board *b, unsigned job, int status,
-                      FILE *said)
+                      FILE *errors)
 {
     uint64_t i = b->running[job];
     b->running[job] = 0;
     if (status != 0) {
         struct run_result r = {.failed = true};
-        describe_end(status, said, r.why, sizeof r.why);
+        describe_end(status, errors, r.why, sizeof r.why);
         if (i == 0) {
             printf("FAILED between runs: %s\n", r.why);
             note_failed(b, 0);
@@ -245,7 +245,7 @@ static void after_end(const struct campaign *h, struct board *b, unsigned job, i
             note_failed(b, campaign_seed(h, i - 1));
         }
     }
-    fclose(said);
+    fclose(errors);
 }
 
 static double seconds_since(const struct timespec *from)
@@ -277,7 +277,7 @@ static void supervise(const struct campaign *h, struct board *b, struct stats *s
                       const struct timespec *began)
 {
     pid_t pid[JOBS_MAX] = {0};
-    FILE *said[JOBS_MAX];
+    FILE *errors[JOBS_MAX];
     bool shows_progress = !h->hashes && !h->verbose, tty = shows_progress && isatty(STDERR_FILENO);
     double next_line_s = 60; /* A log file gets one line a minute. */
     sigset_t child;
@@ -289,11 +289,11 @@ static void supervise(const struct campaign *h, struct board *b, struct stats *s
         for (unsigned j = 0; j < h->jobs; j++) {
             int status;
             if (pid[j] && waitpid(pid[j], &status, WNOHANG) == pid[j]) {
-                after_end(h, b, j, status, said[j]);
+                after_end(h, b, j, status, errors[j]);
                 pid[j] = 0;
             }
             if (!pid[j] && !is_over(h, b)) {
-                pid[j] = fork_quietly(&said[j]);
+                pid[j] = fork_quietly(&errors[j]);
                 if (pid[j] == 0)
                     work(h, b, stats, j);
             }

@@ -32,7 +32,7 @@ struct campaign {
 uint64_t campaign_seed(const struct campaign *h, uint64_t i);
 /* Prints failing seeds as they come and totals at the end. Returns how many failed. */
 uint64_t campaign_run(const struct campaign *h, struct stats *stats);
-/* One run in a process of its own: a failed assertion is a finding (result.failed, and why). */
+/* Runs one seed in a child process, so that a failed assertion becomes a failed result. */
 void campaign_isolated(const struct run_options *o, struct run_result *ret);
 void campaign_print_result(uint64_t seed, const struct run_result *r);
 

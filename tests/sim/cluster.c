@@ -24,7 +24,7 @@
 void cluster_fail(struct cluster *c, const char *fmt, ...)
 {
     if (c->broken)
-        return; /* the first is the cause */
+        return; /* The first failure is the cause. */
     va_list ap;
     va_start(ap, fmt);
     vsnprintf(c->broken_text, sizeof c->broken_text, fmt, ap);
@@ -69,7 +69,7 @@ static void on_formatted(void *user, int err)
     sim_at(n->cluster->world, sim_now(n->cluster->world), end_format, n);
 }
 
-/* The second shard is: now the first, which has the superblock. */
+/* Continues with the first shard, which writes the superblock. */
 static void on_second_formatted(void *user, int err)
 {
     struct machine *n = user;
@@ -197,7 +197,7 @@ static void failed(struct machine *n, bool refused, int err, const char *what)
     struct cluster *c = n->cluster;
     if (!c->on_node_failed || !c->on_node_failed(c->user, n, refused, err, what))
         cluster_fail(c, "%s: %s: %s: %s", n->host,
-                     refused ? "can't serve after its restart" : "fatal", what, strerror(-err));
+                     refused ? "cannot serve after its restart" : "fatal", what, strerror(-err));
 }
 
 static void on_ready(void *user, int err, const char *why)
@@ -264,7 +264,7 @@ void cluster_start_node(struct machine *n)
                   .checkpoint_idle_ns = c->sizes.checkpoint_idle_ns,
                   .map_wait_ns = 30 * NS_PER_S,
                   .write_back_depth = 8,
-                  .wal_small_in_flight = c->seed % 4 == 0 ? 0 : 2, /* mostly what the daemon does */
+                  .wal_small_in_flight = c->seed % 4 == 0 ? 0 : 2, /* The daemon uses 2. */
                   .direct_reads = c->seed % 8 == 5},
         /* The small limit makes windows close, and backlogs overflow. */
         .backlog_bytes = !c->sizes.managed && c->seed % 13 == 12 ? 96 * SIM_KIB : 0,
@@ -280,7 +280,7 @@ void cluster_start_node(struct machine *n)
     int err = daemon_open_shards(&n->shards, r, &n->dirs, o, &cb);
     n->replica = n->shards.replica[n->shard];
     if (err)
-        cluster_fail(c, "%s: can't start: %s", n->host, strerror(-err));
+        cluster_fail(c, "%s: cannot start: %s", n->host, strerror(-err));
 }
 
 void cluster_restore_storage(struct machine *n)
@@ -509,7 +509,7 @@ void cluster_start_frontend(struct frontend *f)
         f->reactor = sim_reactor_another(f->first_reactor, c->limits.arena_bytes);
     int err = f->manager_node ? open_manager(f) : open_service(f);
     if (err)
-        cluster_fail(c, "%s: can't start: %s", f->host, strerror(-err));
+        cluster_fail(c, "%s: cannot start: %s", f->host, strerror(-err));
     else if (c->on_listening)
         c->on_listening(c->user, f->host, f->first_reactor);
 }
@@ -554,8 +554,8 @@ struct frontend *cluster_serving(struct cluster *c, uint64_t random)
     return NULL;
 }
 
-/* Mostly ample; small ones make clients wait for memory, and for each other. The arena as main.c
- * has it. */
+/* Small limits make clients wait for memory and for each other. The arena is sized as in the
+ * daemon. */
 static void draw_limits(struct cluster *c)
 {
     struct sim_world *w = c->world;
@@ -579,7 +579,7 @@ static void draw_limits(struct cluster *c)
 /* ---- the cluster ---- */
 
 /* Front ends take over from each other within a run only where leases are short against its faults,
- * and it is take-overs that make logs diverge. */
+ * and it is takeovers that make logs diverge. */
 static uint32_t draw_lease_ms(struct cluster *c)
 {
     uint64_t shape = sim_draw(c->world, (struct sim_range){0, 9});

@@ -12,7 +12,7 @@
 #include "nbdserver/service/threads.h"
 #include "tests/sim/daemon.h"
 
-#define SIM_REPLICAS 3 /* found the group */
+#define SIM_REPLICAS 3 /* The initial voters. */
 #define SIM_NODES 5    /* with spares */
 #define SIM_FRONTENDS 2
 #define SIM_PROPOSERS 3     /* The last one is a tool that opens an unused volume. */
@@ -37,20 +37,21 @@ struct span_plan {
 /* Adds spans to the membership's label until they cover its size. */
 void span_plan_apply(const struct span_plan *plan, struct membership *m);
 
-/* How large a cluster is: small ones reach in little work what large ones need much for (a lap of
- * the WAL, a checkpoint, a log that no longer reaches back). */
+/* The sizes of a cluster. With small sizes, little work wraps the WAL, causes checkpoints and makes
+ * a resync necessary. */
 struct cluster_sizes {
     uint64_t volume_bytes, wal_bytes, extent_bytes;
     uint64_t unused_bytes; /* No client writes data to so many bytes at the volume's start. */
     uint64_t capacity_bytes[SIM_NODES_MAX]; /* The limit for the extents of each shard, or 0. */
     uint64_t host_bytes[SIM_NODES_MAX]; /* The space for extents in the host's file system, or 0. */
-    bool two_index_pages;   /* meta is so large that its rows are in a second index page. */
-    uint64_t created_bytes; /* the volume's size at first; 0: volume_bytes, which it may grow to */
+    bool two_index_pages; /* meta is so large that its rows are in a second index page. */
+    /* The initial size of the volume. 0 selects volume_bytes, which is the maximum. */
+    uint64_t created_bytes;
     uint64_t overlay_bytes, map_cache_bytes, checkpoint_idle_ns; /* store_options */
     uint64_t retain_bytes, inflight_bytes;                       /* of front ends */
     uint64_t scrub_bytes_per_s, scrub_interval_ns;               /* 0: replicas do not scrub */
-    uint64_t resync_ceiling_bytes_per_s;                         /* 0: the daemon's own */
-    uint64_t secondary_idle_ns;                                  /* 0: the daemon's own */
+    uint64_t resync_ceiling_bytes_per_s;                         /* 0 selects the default. */
+    uint64_t secondary_idle_ns;                                  /* 0 selects the default. */
     uint32_t lease_ms;                                           /* 0: drawn */
     struct span_plan plan;                                       /* Of the first volume. */
     bool threads; /* Front ends and replicas have two reactors. */
@@ -94,19 +95,18 @@ struct machine {
     struct sim_shard shard_at[SIM_SHARDS];
     struct book *book;
     bool ready, paused;
-    bool formatting;      /* its reactor makes a data directory anew */
+    bool formatting;      /* Its reactor is formatting a data directory. */
     bool replaced;        /* It has a new disk, which is not in use yet. */
     bool absent;          /* it has no disk */
-    unsigned disks;       /* it has had so many */
-    struct uuid identity; /* of the one that it has */
+    unsigned disks;       /* The number of disks that it has had. */
+    struct uuid identity; /* Of its current disk. */
     struct uuid member;   /* The identity of that disk's member of the group, present or future. */
     unsigned members;     /* The number of member identities that were drawn. */
     char name[NAME_MAX_BYTES], address[32];
-    bool refused;   /* it does not serve with this disk any more */
+    bool refused;   /* The replica refuses to start with this disk. */
     bool went_back; /* It has failed the check of a stamp, and is `refused` as well. */
-    bool io_failed; /* some operation on its disks failed: it may have set slabs aside for good */
-    uint64_t storage_gone_ns; /* since when its process has been running without its storage; 0: the
-                                 storage is there */
+    bool io_failed; /* A disk operation has failed, so the store may have retired slabs. */
+    uint64_t storage_gone_ns; /* When the files of the running process disappeared, or 0. */
     unsigned starts;
 };
 
@@ -123,14 +123,14 @@ struct frontend {
     char guests_address[32];           /* The unix socket for local guests. */
     struct sim_reactor *reactor;       /* NULL: down */
     struct sim_reactor *first_reactor; /* of the process */
-    struct service *service;           /* that has the volume, on `reactor` */
-    struct service *first_service; /* that accepts clients and operators: the same, or on another
-                                      reactor of the process */
-    struct thread_pool pool;       /* of both */
-    struct volume *volume;         /* the service's */
-    bool kept_down;                /* an operator does not want it to run */
+    struct service *service;           /* It has the volume, and runs on `reactor`. */
+    /* It accepts connections. With one thread, it equals `service`. */
+    struct service *first_service;
+    struct thread_pool pool; /* of both */
+    struct volume *volume;   /* the service's */
+    bool kept_down;          /* an operator does not want it to run */
     unsigned starts;
-    unsigned fenced;  /* times, of all its processes */
+    unsigned fenced;  /* How often any of its processes was fenced. */
     uint32_t session; /* 0: not attached since its start or fencing */
     bool paused;
     uint64_t stopped_clock_ns; /* Its clock shows this time when the pause ends, unless it is 0. */
@@ -154,9 +154,9 @@ struct cluster {
         uint64_t group;
         unsigned replica[SIM_REPLICAS];
     } focus;
-    struct membership members; /* as the chosen log has it: the checkers keep it */
+    struct membership members; /* The chosen membership. The checkers update it. */
     struct membership founders;
-    uint64_t said_done;          /* The slot of the membership after the last finished move. */
+    uint64_t finished_move_slot; /* The slot of the membership after the last finished move. */
     const struct models *models; /* The checkers keep them. */
     uint32_t n_sessions;
     struct cluster_sizes sizes;
@@ -175,15 +175,14 @@ struct cluster {
     struct frontend *forced; /* Only this front end may run until forced_until_ns. */
     uint64_t forced_until_ns;
     uint64_t false_leases_until_ns; /* A front end whose clock had stopped may rely on them. */
-    /* called when a session of this number begins to serve, ended (fenced, stopped or dead), when a
-     * front end that was told to stop has */
+    /* These hooks are called when a session begins to serve, and when it ends. */
     void (*on_session)(void *user, uint32_t session, const struct ballot *ballot);
     void (*on_session_ended)(void *user, uint32_t session);
     /* called within the iteration in which a front end first sends new voters */
     void (*on_voters_proposed)(void *user, const char *host);
     void (*on_frontend_stopped)(void *user, struct frontend *f);
-    /* A replica ended by itself, at its start (refused) or later. True: that was to be expected,
-     * and is taken care of. */
+    /* A replica has exited, at its start if `refused` is set. Returns true if a fault explains
+     * it. */
     bool (*on_node_failed)(void *user, struct machine *n, bool refused, int err, const char *what);
     /* Returns true if a fault may have removed durable state from the disk. */
     bool (*may_have_forgotten)(void *user, const struct machine *n);
@@ -195,7 +194,7 @@ struct cluster {
     /* Returns false if a user has given the group up. It is NULL without managers. */
     bool (*must_survive)(void *user, uint64_t group);
     void *user;
-    /* how often what was done */
+    /* The counts of events. */
     struct {
         uint64_t restarts, frontend_kills, frontend_stops, fenced, attached;
     } count;
@@ -232,9 +231,9 @@ void cluster_crash_node(struct machine *n, enum sim_crash how);
 /* Ends the fault of tests/sim/faults/storage.c. A crash does so too: the operator brings the files
  * back before the next start. */
 void cluster_restore_storage(struct machine *n);
-/* The disk is lost: the replica's process ends. */
+/* Destroys the disk, and ends the replica's process. */
 void cluster_lose_disk(struct machine *n);
-/* A machine without a disk gets one: formatted under a new identity, then its replica starts. */
+/* Formats a disk with a new identity on a machine without one, and then starts the replica. */
 void cluster_new_disk(struct machine *n);
 /* Copies all files of a replica. Its process must be down when they are restored. */
 struct disk_backup {
@@ -244,13 +243,13 @@ void cluster_back_up(const struct machine *n, struct disk_backup *ret);
 void cluster_restore(struct machine *n, const struct disk_backup *backup);
 /* Draws the identity for the next member on the machine's disk. */
 void cluster_draw_member(struct machine *n);
-/* In these voters a replica with this disk has a vote. */
+/* Returns true if the machine's member is a voter. */
 bool cluster_votes(const struct membership *m, const struct machine *n);
-struct machine *cluster_node_of(struct cluster *c,
-                                const struct uuid *identity); /* NULL: that member is gone */
+/* Returns NULL if the member is gone. */
+struct machine *cluster_node_of(struct cluster *c, const struct uuid *identity);
 void cluster_start_frontend(struct frontend *f);
 void cluster_crash_frontend(struct frontend *f, enum sim_crash how);
-/* As SIGTERM: it drains, releases the volume and ends by itself. */
+/* Acts like SIGTERM. The front end drains, releases the volume and exits. */
 void cluster_stop_frontend(struct frontend *f);
 void cluster_fail(struct cluster *c, const char *fmt, ...) PRINTF_LIKE(2, 3);
 uint64_t cluster_created_bytes(const struct cluster *c);
@@ -258,8 +257,9 @@ uint64_t cluster_created_bytes(const struct cluster *c);
 struct msg cluster_create_message(const struct cluster *c, unsigned voter);
 /* A front end that serves now, or NULL. Starts looking at a random one. */
 struct frontend *cluster_serving(struct cluster *c, uint64_t random);
-/* All replicas up, complete, and applied to the same slot; but for those whose disks are lost. */
-bool cluster_is_level(struct cluster *c);
+/* Returns true if all replicas that have a disk run, are complete and have applied the same
+ * slot. */
+bool cluster_is_in_sync(struct cluster *c);
 /* Describes the position of each replica, for a message. */
 void cluster_describe(struct cluster *c, char *to, size_t cap);
 /* Reads blocks of a replica, which repairs them if they are damaged. Returns NULL, or what failed.

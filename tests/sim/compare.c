@@ -16,7 +16,7 @@ static bool takes_part(const struct machine *n)
            replica_find_group(n->replica, SIM_GROUP);
 }
 
-bool cluster_is_level(struct cluster *c)
+bool cluster_is_in_sync(struct cluster *c)
 {
     uint64_t applied = 0;
     unsigned level = 0;
@@ -84,7 +84,7 @@ static bool range_is_read(void *user)
     return ((struct range_read *)user)->done;
 }
 
-/* What rotted is repaired from peers once it is read, within a minute. */
+/* A read of damaged blocks must get them repaired within a minute. */
 static const char *read_range(struct machine *n, const struct store_read *what,
                               struct range_read *im)
 {
@@ -130,8 +130,8 @@ static bool differs(const struct store_read *a, const struct store_read *b, uint
     return *crc_a != *crc_b;
 }
 
-/* One range of all replicas that take part, against the first of them. ret_moved: a session began
- * meanwhile, so that they were not read at one slot. */
+/* Compares one range of all replicas with the first. Sets *ret_moved if a session began meanwhile,
+ * so that they were read at different slots. */
 static const char *compare_range(struct cluster *c, uint64_t block, uint32_t n, bool *ret_moved)
 {
     static char text[160];
@@ -174,7 +174,7 @@ static const char *compare_range(struct cluster *c, uint64_t block, uint32_t n, 
 
 static bool stays_level(void *user)
 {
-    return cluster_is_level(user);
+    return cluster_is_in_sync(user);
 }
 
 const char *cluster_compare_replicas(struct cluster *c)

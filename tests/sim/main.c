@@ -51,12 +51,11 @@ enum {
 static const struct argp_option options[] = {
     {NULL, 0, NULL, 0, "One run:", 1},
     {"seed", 's', "N", 0, "Run this seed, and say what happened", 1},
-    {"trace", 't', NULL, 0,
-     "Print who sent what to whom, what became durable, what was chosen, faults and requests", 1},
+    {"trace", 't', NULL, 0, "Print messages, state changes, faults and requests", 1},
     {"events", KEY_EVENTS, NULL, 0,
      "The same with every event of the simulator: iterations, disk operations, arriving bytes", 1},
     {"log", 'l', NULL, 0, "Print the daemons' log lines", 1},
-    {"faults", 'f', NULL, 0, "Print each fault: when, its number, what", 1},
+    {"faults", 'f', NULL, 0, "Print each fault with its time and number", 1},
     {"shrink", KEY_SHRINK, NULL, 0, "Find a small schedule of faults with which it still fails", 1},
     {"skip", KEY_SKIP, "LIST", 0, "Leave out these faults, by number: 3,7-12", 1},
     {"only", KEY_ONLY, "LIST", 0, "Leave out all faults but these", 1},
@@ -79,9 +78,9 @@ static const struct argp_option options[] = {
     {"keep-going", KEY_KEEP_GOING, NULL, 0, "Continue after a hundred failing seeds", 2},
     {NULL, 0, NULL, 0, "Both:", 3},
     {"beyond", KEY_BEYOND, NULL, 0,
-     "Damage more than replication can survive: refusals are demanded, silence is not", 3},
+     "Damage more than replication can survive: requests may fail, but no reply may be wrong", 3},
     {"storms", KEY_STORMS, NULL, 0,
-     "No faults but storms of take-overs, as a quarter of all seeds has it", 3},
+     "No faults but storms of takeovers, as a quarter of all seeds has it", 3},
     {"managers", KEY_MANAGERS, NULL, 0,
      "Simulate managers, several volumes and an operator instead of one volume's data path", 3},
     {"load", KEY_LOAD, "SCENE", OPTION_ARG_OPTIONAL,
@@ -135,7 +134,7 @@ static uint64_t parse_number(const char *arg, uint64_t min, uint64_t max, const 
     return x;
 }
 
-/* A hash in hexadecimal digits; its first sixteen count. */
+/* Only the first sixteen hexadecimal digits count. */
 static void parse_commit(struct arguments *a, const char *arg, struct argp_state *state)
 {
     size_t n = strspn(arg, "0123456789abcdefABCDEF");
@@ -294,7 +293,7 @@ int main(int argc, char **argv)
     /* OpenSSL allocates its state at the first call. The end of a run would free it. */
     (void)!pki_digest_parse("", &(struct pki_digest){0});
     static struct arguments a = {.campaign = {.jobs = 1, .n = 2000}};
-    static char buffer[1 << 16]; /* stdio's own would be a run's memory */
+    static char buffer[1 << 16]; /* A buffer that stdio allocates would be freed with the run. */
     setvbuf(stdout, buffer, _IOFBF, sizeof buffer);
     argp_err_exit_status = 2;
     argp_parse(&argp, argc, argv, 0, NULL, &a);

@@ -37,18 +37,19 @@ extern void *__libc_realloc(void *p, size_t n);
 extern void *__libc_memalign(size_t align, size_t n);
 extern void __libc_free(void *p);
 
-#define REGION_BYTES (UINT64_C(1) << 36) /* addresses only; what is never touched costs nothing */
-#define KEEP_BYTES (UINT64_C(256) << 20) /* what one run leaves to the next */
+#define REGION_BYTES (UINT64_C(1) << 36) /* Only the touched pages use memory. */
+#define KEEP_BYTES (UINT64_C(256) << 20) /* This much stays mapped for the next run. */
 /* A large calloc() is for an array of which a run uses few pages. Such pieces come from the upper
  * half of the region, which has small pages that the kernel clears when they are first touched. */
 #define SPARSE_AT (REGION_BYTES / 2)
 #define SPARSE_MIN_BYTES (UINT64_C(512) << 10)
-#define N_CLASSES 160u /* four to each power of two */
+#define N_CLASSES 160u /* Four for each power of two. */
 
 /* In front of every piece. */
 struct head {
     uint32_t class_index;
-    uint32_t aligned; /* to more than 16 bytes: it is used again for such ones only */
+    /* It is aligned to more than 16 bytes, and is reused only for such requests. */
+    uint32_t aligned;
     uint64_t bytes;
 };
 static_assert(sizeof(struct head) == 16, "pieces are aligned to 16 bytes");
@@ -64,7 +65,7 @@ static struct {
     struct free_piece *free[2][N_CLASSES];
 } region;
 
-/* Sizes 16, 32, 48, 64, then 80, 96, 112, 128, 160, ...: the class and its size. */
+/* Returns the size class. The sizes are 16, 32, 48, 64, 80, 96, 112, 128, 160 and so on. */
 static uint32_t class_of(uint64_t n, uint64_t *ret_bytes)
 {
     if (n <= 64) {
@@ -89,7 +90,7 @@ static struct head *head_of(void *p)
     return (struct head *)p - 1;
 }
 
-/* fresh: nobody has written to it since the kernel gave it, so it is zero. */
+/* Sets *fresh if the memory was never used, and is therefore zero. */
 static void *take(uint64_t n, uint64_t align, bool *fresh)
 {
     uint64_t bytes;
@@ -173,7 +174,7 @@ void *realloc(void *p, size_t n)
         return __libc_realloc(p, n);
     if (!p)
         return malloc(n);
-    assert(region.active && is_inside(p)); /* what is from before the run stays as large as it is */
+    assert(region.active && is_inside(p)); /* Memory from before the run must not be resized. */
     uint64_t bytes, old = head_of(p)->bytes;
     if (class_of(n, &bytes) == head_of(p)->class_index) {
         head_of(p)->bytes = n;

@@ -54,7 +54,7 @@ static bool require(struct trial *r, bool (*is_reached)(const struct trial *r),
 
 static bool is_in_sync(const struct trial *r)
 {
-    return cluster_is_level(r->cluster);
+    return cluster_is_in_sync(r->cluster);
 }
 
 /* All answers must be correct, whatever the faults were. */
@@ -96,7 +96,7 @@ static void check_liveness(struct trial *r)
     recovery_play(r);
 }
 
-/* Nothing need be answered; what is, must be right. EXEMPT(beyond_redundancy) */
+/* Requests may stay unanswered, but each reply must be correct. EXEMPT(beyond_redundancy) */
 static void try_to_read_all(struct trial *r)
 {
     run_until(r, workload_is_idle, BEYOND_NS);
@@ -181,9 +181,8 @@ static void draw_large(struct trial *r, struct scale *s)
     struct cluster_sizes *z = &s->sizes;
     s->large = true;
     z->volume_bytes = 8 * SIM_MIB;
-    z->wal_bytes = draw(r, 0, 3) == 0
-                       ? 128 * SIM_MIB
-                       : 24 * SIM_MIB; /* in a short one logs do not reach back far */
+    /* A short WAL causes resyncs. */
+    z->wal_bytes = draw(r, 0, 3) == 0 ? 128 * SIM_MIB : 24 * SIM_MIB;
     z->extent_bytes = 16 * SIM_MIB;
     z->overlay_bytes = 4 * SIM_MIB;
     z->map_cache_bytes = SIM_MIB;

@@ -8,28 +8,27 @@
 
 struct run_options {
     uint64_t seed;
-    bool trace;  /* told on stdout: messages, what became durable and chosen, faults, requests */
-    bool events; /* and the simulator's own events */
-    bool log;    /* the daemons' log lines on stdout */
+    bool trace;                       /* Print messages, state changes, faults and requests. */
+    bool events;                      /* Also print the simulator's events. */
+    bool log;                         /* the daemons' log lines on stdout */
     uint64_t fault_ns;                /* how long faults and requests last; 0: drawn */
     uint32_t clients;                 /* at most so many; 0: as drawn */
-    bool say_faults;                  /* a line per fault on stdout: its index, when, what */
-    bool storms;                      /* no faults but storms of take-overs */
+    bool say_faults;                  /* Print each fault. */
+    bool storms;                      /* no faults but storms of takeovers */
     enum scenario_kind scenario_kind; /* of every run; SCENARIO_DRAWN: as drawn */
-    bool threads;     /* front ends of two reactors (docs/internals/threads.md): each client's
-                         connection goes from one to the other */
+    bool threads;     /* Daemons have two reactors, and client connections move between them. */
     bool snapshots;   /* every run has them (tests/sim/workload/snapshot_work.h) */
     bool wide;        /* every run has several groups (tests/sim/faults/wide.h) */
     bool witness;     /* every run has two copies and a witness (tests/sim/faults/witness.h) */
     bool managers;    /* a managed cluster (tests/sim/managed/managed.h) */
     const char *load; /* a scene of tests/sim/load/load.h, "" for one by the seed, or NULL */
     bool figures;     /* that scene prints its measurements */
-    bool beyond; /* more damage than replication can survive: a clean refusal is demanded, silence
-                    is not, and no liveness */
-    /* Faults have indices in the order of their times; what each one is and when depends on the
-     * seed and its index alone. Bit i set: number i is not applied. NULL: all are. */
+    /* The damage exceeds the redundancy. Requests may fail or wait, but no reply may be wrong. */
+    bool beyond;
+    /* A bitmap of the faults to leave out, or NULL. Faults are numbered in the order of time, and
+     * each depends only on the seed and its number. */
     const uint8_t *skip;
-    uint32_t n_skip; /* bits; those beyond count as 0 */
+    uint32_t n_skip; /* The number of bits in `skip`. */
 };
 
 static inline bool run_skips(const struct run_options *o, uint32_t i)
@@ -48,8 +47,7 @@ struct run_result {
     uint64_t fault_ns;            /* how long faults and requests lasted */
     uint32_t n_planned;           /* faults had indices 0..n_planned-1 */
     uint64_t faults[FAULT_KINDS]; /* how often each really happened */
-    bool unavailable; /* ended without a majority that has the data (damage beyond what can be
-                         healed before issue 4) */
+    bool unavailable;             /* The run ended without a majority that has the data. */
 };
 
 void run_seed(const struct run_options *o, struct run_result *ret);

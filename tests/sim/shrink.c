@@ -16,7 +16,7 @@ struct shrinking {
     uint8_t skip[SCHEDULE_MAX / 8];
     uint32_t *keep; /* indices, ascending */
     uint32_t n;
-    char why[600]; /* of the whole run */
+    char why[600]; /* The failure of the original run. */
     unsigned attempts;
 };
 
@@ -176,8 +176,7 @@ bool shrink(const struct run_options *o)
     }
     memcpy(s.why, r.why, sizeof s.why);
     campaign_print_result(o->seed, &r);
-    /* A run that ended its process did not say how many faults there were: all that there may be,
-     * then. */
+    /* A run that crashed has not reported its number of faults, so assume the maximum. */
     uint32_t planned = r.n_planned ? r.n_planned : 4096;
     assert(planned <= SCHEDULE_MAX);
     s.keep = malloc((planned + 1) * sizeof *s.keep);
@@ -190,7 +189,8 @@ bool shrink(const struct run_options *o)
     shorten(&s, drawn_ns);
     ddmin(&s);
     shorten(&s, drawn_ns);
-    s.o.fault_ns = s.o.fault_ns / NS_PER_MS * NS_PER_MS; /* as the command says it */
+    /* The printed command has whole milliseconds. */
+    s.o.fault_ns = s.o.fault_ns / NS_PER_MS * NS_PER_MS;
     if (!fails_with(&s, s.keep, s.n)) {
         s.o.fault_ns = o->fault_ns;
         ddmin(&s);

@@ -5,12 +5,12 @@
 
 #include "tests/sim/run.h"
 
-/* Faults that a run leaves out, or alone keeps: "3,7-12". False: it can't be read. */
+/* schedule_parse() reads a list of faults such as "3,7-12". It returns false if the list is
+ * malformed. */
 #define SCHEDULE_MAX 65536u /* faults of one run */
 bool schedule_parse(const char *list, uint8_t set[SCHEDULE_MAX / 8]);
 
-/* Prints what is left of the schedule, and the command that replays it. False: the seed does not
- * fail. */
+/* Prints a reduced schedule and the command that replays it. Returns false if the seed passes. */
 bool shrink(const struct run_options *o);
 
 #endif

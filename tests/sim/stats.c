@@ -11,7 +11,7 @@
 #include "tests/sim/faults/faults.h"
 
 struct sum {
-    uint64_t times, runs; /* altogether, and in how many runs */
+    uint64_t times, runs; /* The total, and the number of runs that contributed. */
     uint64_t seed;        /* of one of those runs */
 };
 
@@ -122,7 +122,7 @@ static void print_line(const struct line *l)
            (unsigned long long)l->sum.runs, (unsigned long long)l->sum.seed, l->name);
 }
 
-/* Marks in the order of their names; those of one name are one (of their runs the most counts). */
+/* Sorts the marks by name and merges equal names, which get the highest count of runs. */
 static size_t collect_marks(const struct stats *s, struct line *line)
 {
     const struct mark *m = mark_first();

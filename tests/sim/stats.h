@@ -9,8 +9,8 @@
 struct stats;
 
 struct stats *stats_new(void);
-/* Around each run, in whichever process: marks begin at 0, and are added up. A run that ends its
- * process is not counted. */
+/* Resets the marks before a run. stats_add() adds them up afterwards, so a run that crashes is not
+ * counted. */
 void stats_begin(void);
 /* Returns how often the marks of this name were reached since stats_begin(), or -1 if there is no
  * such mark. */
@@ -18,7 +18,7 @@ int64_t mark_total(const char *name);
 void stats_add(struct stats *s, uint64_t seed, const struct run_result *r);
 uint64_t stats_seeds(const struct stats *s);
 uint64_t stats_simulated_ns(const struct stats *s);
-/* In one paragraph: seeds, time, requests. */
+/* Prints one line with the numbers of seeds, hours and requests. */
 void stats_print_totals(const struct stats *s, double seconds);
 /* A line per kind of fault, a line per mark, and at the end those that were never reached. Returns
  * how many marks those are. */

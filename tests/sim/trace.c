@@ -46,7 +46,7 @@ struct trace {
         char name[24];
     } proposer[PROPOSERS_MAX];
     uint32_t n_proposers;
-    unsigned lives[SIM_PROPOSERS]; /* proposers that each front end was */
+    unsigned lives[SIM_PROPOSERS]; /* The number of proposers that each front end has had. */
 };
 
 PRINTF_LIKE(2, 3) static void say(const struct trace *t, const char *fmt, ...)
@@ -61,7 +61,7 @@ PRINTF_LIKE(2, 3) static void say(const struct trace *t, const char *fmt, ...)
 
 /* ---- names ---- */
 
-/* A proposer is one life of one front end: fe1, then fe1'2, ... */
+/* The successive proposers of a front end are called fe1, fe1'2 and so on. */
 static const char *proposer_name(const struct trace *t, const struct uuid *id)
 {
     static char hex[4][12];
@@ -343,7 +343,7 @@ static void describe_rest(const struct trace *t, const struct msg *m, char *to, 
     }
 }
 
-/* Header and body of the frame that these segments begin with. False: they are no frame. */
+/* Copies the header and body of a frame. Returns false if the segments do not begin with one. */
 static bool gather(const struct segment *segs, unsigned n, uint8_t *to, size_t cap)
 {
     size_t have = 0;
@@ -376,7 +376,7 @@ static void on_sent(void *user, const char *from, const char *to, const struct s
     if ((h->magic == WIRE_MAGIC_PACKED &&
          wire_unpack(h, (const uint8_t *)segs->ptr + sizeof *h, frame + sizeof *h)) ||
         wire_decode(t->arena, h, frame + sizeof *h, &m)) {
-        say(t, "%s -> %s  a message that can't be decoded", from, to);
+        say(t, "%s -> %s  a message that cannot be decoded", from, to);
         return;
     }
     char what[700] = "";
@@ -542,8 +542,7 @@ void trace_request(struct trace *t, const struct request *q, enum trace_request 
 
 /* ---- beginning and end ---- */
 
-/* The simulator's own: only what happens to processes, disks and connections, unless all is wanted.
- */
+/* Prints the events of processes, disks and connections, or all events with --events. */
 static void on_event(void *user, uint64_t now_ns, unsigned kind, const char *text)
 {
     struct trace *t = user;

@@ -10,8 +10,7 @@ struct trial;
 struct request;
 struct trace;
 
-/* NULL when nothing is to be told; all others take that. raw: the simulator's own events as well.
- */
+/* Returns NULL if tracing is off. The other functions accept NULL. */
 struct trace *trace_new(struct trial *r, const struct run_options *o);
 void trace_free(struct trace *t);
 /* Tells what has changed in replicas and front ends since the last look. */

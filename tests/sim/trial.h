@@ -13,13 +13,13 @@
 struct scale {
     bool large;
     struct cluster_sizes sizes;
-    bool scattered;             /* requests go anywhere, so that what stores hold grows */
+    bool scattered;             /* Requests cover the whole volume, so that the stores grow. */
     bool fills;                 /* many writes go through the volume in order, so that disks fill */
     bool side_groups;           /* see tests/sim/workload/side_groups.h */
     bool never_frees;           /* no request trims or zeroes, so that a full disk stays full */
-    uint32_t crowded;           /* nearly all requests go to so many blocks; 0: no */
-    uint32_t request_max_bytes; /* no WRITE is longer: a small WAL takes no longer entries */
-    uint32_t requests;          /* about as many, over all clients */
+    uint32_t crowded;           /* If not 0, nearly all requests go to this many blocks. */
+    uint32_t request_max_bytes; /* The longest WRITE, which must fit into the WAL. */
+    uint32_t requests;          /* The approximate total of all clients. */
     uint64_t fault_ns;          /* faults and requests last this long */
 };
 
@@ -41,21 +41,19 @@ struct trial {
     const struct run_options *options;
     struct faults *faults;
     struct workload *workload;
-    struct members *members;         /* NULL: who votes never changes */
-    struct resizes *resizes;         /* NULL: nor does the size */
+    struct members *members;         /* NULL if the voters never change. */
+    struct resizes *resizes;         /* NULL if the size never changes. */
     struct side_groups *side_groups; /* NULL: there are none */
     struct snapshot_work *snapshots; /* NULL: no snapshot is taken */
     struct guests *guests;           /* NULL in other scenarios than `guests`. */
     struct status_check *status;
     struct managed *managed; /* NULL without managers. With them, `workload` is NULL. */
     unsigned n_tools;
-    uint32_t n_clients; /* connections that ask; may be made smaller between workload_draw() and
-                           workload_start() */
+    uint32_t n_clients; /* The number of connections. It may be lowered before workload_start(). */
     uint32_t n_cells;
     bool faults_over, reading_all;
-    bool may_be_full; /* some replica's disk is full, or was until a moment ago: ENOSPC is an answer
-                       */
-    bool may_be_unreadable; /* more than replication can survive was damaged: EIO is an answer */
+    bool may_be_full;       /* A disk is full or recently was, so ENOSPC is allowed. */
+    bool may_be_unreadable; /* The damage exceeds the redundancy, so EIO is allowed. */
     uint64_t evicts_below;  /* A new token was ordered under a membership below this slot. */
     uint64_t longest_wait_ns, lost;
 };
@@ -87,19 +85,19 @@ void workload_free(struct trial *r);
 
 /* ---- alter.c: at the end of a run ---- */
 
-/* NULL, or what is wrong. */
+/* Returns NULL, or a description of the violation. */
 const char *alter_and_scrub(struct trial *r, const struct membership *members);
 
 /* ---- faults.c ---- */
 
-/* For people who asked for faults: something that is none of the schedule's. */
+/* Prints an event that is not in the schedule, for --faults. */
 void fault_tell(struct trial *r, const char *fmt, ...) PRINTF_LIKE(2, 3);
 
 void faults_draw(struct trial *r);
 void faults_start(struct trial *r);
 /* Ends the present faults, except for lasting damage. More faults may follow. */
 void faults_end_outages(struct trial *r);
-/* The last fault is over: links are whole, everything runs. */
+/* Ends all faults. It heals the links, and restarts the daemons. */
 void faults_stop(struct trial *r);
 void faults_fill_result(const struct trial *r, struct run_result *ret);
 void faults_free(struct trial *r);

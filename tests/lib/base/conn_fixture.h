@@ -10,10 +10,10 @@
 
 struct peer {
     struct conn *conn;
-    uint64_t stream_in, stream_out; /* which pattern comes, and goes */
+    uint64_t stream_in, stream_out; /* The numbers of the patterns. */
     uint64_t received, to_receive;
     uint64_t queued, to_send;
-    size_t queue_max; /* how much is queued at once; default 1 MiB */
+    size_t queue_max; /* The limit of unsent bytes. */
     uint64_t seed;
     uint8_t *fill; /* where conn_recv_into() puts bytes */
     size_t fill_len;
@@ -22,8 +22,8 @@ struct peer {
     int err;
     struct timer unpause;
     void (*when_closed)(struct peer *p);
-    void (*when_received)(struct peer *p); /* all of to_receive */
-    bool in_call;                          /* inside one of io.h's calls: no callback may come */
+    void (*when_received)(struct peer *p); /* Called when `to_receive` bytes have arrived. */
+    bool in_call; /* A function of io.h is running, so no callback may occur. */
 };
 
 static struct peer client, server;
@@ -86,8 +86,9 @@ static size_t peer_on_data(struct conn *c, const uint8_t *data, size_t len)
         take = len == CONN_WINDOW ? 1 : 0;
         break;
     }
+    /* No further bytes will arrive to present the rest again. */
     if (p->received + take >= p->to_receive || p->to_receive - p->received == len)
-        take = len; /* no more will come that could present the rest again */
+        take = len;
     uint64_t before = p->received;
     check(p, data, take);
     uint64_t left = p->to_receive - p->received;
@@ -153,9 +154,8 @@ static void peer_on_drained(struct conn *c)
 {
     struct peer *p = c->user;
     assert_false(p->in_call);
-    assert_true(conn_unsent(c) <
-                (256 << 10) +
-                    (secret ? 1 << 10 : 0)); /* sealing what is queued makes it a little longer */
+    /* Encryption makes the queued data slightly longer. */
+    assert_true(conn_unsent(c) < (256 << 10) + (secret ? 1 << 10 : 0));
     p->n_drained++;
     pump(p);
 }
@@ -212,7 +212,7 @@ static void on_accept(struct listener *l, struct conn *c)
     pump(&server);
 }
 
-/* Both ends of a new connection; what the client queues before it is open counts too. */
+/* Connects the two ends. The client queues data before the connection is open. */
 static void begin(unsigned where)
 {
     assert_int_equal(io_listen(reactor, address_of(where), on_accept, &server, &listener), 0);

@@ -12,7 +12,7 @@
 #define FILE_MAX_BYTES (16u << 10)
 #define WAIT_UNIT_NS 100000u
 
-/* NULL: nothing is recorded. */
+/* Returns NULL if recording is off. */
 static FILE *open_input(const char *fuzzer, const char *name)
 {
     char path[512];
@@ -48,7 +48,7 @@ struct recording {
     uint64_t last_ns;
 };
 
-/* How long the frame before this one was the last: 2^n units. */
+/* Returns the binary logarithm of the time since the previous frame. */
 static unsigned wait_of(struct recording *r)
 {
     uint64_t now = sim_now(r->world), units = (now - r->last_ns) / WAIT_UNIT_NS;
@@ -65,9 +65,10 @@ static void keep(struct recording *r, const struct segment *s, unsigned link)
     if (s->len < sizeof h)
         return;
     memcpy(&h, s->ptr, sizeof h);
+    /* This is a payload, or the recording is full. */
     if (h.magic != WIRE_MAGIC || s->len != sizeof h + h.body_len ||
         r->written + s->len > FILE_MAX_BYTES)
-        return; /* a payload; or enough */
+        return;
     h.link = (uint16_t)(link | wait_of(r) << 8);
     fwrite(&h, sizeof h, 1, r->file);
     fwrite((const uint8_t *)s->ptr + sizeof h, h.body_len, 1, r->file);
@@ -88,7 +89,7 @@ static void on_sent(void *user, const char *host, uint32_t conn, const char *add
 void record_frames(struct sim_world *w, const char *fuzzer, const struct record_rule *rules,
                    unsigned n_rules)
 {
-    static struct recording r; /* one world at a time, and programs end */
+    static struct recording r; /* Only one world is recorded at a time. */
     static unsigned n;
     char name[128];
     if (r.file)

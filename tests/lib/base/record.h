@@ -6,16 +6,15 @@
 
 #include "tests/sim/world/simio.h"
 
-/* Frames that were sent on connections to this address: by those who connected, or by who was
- * connected to. */
+/* Selects the frames that one side sends on the connections to an address. */
 struct record_rule {
     const char *address;
     bool answers;
     unsigned link, n_links; /* the input's connections that receive them, round-robin */
 };
 
-/* From now on; file's name begins with `fuzzer`. Does nothing unless QBD_RECORD is set. rules live
- * as long as the world. */
+/* Starts to record into a file whose name begins with `fuzzer`, if QBD_RECORD is set. `rules` must
+ * live as long as the world. */
 void record_frames(struct sim_world *w, const char *fuzzer, const struct record_rule *rules,
                    unsigned n_rules);
 

@@ -29,7 +29,7 @@ __attribute__((unused)) static int make_authority(const char *unit, const char *
     return -1;
 }
 
-/* What a party of the cluster has. */
+/* Loads the credentials of a member of the cluster. */
 __attribute__((unused)) static struct tls *tls_of(const char *name)
 {
     struct why why;

@@ -83,7 +83,7 @@ __attribute__((unused)) static void on_watchdog(struct timer *t)
     fail_msg("nothing happened for 60 s");
 }
 
-/* Runs until somebody sets stopping. */
+/* Runs the reactor until a callback sets `stopping`. */
 __attribute__((unused)) static void run(void)
 {
     struct timer watchdog = {.fn = on_watchdog};

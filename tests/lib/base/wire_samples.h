@@ -13,10 +13,10 @@
 struct sample {
     struct msg m;
     uint32_t payload_len;
-    struct buf *payload; /* DATA's, BLOCKS_REPLY's */
+    struct buf *payload; /* For DATA and BLOCKS_REPLY. */
 };
 
-/* Made anew by samples_setup, with other bytes each time. */
+/* samples_setup() creates these, with different bytes each time. */
 extern struct arena *arena;
 extern struct sample samples[SAMPLES_MAX];
 extern unsigned n_samples;

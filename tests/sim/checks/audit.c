@@ -273,8 +273,8 @@ static void on_item(void *user, const struct image_item *item)
         audit_page(a, item);
 }
 
-/* N5. Each used place was found in the bitmap, so it remains to compare the numbers. The blocks
- * below a replaced page stay allocated for good. */
+/* The bitmap must have exactly the places that the checkpoint uses (N5). Each used place was found
+ * in it, so it remains to compare the counts. The blocks below a replaced page are never freed. */
 static void audit_totals(struct audit *a)
 {
     uint64_t allocated = 0, known = a->n_places + a->header->retired_blocks;

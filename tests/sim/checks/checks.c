@@ -97,8 +97,8 @@ static void on_sent(void *user, const char *host, uint32_t conn, const char *add
     struct checks *ck = user;
     const struct cluster *c = ck->cluster;
     struct ck_stream *s = &ck->stream[conn % CK_STREAMS];
-    if (s->conn !=
-        conn) { /* numbers are not used again; so many connections do not live at a time */
+    /* Numbers are never reused, and the table is larger than the number of open connections. */
+    if (s->conn != conn) {
         s->conn = conn;
         s->have = s->skip = 0;
         s->node = s->sender = NULL;

@@ -51,17 +51,17 @@ struct checks *checks_new(struct cluster *c);
 /* Nothing is watched or sampled any more. */
 void checks_end(struct checks *ck);
 
-/* A front end answers a request with success that arrived at began_ns: what it wrote is chosen. */
+/* Checks that the writes of a successful request, which arrived at began_ns, are chosen. */
 void checks_answered(struct checks *ck, const struct export_request *q, uint64_t began_ns);
-/* Call it before this replica's disks are damaged (rot, lost or misdirected writes): from then on
- * it may have lost what was durable there, as long as what it says is true. */
+/* Call this before damaging a replica's disk. The replica may then lose durable state, but its
+ * messages must still be true. */
 void checks_damage(struct checks *ck, unsigned node);
 /* This replica has lost durable state, and its files show it. From now on it may send nothing but a
  * refusal. `how` is kept by reference. */
 void checks_state_lost(struct checks *ck, unsigned node, const char *how);
-/* Was that said of the disk that it has? */
+/* Returns true if checks_damage() was called for the replica's current disk. */
 bool checks_is_damaged(struct checks *ck, unsigned node);
-/* How far the log of this replica is committed by what is durable there. */
+/* Returns the commit slot that the replica's disk has durably recorded. */
 uint64_t checks_durable_commit(struct checks *ck, unsigned node);
 /* Returns true if an undamaged disk has no durable record of a member of the group. */
 bool checks_lacks_group(struct checks *ck, const struct machine *n, uint64_t group);

@@ -5,7 +5,7 @@
 
 #include "tests/sim/checks/internal.h"
 
-/* P5: only W or chosen slots are announced. */
+/* A front end announces only slots that are known to be chosen (P5). */
 static void announced_is_chosen(struct ck_group *grp, const char *host, uint64_t slot,
                                 const char *what)
 {
@@ -67,14 +67,15 @@ static void within_credits(struct ck_group *grp, const char *host, const struct 
     const struct ck_ballot *b = ck_ballot(grp, ballot);
     if (e->f.slot < b->next_at_open)
         return;        /* The first transmission was lost with a connection. */
-    uint64_t have = 0; /* disks */
+    uint64_t have = 0; /* One bit for each disk. */
     for (uint32_t i = 0; i < p->params.n_replicas; i++) {
         const struct proposer_replica *r = &p->replica[i];
         uint64_t need = p->committed.label.flags & LABEL_CATALOG ? 0 : charge_of(&e->f);
         for (uint64_t s = (r->acked > p->floor ? r->acked : p->floor) + 1;
              need > 0 && s < e->f.slot; s++)
             need += charge_sent(grp, b, s);
-        bool has_reserve = !member_is_witness(&p->params.identity[i]); /* T9 */
+        /* A witness has no reserve for overwrites (T9). */
+        bool has_reserve = !member_is_witness(&p->params.identity[i]);
         uint64_t limit = has_reserve && e->f.flags & ENTRY_FROM_RESERVE ? PROPOSER_RESERVE_BLOCKS
                                                                         : r->credits.blocks;
         bool fits = r->stream == STREAM_OPEN && !r->needs_resync && limit >= need &&
@@ -128,8 +129,8 @@ static void on_accept(struct ck_group *grp, const char *host, const struct wire_
     ck_proposed(grp, &e, &b);
 }
 
-/* P8: a read leaves under a quorum's leases, so that no other session has begun; it asks for all
- * that its own session may have acknowledged before. */
+/* A read needs the leases of a quorum, so that no other session can have begun. Its watermark must
+ * cover all writes that its own session has acknowledged (P8). */
 static void on_read(struct ck_group *grp, struct ck_view *to, const char *host, uint32_t conn,
                     const struct wire_header *h, const uint8_t *body)
 {

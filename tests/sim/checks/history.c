@@ -16,7 +16,7 @@
 
 struct write {
     uint64_t invoked, answered; /* NEVER: not answered */
-    uint64_t deadline; /* when it must have had its effect, if it ever had one; while checking */
+    uint64_t deadline; /* The latest time at which it can take effect. The check sets it. */
     uint32_t session;
     uint32_t first, n;
     bool zero, refused;
@@ -26,12 +26,12 @@ struct read {
     uint64_t invoked, answered;
     uint32_t session;
     uint32_t first, n;
-    uint64_t values; /* where they begin in history.value */
+    uint64_t values; /* An index into history.value. */
 };
 
 struct session {
     uint64_t began;
-    uint64_t over; /* a session of a higher ballot served from then on; NEVER: none */
+    uint64_t over; /* When a session with a higher ballot began to serve, or NEVER. */
     struct ballot ballot;
     bool known, is_excused;
 };
@@ -73,7 +73,7 @@ struct history *history_new(uint32_t n_cells)
 {
     struct history *h = must(calloc(1, sizeof *h));
     h->n_cells = n_cells;
-    history_session(h, 0, 0, &(struct ballot){0}); /* the disk as it was made */
+    history_session(h, 0, 0, &(struct ballot){0}); /* Session 0 writes the initial zeroes. */
     uint32_t w = history_write(h, 0, 0, 0, n_cells, true);
     h->write[w].answered = 0;
     return h;
@@ -157,7 +157,7 @@ static int by_ballot(const void *a, const void *b)
     return ballot_compare(&(*x)->ballot, &(*y)->ballot);
 }
 
-/* From the highest ballot down: the earliest beginning of those above. */
+/* Ends each session at the earliest start of a session with a higher ballot. */
 static void sessions_close(struct history *h)
 {
     struct session **order = must(calloc(h->n_sessions, sizeof *order));
@@ -210,7 +210,7 @@ struct view {
     struct answer *answer;
     uint32_t *zeroing;
     uint32_t n_zeroing;
-    bool ordered; /* answer and zeroing are this cell's */
+    bool ordered; /* `answer` and `zeroing` are valid for this cell. */
 };
 
 static uint64_t zone_begin(const struct zone *z)
@@ -277,8 +277,8 @@ static void command_build(const struct history *h, struct view *v)
     }
 }
 
-/* The latest beginning of a write that was answered before `now`: what was over before that is
- * overwritten. */
+/* Returns the latest start of a write that was answered before `now`. All writes that ended before
+ * that start are overwritten. */
 static uint64_t latest_before(const struct view *v, uint64_t now)
 {
     uint32_t lo = 0, hi = v->n_answers;
@@ -292,7 +292,7 @@ static uint64_t latest_before(const struct view *v, uint64_t now)
     return lo > 0 ? v->answer[lo - 1].began : 0;
 }
 
-/* The one zeroing write that a read of zeroes can have seen: -1 none, -2 several. */
+/* Returns the only zeroing that a read of zeroes can have seen, -1 for none, or -2 for several. */
 static int64_t zeroing_of(const struct history *h, struct view *v, const struct read *r)
 {
     int64_t found = -1;
@@ -360,7 +360,8 @@ static const char *build_zones(struct history *h, struct view *v)
     v->ordered = false;
     for (uint32_t i = 0; i < v->n_writes; i++) {
         const struct write *w = &h->write[v->write[i]];
-        /* Neither answered nor seen: it need not have happened, and has no bound. */
+        /* A write that was neither answered nor read may never have happened, so it has no
+         * bound. */
         v->zone[i] = (struct zone){.low = w->answered == NEVER ? NEVER : w->deadline,
                                    .high = w->invoked,
                                    .write = v->write[i]};
@@ -375,7 +376,7 @@ static const char *build_zones(struct history *h, struct view *v)
         const struct write *w = &h->write[z->write];
         if (w->refused && z->read)
             return violation(h, v->cell, "refused, but it had an effect", z, NULL);
-        if (z->read || w->answered != NEVER) { /* it had an effect: by its deadline at the latest */
+        if (z->read || w->answered != NEVER) { /* It took effect, at the latest by its deadline. */
             uint64_t by = w->deadline;
             if (by < w->invoked)
                 return violation(h, v->cell,
@@ -422,7 +423,7 @@ static const char *check_cell(struct history *h, struct view *v)
 struct index {
     uint32_t *start;
     uint32_t *number;
-    uint32_t most; /* of one cell */
+    uint32_t most; /* The largest count of any cell. */
 };
 
 enum indexed { WRITES, READS, ANSWERS };

@@ -35,8 +35,8 @@ void history_session(struct history *h, uint64_t now, uint32_t session,
 /* The session's clock had stopped until now. Its further reads may be stale, and it may still write
  * while its successor serves (docs/internals/consistency.md). */
 void history_excuse_session(struct history *h, uint32_t session);
-/* A write or zeroing of cells first..first+n-1 begins. Returns its number > 0: what reads see of it
- * (of a zeroing they see 0). */
+/* Records the start of a write or zeroing of n cells. Returns its positive number, which is the
+ * value that reads see. They see 0 after a zeroing. */
 uint32_t history_write(struct history *h, uint64_t now, uint32_t session, uint32_t first,
                        uint32_t n, bool zero);
 /* It was answered with success. A write never answered (or with an error) is simply never passed
@@ -48,7 +48,7 @@ void history_refused(struct history *h, uint32_t write);
 void history_read(struct history *h, uint64_t began, uint64_t now, uint32_t session, uint32_t first,
                   uint32_t n, const uint32_t *value);
 
-/* NULL, or what is wrong (text of h's, naming the cell and the operations). */
+/* Returns NULL, or a text that names the cell and the operations at fault. `h` owns the text. */
 const char *history_check(struct history *h);
 
 uint64_t history_writes(const struct history *h);

@@ -17,7 +17,7 @@
 #define CK_STREAMS 1024u
 #define CK_ASKED 1024u
 #define CK_MEMBERS 64u       /* Of one group in a whole run. */
-#define CK_UNSEEN UINT64_MAX /* a chosen value that stood in no log that can be read any more */
+#define CK_UNSEEN UINT64_MAX /* The value is chosen, but no readable log has it. */
 
 /* An encoded entry in a message or in a WAL. */
 struct ck_entry {
@@ -26,7 +26,7 @@ struct ck_entry {
     struct ballot e;
     const uint8_t *data; /* encoded, unaligned */
     uint32_t bytes;
-    uint64_t hash; /* of all of it */
+    uint64_t hash; /* Of the whole entry. */
 };
 
 /* The value that was proposed under the name (slot, e). */
@@ -34,15 +34,15 @@ struct ck_name {
     struct ck_name *next; /* of the same slot */
     uint64_t hash;
     uint32_t ballot;  /* index */
-    uint64_t durable; /* replicas, as bits, in whose logs it was ever seen durable */
+    uint64_t durable; /* One bit for each replica whose log has ever had it durably. */
     uint32_t bytes;
     uint8_t data[];
 };
 
 struct ck_slot {
     struct ck_name *names;
-    uint64_t chosen;        /* hash; 0: not yet; CK_UNSEEN */
-    uint32_t chosen_ballot; /* under which it was first */
+    uint64_t chosen;        /* The hash of the chosen value, CK_UNSEEN, or 0. */
+    uint32_t chosen_ballot; /* The first ballot under which it was chosen. */
     uint64_t write; /* A hash of the range and data of a chosen WRITE of several blocks, or 0. */
 };
 
@@ -50,14 +50,13 @@ struct ck_ballot {
     struct ballot b;
     uint64_t session_slot; /* of its session start; 0: none proposed yet */
     bool session_chosen, released;
-    uint64_t acked[CK_MEMBERS]; /* through here, by each disk that was complete; that it answered a
-                                 higher ballot since takes nothing back */
-    uint64_t promised;          /* disks, as bits, that were complete when they promised it */
-    uint64_t member_slot; /* the highest membership entry in its proposer's log, as far as that was
-                             sent; 0: none */
+    /* The last slot that each complete disk has acknowledged. A later promise does not lower it. */
+    uint64_t acked[CK_MEMBERS];
+    uint64_t promised; /* One bit for each disk that was complete when it promised this ballot. */
+    /* The slot of the last membership that was sent under this ballot, or 0. */
+    uint64_t member_slot;
     struct membership member;
-    /* the proposer's log as far as it was sent under this ballot: hashes of the slots from first
-     * on; 0: not sent */
+    /* The hashes of the entries sent under this ballot, from slot `first` on. 0 means not sent. */
     uint64_t first, n_sent, cap_sent;
     uint64_t *sent;
     uint64_t next_at_open; /* The proposer's next slot when it last opened a stream. */
@@ -93,7 +92,7 @@ struct ck_owner {
 struct ck_reference {
     const struct ck_view *member;
     uint64_t slot, hash; /* of the entry; 0: none */
-    uint64_t block;      /* the slab's first */
+    uint64_t block;      /* The first block of the slab. */
 };
 
 /* A request to a member. */
@@ -187,8 +186,8 @@ struct ck_view {
 
 struct ck_stream {
     uint32_t conn;
-    uint32_t have, need;          /* bytes of header and body at hand, and in all */
-    uint32_t skip;                /* of a payload that passes by */
+    uint32_t have, need;          /* The received and the total bytes of header and body. */
+    uint32_t skip;                /* The payload bytes that remain to be skipped. */
     bool foreign;                 /* not our protocol */
     const struct machine *node;   /* The replica that has accepted the connection. */
     const struct machine *sender; /* NULL unless a replica sends. */
@@ -200,15 +199,15 @@ struct ck_stream {
 struct ck_asked {
     uint64_t cookie, group, watermark;
     struct uuid snapshot;
-    uint32_t conn; /* of who answers */
+    uint32_t conn; /* The answering end of the connection. */
 };
 
 /* The last OPEN of a connection. */
 struct ck_open {
-    uint32_t conn; /* of who answers */
+    uint32_t conn; /* The answering end of the connection. */
     struct ballot b;
     struct log_pos at;
-    uint64_t sent_at; /* as messages are counted */
+    uint64_t sent_at; /* The count of messages at that time. */
     bool answered;
 };
 
@@ -324,8 +323,7 @@ struct ck_ballot *ck_ballot(struct ck_group *grp, const struct ballot *b);
 uint64_t ck_sent(const struct ck_ballot *b, uint64_t slot);
 /* Returns NULL if the entry was never proposed, or is forgotten (slot <= names_floor). */
 struct ck_name *ck_name_find(struct ck_group *grp, const struct ck_entry *e);
-/* It is on its way under ballot b: notes it when it is new and b its own; complains when it can't
- * be. */
+/* Records an entry that is sent under ballot b. The run fails if b cannot have this entry. */
 void ck_proposed(struct ck_group *grp, const struct ck_entry *e, const struct ballot *b);
 /* Checks that an entry that a replica sends or logs was proposed with these contents. */
 struct ck_name *ck_seen(struct ck_group *grp, const struct ck_entry *e, const char *who,
@@ -341,23 +339,22 @@ enum ck_known ck_block_at(const struct ck_group *grp, uint64_t block, uint64_t s
  * that is (or NULL). */
 const struct membership *ck_members(const struct ck_group *grp);
 const struct membership *ck_members_open(const struct ck_group *grp, const struct ck_ballot *b);
-/* Are the disks in `mask` a quorum for this ballot's proposer? */
+/* Returns true if the disks in `mask` are a quorum for this ballot's proposer. */
 bool ck_is_quorum(const struct ck_group *grp, const struct ck_ballot *b, uint64_t mask);
 /* The highest slot through which a quorum acknowledged. */
 uint64_t ck_quorum_acked(const struct ck_group *grp, const struct ck_ballot *b);
-/* A membership entry is in the log of b's proposer; it is proposed now (P9); it is chosen. */
+/* These functions are called when a membership entry is sent, first proposed, and chosen. */
 void ck_member_sent(struct ck_ballot *b, const struct ck_entry *e);
 void ck_member_proposed(struct ck_group *grp, const char *host, const struct ck_entry *e);
 void ck_member_chosen(struct ck_group *grp, uint64_t slot, const uint8_t *data, uint32_t bytes,
                       uint32_t ballot);
-/* An entry of these blocks is chosen: they are within the volume as it is then
- * (docs/internals/resize.md S1, S3). */
+/* Checks that the blocks of a chosen entry lie within the volume's size at that slot (S1, S3). */
 void ck_range_chosen(struct ck_group *grp, const struct entry_format *f);
 /*
  * A checkpoint header has the voters as of its applied position (ST1), also after a resync begins.
  */
 void ck_members_kept(struct ck_view *v, const struct group_page *g);
-/* Ballot b's session start is proposed: its proposer had the promises that it needs (P2). */
+/* Checks that a quorum has promised ballot b before its session start is proposed (P2). */
 void ck_session_proposed(struct ck_group *grp, const char *host, const struct ck_ballot *b);
 
 /* ---- resync.c ---- */
@@ -369,17 +366,17 @@ void ck_says_complete(struct ck_view *v, uint32_t needs_resync, const char *what
 void ck_serves(struct ck_view *v, const struct wire_header *h, const uint8_t *body);
 
 /* ---- wal.c ---- */
-/* Reads on in what is durable. */
+/* Reads the WAL batches that have become durable. */
 void ck_advance(struct ck_disk *disk);
-/* A process of this replica does something: its START batch must have been seen before it answers.
- */
+/* Notes that a replica's process is active. Its START batch must be durable before it answers. */
 void ck_note_process(struct ck_disk *disk);
 void ck_require_start(struct ck_disk *disk, const char *what);
 /* A batch is about to be written. */
 void ck_wal_written(struct ck_disk *disk, const uint8_t *data, uint64_t len);
 /* Looks whether there is a newer durable checkpoint header. */
 void ck_look_at_checkpoint(struct ck_disk *disk);
-/* The own log through `slot` against what is chosen. False: it differs (told). */
+/* Compares the replica's log with the chosen entries. If they differ, it fails the run and returns
+ * false. */
 bool ck_view_agree(struct ck_view *v, uint64_t through, const char *what);
 static inline uint64_t ck_view_hash(const struct ck_view *v, uint64_t slot)
 {
@@ -387,7 +384,7 @@ static inline uint64_t ck_view_hash(const struct ck_view *v, uint64_t slot)
 }
 
 /* ---- messages.c ---- */
-/* One frame from a host; body is aligned. */
+/* Checks one frame that a host sends. `body` must be aligned. */
 void ck_message(struct checks *ck, const char *host, const struct ck_stream *s,
                 const struct wire_header *h, const uint8_t *body);
 /* Its slot is chosen. */

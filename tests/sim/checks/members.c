@@ -26,8 +26,8 @@ static bool is_majority(const struct ck_group *grp, const struct membership *m, 
     return n >= quorum_size(m->n_voters);
 }
 
-/* The newest that was chosen under this ballot or a lower one: of what was chosen under a higher
- * one its proposer need not know. */
+/* Returns the newest membership chosen under this ballot or a lower one. The proposer need not know
+ * the choices of higher ballots. */
 static const struct ck_members *members_as_of(const struct ck_group *grp, const struct ballot *b,
                                               bool below)
 {
@@ -48,7 +48,7 @@ bool ck_is_quorum(const struct ck_group *grp, const struct ck_ballot *b, uint64_
 static uint64_t majority_acked(const struct ck_group *grp, const struct membership *m,
                                const struct ck_ballot *b)
 {
-    uint64_t sorted[MEMBERS_MAX + 1] = {0}; /* falling */
+    uint64_t sorted[MEMBERS_MAX + 1] = {0}; /* In descending order. */
     unsigned n = 0;
     for (unsigned i = 0; i < grp->n_views; i++) {
         if (!membership_has_voter(m, &grp->view[i]->identity))
@@ -93,16 +93,16 @@ void ck_member_proposed(struct ck_group *grp, const char *host, const struct ck_
     take_membership(e, &m);
     if (grp == grp->checks->first && grp->cluster->on_voters_proposed && m.n_learners == 0)
         grp->cluster->on_voters_proposed(grp->cluster->user, host);
+    /* The proposer was replaced, and does not know it yet. */
     if (e->f.slot <= grp->chosen_through && ballot_compare(&grp->serving, &e->e) > 0)
-        return; /* deposed, and has not heard of it */
+        return;
     if (e->f.slot != grp->chosen_through + 1) {
         GROUP_FAIL(grp, "membership: %s proposes new voters in slot %llu, and %llu are chosen",
                    host, LLU(e->f.slot), LLU(grp->chosen_through));
         return;
     }
-    if (membership_same_voters(
-            &m, ck_members(
-                    grp))) /* a resize is as any other entry: one of them may just have been lost */
+    /* A resize is an ordinary entry, so a voter may just have been lost. */
+    if (membership_same_voters(&m, ck_members(grp)))
         return;
     for (unsigned i = 0; i < grp->n_views; i++) {
         struct ck_view *v = grp->view[i];
@@ -172,7 +172,7 @@ void ck_member_chosen(struct ck_group *grp, uint64_t slot, const uint8_t *data, 
 {
     struct ck_entry e;
     if (!ck_entry_parse(data, bytes, &e)) {
-        GROUP_FAIL(grp, "the membership in slot %llu can't be taken in", LLU(slot));
+        GROUP_FAIL(grp, "the membership in slot %llu cannot be taken in", LLU(slot));
         return;
     }
     grp->members =

@@ -19,11 +19,11 @@
  * streams and in catch-up, and the maps.
  */
 #define OVERLAY_SLACK (16 * SIM_MIB)
-/* Beyond retain_bytes: what has a slot and is not chosen, and one entry more. */
+/* In addition to retain_bytes, a front end keeps the entries in flight and one more. */
 #define RETAIN_SLACK (PROPOSER_INFLIGHT_BYTES + 2 * SIM_MIB)
 
-/* Nothing here gives a block other contents under a good checksum: replicas that differ at equal
- * slots were not at equal slots, and what a scrub "repairs" then is an intact block. */
+/* No fault in this phase changes a block together with its checksum. A mismatch therefore means
+ * that the scrub has compared different slots, and would replace an intact block. */
 static void sample_scrub(struct checks *ck, const struct sim_shard *shard)
 {
     const struct machine *n = shard->node;
@@ -273,8 +273,9 @@ static void sample_lease(struct ck_group *grp, const struct frontend *f)
         return;
     uint64_t backed = 0; /* disks */
     for (uint32_t i = 0; i < p->params.n_replicas; i++) {
+        /* The front end knows this, and does not count the replica's lease. */
         if (p->replica[i].needs_resync)
-            continue; /* as it has heard, so that what it grants does not count */
+            continue;
         uint64_t believed = true_ns(f->reactor, p->replica[i].lease_until_ns);
         for (unsigned k = 0; k < grp->n_views && believed > 0; k++) {
             if (!uuid_equal(&grp->view[k]->identity, &p->params.identity[i]))

@@ -85,7 +85,7 @@ static void choose_through(struct ck_group *grp, uint32_t index, uint64_t n)
     }
 }
 
-/* A membership that is chosen is in force for what is above it: then it is looked at again. */
+/* A chosen membership sets the quorum of later slots, so these are examined again. */
 static void became_chosen(struct ck_group *grp, const struct ballot *ballot)
 {
     uint32_t index = ck_ballot_index(grp, ballot);
@@ -106,8 +106,7 @@ static void became_chosen(struct ck_group *grp, const struct ballot *ballot)
 
 /* ---- what a replica says ---- */
 
-/* Everything that binds it under a ballot: the promise is durable, and it never promised a higher
- * one. */
+/* Checks that the replica's promise of this ballot is durable, and is its highest. */
 static bool bound(struct ck_view *v, const struct ballot *b, const char *what)
 {
     if (ballot_compare(b, &v->answered) < 0) {
@@ -174,8 +173,8 @@ static void on_promise(struct ck_view *v, const struct wire_header *h, const uin
     }
 }
 
-/* A connection of which an OPEN of the ballot was never heard to be answered: it may have come
- * late, taken the stream over, and died before the answer was durable. */
+/* Returns true if another connection has an unanswered OPEN of this ballot. That OPEN may have
+ * arrived late and taken the stream over, before its connection ended. */
 static bool may_have_moved(const struct ck_group *grp, uint32_t conn, const struct ballot *b)
 {
     bool found = false;
@@ -203,13 +202,13 @@ static void on_nack(struct ck_view *v, uint32_t conn, const struct wire_header *
         g->acceptor.needs_resync || ck_ballot(v->group, &b)->released)
         return;
     struct log_pos last = paxos_log_last(&g->acceptor.log);
+    /* The replica has caught up with a higher ballot, so b's proposer can no longer win. */
     if (ballot_compare(&last.e, &b) > 0)
-        return; /* caught up before it promised: ballots never fall along a log, and b's proposer
-                   cannot win any more */
+        return;
+    /* A late OPEN has moved the stream to an older connection, which has ended. */
     if (g->acceptor.match_valid ||
         (g->acceptor.stream == ACCEPTOR_NO_LINK && may_have_moved(v->group, conn, &b)))
-        return; /* not the stream's connection any more: a late OPEN of an older one had moved it
-                   there, and that is gone */
+        return;
     if (g->acceptor.n_pending + 1 < ACCEPTOR_PENDING_MAX && g->acceptor.log.n < RUNS_MAX)
         VIEW_FAIL(
             v, "space: it refuses an entry of ballot %llu that follows slot %llu in an open stream",
@@ -233,8 +232,8 @@ static void on_opened(struct ck_view *v, uint32_t conn, const struct wire_header
     const struct replica_group *g = peek_by_key(v->node, v->key);
     v->stream_conn = g && behind_state(g)->catchup == CATCHUP_IDLE ? conn : 0;
     v->catchups_at_open = v->catchups;
-    /* It may have waited for its promise to become durable, and peers have told of more meanwhile:
-     * true when it was opened. */
+    /* The reply may have waited for a durable promise, while the replica caught up from its
+     * peers. */
     bool may_be_of_before = v->caught_up_at > o->sent_at;
     /* A reader of a snapshot raises the commit in the same way, to exactly that snapshot's slot. */
     bool by_reader = o->at.slot < v->commit && ck_reader_came(v, v->commit, o->sent_at);
@@ -269,7 +268,7 @@ static void matches_proposer(struct ck_view *v, const struct ballot *b, uint64_t
     if (!ballot_equal(&v->opened_ballot, b) || m == 0 || m > through || m <= grp->names_floor ||
         m <= v->agreed)
         return;
-    v->opened.slot = 0; /* looked at */
+    v->opened.slot = 0; /* It has been checked. */
     uint32_t e = ck_ballot_index(grp, &v->opened.e);
     for (const struct ck_name *n = ck_slot(grp, m)->names; n; n = n->next)
         if (n->hash == ck_view_hash(v, m) && n->ballot != e)
@@ -288,8 +287,9 @@ static void on_accepted(struct ck_view *v, const struct wire_header *h, const ui
     if (h->body_len < sizeof *a || !bound(v, &b, "ACCEPTED"))
         return;
     ck_says_complete(v, a->needs_resync, "ACCEPTED");
+    /* The start of a resync must be durable by now. */
     if (a->through > v->last)
-        ck_look_at_checkpoint(v->disk); /* after a resync start, which must be durable by now */
+        ck_look_at_checkpoint(v->disk);
     if (a->through > v->last && !v->disk->damaged) {
         VIEW_FAIL(v,
                   "durability: it acknowledges slot %llu under ballot %llu, and its durable log "

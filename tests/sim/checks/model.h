@@ -23,7 +23,7 @@ struct model_version {
     uint64_t slot, tick;
     uint64_t lowest_birth; /* See model_lowest_birth(). */
     uint64_t chosen_ns;
-    uint64_t stored_by; /* For deletions.c: the members whose roots have had it, as a mask. */
+    uint64_t stored_by; /* For deletions.c: the members whose checkpoints have had it, as a mask. */
     uint32_t crc;
     bool has_data; /* It comes from a WRITE. */
 };

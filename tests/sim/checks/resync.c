@@ -28,8 +28,8 @@ void ck_says_complete(struct ck_view *v, uint32_t needs_resync, const char *what
                   what);
 }
 
-/* White box, as only the store knows what it has applied: the listing is of that position, not of a
- * later commit. */
+/* A listing must describe the applied position, and not a later commit. Only the store knows that
+ * position, so this check reads its memory. */
 static void lists(struct ck_view *v, const struct wire_regions_reply *r)
 {
     uint64_t applied = store_applied(peek_store(v->disk->shard), v->key);

@@ -13,7 +13,7 @@
 
 #define EMERGENCY_BLOCKS 16u /* The largest write that may use emergency space. */
 #define NAMES_KEPT 4096u
-#define WRITES_COMPARED 512u /* more than are ever under way */
+#define WRITES_COMPARED 512u /* More than can be in flight. */
 
 static void *grown(void *p, uint64_t *cap, uint64_t want, size_t size)
 {
@@ -180,7 +180,7 @@ struct ck_name *ck_seen(struct ck_group *grp, const struct ck_entry *e, const ch
 {
     struct ck_name *n = ck_name_find(grp, e);
     if (!n && e->f.slot > grp->names_floor)
-        GROUP_FAIL(grp, "%s %s slot %llu of ballot %llu, which nobody proposed", who, what,
+        GROUP_FAIL(grp, "%s %s slot %llu of ballot %llu, which was never proposed", who, what,
                    LLU(e->f.slot), LLU(e->e.round));
     else if (n && n->hash != e->hash)
         GROUP_FAIL(grp,
@@ -256,8 +256,9 @@ void ck_choose(struct ck_group *grp, uint64_t slot, uint64_t hash, uint32_t ball
     s->chosen_ballot = ballot;
     grp->chosen_through = slot;
     const struct ck_name *n = s->names;
+    /* No other value is possible. */
     if (hash == CK_UNSEEN && n && !n->next)
-        s->chosen = hash = n->hash; /* it can only be that */
+        s->chosen = hash = n->hash;
     while (n && n->hash != hash)
         n = n->next;
     if (!n && hash == CK_UNSEEN) {
@@ -266,7 +267,7 @@ void ck_choose(struct ck_group *grp, uint64_t slot, uint64_t hash, uint32_t ball
         return;
     }
     if (!n) {
-        GROUP_FAIL(grp, "slot %llu was chosen, and nobody proposed its value", LLU(slot));
+        GROUP_FAIL(grp, "slot %llu was chosen, but its value was never proposed", LLU(slot));
         return;
     }
     struct entry_format f;

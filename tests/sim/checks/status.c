@@ -74,8 +74,10 @@ struct status_check {
     uint64_t trial_ns;
     /* the newest result */
     struct health health;
-    uint32_t heard; /* front ends of which some replica knows that they may have clients, as bits */
-    bool deserted;  /* some replica knows that a front end with clients has become silent */
+    /* One bit for each front end that may have clients, as far as a replica knows. */
+    uint32_t heard;
+    bool knows_silent_frontend; /* some replica knows that a front end with clients has become
+                                   silent */
 };
 
 static struct status_check *check_of(struct trial *r)
@@ -98,7 +100,7 @@ static void note_report(struct status_check *s, json_t *report)
         return;
     bool silent =
         !connected || json_number_or(report, "age_ms", 0) >= (int64_t)(REPORT_FRESH_NS / NS_PER_MS);
-    s->deserted |= silent && has_clients;
+    s->knows_silent_frontend |= silent && has_clients;
     for (unsigned f = 0; f < SIM_FRONTENDS; f++)
         if (strcmp(json_text_or(report, "name", ""), s->run->cluster->frontend[f].host) == 0)
             s->heard |= 1u << f;
@@ -202,7 +204,7 @@ static const struct health *ask(struct status_check *s, enum view view)
     struct health_input in = {
         .inventory = inv, .now_ns = sim_now(s->run->world), .missing = &missing};
     s->heard = 0;
-    s->deserted = false;
+    s->knows_silent_frontend = false;
     inventory_take_book(inv, in.now_ns);
     for (uint32_t i = 0; i < inv->disks.n; i++)
         poll_disk(s, inv, inv->disks.at[i]);
@@ -270,11 +272,11 @@ static const struct frontend *keeps_waiting(const struct trial *r)
     return NULL;
 }
 
-static void require_said_in(struct status_check *s, enum view view, const struct frontend *f,
-                            const char *what)
+static void require_reported_in(struct status_check *s, enum view view, const struct frontend *f,
+                                const char *what)
 {
     const struct health *h = ask(s, view);
-    MARK_IF(view == REPLICAS_ONLY && s->deserted && h->level == HEALTH_WARNING,
+    MARK_IF(view == REPLICAS_ONLY && s->knows_silent_frontend && h->level == HEALTH_WARNING,
             "status: requests wait at a silent front end, and the volume has a lease");
     if (h->level == HEALTH_ERROR || find(h, "frontend_silent", f->host))
         return;
@@ -287,11 +289,11 @@ static void require_said_in(struct status_check *s, enum view view, const struct
                  view == ALL_DAEMONS ? "status says" : "replicas say", h->summary);
 }
 
-static void require_said(struct status_check *s, const struct frontend *f, const char *what)
+static void require_reported(struct status_check *s, const struct frontend *f, const char *what)
 {
     MARK("status: requests wait or fail, and the status is asked");
-    require_said_in(s, ALL_DAEMONS, f, what);
-    require_said_in(s, REPLICAS_ONLY, f, what);
+    require_reported_in(s, ALL_DAEMONS, f, what);
+    require_reported_in(s, REPLICAS_ONLY, f, what);
 }
 
 /* Returns true if a front end answers that has run for the whole limit. */
@@ -313,7 +315,7 @@ static void require_outage(struct status_check *s)
     MARK_IF(observed && !s->heard && find(h, "frontend_waiting", NULL) &&
                 !find(h, "no_majority", NULL) && !find(h, "volume_missing", NULL),
             "status: only a front end knows of an outage");
-    if (h->level != HEALTH_ERROR && (observed || s->deserted))
+    if (h->level != HEALTH_ERROR && (observed || s->knows_silent_frontend))
         cluster_fail(c,
                      "status: no front end has served for more than 10 s, and the status says: %s",
                      h->summary);
@@ -336,12 +338,12 @@ static void look(void *user)
             s->paused_ns[i] = now;
     /* After a pause, a front end may report before it has read the requests that waited for it. */
     if (f && (f->paused || now - s->paused_ns[f->index] > REPORT_INTERVAL_NS + LOOK_NS))
-        require_said(s, f, "waited");
+        require_reported(s, f, "waited");
     for (unsigned i = 0; i < SIM_FRONTENDS; i++)
         if (s->failing[i].last_ns - s->failing[i].since_ns > LIMIT_NS &&
             now - s->failing[i].last_ns < FAILURE_GAP_NS && c->frontend[i].session &&
             s->failing[i].start == c->frontend[i].starts)
-            require_said(s, &c->frontend[i], "failed");
+            require_reported(s, &c->frontend[i], "failed");
     /* A session may begin and end between two looks.  */
     bool served = cluster_serving(c, 0) || c->count.attached != s->attached ||
                   c->frontend[SIM_FRONTENDS].session;

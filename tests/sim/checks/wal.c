@@ -90,7 +90,7 @@ static void forget_from(struct ck_view *v, uint64_t lsn)
     for (uint64_t s = v->last; s > 0 && s + 4096 > v->last; s--)
         if (v->slot[s].lsn >= lsn)
             v->slot[s].hash = 0;
-    if (lsn < v->disk->lsn) { /* the newest batches were lost, and with them what they promised */
+    if (lsn < v->disk->lsn) { /* The newest batches were lost, including their promises. */
         v->promised = (struct ballot){0};
         v->answered = v->ack = (struct ballot){0};
         v->ack_through = 0;
@@ -100,10 +100,8 @@ static void forget_from(struct ck_view *v, uint64_t lsn)
         v->agreed = v->last;
 }
 
-/*
- * Damage in what was not read yet stops the reader: it goes on at the running incarnation's START.
- * The slots that it skips count as lost.
- */
+/* Continues after damage at the START batch of the running process. The skipped slots count as
+ * lost. */
 static bool skip_damage(struct ck_disk *disk)
 {
     uint64_t best = 0, best_lsn = 0;
@@ -203,10 +201,10 @@ static void take_entry(struct ck_view *v, const struct wal_batch *b, const struc
         return;
     }
     bool copied = refill && r->type == WAL_WRITE_REF; /* Its slabs may hold newer blocks by now. */
+    /* A slab could not be written. Its batch counts, and the value will be written again. */
     if (r->type == WAL_WRITE_REF && !copied && v->node->io_failed &&
         !slabs_are_durable(v->disk, &e))
-        e.hash =
-            0; /* a slab could not be written: its batch counts, and the value is to come again */
+        e.hash = 0;
     slot_reserve(v, slot);
     if (refill && r->type == WAL_ENTRY)
         ck_refer_no_more(v, slot); /* The WAL has the value now, so a restart frees the slab. */
@@ -344,7 +342,7 @@ static const struct wal_record *first_record(const struct wal_batch *b)
     return (const void *)((const uint8_t *)(b + 1) + b->front_bytes);
 }
 
-/* r itself, if the batch goes on there. */
+/* Returns `r` if the batch has another record there. */
 static const struct wal_record *next_record(const struct wal_batch *b, const struct wal_record *r)
 {
     const uint8_t *end = (const uint8_t *)b + b->desc_bytes;
@@ -359,8 +357,8 @@ static const struct wal_record *after(const struct wal_record *r)
     return (const void *)((const uint8_t *)r + ((sizeof *r + r->body_bytes + 7) & ~(size_t)7));
 }
 
-/* A later batch says that this one was durable; or did, and a restart that believed it has put its
- * START there. */
+/* Returns true if a later batch confirms that this one was durable, or if a restart has replaced
+ * such a batch with its START. */
 static bool is_confirmed(const struct ck_disk *disk, const struct wal_batch *b)
 {
     uint64_t seq = b->seq, lsn = b->lsn, incarnation = b->incarnation;

@@ -75,7 +75,7 @@ static bool alter_block(struct altered *a, uint64_t block)
         image_locate(machine_shard_of(a->node, a->run->cluster->focus.group), p->place, &off);
     sim_disk_peek(d, off, data, sizeof data);
     if (crc32c(data, sizeof data) != p->crc)
-        return false; /* rotten already */
+        return false; /* It is already damaged. */
     data[0] ^= 1;
     sim_disk_poke(d, off, data, sizeof data);
     a->right_crc = p->crc;

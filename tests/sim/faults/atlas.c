@@ -36,8 +36,8 @@ struct machine *atlas_choose(struct atlas *a, struct fault_rng *g)
                                                                                            : n;
 }
 
-/* It holds all that is chosen, or will have it from those that do; and knows by its disk who votes,
- * unless the operator was told that a majority does. */
+/* Returns true if the replica has all chosen entries or can fetch them. It must also know the
+ * voters durably, unless the operator was told that a majority does. */
 static bool holds_all(struct checks *ck, const struct machine *n, uint64_t *commit)
 {
     const struct cluster *c = n->cluster;
@@ -45,7 +45,7 @@ static bool holds_all(struct checks *ck, const struct machine *n, uint64_t *comm
     if (!g || g->acceptor.needs_resync || g->acceptor.n_lost > 0)
         return false;
     *commit = *commit > g->acceptor.commit ? *commit : g->acceptor.commit;
-    if (c->said_done == c->members.slot)
+    if (c->finished_move_slot == c->members.slot)
         return true;
     if (g->acceptor.committed.slot != c->members.slot || g->acceptor.has_uncommitted)
         return false;
@@ -201,7 +201,7 @@ static void take_batch(struct sim_disk *wal, const struct batches *all, uint32_t
     assert(back < all->n);
     const struct found_batch *b = &all->batch[back];
     *ret = (struct spot){.disk = wal, .off = b->lsn % sim_disk_size(wal), .len = b->bytes};
-    if (ret->off + ret->len > sim_disk_size(wal)) /* a PAD: its payload pages are none */
+    if (ret->off + ret->len > sim_disk_size(wal)) /* A PAD batch has no payload pages. */
         ret->len = BLOCK_SIZE;
 }
 
@@ -225,7 +225,8 @@ static bool find_proven(struct machine *n, struct batches *all)
         return false;
     find_batches(wal, sb.salt, all);
     keep_proven(all, sim_disk_size(wal));
-    if (all->n > 0) /* by place, so that a choice does not hang on the order of the search */
+    /* Sort by place, so that the choice does not depend on the order of the search. */
+    if (all->n > 0)
         qsort(all->batch, all->n, sizeof *all->batch, younger_first);
     return all->n > 0;
 }
@@ -234,7 +235,7 @@ bool atlas_wal_batch(struct machine *n, struct fault_rng *g, struct spot *ret)
 {
     struct batches all = {0};
     bool found = find_proven(n, &all);
-    if (found) { /* more often a young one */
+    if (found) { /* Prefer recent batches. */
         uint32_t back = (uint32_t)(fault_chance(g, 2) ? fault_draw(g, 0, all.n - 1)
                                                       : fault_draw_log(g, 1, all.n) - 1);
         take_batch(sim_dir_find(n->dir, "wal"), &all, back, ret);
@@ -502,7 +503,8 @@ bool atlas_reference(struct machine *n, struct fault_rng *g, struct spot *ret)
 
 /* ---- the rest ---- */
 
-/* Within bounds one copy always stays: a replica must start with it. EXEMPT(damaged_disk) */
+/* Without --beyond, one copy stays intact, and the replica must start with it.
+ * EXEMPT(damaged_disk) */
 bool atlas_superblock(struct atlas *a, struct machine *n, struct fault_rng *g, struct spot *ret)
 {
     unsigned copy = (unsigned)fault_draw(g, 0, SUPERBLOCK_COPIES - 1),

@@ -28,7 +28,7 @@ struct atlas {
     bool beyond;
     unsigned victim;
     unsigned damage[SIM_NODES_MAX];            /* enum damage_kind, for the rest of the run */
-    unsigned superblock_copies[SIM_NODES_MAX]; /* bit: damaged */
+    unsigned superblock_copies[SIM_NODES_MAX]; /* One bit for each damaged copy. */
     bool disk_lost;
 };
 
@@ -39,11 +39,11 @@ struct spot {
 };
 
 void atlas_init(struct atlas *a, struct cluster *c, bool beyond, struct fault_rng *g);
-/* The replica that the next damage hits. NULL: it has no disk to damage just now. */
+/* Returns the replica that the next damage hits, or NULL if it has no disk now. */
 struct machine *atlas_choose(struct atlas *a, struct fault_rng *g);
 /* Returns the victim if it has damage, or NULL. */
 struct machine *atlas_damaged_node(const struct atlas *a);
-/* May this replica lose its disk now? */
+/* Returns true if the volume would survive the loss of this disk now. */
 bool atlas_may_lose(const struct atlas *a, const struct machine *n);
 /*
  * For a change of the voters: may this disk be retired? Every membership that may be in force must
@@ -53,31 +53,31 @@ bool atlas_may_lose(const struct atlas *a, const struct machine *n);
 bool atlas_may_retire(const struct atlas *a, struct checks *ck, const struct machine *n);
 /* Its disk was lost, and with it all damage. */
 void atlas_new_disk(struct atlas *a, const struct machine *n);
-/* Finds a place of a kind. False: there is none now. */
-bool atlas_wal_batch(struct machine *n, struct fault_rng *g,
-                     struct spot *ret); /* a whole batch that was proven durable */
-unsigned atlas_wal_newest(struct machine *n, unsigned want,
-                          struct spot *ret); /* the youngest ones of these; returns how many */
+/* These functions find a place to damage. They return false or 0 if there is none. */
+/* A whole batch that is confirmed as durable. */
+bool atlas_wal_batch(struct machine *n, struct fault_rng *g, struct spot *ret);
+/* Finds the newest confirmed batches, and returns their number. */
+unsigned atlas_wal_newest(struct machine *n, unsigned want, struct spot *ret);
 /* A page of a map, a history or a table, and a block of data. Most of them are in use by the
- * durable root, in any version. */
+ * durable checkpoint, in any version. */
 bool atlas_map_page(struct machine *n, struct fault_rng *g, struct spot *ret);
 bool atlas_data(struct machine *n, struct fault_rng *g, struct spot *ret);
 /* A free block that the running replica is about to use. */
 bool atlas_next_free(struct machine *n, struct fault_rng *g, struct spot *ret);
 /* A slab with the value that a large write brought, whose batch was proven durable. */
 bool atlas_reference(struct machine *n, struct fault_rng *g, struct spot *ret);
-/* Those of one such batch that have their value still; returns how many. */
+/* Finds the slabs of a batch that still hold their value, and returns their number. */
 unsigned atlas_references_of(struct machine *n, const struct spot *batch, struct spot *ret,
                              unsigned cap);
 /* Returns true if the range may be damaged. */
 bool atlas_may_overwrite(struct machine *n, const struct spot *s);
-/* The data blocks of the durable root, the first `cap` of them; returns how many. */
+/* Finds up to `cap` data blocks of the durable checkpoint, and returns their number. */
 unsigned atlas_all_data(struct machine *n, struct spot *ret, unsigned cap);
 bool atlas_superblock(struct atlas *a, struct machine *n, struct fault_rng *g, struct spot *ret);
 bool atlas_meta(struct machine *n, struct fault_rng *g, struct spot *ret);
-/* Notes what was done. */
+/* Records the damage. */
 void atlas_damaged(struct atlas *a, const struct machine *n, enum damage_kind what);
-/* May a replica refuse to start with what was done to it? */
+/* Returns true if the recorded damage allows the replica to refuse to start. */
 bool atlas_excuses_refusal(const struct atlas *a, const struct machine *n);
 
 #endif

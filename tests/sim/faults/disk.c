@@ -22,9 +22,9 @@
 struct armed {
     enum fault kind; /* FAULT_KINDS: none */
     enum sim_io io;  /* SIM_IO_KINDS: any */
-    char disk[12];   /* beginning of its name; empty: any */
+    char disk[12];   /* A prefix of the file's name. */
     bool complete;
-    uint32_t left; /* so many more such operations pass */
+    uint32_t left; /* The number of matching operations before the crash. */
     enum sim_crash how;
     uint64_t outage_ns;
 };
@@ -40,7 +40,7 @@ struct faults_disk {
     uint32_t worn_ahead[SIM_NODES_MAX]; /* free blocks that were worn out just before their use */
     uint32_t failed_starts[SIM_NODES_MAX];
     uint64_t full_until_ns;
-    uint32_t tears[SIM_NODES_MAX]; /* how often it will die in its WAL yet */
+    uint32_t tears[SIM_NODES_MAX]; /* The remaining crashes during WAL writes. */
     struct fault_rng tear[SIM_NODES_MAX];
 };
 
@@ -90,7 +90,7 @@ static void on_io(void *user, struct sim_disk *d, const struct sim_io_info *io)
     struct faults *f = r->faults;
     struct faults_disk *x = f->disk;
     bool no_room = io->kind == SIM_CREATE || (io->kind == SIM_ALLOCATE && io->err == ENOSPC);
-    if (io->complete && io->err && !no_room) /* no room is no error of the disk */
+    if (io->complete && io->err && !no_room) /* A lack of space is not a disk error. */
         count_error(f, n, io);
     if (io->misdirected)
         fault_count(f, FAULT_MISDIRECTED_DATA);
@@ -112,7 +112,7 @@ static void on_io(void *user, struct sim_disk *d, const struct sim_io_info *io)
         return;
     struct armed now = *armed;
     armed->kind = FAULT_KINDS;
-    if (now.kind == FAULT_TORN_LOG) /* most of what is under way lands later, all of it or a part */
+    if (now.kind == FAULT_TORN_LOG) /* Most writes in flight land later, in whole or in part. */
         sim_disk_set_late(d, 2, 5 * NS_PER_MS);
     fault_count(f, now.kind);
     faults_crash_node(f, n, now.how, now.outage_ns);
@@ -185,13 +185,13 @@ static void wear_out(struct faults *f, struct fault_rng *g, struct machine *n)
     bool ahead = fault_chance(g, 2) && f->disk->worn_ahead[n->index]++ < WORN_AHEAD_MAX;
     if (!(ahead ? atlas_next_free(n, g, &s) : atlas_data(n, g, &s)))
         return;
-    fault_say(f, "%s: %s: %llu can't be written any more", n->host, sim_disk_name(s.disk),
+    fault_say(f, "%s: %s: %llu cannot be written any more", n->host, sim_disk_name(s.disk),
               (unsigned long long)s.off);
     sim_disk_refuse(s.disk, s.off, BLOCK_SIZE);
 }
 
-/* A failed write or flush is told, so nothing is lost by it; a block that can't be read is one copy
- * less, hence the victim's alone. */
+/* A failed write or flush is reported, so it loses no data. A failed read loses a copy, so it may
+ * hit only the victim. */
 static void plant_error(struct faults *f, struct fault_rng *g, enum fault kind)
 {
     struct machine *n =
@@ -224,7 +224,7 @@ static void note_damage(struct faults *f, struct machine *n, enum damage_kind wh
 
 static void flip_bits(struct spot *s, struct fault_rng *g)
 {
-    if (fault_chance(g, 8)) { /* a whole sector of something else */
+    if (fault_chance(g, 8)) { /* Replace a whole sector. */
         uint64_t sector[64];
         for (unsigned i = 0; i < ARRAY_LEN(sector); i++)
             sector[i] = fault_draw(g, 0, UINT64_MAX - 1);
@@ -291,8 +291,8 @@ static void damage(struct faults *f, struct fault_rng *g, enum fault kind)
     uint64_t times = fault_chance(g, 3) ? fault_draw_log(g, 1, 30) : 1;
     bool extents = kind == FAULT_FLIP_DATA || kind == FAULT_LATENT_DATA || kind == FAULT_FLIP_MAP ||
                    kind == FAULT_LATENT_MAP;
-    if (f->run->options->beyond && extents &&
-        fault_chance(g, 3)) { /* so much that no copy of some blocks is left */
+    /* Some blocks then lose all copies. */
+    if (f->run->options->beyond && extents && fault_chance(g, 3)) {
         for (unsigned i = 0; i < f->run->cluster->n_nodes; i++)
             if (!f->run->cluster->node[i].formatting && !f->run->cluster->node[i].replaced)
                 damage_node(f, &f->run->cluster->node[i], g, kind, 200);
@@ -335,8 +335,8 @@ static unsigned rot_references(struct faults *f, struct machine *n, struct fault
     return rotten;
 }
 
-/* The values only: a descriptor that is gone together with its successor's would keep the daemon
- * from starting at all. */
+/* Damages only the values. The loss of two consecutive descriptors would keep the daemon from
+ * starting. */
 unsigned faults_rot_newest(struct faults *f, struct machine *n, struct fault_rng *g,
                            unsigned batches)
 {
@@ -572,8 +572,8 @@ static void make_room(struct fault_action *a)
     struct faults *f = a->faults;
     struct machine *n = &f->run->cluster->node[a->a];
     note_refused(f, n);
-    if (sim_now(f->run->world) + GROW_GRACE_NS >=
-        f->disk->full_until_ns) /* it is not full for another reason, longer */
+    /* Another fault may keep it full for longer. */
+    if (sim_now(f->run->world) + GROW_GRACE_NS >= f->disk->full_until_ns)
         cluster_reset_room(n);
 }
 
@@ -586,7 +586,7 @@ void faults_fill_disk(struct faults *f, struct machine *n, uint64_t ns)
     f->disk->full_until_ns = f->disk->full_until_ns > until ? f->disk->full_until_ns : until;
     sim_dir_set_capacity(n->dir, sim_dir_used(n->dir));
     fault_later(f, ns, make_room, n->index, 0, 0);
-    fault_surely(f, ns + GROW_GRACE_NS, end_full_grace, 0, 0, 0);
+    fault_later_always(f, ns + GROW_GRACE_NS, end_full_grace, 0, 0, 0);
 }
 
 static void full_disk(struct faults *f, struct fault_rng *g)
@@ -656,8 +656,8 @@ static bool is_out_of_space(const struct faults *f, const struct machine *n, boo
            f->disk->atlas.damage[n->index] & DAMAGE_MAP;
 }
 
-/* A replica ended by itself. It is started again, as a service manager would do; but a disk that it
- * finds rotten time after time it will always find rotten. EXEMPT(damaged_disk) */
+/* Restarts a replica that has exited, as a service manager does. It gives up if the replica
+ * repeatedly refuses its disk as damaged. EXEMPT(damaged_disk) */
 static bool on_node_failed(void *user, struct machine *n, bool refused, int err, const char *what)
 {
     struct trial *r = user;
@@ -665,7 +665,7 @@ static bool on_node_failed(void *user, struct machine *n, bool refused, int err,
     bool had_errors = f->disk->errors[n->index] > 0;
     bool rotten = refused && atlas_excuses_refusal(&f->disk->atlas, n),
          full = is_out_of_space(f, n, refused, err);
-    fault_say(f, "%s %s: %s (%d)", n->host, refused ? "can't start" : "ended", what, err);
+    fault_say(f, "%s %s: %s (%d)", n->host, refused ? "cannot start" : "ended", what, err);
     MARK_IF(full, "disk: damaged leaves have used up the space");
     if (!had_errors && !rotten && !full)
         return false;
@@ -678,7 +678,7 @@ static bool on_node_failed(void *user, struct machine *n, bool refused, int err,
         (!had_errors || ++f->disk->failed_starts[n->index] >= FAILED_STARTS_MAX))
         n->refused = true;
     else
-        fault_surely(f, 100 * NS_PER_MS, fault_restart_node, n->index, 0, 0);
+        fault_later_always(f, 100 * NS_PER_MS, fault_restart_node, n->index, 0, 0);
     return true;
 }
 
@@ -719,6 +719,6 @@ void faults_disk_stop(struct faults *f)
     }
     if (f->run->may_be_full && f->scenario_kind != SCENARIO_FULL) {
         f->disk->full_until_ns = sim_now(f->run->world) + GROW_GRACE_NS;
-        fault_surely(f, GROW_GRACE_NS, end_full_grace, 0, 0, 0);
+        fault_later_always(f, GROW_GRACE_NS, end_full_grace, 0, 0, 0);
     }
 }

@@ -18,8 +18,8 @@
 #include "tests/sim/workload/resizes.h"
 #include "tests/sim/workload/snapshot_work.h"
 
-/* Two clocks that differ by less than this hold a lease's promise: the holder counts 63/64 of it
- * (P8), and (1 + x) / (1 - x) <= 64/63 for x <= 1/127. EXEMPT(broken_lease) */
+/* Leases are safe up to this drift. The holder relies on 63/64 of a lease (P8), and (1 + x) / (1 -
+ * x) <= 64/63 for x <= 1/127. EXEMPT(broken_lease) */
 #define DRIFT_MAX_PPM 7800
 
 static const char *const names[FAULT_KINDS] = {
@@ -35,7 +35,7 @@ static const char *const names[FAULT_KINDS] = {
     [FAULT_FRONTEND_POWER] = "front end's power cut",
     [FAULT_FRONTEND_RACE] = "front ends race",
     [FAULT_PAUSE_FRONTEND] = "pause of a front end",
-    [FAULT_STORM] = "storm of take-overs",
+    [FAULT_STORM] = "storm of takeovers",
     [FAULT_CUT] = "cut",
     [FAULT_ONE_WAY] = "one-way cut",
     [FAULT_ISOLATED_HOST] = "isolated host",
@@ -196,8 +196,8 @@ void fault_later(struct faults *f, uint64_t ns, void (*fn)(struct fault_action *
     schedule(f, ns, (struct fault_action){.faults = f, .fn = fn, .a = a, .b = b, .x = x});
 }
 
-void fault_surely(struct faults *f, uint64_t ns, void (*fn)(struct fault_action *a), unsigned a,
-                  unsigned b, uint64_t x)
+void fault_later_always(struct faults *f, uint64_t ns, void (*fn)(struct fault_action *a),
+                        unsigned a, unsigned b, uint64_t x)
 {
     schedule(f, ns,
              (struct fault_action){.faults = f, .fn = fn, .a = a, .b = b, .x = x, .surely = true});
@@ -311,7 +311,7 @@ bool faults_crash_frontend(struct faults *f, struct frontend *fe, enum sim_crash
     if (!fe->reactor)
         return false;
     cluster_crash_frontend(fe, how);
-    if (fe->index < f->run->cluster->n_services) /* a tool's session is no service */
+    if (fe->index < f->run->cluster->n_services) /* A tool is not restarted. */
         fault_later(f, outage_ns, on_restart_frontend, fe->index, 0, 0);
     return true;
 }
@@ -358,7 +358,7 @@ static bool pause_host(struct faults *f, struct fault_rng *g, unsigned first, un
     return faults_pause(f, i, fault_outage(g));
 }
 
-/* To the bound, or anywhere within it; it lasts. */
+/* Sets a lasting drift, at the bound or within it. */
 static bool drift(struct faults *f, struct fault_rng *g)
 {
     struct cluster *c = f->run->cluster;
@@ -472,7 +472,8 @@ static bool is_drawn(unsigned kind)
     return kind != FAULT_RESTART_AFTER_ERROR && kind != FAULT_REFUSED_START;
 }
 
-/* A full disk is noticed where stores must grow: the volume is larger than what they begin with. */
+/* Makes the volume larger than the initial stores, so that they must grow and notice a full
+ * disk. */
 static void make_room_scarce(struct faults *f, struct fault_rng *g)
 {
     if (f->weight[FAULT_FULL_DISK] == 0 || f->run->scale.large || fault_chance(g, 3))
@@ -490,8 +491,9 @@ static void draw_weights(struct faults *f)
 {
     struct fault_rng g = fault_stream(f, UINT64_MAX);
     uint64_t on_of_ten = fault_draw(&g, 1, 8);
-    bool storm = fault_chance(&g, 4) || f->run->options->storms; /* and nothing else */
-    for (unsigned k = 0; k < FAULT_ROT_STORM; k++) { /* from there on they are of scenarios */
+    /* Such a run has no other faults. */
+    bool storm = fault_chance(&g, 4) || f->run->options->storms;
+    for (unsigned k = 0; k < FAULT_ROT_STORM; k++) { /* The later kinds belong to scenarios. */
         uint64_t on = fault_draw(&g, 0, 9), extreme = fault_draw(&g, 0, 9);
         uint64_t weight = extreme == 0 ? fault_draw(&g, 20, 100) : fault_draw(&g, 1, 10);
         f->weight[k] = on < on_of_ten && is_drawn(k) ? (uint32_t)weight : 0;
@@ -499,7 +501,7 @@ static void draw_weights(struct faults *f)
             f->weight[k] = k == FAULT_STORM;
         f->total += f->weight[k];
     }
-    if (storm) { /* many attachments, each with writes under way when it ends */
+    if (storm) { /* Many sessions end with writes in flight. */
         f->run->scale.sizes.lease_ms = (uint32_t)fault_draw(&g, 20, 80);
         f->run->scale.requests *= 4;
     }
@@ -515,8 +517,8 @@ static void draw_timing(struct trial *r)
     cfg->write_ns = (struct sim_range){20000, 150000 * slow};
     cfg->durable_ns = (struct sim_range){20000, 200000 * slow};
     cfg->latency_ns = (struct sim_range){5000, 100000 * slow};
-    struct fault_rng g =
-        fault_stream(r->faults, UINT64_MAX - 8); /* its own: the other runs stay as they are */
+    /* A separate stream leaves the other runs unchanged. */
+    struct fault_rng g = fault_stream(r->faults, UINT64_MAX - 8);
     cfg->cuts_spoil = fault_chance(&g, 8);
 }
 

@@ -16,14 +16,14 @@ enum fault {
     FAULT_DRIFT,
     FAULT_FRONTEND_KILL,
     FAULT_FRONTEND_POWER,
-    FAULT_FRONTEND_RACE, /* all of them die, and return at the same time */
+    FAULT_FRONTEND_RACE, /* All front ends crash, and restart together. */
     FAULT_PAUSE_FRONTEND,
-    FAULT_STORM, /* take-overs in quick succession, with front ends cut from some replicas */
+    FAULT_STORM, /* takeovers in quick succession, with front ends cut from some replicas */
     /* network */
     FAULT_CUT,
     FAULT_ONE_WAY,
     FAULT_ISOLATED_HOST,
-    FAULT_ISOLATED_PAIR, /* two hosts that hear only each other */
+    FAULT_ISOLATED_PAIR, /* Two hosts reach only each other. */
     FAULT_RESET,
     FAULT_RESET_AT_BYTE,
     FAULT_OLD_CONNECTION, /* its bytes arrive after a new one was made */
@@ -36,7 +36,7 @@ enum fault {
     FAULT_WRITE_ERROR,
     FAULT_FLUSH_ERROR,
     FAULT_READ_ERROR,
-    FAULT_LATENT_WAL, /* can't be read any more, until written */
+    FAULT_LATENT_WAL, /* A sector is unreadable until it is written. */
     FAULT_LATENT_DATA,
     FAULT_LATENT_MAP,
     FAULT_FLIP_WAL,
@@ -48,19 +48,18 @@ enum fault {
     FAULT_MISDIRECTED_DATA,
     FAULT_DISK_LOST,
     /* consequences of other faults */
-    FAULT_RESTART_AFTER_ERROR, /* a daemon ended by itself because of an error, and came back */
-    FAULT_REFUSED_START,       /* a replica found its disk rotten beyond use, and said so */
-    /* those of scenarios: whole sequences, each tried time after time in runs that are given to it
-       (tests/sim/faults/scenario.c) */
+    FAULT_RESTART_AFTER_ERROR, /* A daemon exited after an error, and was restarted. */
+    FAULT_REFUSED_START,       /* A replica refused its damaged disk. */
+    /* The sequences of faults that scenarios repeat (scenario.c). */
     FAULT_ROT_STORM, /* a WAL's newest batch rots while all are down, and one of the other replicas
                         returns late */
     FAULT_STALE_STREAM, /* a catch-up that began before a stream, and ends when that stream's front
                            end is replaced */
-    FAULT_LATE_ANSWERS, /* a replica's answers arrive when their front end has another ballot */
+    FAULT_LATE_ANSWERS, /* A replica's replies arrive after the front end has changed its ballot. */
     FAULT_REPAIR_STORM, /* data rots faster than it is repaired */
-    FAULT_TORN_LOG,     /* a replica dies with WAL batches under way, time after time */
-    FAULT_TAILS, /* streams begin at replicas that were not heard, and hold more than was to be
-                    known */
+    FAULT_TORN_LOG,     /* A replica repeatedly crashes with WAL batches in flight. */
+    /* A stream opens at a replica that did not answer the PREPARE, and has unknown entries. */
+    FAULT_TAILS,
     /* drawn from a stream of its own (tests/sim/faults/storage.c) */
     FAULT_STORAGE_GONE,
     /* losses of durable state (tests/sim/faults/lost.c) */
@@ -95,15 +94,15 @@ enum fault {
     FAULT_KINDS
 };
 
-/* Some runs have a scenario: nothing happens in them but what is told here, and timing and requests
- * help it. */
+/* A run with a scenario has only that scenario's faults, with suitable timing and requests.
+ * tests/sim/README.md describes each. */
 enum scenario_kind {
-    SCENARIO_DRAWN, /* in options: as the seed says */
+    SCENARIO_DRAWN, /* As an option, it lets the seed choose. */
     SCENARIO_NONE,
     SCENARIO_ROT,
     SCENARIO_STALE,
     SCENARIO_ANSWERS,
-    SCENARIO_CROWD, /* storms of take-overs while all clients write the same few blocks */
+    SCENARIO_CROWD, /* storms of takeovers while all clients write the same few blocks */
     SCENARIO_REPAIR,
     SCENARIO_TORN,
     SCENARIO_SLOW_READS, /* a disk reads more slowly than it writes */

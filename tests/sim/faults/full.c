@@ -165,7 +165,7 @@ static void restart_and_rest(struct trial *r)
 
 static bool is_level(void *user)
 {
-    return cluster_is_level(user);
+    return cluster_is_in_sync(user);
 }
 
 /* The faults may have left a full copy behind, beside a full witness. A trim must end that. */

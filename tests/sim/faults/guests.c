@@ -72,7 +72,7 @@ static const char *address_of(const struct guest *g, unsigned frontend)
 }
 
 /* C6: a local client stays for the life of its front end, and a remote client for the session. */
-static uint64_t epoch_of(const struct guest *g, unsigned frontend)
+static uint64_t generation_of(const struct guest *g, unsigned frontend)
 {
     const struct trial *r = g->user;
     const struct client_host *h = client_host_of(r, frontend);
@@ -142,7 +142,7 @@ static void delay_handshake(struct fault_action *a)
     uint32_t flow = newest_relay_flow(r);
     fault_tell(r, "connection %u is delayed by %.3f s", flow / 2, (double)a->x / 1e9);
     sim_flow_delay(r->world, flow);
-    fault_surely(a->faults, a->x, release_flow, flow, 0, 0);
+    fault_later_always(a->faults, a->x, release_flow, flow, 0, 0);
 }
 
 /* If x is not 0, the connection that replaces this one is delayed for so long. */
@@ -163,7 +163,7 @@ static void delay_flow(struct faults *f, struct fault_rng *g, uint32_t flow, con
     fault_say(f, "the %s %s on connection %u are delayed by %.3f s",
               replies ? "replies to" : "requests of", sender, flow / 2, (double)ns / 1e9);
     sim_flow_delay(f->run->world, flow ^ replies);
-    fault_surely(f, ns, release_flow, flow ^ replies, 0, fault_draw(g, 0, 20 * NS_PER_MS));
+    fault_later_always(f, ns, release_flow, flow ^ replies, 0, fault_draw(g, 0, 20 * NS_PER_MS));
     uint64_t next_ns = fault_chance(g, 2) ? ns / 2 : 0;
     if (breaks)
         fault_later(f, fault_draw(g, 0, ns / 2), break_flow, flow, 0, next_ns);
@@ -203,9 +203,9 @@ static void release_in_next_session(struct fault_action *a)
 {
     struct trial *r = a->faults->run;
     if (r->faults_over || r->cluster->frontend[a->b].session > a->x)
-        fault_surely(a->faults, 0, release_flow, a->a, 0, POLL_NS);
+        fault_later_always(a->faults, 0, release_flow, a->a, 0, POLL_NS);
     else
-        fault_surely(a->faults, POLL_NS, release_in_next_session, a->a, a->b, a->x);
+        fault_later_always(a->faults, POLL_NS, release_in_next_session, a->a, a->b, a->x);
 }
 
 static void cut_from_replicas(struct faults *f, unsigned frontend, uint64_t ns)
@@ -232,7 +232,8 @@ static bool depose(struct faults *f, struct fault_rng *g, unsigned forwarder)
         return true;
     for (uint32_t flow = 0; (flow = next_relay_flow(r, forwarder, holder->index, flow));) {
         sim_flow_delay(r->world, flow);
-        fault_surely(f, POLL_NS, release_in_next_session, flow, holder->index, holder->session);
+        fault_later_always(f, POLL_NS, release_in_next_session, flow, holder->index,
+                           holder->session);
     }
     return true;
 }
@@ -245,7 +246,7 @@ static void release_after_stage(struct fault_action *a)
     if (stage == NO_SCENE || stage > a->b)
         release_flow(a);
     else
-        fault_surely(a->faults, POLL_NS, release_after_stage, a->a, a->b, a->x);
+        fault_later_always(a->faults, POLL_NS, release_after_stage, a->a, a->b, a->x);
 }
 
 static void delay_through_stage(struct faults *f, unsigned from, unsigned to, bool replies,
@@ -253,7 +254,7 @@ static void delay_through_stage(struct faults *f, unsigned from, unsigned to, bo
 {
     for (uint32_t flow = 0; (flow = next_relay_flow(f->run, from, to, flow));) {
         sim_flow_delay(f->run->world, flow ^ replies);
-        fault_surely(f, POLL_NS, release_after_stage, flow ^ replies, last, POLL_NS);
+        fault_later_always(f, POLL_NS, release_after_stage, flow ^ replies, last, POLL_NS);
     }
 }
 
@@ -312,7 +313,7 @@ static void poll_scene(struct fault_action *a)
     if (s->stage == NO_SCENE)
         guest_unpin(r->guests->guest);
     else
-        fault_surely(a->faults, POLL_NS, poll_scene, 0, 0, 0);
+        fault_later_always(a->faults, POLL_NS, poll_scene, 0, 0, 0);
 }
 
 static bool begin_scene(struct faults *f)
@@ -323,7 +324,7 @@ static bool begin_scene(struct faults *f)
     fault_say(f, "%s is led to a deposed holder", g->host);
     guest_pin(g, SIM_FRONTENDS);
     enter_stage(f->run, AT_OLD_HOLDER);
-    fault_surely(f, POLL_NS, poll_scene, 0, 0, 0);
+    fault_later_always(f, POLL_NS, poll_scene, 0, 0, 0);
     return true;
 }
 
@@ -374,7 +375,7 @@ void guests_draw(struct faults *f, struct fault_rng *g)
 
 void guests_start(struct trial *r, const char *name, uint64_t first_block)
 {
-    static const struct guest_handler handler = {address_of, epoch_of, on_tell, on_fail};
+    static const struct guest_handler handler = {address_of, generation_of, on_tell, on_fail};
     struct cluster *c = r->cluster;
     if (!c->sizes.forwards || c->broken)
         return;

@@ -10,11 +10,11 @@
 
 #define FAULT_HOSTS (SIM_NODES_MAX + SIM_PROPOSERS_MAX) /* at most: replicas, then front ends */
 
-/* How long something is broken: milliseconds, or less than a second, or many seconds. */
+/* Draws the length of an outage, from milliseconds to many seconds. */
 uint64_t fault_outage(struct fault_rng *g);
 
-/* The end of a fault, or its next stage. Void once the faults are over: faults_stop() ends
- * everything by itself. */
+/* The end of a fault, or its next stage. It is skipped after faults_stop(), which ends all
+ * faults. */
 struct fault_action {
     struct list link;
     struct faults *faults;
@@ -29,10 +29,10 @@ struct scene {
     bool on;
     unsigned victim, other[2]; /* replicas */
     unsigned left;             /* steps */
-    bool held;                 /* answers wait */
+    bool held;                 /* The replies are delayed. */
     uint64_t until_ns;         /* The deadline for the awaited state. */
     unsigned frontend;
-    uint64_t round; /* its ballot's, when the scene began */
+    uint64_t round; /* The round of its ballot when the scene began. */
     struct fault_rng g;
 };
 
@@ -40,8 +40,8 @@ struct faults {
     struct trial *run;
     uint64_t seed;
     uint32_t weight[FAULT_KINDS], total;
-    struct sim_range gap_ns; /* from one to the next */
-    uint32_t next;           /* index of the next */
+    struct sim_range gap_ns; /* The time between two faults. */
+    uint32_t next;           /* The index of the next fault. */
     uint64_t count[FAULT_KINDS];
     struct list actions;
     unsigned n_hosts;
@@ -49,8 +49,8 @@ struct faults {
     uint64_t reset_at_byte[FAULT_HOSTS][FAULT_HOSTS]; /* armed */
     struct faults_disk *disk;
     struct faults_lost *lost; /* NULL: no replica loses its state in this run */
-    bool storm;               /* one is under way */
-    bool storm_rots;          /* ... and WALs rot in it */
+    bool storm;               /* A storm is in progress. */
+    bool storm_rots;          /* That storm also damages WALs. */
     uint64_t rival_until_ns;
     uint64_t storm_writes[SIM_NODES_MAX]; /* The WAL's count of writes when kill_writing() began. */
     enum scenario_kind scenario_kind;
@@ -64,17 +64,17 @@ struct faults {
 void faults_apply(struct faults *f, enum fault kind, struct fault_rng *g);
 /* Starts or resumes the process of host i, if it can run. */
 void faults_revive(struct faults *f, unsigned i);
-/* Where what concerns number `index` is drawn from; numbers from UINT64_MAX down concern the whole
+/* Returns the random stream of a fault. Indices from UINT64_MAX down are for choices of the whole
  * run. */
 struct fault_rng fault_stream(const struct faults *f, uint64_t index);
 void fault_count(struct faults *f, enum fault kind);
-/* For people: what fault number `index` does. */
+/* Describes the current fault, for --faults. */
 void fault_say(struct faults *f, const char *fmt, ...) PRINTF_LIKE(2, 3);
 void fault_later(struct faults *f, uint64_t ns, void (*fn)(struct fault_action *a), unsigned a,
                  unsigned b, uint64_t x);
 /* The same, also when the faults are over meanwhile. */
-void fault_surely(struct faults *f, uint64_t ns, void (*fn)(struct fault_action *a), unsigned a,
-                  unsigned b, uint64_t x);
+void fault_later_always(struct faults *f, uint64_t ns, void (*fn)(struct fault_action *a),
+                        unsigned a, unsigned b, uint64_t x);
 const char *fault_host(struct faults *f, unsigned i);
 /* Suspends the process of host i for ns. Returns false if it does not run. */
 bool faults_pause(struct faults *f, unsigned i, uint64_t ns);
@@ -83,7 +83,7 @@ bool faults_crash_frontend(struct faults *f, struct frontend *fe, enum sim_crash
                            uint64_t outage_ns);
 bool faults_crash_node(struct faults *f, struct machine *n, enum sim_crash how, uint64_t outage_ns);
 
-/* tests/sim/faults/net.c. False: not a fault of this part. */
+/* net.c. Returns false if the kind is not a network fault. */
 bool faults_net_apply(struct faults *f, enum fault kind, struct fault_rng *g);
 void faults_net_stop(struct faults *f);
 /* Holds back the bytes from host a to host b until faults_release(). */
@@ -97,7 +97,7 @@ void faults_late(struct faults *f, unsigned a, unsigned b, uint64_t late_ns, uin
                  uint64_t for_ns);
 
 /* tests/sim/faults/storm.c */
-/* False: there is one already. */
+/* Returns false if a storm is already in progress. */
 bool faults_storm(struct faults *f, struct fault_rng *g);
 /* A front end that prepares or starts a session, or NULL. */
 struct frontend *faults_find_rival(struct faults *f);
@@ -106,17 +106,17 @@ struct frontend *faults_find_rival(struct faults *f);
 void faults_storage_draw(struct faults *f);
 void faults_storage_start(struct faults *f);
 
-/* tests/sim/faults/scenario.c: after the weights, which it may replace */
+/* scenario.c. Call it after drawing the weights, which it may replace. */
 void faults_draw_scenario(struct faults *f);
 
 /* tests/sim/faults/lost.c: decides whether a replica loses durable state in this run, and schedules
  * it. */
 void faults_lost_start(struct faults *f);
 
-/* tests/sim/faults/scene.c. False: one is being played already. */
+/* scene.c. Returns false if a scene is already in progress. */
 bool faults_scene(struct faults *f, enum fault kind, struct fault_rng *g);
 
-/* tests/sim/faults/disk.c: may this disk be retired? It is another one now. */
+/* disk.c. These functions ask whether a disk may be destroyed, and record its replacement. */
 bool faults_may_lose(struct faults *f, const struct machine *n);
 void faults_new_disk(struct faults *f, const struct machine *n);
 /* Its disks take `factor` times as long, for so long. */

@@ -70,7 +70,7 @@ static bool ends_before_checkpoint(const struct sim_disk *wal, const struct root
     return true;
 }
 
-/* Was a durable batch written after a later checkpoint than the newest one in `meta`? */
+/* Returns true if a durable batch follows a later checkpoint than the newest one in `meta`. */
 static bool wal_is_newer(struct machine *n, struct sim_disk *meta)
 {
     struct spot s;

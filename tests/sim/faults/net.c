@@ -74,8 +74,8 @@ static void cut_pair(struct faults *f, struct fault_rng *g, bool one_way)
 static void isolate_host(struct faults *f, struct fault_rng *g)
 {
     unsigned a = (unsigned)fault_draw(g, 0, f->n_hosts - 1);
-    uint64_t how = fault_draw(g, 0, 3),
-             ns = fault_outage(g); /* 0: it hears but is not heard; 1: the other way round */
+    /* With 0 the host only receives, and with 1 it only sends. */
+    uint64_t how = fault_draw(g, 0, 3), ns = fault_outage(g);
     fault_say(f, "%s is isolated%s for %.3f s", fault_host(f, a),
               how == 0   ? " (hears)"
               : how == 1 ? " (is heard)"

@@ -111,7 +111,7 @@ static int request(struct recovery *s, const char *name, uint16_t type, uint32_t
         const struct frontend *f = cluster_serving(s->cluster, sim_rand(s->run->world));
         if (!f || s->nbd.state != NBD_CLIENT_DOWN)
             continue;
-        free(s->io.told);
+        free(s->io.extents);
         s->io = (struct nbd_io){.type = type,
                                 .offset = first_block(s, index) * BLOCK_SIZE,
                                 .length = BLOCK_SIZE,
@@ -119,7 +119,7 @@ static int request(struct recovery *s, const char *name, uint16_t type, uint32_t
         o.address = f->nbd_address;
         nbd_client_connect(&s->nbd, &o);
         if (await_reply(s) && s->io.error == 0)
-            return s->io.told ? (int)s->io.told->status : s->data[0];
+            return s->io.extents ? (int)s->io.extents->status : s->data[0];
         if (s->io.error == NBD_EIO && strcmp(name, "vol0@lost") == 0)
             break;
     }
@@ -383,6 +383,6 @@ void recovery_play(struct trial *r)
     sim_reactor_crash(s.reactor, SIM_KILL);
     sim_bury(s.rpc);
     sim_bury(s.tool);
-    free(s.io.told);
+    free(s.io.extents);
     free(s.table);
 }

@@ -75,8 +75,8 @@ static void slow_down_reads(struct faults *f, struct fault_rng *g)
     cfg->read_ns = (struct sim_range){most / 8, most};
 }
 
-/* Replicas scrub in an eighth of the small runs, and then all the time: from a stream of its own,
- * so that the other runs stay as they are. */
+/* In an eighth of the small runs, replicas scrub continuously. A separate random stream leaves the
+ * other runs unchanged. */
 static void draw_scrub(struct faults *f)
 {
     struct fault_rng g = fault_stream(f, UINT64_MAX - 3);
@@ -286,7 +286,7 @@ void faults_draw_scenario(struct faults *f)
     case SCENARIO_ANSWERS:
         only(f, FAULT_LATE_ANSWERS, 100 * NS_PER_MS);
         crowd(f, &g);
-        s->requests *= 3; /* several under way whenever a front end is cut off */
+        s->requests *= 3; /* Several are then in flight whenever a front end is cut off. */
         break;
     case SCENARIO_CROWD:
         only(f, FAULT_STORM, 100 * NS_PER_MS);

@@ -94,7 +94,8 @@ static void rot_crash(struct fault_action *a)
     uint64_t away_ns = fault_chance(&s->g, 6)
                            ? NS_PER_MS
                            : 3 * lease_of(f) + fault_draw_log(&s->g, 20 * NS_PER_MS, NS_PER_S);
-    for (unsigned i = 0; i < f->run->cluster->n_services; i++) /* they would have the values, too */
+    /* The front ends have the values too. */
+    for (unsigned i = 0; i < f->run->cluster->n_services; i++)
         if (!fault_chance(&s->g, 8))
             faults_crash_frontend(f, &c->frontend[i], SIM_KILL,
                                   fault_draw_log(&s->g, NS_PER_MS / 10, 20 * NS_PER_MS));
@@ -189,7 +190,7 @@ static void answers_arrive(struct fault_action *a)
     end_in(f, 3 * lease_of(f) + fault_draw_log(&f->scene.g, 10 * NS_PER_MS, 200 * NS_PER_MS));
 }
 
-/* Soon after the front end has begun anew: it needs the slow one's answers still. */
+/* Waits until the front end prepares again. It then still needs the slow replica's replies. */
 static void answers_watch_again(struct fault_action *a)
 {
     struct faults *f = a->faults;
@@ -237,7 +238,7 @@ static bool play_answers(struct faults *f)
              slow_ns = fault_draw_log(&s->g, NS_PER_MS, 60 * NS_PER_MS);
     for (unsigned k = 0; k < 2; k++)
         faults_late(f, host, s->other[k], ns, 0, ns);
-    /* Until then it can be read from: parts of blocks are written, too. */
+    /* Until then the replica serves reads, which partial writes need. */
     s->held = fault_chance(&s->g, 2);
     if (s->held)
         faults_hold(f, s->victim, host);
@@ -412,8 +413,8 @@ static bool play_repair(struct faults *f)
     s->left = (unsigned)fault_draw_log(&s->g, 20, 160);
     uint64_t late_ns = fault_draw_log(&s->g, 8 * NS_PER_MS, 256 * NS_PER_MS),
              for_ns = s->left * 5 * NS_PER_MS;
-    bool behind = fault_chance(&s->g, 3); /* it gets its entries late; or its peers' answers, and
-                                             then it is the one to be read from */
+    /* Either its entries arrive late, or its peers' replies do, so that it gets the reads. */
+    bool behind = fault_chance(&s->g, 3);
     for (unsigned k = 0; k < 2; k++) {
         if (!behind)
             faults_late(f, s->other[k], s->victim, late_ns, 0, for_ns);
@@ -455,6 +456,6 @@ bool faults_scene(struct faults *f, enum fault kind, struct fault_rng *g)
     s->on = plays;
     if (plays)
         fault_say(f, "%s, with r%u", fault_name(kind), s->victim + 1);
-    return plays &&
-           kind == FAULT_REPAIR_STORM; /* the others are counted when they come to their point */
+    /* The other kinds are counted when they reach their last stage. */
+    return plays && kind == FAULT_REPAIR_STORM;
 }

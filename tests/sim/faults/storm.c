@@ -58,9 +58,8 @@ static void kill_again(struct fault_action *a)
                       fault_draw_log(&g, NS_PER_MS / 10, 10 * NS_PER_MS));
 }
 
-/* Killed with a write of its WAL under way, which may land when its successor has read the WAL
- * already, if that did not wait for the lock; and once more, so that another one reads what has
- * become of it. */
+/* Kills a replica with a WAL write in flight. If the next process did not wait for the lock, the
+ * write could land after its recovery. A second kill makes a third process read the result. */
 static void kill_writing(struct fault_action *a)
 {
     struct faults *f = a->faults;

@@ -33,13 +33,13 @@ static void send_request(struct timer *t)
     struct load_volume *v = lane->volume;
     struct load *l = v->load;
     if (v->nbd.state != NBD_CLIENT_READY ||
-        (v->job.once ? lane->n_sent == lane->n_places : v->is_stopping)) {
+        (v->pattern.once ? lane->n_sent == lane->n_places : v->is_stopping)) {
         v->n_active_lanes--;
         return;
     }
-    uint32_t n = v->job.bytes / BLOCK_SIZE;
+    uint32_t n = v->pattern.bytes / BLOCK_SIZE;
     uint32_t first = lane->first_block + lane->n_sent++ % lane->n_places * n;
-    bool reads = load_draw(l, 0, 99) < v->job.read_percent;
+    bool reads = load_draw(l, 0, 99) < v->pattern.read_percent;
     for (size_t i = 0; i < n && !reads; i++) {
         struct load_tag tag = {v->group, first + (uint32_t)i, ++v->version};
         v->blocks[tag.block].sent = tag.version;
@@ -48,8 +48,8 @@ static void send_request(struct timer *t)
     }
     lane->io = (struct nbd_io){.type = reads ? NBD_CMD_READ : NBD_CMD_WRITE,
                                .offset = (uint64_t)first * BLOCK_SIZE,
-                               .length = v->job.bytes,
-                               .data = reads ? realloc_must(NULL, v->job.bytes) : l->payload};
+                               .length = v->pattern.bytes,
+                               .data = reads ? realloc_must(NULL, v->pattern.bytes) : l->payload};
     lane->sent_ns = sim_now(l->world);
     nbd_client_submit(&v->nbd, &lane->io);
 }
@@ -111,7 +111,7 @@ static void on_replied(struct nbd_client *c, struct nbd_io *io)
         load_fail(v->load, "a request to %s has failed: %s", v->name, strerror((int)io->error));
     if (io->type == NBD_CMD_READ)
         free(io->data);
-    think(lane, io->error ? 5 * NS_PER_S : v->job.think_ns);
+    think(lane, io->error ? 5 * NS_PER_S : v->pattern.think_ns);
 }
 
 static void on_lost(struct nbd_client *c, struct nbd_io *io)
@@ -121,45 +121,47 @@ static void on_lost(struct nbd_client *c, struct nbd_io *io)
     v->n_active_lanes--;
 }
 
-/* ---- jobs ---- */
+/* ---- patterns ---- */
 
-static void start_lanes(struct load_volume *v, struct load_job job, uint32_t n_places)
+static void start_lanes(struct load_volume *v, struct load_pattern pattern, uint32_t n_places)
 {
-    uint32_t lane_blocks = n_places * (job.bytes / BLOCK_SIZE), n_blocks = job.depth * lane_blocks;
+    uint32_t lane_blocks = n_places * (pattern.bytes / BLOCK_SIZE),
+             n_blocks = pattern.depth * lane_blocks;
     if (v->load->result->failed)
         return;
     assert(v->n_active_lanes == 0 && n_blocks <= LOAD_VOLUME_BYTES / BLOCK_SIZE);
     v->blocks = realloc_must(v->blocks, max_u64(n_blocks, v->n_blocks) * sizeof *v->blocks);
     while (v->n_blocks < n_blocks)
         v->blocks[v->n_blocks++] = (struct block_versions){0};
-    v->job = job;
+    v->pattern = pattern;
     v->is_stopping = false;
-    v->n_active_lanes = job.depth;
-    v->lanes = realloc_must(v->lanes, job.depth * sizeof *v->lanes);
-    for (uint32_t i = 0; i < job.depth; i++) {
+    v->n_active_lanes = pattern.depth;
+    v->lanes = realloc_must(v->lanes, pattern.depth * sizeof *v->lanes);
+    for (uint32_t i = 0; i < pattern.depth; i++) {
         v->lanes[i] = (struct lane){.volume = v,
                                     .timer.fn = send_request,
                                     .first_block = i * lane_blocks,
                                     .n_places = n_places};
-        think(&v->lanes[i], job.think_ns);
+        think(&v->lanes[i], pattern.think_ns);
     }
 }
 
-void load_run_job(struct load_volume *v, struct load_job job)
+void load_run_pattern(struct load_volume *v, struct load_pattern pattern)
 {
-    start_lanes(v, job, job.bytes == BLOCK_SIZE && !job.think_ns && !job.once ? 4 : 1);
+    start_lanes(v, pattern,
+                pattern.bytes == BLOCK_SIZE && !pattern.think_ns && !pattern.once ? 4 : 1);
 }
 
 void load_drain(struct load *l)
 {
     for_each_volume(v, l) {
         v->is_stopping = true;
-        for (uint32_t i = 0; i < v->job.depth; i++)
+        for (uint32_t i = 0; i < v->pattern.depth; i++)
             if (v->lanes[i].timer.heap_index)
                 think(&v->lanes[i], 0);
     }
     for_each_volume(v, l)
-        if (!v->is_blocked && !LOAD_AWAIT(l, v->n_active_lanes == 0, PATIENCE_NS))
+        if (!v->is_blocked && !LOAD_AWAIT(l, v->n_active_lanes == 0, WAIT_MAX_NS))
             load_fail(l, "a request to %s gets no reply", v->name);
 }
 
@@ -173,9 +175,10 @@ void load_verify(struct load *l)
     load_drain(l);
     for_each_volume(v, l) {
         uint32_t n = (uint32_t)min_u64(v->n_blocks, MIB / BLOCK_SIZE);
-        struct load_job job = {n * BLOCK_SIZE, .depth = 1, .read_percent = 100, .once = true};
+        struct load_pattern pattern = {n * BLOCK_SIZE, .depth = 1, .read_percent = 100,
+                                       .once = true};
         if (must_serve(v) && n > 0)
-            start_lanes(v, job, (v->n_blocks + n - 1) / n);
+            start_lanes(v, pattern, (v->n_blocks + n - 1) / n);
     }
     load_drain(l);
 }
@@ -271,7 +274,7 @@ void load_connect_from(struct load_volume *first)
     for (const struct load_volume *v = first; v < end; v++) {
         while (next < end && next - v < CONNECTS_MAX)
             load_connect(next++);
-        if (!LOAD_AWAIT(l, v->was_ready, PATIENCE_NS))
+        if (!LOAD_AWAIT(l, v->was_ready, WAIT_MAX_NS))
             load_fail(l, "%s does not admit its client", v->name);
     }
 }

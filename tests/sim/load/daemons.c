@@ -25,7 +25,7 @@ static struct node publish(struct load *l, enum node_role role, const char *pref
 
 void load_await_pending(struct load *l)
 {
-    if (!LOAD_AWAIT(l, l->n_pending == 0, PATIENCE_NS))
+    if (!LOAD_AWAIT(l, l->n_pending == 0, WAIT_MAX_NS))
         load_fail(l, "a disk does not start, or does not create a volume");
 }
 
@@ -199,7 +199,7 @@ static void create_members(struct load_volume *v, uint32_t disks)
     m.label.n_replicas = (uint8_t)m.n_voters;
     l->n_pending += m.n_voters;
     for (unsigned i = 0; i < m.n_voters; i++)
-        rpc_call(l->rpc, &m.voter[i], &create, PATIENCE_NS, on_created, v);
+        rpc_call(l->rpc, &m.voter[i], &create, WAIT_MAX_NS, on_created, v);
     if (l->n_pending >= CREATIONS_MAX)
         load_await_pending(l);
 }

@@ -9,7 +9,7 @@
 
 /* ---- blocked groups ---- */
 
-/* The first volume will be blocked. All others have light jobs. */
+/* The first volume will be blocked. All others have light patterns. */
 static struct load_volume *start_bystanders(struct load *l, uint32_t blocked_disks,
                                             uint32_t other_disks, uint32_t watched_disks)
 {
@@ -20,7 +20,7 @@ static struct load_volume *start_bystanders(struct load *l, uint32_t blocked_dis
     load_connect_from(l->volume);
     load_watch(l, watched_disks);
     for (unsigned i = 1; i < l->n_volumes; i++)
-        load_run_job(&l->volume[i], JOB_LIGHT(200 * NS_PER_MS));
+        load_run_pattern(&l->volume[i], PATTERN_LIGHT(200 * NS_PER_MS));
     return l->volume;
 }
 
@@ -47,7 +47,7 @@ void load_play_no_majority(struct load *l)
     load_await_pending(l);
     /* The other volumes now need the disk that has the entries that cannot be chosen. */
     load_kill_disk(&l->disk[2]);
-    load_run_job(blocked, JOB_STREAM);
+    load_run_pattern(blocked, PATTERN_STREAM);
     load_wait(l, load_draw(l, 0, 50) * NS_PER_MS);
     sim_pause(l->disk[3].process);
     load_kill_disk(&l->disk[4]);
@@ -60,7 +60,7 @@ void load_play_no_majority(struct load *l)
     check_bystanders(l);
     sim_resume(l->disk[3].process);
     load_connect_from(l->volume);
-    if (!LOAD_AWAIT(l, blocked->n_active_lanes == 0, PATIENCE_NS))
+    if (!LOAD_AWAIT(l, blocked->n_active_lanes == 0, WAIT_MAX_NS))
         load_fail(l, "%s does not continue when its majority returns", blocked->name);
     load_wait(l, NS_PER_S);
     blocked->is_blocked = false;
@@ -74,13 +74,13 @@ void load_play_no_space(struct load *l)
     struct load_volume *blocked = start_bystanders(l, DISKS(0, 2, 3), DISKS(0, 1, 2), UINT32_MAX);
     /* This volume needs the full disks for its lease. */
     struct load_volume *reader = load_add_volume(l, 0, DISKS(0, 2, 3));
-    struct load_job job = JOB_LIGHT(200 * NS_PER_MS);
-    job.read_percent = 100;
+    struct load_pattern pattern = PATTERN_LIGHT(200 * NS_PER_MS);
+    pattern.read_percent = 100;
     load_connect_from(reader);
-    load_run_job(reader, job);
-    load_run_job(blocked, JOB_STREAM);
-    blocked->job.think_ns = 10 * NS_PER_S; /* The first writes fill the disks. */
-    if (!LOAD_AWAIT(l, blocked->n_errors > 0, PATIENCE_NS))
+    load_run_pattern(reader, pattern);
+    load_run_pattern(blocked, PATTERN_STREAM);
+    blocked->pattern.think_ns = 10 * NS_PER_S; /* The first writes fill the disks. */
+    if (!LOAD_AWAIT(l, blocked->n_errors > 0, WAIT_MAX_NS))
         load_fail(l, "%s does not report that its disks are full", blocked->name);
     check_bystanders(l);
 }
@@ -92,7 +92,7 @@ void load_play_lagging(struct load *l)
     struct sim_drive *slow = sim_dir_drive(l->disk[load_draw(l, 0, 2)].dirs.top);
     slow->bytes_per_s = load_draw(l, 4, 16) * MIB;
     stream->is_blocked = false;
-    load_run_job(stream, (struct load_job){.bytes = MIB, .depth = 8});
+    load_run_pattern(stream, (struct load_pattern){.bytes = MIB, .depth = 8});
     if (!LOAD_AWAIT(l, stream->tally.requests >= 96, 5 * NS_PER_S))
         load_fail(l, "%s waits for its slowest disk", stream->name);
     stream->is_stopping = true;
@@ -118,7 +118,8 @@ void load_play_damaged(struct load *l)
 {
     struct load_volume *blocked = start_bystanders(l, DISKS(0, 1, 2), DISKS(0, 1, 2), UINT32_MAX);
     sim_set_tap(l->world, &(struct sim_tap){.sent = damage_entry, .user = blocked});
-    load_run_job(blocked, (struct load_job){.bytes = BLOCK_SIZE << load_draw(l, 0, 4), .depth = 1});
+    load_run_pattern(blocked,
+                     (struct load_pattern){.bytes = BLOCK_SIZE << load_draw(l, 0, 4), .depth = 1});
     check_bystanders(l);
     load_print(l, "the damaged entry was sent %u times", (unsigned)blocked->n_errors);
     if (blocked->tally.requests > 0)
@@ -132,17 +133,17 @@ enum cycle_step { CYCLE_OPENING, CYCLE_WRITING, CYCLE_READING, CYCLE_CLOSING };
 /* Each session writes and reads the same blocks, so that an old reply matches a new request. */
 static enum cycle_step continue_cycle(struct load_volume *v, enum cycle_step step)
 {
-    struct load_job job = {.bytes = 64 * KIB, .depth = 1, .once = true};
+    struct load_pattern pattern = {.bytes = 64 * KIB, .depth = 1, .once = true};
     if (v->n_active_lanes > 0 || (step == CYCLE_OPENING && !v->was_ready) ||
         (step == CYCLE_CLOSING && load_find_open(v)))
         return step;
-    job.read_percent = step == CYCLE_WRITING ? 100 : 0;
+    pattern.read_percent = step == CYCLE_WRITING ? 100 : 0;
     if (step == CYCLE_CLOSING)
         load_connect(v);
     else if (step == CYCLE_READING)
         load_disconnect(v);
     else
-        load_run_job(v, job);
+        load_run_pattern(v, pattern);
     return step == CYCLE_CLOSING ? CYCLE_OPENING : step + 1;
 }
 
@@ -186,7 +187,7 @@ void load_play_reopen(struct load *l)
 void load_play_restored(struct load *l)
 {
     bool stays_open = l->variant % 2 == 0;
-    struct load_job write = {.bytes = BLOCK_SIZE, .depth = 4, .once = true};
+    struct load_pattern write = {.bytes = BLOCK_SIZE, .depth = 4, .once = true};
     struct load_disk *restored = &l->disk[0], *away = &l->disk[stays_open ? 1 : 2];
     l->n_disks = 5;
     l->wal_bytes = 16 * MIB;
@@ -199,7 +200,7 @@ void load_play_restored(struct load *l)
     struct sim_dir *image = sim_dir_new(l->world, "copy", UINT64_MAX);
     daemon_copy_dir(l->world, image, restored->dirs.top);
     load_kill_disk(&l->disk[2]);
-    load_run_job(v, write);
+    load_run_pattern(v, write);
     load_drain(l);
     if (!stays_open)
         load_disconnect(v);
@@ -216,7 +217,7 @@ void load_play_restored(struct load *l)
     load_start_disk(restored);
     load_reset_tallies(l);
     if (stays_open) {
-        load_run_job(v, write);
+        load_run_pattern(v, write);
     } else {
         load_settle(l);
         load_connect(v);
@@ -230,7 +231,7 @@ void load_play_restored(struct load *l)
     /* The disk must not vote for the volumes whose checks it has passed either. */
     sim_pause(l->disk[3].process);
     for (unsigned i = 1; i < l->n_volumes; i++)
-        load_run_job(&l->volume[i], write);
+        load_run_pattern(&l->volume[i], write);
     if (LOAD_AWAIT(l, l->cost_bytes > 0, BYSTANDER_WAIT_NS))
         load_fail(l, "the restored disk votes after it has failed a check");
     sim_resume(l->disk[3].process);

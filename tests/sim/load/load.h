@@ -22,7 +22,7 @@
 #define LOAD_VOLUMES_MAX 1000u
 #define LOAD_VOLUME_BYTES (32 * MIB)
 #define REQUEST_COST_BYTES (16 * KIB) /* A request costs its data plus this. */
-#define PATIENCE_NS (60 * NS_PER_S)
+#define WAIT_MAX_NS (60 * NS_PER_S)
 /* A set of disks has one bit for each. */
 #define DISKS(a, b, c) (1u << (a) | 1u << (b) | 1u << (c))
 
@@ -44,17 +44,18 @@ struct load_frontend {
 };
 
 /* The requests of a client. Each of `depth` lanes has its own blocks, and one request at a time. */
-struct load_job {
+struct load_pattern {
     uint32_t bytes, depth;
     uint32_t read_percent;
     uint64_t think_ns; /* The mean time between a reply and the lane's next request. */
     bool once;         /* Each lane ends after its last block. */
 };
 
-#define JOB_STREAM ((struct load_job){.bytes = MIB, .depth = 32})
-#define JOB_WRITER ((struct load_job){.bytes = BLOCK_SIZE, .depth = 1})
-#define JOB_LIGHT(think) \
-    ((struct load_job){.bytes = BLOCK_SIZE, .depth = 1, .read_percent = 50, .think_ns = (think)})
+#define PATTERN_STREAM ((struct load_pattern){.bytes = MIB, .depth = 32})
+#define PATTERN_WRITER ((struct load_pattern){.bytes = BLOCK_SIZE, .depth = 1})
+#define PATTERN_LIGHT(think) \
+    ((struct load_pattern){  \
+        .bytes = BLOCK_SIZE, .depth = 1, .read_percent = 50, .think_ns = (think)})
 
 /* The successful requests since load_reset_tallies(). */
 struct load_tally {
@@ -77,7 +78,7 @@ struct load_volume {
     struct timer connect_timer;
     bool wants_connection, was_ready;
     bool is_blocked; /* The scene obstructs it, so it may wait, fail and lose its lease. */
-    struct load_job job;
+    struct load_pattern pattern;
     struct lane *lanes;
     uint32_t n_active_lanes;
     bool is_stopping;
@@ -165,9 +166,9 @@ void load_connect(struct load_volume *v);
 void load_disconnect(struct load_volume *v);
 /* Connects the clients of all volumes from `first` on, and waits for them. */
 void load_connect_from(struct load_volume *first);
-/* The previous job must have ended. */
-void load_run_job(struct load_volume *v, struct load_job job);
-/* Ends the jobs, and waits for the requests of the volumes that are not blocked. */
+/* The previous pattern must have ended. */
+void load_run_pattern(struct load_volume *v, struct load_pattern pattern);
+/* Ends the patterns, and waits for the requests of the volumes that are not blocked. */
 void load_drain(struct load *l);
 void load_reset_tallies(struct load *l);
 /* Each connected volume that is not blocked must complete a request within this time. */

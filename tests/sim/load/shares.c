@@ -15,7 +15,7 @@ static void run_phase(struct load *l, uint64_t cost_bytes)
     load_reset_tallies(l);
     if (l->options->fault_ns)
         load_wait(l, l->options->fault_ns);
-    else if (!LOAD_AWAIT(l, l->cost_bytes >= cost_bytes, 2 * PATIENCE_NS))
+    else if (!LOAD_AWAIT(l, l->cost_bytes >= cost_bytes, 2 * WAIT_MAX_NS))
         load_fail(l, "the volumes have nearly stopped");
 }
 
@@ -32,7 +32,7 @@ static uint64_t report(const struct load_volume *v, const char *when)
     load_print(v->load,
                "%-8s %s on %s, %4u KiB at depth %3u: %6u requests/s, cost %6.1f MiB/s, latency "
                "%.2f ms, at most %.2f ms",
-               when, v->name, v->frontend->node.name, v->job.bytes / 1024, v->job.depth,
+               when, v->name, v->frontend->node.name, v->pattern.bytes / 1024, v->pattern.depth,
                (unsigned)per_second(v->load, t->requests), (double)rate / MIB,
                (double)t->latency_sum_ns / 1e6 / (double)max_u64(t->requests, 1),
                (double)t->latency_max_ns / 1e6);
@@ -59,14 +59,14 @@ void load_play_saturated(struct load *l)
     unsigned limit = (unsigned)(l->variant / SIM_DRIVE_KINDS % ARRAY_LEN(limits));
     unsigned mbit = load_draw(l, 30, 100), n_streams = load_draw(l, 1, 3);
     struct sim_port slow = {mbit * UINT64_C(125000), load_draw(l, 5, 50) * NS_PER_MS};
-    struct load_job stream = {.bytes = MIB, .depth = 32 / n_streams, .once = true};
+    struct load_pattern stream = {.bytes = MIB, .depth = 32 / n_streams, .once = true};
     sim_config(l->world)->chunk_max = 16 * KIB;
     l->n_shards = load_draw(l, 1, 2);
     l->n_frontends = limit == 1 ? 2 : 1;
     load_start(l);
     add_volumes(l, n_streams + load_draw(l, 1, 20), ALL_DISKS);
     for (unsigned i = 0; limit == 2 && i < n_streams; i++)
-        load_run_job(&l->volume[i], stream);
+        load_run_pattern(&l->volume[i], stream);
     load_drain(l);
 
     load_print(l, "%s at most %u Mbit/s", limits[limit], mbit);
@@ -77,36 +77,37 @@ void load_play_saturated(struct load *l)
     stream.once = false;
     stream.read_percent = limit == 2 ? 100 : 0;
     for (unsigned i = 0; i < l->n_volumes; i++)
-        load_run_job(&l->volume[i], i < n_streams ? stream : JOB_LIGHT(NS_PER_S));
+        load_run_pattern(&l->volume[i], i < n_streams ? stream : PATTERN_LIGHT(NS_PER_S));
     run_phase(l, 48 * MIB);
     for (unsigned i = 0; i <= n_streams; i++)
         report(&l->volume[i], "together");
 }
 
-/* Each job has at least 5 MiB of cost in flight, so that it always has requests waiting. */
+/* Each pattern has at least 5 MiB of cost in flight, so that it always has requests waiting. */
 static void compare_shares(struct load *l, uint32_t disks, uint32_t read_percent)
 {
-    static const struct load_job jobs[] = {{.bytes = MIB, .depth = 24},
-                                           {.bytes = 4 * KIB, .depth = 256},
-                                           {.bytes = 256 * KIB, .depth = 24},
-                                           {.bytes = 64 * KIB, .depth = 96}};
+    static const struct load_pattern patterns[] = {{.bytes = MIB, .depth = 24},
+                                                   {.bytes = 4 * KIB, .depth = 256},
+                                                   {.bytes = 256 * KIB, .depth = 24},
+                                                   {.bytes = 64 * KIB, .depth = 96}};
     struct sim_drive *drive = &sim_config(l->world)->drive;
     l->n_frontends = 1 + (unsigned)(l->variant / SIM_DRIVE_KINDS % 3);
     /* Different front ends share only the drives, so those must be the bottleneck. */
     if (l->n_frontends > 1)
         drive->bytes_per_s = min_u64(drive->bytes_per_s, 150 * MIB);
     load_start(l);
-    add_volumes(l, load_draw(l, 3, ARRAY_LEN(jobs)), disks);
+    add_volumes(l, load_draw(l, 3, ARRAY_LEN(patterns)), disks);
     if (read_percent) {
         for_each_volume(v, l)
-            load_run_job(v, (struct load_job){MIB, .depth = v == l->volume ? 24 : 6, .once = true});
+            load_run_pattern(
+                v, (struct load_pattern){MIB, .depth = v == l->volume ? 24 : 6, .once = true});
         load_drain(l);
         load_settle(l); /* After a checkpoint, all reads need the drive. */
     }
     for (unsigned i = 0; i < l->n_volumes; i++) {
-        struct load_job job = jobs[i];
-        job.read_percent = read_percent;
-        load_run_job(&l->volume[i], job);
+        struct load_pattern pattern = patterns[i];
+        pattern.read_percent = read_percent;
+        load_run_pattern(&l->volume[i], pattern);
     }
     run_phase(l, 80 * MIB);
     run_phase(l, 128 * MIB);
@@ -116,7 +117,7 @@ static void compare_shares(struct load *l, uint32_t disks, uint32_t read_percent
         unsigned share = percent(v->tally.cost_bytes, l->cost_bytes / l->n_volumes);
         if (share < 100 - SHARE_TOLERANCE_PERCENT || share > 100 + SHARE_TOLERANCE_PERCENT)
             load_fail(l, "%s gets %u %% of an equal share with %u KiB at depth %u", v->name, share,
-                      v->job.bytes / 1024, v->job.depth);
+                      v->pattern.bytes / 1024, v->pattern.depth);
     }
 }
 
@@ -138,16 +139,16 @@ void load_play_neighbor(struct load *l)
     l->n_frontends = 1 + (unsigned)(l->variant / SIM_DRIVE_KINDS % 2);
     load_start(l);
     add_volumes(l, 2, ALL_DISKS);
-    load_run_job(writer, JOB_WRITER);
+    load_run_pattern(writer, PATTERN_WRITER);
     run_phase(l, 4 * MIB);
     uint64_t writer_alone = report(writer, "alone");
     load_drain(l);
     load_wait(l, 2 * NS_PER_S);
-    load_run_job(stream, JOB_STREAM);
+    load_run_pattern(stream, PATTERN_STREAM);
     run_phase(l, 16 * MIB);
     run_phase(l, 64 * MIB);
     uint64_t stream_alone = report(stream, "alone");
-    load_run_job(writer, JOB_WRITER);
+    load_run_pattern(writer, PATTERN_WRITER);
     run_phase(l, 80 * MIB);
     run_phase(l, 64 * MIB);
     unsigned writer_keeps = percent(report(writer, "together"), writer_alone);
@@ -176,13 +177,13 @@ void load_play_connections(struct load *l)
     l->n_shards = is_single ? 1 : load_draw(l, 1, 2);
     load_start(l);
     unsigned n_few = 2 * l->n_frontends, with_few = grow_to(l, n_few);
-    load_run_job(l->volume, (struct load_job){.bytes = BLOCK_SIZE, .depth = 64});
+    load_run_pattern(l->volume, (struct load_pattern){.bytes = BLOCK_SIZE, .depth = 64});
     run_phase(l, 64 * MIB);
     uint64_t alone = report(l->volume, "alone");
     load_drain(l);
     unsigned with_many = grow_to(l, load_draw(l, 64, 200));
     for (unsigned i = 0; i < 64; i++)
-        load_run_job(&l->volume[i], JOB_WRITER);
+        load_run_pattern(&l->volume[i], PATTERN_WRITER);
     run_phase(l, 64 * MIB);
     load_print(l, "64 volumes at depth 1 reach %u %% of that rate",
                percent(per_second(l, l->cost_bytes), alone));

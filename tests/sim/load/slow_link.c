@@ -88,7 +88,7 @@ static void expect_no_leases(struct load *l)
 void load_play_slow_link(struct load *l)
 {
     enum sim_direction direction = l->variant % 2 ? SIM_OUT : SIM_IN;
-    struct load_job job = {.bytes = 256 * KIB, .depth = 4};
+    struct load_pattern pattern = {.bytes = 256 * KIB, .depth = 4};
     sim_config(l->world)->drive = sim_drive_draw(l->world, SIM_NVME);
     l->n_shards = SHARDS_MAX;
     l->n_threads = load_draw(l, 1, 2);
@@ -99,9 +99,9 @@ void load_play_slow_link(struct load *l)
     load_connect_from(l->volume);
     if (direction == SIM_IN) {
         for_each_volume(v, l)
-            load_run_job(v, (struct load_job){job.bytes, job.depth, .once = true});
+            load_run_pattern(v, (struct load_pattern){pattern.bytes, pattern.depth, .once = true});
         load_drain(l);
-        job.read_percent = 100;
+        pattern.read_percent = 100;
     }
     struct load_volume *late = load_add_volume(l, 0, DISKS(0, 1, 2));
     load_settle(l);
@@ -112,10 +112,10 @@ void load_play_slow_link(struct load *l)
     load_print(l, "the front end %s 10 Mbit/s", direction == SIM_OUT ? "sends" : "receives");
     for_each_volume(v, l)
         if (v != late)
-            load_run_job(v, job);
+            load_run_pattern(v, pattern);
     expect_leases(l);
     load_connect(late);
-    if (!LOAD_AWAIT(l, has_lease(late), 3 * PATIENCE_NS))
+    if (!LOAD_AWAIT(l, has_lease(late), 3 * WAIT_MAX_NS))
         load_fail(l, "a volume does not open beside the busy ones");
     load_print(l, "one more volume has opened");
     limit_packets(l, direction, 8000); /* A burst of beats and reports still passes. */

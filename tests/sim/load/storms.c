@@ -13,11 +13,11 @@ static void start_light_load(struct load *l, unsigned n_volumes)
     for (unsigned i = 0; i < n_volumes; i++)
         load_add_volume(l, i, DISKS(0, 1, 2));
     load_connect_from(l->volume);
-    struct load_job job = JOB_LIGHT(THINK_NS);
+    struct load_pattern pattern = PATTERN_LIGHT(THINK_NS);
     if (sim_config(l->world)->drive.seek_ns) /* So many reads would overload a hard disk. */
-        job.read_percent = 5;
+        pattern.read_percent = 5;
     for_each_volume(v, l)
-        load_run_job(v, job);
+        load_run_pattern(v, pattern);
 }
 
 static void pause_processes(struct load *l, struct sim_reactor *const *process, unsigned n,
@@ -39,7 +39,7 @@ static void pause_under_quota(struct load *l, struct sim_reactor *const *process
         sim_cpu(process[i])->quota_permille = permille;
     load_expect_served(l, SERVED_NS, "before the pause");
     pause_processes(l, process, n, ms * NS_PER_MS);
-    load_expect_served(l, PATIENCE_NS, "after the pause");
+    load_expect_served(l, WAIT_MAX_NS, "after the pause");
     load_expect_served(l, SERVED_NS, "after the recovery");
 }
 
@@ -80,7 +80,7 @@ static unsigned count_peer_connections(struct load *l)
  * then catch up at once. The volumes finally depend on them, because disk 1 fails. */
 void load_play_peer_storm(struct load *l)
 {
-    struct load_job job = {.bytes = BLOCK_SIZE, .depth = 1, .think_ns = THINK_NS};
+    struct load_pattern pattern = {.bytes = BLOCK_SIZE, .depth = 1, .think_ns = THINK_NS};
     l->n_disks = LOAD_DISKS_MAX;
     l->n_shards = SHARDS_MAX;
     l->wal_bytes = 8 * MIB;
@@ -92,7 +92,7 @@ void load_play_peer_storm(struct load *l)
     for (unsigned i = 2; i < l->n_disks; i++)
         load_kill_disk(&l->disk[i]);
     for_each_volume(v, l)
-        load_run_job(v, job);
+        load_run_pattern(v, pattern);
     load_expect_served(l, SERVED_NS, "with two disks");
     load_drain(l);
     /* The front end forgets the entries when it closes the volumes. */
@@ -101,7 +101,7 @@ void load_play_peer_storm(struct load *l)
     load_settle(l);
     load_connect_from(l->volume);
     for_each_volume(v, l)
-        load_run_job(v, job);
+        load_run_pattern(v, pattern);
 
     struct sim_reactor *process[] = {l->disk[0].process, l->disk[1].process};
     sim_cpu(process[0])->quota_permille = sim_cpu(process[1])->quota_permille =
@@ -110,8 +110,8 @@ void load_play_peer_storm(struct load *l)
     for (unsigned i = 2; i < l->n_disks; i++)
         load_start_disk(&l->disk[i]);
     pause_processes(l, process, 2, 20 * NS_PER_S);
-    load_expect_served(l, PATIENCE_NS, "after the pause");
+    load_expect_served(l, WAIT_MAX_NS, "after the pause");
     load_print(l, "the disks have %u connections to each other", count_peer_connections(l));
     load_kill_disk(&l->disk[1]);
-    load_expect_served(l, PATIENCE_NS, "with the disks that had to catch up");
+    load_expect_served(l, WAIT_MAX_NS, "with the disks that had to catch up");
 }

@@ -26,7 +26,7 @@
 #define ALL_HOSTS ((1u << HYPERVISORS) - 1) /* Sets of hosts have one bit for each. */
 #define DEVICES_MAX 8u
 #define HELD_FLOWS_MAX 64u
-#define PATIENCE_NS (120 * NS_PER_S)
+#define WAIT_MAX_NS (120 * NS_PER_S)
 
 struct device {
     struct site *site;
@@ -151,7 +151,7 @@ static void await_reply(struct device *d)
 {
     d->has_reply = false;
     continue_later(d, 16);
-    managed_wait(d->site->sim, &d->has_reply, PATIENCE_NS);
+    managed_wait(d->site->sim, &d->has_reply, WAIT_MAX_NS);
     if (!d->has_reply)
         managed_fail(d->site->sim, "hv%u is not fenced, but gets no reply: %s", d->host,
                      d->nbd.refusal);
@@ -205,7 +205,7 @@ static void release_writes(struct site *t)
 static json_t *command(struct site *t, const char *method, const char *path, json_t *body)
 {
     struct managed *s = t->sim;
-    for (uint64_t end = sim_now(s->world) + PATIENCE_NS; !s->cluster->broken;) {
+    for (uint64_t end = sim_now(s->world) + WAIT_MAX_NS; !s->cluster->broken;) {
         struct operator_call c = operator_send(s, json_incref(body), "%s /v1/volumes/%" PRIu64 "%s",
                                                method, t->volume, path);
         managed_wait(s, c.done, 30 * NS_PER_S);

@@ -8,7 +8,7 @@
 #include "tests/sim/checks/image.h"
 #include "tests/sim/managed/managed.h"
 
-#define PATIENCE_NS (300 * NS_PER_S)
+#define WAIT_MAX_NS (300 * NS_PER_S)
 
 struct play {
     struct managed *sim;
@@ -170,10 +170,10 @@ static void await_drops(const struct play *p)
                 EXEMPT(block_without_proof,
                        p->damages_maps && operator_sees_problem(s, "code", "former_replica_kept")))
                 return;
-            if (EXEMPT(block_without_proof, sim_now(s->world) - began_ns > PATIENCE_NS / 3 &&
+            if (EXEMPT(block_without_proof, sim_now(s->world) - began_ns > WAIT_MAX_NS / 3 &&
                                                 operator_sees_problem(s, "code", "blocks_missing")))
                 accept_losses(s);
-            if (sim_now(s->world) - began_ns > PATIENCE_NS)
+            if (sim_now(s->world) - began_ns > WAIT_MAX_NS)
                 managed_fail(s, "%s (%" PRIu64 "): a former member is never dropped",
                              g->membership.label.name, g->id);
         }

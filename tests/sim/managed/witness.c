@@ -8,7 +8,7 @@
 #include "tests/sim/managed/managed.h"
 
 #define REQUEST_LIFETIME_NS (35 * NS_PER_S) /* A request's attempts, and the longest delay. */
-#define PATIENCE_NS (180 * NS_PER_S)
+#define WAIT_MAX_NS (180 * NS_PER_S)
 #define FOREVER_NS (86400 * NS_PER_S)
 
 bool witness_only(const struct daemon *disk)
@@ -143,7 +143,7 @@ static void await(const struct absence *a, const char *(*demand)(const struct ab
     struct managed *s = a->sim;
     uint64_t began = sim_now(s->world);
     for (const char *wrong; !s->cluster->broken && (wrong = demand(a));) {
-        if (sim_now(s->world) - began > PATIENCE_NS)
+        if (sim_now(s->world) - began > WAIT_MAX_NS)
             managed_fail(s, "a volume has been without a copy: %s", wrong);
         managed_wait(s, NULL, 2 * NS_PER_S);
     }

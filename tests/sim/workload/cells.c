@@ -4,8 +4,8 @@
 
 #include <stdlib.h>
 
-/* Odd, so that it has an inverse: from any 8 bytes of a cell its write follows, and a mixture of
- * two writes' bytes gives a number that no write has. */
+/* An odd factor has an inverse, so any 8 bytes of a cell identify their write. A mixture of two
+ * writes gives an unused number. */
 #define MIX UINT64_C(0x9e3779b97f4a7c15)
 #define UNMIX UINT64_C(0xf1de83e19937733d)
 #define PLACE UINT64_C(0xc2b2ae3d27d4eb4f)
@@ -125,6 +125,5 @@ uint32_t cells_in_whole_blocks(const struct cells *c, uint64_t offset, uint64_t 
     for (unsigned i = 0; i < 2; i++)
         n[i] = area_cells(&c->area[i], from, to, &start[i]);
     *first = n[0] ? start[0] : start[1];
-    return n[0] +
-           n[1]; /* both: then the first one's last cell is covered, and they are neighbours */
+    return n[0] + n[1]; /* If both areas are covered, their cells have consecutive numbers. */
 }

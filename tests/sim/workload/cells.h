@@ -20,33 +20,31 @@ struct cell_area {
     uint32_t block, n_blocks;
     uint32_t per_block;
     uint32_t bytes; /* of a cell */
-    uint32_t phase,
-        stride; /* within a block: the first begins at phase, the next stride bytes behind it */
+    /* In each block, the first cell begins at `phase`, and the cells are `stride` bytes apart. */
+    uint32_t phase, stride;
 };
 
 struct cells {
     struct cell_area area[2]; /* large cells, byte cells (n may be 0) */
     uint32_t n;
-    uint8_t *byte_count;  /* of each byte cell: how many values are used */
-    uint32_t *byte_write; /* and the write of each value, 256 a cell */
+    uint8_t *byte_count;  /* The number of used values of each byte cell. */
+    uint32_t *byte_write; /* The write of each value, with 256 entries for each cell. */
 };
 
-/* sizes and places are set in area[]; the rest follows. */
+/* The caller first sets the sizes and positions in area[]. */
 void cells_init(struct cells *c);
 void cells_free(struct cells *c);
 const struct cell_area *cells_area(const struct cells *c, uint32_t cell);
 uint64_t cells_offset(const struct cells *c, uint32_t cell);
 
-/* Cells first..first+n-1 into data, which is the volume's bytes from offset on. False, with nothing
- * done: a byte cell is full. */
+/* Fills n cells in `data`, which holds the volume's bytes from `offset` on. Returns false, and
+ * changes nothing, if a byte cell has no value left. */
 bool cells_fill(struct cells *c, uint8_t *data, uint64_t offset, uint32_t first, uint32_t n,
                 uint32_t write);
 bool cells_may_fill(const struct cells *c, uint32_t first, uint32_t n);
-/* The number of the write that the cell's bytes are of, or CELL_TORN: they are of none, or of
- * several. */
+/* Returns the number of the write in this cell, or CELL_TORN if no single write matches. */
 uint32_t cells_parse(const struct cells *c, const uint8_t *data, uint64_t offset, uint32_t cell);
-/* Those cells that lie in blocks which the bytes cover whole: what a TRIM zeroes. Returns their
- * number. */
+/* Counts the cells in the whole blocks of a range, which a TRIM zeroes. */
 uint32_t cells_in_whole_blocks(const struct cells *c, uint64_t offset, uint64_t end,
                                uint32_t *first);
 

@@ -265,9 +265,9 @@ static void check_read(struct clone_client *cc, const struct clone_request *q)
     uint64_t block = q->block;
     for (uint32_t i = 0; i < q->n && q->io.type == NBD_CMD_READ; i++)
         check_block(cc, q, block + i, crc32c(q->io.data + i * BLOCK_SIZE, BLOCK_SIZE));
-    for (uint32_t i = 0; i < q->io.n_told; i++)
-        for (uint64_t k = 0; k < q->io.told[i].length / BLOCK_SIZE; k++, block++)
-            if (q->io.told[i].status & NBD_STATE_ZERO)
+    for (uint32_t i = 0; i < q->io.n_extents; i++)
+        for (uint64_t k = 0; k < q->io.extents[i].length / BLOCK_SIZE; k++, block++)
+            if (q->io.extents[i].status & NBD_STATE_ZERO)
                 check_block(cc, q, block, CRC32C_ZERO_BLOCK);
 }
 
@@ -291,7 +291,7 @@ static void note_outcome(struct clone_client *cc, const struct clone_request *q,
 
 static void request_free(struct clone_request *q)
 {
-    free(q->io.told);
+    free(q->io.extents);
     free(q->io.data);
     free(q);
 }

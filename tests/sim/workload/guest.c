@@ -129,7 +129,7 @@ void guest_note_effect(struct guest *g, uint64_t block, uint32_t crc)
 static void connect_to(struct guest *g, struct guest_connection *c, unsigned frontend)
 {
     c->frontend = frontend;
-    c->epoch = g->handler->epoch(g, frontend);
+    c->generation = g->handler->generation(g, frontend);
     c->was_ready = false;
     nbd_client_connect(&c->nbd,
                        &(struct nbd_client_options){.address = g->handler->address(g, frontend),
@@ -144,8 +144,8 @@ static void connect_anywhere(struct guest *g, struct guest_connection *c)
 
 static bool must_be_kept(const struct guest *g, const struct guest_connection *c)
 {
-    return c->was_ready && !c->nbd.disc_sent && c->epoch != 0 &&
-           c->epoch == g->handler->epoch(g, c->frontend);
+    return c->was_ready && !c->nbd.disc_sent && c->generation != 0 &&
+           c->generation == g->handler->generation(g, c->frontend);
 }
 
 /* Like the kernel, it sometimes sends DISC first, and does not wait for the replies. */

@@ -25,7 +25,7 @@ struct guest;
 struct guest_handler {
     const char *(*address)(const struct guest *g, unsigned frontend);
     /* The front end must keep a connection for as long as this number is unchanged and not 0. */
-    uint64_t (*epoch)(const struct guest *g, unsigned frontend);
+    uint64_t (*generation)(const struct guest *g, unsigned frontend);
     void (*tell)(const struct guest *g, const char *text);
     void (*fail)(const struct guest *g, const char *text);
 };
@@ -33,7 +33,7 @@ struct guest_handler {
 struct guest_connection {
     struct nbd_client nbd;
     unsigned frontend;
-    uint64_t epoch;
+    uint64_t generation;
     bool was_ready;
 };
 

@@ -19,32 +19,32 @@
 #define BEHIND_NS (NS_PER_MS / 50)
 #define BEHIND_SLOTS 8 /* a disk may be retired while its peers lack less than 32 (atlas.c) */
 
-enum member_job { JOB_NONE, JOB_REPLACE, JOB_ADD, JOB_REMOVE };
+enum member_move { MOVE_NONE, MOVE_REPLACE, MOVE_ADD, MOVE_REMOVE };
 
 struct members {
     struct trial *run;
     struct fault_rng g;
     bool begun, over;
-    unsigned jobs; /* left */
-    bool forgets;  /* Front ends keep starting with the founders as their hint. */
-    enum member_job job;
+    unsigned moves; /* The number of changes that remain. */
+    bool forgets;   /* Front ends keep starting with the founders as their hint. */
+    enum member_move move;
     struct uuid leaving, former; /* See struct mover_goal. */
-    struct machine *loses;       /* REPLACE: whose disk will be lost, as soon as it may be */
-    bool comes_back;             /* with a new disk under the old name */
-    struct machine *target;      /* who joins, or NULL */
+    struct machine *loses;       /* Its disk is destroyed as soon as the volume can survive that. */
+    bool comes_back;             /* That machine gets a new disk under the old name. */
+    struct machine *target;      /* The machine that joins, or NULL. */
     bool as_witness;             /* This field and the next are as in struct mover_goal. */
     struct machine *witness;
     bool detached;
-    uint64_t wait_until_ns; /* for a disk that may be lost */
+    uint64_t wait_until_ns; /* The deadline for destroying that disk. */
     struct mover *tool;
     unsigned attempts;
     char proposer[16]; /* the front end that proposes new voters */
     struct frontend *frontend_dies;
-    struct machine *behind;   /* it took the new voters, and is to hear nothing more */
-    uint64_t behind_until_ns; /* nobody waits longer for that */
+    struct machine *behind; /* It has accepted the new voters, and receives no further messages. */
+    uint64_t behind_until_ns; /* The deadline for that situation. */
 };
 
-static void job_step(struct fault_action *a);
+static void move_step(struct fault_action *a);
 static void lose(struct members *m);
 static void try_again(struct members *m, uint64_t ns);
 
@@ -70,7 +70,7 @@ static bool votes(const struct members *m, const struct machine *n)
     return cluster_votes(&m->run->cluster->members, n);
 }
 
-/* A machine that does not vote: without a disk, or with that of a former voter.  */
+/* Returns a machine that has no disk, or the disk of a former voter. */
 static struct machine *find_spare(struct members *m)
 {
     struct cluster *c = m->run->cluster;
@@ -175,10 +175,9 @@ static void detach(struct members *m)
     }
 }
 
-/* ---- what is aimed at the moment of the change ---- */
+/* ---- faults at the moment of the change ---- */
 
-/* Links between the front end and some replicas, or these themselves, fail while the new voters are
- * proposed; or the front end does. */
+/* Disturbs the proposal of new voters. It delays links, or crashes replicas or the front end. */
 static void at_the_change(void *user)
 {
     struct members *m = user;
@@ -222,8 +221,7 @@ static void frontend_dies(void *user)
                               fault_draw_log(&m->g, NS_PER_MS, NS_PER_S));
 }
 
-/* A voter has taken the proposal, and hears no more: neither that it is chosen, nor anything after
- * it. */
+/* Isolates a voter that has accepted the proposal, before it learns that the proposal is chosen. */
 static void leave_behind(void *user)
 {
     struct members *m = user;
@@ -235,7 +233,7 @@ static void leave_behind(void *user)
     if (g && g->acceptor.has_uncommitted) {
         uint64_t ns = fault_draw_log(&m->g, 500 * NS_PER_MS, 5 * NS_PER_S);
         MARK("operator: a voter does not hear that the voters changed");
-        tell(m, "the change is not heard of by", n);
+        tell(m, "the commit does not reach", n);
         for (unsigned i = 0; i < c->n_nodes + SIM_PROPOSERS; i++)
             if (i != n->index)
                 faults_late(m->run->faults, i, n->index, ns, 0, ns);
@@ -279,20 +277,21 @@ static void on_voters_proposed(void *user, const char *host)
 
 /* ---- one change ---- */
 
-static void job_done(struct members *m)
+static void move_done(struct members *m)
 {
     start_frontends(m);
-    m->job = JOB_NONE;
+    m->move = MOVE_NONE;
     m->tool = NULL;
-    if (m->jobs > 0)
-        m->jobs--;
-    if (m->jobs > 0 && !m->over)
-        fault_surely(m->run->faults, fault_draw_log(&m->g, 10 * NS_PER_MS, 2 * NS_PER_S), job_step,
-                     0, 0, 0);
+    if (m->moves > 0)
+        m->moves--;
+    if (m->moves > 0 && !m->over)
+        fault_later_always(m->run->faults, fault_draw_log(&m->g, 10 * NS_PER_MS, 2 * NS_PER_S),
+                           move_step, 0, 0, 0);
 }
 
-/* A voter without which no disk says who votes now, and who voted before as well: those that are
- * left may be no majority of the old ones. When a change is called done there must be none. */
+/* Returns an old voter whose loss would leave no disk that durably knows the new voters. The others
+ * may then be no majority of the old voters. No such voter may exist after a change has
+ * succeeded. */
 static struct machine *find_indispensable(struct members *m)
 {
     struct cluster *c = m->run->cluster;
@@ -312,8 +311,8 @@ static struct machine *find_indispensable(struct members *m)
     return !knows ? found : knows != m->target ? knows : NULL;
 }
 
-/* The voter without whom the one that was left behind knows nobody of those who vote now. */
-static struct machine *find_acquaintance(struct members *m)
+/* Returns the only current voter that the isolated voter knows, or NULL. */
+static struct machine *find_only_known_voter(struct members *m)
 {
     struct cluster *c = m->run->cluster;
     const struct machine *behind = m->behind;
@@ -333,35 +332,35 @@ static struct machine *find_acquaintance(struct members *m)
     return found;
 }
 
-/* The command says that it is done: from now on a disk may be lost. All replicas lose power in this
- * very moment, and one of them does not come back. */
+/* A disk may be lost as soon as the command has succeeded. At that moment all replicas lose power,
+ * and one disk is destroyed. */
 static bool lose_at_once(struct members *m)
 {
     struct cluster *c = m->run->cluster;
     struct machine *n = find_voter(m), *worst = find_indispensable(m),
-                   *acquaintance = find_acquaintance(m);
+                   *only_known = find_only_known_voter(m);
     bool knows = worst;
     if (!worst)
-        worst = acquaintance;
+        worst = only_known;
     if (worst)
         n = worst;
     if (!n || !faults_may_lose(m->run->faults, n))
         return false;
-    MARK_IF(knows, "operator: the disk is lost without which none says who votes");
-    MARK_IF(worst && !knows,
-            "operator: the disk is lost of the only voter that one who was left behind knows");
+    MARK_IF(knows, "operator: the only disk that knows the voters is lost");
+    MARK_IF(worst && !knows, "operator: an isolated voter loses the only voter that it knows");
     MARK("operator: power fails and a disk is lost as soon as voters are changed");
     for (unsigned i = 0; i < c->n_nodes; i++)
         if (&c->node[i] != n)
             faults_crash_node(m->run->faults, &c->node[i], SIM_POWER,
                               fault_draw_log(&m->g, NS_PER_MS, 200 * NS_PER_MS));
-    for (unsigned i = 0; worst && i < SIM_PROPOSERS; i++) /* they know it, too */
+    /* The front ends know the new voters too. */
+    for (unsigned i = 0; worst && i < SIM_PROPOSERS; i++)
         if (c->frontend[i].reactor)
             faults_crash_frontend(m->run->faults, &c->frontend[i], SIM_POWER,
                                   fault_draw_log(&m->g, NS_PER_MS, 200 * NS_PER_MS));
     start_frontends(m);
     m->leaving = n->member;
-    m->job = JOB_REPLACE;
+    m->move = MOVE_REPLACE;
     m->attempts = 0;
     m->comes_back = true;
     m->target = n;
@@ -372,24 +371,23 @@ static bool lose_at_once(struct members *m)
     return true;
 }
 
-/* As soon as the one who was left behind lacks entries that it can have from other replicas alone.
- */
-static void lose_acquaintance(struct fault_action *a)
+/* Waits until the isolated voter lacks entries that only other replicas can supply. */
+static void lose_only_known_voter(struct fault_action *a)
 {
     struct members *m = members_of(a);
-    const struct machine *last = find_acquaintance(m);
+    const struct machine *last = find_only_known_voter(m);
     if (last && !m->over && now(m) < m->behind_until_ns) {
         uint64_t has =
             paxos_log_last(&replica_find_group(m->behind->replica, SIM_GROUP)->acceptor.log).slot;
         const struct replica_group *g =
             last->ready ? replica_find_group(last->replica, SIM_GROUP) : NULL;
         if (!g || g->acceptor.commit < has + BEHIND_SLOTS) {
-            fault_surely(m->run->faults, BEHIND_NS, lose_acquaintance, 0, 0, 0);
+            fault_later_always(m->run->faults, BEHIND_NS, lose_only_known_voter, 0, 0, 0);
             return;
         }
     }
     if (m->over || !lose_at_once(m))
-        job_done(m);
+        move_done(m);
     m->behind = NULL;
 }
 
@@ -400,7 +398,7 @@ static bool rejoin_at_once(struct members *m)
     if (!n || fault_chance(&m->g, 3) || m->run->cluster->members.n_voters == 1)
         return false;
     tell(m, "a new member follows on", n);
-    m->job = JOB_ADD;
+    m->move = MOVE_ADD;
     m->target = n;
     m->former = m->leaving;
     m->leaving = (struct uuid){0};
@@ -419,16 +417,16 @@ static void on_ended(void *user)
     if (!m->forgets)
         m->run->cluster->hint = m->run->cluster->members;
     MARK("operator: voters changed");
-    m->run->cluster->said_done = m->run->cluster->members.slot;
-    if (!m->over && find_acquaintance(m)) {
+    m->run->cluster->finished_move_slot = m->run->cluster->members.slot;
+    if (!m->over && find_only_known_voter(m)) {
         m->behind_until_ns = now(m) + 500 * NS_PER_MS;
-        fault_surely(m->run->faults, 0, lose_acquaintance, 0, 0, 0);
+        fault_later_always(m->run->faults, 0, lose_only_known_voter, 0, 0, 0);
         return;
     }
     m->behind = NULL;
-    bool now_of_all_times = !m->over && (fault_chance(&m->g, 4) || find_indispensable(m));
-    if ((!now_of_all_times || !lose_at_once(m)) && !rejoin_at_once(m))
-        job_done(m);
+    bool loses_now = !m->over && (fault_chance(&m->g, 4) || find_indispensable(m));
+    if ((!loses_now || !lose_at_once(m)) && !rejoin_at_once(m))
+        move_done(m);
 }
 
 /* New voters are proposed, and it is not known what becomes of that. */
@@ -448,7 +446,7 @@ static bool change_is_open(const struct members *m)
     return false;
 }
 
-/* The command dies, or the disk of whoever joins does; then it is begun again. */
+/* Kills the command and sometimes destroys the learner's disk. The command is then repeated. */
 static void disturb(struct fault_action *a)
 {
     struct members *m = members_of(a);
@@ -470,17 +468,15 @@ static void disturb(struct fault_action *a)
     try_again(m, fault_draw_log(&m->g, NS_PER_MS, 3 * NS_PER_S));
 }
 
-/*
- * The disk of whoever joins has rotted so far that it is refused: nothing but another one helps,
- * and nobody but the operator can give it. Its data is gone in both cases.
- */
+/* Replaces the learner's disk if it is so damaged that the replica refuses it. Only an operator can
+ * do that. */
 static bool renew_target(struct members *m)
 {
     struct machine *n = m->target;
     if (!n || !EXEMPT(damaged_disk, n->refused) || n->formatting)
         return false;
-    MARK("operator: a refused disk of who joins is replaced");
-    tell(m, "a disk is refused, and replaced, of", n);
+    MARK("operator: a learner's refused disk is replaced");
+    tell(m, "replacing the refused disk of", n);
     new_disk(m, n);
     return true;
 }
@@ -496,13 +492,13 @@ static void watch(struct fault_action *a)
         try_again(m, NS_PER_S);
         return;
     }
-    fault_surely(m->run->faults, NS_PER_S, watch, 0, 0, m->attempts);
+    fault_later_always(m->run->faults, NS_PER_S, watch, 0, 0, m->attempts);
 }
 
 static void run_tool(struct fault_action *a)
 {
     struct members *m = members_of(a);
-    if (m->tool || m->job == JOB_NONE || m->run->cluster->broken)
+    if (m->tool || m->move == MOVE_NONE || m->run->cluster->broken)
         return;
     if (renew_target(m)) {
         try_again(m, NS_PER_S);
@@ -524,7 +520,7 @@ static void run_tool(struct fault_action *a)
     if (!slow && copy_joins_witness(m) && !m->target->formatting)
         faults_slow_disk(m->run->faults, m->target, fault_draw(&m->g, 50, 300), 4 * NS_PER_S);
     m->tool = mover_start(m->run, &goal, on_ended, m);
-    fault_surely(m->run->faults, NS_PER_S, watch, 0, 0, m->attempts);
+    fault_later_always(m->run->faults, NS_PER_S, watch, 0, 0, m->attempts);
     if (!m->over && fault_chance(&m->g, 2))
         fault_later(m->run->faults, fault_draw_log(&m->g, 5 * NS_PER_MS, 8 * NS_PER_S), disturb, 0,
                     0, m->attempts);
@@ -532,10 +528,10 @@ static void run_tool(struct fault_action *a)
 
 static void try_again(struct members *m, uint64_t ns)
 {
-    fault_surely(m->run->faults, ns, run_tool, 0, 0, 0);
+    fault_later_always(m->run->faults, ns, run_tool, 0, 0, 0);
 }
 
-/* The machine where the data goes: a spare with a new disk, or the disk of a former voter. */
+/* The target is a spare with a new disk, or has the disk of a former voter. */
 static bool prepare_target(struct members *m, struct machine *n)
 {
     if (!n)
@@ -561,14 +557,14 @@ static bool begin_replace(struct members *m)
         return false;
     m->leaving = n->member;
     m->target = NULL;
-    m->loses = how < 8 ? n : NULL; /* else it is alive, and is to be replaced all the same */
+    m->loses = how < 8 ? n : NULL; /* Otherwise a working voter is replaced. */
     m->comes_back = how < 6;
     bool onto = how >= 4; /* another machine */
     if (onto && !prepare_target(m, find_spare(m)))
         return false;
     if (!onto)
         m->target = n;
-    m->job = JOB_REPLACE;
+    m->move = MOVE_REPLACE;
     m->wait_until_ns = now(m) + 10 * NS_PER_S;
     tell(m, onto ? "another machine replaces" : "a new disk replaces that of", n);
     return true;
@@ -578,10 +574,10 @@ static bool begin_add(struct members *m)
 {
     if (!prepare_target(m, find_spare(m)))
         return false;
-    m->job = JOB_ADD;
+    m->move = MOVE_ADD;
     m->leaving = (struct uuid){0};
     m->loses = NULL;
-    tell(m, "they get company of", m->target);
+    tell(m, "adding", m->target);
     return true;
 }
 
@@ -593,8 +589,8 @@ static bool begin_remove(struct members *m)
     m->leaving = n->member;
     m->target = NULL;
     m->loses = NULL;
-    m->job = JOB_REMOVE;
-    tell(m, "they lose", n);
+    m->move = MOVE_REMOVE;
+    tell(m, "removing", n);
     return true;
 }
 
@@ -637,8 +633,8 @@ static void lose(struct members *m)
 {
     struct machine *n = m->loses;
     m->loses = NULL;
-    MARK("operator: a voter's disk is lost for good");
-    tell(m, "the disk is lost of", n);
+    MARK("operator: a voter's disk is destroyed");
+    tell(m, "destroying the disk of", n);
     fault_count(m->run->faults, FAULT_DISK_LOST);
     checks_damage(m->run->checks, n->index);
     cluster_lose_disk(n);
@@ -651,27 +647,27 @@ static void lose(struct members *m)
                     repeat_creation, n->index, 0, 0);
 }
 
-static void job_step(struct fault_action *a)
+static void move_step(struct fault_action *a)
 {
     struct members *m = members_of(a);
-    if (m->job == JOB_NONE) {
+    if (m->move == MOVE_NONE) {
         if (m->over)
             return;
         if (!begin(m)) {
-            m->job = JOB_NONE;
-            fault_surely(m->run->faults, 5 * WATCH_NS, job_step, 0, 0, 0);
+            m->move = MOVE_NONE;
+            fault_later_always(m->run->faults, 5 * WATCH_NS, move_step, 0, 0, 0);
             return;
         }
         draw_role(m);
     }
     if (m->loses && !faults_may_lose(m->run->faults, m->loses)) {
         if (!m->over && now(m) < m->wait_until_ns) {
-            fault_surely(m->run->faults, WATCH_NS, job_step, 0, 0, 0);
+            fault_later_always(m->run->faults, WATCH_NS, move_step, 0, 0, 0);
             return;
         }
-        m->loses = NULL; /* it lives on, and is replaced by another machine, or not at all */
+        m->loses = NULL; /* The disk survives. Only another machine can replace it. */
         if (uuid_equal(&m->target->member, &m->leaving)) {
-            job_done(m);
+            move_done(m);
             return;
         }
     }
@@ -699,7 +695,7 @@ void members_draw(struct faults *f)
     r->members = m;
     m->run = r;
     m->g = g;
-    m->jobs = (unsigned)(in_scenario ? fault_draw(&m->g, 1, 5) : fault_draw(&m->g, 1, 2));
+    m->moves = (unsigned)(in_scenario ? fault_draw(&m->g, 1, 5) : fault_draw(&m->g, 1, 2));
     m->forgets = fault_chance(&m->g, 4);
     r->scale.sizes.spares = true;
     f->total -= f->weight[FAULT_DISK_LOST];
@@ -715,8 +711,8 @@ void members_start(struct trial *r)
         return;
     m->begun = true;
     r->cluster->on_voters_proposed = on_voters_proposed;
-    fault_surely(r->faults, fault_draw_log(&m->g, 10 * NS_PER_MS, r->scale.fault_ns / 2), job_step,
-                 0, 0, 0);
+    fault_later_always(r->faults, fault_draw_log(&m->g, 10 * NS_PER_MS, r->scale.fault_ns / 2),
+                       move_step, 0, 0, 0);
 }
 
 void members_stop(struct trial *r)
@@ -725,14 +721,14 @@ void members_stop(struct trial *r)
     if (!m)
         return;
     m->over = true;
-    m->jobs = 0;
+    m->moves = 0;
     start_frontends(m);
 }
 
 bool members_are_idle(const struct trial *r)
 {
     const struct members *m = r->members;
-    return !m || (m->job == JOB_NONE && !r->cluster->frontend[SIM_PROPOSERS - 1].reactor);
+    return !m || (m->move == MOVE_NONE && !r->cluster->frontend[SIM_PROPOSERS - 1].reactor);
 }
 
 const char *members_describe(const struct trial *r)

@@ -19,7 +19,7 @@ void members_start(struct trial *r);
 void members_stop(struct trial *r);
 /* Nothing is under way. */
 bool members_are_idle(const struct trial *r);
-/* What is, for a message. */
+/* Describes the change in progress, for a message. */
 const char *members_describe(const struct trial *r);
 void members_free(struct trial *r);
 

@@ -133,7 +133,7 @@ static void finish(void *user)
     m->done(m->user);
 }
 
-/* Damage may hide the newest root or the record of the drop from the checkers. */
+/* Damage may hide the newest checkpoint or the record of the drop from the checkers. */
 static bool has_freed_former(const struct mover *m, const struct machine *n)
 {
     struct store_stats stats;

@@ -185,11 +185,11 @@ static void on_info(struct nbd_client *c, const uint8_t *p, uint32_t len)
             get32(p + 10) != NBD_PAYLOAD_MAX)
             wrong(c, "block sizes that were not agreed on");
     } else if (type == NBD_INFO_NAME) {
-        size_t n = strcspn(c->options.export_name, "+"); /* 0: whatever the default's name is */
+        size_t n = strcspn(c->options.export_name, "+"); /* The default export may have any name. */
         if (n > 0 && (len != 2 + n || memcmp(p + 2, c->options.export_name, n) != 0))
             wrong(c, "another export's name");
     } else if (type != NBD_INFO_DESCRIPTION) {
-        wrong(c, "information of type %u, which nobody asked for", type);
+        wrong(c, "information of type %u, which was not requested", type);
     }
 }
 
@@ -362,7 +362,7 @@ static void last_chunk(struct nbd_client *c, struct nbd_io *io)
         wrong(c, "a read of %u bytes is complete after %u", io->length, covered);
         return;
     }
-    if (io->type == NBD_CMD_BLOCK_STATUS && !io->has_error != !!io->told) {
+    if (io->type == NBD_CMD_BLOCK_STATUS && !io->has_error != !!io->extents) {
         wrong(c, "a block status without extents, or with an error as well");
         return;
     }
@@ -448,24 +448,24 @@ static size_t on_status_chunk(struct nbd_client *c, struct nbd_io *io, const uin
                               uint32_t n)
 {
     uint32_t head = c->extended ? 8 : 4, each = c->extended ? 16 : 8;
-    if (io->type != NBD_CMD_BLOCK_STATUS || io->told || n < head + each || (n - head) % each) {
+    if (io->type != NBD_CMD_BLOCK_STATUS || io->extents || n < head + each || (n - head) % each) {
         wrong(c, "a block status chunk of %u bytes for command %u", n, io->type);
         return len;
     }
     if (len < n)
         return 0;
-    io->n_told = (n - head) / each;
-    io->told = calloc_must(io->n_told, sizeof *io->told);
+    io->n_extents = (n - head) / each;
+    io->extents = calloc_must(io->n_extents, sizeof *io->extents);
     uint64_t sum = 0;
-    for (uint32_t i = 0; i < io->n_told; i++) {
+    for (uint32_t i = 0; i < io->n_extents; i++) {
         const uint8_t *at = p + head + each * i;
-        struct nbd_told *t = &io->told[i];
-        *t = c->extended ? (struct nbd_told){get64(at), get64(at + 8)}
-                         : (struct nbd_told){get32(at), get32(at + 4)};
+        struct nbd_client_extent *t = &io->extents[i];
+        *t = c->extended ? (struct nbd_client_extent){get64(at), get64(at + 8)}
+                         : (struct nbd_client_extent){get32(at), get32(at + 4)};
         sum += t->length;
         if (t->length == 0 || t->status > (NBD_STATE_HOLE | NBD_STATE_ZERO) ||
             (i > 0 && io->flags & NBD_CMD_FLAG_REQ_ONE))
-            wrong(c, "extent %u of %u: %llu bytes, status %llu", i, io->n_told,
+            wrong(c, "extent %u of %u: %llu bytes, status %llu", i, io->n_extents,
                   (unsigned long long)t->length, (unsigned long long)t->status);
     }
     if (sum > io->length)
@@ -475,7 +475,7 @@ static size_t on_status_chunk(struct nbd_client *c, struct nbd_io *io, const uin
 }
 
 struct chunk {
-    uint32_t head; /* bytes of the header; 0: it is not there yet */
+    uint32_t head; /* The length of the header, or 0 if it is incomplete. */
     uint32_t n, type, flags;
     uint64_t cookie, offset;
 };
@@ -676,9 +676,8 @@ static void send_request(struct nbd_client *c, const struct nbd_io *io)
 void nbd_client_submit(struct nbd_client *c, struct nbd_io *io)
 {
     assert(c->state == NBD_CLIENT_READY && !c->disc_sent);
-    io->cookie =
-        ++c->serial *
-        UINT64_C(0x9e3779b97f4a7c15); /* any value: the server may not make anything of it */
+    /* The server must not interpret a cookie. */
+    io->cookie = ++c->serial * UINT64_C(0x9e3779b97f4a7c15);
     io->error = 0;
     io->has_error = false;
     io->n_ranges = 0;

@@ -20,15 +20,14 @@ enum nbd_client_state {
 };
 
 #define NBD_CLIENT_OPTIONS_MAX 8u
-#define NBD_CLIENT_RANGES_MAX \
-    40u /* a reply's content chunks: a READ of 32 MiB has at most 33 pieces */
+#define NBD_CLIENT_RANGES_MAX 40u /* A READ of 32 MiB has at most 33 content chunks. */
 
 struct nbd_client_options {
     const char *address; /* lives as long as the connection */
     const char *export_name;
     const char *context; /* The metadata context to ask for. NULL selects base:allocation. */
     bool read_only;      /* The export must be read-only. */
-    uint64_t size_bytes; /* what the server must say; 0: anything */
+    uint64_t size_bytes; /* The expected size, or 0 for any. */
     bool no_zeroes;
     struct nbd_io *first_request; /* If not NULL, it is submitted right after the handshake. */
     /* The options to send, of which the last is GO or EXPORT_NAME. The default is only GO. */
@@ -36,25 +35,25 @@ struct nbd_client_options {
     uint32_t n_options;
 };
 
-/* What BLOCK_STATUS told, from the request's offset on. */
-struct nbd_told {
+/* One extent of a reply to BLOCK_STATUS. The first begins at the request's offset. */
+struct nbd_client_extent {
     uint64_t length;
     uint64_t status; /* enum nbd_state_flag */
 };
 
 struct nbd_io {
-    /* the owner's */
+    /* The caller sets these fields. */
     uint16_t type, flags; /* as on the wire */
     uint64_t offset;
     uint32_t length;
-    uint8_t *data; /* WRITE: the payload, needed during nbd_client_submit() only; READ: where length
-                      bytes go */
+    /* The buffer of a READ, or the payload of a WRITE, which nbd_client_submit() copies. */
+    uint8_t *data;
     void *user;
-    /* result */
-    uint32_t error;        /* 0 or one of the eight */
-    struct nbd_told *told; /* BLOCK_STATUS; the owner's to free */
-    uint32_t n_told;
-    /* the client's */
+    /* The result. */
+    uint32_t error;                    /* 0 or an NBD error. */
+    struct nbd_client_extent *extents; /* For BLOCK_STATUS. The caller frees it. */
+    uint32_t n_extents;
+    /* The remaining fields are private. */
     struct list link;
     uint64_t cookie;
     bool has_error;
@@ -69,12 +68,12 @@ struct nbd_client;
 /* `ready`, `refused` and `lost` may be NULL. */
 struct nbd_client_handler {
     void (*ready)(struct nbd_client *c);
-    void (*refused)(struct nbd_client *c,
-                    uint32_t type); /* GO's error reply; the client closes by itself */
+    /* GO has failed. The client then closes the connection. */
+    void (*refused)(struct nbd_client *c, uint32_t type);
     void (*replied)(struct nbd_client *c, struct nbd_io *io);
     void (*lost)(struct nbd_client *c, struct nbd_io *io);
-    /* the last callback; may connect again. err as in conn_handler; unanswered: how many were lost
-     * just now */
+    /* The last callback, which may connect again. `err` is as in conn_handler, and `unanswered`
+     * counts the lost requests. */
     void (*down)(struct nbd_client *c, int err, uint32_t unanswered);
     void (*wrong)(struct nbd_client *c, const char *what);
 };
@@ -86,10 +85,9 @@ struct nbd_client {
     struct nbd_client_options options;
     struct conn *conn;
     enum nbd_client_state state;
-    uint32_t option; /* index of the one whose reply is awaited */
-    bool structured, extended, has_info,
-        disc_sent;       /* extended headers come with structured replies' chunks */
-    bool has_context;    /* BLOCK_STATUS may be asked */
+    uint32_t option;                                /* index of the one whose reply is awaited */
+    bool structured, extended, has_info, disc_sent; /* Extended headers imply structured replies. */
+    bool has_context;                               /* BLOCK_STATUS may be asked */
     bool context_failed; /* SET_META_CONTEXT was answered with an error. */
     char refusal[256];   /* The text of the last error reply to an option. */
     uint16_t flags;      /* transmission flags */
@@ -106,15 +104,15 @@ struct nbd_client {
 
 void nbd_client_init(struct nbd_client *c, struct reactor *r, const struct nbd_client_handler *h,
                      void *user);
-/* Down before. */
+/* The client must be DOWN. */
 void nbd_client_connect(struct nbd_client *c, const struct nbd_client_options *o);
-/* READY, and no DISC sent. */
+/* The client must be READY, and must not have sent DISC. */
 void nbd_client_submit(struct nbd_client *c, struct nbd_io *io);
-/* NBD_CMD_DISC: what is pending is answered, then the server closes. */
+/* Sends NBD_CMD_DISC. The server answers the pending requests, and then closes. */
 void nbd_client_disconnect(struct nbd_client *c);
-/* Closes at once; lost and down follow. */
+/* Closes an open connection at once. The callbacks `lost` and `down` follow. */
 void nbd_client_abort(struct nbd_client *c);
-/* Its process is gone: no callback will ever come. Requests are given back as lost. */
+/* Returns all requests as lost after the client's process has crashed. */
 void nbd_client_died(struct nbd_client *c);
 
 #endif

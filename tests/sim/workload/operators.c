@@ -21,7 +21,7 @@ enum {
     OP_CLIENT_CRASH,
     OP_CLIENT_CUT,
     OP_CLIENT_RESET,
-    OP_PENDING_CONN,
+    OP_INTRUDER,
     OP_KINDS
 };
 static_assert(OP_KINDS <= ARRAY_LEN(((struct operators *)0)->weight), "each has a weight");
@@ -100,10 +100,9 @@ static void ask_status(struct workload *w)
         t, 0, i < SIM_REPLICAS ? c->node[i].address : c->frontend[i - SIM_REPLICAS].status_address);
 }
 
-/* After a front end's death, for an operator who knows that it is dead and does not want to wait:
- * all replicas let in this one alone, before the dead one's lease is over. While another runs it
- * would be wrong (leases are what reads rest on), so nobody does it then, and cluster.c sees to it
- * that none comes back before the force is over. EXEMPT(broken_lease) */
+/* Lets one front end take over before the lease of a dead holder ends. Reads depend on leases, so
+ * this is safe only while no other front end runs. cluster.c keeps the others down until the force
+ * expires. EXEMPT(broken_lease) */
 static void force(struct workload *w)
 {
     struct cluster *c = w->run->cluster;
@@ -117,9 +116,9 @@ static void force(struct workload *w)
     if (!f->reactor || f->draining)
         return;
     if (f->session)
-        MARK("operator: forces a take-over for the one that serves");
+        MARK("operator: forces a takeover for the one that serves");
     else
-        MARK("operator: forces a take-over");
+        MARK("operator: forces a takeover");
     struct msg m = {
         .type = MSG_FORCE,
         .group = SIM_GROUP,
@@ -194,7 +193,7 @@ struct intruder {
     uint64_t how;
 };
 
-static void say_random(struct intruder *s, struct conn *c, uint32_t max)
+static void send_random(struct intruder *s, struct conn *c, uint32_t max)
 {
     uint8_t bytes[600];
     uint32_t n = (uint32_t)draw(s->workload->run, 1, max);
@@ -203,29 +202,28 @@ static void say_random(struct intruder *s, struct conn *c, uint32_t max)
     conn_send(c, &(struct segment){NULL, bytes, n}, 1);
 }
 
-static void say_flags(struct conn *c, uint32_t flags)
+static void send_flags(struct conn *c, uint32_t flags)
 {
     uint32_t be = htobe32(flags);
     conn_send(c, &(struct segment){NULL, &be, sizeof be}, 1);
 }
 
-static void say_option(struct conn *c, uint32_t option, uint32_t length)
+static void send_option(struct conn *c, uint32_t option, uint32_t length)
 {
     struct nbd_option_header h = {
         .magic = htobe64(NBD_OPTION_MAGIC), .option = htobe32(option), .length = htobe32(length)};
     conn_send(c, &(struct segment){NULL, &h, sizeof h}, 1);
 }
 
-/* Into transmission without waiting for anything, then what is no request, or a WRITE whose payload
- * never comes. */
-static void say_go(struct intruder *s, struct conn *c)
+/* Sends GO without waiting, and then garbage or a WRITE with an incomplete payload. */
+static void send_go(struct intruder *s, struct conn *c)
 {
     static const uint8_t nothing[6]; /* the default export, no information */
-    say_flags(c, NBD_FLAG_C_FIXED_NEWSTYLE | NBD_FLAG_C_NO_ZEROES);
-    say_option(c, NBD_OPT_GO, sizeof nothing);
+    send_flags(c, NBD_FLAG_C_FIXED_NEWSTYLE | NBD_FLAG_C_NO_ZEROES);
+    send_option(c, NBD_OPT_GO, sizeof nothing);
     conn_send(c, &(struct segment){NULL, nothing, sizeof nothing}, 1);
     if (draw(s->workload->run, 0, 1)) {
-        say_random(s, c, 600);
+        send_random(s, c, 600);
         return;
     }
     uint32_t length = (uint32_t)draw(s->workload->run, 601, 100000);
@@ -233,7 +231,7 @@ static void say_go(struct intruder *s, struct conn *c)
                                    .type = htobe16(NBD_CMD_WRITE),
                                    .length = htobe32(length)};
     conn_send(c, &(struct segment){NULL, &h, sizeof h}, 1);
-    say_random(s, c, 600);
+    send_random(s, c, 600);
 }
 
 static void intruder_open(struct conn *c)
@@ -242,34 +240,34 @@ static void intruder_open(struct conn *c)
     static const char http[] = "GET / HTTP/1.1\r\nHost: localhost\r\n\r\n";
     switch (s->how) {
     case 0:
-        say_random(s, c, 600);
+        send_random(s, c, 600);
         break;
     case 1:
         conn_send(c, &(struct segment){NULL, http, sizeof http - 1}, 1);
         break;
-    case 2: /* never says anything */
+    case 2: /* It stays silent. */
         break;
     case 3: /* an unknown client flag */
-        say_flags(c, UINT32_C(1) << draw(s->workload->run, 2, 31));
+        send_flags(c, UINT32_C(1) << draw(s->workload->run, 2, 31));
         break;
     case 4: /* an option that never ends */
-        say_flags(c, NBD_FLAG_C_FIXED_NEWSTYLE);
-        say_option(c, (uint32_t)draw(s->workload->run, 0, 12),
-                   (uint32_t)draw(s->workload->run, 1, UINT32_MAX));
-        say_random(s, c, 600);
+        send_flags(c, NBD_FLAG_C_FIXED_NEWSTYLE);
+        send_option(c, (uint32_t)draw(s->workload->run, 0, 12),
+                    (uint32_t)draw(s->workload->run, 1, UINT32_MAX));
+        send_random(s, c, 600);
         break;
     case 5: /* options that make no sense, then ABORT */
-        say_flags(c, NBD_FLAG_C_FIXED_NEWSTYLE);
-        say_option(c, (uint32_t)draw(s->workload->run, 12, 1000), 0);
-        say_option(c, NBD_OPT_ABORT, 0);
+        send_flags(c, NBD_FLAG_C_FIXED_NEWSTYLE);
+        send_option(c, (uint32_t)draw(s->workload->run, 12, 1000), 0);
+        send_option(c, NBD_OPT_ABORT, 0);
         break;
-    case 6: /* the old way to ask for what is not there */
-        say_flags(c, 0);
-        say_option(c, NBD_OPT_EXPORT_NAME, 3);
+    case 6: /* It asks for an unknown export with EXPORT_NAME. */
+        send_flags(c, 0);
+        send_option(c, NBD_OPT_EXPORT_NAME, 3);
         conn_send(c, &(struct segment){NULL, "abc", 3}, 1);
         break;
     default:
-        say_go(s, c);
+        send_go(s, c);
     }
 }
 
@@ -298,7 +296,7 @@ static void intruder_comes(struct workload *w)
     char name[24];
     struct conn *c;
     assert(s);
-    MARK("operator: a pending connection calls");
+    MARK("operator: an intruder connects");
     s->workload = w;
     s->how = draw(r, 0, 9);
     snprintf(name, sizeof name, "intruder%u", ++w->operators.serial);

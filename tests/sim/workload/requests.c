@@ -15,7 +15,7 @@
 
 #define KIB 1024u
 #define FINAL_BYTES (256u * KIB)
-#define SLACK 0x5a /* what writes put between cells */
+#define SLACK 0x5a /* Writes put this byte between cells. */
 
 /* ---- the cells of a run ---- */
 
@@ -62,8 +62,8 @@ void requests_draw(struct workload *w)
 
 /* ---- choosing ---- */
 
-/* Cells [first, first + n) of an area as bytes [offset, end): as they are, or with the bytes around
- * them that are nobody's, or as whole blocks. */
+/* Chooses a byte range for n cells. It is exact, includes the unused bytes around them, or has
+ * whole blocks. */
 static void choose_range(struct request *q, const struct cell_area *a, uint32_t area_n,
                          uint32_t max_bytes, bool whole)
 {
@@ -200,7 +200,7 @@ static void choose_nonsense(struct request *q)
     case 0:
         io->type = NBD_CMD_READ;
         break;
-    case 1: /* "SHOULD return NBD_ENOSPC" for what grows a disk */
+    case 1: /* "SHOULD return NBD_ENOSPC" for a write beyond the end. */
         io->type = draw(r, 0, 1) ? NBD_CMD_WRITE : NBD_CMD_WRITE_ZEROES;
         q->expect = ENOSPC;
         break;
@@ -225,7 +225,7 @@ static void choose_nonsense(struct request *q)
         io->type = (uint16_t)draw(r, 8, UINT16_MAX);
         io->offset = 0;
         break;
-    default: /* nothing at all: "SHOULD NOT" be asked for, and succeeds */
+    default: /* A client "SHOULD NOT" send an empty request, but it succeeds. */
         io->type = draw(r, 0, 1) ? NBD_CMD_READ : NBD_CMD_WRITE;
         io->offset = 0;
         io->length = 0;
@@ -284,7 +284,7 @@ static void record(struct request *q)
     }
 }
 
-/* Once in a while all of it at once: a range entry as long as the volume. */
+/* Sometimes extends the request to the whole volume. */
 static bool take_all(struct request *q)
 {
     struct workload *w = q->lane->workload;
@@ -373,7 +373,7 @@ static void request_end(struct request *q, bool answered)
         s->state = decided ? SCRIPTED_NONE : SCRIPTED_WANTED;
         s->error = q->io.error ? ENOSPC : 0;
     }
-    free(q->io.told);
+    free(q->io.extents);
     free(q->io.data);
     free(q);
 }
@@ -403,15 +403,15 @@ static void take_status(struct request *q)
     uint32_t cell = q->first, end = q->first + q->n, *zeroes = calloc(q->n, sizeof *zeroes);
     uint64_t at = q->io.offset;
     assert(zeroes);
-    for (uint32_t i = 0; i < q->io.n_told; i++) {
-        uint64_t stop = at + q->io.told[i].length;
+    for (uint32_t i = 0; i < q->io.n_extents; i++) {
+        uint64_t stop = at + q->io.extents[i].length;
         while (cell < end && cells_offset(c, cell) < at)
             cell++;
         uint32_t first = cell;
         while (cell < end && cells_offset(c, cell) + cells_area(c, cell)->bytes <= stop)
             cell++;
-        if (q->io.told[i].status & NBD_STATE_ZERO && cell > first && !r->cluster->broken) {
-            MARK("client: was told of zeroes");
+        if (q->io.extents[i].status & NBD_STATE_ZERO && cell > first && !r->cluster->broken) {
+            MARK("client: block status reports zeroes");
             history_read(r->history, q->began, sim_now(r->world), q->session, first, cell - first,
                          zeroes);
         }
@@ -420,7 +420,7 @@ static void take_status(struct request *q)
     free(zeroes);
 }
 
-/* The checkers want to see what was said to be done as the front end sees it. */
+/* Passes a successful request to the checkers, in the front end's form. */
 static void tell_checks(struct request *q)
 {
     static const enum export_op op[] = {[NBD_CMD_WRITE] = EXPORT_WRITE,
@@ -468,10 +468,8 @@ static const char *check_error(const struct request *q)
     if (q->expect)
         return error == q->expect ? NULL : "another error than the one that belongs here";
     bool grows = q->io.type == NBD_CMD_WRITE || q->io.type == NBD_CMD_WRITE_ZEROES;
-    uint64_t since = r->cluster->n_sessions > q->session
-                         ? 0
-                         : q->began; /* a front end that was replaced, and does not know yet, has an
-                                        old idea of the size */
+    /* A front end that was replaced without noticing it may use an old size. */
+    uint64_t since = r->cluster->n_sessions > q->session ? 0 : q->began;
     if (error == (grows ? NBD_ENOSPC : NBD_EINVAL) &&
         resizes_may_refuse(r, q->io.offset + q->io.length, since)) {
         MARK("client: beyond the end of a volume that shrank");
@@ -496,7 +494,7 @@ static const char *check_error(const struct request *q)
     return "an error without a reason";
 }
 
-/* Something will read these cells again; not when they may be gone for good. */
+/* Repeats the final read of these cells, unless their data may be lost. */
 static void final_again(struct request *q)
 {
     struct workload *w = q->lane->workload;

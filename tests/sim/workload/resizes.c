@@ -14,22 +14,22 @@
 #define SHRINKS_MAX 16u /* the checkers know of a bounded number of memberships */
 #define AGAIN_NS (50 * NS_PER_MS)
 
-/* What one front end was asked. It may die, or answer late. */
+/* A command to a front end, which may crash or answer late. */
 struct resize_command {
     struct resizes *of;
     uint64_t bytes;
-    uint32_t zeroed;  /* what it cuts off, in the history; 0: nothing */
+    uint32_t zeroed;  /* The history's write that zeroes the removed cells, or 0. */
     bool is_outdated; /* It names an earlier membership, so the holder must refuse it (P12). */
 };
 
 struct resizes {
     struct trial *run;
     struct fault_rng g;
-    unsigned shrinks; /* left */
+    unsigned shrinks; /* The number that remain. */
     bool over, full;
-    struct resize_command *command; /* the last one; NULL: it was answered */
+    struct resize_command *command; /* NULL if the last command was answered. */
     struct frontend *asked;
-    unsigned starts, fenced; /* its, then */
+    unsigned starts, fenced; /* The front end's counts when it got the command. */
     /* The volume may be as small as that from then on. */
     struct bound {
         uint64_t since_ns, bytes;
@@ -52,7 +52,7 @@ static uint64_t smallest(const struct resizes *z)
 
 static void again(struct resizes *z, uint64_t ns)
 {
-    fault_surely(z->run->faults, ns, step, 0, 0, 0);
+    fault_later_always(z->run->faults, ns, step, 0, 0, 0);
 }
 
 static void on_done(void *user, const struct command_reply *reply)
@@ -61,7 +61,7 @@ static void on_done(void *user, const struct command_reply *reply)
     struct resizes *z = o->of;
     struct trial *r = z->run;
     if (z->command != o)
-        return; /* it was thought dead */
+        return; /* The command was given up. */
     fault_tell(r, "resize to %llu: %s", (unsigned long long)o->bytes, reply->text);
     z->command = NULL;
     if (reply->error && reply->error != ETIMEDOUT && o->zeroed)
@@ -80,7 +80,7 @@ static void on_done(void *user, const struct command_reply *reply)
     z->full = o->bytes == r->cluster->sizes.volume_bytes;
 }
 
-/* It is about to be asked: from now on clients may be refused, and cells be zero. */
+/* From the start of a shrink, requests beyond the new end may fail, and their cells may be zero. */
 static void expect(struct resizes *z, struct resize_command *o, const struct frontend *f)
 {
     struct trial *r = z->run;
@@ -144,7 +144,7 @@ static void step(struct fault_action *a)
     struct frontend *f = z->asked;
     if (z->command && (!f->reactor || f->starts != z->starts || f->fenced != z->fenced)) {
         MARK("operator: a front end ends while it resizes");
-        z->command = NULL; /* nobody knows how it ended */
+        z->command = NULL; /* Its outcome is unknown. */
     }
     f = z->command ? NULL : cluster_serving(r->cluster, fault_draw(&z->g, 0, SIM_FRONTENDS - 1));
     uint64_t bytes = choose_size(z);
@@ -172,7 +172,7 @@ void resizes_draw(struct faults *f)
     z->run = r;
     z->g = g;
     z->shrinks = (unsigned)fault_draw(&z->g, 1, SHRINKS_MAX);
-    if (fault_chance(&z->g, 2)) /* it was not always as large */
+    if (fault_chance(&z->g, 2)) /* The volume starts smaller. */
         r->scale.sizes.created_bytes = draw_size(z);
 }
 

@@ -17,7 +17,7 @@ void resizes_start(struct trial *r);
 /* The volume gets its full size, and keeps it. */
 void resizes_stop(struct trial *r);
 bool resizes_are_idle(const struct trial *r);
-/* Has the volume perhaps been smaller than that at some moment since `since`? */
+/* Returns true if the volume may have ended before `end` at any time since `since`. */
 bool resizes_may_refuse(const struct trial *r, uint64_t end, uint64_t since);
 void resizes_free(struct trial *r);
 

@@ -16,7 +16,7 @@
 #define SIDE_GROUP (SIM_GROUP + 14) /* With two shards, it is in the volume's shard. */
 
 void side_groups_start(struct trial *r);
-/* Drops the groups for good, and fails the run if their space does not return. */
+/* Drops the groups a last time, and fails the run if their space does not return. */
 void side_groups_finish(struct trial *r);
 void side_groups_free(struct trial *r);
 

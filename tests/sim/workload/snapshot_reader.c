@@ -163,12 +163,12 @@ static bool extents_fit(const struct snapshot_reader *rd, const struct model_sna
                         const struct model_snapshot *since)
 {
     uint64_t block = rd->io.offset / BLOCK_SIZE;
-    for (uint32_t i = 0; i < rd->io.n_told; i++) {
-        uint64_t end = block + rd->io.told[i].length / BLOCK_SIZE;
+    for (uint32_t i = 0; i < rd->io.n_extents; i++) {
+        uint64_t end = block + rd->io.extents[i].length / BLOCK_SIZE;
         for (block = max_u64(block, min_u64(end, rd->all->models->first_block)); block < end;
              block++)
-            if (!bit_fits(rd, s, since, block, rd->io.told[i].status))
-                return misfit(rd, s, block, rd->io.told[i].status);
+            if (!bit_fits(rd, s, since, block, rd->io.extents[i].status))
+                return misfit(rd, s, block, rd->io.extents[i].status);
     }
     return true;
 }
@@ -208,8 +208,8 @@ static void on_replied(struct nbd_client *c, struct nbd_io *io)
         wrong(c, what);
     if (rd->reads_all && io->type == NBD_CMD_READ && !io->error)
         rd->next_block += io->length / BLOCK_SIZE;
-    free(io->told);
-    io->told = NULL;
+    free(io->extents);
+    io->extents = NULL;
     wait_for(rd, rd->all->run->faults_over || fault_chance(&rd->all->g, 2)
                      ? 0
                      : fault_draw_log(&rd->all->g, NS_PER_MS / 10, 100 * NS_PER_MS));
@@ -256,8 +256,8 @@ static void on_timer(struct timer *t)
 
 static void on_lost(struct nbd_client *c, struct nbd_io *io)
 {
-    free(io->told);
-    io->told = NULL;
+    free(io->extents);
+    io->extents = NULL;
 }
 
 static void on_down(struct nbd_client *c, int err, uint32_t unanswered)

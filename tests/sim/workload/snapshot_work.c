@@ -209,11 +209,11 @@ static const char *pending_read(struct tended *t)
     return !t->client || clone_client_is_done(t->client) ? NULL : "it cannot be read";
 }
 
-static const char *pending_level(struct tended *t)
+static const char *pending_sync(struct tended *t)
 {
-    return views_are_level(t->model) && cluster_is_level(t->all->run->cluster)
+    return views_are_level(t->model) && cluster_is_in_sync(t->all->run->cluster)
                ? NULL
-               : "its members are not level";
+               : "its members are not in sync";
 }
 
 static const char *pending_space(struct tended *t)
@@ -324,7 +324,7 @@ void snapshot_work_finish(struct trial *r)
     struct snapshot_work *all = r->snapshots;
     if (!goes_on(all))
         return;
-    await(all, pending_level);
+    await(all, pending_sync);
     for (const struct tended *t = all->volume; t && goes_on(all); t = t->next)
         views_read_all(t->model);
     await(all, pending_space);
@@ -338,7 +338,7 @@ void snapshot_work_finish(struct trial *r)
             delete_without(all, n);
         else
             snapshot_work_delete_all(r);
-        await(all, pending_level);
+        await(all, pending_sync);
         await(all, pending_space);
     }
     all->is_over = true;

@@ -31,7 +31,7 @@ void lane_wrong(struct lane *l, const char *fmt, ...)
 
 /* ---- what may be expected of a connection ---- */
 
-/* The session that the connection belongs to: it ends when its front end is fenced or gone. */
+/* A connection's session ends when its front end is fenced or exits. */
 bool lane_session_is_over(const struct lane *l)
 {
     const struct frontend *f = l->frontend;
@@ -57,8 +57,8 @@ static void lane_plan(struct lane *l, uint64_t in_ns)
     sim_at(w, at, lane_event, l);
 }
 
-/* The next burst, and when it begins. Clients in a hurry begin it with the next answer: they have
- * asked for all that they want long before the faults are over. */
+/* Plans the next burst. A hurried client begins it with the next reply, and so finishes long before
+ * the faults end. */
 static void lane_rest(struct lane *l)
 {
     struct trial *r = l->workload->run;
@@ -160,7 +160,7 @@ static void lane_connect(struct lane *l)
     nbd_client_connect(&l->nbd, &o);
 }
 
-/* Plans may be many: only the one that is due is acted upon. */
+/* Events cannot be canceled, so outdated ones are ignored. */
 static void lane_event(void *user)
 {
     struct lane *l = user;
@@ -207,7 +207,7 @@ static void on_refused(struct nbd_client *c, uint32_t type)
         MARK("client: refused, another front end has the volume");
     if (type == NBD_REP_ERR_SHUTDOWN && !has_waited && l->frontend->starts == l->starts &&
         l->frontend->reactor && !l->frontend->draining)
-        lane_wrong(l, "refused because of a shutdown that nobody asked for");
+        lane_wrong(l, "refused because of a shutdown that was not requested");
 }
 
 static void resume_reading(void *user)
@@ -218,7 +218,7 @@ static void resume_reading(void *user)
     l->paused_serial = 0;
 }
 
-/* Manners: some clients leave without a word, some say goodbye, some do not read for a while. */
+/* Some clients close abruptly, send DISC, or stop reading for a while. */
 static void misbehave(struct lane *l)
 {
     struct trial *r = l->workload->run;
@@ -252,8 +252,8 @@ static void on_lost(struct nbd_client *c, struct nbd_io *io)
     request_lost(container_of(io, struct request, io));
 }
 
-/* A connection in transmission is closed for a reason: DISC (and then "the server MUST handle all
- * outstanding requests"), a fence, a stop, a crash, the network. */
+/* The server may close a connection only after DISC, a fence, a stop, a crash or a network fault.
+ * After DISC, "the server MUST handle all outstanding requests". */
 static void on_down(struct nbd_client *c, int err, uint32_t unanswered)
 {
     struct lane *l = c->user;
@@ -284,9 +284,8 @@ static const struct nbd_client_handler handler = {.ready = on_ready,
 
 /* ---- watching ---- */
 
-/* A peer that lost power says nothing for ever. As TCP's keep-alive would: say something, so that
- * its successor denies the connection. A request that is not answered on a living connection is
- * nobody's fault but the server's, and is waited for. */
+/* Acts like TCP keepalive. A peer that has lost power stays silent, but its next process answers a
+ * probe with a reset. On a working connection, the client waits for replies without a limit. */
 static void lane_watch(void *user)
 {
     struct lane *l = user;
@@ -303,16 +302,16 @@ static void lane_watch(void *user)
     l->heard_ns = quiet ? l->heard_ns : now;
     if (s != NBD_CLIENT_READY) {
         if (now - l->since_ns > l->timeout_ns) {
-            MARK("client: loses timeout with a handshake");
+            MARK("client: a handshake times out");
             nbd_client_abort(&l->nbd);
         }
     } else if (l->nbd.disc_sent) {
-        if (now - l->heard_ns >
-            l->timeout_ns) /* nothing may be said any more, so nothing is learned */
+        if (now - l->heard_ns > l->timeout_ns) /* No probe may follow DISC. */
             nbd_client_abort(&l->nbd);
     } else if (quiet && l->nbd.n_pending > 0 && now - l->probed_ns > PROBE_NS &&
                l->paused_serial != l->serial) {
-        l->probed_ns = now; /* once is not enough: the peer may lose power after it was received */
+        /* Probes repeat, because the peer may lose power after receiving one. */
+        l->probed_ns = now;
         request_make_probe(l);
     }
 }
@@ -414,8 +413,8 @@ void workload_start(struct trial *r)
     }
     for (uint32_t i = 0; i < w->n_lanes; i++)
         sim_at(r->world, sim_now(r->world) + draw(r, 1, WATCH_NS), lane_watch, &w->lane[i]);
-    if (r->faults->scenario_kind !=
-        SCENARIO_STATUS) /* there, nothing else may keep requests waiting */
+    /* In that scenario, only the lasting fault may delay requests. */
+    if (r->faults->scenario_kind != SCENARIO_STATUS)
         operators_start(w);
 }
 

@@ -14,7 +14,7 @@
 
 #include "base/io/error.h"
 
-#define CACHE_SLOTS 128u /* page n has slot n % CACHE_SLOTS to itself or to another one */
+#define CACHE_SLOTS 128u /* The cache is direct-mapped. */
 #define READ_AHEAD_PAGES 3u
 #define STALE_ONE_IN 16u
 

@@ -106,7 +106,7 @@ static void receive_flight(struct sim_sock *s)
 
 /* ---- sending ---- */
 
-/* Arbitrary lengths, so that parsers meet every cut: often long, sometimes a few bytes. */
+/* Draws a random length, so that parsers see every possible split. */
 static uint32_t draw_piece(struct sim_world *w, size_t max)
 {
     if (w->config.whole_chunks)
@@ -138,7 +138,7 @@ static void out_take(struct sim_sock *s, uint8_t *to, uint32_t len)
     }
 }
 
-/* Hands the kernel what it takes; the rest waits for room. */
+/* Passes as many bytes to the kernel as fit. */
 static void sock_pump(struct sim_sock *s)
 {
     if (!s->wire || !s->established || s->failed || s->closed || s->moving)
@@ -286,8 +286,8 @@ static bool may_receive(const struct sim_sock *s)
     return s->wire && !s->paused && !s->finishing && !s->closed && !s->moving && !s->reactor->gone;
 }
 
-/* Presents the window: a copy of exactly its length that is gone after the call, so that reading
- * beyond it or later is seen. */
+/* Passes an exact, temporary copy of the window, so that ASan detects reads beyond it or after the
+ * call. */
 static size_t present(struct sim_sock *s, const uint8_t *data, size_t len)
 {
     if (s->reactor->world->config.whole_chunks)
@@ -386,8 +386,9 @@ static void sock_iteration(struct sim_ready *ready)
 {
     struct sim_sock *s = container_of(ready, struct sim_sock, ready);
     struct sim_reactor *r = s->reactor;
+    /* The callback of the accept or of conn_move() comes first. */
     if (s->moving || (!s->outgoing && !s->told))
-        return; /* its on_accept(), or what conn_move() was given, comes first */
+        return;
     if (s->outgoing && s->established && !s->told && !s->closed) {
         s->told = true;
         sim_note(r->world, r, 82, s->id, "connected to %s", s->c.peer);
@@ -407,8 +408,8 @@ static void sock_iteration(struct sim_ready *ready)
     if (r->gone || s->moving)
         return;
     if (s->closed) {
-        if (s->ready.node.next ==
-            &s->ready.node) /* else it was closed in this iteration, and is told in the next */
+        /* Otherwise it was closed in this iteration, and on_closed() follows in the next. */
+        if (s->ready.node.next == &s->ready.node)
             sock_tell_closed(s, -ECANCELED);
     } else if (s->failed) {
         sock_tell_closed(s, -s->failed);
@@ -453,7 +454,7 @@ void sim_net_move(struct conn *c, struct reactor *to, void (*fn)(struct conn *c)
     s->move.fn = sock_arrives;
     s->move_to = sim_reactor_of(to);
     s->moved = fn;
-    /* What is unsent goes along, but not in this reactor's buffers. */
+    /* Unsent data moves too, so it must leave this reactor's buffers. */
     list_for_each_safe(l, &s->out) {
         struct sim_out *o = container_of(l, struct sim_out, node);
         if (!o->buf)
@@ -517,7 +518,7 @@ void sim_net_close(struct conn *c)
     if (s->reactor->gone || s->closed)
         return;
     if (s->wire) {
-        /* As Linux does: bytes that nobody read make it a reset. */
+        /* As on Linux, unread bytes turn the close into a reset. */
         bool rst = pipe_in(s)->rx_n > 0 || sim_chance(s->reactor->world, 4);
         /* Bytes that a broken link holds back are still in the sender's kernel. */
         if (c->abrupt && pipe_out(s)->link->down && !pipe_out(s)->delayed &&

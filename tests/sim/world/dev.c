@@ -18,12 +18,12 @@ struct sim_dev {
     struct sim_disk *disk;
     struct sim_reactor *reactor;
     struct list node;
-    uint32_t n_ops; /* submitted and not yet told to their owners */
+    uint32_t n_ops; /* The operations whose callbacks have not run yet. */
 };
 
 struct sim_op {
     struct list disk_node; /* in sim_disk.in_flight until media has it */
-    struct list node;      /* in sim_reactor.ops until its owner was told */
+    struct list node;      /* In sim_reactor.ops until its callback runs. */
     struct sim_event event;
     struct sim_ready ready;
     struct sim_reactor *reactor;
@@ -32,9 +32,8 @@ struct sim_op {
     struct io_op *op;
     struct sim_io_info info;
     int err;       /* what will be reported */
-    uint64_t done; /* FLUSH: what it covers */
-    uint8_t *data; /* WRITE: the bytes as they were at submission; READ: what the host's cache had
-                      then */
+    uint64_t done; /* A FLUSH covers the completions up to this number. */
+    uint8_t *data; /* The bytes of a WRITE, or the cached bytes of a READ, at the submission. */
     bool cached;   /* READ: through the host's cache */
     unsigned n_iov;
     struct iovec iov[];
@@ -240,7 +239,7 @@ static int take_fault(struct sim_fault *f)
     return f->err;
 }
 
-/* hit: the disk has no part in it. */
+/* A cache hit does not reach the disk. */
 static struct sim_op *submit_op(struct sim_dev *dev, struct sim_io_info info,
                                 const struct iovec *iov, unsigned n, struct io_op *op, bool hit)
 {
@@ -277,7 +276,7 @@ static struct sim_op *submit_op(struct sim_dev *dev, struct sim_io_info info,
     if (n)
         memcpy(o->iov, iov, n * sizeof iov[0]);
     o->err = hit ? 0 : take_fault(&d->fault[info.kind]);
-    op->link = op; /* the implementation's now: nobody else may rely on it */
+    op->link = op; /* The implementation owns this field now, so overwrite it. */
     dev->n_ops++;
     list_push_back(&d->in_flight, &o->disk_node);
     list_push_back(&r->ops, &o->node);
@@ -327,7 +326,7 @@ static void begin_read(struct dev *dev, const struct iovec *iov, unsigned n, uin
     }
     o->data = data;
     o->cached = cached;
-    /* Whoever looks before completion sees that it was too early: no header, no checksum fits. */
+    /* Poison the buffer, so that a use before the completion fails every checksum. */
     for (unsigned i = 0; i < n; i++)
         for (size_t at = 0; at < iov[i].iov_len; at += BLOCK_SIZE)
             memset((uint8_t *)iov[i].iov_base + at, 0xE5, 64);
@@ -618,7 +617,7 @@ void sim_dev_create(struct dir *dir, const char *name, uint64_t size_bytes,
 
 /* ---- the process ends ---- */
 
-/* What was in flight has landed, or not, or will later. */
+/* An operation in flight at a crash lands now, later or never. */
 static void op_crash(struct sim_op *o, enum sim_crash how)
 {
     struct sim_disk *d = o->disk;
@@ -656,8 +655,8 @@ static void op_crash(struct sim_op *o, enum sim_crash how)
     list_remove(&o->disk_node);
 }
 
-/* Of the first write that was under way. What stands there is nothing, also for who looks past the
- * error. */
+/* Makes a page of the first write in flight unreadable. Its contents are destroyed too, in case the
+ * reader ignores the error. */
 static void spoil_a_page(struct sim_reactor *r)
 {
     static const uint8_t junk[BLOCK_SIZE] = {0x77};

@@ -118,8 +118,8 @@ static void page_add_version(struct sim_disk *d, struct sim_page *p, uint64_t nt
 
 void sim_media_read(const struct sim_disk *d, uint64_t off, uint8_t *to, uint64_t len)
 {
-    uint64_t zeroes =
-        0; /* bytes in front of i that are still to be zeroed: most of a disk was never written */
+    /* The bytes before i that remain to be zeroed. Most pages were never written. */
+    uint64_t zeroes = 0;
     for (uint64_t i = 0; i < len; i += BLOCK_SIZE) {
         const uint8_t *from = page_current(page_find(d, (off + i) / BLOCK_SIZE));
         if (from == zero_page) {
@@ -181,8 +181,8 @@ void sim_media_write(struct sim_disk *d, uint64_t nth, uint64_t off, const uint8
     }
 }
 
-/* By chance: of each write everything, nothing, or any sectors. A function of the crash and the
- * write alone, so that it needs no memory. */
+/* All, none or some sectors of a write land. The result depends only on the crash and the write, so
+ * it needs no memory. */
 static bool has_landed(struct sim_disk *d, uint64_t nth, uint64_t off)
 {
     if (d->landed)
@@ -403,7 +403,7 @@ void sim_disk_spoil(struct sim_disk *d, uint64_t off, uint64_t len)
 {
     assert(off % BLOCK_SIZE == 0 && len % BLOCK_SIZE == 0 && off <= d->size_bytes &&
            len <= d->size_bytes - off);
-    sim_note(d->world, NULL, 22, off, "%s: %llu bytes at %llu can't be read any more", d->name,
+    sim_note(d->world, NULL, 22, off, "%s: %llu bytes at %llu cannot be read any more", d->name,
              (unsigned long long)len, (unsigned long long)off);
     for (uint64_t i = 0; i < len; i += BLOCK_SIZE)
         page_get(d, (off + i) / BLOCK_SIZE)->spoiled = true;
@@ -419,7 +419,7 @@ void sim_disk_refuse(struct sim_disk *d, uint64_t off, uint64_t len)
 {
     assert(off % BLOCK_SIZE == 0 && len % BLOCK_SIZE == 0 && off <= d->size_bytes &&
            len <= d->size_bytes - off);
-    sim_note(d->world, NULL, 25, off, "%s: %llu bytes at %llu can't be written any more", d->name,
+    sim_note(d->world, NULL, 25, off, "%s: %llu bytes at %llu cannot be written any more", d->name,
              (unsigned long long)len, (unsigned long long)off);
     for (uint64_t i = 0; i < len; i += BLOCK_SIZE)
         page_get(d, (off + i) / BLOCK_SIZE)->refuses = true;

@@ -71,8 +71,8 @@ struct sim_cached;
 struct sim_disk {
     struct sim_world *world;
     struct sim_dir *dir;
-    struct list node;     /* in the world's */
-    struct list dir_node; /* in the directory's */
+    struct list node;     /* In the world's list. */
+    struct list dir_node; /* In the directory's list. */
     uint32_t id;
     char name[NAME_MAX_BYTES];
     uint64_t size_bytes;
@@ -81,14 +81,14 @@ struct sim_disk {
     struct sim_space space;
     struct list volatile_pages;
     uint64_t done;             /* completions so far */
-    struct sim_cached **cache; /* the host's, tests/sim/world/cache.c; NULL: empty */
+    struct sim_cached **cache; /* The host's page cache, or NULL if it is empty. */
     struct list in_flight;     /* sim_op, in order of submission */
     struct list late;
     struct sim_dev *holder;
     struct sim_disk_timing timing;
     uint64_t count[SIM_IO_KINDS];
     struct sim_fault fault[SIM_IO_KINDS];
-    uint64_t salt; /* of the last crash: decides by chance what landed */
+    uint64_t salt; /* The random value that decides which sectors landed in the last crash. */
     uint64_t misdirect_nth, misdirect_off;
     bool (*may_misdirect)(void *user, struct sim_disk *d, const struct sim_io_info *io,
                           uint64_t to_off);
@@ -127,7 +127,7 @@ int sim_media_spoiled(const struct sim_disk *d, uint64_t off, uint64_t len);
 bool sim_media_refuses(const struct sim_disk *d, uint64_t off, uint64_t len);
 void sim_media_write(struct sim_disk *d, uint64_t nth, uint64_t off, const uint8_t *from,
                      uint64_t len, bool durable);
-/* Some sectors only, those that landed; never durable. */
+/* Writes only the sectors that have landed, and not durably. */
 void sim_media_write_torn(struct sim_disk *d, uint64_t nth, uint64_t off, const uint8_t *from,
                           uint64_t len);
 /* The range reads as zeroes and loses its space. Neither is durable yet. */
@@ -135,7 +135,7 @@ void sim_media_discard(struct sim_disk *d, uint64_t off, uint64_t len);
 bool sim_media_is_blank(const struct sim_disk *d); /* the whole disk reads as zeroes */
 /* Everything completed up to `done` is durable. */
 void sim_media_flush(struct sim_disk *d, uint64_t done);
-/* What is not durable lands or does not. */
+/* Keeps or discards each write that is not durable. */
 void sim_media_settle(struct sim_disk *d);
 /* Late writes land now. */
 void sim_media_land_late(struct sim_disk *d);
@@ -162,8 +162,7 @@ void sim_space_settle(struct sim_disk *d);
 void sim_space_force(struct sim_disk *d, uint64_t off, uint64_t len);
 uint64_t sim_dir_room(const struct sim_dir *d); /* free bytes; UINT64_MAX for NULL */
 
-/* The host's page cache (tests/sim/world/cache.c). True when all of it is there: then it is copied.
- */
+/* Copies a range from the host's page cache. Returns false unless all of it is cached. */
 bool sim_cache_get(const struct sim_disk *d, uint64_t off, uint8_t *to, uint64_t len);
 /* A cached read of these pages is over. */
 void sim_cache_fill(struct sim_disk *d, uint64_t off, uint64_t len);

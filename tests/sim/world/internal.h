@@ -18,7 +18,7 @@ struct sim_event {
 
 /* A notification that a process receives in its next iteration. */
 struct sim_ready {
-    struct list node; /* in sim_reactor.ready or .batch; else by itself */
+    struct list node; /* In sim_reactor.ready or .batch, or unlinked. */
     void (*fn)(struct sim_ready *s);
 };
 
@@ -34,16 +34,15 @@ struct sim_host {
     struct list links; /* The links from this host. They belong to net.c. */
     uint32_t id;
     char name[NAME_MAX_BYTES];
-    uint64_t clock_world_ns,
-        clock_local_ns; /* they were equal in time when the drift was last set */
+    uint64_t clock_world_ns, clock_local_ns; /* Both clocks' values when the drift was last set. */
     int32_t drift_ppm;
     struct sim_port port[2]; /* by enum sim_direction */
     uint64_t port_busy_until_ns[2];
     int64_t wall_error_ns;
-    bool silent; /* without power: nobody answers */
+    bool silent; /* It has no power, and does not answer. */
 };
 
-struct sim_net; /* tests/sim/world/net.c's */
+struct sim_net; /* See net.c. */
 
 struct sim_world {
     uint64_t damaged_ns;
@@ -74,25 +73,26 @@ struct sim_reactor {
     struct sim_event iteration;
     struct sim_event reap;
     uint64_t busy_until_ns;
-    uint64_t work_ns;        /* the CPU time of this iteration so far */
-    struct sim_cpu cpu;      /* the first's counts */
-    uint64_t quota_until_ns; /* the first's: the process has used its quota up to this time */
-    bool wake;               /* an iteration is wanted although nothing is ready */
+    uint64_t work_ns;   /* the CPU time of this iteration so far */
+    struct sim_cpu cpu; /* Only valid in the first reactor. */
+    /* In the first reactor: the process has used its quota up to this time. */
+    uint64_t quota_until_ns;
+    bool wake; /* an iteration is wanted although nothing is ready */
     bool paused;
-    bool startled; /* it was stopped while asleep, so its next iteration runs before the kernel
-                      delivers anything */
+    bool was_paused_asleep; /* it was stopped while asleep, so its next iteration runs before the
+                      kernel delivers anything */
     bool in_iteration;
     bool in_call; /* inside of a call whose hook may end the process */
-    bool gone;    /* crashed: its calls are void */
-    bool reaped;  /* and nothing of it is left */
+    bool gone;    /* It has crashed, and its calls have no effect. */
+    bool reaped;  /* Its resources are freed. */
     void (*on_crash)(void *user);
     void *crash_user;
     struct list ready, batch;
     struct timer_heap timers;
     struct list devs, dir_handles, ops, creates;
-    struct list conns, listeners;     /* tests/sim/world/net.c's */
-    struct sim_reactor *first;        /* of the process: itself for most */
-    unsigned n_siblings;              /* the first's: how many others there are */
+    struct list conns, listeners;     /* See net.c. */
+    struct sim_reactor *first;        /* The first reactor of the process. */
+    unsigned n_siblings;              /* In the first reactor: the number of others. */
     struct list msg_queue;            /* sim_msg_queue on its way to this one */
     uint64_t msg_at_ns[REACTORS_MAX]; /* when the last message from each sibling comes */
     struct list kick; /* connections with data to send at the end of the iteration */
@@ -105,7 +105,7 @@ void sim_rng_seed(uint64_t rng[4], uint64_t seed);
 uint64_t sim_rng_next(uint64_t rng[4]);
 uint64_t sim_mix(uint64_t x);
 struct sim_host *sim_host_get(struct sim_world *w, const char *name);
-/* Each event of the history: folded into the hash, and told to the trace. */
+/* Adds an event to the history's hash and to the trace. */
 void sim_note(struct sim_world *w, const struct sim_reactor *r, uint64_t a, uint64_t b,
               const char *fmt, ...) PRINTF_LIKE(5, 6);
 
@@ -134,7 +134,7 @@ uint64_t sim_drive_enqueue(struct sim_disk *d, const struct sim_io_info *io);
 void sim_msg_queue_post(struct reactor *from, struct reactor *to, struct reactor_msg *m);
 void sim_msg_queue_reap(struct sim_reactor *r);
 
-/* tests/sim/world/dev.c, tests/sim/world/net.c: their part of the vtable, and of a process's end */
+/* dev.c and net.c: their operations of io.h, and their handling of a crash. */
 void sim_dev_read(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
                   struct io_op *op);
 void sim_dev_read_cached(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
@@ -146,8 +146,8 @@ void sim_dev_allocate(struct dev *d, uint64_t off, uint64_t len, struct io_op *o
 void sim_dev_discard(struct dev *d, uint64_t off, uint64_t len, struct io_op *op);
 void sim_dev_create(struct dir *d, const char *name, uint64_t size_bytes, struct dev_create_op *op);
 int sim_dir_check(struct dir *d, struct dir_check_op *op);
-void sim_dev_crash(struct sim_reactor *r, enum sim_crash how); /* what is on media is decided */
-void sim_dev_reap(struct sim_reactor *r);                      /* the handles go */
+void sim_dev_crash(struct sim_reactor *r, enum sim_crash how); /* Decides which writes land. */
+void sim_dev_reap(struct sim_reactor *r);                      /* Frees the handles. */
 void sim_disks_free(struct sim_world *w);
 
 struct sim_net *sim_net_new(struct sim_world *w);

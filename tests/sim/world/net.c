@@ -192,9 +192,8 @@ void sim_pipe_purge(struct sim_pipe *p)
     pipe_arm(p);
 }
 
-/* Room at the end of rx for what arrives: it never holds more than pipe_bytes, but begins anywhere.
- * Most connections never have much unread, and what is read at once stays in the same few cache
- * lines. */
+/* Returns room at the end of rx, which holds at most pipe_bytes. Most connections have few unread
+ * bytes, and so keep using the same cache lines. */
 static uint8_t *pipe_rx_tail(struct sim_pipe *p, uint32_t len)
 {
     size_t need = p->rx_n + len;
@@ -224,8 +223,9 @@ static void wire_reset(struct sim_wire *wire)
 {
     sim_note(wire->world, NULL, 72, wire->id, "connection %u is reset", wire->id);
     for (unsigned i = 0; i < 2; i++) {
+        /* The piece in flight is the last, and must not be lost. */
         if (wire->pipe[i].rst_queued)
-            continue; /* the one that is under way is the last, and must not be lost */
+            continue;
         sim_pipe_purge(&wire->pipe[i]);
         sim_pipe_put(&wire->pipe[i], PIECE_RST, NULL);
     }
@@ -235,8 +235,8 @@ static void data_arrives(struct sim_pipe *p, struct sim_piece *piece, struct sim
 {
     struct sim_link *link = p->link;
     uint32_t len = piece->len;
-    /* Not of one that is about to end by a reset anyway: more may come before that, and no stream
-     * has a gap. */
+    /* Spare a connection whose reset is already in flight. More bytes may arrive before it, and a
+     * stream must have no gap. */
     bool reset = link->reset_after_bytes && len >= link->reset_after_bytes && !p->rst_queued;
     if (reset)
         len = (uint32_t)link->reset_after_bytes;
@@ -274,7 +274,7 @@ static void piece_arrives(struct sim_pipe *p, struct sim_piece *piece, struct si
         sim_sock_wake(to);
         break;
     case PIECE_RST:
-        /* What had arrived may still be read, or not. */
+        /* The bytes that have arrived may stay readable. */
         if (to->established && sim_chance(p->wire->world, 2)) {
             p->held -= p->rx_n;
             p->rx_n = 0;
@@ -340,8 +340,7 @@ void sim_wire_drop_end(struct sim_wire *w, unsigned side, bool silent)
     w->silent[side] = silent;
     in->held -= in->rx_n;
     in->rx_n = 0;
-    /* The room that this made: whoever still has something to send finds out that nobody wants it.
-     */
+    /* A peer that waited for room now sends, and finds the connection closed. */
     struct sim_sock *peer = w->end[1 - side];
     if (peer && peer->blocked && !silent && !in->space.index)
         sim_event_set(w->world, &in->space, w->world->now_ns + link_delay(w->world, in->link, 0));
@@ -499,8 +498,7 @@ static void wire_set_target(struct sim_wire *w, struct sim_host *to)
     w->pipe[1].link = link_get(w->world, to, w->host[0]);
 }
 
-/* The request to connect reaches the other host: its kernel answers, whatever the process there is
- * doing. */
+/* The other host's kernel answers a SYN, whatever its process is doing. */
 static void syn_arrives(struct sim_event *e)
 {
     struct sim_wire *w = container_of(e, struct sim_wire, syn);
@@ -553,7 +551,7 @@ struct sim_wire *sim_wire_new(struct sim_sock *from, const char *address)
     }
     strcpy(w->address, address);
     w->is_unix = strncmp(address, "unix:", 5) == 0;
-    /* An address that nobody ever had is refused by the own host. */
+    /* The sender's own host refuses an address that never had a listener. */
     struct sim_host *to = place_find(world->net, address);
     wire_set_target(w, to ? to : w->host[0]);
     list_push_back(&world->net->wires, &w->node);

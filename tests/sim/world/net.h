@@ -10,12 +10,12 @@
 
 enum piece_kind { PIECE_DATA, PIECE_OPEN, PIECE_FIN, PIECE_RST };
 
-/* What travels as one. Pieces of a pipe arrive in order. */
+/* Bytes that arrive together. The pieces of a pipe arrive in order. */
 struct sim_piece {
     struct list node;
     enum piece_kind kind;
     uint64_t at_ns; /* When it arrives. While it is unsent: when the sender has produced it. */
-    uint64_t burst_bytes; /* the sender had so many to send at once */
+    uint64_t burst_bytes; /* The size of the send that it belongs to. */
     uint32_t len;
     uint8_t data[];
 };
@@ -29,7 +29,7 @@ struct sim_pipe {
     struct sim_event next_turn;
     struct list pieces;       /* in flight */
     struct sim_event arrival; /* of the first piece */
-    struct sim_event space;   /* the sender hears that there is room again */
+    struct sim_event space;   /* Tells the sender that there is room again. */
     uint64_t last_at_ns, arrived_bytes;
     uint64_t retry_ns; /* how long the next attempt waits while the link is down */
     size_t held;       /* bytes that are unsent, in flight or unread */
@@ -46,8 +46,8 @@ struct sim_wire {
     struct sim_world *world;
     uint32_t id;
     struct sim_host *host[2];
-    struct sim_sock *end[2]; /* 0: who connected. NULL: gone */
-    bool silent[2];          /* gone by a power cut: nobody there to say so */
+    struct sim_sock *end[2]; /* End 0 has connected. An end that is gone is NULL. */
+    bool silent[2];          /* That end has lost power, and sends no reset. */
     struct sim_pipe pipe[2]; /* pipe[i]: from end i to the other */
     bool is_unix;
     struct sim_event syn;
@@ -72,7 +72,7 @@ struct sim_sock {
     struct list kick_node;
     struct list backlog_node;
     struct sim_ready ready;
-    struct sim_wire *wire; /* NULL once it left */
+    struct sim_wire *wire; /* NULL after this end has closed. */
     unsigned side;
     uint32_t id;
     bool outgoing;
@@ -81,12 +81,12 @@ struct sim_sock {
     bool paused;
     bool fresh; /* something in the window was not presented yet */
     bool finishing;
-    bool closed;  /* conn_close(), or all of conn_finish()'s is out: on_closed() is due */
+    bool closed;  /* It was closed or has finished sending, so on_closed() is due. */
     bool blocked; /* the pipe was full */
     bool drained_due;
     int failed;  /* errno: on_closed() is due */
-    bool deaf;   /* whatever comes is answered with a reset */
-    bool moving; /* between two reactors of its process: nobody's, and told nothing */
+    bool deaf;   /* It answers all arriving bytes with a reset. */
+    bool moving; /* It is moving between two reactors, and gets no callbacks. */
     struct reactor_msg move;
     struct sim_reactor *move_to;
     void (*moved)(struct conn *c);
@@ -114,7 +114,7 @@ struct sim_link_node {
     struct sim_link link;
 };
 
-/* Where an address was last listened on: a refusal comes from there. */
+/* The host that last listened on an address, and that refuses connections to it. */
 struct sim_place {
     struct list node;
     struct sim_host *host;
@@ -129,10 +129,10 @@ struct sim_net {
 };
 
 /* tests/sim/world/net.c */
-void sim_wire_drop_end(struct sim_wire *w, unsigned side,
-                       bool silent); /* the process's end leaves; tells nobody */
-void sim_pipe_put(struct sim_pipe *p, enum piece_kind kind,
-                  struct sim_piece *piece); /* piece NULL: one without data */
+/* sim_wire_drop_end() runs no callback. */
+void sim_wire_drop_end(struct sim_wire *w, unsigned side, bool silent);
+/* NULL stands for a piece without data. */
+void sim_pipe_put(struct sim_pipe *p, enum piece_kind kind, struct sim_piece *piece);
 size_t sim_pipe_room(const struct sim_pipe *p);
 void sim_pipe_consume(struct sim_pipe *p, size_t n); /* the receiver took n of rx */
 void sim_pipe_purge(struct sim_pipe *p);             /* Drops the pieces that have not arrived. */

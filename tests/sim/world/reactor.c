@@ -14,12 +14,13 @@
 
 /* ---- the host's clock ---- */
 
-#define SHORT_NS (UINT64_C(1) << 42) /* an hour, by which a million can be multiplied */
+/* About an hour. It can be multiplied by a million without overflow. */
+#define SHORT_NS (UINT64_C(1) << 42)
 
 static uint64_t host_clock(const struct sim_host *h, uint64_t world_ns)
 {
-    if (world_ns >= h->clock_world_ns &&
-        world_ns - h->clock_world_ns < SHORT_NS) { /* nearly always, and the same */
+    /* The fast path gives the same result. */
+    if (world_ns >= h->clock_world_ns && world_ns - h->clock_world_ns < SHORT_NS) {
         int64_t d = (int64_t)(world_ns - h->clock_world_ns);
         return h->clock_local_ns + (uint64_t)(d + d * h->drift_ppm / 1000000);
     }
@@ -153,11 +154,11 @@ static void iteration(struct sim_event *e)
     r->r.iteration_ns = reactor_now(&r->r);
     /* Events that become ready from here on belong to the next iteration. */
     assert(list_empty(&r->batch));
-    if (!list_empty(&r->ready) && !r->startled) {
+    if (!list_empty(&r->ready) && !r->was_paused_asleep) {
         list_insert(r->ready.prev, &r->ready, &r->batch);
         list_remove(&r->ready);
     }
-    r->startled = false;
+    r->was_paused_asleep = false;
     for (struct list *l; !r->gone && (l = list_pop_front(&r->batch));) {
         struct sim_ready *s = container_of(l, struct sim_ready, node);
         s->fn(s);
@@ -183,7 +184,7 @@ void sim_wake(struct sim_reactor *r)
     sim_reactor_arm(r);
 }
 
-/* The next reactor of r's process after x, which is one of them; NULL: there is no more. */
+/* Returns the reactor after x in r's process, or NULL. */
 static struct sim_reactor *next_sibling(const struct sim_reactor *r, struct sim_reactor *x)
 {
     if (!r->first->n_siblings)
@@ -209,7 +210,7 @@ void sim_resume(struct sim_reactor *r)
 {
     for (struct sim_reactor *x = r->first; x; x = next_sibling(r, x)) {
         x->paused = false;
-        x->startled = sim_chance(x->world, 2);
+        x->was_paused_asleep = sim_chance(x->world, 2);
         sim_wake(x);
     }
 }
@@ -278,7 +279,7 @@ static void crash_one(struct sim_reactor *r, enum sim_crash how)
     sim_dev_crash(r, how);
     sim_net_crash(r, how);
     r->gone = true;
-    r->timers.n = 0; /* if they are firing just now, no more of them do */
+    r->timers.n = 0; /* This also stops the timers that are firing now. */
     sim_event_cancel(r->world, &r->iteration);
     if (r->in_call && !r->in_iteration)
         sim_event_set(r->world, &r->reap, r->world->now_ns);

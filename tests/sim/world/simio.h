@@ -98,12 +98,13 @@ struct sim_config {
 struct sim_world *sim_world_new(uint64_t seed);
 /* Drops the reactors that are left, then everything. */
 void sim_world_free(struct sim_world *w);
-struct sim_config *sim_config(struct sim_world *w); /* change it before what it concerns is made */
+/* A change applies to the objects that are created afterwards. */
+struct sim_config *sim_config(struct sim_world *w);
 
 uint64_t sim_now(const struct sim_world *w); /* nanoseconds of virtual time, from 0 */
-/* Of the whole history so far: every event, with the contents of writes and sends. */
+/* Returns the hash of all events so far, including the contents of writes and sends. */
 uint64_t sim_hash(const struct sim_world *w);
-void sim_fold(struct sim_world *w, uint64_t x); /* a test's own events may take part */
+void sim_fold(struct sim_world *w, uint64_t x); /* Adds a test's own event to the hash. */
 uint64_t sim_rand(struct sim_world *w);
 uint64_t sim_draw(struct sim_world *w, struct sim_range r);
 bool sim_chance(struct sim_world *w, uint32_t one_in); /* true once in one_in times; 0: never */
@@ -119,8 +120,8 @@ void sim_at(struct sim_world *w, uint64_t at_ns, void (*fn)(void *user), void *u
 /* Lets the checkers observe sends and writes at the moment of the call. A tap must not change the
  * history. NULL removes it. */
 struct sim_tap {
-    /* conn_send() at one end of a connection: an end keeps its number for life, the other end's is
-     * conn ^ 1. address: what was connected to. */
+    /* Called for each conn_send(). Each end has a fixed number, and its peer has conn ^ 1.
+     * `address` is the listener's. */
     void (*sent)(void *user, const char *host, uint32_t conn, const char *address,
                  const struct segment *segs, unsigned n);
     /* A write at its submission: off, len, flags and all its bytes. */
@@ -143,7 +144,7 @@ void sim_set_trace(struct sim_world *w, const struct sim_trace *trace); /* copie
 
 /* ---- processes ---- */
 
-/* host: where the process runs, for links; a restarted one has the same. */
+/* Starts a process on a host. Links connect hosts, so a restarted process uses the same name. */
 struct sim_reactor *sim_reactor_new(struct sim_world *w, const char *host,
                                     uint64_t arena_limit_bytes);
 struct reactor *sim_reactor_io(struct sim_reactor *r); /* For the product's code. */
@@ -151,18 +152,20 @@ struct reactor *sim_reactor_io(struct sim_reactor *r); /* For the product's code
 void sim_set_wall_error(struct sim_reactor *r, int64_t error_ns);
 /* Returns the host of the reactor whose iteration is running, or "". */
 const char *sim_running_host(const struct sim_world *w);
-/* One more reactor of r's process (a thread of it): it ends when any of them crashes, and is paused
- * and resumed with them. r is the process's first. */
+/* Adds a thread to the process whose first reactor is r. All its reactors crash, pause and resume
+ * together. */
 struct sim_reactor *sim_reactor_another(struct sim_reactor *r, uint64_t arena_limit_bytes);
 
 struct sim_cpu *sim_cpu(struct sim_reactor *r); /* of its process */
 
 enum sim_crash {
-    SIM_KILL,  /* kill -9: what devices completed stays readable, but what was not durable still is
-                  not; peers see their  connections end */
-    SIM_POWER, /* power cut of the host, hence of every process on it: every sector that is not
-                * durable is old or new; peers see nothing (half-open) until they send something and
-                * a process runs on the host again; the host's clock begins anew */
+    /* Like kill -9. Completed writes stay readable, but do not become durable. Peers see their
+     * connections end. */
+    SIM_KILL,
+    /* The host and all its processes lose power, and its clock restarts. Each sector that is not
+     * durable is old or new. Connections stay half-open until the peer sends and the host runs a
+     * process again. */
+    SIM_POWER,
 };
 
 /* Ends the process now: timers, ops and connections vanish without callbacks, the arena is dropped,
@@ -187,8 +190,7 @@ void sim_set_clock(struct sim_reactor *r, uint64_t local_ns);
 /* From now on its clock (io_now) runs at 1 + ppm/10^6 of the world's. */
 void sim_set_drift(struct sim_reactor *r, int32_t ppm);
 int32_t sim_drift(const struct sim_reactor *r);
-/* Keeps p reachable for the leak sanitizer: the memory of logic that crashed and can't be taken
- * down in order. */
+/* Hides the memory of a crashed process from the leak sanitizer, by keeping p reachable. */
 void sim_bury(void *p);
 /* Empties that list, after the memory of a run was dropped. */
 void sim_forget_buried(void);
@@ -203,7 +205,7 @@ struct sim_io_info {
     uint64_t nth; /* 1, 2, ...: of this kind on this disk, in order of submission */
     uint64_t off, len;
     unsigned flags;
-    bool complete; /* at submission false, at completion (before its owner hears of it) true */
+    bool complete; /* False at the submission. True at the completion, before its callback. */
     int err;       /* at completion: errno of the failure that was planted, or 0 */
     bool misdirected;
 };
@@ -222,16 +224,15 @@ uint64_t sim_disk_allocated_bytes(const struct sim_disk *d);
 /* Opens and locks. -EWOULDBLOCK while another process holds it. Writes that were in flight when the
  * last holder crashed land now at the latest. */
 MUST_USE int sim_dev_open(struct sim_reactor *r, struct sim_disk *d, struct dev **ret);
-/* The same without the lock, as a daemon would that locks something else: late writes go on
- * landing. For mutations. */
+/* Opens a disk without the lock, so that late writes keep landing. Only a mutant uses it. */
 MUST_USE int sim_dev_open_unlocked(struct sim_reactor *r, struct sim_disk *d, struct dev **ret);
 void sim_dev_close(struct dev *dev); /* nothing may be in flight */
 struct sim_disk *sim_dev_disk(const struct dev *dev);
 const char *sim_disk_name(const struct sim_disk *d);
 struct sim_dir *sim_disk_dir(const struct sim_disk *d); /* NULL: none */
 uint64_t sim_disk_size(const struct sim_disk *d);
-uint64_t sim_disk_count(const struct sim_disk *d,
-                        enum sim_io kind); /* submitted so far: the last one's nth */
+/* Returns the number of submitted operations of this kind. */
+uint64_t sim_disk_count(const struct sim_disk *d, enum sim_io kind);
 
 struct sim_disk_timing {
     struct sim_range read_ns, write_ns, durable_ns, flush_ns, discard_ns;
@@ -243,10 +244,9 @@ struct sim_disk_timing *sim_disk_timing(struct sim_disk *d);
 void sim_disk_set_hook(struct sim_disk *d,
                        void (*hook)(void *user, struct sim_disk *d, const struct sim_io_info *io),
                        void *user);
-/* Decides what is on media after a crash: whether the 512-byte sector at byte offset off got what
- * write number nth put there. Asked for completed writes that are not durable and for those in
- * flight, in no particular order and perhaps more than once. NULL: by chance. With it no write
- * lands late. */
+/* Sets the function that decides whether write number nth has reached the 512-byte sector at `off`
+ * in a crash. It is called for writes that are in flight or not durable, in any order and perhaps
+ * repeatedly. No write then lands late. NULL restores the random choice. */
 void sim_disk_set_landing(struct sim_disk *d,
                           bool (*landed)(void *user, struct sim_disk *d, uint64_t nth,
                                          uint64_t off),
@@ -268,7 +268,8 @@ void sim_disk_spoil(struct sim_disk *d, uint64_t off, uint64_t len);
 void sim_disk_refuse(struct sim_disk *d, uint64_t off, uint64_t len);
 /* Write number nth silently goes to to_off. */
 void sim_disk_misdirect(struct sim_disk *d, uint64_t nth, uint64_t to_off);
-/* Asked when that write completes. False: not this one, the next that begins. */
+/* The function is called when that write completes. If it returns false, the next write is
+ * misdirected instead. */
 void sim_disk_set_misdirect(struct sim_disk *d,
                             bool (*may)(void *user, struct sim_disk *d,
                                         const struct sim_io_info *io, uint64_t to_off),
@@ -280,16 +281,16 @@ void sim_disk_flip(struct sim_disk *d, uint64_t byte_off, unsigned bit);
 /* Reads the current or the durable contents, at any offset and length. */
 void sim_disk_peek(const struct sim_disk *d, uint64_t off, void *to, size_t len);
 void sim_disk_peek_durable(const struct sim_disk *d, uint64_t off, void *to, size_t len);
-/* The same for the page that begins at off (a multiple of 4 KiB), without a copy: valid until
- * something happens. */
+/* Returns the page at `off`, a multiple of 4 KiB, without a copy. It is valid until the next
+ * event. */
 const uint8_t *sim_disk_page(const struct sim_disk *d, uint64_t off, bool durable);
 bool sim_disk_is_blank(const struct sim_disk *d,
                        uint64_t off); /* a read of that page would give zeroes */
 void sim_disk_poke(struct sim_disk *d, uint64_t off, const void *from, size_t len);
-/* to becomes what a read of from would give, all durable: to try many endings of one history.
- * It also gets the allocation of from. Nothing of `to` may be in flight. */
+/* Durably copies the readable contents and the allocation of a disk. `to` must have no operation in
+ * flight. */
 void sim_disk_copy(struct sim_disk *to, const struct sim_disk *from);
-/* The whole disk is lost: all zeroes again. */
+/* Zeroes the whole disk. */
 void sim_disk_wipe(struct sim_disk *d);
 /* Deletes the disk, which must not be open. */
 void sim_disk_remove(struct sim_disk *d);
@@ -311,13 +312,12 @@ uint64_t sim_dir_refused(const struct sim_dir *d); /* how often it has caused -E
 void sim_dir_set_fault(struct sim_dir *d, enum dir_fault fault, const char *name);
 /* From now on dir_check() fails with this errno. 0 ends that. */
 void sim_dir_fail_checks(struct sim_dir *d, int err);
-/* sim_disk_set_hook() of all its disks, also of those that are made later; and it hears of
- * dev_create() (SIM_CREATE: the disk is NULL at submission, and at a completion with an error). */
+/* Sets the hook of all present and future disks of the directory. It also gets SIM_CREATE for
+ * dev_create(), where the disk is NULL at the submission and after an error. */
 void sim_dir_set_hook(struct sim_dir *d,
                       void (*hook)(void *user, struct sim_disk *d, const struct sim_io_info *io),
                       void *user);
-/* Its disks one after the other, in the order in which they were made: the first after NULL, NULL
- * after the last. */
+/* Iterates over the disks in the order of their creation. It begins and ends with NULL. */
 struct sim_disk *sim_dir_next(struct sim_dir *d, struct sim_disk *after);
 struct sim_disk *sim_dir_find(struct sim_dir *d, const char *name); /* NULL: not there */
 /* Returns a handle that is freed with the process. dev_create() fails with -EEXIST for an existing
@@ -341,39 +341,39 @@ struct sim_port *sim_port(struct sim_world *w, const char *host, enum sim_direct
 struct tls *sim_tls(struct sim_world *w);
 uint64_t sim_handshakes(const struct sim_world *w); /* How many the listening sides have begun. */
 
-/* One direction between two hosts; made at the first mention. While it is down, bytes wait (as TCP
- * repeats them); new connections time out. */
+/* One direction between two hosts, created on first use. While it is down, bytes wait as with TCP,
+ * and new connections time out. */
 struct sim_link {
     bool down;
     const char *blocked; /* A firewall drops new connections to this address. May be NULL. */
     struct sim_range latency_ns;
     uint32_t tail_one_in; /* one in so many pieces is late by tail_ns more; 0: none */
     struct sim_range tail_ns;
-    uint32_t ns_per_kib;        /* the link's speed; 0: no limit */
-    uint64_t reset_after_bytes; /* the connection that carries this byte (counted from now) is reset
-                                   right behind it; 0: none. Goes back to 0 then. */
+    uint32_t ns_per_kib; /* the link's speed; 0: no limit */
+    /* If not 0, the connection that carries this byte, counted from now, is reset after it. The
+     * field then returns to 0. */
+    uint64_t reset_after_bytes;
     /* A path with a wrong MTU: bytes that were sent in a larger burst wait, and so do all that
      * follow on their connection. 0: no limit. */
     uint32_t burst_max_bytes;
     uint64_t carried_bytes; /* so far */
-    uint64_t busy_until_ns; /* the simulator's */
+    uint64_t busy_until_ns; /* Private. */
 };
 struct sim_link *sim_link(struct sim_world *w, const char *from, const char *to);
 void sim_cut(struct sim_world *w, const char *a, const char *b); /* both directions */
 void sim_cut_one_way(struct sim_world *w, const char *from, const char *to);
-void sim_heal(struct sim_world *w, const char *a,
-              const char *b); /* both directions; what waited goes on */
+/* Heals both directions. The waiting bytes then arrive. */
+void sim_heal(struct sim_world *w, const char *a, const char *b);
 /* Resets every connection between the two hosts: each end sees -ECONNRESET as soon as its direction
  * lets it. */
 void sim_reset(struct sim_world *w, const char *a, const char *b);
 /* The existing connections deliver no bytes from `from` to `to` for ns. New connections are not
  * affected. */
 void sim_hold(struct sim_world *w, const char *from, const char *to, uint64_t ns);
-/* `from`'s ends of its connections to `to` fail with -ECONNRESET now, and only they: what was sent
- * goes on arriving. Returns how many of them had bytes under way. */
+/* Fails only `from`'s ends of its connections to `to`, with -ECONNRESET. The sent bytes still
+ * arrive. Returns the number of connections with bytes in flight. */
 unsigned sim_break(struct sim_world *w, const char *from, const char *to);
-/* As shutdown(SHUT_RDWR): what was sent is on its way with the end behind it, and a byte that comes
- * is answered with a reset. */
+/* Acts like shutdown(SHUT_RDWR). A FIN follows the sent bytes, and arriving bytes get a reset. */
 void sim_shut_down(struct conn *c);
 
 /* A flow is one direction of one connection. Its number is that of its sender in sim_tap, and

@@ -232,7 +232,7 @@ struct sim_host *sim_host_get(struct sim_world *w, const char *name)
     strcpy(h->name, name);
     h->id = ++w->n_hosts;
     h->clock_world_ns = w->now_ns;
-    /* Machines were not booted at the same time: a clock means nothing to another host. */
+    /* Hosts boot at different times, so their clocks cannot be compared. */
     h->clock_local_ns = NS_PER_S + sim_rand(w) % (1000000 * NS_PER_S);
     h->port[SIM_OUT] = h->port[SIM_IN] = w->config.port;
     list_init(&h->links);
@@ -281,8 +281,7 @@ void sim_world_free(struct sim_world *w)
         sim_reactor_crash(container_of(l, struct sim_reactor, node), SIM_KILL);
     sim_net_free(w);
     sim_disks_free(w);
-    /* What is left in the queue are tests' own events; everything else was taken out by its owner.
-     */
+    /* Only the tests' own events remain. The owners of the others have removed them. */
     while (w->n_heap) {
         struct sim_event *e = w->heap[1].event;
         assert(e->fn == user_event);

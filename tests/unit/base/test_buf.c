@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The arena: size classes, the limit, reuse, memory given back. */
+/* Tests the arena's size classes, its limit, and the reuse and release of memory. */
 #include <malloc.h>
 #include <stdlib.h>
 
@@ -8,7 +8,7 @@
 
 #define MIB (UINT64_C(1) << 20)
 
-TEST(test_classes)
+TEST(sizes_are_rounded_up_to_classes)
 {
     static const struct {
         size_t len;
@@ -39,7 +39,7 @@ TEST(test_classes)
     arena_free(a);
 }
 
-TEST(test_references)
+TEST(the_last_reference_frees_a_buffer)
 {
     struct arena *a = arena_new(MIB);
     struct buf *b = buf_alloc(a, 4096);
@@ -53,7 +53,7 @@ TEST(test_references)
     arena_free(a);
 }
 
-TEST(test_limit_counts_capacity)
+TEST(limit_counts_capacity)
 {
     struct arena *a = arena_new(3 * 4096);
     struct buf *b[3];
@@ -74,8 +74,7 @@ TEST(test_limit_counts_capacity)
     arena_free(a);
 }
 
-/* Random traffic over all classes against a model: no two buffers in use share a byte, and the sum
- * is right. */
+/* Allocates and frees at random. Buffers in use must not overlap, and their total must be right. */
 static void traffic(bool huge_pages)
 {
     struct arena *a = arena_new(32 * MIB);
@@ -117,19 +116,19 @@ static void traffic(bool huge_pages)
     arena_free(a);
 }
 
-TEST(test_traffic)
+TEST(random_buffers_never_overlap)
 {
     traffic(false);
 }
 
-TEST(test_traffic_in_huge_pages)
+TEST(random_buffers_in_huge_pages_never_overlap)
 {
     traffic(true);
 }
 
-/* Four times 512 KiB for buffers of one size, with one of them still in use; then of others: what
- * is free of a chunk is used again, whatever it was cut into. */
-TEST(test_chunks_are_cut_anew)
+/* Fills four times 512 KiB with buffers of one size, and keeps one. The free parts must then serve
+ * other sizes. */
+TEST(free_parts_of_a_chunk_serve_other_sizes)
 {
     struct arena *a = arena_new(64 * MIB);
     arena_use_huge_pages(a);
@@ -173,7 +172,7 @@ static uint64_t allocated(void)
     return (uint64_t)m.uordblks + (uint64_t)m.hblkhd;
 }
 
-TEST(test_memory_comes_back)
+TEST(freed_memory_is_released)
 {
     uint64_t before = allocated();
     struct arena *a = arena_new(16 * MIB);
@@ -191,8 +190,8 @@ TEST(test_memory_comes_back)
     assert_true(allocated() - before < MIB / 4);
 }
 
-/* Much was needed once. Some is needed now and then, and that stays. */
-TEST(test_what_is_not_needed_is_given_back)
+/* After a burst, the arena keeps only the memory that is still used regularly. */
+TEST(idle_memory_is_released)
 {
     uint64_t before = allocated(), reserved;
     struct arena *a = arena_new(256 * MIB);
@@ -214,13 +213,13 @@ TEST(test_what_is_not_needed_is_given_back)
     arena_free(a);
 }
 #else
-TEST(test_what_is_not_needed_is_given_back)
+TEST(idle_memory_is_released)
 {
     print_message("SKIP: a sanitizer's allocator does not say what is allocated\n");
     skip();
 }
 
-TEST(test_memory_comes_back)
+TEST(freed_memory_is_released)
 {
     print_message("SKIP: a sanitizer's allocator does not say what is allocated\n");
     skip();
@@ -232,7 +231,7 @@ TEST(test_memory_comes_back)
  * MiB, most of it freed at once, and some that stays. The reserved memory shrinks to the need,
  * although the burst has scattered the remaining buffers over it.
  */
-TEST(test_few_buffers_do_not_hold_much_memory)
+TEST(few_buffers_do_not_hold_much_memory)
 {
     enum { N = 48 * MIB / 4096 };
     struct arena *a = arena_new(256 * MIB);
@@ -301,9 +300,9 @@ static void churn_burst(struct churn *c)
         buf_unref(large[--n]);
 }
 
-/* Memory is what it was soon after the burst is forgotten; and a burst that comes while chunks
- * drain takes those, not more. */
-TEST(test_chunks_drain)
+/* Memory use returns to normal soon after a burst. A new burst reuses the chunks that are
+ * draining. */
+TEST(chunks_drain)
 {
     static struct churn c = {.x = 1};
     c.arena = arena_new(256 * MIB);
@@ -323,8 +322,8 @@ TEST(test_chunks_drain)
     arena_free(c.arena);
 }
 
-/* A crashed process's arena goes with what is in use. The leak sanitizer sees whether it does. */
-TEST(test_drop)
+/* The arena of a crashed process is freed with its buffers in use. The leak sanitizer checks it. */
+TEST(a_dropped_arena_frees_buffers_in_use)
 {
     struct arena *a = arena_new(16 * MIB);
     for (int i = 0; i < 100; i++)

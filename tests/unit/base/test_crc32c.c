@@ -25,7 +25,7 @@ static uint32_t oracle(const uint8_t *p, size_t n)
     return ~c;
 }
 
-TEST(test_vectors)
+TEST(known_vectors_match)
 {
     /* RFC 3720, B.4 (which prints the bytes in the order of transmission). */
     uint8_t b[32];
@@ -43,14 +43,14 @@ TEST(test_vectors)
     assert_int_equal(crc32c(b, 0), 0);
 }
 
-TEST(test_zero_block)
+TEST(the_constant_for_a_zero_block_is_right)
 {
     static const uint8_t zero[BLOCK_SIZE];
     assert_int_equal(crc32c(zero, sizeof zero), CRC32C_ZERO_BLOCK);
     assert_int_equal(oracle(zero, sizeof zero), CRC32C_ZERO_BLOCK);
 }
 
-TEST(test_against_table)
+TEST(results_match_a_table_implementation)
 {
     static uint8_t bytes[70000];
     uint32_t x = 1;
@@ -65,7 +65,7 @@ TEST(test_against_table)
         assert_int_equal(crc32c(bytes + 7, n), oracle(bytes + 7, n));
 }
 
-TEST(test_extend)
+TEST(a_checksum_can_be_extended)
 {
     static uint8_t bytes[5000];
     for (size_t i = 0; i < sizeof bytes; i++)

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Entries: ownership, checksums, and a decoder that takes nothing malformed. */
+/* Tests the ownership, the checksums and the decoder of entries. */
 #include <errno.h>
 #include <stdlib.h>
 
@@ -73,7 +73,7 @@ static struct entry *make(enum entry_kind kind)
     return e;
 }
 
-TEST(test_ownership)
+TEST(an_entry_owns_its_payload)
 {
     struct entry *e = make_write(0, 2);
     struct buf *payload = buf_ref(e->payload);
@@ -87,7 +87,7 @@ TEST(test_ownership)
     entry_unref(NULL);
 }
 
-TEST(test_new_at_the_limit_leaves_the_payload)
+TEST(new_at_the_limit_leaves_the_payload)
 {
     struct arena *small = arena_new(BLOCK_SIZE);
     struct buf *payload = buf_alloc(small, BLOCK_SIZE);
@@ -100,7 +100,7 @@ TEST(test_new_at_the_limit_leaves_the_payload)
     arena_free(small);
 }
 
-TEST(test_verify_names_the_bad_block)
+TEST(verify_names_the_bad_block)
 {
     struct entry *e = make_write(0, 5);
     assert_int_equal(entry_verify(e), -1);
@@ -114,7 +114,7 @@ TEST(test_verify_names_the_bad_block)
     entry_unref(e);
 }
 
-TEST(test_round_trip_and_every_truncation)
+TEST(round_trip_and_every_truncation)
 {
     for (unsigned kind = ENTRY_WRITE; kind <= ENTRY_MEMBER; kind++) {
         struct entry *e = make(kind);
@@ -156,7 +156,7 @@ TEST(test_round_trip_and_every_truncation)
     }
 }
 
-TEST(test_decode_takes_only_its_own_bytes)
+TEST(decode_takes_only_its_own_bytes)
 {
     struct entry *e = make_write(7, ENTRY_MAX_BLOCKS);
     uint8_t bytes[MAX_ENCODED + 100] = {0};
@@ -186,7 +186,7 @@ static int decode_format(const struct entry_format *f)
     return err;
 }
 
-TEST(test_malformed)
+TEST(malformed_entries_are_refused)
 {
     const struct entry_format good = {.group = 1,
                                       .slot = 1,
@@ -223,7 +223,7 @@ TEST(test_malformed)
     BAD(f.kind = ENTRY_ZERO, f.block = UINT64_MAX - 1);
     BAD(f.kind = ENTRY_SESSION); /* has no blocks */
     BAD(f.kind = ENTRY_SESSION, f.nblocks = 0, f.block = 1);
-    BAD(f.kind = ENTRY_MEMBER, f.nblocks = 0); /* a membership of nobody */
+    BAD(f.kind = ENTRY_MEMBER, f.nblocks = 0); /* It has no voters. */
 #undef BAD
     f = good;
     f.block = GROUP_BLOCKS_MAX - 1;
@@ -234,7 +234,7 @@ TEST(test_malformed)
     assert_int_equal(decode_format(&f), 0);
 }
 
-TEST(test_memberships)
+TEST(membership_entries_are_validated)
 {
     struct entry *e = make(ENTRY_MEMBER);
     const struct membership good = e->u[0].membership;
@@ -270,7 +270,7 @@ TEST(test_memberships)
     entry_unref(e);
 }
 
-TEST(test_decode_at_the_limit)
+TEST(decode_at_the_limit)
 {
     struct arena *full = arena_new(0);
     struct entry *e = make(ENTRY_SESSION), *d;

@@ -12,7 +12,7 @@
 #include "base/util/log.h"
 #include "tests/lib/test.h"
 
-TEST(test_uuid)
+TEST(a_uuid_is_formatted_and_parsed)
 {
     struct uuid u, v;
     char text[37];
@@ -25,13 +25,13 @@ TEST(test_uuid)
     assert_true(uuid_equal(&u, &v));
 }
 
-TEST(test_uuid_malformed)
+TEST(malformed_uuids_are_refused)
 {
     static const char good[] = "00112233-4455-6677-8899-aabbccddeeff";
     struct uuid u, before;
     memset(&u, 0x5a, sizeof u);
     before = u;
-    /* Every truncation, in memory of exactly that length; every character replaced. */
+    /* Try every truncation in a buffer of exactly that length, and replace every character. */
     for (size_t n = 0; n < 36; n++) {
         char *cut = malloc(n + 1);
         memcpy(cut, good, n);
@@ -64,7 +64,7 @@ static void take_line(void *user, enum log_level level, const char *text)
     snprintf(l->text, sizeof l->text, "%s", text);
 }
 
-TEST(test_levels_and_lines)
+TEST(levels_and_lines)
 {
     struct lines l = {0};
     log_open("test", LOG_INFO);
@@ -77,7 +77,7 @@ TEST(test_levels_and_lines)
     assert_int_equal(l.n, 1);
     assert_int_equal(l.level, LOG_WARNING);
     assert_string_equal(l.text, "replica-1 refuses 5");
-    /* A peer's name can't forge a line, and a long one is cut. */
+    /* A peer's name cannot forge a line, and a long name is truncated. */
     log_error("%s", "a\nb\r\x1b[2J");
     assert_string_equal(l.text, "a b  [2J");
     static char big[10000];
@@ -101,7 +101,7 @@ static void write_to(const char *path, bool journal)
     log_info("%s", big);
 }
 
-TEST(test_on_stderr)
+TEST(lines_go_to_stderr)
 {
     char path[] = "/tmp/test_log.XXXXXX", line[4096];
     int saved = dup(2);
@@ -192,7 +192,7 @@ static void expect_ending(pid_t pid, enum ending ending)
                                    : WIFSIGNALED(status) && WTERMSIG(status) == SIGABRT);
 }
 
-TEST(test_every_line_is_written_or_counted)
+TEST(every_line_is_written_or_counted)
 {
     for (enum ending ending = END_EXIT; ending <= END_ASSERTION; ending++) {
         FILE *log;
@@ -215,7 +215,7 @@ TEST(test_every_line_is_written_or_counted)
     }
 }
 
-TEST(test_a_stalled_reader_does_not_prevent_the_end)
+TEST(a_stalled_reader_does_not_prevent_the_end)
 {
     FILE *log[2];
     pid_t exits = start_flood(END_EXIT, &log[0]), aborts = start_flood(END_ASSERTION, &log[1]);

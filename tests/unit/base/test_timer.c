@@ -78,7 +78,7 @@ TEST(fires_in_order_of_time_then_of_setting)
     set(&probes[1], 10);
     set(&probes[2], 20);
     set(&probes[3], 10);
-    set(&probes[1], 10); /* set again: now behind 3 */
+    set(&probes[1], 10); /* It now fires after timer 3. */
     assert_int_equal(timer_heap_next(&heap), 10);
     timer_heap_run(&heap, 9);
     assert_int_equal(n_fired, 0);
@@ -99,7 +99,7 @@ static void again(struct timer *t)
     set(container_of(t, struct probe, timer), 0);
 }
 
-TEST(what_is_set_for_the_past_while_firing_waits_for_the_next_run)
+TEST(a_timer_set_for_the_past_in_a_callback_waits_for_the_next_run)
 {
     probes[0].timer.fn = again;
     set(&probes[0], 5);

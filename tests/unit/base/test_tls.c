@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* TLS on connections of the real reactor, with OpenSSL's own client at the other end: who is let
- * in, as whom, and what becomes of those who are not. */
+/* Tests TLS on the real reactor against OpenSSL's client: which peers are admitted, with which
+ * identity, and how the others are refused. */
 
 #include <errno.h>
 #include <openssl/err.h>
@@ -18,22 +18,21 @@
 /* ---- the client, in a thread of its own ---- */
 
 struct caller {
-    const char
-        *party;  /* whose certificate it shows, a path below the program's directory; NULL: none */
-    int version; /* 0: the best */
-    const char *psk; /* a name to ask for, with the key of 16 times key_byte */
+    const char *party; /* The path of its certificate in the test directory, or NULL. */
+    int version;       /* 0 selects the highest. */
+    const char *psk;   /* The PSK identity. The key is 16 times key_byte. */
     uint8_t key_byte;
     const char *suites; /* of TLS 1.3; NULL: all */
-    const char *raw;    /* says this instead of a handshake ... */
+    const char *raw;    /* It sends this instead of a handshake. */
     size_t raw_len;
-    bool hangs; /* ... and then waits for whatever the server does */
-    bool deaf;  /* reads no answer, says something that is no record, and waits for the end */
-    /* out */
-    bool greeted; /* "hello" went there and came back */
+    bool hangs; /* It then waits for the server. */
+    bool deaf;  /* It reads nothing, sends an invalid record, and waits for the close. */
+    /* The results. */
+    bool greeted; /* The server has echoed "hello". */
     pthread_t thread;
 };
 
-static struct caller *current; /* OpenSSL's callbacks know no better */
+static struct caller *current; /* For OpenSSL's callbacks, which have no user pointer. */
 
 static unsigned give_key(SSL *ssl, const char *hint, char *name, unsigned name_max,
                          unsigned char *key, unsigned key_max)
@@ -217,7 +216,7 @@ static struct tls *nbd_credentials(bool any_client)
 
 /* ---- who is let in ---- */
 
-TEST(certificates_say_who_it_is)
+TEST(a_certificate_identifies_the_peer)
 {
     serve(nbd_credentials(false));
     for (int version = TLS1_2_VERSION; version <= TLS1_3_VERSION; version++) {
@@ -237,7 +236,7 @@ TEST(certificates_say_who_it_is)
     end();
 }
 
-TEST(keys_say_who_it_is)
+TEST(a_preshared_key_identifies_the_peer)
 {
     serve(nbd_credentials(false));
     for (int version = TLS1_2_VERSION; version <= TLS1_3_VERSION; version++) {
@@ -253,8 +252,8 @@ TEST(keys_say_who_it_is)
     end();
 }
 
-/* The handshake goes on without the key that was asked for: then nobody has it. */
-TEST(a_name_without_its_key_is_nobodys)
+/* If the handshake continues without the requested key, the peer does not get that identity. */
+TEST(a_name_without_its_key_gives_no_identity)
 {
     serve(nbd_credentials(true));
     struct caller c = {.psk = "backup", .key_byte = 0x11, .suites = "TLS_AES_256_GCM_SHA384"};
@@ -265,7 +264,7 @@ TEST(a_name_without_its_key_is_nobodys)
     end();
 }
 
-TEST(a_cluster_takes_only_its_own)
+TEST(a_cluster_admits_only_its_own_certificates)
 {
     serve(tls_of("replica-1"));
     struct caller good = {.party = "pki/replica-1"};
@@ -282,7 +281,7 @@ TEST(a_cluster_takes_only_its_own)
 
 /* ---- who is no client ---- */
 
-TEST(what_is_no_handshake_ends_it)
+TEST(an_invalid_handshake_closes_the_connection)
 {
     static const char hello[] = "NBDMAGICIHAVEOPT\0\3............................";
     static const uint8_t half[] = {22, 3, 1, 1, 0, 1, 0, 0, 0xfc, 3, 3, 1, 2, 3};
@@ -312,7 +311,7 @@ TEST(what_is_no_handshake_ends_it)
     end();
 }
 
-TEST(garbage_of_any_kind_ends_it)
+TEST(random_bytes_close_the_connection)
 {
     uint8_t noise[600];
     uint64_t x = 88172645463325252u;
@@ -323,7 +322,7 @@ TEST(garbage_of_any_kind_ends_it)
             x ^= x << 13, x ^= x >> 7, x ^= x << 17;
             noise[k] = (uint8_t)x;
         }
-        if (i % 2) { /* at least a record's and a ClientHello's beginning */
+        if (i % 2) { /* Begin like a record with a ClientHello. */
             const uint8_t begin[] = {22,
                                      3,
                                      1,
@@ -342,7 +341,6 @@ TEST(garbage_of_any_kind_ends_it)
     end();
 }
 
-/* One that says nothing more costs nobody else anything. */
 TEST(a_stalled_handshake_delays_no_other_connection)
 {
     static const uint8_t half[] = {22, 3, 1, 1, 0, 1, 0, 0, 0xfc, 3, 3, 1, 2, 3};
@@ -362,7 +360,7 @@ TEST(a_stalled_handshake_delays_no_other_connection)
 }
 
 /* The alert would wait behind what the peer does not take. */
-TEST(who_takes_nothing_does_not_outlive_a_failure)
+TEST(a_failure_closes_a_peer_that_does_not_read)
 {
     struct caller c = {.party = "pki/replica-1", .deaf = true};
     serve(tls_of("replica-1"));
@@ -375,7 +373,7 @@ TEST(who_takes_nothing_does_not_outlive_a_failure)
 
 /* ---- files ---- */
 
-TEST(new_files_count_for_new_connections)
+TEST(reloaded_files_apply_to_new_connections)
 {
     struct why cause;
     serve(tls_of("renewed"));
@@ -386,7 +384,7 @@ TEST(new_files_count_for_new_connections)
     assert_in_range(tls_days_left(credentials, TLS_CERTIFICATE), 8, 9);
     take_call(&c);
     assert_true(c.greeted);
-    /* Half a file: all stays as it was. */
+    /* A truncated file leaves the old credentials in use. */
     char path[300];
     snprintf(path, sizeof path, "%s/renewed/server-cert.pem", in_dir("pki"));
     assert_int_equal(truncate(path, 100), 0);
@@ -409,7 +407,7 @@ static void copy_to_end(const char *from, const char *to)
     fclose(t);
 }
 
-/* As docs/reference/tls.md says to do it: for a while both count. */
+/* As in docs/reference/tls.md, both authorities are valid for a while. */
 TEST(one_authority_takes_over_from_another)
 {
     struct why cause;
@@ -498,7 +496,7 @@ TEST(no_certificate_outlives_its_authority)
 }
 
 /* Files that are being replaced one by one are missing for a moment. */
-TEST(who_is_connected_to_keeps_its_certificate)
+TEST(an_open_connection_keeps_its_certificate)
 {
     struct why cause;
     char path[300], away[310], dir[300];

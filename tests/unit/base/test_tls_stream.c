@@ -15,7 +15,7 @@
 #define OVERHEAD (HEADER_BYTES + 1 + TAG_BYTES) /* of a record; the 1 is the content type */
 
 static const char *suite;
-static uint8_t fragments; /* what the peer asks for */
+static uint8_t fragments; /* The fragment length that the peer requests. */
 static struct tls *credentials;
 static struct tls_stream *ours;
 static SSL *peer;
@@ -34,7 +34,7 @@ static void to_peer(void)
     tls_stream_sent(ours, tls_stream_unsent(ours));
 }
 
-/* What the peer has said comes in pieces of `piece` bytes, and is read in those of `bite`. */
+/* Delivers the peer's output `piece` bytes at a time, and reads it `bite` bytes at a time. */
 static size_t from_peer(uint8_t *to, size_t piece, size_t bite)
 {
     uint8_t *exact = malloc(bite); /* for the sanitizer */
@@ -50,7 +50,7 @@ static size_t from_peer(uint8_t *to, size_t piece, size_t bite)
     return got;
 }
 
-static size_t hear_all(void)
+static size_t receive_all(void)
 {
     static uint8_t heard[DATA_MAX];
     return from_peer(heard, SIZE_MAX, DATA_MAX);
@@ -68,7 +68,7 @@ static void begin(bool server)
     for (unsigned i = 0; i < 3; i++) {
         to_peer();
         SSL_do_handshake(peer);
-        assert_int_equal(hear_all(), 0);
+        assert_int_equal(receive_all(), 0);
     }
     assert_non_null(strstr(ours->identity.how, suite));
     key_updates = 0;
@@ -120,7 +120,7 @@ TEST(data_of_any_size_in_any_pieces)
     }
 }
 
-TEST(who_asks_for_small_records_gets_them)
+TEST(a_peer_can_request_small_records)
 {
     fragments = TLSEXT_max_fragment_length_512;
     begin(true);
@@ -143,7 +143,7 @@ TEST(small_segments_share_a_record)
     end();
 }
 
-TEST(a_key_that_wears_out_is_changed)
+TEST(a_key_is_updated_at_its_usage_limit)
 {
     begin(true);
     ours->records_left = 3;
@@ -153,7 +153,7 @@ TEST(a_key_that_wears_out_is_changed)
     end();
 }
 
-TEST(the_peer_changes_keys_and_asks_for_it)
+TEST(the_peer_can_send_and_request_key_updates)
 {
     begin(true);
     for (unsigned i = 0; i < 100; i++) {
@@ -166,12 +166,12 @@ TEST(the_peer_changes_keys_and_asks_for_it)
     end();
 }
 
-TEST(the_end_is_said_and_heard)
+TEST(close_notify_is_sent_and_received)
 {
     char byte;
     begin(true);
     SSL_shutdown(peer);
-    assert_int_equal(hear_all(), 0);
+    assert_int_equal(receive_all(), 0);
     assert_true(ours->ended && !ours->failed);
     expect_to_go(100, 0);
     tls_stream_end(ours);
@@ -201,7 +201,7 @@ static void expect_refusal(const char *cause)
 {
     char byte;
     say(record, intercept("more"));
-    assert_int_equal(hear_all(), 0);
+    assert_int_equal(receive_all(), 0);
     assert_true(ours->failed);
     if (!strstr(ours->why, cause))
         fail_msg("expected '%s' in '%s'", cause, ours->why);
@@ -228,7 +228,7 @@ TEST(records_repeated_dropped_or_cut_short_are_noticed)
     begin(true);
     size_t len = intercept("hello");
     say(record, len);
-    assert_int_equal(hear_all(), 5);
+    assert_int_equal(receive_all(), 5);
     say(record, len);
     expect_refusal("bad record mac");
     begin(true);
@@ -239,10 +239,10 @@ TEST(records_repeated_dropped_or_cut_short_are_noticed)
      * with the same byte, so pass on any record that also ends with it: it would stay valid. */
     for (len = intercept("hello"); record[len - 1] == record[0]; len = intercept("hello")) {
         say(record, len);
-        assert_int_equal(hear_all(), 5);
+        assert_int_equal(receive_all(), 5);
     }
     say(record, len - 1);
-    assert_int_equal(hear_all(), 0);
+    assert_int_equal(receive_all(), 0);
     assert_false(ours->ended);
     expect_refusal("bad record mac");
 }
@@ -255,7 +255,7 @@ TEST(a_flood_of_key_updates_is_refused)
             assert_true(SSL_key_update(peer, SSL_KEY_UPDATE_REQUESTED) &&
                         SSL_do_handshake(peer) == 1);
         assert_int_equal(SSL_write(peer, "hello", 5), 5);
-        assert_int_equal(hear_all(), n == 32 ? 5 : 0);
+        assert_int_equal(receive_all(), n == 32 ? 5 : 0);
         assert_int_equal(ours->failed && strstr(ours->why, "without data"), n == 33);
         end();
     }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The io_uring reactor with real files and sockets: io.h's promises, one by one.
- * tests/unit/base/test_uring_conn.c has the connections. */
+/* Tests the contract of io.h on the io_uring reactor, with real files. test_uring_conn.c tests the
+ * connections. */
 
 #include <errno.h>
 #include <fcntl.h>
@@ -78,9 +78,9 @@ static void on_nudge(int signo, void *user)
     timer_set(reactor, user, io_now(reactor) + NS_PER_MS);
 }
 
-/* The ring's alarm outlives a sleep. Here a signal ends the sleep for a late timer, and an early
- * one is set: the alarm has to move. */
-TEST(a_timer_before_the_one_that_was_slept_for)
+/* The ring's timeout outlives a sleep. A signal interrupts the sleep for a late timer and sets an
+ * earlier one, so the timeout must move. */
+TEST(an_earlier_timer_shortens_the_sleep)
 {
     static const int nudge[] = {SIGALRM};
     struct timer late = {.fn = on_watchdog}, soon = {.fn = on_wake};
@@ -123,7 +123,7 @@ TEST(hooks_run_in_each_iteration_in_their_order)
     reactor->hooks = NULL;
 }
 
-TEST(chance_and_clocks)
+TEST(random_numbers_and_clocks_work)
 {
     uint8_t a[300] = {0}, b[300] = {0};
     io_random(reactor, a, sizeof a);
@@ -202,7 +202,7 @@ static int64_t rw(struct dev *d, bool write, void *p, size_t n, uint64_t off, un
     return finish(&op);
 }
 
-TEST(devices_are_made_and_hold_what_is_written)
+TEST(a_new_device_stores_written_data)
 {
     struct dev *d = create("extents/00000", 3 << 20);
     assert_int_equal(d->size_bytes, 3 << 20);
@@ -276,8 +276,8 @@ TEST(a_cached_read_sees_every_completed_write)
     struct dev *d = create("extents/cached", 1 << 20);
     uint8_t *a = aligned_alloc(4096, 64 << 10), *b = aligned_alloc(4096, 64 << 10);
     for (unsigned round = 0; round < 100; round++) {
-        /* All of it is in the cache; then one block is written while its neighbours are read
-         * through the cache, and those behind them ahead. */
+        /* All blocks are cached. One is written while cached reads and read-ahead cover its
+         * neighbors. */
         uint64_t at = round * 7 % 16 * 4096;
         assert_int_equal(read_cached(d, b, 64 << 10, 0), 64 << 10);
         pattern(a, 4096, round);
@@ -339,7 +339,7 @@ TEST(cached_reads_are_direct_where_there_is_no_descriptor)
     free(b);
 }
 
-TEST(short_reads_go_on_where_they_stopped)
+TEST(short_reads_are_continued)
 {
     /* The end of the file comes in the middle of the third of five pieces: two blocks and a half
      * are read, two of them count, and the rest is an error. */
@@ -404,8 +404,8 @@ TEST(bad_devices_are_refused)
     assert_null(d);
 }
 
-/* Made and not yet counted by anybody when the process died. */
-TEST(a_blank_device_that_was_left_is_taken)
+/* The process crashed after creating the file, and before recording it. */
+TEST(a_leftover_blank_device_is_adopted)
 {
     struct stat before, after;
     uring_dev_close(create("left", 3 << 20));
@@ -417,7 +417,7 @@ TEST(a_blank_device_that_was_left_is_taken)
     assert_int_equal(flock(fd, LOCK_EX | LOCK_NB), -1); /* and locked */
     uring_dev_close(d);
 
-    /* One byte in it, wherever, is somebody's data. */
+    /* A single byte that is not zero may be user data. */
     static const off_t at[] = {0, (2 << 20) - 1, (3 << 20) - 1};
     for (unsigned i = 0; i < ARRAY_LEN(at); i++) {
         char c = 'x';
@@ -432,7 +432,7 @@ TEST(a_blank_device_that_was_left_is_taken)
     uring_dev_close(create("left", 3 << 20));
 }
 
-/* A process that holds the lock of path; it says so through *ret_fd. */
+/* Starts a process that locks `path`, and reports that through *ret_fd. */
 static pid_t holder(const char *path, int *ret_fd)
 {
     int fds[2];
@@ -440,7 +440,7 @@ static pid_t holder(const char *path, int *ret_fd)
     assert_int_equal(pipe(fds), 0);
     pid_t pid = fork();
     if (pid == 0) {
-        prctl(PR_SET_PDEATHSIG, SIGKILL); /* a test that fails leaves nobody behind */
+        prctl(PR_SET_PDEATHSIG, SIGKILL); /* A failed test must leave no process behind. */
         int fd = open(path, O_RDWR);
         if (fd < 0 || flock(fd, LOCK_EX) < 0 || write(fds[1], "x", 1) != 1)
             _exit(1);
@@ -500,8 +500,7 @@ TEST(closing_releases_the_lock_at_once)
     uring_dev_close(d);
 }
 
-/* The answer is late, the result and the contents are what they were; reads are as fast as ever,
- * and it can be switched off. */
+/* The delay changes neither results nor reads, and can be turned off. */
 TEST(slow_writes_are_answered_late)
 {
     struct dev_slowness s = {.on = true, .delay_ns = 30 * NS_PER_MS};
@@ -705,7 +704,7 @@ static void never(struct io_op *op)
     fail_msg("called after the reactor's end");
 }
 
-TEST(freeing_waits_for_what_the_kernel_has)
+TEST(freeing_waits_for_operations_in_flight)
 {
     struct dev *d = create("inflight", 1 << 20);
     static struct io_op ops[256];
@@ -735,7 +734,7 @@ TEST(freeing_waits_for_what_the_kernel_has)
 
 /* ---- a kernel without io_uring ---- */
 
-/* In a child: io_uring_setup fails with error; returns what uring_reactor_new said. */
+/* Makes io_uring_setup() fail in a child process, and checks the message of uring_reactor_new(). */
 static void forbidden(int error, const char *says)
 {
     pid_t pid = fork();

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Connections of the io_uring reactor over real unix and TCP sockets: io.h's promises, one by one.
- * They hold over TLS, too. How they come about: test_uring_connect.c. */
+/* Tests the contract of io.h for connections over unix sockets, TCP and TLS. test_uring_connect.c
+ * tests how they are established. */
 
 #include <errno.h>
 #include <netinet/in.h>
@@ -15,9 +15,9 @@
 #include "tests/lib/test.h"
 
 #define PLAIN WITH(setup_conns, teardown_reactor)
-#define TLS WITH(setup_secret, teardown_secret)
+#define TLS WITH(setup_tls, teardown_tls)
 #define OFFLOADED WITH(setup_offloaded, teardown_reactor)
-#define OFFLOADED_TLS WITH(setup_offloaded_secret, teardown_secret)
+#define OFFLOADED_TLS WITH(setup_offloaded_tls, teardown_tls)
 
 /* ---- streams ---- */
 
@@ -29,19 +29,19 @@ static int setup_offloaded(void **state)
     return err;
 }
 
-static int setup_offloaded_secret(void **state)
+static int setup_offloaded_tls(void **state)
 {
     secret = tls_of("replica-1");
     return setup_offloaded(state);
 }
 
-static int setup_secret(void **state)
+static int setup_tls(void **state)
 {
     secret = tls_of("replica-1");
     return setup_conns(state);
 }
 
-static int teardown_secret(void **state)
+static int teardown_tls(void **state)
 {
     tls_free(secret);
     secret = NULL;
@@ -81,9 +81,8 @@ TEST(large_streams_flow_both_ways, PLAIN, TLS, OFFLOADED, OFFLOADED_TLS)
     }
 }
 
-/* More than the sockets hold: the kernel has a send of ours while more is queued, and takes parts
- * of it. */
-TEST(what_the_socket_does_not_take_is_sent_later, PLAIN, TLS, OFFLOADED, OFFLOADED_TLS)
+/* The data exceeds the socket buffers, so sends are partial while more is queued. */
+TEST(partial_sends_are_continued, PLAIN, TLS, OFFLOADED, OFFLOADED_TLS)
 {
     for (unsigned where = 0; where < 3; where++) {
         for (unsigned kind = 0; kind < 2; kind++) {
@@ -112,8 +111,7 @@ TEST(finish_sends_everything_first)
         client.received = client.queued = server.received = server.queued = 0;
         client.to_send = server.to_receive = 900
                                              << 10; /* under a megabyte: all is queued at once */
-        /* The server sends what nobody will take: the client wants nothing more, and loses nothing
-         * of its own by that. */
+        /* The client never reads the server's bytes. That must not lose any of its own. */
         server.to_send = 4096;
         client.to_receive = 4096;
         begin(where);
@@ -145,8 +143,7 @@ TEST(both_may_finish, PLAIN)
     end();
 }
 
-/* It has something to say, and does not listen: that nobody hears it is told all the same. */
-TEST(a_pause_does_not_hide_the_end_from_who_sends, PLAIN, OFFLOADED)
+TEST(a_paused_sender_notices_a_close, PLAIN, OFFLOADED)
 {
     client.to_send = server.to_receive = 64 << 20;
     begin(0);
@@ -164,7 +161,7 @@ TEST(a_pause_does_not_hide_the_end_from_who_sends, PLAIN, OFFLOADED)
     end();
 }
 
-TEST(close_drops_what_is_unsent)
+TEST(close_discards_unsent_data)
 {
     for (unsigned where = 0; where < 3; where++) {
         client.received = client.queued = server.received = server.queued = 0;
@@ -184,7 +181,7 @@ TEST(close_drops_what_is_unsent)
         client.paused = true; /* nothing but on_closed from here on: peer_on_data would fail */
         assert_int_equal(client.n_closed, 0);
         assert_int_equal(conn_unsent(client.conn), 0);
-        conn_close(client.conn); /* twice is once */
+        conn_close(client.conn); /* A second close has no effect. */
         run();
         assert_int_equal(client.n_closed, 1);
         assert_int_equal(client.err, -ECANCELED);
@@ -200,9 +197,8 @@ static size_t swallow(struct conn *c, const uint8_t *data, size_t len)
     return len;
 }
 
-/* The kernel is to send 64 MiB, and the other side takes a part of it: it is seen to take
- * something. */
-TEST(who_takes_slowly_is_seen_to_take, PLAIN)
+/* A send of 64 MiB must show progress when the receiver has taken only a part. */
+TEST(a_slow_receiver_shows_progress, PLAIN)
 {
     static const struct conn_handler swallows = {.on_data = swallow, .on_closed = peer_on_closed};
     client.to_send = client.to_receive = server.to_send = server.received = 0;
@@ -234,7 +230,7 @@ TEST(who_takes_slowly_is_seen_to_take, PLAIN)
 
 /* The server reads nothing: the client's send and its fill stay with the kernel, until it closes.
  */
-TEST(close_takes_back_what_the_kernel_has)
+TEST(close_cancels_operations_in_flight)
 {
     for (unsigned where = 0; where < 3; where++) {
         client.received = client.queued = server.received = server.queued = 0;
@@ -268,7 +264,7 @@ TEST(close_takes_back_what_the_kernel_has)
     }
 }
 
-TEST(paused_peers_hear_nothing)
+TEST(a_paused_connection_gets_no_callbacks)
 {
     client.to_send = server.to_receive = 100000;
     begin(0);
@@ -282,7 +278,7 @@ TEST(paused_peers_hear_nothing)
     uint64_t before = server.received;
     run_for(10 * NS_PER_MS);
     assert_true(server.received == before);
-    assert_int_equal(server.n_closed, 0); /* the end comes after what came before it */
+    assert_int_equal(server.n_closed, 0); /* The close is reported after the data. */
     server.paused = false;
     conn_recv_pause(server.conn, false);
     assert_true(server.received == before); /* not from inside the call */
@@ -297,7 +293,7 @@ static size_t takes_nothing(struct conn *c, const uint8_t *data, size_t len)
     return 0;
 }
 
-TEST(what_never_fits_the_window_ends_the_connection, PLAIN, TLS, OFFLOADED, OFFLOADED_TLS)
+TEST(a_full_unconsumed_window_closes_the_connection, PLAIN, TLS, OFFLOADED, OFFLOADED_TLS)
 {
     static const struct conn_handler stubborn = {.on_data = takes_nothing,
                                                  .on_closed = peer_on_closed};
@@ -314,7 +310,7 @@ TEST(what_never_fits_the_window_ends_the_connection, PLAIN, TLS, OFFLOADED, OFFL
 static void close_in_on_data(struct peer *p)
 {
     conn_close(p->conn);
-    conn_send(p->conn, &(struct segment){.ptr = "x", .len = 1}, 1); /* goes nowhere */
+    conn_send(p->conn, &(struct segment){.ptr = "x", .len = 1}, 1); /* It is discarded. */
     conn_finish(p->conn);
     p->paused = true;
 }
@@ -352,8 +348,8 @@ TEST(an_acceptor_may_refuse, PLAIN)
     end();
 }
 
-/* What a peer said before it went away is heard, though our own sends to it fail. */
-TEST(last_words_are_heard)
+/* A peer's last bytes arrive, although sends to it fail. */
+TEST(data_sent_before_a_close_arrives)
 {
     for (unsigned where = 0; where < 2; where++) {
         client.received = client.queued = server.received = server.queued = 0;
@@ -366,8 +362,7 @@ TEST(last_words_are_heard)
             run_for(NS_PER_MS);
         conn_finish(server.conn);
         run_for(10 * NS_PER_MS);
-        if (where ==
-            0) { /* over TCP, the reset that follows takes unread bytes with it: that is TCP's */
+        if (where == 0) { /* With TCP, the following reset discards unread bytes. */
             conn_close(server.conn);
             run_for(10 * NS_PER_MS);
             uint8_t word[1000] = {0};
@@ -449,7 +444,7 @@ TEST(a_reactor_may_be_freed_with_open_connections, PLAIN)
     client.to_send = server.to_receive = 64 << 20;
     begin(1);
     run_for(NS_PER_MS);
-    client.in_call = server.in_call = true; /* nobody is called any more */
+    client.in_call = server.in_call = true; /* No further callback may occur. */
     teardown_reactor(state);
     assert_int_equal(client.n_closed + server.n_closed, 0);
 }
@@ -467,7 +462,7 @@ static void wear_out(struct iteration_hook *h)
     }
 }
 
-TEST(keys_are_changed_on_the_way, TLS, OFFLOADED_TLS)
+TEST(keys_are_updated_during_a_transfer, TLS, OFFLOADED_TLS)
 {
     static struct iteration_hook hook = {.fn = wear_out};
     reactor_add_hook(reactor, &hook);

@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* How connections of the io_uring reactor come about: addresses, names, listeners. What they carry:
- * test_uring_conn.c. */
+/* Tests the addresses, name lookups and listeners of the io_uring reactor. */
 
 #include <arpa/inet.h>
 #include <dlfcn.h>
@@ -66,7 +65,7 @@ TEST(small_messages_are_not_delayed)
     }
 }
 
-TEST(connecting_to_nobody_is_told)
+TEST(a_failed_connect_is_reported)
 {
     char address[300], taken[112];
     snprintf(address, sizeof address, "unix:%s", in_dir("nobody"));
@@ -92,9 +91,9 @@ TEST(connecting_to_nobody_is_told)
     assert_int_equal(connect_result(longer), -ENAMETOOLONG);
 }
 
-TEST(a_connection_that_is_not_there_yet_may_be_closed)
+TEST(a_pending_connect_may_be_closed)
 {
-    /* A listener with a full queue, which nobody accepts from: connecting waits. */
+    /* The listener's queue is full and it never accepts, so the connect waits. */
     struct sockaddr_un un = {.sun_family = AF_UNIX};
     snprintf(un.sun_path, sizeof un.sun_path, "%s", in_dir("full"));
     int fd = socket(AF_UNIX, SOCK_STREAM, 0);
@@ -118,8 +117,8 @@ TEST(a_connection_that_is_not_there_yet_may_be_closed)
     close(fd);
 }
 
-/* In place of the C library's: whoever looks up NOBODY waits until the test lets go, and TWO has
- * two addresses. */
+/* Replaces the C library's resolver. A lookup of NOBODY blocks until the test releases it, and TWO
+ * has two addresses. */
 #define NOBODY "nobody.invalid"
 #define TWO "two.invalid"
 static atomic_bool stuck;
@@ -216,7 +215,7 @@ TEST(a_silent_address_makes_way_for_the_next)
     while (!client.n_open && io_now(reactor) - begun < 10 * NS_PER_S)
         run_for(NS_PER_MS);
     assert_int_equal(client.n_open, 1);
-    assert_true(io_now(reactor) - begun > NS_PER_S / 4); /* the silent one was asked */
+    assert_true(io_now(reactor) - begun > NS_PER_S / 4); /* The silent address was tried first. */
     assert_string_equal(client.conn->peer, listener->address);
     conn_finish(client.conn);
     run();
@@ -243,7 +242,7 @@ TEST(listeners_replace_stale_sockets_and_no_others)
     assert_int_equal(bind(fd, (struct sockaddr *)&un, sizeof un), 0);
     close(fd); /* as a killed daemon leaves it */
     assert_int_equal(io_listen(reactor, address, on_accept, &server, &listener), 0);
-    /* Somebody else's file under that name stays. */
+    /* A foreign file with that name stays. */
     unlink(un.sun_path);
     FILE *f = fopen(un.sun_path, "w");
     fclose(f);
@@ -262,7 +261,7 @@ TEST(listeners_replace_stale_sockets_and_no_others)
 }
 
 /* A killed daemon's ring, and the listener in it, goes a moment after its process. */
-TEST(listeners_wait_for_one_that_is_dying)
+TEST(a_listener_waits_for_an_exiting_predecessor)
 {
     struct sockaddr_un un = {.sun_family = AF_UNIX};
     snprintf(un.sun_path, sizeof un.sun_path, "%s", in_dir("dying"));

@@ -9,7 +9,7 @@
 #include "tests/lib/base/uring_fixture.h"
 #include "tests/lib/test.h"
 
-static struct conn *held, *sender; /* held: accepted, and not read */
+static struct conn *held, *sender; /* `held` is accepted, but never read. */
 
 static size_t on_data(struct conn *c, const uint8_t *data, size_t len)
 {
@@ -54,7 +54,7 @@ static int connect_plain(const struct listener *l)
     return fd;
 }
 
-/* Until neither side takes more. */
+/* Fills the socket buffers of both sides. */
 static void fill(int fd)
 {
     static const char bytes[1 << 16];
@@ -63,21 +63,21 @@ static void fill(int fd)
             full = 0;
 }
 
-TEST(who_was_shut_down_answers_with_a_reset)
+TEST(a_send_detects_a_peer_that_has_shut_down)
 {
     struct listener *l = listen_tcp();
     int fd = connect_plain(l);
     fill(fd);
     assert_int_equal(shutdown(fd, SHUT_RDWR), 0);
     run_for(50 * NS_PER_MS);
-    assert_false(conn_has_ended(held)); /* that stands behind what was not sent */
+    assert_false(conn_has_ended(held)); /* The FIN waits behind the unsent bytes. */
     conn_send(held, &(struct segment){NULL, "reply", 5}, 1);
     expect_end();
     close(fd);
     listener_close(l);
 }
 
-TEST(an_abrupt_end_overtakes_what_is_unsent)
+TEST(an_abrupt_close_overtakes_unsent_data)
 {
     static uint8_t bytes[1 << 20];
     struct listener *l = listen_tcp();
@@ -109,7 +109,7 @@ static int timed_out_after_s(int fd)
     return listening ? 0 : idle + interval * tries;
 }
 
-TEST(silent_peers_are_asked_at_both_ends)
+TEST(both_ends_use_tcp_keepalive)
 {
     struct listener *listener = listen_tcp();
     assert_int_equal(io_connect(reactor, listener->address, &handler, NULL, &sender), 0);

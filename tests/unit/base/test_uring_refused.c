@@ -1,12 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The reactor when the kernel takes no submissions for a moment: what completed meanwhile is
- * handled once. */
+/* Tests that each completion is handled once while the kernel refuses submissions. */
 #include "base/uring/uring_internal.h"
 
 #include "tests/lib/base/uring_fixture.h"
 #include "tests/lib/test.h"
 
-static unsigned let_in; /* so many submissions from now on, then one is refused; 0: none is */
+static unsigned let_in; /* If not 0, a submission is refused after this many. */
 
 /* In liburing's place. */
 int io_uring_submit(struct io_uring *ring)

@@ -1,9 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Several reactors of a process: their messages, and connections that go from one to another while
- * bytes flow both ways.
- *
- * Callbacks run in other threads, where cmocka's assertions may not be used: CHECK ends the
- * program. */
+/* Tests messages between reactors, and connections that move while bytes flow. cmocka's assertions
+ * do not work in other threads, so callbacks use CHECK, which ends the program. */
 
 #include <errno.h>
 #include <sys/socket.h>
@@ -59,8 +56,8 @@ static struct numbered {
     unsigned number, from, to;
 } numbered[WORKERS][WORKERS][MESSAGES];
 
-static unsigned next_number[WORKERS][WORKERS]; /* the receiver's */
-static unsigned done_pairs;                    /* the first's */
+static unsigned next_number[WORKERS][WORKERS]; /* Only the receiver uses it. */
+static unsigned done_pairs;                    /* Only the first reactor uses it. */
 static struct reactor_msg pair_done[WORKERS][WORKERS];
 
 static void on_pair_done(struct reactor_msg *m)
@@ -73,7 +70,7 @@ static void on_numbered(struct reactor_msg *m)
 {
     struct numbered *n = container_of(m, struct numbered, msg);
     CHECK(n->number == next_number[n->from][n->to]);
-    m->link = (struct list){0}; /* all of it is the receiver's now, who might as well free it */
+    m->link = (struct list){0}; /* The receiver owns the message now, and could free it. */
     if (++next_number[n->from][n->to] < MESSAGES)
         return;
     struct reactor_msg *done = &pair_done[n->from][n->to];
@@ -107,7 +104,7 @@ static int teardown_variant(void **state)
     return teardown_pool(state);
 }
 
-/* All of them at once: many more than a queue holds. */
+/* Posts many more messages than a queue holds. */
 static int post_all(void *user, unsigned from)
 {
     for (unsigned k = 0; k < MESSAGES; k++)
@@ -138,7 +135,7 @@ static struct {
     unsigned at, throws;
 } ball;
 
-static void on_ball(struct reactor_msg *m)
+static void on_ping(struct reactor_msg *m)
 {
     if (++ball.throws == 3001) {
         CHECK(ball.at == 0);
@@ -150,11 +147,11 @@ static void on_ball(struct reactor_msg *m)
     reactor_post(worker(from), worker(ball.at), &ball.msg);
 }
 
-TEST(sleepers_are_woken)
+TEST(a_message_wakes_a_sleeping_reactor)
 {
-    ball.msg.fn = on_ball;
+    ball.msg.fn = on_ping;
     ball.at = ball.throws = 0;
-    on_ball(&ball.msg);
+    on_ping(&ball.msg);
     run_pool();
     assert_int_equal(ball.throws, 3001);
 }
@@ -164,9 +161,9 @@ TEST(sleepers_are_woken)
  * rings the doorbell.
  */
 static struct reactor_msg last_words[200];
-static unsigned heard; /* the second's */
+static unsigned heard; /* Only the second reactor uses it. */
 
-static void on_last_word(struct reactor_msg *m)
+static void on_final_message(struct reactor_msg *m)
 {
     heard++;
 }
@@ -174,18 +171,18 @@ static void on_last_word(struct reactor_msg *m)
 static void on_last_iteration(struct timer *t)
 {
     for (unsigned i = 0; i < ARRAY_LEN(last_words); i++) {
-        last_words[i].fn = on_last_word;
+        last_words[i].fn = on_final_message;
         reactor_post(worker(0), worker(1), &last_words[i]);
     }
     worker(0)->stopping = true;
 }
 
-TEST(the_first_may_stop_with_a_queue_that_is_full)
+TEST(the_first_reactor_may_stop_with_a_full_queue)
 {
     struct timer last = {.fn = on_last_iteration};
     heard = 0;
     timer_set(worker(0), &last, io_now(worker(0)) + 50 * NS_PER_MS);
-    alarm(30); /* no loop runs any more that could tell that this one does not end */
+    alarm(30); /* No reactor is left to run a watchdog. */
     run_pool();
     alarm(0);
     assert_int_equal(heard, ARRAY_LEN(last_words));
@@ -197,7 +194,7 @@ static int refuse_second(void *user, unsigned i)
     return i == 1 ? -EPERM : 0;
 }
 
-TEST(what_fails_on_one_is_told)
+TEST(the_failure_of_one_reactor_is_reported)
 {
     unsigned calls = 0;
     assert_int_equal(uring_pool_each(pool, refuse_second, &calls), -EPERM);
@@ -247,15 +244,14 @@ static void pump(struct end *e)
     }
 }
 
-/* The client ends it when it has everything and nothing is left to be queued: what is queued is
- * still sent. */
+/* The client finishes when it has received and queued everything. Queued data is still sent. */
 static void maybe_finish(struct end *e)
 {
     if (e == &client_end && e->received == e->to_receive && e->queued == e->to_send)
         conn_finish(e->conn);
 }
 
-static void on_end_told(struct reactor_msg *m)
+static void on_end_reported(struct reactor_msg *m)
 {
     if (--open_ends == 0)
         worker(0)->stopping = true;
@@ -268,9 +264,9 @@ static void end_closed(struct conn *c, int err)
     e->closed = true;
     e->err = err;
     e->conn = NULL;
-    e->told.fn = on_end_told;
+    e->told.fn = on_end_reported;
     if (c->reactor->index == 0)
-        on_end_told(&e->told);
+        on_end_reported(&e->told);
     else
         reactor_post(c->reactor, worker(0), &e->told);
 }
@@ -302,7 +298,7 @@ static void end_drained(struct conn *c)
     maybe_finish(c->user);
 }
 
-/* Takes what it likes of what there is; and then, perhaps, goes elsewhere with the rest. */
+/* Consumes a random part of the data, and sometimes moves to another reactor. */
 static size_t end_data(struct conn *c, const uint8_t *data, size_t len)
 {
     struct end *e = c->user;
@@ -423,7 +419,7 @@ TEST(streams_survive_moves, WITH(setup_pool, teardown_pool), WITH(setup_polling,
 }
 
 /* Records that are half read or half sent go along. */
-TEST(sealed_streams_survive_moves, WITH(setup_pool, teardown_pool),
+TEST(tls_streams_survive_moves, WITH(setup_pool, teardown_pool),
      WITH(setup_offloaded, teardown_pool))
 {
     secret = tls_of("replica-1");
@@ -437,9 +433,9 @@ static int make_files(void **state)
     return make_dir(state) || make_authority("storage", "replica-1");
 }
 
-/* The other end goes at any moment, also while nobody has the connection: on_closed comes, once,
- * wherever it is then. */
-TEST(connections_may_break_on_their_way, WITH(setup_pool, teardown_pool),
+/* The peer closes at a random moment, even during a move. on_closed() must be called exactly
+ * once. */
+TEST(connections_may_break_during_a_move, WITH(setup_pool, teardown_pool),
      WITH(setup_offloaded, teardown_pool))
 {
     for (unsigned round = 0; round < 60; round++) {
@@ -452,17 +448,16 @@ TEST(connections_may_break_on_their_way, WITH(setup_pool, teardown_pool),
     }
 }
 
-/* Everything ends while messages and connections are under way; the sanitizers say whether
- * something of it was lost. */
-static void on_enough(struct timer *t)
+/* Stops the pool with messages and connections in transit. The sanitizers detect leaks. */
+static void on_deadline(struct timer *t)
 {
     worker(0)->stopping = true;
 }
 
-TEST(a_pool_may_end_with_connections_under_way, WITH(setup_pool, teardown_pool),
+TEST(a_pool_may_stop_during_moves, WITH(setup_pool, teardown_pool),
      WITH(setup_offloaded, teardown_pool))
 {
-    struct timer enough = {.fn = on_enough};
+    struct timer enough = {.fn = on_deadline};
     begin_stream(UINT64_C(1) << 40, 1000000, 0);
     timer_set(worker(0), &enough, io_now(worker(0)) + 20 * NS_PER_MS);
     run_pool();

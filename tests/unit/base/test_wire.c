@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Frames: every message there and back, every mutilation refused. */
+/* Tests that each message survives encoding and decoding, and that damaged frames are refused. */
 #include "tests/lib/base/wire_samples.h"
 
 #include <stdlib.h>
@@ -191,7 +191,7 @@ TEST(every_type_has_a_sample)
     assert_int_equal(types, 64);
 }
 
-TEST(every_message_comes_back_as_it_was)
+TEST(every_message_survives_a_round_trip)
 {
     static _Alignas(8) uint8_t again[FRAME_MAX];
     for (unsigned i = 0; i < n_samples; i++) {
@@ -268,8 +268,7 @@ TEST(headers_out_of_bounds_are_refused)
     }
 }
 
-/* Every length from 0 on: the checksum refuses it; with the right checksum the lengths inside do.
- */
+/* The checksum detects a truncation. If it is corrected, the inner lengths must detect it. */
 TEST(every_truncation_is_refused)
 {
     for (unsigned i = 0; i < n_samples; i++) {
@@ -289,7 +288,7 @@ TEST(every_truncation_is_refused)
                 continue;
             const char *why = decode_exact(&cut, frame + sizeof h, &m, &memory);
             free(memory);
-            if (!why && h.type != MSG_STATUS_REPLY) /* any text is one */
+            if (!why && h.type != MSG_STATUS_REPLY) /* Any text is a valid status. */
                 fail_msg("sample %u (%s): cut to %u of %u bytes and accepted", i,
                          wire_type_name(h.type), len, h.body_len);
         }
@@ -323,8 +322,7 @@ TEST(a_body_that_is_too_long_is_refused)
     }
 }
 
-/* What wire_decode lets through, wire_encode's assertions hold for: that is what "validated at the
- * border" means. */
+/* Each message that wire_decode() accepts must satisfy the assertions of wire_encode(). */
 TEST(flipped_bits_are_refused_or_harmless)
 {
     static _Alignas(8) uint8_t again[FRAME_MAX];

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Frames: fields that must be refused, one by one. */
+/* Tests that the decoder refuses each invalid field. */
 #include "tests/lib/base/wire_samples.h"
 
 #include <stdlib.h>
@@ -37,10 +37,10 @@ static const struct bad_field bad_fields[] = {
     BAD(MSG_HELLO, 0, wire_hello, role, 0),
     BAD(MSG_HELLO, 0, wire_hello, role, ROLE_MANAGER + 1),
     BAD(MSG_RECOVER, 0, wire_recover, reserved, 1),
-    BAD_BYTE(MSG_HELLO, 0, offsetof(struct wire_hello, name),
-             '\n'), /* a line of its own in somebody's log */
+    /* It would forge a line in a log. */
+    BAD_BYTE(MSG_HELLO, 0, offsetof(struct wire_hello, name), '\n'),
     BAD_BYTE(MSG_HELLO, 0, offsetof(struct wire_hello, name), 0xc3),
-    BAD_BYTE(MSG_HELLO, 0, offsetof(struct wire_hello, name), 0), /* and the rest behind the end */
+    BAD_BYTE(MSG_HELLO, 0, offsetof(struct wire_hello, name), 0), /* Bytes follow the terminator. */
     BAD_BYTE(MSG_REFUSED, 0, 1, 0x1b),
     BAD(MSG_NACK, 0, wire_holder, unknown, 2),
     BAD(MSG_NACK, 0, wire_holder, full, 2),
@@ -118,7 +118,7 @@ static const struct bad_field bad_fields[] = {
     BAD_TABLE(ROW_AT(1), snapshot_row, state, SNAPSHOT_HIDDEN), /* it has a name */
     BAD_TABLE(ROW_AT(1), snapshot_row, name[1], '@'),
     BAD_TABLE(ROW_AT(2), pin_row, clone, 0),
-    BAD_TABLE(ROW_AT(2), pin_row, clone, 2), /* as the next one */
+    BAD_TABLE(ROW_AT(2), pin_row, clone, 2), /* It equals the next one. */
     BAD_TABLE(ROW_AT(2), pin_row, slot, 12),
     BAD(MSG_COMMAND, 0, group_command, table_change.verb, TABLE_UNPIN + 1),
     BAD(MSG_COMMAND, 0, group_command, table_change.verb, TABLE_DELETE), /* with a name */
@@ -149,7 +149,7 @@ static const struct bad_field bad_fields[] = {
      sizeof(uint32_t), STATUS_EXTENT_HOLE}, /* not zero */
     {MSG_BLOCK_STATUS_REPLY, 0,
      sizeof(struct wire_block_status_reply) + offsetof(struct status_extent, flags),
-     sizeof(uint32_t), STATUS_EXTENT_ZERO}, /* as the next one */
+     sizeof(uint32_t), STATUS_EXTENT_ZERO}, /* It equals the next one. */
     {MSG_BLOCK_STATUS_REPLY, 0,
      sizeof(struct wire_block_status_reply) + offsetof(struct status_extent, flags),
      sizeof(uint32_t), 4},

@@ -1,8 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Frames on a connection: every split of the stream understood, every violation told.
- *
- * The connection under a peer is a mock of io.h here: it keeps the window's and conn_recv_into()'s
- * promises and nothing else. */
+/* Tests frames on a connection, with every split of the stream and every violation. The connection
+ * is a mock of io.h that has only the window and conn_recv_into(). */
 #include "tests/lib/base/wire_samples.h"
 
 #include <errno.h>
@@ -21,7 +19,7 @@ struct mock {
     uint8_t *into;
     size_t into_left;
     bool closed, finished, paused;
-    /* what the handler does and saw */
+    /* The handler's behavior and its observations. */
     unsigned n_msgs, next_sample, close_at, pause_at;
     const struct sample *expect;
     bool all; /* expect all samples in sequence */
@@ -83,8 +81,7 @@ static const struct io_vtable mock_io = {
     .conn_finish = mock_finish,
 };
 
-/* A peer's struct msg is used for one message after another: only what its type has is compared, as
- * it is encoded. */
+/* A peer reuses its struct msg, so unused fields may differ. Compare the encoded bytes instead. */
 static void assert_same_bytes(const struct sample *s, const struct msg *m)
 {
     static _Alignas(8) uint8_t a[FRAME_MAX], b[FRAME_MAX];
@@ -138,7 +135,8 @@ static void mock_start(struct mock *k)
     wire_peer_accept(&k->peer, &k->conn, &handler, k);
 }
 
-/* Presents the window until nothing is taken: at an address that changes, as a window's does. */
+/* Presents the window until nothing is consumed. Its address changes, like that of a real
+ * window. */
 static void mock_present(struct mock *k)
 {
     while (!k->closed && !k->finished && !k->paused && !k->into_left && k->window_len) {
@@ -212,7 +210,7 @@ static uint8_t *bytes_of(const struct sample *only, size_t *ret_len)
         if (only && only != s)
             continue;
         if (s->payload) {
-            /* In two pieces: DATA's payload is gathered from where it is. */
+            /* The payload of DATA may have several segments. */
             struct segment two[2] = {{s->payload, s->payload->data, 2048},
                                      {s->payload, s->payload->data + 2048, s->payload_len - 2048}};
             wire_send(&k.conn, &s->m, two, 2);
@@ -233,8 +231,7 @@ TEST(a_frame_may_be_split_at_every_byte)
         const struct sample *s = &samples[i];
         size_t len;
         uint8_t *bytes = bytes_of(s, &len);
-        /* Small frames: at every byte of the header and the body's beginning; then, and in large
-         * ones, in steps. */
+        /* Split small frames at each of their first bytes, and the rest in larger steps. */
         for (size_t at = 0; at <= len; at += len > 16384 ? 1021 : at < 600 ? 1 : 61) {
             struct mock k;
             mock_start(&k);
@@ -346,7 +343,7 @@ static void violation_at(size_t offset, const struct sample *s, const char *says
     mock_feed(&k, bytes, len);
     assert_int_equal(k.n_msgs, 0);
     assert_true(k.closed);
-    mock_feed(&k, bytes, len); /* nothing more is looked at */
+    mock_feed(&k, bytes, len); /* Further bytes are ignored. */
     mock_end(&k, 0);
     assert_int_equal(k.err, -EPROTO);
     assert_non_null(k.reason);
@@ -370,7 +367,7 @@ TEST(a_violation_ends_the_connection_with_its_reason)
                  s, "payload");
 }
 
-TEST(payloads_are_not_looked_at_unless_asked_for)
+TEST(payloads_are_verified_only_on_request)
 {
     const struct sample *s = nth_sample(MSG_DATA, 1);
     size_t len;
@@ -403,7 +400,7 @@ static void on_data_msg(struct wire_peer *p, const struct msg *m, struct buf *pa
     assert_memory_equal(payload->data, k->expect->payload->data, k->expect->payload_len);
 }
 
-TEST(data_goes_where_the_owner_wants_it)
+TEST(data_is_received_into_the_owners_buffer)
 {
     static const struct wire_handler h = {
         .on_msg = on_data_msg, .payload_buf = give_buf, .on_closed = on_closed};

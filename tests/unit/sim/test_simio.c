@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The simulator's devices, timers and connections: that they promise what base/io/io.h does, and
- * fail as they say. */
+/* Tests that the simulated devices and timers keep the contract of io.h, and tests their faults. */
 #include <errno.h>
 #include <signal.h>
 #include <stdio.h>
@@ -98,7 +97,7 @@ static uint8_t byte_at(struct sim_disk *d, uint64_t off)
     return b;
 }
 
-TEST(test_read_gives_what_was_written)
+TEST(a_read_returns_the_written_data)
 {
     struct fixture f = fixture_new(1);
     assert_int_equal(read_byte(&f, dev_read, 0), 0);
@@ -112,7 +111,7 @@ static bool nothing_landed(void *user, struct sim_disk *d, uint64_t nth, uint64_
     return false;
 }
 
-TEST(test_power_cut_keeps_what_is_durable)
+TEST(a_power_cut_keeps_durable_writes)
 {
     struct fixture f = fixture_new(2);
     sim_disk_set_landing(f.disk, nothing_landed, NULL);
@@ -120,7 +119,7 @@ TEST(test_power_cut_keeps_what_is_durable)
     assert_int_equal(flush_and_wait(&f), 0);
     write_and_wait(&f, 4096, 2, IO_DURABLE);
     write_and_wait(&f, 8192, 3, 0);           /* no flush: lost */
-    write_and_wait(&f, 12288, 4, IO_DURABLE); /* covers itself alone */
+    write_and_wait(&f, 12288, 4, IO_DURABLE); /* Only this write becomes durable. */
     sim_reactor_crash(f.r, SIM_POWER);
     assert_int_equal(byte_at(f.disk, 0), 1);
     assert_int_equal(byte_at(f.disk, 4096), 2);
@@ -129,7 +128,7 @@ TEST(test_power_cut_keeps_what_is_durable)
     sim_world_free(f.w);
 }
 
-TEST(test_kill_keeps_what_completed_but_not_durably)
+TEST(a_kill_keeps_completed_writes_without_making_them_durable)
 {
     struct fixture f = fixture_new(3);
     sim_disk_set_landing(f.disk, nothing_landed, NULL);
@@ -143,7 +142,7 @@ TEST(test_kill_keeps_what_completed_but_not_durably)
 }
 
 /* A flush covers what had completed when it was submitted, not what completed while it ran. */
-TEST(test_flush_covers_only_earlier_completions)
+TEST(flush_covers_only_earlier_completions)
 {
     struct fixture f = fixture_new(4);
     sim_disk_set_landing(f.disk, nothing_landed, NULL);
@@ -165,7 +164,7 @@ static bool sector_3_of_write_2(void *user, struct sim_disk *d, uint64_t nth, ui
     return nth == 2 && off == 3 * 512;
 }
 
-TEST(test_sectors_land_as_told)
+TEST(a_test_can_choose_the_sectors_that_land)
 {
     struct fixture f = fixture_new(5);
     write_and_wait(&f, 0, 1, IO_DURABLE);
@@ -181,7 +180,7 @@ TEST(test_sectors_land_as_told)
 }
 
 /* Over many seeds every outcome of a write that is not durable occurs: old, new, torn. */
-TEST(test_chance_reaches_every_outcome)
+TEST(random_crashes_reach_every_outcome)
 {
     unsigned old = 0, new = 0, torn = 0, late = 0;
     for (uint64_t seed = 0; seed < 200; seed++) {
@@ -247,7 +246,7 @@ static void writer_freed(void *user)
     ((struct writer *)user)->freed = true;
 }
 
-TEST(test_crash_at_every_boundary)
+TEST(crash_at_every_boundary)
 {
     for (uint64_t nth = 1; nth <= 4; nth++) {
         for (int complete = 0; complete <= 1; complete++) {
@@ -271,7 +270,7 @@ TEST(test_crash_at_every_boundary)
     }
 }
 
-TEST(test_faults)
+TEST(planted_faults_take_effect)
 {
     struct fixture f = fixture_new(7);
     write_and_wait(&f, 0, 9, 0);
@@ -304,7 +303,7 @@ TEST(test_faults)
     sim_world_free(f.w);
 }
 
-TEST(test_lock)
+TEST(a_disk_is_locked_until_its_process_ends)
 {
     struct fixture f = fixture_new(8);
     struct sim_reactor *other = sim_reactor_new(f.w, "a", MIB);
@@ -405,7 +404,7 @@ static int in_a_child(void (*act)(struct fixture *f, struct buf *b, struct waiti
     return status;
 }
 
-TEST(test_mistakes_are_assertions)
+TEST(mistakes_are_assertions)
 {
     static void (*const mistakes[])(struct fixture *, struct buf *, struct waiting_op *) = {
         overlapping_writes,         read_overlapping_a_write, write_overlapping_a_read,
@@ -445,7 +444,7 @@ static int create(struct fixture *f, struct dir *dir, const char *name, uint64_t
     return (int)c.op.op.result;
 }
 
-TEST(test_dev_create)
+TEST(creation_checks_names_and_space)
 {
     struct fixture f = fixture_new(9);
     struct sim_dir *sd = sim_dir_new(f.w, "/data", 3 * MIB);
@@ -456,7 +455,7 @@ TEST(test_dev_create)
     assert_non_null(sim_dir_find(sd, "extents/0"));
     assert_null(sim_dir_find(sd, "extents/1"));
 
-    /* What a crash left is taken, if it is blank and of that size. */
+    /* A file that a crash left behind is adopted if it is blank and has the right size. */
     sim_dir_set_capacity(sd, 32 * MIB);
     sim_disk_new(f.w, sd, "extents/2", 2 * MIB);
     sim_disk_poke(sim_disk_new(f.w, sd, "extents/3", 2 * MIB), 2 * MIB - 1, "x", 1);
@@ -494,7 +493,7 @@ static int change_space(struct fixture *f, typeof(dev_allocate) fn, uint64_t off
     return (int)o.op.result;
 }
 
-TEST(test_allocation_matches_a_bitmap)
+TEST(allocation_matches_a_bitmap)
 {
     struct fixture f = sparse_fixture_new(1);
     uint64_t bits = 0;
@@ -513,7 +512,7 @@ TEST(test_allocation_matches_a_bitmap)
     sim_world_free(f.w);
 }
 
-TEST(test_a_full_directory)
+TEST(a_full_directory)
 {
     unsigned partial = 0;
     for (uint64_t seed = 1; seed <= 32; seed++) {
@@ -545,7 +544,7 @@ TEST(test_a_full_directory)
     assert_in_range(partial, 1, 31);
 }
 
-TEST(test_space_after_a_power_cut)
+TEST(space_after_a_power_cut)
 {
     unsigned outcomes = 0;
     for (uint64_t seed = 1; seed <= 128; seed++) {
@@ -591,7 +590,7 @@ static void see(void *user, struct sim_disk *d, const struct sim_io_info *io)
 
 /* A directory's hook hears of all its disks, also of those that are made later, and of their
  * making. */
-TEST(test_hook_of_a_directory)
+TEST(a_directory_hook_sees_all_its_disks)
 {
     struct fixture f = fixture_new(12);
     struct sim_dir *sd = sim_dir_new(f.w, "data", 4 * MIB);
@@ -619,7 +618,7 @@ TEST(test_hook_of_a_directory)
     assert_string_equal(sim_disk_name(made), "extents/0");
     assert_null(sim_dir_next(sd, made));
 
-    /* A crash at the moment when it is there and nobody heard of it. */
+    /* Crash after the file is created, and before the callback. */
     s.kill_at_made = f.r;
     s.made = 0;
     struct creating c = {.op.op.fn = created};
@@ -665,7 +664,7 @@ static void log_iteration(struct iteration_hook *h)
     strcat(container_of(h, struct logging_hook, h)->log, "|");
 }
 
-TEST(test_timers)
+TEST(timers_fire_in_order)
 {
     struct fixture f = fixture_new(10);
     struct reactor *r = sim_reactor_io(f.r);
@@ -694,7 +693,7 @@ TEST(test_timers)
     sim_resume(f.r);
     sim_run_for(f.w, NS_PER_MS);
     assert_string_equal(log, "ba|d|");
-    /* Setting anew moves it. */
+    /* Setting a timer again moves it. */
     timer_set(r, &a.t, now + NS_PER_S);
     timer_set(r, &a.t, now + 3 * NS_PER_S);
     sim_run_for(f.w, 2 * NS_PER_S);
@@ -704,7 +703,7 @@ TEST(test_timers)
     sim_world_free(f.w);
 }
 
-TEST(test_drift)
+TEST(a_clock_drifts_as_configured)
 {
     struct fixture f = fixture_new(11);
     struct reactor *r = sim_reactor_io(f.r);
@@ -740,22 +739,21 @@ static uint64_t hash_of_run(uint64_t seed)
     return h;
 }
 
-TEST(test_cached_reads)
+TEST(cached_reads)
 {
     struct fixture f = fixture_new(1);
     write_and_wait(&f, 0, 8, 0);
     write_and_wait(&f, 4096, 16, 0);
     assert_int_equal(read_byte(&f, dev_read_cached, 0), 8);
-    /* What the medium does is not seen, also in the page that was read ahead; a direct read does
-     * see it. */
+    /* Cached reads, including read-ahead, hide damage to the medium. Direct reads show it. */
     sim_disk_flip(f.disk, 0, 0);
     sim_disk_flip(f.disk, 4096, 0);
     sim_disk_spoil(f.disk, 4096, BLOCK_SIZE);
     sim_disk_fail(f.disk, SIM_READ, 0, 1, EIO);
     assert_int_equal(read_byte(&f, dev_read_cached, 0), 8);
     assert_int_equal(read_byte(&f, dev_read_cached, 4096), 16);
-    assert_int_equal(read_byte(&f, dev_read, 0),
-                     -EIO); /* the fault was the disk's, which had no part in those two */
+    /* The two cached reads did not consume the planted error. */
+    assert_int_equal(read_byte(&f, dev_read, 0), -EIO);
     assert_int_equal(read_byte(&f, dev_read, 0), 9);
     assert_int_equal(read_byte(&f, dev_read, 4096), -ENODATA);
     /* A killed process leaves the cache behind, a power cut does not. */
@@ -765,7 +763,7 @@ TEST(test_cached_reads)
     sim_reactor_crash(f.r, SIM_POWER);
     restart(&f);
     assert_int_equal(read_byte(&f, dev_read_cached, 4096), -ENODATA);
-    /* Of many writes almost all are seen; a few pages stay as they were. */
+    /* Cached reads see most writes, but a few pages stay stale. */
     unsigned stale = 0;
     for (uint64_t i = 0; i < 400; i++) {
         uint64_t off = 65536 + i % 50 * BLOCK_SIZE;
@@ -779,7 +777,7 @@ TEST(test_cached_reads)
     sim_world_free(f.w);
 }
 
-TEST(test_one_seed_one_history)
+TEST(a_seed_determines_the_history)
 {
     assert_int_equal(hash_of_run(1), hash_of_run(1));
     assert_int_not_equal(hash_of_run(1), hash_of_run(2));

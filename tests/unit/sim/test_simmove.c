@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The simulator's processes of several reactors: messages, and connections that go from one to
- * another. */
+/* Tests messages and connections that move between the reactors of a simulated process. */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -18,7 +17,7 @@ struct end {
     struct world *world;
     struct conn *conn;
     uint64_t received, sent;
-    bool closed, on_its_way;
+    bool closed, is_moving;
     int err;
     unsigned moves, move_one_in;
 };
@@ -47,7 +46,7 @@ static size_t end_data(struct conn *c, const uint8_t *data, size_t len)
 {
     struct end *e = c->user;
     struct world *x = e->world;
-    assert_true(!e->closed && !e->on_its_way && e->conn == c);
+    assert_true(!e->closed && !e->is_moving && e->conn == c);
     size_t take = sim_chance(x->w, 3) ? (size_t)(sim_rand(x->w) % (len + 1)) : len;
     for (size_t i = 0; i < take; i++)
         if (data[i] != stream_byte(e->received + i))
@@ -57,7 +56,7 @@ static size_t end_data(struct conn *c, const uint8_t *data, size_t len)
         unsigned to =
             (c->reactor->index + 1 + (unsigned)(sim_rand(x->w) % (WORKERS - 1))) % WORKERS;
         e->moves++;
-        e->on_its_way = true;
+        e->is_moving = true;
         conn_move(c, sim_reactor_io(x->b[to]), end_moved);
     } else if (sim_chance(x->w, x->crash_one_in)) {
         x->crashed = true;
@@ -70,7 +69,7 @@ static size_t end_data(struct conn *c, const uint8_t *data, size_t len)
 static void end_closed(struct conn *c, int err)
 {
     struct end *e = c->user;
-    assert_true(!e->closed && !e->on_its_way);
+    assert_true(!e->closed && !e->is_moving);
     e->closed = true;
     e->err = err;
 }
@@ -78,7 +77,7 @@ static void end_closed(struct conn *c, int err)
 static const struct conn_handler end_handler = {
     .on_open = end_open, .on_data = end_data, .on_closed = end_closed};
 
-/* Half of it by reference, half copied. */
+/* Sends half of the bytes by reference, and half as a copy. */
 static void send_stream(struct end *e, size_t len)
 {
     struct arena *arena = e->conn->reactor->arena;
@@ -100,8 +99,8 @@ static void send_stream(struct end *e, size_t len)
 static void end_moved(struct conn *c)
 {
     struct end *e = c->user;
-    assert_true(e->on_its_way && e->conn == c);
-    e->on_its_way = false;
+    assert_true(e->is_moving && e->conn == c);
+    e->is_moving = false;
     c->handler = &end_handler;
     send_stream(e, sim_rand(e->world->w) % 30000);
 }
@@ -147,7 +146,7 @@ TEST(streams_survive_moves)
         struct world *x = world_new(seed);
         sim_run_for(x->w, 20 * NS_PER_S);
         x->server.move_one_in = 0;
-        send_stream(&x->client, 1); /* what was left unconsumed is presented with it, whole */
+        send_stream(&x->client, 1); /* This presents the unconsumed bytes again. */
         for (unsigned i = 0; i < 30; i++) {
             sim_run_for(x->w, 50 * NS_PER_MS);
             send_stream(&x->client, 1);
@@ -165,18 +164,18 @@ TEST(streams_survive_moves)
     }
 }
 
-static bool is_on_its_way(void *user)
+static bool server_is_moving(void *user)
 {
-    return ((struct world *)user)->server.on_its_way;
+    return ((struct world *)user)->server.is_moving;
 }
 
-/* Whatever ends it while nobody has it: its new owner hears so, once. */
-TEST(a_connection_may_break_on_its_way)
+/* The new reactor gets exactly one on_closed(). */
+TEST(a_connection_may_break_during_a_move)
 {
     unsigned reset = 0, orderly = 0;
     for (uint64_t seed = 0; seed < 60; seed++) {
         struct world *x = world_new(seed);
-        assert_true(sim_run_until(x->w, is_on_its_way, x, 10 * NS_PER_S));
+        assert_true(sim_run_until(x->w, server_is_moving, x, 10 * NS_PER_S));
         x->server.move_one_in = seed % 2 ? 2 : 0;
         if (seed % 3 == 0)
             sim_reset(x->w, "a", "b");
@@ -193,7 +192,7 @@ TEST(a_connection_may_break_on_its_way)
     assert_true(reset > 0 && orderly + reset == 60);
 }
 
-/* One of them ends, so all do: with a connection on its way, or in the hands of another. */
+/* The crash of one reactor ends all, even while a connection moves. */
 TEST(a_process_dies_as_a_whole)
 {
     for (uint64_t seed = 0; seed < 60; seed++) {
@@ -202,19 +201,19 @@ TEST(a_process_dies_as_a_whole)
             x->crash_one_in = 20;
             sim_run_for(x->w, 30 * NS_PER_S);
         } else {
-            assert_true(sim_run_until(x->w, is_on_its_way, x, 10 * NS_PER_S));
+            assert_true(sim_run_until(x->w, server_is_moving, x, 10 * NS_PER_S));
             sim_reactor_crash(x->b[seed % WORKERS], SIM_KILL);
             x->crashed = true;
         }
         if (x->crashed) {
             uint64_t received = x->server.received;
             x->b[0] = sim_reactor_new(
-                x->w, "b",
-                MIB); /* after a power cut somebody must be there to say that nobody is */
+                x->w, "b", MIB); /* After a power cut, only a running host sends resets. */
             if (!x->client.closed)
                 send_stream(&x->client, 1);
             sim_run_for(x->w, 60 * NS_PER_S);
-            assert_true(x->client.closed && !x->server.closed); /* the dead hear nothing */
+            /* A crashed process gets no callbacks. */
+            assert_true(x->client.closed && !x->server.closed);
             assert_int_equal(x->server.received, received);
         }
         world_free(x);
@@ -224,10 +223,10 @@ TEST(a_process_dies_as_a_whole)
 TEST(a_paused_process_is_paused_as_a_whole)
 {
     struct world *x = world_new(3);
-    assert_true(sim_run_until(x->w, is_on_its_way, x, 10 * NS_PER_S));
+    assert_true(sim_run_until(x->w, server_is_moving, x, 10 * NS_PER_S));
     sim_pause(x->b[0]);
     sim_run_for(x->w, NS_PER_S);
-    assert_true(x->server.on_its_way);
+    assert_true(x->server.is_moving);
     uint64_t received = x->server.received;
     sim_resume(x->b[0]);
     sim_run_for(x->w, 10 * NS_PER_S);
@@ -266,6 +265,6 @@ TEST(messages_arrive_in_order_and_after_a_while)
         reactor_post(sim_reactor_io(s), sim_reactor_io(r), &m[i].msg);
     sim_reactor_crash(s, SIM_KILL);
     sim_run_for(w, NS_PER_S);
-    assert_int_equal(next, ARRAY_LEN(m)); /* the dead hear nothing */
+    assert_int_equal(next, ARRAY_LEN(m)); /* A crashed process gets no callbacks. */
     sim_world_free(w);
 }

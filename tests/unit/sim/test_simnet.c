@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The simulator's connections: the rules of base/io/io.h, and the faults of links. */
+/* Tests that the simulated connections keep the contract of io.h, and tests the faults of links. */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -10,17 +10,17 @@
 #define MIB (1u << 20)
 #define ADDRESS "127.0.0.1:7000"
 
-/* One end of a test's connection. What it receives must be the stream byte(i) = stream_byte(i). */
+/* One end of a connection. Its received byte i must be stream_byte(i). */
 struct end {
     struct conn *conn;
     struct sim_world *w;
     bool opened, closed, drained;
     int err;
-    uint64_t received; /* bytes consumed and right */
+    uint64_t received; /* The bytes that were consumed and verified. */
     uint64_t sent;
     size_t take_max; /* consume at most so many per presentation; 0: all */
-    uint8_t *into;   /* where recv_into goes, of into_len bytes, every time `received` reaches a
-                        multiple of into_every */
+    /* conn_recv_into() fills it whenever `received` reaches a multiple of into_every. */
+    uint8_t *into;
     size_t into_len, into_every;
     bool in_callback;
     bool echo_close; /* close when something arrives */
@@ -133,7 +133,7 @@ static bool server_has_all(void *user)
     return n->server.received == n->client.sent;
 }
 
-/* What a conn_recv_into() waits for is not counted yet. */
+/* The bytes of an unfinished conn_recv_into() are not counted yet. */
 static bool server_has_all_but_a_fill(void *user)
 {
     struct net *n = user;
@@ -168,7 +168,7 @@ static void net_free(struct net *n)
     free(n);
 }
 
-/* Half of it by reference, half copied. */
+/* Sends half of the bytes by reference, and half as a copy. */
 static void send_stream(struct end *e, size_t len)
 {
     while (len > 0) {
@@ -189,7 +189,7 @@ static void send_stream(struct end *e, size_t len)
     }
 }
 
-TEST(test_stream_arrives)
+TEST(stream_arrives)
 {
     for (uint64_t seed = 0; seed < 20; seed++) {
         struct net *n = net_new(seed);
@@ -200,7 +200,7 @@ TEST(test_stream_arrives)
         n->server.take_max = seed % 3 ? 3000 : 0;
         send_stream(&n->client, 3 * MIB);
         if (n->server.take_max && !n->server.into_every) {
-            /* What was not consumed is presented again only when more has come: the last bytes may
+            /* Unconsumed bytes are presented again only when more arrive, so the last ones may
              * stay. */
             sim_run_for(n->w, NS_PER_S);
             assert_true(n->server.received > 0);
@@ -215,7 +215,7 @@ TEST(test_stream_arrives)
     }
 }
 
-TEST(test_pause_holds_everything)
+TEST(pause_holds_everything)
 {
     struct net *n = net_new(1);
     conn_recv_pause(n->server.conn, true);
@@ -234,7 +234,7 @@ TEST(test_pause_holds_everything)
     net_free(n);
 }
 
-TEST(test_finish_sends_all)
+TEST(finish_sends_all)
 {
     for (uint64_t seed = 0; seed < 10; seed++) {
         struct net *n = net_new(seed);
@@ -251,8 +251,7 @@ TEST(test_finish_sends_all)
     }
 }
 
-/* The peer goes away while we send: finishing ends with its error instead of never. */
-TEST(test_finish_to_nobody_ends)
+TEST(finish_fails_if_the_peer_closes)
 {
     struct net *n = net_new(5);
     conn_recv_pause(n->server.conn, true);
@@ -266,7 +265,7 @@ TEST(test_finish_to_nobody_ends)
     net_free(n);
 }
 
-TEST(test_close)
+TEST(a_close_arrives_as_a_fin_or_a_reset)
 {
     unsigned orderly = 0, reset = 0;
     for (uint64_t seed = 0; seed < 40; seed++) {
@@ -289,7 +288,7 @@ TEST(test_close)
     assert_true(orderly > 0 && reset > 0);
 }
 
-TEST(test_refused_and_timed_out)
+TEST(refused_and_timed_out)
 {
     struct net *n = net_new(3);
     listener_close(n->listener);
@@ -315,7 +314,7 @@ TEST(test_refused_and_timed_out)
     net_free(n);
 }
 
-TEST(test_addresses)
+TEST(addresses_are_validated)
 {
     struct net *n = net_new(4);
     struct reactor *r = sim_reactor_io(n->b);
@@ -335,7 +334,7 @@ TEST(test_addresses)
     net_free(n);
 }
 
-TEST(test_cut_delays_and_loses_nothing)
+TEST(cut_delays_and_loses_nothing)
 {
     struct net *n = net_new(6);
     sim_cut_one_way(n->w, "a", "b");
@@ -350,7 +349,7 @@ TEST(test_cut_delays_and_loses_nothing)
     net_free(n);
 }
 
-TEST(test_reset_at_a_byte)
+TEST(reset_at_a_byte)
 {
     bool exact = false;
     for (uint64_t seed = 0; seed < 10; seed++) {
@@ -370,17 +369,17 @@ TEST(test_reset_at_a_byte)
     assert_true(exact);
 }
 
-TEST(test_killed_process_ends_its_connections)
+TEST(killed_process_ends_its_connections)
 {
     for (uint64_t seed = 0; seed < 10; seed++) {
         struct net *n = net_new(seed);
         send_stream(&n->client, 10000);
-        sim_run_for(n->w, 10000); /* what was queued is the kernel's now, and under way */
+        sim_run_for(n->w, 10000); /* The queued bytes are now in flight. */
         assert_int_equal(conn_unsent(n->client.conn), 0);
         assert_int_equal(n->server.received, 0);
         sim_reactor_crash(n->a, SIM_KILL);
         assert_true(sim_run_until(n->w, server_closed, n, NS_PER_S));
-        assert_false(n->client.closed); /* the dead hear nothing */
+        assert_false(n->client.closed); /* A crashed process gets no callbacks. */
         if (n->server.err == 0)
             assert_int_equal(n->server.received, 10000);
         else
@@ -389,7 +388,7 @@ TEST(test_killed_process_ends_its_connections)
     }
 }
 
-TEST(test_power_cut_leaves_connections_half_open)
+TEST(power_cut_leaves_connections_half_open)
 {
     struct net *n = net_new(7);
     sim_reactor_crash(n->a, SIM_POWER);
@@ -402,8 +401,8 @@ TEST(test_power_cut_leaves_connections_half_open)
     net_free(n);
 }
 
-/* A stopped process accepts and receives in its kernel; its callbacks come when it goes on. */
-TEST(test_paused_process)
+/* The kernel accepts and receives for a paused process, whose callbacks run when it resumes. */
+TEST(paused_process)
 {
     struct net *n = net_new(8);
     conn_close(n->client.conn);
@@ -421,7 +420,7 @@ TEST(test_paused_process)
 }
 
 /* Old connections' bytes may arrive after the new connection's. */
-TEST(test_old_bytes_after_new)
+TEST(old_bytes_after_new)
 {
     struct net *n = net_new(9);
     struct end old = n->client;
@@ -450,7 +449,7 @@ TEST(test_old_bytes_after_new)
  * delayed. Then all old bytes arrive in order, and only afterwards does the receiver learn that its
  * peer is gone.
  */
-TEST(test_delayed_bytes_arrive_behind_a_new_connection)
+TEST(delayed_bytes_arrive_behind_a_new_connection)
 {
     struct net *n = net_new(12);
     struct end old = n->client, *server_old = malloc(sizeof *server_old);
@@ -473,14 +472,14 @@ TEST(test_delayed_bytes_arrive_behind_a_new_connection)
     assert_int_equal(server_old->received, 0);
     sim_run_for(n->w, 200 * NS_PER_MS);
     assert_int_equal(server_old->received, 5000);
-    conn_send(server_old->conn, &(struct segment){NULL, "x", 1}, 1); /* nobody is there any more */
+    conn_send(server_old->conn, &(struct segment){NULL, "x", 1}, 1); /* The peer is gone. */
     sim_run_for(n->w, 200 * NS_PER_MS);
     assert_true(server_old->closed && !n->client.closed && !n->server.closed);
     net_free(n);
     free(server_old);
 }
 
-TEST(test_delayed_flow_outlives_its_sender)
+TEST(delayed_flow_outlives_its_sender)
 {
     struct net *n = net_new(1);
     uint32_t flow = sim_flow_of(n->client.conn);
@@ -501,7 +500,7 @@ TEST(test_delayed_flow_outlives_its_sender)
     net_free(n);
 }
 
-TEST(test_second_reset_leaves_no_gap)
+TEST(second_reset_leaves_no_gap)
 {
     struct net *n = net_new(1);
     uint32_t flow = sim_flow_of(n->client.conn);
@@ -519,7 +518,7 @@ TEST(test_second_reset_leaves_no_gap)
     net_free(n);
 }
 
-TEST(test_unix_socket_shows_its_close_at_once)
+TEST(unix_socket_shows_its_close_at_once)
 {
     struct net *n = net_new(1);
     n->client = n->server = (struct end){.w = n->w};
@@ -538,7 +537,7 @@ TEST(test_unix_socket_shows_its_close_at_once)
     net_free(n);
 }
 
-TEST(test_speed)
+TEST(a_link_limits_the_bandwidth)
 {
     struct net *n = net_new(10);
     sim_link(n->w, "a", "b")->ns_per_kib = 1000000; /* about 1 MB/s */
@@ -550,7 +549,7 @@ TEST(test_speed)
     net_free(n);
 }
 
-TEST(test_port)
+TEST(a_port_limits_the_bandwidth)
 {
     for (enum sim_direction d = SIM_OUT; d <= SIM_IN; d++) {
         struct net *n = net_new(11);
@@ -570,7 +569,7 @@ TEST(test_port)
     }
 }
 
-TEST(test_cpu_quota)
+TEST(cpu_quota)
 {
     struct net *n = net_new(12);
     *sim_cpu(n->a) = SIM_CPU_TYPICAL;
@@ -736,7 +735,7 @@ static uint64_t chaos_run(uint64_t seed, struct chaos *c)
     return h;
 }
 
-TEST(test_chaos)
+TEST(random_crashes_in_callbacks_are_deterministic)
 {
     struct chaos c, again;
     for (uint64_t seed = 1; seed <= 5; seed++) {
@@ -764,11 +763,11 @@ static uint64_t hash_of_run(uint64_t seed)
     return h;
 }
 
-/* The hash is the same on every machine and build type: hence it is written down here. A change of
- * the simulator changes it. */
+/* The hash must be the same on every machine and build type. It changes only with the simulated
+ * world. */
 #define HASH_OF_SEED_1 UINT64_C(0x11e6af8066a5cc49)
 
-TEST(test_one_seed_one_history)
+TEST(a_seed_determines_the_history)
 {
     assert_int_equal(hash_of_run(1), hash_of_run(1));
     assert_int_not_equal(hash_of_run(1), hash_of_run(2));
