@@ -278,7 +278,8 @@ void cluster_start_node(struct machine *n)
         r[1] = sim_reactor_another(r[0], NODE_ARENA_BYTES);
     n->reactor = r[n->shard];
     int err = daemon_open_shards(&n->shards, r, &n->dirs, o, &cb);
-    n->replica = n->shards.replica[n->shard];
+    if (n->reactor) /* Its first disk operation may have crashed it. */
+        n->replica = n->shards.replica[n->shard];
     if (err)
         cluster_fail(c, "%s: cannot start: %s", n->host, strerror(-err));
 }
@@ -300,9 +301,8 @@ void cluster_crash_node(struct machine *n, enum sim_crash how)
     if (!n->reactor)
         return;
     sim_reactor_crash(n->reactor, how);
-    sim_bury(n->replica);
-    if (c->sizes.threads)
-        sim_bury(n->shards.replica[1 - n->shard]);
+    for (unsigned i = 0; i < cluster_n_shards(c); i++)
+        sim_bury(n->shards.replica[i]);
     n->reactor = NULL;
     n->replica = NULL;
     n->ready = n->paused = false;

@@ -36,7 +36,7 @@ enum lasting_fault {
     FRONTENDS_ISOLATED,
     /* These two faults have no trial. look() checks that the status shows the waiting clients. */
     HOLDER_ISOLATED, /* The other front end takes over, and sends newer reports. */
-    REPORTS_LOST,    /* The front ends are isolated, and the replicas restart. */
+    REPORTS_LOST,    /* The front ends are isolated, and all daemons restart. */
     LASTING_FAULTS
 };
 
@@ -407,6 +407,8 @@ static void inject(struct fault_action *a)
         if (s->fault == REPORTS_LOST)
             faults_crash_node(f, n, SIM_KILL, NS_PER_MS);
     }
+    for (unsigned i = 0; s->fault == REPORTS_LOST && i < SIM_FRONTENDS; i++)
+        faults_crash_frontend(f, &f->run->cluster->frontend[i], SIM_KILL, NS_PER_MS);
     fault_count(f, FAULT_LASTING);
 }
 
@@ -494,7 +496,7 @@ void status_draw_scenario(struct faults *f, struct fault_rng *g)
            : s->fault >= FRONTENDS_ISOLATED                     ? SIM_REPLICAS
            : fault_chance(&s->g, s->fault == DISK_FULL ? 2 : 4) ? 2
                                                                 : 1;
-    s->idle = fault_chance(&s->g, 2) && s->fault != DISK_FULL;
+    s->idle = fault_chance(&s->g, 2) && s->fault != DISK_FULL && s->fault != HOLDER_ISOLATED;
     memset(f->weight, 0, sizeof f->weight);
     f->total = 0;
     z->sizes.lease_ms = (uint32_t)fault_draw(&s->g, 500, 2000);

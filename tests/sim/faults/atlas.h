@@ -54,6 +54,7 @@ bool atlas_may_retire(const struct atlas *a, struct checks *ck, const struct mac
 /* Its disk was lost, and with it all damage. */
 void atlas_new_disk(struct atlas *a, const struct machine *n);
 /* These functions find a place to damage. They return false or 0 if there is none. */
+
 /* A whole batch that is confirmed as durable. */
 bool atlas_wal_batch(struct machine *n, struct fault_rng *g, struct spot *ret);
 /* Finds the newest confirmed batches, and returns their number. */

@@ -105,7 +105,8 @@ static void on_io(void *user, struct sim_disk *d, const struct sim_io_info *io)
         if (x->tears[n->index] > 0)
             arm_tear(f, n->index);
     }
-    if (r->faults_over || !n->replica) /* replica_open() has not returned yet */
+    /* A process cannot crash while the simulator is still opening its several shards. */
+    if (r->faults_over || !n->reactor || (!n->replica && n->other_dir))
         return;
     struct armed *armed = &x->armed[n->index];
     if (armed->kind == FAULT_KINDS || !matches(armed, d, io) || armed->left-- > 0)
