@@ -218,7 +218,7 @@ void memory_begin(void)
         if (p == MAP_FAILED)
             abort();
         region.base = p;
-        /* A run goes through some ten MiB, a little everywhere. */
+        /* A run touches tens of MiB sparsely. */
         (void)madvise(region.base, SPARSE_AT, MADV_HUGEPAGE);
         (void)madvise(region.base + SPARSE_AT, REGION_BYTES - SPARSE_AT, MADV_NOHUGEPAGE);
     }

@@ -20,8 +20,8 @@ uint64_t stats_seeds(const struct stats *s);
 uint64_t stats_simulated_ns(const struct stats *s);
 /* Prints one line with the numbers of seeds, hours and requests. */
 void stats_print_totals(const struct stats *s, double seconds);
-/* A line per kind of fault, a line per mark, and at the end those that were never reached. Returns
- * how many marks those are. */
+/* Prints the counts of all faults and marks. Returns the number of marks that no run has
+ * reached. */
 unsigned stats_print(const struct stats *s);
 
 #endif

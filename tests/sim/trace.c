@@ -17,7 +17,7 @@
 #define LLU(x) ((unsigned long long)(x))
 #define PROPOSERS_MAX 4096u
 
-/* As last told. */
+/* The state that was last printed. */
 struct replica_seen {
     const struct replica *replica;
     bool ready;

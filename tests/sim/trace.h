@@ -13,7 +13,7 @@ struct trace;
 /* Returns NULL if tracing is off. The other functions accept NULL. */
 struct trace *trace_new(struct trial *r, const struct run_options *o);
 void trace_free(struct trace *t);
-/* Tells what has changed in replicas and front ends since the last look. */
+/* Prints the changes in the daemons since the last call. */
 void trace_look(struct trace *t);
 /* A client's request: ASKED, ANSWERED (also with an error), or LOST with its connection. */
 enum trace_request { TRACE_ASKED, TRACE_ANSWERED, TRACE_LOST };

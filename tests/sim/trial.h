@@ -72,7 +72,7 @@ void workload_session_ended(struct trial *r, uint32_t session);
 void workload_add_requests(struct trial *r, uint32_t n);
 /* Some clients end their rest within this time, and send a few more requests. */
 void workload_hurry(struct trial *r, uint64_t ns);
-/* No request is under way, no front end is stopping. */
+/* Returns true if no request is in flight and no front end is stopping. */
 bool workload_is_idle(const struct trial *r);
 /* After the faults: runs the world until a client has sent this NBD command for n blocks of the
  * large cells, from their block `first` on, and has its answer. Returns 0 or ENOSPC. The request is

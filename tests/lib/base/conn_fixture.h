@@ -215,6 +215,8 @@ static void on_accept(struct listener *l, struct conn *c)
 /* Connects the two ends. The client queues data before the connection is open. */
 static void begin(unsigned where)
 {
+    client.received = client.queued = server.received = server.queued = 0;
+    client.n_open = client.n_closed = server.n_closed = 0;
     assert_int_equal(io_listen(reactor, address_of(where), on_accept, &server, &listener), 0);
     client.in_call = true;
     assert_int_equal(io_connect(reactor, listener->address, &peer_handler, &client, &client.conn),

@@ -18,7 +18,7 @@ struct record_rule {
 void record_frames(struct sim_world *w, const char *fuzzer, const struct record_rule *rules,
                    unsigned n_rules);
 
-/* One input, of that name. */
+/* Writes one input with this name. */
 void record_input(const char *fuzzer, const char *name, const void *p, size_t len);
 
 #endif

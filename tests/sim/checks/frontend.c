@@ -24,7 +24,7 @@ static uint64_t charge_of(const struct entry_format *f)
     return f->nblocks + CHARGE_MAP_PAGES * chunks;
 }
 
-/* Of what ballot b sent for the slot. */
+/* Returns the charge of the entry that ballot b has sent for this slot. */
 static uint64_t charge_sent(struct ck_group *grp, const struct ck_ballot *b, uint64_t slot)
 {
     uint64_t hash = ck_sent(b, slot);

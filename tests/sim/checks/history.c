@@ -194,8 +194,7 @@ struct zone {
     bool read; /* A read has returned it. */
 };
 
-/* A cell's writes in the order of their answers, each with the latest beginning of those up to it.
- */
+/* A cell's writes in the order of their replies, each with the latest start time so far. */
 struct answer {
     uint64_t answered, began;
 };

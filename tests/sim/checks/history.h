@@ -29,7 +29,7 @@ struct history;
 struct history *history_new(uint32_t n_cells);
 void history_free(struct history *h);
 
-/* Session (from 1, each once) serves from now on, under this ballot. Its operations come later. */
+/* Records that a session begins to serve. Its number must be new and positive. */
 void history_session(struct history *h, uint64_t now, uint32_t session,
                      const struct ballot *ballot);
 /* The session's clock had stopped until now. Its further reads may be stale, and it may still write
@@ -42,7 +42,7 @@ uint32_t history_write(struct history *h, uint64_t now, uint32_t session, uint32
 /* It was answered with success. A write never answered (or with an error) is simply never passed
  * here. */
 void history_written(struct history *h, uint64_t now, uint32_t write);
-/* It was answered in a way that says that it had and will have no effect. */
+/* Records a reply that rules out any effect of the write. */
 void history_refused(struct history *h, uint32_t write);
 /* A read that began at `began` and was answered now saw value[i] in cell first + i. */
 void history_read(struct history *h, uint64_t began, uint64_t now, uint32_t session, uint32_t first,

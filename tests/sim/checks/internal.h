@@ -195,7 +195,7 @@ struct ck_stream {
     uint32_t cap;
 };
 
-/* A READ under way. */
+/* A READ in flight. */
 struct ck_asked {
     uint64_t cookie, group, watermark;
     struct uuid snapshot;
@@ -335,8 +335,8 @@ enum ck_known ck_block_at(const struct ck_group *grp, uint64_t block, uint64_t s
                           uint32_t *ret_crc);
 
 /* ---- members.c ---- */
-/* The newest membership that is chosen, and the one that ballot b's proposer holds above everything
- * that is (or NULL). */
+/* These functions return the newest chosen membership, and a later one in the log of b's proposer,
+ * or NULL. */
 const struct membership *ck_members(const struct ck_group *grp);
 const struct membership *ck_members_open(const struct ck_group *grp, const struct ck_ballot *b);
 /* Returns true if the disks in `mask` are a quorum for this ballot's proposer. */
@@ -360,7 +360,7 @@ void ck_session_proposed(struct ck_group *grp, const char *host, const struct ck
 /* ---- resync.c ---- */
 /* Returns true if the durable state demands a resync (docs/internals/resync.md "State"). */
 bool ck_is_incomplete(struct ck_view *v);
-/* It says of itself whether it is. */
+/* Checks a replica's claim to be complete or incomplete. */
 void ck_says_complete(struct ck_view *v, uint32_t needs_resync, const char *what);
 /* The blocks that it serves to peers for a resync or a repair. */
 void ck_serves(struct ck_view *v, const struct wire_header *h, const uint8_t *body);
@@ -460,7 +460,7 @@ void ck_extent_discarded(struct ck_disk *disk, const struct sim_disk *d, uint64_
 
 /* ---- memory.c ---- */
 void ck_sample_memory(struct checks *ck);
-/* WAL space is free to be used again only as far as the durable checkpoint header says. */
+/* Checks that WAL space is reused only up to the tail of the durable checkpoint. */
 void ck_sample_tail(struct ck_disk *disk);
 /* Checks that the replicas have granted the leases that the front ends rely on. */
 void ck_sample_leases(struct ck_group *grp);

@@ -240,7 +240,7 @@ void ck_sample_tail(struct ck_disk *disk)
 
 #define ROUNDING_NS 10000u
 
-/* How long from now on, when a clock that drifts says that it is until until_ns. */
+/* Returns the true time until a drifting clock shows until_ns. */
 static uint64_t true_ns(const struct sim_reactor *r, uint64_t until_ns)
 {
     uint64_t now = io_now(sim_reactor_io((struct sim_reactor *)(uintptr_t)r));

@@ -50,7 +50,7 @@ static uint64_t acknowledged_value(struct ck_group *grp, const struct ck_ballot 
 {
     uint64_t hash = 0;
     for (unsigned i = 0; i < grp->n_views; i++) {
-        /* One that answered a higher ballot since may hold something else by now. */
+        /* A replica that has since answered a higher ballot may have another entry. */
         const struct ck_view *v = grp->view[i];
         uint64_t h = b->acked[i] >= n && ballot_equal(&v->ack, &b->b) ? ck_view_hash(v, slot) : 0;
         if (h && hash && h != hash)

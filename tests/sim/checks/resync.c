@@ -8,8 +8,8 @@
 
 bool ck_is_incomplete(struct ck_view *v)
 {
-    /* A record counts only when it is above what the root has applied, and from when the process
-     * knows that it is durable. */
+    /* A record counts only if it is above the checkpoint's applied slot, and the process knows that
+     * it is durable. */
     bool record = v->record_slot > v->checkpoint_applied;
     return record ? v->record_incomplete && v->told : v->checkpoint_incomplete;
 }

@@ -461,8 +461,8 @@ static void end_trial(struct fault_action *a)
     require_cause(s);
 }
 
-/* Takes the status at its word. Where one replica is broken, another one is sometimes killed
- * anyway, so that requests wait. */
+/* Kills a replica if the status says that one may fail. Beside one broken replica, it sometimes
+ * kills another anyway, so that requests wait. */
 static void begin_trial(struct fault_action *a)
 {
     struct faults *f = a->faults;

@@ -42,7 +42,7 @@ static uint32_t batch_crc(const struct ck_disk *disk, const struct wal_batch *b)
     return crc32c_extend(crc, p + at + 4, (size_t)b->desc_pages * BLOCK_SIZE - at - 4);
 }
 
-/* The batch with all its descriptor pages, if they are durable and what its header says. */
+/* Returns the batch if all its descriptor pages are durable and match its header. */
 static const struct wal_batch *whole_batch(const struct ck_disk *disk, uint64_t off)
 {
     const struct wal_batch *b = (const void *)sim_disk_page(disk->wal, off, true);
@@ -374,7 +374,7 @@ static bool is_confirmed(const struct ck_disk *disk, const struct wal_batch *b)
     return false;
 }
 
-/* Every payload block is on media and is what its record says. */
+/* Returns true if each payload block is durable and matches its record. */
 static bool payload_is_durable(const struct ck_disk *disk, const struct wal_batch *b)
 {
     uint64_t at = disk->lsn % disk->wal_bytes + (uint64_t)b->desc_pages * BLOCK_SIZE,

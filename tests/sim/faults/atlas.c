@@ -194,7 +194,7 @@ static int younger_first(const void *a, const void *b)
     return x->lsn > y->lsn ? -1 : x->lsn < y->lsn;
 }
 
-/* The proven batch that has `back` younger ones. */
+/* Selects the confirmed batch that has `back` newer ones. */
 static void take_batch(struct sim_disk *wal, const struct batches *all, uint32_t back,
                        struct spot *ret)
 {

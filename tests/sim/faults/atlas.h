@@ -45,11 +45,9 @@ struct machine *atlas_choose(struct atlas *a, struct fault_rng *g);
 struct machine *atlas_damaged_node(const struct atlas *a);
 /* Returns true if the volume would survive the loss of this disk now. */
 bool atlas_may_lose(const struct atlas *a, const struct machine *n);
-/*
- * For a change of the voters: may this disk be retired? Every membership that may be in force must
- * have a majority without it that holds everything, and the one that is must be known as such to a
- * majority of its voters, durably (protocol.md "Forgetting a retired replica").
- */
+/* Returns true if a change of the voters may destroy this disk. Each membership that may be in
+ * force needs a complete majority without it. A majority must also know the current membership
+ * durably (protocol.md "Forgetting a retired replica"). */
 bool atlas_may_retire(const struct atlas *a, struct checks *ck, const struct machine *n);
 /* Its disk was lost, and with it all damage. */
 void atlas_new_disk(struct atlas *a, const struct machine *n);

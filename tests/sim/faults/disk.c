@@ -67,8 +67,7 @@ static bool matches(const struct armed *x, const struct sim_disk *d, const struc
            strncmp(d ? sim_disk_name(d) : "extents/", x->disk, strlen(x->disk)) == 0;
 }
 
-/* The next death in the WAL, counted from a process's beginning. Its START batch is one of the
- * writes. */
+/* Arms a crash at one of the next process's WAL writes, which include its START batch. */
 static void arm_tear(struct faults *f, unsigned node)
 {
     struct faults_disk *x = f->disk;
@@ -410,12 +409,8 @@ static void misdirect_wal(struct faults *f, struct fault_rng *g)
     fault_count(f, FAULT_MISDIRECTED_WAL);
 }
 
-/*
- * Spare the data of large writes. If such a write is misdirected and nothing confirms it as
- * durable, recovery takes it for torn, like the newest batch of the WAL. Nor to where such a one
- * has just come.
- * EXEMPT(unconfirmed_writes)
- */
+/* Spares the data of large writes, as the source and as the target. Until such a write is confirmed
+ * as durable, recovery would take its damage for a torn write. EXEMPT(unconfirmed_writes) */
 static bool may_misdirect(void *user, struct sim_disk *d, const struct sim_io_info *io, uint64_t to)
 {
     if (to + io->len > sim_disk_size(d))
@@ -450,7 +445,7 @@ static bool misdirect_slab(struct faults *f, struct machine *n, struct fault_rng
     return true;
 }
 
-/* A write to come goes elsewhere on the same disk. */
+/* Misdirects a future write to another place of the same disk. */
 static void misdirect_data(struct faults *f, struct fault_rng *g)
 {
     struct machine *n = atlas_choose(&f->disk->atlas, g);

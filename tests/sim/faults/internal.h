@@ -139,10 +139,10 @@ struct machine *faults_victim(struct faults *f, struct fault_rng *g);
 /* The replica has lost durable state: it may refuse to start, and gets no further damage that could
  * hide the evidence. */
 void faults_note_lost_state(struct faults *f, struct machine *n);
-/* Its newest batches rot, `batches` of those that are proven durable. Returns how many did. */
+/* Damages up to `batches` of the newest confirmed batches, and returns their number. */
 unsigned faults_rot_newest(struct faults *f, struct machine *n, struct fault_rng *g,
                            unsigned batches);
-/* Up to so many of its data pages rot. */
+/* Damages up to this many data pages. */
 void faults_rot_data(struct faults *f, struct machine *n, struct fault_rng *g, unsigned pages);
 /* It dies at the submission or completion of this many WAL writes from now, is back at once, and so
  * on, `times` times. */

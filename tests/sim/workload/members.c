@@ -429,7 +429,7 @@ static void on_ended(void *user)
         move_done(m);
 }
 
-/* New voters are proposed, and it is not known what becomes of that. */
+/* Returns true if new voters are proposed, and the outcome is unknown. */
 static bool change_is_open(const struct members *m)
 {
     const struct cluster *c = m->run->cluster;

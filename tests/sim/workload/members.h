@@ -15,9 +15,9 @@
  */
 void members_draw(struct faults *f);
 void members_start(struct trial *r);
-/* No further change begins, and the one under way is disturbed no more. */
+/* Starts no further change, and lets the current one finish undisturbed. */
 void members_stop(struct trial *r);
-/* Nothing is under way. */
+/* Returns true if no change is in progress. */
 bool members_are_idle(const struct trial *r);
 /* Describes the change in progress, for a message. */
 const char *members_describe(const struct trial *r);

@@ -257,7 +257,7 @@ static void submit(struct request *q)
     nbd_client_submit(&q->lane->nbd, io);
 }
 
-/* Which cells it changes, and what it is in the history. */
+/* Records the cells that the request changes in the history. */
 static void record(struct request *q)
 {
     struct workload *w = q->lane->workload;
@@ -395,7 +395,7 @@ static void take_read(struct request *q)
     free(value);
 }
 
-/* A cell that is told to be zero was seen as zeroes. Of the others nothing is known. */
+/* A cell with the status "zero" counts as a read of zeroes. Any other status proves nothing. */
 static void take_status(struct request *q)
 {
     struct trial *r = q->lane->workload->run;

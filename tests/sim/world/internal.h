@@ -22,13 +22,13 @@ struct sim_ready {
     void (*fn)(struct sim_ready *s);
 };
 
-/* Where processes run. Its clock goes on while they come and go. */
 /* A place in the queue. It has the keys, so that comparisons do not touch the events. */
 struct sim_queued {
     uint64_t at_ns, seq;
     struct sim_event *event;
 };
 
+/* A machine. Its clock keeps running while its processes restart. */
 struct sim_host {
     struct list node;
     struct list links; /* The links from this host. They belong to net.c. */

@@ -324,7 +324,7 @@ void sim_reactor_free(struct sim_reactor *r)
         return;
     assert(!r->in_iteration && list_empty(&r->ops) && list_empty(&r->creates));
     r->on_crash = NULL;
-    /* Connections give their buffers back first, so that the arena can tell what logic has kept. */
+    /* Free the connections' buffers first, so that the arena reports only real leaks. */
     sim_net_crash(r, SIM_KILL);
     sim_net_reap(r);
     assert(arena_used_bytes(r->r.arena) == 0);

@@ -96,7 +96,7 @@ struct sim_config {
 };
 
 struct sim_world *sim_world_new(uint64_t seed);
-/* Drops the reactors that are left, then everything. */
+/* Frees the world, including its remaining reactors. */
 void sim_world_free(struct sim_world *w);
 /* A change applies to the objects that are created afterwards. */
 struct sim_config *sim_config(struct sim_world *w);

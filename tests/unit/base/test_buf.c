@@ -226,11 +226,8 @@ TEST(freed_memory_is_released)
 }
 #endif
 
-/*
- * After a burst of large buffers, small ones that come and go as a replica's overlay does: up to 48
- * MiB, most of it freed at once, and some that stays. The reserved memory shrinks to the need,
- * although the burst has scattered the remaining buffers over it.
- */
+/* After a burst of large buffers, it uses up to 48 MiB of small ones like a replica's overlay. The
+ * reserved memory must shrink, although the burst has scattered the remaining buffers. */
 TEST(few_buffers_do_not_hold_much_memory)
 {
     enum { N = 48 * MIB / 4096 };

@@ -176,7 +176,7 @@ static void end(void)
     tls_free(credentials);
 }
 
-/* One client from its beginning to its end. */
+/* Serves one client until its connection closes. */
 static void take_call(struct caller *c)
 {
     memset(&seen, 0, sizeof seen);
@@ -184,6 +184,13 @@ static void take_call(struct caller *c)
     pthread_create(&c->thread, NULL, call, c);
     run();
     pthread_join(c->thread, NULL);
+}
+
+static void expect_admission(struct caller c)
+{
+    take_call(&c);
+    if (!c.greeted)
+        fail_msg("the client is refused: %s", why);
 }
 
 static void expect_refusal(struct caller c, const char *text)
@@ -214,15 +221,13 @@ static struct tls *nbd_credentials(bool any_client)
     return t;
 }
 
-/* ---- who is let in ---- */
+/* ---- admission ---- */
 
 TEST(a_certificate_identifies_the_peer)
 {
     serve(nbd_credentials(false));
     for (int version = TLS1_2_VERSION; version <= TLS1_3_VERSION; version++) {
-        struct caller c = {.party = "pki/app-1", .version = version};
-        take_call(&c);
-        assert_true(c.greeted);
+        expect_admission((struct caller){.party = "pki/app-1", .version = version});
         assert_string_equal(seen.subject, "CN=app-1,OU=client");
         assert_string_equal(seen.name, "app-1");
         assert_string_equal(seen.unit, "client");
@@ -240,10 +245,7 @@ TEST(a_preshared_key_identifies_the_peer)
 {
     serve(nbd_credentials(false));
     for (int version = TLS1_2_VERSION; version <= TLS1_3_VERSION; version++) {
-        struct caller c = {.psk = "backup", .key_byte = 0xab, .version = version};
-        take_call(&c);
-        if (!c.greeted)
-            fail_msg("with version 0x%x: %s", version, why);
+        expect_admission((struct caller){.psk = "backup", .key_byte = 0xab, .version = version});
         assert_string_equal(seen.psk, "backup");
         assert_string_equal(seen.subject, "");
         expect_refusal((struct caller){.psk = "backup", .key_byte = 0xac, .version = version}, "");
@@ -256,9 +258,8 @@ TEST(a_preshared_key_identifies_the_peer)
 TEST(a_name_without_its_key_gives_no_identity)
 {
     serve(nbd_credentials(true));
-    struct caller c = {.psk = "backup", .key_byte = 0x11, .suites = "TLS_AES_256_GCM_SHA384"};
-    take_call(&c);
-    assert_true(c.greeted);
+    expect_admission(
+        (struct caller){.psk = "backup", .key_byte = 0x11, .suites = "TLS_AES_256_GCM_SHA384"});
     assert_string_equal(seen.psk, "");
     assert_string_equal(seen.subject, "");
     end();
@@ -267,9 +268,7 @@ TEST(a_name_without_its_key_gives_no_identity)
 TEST(a_cluster_admits_only_its_own_certificates)
 {
     serve(tls_of("replica-1"));
-    struct caller good = {.party = "pki/replica-1"};
-    take_call(&good);
-    assert_true(good.greeted);
+    expect_admission((struct caller){.party = "pki/replica-1"});
     assert_string_equal(seen.unit, "storage");
     expect_refusal((struct caller){.party = "pki/replica-1", .version = TLS1_2_VERSION}, "TLS");
     expect_refusal((struct caller){.party = NULL}, "neither a certificate nor a known key");
@@ -279,7 +278,7 @@ TEST(a_cluster_admits_only_its_own_certificates)
     end();
 }
 
-/* ---- who is no client ---- */
+/* ---- invalid handshakes ---- */
 
 TEST(an_invalid_handshake_closes_the_connection)
 {
@@ -349,8 +348,7 @@ TEST(a_stalled_handshake_delays_no_other_connection)
     serve(tls_of("replica-1"));
     n_closed = 0;
     pthread_create(&quiet.thread, NULL, call, &quiet);
-    take_call(&good);
-    assert_true(good.greeted);
+    expect_admission(good);
     assert_int_equal(n_closed, 1);
     listener_close(listener);
     uring_reactor_free(reactor); /* closes it */
@@ -359,7 +357,7 @@ TEST(a_stalled_handshake_delays_no_other_connection)
     assert_int_equal(setup_reactor(state), 0);
 }
 
-/* The alert would wait behind what the peer does not take. */
+/* The alert would wait behind the unread data. */
 TEST(a_failure_closes_a_peer_that_does_not_read)
 {
     struct caller c = {.party = "pki/replica-1", .deaf = true};
@@ -382,16 +380,14 @@ TEST(reloaded_files_apply_to_new_connections)
     assert_int_equal(make_party("pki", "storage", "renewed", 9), 0);
     assert_int_equal(tls_reload(credentials, &cause), 0);
     assert_in_range(tls_days_left(credentials, TLS_CERTIFICATE), 8, 9);
-    take_call(&c);
-    assert_true(c.greeted);
+    expect_admission(c);
     /* A truncated file leaves the old credentials in use. */
     char path[300];
     snprintf(path, sizeof path, "%s/renewed/server-cert.pem", in_dir("pki"));
     assert_int_equal(truncate(path, 100), 0);
     assert_true(tls_reload(credentials, &cause) < 0);
     assert_non_null(strstr(cause.text, path));
-    take_call(&c);
-    assert_true(c.greeted);
+    expect_admission(c);
     end();
 }
 
@@ -424,7 +420,7 @@ TEST(one_authority_takes_over_from_another)
     end();
 }
 
-/* An empty list of what the authority has revoked, good for so many days. */
+/* Writes an empty revocation list that is valid for this many days. */
 static void make_list(int days)
 {
     FILE *k = fopen(in_dir("pki/ca-key.pem"), "r"), *c = fopen(in_dir("pki/ca-cert.pem"), "r"),
@@ -455,13 +451,10 @@ TEST(an_outdated_revocation_list_causes_no_outage)
     struct caller c = {.party = "pki/replica-1"};
     make_list(7);
     serve(tls_of("heir"));
-    take_call(&c);
-    assert_true(c.greeted);
+    expect_admission(c);
     make_list(-1);
     assert_int_equal(tls_reload(credentials, &cause), 0);
-    c = (struct caller){.party = "pki/replica-1"};
-    take_call(&c);
-    assert_true(c.greeted);
+    expect_admission(c);
     end();
     assert_int_equal(unlink(in_dir("pki/heir/ca-crl.pem")), 0);
 }
@@ -496,7 +489,7 @@ TEST(no_certificate_outlives_its_authority)
 }
 
 /* Files that are being replaced one by one are missing for a moment. */
-TEST(an_open_connection_keeps_its_certificate)
+TEST(a_server_keeps_its_certificate_if_the_file_is_missing)
 {
     struct why cause;
     char path[300], away[310], dir[300];
@@ -507,10 +500,9 @@ TEST(an_open_connection_keeps_its_certificate)
     assert_int_equal(rename(path, away), 0);
     assert_int_equal(tls_reload(credentials, &cause), -ENOENT);
     assert_non_null(strstr(cause.text, path));
-    take_call(&c);
-    assert_true(c.greeted);
+    expect_admission(c);
     end();
-    /* Nor does anything that is connected to begin without one. */
+    /* A server cannot start without a certificate either. */
     struct tls_options o = {.certificates = dir, .cluster = true};
     struct tls *t = NULL;
     snprintf(dir, sizeof dir, "%s/replica-1", in_dir("pki"));

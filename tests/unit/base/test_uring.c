@@ -68,11 +68,6 @@ static void count_iteration(struct iteration_hook *h)
     n_iterations++;
 }
 
-static void on_wake(struct timer *t)
-{
-    reactor->stopping = true;
-}
-
 static void on_nudge(int signo, void *user)
 {
     timer_set(reactor, user, io_now(reactor) + NS_PER_MS);
@@ -83,7 +78,7 @@ static void on_nudge(int signo, void *user)
 TEST(an_earlier_timer_shortens_the_sleep)
 {
     static const int nudge[] = {SIGALRM};
-    struct timer late = {.fn = on_watchdog}, soon = {.fn = on_wake};
+    struct timer late = {.fn = on_watchdog}, soon = {.fn = stop_soon};
     struct iteration_hook counter = {.fn = count_iteration};
     n_iterations = 0;
     assert_int_equal(uring_on_signals(reactor, nudge, 1, on_nudge, &soon), 0);
@@ -160,6 +155,7 @@ TEST(signals_come_through_the_loop)
 /* ---- devices ---- */
 
 static struct dir *dir;
+static _Alignas(4096) uint8_t written[3 << 20], read_back[3 << 20];
 
 static void on_op(struct io_op *op)
 {
@@ -212,31 +208,30 @@ TEST(a_new_device_stores_written_data)
     assert_int_equal(st.st_size, 3 << 20);
     assert_int_equal(stat(in_dir("extents/00000.tmp"), &st), -1);
 
-    uint8_t *a = aligned_alloc(4096, 3 << 20), *b = aligned_alloc(4096, 3 << 20);
-    memset(a, 0xff, 3 << 20);
-    assert_int_equal(rw(d, false, a, 3 << 20, 0, 0), 3 << 20);
+    memset(written, 0xff, 3 << 20);
+    assert_int_equal(rw(d, false, written, 3 << 20, 0, 0), 3 << 20);
     for (size_t i = 0; i < 3 << 20; i++)
-        assert_int_equal(a[i], 0);
+        assert_int_equal(written[i], 0);
 
-    /* One durable write, one gathered from 300 pieces that go backwards in memory, a flush, and
-     * read scattered. */
-    pattern(a, 3 << 20, 1);
-    assert_int_equal(rw(d, true, a, 64 << 10, 0, IO_DURABLE), 64 << 10);
+    /* Test a durable write, a gathered write of 300 pieces in reverse order, a flush and a
+     * scattered read. */
+    pattern(written, 3 << 20, 1);
+    assert_int_equal(rw(d, true, written, 64 << 10, 0, IO_DURABLE), 64 << 10);
     struct iovec iov[300];
     for (unsigned i = 0; i < 300; i++)
-        iov[i] = (struct iovec){a + (64 << 10) + (299 - i) * 4096, 4096};
+        iov[i] = (struct iovec){written + (64 << 10) + (299 - i) * 4096, 4096};
     struct io_op op = {.fn = on_op};
     dev_write(d, iov, 300, 64 << 10, 0, &op);
     assert_int_equal(finish(&op), 300 * 4096);
     dev_flush(d, &op);
     assert_int_equal(finish(&op), 0);
-    memset(b, 0, 3 << 20);
+    memset(read_back, 0, 3 << 20);
     for (unsigned i = 0; i < 300; i++)
-        iov[i].iov_base = b + (64 << 10) + (299 - i) * 4096;
+        iov[i].iov_base = read_back + (64 << 10) + (299 - i) * 4096;
     dev_read(d, iov, 300, 64 << 10, &op);
     assert_int_equal(finish(&op), 300 * 4096);
-    assert_int_equal(rw(d, false, b, 64 << 10, 0, 0), 64 << 10);
-    assert_memory_equal(a, b, (64 << 10) + 300 * 4096);
+    assert_int_equal(rw(d, false, read_back, 64 << 10, 0, 0), 64 << 10);
+    assert_memory_equal(written, read_back, (64 << 10) + 300 * 4096);
 
     dev_discard(d, 4096, 8192, &op);
     assert_int_equal(finish(&op), 0);
@@ -245,14 +240,12 @@ TEST(a_new_device_stores_written_data)
     /* It is there after the next start. */
     assert_int_equal(uring_dev_open(dir, "extents/00000", 0, &d), 0);
     assert_int_equal(d->size_bytes, 3 << 20);
-    assert_int_equal(rw(d, false, b, 4096, 0, 0), 4096);
-    assert_memory_equal(a, b, 4096);
+    assert_int_equal(rw(d, false, read_back, 4096, 0, 0), 4096);
+    assert_memory_equal(written, read_back, 4096);
     /* Beyond the end, wholly and in part: an error, never a short read. */
-    assert_int_equal(rw(d, false, b, 4096, 3 << 20, 0), -EIO);
-    assert_int_equal(rw(d, false, b, 8192, (3 << 20) - 4096, 0), -EIO);
+    assert_int_equal(rw(d, false, read_back, 4096, 3 << 20, 0), -EIO);
+    assert_int_equal(rw(d, false, read_back, 8192, (3 << 20) - 4096, 0), -EIO);
     uring_dev_close(d);
-    free(a);
-    free(b);
 }
 
 static int64_t read_cached(struct dev *d, void *p, size_t n, uint64_t off)
@@ -274,30 +267,28 @@ static void on_counted(struct io_op *op)
 TEST(a_cached_read_sees_every_completed_write)
 {
     struct dev *d = create("extents/cached", 1 << 20);
-    uint8_t *a = aligned_alloc(4096, 64 << 10), *b = aligned_alloc(4096, 64 << 10);
     for (unsigned round = 0; round < 100; round++) {
         /* All blocks are cached. One is written while cached reads and read-ahead cover its
          * neighbors. */
         uint64_t at = round * 7 % 16 * 4096;
-        assert_int_equal(read_cached(d, b, 64 << 10, 0), 64 << 10);
-        pattern(a, 4096, round);
+        assert_int_equal(read_cached(d, read_back, 64 << 10, 0), 64 << 10);
+        pattern(written, 4096, round);
         struct io_op write = {.fn = on_counted}, before = {.fn = on_counted},
                      behind = {.fn = on_counted};
         n_counted = 0;
-        dev_write(d, &(struct iovec){a, 4096}, 1, at, round % 2 ? IO_DURABLE : 0, &write);
-        dev_read_cached(d, &(struct iovec){b, 4096}, 1, (at + 60 * 4096) % (64 << 10), &before);
-        dev_read_cached(d, &(struct iovec){b + 4096, 4096}, 1, at + 4096, &behind);
+        dev_write(d, &(struct iovec){written, 4096}, 1, at, round % 2 ? IO_DURABLE : 0, &write);
+        dev_read_cached(d, &(struct iovec){read_back, 4096}, 1, (at + 60 * 4096) % (64 << 10),
+                        &before);
+        dev_read_cached(d, &(struct iovec){read_back + 4096, 4096}, 1, at + 4096, &behind);
         while (n_counted < 3)
             run();
-        assert_int_equal(read_cached(d, b, 4096, at), 4096);
-        assert_memory_equal(a, b, 4096);
-        assert_int_equal(rw(d, false, b, 4096, at, 0), 4096);
-        assert_memory_equal(a, b, 4096);
+        assert_int_equal(read_cached(d, read_back, 4096, at), 4096);
+        assert_memory_equal(written, read_back, 4096);
+        assert_int_equal(rw(d, false, read_back, 4096, at, 0), 4096);
+        assert_memory_equal(written, read_back, 4096);
     }
-    assert_int_equal(read_cached(d, b, 8192, (1 << 20) - 4096), -EIO); /* beyond the end */
+    assert_int_equal(read_cached(d, read_back, 8192, (1 << 20) - 4096), -EIO); /* beyond the end */
     uring_dev_close(d);
-    free(a);
-    free(b);
 }
 
 static bool has_two_descriptors(const char *name)
@@ -313,10 +304,9 @@ static bool has_two_descriptors(const char *name)
 TEST(cached_reads_are_direct_where_there_is_no_descriptor)
 {
     struct dev *d = create("extents/few", 1 << 20);
-    uint8_t *a = aligned_alloc(4096, 4096), *b = aligned_alloc(4096, 4096);
     assert_true(has_two_descriptors("extents/few"));
-    pattern(a, 4096, 5);
-    assert_int_equal(rw(d, true, a, 4096, 8192, 0), 4096);
+    pattern(written, 4096, 5);
+    assert_int_equal(rw(d, true, written, 4096, 8192, 0), 4096);
     uring_dev_close(d);
     assert_int_equal(uring_dev_open(dir, "extents/few", 0, &d), 0);
     struct rlimit was, few = {10, 10};
@@ -326,17 +316,15 @@ TEST(cached_reads_are_direct_where_there_is_no_descriptor)
     assert_false(uring_dev_open_cached(dir, d));
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &was), 0);
     assert_false(has_two_descriptors("extents/few"));
-    assert_int_equal(read_cached(d, b, 4096, 8192), 4096);
-    assert_memory_equal(a, b, 4096);
+    assert_int_equal(read_cached(d, read_back, 4096, 8192), 4096);
+    assert_memory_equal(written, read_back, 4096);
     assert_true(uring_dev_open_cached(dir, d));
     assert_true(uring_dev_open_cached(dir, d));
     assert_true(has_two_descriptors("extents/few"));
-    memset(b, 0, 4096);
-    assert_int_equal(read_cached(d, b, 4096, 8192), 4096);
-    assert_memory_equal(a, b, 4096);
+    memset(read_back, 0, 4096);
+    assert_int_equal(read_cached(d, read_back, 4096, 8192), 4096);
+    assert_memory_equal(written, read_back, 4096);
     uring_dev_close(d);
-    free(a);
-    free(b);
 }
 
 TEST(short_reads_are_continued)
@@ -505,37 +493,34 @@ TEST(slow_writes_are_answered_late)
 {
     struct dev_slowness s = {.on = true, .delay_ns = 30 * NS_PER_MS};
     struct dev *d = create("slow", 8 * 4096);
-    uint8_t *a = aligned_alloc(4096, 8 * 4096), *b = aligned_alloc(4096, 8 * 4096);
-    pattern(a, 8 * 4096, 1);
+    pattern(written, 8 * 4096, 1);
     uring_dev_slow(d, &s);
     uint64_t begun = io_now(reactor);
-    assert_int_equal(rw(d, true, a, 4 * 4096, 0, IO_DURABLE), 4 * 4096);
+    assert_int_equal(rw(d, true, written, 4 * 4096, 0, IO_DURABLE), 4 * 4096);
     assert_true(io_now(reactor) - begun >= 30 * NS_PER_MS);
     s.delay_ns = 0;
     s.factor = 300;
     begun = io_now(reactor);
-    assert_int_equal(rw(d, true, a + 4 * 4096, 2 * 4096, 4 * 4096, IO_DURABLE), 2 * 4096);
+    assert_int_equal(rw(d, true, written + 4 * 4096, 2 * 4096, 4 * 4096, IO_DURABLE), 2 * 4096);
     assert_true(io_now(reactor) - begun >= NS_PER_MS); /* no device is durable within 3 us */
-    /* One that began while it was on keeps its lateness. */
+    /* A write that began before the delay was turned off is still delayed. */
     s.factor = 0;
     s.delay_ns = 30 * NS_PER_MS;
     struct io_op op = {.fn = on_op};
-    struct iovec iov = {a + 6 * 4096, 4096};
+    struct iovec iov = {written + 6 * 4096, 4096};
     begun = io_now(reactor);
     dev_write(d, &iov, 1, 6 * 4096, IO_DURABLE, &op);
     s.on = false;
     assert_int_equal(finish(&op), 4096);
     assert_true(io_now(reactor) - begun >= 30 * NS_PER_MS);
     s.delay_ns = 3600 * NS_PER_S; /* the watchdog would see it */
-    assert_int_equal(rw(d, true, a + 7 * 4096, 4096, 7 * 4096, IO_DURABLE), 4096);
+    assert_int_equal(rw(d, true, written + 7 * 4096, 4096, 7 * 4096, IO_DURABLE), 4096);
     s.on = true;
-    assert_int_equal(rw(d, false, b, 8 * 4096, 0, 0), 8 * 4096);
-    assert_memory_equal(a, b, 8 * 4096);
+    assert_int_equal(rw(d, false, read_back, 8 * 4096, 0, 0), 8 * 4096);
+    assert_memory_equal(written, read_back, 8 * 4096);
     uring_dev_slow(d, NULL);
-    assert_int_equal(rw(d, true, a, 4096, 0, IO_DURABLE), 4096);
+    assert_int_equal(rw(d, true, written, 4096, 0, IO_DURABLE), 4096);
     uring_dev_close(d);
-    free(a);
-    free(b);
 }
 
 static unsigned n_done;
@@ -616,7 +601,7 @@ static void read_again(struct io_op *op)
         dev_read(r->d, &r->iov, 1, 0, op);
 }
 
-/* The helper makes room for the reactor's own operations, and still comes to an end. */
+/* The creation yields to the reactor's own operations, but still finishes. */
 TEST(devices_are_made_beside_other_work)
 {
     struct reader r = {
@@ -658,7 +643,6 @@ TEST(space_is_allocated_and_returned)
     const uint64_t off = SPARSE_BYTES - (8 << 20);
     struct io_op op = {.fn = on_op};
     struct dev *d, *other;
-    uint8_t *a = aligned_alloc(4096, 8192), *b = aligned_alloc(4096, 8192);
     assert_int_equal(create_sparse(&d), 0);
     assert_int_equal(create_sparse(&other), -EEXIST); /* it is locked */
     assert_int_equal(sparse_allocated_mib(), 0);
@@ -666,35 +650,33 @@ TEST(space_is_allocated_and_returned)
     dev_allocate(d, off, 4 << 20, &op);
     assert_int_equal(finish(&op), 0);
     assert_int_equal(sparse_allocated_mib(), 4);
-    pattern(a, 8192, 1);
-    assert_int_equal(rw(d, true, a, 8192, off + (2 << 20) - 4096, 0), 8192);
+    pattern(written, 8192, 1);
+    assert_int_equal(rw(d, true, written, 8192, off + (2 << 20) - 4096, 0), 8192);
     dev_allocate(d, off, 8 << 20, &op);
     assert_int_equal(finish(&op), 0);
     assert_int_equal(sparse_allocated_mib(), 8);
-    assert_int_equal(read_cached(d, b, 8192, off + (2 << 20) - 4096), 8192);
-    assert_memory_equal(a, b, 8192);
+    assert_int_equal(read_cached(d, read_back, 8192, off + (2 << 20) - 4096), 8192);
+    assert_memory_equal(written, read_back, 8192);
 
     /* The hole ends between the two blocks, which are now in the page cache. */
     dev_discard(d, off, 2 << 20, &op);
     assert_int_equal(finish(&op), 0);
     assert_int_equal(sparse_allocated_mib(), 6);
-    memset(a, 0, 4096);
-    assert_int_equal(read_cached(d, b, 8192, off + (2 << 20) - 4096), 8192);
-    assert_memory_equal(a, b, 8192);
-    assert_int_equal(rw(d, false, b, 8192, off + (2 << 20) - 4096, 0), 8192);
-    assert_memory_equal(a, b, 8192);
+    memset(written, 0, 4096);
+    assert_int_equal(read_cached(d, read_back, 8192, off + (2 << 20) - 4096), 8192);
+    assert_memory_equal(written, read_back, 8192);
+    assert_int_equal(rw(d, false, read_back, 8192, off + (2 << 20) - 4096, 0), 8192);
+    assert_memory_equal(written, read_back, 8192);
 
     /* Adoption finds data behind a hole, and allocates nothing. */
     uring_dev_close(d);
     assert_int_equal(create_sparse(&d), -EEXIST);
     assert_int_equal(uring_dev_open(dir, "sparse", 0, &d), 0);
-    assert_int_equal(rw(d, true, a, 4096, off + (2 << 20), 0), 4096);
+    assert_int_equal(rw(d, true, written, 4096, off + (2 << 20), 0), 4096);
     uring_dev_close(d);
     assert_int_equal(create_sparse(&d), 0);
     assert_int_equal(sparse_allocated_mib(), 6);
     uring_dev_close(d);
-    free(a);
-    free(b);
 }
 
 /* ---- the end of a reactor ---- */
@@ -723,7 +705,7 @@ TEST(freeing_waits_for_operations_in_flight)
     reactor->stopping = true;
     assert_int_equal(uring_reactor_run(reactor), 0);
     uring_reactor_free(reactor);
-    /* The sanitizer sees it if something still wrote from here. */
+    /* The sanitizer detects a write that still uses this buffer. */
     free(p);
     struct stat st;
     assert_int_equal(stat(in_dir("never"), &st), -1);
@@ -777,6 +759,7 @@ TEST(a_kernel_without_io_uring_gives_one_clear_line)
 
 static int setup_dir(void **state)
 {
+    memset(read_back, 0xee, sizeof read_back);
     if (setup_reactor(state))
         return -1;
     return uring_dir_open(reactor, dir_path, &dir);

@@ -59,13 +59,11 @@ TEST(large_streams_flow_both_ways, PLAIN, TLS, OFFLOADED, OFFLOADED_TLS)
     for (unsigned where = 0; where < 3; where++) {
         for (unsigned kind = 0; kind < 4; kind++) {
             uint64_t bytes = 3 << 20;
-            client.received = client.queued = server.received = server.queued = 0;
             client.to_send = server.to_receive = bytes;
             server.to_send = client.to_receive = bytes / 2 + 12345;
             client.use_fill = server.use_fill = kind & 1;
             client.use_pause = server.use_pause = kind & 2;
             client.when_received = server.when_received = finish_when_both_are_done;
-            client.n_open = client.n_closed = server.n_closed = 0;
             client.paused = server.paused = false; /* the end may come in a pause */
             begin(where);
             run();
@@ -86,7 +84,6 @@ TEST(partial_sends_are_continued, PLAIN, TLS, OFFLOADED, OFFLOADED_TLS)
 {
     for (unsigned where = 0; where < 3; where++) {
         for (unsigned kind = 0; kind < 2; kind++) {
-            client.received = client.queued = server.received = server.queued = 0;
             client.queue_max = server.queue_max = 12 << 20;
             client.to_send = server.to_receive = 24 << 20;
             server.to_send = client.to_receive = 13 << 20;
@@ -108,9 +105,7 @@ TEST(partial_sends_are_continued, PLAIN, TLS, OFFLOADED, OFFLOADED_TLS)
 TEST(finish_sends_everything_first)
 {
     for (unsigned where = 0; where < 3; where++) {
-        client.received = client.queued = server.received = server.queued = 0;
-        client.to_send = server.to_receive = 900
-                                             << 10; /* under a megabyte: all is queued at once */
+        client.to_send = server.to_receive = 900 << 10; /* It is all queued at once. */
         /* The client never reads the server's bytes. That must not lose any of its own. */
         server.to_send = 4096;
         client.to_receive = 4096;
@@ -126,7 +121,7 @@ TEST(finish_sends_everything_first)
     }
 }
 
-/* Neither hears the other any more, and neither waits for the other to. */
+/* Both ends stop reading, and neither may wait for the other. */
 TEST(both_may_finish, PLAIN)
 {
     client.to_send = server.to_send = 900 << 10;
@@ -164,15 +159,12 @@ TEST(a_paused_sender_notices_a_close, PLAIN, OFFLOADED)
 TEST(close_discards_unsent_data)
 {
     for (unsigned where = 0; where < 3; where++) {
-        client.received = client.queued = server.received = server.queued = 0;
-        client.n_closed = server.n_closed = 0;
         client.paused = false;
         client.to_send = server.to_receive = 64 << 20;
         server.to_send = client.to_receive = 64 << 20;
         server.use_fill = client.use_fill = true;
         begin(where);
-        /* Closes in the middle of everything: both queues full, a receive and a send in the
-         * kernel's hands. */
+        /* Close with both queues full, and with a receive and a send in flight. */
         while (server.received == 0)
             run_for(NS_PER_MS / 10);
         client.in_call = true;
@@ -233,7 +225,6 @@ TEST(a_slow_receiver_shows_progress, PLAIN)
 TEST(close_cancels_operations_in_flight)
 {
     for (unsigned where = 0; where < 3; where++) {
-        client.received = client.queued = server.received = server.queued = 0;
         client.to_send = 64 << 20;
         server.to_receive = 64 << 20;
         begin(where);
@@ -352,7 +343,6 @@ TEST(an_acceptor_may_refuse, PLAIN)
 TEST(data_sent_before_a_close_arrives)
 {
     for (unsigned where = 0; where < 2; where++) {
-        client.received = client.queued = server.received = server.queued = 0;
         client.to_send = 0;
         server.to_send = client.to_receive = 60000;
         begin(where);
@@ -411,11 +401,11 @@ TEST(peers_that_never_end_are_not_waited_for, PLAIN)
         run_for(NS_PER_MS);
     open_ends = 2;
 
-    /* One is finished, and its peer neither closes nor reads at first. */
+    /* The first connection finishes, while its peer neither closes nor reads. */
     server.to_send = 100;
     pump(&server);
     conn_finish(server.conn);
-    /* The other takes nothing any more, and says something still. */
+    /* The peer of the second stops receiving, but still sends. */
     assert_int_equal(shutdown(deaf, SHUT_RD), 0);
     conn_send(client.conn, &(struct segment){.ptr = "x", .len = 1}, 1);
     run_for(5 * NS_PER_MS);
@@ -490,7 +480,6 @@ TEST(only_a_saturated_reactor_offloads, OFFLOADED, OFFLOADED_TLS)
     for (size_t i = 0; i < ARRAY_LEN(steps); i++) {
         uint64_t n_jobs = o->n_jobs;
         offload_adapt(o, steps[i].load_percent);
-        client.queued = server.received = 0;
         client.to_send = server.to_receive = steps[i].bytes;
         server.when_received = finish_when_both_are_done;
         begin(0);

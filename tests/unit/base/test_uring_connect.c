@@ -46,13 +46,12 @@ static unsigned tcp_sockets(unsigned *ret_waiting)
     return n;
 }
 
-/* "Both the client and server SHOULD disable Nagle's algorithm", says NBD, and all that is spoken
- * here is of its kind. */
+/* NBD says: "Both the client and server SHOULD disable Nagle's algorithm". qbd's other protocols
+ * need the same. */
 TEST(small_messages_are_not_delayed)
 {
     unsigned waiting;
     for (unsigned where = 1; where < 3; where++) {
-        client.n_open = 0;
         server.conn = NULL;
         begin(where);
         while (!client.n_open || !server.conn)
@@ -191,7 +190,7 @@ TEST(names_are_looked_up)
     end();
 }
 
-/* Whose queue is full does not answer, like a host that is down. */
+/* A listener with a full queue does not answer, like a host that is down. */
 TEST(a_silent_address_makes_way_for_the_next)
 {
     char address[128];
@@ -260,7 +259,7 @@ TEST(listeners_replace_stale_sockets_and_no_others)
     run_for(NS_PER_MS);
 }
 
-/* A killed daemon's ring, and the listener in it, goes a moment after its process. */
+/* The ring of a killed daemon keeps its listener open for a moment. */
 TEST(a_listener_waits_for_an_exiting_predecessor)
 {
     struct sockaddr_un un = {.sun_family = AF_UNIX};

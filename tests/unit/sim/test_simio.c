@@ -141,7 +141,7 @@ TEST(a_kill_keeps_completed_writes_without_making_them_durable)
     sim_world_free(f.w);
 }
 
-/* A flush covers what had completed when it was submitted, not what completed while it ran. */
+/* A flush covers only the writes that had completed at its submission. */
 TEST(flush_covers_only_earlier_completions)
 {
     struct fixture f = fixture_new(4);
@@ -588,8 +588,7 @@ static void see(void *user, struct sim_disk *d, const struct sim_io_info *io)
         sim_reactor_crash(s->kill_at_made, SIM_KILL);
 }
 
-/* A directory's hook hears of all its disks, also of those that are made later, and of their
- * making. */
+/* The hook also sees the creation and the operations of later disks. */
 TEST(a_directory_hook_sees_all_its_disks)
 {
     struct fixture f = fixture_new(12);
