@@ -8,7 +8,7 @@
 #include "base/util/units.h"
 #include "tools/qbd/common/outcome.h"
 
-#define ERASE_REST_OF_LINE "\033[K"
+#define ERASE_LINE "\r\033[K"
 
 void meter_show(struct meter *m, const char *fmt, ...)
 {
@@ -21,14 +21,14 @@ void meter_show(struct meter *m, const char *fmt, ...)
     va_start(ap, fmt);
     vsnprintf(text, sizeof text, fmt, ap);
     va_end(ap);
-    fprintf(m->stream, m->is_drawn ? "\r%s" ERASE_REST_OF_LINE : "%s\n", text);
+    fprintf(m->stream, m->is_drawn ? ERASE_LINE "%s" : "%s\n", text);
     outcome_flush_stdout();
 }
 
 void meter_erase(struct meter *m)
 {
     if (m->is_drawn)
-        fputs("\r" ERASE_REST_OF_LINE, m->stream);
+        fputs(ERASE_LINE, m->stream);
     m->is_drawn = false;
 }
 
