@@ -130,7 +130,7 @@ static void on_store_applied(void *user, uint64_t group, uint64_t slot)
     (void)slot;
     struct replica_group *g = replica_find_group(user, group);
     if (g)
-        serve_waiting_reads(g);
+        reads_serve_waiting(g);
 }
 
 static void on_store_trimmed(void *user, uint64_t group, uint64_t floor)
@@ -204,7 +204,7 @@ int replica_open(struct reactor *reactor, const struct replica_options *o,
     r->started_ns = io_now(reactor);
     strncpy(r->listen_address, o->listen_address, sizeof r->listen_address - 1);
     routes_init(r, o->tls);
-    serve_log_init(r);
+    catchup_source_init(r);
     credits_init(r);
     backlog_init(r, o->backlog_bytes ? o->backlog_bytes : arena_limit_bytes(reactor->arena) / 8);
     members_init(r);
@@ -256,7 +256,7 @@ void replica_close(struct replica *r, void (*done)(void *user), void *user)
     repair_stop(r);
     backlog_stop(r);
     reads_stop(r);
-    serve_log_stop(r);
+    catchup_source_stop(r);
     scrub_stop(r);
     verify_close(r);
     storage_watch_stop(r);

@@ -42,7 +42,7 @@ static bool needs_storage(const struct msg *m)
 
 static void on_probe(struct caller *c, const struct msg *m)
 {
-    struct connection *s = connection_of(c);
+    struct connection *s = connection_of_caller(c);
     struct msg ack = {.type = MSG_PROBE_ACK};
     caller_reply(&s->caller, m, ack);
     store_probe_disk(s->replica->store);
@@ -53,12 +53,13 @@ static void on_probe(struct caller *c, const struct msg *m)
 
 static void on_report(struct caller *c, const struct msg *m)
 {
-    struct connection *s = connection_of(c);
+    struct connection *s = connection_of_caller(c);
     struct replica_group *g = connection_find_member(s, m);
     struct report_sender from = {.name = s->caller.name,
                                  .identity = &m->ballot.proposer,
                                  .connection = s->caller.id,
-                                 .not_before_ns = connection_of(c->connection)->not_before_ns};
+                                 .not_before_ns =
+                                     connection_of_caller(c->connection)->not_before_ns};
     if (g) {
         hash_put(&s->groups, g->id, s);
         changes_watch(g);
@@ -68,7 +69,7 @@ static void on_report(struct caller *c, const struct msg *m)
 
 static void on_stamps(struct caller *c, const struct msg *m)
 {
-    struct connection *s = connection_of(c);
+    struct connection *s = connection_of_caller(c);
     struct replica_group *g = connection_find_member(s, m);
     if (g)
         stamps_save(g, m);
@@ -76,20 +77,20 @@ static void on_stamps(struct caller *c, const struct msg *m)
 
 static void on_check(struct caller *c, const struct msg *m)
 {
-    struct connection *s = connection_of(c);
+    struct connection *s = connection_of_caller(c);
     stamps_on_check(s, connection_find_member(s, m), m);
 }
 
 static void on_history(struct caller *c, const struct msg *m)
 {
-    struct replica_group *g = connection_admit(connection_of(c), m);
+    struct replica_group *g = connection_admit(connection_of_caller(c), m);
     if (g)
         divergence_on_history(c, g, m);
 }
 
 static void on_verify(struct caller *c, const struct msg *m)
 {
-    struct replica_group *g = connection_admit(connection_of(c), m);
+    struct replica_group *g = connection_admit(connection_of_caller(c), m);
     struct verify_reply reply;
     if (g && verify_order(g, m->u.verify, &reply))
         caller_reply(c, m, (struct msg){.type = MSG_VERIFY_REPLY, .u.verify_reply = &reply});
@@ -99,7 +100,7 @@ static void on_verify(struct caller *c, const struct msg *m)
 
 static void on_book(struct caller *c, const struct msg *m)
 {
-    exchange_answer(connection_of(c)->replica->book, &c->peer, m);
+    exchange_answer(connection_of_caller(c)->replica->book, &c->peer, m);
 }
 
 static bool is_for_us(struct connection *s, const struct msg *m)
@@ -128,7 +129,7 @@ static uint64_t key_of(const struct msg *m)
 
 static bool admits(struct caller *c, const struct msg *m)
 {
-    struct connection *s = connection_of(c);
+    struct connection *s = connection_of_caller(c);
     if (stamps_have_failed(s->replica))
         caller_refuse(&s->caller, "this disk went back in time, and restarts under a new identity");
     else if (m->type != MSG_HELLO && m->type != MSG_STATUS && !is_for_us(s, m))
@@ -158,7 +159,7 @@ static void on_moved(struct wire_peer *p)
  */
 static bool on_header(struct caller *c, const struct wire_header *h)
 {
-    struct connection *s = connection_of(c);
+    struct connection *s = connection_of_caller(c);
     struct replica *r = s->replica,
                    *home =
                        r->shards
@@ -178,28 +179,28 @@ static bool on_header(struct caller *c, const struct wire_header *h)
 }
 
 static const struct server_route routes[] = {
-    [MSG_QUERY] = {FROM_HOLDER, serve_consensus},
-    [MSG_PREPARE] = {FROM_HOLDER, serve_consensus},
-    [MSG_FETCH] = {FROM_HOLDER, serve_fetch},
-    [MSG_OPEN] = {FROM_HOLDER, serve_consensus},
-    [MSG_ACCEPT] = {FROM_HOLDER, serve_consensus},
-    [MSG_BEAT] = {FROM_HOLDER, serve_consensus},
-    [MSG_RELEASE] = {FROM_HOLDER, serve_consensus},
-    [MSG_FORCE] = {FROM_HOLDER, serve_consensus},
+    [MSG_QUERY] = {FROM_HOLDER, vote_serve},
+    [MSG_PREPARE] = {FROM_HOLDER, vote_serve},
+    [MSG_FETCH] = {FROM_HOLDER, vote_serve_fetch},
+    [MSG_OPEN] = {FROM_HOLDER, vote_serve},
+    [MSG_ACCEPT] = {FROM_HOLDER, vote_serve},
+    [MSG_BEAT] = {FROM_HOLDER, vote_serve},
+    [MSG_RELEASE] = {FROM_HOLDER, vote_serve},
+    [MSG_FORCE] = {FROM_HOLDER, vote_serve},
     [MSG_STAMPS] = {FROM_HOLDER, on_stamps},
-    [MSG_CACHE] = {FROM_HOLDER, serve_read},
+    [MSG_CACHE] = {FROM_HOLDER, read_serve},
     [MSG_REPORT] = {FROM_HOLDER, on_report},
     [MSG_CHECK] = {FROM_HOLDER, on_check},
-    [MSG_READ] = {FROM_HOLDER, serve_read},
-    [MSG_BLOCK_STATUS] = {FROM_HOLDER, serve_read},
-    [MSG_TABLE] = {FROM_HOLDER | FROM_TOOL, serve_table},
+    [MSG_READ] = {FROM_HOLDER, read_serve},
+    [MSG_BLOCK_STATUS] = {FROM_HOLDER, read_serve},
+    [MSG_TABLE] = {FROM_HOLDER | FROM_TOOL, snapshot_table_serve},
     [MSG_PROBE] = {FROM_HOLDER | FROM_TOOL, on_probe},
-    [MSG_CATCHUP] = {FROM_REPLICA, serve_log},
-    [MSG_REGIONS] = {FROM_REPLICA, serve_regions},
-    [MSG_CHUNKS] = {FROM_REPLICA, serve_chunks},
-    [MSG_BLOCKS] = {FROM_REPLICA, serve_blocks},
-    [MSG_DIGESTS] = {FROM_REPLICA, serve_digests},
-    [MSG_CRCS] = {FROM_REPLICA, serve_crcs},
+    [MSG_CATCHUP] = {FROM_REPLICA, catchup_source_serve},
+    [MSG_REGIONS] = {FROM_REPLICA, source_serve_regions},
+    [MSG_CHUNKS] = {FROM_REPLICA, source_serve_chunks},
+    [MSG_BLOCKS] = {FROM_REPLICA, source_serve_blocks},
+    [MSG_DIGESTS] = {FROM_REPLICA, source_serve_digests},
+    [MSG_CRCS] = {FROM_REPLICA, source_serve_crcs},
     [MSG_HISTORY] = {FROM_REPLICA, on_history},
     [MSG_CREATE] = {FROM_MANAGER | FROM_TOOL, replica_create_group},
     [MSG_MEMBER_COMMAND] = {FROM_MANAGER, drop_on_request},
@@ -221,7 +222,7 @@ void routes_init(struct replica *r, struct tls *tls)
                                                   .serves_blocks = true,
                                                   .on_enter = connection_enter,
                                                   .on_leave = connection_leave,
-                                                  .on_uncongested = serve_parked_reads,
+                                                  .on_uncongested = reads_serve_parked,
                                                   .admits = admits,
                                                   .key_of = key_of,
                                                   .on_header = on_header};

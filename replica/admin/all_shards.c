@@ -109,7 +109,7 @@ static void on_timeout(struct timer *t)
 
 void all_shards_serve_status(struct caller *c, const struct msg *m)
 {
-    struct connection *s = connection_of(c);
+    struct connection *s = connection_of_caller(c);
     struct replica *r = s->replica;
     if (!r->shards) {
         json_t *status = replica_status_of(r, m->group);
@@ -165,7 +165,7 @@ static void on_searched(struct reactor_call *c)
 
 void all_shards_serve_find(struct caller *c, const struct msg *m)
 {
-    struct connection *s = connection_of(c);
+    struct connection *s = connection_of_caller(c);
     struct shards *sh = s->replica->shards;
     struct find_reply *reply = calloc_must(1, FIND_REPLY_BYTES);
     if (!sh) {
@@ -267,7 +267,7 @@ static void on_found(struct reactor_call *c)
 
 void all_shards_serve_scrub(struct caller *c, const struct msg *m)
 {
-    struct connection *s = connection_of(c);
+    struct connection *s = connection_of_caller(c);
     struct shards *sh = s->replica->shards;
     if (!sh) {
         bool found = has_volume(s->replica, m->group);

@@ -96,7 +96,7 @@ static struct replica_group *create(struct replica *r, const struct msg *m)
  * records. */
 void replica_create_group(struct caller *c, const struct msg *m)
 {
-    struct connection *s = connection_of(c);
+    struct connection *s = connection_of_caller(c);
     struct replica_group *g = replica_find_member(s->replica, m->group);
     int err = refuse_create(s, g, m);
     struct msg answer = {
@@ -182,7 +182,7 @@ static void recover(struct replica_group *g, const struct msg *m)
 
 void replica_recover_group(struct caller *c, const struct msg *m)
 {
-    struct connection *s = connection_of(c);
+    struct connection *s = connection_of_caller(c);
     struct replica_group *g = replica_find_member(s->replica, m->group);
     struct replica_group *second = replica_find_member(s->replica, sibling_key(m->group));
     if (!g || (second && replica_is_witness(g)))

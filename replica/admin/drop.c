@@ -38,7 +38,7 @@ static void stop_member(struct replica_group *g)
     backlog_drop_group(g);
     replica_stop_group(g);
     scrub_forget_group(g);
-    serve_refuse_reads(g);
+    reads_refuse_waiting(g);
     replica_discard_deferred(g);
 }
 
@@ -110,7 +110,7 @@ static bool check_command(struct connection *s, const struct replica_group *g, c
 
 void drop_on_request(struct caller *c, const struct msg *m)
 {
-    struct connection *s = connection_of(c);
+    struct connection *s = connection_of_caller(c);
     struct replica_group *g = replica_find_member(s->replica, m->group);
     struct msg done = {.type = MSG_DONE, .cookie = m->cookie, .group = m->group};
     if (g && !uuid_equal(&g->acceptor.identity, &m->u.member_command->identity))

@@ -219,7 +219,7 @@ static void take_notice(struct replica *r, const struct shard_notice *n)
 
 void inventory_serve(struct caller *c, const struct msg *m)
 {
-    struct connection *s = connection_of(c);
+    struct connection *s = connection_of_caller(c);
     struct replica *r = s->replica;
     struct shard_inventory *all = r->inventory;
     uint64_t now = io_now(r->reactor);

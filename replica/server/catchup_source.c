@@ -237,9 +237,9 @@ static void on_timer(struct timer *t)
         begin_waiting(container_of(l, struct connection, transfers.link));
 }
 
-void serve_log(struct caller *c, const struct msg *m)
+void catchup_source_serve(struct caller *c, const struct msg *m)
 {
-    struct connection *s = connection_of(c);
+    struct connection *s = connection_of_caller(c);
     struct replica_group *g = connection_admit(s, m);
     if (!g)
         return;
@@ -260,7 +260,7 @@ void serve_log(struct caller *c, const struct msg *m)
     begin_waiting(s);
 }
 
-void serve_log_init(struct replica *r)
+void catchup_source_init(struct replica *r)
 {
     r->transfers = calloc_must(1, sizeof *r->transfers);
     r->transfers->replica = r;
@@ -268,14 +268,14 @@ void serve_log_init(struct replica *r)
     r->transfers->timer.fn = on_timer;
 }
 
-void serve_log_leave(struct connection *s)
+void catchup_source_leave(struct connection *s)
 {
     while (!list_empty(&s->transfers.waiting))
         free(next_waiting(s));
     hash_free(&s->transfers.by_group);
 }
 
-void serve_log_stop(struct replica *r)
+void catchup_source_stop(struct replica *r)
 {
     timer_cancel(r->reactor, &r->transfers->timer);
 }

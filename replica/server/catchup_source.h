@@ -15,11 +15,11 @@ struct transfer_queue {
     bool sending;     /* A piece of the log is being sent. */
 };
 
-void serve_log_stop(struct replica *r);
-void serve_log_init(struct replica *r);
+void catchup_source_stop(struct replica *r);
+void catchup_source_init(struct replica *r);
 /* Forgets the transfers that wait on a connection. */
-void serve_log_leave(struct connection *s);
+void catchup_source_leave(struct connection *s);
 /* Handles a CATCHUP request. */
-void serve_log(struct caller *c, const struct msg *m);
+void catchup_source_serve(struct caller *c, const struct msg *m);
 
 #endif

@@ -13,7 +13,7 @@ struct connection *replica_find_connection(struct replica *r, uint32_t id)
 
 void connection_enter(struct caller *c)
 {
-    struct connection *s = connection_of(c);
+    struct connection *s = connection_of_caller(c);
     s->replica = container_of(c->server, struct replica, server);
     assert(s->backlog.bytes == 0);
     s->transfers.sending = false;
@@ -27,12 +27,12 @@ void connection_enter(struct caller *c)
 /* Removes the connection from this shard. Replies that become ready later are dropped. */
 void connection_leave(struct caller *c)
 {
-    struct connection *s = connection_of(c);
+    struct connection *s = connection_of_caller(c);
     struct replica *r = s->replica;
     uint32_t id = s->caller.id;
     backlog_drop(s, NULL);
-    serve_log_leave(s);
-    serve_parked_reads(c);
+    catchup_source_leave(s);
+    reads_serve_parked(c);
     for (uint32_t i = 0; i < s->groups.cap && !r->closing; i++) {
         const struct hash_slot *slot = &s->groups.slot[i];
         struct replica_group *g = slot->value ? replica_find_group(r, slot->key) : NULL;

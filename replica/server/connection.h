@@ -26,7 +26,7 @@ struct connection {
     bool awaits_manager;       /* Reading is paused until a manager has checked the shard. */
 };
 
-static inline struct connection *connection_of(struct caller *c)
+static inline struct connection *connection_of_caller(struct caller *c)
 {
     return container_of(c, struct connection, caller);
 }

@@ -86,8 +86,8 @@ static unsigned keep_little(const struct connection *s, struct store_read *r, st
     return 1;
 }
 
-unsigned serve_payload(const struct connection *s, struct store_read *r, const uint64_t *skip,
-                       struct segment *segs, uint32_t *ret_bytes)
+unsigned read_payload_segments(const struct connection *s, struct store_read *r,
+                               const uint64_t *skip, struct segment *segs, uint32_t *ret_bytes)
 {
     unsigned n = 0;
     *ret_bytes = 0;
@@ -109,7 +109,7 @@ static void answer_data(struct connection *s, struct pending_read *p)
     struct store_read *r = &p->read;
     struct segment segs[ENTRY_MAX_BLOCKS / 2 + 1];
     uint32_t bytes;
-    unsigned n = serve_payload(s, r, r->zero, segs, &bytes);
+    unsigned n = read_payload_segments(s, r, r->zero, segs, &bytes);
     struct msg m = {.type = MSG_DATA,
                     .cookie = p->to.cookie,
                     .group = p->group->id,
@@ -379,9 +379,9 @@ static void serve_queue(struct timer *t)
     }
 }
 
-void serve_parked_reads(struct caller *c)
+void reads_serve_parked(struct caller *c)
 {
-    for (struct list *l; (l = list_pop_front(&connection_of(c)->parked_reads));)
+    for (struct list *l; (l = list_pop_front(&connection_of_caller(c)->parked_reads));)
         line_up(container_of(l, struct pending_read, parked));
 }
 
@@ -450,9 +450,9 @@ static bool admit(struct connection *s, struct replica_group *g, const struct ms
     return status == DATA_OK;
 }
 
-void serve_read(struct caller *c, const struct msg *m)
+void read_serve(struct caller *c, const struct msg *m)
 {
-    struct connection *s = connection_of(c);
+    struct connection *s = connection_of_caller(c);
     struct replica_group *g = connection_admit(s, m);
     if (!g)
         return;
@@ -486,13 +486,13 @@ static void refuse_all(struct list *reads)
     }
 }
 
-void serve_refuse_reads(struct replica_group *g)
+void reads_refuse_waiting(struct replica_group *g)
 {
     refuse_all(&g->waiting_reads->list);
     refuse_all(&g->waiting_reads->queued);
 }
 
-void serve_waiting_reads(struct replica_group *g)
+void reads_serve_waiting(struct replica_group *g)
 {
     uint64_t applied = store_applied(g->replica->store, g->id);
     list_for_each_safe(l, &g->waiting_reads->list) {
@@ -543,7 +543,7 @@ void reads_init(struct replica *r)
 void reads_stop(struct replica *r)
 {
     list_for_each(l, &r->groups->live)
-        serve_refuse_reads(container_of(l, struct replica_group, link));
+        reads_refuse_waiting(container_of(l, struct replica_group, link));
     timer_cancel(r->reactor, &r->reads->timer);
 }
 

@@ -19,19 +19,19 @@ struct read_list *read_list_new(void);
 /* The reads get no reply. */
 void read_list_free(struct read_list *reads);
 /* Handles the three requests. A failure is a status in the reply. */
-void serve_read(struct caller *c, const struct msg *m);
+void read_serve(struct caller *c, const struct msg *m);
 /* Call it when the group's applied slot has risen. */
-void serve_waiting_reads(struct replica_group *g);
+void reads_serve_waiting(struct replica_group *g);
 /* Call it when the caller is no longer congested, or has left. */
-void serve_parked_reads(struct caller *c);
+void reads_serve_parked(struct caller *c);
 /* Answers the reads that wait with DATA_BEHIND. */
-void serve_refuse_reads(struct replica_group *g);
+void reads_refuse_waiting(struct replica_group *g);
 /*
  * Fills `segs` with slices of r->buf for the blocks that are not in the bitmap `skip`. Adjacent
  * blocks share a segment. It may replace r->buf with a smaller buffer. `segs` needs space for
  * ENTRY_MAX_BLOCKS / 2 + 1 segments. Returns their number, and their total size in *ret_bytes.
  */
-unsigned serve_payload(const struct connection *s, struct store_read *r, const uint64_t *skip,
-                       struct segment *segs, uint32_t *ret_bytes);
+unsigned read_payload_segments(const struct connection *s, struct store_read *r,
+                               const uint64_t *skip, struct segment *segs, uint32_t *ret_bytes);
 
 #endif

@@ -137,9 +137,9 @@ static void on_space(struct store_snapshot_space *q)
     free(d);
 }
 
-void serve_table(struct caller *c, const struct msg *m)
+void snapshot_table_serve(struct caller *c, const struct msg *m)
 {
-    struct replica_group *g = connection_admit(connection_of(c), m);
+    struct replica_group *g = connection_admit(connection_of_caller(c), m);
     if (!g)
         return;
     struct replica *r = g->replica;

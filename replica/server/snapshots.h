@@ -18,6 +18,6 @@ bool snapshot_table_is_current(const struct replica_group *g);
 void snapshot_table_send(const struct replica_group *g, struct reply_to to,
                          enum source_status status, const uint64_t *space);
 /* Handles TABLE. */
-void serve_table(struct caller *c, const struct msg *m);
+void snapshot_table_serve(struct caller *c, const struct msg *m);
 
 #endif

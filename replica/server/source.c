@@ -70,9 +70,9 @@ static void send_listing(struct connection *s, struct replica_group *g, const st
     buf_unref(b);
 }
 
-void serve_regions(struct caller *c, const struct msg *m)
+void source_serve_regions(struct caller *c, const struct msg *m)
 {
-    struct connection *s = connection_of(c);
+    struct connection *s = connection_of_caller(c);
     struct replica_group *g = connection_admit(s, m);
     if (!g)
         return;
@@ -117,9 +117,9 @@ static void on_chunks(struct store_chunks *c)
     free(d);
 }
 
-void serve_chunks(struct caller *c, const struct msg *m)
+void source_serve_chunks(struct caller *c, const struct msg *m)
 {
-    struct connection *s = connection_of(c);
+    struct connection *s = connection_of_caller(c);
     struct replica_group *g = connection_admit(s, m);
     if (!g)
         return;
@@ -188,7 +188,7 @@ static void send_blocks(struct connection *s, struct replica_group *g, struct se
     for (unsigned i = 0; i < ENTRY_MAX_BLOCKS / 64; i++)
         skip[i] = r->zero[i] | r->bad[i] | r->lost[i] | d->filter.omitted[i];
     describe_damage(g, d);
-    unsigned n = serve_payload(s, r, skip, segs, &bytes);
+    unsigned n = read_payload_segments(s, r, skip, segs, &bytes);
     struct log_pos at = {.slot = r->applied};
     /* The log was emptied during the read, so the blocks do not belong to the current log. */
     if (!paxos_log_at(&g->acceptor.log, at.slot, &at.e)) {
@@ -275,9 +275,9 @@ static enum source_status former_reach(struct replica_group *g, const struct log
                                                                           : SOURCE_OK;
 }
 
-void serve_blocks(struct caller *c, const struct msg *m)
+void source_serve_blocks(struct caller *c, const struct msg *m)
 {
-    struct connection *s = connection_of(c);
+    struct connection *s = connection_of_caller(c);
     bool is_former = m->u.blocks.flags & BLOCKS_OF_FORMER;
     struct replica_group *g = is_former ? replica_find_member(s->replica, m->group) : NULL;
     g = g ? g : connection_admit(s, m);
@@ -344,9 +344,9 @@ static void on_asked_digest(struct store_digest *d)
     free(q);
 }
 
-void serve_digests(struct caller *c, const struct msg *m)
+void source_serve_digests(struct caller *c, const struct msg *m)
 {
-    struct replica_group *g = connection_admit(connection_of(c), m);
+    struct replica_group *g = connection_admit(connection_of_caller(c), m);
     if (!g)
         return;
     struct digest_request *q = calloc_must(1, sizeof *q);
@@ -373,9 +373,9 @@ static void on_asked_crcs(struct store_crcs *c)
     free(q);
 }
 
-void serve_crcs(struct caller *c, const struct msg *m)
+void source_serve_crcs(struct caller *c, const struct msg *m)
 {
-    struct replica_group *g = connection_admit(connection_of(c), m);
+    struct replica_group *g = connection_admit(connection_of_caller(c), m);
     if (!g)
         return;
     struct digest_request *q = calloc_must(1, sizeof *q);

@@ -7,10 +7,10 @@
 
 /* Each function handles the request of its name. If the member cannot help, the reply has an enum
  * source_status that says why. An unknown member answers NACK. */
-void serve_regions(struct caller *c, const struct msg *m);
-void serve_chunks(struct caller *c, const struct msg *m);
-void serve_blocks(struct caller *c, const struct msg *m);
-void serve_digests(struct caller *c, const struct msg *m);
-void serve_crcs(struct caller *c, const struct msg *m);
+void source_serve_regions(struct caller *c, const struct msg *m);
+void source_serve_chunks(struct caller *c, const struct msg *m);
+void source_serve_blocks(struct caller *c, const struct msg *m);
+void source_serve_digests(struct caller *c, const struct msg *m);
+void source_serve_crcs(struct caller *c, const struct msg *m);
 
 #endif

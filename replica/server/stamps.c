@@ -200,7 +200,7 @@ void stamps_on_check(struct connection *s, const struct replica_group *g, const 
                         .u.checked = {m->u.check.stamp, *store_stamp(r->store)}};
     caller_reply(&s->caller, m, reply);
     if (r->stamps->wait_until_ns != 0) {
-        connection_of(s->caller.connection)->awaits_manager = true;
+        connection_of_caller(s->caller.connection)->awaits_manager = true;
         caller_pause(s->caller.connection);
     }
 }

@@ -37,9 +37,9 @@ static void on_fetched(void *user, struct entry *e, int err)
     free(f);
 }
 
-void serve_fetch(struct caller *c, const struct msg *m)
+void vote_serve_fetch(struct caller *c, const struct msg *m)
 {
-    struct replica_group *g = connection_admit(connection_of(c), m);
+    struct replica_group *g = connection_admit(connection_of_caller(c), m);
     if (!g)
         return;
     struct fetch *f = calloc_must(1, sizeof *f);
@@ -82,9 +82,9 @@ static bool refuse_full(struct connection *s, struct replica_group *g, const str
     return true;
 }
 
-void serve_consensus(struct caller *c, const struct msg *m)
+void vote_serve(struct caller *c, const struct msg *m)
 {
-    struct connection *s = connection_of(c);
+    struct connection *s = connection_of_caller(c);
     struct replica_group *g = connection_admit(s, m);
     if (!g)
         return;

@@ -6,8 +6,8 @@
 #include "base/rpc/server.h"
 
 /* Handles QUERY, PREPARE, OPEN, ACCEPT, BEAT, RELEASE and FORCE. */
-void serve_consensus(struct caller *c, const struct msg *m);
+void vote_serve(struct caller *c, const struct msg *m);
 /* Handles FETCH, with which a new proposer reads one entry of this member's log. */
-void serve_fetch(struct caller *c, const struct msg *m);
+void vote_serve_fetch(struct caller *c, const struct msg *m);
 
 #endif
