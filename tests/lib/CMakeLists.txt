@@ -27,7 +27,7 @@ harness(client_rig nbdserver/client_rig.c ../sim/checks/history.c USES cluster_r
 harness(fronts nbdserver/fronts.c USES volume_harness nbd_harness)
 harness(replica_harness replica/replica_harness.c USES qbd_replica record)
 harness(resync_sources replica/resync_sources.c USES replica_harness)
-harness(scripted_peers replica/scripted_peers.c USES replica_harness)
+harness(replica_scenario replica/scenario.c USES cluster_rig)
 harness(store_harness store/large_harness.c store/store_audit.c store/store_check.c
   store/store_forge.c store/store_harness.c store/store_model.c store/store_random.c
   store/store_snapshots.c store/store_steps.c

@@ -56,9 +56,12 @@ const unsigned *count_messages(const char *from, const char *to, uint16_t type);
 const unsigned *drop(const char *from, const char *to, uint16_t type);
 /* Messages of other types overtake the held ones. */
 const unsigned *hold(const char *from, const char *to, uint16_t type);
-/* `edit` may inspect or change each message, but not the length of its payload. */
+/* `edit` may inspect or change each message. */
 const unsigned *tamper(const char *from, const char *to, uint16_t type,
                        void (*edit)(struct msg *m));
+/* For `edit`, if the message has a payload. The data must outlive the call of `edit`. */
+void replace_payload(const void *data, uint32_t length);
+void select_messages_of(uint64_t group);   /* The faults spare other groups, unless it is 0. */
 void await_message(const unsigned *count); /* Runs until the counter is not zero. */
 /* Ends all these faults, and sends the held messages whose connections still exist. */
 void release_messages(void);
@@ -103,6 +106,10 @@ void write_data(uint64_t offset, uint64_t length);     /* Each block is unique. 
 void copy_model(const char *volume, const char *copy); /* For a snapshot or a clone. */
 /* Flips a bit in each stored copy of the block that write_data() has put at this offset. */
 void corrupt(const char *disks, uint64_t offset);
+/* Reads whole blocks of "db", or of its first snapshot such as "db@s", from one disk's store, and
+ * compares them with the model. Returns 0, -EBADMSG for damage, which starts a repair, or -EIO for
+ * a lost block. */
+int read_copy(const char *disk, const char *export, uint64_t offset, uint64_t length);
 /* The next two functions connect the client to fe1, unless it already uses the volume. This one
  * overwrites 32 KiB at offset 512 KiB until no WAL has an earlier entry. */
 void write_until_logs_wrap(const char *volume);

@@ -25,9 +25,23 @@ static struct {
     struct rule rule[64];
     unsigned n_rules;
     struct list held;
-    bool payload_follows;
+    uint64_t group;
+    bool payload_follows, is_replaced;
+    struct segment replacement;
     enum action action; /* For the current frame. */
 } faults;
+
+void select_messages_of(uint64_t group)
+{
+    faults.group = group;
+}
+
+void replace_payload(const void *data, uint32_t length)
+{
+    assert_true(faults.payload_follows || length == 0);
+    faults.is_replaced = true;
+    faults.replacement = (struct segment){.ptr = data, .len = length};
+}
 
 static void edit_frame(struct segment *frame, void (*edit)(struct msg *m))
 {
@@ -42,6 +56,8 @@ static void edit_frame(struct segment *frame, void (*edit)(struct msg *m))
         memcpy(body, sent, h.body_len);
     assert_null(wire_decode(arena, &h, body, &m));
     edit(&m);
+    if (faults.is_replaced)
+        h.payload_len = faults.replacement.len;
     frame->len = (uint32_t)wire_encode(&m, h.payload_len, edited);
     frame->ptr = edited;
     arena_drop(arena);
@@ -54,6 +70,9 @@ static void apply_rules(const char *from, const char *to, struct segment *frame)
     if (frame->len < sizeof h || wire_check_header(memcpy(&h, frame->ptr, sizeof h)))
         return; /* This is NBD. */
     faults.payload_follows = h.payload_len > 0;
+    faults.is_replaced = false;
+    if (faults.group && group_of_key(h.group) != faults.group)
+        return;
     for (struct rule *r = faults.rule; r < faults.rule + faults.n_rules; r++) {
         if ((r->type != ANY_MESSAGE && r->type != h.type) || !rig_is_among(from, r->from) ||
             !rig_is_among(to, r->to))
@@ -70,6 +89,10 @@ static void filter(const char *from, const char *to, uint32_t flow, const struct
                    unsigned n)
 {
     struct segment first = segs[0];
+    if (faults.payload_follows && faults.is_replaced) {
+        first = faults.replacement;
+        n = first.len > 0;
+    }
     if (faults.payload_follows)
         faults.payload_follows = false;
     else

@@ -120,6 +120,37 @@ void expect_data(const char *volume)
     assert_true(n_pieces > 0);
 }
 
+static void on_read(struct store_read *r)
+{
+    r->fn = NULL;
+}
+
+static bool is_read(void *r)
+{
+    return !((struct store_read *)r)->fn;
+}
+
+int read_copy(const char *disk, const char *export, uint64_t offset, uint64_t length)
+{
+    static const uint8_t zeroes[BLOCK_SIZE];
+    const struct machine *n = daemon_named(disk)->machine;
+    struct store *store = n->replica->store;
+    struct store_read r = {.group = peek_key(n, db), .nblocks = 1};
+    r.view = strchr(export, '@') ? store_table(store, r.group)->row[0].ref.at.slot : 0;
+    for (uint64_t at = offset; at < offset + length && r.err == 0; at += BLOCK_SIZE) {
+        r.block = at / BLOCK_SIZE;
+        r.fn = on_read;
+        store_read(store, &r);
+        assert_true(is_read(&r) ||
+                    sim_run_until(cluster->world, is_read, &r, REPLY_WAIT_S * NS_PER_S));
+        if (r.err == 0 && memcmp(r.zero[0] ? zeroes : r.buf->data,
+                                 piece_at(export, at)->data + at % PIECE_BYTES, BLOCK_SIZE) != 0)
+            fail_msg("%s has wrong data in block %" PRIu64 " of %s", disk, r.block, export);
+        buf_unref(r.buf);
+    }
+    return r.err;
+}
+
 static unsigned flip_copies(struct sim_dir *dir, const uint8_t *block)
 {
     unsigned n = 0;

@@ -713,3 +713,44 @@ void rr_rot_log(struct rr *rr, uint8_t fill)
 {
     rot(rr->wal, fill);
 }
+
+struct rr *rr_begin(uint64_t seed)
+{
+    struct rr *rr = rr_new(seed);
+    rr_start_ok(rr);
+    return rr;
+}
+
+bool rr_status_has(struct rr *rr, const char *text)
+{
+    char *json = rr_status(rr);
+    bool has = strstr(json, text) != NULL;
+    free(json);
+    return has;
+}
+
+void rr_create_stream(struct rr_probe *p, uint64_t round, uint64_t lease_ns)
+{
+    rr_create(p->rr, p);
+    rr_prepare(p, round, lease_ns);
+    rr_open(p, round, (struct log_pos){0});
+}
+
+struct entry *rr_bare_entry(struct rr *rr, uint64_t slot, uint64_t round, enum entry_kind kind,
+                            uint32_t nblocks)
+{
+    struct entry *e = entry_new(sim_reactor_io(rr->others)->arena, kind, 0, nblocks, NULL, 0);
+    e->group = RR_GROUP;
+    e->slot = slot;
+    e->e = rr_ballot(round);
+    return e;
+}
+
+struct credits rr_accepted(struct rr_probe *p, uint64_t slot)
+{
+    const struct rr_got *g;
+    do
+        g = rr_take(p, MSG_ACCEPTED);
+    while (g->m.u.accepted.through < slot);
+    return g->m.u.accepted.credits;
+}

@@ -86,6 +86,7 @@ struct rr {
 };
 
 struct rr *rr_new(uint64_t seed);
+struct rr *rr_begin(uint64_t seed); /* Also starts the replica. */
 void rr_free(struct rr *rr);
 /* Starts the process; returns on_ready's error. */
 int rr_start(struct rr *rr);
@@ -94,8 +95,9 @@ void rr_stop(struct rr *rr); /* in order */
 void rr_crash(struct rr *rr, enum sim_crash how);
 void rr_run(struct rr *rr, uint64_t ns);
 struct replica_group *rr_group(struct rr *rr); /* whichever shard has it */
-/* The replica's status, parsed by nobody yet; the caller's to free. */
+/* Returns the replica's status as JSON text. The caller frees it. */
 char *rr_status(struct rr *rr);
+bool rr_status_has(struct rr *rr, const char *text);
 
 /* Connects; rr_greet says HELLO as this role and waits for the answer. */
 struct rr_probe *rr_connect(struct rr *rr);
@@ -118,10 +120,17 @@ void rr_create_with(struct rr_probe *p, const struct membership *members);
 struct membership rr_founders(const struct rr *rr);
 void rr_prepare(struct rr_probe *p, uint64_t round, uint64_t lease_ns);
 void rr_open(struct rr_probe *p, uint64_t round, struct log_pos at);
+/* Creates the group, gets a promise, and opens a stream at slot 0. */
+void rr_create_stream(struct rr_probe *p, uint64_t round, uint64_t lease_ns);
 struct ballot rr_ballot(uint64_t round);
-/* Of one block: its bytes are `fill`. */
+/* Returns a write whose bytes are all `fill`. */
 struct entry *rr_entry(struct rr *rr, uint64_t slot, uint64_t round, uint64_t block,
                        uint32_t nblocks, uint8_t fill);
+/* Returns an entry without a payload, at block 0. */
+struct entry *rr_bare_entry(struct rr *rr, uint64_t slot, uint64_t round, enum entry_kind kind,
+                            uint32_t nblocks);
+/* Runs until the slot is acknowledged, and returns the credits of that answer. */
+struct credits rr_accepted(struct rr_probe *p, uint64_t slot);
 void rr_accept(struct rr_probe *p, uint64_t round, struct entry *e,
                uint64_t commit); /* takes the reference */
 void rr_beat(struct rr_probe *p, uint64_t round, uint64_t commit);

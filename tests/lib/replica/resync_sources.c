@@ -40,14 +40,6 @@ uint8_t fill_at(uint64_t block, uint64_t slot)
     return birth == 0 || change_of(birth).trim ? 0 : fill_of(birth);
 }
 
-unsigned written_after(uint64_t slot)
-{
-    unsigned n = 0;
-    for (uint64_t block = 0; block < RR_BLOCKS; block++)
-        n += changed_at(block, 1, model.pos) > slot && fill_at(block, model.pos) != 0;
-    return n;
-}
-
 struct log_pos pos_of(uint64_t slot)
 {
     return (struct log_pos){.slot = slot, .e = rr_ballot(slot ? 3 : 0)};
@@ -72,6 +64,7 @@ struct entry *entry_of(struct rr *rr, uint64_t slot)
 static void give_log(struct rr_probe *p, const struct msg *m)
 {
     uint64_t slot = m->u.catchup.from.slot;
+    model.log_requests++;
     struct msg end = {.type = MSG_CATCHUP_END, .cookie = m->cookie, .group = m->group};
     end.u.catchup_end.commit = pos_of(model.pos);
     if (slot < model.base) {
@@ -119,17 +112,11 @@ static void give_listing(struct rr_probe *p, const struct msg *m)
         wire_peer_send(&p->peer, &first);
     }
     wire_peer_send(&p->peer, &r);
-    if (!model.trim_at_listing)
-        return;
-    model.trim_at_listing = false;
-    model.base = model.pos + 20;
-    model.pos += 40;
 }
 
 static void give_delta(struct rr_probe *p, const struct msg *m)
 {
     uint64_t at[REGION_CHUNKS] = {0}, zero[REGION_CHUNKS / 64] = {0};
-    model.source[p->index].deltas++;
     for (uint64_t i = 0; i < REGION_CHUNKS; i++) {
         uint64_t first = i * CHUNK_BLOCKS;
         at[i] = changed_at(first, CHUNK_BLOCKS, model.pos);
@@ -160,7 +147,7 @@ static void refuse(struct rr_probe *p, const struct msg *m, enum source_status s
 static void give_blocks(struct rr_probe *p, const struct msg *m, int how)
 {
     uint32_t crc[ENTRY_MAX_BLOCKS] = {0}, n = m->u.blocks.nblocks, bytes = 0;
-    uint64_t zero[ENTRY_MAX_BLOCKS / 64] = {0}, bad[ENTRY_MAX_BLOCKS / 64] = {0};
+    uint64_t zero[ENTRY_MAX_BLOCKS / 64] = {0};
     uint64_t none[ENTRY_MAX_BLOCKS / 64] = {0}, omitted[ENTRY_MAX_BLOCKS / 64] = {0};
     uint64_t pos =
         model.pos + (how == AHEAD_OF_ALL_LOGS || (model.ahead_if_full && m->u.blocks.most == 0));
@@ -168,10 +155,6 @@ static void give_blocks(struct rr_probe *p, const struct msg *m, int how)
     struct buf *b = buf_alloc_must(sim_reactor_io(p->rr->others)->arena, n * BLOCK_SIZE);
     for (uint32_t i = 0; i < n; i++) {
         uint64_t block = m->u.blocks.block + i;
-        if (block >= model.source[p->index].bad_from && block < model.source[p->index].bad_to) {
-            bit_set(bad, i);
-            continue;
-        }
         uint8_t fill = fill_at(block, pos);
         birth[i] = changed_at(block, 1, pos);
         memset(b->data + bytes, fill, BLOCK_SIZE);
@@ -193,12 +176,10 @@ static void give_blocks(struct rr_probe *p, const struct msg *m, int how)
                     .u.blocks_reply = {.nblocks = n,
                                        .block = m->u.blocks.block + (how == OTHER_RANGE),
                                        .at = how == TOO_OLD_BLOCKS ? pos_of(1) : pos_of(pos),
-                                       .wal_ns = model.clients ? 300000 : 0,
-                                       .wal_quiet_ns = 100000,
                                        .birth = birth,
                                        .crc = crc,
                                        .zero = zero,
-                                       .bad = bad,
+                                       .bad = none,
                                        .lost = none,
                                        .omitted = omitted,
                                        .payload_len = bytes}};

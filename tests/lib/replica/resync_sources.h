@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Scripted sources of a resync, and the model of their data. */
+/* Scripted sources of a catch-up or a resync, and the model of their data. */
 #ifndef QBD_TESTS_LIB_REPLICA_RESYNC_SOURCES_H
 #define QBD_TESTS_LIB_REPLICA_RESYNC_SOURCES_H
 
@@ -33,19 +33,17 @@ struct change {
 /* The sources' data and behavior. Sources 1 and 2 are those in the address book. */
 struct resync_sources {
     uint64_t base, pos;
+    unsigned log_requests;
     struct {
         int how;
-        unsigned wrong;            /* this many replies are sent that way, then correct ones */
-        unsigned answers;          /* if not 0, it is silent after this many replies */
-        uint64_t bad_from, bad_to; /* blocks that are damaged there */
-        unsigned block_requests, listings, deltas;
+        unsigned wrong;   /* this many replies are sent that way, then correct ones */
+        unsigned answers; /* if not 0, it is silent after this many replies */
+        unsigned block_requests, listings;
     } source[RR_REPLICAS];
-    bool clients;                        /* they have clients */
     unsigned most_blocks, most_requests; /* the most blocks in a request, and requests in flight */
     bool grow;                           /* one more slot with each reply */
-    bool trim_at_listing; /* the logs' floor rises above the position that was listed, once */
-    bool ahead_if_full;   /* replies without data are as of the next slot, which no log has */
-    bool drop_member;     /* the sources' membership does not name the replica */
+    bool ahead_if_full; /* replies without data are as of the next slot, which no log has */
+    bool drop_member;   /* the sources' membership does not name the replica */
     bool list_in_two, list_two_positions;
     struct membership membership;
     struct change
@@ -56,8 +54,6 @@ struct resync_sources {
 extern struct resync_sources model;
 
 uint8_t fill_at(uint64_t block, uint64_t slot);
-/* Returns the number of blocks that have data at the sources and were written after `slot`. */
-unsigned written_after(uint64_t slot);
 struct log_pos pos_of(uint64_t slot);
 struct entry *entry_of(struct rr *rr, uint64_t slot);
 void serve(struct rr_probe *p, const struct msg *m);

@@ -7,13 +7,6 @@
 #include "base/util/crc32c.h"
 #include "replica/server/read.h"
 
-static struct rr *begin(uint64_t seed)
-{
-    struct rr *rr = rr_new(seed);
-    rr_start_ok(rr);
-    return rr;
-}
-
 static json_t *parsed(char *text)
 {
     json_t *o = json_loads(text, 0, NULL);
@@ -48,11 +41,11 @@ static json_t *group_status(struct rr *rr, json_t **ret_all)
     return g;
 }
 
-/* ---- who is let in ---- */
+/* ---- admission ---- */
 
 TEST(pending_connections_must_send_hello_first)
 {
-    struct rr *rr = begin(1);
+    struct rr *rr = rr_begin(1);
     static const enum msg_type types[] = {MSG_STATUS, MSG_QUERY, MSG_RELEASE};
     for (unsigned i = 0; i < ARRAY_LEN(types); i++) {
         struct rr_probe *p = rr_connect(rr);
@@ -79,7 +72,7 @@ TEST(pending_connections_must_send_hello_first)
 /* An operator of another cluster sees what is there, and can change nothing. */
 TEST(a_tool_of_another_cluster_gets_the_status_only)
 {
-    struct rr *rr = begin(2);
+    struct rr *rr = rr_begin(2);
     struct rr_probe *p = rr_connect(rr);
     rr_say(p,
            (struct msg){.type = MSG_HELLO,
@@ -102,7 +95,7 @@ TEST(a_tool_of_another_cluster_gets_the_status_only)
 
 TEST(messages_for_another_disk_or_role_end_the_connection)
 {
-    struct rr *rr = begin(3);
+    struct rr *rr = rr_begin(3);
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
     rr_say(p, (struct msg){.type = MSG_QUERY, .target = {{4}}});
     rr_refused(p, "meant for another identity");
@@ -142,7 +135,7 @@ static int create_error(struct rr_probe *p, uint64_t group, uint64_t blocks,
 
 TEST(groups_are_created_once_and_stay)
 {
-    struct rr *rr = begin(5);
+    struct rr *rr = rr_begin(5);
     struct rr_probe *p = rr_greet(rr, ROLE_MANAGER);
     struct membership m = {.n_voters = RR_REPLICAS};
     for (unsigned i = 0; i < RR_REPLICAS; i++)
@@ -162,7 +155,7 @@ TEST(groups_are_created_once_and_stay)
     struct membership without = {.n_voters = 1, .voter[0] = {{8}}};
     assert_int_equal(create_error(p, 6, RR_BLOCKS, &without), EPERM);
 
-    /* Answered is durable: a power cut right behind the answer forgets nothing. */
+    /* The group is durable when the answer arrives. */
     rr_crash(rr, SIM_POWER);
     rr_start_ok(rr);
     assert_non_null(rr_group(rr));
@@ -183,7 +176,7 @@ TEST(groups_are_created_once_and_stay)
  * (docs/internals/resize.md). */
 TEST(a_learners_membership_says_the_size)
 {
-    struct rr *rr = begin(5);
+    struct rr *rr = rr_begin(5);
     struct rr_probe *p = rr_greet(rr, ROLE_MANAGER);
     struct membership m = {.slot = 70,
                            .n_voters = 1,
@@ -202,7 +195,7 @@ TEST(a_learners_membership_says_the_size)
 
 TEST(the_status_says_who_holds_the_volume_and_how_far_it_is)
 {
-    struct rr *rr = begin(6);
+    struct rr *rr = rr_begin(6);
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
     rr_create(rr, p);
     json_t *all, *g = group_status(rr, &all);
@@ -227,8 +220,7 @@ TEST(the_status_says_who_holds_the_volume_and_how_far_it_is)
     rr_open(p, 3, (struct log_pos){0});
     for (uint64_t slot = 1; slot <= 4; slot++)
         rr_accept(p, 3, rr_entry(rr, slot, 3, 10 * slot, 2, (uint8_t)slot), slot > 3 ? 2 : 0);
-    while (rr_take(p, MSG_ACCEPTED)->m.u.accepted.through < 4)
-        ;
+    rr_accepted(p, 4);
     rr_applied(rr, 2);
     g = group_status(rr, &all);
     json_t *holder = json_object_get(g, "holder");
@@ -250,7 +242,7 @@ TEST(the_status_says_who_holds_the_volume_and_how_far_it_is)
     assert_true(json_is_null(json_object_get(g, "holder")));
     json_decref(all);
 
-    /* Others have chosen more than this one has, and nobody can give it. */
+    /* The group has chosen more entries, and no peer can supply them. */
     wire_peer_close(&p->peer);
     rr_run(rr, NS_PER_S);
     struct rr_probe *q = rr_greet(rr, ROLE_FRONTEND);
@@ -287,9 +279,7 @@ static struct rr_got *take_data(struct rr_probe *p, uint64_t cookie, enum data_s
 static struct rr_probe *written(struct rr *rr)
 {
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
-    rr_create(rr, p);
-    rr_prepare(p, 3, 30 * NS_PER_S);
-    rr_open(p, 3, (struct log_pos){0});
+    rr_create_stream(p, 3, 30 * NS_PER_S);
     rr_accept(p, 3, rr_entry(rr, 1, 3, 10, 2, 1), 0);
     rr_accept(p, 3, rr_entry(rr, 2, 3, 14, 1, 2), 1);
     rr_accept(p, 3, rr_entry(rr, 3, 3, 15, 1, 3), 2);
@@ -298,12 +288,12 @@ static struct rr_probe *written(struct rr *rr)
     return p;
 }
 
-/* The volume may have grown, and not all replicas have heard of it: whoever proposes an entry, or
- * asks for blocks, knows where it ends (docs/internals/resize.md S1, S2). */
+/* The volume may have grown without this replica's knowledge. Only the sender of a request checks
+ * the size (docs/internals/resize.md S1, S2). */
 TEST(a_replica_accepts_blocks_beyond_the_volume_size)
 {
     static const uint64_t block[] = {RR_BLOCKS - 1, 3 * RR_BLOCKS, GROUP_BLOCKS_MAX - 2};
-    struct rr *rr = begin(4);
+    struct rr *rr = rr_begin(4);
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
     rr_create(rr, p);
     p = rr_greet(rr, ROLE_FRONTEND);
@@ -322,7 +312,7 @@ TEST(a_replica_accepts_blocks_beyond_the_volume_size)
 
 TEST(reads_return_the_blocks_with_their_checksums)
 {
-    struct rr *rr = begin(7);
+    struct rr *rr = rr_begin(7);
     struct rr_probe *p = written(rr);
     say_read(p, 3, 50, 10, 6, 3);
     struct rr_got *g = take_data(p, 50, DATA_OK);
@@ -367,7 +357,7 @@ TEST(block_status_follows_the_rules_of_reads)
         {2, STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO},
         {2, 0},
         {RR_BLOCKS - 16, STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO}};
-    struct rr *rr = begin(29);
+    struct rr *rr = rr_begin(29);
     struct rr_probe *p = written(rr);
     say_block_status(p, 3, 60, 0, RR_BLOCKS, 3);
     struct rr_got *g = take_block_status(p, 60, DATA_OK);
@@ -389,7 +379,7 @@ TEST(block_status_follows_the_rules_of_reads)
 
 TEST(caching_answers_without_data)
 {
-    struct rr *rr = begin(30);
+    struct rr *rr = rr_begin(30);
     struct rr_probe *p = written(rr);
     rr_say(p, (struct msg){.type = MSG_CACHE,
                            .cookie = 70,
@@ -415,7 +405,7 @@ static struct rr_got *take_blocks(struct rr_probe *p, uint64_t cookie, enum sour
  */
 TEST(blocks_are_given_to_other_replicas)
 {
-    struct rr *rr = begin(27);
+    struct rr *rr = rr_begin(27);
     struct rr_probe *p = written(rr);
     struct rr_probe *peer = rr_greet(rr, ROLE_REPLICA);
     rr_ask_blocks(peer, 51, 10, 6, (struct log_pos){.slot = 2, .e = rr_ballot(3)});
@@ -462,7 +452,7 @@ static bool is_reading(void *user)
 
 TEST(a_source_that_becomes_incomplete_during_a_read_gives_no_blocks)
 {
-    struct rr *rr = begin(27);
+    struct rr *rr = rr_begin(27);
     written(rr);
     rr_run(rr, 60 * NS_PER_S); /* After the checkpoint, the blocks are only on the disk. */
     struct rr_probe *peer = rr_greet(rr, ROLE_REPLICA);
@@ -475,7 +465,7 @@ TEST(a_source_that_becomes_incomplete_during_a_read_gives_no_blocks)
 
 TEST(reads_wait_for_what_was_chosen_or_are_sent_elsewhere)
 {
-    struct rr *rr = begin(8);
+    struct rr *rr = rr_begin(8);
     struct rr_probe *p = written(rr);
     say_read(p, 3, 60, 10, 1, 4); /* slot 4 is not here */
     take_data(p, 60, DATA_BEHIND);
@@ -504,11 +494,10 @@ TEST(reads_wait_for_what_was_chosen_or_are_sent_elsewhere)
     rr_free(rr);
 }
 
-/* Of its own memory it says nothing that a front end could take for damage: with all replicas short
- * of it, a client would get EIO for what is intact. */
+/* A lack of memory must not look like damage, or a client could get EIO for intact data. */
 TEST(a_read_that_finds_no_memory_is_sent_elsewhere)
 {
-    struct rr *rr = begin(31);
+    struct rr *rr = rr_begin(31);
     struct rr_probe *p = written(rr);
     struct buf *taken[4096];
     unsigned n = 0;
@@ -525,27 +514,16 @@ TEST(a_read_that_finds_no_memory_is_sent_elsewhere)
     rr_free(rr);
 }
 
-/* A log that is soon full, an open stream, and checkpoints that take so long. */
+/* Returns a replica with a small WAL and an open stream. Each write of a checkpoint takes `ns`. */
 static struct rr *with_slow_checkpoints(uint64_t seed, uint64_t ns, struct rr_probe **ret_p)
 {
     struct rr *rr = rr_new(seed);
     rr->wal_bytes = 4u << 20;
     rr_start_ok(rr);
     *ret_p = rr_greet(rr, ROLE_FRONTEND);
-    rr_create(rr, *ret_p);
-    rr_prepare(*ret_p, 3, NS_PER_S);
-    rr_open(*ret_p, 3, (struct log_pos){0});
+    rr_create_stream(*ret_p, 3, NS_PER_S);
     sim_disk_timing(rr->meta)->write_ns = (struct sim_range){ns, ns};
     return rr;
-}
-
-static void accept_session(struct rr *rr, struct rr_probe *p, uint64_t slot, uint64_t round)
-{
-    struct entry *e = entry_new(sim_reactor_io(rr->others)->arena, ENTRY_SESSION, 0, 0, NULL, 0);
-    e->group = RR_GROUP;
-    e->slot = slot;
-    e->e = rr_ballot(round);
-    rr_accept(p, round, e, 0);
 }
 
 /*
@@ -559,9 +537,7 @@ TEST(a_full_log_delays_only_entries)
     uint64_t slot = 0;
     struct rr_probe *other = rr_greet(rr, ROLE_FRONTEND); /* another volume's */
     other->group = RR_GROUP + 1;
-    rr_create(rr, other);
-    rr_prepare(other, 3, 600 * NS_PER_S);
-    rr_open(other, 3, (struct log_pos){0});
+    rr_create_stream(other, 3, 600 * NS_PER_S);
     rr_accept(other, 3, rr_entry(rr, 1, 3, 0, 1, 77), 0);
     while (rr->replica->backlogs->bytes < 256u << 10) {
         slot++;
@@ -595,16 +571,15 @@ TEST(a_full_log_delays_only_entries)
     rr_take(other, MSG_BEAT_ACK);
     assert_in_range(rr->replica->backlogs->bytes, BLOCK_SIZE, 2 * BLOCK_SIZE);
 
-    /* Another one takes over: what the first one's connection brought is of no use any more. */
+    /* After a takeover, the backlog of the first front end is useless. */
     rr_run(rr, 2 * NS_PER_S);
     struct rr_probe *q = rr_greet(rr, ROLE_FRONTEND);
     rr_prepare(q, 5, NS_PER_S);
     rr_open(q, 5, (struct log_pos){.slot = backlogged - 1, .e = rr_ballot(3)});
     rr_accept(q, 5, rr_entry(rr, backlogged, 3, 0, 1, 77), backlogged - 1);
     backlogged++;
-    accept_session(rr, q, backlogged, 5);
-    while (rr_take(q, MSG_ACCEPTED)->m.u.accepted.through < backlogged)
-        ;
+    rr_accept(q, 5, rr_bare_entry(rr, backlogged, 5, ENTRY_SESSION, 0), 0);
+    rr_accepted(q, backlogged);
     assert_false(store_has_room(rr->replica->store));
     for (slot = backlogged + 1; slot < backlogged + 6; slot++)
         rr_accept(q, 5, rr_entry(rr, slot, 5, slot % 8 * 64, 4, (uint8_t)(100 + slot)), slot - 1);
@@ -614,9 +589,8 @@ TEST(a_full_log_delays_only_entries)
     rr_free(rr);
 }
 
-/* The log is full of what a front end left without a commit, and no checkpoint can help: its
- * successor brings what is missing of that, and its session start, and with their commit there is
- * room again. */
+/* No checkpoint can free a log that is full of uncommitted entries. The successor's recovered
+ * entries and its session entry are still accepted, and their commit makes room. */
 TEST(a_successor_frees_the_log)
 {
     struct rr_probe *p;
@@ -637,21 +611,18 @@ TEST(a_successor_frees_the_log)
     rr_prepare(q, 5, NS_PER_S);
     rr_open(q, 5, (struct log_pos){.slot = slot - 1, .e = rr_ballot(3)});
     rr_accept(q, 5, rr_entry(rr, slot, 3, 0, 4, 77), 0);
-    accept_session(rr, q, ++slot, 5);
-    while (rr_take(q, MSG_ACCEPTED)->m.u.accepted.through < slot)
-        ;
+    rr_accept(q, 5, rr_bare_entry(rr, ++slot, 5, ENTRY_SESSION, 0), 0);
+    rr_accepted(q, slot);
     for (unsigned i = 0; i < 100; i++) {
         rr_beat(q, 5, slot);
         slot++;
         rr_accept(q, 5, rr_entry(rr, slot, 5, slot % 8 * 64, 64, (uint8_t)slot), slot - 1);
-        while (rr_take(q, MSG_ACCEPTED)->m.u.accepted.through < slot)
-            ;
+        rr_accepted(q, slot);
     }
     rr_free(rr);
 }
 
-/* Starts that fail, one after the other, each with a higher ballot: they are refused before nothing
- * is left for what makes room. */
+/* Repeated PREPAREs are refused before their promises use up the reserve of the WAL. */
 TEST(starts_that_fail_do_not_fill_the_log)
 {
     struct rr_probe *p;
@@ -725,7 +696,7 @@ TEST(the_backlog_is_accepted_in_order_when_there_is_room)
  * looks). */
 TEST(unanswered_reads_are_forgotten)
 {
-    struct rr *rr = begin(9);
+    struct rr *rr = rr_begin(9);
     struct rr_probe *p = written(rr);
     sim_disk_timing(rr->wal)->write_ns = (struct sim_range){500 * NS_PER_MS, 500 * NS_PER_MS};
     rr_accept(p, 3, rr_entry(rr, 4, 3, 10, 1, 9), 3);
@@ -749,7 +720,7 @@ TEST(unanswered_reads_are_forgotten)
 
 TEST(fetch_gives_the_entry_that_was_named_only)
 {
-    struct rr *rr = begin(10);
+    struct rr *rr = rr_begin(10);
     struct rr_probe *p = written(rr);
     static const struct {
         uint64_t slot, round;
@@ -788,7 +759,7 @@ TEST(a_replica_that_cannot_start_reports_the_reason)
 
 TEST(a_failed_log_ends_the_process_before_anything_is_answered)
 {
-    struct rr *rr = begin(12);
+    struct rr *rr = rr_begin(12);
     struct rr_probe *p = written(rr);
     sim_disk_fail(rr->wal, SIM_WRITE, 0, UINT32_MAX, EIO);
     unsigned answers = p->n_got;
@@ -800,7 +771,7 @@ TEST(a_failed_log_ends_the_process_before_anything_is_answered)
     rr_free(rr);
 }
 
-/* ---- the one that stays up only to say that it failed ---- */
+/* ---- a failed replica ---- */
 
 TEST(a_failed_replica_only_reports_its_failure)
 {

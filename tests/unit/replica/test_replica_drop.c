@@ -15,9 +15,7 @@
 
 static void write_group(struct rr *rr, struct rr_probe *p, uint8_t fill)
 {
-    rr_create(rr, p);
-    rr_prepare(p, 3, 600 * NS_PER_S);
-    rr_open(p, 3, (struct log_pos){0});
+    rr_create_stream(p, 3, 600 * NS_PER_S);
     rr_accept(p, 3, rr_entry(rr, 1, 3, 10, 2, fill), 0);
     rr_accept(p, 3, rr_entry(rr, 2, 3, 256, 256, fill + 1), 1);
     rr_beat(p, 3, 2);
@@ -27,8 +25,7 @@ static void write_group(struct rr *rr, struct rr_probe *p, uint8_t fill)
 /* Returns a replica whose group has data on disk, and the group's stream in *ret_p. */
 static struct rr *begin(uint64_t seed, struct rr_probe **ret_p)
 {
-    struct rr *rr = rr_new(seed);
-    rr_start_ok(rr);
+    struct rr *rr = rr_begin(seed);
     write_group(rr, *ret_p = rr_greet(rr, ROLE_FRONTEND), 1);
     return rr;
 }
@@ -160,8 +157,7 @@ TEST(a_drop_empties_the_backlog_and_a_full_disk)
     rr_run(rr, 10 * NS_PER_S);
     assert_int_equal(replica_find_group(rr->replica, OTHER_GROUP)->acceptor.match, 2);
     rr_drop(rr);
-    while (rr_take(other, MSG_ACCEPTED)->m.u.accepted.through < 3)
-        ;
+    rr_accepted(other, 3);
     assert_int_equal(rr->replica->backlogs->bytes, 0);
     assert_int_equal(rr->replica->streams->n, 1);
     rr_free(rr);

@@ -5,13 +5,6 @@
 #define MIB (UINT64_C(1) << 20)
 #define READ_BLOCKS 256u
 
-static struct rr *begin(uint64_t seed)
-{
-    struct rr *rr = rr_new(seed);
-    rr_start_ok(rr);
-    return rr;
-}
-
 static void expect_served(struct rr *rr)
 {
     uint64_t before = sim_now(rr->world);
@@ -23,7 +16,7 @@ static void expect_served(struct rr *rr)
 
 TEST(a_silent_connection_is_closed_after_a_while)
 {
-    struct rr *rr = begin(1);
+    struct rr *rr = rr_begin(1);
     struct rr_probe *p = rr_connect(rr), *greeted = rr_greet(rr, ROLE_FRONTEND);
     rr_run(rr, HELLO_TIMEOUT_NS - 100 * NS_PER_MS);
     assert_false(p->closed);
@@ -37,7 +30,7 @@ TEST(a_silent_connection_is_closed_after_a_while)
 
 TEST(a_flood_of_silent_connections_keeps_nobody_out)
 {
-    struct rr *rr = begin(2);
+    struct rr *rr = rr_begin(2);
     struct rr_probe *greeted = rr_greet(rr, ROLE_FRONTEND), *silent[200];
     for (unsigned i = 0; i < ARRAY_LEN(silent); i++)
         silent[i] = rr_connect(rr);
@@ -53,7 +46,7 @@ TEST(a_flood_of_silent_connections_keeps_nobody_out)
 /* Whoever does not take a refusal is not waited for either. */
 TEST(a_refused_connection_closes_even_if_it_does_not_read)
 {
-    struct rr *rr = begin(3);
+    struct rr *rr = rr_begin(3);
     struct rr_probe *p = rr_greet(rr, ROLE_TOOL);
     rr_create(rr, p);
     wire_peer_pause(&p->peer, true);
@@ -68,7 +61,7 @@ TEST(a_refused_connection_closes_even_if_it_does_not_read)
 
 TEST(no_memory_is_taken_for_a_pending_conn)
 {
-    struct rr *rr = begin(4);
+    struct rr *rr = rr_begin(4);
     struct rr_probe *p = rr_connect(rr);
     uint64_t before = arena_used_bytes(rr->r->arena);
     struct wire_header h;
@@ -93,9 +86,7 @@ static struct rr_probe *writer(struct rr *rr, unsigned nth)
 {
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
     uint64_t slot = 0;
-    rr_create(rr, p);
-    rr_prepare(p, 3, 600 * NS_PER_S);
-    rr_open(p, 3, (struct log_pos){0});
+    rr_create_stream(p, 3, 600 * NS_PER_S);
     for (unsigned block = 0; block < READ_BLOCKS; block += nth, slot++)
         rr_accept(p, 3, rr_entry(rr, slot + 1, 3, block, 1, 9), slot);
     rr_run(rr, 100 * NS_PER_MS);
@@ -115,7 +106,7 @@ static void ask_for_data(struct rr_probe *p, unsigned times)
 
 static void reads_no_replies(uint64_t seed, unsigned nth)
 {
-    struct rr *rr = begin(seed);
+    struct rr *rr = rr_begin(seed);
     struct rr_probe *p = writer(rr, nth);
     uint64_t before = arena_used_bytes(rr->r->arena), most = 0,
              limit = arena_limit_bytes(rr->r->arena);
@@ -149,7 +140,7 @@ TEST(sparse_replies_hold_only_the_memory_of_their_data)
  * anything was taken. */
 TEST(more_requests_do_not_extend_the_timeout)
 {
-    struct rr *rr = begin(12);
+    struct rr *rr = rr_begin(12);
     struct rr_probe *p = writer(rr, 1);
     wire_peer_pause(&p->peer, true);
     ask_for_data(p, 20);
@@ -166,7 +157,7 @@ TEST(more_requests_do_not_extend_the_timeout)
 
 TEST(a_slow_reader_gets_all_replies)
 {
-    struct rr *rr = begin(7);
+    struct rr *rr = rr_begin(7);
     struct rr_probe *p = writer(rr, 1);
     ask_for_data(p, 200);
     for (unsigned i = 0; i < 200; i++) {
@@ -187,7 +178,7 @@ static void take_data(struct rr_probe *p, unsigned times)
 
 TEST(bursts_of_requests_do_not_close_a_connection)
 {
-    struct rr *rr = begin(8);
+    struct rr *rr = rr_begin(8);
     struct rr_probe *p = writer(rr, 1);
     for (unsigned i = 0; i < 3; i++) {
         ask_for_data(p, 20);
@@ -201,7 +192,7 @@ TEST(bursts_of_requests_do_not_close_a_connection)
 /* The disk is what is slow, not who asks. */
 TEST(a_slow_disk_does_not_close_a_connection)
 {
-    struct rr *rr = begin(9);
+    struct rr *rr = rr_begin(9);
     struct rr_probe *p = writer(rr, 1);
     store_checkpoint(rr->replica->store);
     rr_run(rr, NS_PER_S);
@@ -226,8 +217,7 @@ static uint64_t in_use(const struct rr *rr)
 static void expect_reads_and_writes(struct rr *rr, struct rr_probe *p, uint64_t slot)
 {
     rr_accept(p, 3, rr_entry(rr, slot, 3, 0, 1, 77), slot - 1);
-    while (rr_take(p, MSG_ACCEPTED)->m.u.accepted.through < slot)
-        ;
+    rr_accepted(p, slot);
     rr_beat(p, 3, slot);
     rr_applied(rr, slot);
     rr_say(p, (struct msg){.type = MSG_READ,
@@ -242,7 +232,7 @@ static void expect_reads_and_writes(struct rr *rr, struct rr_probe *p, uint64_t 
 /* Each connection has a small reply backlog, but together they use up the memory. */
 TEST(slow_readers_are_closed_when_memory_is_short)
 {
-    struct rr *rr = begin(10);
+    struct rr *rr = rr_begin(10);
     struct rr_probe *p = writer(rr, 1), *quiet = rr_greet(rr, ROLE_FRONTEND), *greedy[40];
     uint64_t limit = arena_limit_bytes(rr->r->arena);
     for (unsigned i = 0; i < ARRAY_LEN(greedy); i++) {
@@ -276,7 +266,7 @@ static void begin_entry(struct rr *rr, struct rr_probe *p)
 /* Their buffers wait for it. */
 TEST(stalled_senders_are_closed_when_memory_is_short)
 {
-    struct rr *rr = begin(11);
+    struct rr *rr = rr_begin(11);
     struct rr_probe *p = writer(rr, 1), *silent[250];
     uint64_t limit = arena_limit_bytes(rr->r->arena);
     for (unsigned i = 0; i < ARRAY_LEN(silent); i++) {

@@ -5,8 +5,7 @@
 /* Returns a replica whose member has applied one write. */
 static struct rr *begin(uint64_t seed)
 {
-    struct rr *rr = rr_new(seed);
-    rr_start_ok(rr);
+    struct rr *rr = rr_begin(seed);
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
     struct membership m = rr_founders(rr);
     m.label = (struct label){.name = "vol0", .token = 7, .n_replicas = 3};
@@ -201,8 +200,7 @@ TEST(a_quarantined_member_is_revived_under_a_new_identity)
 
 static struct rr *begin_learner(uint64_t seed, struct membership *ret)
 {
-    struct rr *rr = rr_new(seed);
-    rr_start_ok(rr);
+    struct rr *rr = rr_begin(seed);
     *ret = (struct membership){.slot = 50,
                                .n_voters = 1,
                                .voter = {rr->member[1]},

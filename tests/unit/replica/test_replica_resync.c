@@ -1,8 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/*
- * Tests a whole replica that needs a resync, against sources that the test plays. It covers the
- * start of the resync, the transfer, sources that are damaged, lying, silent or dying, and a
- * shutdown of the replica at any point.
+/* A resync against scripted sources, for lies, exact interleavings, and ends at any point. The
+ * harness checks that each end frees everything. test_behind.c has the scenarios on real daemons.
  */
 #include "replica/resync/fill.h"
 #include "replica/store/store_internal.h"
@@ -35,9 +33,7 @@ static struct rr *left_behind_with(uint64_t seed, uint64_t capacity_bytes)
     rr->wal_bytes = WAL_MIN_BYTES; /* for entries of a whole chunk */
     rr_start_ok(rr);
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
-    rr_create(rr, p);
-    rr_prepare(p, 3, 0);
-    rr_open(p, 3, (struct log_pos){0});
+    rr_create_stream(p, 3, 0);
     for (uint64_t slot = 1; slot <= KNOWN; slot++)
         rr_accept(p, 3, entry_of(rr, slot), slot - 1);
     rr_beat(p, 3, KNOWN);
@@ -73,55 +69,27 @@ static bool is_complete(void *user)
            store_applied(rr->replica->store, RR_GROUP) >= model.pos;
 }
 
-static void wait_complete(struct rr *rr)
-{
-    if (sim_run_until(rr->world, is_complete, rr, 120 * NS_PER_S))
-        return;
-    struct replica_group *g = rr_group(rr);
-    fail_msg("phase %d, catch-up %d, applied %d of %d", behind_state(g)->phase,
-             behind_state(g)->catchup, (int)store_applied(rr->replica->store, RR_GROUP),
-             (int)model.pos);
-}
-
-/* What it would give to others: every block is the model's; those in [bad_from, bad_to) are damaged
- * (lost: and nobody's). */
-static void check_blocks(struct rr *rr, uint64_t bad_from, uint64_t bad_to, bool lost)
+/* Each block must be as of the slot. One in a stale chunk may also be as before the resync. */
+static void check_blocks(struct rr *rr, uint64_t slot, const bool is_stale[CHUNKS])
 {
     struct rr_probe *p = rr_greet(rr, ROLE_REPLICA);
-    for (uint64_t block = 0; block < RR_BLOCKS; block += ENTRY_MAX_BLOCKS) {
-        rr_ask_blocks(p, 0, block, ENTRY_MAX_BLOCKS, pos_of(model.pos));
+    for (uint64_t block = 0; block < RR_BLOCKS; block += CHUNK_BLOCKS) {
+        rr_ask_blocks(p, 0, block, CHUNK_BLOCKS, acceptor_commit_pos(&rr_group(rr)->acceptor));
         struct rr_got *g = rr_take(p, MSG_BLOCKS_REPLY);
         assert_int_equal(g->m.u.blocks_reply.status, SOURCE_OK);
-        const uint8_t *next = g->data;
-        for (uint32_t i = 0; i < ENTRY_MAX_BLOCKS; i++) {
-            bool is_bad = g->bad[i / 64] >> (i % 64) & 1, is_lost = g->lost[i / 64] >> (i % 64) & 1;
-            bool gone = block + i >= bad_from && block + i < bad_to;
-            if (is_bad != (gone && !lost) || is_lost != (gone && lost))
-                fail_msg("block %d is%s%s", (int)(block + i), is_bad ? " bad" : " not bad",
-                         is_lost ? " lost" : "");
-            if (is_bad || is_lost)
-                continue;
-            bool zero = g->zero[i / 64] >> (i % 64) & 1;
-            uint8_t got = zero ? 0 : next[77],
-                    want = fill_at(block + i, g->m.u.blocks_reply.at.slot);
-            next += zero ? 0 : BLOCK_SIZE;
-            if (got != want)
-                fail_msg("block %d is %d and not %d", (int)(block + i), got, want);
+        assert_false(bits_any(g->bad, CHUNK_BLOCKS) || bits_any(g->lost, CHUNK_BLOCKS));
+        for (uint32_t i = 0, n = 0; i < CHUNK_BLOCKS; i++) {
+            uint8_t got = bit_get(g->zero, i) ? 0 : g->data[n++ * BLOCK_SIZE + 77];
+            assert_true(got == fill_at(block + i, slot) ||
+                        (is_stale[block / CHUNK_BLOCKS] && got == fill_at(block + i, KNOWN)));
         }
     }
-    wire_peer_close(&p->peer);
 }
 
-static void check_content(struct rr *rr)
+static void expect_complete(struct rr *rr)
 {
-    check_blocks(rr, 0, 0, false);
-}
-
-static struct store_resync_state await_resync(struct rr *rr)
-{
-    struct store_resync_state st;
-    store_resync_state(rr->replica->store, RR_GROUP, &st);
-    return st;
+    assert_true(sim_run_until(rr->world, is_complete, rr, 120 * NS_PER_S));
+    check_blocks(rr, model.pos, (bool[CHUNKS]){false});
 }
 
 static unsigned block_requests(void)
@@ -130,60 +98,6 @@ static unsigned block_requests(void)
 }
 
 /* ---- the course of a resync ---- */
-
-TEST(only_changed_blocks_are_fetched)
-{
-    new_model();
-    model.script[1] = (struct change){3 * CHUNK_BLOCKS, CHUNK_BLOCKS, false};
-    model.script[2] = (struct change){5 * CHUNK_BLOCKS, CHUNK_BLOCKS, false};
-    struct rr *rr = left_behind_with(1, 64u << 20);
-    rr_run(rr, 2 * CLIENTS_NS);
-    with_sources(rr);
-    tell_target(rr);
-    wait_complete(rr);
-    check_content(rr);
-    struct store_resync_state st = await_resync(rr);
-    /* Two chunks are full of data, and a part of each has changed. Chunks 1 to 7 exist. */
-    unsigned changed = written_after(KNOWN);
-    assert_in_range(changed, 1, 2 * CHUNK_BLOCKS - 100);
-    assert_int_equal(model.sent_blocks, changed);
-    assert_int_equal(st.resynced_bytes, changed * BLOCK_SIZE);
-    assert_int_equal(st.unchanged_bytes, (7 * CHUNK_BLOCKS - changed) * BLOCK_SIZE);
-    assert_int_equal(model.source[1].listings + model.source[2].listings, 1);
-    assert_int_equal(model.source[1].deltas + model.source[2].deltas, 1);
-    assert_in_range(block_requests(), 2, 4); /* At most two rounds for each chunk. */
-    assert_int_equal(rr_group(rr)->acceptor.log.base.slot, POS);
-
-    rr_crash(rr, SIM_POWER); /* all of it is durable */
-    rr_start_ok(rr);
-    assert_false(rr_group(rr)->acceptor.needs_resync);
-    check_content(rr);
-    rr_free(rr);
-}
-
-/*
- * The resync fetches little at a time while clients are active, even if only at the sources. The
- * result is the same.
- */
-TEST(clients_are_not_disturbed)
-{
-    struct rr *rr = left_behind(1);
-    rr_run(rr, 2 * CLIENTS_NS);
-    with_sources(rr);
-    model.clients = true;
-    tell_target(rr);
-    store_note_client(rr->replica->store); /* as of the last iteration, which is now */
-    wait_complete(rr);
-    check_content(rr);
-    assert_int_equal(await_resync(rr).resynced_bytes, written_after(KNOWN) * BLOCK_SIZE);
-    assert_int_equal(model.most_blocks, RESYNC_SMALL_BLOCKS);
-    assert_in_range(model.most_requests, 1, RESYNC_GENTLE_ROUNDS);
-    assert_int_equal(model.sent_blocks, written_after(KNOWN));
-    assert_in_range(block_requests(), 1, written_after(KNOWN) / RESYNC_SMALL_BLOCKS + 2);
-    assert_int_equal(rr->replica->pace.rate, rr->replica->pace.floor); /* their logs are slow */
-    assert_true(store_has_clients(rr->replica->store));
-    rr_free(rr);
-}
 
 static void serve_one_group(struct rr_probe *p, const struct msg *m)
 {
@@ -207,76 +121,9 @@ TEST(a_resync_yields_to_a_waiting_catchup)
     rr_beat(p, 3, 7);
     rr_run(rr, 2 * CLIENTS_NS);
     tell_target(rr);
-    wait_complete(rr);
-    check_content(rr);
+    expect_complete(rr);
     assert_int_equal(model.most_blocks, RESYNC_SMALL_BLOCKS);
     assert_in_range(model.most_requests, 1, RESYNC_GENTLE_ROUNDS + 1); /* With the catch-up. */
-    rr_free(rr);
-}
-
-TEST(an_empty_replica_fetches_all_blocks)
-{
-    struct rr *rr = rr_new(2);
-    new_model();
-    rr->capacity_bytes = 64u << 20;
-    rr_start_ok(rr);
-    struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
-    rr_create(rr, p);
-    rr_prepare(p, 3, 0);
-    model.membership = rr_group(rr)->acceptor.committed;
-    with_sources(rr);
-    tell_target(rr);
-    wait_complete(rr);
-    check_content(rr);
-    assert_int_equal(model.sent_blocks, written_after(0));
-    /* Several at a time, of both. */
-    assert_true(model.source[1].block_requests > 0 && model.source[2].block_requests > 0);
-    rr_free(rr);
-}
-
-/* A round that reserved a whole chunk would let only two chunks into this replica's overlay. */
-TEST(many_sparse_chunks_are_in_flight)
-{
-    new_model();
-    for (uint64_t slot = KNOWN + 1; slot <= POS; slot++)
-        model.script[slot] = (struct change){slot % CHUNKS * CHUNK_BLOCKS + 77, 1, false};
-    struct rr *rr = left_behind_with(27, 64u << 20);
-    rr_run(rr, 2 * CLIENTS_NS);
-    with_sources(rr);
-    tell_target(rr);
-    wait_complete(rr);
-    check_content(rr);
-    assert_int_equal(model.sent_blocks, CHUNKS);
-    assert_int_equal(block_requests(), CHUNKS);
-    assert_in_range(model.most_requests, CHUNKS / 2, CHUNKS);
-    rr_free(rr);
-}
-
-static bool has_installed(void *user)
-{
-    return await_resync(user).resynced_bytes > 0;
-}
-
-/*
- * The replica restarts with a part of a chunk's new blocks. Their births are higher than those of
- * some missing blocks, so the source omits the missing blocks from its first reply.
- */
-TEST(an_omitted_block_that_differs_is_requested_again)
-{
-    struct rr *rr = left_behind(28);
-    for (unsigned d = 1; d <= 2; d++)
-        model.source[d].answers = 1;
-    with_sources(rr);
-    tell_target(rr);
-    assert_true(sim_run_until(rr->world, has_installed, rr, 30 * NS_PER_S));
-    rr_run(rr, 10 * NS_PER_MS);
-    rr_stop(rr);
-    assert_in_range(model.sent_blocks, 1, written_after(KNOWN) / 2);
-    model.source[1].answers = model.source[2].answers = 0;
-    rr_start_ok(rr);
-    wait_complete(rr);
-    check_content(rr);
-    assert_int_equal(model.sent_blocks, written_after(KNOWN));
     rr_free(rr);
 }
 
@@ -303,20 +150,7 @@ TEST(a_resync_without_sources_reserves_no_space)
     assert_true(idle > 50);
     for (unsigned i = 1; i < RR_REPLICAS; i++)
         model.source[i].wrong = 0;
-    wait_complete(rr);
-    check_content(rr);
-    rr_free(rr);
-}
-
-TEST(the_sources_may_advance_during_a_resync)
-{
-    struct rr *rr = left_behind(3);
-    model.grow = true;
-    with_sources(rr);
-    tell_target(rr);
-    wait_complete(rr);
-    assert_true(model.pos > POS);
-    check_content(rr);
+    expect_complete(rr);
     rr_free(rr);
 }
 
@@ -328,24 +162,10 @@ TEST(a_listing_may_come_in_parts_but_of_one_position)
         model.list_two_positions = i == 1; /* the first time: that source is dropped */
         with_sources(rr);
         tell_target(rr);
-        wait_complete(rr);
-        check_content(rr);
+        expect_complete(rr);
         assert_int_equal(model.source[1].listings + model.source[2].listings, 1 + i);
         rr_free(rr);
     }
-}
-
-TEST(a_resync_start_that_came_too_late_is_repeated)
-{
-    struct rr *rr = left_behind(6);
-    model.trim_at_listing = true;
-    with_sources(rr);
-    tell_target(rr);
-    wait_complete(rr);
-    check_content(rr);
-    assert_int_equal(model.source[1].listings + model.source[2].listings, 2);
-    assert_int_equal(rr_group(rr)->acceptor.log.base.slot, model.pos);
-    rr_free(rr);
 }
 
 /*
@@ -357,9 +177,8 @@ TEST(a_resync_does_not_wait_for_unavailable_entries)
     struct rr *rr = left_behind(8);
     with_sources(rr);
     rr_beat(rr_greet(rr, ROLE_FRONTEND), 3, POS + 8);
-    wait_complete(rr);
+    expect_complete(rr);
     assert_int_equal(store_applied(rr->replica->store, RR_GROUP), POS);
-    check_content(rr);
     rr_free(rr);
 }
 
@@ -398,8 +217,7 @@ TEST(opens_wait_until_the_resync_start_is_durable)
         rr_run(rr, 3 * NS_PER_MS);
     }
     rr_beat(p, 3, model.pos);
-    wait_complete(rr);
-    check_content(rr);
+    expect_complete(rr);
     rr_free(rr);
 }
 
@@ -437,42 +255,26 @@ static uint64_t checkpoints_done(struct rr *rr)
     return st.checkpoints_done;
 }
 
-static bool status_says_waiting(struct rr *rr)
-{
-    char *json = rr_status(rr);
-    bool waits = strstr(json, "\"waits_for_space\":true") != NULL;
-    free(json);
-    return waits;
-}
-
 /* The chunks that need space come before the chunks that free it. */
 TEST(a_full_target_frees_trimmed_blocks_and_completes)
 {
-    struct rr *rr = nearly_full(30);
-    fill_first_chunks(KNOWN + 1);
-    trim_last_chunks(KNOWN + 7);
-    with_sources(rr);
-    tell_target(rr);
-    wait_complete(rr);
-    check_content(rr);
-    assert_int_equal(model.sent_blocks, 6 * CHUNK_BLOCKS);
-    assert_int_equal(model.source[1].listings + model.source[2].listings, 1);
-    rr_free(rr);
-}
-
-TEST(a_full_target_frees_nothing_for_a_trim_that_it_has_not_applied)
-{
-    struct rr *rr = nearly_full(34);
-    fill_first_chunks(KNOWN + 1);
-    trim_last_chunks(KNOWN + 7);
-    model.script[POS + 1] = (struct change){7 * CHUNK_BLOCKS, 1, true};
-    model.ahead_if_full = true;
-    with_sources(rr);
-    tell_target(rr);
-    wait_complete(rr);
-    assert_int_equal(store_applied(rr->replica->store, RR_GROUP), POS);
-    check_content(rr);
-    rr_free(rr);
+    enum { LOGS_ARE_TOO_SHORT, ENTRIES_DO_NOT_FIT, A_TRIM_IS_NOT_APPLIED, ROWS };
+    for (unsigned row = 0; row < ROWS; row++) {
+        struct rr *rr = nearly_full(row == LOGS_ARE_TOO_SHORT ? 30 : 34);
+        fill_first_chunks(KNOWN + 1);
+        trim_last_chunks(KNOWN + 7);
+        model.base = row == ENTRIES_DO_NOT_FIT ? 0 : BASE;
+        model.script[POS + 1] = (struct change){7 * CHUNK_BLOCKS, 1, .trim = true};
+        model.ahead_if_full = row == A_TRIM_IS_NOT_APPLIED;
+        with_sources(rr);
+        tell_target(rr);
+        expect_complete(rr);
+        assert_int_equal(store_applied(rr->replica->store, RR_GROUP), POS);
+        assert_true(row != LOGS_ARE_TOO_SHORT || model.sent_blocks == 6 * CHUNK_BLOCKS);
+        assert_true(model.ahead_if_full ||
+                    model.source[1].listings + model.source[2].listings == 1);
+        rr_free(rr);
+    }
 }
 
 /*
@@ -490,7 +292,7 @@ TEST(a_full_target_waits_for_later_trims)
         unsigned requests = block_requests();
         uint64_t checkpoints = checkpoints_done(rr);
         rr_run(rr, 20 * NS_PER_S);
-        assert_true(status_says_waiting(rr));
+        assert_true(rr_status_has(rr, "\"waits_for_space\":true"));
         assert_in_range(block_requests() - requests, 1, 20);
         assert_int_equal(checkpoints_done(rr), checkpoints);
         assert_int_equal(model.source[1].listings + model.source[2].listings, 1);
@@ -499,8 +301,7 @@ TEST(a_full_target_waits_for_later_trims)
         trim_last_chunks(POS + 7);
         model.pos = POS + 16;
         model.grow = grow;
-        wait_complete(rr);
-        check_content(rr);
+        expect_complete(rr);
         assert_true(model.source[1].listings + model.source[2].listings > 1);
         assert_false(behind_state(rr_group(rr))->progress.waits_for_space);
         rr_free(rr);
@@ -523,27 +324,11 @@ TEST(a_full_target_takes_blocks_that_have_a_place)
         model.grow = grow;
         with_sources(rr);
         tell_target(rr);
-        wait_complete(rr);
-        check_content(rr);
+        expect_complete(rr);
         if (!grow)
             assert_int_equal(model.sent_blocks, KNOWN * 156);
         rr_free(rr);
     }
-}
-
-/* The sources' logs reach back, but the trims come after writes for which there is no space. */
-TEST(a_resync_skips_entries_that_do_not_fit)
-{
-    struct rr *rr = nearly_full(34);
-    fill_first_chunks(KNOWN + 1);
-    trim_last_chunks(KNOWN + 7);
-    model.base = 0;
-    with_sources(rr);
-    tell_target(rr);
-    wait_complete(rr);
-    check_content(rr);
-    assert_int_equal(model.source[1].listings + model.source[2].listings, 1);
-    rr_free(rr);
 }
 
 /* ---- DROP ---- */
@@ -555,7 +340,6 @@ static bool is_in_awaited_phase(void *user)
     return behind_state(rr_group(user))->phase == awaited_phase;
 }
 
-/* The request is passed on directly, because some phases are shorter than a round trip. */
 static struct rr_probe *order_recovery(struct rr *rr, uint32_t recoveries)
 {
     struct rr_probe *p = rr_greet(rr, ROLE_TOOL);
@@ -578,23 +362,6 @@ static void read_stale_chunks(struct rr *rr, bool ret[CHUNKS])
             ret[first++] = true;
     }
     json_decref(status);
-}
-
-/* Each block must be as of the slot. One in a listed chunk may also be as before the resync. */
-static void check_recovered(struct rr *rr, uint64_t slot, const bool is_listed[CHUNKS])
-{
-    struct rr_probe *p = rr_greet(rr, ROLE_REPLICA);
-    for (uint64_t block = 0; block < RR_BLOCKS; block += CHUNK_BLOCKS) {
-        rr_ask_blocks(p, 0, block, CHUNK_BLOCKS, acceptor_commit_pos(&rr_group(rr)->acceptor));
-        struct rr_got *g = rr_take(p, MSG_BLOCKS_REPLY);
-        assert_int_equal(g->m.u.blocks_reply.status, SOURCE_OK);
-        assert_false(bits_any(g->bad, CHUNK_BLOCKS) || bits_any(g->lost, CHUNK_BLOCKS));
-        for (uint32_t i = 0, n = 0; i < CHUNK_BLOCKS; i++) {
-            uint8_t got = bit_get(g->zero, i) ? 0 : g->data[n++ * BLOCK_SIZE + 77];
-            assert_true(got == fill_at(block + i, slot) ||
-                        (is_listed[block / CHUNK_BLOCKS] && got == fill_at(block + i, KNOWN)));
-        }
-    }
 }
 
 static bool sources_are_lost;
@@ -639,11 +406,12 @@ TEST(a_recovery_keeps_what_an_unfinished_resync_has)
             assert_int_equal(rr_take(order_recovery(rr, 2), MSG_DONE)->m.u.done.error, 0);
         rr_run(rr, NS_PER_S);
         assert_int_equal(rr_group(rr)->acceptor.committed.n_voters, 1);
-        check_recovered(rr, has_begun ? POS : KNOWN, is_listed);
+        check_blocks(rr, has_begun ? POS : KNOWN, is_listed);
         rr_free(rr);
     }
 }
 
+/* The request is passed on directly, because some phases are shorter than a round trip. */
 TEST(a_group_can_be_dropped_in_every_phase)
 {
     static const enum resync_phase phases[] = {RESYNC_MARKING, RESYNC_DRAINING,
@@ -690,8 +458,7 @@ TEST(wrong_blocks_are_asked_elsewhere)
                 model.source[1].wrong = 3;
             with_sources(rr);
             tell_target(rr);
-            wait_complete(rr);
-            check_content(rr);
+            expect_complete(rr);
             rr_free(rr);
         }
     }
@@ -707,111 +474,7 @@ TEST(blocks_of_a_slot_that_never_arrives_are_fetched_again)
     }
     with_sources(rr);
     tell_target(rr);
-    wait_complete(rr);
-    check_content(rr);
-    rr_free(rr);
-}
-
-TEST(damage_at_one_source_is_asked_of_the_other)
-{
-    for (unsigned d = 1; d <= 2; d++) {
-        struct rr *rr = left_behind(200 + d);
-        model.source[d].bad_from = 3 * CHUNK_BLOCKS + 10;
-        model.source[d].bad_to = 3 * CHUNK_BLOCKS + 90;
-        with_sources(rr);
-        tell_target(rr);
-        wait_complete(rr);
-        check_content(rr);
-        rr_free(rr);
-    }
-}
-
-/* Every other voter said that it has them not: they are lost, and stay so. */
-TEST(a_block_that_no_voter_has_is_lost)
-{
-    struct rr *rr = left_behind(210);
-    for (unsigned d = 1; d <= 2; d++) {
-        model.source[d].bad_from = 5 * CHUNK_BLOCKS + 10 + d;
-        model.source[d].bad_to = 5 * CHUNK_BLOCKS + 20 + d;
-    }
-    uint64_t from = 5 * CHUNK_BLOCKS + 12, to = 5 * CHUNK_BLOCKS + 21;
-    with_sources(rr);
-    tell_target(rr);
-    wait_complete(rr);
-    check_blocks(rr, from, to, true);
-    rr_crash(rr, SIM_POWER);
-    rr_start_ok(rr);
-    assert_false(rr_group(rr)->acceptor.needs_resync);
-    check_blocks(rr, from, to, true);
-    rr_free(rr);
-}
-
-/*
- * The third voter is away and may have the blocks. The damage is recorded, does not delay the
- * resync, and is repaired when that voter returns.
- */
-TEST(nothing_is_lost_while_a_voter_is_away)
-{
-    struct rr *rr = left_behind(211);
-    model.source[1].bad_from = 5 * CHUNK_BLOCKS + 10;
-    model.source[1].bad_to = 5 * CHUNK_BLOCKS + 20;
-    rr_source(rr, 1, serve);
-    tell_target(rr);
-    wait_complete(rr);
-    check_blocks(rr, model.source[1].bad_from, model.source[1].bad_to,
-                 false); /* and with this read the repair begins */
-    rr_source(rr, 2, serve);
-    rr_run(rr, 20 * NS_PER_S);
-    check_content(rr);
-    rr_free(rr);
-}
-
-/* Nor is it waited for while one that is there can't say: it needs a resync itself, or hangs. */
-TEST(an_unavailable_source_is_not_waited_for)
-{
-    static const int how[] = {SAYS_INCOMPLETE, SILENT};
-    for (unsigned i = 0; i < ARRAY_LEN(how); i++) {
-        struct rr *rr = left_behind(215 + i);
-        model.source[1].bad_from = 5 * CHUNK_BLOCKS + 10;
-        model.source[1].bad_to = 5 * CHUNK_BLOCKS + 20;
-        model.source[2].how = how[i];
-        model.source[2].wrong = UINT_MAX;
-        with_sources(rr);
-        tell_target(rr);
-        wait_complete(rr);
-        check_blocks(rr, model.source[1].bad_from, model.source[1].bad_to, false);
-        rr_free(rr);
-    }
-}
-
-TEST(one_source_is_enough_after_a_while)
-{
-    struct rr *rr = left_behind(212);
-    rr_source(rr, 2, serve);
-    tell_target(rr);
-    rr_run(rr, 9 * NS_PER_S);
-    assert_false(
-        rr_group(rr)
-            ->acceptor.needs_resync); /* the other may come yet, and its log may reach back */
-    wait_complete(rr);
-    check_content(rr);
-    rr_free(rr);
-}
-
-TEST(sources_may_come_and_go)
-{
-    struct rr *rr = left_behind(213);
-    for (unsigned d = 1; d <= 2; d++)
-        model.source[d] = (typeof(model.source[d])){.how = DIES, .wrong = 6};
-    with_sources(rr);
-    tell_target(rr);
-    for (unsigned i = 0; i < 10; i++) {
-        rr_run(rr, 30 * NS_PER_MS);
-        if (rr->last_source && !rr->last_source->closed)
-            wire_peer_close(&rr->last_source->peer);
-    }
-    wait_complete(rr);
-    check_content(rr);
+    expect_complete(rr);
     rr_free(rr);
 }
 
@@ -823,9 +486,7 @@ TEST(a_retired_replica_is_not_resynced)
     tell_target(rr);
     rr_run(rr, 10 * NS_PER_S);
     assert_int_equal(store_applied(rr->replica->store, RR_GROUP), KNOWN);
-    char *json = rr_status(rr);
-    assert_non_null(strstr(json, "\"state\":\"not a member\""));
-    free(json);
+    assert_true(rr_status_has(rr, "not a member"));
     assert_int_equal(block_requests(), 0);
     rr_free(rr);
 }
@@ -848,8 +509,7 @@ TEST(a_resync_resumes_after_a_crash_at_any_point)
                 if (rr_group(rr)->acceptor.commit >= KNOWN && !rr_group(rr)->acceptor.needs_resync)
                     tell_target(rr); /* its own log does not say that it is behind */
             }
-            wait_complete(rr);
-            check_content(rr);
+            expect_complete(rr);
             rr_free(rr);
         }
     }
@@ -869,8 +529,7 @@ TEST(a_resync_shuts_down_cleanly_at_any_point)
         rr_start_ok(rr);
         if (!rr_group(rr)->acceptor.needs_resync)
             tell_target(rr);
-        wait_complete(rr);
-        check_content(rr);
+        expect_complete(rr);
         rr_free(rr);
     }
 }
@@ -913,10 +572,8 @@ TEST(the_rate_falls_with_latency_and_recovers)
     assert_int_equal(p.rate, ceiling);
 }
 
-/*
- * This is true however slow the log is meanwhile, because the resync's own writes slow it down. And
- * whoever comes finds the floor, not what was before.
- */
+/* A slow WAL does not count then, because the resync's own writes slow it down. When a client
+ * becomes active, the rate falls to the floor. */
 TEST(the_rate_is_the_ceiling_without_clients)
 {
     struct pace p;
@@ -930,7 +587,7 @@ TEST(the_rate_is_the_ceiling_without_clients)
     assert_true(pace_is_gentle(&p, now));
     assert_int_equal(p.rate, floor);
     assert_in_range(taken, 0, floor / 4 + (64 << 10));
-    /* Gone for a moment: not yet; for a second: all again. */
+    /* The full rate returns only when the clients have been idle for a second. */
     run_pace(&p, &now, NS_PER_S / 2, 0, 64 << 10);
     assert_true(pace_is_gentle(&p, now));
     run_pace(&p, &now, NS_PER_S, 0, 1 << 20);
@@ -938,7 +595,7 @@ TEST(the_rate_is_the_ceiling_without_clients)
     assert_int_equal(p.rate, ceiling);
 }
 
-/* What was not used for a while is not made up for at once while clients are there. */
+/* While clients are active, an unused allowance does not accumulate. */
 TEST(active_clients_prevent_bursts)
 {
     struct pace p;

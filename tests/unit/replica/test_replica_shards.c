@@ -23,7 +23,7 @@ static struct rr *begin(uint64_t seed)
     return rr;
 }
 
-/* Of this replica and two that never answer. */
+/* The other two voters never answer. */
 static int create(struct rr_probe *p, uint64_t group, uint64_t size_blocks)
 {
     struct membership members = {.n_voters = RR_REPLICAS};
@@ -38,7 +38,7 @@ static int create(struct rr_probe *p, uint64_t group, uint64_t size_blocks)
     return g->m.u.created.error;
 }
 
-/* Which shard has it; it is in no other one. */
+/* Returns the only shard that has the group. */
 static unsigned shard_of(struct rr *rr, uint64_t group)
 {
     unsigned found = SHARDS;
@@ -68,7 +68,7 @@ TEST(the_id_of_a_group_names_its_shard)
         for (uint64_t g = 1; g <= 7; g++)
             assert_int_equal(shard_of(rr, g), g % SHARDS);
         tool = rr_greet(rr, ROLE_MANAGER);
-        assert_int_equal(create(tool, 2, 8), 0); /* the same again is fine, ... */
+        assert_int_equal(create(tool, 2, 8), 0); /* A repetition succeeds. */
         assert_int_equal(create(tool, 3, 9), EEXIST);
         assert_int_equal(create(tool, 8, GROUP_BLOCKS_MAX + 1), EINVAL);
         if (life == 0)
@@ -78,7 +78,7 @@ TEST(the_id_of_a_group_names_its_shard)
         rr_start_ok(rr);
     }
     tool = rr_greet(rr, ROLE_MANAGER);
-    assert_int_equal(create(tool, 8, 8), 0); /* ... and who was refused may come again */
+    assert_int_equal(create(tool, 8, 8), 0); /* A refusal does not use up the id. */
     assert_int_equal(shard_of(rr, 8), 0);
     rr_free(rr);
 }
@@ -151,8 +151,7 @@ TEST(a_front_end_comes_to_its_group)
     }
 }
 
-/* Everything that comes in one piece, in the order in which it was sent: frames that stand behind
- * the one that moves the connection go along. */
+/* When a frame moves the connection, the frames behind it follow in their order. */
 TEST(a_tool_goes_from_group_to_group)
 {
     for (uint64_t seed = 20; seed < 40; seed++) {
@@ -439,7 +438,7 @@ TEST(requests_to_all_shards_are_answered_one_by_one)
     }
 }
 
-/* Each of them is one of few where it is accepted, and one of many where it goes. */
+/* The limit also holds for connections that another shard has accepted. */
 TEST(a_shard_has_no_more_connections_than_a_replica)
 {
     struct rr_probe *p;
@@ -452,12 +451,12 @@ TEST(a_shard_has_no_more_connections_than_a_replica)
     rr_run(rr, NS_PER_S);
     assert_int_equal(rr->shards.replica[1]->server.callers_by_id.n, REPLICA_CONNECTIONS_MAX);
     assert_int_equal(rr->shards.replica[1]->server.n_refused,
-                     21); /* who made the group is there, too */
+                     21); /* The group's creator is connected too. */
     assert_false(p->closed);
     rr_free(rr);
 }
 
-/* It asks for 40 MiB of its group and takes nothing. */
+/* Requests 40 MiB, and reads no reply. */
 static void take_nothing(struct rr *rr, struct rr_probe *p)
 {
     rr_prepare(p, 1, 600 * NS_PER_S);
@@ -474,8 +473,7 @@ static void take_nothing(struct rr *rr, struct rr_probe *p)
     rr_run(rr, NS_PER_S);
 }
 
-/* Each shard would give it new time, and on another thread all that was not sent yet would arrive
- * as a copy. */
+/* A move would restart the connection's timeout, and would copy all its unsent bytes. */
 TEST(a_connection_with_unread_replies_does_not_move)
 {
     for (unsigned home = 1; home <= 2; home++) { /* on the other thread, and on the same */
@@ -545,8 +543,7 @@ TEST(every_shard_grows_by_its_own_extents)
                                       .ballot = rr_ballot(1),
                                       .u.accept = {.commit = slot - 1, .entry = e}});
             entry_unref(e);
-            while (rr_take(p[i], MSG_ACCEPTED)->m.u.accepted.through < slot)
-                ;
+            rr_accepted(p[i], slot);
         }
     rr_run(rr, 20 * NS_PER_S);
     for (unsigned life = 0; life < 2; life++) {

@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* What a member answers about its snapshots and its table. */
 #include "tests/lib/replica/replica_harness.h"
-#include "base/util/crc32c.h"
 #include "replica/admin/inventory.h"
 #include "replica/resync/behind.h"
 
@@ -14,8 +13,7 @@ static uint64_t last;
 
 static void begin(uint64_t seed, uint8_t label_flags)
 {
-    rr = rr_new(seed);
-    rr_start_ok(rr);
+    rr = rr_begin(seed);
     holder = rr_greet(rr, ROLE_FRONTEND);
     members = rr_founders(rr);
     members.size_blocks = RR_BLOCKS;
@@ -272,81 +270,4 @@ TEST(a_recovery_keeps_the_snapshots_of_the_log)
     assert_int_equal(table_reply_table(r)->n_rows, 1);
     expect_first_block(ref, 0xa1);
     rr_free(rr);
-}
-
-/* ---- repair ---- */
-
-static bool source_answers;
-
-/* Block 0 is all 0xa1 from slot 1 on. The volume's block is overwritten in slot 3. */
-static void serve(struct rr_probe *p, const struct msg *m)
-{
-    static const uint64_t none[ENTRY_MAX_BLOCKS / 64];
-    if (m->type != MSG_BLOCKS || !source_answers)
-        return;
-    struct buf *b = buf_alloc_must(sim_reactor_io(rr->others)->arena, BLOCK_SIZE);
-    uint64_t birth = m->u.blocks.view ? 1 : 3;
-    uint32_t crc = crc32c(memset(b->data, 0xa0 + (int)birth, BLOCK_SIZE), BLOCK_SIZE);
-    struct msg reply = {.type = MSG_BLOCKS_REPLY,
-                        .cookie = m->cookie,
-                        .group = m->group,
-                        .u.blocks_reply = {.nblocks = 1,
-                                           .at = {last, rr_ballot(ROUND)},
-                                           .snapshot = m->u.blocks.view,
-                                           .birth = &birth,
-                                           .crc = &crc,
-                                           .zero = none,
-                                           .bad = none,
-                                           .lost = none,
-                                           .omitted = none,
-                                           .payload_len = BLOCK_SIZE}};
-    wire_send(p->peer.conn, &reply, &(struct segment){b, b->data, BLOCK_SIZE}, 1);
-    buf_unref(b);
-}
-
-static void begin_with_rot(uint64_t seed)
-{
-    begin(seed, 0);
-    append(rr_entry(rr, 0, ROUND, 0, 2, 0xa1), true);
-    store_checkpoint(rr->replica->store);
-    rr_run(rr, NS_PER_S);
-    rr_rot(rr, 0xa1);
-    source_answers = false;
-    rr_source(rr, 1, serve);
-}
-
-static void expect_repair(struct snapshot_ref ref)
-{
-    struct rr_probe *p = rr_greet(rr, ROLE_MANAGER);
-    source_answers = true;
-    rr_run(rr, 20 * NS_PER_S);
-    rr_say(p, (struct msg){.type = MSG_READ, .u.read = {.nblocks = 1, .snapshot = ref}});
-    struct rr_got *got = rr_take(p, MSG_DATA);
-    assert_int_equal(got->m.u.data.status, DATA_OK);
-    assert_int_equal(got->data[0], 0xa1);
-    rr_free(rr);
-}
-
-TEST(a_block_that_only_a_snapshot_holds_is_repaired)
-{
-    begin_with_rot(10);
-    struct snapshot_ref ref = take(true);
-    write_block(0, 0xa3);
-    rr_say(holder, (struct msg){.type = MSG_READ, .u.read = {.nblocks = 1, .snapshot = ref}});
-    assert_int_equal(rr_take(holder, MSG_DATA)->m.u.data.status, DATA_BAD);
-    expect_repair(ref);
-}
-
-TEST(an_overwrite_does_not_end_the_repair_for_a_snapshot)
-{
-    for (unsigned found_first = 0; found_first < 2; found_first++) {
-        begin_with_rot(11);
-        struct snapshot_ref ref = found_first ? (struct snapshot_ref){0} : take(true);
-        rr_say(holder,
-               (struct msg){.type = MSG_READ, .ballot = rr_ballot(ROUND), .u.read.nblocks = 1});
-        assert_int_equal(rr_take(holder, MSG_DATA)->m.u.data.status, DATA_BAD);
-        ref = found_first ? take(true) : ref;
-        write_block(0, 0xa3);
-        expect_repair(ref);
-    }
 }

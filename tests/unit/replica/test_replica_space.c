@@ -6,40 +6,12 @@
 
 #define WRITE_BLOCKS 64u
 
-static struct rr *begin(uint64_t seed)
-{
-    struct rr *rr = rr_new(seed);
-    rr_start_ok(rr);
-    return rr;
-}
-
 static struct rr_probe *open_stream(struct rr *rr, uint64_t group)
 {
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
     p->group = group;
-    rr_create(rr, p);
-    rr_prepare(p, 3, NS_PER_S);
-    rr_open(p, 3, (struct log_pos){0});
+    rr_create_stream(p, 3, NS_PER_S);
     return p;
-}
-
-static struct entry *without_data(struct rr *rr, uint64_t slot, uint64_t round,
-                                  enum entry_kind kind, uint32_t nblocks)
-{
-    struct entry *e = entry_new(sim_reactor_io(rr->others)->arena, kind, 0, nblocks, NULL, 0);
-    e->group = RR_GROUP;
-    e->slot = slot;
-    e->e = rr_ballot(round);
-    return e;
-}
-
-static struct credits await_accepted(struct rr_probe *p, uint64_t slot)
-{
-    const struct rr_got *g;
-    do
-        g = rr_take(p, MSG_ACCEPTED);
-    while (g->m.u.accepted.through < slot);
-    return g->m.u.accepted.credits;
 }
 
 static uint64_t credit_of(struct rr_probe *p)
@@ -63,7 +35,7 @@ static uint64_t overfill(struct rr *rr, struct rr_probe *p)
 
 TEST(only_open_streams_share_the_credits)
 {
-    struct rr *rr = begin(1);
+    struct rr *rr = rr_begin(1);
     struct rr_probe *p = open_stream(rr, RR_GROUP), *tool = rr_greet(rr, ROLE_TOOL);
     uint64_t alone = credit_of(p);
     for (tool->group = 100; tool->group < 130; tool->group++)
@@ -80,7 +52,7 @@ TEST(only_open_streams_share_the_credits)
 
 TEST(a_starved_front_end_gets_credits_without_asking)
 {
-    struct rr *rr = begin(2);
+    struct rr *rr = rr_begin(2);
     struct rr_probe *p = open_stream(rr, RR_GROUP);
     uint64_t slot = 0;
     for (; !store_is_full(rr->replica->store); slot++) {
@@ -88,14 +60,14 @@ TEST(a_starved_front_end_gets_credits_without_asking)
         rr_run(rr, 10 * NS_PER_S);
     }
     slot++;
-    rr_accept(p, 3, without_data(rr, slot, 3, ENTRY_TRIM, RR_BLOCKS), slot - 1);
-    assert_true(await_accepted(p, slot).blocks < CHARGE_MAX_BLOCKS);
+    rr_accept(p, 3, rr_bare_entry(rr, slot, 3, ENTRY_TRIM, RR_BLOCKS), slot - 1);
+    assert_true(rr_accepted(p, slot).blocks < CHARGE_MAX_BLOCKS);
     rr_beat(p, 3, slot);
     rr_beat(p, 3, slot);
     rr_take(p, MSG_BEAT_ACK);
     struct credits told = rr_take(p, MSG_BEAT_ACK)->m.u.beat_ack.credits;
     assert_true(told.blocks < CHARGE_MAX_BLOCKS && told.growing);
-    assert_true(await_accepted(p, slot).blocks >= CHARGE_MAX_BLOCKS);
+    assert_true(rr_accepted(p, slot).blocks >= CHARGE_MAX_BLOCKS);
     assert_true(list_empty(&rr->replica->streams->starved));
     rr_free(rr);
 }
@@ -111,7 +83,7 @@ static bool waits_after(struct rr_probe *p, struct rr_probe *sender, uint64_t no
 
 TEST(writes_wait_only_while_a_manager_promises_space)
 {
-    struct rr *rr = begin(2);
+    struct rr *rr = rr_begin(2);
     struct rr_probe *p = open_stream(rr, RR_GROUP);
     for (uint64_t slot = 0; !store_is_full(rr->replica->store); slot++) {
         rr_accept(p, 3, rr_entry(rr, slot + 1, 3, slot * WRITE_BLOCKS, WRITE_BLOCKS, 1), slot);
@@ -132,17 +104,17 @@ TEST(writes_wait_only_while_a_manager_promises_space)
 /* The waiting write is not chosen, so the stream stays. A successor can free space. */
 TEST(a_full_replica_takes_sessions_and_trims)
 {
-    struct rr *rr = begin(3);
+    struct rr *rr = rr_begin(3);
     struct rr_probe *p = open_stream(rr, RR_GROUP), *q = rr_greet(rr, ROLE_FRONTEND);
     uint64_t slot = overfill(rr, p);
     rr_run(rr, 10 * FULL_WAIT_NS);
     assert_true(rr_group(rr)->streaming && rr->replica->backlogs->bytes > 0);
     rr_prepare(q, 5, NS_PER_S);
     rr_open(q, 5, (struct log_pos){.slot = slot - 1, .e = rr_ballot(3)});
-    rr_accept(q, 5, without_data(rr, slot, 5, ENTRY_SESSION, 0), slot - 1);
-    rr_accept(q, 5, without_data(rr, slot + 1, 5, ENTRY_TRIM, RR_BLOCKS), slot);
+    rr_accept(q, 5, rr_bare_entry(rr, slot, 5, ENTRY_SESSION, 0), slot - 1);
+    rr_accept(q, 5, rr_bare_entry(rr, slot + 1, 5, ENTRY_TRIM, RR_BLOCKS), slot);
     rr_accept(q, 5, rr_entry(rr, slot + 2, 5, 0, ENTRY_MAX_BLOCKS, 1), slot + 1);
-    await_accepted(q, slot + 2);
+    rr_accepted(q, slot + 2);
     assert_int_equal(rr->replica->backlogs->bytes, 0);
     rr_free(rr);
 }
@@ -150,7 +122,7 @@ TEST(a_full_replica_takes_sessions_and_trims)
 /* The peers cannot be reached, so the replica stays in catch-up. */
 TEST(a_chosen_entry_that_does_not_fit_ends_the_stream)
 {
-    struct rr *rr = begin(4);
+    struct rr *rr = rr_begin(4);
     struct rr_probe *p = open_stream(rr, RR_GROUP);
     uint64_t slot = overfill(rr, p);
     struct msg open = {.type = MSG_OPEN,

@@ -11,9 +11,7 @@ static struct rr_probe *begin(struct rr *rr)
 {
     rr_start_ok(rr);
     struct rr_probe *frontend = rr_greet(rr, ROLE_FRONTEND);
-    rr_create(rr, frontend);
-    rr_prepare(frontend, 1, NS_PER_S);
-    rr_open(frontend, 1, (struct log_pos){0});
+    rr_create_stream(frontend, 1, NS_PER_S);
     rr_accept(frontend, 1, rr_entry(rr, 1, 1, 0, 1, 0x11), 0);
     rr_take(frontend, MSG_ACCEPTED);
     rr_beat(frontend, 1, 1);
