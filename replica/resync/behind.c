@@ -48,6 +48,8 @@ struct behind {
 
     bool wanted_again; /* A resync became necessary while the end of the last one was saved. */
     bool retired;
+    /* The store takes no entry while it saves the start of a resync, even after BEHIND_STOP. */
+    bool is_saving_start;
     struct list deferred_opens; /* struct deferred_open */
 };
 
@@ -141,8 +143,10 @@ static void on_drained(void *g)
         behind_tell(g, BEHIND_DRAINED);
 }
 
-static void on_begun(void *g)
+static void on_begun(void *user)
 {
+    struct replica_group *g = user;
+    g->behind->is_saving_start = false;
     if (!is_stopped(g))
         behind_tell(g, BEHIND_BEGUN);
 }
@@ -371,6 +375,7 @@ static void begin_resync(struct replica_group *g)
     struct acceptor_event ev = {
         .type = ACCEPTOR_RESYNC_START, .to = j.to, .membership = &j.membership};
     replica_step(g, &ev);
+    b->is_saving_start = true;
     store_resync_start(r->store, g->id, &j, on_begun, g);
     set_phase(g, RESYNC_BEGINNING);
 }
@@ -846,7 +851,7 @@ const char *behind_refuses_recovery(const struct replica_group *g)
     store_resync_state(g->replica->store, g->id, &st);
     if (st.stale_chunks > 0 && (g->acceptor.committed.label.flags & LABEL_CATALOG))
         return "it has only a part of the catalog; run qbd cluster rebuild-catalog";
-    bool is_saving = phase == RESYNC_MARKING || phase == RESYNC_BEGINNING ||
+    bool is_saving = phase == RESYNC_MARKING || g->behind->is_saving_start ||
                      phase == RESYNC_COMPLETING || phase == RESYNC_UNMARKING ||
                      phase == RESYNC_RECOVERING;
     return is_saving ? "it is saving the state of its resync; try again" : NULL;

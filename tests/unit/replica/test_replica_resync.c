@@ -411,6 +411,25 @@ TEST(a_recovery_keeps_what_an_unfinished_resync_has)
     }
 }
 
+/* A quarantine stops the resync, but the store still saves its start, and takes no entry so long.
+ */
+TEST(a_recovery_waits_for_the_resync_start_of_a_quarantined_member)
+{
+    struct rr *rr = left_behind(9);
+    sim_disk_timing(rr->meta)->write_ns = (struct sim_range){NS_PER_S, NS_PER_S};
+    with_sources(rr);
+    tell_target(rr);
+    awaited_phase = RESYNC_BEGINNING;
+    assert_true(sim_run_until(rr->world, is_in_awaited_phase, rr, 60 * NS_PER_S));
+    rr_command(rr_greet(rr, ROLE_MANAGER), MEMBER_QUARANTINE);
+    rr_run(rr, 10 * NS_PER_MS);
+    assert_int_equal(rr_take(order_recovery(rr, 1), MSG_DONE)->m.u.done.error, EPERM);
+    rr_run(rr, 20 * NS_PER_S);
+    assert_int_equal(rr_take(order_recovery(rr, 1), MSG_DONE)->m.u.done.error, 0);
+    assert_true(sim_run_until(rr->world, is_complete, rr, 60 * NS_PER_S));
+    rr_free(rr);
+}
+
 /* The request is passed on directly, because some phases are shorter than a round trip. */
 TEST(a_group_can_be_dropped_in_every_phase)
 {
