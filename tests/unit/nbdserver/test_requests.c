@@ -146,9 +146,10 @@ TEST(block_status_stays_within_the_request)
     fill(c, 2 * BLOCK_SIZE, 3 * BLOCK_SIZE, 5);
     drop("fe1", "d1 d2", MSG_BLOCK_STATUS);
     struct request *q = send_request(c, NBD_CMD_BLOCK_STATUS, BLOCK_SIZE + 10, BLOCK_SIZE - 3);
-    assert_true(result_of(q) == 0 && q->io.n_told == 2);
-    assert_true(q->io.told[0].length == BLOCK_SIZE - 10 && (q->io.told[0].status & NBD_STATE_ZERO));
-    assert_true(q->io.told[1].length == 7 && q->io.told[1].status == 0);
+    assert_true(result_of(q) == 0 && q->io.n_extents == 2);
+    assert_true(q->io.extents[0].length == BLOCK_SIZE - 10 &&
+                (q->io.extents[0].status & NBD_STATE_ZERO));
+    assert_true(q->io.extents[1].length == 7 && q->io.extents[1].status == 0);
 }
 
 TEST(block_status_sees_all_answered_writes)
@@ -162,7 +163,7 @@ TEST(block_status_sees_all_answered_writes)
         struct request *q =
             send_io(c, (struct nbd_io){NBD_CMD_BLOCK_STATUS, NBD_CMD_FLAG_REQ_ONE, .length = MIB});
         assert_int_equal(result_of(q), 0);
-        assert_int_equal(q->io.told[0].status & NBD_STATE_ZERO, i % 2 ? 0 : NBD_STATE_ZERO);
+        assert_int_equal(q->io.extents[0].status & NBD_STATE_ZERO, i % 2 ? 0 : NBD_STATE_ZERO);
     }
 }
 
