@@ -51,8 +51,8 @@ struct nbd_link {
     struct tls *tls;
     const struct book *book; /* With `tls`. It must have the record of the server's key. */
     bool only_asks;          /* The link sends INFO in place of GO, and no requests. */
-    uint64_t
-        admission_ns; /* The time limit for the answer to GO, or 0 for that of the handshake. */
+    /* The time limit for the answer to GO, or 0 for that of the handshake. */
+    uint64_t admission_ns;
     /* The link sets the next fields. */
     enum nbd_link_state state;
     uint64_t size_bytes;

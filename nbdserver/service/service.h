@@ -48,8 +48,8 @@ struct service_options {
     uint64_t payload_limit_bytes; /* The limit for client data in memory. 0 selects the default. */
     uint64_t retain_bytes, inflight_bytes, fail_after_ns; /* See struct volume_options. */
     uint64_t secondary_idle_ns;                           /* See struct volume_options. */
-    uint64_t
-        retain_total_bytes; /* The limit for the retained entries of all volumes, or 0 for none. */
+    /* The limit for the retained entries of all volumes, or 0 for none. */
+    uint64_t retain_total_bytes;
     /* The credentials for the other daemons and for operators. NULL selects plain text. */
     struct tls *cluster_tls;
     struct tls *client_tls;     /* The credentials for NBD clients, or NULL. */
