@@ -6,6 +6,7 @@
 #include <jansson.h>
 #include <string.h>
 
+#include "base/util/types.h"
 #include "base/util/utf8.h"
 
 /* Returns a JSON string for a text that may not be valid UTF-8, such as a path or a peer's message.
@@ -32,6 +33,11 @@ static inline void json_put_text(json_t *o, const char *key, const char *text)
 static inline void json_put_count(json_t *o, const char *key, uint64_t n)
 {
     json_object_set_new(o, key, json_integer((json_int_t)n));
+}
+
+static inline void json_put_flag(json_t *o, const char *key, bool flag)
+{
+    json_object_set_new(o, key, json_boolean(flag));
 }
 
 /* Appends the value unless the array has an equal one, and takes the reference to it. */

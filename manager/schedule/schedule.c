@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <time.h>
 
+#include "base/status/fields.h"
 #include "base/util/log.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
@@ -36,38 +37,44 @@ struct group_key schedule_key_volume(const char *key)
     return volume;
 }
 
+static const struct field record_fields[] = {
+    {FIELD("key", schedule, key)},
+    {FIELD("every_s", schedule, every_s)},
+    {FIELD("keep", schedule, keep)},
+    {FIELD("keep_backups", schedule, keep_backups)},
+    {FIELD("at", schedule, at)},
+    {FIELD("rate_bytes", schedule, rate_bytes)},
+    {FIELD("target", schedule, target)},
+    {FIELD("key_file", schedule, key_file)},
+    {FIELD("tag", schedule, tag)},
+    {FIELD("due_s", schedule, due_s)},
+    {FIELD("pending", schedule, pending)},
+    {FIELD("pending_s", schedule, pending_s)},
+    {FIELD("retry_s", schedule, retry_s)},
+    {FIELD("snapshot", schedule, snapshot)},
+    {FIELD("snapshot_s", schedule, snapshot_s)},
+    {FIELD("bookmark", schedule, bookmark)},
+    {FIELD("error", schedule, error)},
+    {FIELD("n_forced", schedule, n_forced)},
+    {FIELD("forced_keep", schedule, forced_keep)},
+    {FIELD("target_s", schedule, target_s)},
+    {FIELD("backup", schedule, backup)},
+    {FIELD("backup_s", schedule, backup_s)},
+    {FIELD("pruned", schedule, pruned)},
+    {FIELD("finished", schedule, finished)},
+    {FIELD("verified_parts", schedule, verified_parts)},
+    {FIELD("verified_s", schedule, verified_s)},
+    {FIELD("n_damaged", schedule, n_damaged)},
+    {FIELD("n_unswept", schedule, n_unswept)},
+    {FIELD("backup_retry_s", schedule, backup_retry_s)},
+    {FIELD("backup_error", schedule, backup_error)},
+    {0},
+};
+
 static struct schedule decode(const json_t *record)
 {
-    struct schedule s = {.key = field_text(record, "key"),
-                         .every_s = field_number(record, "every_s"),
-                         .keep = field_number(record, "keep"),
-                         .keep_backups = field_number(record, "keep_backups"),
-                         .at = field_text(record, "at"),
-                         .rate_bytes = field_number(record, "rate_bytes"),
-                         .target = field_text(record, "target"),
-                         .key_file = field_text(record, "key_file"),
-                         .tag = field_text(record, "tag"),
-                         .due_s = field_number(record, "due_s"),
-                         .pending = field_text(record, "pending"),
-                         .pending_s = field_number(record, "pending_s"),
-                         .retry_s = field_number(record, "retry_s"),
-                         .snapshot = field_text(record, "snapshot"),
-                         .snapshot_s = field_number(record, "snapshot_s"),
-                         .bookmark = field_text(record, "bookmark"),
-                         .error = field_text(record, "error"),
-                         .n_forced = field_number(record, "n_forced"),
-                         .forced_keep = field_number(record, "forced_keep"),
-                         .target_s = field_number(record, "target_s"),
-                         .backup = field_text(record, "backup"),
-                         .backup_s = field_number(record, "backup_s"),
-                         .pruned = field_text(record, "pruned"),
-                         .finished = field_text(record, "finished"),
-                         .verified_parts = field_number(record, "verified_parts"),
-                         .verified_s = field_number(record, "verified_s"),
-                         .n_damaged = field_number(record, "n_damaged"),
-                         .n_unswept = field_number(record, "n_unswept"),
-                         .backup_retry_s = field_number(record, "backup_retry_s"),
-                         .backup_error = field_text(record, "backup_error")};
+    struct schedule s = {0};
+    fields_decode(record_fields, record, &s); /* A missing member is "" or 0. */
     s.volume = schedule_key_volume(s.key);
     const char *slash = s.key + strlen(s.volume.text);
     s.name = *slash == '/' ? slash + 1 : "";

@@ -8,8 +8,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/util/json.h"
 #include "base/rpc/findings.h"
+#include "base/status/status.h"
 #include "base/util/log.h"
 #include "base/util/mark.h"
 #include "base/util/parse.h"
@@ -22,6 +22,8 @@
 #define VOLUMES_BYTES (LISTED_MAX * LISTED_VOLUME_BYTES)
 #define USAGE_BYTES (WIRE_BODY_MAX / 4)
 static_assert(VOLUMES_BYTES <= WIRE_BODY_MAX / 2, "the other half is plenty for the rest");
+
+static const struct merge_rule no_rules[] = {{0}};
 
 /* One service's part of the status. */
 struct part {
@@ -73,10 +75,12 @@ static void add_lookups(const struct service *s, json_t *o)
         const struct admission *a = container_of(n, struct admission, link);
         if (count++ >= LISTED_MAX)
             continue;
-        json_t *one = json_pack("{ss so ss}", "volume", a->client->asked.volume, "client",
-                                json_lossy_string(a->client->who.address), "cause", a->cause);
-        json_put_count(one, "waiting_ms", (io_now(s->reactor) - a->since_ns) / NS_PER_MS);
-        json_array_append_new(list, one);
+        struct reported_outage lookup = {
+            .volume = a->client->asked.volume,
+            .client = a->client->who.address,
+            .cause = a->cause,
+            .waiting_ms = (int64_t)((io_now(s->reactor) - a->since_ns) / NS_PER_MS)};
+        json_array_append_new(list, fields_encode(status_lookup_fields, &lookup));
     }
     json_put_count(o, "n_lookups", count);
     json_object_set_new(o, "lookups", list);
@@ -90,13 +94,14 @@ static json_t *describe_outage(const struct served_volume *sv, uint64_t now)
     if (r->waiting_ns < REPORT_STALL_NS && !r->error && unserved_ns < REPORT_STALL_NS)
         return NULL;
     MARK("front end: its status lists an outage");
-    json_t *o = json_pack("{so si so}", "volume", json_lossy_string(sv->relay.export.name), "error",
-                          (int)r->error, "cause", json_lossy_string(r->cause));
-    json_object_set_new(o, "standby", json_boolean(r->role == REPORT_STANDBY));
-    json_put_count(o, "group", sv->group);
-    json_put_count(o, "waiting_ms", r->waiting_ns / NS_PER_MS);
-    json_put_count(o, "unserved_ms", unserved_ns / NS_PER_MS);
-    return o;
+    struct reported_outage outage = {.volume = sv->relay.export.name,
+                                     .cause = r->cause,
+                                     .waiting_ms = (int64_t)(r->waiting_ns / NS_PER_MS),
+                                     .unserved_ms = (int64_t)(unserved_ns / NS_PER_MS),
+                                     .group = sv->group,
+                                     .error = (int)r->error,
+                                     .standby = r->role == REPORT_STANDBY};
+    return fields_encode(status_outage_fields, &outage);
 }
 
 /* The reports say the same, but they may reach no replica, and a replica that restarts forgets
@@ -259,24 +264,6 @@ static void describe(struct reactor_call *c)
     reactor_return(c);
 }
 
-/* Adds the part's numbers to those of the sum, and appends its lists. */
-static void merge(json_t *sum, json_t *part)
-{
-    for (void *it = json_object_iter(part); it; it = json_object_iter_next(part, it)) {
-        const char *key = json_object_iter_key(it);
-        json_t *from = json_object_iter_value(it), *to = json_object_get(sum, key);
-        if (!to)
-            json_object_set(sum, key, from);
-        else if (json_is_object(to))
-            merge(to, from);
-        else if (json_is_integer(to))
-            json_integer_set(to, json_integer_value(to) + json_integer_value(from));
-        else
-            for (size_t i = 0; i < json_array_size(from) && json_array_size(to) < LISTED_MAX; i++)
-                json_array_append(to, json_array_get(from, i));
-    }
-}
-
 static void answer(struct gathering *g)
 {
     struct service *s = g->service;
@@ -284,7 +271,7 @@ static void answer(struct gathering *g)
     timer_cancel(s->reactor, &g->timeout);
     for (unsigned i = 0; i < g->n; i++) {
         if (g->part[i].here)
-            merge(g->status, g->part[i].json);
+            fields_merge(g->status, g->part[i].json, no_rules, LISTED_MAX);
         else
             json_array_append_new(json_object_get(g->status, "missing_threads"), json_integer(i));
     }
@@ -340,7 +327,7 @@ static json_t *describe_process(const struct service *s)
 json_t *status_peek(const struct service *s)
 {
     json_t *status = describe_process(s), *part = describe_service(s, 0);
-    merge(status, part);
+    fields_merge(status, part, no_rules, LISTED_MAX);
     json_decref(part);
     return status;
 }

@@ -11,7 +11,7 @@
 
 #include "base/daemon/write_check.h"
 #include "base/rpc/findings.h"
-#include "base/util/json.h"
+#include "base/status/status.h"
 #include "replica/group/obstacles.h"
 #include "replica/resync/behind.h"
 #include "replica/scrub/failed_reads.h"
@@ -99,10 +99,8 @@ static json_t *stale_json(const struct replica_group *g)
 static json_t *ids_json(const struct uuid *id, unsigned n)
 {
     json_t *a = json_array();
-    for (unsigned i = 0; i < n; i++) {
-        char text[37];
-        json_array_append_new(a, json_string(uuid_format(&id[i], text)));
-    }
+    for (unsigned i = 0; i < n; i++)
+        json_array_append_new(a, fields_encode(status_identity_fields, &id[i]));
     return a;
 }
 
@@ -273,15 +271,6 @@ static void set_unless_empty(json_t *o, const char *key, json_t *array)
     json_decref(array);
 }
 
-static void add_snapshots(const struct replica_group *g, json_t *o)
-{
-    const struct store *store = g->replica->store;
-    json_object_set_new(o, "snapshots",
-                        json_integer(table_count_snapshots(store_table(store, g->id))));
-    json_object_set_new(o, "snapshot_bytes",
-                        json_integer((json_int_t)store_snapshot_bytes(store, g->id)));
-}
-
 static json_t *group_json(struct replica_group *g, uint64_t now)
 {
     const struct acceptor *a = &g->acceptor;
@@ -300,7 +289,8 @@ static json_t *group_json(struct replica_group *g, uint64_t now)
         a->match_valid && a->stream != ACCEPTOR_NO_LINK);
     json_object_set_new(o, "used_bytes",
                         json_integer((json_int_t)store_used_bytes(g->replica->store, g->id)));
-    add_snapshots(g, o);
+    json_put_count(o, "snapshots", table_count_snapshots(store_table(g->replica->store, g->id)));
+    json_put_count(o, "snapshot_bytes", store_snapshot_bytes(g->replica->store, g->id));
     char id[37];
     json_object_set_new(o, "name", json_string(a->committed.label.name));
     json_object_set_new(o, "member", json_string(uuid_format(&a->identity, id)));
@@ -371,38 +361,31 @@ static json_t *store_json(struct replica *r)
                   "write_us", (json_int_t)(st.wal.write_ns_ewma / 1000), "torn_batches",
                   (json_int_t)st.wal.torn_batches, "rotten_batches",
                   (json_int_t)st.wal.rotten_batches, "lost_slots", (json_int_t)st.wal.lost_slots);
-    const struct {
-        const char *name;
-        uint64_t value;
-    } numbers[] = {
-        {"capacity_bytes", st.capacity_bytes},
-        {"shards_at_capacity", st.provisioned_bytes >= st.capacity_bytes},
-        {"provisioned_bytes", st.provisioned_bytes},
-        {"used_bytes", st.provisioned_bytes - st.free_bytes},
-        {"reserved_bytes", st.reserved_bytes},
-        {"retired_bytes", st.retired_bytes},
-        {"discarded_bytes", st.discarded_bytes},
-        {"groups", st.groups},
-        {"dropped_groups", st.dropped_groups},
-        {"groups_max", st.groups_max},
-        {"regions", st.regions},
-        {"regions_max", st.regions_max},
-        {"overlay_bytes", st.overlay_bytes},
-        {"overlay_peak_bytes", st.overlay_peak_bytes},
-        {"map_cache_bytes", st.map_cache_bytes},
-        {"checkpoint", st.checkpoint},
-        {"checkpoints_done", st.checkpoints_done},
-        {"write_back_bytes", st.write_back_bytes},
-        {"map_written_bytes", st.map_written_bytes},
-        {"large_bytes", st.large_bytes},
-        {"bad_blocks", st.bad_blocks},
-        {"repaired_blocks", st.repaired_blocks},
-        {"replaced_pages", st.replaced_pages},
-    };
     json_t *o = json_pack("{s:o, s:b, s:b, s:b}", "wal", wal, "checkpointing", st.checkpointing,
                           "can_grow", st.can_grow, "full", store_is_full(r->store));
-    for (size_t i = 0; i < ARRAY_LEN(numbers); i++)
-        json_object_set_new(o, numbers[i].name, json_integer((json_int_t)numbers[i].value));
+    json_put_count(o, "capacity_bytes", st.capacity_bytes);
+    json_put_count(o, "shards_at_capacity", st.provisioned_bytes >= st.capacity_bytes);
+    json_put_count(o, "provisioned_bytes", st.provisioned_bytes);
+    json_put_count(o, "used_bytes", st.provisioned_bytes - st.free_bytes);
+    json_put_count(o, "reserved_bytes", st.reserved_bytes);
+    json_put_count(o, "retired_bytes", st.retired_bytes);
+    json_put_count(o, "discarded_bytes", st.discarded_bytes);
+    json_put_count(o, "groups", st.groups);
+    json_put_count(o, "dropped_groups", st.dropped_groups);
+    json_put_count(o, "groups_max", st.groups_max);
+    json_put_count(o, "regions", st.regions);
+    json_put_count(o, "regions_max", st.regions_max);
+    json_put_count(o, "overlay_bytes", st.overlay_bytes);
+    json_put_count(o, "overlay_peak_bytes", st.overlay_peak_bytes);
+    json_put_count(o, "map_cache_bytes", st.map_cache_bytes);
+    json_put_count(o, "checkpoint", st.checkpoint);
+    json_put_count(o, "checkpoints_done", st.checkpoints_done);
+    json_put_count(o, "write_back_bytes", st.write_back_bytes);
+    json_put_count(o, "map_written_bytes", st.map_written_bytes);
+    json_put_count(o, "large_bytes", st.large_bytes);
+    json_put_count(o, "bad_blocks", st.bad_blocks);
+    json_put_count(o, "repaired_blocks", st.repaired_blocks);
+    json_put_count(o, "replaced_pages", st.replaced_pages);
     if (st.regions > st.regions_max / 2)
         json_object_set_new(o, "regions_by_volume", most_regions_json(r));
     return o;
@@ -518,65 +501,38 @@ json_t *replica_status_of(struct replica *r, uint64_t only)
 
 /* ---- the reply ---- */
 
-static void keep_codes_only(json_t *problems)
+/*
+ * Shortens a status that does not fit into one message. The traces go first, and then groups. A
+ * reader gets both by asking for one group. It gets the scrub's findings in no other way, so they
+ * go only to make room for the two members that one group can have. Returns false if nothing is
+ * left.
+ */
+static bool shorten(json_t *status)
 {
-    size_t i;
-    json_t *problem;
-    json_array_foreach(problems, i, problem) {
-        json_object_del(problem, "message");
-        json_object_del(problem, "advice");
+    json_t *groups = json_object_get(status, "groups"), *scrub = json_object_get(status, "scrub");
+    size_t n = json_array_size(groups), n_kept = n * 3 / 4, n_removed = 0;
+    for (size_t i = 0; i < n; i++)
+        n_removed += json_object_del(json_array_get(groups, i), "trace") == 0;
+    for (size_t i = 0; n <= 2 && !n_removed && i < 2; i++) {
+        json_t *pass = json_object_get(scrub, i ? "last" : "now");
+        n_removed += json_object_del(pass, "unrepaired") == 0;
+        n_removed += json_object_del(pass, "undecided") == 0;
     }
-}
-
-static bool omit_half(json_t *status, json_t *groups)
-{
-    size_t n = json_array_size(groups);
-    json_t *omitted = json_object_get(status, "groups_omitted");
-    json_integer_set(omitted, json_integer_value(omitted) + (json_int_t)(n - n / 2));
-    for (size_t i = n; i-- > n / 2;) {
+    if (n_removed > 0)
+        return true;
+    json_put_count(status, "groups_omitted",
+                   (uint64_t)json_number_or(status, "groups_omitted", 0) + n - n_kept);
+    for (size_t i = n; i-- > n_kept;) {
         json_array_remove(groups, i);
-        json_array_remove(json_object_get(json_object_get(status, "scrub"), "groups"), i);
+        json_array_remove(json_object_get(scrub, "groups"), i);
     }
     return n > 0;
-}
-
-/*
- * Shortens a status that does not fit into one message. Each step removes more. The last steps
- * list fewer groups. Returns false if no step is left.
- */
-static bool shorten(json_t *status, unsigned step)
-{
-    json_t *groups = json_object_get(status, "groups"), *scrub = json_object_get(status, "scrub"),
-           *group;
-    size_t i;
-    if (step == 0) {
-        json_array_foreach(groups, i, group)
-            json_object_del(group, "trace");
-    } else if (step == 1) {
-        for (i = 0; i < 2; i++) {
-            json_t *report = json_object_get(scrub, i ? "last" : "now");
-            json_object_del(report, "unrepaired");
-            json_object_del(report, "undecided");
-        }
-    } else if (step == 2) {
-        json_array_foreach(groups, i, group)
-            keep_codes_only(json_object_get(group, "problems"));
-    } else if (step == 3) {
-        json_array_foreach(groups, i, group)
-            reports_drop_stalls_of_others(json_object_get(group, "frontends"));
-    } else if (step == 4) {
-        json_array_foreach(groups, i, group)
-            reports_keep_essential(json_object_get(group, "frontends"));
-    } else {
-        return omit_half(status, groups);
-    }
-    return true;
 }
 
 void status_send(struct replica *r, struct reply_to to, json_t *status)
 {
     char *json = json_dumps(status, JSON_COMPACT);
-    for (unsigned step = 0; json && strlen(json) > WIRE_BODY_MAX && shorten(status, step); step++) {
+    while (json && strlen(json) > WIRE_BODY_MAX && shorten(status)) {
         free(json);
         json = json_dumps(status, JSON_COMPACT);
     }

@@ -13,6 +13,7 @@
  * reply; part[0] must not be NULL. The caller owns the returned reference.
  */
 struct json_t *status_join(struct json_t *const *part, unsigned n);
+/* Sends the status, and shortens it in place if it must. The caller keeps its reference. */
 void status_send(struct replica *r, struct reply_to to, struct json_t *status);
 /* These return true if the status has a fault of this one group, or of the shard. */
 bool status_group_has_problem(const struct replica_group *g);

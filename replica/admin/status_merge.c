@@ -1,58 +1,29 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Merges the statuses of a replica's shards. Lists are concatenated and counters are summed. */
-#include <jansson.h>
-#include <string.h>
-
+#include "base/status/fields.h"
 #include "replica/admin/status.h"
 
-/*
- * Most numbers are summed. The write time and a scrub's end time take the maximum. The scrub's pass
- * (the pass that every shard has reached) and group take the minimum.
- */
-static json_int_t join_number(const char *name, json_int_t a, json_int_t b)
-{
-    if (strcmp(name, "write_us") == 0 || strcmp(name, "finished_at") == 0)
-        return a > b ? a : b;
-    if (strcmp(name, "pass") == 0 || strcmp(name, "group") == 0)
-        return a < b ? a : b;
-    return a + b;
-}
+static const struct merge_rule rules[] = {
+    {"pid", MERGE_FIRST},
+    {"uptime_ms", MERGE_FIRST},
+    {"write_us", MERGE_MAX},
+    {"finished_at", MERGE_MAX}, /* Of a scrub. */
+    {"pass", MERGE_MIN},        /* The pass of the scrub that every shard has reached. */
+    {"group", MERGE_MIN},
+    {"last_disk_error", MERGE_FIRST}, /* status_join() replaces these two. */
+    {"scrub", MERGE_FIRST},
+    {0},
+};
 
-/* Merges b into a. The strings of a do not change. */
-static void join(json_t *a, json_t *b)
+static void add_report(json_t *scrub, const char *key, json_t *report)
 {
-    const char *name;
-    json_t *from;
-    json_object_foreach(b, name, from) {
-        json_t *to = json_object_get(a, name);
-        if (!to)
-            json_object_set(a, name, from);
-        else if (json_is_object(to) && json_is_object(from))
-            join(to, from);
-        else if (json_is_array(to) && json_is_array(from))
-            json_array_extend(to, from);
-        else if (json_is_integer(to) && json_is_integer(from))
-            json_integer_set(to,
-                             join_number(name, json_integer_value(to), json_integer_value(from)));
-        else if (json_is_true(from))
-            json_object_set(a, name, from);
-    }
+    json_auto_t *part = json_pack("{sO}", key, report);
+    fields_merge(scrub, part, rules, SIZE_MAX);
 }
 
 static json_int_t pass_of(json_t *scrub, const char *report)
 {
     return json_integer_value(json_object_get(json_object_get(scrub, report), "pass"));
-}
-
-static void add_report(json_t *to, const char *name, json_t *report)
-{
-    json_t *old = json_object_get(to, name), *copy = json_deep_copy(report);
-    if (!old) {
-        json_object_set_new(to, name, copy);
-        return;
-    }
-    join(old, copy);
-    json_decref(copy);
 }
 
 /*
@@ -90,48 +61,29 @@ static json_t *join_scrubs(json_t *const *part, unsigned n)
     return all;
 }
 
-/* Keeps the most recent error. */
-static void join_disk_error(json_t *all, json_t *part)
+static int64_t disk_error_age_ms(json_t *status)
 {
-    json_t *old = json_object_get(all, "last_disk_error"),
-           *new = json_object_get(part, "last_disk_error");
-    if (new && (!old || json_integer_value(json_object_get(new, "ago_ms")) <
-                            json_integer_value(json_object_get(old, "ago_ms"))))
-        json_object_set(all, "last_disk_error", new);
+    return json_number_or(json_object_get(status, "last_disk_error"), "ago_ms", INT64_MAX);
 }
 
 json_t *status_join(json_t *const *part, unsigned n)
 {
-    static const char *const joined[] = {"groups",   "groups_omitted", "group_states",
-                                         "problems", "store",          "counters"};
-    json_t *here[SHARDS_MAX], *all = json_copy(part[0]);
-    json_t *stores = json_array();
+    json_t *here[SHARDS_MAX], *all = json_object(), *stores = json_array();
     unsigned n_here = 0;
+    assert(n <= SHARDS_MAX && part[0]);
     for (unsigned i = 0; i < n; i++) {
-        json_t *store = json_object_get(part[i], "store");
-        json_array_append_new(stores, store ? json_incref(store) : json_null());
-        if (part[i])
-            here[n_here++] = part[i];
-    }
-    for (unsigned k = 0; k < sizeof joined / sizeof joined[0]; k++)
-        json_object_set_new(all, joined[k], json_deep_copy(json_object_get(part[0], joined[k])));
-    for (unsigned i = 1; i < n_here; i++) {
-        for (unsigned k = 0; k < sizeof joined / sizeof joined[0]; k++) {
-            json_t *to = json_object_get(all, joined[k]),
-                   *from = json_object_get(here[i], joined[k]);
-            if (json_is_array(to))
-                json_array_extend(to, from);
-            else if (json_is_integer(to))
-                json_integer_set(to, json_integer_value(to) + json_integer_value(from));
-            else
-                join(to, from);
-        }
-        join_disk_error(all, here[i]);
-        if (json_object_size(json_object_get(here[i], "group_states")) > 0)
-            json_object_set(all, "state", json_object_get(here[i], "state"));
+        json_array_append(stores, part[i] ? json_object_get(part[i], "store") : json_null());
+        if (!part[i])
+            continue;
+        here[n_here++] = part[i];
+        fields_merge(all, part[i], rules, SIZE_MAX);
+        if (disk_error_age_ms(part[i]) < disk_error_age_ms(all))
+            json_object_set(all, "last_disk_error", json_object_get(part[i], "last_disk_error"));
+        if (json_object_size(json_object_get(part[i], "group_states")) > 0)
+            json_object_set(all, "state", json_object_get(part[i], "state"));
     }
     json_object_set_new(all, "scrub", join_scrubs(here, n_here));
     json_object_set_new(all, "stores", stores);
-    json_object_set_new(all, "shards", json_integer((json_int_t)n));
+    json_put_count(all, "shards", n);
     return all;
 }

@@ -6,7 +6,7 @@
 #include <stdlib.h>
 
 #include "base/proto/cluster.h"
-#include "base/util/json.h"
+#include "base/status/status.h"
 #include "base/util/log.h"
 
 #define FRONTENDS_KEPT 8u
@@ -158,93 +158,31 @@ struct reports_summary reports_summarize(const struct reports *all, const struct
     return sum;
 }
 
-static json_t *ms_json(uint64_t ns)
-{
-    return json_integer((json_int_t)(ns / NS_PER_MS));
-}
-
 static json_t *report_json(const struct frontend_report *f, uint64_t now_ns)
 {
-    static const char *const role[] = {[REPORT_SERVING] = "serving",
-                                       [REPORT_STANDBY] = "standby",
-                                       [REPORT_WAITING] = "waiting",
-                                       [REPORT_STOPPED] = "stopped"};
     const struct report *r = &f->report;
-    json_t *stalled = json_array();
-    for (uint32_t i = 0; i < r->n_stalls; i++) {
-        char id[37];
-        json_array_append_new(stalled, json_pack("{s:s, s:o, s:o}", "replica",
-                                                 uuid_format(&r->stall[i].replica, id), "for_ms",
-                                                 ms_json(r->stall[i].for_ns), "reason",
-                                                 json_lossy_string(r->stall[i].reason)));
-    }
-    json_t *o =
-        json_pack("{s:s, s:s, s:b, s:o, s:I, s:I, s:o, s:I, s:o, s:o}", "name", f->name, "role",
-                  role[r->role], "connected", f->connected, "age_ms", ms_json(now_ns - f->made_ns),
-                  "round", (json_int_t)f->round, "clients", (json_int_t)r->n_clients, "waiting_ms",
-                  ms_json(r->waiting_ns), "error", (json_int_t)r->error, "cause",
-                  json_lossy_string(r->cause), "stalled", stalled);
-    /*
-     * Distinguishes front ends with the same name. The whole identity would take too much space in
-     * the status.
+    struct reported_stall stalls[MEMBERS_MAX];
+    for (uint32_t i = 0; i < r->n_stalls; i++)
+        stalls[i] = (struct reported_stall){
+            r->stall[i].replica, (int64_t)(r->stall[i].for_ns / NS_PER_MS), r->stall[i].reason};
+    /* It tells front ends with the same name apart. The whole identity would take too much space.
      */
     uint32_t process;
     memcpy(&process, f->identity.b, sizeof process);
-    json_object_set_new(o, "process", json_integer(process));
-    if (r->accept_error)
-        json_object_set_new(o, "accept_error", json_integer(r->accept_error));
-    return o;
-}
-
-static bool has_number(json_t *o, const char *key)
-{
-    return json_integer_value(json_object_get(o, key)) != 0;
-}
-
-static bool has_role(json_t *report, const char *role)
-{
-    return strcmp(json_string_value(json_object_get(report, "role")), role) == 0;
-}
-
-/*
- * A front end that does not serve affects the volume's health only if its own clients are in
- * trouble.
- */
-static bool affects_clients(json_t *report)
-{
-    return has_role(report, "serving") ||
-           json_integer_value(json_object_get(report, "waiting_ms")) >=
-               (json_int_t)(REPORT_STALL_NS / NS_PER_MS) ||
-           has_number(report, "error") || has_number(report, "accept_error");
-}
-
-void reports_drop_stalls_of_others(json_t *reports)
-{
-    size_t i;
-    json_t *report;
-    json_array_foreach(reports, i, report)
-        if (!has_role(report, "serving"))
-            json_object_del(report, "stalled");
-}
-
-void reports_keep_essential(json_t *reports)
-{
-    size_t i;
-    json_t *stall;
-    bool kept_other = false;
-    for (size_t k = 0; k < json_array_size(reports);) {
-        json_t *report = json_array_get(reports, k);
-        bool serves =
-            has_role(report, "serving") && json_is_true(json_object_get(report, "connected"));
-        json_array_foreach(json_object_get(report, "stalled"), i, stall)
-            json_object_del(stall, "reason");
-        if (serves || (!kept_other && (affects_clients(report) || json_array_size(reports) == 1))) {
-            kept_other |= !serves;
-            k++;
-        } else {
-            json_array_remove(reports, k);
-        }
-    }
+    struct relayed_report relayed = {.name = f->name,
+                                     .cause = r->cause,
+                                     .role = r->role,
+                                     .connected = f->connected,
+                                     .error = (int)r->error,
+                                     .accept_error = (int)r->accept_error,
+                                     .process = process,
+                                     .round = (int64_t)f->round,
+                                     .age_ms = (int64_t)((now_ns - f->made_ns) / NS_PER_MS),
+                                     .waiting_ms = (int64_t)(r->waiting_ns / NS_PER_MS),
+                                     .n_clients = r->n_clients,
+                                     .stalls = stalls,
+                                     .n_stalls = r->n_stalls};
+    return fields_encode(status_report_fields, &relayed);
 }
 
 json_t *reports_json(const struct reports *all, uint64_t now_ns)

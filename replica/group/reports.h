@@ -43,10 +43,5 @@ struct reports_summary reports_summarize(const struct reports *all, const struct
                                          uint64_t now_ns);
 /* Returns an array with one object for each front end. The caller owns the reference. */
 struct json_t *reports_json(const struct reports *all, uint64_t now_ns);
-/* These two shorten such an array when the status is too large. The first removes the stalls that
- * front ends see while they do not serve. The second keeps only the front ends that serve and the
- * newest other one whose clients are in trouble, and removes the reasons of stalls. */
-void reports_drop_stalls_of_others(struct json_t *reports);
-void reports_keep_essential(struct json_t *reports);
 
 #endif

@@ -10,6 +10,7 @@
 #include <jansson.h>
 #include <stdlib.h>
 
+#include "base/status/status.h"
 #include "replica/group/group.h"
 
 #define FAILED_READS_MAX 8u /* The newest ones are kept, which are the same on all replicas. */
@@ -127,13 +128,11 @@ json_t *failed_reads_json(const struct replica_group *g)
     json_t *all = json_array();
     for (unsigned i = 0; f && i < f->n; i++) {
         const struct snapshot_row *row = find_snapshot(g, f->at[i].view);
-        json_array_append_new(
-            all,
-            json_pack("{sI ss*}", "offset",
-                      (json_int_t)group_volume_block(g, f->at[i].block) * BLOCK_SIZE, "snapshot",
-                      !row           ? NULL
-                      : row->name[0] ? row->name
-                                     : "(deleted)"));
+        struct unreadable_block b = {.offset = (int64_t)group_volume_block(g, f->at[i].block) *
+                                               BLOCK_SIZE};
+        if (row)
+            b.snapshot = row->name[0] ? row->name : "(deleted)";
+        json_array_append_new(all, fields_encode(status_unreadable_fields, &b));
     }
     return all;
 }

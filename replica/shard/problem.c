@@ -5,7 +5,7 @@
 #include <stdarg.h>
 #include <stdio.h>
 
-#include "base/util/json.h"
+#include "base/status/status.h"
 
 #define TEXT_MAX_BYTES 1024
 
@@ -16,7 +16,6 @@ void problem_add(json_t *problems, const char *code, const char *advice, const c
     va_start(ap, fmt);
     vsnprintf(message, sizeof message, fmt, ap);
     va_end(ap);
-    json_array_append_new(problems, json_pack("{s:s, s:o, s:o}", "code", code, "message",
-                                              json_lossy_string(message), "advice",
-                                              json_lossy_string(advice)));
+    struct reported_problem problem = {code, message, advice};
+    json_array_append_new(problems, fields_encode(status_problem_fields, &problem));
 }

@@ -103,7 +103,7 @@ void problems_add_reported(struct problems *p, const char *subject,
 {
     for (size_t i = 0; i < n; i++)
         problems_add(p, HEALTH_WARNING, reported[i].code, subject, reported[i].advice, "%s",
-                     reported[i].message);
+                     reported[i].message ? reported[i].message : reported[i].code);
 }
 
 void problems_add_bad_key(struct problems *p, const char *subject, const char *bad_key)

@@ -4,7 +4,7 @@
 #ifndef QBD_MANAGER_VIEW_HEALTH_PROBLEMS_H
 #define QBD_MANAGER_VIEW_HEALTH_PROBLEMS_H
 
-#include "manager/view/inventory/status.h"
+#include "base/status/status.h"
 
 #define PROBLEM_VOLUMES_NAMED 5u
 

@@ -14,7 +14,7 @@
 #include "base/util/hash.h"
 #include "base/util/list.h"
 #include "base/util/why.h"
-#include "manager/view/inventory/status.h"
+#include "base/status/status.h"
 
 #define INVENTORY_SHARDS_MAX 16u
 #define INVENTORY_RETURN_NS (20 * NS_PER_S) /* See inventory_node.n_returns. */

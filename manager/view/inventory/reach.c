@@ -40,7 +40,8 @@ bool reach_is_steady(const struct inventory_node *n, uint64_t now_ns)
 
 static bool has_told(const struct inventory *inv, const struct inventory_node *manager)
 {
-    return manager && manager->status.json && manager->status.book_digest == inv->book_digest;
+    return manager && manager->status.json &&
+           (uint64_t)manager->status.book_digest == inv->book_digest;
 }
 
 static bool lists(const struct uuid *list, size_t count, const struct inventory_node *n)

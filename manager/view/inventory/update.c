@@ -320,16 +320,11 @@ void inventory_take_status(struct inventory *inv, struct inventory_node *n, json
 {
     status_clear(&n->status);
     n->status_ns = now_ns;
-    if (n->node.role == ROLE_REPLICA) {
-        n->status = status_decode_disk(status);
+    n->status = status_decode(n->node.role, status);
+    if (n->node.role == ROLE_REPLICA)
         inventory_take_details(inv, n, status, now_ns);
+    if (n->node.role != ROLE_FRONTEND)
         return;
-    }
-    if (n->node.role == ROLE_MANAGER) {
-        n->status = status_decode_manager(status);
-        return;
-    }
-    n->status = status_decode_frontend(status);
     if (json_object_get(json_object_get(status, "findings"), FINDING_MOVED))
         n->own_move_ns = now_ns;
     sample_counter(&n->reads, n, "reads");

@@ -4,6 +4,7 @@
 #include <errno.h>
 #include <jansson.h>
 
+#include "replica/scrub/scrub_internal.h"
 #include "replica/store/store_internal.h"
 #include "replica/store/disk/superblock.h"
 #include "tests/lib/replica/replica_harness.h"
@@ -324,13 +325,20 @@ TEST(the_status_fits_with_the_reports_of_many_front_ends)
             }
         }
     }
+    for (unsigned shard = 0; shard < SHARDS; shard++)
+        rr->shards.replica[shard]->scrub->last.id = 1;
     char *text = rr_status(rr);
     json_t *status = json_loads(text, 0, NULL), *groups = json_object_get(status, "groups");
-    assert_int_equal(json_array_size(groups), STATUS_GROUPS_MAX);
-    json_t *kept = json_object_get(json_array_get(groups, 0), "frontends");
-    assert_int_equal(json_array_size(kept), 2);
-    assert_string_equal(json_string_value(json_object_get(json_array_get(kept, 0), "name")), "f5");
-    assert_int_equal(json_array_size(json_object_get(json_array_get(kept, 1), "stalled")), 2);
+    assert_int_equal(json_array_size(groups) + number(status, "groups_omitted"), STATUS_GROUPS_MAX);
+    assert_int_equal(json_array_size(json_object_get(json_array_get(groups, 0), "frontends")), 8);
+    /* Only this list tells the manager which volumes are damaged, and must keep their snapshots. */
+    assert_non_null(strstr(text, "\"unrepaired\":"));
+    json_decref(status);
+    /* A group that the list omits is described in full on request. */
+    rr_say(tool, (struct msg){.type = MSG_STATUS, .group = STATUS_GROUPS_MAX});
+    status = json_loads(rr_take(tool, MSG_STATUS_REPLY)->json, 0, NULL);
+    groups = json_object_get(status, "groups");
+    assert_int_equal(json_array_size(json_object_get(json_array_get(groups, 0), "frontends")), 8);
     json_decref(status);
     free(text);
     rr_free(rr);

@@ -1,16 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The parts of the daemons' JSON status on which the health depends.
+/* The parts of the daemons' JSON status on which the health depends. Daemons encode them, and
+ * managers decode them, with the same tables. The other parts are figures that are only passed on.
  *
  * A zeroed struct means that there is no status. Texts belong to `json`. `bad_key` names a key that
  * is missing or has a wrong value, and the health reports that as a problem. */
-#ifndef QBD_MANAGER_VIEW_INVENTORY_STATUS_H
-#define QBD_MANAGER_VIEW_INVENTORY_STATUS_H
+#ifndef QBD_BASE_STATUS_STATUS_H
+#define QBD_BASE_STATUS_STATUS_H
 
+#include "base/proto/msg.h"
 #include "base/proto/report.h"
-#include "base/util/json.h"
+#include "base/status/fields.h"
 
 struct reported_problem {
-    const char *code, *message, *advice;
+    const char *code, *message, *advice; /* The message may be NULL. */
 };
 
 struct reported_stall {
@@ -45,9 +47,10 @@ struct member_detail {
     size_t n_problems, n_reports, n_failed_reads, n_uncommitted_voters;
 };
 
-/* A volume that a front end cannot serve. A lookup has only the first three fields. */
+/* A volume that a front end cannot serve. A lookup has only the texts and waiting_ms. */
 struct reported_outage {
     const char *volume, *cause;
+    const char *client; /* Only for a lookup: the address of the client that waits. */
     int64_t waiting_ms, unserved_ms;
     uint64_t group;
     int error;
@@ -63,8 +66,10 @@ struct scrub_findings {
 struct daemon_status {
     json_t *json;
     const char *bad_key;
+    const struct field *fields; /* The table that has decoded it. */
 
     /* Only for a disk: */
+    const char *state;
     const char *failure; /* Why the daemon runs only to report its failure, or NULL. */
     struct reported_problem *problems;
     size_t n_problems;
@@ -74,21 +79,25 @@ struct daemon_status {
     int accept_error;
     int64_t uptime_ms, n_clients, n_volumes_open;
     struct reported_outage *lookups, *outages;
+    int *missing_threads;
     size_t n_lookups, n_outages, n_missing_threads;
 
-    /* Only for a manager (reach.h): */
+    /* Only for a manager (manager/view/inventory/reach.h): */
     bool leads, can_lead;
-    const char *leader; /* The manager that it takes for the leader, or NULL. */
-    uint64_t book_digest;
+    const char *leader;    /* The manager that it takes for the leader, or NULL. */
+    int64_t book_digest;   /* JSON has only signed numbers. */
     uint64_t wall_clock_s; /* At inventory_node.status_ns, or 0. */
     struct uuid *unreached, *unsteady;
     size_t n_unreached, n_unsteady;
 };
 
+/* The tables of the structs above, for fields_encode(). */
+extern const struct field status_problem_fields[], status_report_fields[],
+    status_unreadable_fields[], status_lookup_fields[], status_outage_fields[],
+    status_identity_fields[];
+
 /* These functions take the reference to `json`. */
-struct daemon_status status_decode_disk(json_t *json);
-struct daemon_status status_decode_frontend(json_t *json);
-struct daemon_status status_decode_manager(json_t *json);
+struct daemon_status status_decode(enum node_role role, json_t *json);
 struct member_detail *status_decode_member(json_t *json);
 
 void status_clear(struct daemon_status *s);
