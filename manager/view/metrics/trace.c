@@ -17,10 +17,52 @@ json_t *trace_find(json_t *array, const char *name)
     return NULL;
 }
 
-void trace_add_replica(json_t *replica, json_t *disk_status)
+/* ---- collecting ---- */
+
+static json_t *replica_to_ask(const struct trace_collector *c)
 {
-    json_t *member = json_array_get(json_object_get(disk_status, "groups"), 0);
-    json_object_set(replica, "trace", json_object_get(member, "trace"));
+    return json_array_get(json_object_get(json_array_get(c->volumes, c->index), "replicas"),
+                          c->step - 1);
+}
+
+bool trace_next_question(struct trace_collector *c)
+{
+    c->daemon = c->frontend;
+    c->group = c->volume;
+    for (json_t *volume; (volume = json_array_get(c->volumes, c->index)); c->index++, c->step = 0) {
+        struct uuid id;
+        c->daemon = c->frontend;
+        c->group = (uint64_t)json_number_or(volume, "group", 0);
+        /* The list of all volumes has little room for traces. */
+        if (c->step == 0 && !c->volume && !json_object_get(c->silent, c->daemon.name) &&
+            (!json_object_get(volume, "trace") || json_number_or(volume, "groups_open", 1) > 1))
+            return true;
+        for (c->step += c->step == 0; replica_to_ask(c); c->step++)
+            if (uuid_parse(json_text_or(replica_to_ask(c), "identity", ""), &id) == 0 &&
+                book_find(c->book, &id, &c->daemon) && !(c->daemon.flags & NODE_REMOVED) &&
+                !json_object_get(c->silent, c->daemon.name))
+                return true;
+        json_array_extend(c->volumes, json_object_get(volume, "parts"));
+    }
+    return !c->volumes;
+}
+
+void trace_take_answer(struct trace_collector *c, json_t *status)
+{
+    json_t *listed = json_object_get(status, "volumes");
+    json_t *member = json_array_get(json_object_get(status, "groups"), 0);
+    if (!status)
+        json_put_flag(c->silent, c->daemon.name, true);
+    if (!c->volumes) {
+        c->volumes = listed ? json_incref(listed) : json_array();
+    } else {
+        if (c->step == 0)
+            json_object_update(json_array_get(c->volumes, c->index), json_array_get(listed, 0));
+        else
+            json_object_set(replica_to_ask(c), "trace", json_object_get(member, "trace"));
+        c->step++;
+    }
+    json_decref(status);
 }
 
 /* ---- differences ---- */

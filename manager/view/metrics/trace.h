@@ -12,7 +12,7 @@
 #define QBD_MANAGER_VIEW_METRICS_TRACE_H
 
 #include "base/util/json.h"
-#include "base/proto/membership.h"
+#include "base/rpc/book.h"
 
 /* A replica receives a write, waits for the WAL, writes to it, and answers. */
 #define TRACE_STAGES 4u
@@ -47,15 +47,32 @@ struct trace_report {
     json_t *samples;
 };
 
+/* Collects a front end's descriptions of its volumes, and adds the trace of each replica. It does
+ * no I/O. While trace_next_question() returns true, the owner sends `daemon` a STATUS for `group`,
+ * and calls trace_take_answer(). The owner sets the first four fields, and zeroes the others. */
+struct trace_collector {
+    const struct book *book;
+    struct node frontend;
+    uint64_t volume; /* 0 selects all volumes that the front end lists. */
+    json_t
+        *silent; /* An object. It notes the daemons that have failed, which are not asked again. */
+
+    struct node daemon;
+    uint64_t group;
+    json_t *volumes;    /* The result, which the owner frees. Each busy part counts as a volume. */
+    size_t index, step; /* Step 0 of a volume asks the front end, and each further one a replica. */
+};
+
+bool trace_next_question(struct trace_collector *c);
+/* Takes the reference to `status`, which is NULL if the daemon has not answered. */
+void trace_take_answer(struct trace_collector *c, json_t *status);
+
 /* Returns the element of an array that has this name, or NULL. */
 json_t *trace_find(json_t *array, const char *name);
 /* Returns field `i` of a sample, or -1 if it is missing. */
 int64_t trace_field(json_t *sample, size_t i);
-/* Completes an element of `replicas` in a front end's description of a volume with that disk's
- * status of the group. Both may be NULL. */
-void trace_add_replica(json_t *replica, json_t *disk_status);
-/* Compares two such descriptions. `before` may be NULL. Only if all daemons use the `same_clock`
- * does the report have the two directions of the transit. */
+/* Compares two collected descriptions of a volume. `before` may be NULL. Only if all daemons use
+ * the `same_clock` does the report have the two directions of the transit. */
 void trace_compare(struct trace_report *v, const char *frontend, json_t *before, json_t *now,
                    bool same_clock);
 json_t *trace_to_json(const struct trace_report *v);

@@ -36,57 +36,22 @@ struct tracing {
 
 /* ---- collecting statuses ---- */
 
-/* Returns a daemon's status of a group, or NULL. `silent` has the names of the daemons that did not
- * answer, which are not asked again. */
-static json_t *ask_about(struct tracing *t, const char *name, uint64_t group, json_t *silent)
-{
-    struct node daemon;
-    struct why why;
-    if (json_object_get(silent, name) || !book_find_name(t->cluster.book, name, &daemon))
-        return NULL;
-    json_t *status = cluster_node_status(&t->cluster, &daemon, group, ASK_TIMEOUT_MS, &why);
-    if (!status)
-        json_object_set_new(silent, name, json_true());
-    return status;
-}
-
-static void complete_volume(struct tracing *t, const char *frontend, json_t *volume, json_t *silent)
-{
-    uint64_t group = (uint64_t)json_number_or(volume, "group", 0);
-    size_t i;
-    json_t *replica;
-    /* The list of all volumes has little room for traces. */
-    if (!json_object_get(volume, "trace") ||
-        (t->group == 0 && json_number_or(volume, "groups_open", 1) > 1)) {
-        json_t *status = ask_about(t, frontend, group, silent);
-        json_object_update(volume, json_array_get(json_object_get(status, "volumes"), 0));
-        json_decref(status);
-    }
-    json_array_foreach(json_object_get(volume, "replicas"), i, replica) {
-        json_t *status = ask_about(t, json_text_or(replica, "name", ""), group, silent);
-        trace_add_replica(replica, status);
-        json_decref(status);
-    }
-}
-
 static json_t *round_take(struct tracing *t)
 {
-    json_t *round = json_object(), *silent = json_object(), *volume;
+    json_t *round = json_object(), *silent = json_object();
     struct node frontend;
     for (uint32_t cursor = 0; book_next(t->cluster.book, ROLE_FRONTEND, &cursor, &frontend);) {
-        struct why why;
-        size_t i;
-        json_t *status =
-            cluster_node_status(&t->cluster, &frontend, t->group, ASK_TIMEOUT_MS, &why);
-        json_t *volumes = json_object_get(status, "volumes");
-        if (!status)
-            fprintf(stderr, "qbd trace: %s: %s\n", frontend.name, why.text);
-        json_array_foreach(volumes, i, volume) {
-            complete_volume(t, frontend.name, volume, silent);
-            json_array_extend(volumes, json_object_get(volume, "parts"));
+        struct trace_collector c = {
+            .book = t->cluster.book, .frontend = frontend, .volume = t->group, .silent = silent};
+        while (trace_next_question(&c)) {
+            struct why why;
+            json_t *status =
+                cluster_node_status(&t->cluster, &c.daemon, c.group, ASK_TIMEOUT_MS, &why);
+            if (!status && !c.volumes)
+                fprintf(stderr, "qbd trace: %s: %s\n", frontend.name, why.text);
+            trace_take_answer(&c, status);
         }
-        json_object_set(round, frontend.name, volumes);
-        json_decref(status);
+        json_object_set_new(round, frontend.name, c.volumes);
     }
     json_decref(silent);
     return round;
