@@ -248,6 +248,7 @@ static void send_more(struct allocation *a)
 
 void allocation_create(struct operation *op, operation_step_fn *done)
 {
+    assert(op->volume && op->allocation->n_sent == 0);
     because(&op->why, "its disks have not answered in time");
     op->allocation->done = done;
     send_more(op->allocation);
@@ -280,7 +281,8 @@ static void plan_growth(void *user)
         catalog_sync(op->manager->term.catalog, create_growth, op);
 }
 
-/* W14: at any other version, some leader may already have dropped the new groups. */
+/* W14: new groups may be listed only at the version of the lead group's table for which they were
+ * created. At any other version, some leader may already have dropped them. */
 static bool may_list(const struct allocation *a, const struct label *lead)
 {
     return lead->table_version == a->lead.label.table_version &&

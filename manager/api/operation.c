@@ -42,6 +42,7 @@ static void on_timer(struct timer *timer)
 
 void *operation_start(struct api_request *rq, size_t size, const char *format, ...)
 {
+    assert(!rq->op && size >= sizeof(struct operation));
     struct manager *m = rq->manager;
     struct operation *op = rq->op = calloc_must(1, size);
     va_list args;
@@ -60,12 +61,14 @@ void *operation_start(struct api_request *rq, size_t size, const char *format, .
 
 void operation_claim(struct operation *op, struct managed_volume *v)
 {
+    assert(!op->volume && !op->without_leader);
     op->volume = v;
     v->n_operations++;
 }
 
 void operation_end(struct operation *op)
 {
+    assert(op->rq->op == op && (!op->volume || op->volume->n_operations > 0));
     struct manager *m = op->manager;
     if (op->on_end)
         op->on_end(op);
@@ -212,6 +215,7 @@ static void on_change_done(struct change *c, int err)
 void operation_change(struct operation *op, int (*edit)(struct change *c, struct membership *m),
                       operation_step_fn *step)
 {
+    assert(op->volume && edit);
     struct managed_volume *v = op->volume;
     if (!managed_has_label(v)) {
         operation_fail(op, 503, "unavailable", "no disk reports it; see `qbd status`");

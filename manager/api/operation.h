@@ -76,8 +76,8 @@ struct operation {
     struct allocation *allocation; /* The groups that it creates, or NULL. */
     struct change change;
     struct snapshots_query query;
-    const uint64_t
-        *space; /* As in snapshots_query.done, during the step after operation_fetch_snapshots(). */
+    /* As in snapshots_query.done, during the step after operation_fetch_snapshots(). */
+    const uint64_t *space;
     bool changed;              /* From now on, a failure is reported as an unknown outcome. */
     bool without_leader;       /* It survives the end of a term. */
     operation_step_fn *on_end; /* Optional. */

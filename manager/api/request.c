@@ -9,6 +9,7 @@
 
 void api_reply(struct api_request *rq, unsigned status, json_t *json)
 {
+    assert(rq->response.status == 0);
     rq->response.status = status;
     rq->response.json = json;
     if (rq->op)

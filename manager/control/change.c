@@ -26,8 +26,15 @@ int change_refuse(struct change *c, int err, const char *format, ...)
     return err;
 }
 
+/* Only the first change of a group makes attempts. */
+static bool is_active(const struct change *c)
+{
+    return c->group && c->group->changes.next == &c->link;
+}
+
 static void activate_first(struct managed_group *g)
 {
+    assert(!list_empty(&g->changes));
     struct change *c = container_of(g->changes.next, struct change, link);
     c->started_ns = manager_now(g->manager);
     timer_set(g->manager->reactor, &c->timer, c->started_ns);
@@ -39,7 +46,7 @@ void change_cancel(struct change *c)
     if (!g)
         return;
     struct manager *m = g->manager;
-    bool was_active = g->changes.next == &c->link;
+    bool was_active = is_active(c);
     g->commanded.is_abandoned |= c->requested && c->in_doubt;
     c->group = NULL;
     list_remove(&c->link);
@@ -65,6 +72,7 @@ static bool is_refusal(int err)
 
 static void end_attempt(struct change *c, int err)
 {
+    assert(is_active(c));
     struct manager *m = c->group->manager;
     if (err < 0 && c->requested && !is_refusal(err)) {
         collector_poll_members(m->collector, &c->group->membership);
@@ -247,6 +255,7 @@ static int read_reply(struct change *c, const struct command_reply *reply)
 static void on_reply(void *user, const struct command_reply *reply)
 {
     struct change *c = user;
+    assert(is_active(c));
     int err = read_reply(c, reply);
     if (c->verb == COMMAND_CHANGE) {
         MARK_IF(err == -ETIMEDOUT, "manager: a command has an unknown outcome");
@@ -280,6 +289,7 @@ static void on_rpc_done(void *user, const struct rpc_result *result)
 static void send_command(struct change *c, struct managed_group *target, enum command_verb verb,
                          const struct membership *membership)
 {
+    assert(is_active(c) && (target == c->group || verb == COMMAND_OPEN));
     struct manager *m = c->group->manager;
     struct group_command command = {.verb = verb, .flags = c->flags, .membership = *membership};
     struct msg msg = {.type = MSG_COMMAND, .group = target->id, .u.command = &command};
@@ -357,6 +367,8 @@ static void on_attempt(struct timer *timer)
 
 void change_start(struct change *c, struct managed_group *g)
 {
+    assert(!c->needs_snapshots || g == &g->volume->first);
+    assert(!c->group && c->done && g->manager->term.leading);
     c->group = g;
     c->timer = (struct timer){.fn = on_attempt};
     c->outage_timer = (struct timer){.fn = on_outage_timer};
@@ -367,7 +379,7 @@ void change_start(struct change *c, struct managed_group *g)
     c->in_doubt = false;
     because(&c->why, "its holder has not answered in time");
     list_push_back(&g->changes, &c->link);
-    if (g->changes.next == &c->link)
+    if (is_active(c))
         activate_first(g);
 }
 

@@ -11,7 +11,8 @@
 
 #define CLONES_NAMED 5u
 
-/* N7: both facts stay true. A clone that the catalog lacks may be on disks that are away. */
+/* N7: a pin may go once its clone is deleted or durably flattened, because both facts stay true. A
+ * clone that the catalog lacks may be on disks that are away. */
 static bool pin_is_spare(const struct managed_volume *clone)
 {
     if (!clone)
@@ -73,6 +74,7 @@ bool clones_are_in_trash(const struct managed_volume *origin, const struct snaps
 
 int clones_refuse(struct change *c, const struct snapshot_row *only)
 {
+    assert(c->needs_snapshots);
     json_t *names = clones_list(c->group->volume, only);
     char text[CLONES_NAMED * (NAME_MAX_BYTES + 2) + 32] = "";
     size_t n = json_array_size(names), len = 0;
@@ -92,6 +94,7 @@ int clones_refuse(struct change *c, const struct snapshot_row *only)
 
 bool clones_release_first(struct change *c, const struct snapshot_row *only)
 {
+    assert(c->needs_snapshots);
     const struct group_table *table = c->group->volume->snapshots;
     for (unsigned i = 0; i < table_n_pins(table); i++) {
         const struct pin_row *pin = &table_pins(table)[i];
@@ -141,6 +144,7 @@ static void on_upkeep_done(struct change *c, int err)
     struct upkeep *u = container_of(c, struct upkeep, change);
     struct managed_volume *origin = u->origin;
     struct manager *m = origin->manager;
+    assert(origin->has_upkeep);
     origin->has_upkeep = false;
     if (err == 0 && u->wanted.verb == TABLE_UNPIN) {
         struct managed_volume *clone = managed_find(m, u->wanted.clone);

@@ -78,8 +78,8 @@ struct managed_group {
     struct uuid uncreated[MEMBERS_MAX];
     uint64_t cut_off_ns; /* Since when the holder has not reached all voters that answer, or 0. */
     uint64_t unheld_ns;  /* Since when no holder has had the leases of a majority, or 0. */
-    uint64_t copied_bytes,
-        copied_ns; /* The progress of its learners, and when that last changed. */
+    /* The progress of its learners, and when that last changed. */
+    uint64_t copied_bytes, copied_ns;
     /* When this leader last saw or caused a change that can add members. Only a listing after this
      * time shows that a member is missing. */
     uint64_t settled_ns;
@@ -157,6 +157,7 @@ struct managed_disk {
     uint64_t former_seen_ns; /* When it first reported a former identity that is not checked yet. */
 };
 
+/* The time during which a manager has the catalog open, or competes for it. */
 struct term {
     struct volume *volume; /* The catalog's. It is also open while another manager holds it. */
     uint64_t group, generation;
@@ -471,6 +472,7 @@ struct change {
     bool was_in_doubt;
 };
 
+/* Queues the change behind the others of the group. `c` must stay valid until it has ended. */
 void change_start(struct change *c, struct managed_group *g);
 /* Ends a change without calling `done`. Does nothing unless the change is under way. */
 void change_cancel(struct change *c);
@@ -486,6 +488,7 @@ void change_end_doubt(struct managed_group *g);
 
 /* ---- members.c: commands to disks ---- */
 
+/* These functions return random values that are never 0. */
 uint64_t manager_draw_group_id(struct manager *m);
 uint64_t manager_draw_token(struct manager *m);
 struct uuid member_draw_identity(struct manager *m, const struct uuid *disk, bool is_witness);
@@ -498,6 +501,7 @@ void member_create(struct managed_group *g, const struct membership *committed,
                    const struct uuid *member);
 /* Creates those of g->uncreated that the membership lists. */
 void member_create_listed(struct managed_group *g);
+/* Drops or quarantines a member, as rule_member_verdict() permits. It is a single attempt. */
 void member_command(struct managed_group *g, const struct inventory_member *member,
                     enum member_verb verb);
 
@@ -571,6 +575,7 @@ struct move_survey {
     bool incomplete; /* A disk that is up has yet to say whether it has a listed member. */
 };
 
+/* The survey is valid until the caller returns to the loop. Free it with move_survey_free(). */
 void move_survey_take(struct manager *m, struct move_survey *ret);
 void move_survey_free(struct move_survey *s);
 /* Returns the group's entry in the survey, or NULL. */

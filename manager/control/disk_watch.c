@@ -11,7 +11,8 @@
 #define LIMIT_MIN_NS (60 * NS_PER_S)
 #define LIMIT_MAX_NS (3600 * NS_PER_S)
 
-/* M17: stamps are saved at each start of a disk, and then at long intervals. */
+/* M17: saved stamps let the next leader notice a disk that has gone back in time. They are saved at
+ * each start of a disk, and then at long intervals. */
 static void save_stamps(struct manager *m, const struct inventory_node *disk,
                         struct managed_disk *d)
 {
@@ -216,6 +217,7 @@ static uint32_t median_of_incidents(const struct manager *m)
 
 void disk_watch_tick(struct manager *m)
 {
+    assert(m->term.leading);
     struct term *term = &m->term;
     const struct inventory_nodes *disks = &m->inventory->disks;
     if (term->book_digest != book_digest(m->book))

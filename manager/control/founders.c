@@ -128,6 +128,7 @@ static struct membership first_membership(const struct managed_group *g)
 
 void founders_create(struct managed_group *g)
 {
+    assert(group_reports(g));
     struct manager *m = g->manager;
     const struct membership *now = &g->membership;
     if (!group_is_wanted(g) || managed_label(g->volume)->state != LABEL_LIVE)

@@ -66,6 +66,7 @@ void leader_resign(struct manager *m)
 
 static void free_term(struct manager *m)
 {
+    assert(!m->term.leading && groups_count(m) == 0);
     if (m->term.volume)
         volume_free(m->term.volume);
     catalog_free(m->term.catalog);
@@ -94,6 +95,7 @@ static void on_disks_polled(void *user)
 {
     struct manager *m = user;
     collector_forget_silent(m->collector, is_stale, m);
+    assert(m->term.catalog && !m->term.leading);
     m->term.leading = true;
     m->term.started_ns = manager_now(m);
     managed_load_all(m);
@@ -137,6 +139,7 @@ static void on_volume_state(void *user, struct volume *v)
 
 static void open_catalog(struct manager *m, const struct inventory_group *g)
 {
+    assert(!m->term.volume && !m->term.catalog);
     struct volume_options options = {.book = m->book,
                                      .group = g->id,
                                      .hint = &g->membership,

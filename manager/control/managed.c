@@ -28,6 +28,7 @@ struct managed_volume *managed_get(struct manager *m, uint64_t id)
 {
     struct managed_volume *v = managed_peek(m, id);
     if (!v) {
+        assert(m->term.leading);
         v = calloc_must(1, sizeof *v);
         *v = (struct managed_volume){.manager = m, .id = id};
         group_init(&v->first, v, id);
@@ -141,6 +142,7 @@ static void release_names(const struct managed_volume *v)
 
 int managed_update_record(struct managed_volume *v, json_t *changes)
 {
+    assert(v->manager->term.leading);
     for_each_group(g, v)
         g->surveyed_until_ns = 0;
     release_names(v);
@@ -196,6 +198,7 @@ struct managed_volume *managed_name_user(struct manager *m, const char *name)
 
 void managed_load_all(struct manager *m)
 {
+    assert(m->term.leading && !m->term.names);
     json_t *records = catalog_all(m->term.catalog, "volume"), *record;
     const char *key;
     m->term.names = json_object();

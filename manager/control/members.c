@@ -13,7 +13,7 @@ uint64_t manager_draw_token(struct manager *m)
     return max_u64(manager_random(m), 1);
 }
 
-/* M5: an identity that has left a membership never returns. */
+/* M5: an identity is random and never returns, so a delayed drop cannot hit a later member. */
 struct uuid member_draw_identity(struct manager *m, const struct uuid *disk, bool is_witness)
 {
     uint32_t random;
@@ -33,6 +33,7 @@ int member_result(const struct rpc_result *result)
 void member_send_create(struct manager *m, uint64_t group, const struct membership *membership,
                         const struct uuid *member, rpc_done_fn *done, void *user)
 {
+    assert(membership_lists(membership, member));
     struct msg create = {
         .type = MSG_CREATE,
         .group = group,
@@ -40,12 +41,14 @@ void member_send_create(struct manager *m, uint64_t group, const struct membersh
     rpc_call(m->rpc, member, &create, m->timing.command_ns, done, user);
 }
 
-/* M7: a failed CREATE is not repeated. The planner replaces a member that does not appear. */
+/* M7: a failed CREATE is not repeated, because a second one could erase promises. The planner
+ * replaces a member that does not appear. */
 static void on_created(void *user, const struct rpc_result *result)
 {
     struct managed_group *g = user;
     struct manager *m = g->manager;
     int err = member_result(result);
+    assert(g->n_creates > 0);
     g->n_creates--;
     g->settled_ns = manager_now(m);
     if (err < 0) {
@@ -69,7 +72,8 @@ void member_create(struct managed_group *g, const struct membership *committed,
     member_send_create(g->manager, g->id, committed, member, on_created, g);
 }
 
-/* M6: a learner is created only after a committed membership lists it. */
+/* M6: a learner is created only after a committed membership lists it. Before that, it would look
+ * like a member that was voted out. */
 void member_create_listed(struct managed_group *g)
 {
     for (struct uuid *id = g->uncreated; id < g->uncreated + MEMBERS_MAX; id++) {
@@ -87,6 +91,7 @@ static void on_member_command_done(void *user, const struct rpc_result *result)
     struct manager *m = g->manager;
     const struct inventory_group *reports = group_reports(g);
     int err = member_result(result);
+    assert(g->n_member_commands > 0 && m->term.n_member_commands >= g->n_member_commands);
     m->term.n_member_commands--;
     g->ordered_ns = max_u64(g->ordered_ns, manager_now(m) + (err < 0 ? m->timing.poll_ns : 0));
     if (err < 0)
@@ -103,6 +108,7 @@ static void on_member_command_done(void *user, const struct rpc_result *result)
 void member_command(struct managed_group *g, const struct inventory_member *member,
                     enum member_verb verb)
 {
+    assert(member->group->id == g->id && g->manager->term.n_member_commands < MEMBER_COMMANDS_MAX);
     struct manager *m = g->manager;
     struct member_command command = {.verb = verb,
                                      .recoveries = member->row.membership.label.recoveries,

@@ -239,6 +239,7 @@ static void add_group(struct move_survey *s, struct managed_group *g, uint64_t n
 
 void move_survey_take(struct manager *m, struct move_survey *s)
 {
+    assert(m->term.leading);
     *s = (struct move_survey){.disks = calloc_must(m->inventory->disks.n, sizeof *s->disks),
                               .groups = calloc_must(groups_count(m), sizeof *s->groups),
                               .managed =
@@ -289,7 +290,8 @@ static void append(struct uuid list[MEMBERS_MAX], uint8_t *n, struct uuid member
     list[(*n)++] = member;
 }
 
-/* T20: a learner beside another member gets the key that this member does not have. */
+/* T20: a disk may have two members of a group while one replaces the other. It tells them apart by
+ * the position in their identity, so the learner gets the position that is free. */
 static struct uuid draw_learner(const struct managed_group *g, const struct inventory_node *disk,
                                 bool is_witness)
 {

@@ -39,7 +39,8 @@ static void take_rack(struct manager *m, const struct node *n)
         warn_full(m, n);
 }
 
-/* R3: an isolated manager takes no records, not even from the catalog. */
+/* R3: a manager that reaches too few hosts may have missed a removal. Its book therefore takes no
+ * records, not even from the catalog. */
 static void merge_records(struct manager *m)
 {
     json_t *records = catalog_all(m->term.catalog, "node"), *record;

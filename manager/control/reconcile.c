@@ -64,6 +64,7 @@ static void cancel_commands(struct managed_group *g)
 
 static void forget_secondary(struct managed_group *secondary)
 {
+    assert(secondary != &secondary->volume->first);
     struct managed_group **p = &secondary->volume->first.next;
     cancel_commands(secondary);
     while (*p != secondary)
@@ -76,6 +77,7 @@ static void forget_secondary(struct managed_group *secondary)
 
 static void free_volume(struct managed_volume *v)
 {
+    assert(v->n_operations == 0);
     cancel_commands(&v->first);
     while (v->first.next)
         forget_secondary(v->first.next);
@@ -87,9 +89,11 @@ static void free_volume(struct managed_volume *v)
 
 void reconcile_forget_all(struct manager *m)
 {
+    assert(!m->term.leading);
     struct managed_volume *v;
     for (uint32_t i = 0; (v = managed_next(m, &i));)
         free_volume(v);
+    assert(m->term.secondaries.n == 0 && m->term.n_member_commands == 0);
     hash_free(&m->term.volumes);
     hash_free(&m->term.secondaries);
     json_decref(m->term.names);
@@ -441,6 +445,7 @@ static void reconcile_volume(struct managed_volume *v)
 
 void reconcile_group(struct managed_group *g)
 {
+    assert(g->manager->term.leading);
     group_follow_reports(g);
     if (g == &g->volume->first)
         reconcile_volume(g->volume);

@@ -162,8 +162,8 @@ const char *rule_doubt_spans(const struct managed_volume *v)
     return NULL;
 }
 
-/* W14. After a recovery of the lead group, a silent disk may have data in another group of the
- * span. */
+/* W14: the group of a failed growth may go once no delayed command can list it. After a recovery of
+ * the lead group, a silent disk may have data in another group of the span, so all must report. */
 static bool secondary_stays_unlisted(const struct managed_group *g)
 {
     const struct managed_volume *v = g->volume;
@@ -268,8 +268,9 @@ bool rule_creation_has_no_data(const struct managed_group *g)
     return membership_has_quorum(&g->membership, n_without);
 }
 
-/* M9. The label alone would suffice. Waiting for the tombstone ensures that the deletion is still
- * known when a disk returns whose member has missed the label. */
+/* M9: the label "deleted" is final, so it alone would permit the drops. Waiting for the tombstone
+ * ensures that the deletion is still known when a disk returns whose member has missed the label.
+ */
 bool rule_volume_is_deleted(const struct managed_volume *v)
 {
     enum record_state state = v->record_state;
@@ -278,7 +279,7 @@ bool rule_volume_is_deleted(const struct managed_volume *v)
     return state == RECORD_NONE && managed_label(v)->state == LABEL_DELETED;
 }
 
-/* M2 */
+/* M2: only the newest catalog counts. Of two with one generation, that is the higher id. */
 static bool catalog_is_superseded(const struct managed_group *g)
 {
     const struct term *term = &g->manager->term;
@@ -288,13 +289,14 @@ static bool catalog_is_superseded(const struct managed_group *g)
             (label->generation == term->generation && g->id < term->group));
 }
 
-/* M10 */
+/* M10: a member that has missed a recovery has another history, and must never vote again. */
 static bool member_predates_recovery(const struct managed_group *g, const struct member_row *row)
 {
     return row->membership.label.recoveries < g->membership.label.recoveries;
 }
 
-/* M8. The slots are equal if the member has learned of its own removal. */
+/* M8: a member may go once a majority durably knows a membership without it. The slots are equal if
+ * the member has learned of its own removal. */
 static bool member_was_voted_out(const struct managed_group *g, const struct member_row *row)
 {
     return row->membership.label.recoveries == g->membership.label.recoveries &&
@@ -310,7 +312,8 @@ static bool works_without_former_members(const struct managed_group *g)
            (membership_count_witnesses(&g->membership) == 0 || rule_count_copies(g) > 0);
 }
 
-/* M11. A majority with a witness has a single copy, so a second one goes only for its successor. */
+/* M11: quarantined data may go once a majority of other voters is complete. A majority with a
+ * witness has a single copy, so a second one goes only for its successor. */
 static bool quarantined_data_is_spare(const struct managed_group *g, const struct member_row *row)
 {
     if (membership_count_witnesses(&g->membership) > 0 && !member_is_witness(&row->identity) &&

@@ -14,7 +14,7 @@ bool rule_is_working_copy(const struct managed_group *g, const struct inventory_
 unsigned rule_count_copies(const struct managed_group *g);
 /* Returns a listed secondary group without a majority, or NULL. */
 const struct managed_group *rule_find_stalled_secondary(const struct managed_volume *v);
-/* M19: returns true if this manager may change the group and its volume. */
+/* M19: returns false if the group or its volume has a newer format, which a change could damage. */
 bool rule_knows_format(const struct managed_group *g);
 /* W16: returns true if a holder has yet to act upon a recovery of the group. */
 bool rule_awaits_fence(const struct managed_group *g);

@@ -214,6 +214,7 @@ static void on_reply(void *user, const struct rpc_result *result)
     struct managed_volume *v = managed_find(q->manager, q->volume);
     bool answered = !result->error && result->reply->type == MSG_TABLE_REPLY;
     const struct table_reply *reply = answered ? result->reply->u.table_reply : NULL;
+    assert(q->n_pending > 0);
     q->n_pending--;
     q->was_behind |= answered;
     if (!v) {
@@ -254,7 +255,7 @@ static void on_round(struct timer *timer)
 
 void snapshots_query_start(struct snapshots_query *q, const struct managed_volume *v)
 {
-    assert(!q->manager);
+    assert(!q->manager && !q->sum && q->done);
     q->manager = v->manager;
     q->volume = v->id;
     q->n_pending = 0;

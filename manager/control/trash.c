@@ -165,6 +165,7 @@ static void save_age(struct managed_volume *v)
 /* The compare-and-swap fails if the volume was undeleted meanwhile. */
 static void purge(struct managed_volume *v, const char *severity, const char *reason)
 {
+    assert(is_in_trash(v));
     struct manager *m = v->manager;
     struct membership wanted = v->first.membership;
     struct why text;

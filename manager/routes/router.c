@@ -111,8 +111,9 @@ static bool leaves_to_next_leader(const struct api_request *rq, const struct api
            reach_find_better(rq->manager->inventory, &rq->manager->self.identity);
 }
 
-/* R1, R3: a closed manager only describes itself and renews certificates. An isolated one changes
- * no keys, removals or settings, but can pass such a request to the leader. */
+/* R1, R3: a manager that has heard too few hosts may have missed a removal. While its book gate is
+ * closed, it only describes itself and renews certificates. While it is isolated, it changes no
+ * keys, removals or settings, but can pass such a request to the leader. */
 static bool waits_for_hosts(const struct api_request *rq, const struct api_route *route)
 {
     struct book_gate *gate = book_gate(rq->manager->book);

@@ -20,9 +20,8 @@
 #define RESTART_DEADLINE_S 3600u
 #define MAINTENANCE_DEADLINE_S 86400u
 #define FETCHES_PER_TICK 32u
-#define FIRST_SURVEY_NS                                                      \
-    (60 * NS_PER_S) /* A leftover that appears later in a term is a new one. \
-                     */
+/* A leftover that appears later in a term is a new one. */
+#define FIRST_SURVEY_NS (60 * NS_PER_S)
 
 #define DIGITS_2 "[0-9][0-9]"
 #define DIGITS_6 DIGITS_2 DIGITS_2 DIGITS_2

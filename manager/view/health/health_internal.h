@@ -69,8 +69,8 @@ const char *disk_failure(const struct inventory_node *disk);
 void health_check_disk(const struct health_input *in, const struct inventory_node *disk,
                        struct problems *p);
 struct advice health_advice_for_witness_disk(const struct inventory_node *disk);
-/* Adds the problem of a full shard, if it is full. */
-/* `users` begins the advice. It says what takes the space, or is "". */
+/* Adds the problem of a full shard, if it is full.
+ * `users` begins the advice. It says what takes the space, or is "". */
 void health_check_full(const struct health_input *in, const struct inventory_node *disk,
                        const struct inventory_shard *s, const char *users, struct problems *p);
 /* Adds the findings of the disk's last scrub in this group, or in all groups if it is 0. */

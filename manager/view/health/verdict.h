@@ -67,8 +67,7 @@ struct verdict {
     /* The newest report of each front end (base/proto/report.h), if a member has a problem. */
     const struct relayed_report *report[VERDICT_REPORTS_MAX];
     unsigned n_reports;
-    const struct relayed_report
-        *serving; /* The report of the live front end that serves, or NULL. */
+    const struct relayed_report *serving; /* That of the live front end that serves, or NULL. */
 };
 
 /* The copies, or the witnesses, that a volume has on one disk. */

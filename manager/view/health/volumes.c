@@ -47,7 +47,8 @@ static unsigned count_hidden_voters(const struct health_input *in, const struct 
     return n;
 }
 
-/* T9: a witness does not stand in for a full copy that is up to date. */
+/* T9: writes fail if an up-to-date copy has no space, because the witness replaces only a copy that
+ * is away. */
 static bool has_full_copy_beside_witness(const struct verdict *v)
 {
     for (const struct copy *c = v->copy; c < v->copy + v->n_voters; c++)

@@ -44,9 +44,8 @@ void collector_forget_silent(struct collector *c,
 enum collector_depth {
     COLLECT_ROWS,     /* Only the disks' rows. It does not wait for disks that hang. */
     COLLECT_PROBLEMS, /* Like the next, but the figures of busy members may be 30 s old. */
-    COLLECT_HEALTH, /* All that manager/view/health/health.h needs, including the texts of problems.
-                     */
-    COLLECT_METRICS, /* Also the STATUS of every disk. */
+    COLLECT_HEALTH,   /* All that the health needs, including the texts of problems. */
+    COLLECT_METRICS,  /* Also the STATUS of every disk. */
 };
 
 /* Calls `done` once every daemon has answered or failed a request that was sent after this call.

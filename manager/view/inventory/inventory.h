@@ -39,8 +39,7 @@ struct inventory_shard {
     struct inventory_rate growth; /* Used bytes, over hours. */
     /* Used bytes, since this inventory has seen a witness of the shard stand in for a copy. */
     struct inventory_rate witness_growth;
-    uint64_t
-        witness_due_ns; /* When that rate is next updated. 0 if the shard never had a witness. */
+    uint64_t witness_due_ns; /* When that rate is next updated, or 0 before the first witness. */
     struct inventory_rate traffic[TRAFFIC_COUNTERS];
     uint64_t listing_id, cursor; /* Those of the last reply. */
     uint64_t listing;            /* Counts the listings that started from the beginning. */

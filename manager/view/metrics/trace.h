@@ -75,6 +75,7 @@ int64_t trace_field(json_t *sample, size_t i);
  * the `same_clock` does the report have the two directions of the transit. */
 void trace_compare(struct trace_report *v, const char *frontend, json_t *before, json_t *now,
                    bool same_clock);
+/* The caller owns the result. */
 json_t *trace_to_json(const struct trace_report *v);
 
 #endif

@@ -25,8 +25,10 @@ static int set_up(void **state)
     struct reactor *r = sim_reactor_io(sim_reactor_new(world, "manager", 16 << 20));
     struct catalog_callbacks cb = {.on_loaded = on_loaded};
     memory_export_init(&volume, r, CATALOG_NAME, (uint64_t)CATALOG_BLOCKS * BLOCK_SIZE);
-    manager = (struct manager){
-        .reactor = r, .inventory = rig.inventory, .term.catalog = catalog_open(r, &volume.x, &cb)};
+    manager =
+        (struct manager){.reactor = r,
+                         .inventory = rig.inventory,
+                         .term = {.leading = true, .catalog = catalog_open(r, &volume.x, &cb)}};
     managed = (struct managed_volume){.manager = &manager, .id = RIG_GROUP};
     *group = (struct managed_group){.manager = &manager, .volume = &managed, .id = RIG_GROUP};
     return 0;

@@ -418,7 +418,7 @@ TEST(a_creation_fails_if_a_copy_misses_it)
     expect_healthy();
 }
 
-/* ---- T7 ---- */
+/* ---- a witness completes the majority, but replaces no copy (T7) ---- */
 
 static void fill_witness(void)
 {
