@@ -25,6 +25,12 @@ static inline json_t *json_lossy_string(const char *text)
     return json_stringn(valid, len);
 }
 
+/* Likewise, but an empty text becomes null. */
+static inline json_t *json_text_or_null(const char *text)
+{
+    return *text ? json_lossy_string(text) : json_null();
+}
+
 static inline void json_put_text(json_t *o, const char *key, const char *text)
 {
     json_object_set_new(o, key, json_lossy_string(text));

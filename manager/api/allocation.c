@@ -290,8 +290,8 @@ static bool may_list(const struct allocation *a, const struct label *lead)
            layout_count_groups(lead) == a->first_index;
 }
 
-/* The change stays the volume's active one meanwhile, so no snapshot makes the growth begin anew.
- */
+/* The change stays the volume's active one meanwhile, so no snapshot makes the growth begin
+ * anew. */
 int allocation_cover(struct operation *op, struct membership *wanted)
 {
     const struct allocation *a = op->allocation;

@@ -195,8 +195,8 @@ static void on_durable(void *user, int err)
     release(user);
 }
 
-/* The command has taken effect, so a catalog that hangs must not keep the caller from knowing it.
- */
+/* The command has taken effect, so a catalog that hangs must not keep the caller from knowing
+ * it. */
 static void on_overdue(struct timer *timer)
 {
     struct api_request *rq = container_of(timer, struct api_request, audit_timer);

@@ -153,8 +153,8 @@ void operation_fetch_snapshots(struct operation *op, const struct managed_volume
     snapshots_query_start(&op->query, v);
 }
 
-/* operations_abort() runs before the catalog is closed, so an operation never sees a failed sync.
- */
+/* operations_abort() runs before the catalog is closed, so an operation never sees a failed
+ * sync. */
 static void on_synced(void *user, int err)
 {
     assert(err == 0);

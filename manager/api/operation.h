@@ -51,8 +51,8 @@ json_t *expect_parse(const struct api_request *rq);
  * the request if it returns false. operation_change() makes this check by itself. */
 bool expect_verify(struct api_request *rq, json_t *present);
 json_t *expect_describe_volume(const struct managed_volume *v, const struct membership *m);
-/* Calls the operation's `edit`, or refuses with -EBADE if the volume is not as the request expects.
- */
+/* Calls the operation's `edit`, or refuses with -EBADE if the volume is not as the request
+ * expects. */
 int expect_edit(struct change *c, struct membership *m);
 
 /* ---- audit.c ---- */

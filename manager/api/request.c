@@ -85,7 +85,7 @@ bool request_number(struct api_request *rq, const char *key, uint64_t least, uin
 
 bool request_has_flag(const struct api_request *rq, const char *key)
 {
-    return strcmp(field_text(rq->query, key), "true") == 0;
+    return field_equals(rq->query, key, "true");
 }
 
 struct managed_volume *request_volume(struct api_request *rq)

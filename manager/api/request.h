@@ -55,8 +55,8 @@ struct api_request {
     const char *session;
     char token[24];   /* "token:ID" if a token has given the role, or "". */
     char address[48]; /* The caller's network address without its port, or "". */
-    /* The event log leaves the request out. A handler sets it if the request has changed nothing.
-     */
+    /* The event log leaves the request out. A handler sets it if the request has changed
+     * nothing. */
     bool without_event;
     struct api_password password;
     /* Called exactly once, possibly from inside api_submit(). The callee then owns the response. */

@@ -3,11 +3,11 @@
 #ifndef QBD_MANAGER_CATALOG_RECORD_H
 #define QBD_MANAGER_CATALOG_RECORD_H
 
-#include <jansson.h>
 #include <time.h>
 
 #include "base/proto/membership.h"
 #include "base/io/io.h"
+#include "base/util/json.h"
 
 /* Returns 0, or -EMSGSIZE if the record does not fit. */
 MUST_USE int catalog_record_encode(const json_t *record, uint8_t block[BLOCK_SIZE]);

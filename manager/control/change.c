@@ -92,8 +92,8 @@ static int check_lease(struct change *c)
     return change_refuse(c, -EAGAIN, "this manager has lost its lease on the catalog");
 }
 
-/* Refuses the change if the disks that hang, and optionally those that are down, leave no majority.
- */
+/* Refuses the change if the disks that hang, and optionally those that are down, leave no
+ * majority. */
 static int check_disks(struct change *c, bool counts_silence)
 {
     const struct membership *ms = &c->group->membership;

@@ -255,14 +255,13 @@ static void tend_origin(struct managed_volume *v)
 
 void clones_reconcile(struct managed_volume *v)
 {
-    const struct inventory_group *reports = group_reports(&v->first);
     uint64_t recorded = managed_recorded_origin(v);
     if (managed_needs_base(v))
         keep_base(v, managed_find(v->manager, managed_label(v)->base.group));
     else if (recorded && pin_is_spare(v))
         release_base(v, managed_find(v->manager, recorded));
 
-    for (const struct inventory_member *m = reports ? reports->members : NULL; m; m = m->next)
+    for (const struct inventory_member *m = group_members(&v->first); m; m = m->next)
         v->is_origin |= m->row.n_pins > 0;
     if ((v->is_origin || managed_is_hidden(v)) && managed_is_wanted(v) &&
         rule_has_majority(&v->first, 0))

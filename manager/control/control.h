@@ -73,8 +73,8 @@ struct managed_group {
     bool unplaced;  /* It needs a member that no disk can take. */
     struct plan_obstacle obstacle; /* Why it is unplaced. */
     struct plan_memory memory;
-    /* The learners that this leader has proposed last, and has sent no CREATE for. Others are zero.
-     */
+    /* The learners that this leader has proposed last, and has sent no CREATE for. Others are
+     * zero. */
     struct uuid uncreated[MEMBERS_MAX];
     uint64_t cut_off_ns; /* Since when the holder has not reached all voters that answer, or 0. */
     uint64_t unheld_ns;  /* Since when no holder has had the leases of a majority, or 0. */
@@ -170,8 +170,8 @@ struct term {
     struct hash volumes;     /* id -> struct managed_volume */
     struct hash secondaries; /* id -> struct managed_group */
     json_t *names;           /* A volume's name -> the id of the record that owns it */
-    /* An identity that founders.c has claimed -> the groups that have got its CREATE. May be NULL.
-     */
+    /* An identity that founders.c has claimed -> the groups that have got its CREATE. May be
+     * NULL. */
     json_t *founders;
     struct managed_disk *disks;
     uint32_t n_disks;

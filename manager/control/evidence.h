@@ -18,8 +18,8 @@ enum evidence_state {
     EVIDENCE_MEMBER_NEEDED,
 };
 
-/* Starts, continues or ends the verification of the group. It wakes the group while work remains.
- */
+/* Starts, continues or ends the verification of the group. It wakes the group while work
+ * remains. */
 void evidence_collect(struct managed_group *g);
 /* Cancels the requests, and frees g->evidence. */
 void evidence_forget(struct managed_group *g);

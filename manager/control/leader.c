@@ -12,8 +12,8 @@
 #include "nbdserver/volume/volume.h"
 
 #define CATALOG_RETAIN_BYTES (4u << 20)
-/* The leader gives way later than the standbys, so that one that is also cut off does not follow.
- */
+/* The leader gives way later than the standbys, so that one that is also cut off does not
+ * follow. */
 #define GIVE_WAY_DELAY_NS (3 * NS_PER_S)
 
 static void wake(struct manager *m)

@@ -126,7 +126,7 @@ static void claim_names(const struct managed_volume *v)
     for (size_t i = 0; i < ARRAY_LEN(name_fields); i++) {
         const char *name = field_text(managed_record(v), name_fields[i]);
         if (*name && !json_object_get(names, name))
-            json_object_set_new(names, name, json_integer((json_int_t)v->id));
+            json_put_count(names, name, v->id);
     }
 }
 

@@ -89,7 +89,6 @@ static void on_member_command_done(void *user, const struct rpc_result *result)
 {
     struct managed_group *g = user;
     struct manager *m = g->manager;
-    const struct inventory_group *reports = group_reports(g);
     int err = member_result(result);
     assert(g->n_member_commands > 0 && m->term.n_member_commands >= g->n_member_commands);
     m->term.n_member_commands--;
@@ -98,8 +97,7 @@ static void on_member_command_done(void *user, const struct rpc_result *result)
         log_debug("volume %s: a command to a disk failed: %s", group_name(g).s, error_text(err));
     if (--g->n_member_commands > 0)
         return;
-    for (const struct inventory_member *each = reports ? reports->members : NULL; each;
-         each = each->next)
+    for (const struct inventory_member *each = group_members(g); each; each = each->next)
         collector_poll(m->collector, &each->disk->node.identity);
     group_wake(g, m->timing.poll_ns);
     moves_wake(m);

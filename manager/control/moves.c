@@ -15,7 +15,7 @@
 static uint32_t number_of(json_t *numbers, const char *name)
 {
     if (!json_object_get(numbers, name))
-        json_object_set_new(numbers, name, json_integer((json_int_t)json_object_size(numbers)));
+        json_put_count(numbers, name, json_object_size(numbers));
     return (uint32_t)field_number(numbers, name);
 }
 
@@ -192,8 +192,8 @@ static bool is_at_rest(const struct managed_group *g, const struct plan_group *p
 }
 
 /* A move's time runs only while its disks, a holder and a majority are up. heal-after covers the
- * other cases.
- */
+ * other
+ * cases. */
 static void check_deadline(const struct move_survey *s, struct managed_group *g, uint64_t now_ns)
 {
     const struct manager *m = g->manager;

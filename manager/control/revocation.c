@@ -53,7 +53,7 @@ static bool is_named(const struct creator *c, const json_t *record, const char *
                      const char *by_key)
 {
     struct node n;
-    if (strcmp(field_text(record, by), c->text) != 0)
+    if (!field_equals(record, by, c->text))
         return false;
     if (!c->key)
         return true;

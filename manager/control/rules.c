@@ -197,7 +197,6 @@ static bool cannot_move(const struct managed_group *g)
 
 bool rule_may_have_last_copy(const struct managed_group *g, const struct inventory_node *disk)
 {
-    const struct inventory_group *reports = group_reports(g);
     if (inventory_is_removed(disk))
         return false;
     if (g->membership.n_voters == 0)
@@ -206,7 +205,7 @@ bool rule_may_have_last_copy(const struct managed_group *g, const struct invento
     if (rule_creation_has_no_data(&g->volume->first))
         return false;
     bool is_there = group_lists_disk(g, &disk->node.identity);
-    for (const struct inventory_member *m = reports ? reports->members : NULL; m; m = m->next)
+    for (const struct inventory_member *m = group_members(g); m; m = m->next)
         is_there |= m->disk == disk;
     return is_there && cannot_move(g);
 }
@@ -269,8 +268,8 @@ bool rule_creation_has_no_data(const struct managed_group *g)
 }
 
 /* M9: the label "deleted" is final, so it alone would permit the drops. Waiting for the tombstone
- * ensures that the deletion is still known when a disk returns whose member has missed the label.
- */
+ * ensures that the deletion is still known when a disk returns whose member has missed the
+ * label. */
 bool rule_volume_is_deleted(const struct managed_volume *v)
 {
     enum record_state state = v->record_state;
@@ -391,8 +390,8 @@ unsigned rule_member_verdict(const struct managed_group *g, const struct invento
     return 0;
 }
 
-/* The successor of a member on a silent disk has read all blocks, and knows whether it lacks any.
- */
+/* The successor of a member on a silent disk has read all blocks, and knows whether it lacks
+ * any. */
 bool rule_needs_former_disk(const struct managed_group *g, const struct inventory_node *disk)
 {
     bool may_be_there = inventory_listed_ns(disk) == 0, lacks_blocks = false;

@@ -178,7 +178,7 @@ int settings_update(struct manager *m, json_t *changes)
 {
     uint64_t version =
         max_u64(book_settings(m->book).version, field_number(record_of(m), "version"));
-    json_object_set_new(changes, "version", json_integer((json_int_t)(version + 1)));
+    json_put_count(changes, "version", version + 1);
     return catalog_update(m->term.catalog, "settings", "cluster", changes);
 }
 

@@ -86,11 +86,6 @@ static void add_events(struct reactor *r, struct catalog *c, const json_t *event
 
 /* ---- changes ---- */
 
-static void set_number(json_t *object, const char *key, uint64_t value)
-{
-    json_object_set_new(object, key, json_integer((json_int_t)value));
-}
-
 /* Returns true if the condition has yet to last long enough. */
 static bool take_present(struct conditions *all, struct catalog *c, const char *key, json_t *one,
                          uint64_t now_ns, json_t *queue)
@@ -98,18 +93,18 @@ static bool take_present(struct conditions *all, struct catalog *c, const char *
     if (!json_object_get(all->recent, key))
         json_object_set_new(all->recent, key, json_object());
     json_t *recent = json_object_get(all->recent, key);
-    set_number(recent, "last_ns", now_ns);
+    json_put_count(recent, "last_ns", now_ns);
     if (catalog_get(c, CONDITION_KIND, key))
         return false;
     if (!json_object_get(recent, "first_ns"))
-        set_number(recent, "first_ns", now_ns);
+        json_put_count(recent, "first_ns", now_ns);
     if (!field_flag(one, "urgent") &&
         now_ns < field_number(recent, "first_ns") + CONDITION_DELAY_NS)
         return true;
     /* Without its record, the event would be repeated at each update. */
     if (json_object_size(catalog_all(c, CONDITION_KIND)) < CONDITIONS_MAX &&
         catalog_update(c, CONDITION_KIND, key, json_incref(json_object_get(one, "end"))) == 0) {
-        set_number(recent, "n_begun", field_number(recent, "n_begun") + 1);
+        json_put_count(recent, "n_begun", field_number(recent, "n_begun") + 1);
         enqueue(queue, json_object_get(one, "begin"));
     }
     return false;

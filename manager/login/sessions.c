@@ -19,7 +19,7 @@ static json_t *user_of(const json_t *session, struct reactor *r, const struct ca
 {
     json_t *user = catalog_get(c, USER_KIND, field_text(session, "user"));
     bool valid = io_now(r) < field_number(session, "expires_ns") &&
-                 strcmp(field_text(user, "hash"), field_text(session, "hash")) == 0;
+                 field_equals(user, "hash", field_text(session, "hash"));
     return valid ? user : NULL;
 }
 
@@ -35,7 +35,7 @@ static void make_room(struct sessions *s, struct reactor *r, const struct catalo
     {
         if (!user_of(session, r, c))
             json_object_del(s->by_digest, key);
-        else if (strcmp(field_text(session, "user"), user) == 0 && n++ == 0)
+        else if (field_equals(session, "user", user) && n++ == 0)
             oldest = key;
     }
     if (n >= SESSIONS_PER_USER_MAX)

@@ -27,10 +27,9 @@ struct volume_progress {
 static bool is_on_disk(const struct progress *p, const struct managed_group *g)
 {
     const struct inventory_node *disk = p->disk;
-    const struct inventory_group *reports = group_reports(g);
     if (group_lists_disk(g, &disk->node.identity))
         return true;
-    for (const struct inventory_member *m = reports ? reports->members : NULL; m; m = m->next)
+    for (const struct inventory_member *m = group_members(g); m; m = m->next)
         if (m->disk == disk && rule_member_obeys(m) &&
             (rule_is_former_member(g, m) ||
              (inventory_member_works(m) && p->survey.disks[disk->index].state == PLAN_DISK_UP)))

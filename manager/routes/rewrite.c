@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The routes for the two rewrites of a volume: flatten and rollback. A request only puts the
- * rewrite into the label. Every holder of the volume continues it, and removes it when it is done.
- */
+ * rewrite into the label. Every holder of the volume continues it, and removes it when it is
+ * done. */
 #include <stdlib.h>
 
 #include "base/proto/client_list.h"

@@ -45,8 +45,7 @@ bool rights_check_rate(struct api_request *rq, const char *host)
     uint64_t full_ns = max_u64(field_number(m->client_changes, host), now_ns);
     if (full_ns >= now_ns + CLIENT_CHANGES_BURST * CLIENT_CHANGE_INTERVAL_NS)
         return refuse_excess(rq, host);
-    json_object_set_new(m->client_changes, host,
-                        json_integer((json_int_t)(full_ns + CLIENT_CHANGE_INTERVAL_NS)));
+    json_put_count(m->client_changes, host, full_ns + CLIENT_CHANGE_INTERVAL_NS);
     return true;
 }
 

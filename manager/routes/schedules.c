@@ -220,10 +220,10 @@ void route_start_backup_job(struct api_request *rq)
         api_fail(rq, 503, "unavailable",
                  "cannot start the backup job: %u jobs are already waiting; try again later",
                  BACKUP_JOBS_WAITING_MAX);
-    } else if (strcmp(field_text(rq->body, "action"), "restore") == 0) {
+    } else if (field_equals(rq->body, "action", "restore")) {
         start_restore(rq);
     } else {
-        rq->without_event = strcmp(field_text(rq->body, "action"), "list") == 0;
+        rq->without_event = field_equals(rq->body, "action", "list");
         api_reply(rq, 202, accept_job(backup_job_add(jobs_of(rq), json_deep_copy(rq->body), 0)));
     }
 }

@@ -107,7 +107,7 @@ void route_list_volumes(struct api_request *rq)
 {
     const struct managed_volume *v = managed_name_owner(rq->manager, field_text(rq->query, "name"));
     struct operation *op = start_viewing(rq, render_volumes);
-    if (strcmp(field_text(rq->query, "poll"), "false") == 0)
+    if (field_equals(rq->query, "poll", "false"))
         render(op);
     else if (v)
         operation_refresh_group(op, v->id, render);

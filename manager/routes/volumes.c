@@ -517,7 +517,7 @@ static bool check_orphan(struct api_request *rq)
     json_t *orphan;
     size_t i;
     json_array_foreach(all, i, orphan)
-        if (strcmp(field_text(orphan, "id"), rq->argument) == 0)
+        if (field_equals(orphan, "id", rq->argument))
             return expect_verify(rq, json_incref(orphan));
     return expect_verify(rq, NULL);
 }

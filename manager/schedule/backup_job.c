@@ -193,8 +193,7 @@ static bool may_start(const struct backup_jobs *jobs, const struct backup_job *j
         if (other->state != BACKUP_RUNNING)
             continue;
         if (backup_job_is_stalled(jobs, other))
-            n_stalled += strcmp(field_text(other->request, "target"),
-                                field_text(job->request, "target")) == 0;
+            n_stalled += field_equals(other->request, "target", field_text(job->request, "target"));
         else
             n_active += !((other->flags | job->flags) & BACKUP_ADMITTED);
     }

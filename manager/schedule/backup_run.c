@@ -14,7 +14,7 @@
 
 static bool is_pruning(const struct backup_run *run)
 {
-    return strcmp(field_text(run->job->request, "action"), "prune") == 0;
+    return field_equals(run->job->request, "action", "prune");
 }
 
 static void update(struct scheduler *s, const struct backup_run *run, json_t *changes)
@@ -37,7 +37,7 @@ bool backup_run_may_start(const struct scheduler *s, const struct schedule *sche
     for (const struct backup_run *r = s->backup_run; r < s->backup_run + BACKUP_RUNS_MAX; r++) {
         if (!r->job)
             continue;
-        bool at_target = strcmp(field_text(r->job->request, "target"), schedule->target) == 0;
+        bool at_target = field_equals(r->job->request, "target", schedule->target);
         /* A prune frees no space while another command uses the volume's backups. */
         if (at_target &&
             strcmp(schedule_key_volume(r->ref.key.text).text, schedule->volume.text) == 0)
@@ -63,7 +63,7 @@ static json_t *new_request(const struct schedule *schedule, const char *action, 
     json_t *request = schedule_backup_request(schedule, action);
     json_object_set_new(request, "backup", backup);
     if (schedule->rate_bytes)
-        json_object_set_new(request, "rate_bytes", json_integer((json_int_t)schedule->rate_bytes));
+        json_put_count(request, "rate_bytes", schedule->rate_bytes);
     return request;
 }
 
@@ -97,7 +97,7 @@ static void prune(struct scheduler *s, struct backup_run *run, const struct sche
 {
     json_t *request =
         new_request(schedule, "prune", schedule_backup_pattern(schedule, &s->host.cluster));
-    json_object_set_new(request, "keep", json_integer((json_int_t)schedule->keep_backups));
+    json_put_count(request, "keep", schedule->keep_backups);
     json_object_set_new(request, "part", next_part(run, schedule, wall_clock_s(s->jobs.reactor)));
     backup_job_release(&s->jobs, run->job);
     run->job = backup_job_add(&s->jobs, request, BACKUP_SCHEDULED | BACKUP_ADMITTED);
@@ -202,8 +202,8 @@ static void watch_progress(struct scheduler *s, struct backup_run *run,
 static bool is_wanted(const struct backup_run *run, const struct schedule *schedule)
 {
     const json_t *request = run->job->request;
-    return strcmp(field_text(request, "target"), schedule->target) == 0 &&
-           strcmp(field_text(request, "key_file"), schedule->key_file) == 0 &&
+    return field_equals(request, "target", schedule->target) &&
+           field_equals(request, "key_file", schedule->key_file) &&
            field_number(request, "rate_bytes") == schedule->rate_bytes &&
            field_number(request, "keep") == (is_pruning(run) ? schedule->keep_backups : 0);
 }

@@ -39,7 +39,7 @@ const char *restore_jobs_find(const struct catalog *c, const char *name)
     const char *id;
     json_t *record;
     json_object_foreach(catalog_all(c, RESTORE_KIND), id, record)
-        if (strcmp(field_text(json_object_get(record, "request"), "name"), name) == 0)
+        if (field_equals(json_object_get(record, "request"), "name", name))
             return id;
     return NULL;
 }

@@ -140,11 +140,6 @@ static uint64_t align(const struct schedule *s, uint64_t latest_s)
 
 /* ---- an operator's request ---- */
 
-static json_t *text_or_null(const char *text)
-{
-    return *text ? json_string(text) : json_null();
-}
-
 static json_t *number_or_null(uint64_t number)
 {
     return number ? json_integer((json_int_t)number) : json_null();
@@ -228,12 +223,12 @@ json_t *schedule_configure(const struct schedule *old, json_t *request, uint64_t
         return NULL;
     /* The operator may have removed the cause of a failure, so the next attempt does not wait. */
     json_t *changes = json_pack("{sI sI so so so sn sn}", "every_s", (json_int_t)s.every_s, "keep",
-                                (json_int_t)s.keep, "target", text_or_null(s.target), "key_file",
-                                text_or_null(s.key_file), "rate_bytes",
+                                (json_int_t)s.keep, "target", json_text_or_null(s.target),
+                                "key_file", json_text_or_null(s.key_file), "rate_bytes",
                                 number_or_null(s.rate_bytes), "retry_s", "backup_retry_s");
     json_object_update_new(changes,
                            json_pack("{so so sn}", "keep_backups", number_or_null(s.keep_backups),
-                                     "at", text_or_null(s.at), "pruned"));
+                                     "at", json_text_or_null(s.at), "pruned"));
     if (!old)
         json_object_update_new(changes, first_run(s, now_s, random));
     else if (old->every_s != s.every_s || strcmp(old->at, s.at) != 0)
@@ -421,27 +416,25 @@ bool schedule_is_ok(const struct schedule *s, uint64_t now_s)
 json_t *schedule_describe(const struct schedule *s, const char *volume, uint64_t now_s)
 {
     json_t *error = failure(s), *cause = error ? error : lateness(s, now_s);
-    json_t *o =
-        json_pack("{so ss so sI so so so ss so? so}", "volume", json_lossy_string(volume),
-                  "volume_id", s->volume.text, "every", interval_to_json(s->every_s), "keep",
-                  (json_int_t)s->keep, "target", text_or_null(s->target), "key_file",
-                  text_or_null(s->key_file), "rate_bytes", number_or_null(s->rate_bytes), "state",
-                  error   ? "failed"
-                  : cause ? "overdue"
-                          : "ok",
-                  "error", cause, "next_at", time_to_json(s->due_s));
-    json_object_update_new(o, json_pack("{so so so so}", "last_snapshot", text_or_null(s->snapshot),
-                                        "last_snapshot_at", time_to_json(s->snapshot_s),
-                                        "last_backup", text_or_null(s->backup), "last_backup_at",
-                                        time_to_json(s->backup_s)));
+    json_t *o = json_pack("{so ss so sI so so so ss so? so}", "volume", json_lossy_string(volume),
+                          "volume_id", s->volume.text, "every", interval_to_json(s->every_s),
+                          "keep", (json_int_t)s->keep, "target", json_text_or_null(s->target),
+                          "key_file", json_text_or_null(s->key_file), "rate_bytes",
+                          number_or_null(s->rate_bytes), "state",
+                          error   ? "failed"
+                          : cause ? "overdue"
+                                  : "ok",
+                          "error", cause, "next_at", time_to_json(s->due_s));
+    json_object_update_new(
+        o, json_pack("{so so so so}", "last_snapshot", json_text_or_null(s->snapshot),
+                     "last_snapshot_at", time_to_json(s->snapshot_s), "last_backup",
+                     json_text_or_null(s->backup), "last_backup_at", time_to_json(s->backup_s)));
     json_object_update_new(o, json_pack("{ss sI so so}", "name", s->name, "every_seconds",
-                                        (json_int_t)s->every_s, "at", text_or_null(s->at),
+                                        (json_int_t)s->every_s, "at", json_text_or_null(s->at),
                                         "keep_backups", number_or_null(s->keep_backups)));
     if (s->snapshot_s)
-        json_object_set_new(o, "snapshot_age_seconds",
-                            json_integer((json_int_t)(now_s - min_u64(now_s, s->snapshot_s))));
+        json_put_count(o, "snapshot_age_seconds", now_s - min_u64(now_s, s->snapshot_s));
     if (s->backup_s)
-        json_object_set_new(o, "backup_age_seconds",
-                            json_integer((json_int_t)(now_s - min_u64(now_s, s->backup_s))));
+        json_put_count(o, "backup_age_seconds", now_s - min_u64(now_s, s->backup_s));
     return o;
 }

@@ -43,8 +43,8 @@ static void on_reply(struct api_request *rq)
 }
 
 /* Sends a request about one snapshot, about all if `id` is "", or about the volume if it is NULL.
- * It takes the reference to `json`, which is the body of a POST and the query of any other method.
- */
+ * It takes the reference to `json`, which is the body of a POST and the query of any other
+ * method. */
 static void call(struct snapshot_run *run, const char *method, const char *id, json_t *json,
                  step_fn *step)
 {
@@ -121,7 +121,7 @@ static void delete_next(struct snapshot_run *run, const struct schedule *s)
         json_array_remove(run->expired, 0);
     const json_t *oldest = json_array_get(run->expired, 0);
     const char *id = field_text(oldest, "id");
-    bool is_base = strcmp(field_text(oldest, "name"), s->backup) == 0;
+    bool is_base = field_equals(oldest, "name", s->backup);
     if (!oldest) {
         finish(run, s);
     } else if (is_base && *s->bookmark && strcmp(s->bookmark, id) != 0) {
@@ -169,9 +169,9 @@ static void on_described(struct snapshot_run *run, const struct schedule *s)
     bool is_damaged = false;
     size_t i;
     json_array_foreach(problems, i, problem)
-        is_damaged |= strcmp(field_text(problem, "code"), "blocks_damaged") == 0 ||
-                      strcmp(field_text(problem, "code"), "blocks_missing") == 0 ||
-                      strcmp(field_text(problem, "code"), "data_unreadable") == 0;
+        is_damaged |= field_equals(problem, "code", "blocks_damaged") ||
+                      field_equals(problem, "code", "blocks_missing") ||
+                      field_equals(problem, "code", "data_unreadable");
     if (succeeded(run, NULL))
         expire(run, s, is_damaged);
     else
@@ -186,7 +186,7 @@ static void on_listed(struct snapshot_run *run, const struct schedule *s)
     run->expired = json_array();
     run->n_listed = json_array_size(all);
     json_array_foreach(all, i, snapshot)
-        if (strcmp(field_text(snapshot, "state"), "live") == 0 &&
+        if (field_equals(snapshot, "state", "live") &&
             schedule_owns(s, field_text(snapshot, "name")))
             json_array_append(run->expired, snapshot);
     size_t n = json_array_size(run->expired);
@@ -210,7 +210,7 @@ static void note_snapshot(struct snapshot_run *run, const struct schedule *s)
     json_t *changes = json_pack("{ss sI}", "snapshot", s->pending, "snapshot_s",
                                 (json_int_t)(is_new ? now_s(run) : s->pending_s));
     if (run->forced || (!is_new && s->n_forced))
-        json_object_set_new(changes, "n_forced", json_integer((json_int_t)(s->n_forced + 1)));
+        json_put_count(changes, "n_forced", s->n_forced + 1);
     else
         json_object_update_new(changes, json_pack("{sn sn}", "n_forced", "forced_keep"));
     update(run, changes);

@@ -170,7 +170,7 @@ static void survey_join(struct survey *s, const struct node *host)
     json_t *record = catalog_get(m->term.catalog, "node", uuid_format(&host->identity, id));
     json_t *entry = note(s, id, LEFTOVER_JOIN, host->host, JOIN_DEADLINE_S);
     json_put_text(entry, "owner", json_text_or(record, "created_by", "an operator"));
-    json_object_set_new(entry, "manages", json_boolean(manages));
+    json_put_flag(entry, "manages", manages);
 }
 
 /* ---- maintenance and restarts ---- */

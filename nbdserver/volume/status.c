@@ -127,10 +127,10 @@ static json_t *describe_replica(const struct group_session *g, uint32_t i, enum 
     json_put_text(j, "link", replica_link_state_name(l));
     json_put_text(j, "problem", l->problem);
     json_put_text(j, "stream", stream_name(pr->stream));
-    json_object_set_new(j, "needs_resync", json_boolean(pr->needs_resync));
-    json_object_set_new(j, "voter", json_boolean(voter));
-    json_object_set_new(j, "learner", json_boolean(pr->learner && !voter));
-    json_object_set_new(j, "retired", json_boolean(pr->retired));
+    json_put_flag(j, "needs_resync", pr->needs_resync);
+    json_put_flag(j, "voter", voter);
+    json_put_flag(j, "learner", pr->learner && !voter);
+    json_put_flag(j, "retired", pr->retired);
     if (pr->learner && !voter)
         json_put_text(j, "learner_state",
                       pr->stream == STREAM_DOWN   ? "away"
@@ -224,7 +224,7 @@ static json_t *describe_volume(const struct volume *v, enum detail detail)
     json_put_count(j, "reads", v->env.n_reads);
     json_put_count(j, "read_hedges", v->env.n_hedges);
     json_put_count(j, "read_retries", v->env.n_retries);
-    json_object_set_new(j, "no_space", json_boolean(v->env.space.n_full > 0));
+    json_put_flag(j, "no_space", v->env.space.n_full > 0);
     json_put_count(j, "groups", v->layout.n_groups);
     json_put_count(j, "groups_open", v->secondaries.n_open + 1);
     put_membership(j, g, p);

@@ -49,16 +49,18 @@ static json_t *resync_json(struct replica_group *g, uint64_t now)
     if (c->phase == RESYNC_NONE)
         return NULL;
     uint64_t eta = c->progress.finish_rate > 0 ? st.stale_bytes / c->progress.finish_rate : 0;
-    json_t *o = json_pack(
-        "{s:I, s:I, s:I, s:I, s:o, s:I, s:I}", "done_bytes", (json_int_t)st.resynced_bytes,
-        "left_bytes", (json_int_t)st.stale_bytes, "unchanged_bytes", (json_int_t)st.unchanged_bytes,
-        "rate_bytes_per_s", (json_int_t)c->progress.data_rate, "eta_s",
-        c->progress.finish_rate > 0 && st.resyncing && !c->progress.waits_for_space
-            ? json_integer((json_int_t)eta)
-            : json_null(),
-        "source_latency_us", (json_int_t)(c->progress.source_ns / 1000), "since_ms",
-        (json_int_t)((now - c->since_ns) / NS_PER_MS));
-    json_object_set_new(o, "waits_for_space", json_boolean(c->progress.waits_for_space));
+    json_t *o = json_object();
+    json_put_count(o, "done_bytes", st.resynced_bytes);
+    json_put_count(o, "left_bytes", st.stale_bytes);
+    json_put_count(o, "unchanged_bytes", st.unchanged_bytes);
+    json_put_count(o, "rate_bytes_per_s", c->progress.data_rate);
+    json_object_set_new(o, "eta_s",
+                        c->progress.finish_rate > 0 && st.resyncing && !c->progress.waits_for_space
+                            ? json_integer((json_int_t)eta)
+                            : json_null());
+    json_put_count(o, "source_latency_us", c->progress.source_ns / 1000);
+    json_put_count(o, "since_ms", (now - c->since_ns) / NS_PER_MS);
+    json_put_flag(o, "waits_for_space", c->progress.waits_for_space);
     if (c->refused)
         json_object_set_new(o, "refused", json_string(c->refused));
     return o;
@@ -278,36 +280,35 @@ static json_t *group_json(struct replica_group *g, uint64_t now)
     behind_note_state(g);
     uint64_t behind =
         behind_state(g)->target.slot > a->commit ? behind_state(g)->target.slot - a->commit : 0;
-    json_t *o = json_pack(
-        "{s:I, s:I, s:s, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:b}", "group",
-        (json_int_t)group_of_key(g->id), "size_bytes",
-        (json_int_t)(acceptor_size_blocks(a) * BLOCK_SIZE), "state", state_text(g->state),
-        "promised_round", (json_int_t)a->promised.round, "commit", (json_int_t)a->commit, "applied",
-        (json_int_t)store_applied(g->replica->store, g->id), "last", (json_int_t)last.slot,
-        "durable", (json_int_t)a->durable, "floor", (json_int_t)a->log.base.slot, "behind_slots",
-        (json_int_t)behind, "lost_slots", (json_int_t)a->n_lost, "in_stream",
-        a->match_valid && a->stream != ACCEPTOR_NO_LINK);
-    json_object_set_new(o, "used_bytes",
-                        json_integer((json_int_t)store_used_bytes(g->replica->store, g->id)));
+    json_t *o = json_object();
+    json_put_count(o, "group", group_of_key(g->id));
+    json_put_count(o, "size_bytes", acceptor_size_blocks(a) * BLOCK_SIZE);
+    json_put_text(o, "state", state_text(g->state));
+    json_put_count(o, "promised_round", a->promised.round);
+    json_put_count(o, "commit", a->commit);
+    json_put_count(o, "applied", store_applied(g->replica->store, g->id));
+    json_put_count(o, "last", last.slot);
+    json_put_count(o, "durable", a->durable);
+    json_put_count(o, "floor", a->log.base.slot);
+    json_put_count(o, "behind_slots", behind);
+    json_put_count(o, "lost_slots", a->n_lost);
+    json_put_flag(o, "in_stream", a->match_valid && a->stream != ACCEPTOR_NO_LINK);
+    json_put_count(o, "used_bytes", store_used_bytes(g->replica->store, g->id));
     json_put_count(o, "snapshots", table_count_snapshots(store_table(g->replica->store, g->id)));
     json_put_count(o, "snapshot_bytes", store_snapshot_bytes(g->replica->store, g->id));
     char id[37];
     json_object_set_new(o, "name", json_string(a->committed.label.name));
     json_object_set_new(o, "member", json_string(uuid_format(&a->identity, id)));
     json_object_set_new(o, "recoveries", json_integer(a->committed.label.recoveries));
-    json_object_set_new(o, "witness", json_boolean(replica_is_witness(g)));
-    json_object_set_new(o, "stable_slot",
-                        json_integer((json_int_t)store_stable(g->replica->store, g->id)));
+    json_put_flag(o, "witness", replica_is_witness(g));
+    json_put_count(o, "stable_slot", store_stable(g->replica->store, g->id));
     json_object_set_new(o, "whole", whole_json(a));
     json_object_set_new(o, "holder", lease_json(g, now));
-    json_object_set_new(o, "state_ms",
-                        json_integer((json_int_t)((now - g->state_since_ns) / NS_PER_MS)));
-    json_object_set_new(o, "complete",
-                        json_boolean(!a->needs_resync && g->state != GROUP_STORAGE_LOST));
-    json_object_set_new(o, "membership_slot", json_integer((json_int_t)a->committed.slot));
-    json_object_set_new(
-        o, "membership_durable_slot",
-        json_integer((json_int_t)store_durable_membership(g->replica->store, g->id)));
+    json_put_count(o, "state_ms", (now - g->state_since_ns) / NS_PER_MS);
+    json_put_flag(o, "complete", !a->needs_resync && g->state != GROUP_STORAGE_LOST);
+    json_put_count(o, "membership_slot", a->committed.slot);
+    json_put_count(o, "membership_durable_slot",
+                   store_durable_membership(g->replica->store, g->id));
     json_object_set_new(o, "voters", ids_json(a->committed.voter, a->committed.n_voters));
     json_object_set_new(o, "learners", ids_json(a->committed.learner, a->committed.n_learners));
     if (a->has_uncommitted)
@@ -353,14 +354,17 @@ static json_t *store_json(struct replica *r)
 {
     struct store_stats st;
     store_get_stats(r->store, &st);
-    json_t *wal =
-        json_pack("{s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I}", "head_lsn",
-                  (json_int_t)st.wal.head_lsn, "durable_lsn", (json_int_t)st.wal.durable_lsn,
-                  "redo_lsn", (json_int_t)st.wal.redo_lsn, "tail_lsn", (json_int_t)st.wal.tail_lsn,
-                  "batches", (json_int_t)st.wal.batches, "bytes", (json_int_t)st.wal.bytes,
-                  "write_us", (json_int_t)(st.wal.write_ns_ewma / 1000), "torn_batches",
-                  (json_int_t)st.wal.torn_batches, "rotten_batches",
-                  (json_int_t)st.wal.rotten_batches, "lost_slots", (json_int_t)st.wal.lost_slots);
+    json_t *wal = json_object();
+    json_put_count(wal, "head_lsn", st.wal.head_lsn);
+    json_put_count(wal, "durable_lsn", st.wal.durable_lsn);
+    json_put_count(wal, "redo_lsn", st.wal.redo_lsn);
+    json_put_count(wal, "tail_lsn", st.wal.tail_lsn);
+    json_put_count(wal, "batches", st.wal.batches);
+    json_put_count(wal, "bytes", st.wal.bytes);
+    json_put_count(wal, "write_us", st.wal.write_ns_ewma / 1000);
+    json_put_count(wal, "torn_batches", st.wal.torn_batches);
+    json_put_count(wal, "rotten_batches", st.wal.rotten_batches);
+    json_put_count(wal, "lost_slots", st.wal.lost_slots);
     json_t *o = json_pack("{s:o, s:b, s:b, s:b}", "wal", wal, "checkpointing", st.checkpointing,
                           "can_grow", st.can_grow, "full", store_is_full(r->store));
     json_put_count(o, "capacity_bytes", st.capacity_bytes);
@@ -447,24 +451,21 @@ static json_t *counters_json(const struct replica *r)
         store_resync_state(r->store, container_of(l, struct replica_group, link)->id, &st);
         unchanged += st.unchanged_bytes;
     }
-    json_t *counters = json_pack(
-        "{s:I, s:I, s:I, s:I, s:I, s:I}", "accepts", (json_int_t)r->stats.accepts, "reads",
-        (json_int_t)r->stats.reads, "catchup_entries", (json_int_t)r->stats.catchup_entries,
-        "served_entries", (json_int_t)r->stats.served_entries, "repairs_open",
-        (json_int_t)r->repairs->n, "refused", (json_int_t)r->server.n_refused);
-    json_object_set_new(counters, "blocks_served",
-                        json_integer((json_int_t)r->stats.blocks_served));
-    json_object_set_new(counters, "bytes_resynced",
-                        json_integer((json_int_t)r->stats.bytes_resynced));
-    json_object_set_new(counters, "bytes_unchanged", json_integer((json_int_t)unchanged));
-    json_object_set_new(counters, "memory_bytes",
-                        json_integer((json_int_t)arena_used_bytes(r->reactor->arena)));
-    json_object_set_new(counters, "memory_reserved_bytes",
-                        json_integer((json_int_t)arena_reserved_bytes(r->reactor->arena)));
+    json_t *counters = json_object();
+    json_put_count(counters, "accepts", r->stats.accepts);
+    json_put_count(counters, "reads", r->stats.reads);
+    json_put_count(counters, "catchup_entries", r->stats.catchup_entries);
+    json_put_count(counters, "served_entries", r->stats.served_entries);
+    json_put_count(counters, "repairs_open", r->repairs->n);
+    json_put_count(counters, "refused", r->server.n_refused);
+    json_put_count(counters, "blocks_served", r->stats.blocks_served);
+    json_put_count(counters, "bytes_resynced", r->stats.bytes_resynced);
+    json_put_count(counters, "bytes_unchanged", unchanged);
+    json_put_count(counters, "memory_bytes", arena_used_bytes(r->reactor->arena));
+    json_put_count(counters, "memory_reserved_bytes", arena_reserved_bytes(r->reactor->arena));
     /* The process has one log, and the shards' counters are summed, so report it once. */
     if (r->shard == 0)
-        json_object_set_new(counters, "log_lines_dropped",
-                            json_integer((json_int_t)log_dropped_lines()));
+        json_put_count(counters, "log_lines_dropped", log_dropped_lines());
     return counters;
 }
 

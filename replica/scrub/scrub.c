@@ -13,6 +13,7 @@
 #include <errno.h>
 #include <jansson.h>
 
+#include "base/util/json.h"
 #include "base/util/mark.h"
 #include "replica/scrub/failed_reads.h"
 #include "replica/scrub/repair.h"
@@ -531,7 +532,7 @@ static json_t *ranges_json(struct replica *replica, const struct scrub_list *l)
                               "block", (json_int_t)(g ? group_volume_block(g, r->block) : r->block),
                               "blocks", (json_int_t)r->nblocks, "lost", r->lost);
         if (r->view)
-            json_object_set_new(o, "snapshot_slot", json_integer((json_int_t)r->view));
+            json_put_count(o, "snapshot_slot", r->view);
         json_array_append_new(a, o);
     }
     return a;
@@ -540,15 +541,20 @@ static json_t *ranges_json(struct replica *replica, const struct scrub_list *l)
 /* Returns the fields that running and finished passes have in common. */
 static json_t *report_json(const struct scrub_report *rep)
 {
-    return json_pack(
-        "{s:I, s:b, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I}", "pass", (json_int_t)rep->id,
-        "asked", rep->asked, "total_bytes", (json_int_t)rep->total_bytes, "done_bytes",
-        (json_int_t)rep->done_bytes, "verified_bytes", (json_int_t)rep->verified_bytes,
-        "bad_blocks", (json_int_t)(rep->bad_blocks + rep->divergent_blocks), "lost_blocks",
-        (json_int_t)rep->lost_blocks, "divergent_blocks", (json_int_t)rep->divergent_blocks,
-        "rewritten_pages", (json_int_t)rep->rewritten_pages, "undecided_blocks",
-        (json_int_t)rep->undecided.blocks, "compared_chunks", (json_int_t)rep->compared_chunks,
-        "skipped_chunks", (json_int_t)rep->skipped_chunks);
+    json_t *o = json_object();
+    json_put_count(o, "pass", rep->id);
+    json_put_flag(o, "asked", rep->asked);
+    json_put_count(o, "total_bytes", rep->total_bytes);
+    json_put_count(o, "done_bytes", rep->done_bytes);
+    json_put_count(o, "verified_bytes", rep->verified_bytes);
+    json_put_count(o, "bad_blocks", rep->bad_blocks + rep->divergent_blocks);
+    json_put_count(o, "lost_blocks", rep->lost_blocks);
+    json_put_count(o, "divergent_blocks", rep->divergent_blocks);
+    json_put_count(o, "rewritten_pages", rep->rewritten_pages);
+    json_put_count(o, "undecided_blocks", rep->undecided.blocks);
+    json_put_count(o, "compared_chunks", rep->compared_chunks);
+    json_put_count(o, "skipped_chunks", rep->skipped_chunks);
+    return o;
 }
 
 static json_t *last_json(struct replica *replica, const struct scrub_report *rep)
@@ -556,12 +562,11 @@ static json_t *last_json(struct replica *replica, const struct scrub_report *rep
     json_t *o = report_json(rep);
     uint64_t found = rep->bad_blocks + rep->lost_blocks + rep->divergent_blocks,
              left = rep->found.blocks;
-    json_object_set_new(o, "repaired_blocks",
-                        json_integer((json_int_t)(found > left ? found - left : 0)));
-    json_object_set_new(o, "unrepaired_blocks", json_integer((json_int_t)left));
+    json_put_count(o, "repaired_blocks", found > left ? found - left : 0);
+    json_put_count(o, "unrepaired_blocks", left);
     json_object_set_new(o, "unrepaired", ranges_json(replica, &rep->found));
     json_object_set_new(o, "undecided", ranges_json(replica, &rep->undecided));
-    json_object_set_new(o, "finished_at", json_integer((json_int_t)rep->finished_at));
+    json_put_count(o, "finished_at", rep->finished_at);
     return o;
 }
 
@@ -589,8 +594,8 @@ json_t *scrub_json(const struct replica *r, struct replica_group *const *listed,
                                                               : "off"));
     if (sc->state != SCRUB_IDLE) {
         json_t *now = report_json(&sc->now);
-        json_object_set_new(now, "rate_bytes_per_s", json_integer((json_int_t)sc->rate));
-        json_object_set_new(now, "group", json_integer((json_int_t)group_of_key(sc->group)));
+        json_put_count(now, "rate_bytes_per_s", sc->rate);
+        json_put_count(now, "group", group_of_key(sc->group));
         json_object_set_new(o, "now", now);
     }
     if (sc->last.id != 0)

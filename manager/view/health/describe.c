@@ -9,7 +9,7 @@
 void health_count(json_t *o, const char *key, uint64_t n)
 {
     uint64_t sum = (uint64_t)json_number_or(o, key, 0) + n;
-    json_object_set_new(o, key, json_integer((json_int_t)sum));
+    json_put_count(o, key, sum);
 }
 
 struct sort_item {
@@ -46,11 +46,6 @@ json_t *health_sort(json_t *array)
 
 /* ---- volumes ---- */
 
-static json_t *text_or_null(const char *text)
-{
-    return *text ? json_lossy_string(text) : json_null();
-}
-
 static json_t *member_json(const struct disk_share *s)
 {
     const struct copy *c = &s->copy;
@@ -65,7 +60,7 @@ static json_t *member_json(const struct disk_share *s)
     health_count(o, "part_count", s->n_parts);
     if (!c->member) {
         if (c->disk && !c->disk->up)
-            json_object_set_new(o, "error", json_lossy_string(c->disk->why.text));
+            json_put_text(o, "error", c->disk->why.text);
         return o;
     }
     health_count(o, "position", s->position);
@@ -103,8 +98,8 @@ static json_t *redundancy_json(const struct verdict *v)
 static void add_details(json_t *o, const struct verdict *v)
 {
     const struct label *label = &v->group->membership.label;
-    json_object_set_new(o, "read_only", json_boolean(label->flags & LABEL_READ_ONLY));
-    json_object_set_new(o, "csi", json_boolean(label->flags & LABEL_CSI));
+    json_put_flag(o, "read_only", label->flags & LABEL_READ_ONLY);
+    json_put_flag(o, "csi", label->flags & LABEL_CSI);
     json_object_set_new(o, "clients", client_list_split(label_clients(label)));
     health_count(o, "voters", v->weakest.n_voters);
     health_count(o, "up_to_date", v->weakest.n_up_to_date);
@@ -206,14 +201,14 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
     struct verdict v;
     health_check_volume(in, g, &p, &v);
     json_t *disks = json_array(), *problems = problems_finish(&p);
-    json_t *o =
-        json_pack("{s:o, s:o, s:I, s:I, s:I, s:s, s:o, s:o, s:i, s:i, s:o}", "name",
-                  json_lossy_string(label->name), "id", json_sprintf("%" PRIu64, g->id),
-                  "size_bytes", (json_int_t)g->membership.size_blocks * BLOCK_SIZE, "used_bytes",
-                  (json_int_t)space.used_bytes, "snapshot_bytes", (json_int_t)space.snapshot_bytes,
-                  "health", health_volume_level_name(v.level), "attached_to",
-                  text_or_null(label->attached_to), "disks", disks, "replicas", label->n_replicas,
-                  "may_fail", v.may_fail, "holder", text_or_null(v.leased ? v.holder : ""));
+    json_t *o = json_pack(
+        "{s:o, s:o, s:I, s:I, s:I, s:s, s:o, s:o, s:i, s:i, s:o}", "name",
+        json_lossy_string(label->name), "id", json_sprintf("%" PRIu64, g->id), "size_bytes",
+        (json_int_t)g->membership.size_blocks * BLOCK_SIZE, "used_bytes",
+        (json_int_t)space.used_bytes, "snapshot_bytes", (json_int_t)space.snapshot_bytes, "health",
+        health_volume_level_name(v.level), "attached_to", json_text_or_null(label->attached_to),
+        "disks", disks, "replicas", label->n_replicas, "may_fail", v.may_fail, "holder",
+        json_text_or_null(v.leased ? v.holder : ""));
     json_object_update_new(o, json_pack("{s:i, s:o, s:s?, s:b}", "snapshots", space.n_snapshots,
                                         "base", health_describe_base(in, &label->base), "job",
                                         label->job < ARRAY_LEN(job) ? job[label->job] : NULL,
@@ -326,13 +321,13 @@ static json_t *disk_json(const struct health_input *in, const struct inventory_n
     static const char *const keys[] = {"directory", "device", "serial"};
     struct health_disk marks = disk_marks(in, disk);
     for (size_t i = 0; i < ARRAY_LEN(keys); i++)
-        json_object_set_new(o, keys[i], text_or_null(json_text_or(marks.drive, keys[i], "")));
-    json_object_set_new(o, "class", text_or_null(marks.disk_class ? marks.disk_class : ""));
+        json_object_set_new(o, keys[i], json_text_or_null(json_text_or(marks.drive, keys[i], "")));
+    json_object_set_new(o, "class", json_text_or_null(marks.disk_class ? marks.disk_class : ""));
     if (disk->up) {
         json_object_set_new(o, "load", health_load(health_disk_usage(disk)));
     } else {
         health_count(o, "silent_seconds", (in->now_ns - disk->heard_ns) / NS_PER_S);
-        json_object_set_new(o, "error", json_lossy_string(disk->why.text));
+        json_put_text(o, "error", disk->why.text);
     }
     return o;
 }

@@ -139,7 +139,7 @@ static void name_volumes(json_t *problem)
         used += (size_t)snprintf(text + used, sizeof text - used, " and %lld more",
                                  (long long)(count - PROBLEM_VOLUMES_NAMED));
     snprintf(text + used, sizeof text - used, ")");
-    json_object_set_new(problem, "message", json_lossy_string(text));
+    json_put_text(problem, "message", text);
 }
 
 json_t *problems_finish(struct problems *p)

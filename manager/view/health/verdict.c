@@ -235,8 +235,8 @@ bool verdict_next_part(const struct health_input *in, struct verdict *v)
     return true;
 }
 
-/* A member that replays a peer's log has no stale blocks to count. That is usual for a thin part.
- */
+/* A member that replays a peer's log has no stale blocks to count. That is usual for a thin
+ * part. */
 uint64_t verdict_resync_left_bytes(const struct verdict *v, const struct copy *c)
 {
     const struct member_row *row = &c->member->row;
@@ -274,8 +274,8 @@ struct disk_share *verdict_shares(const struct health_input *in, const struct ve
     do {
         for (const struct copy *c = v.copy; c < v.copy + v.n_copies; c++) {
             uint64_t key = (uintptr_t)c->disk + c->is_witness;
-            /* The lead group's members stay apart, even a lost voter and its successor on one disk.
-             */
+            /* The lead group's members stay apart, even a lost voter and its successor on one
+             * disk. */
             struct disk_share *s = v.index > 0 ? hash_get(&by_disk, key) : NULL;
             s = s ? s : &all[n++];
             hash_put(&by_disk, key, s);

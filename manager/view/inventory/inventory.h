@@ -140,8 +140,8 @@ void inventory_free(struct inventory *inv); /* Accepts NULL. */
 /* Finds a node, even a removed one, by its identity, or a disk by that of one of its members. */
 struct inventory_node *inventory_find_node(const struct inventory *inv, const struct uuid *id);
 struct inventory_group *inventory_find_group(const struct inventory *inv, uint64_t id);
-/* Iterates over the lead groups whose label has this name, in any state. Start with after = NULL.
- */
+/* Iterates over the lead groups whose label has this name, in any state. Start with after =
+ * NULL. */
 struct inventory_group *inventory_find_name(const struct inventory *inv, const char *name,
                                             const struct inventory_group *after);
 /* Iterates over the reported groups that a lead group lists, itself first. Start with *cursor = 0.

@@ -2,8 +2,8 @@
 /* Enters the daemons' replies into an inventory: see update.h.
  *
  * Invariant: a row is forgotten only if its disk says so, omits it from a complete listing, is
- * removed from the cluster, or must list its rows anew. Silence never makes a member look absent.
- */
+ * removed from the cluster, or must list its rows anew. Silence never makes a member look
+ * absent. */
 #include "manager/view/inventory/update.h"
 
 #include "base/rpc/findings.h"
@@ -93,7 +93,7 @@ static void take_certificates(struct inventory *inv)
     struct node n;
     for (uint32_t cursor = 0; principal_next(inv->book, &cursor, &n);)
         if (n.host[0] && (int64_t)n.principal.expires_s > json_number_or(by_host, n.host, 0))
-            json_object_set_new(by_host, n.host, json_integer((json_int_t)n.principal.expires_s));
+            json_put_count(by_host, n.host, n.principal.expires_s);
     for (uint32_t i = 0; i < inv->disks.n; i++) {
         struct inventory_node *disk = inv->disks.at[i];
         disk->expires_s = (uint64_t)json_number_or(by_host, disk->node.host, 0);

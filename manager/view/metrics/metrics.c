@@ -105,8 +105,8 @@ static bool is_superseded(const struct disk_share *s, const struct disk_share *e
     return false;
 }
 
-/* Returns a new reference to the detail of the disk's worst part, with the sizes of all its parts.
- */
+/* Returns a new reference to the detail of the disk's worst part, with the sizes of all its
+ * parts. */
 static json_t *detail_of(const struct disk_share *s)
 {
     const struct member_detail *own = s->copy.member->detail;

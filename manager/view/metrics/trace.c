@@ -188,7 +188,7 @@ json_t *trace_to_json(const struct trace_report *v)
     json_t *o =
         json_pack("{s:s, s:s, s:I, s:o}", "name", v->volume, "frontend", v->frontend, "writes",
                   (json_int_t)(v->writes < 0 ? 0 : v->writes), "replicas", replicas);
-    json_object_set_new(o, "left_out", json_boolean(v->left_out));
+    json_put_flag(o, "left_out", v->left_out);
     json_object_set_new(o, "waiting", json_integer(v->waiting));
     set_real(o, "receive_us", v->receive_us);
     set_real(o, "checksum_us", v->checksum_us);
@@ -199,7 +199,7 @@ json_t *trace_to_json(const struct trace_report *v)
         json_t *r = json_pack("{s:s, s:I, s:I}", "name", p->name, "acks",
                               (json_int_t)(p->acks < 0 ? 0 : p->acks), "decided",
                               (json_int_t)(p->decided < 0 ? 0 : p->decided));
-        json_object_set_new(r, "witness", json_boolean(p->is_witness));
+        json_put_flag(r, "witness", p->is_witness);
         set_real(r, "ack_us", p->ack_us);
         for (unsigned k = 0; k < TRACE_STAGES; k++)
             set_real(r, stage_key[k], p->stage_us[k]);

@@ -385,8 +385,8 @@ bool choose_keeps_stripe_set_spread(struct planner *p, const struct plan_group *
 
 /* ---- gathering a volume with one copy ---- */
 
-/* Returns the disk with the most of the volume that could also hold the full group, or PLAN_NONE.
- */
+/* Returns the disk with the most of the volume that could also hold the full group, or
+ * PLAN_NONE. */
 static uint32_t find_gathering_disk(const struct choice *c, const struct search *s)
 {
     uint32_t best = PLAN_NONE, most = 0;

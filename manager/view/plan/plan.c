@@ -165,8 +165,8 @@ static bool may_retire(const struct planner *p, const struct plan_group *g, unsi
            !(shape.is_strict && learners_conflict(p, g, all, shape.n_copies));
 }
 
-/* Returns the voters that must leave for the group to get this shape, or -1 if no choice is safe.
- */
+/* Returns the voters that must leave for the group to get this shape, or -1 if no choice is
+ * safe. */
 static int choose_retirees(struct planner *p, const struct plan_group *g, struct shape shape)
 {
     uint64_t lowest = UINT64_MAX;
