@@ -97,7 +97,8 @@ def codes():
             for code in re.findall(r"`(\w+)`", row.split("|")[column]):
                 require(f'"{code}"' in source, f"docs/{page} has the unknown {kind} {code}")
                 yield f"{kind} {code}", []
-    for code in re.findall(r'\{"[A-Z]+",\s+"/v1/[^"]*",\s+"(\w+)"', source):
+    routes = (SOURCE / "manager/http/openapi.json").read_text()
+    for code in re.findall(r'"event_code": "(\w+)"', routes):
         yield f"event {code}", []
 
 
