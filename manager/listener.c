@@ -85,7 +85,7 @@ static void on_status(struct caller *c, const struct msg *request)
     json_t *status =
         json_pack("{ss ss ss sb sb ss? sI}", "role", "manager", "name", m->self.name, "version",
                   QBD_VERSION, "leads", manager_leads(m), "can_lead", leader_is_eligible(m),
-                  "leader", leader_name(m), "time_s", (json_int_t)wall_clock_s(m->reactor));
+                  "leader", leader_name(m), "time_s", (json_int_t)record_now_s(m->reactor));
     json_object_set_new(status, "findings", findings_copy(book_findings(m->book)));
     outage_describe(m->outages, status);
     reach_describe(m->inventory, manager_now(m), status);

@@ -73,4 +73,28 @@ static inline const char *json_text_or(json_t *o, const char *key, const char *o
     return s ? s : otherwise;
 }
 
+/* For a missing member, these functions assume "", false or 0. A negative count is 0 too. */
+
+static inline const char *json_text(const json_t *object, const char *key)
+{
+    const char *text = json_string_value(json_object_get(object, key));
+    return text ? text : "";
+}
+
+static inline bool json_text_is(const json_t *object, const char *key, const char *text)
+{
+    return strcmp(json_text(object, key), text) == 0;
+}
+
+static inline bool json_flag(const json_t *object, const char *key)
+{
+    return json_is_true(json_object_get(object, key));
+}
+
+static inline uint64_t json_count(const json_t *object, const char *key)
+{
+    json_int_t number = json_integer_value(json_object_get(object, key));
+    return number > 0 ? (uint64_t)number : 0;
+}
+
 #endif

@@ -60,10 +60,10 @@ static void put_members(struct message *to, json_t *object)
 
 static void put_origin(struct message *to, const json_t *base)
 {
-    const char *snapshot = field_text(base, "snapshot");
+    const char *snapshot = json_text(base, "snapshot");
     if (json_is_object(base))
-        put(to, "%s@%s", field_text(base, "volume"),
-            *snapshot ? snapshot : field_text(base, "snapshot_id"));
+        put(to, "%s@%s", json_text(base, "volume"),
+            *snapshot ? snapshot : json_text(base, "snapshot_id"));
 }
 
 static void put_placeholder(struct message *to, const struct api_request *rq, const char *key)
@@ -73,8 +73,8 @@ static void put_placeholder(struct message *to, const struct api_request *rq, co
         put(to, "%s", rq->subject);
     else if (strcmp(key, "second") == 0)
         put(to, "%s",
-            *field_text(rq->response.json, "name") ? field_text(rq->response.json, "name")
-                                                   : rq->second_argument);
+            *json_text(rq->response.json, "name") ? json_text(rq->response.json, "name")
+                                                  : rq->second_argument);
     else if (strcmp(key, "goal") == 0)
         put(to, "%s", rq->second_argument);
     else if (strcmp(key, "address") == 0)
@@ -152,7 +152,7 @@ static const char *host_of(const struct api_request *rq)
 {
     if (rq->host)
         return rq->host;
-    return rq->role == API_ANONYMOUS ? field_text(rq->body, "host") : rq->manager->self.host;
+    return rq->role == API_ANONYMOUS ? json_text(rq->body, "host") : rq->manager->self.host;
 }
 
 static void record(const struct api_request *rq)
@@ -168,10 +168,10 @@ static void record(const struct api_request *rq)
         put(&message, "sent %s %s", rq->method, rq->path);
     /* Every backup forces its snapshot, which only overrides the check for space. */
     if (request_has_flag(rq, "force") ||
-        (field_flag(rq->body, "force") && !is_below(rq, "/v1/volumes/{}/snapshots")))
+        (json_flag(rq->body, "force") && !is_below(rq, "/v1/volumes/{}/snapshots")))
         put(&message, " by force");
     const char *user = rq->user_name[0] ? rq->user_name : rq->token;
-    const char *id = rq->argument[0] ? rq->argument : field_text(rq->response.json, "id");
+    const char *id = rq->argument[0] ? rq->argument : json_text(rq->response.json, "id");
     events_add(m->reactor, m->term.catalog,
                &(struct event){.severity = in_doubt ? "warning" : "info",
                                .code = route->event_code ? route->event_code : "order",

@@ -10,7 +10,7 @@
 
 json_t *expect_parse(const struct api_request *rq)
 {
-    return json_loads(field_text(rq->query, "expect"), JSON_REJECT_DUPLICATES, NULL);
+    return json_loads(json_text(rq->query, "expect"), JSON_REJECT_DUPLICATES, NULL);
 }
 
 bool expect_is_given(const struct api_request *rq)

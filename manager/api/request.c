@@ -69,7 +69,7 @@ bool request_check_stored(struct api_request *rq, int err)
 bool request_number(struct api_request *rq, const char *key, uint64_t least, uint64_t most,
                     uint64_t *value)
 {
-    const char *text = field_text(rq->query, key);
+    const char *text = json_text(rq->query, key);
     uint64_t number = group_key_parse(text);
     if (!*text)
         return true;
@@ -85,7 +85,7 @@ bool request_number(struct api_request *rq, const char *key, uint64_t least, uin
 
 bool request_has_flag(const struct api_request *rq, const char *key)
 {
-    return field_equals(rq->query, key, "true");
+    return json_text_is(rq->query, key, "true");
 }
 
 struct managed_volume *request_volume(struct api_request *rq)

@@ -59,12 +59,13 @@ struct api_request {
      * nothing. */
     bool without_event;
     struct api_password password;
-    /* Called exactly once, possibly from inside api_submit(). The callee then owns the response. */
+    /* Called exactly once, possibly from inside router_submit(). The callee then owns the response.
+     */
     void (*done)(struct api_request *rq);
     void *user;
     struct api_response response;
 
-    /* api_submit() sets the following fields for the route's handler. */
+    /* router_submit() sets the following fields for the route's handler. */
     struct manager *manager;
     struct catalog *catalog;       /* NULL unless the manager leads. Valid during the handler. */
     char argument[NAME_MAX_BYTES]; /* The part of the path that matched "{}". */

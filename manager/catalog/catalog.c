@@ -68,7 +68,7 @@ static uint32_t block_of(const struct catalog *c, const char *kind, const char *
 /* Takes the reference to the record. */
 static void remember(struct catalog *c, uint32_t block, json_t *record)
 {
-    const char *kind = field_text(record, "kind"), *key = field_text(record, "key");
+    const char *kind = json_text(record, "kind"), *key = json_text(record, "key");
     c->used[block] = 1;
     index_set(c->blocks, kind, key, json_integer(block));
     index_set(c->records, kind, key, record);
@@ -235,7 +235,7 @@ static void load_block(struct catalog *c, const uint8_t *data)
     int err = data ? catalog_record_decode(data, &record) : -ENOENT;
     if (err == -ENOENT) {
         c->n_loaded++;
-    } else if (err < 0 || catalog_get(c, field_text(record, "kind"), field_text(record, "key"))) {
+    } else if (err < 0 || catalog_get(c, json_text(record, "kind"), json_text(record, "key"))) {
         json_decref(record);
         skip_invalid_block(c);
     } else {

@@ -24,7 +24,7 @@ int catalog_record_decode(const uint8_t block[BLOCK_SIZE], json_t **ret)
     if (len == 0)
         return -ENOENT;
     json_t *record = json_loadb((const char *)block, len, JSON_REJECT_DUPLICATES, NULL);
-    if (!*field_text(record, "kind") || !*field_text(record, "key")) {
+    if (!*json_text(record, "kind") || !*json_text(record, "key")) {
         json_decref(record);
         return -EINVAL;
     }
@@ -32,13 +32,13 @@ int catalog_record_decode(const uint8_t block[BLOCK_SIZE], json_t **ret)
     return 0;
 }
 
-json_t *identity_to_json(const struct uuid *identity)
+json_t *record_encode_id(const struct uuid *identity)
 {
     char text[37];
     return json_string(uuid_format(identity, text));
 }
 
-struct uuid identity_from_json(const json_t *value)
+struct uuid record_decode_id(const json_t *value)
 {
     struct uuid identity;
     if (!json_is_string(value) || uuid_parse(json_string_value(value), &identity) < 0)
@@ -59,7 +59,7 @@ uint64_t group_key_parse(const char *text)
     return strcmp(group_key(id).text, text) == 0 ? id : 0;
 }
 
-struct tm utc_time(uint64_t at_s)
+struct tm record_utc_time(uint64_t at_s)
 {
     struct tm tm = {0};
     time_t at = (time_t)min_u64(at_s, UINT64_C(253402300799)); /* The end of the year 9999. */
@@ -67,10 +67,10 @@ struct tm utc_time(uint64_t at_s)
     return tm;
 }
 
-json_t *time_to_json(uint64_t at_s)
+json_t *record_show_time(uint64_t at_s)
 {
     char text[32];
-    struct tm tm = utc_time(at_s);
+    struct tm tm = record_utc_time(at_s);
     return at_s && strftime(text, sizeof text, "%FT%TZ", &tm) ? json_string(text) : json_null();
 }
 

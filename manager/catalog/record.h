@@ -14,34 +14,9 @@ MUST_USE int catalog_record_encode(const json_t *record, uint8_t block[BLOCK_SIZ
 /* Returns 0 with a record that has a kind and a key, -ENOENT for a free block, or -EINVAL. */
 MUST_USE int catalog_record_decode(const uint8_t block[BLOCK_SIZE], json_t **ret);
 
-/* These functions read a member of any JSON value, even of NULL. If the member is missing or has
- * another type, they return "", false or 0. */
-
-static inline const char *field_text(const json_t *object, const char *key)
-{
-    const char *text = json_string_value(json_object_get(object, key));
-    return text ? text : "";
-}
-
-static inline bool field_equals(const json_t *object, const char *key, const char *text)
-{
-    return strcmp(field_text(object, key), text) == 0;
-}
-
-static inline bool field_flag(const json_t *object, const char *key)
-{
-    return json_is_true(json_object_get(object, key));
-}
-
-static inline uint64_t field_number(const json_t *object, const char *key)
-{
-    json_int_t number = json_integer_value(json_object_get(object, key));
-    return number > 0 ? (uint64_t)number : 0;
-}
-
 /* Returns the zero identity unless the value is a UUID's text. */
-struct uuid identity_from_json(const json_t *value);
-json_t *identity_to_json(const struct uuid *identity);
+struct uuid record_decode_id(const json_t *value);
+json_t *record_encode_id(const struct uuid *identity);
 
 /* A group's id as the key of its record: a decimal number without leading zeroes. */
 struct group_key {
@@ -52,14 +27,14 @@ struct group_key group_key(uint64_t id);
 uint64_t group_key_parse(const char *text);
 
 /* Records store times as seconds since 1970, because they must outlast a leader. */
-static inline uint64_t wall_clock_s(struct reactor *r)
+static inline uint64_t record_now_s(struct reactor *r)
 {
     return io_wall_clock(r) / NS_PER_S;
 }
 
-struct tm utc_time(uint64_t at_s);
+struct tm record_utc_time(uint64_t at_s);
 /* Returns a time in the format of RFC 3339, or null for 0. */
-json_t *time_to_json(uint64_t at_s);
+json_t *record_show_time(uint64_t at_s);
 
 /* A stamp is stored as a string, because JSON numbers have fewer than 64 bits. */
 json_t *catalog_stamp_encode(const struct stamp *s);

@@ -6,7 +6,7 @@ struct inventory_node *disk_unchecked_former(const struct manager *m,
                                              const struct inventory_node *disk)
 {
     struct uuid former = inventory_disk_summary(disk).former_identity;
-    if (uuid_is_zero(&former) || field_flag(node_record(m, &disk->node.identity), "former"))
+    if (uuid_is_zero(&former) || json_flag(node_record(m, &disk->node.identity), "former"))
         return NULL;
     struct inventory_node *old = inventory_find_node(m->inventory, &former);
     return old && old != disk && !inventory_is_removed(old) ? old : NULL;
@@ -28,8 +28,8 @@ static bool disk_is_overdue(const struct manager *m, const struct inventory_node
 
 struct incidents disk_incidents(const json_t *record)
 {
-    return (struct incidents){(uint32_t)field_number(record, "incidents"),
-                              field_number(record, "incident_s")};
+    return (struct incidents){(uint32_t)json_count(record, "incidents"),
+                              json_count(record, "incident_s")};
 }
 
 static const char *class_of(json_t *record, const struct inventory_node *disk)
@@ -43,17 +43,17 @@ struct health_disk disk_facts(const struct manager *m, const struct inventory_no
 {
     json_t *record = node_record(m, &disk->node.identity);
     json_t *host = catalog_get(m->term.catalog, "host", disk->node.host);
-    const char *rack = field_text(host, "rack");
+    const char *rack = json_text(host, "rack");
     return (struct health_disk){
-        .draining = field_flag(record, "draining"),
-        .lost = field_flag(record, "lost"),
+        .draining = json_flag(record, "draining"),
+        .lost = json_flag(record, "lost"),
         .gone = disk_is_gone(m, disk),
         .overdue = disk_is_overdue(m, disk),
         .unchecked = disk_unchecked_former(m, disk) != NULL,
-        .n_incidents = incidents_count(disk_incidents(record), wall_clock_s(m->reactor)),
+        .n_incidents = incidents_count(disk_incidents(record), record_now_s(m->reactor)),
         .usual_incidents = m->term.usual_incidents,
-        .incident = field_text(record, "incident"),
-        .maintenance = field_flag(host, "maintenance") || field_flag(host, "restarting"),
+        .incident = json_text(record, "incident"),
+        .maintenance = json_flag(host, "maintenance") || json_flag(host, "restarting"),
         .drive = json_object_get(record, "drive"),
         .disk_class = class_of(record, disk),
         .rack = *rack && !inventory_is_removed(disk) ? rack : NULL};
@@ -61,7 +61,7 @@ struct health_disk disk_facts(const struct manager *m, const struct inventory_no
 
 struct judgment disk_judgment(const struct manager *m, const struct inventory_node *disk)
 {
-    return judgment_of_disk(m->inventory, disk, disk_facts(m, disk), wall_clock_s(m->reactor));
+    return judgment_of_disk(m->inventory, disk, disk_facts(m, disk), record_now_s(m->reactor));
 }
 
 uint32_t disk_count_groups(struct manager *m, const struct uuid *disk)

@@ -47,7 +47,7 @@ static void save_drive(struct manager *m, const struct inventory_node *disk)
 
 static void send_class(struct manager *m, const struct inventory_node *disk)
 {
-    const char *name = field_text(node_record(m, &disk->node.identity), "class");
+    const char *name = json_text(node_record(m, &disk->node.identity), "class");
     for (uint32_t i = 0; i < disk->n_shards; i++)
         TEXT_SET(collector_notice(m->collector, disk, i)->disk_class, name);
 }
@@ -119,7 +119,7 @@ static void check_incidents(struct manager *m, const struct inventory_node *disk
     if (!incident || disk_facts(m, disk).maintenance)
         return;
     struct incidents past = disk_incidents(node_record(m, &disk->node.identity));
-    struct incidents all = incidents_add(past, wall_clock_s(m->reactor));
+    struct incidents all = incidents_add(past, record_now_s(m->reactor));
     if (all.n != past.n || all.last_s != past.last_s)
         node_save(m, &disk->node,
                   json_pack("{sI sI ss}", "incidents", (json_int_t)all.n, "incident_s",
@@ -185,7 +185,7 @@ static void watch_disk(struct manager *m, const struct inventory_node *disk, str
             memset(d->limit, 0, sizeof d->limit);
         for (uint32_t i = 0; i < disk->n_shards; i++)
             note_limit(&disk->shard[i].summary, manager_now(m), &d->limit[i]);
-    } else if (field_flag(node_record(m, identity), "replaced") &&
+    } else if (json_flag(node_record(m, identity), "replaced") &&
                disk_count_groups(m, identity) == 0 && !rule_find_last_copy(m, disk)) {
         node_remove(m, identity);
     }
@@ -207,7 +207,7 @@ static uint32_t median_of_incidents(const struct manager *m)
         if (!inventory_is_removed(disks->at[i]))
             counts[n++] =
                 incidents_count(disk_incidents(node_record(m, &disks->at[i]->node.identity)),
-                                wall_clock_s(m->reactor));
+                                record_now_s(m->reactor));
     qsort(counts, n, sizeof *counts, compare_counts);
     /* The lower median keeps two bad disks out of four from excusing each other. */
     uint32_t median = counts[n > 0 ? (n - 1) / 2 : 0];

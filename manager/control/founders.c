@@ -28,8 +28,8 @@ static struct founder_key key_of(struct uuid member)
 /* A recovery of the catalog may have lost the claim. */
 static bool is_unclaimed(const struct manager *m, const json_t *record)
 {
-    return record && !field_flag(record, "claimed") &&
-           field_number(record, "recoveries") == m->term.recoveries;
+    return record && !json_flag(record, "claimed") &&
+           json_count(record, "recoveries") == m->term.recoveries;
 }
 
 int founder_reserve(struct manager *m, struct uuid *voter)

@@ -171,6 +171,6 @@ bool group_lists_disk(const struct managed_group *g, const struct uuid *disk)
 struct requested_move group_move(const struct managed_group *g)
 {
     json_t *move = json_object_get(managed_record(g->volume), "move");
-    return (struct requested_move){move != NULL, identity_from_json(json_object_get(move, "from")),
-                                   identity_from_json(json_object_get(move, "to"))};
+    return (struct requested_move){move != NULL, record_decode_id(json_object_get(move, "from")),
+                                   record_decode_id(json_object_get(move, "to"))};
 }

@@ -10,7 +10,7 @@ static bool lacks_removals(const struct manager *m, const struct uuid *daemon)
 {
     char key[37];
     json_t *record = catalog_get(m->term.catalog, "node", uuid_format(daemon, key));
-    return record && field_number(record, "removals") != book_removals(m->book);
+    return record && json_count(record, "removals") != book_removals(m->book);
 }
 
 void late_note_informed(struct manager *m, const struct uuid *daemon)

@@ -16,7 +16,7 @@ void managed_wake(struct managed_volume *v, uint64_t delay_ns)
 static void read_record_state(struct managed_volume *v)
 {
     json_t *record = managed_record(v);
-    const char *state = field_text(record, "state");
+    const char *state = json_text(record, "state");
     v->record_state = !record                          ? RECORD_NONE
                       : strcmp(state, "live") == 0     ? RECORD_LIVE
                       : strcmp(state, "creating") == 0 ? RECORD_CREATING
@@ -89,7 +89,7 @@ bool managed_is_hidden(const struct managed_volume *v)
 const char *managed_name(const struct managed_volume *v)
 {
     const char *name =
-        managed_has_label(v) ? managed_label(v)->name : field_text(managed_record(v), "name");
+        managed_has_label(v) ? managed_label(v)->name : json_text(managed_record(v), "name");
     return !*name && v->first.next ? v->first.next->membership.label.name : name;
 }
 
@@ -115,7 +115,7 @@ json_t *managed_record(const struct managed_volume *v)
 
 uint64_t managed_recorded_origin(const struct managed_volume *v)
 {
-    return group_key_parse(field_text(managed_record(v), "base"));
+    return group_key_parse(json_text(managed_record(v), "base"));
 }
 
 static void claim_names(const struct managed_volume *v)
@@ -124,7 +124,7 @@ static void claim_names(const struct managed_volume *v)
     if (v->record_state == RECORD_DELETED)
         return;
     for (size_t i = 0; i < ARRAY_LEN(name_fields); i++) {
-        const char *name = field_text(managed_record(v), name_fields[i]);
+        const char *name = json_text(managed_record(v), name_fields[i]);
         if (*name && !json_object_get(names, name))
             json_put_count(names, name, v->id);
     }
@@ -134,8 +134,8 @@ static void release_names(const struct managed_volume *v)
 {
     json_t *names = v->manager->term.names;
     for (size_t i = 0; i < ARRAY_LEN(name_fields); i++) {
-        const char *name = field_text(managed_record(v), name_fields[i]);
-        if (field_number(names, name) == v->id)
+        const char *name = json_text(managed_record(v), name_fields[i]);
+        if (json_count(names, name) == v->id)
             json_object_del(names, name);
     }
 }
@@ -178,7 +178,7 @@ void managed_delete_record(struct managed_volume *v)
 
 struct managed_volume *managed_name_owner(struct manager *m, const char *name)
 {
-    uint64_t id = field_number(m->term.names, name);
+    uint64_t id = json_count(m->term.names, name);
     return id ? managed_get(m, id) : NULL;
 }
 

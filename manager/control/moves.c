@@ -16,7 +16,7 @@ static uint32_t number_of(json_t *numbers, const char *name)
 {
     if (!json_object_get(numbers, name))
         json_put_count(numbers, name, json_object_size(numbers));
-    return (uint32_t)field_number(numbers, name);
+    return (uint32_t)json_count(numbers, name);
 }
 
 static struct plan_shard survey_shard(const struct manager *m, const struct inventory_node *disk,
@@ -40,7 +40,7 @@ static void survey_disks(struct manager *m, struct move_survey *s)
         d->host = number_of(hosts, disk->node.host);
         d->rack = facts.rack ? number_of(racks, facts.rack) : PLAN_NONE;
         struct judgment judgment =
-            judgment_of_disk(m->inventory, disk, facts, wall_clock_s(m->reactor));
+            judgment_of_disk(m->inventory, disk, facts, record_now_s(m->reactor));
         d->class_id = plan_class_id(facts.disk_class);
         d->only_witnesses = class_is_witness(facts.disk_class);
         d->state = judgment.plan;
@@ -110,7 +110,7 @@ static void survey_group(struct move_survey *s, const struct managed_group *g, s
         .used_bytes = reports ? inventory_stored_bytes(reports) : 0,
         .witness_bytes = reports ? inventory_witness_bytes(reports) : 0,
         .was_moved = move.exists ||
-                     field_number(managed_record(g->volume), "disks_at_move") >= s->input.n_disks,
+                     json_count(managed_record(g->volume), "disks_at_move") >= s->input.n_disks,
         .is_catalog = label->flags & LABEL_CATALOG,
         .busy = !may_move(g),
         .n_wanted = label->n_replicas,

@@ -71,7 +71,7 @@ static void follow_revocations(struct manager *m)
         if (n.principal.role < PRINCIPAL_STORAGE ||
             !principal_find(m->book, (const void *)n.principal.key, &key) ||
             !(key.flags & NODE_REMOVED) ||
-            field_flag(json_object_get(node_record(m, &n.identity), "node"), "removed"))
+            json_flag(json_object_get(node_record(m, &n.identity), "node"), "removed"))
             continue;
         json_auto_t *removal = revocation_new(key.name);
         revoke_key(m, &key, removal);
@@ -133,7 +133,7 @@ const char *nodes_restarting_host(const struct catalog *c)
     const char *name;
     json_t *record, *hosts = catalog_all(c, "host");
     json_object_foreach(hosts, name, record)
-        if (field_flag(record, "restarting") && !field_flag(record, "removed"))
+        if (json_flag(record, "restarting") && !json_flag(record, "removed"))
             return name;
     return NULL;
 }

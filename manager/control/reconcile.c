@@ -163,7 +163,7 @@ static void follow_live_label(struct managed_volume *v, const struct inventory_g
         log_info("volume %s is not in the catalog; adopting it", name);
     }
     if (v->record_state != RECORD_LIVE || managed_name_owner(v->manager, name) != v ||
-        !field_equals(managed_record(v), "name", name))
+        !json_text_is(managed_record(v), "name", name))
         update_record(v, json_pack("{ss ss sn}", "name", name, "state", "live", "members"));
     if (json_object_get(managed_record(v), "new_name") && !is_changing(reports))
         update_record(v, json_pack("{sn}", "new_name"));

@@ -38,7 +38,7 @@ static bool ends_with(const struct book *book, const json_t *token, const json_t
 
 bool revocation_ends_token(const struct book *book, const json_t *token)
 {
-    const char *creator = field_text(token, "created_by");
+    const char *creator = json_text(token, "created_by");
     size_t len = strlen("host "), i;
     json_t *key;
     /* A joining host would send its secret to the thief of such a key. */
@@ -53,7 +53,7 @@ static bool is_named(const struct creator *c, const json_t *record, const char *
                      const char *by_key)
 {
     struct node n;
-    if (!field_equals(record, by, c->text))
+    if (!json_text_is(record, by, c->text))
         return false;
     if (!c->key)
         return true;
@@ -89,9 +89,9 @@ static void list_made(json_t *records, const struct creator *c, json_t *names)
     json_t *record;
     json_object_foreach(records, key, record) {
         const json_t *node = json_object_get(record, "node");
-        const char *name = node ? field_text(node, "name") : key;
+        const char *name = node ? json_text(node, "name") : key;
         bool is_itself = !node && !c->key && strcmp(name, c->text + strlen("user ")) == 0;
-        if (!field_flag(node, "removed") && !is_itself && has_made(c, record))
+        if (!json_flag(node, "removed") && !is_itself && has_made(c, record))
             json_array_append_new(names, json_string(name));
     }
 }

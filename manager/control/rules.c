@@ -246,7 +246,7 @@ bool rule_creation_has_failed(const struct managed_group *g)
         return false;
     for (size_t i = 0; i < n; i++) {
         struct uuid member =
-            reported ? g->membership.voter[i] : identity_from_json(json_array_get(recorded, i));
+            reported ? g->membership.voter[i] : record_decode_id(json_array_get(recorded, i));
         n_absent += rule_member_is_absent(g, &member);
     }
     return !has_quorum(n, n - n_absent);

@@ -84,7 +84,7 @@ static uint64_t value_of(const struct manager *m, enum setting_id id)
                                    [REQUIRE_TLS] = shared.require_tls,
                                    [LEASE] = shared.lease_ms * NS_PER_MS,
                                    [KEEP_TRASH] = DAY_NS};
-    parse(&settings[id], field_text(record_of(m), settings[id].name), &values[id]);
+    parse(&settings[id], json_text(record_of(m), settings[id].name), &values[id]);
     return values[id];
 }
 
@@ -105,7 +105,7 @@ bool settings_rebalance(const struct manager *m)
 
 const char *settings_default_clients(const struct manager *m)
 {
-    return field_text(record_of(m), DEFAULT_CLIENTS);
+    return json_text(record_of(m), DEFAULT_CLIENTS);
 }
 
 int settings_check_clients(json_t *clients, bool require_tls, char list[LABEL_CLIENTS_BYTES],
@@ -135,7 +135,7 @@ json_t *settings_describe(const struct manager *m)
 {
     json_t *all = json_object();
     for (enum setting_id id = 0; id < N_SETTINGS; id++) {
-        const char *text = field_text(record_of(m), settings[id].name);
+        const char *text = json_text(record_of(m), settings[id].name);
         json_object_set_new(all, settings[id].name,
                             *text ? json_string(text) : format(&settings[id], value_of(m, id)));
     }
@@ -159,7 +159,7 @@ int settings_check(const struct manager *m, json_t *changes, struct why *why)
             id++;
         if (id == N_SETTINGS)
             because(why, "there is no setting '%.64s'; see `qbd cluster get`", key);
-        else if (!parse(&settings[id], field_text(changes, key), &values[id]))
+        else if (!parse(&settings[id], json_text(changes, key), &values[id]))
             because(why, "the value of %s must be %s", key, settings[id].rule);
         else
             continue;
@@ -176,8 +176,7 @@ int settings_check(const struct manager *m, json_t *changes, struct why *why)
 
 int settings_update(struct manager *m, json_t *changes)
 {
-    uint64_t version =
-        max_u64(book_settings(m->book).version, field_number(record_of(m), "version"));
+    uint64_t version = max_u64(book_settings(m->book).version, json_count(record_of(m), "version"));
     json_put_count(changes, "version", version + 1);
     return catalog_update(m->term.catalog, "settings", "cluster", changes);
 }
@@ -190,11 +189,11 @@ void settings_publish(struct manager *m)
     struct cluster_settings old = book_settings(m->book);
     struct cluster_settings s = {
         .generation = m->term.generation,
-        .version = max_u64(old.version, field_number(record, "version")),
+        .version = max_u64(old.version, json_count(record, "version")),
         .resync_floor_bytes_per_s = value_of(m, FLOOR),
         .resync_ceiling_bytes_per_s = value_of(m, CEILING),
         .lease_ms = (uint32_t)(value_of(m, LEASE) / NS_PER_MS),
-        .level = (uint16_t)max_u64(old.level, field_number(record, "level")),
+        .level = (uint16_t)max_u64(old.level, json_count(record, "level")),
         .require_tls = (uint16_t)value_of(m, REQUIRE_TLS),
     };
     if (memcmp(&s, &old, sizeof s) == 0)

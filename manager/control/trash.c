@@ -135,7 +135,7 @@ void trash_notice(struct managed_volume *v)
     json_t *saved = json_object_get(managed_record(v), "trash_age_s");
     v->trash.token = token;
     v->trash.seen_ns = manager_now(v->manager);
-    v->trash.age_ns = field_number(saved, group_key(token).text) * NS_PER_S;
+    v->trash.age_ns = json_count(saved, group_key(token).text) * NS_PER_S;
     note_disks(v, true);
 }
 

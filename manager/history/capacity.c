@@ -53,7 +53,7 @@ static void take_sample(json_t *samples, struct line *l, const struct capacity_s
                         uint64_t now_s)
 {
     uint64_t age_s = now_s - s->time_s;
-    json_array_append_new(samples, json_pack("{so sI sI}", "time", time_to_json(s->time_s),
+    json_array_append_new(samples, json_pack("{so sI sI}", "time", record_show_time(s->time_s),
                                              "used_bytes", (json_int_t)s->used_bytes,
                                              "capacity_bytes", (json_int_t)s->capacity_bytes));
     if (age_s > FORECAST_DAYS * DAY_S)
@@ -97,7 +97,7 @@ json_t *capacity_describe(const struct catalog *c, const struct capacity_sample 
         double room = (double)(now->capacity_bytes - min_u64(now->capacity_bytes, now->used_bytes));
         growth = fabs(per_day) < 1e18 ? json_integer((json_int_t)per_day) : NULL;
         if (now->capacity_bytes && room < per_day * HORIZON_DAYS)
-            full_at = time_to_json(now->time_s + (uint64_t)(room / per_day * DAY_S));
+            full_at = record_show_time(now->time_s + (uint64_t)(room / per_day * DAY_S));
     }
     return json_pack("{so so? so?}", "samples", samples, "growth_bytes_per_day", growth, "full_at",
                      full_at);

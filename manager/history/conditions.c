@@ -57,7 +57,7 @@ void conditions_drop(struct catalog *c, const char *code, const char *subject)
 /* `queue` maps each code to an array of its events. */
 static void enqueue(json_t *queue, json_t *event)
 {
-    const char *code = field_text(event, "code");
+    const char *code = json_text(event, "code");
     if (!json_object_get(queue, code))
         json_object_set_new(queue, code, json_array());
     json_array_append(json_object_get(queue, code), event);
@@ -71,16 +71,16 @@ static void add_events(struct reactor *r, struct catalog *c, const json_t *event
         const json_t *e = json_array_get(events, i);
         struct why text;
         if (merges)
-            because(&text, "%.400s (and %zu more events of this kind)", field_text(e, "message"),
+            because(&text, "%.400s (and %zu more events of this kind)", json_text(e, "message"),
                     n - 1);
         else
-            because(&text, "%s", field_text(e, "message"));
+            because(&text, "%s", json_text(e, "message"));
         events_add(
             r, c,
-            &(struct event){.severity = field_text(e, "severity"),
-                            .code = field_text(e, "code"),
+            &(struct event){.severity = json_text(e, "severity"),
+                            .code = json_text(e, "code"),
                             .message = text.text,
-                            .volume_id = merges ? 0 : group_key_parse(field_text(e, "volume_id"))});
+                            .volume_id = merges ? 0 : group_key_parse(json_text(e, "volume_id"))});
     }
 }
 
@@ -98,13 +98,12 @@ static bool take_present(struct conditions *all, struct catalog *c, const char *
         return false;
     if (!json_object_get(recent, "first_ns"))
         json_put_count(recent, "first_ns", now_ns);
-    if (!field_flag(one, "urgent") &&
-        now_ns < field_number(recent, "first_ns") + CONDITION_DELAY_NS)
+    if (!json_flag(one, "urgent") && now_ns < json_count(recent, "first_ns") + CONDITION_DELAY_NS)
         return true;
     /* Without its record, the event would be repeated at each update. */
     if (json_object_size(catalog_all(c, CONDITION_KIND)) < CONDITIONS_MAX &&
         catalog_update(c, CONDITION_KIND, key, json_incref(json_object_get(one, "end"))) == 0) {
-        json_put_count(recent, "n_begun", field_number(recent, "n_begun") + 1);
+        json_put_count(recent, "n_begun", json_count(recent, "n_begun") + 1);
         enqueue(queue, json_object_get(one, "begin"));
     }
     return false;
@@ -119,13 +118,13 @@ static void take_absent(struct conditions *all, struct catalog *c, uint64_t now_
     {
         if (!json_object_get(all->present, key))
             json_object_del(recent, "first_ns");
-        if (now_ns >= field_number(recent, "last_ns") + CONDITION_QUIET_NS)
+        if (now_ns >= json_count(recent, "last_ns") + CONDITION_QUIET_NS)
             json_object_del(all->recent, key);
     }
     json_object_foreach_safe(records, next, key, record)
     {
         if (json_object_get(all->present, key) ||
-            field_number(json_object_get(all->recent, key), "n_begun") >= CONDITION_FLAPS)
+            json_count(json_object_get(all->recent, key), "n_begun") >= CONDITION_FLAPS)
             continue;
         enqueue(queue, record);
         catalog_delete(c, CONDITION_KIND, key);

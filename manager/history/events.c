@@ -87,7 +87,7 @@ void events_add(struct reactor *r, struct catalog *c, const struct event *e)
         sequence = max_u64(sequence, last_sequence(c, kinds[i]) + 1);
     TEXT_SET(message, e->message);
     json_t *event =
-        json_pack("[I s s o s s s I]", (json_int_t)wall_clock_s(r), e->severity, e->code,
+        json_pack("[I s s o s s s I]", (json_int_t)record_now_s(r), e->severity, e->code,
                   json_lossy_string(message), e->user ? e->user : "", e->host ? e->host : "",
                   e->volume_id ? group_key(e->volume_id).text : "", (json_int_t)sequence);
     uint64_t first = page_before(c, kind, UINT64_MAX);
@@ -112,7 +112,7 @@ static json_t *describe(const json_t *event, bool is_public)
     const char *user = text_at(event, AT_USER), *host = text_at(event, AT_HOST);
     return json_pack(
         "{sI so ss? ss? ss? ss? ss? ss?}", "sequence", (json_int_t)sequence_of(event), "time",
-        time_to_json((uint64_t)json_integer_value(json_array_get(event, AT_TIME))), "severity",
+        record_show_time((uint64_t)json_integer_value(json_array_get(event, AT_TIME))), "severity",
         text_at(event, AT_SEVERITY), "code", text_at(event, AT_CODE), "message",
         text_at(event, AT_MESSAGE), "actor", user && !is_public ? user : host, "actor_type",
         user ? "user" : (host ? "host" : NULL), "volume_id", text_at(event, AT_VOLUME));

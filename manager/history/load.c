@@ -47,7 +47,7 @@ json_t *load_describe(const struct load_history *h)
         const double *sum = s->sum, n = s->n_readings;
         json_array_append_new(
             samples,
-            json_pack("{so so so so so so so so}", "time", time_to_json(s->time_s), "read_iops",
+            json_pack("{so so so so so so so so}", "time", record_show_time(s->time_s), "read_iops",
                       mean(sum[LOAD_READS], n), "write_iops", mean(sum[LOAD_WRITES], n),
                       "read_bytes_per_second", mean(sum[LOAD_READ_BYTES], n),
                       "write_bytes_per_second", mean(sum[LOAD_WRITTEN_BYTES], n),

@@ -22,7 +22,7 @@ static void submit_calls(void *arg)
         list_push_back(&taken, link);
     pthread_mutex_unlock(&q->lock);
     while ((link = list_pop_front(&taken)))
-        api_submit(q->manager, container_of(link, struct call, link)->request);
+        router_submit(q->manager, container_of(link, struct call, link)->request);
 }
 
 int http_queue_init(struct http_queue *q, struct reactor *r, struct manager *m)

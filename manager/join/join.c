@@ -69,7 +69,7 @@ static bool check_dns_name(struct api_request *rq, struct applicant *a, bool is_
         return true;
     if (is_new_storage || is_address_of(rq->manager->book, a->request.name, a->dns_name)) {
         a->request.host[a->request.n_hosts++] = a->dns_name;
-    } else if (!field_flag(rq->body, "reconnect")) {
+    } else if (!json_flag(rq->body, "reconnect")) {
         api_fail(rq, 400, "invalid",
                  "%s cannot get a certificate for the name %.100s, because none of its daemons has "
                  "that address; run qbd cluster start there",
@@ -216,33 +216,33 @@ static bool token_admits(struct api_request *rq, const json_t *token, const stru
                          bool storage)
 {
     const struct manager *m = rq->manager;
-    bool repeats = field_equals(token, "used_by", a->request.name) &&
-                   field_equals(token, "public_key", a->public_key);
-    const char *name = a->request.name, *only = field_text(token, "name");
+    bool repeats = json_text_is(token, "used_by", a->request.name) &&
+                   json_text_is(token, "public_key", a->public_key);
+    const char *name = a->request.name, *only = json_text(token, "name");
     /* take_entry() refuses a known key under any name but its own. */
     bool is_new = !principal_find(m->book, &a->key, &(struct node){0});
     rq->without_event = repeats;
-    if (!storage && !field_equals(rq->body, "role", "client"))
+    if (!storage && !json_text_is(rq->body, "role", "client"))
         api_fail(rq, 400, "invalid", "the role of a host must be storage or client");
-    else if (!field_equals(token, "role", "storage") &&
-             (storage || !field_equals(token, "role", "client")))
+    else if (!json_text_is(token, "role", "storage") &&
+             (storage || !json_text_is(token, "role", "client")))
         api_fail(rq, 403, "forbidden",
                  "this is a token for a %s; create one with qbd cluster token --role %s",
-                 field_text(token, "role"), field_text(rq->body, "role"));
+                 json_text(token, "role"), json_text(rq->body, "role"));
     else if (json_object_get(token, "used_by") && !repeats)
         api_fail(
             rq, 401, "token_used",
             "the token was already used by the host %s; create a new one with qbd cluster token",
-            field_text(token, "used_by"));
+            json_text(token, "used_by"));
     else if (*only && strcmp(only, name) != 0)
         api_fail(rq, 403, "forbidden", "this token is for the host %s; join with --name %s", only,
                  only);
     else if (!*only && is_new &&
-             rights_name_is_promised(rq->manager, name, field_equals(token, "role", "client")))
+             rights_name_is_promised(rq->manager, name, json_text_is(token, "role", "client")))
         api_fail(rq, 403, "forbidden",
                  "the name %s may give access to a volume, so it needs a token of its own; create "
                  "one with qbd cluster token --role %s --name %s",
-                 name, field_text(rq->body, "role"), name);
+                 name, json_text(rq->body, "role"), name);
     else
         return !repeats || rights_check_rate(rq, name);
     return false;
@@ -263,8 +263,8 @@ static bool check_reinstallation(struct api_request *rq, const json_t *token, st
     const struct manager *m = rq->manager;
     const char *name = a->request.name;
     struct host_history host = tokens_host_history(m->book, name);
-    a->replaces = host.exists && field_equals(token, "name", name) &&
-                  field_number(token, "n_keys") == host.n_keys &&
+    a->replaces = host.exists && json_text_is(token, "name", name) &&
+                  json_count(token, "n_keys") == host.n_keys &&
                   !principal_find(m->book, &a->key, &(struct node){0});
     if (a->replaces && host.is_storage && !storage)
         api_fail(rq, 403, "forbidden",
@@ -285,7 +285,7 @@ static bool check_reinstallation(struct api_request *rq, const json_t *token, st
 static const char *rack_of(const struct api_request *rq, const struct node *host)
 {
     const json_t *record = catalog_get(rq->catalog, "host", host->name);
-    return json_object_get(record, "rack") ? field_text(record, "rack") : host->principal.rack;
+    return json_object_get(record, "rack") ? json_text(record, "rack") : host->principal.rack;
 }
 
 /* A storage host runs a manager if one is missing, or if all others are in one other rack. qbd host
@@ -378,9 +378,9 @@ static void admit_host(struct api_request *rq, struct applicant *a, struct node 
         !principals_record(rq, entry, catalog_get(rq->catalog, "token", token_id)))
         return;
     json_t *removal = NULL;
-    if (field_equals(catalog_get(rq->catalog, "token", token_id), "name", entry->name))
+    if (json_text_is(catalog_get(rq->catalog, "token", token_id), "name", entry->name))
         removal = revoke_former_self(rq->manager, entry);
-    const char *role = manages ? "manager" : field_text(rq->body, "role");
+    const char *role = manages ? "manager" : json_text(rq->body, "role");
     log_info("issued a certificate to the %s host %s, which joins with the token %s", role,
              entry->name, token_id);
     principals_announce_and_reply(
@@ -396,10 +396,10 @@ void route_join(struct api_request *rq)
     struct applicant a;
     struct node entry;
     char token_id[NAME_MAX_BYTES];
-    bool storage = field_equals(rq->body, "role", "storage");
-    json_t *token = tokens_find(rq, field_text(rq->body, "secret"));
-    TEXT_SET(token_id, field_text(token, "key"));
-    if (token && take_applicant(rq, field_text(rq->body, "host"), &a) &&
+    bool storage = json_text_is(rq->body, "role", "storage");
+    json_t *token = tokens_find(rq, json_text(rq->body, "secret"));
+    TEXT_SET(token_id, json_text(token, "key"));
+    if (token && take_applicant(rq, json_text(rq->body, "host"), &a) &&
         token_admits(rq, token, &a, storage) && check_dns_name(rq, &a, storage) &&
         check_reinstallation(rq, token, &a, storage) &&
         take_entry(rq, &a, storage ? PRINCIPAL_STORAGE : PRINCIPAL_CLIENT, &entry))
@@ -431,7 +431,7 @@ static bool take_operator_entry(struct api_request *rq, const struct applicant *
         is_allowed = principal_is_operator_of(ret, host) && !(ret->flags & NODE_REMOVED);
     } else {
         is_allowed = rq->role == API_OPERATOR && !principal_is_operator(host) &&
-                     rq->certificate->expires_s >= (int64_t)wall_clock_s(rq->manager->reactor) &&
+                     rq->certificate->expires_s >= (int64_t)record_now_s(rq->manager->reactor) &&
                      book_settings(book).level >= PRINCIPAL_OPERATOR_LEVEL &&
                      !principal_next_operator(book, host, &(uint32_t){0}, ret);
         *ret = principal_make_operator(host, &a->key);
@@ -455,7 +455,7 @@ static void sign_operator_key(struct api_request *rq, struct applicant *a, const
     json_auto_t *certificate = sign(rq, a, &installed);
     if (!certificate)
         return;
-    struct node wanted = field_equals(rq->body, "operator_key", "installed") ? installed : entry;
+    struct node wanted = json_text_is(rq->body, "operator_key", "installed") ? installed : entry;
     if (!entry.principal.expires_s)
         book_merge(rq->manager->book, &wanted);
     if (principal_find(rq->manager->book, &a->key, &entry) &&
@@ -495,7 +495,7 @@ void route_renew_certificate(struct api_request *rq)
     note_expiry(m->book, &entry, (uint64_t)present->expires_s);
     entry.principal.expires_s = max_u64(entry.principal.expires_s, (uint64_t)present->expires_s);
     json_t *certificate = sign(rq, &a, &entry);
-    bool reconnects = field_flag(rq->body, "reconnect");
+    bool reconnects = json_flag(rq->body, "reconnect");
     if (certificate)
         api_reply(rq, 200,
                   json_pack("{s:s, s:o, s:o*, s:s*}", "role", a.request.kind->unit, "certificate",

@@ -49,11 +49,11 @@ static json_t *describe(const json_t *record)
     struct tm tm;
     time_t at = json_integer_value(json_object_get(record, "expires_s"));
     bool ends = at && gmtime_r(&at, &tm) && strftime(expires, sizeof expires, "%FT%TZ", &tm);
-    return json_pack("{s:s, s:s, s:s?, s:s?, s:s?, s:s}", "id", field_text(record, "key"), "role",
-                     field_text(record, "role"), "expires_at", ends ? expires : NULL, "used_by",
+    return json_pack("{s:s, s:s, s:s?, s:s?, s:s?, s:s}", "id", json_text(record, "key"), "role",
+                     json_text(record, "role"), "expires_at", ends ? expires : NULL, "used_by",
                      json_string_value(json_object_get(record, "used_by")), "name",
                      json_string_value(json_object_get(record, "name")), "created_by",
-                     field_text(record, "created_by"));
+                     json_text(record, "created_by"));
 }
 
 /* Such a token admits a program to the API, and lets no host join. */
@@ -219,7 +219,7 @@ json_t *tokens_find(struct api_request *rq, const char *secret)
     /* The time of the comparison depends only on the hash, which does not reveal the secret. */
     struct secret_hash hash = hash_secret(secret);
     json_t *record = catalog_get(rq->catalog, "token", hash.id);
-    if (!field_equals(record, "hash", hash.text) ||
+    if (!json_text_is(record, "hash", hash.text) ||
         revocation_ends_token(rq->manager->book, record))
         api_fail(rq, 401, "token_unknown",
                  "the cluster does not know this token, or it was revoked, or a manager or its "
@@ -235,8 +235,8 @@ json_t *tokens_find(struct api_request *rq, const char *secret)
 void route_check_token(struct api_request *rq)
 {
     rq->without_event = true;
-    json_t *record = tokens_find(rq, field_text(rq->body, "token"));
-    if (is_bearer(field_text(record, "role")))
+    json_t *record = tokens_find(rq, json_text(rq->body, "token"));
+    if (is_bearer(json_text(record, "role")))
         api_reply(rq, 200, describe(record));
     else if (record)
         api_fail(

@@ -17,9 +17,9 @@ static struct session_token digest_of(const void *data, size_t len)
 
 static json_t *user_of(const json_t *session, struct reactor *r, const struct catalog *c)
 {
-    json_t *user = catalog_get(c, USER_KIND, field_text(session, "user"));
-    bool valid = io_now(r) < field_number(session, "expires_ns") &&
-                 field_equals(user, "hash", field_text(session, "hash"));
+    json_t *user = catalog_get(c, USER_KIND, json_text(session, "user"));
+    bool valid = io_now(r) < json_count(session, "expires_ns") &&
+                 json_text_is(user, "hash", json_text(session, "hash"));
     return valid ? user : NULL;
 }
 
@@ -35,7 +35,7 @@ static void make_room(struct sessions *s, struct reactor *r, const struct catalo
     {
         if (!user_of(session, r, c))
             json_object_del(s->by_digest, key);
-        else if (field_equals(session, "user", user) && n++ == 0)
+        else if (json_text_is(session, "user", user) && n++ == 0)
             oldest = key;
     }
     if (n >= SESSIONS_PER_USER_MAX)
@@ -53,7 +53,7 @@ struct session_token sessions_begin(struct sessions *s, struct reactor *r, const
     make_room(s, r, c, user);
     json_object_set_new(s->by_digest, digest_of(token.text, strlen(token.text)).text,
                         json_pack("{ss ss sI}", "user", user, "hash",
-                                  field_text(catalog_get(c, USER_KIND, user), "hash"), "expires_ns",
+                                  json_text(catalog_get(c, USER_KIND, user), "hash"), "expires_ns",
                                   (json_int_t)(io_now(r) + (uint64_t)SESSION_LIFE_S * NS_PER_S)));
     return token;
 }

@@ -165,7 +165,7 @@ static int detach(struct change *c, struct membership *m)
 {
     struct attachment *a = c->user;
     const struct label before = m->label;
-    const char *token = field_text(a->op.rq->query, "token");
+    const char *token = json_text(a->op.rq->query, "token");
     bool is_exclusive = before.attached_to[0];
     struct host_token t;
     if (!is_exclusive && name_is_draft(before.name))
@@ -310,7 +310,7 @@ void route_attach(struct api_request *rq)
 void route_detach(struct api_request *rq)
 {
     bool is_only = json_object_get(rq->query, "only");
-    const char *host = field_text(rq->query, is_only ? "only" : "host");
+    const char *host = json_text(rq->query, is_only ? "only" : "host");
     struct attachment *a = start(rq, "detach", host, request_has_flag(rq, "force"));
     if (!a || (is_only && !request_check_name(rq, "host", host)))
         return;

@@ -21,9 +21,9 @@ struct comparison {
 static void add_extent(json_t *extents, uint64_t offset, uint64_t length)
 {
     json_t *last = json_array_get(extents, json_array_size(extents) - 1);
-    if (last && field_number(last, "offset") + field_number(last, "length") == offset)
+    if (last && json_count(last, "offset") + json_count(last, "length") == offset)
         json_integer_set(json_object_get(last, "length"),
-                         (json_int_t)(field_number(last, "length") + length));
+                         (json_int_t)(json_count(last, "length") + length));
     else
         json_array_append_new(extents, json_pack("{sI sI}", "offset", (json_int_t)offset, "length",
                                                  (json_int_t)length));
@@ -86,7 +86,7 @@ static void begin(struct operation *op)
     const struct managed_volume *v = managed_find(m, op->query.volume);
     const struct snapshot_row *older, *newer;
     if (!(newer = snapshots_find(op, v, op->rq->second_argument, false)) ||
-        !(older = snapshots_find(op, v, field_text(op->rq->query, "since"), true)))
+        !(older = snapshots_find(op, v, json_text(op->rq->query, "since"), true)))
         return;
     if (older->ref.at.slot > newer->ref.at.slot) {
         operation_fail(op, 400, "invalid", "%s is the newer one; name the older snapshot first",
@@ -114,9 +114,9 @@ static void end(struct operation *op)
 void route_get_changes(struct api_request *rq)
 {
     const struct managed_volume *v = request_volume(rq);
-    const char *offset_text = field_text(rq->query, "offset");
+    const char *offset_text = json_text(rq->query, "offset");
     uint64_t offset = 0;
-    if (!v || !request_check_name(rq, "snapshot in `since`", field_text(rq->query, "since")))
+    if (!v || !request_check_name(rq, "snapshot in `since`", json_text(rq->query, "since")))
         return;
     if (*offset_text && (parse_size(offset_text, &offset) < 0 || offset % BLOCK_SIZE)) {
         api_fail(rq, 400, "invalid", "the offset must be a multiple of 4096");

@@ -30,8 +30,8 @@ static void reply(struct operation *op, const struct managed_volume *v, unsigned
     json_t *warnings = health_space_warnings(&view.in), *warning;
     size_t i;
     json_array_foreach(warnings, i, warning)
-        json_array_append_new(texts, json_sprintf("%s; %s", field_text(warning, "message"),
-                                                  field_text(warning, "advice")));
+        json_array_append_new(texts, json_sprintf("%s; %s", json_text(warning, "message"),
+                                                  json_text(warning, "advice")));
     uint64_t n_voters = v->first.membership.n_voters;
     unsigned n_created = status == 201 ? op->allocation->fewest_created : 0;
     if (n_created > 0 && n_created < n_voters && managed_label(v)->n_replicas == 2)
@@ -144,7 +144,7 @@ static void write_record(struct creation *c)
     json_t *members = json_array();
     c->first = allocation_membership(c->op.allocation, 0);
     for (unsigned i = 0; i < c->first.n_voters; i++)
-        json_array_append_new(members, identity_to_json(&c->first.voter[i]));
+        json_array_append_new(members, record_encode_id(&c->first.voter[i]));
     json_t *record = json_pack("{ss ss so}", "name", c->first.label.name, "state", "creating",
                                "members", members);
     if (c->origin)

@@ -175,7 +175,7 @@ static void remove_disk(struct operation *op)
     log_info("disk %s was removed from the cluster", disk->node.name);
     node_remove(op->manager, &disk->node.identity);
     api_reply_when_durable(rq, 200,
-                           json_pack("{so ss}", "id", identity_to_json(&disk->node.identity),
+                           json_pack("{so ss}", "id", record_encode_id(&disk->node.identity),
                                      "name", disk->node.name));
 }
 

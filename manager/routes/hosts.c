@@ -49,8 +49,8 @@ static void take_turn(struct operation *op)
     const char *host = rq->argument;
     struct view v;
     view_take(op->manager, &v);
-    bool needs_turn = field_flag(rq->body, "maintenance") && !field_flag(rq->body, "force") &&
-                      !field_flag(json_object_get(v.in.host_records, host), "maintenance") &&
+    bool needs_turn = json_flag(rq->body, "maintenance") && !json_flag(rq->body, "force") &&
+                      !json_flag(json_object_get(v.in.host_records, host), "maintenance") &&
                       !health_host_is_down(&v.in, host);
     json_auto_t *obstacle = needs_turn ? health_turn_obstacle(&v.in, host) : NULL;
     json_auto_t *verdict = health_ok_to_stop(&v.in, host);
@@ -156,7 +156,7 @@ static const char *known_state(const char *state)
 static void keep_printable(json_t *to, json_t *from, const char *key)
 {
     char text[400];
-    snprintf(text, sizeof text, "%s", field_text(from, key));
+    snprintf(text, sizeof text, "%s", json_text(from, key));
     for (char *c = text; *c; c++)
         if (*c < ' ' || *c > '~')
             *c = '?';
@@ -186,8 +186,8 @@ static void keep_report(struct manager *m, const char *host, json_t *volumes, js
     const char *id;
     json_object_foreach(volumes, id, one)
         json_object_set_new(kept, id,
-                            json_pack("{ss ss}", "token", field_text(one, "token"), "state",
-                                      known_state(field_text(one, "state"))));
+                            json_pack("{ss ss}", "token", json_text(one, "token"), "state",
+                                      known_state(json_text(one, "state"))));
     json_object_set_new(m->host_reports, host,
                         json_pack("{sI so so*}", "received_ns", (json_int_t)manager_now(m),
                                   "volumes", kept, "findings",
@@ -195,7 +195,7 @@ static void keep_report(struct manager *m, const char *host, json_t *volumes, js
     /* The next leader must know that this host's silence has a meaning. If the catalog is full, the
      * next report tries again. */
     if (json_object_size(volumes) > 0 &&
-        !field_flag(catalog_get(m->term.catalog, "host", host), "reports"))
+        !json_flag(catalog_get(m->term.catalog, "host", host), "reports"))
         (void)!catalog_update(m->term.catalog, "host", host, json_pack("{sb}", "reports", true));
 }
 

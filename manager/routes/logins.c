@@ -60,8 +60,8 @@ void logins_identify(struct api_request *rq)
 {
     struct manager *m = rq->manager;
     const json_t *user = sessions_find(&m->logins->sessions, m->reactor, rq->catalog, rq->session);
-    rq->role = parse_role(field_text(user, "role"));
-    TEXT_SET(rq->user_name, field_text(user, "key"));
+    rq->role = parse_role(json_text(user, "role"));
+    TEXT_SET(rq->user_name, json_text(user, "key"));
 }
 
 /* Returns true if rq->password.hash is ready. Otherwise it ends this pass of the request. */
@@ -92,7 +92,7 @@ static json_t *describe_session(const struct api_request *rq, const char *name)
 {
     char cluster[37];
     return json_pack("{ss ss ss so}", "name", name, "role",
-                     field_text(catalog_get(rq->catalog, USER_KIND, name), "role"), "cluster",
+                     json_text(catalog_get(rq->catalog, USER_KIND, name), "role"), "cluster",
                      uuid_format(book_cluster(rq->manager->book), cluster), "managers",
                      describe_managers(rq->manager));
 }
@@ -132,7 +132,7 @@ static void refuse_login(struct api_request *rq, const json_t *user)
     struct why text;
     if (throttle_take(&l->failure_events, "", manager_now(m))) {
         because(&text, "a login as %s from %s has failed",
-                user ? field_text(user, "key") : "an unknown user", rq->address);
+                user ? json_text(user, "key") : "an unknown user", rq->address);
         if (l->n_unrecorded_failures)
             why_append(&text, "%" PRIu64 " more have failed since the last such event",
                        l->n_unrecorded_failures);
@@ -172,7 +172,7 @@ void route_log_in(struct api_request *rq)
         return;
     const json_t *user = catalog_get(rq->catalog, USER_KIND, name);
     char expected[sizeof rq->password.hash];
-    TEXT_SET(expected, field_text(user, "hash"));
+    TEXT_SET(expected, json_text(user, "hash"));
     /* An unknown name costs a hash too, so that the time does not reveal which names exist. */
     if (strlen(password) <= PASSWORD_MAX_BYTES && !request_hash(rq, password, expected))
         return;
@@ -208,9 +208,9 @@ void route_log_out(struct api_request *rq)
 
 static json_t *describe_user(const json_t *user)
 {
-    return json_pack("{ss ss ss so}", "name", field_text(user, "key"), "role",
-                     field_text(user, "role"), "created_by", field_text(user, "created_by"),
-                     "created_at", time_to_json(field_number(user, "created_s")));
+    return json_pack("{ss ss ss so}", "name", json_text(user, "key"), "role",
+                     json_text(user, "role"), "created_by", json_text(user, "created_by"),
+                     "created_at", record_show_time(json_count(user, "created_s")));
 }
 
 void route_list_users(struct api_request *rq)
@@ -257,7 +257,7 @@ void route_add_user(struct api_request *rq)
         store_user(rq, 201, name, password,
                    json_pack("{ss ss ss sI}", "role", role, "created_by_key", request_party(rq).key,
                              "created_by", request_party(rq).text, "created_s",
-                             (json_int_t)wall_clock_s(rq->manager->reactor)));
+                             (json_int_t)record_now_s(rq->manager->reactor)));
 }
 
 static bool request_check_user(struct api_request *rq)

@@ -97,11 +97,10 @@ bool principals_record(struct api_request *rq, const struct node *entry, const j
     struct party caller = request_party(rq);
     json_t *changes = json_pack("{so}", "node", node_to_json(entry));
     if (is_new)
-        json_object_update_new(changes,
-                               json_pack("{ss ss}", "created_by",
-                                         token ? field_text(token, "created_by") : caller.text,
-                                         "created_by_key",
-                                         token ? field_text(token, "created_by_key") : caller.key));
+        json_object_update_new(
+            changes,
+            json_pack("{ss ss}", "created_by", token ? json_text(token, "created_by") : caller.text,
+                      "created_by_key", token ? json_text(token, "created_by_key") : caller.key));
     if (!request_check_stored(rq, node_update(m, &entry->identity, changes)))
         return false;
     book_merge(m->book, entry);

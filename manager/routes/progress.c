@@ -131,13 +131,13 @@ json_t *progress_describe(struct manager *m, const struct inventory_node *disk,
             add_volume(&p, v);
     move_survey_free(&p.survey);
     return json_pack(
-        "{so? ss? sb sI sI sI so}", "id", disk ? identity_to_json(&disk->node.identity) : NULL,
+        "{so? ss? sb sI sI sI so}", "id", disk ? record_encode_id(&disk->node.identity) : NULL,
         "name", disk ? disk->node.name : NULL, "done", p.n_left == 0, "volumes_left", p.n_left,
         "left_bytes", p.left_bytes, "volumes_blocked", p.n_blocked, "volumes", p.volumes);
 }
 
-bool moves_exclude_copies(const struct managed_volume *v, const struct uuid *from,
-                          unsigned n_copies)
+bool progress_move_excludes(const struct managed_volume *v, const struct uuid *from,
+                            unsigned n_copies)
 {
     const struct inventory_node *source = inventory_find_node(v->manager->inventory, from);
     struct plan_group g = {.id = v->id,
@@ -200,7 +200,7 @@ static const char *check_move(const struct managed_volume *v, const struct inven
         obstacle = check_part(&s, &v->first, from->index, PLAN_NONE);
     move_survey_free(&s);
     if (!obstacle && lacks_members(v) &&
-        moves_exclude_copies(v, &from->node.identity, managed_label(v)->n_replicas))
+        progress_move_excludes(v, &from->node.identity, managed_label(v)->n_replicas))
         return "it is getting more replicas, and needs the source disk for them; add a disk";
     return obstacle;
 }
@@ -226,8 +226,8 @@ static void start_move(struct operation *op)
         return;
     }
     json_t *changes =
-        json_pack("{s{so so*}}", "move", "from", identity_to_json(&from->node.identity), "to",
-                  to ? identity_to_json(&to->node.identity) : NULL);
+        json_pack("{s{so so*}}", "move", "from", record_encode_id(&from->node.identity), "to",
+                  to ? record_encode_id(&to->node.identity) : NULL);
     /* The planner would otherwise spread the volume over the same disks again. */
     json_put_count(changes, "disks_at_move", rq->manager->inventory->disks.n);
     if (request_check_stored(rq, managed_update_record(v, changes)))

@@ -14,8 +14,7 @@ static void mark(struct api_request *rq, const struct view *v, json_t *obstacle,
     json_auto_t *changes = json_pack("{s:o?}", "restarting", restarting ? json_true() : NULL);
     leftovers_sign(rq, "restarting", changes);
     rq->without_event =
-        restarting ==
-        field_flag(catalog_get(rq->manager->term.catalog, "host", host), "restarting");
+        restarting == json_flag(catalog_get(rq->manager->term.catalog, "host", host), "restarting");
     if (!known)
         api_fail(rq, 404, "not_found", "there is no host %s; see `qbd host list`", host);
     else if (obstacle)
@@ -34,7 +33,7 @@ static json_t *other_maintenance(const struct api_request *rq)
     const char *name;
     json_t *record, *hosts = catalog_all(rq->manager->term.catalog, "host");
     json_object_foreach(hosts, name, record)
-        if (field_flag(record, "maintenance") && !field_flag(record, "removed") &&
+        if (json_flag(record, "maintenance") && !json_flag(record, "removed") &&
             strcmp(name, rq->argument) != 0)
             return json_sprintf("host %s is under maintenance and may stop at any time; end that "
                                 "with `qbd host maintenance %s off`",
@@ -48,10 +47,10 @@ static void begin(struct operation *op)
     struct view v;
     view_take(op->manager, &v);
     json_t *verdict = health_ok_to_stop(&v.in, rq->argument);
-    bool may_stop = field_flag(verdict, "ok") ||
-                    (field_flag(rq->body, "force") && !health_awaits_turn(&v.in, rq->argument));
+    bool may_stop = json_flag(verdict, "ok") ||
+                    (json_flag(rq->body, "force") && !health_awaits_turn(&v.in, rq->argument));
     json_t *obstacle = may_stop ? NULL : json_incref(json_object_get(verdict, "message"));
-    if (may_stop && !field_flag(rq->body, "force"))
+    if (may_stop && !json_flag(rq->body, "force"))
         obstacle = other_maintenance(rq);
     mark(rq, &v, obstacle, true);
     json_decref(verdict);

@@ -42,7 +42,7 @@ bool rights_check_rate(struct api_request *rq, const char *host)
 {
     struct manager *m = rq->manager;
     uint64_t now_ns = manager_now(m);
-    uint64_t full_ns = max_u64(field_number(m->client_changes, host), now_ns);
+    uint64_t full_ns = max_u64(json_count(m->client_changes, host), now_ns);
     if (full_ns >= now_ns + CLIENT_CHANGES_BURST * CLIENT_CHANGE_INTERVAL_NS)
         return refuse_excess(rq, host);
     json_put_count(m->client_changes, host, full_ns + CLIENT_CHANGE_INTERVAL_NS);
@@ -81,9 +81,9 @@ static bool check_client(struct api_request *rq, const struct managed_volume *v)
 static bool csi_exceeds_role(const struct api_request *rq)
 {
     bool fences = rq->route->handle == route_attach || rq->route->handle == route_detach;
-    return (!fences && (request_has_flag(rq, "force") || field_flag(rq->body, "force"))) ||
+    return (!fences && (request_has_flag(rq, "force") || json_flag(rq->body, "force"))) ||
            json_object_get(rq->body, "csi") || json_object_get(rq->body, "read_only") ||
-           field_flag(rq->body, "shrink") || name_is_draft(field_text(rq->body, "name"));
+           json_flag(rq->body, "shrink") || name_is_draft(json_text(rq->body, "name"));
 }
 
 static bool check_csi(struct api_request *rq, const struct managed_volume *v)
@@ -114,7 +114,7 @@ static bool check_csi(struct api_request *rq, const struct managed_volume *v)
 static const struct managed_volume *find_subject(const struct api_request *rq)
 {
     const char *id =
-        rq->argument[0] ? rq->argument : field_text(json_object_get(rq->body, "from"), "volume_id");
+        rq->argument[0] ? rq->argument : json_text(json_object_get(rq->body, "from"), "volume_id");
     const struct managed_volume *v =
         rq->catalog ? managed_find(rq->manager, group_key_parse(id)) : NULL;
     return v && v->record_state == RECORD_LIVE ? v : NULL;

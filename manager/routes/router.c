@@ -74,7 +74,7 @@ static void refer_to_leader(struct manager *m, struct api_request *rq)
                             "volumes are unavailable, and no manager leads the cluster, which "
                             "needs a majority of the catalog's replicas; run `qbd status` on a "
                             "storage host to see the cause",
-                            "outage_since", time_to_json(since_s)));
+                            "outage_since", record_show_time(since_s)));
     } else if (name) {
         TEXT_SET(rq->response.leader, name);
         api_fail(rq, 503, "no_leader", "the request has not reached the leader %s; try again",
@@ -168,7 +168,7 @@ static void dispatch(struct manager *m, struct api_request *rq, const struct api
     }
 }
 
-void api_submit(struct manager *m, struct api_request *rq)
+void router_submit(struct manager *m, struct api_request *rq)
 {
     bool path_exists = false;
     rq->manager = m;

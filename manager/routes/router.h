@@ -7,6 +7,6 @@
 #include "manager/api/request.h"
 
 /* Starts a request. It always ends with a call of rq->done, and errors are in its response. */
-void api_submit(struct manager *m, struct api_request *rq);
+void router_submit(struct manager *m, struct api_request *rq);
 
 #endif

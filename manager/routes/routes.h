@@ -68,8 +68,8 @@ bool disks_check_unused(struct api_request *rq, const struct inventory_node *dis
 json_t *progress_describe(struct manager *m, const struct inventory_node *disk,
                           const struct managed_volume *only);
 /* Returns true if the volume needs the disk `from` for n_copies, so a move off it would not end. */
-bool moves_exclude_copies(const struct managed_volume *v, const struct uuid *from,
-                          unsigned n_copies);
+bool progress_move_excludes(const struct managed_volume *v, const struct uuid *from,
+                            unsigned n_copies);
 
 /* ---- schedules.c ---- */
 

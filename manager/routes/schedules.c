@@ -51,7 +51,7 @@ static bool host_lacks_snapshot(void *user, const char *key, const char *name)
 
 static void host_submit(void *user, struct api_request *rq)
 {
-    api_submit(user, rq);
+    router_submit(user, rq);
 }
 
 struct scheduler *schedules_open(struct manager *m, struct launcher *launcher)
@@ -66,7 +66,7 @@ struct scheduler *schedules_open(struct manager *m, struct launcher *launcher)
 
 static const char *requested_name(const struct api_request *rq)
 {
-    const char *name = field_text(rq->query, "name");
+    const char *name = json_text(rq->query, "name");
     return *name ? name : SCHEDULE_DEFAULT_NAME;
 }
 
@@ -87,7 +87,7 @@ static json_t *describe(struct api_request *rq, const struct managed_volume *v,
     const json_t *record = catalog_get(rq->catalog, SCHEDULE_KIND, key->text);
     if (record) {
         struct schedule s = schedule_read_for_display(record);
-        return schedule_describe(&s, managed_name(v), wall_clock_s(rq->manager->reactor));
+        return schedule_describe(&s, managed_name(v), record_now_s(rq->manager->reactor));
     }
     api_fail(rq, 404, "not_found",
              "the volume %s has no schedule with the name %s; `qbd schedule list` shows the names "
@@ -105,9 +105,9 @@ static bool check_expected(struct api_request *rq, const struct managed_volume *
 
 void route_list_schedules(struct api_request *rq)
 {
-    api_reply(rq, 200,
-              scheduler_describe(rq->manager->scheduler, rq->catalog,
-                                 field_text(rq->query, "volume_id")));
+    api_reply(
+        rq, 200,
+        scheduler_describe(rq->manager->scheduler, rq->catalog, json_text(rq->query, "volume_id")));
 }
 
 void route_get_schedule(struct api_request *rq)
@@ -133,10 +133,10 @@ void route_set_schedule(struct api_request *rq)
     if (!host_volume_name(m, rq->argument))
         because(&why, "it was deleted");
     else
-        changes = schedule_configure(exists ? &old : NULL, rq->body, wall_clock_s(m->reactor),
+        changes = schedule_configure(exists ? &old : NULL, rq->body, record_now_s(m->reactor),
                                      manager_random(m), &why);
     if (!changes ||
-        schedule_check_room(rq->catalog, key.text, field_number(changes, "keep"), &why) < 0) {
+        schedule_check_room(rq->catalog, key.text, json_count(changes, "keep"), &why) < 0) {
         json_decref(changes);
         api_fail(rq, 400, "invalid", "cannot set the schedule of volume %s: %s", managed_name(v),
                  why.text);
@@ -189,14 +189,14 @@ void route_list_backup_jobs(struct api_request *rq)
 static json_t *accept_job(const struct backup_job *job)
 {
     log_info("backup job %s was accepted: %s, with the target %s", job->id,
-             field_text(job->request, "action"), field_text(job->request, "target"));
+             json_text(job->request, "action"), json_text(job->request, "target"));
     return backup_job_describe(job, true);
 }
 
 /* All jobs that restore to one name use the same draft, so only one of them may be unfinished. */
 static void start_restore(struct api_request *rq)
 {
-    const char *name = field_text(rq->body, "name"), *other = restore_jobs_find(rq->catalog, name);
+    const char *name = json_text(rq->body, "name"), *other = restore_jobs_find(rq->catalog, name);
     char id[17];
     if (other) {
         api_fail(rq, 409, "name_taken",
@@ -206,7 +206,7 @@ static void start_restore(struct api_request *rq)
     }
     snprintf(id, sizeof id, "%016" PRIx64, manager_random(rq->manager));
     json_t *record = json_pack("{so sI}", "request", json_deep_copy(rq->body), "created_s",
-                               (json_int_t)wall_clock_s(rq->manager->reactor));
+                               (json_int_t)record_now_s(rq->manager->reactor));
     if (request_check_stored(rq, catalog_update(rq->catalog, RESTORE_KIND, id, record)))
         api_reply_when_durable(rq, 202, accept_job(backup_jobs_find(jobs_of(rq), id)));
 }
@@ -220,10 +220,10 @@ void route_start_backup_job(struct api_request *rq)
         api_fail(rq, 503, "unavailable",
                  "cannot start the backup job: %u jobs are already waiting; try again later",
                  BACKUP_JOBS_WAITING_MAX);
-    } else if (field_equals(rq->body, "action", "restore")) {
+    } else if (json_text_is(rq->body, "action", "restore")) {
         start_restore(rq);
     } else {
-        rq->without_event = field_equals(rq->body, "action", "list");
+        rq->without_event = json_text_is(rq->body, "action", "list");
         api_reply(rq, 202, accept_job(backup_job_add(jobs_of(rq), json_deep_copy(rq->body), 0)));
     }
 }
@@ -269,7 +269,7 @@ static void await_listing(struct operation *op)
         operation_fail(op, 503, "unavailable", "%s", l->child->why.text);
     else
         api_reply(op->rq, 200,
-                  json_pack("{ss so}", "target", field_text(l->request, "target"), "backups",
+                  json_pack("{ss so}", "target", json_text(l->request, "target"), "backups",
                             json_deep_copy(l->child->result)));
 }
 

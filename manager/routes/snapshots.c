@@ -411,7 +411,7 @@ static void list_next(struct listing *l)
     struct operation *op = &l->op;
     const struct managed_volume *v = NULL;
     while (!v && l->next < json_array_size(l->volumes))
-        v = managed_find(op->manager, field_number(json_array_get(l->volumes, l->next++), "id"));
+        v = managed_find(op->manager, json_count(json_array_get(l->volumes, l->next++), "id"));
     if (!v) {
         api_reply(op->rq, 200, json_incref(l->rows));
         return;

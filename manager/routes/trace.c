@@ -21,7 +21,7 @@ static void reply(struct tracing *t)
     json_array_foreach(t->collector.volumes, i, part) {
         struct trace_report report;
         trace_compare(&report, t->collector.frontend.name,
-                      trace_find(t->before, field_text(part, "name")), part, false);
+                      trace_find(t->before, json_text(part, "name")), part, false);
         json_array_append_new(volumes, trace_to_json(&report));
     }
     api_reply(t->op.rq, 200,

@@ -64,14 +64,14 @@ void route_get_metrics(struct api_request *rq)
 
 static json_t *render_all_volumes(struct api_request *rq, const struct view *v)
 {
-    struct volume_selection s = {.search = field_text(rq->query, "search"),
-                                 .health = field_text(rq->query, "health"),
-                                 .disk = field_text(rq->query, "disk"),
+    struct volume_selection s = {.search = json_text(rq->query, "search"),
+                                 .health = json_text(rq->query, "health"),
+                                 .disk = json_text(rq->query, "disk"),
                                  .resyncing = request_has_flag(rq, "resyncing"),
                                  .hidden = request_has_flag(rq, "hidden"),
                                  .trash = request_has_flag(rq, "trash"),
                                  .detailed = request_has_flag(rq, "detailed"),
-                                 .sort = field_text(rq->query, "sort"),
+                                 .sort = json_text(rq->query, "sort"),
                                  .limit = UINT32_MAX};
     if (!health_can_sort(s.sort)) {
         api_fail(rq, 400, "invalid", "volumes cannot be sorted by %.64s; see /v1/openapi.json",
@@ -96,7 +96,7 @@ static json_t *render_volumes(struct api_request *rq, const struct view *view)
 {
     if (!json_object_get(rq->query, "name"))
         return render_all_volumes(rq, view);
-    const char *name = field_text(rq->query, "name");
+    const char *name = json_text(rq->query, "name");
     const struct managed_volume *v = managed_name_owner(rq->manager, name);
     if (!v || v->record_state != RECORD_LIVE || strcmp(managed_name(v), name) != 0)
         return json_array();
@@ -105,9 +105,9 @@ static json_t *render_volumes(struct api_request *rq, const struct view *view)
 
 void route_list_volumes(struct api_request *rq)
 {
-    const struct managed_volume *v = managed_name_owner(rq->manager, field_text(rq->query, "name"));
+    const struct managed_volume *v = managed_name_owner(rq->manager, json_text(rq->query, "name"));
     struct operation *op = start_viewing(rq, render_volumes);
-    if (field_equals(rq->query, "poll", "false"))
+    if (json_text_is(rq->query, "poll", "false"))
         render(op);
     else if (v)
         operation_refresh_group(op, v->id, render);

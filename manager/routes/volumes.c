@@ -65,9 +65,9 @@ bool volumes_check_properties(struct operation *op)
         operation_fail(
             op, 400, "invalid",
             "a bandwidth limit must be a multiple of 1K, from 1M to 1T bytes per second");
-    else if (!class_is_valid(class_of_volume(field_text(op->rq->body, "class"))))
+    else if (!class_is_valid(class_of_volume(json_text(op->rq->body, "class"))))
         operation_fail(op, 400, "invalid", CLASS_RULE);
-    else if (class_is_witness(field_text(op->rq->body, "class")))
+    else if (class_is_witness(json_text(op->rq->body, "class")))
         operation_fail(op, 400, "invalid",
                        "disks of the class witness store no volumes; choose another class");
     else
@@ -79,7 +79,7 @@ void volumes_set_properties(const struct api_request *rq, struct label *label)
 {
     label->limit.iops = (uint32_t)json_number_or(rq->body, "iops_limit", label->limit.iops);
     if (json_object_get(rq->body, "bandwidth_limit_bytes"))
-        label->limit.kib_per_s = (uint32_t)(field_number(rq->body, "bandwidth_limit_bytes") >> 10);
+        label->limit.kib_per_s = (uint32_t)(json_count(rq->body, "bandwidth_limit_bytes") >> 10);
     TEXT_SET(label->disk_class,
              class_of_volume(json_text_or(rq->body, "class", label->disk_class)));
 }
@@ -244,7 +244,7 @@ static void send_alteration(struct operation *op)
 static void reserve_name(struct alteration *a)
 {
     struct managed_volume *v = a->op.volume, *user = managed_name_user(v->manager, a->name);
-    const char *pending = field_text(managed_record(v), "new_name");
+    const char *pending = json_text(managed_record(v), "new_name");
     if (user && user != v)
         operation_fail(&a->op, 409, "name_taken",
                        "a volume named %s already exists; choose another name", a->name);
@@ -283,7 +283,7 @@ static bool check_hosts(struct alteration *a)
     if (!adds_member && !(g.class_id && asks_for(a, "class")))
         return true;
     struct uuid from = group_move(&v->first).from;
-    if (a->replicas > wanted.n_replicas && moves_exclude_copies(v, &from, g.n_wanted)) {
+    if (a->replicas > wanted.n_replicas && progress_move_excludes(v, &from, g.n_wanted)) {
         operation_fail(
             &a->op, 409, "refused",
             "it is moving off a disk that it needs for %u replicas; wait for the move, or run "
@@ -408,7 +408,7 @@ static int move_to_trash(struct change *c, struct label *label)
         return change_refuse(c, -EINPROGRESS,
                              "it is being rolled back; wait for that, cancel it, or use --now");
     label->trash.keep_s = settings_keep_trash_s(m);
-    label->trash.deleted_s = (uint32_t)wall_clock_s(m->reactor);
+    label->trash.deleted_s = (uint32_t)record_now_s(m->reactor);
     TEXT_SET(label->trash.name, label->name);
     label_reset_attachments(label, "", manager_draw_token(m));
     hide(label, c->group->id);
@@ -517,7 +517,7 @@ static bool check_orphan(struct api_request *rq)
     json_t *orphan;
     size_t i;
     json_array_foreach(all, i, orphan)
-        if (field_equals(orphan, "id", rq->argument))
+        if (json_text_is(orphan, "id", rq->argument))
             return expect_verify(rq, json_incref(orphan));
     return expect_verify(rq, NULL);
 }

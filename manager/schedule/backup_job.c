@@ -28,7 +28,7 @@ static void wake(struct backup_jobs *jobs)
 static void end_job(struct backup_jobs *jobs, struct backup_job *job, enum backup_state state)
 {
     job->state = state;
-    job->ended_s = wall_clock_s(jobs->reactor);
+    job->ended_s = record_now_s(jobs->reactor);
     if (job->child)
         jobs->launcher->free(job->child);
     job->child = NULL;
@@ -66,8 +66,8 @@ static void take_line(struct backup_job *job)
     json_t *progress = json_loadb(job->line, job->line_len, 0, NULL);
     if (json_is_object(progress)) {
         job->has_advanced = true;
-        job->done_bytes = field_number(progress, "done_bytes");
-        job->total_bytes = field_number(progress, "total_bytes");
+        job->done_bytes = json_count(progress, "done_bytes");
+        job->total_bytes = json_count(progress, "total_bytes");
     } else if (job->line[0] && !job->canceled_ns) {
         TEXT_SET(job->why.text, job->line);
     }
@@ -193,7 +193,7 @@ static bool may_start(const struct backup_jobs *jobs, const struct backup_job *j
         if (other->state != BACKUP_RUNNING)
             continue;
         if (backup_job_is_stalled(jobs, other))
-            n_stalled += field_equals(other->request, "target", field_text(job->request, "target"));
+            n_stalled += json_text_is(other->request, "target", json_text(job->request, "target"));
         else
             n_active += !((other->flags | job->flags) & BACKUP_ADMITTED);
     }
@@ -229,7 +229,7 @@ struct backup_job *backup_job_add(struct backup_jobs *jobs, json_t *request, uns
     job->request = request;
     job->flags = flags;
     job->advanced_ns = io_now(jobs->reactor);
-    job->created_s = wall_clock_s(jobs->reactor);
+    job->created_s = record_now_s(jobs->reactor);
     list_push_back(&jobs->all, &job->link);
     wake(jobs);
     return job;
@@ -240,10 +240,10 @@ struct backup_job *backup_job_add_recorded(struct backup_jobs *jobs, const json_
     struct backup_job *job =
         backup_job_add(jobs, json_deep_copy(json_object_get(record, "request")), 0);
     TEXT_SET(job->run, job->id);
-    TEXT_SET(job->id, field_text(record, "key"));
-    job->created_s = field_number(record, "created_s");
+    TEXT_SET(job->id, json_text(record, "key"));
+    job->created_s = json_count(record, "created_s");
     snprintf(job->variable, sizeof job->variable, "QBD_RESTORE_RUN=%.16s %.63s", job->run,
-             field_text(record, "checkpoint"));
+             json_text(record, "checkpoint"));
     return job;
 }
 
@@ -273,7 +273,7 @@ json_t *backup_job_describe(const struct backup_job *job, bool with_result)
     json_t *o = json_pack(
         "{ss so sb ss so so sI sI so}", "id", job->id, "request", json_deep_copy(job->request),
         "scheduled", job->flags & BACKUP_SCHEDULED, "state", states[job->state], "created_at",
-        time_to_json(job->created_s), "ended_at", time_to_json(job->ended_s), "done_bytes",
+        record_show_time(job->created_s), "ended_at", record_show_time(job->ended_s), "done_bytes",
         (json_int_t)job->done_bytes, "total_bytes", (json_int_t)job->total_bytes, "error",
         job->state > BACKUP_DONE ? json_lossy_string(job->why.text) : json_null());
     if (with_result)

@@ -62,7 +62,7 @@ static bool is_printable(const char *text, size_t max_len)
 static int check_values(json_t *request, struct why *why)
 {
     static const char *const numbers[] = {"keep", "rate_bytes", "replicas"};
-    const char *target = field_text(request, "target"), *key = field_text(request, "key_file");
+    const char *target = json_text(request, "target"), *key = json_text(request, "key_file");
     if (!is_printable(target, TARGET_MAX_BYTES) ||
         (target[0] != '/' && !launcher_target_is_s3(target)))
         return because(why,
@@ -78,15 +78,15 @@ static int check_values(json_t *request, struct why *why)
         return because(why, "the key file must be an absolute path of at most %u ASCII characters",
                        KEY_FILE_MAX_BYTES);
     if (json_object_get(request, "backup") &&
-        !is_printable(field_text(request, "backup"), BACKUP_MAX_BYTES))
+        !is_printable(json_text(request, "backup"), BACKUP_MAX_BYTES))
         return because(why, "the member backup must be VOLUME, VOLUME@NAME or a pattern");
     if (json_object_get(request, "part") &&
-        !is_printable(field_text(request, "part"), PART_MAX_BYTES))
+        !is_printable(json_text(request, "part"), PART_MAX_BYTES))
         return because(why, "the member part must be FIRST[-LAST]/TOTAL, such as 3/30");
-    if (json_object_get(request, "name") && !name_is_valid(field_text(request, "name")))
+    if (json_object_get(request, "name") && !name_is_valid(json_text(request, "name")))
         return because(why, "the name of the new volume is not valid; " NAME_RULE);
     for (unsigned i = 0; i < ARRAY_LEN(numbers); i++)
-        if (json_object_get(request, numbers[i]) && field_number(request, numbers[i]) == 0)
+        if (json_object_get(request, numbers[i]) && json_count(request, numbers[i]) == 0)
             return because(why, "the member %s must be at least 1", numbers[i]);
     char list[LABEL_CLIENTS_BYTES] = "";
     json_t *clients = json_object_get(request, "clients");
@@ -102,7 +102,7 @@ int backup_request_check(json_t *request, struct why *why)
                        "part", "salvage", "clients") < 0)
         return because(why, "the request is not valid (%s); see /v1/openapi.json", error.text);
     for (const struct action *a = actions; a < actions + ARRAY_LEN(actions); a++)
-        if (strcmp(a->name, field_text(request, "action")) == 0)
+        if (strcmp(a->name, json_text(request, "action")) == 0)
             return check_members(request, a, why) < 0 ? -1 : check_values(request, why);
     return because(why, "the action must be create, restore, verify, prune or list");
 }
@@ -124,11 +124,11 @@ static void add_number(struct launch *l, char text[32], const char *option, uint
 
 void backup_request_to_command(json_t *request, unsigned flags, struct backup_command *c)
 {
-    const char *action = field_text(request, "action"), *backup = field_text(request, "backup");
+    const char *action = json_text(request, "action"), *backup = json_text(request, "backup");
     bool creates = strcmp(action, "create") == 0;
     struct launch *l = &c->launch;
     *l = (struct launch){.arguments = {action, "--json", "--yes"},
-                         .target = field_text(request, "target"),
+                         .target = json_text(request, "target"),
                          .key_file = json_string_value(json_object_get(request, "key_file")),
                          .writes = creates || strcmp(action, "prune") == 0,
                          .may_create = creates && !(flags & BACKUP_TARGET_EXISTS)};
@@ -136,23 +136,23 @@ void backup_request_to_command(json_t *request, unsigned flags, struct backup_co
         snprintf(c->key_file, sizeof c->key_file, "--key-file=%s", l->key_file);
         add(l, c->key_file);
     }
-    add_number(l, c->keep, "keep", field_number(request, "keep"));
-    add_number(l, c->rate, "rate", field_number(request, "rate_bytes"));
-    add_number(l, c->replicas, "replicas", field_number(request, "replicas"));
+    add_number(l, c->keep, "keep", json_count(request, "keep"));
+    add_number(l, c->rate, "rate", json_count(request, "rate_bytes"));
+    add_number(l, c->replicas, "replicas", json_count(request, "replicas"));
     if (json_object_get(request, "part")) {
-        snprintf(c->part, sizeof c->part, "--part=%s", field_text(request, "part"));
+        snprintf(c->part, sizeof c->part, "--part=%s", json_text(request, "part"));
         add(l, c->part);
     }
     struct why absent;
     if (client_list_add(stpcpy(c->clients, "--clients="), json_object_get(request, "clients"),
                         &absent) == 0)
         add(l, c->clients);
-    add(l, field_flag(request, "salvage") ? "--salvage" : "");
-    add(l, field_flag(request, "full") ? "--full" : "");
+    add(l, json_flag(request, "salvage") ? "--salvage" : "");
+    add(l, json_flag(request, "full") ? "--full" : "");
     /* The result must not depend on whether the volume is mounted on the leader's host. */
     add(l, creates ? "--no-freeze" : "");
     add(l, "--");
     add(l, creates ? backup : l->target);
     add(l, creates ? l->target : backup);
-    add(l, field_text(request, "name"));
+    add(l, json_text(request, "name"));
 }

@@ -14,7 +14,7 @@
 
 static bool is_pruning(const struct backup_run *run)
 {
-    return field_equals(run->job->request, "action", "prune");
+    return json_text_is(run->job->request, "action", "prune");
 }
 
 static void update(struct scheduler *s, const struct backup_run *run, json_t *changes)
@@ -37,7 +37,7 @@ bool backup_run_may_start(const struct scheduler *s, const struct schedule *sche
     for (const struct backup_run *r = s->backup_run; r < s->backup_run + BACKUP_RUNS_MAX; r++) {
         if (!r->job)
             continue;
-        bool at_target = field_equals(r->job->request, "target", schedule->target);
+        bool at_target = json_text_is(r->job->request, "target", schedule->target);
         /* A prune frees no space while another command uses the volume's backups. */
         if (at_target &&
             strcmp(schedule_key_volume(r->ref.key.text).text, schedule->volume.text) == 0)
@@ -98,7 +98,7 @@ static void prune(struct scheduler *s, struct backup_run *run, const struct sche
     json_t *request =
         new_request(schedule, "prune", schedule_backup_pattern(schedule, &s->host.cluster));
     json_put_count(request, "keep", schedule->keep_backups);
-    json_object_set_new(request, "part", next_part(run, schedule, wall_clock_s(s->jobs.reactor)));
+    json_object_set_new(request, "part", next_part(run, schedule, record_now_s(s->jobs.reactor)));
     backup_job_release(&s->jobs, run->job);
     run->job = backup_job_add(&s->jobs, request, BACKUP_SCHEDULED | BACKUP_ADMITTED);
 }
@@ -135,14 +135,14 @@ static bool take_findings(struct scheduler *s, const struct backup_run *run,
                           const struct schedule *schedule)
 {
     const json_t *result = run->job->result;
-    const char *good = field_text(json_object_get(result, "newest_good"), "snapshot");
+    const char *good = json_text(json_object_get(result, "newest_good"), "snapshot");
     bool is_intact = strcmp(good, schedule->backup) == 0;
     json_t *changes =
         json_pack("{sI sI sI sI}", "verified_parts", (json_int_t)run->last_part, "verified_s",
-                  (json_int_t)wall_clock_s(s->jobs.reactor), "n_damaged",
+                  (json_int_t)record_now_s(s->jobs.reactor), "n_damaged",
                   (json_int_t)json_array_size(json_object_get(result, "damaged")), "n_unswept",
-                  (json_int_t)(field_flag(result, "swept") ? 0 : schedule->n_unswept + 1));
-    if (field_flag(result, "swept"))
+                  (json_int_t)(json_flag(result, "swept") ? 0 : schedule->n_unswept + 1));
+    if (json_flag(result, "swept"))
         json_object_set_new(changes, "pruned", json_string(run->snapshot));
     if (!is_intact)
         json_object_update_new(changes,
@@ -159,7 +159,7 @@ static void on_pruned(struct scheduler *s, struct backup_run *run, const struct 
         because(&why,
                 "the backup of %s in %s is damaged or missing; the next attempt uploads it again; "
                 "check the target's storage",
-                run->snapshot, field_text(run->job->request, "target"));
+                run->snapshot, json_text(run->job->request, "target"));
     else if (run->job->state != BACKUP_DONE)
         because(&why, "cannot verify and prune its backups: %s", run->job->why.text);
     /* After a failed backup, its own error stays. */
@@ -202,10 +202,10 @@ static void watch_progress(struct scheduler *s, struct backup_run *run,
 static bool is_wanted(const struct backup_run *run, const struct schedule *schedule)
 {
     const json_t *request = run->job->request;
-    return field_equals(request, "target", schedule->target) &&
-           field_equals(request, "key_file", schedule->key_file) &&
-           field_number(request, "rate_bytes") == schedule->rate_bytes &&
-           field_number(request, "keep") == (is_pruning(run) ? schedule->keep_backups : 0);
+    return json_text_is(request, "target", schedule->target) &&
+           json_text_is(request, "key_file", schedule->key_file) &&
+           json_count(request, "rate_bytes") == schedule->rate_bytes &&
+           json_count(request, "keep") == (is_pruning(run) ? schedule->keep_backups : 0);
 }
 
 void backup_run_continue(struct scheduler *s, struct backup_run *run)

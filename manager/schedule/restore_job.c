@@ -39,14 +39,14 @@ const char *restore_jobs_find(const struct catalog *c, const char *name)
     const char *id;
     json_t *record;
     json_object_foreach(catalog_all(c, RESTORE_KIND), id, record)
-        if (field_equals(json_object_get(record, "request"), "name", name))
+        if (json_text_is(json_object_get(record, "request"), "name", name))
             return id;
     return NULL;
 }
 
 bool restore_jobs_admit(struct scheduler *s, const json_t *query)
 {
-    const char *run = field_text(query, "restore_run"), *id;
+    const char *run = json_text(query, "restore_run"), *id;
     json_t *record;
     if (!*run)
         return true;
@@ -55,7 +55,7 @@ bool restore_jobs_admit(struct scheduler *s, const json_t *query)
         if (job && strcmp(job->run, run) == 0)
             return catalog_update(
                        s->catalog, RESTORE_KIND, job->id,
-                       json_pack("{ss}", "checkpoint", field_text(query, "checkpoint"))) == 0;
+                       json_pack("{ss}", "checkpoint", json_text(query, "checkpoint"))) == 0;
     }
     return false;
 }

@@ -165,7 +165,7 @@ static int check_backup(const struct schedule *s, json_t *request, struct why *w
 
 static int parse_request(json_t *request, struct schedule *s, struct why *why)
 {
-    json_int_t keep, keep_backups = (json_int_t)field_number(request, "keep"), rate_bytes = 0;
+    json_int_t keep, keep_backups = (json_int_t)json_count(request, "keep"), rate_bytes = 0;
     json_error_t error;
     const char *every;
     uint64_t every_ns;
@@ -252,7 +252,7 @@ int schedule_check_room(const struct catalog *c, const char *key, uint64_t keep,
         if (strcmp(schedule_key_volume(other).text, volume.text) != 0 || strcmp(other, key) == 0)
             continue;
         n_others++;
-        left -= min_u64(left, field_number(record, "keep") + EXTRA_SNAPSHOTS);
+        left -= min_u64(left, json_count(record, "keep") + EXTRA_SNAPSHOTS);
     }
     if (n_others >= SCHEDULES_PER_VOLUME_MAX)
         return because(why, "a volume can have %u schedules; delete another one first",
@@ -268,7 +268,7 @@ int schedule_check_room(const struct catalog *c, const char *key, uint64_t keep,
 json_t *schedule_new_name(const struct schedule *s, uint64_t now_s)
 {
     char text[32];
-    struct tm tm = utc_time(now_s);
+    struct tm tm = record_utc_time(now_s);
     strftime(text, sizeof text, "%Y%m%d-%H%M%S", &tm);
     return json_sprintf(SCHEDULE_PREFIX "%s-%s", text, s->tag);
 }
@@ -424,11 +424,12 @@ json_t *schedule_describe(const struct schedule *s, const char *volume, uint64_t
                           error   ? "failed"
                           : cause ? "overdue"
                                   : "ok",
-                          "error", cause, "next_at", time_to_json(s->due_s));
-    json_object_update_new(
-        o, json_pack("{so so so so}", "last_snapshot", json_text_or_null(s->snapshot),
-                     "last_snapshot_at", time_to_json(s->snapshot_s), "last_backup",
-                     json_text_or_null(s->backup), "last_backup_at", time_to_json(s->backup_s)));
+                          "error", cause, "next_at", record_show_time(s->due_s));
+    json_object_update_new(o, json_pack("{so so so so}", "last_snapshot",
+                                        json_text_or_null(s->snapshot), "last_snapshot_at",
+                                        record_show_time(s->snapshot_s), "last_backup",
+                                        json_text_or_null(s->backup), "last_backup_at",
+                                        record_show_time(s->backup_s)));
     json_object_update_new(o, json_pack("{ss sI so so}", "name", s->name, "every_seconds",
                                         (json_int_t)s->every_s, "at", json_text_or_null(s->at),
                                         "keep_backups", number_or_null(s->keep_backups)));

@@ -38,8 +38,8 @@ void scheduler_note_failure(struct scheduler *s, const struct schedule *schedule
                             const char *error_key, const char *retry_key, const struct why *why)
 {
     struct schedule_key key = schedule_ref(schedule).key;
-    uint64_t retry_s = schedule_retry_s(schedule, wall_clock_s(s->jobs.reactor));
-    if (!*field_text(catalog_get(s->catalog, SCHEDULE_KIND, key.text), error_key))
+    uint64_t retry_s = schedule_retry_s(schedule, record_now_s(s->jobs.reactor));
+    if (!*json_text(catalog_get(s->catalog, SCHEDULE_KIND, key.text), error_key))
         log_warning("the schedule %s of volume %s has failed: %s", schedule->name,
                     s->host.volume_name(s->host.user, schedule->volume.text), why->text);
     schedule_update(
@@ -105,7 +105,7 @@ static bool follow_clock(struct scheduler *s, struct schedule *c, uint64_t now_s
 static void survey(struct scheduler *s, uint64_t back_s, struct shortlist *snapshots,
                    struct shortlist *backups)
 {
-    uint64_t now_s = wall_clock_s(s->jobs.reactor);
+    uint64_t now_s = record_now_s(s->jobs.reactor);
     struct schedule c;
     const char *key;
     json_t *record;
@@ -231,15 +231,15 @@ void scheduler_free(struct scheduler *s)
 static int compare_names(const void *a, const void *b)
 {
     const json_t *x = *(json_t *const *)a, *y = *(json_t *const *)b;
-    int order = strcmp(field_text(x, "volume"), field_text(y, "volume"));
-    return order ? order : strcmp(field_text(x, "name"), field_text(y, "name"));
+    int order = strcmp(json_text(x, "volume"), json_text(y, "volume"));
+    return order ? order : strcmp(json_text(x, "name"), json_text(y, "name"));
 }
 
 /* If `n_ok` is not NULL, the schedules in the state ok are only counted. */
 static json_t *describe(const struct scheduler *s, const struct catalog *c, const char *volume_id,
                         uint32_t *n_ok)
 {
-    uint64_t now_s = wall_clock_s(s->jobs.reactor);
+    uint64_t now_s = record_now_s(s->jobs.reactor);
     json_t *records = catalog_all(c, SCHEDULE_KIND), *all = json_array(), *record;
     json_t **sorted = calloc_must(json_object_size(records) + 1, sizeof(json_t *));
     size_t n = 0;

@@ -26,7 +26,7 @@ struct scheduler_host {
     struct catalog *(*catalog)(void *user);
     /* Returns the name of the volume with this id, or NULL if it was deleted. */
     const char *(*volume_name)(void *user, const char *key);
-    /* Like api_submit(). */
+    /* Like router_submit(). */
     void (*submit)(void *user, struct api_request *rq);
     void *user;
     struct uuid cluster;

@@ -22,7 +22,7 @@ static void update(struct snapshot_run *run, json_t *changes)
 
 static uint64_t now_s(const struct snapshot_run *run)
 {
-    return wall_clock_s(run->scheduler->jobs.reactor);
+    return record_now_s(run->scheduler->jobs.reactor);
 }
 
 /* ---- requests ---- */
@@ -68,7 +68,7 @@ static void call(struct snapshot_run *run, const char *method, const char *id, j
 
 static const char *reply_error(const struct snapshot_run *run, const char *member)
 {
-    return field_text(json_object_get(run->rq.response.json, "error"), member);
+    return json_text(json_object_get(run->rq.response.json, "error"), member);
 }
 
 /* Returns true after a success or an error with the code `harmless`. Otherwise it notes why. */
@@ -117,11 +117,11 @@ static void on_bookmark_deleted(struct snapshot_run *run, const struct schedule 
 static void delete_next(struct snapshot_run *run, const struct schedule *s)
 {
     while (json_array_size(run->expired) &&
-           backup_run_reads(run->scheduler, field_text(json_array_get(run->expired, 0), "name")))
+           backup_run_reads(run->scheduler, json_text(json_array_get(run->expired, 0), "name")))
         json_array_remove(run->expired, 0);
     const json_t *oldest = json_array_get(run->expired, 0);
-    const char *id = field_text(oldest, "id");
-    bool is_base = field_equals(oldest, "name", s->backup);
+    const char *id = json_text(oldest, "id");
+    bool is_base = json_text_is(oldest, "name", s->backup);
     if (!oldest) {
         finish(run, s);
     } else if (is_base && *s->bookmark && strcmp(s->bookmark, id) != 0) {
@@ -169,9 +169,9 @@ static void on_described(struct snapshot_run *run, const struct schedule *s)
     bool is_damaged = false;
     size_t i;
     json_array_foreach(problems, i, problem)
-        is_damaged |= field_equals(problem, "code", "blocks_damaged") ||
-                      field_equals(problem, "code", "blocks_missing") ||
-                      field_equals(problem, "code", "data_unreadable");
+        is_damaged |= json_text_is(problem, "code", "blocks_damaged") ||
+                      json_text_is(problem, "code", "blocks_missing") ||
+                      json_text_is(problem, "code", "data_unreadable");
     if (succeeded(run, NULL))
         expire(run, s, is_damaged);
     else
@@ -186,8 +186,8 @@ static void on_listed(struct snapshot_run *run, const struct schedule *s)
     run->expired = json_array();
     run->n_listed = json_array_size(all);
     json_array_foreach(all, i, snapshot)
-        if (field_equals(snapshot, "state", "live") &&
-            schedule_owns(s, field_text(snapshot, "name")))
+        if (json_text_is(snapshot, "state", "live") &&
+            schedule_owns(s, json_text(snapshot, "name")))
             json_array_append(run->expired, snapshot);
     size_t n = json_array_size(run->expired);
     if (s->n_forced && !s->forced_keep)
@@ -257,7 +257,7 @@ static void on_synced(void *user, int err)
 void snapshot_run_start(struct scheduler *s, struct snapshot_run *run,
                         const struct schedule *schedule)
 {
-    uint64_t at_s = wall_clock_s(s->jobs.reactor);
+    uint64_t at_s = record_now_s(s->jobs.reactor);
     *run = (struct snapshot_run){.ref = schedule_ref(schedule),
                                  .scheduler = s,
                                  .step = take,

@@ -64,10 +64,9 @@ static json_t *note(struct survey *s, const char *key, enum leftover_kind kind, 
         entry = json_pack("{si si sI sb}", "kind", kind, "deadline_s", deadline_s, "since_ns",
                           (json_int_t)now_ns, "inherited",
                           was_overdue_in_last_term(s->manager, kind, subject));
-    uint64_t earlier_s = field_flag(entry, "inherited") ? deadline_s : 0;
+    uint64_t earlier_s = json_flag(entry, "inherited") ? deadline_s : 0;
     json_put_text(entry, "subject", subject);
-    json_put_count(entry, "age_s",
-                   earlier_s + (now_ns - field_number(entry, "since_ns")) / NS_PER_S);
+    json_put_count(entry, "age_s", earlier_s + (now_ns - json_count(entry, "since_ns")) / NS_PER_S);
     json_object_set_new(s->found, key, entry);
     return entry;
 }
@@ -122,7 +121,7 @@ static void note_snapshot(struct survey *s, const struct managed_volume *v,
         json_object_set_new(entry, "owner",
                             is_csi ? json_string("the CSI driver")
                                    : find_owner(book, row, is_export));
-    if (field_flag(entry, "inherited") || can_report(s->manager, field_text(entry, "owner")))
+    if (json_flag(entry, "inherited") || can_report(s->manager, json_text(entry, "owner")))
         json_put_count(entry, "deadline_s", SNAPSHOT_DEADLINE_S);
 }
 
@@ -181,9 +180,9 @@ void leftovers_sign(const struct api_request *rq, const char *mark, json_t *chan
         return;
     json_object_update_new(
         changes,
-        field_flag(changes, mark)
+        json_flag(changes, mark)
             ? json_pack("{ss sI}", key_of(mark, "by").text, request_party(rq).text,
-                        key_of(mark, "s").text, (json_int_t)wall_clock_s(rq->manager->reactor))
+                        key_of(mark, "s").text, (json_int_t)record_now_s(rq->manager->reactor))
             : json_pack("{sn sn}", key_of(mark, "by").text, key_of(mark, "s").text));
 }
 
@@ -192,11 +191,11 @@ void leftovers_sign(const struct api_request *rq, const char *mark, json_t *chan
 static void survey_mark(struct survey *s, json_t *host, const char *mark, enum leftover_kind kind,
                         unsigned deadline_s)
 {
-    if (!field_flag(host, mark) || field_flag(host, "removed"))
+    if (!json_flag(host, mark) || json_flag(host, "removed"))
         return;
-    const char *name = field_text(host, "key");
-    uint64_t now_s = wall_clock_s(s->manager->reactor),
-             since_s = field_number(host, key_of(mark, "s").text);
+    const char *name = json_text(host, "key");
+    uint64_t now_s = record_now_s(s->manager->reactor),
+             since_s = json_count(host, key_of(mark, "s").text);
     json_t *entry = note(s, key_of(mark, name).text, kind, name, deadline_s);
     json_put_text(entry, "owner", json_text_or(host, key_of(mark, "by").text, "an operator"));
     if (since_s && since_s <= now_s)

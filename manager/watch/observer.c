@@ -80,7 +80,7 @@ static void note_problem(struct cluster_observer *o, const json_t *problem)
     /* The events of the daemons and of the volumes' health say the same. */
     static const char *const repeated[] = {"host_down", "disk_down", "manager_down",
                                            "frontend_silent", "replica_not_up_to_date"};
-    const char *code = field_text(problem, "code"), *message = field_text(problem, "message");
+    const char *code = json_text(problem, "code"), *message = json_text(problem, "message");
     const json_t *volumes = json_object_get(problem, "volumes");
     const struct managed_volume *v =
         json_array_size(volumes) == 1
@@ -92,8 +92,8 @@ static void note_problem(struct cluster_observer *o, const json_t *problem)
             return;
     because(&end, "this problem is over: %s", message);
     conditions_note(&o->conditions,
-                    &(struct condition){.subject = field_text(problem, "subject"),
-                                        .begin = {.severity = field_text(problem, "level"),
+                    &(struct condition){.subject = json_text(problem, "subject"),
+                                        .begin = {.severity = json_text(problem, "level"),
                                                   .code = code,
                                                   .message = message,
                                                   .volume_id = v ? v->id : 0},
@@ -103,7 +103,7 @@ static void note_problem(struct cluster_observer *o, const json_t *problem)
 
 static void note_volumes(struct cluster_observer *o, const json_t *volumes)
 {
-    uint64_t total = field_number(volumes, "total"), n = total - field_number(volumes, "healthy");
+    uint64_t total = json_count(volumes, "total"), n = total - json_count(volumes, "healthy");
     struct why text;
     if (n == 0)
         return;
@@ -127,7 +127,7 @@ static bool note_each_volume(struct cluster_observer *o, const struct health_inp
     struct manager *m = o->manager;
     struct managed_volume *v;
     bool is_unsettled = false,
-         is_healthy = field_number(counts, "healthy") == field_number(counts, "total");
+         is_healthy = json_count(counts, "healthy") == json_count(counts, "total");
     if (o->all_healthy && is_healthy)
         return false;
     for (uint32_t i = 0, n = 0; (v = managed_next(m, &i));) {
@@ -136,7 +136,7 @@ static bool note_each_volume(struct cluster_observer *o, const struct health_inp
             continue;
         enum health_level before = v->health;
         v->health = g ? health_volume_level(in, g) : HEALTH_ERROR;
-        if (v->health == field_number(managed_record(v), "health"))
+        if (v->health == json_count(managed_record(v), "health"))
             continue;
         is_unsettled = true;
         if (v->health != before || n++ >= HEALTH_EVENTS_PER_LOOK ||
@@ -160,7 +160,7 @@ static bool note_each_volume(struct cluster_observer *o, const struct health_inp
 static bool note_healing(struct cluster_observer *o, const json_t *resync)
 {
     uint64_t n_created = o->manager->term.n_learners_created - o->n_learners_created;
-    uint64_t n = max_u64(field_number(resync, "replicas"), n_created);
+    uint64_t n = max_u64(json_count(resync, "replicas"), n_created);
     struct why text;
     o->n_learners_created += n_created;
     if (n == 0)
@@ -213,7 +213,7 @@ static void look(void *user)
  * there is none, because a sample without that disk would look like freed space. */
 static struct capacity_sample measure_capacity(const struct manager *m)
 {
-    struct capacity_sample sample = {.time_s = wall_clock_s(m->reactor)};
+    struct capacity_sample sample = {.time_s = record_now_s(m->reactor)};
     for (uint32_t i = 0; i < m->inventory->disks.n; i++) {
         const struct inventory_node *disk = m->inventory->disks.at[i];
         if (inventory_is_removed(disk))

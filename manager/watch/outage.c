@@ -84,7 +84,7 @@ static void extend_account(struct outage_watch *w, uint64_t n_volumes, uint64_t 
     }
     w->is_over = false;
     json_put_count(w->account, "until_s", now_s);
-    if (n_volumes <= field_number(w->account, "volumes"))
+    if (n_volumes <= json_count(w->account, "volumes"))
         return;
     json_put_count(w->account, "volumes", n_volumes);
     json_object_set_new(w->account, "disks", name_silent_disks(w->manager->inventory));
@@ -98,7 +98,7 @@ static void look(void *user)
     struct view v;
     view_take(m, &v);
     json_t *status = health_status(&v.in);
-    uint64_t n = field_number(json_object_get(status, "volumes"), "unavailable");
+    uint64_t n = json_count(json_object_get(status, "volumes"), "unavailable");
     if (n == 0 || has_leader(m))
         w->since_s = 0;
     else if (w->since_s == 0)
@@ -115,7 +115,7 @@ static void look(void *user)
 
 static void add_event(struct manager *m, struct event e, uint64_t since_s, uint64_t until_s)
 {
-    json_t *since = time_to_json(since_s), *until = time_to_json(until_s);
+    json_t *since = record_show_time(since_s), *until = record_show_time(until_s);
     struct why text;
     if (json_is_string(since) && json_is_string(until)) {
         because(&text, "from about %s to %s, %s", json_string_value(since),
@@ -134,7 +134,7 @@ static const json_t *choose_account(const struct outage_watch *w)
     const struct inventory_nodes *managers = &w->manager->inventory->managers;
     for (uint32_t i = 0; i < managers->n; i++) {
         const json_t *account = json_object_get(managers->at[i]->status.json, "outage");
-        if (account && field_number(account, "since_s") < w->awake_since_s)
+        if (account && json_count(account, "since_s") < w->awake_since_s)
             return account;
     }
     return w->account;
@@ -152,9 +152,9 @@ static void record(struct outage_watch *w, uint64_t now_s)
     const json_t *stored = catalog_get(m->term.catalog, WATCH_KIND, "cluster");
     const json_t *account =
         manager_now(m) - w->leaderless_ns < ACCOUNT_KEPT_NS ? choose_account(w) : NULL;
-    uint64_t led_s = field_number(stored, "led_s"), told_s = field_number(stored, "outage_s");
-    uint64_t since_s = field_number(account, "since_s"), until_s = field_number(account, "until_s");
-    uint64_t n = field_number(account, "volumes");
+    uint64_t led_s = json_count(stored, "led_s"), told_s = json_count(stored, "outage_s");
+    uint64_t since_s = json_count(account, "since_s"), until_s = json_count(account, "until_s");
+    uint64_t n = json_count(account, "volumes");
     struct why text;
     /* A stored time may be in the future, if a clock was wrong. */
     if ((now_s < led_s || now_s >= led_s + RENEW_S) && store(m, "led_s", now_s) &&
@@ -169,8 +169,8 @@ static void record(struct outage_watch *w, uint64_t now_s)
         return;
     because(&text,
             "%" PRIu64 " %s unavailable and no manager led; disks that did not answer %s: %s", n,
-            n == 1 ? "volume was" : "volumes were", field_text(account, "witness"),
-            field_text(account, "disks"));
+            n == 1 ? "volume was" : "volumes were", json_text(account, "witness"),
+            json_text(account, "disks"));
     add_event(m, (struct event){.severity = "error", .code = "outage", .message = text.text},
               since_s, until_s);
 }
@@ -180,7 +180,7 @@ static bool was_cut_off(const struct outage_watch *w, uint64_t now_ns)
 {
     const struct inventory_nodes *managers = &w->manager->inventory->managers;
     for (uint32_t i = 0; i < managers->n; i++)
-        if (field_number(managers->at[i]->status.json, "leading_ms") * NS_PER_MS >
+        if (json_count(managers->at[i]->status.json, "leading_ms") * NS_PER_MS >
             now_ns - w->leaderless_ns + REACH_STEADY_NS)
             return true;
     return false;
@@ -189,7 +189,7 @@ static bool was_cut_off(const struct outage_watch *w, uint64_t now_ns)
 void outage_watch_tick(struct outage_watch *w)
 {
     struct manager *m = w->manager;
-    uint64_t now_ns = manager_now(m), now_s = wall_clock_s(m->reactor);
+    uint64_t now_ns = manager_now(m), now_s = record_now_s(m->reactor);
     if (!w->awake_since_s || now_ns - w->ticked_ns > PAUSE_NS) {
         w->awake_since_s = now_s;
         w->leaderless_ns = now_ns;

@@ -41,8 +41,8 @@ static json_t *describe_trash_entry(void *user, const struct inventory_group *g)
     const struct managed_volume *v = managed_peek(m, g->id);
     const struct trash_entry *e = &g->membership.label.trash;
     uint64_t left_s = v ? trash_left_ns(v) / NS_PER_S : e->keep_s;
-    return json_pack("{ss so so}", "name", e->name, "deleted_at", time_to_json(e->deleted_s),
-                     "expires_at", time_to_json(wall_clock_s(m->reactor) + left_s));
+    return json_pack("{ss so so}", "name", e->name, "deleted_at", record_show_time(e->deleted_s),
+                     "expires_at", record_show_time(record_now_s(m->reactor) + left_s));
 }
 
 /* Iterates over a volume's orphan pins. Start with *cursor = 0. */
@@ -172,7 +172,7 @@ json_t *view_warnings(const struct view *view, const struct managed_volume *v, j
     json_t *texts = json_array(), *clients = json_object_get(request, "clients"), *element;
     uint64_t most = health_volume_capacity_bytes(&view->in, managed_label(v));
     size_t i;
-    if (field_number(request, "size_bytes") > most)
+    if (json_count(request, "size_bytes") > most)
         json_array_append_new(texts, json_sprintf("the volume is larger than the disks can hold, "
                                                   "so its writes fail before it has %s of data",
                                                   size_text(most).s));
@@ -225,7 +225,7 @@ static void add_kept_members(json_t *all, const struct managed_group *g)
         struct uuid id = evidence_orphan_id(m);
         if (evidence_obstacle(g, m))
             json_array_append_new(
-                all, json_pack("{so ss sI s[s] ss}", "id", identity_to_json(&id), "name", "",
+                all, json_pack("{so ss sI s[s] ss}", "id", record_encode_id(&id), "name", "",
                                "used_bytes",
                                (json_int_t)(m->row.used_bytes + m->row.snapshot_bytes), "disks",
                                m->disk->node.name, "former_replica_of", managed_name(g->volume)));

@@ -115,12 +115,12 @@ static void remember(const struct api_response *r)
     json_object_update(variables, r->json);
     if (r->sets_session && r->session.text[0])
         session = r->session;
-    if (!join_token_parse(field_text(r->json, "token"), &token)) {
+    if (!join_token_parse(json_text(r->json, "token"), &token)) {
         join_token_secret(&token, secret);
         operator_set("secret", secret);
     }
     if (json_object_get(r->json, "certificate"))
-        assert_int_equal(pki_describe(field_text(r->json, "certificate"), &certificate, &why), 0);
+        assert_int_equal(pki_describe(json_text(r->json, "certificate"), &certificate, &why), 0);
 }
 
 static json_t *try_once(const char *request, void (*interrupt)(void))
@@ -131,11 +131,11 @@ static json_t *try_once(const char *request, void (*interrupt)(void))
     rq->certificate = certificate.name[0] ? &certificate : NULL;
     rq->session = session.text[0] && strcmp(rq->path, "/v1/session") == 0 ? session.text : NULL;
     cell_tell("%s is asked: %s", m->self.name, request);
-    api_submit(m, rq);
+    router_submit(m, rq);
     if (rq->response.status == API_STATUS_NEEDS_HASH) {
         TEXT_SET(rq->password.hash, rq->password.text);
         done = false;
-        api_submit(m, rq);
+        router_submit(m, rq);
     }
     if (!sim_run_until(cluster->world, interrupt ? is_in_doubt_or_ended : has_ended, rq,
                        PATIENCE_S * NS_PER_S))
@@ -165,7 +165,7 @@ json_t *operator_try(const char *request, void (*interrupt)(void))
 
 const char *reply_error(const json_t *reply, const char *member)
 {
-    return field_text(json_object_get(reply, "error"), member);
+    return json_text(json_object_get(reply, "error"), member);
 }
 
 json_t *operator_must(const char *request)

@@ -7,7 +7,7 @@
 
 static void check_values(json_t *record)
 {
-    const char *key = field_text(record, "key");
+    const char *key = json_text(record, "key");
     uint64_t id = group_key_parse(key);
     MUST(id == 0 || strcmp(group_key(id).text, key) == 0);
 
@@ -20,9 +20,9 @@ static void check_values(json_t *record)
     MUST(memcmp(&stamp, &same_stamp, sizeof stamp) == 0);
     json_decref(text);
 
-    struct uuid member = identity_from_json(json_array_get(json_object_get(record, "members"), 0));
-    text = identity_to_json(&member);
-    struct uuid same_member = identity_from_json(text);
+    struct uuid member = record_decode_id(json_array_get(json_object_get(record, "members"), 0));
+    text = record_encode_id(&member);
+    struct uuid same_member = record_decode_id(text);
     MUST(uuid_equal(&member, &same_member));
     json_decref(text);
 }

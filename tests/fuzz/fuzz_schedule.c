@@ -42,7 +42,7 @@ static void check_job_request(json_t *request)
         return;
     backup_request_to_command(request, 0, &c);
     for (const char **word = c.launch.arguments; strcmp(*word, "--") != 0; word++)
-        MUST(*word != c.launch.target && *word != field_text(request, "backup") && word[1]);
+        MUST(*word != c.launch.target && *word != json_text(request, "backup") && word[1]);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)

@@ -371,13 +371,13 @@ bool choose_keeps_stripe_set_spread(struct planner *p, const struct plan_group *
 {
     const struct plan_shard *target = planner_shard(p, g, to);
     double capacity_bytes = (double)(target->capacity_bytes + target->others_capacity_bytes);
-    uint32_t on_source = 1, on_target = 0, n_members = count_copies(g);
+    uint32_t on_source = 1, on_target = 0, n_members = planner_copies(g);
     index_build(p);
     choose_sum_up_class(p, g->class_id);
     for (const struct placement *o = NULL; (o = index_next(p, g, SAME_STRIPE_SET, o));) {
         on_source += disk_set_has(&o->disks, from);
         on_target += disk_set_has(&o->disks, to);
-        n_members += count_copies(o->group);
+        n_members += planner_copies(o->group);
     }
     return on_target < on_source ||
            on_target * p->totals.capacity_bytes < n_members * capacity_bytes;

@@ -42,7 +42,7 @@ struct disk_set place_members(const struct plan_group *g, unsigned without)
 
 struct disk_set place_copies(const struct plan_group *g, unsigned without)
 {
-    struct disk_set set = place_members(g, without | witness_mask(g));
+    struct disk_set set = place_members(g, without | planner_witness_mask(g));
     set.n -= g->n_learners;
     for (unsigned i = 0; i < g->n_learners; i++)
         if (!g->learner[i].is_witness)
@@ -54,7 +54,7 @@ struct search place_search(const struct plan_group *g, unsigned without, unsigne
 {
     return (struct search){.group = g,
                            .kept = place_copies(g, without),
-                           .witness = place_members(g, without | ~witness_mask(g)),
+                           .witness = place_members(g, without | ~planner_witness_mask(g)),
                            .n_copies = n_copies,
                            .fill_max_percent = FILL_NO_HEALING_PERCENT,
                            .resyncs = true};
@@ -72,7 +72,7 @@ struct search place_witness_search(const struct plan_group *g, struct disk_set c
 
 struct search place_successor(const struct plan_group *g, unsigned voter, unsigned fill_max_percent)
 {
-    struct search s = place_search(g, 1u << voter, count_copies(g));
+    struct search s = place_search(g, 1u << voter, planner_copies(g));
     s.for_witness = g->voter[voter].is_witness;
     s.fill_max_percent = fill_max_percent;
     return s;
@@ -185,7 +185,7 @@ static enum fit fit_of_members(const struct planner *p, const struct search *s, 
 
 bool place_has_room(const struct search *s, struct plan_shard shard)
 {
-    shard.used_bytes += max_u64(member_bytes(s->group, s->for_witness), EMPTY_MEMBER_BYTES);
+    shard.used_bytes += max_u64(planner_bytes(s->group, s->for_witness), EMPTY_MEMBER_BYTES);
     shard.groups++;
     if (s->group->ignores_data)
         return at_least(0, shard.groups, shard.groups_max) < s->fill_max_percent;
@@ -199,7 +199,7 @@ static enum fit fit_of_space(const struct planner *p, const struct search *s, ui
     for (unsigned i = 0; s->vacated >> i; i++)
         if ((s->vacated >> i & 1) && s->group->voter[i].disk == disk)
             shard.used_bytes -=
-                min_u64(shard.used_bytes, member_bytes(s->group, s->group->voter[i].is_witness));
+                min_u64(shard.used_bytes, planner_bytes(s->group, s->group->voter[i].is_witness));
     if (!place_has_room(s, shard))
         return FIT_NO_ROOM;
     for (const struct shard_load *l = all; l < all + p->in->disks[disk].n_shards; l++)

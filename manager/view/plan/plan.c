@@ -40,9 +40,9 @@ static bool must_leave_disk(const struct planner *p, const struct plan_group *g,
 static bool blocks_writes(const struct planner *p, const struct plan_group *g,
                           const struct plan_member *m)
 {
-    if (planner_is_up(p, m->disk) || !witness_mask(g))
+    if (planner_is_up(p, m->disk) || !planner_witness_mask(g))
         return false;
-    uint32_t disk = g->voter[__builtin_ctz(witness_mask(g))].disk;
+    uint32_t disk = g->voter[__builtin_ctz(planner_witness_mask(g))].disk;
     return planner_is_up(p, disk) &&
            plan_fill_percent(planner_shard(p, g, disk)) >= LEARNER_FILL_MAX_PERCENT;
 }
@@ -72,7 +72,7 @@ static unsigned count_complete(const struct plan_member *members, unsigned n, un
 
 static unsigned count_complete_copies(const struct plan_group *g, unsigned without)
 {
-    return count_complete(g->voter, g->n_voters, without | witness_mask(g));
+    return count_complete(g->voter, g->n_voters, without | planner_witness_mask(g));
 }
 
 static bool needs_successor(const struct planner *p, const struct plan_group *g)
@@ -88,7 +88,7 @@ static unsigned conflicts(const struct planner *p, const struct plan_group *g, u
 {
     struct disk_set set = place_members(g, without);
     set.n -= g->n_learners;
-    return place_host_conflicts(p, &set) + place_rack_conflicts(p, g, &set, count_copies(g));
+    return place_host_conflicts(p, &set) + place_rack_conflicts(p, g, &set, planner_copies(g));
 }
 
 /* ---- ending a move ---- */
@@ -186,18 +186,19 @@ static int choose_retirees(struct planner *p, const struct plan_group *g, struct
 
 static bool needs_witness(const struct plan_group *g)
 {
-    return count_copies(g) == 2 && !g->is_catalog && g->n_wanted > 0;
+    return planner_copies(g) == 2 && !g->is_catalog && g->n_wanted > 0;
 }
 
 /* A new copy beside two others replaces the witness, a copy, or both (witness_make_way()). */
 static int choose_beside_two_copies(struct planner *p, const struct plan_group *g)
 {
     int retire = -1;
-    if (copies_wanted(g) > 2)
+    if (planner_wanted(g) > 2)
         retire = choose_retirees(p, g, (struct shape){2u + g->n_learners, .is_strict = true});
     if (retire >= 0 || g->n_learners > 1)
         return retire;
-    retire = choose_retirees(p, g, (struct shape){2, witness_mask(g) != 0, .is_strict = true});
+    retire =
+        choose_retirees(p, g, (struct shape){2, planner_witness_mask(g) != 0, .is_strict = true});
     /* The copy that should leave keeps its vote for now, because even a dead one may return. */
     for (unsigned n = 3; n >= 2 && retire < 0 && needs_successor(p, g); n--)
         retire = choose_retirees(p, g, (struct shape){n, .is_strict = true});
@@ -207,14 +208,14 @@ static int choose_beside_two_copies(struct planner *p, const struct plan_group *
 /* Returns the voters that the learners replace, or -1 if the move should be given up. */
 static int choose_predecessors(struct planner *p, const struct plan_group *g)
 {
-    unsigned n = count_copies(g), wanted = copies_wanted(g);
+    unsigned n = planner_copies(g), wanted = planner_wanted(g);
     bool adds_witness = place_copies(g, ~0u).n < g->n_learners;
     /* A full volume must not wait for a copy that the operator no longer wants. */
     if (n == 2 ? wanted == 1 : adds_witness && wanted != 2)
         return -1;
     if (adds_witness)
         return choose_retirees(p, g, (struct shape){2, .has_witness = true, .is_strict = n > 2});
-    if (needs_witness(g) || witness_mask(g))
+    if (needs_witness(g) || planner_witness_mask(g))
         return choose_beside_two_copies(p, g);
     /* One learner replaces a voter, and several learners enlarge the group. */
     bool grows = g->n_learners > 1 || n % 2 == 0;
@@ -255,8 +256,8 @@ static enum plan_reason continue_move(struct planner *p, const struct plan_group
     int retire = choose_predecessors(p, g);
     struct plan_step step = {.reason = PLAN_GROW, .unlist = retire < 0 ? all : 0};
     if (retire > 0) {
-        unsigned copies = (unsigned)retire & ~witness_mask(g);
-        unsigned voter = (unsigned)__builtin_ctz(copies ? copies : witness_mask(g));
+        unsigned copies = (unsigned)retire & ~planner_witness_mask(g);
+        unsigned voter = (unsigned)__builtin_ctz(copies ? copies : planner_witness_mask(g));
         if (g->voter[voter].is_witness == g->learner[0].is_witness)
             step.reason = reason_for_leaving(p, g, voter);
         planner_count_leaving(p, g, g->voter[voter].disk);
@@ -283,7 +284,7 @@ static enum fit choose_learners(struct planner *p, struct search *s, struct plan
     s->n_avoided = s->group->memory.n_avoided;
     while ((fit = place_choose(p, s, step)) < FIT_BUSY && s->n_avoided > 0)
         s->n_avoided--;
-    if (fit < FIT_BUSY && s->group->awaits_drop && count_copies(s->group) == 2)
+    if (fit < FIT_BUSY && s->group->awaits_drop && planner_copies(s->group) == 2)
         return FIT_BUSY; /* A disk may be changing its role. */
     return fit == FIT_NO_ROOM && room_make(p, s) ? FIT_BUSY : fit;
 }
@@ -398,12 +399,12 @@ static bool resize_catalog(struct planner *p, const struct plan_group *g)
 
 static bool lacks_witness(const struct plan_group *g)
 {
-    return needs_witness(g) && !witness_mask(g);
+    return needs_witness(g) && !planner_witness_mask(g);
 }
 
 static bool has_wanted_shape(const struct plan_group *g)
 {
-    return copies_wanted(g) == count_copies(g) && !lacks_witness(g);
+    return planner_wanted(g) == planner_copies(g) && !lacks_witness(g);
 }
 
 /* Three copies are better than one, if there is no place for five. Two copies get a witness if
@@ -411,8 +412,8 @@ static bool has_wanted_shape(const struct plan_group *g)
 static bool grow(struct planner *p, const struct plan_group *g, unsigned wanted)
 {
     struct plan_step step = {.reason = PLAN_GROW};
-    for (int n = (int)wanted; n > (int)count_copies(g); n -= 2)
-        if (start_move(p, g, witness_mask(g), (unsigned)n))
+    for (int n = (int)wanted; n > (int)planner_copies(g); n -= 2)
+        if (start_move(p, g, planner_witness_mask(g), (unsigned)n))
             return true;
     if (lacks_witness(g))
         return start_move(p, g, 0, 2);
@@ -422,7 +423,7 @@ static bool grow(struct planner *p, const struct plan_group *g, unsigned wanted)
 /* Returns true if the group has work that rebalancing must wait for. */
 static bool plan_group(struct planner *p, const struct plan_group *g)
 {
-    unsigned wanted = copies_wanted(g);
+    unsigned wanted = planner_wanted(g);
     if (g->n_learners > 0)
         return continue_move(p, g) < PLAN_ROOM;
     p->obstacle = (struct plan_obstacle){FIT_LEAVING, PLAN_NONE};
@@ -430,7 +431,7 @@ static bool plan_group(struct planner *p, const struct plan_group *g)
         return needs_successor(p, g);
     if (plan_count_voters(wanted) < g->n_voters)
         return shrink(p, g, plan_count_voters(wanted));
-    if (wanted < count_copies(g) && shrink_to_two(p, g))
+    if (wanted < planner_copies(g) && shrink_to_two(p, g))
         return true;
     if (replace_a_voter(p, g) || (g->is_catalog && resize_catalog(p, g)) || grow(p, g, wanted))
         return true;
@@ -454,7 +455,7 @@ static uint64_t urgency_rank(const struct plan_group *g)
 {
     unsigned copies = count_complete_copies(g, 0);
     bool is_degraded =
-        count_complete(g->voter, g->n_voters, 0) < plan_count_voters(copies_wanted(g));
+        count_complete(g->voter, g->n_voters, 0) < plan_count_voters(planner_wanted(g));
     if (g->is_catalog)
         return 0;
     return (is_degraded ? copies : MEMBERS_MAX + (g->has_move ? 0u : 1u)) + 2u * g->memory.n_stalls;
@@ -608,7 +609,7 @@ const char *plan_check_move(const struct plan_input *in, const struct plan_group
         return "the volume has no replica on the source disk";
     settled.n_learners = 0;
     /* The planner only waits during a change of roles, so look at the time after the drop. */
-    if (g->awaits_drop && count_copies(g) == 2) {
+    if (g->awaits_drop && planner_copies(g) == 2) {
         settled.awaits_drop = false;
         settled.n_leftovers = 0;
     }

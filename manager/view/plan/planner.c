@@ -53,14 +53,14 @@ uint32_t planner_drop_busy(const struct planner *p, uint32_t *disks, uint32_t n)
 
 bool planner_has_witness_on(const struct plan_group *g, uint32_t disk)
 {
-    return witness_mask(g) && g->voter[__builtin_ctz(witness_mask(g))].disk == disk;
+    return planner_witness_mask(g) && g->voter[__builtin_ctz(planner_witness_mask(g))].disk == disk;
 }
 
 void planner_count_leaving(struct planner *p, const struct plan_group *g, uint32_t disk)
 {
     if (!planner_is_up(p, disk))
         return;
-    planner_load(p, g, disk)->leaving_bytes += member_bytes(g, planner_has_witness_on(g, disk));
+    planner_load(p, g, disk)->leaving_bytes += planner_bytes(g, planner_has_witness_on(g, disk));
     planner_load(p, g, disk)->leaving_groups++;
 }
 
@@ -82,7 +82,7 @@ static void count_resync(struct planner *p, const struct plan_group *g, uint32_t
     if (source != PLAN_NONE)
         p->load[source].moves_from++;
     p->load[disk].moves_into++;
-    planner_load(p, g, disk)->arriving_bytes += member_bytes(g, is_witness);
+    planner_load(p, g, disk)->arriving_bytes += planner_bytes(g, is_witness);
     planner_load(p, g, disk)->arriving_groups++;
 }
 

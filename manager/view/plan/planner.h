@@ -64,7 +64,7 @@ static inline bool disk_set_has(const struct disk_set *set, uint32_t disk)
 }
 
 /* Returns the bit of the voter that is a witness, or 0. */
-static inline unsigned witness_mask(const struct plan_group *g)
+static inline unsigned planner_witness_mask(const struct plan_group *g)
 {
     unsigned mask = 0;
     for (unsigned i = 0; i < g->n_voters; i++)
@@ -72,17 +72,17 @@ static inline unsigned witness_mask(const struct plan_group *g)
     return mask;
 }
 
-static inline unsigned count_copies(const struct plan_group *g)
+static inline unsigned planner_copies(const struct plan_group *g)
 {
-    return g->n_voters - (witness_mask(g) != 0);
+    return g->n_voters - (planner_witness_mask(g) != 0);
 }
 
-static inline unsigned copies_wanted(const struct plan_group *g)
+static inline unsigned planner_wanted(const struct plan_group *g)
 {
-    return g->is_catalog || g->n_wanted == 0 ? count_copies(g) : g->n_wanted;
+    return g->is_catalog || g->n_wanted == 0 ? planner_copies(g) : g->n_wanted;
 }
 
-static inline uint64_t member_bytes(const struct plan_group *g, bool is_witness)
+static inline uint64_t planner_bytes(const struct plan_group *g, bool is_witness)
 {
     return is_witness ? g->witness_bytes : g->used_bytes;
 }

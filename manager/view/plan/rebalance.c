@@ -217,7 +217,7 @@ static bool all_may_move(const struct planner *p, const struct plan_group *g,
                          enum relation relation)
 {
     for (const struct placement *o = NULL; (o = index_next(p, g, relation, o));)
-        if (!may_move(p, o->group) || o->disks.n != count_copies(g))
+        if (!may_move(p, o->group) || o->disks.n != planner_copies(g))
             return false;
     return may_move(p, g);
 }
@@ -290,7 +290,7 @@ static void reshape_volumes(struct planner *p)
 {
     index_build(p);
     for (const struct plan_group *g = p->in->groups; g < p->in->groups + p->in->n_groups; g++) {
-        if (g->was_moved || count_copies(g) != copies_wanted(g) || !may_move(p, g))
+        if (g->was_moved || planner_copies(g) != planner_wanted(g) || !may_move(p, g))
             continue;
         if (g->n_voters == 1 && g->id == g->volume && is_scattered(p, g) &&
             all_may_move(p, g, SAME_VOLUME))

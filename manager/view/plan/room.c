@@ -145,7 +145,7 @@ static void relieve_voter(struct planner *p, struct relief *r, const struct plan
         return;
     /* An empty group frees no space, but it cannot grow on a full disk. */
     const struct plan_shard *shard = planner_shard(p, g, from);
-    bool helps = member_bytes(g, g->voter[voter].is_witness) > 0 ||
+    bool helps = planner_bytes(g, g->voter[voter].is_witness) > 0 ||
                  100 * shard->groups >= r->threshold * shard->groups_max;
     if (r->threshold < FILL_NO_HEALING_PERCENT && (!helps || choose_packs(p, g)))
         return;

@@ -66,7 +66,7 @@ static enum fit try_search(struct planner *p, struct search s, struct plan_step 
 
 enum fit witness_give_disk(struct planner *p, const struct plan_group *g, struct plan_step *step)
 {
-    unsigned witness = witness_mask(g);
+    unsigned witness = planner_witness_mask(g);
     if (!witness || has_usable_leftover(p, g))
         return FIT_LEAVING;
     unsigned voter = (unsigned)__builtin_ctz(witness);
@@ -80,7 +80,7 @@ enum fit witness_give_disk(struct planner *p, const struct plan_group *g, struct
 enum fit witness_make_way(struct planner *p, const struct plan_group *g, unsigned voter,
                           enum plan_reason reason, struct plan_step *step)
 {
-    unsigned witness = witness_mask(g), leaving = 1u << voter;
+    unsigned witness = planner_witness_mask(g), leaving = 1u << voter;
     if (!witness || witness == leaving || has_usable_leftover(p, g))
         return FIT_LEAVING;
     struct search copy = place_search(g, witness | leaving, 2), later = copy;

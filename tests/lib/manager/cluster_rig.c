@@ -267,7 +267,7 @@ json_t *ask_manager(const char *manager, const char *request)
 {
     bool done;
     struct api_request *rq = parse_request(request, &done);
-    api_submit(daemon_named(manager)->frontend->manager, rq);
+    router_submit(daemon_named(manager)->frontend->manager, rq);
     assert_true(await(&done, PATIENCE_S));
     return rq->response.json;
 }

@@ -66,7 +66,7 @@ void await_message(const unsigned *count); /* Runs until the counter is not zero
 /* Ends all these faults, and sends the held messages whose connections still exist. */
 void release_messages(void);
 
-/* Returns an operator's request for api_submit(). Its end sets *done. */
+/* Returns an operator's request for router_submit(). Its end sets *done. */
 struct api_request *parse_request(const char *request, bool *done);
 /* Sends a request such as "POST /v1/volumes {'name':'a'}" to a manager, and returns its reply. */
 json_t *ask_manager(const char *manager, const char *request);

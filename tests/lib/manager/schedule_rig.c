@@ -104,7 +104,7 @@ static json_t *snapshots_of(const char *key)
     json_t *found = json_array(), *s;
     size_t i;
     json_array_foreach(rig.snapshots, i, s)
-        if (strcmp(field_text(s, "volume_id"), key) == 0)
+        if (strcmp(json_text(s, "volume_id"), key) == 0)
             json_array_append_new(found, json_deep_copy(s));
     return found;
 }
@@ -114,7 +114,7 @@ static struct api_response take(const char *key, const char *name, bool force)
     json_t *s;
     size_t i;
     json_array_foreach(rig.snapshots, i, s)
-        if (!strcmp(field_text(s, "volume_id"), key) && !strcmp(field_text(s, "name"), name))
+        if (!strcmp(json_text(s, "volume_id"), key) && !strcmp(json_text(s, "name"), name))
             return error(409, "name_taken");
     if (rig.is_full && !force)
         return error(507, "no_space");
@@ -130,13 +130,13 @@ static struct api_response remove_snapshot(const char *id, const json_t *query)
     json_t *s;
     size_t i;
     json_array_foreach(rig.snapshots, i, s) {
-        if (strcmp(field_text(s, "id"), id) != 0)
+        if (strcmp(json_text(s, "id"), id) != 0)
             continue;
-        if (field_flag(s, "pinned") && !*field_text(query, "deferred"))
+        if (json_flag(s, "pinned") && !*json_text(query, "deferred"))
             return error(409, "has_clones");
-        if (*field_text(query, "bookmark"))
+        if (*json_text(query, "bookmark"))
             json_object_set_new(rig.bookmarks, id, json_true());
-        if (field_flag(s, "pinned"))
+        if (json_flag(s, "pinned"))
             json_object_set_new(s, "state", json_string("hidden"));
         else
             json_array_remove(rig.snapshots, i);
@@ -154,9 +154,9 @@ static void submit(void *user, struct api_request *rq)
         rq->response = error(503, "unavailable");
     } else if (strcmp(rq->method, "POST") == 0) {
         const struct snapshot_run *run = rq->user;
-        bool force = field_flag(rq->body, "force");
+        bool force = json_flag(rq->body, "force");
         assert(force || catalog_is_durable(rig.catalog, SCHEDULE_KIND, run->ref.key.text));
-        rq->response = take(key, field_text(rq->body, "name"), force);
+        rq->response = take(key, json_text(rq->body, "name"), force);
     } else if (strcmp(rq->method, "GET") == 0) {
         rq->response = (struct api_response){.status = 200, .json = snapshots_of(key)};
     } else {
@@ -264,7 +264,7 @@ int rig_set(unsigned id, const char *name, json_t *request)
     struct schedule old;
     struct why why;
     json_t *changes = schedule_configure(
-        schedule_find(rig.catalog, key.text, &old) ? &old : NULL, request, wall_clock_s(reactor),
+        schedule_find(rig.catalog, key.text, &old) ? &old : NULL, request, record_now_s(reactor),
         0xabc001 + json_object_size(catalog_all(rig.catalog, SCHEDULE_KIND)), &why);
     json_decref(request);
     return changes && catalog_update(rig.catalog, SCHEDULE_KIND, key.text, changes) == 0 ? 0 : -1;

@@ -46,7 +46,7 @@ static void on_done(struct api_request *rq)
 static void on_arrival(struct timer *t)
 {
     struct call *c = container_of(t, struct call, timer);
-    api_submit(c->rq.user, &c->rq);
+    router_submit(c->rq.user, &c->rq);
 }
 
 /* The request arrives in the manager's next iteration. It is never answered if the manager dies. */

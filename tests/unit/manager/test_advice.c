@@ -516,7 +516,7 @@ TEST(retention_keeps_the_last_readable_snapshot)
 {
     ask("PUT /v1/volumes/%" PRIu64 "/schedule {'every':'30s','keep':2}", db);
     pass_s(3);
-    const char *good = field_text(json_array_get(ask("GET /v1/snapshots"), 0), "name");
+    const char *good = json_text(json_array_get(ask("GET /v1/snapshots"), 0), "name");
     fill("db", BLOCK_SIZE);
     scrub("d1 d2 d3");
     alter_block("d1", false);
@@ -527,12 +527,12 @@ TEST(retention_keeps_the_last_readable_snapshot)
     expect_problem("schedule_failed", "", "");
     json_t *all = ask("GET /v1/snapshots");
     assert_int_equal(json_array_size(all), 4); /* The oldest two and the newest two. */
-    assert_string_equal(field_text(json_array_get(all, 0), "name"), good);
+    assert_string_equal(json_text(json_array_get(all, 0), "name"), good);
 
     fill("db", BLOCK_SIZE);
     for (size_t i = 1; i < json_array_size(all); i++)
         ask("DELETE /v1/volumes/%" PRIu64 "/snapshots/%s", db,
-            field_text(json_array_get(all, i), "name"));
+            json_text(json_array_get(all, i), "name"));
     scrub("d1 d2 d3");
     pass_s(90);
     expect_healthy();

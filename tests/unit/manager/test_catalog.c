@@ -26,7 +26,7 @@ TEST(unknown_contents_are_kept)
     assert_string_equal(block(0), "garbage");
     assert_string_equal(block(1), "{\"kind\":\"host\",\"key\":\"a\",\"later\":7}");
     assert_null(catalog_get(t.catalog, "host", "b"));
-    assert_string_equal(field_text(catalog_get(t.catalog, "host", "c"), "rack"), "r3");
+    assert_string_equal(json_text(catalog_get(t.catalog, "host", "c"), "rack"), "r3");
 }
 
 TEST(changes_become_durable_in_order)
@@ -60,7 +60,7 @@ TEST(a_full_catalog_still_changes_its_records)
     assert_int_equal(set_rack("more", "r"), -ENOSPC);
     assert_int_equal(set_rack("5", "other"), 0);
     assert_int_equal(set_rack("5", long_name), -EMSGSIZE);
-    assert_string_equal(field_text(catalog_get(t.catalog, "host", "5"), "rack"), "other");
+    assert_string_equal(json_text(catalog_get(t.catalog, "host", "5"), "rack"), "other");
     catalog_delete(t.catalog, "host", "5");
     assert_int_equal(set_rack("more", "r"), 0);
     reload();

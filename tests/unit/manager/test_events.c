@@ -25,7 +25,7 @@ static uint64_t expect_newest(uint64_t newest)
     json_t *all = events_list(t.catalog, &(struct event_filter){.limit = UINT32_MAX}), *e;
     size_t i;
     json_array_foreach(all, i, e)
-        assert_int_equal(field_number(e, "sequence"), newest - i);
+        assert_int_equal(json_count(e, "sequence"), newest - i);
     assert_true(i > 0);
     json_decref(all);
     return newest - i + 1;
@@ -76,8 +76,8 @@ TEST(a_filter_crosses_pages)
         add("event", i % 100);
     json_t *found = events_list(t.catalog, &(struct event_filter){207, .volume_id = 7, .limit = 9});
     assert_int_equal(json_array_size(found), 2);
-    assert_int_equal(field_number(json_array_get(found, 0), "sequence"), 107);
-    assert_string_equal(field_text(json_array_get(found, 1), "actor"), "ann");
+    assert_int_equal(json_count(json_array_get(found, 0), "sequence"), 107);
+    assert_string_equal(json_text(json_array_get(found, 1), "actor"), "ann");
     json_decref(found);
 }
 
@@ -104,7 +104,7 @@ static void expect_messages(const char *expected)
     json_t *all = events_list(t.catalog, &(struct event_filter){.limit = 10});
     for (size_t i = json_array_size(all), len = 0; i-- > 0;)
         len += (size_t)snprintf(text + len, sizeof text - len, "%.45s,",
-                                field_text(json_array_get(all, i), "message"));
+                                json_text(json_array_get(all, i), "message"));
     json_decref(all);
     assert_string_equal(text, expected);
 }
@@ -159,7 +159,7 @@ static void expect_forecast(struct capacity_sample now, int64_t gib_per_day, uin
 {
     json_t *o = capacity_describe(t.catalog, &now);
     json_t *growth = gib_per_day == -1 ? json_null() : json_integer(gib_per_day * (int64_t)GIB);
-    json_t *full_at = time_to_json(full_hour ? START_S + full_hour * HOUR_S : 0);
+    json_t *full_at = record_show_time(full_hour ? START_S + full_hour * HOUR_S : 0);
     assert_true(json_equal(json_object_get(o, "growth_bytes_per_day"), growth));
     assert_true(json_equal(json_object_get(o, "full_at"), full_at));
     json_decref(full_at);

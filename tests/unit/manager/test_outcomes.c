@@ -22,12 +22,12 @@ static const char *about_db(const char *method, const char *rest)
 
 static const char *code_of(const json_t *reply)
 {
-    return field_text(json_object_get(reply, "error"), "code");
+    return json_text(json_object_get(reply, "error"), "code");
 }
 
 static uint64_t size_mib(void)
 {
-    return field_number(ask("%s", about_db("GET", "")), "size_bytes") / SIM_MIB;
+    return json_count(ask("%s", about_db("GET", "")), "size_bytes") / SIM_MIB;
 }
 
 static void write_each_mib(void)
@@ -59,7 +59,7 @@ static struct api_request *begin(const char *method, const char *rest)
     static bool done;
     write_each_mib();
     struct api_request *rq = parse_request(about_db(method, rest), &done);
-    api_submit(daemon_named("m1")->frontend->manager, rq);
+    router_submit(daemon_named("m1")->frontend->manager, rq);
     assert_true(sim_run_until(cluster->world, is_sent, rq, 5 * NS_PER_S));
     return rq;
 }

@@ -82,27 +82,27 @@ static const char *refusal(const char *method, const char *rest)
 {
     char text[200];
     snprintf(text, sizeof text, "%s " VOLUME "%s", method, db, rest);
-    return field_text(json_object_get(ask_manager(leader(), text), "error"), "message");
+    return json_text(json_object_get(ask_manager(leader(), text), "error"), "message");
 }
 
 /* ---- growth ---- */
 
 TEST(a_volume_grows_and_sums_its_space)
 {
-    assert_int_equal(
-        field_number(ask("PATCH " VOLUME " {'size_bytes':12582912}", db), "part_count"), 8);
-    assert_int_equal(field_number(part(5), "offset_bytes"), 8 * SIM_MIB);
+    assert_int_equal(json_count(ask("PATCH " VOLUME " {'size_bytes':12582912}", db), "part_count"),
+                     8);
+    assert_int_equal(json_count(part(5), "offset_bytes"), 8 * SIM_MIB);
     connect_client("fe1", "db");
     assert_int_equal(write_bytes(7 * SIM_MIB, 2 * SIM_MIB), 0);
     ask("POST " VOLUME "/snapshots {'name':'s'}", db);
     assert_int_equal(write_bytes(7 * SIM_MIB, 2 * SIM_MIB), 0);
     pass_s(35);
-    assert_int_equal(field_number(show(), "used_bytes"), 2 * SIM_MIB);
-    assert_int_equal(field_number(ask("GET " VOLUME "/snapshots/s?space", db), "frees_bytes"),
+    assert_int_equal(json_count(show(), "used_bytes"), 2 * SIM_MIB);
+    assert_int_equal(json_count(ask("GET " VOLUME "/snapshots/s?space", db), "frees_bytes"),
                      2 * SIM_MIB);
     assert_int_equal(json_array_size(json_object_get(show(), "members")), 3);
     assert_int_equal(json_array_size(ask("GET /v1/volumes")), 1);
-    assert_int_equal(field_number(ask("GET /v1/disks/d1"), "volumes"), 1);
+    assert_int_equal(json_count(ask("GET /v1/disks/d1"), "volumes"), 1);
 }
 
 TEST(an_unlisted_group_stays_while_a_command_could_list_it)
@@ -152,7 +152,7 @@ TEST(the_parts_move_through_the_holder_of_the_volume)
         assert_non_null(member_on("d4", db + i));
     }
     assert_int_equal(write_bytes(SIM_MIB, BLOCK_SIZE), 0);
-    assert_string_equal(field_text(show(), "holder"), "fe2");
+    assert_string_equal(json_text(show(), "holder"), "fe2");
     assert_null(json_object_get(managed_record(managed_peek(manager(), db)), "move"));
 }
 
@@ -173,13 +173,13 @@ TEST(the_weakest_part_decides)
     power_off("fe1 fe2 fe3");
     drop_member("d1", db + 1);
     drop_member("d1", db + 3);
-    assert_has(field_text(expect_problem("replica_lost", "d1", ""), "message"),
+    assert_has(json_text(expect_problem("replica_lost", "d1", ""), "message"),
                "(volume db in 2 of 4 parts)");
-    assert_has(field_text(show(), "redundancy"), "2 of 4 parts have 2 of 3 replicas");
-    assert_string_equal(field_text(part(1), "health"), "degraded");
-    assert_string_equal(field_text(part(2), "health"), "healthy");
-    assert_false(field_flag(ask("GET /v1/hosts/h2/ok-to-stop"), "ok"));
-    assert_true(field_flag(ask("GET /v1/hosts/h1/ok-to-stop"), "ok"));
+    assert_has(json_text(show(), "redundancy"), "2 of 4 parts have 2 of 3 replicas");
+    assert_string_equal(json_text(part(1), "health"), "degraded");
+    assert_string_equal(json_text(part(2), "health"), "healthy");
+    assert_false(json_flag(ask("GET /v1/hosts/h2/ok-to-stop"), "ok"));
+    assert_true(json_flag(ask("GET /v1/hosts/h1/ok-to-stop"), "ok"));
     start("fe1 fe2 fe3");
     expect_healthy();
 }
@@ -189,8 +189,8 @@ TEST(a_part_that_no_disk_reports_is_missing)
     ask("POST " VOLUME "/snapshots {'name':'old'}", db);
     lose(db + 2);
     restart_managers();
-    assert_string_equal(field_text(show(), "health"), "unavailable");
-    assert_has(field_text(expect_problem("volume_missing", "", "--force"), "message"),
+    assert_string_equal(json_text(show(), "health"), "unavailable");
+    assert_has(json_text(expect_problem("volume_missing", "", "--force"), "message"),
                "1 of 4 parts");
     assert_has(refusal("POST", "/snapshots {'name':'new'}"), "cannot take snapshot");
     assert_true(json_is_null(
@@ -233,12 +233,12 @@ TEST(a_recovered_lead_regains_its_spans)
     pass_s(5);
     recover("d3", db);
     pass_s(10);
-    assert_int_equal(field_number(show(), "part_count"), 4);
+    assert_int_equal(json_count(show(), "part_count"), 4);
     start("fe1 fe2 fe3");
     pass_s(10);
     assert_int_equal(id_of(part(4)), unused);
     assert_int_equal(id_of(part(8)), last);
-    assert_int_equal(field_number(show(), "size_bytes"), 32 * SIM_MIB);
+    assert_int_equal(json_count(show(), "size_bytes"), 32 * SIM_MIB);
     expect_healthy();
 }
 
@@ -253,7 +253,7 @@ TEST(secondaries_without_their_lead_are_one_orphan)
     restart_managers();
     json_t *orphans = ask("GET /v1/orphans");
     assert_int_equal(json_array_size(orphans), 1);
-    assert_string_equal(field_text(json_array_get(orphans, 0), "name"), "db");
+    assert_string_equal(json_text(json_array_get(orphans, 0), "name"), "db");
     assert_int_equal(manager()->inventory->n_groups, 1 + 3);
     power_off("d3"); /* The tombstone must outlast the members on this disk. */
     ask("DELETE /v1/orphans/%" PRIu64, db);
@@ -283,7 +283,7 @@ TEST(the_manager_has_an_unsettled_volume_opened)
                              .body = json_pack("{ss}", "name", "s"),
                              .role = API_OPERATOR,
                              .done = ignore_answer};
-    api_submit(manager(), &rq);
+    router_submit(manager(), &rq);
     assert_true(sim_run_until(cluster->world, lead_has_proposal, NULL, 5 * NS_PER_S));
     power_off("fe1");
     drop_member("d1", db + 1);
@@ -293,7 +293,7 @@ TEST(the_manager_has_an_unsettled_volume_opened)
     power_off("fe2 fe3");
     start("fe1 fe2 fe3");
     pass_s(20);
-    assert_string_equal(field_text(ask("GET " VOLUME "/snapshots/s", db), "state"), "pending");
+    assert_string_equal(json_text(ask("GET " VOLUME "/snapshots/s", db), "state"), "pending");
     assert_has(json_dumps(json_object_get(status(), "notes"), 0), "snapshots_pending");
     assert_true(json_is_string(json_object_get(show(), "holder")));
     assert_has(refusal("POST", "/snapshots {'name':'s'}"), "every part"); /* It is not "taken". */
@@ -464,11 +464,11 @@ TEST(the_trace_has_the_parts_that_are_written)
         assert_int_equal(write_bytes(2 * SIM_MIB, BLOCK_SIZE), 0);
         sim_run_for(cluster->world, 10 * NS_PER_MS);
         if (i == 300)
-            api_submit(manager(), &rq);
+            router_submit(manager(), &rq);
     }
     json_t *written = json_array_get(json_object_get(reply, "volumes"), 1);
     json_t *replica = json_array_get(json_object_get(written, "replicas"), 0);
-    assert_string_equal(field_text(written, "name"), "db (part 2)");
+    assert_string_equal(json_text(written, "name"), "db (part 2)");
     assert_true(json_number_value(json_object_get(replica, "disk_us")) > 0);
 }
 

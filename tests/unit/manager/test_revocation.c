@@ -64,7 +64,7 @@ static json_t *call(const struct key *caller, const char *request, json_t *body)
     rq->certificate = &caller->certificate;
     rq->key = &caller->certificate.key;
     rq->role = may_operate(caller) ? API_OPERATOR : API_CLIENT;
-    api_submit(manager, rq);
+    router_submit(manager, rq);
     for (unsigned i = 0; !done; i++, pass_s(1))
         assert_true(i < 60);
     return rq->response.json;
@@ -77,7 +77,7 @@ static bool is_granted(const json_t *reply)
 
 static const char *bearer_from(const struct key *creator)
 {
-    return field_text(call(creator, "POST /v1/tokens {'role':'operator'}", NULL), "token");
+    return json_text(call(creator, "POST /v1/tokens {'role':'operator'}", NULL), "token");
 }
 
 static bool works(const char *bearer)
@@ -89,7 +89,7 @@ static struct join_token token_from(const struct key *creator, const char *name)
 {
     struct join_token t;
     json_t *reply = call(creator, "POST /v1/tokens", json_pack("{ss*}", "name", name));
-    assert_null(join_token_parse(field_text(reply, "token"), &t));
+    assert_null(join_token_parse(json_text(reply, "token"), &t));
     return t;
 }
 
@@ -142,12 +142,12 @@ TEST(a_token_of_version_0_2_ends_with_its_host)
     begin();
     struct key old = add_host("x", PRINCIPAL_STORAGE), fresh = new_key("x");
     json_t *token = call(&old, "POST /v1/tokens {'role':'viewer'}", NULL);
-    assert_int_equal(catalog_update(manager->term.catalog, "token", field_text(token, "id"),
+    assert_int_equal(catalog_update(manager->term.catalog, "token", json_text(token, "id"),
                                     json_pack("{sn}", "created_by_key")),
                      0);
-    assert_true(works(field_text(token, "token")));
+    assert_true(works(json_text(token, "token")));
     assert_true(is_granted(join_with(&fresh, token_from(&h1, "x"))));
-    assert_false(works(field_text(token, "token")));
+    assert_false(works(json_text(token, "token")));
 }
 
 TEST(a_join_token_ends_with_each_manager_that_it_names)

@@ -34,7 +34,7 @@ static const char *shown(const char *key)
 {
     static char text[WHY_MAX];
     json_t *all = scheduler_describe(rig.scheduler, rig.catalog, "");
-    TEXT_SET(text, field_text(json_array_get(all, 0), key));
+    TEXT_SET(text, json_text(json_array_get(all, 0), key));
     json_decref(all);
     return text;
 }
@@ -47,8 +47,8 @@ static void expect_snapshots(const char *expected)
     json_t *s;
     json_array_foreach(rig.snapshots, i, s)
         len += (size_t)snprintf(text + len, sizeof text - len, "%s%s%s", i ? " " : "",
-                                field_text(s, "id") + strspn(field_text(s, "id"), "0"),
-                                strcmp(field_text(s, "state"), "live") ? "h" : "");
+                                json_text(s, "id") + strspn(json_text(s, "id"), "0"),
+                                strcmp(json_text(s, "state"), "live") ? "h" : "");
     assert_string_equal(text, expected);
 }
 
@@ -117,7 +117,7 @@ TEST(an_old_snapshot_with_the_same_name_is_not_taken_for_the_new_one)
     rig.clock_offset_s = -5;
     rig_run(3);
     assert_string_equal(shown("last_snapshot"),
-                        field_text(json_array_get(rig.snapshots, 5), "name"));
+                        json_text(json_array_get(rig.snapshots, 5), "name"));
     rig_run(4);
     assert_true(rig.n_taken > 6);
 }
@@ -351,7 +351,7 @@ TEST(a_later_versions_schedule_is_kept_and_fails_visibly_if_it_cannot_run)
     assert_string_equal(shown("state"), "failed");
     assert_non_null(strstr(shown("error"), "cannot read its settings"));
     const json_t *record = catalog_get(rig.catalog, SCHEDULE_KIND, "1/default");
-    assert_string_equal(field_text(record, "calendar"), "monthly");
+    assert_string_equal(json_text(record, "calendar"), "monthly");
 }
 
 EACH_TEST(WITH(set_up, tear_down));

@@ -106,7 +106,7 @@ static bool create(struct plan *p, const struct child *c)
     json_t *s;
     size_t i;
     json_array_foreach(rig.snapshots, i, s) {
-        if (!strstr(c->command, field_text(s, "name")) || lasts(TARGET_FULL, p->target))
+        if (!strstr(c->command, json_text(s, "name")) || lasts(TARGET_FULL, p->target))
             continue;
         for (unsigned k = p->is.n; k-- > 0;) {
             p->is.backup[k].is_damaged = false;
@@ -115,8 +115,8 @@ static bool create(struct plan *p, const struct child *c)
         }
         require(p->is.n < ARRAY_LEN(p->is.backup), p, "backups do not pile up");
         struct backup *b = &p->is.backup[p->is.n++];
-        *b = (struct backup){.taken_s = field_number(s, "taken_s")};
-        TEXT_SET(b->snapshot, field_text(s, "name"));
+        *b = (struct backup){.taken_s = json_count(s, "taken_s")};
+        TEXT_SET(b->snapshot, json_text(s, "name"));
         return true;
     }
     return false;
@@ -238,7 +238,7 @@ static void check(const struct plan *p)
     size_t i, n = 0;
     require(schedule_find(rig.catalog, schedule_key(group_key(p->volume).text, p->name).text, &s),
             p, "the record is valid");
-    uint64_t wall_s = wall_clock_s(rig.scheduler->jobs.reactor);
+    uint64_t wall_s = record_now_s(rig.scheduler->jobs.reactor);
     bool is_ok = schedule_is_ok(&s, wall_s);
     const struct backup *good = newest_good(p);
     bool is_stale = rig_now_s() > (good ? good->taken_s : 0) + 2 * p->every_s + ROUNDING_S;
@@ -251,7 +251,7 @@ static void check(const struct plan *p)
         return;
     n_calm++;
     json_array_foreach(rig.snapshots, i, snapshot)
-        n += plan_of(field_text(snapshot, "name")) == p;
+        n += plan_of(json_text(snapshot, "name")) == p;
     require(is_ok, p, "a schedule recovers by itself, whatever other targets do");
     require(n >= 1 && n <= KEEP + 1 && p->is.n <= KEEP_BACKUPS + 1, p, "retention works");
     require(!p->at || s.due_s % (HOUR / 2) == 0, p, "the time of day stays");

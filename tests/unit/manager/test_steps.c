@@ -17,8 +17,8 @@ static PRINTF_LIKE(2, 3) void refused(const char *code, const char *format, ...)
     va_start(args, format);
     vsnprintf(request, sizeof request, format, args);
     va_end(args);
-    assert_string_equal(
-        field_text(json_object_get(ask_manager(leader(), request), "error"), "code"), code);
+    assert_string_equal(json_text(json_object_get(ask_manager(leader(), request), "error"), "code"),
+                        code);
 }
 
 static struct manager *leading(void)
@@ -28,7 +28,7 @@ static struct manager *leading(void)
 
 static void assert_no_problem(void)
 {
-    assert_string_equal(field_text(status(), "health"), "ok");
+    assert_string_equal(json_text(status(), "health"), "ok");
 }
 
 /* ---- conditions ---- */
@@ -39,13 +39,13 @@ static struct api_request *begin_growth(uint64_t from_bytes, bool *done)
     because(&text, "PATCH " DB "?expect={'size_bytes':%" PRIu64 "} {'size_bytes':%" PRIu64 "}", db,
             from_bytes, from_bytes + BLOCK_SIZE);
     struct api_request *rq = parse_request(text.text, done);
-    api_submit(leading(), rq);
+    router_submit(leading(), rq);
     return rq;
 }
 
 TEST(one_of_two_equal_resizes_succeeds)
 {
-    uint64_t size = field_number(ask("GET " DB, db), "size_bytes");
+    uint64_t size = json_count(ask("GET " DB, db), "size_bytes");
     bool done;
     struct api_request *first = begin_growth(size, &done), *second = begin_growth(size, &done);
     pass_s(10);
@@ -55,7 +55,7 @@ TEST(one_of_two_equal_resizes_succeeds)
 
 TEST(a_resize_recognizes_its_own_work_after_a_lost_reply)
 {
-    uint64_t size = field_number(ask("GET " DB, db), "size_bytes");
+    uint64_t size = json_count(ask("GET " DB, db), "size_bytes");
     bool done;
     connect_client("fe2", "db");
     pass_s(5);
@@ -68,7 +68,7 @@ TEST(a_resize_recognizes_its_own_work_after_a_lost_reply)
     power_off("fe2");
     pass_s(30);
     assert_int_equal(rq->response.status, 200);
-    assert_int_equal(field_number(rq->response.json, "size_bytes"), size + BLOCK_SIZE);
+    assert_int_equal(json_count(rq->response.json, "size_bytes"), size + BLOCK_SIZE);
 }
 
 TEST(each_change_checks_its_condition)
@@ -96,7 +96,7 @@ TEST(each_change_checks_its_condition)
 
 static bool may_stop(const char *host)
 {
-    return field_flag(ask("GET /v1/hosts/%s/ok-to-stop", host), "ok");
+    return json_flag(ask("GET /v1/hosts/%s/ok-to-stop", host), "ok");
 }
 
 TEST(maintenance_takes_the_turn_to_stop)
@@ -122,7 +122,7 @@ TEST(maintenance_takes_the_turn_to_stop)
 static void backdate(const char *key, uint64_t by_s)
 {
     struct catalog *c = leading()->term.catalog;
-    uint64_t since_s = field_number(catalog_get(c, "host", "h2"), key);
+    uint64_t since_s = json_count(catalog_get(c, "host", "h2"), key);
     pass_s(5);
     assert_no_problem();
     assert_int_equal(
@@ -140,7 +140,7 @@ TEST(a_forgotten_turn_is_named)
     ask("PATCH /v1/hosts/h2 {'maintenance':true}");
     backdate("maintenance_s", 86400);
     json_t *problem = expect_problem("maintenance_overdue", "h2", "`qbd host maintenance h2 on`");
-    assert_non_null(strstr(field_text(problem, "message"), "h1"));
+    assert_non_null(strstr(json_text(problem, "message"), "h1"));
     ask("PATCH /v1/hosts/h2 {'maintenance':true}");
     expect_healthy();
 }
@@ -162,7 +162,7 @@ TEST(an_abandoned_join_is_named)
     struct node host = principal_make("new", PRINCIPAL_STORAGE, &(struct pki_digest){{99}});
     TEXT_SET(host.host, "new");
     host.principal.life_s = PKI_DAY_S;
-    host.principal.expires_s = wall_clock_s(leading()->reactor) + PKI_DAY_S;
+    host.principal.expires_s = record_now_s(leading()->reactor) + PKI_DAY_S;
     book_publish(leading()->book, &host);
     pass_s(20);
     assert_no_problem();
@@ -177,7 +177,7 @@ TEST(a_temporary_snapshot_is_named_when_its_reports_end)
 {
     const char *name = "backup-export-97fb5f85"; /* The hash of h3. */
     ask("POST " DB "/snapshots {'name':'backup-monday'}", db);
-    const char *id = field_text(ask("POST " DB "/snapshots {'name':'%s'}", db, name), "id");
+    const char *id = json_text(ask("POST " DB "/snapshots {'name':'%s'}", db, name), "id");
     for (unsigned i = 0; i < 9; i++) {
         pass_s(10);
         assert_no_problem();
@@ -185,7 +185,7 @@ TEST(a_temporary_snapshot_is_named_when_its_reports_end)
     }
     pass_s(60);
     json_t *problem = expect_problem("snapshot_abandoned", NULL, "`qbd snapshot delete db@backup-");
-    assert_non_null(strstr(field_text(problem, "message"), "h3"));
+    assert_non_null(strstr(json_text(problem, "message"), "h3"));
     expect_problem_to_outlast_the_leader("snapshot_abandoned");
     ask("DELETE " DB "/snapshots/%s?deferred", db, name);
     expect_healthy();
@@ -197,7 +197,7 @@ TEST(only_a_host_that_can_report_must_report_its_snapshot)
     struct node host = principal_make("c", PRINCIPAL_CLIENT, &(struct pki_digest){{99}});
     TEXT_SET(host.host, "c");
     host.principal.life_s = PKI_DAY_S;
-    host.principal.expires_s = wall_clock_s(leading()->reactor) + PKI_DAY_S;
+    host.principal.expires_s = record_now_s(leading()->reactor) + PKI_DAY_S;
     book_publish(leading()->book, &host);
     ask("POST " DB "/snapshots {'name':'backup-export-2e7d2c03'}", db); /* The hash of c. */
     pass_s(120);
@@ -212,13 +212,13 @@ TEST(a_schedule_replaces_the_deleted_snapshot_of_a_failed_backup)
     ask("PUT " DB "/schedule {'every':'1d','keep':5,'target':'/b'}", db);
     expect_problem("schedule_failed", "", "");
     json_t *before = ask("GET " DB "/schedule", db);
-    ask("DELETE " DB "/snapshots/%s", db, field_text(before, "last_snapshot"));
+    ask("DELETE " DB "/snapshots/%s", db, json_text(before, "last_snapshot"));
     pass_s(30);
     json_t *after = ask("GET " DB "/schedule", db), *all = ask("GET /v1/snapshots");
     assert_int_equal(json_array_size(all), 1);
-    assert_string_equal(field_text(after, "last_snapshot"),
-                        field_text(json_array_get(all, 0), "name"));
-    assert_string_equal(field_text(after, "next_at"), field_text(before, "next_at"));
+    assert_string_equal(json_text(after, "last_snapshot"),
+                        json_text(json_array_get(all, 0), "name"));
+    assert_string_equal(json_text(after, "next_at"), json_text(before, "next_at"));
 }
 
 EACH_TEST(WITH(rig_setup, rig_teardown));

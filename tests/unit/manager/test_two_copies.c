@@ -56,8 +56,8 @@ static uint64_t witness_bytes(void)
 static void expect_refusal(const char *request, const char *words)
 {
     json_t *error = json_object_get(ask_manager(leader(), request), "error");
-    if (!strstr(field_text(error, "message"), words))
-        fail_msg("the refusal lacks '%s': %s", words, field_text(error, "message"));
+    if (!strstr(json_text(error, "message"), words))
+        fail_msg("the refusal lacks '%s': %s", words, json_text(error, "message"));
 }
 
 TEST(two_copies_are_the_default_and_need_a_third_host)
@@ -79,7 +79,7 @@ TEST(a_wide_volume_is_converted_while_in_use, WITH(rig_setup_wide, rig_teardown)
         for (unsigned k = 0; k < 16; k++, pass_s(1))
             assert_int_equal(write_bytes(k * SIM_MIB / 2, BLOCK_SIZE), 0);
         expect_healthy();
-        assert_int_equal(field_number(ask("GET " VOLUME, db), "copies_up_to_date"), copies[i]);
+        assert_int_equal(json_count(ask("GET " VOLUME, db), "copies_up_to_date"), copies[i]);
     }
     assert_int_equal(json_array_size(json_object_get(ask("GET " VOLUME, db), "disks")), 1);
     assert_int_equal(json_array_size(events("no_placement")), 0);
@@ -103,10 +103,10 @@ TEST(a_wide_volume_stays_where_the_operator_has_moved_it, WITH(rig_setup_wide, r
     ask("POST " VOLUME "/move {'from':'d1'}", db);
     ask("PATCH /v1/settings {'rebalance':'on'}");
     pass_s(30);
-    assert_int_equal(field_number(ask("GET /v1/disks/d1"), "volumes"), 0);
+    assert_int_equal(json_count(ask("GET /v1/disks/d1"), "volumes"), 0);
     add_disk("h4", RIG_DISK_BYTES);
     pass_s(30);
-    assert_int_equal(field_number(ask("GET /v1/disks/d5"), "volumes"), 1);
+    assert_int_equal(json_count(ask("GET /v1/disks/d5"), "volumes"), 1);
 }
 
 TEST(a_move_and_a_third_copy_do_not_need_the_same_disk, WITH(rig_setup_wide, rig_teardown))
@@ -138,9 +138,9 @@ TEST(only_copies_tell_the_space)
     ask("POST /v1/disks/d1/drain");
     ask("POST " VOLUME "/move {'from':'d2','to':'d5'}", db);
     expect_roles(db, "--wcc");
-    assert_int_equal(field_number(ask("GET " VOLUME "/snapshots/s?space", db), "frees_bytes"),
+    assert_int_equal(json_count(ask("GET " VOLUME "/snapshots/s?space", db), "frees_bytes"),
                      SIM_MIB);
-    assert_int_equal(field_number(ask("GET " VOLUME, db), "used_bytes"), SIM_MIB);
+    assert_int_equal(json_count(ask("GET " VOLUME, db), "used_bytes"), SIM_MIB);
 }
 
 /* The witness misses only the stable slot, so its log gives no reason to open the volume. */
@@ -171,11 +171,11 @@ TEST(the_witness_must_not_stop_while_the_servers_are_cut_apart)
     cut("h1", "h2");
     pass_s(60);
     expect_only("path_broken");
-    assert_false(field_flag(ask("GET /v1/hosts/h3/ok-to-stop"), "ok"));
-    assert_true(field_flag(ask("GET /v1/hosts/h1/ok-to-stop"), "ok"));
+    assert_false(json_flag(ask("GET /v1/hosts/h3/ok-to-stop"), "ok"));
+    assert_true(json_flag(ask("GET /v1/hosts/h1/ok-to-stop"), "ok"));
     repair_network();
     expect_healthy();
-    assert_true(field_flag(ask("GET /v1/hosts/h3/ok-to-stop"), "ok"));
+    assert_true(json_flag(ask("GET /v1/hosts/h3/ok-to-stop"), "ok"));
 }
 
 /* The manager keeps the volume open at fe1, because d2 is behind. */
@@ -276,7 +276,7 @@ TEST(a_change_of_roles_waits_for_the_format_level, WITH(rig_setup_level_1, rig_t
     ask("POST /v1/upgrade {}");
     pass_s(30);
     expect_healthy();
-    assert_int_equal(field_number(ask("GET " VOLUME, db), "copies_up_to_date"), 2);
+    assert_int_equal(json_count(ask("GET " VOLUME, db), "copies_up_to_date"), 2);
 }
 
 /* ---- new parts ---- */
@@ -305,7 +305,7 @@ static void expect_new_parts_on_d2(void)
         connect_client("fe2", new_volumes[i]);
         assert_int_equal(write_bytes(0, BLOCK_SIZE), 0);
     }
-    assert_true(field_number(ask("GET /v1/disks/d2"), "used_bytes") >= 12 * SIM_MIB);
+    assert_true(json_count(ask("GET /v1/disks/d2"), "used_bytes") >= 12 * SIM_MIB);
 }
 
 TEST(new_parts_get_their_second_copy_later, WITH(rig_setup_wide, rig_teardown))
@@ -376,7 +376,7 @@ TEST(a_server_that_has_crashed_often_gets_its_copies)
     expect_problem("disk_unreliable", "d2", "");
     uint64_t id = id_of(ask("POST /v1/volumes {'name':'a','size_bytes':4096}"));
     pass_s(60);
-    assert_int_equal(field_number(ask("GET " VOLUME, id), "copies_up_to_date"), 2);
+    assert_int_equal(json_count(ask("GET " VOLUME, id), "copies_up_to_date"), 2);
 }
 
 TEST(a_volume_grows_on_full_disks, WITH(rig_setup_wide, rig_teardown))
@@ -397,7 +397,7 @@ TEST(simultaneous_creations_keep_the_limit_on_parts, WITH(rig_setup_wide, rig_te
         char request[128];
         snprintf(request, sizeof request, "POST /v1/volumes {'name':'v%u','size_bytes':8388608}",
                  i);
-        api_submit(daemon_named(leader())->frontend->manager, parse_request(request, &done[i]));
+        router_submit(daemon_named(leader())->frontend->manager, parse_request(request, &done[i]));
     }
     for (unsigned tenths = 0; tenths < 300; tenths++) {
         sim_run_for(cluster->world, NS_PER_S / 10);
@@ -437,7 +437,7 @@ TEST(a_full_witness_gets_only_advice_that_helps)
     fill_witness();
     power_off("m2 fe2");
     expect_only("witness_full host_down cannot_grow disk_full");
-    assert_null(strstr(field_text(expect_problem("disk_full", "d3", "grow"), "advice"), "trim"));
+    assert_null(strstr(json_text(expect_problem("disk_full", "d3", "grow"), "advice"), "trim"));
 }
 
 static void expect_room(void)
@@ -472,7 +472,7 @@ TEST(writes_wait_while_the_other_copy_resyncs)
     pass_s(2);
     assert_int_equal(write_bytes(0, 32 * SIM_MIB), -1);
     assert_non_null(
-        strstr(field_text(expect_problem("witness_full", "d3", "Wait"), "message"), "writes wait"));
+        strstr(json_text(expect_problem("witness_full", "d3", "Wait"), "message"), "writes wait"));
     repair_network();
     assert_int_equal(await_reply(60), 0);
 }
