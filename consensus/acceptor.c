@@ -198,7 +198,7 @@ static void on_prepare(struct acceptor *a, struct acceptor_effects *fx,
     if (c < 0 || leased_to_another(a, ev->now_ns, &m->ballot.proposer)) {
         MARK_IF(c < 0, "acceptor: prepare below promised");
         MARK_IF(c >= 0, "acceptor: prepare refused, lease of another");
-        nack(a, fx, ev); /* A1 */
+        nack(a, fx, ev); /* A1: the ballot is too low, or another proposer has the lease. */
         return;
     }
     uint64_t lease_ns;
@@ -259,7 +259,7 @@ static void on_open(struct acceptor *a, struct acceptor_effects *fx,
     const struct msg *m = ev->msg;
     int c = ballot_compare(&m->ballot, &a->promised);
     if (c < 0) {
-        nack(a, fx, ev); /* A2 */
+        nack(a, fx, ev); /* A2: a replaced proposer must not overwrite newer entries. */
         MARK("acceptor: open below promised");
         return;
     }
@@ -271,8 +271,8 @@ static void on_open(struct acceptor *a, struct acceptor_effects *fx,
     /* An acceptor that restarted after the PREPARE has forgotten the name. */
     note_holder(a, m->u.open.name);
     const struct log_pos *at = &m->u.open.at;
-    /* A3: OPEN succeeds if and only if the local entry at m has the same ballot, no slot <= m is
-     * LOST, and m >= commit. It truncates nothing. */
+    /* A3: OPEN succeeds if and only if the local entry at its slot m has the same ballot, no slot
+     * <= m is LOST, and m >= commit. It truncates nothing. */
     bool fine = paxos_log_holds(&a->log, at) && at->slot >= a->commit &&
                 !(a->n_lost > 0 && a->lost[0] <= at->slot);
     if (!fine) {
@@ -320,7 +320,7 @@ static void on_accept(struct acceptor *a, struct acceptor_effects *fx,
     int c = ballot_compare(&m->ballot, &a->promised);
     if (c > 0) {
         MARK("acceptor: accept above promised");
-        raise_promised(a, &m->ballot); /* A2; no stream is open under this ballot */
+        raise_promised(a, &m->ballot); /* A2: a higher ballot binds, even without a stream. */
         persist_promise(a, fx);
     }
     if (c != 0 || a->stream != ev->link || !e || e->slot > a->match + 1) {

@@ -80,11 +80,13 @@ struct acceptor {
     bool tell_complete; /* The resync is complete, and the proposer has not been told yet. */
     struct uuid holder; /* the proposer that has the lease; zero if there is none */
     uint64_t lease_until_ns;
-    /* Like lease_until_ns, but the holder's beats without a lease prolong it too (P8). */
+    /* Like lease_until_ns, but the holder's beats without a lease prolong it too. A holder without
+     * a quorum sends such beats (P8), and they must still prevent a recovery. */
     uint64_t in_use_until_ns;
     bool released; /* The promised ballot was released and gets no more leases. */
     char holder_name[NAME_MAX_BYTES];
-    /* A8: until this time, only the proposer of `promised` gets a promise. */
+    /* A8: until this time, only the proposer of `promised` gets a promise. It may still rely on a
+     * lease from before the restart. */
     uint64_t restart_until_ns;
     struct uuid force_proposer;
     uint64_t force_until_ns;
@@ -120,6 +122,8 @@ struct acceptor_state {
     bool retired;
 };
 
+/* Sets the acceptor up, and allocates its tables with `resize`. It cannot fail. The caller keeps
+ * `s`, and later calls acceptor_free(). */
 void acceptor_init(struct acceptor *a, const struct acceptor_state *s, acceptor_resize_fn *resize,
                    uint64_t now_ns);
 /* Frees the tables. It does nothing with a zeroed acceptor. */
@@ -134,16 +138,16 @@ enum acceptor_event_type {
     ACCEPTOR_BACKLOGGED,
     ACCEPTOR_DURABLE,   /* All persist effects with seq <= durable_seq are durable. */
     ACCEPTOR_LINK_DOWN, /* The link closed, which also ends its stream. */
-    /* A7: `entries` are the slots from.slot + 1 to through.slot, all committed at a peer.
-     * Without entries, the event only says that `through` is committed. The local entries of its
-     * ballot are then committed too, up to that slot. */
+    /* Catch-up (A7): `entries` are the slots from.slot + 1 to through.slot, all committed at a
+     * peer. Without entries, the event only says that `through` is committed. The local entries of
+     * its ballot are then committed too, up to that slot. */
     ACCEPTOR_CAUGHT_UP,
     /* Raises the log's base to `trim`, which is at most the slot of the last COMMIT effect. */
     ACCEPTOR_TRIM,
-    /* A7 by resync. `to` is the source's applied position, and `membership` was committed at
-     * that position. The store takes `to` as its own position in the same iteration. The event
-     * is ignored unless needs_resync is set and `to` is above the slot of the last COMMIT
-     * effect.
+    /* A resync moves the log to a peer's committed position (A7). `to` is the source's applied
+     * position, and `membership` was committed at that position. The store takes `to` as its own
+     * position in the same iteration. The event is ignored unless needs_resync is set and `to` is
+     * above the slot of the last COMMIT effect.
      *
      * If the log contains `to`, the entries above it stay, because this replica's vote may have
      * chosen them. Otherwise the log is emptied, with the effect CUT(to.slot + 1). Any stream is
@@ -246,8 +250,9 @@ enum acceptor_read_decision {
     /* The ballot is below `promised`, or needs_resync is set. The effects contain the NACK. */
     ACCEPTOR_READ_NACK,
 };
-/* Decides whether a read may be served (P8). The read's watermark also announces a commit (A6),
- * so `effects` may contain a COMMIT. */
+/* Decides whether a read may be served: its ballot must not be outdated, and this log must have the
+ * chosen entries through its watermark (P8). The read's watermark also announces a commit (A6), so
+ * `effects` may contain a COMMIT. */
 enum acceptor_read_decision acceptor_read(struct acceptor *a, uint64_t now_ns, uint32_t link,
                                           const struct msg *read, struct acceptor_effects *effects);
 

@@ -16,8 +16,9 @@ struct acceptor_effect *acceptor_persist(struct acceptor *a, struct acceptor_eff
 /* Forgets the stream and the match position. */
 void acceptor_drop_stream(struct acceptor *a);
 
-/* Applies A4 to the entry for slot match + 1. Returns false, and changes nothing, if the entry
- * is refused. */
+/* Puts the entry into slot match + 1. A local entry with the same ballot stays. One with another
+ * ballot is cut off with all later entries, unless it is committed (A4). Returns false, and changes
+ * nothing, if the entry is refused. */
 bool acceptor_take(struct acceptor *a, struct acceptor_effects *fx, struct entry *e);
 /* A6: raises the commit slot, and never lowers it. A membership at or below the slot becomes the
  * committed membership. */
@@ -25,7 +26,8 @@ void acceptor_commit_to(struct acceptor *a, uint64_t slot);
 /* Emits a COMMIT effect if min(commit, durable) has risen. */
 void acceptor_tell_commit(struct acceptor *a, struct acceptor_effects *fx);
 void acceptor_on_durable(struct acceptor *a, uint64_t seq);
-/* Applies A7. */
+/* Takes entries that a peer has committed. The local tail stays unless an entry differs, because
+ * this replica's vote may have chosen it (A7). */
 void acceptor_on_caught_up(struct acceptor *a, struct acceptor_effects *fx,
                            const struct acceptor_event *ev);
 void acceptor_on_trim(struct acceptor *a, uint64_t slot);

@@ -309,9 +309,10 @@ bool acceptor_take(struct acceptor *a, struct acceptor_effects *fx, struct entry
     return true;
 }
 
-/* A7 without values. If the local log contains the entry that a peer has committed at `at`, it
- * also contains the peer's entries below it. They are committed here too, up to the first LOST
- * slot. A ballot proposes only one log, so the same holds for an earlier entry of that ballot. */
+/* Catches up without fetching values (A7). If the local log contains the entry that a peer has
+ * committed at `at`, it also contains the peer's entries below it. They are committed here too, up
+ * to the first LOST slot. A ballot proposes only one log, so the same holds for an earlier entry of
+ * that ballot. */
 static void confirmed(struct acceptor *a, const struct log_pos *at)
 {
     uint64_t slot = 0;
@@ -326,9 +327,9 @@ static void confirmed(struct acceptor *a, const struct log_pos *at)
     acceptor_find_durable(a);
 }
 
-/* A7 for one batch of entries that are all committed at a peer. A local entry with the same
- * ballot is kept, and refilled if it is LOST. From the first differing entry on, the peer's log
- * replaces the local log. If no entry differs, the local tail stays. */
+/* Catches up by one batch of entries that are all committed at a peer (A7). A local entry with the
+ * same ballot is kept, and refilled if it is LOST. From the first differing entry on, the peer's
+ * log replaces the local log. If no entry differs, the local tail stays. */
 void acceptor_on_caught_up(struct acceptor *a, struct acceptor_effects *fx,
                            const struct acceptor_event *ev)
 {

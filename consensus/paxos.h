@@ -26,6 +26,7 @@ struct paxos_log {
 
 /* Makes `to` equal to `from`. It keeps its own array, which must be large enough. */
 void paxos_log_copy(struct paxos_log *to, const struct paxos_log *from);
+/* Returns the position of the last entry, or the base of an empty log. */
 struct log_pos paxos_log_last(const struct paxos_log *l);
 /* Stores the ballot of the entry (or base) at `slot` in *ret. Returns false if the slot is below
  * the base or above the last slot. */

@@ -61,7 +61,8 @@ void proposer_beat(struct step *x)
     struct proposer *p = x->p;
     proposer_send_deferred(x); /* a beat announces the chosen slots, so send them first */
     p->next_beat_ns = x->now_ns + p->params.beat_ns;
-    /* P5: announce as commit only W or chosen slots. */
+    /* P5: until the session start is chosen, another log could still replace the recovered tail.
+     * Only the commit that phase 1 has found is announced until then. */
     struct log_pos commit = p->recovered_commit;
     if (p->state == PROPOSER_SERVING) {
         commit.slot = p->witness.announced = p->chosen;

@@ -5,7 +5,7 @@
  * The states are IDLE -> QUERYING -> PREPARING -> RECOVERING (fetches the values of the
  * uncommitted tail) -> STARTING (has proposed its session start) -> SERVING. The proposer is
  * WAITING between attempts, when another proposer has the lease or has won a contest. FENCED is
- * final (P7).
+ * final: another session has started, and a repeated write could overwrite its data (P7).
  *
  * Invariants (see proposer_check()):
  * - The proposer selects one log for each ballot. It sends nothing that depends on the selection
@@ -13,7 +13,7 @@
  * - chosen < next. From STARTING on, the ring has the entry and the ballot e of every slot in
  *   (floor, next). In SERVING, floor <= chosen.
  * - A replica that needs a resync counts towards no quorum, lease, credit or majority.
- * - In SERVING, chosen >= the session start. Only W or chosen slots are announced as committed.
+ * - In SERVING, chosen >= the session start. No slot is announced as committed unless it is chosen.
  * - At most ring_slots / 2 slots are not chosen yet. Chosen entries are kept for replicas that
  *   have not acknowledged them, up to retain_bytes in total.
  *
@@ -177,7 +177,7 @@ struct proposer {
      * base is the position of `floor`. */
     struct paxos_log log;
     struct run runs[RUNS_MAX];       /* the array of `log` */
-    struct log_pos recovered_commit; /* W in rule P2 */
+    struct log_pos recovered_commit; /* the highest commit known in phase 1 (W in P2) */
     /* The slot of the session start under the current ballot, or 0 if there is none yet. */
     uint64_t session_slot;
     /* In STARTING: the session start is not sent until a quorum has all entries below it. */
@@ -217,6 +217,8 @@ struct proposer {
     struct proposer_replica replica[PROPOSER_REPLICAS_MAX];
 };
 
+/* Sets the proposer up as IDLE, and copies `params`. It allocates nothing, and params->ring must
+ * outlive it. */
 void proposer_init(struct proposer *p, const struct proposer_params *params);
 
 enum proposer_event_type {
@@ -329,7 +331,8 @@ bool proposer_witness_is_idle(const struct proposer *p);
  */
 bool proposer_awaits_copy(const struct proposer *p, uint64_t now_ns, uint64_t queued_ns,
                           bool needs_space);
-/* Returns true if each copy whose credit T9 requires has answered a BEAT sent after after_ns. */
+/* Returns true if each copy that is up to date beside a witness has answered a BEAT sent after
+ * after_ns. A write needs the credit of all these copies (T9). */
 bool proposer_copies_have_answered(const struct proposer *p, uint64_t now_ns, uint64_t after_ns);
 
 /* Returns true if a quorum has reported its credits after it applied `slot`. Until then, the
@@ -391,6 +394,7 @@ bool proposer_can_read(const struct proposer *p, uint64_t now_ns, uint64_t *ret_
  * this time. No other proposer had then started a session at that time, whatever the clocks do. */
 bool proposer_is_confirmed(const struct proposer *p, uint64_t after_ns);
 
+/* Checks the invariants at the top of this file, and aborts on a violation. */
 void proposer_check(const struct proposer *p);
 
 #endif

@@ -307,7 +307,7 @@ void proposer_drop_all(struct step *x)
     p->retained_bytes = p->bytes_total = p->charge_total = p->floor_bytes = p->floor_charge = 0;
 }
 
-/* ---- P7 ---- */
+/* ---- the proposer's own writes after a lost ballot (P7) ---- */
 
 void proposer_settle_own(struct step *x)
 {

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The second half of phase 1: selecting a log from the promises, fetching the values that are
- * not known to be chosen, and appending the session start (P2, P3, P4).
+/* The second half of phase 1: selecting a log from the promises, fetching the values that are not
+ * known to be chosen, and appending the session start (P2, P3, P4). In this file, W is the highest
+ * slot that is known to be committed.
  *
  * Invariants:
  * - The selection depends only on the promises received. It is repeated with each further
@@ -301,7 +302,8 @@ static void select_log(struct step *x)
     p->chosen = w.slot;
     rebase(x, best, floor);
     adopt_uncommitted(p, best, w.slot);
-    /* P2: both memberships have to answer: collect more, select again. */
+    /* P2: an uncommitted membership needs promises from a majority of the old and of the new
+     * voters. Without them, wait for more promises and select again. */
     if (!proposer_is_quorum(p, mask)) {
         proposer_set_state(x, PROPOSER_PREPARING);
         return;
@@ -353,7 +355,7 @@ void proposer_set_unchecked(struct step *x, uint32_t links)
         select_log(x);
 }
 
-/* ---- values (P3) and the start ---- */
+/* ---- fetching the values of the tail (P3), and the session start ---- */
 
 /* Returns the mask of the replicas whose promise lists (slot, e), even if its value is LOST. */
 static uint32_t holders(const struct proposer *p, uint64_t slot, const struct ballot *e)

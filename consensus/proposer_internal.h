@@ -79,25 +79,33 @@ bool proposer_is_initial_majority(const struct proposer *p, uint32_t mask);
 bool proposer_is_quorum(const struct proposer *p, uint32_t mask);
 /* Returns the highest v such that a quorum has value[i] >= v. */
 uint64_t proposer_quorum_value(const struct proposer *p, const uint64_t *value);
-/* P3: returns true if the replicas in `holds`, together with the voters that are not in `heard`,
- * are a majority of a known membership. */
+/* Returns true if an entry may be chosen, and so must not be given up (P3). That is the case if the
+ * replicas in `holds`, together with the voters that are not in `heard`, are a majority of a known
+ * membership. */
 bool proposer_may_be_chosen(const struct proposer *p, uint32_t holds, uint32_t heard);
 
 /* ---- proposer_attach.c ---- */
 void proposer_query(struct step *x);
 void proposer_query_replica(struct step *x, uint32_t i);
 void proposer_on_query_ack(struct step *x, uint32_t i, const struct msg *m);
+/* Prepares if a majority has reported that the group is free. With `late`, it no longer waits for
+ * the missing answers. */
 void proposer_check_query(struct step *x, bool late);
+/* Remembers the other proposer whose lease a QUERY_ACK or a NACK reports. */
 void proposer_note_holder(struct step *x, const struct msg *m);
 void proposer_prepare_replica(struct step *x, uint32_t i);
 void proposer_on_refused(struct step *x, uint32_t i, const struct msg *m);
 /* Abandons the ballot, releases its leases and retries at retry_at_ns. The proposer's own
  * pending writes are kept (P7). */
 void proposer_abandon(struct step *x, uint64_t retry_at_ns);
+/* Counts a failed attempt, and returns a random delay in nanoseconds that grows with the count. */
 uint64_t proposer_backoff(struct step *x);
-/* P7: settles the pending writes of an earlier ballot, once the new session start is chosen. */
+/* Decides about the pending writes of an earlier ballot, once the new session start is chosen.
+ * Those that the new log lacks return to the driver as UNPLACED (P7). */
 void proposer_settle_own(struct step *x);
+/* Gives up the leases of the current ballot. */
 void proposer_release(struct step *x);
+/* Empties the ring, and emits FORGET for each entry, including the proposer's own writes. */
 void proposer_drop_all(struct step *x);
 /* Drops the slot's value. The reference stays if the value is also the slot's `own` entry. */
 void proposer_forget_entry(struct step *x, uint64_t slot);
@@ -106,8 +114,8 @@ void proposer_forget_entry(struct step *x, uint64_t slot);
 void proposer_on_promise(struct step *x, uint32_t i, const struct msg *m);
 void proposer_set_unchecked(struct step *x, uint32_t links);
 void proposer_on_value(struct step *x, uint32_t i, const struct msg *m);
-/* Requests missing values, truncates the log by P3, and starts the session when no value is
- * missing. */
+/* Requests missing values, and starts the session when none is missing. It truncates the log at a
+ * value that no replica can supply, if that entry cannot have been chosen (P3). */
 void proposer_recover(struct step *x);
 /* Requests the values that replica i was asked for from other replicas. With link_up, replica i
  * may be asked again. */

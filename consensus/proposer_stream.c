@@ -50,7 +50,7 @@ void proposer_send_accept(struct step *x, uint32_t i, struct entry *entry)
 {
     struct proposer_effect e = proposer_message(x->p, i, MSG_ACCEPT);
     e.slot = entry->slot;
-    e.msg.u.accept.commit = x->p->chosen; /* W until the session start is chosen (P5) */
+    e.msg.u.accept.commit = x->p->chosen; /* P5: fixed until the session start is chosen */
     e.msg.u.accept.entry = entry;
     proposer_send(x, &e);
 }
@@ -108,8 +108,9 @@ static void set_behind(struct step *x, uint32_t i)
     r->reopen_at_ns = x->now_ns + PROPOSER_REOPEN_NS;
 }
 
-/* P4: opens the stream when the replica's log is known. m is the highest slot with equal e below
- * any LOST slot. `again` means that the last OPEN failed, so the same OPEN would fail too. */
+/* P4: opens the stream when the replica's log is known. It begins at m, the highest slot below any
+ * LOST slot at which both logs have the same ballot. `again` means that the last OPEN failed, so
+ * the same OPEN would fail too. */
 static void place(struct step *x, uint32_t i, bool again)
 {
     struct proposer *p = x->p;

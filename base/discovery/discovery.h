@@ -27,7 +27,8 @@ void discovery_update(struct discovery *d, const struct node *self);
 void discovery_wake(struct discovery *d);
 void discovery_free(struct discovery *d); /* Accepts NULL. */
 
-/* R7: the daemon does not need half of the hosts, until half of them have answered again. */
+/* Lets the daemon serve without answers from half of the hosts, on an operator's order (R7). This
+ * lasts until half of them have answered again. */
 void discovery_waive_half(struct discovery *d);
 bool discovery_waives_half(const struct discovery *d);
 

@@ -27,6 +27,7 @@ struct round {
 struct round round_begin(const struct book *b, const char *own_host, bool only_managers);
 void round_end(struct round *r);                                        /* Frees the answers too. */
 struct round_host *round_find(const struct round *r, const char *name); /* Or NULL. */
+/* Returns true if n_hosts is at least half of the round's hosts. */
 bool round_is_half(const struct round *r, uint32_t n_hosts);
 
 /* Merges the believable answers into the book, as book_take() does with `flags`, if they come from

@@ -246,7 +246,8 @@ static inline uint64_t io_iteration_now(struct reactor *r)
     return r->iteration_ns ? r->iteration_ns : io_now(r);
 }
 
-/* Returns nanoseconds since 1970, for log lines and the status. No decision may depend on it. */
+/* Returns nanoseconds since 1970, for dates and schedules. This clock can jump, so leases and
+ * timeouts must use io_now(). */
 static inline uint64_t io_wall_clock(struct reactor *r)
 {
     return r->io->wall_clock(r);
@@ -405,6 +406,7 @@ static inline void conn_recv_pause(struct conn *c, bool on)
     c->reactor->io->conn_recv_pause(c, on);
 }
 
+/* Returns the number of queued bytes that the kernel has not taken yet. */
 static inline size_t conn_unsent(const struct conn *c)
 {
     return c->reactor->io->conn_unsent(c);
@@ -428,6 +430,7 @@ static inline bool conn_has_ended(const struct conn *c)
     return c->reactor->io->conn_has_ended(c);
 }
 
+/* Sets the number of unsent bytes below which on_drained is called. */
 static inline void conn_set_low_water(struct conn *c, size_t bytes)
 {
     c->reactor->io->conn_set_low_water(c, bytes);

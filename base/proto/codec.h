@@ -25,6 +25,8 @@ uint32_t wire_header_crc(const struct wire_header *h);
 size_t wire_put(void *to, const void *from, size_t len);
 MUST_USE const char *wire_check_credits(const struct credits *c);
 void wire_encode_membership(uint8_t *to, const struct membership *m);
+/* Returns true if the range fits into the largest group. nblocks must not exceed
+ * GROUP_BLOCKS_MAX. */
 bool wire_range_valid(uint64_t block, uint64_t nblocks);
 /* Checks that the runs cover (base, end] without gaps, and that the LOST slots are ascending and
  * inside that range. wire_encode_runs() writes the two lists one after the other. */

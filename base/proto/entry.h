@@ -136,6 +136,7 @@ static_assert(sizeof(struct entry_format) == 56, "entry_format has no padding");
 /* Returns the encoded size in bytes: struct entry_format plus the CRCs or the membership. The size
  * is always a multiple of 4. */
 size_t entry_encoded_bytes(const struct entry *e);
+/* Writes entry_encoded_bytes() bytes to `to`. They do not include the payload. */
 void entry_encode(const struct entry *e, uint8_t *to);
 /* Decodes an entry and validates its kind, range, lengths, slot and ballot. On success, it returns
  * 0, *ret is a new entry and *ret_used is the number of bytes consumed. The entry has no payload

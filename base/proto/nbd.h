@@ -213,7 +213,7 @@ enum nbd_command_flag {
 #define NBD_REPLY_TYPE_ERROR ((1u << 15) + 1)
 #define NBD_REPLY_TYPE_ERROR_OFFSET ((1u << 15) + 2)
 
-/* The only metadata context of this server, and its status flags ("Metadata querying"). */
+/* The standard metadata context, and its status flags ("Metadata querying"). */
 #define NBD_BASE_NAMESPACE "base:"
 #define NBD_BASE_ALLOCATION "base:allocation"
 #define NBD_BASE_ALLOCATION_ID 1u

@@ -90,8 +90,11 @@ struct wire_peer {
     void (*moved)(struct wire_peer *p);
 };
 
+/* Takes over an accepted connection. `p` and `h` must stay valid until on_closed. */
 void wire_peer_accept(struct wire_peer *p, struct conn *c, const struct wire_handler *h,
                       void *user);
+/* Does the same for a new outgoing connection. Returns 0, or an error of io_connect(), after which
+ * no callback follows. */
 MUST_USE int wire_peer_connect(struct wire_peer *p, struct reactor *r, const char *address,
                                const struct wire_handler *h, void *user);
 /* Queues a message. Does nothing if the connection is closed. */

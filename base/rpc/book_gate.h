@@ -39,7 +39,8 @@ static inline bool book_gate_is_closed(const struct book_gate *g)
 struct why book_gate_reason(const struct book_gate *g);
 void book_gate_set_reason(struct book_gate *g, const struct why *reason);
 
-/* R5: a hint is an entry whose address is tried besides the saved one. */
+/* A hint is an entry whose address is tried besides the saved one. Only the daemon itself can
+ * replace its saved address (R5). */
 void book_gate_add_hint(struct book_gate *g, const struct node *n);
 bool book_gate_get_hint(const struct book_gate *g, uint32_t index,
                         struct node *ret); /* False at the end. */

@@ -5,7 +5,7 @@
  *
  * Invariants:
  * - Messages are sent and delivered only in the state DIALER_UP.
- * - While this daemon is closed, a connection waits after the exchange of HELLO (R1).
+ * - While the book gate is closed, a connection waits after HELLO: the peer may be removed (R1).
  * - Each dialer_open() that succeeds ends with one call of on_closed, in a later iteration.
  * - Unless the owner has closed the connection, on_problem has given the reason before that. */
 #ifndef QBD_BASE_RPC_DIALER_H

@@ -49,6 +49,7 @@ struct lookup {
     struct timer timer;
 };
 
+/* Begins to ask. `l` must stay valid until lookup_end(), which is also needed after `done`. */
 void lookup_start(struct lookup *l);
 /* Cancels the lookup, frees its result and zeroes it. Accepts a zeroed lookup. */
 void lookup_end(struct lookup *l);

@@ -48,6 +48,7 @@ void offload_end(struct offload *o);
 void offload_tick(struct offload *o, uint64_t now_ns);
 /* Sets min_bytes for a load in percent of one core, and starts the threads when they are needed. */
 void offload_adapt(struct offload *o, uint64_t load_percent);
+/* Queues the work for an I/O thread. The caller keeps it valid until its `done` is called. */
 void offload_submit(struct offload *o, struct offload_job *job);
 /* Waits until all jobs have run. It does not complete them. */
 void offload_settle(struct offload *o);

@@ -49,6 +49,8 @@ MUST_USE int uring_listen_socket(const char *address);
  * uring_reactor_new(). A failure after the start ends the process, so a daemon never runs with
  * only some of its threads. */
 struct uring_pool;
+/* Creates 1 to REACTORS_MAX reactors. Returns 0, or -errno and a text as uring_reactor_new() does.
+ * The caller frees *ret with uring_pool_free(). */
 MUST_USE int uring_pool_new(unsigned n, const struct uring_options *opt, struct uring_pool **ret,
                             const char **ret_why);
 struct reactor *uring_pool_reactor(struct uring_pool *t, unsigned i);

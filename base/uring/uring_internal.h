@@ -190,6 +190,7 @@ enum address_use {
 };
 MUST_USE int address_parse(const char *s, enum address_use use, struct addresses *ret);
 void address_format(const struct sockaddr *sa, char to[112]);
+/* Returns a new stream socket of the address's family, which the caller closes, or -errno. */
 int address_socket(const struct sockaddr *sa);
 /* The error only says that this machine cannot use that address, as with IPv6 turned off. Another
  * address of the host gives the better cause. */

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Helpers for jansson. */
+/* Builds and reads jansson's JSON values from untrusted data. A returned json_t belongs to the
+ * caller, and a text from an object lives as long as that member. */
 #ifndef QBD_BASE_UTIL_JSON_H
 #define QBD_BASE_UTIL_JSON_H
 

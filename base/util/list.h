@@ -49,6 +49,7 @@ static inline void list_remove(struct list *n)
     list_init(n);
 }
 
+/* Unlinks and returns the first node, or returns NULL if the list is empty. */
 static inline struct list *list_pop_front(struct list *head)
 {
     struct list *n = head->next;
@@ -60,6 +61,7 @@ static inline struct list *list_pop_front(struct list *head)
 
 #define list_for_each(pos, head) \
     for (struct list *pos = (head)->next; pos != (head); pos = pos->next)
+/* The body of this loop may remove `pos`, but no other node. */
 #define list_for_each_safe(pos, head)                                             \
     for (struct list *pos = (head)->next, *pos##_next = pos->next; pos != (head); \
          pos = pos##_next, pos##_next = pos->next)

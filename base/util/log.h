@@ -9,6 +9,7 @@
 
 enum log_level { LOG_ERROR = 3, LOG_WARNING = 4, LOG_INFO = 6, LOG_DEBUG = 7 };
 
+/* Sets the name in each line, which it copies, and the most detailed level that is logged. */
 void log_open(const char *name, enum log_level max);
 void log_write(enum log_level level, const char *fmt, ...) PRINTF_LIKE(2, 3);
 /* Sends lines to `sink` instead of stderr, for tests and the simulator. NULL restores stderr. */
