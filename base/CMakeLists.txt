@@ -1,3 +1,3 @@
 # SPDX-License-Identifier: Apache-2.0
-library(qbd_base util io process tls uring proto status rpc discovery daemon
+library(qbd_base util log io process tls uring proto status rpc discovery daemon
   USES PkgConfig::URING PkgConfig::OPENSSL isal PkgConfig::JANSSON)

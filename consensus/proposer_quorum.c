@@ -81,7 +81,7 @@ static bool is_majority(const struct proposer *p, unsigned which, uint32_t mask)
         uint8_t i = p->voter_link[which][v];
         n += i != PROPOSER_NOBODY && (mask >> i & 1);
     }
-    return n >= quorum_size(m->n_voters);
+    return n >= membership_quorum_size(m->n_voters);
 }
 
 bool proposer_is_quorum(const struct proposer *p, uint32_t mask)
@@ -104,7 +104,7 @@ static uint64_t majority_value(const struct proposer *p, unsigned which, const u
             sorted[k] = sorted[k - 1];
         sorted[k] = x;
     }
-    return n == 0 ? 0 : sorted[quorum_size(m->n_voters) - 1];
+    return n == 0 ? 0 : sorted[membership_quorum_size(m->n_voters) - 1];
 }
 
 uint64_t proposer_quorum_value(const struct proposer *p, const uint64_t *value)
@@ -127,7 +127,7 @@ bool proposer_may_be_chosen(const struct proposer *p, uint32_t holds, uint32_t h
             uint8_t i = p->voter_link[which][v];
             n += i == PROPOSER_NOBODY || (holds >> i & 1) || !(heard >> i & 1);
         }
-        if (n >= quorum_size(m->n_voters))
+        if (n >= membership_quorum_size(m->n_voters))
             return true;
     }
     return false;

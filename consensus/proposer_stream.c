@@ -613,7 +613,7 @@ int proposer_may_change(const struct proposer *p, const struct membership *m, co
             n += uuid_equal(&m->voter[v], &p->params.identity[i]) &&
                  p->replica[i].acked == p->next - 1;
     *why = "no majority of the new voters holds the newest entries yet";
-    if (n < quorum_size(m->n_voters))
+    if (n < membership_quorum_size(m->n_voters))
         return -EAGAIN;
     *why = "a data voter has not recorded the newest commit yet";
     if (!proposer_witness_covers(p, m))

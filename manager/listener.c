@@ -6,6 +6,7 @@
 
 #include "base/discovery/discovery.h"
 #include "base/rpc/findings.h"
+#include "base/util/must.h"
 #include "manager/control/late.h"
 #include "manager/routes/routes.h"
 #include "manager/view/inventory/reach.h"
@@ -60,7 +61,7 @@ static void on_find(struct caller *c, const struct msg *request)
     struct manager *m = container_of(c->server, struct manager, server);
     const struct find_request *find = request->u.find;
     uint32_t most = find->group || find->name[0] ? 1 : ROWS_PER_MESSAGE;
-    struct find_reply *reply = calloc_must(1, sizeof *reply + most * sizeof reply->found[0]);
+    struct find_reply *reply = must_calloc(1, sizeof *reply + most * sizeof reply->found[0]);
     const struct managed_volume *v;
     if (!manager_leads(m))
         reply->unsure = 1;
@@ -91,7 +92,7 @@ static void on_status(struct caller *c, const struct msg *request)
     reach_describe(m->inventory, manager_now(m), status);
     char *text = json_dumps(status, JSON_COMPACT);
     if (!text)
-        error_out_of_memory();
+        must_fail();
     json_decref(status);
     caller_reply(
         c, request,

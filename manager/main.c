@@ -109,12 +109,12 @@ static int open_servers(struct daemon *d, struct why *why)
     d->http.book = d->node.book;
     d->http.tls_dir = d->node.config.tls;
     if (curl_global_init(CURL_GLOBAL_DEFAULT) != CURLE_OK)
-        return because(why, "libcurl cannot be initialized");
+        return why_set(why, "libcurl cannot be initialized");
     if (d->http.web)
         https_load_web(d->http.web, d->http.tls_dir, NULL);
     int fd = uring_listen_socket(d->node.client_listen);
     if (fd < 0)
-        return because(why, "cannot listen on %s for the API: %s", d->node.client_listen,
+        return why_set(why, "cannot listen on %s for the API: %s", d->node.client_listen,
                        error_text_listen(fd));
     if (http_server_open(d->reactor, &d->http, HTTP_TLS, fd, &d->servers[0], why) < 0 ||
         (d->web_listen && open_web_server(d, why) < 0))
@@ -136,11 +136,11 @@ static int start(struct daemon *d, struct why *why)
     struct sizing_host host = sizing_examine(NULL);
     struct uring_options uo = {.arena_limit_bytes = sizing_manager_bytes(&host)};
     if (uring_reactor_new(&uo, &d->reactor, &cause) < 0)
-        return because(why, "%s", cause);
+        return why_set(why, "%s", cause);
     /* The threads of the HTTP server inherit the blocked signals. */
     int err = uring_on_signals(d->reactor, signals, ARRAY_LEN(signals), on_signal, d);
     if (err)
-        return because(why, "cannot set up signal handling: %s", error_text(err));
+        return why_set(why, "cannot set up signal handling: %s", error_text(err));
     char host_dir[PATH_MAX + 8];
     snprintf(host_dir, sizeof host_dir, "%.*s/../..", PATH_MAX, d->common.state);
     process_launcher_init(&d->launcher, host_dir);
@@ -155,7 +155,7 @@ static int start(struct daemon *d, struct why *why)
                                      d->node.config.loopback_page ? d->loopback_page : NULL};
     err = manager_open(d->reactor, &mo, &d->manager);
     if (err)
-        return because(why, "cannot listen on %s: %s", n->listen, error_text_listen(err));
+        return why_set(why, "cannot listen on %s: %s", n->listen, error_text_listen(err));
     return open_servers(d, why);
 }
 

@@ -4,6 +4,7 @@
 
 #include <stdlib.h>
 
+#include "base/util/must.h"
 #include "manager/listener.h"
 #include "manager/routes/routes.h"
 #include "manager/schedule/scheduler.h"
@@ -47,7 +48,7 @@ static void on_term_end(struct manager *m)
 
 int manager_open(struct reactor *r, const struct manager_options *o, struct manager **ret)
 {
-    struct manager *m = calloc_must(1, sizeof *m);
+    struct manager *m = must_calloc(1, sizeof *m);
     *m = (struct manager){.reactor = r,
                           .book = o->book,
                           .tls = o->tls,

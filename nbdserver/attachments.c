@@ -28,6 +28,7 @@
 #include "base/io/error.h"
 #include "base/uring/uring.h"
 #include "base/util/json.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "base/util/thread.h"
 #include "base/util/why.h"
@@ -100,12 +101,12 @@ static int load_record(const struct attachments *a, const char *file, json_t **r
     char copies[PATH_MAX + sizeof NODE_RECORD_COPIES];
     json_t *copy = NULL;
     snprintf(copies, sizeof copies, "%s/" NODE_RECORD_COPIES, a->socket_dir);
-    if (json_file_load(copies, file, &copy, why) == 0 && json_object_get(copy, "unsaved")) {
+    if (node_json_load(copies, file, &copy, why) == 0 && json_object_get(copy, "unsaved")) {
         *ret = copy;
         return 0;
     }
     json_decref(copy);
-    return json_file_load(a->record_dir, file, ret, why);
+    return node_json_load(a->record_dir, file, ret, why);
 }
 
 static void read_record(const struct attachments *a, const char *file, struct request *rq)
@@ -121,9 +122,9 @@ static void read_record(const struct attachments *a, const char *file, struct re
     r->owner = (uid_t)json_number_or(json, "owner", 0);
     r->is_shared = json_is_true(json_object_get(json, "shared"));
     if (err && err != -ENOENT)
-        because(&rq->why, "%s", why.text);
+        why_set(&rq->why, "%s", why.text);
     else if (name[0] && (strchr(name, '/') || !format_address(a, name, r->address)))
-        because(&rq->why, "%s/%s is not a valid path for a socket", a->socket_dir, name);
+        why_set(&rq->why, "%s/%s is not a valid path for a socket", a->socket_dir, name);
     else
         rq->is_readable = true;
     rq->lacks_socket_file =
@@ -157,17 +158,17 @@ static int listen_privately(struct attachments *a, const struct record *r,
 {
     struct export_name name;
     if (export_name_parse((const uint8_t *)r->export, strlen(r->export), &name) || !name.group)
-        return because(why, "%s/%s is damaged; detach the volume, and attach it again",
+        return why_set(why, "%s/%s is damaged; detach the volume, and attach it again",
                        a->record_dir, r->file);
     mode_t mask = umask(PRIVATE_UMASK);
     int err = *socket ? attachment_socket_listen(*socket, r->address)
                       : attachment_socket_open(a->service, r->address, &name, socket);
     umask(mask);
     if (err)
-        return because(why, "cannot listen on %s: %s", r->address, error_text_listen(err));
+        return why_set(why, "cannot listen on %s: %s", r->address, error_text_listen(err));
     err = admit_user(path_of(r->address), r->owner);
     if (err)
-        return because(why,
+        return why_set(why,
                        "cannot give user %u access to %s: %s; its file system must support ACLs",
                        (unsigned)r->owner, path_of(r->address), error_text(err));
     return 0;
@@ -184,7 +185,7 @@ static struct open_socket *open_socket(struct attachments *a, const struct recor
         return NULL;
     }
     attachment_socket_guard(socket, a->users, !r->is_shared);
-    struct open_socket *k = calloc_must(1, sizeof *k);
+    struct open_socket *k = must_calloc(1, sizeof *k);
     *k = (struct open_socket){.record = *r, .socket = socket};
     list_push_back(&a->sockets, &k->link);
     return k;
@@ -276,7 +277,7 @@ static void on_request(void *arg)
     struct attachments *a = arg;
     struct request *rq = a->request;
     if (a->is_stopping)
-        because(&rq->why, "it is stopping");
+        why_set(&rq->why, "it is stopping");
     else
         apply(a, rq);
     sem_post(&a->answered);
@@ -366,7 +367,7 @@ static int open_control(struct attachments *a)
 
 int attachments_start(struct service *s, const struct daemon_node *node, struct attachments **ret)
 {
-    struct attachments *a = calloc_must(1, sizeof *a);
+    struct attachments *a = must_calloc(1, sizeof *a);
     *a = (struct attachments){
         .service = s, .socket_dir = node->config.sockets, .control = -1, .resize_lock = -1};
     snprintf(a->record_dir, sizeof a->record_dir, "%s/../../attach", node->dir);

@@ -16,7 +16,7 @@
 #include "base/daemon/node.h"
 #include "base/daemon/sizing.h"
 #include "base/io/error.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/units.h"
 #include "base/tls/tls.h"
 #include "base/uring/uring.h"
@@ -130,7 +130,7 @@ static void choose_size(struct frontend *f)
     f->size = sizing_frontend(&host, threads, f->arguments->payload_limit);
     sizing_log(&host);
     log_info("each thread may keep %s of client data, and %s for replicas that lag",
-             size_text(f->size.payload_bytes).s, size_text(f->size.retain_bytes).s);
+             units_size(f->size.payload_bytes).s, units_size(f->size.retain_bytes).s);
 }
 
 static void on_renewed(struct daemon_node *n)
@@ -307,7 +307,7 @@ static int run(struct frontend_arguments *a)
         return 1;
     }
     struct why problem;
-    if (book_save(a->common.state, frontend.node.book, &problem) < 0)
+    if (node_book_save(a->common.state, frontend.node.book, &problem) < 0)
         log_warning("%s", problem.text);
     log_info("stopped");
     return 0;

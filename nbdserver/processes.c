@@ -18,10 +18,10 @@
 #include <sys/vfs.h>
 #include <unistd.h>
 
-#include "base/io/error.h"
 #include "base/uring/uring.h"
 #include "base/util/file.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
+#include "base/util/must.h"
 
 #ifndef SO_PEERPIDFD
 #define SO_PEERPIDFD 77
@@ -96,7 +96,7 @@ static int forget_earlier_boot(int fd)
 
 static int load(struct processes *p)
 {
-    struct socket_user *rows = calloc_must(SOCKET_USERS_MAX, sizeof *rows);
+    struct socket_user *rows = must_calloc(SOCKET_USERS_MAX, sizeof *rows);
     ssize_t n = pread(p->fd, rows, SOCKET_USERS_MAX * sizeof *rows, ROW_BYTES);
     int err = n < 0 ? -errno : 0;
     if (!err)
@@ -119,7 +119,7 @@ int processes_open(struct reactor *r, const char *socket_dir, struct socket_user
     int fd = open(path, O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
     if (fd < 0)
         return -errno;
-    struct processes *p = calloc_must(1, sizeof *p);
+    struct processes *p = must_calloc(1, sizeof *p);
     *p = (struct processes){
         .io = {identify, has_exited, store}, .reactor = r, .timer.fn = prune, .fd = fd};
     int err = forget_earlier_boot(fd);

@@ -9,6 +9,7 @@
 
 #include "base/discovery/discovery.h"
 #include "base/util/text.h"
+#include "base/util/uuid.h"
 #include "replica/replica.h"
 #include "replica/server/connection.h"
 

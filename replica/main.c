@@ -17,9 +17,10 @@
 #include "base/daemon/node.h"
 #include "base/daemon/sizing.h"
 #include "base/io/error.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/thread.h"
 #include "base/util/units.h"
+#include "base/util/uuid.h"
 #include "replica/store/datadir.h"
 #include "replica/shards.h"
 
@@ -234,9 +235,9 @@ static void *write_class(void *unused)
     struct why why = {"node.json is not valid"};
     pthread_mutex_lock(&new_class.file_lock);
     char *name = atomic_exchange(&new_class.name, NULL);
-    if (name && (json_file_load(new_class.state_dir, "node.json", &node, &why) < 0 ||
+    if (name && (node_json_load(new_class.state_dir, "node.json", &node, &why) < 0 ||
                  json_object_set_new(node, "class", json_string(name)) < 0 ||
-                 json_file_save(new_class.state_dir, "node.json", node, &why) < 0))
+                 node_json_save(new_class.state_dir, "node.json", node, &why) < 0))
         log_warning("only the catalog has the class %s of this disk: %s", name, why.text);
     pthread_mutex_unlock(&new_class.file_lock);
     json_decref(node);
@@ -494,8 +495,8 @@ static void choose_size(struct daemon *d)
     d->size = sizing_replica(&host, datadir_count_shards(d->arguments->dir), d->arguments->size);
     sizing_log(&host);
     log_info("the buffers may take %s, of which the map cache may take %s and the overlay %s",
-             size_text(d->size.memory_bytes).s, size_text(d->size.map_cache_bytes).s,
-             size_text(d->size.overlay_bytes).s);
+             units_size(d->size.memory_bytes).s, units_size(d->size.map_cache_bytes).s,
+             units_size(d->size.overlay_bytes).s);
 }
 
 /* Creates the thread pool and installs the signal handler. */
@@ -523,7 +524,7 @@ static int make_threads(struct daemon *d)
 static void save_book(const struct daemon *d)
 {
     struct why why;
-    if (book_save(d->node.dir, d->node.book, &why) < 0)
+    if (node_book_save(d->node.dir, d->node.book, &why) < 0)
         log_warning("%s; after a restart, this daemon may begin with outdated addresses", why.text);
 }
 

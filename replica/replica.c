@@ -62,7 +62,7 @@ int replica_listen(struct replica *r, struct why *why)
 {
     int err = server_listen(&r->server, r->listen_address);
     if (err)
-        because(why, "cannot listen on %s: %s", r->listen_address, error_text_listen(err));
+        why_set(why, "cannot listen on %s: %s", r->listen_address, error_text_listen(err));
     return err;
 }
 
@@ -165,7 +165,7 @@ static void on_store_bad_view(void *user, uint64_t group, uint64_t view, uint64_
     if (!g)
         return;
     struct replica *r = g->replica;
-    because(&r->stats.last_error, "%s: blocks %llu..%llu are damaged", g->label,
+    why_set(&r->stats.last_error, "%s: blocks %llu..%llu are damaged", g->label,
             (unsigned long long)block, (unsigned long long)(block + nblocks - 1));
     r->stats.last_error_ns = io_now(r->reactor);
     changes_watch(g);

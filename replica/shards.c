@@ -37,7 +37,7 @@ static void on_started(struct reactor_call *c)
     sh->n_started++;
     if (st->err && !sh->refused) {
         struct why why;
-        because(&why, "shard %u: %s", (unsigned)(st - sh->start), st->why.text);
+        why_set(&why, "shard %u: %s", (unsigned)(st - sh->start), st->why.text);
         sh->refused = true;
         sh->cb.on_ready(sh->cb.user, st->err, why.text);
     }
@@ -49,7 +49,7 @@ void shards_recovered(struct replica *r, int err, const char *why)
 {
     struct shard_start *st = &r->shards->start[r->shard];
     st->err = err;
-    because(&st->why, "%s", why ? why : "");
+    why_set(&st->why, "%s", why ? why : "");
     /* No request would reach such a group, and a CREATE would make a second one. */
     list_for_each(p, &r->groups->live) {
         const struct replica_group *g = container_of(p, struct replica_group, link);
@@ -57,7 +57,7 @@ void shards_recovered(struct replica *r, int err, const char *why)
         if (home == r->shard || st->err)
             continue;
         st->err = -EBADMSG;
-        because(&st->why, "it has %s, which belongs to shard %u", g->label, home);
+        why_set(&st->why, "it has %s, which belongs to shard %u", g->label, home);
     }
     reactor_return(&st->call);
 }

@@ -5,7 +5,7 @@
 
 #include "base/io/io.h"
 #include "base/process/options.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/tls/tls.h"
 
 /* The options that all daemons have. */

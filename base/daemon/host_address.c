@@ -38,7 +38,7 @@ static void set_ip(char address[ADDRESS_MAX_BYTES], const union ip *ip)
         return;
     inet_ntop(ip->any.sa_family, is_v4(ip) ? (const void *)&ip->v4.sin_addr : &ip->v6.sin6_addr,
               parts.host, sizeof parts.host);
-    format_host_port(address, parts.host, parts.port);
+    parse_join_host_port(address, parts.host, parts.port);
 }
 
 void host_address_to_wildcard(char address[ADDRESS_MAX_BYTES])
@@ -132,9 +132,9 @@ void host_address_set(struct node *n, const char *ip)
 {
     struct host_port parts;
     if (parse_host_port(n->address, &parts) == 0)
-        format_host_port(n->address, ip, parts.port);
+        parse_join_host_port(n->address, ip, parts.port);
     if (parse_host_port(n->client_address, &parts) == 0)
-        format_host_port(n->client_address, ip, parts.port);
+        parse_join_host_port(n->client_address, ip, parts.port);
 }
 
 void host_address_move_others(struct book *book, const struct node *self)

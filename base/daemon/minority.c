@@ -14,14 +14,14 @@ int minority_save(const char *dir, int64_t id, struct why *why)
 {
     assert(id != 0);
     json_auto_t *json = json_pack("{sI}", "id", (json_int_t)id);
-    return json_file_save(dir, FILE_NAME, json, why);
+    return node_json_save(dir, FILE_NAME, json, why);
 }
 
 static int64_t load_id(const char *dir)
 {
     struct why ignored;
     json_auto_t *json = NULL;
-    return json_file_load(dir, FILE_NAME, &json, &ignored) < 0 ? 0 : json_number_or(json, "id", 0);
+    return node_json_load(dir, FILE_NAME, &json, &ignored) < 0 ? 0 : json_number_or(json, "id", 0);
 }
 
 int64_t minority_in_force(const char *host_dir)

@@ -10,11 +10,11 @@
 #include "base/daemon/write_check.h"
 #include "base/rpc/book_json.h"
 #include "base/daemon/host_address.h"
-#include "base/io/error.h"
 #include "base/rpc/findings.h"
 #include "base/discovery/port_check.h"
 #include "base/uring/uring.h"
 #include "base/util/json.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 
 #define WATCH_INTERVAL_NS NS_PER_S
@@ -68,7 +68,7 @@ static void load_hints(struct book *book, const char *host_dir)
     struct why ignored;
     struct node n, saved;
     json_auto_t *json = NULL;
-    if (json_file_load(host_dir, NODE_HINTS_FILE, &json, &ignored) == 0 &&
+    if (node_json_load(host_dir, NODE_HINTS_FILE, &json, &ignored) == 0 &&
         !book_merge_json(hints, json))
         for (uint32_t i = 0; book_get(hints, i, &n); i++)
             if (n.address[0] &&
@@ -84,7 +84,7 @@ static int load_host_files(struct node_watch *w, const char *dir)
     struct book *own = w->node->book, *book = book_new(book_cluster(own));
     struct why ignored;
     bool discovers = !node_only_forwards(&w->configured);
-    int err = book_load(dir, book, &ignored);
+    int err = node_book_load(dir, book, &ignored);
     book_take_all(own, book, BOOK_VERIFIED | (discovers ? BOOK_HEARSAY : 0));
     book_free(book);
     if (discovers) {
@@ -120,7 +120,7 @@ static void save_book(struct node_watch *w)
         return;
     /* R6: the daemon reports a removal only after it has saved it. */
     uint32_t removals = book_removals(w->node->book);
-    int err = book_save(w->node->dir, w->node->book, &why);
+    int err = node_book_save(w->node->dir, w->node->book, &why);
     if (!err && removals != book_saved_removals(w->node->book)) {
         book_note_saved(w->node->book, removals);
         w->has_news = true;
@@ -147,7 +147,7 @@ static void save_findings(struct node_watch *w)
 {
     json_auto_t *findings = findings_copy(book_findings(w->node->book));
     if (json_equal(findings, w->saved_findings) ||
-        json_file_save(w->node->dir, FINDINGS_FILE, findings, &(struct why){0}) < 0)
+        node_json_save(w->node->dir, FINDINGS_FILE, findings, &(struct why){0}) < 0)
         return;
     json_decref(w->saved_findings);
     w->saved_findings = json_incref(findings);
@@ -295,7 +295,7 @@ int daemon_node_open(struct daemon_node *n, const char *dir, enum node_role role
         return err;
     n->book = book_new(&n->config.cluster);
     /* The book has settings such as require-tls, so a daemon must not run without it. */
-    err = book_load(dir, n->book, &why);
+    err = node_book_load(dir, n->book, &why);
     if (err) {
         log_error("%s; replace it with the book.json of any other daemon of the cluster", why.text);
         daemon_node_close(n);
@@ -312,7 +312,7 @@ int daemon_node_open(struct daemon_node *n, const char *dir, enum node_role role
     book_note_saved(n->book, book_removals(n->book));
     if (!node_only_forwards(&n->config.node))
         book_gate_close(book_gate(n->book));
-    struct node_watch *w = n->watch = calloc_must(1, sizeof *w);
+    struct node_watch *w = n->watch = must_calloc(1, sizeof *w);
     *w = (struct node_watch){.node = n,
                              .timer.fn = on_timer,
                              .configured = n->config.node,

@@ -13,15 +13,15 @@
 #include "base/proto/disk_class.h"
 #include "base/rpc/book_json.h"
 #include "base/util/file.h"
-#include "base/util/log.h"
 #include "base/util/text.h"
+#include "base/util/uuid.h"
 
 #define SHORT_PATH_MAX 48u
 
 static int fail(struct why *why, int err, const char *verb, const char *dir, const char *name,
                 const char *cause)
 {
-    because(why, "cannot %s %.600s/%s: %s", verb, dir, name, cause ? cause : error_text(err));
+    why_set(why, "cannot %s %.600s/%s: %s", verb, dir, name, cause ? cause : error_text(err));
     return err;
 }
 
@@ -54,12 +54,12 @@ static int load(const char *dir, const char *name, json_t **ret, struct stat *re
     return 0;
 }
 
-int json_file_load(const char *dir, const char *name, json_t **ret, struct why *why)
+int node_json_load(const char *dir, const char *name, json_t **ret, struct why *why)
 {
     return load(dir, name, ret, &(struct stat){0}, why);
 }
 
-int json_file_save(const char *dir, const char *name, const json_t *value, struct why *why)
+int node_json_save(const char *dir, const char *name, const json_t *value, struct why *why)
 {
     char *text = json_dumps(value, JSON_INDENT(2));
     int err = text ? file_replace(dir, name, 0644, "%s\n", text) : -EINVAL;
@@ -98,7 +98,7 @@ static const char *config_from_json(json_t *json, const char *dir, struct node_c
     c->loopback_page = page;
     c->admits_local = local;
     c->threads = (uint32_t)threads;
-    return node_from_json(node, &c->node);
+    return book_node_from_json(node, &c->node);
 }
 
 /* A daemon could replace its node.json, and root acts on the role and the paths in that file. */
@@ -133,13 +133,13 @@ int node_config_save(const char *dir, const struct node_config *c, struct why *w
     char id[37];
     json_auto_t *json =
         json_pack("{s:s, s:o, s:b, s:b, s:b, s:i, s:s, s:s, s:s, s:s}", "cluster",
-                  uuid_format(&c->cluster, id), "node", node_to_json(&c->node), "follow_address",
-                  c->follow_address, "loopback_page", c->loopback_page, "admits_local",
-                  c->admits_local, "threads", (int)c->threads, "tls", c->tls, "data", c->data,
-                  "sockets", c->sockets, "class", c->disk_class);
+                  uuid_format(&c->cluster, id), "node", book_node_to_json(&c->node),
+                  "follow_address", c->follow_address, "loopback_page", c->loopback_page,
+                  "admits_local", c->admits_local, "threads", (int)c->threads, "tls", c->tls,
+                  "data", c->data, "sockets", c->sockets, "class", c->disk_class);
     if (!json)
         return fail(why, -EINVAL, "write", dir, "node.json", "a path is not valid UTF-8");
-    return json_file_save(dir, "node.json", json, why);
+    return node_json_save(dir, "node.json", json, why);
 }
 
 int node_short_path(const char *dir, char ret[PATH_MAX])
@@ -152,18 +152,18 @@ int node_short_path(const char *dir, char ret[PATH_MAX])
     return fd;
 }
 
-int book_load(const char *dir, struct book *b, struct why *why)
+int node_book_load(const char *dir, struct book *b, struct why *why)
 {
     json_auto_t *json = NULL;
-    int err = json_file_load(dir, "book.json", &json, why);
+    int err = node_json_load(dir, "book.json", &json, why);
     if (err)
         return err;
     const char *wrong = book_merge_json(b, json);
     return wrong ? fail(why, -EBADMSG, "use", dir, "book.json", wrong) : 0;
 }
 
-int book_save(const char *dir, const struct book *b, struct why *why)
+int node_book_save(const char *dir, const struct book *b, struct why *why)
 {
     json_auto_t *json = book_to_json(b);
-    return json_file_save(dir, "book.json", json, why);
+    return node_json_save(dir, "book.json", json, why);
 }

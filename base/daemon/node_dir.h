@@ -60,13 +60,13 @@ static inline bool node_only_forwards(const struct node *n)
 MUST_USE int node_config_load(const char *dir, struct node_config *ret, struct why *why);
 MUST_USE int node_config_save(const char *dir, const struct node_config *c, struct why *why);
 /* Merges dir/book.json into the book. Returns -ENOENT if the file is missing. */
-MUST_USE int book_load(const char *dir, struct book *b, struct why *why);
-MUST_USE int book_save(const char *dir, const struct book *b, struct why *why);
+MUST_USE int node_book_load(const char *dir, struct book *b, struct why *why);
+MUST_USE int node_book_save(const char *dir, const struct book *b, struct why *why);
 
 /* Reads dir/name. The caller owns *ret. */
-MUST_USE int json_file_load(const char *dir, const char *name, json_t **ret, struct why *why);
+MUST_USE int node_json_load(const char *dir, const char *name, json_t **ret, struct why *why);
 /* Replaces dir/name atomically and durably. All users may read the file. */
-MUST_USE int json_file_save(const char *dir, const char *name, const json_t *value,
+MUST_USE int node_json_save(const char *dir, const char *name, const json_t *value,
                             struct why *why);
 
 #endif

@@ -13,7 +13,7 @@
 
 #include "base/daemon/node_dir.h"
 #include "base/util/file.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/units.h"
 
 #define MIB (UINT64_C(1) << 20)
@@ -135,10 +135,10 @@ void sizing_log(const struct sizing_host *h)
 {
     log_info("the host has %u disk%s, and its daemons may use %" PRIu64 " core%s and %s of memory",
              h->n_disks, h->n_disks == 1 ? "" : "s", h->shared.cores,
-             h->shared.cores == 1 ? "" : "s", size_text(h->shared.memory_bytes).s);
+             h->shared.cores == 1 ? "" : "s", units_size(h->shared.memory_bytes).s);
     if (h->own.cores < h->shared.cores || h->own.memory_bytes < h->shared.memory_bytes)
         log_info("this daemon is limited to %" PRIu64 " core%s and %s of memory", h->own.cores,
-                 h->own.cores == 1 ? "" : "s", size_text(h->own.memory_bytes).s);
+                 h->own.cores == 1 ? "" : "s", units_size(h->own.memory_bytes).s);
 }
 
 /* ---- the defaults ---- */

@@ -81,7 +81,7 @@ static int write_in_time(const char *dir)
 struct why write_check_describe_hang(const char *dir)
 {
     struct why why;
-    because(&why, "cannot write to %.600s: its disk has not answered for %d s", dir,
+    why_set(&why, "cannot write to %.600s: its disk has not answered for %d s", dir,
             WRITE_CHECK_LIMIT_S);
     return why;
 }
@@ -92,6 +92,6 @@ int write_check(const char *dir, struct why *why)
     if (err == -ETIMEDOUT)
         *why = write_check_describe_hang(dir);
     else if (err)
-        because(why, "cannot write to %.600s: %s", dir, error_text(err));
+        why_set(why, "cannot write to %.600s: %s", dir, error_text(err));
     return err;
 }

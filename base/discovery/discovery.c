@@ -12,7 +12,8 @@
 
 #include "base/io/error.h"
 #include "base/discovery/round.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
+#include "base/util/must.h"
 
 #define QUICK_POLLS 4u
 #define CALLS_PER_POLL 64u        /* Limits the connections of a daemon in a large cluster. */
@@ -125,7 +126,7 @@ static void forget_answer(struct round_host *h)
 static void list_hosts_again(struct discovery *d)
 {
     struct round round = round_begin(d->book, d->self.host, false);
-    struct inquiry *inquiries = calloc_must(round.n_hosts + 1, sizeof *inquiries);
+    struct inquiry *inquiries = must_calloc(round.n_hosts + 1, sizeof *inquiries);
     struct node key;
     for (uint32_t i = 0; i < round.n_hosts; i++) {
         struct round_host *old = round_find(&d->round, round.host[i].name);
@@ -153,7 +154,7 @@ static void follow_own_book(struct discovery *d)
     d->book_digest = book_digest(d->book);
     list_hosts_again(d);
     uint32_t size = book_size(d->book);
-    d->daemons = realloc_must(d->daemons, size * sizeof *d->daemons);
+    d->daemons = must_realloc(d->daemons, size * sizeof *d->daemons);
     for (d->n_daemons = 0; d->n_daemons < size && book_get(d->book, d->n_daemons, &n);) {
         struct round_host *h = is_peer(d, &n) ? round_find(&d->round, n.host) : NULL;
         d->daemons[d->n_daemons++] = (struct acquaintance){.host = h};
@@ -183,7 +184,7 @@ static struct contact *contact_for(struct discovery *d, const struct node *n, en
             strcmp(c->exchange.peer.address, n->address) == 0)
             return c;
     }
-    struct contact *c = calloc_must(1, sizeof *c);
+    struct contact *c = must_calloc(1, sizeof *c);
     c->exchange.self = endpoint_of(d->reactor, d->book, &d->self, d->tls);
     c->exchange.peer = *n;
     c->exchange.done = on_exchanged;
@@ -589,7 +590,7 @@ void discovery_update(struct discovery *d, const struct node *self)
 struct discovery *discovery_start(struct reactor *r, struct book *book, const struct node *self,
                                   struct tls *tls)
 {
-    struct discovery *d = calloc_must(1, sizeof *d);
+    struct discovery *d = must_calloc(1, sizeof *d);
     *d = (struct discovery){.reactor = r,
                             .book = book,
                             .gate = book_gate(book),

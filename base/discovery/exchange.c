@@ -4,8 +4,8 @@
 
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/rpc/principal.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 
 #define SILENCE_NS (10 * NS_PER_S) /* Without a received byte. */
@@ -163,7 +163,7 @@ static void send_page(const struct book *book, struct wire_peer *peer, const str
     uint32_t size = book_size(book);
     uint32_t first = q->digest == book_digest(book) ? size : (uint32_t)min_u64(q->first, size);
     uint32_t n = (uint32_t)min_u64(size - first, BOOK_REPLY_NODES);
-    struct book_reply *reply = calloc_must(1, sizeof *reply + n * sizeof reply->node[0]);
+    struct book_reply *reply = must_calloc(1, sizeof *reply + n * sizeof reply->node[0]);
     *reply = (struct book_reply){.settings = book_settings(book), .n = n, .more = first + n < size};
     for (uint32_t i = 0; i < n; i++)
         book_get(book, first + i, &reply->node[i]);

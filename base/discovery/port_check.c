@@ -8,6 +8,7 @@
 #include "base/io/error.h"
 #include "base/rpc/findings.h"
 #include "base/util/json.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 
 #define PORT_TICK_NS (2 * NS_PER_S)
@@ -87,8 +88,8 @@ static void begin_attempt(struct reactor *r, struct checked_port *p)
 static void set_port(struct port_check *c, uint32_t index, const char *address)
 {
     if (index == c->n_ports) {
-        c->ports = realloc_must(c->ports, ++c->n_ports * sizeof(struct checked_port *));
-        c->ports[index] = calloc_must(1, sizeof(struct checked_port));
+        c->ports = must_realloc(c->ports, ++c->n_ports * sizeof(struct checked_port *));
+        c->ports[index] = must_calloc(1, sizeof(struct checked_port));
     }
     struct checked_port *p = c->ports[index];
     if (strcmp(p->address, address) == 0)
@@ -134,7 +135,7 @@ static int compare_failures(const void *a, const void *b)
 
 static void publish_failures(const struct port_check *c)
 {
-    struct checked_port **failed = calloc_must(c->n_ports + 1, sizeof(struct checked_port *));
+    struct checked_port **failed = must_calloc(c->n_ports + 1, sizeof(struct checked_port *));
     uint32_t n = 0;
     for (uint32_t i = 0; i < c->n_ports; i++)
         if (c->ports[i]->lasting_error || c->ports[i]->handshake.error)
@@ -183,7 +184,7 @@ static void on_port_tick(struct timer *t)
 struct port_check *port_check_start(struct reactor *r, const struct book *book,
                                     const struct node *self)
 {
-    struct port_check *c = calloc_must(1, sizeof *c);
+    struct port_check *c = must_calloc(1, sizeof *c);
     *c = (struct port_check){.reactor = r, .book = book, .self = *self, .timer.fn = on_port_tick};
     timer_set(r, &c->timer, io_now(r) + PORT_TICK_NS);
     return c;

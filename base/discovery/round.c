@@ -5,8 +5,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/rpc/principal.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 
 #define NAMES_BYTES 80u /* The whole phrase must fit into a REFUSED message. */
@@ -23,7 +23,7 @@ static void add_once(struct round *r, const struct round_host *h)
 {
     if (!h || round_find(r, h->name))
         return;
-    r->host = realloc_must(r->host, (r->n_hosts + 1) * sizeof *h);
+    r->host = must_realloc(r->host, (r->n_hosts + 1) * sizeof *h);
     r->host[r->n_hosts++] = *h;
 }
 
@@ -102,9 +102,9 @@ static void explain_failure(const struct round *r, uint32_t n_counted, struct wh
             add_name(silent, h->name);
     }
     if (accused[0])
-        because(why, "some hosts say that others were removed (%s)", accused);
+        why_set(why, "some hosts say that others were removed (%s)", accused);
     else
-        because(why, "it reaches only %u of %u hosts and needs half (no answer from %s)", n_counted,
+        why_set(why, "it reaches only %u of %u hosts and needs half (no answer from %s)", n_counted,
                 r->n_hosts, silent);
 }
 

@@ -135,15 +135,6 @@ const char *error_text_timeout(const struct conn *c, bool established, bool tls)
            "another program listens there)";
 }
 
-void error_out_of_memory_in(const char *function)
-{
-    fprintf(stderr,
-            "out of memory in %s(); exiting. Check ulimit -v and -d (LimitAS= and LimitDATA= in "
-            "the unit) and sysctl vm.overcommit_memory\n",
-            function);
-    abort();
-}
-
 bool error_filter_admits(struct error_filter *f, uint64_t now_ns, const char *text)
 {
     uint32_t hash = crc32c(text, strlen(text));
@@ -157,24 +148,4 @@ bool error_filter_admits(struct error_filter *f, uint64_t now_ns, const char *te
     f->cause[slot].hash = hash;
     f->cause[slot].until_ns = now_ns + ERROR_FILTER_FORGET_NS;
     return !known;
-}
-
-void *realloc_must(void *p, size_t bytes)
-{
-    if (bytes == 0) {
-        free(p);
-        return NULL;
-    }
-    p = realloc(p, bytes);
-    if (!p)
-        error_out_of_memory();
-    return p;
-}
-
-void *calloc_must(size_t n, size_t size)
-{
-    void *p = calloc(n ? n : 1, size ? size : 1);
-    if (!p)
-        error_out_of_memory();
-    return p;
 }

@@ -25,10 +25,6 @@ const char *error_text_connect(int err);
  * greeting. `established`: on_open was called. */
 const char *error_text_timeout(const struct conn *c, bool established, bool tls);
 
-/* For an allocation that the program cannot continue without: says so on stderr, and aborts. */
-#define error_out_of_memory() error_out_of_memory_in(__func__)
-_Noreturn void error_out_of_memory_in(const char *function);
-
 #define ERROR_FILTER_CAUSES 8u
 #define ERROR_FILTER_FORGET_NS (60 * NS_PER_S)
 
@@ -44,11 +40,5 @@ struct error_filter {
 /* Records a failure. Returns true if it should be logged, that is, if the same text did not occur
  * in the last ERROR_FILTER_FORGET_NS. */
 bool error_filter_admits(struct error_filter *f, uint64_t now_ns, const char *text);
-
-/* Like realloc(), but calls error_out_of_memory() instead of failing. With 0 bytes, it frees p and
- * returns NULL. */
-void *realloc_must(void *p, size_t bytes);
-/* Returns n zeroed elements, or calls error_out_of_memory(). It never returns NULL. */
-void *calloc_must(size_t n, size_t size);
 
 #endif

@@ -5,7 +5,7 @@
 
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 
 #define QUANTUM ((int64_t)fair_cost(FAIR_SMALL_BYTES))
 
@@ -26,7 +26,7 @@ void fair_push(struct fair_queue *q, struct fair_item *item, uint64_t flow, uint
     assert(!item->flow);
     struct fair_flow *f = hash_get(&q->flows, flow);
     if (!f) {
-        f = realloc_must(NULL, sizeof *f);
+        f = must_realloc(NULL, sizeof *f);
         *f = (struct fair_flow){.items = LIST_INIT(f->items), .key = flow, .deficit = QUANTUM};
         list_push_back(&q->fresh, &f->link);
         hash_put(&q->flows, flow, f);

@@ -7,9 +7,9 @@
 #include <stdarg.h>
 #include <stdlib.h>
 
-#include "base/util/log.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
+#include "base/util/uuid.h"
 #include "base/util/why.h"
 
 #define ROWS_MAX 64u
@@ -74,13 +74,13 @@ static uint64_t take_quantity(const struct option_row *o, const struct quantity 
     bool is_parsed = q->parse(text, &n) == 0;
     struct why rule;
     if (max < INT64_MAX && (!is_parsed || n < o->min || n > max))
-        because(&rule, "%s from %s to %s", q->noun, limit_text(q, o->min).s, limit_text(q, max).s);
+        why_set(&rule, "%s from %s to %s", q->noun, limit_text(q, o->min).s, limit_text(q, max).s);
     else if (!is_parsed || n > max)
-        because(&rule, "%s such as %s", q->noun, q->example);
+        why_set(&rule, "%s such as %s", q->noun, q->example);
     else if (n < o->min)
-        because(&rule, "%s of at least %s", q->noun, limit_text(q, o->min).s);
+        why_set(&rule, "%s of at least %s", q->noun, limit_text(q, o->min).s);
     else if (o->multiple && n % o->multiple)
-        because(&rule, "multiple of %s", limit_text(q, o->multiple).s);
+        why_set(&rule, "multiple of %s", limit_text(q, o->multiple).s);
     else
         return n;
     options_fail("--%s must be a %s, not '%s'", o->name, rule.text, text);
@@ -120,7 +120,7 @@ static void take_option(const struct option_row *o, const char *text)
     unsigned at = o->count_max ? *o->count : 0, choice = o->choices ? take_choice(o, text) : 0;
     if (o->count_max && at == o->count_max)
         options_fail("--%s can be given at most %u times", o->name, o->count_max);
-    if (o->valid_name && !name_is_valid(text))
+    if (o->valid_name && !parse_is_valid_name(text))
         options_fail("--%s: '%.80s' is not a valid name; " NAME_RULE, o->name, text);
     if (o->uuid && uuid_parse(text, &o->uuid[at]) < 0)
         options_fail("--%s must be a UUID, not '%s'", o->name, text);

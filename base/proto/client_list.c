@@ -145,19 +145,19 @@ static bool is_valid(const char *element)
 int client_list_add(char list[LABEL_CLIENTS_BYTES], json_t *elements, struct why *why)
 {
     if (!json_is_array(elements))
-        return because(why, "the clients must be an array of strings");
+        return why_set(why, "the clients must be an array of strings");
     for (size_t i = 0; i < json_array_size(elements); i++) {
         const char *element = json_string_value(json_array_get(elements, i));
         size_t len = strlen(list);
         if (!element || !is_valid(element))
-            return because(why,
+            return why_set(why,
                            "element %zu of the clients is not valid; use an ASCII name, all, "
                            "psk:NAME or plain:NETWORK/BITS, such as plain:192.0.2.0/24",
                            i + 1);
         if (find(list, element))
             continue;
         if (len + (len > 0) + strlen(element) >= LABEL_CLIENTS_BYTES)
-            return because(why,
+            return why_set(why,
                            "a list of clients has at most %d characters; remove some, or use all",
                            LABEL_CLIENTS_BYTES - 1);
         stpcpy(stpcpy(list + len, len ? "," : ""), element);

@@ -66,8 +66,6 @@ wire_encoder wire_encode_regions_reply, wire_encode_chunks_reply, wire_encode_bl
     wire_encode_history;
 wire_decoder wire_decode_regions_reply, wire_decode_chunks, wire_decode_chunks_reply,
     wire_decode_blocks, wire_decode_blocks_reply, wire_decode_history;
-
-/* codec_scrub.c */
 wire_encoder wire_encode_digests_reply, wire_encode_crcs_reply;
 wire_decoder wire_decode_digests, wire_decode_digests_reply, wire_decode_crcs,
     wire_decode_crcs_reply, wire_decode_scrub;

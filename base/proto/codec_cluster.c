@@ -36,7 +36,7 @@ bool node_is_valid(const struct node *n)
 {
     return principal_is_valid(n) && !uuid_is_zero(&n->identity) && n->version <= NODE_VERSION_MAX &&
            n->role >= ROLE_FRONTEND && n->role <= ROLE_MANAGER && n->flags <= NODE_REMOVED &&
-           TEXT_IS_ASCII(n->name) && name_is_valid(n->name) && TEXT_IS_ASCII(n->host) &&
+           TEXT_IS_ASCII(n->name) && parse_is_valid_name(n->name) && TEXT_IS_ASCII(n->host) &&
            text_is_canonical(n->address, sizeof n->address) &&
            text_is_canonical(n->client_address, sizeof n->client_address);
 }

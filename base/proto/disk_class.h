@@ -13,8 +13,8 @@
 
 static inline bool class_is_valid(const char *text)
 {
-    return !*text ||
-           (name_is_valid(text) && strlen(text) < DISK_CLASS_BYTES && strcmp(text, CLASS_ANY) != 0);
+    return !*text || (parse_is_valid_name(text) && strlen(text) < DISK_CLASS_BYTES &&
+                      strcmp(text, CLASS_ANY) != 0);
 }
 
 static inline bool class_is_witness(const char *text)

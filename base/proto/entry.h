@@ -92,14 +92,14 @@ static inline uint32_t entry_payload_bytes(const struct entry *e)
  * and history, and the region's pages of heads and of histories. */
 #define CHARGE_MAP_PAGES 4u
 #define CHARGE_MAX_BLOCKS (ENTRY_MAX_BLOCKS + 2 * CHARGE_MAP_PAGES)
-static inline uint32_t write_charge(uint64_t block, uint32_t nblocks)
+static inline uint32_t entry_write_charge(uint64_t block, uint32_t nblocks)
 {
     uint64_t chunks = (block + nblocks - 1) / CHUNK_BLOCKS - block / CHUNK_BLOCKS + 1;
     return nblocks + CHARGE_MAP_PAGES * (uint32_t)chunks;
 }
 
 /* The most that a TRIM or ZERO takes for good in a clone or a volume with snapshots. */
-static inline uint32_t zeroing_charge(uint64_t block, uint32_t nblocks)
+static inline uint32_t entry_zeroing_charge(uint64_t block, uint32_t nblocks)
 {
     uint64_t last = block + nblocks - 1;
     return 2 * (uint32_t)(last / CHUNK_BLOCKS - block / CHUNK_BLOCKS + 1 + last / REGION_BLOCKS -
@@ -108,7 +108,7 @@ static inline uint32_t zeroing_charge(uint64_t block, uint32_t nblocks)
 
 static inline uint32_t entry_charge(const struct entry *e)
 {
-    return e->kind == ENTRY_WRITE ? write_charge(e->block, e->nblocks) : 0;
+    return e->kind == ENTRY_WRITE ? entry_write_charge(e->block, e->nblocks) : 0;
 }
 
 /* Verifies the payload against the CRCs. Returns the index of the first bad block, or -1. */

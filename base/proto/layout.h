@@ -80,7 +80,7 @@ struct group_range layout_map(const struct layout *l, struct block_range range);
 uint32_t stripe_set_split(const struct stripe_set *r, struct block_range range,
                           struct group_range ret[LAYOUT_WIDTH_MAX]);
 
-/* Returns the membership with which a secondary group is founded, without its voters. `lead group`
+/* Returns the membership with which a secondary group is founded, without its voters. `lead`
  * is the label of the lead group, and its spans must already include the secondary group. */
 struct membership layout_found_secondary(const struct label *lead, uint32_t index);
 

@@ -95,7 +95,7 @@ static inline uint64_t member_key(uint64_t group, const struct uuid *member)
 }
 
 /* Returns the key of the other member that the same disk may have of the group. */
-static inline uint64_t sibling_key(uint64_t key)
+static inline uint64_t member_sibling_key(uint64_t key)
 {
     return key ^ SECOND_MEMBER_KEY_BIT;
 }
@@ -331,28 +331,28 @@ static_assert(sizeof(struct membership) == 16 + 2 * MEMBERS_MAX * 16 + sizeof(st
               "membership has no padding");
 
 /* The size of the smallest quorum. Only consensus/ and the functions below use it. */
-static inline unsigned quorum_size(unsigned n_voters)
+static inline unsigned membership_quorum_size(unsigned n_voters)
 {
     return n_voters / 2 + 1;
 }
 
 /* Returns how many of the `n_working` voters may still fail before the rest is no quorum. The
  * result is negative if they are no quorum now. */
-static inline int failures_tolerated(unsigned n_voters, unsigned n_working)
+static inline int membership_failures_tolerated(unsigned n_voters, unsigned n_working)
 {
-    return (int)n_working - (int)quorum_size(n_voters);
+    return (int)n_working - (int)membership_quorum_size(n_voters);
 }
 
 /* Returns true if `n` of a group's `n_voters` voters are a quorum. Any two quorums share a voter.
  * This says nothing about the number of copies. */
-static inline bool has_quorum(unsigned n_voters, unsigned n)
+static inline bool membership_is_majority(unsigned n_voters, unsigned n)
 {
-    return failures_tolerated(n_voters, n) >= 0;
+    return membership_failures_tolerated(n_voters, n) >= 0;
 }
 
 static inline bool membership_has_quorum(const struct membership *m, unsigned n)
 {
-    return has_quorum(m->n_voters, n);
+    return membership_is_majority(m->n_voters, n);
 }
 
 /* Returns true if the voters other than `n_absent` of them are a quorum. */

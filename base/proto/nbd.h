@@ -259,7 +259,7 @@ struct nbd_extended_request {
 } NBD_PACKED;
 static_assert(sizeof(struct nbd_extended_request) == 32, "as on the wire");
 
-/* The payload of BLOCK_STATUS, with the only context that this server has. */
+/* The payload of BLOCK_STATUS, if it names one context. */
 struct nbd_status_payload {
     uint64_t length;
     uint32_t context;

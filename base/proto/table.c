@@ -4,7 +4,7 @@
 
 #include <errno.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
 
@@ -15,7 +15,7 @@ size_t table_bytes(const struct group_table *t)
 
 struct group_table *table_copy(const struct group_table *t)
 {
-    return t ? memcpy(calloc_must(1, table_bytes(t)), t, table_bytes(t)) : NULL;
+    return t ? memcpy(must_calloc(1, table_bytes(t)), t, table_bytes(t)) : NULL;
 }
 
 static const char hex_digits[] = "0123456789abcdef";
@@ -103,7 +103,7 @@ unsigned table_count_pins(const struct group_table *t, uint64_t slot)
 
 static bool name_field_is_valid(const char name[NAME_MAX_BYTES], bool has_name)
 {
-    return text_is_ascii(name, NAME_MAX_BYTES) && (has_name ? name_is_valid(name) : !name[0]);
+    return text_is_ascii(name, NAME_MAX_BYTES) && (has_name ? parse_is_valid_name(name) : !name[0]);
 }
 
 static bool row_is_valid(const struct snapshot_row *row)
@@ -256,7 +256,7 @@ struct group_table *table_apply(const struct group_table *t, const struct table_
     const char *why;
     if (table_check(t, c, &why) < 0)
         c = &keep;
-    struct group_table *to = calloc_must(1, sizeof *to + table_bytes(t) + sizeof to->row[0]);
+    struct group_table *to = must_calloc(1, sizeof *to + table_bytes(t) + sizeof to->row[0]);
     to->version = m->label.table_version;
     copy_rows(to, t, c);
     if (c->verb == TABLE_SNAPSHOT) {

@@ -11,7 +11,7 @@
  *   sending an entry. */
 #include "base/rpc/server_internal.h"
 
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/mark.h"
 
 /* A smaller backlog is ignored even when memory is short. */

@@ -7,10 +7,10 @@
 #include <stdatomic.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/rpc/findings.h"
 #include "base/util/crc32c.h"
 #include "base/util/hash.h"
+#include "base/util/must.h"
 #include "base/util/version.h"
 
 struct book {
@@ -46,7 +46,7 @@ uint64_t book_hash(const void *p, size_t len)
 
 struct book *book_new(const struct uuid *cluster)
 {
-    struct book *b = calloc_must(1, sizeof *b);
+    struct book *b = must_calloc(1, sizeof *b);
     b->cluster = *cluster;
     b->gate = book_gate_new();
     b->findings = findings_new();
@@ -156,8 +156,8 @@ static bool merge(struct book *b, struct node n)
     /* A thread that sees the new digest also sees the removal. */
     b->digest += book_hash(&n, sizeof n) - (entry ? book_hash(entry, sizeof *entry) : 0);
     if (!entry) {
-        entry = calloc_must(1, sizeof *entry);
-        b->nodes = realloc_must(b->nodes, (b->n_nodes + 1) * sizeof(struct node *));
+        entry = must_calloc(1, sizeof *entry);
+        b->nodes = must_realloc(b->nodes, (b->n_nodes + 1) * sizeof(struct node *));
         b->nodes[b->n_nodes++] = entry;
         hash_put(&b->by_identity, key_of(b, &n.identity), entry);
     }

@@ -6,7 +6,7 @@
 #include <stdatomic.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 
 struct book_gate {
@@ -31,7 +31,7 @@ static void unlock(const struct book_gate *g)
 
 struct book_gate *book_gate_new(void)
 {
-    struct book_gate *g = calloc_must(1, sizeof *g);
+    struct book_gate *g = must_calloc(1, sizeof *g);
     g->open_until_ns = UINT64_MAX;
     pthread_mutex_init(&g->lock, NULL);
     return g;
@@ -55,7 +55,7 @@ enum book_gate_state book_gate_state(const struct book_gate *g)
 static void begin_waiting(struct book_gate *g, enum book_gate_state state)
 {
     g->state = state;
-    because(&g->reason, "it is asking the other hosts which keys were removed");
+    why_set(&g->reason, "it is asking the other hosts which keys were removed");
 }
 
 void book_gate_close(struct book_gate *g)
@@ -124,7 +124,7 @@ void book_gate_add_hint(struct book_gate *g, const struct node *n)
         /* A full table must not keep a correct address out for good. */
         if (i == BOOK_GATE_HINTS_MAX)
             g->n_hints = 0;
-        g->hints = realloc_must(g->hints, (g->n_hints + 1) * sizeof *n);
+        g->hints = must_realloc(g->hints, (g->n_hints + 1) * sizeof *n);
         g->hints[g->n_hints++] = *n;
     }
     unlock(g);
@@ -156,7 +156,7 @@ void book_gate_note_probe(struct book_gate *g, uint32_t index, uint64_t now_ns, 
 {
     lock(g);
     if (index >= g->n_probes)
-        g->probes = realloc_must(g->probes, (index + 1) * sizeof *g->probes);
+        g->probes = must_realloc(g->probes, (index + 1) * sizeof *g->probes);
     while (index >= g->n_probes)
         g->probes[g->n_probes++] = (struct book_gate_probe){0};
     struct book_gate_probe *p = &g->probes[index];

@@ -4,8 +4,8 @@
 
 #include "base/rpc/principal.h"
 #include "base/util/json.h"
-#include "base/util/log.h"
 #include "base/util/text.h"
+#include "base/util/uuid.h"
 #include "base/util/version.h"
 
 const char *node_role_name(enum node_role role)
@@ -27,7 +27,7 @@ static json_t *principal_to_json(const struct principal *p)
                      (json_int_t)p->life_s, "expires_s", (json_int_t)p->expires_s, "rack", p->rack);
 }
 
-json_t *node_to_json(const struct node *n)
+json_t *book_node_to_json(const struct node *n)
 {
     char id[37];
     return json_pack("{s:s, s:s, s:s, s:s, s:I, s:b, s:i, s:i, s:o, s:o, s:o*}", "id",
@@ -59,7 +59,7 @@ static bool principal_from_json(json_t *json, struct principal *p)
     return pki_digest_parse(key, (void *)p->key) && take_text(p->rack, rack, sizeof p->rack);
 }
 
-const char *node_from_json(json_t *json, struct node *ret)
+const char *book_node_from_json(json_t *json, struct node *ret)
 {
     const char *id, *role, *name, *host, *address = "", *client_address = "";
     json_int_t version = 0, level_min = 0, level_max = 0;
@@ -123,7 +123,7 @@ json_t *book_to_json(const struct book *b)
     struct node n;
     json_t *nodes = json_array();
     for (uint32_t i = 0; book_get(b, i, &n); i++)
-        json_array_append_new(nodes, node_to_json(&n));
+        json_array_append_new(nodes, book_node_to_json(&n));
     return json_pack("{s:s, s:o, s:o}", "cluster", uuid_format(book_cluster(b), id), "settings",
                      settings_to_json(book_settings(b)), "nodes", nodes);
 }
@@ -144,13 +144,13 @@ const char *book_merge_json(struct book *b, json_t *json)
     /* A higher level may have new kinds of nodes. A client host must still find the others, because
      * the level rises without regard to its build. */
     json_array_foreach(nodes, i, item) {
-        const char *why = node_from_json(item, &n);
+        const char *why = book_node_from_json(item, &n);
         if (why && settings.level <= LEVEL_MAX)
             return why;
     }
     book_merge_settings(b, &settings);
     json_array_foreach(nodes, i, item)
-        if (!node_from_json(item, &n))
+        if (!book_node_from_json(item, &n))
             book_merge(b, &n);
     return NULL;
 }

@@ -6,8 +6,8 @@
 
 #include "base/io/error.h"
 #include "base/rpc/principal.h"
-#include "base/util/log.h"
 #include "base/util/mark.h"
+#include "base/util/uuid.h"
 
 #define CANNOT_CONNECT "cannot connect: "
 #define GATE_POLL_MIN_NS (5 * NS_PER_MS)

@@ -10,7 +10,7 @@
 #define DRAFT_PREFIX "incomplete-restore-"
 #define DRAFT_ADVICE "finish the restore, or give the volume another name with qbd volume rename"
 
-static inline bool name_is_draft(const char *name)
+static inline bool draft_has_prefix(const char *name)
 {
     return strncmp(name, DRAFT_PREFIX, strlen(DRAFT_PREFIX)) == 0;
 }

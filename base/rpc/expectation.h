@@ -31,7 +31,7 @@ static inline int expectation_check(json_t *expected, const json_t *present, str
         bool is_lower = expectation_is_limit(key) && json_is_integer(now) &&
                         json_integer_value(now) < json_integer_value(old);
         if (!is_lower && !json_equal(old, now))
-            return because(why,
+            return why_set(why,
                            "it has changed meanwhile: '%.40s' is now %.100s instead of %.100s; "
                            "check it, and then try again",
                            key, expectation_text(now).text, expectation_text(old).text);

@@ -5,7 +5,7 @@
 #include <pthread.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 
 struct findings {
     pthread_mutex_t mutex;
@@ -14,7 +14,7 @@ struct findings {
 
 struct findings *findings_new(void)
 {
-    struct findings *f = calloc_must(1, sizeof *f);
+    struct findings *f = must_calloc(1, sizeof *f);
     pthread_mutex_init(&f->mutex, NULL);
     f->json = json_object();
     return f;

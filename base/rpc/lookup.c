@@ -5,7 +5,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 
 struct question {
     struct list link;
@@ -24,7 +24,7 @@ static void add_claims(struct lookup *l, const struct find_reply *r, bool from_d
         if (i == LOOKUP_CLAIMS_MAX)
             continue;
         if (i == l->n_claims) {
-            l->claim = realloc_must(l->claim, ++l->n_claims * sizeof *l->claim);
+            l->claim = must_realloc(l->claim, ++l->n_claims * sizeof *l->claim);
             l->claim[i] = (struct claim){.found = *f};
         } else if (membership_is_later(&f->membership, &l->claim[i].found.membership)) {
             l->claim[i].found = *f;
@@ -97,7 +97,7 @@ static uint32_t ask_all(struct lookup *l, enum node_role role, rpc_done_fn *done
     struct node node;
     uint32_t n = 0;
     for (uint32_t cursor = 0; book_next(l->book, role, &cursor, &node); n++) {
-        struct question *q = calloc_must(1, sizeof *q);
+        struct question *q = must_calloc(1, sizeof *q);
         *q = (struct question){.lookup = l, .to = node.identity, .is_pending = true};
         list_push_back(&l->questions, &q->link);
         rpc_call(l->rpc, &q->to, &m, LOOKUP_TIMEOUT_NS, done, q);

@@ -3,8 +3,8 @@
 #include "base/rpc/principal.h"
 
 #include "base/proto/client_list.h"
-#include "base/util/log.h"
 #include "base/util/text.h"
+#include "base/util/uuid.h"
 
 #define HOST_PREFIX "host:" /* No rack has a colon in its name. */
 

@@ -12,10 +12,10 @@
 #include <stdlib.h>
 
 #include "base/rpc/dialer.h"
-#include "base/io/error.h"
 #include "base/tls/tls.h"
 #include "base/util/crc32c.h"
 #include "base/util/hash.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 
 #define IDLE_NS (5 * NS_PER_S) /* Longer than the intervals of all regular polls. */
@@ -198,7 +198,7 @@ static void on_closed(struct dialer *d)
 
 static struct channel *channel_new(struct remote *remote, unsigned shard, const char *address)
 {
-    struct channel *ch = calloc_must(1, sizeof *ch);
+    struct channel *ch = must_calloc(1, sizeof *ch);
     *ch = (struct channel){.remote = remote, .shard = shard, .idle.fn = on_idle};
     TEXT_SET(ch->address, address);
     list_init(&ch->calls);
@@ -277,7 +277,7 @@ static struct remote *remote_of(struct rpc *rpc, const struct uuid *identity)
     for (; (remote = hash_get(&rpc->remotes_by_identity, key)); key++)
         if (uuid_same_disk(&remote->identity, identity))
             return remote;
-    remote = calloc_must(1, sizeof *remote);
+    remote = must_calloc(1, sizeof *remote);
     *remote = (struct remote){.rpc = rpc, .identity = *identity, .n_shards = 1};
     list_push_back(&rpc->remotes, &remote->link);
     hash_put(&rpc->remotes_by_identity, key, remote);
@@ -294,7 +294,7 @@ void rpc_call(struct rpc *rpc, const struct uuid *to, const struct msg *m, uint6
     assert(wire_frame_bound(m) <= sizeof frame);
     size_t len = wire_encode(&request, 0, frame);
 
-    struct call *c = calloc_must(1, sizeof *c + len);
+    struct call *c = must_calloc(1, sizeof *c + len);
     *c = (struct call){.rpc = rpc,
                        .timer.fn = on_call_timer,
                        .began_ns = io_now(rpc->self.reactor),
@@ -337,7 +337,7 @@ void rpc_postpone(struct rpc *rpc, uint64_t by_ns)
 struct rpc *rpc_new(struct reactor *r, const struct book *book, const struct node *self,
                     struct tls *tls)
 {
-    struct rpc *rpc = calloc_must(1, sizeof *rpc);
+    struct rpc *rpc = must_calloc(1, sizeof *rpc);
     *rpc = (struct rpc){.self = endpoint_of(r, book, self, tls)};
     list_init(&rpc->calls);
     list_init(&rpc->remotes);

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "base/util/must.h"
 
 /* A caller is congested with this much in the queue. With four times as much in the queue, all
  * callers that have a reply in it are congested. */
@@ -30,7 +31,7 @@ static void enqueue(struct caller *c, const struct msg *m, const struct segment 
 {
     MARK("server: a reply waits for the socket");
     struct queued_reply *q =
-        realloc_must(NULL, sizeof *q + (n + 1) * sizeof *blocks + wire_frame_bound(m));
+        must_realloc(NULL, sizeof *q + (n + 1) * sizeof *blocks + wire_frame_bound(m));
     *q = (struct queued_reply){.caller = c, .n_segments = n + 1};
     for (unsigned i = 0; i < n; i++) {
         q->segment[i + 1] = blocks[i];

@@ -7,7 +7,8 @@
 
 #include "base/rpc/principal.h"
 #include "base/util/crc32c.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 
 #define STALLED_NS NS_PER_S
@@ -163,7 +164,7 @@ static void remove_caller(struct caller *c)
 
 static struct caller *caller_new(const struct server *s)
 {
-    return calloc_must(1, max_u64(sizeof(struct caller), s->handler->caller_bytes));
+    return must_calloc(1, max_u64(sizeof(struct caller), s->handler->caller_bytes));
 }
 
 static struct caller *begin_link(struct caller *c, const struct msg *m)

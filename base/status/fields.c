@@ -4,8 +4,8 @@
 
 #include <stdlib.h>
 
-#include "base/io/error.h"
-#include "base/util/log.h"
+#include "base/util/must.h"
+#include "base/util/uuid.h"
 
 static size_t *count_of(const struct field *list, const void *s)
 {
@@ -88,7 +88,7 @@ static bool decode(const struct field *f, const json_t *value, void *to, const c
         break;
     }
     size_t n = *count_of(f, to) = json_array_size(value);
-    memcpy(at, &(void *){calloc_must(n, f->item_bytes)}, sizeof(void *));
+    memcpy(at, &(void *){must_calloc(n, f->item_bytes)}, sizeof(void *));
     for (size_t i = 0; i < n; i++) {
         const char *key = fields_decode(f->item, json_array_get(value, i), item_of(f, to, i));
         *bad_key = key ? key : *bad_key;

@@ -5,7 +5,7 @@
 
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 
 const struct field status_identity_fields[] = {{.type = FIELD_UUID}, {0}};
 static const struct field thread_fields[] = {{.type = FIELD_INT}, {0}};
@@ -129,7 +129,7 @@ static const struct field manager_fields[] = {
 
 struct member_detail *status_decode_member(json_t *json)
 {
-    struct member_detail *d = calloc_must(1, sizeof *d);
+    struct member_detail *d = must_calloc(1, sizeof *d);
     d->json = json;
     d->bad_key = fields_decode(member_fields, json, d);
     /* Without the stalls that the holder sees, every voter would seem to work. */

@@ -28,7 +28,7 @@ static int openssl_because(struct why *why, const char *what)
     const char *reason =
         ERR_SYSTEM_ERROR(error) ? strerror(ERR_GET_REASON(error)) : ERR_reason_error_string(error);
     ERR_clear_error();
-    return because(why, "%s: %s", what, reason ? reason : "OpenSSL failed");
+    return why_set(why, "%s: %s", what, reason ? reason : "OpenSSL failed");
 }
 
 struct pki_digest pki_digest(const void *data, size_t len)
@@ -138,7 +138,7 @@ static EVP_PKEY *key_of_csr(const char *text, struct why *why)
     EVP_PKEY *key = csr ? X509_REQ_get_pubkey(csr) : NULL;
     if (!key || !EVP_PKEY_get_group_name(key, curve, sizeof curve, NULL) ||
         strcmp(curve, SN_X9_62_prime256v1) != 0 || X509_REQ_verify(csr, key) != 1) {
-        because(why, "the certificate signing request is not valid; it must be in PEM format and "
+        why_set(why, "the certificate signing request is not valid; it must be in PEM format and "
                      "signed with its own P-256 key");
         ERR_clear_error();
         EVP_PKEY_free(key);
@@ -256,19 +256,19 @@ static int host_names(const struct pki_request *r, char *text, size_t cap, struc
 {
     size_t n = 0;
     if (is_reserved(r->name))
-        return because(why, "the name %s is reserved; choose another name", r->name);
+        return why_set(why, "the name %s is reserved; choose another name", r->name);
     if (strcmp(r->kind->unit, "manager") == 0)
         n = (size_t)snprintf(text, cap, "DNS:%s", PKI_MANAGER_NAME);
     for (unsigned i = 0; r->kind->server && i < r->n_hosts; i++) {
         const char *h = r->host[i];
         if (!*h || is_reserved(h) ||
             h[strspn(h, "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789.:_-")])
-            return because(why, "'%s' is not a valid host name or IP address", h);
+            return why_set(why, "'%s' is not a valid host name or IP address", h);
         bool is_address = strchr(h, ':') || !h[strspn(h, "0123456789.")];
         n += (size_t)snprintf(text + n, cap - n, "%s%s:%s", n ? "," : "", is_address ? "IP" : "DNS",
                               h);
         if (n >= cap)
-            return because(why, "the list of host names is too long");
+            return why_set(why, "the list of host names is too long");
     }
     return 0;
 }
@@ -287,7 +287,7 @@ static char *sign(X509 *ca, EVP_PKEY *ca_key, EVP_PKEY *key, const struct pki_re
     if (host_names(r, hosts, sizeof hosts, why) < 0)
         return NULL;
     if (X509_cmp_current_time(X509_get0_notAfter(ca)) < 0) {
-        because(why, "the certificate authority has expired, so its certificates are not accepted; "
+        why_set(why, "the certificate authority has expired, so its certificates are not accepted; "
                      "create a new authority (see docs/reference/tls.md)");
         return NULL;
     }
@@ -354,7 +354,7 @@ int pki_verify(const char *certificate, const char *trusted, struct why *why)
     if (!x || !store || !ctx || !X509_STORE_CTX_init(ctx, store, x, NULL))
         err = openssl_because(why, "cannot parse the certificate");
     else if (X509_verify_cert(ctx) != 1)
-        err = because(why, "%s", X509_verify_cert_error_string(X509_STORE_CTX_get_error(ctx)));
+        err = why_set(why, "%s", X509_verify_cert_error_string(X509_STORE_CTX_get_error(ctx)));
     BIO_free(bio);
     X509_STORE_CTX_free(ctx);
     X509_STORE_free(store);

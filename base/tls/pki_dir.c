@@ -36,7 +36,7 @@ char *pki_read(const char *dir, const char *name, struct why *why)
     size_t cap = 0;
     FILE *f = file_open_stream(path.s);
     if (!f || getdelim(&text, &cap, 0, f) < 0) {
-        because(why, "%s: %s", path.s, f && feof(f) ? "the file is empty" : error_text(-errno));
+        why_set(why, "%s: %s", path.s, f && feof(f) ? "the file is empty" : error_text(-errno));
         free(text);
         text = NULL;
     }
@@ -51,11 +51,11 @@ int pki_write(const char *dir, const char *name, const char *text, struct why *w
     struct stat st;
     int err = file_make_dir(dir, 0700);
     if (err && err != -EEXIST)
-        return because(why, "cannot create %s: %s", dir, error_text(err));
+        return why_set(why, "cannot create %s: %s", dir, error_text(err));
     bool is_shared = stat(dir, &st) == 0 && (st.st_mode & ALLPERMS) == FILE_SHARED_DIR_MODE;
     mode_t key_mode = is_shared ? 0640 : 0600;
     err = file_replace(dir, basename(path.s), strstr(name, "-key") ? key_mode : 0644, "%s", text);
-    return err ? because(why, "cannot write %s: %s", path.s, error_text(err)) : 0;
+    return err ? why_set(why, "cannot write %s: %s", path.s, error_text(err)) : 0;
 }
 
 int pki_authority_load(const char *dir, struct pki_authority *ret, struct why *why)
@@ -103,12 +103,12 @@ int pki_init(const char *dir, int days, struct why *why)
 {
     struct pki_authority a;
     if (access(pki_path(dir, "ca-key").s, F_OK) == 0)
-        return because(why,
+        return why_set(why,
                        "%s already contains a certificate authority; a new authority would "
                        "invalidate all its certificates (to replace it, remove ca-key.pem first)",
                        dir);
     if (errno != ENOENT)
-        return because(why, "cannot determine whether %s contains a certificate authority: %s", dir,
+        return why_set(why, "cannot determine whether %s contains a certificate authority: %s", dir,
                        strerror(errno));
     if (pki_authority_new(days, &a, why) < 0)
         return -1;
@@ -137,6 +137,6 @@ int pki_issue(const char *dir, const struct pki_request *r, struct why *why)
 {
     char to[PATH_MAX];
     if (snprintf(to, sizeof to, "%s/%s", dir, r->name) >= (int)sizeof to)
-        return because(why, "the path %.100s... is too long", dir);
+        return why_set(why, "the path %.100s... is too long", dir);
     return pki_issue_to(dir, to, r, why);
 }

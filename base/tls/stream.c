@@ -13,7 +13,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 
 /* The output space that one SSL_write() may need: the data, the overhead of 32 records (a client
  * may ask for records of 512 bytes), a KeyUpdate and an alert. */
@@ -82,7 +82,7 @@ static void make_methods(void)
     source = BIO_meth_new(BIO_get_new_index() | BIO_TYPE_SOURCE_SINK, "qbd TLS input");
     sink = BIO_meth_new(BIO_get_new_index() | BIO_TYPE_SOURCE_SINK, "qbd TLS output");
     if (!source || !sink)
-        error_out_of_memory();
+        must_fail();
     BIO_meth_set_create(source, bio_created);
     BIO_meth_set_read(source, source_read);
     BIO_meth_set_ctrl(source, source_control);

@@ -131,7 +131,7 @@ static int read_keys(const char *path, struct psk_list **ret, struct why *why)
     FILE *f = fopen(path, "re");
     if (!f) {
         err = -errno;
-        because(why, "%s: %s", path, strerror(-err));
+        why_set(why, "%s: %s", path, strerror(-err));
         return err;
     }
     while (!err && fgets(line, sizeof line, f)) {
@@ -141,15 +141,15 @@ static int read_keys(const char *path, struct psk_list **ret, struct why *why)
         if (line[0] == '#' || line[strspn(line, "\r\n")] == 0)
             continue;
         if (!parse_psk(line, &p) || number >= PSK_FILE_MAX)
-            because(why,
+            why_set(why,
                     "%s:%u: invalid key; expected NAME:HEX with at most %d key bytes, as psktool "
                     "writes it",
                     path, number, PSK_KEY_MAX);
         else if (has_psk(l, p.name))
-            because(why, "%s:%u: duplicate key %s; remove one of the two lines", path, number,
+            why_set(why, "%s:%u: duplicate key %s; remove one of the two lines", path, number,
                     p.name);
         else if (!(l = add_psk(l, &p)))
-            because(why, "out of memory");
+            why_set(why, "out of memory");
         else
             continue;
         err = -EINVAL;
@@ -158,7 +158,7 @@ static int read_keys(const char *path, struct psk_list **ret, struct why *why)
     OPENSSL_cleanse(line, sizeof line);
     OPENSSL_cleanse(&p, sizeof p);
     if (!err && !l) {
-        because(why, "%s: the file contains no key", path);
+        why_set(why, "%s: the file contains no key", path);
         err = -EINVAL;
     }
     if (err)
@@ -195,7 +195,7 @@ static int file_problem(const char *path, struct why *why)
     FILE_PIN pin = file_pin(path);
     int err = pin.fd < 0 || access(pin.path, R_OK) < 0 ? -errno : -EINVAL;
     const char *reason = err != -EINVAL ? error_text(err) : ERR_reason_error_string(e);
-    because(why, "%s: %s", path, reason ? reason : "cannot parse the file");
+    why_set(why, "%s: %s", path, reason ? reason : "cannot parse the file");
     ERR_clear_error();
     return err;
 }
@@ -331,7 +331,7 @@ static int read_all(const struct tls *t, struct contexts *ret, struct why *why)
     struct contexts c = {t->connects_alone ? NULL : new_context(t),
                          t->cluster ? new_context(t) : NULL};
     int err = -ENOMEM;
-    because(why, "cannot set up TLS: OpenSSL lacks a required protocol version or cipher");
+    why_set(why, "cannot set up TLS: OpenSSL lacks a required protocol version or cipher");
     if ((c.server || t->connects_alone) && (c.client || !t->cluster))
         err = c.server ? fill_server(t, c.server, why) : 0;
     if (!err && c.client)
@@ -348,7 +348,7 @@ int tls_new(const struct tls_options *o, struct tls **ret, struct why *why)
     pthread_once(&once, begin_once);
     struct tls *t = calloc(1, sizeof *t);
     if (!t) {
-        because(why, "out of memory");
+        why_set(why, "out of memory");
         return -ENOMEM;
     }
     pthread_mutex_init(&t->lock, NULL);
@@ -360,7 +360,7 @@ int tls_new(const struct tls_options *o, struct tls **ret, struct why *why)
                  o->certificates ? o->certificates : "") >= PATH_BYTES ||
         snprintf(t->psk_file, sizeof t->psk_file, "%s", o->psk_file ? o->psk_file : "") >=
             PATH_BYTES) {
-        because(why, "the path of the TLS credentials is too long");
+        why_set(why, "the path of the TLS credentials is too long");
         err = -ENAMETOOLONG;
     }
     if (!err)

@@ -51,7 +51,7 @@ bool address_is_unusable(int err)
 /* The errors are those of io_listen(). */
 int address_parse(const char *s, enum address_use use, struct addresses *ret)
 {
-    const char *path = address_unix_path(s);
+    const char *path = parse_unix_path(s);
     struct host_port parts;
     char port[8];
     if (path)

@@ -80,12 +80,12 @@ struct postponed {
 
 /* See transfer.c. */
 struct transfer {
-    struct offload_job job;
+    struct offload_task task;
     /* Only the reactor uses these fields. */
     struct uconn *conn;
     size_t record_bytes; /* The unsent bytes of the TLS stream at the start. */
     struct postponed send, recv;
-    /* The I/O thread owns the rest while the job runs. */
+    /* The I/O thread owns the rest while the task runs. */
     int fd;
     struct tls_stream *tls;
     int send_err, recv_err; /* 0 or -errno. With -EAGAIN, the socket is full or empty. */

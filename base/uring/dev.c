@@ -29,7 +29,7 @@
 #include <unistd.h>
 
 #include "base/io/error.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 
 #define LOCK_POLL_MS 5
 #define RETRIES_MAX 16

@@ -8,7 +8,7 @@
  *   only gets its size: it is neither allocated nor zero-filled.
  * - A complete, still unused file from an earlier attempt is adopted. A file that contains data
  *   is never changed.
- * - A helper thread accesses only its own job and, under the lock, the list of finished jobs.
+ * - A helper thread accesses only its own task and, under the lock, the list of finished tasks.
  *   All other state belongs to the reactor. */
 #include "base/uring/uring_internal.h"
 
@@ -29,13 +29,13 @@
 
 #define FILL_BYTES (1u << 20)
 
-struct create_job {
-    struct list link; /* in uring.jobs, then in uring.jobs_done */
+struct create_task {
+    struct list link; /* in uring.tasks, then in uring.tasks_done */
     struct uring *u;
     struct dev_create_op *op;
     pthread_t thread;
     /* The data directory's descriptor. It stays open as long as the struct dir, which outlives
-     * its jobs. */
+     * its tasks. */
     int dir_fd;
     char name[NAME_MAX_BYTES];
     uint64_t size_bytes;
@@ -52,7 +52,7 @@ static bool is_zero(const uint8_t *p, size_t n)
 
 /* Returns the offset of the first block at or after `off` that may hold data, or the file's size if
  * there is none. */
-static uint64_t skip_hole(const struct create_job *j, int fd, uint64_t off)
+static uint64_t skip_hole(const struct create_task *j, int fd, uint64_t off)
 {
     off_t data = lseek(fd, (off_t)off, SEEK_DATA);
     if (data < 0)
@@ -62,7 +62,7 @@ static uint64_t skip_hole(const struct create_job *j, int fd, uint64_t off)
 
 /* Writes zeroes over the whole file. With `check`, reads the file instead and returns -EEXIST if
  * it contains other data. */
-static int zero_fill(struct create_job *j, int fd, bool check)
+static int zero_fill(struct create_task *j, int fd, bool check)
 {
     void *piece;
     if (posix_memalign(&piece, BLOCK_SIZE, FILL_BYTES))
@@ -70,7 +70,7 @@ static int zero_fill(struct create_job *j, int fd, bool check)
     memset(piece, 0, FILL_BYTES);
     int err = 0;
     for (uint64_t off = 0; off < j->size_bytes;) {
-        if (atomic_load_explicit(&j->u->jobs_cancel, memory_order_relaxed)) {
+        if (atomic_load_explicit(&j->u->tasks_cancel, memory_order_relaxed)) {
             err = -ECANCELED;
             break;
         }
@@ -132,7 +132,7 @@ static void write_in_place(int fd)
 
 /* Gives the temporary file its size and contents, and makes it durable. The lock is taken first and
  * stays with the descriptor. */
-static int fill(struct create_job *j, int fd)
+static int fill(struct create_task *j, int fd)
 {
     if (flock(fd, LOCK_EX | LOCK_NB) < 0)
         return -errno;
@@ -152,7 +152,7 @@ static int fill(struct create_job *j, int fd)
 /* Adopts an extent that a daemon created but did not count before it died. Otherwise the store
  * could never grow again. Returns the locked descriptor, or -ENOENT if there is no such file.
  * Returns -EEXIST if the file is locked, contains data or has another size. */
-static int take(struct create_job *j, int parent, const char *leaf)
+static int take(struct create_task *j, int parent, const char *leaf)
 {
     struct stat st;
     int fd = openat(parent, leaf, O_RDWR | O_DIRECT | O_CLOEXEC | O_NOFOLLOW);
@@ -176,7 +176,7 @@ static int take(struct create_job *j, int parent, const char *leaf)
     return fd;
 }
 
-static int make(struct create_job *j)
+static int make(struct create_task *j)
 {
     const char *leaf;
     char tmp[NAME_MAX_BYTES + 4];
@@ -219,7 +219,7 @@ static int make(struct create_job *j)
     return fd;
 }
 
-static const char *explain(const struct create_job *j)
+static const char *explain(const struct create_task *j)
 {
     struct statvfs fs;
     if (j->result == -ENOSPC && fstatvfs(j->dir_fd, &fs) == 0 && fs.f_files > 0 && fs.f_favail == 0)
@@ -230,33 +230,33 @@ static const char *explain(const struct create_job *j)
     return j->result == -EWOULDBLOCK ? "another process is creating the same file" : j->why;
 }
 
-static void *job_run(void *arg)
+static void *creation_run(void *arg)
 {
-    struct create_job *j = arg;
+    struct create_task *j = arg;
     uint64_t one = 1;
     pthread_setname_np(pthread_self(), "qbd-create");
     j->result = make(j);
     j->why = explain(j);
     j->cached_fd = j->result < 0 ? -1 : uring_open_cached(j->dir_fd, j->name, j->result);
-    pthread_mutex_lock(&j->u->jobs_lock);
+    pthread_mutex_lock(&j->u->tasks_lock);
     list_remove(&j->link);
-    list_push_back(&j->u->jobs_done, &j->link);
-    int event = j->u->jobs_event;
-    pthread_mutex_unlock(&j->u->jobs_lock);
+    list_push_back(&j->u->tasks_done, &j->link);
+    int event = j->u->tasks_event;
+    pthread_mutex_unlock(&j->u->tasks_lock);
     while (write(event, &one, sizeof one) < 0 && errno == EINTR)
         ;
     return NULL;
 }
 
-static struct create_job *next_done(struct uring *u)
+static struct create_task *next_done(struct uring *u)
 {
-    pthread_mutex_lock(&u->jobs_lock);
-    struct list *l = list_pop_front(&u->jobs_done);
-    pthread_mutex_unlock(&u->jobs_lock);
-    return l ? container_of(l, struct create_job, link) : NULL;
+    pthread_mutex_lock(&u->tasks_lock);
+    struct list *l = list_pop_front(&u->tasks_done);
+    pthread_mutex_unlock(&u->tasks_lock);
+    return l ? container_of(l, struct create_task, link) : NULL;
 }
 
-static void job_finish(struct create_job *j)
+static void creation_finish(struct create_task *j)
 {
     struct dev_create_op *op = j->op;
     pthread_join(j->thread, NULL);
@@ -280,39 +280,39 @@ static void job_finish(struct create_job *j)
     op->op.fn(&op->op);
 }
 
-static void jobs_arm(struct uring *u)
+static void tasks_arm(struct uring *u)
 {
-    struct io_uring_sqe *sqe = uring_sqe(u, &u->jobs_req);
-    io_uring_prep_read(sqe, u->jobs_event, &u->jobs_count, sizeof u->jobs_count, 0);
-    uring_sqe_set(sqe, &u->jobs_req);
+    struct io_uring_sqe *sqe = uring_sqe(u, &u->tasks_req);
+    io_uring_prep_read(sqe, u->tasks_event, &u->tasks_count, sizeof u->tasks_count, 0);
+    uring_sqe_set(sqe, &u->tasks_req);
 }
 
-static void on_jobs(struct ureq *q, int res, unsigned flags)
+static void on_tasks(struct ureq *q, int res, unsigned flags)
 {
-    struct uring *u = container_of(q, struct uring, jobs_req);
-    struct create_job *j;
+    struct uring *u = container_of(q, struct uring, tasks_req);
+    struct create_task *j;
     if (u->draining)
         return;
-    jobs_arm(u);
+    tasks_arm(u);
     while ((j = next_done(u)))
-        job_finish(j);
+        creation_finish(j);
 }
 
-static int job_start(struct uring *u, struct create_job *j)
+static int creation_start(struct uring *u, struct create_task *j)
 {
-    if (u->jobs_event < 0) {
-        u->jobs_event = eventfd(0, EFD_CLOEXEC);
-        if (u->jobs_event < 0)
+    if (u->tasks_event < 0) {
+        u->tasks_event = eventfd(0, EFD_CLOEXEC);
+        if (u->tasks_event < 0)
             return -errno;
-        u->jobs_req.fn = on_jobs;
-        jobs_arm(u);
+        u->tasks_req.fn = on_tasks;
+        tasks_arm(u);
     }
-    pthread_mutex_lock(&u->jobs_lock);
-    list_push_back(&u->jobs, &j->link);
-    int err = -pthread_create(&j->thread, NULL, job_run, j);
+    pthread_mutex_lock(&u->tasks_lock);
+    list_push_back(&u->tasks, &j->link);
+    int err = -pthread_create(&j->thread, NULL, creation_run, j);
     if (err < 0)
         list_remove(&j->link);
-    pthread_mutex_unlock(&u->jobs_lock);
+    pthread_mutex_unlock(&u->tasks_lock);
     return err;
 }
 
@@ -357,7 +357,7 @@ void uring_dev_create(struct dir *d, const char *name, uint64_t size_bytes,
         fail_later(u, op, -EINVAL);
         return;
     }
-    struct create_job *j = calloc(1, sizeof *j);
+    struct create_task *j = calloc(1, sizeof *j);
     if (!j) {
         fail_later(u, op, -ENOMEM);
         return;
@@ -368,27 +368,28 @@ void uring_dev_create(struct dir *d, const char *name, uint64_t size_bytes,
     j->size_bytes = size_bytes;
     j->sparse = op->sparse;
     strcpy(j->name, name);
-    int err = job_start(u, j);
+    int err = creation_start(u, j);
     if (err < 0) {
         free(j);
         fail_later(u, op, err);
     }
 }
 
-void uring_jobs_drain(struct uring *u)
+void uring_tasks_drain(struct uring *u)
 {
-    atomic_store_explicit(&u->jobs_cancel, true, memory_order_relaxed);
+    atomic_store_explicit(&u->tasks_cancel, true, memory_order_relaxed);
     for (;;) {
-        pthread_mutex_lock(&u->jobs_lock);
-        struct list *l = !list_empty(&u->jobs) ? u->jobs.next : u->jobs_done.next;
-        struct create_job *j = l == &u->jobs_done ? NULL : container_of(l, struct create_job, link);
-        pthread_mutex_unlock(&u->jobs_lock);
+        pthread_mutex_lock(&u->tasks_lock);
+        struct list *l = !list_empty(&u->tasks) ? u->tasks.next : u->tasks_done.next;
+        struct create_task *j =
+            l == &u->tasks_done ? NULL : container_of(l, struct create_task, link);
+        pthread_mutex_unlock(&u->tasks_lock);
         if (!j)
             return;
         pthread_join(j->thread, NULL);
-        pthread_mutex_lock(&u->jobs_lock);
+        pthread_mutex_lock(&u->tasks_lock);
         list_remove(&j->link);
-        pthread_mutex_unlock(&u->jobs_lock);
+        pthread_mutex_unlock(&u->tasks_lock);
         if (j->result >= 0)
             close(j->result);
         if (j->cached_fd >= 0)

@@ -12,7 +12,7 @@
 #include <unistd.h>
 
 #include "base/io/error.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 
 #define BACKLOG 512
 #define RETRY_NS (100 * NS_PER_MS) /* the delay after an accept failed for lack of resources */

@@ -29,21 +29,21 @@ static uint64_t take_cpu_ns(uint64_t *last_ns)
 /* ---- an I/O thread ---- */
 
 /* Returns NULL if the thread must end. */
-static struct offload_job *wait_for_job(struct offload *o)
+static struct offload_task *wait_for_task(struct offload *o)
 {
     pthread_mutex_lock(&o->lock);
     while (list_empty(&o->queued) && !o->ends)
         pthread_cond_wait(&o->has_work, &o->lock);
     struct list *l = list_pop_front(&o->queued);
     pthread_mutex_unlock(&o->lock);
-    return l ? container_of(l, struct offload_job, link) : NULL;
+    return l ? container_of(l, struct offload_task, link) : NULL;
 }
 
-static void finish_job(struct offload *o, struct offload_job *job, uint64_t cpu_ns)
+static void finish_task(struct offload *o, struct offload_task *task, uint64_t cpu_ns)
 {
     pthread_mutex_lock(&o->lock);
     bool is_first = list_empty(&o->finished);
-    list_push_back(&o->finished, &job->link);
+    list_push_back(&o->finished, &task->link);
     o->threads_cpu_ns += cpu_ns;
     if (--o->n_unfinished == 0)
         pthread_cond_signal(&o->has_settled);
@@ -57,9 +57,9 @@ static void *io_thread(void *arg)
     struct offload *o = arg;
     uint64_t cpu_ns = 0;
     pthread_setname_np(pthread_self(), "qbd-io");
-    for (struct offload_job *job; (job = wait_for_job(o));) {
-        job->run(job);
-        finish_job(o, job, take_cpu_ns(&cpu_ns));
+    for (struct offload_task *task; (task = wait_for_task(o));) {
+        task->run(task);
+        finish_task(o, task, take_cpu_ns(&cpu_ns));
     }
     OPENSSL_thread_stop(); /* At the end of the thread, this could race with the process's exit. */
     pthread_mutex_lock(&o->lock);
@@ -71,7 +71,7 @@ static void *io_thread(void *arg)
 
 /* ---- the reactor's side ---- */
 
-static void complete_jobs(void *arg)
+static void complete_tasks(void *arg)
 {
     struct offload *o = arg;
     struct list finished = LIST_INIT(finished), *l;
@@ -80,17 +80,17 @@ static void complete_jobs(void *arg)
         list_push_back(&finished, l);
     pthread_mutex_unlock(&o->lock);
     while ((l = list_pop_front(&finished))) {
-        struct offload_job *job = container_of(l, struct offload_job, link);
-        job->done(job);
+        struct offload_task *task = container_of(l, struct offload_task, link);
+        task->done(task);
     }
 }
 
-void offload_submit(struct offload *o, struct offload_job *job)
+void offload_submit(struct offload *o, struct offload_task *task)
 {
-    o->n_jobs++;
+    o->n_tasks++;
     pthread_mutex_lock(&o->lock);
     assert(o->n_threads > 0);
-    list_push_back(&o->queued, &job->link);
+    list_push_back(&o->queued, &task->link);
     o->n_unfinished++;
     pthread_mutex_unlock(&o->lock);
     pthread_cond_signal(&o->has_work);
@@ -100,7 +100,7 @@ void offload_submit(struct offload *o, struct offload_job *job)
 static bool start_threads(struct offload *o)
 {
     if (o->event < 0)
-        o->event = o->wakeup_new(o->reactor, complete_jobs, o);
+        o->event = o->wakeup_new(o->reactor, complete_tasks, o);
     pthread_mutex_lock(&o->lock);
     while (o->event >= 0 && o->n_threads < o->threads_max && thread_start(io_thread, o) == 0)
         o->n_threads++;
@@ -165,7 +165,7 @@ void offload_end(struct offload *o)
     pthread_cond_broadcast(&o->has_work);
     pthread_mutex_unlock(&o->lock);
     offload_settle(o);
-    complete_jobs(o);
+    complete_tasks(o);
     pthread_mutex_destroy(&o->lock);
     pthread_cond_destroy(&o->has_work);
     pthread_cond_destroy(&o->has_settled);

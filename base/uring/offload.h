@@ -11,9 +11,9 @@
 /* A smaller transfer costs the reactor less than waking a thread does. */
 #define OFFLOAD_MIN_BYTES (32u << 10)
 
-struct offload_job {
-    void (*run)(struct offload_job *job);  /* In an I/O thread. It must not sleep. */
-    void (*done)(struct offload_job *job); /* Afterwards, in the reactor's thread. */
+struct offload_task {
+    void (*run)(struct offload_task *task);  /* In an I/O thread. It must not sleep. */
+    void (*done)(struct offload_task *task); /* Afterwards, in the reactor's thread. */
     struct list link;
 };
 
@@ -27,7 +27,7 @@ struct offload {
     bool acts_saturated;
     int event;        /* It wakes the reactor. It is negative until the first thread starts. */
     size_t min_bytes; /* Transfers from this size on are offloaded. With SIZE_MAX, none are. */
-    uint64_t n_jobs;  /* Since the start. */
+    uint64_t n_tasks; /* Since the start. */
     uint64_t measured_ns, next_measure_ns;
     uint64_t cpu_ns;     /* The CPU time of the reactor's thread at the last measurement. */
     uint64_t polling_ns; /* The time that it has polled since then. */
@@ -42,15 +42,15 @@ struct offload {
 
 void offload_init(struct offload *o, struct reactor *r, offload_wakeup_fn *wakeup_new,
                   const struct uring_options *opt);
-/* Completes all jobs, and ends the threads. */
+/* Completes all tasks, and ends the threads. */
 void offload_end(struct offload *o);
 /* Call it in each iteration. It measures the load from time to time, for offload_adapt(). */
 void offload_tick(struct offload *o, uint64_t now_ns);
 /* Sets min_bytes for a load in percent of one core, and starts the threads when they are needed. */
 void offload_adapt(struct offload *o, uint64_t load_percent);
 /* Queues the work for an I/O thread. The caller keeps it valid until its `done` is called. */
-void offload_submit(struct offload *o, struct offload_job *job);
-/* Waits until all jobs have run. It does not complete them. */
+void offload_submit(struct offload *o, struct offload_task *task);
+/* Waits until all tasks have run. It does not complete them. */
 void offload_settle(struct offload *o);
 
 #endif

@@ -14,7 +14,7 @@
 #include <unistd.h>
 
 #include "base/io/error.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 
 enum command { COMMAND_NONE, COMMAND_OPEN, COMMAND_CALL, COMMAND_RUN, COMMAND_FREE };
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A transfer is one job of an I/O thread (W22). It sends the head of a connection's queue and
+/* A transfer is one task of an I/O thread (W22). It sends the head of a connection's queue and
  * continues its fill, as far as that is possible without waiting. The ring does all waiting.
  *
  * Invariants:
@@ -79,9 +79,9 @@ static void receive_fill(struct transfer *t)
     }
 }
 
-static void run_transfer(struct offload_job *job)
+static void run_transfer(struct offload_task *task)
 {
-    struct transfer *t = container_of(job, struct transfer, job);
+    struct transfer *t = container_of(task, struct transfer, task);
     if (t->sends && t->tls)
         send_records(t);
     else if (t->sends)
@@ -134,9 +134,9 @@ static void resume_receiving(struct uconn *c, const struct transfer *t)
         uconn_present(c);
 }
 
-static void on_transferred(struct offload_job *job)
+static void on_transferred(struct offload_task *task)
 {
-    struct transfer *t = container_of(job, struct transfer, job);
+    struct transfer *t = container_of(task, struct transfer, task);
     struct uconn *c = t->conn;
     c->is_transferring = false;
     c->ops--;
@@ -162,7 +162,7 @@ static void start_transfer(struct uconn *c, bool fills)
     if (!c->transfer)
         c->transfer = uconn_must(malloc(sizeof *c->transfer + IOVS_MAX * sizeof(struct iovec)));
     struct transfer *t = c->transfer;
-    *t = (struct transfer){.job = {.run = run_transfer, .done = on_transferred},
+    *t = (struct transfer){.task = {.run = run_transfer, .done = on_transferred},
                            .conn = c,
                            .record_bytes = c->tls ? tls_stream_unsent(c->tls) : 0,
                            .fd = c->fd,
@@ -174,7 +174,7 @@ static void start_transfer(struct uconn *c, bool fills)
         t->n_iov = uconn_gather(c, t->iov, uconn_send_room(c, SEND_BYTES_MAX), &t->send_bytes);
     c->is_transferring = true;
     c->ops++;
-    offload_submit(&uconn_ring(c)->offload, &t->job);
+    offload_submit(&uconn_ring(c)->offload, &t->task);
 }
 
 bool uconn_offload_send(struct uconn *c)

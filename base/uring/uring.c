@@ -494,11 +494,11 @@ int uring_reactor_new(const struct uring_options *opt, struct reactor **ret, con
     u->polling = opt->polling;
     offload_init(&u->offload, &u->reactor, uring_wakeup_new, opt);
     u->alarm = (struct alarm){.req.fn = on_alarm, .at_ns = UINT64_MAX};
-    u->jobs_event = u->msg_queue_event = -1;
-    pthread_mutex_init(&u->jobs_lock, NULL);
+    u->tasks_event = u->msg_queue_event = -1;
+    pthread_mutex_init(&u->tasks_lock, NULL);
     timer_heap_init(&u->timers);
-    struct list *lists[] = {&u->conns,   &u->listeners, &u->ready,     &u->ready_now, &u->dirty,
-                            &u->signals, &u->jobs,      &u->jobs_done, &u->lookups};
+    struct list *lists[] = {&u->conns,   &u->listeners, &u->ready,      &u->ready_now, &u->dirty,
+                            &u->signals, &u->tasks,     &u->tasks_done, &u->lookups};
     for (unsigned i = 0; i < ARRAY_LEN(lists); i++)
         list_init(lists[i]);
     *ret = &u->reactor;
@@ -531,7 +531,7 @@ static void cancel_all(struct uring *u)
 static void drain(struct uring *u)
 {
     u->draining = true;
-    uring_jobs_drain(u);
+    uring_tasks_drain(u);
     uring_listeners_drain(u);
     uring_conns_drain(u);
     offload_end(&u->offload);
@@ -559,9 +559,9 @@ void uring_reactor_free(struct reactor *r)
         close(s->fd);
         free(s);
     }
-    if (u->jobs_event >= 0)
-        close(u->jobs_event);
-    pthread_mutex_destroy(&u->jobs_lock);
+    if (u->tasks_event >= 0)
+        close(u->tasks_event);
+    pthread_mutex_destroy(&u->tasks_lock);
     timer_heap_free(&u->timers);
     arena_free(u->reactor.arena);
     free(u->batch);

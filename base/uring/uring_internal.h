@@ -71,13 +71,13 @@ struct uring {
     struct list signals;
 
     /* The devices that helper threads are creating. */
-    struct list jobs;
-    pthread_mutex_t jobs_lock; /* protects jobs_done */
-    struct list jobs_done;
-    int jobs_event; /* an eventfd, or -1 until the first job */
-    uint64_t jobs_count;
-    struct ureq jobs_req;
-    atomic_bool jobs_cancel;
+    struct list tasks;
+    pthread_mutex_t tasks_lock; /* protects tasks_done */
+    struct list tasks_done;
+    int tasks_event; /* an eventfd, or -1 until the first task */
+    uint64_t tasks_count;
+    struct ureq tasks_req;
+    atomic_bool tasks_cancel;
     struct list lookups;         /* name lookups whose result has not been collected */
     struct msg_queue *msg_queue; /* shared by the process; NULL if there is only one reactor */
     atomic_bool msg_came; /* The doorbell was rung, and this reactor has not read its queues yet. */
@@ -138,7 +138,7 @@ struct io_op *uring_slow_write(struct dev *d, struct io_op *user);
 /* base/uring/dev_create.c */
 void uring_dev_create(struct dir *d, const char *name, uint64_t size_bytes,
                       struct dev_create_op *op);
-void uring_jobs_drain(struct uring *u);
+void uring_tasks_drain(struct uring *u);
 
 struct uring_dir {
     struct dir dir; /* must be first */

@@ -9,7 +9,7 @@
 #include <sys/eventfd.h>
 #include <unistd.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "base/util/thread.h"
 
 struct work {
@@ -97,7 +97,7 @@ int uring_wakeup_new(struct reactor *r, void (*fn)(void *arg), void *arg)
     int event = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
     if (event < 0)
         return -errno;
-    struct work *w = calloc_must(1, sizeof *w);
+    struct work *w = must_calloc(1, sizeof *w);
     *w = (struct work){
         .req.fn = on_wakeup, .u = uring_of(r), .done = fn, .arg = arg, .event = event};
     poll_event(w);

@@ -8,7 +8,7 @@
 
 #define DIGITS "0123456789"
 
-bool name_is_valid(const char *name)
+bool parse_is_valid_name(const char *name)
 {
     static const char allowed[] =
         "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.";
@@ -94,15 +94,15 @@ bool parse_snapshot_name(const char *text, char volume[NAME_MAX_BYTES],
                          char snapshot[NAME_MAX_BYTES])
 {
     size_t len = strcspn(text, "@");
-    if (!text[len] || len >= NAME_MAX_BYTES || !name_is_valid(text + len + 1))
+    if (!text[len] || len >= NAME_MAX_BYTES || !parse_is_valid_name(text + len + 1))
         return false;
     memcpy(volume, text, len);
     volume[len] = '\0';
     memcpy(snapshot, text + len + 1, strlen(text + len + 1) + 1);
-    return name_is_valid(volume);
+    return parse_is_valid_name(volume);
 }
 
-const char *address_unix_path(const char *address)
+const char *parse_unix_path(const char *address)
 {
     return strncmp(address, "unix:", 5) == 0 ? address + 5 : NULL;
 }
@@ -112,7 +112,7 @@ int parse_host_port(const char *s, struct host_port *ret)
     bool is_v6 = s[0] == '[';
     const char *host = s + is_v6, *separator = is_v6 ? "]:" : ":", *end = strstr(host, separator);
     uint64_t port = 0;
-    if (address_unix_path(s) || !end || end == host || (size_t)(end - host) >= sizeof ret->host ||
+    if (parse_unix_path(s) || !end || end == host || (size_t)(end - host) >= sizeof ret->host ||
         parse_decimal(end + strlen(separator), 0, UINT16_MAX, &port) < 0)
         return -EINVAL;
     *ret = (struct host_port){.port = (uint16_t)port, .is_v6 = is_v6};
@@ -120,7 +120,7 @@ int parse_host_port(const char *s, struct host_port *ret)
     return 0;
 }
 
-void format_host_port(char ret[ADDRESS_MAX_BYTES], const char *host, unsigned port)
+void parse_join_host_port(char ret[ADDRESS_MAX_BYTES], const char *host, unsigned port)
 {
     memset(ret, 0, ADDRESS_MAX_BYTES);
     snprintf(ret, ADDRESS_MAX_BYTES, strchr(host, ':') ? "[%s]:%u" : "%s:%u", host, port);

@@ -7,7 +7,7 @@
 
 #define NAME_RULE "use 1 to 63 letters, digits, '-', '_' and '.', and do not begin with '-' or '.'"
 /* Returns true if the name follows NAME_RULE. Such a name is safe in messages, paths and URIs. */
-bool name_is_valid(const char *name);
+bool parse_is_valid_name(const char *name);
 /* The name of each snapshot that qbd backup takes for itself begins with this text. */
 #define BACKUP_SNAPSHOT_PREFIX "backup-"
 /* Splits VOLUME@NAME. Returns false unless both names are valid. */
@@ -30,8 +30,8 @@ struct host_port {
 };
 /* Splits "HOST:PORT" or "[V6]:PORT". */
 MUST_USE int parse_host_port(const char *s, struct host_port *ret);
-void format_host_port(char ret[ADDRESS_MAX_BYTES], const char *host, unsigned port);
+void parse_join_host_port(char ret[ADDRESS_MAX_BYTES], const char *host, unsigned port);
 /* Returns the path in "unix:PATH", or NULL for another address. */
-const char *address_unix_path(const char *address);
+const char *parse_unix_path(const char *address);
 
 #endif

@@ -37,12 +37,6 @@ static inline void text_set_sentence(char *field, const char *text, size_t size)
 }
 #define TEXT_SET_SENTENCE(field, text) text_set_sentence(field, text, sizeof(field))
 
-static inline bool bytes_are_zero(const void *p, size_t n)
-{
-    const uint8_t *bytes = p;
-    return n == 0 || (bytes[0] == 0 && memcmp(bytes, bytes + 1, n - 1) == 0);
-}
-
 static inline bool text_is_canonical(const char *field, size_t size)
 {
     size_t n = 0;

@@ -39,6 +39,12 @@ struct uuid {
     uint8_t b[16];
 };
 
+static inline bool bytes_are_zero(const void *p, size_t n)
+{
+    const uint8_t *bytes = p;
+    return n == 0 || (bytes[0] == 0 && memcmp(bytes, bytes + 1, n - 1) == 0);
+}
+
 static inline bool uuid_equal(const struct uuid *a, const struct uuid *b)
 {
     return memcmp(a->b, b->b, sizeof a->b) == 0;

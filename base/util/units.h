@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Formats sizes and durations for people. Use a result within one expression, as in
- * printf("%s", size_text(n).s). */
+ * printf("%s", units_size(n).s). */
 #ifndef QBD_BASE_UTIL_UNITS_H
 #define QBD_BASE_UTIL_UNITS_H
 
@@ -13,7 +13,7 @@ struct unit_text {
 };
 
 /* Returns a text such as "1.5 GiB". */
-static inline struct unit_text size_text(uint64_t bytes)
+static inline struct unit_text units_size(uint64_t bytes)
 {
     static const char *const unit[] = {"bytes", "KiB", "MiB", "GiB", "TiB", "PiB"};
     struct unit_text t;
@@ -26,7 +26,7 @@ static inline struct unit_text size_text(uint64_t bytes)
 }
 
 /* Returns a text such as "90 s", "15 min", "3 h" or "2 days". It rounds down. */
-static inline struct unit_text duration_text(uint64_t ns)
+static inline struct unit_text units_duration(uint64_t ns)
 {
     static const struct {
         uint64_t seconds;

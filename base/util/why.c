@@ -7,7 +7,7 @@
 
 #include "base/util/utf8.h"
 
-int because(struct why *why, const char *fmt, ...)
+int why_set(struct why *why, const char *fmt, ...)
 {
     va_list ap;
     va_start(ap, fmt);
@@ -24,5 +24,5 @@ int why_append(struct why *why, const char *fmt, ...)
     va_start(ap, fmt);
     vsnprintf(clause.text, sizeof clause.text, fmt, ap);
     va_end(ap);
-    return because(why, "%s; %s", cause.text, clause.text);
+    return why_set(why, "%s; %s", cause.text, clause.text);
 }

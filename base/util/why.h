@@ -12,8 +12,8 @@ struct why {
 };
 
 /* Sets the text, with newlines replaced by spaces. Returns -1, so that a caller can write "return
- * because(why, ...)". */
-int because(struct why *why, const char *fmt, ...) PRINTF_LIKE(2, 3);
+ * why_set(why, ...)". */
+int why_set(struct why *why, const char *fmt, ...) PRINTF_LIKE(2, 3);
 /* Adds "; " and a clause to the text that a failed call has set. Returns -1. */
 int why_append(struct why *why, const char *fmt, ...) PRINTF_LIKE(2, 3);
 

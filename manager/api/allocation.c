@@ -8,6 +8,7 @@
  * - Beside a witness, each copy exists or can still be created (T13). */
 #include <stdlib.h>
 
+#include "base/util/must.h"
 #include "base/util/units.h"
 #include "manager/api/operation.h"
 
@@ -41,9 +42,9 @@ static bool needs_all_copies(const struct allocation *a)
 static int place(struct allocation *a, const struct move_survey *s)
 {
     struct manager *m = a->op->manager;
-    uint32_t(*disks)[MEMBERS_MAX] = calloc_must(a->n_groups, sizeof *disks);
+    uint32_t(*disks)[MEMBERS_MAX] = must_calloc(a->n_groups, sizeof *disks);
     int err = plan_place_span(&s->input, &a->lead, disks);
-    a->group = calloc_must(a->n_groups, sizeof *a->group);
+    a->group = must_calloc(a->n_groups, sizeof *a->group);
     for (uint32_t i = 0; err == 0 && i < a->n_groups; i++) {
         struct new_group *g = &a->group[i];
         g->allocation = a;
@@ -84,7 +85,7 @@ int allocation_plan(struct operation *op, const struct membership *lead)
     struct move_survey s;
     struct span span;
     allocation_end(op);
-    struct allocation *a = op->allocation = calloc_must(1, sizeof *a);
+    struct allocation *a = op->allocation = must_calloc(1, sizeof *a);
     *a = (struct allocation){
         .op = op, .lead = *lead, .fewest_created = plan_count_voters(lead->label.n_replicas)};
     move_survey_take(m, &s);
@@ -123,7 +124,7 @@ void allocation_refuse(struct operation *op, int err)
     bool is_new = op->allocation->first_index == 0;
     if (err == -EFBIG)
         operation_fail(op, 400, "invalid", "it can have at most %s",
-                       size_text(plan_size_max_blocks(label) * BLOCK_SIZE).s);
+                       units_size(plan_size_max_blocks(label) * BLOCK_SIZE).s);
     else if (err == -EDQUOT)
         operation_fail(op, 507, "no_space", "the catalog is full; delete unused volumes");
     else if (err == -ENODEV && n == 2)
@@ -203,10 +204,10 @@ static void on_member_created(void *user, const struct rpc_result *result)
     struct new_group *g = user;
     struct allocation *a = g->allocation;
     int err = member_result(result);
-    bool had_majority = has_quorum(count_voters(a), g->n_created);
+    bool had_majority = membership_is_majority(count_voters(a), g->n_created);
     g->n_created += err == 0;
     g->error = err && g->error != -ENOSPC ? err : g->error; /* A retry finds no more room. */
-    bool has_majority = has_quorum(count_voters(a), g->n_created);
+    bool has_majority = membership_is_majority(count_voters(a), g->n_created);
     a->n_majorities += has_majority && !had_majority;
     send_more(a);
     if (--g->n_pending > 0)
@@ -249,7 +250,7 @@ static void send_more(struct allocation *a)
 void allocation_create(struct operation *op, operation_step_fn *done)
 {
     assert(op->volume && op->allocation->n_sent == 0);
-    because(&op->why, "its disks have not answered in time");
+    why_set(&op->why, "its disks have not answered in time");
     op->allocation->done = done;
     send_more(op->allocation);
 }
@@ -310,7 +311,7 @@ int allocation_cover(struct operation *op, struct membership *wanted)
     }
     if (!a || a->is_created) {
         allocation_end(op);
-        op->allocation = calloc_must(1, sizeof *op->allocation);
+        op->allocation = must_calloc(1, sizeof *op->allocation);
         op->allocation->lead = *wanted;
         collector_refresh(op->manager->collector, COLLECT_ROWS, plan_growth, op);
     }

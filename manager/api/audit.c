@@ -6,6 +6,7 @@
 #include <stdlib.h>
 
 #include "base/util/units.h"
+#include "base/util/uuid.h"
 #include "manager/history/events.h"
 #include "manager/api/operation.h"
 
@@ -32,9 +33,9 @@ static void put_value(struct message *to, const char *key, const json_t *value)
     } else if (json_is_boolean(value)) {
         put(to, "%s", json_is_true(value) ? "on" : "off");
     } else if (json_is_integer(value) && strstr(key, "_bytes")) {
-        put(to, "%s", size_text((uint64_t)json_integer_value(value)).s);
+        put(to, "%s", units_size((uint64_t)json_integer_value(value)).s);
     } else if (json_is_integer(value) && strstr(key, "_seconds")) {
-        put(to, "%s", duration_text((uint64_t)json_integer_value(value) * NS_PER_S).s);
+        put(to, "%s", units_duration((uint64_t)json_integer_value(value) * NS_PER_S).s);
     } else if (value && !json_is_null(value)) {
         char *text = json_dumps(value, JSON_COMPACT | JSON_ENCODE_ANY);
         put(to, "%s", text ? text : "");

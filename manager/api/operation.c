@@ -6,6 +6,8 @@
 
 #include "manager/api/operation.h"
 
+#include "base/util/must.h"
+
 void operation_fail(struct operation *op, unsigned status, const char *code, const char *format,
                     ...)
 {
@@ -44,7 +46,7 @@ void *operation_start(struct api_request *rq, size_t size, const char *format, .
 {
     assert(!rq->op && size >= sizeof(struct operation));
     struct manager *m = rq->manager;
-    struct operation *op = rq->op = calloc_must(1, size);
+    struct operation *op = rq->op = must_calloc(1, size);
     va_list args;
     va_start(args, format);
     vsnprintf(op->action, sizeof op->action, format, args);

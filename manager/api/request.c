@@ -5,6 +5,7 @@
 #include "base/rpc/principal.h"
 #include "base/util/json.h"
 #include "base/util/parse.h"
+#include "base/util/uuid.h"
 #include "manager/api/operation.h"
 
 void api_reply(struct api_request *rq, unsigned status, json_t *json)
@@ -49,7 +50,7 @@ bool request_unpack(struct api_request *rq, const char *format, ...)
 
 bool request_check_name(struct api_request *rq, const char *noun, const char *name)
 {
-    if (name_is_valid(name))
+    if (parse_is_valid_name(name))
         return true;
     api_fail(rq, 400, "invalid", "'%.80s' is not a valid name for a %s; " NAME_RULE, name, noun);
     return false;

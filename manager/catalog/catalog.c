@@ -9,7 +9,7 @@
 
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "manager/catalog/record.h"
 #include "nbdserver/volume/common/export.h"
 
@@ -55,7 +55,7 @@ static void index_set(json_t *index, const char *kind, const char *key, json_t *
     if (!json_object_get(index, kind))
         json_object_set_new(index, kind, json_object());
     if (json_object_set_new(json_object_get(index, kind), key, value) < 0)
-        error_out_of_memory();
+        must_fail();
 }
 
 /* Returns CATALOG_BLOCKS if there is no such record. */
@@ -76,7 +76,7 @@ static void remember(struct catalog *c, uint32_t block, json_t *record)
 
 static void enqueue(struct catalog *c, struct queued item)
 {
-    struct queued *q = realloc_must(NULL, sizeof *q);
+    struct queued *q = must_realloc(NULL, sizeof *q);
     *q = item;
     if (!q->done)
         c->n_unwritten[q->block]++;
@@ -297,7 +297,7 @@ static void on_timer(struct timer *t)
 struct catalog *catalog_open(struct reactor *r, struct export *x,
                              const struct catalog_callbacks *cb)
 {
-    struct catalog *c = calloc_must(1, sizeof *c);
+    struct catalog *c = must_calloc(1, sizeof *c);
     c->reactor = r;
     c->export = x;
     c->cb = *cb;

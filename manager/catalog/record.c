@@ -7,7 +7,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/util/log.h"
+#include "base/util/uuid.h"
 
 int catalog_record_encode(const json_t *record, uint8_t block[BLOCK_SIZE])
 {

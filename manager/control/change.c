@@ -11,6 +11,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/util/must.h"
 #include "manager/control/rules.h"
 #include "nbdserver/volume/volume.h"
 
@@ -377,7 +378,7 @@ void change_start(struct change *c, struct managed_group *g)
         timer_set(g->manager->reactor, &c->outage_timer,
                   c->started_ns + manager_outage_wait_ns(g->manager));
     c->in_doubt = false;
-    because(&c->why, "its holder has not answered in time");
+    why_set(&c->why, "its holder has not answered in time");
     list_push_back(&g->changes, &c->link);
     if (is_active(c))
         activate_first(g);
@@ -431,7 +432,7 @@ static void on_background_done(struct change *c, int err)
 
 static struct background *start_background(struct managed_group *g, const struct membership *wanted)
 {
-    struct background *b = calloc_must(1, sizeof *b);
+    struct background *b = must_calloc(1, sizeof *b);
     b->change = (struct change){
         .edit = wanted ? edit_background : NULL, .done = on_background_done, .user = b};
     b->group = g;

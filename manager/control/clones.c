@@ -7,6 +7,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/util/must.h"
 #include "manager/control/rules.h"
 
 #define CLONES_NAMED 5u
@@ -170,7 +171,7 @@ static void command_origin(struct managed_volume *v, struct managed_volume *orig
     if (origin->has_upkeep || manager_now(m) < origin->upkeep_ns ||
         !rule_has_majority(&origin->first, 0) || managed_label(origin)->level > LEVEL_MAX)
         return;
-    struct upkeep *u = calloc_must(1, sizeof *u);
+    struct upkeep *u = must_calloc(1, sizeof *u);
     *u = (struct upkeep){
         {.edit = edit_origin, .done = on_upkeep_done, .needs_snapshots = true}, origin, wanted};
     origin->has_upkeep = true;

@@ -19,7 +19,7 @@
 #include "base/rpc/server.h"
 #include "base/io/error.h"
 #include "base/tls/pki.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/mark.h"
 #include "base/util/text.h"
 #include "manager/catalog/catalog.h"

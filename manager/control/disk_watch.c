@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "base/discovery/discovery.h"
+#include "base/util/must.h"
 #include "manager/control/rules.h"
 #include "manager/history/events.h"
 
@@ -75,7 +76,7 @@ static void check_former(struct manager *m, const struct inventory_node *disk,
     } else if (disk_count_groups(m, &disk->node.identity) == 0) {
         MARK("manager: a copied disk is refused");
         struct why text;
-        because(&text,
+        why_set(&text,
                 "refused the disk at %s, because it is a copy of %s at %s; if that one is lost, "
                 "qbd disk adopt makes the copy's data available to qbd recover",
                 disk->node.address, old->node.name, old->node.address);
@@ -202,7 +203,7 @@ static int compare_counts(const void *a, const void *b)
 static uint32_t median_of_incidents(const struct manager *m)
 {
     const struct inventory_nodes *disks = &m->inventory->disks;
-    uint32_t *counts = calloc_must(disks->n + 1, sizeof *counts), n = 0;
+    uint32_t *counts = must_calloc(disks->n + 1, sizeof *counts), n = 0;
     for (uint32_t i = 0; i < disks->n; i++)
         if (!inventory_is_removed(disks->at[i]))
             counts[n++] =
@@ -223,7 +224,7 @@ void disk_watch_tick(struct manager *m)
     if (term->book_digest != book_digest(m->book))
         nodes_register(m);
     if (term->n_disks < disks->n)
-        term->disks = realloc_must(term->disks, disks->n * sizeof *term->disks);
+        term->disks = must_realloc(term->disks, disks->n * sizeof *term->disks);
     while (term->n_disks < disks->n)
         term->disks[term->n_disks++] = (struct managed_disk){0};
     term->usual_incidents = median_of_incidents(m);

@@ -9,6 +9,7 @@
 
 #include <stdlib.h>
 
+#include "base/util/must.h"
 #include "manager/control/rules.h"
 
 #define COPIES_NEEDED 2u  /* An acknowledged write is on two disks, if the group has two. */
@@ -182,7 +183,7 @@ static void ask_copies(struct managed_group *g)
 static void start(struct managed_group *g, const struct inventory_member **former, unsigned n)
 {
     evidence_forget(g);
-    struct evidence *e = g->evidence = calloc_must(1, sizeof *e);
+    struct evidence *e = g->evidence = must_calloc(1, sizeof *e);
     e->started_ns = e->progress_ns = manager_now(g->manager);
     e->membership_slot = g->membership.slot;
     e->order = (struct verify_request){.id = manager_draw_token(g->manager),

@@ -9,6 +9,7 @@
  *
  * Invariant: a voter gets at most one CREATE, because a second one could erase its promises (M7).
  * A leader durably claims the record first, and only that term may use the claim. */
+#include "base/util/uuid.h"
 #include "manager/control/rules.h"
 
 #define KIND "uncreated"

@@ -2,6 +2,7 @@
 /* The leader's knowledge of one group: its membership, its move and its commands in flight. */
 #include <stdlib.h>
 
+#include "base/util/must.h"
 #include "manager/control/control.h"
 
 static void on_timer(struct timer *timer)
@@ -23,7 +24,7 @@ struct managed_group *group_get(struct managed_volume *v, uint64_t id)
     struct managed_group *g = id == v->id ? &v->first : hash_get(secondaries, id);
     if (g)
         return g;
-    g = calloc_must(1, sizeof *g);
+    g = must_calloc(1, sizeof *g);
     group_init(g, v, id);
     g->index = LAYOUT_NO_INDEX;
     g->next = v->first.next;

@@ -2,6 +2,7 @@
 /* See late.h. */
 #include "manager/control/late.h"
 
+#include "base/util/uuid.h"
 #include "manager/control/rules.h"
 
 #define PATIENCE_NS (10 * NS_PER_S)

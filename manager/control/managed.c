@@ -2,6 +2,7 @@
 /* The leader's volumes, their records in the catalog, and the owners of their names. */
 #include <stdlib.h>
 
+#include "base/util/must.h"
 #include "manager/control/control.h"
 #include "nbdserver/volume/volume.h"
 
@@ -29,7 +30,7 @@ struct managed_volume *managed_get(struct manager *m, uint64_t id)
     struct managed_volume *v = managed_peek(m, id);
     if (!v) {
         assert(m->term.leading);
-        v = calloc_must(1, sizeof *v);
+        v = must_calloc(1, sizeof *v);
         *v = (struct managed_volume){.manager = m, .id = id};
         group_init(&v->first, v, id);
         read_record_state(v);

@@ -2,6 +2,7 @@
 /* Describes the cluster to the planner, and carries out its steps. */
 #include <stdlib.h>
 
+#include "base/util/must.h"
 #include "manager/control/evidence.h"
 #include "manager/control/rules.h"
 
@@ -240,10 +241,10 @@ static void add_group(struct move_survey *s, struct managed_group *g, uint64_t n
 void move_survey_take(struct manager *m, struct move_survey *s)
 {
     assert(m->term.leading);
-    *s = (struct move_survey){.disks = calloc_must(m->inventory->disks.n, sizeof *s->disks),
-                              .groups = calloc_must(groups_count(m), sizeof *s->groups),
+    *s = (struct move_survey){.disks = must_calloc(m->inventory->disks.n, sizeof *s->disks),
+                              .groups = must_calloc(groups_count(m), sizeof *s->groups),
                               .managed =
-                                  calloc_must(groups_count(m), sizeof(struct managed_group *))};
+                                  must_calloc(groups_count(m), sizeof(struct managed_group *))};
     s->input = (struct plan_input){.disks = s->disks,
                                    .groups = s->groups,
                                    .n_disks = m->inventory->disks.n,
@@ -277,7 +278,7 @@ struct plan_group *move_survey_find(const struct move_survey *s, uint64_t id)
 uint8_t moves_default_copies(struct manager *m, const char *disk_class)
 {
     struct move_survey s = {.input.n_disks = m->inventory->disks.n};
-    s.input.disks = s.disks = calloc_must(s.input.n_disks, sizeof *s.disks);
+    s.input.disks = s.disks = must_calloc(s.input.n_disks, sizeof *s.disks);
     survey_disks(m, &s);
     unsigned n = plan_default_copies(&s.input, plan_class_id(disk_class));
     move_survey_free(&s);

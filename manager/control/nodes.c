@@ -2,6 +2,7 @@
 /* The leader's records of nodes and hosts. */
 #include "base/rpc/book_json.h"
 #include "base/rpc/principal.h"
+#include "base/util/uuid.h"
 #include "manager/control/control.h"
 #include "manager/control/revocation.h"
 
@@ -47,7 +48,7 @@ static void merge_records(struct manager *m)
     const char *key;
     struct node n;
     json_object_foreach(records, key, record)
-        if (!node_from_json(json_object_get(record, "node"), &n))
+        if (!book_node_from_json(json_object_get(record, "node"), &n))
             book_take(m->book, &n, BOOK_HEARSAY);
     m->term.has_loaded_nodes = book_gate_state(book_gate(m->book)) == BOOK_GATE_OPEN;
 }
@@ -59,7 +60,7 @@ static void revoke_key(struct manager *m, const struct node *key, json_t *remova
     revocation_of_key(m, key, removal);
     for (uint32_t i = 0; book_get(m->book, i, &n); i++)
         if (uuid_equal(&n.identity, &key->identity) || principal_is_operator_of(&n, key))
-            node_save(m, &n, json_pack("{so}", "node", node_to_json(&n)));
+            node_save(m, &n, json_pack("{so}", "node", book_node_to_json(&n)));
 }
 
 /* R8: a revocation has the same consequences if it comes through the book, as that of qbd cluster
@@ -92,7 +93,7 @@ void nodes_register(struct manager *m)
             take_rack(m, &n);
         else if (!node_record(m, &n.identity) && !(n.flags & NODE_REMOVED))
             log_info("%s on host %s has joined the cluster", n.name, n.host);
-        node_save(m, &n, json_pack("{so}", "node", node_to_json(&n)));
+        node_save(m, &n, json_pack("{so}", "node", book_node_to_json(&n)));
     }
 }
 
@@ -117,7 +118,7 @@ void nodes_load(struct manager *m)
     merge_records(m);
     json_object_foreach(records, key, record) {
         struct node n;
-        if (node_from_json(json_object_get(record, "node"), &n))
+        if (book_node_from_json(json_object_get(record, "node"), &n))
             continue;
         json_t *stamps = json_object_get(record, "stamps");
         for (uint32_t i = 0; n.role == ROLE_REPLICA && i < INVENTORY_SHARDS_MAX; i++) {

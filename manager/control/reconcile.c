@@ -245,7 +245,7 @@ static void list_lost_spans(struct managed_volume *v, const struct label *second
     if (error_filter_admits(&v->manager->errors, manager_now(v->manager), managed_name(v)))
         log_warning("volume %s has lost a change of its size in a recovery; enlarging it to %s, so "
                     "that all its data can be read",
-                    managed_name(v), size_text((uint64_t)wanted.size_blocks * BLOCK_SIZE).s);
+                    managed_name(v), units_size((uint64_t)wanted.size_blocks * BLOCK_SIZE).s);
     change_in_background(&v->first, &wanted);
 }
 

@@ -120,7 +120,7 @@ static void add_event(struct manager *m, const char *name, const json_t *removal
     struct why text;
     if (json_array_size(users) + json_array_size(admitted) == 0)
         return;
-    because(&text,
+    why_set(&text,
             "a key of %s is revoked, but the parties that it has admitted keep their access; "
             "remove those that you do not trust. Users: %s. Hosts and clients: %s",
             name, join_names(users).text, join_names(admitted).text);

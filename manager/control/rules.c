@@ -156,7 +156,8 @@ const char *rule_doubt_spans(const struct managed_volume *v)
         n_silent += !disks->at[i]->up && !inventory_is_removed(disks->at[i]);
     if (rule_find_lost_spans(v))
         return "it is regaining the parts that a recovery has lost; try again";
-    if (managed_label(v)->recoveries > 0 && has_quorum(managed_label(v)->n_replicas, n_silent))
+    if (managed_label(v)->recoveries > 0 &&
+        membership_is_majority(managed_label(v)->n_replicas, n_silent))
         return "it was recovered, and the disks that do not answer may have further parts of it; "
                "start or remove those disks first";
     return NULL;
@@ -249,7 +250,7 @@ bool rule_creation_has_failed(const struct managed_group *g)
             reported ? g->membership.voter[i] : record_decode_id(json_array_get(recorded, i));
         n_absent += rule_member_is_absent(g, &member);
     }
-    return !has_quorum(n, n - n_absent);
+    return !membership_is_majority(n, n - n_absent);
 }
 
 /* A removed disk proves nothing here, because its member may have had the label live. */

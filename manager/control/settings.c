@@ -114,7 +114,7 @@ int settings_check_clients(json_t *clients, bool require_tls, char list[LABEL_CL
     if (client_list_add(list, clients, why) < 0)
         return -1;
     if (require_tls && client_list_count(list, CLIENT_PLAIN) > 0)
-        return because(why, "the setting require-tls forbids plain clients; give the client a "
+        return why_set(why, "the setting require-tls forbids plain clients; give the client a "
                             "certificate with `qbd client add`");
     return 0;
 }
@@ -124,7 +124,7 @@ static int check_default_clients(const struct manager *m, json_t *value, struct 
 {
     char list[LABEL_CLIENTS_BYTES] = "";
     if (!json_is_string(value))
-        return because(why, "the value of " DEFAULT_CLIENTS " must be a string");
+        return why_set(why, "the value of " DEFAULT_CLIENTS " must be a string");
     json_t *clients = client_list_split(json_string_value(value));
     int err = settings_check_clients(clients, value_of(m, REQUIRE_TLS), list, why);
     json_decref(clients);
@@ -158,17 +158,17 @@ int settings_check(const struct manager *m, json_t *changes, struct why *why)
         while (id < N_SETTINGS && strcmp(settings[id].name, key) != 0)
             id++;
         if (id == N_SETTINGS)
-            because(why, "there is no setting '%.64s'; see `qbd cluster get`", key);
+            why_set(why, "there is no setting '%.64s'; see `qbd cluster get`", key);
         else if (!parse(&settings[id], json_text(changes, key), &values[id]))
-            because(why, "the value of %s must be %s", key, settings[id].rule);
+            why_set(why, "the value of %s must be %s", key, settings[id].rule);
         else
             continue;
         return -EINVAL;
     }
     if (values[CEILING] && values[FLOOR] > values[CEILING])
-        because(why, "resync-floor must not be above resync-ceiling");
+        why_set(why, "resync-floor must not be above resync-ceiling");
     else if (values[REQUIRE_TLS] && !m->tls)
-        because(why, "require-tls would refuse all clients: this cluster has no TLS");
+        why_set(why, "require-tls would refuse all clients: this cluster has no TLS");
     else
         return 0;
     return -EINVAL;

@@ -6,6 +6,7 @@
  * older entries alone do not (M20). Space whose amount is unknown counts as none. */
 #include <stdlib.h>
 
+#include "base/util/must.h"
 #include "manager/control/rules.h"
 
 #define REGION_BYTES ((uint64_t)REGION_BLOCKS * BLOCK_SIZE)
@@ -60,7 +61,7 @@ static int by_age(const void *pa, const void *pb)
 
 static struct entries list_entries(struct manager *m)
 {
-    struct entries e = {calloc_must(m->inventory->n_groups + 1, sizeof(void *)), 0};
+    struct entries e = {must_calloc(m->inventory->n_groups + 1, sizeof(void *)), 0};
     struct managed_volume *v;
     for (uint32_t i = 0; (v = managed_next(m, &i));)
         if (group_members(&v->first) && managed_is_hidden(v) && trash_can_free(v) &&

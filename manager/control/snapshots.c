@@ -5,6 +5,7 @@
  * every change that was answered, and no majority has to be asked for it. */
 #include <stdlib.h>
 
+#include "base/util/must.h"
 #include "manager/control/control.h"
 
 /* A member may need a moment to apply a change that was just committed. */
@@ -102,7 +103,7 @@ static void end_sum(struct snapshots_query *q)
         timer_set(q->manager->reactor, &q->timer, q->started_ns);
         return;
     }
-    uint64_t *space = calloc_must(table_n_rows(s->table) + 1, sizeof *space);
+    uint64_t *space = must_calloc(table_n_rows(s->table) + 1, sizeof *space);
     memcpy(space, s->space, table_n_rows(s->table) * sizeof *space);
     finish(q, 0, space);
     free(space);
@@ -170,7 +171,7 @@ static void begin_sum(struct snapshots_query *q, const struct table_reply *lead)
 {
     const struct group_table *table = table_reply_table(lead);
     struct space_sum *s = q->sum =
-        calloc_must(1, sizeof *s + table_n_rows(table) * sizeof s->space[0]);
+        must_calloc(1, sizeof *s + table_n_rows(table) * sizeof s->space[0]);
     s->table = table_copy(table);
     s->layout = layout_of(q->volume, &lead->membership.label);
     s->next_index = 1;

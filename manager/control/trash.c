@@ -169,7 +169,7 @@ static void purge(struct managed_volume *v, const char *severity, const char *re
     struct manager *m = v->manager;
     struct membership wanted = v->first.membership;
     struct why text;
-    because(&text, "began to remove volume %s from the trash, because %s", wanted.label.trash.name,
+    why_set(&text, "began to remove volume %s from the trash, because %s", wanted.label.trash.name,
             reason);
     if (v->trash.announced != wanted.label.token)
         events_add(m->reactor, m->term.catalog,
@@ -203,7 +203,7 @@ static void make_room(struct manager *m)
         m->term.trash_purged_ns = manager_now(m);
     m->term.shortage_since_ns = 0;
     MARK("manager: an entry of the trash ends a shortage");
-    because(&reason, "disk %s is %s", s.disk->node.name,
+    why_set(&reason, "disk %s is %s", s.disk->node.name,
             s.stops_writes ? "full, and writes need the space" : "full or takes no more volumes");
     purge(s.entry, "warning", reason.text);
 }

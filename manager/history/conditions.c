@@ -71,10 +71,10 @@ static void add_events(struct reactor *r, struct catalog *c, const json_t *event
         const json_t *e = json_array_get(events, i);
         struct why text;
         if (merges)
-            because(&text, "%.400s (and %zu more events of this kind)", json_text(e, "message"),
+            why_set(&text, "%.400s (and %zu more events of this kind)", json_text(e, "message"),
                     n - 1);
         else
-            because(&text, "%s", json_text(e, "message"));
+            why_set(&text, "%s", json_text(e, "message"));
         events_add(
             r, c,
             &(struct event){.severity = json_text(e, "severity"),

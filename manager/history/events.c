@@ -5,7 +5,7 @@
 #include <inttypes.h>
 
 #include "base/util/json.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/text.h"
 #include "manager/catalog/record.h"
 

@@ -186,7 +186,7 @@ static void take_headers(struct http_request *r, CURL *curl, long status)
 static void fail(const struct forward *f, const char *cause)
 {
     struct why why;
-    because(&why, "forwarding the request to the leader %s at %s has failed: %s; %s",
+    why_set(&why, "forwarding the request to the leader %s at %s has failed: %s; %s",
             f->leader.name, f->leader.client_address, cause,
             f->in_doubt ? "the outcome is unknown" : "try again, or ask another manager");
     http_request_fail(f->request, f->in_doubt ? 504 : 503,

@@ -12,7 +12,7 @@
 #include <unistd.h>
 
 #include "base/util/file.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/parse.h"
 
 #if GNUTLS_VERSION_NUMBER < 0x030800
@@ -89,7 +89,7 @@ static bool take_part(gnutls_x509_crt_t x, const char *oid, char to[NAME_MAX_BYT
 {
     size_t len = NAME_MAX_BYTES, other_len = 0;
     return gnutls_x509_crt_get_dn_by_oid(x, oid, 0, 0, to, &len) == 0 && strlen(to) == len &&
-           name_is_valid(to) &&
+           parse_is_valid_name(to) &&
            gnutls_x509_crt_get_dn_by_oid(x, oid, 1, 0, NULL, &other_len) ==
                GNUTLS_E_REQUESTED_DATA_NOT_AVAILABLE;
 }
@@ -113,7 +113,7 @@ int https_identify(gnutls_session_t session, struct pki_certificate *ret, struct
         gnutls_x509_crt_t x = NULL;
         size_t len = sizeof who.key.bytes;
         if (!is_signed(session))
-            return because(
+            return why_set(
                 why, "the client's certificate was revoked or does not belong to this cluster; "
                      "use the credentials of a host that has joined it");
         bool good =
@@ -125,7 +125,7 @@ int https_identify(gnutls_session_t session, struct pki_certificate *ret, struct
         who.expires_s = good ? gnutls_x509_crt_get_expiration_time(x) : 0;
         gnutls_x509_crt_deinit(x);
         if (!good)
-            return because(why, "the client's certificate does not name one host and one role");
+            return why_set(why, "the client's certificate does not name one host and one role");
     }
     *ret = who;
     return 0;

@@ -9,7 +9,7 @@
 #include <unistd.h>
 
 #include "base/io/error.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 
 #define PAUSE_US 100000
 #define PAUSES_PER_WARNING 600u

@@ -42,7 +42,7 @@ static uint16_t noted_port(const char *state_dir)
 {
     struct why ignored;
     json_t *note;
-    if (json_file_load(state_dir, PORT_FILE, &note, &ignored) < 0)
+    if (node_json_load(state_dir, PORT_FILE, &note, &ignored) < 0)
         return 0;
     uint16_t port = (uint16_t)json_number_or(note, "port", 0);
     json_decref(note);
@@ -65,14 +65,14 @@ int page_listen(const char *state_dir, char ret_url[PAGE_URL_BYTES], struct why 
     if (fd < 0 && noted)
         fd = listen_on(0);
     if (fd < 0)
-        return because(why, "cannot listen on " LOOPBACK ": %s", error_text_listen(fd));
+        return why_set(why, "cannot listen on " LOOPBACK ": %s", error_text_listen(fd));
     int err = getsockname(fd, (struct sockaddr *)&bound, &len) < 0
-                  ? because(why, "cannot find the port of a socket: %s", strerror(errno))
+                  ? why_set(why, "cannot find the port of a socket: %s", strerror(errno))
                   : 0;
     uint16_t port = ntohs(bound.sin_port);
     if (!err && port != noted) {
         json_t *note = json_pack("{si}", "port", port);
-        err = json_file_save(state_dir, PORT_FILE, note, why);
+        err = node_json_save(state_dir, PORT_FILE, note, why);
         json_decref(note);
     }
     if (err) {

@@ -6,7 +6,7 @@
 #include <pthread.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 
 #define YESCRYPT "$y$"
@@ -20,7 +20,7 @@ int password_hash(struct api_password *p)
         p->setting[0] ? p->setting : crypt_gensalt_rn(YESCRYPT, 0, NULL, 0, salt, sizeof salt);
     if (!setting)
         return -errno;
-    struct crypt_data *data = calloc_must(1, sizeof *data);
+    struct crypt_data *data = must_calloc(1, sizeof *data);
     pthread_mutex_lock(&lock);
     const char *hash = crypt_rn(p->text, setting, data, sizeof *data);
     int err = !hash ? -errno : strlen(hash) >= sizeof p->hash ? -EOVERFLOW : 0;

@@ -7,7 +7,7 @@
 #include <sys/socket.h>
 #include <time.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 
 /* Addresses are compared in steps of this size. Otherwise many addresses with one connection each
@@ -38,7 +38,7 @@ static struct quota_account *account_get(struct quota *q, const char *identity, 
             return a;
         }
     }
-    struct quota_account *a = calloc_must(1, sizeof *a);
+    struct quota_account *a = must_calloc(1, sizeof *a);
     TEXT_SET(a->key, key);
     a->references = 1;
     list_push_back(&q->accounts, &a->link);

@@ -5,8 +5,8 @@
 #include <microhttpd.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/util/json.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "base/util/why.h"
 
@@ -157,7 +157,7 @@ void http_request_add_body(struct http_request *r, const char *data, size_t len)
         return;
     }
     if (!r->body)
-        r->body = calloc_must(1, HTTP_BODY_MAX_BYTES);
+        r->body = must_calloc(1, HTTP_BODY_MAX_BYTES);
     memcpy(r->body + r->body_len, data, len);
     r->body_len += len;
 }
@@ -171,7 +171,7 @@ bool http_request_finish(struct http_request *r)
     r->api.body = json_loadb(r->body, r->body_len, JSON_REJECT_DUPLICATES, &error);
     if (json_is_object(r->api.body))
         return true;
-    because(&why, "the body is not a JSON object: %s", r->api.body ? "it is an array" : error.text);
+    why_set(&why, "the body is not a JSON object: %s", r->api.body ? "it is an array" : error.text);
     http_request_fail(r, 400, "invalid", why.text);
     return false;
 }

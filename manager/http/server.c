@@ -10,11 +10,12 @@
 #include <unistd.h>
 #include <time.h>
 
-#include "base/io/error.h"
 #include "base/rpc/principal.h"
 #include "base/util/json.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
+#include "base/util/uuid.h"
 #include "manager/http/forward.h"
 #include "manager/http/listener.h"
 #include "manager/http/password.h"
@@ -127,7 +128,7 @@ static int refuse_handshake(gnutls_session_t session, const gnutls_datum_t *issu
 
 static struct client *client_new(struct http_server *s, struct MHD_Connection *connection)
 {
-    struct client *c = calloc_must(1, sizeof *c);
+    struct client *c = must_calloc(1, sizeof *c);
     char address[INET6_ADDRSTRLEN];
     c->server = s;
     c->quota.fd =
@@ -178,7 +179,7 @@ static void check_bearer(struct http_server *s, struct http_request *r, struct w
         json_t *token = check.api.response.json;
         r->api.role =
             strcmp(json_text_or(token, "role", ""), "operator") == 0 ? API_OPERATOR : API_VIEWER;
-        because(identity, "token:%s", json_text_or(token, "id", ""));
+        why_set(identity, "token:%s", json_text_or(token, "id", ""));
         TEXT_SET(r->api.token, identity->text);
     } else {
         r->api.response = check.api.response;
@@ -196,21 +197,21 @@ static const char *judge_certificate(const struct book *book, const struct pki_c
     TEXT_SET(who.unit, c->unit);
     const char *wrong = principal_check(book, &who);
     if (wrong && book_host_is_removed(book, c->name)) {
-        because(why, "the host %s was removed from the cluster; join again under another name",
+        why_set(why, "the host %s was removed from the cluster; join again under another name",
                 c->name);
         return "host_removed";
     }
     if (!wrong && c->expires_s < time(NULL) && strcmp(path, JOIN_RENEWAL_PATH) != 0) {
-        because(why,
+        why_set(why,
                 "the certificate of %s has expired; check the clocks, and run qbd cluster renew on "
                 "that host",
                 c->name);
         return "certificate_expired";
     }
     if (wrong)
-        because(why, "%s is refused: %s", c->name, wrong);
+        why_set(why, "%s is refused: %s", c->name, wrong);
     else if (principal_role_of(c->unit) == PRINCIPAL_NBD)
-        because(why, "the certificate of %s is valid only for NBD; use a login or a token",
+        why_set(why, "the certificate of %s is valid only for NBD; use a login or a token",
                 c->name);
     else
         return NULL;
@@ -241,7 +242,7 @@ static void find_user(struct http_server *s, const char *session, struct why *id
         .api = {.method = "GET", .path = "/v1/session", .session = session}};
     http_queue_call(&s->queue, &probe);
     if (probe.api.user_name[0])
-        because(identity, "user %s", probe.api.user_name);
+        why_set(identity, "user %s", probe.api.user_name);
     http_request_clear(&probe);
 }
 
@@ -262,7 +263,7 @@ static void authenticate(struct http_server *s, struct client *c, struct MHD_Con
     if (r->api.session)
         find_user(s, r->api.session, &identity);
     else if (r->api.host)
-        because(&identity, "host %s", r->api.host);
+        why_set(&identity, "host %s", r->api.host);
     else if (r->bearer[0])
         check_bearer(s, r, &identity);
     quota_identify(&s->quota, &c->quota, identity.text, r->api.address);
@@ -315,7 +316,7 @@ static void call_manager(struct http_server *s, struct http_request *r)
     r->api.response.status = 0;
     int err = password_hash(&r->api.password);
     if (err) {
-        because(&why, "the manager cannot hash the password: %s", strerror(-err));
+        why_set(&why, "the manager cannot hash the password: %s", strerror(-err));
         http_request_fail(r, 503, "unavailable", why.text);
     } else {
         http_queue_call(&s->queue, r);
@@ -434,7 +435,7 @@ static int start(struct http_server *s, int fd, struct why *why)
             return 0;
         MHD_stop_daemon(s->daemon);
     }
-    return because(why, "cannot start the HTTP server: %s", strerror(err ? -err : errno));
+    return why_set(why, "cannot start the HTTP server: %s", strerror(err ? -err : errno));
 }
 
 /* Browsers share cookies among the ports of a host, so the name tells the clusters apart. Its
@@ -451,7 +452,7 @@ static struct http_site site_of(const struct http_options *o, enum http_kind kin
 int http_server_open(struct reactor *r, const struct http_options *o, enum http_kind kind, int fd,
                      struct http_server **ret, struct why *why)
 {
-    struct http_server *s = calloc_must(1, sizeof *s);
+    struct http_server *s = must_calloc(1, sizeof *s);
     *s = (struct http_server){
         .reactor = r, .options = *o, .site = site_of(o, kind), .expiry_timer.fn = on_expiry_timer};
     quota_init(&s->quota);

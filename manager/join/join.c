@@ -12,7 +12,7 @@
 #include "base/rpc/book_json.h"
 #include "base/rpc/join_token.h"
 #include "base/rpc/principal.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "manager/control/control.h"
@@ -82,15 +82,15 @@ static bool check_dns_name(struct api_request *rq, struct applicant *a, bool is_
 static int parse_applicant(json_t *body, struct applicant *a, struct why *why)
 {
     json_t *addresses = NULL;
-    if (!name_is_valid(a->request.name))
-        return because(why, "the name is not valid; " NAME_RULE);
+    if (!parse_is_valid_name(a->request.name))
+        return why_set(why, "the name is not valid; " NAME_RULE);
     if (json_unpack(body, "{s:s, s?s, s?o}", "csr", &a->csr, "rack", &a->rack, "addresses",
                     &addresses) < 0)
-        return because(why, "csr is required, and csr and rack must be strings");
-    if (a->rack && !name_is_valid(a->rack))
-        return because(why, "the name of the rack is not valid; " NAME_RULE);
+        return why_set(why, "csr is required, and csr and rack must be strings");
+    if (a->rack && !parse_is_valid_name(a->rack))
+        return why_set(why, "the name of the rack is not valid; " NAME_RULE);
     if (addresses && (!json_is_array(addresses) || json_array_size(addresses) > PKI_HOSTS_MAX))
-        return because(why, "addresses must be an array of at most %d strings", PKI_HOSTS_MAX);
+        return why_set(why, "addresses must be an array of at most %d strings", PKI_HOSTS_MAX);
     for (size_t i = 0; i < json_array_size(addresses); i++) {
         const char *address = json_string_value(json_array_get(addresses, i));
         if (address && is_plain(a, address))
@@ -98,7 +98,7 @@ static int parse_applicant(json_t *body, struct applicant *a, struct why *why)
         else if (address && !a->dns_name)
             a->dns_name = address;
         else
-            return because(
+            return why_set(
                 why, "all addresses but one must be IP addresses, localhost or the host's name");
     }
     if (pki_check_csr(a->csr, &a->key, why) < 0)
@@ -146,15 +146,15 @@ static int check_name(const struct book *book, const char *name, struct why *why
 {
     struct node n;
     if (strcasecmp(name, "all") == 0)
-        return because(why, "in a list of clients, the name all stands for every client");
+        return why_set(why, "in a list of clients, the name all stands for every client");
     if (book_host_is_removed(book, name))
-        return because(
+        return why_set(
             why, "the host %s was removed from the cluster, and its name cannot be used again",
             name);
     for (uint32_t i = 0; book_get(book, i, &n); i++) {
         bool is_host = strcasecmp(n.host, name) == 0;
         if (!(n.flags & NODE_REMOVED) && (is_host || strcasecmp(n.name, name) == 0))
-            return because(why, "the cluster already has a %s named %s",
+            return why_set(why, "the cluster already has a %s named %s",
                            is_host                 ? "host"
                            : node_is_principal(&n) ? "client"
                                                    : "daemon",

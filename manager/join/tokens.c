@@ -181,7 +181,7 @@ void route_create_token(struct api_request *rq)
         api_fail(
             rq, 400, "invalid",
             "a token takes only a role, a name and life_seconds, which must not exceed 10 years");
-    else if (name && (!name_is_valid(name) || is_bearer(role)))
+    else if (name && (!parse_is_valid_name(name) || is_bearer(role)))
         api_fail(rq, 400, "invalid", "only a token for a host can have a name; " NAME_RULE);
     else if (is_bearer(role))
         add_token(rq, role, name, life_s);

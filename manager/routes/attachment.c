@@ -118,7 +118,7 @@ static int attach_alone_or_shared(struct change *c, struct membership *m)
     if (!a->shared && a->op.rq->role > API_CLIENT && strcmp(l->attached_to, a->host) == 0)
         l->flags |= LABEL_ADMITS_ATTACHED;
     /* Without a token of its own, the host gets the label's token, and the status reports that. */
-    if (a->shared && !a->restores && has_host_tokens(a) && name_is_valid(a->host) &&
+    if (a->shared && !a->restores && has_host_tokens(a) && parse_is_valid_name(a->host) &&
         !label_find_attachment(l, a->host, NULL) && !membership_add_attachment(m, a->host, false))
         log_warning("volume %s has no room for a token of %s, which therefore cannot be fenced "
                     "alone; shorten its list of clients, or detach other hosts",
@@ -138,10 +138,10 @@ static int attach(struct change *c, struct membership *m)
             c, -EACCES,
             "its client list does not admit %s; run `qbd volume allow %s %s` on a host with disks",
             a->host, before.name, a->host);
-    if (name_is_draft(before.name) && !a->restores)
+    if (draft_has_prefix(before.name) && !a->restores)
         return change_refuse(c, -EPERM, "only a restore may write to it; " DRAFT_ADVICE);
     if (a->restores && a->force) { /* It fences earlier runs, but no user of a finished volume. */
-        if (name_is_draft(before.name))
+        if (draft_has_prefix(before.name))
             m->label.token = manager_draw_token(c->group->manager);
     } else {
         err = a->beside ? attach_beside(c, m) : attach_alone_or_shared(c, m);
@@ -168,7 +168,7 @@ static int detach(struct change *c, struct membership *m)
     const char *token = json_text(a->op.rq->query, "token");
     bool is_exclusive = before.attached_to[0];
     struct host_token t;
-    if (!is_exclusive && name_is_draft(before.name))
+    if (!is_exclusive && draft_has_prefix(before.name))
         return change_refuse(c, -EPERM, "it is an incomplete restore, and is not attached");
     /* The CSI controller unpublishes a shared volume without force, and expects a fence. */
     if (!is_exclusive && !a->is_only && client_list_count(label_clients(&before), CLIENT_CSI) > 0)
@@ -246,7 +246,7 @@ int attachment_set_clients(struct change *c, struct label *l, const char *list, 
         c->flags |= COMMAND_FORCE;
     }
     /* Hosts without a token of their own share that of the label, and can lose it only together. */
-    if (!label_next_attachment(l, &(struct host_token){0}) && !name_is_draft(l->name) &&
+    if (!label_next_attachment(l, &(struct host_token){0}) && !draft_has_prefix(l->name) &&
         l->job != LABEL_JOB_ROLLBACK && replaces_all_writers(m->book, old, list)) {
         label_reset_attachments(l, "", manager_draw_token(m));
         c->flags |= COMMAND_FORCE;
@@ -301,7 +301,7 @@ void route_attach(struct api_request *rq)
         (beside && !request_check_name(rq, "host", beside)))
         return;
     a->beside = beside;
-    TEXT_SET(a->subject, name_is_valid(a->host) ? a->host : "");
+    TEXT_SET(a->subject, parse_is_valid_name(a->host) ? a->host : "");
     a->shared = shared;
     a->restores = restore && rq->role == API_OPERATOR;
     operation_change(&a->op, attach, reply);

@@ -107,7 +107,7 @@ static void pin_base(struct creation *c)
     struct managed_volume *origin = managed_find(c->op.manager, c->origin);
     c->pin = (struct change){
         .edit = add_pin, .done = on_pinned, .requested = true, .needs_snapshots = true, .user = c};
-    because(&c->op.why, "its origin has not confirmed the clone in time");
+    why_set(&c->op.why, "its origin has not confirmed the clone in time");
     if (origin && managed_has_label(origin))
         change_start(&c->pin, &origin->first);
     else
@@ -192,7 +192,7 @@ static void meet_existing(struct creation *c, const struct managed_volume *v)
             &c->op, 409, "name_taken",
             "a volume with this name already exists (size %s, replicas %u, sector size %u); "
             "choose another name",
-            size_text((uint64_t)ms->size_blocks * BLOCK_SIZE).s, ms->label.n_replicas,
+            units_size((uint64_t)ms->size_blocks * BLOCK_SIZE).s, ms->label.n_replicas,
             label_sector_bytes(&ms->label));
 }
 
@@ -274,7 +274,7 @@ static void choose_base(struct operation *op)
             CLONE_DEPTH_MAX, managed_name(origin));
     else if (c->first.size_blocks < row->size_blocks)
         operation_fail(op, 400, "invalid", "a clone must be at least as large as its snapshot (%s)",
-                       size_text(row->size_blocks * BLOCK_SIZE).s);
+                       units_size(row->size_blocks * BLOCK_SIZE).s);
     else if (c->asked_sector_bytes && c->asked_sector_bytes != label_sector_bytes(&c->first.label))
         operation_fail(op, 400, "invalid",
                        "a clone must have the sector size of its snapshot (%u bytes)",

@@ -7,7 +7,9 @@
 #include <openssl/crypto.h>
 #include <stdlib.h>
 
+#include "base/util/must.h"
 #include "base/util/parse.h"
+#include "base/util/uuid.h"
 #include "base/util/why.h"
 #include "manager/control/revocation.h"
 #include "manager/history/events.h"
@@ -31,7 +33,7 @@ struct logins {
 
 struct logins *logins_new(void)
 {
-    struct logins *l = calloc_must(1, sizeof *l);
+    struct logins *l = must_calloc(1, sizeof *l);
     *l = (struct logins){.by_address = {.burst = 10, .interval_ns = 10 * NS_PER_S},
                          .reserve = {.burst = 5, .interval_ns = 10 * MINUTE_NS},
                          .shared = {.burst = 30, .interval_ns = 3 * NS_PER_S},
@@ -131,7 +133,7 @@ static void refuse_login(struct api_request *rq, const json_t *user)
     struct logins *l = m->logins;
     struct why text;
     if (throttle_take(&l->failure_events, "", manager_now(m))) {
-        because(&text, "a login as %s from %s has failed",
+        why_set(&text, "a login as %s from %s has failed",
                 user ? json_text(user, "key") : "an unknown user", rq->address);
         if (l->n_unrecorded_failures)
             why_append(&text, "%" PRIu64 " more have failed since the last such event",

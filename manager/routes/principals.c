@@ -95,7 +95,7 @@ bool principals_record(struct api_request *rq, const struct node *entry, const j
     struct manager *m = rq->manager;
     bool is_new = !book_find(m->book, &entry->identity, &(struct node){0});
     struct party caller = request_party(rq);
-    json_t *changes = json_pack("{so}", "node", node_to_json(entry));
+    json_t *changes = json_pack("{so}", "node", book_node_to_json(entry));
     if (is_new)
         json_object_update_new(
             changes,

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "base/proto/client_list.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "base/util/units.h"
 #include "manager/routes/routes.h"
@@ -103,7 +104,7 @@ static struct bottleneck find_bottleneck(const struct change *c)
 {
     const struct rewrite *r = c->user;
     size_t n = (size_t)r->op.manager->inventory->disks.n * INVENTORY_SHARDS_MAX;
-    struct bottleneck *all = calloc_must(n, sizeof *all), worst = {0};
+    struct bottleneck *all = must_calloc(n, sizeof *all), worst = {0};
     double total = 0;
     for_each_group(g, c->group->volume) {
         if (r->force || !group_is_wanted(g) || !group_reports(g))
@@ -134,8 +135,8 @@ static int check_room(struct change *c, uint64_t need_bytes)
     return change_refuse(c, -ENOSPC,
                          "that may need up to %s on a disk, and %s has %s free; free "
                          "space, or use --force and let it wait if the disks fill up",
-                         size_text((uint64_t)((double)need_bytes * b.share)).s,
-                         b.member->disk->node.name, size_text(room_bytes(b.member)).s);
+                         units_size((uint64_t)((double)need_bytes * b.share)).s,
+                         b.member->disk->node.name, units_size(room_bytes(b.member)).s);
 }
 
 /* Returns an upper bound for the data that a clone reads from its bases. */

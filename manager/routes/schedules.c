@@ -131,7 +131,7 @@ void route_set_schedule(struct api_request *rq)
     bool exists = schedule_find(rq->catalog, key.text, &old);
     json_t *changes = NULL;
     if (!host_volume_name(m, rq->argument))
-        because(&why, "it was deleted");
+        why_set(&why, "it was deleted");
     else
         changes = schedule_configure(exists ? &old : NULL, rq->body, record_now_s(m->reactor),
                                      manager_random(m), &why);

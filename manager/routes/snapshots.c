@@ -435,7 +435,7 @@ void route_list_snapshots(struct api_request *rq)
     struct listing *l = operation_start(rq, sizeof *l, "list the snapshots");
     const struct managed_volume *v;
     l->op.on_end = end_listing;
-    because(&l->op.why, "the replicas have not answered in time");
+    why_set(&l->op.why, "the replicas have not answered in time");
     l->volumes = json_array();
     l->rows = json_array();
     for (uint32_t i = 0; (v = managed_next(rq->manager, &i));)

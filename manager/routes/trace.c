@@ -83,7 +83,7 @@ void route_trace_volume(struct api_request *rq)
     t->collector = (struct trace_collector){
         .book = rq->manager->book, .volume = volume->id, .silent = json_object()};
     t->interval_ns = seconds * NS_PER_S;
-    because(&t->op.why, "its daemons have not answered in time");
+    why_set(&t->op.why, "its daemons have not answered in time");
     if (g && book_find_name(rq->manager->book, inventory_holder(g, NULL), &t->collector.frontend))
         ask_next(&t->op);
     else

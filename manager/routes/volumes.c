@@ -8,6 +8,7 @@
 #include "base/rpc/draft.h"
 #include "base/rpc/principal.h"
 #include "base/util/units.h"
+#include "base/util/uuid.h"
 #include "manager/control/evidence.h"
 #include "manager/routes/routes.h"
 
@@ -23,7 +24,7 @@ bool volumes_check_size(struct api_request *rq, json_int_t size_bytes)
         (uint64_t)size_bytes / BLOCK_SIZE <= most_blocks)
         return true;
     api_fail(rq, 400, "invalid", "the size of a volume must be a multiple of 4K, from 4K to %s",
-             size_text(most_blocks * BLOCK_SIZE).s);
+             units_size(most_blocks * BLOCK_SIZE).s);
     return false;
 }
 
@@ -133,7 +134,7 @@ static int check_resize(struct change *c, const struct membership *m, uint64_t s
     if (size_blocks < m->size_blocks && !a->shrink)
         return change_refuse(c, -EINVAL,
                              "it has %s, and a smaller size discards data; use --shrink to do that",
-                             size_text((uint64_t)m->size_blocks * BLOCK_SIZE).s);
+                             units_size((uint64_t)m->size_blocks * BLOCK_SIZE).s);
     if (size_blocks < m->size_blocks && stalled)
         return change_refuse(c, -EINVAL,
                              "a shrink needs all its parts, and a majority of the replicas of part "
@@ -162,7 +163,7 @@ static int alter(struct change *c, struct membership *m)
         return err;
     m->size_blocks = size_blocks;
     /* A restore must notice that other clients could write while its volume had another name. */
-    if (a->name && name_is_draft(a->name) && !name_is_draft(m->label.name) &&
+    if (a->name && draft_has_prefix(a->name) && !draft_has_prefix(m->label.name) &&
         !m->label.attached_to[0])
         label_reset_attachments(&m->label, "", manager_draw_token(a->op.manager));
     if (a->name)
@@ -418,7 +419,7 @@ static int move_to_trash(struct change *c, struct label *label)
 static int mark_deleted(struct change *c, struct membership *m)
 {
     struct deletion *d = c->user;
-    bool now = request_has_flag(d->op.rq, "now") || name_is_draft(m->label.name);
+    bool now = request_has_flag(d->op.rq, "now") || draft_has_prefix(m->label.name);
     now |= request_has_flag(d->op.rq, "force") && rule_find_stalled_secondary(c->group->volume);
     d->hides = true;
     if (label_is_in_trash(&m->label) && !now)

@@ -5,8 +5,8 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "manager/catalog/record.h"
 #include "manager/schedule/schedule.h"
@@ -40,7 +40,7 @@ static void end_job(struct backup_jobs *jobs, struct backup_job *job, enum backu
 /* The reason concerns the files and the network of one host, so the message names the manager. */
 static void fail_job(struct backup_jobs *jobs, struct backup_job *job, struct why why)
 {
-    because(&job->why, "on %s: %s", jobs->manager_name, why.text);
+    why_set(&job->why, "on %s: %s", jobs->manager_name, why.text);
     if (!(job->flags & BACKUP_SCHEDULED))
         log_warning("backup job %s has failed: %s", job->id, why.text);
     end_job(jobs, job, BACKUP_FAILED);
@@ -89,7 +89,7 @@ static void take_stdout(struct backup_job *job, const char *data, size_t len)
 {
     if (len == 0 || job->output_len > BACKUP_RESULT_MAX_BYTES)
         return;
-    job->output = realloc_must(job->output, job->output_len + len);
+    job->output = must_realloc(job->output, job->output_len + len);
     memcpy(job->output + job->output_len, data, len);
     job->output_len += len;
 }
@@ -122,12 +122,12 @@ static void finish_job(struct backup_jobs *jobs, struct backup_job *job, enum ch
         return;
     }
     if (state == CHILD_FAILED)
-        because(&why, "%s", job->why.text[0] ? job->why.text : "qbd backup has failed silently");
+        why_set(&why, "%s", job->why.text[0] ? job->why.text : "qbd backup has failed silently");
     else if (state == CHILD_SUCCEEDED && job->output_len > BACKUP_RESULT_MAX_BYTES)
-        because(&why, "the result exceeds %u MiB; select fewer backups",
+        why_set(&why, "the result exceeds %u MiB; select fewer backups",
                 BACKUP_RESULT_MAX_BYTES >> 20);
     else if (state == CHILD_SUCCEEDED)
-        because(&why, "the output of qbd backup is not JSON; install the same version of qbd and "
+        why_set(&why, "the output of qbd backup is not JSON; install the same version of qbd and "
                       "qbd-manager");
     fail_job(jobs, job, why);
 }
@@ -222,7 +222,7 @@ static void on_timer(struct timer *timer)
 
 struct backup_job *backup_job_add(struct backup_jobs *jobs, json_t *request, unsigned flags)
 {
-    struct backup_job *job = calloc_must(1, sizeof *job);
+    struct backup_job *job = must_calloc(1, sizeof *job);
     uint64_t id;
     io_random(jobs->reactor, &id, sizeof id);
     snprintf(job->id, sizeof job->id, "%016" PRIx64, id);
@@ -251,7 +251,7 @@ void backup_job_cancel(struct backup_jobs *jobs, struct backup_job *job, const c
 {
     if (backup_job_has_ended(job) || job->canceled_ns)
         return;
-    because(&job->why, "the job was canceled, because %s", reason);
+    why_set(&job->why, "the job was canceled, because %s", reason);
     job->canceled_ns = max_u64(io_now(jobs->reactor), 1);
     if (job->child)
         jobs->launcher->stop(job->child, false);

@@ -44,9 +44,9 @@ static int check_members(json_t *request, const struct action *a, struct why *wh
     for (unsigned i = 0; i < ARRAY_LEN(names); i++) {
         bool given = json_object_get(request, names[i]);
         if (!given && a->required >> i & 1)
-            return because(why, "the action %s needs the member %s", a->name, names[i]);
+            return why_set(why, "the action %s needs the member %s", a->name, names[i]);
         if (given && !((a->required | a->optional) >> i & 1))
-            return because(why, "the action %s does not take the member %s", a->name, names[i]);
+            return why_set(why, "the action %s does not take the member %s", a->name, names[i]);
     }
     return 0;
 }
@@ -65,29 +65,29 @@ static int check_values(json_t *request, struct why *why)
     const char *target = json_text(request, "target"), *key = json_text(request, "key_file");
     if (!is_printable(target, TARGET_MAX_BYTES) ||
         (target[0] != '/' && !launcher_target_is_s3(target)))
-        return because(why,
+        return why_set(why,
                        "the target must be an absolute path or s3://BUCKET/PREFIX, with at most %u "
                        "ASCII characters",
                        TARGET_MAX_BYTES);
     /* Viewers can read the target of a schedule. */
     if (launcher_target_is_s3(target) && strcspn(target + 5, ":@") < strcspn(target + 5, "/"))
-        return because(why, "the name of a bucket cannot contain ':' or '@'; credentials and the "
+        return why_set(why, "the name of a bucket cannot contain ':' or '@'; credentials and the "
                             "server's address belong into /etc/qbd/backup.env");
     if (json_object_get(request, "key_file") &&
         (!is_printable(key, KEY_FILE_MAX_BYTES) || key[0] != '/'))
-        return because(why, "the key file must be an absolute path of at most %u ASCII characters",
+        return why_set(why, "the key file must be an absolute path of at most %u ASCII characters",
                        KEY_FILE_MAX_BYTES);
     if (json_object_get(request, "backup") &&
         !is_printable(json_text(request, "backup"), BACKUP_MAX_BYTES))
-        return because(why, "the member backup must be VOLUME, VOLUME@NAME or a pattern");
+        return why_set(why, "the member backup must be VOLUME, VOLUME@NAME or a pattern");
     if (json_object_get(request, "part") &&
         !is_printable(json_text(request, "part"), PART_MAX_BYTES))
-        return because(why, "the member part must be FIRST[-LAST]/TOTAL, such as 3/30");
-    if (json_object_get(request, "name") && !name_is_valid(json_text(request, "name")))
-        return because(why, "the name of the new volume is not valid; " NAME_RULE);
+        return why_set(why, "the member part must be FIRST[-LAST]/TOTAL, such as 3/30");
+    if (json_object_get(request, "name") && !parse_is_valid_name(json_text(request, "name")))
+        return why_set(why, "the name of the new volume is not valid; " NAME_RULE);
     for (unsigned i = 0; i < ARRAY_LEN(numbers); i++)
         if (json_object_get(request, numbers[i]) && json_count(request, numbers[i]) == 0)
-            return because(why, "the member %s must be at least 1", numbers[i]);
+            return why_set(why, "the member %s must be at least 1", numbers[i]);
     char list[LABEL_CLIENTS_BYTES] = "";
     json_t *clients = json_object_get(request, "clients");
     return clients ? client_list_add(list, clients, why) : 0;
@@ -100,11 +100,11 @@ int backup_request_check(json_t *request, struct why *why)
                        "{ss ss s?s s?s s?s s?I s?I s?b s?I s?s s?b s?o}", "action", "target",
                        "key_file", "backup", "name", "keep", "rate_bytes", "full", "replicas",
                        "part", "salvage", "clients") < 0)
-        return because(why, "the request is not valid (%s); see /v1/openapi.json", error.text);
+        return why_set(why, "the request is not valid (%s); see /v1/openapi.json", error.text);
     for (const struct action *a = actions; a < actions + ARRAY_LEN(actions); a++)
         if (strcmp(a->name, json_text(request, "action")) == 0)
             return check_members(request, a, why) < 0 ? -1 : check_values(request, why);
-    return because(why, "the action must be create, restore, verify, prune or list");
+    return why_set(why, "the action must be create, restore, verify, prune or list");
 }
 
 static void add(struct launch *l, const char *word)

@@ -122,7 +122,7 @@ static void on_created(struct scheduler *s, struct backup_run *run, const struct
     run->has_stalled = false; /* The following error must stay. */
     bool prunes = *schedule->backup_error && !schedule->target_s &&
                   run->job->state == BACKUP_FAILED && strcmp(schedule->pruned, run->snapshot) != 0;
-    because(&why, "cannot make a backup: %s", run->job->why.text);
+    why_set(&why, "cannot make a backup: %s", run->job->why.text);
     if (prunes)
         prune(s, run, schedule);
     note_failure(s, run, &why);
@@ -156,12 +156,12 @@ static void on_pruned(struct scheduler *s, struct backup_run *run, const struct 
 {
     struct why why = {""};
     if (run->job->result && !take_findings(s, run, schedule))
-        because(&why,
+        why_set(&why,
                 "the backup of %s in %s is damaged or missing; the next attempt uploads it again; "
                 "check the target's storage",
                 run->snapshot, json_text(run->job->request, "target"));
     else if (run->job->state != BACKUP_DONE)
-        because(&why, "cannot verify and prune its backups: %s", run->job->why.text);
+        why_set(&why, "cannot verify and prune its backups: %s", run->job->why.text);
     /* After a failed backup, its own error stays. */
     if (run->has_backup && why.text[0]) {
         note_failure(s, run, &why);
@@ -188,7 +188,7 @@ static void watch_progress(struct scheduler *s, struct backup_run *run,
     }
     if (!is_stalled)
         return;
-    because(&why,
+    why_set(&why,
             "on %s, the work in the target %s makes no progress; check that target and the volume",
             s->jobs.manager_name, schedule->target);
     if (io_now(s->jobs.reactor) - run->job->advanced_ns >= GIVE_UP_NS)

@@ -16,6 +16,7 @@
 
 #include "base/io/error.h"
 #include "base/process/child.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 
 enum { CHILD_REPORT = CHILD_STDERR + 1, N_PIPES };
@@ -104,7 +105,7 @@ static char **environment_with(const char *variable)
     size_t n = 0;
     while (environ[n])
         n++;
-    char **all = calloc_must(n + 2, sizeof *all);
+    char **all = must_calloc(n + 2, sizeof *all);
     memcpy(all, environ, n * sizeof *all);
     all[n] = (char *)variable;
     return all;
@@ -149,13 +150,13 @@ static struct child *start(struct launcher *self, const struct launch *l, struct
 {
     if (launcher_target_is_s3(l->target) &&
         (!has_variable("AWS_ACCESS_KEY_ID") || !has_variable("AWS_SECRET_ACCESS_KEY"))) {
-        because(why, "the manager has no credentials for S3; put AWS_ACCESS_KEY_ID and "
+        why_set(why, "the manager has no credentials for S3; put AWS_ACCESS_KEY_ID and "
                      "AWS_SECRET_ACCESS_KEY into /etc/qbd/backup.env on the host of each manager, "
                      "and restart the managers");
         return NULL;
     }
     char copy[PATH_MAX];
-    struct child *c = calloc_must(1, sizeof *c);
+    struct child *c = must_calloc(1, sizeof *c);
     c->launcher = container_of(self, struct process_launcher, launcher);
     c->fd[CHILD_STDOUT] = c->fd[CHILD_STDERR] = c->fd[CHILD_REPORT] = -1;
     TEXT_SET(c->directory, launcher_target_is_s3(l->target) ? "" : l->target);
@@ -167,7 +168,7 @@ static struct child *start(struct launcher *self, const struct launch *l, struct
     int err = spawn(c, l);
     if (err == 0)
         return c;
-    because(why, "cannot start a process: %s", error_text(err));
+    why_set(why, "cannot start a process: %s", error_text(err));
     free_child(c);
     return NULL;
 }
@@ -182,27 +183,27 @@ static void explain(const struct child *c, const struct child_failure *o, struct
 {
     const char *cause = strerror(o->error);
     if (o->action == at_program)
-        because(why, "cannot run %s: %s; install qbd in the directory of qbd-manager",
+        why_set(why, "cannot run %s: %s; install qbd in the directory of qbd-manager",
                 c->launcher->program, cause);
     else if (o->action == at_reserved)
-        because(why,
+        why_set(why,
                 "the target and the key file cannot be in /proc, or among the keys and the state "
                 "in %s; use paths such as /var/backups/qbd and /etc/qbd/backup.key",
                 c->launcher->host_dir);
     else if (o->action == at_config)
-        because(why,
+        why_set(why,
                 "the directory %s has no backups; mount its file system on the host of each "
                 "manager, or start the target anew with qbd backup create",
                 c->directory);
     else if (o->action == at_key_file)
-        because(why,
+        why_set(why,
                 "cannot read the key file %s: %s; copy it to the host of each manager, and let the "
                 "manager's user read it",
                 c->key_file, cause);
     else if (o->action != at_directory)
-        because(why, "cannot %s %s for qbd backup: %s", o->action, o->object, cause);
+        why_set(why, "cannot %s %s for qbd backup: %s", o->action, o->object, cause);
     else
-        because(why, "cannot use the directory %s: %s; %s", c->directory, cause,
+        why_set(why, "cannot use the directory %s: %s; %s", c->directory, cause,
                 o->error == EROFS
                     ? "use a directory below /var/backups/qbd, or add this one to ReadWritePaths= "
                       "of qbd-manager@.service"
@@ -220,7 +221,7 @@ static enum child_state check(struct child *c, struct why *why)
     c->fd[CHILD_REPORT] = -1;
     c->pid = 0;
     if (WIFSIGNALED(status))
-        because(why, "a signal has ended qbd backup (%s)", strsignal(WTERMSIG(status)));
+        why_set(why, "a signal has ended qbd backup (%s)", strsignal(WTERMSIG(status)));
     else if (has_failed)
         explain(c, &o, why);
     else

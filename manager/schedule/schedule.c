@@ -6,10 +6,11 @@
 #include <time.h>
 
 #include "base/status/fields.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "base/util/units.h"
+#include "base/util/uuid.h"
 #include "manager/catalog/record.h"
 #include "manager/schedule/backup_job.h"
 
@@ -84,7 +85,7 @@ static struct schedule decode(const json_t *record)
 bool schedule_read(const json_t *record, struct schedule *ret)
 {
     struct schedule s = decode(record);
-    if (!group_key_parse(s.volume.text) || !name_is_valid(s.name) ||
+    if (!group_key_parse(s.volume.text) || !parse_is_valid_name(s.name) ||
         (*s.target && s.keep_backups == 0) || s.every_s == 0 || s.every_s > SCHEDULE_EVERY_MAX_S ||
         s.keep == 0 || strspn(s.tag, "0123456789abcdef") != SCHEDULE_TAG_DIGITS ||
         s.tag[SCHEDULE_TAG_DIGITS])
@@ -155,7 +156,7 @@ static int check_backup(const struct schedule *s, json_t *request, struct why *w
 {
     if (!json_object_get(request, "target"))
         return *s->key_file || s->rate_bytes || json_object_get(request, "keep_backups")
-                   ? because(why, "a key file, a rate or a number of backups needs a target")
+                   ? why_set(why, "a key file, a rate or a number of backups needs a target")
                    : 0;
     json_t *job = schedule_backup_request(s, "list");
     int err = backup_request_check(job, why);
@@ -173,21 +174,21 @@ static int parse_request(json_t *request, struct schedule *s, struct why *why)
     if (json_unpack_ex(request, &error, JSON_STRICT, "{ss sI s?s s?s s?I s?I s?s}", "every", &every,
                        "keep", &keep, "target", &s->target, "key_file", &s->key_file, "rate_bytes",
                        &rate_bytes, "keep_backups", &keep_backups, "at", &s->at) < 0)
-        return because(why, "the request is not valid (%s); see /v1/openapi.json", error.text);
+        return why_set(why, "the request is not valid (%s); see /v1/openapi.json", error.text);
     if (parse_duration(every, &every_ns) < 0 || every_ns == 0 || every_ns % NS_PER_S ||
         every_ns / NS_PER_S > SCHEDULE_EVERY_MAX_S)
-        return because(why, "the interval must be from 1s to 366d, such as 15m or 1h");
+        return why_set(why, "the interval must be from 1s to 366d, such as 15m or 1h");
     if (keep < 1 || keep > SCHEDULE_KEEP_MAX)
-        return because(why, "a schedule can keep from 1 to %u snapshots", SCHEDULE_KEEP_MAX);
+        return why_set(why, "a schedule can keep from 1 to %u snapshots", SCHEDULE_KEEP_MAX);
     if (keep_backups < 1 || keep_backups > SCHEDULE_KEEP_BACKUPS_MAX)
-        return because(why, "a schedule can keep from 1 to %u backups", SCHEDULE_KEEP_BACKUPS_MAX);
+        return why_set(why, "a schedule can keep from 1 to %u backups", SCHEDULE_KEEP_BACKUPS_MAX);
     if (rate_bytes < 0)
-        return because(why, "the rate must not be negative");
+        return why_set(why, "the rate must not be negative");
     s->every_s = every_ns / NS_PER_S;
     if (json_object_get(request, "at") && time_of_day_s(s->at) < 0)
-        return because(why, "the time of day must be from 00:00 to 23:59, in UTC");
+        return why_set(why, "the time of day must be from 00:00 to 23:59, in UTC");
     if (*s->at && s->every_s % DAY_S && DAY_S % s->every_s)
-        return because(
+        return why_set(
             why,
             "a time of day needs an interval of whole days, or one that divides a day, such as 6h");
     s->keep = (uint64_t)keep;
@@ -255,10 +256,10 @@ int schedule_check_room(const struct catalog *c, const char *key, uint64_t keep,
         left -= min_u64(left, json_count(record, "keep") + EXTRA_SNAPSHOTS);
     }
     if (n_others >= SCHEDULES_PER_VOLUME_MAX)
-        return because(why, "a volume can have %u schedules; delete another one first",
+        return why_set(why, "a volume can have %u schedules; delete another one first",
                        SCHEDULES_PER_VOLUME_MAX);
     if (keep > left)
-        return because(why, "its other schedules leave room for %u snapshots; keep fewer",
+        return why_set(why, "its other schedules leave room for %u snapshots; keep fewer",
                        (unsigned)left);
     return 0;
 }
@@ -361,7 +362,7 @@ static json_t *interval_to_json(uint64_t every_s)
 
 static struct unit_text age_text(uint64_t since_s, uint64_t now_s)
 {
-    return duration_text((now_s - since_s) * NS_PER_S);
+    return units_duration((now_s - since_s) * NS_PER_S);
 }
 
 /* Returns why the schedule is overdue, or NULL. After one interval the next snapshot is taken, and

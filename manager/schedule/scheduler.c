@@ -5,8 +5,8 @@
 
 #include <stdlib.h>
 
-#include "base/io/error.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "manager/schedule/restore_job.h"
 
@@ -196,7 +196,7 @@ static void on_job_end(void *user)
 struct scheduler *scheduler_new(struct reactor *r, const struct scheduler_host *host,
                                 struct launcher *launcher, const char *manager_name)
 {
-    struct scheduler *s = calloc_must(1, sizeof *s);
+    struct scheduler *s = must_calloc(1, sizeof *s);
     s->host = *host;
     s->timer.fn = on_timer;
     s->jobs = (struct backup_jobs){.reactor = r,
@@ -241,7 +241,7 @@ static json_t *describe(const struct scheduler *s, const struct catalog *c, cons
 {
     uint64_t now_s = record_now_s(s->jobs.reactor);
     json_t *records = catalog_all(c, SCHEDULE_KIND), *all = json_array(), *record;
-    json_t **sorted = calloc_must(json_object_size(records) + 1, sizeof(json_t *));
+    json_t **sorted = must_calloc(json_object_size(records) + 1, sizeof(json_t *));
     size_t n = 0;
     const char *key;
     json_object_foreach(records, key, record) {

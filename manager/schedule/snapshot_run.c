@@ -78,7 +78,7 @@ static bool succeeded(struct snapshot_run *run, const char *harmless)
         (harmless && strcmp(reply_error(run, "code"), harmless) == 0))
         return true;
     if (!run->why.text[0])
-        because(&run->why, "%s", reply_error(run, "message"));
+        why_set(&run->why, "%s", reply_error(run, "message"));
     return false;
 }
 
@@ -158,7 +158,7 @@ static void expire(struct snapshot_run *run, const struct schedule *s, bool is_d
             json_array_remove(run->expired, i);
     }
     if (is_damaged && n > s->keep && !run->why.text[0])
-        because(&run->why, "its oldest snapshots do not expire, because the volume has damaged "
+        why_set(&run->why, "its oldest snapshots do not expire, because the volume has damaged "
                            "blocks that they may have intact; see `qbd status`");
     delete_next(run, s);
 }

@@ -10,6 +10,7 @@
 
 #include "base/rpc/principal.h"
 #include "base/util/parse.h"
+#include "base/util/uuid.h"
 #include "manager/history/conditions.h"
 #include "manager/schedule/schedule.h"
 #include "manager/watch/watch.h"
@@ -40,7 +41,7 @@ struct survey {
 static struct why key_of(const char *prefix, const char *name)
 {
     struct why key;
-    because(&key, "%s_%s", prefix, name);
+    why_set(&key, "%s_%s", prefix, name);
     return key;
 }
 
@@ -114,7 +115,7 @@ static void note_snapshot(struct survey *s, const struct managed_volume *v,
     if (!is_export && !is_csi && fnmatch(BACKUP_PATTERN, row->name, 0) != 0)
         return;
     struct why title;
-    because(&title, "%s@%s", managed_name(v), row->name);
+    why_set(&title, "%s@%s", managed_name(v), row->name);
     json_t *entry = note(s, key_of(group_key(v->id).text, snapshot_id_text(&row->ref.id).s).text,
                          LEFTOVER_SNAPSHOT, title.text, UNREPORTED_DEADLINE_S);
     if (!json_object_get(entry, "owner"))

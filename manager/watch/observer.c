@@ -7,7 +7,9 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
+#include "base/util/must.h"
 #include "base/util/units.h"
+#include "base/util/uuid.h"
 #include "base/util/why.h"
 #include "manager/history/capacity.h"
 #include "manager/history/conditions.h"
@@ -36,8 +38,8 @@ static void note_silence(struct cluster_observer *o, const char *subject, const 
                          const struct inventory_node *n, const char *down_code, const char *up_code)
 {
     struct why down, up;
-    because(&down, "%s is unreachable: %s", name, n->why.text);
-    because(&up, "%s answers again", name);
+    why_set(&down, "%s is unreachable: %s", name, n->why.text);
+    why_set(&up, "%s answers again", name);
     conditions_note(&o->conditions,
                     &(struct condition){
                         .subject = subject,
@@ -62,12 +64,12 @@ static void note_daemons(struct cluster_observer *o, const struct health_input *
         bool is_silent =
             !inventory_is_removed(n) && !reach_is_cut_off(in->inventory, n, in->now_ns);
         if (is_silent && !health_host_is_down(in, host)) {
-            because(&name, "%s %s on host %s", noun, n->node.name, host);
+            why_set(&name, "%s %s on host %s", noun, n->node.name, host);
             note_silence(o, id, name.text, n, down_code, up_code);
             continue;
         }
         conditions_drop(catalog, down_code, id);
-        because(&name, "host %s", host);
+        why_set(&name, "host %s", host);
         if (is_silent)
             note_silence(o, host, name.text, n, "host_down", "host_up");
         else if (!inventory_is_removed(n) || book_host_is_removed(o->manager->book, host))
@@ -90,7 +92,7 @@ static void note_problem(struct cluster_observer *o, const json_t *problem)
     for (size_t i = 0; i < ARRAY_LEN(repeated); i++)
         if (strcmp(code, repeated[i]) == 0)
             return;
-    because(&end, "this problem is over: %s", message);
+    why_set(&end, "this problem is over: %s", message);
     conditions_note(&o->conditions,
                     &(struct condition){.subject = json_text(problem, "subject"),
                                         .begin = {.severity = json_text(problem, "level"),
@@ -107,7 +109,7 @@ static void note_volumes(struct cluster_observer *o, const json_t *volumes)
     struct why text;
     if (n == 0)
         return;
-    because(&text, "%" PRIu64 " of %" PRIu64 " %s not healthy", n, total,
+    why_set(&text, "%" PRIu64 " of %" PRIu64 " %s not healthy", n, total,
             total == 1 ? "volume is"
             : n == 1   ? "volumes is"
                        : "volumes are");
@@ -143,7 +145,7 @@ static bool note_each_volume(struct cluster_observer *o, const struct health_inp
             managed_update_record(v, json_pack("{si}", "health", v->health)) < 0)
             continue;
         struct why text;
-        because(&text, "volume %s is %s%s", managed_name(v), health_volume_level_name(v->health),
+        why_set(&text, "volume %s is %s%s", managed_name(v), health_volume_level_name(v->health),
                 v->health ? "" : " again");
         events_add(m->reactor, m->term.catalog,
                    &(struct event){.severity = v->health ? health_level_name(v->health) : "info",
@@ -165,7 +167,7 @@ static bool note_healing(struct cluster_observer *o, const json_t *resync)
     o->n_learners_created += n_created;
     if (n == 0)
         return false;
-    because(&text, "began to copy data to %" PRIu64 " new or outdated replica%s", n,
+    why_set(&text, "began to copy data to %" PRIu64 " new or outdated replica%s", n,
             n == 1 ? "" : "s");
     conditions_note(
         &o->conditions,
@@ -245,11 +247,11 @@ static void inherit_failed_renewals(struct manager *m)
 void observer_begin(struct manager *m)
 {
     struct why text;
-    m->observer = calloc_must(1, sizeof *m->observer);
+    m->observer = must_calloc(1, sizeof *m->observer);
     m->observer->manager = m;
     m->observer->looked_ns = manager_now(m);
     inherit_failed_renewals(m);
-    because(&text, "manager %s on host %s leads the cluster", m->self.name, m->self.host);
+    why_set(&text, "manager %s on host %s leads the cluster", m->self.name, m->self.host);
     events_add(m->reactor, m->term.catalog,
                &(struct event){.severity = "info", .code = "leader_changed", .message = text.text});
 }

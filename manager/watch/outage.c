@@ -7,6 +7,7 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
+#include "base/util/must.h"
 #include "manager/history/conditions.h"
 #include "manager/view/inventory/reach.h"
 #include "manager/watch/watch.h"
@@ -29,7 +30,7 @@ struct outage_watch {
 
 struct outage_watch *outage_watch_new(struct manager *m)
 {
-    struct outage_watch *w = calloc_must(1, sizeof *w);
+    struct outage_watch *w = must_calloc(1, sizeof *w);
     w->manager = m;
     return w;
 }
@@ -118,7 +119,7 @@ static void add_event(struct manager *m, struct event e, uint64_t since_s, uint6
     json_t *since = record_show_time(since_s), *until = record_show_time(until_s);
     struct why text;
     if (json_is_string(since) && json_is_string(until)) {
-        because(&text, "from about %s to %s, %s", json_string_value(since),
+        why_set(&text, "from about %s to %s, %s", json_string_value(since),
                 json_string_value(until), e.message);
         e.message = text.text;
         events_add(m->reactor, m->term.catalog, &e);
@@ -167,7 +168,7 @@ static void record(struct outage_watch *w, uint64_t now_s)
     if (!account || (since_s <= told_s && told_s <= until_s + GAP_S) ||
         !store(m, "outage_s", until_s))
         return;
-    because(&text,
+    why_set(&text,
             "%" PRIu64 " %s unavailable and no manager led; disks that did not answer %s: %s", n,
             n == 1 ? "volume was" : "volumes were", json_text(account, "witness"),
             json_text(account, "disks"));

@@ -4,6 +4,7 @@
 
 #include "base/proto/client_list.h"
 #include "base/rpc/principal.h"
+#include "base/util/must.h"
 #include "base/util/units.h"
 #include "manager/control/evidence.h"
 #include "manager/control/late.h"
@@ -66,7 +67,7 @@ static void take_outlooks(struct manager *m, struct view *view)
         all_answer &= disks->at[i]->up || inventory_is_removed(disks->at[i]);
     if (all_answer)
         return;
-    view->in.outlooks = view->outlooks = calloc_must(disks->n, sizeof *view->outlooks);
+    view->in.outlooks = view->outlooks = must_calloc(disks->n, sizeof *view->outlooks);
     move_survey_take(m, &s);
     view->in.guard = plan_foresee(&s.input, view->outlooks);
     move_survey_free(&s);
@@ -79,7 +80,7 @@ static void take_former_members(struct view *view, const struct managed_group *g
         if (!evidence_obstacle(g, m))
             continue;
         view->in.kept = view->kept =
-            realloc_must(view->kept, (view->in.n_kept + 1) * sizeof *view->kept);
+            must_realloc(view->kept, (view->in.n_kept + 1) * sizeof *view->kept);
         view->kept[view->in.n_kept++] = (struct health_former){
             g->volume->id, managed_name(g->volume), m->disk->node.name, evidence_obstacle(g, m)};
     }
@@ -103,9 +104,9 @@ void view_take(struct manager *m, struct view *view)
                                  .leader = leader_name(m)}};
     if (!m->term.leading)
         return;
-    view->in.disks = view->disks = calloc_must(disks->n, sizeof *view->disks);
-    view->in.unplaced = view->unplaced = calloc_must(groups_count(m), sizeof *view->unplaced);
-    view->in.missing = view->missing = calloc_must(m->term.volumes.n, sizeof *view->missing);
+    view->in.disks = view->disks = must_calloc(disks->n, sizeof *view->disks);
+    view->in.unplaced = view->unplaced = must_calloc(groups_count(m), sizeof *view->unplaced);
+    view->in.missing = view->missing = must_calloc(m->term.volumes.n, sizeof *view->missing);
     view->in.heal_after_ns = settings_heal_after_ns(m);
     view->in.guard = m->term.guard;
     view->in.restarting = nodes_restarting_host(m->term.catalog);
@@ -175,7 +176,7 @@ json_t *view_warnings(const struct view *view, const struct managed_volume *v, j
     if (json_count(request, "size_bytes") > most)
         json_array_append_new(texts, json_sprintf("the volume is larger than the disks can hold, "
                                                   "so its writes fail before it has %s of data",
-                                                  size_text(most).s));
+                                                  units_size(most).s));
     json_array_foreach(clients ? clients : json_object_get(request, "add_clients"), i, element)
         if (is_unknown_client(v->manager->book, json_string_value(element)))
             json_array_append_new(texts,

@@ -24,7 +24,7 @@
 #ifndef QBD_NBDSERVER_NBD_CONN_INTERNAL_H
 #define QBD_NBDSERVER_NBD_CONN_INTERNAL_H
 
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "nbdserver/nbd/conn.h"
 #include "base/proto/nbd.h"
 #include "nbdserver/volume/common/limiter.h"

@@ -9,7 +9,7 @@
 #define QBD_NBDSERVER_NBD_DIRECTORY_H
 
 #include "base/proto/nbd.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/why.h"
 #include "nbdserver/volume/common/export.h"
 

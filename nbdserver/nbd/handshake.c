@@ -204,7 +204,7 @@ static size_t on_client_flags(struct nbd_conn *c, const uint8_t *data, size_t le
 {
     if (len < 4)
         return 0;
-    uint32_t flags = take_be32(data);
+    uint32_t flags = option_take_be32(data);
     /* "the server MUST drop the TCP connection if the client sets an unknown flag". Without
      * FIXED_NEWSTYLE only EXPORT_NAME is to be expected; others are answered all the same. */
     if (flags & ~(uint32_t)(NBD_FLAG_C_FIXED_NEWSTYLE | NBD_FLAG_C_NO_ZEROES)) {

@@ -21,9 +21,9 @@ struct queries {
 /* Parses a length-prefixed string. Returns NULL, or a description of the fault. */
 static const char *take_string(struct queries *q, struct bytes *ret)
 {
-    if (q->end - q->at < 4 || take_be32(q->at) > (size_t)(q->end - q->at) - 4)
+    if (q->end - q->at < 4 || option_take_be32(q->at) > (size_t)(q->end - q->at) - 4)
         return "a string is longer than the option's data";
-    *ret = (struct bytes){q->at + 4, take_be32(q->at)};
+    *ret = (struct bytes){q->at + 4, option_take_be32(q->at)};
     q->at += 4 + ret->len;
     return option_check_string(*ret);
 }
@@ -40,7 +40,7 @@ static const char *parse(struct bytes d, struct queries *q)
         return wrong;
     if (q->end - q->at < 4)
         return "the number of queries is missing";
-    q->n = take_be32(q->at);
+    q->n = option_take_be32(q->at);
     q->at += 4;
     struct queries rest = *q;
     for (uint32_t i = 0; i < q->n; i++) {

@@ -13,14 +13,14 @@ struct bytes {
     size_t len;
 };
 
-static inline uint32_t take_be32(const uint8_t *p)
+static inline uint32_t option_take_be32(const uint8_t *p)
 {
     uint32_t v;
     memcpy(&v, p, sizeof v);
     return be32toh(v);
 }
 
-static inline uint16_t take_be16(const uint8_t *p)
+static inline uint16_t option_take_be16(const uint8_t *p)
 {
     uint16_t v;
     memcpy(&v, p, sizeof v);

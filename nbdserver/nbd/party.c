@@ -12,8 +12,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/proto/client_list.h"
+#include "base/util/must.h"
 #include "nbdserver/nbd/conn_internal.h"
 
 /* This bounds the memory that strangers can use. */
@@ -46,7 +46,7 @@ static struct nbd_party *find_party(const struct nbd_conn *c, const struct expor
     list_for_each(n, &c->server->parties)
         if (strcmp(container_of(n, struct nbd_party, link)->name, name) == 0)
             return container_of(n, struct nbd_party, link);
-    struct nbd_party *p = calloc_must(1, sizeof *p);
+    struct nbd_party *p = must_calloc(1, sizeof *p);
     memcpy(p->name, name, sizeof name);
     list_push_back(&c->server->parties, &p->link);
     return p;

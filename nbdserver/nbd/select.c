@@ -426,13 +426,13 @@ void option_info_or_go(struct nbd_conn *c, uint32_t option, struct bytes d)
 {
     const uint32_t fixed = 4 + 2;
     /* "length of name: MUST be no larger than the option data length - 6" */
-    if (d.len < fixed || take_be32(d.at) > d.len - fixed) {
+    if (d.len < fixed || option_take_be32(d.at) > d.len - fixed) {
         option_error(c, option, NBD_REP_ERR_INVALID, "the name is longer than the option's data");
         return;
     }
-    struct bytes name = {d.at + 4, take_be32(d.at)};
+    struct bytes name = {d.at + 4, option_take_be32(d.at)};
     const uint8_t *requests = name.at + name.len + 2;
-    size_t n = take_be16(name.at + name.len);
+    size_t n = option_take_be16(name.at + name.len);
     if (d.len != fixed + name.len + 2 * n) {
         option_error(c, option, NBD_REP_ERR_INVALID,
                      "the number of information requests does not match the option's data");
@@ -447,7 +447,7 @@ void option_info_or_go(struct nbd_conn *c, uint32_t option, struct bytes d)
     /* "The server MUST ignore any information requests it does not understand." A repeated one is
      * answered once. */
     for (size_t i = 0; i < n; i++) {
-        uint16_t type = take_be16(requests + 2 * i);
+        uint16_t type = option_take_be16(requests + 2 * i);
         go.want_name |= type == NBD_INFO_NAME;
         go.want_description |= type == NBD_INFO_DESCRIPTION;
         go.want_block_size |= type == NBD_INFO_BLOCK_SIZE;

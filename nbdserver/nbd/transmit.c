@@ -462,7 +462,7 @@ static size_t take_status_payload(const struct nbd_conn *c, struct nbd_header *h
     memcpy(&p, data, sizeof p);
     for (size_t at = offsetof(struct nbd_status_payload, context); at < len;
          at += sizeof p.context) {
-        uint32_t bit = take_be32(data + at) - NBD_BASE_ALLOCATION_ID;
+        uint32_t bit = option_take_be32(data + at) - NBD_BASE_ALLOCATION_ID;
         if (bit >= NBD_CONTEXTS_MAX || !((c->contexts & ~contexts) >> bit & 1))
             return 0;
         contexts |= 1u << bit;

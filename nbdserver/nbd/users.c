@@ -5,8 +5,8 @@
 #include <pthread.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
+#include "base/util/must.h"
 
 struct entry {
     struct socket_user row;
@@ -25,8 +25,8 @@ struct socket_users {
 struct socket_users *socket_users_new(struct socket_users_io *io, const struct socket_user *rows,
                                       uint32_t n)
 {
-    struct socket_users *u = calloc_must(1, sizeof *u);
-    *u = (struct socket_users){.io = io, .at = calloc_must(n + 1, sizeof *u->at), .n = n};
+    struct socket_users *u = must_calloc(1, sizeof *u);
+    *u = (struct socket_users){.io = io, .at = must_calloc(n + 1, sizeof *u->at), .n = n};
     pthread_mutex_init(&u->lock, NULL);
     for (uint32_t i = 0; i < n; i++)
         u->at[i].row = rows[i];
@@ -121,7 +121,7 @@ static struct entry *find_or_add(struct socket_users *u, const struct socket_key
             unused = e;
     }
     if (!unused && u->n < SOCKET_USERS_MAX) {
-        u->at = realloc_must(u->at, (u->n + 1) * sizeof *u->at);
+        u->at = must_realloc(u->at, (u->n + 1) * sizeof *u->at);
         unused = &u->at[u->n++];
     }
     if (unused)

@@ -118,10 +118,10 @@ static void check_writer(const struct label *l, const struct export_client *c,
     char text[TLS_SUBJECT_MAX];
     if (l->attached_to[0])
         check_exclusive(l, c, p->has_tls, ret);
-    else if (name_is_draft(l->name) && !c->asked.has_token)
+    else if (draft_has_prefix(l->name) && !c->asked.has_token)
         export_answer_set(ret, EXPORT_FORBIDDEN, "only a restore may write to %s; " DRAFT_ADVICE,
                           l->name);
-    else if (!name_is_draft(l->name) && !list_admits(l, &c->who, p) &&
+    else if (!draft_has_prefix(l->name) && !list_admits(l, &c->who, p) &&
              principal_list_limits_storage(p->book, label_clients(l)))
         export_answer_code(ret, EXPORT_DENIED, NBD_REFUSAL_NOT_LISTED,
                            "writing to volume %s is denied for %.80s, which is not in its list of "

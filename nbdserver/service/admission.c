@@ -15,7 +15,8 @@
 
 #include "base/proto/layout.h"
 #include "base/rpc/principal.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
+#include "base/util/must.h"
 #include "nbdserver/service/access.h"
 #include "nbdserver/service/served.h"
 #include "nbdserver/service/threads.h"
@@ -26,7 +27,7 @@
 static struct admission *admission_of(struct service *s, struct export_client *client)
 {
     if (!client->admission) {
-        struct admission *a = client->admission = calloc_must(1, sizeof *a);
+        struct admission *a = client->admission = must_calloc(1, sizeof *a);
         list_init(&a->link);
         a->client = client;
         a->policy = &s->policy;

@@ -9,6 +9,7 @@
 #include <stdlib.h>
 
 #include "base/proto/client_list.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "nbdserver/service/served.h"
 #include "nbdserver/service/threads.h"
@@ -92,7 +93,7 @@ static void answer(struct reactor_call *c)
 void commands_request(struct caller *c, const struct msg *m)
 {
     struct service *service = container_of(c->server, struct service, server);
-    struct command_call *o = calloc_must(1, sizeof *o);
+    struct command_call *o = must_calloc(1, sizeof *o);
     o->who = caller_defer(c, m);
     o->command = *m->u.command;
     caller_reserve(c, COMMAND_RESERVED_BYTES);
@@ -168,7 +169,7 @@ bool commands_allow_change(void *served_volume, const struct group_command *comm
                                                          : loses_token,
                               to, addresses, sizeof addresses);
     if (n > 0 && !(command->flags & COMMAND_FORCE)) {
-        because(why, "volume %.63s is in use by %u connection%s from %s", sv->relay.export.name, n,
+        why_set(why, "volume %.63s is in use by %u connection%s from %s", sv->relay.export.name, n,
                 n == 1 ? "" : "s", addresses);
         return false;
     }
@@ -176,7 +177,7 @@ bool commands_allow_change(void *served_volume, const struct group_command *comm
     if (ends_service || strcmp(from->name, to->name) == 0 ||
         list_clients(sv, writes_by_name, to, by_name, sizeof by_name) == 0)
         return true;
-    because(why,
+    why_set(why,
             "volume %.63s is in use under this name by %s; stop that client first, or let it "
             "select the volume with +id=",
             sv->relay.export.name, by_name);

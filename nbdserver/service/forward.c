@@ -8,6 +8,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/util/must.h"
 #include "nbdserver/service/served.h"
 
 /* A volume or a snapshot. */
@@ -42,7 +43,7 @@ static struct forwarded_export *open_export(struct service *s, const struct expo
             uuid_equal(&name->snapshot_id, &asked->snapshot_id))
             return f;
     }
-    struct forwarded_export *f = calloc_must(1, sizeof *f);
+    struct forwarded_export *f = must_calloc(1, sizeof *f);
     snprintf(f->name, sizeof f->name, "%s%s%s", asked->volume, asked->snapshot[0] ? "@" : "",
              asked->snapshot);
     limiter_init(&f->limiter, s->reactor);

@@ -17,8 +17,9 @@
 #include <stdlib.h>
 
 #include "base/proto/nbd.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 
 /* The holder's barrier may wait for many writes. The holder itself gives up earlier than this. */
@@ -339,7 +340,7 @@ static void pump_all(struct relay *r)
 
 static struct relay_client *client_new(struct relay *r, struct export_client *client)
 {
-    struct relay_client *k = calloc_must(1, sizeof *k);
+    struct relay_client *k = must_calloc(1, sizeof *k);
     k->name = client->asked;
     if (k->name.group != 0)
         k->name.volume[0] = '\0';

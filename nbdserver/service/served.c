@@ -13,7 +13,8 @@
 #include <stdlib.h>
 
 #include "base/proto/client_list.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
+#include "base/util/must.h"
 
 /*
  * A standby cannot tell a request that waits for the limit at the holder from one that is stalled.
@@ -174,7 +175,7 @@ int served_open(struct service *s, uint64_t group, const struct membership *hint
         list_remove(&sv->link);
         volume_hint(sv->volume, hint);
     } else {
-        sv = calloc_must(1, sizeof *sv);
+        sv = must_calloc(1, sizeof *sv);
         sv->service = s;
         sv->group = group;
         list_init(&sv->admissions);

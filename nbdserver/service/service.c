@@ -12,7 +12,7 @@
 
 #include "base/discovery/discovery.h"
 #include "base/io/error.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/text.h"
 #include "nbdserver/service/served.h"
 #include "nbdserver/service/sockets.h"

@@ -12,6 +12,7 @@
 #include <stdlib.h>
 
 #include "base/proto/nbd.h"
+#include "base/util/must.h"
 #include "nbdserver/service/access.h"
 #include "nbdserver/service/served.h"
 #include "nbdserver/volume/snapshot/export.h"
@@ -76,7 +77,7 @@ void snapshots_forget_tables(struct admission *a)
 bool snapshots_resolve(struct service *s, struct admission *a)
 {
     if (!a->resolver) {
-        a->resolver = calloc_must(1, sizeof *a->resolver);
+        a->resolver = must_calloc(1, sizeof *a->resolver);
         start_resolver(s, a, &a->found);
     }
     return a->resolver->is_done;
@@ -85,7 +86,7 @@ bool snapshots_resolve(struct service *s, struct admission *a)
 bool snapshots_resolve_listed(struct service *s, struct admission *a)
 {
     if (!a->resolver) {
-        a->resolver = calloc_must(LISTED_VOLUMES_MAX, sizeof *a->resolver);
+        a->resolver = must_calloc(LISTED_VOLUMES_MAX, sizeof *a->resolver);
         for (uint32_t i = 0; i < a->lookup.n_claims && a->n_resolvers < LISTED_VOLUMES_MAX; i++) {
             const struct found_group *found = &a->lookup.claim[i].found;
             const struct label *label = &found->membership.label;
@@ -128,7 +129,7 @@ static struct shared_limiter *share_limiter(struct service *s, uint64_t group)
             return ss->shared;
         }
     }
-    struct shared_limiter *shared = calloc_must(1, sizeof *shared);
+    struct shared_limiter *shared = must_calloc(1, sizeof *shared);
     limiter_init(&shared->limiter, s->reactor);
     shared->n_users = 1;
     return shared;
@@ -154,7 +155,7 @@ static struct served_snapshot *open_snapshot(struct service *s, const struct res
             return ss;
         }
     }
-    struct served_snapshot *ss = calloc_must(1, sizeof *ss);
+    struct served_snapshot *ss = must_calloc(1, sizeof *ss);
     struct snapshot_reader_options o = {.reactor = s->reactor,
                                         .rpc = s->rpc,
                                         .book = s->options.book,

@@ -4,8 +4,8 @@
 
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/util/crc32c.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "nbdserver/service/threads.h"
 
@@ -28,14 +28,14 @@ int attachment_socket_open(struct service *s, const char *address, const struct 
                            struct attachment_socket **ret)
 {
     assert(name->group != 0 && (!name->snapshot[0] || !uuid_is_zero(&name->snapshot_id)));
-    struct attachment_socket *k = calloc_must(1, sizeof *k);
+    struct attachment_socket *k = must_calloc(1, sizeof *k);
     k->service = s;
     int rc = attachment_socket_listen(k, address);
     if (rc < 0) {
         free(k);
         return rc;
     }
-    k->binding = calloc_must(1, sizeof *k->binding);
+    k->binding = must_calloc(1, sizeof *k->binding);
     k->binding->refs = 1;
     k->binding->name = *name;
     k->binding->who.is_operator = !s->options.only_forwards && s->options.cluster_tls;

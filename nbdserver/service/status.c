@@ -10,8 +10,9 @@
 
 #include "base/rpc/findings.h"
 #include "base/status/status.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "base/util/parse.h"
 #include "nbdserver/service/served.h"
 #include "nbdserver/service/threads.h"
@@ -137,9 +138,9 @@ static struct why name_client(const struct client_identity *who)
     struct host_port from;
     struct why text;
     if (parse_host_port(who->address, &from) == 0)
-        because(&text, "%.63s%s%.63s", name, *name ? "@" : "", from.host);
+        why_set(&text, "%.63s%s%.63s", name, *name ? "@" : "", from.host);
     else
-        because(&text, "%.63s", *name ? name : "local");
+        why_set(&text, "%.63s", *name ? name : "local");
     return text;
 }
 
@@ -209,7 +210,7 @@ static int compare_ranks(const void *a, const void *b)
 /* Describes the volume of the group, and then as many as fit, beginning with the busiest. */
 static json_t *list_usage(const struct service *s, uint64_t group)
 {
-    struct ranked_volume *all = calloc_must(s->by_group.n + 1, sizeof *all);
+    struct ranked_volume *all = must_calloc(s->by_group.n + 1, sizeof *all);
     size_t n = 0, room = USAGE_BYTES / max_u64(s->pool ? s->pool->n : 1, 2);
     json_t *by_group = json_object();
     list_for_each(l, &s->volumes) {
@@ -267,7 +268,7 @@ static void describe(struct reactor_call *c)
 static void answer(struct gathering *g)
 {
     struct service *s = g->service;
-    char *text = realloc_must(NULL, WIRE_BODY_MAX);
+    char *text = must_realloc(NULL, WIRE_BODY_MAX);
     timer_cancel(s->reactor, &g->timeout);
     for (unsigned i = 0; i < g->n; i++) {
         if (g->part[i].here)
@@ -336,7 +337,7 @@ void status_request(struct caller *c, const struct msg *m)
 {
     struct service *s = container_of(c->server, struct service, server);
     unsigned n = s->pool ? s->pool->n : 1;
-    struct gathering *g = calloc_must(1, sizeof *g + n * sizeof g->part[0]);
+    struct gathering *g = must_calloc(1, sizeof *g + n * sizeof g->part[0]);
     g->service = s;
     g->who = caller_defer(c, m);
     caller_pause(c); /* Each request uses room in the queues of the other threads. */

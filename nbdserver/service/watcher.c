@@ -3,7 +3,7 @@
 #include "nbdserver/service/watcher.h"
 
 #include "base/proto/nbd.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/mark.h"
 
 #define PING_NS NS_PER_S

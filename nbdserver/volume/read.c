@@ -9,6 +9,7 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "nbdserver/volume/volume_internal.h"
 
 struct stripe_read {
@@ -115,7 +116,7 @@ static struct contents own_contents(struct volume_read *r)
         r->part.buf = NULL;
     } else if (q->ask == MSG_BLOCK_STATUS) {
         c.n_extents = r->part.n_status_extents;
-        c.extent = realloc_must(c.extent, c.n_extents * sizeof *c.extent);
+        c.extent = must_realloc(c.extent, c.n_extents * sizeof *c.extent);
         memcpy(c.extent, r->part.extent, c.n_extents * sizeof *c.extent);
     }
     return c;
@@ -134,7 +135,7 @@ static bool clone_read_base(struct volume_read *r)
         return false;
     }
     MARK("volume: a clone reads its base");
-    r->base = calloc_must(1, sizeof *r->base);
+    r->base = must_calloc(1, sizeof *r->base);
     *r->base = (struct snapshot_read){.contents = c, .done = on_base_read, .user = r};
     snapshot_read_start(v->base_reader, r->base);
     return true;
@@ -191,7 +192,7 @@ static void volume_read_restart(struct volume_read *r)
         ask_group(r, &r->part, layout_map(&r->volume->layout, range), on_part);
         return;
     }
-    r->set = calloc_must(1, sizeof *r->set);
+    r->set = must_calloc(1, sizeof *r->set);
     r->set->status = stripe_status_new(&r->volume->layout, range);
     for (uint32_t i = 0; i < r->set->status.n; i++) {
         r->set->column[i].whole = r;

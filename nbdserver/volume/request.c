@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "base/util/must.h"
 
 #define OPS_AT_ONCE 64
 
@@ -16,7 +17,7 @@ struct volume_op *volume_op_new(struct volume *v, struct export_request *r)
 {
     if (list_empty(&v->ops_free)) {
         struct op_chunk *chunk =
-            realloc_must(NULL, sizeof *chunk + OPS_AT_ONCE * sizeof *chunk->op);
+            must_realloc(NULL, sizeof *chunk + OPS_AT_ONCE * sizeof *chunk->op);
         chunk->next = v->op_chunks;
         v->op_chunks = chunk;
         for (unsigned i = 0; i < OPS_AT_ONCE; i++)

@@ -12,6 +12,7 @@
 
 #include "base/proto/snapshot_recovery.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "nbdserver/volume/volume_internal.h"
 
 #define IDLE_DEFAULT_NS (300 * NS_PER_S)
@@ -89,13 +90,13 @@ struct secondary *secondary_at(struct volume *v, uint32_t index)
     uint64_t group = layout_group(&v->layout, index);
     assert(index > 0);
     if (!all->by_index)
-        all->by_index = calloc_must(LAYOUT_GROUPS_MAX, sizeof(struct secondary *));
+        all->by_index = must_calloc(LAYOUT_GROUPS_MAX, sizeof(struct secondary *));
     struct secondary *f = all->by_index[index];
     if (f && f->group == group)
         return f;
     assert(!f || !f->session); /* Only a recovery of the lead group replaces a span. */
     secondary_free(f);
-    f = all->by_index[index] = realloc_must(NULL, sizeof *f);
+    f = all->by_index[index] = must_realloc(NULL, sizeof *f);
     *f = (struct secondary){.volume = v,
                             .index = index,
                             .group = group,
@@ -258,7 +259,7 @@ static void secondary_close(struct secondary *f)
 {
     struct group_session *g = f->session;
     if (session_has_begun(g)) {
-        f->hint = realloc_must(f->hint, sizeof *f->hint);
+        f->hint = must_realloc(f->hint, sizeof *f->hint);
         *f->hint = g->hint;
         observer_save(g, &f->stamps);
     }

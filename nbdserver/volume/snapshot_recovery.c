@@ -9,6 +9,7 @@
 
 #include <stdlib.h>
 
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "nbdserver/volume/control_internal.h"
 
@@ -29,7 +30,7 @@ void snapshot_recovery_collect(struct secondary *f)
         return;
     const struct group_table *own = f->session->snapshot_table.copy;
     if (!all->recovered_snapshots)
-        all->recovered_snapshots = calloc_must(1, TABLE_MAX_BYTES);
+        all->recovered_snapshots = must_calloc(1, TABLE_MAX_BYTES);
     for (unsigned i = 0; i < table_n_rows(own) && all->recovered_snapshots->n_rows < SNAPSHOTS_MAX;
          i++)
         if (own->row[i].state == SNAPSHOT_LIVE &&

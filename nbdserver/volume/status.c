@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The session's state as JSON, for operators (qbd status). */
 #include "base/util/json.h"
+#include "base/util/uuid.h"
 #include "nbdserver/volume/volume_internal.h"
 
 #define TRACED_NS (15 * NS_PER_S)

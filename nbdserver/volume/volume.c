@@ -16,6 +16,7 @@
 
 #include "base/util/mark.h"
 #include "base/util/text.h"
+#include "base/util/uuid.h"
 
 #define RETAIN_DEFAULT_BYTES (UINT64_C(64) << 20)
 #define BEATS_PER_LEASE 5u

@@ -11,6 +11,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/util/must.h"
 #include "replica/admin/inventory.h"
 #include "replica/admin/status.h"
 #include "replica/scrub/scrub.h"
@@ -118,7 +119,7 @@ void all_shards_serve_status(struct caller *c, const struct msg *m)
         return;
     }
     unsigned n = r->shards->n;
-    struct gathering *g = calloc_must(1, sizeof *g);
+    struct gathering *g = must_calloc(1, sizeof *g);
     g->shards = r->shards;
     g->to = caller_defer(c, m);
     g->left = n;
@@ -167,14 +168,14 @@ void all_shards_serve_find(struct caller *c, const struct msg *m)
 {
     struct connection *s = connection_of_caller(c);
     struct shards *sh = s->replica->shards;
-    struct find_reply *reply = calloc_must(1, FIND_REPLY_BYTES);
+    struct find_reply *reply = must_calloc(1, FIND_REPLY_BYTES);
     if (!sh) {
         inventory_find(s->replica, m->u.find, reply);
         caller_reply(c, m, (struct msg){.type = MSG_FOUND, .u.found = reply});
         free(reply);
         return;
     }
-    struct find_call *f = calloc_must(1, sizeof *f);
+    struct find_call *f = must_calloc(1, sizeof *f);
     *f = (struct find_call){.to = caller_defer(c, m), .request = *m->u.find, .reply = reply};
     caller_pause(&s->caller);
     shard_call(sh, &f->call, shard_of_group(f->request.group, sh->n), on_search, on_searched);
@@ -225,7 +226,7 @@ static void start_scrub(struct connection *s, const struct msg *m)
     struct shards *sh = s->replica->shards;
     uint64_t id = shards_next_pass(sh);
     for (unsigned i = 0; i < sh->n; i++) {
-        struct scrub_call *o = calloc_must(1, sizeof *o);
+        struct scrub_call *o = must_calloc(1, sizeof *o);
         *o = (struct scrub_call){.connection = s->caller.id, .request = *m, .id = id};
         caller_pause(&s->caller);
         shard_call(sh, &o->call, i, on_scrub, on_scrub_back);
@@ -277,7 +278,7 @@ void all_shards_serve_scrub(struct caller *c, const struct msg *m)
         answer_scrub(s, m, id);
         return;
     }
-    struct scrub_call *o = calloc_must(1, sizeof *o);
+    struct scrub_call *o = must_calloc(1, sizeof *o);
     *o = (struct scrub_call){.connection = s->caller.id, .request = *m};
     caller_pause(&s->caller);
     shard_call(sh, &o->call, 0, on_find, on_found);

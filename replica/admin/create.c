@@ -35,7 +35,7 @@ static int refuse_create(const struct connection *s, const struct replica_group 
                          const struct msg *m)
 {
     struct replica *r = s->replica;
-    const struct replica_group *sibling = replica_find_member(r, sibling_key(m->group));
+    const struct replica_group *sibling = replica_find_member(r, member_sibling_key(m->group));
     const struct membership *want = m->u.create.membership;
     if (!may_create(s, &want->label))
         return EPERM;
@@ -184,7 +184,7 @@ void replica_recover_group(struct caller *c, const struct msg *m)
 {
     struct connection *s = connection_of_caller(c);
     struct replica_group *g = replica_find_member(s->replica, m->group);
-    struct replica_group *second = replica_find_member(s->replica, sibling_key(m->group));
+    struct replica_group *second = replica_find_member(s->replica, member_sibling_key(m->group));
     if (!g || (second && replica_is_witness(g)))
         g = second;
     if (!g) {

@@ -12,6 +12,7 @@
 #include "base/daemon/write_check.h"
 #include "base/rpc/findings.h"
 #include "base/status/status.h"
+#include "base/util/uuid.h"
 #include "replica/group/obstacles.h"
 #include "replica/resync/behind.h"
 #include "replica/scrub/failed_reads.h"
@@ -412,7 +413,7 @@ static unsigned select_groups(struct replica *r, uint64_t only,
     unsigned n = 0, most = STATUS_GROUPS_MAX;
     if (only) {
         listed[0] = replica_find_foremost(r, only);
-        listed[1] = listed[0] ? replica_find_member(r, sibling_key(listed[0]->id)) : NULL;
+        listed[1] = listed[0] ? replica_find_member(r, member_sibling_key(listed[0]->id)) : NULL;
         return (listed[0] != NULL) + (listed[1] != NULL);
     }
     if (r->shards)

@@ -4,6 +4,7 @@
 
 #include <stdlib.h>
 
+#include "base/util/must.h"
 #include "replica/group/group.h"
 
 static void note_change(struct shard_inventory *all, struct inventory_change *c)
@@ -37,7 +38,7 @@ void changes_watch(struct replica_group *g)
 
 void changes_init(struct replica *r)
 {
-    r->inventory = calloc_must(1, sizeof *r->inventory);
+    r->inventory = must_calloc(1, sizeof *r->inventory);
     list_init(&r->inventory->changes);
     list_init(&r->inventory->watched);
     list_init(&r->inventory->idle);
@@ -82,7 +83,7 @@ void changes_note_drop(struct replica *r, uint64_t group)
 {
     if (replica_find_member(r, group))
         return; /* The row of the new member replaces that of the old member. */
-    struct inventory_change *c = calloc_must(1, sizeof *c);
+    struct inventory_change *c = must_calloc(1, sizeof *c);
     c->dropped_group = group;
     list_init(&c->link);
     note_change(r->inventory, c);

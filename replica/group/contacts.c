@@ -12,6 +12,7 @@
 #include "replica/group/contacts.h"
 
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "replica/group/group.h"
 
 #define SEARCH_DISKS 16u /* The number of disks that one step of a search asks. */
@@ -49,7 +50,7 @@ static void add_member(struct replica_group *g, const struct membership *m,
         (c && c->recoveries == m->label.recoveries && c->slot >= m->slot))
         return;
     if (!c) {
-        all->contact = realloc_must(all->contact, (all->n + 1) * sizeof *c);
+        all->contact = must_realloc(all->contact, (all->n + 1) * sizeof *c);
         c = &all->contact[all->n++];
         *c = (struct contact){
             .first = peer_of_disk(&g->replica->peers, member, member_is_second(member))};
@@ -171,12 +172,12 @@ void contacts_on_found(struct replica *r, const struct find_reply *reply)
         return;
     const struct found_group *found = &reply->found[0];
     take_found(replica_find_group(r, found->group), &found->membership);
-    take_found(replica_find_group(r, sibling_key(found->group)), &found->membership);
+    take_found(replica_find_group(r, member_sibling_key(found->group)), &found->membership);
 }
 
 bool contacts_are_quorum(const struct replica_group *g, unsigned n)
 {
     return membership_has_quorum(&g->acceptor.committed, n) ||
            (g->contacts.found_slot > g->acceptor.committed.slot &&
-            has_quorum(g->contacts.n_found_voters, n));
+            membership_is_majority(g->contacts.n_found_voters, n));
 }

@@ -12,6 +12,7 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "replica/group/group.h"
 
 #define STARVED_POLL_NS (5 * NS_PER_MS)
@@ -39,7 +40,7 @@ static void count_volume(struct streams *all, uint64_t volume, bool streaming)
 {
     uint32_t *n = hash_get(&all->by_volume, volume);
     if (!n)
-        hash_put(&all->by_volume, volume, n = calloc_must(1, sizeof *n));
+        hash_put(&all->by_volume, volume, n = must_calloc(1, sizeof *n));
     *n += streaming ? 1 : -1u;
     if (*n > 0)
         return;
@@ -125,7 +126,7 @@ static void on_timer(struct timer *t)
 
 void credits_init(struct replica *r)
 {
-    r->streams = calloc_must(1, sizeof *r->streams);
+    r->streams = must_calloc(1, sizeof *r->streams);
     r->streams->replica = r;
     list_init(&r->streams->starved);
     r->streams->timer.fn = on_timer;

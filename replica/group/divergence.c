@@ -17,6 +17,7 @@
 #include <stdio.h>
 
 #include "base/util/mark.h"
+#include "base/util/uuid.h"
 #include "replica/group/group.h"
 #include "replica/shard/problem.h"
 

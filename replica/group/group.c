@@ -9,6 +9,7 @@
 #include "base/proto/layout.h"
 #include "base/proto/stamp.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 
 #define EFFECTS_MAX (CATCHUP_PIECE_ENTRIES + 16u)
 
@@ -35,7 +36,7 @@ struct replica_group *replica_find_member(struct replica *r, uint64_t group)
 struct replica_group *replica_find_foremost(struct replica *r, uint64_t group)
 {
     struct replica_group *a = replica_find_member(r, group),
-                         *b = replica_find_member(r, sibling_key(group));
+                         *b = replica_find_member(r, member_sibling_key(group));
     if (!a || !b)
         return a ? a : b;
     if (a->life != b->life)
@@ -106,7 +107,7 @@ void replica_defer(struct replica_group *g, uint32_t connection, const struct ms
     struct msg on_link = *m;
     on_link.link = c ? c->number : 0;
     size_t n = wire_encode(&on_link, 0, r->groups->scratch);
-    struct deferred *d = calloc_must(1, sizeof *d);
+    struct deferred *d = must_calloc(1, sizeof *d);
     d->after = after;
     d->connection = connection;
     d->frame = buf_alloc_must(r->reactor->arena, n);
@@ -256,12 +257,12 @@ void replica_step(struct replica_group *g, struct acceptor_event *ev)
 struct replica_group *group_new(struct replica *r, const struct acceptor_state *s)
 {
     assert(!replica_find_member(r, s->group));
-    struct replica_group *g = calloc_must(1, sizeof *g);
+    struct replica_group *g = must_calloc(1, sizeof *g);
     g->replica = r;
     g->id = s->group;
     list_init(&g->starved_link);
     list_init(&g->deferred);
-    acceptor_init(&g->acceptor, s, realloc_must, io_now(r->reactor));
+    acceptor_init(&g->acceptor, s, must_realloc, io_now(r->reactor));
     name_group(g);
     changes_add_member(g);
     reports_init(&g->reports);
@@ -304,7 +305,7 @@ bool group_can_become_copy(const struct replica_group *g)
 {
     return replica_is_witness(g) && !g->acceptor.needs_resync &&
            !store_has_stable_entries(g->replica->store, g->id) &&
-           !replica_find_member(g->replica, sibling_key(g->id));
+           !replica_find_member(g->replica, member_sibling_key(g->id));
 }
 
 void group_release_if_dropped(struct replica_group *g)
@@ -317,14 +318,14 @@ void group_release_if_dropped(struct replica_group *g)
 
 void group_lists_init(struct replica *r, const struct groups_handler *handler)
 {
-    struct shard_groups *all = r->groups = calloc_must(1, sizeof *all);
+    struct shard_groups *all = r->groups = must_calloc(1, sizeof *all);
     all->handler = handler;
     list_init(&all->live);
     list_init(&all->quarantined);
     list_init(&all->dropped);
-    all->scratch = realloc_must(NULL, sizeof(struct wire_header) + WIRE_BODY_MAX);
+    all->scratch = must_realloc(NULL, sizeof(struct wire_header) + WIRE_BODY_MAX);
     all->effects.cap = EFFECTS_MAX;
-    all->effects.effect = realloc_must(NULL, EFFECTS_MAX * sizeof *all->effects.effect);
+    all->effects.effect = must_realloc(NULL, EFFECTS_MAX * sizeof *all->effects.effect);
 }
 
 void group_lists_free(struct replica *r)

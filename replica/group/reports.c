@@ -7,7 +7,7 @@
 
 #include "base/proto/cluster.h"
 #include "base/status/status.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 
 #define FRONTENDS_KEPT 8u
 

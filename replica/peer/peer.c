@@ -11,8 +11,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 
 /* A timeout closes a connection that has been silent for this long since an earlier timeout. */
 #define PEER_SILENT_NS (4 * NS_PER_S)
@@ -270,7 +271,7 @@ struct peer *peer_of_disk(struct peers *all, const struct uuid *identity, bool i
         if (uuid_same_disk(&known->node.identity, identity) && known->is_second == is_second)
             return known;
     }
-    struct peer *p = calloc_must(1, sizeof *p);
+    struct peer *p = must_calloc(1, sizeof *p);
     *p = (struct peer){.peers = all,
                        .first = p,
                        .is_second = is_second,
@@ -330,7 +331,7 @@ struct peer *peer_at(struct peer *first, uint64_t group)
     if (shard == 0)
         return first;
     if (!first->to_shard[shard]) {
-        struct peer *p = first->to_shard[shard] = calloc_must(1, sizeof *p);
+        struct peer *p = first->to_shard[shard] = must_calloc(1, sizeof *p);
         *p = (struct peer){.peers = first->peers, .first = first, .node = first->node};
         list_init(&p->requests);
     }

@@ -16,6 +16,7 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "replica/resync/catchup.h"
 #include "replica/resync/fill.h"
 #include "replica/resync/list.h"
@@ -103,7 +104,7 @@ bool behind_defers_open(const struct caller *c, struct replica_group *g, const s
             return true;
         }
     }
-    struct deferred_open *h = calloc_must(1, sizeof *h);
+    struct deferred_open *h = must_calloc(1, sizeof *h);
     h->connection = c->id;
     h->msg = *m;
     list_push_back(&g->behind->deferred_opens, &h->link);
@@ -793,7 +794,7 @@ static void on_timer(struct timer *t)
 
 void behind_init(struct replica_group *g)
 {
-    struct behind *b = g->behind = calloc_must(1, sizeof *b);
+    struct behind *b = g->behind = must_calloc(1, sizeof *b);
     b->group = g;
     b->timer.fn = on_timer;
     b->catchup = catchup_new(g, &b->state.progress);

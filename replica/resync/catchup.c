@@ -12,6 +12,7 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "replica/peer/inquiry.h"
 
 /* A slower reply may be queued behind resync data, so resyncs then slow down. */
@@ -192,7 +193,7 @@ static void take_entry(struct catchup *c, const struct msg *m)
         return;
     }
     if (!c->entries)
-        c->entries = calloc_must(CATCHUP_PIECE_ENTRIES, sizeof(struct entry *));
+        c->entries = must_calloc(CATCHUP_PIECE_ENTRIES, sizeof(struct entry *));
     c->entries[c->n_entries++] = entry_ref(e);
     if (behind_is_new_learner(g)) {
         pace_take(&g->replica->pace, entry_payload_bytes(e));
@@ -387,7 +388,7 @@ struct catchup *catchup_new(struct replica_group *g, struct resync_progress *pro
                                                    .extra_wait_ns = extra_wait_ns,
                                                    .on_silent = on_silent,
                                                    .on_exhausted = on_exhausted};
-    struct catchup *c = calloc_must(1, sizeof *c);
+    struct catchup *c = must_calloc(1, sizeof *c);
     *c = (struct catchup){.group = g, .progress = progress, .throttle_timer.fn = on_throttle_timer};
     inquiry_init(&c->inquiry, g->replica->reactor, g->id, &handler);
     list_init(&c->blocked_link);
@@ -398,6 +399,6 @@ struct catchup *catchup_new(struct replica_group *g, struct resync_progress *pro
 
 void catchups_init(struct replica *r)
 {
-    r->catchups = calloc_must(1, sizeof *r->catchups);
+    r->catchups = must_calloc(1, sizeof *r->catchups);
     list_init(&r->catchups->blocked);
 }

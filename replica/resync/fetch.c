@@ -15,6 +15,7 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "replica/resync/fill.h"
 
 /* How long to wait for the return of a peer that may have the block. */
@@ -337,7 +338,7 @@ static void note_damage_at_source(struct resync_request *rq)
             continue;
         const struct uuid *member = &contact_of(rq->fill->group, rq->request.peer)->member;
         if (!damage_at(rq, member)) {
-            rq->damage = realloc_must(rq->damage, (rq->n_damage + 1) * sizeof *rq->damage);
+            rq->damage = must_realloc(rq->damage, (rq->n_damage + 1) * sizeof *rq->damage);
             rq->damage[rq->n_damage++] = (struct source_damage){.member = *member};
         }
         bit_set(damage_at(rq, member)->bad, i);
@@ -519,7 +520,7 @@ static void on_down(struct peer_request *q)
 
 void resync_blocks_want(struct resync_fill *f, const struct store_stale *u)
 {
-    struct resync_request *rq = calloc_must(1, sizeof *rq);
+    struct resync_request *rq = must_calloc(1, sizeof *rq);
     rq->fill = f;
     rq->request = (struct peer_request){.on_reply = on_reply, .on_down = on_down};
     rq->state = RESYNC_TO_ASK;

@@ -19,6 +19,7 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "base/util/must.h"
 
 #define TICK_NS (50 * NS_PER_MS)
 /* How long to keep blocks that were read as of a slot beyond the local log. */
@@ -387,7 +388,7 @@ static void on_tick(struct timer *t)
 
 struct resync_fill *resync_fill_begin(struct replica_group *g, struct resync_progress *progress)
 {
-    struct resync_fill *f = calloc_must(1, sizeof *f);
+    struct resync_fill *f = must_calloc(1, sizeof *f);
     f->group = g;
     f->progress = progress;
     f->timer.fn = on_tick;

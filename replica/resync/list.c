@@ -11,6 +11,7 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "replica/peer/inquiry.h"
 
 struct resync_listing {
@@ -143,7 +144,7 @@ struct resync_listing *resync_list_new(struct replica_group *g, unsigned first_p
                                                    .ask = ask,
                                                    .on_reply = on_reply,
                                                    .on_exhausted = on_exhausted};
-    struct resync_listing *c = calloc_must(1, sizeof *c);
+    struct resync_listing *c = must_calloc(1, sizeof *c);
     c->group = g;
     c->first_peer = first_peer;
     inquiry_init(&c->inquiry, g->replica->reactor, g->id, &handler);

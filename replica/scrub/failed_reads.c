@@ -11,6 +11,7 @@
 #include <stdlib.h>
 
 #include "base/status/status.h"
+#include "base/util/must.h"
 #include "replica/group/group.h"
 
 #define FAILED_READS_MAX 8u /* The newest ones are kept, which are the same on all replicas. */
@@ -102,7 +103,7 @@ void failed_reads_add(struct replica_group *g, uint64_t view, uint64_t block)
     if (!is_active(g))
         return;
     if (!f) {
-        f = g->failed_reads = calloc_must(1, sizeof *f);
+        f = g->failed_reads = must_calloc(1, sizeof *f);
         f->group = g;
         f->timer.fn = on_timer;
         wake(f, RETRY_NS);

@@ -17,6 +17,7 @@
 
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "replica/resync/behind.h"
 #include "replica/scrub/failed_reads.h"
 
@@ -404,7 +405,7 @@ uint64_t repair_oldest_ns(const struct replica_group *g)
 
 void repair_init(struct replica *r)
 {
-    r->repairs = calloc_must(1, sizeof *r->repairs);
+    r->repairs = must_calloc(1, sizeof *r->repairs);
     r->repairs->replica = r;
     list_init(&r->repairs->list);
     r->repairs->timer.fn = on_timer;

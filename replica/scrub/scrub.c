@@ -15,6 +15,7 @@
 
 #include "base/util/json.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "replica/scrub/failed_reads.h"
 #include "replica/scrub/repair.h"
 #include "replica/scrub/scrub_internal.h"
@@ -471,7 +472,7 @@ static void on_timer(struct timer *t)
 
 void scrub_init(struct replica *r, uint64_t bytes_per_s, uint64_t interval_ns)
 {
-    struct scrub *sc = r->scrub = calloc_must(1, sizeof *sc);
+    struct scrub *sc = r->scrub = must_calloc(1, sizeof *sc);
     sc->replica = r;
     sc->timer.fn = on_timer;
     sc->background_rate = bytes_per_s;

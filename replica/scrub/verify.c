@@ -20,6 +20,7 @@
 
 #include "base/util/bits.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "replica/scrub/failed_reads.h"
 #include "replica/scrub/former.h"
 #include "replica/scrub/repair.h"
@@ -345,7 +346,7 @@ static void run_step(struct timer *t)
 static void start(struct replica_group *g, const struct verify_request *order)
 {
     verify_stop(g);
-    struct verification *v = g->verification = calloc_must(1, sizeof *v);
+    struct verification *v = g->verification = must_calloc(1, sizeof *v);
     *v = (struct verification){.group = g,
                                .timer.fn = on_timer,
                                .order = *order,
@@ -413,7 +414,7 @@ void verify_stop(struct replica_group *g)
 
 void verify_init(struct replica *r)
 {
-    r->verifier = calloc_must(1, sizeof *r->verifier);
+    r->verifier = must_calloc(1, sizeof *r->verifier);
     r->verifier->replica = r;
     r->verifier->timer.fn = run_step;
     list_init(&r->verifier->queue);

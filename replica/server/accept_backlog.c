@@ -19,6 +19,7 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "replica/resync/behind.h"
 #include "replica/server/connection.h"
 
@@ -194,7 +195,7 @@ static void drop_longest(struct connection *longest)
 static void keep(struct connection *s, struct replica_group *g, const struct msg *m)
 {
     struct replica *r = s->replica;
-    struct backlog_entry *h = realloc_must(NULL, sizeof *h);
+    struct backlog_entry *h = must_realloc(NULL, sizeof *h);
     MARK("replica: an entry is in the backlog until there is room");
     h->since_ns = io_iteration_now(r->reactor);
     h->msg = *m;
@@ -327,7 +328,7 @@ static void on_timer(struct timer *t)
 
 void backlog_init(struct replica *r, uint64_t limit_bytes)
 {
-    r->backlogs = calloc_must(1, sizeof *r->backlogs);
+    r->backlogs = must_calloc(1, sizeof *r->backlogs);
     r->backlogs->replica = r;
     r->backlogs->limit_bytes = limit_bytes;
     list_init(&r->backlogs->connections);

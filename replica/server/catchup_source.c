@@ -13,6 +13,7 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "replica/server/connection.h"
 
 #define TRANSFER_LOOK_NS NS_PER_MS /* How often to check whether waiting transfers can start. */
@@ -262,7 +263,7 @@ void catchup_source_serve(struct caller *c, const struct msg *m)
 
 void catchup_source_init(struct replica *r)
 {
-    r->transfers = calloc_must(1, sizeof *r->transfers);
+    r->transfers = must_calloc(1, sizeof *r->transfers);
     r->transfers->replica = r;
     list_init(&r->transfers->connections);
     r->transfers->timer.fn = on_timer;

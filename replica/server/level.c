@@ -2,6 +2,7 @@
 /* See level.h. */
 #include "replica/server/level.h"
 
+#include "base/util/must.h"
 #include "replica/store/disk/superblock_writer.h"
 
 struct level_note {
@@ -29,7 +30,7 @@ bool level_note(struct replica *r, unsigned level)
 {
     if (level > LEVEL_MAX)
         return false;
-    if ((features_of_level(level) & ~r->superblock.features_incompat) == 0)
+    if ((format_features(level) & ~r->superblock.features_incompat) == 0)
         return true;
     if (r->level->writing || r->closing)
         return false;
@@ -52,6 +53,6 @@ bool level_admits(const struct replica_group *g, const struct msg *m)
 
 void level_init(struct replica *r)
 {
-    r->level = calloc_must(1, sizeof *r->level);
+    r->level = must_calloc(1, sizeof *r->level);
     r->level->replica = r;
 }

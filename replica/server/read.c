@@ -16,6 +16,7 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "replica/scrub/failed_reads.h"
 #include "replica/server/snapshots.h"
 
@@ -512,7 +513,7 @@ void reads_serve_waiting(struct replica_group *g)
 
 struct read_list *read_list_new(void)
 {
-    struct read_list *reads = calloc_must(1, sizeof *reads);
+    struct read_list *reads = must_calloc(1, sizeof *reads);
     list_init(&reads->list);
     list_init(&reads->queued);
     return reads;
@@ -533,7 +534,7 @@ void read_list_free(struct read_list *reads)
 
 void reads_init(struct replica *r)
 {
-    r->reads = calloc_must(1, sizeof *r->reads);
+    r->reads = must_calloc(1, sizeof *r->reads);
     r->reads->replica = r;
     r->reads->timer.fn = serve_queue;
     fair_init(&r->reads->queue);

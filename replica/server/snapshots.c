@@ -15,6 +15,7 @@
 
 #include "base/proto/snapshot_recovery.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "replica/resync/behind.h"
 
 #define SPACE_QUERIES_MAX 64u /* The running queries for the space of snapshots. */
@@ -104,7 +105,7 @@ void snapshot_table_send(const struct replica_group *g, struct reply_to to,
     const struct group_table *t = store_table(g->replica->store, g->id);
     t = t ? t : &empty;
     size_t bytes = table_bytes(t), space_bytes = t->n_rows * sizeof *space;
-    struct table_reply *r = calloc_must(1, sizeof *r + bytes + space_bytes);
+    struct table_reply *r = must_calloc(1, sizeof *r + bytes + space_bytes);
     r->status = status;
     r->has_space = status == SOURCE_OK && space;
     r->membership = g->acceptor.committed;
@@ -158,7 +159,7 @@ void snapshot_table_serve(struct caller *c, const struct msg *m)
         snapshot_table_send(g, caller_defer(c, m), status, NULL);
         return;
     }
-    struct served_space *d = calloc_must(1, sizeof *d);
+    struct served_space *d = must_calloc(1, sizeof *d);
     *d = (struct served_space){
         .replica = r, .to = caller_defer(c, m), .query = {.group = g->id, .fn = on_space}};
     r->stats.space_queries++;

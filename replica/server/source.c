@@ -13,6 +13,7 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "replica/resync/behind.h"
 #include "replica/server/read.h"
 #include "replica/server/snapshots.h"
@@ -349,7 +350,7 @@ void source_serve_digests(struct caller *c, const struct msg *m)
     struct replica_group *g = connection_admit(connection_of_caller(c), m);
     if (!g)
         return;
-    struct digest_request *q = calloc_must(1, sizeof *q);
+    struct digest_request *q = must_calloc(1, sizeof *q);
     *q = (struct digest_request){.server = c->server, .to = caller_defer(c, m)};
     q->digest = (struct store_digest){.group = g->id,
                                       .region = m->u.digests.region,
@@ -378,7 +379,7 @@ void source_serve_crcs(struct caller *c, const struct msg *m)
     struct replica_group *g = connection_admit(connection_of_caller(c), m);
     if (!g)
         return;
-    struct digest_request *q = calloc_must(1, sizeof *q);
+    struct digest_request *q = must_calloc(1, sizeof *q);
     *q = (struct digest_request){.server = c->server, .to = caller_defer(c, m)};
     q->crcs = (struct store_crcs){.group = g->id,
                                   .block = m->u.crcs.block,

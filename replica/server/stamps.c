@@ -5,6 +5,7 @@
 #include <inttypes.h>
 
 #include "base/proto/stamp.h"
+#include "base/util/must.h"
 #include "replica/store/disk/superblock_writer.h"
 
 struct stamp_checks {
@@ -257,6 +258,6 @@ void stamps_send(struct connection *s, const struct replica_group *g)
 
 void stamps_init(struct replica *r)
 {
-    r->stamps = calloc_must(1, sizeof *r->stamps);
+    r->stamps = must_calloc(1, sizeof *r->stamps);
     r->stamps->replica = r;
 }

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "replica/server/connection.h"
 #include "replica/shard/problem.h"
 
@@ -184,7 +185,7 @@ uint64_t storage_watch_wait_ns(const struct replica *r)
 
 void storage_watch_init(struct replica *r, struct dir *dir, struct dev *meta)
 {
-    r->storage = calloc_must(1, sizeof *r->storage);
+    r->storage = must_calloc(1, sizeof *r->storage);
     *r->storage = (struct storage_watch){
         .replica = r, .dir = dir, .timer.fn = on_timer, .free_bytes = UINT64_MAX};
     r->storage->symptoms = symptoms_new(r, meta);

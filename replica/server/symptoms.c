@@ -4,7 +4,7 @@
 
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "replica/server/storage_watch.h"
 #include "replica/shard/shard.h"
 #include "replica/store/common/util.h"
@@ -149,7 +149,7 @@ uint32_t symptoms_flags(const struct symptoms *s)
 
 struct symptoms *symptoms_new(struct replica *r, struct dev *meta)
 {
-    struct symptoms *s = calloc_must(1, sizeof *s);
+    struct symptoms *s = must_calloc(1, sizeof *s);
     *s = (struct symptoms){.replica = r, .meta = meta};
     return s;
 }

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "replica/resync/behind.h"
 #include "replica/server/connection.h"
 #include "replica/server/level.h"
@@ -42,7 +43,7 @@ void vote_serve_fetch(struct caller *c, const struct msg *m)
     struct replica_group *g = connection_admit(connection_of_caller(c), m);
     if (!g)
         return;
-    struct fetch *f = calloc_must(1, sizeof *f);
+    struct fetch *f = must_calloc(1, sizeof *f);
     f->replica = g->replica;
     f->caller = c->id;
     f->answer = (struct msg){.type = MSG_VALUE,

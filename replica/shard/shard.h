@@ -9,7 +9,7 @@
 
 #include "base/io/call.h"
 #include "base/rpc/server.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/why.h"
 #include "replica/peer/peer.h"
 #include "replica/shard/latency.h"

@@ -16,8 +16,9 @@
 
 #include "base/io/error.h"
 #include "base/util/file.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/units.h"
+#include "base/util/uuid.h"
 #include "replica/store/disk/meta_grow.h"
 #include "replica/store/disk/tolerant_read.h"
 #include "replica/store/disk/superblock.h"
@@ -253,31 +254,31 @@ static int check_geometry(const struct datadir_geometry *g, struct why *why)
 {
     const uint64_t mib = 1 << 20, min = 64 * mib, max = 65536 * mib;
     if (g->wal_bytes < min || g->wal_bytes > max || g->wal_bytes % mib) {
-        because(why, "--wal-size must be a multiple of 1 MiB from 64 MiB to 64 GiB");
+        why_set(why, "--wal-size must be a multiple of 1 MiB from 64 MiB to 64 GiB");
         return -EINVAL;
     }
     if (g->extent_bytes &&
         (g->extent_bytes < min || g->extent_bytes > max || g->extent_bytes % mib)) {
-        because(why, "--extent-size must be a multiple of 1 MiB from 64 MiB to 64 GiB");
+        why_set(why, "--extent-size must be a multiple of 1 MiB from 64 MiB to 64 GiB");
         return -EINVAL;
     }
     if (g->shards > SHARDS_MAX) {
-        because(why, "--shards must be at most %u", SHARDS_MAX);
+        why_set(why, "--shards must be at most %u", SHARDS_MAX);
         return -EINVAL;
     }
     uint64_t shard_bytes = g->capacity_bytes / (g->shards ? g->shards : 1);
     if (g->capacity_bytes && shard_bytes < max_u64(g->extent_bytes, min)) {
-        because(why, "--capacity must be at least one extent%s",
+        why_set(why, "--capacity must be at least one extent%s",
                 g->shards > 1 ? " for each shard" : "");
         return -EINVAL;
     }
     if (shard_bytes > SHARD_BYTES_MAX) {
-        because(why, "--capacity must be at most %u TiB for each shard; use more --shards",
+        why_set(why, "--capacity must be at most %u TiB for each shard; use more --shards",
                 (unsigned)(SHARD_BYTES_MAX >> 40));
         return -EINVAL;
     }
     if (g->extent_bytes && shard_bytes / g->extent_bytes > EXTENTS_MAX) {
-        because(why, "--capacity needs more than %u extents; raise or omit --extent-size",
+        why_set(why, "--capacity needs more than %u extents; raise or omit --extent-size",
                 EXTENTS_MAX);
         return -EINVAL;
     }
@@ -317,7 +318,7 @@ void datadir_choose_geometry(struct superblock *sb, uint64_t shard_bytes)
 
 static int report_in_use(const char *path, int err, struct why *why)
 {
-    because(why, "%s: %s", path,
+    why_set(why, "%s: %s", path,
             err == -EWOULDBLOCK
                 ? "the directory is in use by a running daemon; stop that daemon first"
                 : error_text_dev_open(err));
@@ -341,7 +342,7 @@ static int check_vacant(struct dir *dir, const char *path, struct why *why)
     }
     if (!text) {
         char id[37];
-        because(why,
+        why_set(why,
                 "%s already holds the data of %s (identity %s); to destroy that data, remove the "
                 "directory",
                 path, sb.name, uuid_format(&sb.identity, id));
@@ -351,7 +352,7 @@ static int check_vacant(struct dir *dir, const char *path, struct why *why)
     if (blank < 0)
         return report_in_use(path, blank, why);
     if (!blank || foreign) {
-        because(why,
+        why_set(why,
                 "%s holds data but has no usable superblock (%s); to destroy that data, remove "
                 "the directory",
                 path, text);
@@ -367,7 +368,7 @@ static int remove_file(const char *path, const char *name, struct why *why)
     if (unlink(file) == 0 || errno == ENOENT)
         return 0;
     int err = -errno;
-    because(why, "cannot remove %s/%s, left by an interrupted format: %s", path, name,
+    why_set(why, "cannot remove %s/%s, left by an interrupted format: %s", path, name,
             error_text(err));
     return err;
 }
@@ -431,7 +432,7 @@ static int format_locked(struct format *f, const char *path, const struct datadi
     if (!err)
         err = f->err;
     if (err)
-        because(why, "formatting %s failed at %s: %s", path, f->what,
+        why_set(why, "formatting %s failed at %s: %s", path, f->what,
                 f->create.why ? f->create.why : error_text(err));
     return err;
 }
@@ -445,21 +446,21 @@ int datadir_format(struct reactor *r, const char *path, const struct uuid *clust
         return err;
     if (mkdir(path, 0700) < 0 && errno != EEXIST) {
         err = -errno;
-        because(why, "cannot create %s: %s", path, error_text(err));
+        why_set(why, "cannot create %s: %s", path, error_text(err));
         return err;
     }
     struct format f = {.reactor = r, .sb = {.cluster = *cluster, .identity = *identity}};
     strncpy(f.sb.name, name, sizeof f.sb.name - 1);
     err = uring_dir_open(r, path, &f.dir);
     if (err) {
-        because(why, "cannot open %s: %s", path, error_text(err));
+        why_set(why, "cannot open %s: %s", path, error_text(err));
         return err;
     }
     /* Two concurrent formats would remove each other's files. */
     int lock = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (lock < 0 || flock(lock, LOCK_EX | LOCK_NB) < 0) {
         err = -errno;
-        because(why, "%s: %s", path,
+        why_set(why, "%s: %s", path,
                 err == -EWOULDBLOCK ? "another process is formatting this directory"
                                     : error_text(err));
     } else {
@@ -496,7 +497,7 @@ static int save_superblock(struct datadir *d, const char *path, struct why *why)
     int err = uring_reactor_run(w.reactor);
     w.reactor->stopping = false;
     if (err || w.err)
-        return because(why, "cannot write %s/superblock: %s", path, error_text(err ? err : w.err));
+        return why_set(why, "cannot write %s/superblock: %s", path, error_text(err ? err : w.err));
     return 0;
 }
 
@@ -548,7 +549,7 @@ static int settle_growth(const struct superblock *sb, const char *path, struct w
                       : file_sync_dir(path);
     }
     if (err)
-        because(why, "cannot finish the growth of %s: %s", path, error_text(err));
+        why_set(why, "cannot finish the growth of %s: %s", path, error_text(err));
     return err;
 }
 
@@ -582,8 +583,8 @@ int datadir_grow(struct datadir *d, const char *path, uint64_t capacity_bytes, s
     struct superblock *next = &d->superblock;
     uint64_t most = min_u64(SHARD_BYTES_MAX, EXTENTS_MAX * old.extent_bytes) * old.shard_count;
     if (capacity_bytes && (capacity_bytes < datadir_limit_bytes(&old) || capacity_bytes > most))
-        return because(why, "the --capacity of %s must be between its present %s and %s", old.name,
-                       size_text(datadir_limit_bytes(&old)).s, size_text(most).s);
+        return why_set(why, "the --capacity of %s must be between its present %s and %s", old.name,
+                       units_size(datadir_limit_bytes(&old)).s, units_size(most).s);
     next->capacity_bytes = capacity_bytes;
     datadir_choose_geometry(next, shard_limit(path, next));
     next->meta = (struct meta_geometry){
@@ -596,8 +597,8 @@ int datadir_grow(struct datadir *d, const char *path, uint64_t capacity_bytes, s
         err = grow_shard(&old, next, path, i);
     if (err) {
         settle_growth(&old, path, why);
-        return because(why, "cannot copy the metadata of %s, which needs %s: %s; it is unchanged",
-                       old.name, size_text(old.shard_count * meta_file_bytes(&next->meta)).s,
+        return why_set(why, "cannot copy the metadata of %s, which needs %s: %s; it is unchanged",
+                       old.name, units_size(old.shard_count * meta_file_bytes(&next->meta)).s,
                        error_text(err));
     }
     return save_superblock(d, path, why) < 0 || settle_growth(next, path, why) < 0 ? -1 : 0;
@@ -616,14 +617,14 @@ static int open_dev(struct dir *d, const char *path, const char *name, struct de
         err = uring_dev_open(d, name, LOCK_WAIT_MS, ret);
     }
     if (err == -EWOULDBLOCK)
-        because(why,
+        why_set(why,
                 "%s: the directory is in use by a running daemon (%s is locked); stop that daemon "
                 "first",
                 path, name);
     else if (err == -ENOENT)
-        because(why, "%s/%s is missing", path, name);
+        why_set(why, "%s/%s is missing", path, name);
     else if (err)
-        because(why, "cannot open %s/%s: %s", path, name, error_text_dev_open(err));
+        why_set(why, "cannot open %s/%s: %s", path, name, error_text_dev_open(err));
     return err;
 }
 
@@ -632,12 +633,12 @@ static int check_owner(const struct superblock *sb, const char *path, const stru
 {
     char id[37];
     if (!uuid_equal(&sb->cluster, cluster)) {
-        because(why, "%s belongs to another cluster (%s); check which disk is mounted there", path,
+        why_set(why, "%s belongs to another cluster (%s); check which disk is mounted there", path,
                 uuid_format(&sb->cluster, id));
         return -EPERM;
     }
     if (strcmp(sb->name, name) != 0) {
-        because(why,
+        why_set(why,
                 "%s belongs to another replica (%s, not %s); check which disk is mounted there",
                 path, sb->name, name);
         return -EPERM;
@@ -650,13 +651,13 @@ static int open_extents(struct store_devices *d, const struct superblock *sb, co
 {
     char name[32];
     if (sb->n_extents == 0 || sb->n_extents > EXTENTS_MAX) {
-        because(why, "%s: the superblock has an invalid number of extents (%u)", path,
+        why_set(why, "%s: the superblock has an invalid number of extents (%u)", path,
                 sb->n_extents);
         return -EBADMSG;
     }
     d->extents = calloc(sb->n_extents, sizeof *d->extents);
     if (!d->extents) {
-        because(why, "%s: out of memory", path);
+        why_set(why, "%s: out of memory", path);
         return -ENOMEM;
     }
     for (uint32_t i = 0; i < sb->n_extents; i++) {
@@ -665,7 +666,7 @@ static int open_extents(struct store_devices *d, const struct superblock *sb, co
             return err;
         d->n_extents = i + 1;
         if (d->extents[i]->size_bytes < sb->extent_bytes) {
-            because(why, "%s/%s is shorter than the size in the superblock", path, name);
+            why_set(why, "%s/%s is shorter than the size in the superblock", path, name);
             return -EBADMSG;
         }
     }
@@ -687,7 +688,7 @@ static int open_shard(struct datadir *data, unsigned shard, const char *path, st
     if (err)
         return err;
     if (d->wal->size_bytes < sb.wal_bytes || d->meta->size_bytes < meta_file_bytes(&sb.meta)) {
-        because(why, "%s: %s or %s is shorter than the size in the superblock", path, wal, meta);
+        why_set(why, "%s: %s or %s is shorter than the size in the superblock", path, wal, meta);
         return -EBADMSG;
     }
     return open_extents(d, &sb, path, why);
@@ -718,12 +719,12 @@ static int open_superblock(struct datadir *d, const char *path, struct why *why)
     if (!err && !text)
         return 0;
     if (text)
-        because(why, "%s: superblock: %s", path, text);
+        why_set(why, "%s: superblock: %s", path, text);
     /* An interrupted format leaves no superblock, but the superblock may also be lost. Do not
      * advise formatting a directory that has data. */
     int blank = foreign ? -1 : is_blank(first->dir);
     if (blank == 1)
-        because(why,
+        why_set(why,
                 "%s is not formatted (%s): if its file system is not mounted, mount it; otherwise "
                 "run qbd disk add",
                 path, text ? text : "it has no superblock");
@@ -737,7 +738,7 @@ static int open_dir(struct datadir *d, unsigned shard, struct reactor *r, const 
 {
     int err = uring_dir_open(r, path, &d->shard[shard].dir);
     if (err)
-        because(why, "cannot open %s: %s", path, error_text(err));
+        why_set(why, "cannot open %s: %s", path, error_text(err));
     return err;
 }
 
@@ -751,7 +752,7 @@ static int check_file_size_limit(const struct superblock *sb, const char *path, 
     largest = largest < sb->extent_bytes ? sb->extent_bytes : largest;
     if (getrlimit(RLIMIT_FSIZE, &limit) < 0 || limit.rlim_cur >= largest)
         return 0;
-    because(why,
+    why_set(why,
             "%s has files of %llu bytes, but this process may only write the first %llu; raise "
             "the limit (ulimit -f, LimitFSIZE= in the unit)",
             path, (unsigned long long)largest, (unsigned long long)limit.rlim_cur);

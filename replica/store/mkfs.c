@@ -3,6 +3,7 @@
  * header. It then marks the superblock as complete. */
 #include <stdlib.h>
 
+#include "base/util/must.h"
 #include "replica/store/disk/meta.h"
 #include "replica/store/disk/superblock.h"
 #include "replica/store/store.h"
@@ -50,7 +51,7 @@ void store_format(struct reactor *r, const struct store_devices *d, const struct
     *header = (struct root){
         .checkpoint = 1, .tail_seq = 1, .redo_seq = 1, .identity = sb->identity, .shard = d->shard};
     meta_seal_header(header);
-    struct formatting *f = calloc_must(1, sizeof *f);
+    struct formatting *f = must_calloc(1, sizeof *f);
     *f = (struct formatting){.superblock_dev = d->superblock,
                              .sb = *sb,
                              .op.fn = on_checkpoint,

@@ -18,6 +18,7 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "replica/store/store_internal.h"
 
 #define REPLAY_SLOTS_MAX (1u << 24) /* This is longer than any log that the store accepts. */
@@ -127,11 +128,11 @@ static void seed_tail(struct store *s, struct group *g, uint64_t from)
 
 void replay_seed(struct store *s, struct group *g, const struct group_page *p)
 {
-    g->replay = calloc_must(1, sizeof *g->replay + p->n_tail * sizeof p->tail[0]);
+    g->replay = must_calloc(1, sizeof *g->replay + p->n_tail * sizeof p->tail[0]);
     g->replay->applied = p->applied;
     struct membership m = membership_from_head(&p->uncommitted);
     if (m.n_voters > 0)
-        g->replay->uncommitted = memcpy(calloc_must(1, sizeof m), &m, sizeof m);
+        g->replay->uncommitted = memcpy(must_calloc(1, sizeof m), &m, sizeof m);
     g->replay->n_tail = p->n_tail;
     memcpy(g->replay->tail, p->tail, p->n_tail * sizeof p->tail[0]);
     seed_tail(s, g, 0);
@@ -209,7 +210,7 @@ static void on_group(void *user, const struct wal_group *created)
                  membership_is_valid(&created->membership);
     struct group *g = valid ? groups_create(&s->groups, created, wal_replay_lsn(s->wal)) : NULL;
     if (g)
-        g->replay = calloc_must(1, sizeof *g->replay);
+        g->replay = must_calloc(1, sizeof *g->replay);
     else
         s->opening.problem = "it creates a group that is invalid or has no page";
     env_note_change(&s->env);
@@ -469,7 +470,7 @@ static void report_group(struct store *s, const struct group *g, uint64_t lost[L
 
 void replay_finish(struct store *s)
 {
-    uint64_t *lost = calloc_must(LOST_MAX, sizeof *lost);
+    uint64_t *lost = must_calloc(LOST_MAX, sizeof *lost);
     s->opening.provisioning = false;
     s->env.ready = true;
     log_space_recount(&s->log_space);

@@ -3,7 +3,7 @@
  * which one of them called env_kick(). */
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "replica/store/store_internal.h"
 
 /* ---- the end of an iteration ---- */
@@ -282,7 +282,7 @@ int store_open(struct reactor *r, const struct store_devices *d, const struct su
     if (!superblock_geometry_is_valid(&own) || d->n_extents < own.n_extents ||
         d->meta->size_bytes < meta_file_bytes(&own.meta))
         return -EINVAL;
-    struct store *s = calloc_must(1, sizeof *s);
+    struct store *s = must_calloc(1, sizeof *s);
     s->cb = *cb;
     s->env = (struct store_env){
         .reactor = r, .options = with_defaults(*o), .on_fatal = cb->on_fatal, .user = cb->user};
@@ -345,7 +345,7 @@ struct superblock_writer *store_superblock_writer(struct store *s)
 
 struct dev **store_list_devs(const struct store *s, uint32_t *ret_n)
 {
-    struct dev **devs = calloc_must(s->extents.n + 3, sizeof(struct dev *));
+    struct dev **devs = must_calloc(s->extents.n + 3, sizeof(struct dev *));
     uint32_t n = 0;
     if (s->superblock_writer == &s->own_superblock_writer)
         devs[n++] = s->superblock_writer->dev;

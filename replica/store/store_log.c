@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "replica/store/write/stable.h"
 #include "replica/store/store_internal.h"
 
@@ -33,7 +34,7 @@ static uint64_t await_record(struct store *s, struct group *g, uint64_t seq)
 {
     if (s->awaited.tail - s->awaited.head == s->awaited.cap) {
         uint64_t cap = s->awaited.cap ? 2 * s->awaited.cap : 256;
-        struct awaited_record *ring = calloc_must(cap, sizeof *ring);
+        struct awaited_record *ring = must_calloc(cap, sizeof *ring);
         for (uint64_t i = s->awaited.head; i < s->awaited.tail; i++)
             ring[i & (cap - 1)] = *awaited_at(s, i);
         free(s->awaited.record);
@@ -629,7 +630,7 @@ static void on_record(void *user, struct entry *e, int err)
         end_value_read(v, -ESTALE);
     else if (e->kind != ENTRY_WRITE || e->payload)
         end_value_read(v, 0);
-    else if (!i || !i->large || i->large->n != ref_slabs(e->nblocks))
+    else if (!i || !i->large || i->large->n != format_ref_slabs(e->nblocks))
         end_value_read(v, i ? -EAGAIN : -ENOENT);
     else if (!large_is_intact(&v->store->large, i->large))
         end_value_read(v, -ESTALE);

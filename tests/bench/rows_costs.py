@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The rows of tests/bench/compare that compare qbd with and without a feature or a fault.
 
-Each row is a generator of Lines. It runs on a cluster of its own, because it may change the cluster.
+Each row is a generator of Lines. It starts its own cluster, because it may change that cluster.
 """
 import contextlib
 import json

@@ -4,7 +4,7 @@
 #include <unistd.h>
 
 #include "base/proto/table.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "tools/csi/service.h"
 
 /* Stays busy until it is cancelled, and then until the file `node_id` exists, if one is given. */
@@ -17,10 +17,10 @@ static int hold(struct grpc_call *call, const Csi__V1__ControllerUnpublishVolume
     log_info("holds %s.", request->volume_id);
     /* The pauses grow, so that hundreds of these calls cost little CPU time. */
     for (unsigned ms = 20; !grpc_is_cancelled(call); ms = ms < 500 ? 2 * ms : ms)
-        sleep_ms(ms);
+        clock_sleep_ms(ms);
     log_info("cancelled %s.", request->volume_id);
     while (request->node_id[0] && access(request->node_id, F_OK) < 0)
-        sleep_ms(50);
+        clock_sleep_ms(50);
     return 0;
 }
 

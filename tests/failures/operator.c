@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "base/rpc/join_token.h"
+#include "base/util/must.h"
 #include "manager/join/join.h"
 #include "manager/routes/routes.h"
 #include "tests/failures/table.h"
@@ -24,7 +25,7 @@ struct child {
 
 static struct child *start_child(struct launcher *self, const struct launch *l, struct why *why)
 {
-    return calloc_must(1, sizeof(struct child));
+    return must_calloc(1, sizeof(struct child));
 }
 
 static enum child_state check_child(struct child *c, struct why *why)

@@ -27,7 +27,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     uint64_t bytes, ns;
     /* Only the suffix m is a unit of both. */
     MUST(parse_size(text, &bytes) < 0 || parse_duration(text, &ns) < 0 || strchr(text, 'm'));
-    MUST(!name_is_valid(text) || !strpbrk(text, "/@+ "));
+    MUST(!parse_is_valid_name(text) || !strpbrk(text, "/@+ "));
     json_t *input = json_loads(text, 0, NULL);
     check_book(input);
     json_decref(input);

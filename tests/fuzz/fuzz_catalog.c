@@ -12,7 +12,7 @@ static void check_values(json_t *record)
     MUST(id == 0 || strcmp(group_key(id).text, key) == 0);
 
     struct node node;
-    MUST(node_from_json(json_object_get(record, "node"), &node) || node_is_valid(&node));
+    MUST(book_node_from_json(json_object_get(record, "node"), &node) || node_is_valid(&node));
 
     struct stamp stamp = catalog_stamp_decode(json_array_get(json_object_get(record, "stamps"), 0));
     json_t *text = catalog_stamp_encode(&stamp);

@@ -7,7 +7,7 @@
 #include <errno.h>
 #include <nghttp2/nghttp2.h>
 
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/utf8.h"
 #include "tests/fuzz/fuzz.h"
 #include "tools/csi/connection.h"

@@ -17,7 +17,7 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/tls/stream.h"
 #include "base/uring/uring.h"
 #include "nbdserver/nbd/conn.h"

@@ -7,7 +7,7 @@ function(lint name)
   set_tests_properties(lint/${name} PROPERTIES LABELS lint SKIP_RETURN_CODE 77 TIMEOUT 900)
 endfunction()
 
-foreach(name advice errors exemptions failure_table format line_length links nbd_rules
+foreach(name advice errors exemptions failure_table format line_length links names nbd_rules
     python python_format shell units)
   lint(${name} ${CMAKE_SOURCE_DIR})
 endforeach()

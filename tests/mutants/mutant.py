@@ -7,8 +7,7 @@ import re
 
 HERE = pathlib.Path(__file__).resolve().parent
 SOURCE = HERE.parent.parent
-KEYS = ("bug", "rule", "simulator", "seeds", "known seed", "unit tests", "known test")
-KEYS += ("managed", "known managed seed")
+KEYS = ("bug", "rule", "simulator", "managed", "unit tests")
 
 STRING = r'"(?:\\.|[^"\\])*"'
 TOKEN = re.compile(

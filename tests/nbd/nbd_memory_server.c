@@ -12,7 +12,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/tls/tls.h"
 #include "base/uring/uring.h"
 #include "nbdserver/nbd/conn.h"

@@ -6,9 +6,9 @@
 #include <stdlib.h>
 #include <time.h>
 
-#include "base/io/error.h"
 #include "base/proto/layout.h"
 #include "base/proto/msg.h"
+#include "base/util/must.h"
 
 #define STEPS_TO_REST_MAX 100000u
 
@@ -16,9 +16,9 @@ void model_init(struct model *m, uint32_t disks_max, uint32_t groups_max)
 {
     *m = (struct model){
         .in = {.rebalance = true, .seed = 1}, .groups_max = groups_max, .interval_s = 60};
-    m->in.disks = m->disks = calloc_must(disks_max, sizeof *m->disks);
-    m->in.groups = m->groups = calloc_must(groups_max, sizeof *m->groups);
-    m->resync_ends_s = calloc_must(groups_max, sizeof *m->resync_ends_s);
+    m->in.disks = m->disks = must_calloc(disks_max, sizeof *m->disks);
+    m->in.groups = m->groups = must_calloc(groups_max, sizeof *m->groups);
+    m->resync_ends_s = must_calloc(groups_max, sizeof *m->resync_ends_s);
 }
 
 void model_free(struct model *m)
@@ -151,7 +151,7 @@ static uint64_t key_of(const struct plan_group *g, unsigned voters)
 
 uint32_t model_count_sets(const struct plan_group *first, uint32_t n, unsigned set_size)
 {
-    uint64_t *keys = calloc_must(n, 3 * sizeof *keys);
+    uint64_t *keys = must_calloc(n, 3 * sizeof *keys);
     uint32_t n_keys = 0, n_sets = 0;
     for (const struct plan_group *g = first; g < first + n; g++)
         for (unsigned voters = 0; g->n_voters == 3 && voters < 8; voters++)
@@ -166,7 +166,7 @@ uint32_t model_count_sets(const struct plan_group *first, uint32_t n, unsigned s
 
 unsigned model_stripe_set_overlap(const struct model *m)
 {
-    uint8_t *on_disk = calloc_must(m->in.n_disks, 1);
+    uint8_t *on_disk = must_calloc(m->in.n_disks, 1);
     uint64_t most = 0;
     for (const struct plan_group *g = m->groups; g < m->groups + m->in.n_groups; g++) {
         if (g > m->groups &&
@@ -289,7 +289,7 @@ static void apply(struct model *m, const struct plan_step *s)
 /* Returns true if any resync was running. */
 static bool run_resyncs(struct model *m)
 {
-    uint8_t *into = calloc_must(m->in.n_disks, 1);
+    uint8_t *into = must_calloc(m->in.n_disks, 1);
     bool running = false;
     for (struct plan_group *g = m->groups; g < m->groups + m->in.n_groups; g++) {
         for (struct plan_member *l = g->learner; l < g->learner + g->n_learners; l++) {

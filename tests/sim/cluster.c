@@ -7,10 +7,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/proto/layout.h"
 #include "base/rpc/hello.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "manager/manager.h"
 #include "nbdserver/service/sockets.h"
@@ -442,7 +442,7 @@ static struct service *new_service(struct frontend *f, struct sim_reactor *r)
                                 .fail_after_ns = c->fail_after_ns};
     struct service_callbacks cb = {
         .on_state = on_state, .on_fenced = on_fenced, .on_stopped = on_stopped, .user = f};
-    struct service *s = calloc_must(1, sizeof *s);
+    struct service *s = must_calloc(1, sizeof *s);
     service_init(s, sim_reactor_io(r), &o, &cb);
     s->nbd.unsent_max_bytes = c->limits.unsent_bytes;
     s->nbd.attach_wait_ns = c->limits.attach_wait_ns;

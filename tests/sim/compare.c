@@ -40,7 +40,7 @@ bool cluster_is_in_sync(struct cluster *c)
         applied = a;
         level++;
     }
-    return level >= quorum_size(c->members.n_voters);
+    return level >= membership_quorum_size(c->members.n_voters);
 }
 
 void cluster_describe(struct cluster *c, char *to, size_t cap)

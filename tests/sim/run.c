@@ -5,7 +5,7 @@
 
 #include <stdio.h>
 
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "tests/sim/checks/status.h"
 #include "tests/sim/workload/members.h"
 #include "tests/sim/workload/resizes.h"

@@ -6,8 +6,8 @@
 #include <stdlib.h>
 #include <sys/mman.h>
 
-#include "base/io/error.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "tests/sim/faults/faults.h"
 
 struct sum {
@@ -149,7 +149,7 @@ unsigned stats_print(const struct stats *s)
     for (unsigned i = 0; i < FAULT_KINDS; i++)
         print_line(&(struct line){fault_name(i), s->fault[i]});
     printf("\n         times       runs           first seed  mark\n");
-    struct line *line = calloc_must(s->n_marks + 1, sizeof *line);
+    struct line *line = must_calloc(s->n_marks + 1, sizeof *line);
     size_t n = collect_marks(s, line);
     unsigned never = 0;
     for (size_t i = 0; i < n; i++) {

@@ -2,7 +2,7 @@
 /* See tool.h. */
 #include "tests/sim/tool.h"
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 
 static void on_open(struct wire_peer *p)
 {
@@ -24,7 +24,7 @@ static void on_closed(struct wire_peer *p, int err, const char *reason)
 
 struct tool *tool_start(const struct tool *t, const char *host)
 {
-    struct tool *copy = calloc_must(1, sizeof *copy);
+    struct tool *copy = must_calloc(1, sizeof *copy);
     *copy = *t;
     copy->reactor = sim_reactor_new(t->cluster->world, host, 4 * SIM_MIB);
     sim_bury(copy);

@@ -8,8 +8,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/proto/wire.h"
+#include "base/util/must.h"
 #include "nbdserver/volume/volume_internal.h"
 #include "replica/resync/behind.h"
 #include "tests/sim/workload/workload_internal.h"
@@ -556,7 +556,7 @@ struct trace *trace_new(struct trial *r, const struct run_options *o)
 {
     if (!o->trace && !o->events)
         return NULL;
-    struct trace *t = calloc_must(1, sizeof *t);
+    struct trace *t = must_calloc(1, sizeof *t);
     t->run = r;
     t->raw = o->events;
     t->arena = arena_new(64 * SIM_MIB);

@@ -98,7 +98,7 @@ int grpc_fail(struct grpc_call *call, enum grpc_code code, const char *fmt, ...)
     vsnprintf(message.text, sizeof message.text, fmt, ap);
     va_end(ap);
     call->code = code;
-    return because(&call->message, "%s", make_valid(message.text));
+    return why_set(&call->message, "%s", make_valid(message.text));
 }
 
 enum grpc_code grpc_code(const struct grpc_call *call)

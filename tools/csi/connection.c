@@ -12,7 +12,7 @@
 #include <stdlib.h>
 
 #include "base/util/list.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 
 #define CONTENT_TYPE "application/grpc"
 

@@ -8,7 +8,7 @@
 #include <sys/signalfd.h>
 #include <unistd.h>
 
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/version.h"
 #include "tools/csi/registration.h"
 #include "tools/csi/service.h"
@@ -64,7 +64,7 @@ static int watch_signals(struct why *why)
     sigprocmask(SIG_BLOCK, &signals, NULL);
     signal(SIGPIPE, SIG_IGN);
     int fd = signalfd(-1, &signals, SFD_CLOEXEC);
-    return fd < 0 ? because(why, "cannot watch for signals: %s", strerror(errno)) : fd;
+    return fd < 0 ? why_set(why, "cannot watch for signals: %s", strerror(errno)) : fd;
 }
 
 /* The endpoint is opened before the service starts, so that a second driver ends without touching

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "tools/csi/registration.h"
 
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "tools/csi/registration.pb-c.h"
 #include "tools/csi/service.h"
 
@@ -23,7 +23,7 @@ static int notify(struct grpc_call *call, const Pluginregistration__Registration
                   Pluginregistration__RegistrationStatusResponse *response)
 {
     const struct registration *r = grpc_state(call);
-    r->socket->renew_at_ms = request->plugin_registered ? 0 : now_ms() + RETRY_MS;
+    r->socket->renew_at_ms = request->plugin_registered ? 0 : clock_now_ms() + RETRY_MS;
     if (request->plugin_registered)
         log_info("kubelet has registered the driver");
     else

@@ -15,9 +15,9 @@
 #include <unistd.h>
 
 #include "base/util/file.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/thread.h"
-#include "tools/qbd/common/cli.h"
+#include "tools/qbd/common/command.h"
 #include "tools/csi/connection.h"
 
 #define ACCEPT_PAUSE_MS 1000u
@@ -59,14 +59,14 @@ static int remove_stale_socket(const struct sockaddr_un *address, struct why *wh
     if (lstat(path, &st) < 0)
         return 0; /* If the path is unusable, bind() reports it. */
     if (!S_ISSOCK(st.st_mode))
-        return because(why, "%s exists and is not a socket; choose another path", path);
+        return why_set(why, "%s exists and is not a socket; choose another path", path);
     FILE_FD fd = new_socket();
     int err = fd < 0 || connect(fd, address, sizeof *address) < 0 ? errno : 0;
     if (err == 0 || err == EAGAIN)
-        return because(why, "another process listens on %s; stop it first", path);
+        return why_set(why, "another process listens on %s; stop it first", path);
     if (err == ECONNREFUSED)
         err = unlink(path) < 0 ? errno : 0;
-    return err ? because(why, "cannot replace the socket %s: %s", path, strerror(err)) : 0;
+    return err ? why_set(why, "cannot replace the socket %s: %s", path, strerror(err)) : 0;
 }
 
 int grpc_socket_open(struct grpc_socket *socket, struct why *why)
@@ -75,20 +75,20 @@ int grpc_socket_open(struct grpc_socket *socket, struct why *why)
     const char *path = socket->path;
     struct stat st;
     if (strlen(path) >= sizeof address.sun_path)
-        return because(why, "the path %s is too long for a socket; use at most %zu bytes", path,
+        return why_set(why, "the path %s is too long for a socket; use at most %zu bytes", path,
                        sizeof address.sun_path - 1);
     strcpy(address.sun_path, path);
     struct sockaddr_un copy = address;
     const char *directory = dirname(copy.sun_path);
     if (mkdir(directory, 0750) < 0 && errno != EEXIST)
-        return because(why, "cannot create the directory %s: %s", directory, strerror(errno));
+        return why_set(why, "cannot create the directory %s: %s", directory, strerror(errno));
     if (remove_stale_socket(&address, why) < 0)
         return -1;
     /* No client can connect before listen(), so the mode is set in time. */
     int fd = new_socket();
     if (fd < 0 || bind(fd, &address, sizeof address) < 0 || chmod(path, 0660) < 0 ||
         lstat(path, &st) < 0 || listen(fd, SOMAXCONN) < 0) {
-        because(why, "cannot listen on %s: %s", path, strerror(errno));
+        why_set(why, "cannot listen on %s: %s", path, strerror(errno));
         if (fd >= 0)
             close(fd);
         return -1;
@@ -114,7 +114,7 @@ static int renew_sockets(struct server *s, struct why *why)
 {
     for (struct grpc_socket *socket = s->sockets; socket < s->sockets + s->n_sockets; socket++) {
         uint64_t at_ms = socket->renew_at_ms;
-        if (at_ms == 0 || at_ms > now_ms())
+        if (at_ms == 0 || at_ms > clock_now_ms())
             continue;
         socket->renew_at_ms = 0;
         grpc_socket_close(socket);
@@ -166,7 +166,7 @@ static void finish_calls(struct server *s)
         grpc_connection_reply(call);
     }
     if (s->stop_by_ms != NEVER)
-        s->stop_by_ms = now_ms() + GRPC_STOP_MS;
+        s->stop_by_ms = clock_now_ms() + GRPC_STOP_MS;
 }
 
 /* ---- clients ---- */
@@ -186,7 +186,7 @@ static void accept_client(struct server *s, const struct grpc_socket *socket)
     if (fd < 0) {
         if (errno != EAGAIN && errno != ECONNABORTED) {
             log_warning("cannot accept a client on %s: %s", socket->path, strerror(errno));
-            s->accept_at_ms = now_ms() + ACCEPT_PAUSE_MS;
+            s->accept_at_ms = clock_now_ms() + ACCEPT_PAUSE_MS;
         }
         return;
     }
@@ -225,7 +225,7 @@ static void serve_client(struct client *c, bool readable)
 static void begin_stop(struct server *s)
 {
     log_info("stopping; running calls: %u", s->n_calls);
-    s->stop_by_ms = now_ms() + GRPC_STOP_MS;
+    s->stop_by_ms = clock_now_ms() + GRPC_STOP_MS;
     for (struct client *c = s->clients; c < s->clients + GRPC_CONNECTIONS_MAX; c++)
         if (c->connection)
             grpc_connection_stop(c->connection);
@@ -237,14 +237,14 @@ static bool has_stopped(const struct server *s)
         return false;
     for (const struct client *c = s->clients; c < s->clients + GRPC_CONNECTIONS_MAX; c++)
         if (c->connection && grpc_connection_has_output(c->connection))
-            return now_ms() >= s->stop_by_ms;
+            return clock_now_ms() >= s->stop_by_ms;
     return true;
 }
 
 /* Returns the result of poll(). The array must be zeroed. */
 static int wait_for_events(const struct server *s, struct pollfd *fds)
 {
-    uint64_t now = now_ms(), wake_ms = s->n_calls > 0 ? NEVER : s->stop_by_ms;
+    uint64_t now = clock_now_ms(), wake_ms = s->n_calls > 0 ? NEVER : s->stop_by_ms;
     bool running = s->stop_by_ms == NEVER, paused = s->accept_at_ms > now;
     bool accepts = running && !paused && s->n_clients < GRPC_CONNECTIONS_MAX;
     nfds_t n = AT_CLIENTS; /* poll() refuses more entries than RLIMIT_NOFILE. */
@@ -274,7 +274,7 @@ static int serve_once(struct server *s, struct why *why)
 {
     struct pollfd fds[AT_CLIENTS + GRPC_CONNECTIONS_MAX] = {0};
     if (wait_for_events(s, fds) < 0 && errno != EINTR)
-        return because(why, "cannot wait for clients: %s", strerror(errno));
+        return why_set(why, "cannot wait for clients: %s", strerror(errno));
     if (fds[AT_STOP].revents)
         begin_stop(s);
     if (fds[AT_FINISHED].revents)
@@ -298,7 +298,7 @@ int grpc_serve(struct grpc_socket *sockets, size_t n_sockets, const struct grpc_
                        .stop_by_ms = NEVER};
     assert(n_sockets <= GRPC_SOCKETS_MAX);
     if (pipe2(s.finished, O_NONBLOCK | O_CLOEXEC) < 0)
-        return because(why, "cannot create a pipe: %s", strerror(errno));
+        return why_set(why, "cannot create a pipe: %s", strerror(errno));
     while (!has_stopped(&s))
         if (serve_once(&s, why) < 0)
             return -1;

@@ -15,7 +15,7 @@
 
 struct grpc_socket {
     const char *path; /* It is absolute. The caller sets it, and zeroes the other fields. */
-    /* If it is not 0, the server replaces the file with a new one at this time of now_ms(). A
+    /* If it is not 0, the server replaces the file with a new one at this time of clock_now_ms(). A
      * handler may set it. */
     _Atomic uint64_t renew_at_ms;
     bool is_open;

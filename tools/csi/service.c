@@ -65,7 +65,7 @@ int csi_lock(struct grpc_call *call, const char *fmt, ...)
 
 static int refuse(int err, struct why *why, const char *text)
 {
-    because(why, "%s", text);
+    why_set(why, "%s", text);
     return err;
 }
 
@@ -96,7 +96,7 @@ int csi_access_parse(const Csi__V1__VolumeCapability *capability, struct csi_acc
                       "mode ReadWriteOnce, or a raw block volume");
     if (access.fs_type[0] && strcmp(access.fs_type, "ext4") != 0 &&
         strcmp(access.fs_type, "xfs") != 0) {
-        because(why, "the file system \"%s\" is not supported; use ext4 or xfs", access.fs_type);
+        why_set(why, "the file system \"%s\" is not supported; use ext4 or xfs", access.fs_type);
         return -ENOTSUP;
     }
     if (ret)

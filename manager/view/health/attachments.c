@@ -134,7 +134,7 @@ json_t *health_attachments(const struct health_input *in, const struct inventory
     const struct label *label = &g->membership.label;
     json_t *all = json_array(), *value;
     const char *host;
-    if (name_is_draft(label->name))
+    if (draft_has_prefix(label->name))
         return all;
     json_auto_t *by_host = json_object(), *writers = health_volume_writers(in, g->id);
     for (struct host_token t = {0}; label_next_attachment(label, &t);)

@@ -5,6 +5,8 @@
 #include <stdlib.h>
 
 #include "base/proto/client_list.h"
+#include "base/util/must.h"
+#include "base/util/uuid.h"
 
 void health_count(json_t *o, const char *key, uint64_t n)
 {
@@ -28,7 +30,7 @@ static int compare_items(const void *a, const void *b)
 static json_t *sort_by(json_t *array, const char *key)
 {
     size_t i, n = json_array_size(array);
-    struct sort_item *items = calloc_must(n + 1, sizeof *items);
+    struct sort_item *items = must_calloc(n + 1, sizeof *items);
     json_t *value;
     json_array_foreach(array, i, value)
         items[i] = (struct sort_item){json_text_or(value, key, ""), i, json_incref(value)};
@@ -174,7 +176,7 @@ static json_t *rollback_message(const struct label *l)
         return json_sprintf(
             "a disk lacks the %s that the rollback needs, so it has changed nothing; free space, "
             "or use `qbd volume clone`, which shares the snapshot's data",
-            size_text(l->rollback_need_bytes).s);
+            units_size(l->rollback_need_bytes).s);
     }
 }
 
@@ -285,8 +287,8 @@ json_t *health_missing_volume(const struct health_missing *volume)
 static uint32_t *count_volumes(const struct health_input *in)
 {
     const struct inventory *inv = in->inventory;
-    uint32_t *counts = calloc_must(inv->disks.n + 1, sizeof *counts);
-    uint64_t *last = calloc_must(inv->disks.n + 1, sizeof *last);
+    uint32_t *counts = must_calloc(inv->disks.n + 1, sizeof *counts);
+    uint64_t *last = must_calloc(inv->disks.n + 1, sizeof *last);
     for (uint32_t i = 0; i < inv->n_groups; i++) {
         const struct inventory_group *lead = inv->groups[i], *g;
         if (!health_is_volume(in, lead))

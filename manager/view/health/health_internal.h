@@ -6,7 +6,7 @@
 #include <inttypes.h>
 
 #include "base/io/error.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/units.h"
 #include "manager/view/health/verdict.h"
 #include "manager/view/inventory/reach.h"

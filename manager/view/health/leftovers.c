@@ -20,7 +20,7 @@ static void add_problem(json_t *leftover, struct problems *p)
                 .s,
             "this temporary snapshot takes space, and its export, backup or clone (by %s) has not "
             "reported for over %s",
-            owner, duration_text(deadline_ns).s);
+            owner, units_duration(deadline_ns).s);
         break;
     case LEFTOVER_JOIN:
         problems_add(
@@ -44,7 +44,7 @@ static void add_problem(json_t *leftover, struct problems *p)
                          .s,
                      "its maintenance (by %s) has lasted for over %s; its replicas are not healed, "
                      "and other hosts cannot stop",
-                     owner, duration_text(deadline_ns).s);
+                     owner, units_duration(deadline_ns).s);
         break;
     default:
         problems_add(p, HEALTH_WARNING, "restart_unfinished", subject,
@@ -54,7 +54,7 @@ static void add_problem(json_t *leftover, struct problems *p)
                          .s,
                      "its restart (by %s) has lasted for over %s; its replicas are not healed, and "
                      "other hosts cannot stop",
-                     owner, duration_text(deadline_ns).s);
+                     owner, units_duration(deadline_ns).s);
     }
 }
 

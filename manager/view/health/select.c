@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Lists a part of the volumes: see health_volumes(). Only the volumes of that part become JSON,
  * which is the most costly step. */
+#include "base/util/must.h"
 #include "manager/view/health/health_internal.h"
 
 #include <stdlib.h>
@@ -106,7 +107,7 @@ json_t *health_volumes(const struct health_input *in, const struct volume_select
                        uint32_t *ret_total)
 {
     const struct inventory *inv = in->inventory;
-    struct match *all = calloc_must((size_t)inv->n_groups + in->n_missing + 1, sizeof *all);
+    struct match *all = must_calloc((size_t)inv->n_groups + in->n_missing + 1, sizeof *all);
     struct problems scratch = {0};
     uint32_t n = 0;
     for (uint32_t i = 0; i < inv->n_groups; i++) {

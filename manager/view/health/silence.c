@@ -60,7 +60,7 @@ static struct advice describe_healing(const struct health_input *in, struct plan
         start = advice_format(" Automatic healing is paused, because %s.",
                               health_guard_text(in->guard));
     else if (o.n_placeable > 0 && wait_ns > 0)
-        start = advice_format(" Healing begins in %s.", duration_text(wait_ns).s);
+        start = advice_format(" Healing begins in %s.", units_duration(wait_ns).s);
     else if (o.n_placeable > 0)
         start = advice_format(" Healing has begun.");
     if (o.n_unplaced + o.n_without_majority == 0)
@@ -195,7 +195,7 @@ void health_check_silence(const struct health_input *in, const struct inventory_
                           struct problems *p)
 {
     const char *name = n->node.name, *host = n->node.host, *why = n->why.text;
-    struct unit_text silence = duration_text(in->now_ns - n->heard_ns);
+    struct unit_text silence = units_duration(in->now_ns - n->heard_ns);
     struct advice state = n->n_shards > 0 ? advice_format("has been unreachable for %s", silence.s)
                                           : advice_format("is unreachable");
     if (health_check_paths(in, n, NULL, p) || n->up)

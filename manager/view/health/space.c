@@ -137,13 +137,13 @@ static struct advice users_of_bytes(const struct health_input *in,
     struct advice text = {""};
     if (data.largest)
         text = advice_format("On %s, the largest volume is %s with %s. ", disk->node.name,
-                             data.largest, size_text(data.of_largest).s);
+                             data.largest, units_size(data.of_largest).s);
     if (held.largest)
         text = advice_format("%sThere, the snapshots of %s hold %s (see `qbd snapshot list`). ",
-                             text.s, held.largest, size_text(held.of_largest).s);
+                             text.s, held.largest, units_size(held.of_largest).s);
     if (data.of_trash + held.of_trash > 0)
         text = advice_format("%sThe trash holds %s. ", text.s,
-                             size_text(data.of_trash + held.of_trash).s);
+                             units_size(data.of_trash + held.of_trash).s);
     return text;
 }
 
@@ -236,7 +236,7 @@ static void check_growth(const struct health_input *in, struct problems *p)
     if (first)
         problems_add(p, HEALTH_WARNING, "full_soon", "", make_room,
                      "at its present rate, %s will be full in %s", first,
-                     duration_text((uint64_t)(least_s * NS_PER_S)).s);
+                     units_duration((uint64_t)(least_s * NS_PER_S)).s);
 }
 
 static void check_largest_host(const struct health_input *in, struct problems *p)
@@ -265,7 +265,7 @@ static void check_largest_host(const struct health_input *in, struct problems *p
     if (json_object_size(by_host) > HOSTS_WITHOUT_SPARE && used > room)
         problems_add(p, HEALTH_WARNING, "no_room_to_heal", "", make_room,
                      "if the host %s fails, the other hosts lack %s to replace its replicas", host,
-                     size_text(used - room).s);
+                     units_size(used - room).s);
     json_decref(by_host);
 }
 

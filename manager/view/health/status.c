@@ -2,6 +2,7 @@
 /* The status of the whole cluster: see health_status(). */
 #include "base/proto/client_list.h"
 #include "base/rpc/draft.h"
+#include "base/util/uuid.h"
 #include "manager/view/health/health_internal.h"
 #include "manager/view/health/rehearsals.h"
 
@@ -102,7 +103,7 @@ static void count_volume(const struct health_input *in, struct totals *t, struct
     t->by_level[v->level]++;
     count_snapshots(in, t, v->group);
     count_attachments(in, t, v->group);
-    if (name_is_draft(m->label.name)) {
+    if (draft_has_prefix(m->label.name)) {
         t->n_drafts++;
         t->draft = &m->label;
     } else if (m->label.attached_to[0] && !v->leased && v->level < HEALTH_ERROR &&
@@ -443,7 +444,7 @@ static json_t *notes_json(json_t *status, const struct health_input *in, const s
         add_note(notes, "hidden_volumes",
                  json_sprintf("deleted volumes that clones still need take %s; see `qbd volume "
                               "list --all`",
-                              size_text(t->hidden_bytes).s));
+                              units_size(t->hidden_bytes).s));
     if (in->n_verifying > 0)
         add_note(
             notes, "former_replicas",

@@ -2,6 +2,7 @@
 /* Compares the members of one group, and computes their states and the group's redundancy.
  *
  * Invariant: a voter counts only on the evidence of a fresh row. */
+#include "base/util/must.h"
 #include "manager/view/health/health_internal.h"
 #include "manager/view/health/rehearsals.h"
 
@@ -127,7 +128,7 @@ static int margin_of(const struct verdict *v, const struct uuid *voters, size_t 
         for (const struct copy *c = v->copy; c < v->copy + v->n_copies; c++)
             n_working += uuid_equal(&voters[i], c->identity) && takes_writes(c, away) &&
                          !(away.cut_off >> (c - v->copy) & 1);
-    return failures_tolerated(n, n_working);
+    return membership_failures_tolerated(n, n_working);
 }
 
 static int margin_without(const struct verdict *v, struct absence away)
@@ -268,7 +269,7 @@ struct disk_share *verdict_shares(const struct health_input *in, const struct ve
                                   uint32_t *ret_n)
 {
     uint32_t n_parts = layout_count_groups(&lead->group->membership.label), n = 0;
-    struct disk_share *all = calloc_must(n_parts * ARRAY_LEN(lead->copy), sizeof *all);
+    struct disk_share *all = must_calloc(n_parts * ARRAY_LEN(lead->copy), sizeof *all);
     struct hash by_disk = {0};
     struct verdict v = *lead;
     do {

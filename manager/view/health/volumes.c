@@ -261,8 +261,8 @@ void health_add_missing(struct problems *p)
 static void weigh_part(struct verdict *volume, const struct verdict *part)
 {
     struct weakest_part *w = &volume->weakest;
-    int own = failures_tolerated(part->n_voters, part->n_up_to_date);
-    int least = failures_tolerated(w->n_voters, w->n_up_to_date);
+    int own = membership_failures_tolerated(part->n_voters, part->n_up_to_date);
+    int least = membership_failures_tolerated(w->n_voters, w->n_up_to_date);
     volume->may_fail = part->may_fail < volume->may_fail ? part->may_fail : volume->may_fail;
     if (w->n_alike == 0 || own < least ||
         (own == least && part->n_current_copies < w->n_current_copies)) {
@@ -300,7 +300,7 @@ static uint32_t check_parts(const struct health_input *in, struct verdict *volum
             health_add_missing(p);
             weigh_part(volume, &(struct verdict){.n_voters = n,
                                                  .n_witnesses = n_witnesses,
-                                                 .may_fail = failures_tolerated(n, 0)});
+                                                 .may_fail = membership_failures_tolerated(n, 0)});
         }
     }
     p->n_parts = 0;

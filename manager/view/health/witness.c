@@ -60,13 +60,13 @@ static struct advice describe_forecast(const struct health_input *in,
     const struct inventory_shard *s = witness->shard;
     const char *name = witness->disk->node.name;
     double left_s = shard_full_in_s(s);
-    struct unit_text room = size_text(room_bytes(s));
+    struct unit_text room = units_size(room_bytes(s));
     if (left_s < 0)
         return advice_format("%s has %s free, and its growth is not measured yet", name, room.s);
     return advice_format("at the rate of the last %s, %s is full in %s%s",
-                         duration_text(in->now_ns - s->witness_growth.at_ns).s, name,
+                         units_duration(in->now_ns - s->witness_growth.at_ns).s, name,
                          left_s < FORECAST_MAX_S ? "about " : "more than a year",
-                         left_s < FORECAST_MAX_S ? duration_text((uint64_t)left_s * NS_PER_S).s
+                         left_s < FORECAST_MAX_S ? units_duration((uint64_t)left_s * NS_PER_S).s
                                                  : "");
 }
 
@@ -109,7 +109,7 @@ static struct advice describe_holdings(const struct health_input *in, const stru
         add_holdings(&h, g, absent->identity);
     struct advice forecast = describe_forecast(in, h.first_full);
     /* A row counts only the blocks that were written back. */
-    struct advice amount = h.bytes ? advice_format("at least %s", size_text(h.bytes).s)
+    struct advice amount = h.bytes ? advice_format("at least %s", units_size(h.bytes).s)
                                    : advice_format("any new writes");
     return advice_format("the %s %s for it; %s",
                          h.on_several_disks ? "witnesses hold" : "witness holds", amount.s,

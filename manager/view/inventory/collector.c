@@ -6,6 +6,7 @@
 
 #include <stdlib.h>
 
+#include "base/util/must.h"
 #include "base/util/text.h"
 
 #define BOOK_INTERVAL_NS (200 * NS_PER_MS)
@@ -159,9 +160,9 @@ static struct poller *poller_of(struct collector *c, struct inventory_node *n, u
     struct poller *p = hash_get(&c->pollers_by_node, key);
     if (p)
         return p;
-    p = calloc_must(1, sizeof *p);
+    p = must_calloc(1, sizeof *p);
     *p = (struct poller){.collector = c, .node = n, .shard = shard, .timer.fn = on_poll_timer};
-    c->pollers = realloc_must(c->pollers, (c->n_pollers + 1) * sizeof(struct poller *));
+    c->pollers = must_realloc(c->pollers, (c->n_pollers + 1) * sizeof(struct poller *));
     c->pollers[c->n_pollers++] = p;
     hash_put(&c->pollers_by_node, key, p);
     return p;
@@ -269,7 +270,7 @@ void collector_seed_stamp(struct collector *c, const struct uuid *disk, uint32_t
 
 struct collector *collector_start(struct reactor *r, struct rpc *rpc, struct inventory *inv)
 {
-    struct collector *c = calloc_must(1, sizeof *c);
+    struct collector *c = must_calloc(1, sizeof *c);
     *c = (struct collector){
         .reactor = r, .rpc = rpc, .inventory = inv, .book_timer.fn = on_book_timer};
     list_init(&c->refreshes);

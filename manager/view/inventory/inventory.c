@@ -8,8 +8,8 @@
 
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/util/crc32c.h"
+#include "base/util/must.h"
 
 void inventory_note_change(struct inventory *inv, uint64_t group)
 {
@@ -40,12 +40,12 @@ struct inventory_node *inventory_add_node(struct inventory *inv, const struct no
     struct inventory_nodes *nodes = node->role == ROLE_REPLICA    ? &inv->disks
                                     : node->role == ROLE_FRONTEND ? &inv->frontends
                                                                   : &inv->managers;
-    struct inventory_node *n = calloc_must(1, sizeof *n);
+    struct inventory_node *n = must_calloc(1, sizeof *n);
     n->node = *node;
     n->index = nodes->n++;
     for (unsigned i = 0; i < INVENTORY_SHARDS_MAX; i++)
         list_init(&n->shard[i].members);
-    nodes->at = realloc_must(nodes->at, nodes->n * sizeof(struct inventory_node *));
+    nodes->at = must_realloc(nodes->at, nodes->n * sizeof(struct inventory_node *));
     nodes->at[n->index] = n;
     hash_put(&inv->nodes_by_id, node_key(inv, &node->identity), n);
     return n;
@@ -99,12 +99,12 @@ struct inventory_group *inventory_find_group(const struct inventory *inv, uint64
 
 static struct inventory_group *add_group(struct inventory *inv, const struct member_row *row)
 {
-    struct inventory_group *g = calloc_must(1, sizeof *g);
+    struct inventory_group *g = must_calloc(1, sizeof *g);
     g->id = row->group;
     g->membership = row->membership;
     if (inv->n_groups == inv->groups_cap) {
         inv->groups_cap = 2 * inv->groups_cap + 16;
-        inv->groups = realloc_must(inv->groups, inv->groups_cap * sizeof(struct inventory_group *));
+        inv->groups = must_realloc(inv->groups, inv->groups_cap * sizeof(struct inventory_group *));
     }
     g->index = inv->n_groups++;
     inv->groups[g->index] = g;
@@ -170,7 +170,7 @@ static struct inventory_member *add_member(struct inventory *inv, struct invento
     struct inventory_group *g = inventory_find_group(inv, row->group);
     if (!g)
         g = add_group(inv, row);
-    struct inventory_member *m = calloc_must(1, sizeof *m);
+    struct inventory_member *m = must_calloc(1, sizeof *m);
     *m = (struct inventory_member){.disk = disk, .shard = shard, .group = g, .next = g->members};
     g->members = m;
     list_init(&m->detail_link);
@@ -236,7 +236,7 @@ void inventory_remove_member(struct inventory *inv, struct inventory_member *m)
 
 struct inventory *inventory_new(const struct book *book)
 {
-    struct inventory *inv = calloc_must(1, sizeof *inv);
+    struct inventory *inv = must_calloc(1, sizeof *inv);
     inv->book = book;
     inv->book_digest = ~book_digest(book);
     list_init(&inv->detailed);

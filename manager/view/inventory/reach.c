@@ -3,7 +3,7 @@
  * for a reader with the same address book. */
 #include "manager/view/inventory/reach.h"
 
-#include "base/util/log.h"
+#include "base/util/uuid.h"
 
 #define LISTED_MAX 2048u /* The status must fit into one message. */
 /* A holder's reports name a dead disk as stalled well within this time. */

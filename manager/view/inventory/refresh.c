@@ -3,6 +3,7 @@
  *
  * A refresh first waits for a new poll of every daemon. The rows then show which disks and members
  * have a fault to describe, and the refresh asks a bounded number of them for their STATUS. */
+#include "base/util/must.h"
 #include "manager/view/inventory/collector_internal.h"
 
 #include <stdlib.h>
@@ -133,7 +134,7 @@ static void on_status(void *user, const struct rpc_result *result)
 
 static void ask(struct refresh *f, struct inventory_node *disk, uint64_t group)
 {
-    struct query *q = calloc_must(1, sizeof *q);
+    struct query *q = must_calloc(1, sizeof *q);
     *q = (struct query){.refresh = f, .disk = disk, .group = group};
     list_push_back(&f->queries, &q->link);
     f->n_details += group != 0;
@@ -292,7 +293,7 @@ static void on_timer(struct timer *t)
 static struct refresh *start(struct collector *c, enum collector_depth depth, uint64_t group,
                              void (*done)(void *user), void *user)
 {
-    struct refresh *f = calloc_must(1, sizeof *f);
+    struct refresh *f = must_calloc(1, sizeof *f);
     *f = (struct refresh){.collector = c,
                           .depth = depth,
                           .group = group,

@@ -7,10 +7,10 @@
 #include "manager/view/inventory/update.h"
 
 #include "base/rpc/findings.h"
-#include "base/util/log.h"
 #include "base/rpc/principal.h"
 #include "base/util/json.h"
 #include "base/util/text.h"
+#include "base/util/uuid.h"
 #include "manager/view/inventory/inventory_internal.h"
 
 #define RATE_WINDOW_NS (900 * NS_PER_MS)

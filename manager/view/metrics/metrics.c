@@ -2,9 +2,9 @@
 /* The metrics of a cluster: see metrics_describe() and docs/reference/metrics.md. */
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/rpc/principal.h"
-#include "base/util/log.h"
+#include "base/util/must.h"
+#include "base/util/uuid.h"
 #include "base/util/version.h"
 #include "manager/view/health/verdict.h"
 #include "manager/view/metrics/table.h"
@@ -161,7 +161,8 @@ static void put_volume(struct page *p, const struct inventory_group *g)
     put_table(p, METRICS_VOLUME, &labels, described);
     json_decref(described);
     put(p, METRIC_VOLUME_REPLICAS_WITHOUT_SPACE, &labels, v.weakest.n_full);
-    put(p, METRIC_VOLUME_QUORUM, &labels, has_quorum(v.weakest.n_voters, v.weakest.n_up_to_date));
+    put(p, METRIC_VOLUME_QUORUM, &labels,
+        membership_is_majority(v.weakest.n_voters, v.weakest.n_up_to_date));
     if (v.n_answering > 0)
         put(p, METRIC_VOLUME_IN_USE, &labels, v.leased);
     if (v.leased && *v.holder)
@@ -193,7 +194,7 @@ static int compare_ranks(const void *a, const void *b)
 static void put_volumes(struct page *p)
 {
     const struct inventory *inv = p->in->inventory;
-    struct ranked *all = calloc_must(inv->n_groups + 1, sizeof *all);
+    struct ranked *all = must_calloc(inv->n_groups + 1, sizeof *all);
     struct problems problems = {0};
     struct verdict v;
     uint32_t n = 0;

@@ -2,7 +2,7 @@
 /* See trace.h. */
 #include "manager/view/metrics/trace.h"
 
-#include "base/util/log.h"
+#include "base/util/uuid.h"
 
 static const char *const stage_key[TRACE_STAGES] = {"receive_us", "wait_us", "disk_us",
                                                     "answer_us"};

@@ -8,7 +8,7 @@
 #include <math.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "manager/view/plan/index.h"
 
 #define CANDIDATES 64u /* More disks are examined only if each of these has a flaw. */
@@ -331,9 +331,9 @@ static struct option reuse_copyset(const struct choice *c, const struct option *
 static struct choice choice_new(struct planner *p)
 {
     return (struct choice){.planner = p,
-                           .on_disk = calloc_must(p->in->n_disks, sizeof(struct presence)),
+                           .on_disk = must_calloc(p->in->n_disks, sizeof(struct presence)),
                            .stripe_set_in_domain =
-                               calloc_must(p->in->n_disks, 2 * sizeof(uint32_t))};
+                               must_calloc(p->in->n_disks, 2 * sizeof(uint32_t))};
 }
 
 static void choice_free(struct choice *c)

@@ -4,7 +4,7 @@
 
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 
 struct bucket {
     struct placement *placements[RELATIONS];
@@ -87,7 +87,7 @@ static void append(struct copysets *list, struct copyset *c)
 {
     if (list->n == list->cap) {
         list->cap = 2 * list->cap + PLAN_COPYSETS_PER_DISK;
-        list->at = realloc_must(list->at, list->cap * sizeof(struct copyset *));
+        list->at = must_realloc(list->at, list->cap * sizeof(struct copyset *));
     }
     list->at[list->n++] = c;
 }
@@ -102,7 +102,7 @@ static struct copyset *find_or_add_copyset(struct plan_index *x, const struct di
     for (struct copyset *c = bucket->copysets; c; c = c->next)
         if (c->n_copies == n_copies && c->disks.n == disks->n && includes(&c->disks, disks))
             return c;
-    struct copyset *c = calloc_must(1, sizeof *c);
+    struct copyset *c = must_calloc(1, sizeof *c);
     *c = (struct copyset){*disks, .n_copies = n_copies, .next = bucket->copysets};
     bucket->copysets = c;
     for (unsigned i = 0; i < disks->n; i++)
@@ -150,11 +150,11 @@ void index_build(struct planner *p)
     const struct plan_input *in = p->in;
     if (p->index)
         return;
-    struct plan_index *x = calloc_must(1, sizeof *x + in->n_disks * sizeof x->of_disk[0]);
+    struct plan_index *x = must_calloc(1, sizeof *x + in->n_disks * sizeof x->of_disk[0]);
     p->index = x;
     x->cap = in->n_groups + p->n_new_groups + 1;
-    x->placements = calloc_must(x->cap, sizeof *x->placements);
-    x->buckets = calloc_must(x->cap, sizeof *x->buckets);
+    x->placements = must_calloc(x->cap, sizeof *x->placements);
+    x->buckets = must_calloc(x->cap, sizeof *x->buckets);
     for (uint32_t i = 0; i < in->n_groups; i++) {
         const struct plan_group *g = &in->groups[i];
         if (g->n_learners > 0)

@@ -3,9 +3,9 @@
 #include <errno.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/proto/layout.h"
 #include "base/util/crc32c.h"
+#include "base/util/must.h"
 #include "manager/view/plan/index.h"
 
 #define RANDOM_PROBES 8u
@@ -120,7 +120,7 @@ static unsigned voters_per_rack(const struct planner *p, const struct plan_group
     uint64_t n_racks =
         g->is_catalog ? p->n_racks : min_u64(p->n_racks, p->n_data_racks + n_voters - n_copies);
     return n_racks >= RACKS_NEEDED && n_voters >= 3
-               ? (unsigned)failures_tolerated(n_voters, n_voters)
+               ? (unsigned)membership_failures_tolerated(n_voters, n_voters)
                : 2 * MEMBERS_MAX;
 }
 
@@ -337,7 +337,8 @@ static int place_group(struct planner *p, const struct plan_group *g,
     witness.for_witness = g->n_wanted == 2;
     enum fit fit = place_choose(p, &s, &step);
     bool is_degraded = fit != FIT_OK;
-    if (is_degraded && has_quorum(plan_count_voters(g->n_wanted), step.n_add + witness.for_witness))
+    if (is_degraded &&
+        membership_is_majority(plan_count_voters(g->n_wanted), step.n_add + witness.for_witness))
         fit = choose_impaired(p, &s, &step);
     if (fit == FIT_OK && witness.for_witness) {
         witness.kept = s.kept;
@@ -405,7 +406,7 @@ int plan_place_span(const struct plan_input *in, const struct membership *lead,
     struct {
         struct plan_group group;
         struct placement *placement;
-    } *added = calloc_must(span->n_groups, sizeof *added);
+    } *added = must_calloc(span->n_groups, sizeof *added);
     struct planner p;
     int err = 0;
     planner_init(&p, in);

@@ -8,7 +8,7 @@
  * - A group is left with two voters only if the third one is lost, and no disk can replace it. */
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "manager/view/plan/index.h"
 
 #define CATALOG_VOTERS_MAX 5u
@@ -161,7 +161,8 @@ static bool may_retire(const struct planner *p, const struct plan_group *g, unsi
     /* T7: a witness completes the majority, but does not replace a copy. */
     if (shape.n_copies == 2 && n_complete < min_u64(count_complete_copies(g, 0), 2))
         return false;
-    return has_quorum(all.n, count_complete(g->voter, g->n_voters, retire) + g->n_learners) &&
+    return membership_is_majority(all.n,
+                                  count_complete(g->voter, g->n_voters, retire) + g->n_learners) &&
            !(shape.is_strict && learners_conflict(p, g, all, shape.n_copies));
 }
 
@@ -466,7 +467,7 @@ void plan(const struct plan_input *in, struct plan_output *ret)
     struct planner p;
     planner_init(&p, in);
     /* An element has the rank in its high half and the group's index in its low half. */
-    uint64_t *queue = calloc_must(in->n_groups, sizeof *queue);
+    uint64_t *queue = must_calloc(in->n_groups, sizeof *queue);
     uint32_t n = 0;
     for (uint32_t i = 0; i < in->n_groups; i++)
         if (planner_has_majority(&in->groups[i]) && needs_attention(&p, &in->groups[i]))
@@ -474,7 +475,7 @@ void plan(const struct plan_input *in, struct plan_output *ret)
     qsort(queue, n, sizeof *queue, planner_compare_u64);
 
     bool healing = false, moving = false;
-    p.out.unplaced = calloc_must(n, sizeof *p.out.unplaced);
+    p.out.unplaced = must_calloc(n, sizeof *p.out.unplaced);
     for (uint32_t i = 0; i < n; i++) {
         const struct plan_group *g = &in->groups[(uint32_t)queue[i]];
         healing |= plan_group(&p, g);
@@ -559,7 +560,7 @@ bool plan_needs_level(const struct plan_input *in, uint64_t volume)
 {
     if (in->has_second_members)
         return false;
-    struct plan_group *groups = calloc_must(in->n_groups, sizeof *groups);
+    struct plan_group *groups = must_calloc(in->n_groups, sizeof *groups);
     struct plan_input alone = *in;
     struct plan_output out;
     bool needs = false;

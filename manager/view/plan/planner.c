@@ -5,7 +5,7 @@
 
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "manager/view/plan/index.h"
 
 #define MASS_FAILURE_PERCENT 10u
@@ -91,7 +91,7 @@ bool planner_has_majority(const struct plan_group *g)
     unsigned n_complete = 0;
     for (unsigned i = 0; i < g->n_voters; i++)
         n_complete += g->voter[i].state == PLAN_MEMBER_COMPLETE;
-    return has_quorum(g->n_voters, n_complete);
+    return membership_is_majority(g->n_voters, n_complete);
 }
 
 static void count_group(struct planner *p, const struct plan_group *g)
@@ -119,7 +119,7 @@ void planner_add_step(struct planner *p, const struct plan_group *g, struct plan
 {
     if (p->out.n_steps == p->steps_cap) {
         p->steps_cap = 2 * p->steps_cap + 16;
-        p->out.steps = realloc_must(p->out.steps, p->steps_cap * sizeof step);
+        p->out.steps = must_realloc(p->out.steps, p->steps_cap * sizeof step);
     }
     step.group = (uint32_t)(g - p->in->groups);
     assert(!p->has_step[step.group]);
@@ -177,7 +177,7 @@ static void survey_racks(struct planner *p)
     const struct plan_input *in = p->in;
     struct {
         bool stays, takes_data, has_up, has_away;
-    } *racks = calloc_must(in->n_disks, sizeof *racks);
+    } *racks = must_calloc(in->n_disks, sizeof *racks);
     for (const struct plan_disk *d = in->disks; d < in->disks + in->n_disks; d++) {
         if (d->rack == PLAN_NONE)
             continue;
@@ -199,15 +199,15 @@ static void survey_racks(struct planner *p)
 void planner_init(struct planner *p, const struct plan_input *in)
 {
     *p = (struct planner){
-        .in = in, .load = calloc_must(in->n_disks, sizeof *p->load), .random = in->seed};
-    p->has_step = calloc_must(in->n_groups, sizeof *p->has_step);
+        .in = in, .load = must_calloc(in->n_disks, sizeof *p->load), .random = in->seed};
+    p->has_step = must_calloc(in->n_groups, sizeof *p->has_step);
     for (uint32_t i = 0; i < in->n_groups; i++)
         count_group(p, &in->groups[i]);
     if (many_disks_are_away(p))
         p->out.guard = PLAN_GUARD_MANY_DISKS;
     survey_racks(p);
-    p->shuffled = calloc_must(in->n_disks, sizeof *p->shuffled);
-    p->targets_in_domain = calloc_must(in->n_disks, 2 * sizeof *p->targets_in_domain);
+    p->shuffled = must_calloc(in->n_disks, sizeof *p->shuffled);
+    p->targets_in_domain = must_calloc(in->n_disks, 2 * sizeof *p->targets_in_domain);
     for (uint32_t d = 0; d < in->n_disks; d++) {
         p->shuffled[d] = d;
         p->targets_in_domain[place_domain(p, d)] +=

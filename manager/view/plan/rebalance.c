@@ -5,7 +5,7 @@
  * imbalance, and rebalancing comes to rest even if the failure domains prevent an even fill. */
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "manager/view/plan/index.h"
 
 /* The distances from the mean fill, in percentage points, at which rebalancing starts and ends. */
@@ -200,7 +200,7 @@ static void rebalance_class(struct planner *p, uint32_t class_id)
 {
     const struct plan_input *in = p->in;
     struct balance b = {
-        .planner = p, .class_id = class_id, .targets = calloc_must(in->n_disks, sizeof *b.targets)};
+        .planner = p, .class_id = class_id, .targets = must_calloc(in->n_disks, sizeof *b.targets)};
     survey(&b);
     update_targets(&b);
     if (is_uneven(&b) && b.highest > source_fill_min(&b)) {

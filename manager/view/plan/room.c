@@ -3,7 +3,7 @@
  * new member of another group. */
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "manager/view/plan/planner.h"
 
 /* The search for room visits at most this many groups in one plan, or all groups twice. */
@@ -67,7 +67,7 @@ static uint32_t find_evictions(struct planner *p, const struct search *s, uint32
 
 static bool evict_from(struct planner *p, const struct search *s, uint32_t disk)
 {
-    struct eviction *list = calloc_must(p->in->n_groups, sizeof *list);
+    struct eviction *list = must_calloc(p->in->n_groups, sizeof *list);
     uint32_t n = find_evictions(p, s, disk, list);
     for (const struct eviction *e = list; e < list + n; e++)
         if (p->load[e->to].moves_into < PLAN_MOVES_INTO_DISK &&
@@ -182,7 +182,7 @@ static bool find_targets(const struct planner *p, struct relief *r)
 void room_relieve(struct planner *p, unsigned lowest_threshold)
 {
     const struct plan_input *in = p->in;
-    struct relief r = {.targets = calloc_must(in->n_disks, sizeof *r.targets)};
+    struct relief r = {.targets = must_calloc(in->n_disks, sizeof *r.targets)};
     for (size_t t = 0; t < ARRAY_LEN(thresholds) && thresholds[t] >= lowest_threshold; t++) {
         r.threshold = thresholds[t];
         bool needed = find_targets(p, &r);

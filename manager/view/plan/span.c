@@ -3,8 +3,8 @@
 #include <errno.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/proto/layout.h"
+#include "base/util/must.h"
 #include "manager/view/plan/planner.h"
 
 #define BYTES_PER_CHUNK ((uint64_t)CHUNK_BLOCKS * BLOCK_SIZE)
@@ -29,7 +29,7 @@ static uint64_t divide_up(uint64_t a, uint64_t b)
 static struct supply survey_supply(const struct plan_input *in, const struct label *lead)
 {
     const struct planner p = {.in = in};
-    uint64_t *sizes = calloc_must(in->n_disks + 1, PLAN_SHARDS_MAX * sizeof *sizes);
+    uint64_t *sizes = must_calloc(in->n_disks + 1, PLAN_SHARDS_MAX * sizeof *sizes);
     uint32_t class_id = plan_class_id(lead->disk_class), n = 0;
     struct supply sum = {0};
     for (uint32_t d = 0; d < in->n_disks; d++) {

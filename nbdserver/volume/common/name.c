@@ -124,7 +124,7 @@ const char *export_name_parse(const uint8_t *text, size_t len, struct export_nam
     memcpy(copy, text, len);
     copy[len] = '\0';
     char *snapshot = strsep(&options, "+"), *volume = strsep(&snapshot, "@");
-    if ((volume[0] && !name_is_valid(volume)) || (snapshot && !name_is_valid(snapshot)))
+    if ((volume[0] && !parse_is_valid_name(volume)) || (snapshot && !parse_is_valid_name(snapshot)))
         return bad_name;
     memcpy(n.volume, volume, strlen(volume));
     if (snapshot)

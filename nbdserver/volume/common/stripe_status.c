@@ -6,7 +6,7 @@
 
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 
 struct stripe_status stripe_status_new(const struct layout *l, struct block_range range)
 {
@@ -27,7 +27,7 @@ bool stripe_status_add(struct stripe_status *s, uint32_t i, const struct status_
                        uint32_t n)
 {
     assert(i < s->n && !s->extent[i] && n > 0);
-    s->extent[i] = memcpy(calloc_must(n, sizeof *extent), extent, n * sizeof *extent);
+    s->extent[i] = memcpy(must_calloc(n, sizeof *extent), extent, n * sizeof *extent);
     s->n_extents[i] = n;
     return ++s->n_answered == s->n;
 }
@@ -66,7 +66,7 @@ static uint64_t end_of_run(const struct stripe_status *s, const struct cursor *a
 struct status_extent *stripe_status_merge(const struct stripe_status *s, uint32_t most,
                                           uint32_t *ret_n)
 {
-    struct status_extent *to = calloc_must(most, sizeof *to);
+    struct status_extent *to = must_calloc(most, sizeof *to);
     struct cursor all[LAYOUT_WIDTH_MAX];
     uint32_t n = 0;
     for (uint32_t i = 0; i < s->n; i++)

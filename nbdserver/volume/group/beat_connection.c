@@ -4,8 +4,8 @@
 
 #include <stdlib.h>
 
-#include "base/io/error.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
+#include "base/util/must.h"
 
 #define RETRY_NS NS_PER_S
 
@@ -64,7 +64,7 @@ bool beat_connection_send(struct beat_connection *b, const struct msg *m)
 
 struct beat_connection *beat_connection_new(void (*on_msg)(void *, const struct msg *), void *user)
 {
-    struct beat_connection *b = calloc_must(1, sizeof *b);
+    struct beat_connection *b = must_calloc(1, sizeof *b);
     b->on_msg = on_msg;
     b->user = user;
     return b;

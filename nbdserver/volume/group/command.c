@@ -17,6 +17,7 @@
 
 #include "base/proto/client_list.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "base/util/version.h"
 
@@ -414,7 +415,7 @@ void commands_free(struct group_session *g)
 static struct pending_command *command_new(struct group_session *g, command_reply_fn *done,
                                            void *user)
 {
-    struct pending_command *o = calloc_must(1, sizeof *o);
+    struct pending_command *o = must_calloc(1, sizeof *o);
     *o = (struct pending_command){.since_ns = io_now(g->reactor), .done = done, .user = user};
     list_init(&o->link);
     return o;

@@ -4,9 +4,11 @@
 
 #include <stdlib.h>
 
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
+#include "base/util/uuid.h"
 #include "nbdserver/volume/group/replica_link.h"
 
 #define TICK_NS (200 * NS_PER_MS)
@@ -206,7 +208,7 @@ static void on_closed(struct dialer *d)
 /* ---- connecting ---- */
 
 /* Returns true if the disk's address has changed. */
-static bool secondary_look_up(struct shard_connection *c)
+static bool look_up(struct shard_connection *c)
 {
     struct node disk;
     if (!book_find(c->pool->self.book, &c->disk.identity, &disk))
@@ -242,7 +244,7 @@ static void on_retry(struct timer *t)
     c->waits_for_handshake = daemon_is_in_handshake(c);
     if (list_empty(&c->links) || c->waits_for_handshake)
         return;
-    secondary_look_up(c);
+    look_up(c);
     if (!c->disk.address[0])
         note_problem(c, "its disk was removed, or is not in the address book yet");
     else if (dialer_open(&c->dialer, &c->pool->self, &c->disk, &handler))
@@ -285,7 +287,7 @@ static void follow_book(struct connection_pool *pool)
         TEXT_SET(pool->own_address, self.address);
     }
     list_for_each(l, &pool->connections) {
-        if (secondary_look_up(connection_at(l))) {
+        if (look_up(connection_at(l))) {
             MARK("link: the disk has a new address");
             reconnect(connection_at(l), "its address has changed");
         } else if (self_has_moved) {
@@ -368,7 +370,7 @@ struct shard_connection *connection_pool_get(struct connection_pool *pool,
         follow_book(pool);
         timer_set(pool->self.reactor, &pool->tick, now + TICK_NS);
     }
-    struct shard_connection *c = realloc_must(NULL, sizeof *c);
+    struct shard_connection *c = must_realloc(NULL, sizeof *c);
     *c = (struct shard_connection){.pool = pool,
                                    .disk.identity = *member,
                                    .shard = shard_of_group(group, n_shards),
@@ -380,7 +382,7 @@ struct shard_connection *connection_pool_get(struct connection_pool *pool,
                                    .links = LIST_INIT(c->links)};
     uuid_format(member, c->disk.name);
     fair_init(&c->queue);
-    secondary_look_up(c);
+    look_up(c);
     list_push_back(&pool->connections, &c->link);
     return c;
 }
@@ -388,7 +390,7 @@ struct shard_connection *connection_pool_get(struct connection_pool *pool,
 struct connection_pool *connection_pool_new(struct reactor *r, const struct book *book,
                                             const char *name, struct tls *tls)
 {
-    struct connection_pool *pool = calloc_must(1, sizeof *pool);
+    struct connection_pool *pool = must_calloc(1, sizeof *pool);
     pool->self = (struct endpoint){.reactor = r, .book = book, .tls = tls, .role = ROLE_FRONTEND};
     TEXT_SET(pool->self.name, name);
     pool->tick.fn = on_tick;

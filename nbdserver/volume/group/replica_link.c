@@ -2,7 +2,7 @@
 /* See replica_link.h. */
 #include "nbdserver/volume/group/replica_link.h"
 
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/mark.h"
 #include "base/util/text.h"
 

@@ -7,6 +7,7 @@
 
 #include "base/proto/snapshot_recovery.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 
 #define RING_SLOTS_MIN 1024u
 #define RING_SLOTS_MAX 65536u
@@ -21,7 +22,7 @@
 /* SplitMix64 is good enough for jitter and avoids a system call per message. */
 uint64_t session_random(struct group_session *g)
 {
-    return mix_u64(g->env->random_state += UINT64_C(0x9E3779B97F4A7C15));
+    return read_mix_u64(g->env->random_state += UINT64_C(0x9E3779B97F4A7C15));
 }
 
 /* ---- the proposer ---- */
@@ -510,7 +511,7 @@ struct group_session *session_new(struct reactor *r, struct session_env *env,
     /* The groups of a stripe set share the entries of any range. */
     uint32_t ring_slots =
         ring_slots_for(env->retain_bytes / layout_stripe_set_of(layout, index).width);
-    struct session_memory *m = calloc_must(1, sizeof *m + ring_slots * sizeof m->ring[0]);
+    struct session_memory *m = must_calloc(1, sizeof *m + ring_slots * sizeof m->ring[0]);
     struct group_session *g = &m->session;
     g->reactor = r;
     g->env = env;

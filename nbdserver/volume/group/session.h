@@ -12,7 +12,7 @@
 #include <errno.h>
 
 #include "base/proto/layout.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "nbdserver/volume/group/observer.h"
 #include "nbdserver/volume/group/command.h"
 #include "nbdserver/volume/group/replica_link.h"

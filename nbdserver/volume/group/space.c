@@ -84,7 +84,7 @@ static void on_trim_status(struct group_read *read, int error)
         w->n_held += read->extent[i].nblocks;
         w->n_freed += read->extent[i].flags == 0 ? read->extent[i].nblocks : 0;
     }
-    if (w->n_freed >= min_u64(w->nblocks, zeroing_charge(w->block, w->nblocks)))
+    if (w->n_freed >= min_u64(w->nblocks, entry_zeroing_charge(w->block, w->nblocks)))
         w->n_held = w->nblocks;
     else
         w->needs_space = error || w->n_held == w->nblocks;
@@ -168,8 +168,8 @@ static int check_zeroing(struct session_write *w)
     uint32_t in_flight = 0;
     list_for_each(l, &g->writes.inflight)
         if (write_of(l)->kind != ENTRY_WRITE)
-            in_flight += zeroing_charge(write_of(l)->block, write_of(l)->nblocks);
-    uint32_t charge = in_flight + zeroing_charge(w->block, w->nblocks);
+            in_flight += entry_zeroing_charge(write_of(l)->block, write_of(l)->nblocks);
+    uint32_t charge = in_flight + entry_zeroing_charge(w->block, w->nblocks);
     uint64_t now = io_iteration_now(g->reactor);
     int rc = proposer_check_credit(g->proposer, now, CREDIT_ZEROING, charge);
     if (rc == 0)

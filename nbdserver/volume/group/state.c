@@ -113,13 +113,13 @@ static bool describe(struct group_session *g, bool serves)
         return p->holder_name[0]
                    ? strcmp(g->state.holder_name, g->env->frontend_name) != 0
                    : g->state.leased_until_ns - g->state.leased_since_ns > 2 * g->env->lease_ns;
-    } else if (has_quorum(n_voters, c.n_unknown)) {
+    } else if (membership_is_majority(n_voters, c.n_unknown)) {
         g->state.absent = true;
         say(g,
             "volume %s does not exist on a majority of its replicas: it was moved or deleted; see "
             "qbd status",
             g->name.s);
-    } else if (!has_quorum(n_voters, c.n_up - c.n_unknown)) {
+    } else if (!membership_is_majority(n_voters, c.n_up - c.n_unknown)) {
         const struct replica_link *l = c.first_failed;
         say(g, "volume %s waits for a majority of its replicas: %u of %u are connected%s%s%s%s",
             g->name.s, c.n_up - c.n_unknown, n_voters, l ? "; " : "", l ? l->name : "",

@@ -9,12 +9,12 @@
 #include "nbdserver/volume/read/engine.h"
 
 /* For the bitmaps of a DATA message. */
-static inline bool block_bit(const uint64_t *bitmap, uint32_t i)
+static inline bool answer_bit(const uint64_t *bitmap, uint32_t i)
 {
     return bitmap[i / 64] >> (i % 64) & 1;
 }
 
-static inline void block_bit_set(uint64_t *bitmap, uint32_t i, bool value)
+static inline void answer_bit_set(uint64_t *bitmap, uint32_t i, bool value)
 {
     bitmap[i / 64] = (bitmap[i / 64] & ~(UINT64_C(1) << (i % 64))) | (uint64_t)value << (i % 64);
 }

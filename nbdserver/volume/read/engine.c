@@ -214,7 +214,7 @@ static void read_block_done(struct read_engine *e, struct group_read *r, struct 
         read_end(r, 0);
         return;
     }
-    while (r->query.needed && !block_bit(r->query.needed, r->at))
+    while (r->query.needed && !answer_bit(r->query.needed, r->at))
         r->at++;
     assert(r->at < r->query.nblocks);
     r->tried = r->bad = 0;
@@ -255,7 +255,7 @@ static void data_ok(struct read_engine *e, struct group_read *r, uint32_t replic
     }
     struct buf *blocks = answer_expand(e->reactor->arena, m, payload);
     if (r->by_block) {
-        block_bit_set(r->never, r->at, block_bit(m->u.data.never, 0));
+        answer_bit_set(r->never, r->at, answer_bit(m->u.data.never, 0));
         read_block_done(e, r, blocks);
     } else {
         memcpy(r->never, m->u.data.never, sizeof r->never);

@@ -164,7 +164,7 @@ struct read_engine {
 };
 
 /* SplitMix64's finaliser: each bit of the result depends on all of z. */
-static inline uint64_t mix_u64(uint64_t z)
+static inline uint64_t read_mix_u64(uint64_t z)
 {
     z = (z ^ z >> 30) * UINT64_C(0xBF58476D1CE4E5B9);
     z = (z ^ z >> 27) * UINT64_C(0x94D049BB133111EB);

@@ -102,8 +102,8 @@ static uint64_t weight(const struct read_engine *e, uint32_t replica, uint64_t b
 {
     uint64_t identity[2];
     memcpy(identity, e->replica[replica].member, sizeof identity);
-    return mix_u64(mix_u64(mix_u64(e->group ^ identity[0]) ^ identity[1]) ^
-                   block / ENTRY_MAX_BLOCKS);
+    return read_mix_u64(read_mix_u64(read_mix_u64(e->group ^ identity[0]) ^ identity[1]) ^
+                        block / ENTRY_MAX_BLOCKS);
 }
 
 /* Returns the lowest steady latency, or 0 if none is known. */

@@ -4,7 +4,7 @@
 
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "nbdserver/volume/read/answer.h"
 
 struct contents contents_new(uint16_t ask, uint64_t block, uint32_t nblocks, uint32_t most)
@@ -15,7 +15,7 @@ struct contents contents_new(uint16_t ask, uint64_t block, uint32_t nblocks, uin
         memset(c.missing, 0xff, sizeof c.missing);
         return c;
     }
-    c.extent = calloc_must(1, sizeof *c.extent);
+    c.extent = must_calloc(1, sizeof *c.extent);
     c.extent[c.n_extents++] = (struct status_extent){
         nblocks, STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO | STATUS_EXTENT_NEVER};
     return c;
@@ -50,7 +50,7 @@ struct block_range contents_missing(const struct contents *c, uint64_t from, uin
         return r;
     }
     for (at = max_u64(at, from); at < min_u64(c->block + c->nblocks, end); at++)
-        if (block_bit(c->missing, (uint32_t)(at - c->block)))
+        if (answer_bit(c->missing, (uint32_t)(at - c->block)))
             range_extend(&r, at, at + 1);
     return r;
 }
@@ -60,7 +60,7 @@ struct block_range contents_missing(const struct contents *c, uint64_t from, uin
 static bool all_are_missing(const struct contents *c)
 {
     for (uint32_t i = 0; i < c->nblocks; i++)
-        if (!block_bit(c->missing, i))
+        if (!answer_bit(c->missing, i))
             return false;
     return true;
 }
@@ -82,12 +82,12 @@ void contents_fill_data(struct contents *c, struct arena *arena, uint64_t block,
         memset(c->buf->data, 0, (size_t)c->nblocks * BLOCK_SIZE);
     }
     for (uint32_t i = 0, at = first; i < n; i++, at++) {
-        if (!block_bit(c->missing, at))
+        if (!answer_bit(c->missing, at))
             continue;
         if (from)
             memcpy(c->buf->data + (size_t)at * BLOCK_SIZE, from->data + (size_t)i * BLOCK_SIZE,
                    BLOCK_SIZE);
-        block_bit_set(c->missing, at, block_bit(part->never, i));
+        answer_bit_set(c->missing, at, answer_bit(part->never, i));
     }
     buf_unref(from);
 }
@@ -115,7 +115,7 @@ void contents_fill_status(struct contents *c, struct block_range asked,
     struct cursor own = {c->extent, c->n_extents, c->block};
     struct cursor base = {extent, n_extents, asked.block};
     uint32_t n = 0, room = (uint32_t)min_u64(c->most, 2 * (uint64_t)own.n_left + base.n_left);
-    struct status_extent *to = calloc_must(room, sizeof *to);
+    struct status_extent *to = must_calloc(room, sizeof *to);
     for (uint64_t at = c->block, end; cursor_seek(&own, at); at = end) {
         uint32_t flags = own.extent->flags;
         end = own.begin + own.extent->nblocks;

@@ -6,8 +6,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
-#include "base/util/log.h"
+#include "base/util/must.h"
+#include "base/util/uuid.h"
 
 /* The state of a request, in export_request.scratch. */
 struct request_reads {
@@ -84,7 +84,7 @@ static void start_reads(struct export_request *r)
     if (r->op == EXPORT_READ)
         r->n_pieces = export_cut(r->offset, (uint32_t)r->length, r->data_off, r->data_len);
     s->n = r->op == EXPORT_READ ? r->n_pieces : 1;
-    s->read = calloc_must(s->n, sizeof *s->read);
+    s->read = must_calloc(s->n, sizeof *s->read);
     if (r->op == EXPORT_BLOCK_STATUS) {
         uint32_t nblocks = (uint32_t)(s->rest.end - s->rest.next);
         start(r, 0, contents_new(MSG_BLOCK_STATUS, s->rest.next, nblocks, r->most));

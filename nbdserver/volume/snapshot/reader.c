@@ -15,8 +15,9 @@
 #include "base/rpc/lookup.h"
 #include "base/proto/snapshot_recovery.h"
 #include "base/io/error.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "nbdserver/volume/read/answer.h"
 
 #define ATTEMPT_TIMEOUT_NS (5 * NS_PER_S)
@@ -112,7 +113,7 @@ static void take_layout(struct snapshot_reader *r, const struct label *lead)
     if (r->secondary || layout.n_blocks < r->snapshot.size_blocks)
         return;
     r->layout = layout;
-    r->secondary = calloc_must(layout.n_groups, sizeof(struct source *));
+    r->secondary = must_calloc(layout.n_groups, sizeof(struct source *));
 }
 
 static void source_hint(struct source *s, const struct membership *hint)
@@ -154,7 +155,7 @@ static struct source *source_at(struct snapshot_reader *r, uint32_t index)
     if (index == 0)
         return &r->lead;
     if (!r->secondary[index]) {
-        r->secondary[index] = realloc_must(NULL, sizeof(struct source));
+        r->secondary[index] = must_realloc(NULL, sizeof(struct source));
         source_init(r->secondary[index], r, index, layout_group(&r->layout, index));
     }
     return r->secondary[index];
@@ -247,8 +248,8 @@ static void read_ask(struct snapshot_read *read)
         q.nblocks = read->to.nblocks;
     }
     for (uint32_t i = 0; read->ask == MSG_READ && i < q.nblocks; i++)
-        block_bit_set(read->needed, i,
-                      block_bit(c->missing, (uint32_t)(read->range.block - c->block) + i));
+        answer_bit_set(read->needed, i,
+                       answer_bit(c->missing, (uint32_t)(read->range.block - c->block) + i));
     timer_cancel(read->layer->options.reactor, &read->timer);
     group_read_cancel(&read->part);
     group_read_begin(&read->source->engine, &read->part, q, on_part);
@@ -587,7 +588,7 @@ static struct read_attempt *call_voter(const struct group_read *part, uint32_t v
 {
     const struct snapshot_read *read = container_of(part, struct snapshot_read, part);
     struct source *s = read->source;
-    struct attempt *a = calloc_must(1, sizeof *a);
+    struct attempt *a = must_calloc(1, sizeof *a);
     a->source = s;
     if (s->engine.replica[voter].n_outstanding == 0)
         s->voter[voter].silent_since_ns = now_of(s->reader);
@@ -648,7 +649,7 @@ struct snapshot_reader *snapshot_reader_open(const struct snapshot_reader_option
                                              const struct clone_base *snapshot,
                                              const struct membership *hint)
 {
-    struct snapshot_reader *r = calloc_must(1, sizeof *r);
+    struct snapshot_reader *r = must_calloc(1, sizeof *r);
     r->options = *o;
     r->snapshot = *snapshot;
     source_init(&r->lead, r, 0, snapshot->group);

@@ -4,7 +4,7 @@
 
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 
 #define POOL_KEEP_BYTES (1u << 20)
 
@@ -12,7 +12,7 @@ void *store_alloc_pages(size_t n)
 {
     void *pages = aligned_alloc(BLOCK_SIZE, n * BLOCK_SIZE);
     if (!pages)
-        error_out_of_memory();
+        must_fail();
     return memset(pages, 0, n * BLOCK_SIZE);
 }
 
@@ -22,7 +22,7 @@ void *store_reserve(void *array, uint32_t *cap, uint32_t n, size_t size)
         return array;
     uint32_t old = *cap;
     *cap = (uint32_t)max_u64(n, 2 * (uint64_t)old);
-    uint8_t *larger = realloc_must(array, *cap * size);
+    uint8_t *larger = must_realloc(array, *cap * size);
     memset(larger + old * size, 0, (*cap - old) * size);
     return larger;
 }
@@ -31,7 +31,7 @@ void *store_pool_get(struct store_pool *p)
 {
     void *object = p->free;
     if (!object)
-        return realloc_must(NULL, p->size);
+        return must_realloc(NULL, p->size);
     memcpy(&p->free, object, sizeof p->free);
     p->n_free--;
     return object;

@@ -37,7 +37,7 @@
 /* Returns the number of slabs of a large write of nblocks blocks. Block i of the write is block i %
  * SLAB_BLOCKS of slab i / SLAB_BLOCKS, so only the last slab can be partly used. */
 #define REF_SLABS_MAX (ENTRY_MAX_BLOCKS / SLAB_BLOCKS)
-static inline uint32_t ref_slabs(uint32_t nblocks)
+static inline uint32_t format_ref_slabs(uint32_t nblocks)
 {
     return (nblocks + SLAB_BLOCKS - 1) / SLAB_BLOCKS;
 }
@@ -52,10 +52,10 @@ static inline uint32_t ref_slabs(uint32_t nblocks)
 /* The incompatible features that this version knows. A daemon refuses a disk with an unknown bit in
  * features_incompat. An unknown bit in features_ro_compat forbids writing, so this version refuses
  * that disk too. Unknown bits in features_compat are ignored. */
-#define FEATURES_INCOMPAT features_of_level(LEVEL_MAX)
+#define FEATURES_INCOMPAT format_features(LEVEL_MAX)
 
 /* Bit n of features_incompat means that the disk may hold data of format level n + 2. */
-static inline uint64_t features_of_level(unsigned level)
+static inline uint64_t format_features(unsigned level)
 {
     assert(level <= 64);
     return level <= 1 ? 0 : (UINT64_C(1) << (level - 1)) - 1;

@@ -10,6 +10,7 @@
 #include <stdlib.h>
 
 #include "base/util/crc32c.h"
+#include "base/util/must.h"
 
 /* The number of pages that one read covers. Both places of each page are read. */
 #define WINDOW_PAGES 128u
@@ -48,7 +49,7 @@ void meta_init(struct meta *m, struct store_env *env, struct dev *dev, const str
     m->header = store_alloc_pages(1);
     m->next = store_alloc_pages(1);
     m->index = store_alloc_pages(meta_index_pages(&m->geometry));
-    m->dirty = calloc_must(dirty_bits(m) / 64, sizeof *m->dirty);
+    m->dirty = must_calloc(dirty_bits(m) / 64, sizeof *m->dirty);
     m->write_pages = store_alloc_pages(META_IN_FLIGHT);
 }
 

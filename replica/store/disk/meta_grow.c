@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "base/util/crc32c.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "replica/store/disk/meta.h"
 
@@ -57,7 +58,7 @@ static uint32_t renumber(const struct meta_geometry *from, const struct meta_geo
 /* Replaces the checkpoint header's index with that of the new file. */
 static int copy_pages(const struct meta_file *from, const struct meta_file *to, struct root *header)
 {
-    struct index_page old, *index = calloc_must(meta_index_pages(&to->geometry), sizeof *index);
+    struct index_page old, *index = must_calloc(meta_index_pages(&to->geometry), sizeof *index);
     uint8_t bytes[BLOCK_SIZE];
     int err = 0;
     for (uint32_t page = 0; !err && page < meta_pages(&from->geometry); page++) {
@@ -81,7 +82,7 @@ static int copy_pages(const struct meta_file *from, const struct meta_file *to, 
 /* A checkpoint must never need space from the file system. */
 static int fill(const struct meta_file *f)
 {
-    void *zeroes = calloc_must(1, UNIT_BYTES);
+    void *zeroes = must_calloc(1, UNIT_BYTES);
     uint64_t size = meta_file_bytes(&f->geometry);
     int err = 0;
     for (uint64_t at = 0; !err && at < size; at += UNIT_BYTES)

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "replica/store/disk/format.h"
 
 struct probe {
@@ -61,7 +62,7 @@ static void on_read(struct io_op *op)
 
 void prober_start(struct prober *p, void (*fn)(void *user), void *user)
 {
-    struct probe *probe = calloc_must(1, sizeof *probe);
+    struct probe *probe = must_calloc(1, sizeof *probe);
     *probe = (struct probe){.prober = p,
                             .iov = {store_alloc_pages(1), BLOCK_SIZE},
                             .op.fn = on_read,

@@ -104,7 +104,7 @@ static void begin(struct superblock_writer *k)
         return;
     case SUPERBLOCK_WRITER_LEVEL:
         k->next = k->now;
-        k->next.features_incompat |= features_of_level(first(k)->level);
+        k->next.features_incompat |= format_features(first(k)->level);
         write_generation(k);
         return;
     case SUPERBLOCK_WRITER_CHECK:

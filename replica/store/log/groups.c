@@ -5,11 +5,12 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "base/util/must.h"
 
 void groups_init(struct groups *all, struct large *large, uint32_t n_pages)
 {
     *all = (struct groups){.large = large, .n_pages = n_pages};
-    all->by_page = calloc_must(n_pages, sizeof(struct group *));
+    all->by_page = must_calloc(n_pages, sizeof(struct group *));
     list_init(&all->active);
     list_init(&all->resyncing);
     list_init(&all->reclaiming);
@@ -42,7 +43,7 @@ void groups_free(struct groups *all)
 static struct group *add(struct groups *all, uint32_t page, uint64_t id)
 {
     assert(id != 0 && !all->by_page[page]);
-    struct group *g = all->by_page[page] = calloc_must(1, sizeof *g);
+    struct group *g = all->by_page[page] = must_calloc(1, sizeof *g);
     g->id = id;
     g->page = page;
     list_init(&g->active_link);
@@ -117,7 +118,7 @@ struct group *groups_load(struct groups *all, uint32_t page, const struct group_
     g->snapshots.reclaim = p->reclaim;
     memcpy(g->snapshots.stored.first, p->table, sizeof p->table);
     if (p->table_version > 0) { /* The rows are read later, if there are any. */
-        g->snapshots.table = calloc_must(1, sizeof *g->snapshots.table);
+        g->snapshots.table = must_calloc(1, sizeof *g->snapshots.table);
         g->snapshots.table->version = p->table_version;
     }
     g->resync.anew = p->flags & GROUP_FLAG_ANEW;
@@ -257,7 +258,7 @@ void groups_set_uncommitted(struct group *g, const struct membership *m, uint64_
     g->uncommitted = NULL;
     if (!m)
         return;
-    g->uncommitted = calloc_must(1, sizeof *m);
+    g->uncommitted = must_calloc(1, sizeof *m);
     *g->uncommitted = *m;
     g->uncommitted->slot = slot;
 }

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "base/util/must.h"
 
 /* A write of this many slabs is mostly transfer time, so waiting for more slabs gains nothing. */
 #define RUN_FULL_SLABS 8u
@@ -131,8 +132,8 @@ static void release_with_generation(struct large *l, const struct large_value *v
 
 static struct large_value *value_new(struct large *l, const uint32_t *slab, uint32_t nblocks)
 {
-    struct large_value *v = calloc_must(1, sizeof *v);
-    v->n = ref_slabs(nblocks);
+    struct large_value *v = must_calloc(1, sizeof *v);
+    v->n = format_ref_slabs(nblocks);
     memcpy(v->slab, slab, v->n * sizeof *slab);
     for (uint32_t i = 0; i < v->n; i++)
         allocator_keep(l->allocator, slab[i],
@@ -320,7 +321,7 @@ static void add_piece(struct large *l, struct large_write *w, uint32_t first, ui
     struct large_run *run = l->open_run;
     if (!run || !extents_adjacent(l->extents, run->place + run->n_blocks - 1, place)) {
         large_submit(l);
-        run = l->open_run = calloc_must(1, sizeof *run);
+        run = l->open_run = must_calloc(1, sizeof *run);
         *run = (struct large_run){.op.fn = on_run, .place = place};
         list_push_back(&l->runs, &run->link);
     }
@@ -333,7 +334,7 @@ static void add_piece(struct large *l, struct large_write *w, uint32_t first, ui
 
 struct large_value *large_append(struct large *l, struct entry *e, uint64_t token)
 {
-    uint32_t slab[REF_SLABS_MAX], n_slabs = ref_slabs(e->nblocks);
+    uint32_t slab[REF_SLABS_MAX], n_slabs = format_ref_slabs(e->nblocks);
     assert(e->kind == ENTRY_WRITE && e->nblocks >= SLAB_BLOCKS && !l->env->dead);
     if (!allocator_take_slabs(l->allocator, n_slabs, slab))
         return NULL;
@@ -342,7 +343,7 @@ struct large_value *large_append(struct large *l, struct entry *e, uint64_t toke
     l->taken_blocks += n_slabs * SLAB_BLOCKS;
     struct large_value *v = value_new(l, slab, e->nblocks);
     wal_append_ref(l->wal, token, e, slab, false);
-    struct large_write *w = v->write = calloc_must(1, sizeof *w);
+    struct large_write *w = v->write = must_calloc(1, sizeof *w);
     *w = (struct large_write){.large = l,
                               .value = v,
                               .slabs = *v,
@@ -412,8 +413,8 @@ static void on_piece(struct io_op *op)
 void large_read(struct large *l, const struct large_value *v, struct entry *e,
                 void (*fn)(void *user, int err), void *user)
 {
-    assert(!v->write && v->n == ref_slabs(e->nblocks));
-    struct large_read *r = calloc_must(1, sizeof *r);
+    assert(!v->write && v->n == format_ref_slabs(e->nblocks));
+    struct large_read *r = must_calloc(1, sizeof *r);
     *r = (struct large_read){.large = l, .pin.n = v->n, .e = entry_ref(e), .fn = fn, .user = user};
     memcpy(r->pin.slab, v->slab, sizeof v->slab);
     allocator_pin(l->allocator, &r->pin);
@@ -427,7 +428,7 @@ void large_read(struct large *l, const struct large_value *v, struct entry *e,
 struct large_value *large_recover(struct large *l, const struct entry *e, const uint32_t *slab,
                                   bool applied)
 {
-    for (uint32_t i = 0; i < ref_slabs(e->nblocks); i++)
+    for (uint32_t i = 0; i < format_ref_slabs(e->nblocks); i++)
         if ((uint64_t)slab[i] * SLAB_BLOCKS >= l->extents->n * l->extents->extent_blocks)
             return NULL;
     struct large_value *v = value_new(l, slab, e->nblocks);

@@ -4,6 +4,7 @@
 
 #include <stdlib.h>
 
+#include "base/util/must.h"
 #include "replica/store/common/util.h"
 
 void slot_index_extend(struct slot_index *x, uint64_t last)
@@ -12,7 +13,7 @@ void slot_index_extend(struct slot_index *x, uint64_t last)
         uint64_t cap = x->cap ? x->cap : 4;
         while (cap < last - x->base.slot)
             cap *= 2;
-        struct slot_info *ring = calloc_must(cap, sizeof *ring);
+        struct slot_info *ring = must_calloc(cap, sizeof *ring);
         for (uint64_t slot = x->base.slot + 1; slot <= x->last; slot++)
             ring[slot & (cap - 1)] = *slot_at(x, slot);
         free(x->slot);

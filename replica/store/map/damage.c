@@ -6,6 +6,7 @@
 
 #include "base/proto/membership.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 
 static uint64_t key_of(uint32_t group_page, uint64_t chunk)
 {
@@ -36,7 +37,7 @@ struct chunk_damage *damage_mark(struct damage *d, uint32_t group_page, uint64_t
 {
     struct chunk_damage *c = damage_find(d, group_page, block / CHUNK_BLOCKS);
     if (!c) {
-        c = calloc_must(1, sizeof *c);
+        c = must_calloc(1, sizeof *c);
         c->group_page = group_page;
         hash_put(&d->chunks, key_of(group_page, block / CHUNK_BLOCKS), c);
     }
@@ -54,7 +55,7 @@ void damage_mark_divergent(struct damage *d, uint32_t group_page, uint64_t block
 {
     struct chunk_damage *c = damage_mark(d, group_page, block, applied);
     if (!c->right_crc)
-        c->right_crc = calloc_must(CHUNK_BLOCKS, sizeof *c->right_crc);
+        c->right_crc = must_calloc(CHUNK_BLOCKS, sizeof *c->right_crc);
     c->right_crc[block % CHUNK_BLOCKS] = right_crc;
     bit_set(c->divergent, block % CHUNK_BLOCKS);
 }

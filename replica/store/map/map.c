@@ -4,6 +4,8 @@
 
 #include <stdlib.h>
 
+#include "base/util/must.h"
+
 /* The number of reads that one hold has in flight. */
 #define HOLD_READS_MAX 16u
 
@@ -36,8 +38,8 @@ void map_init(struct map *m, struct store_env *env, const struct extents *extent
 {
     *m = (struct map){
         .cb = *cb, .n_groups = g->group_pages, .n_rows = g->region_pages * ROWS_PER_PAGE};
-    m->group = calloc_must(m->n_groups, sizeof *m->group);
-    m->table = calloc_must(m->n_rows, sizeof(struct region *));
+    m->group = must_calloc(m->n_groups, sizeof *m->group);
+    m->table = must_calloc(m->n_rows, sizeof(struct region *));
     list_init(&m->holds);
     page_cache_init(&m->cache, env, extents, prober, on_rotten, m);
 }
@@ -62,7 +64,7 @@ static struct region *insert(struct map *m, const struct region_row *row, uint32
                              uint32_t at)
 {
     struct map_group *group = &m->group[row->group_page];
-    struct region *r = calloc_must(1, sizeof *r);
+    struct region *r = must_calloc(1, sizeof *r);
     *r = (struct region){.row = *row, .changed_at = row->changed_at, .index = index};
     group->ref = store_reserve(group->ref, &group->cap, group->n + 1, sizeof *group->ref);
     memmove(group->ref + at + 1, group->ref + at, (group->n++ - at) * sizeof *group->ref);
@@ -455,7 +457,7 @@ bool map_hold(struct map *m, struct map_hold *h)
     assert(!h->map && h->n_chunks >= 1 && h->n_chunks <= REGION_CHUNKS);
     h->map = m;
     h->pin = n_pins(h) <= ARRAY_LEN(h->few) ? memset(h->few, 0, sizeof h->few)
-                                            : calloc_must(n_pins(h), sizeof *h->pin);
+                                            : must_calloc(n_pins(h), sizeof *h->pin);
     h->waiter.fn = on_page;
     list_init(&h->waiter.link);
     list_push_back(&m->holds, &h->link);

@@ -4,6 +4,8 @@
 
 #include <stdlib.h>
 
+#include "base/util/must.h"
+
 static uint64_t key_of(uint32_t group_page, uint64_t region)
 {
     return (uint64_t)group_page << 32 | region;
@@ -124,7 +126,7 @@ struct overlay_chunk *overlay_change(struct overlay *o, uint32_t group_page, uin
 {
     struct overlay_region *r = overlay_find_region(&o->active, group_page, number / REGION_CHUNKS);
     if (!r) {
-        r = calloc_must(1, sizeof *r);
+        r = must_calloc(1, sizeof *r);
         r->group_page = group_page;
         r->number = (uint32_t)(number / REGION_CHUNKS);
         hash_put(&o->active.regions, key_of(group_page, r->number), r);
@@ -275,7 +277,7 @@ void overlay_add_fact(struct overlay *o, struct overlay_chunk *c, unsigned i,
     assert(i < FACTS_OF_CHUNK || (!pointer_has_place(&b->pointer) &&
                                   (b->pointer.state != POINTER_LOST || b->pointer.birth > 0)));
     if (!c->facts) {
-        c->facts = calloc_must(1, sizeof *c->facts);
+        c->facts = must_calloc(1, sizeof *c->facts);
         count_bytes(o, sizeof *c->facts);
     }
     struct overlay_facts *facts = c->facts;
@@ -311,7 +313,7 @@ static int by_address(const void *a, const void *b)
 
 static struct overlay_region **list_regions(const struct overlay_generation *g)
 {
-    struct overlay_region **all = calloc_must(g->regions.n, sizeof(struct overlay_region *));
+    struct overlay_region **all = must_calloc(g->regions.n, sizeof(struct overlay_region *));
     uint32_t n = 0;
     for (uint32_t i = 0; i < g->regions.cap; i++)
         if (g->regions.slot[i].value)

@@ -4,9 +4,9 @@
 
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 
 void page_cache_init(struct page_cache *c, struct store_env *env, const struct extents *extents,
                      struct prober *prober, void (*on_rotten)(void *user, struct cached_page *p),
@@ -21,7 +21,7 @@ void page_cache_init(struct page_cache *c, struct store_env *env, const struct e
                              .arena = arena_new(UINT64_MAX),
                              .n_max = env->options.map_cache_bytes / CACHED_PAGE_BYTES};
     if (!c->arena)
-        error_out_of_memory();
+        must_fail();
     list_init(&c->lru);
     list_init(&c->pinned);
 }
@@ -78,7 +78,7 @@ void page_cache_chill(struct cached_page *p)
 
 struct cached_page *page_cache_new(struct page_cache *c, const struct page_id *id)
 {
-    struct cached_page *p = calloc_must(1, sizeof *p);
+    struct cached_page *p = must_calloc(1, sizeof *p);
     p->cache = c;
     p->id = *id;
     p->buf = buf_alloc_must(c->arena, BLOCK_SIZE);

@@ -4,6 +4,8 @@
 
 #include <stdlib.h>
 
+#include "base/util/must.h"
+
 void snapshots_free(struct snapshots *s)
 {
     free(s->table);
@@ -17,7 +19,7 @@ static struct views *views_of(const struct group_table *t)
     unsigned n = table_count_snapshots(t);
     if (n == 0)
         return NULL;
-    struct views *v = calloc_must(1, sizeof *v + n * sizeof v->slot[0]);
+    struct views *v = must_calloc(1, sizeof *v + n * sizeof v->slot[0]);
     for (unsigned i = 0; i < t->n_rows; i++)
         if (snapshot_has_data(&t->row[i]))
             v->slot[v->n++] = t->row[i].ref.at.slot;

@@ -6,6 +6,7 @@
 
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 
 #define READ_TRIES 2u /* For each copy, because an error may be transient. */
 
@@ -27,7 +28,7 @@ void table_pages_encode(struct table_pages *p, struct table_page *ret)
 static int decode(struct table_reader *r)
 {
     uint32_t n = r->pages->n;
-    uint8_t *bytes = calloc_must(n, TABLE_PAGE_BYTES);
+    uint8_t *bytes = must_calloc(n, TABLE_PAGE_BYTES);
     for (uint32_t i = 0; i < n; i++)
         memcpy(bytes + i * TABLE_PAGE_BYTES, r->page[i].bytes, TABLE_PAGE_BYTES);
     const struct group_table *t = (const void *)bytes;

@@ -4,7 +4,7 @@
 
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 
 /* ---- looking at a chunk ---- */
 
@@ -297,7 +297,7 @@ void blocks_on_rotten(struct blocks *b, uint32_t group_page, uint64_t chunk)
 
 void *blocks_op_new(struct blocks *b, struct group *g, size_t size)
 {
-    struct blocks_op *op = realloc_must(NULL, size);
+    struct blocks_op *op = must_realloc(NULL, size);
     *op = (struct blocks_op){.blocks = b, .group = g};
     list_push_back(&b->ops, &op->link);
     g->users++;

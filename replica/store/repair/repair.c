@@ -6,6 +6,7 @@
 
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 
 struct waiting_repair {
     struct list link;
@@ -119,7 +120,7 @@ static void install_or_wait(struct repairs *r, struct waiting_repair *w)
 
 void repairs_submit(struct repairs *r, const struct store_repair *request)
 {
-    struct waiting_repair *w = calloc_must(1, sizeof *w);
+    struct waiting_repair *w = must_calloc(1, sizeof *w);
     w->group = groups_find(r->blocks->groups, request->group);
     w->request = *request;
     int err = blocks_refusal(r->blocks, w->group);

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "base/util/must.h"
 
 #define ZONE_SLABS (ZONE_BLOCKS / SLAB_BLOCKS)
 #define ZONE_UNITS (ZONE_BLOCKS / UNIT_BLOCKS)
@@ -160,7 +161,7 @@ void allocator_add_extent(struct allocator *a, enum unit_state state)
     for (uint32_t i = 0; i < a->units_per_extent; i++, a->n_units++) {
         if (a->n_units % ZONE_UNITS == 0) {
             a->zone = store_reserve(a->zone, &a->cap_zones, a->n_zones + 1, sizeof(struct zone *));
-            a->zone[a->n_zones++] = calloc_must(1, sizeof(struct zone));
+            a->zone[a->n_zones++] = must_calloc(1, sizeof(struct zone));
         }
         struct zone *z = a->zone[a->n_zones - 1];
         z->unit[a->n_units % ZONE_UNITS] = (uint8_t)state;
@@ -295,7 +296,7 @@ static void add_pending(struct allocator *a, uint32_t slab, uint16_t mask)
 {
     struct zone *z = zone_of(a, slab);
     if (!z->pending) {
-        z->pending = calloc_must(ZONE_SLABS, sizeof *z->pending);
+        z->pending = must_calloc(ZONE_SLABS, sizeof *z->pending);
         zone_list_add(&a->with_pending, slab / ZONE_SLABS);
     }
     assert((mapped_mask(z, slab) & mask) == mask);
@@ -357,7 +358,7 @@ static void make_loose(struct allocator *a, uint32_t slab)
     struct zone *z = zone_of(a, slab);
     assert(used_mask(a, slab) == 0 && unit_state(a, slab / UNIT_SLABS) == UNIT_PROVISIONED);
     if (!z->loose)
-        z->loose = calloc_must(ZONE_SLABS, sizeof *z->loose);
+        z->loose = must_calloc(ZONE_SLABS, sizeof *z->loose);
     z->loose[slab % ZONE_SLABS] = SLAB_FULL;
     z->n_loose += SLAB_BLOCKS;
     a->loose_blocks += SLAB_BLOCKS;

@@ -6,8 +6,9 @@
 #include <stdlib.h>
 
 #include "base/io/error.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 
 /* One allocation or discard covers at most this many units, because it locks the file. */
 #define STEP_UNITS_MAX 32u
@@ -17,7 +18,7 @@
 static void add_extent(struct extents *x, struct dev *dev, enum unit_state state)
 {
     x->extent = store_reserve(x->extent, &x->cap, x->n + 1, sizeof(struct extent *));
-    x->extent[x->n] = calloc_must(1, sizeof(struct extent));
+    x->extent[x->n] = must_calloc(1, sizeof(struct extent));
     *x->extent[x->n++] = (struct extent){.extents = x, .dev = dev};
     allocator_add_extent(x->allocator, state);
 }

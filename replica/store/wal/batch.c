@@ -7,6 +7,7 @@
  * as the next batch would have had if the daemon had kept running. */
 #include <stdlib.h>
 
+#include "base/util/must.h"
 #include "replica/store/wal/wal_internal.h"
 
 /* ---- records ---- */
@@ -28,7 +29,7 @@ const uint32_t *wal_record_slabs(const struct wal_record *r, uint32_t *ret_n)
     *ret_n = 0;
     if (r->type != WAL_WRITE_REF)
         return NULL;
-    *ret_n = ref_slabs(e->nblocks);
+    *ret_n = format_ref_slabs(e->nblocks);
     return (const uint32_t *)(const void *)(wal_record_body(r) + sizeof *e) + e->nblocks;
 }
 
@@ -60,7 +61,7 @@ static bool record_is_sane(const struct wal_record *r)
         if (e->slot == 0 || e->kind != ENTRY_WRITE || e->nblocks < 1 ||
             e->nblocks > ENTRY_MAX_BLOCKS)
             return false;
-        return n - (uint32_t)sizeof *e == (e->nblocks + ref_slabs(e->nblocks)) * 4;
+        return n - (uint32_t)sizeof *e == (e->nblocks + format_ref_slabs(e->nblocks)) * 4;
     }
     case WAL_PROMISE:
         return n == sizeof(struct wal_promise);
@@ -321,7 +322,7 @@ void wal_index_push(struct wal_index *x, const struct wal_position *p, uint32_t 
     assert(x->n == 0 || wal_index_at(x, x->n - 1)->lsn < p->lsn);
     if (x->n == x->cap) {
         uint32_t cap = x->cap ? x->cap * 2 : 1024;
-        struct wal_index_entry *more = realloc_must(NULL, cap * sizeof *more);
+        struct wal_index_entry *more = must_realloc(NULL, cap * sizeof *more);
         for (uint32_t i = 0; i < x->n; i++)
             more[i] = *wal_index_at(x, i);
         free(x->entry);

@@ -37,6 +37,7 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "base/util/why.h"
 #include "replica/store/disk/tolerant_read.h"
 #include "replica/store/wal/wal_internal.h"
@@ -824,7 +825,7 @@ static void survey_note(struct wal_recovery *r, const struct wal_batch *b)
 {
     if (r->n_sightings == r->cap_sightings) {
         r->cap_sightings = r->cap_sightings ? r->cap_sightings * 2 : 64;
-        r->sighting = realloc_must(r->sighting, r->cap_sightings * sizeof r->sighting[0]);
+        r->sighting = must_realloc(r->sighting, r->cap_sightings * sizeof r->sighting[0]);
     }
     r->sighting[r->n_sightings++] = (struct sighting){
         .lsn = b->lsn,
@@ -934,7 +935,7 @@ static void survey(struct wal_recovery *r)
 void wal_recover(struct wal *w, const struct root *checkpoint, const struct wal_replay *replay)
 {
     assert(w->state == WAL_NEW);
-    struct wal_recovery *r = calloc_must(1, sizeof *r);
+    struct wal_recovery *r = must_calloc(1, sizeof *r);
     w->state = WAL_RECOVERING;
     w->recovery = r;
     w->redo_lsn = r->checkpoint_redo_lsn = checkpoint->redo_lsn;

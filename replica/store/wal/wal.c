@@ -19,6 +19,7 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "replica/store/wal/wal_internal.h"
 
 static void wal_iteration(struct iteration_hook *h);
@@ -26,9 +27,9 @@ static void wal_iteration(struct iteration_hook *h);
 struct wal *wal_new(struct reactor *r, struct dev *dev, const uint8_t salt[16],
                     const struct wal_callbacks *cb)
 {
-    struct wal *w = calloc_must(1, sizeof *w);
-    w->open_front = calloc_must(1, sizeof *w->open_front);
-    w->front = calloc_must(1, sizeof *w->front);
+    struct wal *w = must_calloc(1, sizeof *w);
+    w->open_front = must_calloc(1, sizeof *w->open_front);
+    w->front = must_calloc(1, sizeof *w->front);
     w->reactor = r;
     w->dev = dev;
     w->cb = *cb;
@@ -53,7 +54,7 @@ static struct wal_write *write_get(struct wal *w)
 {
     struct list *n = list_pop_front(&w->spare);
     struct wal_write *b =
-        n ? container_of(n, struct wal_write, link) : realloc_must(NULL, sizeof *b);
+        n ? container_of(n, struct wal_write, link) : must_realloc(NULL, sizeof *b);
     list_init(&b->link);
     b->w = w;
     b->desc = NULL;
@@ -511,7 +512,7 @@ void wal_append_ref(struct wal *w, uint64_t token, struct entry *e, const uint32
                     bool refill)
 {
     assert(e->kind == ENTRY_WRITE);
-    append_entry(w, token, e, slab, ref_slabs(e->nblocks), refill);
+    append_entry(w, token, e, slab, format_ref_slabs(e->nblocks), refill);
 }
 
 static void append_small(struct wal *w, uint64_t token, uint16_t type, const void *body, uint32_t n)

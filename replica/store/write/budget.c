@@ -96,7 +96,7 @@ uint32_t budget_charge(const struct group *g, const struct entry *e)
         return entry_charge(e);
     if (g &&
         (snapshots_have_histories(&g->snapshots) || table_will_change(g) || group_is_witness(g)))
-        return zeroing_charge(e->block, e->nblocks);
+        return entry_zeroing_charge(e->block, e->nblocks);
     uint64_t chunks = count_spanned(e, CHUNK_BLOCKS);
     return (uint32_t)((e->kind == ENTRY_TRIM ? min_u64(chunks, 2) : chunks) +
                       count_spanned(e, REGION_BLOCKS));

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "replica/store/write/reclaim.h"
 #include "replica/store/write/stable.h"
 
@@ -143,7 +144,7 @@ static void take_image(struct checkpoint *c, struct group *g)
     if (!g->dirty)
         return;
     g->dirty = false;
-    g->checkpoint.image = calloc_must(1, sizeof *g->checkpoint.image);
+    g->checkpoint.image = must_calloc(1, sizeof *g->checkpoint.image);
     if (g->checkpoint.releasing)
         return;
     if (g->resync.completing == COMPLETE_WANTED && g->resync.starting == RESYNC_START_NONE) {
@@ -152,7 +153,7 @@ static void take_image(struct checkpoint *c, struct group *g)
     }
     groups_fill_page(g, g->checkpoint.image);
     if (*membership_end(&g->committed) || g->uncommitted) {
-        struct clients_page *p = g->checkpoint.clients = calloc_must(1, sizeof *p);
+        struct clients_page *p = g->checkpoint.clients = must_calloc(1, sizeof *p);
         memcpy(p->committed, membership_end(&g->committed), sizeof p->committed);
         if (g->uncommitted)
             memcpy(p->uncommitted, membership_end(g->uncommitted), sizeof p->uncommitted);

@@ -4,7 +4,7 @@
 
 #include <stdlib.h>
 
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/mark.h"
 
 /* The limits of a batch and of its operations. */

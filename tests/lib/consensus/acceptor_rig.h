@@ -8,7 +8,7 @@
 
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "consensus/acceptor.h"
 #include "tests/lib/test.h"
 
@@ -86,7 +86,7 @@ static void begin(struct rig *r, const struct acceptor_state *more)
     r->fx = (struct acceptor_effects){.cap = ARRAY_LEN(r->effect), .effect = r->effect};
     r->now = 1000 * MS;
     struct acceptor old = r->a; /* `s` may refer to its log. */
-    acceptor_init(&r->a, &s, realloc_must, r->now);
+    acceptor_init(&r->a, &s, must_realloc, r->now);
     acceptor_free(&old);
 }
 

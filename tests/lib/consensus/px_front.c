@@ -25,7 +25,7 @@ static void check_counted(const struct px_cluster *c, const struct px_front *f, 
         unsigned n = gone_voters(c, m);
         for (unsigned k = 0; k < c->n_nodes; k++)
             n += membership_has_voter(m, &c->node[k].identity) && f->sound[k] >= slot;
-        CHECK(c, n >= quorum_size(m->n_voters),
+        CHECK(c, n >= membership_quorum_size(m->n_voters),
               "front %u: chosen slot %" PRIu64 " was acknowledged by %u complete ones of %u voters",
               f->index, slot, n, m->n_voters);
     }
@@ -60,7 +60,7 @@ static void on_chosen(struct px_cluster *c, struct px_front *f, uint64_t slot)
         holders += membership_has_voter(&p->committed, &c->node[n].identity) &&
                    px_node_holds(c, n, slot, &e);
     check_counted(c, f, slot);
-    CHECK(c, holders >= quorum_size(p->committed.n_voters),
+    CHECK(c, holders >= membership_quorum_size(p->committed.n_voters),
           "front %u: chosen slot %" PRIu64 " is durable at %u of %u", f->index, slot, holders,
           p->committed.n_voters);
     for (uint64_t s = p->floor + 1; s <= slot; s++) {

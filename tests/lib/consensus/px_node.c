@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The nodes of px_cluster.h. Each has an acceptor, and a list of records as its disk. This file
  * simulates durability, crashes, restarts and damage. */
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "tests/lib/consensus/px_internal.h"
 
 /* ---- what is chosen ---- */
@@ -389,7 +389,7 @@ void px_restart(struct px_cluster *c, unsigned n, uint64_t commit)
     TRACE(c, "restart node %u: last %" PRIu64 " commit %" PRIu64 " lost %u", n, x.last, x.s.commit,
           x.s.n_lost);
     acceptor_free(&d->a);
-    acceptor_init(&d->a, &x.s, realloc_must, px_clock_of(c, d->skew_ppm));
+    acceptor_init(&d->a, &x.s, must_realloc, px_clock_of(c, d->skew_ppm));
     d->a.credits = (struct credits){.blocks = 1u << 20, .slot_limit = UINT64_MAX};
     CHECK(c, ballot_compare(&d->a.promised, &d->confirmed) >= 0,
           "node %u forgot a promise that it told", n);

@@ -2,7 +2,7 @@
 /* See catalog_rig.h. */
 #include "tests/lib/manager/catalog_rig.h"
 
-#include "base/util/log.h"
+#include "base/log/log.h"
 
 struct catalog_rig t;
 

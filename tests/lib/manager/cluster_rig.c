@@ -9,7 +9,8 @@
 #include "base/proto/nbd.h"
 #include "base/discovery/discovery.h"
 #include "base/rpc/principal.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "manager/manager.h"
 #include "manager/routes/router.h"
@@ -245,7 +246,7 @@ static void on_answer(struct api_request *rq)
 
 struct api_request *parse_request(const char *request, bool *done)
 {
-    struct api_request *rq = calloc_must(1, sizeof *rq);
+    struct api_request *rq = must_calloc(1, sizeof *rq);
     char *rest = strdup(request);
     for (char *p = rest; (p = strchr(p, '\''));)
         *p = '"';

@@ -2,7 +2,7 @@
 /* An inventory that a test fills by hand: see health_rig.h. */
 #include "tests/lib/manager/health_rig.h"
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 
 struct health_rig rig;
 
@@ -13,7 +13,7 @@ struct inventory_node *rig_disk(unsigned disk)
 
 void rig_report(unsigned disk, const struct member_row *row)
 {
-    struct inventory_reply *reply = calloc_must(1, sizeof *reply + sizeof *row);
+    struct inventory_reply *reply = must_calloc(1, sizeof *reply + sizeof *row);
     *reply = (struct inventory_reply){.epoch = 1, .shard = rig.summary[disk], .n = row != NULL};
     if (row)
         reply->row[0] = *row;

@@ -3,6 +3,7 @@
  * payload in the next call, so a filter of sends needs no parser of streams. */
 #include <stdlib.h>
 
+#include "base/util/must.h"
 #include "tests/lib/manager/rig_internal.h"
 
 enum action { PASS, HOLD, DROP };
@@ -102,7 +103,7 @@ static void filter(const char *from, const char *to, uint32_t flow, const struct
         if (faults.action == PASS) {
             sim_flow_send(cluster->world, flow, s);
         } else if (faults.action == HOLD) {
-            struct held_bytes *held = calloc_must(1, sizeof *held + s->len);
+            struct held_bytes *held = must_calloc(1, sizeof *held + s->len);
             *held = (struct held_bytes){.flow = flow, .len = s->len};
             memcpy(held->data, s->ptr, s->len);
             list_push_back(&faults.held, &held->node);

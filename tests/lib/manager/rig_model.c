@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #include "base/proto/nbd.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "tests/lib/manager/rig_internal.h"
 
@@ -44,7 +45,7 @@ static struct piece *piece_at(const char *volume, uint64_t offset)
         if (p->offset == offset)
             return p;
     }
-    struct piece *p = calloc_must(1, sizeof *p);
+    struct piece *p = must_calloc(1, sizeof *p);
     TEXT_SET(p->volume, volume);
     p->offset = offset;
     p->next = pieces;

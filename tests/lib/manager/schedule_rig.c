@@ -4,7 +4,7 @@
 
 #include <stdio.h>
 
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "tests/nbd/memory_export.h"
 #include "tests/sim/world/simio.h"
 
@@ -65,7 +65,7 @@ static struct child *start(struct launcher *self, const struct launch *l, struct
 
 static enum child_state check(struct child *c, struct why *why)
 {
-    because(why, "it was aborted");
+    why_set(why, "it was aborted");
     return c->state;
 }
 

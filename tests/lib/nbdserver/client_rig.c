@@ -5,6 +5,8 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
+#include "base/util/must.h"
+
 struct rig_client {
     struct nbd_client nbd;
     bool has_verdict, is_down;
@@ -195,7 +197,7 @@ struct nbd_client *dial(const char *where, const char *export)
         .read_only = strchr(export, '@') || strstr(export, "+ro"),
         .option = {NBD_OPT_STRUCTURED_REPLY, NBD_OPT_SET_META_CONTEXT, NBD_OPT_GO},
         .n_options = 3};
-    struct rig_client *c = calloc_must(1, sizeof *c);
+    struct rig_client *c = must_calloc(1, sizeof *c);
     c->next = clients;
     clients = c;
     nbd_client_init(&c->nbd, sim_reactor_io(client_host), &handler, NULL);
@@ -253,10 +255,10 @@ void leave(struct nbd_client *c)
 struct request *send_io(struct nbd_client *c, struct nbd_io io)
 {
     assert_int_equal(c->state, NBD_CLIENT_READY);
-    struct request *q = calloc_must(1, sizeof *q);
+    struct request *q = must_calloc(1, sizeof *q);
     *q = (struct request){.io = io, .sent_ns = now_ns()};
     if (io.type == NBD_CMD_READ)
-        q->io.data = calloc_must(1, io.length);
+        q->io.data = must_calloc(1, io.length);
     nbd_client_submit(c, &q->io);
     return q;
 }

@@ -5,14 +5,14 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 
 void fake_answer_find(struct wire_peer *p, const struct msg *m, const struct found_group *known,
                       uint32_t n)
 {
     const struct find_request *q = m->u.find;
-    struct find_reply *r = calloc_must(1, sizeof *r + n * sizeof *known);
+    struct find_reply *r = must_calloc(1, sizeof *r + n * sizeof *known);
     for (const struct found_group *k = known; k < known + n; k++)
         if (q->group ? q->group == k->group
                      : !q->name[0] || strcmp(q->name, k->membership.label.name) == 0)

@@ -8,9 +8,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/proto/stamp.h"
 #include "base/util/crc32c.h"
+#include "base/util/must.h"
 
 /* An answer that waits for its record. */
 struct held_send {
@@ -448,7 +448,7 @@ static void on_table(struct fake_replica *f, struct caller *s, const struct msg 
     f->n_tables++;
     if (f->mute_reads)
         return;
-    struct table_reply *r = calloc_must(1, sizeof *r + TABLE_MAX_BYTES);
+    struct table_reply *r = must_calloc(1, sizeof *r + TABLE_MAX_BYTES);
     r->membership = f->acceptor->committed;
     r->status = f->applied < r->membership.slot ? SOURCE_BEHIND : SOURCE_OK;
     if (f->table)
@@ -600,7 +600,7 @@ void fake_replica_open(struct fake_replica *f, struct sim_world *w, const char *
                                 .size_blocks = FAKE_BLOCKS,
                                 .log = &empty,
                                 .committed = *members};
-    acceptor_init(f->acceptor, &st, realloc_must, io_now(f->reactor));
+    acceptor_init(f->acceptor, &st, must_realloc, io_now(f->reactor));
     fake_replica_set_credits(f, 1u << 20, false);
     snprintf(address, sizeof address, "%s:7000", host);
     f->book = book_new(cluster);

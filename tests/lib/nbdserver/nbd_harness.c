@@ -5,7 +5,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/util/log.h"
+#include "base/log/log.h"
 
 #define TIMEOUT_NS (20 * NS_PER_S)
 

@@ -3,8 +3,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "nbdserver/volume/rules.h"
 #include "tests/lib/base/record.h"
@@ -93,7 +93,7 @@ static bool allows_change(void *user, const struct group_command *command, struc
     const struct rig_frontend *f = user;
     const struct label *from = &volume_membership(f->volume)->label,
                        *to = &command->membership.label;
-    because(why, "a writer is connected");
+    why_set(why, "a writer is connected");
     return !f->has_writers || (command->flags & COMMAND_FORCE) ||
            (from->token == to->token && !rules_ends_service(from, to));
 }
@@ -199,7 +199,7 @@ struct rig *rig_attached(uint64_t seed)
 struct rig *rig_clone(struct rig *origin)
 {
     struct snapshot_row row = take_snapshot(origin, "base");
-    struct rig *rig = calloc_must(1, sizeof *rig);
+    struct rig *rig = must_calloc(1, sizeof *rig);
     rig->world = origin->world;
     rig->cluster = origin->cluster;
     rig->book = origin->book;
@@ -291,7 +291,7 @@ struct snapshot_row take_snapshot(struct rig *rig, const char *name)
 
 static void take_read(struct request *q)
 {
-    q->data = calloc_must(1, q->r.length);
+    q->data = must_calloc(1, q->r.length);
     for (uint32_t i = 0, at = 0; i < q->r.n_pieces; at += q->r.data_len[i++])
         if (q->r.data[i])
             memcpy(q->data + at, q->r.data[i]->data + q->r.data_off[i], q->r.data_len[i]);

@@ -4,6 +4,7 @@
 
 #include <errno.h>
 
+#include "base/util/must.h"
 #include "replica/store/disk/superblock.h"
 #include "tests/lib/base/record.h"
 #include "base/util/crc32c.h"
@@ -301,7 +302,7 @@ struct replica_group *rr_group(struct rr *rr)
 
 static void *copy_of(const void *from, size_t bytes)
 {
-    return memcpy(calloc_must(1, bytes), from, bytes);
+    return memcpy(must_calloc(1, bytes), from, bytes);
 }
 
 static void keep(struct rr_probe *p, const struct msg *m, struct buf *payload)
@@ -634,7 +635,7 @@ void rr_expect_nothing_left(struct rr *rr)
 /* A source knows that the members on the three disks vote. */
 static void source_find(struct rr_probe *p, const struct msg *m)
 {
-    struct find_reply *reply = calloc_must(1, sizeof *reply + sizeof reply->found[0]);
+    struct find_reply *reply = must_calloc(1, sizeof *reply + sizeof reply->found[0]);
     reply->n = 1;
     reply->found[0] = (struct found_group){m->u.find->group, rr_founders(p->rr)};
     reply->found[0].membership.slot = 1;

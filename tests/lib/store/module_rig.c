@@ -5,6 +5,7 @@
 #include <stdio.h>
 
 #include "base/util/crc32c.h"
+#include "base/util/must.h"
 #include "replica/store/disk/meta.h"
 
 static void format(struct rig *r, const struct rig_config *c)
@@ -93,7 +94,7 @@ static struct dev *open_disk(struct rig *r, struct sim_disk *d)
 
 static void start_extents(struct rig *r)
 {
-    struct dev **devs = calloc_must(r->sb.n_extents, sizeof(struct dev *));
+    struct dev **devs = must_calloc(r->sb.n_extents, sizeof(struct dev *));
     for (uint32_t i = 0; i < r->sb.n_extents; i++) {
         char name[32];
         snprintf(name, sizeof name, "extents/%05u", i);

@@ -4,6 +4,8 @@
 
 #include <errno.h>
 
+#include "base/util/must.h"
+
 /* ---- the processes ---- */
 
 static void begin(struct store_test *t, uint64_t seed, uint32_t n_extents, bool clone)
@@ -188,7 +190,7 @@ static void start_now(void *user)
     assert_int_equal(store_resync_start_check(x->target.store, 1, &start), 0);
     uint64_t from = x->anew ? 0 : store_applied(x->target.store, 1);
     uint32_t n = x->keep_log ? 0 : (uint32_t)(g->applied - from);
-    struct t_spec *missed = calloc_must(n, sizeof *missed);
+    struct t_spec *missed = must_calloc(n, sizeof *missed);
     for (uint32_t i = 0; i < n; i++)
         missed[i] = model->spec[model->log[from + 1 + i]];
     t_note_resync_start(&x->target, 0, g->applied, missed, n);

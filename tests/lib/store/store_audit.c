@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The audit of a store's disks. It shares only format.h with the store, so that a bug in the store
  * cannot hide itself. See t_audit_problem() in store_harness.h. */
+#include "base/util/must.h"
 #include "tests/lib/store/store_harness.h"
 
 #include <inttypes.h>
@@ -389,7 +390,7 @@ static void audit_row(struct audit *a, const struct region_row *row)
     REQUIRE(a, row->heads.state == (present ? POINTER_DATA : POINTER_NEVER),
             "a row's pointer contradicts its present bits");
     REQUIRE(a, !row->reserved_flags, "a reserved field of a row is not zero");
-    hash_put(&a->regions, key, memcpy(calloc_must(1, sizeof *row), row, sizeof *row));
+    hash_put(&a->regions, key, memcpy(must_calloc(1, sizeof *row), row, sizeof *row));
     a->row = row;
     a->page = a->group[row->group_page];
     a->model = model_of(a, a->page);
@@ -457,7 +458,7 @@ static void load_group(struct audit *a, uint32_t index, const void *bytes)
     const struct group_page *p = bytes;
     REQUIRE(a, p->group != 0 && p->floor.slot <= p->applied.slot, "a group page is invalid");
     audit_table(a, p);
-    a->group[index] = memcpy(calloc_must(1, sizeof *p), p, sizeof *p);
+    a->group[index] = memcpy(must_calloc(1, sizeof *p), p, sizeof *p);
     *(p->flags & GROUP_FLAG_DROPPED ? &a->result->dropped_groups : &a->result->groups) += 1;
 }
 
@@ -535,16 +536,16 @@ static void audit_all(struct audit *a)
 
 const char *t_audit_problem(struct store_test *t, struct t_audit *ret)
 {
-    struct audit *a = calloc_must(1, sizeof *a);
+    struct audit *a = must_calloc(1, sizeof *a);
     *ret = (struct t_audit){0};
     a->t = t;
     a->result = ret;
     read_superblock(t, &a->sb);
     read_header(t, &ret->header);
     a->n_places = a->sb.n_extents * (a->sb.extent_bytes / BLOCK_SIZE);
-    a->reached = calloc_must(a->n_places / 64, sizeof(uint64_t));
-    a->group = calloc_must(a->sb.meta.group_pages, sizeof(struct group_page *));
-    a->version = calloc_must(PAGE_POINTERS + 1, sizeof *a->version);
+    a->reached = must_calloc(a->n_places / 64, sizeof(uint64_t));
+    a->group = must_calloc(a->sb.meta.group_pages, sizeof(struct group_page *));
+    a->version = must_calloc(PAGE_POINTERS + 1, sizeof *a->version);
     if (setjmp(a->failed) == 0)
         audit_all(a);
     for (uint32_t i = 0; i < a->sb.meta.group_pages; i++)

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Compares the store's blocks and values with the model. See store_harness.h. */
+#include "base/util/must.h"
 #include "tests/lib/store/store_harness.h"
 
 #include <errno.h>
@@ -65,7 +66,7 @@ void t_read(struct store_test *t, unsigned g, uint64_t block, uint32_t nblocks)
 {
     if (t->crashed)
         return;
-    struct reading *x = calloc_must(1, sizeof *x);
+    struct reading *x = must_calloc(1, sizeof *x);
     x->t = t;
     x->g = &t->group[g];
     list_push_back(&t->readings, &x->link);

@@ -4,6 +4,7 @@
 
 #include <errno.h>
 
+#include "base/util/must.h"
 #include "replica/store/disk/superblock.h"
 
 /* ---- the store's callbacks ---- */
@@ -41,7 +42,7 @@ static void on_group(void *user, const struct store_group_state *s)
     g->found_uncommitted = s->uncommitted;
     g->n_lost = s->n_lost;
     free(g->lost);
-    g->lost = calloc_must(s->n_lost + 1, sizeof *g->lost);
+    g->lost = must_calloc(s->n_lost + 1, sizeof *g->lost);
     for (uint32_t i = 0; i < s->n_lost; i++)
         g->lost[i] = s->lost[i];
     g->floor = s->log->base.slot;
@@ -509,7 +510,7 @@ static struct t_spec next_spec(const struct t_group *g, enum entry_kind kind, ui
 bool t_fits(struct store_test *t, unsigned g, enum entry_kind kind, uint64_t block,
             uint32_t nblocks)
 {
-    struct entry *e = calloc_must(1, sizeof *e + sizeof e->u[0]);
+    struct entry *e = must_calloc(1, sizeof *e + sizeof e->u[0]);
     *e = (struct entry){.group = t->group[g].id,
                         .slot = t->group[g].last + 1,
                         .kind = kind,

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The model of a group: its log, and the blocks that result from it. See store_harness.h. */
+#include "base/util/must.h"
 #include "tests/lib/store/store_harness.h"
 
 #define GOLDEN UINT64_C(0x9E3779B97F4A7C15)
@@ -100,7 +101,7 @@ static void apply(struct t_group *g, const struct t_spec *s)
         if (s->kind != ENTRY_WRITE && !g->clone && !has_data(c))
             continue;
         if (!c)
-            hash_put(&g->chunks, number, c = calloc_must(1, sizeof *c));
+            hash_put(&g->chunks, number, c = must_calloc(1, sizeof *c));
         for (; block < next; block++)
             c->block[block % CHUNK_BLOCKS] = (struct t_block){content_of(s, block), s->slot};
     }

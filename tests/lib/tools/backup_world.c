@@ -5,8 +5,8 @@
 #include <fnmatch.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/util/bits.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "tools/qbd/backup/export.h"
 #include "tools/qbd/backup/io/task.h"
@@ -56,7 +56,7 @@ int fake_task_run(uint64_t n, task_step *step, void *user, struct why *why)
 /* A command that has to wait is interrupted instead. */
 int fake_task_retry_after(uint64_t ms, uint64_t began_ms, const char *reason, struct why *why)
 {
-    return because(why, "interrupted");
+    return why_set(why, "interrupted");
 }
 
 int world_run(const char *words, ...)
@@ -109,7 +109,7 @@ static enum fault begin(enum operation op, struct why *why)
     unsigned n = plan.n_operations++;
     if (n < WORLD_OPERATIONS)
         plan.operation[n] = op;
-    because(why, "operation %u has failed", n);
+    why_set(why, "operation %u has failed", n);
     if (!plan.fault || n < plan.at || (n > plan.at && plan.fault < FAULT_KILL))
         return FAULT_NONE;
     if (n == plan.at)
@@ -154,7 +154,7 @@ static int memory_get(struct target *t, const char *key, struct blob *ret, struc
         return -EIO;
     if (!f || fault == FAULT_OMIT)
         return -ENOENT;
-    ret->p = realloc_must(NULL, f->len + 1);
+    ret->p = must_realloc(NULL, f->len + 1);
     ret->len = copy_data(ret->p, f->data, f->len, fault);
     return 0;
 }
@@ -232,7 +232,7 @@ const struct uuid *fake_book_cluster(const struct book *b)
 {
     static struct uuid id; /* It is random, so that two runs of the test share no lock. */
     if (uuid_is_zero(&id))
-        random_uuid(&id);
+        command_random_uuid(&id);
     memcpy(&id, &world.cluster, 1);
     return &id;
 }
@@ -254,7 +254,7 @@ struct world_snapshot *world_take_snapshot(const char *name)
     struct world_snapshot *s = &world.snapshot[world.n_snapshots++];
     *s = (struct world_snapshot){
         .state = "live", .position = ++world.position, .year = world.year, .image = world.volume};
-    random_uuid(&id);
+    command_random_uuid(&id);
     TEXT_SET(s->id, HEX(id).s);
     TEXT_SET(s->name, name);
     return s;
@@ -375,7 +375,7 @@ int fake_export_flush(struct export_link *l, struct why *why)
 {
     count_request();
     l->was_refused = strtol(l->spec->token, NULL, 10) != world.token;
-    return l->was_refused ? because(why, "the token is stale") : 0;
+    return l->was_refused ? why_set(why, "the token is stale") : 0;
 }
 
 int fake_export_write(struct export_link *l, uint64_t region, const struct pack *p, uint8_t *data,

@@ -5,8 +5,8 @@
 
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/util/crc32c.h"
+#include "base/util/must.h"
 #include "tests/sim/checks/internal.h"
 
 #define SAMPLE_NS (20 * NS_PER_MS)
@@ -41,7 +41,7 @@ static void stream_reserve(struct ck_stream *s, uint32_t need)
     if (need <= s->cap)
         return;
     s->cap = need < 4096 ? 4096 : need;
-    s->buf = realloc_must(s->buf, s->cap);
+    s->buf = must_realloc(s->buf, s->cap);
 }
 
 /* Takes the next `len` bytes of the payload of the frame in s->buf. */
@@ -221,7 +221,7 @@ static void sample(void *user)
 
 struct checks *checks_new(struct cluster *c)
 {
-    struct checks *ck = calloc_must(1, sizeof *ck);
+    struct checks *ck = must_calloc(1, sizeof *ck);
     ck->cluster = c;
     ck->models = (struct models){.cluster = c,
                                  .first_block = c->sizes.unused_bytes / BLOCK_SIZE,
@@ -294,7 +294,8 @@ bool checks_lacks_group(struct checks *ck, const struct machine *n, uint64_t gro
 {
     struct ck_disk *disk = ck_disk_of(ck, machine_shard_of(n, group));
     ck_advance(disk);
-    return !disk->damaged && !ck_view_on(disk, group) && !ck_view_on(disk, sibling_key(group));
+    return !disk->damaged && !ck_view_on(disk, group) &&
+           !ck_view_on(disk, member_sibling_key(group));
 }
 
 bool checks_member_is_gone(struct checks *ck, unsigned node)
@@ -323,7 +324,7 @@ void checks_voters_know(struct checks *ck, uint64_t group, const struct membersh
         ck_look_at_checkpoint(v->disk);
         know += ck_is_gone(v) || v->disk->damaged || v->commit >= m->slot;
     }
-    if (know < quorum_size(m->n_voters))
+    if (know < membership_quorum_size(m->n_voters))
         GROUP_FAIL(grp, "membership: a command is done, and %u of %u voters durably know slot %llu",
                    know, m->n_voters, LLU(m->slot));
 }

@@ -4,9 +4,9 @@
  * durable log refers to. */
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "tests/sim/checks/internal.h"
 
 /* A block that is about to be written. */
@@ -39,7 +39,7 @@ static void grow_crcs(struct checks *ck)
     struct ck_crc *old = ck->by_crc;
     uint32_t n = ck->cap_by_crc;
     ck->cap_by_crc = n ? 2 * n : 1u << 11;
-    ck->by_crc = calloc_must(ck->cap_by_crc, sizeof *old);
+    ck->by_crc = must_calloc(ck->cap_by_crc, sizeof *old);
     for (uint32_t i = 0; i < n; i++)
         if (crc_is_noted(&old[i]))
             *crc_place(ck, old[i].crc) = old[i];
@@ -160,7 +160,7 @@ static const char *check_write(struct ck_disk *disk, const struct written *w)
     if (r && !is_version_of(r->member, r->block + w->place % SLAB_BLOCKS, w))
         return "over a large write that its log refers to";
     const struct ck_view *first = ck_view_on(disk, w->sent.group),
-                         *second = ck_view_on(disk, sibling_key(w->sent.group));
+                         *second = ck_view_on(disk, member_sibling_key(w->sent.group));
     if (!w->large && w->use == CK_DATA && (first || second) &&
         !may_write_back(first, w->sent.slot) && !may_write_back(second, w->sent.slot))
         return "the data of an entry that is not durably committed";

@@ -4,7 +4,7 @@
  * A volume, which may be a catalog, is known from its first CREATE. A member is known from the
  * record in its WAL. A group without a name is private to one disk (workload/side_groups.h). Its id
  * is not unique, so each creation starts a new group. */
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "tests/sim/checks/internal.h"
 
 struct ck_disk *ck_disk_of(struct checks *ck, const struct sim_shard *shard)
@@ -15,7 +15,7 @@ struct ck_disk *ck_disk_of(struct checks *ck, const struct sim_shard *shard)
         return old;
     if (old)
         old->gone = true;
-    struct ck_disk *disk = *place = calloc_must(1, sizeof *disk);
+    struct ck_disk *disk = *place = must_calloc(1, sizeof *disk);
     sim_bury(disk);
     *disk = (struct ck_disk){.ck = ck,
                              .node = n,
@@ -34,7 +34,7 @@ struct ck_disk *ck_disk_of(struct checks *ck, const struct sim_shard *shard)
 static struct ck_group *new_group(struct checks *ck, struct models *models, uint64_t id,
                                   struct membership first, uint64_t size_blocks)
 {
-    struct ck_group *grp = calloc_must(1, sizeof *grp);
+    struct ck_group *grp = must_calloc(1, sizeof *grp);
     struct model *origin = models_find(models, first.label.base.group);
     first.size_blocks = membership_size(&first, size_blocks);
     *grp = (struct ck_group){.checks = ck,
@@ -103,7 +103,7 @@ struct ck_view *ck_view_of_page(const struct ck_disk *disk, const struct group_p
 static struct ck_view *new_view(struct ck_disk *disk, struct ck_group *grp,
                                 const struct uuid *identity)
 {
-    struct ck_view *v = calloc_must(1, sizeof *v), **link = &disk->views;
+    struct ck_view *v = must_calloc(1, sizeof *v), **link = &disk->views;
     *v = (struct ck_view){.group = grp,
                           .disk = disk,
                           .node = disk->node,
@@ -134,7 +134,7 @@ void ck_member_created(struct ck_disk *disk, const struct wal_group *g, uint64_t
     struct ck_group *grp =
         ck_note_volume(disk->ck, group_of_key(g->group), &g->membership, g->size_blocks);
     if (!grp) {
-        struct models *own = calloc_must(1, sizeof *own);
+        struct models *own = must_calloc(1, sizeof *own);
         own->cluster = disk->ck->cluster;
         grp = new_group(disk->ck, own, g->group, g->membership, g->size_blocks);
         grp->is_private = true;
@@ -142,7 +142,7 @@ void ck_member_created(struct ck_disk *disk, const struct wal_group *g, uint64_t
     v = new_view(disk, grp, &g->identity);
     v->created_lsn = lsn;
     if (g->membership.slot == 0) {
-        v->founded = calloc_must(1, sizeof *v->founded);
+        v->founded = must_calloc(1, sizeof *v->founded);
         *v->founded = g->membership;
     }
     v->checkpoint_incomplete = membership_has_learner(&g->membership, &g->identity);

@@ -23,7 +23,7 @@ static bool is_majority(const struct ck_group *grp, const struct membership *m, 
     unsigned n = 0;
     for (unsigned i = 0; i < grp->n_views; i++)
         n += (mask >> i & 1) && membership_has_voter(m, &grp->view[i]->identity);
-    return n >= quorum_size(m->n_voters);
+    return n >= membership_quorum_size(m->n_voters);
 }
 
 /* Returns the newest membership chosen under this ballot or a lower one. The proposer need not know
@@ -59,7 +59,7 @@ static uint64_t majority_acked(const struct ck_group *grp, const struct membersh
             sorted[k] = sorted[k - 1];
         sorted[k] = b->acked[i];
     }
-    return sorted[quorum_size(m->n_voters) - 1];
+    return sorted[membership_quorum_size(m->n_voters) - 1];
 }
 
 uint64_t ck_quorum_acked(const struct ck_group *grp, const struct ck_ballot *b)
@@ -122,7 +122,7 @@ void ck_member_proposed(struct ck_group *grp, const char *host, const struct ck_
                 "says that it is not complete",
                 host, LLU(e->f.slot), v->node->host);
     }
-    if (hold < quorum_size(m.n_voters))
+    if (hold < membership_quorum_size(m.n_voters))
         GROUP_FAIL(
             grp,
             "membership: %s proposes new voters in slot %llu, and only %u of %u durably hold "

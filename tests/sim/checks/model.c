@@ -4,9 +4,9 @@
 
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 
 #define MODEL_FAIL(m, fmt, ...)                                     \
@@ -16,7 +16,7 @@
 struct model *models_add(struct models *all, uint64_t group, const struct membership *first,
                          struct model_snapshot *base)
 {
-    struct model *m = calloc_must(1, sizeof *m);
+    struct model *m = must_calloc(1, sizeof *m);
     if (label_is_secondary(&first->label)) {
         m->next_secondary = all->secondaries;
         all->secondaries = m;
@@ -32,7 +32,7 @@ struct model *models_add(struct models *all, uint64_t group, const struct member
     struct stripe_set set = layout_stripe_set_of(&m->layout, m->index);
     m->first_block = stripe_set_blocks_before(&set, m->index, all->first_block);
     m->end_block = stripe_set_blocks_before(&set, m->index, all->end_block);
-    m->block = calloc_must(m->end_block - m->first_block + 1, sizeof *m->block);
+    m->block = must_calloc(m->end_block - m->first_block + 1, sizeof *m->block);
     m->base = base;
     m->pinned_at = m->unpinned_at = MODEL_NOT_YET;
     return m;
@@ -111,7 +111,7 @@ uint64_t model_volume_block(const struct model *m, uint64_t block)
 static void add_version(struct model *m, uint64_t block, struct model_version v)
 {
     if (!model_block(m, block)) {
-        struct model_chunk *c = calloc_must(1, sizeof *c);
+        struct model_chunk *c = must_calloc(1, sizeof *c);
         c->next = m->chunks;
         c->first_block = block - block % CHUNK_BLOCKS;
         m->chunks = c;
@@ -123,7 +123,7 @@ static void add_version(struct model *m, uint64_t block, struct model_version v)
         v.lowest_birth = b->n > 0 || v.has_data || m->base ? v.slot : 0;
     if (b->n == b->cap) {
         b->cap = b->cap ? 2 * b->cap : 4;
-        b->version = realloc_must(b->version, b->cap * sizeof *b->version);
+        b->version = must_realloc(b->version, b->cap * sizeof *b->version);
     }
     b->version[b->n++] = v;
     const struct model *lead = m->index ? models_find(m->all, m->membership.label.root) : m;

@@ -7,8 +7,8 @@
  * remain. */
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/util/crc32c.h"
+#include "base/util/must.h"
 #include "tests/sim/checks/internal.h"
 
 #define EMERGENCY_BLOCKS 16u /* The largest write that may use emergency space. */
@@ -20,7 +20,7 @@ static void *grown(void *p, uint64_t *cap, uint64_t want, size_t size)
     uint64_t n = *cap ? *cap : 64;
     while (n <= want)
         n *= 2;
-    p = realloc_must(p, n * size);
+    p = must_realloc(p, n * size);
     memset((char *)p + *cap * size, 0, (n - *cap) * size);
     *cap = n;
     return p;
@@ -42,7 +42,7 @@ uint32_t ck_ballot_index(struct ck_group *grp, const struct ballot *b)
             return grp->last_ballot = i;
     if (grp->n_ballots == grp->cap_ballots) {
         grp->cap_ballots = grp->cap_ballots ? 2 * grp->cap_ballots : 64;
-        grp->ballot = realloc_must(grp->ballot, grp->cap_ballots * sizeof *grp->ballot);
+        grp->ballot = must_realloc(grp->ballot, grp->cap_ballots * sizeof *grp->ballot);
     }
     grp->ballot[grp->n_ballots] = calloc(1, sizeof **grp->ballot);
     assert(grp->ballot[grp->n_ballots]);
@@ -77,7 +77,7 @@ static void note_sent(struct ck_group *grp, struct ck_ballot *b, uint64_t slot, 
              shift = b->n_sent ? b->first - first : 0;
     if (n > b->cap_sent) {
         b->cap_sent = 2 * n + 64;
-        b->sent = realloc_must(b->sent, b->cap_sent * sizeof *b->sent);
+        b->sent = must_realloc(b->sent, b->cap_sent * sizeof *b->sent);
     }
     memmove(b->sent + shift, b->sent, b->n_sent * sizeof *b->sent);
     memset(b->sent, 0, shift * sizeof *b->sent);

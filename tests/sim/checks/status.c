@@ -6,9 +6,9 @@
 #include <errno.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/util/json.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "manager/view/health/health.h"
 #include "manager/view/inventory/update.h"
 #include "nbdserver/service/served.h"
@@ -83,7 +83,7 @@ struct status_check {
 static struct status_check *check_of(struct trial *r)
 {
     if (!r->status) {
-        r->status = calloc_must(1, sizeof *r->status);
+        r->status = must_calloc(1, sizeof *r->status);
         r->status->run = r;
     }
     return r->status;
@@ -125,7 +125,7 @@ static void poll_disk(struct status_check *s, struct inventory *inv, struct inve
             continue;
         const struct layout *l = &c->models->volume[0]->layout;
         struct inventory_reply *reply =
-            calloc_must(1, sizeof *reply + l->n_groups * sizeof reply->row[0]);
+            must_calloc(1, sizeof *reply + l->n_groups * sizeof reply->row[0]);
         reply->epoch = 1;
         reply->n = l->n_groups;
         for (uint32_t i = l->n_groups;

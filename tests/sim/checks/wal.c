@@ -11,7 +11,7 @@
 
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 
 /* ---- the process ---- */
 
@@ -145,7 +145,7 @@ static void slot_reserve(struct ck_view *v, uint64_t slot)
     uint64_t cap = v->cap_slots ? v->cap_slots : 64;
     while (cap <= slot)
         cap *= 2;
-    v->slot = realloc_must(v->slot, cap * sizeof *v->slot);
+    v->slot = must_realloc(v->slot, cap * sizeof *v->slot);
     memset(v->slot + v->cap_slots, 0, (cap - v->cap_slots) * sizeof *v->slot);
     v->cap_slots = cap;
 }
@@ -154,7 +154,7 @@ static void look_at_header(struct ck_disk *disk);
 
 static uint32_t slabs_of(const struct ck_entry *e)
 {
-    return e->f.kind == ENTRY_WRITE ? ref_slabs(e->f.nblocks) : 0;
+    return e->f.kind == ENTRY_WRITE ? format_ref_slabs(e->f.nblocks) : 0;
 }
 
 static uint32_t number_at(const uint8_t *p, uint32_t i)

@@ -4,7 +4,7 @@
 
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "replica/group/group.h"
 #include "replica/store/store_internal.h"
 #include "replica/store/wal/wal_internal.h"
@@ -74,7 +74,7 @@ bool atlas_may_retire(const struct atlas *a, struct checks *ck, const struct mac
         if (x != n && replica_find_group(x->replica, SIM_GROUP)->acceptor.commit + 32 < commit)
             return false;
     }
-    return holds >= quorum_size(c->members.n_voters);
+    return holds >= membership_quorum_size(c->members.n_voters);
 }
 
 void atlas_new_disk(struct atlas *a, const struct machine *n)
@@ -129,7 +129,7 @@ static void note_batch(struct batches *all, const struct wal_batch *b)
 {
     if (all->n == all->cap) {
         all->cap = all->cap ? 2 * all->cap : 256;
-        all->batch = realloc_must(all->batch, all->cap * sizeof all->batch[0]);
+        all->batch = must_realloc(all->batch, all->cap * sizeof all->batch[0]);
     }
     all->batch[all->n++] = (struct found_batch){.lsn = b->lsn,
                                                 .seq = b->seq,

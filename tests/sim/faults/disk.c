@@ -5,8 +5,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/io/error.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "replica/group/group.h"
 #include "replica/store/wal/wal_internal.h"
 #include "tests/sim/faults/atlas.h"
@@ -689,7 +689,7 @@ static bool may_have_forgotten(void *user, const struct machine *n)
 void faults_disk_start(struct faults *f, struct fault_rng *g)
 {
     struct cluster *c = f->run->cluster;
-    f->disk = calloc_must(1, sizeof *f->disk);
+    f->disk = must_calloc(1, sizeof *f->disk);
     atlas_init(&f->disk->atlas, c, f->run->options->beyond, g);
     c->on_node_failed = on_node_failed;
     c->may_have_forgotten = may_have_forgotten;

@@ -10,7 +10,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "tests/sim/faults/guests.h"
 #include "tests/sim/faults/wide.h"
 #include "tests/sim/faults/witness.h"
@@ -184,7 +184,7 @@ static void run_action(void *user)
 
 static void schedule(struct faults *f, uint64_t ns, struct fault_action action)
 {
-    struct fault_action *act = calloc_must(1, sizeof *act);
+    struct fault_action *act = must_calloc(1, sizeof *act);
     *act = action;
     list_push_back(&f->actions, &act->link);
     sim_at(f->run->world, sim_now(f->run->world) + ns, run_action, act);
@@ -554,7 +554,7 @@ static void draw_capacities(struct trial *r)
 
 void faults_draw(struct trial *r)
 {
-    struct faults *f = calloc_must(1, sizeof *f);
+    struct faults *f = must_calloc(1, sizeof *f);
     r->faults = f;
     f->run = r;
     f->seed = r->options->seed;

@@ -5,7 +5,7 @@
 
 #include <stdio.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "tests/sim/checks/model.h"
 #include "tests/sim/workload/client_host.h"
@@ -380,7 +380,7 @@ void guests_start(struct trial *r, const char *name, uint64_t first_block)
     if (!c->sizes.forwards || c->broken)
         return;
     struct fault_rng rng = fault_stream(r->faults, UINT64_MAX - 80);
-    struct guests *all = r->guests = calloc_must(1, sizeof *all);
+    struct guests *all = r->guests = must_calloc(1, sizeof *all);
     sim_bury(all);
     models_find(checks_models(r->checks), c->focus.group)->on_version = on_version;
     struct export_name attached = {.group = c->focus.group};

@@ -7,7 +7,7 @@
  * Everything is drawn from a separate stream, so runs without a loss do not depend on this file. */
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "tests/sim/faults/atlas.h"
 #include "tests/sim/checks/image.h"
 #include "tests/sim/world/disk.h"
@@ -180,7 +180,7 @@ void faults_lost_start(struct faults *f)
     if (o->beyond || (f->scenario_kind != SCENARIO_LOST &&
                       !(ordinary && fault_chance(&g, o->managers ? 8 : 16))))
         return;
-    f->lost = calloc_must(1, sizeof *f->lost);
+    f->lost = must_calloc(1, sizeof *f->lost);
     f->lost->kind = (enum fault)fault_draw(&g, FAULT_BLANK_WAL, FAULT_FOREIGN_META);
     f->lost->g = g;
     try_later(f);

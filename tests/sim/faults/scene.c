@@ -17,7 +17,7 @@
  * - torn log: A replica crashes repeatedly during WAL writes (disk.c). */
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "replica/resync/behind.h"
 #include "tests/sim/faults/internal.h"
 #include "tests/sim/workload/workload_internal.h"
@@ -377,7 +377,7 @@ static void read_crowded(struct faults *f, struct machine *n)
     uint64_t group = n->cluster->focus.group;
     if (!peek_member(n, group) || machine_shard_of(n, group) != main_shard(n))
         return;
-    struct store_read *r = calloc_must(1, sizeof *r);
+    struct store_read *r = must_calloc(1, sizeof *r);
     r->fn = on_read;
     r->group = peek_key(n, group);
     r->block = area ? area->block : 0;

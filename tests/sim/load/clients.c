@@ -7,6 +7,7 @@
 #include <stdlib.h>
 
 #include "base/proto/nbd.h"
+#include "base/util/must.h"
 #include "tests/sim/load/load.h"
 
 #define RECONNECT_NS (200 * NS_PER_MS)
@@ -49,7 +50,7 @@ static void send_request(struct timer *t)
     lane->io = (struct nbd_io){.type = reads ? NBD_CMD_READ : NBD_CMD_WRITE,
                                .offset = (uint64_t)first * BLOCK_SIZE,
                                .length = v->pattern.bytes,
-                               .data = reads ? realloc_must(NULL, v->pattern.bytes) : l->payload};
+                               .data = reads ? must_realloc(NULL, v->pattern.bytes) : l->payload};
     lane->sent_ns = sim_now(l->world);
     nbd_client_submit(&v->nbd, &lane->io);
 }
@@ -130,13 +131,13 @@ static void start_lanes(struct load_volume *v, struct load_pattern pattern, uint
     if (v->load->result->failed)
         return;
     assert(v->n_active_lanes == 0 && n_blocks <= LOAD_VOLUME_BYTES / BLOCK_SIZE);
-    v->blocks = realloc_must(v->blocks, max_u64(n_blocks, v->n_blocks) * sizeof *v->blocks);
+    v->blocks = must_realloc(v->blocks, max_u64(n_blocks, v->n_blocks) * sizeof *v->blocks);
     while (v->n_blocks < n_blocks)
         v->blocks[v->n_blocks++] = (struct block_versions){0};
     v->pattern = pattern;
     v->is_stopping = false;
     v->n_active_lanes = pattern.depth;
-    v->lanes = realloc_must(v->lanes, pattern.depth * sizeof *v->lanes);
+    v->lanes = must_realloc(v->lanes, pattern.depth * sizeof *v->lanes);
     for (uint32_t i = 0; i < pattern.depth; i++) {
         v->lanes[i] = (struct lane){.volume = v,
                                     .timer.fn = send_request,

@@ -3,6 +3,7 @@
  * options. They share one address book, and no manager runs. */
 #include <stdio.h>
 
+#include "base/util/must.h"
 #include "nbdserver/service/sockets.h"
 #include "replica/store/disk/superblock.h"
 #include "tests/sim/load/load.h"
@@ -130,7 +131,7 @@ static void start_frontend(struct load *l, struct load_frontend *f)
     f->process = sim_reactor_new(l->world, f->node.host, ARENA_BYTES);
     for (unsigned i = 0; i < l->n_threads; i++) {
         struct sim_reactor *r = i == 0 ? f->process : sim_reactor_another(f->process, ARENA_BYTES);
-        f->service[i] = calloc_must(1, sizeof *f->service[i]);
+        f->service[i] = must_calloc(1, sizeof *f->service[i]);
         service_init(f->service[i], sim_reactor_io(r), &o, &(struct service_callbacks){0});
     }
     thread_pool_init(&f->pool, f->service, l->n_threads);

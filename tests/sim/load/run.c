@@ -3,7 +3,8 @@
 #include <stdarg.h>
 #include <stdio.h>
 
-#include "base/util/log.h"
+#include "base/log/log.h"
+#include "base/util/must.h"
 #include "tests/sim/load/load.h"
 
 #define STEP_NS (10 * NS_PER_MS)
@@ -182,14 +183,14 @@ void run_load_seed(const struct run_options *o, struct run_result *ret)
 {
     unsigned n_drawn = ARRAY_LEN(scenes) - SLOW_SCENES;
     const struct scene_entry *scene = o->load[0] ? find_scene(o->load) : &scenes[o->seed % n_drawn];
-    struct load *l = calloc_must(1, sizeof *l);
+    struct load *l = must_calloc(1, sizeof *l);
     l->world = sim_world_new(o->seed);
     l->options = o;
     l->result = ret;
     l->scene = scene->name;
     l->variant = o->load[0] ? o->seed : o->seed / n_drawn;
-    l->volume = calloc_must(LOAD_VOLUMES_MAX, sizeof *l->volume);
-    l->payload = memset(calloc_must(1, MIB), 0x5a, MIB);
+    l->volume = must_calloc(LOAD_VOLUMES_MAX, sizeof *l->volume);
+    l->payload = memset(must_calloc(1, MIB), 0x5a, MIB);
     log_set_sink(print_log, l);
     set_defaults(l);
     scene->play(l);

@@ -11,6 +11,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "base/util/must.h"
 #include "tests/sim/managed/managed.h"
 
 #define REPORT_AGE_NS (10 * NS_PER_S) /* A manager may act on a report of this age. */
@@ -35,7 +36,7 @@ static struct group *group_of(struct managed *s, uint64_t id)
     while (*g && (*g)->id != id)
         g = &(*g)->next;
     if (!*g) {
-        *g = calloc_must(1, sizeof **g);
+        *g = must_calloc(1, sizeof **g);
         (*g)->id = id;
         (*g)->lead = *g;
     }
@@ -48,7 +49,7 @@ static struct member *member_of(struct group *g, const struct uuid *identity)
     while (*m && !uuid_equal(&(*m)->identity, identity))
         m = &(*m)->next;
     if (!*m) {
-        *m = calloc_must(1, sizeof **m);
+        *m = must_calloc(1, sizeof **m);
         (*m)->identity = *identity;
     }
     return *m;
@@ -129,7 +130,7 @@ bool checker_may_write(const struct group *g, const struct admission *admission)
 static void note_token(struct managed *s, struct group *g, const struct membership *wanted,
                        uint64_t token)
 {
-    struct attachment *a = calloc_must(1, sizeof *a);
+    struct attachment *a = must_calloc(1, sizeof *a);
     *a = (struct attachment){.next = g->attachments,
                              .token = token,
                              .exclusive = wanted->label.attached_to[0] != 0,

@@ -13,6 +13,7 @@
 #include <stdio.h>
 
 #include "base/proto/nbd.h"
+#include "base/util/must.h"
 #include "tests/sim/managed/managed.h"
 #include "tests/sim/workload/client_host.h"
 #include "tests/sim/workload/nbd_client.h"
@@ -297,7 +298,7 @@ void clients_start(struct managed *s)
                                                       .down = on_down,
                                                       .wrong = on_wrong};
     struct reactor *r = sim_reactor_io(sim_reactor_new(s->world, "clients", 16 << 20));
-    s->clients = calloc_must(CLIENT_HOSTS + 1, sizeof *s->clients);
+    s->clients = must_calloc(CLIENT_HOSTS + 1, sizeof *s->clients);
     for (unsigned i = 0; i <= CLIENT_HOSTS; i++) {
         struct client *c = &s->clients[i];
         c->sim = s;

@@ -10,6 +10,7 @@
 #include <stdlib.h>
 
 #include "base/proto/nbd.h"
+#include "base/util/must.h"
 #include "manager/routes/router.h"
 #include "tests/sim/managed/managed.h"
 #include "tests/sim/workload/nbd_client.h"
@@ -429,7 +430,7 @@ void family_start(struct managed *s)
 {
     static const struct nbd_client_handler handler = {
         .replied = on_replied, .down = on_down, .wrong = on_wrong};
-    s->family = calloc_must(1, sizeof *s->family);
+    s->family = must_calloc(1, sizeof *s->family);
     s->family->sim = s;
     nbd_client_init(&s->family->nbd, sim_reactor_io(sim_reactor_new(s->world, "family", 16 << 20)),
                     &handler, s->family);

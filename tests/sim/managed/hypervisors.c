@@ -16,6 +16,7 @@
 #include <stdlib.h>
 
 #include "base/proto/nbd.h"
+#include "base/util/must.h"
 #include "manager/routes/router.h"
 #include "tests/sim/managed/managed.h"
 #include "tests/sim/workload/client_host.h"
@@ -331,7 +332,7 @@ void hypervisors_play(struct managed *s)
     struct user_volume *v = operator_create_now(s, DEVICES_MAX * CHUNK_BLOCKS / 2);
     if (!v || !v->group)
         return;
-    struct site *t = calloc_must(1, sizeof *t);
+    struct site *t = must_calloc(1, sizeof *t);
     *t = (struct site){.sim = s, .volume = v->group->id, .listed = ALL_HOSTS};
     t->rng.state = pick(s, 0, UINT32_MAX);
     t->reactor = sim_reactor_io(sim_reactor_new(s->world, "devices", 16 << 20));

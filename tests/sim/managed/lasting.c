@@ -3,6 +3,7 @@
  * finds another disk. That search reads the simulated daemons, and uses no code of the manager. */
 #include <inttypes.h>
 
+#include "base/util/uuid.h"
 #include "tests/sim/checks/image.h"
 #include "tests/sim/managed/managed.h"
 

@@ -5,7 +5,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/util/log.h"
+#include "base/util/must.h"
+#include "base/util/uuid.h"
 #include "manager/routes/router.h"
 #include "manager/view/health/health_internal.h"
 #include "tests/sim/managed/managed.h"
@@ -52,7 +53,7 @@ static void on_arrival(struct timer *t)
 /* The request arrives in the manager's next iteration. It is never answered if the manager dies. */
 static struct call *send_va(struct managed *s, json_t *body, const char *format, va_list args)
 {
-    struct call *c = calloc_must(1, sizeof *c);
+    struct call *c = must_calloc(1, sizeof *c);
     struct daemon *d = daemon_leader(s);
     char line[128];
     vsnprintf(line, sizeof line, format, args);
@@ -377,7 +378,7 @@ static void clean_up_disk(struct managed *s, json_t *disk)
 static bool is_undecidable(struct managed *s, const struct group *g)
 {
     const struct membership *m = &g->membership;
-    unsigned n_destroyed = 0, majority = quorum_size(m->n_voters);
+    unsigned n_destroyed = 0, majority = membership_quorum_size(m->n_voters);
     for (unsigned i = 0; i < m->n_voters; i++)
         n_destroyed += !daemon_of_member(s, &m->voter[i]);
     return m->label.state == LABEL_CREATING && checker_count_existing(s, g) < majority &&

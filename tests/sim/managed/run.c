@@ -7,7 +7,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/util/log.h"
+#include "base/log/log.h"
+#include "base/util/must.h"
 #include "tests/sim/managed/managed.h"
 
 #define KEEPALIVE_NS (60 * NS_PER_S)
@@ -181,7 +182,7 @@ static const char *check_members(struct managed *s, const struct group *g)
             return "a disk is down or has a quarantined member";
         const struct acceptor *member = peek_acceptor(d->machine, g->id);
         if (member && (!survives || !membership_has_voter(m, &member->identity) ||
-                       peek_by_key(d->machine, sibling_key(member->group))))
+                       peek_by_key(d->machine, member_sibling_key(member->group))))
             return "a member that does not vote takes up space";
         n_voters += member && !member->needs_resync;
     }
@@ -238,7 +239,7 @@ static bool needs_recovery(struct managed *s)
 {
     for (const struct group *g = s->groups; g && s->lost_to_damage; g = g->next)
         if (checker_must_survive(s, g) && !g->was_complete &&
-            checker_count_existing(s, g) < quorum_size(g->membership.n_voters))
+            checker_count_existing(s, g) < membership_quorum_size(g->membership.n_voters))
             return true;
     return false;
 }
@@ -320,7 +321,7 @@ static void finish(struct managed *s)
 
 void run_managed_seed(const struct run_options *o, struct run_result *ret)
 {
-    struct managed *s = calloc_must(1, sizeof *s);
+    struct managed *s = must_calloc(1, sizeof *s);
     s->world = sim_world_new(o->seed);
     s->options = o;
     s->result = ret;

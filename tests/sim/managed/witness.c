@@ -4,6 +4,7 @@
 #include <errno.h>
 #include <inttypes.h>
 
+#include "base/util/uuid.h"
 #include "tests/sim/checks/image.h"
 #include "tests/sim/managed/managed.h"
 

@@ -4,7 +4,7 @@
 
 #include <stdio.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "nbdserver/service/sockets.h"
 
 static void open_socket(struct client_host *h)
@@ -26,7 +26,7 @@ static void start(void *user)
                                 .payload_limit_bytes = 16 << 20};
     h->n_starts++;
     h->process = sim_reactor_new(h->world, h->name, 64 << 20);
-    h->service = calloc_must(1, sizeof *h->service);
+    h->service = must_calloc(1, sizeof *h->service);
     sim_bury(h->service);
     service_init(h->service, sim_reactor_io(h->process), &o, &(struct service_callbacks){0});
     open_socket(h);

@@ -6,9 +6,9 @@
  * possible until the next rollback. The model checks the blocks that a rollback leaves. */
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "tests/sim/workload/snapshot_internal.h"
 
 #define TIMEOUT_NS (3 * NS_PER_S)
@@ -133,7 +133,7 @@ void clone_client_check_snapshot(struct clone_client *cc, const struct model_sna
 static struct clone_request *request_new(uint16_t type, uint64_t block, uint32_t n)
 {
     bool has_data = type == NBD_CMD_READ || type == NBD_CMD_WRITE;
-    struct clone_request *q = calloc_must(1, sizeof *q + n * sizeof q->crc[0]);
+    struct clone_request *q = must_calloc(1, sizeof *q + n * sizeof q->crc[0]);
     q->block = block;
     q->n = n;
     q->io = (struct nbd_io){.type = type, .offset = block * BLOCK_SIZE, .length = n * BLOCK_SIZE};
@@ -368,10 +368,10 @@ struct clone_client *clone_client_new(struct tended *t)
     static const struct nbd_client_handler handler = {
         .ready = on_ready, .replied = on_replied, .lost = on_lost, .down = on_down, .wrong = wrong};
     const struct models *all = t->all->models;
-    struct clone_client *cc = calloc_must(1, sizeof *cc);
+    struct clone_client *cc = must_calloc(1, sizeof *cc);
     cc->volume = t;
     cc->timer.fn = on_timer;
-    cc->block = calloc_must(all->end_block - all->first_block, sizeof *cc->block);
+    cc->block = must_calloc(all->end_block - all->first_block, sizeof *cc->block);
     memcpy(cc->name, t->model->membership.label.name, sizeof cc->name);
     learn_image(cc, 0);
     nbd_client_init(&cc->nbd, sim_reactor_io(t->all->clients), &handler, cc);

@@ -5,9 +5,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/rpc/hello.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "nbdserver/volume/volume_internal.h"
 #include "replica/group/group.h"
 #include "tests/sim/exemptions.h"
@@ -691,7 +691,7 @@ void members_draw(struct faults *f)
                  f->scenario_kind != SCENARIO_NONE || o->scenario_kind != SCENARIO_DRAWN;
     if (!in_scenario && (plain || !fault_chance(&g, 16)))
         return;
-    struct members *m = calloc_must(1, sizeof *m);
+    struct members *m = must_calloc(1, sizeof *m);
     r->members = m;
     m->run = r;
     m->g = g;

@@ -8,6 +8,7 @@
 
 #include "base/rpc/rpc.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "replica/group/group.h"
 
@@ -241,7 +242,7 @@ static void on_timer(struct timer *t)
 struct mover *mover_start(struct trial *r, const struct mover_goal *goal, void (*done)(void *user),
                           void *user)
 {
-    struct mover *m = calloc_must(1, sizeof *m);
+    struct mover *m = must_calloc(1, sizeof *m);
     struct node self = {.identity = {{0x3a}}, .role = ROLE_MANAGER};
     sim_bury(m);
     snprintf(self.name, sizeof self.name, "mover%u", ++r->n_tools);

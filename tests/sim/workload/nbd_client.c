@@ -7,8 +7,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/proto/nbd.h"
+#include "base/util/must.h"
 
 #define STRING_MAX 256u /* For an export's name and for a context. */
 #define OPTION_REPLY_MAX (64u << 10)
@@ -455,7 +455,7 @@ static size_t on_status_chunk(struct nbd_client *c, struct nbd_io *io, const uin
     if (len < n)
         return 0;
     io->n_extents = (n - head) / each;
-    io->extents = calloc_must(io->n_extents, sizeof *io->extents);
+    io->extents = must_calloc(io->n_extents, sizeof *io->extents);
     uint64_t sum = 0;
     for (uint32_t i = 0; i < io->n_extents; i++) {
         const uint8_t *at = p + head + each * i;

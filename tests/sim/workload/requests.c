@@ -5,8 +5,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "tests/sim/checks/status.h"
 #include "replica/store/disk/format.h"
 #include "tests/sim/workload/resizes.h"
@@ -238,7 +238,7 @@ static void choose_nonsense(struct request *q)
 
 static struct request *request_new(struct lane *l)
 {
-    struct request *q = calloc_must(1, sizeof *q);
+    struct request *q = must_calloc(1, sizeof *q);
     q->lane = l;
     q->session = l->session;
     q->began = sim_now(l->workload->run->world);

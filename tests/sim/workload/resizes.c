@@ -5,8 +5,8 @@
 #include <errno.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "nbdserver/volume/volume_internal.h"
 #include "tests/sim/workload/snapshot_work.h"
 #include "tests/sim/workload/workload_internal.h"
@@ -41,7 +41,7 @@ static void step(struct fault_action *a);
 
 static void add_bound(struct resizes *z, uint64_t bytes)
 {
-    z->bound = realloc_must(z->bound, (z->n_bounds + 1) * sizeof *z->bound);
+    z->bound = must_realloc(z->bound, (z->n_bounds + 1) * sizeof *z->bound);
     z->bound[z->n_bounds++] = (struct bound){sim_now(z->run->world), bytes};
 }
 
@@ -101,7 +101,7 @@ static void ask(struct resizes *z, struct frontend *f, uint64_t bytes)
     command.membership.size_blocks = bytes / BLOCK_SIZE;
     if (!snapshot_work_cover(z->run, &command.membership))
         return;
-    struct resize_command *o = calloc_must(1, sizeof *o);
+    struct resize_command *o = must_calloc(1, sizeof *o);
     sim_bury(o);
     *o = (struct resize_command){.of = z, .bytes = bytes};
     o->is_outdated = z->run->faults->scenario_kind == SCENARIO_RESIZE && !shrink && !z->over &&
@@ -167,7 +167,7 @@ void resizes_draw(struct faults *f)
     if (!in_scenario && (o->storms || f->scenario_kind != SCENARIO_NONE ||
                          o->scenario_kind != SCENARIO_DRAWN || !fault_chance(&g, 16)))
         return;
-    struct resizes *z = calloc_must(1, sizeof *z);
+    struct resizes *z = must_calloc(1, sizeof *z);
     r->resizes = z;
     z->run = r;
     z->g = g;

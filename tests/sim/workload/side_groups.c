@@ -6,10 +6,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/rpc/hello.h"
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "replica/group/group.h"
 #include "tests/sim/checks/image.h"
 #include "tests/sim/faults/internal.h"
@@ -160,7 +160,8 @@ static void ask_next(struct client *c)
         create(c);
     else if (!ballot_equal(&c->entry[c->sent].e, &c->ballot))
         append(c, (struct side_entry){0});
-    else if (c->sent < c->wanted && c->credit_blocks >= write_charge(write.block, write.nblocks))
+    else if (c->sent < c->wanted &&
+             c->credit_blocks >= entry_write_charge(write.block, write.nblocks))
         append(c, write);
     else
         read_some(c);
@@ -332,7 +333,7 @@ void side_groups_start(struct trial *r)
 {
     if (!r->scale.side_groups || r->cluster->broken)
         return;
-    struct side_groups *all = r->side_groups = calloc_must(1, sizeof *all);
+    struct side_groups *all = r->side_groups = must_calloc(1, sizeof *all);
     all->run = r;
     all->reactor = sim_reactor_new(r->world, "side", 64 * SIM_MIB);
     for (unsigned i = 0; i < r->cluster->n_nodes; i++) {

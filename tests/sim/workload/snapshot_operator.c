@@ -8,6 +8,7 @@
 #include <stdio.h>
 
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "replica/group/group.h"
 #include "tests/sim/faults/wide.h"
@@ -284,7 +285,7 @@ static void add_secondary(struct tended *lead, const struct label *label, uint32
                           uint64_t group)
 {
     struct snapshot_work *all = lead->all;
-    struct tended *t = calloc_must(1, sizeof *t);
+    struct tended *t = must_calloc(1, sizeof *t);
     sim_bury(t);
     *t = (struct tended){.all = all,
                          .model = &(struct model){.group = group},

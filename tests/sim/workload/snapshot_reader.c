@@ -7,9 +7,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "tests/sim/workload/snapshot_internal.h"
 
 #define TIMEOUT_NS (3 * NS_PER_S)
@@ -275,7 +275,7 @@ struct snapshot_reader *reader_new(struct snapshot_work *all)
                                                       .lost = on_lost,
                                                       .down = on_down,
                                                       .wrong = wrong};
-    struct snapshot_reader *rd = calloc_must(1, sizeof *rd);
+    struct snapshot_reader *rd = must_calloc(1, sizeof *rd);
     rd->all = all;
     rd->timer.fn = on_timer;
     nbd_client_init(&rd->nbd, sim_reactor_io(all->clients), &handler, rd);

@@ -2,8 +2,8 @@
 /* See snapshot_work.h. */
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "replica/group/group.h"
 #include "replica/store/store_internal.h"
 #include "tests/sim/checks/views.h"
@@ -83,7 +83,7 @@ void snapshot_work_draw(struct faults *f)
         ends_checks || k == SCENARIO_GUESTS || !(drawn || in_scenario || r->options->snapshots);
     if (takes_none && !sizes_are_wide(&r->scale.sizes))
         return;
-    struct snapshot_work *all = r->snapshots = calloc_must(1, sizeof *all);
+    struct snapshot_work *all = r->snapshots = must_calloc(1, sizeof *all);
     bool many = k == SCENARIO_SNAPSHOTS && fault_chance(&g, 10); /* The table has several pages. */
     all->run = r;
     all->wishes_left = (unsigned)fault_draw(&g, many ? 80 : 4, many ? 100 : in_scenario ? 80 : 30);

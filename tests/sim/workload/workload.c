@@ -8,8 +8,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/util/mark.h"
+#include "base/util/must.h"
 #include "tests/sim/workload/snapshot_work.h"
 
 #define WATCH_NS NS_PER_S
@@ -423,7 +423,7 @@ void workload_session_ended(struct trial *r, uint32_t session)
     struct workload *w = r->workload;
     if (session >= w->cap_sessions) {
         uint32_t cap = 2 * session + 16;
-        w->session_over = realloc_must(w->session_over, cap * sizeof *w->session_over);
+        w->session_over = must_realloc(w->session_over, cap * sizeof *w->session_over);
         for (uint32_t i = w->cap_sessions; i < cap; i++)
             w->session_over[i] = UINT64_MAX;
         w->cap_sessions = cap;

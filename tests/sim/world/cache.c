@@ -12,7 +12,7 @@
 
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 
 #define CACHE_SLOTS 128u /* The cache is direct-mapped. */
 #define READ_AHEAD_PAGES 3u
@@ -50,7 +50,7 @@ static void put(struct sim_disk *d, uint64_t no)
     if (find(d, no) || sim_media_spoiled(d, no * BLOCK_SIZE, BLOCK_SIZE))
         return;
     if (!d->cache)
-        d->cache = calloc_must(CACHE_SLOTS, sizeof d->cache[0]);
+        d->cache = must_calloc(CACHE_SLOTS, sizeof d->cache[0]);
     struct sim_cached **c = &d->cache[no % CACHE_SLOTS];
     if (!*c)
         *c = malloc(sizeof **c);

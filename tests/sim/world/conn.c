@@ -12,7 +12,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 
 static struct sim_sock *sock_of(const struct conn *c)
 {
@@ -82,7 +82,7 @@ void sim_net_start_tls(struct conn *c, struct tls *tls)
 
 static void send_flight(struct sim_sock *s)
 {
-    struct sim_piece *piece = calloc_must(1, sizeof *piece + 1);
+    struct sim_piece *piece = must_calloc(1, sizeof *piece + 1);
     piece->len = 1;
     piece->at_ns = sim_cpu_done_ns(s->reactor);
     sim_pipe_put(pipe_out(s), PIECE_DATA, piece);
@@ -475,7 +475,7 @@ void sim_net_move(struct conn *c, struct reactor *to, void (*fn)(struct conn *c)
 
 struct sim_sock *sim_sock_new(struct sim_reactor *r, struct sim_wire *w, unsigned side)
 {
-    struct sim_sock *s = calloc_must(1, sizeof *s);
+    struct sim_sock *s = must_calloc(1, sizeof *s);
     s->c.reactor = &r->r;
     s->reactor = r;
     s->wire = w;

@@ -10,8 +10,8 @@
 #include <errno.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/util/crc32c.h"
+#include "base/util/must.h"
 
 struct sim_dev {
     struct dev dev;
@@ -263,7 +263,7 @@ static struct sim_op *submit_op(struct sim_dev *dev, struct sim_io_info info,
     if (r->gone)
         return NULL;
 
-    struct sim_op *o = calloc_must(1, sizeof *o + n * sizeof o->iov[0]);
+    struct sim_op *o = must_calloc(1, sizeof *o + n * sizeof o->iov[0]);
     o->event.fn = op_complete;
     o->ready.fn = op_tell;
     list_init(&o->ready.node);
@@ -399,7 +399,7 @@ void sim_dev_discard(struct dev *dev, uint64_t off, uint64_t len, struct io_op *
 
 static struct sim_dev *dev_new(struct sim_reactor *r, struct sim_disk *disk)
 {
-    struct sim_dev *d = calloc_must(1, sizeof *d);
+    struct sim_dev *d = must_calloc(1, sizeof *d);
     d->dev.reactor = &r->r;
     d->dev.size_bytes = disk->size_bytes;
     strcpy(d->dev.name, disk->name);
@@ -472,7 +472,7 @@ struct sim_create {
 
 struct dir *sim_dir_open(struct sim_reactor *r, struct sim_dir *d)
 {
-    struct sim_dir_handle *h = calloc_must(1, sizeof *h);
+    struct sim_dir_handle *h = must_calloc(1, sizeof *h);
     h->dir.reactor = &r->r;
     strcpy(h->dir.path, d->path);
     h->sim_dir = d;
@@ -599,7 +599,7 @@ void sim_dev_create(struct dir *dir, const char *name, uint64_t size_bytes,
         if (r->gone)
             return;
     }
-    struct sim_create *c = calloc_must(1, sizeof *c);
+    struct sim_create *c = must_calloc(1, sizeof *c);
     c->event.fn = create_complete;
     c->ready.fn = create_tell;
     list_init(&c->ready.node);

@@ -5,7 +5,7 @@
 #include <errno.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 
 static const uint8_t zero_page[BLOCK_SIZE];
 
@@ -102,7 +102,7 @@ static void page_drop_versions(struct sim_page *p)
 static void page_add_version(struct sim_disk *d, struct sim_page *p, uint64_t nth,
                              const uint8_t *from)
 {
-    struct sim_version *v = calloc_must(1, sizeof *v);
+    struct sim_version *v = must_calloc(1, sizeof *v);
     *v = (struct sim_version){.nth = nth, .done = d->done, .data = contents_new(from)};
     if (p->last)
         p->last->next = v;
@@ -305,7 +305,7 @@ void sim_media_land_late(struct sim_disk *d)
 void sim_media_add_late(struct sim_disk *d, uint64_t nth, uint64_t off, uint64_t len, uint8_t *data,
                         uint64_t at_ns)
 {
-    struct sim_late *late = calloc_must(1, sizeof *late);
+    struct sim_late *late = must_calloc(1, sizeof *late);
     *late = (struct sim_late){
         .event.fn = late_event, .disk = d, .nth = nth, .off = off, .len = len, .data = data};
     list_push_back(&d->late, &late->node);
@@ -490,14 +490,14 @@ struct sim_disk *sim_disk_new_sparse(struct sim_world *w, struct sim_dir *dir, c
 {
     assert(size_bytes > 0 && size_bytes % BLOCK_SIZE == 0 && strlen(name) < NAME_MAX_BYTES);
     assert(!dir || !sim_dir_find(dir, name));
-    struct sim_disk *d = calloc_must(1, sizeof *d);
+    struct sim_disk *d = must_calloc(1, sizeof *d);
     d->world = w;
     d->dir = dir;
     d->id = ++w->n_disks;
     strcpy(d->name, name);
     d->size_bytes = size_bytes;
     d->n_branches = (size_bytes / BLOCK_SIZE + BRANCH_PAGES - 1) / BRANCH_PAGES;
-    d->branches = calloc_must(d->n_branches, sizeof d->branches[0]);
+    d->branches = must_calloc(d->n_branches, sizeof d->branches[0]);
     list_init(&d->space.changes);
     list_init(&d->volatile_pages);
     list_init(&d->in_flight);

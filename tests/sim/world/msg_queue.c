@@ -5,7 +5,7 @@
 
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 
 struct sim_msg_queue {
     struct list node; /* in the receiver's list of message queues */
@@ -44,7 +44,7 @@ void sim_msg_queue_post(struct reactor *from_io, struct reactor *to_io, struct r
     assert(from != to && from->first == to->first && "messages stay within a process");
     if (from->gone || to->gone)
         return;
-    struct sim_msg_queue *m = calloc_must(1, sizeof *m);
+    struct sim_msg_queue *m = must_calloc(1, sizeof *m);
     m->to = to;
     m->msg = msg;
     m->event.fn = msg_arrives;

@@ -8,8 +8,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/util/crc32c.h"
+#include "base/util/must.h"
 
 #define RX_MIN_BYTES 4096u
 #define RETRY_MIN_NS (50 * NS_PER_MS)
@@ -31,7 +31,7 @@ static struct sim_link *link_get(struct sim_world *w, struct sim_host *from, str
         if (n->to == to)
             return &n->link;
     }
-    struct sim_link_node *n = calloc_must(1, sizeof *n);
+    struct sim_link_node *n = must_calloc(1, sizeof *n);
     *n = (struct sim_link_node){.to = to, .link.latency_ns = w->config.latency_ns};
     list_push_back(&from->links, &n->node);
     return &n->link;
@@ -143,7 +143,7 @@ void sim_pipe_put(struct sim_pipe *p, enum piece_kind kind, struct sim_piece *pi
     }
     p->rst_queued = kind == PIECE_RST;
     if (!piece) {
-        piece = calloc_must(1, sizeof *piece);
+        piece = must_calloc(1, sizeof *piece);
     }
     piece->kind = kind;
     p->held += piece->len;
@@ -536,7 +536,7 @@ static void syn_arrives(struct sim_event *e)
 struct sim_wire *sim_wire_new(struct sim_sock *from, const char *address)
 {
     struct sim_world *world = from->reactor->world;
-    struct sim_wire *w = calloc_must(1, sizeof *w);
+    struct sim_wire *w = must_calloc(1, sizeof *w);
     w->world = world;
     w->id = ++world->net->n_wires;
     w->host[0] = from->reactor->host;
@@ -637,7 +637,7 @@ int sim_net_listen(struct reactor *io, const char *address,
         return -ENETDOWN;
     if (listener_find(net, address))
         return -EADDRINUSE;
-    struct sim_listener *l = calloc_must(1, sizeof *l);
+    struct sim_listener *l = must_calloc(1, sizeof *l);
     l->l = (struct listener){.reactor = io, .on_accept = on_accept, .user = user};
     if (port)
         strcpy(l->l.address, address);
@@ -649,7 +649,7 @@ int sim_net_listen(struct reactor *io, const char *address,
     list_init(&l->backlog);
     list_push_back(&r->listeners, &l->node);
     list_push_back(&net->listeners, &l->net_node);
-    struct sim_place *place = calloc_must(1, sizeof *place);
+    struct sim_place *place = must_calloc(1, sizeof *place);
     place->host = r->host;
     strcpy(place->address, l->l.address);
     list_push_front(&net->places, &place->node);
@@ -685,7 +685,7 @@ void sim_net_listener_close(struct listener *listener)
 
 struct sim_net *sim_net_new(struct sim_world *w)
 {
-    struct sim_net *n = calloc_must(1, sizeof *n);
+    struct sim_net *n = must_calloc(1, sizeof *n);
     list_init(&n->wires);
     list_init(&n->listeners);
     list_init(&n->places);

@@ -10,7 +10,7 @@
 #include <errno.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 
 /* ---- the host's clock ---- */
 
@@ -365,7 +365,7 @@ static const struct io_vtable sim_vtable = {
 struct sim_reactor *sim_reactor_new(struct sim_world *w, const char *host,
                                     uint64_t arena_limit_bytes)
 {
-    struct sim_reactor *r = calloc_must(1, sizeof *r);
+    struct sim_reactor *r = must_calloc(1, sizeof *r);
     r->r.io = &sim_vtable;
     r->r.arena = arena_new(arena_limit_bytes);
     assert(r->r.arena);

@@ -8,7 +8,7 @@
 #include <errno.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 
 enum change_kind {
     ALLOCATED,
@@ -58,7 +58,7 @@ static void spans_set(struct sim_spans *s, struct sim_span x, bool present)
     if (!present && x.end < all.end)
         pieces[n++] = (struct sim_span){x.end, all.end};
 
-    s->at = realloc_must(s->at, (s->n + 1) * sizeof s->at[0]);
+    s->at = must_realloc(s->at, (s->n + 1) * sizeof s->at[0]);
     memmove(s->at + first + n, s->at + last, (s->n - last) * sizeof s->at[0]);
     s->n = s->n - (last - first) + n;
     for (size_t i = 0; i < n; i++) {

@@ -6,7 +6,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 
 /* ---- chance: xoshiro256**, seeded by splitmix64 ---- */
 
@@ -105,7 +105,7 @@ void sim_event_set(struct sim_world *w, struct sim_event *e, uint64_t at_ns)
     e->at_ns = at_ns > w->now_ns ? at_ns : w->now_ns;
     if (w->n_heap + 1 >= w->cap_heap) {
         w->cap_heap = w->cap_heap ? 2 * w->cap_heap : 64;
-        w->heap = realloc_must(w->heap, w->cap_heap * sizeof w->heap[0]);
+        w->heap = must_realloc(w->heap, w->cap_heap * sizeof w->heap[0]);
     }
     uint32_t i = e->index ? e->index : ++w->n_heap;
     heap_fill(w, i, (struct sim_queued){e->at_ns, ++w->event_seq, e});
@@ -173,7 +173,7 @@ static void user_event(struct sim_event *e)
 
 void sim_at(struct sim_world *w, uint64_t at_ns, void (*fn)(void *user), void *user)
 {
-    struct user_event *u = calloc_must(1, sizeof *u);
+    struct user_event *u = must_calloc(1, sizeof *u);
     *u = (struct user_event){.event.fn = user_event, .fn = fn, .user = user, .world = w};
     sim_event_set(w, &u->event, at_ns);
 }
@@ -242,7 +242,7 @@ struct sim_host *sim_host_get(struct sim_world *w, const char *name)
 
 struct sim_world *sim_world_new(uint64_t seed)
 {
-    struct sim_world *w = calloc_must(1, sizeof *w);
+    struct sim_world *w = must_calloc(1, sizeof *w);
     sim_rng_seed(w->rng, seed);
     w->hash = sim_mix(seed);
     list_init(&w->reactors);
@@ -307,7 +307,7 @@ static size_t n_buried;
 void sim_bury(void *p)
 {
     if ((n_buried & (n_buried - 1)) == 0) {
-        the_buried = realloc_must(the_buried, (n_buried ? 2 * n_buried : 1) * sizeof the_buried[0]);
+        the_buried = must_realloc(the_buried, (n_buried ? 2 * n_buried : 1) * sizeof the_buried[0]);
     }
     the_buried[n_buried++] = p;
 }

@@ -5,7 +5,7 @@
 
 #include "base/discovery/discovery.h"
 #include "base/rpc/principal.h"
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "tests/lib/test.h"
 #include "tests/sim/world/simio.h"
 
@@ -46,7 +46,7 @@ static void on_closed(struct wire_peer *p, int err, const char *reason)
 static void on_accept(struct listener *l, struct conn *c)
 {
     static const struct wire_handler handler = {.on_msg = on_msg, .on_closed = on_closed};
-    wire_peer_accept(calloc_must(1, sizeof(struct wire_peer)), c, &handler, l->user);
+    wire_peer_accept(must_calloc(1, sizeof(struct wire_peer)), c, &handler, l->user);
 }
 
 static void listen_at(struct daemon *d, unsigned number)

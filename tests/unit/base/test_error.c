@@ -37,6 +37,6 @@ TEST(a_full_filter_forgets_the_oldest_cause)
 TEST(a_reason_has_no_control_characters)
 {
     struct why why;
-    because(&why, "%s", "\033[ \xc2\x9b[ \x9b[ \xc3\x9b\n");
+    why_set(&why, "%s", "\033[ \xc2\x9b[ \x9b[ \xc3\x9b\n");
     assert_string_equal(why.text, " [   [  [ \xc3\x9b ");
 }

@@ -9,7 +9,7 @@
 #include "base/discovery/discovery.h"
 #include "base/rpc/principal.h"
 #include "base/rpc/server.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/text.h"
 #include "tests/lib/test.h"
 #include "tests/sim/world/simio.h"

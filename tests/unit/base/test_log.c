@@ -9,7 +9,8 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include "base/util/log.h"
+#include "base/log/log.h"
+#include "base/util/uuid.h"
 #include "tests/lib/test.h"
 
 TEST(a_uuid_is_formatted_and_parsed)

@@ -11,10 +11,10 @@ TEST(names_are_safe_in_paths_and_exports)
                                       "a@b", "a+b", "a\n", "\xc3\xa4"};
     char longest[NAME_MAX_BYTES + 1] = "";
     for (unsigned i = 0; i < ARRAY_LEN(bad); i++)
-        assert_false(name_is_valid(bad[i]));
-    assert_true(name_is_valid("_Db-1.x"));
-    assert_true(name_is_valid(memset(longest, 'a', NAME_MAX_BYTES - 1)));
-    assert_false(name_is_valid(memset(longest, 'a', NAME_MAX_BYTES)));
+        assert_false(parse_is_valid_name(bad[i]));
+    assert_true(parse_is_valid_name("_Db-1.x"));
+    assert_true(parse_is_valid_name(memset(longest, 'a', NAME_MAX_BYTES - 1)));
+    assert_false(parse_is_valid_name(memset(longest, 'a', NAME_MAX_BYTES)));
 }
 
 TEST(sizes_take_binary_suffixes)

@@ -478,14 +478,14 @@ TEST(only_a_saturated_reactor_offloads, OFFLOADED, OFFLOADED_TLS)
                  {90, 8 << 10, false}, {60, 1 << 20, true},  {40, 1 << 20, false}};
     struct offload *o = &uring_of(reactor)->offload;
     for (size_t i = 0; i < ARRAY_LEN(steps); i++) {
-        uint64_t n_jobs = o->n_jobs;
+        uint64_t n_tasks = o->n_tasks;
         offload_adapt(o, steps[i].load_percent);
         client.to_send = server.to_receive = steps[i].bytes;
         server.when_received = finish_when_both_are_done;
         begin(0);
         run();
         end();
-        assert_int_equal(o->n_jobs > n_jobs, steps[i].offloads);
+        assert_int_equal(o->n_tasks > n_tasks, steps[i].offloads);
     }
 }
 

@@ -5,7 +5,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "tests/lib/test.h"
 #include "tests/sim/world/simio.h"
 
@@ -37,7 +37,7 @@ static void send_rows(struct wire_peer *p, const struct msg *m)
     t.went_back |= q->stamp.batch > t.batch;
     if (t.went_back || cursor > t.last_cursor)
         return;
-    struct inventory_reply *r = calloc_must(1, sizeof *r + ROWS_PER_MESSAGE * sizeof r->row[0]);
+    struct inventory_reply *r = must_calloc(1, sizeof *r + ROWS_PER_MESSAGE * sizeof r->row[0]);
     r->shard = (struct shard_summary){.stamp = {1, 1, t.batch}, .n_shards = SHARDS};
     while (cursor < t.n_rows && r->n < ROWS_PER_MESSAGE)
         r->row[r->n++] = (struct member_row){
@@ -86,7 +86,7 @@ static void on_closed(struct wire_peer *p, int err, const char *reason)
 static void on_accept(struct listener *l, struct conn *c)
 {
     static const struct wire_handler handler = {.on_msg = on_msg, .on_closed = on_closed};
-    wire_peer_accept(calloc_must(1, sizeof(struct wire_peer)), c, &handler, NULL);
+    wire_peer_accept(must_calloc(1, sizeof(struct wire_peer)), c, &handler, NULL);
 }
 
 static void set_true(void *user)

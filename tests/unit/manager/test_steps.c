@@ -36,7 +36,7 @@ static void assert_no_problem(void)
 static struct api_request *begin_growth(uint64_t from_bytes, bool *done)
 {
     struct why text;
-    because(&text, "PATCH " DB "?expect={'size_bytes':%" PRIu64 "} {'size_bytes':%" PRIu64 "}", db,
+    why_set(&text, "PATCH " DB "?expect={'size_bytes':%" PRIu64 "} {'size_bytes':%" PRIu64 "}", db,
             from_bytes, from_bytes + BLOCK_SIZE);
     struct api_request *rq = parse_request(text.text, done);
     router_submit(leading(), rq);

@@ -246,7 +246,7 @@ TEST(the_witness_votes_until_the_copy_beside_it_is_complete)
     pass_s(5);
     power_off("h2");
     assert_int_equal(write_bytes(0, SIM_MIB), 0);
-    assert_true(peek_by_key(d3, db) && peek_by_key(d3, sibling_key(db)));
+    assert_true(peek_by_key(d3, db) && peek_by_key(d3, member_sibling_key(db)));
     power_off("d3");
     start("d3");
     pass_s(60);

@@ -2,6 +2,7 @@
 /* The sockets of attachments, at storage hosts and at the client host app. */
 #include <inttypes.h>
 
+#include "base/util/must.h"
 #include "nbdserver/service/sockets.h"
 #include "tests/lib/nbdserver/client_rig.h"
 
@@ -15,7 +16,7 @@ static int set_up(void **state)
     clients_setup(state);
     struct service_options o = {
         .book = daemon_named("fe1")->book, .name = "app", .only_forwards = true};
-    app = calloc_must(1, sizeof *app);
+    app = must_calloc(1, sizeof *app);
     service_init(app, sim_reactor_io(sim_reactor_new(cluster->world, "app", 256 * MIB)), &o, NULL);
     return 0;
 }

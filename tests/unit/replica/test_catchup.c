@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The replica d3 gets the entries that it has missed from the logs of its peers. */
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "tests/lib/replica/scenario.h"
 
 EACH_TEST(WITH(scenario_setup, rig_teardown));

@@ -185,7 +185,7 @@ static int open_repo(void **state)
 static int remove_repo(void **state)
 {
     repo_close(&repo);
-    return file_remove_tree(dir);
+    return command_remove_tree(dir);
 }
 
 static const char *path_of(const char *key)

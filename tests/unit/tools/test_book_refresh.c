@@ -76,7 +76,7 @@ static int set_up(void **state)
     assert_int_equal(credentials_found(&host, PKI_DAY_S, &why), 0);
     for (unsigned i = 0; i < MANAGERS; i++)
         books[i] = first_book();
-    assert_int_equal(book_save(host.dir, books[0], &why), 0);
+    assert_int_equal(node_book_save(host.dir, books[0], &why), 0);
     book_merge(books[0], &invented);
     book_remove(books[2], &thief.identity);
     running = "abc";
@@ -87,7 +87,7 @@ static int tear_down(void **state)
 {
     for (unsigned i = 0; i < MANAGERS; i++)
         book_free(books[i]);
-    return file_remove_tree(host.dir);
+    return command_remove_tree(host.dir);
 }
 
 static bool files_admit(char letter)

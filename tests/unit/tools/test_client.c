@@ -117,9 +117,9 @@ TEST(a_signal_ends_the_wait)
     struct why why;
     listen_at(&s); /* and never answers */
     sigaction(SIGALRM, &act, NULL);
-    uint64_t began = now_ms();
+    uint64_t began = clock_now_ms();
     alarm(1);
     assert_int_equal(client_nbd_open(s.address, TIMEOUT_MS, &x, &why), -1);
-    assert_true(now_ms() - began < TIMEOUT_MS / 2);
+    assert_true(clock_now_ms() - began < TIMEOUT_MS / 2);
     close(s.listener);
 }

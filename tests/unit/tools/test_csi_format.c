@@ -13,7 +13,7 @@
 #include "base/util/bits.h"
 #include "tests/lib/test.h"
 #include "tools/qbd/backup/region.h"
-#include "tools/qbd/common/cli.h"
+#include "tools/qbd/common/command.h"
 
 #define MIB (UINT64_C(1) << 20)
 #define SIZE_BYTES (301 * MIB) /* It has two regions, and is enough for XFS. */
@@ -37,7 +37,7 @@ static int find_data(void *user, uint64_t region, uint32_t n_blocks, uint64_t *b
 {
     off_t start = (off_t)(region * MAP_BYTES), end = start + (off_t)n_blocks * BLOCK_SIZE;
     if (map == MAP_FAILS && region == 1)
-        return because(reason, "no front end answers");
+        return why_set(reason, "no front end answers");
     for (off_t at = start; map != MAP_BLIND && (at = lseek(image, at, SEEK_DATA)) >= 0 && at < end;
          at += BLOCK_SIZE)
         bit_set(bits, (uint64_t)(at - start) / BLOCK_SIZE);
@@ -210,5 +210,5 @@ int main(int argc, char **argv)
     if (!mkdtemp(dir) || chdir(dir) < 0 || setenv("PATH", ".:/usr/sbin:/usr/bin:/sbin:/bin", 1) < 0)
         return 1;
     int failed = tests_run(argv[1]);
-    return file_remove_tree(dir) < 0 || failed;
+    return command_remove_tree(dir) < 0 || failed;
 }

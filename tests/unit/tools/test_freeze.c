@@ -45,7 +45,7 @@ static bool is_frozen(const char *path)
 static void await_thaw(const char *path)
 {
     while (is_frozen(path))
-        sleep_ms(5);
+        clock_sleep_ms(5);
 }
 
 TEST(freezes_each_file_system_once)

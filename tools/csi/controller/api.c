@@ -12,7 +12,7 @@
 #include <unistd.h>
 
 #include "base/rpc/principal.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/text.h"
 #include "tools/csi/controller/controller.h"
 
@@ -35,11 +35,11 @@ static int read_credential(const struct managers *m, const char *name, struct cr
     if (f)
         fclose(f);
     if (error)
-        return because(why, "cannot read %s: %s; see `man qbd-csi`", path, strerror(error));
+        return why_set(why, "cannot read %s: %s; see `man qbd-csi`", path, strerror(error));
     while (len > 0 && (ret->text[len - 1] == '\n' || ret->text[len - 1] == '\r'))
         len--;
     ret->text[len] = '\0';
-    return len > 0 ? 0 : because(why, "the file %s is empty; see `man qbd-csi`", path);
+    return len > 0 ? 0 : why_set(why, "the file %s is empty; see `man qbd-csi`", path);
 }
 
 /* The driver has no address book, and a removed manager still has a certificate of the CA. */
@@ -56,7 +56,7 @@ static int read_manager_keys(const struct managers *m, struct book *keys, struct
     for (char *line = strtok_r(all.text, "\r\n", &rest); line;
          line = strtok_r(NULL, "\r\n", &rest)) {
         if (!pki_digest_parse(line, &key))
-            return because(why, "each line of %s must be a SHA-256 hash; see `man qbd-csi`", path);
+            return why_set(why, "each line of %s must be a SHA-256 hash; see `man qbd-csi`", path);
         struct node n = principal_make(PKI_MANAGER_NAME, PRINCIPAL_MANAGER, &key);
         book_merge(keys, &n);
     }
@@ -71,7 +71,7 @@ int managers_start(struct managers *m, struct why *why)
         if (read_credential(m, files[i], &unused, why) < 0)
             return -1;
     if (curl_global_init(CURL_GLOBAL_DEFAULT) != CURLE_OK)
-        return because(why, "libcurl cannot be initialized");
+        return why_set(why, "libcurl cannot be initialized");
     json_object_seed(0);
     sem_init(&m->free_requests, 0, MANAGERS_REQUESTS_MAX);
     pthread_mutex_init(&m->login_lock, NULL);
@@ -123,7 +123,7 @@ static bool send_login(struct managers *m, struct api_client *api, struct why *w
     json_auto_t *reply = api_client_call(api, "POST", "/v1/session", body, why);
     if (!reply) {
         struct why cause = *why;
-        because(why, "cannot log in with the credentials in %s: %s", m->credentials, cause.text);
+        why_set(why, "cannot log in with the credentials in %s: %s", m->credentials, cause.text);
         return false;
     }
     log_info("logged in as %s at the manager at %s", answer_text(reply, "name"), api->manager);
@@ -151,19 +151,19 @@ static bool renew_session(struct managers *m, struct api_client *api, struct why
 static json_t *send_with_session(struct managers *m, struct api_client *api, const char *method,
                                  const char *path, json_t *body, struct why *why)
 {
-    uint64_t until_ms = now_ms() + LEADER_WAIT_MS;
+    uint64_t until_ms = clock_now_ms() + LEADER_WAIT_MS;
     take_session(m, api);
     for (unsigned attempt = 0;; attempt++) {
-        api->wait_ms = (unsigned)(until_ms - min_u64(now_ms(), until_ms));
+        api->wait_ms = (unsigned)(until_ms - min_u64(clock_now_ms(), until_ms));
         json_t *reply = api_client_call(api, method, path, json_incref(body), why);
         publish_session(m, api, false);
-        if (strcmp(api->code, "login_required") != 0 || (attempt > 0 && now_ms() >= until_ms))
+        if (strcmp(api->code, "login_required") != 0 || (attempt > 0 && clock_now_ms() >= until_ms))
             return reply;
         if (renew_session(m, api, why))
             continue;
-        if (api->status / 100 == 4 || now_ms() >= until_ms)
+        if (api->status / 100 == 4 || clock_now_ms() >= until_ms)
             return NULL;
-        sleep_ms(RETRY_MS);
+        clock_sleep_ms(RETRY_MS);
     }
 }
 

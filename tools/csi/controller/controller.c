@@ -25,7 +25,7 @@ static void add_managers(const char *list)
         struct node n = {.role = ROLE_MANAGER};
         if (!is_address(address))
             options_fail("'%s' in --managers is not an address such as 192.0.2.11:7400", address);
-        random_uuid(&n.identity);
+        command_random_uuid(&n.identity);
         TEXT_SET(n.client_address, address);
         book_publish(managers.book, &n);
     }

@@ -6,7 +6,7 @@
 #include <inttypes.h>
 
 #include "base/proto/table.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/units.h"
 #include "tools/csi/controller/controller.h"
 
@@ -117,7 +117,7 @@ static int find_existing(const struct creation *c, struct volume_view *ret)
         if (v.size_bytes < c->range.required_bytes || v.size_bytes > c->range.limit_bytes)
             return grpc_fail(c->call, GRPC_ALREADY_EXISTS,
                              "volume %s was created for this name, and has %s; choose another name",
-                             v.name, size_text((uint64_t)v.size_bytes).s);
+                             v.name, units_size((uint64_t)v.size_bytes).s);
         *ret = v;
         return 1;
     }
@@ -159,7 +159,7 @@ static json_t *create(const struct creation *c, json_t *snapshot)
         grpc_fail(c->call, GRPC_INVALID_ARGUMENT, "%s", grpc_message(c->call));
     if (a.json)
         log_info("volume %s (id %s) was created with %s%s%s", c->name, answer_text(a.json, "id"),
-                 size_text((uint64_t)size_bytes).s, snapshot ? " from a snapshot of " : "",
+                 units_size((uint64_t)size_bytes).s, snapshot ? " from a snapshot of " : "",
                  answer_text(snapshot, "volume"));
     return a.json;
 }

@@ -114,7 +114,7 @@ int64_t controller_choose_size(struct grpc_call *call, struct size_range range, 
 {
     if (range.required_bytes > SIZE_MAX_BYTES)
         return grpc_fail(call, GRPC_OUT_OF_RANGE, "a volume can have at most %s",
-                         size_text(SIZE_MAX_BYTES).s);
+                         units_size(SIZE_MAX_BYTES).s);
     int64_t size_bytes = least_bytes;
     if (range.required_bytes > least_bytes) {
         reason = "a whole number of 4 KiB blocks";

@@ -8,7 +8,7 @@
  * The manager handles the changes of a volume in their order. A request for the attachment thus
  * also waits for the changes of abandoned calls, and the client list is read again after it. */
 #include "base/proto/client_list.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/parse.h"
 #include "tools/csi/controller/controller.h"
 
@@ -89,7 +89,7 @@ static struct answer attach(struct grpc_call *call, const struct volume_view *v,
 
 static int require_host(struct grpc_call *call, const char *node)
 {
-    if (name_is_valid(node)) {
+    if (parse_is_valid_name(node)) {
         struct answer a = managers_ask(call, "GET", NULL, "/v1/hosts/%s", node);
         if (!answer_is(&a, "not_found"))
             return a.json ? 0 : -1;
@@ -231,7 +231,8 @@ int controller_unpublish(struct grpc_call *call,
         return grpc_code(call) == GRPC_NOT_FOUND ? 0 : -1;
     json_t *before = controller_published_nodes(call, &v);
     const char *host = *node ? node : v.attached_to;
-    if ((name_is_valid(host) && detach(call, &v, host) < 0) || remove_node(call, &v, node) < 0)
+    if ((parse_is_valid_name(host) && detach(call, &v, host) < 0) ||
+        remove_node(call, &v, node) < 0)
         return -1;
     if (*node ? has_node(before, node) : first_of(before) != NULL)
         log_info("volume %s was unpublished from %s", v.name, *node ? node : "all nodes");

@@ -4,7 +4,7 @@
 #include <time.h>
 
 #include "base/proto/table.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "tools/csi/controller/controller.h"
 
 bool controller_snapshot_is_visible(json_t *snapshot)

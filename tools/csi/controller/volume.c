@@ -4,7 +4,7 @@
  * Silence is never taken for absence, and no decision rests on a minority of the replicas. */
 #include <errno.h>
 
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/parse.h"
 #include "base/util/units.h"
 #include "tools/csi/controller/controller.h"
@@ -35,7 +35,8 @@ struct volume_view controller_view(json_t *volume)
                             .size_bytes = names_capacity_bytes(answer_text(volume, "name"), volume),
                             .is_hidden = json_is_true(json_object_get(volume, "hidden"))};
     v.origin = json_text_or(json_object_get(volume, "base"), "volume_id", NULL);
-    v.is_current = has_quorum(json_number_or(volume, "voters", 0), count_reporting_voters(volume));
+    v.is_current =
+        membership_is_majority(json_number_or(volume, "voters", 0), count_reporting_voters(volume));
     v.is_deleted = v.is_hidden || names_is_deleted(v.name, v.id);
     return v;
 }
@@ -209,7 +210,7 @@ int controller_expand_volume(struct grpc_call *call,
             json_pack("{sI}", "size_bytes", (json_int_t)size_bytes + names_header_bytes(v.name));
         if (!managers_ask(call, "PATCH", body, "/v1/volumes/%s", v.id).json)
             return -1;
-        log_info("volume %s was expanded to %s", v.name, size_text((uint64_t)size_bytes).s);
+        log_info("volume %s was expanded to %s", v.name, units_size((uint64_t)size_bytes).s);
     }
     response->capacity_bytes = size_bytes;
     /* For a raw block volume too, only the node can tell when its device has the new size. */

@@ -22,7 +22,7 @@
 #include "base/proto/nbd.h"
 #include "base/util/file.h"
 #include "base/util/json.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/thread.h"
 #include "tools/qbd/device/device_service.h"
 #include "tools/qbd/common/program.h"
@@ -126,7 +126,7 @@ static int choose_index(const struct devices *d, struct attachment *a, struct wh
                   !mounts_of(&mounts, a->index, NULL);
     }
     mounts_free(&mounts);
-    return is_free ? 0 : because(why, "all %u nbd devices are in use", DEVICES_MAX);
+    return is_free ? 0 : why_set(why, "all %u nbd devices are in use", DEVICES_MAX);
 }
 
 static int reserve(const struct devices *d, struct attachment *a, struct why *why)
@@ -150,7 +150,7 @@ int device_set_read_only(struct device_path path, bool read_only, struct why *wh
     FILE_FD fd = open(path.s, O_RDONLY | O_CLOEXEC);
     int value = read_only;
     if (fd < 0 || ioctl(fd, BLKROSET, &value) < 0)
-        return because(why, "cannot make %s %s: %s%s", path.s, read_only ? "read-only" : "writable",
+        return why_set(why, "cannot make %s %s: %s%s", path.s, read_only ? "read-only" : "writable",
                        strerror(errno),
                        errno == ENOENT ? "; the driver needs the host's /dev" : "");
     return 0;
@@ -192,14 +192,14 @@ static enum device_result flush(const struct attachment *a, struct device_path p
 {
     int fd = open(path.s, O_RDONLY | O_EXCL | O_CLOEXEC);
     if (fd < 0 && errno == EBUSY) {
-        because(why,
+        why_set(why,
                 "%s is still mounted or claimed, perhaps in another container or by LVM; see "
                 "lsblk on the node",
                 path.s);
         return DEVICE_BUSY;
     }
     if (fd < 0) {
-        because(why, "cannot open %s: %s", path.s, strerror(errno));
+        why_set(why, "cannot open %s: %s", path.s, strerror(errno));
         return DEVICE_FAILED;
     }
     /* The kernel has dropped the pages that it could not write, so a second try would not help. */
@@ -218,13 +218,13 @@ static bool disconnect_if_unused(const struct attachment *a, struct why *why)
         return false;
     int rc = -EBUSY;
     for (unsigned i = 0; rc == -EBUSY && i < CLOSE_ATTEMPTS; i++) {
-        sleep_ms(i ? CLOSE_RETRY_MS : 0);
+        clock_sleep_ms(i ? CLOSE_RETRY_MS : 0);
         int fd = open(attachment_device(a).s, O_RDONLY | O_CLOEXEC);
         rc = fd < 0 ? -errno : nbd_driver_disconnect_unused(&driver, a->index, fd);
     }
     nbd_driver_close(&driver);
     if (rc < 0)
-        because(why, "cannot disconnect %s: %s; see losetup and fuser on the node",
+        why_set(why, "cannot disconnect %s: %s; see losetup and fuser on the node",
                 attachment_device(a).s, strerror(-rc));
     return rc == 0;
 }
@@ -258,7 +258,7 @@ static bool supervise_device(const struct devices *d, const struct attachment *a
         return true;
     int err = device_service_start(&d->cluster, a, &why);
     if (!err && device_service_flags(&d->cluster, a->index) & DEVICE_FENCED)
-        err = because(&why,
+        err = why_set(&why,
                       "%s returns I/O errors, because this node has lost the volume; delete the "
                       "pods that use it",
                       attachment_device(a).s);
@@ -272,21 +272,21 @@ static void *supervise(void *user)
 {
     struct devices *d = user;
     int dir = -1;
-    for (uint64_t next_complaint_ms = 0;; sleep_ms(ROUND_MS)) {
+    for (uint64_t next_complaint_ms = 0;; clock_sleep_ms(ROUND_MS)) {
         struct attachment *all;
         struct why why;
         size_t n;
-        bool may_log = now_ms() >= next_complaint_ms;
+        bool may_log = clock_now_ms() >= next_complaint_ms;
         if (dir < 0) /* The first attachment creates the directory. */
             dir = device_service_open(&d->cluster);
         device_flag_set(dir, DEVICES_HOST, DEVICES_PLUGIN, true);
         if (attachment_list(&d->cluster, &all, &n, &why) < 0 && may_log) {
             log_error("cannot supervise every device: %s", why.text);
-            next_complaint_ms = now_ms() + REMINDER_MS;
+            next_complaint_ms = clock_now_ms() + REMINDER_MS;
         }
         for (size_t i = 0; i < n; i++)
             if (!supervise_device(d, &all[i], may_log))
-                next_complaint_ms = now_ms() + REMINDER_MS;
+                next_complaint_ms = clock_now_ms() + REMINDER_MS;
         free(all);
         program_reap_orphans();
     }
@@ -323,5 +323,5 @@ int devices_start(struct devices *d, const struct cluster_option *o, struct why 
     if (forget_leftovers(d, why) < 0)
         log_warning("%s", why->text);
     int err = thread_start(supervise, d);
-    return err ? because(why, "cannot start a thread: %s", strerror(-err)) : 0;
+    return err ? why_set(why, "cannot start a thread: %s", strerror(-err)) : 0;
 }

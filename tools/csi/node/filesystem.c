@@ -60,7 +60,7 @@ int filesystem_grow(const char *path, const char *type, uint64_t size_bytes, str
 {
     FILE_FD fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (fd < 0 || (is_xfs(type) ? grow_xfs : grow_ext4)(fd, size_bytes) < 0)
-        return because(why, "cannot grow %s at %s: %s; see dmesg on the node", type, path,
+        return why_set(why, "cannot grow %s at %s: %s; see dmesg on the node", type, path,
                        strerror(errno));
     return 0;
 }

@@ -17,8 +17,8 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-#include "base/io/error.h"
 #include "base/util/bits.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "tools/qbd/backup/region.h"
 #include "tools/qbd/common/program.h"
@@ -49,7 +49,7 @@ static int read_from(const struct disk *d, int fd, void *data, size_t len, uint6
     for (size_t done = 0; done < len;) {
         ssize_t n = pread(fd, (char *)data + done, len - done, (off_t)(offset + done));
         if (n <= 0) {
-            because(why,
+            why_set(why,
                     "cannot read %s at byte %" PRIu64 ": %s; it is not formatted while its "
                     "contents are unknown. Run qbd status",
                     d->request->device, offset + done,
@@ -72,12 +72,12 @@ static int read_at(const struct disk *d, uint8_t *data, size_t len, uint64_t off
         return err;
     int fd = open(r->ciphertext, O_RDONLY | O_DIRECT | O_CLOEXEC);
     if (fd < 0) {
-        because(why, "cannot open %s: %s", r->ciphertext, strerror(errno));
+        why_set(why, "cannot open %s: %s", r->ciphertext, strerror(errno));
         return -EIO;
     }
     uint8_t *stored = aligned_alloc(BLOCK_SIZE, len);
     if (!stored)
-        error_out_of_memory();
+        must_fail();
     err = read_from(d, fd, stored, len, r->header_bytes + offset, why);
     for (size_t at = 0; !err && at < len; at += BLOCK_SIZE)
         if (bytes_are_zero(stored + at, BLOCK_SIZE))
@@ -89,7 +89,7 @@ static int read_at(const struct disk *d, uint8_t *data, size_t len, uint64_t off
 
 static int cannot_write(const struct disk *d, struct why *why)
 {
-    because(why, "cannot write to %s: %s; run qbd status", d->request->device, strerror(errno));
+    why_set(why, "cannot write to %s: %s; run qbd status", d->request->device, strerror(errno));
     return -EIO;
 }
 
@@ -124,7 +124,7 @@ static int probe(struct disk *d, struct why *why)
     blkid_free_probe(p);
     if (found || rc == 1)
         return 0;
-    because(why,
+    why_set(why,
             "cannot read the signatures of %s; it is not formatted while its contents are "
             "unknown. Run qbd status",
             d->request->device);
@@ -136,7 +136,7 @@ static int examine(struct disk *d, struct why *why)
     uint8_t first[BLOCK_SIZE], late[BLOCK_SIZE];
     off_t size = lseek(d->fd, 0, SEEK_END);
     if (size < (off_t)(2 * MARKER_DISTANCE_BYTES) || size % BLOCK_SIZE != 0) {
-        because(why, "%s has %lld bytes, which does not suit a file system", d->request->device,
+        why_set(why, "%s has %lld bytes, which does not suit a file system", d->request->device,
                 (long long)size);
         return -EMEDIUMTYPE;
     }
@@ -161,10 +161,10 @@ static int open_disk(struct disk *d, struct why *why)
     if (d->fd >= 0)
         return examine(d, why);
     if (errno == EBUSY) {
-        because(why, "%s is in use by another mount or program; see lsblk on the node", r->device);
+        why_set(why, "%s is in use by another mount or program; see lsblk on the node", r->device);
         return -EBUSY;
     }
-    because(why, "cannot open %s: %s", r->device, strerror(errno));
+    why_set(why, "cannot open %s: %s", r->device, strerror(errno));
     return -EIO;
 }
 
@@ -178,7 +178,7 @@ static int clear_run(const struct disk *d, uint64_t offset, uint32_t n_blocks, u
         if (bytes_are_zero(data, BLOCK_SIZE) || (d->is_half_made && offset == d->marker_offset))
             continue;
         if (!d->is_half_made) {
-            because(why,
+            why_set(why,
                     "%s holds data in the block at byte %" PRIu64 ", but no known file "
                     "system, so it is not formatted; repair the file system, or use a new volume",
                     d->request->device, offset);
@@ -212,7 +212,7 @@ static int clear_region(const struct disk *d, uint64_t region, uint8_t *data, st
 /* Succeeds only if the whole device is zero. It makes that true for a half-made file system. */
 static int clear(const struct disk *d, struct why *why)
 {
-    uint8_t *data = calloc_must(RUN_BLOCKS, BLOCK_SIZE);
+    uint8_t *data = must_calloc(RUN_BLOCKS, BLOCK_SIZE);
     int err = 0;
     uint64_t start = d->request->header_bytes, end = start + d->size_bytes;
     for (uint64_t region = start / MAP_BYTES; !err && region * MAP_BYTES < end; region++)
@@ -238,7 +238,7 @@ static int run_mkfs(const struct format_request *r, struct why *why)
 static int create(struct disk *d, struct why *why)
 {
     if (d->request->read_only) {
-        because(why, "%s has no file system, and a read-only volume is not formatted",
+        why_set(why, "%s has no file system, and a read-only volume is not formatted",
                 d->request->device);
         return -EMEDIUMTYPE;
     }
@@ -261,18 +261,18 @@ static int accept_file_system(const struct disk *d, const char **ret_type, struc
     const struct format_request *r = d->request;
     const char *type = strcmp(d->signature, "xfs") == 0 ? "xfs" : "ext4";
     if (d->is_half_made || !d->signature[0]) {
-        because(why, "mkfs has left no complete file system on %s", r->device);
+        why_set(why, "mkfs has left no complete file system on %s", r->device);
         return -EIO;
     }
     if (strcmp(d->signature, "crypto_LUKS") == 0) {
-        because(why,
+        why_set(why,
                 "%s is encrypted, so it is neither mounted nor formatted; use a StorageClass with "
                 "encrypted: \"true\" and the volume's key",
                 r->device);
         return -EMEDIUMTYPE;
     }
     if (strcmp(d->signature, type) != 0 || (r->type[0] && strcmp(r->type, type) != 0)) {
-        because(why,
+        why_set(why,
                 "%s holds %s and not %s, so it is neither mounted nor formatted; change the "
                 "volume's fsType or volumeMode",
                 r->device, d->signature, r->type[0] ? r->type : "ext4 or xfs");

@@ -11,8 +11,8 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "base/io/error.h"
 #include "base/util/file.h"
+#include "base/util/must.h"
 #include "tools/qbd/device/mapping.h"
 
 /* A call for statistics keeps a mount busy for a moment. */
@@ -47,11 +47,11 @@ int mounts_read(struct mounts *ret, struct why *why)
 {
     struct mounts m = {.table = mnt_new_table_from_file("/proc/self/mountinfo")};
     if (!m.table)
-        return because(why, "cannot read /proc/self/mountinfo: %s", strerror(errno));
+        return why_set(why, "cannot read /proc/self/mountinfo: %s", strerror(errno));
     struct libmnt_iter *iterator = mnt_new_iter(MNT_ITER_FORWARD);
     if (!iterator)
-        error_out_of_memory();
-    m.all = calloc_must((size_t)mnt_table_get_nents(m.table), sizeof *m.all);
+        must_fail();
+    m.all = must_calloc((size_t)mnt_table_get_nents(m.table), sizeof *m.all);
     for (struct libmnt_fs *fs; mnt_table_next_fs(m.table, iterator, &fs) == 0;)
         m.all[m.n++] = entry_of(fs);
     mnt_free_iter(iterator);
@@ -132,7 +132,7 @@ int mounts_parse_options(char *const *options, size_t n, struct mount_options *r
         err = mnt_optstr_get_flags(generic, &o.flags, mnt_get_builtin_optmap(MNT_LINUX_MAP));
     if (err || (o.flags & refused) ||
         snprintf(o.data, sizeof o.data, "%s", data ? data : "") >= (int)sizeof o.data)
-        err = because(why, "mount_flags are malformed or too long, or ask for a bind, a move, a "
+        err = why_set(why, "mount_flags are malformed or too long, or ask for a bind, a move, a "
                            "remount or a propagation; correct the mountOptions");
     o.read_only = o.flags & MS_RDONLY;
     if (!err)
@@ -150,7 +150,7 @@ int mounts_mount(const char *device, const char *path, const char *type, const c
     snprintf(data, sizeof data, "%s%s", needed, o->data);
     if (mount(device, path, type, o->flags | (o->read_only ? MS_RDONLY : 0), data) == 0)
         return 0;
-    return because(why, "cannot mount %s from %s: %s; %s", type, device, strerror(errno),
+    return why_set(why, "cannot mount %s from %s: %s; %s", type, device, strerror(errno),
                    errno == ENODEV ? "load the file system's kernel module on the node"
                                    : "check the mountOptions, and see dmesg on the node");
 }
@@ -163,7 +163,7 @@ int mounts_bind(const char *from, const char *to, bool read_only, struct why *wh
     FILE_FD tree = open_tree(AT_FDCWD, from, OPEN_TREE_CLONE | OPEN_TREE_CLOEXEC);
     if (tree < 0 || mount_setattr(tree, "", AT_EMPTY_PATH, &attributes, sizeof attributes) < 0 ||
         move_mount(tree, "", AT_FDCWD, to, MOVE_MOUNT_F_EMPTY_PATH) < 0)
-        return because(why, "cannot bind %s to %s: %s", from, to, strerror(errno));
+        return why_set(why, "cannot bind %s to %s: %s", from, to, strerror(errno));
     return 0;
 }
 
@@ -181,7 +181,7 @@ int mounts_unmount(const char *path, uint32_t index, struct why *why)
         if (umount2(path, UMOUNT_NOFOLLOW) == 0)
             continue;
         if (errno != EBUSY || tries >= UNMOUNT_TRIES)
-            return because(why, "cannot unmount %s: %s", path, strerror(errno));
-        sleep_ms(UNMOUNT_PAUSE_MS);
+            return why_set(why, "cannot unmount %s: %s", path, strerror(errno));
+        clock_sleep_ms(UNMOUNT_PAUSE_MS);
     }
 }

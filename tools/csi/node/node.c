@@ -10,7 +10,7 @@
 #include <stdlib.h>
 #include <sys/statvfs.h>
 
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "tools/qbd/device/device_service.h"
 #include "tools/csi/node/filesystem.h"
 
@@ -193,16 +193,16 @@ static int get_stats(struct grpc_call *call, const Csi__V1__NodeGetVolumeStatsRe
 
 static int await_size(const struct node_volume *v, uint64_t required_bytes)
 {
-    uint64_t volume_bytes, until_ms = now_ms() + GROWTH_MS;
+    uint64_t volume_bytes, until_ms = clock_now_ms() + GROWTH_MS;
     /* The LUKS header may or may not count as a part of the required size. */
     if (v->attachment.is_encrypted) {
         if (device_ask_size(v->devices, v->id, &volume_bytes) != 1)
             return node_fail(v, GRPC_UNAVAILABLE, "no manager reports its size; run qbd status");
         required_bytes = max_u64(required_bytes, volume_bytes);
     }
-    while (now_ms() < until_ms && !grpc_is_cancelled(v->call) &&
+    while (clock_now_ms() < until_ms && !grpc_is_cancelled(v->call) &&
            nbd_device_size_bytes(v->attachment.index) < required_bytes)
-        sleep_ms(GROWTH_POLL_MS);
+        clock_sleep_ms(GROWTH_POLL_MS);
     if (nbd_device_size_bytes(v->attachment.index) >= required_bytes)
         return 0;
     if (device_ask_size(v->devices, v->id, &volume_bytes) == 1 && volume_bytes < required_bytes)

@@ -8,7 +8,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "base/util/log.h"
+#include "base/log/log.h"
 
 struct target {
     char path[PATH_MAX];

@@ -11,7 +11,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "tools/qbd/attach/luks.h"
 #include "tools/csi/node/filesystem.h"
 #include "tools/csi/node/format.h"

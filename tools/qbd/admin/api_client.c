@@ -101,7 +101,7 @@ static bool transfer(struct api_client *c, struct exchange *x, struct why *why)
     if (result == CURLE_OK)
         curl_easy_getinfo(curl, CURLINFO_RESPONSE_CODE, &c->status);
     else if (has_credentials)
-        because(
+        why_set(
             why, "the manager at %s does not answer: %s", c->manager,
             result == CURLE_SSL_PINNEDPUBKEYNOTMATCH
                 ? "the server there does not have the key of a known manager, so nothing was sent"
@@ -148,7 +148,7 @@ static bool ask(struct api_client *c, struct exchange *x, struct why *why)
             why_append(why, "the outcome is unknown");
         return unknown;
     }
-    json_auto_t *json = json_printable(json_loadb(x->text, x->len, 0, NULL));
+    json_auto_t *json = printable_json(json_loadb(x->text, x->len, 0, NULL));
     const char *code = "invalid", *message = "the manager's reply is not valid";
     if (c->status / 100 == 2)
         x->reply = json ? json_incref(json) : json_stringn(x->text, x->len);
@@ -192,17 +192,18 @@ json_t *api_client_call(struct api_client *c, const char *method, const char *pa
     json_decref(body);
     c->status = 0;
     TEXT_SET(c->code, "no_leader");
-    because(why, "this host knows no manager");
+    why_set(why, "this host knows no manager");
     bool announces = c->command;
-    for (uint64_t began = now_ms(); !ask_all(c, &x, why) && now_ms() < began + c->wait_ms;) {
-        if (announces && now_ms() >= began + ANNOUNCE_MS) {
+    for (uint64_t began = clock_now_ms();
+         !ask_all(c, &x, why) && clock_now_ms() < began + c->wait_ms;) {
+        if (announces && clock_now_ms() >= began + ANNOUNCE_MS) {
             fprintf(stderr,
                     "%s: waiting up to %u s for a leading manager; qbd status works without one\n",
                     c->command, c->wait_ms / 1000);
             announces = false;
         }
-        x.extra_ms = (long)(now_ms() - began) / 2;
-        sleep_ms(RETRY_MS);
+        x.extra_ms = (long)(clock_now_ms() - began) / 2;
+        clock_sleep_ms(RETRY_MS);
     }
     free(x.body);
     free(x.text);

@@ -6,7 +6,7 @@
 #include <jansson.h>
 
 #include "base/rpc/book.h"
-#include "tools/qbd/common/cli.h"
+#include "tools/qbd/common/command.h"
 
 #define API_CLIENT_WAIT_MS 15000u
 #define API_PATH_BYTES 1024 /* With the query. A manager accepts no longer one. */

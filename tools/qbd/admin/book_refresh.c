@@ -6,10 +6,10 @@
 #include <pthread.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/rpc/book_json.h"
 #include "base/rpc/principal.h"
 #include "base/discovery/round.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "tools/qbd/admin/api_client.h"
 #include "tools/qbd/admin/client.h"
@@ -93,7 +93,7 @@ static int ask_any_manager(struct book *book, const char *tls_dir, struct why *w
     if (!reply)
         return -1;
     const char *wrong = book_merge_json(book, reply);
-    return wrong ? because(why, "the manager has sent an invalid address book: %s", wrong) : 0;
+    return wrong ? why_set(why, "the manager has sent an invalid address book: %s", wrong) : 0;
 }
 
 int book_refresh(struct book *book, const struct book *hints, const char *tls_dir, struct why *why)
@@ -103,7 +103,7 @@ int book_refresh(struct book *book, const struct book *hints, const char *tls_di
     if (round.n_hosts == 0)
         return ask_any_manager(book, tls_dir, why);
     curl_easy_cleanup(curl_easy_init()); /* This initializes libcurl before the threads start. */
-    struct question *all = calloc_must(round.n_hosts, sizeof *all);
+    struct question *all = must_calloc(round.n_hosts, sizeof *all);
     for (uint32_t i = 0; i < round.n_hosts; i++)
         all[i] = (struct question){.host = &round.host[i],
                                    .book = book,
@@ -115,7 +115,7 @@ int book_refresh(struct book *book, const struct book *hints, const char *tls_di
     int err =
         round_decide(&round, book, 0, false, &cause)
             ? 0
-            : because(why,
+            : why_set(why,
                       "this host cannot confirm its address book with the managers, because %s",
                       cause.text);
     for (uint32_t i = 0; err && i < round.n_hosts; i++) {
@@ -143,7 +143,7 @@ static struct book *read_book_of(const struct node *daemon, const struct book *k
         return NULL;
     struct book *book = book_new(book_cluster(keys));
     bool more = true;
-    client.until_ms = now_ms() + ANSWER_MS;
+    client.until_ms = clock_now_ms() + ANSWER_MS;
     while (more && request.first < BOOK_NODES_MAX &&
            client_continue(&client, &m, MSG_BOOK_REPLY, &reply, why) == 0) {
         for (uint32_t i = 0; i < reply.u.book_reply->n; i++)
@@ -162,12 +162,13 @@ static void *ask_daemons_for_book(void *user)
     struct question *q = user;
     struct book *keys = book_new(book_cluster(q->book));
     struct node n;
-    uint64_t until_ms = now_ms() + ROUND_LIMIT_MS;
+    uint64_t until_ms = clock_now_ms() + ROUND_LIMIT_MS;
     struct cluster_settings settings = book_settings(q->book);
     book_merge_settings(keys, &settings);
     if (book_find(q->book, &q->host->key, &n))
         book_merge(keys, &n);
-    for (uint32_t i = 0; !q->host->answer && now_ms() < until_ms && book_get(q->book, i, &n); i++)
+    for (uint32_t i = 0; !q->host->answer && clock_now_ms() < until_ms && book_get(q->book, i, &n);
+         i++)
         if (!node_is_principal(&n) && !(n.flags & NODE_REMOVED) &&
             strcmp(n.host, q->host->name) == 0)
             q->host->answer = read_book_of(&n, keys, &q->why);
@@ -182,7 +183,7 @@ int book_refresh_from_hosts(struct book *book, const char *own_host, bool waives
     struct why cause;
     if (round.n_hosts == 0)
         return 0;
-    struct question *all = calloc_must(round.n_hosts, sizeof *all);
+    struct question *all = must_calloc(round.n_hosts, sizeof *all);
     for (uint32_t i = 0; i < round.n_hosts; i++) {
         all[i] = (struct question){.host = &round.host[i], .book = book};
         start_question(&all[i], ask_daemons_for_book);
@@ -193,5 +194,5 @@ int book_refresh_from_hosts(struct book *book, const char *own_host, bool waives
     round_end(&round);
     return is_confirmed
                ? 0
-               : because(why, "this host cannot confirm its address book, because %s", cause.text);
+               : why_set(why, "this host cannot confirm its address book, because %s", cause.text);
 }

@@ -9,11 +9,11 @@
 
 #include "base/rpc/hello.h"
 #include "base/rpc/principal.h"
-#include "base/util/log.h"
 #include "base/tls/tls.h"
 #include "base/proto/nbd.h"
 #include "base/proto/report.h"
 #include "base/proto/wire.h"
+#include "base/util/uuid.h"
 #include "tools/qbd/admin/printable.h"
 
 #include <errno.h>
@@ -29,7 +29,7 @@ static int client_send(struct client *c, const struct msg *m, struct why *why)
 {
     uint8_t *frame = malloc(sizeof(struct wire_header) + WIRE_BODY_MAX);
     if (!frame)
-        return because(why, "out of memory");
+        return why_set(why, "out of memory");
     size_t len = wire_encode(m, 0, frame);
     int err = stream_send(&c->stream, frame, len, c->until_ms, why);
     free(frame);
@@ -46,14 +46,14 @@ static int client_recv(struct client *c, struct msg *ret, struct why *why)
     if (!wrong && h.payload_len)
         wrong = "unexpected payload";
     if (wrong)
-        return because(why, "invalid reply: %s", wrong);
+        return why_set(why, "invalid reply: %s", wrong);
     if (stream_recv(&c->stream, c->body, h.body_len, c->until_ms, why) < 0)
         return -1;
     wrong = wire_decode(c->arena, &h, c->body, ret);
     if (wrong)
-        return because(why, "invalid reply: %s", wrong);
+        return why_set(why, "invalid reply: %s", wrong);
     if (ret->type == MSG_REFUSED)
-        return because(why, "refused: %.255s", ret->u.refused.reason);
+        return why_set(why, "refused: %.255s", ret->u.refused.reason);
     return 0;
 }
 
@@ -69,18 +69,18 @@ int client_greet(struct client *c, const char *address, const struct book *book,
     c->arena = arena_new(CLIENT_ARENA_BYTES);
     c->body = malloc(WIRE_BODY_MAX);
     struct uuid self;
-    random_uuid(&self);
+    command_random_uuid(&self);
     struct msg hello = hello_make(book, ROLE_TOOL, &self, "qbd"), answer;
-    int err = c->arena && c->body ? client_send(c, &hello, why) : because(why, "out of memory");
+    int err = c->arena && c->body ? client_send(c, &hello, why) : why_set(why, "out of memory");
     if (!err)
         err = client_recv(c, &answer, why);
     if (!err && answer.type != MSG_HELLO)
-        err = because(why, "the daemon did not reply with HELLO");
+        err = why_set(why, "the daemon did not reply with HELLO");
     const char *wrong = err ? NULL : hello_check(book, &who, &answer);
     if (wrong)
-        err = because(why, "cannot use the daemon at %s: %s", address, wrong);
+        err = why_set(why, "cannot use the daemon at %s: %s", address, wrong);
     if (!err && !uuid_is_zero(target) && !uuid_equal(&answer.u.hello.identity, target))
-        err = because(why,
+        err = why_set(why,
                       "the disk at %s is not the disk that the address book names (found %.63s, "
                       "identity %s)",
                       address, answer.u.hello.name, uuid_format(&answer.u.hello.identity, id));
@@ -93,7 +93,7 @@ int client_open(struct client *c, const char *address, const struct book *book,
                 const struct uuid *target, unsigned timeout_ms, struct why *why)
 {
     *c = (struct client){
-        .target = *target, .timeout_ms = timeout_ms, .until_ms = now_ms() + timeout_ms};
+        .target = *target, .timeout_ms = timeout_ms, .until_ms = clock_now_ms() + timeout_ms};
     if (stream_open(&c->stream, address, c->until_ms, why) < 0)
         return -1;
     return client_greet(c, address, book, why);
@@ -114,7 +114,7 @@ int client_continue(struct client *c, const struct msg *m, enum msg_type answer,
 int client_call(struct client *c, const struct msg *m, enum msg_type answer, struct msg *ret,
                 struct why *why)
 {
-    c->until_ms = now_ms() + c->timeout_ms;
+    c->until_ms = clock_now_ms() + c->timeout_ms;
     return client_continue(c, m, answer, ret, why);
 }
 
@@ -132,10 +132,10 @@ json_t *client_ask_status(struct client *c, uint64_t group, struct why *why)
     json_t *status = NULL;
     if (client_continue(c, &m, MSG_STATUS_REPLY, &answer, why) == 0) {
         json_error_t e;
-        status = json_printable(
+        status = printable_json(
             json_loadb(answer.u.status_reply.json, answer.u.status_reply.len, 0, &e));
         if (!json_is_object(status)) {
-            because(why, "its status is invalid: %s", status ? "not a JSON object" : e.text);
+            why_set(why, "its status is invalid: %s", status ? "not a JSON object" : e.text);
             json_decref(status);
             status = NULL;
         }
@@ -209,7 +209,7 @@ static int take_ack(struct stream *s, uint64_t until_ms, struct nbd_export *ret,
             return -1;
         uint32_t type = be32toh(r.type), len = be32toh(r.length);
         if (be64toh(r.magic) != NBD_REPLY_MAGIC || len >= sizeof text)
-            return because(why, "the NBD server's reply is malformed");
+            return why_set(why, "the NBD server's reply is malformed");
         if (stream_recv(s, text, len, until_ms, why) < 0)
             return -1;
         text[len] = '\0';
@@ -218,9 +218,9 @@ static int take_ack(struct stream *s, uint64_t until_ms, struct nbd_export *ret,
         if (type == NBD_REP_ACK)
             return 0;
         if (type & NBD_REP_ERR(0) && len)
-            return because(why, "%s", text);
+            return why_set(why, "%s", text);
         if (type & NBD_REP_ERR(0))
-            return because(why, "the NBD server refused access to the volume (error 0x%x)", type);
+            return why_set(why, "the NBD server refused access to the volume (error 0x%x)", type);
     }
 }
 
@@ -232,7 +232,7 @@ static int nbd_begin(struct stream *s, uint64_t until_ms, struct why *why)
     if (be64toh(greeting.magic) != NBD_MAGIC ||
         be64toh(greeting.option_magic) != NBD_OPTION_MAGIC ||
         !(be16toh(greeting.flags) & NBD_FLAG_FIXED_NEWSTYLE))
-        return because(
+        return why_set(
             why, "the server does not use the NBD fixed newstyle handshake; check the address");
     /* NO_ZEROES is not needed, because the reply to NBD_OPT_GO is never padded. */
     uint32_t client_flags = htobe32(NBD_FLAG_FIXED_NEWSTYLE);
@@ -270,7 +270,7 @@ static int nbd_go(struct stream *s, uint32_t option, uint16_t info, const char *
     if (nbd_agree(s, option, go, (uint32_t)(p - go), until_ms, &told, why) < 0)
         return -1;
     if (told.size_bytes == 0)
-        return because(why, "the NBD server did not report the volume's size");
+        return why_set(why, "the NBD server did not report the volume's size");
     *ret = told;
     return 0;
 }
@@ -279,7 +279,7 @@ static int nbd_go(struct stream *s, uint32_t option, uint16_t info, const char *
 static int nbd_connect(struct stream *s, const char *address, const char *volume, bool secure,
                        unsigned timeout_ms, struct nbd_export *ret, struct why *why)
 {
-    uint64_t until_ms = now_ms() + timeout_ms;
+    uint64_t until_ms = clock_now_ms() + timeout_ms;
     if (stream_open(s, address, until_ms, why) < 0)
         return -1;
     int err = nbd_begin(s, until_ms, why);
@@ -310,7 +310,7 @@ char *client_nbd_fetch_certificate(struct stream *s, const struct book *book, ui
         tls_is_cluster_host(&who) ? principal_check(book, &who) : "it is no storage host";
     char *text = wrong ? NULL : stream_peer_certificate(s);
     if (!text)
-        because(why, "the server at its address is refused: %s", wrong ? wrong : "out of memory");
+        why_set(why, "the server at its address is refused: %s", wrong ? wrong : "out of memory");
     return text;
 }
 
@@ -329,7 +329,8 @@ int client_nbd_ask(struct stream *s, const char *address, unsigned timeout_ms,
                    struct nbd_export *ret, struct why *why)
 {
     if (s->fd >= 0 || nbd_connect(s, address, NULL, false, timeout_ms, ret, why) == 0) {
-        if (nbd_go(s, NBD_OPT_INFO, NBD_INFO_QBD_LIMIT, "", now_ms() + timeout_ms, ret, why) == 0)
+        if (nbd_go(s, NBD_OPT_INFO, NBD_INFO_QBD_LIMIT, "", clock_now_ms() + timeout_ms, ret,
+                   why) == 0)
             return 0;
         stream_close(s);
     }
@@ -343,7 +344,7 @@ int client_nbd_ask_name(const char *address, unsigned timeout_ms, struct nbd_exp
     struct stream s;
     if (nbd_connect(&s, address, NULL, false, timeout_ms, ret, why) < 0)
         return -1;
-    int err = nbd_go(&s, NBD_OPT_INFO, NBD_INFO_NAME, "", now_ms() + timeout_ms, ret, why);
+    int err = nbd_go(&s, NBD_OPT_INFO, NBD_INFO_NAME, "", clock_now_ms() + timeout_ms, ret, why);
     stream_close(&s);
     return err;
 }
@@ -370,7 +371,7 @@ int client_nbd_probe(const char *address, const char *volume, unsigned timeout_m
     if (nbd_connect(&s, address, volume, true, timeout_ms, &ignored, why) < 0)
         return -1;
     struct nbd_request_header request = disconnect_request();
-    (void)!stream_send(&s, &request, sizeof request, now_ms() + timeout_ms, &unsaid);
+    (void)!stream_send(&s, &request, sizeof request, clock_now_ms() + timeout_ms, &unsaid);
     stream_close(&s);
     return 0;
 }

@@ -23,8 +23,8 @@ struct client {
     struct uuid target;
     unsigned timeout_ms;
     /*
-     * The deadline of the current operation, on the clock of now_ms(). A daemon cannot extend it by
-     * sending its reply slowly.
+     * The deadline of the current operation, on the clock of clock_now_ms(). A daemon cannot extend
+     * it by sending its reply slowly.
      */
     uint64_t until_ms;
 };

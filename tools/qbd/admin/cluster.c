@@ -12,10 +12,10 @@
 
 #include "base/daemon/minority.h"
 #include "base/daemon/node_dir.h"
-#include "base/io/error.h"
 #include "base/util/json.h"
-#include "base/util/log.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
+#include "base/util/uuid.h"
 #include "tools/qbd/admin/book_refresh.h"
 #include "tools/qbd/common/outcome.h"
 
@@ -60,9 +60,9 @@ char **cluster_parse_options(struct command_line line, int argc, char **argv,
 static int no_cluster(const struct cluster_option *o, struct why *why)
 {
     if (o->local)
-        return because(why, "%s contains no local cluster; create one with qbd local start",
+        return why_set(why, "%s contains no local cluster; create one with qbd local start",
                        o->host_dir);
-    return because(why,
+    return why_set(why,
                    "this host is not in a cluster, because %s/host.json does not exist; run qbd "
                    "cluster init or qbd cluster join, or name a local cluster with --dir DIR",
                    o->host_dir);
@@ -75,7 +75,7 @@ static int check_place(const char *host_dir, const char *original, struct why *w
     if (stat(host_dir, &here) == 0 && stat(original, &there) == 0 && here.st_dev == there.st_dev &&
         here.st_ino == there.st_ino)
         return 0;
-    return because(why,
+    return why_set(why,
                    "%s was copied or moved, but a local cluster works only in its original "
                    "directory, %s",
                    host_dir, original);
@@ -87,15 +87,15 @@ static int load_host(struct cluster_handle *c, const struct cluster_option *o, s
     json_auto_t *json = NULL;
     if (!realpath(o->host_dir, c->host_dir))
         return errno == ENOENT ? no_cluster(o, why)
-                               : because(why, "cannot access %s: %s", o->host_dir, strerror(errno));
-    int load_err = json_file_load(c->host_dir, "host.json", &json, why);
+                               : why_set(why, "cannot access %s: %s", o->host_dir, strerror(errno));
+    int load_err = node_json_load(c->host_dir, "host.json", &json, why);
     if (load_err)
         return load_err == -ENOENT ? no_cluster(o, why) : -1;
     TEXT_SET(c->host, json_text_or(json, "host", ""));
     TEXT_SET(c->role, json_text_or(json, "role", ""));
     int err = check_place(c->host_dir, json_text_or(json, "directory", c->host_dir), why);
     if (!err && uuid_parse(json_text_or(json, "cluster", ""), &id) < 0)
-        err = because(why, "%s/host.json is damaged: it does not name a cluster", c->host_dir);
+        err = why_set(why, "%s/host.json is damaged: it does not name a cluster", c->host_dir);
     if (!err)
         c->book = book_new(&id);
     return err;
@@ -104,10 +104,10 @@ static int load_host(struct cluster_handle *c, const struct cluster_option *o, s
 int cluster_load_books(const char *host_dir, struct book *book, struct why *why)
 {
     struct why ignored;
-    bool loaded = book_load(host_dir, book, why) == 0;
+    bool loaded = node_book_load(host_dir, book, why) == 0;
     FILE_WALK w = file_walk("%s/nodes", host_dir);
     while (file_walk_next(&w))
-        loaded |= w.name[0] != '.' && book_load(w.path, book, &ignored) == 0;
+        loaded |= w.name[0] != '.' && node_book_load(w.path, book, &ignored) == 0;
     return loaded ? 0 : -1;
 }
 
@@ -144,7 +144,7 @@ void cluster_refresh(struct cluster_handle *c)
     /* The daemons of a storage host believe this file. They may accept a book only after half of
      * the hosts have answered (R4), and the managers may be fewer than that. */
     if (strcmp(c->role, "client") == 0 && book_digest(c->book) != before)
-        (void)!book_save(c->host_dir, c->book, &ignored);
+        (void)!node_book_save(c->host_dir, c->book, &ignored);
 }
 
 /* The book may lack the removal of a manager's host. A daemon that serves proves nothing, because
@@ -206,7 +206,7 @@ static void note_group(struct search *s, const struct found_group *g)
     while (i < s->n_found && s->found[i].group != g->group)
         i++;
     if (i == s->n_found)
-        s->found = realloc_must(s->found, ++s->n_found * sizeof *g);
+        s->found = must_realloc(s->found, ++s->n_found * sizeof *g);
     else if (!membership_is_later(&g->membership, &s->found[i].membership))
         return;
     s->found[i] = *g;
@@ -239,7 +239,7 @@ static void *ask_disks(void *user)
         int err = ask_disk(s, &disk, &why);
         pthread_mutex_lock(&s->lock);
         if (err && s->n_silent++ == 0)
-            because(&s->silence, "%s: %s", disk.name, why.text);
+            why_set(&s->silence, "%s: %s", disk.name, why.text);
     }
     pthread_mutex_unlock(&s->lock);
     return NULL;
@@ -266,12 +266,12 @@ int cluster_find_volume(const struct cluster_handle *c, const char *name, struct
     if (n_live == 1)
         *ret = s.found[0];
     else if (n_live > 1)
-        because(why, "%u volumes claim the name %s; run qbd status%s", n_live, name, c->option);
+        why_set(why, "%u volumes claim the name %s; run qbd status%s", n_live, name, c->option);
     else if (s.n_silent)
-        because(why, "cannot find the volume %s, and %u of the disks did not answer (%s)", name,
+        why_set(why, "cannot find the volume %s, and %u of the disks did not answer (%s)", name,
                 s.n_silent, s.silence.text);
     else
-        because(why, "there is no volume %s; qbd volume list%s lists the volumes", name, c->option);
+        why_set(why, "there is no volume %s; qbd volume list%s lists the volumes", name, c->option);
     free(s.found);
     return n_live == 1 ? 0 : -1;
 }

@@ -10,7 +10,7 @@
 #include "base/tls/pki.h"
 #include "base/tls/pki_dir.h"
 #include "base/util/text.h"
-#include "tools/qbd/common/cli.h"
+#include "tools/qbd/common/command.h"
 
 const char *pinned_tls_open(struct pinned_tls *p, const char *dir, const char *server,
                             struct why *why)
@@ -23,7 +23,7 @@ const char *pinned_tls_open(struct pinned_tls *p, const char *dir, const char *s
     if (access("/dev/shm", W_OK) < 0)
         TEXT_SET(p->temporary, "/tmp/qbd-XXXXXX");
     if (!mkdtemp(p->temporary)) {
-        because(why, "cannot create the directory %s: %s", p->temporary, error_text(-errno));
+        why_set(why, "cannot create the directory %s: %s", p->temporary, error_text(-errno));
         return NULL;
     }
     for (size_t i = 0; i < ARRAY_LEN(names); i++) {
@@ -32,7 +32,7 @@ const char *pinned_tls_open(struct pinned_tls *p, const char *dir, const char *s
         snprintf(link, sizeof link, "%s/%s.pem", p->temporary, names[i]);
         p->pin[p->n_pins++] = file_pin(path.s);
         if (p->pin[i].fd < 0 ? errno != ENOENT : symlink(p->pin[i].path, link) < 0) {
-            because(why, "cannot use %s: %s", path.s, error_text(-errno));
+            why_set(why, "cannot use %s: %s", path.s, error_text(-errno));
             return NULL;
         }
     }
@@ -42,7 +42,7 @@ const char *pinned_tls_open(struct pinned_tls *p, const char *dir, const char *s
 void pinned_tls_close(struct pinned_tls *p)
 {
     if (p->n_pins)
-        (void)!file_remove_tree(p->temporary);
+        (void)!command_remove_tree(p->temporary);
     while (p->n_pins)
         file_unpin(&p->pin[--p->n_pins]);
 }

@@ -6,7 +6,7 @@
 #include <time.h>
 
 #include "base/util/json.h"
-#include "base/util/log.h"
+#include "base/util/uuid.h"
 #include "tools/qbd/admin/client.h"
 #include "tools/qbd/admin/recovery_parts.h"
 #include "tools/qbd/common/outcome.h"
@@ -47,7 +47,7 @@ static json_t *ask_member(const struct recovery *r, const struct inventory_membe
             member = json_incref(each);
     json_decref(status);
     if (!member)
-        because(why, "cannot ask %s about %s: %s", disk->name, r->name.s, cause.text);
+        why_set(why, "cannot ask %s about %s: %s", disk->name, r->name.s, cause.text);
     return member;
 }
 
@@ -92,7 +92,7 @@ static int check_no_resync(const struct recovery *r, struct why *why)
     for (const struct inventory_member *m = r->group ? r->group->members : NULL; m; m = m->next)
         if (inventory_member_works(m) && !has_all_data(m) && has_working_witness(r) &&
             membership_stores_data(&r->group->membership, &m->row.identity))
-            return because(why,
+            return why_set(why,
                            "%s is fetching the newer writes of %s from the witness; wait for that, "
                            "because it loses nothing. If qbd status says that it cannot finish, "
                            "stop the disk of the witness and run this command again",
@@ -129,20 +129,20 @@ static int check_need(const struct recovery *r, struct why *why)
     if (!membership_has_quorum(m, working) || change_is_stuck(r))
         return 0;
     if (m->n_voters == 1 && uuid_equal(&m->voter[0], &r->survivor->row.identity))
-        return because(why, "%s is the only voter of %s, so there is nothing to recover", from,
+        return why_set(why, "%s is the only voter of %s, so there is nothing to recover", from,
                        r->name.s);
     if (r->survivor->row.flags & MEMBER_DIVERGED)
-        return because(
+        return why_set(
             why,
             "%s has diverged, and the other replicas still serve %s. To keep the data of %s and "
             "discard theirs, stop them and the front ends, and run this command again",
             from, r->name.s, from);
     if (has_working_witness(r))
-        return because(why,
+        return why_set(why,
                        "a copy of %s and its witness answer; they are a majority and have all "
                        "acknowledged writes, so no recovery is needed",
                        r->name.s);
-    return because(why,
+    return why_set(why,
                    "%u of the %u voters of %s answer and have all data; they are a majority, so no "
                    "recovery is needed",
                    working, m->n_voters, r->name.s);
@@ -182,7 +182,7 @@ static int check_rival(const struct recovery *r, json_t *own, const struct inven
     if (!better)
         return 0;
     if (has_all_data(other) && membership_lists(&r->group->membership, &other->row.identity))
-        return because(why,
+        return why_set(why,
                        "%s has also survived and has a more recent log of %s (it ends at slot "
                        "%llu; the log of %s ends at slot %llu and is shorter or from an older "
                        "session); recover from that disk instead",
@@ -204,10 +204,10 @@ static int check_incomplete(const struct recovery *r, json_t *stale, struct why 
     json_t *chunks = json_object_get(stale, "chunks");
     for (const struct inventory_member *m = r->group->members; m; m = m->next)
         if (can_survive(m))
-            return because(why, "%s does not have all data of %s; recover from %s instead", disk,
+            return why_set(why, "%s does not have all data of %s; recover from %s instead", disk,
                            r->name.s, m->disk->node.name);
     if (!stale)
-        return because(why,
+        return why_set(why,
                        "%s has not said which data of %s it lacks; upgrade qbd on its host if it "
                        "runs version 0.2, and run this command again",
                        disk, r->name.s);
@@ -218,7 +218,7 @@ static int check_incomplete(const struct recovery *r, json_t *stale, struct why 
         return 0;
     }
     if (label->flags & LABEL_CATALOG)
-        return because(why,
+        return why_set(why,
                        "%s has only a part of the catalog; recover from another disk, or run "
                        "qbd cluster rebuild-catalog",
                        disk);
@@ -233,7 +233,7 @@ static int check_incomplete(const struct recovery *r, json_t *stale, struct why 
                r->name.s, json_text_or(stale, "first_snapshot", ""));
     if (r->request->zeroes_lost)
         return 0;
-    return because(why,
+    return why_set(why,
                    "no disk that answers has all data of %s; start its other disks, or give up "
                    "the listed ranges with --volume %s --zero-lost",
                    r->name.s, lead.label.name);
@@ -244,12 +244,12 @@ static int check_survivor(const struct recovery *r, struct why *why)
     if (check_no_resync(r, why) < 0)
         return -1;
     if (member_is_witness(&r->survivor->row.identity) && !has_all_data(r->survivor))
-        return because(why,
+        return why_set(why,
                        "%s has only the witness of %s, which is no copy of the data; start a disk "
                        "with a copy and recover from that, or restore a backup",
                        r->survivor->disk->node.name, r->name.s);
     if (!has_some_data(r->survivor))
-        return because(why, "%s has no data of %s yet; recover from another disk",
+        return why_set(why, "%s has no data of %s yet; recover from another disk",
                        r->survivor->disk->node.name, r->name.s);
     json_t *own = ask_member(r, r->survivor, why);
     int err = own ? 0 : -1;
@@ -275,7 +275,7 @@ static int give_up(const struct recovery *r, const struct uuid *member, struct w
     for (unsigned i = 0; i < r->request->n_retired; i++)
         known |= uuid_same_disk(&r->request->retired[i], member);
     if (!known)
-        return because(why,
+        return why_set(why,
                        "this host's address book lacks the disk of member %s of %s, which may "
                        "still be intact; run this command on a host with a running daemon. If that "
                        "disk is permanently lost, add --retired %s",
@@ -319,7 +319,8 @@ static int describe(const struct recovery *r, struct why *why)
 
 static int wait_until_durable(const struct recovery *r, uint32_t recoveries, struct why *why)
 {
-    for (uint64_t until = now_ms() + ANSWER_TIMEOUT_MS; now_ms() < until; sleep_ms(POLL_MS)) {
+    for (uint64_t until = clock_now_ms() + ANSWER_TIMEOUT_MS; clock_now_ms() < until;
+         clock_sleep_ms(POLL_MS)) {
         json_t *m = ask_member(r, r->survivor, why);
         if (!m)
             return -1;
@@ -332,7 +333,7 @@ static int wait_until_durable(const struct recovery *r, uint32_t recoveries, str
         if (durable)
             return 0;
     }
-    return because(why, "it has not become durable in time");
+    return why_set(why, "it has not become durable in time");
 }
 
 /* A disk that does not answer may have been recovered too. With equal counts, the manager would
@@ -353,23 +354,23 @@ static int perform(const struct recovery *r, struct why *why)
     struct client c;
     struct why cause;
     int err;
-    random_uuid(&m.ballot.proposer);
+    command_random_uuid(&m.ballot.proposer);
     if (client_open(&c, disk->address, r->inv->book, &disk->identity, ANSWER_TIMEOUT_MS, &cause) <
         0)
-        return because(why, "%s cannot recover %s: %s; nothing was changed", disk->name, r->name.s,
+        return why_set(why, "%s cannot recover %s: %s; nothing was changed", disk->name, r->name.s,
                        cause.text);
     outcome_if_interrupted("%s", outcome_unknown);
     while ((err = client_call(&c, &m, MSG_DONE, &done, &cause)) == 0 && done.u.done.error &&
-           now_ms() < r->leases_end_ms)
-        sleep_ms(POLL_MS);
+           clock_now_ms() < r->leases_end_ms)
+        clock_sleep_ms(POLL_MS);
     client_close(&c);
     if (!err && done.u.done.error)
-        return because(why, "%s cannot recover %s: %s%s%s; nothing was changed", disk->name,
+        return why_set(why, "%s cannot recover %s: %s%s%s; nothing was changed", disk->name,
                        r->name.s, done.u.done.text,
                        r->survivor->row.leased ? "; the holder is " : "",
                        r->survivor->row.leased ? r->survivor->row.holder : "");
     if (err || wait_until_durable(r, m.u.recover.recoveries, &cause) < 0)
-        return because(why, "%s has not confirmed the recovery of %s: %s; %s", disk->name,
+        return why_set(why, "%s has not confirmed the recovery of %s: %s; %s", disk->name,
                        r->name.s, cause.text, outcome_unknown);
     printf("%s: recovered; %s is its only voter now, so it is lost if that disk fails\n", r->name.s,
            disk->name);
@@ -442,7 +443,7 @@ static int replace_lost(const struct recovery *r, const struct membership *lead,
     if (check_no_resync(r, why) < 0)
         return -1;
     if (!r->request->zeroes_lost)
-        return because(why,
+        return why_set(why,
                        "no disk that answers has data of part %u of %s; start its disks, or "
                        "give up its data with --volume %s --zero-lost",
                        index, name, name);
@@ -484,10 +485,10 @@ static int recover_parts(struct recovery *r, const struct membership *lead, stru
         }
     }
     if (n == 0)
-        return because(why, "all parts of %s have a majority, so no recovery is needed",
+        return why_set(why, "all parts of %s have a majority, so no recovery is needed",
                        lead->label.name);
     parts_print_outcome(r->inv, lead, source);
-    return n_failed ? because(why,
+    return n_failed ? why_set(why,
                               "%u of the %u parts of %s that lack a majority cannot be recovered, "
                               "as listed above",
                               n_failed, n, lead->label.name)
@@ -538,13 +539,13 @@ static int recover_one(struct recovery *r, struct why *why)
         if (volume == 0 || (strcmp(name, r->name.s) != 0 && strcmp(name, id) != 0))
             continue;
         if (found != 0 && found != volume)
-            return because(why,
+            return why_set(why,
                            "%s has several volumes named %s; give the id %llu or %s to --volume",
                            searched(r), name, (unsigned long long)found, id);
         found = volume;
     }
     if (found == 0)
-        return because(why, "%s has no data of %s; recover from another disk", searched(r), name);
+        return why_set(why, "%s has no data of %s; recover from another disk", searched(r), name);
     return recover_volume(r, found, why);
 }
 
@@ -567,7 +568,7 @@ static int recover_all(struct recovery *r, struct why *why)
     }
     hash_free(&done);
     if (n == 0)
-        return because(why,
+        return why_set(why,
                        "%s has no volume that lacks a majority, so there is nothing to recover",
                        searched(r));
     return n_failed
@@ -581,16 +582,16 @@ int recovery_run(const struct inventory *inv, const struct recovery_request *req
     struct recovery r = {.inv = inv,
                          .request = request,
                          .leases_end_ms =
-                             now_ms() + 2 * (uint64_t)book_settings(inv->book).lease_ms};
+                             clock_now_ms() + 2 * (uint64_t)book_settings(inv->book).lease_ms};
     /* A new disk may have taken over the name of a lost one. */
     for (uint32_t i = 0; request->from && i < inv->disks.n; i++)
         if (strcmp(inv->disks.at[i]->node.name, request->from) == 0 && !(r.disk && r.disk->up))
             r.disk = inv->disks.at[i];
     if (request->from && !r.disk)
-        return because(why, "the cluster has no disk %s; qbd status lists the disks",
+        return why_set(why, "the cluster has no disk %s; qbd status lists the disks",
                        request->from);
     if (r.disk && !r.disk->up)
-        return because(why,
+        return why_set(why,
                        "%s does not answer (%s); start it, because the recovery uses its data. If "
                        "it was removed or has lost its host, run qbd disk adopt DIR",
                        request->from, r.disk->why.text);

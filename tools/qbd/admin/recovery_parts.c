@@ -124,7 +124,7 @@ static struct membership found_lead(const struct membership *lead)
 {
     struct membership m = {.size_blocks = lead->size_blocks, .label = lead->label};
     struct uuid random;
-    random_uuid(&random);
+    command_random_uuid(&random);
     memcpy(&m.label.token, random.b, sizeof m.label.token);
     m.label.state = LABEL_LIVE;
     m.label.job = LABEL_JOB_NONE;
@@ -148,9 +148,9 @@ int parts_found_anew(const struct inventory *inv, const struct membership *lead,
     struct client c;
     struct why cause;
     if (!disk)
-        return because(why, "no disk can take a new part %u of %s; add a disk", index,
+        return why_set(why, "no disk can take a new part %u of %s; add a disk", index,
                        lead->label.name);
-    random_uuid(&create.target);
+    command_random_uuid(&create.target);
     memcpy(create.target.b, disk->identity.b, MEMBER_DISK_BYTES);
     create.target.b[MEMBER_POSITION_BYTE] = POSITION_COPY;
     m.voter[m.n_voters++] = create.target;
@@ -161,7 +161,7 @@ int parts_found_anew(const struct inventory *inv, const struct membership *lead,
         client_close(&c);
     }
     if (err || created.u.created.error)
-        return because(why,
+        return why_set(why,
                        "%s has not confirmed the new part %u of %s: %s. It is safe to run the same "
                        "command again",
                        disk->name, index, lead->label.name,

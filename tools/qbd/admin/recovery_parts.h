@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The steps of a recovery that only a volume of several groups needs (W16 in
- * docs/internals/wide.md). `lead group` is the result of parts_find_lead(). */
+ * docs/internals/wide.md). `lead` is the result of parts_find_lead(). */
 #ifndef QBD_TOOLS_QBD_ADMIN_RECOVERY_PARTS_H
 #define QBD_TOOLS_QBD_ADMIN_RECOVERY_PARTS_H
 

@@ -68,7 +68,7 @@ static json_t *find_in_survey(const struct cluster_survey *s, const char *name, 
     }
     if (n == 1)
         return health_volume(&s->health, live, true);
-    because(why, "no manager answers, and the disks that answer have %s volume %s; see qbd status",
+    why_set(why, "no manager answers, and the disks that answer have %s volume %s; see qbd status",
             n ? "more than one" : "no", name);
     return NULL;
 }
@@ -82,7 +82,7 @@ json_t *report_volume(struct cluster_handle *c, const char *name, struct why *wh
     bool answered = found, exists = json_array_size(found) > 0;
     snprintf(path, sizeof path, "/v1/volumes/%s", json_text_or(json_array_get(found, 0), "id", ""));
     if (answered && !exists) {
-        because(why, "there is no volume %s; qbd volume list%s lists the volumes", name, c->option);
+        why_set(why, "there is no volume %s; qbd volume list%s lists the volumes", name, c->option);
         return NULL;
     }
     json_t *volume = exists ? ask_leader(c, path, why) : NULL;

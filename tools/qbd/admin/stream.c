@@ -38,7 +38,7 @@ void stream_cancel_all(void)
 
 static unsigned left_ms(uint64_t until_ms)
 {
-    uint64_t now = now_ms();
+    uint64_t now = clock_now_ms();
     return now < until_ms && !interrupted ? (unsigned)(until_ms - now) : 0;
 }
 
@@ -54,10 +54,10 @@ static int connect_unix(const char *path, uint64_t until_ms, struct why *why)
 {
     int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
     if (fd < 0)
-        return because(why, "cannot create a socket: %s", strerror(errno));
+        return why_set(why, "cannot create a socket: %s", strerror(errno));
     limit_connect(fd, until_ms);
     if (file_connect(fd, path) < 0) {
-        because(why, "cannot connect to %s: %s", path,
+        why_set(why, "cannot connect to %s: %s", path,
                 errno == EAGAIN ? "timed out, because the daemon does not accept connections"
                                 : error_text(-errno));
         close(fd);
@@ -78,12 +78,12 @@ static int connect_tcp(const char *address, unsigned mtu, uint64_t until_ms, str
     struct host_port parts;
     char port[8];
     if (parse_host_port(address, &parts) < 0)
-        return because(why, "%s is not a valid address; expected unix:PATH or HOST:PORT", address);
+        return why_set(why, "%s is not a valid address; expected unix:PATH or HOST:PORT", address);
     snprintf(port, sizeof port, "%u", parts.port);
     struct addrinfo hints = {.ai_family = AF_UNSPEC, .ai_socktype = SOCK_STREAM}, *found = NULL;
     int err = getaddrinfo(parts.host, port, &hints, &found);
     if (err)
-        return because(why, "cannot resolve %s: %s", address,
+        return why_set(why, "cannot resolve %s: %s", address,
                        err == EAI_SYSTEM ? strerror(errno) : gai_strerror(err));
     int fd = -1, last = 0;
     for (struct addrinfo *ai = found; ai && fd < 0; ai = ai->ai_next) {
@@ -103,7 +103,7 @@ static int connect_tcp(const char *address, unsigned mtu, uint64_t until_ms, str
     }
     freeaddrinfo(found);
     return fd >= 0 ? fd
-                   : because(why, "cannot connect to %s: %s", address,
+                   : why_set(why, "cannot connect to %s: %s", address,
                              strerror(last == EINPROGRESS ? ETIMEDOUT : last));
 }
 
@@ -118,10 +118,10 @@ static int wait_ready(const struct stream *s, short events, uint64_t until_ms, s
         if (n > 0)
             return 0;
         if (n < 0 && errno != EINTR)
-            return because(why, "cannot wait for the daemon: %s", strerror(errno));
+            return why_set(why, "cannot wait for the daemon: %s", strerror(errno));
     }
     /* The deadline applies even if more data is available, because a peer may send forever. */
-    return because(why, "%s",
+    return why_set(why, "%s",
                    interrupted        ? "interrupted"
                    : events == POLLIN ? "timed out waiting for a reply"
                                       : "timed out sending the request");
@@ -154,7 +154,7 @@ static SSL *new_session(struct why *why)
                    : NULL;
     pthread_mutex_unlock(&credentials_lock);
     if (!ssl)
-        because(why, "cannot set up TLS for this command: %s", cause.text);
+        why_set(why, "cannot set up TLS for this command: %s", cause.text);
     return ssl;
 }
 
@@ -170,7 +170,7 @@ int stream_load_tls(struct why *why)
 int stream_open_with_mtu(struct stream *s, const char *address, unsigned mtu, uint64_t until_ms,
                          struct why *why)
 {
-    const char *path = address_unix_path(address);
+    const char *path = parse_unix_path(address);
     *s = (struct stream){.fd = path ? connect_unix(path, until_ms, why)
                                     : connect_tcp(address, mtu, until_ms, why)};
     return s->fd < 0 ? -1 : 0;
@@ -201,25 +201,25 @@ static int wait_for_tls(struct stream *s, int r, uint64_t until_ms, struct why *
         return wait_ready(s, what == SSL_ERROR_WANT_READ ? POLLIN : POLLOUT, until_ms, why);
     if (what == SSL_ERROR_SYSCALL && socket_errno != 0) {
         bool closed = socket_errno == ECONNRESET || socket_errno == EPIPE;
-        return because(why, "%s%s: %s",
+        return why_set(why, "%s%s: %s",
                        closed ? "the daemon closed the connection" : "the connection failed",
                        SSL_is_init_finished(s->ssl) ? "" : " during the TLS handshake",
                        strerror(socket_errno));
     }
     if (what == SSL_ERROR_ZERO_RETURN || (what == SSL_ERROR_SYSCALL && ERR_peek_error() == 0))
-        return because(why, "the daemon closed the connection%s",
+        return why_set(why, "the daemon closed the connection%s",
                        SSL_is_init_finished(s->ssl) ? "" : " during the TLS handshake");
     tls_session_why(s->ssl, text, sizeof text);
-    return because(why, "%s", text);
+    return why_set(why, "%s", text);
 }
 
 static int shake_hands(struct stream *s, uint64_t until_ms, struct why *why)
 {
     int on = 1, r;
     if (ioctl(s->fd, FIONBIO, &on) < 0)
-        return because(why, "cannot prepare a socket for TLS: %s", strerror(errno));
+        return why_set(why, "cannot prepare a socket for TLS: %s", strerror(errno));
     if (SSL_set_fd(s->ssl, s->fd) != 1)
-        return because(why, "cannot prepare a socket for TLS: out of memory");
+        return why_set(why, "cannot prepare a socket for TLS: out of memory");
     while (ERR_clear_error(), (r = SSL_do_handshake(s->ssl)) != 1)
         if (wait_for_tls(s, r, until_ms, why) < 0)
             return -1;
@@ -283,7 +283,7 @@ int stream_send(struct stream *s, const void *p, size_t n, uint64_t until_ms, st
         if (w < 0 && (errno == EINTR || errno == EAGAIN))
             continue;
         if (w < 0)
-            return because(why, "cannot send: %s", strerror(errno));
+            return why_set(why, "cannot send: %s", strerror(errno));
         c += w;
         n -= (size_t)w;
     }
@@ -301,9 +301,9 @@ int stream_recv(struct stream *s, void *p, size_t n, uint64_t until_ms, struct w
         if (r < 0 && (errno == EINTR || errno == EAGAIN))
             continue;
         if (r < 0)
-            return because(why, "cannot receive: %s", strerror(errno));
+            return why_set(why, "cannot receive: %s", strerror(errno));
         if (r == 0)
-            return because(why, "the daemon closed the connection");
+            return why_set(why, "the daemon closed the connection");
         c += r;
         n -= (size_t)r;
     }

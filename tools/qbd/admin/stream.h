@@ -6,7 +6,7 @@
 #ifndef QBD_TOOLS_QBD_ADMIN_STREAM_H
 #define QBD_TOOLS_QBD_ADMIN_STREAM_H
 
-#include "tools/qbd/common/cli.h"
+#include "tools/qbd/common/command.h"
 
 struct tls_identity;
 
@@ -23,7 +23,8 @@ MUST_USE int stream_load_tls(struct why *why);
 
 /*
  * Connects to `address`, which is unix:PATH or HOST:PORT. This function and the next four return 0,
- * or -1 with the reason in `why`. They return by the deadline until_ms, on the clock of now_ms().
+ * or -1 with the reason in `why`. They return by the deadline until_ms, on the clock of
+ * clock_now_ms().
  */
 MUST_USE int stream_open(struct stream *s, const char *address, uint64_t until_ms, struct why *why);
 /* Does the same, but neither side sends IP packets of more than `mtu` bytes. 0 sets no limit. */

@@ -85,7 +85,7 @@ static int collect(struct cluster_survey *s, struct tls *tls, enum collector_dep
     const char *text;
     if (uring_reactor_new(&(struct uring_options){.arena_limit_bytes = ARENA_BYTES}, &run.reactor,
                           &text) < 0)
-        return because(why, "cannot ask the daemons: %s", text);
+        return why_set(why, "cannot ask the daemons: %s", text);
     io_random(run.reactor, &self.identity, sizeof self.identity);
     run.rpc = rpc_new(run.reactor, s->inventory->book, &self, tls);
     timer_set(run.reactor, &run.tick, io_now(run.reactor));
@@ -98,10 +98,10 @@ static int collect(struct cluster_survey *s, struct tls *tls, enum collector_dep
                                       .wall_clock_s = io_wall_clock(run.reactor) / NS_PER_S};
     uring_reactor_free(run.reactor);
     if (run.delay_ns > DELAY_MAX_NS && !all_have_answered(s->inventory))
-        return because(why,
+        return why_set(why,
                        "the state of the cluster is unknown, because this command got too little "
                        "CPU time to ask the daemons; repeat it, or run it on another host");
-    return err ? because(why, "cannot ask the daemons: %s", strerror(-err)) : 0;
+    return err ? why_set(why, "cannot ask the daemons: %s", strerror(-err)) : 0;
 }
 
 int cluster_survey_take(struct cluster_survey *s, const struct book *book, const char *tls_dir,
@@ -112,7 +112,7 @@ int cluster_survey_take(struct cluster_survey *s, const struct book *book, const
     struct why cause;
     *s = (struct cluster_survey){0};
     if (tls_new(&options, &tls, &cause) < 0)
-        return because(why, "cannot read the credentials in %s: %s", tls_dir, cause.text);
+        return why_set(why, "cannot read the credentials in %s: %s", tls_dir, cause.text);
     file_raise_limit(); /* Each shard of each disk takes a connection. */
     s->inventory = inventory_new(book);
     int err = collect(s, tls, depth, why);

@@ -82,7 +82,7 @@ int attach_list_collect(const struct cluster_handle *c, const struct host_fronte
     size_t n;
     int err = attachment_list(c, &all, &n, why);
     bool answers = n > 0 && frontend_sync(f, "0.json", timeout_ms, &socket, &problem) == 0;
-    uint64_t until_ms = now_ms() + min_u64(timeout_ms, PROBE_MS);
+    uint64_t until_ms = clock_now_ms() + min_u64(timeout_ms, PROBE_MS);
     if (n > 0)
         qsort(all, n, sizeof *all, by_name);
     for (size_t i = 0; i < n; i++) {
@@ -91,7 +91,7 @@ int attach_list_collect(const struct cluster_handle *c, const struct host_fronte
         bool is_fenced = socket.refusal == NBD_REFUSAL_STALE_TOKEN;
         answers = socket.has_answered;
         /* A fence disconnects the clients. Without a client, only a handshake reveals it. */
-        uint64_t at_ms = now_ms();
+        uint64_t at_ms = clock_now_ms();
         if (socket.is_open && !socket.clients && !is_fenced && at_ms < until_ms)
             is_fenced =
                 attachment_check_token(f, &all[i], (unsigned)(until_ms - at_ms)) == TOKEN_ENDED;

@@ -11,7 +11,7 @@
 #include "tools/qbd/attach/luks.h"
 
 #include "base/daemon/daemon.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
 
@@ -171,9 +171,9 @@ static int read_key(struct attach_command *c, struct why *why)
         c->key_bytes = fread(c->key, 1, sizeof c->key, file);
     }
     if (!file || ferror(file))
-        err = because(why, "cannot read the key file %s: %s", path, strerror(errno));
+        err = why_set(why, "cannot read the key file %s: %s", path, strerror(errno));
     else if (c->key_bytes == 0 || c->key_bytes > KEY_MAX_BYTES)
-        err = because(why, "the key file %s must have 1 to %u bytes", path, KEY_MAX_BYTES);
+        err = why_set(why, "the key file %s must have 1 to %u bytes", path, KEY_MAX_BYTES);
     if (file)
         fclose(file);
     return err;
@@ -237,7 +237,7 @@ static int choose_device(struct attach_command *c, struct why *why)
     uint32_t next = 0;
     for (const char *user; !err && (user = device_user(c, all, n, is_demanded)); a->index = next++)
         if (is_demanded)
-            err = because(why, "%s is in use by %s; choose another device, or detach it first",
+            err = why_set(why, "%s is in use by %s; choose another device, or detach it first",
                           attachment_device(a).s, user);
     free(all);
     return err;
@@ -262,29 +262,29 @@ static int check_existing(const struct attach_command *c, struct why *why)
     const struct attachment *a = &c->attachment;
     /* qbd-csi runs this command with the name that it has put into the file. */
     if (a->staged_at[0] && (args->force || args->beside || strcmp(args->volume, a->volume) != 0))
-        return because(why, "qbd-csi has staged %s on this host; stop the pods that use it first",
+        return why_set(why, "qbd-csi has staged %s on this host; stop the pods that use it first",
                        args->volume);
     if (args->socket != (a->index == ATTACHMENT_NO_DEVICE))
-        return because(why, "this host has attached %s %s --socket; detach it first", args->volume,
+        return why_set(why, "this host has attached %s %s --socket; detach it first", args->volume,
                        args->socket ? "without" : "with");
     if (args->key_file && !a->is_encrypted)
-        return because(why, "this host has attached %s without --key-file; detach it first",
+        return why_set(why, "this host has attached %s without --key-file; detach it first",
                        args->volume);
     if (!args->key_file && a->is_encrypted && !a->staged_at[0] && !c->had_mapping)
-        return because(why, "%s is encrypted; add --key-file, or detach it first", args->volume);
+        return why_set(why, "%s is encrypted; add --key-file, or detach it first", args->volume);
     if (args->guest && !a->is_guest && c->had_device)
-        return because(why, "this host has attached %s without --guest; detach it first",
+        return why_set(why, "this host has attached %s without --guest; detach it first",
                        args->volume);
     /* A client never gets a new token, because its cache may be older than that token. */
     if (attachment_has_device(&c->cluster, a) &&
         (needs_token(c) || (args->index != ATTACHMENT_NO_DEVICE && args->index != a->index)))
-        return because(why, "%s is already attached as %s; detach it first", args->volume,
+        return why_set(why, "%s is already attached as %s; detach it first", args->volume,
                        attachment_device(a).s);
     if (args->socket && a->socket[0] && (needs_token(c) || changes_socket(args, a)))
-        return because(why, "%s is already attached as %s; stop its clients and detach it first",
+        return why_set(why, "%s is already attached as %s; stop its clients and detach it first",
                        args->volume, frontend_path(&c->frontend, a->socket).s);
     if (!args->force && a->shared != args->shared)
-        return because(why, "this host has attached %s %s --shared; detach it first", args->volume,
+        return why_set(why, "this host has attached %s %s --shared; detach it first", args->volume,
                        a->shared ? "with" : "without");
     return 0;
 }
@@ -339,13 +339,13 @@ static int check_token(struct attach_command *c, struct why *why)
     if (a->socket[0] ? token != TOKEN_ENDED : attachment_has_device(&c->cluster, a))
         return 1;
     /* A user never gets a new token, because its cache may be older than that token. */
-    for (uint64_t until_ms = now_ms() + DISABLE_MS;; sleep_ms(50)) {
+    for (uint64_t until_ms = clock_now_ms() + DISABLE_MS;; clock_sleep_ms(50)) {
         if (attachment_sync(&c->frontend, a, &state, why) < 0)
             return -1;
         if (!state.clients && !attachment_has_device(&c->cluster, a))
             break;
-        if (now_ms() > until_ms)
-            return because(why,
+        if (clock_now_ms() > until_ms)
+            return why_set(why,
                            "this host was fenced from %s, and its old attachment is still in use; "
                            "unmount it or stop its user, and run qbd detach --force %s%s first",
                            a->volume, a->volume, c->cluster.option);
@@ -365,12 +365,12 @@ static int free_name(struct attach_command *c, struct why *why)
     struct why cause;
     /* A flush that waits for the volume would keep the lock from all other commands. */
     if (c->check.token == TOKEN_UNKNOWN && attachment_has_device(&c->cluster, a))
-        return because(why,
+        return why_set(why,
                        "this host has attached an earlier volume under the name %s, which does not "
                        "answer; detach %s first",
                        a->volume, attachment_device(a).s);
     if (detach_attachment(&c->cluster, a, false, &cause) < 0)
-        return because(
+        return why_set(
             why,
             "this host has attached an earlier volume under the name %s, and cannot detach it: %s",
             a->volume, cause.text);
@@ -435,7 +435,7 @@ static int fence_others(struct attach_command *c, struct why *why)
     if (attachment_acquire(&c->cluster, &a, false, beside ? beside : c->cluster.host, why) < 0)
         return -1;
     if (a.token != c->attachment.token)
-        return because(why,
+        return why_set(why,
                        "this host's attachment of %s has an older token; detach it, and run the "
                        "same command again",
                        a.volume);
@@ -451,7 +451,7 @@ static int check_alone(struct attach_command *c, struct why *why)
     if (args->shared || args->force || args->beside || c->had_device || a->staged_at[0] ||
         c->check.name == NAME_UNKNOWN || !attachment_find_second_host(&c->cluster, a, other))
         return 0;
-    return because(why,
+    return why_set(why,
                    "%s is also attached to %s for a migration, and may be in use there; detach it "
                    "there, fence that host with --force, or migrate with --beside %s",
                    args->volume, other, other);
@@ -504,7 +504,7 @@ static int check_driver(struct why *why)
         return -1;
     nbd_driver_close(&driver);
     if (geteuid() != 0)
-        return because(why, "attaching a device needs root (CAP_SYS_ADMIN)");
+        return why_set(why, "attaching a device needs root (CAP_SYS_ADMIN)");
     return 0;
 }
 
@@ -535,13 +535,14 @@ static int ask_volume(struct attach_command *c, struct nbd_export *ret, struct w
     struct socket_state state;
     struct why cause;
     unsigned timeout_ms = c->had_device ? BRIEF_MS : FRONTEND_HANDSHAKE_MS;
-    uint64_t until_ms = c->had_device || c->arguments.socket ? 0 : now_ms() + START_MS;
+    uint64_t until_ms = c->had_device || c->arguments.socket ? 0 : clock_now_ms() + START_MS;
     int err;
     frontend_address(&c->frontend, a->socket, address);
-    while ((err = attachment_sync(&c->frontend, a, &state, &cause)) < 0 && now_ms() < until_ms)
-        sleep_ms(100);
+    while ((err = attachment_sync(&c->frontend, a, &state, &cause)) < 0 &&
+           clock_now_ms() < until_ms)
+        clock_sleep_ms(100);
     if (err || client_nbd_ask_name(address, timeout_ms, ret, &cause) < 0)
-        return because(why, "cannot use %s: %s", a->volume, cause.text);
+        return why_set(why, "cannot use %s: %s", a->volume, cause.text);
     return 0;
 }
 
@@ -560,7 +561,7 @@ static int confirm_name(struct attach_command *c, struct why *why)
                 "attached under that name before\n",
                 a->volume);
     else if (strcmp(x.name, a->volume) != 0)
-        return because(why,
+        return why_set(why,
                        "the volume that this host has attached as %s was renamed to %s, and no "
                        "manager answers; run the same command again when one does",
                        a->volume, x.name);
@@ -675,7 +676,7 @@ int command_attach(int argc, char **argv)
         err = abandon(&c, &why);
     if (err && c.is_tentative && attachment_release(&c.cluster, &c.attachment, &second) < 0) {
         struct why first = why;
-        because(&why, "%s. %s", first.text, second.text);
+        why_set(&why, "%s. %s", first.text, second.text);
     }
     int status = command_end("qbd attach", err, &why);
     bool is_over = err && c.arguments.foreground && has_lost_claim(&c);

@@ -69,7 +69,7 @@ static void parse_command_line(struct detach_arguments *a, int argc, char **argv
         a->volume = arg;
     else if (nbd_device_parse(arg, &a->index, &why) < 0)
         options_fail("%s", why.text);
-    if (a->host && (a->is_path || !a->volume || !name_is_valid(a->volume)))
+    if (a->host && (a->is_path || !a->volume || !parse_is_valid_name(a->volume)))
         options_fail("--host needs the name of a volume");
 }
 
@@ -79,9 +79,10 @@ static int check_unused(const char *device, struct why *why)
 {
     const char *disk = device + strlen("/dev/");
     struct disk_user u;
-    for (uint64_t until = now_ms() + BRIEF_OPEN_MS; disk_user_find(disk, &u); sleep_ms(20))
-        if (now_ms() > until)
-            return because(why, "%s is in use: %s (pid %d) has it open; stop that process first",
+    for (uint64_t until = clock_now_ms() + BRIEF_OPEN_MS; disk_user_find(disk, &u);
+         clock_sleep_ms(20))
+        if (clock_now_ms() > until)
+            return why_set(why, "%s is in use: %s (pid %d) has it open; stop that process first",
                            device, u.name, (int)u.pid);
     return 0;
 }
@@ -119,13 +120,13 @@ static int explain_use(const char *device, const char *otherwise, struct why *wh
     char user[PATH_MAX];
     uint32_t index;
     if (nbd_device_parse(device, &index, why) == 0 && disk_swap_find(index, user))
-        return because(why, "%s is in use as swap; run swapoff %s first", device, user);
+        return why_set(why, "%s is in use as swap; run swapoff %s first", device, user);
     if (disk_stacked_find(device, user))
-        return because(why,
+        return why_set(why,
                        "%s is in use by %s; unmount and remove that device first, with losetup -d, "
                        "vgchange -an or mdadm --stop",
                        device, user);
-    return because(why, "%s is in use: %s (see lsblk %s)", device, otherwise, device);
+    return why_set(why, "%s is in use: %s (see lsblk %s)", device, otherwise, device);
 }
 
 /* Opens the device exclusively and flushes its writes to the front end. Returns the descriptor, or
@@ -136,11 +137,11 @@ static int quiesce(const char *device, struct why *why)
     if (fd < 0 && errno == EBUSY)
         return explain_use(device, "unmount it first, also in containers", why);
     if (fd < 0)
-        return because(why, "cannot open %s: %s", device, strerror(errno));
+        return why_set(why, "cannot open %s: %s", device, strerror(errno));
     if (check_unused(device, why) == 0) {
         if (fsync(fd) == 0)
             return fd;
-        because(why, "cannot flush %s: %s; use --force to discard the unflushed writes", device,
+        why_set(why, "cannot flush %s: %s; use --force to discard the unflushed writes", device,
                 strerror(errno));
     }
     close(fd);
@@ -164,7 +165,7 @@ static int disconnect_unused(struct nbd_driver *d, uint32_t index, const char *d
 {
     int rc = -EBUSY;
     for (unsigned i = 0; rc == -EBUSY && i < BRIEF_OPEN_MS / RETRY_MS; i++) {
-        sleep_ms(i ? RETRY_MS : 0);
+        clock_sleep_ms(i ? RETRY_MS : 0);
         if (!nbd_device_is_attached(index))
             return 0;
         int fd = quiesce(device, why);
@@ -176,8 +177,8 @@ static int disconnect_unused(struct nbd_driver *d, uint32_t index, const char *d
         return explain_use(device, "a container or the kernel has it open; stop that user first",
                            why);
     if (rc == -EPERM)
-        return because(why, "detaching a device needs root (CAP_SYS_ADMIN)");
-    return rc < 0 ? because(why, "the kernel cannot detach %s: %s", device, strerror(-rc)) : 0;
+        return why_set(why, "detaching a device needs root (CAP_SYS_ADMIN)");
+    return rc < 0 ? why_set(why, "the kernel cannot detach %s: %s", device, strerror(-rc)) : 0;
 }
 
 static int detach_device(const struct cluster_handle *c, struct nbd_driver *d, uint32_t index,
@@ -186,7 +187,7 @@ static int detach_device(const struct cluster_handle *c, struct nbd_driver *d, u
     char device[24];
     snprintf(device, sizeof device, "/dev/nbd%u", (unsigned)index);
     if (!nbd_device_is_attached(index))
-        return because(why, "%s is not attached", device);
+        return why_set(why, "%s is not attached", device);
     outcome_if_interrupted("%s may still be attached. It is safe to run the same command again",
                            device);
     if (!force) {
@@ -204,21 +205,21 @@ static int detach_device(const struct cluster_handle *c, struct nbd_driver *d, u
     link_remove(index);
     int rc = nbd_driver_disconnect(d, index);
     if (rc == -EPERM)
-        return because(why, "detaching a device needs root (CAP_SYS_ADMIN)");
+        return why_set(why, "detaching a device needs root (CAP_SYS_ADMIN)");
     if (rc < 0)
-        return because(why, "the kernel cannot detach %s: %s", device, strerror(-rc));
+        return why_set(why, "the kernel cannot detach %s: %s", device, strerror(-rc));
     /* A process that still has the device open keeps the device's name in use. Make sure that this
      * process gets errors, regardless of the state of the network. */
     if (nbd_device_is_attached(index) && (rc = nbd_driver_void(d, index)) < 0 && rc != -EINVAL)
-        return because(why,
+        return why_set(why,
                        "%s is in use, and the kernel cannot release it (%s); unmount it or stop "
                        "the program that uses it (see lsblk %s)",
                        device, strerror(-rc), device);
     if (!keeps_mapping && mapping_close(index, true, why) < 0)
         return -1;
-    for (uint64_t until = now_ms() + BRIEF_OPEN_MS;
-         nbd_device_is_attached(index) && now_ms() < until;)
-        sleep_ms(10);
+    for (uint64_t until = clock_now_ms() + BRIEF_OPEN_MS;
+         nbd_device_is_attached(index) && clock_now_ms() < until;)
+        clock_sleep_ms(10);
     if (nbd_device_is_attached(index))
         fprintf(stderr,
                 "qbd detach: programs that still use %s now get I/O errors; it can be attached "
@@ -270,7 +271,7 @@ static int detach_unrecorded(struct cluster_handle *c, const struct attachment *
     if (reply && host)
         printf("ended the attachment of %s to %s\n", t->volume, host);
     else if (reply && force && sharer) /* The caller must not take this for a fence. */
-        err = because(why,
+        err = why_set(why,
                       "%s is shared and not attached to this host, so nothing was changed; to "
                       "fence one of its hosts, add an option such as --host %s",
                       t->volume, sharer);
@@ -287,7 +288,7 @@ static int detach_other_host(struct cluster_handle *c, const struct detach_argum
     struct attachment t;
     /* The user of a host that is cut off, or whose front end restarts, has no connection. */
     if (!a->force)
-        return because(why,
+        return why_set(why,
                        "only %s can tell whether it still uses %s; run qbd detach there, or fence "
                        "that host with --force",
                        a->host, a->volume);
@@ -306,7 +307,7 @@ static int detach_unknown_device(const struct cluster_handle *c, const struct de
                                  struct why *why)
 {
     if (nbd_device_is_attached(a->index) && !a->force)
-        return because(why,
+        return why_set(why,
                        "%s/attach has no attachment for /dev/nbd%u; name its cluster with --dir or "
                        "--root, or use --force",
                        c->host_dir, (unsigned)a->index);
@@ -320,7 +321,7 @@ static int check_socket_unused(const struct cluster_handle *c, const struct atta
     struct socket_state state;
     if (frontend_find(c, &f, why) < 0)
         return -1;
-    for (uint64_t until = now_ms() + BRIEF_OPEN_MS;; sleep_ms(20)) {
+    for (uint64_t until = clock_now_ms() + BRIEF_OPEN_MS;; clock_sleep_ms(20)) {
         if (attachment_sync(&f, t, &state, why) < 0)
             return why_append(why,
                               "a client of %s may be waiting to reconnect; if none is, use --force",
@@ -328,13 +329,13 @@ static int check_socket_unused(const struct cluster_handle *c, const struct atta
         if (state.clients == 0 &&
             (!state.absent_pid || attachment_check_token(&f, t, FRONTEND_SYNC_MS) == TOKEN_ENDED))
             return 0;
-        if (state.clients == 0 && now_ms() > until)
-            return because(why,
+        if (state.clients == 0 && clock_now_ms() > until)
+            return why_set(why,
                            "%s is in use: process %d has lost its connection to %s, and may "
                            "connect again; stop it first, or use --force",
                            t->volume, state.absent_pid, frontend_path(&f, t->socket).s);
-        if (now_ms() > until)
-            return because(
+        if (clock_now_ms() > until)
+            return why_set(
                 why, "%s is in use: a client is connected to %s; stop it first, or use --force",
                 t->volume, frontend_path(&f, t->socket).s);
     }
@@ -381,7 +382,7 @@ static int find_by_name(struct cluster_handle *c, const struct detach_arguments 
         return attachment_of_volume(c, a->volume, t, why);
     if (found > 0 && a->force && !a->is_path && !t->staged_at[0] &&
         attachment_check_name(c, t, why) == NAME_REUSED)
-        return because(why,
+        return why_set(why,
                        "%s is now the name of another volume than the one that this host has "
                        "attached, so nothing was changed. To detach the old one, omit --force, or "
                        "give its path from qbd attach --list",
@@ -398,7 +399,7 @@ static int end_leftovers(const struct cluster_handle *c, struct attachment *t, b
     if (frontend_find(c, &f, why) == 0)
         (void)!attachment_sync(&f, t, &state, why);
     if (state.clients && !force)
-        return because(
+        return why_set(
             why, "%s is in use: a client is connected to its socket; stop it first, or use --force",
             t->volume);
     return attachment_forget(c, t, why) < 0 && state.is_open ? -1 : state.is_open;
@@ -421,7 +422,7 @@ static int detach(struct cluster_handle *c, const struct detach_arguments *a, st
     if (found < 0 || leftovers < 0)
         return -1;
     if (!found && !uuid_is_zero(&t.snapshot))
-        return leftovers ? 0 : because(why, "%s is not attached to this host", a->volume);
+        return leftovers ? 0 : why_set(why, "%s is not attached to this host", a->volume);
     /* A path, or a socket without a record, concerns only this host. It fences no other one. */
     if (!found)
         return detach_unrecorded(c, &t, a->force && !a->is_path && !a->host && !leftovers, why);

@@ -18,8 +18,8 @@
 #include <unistd.h>
 
 #include "base/daemon/daemon.h"
-#include "base/io/error.h"
 #include "base/process/child.h"
+#include "base/util/must.h"
 #include "tools/qbd/device/device.h"
 #include "tools/qbd/device/shutdown.h"
 #include "tools/qbd/common/outcome.h"
@@ -79,15 +79,15 @@ static void start_worker(struct device_service *s, const struct attachment *a)
         log_error("cannot start a process that keeps %s connected: %s", a->volume, strerror(errno));
         return;
     }
-    s->workers = realloc_must(s->workers, (s->n_workers + 1) * sizeof *s->workers);
+    s->workers = must_realloc(s->workers, (s->n_workers + 1) * sizeof *s->workers);
     s->workers[s->n_workers++] = (struct child){.pid = pid, .attachment = *a};
 }
 
 static void stop_worker(struct child *w)
 {
     if (!w->kill_ms)
-        w->kill_ms = now_ms() + DEVICE_SERVICE_KILL_MS;
-    kill(w->pid, now_ms() < w->kill_ms ? SIGTERM : SIGKILL);
+        w->kill_ms = clock_now_ms() + DEVICE_SERVICE_KILL_MS;
+    kill(w->pid, clock_now_ms() < w->kill_ms ? SIGTERM : SIGKILL);
 }
 
 static void reap(struct device_service *s)
@@ -108,9 +108,9 @@ static void reap(struct device_service *s)
 
 static void probe_shutdown(struct device_service *s)
 {
-    if (s->probe > 0 || now_ms() < s->next_probe_ms)
+    if (s->probe > 0 || clock_now_ms() < s->next_probe_ms)
         return;
-    s->next_probe_ms = now_ms() + PROBE_MS;
+    s->next_probe_ms = clock_now_ms() + PROBE_MS;
     s->probe = child_fork((struct child_setup){0});
     if (s->probe == 0)
         _exit(shutdown_has_begun() ? 0 : 1);
@@ -128,16 +128,16 @@ static void scan(struct device_service *s)
     struct attachment *all;
     struct why why;
     size_t n;
-    if (attachment_list(&s->cluster, &all, &n, &why) < 0 && now_ms() >= s->next_reminder_ms) {
+    if (attachment_list(&s->cluster, &all, &n, &why) < 0 && clock_now_ms() >= s->next_reminder_ms) {
         log_error("cannot keep every device connected: %s", why.text);
-        s->next_reminder_ms = now_ms() + REMINDER_MS;
+        s->next_reminder_ms = clock_now_ms() + REMINDER_MS;
     }
     for (size_t i = 0; i < n; i++) {
         const struct attachment *a = &all[i];
         if ((s->staged && !a->staged_at[0]) || !attachment_has_device(&s->cluster, a))
             continue;
         struct child *w = find_worker(s, a->index);
-        s->needed_ms = now_ms();
+        s->needed_ms = clock_now_ms();
         if (w && has_changed(&w->attachment, a))
             stop_worker(w);
         if (!w && !(device_service_flags(&s->cluster, a->index) & (DEVICE_KEPT | DEVICE_PAUSED)))
@@ -151,7 +151,7 @@ static void scan(struct device_service *s)
         if (flags & DEVICE_WAITING)
             probe_shutdown(s);
     }
-    s->next_scan_ms = now_ms() + SCAN_MS;
+    s->next_scan_ms = clock_now_ms() + SCAN_MS;
 }
 
 /* ---- without systemd ---- */
@@ -187,7 +187,7 @@ static int leave_caller(const struct device_service *s, struct why *why)
     mkdir(path, 0750);
     snprintf(path, sizeof path, "%s/logs/devices.log", s->cluster.host_dir);
     if (daemon(0, 0) < 0)
-        return because(why, "cannot continue in the background: %s", strerror(errno));
+        return why_set(why, "cannot continue in the background: %s", strerror(errno));
     int log = open(path, O_WRONLY | O_CREAT | O_APPEND | O_NOFOLLOW | O_CLOEXEC, 0644);
     if (log >= 0) {
         dup2(log, STDERR_FILENO);
@@ -204,12 +204,12 @@ static void start_standby(struct device_service *s)
     if (s->standby != 0)
         return;
     while (getppid() == parent)
-        sleep_ms(TICK_MS);
+        clock_sleep_ms(TICK_MS);
     log_warning("the main process of the device service was killed; its standby continues");
     daemon_lock_memory();
     s->n_workers = 0;
     s->probe = 0;
-    s->needed_ms = now_ms();
+    s->needed_ms = clock_now_ms();
 }
 
 /* ---- the service ---- */
@@ -226,7 +226,7 @@ static bool is_duplicate(const struct device_service *s)
 static bool is_needed(const struct device_service *s, unsigned flags)
 {
     unsigned reasons_to_end = s->staged ? DEVICES_SERVED : DEVICES_RESTART;
-    return !s->background || (!(flags & reasons_to_end) && now_ms() - s->needed_ms < IDLE_MS);
+    return !s->background || (!(flags & reasons_to_end) && clock_now_ms() - s->needed_ms < IDLE_MS);
 }
 
 /* Opens HOST_DIR/attach, which holds the flags, at the start and after it was deleted. */
@@ -236,7 +236,7 @@ static int open_directory(struct device_service *s, struct why *why)
     if (fstat(s->dir, &st) == 0 && st.st_nlink > 0)
         return 0;
     if (s->dir >= 0 && s->n_workers == 0) /* The whole host directory may be about to go. */
-        return because(why, "stopping, because %s/attach was deleted", s->cluster.host_dir);
+        return why_set(why, "stopping, because %s/attach was deleted", s->cluster.host_dir);
     int dir = device_service_open(&s->cluster);
     if (dir < 0) {
         int lock = attachment_lock(&s->cluster, why); /* It creates the directory. */
@@ -272,13 +272,13 @@ static int serve(struct device_service *s, struct why *why)
     daemon_lock_memory();
     daemon_tell_ready_now();
     unsetenv("NOTIFY_SOCKET");
-    for (s->needed_ms = now_ms(); !stop_asked && !err; sleep_ms(TICK_MS)) {
+    for (s->needed_ms = clock_now_ms(); !stop_asked && !err; clock_sleep_ms(TICK_MS)) {
         unsigned flags = device_flags(s->dir, DEVICES_HOST);
         reap(s);
-        if (flags & DEVICES_CALLED || now_ms() >= s->next_scan_ms)
+        if (flags & DEVICES_CALLED || clock_now_ms() >= s->next_scan_ms)
             scan(s);
         if (flags & DEVICES_CALLED || s->n_workers > 0)
-            s->needed_ms = now_ms();
+            s->needed_ms = clock_now_ms();
         if (!is_needed(s, flags))
             break;
         if (s->background && s->standby <= 0)

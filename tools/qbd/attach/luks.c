@@ -17,9 +17,9 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
-#include "base/io/error.h"
 #include "base/util/bits.h"
 #include "base/util/file.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "tools/qbd/common/program.h"
 
@@ -46,7 +46,7 @@ static int has_data(const struct luks_request *r, uint32_t first, struct why *wh
 {
     struct export_spec spec = luks_export(r->cluster, r->attachment);
     struct export_link link = {.spec = &spec};
-    int found = spec.size_bytes ? 0 : because(why, "%s was detached", spec.title);
+    int found = spec.size_bytes ? 0 : why_set(why, "%s was detached", spec.title);
     for (uint64_t at = 0; !found && at < spec.size_bytes; at += MAP_BYTES, first = 0) {
         uint64_t bits[MAP_BLOCKS / 64] = {0};
         uint32_t n_blocks = (uint32_t)min_u64(MAP_BLOCKS, (spec.size_bytes - at) / BLOCK_SIZE);
@@ -84,11 +84,11 @@ static int make_header(const struct luks_request *r, uint8_t *header, struct why
                           path,
                           NULL};
     if (fd < 0 || ftruncate(fd, LUKS_HEADER_BYTES + BLOCK_SIZE) < 0)
-        err = because(why, "cannot create a file in memory: %s", strerror(errno));
+        err = why_set(why, "cannot create a file in memory: %s", strerror(errno));
     else if (program_feed(argv, r->key, r->key_bytes, why) != 0)
         err = -1;
     else if (pread(fd, header, LUKS_HEADER_BYTES, 0) != LUKS_HEADER_BYTES)
-        err = because(why, "cryptsetup has written no complete header");
+        err = why_set(why, "cryptsetup has written no complete header");
     return err ? why_append(why, "%s was not formatted", r->attachment->volume) : 0;
 }
 
@@ -100,13 +100,13 @@ static bool write_durably(int fd, const void *data, size_t len, off_t offset)
 
 static int write_header(const struct luks_request *r, int fd, struct why *why)
 {
-    uint8_t *header = calloc_must(1, LUKS_HEADER_BYTES);
+    uint8_t *header = must_calloc(1, LUKS_HEADER_BYTES);
     int err = make_header(r, header, why);
     if (!err &&
         !(write_durably(fd, marker, BLOCK_SIZE, 0) &&
           write_durably(fd, header + BLOCK_SIZE, LUKS_HEADER_BYTES - BLOCK_SIZE, BLOCK_SIZE) &&
           write_durably(fd, header, BLOCK_SIZE, 0)))
-        err = because(why, "cannot write the LUKS header of %s: %s; run qbd status, and try again",
+        err = why_set(why, "cannot write the LUKS header of %s: %s; run qbd status, and try again",
                       r->attachment->volume, strerror(errno));
     free(header);
     return err;
@@ -120,15 +120,15 @@ static enum luks_result format(const struct luks_request *r, int fd, bool is_unf
     if (found < 0)
         return LUKS_FAILED;
     if (found)
-        because(why,
+        why_set(why,
                 "%s holds data but no LUKS header, so it is not formatted; copy the data to a new "
                 "encrypted volume, or restore a damaged header with cryptsetup",
                 a->volume);
     else if (nbd_device_size_bytes(a->index) <= LUKS_HEADER_BYTES)
-        because(why, "%s is too small, because the LUKS header takes %d MiB; resize it", a->volume,
+        why_set(why, "%s is too small, because the LUKS header takes %d MiB; resize it", a->volume,
                 LUKS_HEADER_BYTES >> 20);
     else if (r->key_bytes < NEW_KEY_MIN_BYTES)
-        because(why,
+        why_set(why,
                 "%s is not formatted, because the key has fewer than %u bytes; create a random "
                 "key with: openssl rand -hex 32",
                 a->volume, NEW_KEY_MIN_BYTES);
@@ -150,7 +150,7 @@ static enum luks_result require_header(const struct luks_request *r, bool read_o
     errno = EIO; /* A short read sets none. */
     int fd = open(attachment_device(a).s, (may_format ? O_RDWR : O_RDONLY) | O_EXCL | O_CLOEXEC);
     if (fd < 0 || pread(fd, first, sizeof first, 0) != sizeof first) {
-        because(why, "cannot read the LUKS header of %s: %s; see qbd status and lsblk %s",
+        why_set(why, "cannot read the LUKS header of %s: %s; see qbd status and lsblk %s",
                 a->volume, strerror(errno), attachment_device(a).s);
         result = LUKS_FAILED;
     } else if (memcmp(first, LUKS_MAGIC, strlen(LUKS_MAGIC)) == 0) {
@@ -158,7 +158,7 @@ static enum luks_result require_header(const struct luks_request *r, bool read_o
     } else if (may_format) {
         result = format(r, fd, memcmp(first, marker, sizeof first) == 0, why);
     } else {
-        because(why, "%s has no LUKS header; %s", a->volume, r->advice);
+        why_set(why, "%s has no LUKS header; %s", a->volume, r->advice);
     }
     if (fd >= 0)
         program_close(fd);
@@ -198,13 +198,13 @@ enum luks_result luks_open(const struct luks_request *r, struct why *why)
     if (status == 0)
         return LUKS_OPEN;
     if (status == CRYPTSETUP_WRONG_KEY) {
-        because(why,
+        why_set(why,
                 "the key does not open %s; use the key with which the volume or its source was "
                 "formatted, including any final newline",
                 a->volume);
         return LUKS_REFUSED;
     }
-    because(why, "cannot open the encrypted volume %s (see dmesg and dmsetup ls): %s", a->volume,
+    why_set(why, "cannot open the encrypted volume %s (see dmesg and dmsetup ls): %s", a->volume,
             cause.text);
     return LUKS_FAILED;
 }

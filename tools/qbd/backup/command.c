@@ -82,8 +82,8 @@ static void print_salvaged(struct invocation *in, json_t *result, const char *ki
         printf("lost %llu bytes at offset %llu\n", (unsigned long long)lost->range[i].length,
                (unsigned long long)lost->range[i].offset);
     fflush(stdout);
-    because(&in->why, "the %s %s was created, but %s in %zu range%s could not be read", kind, name,
-            size_text(ranges_bytes(lost)).s, lost->n, plural(lost->n));
+    why_set(&in->why, "the %s %s was created, but %s in %zu range%s could not be read", kind, name,
+            units_size(ranges_bytes(lost)).s, lost->n, plural(lost->n));
 }
 
 /* ---- create ---- */
@@ -104,7 +104,7 @@ static int print_created(struct invocation *in, const struct backup_result *r)
         return output_result(in, o, "%s already has the backup %s", in->argument[1], r->parent.s);
     return output_result(in, o, "backed up %s to %s%s%s: read %s, stored %s", label(&r->backup).s,
                          in->argument[1], r->parent.s[0] ? ", building on " : "", r->parent.s,
-                         size_text(r->read_bytes).s, size_text(r->written_bytes).s);
+                         units_size(r->read_bytes).s, units_size(r->written_bytes).s);
 }
 
 static int create(struct invocation *in)
@@ -117,7 +117,7 @@ static int create(struct invocation *in)
         options_fail("the volume comes before the target; expected %s %s", in->name,
                      in->verb->arguments);
     TEXT_SET(name.volume, in->argument[0]);
-    if (!name_is_valid(in->argument[0]))
+    if (!parse_is_valid_name(in->argument[0]))
         name = snapshot_argument(in->argument[0]);
     struct backup_request rq = {.volume = name.volume,
                                 .snapshot = name.snapshot[0] ? name.snapshot : NULL,
@@ -241,7 +241,7 @@ static int check_one_cluster(struct invocation *in, const struct choice *c)
         if (!b->is_chosen || !backup_is_loaded(b))
             continue;
         if (first && strcmp(first, b->manifest.cluster) != 0)
-            return because(&in->why,
+            return why_set(&in->why,
                            "%s matches backups of several clusters, such as %s and %s; name the "
                            "cluster, as in %.8s/%s; nothing was changed",
                            pattern, first, b->manifest.cluster, first, b->manifest.volume);
@@ -261,7 +261,7 @@ static const struct backup *find_unreadable(const struct choice *c)
 static int nothing_matches(struct invocation *in, const struct choice *c)
 {
     const struct backup *unreadable = find_unreadable(c);
-    because(&in->why, "%s has no backup %s", in->argument[0], in->argument[1]);
+    why_set(&in->why, "%s has no backup %s", in->argument[0], in->argument[1]);
     if (unreadable)
         return why_append(&in->why, "it may be one that cannot be read: %s", unreadable->damage);
     return why_append(&in->why, "qbd backup list %s lists the backups",
@@ -282,7 +282,7 @@ static const struct backup *the_only_one(struct invocation *in, const struct cho
     const struct backup *found = NULL;
     for (const struct backup *b = c->list.backup; b < c->list.backup + c->list.n; b++) {
         if (b->is_chosen && found && !uuid_equal(&found->id, &b->id)) {
-            because(
+            why_set(
                 &in->why, "%zu backups match %s; name one by the id %sthat qbd backup list shows%s",
                 c->n_chosen, in->argument[1], strchr(in->argument[1], '@') ? "" : "or the name ",
                 in->verb->options & TAKES(KEEP) ? ", or add --keep N" : "");
@@ -352,7 +352,7 @@ static int list_chosen(struct invocation *in, struct choice *c)
     else
         print_backups(rows);
     if (unreadable)
-        return because(&in->why, "the backup %s cannot be read: %s", label(unreadable).s,
+        return why_set(&in->why, "the backup %s cannot be read: %s", label(unreadable).s,
                        unreadable->damage);
     return 0;
 }
@@ -411,13 +411,13 @@ static int verify_chosen(struct invocation *in, struct choice *c)
         print_verdicts(in, rows, problems);
     fflush(stdout); /* In a log of both streams, the conclusion comes last. */
     if (first)
-        return because(&in->why,
+        return why_set(&in->why,
                        "%zu of %zu backup%s cannot be restored (%s: %s); the next backup stores "
                        "the damaged data again, and qbd backup restore --salvage restores the rest",
                        n_bad, n, plural(n), label(first).s, first->damage);
     if (!in->option[VERB_JSON])
         printf("verified %s%zu backup%s with %s of data\n",
-               in->option[VERB_PART] ? "a part of " : "", n, plural(n), size_text(bytes).s);
+               in->option[VERB_PART] ? "a part of " : "", n, plural(n), units_size(bytes).s);
     return 0;
 }
 
@@ -472,7 +472,7 @@ static int check_kept(struct invocation *in, struct choice *c)
         for (size_t k = 0; is_missing && k < now.n; k++)
             is_missing = !uuid_equal(&now.backup[k].id, &b->id);
         if (is_missing)
-            err = because(&in->why, "the backup %s was to be kept, but it was deleted meanwhile",
+            err = why_set(&in->why, "the backup %s was to be kept, but it was deleted meanwhile",
                           label(b).s);
     }
     backups_clear(&now);
@@ -570,7 +570,7 @@ static int collect_and_report(struct invocation *in, struct choice *c, json_t *d
         fprintf(stderr, "%s: warning: %zu kept backup%s damaged; see qbd backup verify\n", in->name,
                 n_damaged, n_damaged == 1 ? " is" : "s are");
     return output_result(in, o, "deleted %zu backup%s, kept %lld, and freed %s", n, plural(n),
-                         (long long)json_number_or(o, "kept", 0), size_text(freed_bytes).s);
+                         (long long)json_number_or(o, "kept", 0), units_size(freed_bytes).s);
 }
 
 static int prune_chosen(struct invocation *in, struct choice *c)
@@ -619,9 +619,9 @@ static int restore_chosen(struct invocation *in, struct choice *c)
     if (!b)
         return -1;
     if (!backup_is_loaded(b))
-        return because(&in->why, "%s; choose another backup; nothing was restored", b->damage);
+        return why_set(&in->why, "%s; choose another backup; nothing was restored", b->damage);
     if (b->damage && !rq.salvage)
-        return because(
+        return why_set(
             &in->why,
             "%s is incomplete: %s; add --salvage to restore the rest; nothing was restored",
             label(b).s, b->damage);
@@ -634,8 +634,8 @@ static int restore_chosen(struct invocation *in, struct choice *c)
                           "the volume has zeroes there, so check its contents before you use it");
     }
     return output_result(in, keep(in, volume), "restored %s as the volume %s: %s, with %s of data",
-                         label(b).s, name, size_text(b->manifest.size_bytes).s,
-                         size_text(b->manifest.data_bytes).s);
+                         label(b).s, name, units_size(b->manifest.size_bytes).s,
+                         units_size(b->manifest.data_bytes).s);
 }
 
 static int restore(struct invocation *in)

@@ -10,8 +10,8 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-#include "base/io/error.h"
 #include "base/util/bits.h"
+#include "base/util/must.h"
 #include "base/util/units.h"
 #include "tools/qbd/backup/io/task.h"
 
@@ -79,7 +79,7 @@ static int is_restored(struct region_work *w, const struct pack *p, struct why *
     for (uint32_t i = 0; i < p->n_blocks; i++)
         if (p->place[i] != PLACE_NONE && !bit_get(w->unchecked, p->place[i]))
             return 0;
-    data.p = realloc_must(NULL, data.len);
+    data.p = must_realloc(NULL, data.len);
     pthread_mutex_lock(&w->r->lock);
     int result = export_read(w->r->c->link, w->index, p, data.p, why);
     pthread_mutex_unlock(&w->r->lock);
@@ -105,7 +105,7 @@ static int note_loss(struct region_work *w, const struct digest *name, const str
         return why_append(why,
                           "it covers %s of the volume; add --salvage to restore the rest and list "
                           "the lost ranges",
-                          size_text(bytes).s);
+                          units_size(bytes).s);
     pthread_mutex_lock(&w->r->lock);
     if (!p)
         ranges_add(&c->lost, start, bytes);

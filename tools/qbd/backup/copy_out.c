@@ -6,8 +6,8 @@
 #include <pthread.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/util/bits.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "tools/qbd/backup/io/task.h"
 
@@ -68,7 +68,7 @@ static int note_unreadable(struct region_work *w, uint32_t place, struct why *wh
 {
     uint64_t offset = w->index * MAP_BYTES + (uint64_t)place * BLOCK_SIZE;
     if (!w->b->c->salvages)
-        return because(why,
+        return why_set(why,
                        "no replica can read the %u bytes at offset %llu of %s; add --salvage to "
                        "back up the rest and list the lost ranges",
                        BLOCK_SIZE, (unsigned long long)offset, w->link->spec->title);
@@ -261,7 +261,7 @@ static int save_map(struct region_work *w, struct why *why)
     digest_set_put(&c->needed, &ref.map, (uint32_t)stored.len);
     for (const struct pack *p = w->map.pack; p < w->map.pack + w->map.n_packs; p++)
         digest_set_put(&c->needed, &p->name, (uint32_t)max_u64(p->stored_bytes, 1));
-    m->region = realloc_must(m->region, (m->n_regions + 1) * sizeof ref);
+    m->region = must_realloc(m->region, (m->n_regions + 1) * sizeof ref);
     m->region[m->n_regions++] = ref;
     m->data_bytes += region_map_data_bytes(&w->map);
     pthread_mutex_unlock(&w->b->lock);
@@ -284,7 +284,7 @@ static int save_region(void *user, uint64_t index, unsigned thread, struct why *
     if (index % EXPORT_SCAN_REGIONS < b->n_empty[index / EXPORT_SCAN_REGIONS])
         return 0;
     if (!b->buffer[thread])
-        b->buffer[thread] = realloc_must(NULL, PACK_BYTES);
+        b->buffer[thread] = must_realloc(NULL, PACK_BYTES);
     struct region_work w = {.b = b,
                             .link = &b->c->link[thread],
                             .buffer = b->buffer[thread],
@@ -304,7 +304,7 @@ int copy_out(struct copy_out *c, struct manifest *m, struct why *why)
     task_expect("backed up", m->size_bytes);
     uint64_t n_regions = (m->size_bytes - 1) / MAP_BYTES + 1;
     uint64_t n_scans = n_regions / EXPORT_SCAN_REGIONS; /* The few last regions need none. */
-    b.n_empty = calloc_must(n_scans + 1, sizeof *b.n_empty);
+    b.n_empty = must_calloc(n_scans + 1, sizeof *b.n_empty);
     if (!err)
         err = task_run(n_scans, scan_regions, &b, why);
     if (!err)

@@ -12,9 +12,9 @@
 #include <unistd.h>
 
 #include "base/util/json.h"
-#include "base/util/log.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
+#include "base/util/uuid.h"
 #include "tools/qbd/backup/copy.h"
 #include "tools/qbd/backup/lock.h"
 #include "tools/qbd/backup/io/task.h"
@@ -76,8 +76,8 @@ static int find_volume(struct creation *c, struct why *why)
     TEXT_SET(c->m->volume_id, json_text_or(json_array_get(list, 0), "id", ""));
     TEXT_SET(c->m->disk_class, json_text_or(json_array_get(list, 0), "class", ""));
     uuid_format(book_cluster(c->cluster->book), c->m->cluster);
-    if (!name_is_valid(c->m->volume_id))
-        return because(why, "there is no volume %s; qbd volume list%s lists the volumes", name,
+    if (!parse_is_valid_name(c->m->volume_id))
+        return why_set(why, "there is no volume %s; qbd volume list%s lists the volumes", name,
                        c->cluster->option);
     return 0;
 }
@@ -97,9 +97,10 @@ static int find_snapshot(struct creation *c, const char *name_or_id, struct why 
     m->position = (uint64_t)json_number_or(snapshot, "position", 0);
     bool is_valid =
         hex_parse(json_text_or(snapshot, "id", ""), &m->snapshot_id, sizeof m->snapshot_id) &&
-        name_is_valid(m->snapshot) && m->size_bytes > 0 && strptime(m->created_at, "%FT%T", &tm);
+        parse_is_valid_name(m->snapshot) && m->size_bytes > 0 &&
+        strptime(m->created_at, "%FT%T", &tm);
     c->created_s = timegm(&tm);
-    return is_valid ? 0 : because(why, "%s has no such live snapshot", m->volume);
+    return is_valid ? 0 : why_set(why, "%s has no such live snapshot", m->volume);
 }
 
 static void put_hash(uint8_t *field, size_t size, const void *data, size_t len)
@@ -132,13 +133,13 @@ static int lock_snapshot(const struct uuid *id)
 
 static int choose_id(struct creation *c, struct why *why)
 {
-    random_uuid(&c->own.id);
+    command_random_uuid(&c->own.id);
     put_hash(c->own.target, sizeof c->own.target, c->rq->target, strlen(c->rq->target));
     put_hash(c->own.host, sizeof c->own.host, c->cluster->host, strlen(c->cluster->host));
     c->own = with_check(c->own);
     c->own_lock_fd = lock_snapshot(&c->own.id);
     if (c->own_lock_fd < 0)
-        return because(why, "cannot take a lock: %s", strerror(-c->own_lock_fd));
+        return why_set(why, "cannot take a lock: %s", strerror(-c->own_lock_fd));
     return 0;
 }
 
@@ -283,7 +284,7 @@ static int check_id(struct creation *c, struct why *why)
     if (same && repo_load_backup(&c->repo, same, why) < 0)
         return -1;
     if (same && backup_is_loaded(same) && same->manifest.position != c->m->position)
-        return because(why,
+        return why_set(why,
                        "the backup %s is of another snapshot with the same id; take a snapshot "
                        "with a random id",
                        manifest_name(&same->manifest).s);
@@ -376,7 +377,7 @@ static int choose_sequence(struct creation *c, struct why *why)
         }
     }
     if (before + SEQUENCE_STEP >= SEQUENCE_MAX)
-        return because(
+        return why_set(
             why,
             "the newest backup of %s in %s has an impossible date; delete it with qbd backup prune",
             c->m->volume, c->rq->target);

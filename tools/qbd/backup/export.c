@@ -28,7 +28,7 @@
 static int nbd_failed(struct why *why)
 {
     const char *text = nbd_get_error();
-    return because(why, "%s", text ? text : "the connection was closed");
+    return why_set(why, "%s", text ? text : "the connection was closed");
 }
 
 static int wait_for_server(struct nbd_handle *nbd, struct why *why)
@@ -44,7 +44,7 @@ static int wait_for_server(struct nbd_handle *nbd, struct why *why)
         if (n < 0 && nbd_get_errno() != EINTR)
             return nbd_failed(why);
     }
-    return because(why, "the front end does not answer");
+    return why_set(why, "the front end does not answer");
 }
 
 /* ---- connecting ---- */
@@ -89,11 +89,11 @@ static char *fetch_certificate(const struct cluster_handle *c, const struct node
                                struct why *why)
 {
     struct stream s;
-    if (stream_open(&s, frontend->client_address, now_ms() + CONNECT_MS, why) < 0)
+    if (stream_open(&s, frontend->client_address, clock_now_ms() + CONNECT_MS, why) < 0)
         return NULL;
     s.check = task_check;
     stream_use_tls(c->tls); /* The certificate of this host may have been renewed. */
-    char *text = client_nbd_fetch_certificate(&s, c->book, now_ms() + SILENCE_MS, why);
+    char *text = client_nbd_fetch_certificate(&s, c->book, clock_now_ms() + SILENCE_MS, why);
     stream_close(&s);
     return text;
 }
@@ -133,21 +133,21 @@ static enum answer connect_to(struct export_link *l, const struct node *frontend
     if (handshake(l, frontend, &cause) == 0) {
         if ((uint64_t)nbd_get_size(l->nbd) == l->spec->size_bytes)
             return ANSWER_READY;
-        because(why, "its size has changed");
+        why_set(why, "its size has changed");
         return ANSWER_REFUSED;
     }
     /* libnbd does not pass on the server's own words. */
     if (strstr(cause.text, "policy")) {
-        because(why, "this host is not allowed to use it; check the volume's list of clients%s",
+        why_set(why, "this host is not allowed to use it; check the volume's list of clients%s",
                 l->spec->writes ? ", and that it is not attached" : "");
         return ANSWER_REFUSED;
     }
     if (strstr(cause.text, "no export")) {
-        because(why, "it was deleted or is unavailable; run qbd status%s",
+        why_set(why, "it was deleted or is unavailable; run qbd status%s",
                 l->spec->cluster->option);
         return ANSWER_UNKNOWN;
     }
-    because(why, "the front end %s has failed: %s; run qbd status%s", frontend->name, cause.text,
+    why_set(why, "the front end %s has failed: %s; run qbd status%s", frontend->name, cause.text,
             l->spec->cluster->option);
     return ANSWER_NONE;
 }
@@ -157,7 +157,7 @@ static enum answer try_all_frontends(struct export_link *l, struct why *why)
     enum answer best = ANSWER_NONE;
     struct node frontend;
     struct why cause;
-    because(why, "the cluster has no front end");
+    why_set(why, "the cluster has no front end");
     for (unsigned i = 0; i < choose_frontend(l->spec->cluster, l->turn, &frontend);
          i++, l->turn++) {
         enum answer answer = connect_to(l, &frontend, &cause);
@@ -175,16 +175,16 @@ static enum answer try_all_frontends(struct export_link *l, struct why *why)
 static int connect_link(struct export_link *l, struct why *why)
 {
     struct why cause;
-    for (uint64_t began_ms = now_ms(), silent_ms = began_ms;;) {
+    for (uint64_t began_ms = clock_now_ms(), silent_ms = began_ms;;) {
         enum answer answer = try_all_frontends(l, &cause);
         l->was_refused = answer != ANSWER_READY && (answer != ANSWER_NONE || l->was_refused);
         if (answer == ANSWER_READY)
             return 0;
         if (answer == ANSWER_NONE)
-            silent_ms = now_ms();
-        because(why, "cannot open %s: %s", l->spec->title, cause.text);
-        if (answer == ANSWER_REFUSED || now_ms() >= silent_ms + UNKNOWN_TIMEOUT_MS ||
-            now_ms() >= began_ms + retry_timeout_ms(l->spec))
+            silent_ms = clock_now_ms();
+        why_set(why, "cannot open %s: %s", l->spec->title, cause.text);
+        if (answer == ANSWER_REFUSED || clock_now_ms() >= silent_ms + UNKNOWN_TIMEOUT_MS ||
+            clock_now_ms() >= began_ms + retry_timeout_ms(l->spec))
             return -1;
         if (task_retry_after(PAUSE_MS, began_ms, why->text, why) < 0)
             return -1;
@@ -234,7 +234,7 @@ static int drain(struct export_link *l, struct export_job *j, int64_t cookie, in
     while (!j->error && nbd_aio_in_flight(l->nbd) > depth)
         if (wait_for_server(l->nbd, why) < 0)
             return -1;
-    return j->error ? because(why, "%s", strerror(j->error)) : 0;
+    return j->error ? why_set(why, "%s", strerror(j->error)) : 0;
 }
 
 /* Every job is safe to repeat: a snapshot does not change, and a restore gives a block only one
@@ -242,7 +242,7 @@ static int drain(struct export_link *l, struct export_job *j, int64_t cookie, in
 static int perform(struct export_link *l, struct export_job *j, struct why *why)
 {
     struct why cause;
-    uint64_t until_ms = now_ms() + retry_timeout_ms(l->spec);
+    uint64_t until_ms = clock_now_ms() + retry_timeout_ms(l->spec);
     for (unsigned attempt = 1;; attempt++, l->turn++) {
         if (!l->nbd && connect_link(l, why) < 0)
             return -1;
@@ -257,8 +257,9 @@ static int perform(struct export_link *l, struct export_job *j, struct why *why)
             export_close(l); /* No request may refer to the job any longer. */
         if (is_unreadable)
             return EXPORT_UNREADABLE;
-        if (error == ENOSPC || error == EPERM || (attempt >= ATTEMPTS_MIN && now_ms() >= until_ms))
-            return because(why, "cannot %s %s: %s; run qbd status%s", j->verb, l->spec->title,
+        if (error == ENOSPC || error == EPERM ||
+            (attempt >= ATTEMPTS_MIN && clock_now_ms() >= until_ms))
+            return why_set(why, "cannot %s %s: %s; run qbd status%s", j->verb, l->spec->title,
                            cause.text, l->spec->cluster->option);
         if (task_sleep(PAUSE_MS * min_u64(attempt, 8), why) < 0)
             return -1;
@@ -356,7 +357,7 @@ static int run_status(struct export_link *l, struct export_job *j, struct why *w
         if (drain(l, j, cookie, 0, why) < 0)
             return -1;
         if (min_u64(j->known_until[0], j->known_until[1]) == at)
-            return because(why, "the front end no longer reports which blocks have changed");
+            return why_set(why, "the front end no longer reports which blocks have changed");
     }
     return 0;
 }

@@ -14,6 +14,7 @@
 
 #include "base/util/file.h"
 #include "base/io/error.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "tools/qbd/backup/io/task.h"
 
@@ -49,7 +50,7 @@ static struct hex_text pid_space(void)
         stat("/proc/self/ns/pid", &st) == 0)
         facts.namespace = st.st_ino;
     else
-        random_uuid(&facts.random);
+        command_random_uuid(&facts.random);
     struct digest d = digest_sha256(&facts, sizeof facts);
     return hex_text(&d, sizeof(struct tag));
 }
@@ -127,7 +128,7 @@ static void note_holder(void *user, const struct target_entry *e)
         all->has_own = true;
         all->now_s = e->modified_s;
     } else if (all->n < HOLDERS_MAX) {
-        all->holder = realloc_must(all->holder, (all->n + 1) * sizeof h);
+        all->holder = must_realloc(all->holder, (all->n + 1) * sizeof h);
         all->holder[all->n++] = h;
     }
 }
@@ -150,7 +151,7 @@ static int find_conflict(struct lock *l, struct why *why)
     struct why ignored;
     int err = t->ops->list(t, "locks/", note_holder, &all, why) < 0 ? -EIO : 0;
     if (!err && l->is_written && !all.has_own) {
-        because(why, "%s does not list the lock that was just written; check its server", t->name);
+        why_set(why, "%s does not list the lock that was just written; check its server", t->name);
         err = -EAGAIN;
     }
     l->now_s = all.now_s;
@@ -164,7 +165,7 @@ static int find_conflict(struct lock *l, struct why *why)
             else if (l->mode == LOCK_WRITER)
                 err = -EIO;
         } else if (l->mode == LOCK_GC || is_gc) {
-            because(why,
+            why_set(why,
                     "another command uses the volume's backups in %s (%s; a lock expires %d "
                     "minutes after its command has crashed)",
                     t->name, h->key, LOCK_EXPIRY_S / 60);
@@ -184,7 +185,7 @@ static int write_lock(const struct lock *l, struct why *why)
 
 static int acquire(struct lock *l, struct why *why)
 {
-    for (uint64_t n = 0, began_ms = now_ms();; n++) {
+    for (uint64_t n = 0, began_ms = clock_now_ms();; n++) {
         l->confirmed_s = uptime_s();
         l->is_written = write_lock(l, why) == 0;
         if (!l->is_written && l->mode == LOCK_WRITER)
@@ -206,7 +207,7 @@ int lock_confirm(struct lock *l, struct why *why)
         err = read_salt(l, &salt, why);
     if (err || salt == l->salt)
         return err;
-    because(why, "a prune of %s has stalled during this backup, and may still remove its data",
+    why_set(why, "a prune of %s has stalled during this backup, and may still remove its data",
             l->target->name);
     return -ESTALE;
 }
@@ -215,7 +216,7 @@ int lock_check_fresh(const struct lock *l, struct why *why)
 {
     if (uptime_s() - l->confirmed_s <= LOCK_EXPIRY_S / 2)
         return 0;
-    because(why, "the lock on %s may expire, because this command was stalled", l->target->name);
+    why_set(why, "the lock on %s may expire, because this command was stalled", l->target->name);
     return -ETIMEDOUT;
 }
 
@@ -234,7 +235,7 @@ static int start_renewer(struct lock *l, struct why *why)
     l->stop_fd = eventfd(0, EFD_CLOEXEC);
     int err = l->stop_fd < 0 ? -errno : -pthread_create(&l->renewer, NULL, renew, l);
     if (err)
-        because(why, "cannot start a thread: %s", error_text_thread(err));
+        why_set(why, "cannot start a thread: %s", error_text_thread(err));
     if (err && l->stop_fd >= 0)
         close(l->stop_fd);
     l->has_renewer = !err;
@@ -245,7 +246,7 @@ int lock_take(struct lock *l, const struct lineage *lineage, enum lock_mode mode
 {
     static const char *const modes[] = {"read", "write", "sweep"};
     struct uuid token;
-    random_uuid(&token);
+    command_random_uuid(&token);
     *l = (struct lock){.target = lineage->repo->target, .lineage = lineage->tag, .mode = mode};
     snprintf(l->key, sizeof l->key, "locks/%s.%.16s.%.16s.%.16s.%d", modes[mode], HEX(l->lineage).s,
              HEX(token).s, pid_space().s, (int)getpid());

@@ -5,8 +5,8 @@
 #include <stdlib.h>
 
 #include "base/proto/membership.h"
-#include "base/io/error.h"
 #include "base/util/json.h"
+#include "base/util/must.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
 
@@ -20,7 +20,7 @@ void manifest_clear(struct manifest *m)
 
 void manifest_add_older(struct manifest *m, const struct uuid *id)
 {
-    m->older = realloc_must(m->older, (m->n_older + 1) * sizeof *id);
+    m->older = must_realloc(m->older, (m->n_older + 1) * sizeof *id);
     m->older[m->n_older++] = *id;
 }
 
@@ -37,11 +37,11 @@ struct blob manifest_encode(const struct manifest *m)
     json_t *regions = json_array(), *older = json_array();
     for (size_t i = 0; i < m->n_older; i++)
         if (json_array_append_new(older, json_string(HEX(m->older[i]).s)) < 0)
-            error_out_of_memory();
+            must_fail();
     for (size_t i = 0; i < m->n_regions; i++)
         if (json_array_append_new(regions, json_pack("[I, s]", (json_int_t)m->region[i].index,
                                                      HEX(m->region[i].map).s)) < 0)
-            error_out_of_memory();
+            must_fail();
     json_auto_t *json =
         json_pack("{s:s, s:s, s:s, s:s, s:s, s:s, s:I, s:I, s:I, s:I, s:o, s:o, s:o}", "cluster",
                   m->cluster, "volume", m->volume, "volume_id", m->volume_id, "snapshot",
@@ -50,19 +50,19 @@ struct blob manifest_encode(const struct manifest *m)
                   "size_bytes", (json_int_t)m->size_bytes, "data_bytes", (json_int_t)m->data_bytes,
                   "regions", regions, "older", older, "lost", ranges_to_json(&m->lost));
     if (json_object_set_new(json, "sector_size_bytes", json_integer((json_int_t)m->sector_bytes)))
-        error_out_of_memory();
+        must_fail();
     if (m->disk_class[0] && json_object_set_new(json, "class", json_string(m->disk_class)))
-        error_out_of_memory();
+        must_fail();
     char *text = json_dumps(json, JSON_COMPACT);
     if (!text)
-        error_out_of_memory();
+        must_fail();
     return (struct blob){(uint8_t *)text, strlen(text)};
 }
 
 static bool take_name(json_t *json, const char *key, char ret[NAME_MAX_BYTES])
 {
     text_set(ret, json_text_or(json, key, ""), NAME_MAX_BYTES);
-    return name_is_valid(json_text_or(json, key, ""));
+    return parse_is_valid_name(json_text_or(json, key, ""));
 }
 
 static bool take_number(json_t *value, uint64_t max, uint64_t *ret)
@@ -76,7 +76,7 @@ static bool take_regions(json_t *regions, struct manifest *m)
     size_t i;
     json_t *pair;
     m->n_regions = json_array_size(regions);
-    m->region = calloc_must(m->n_regions + 1, sizeof *m->region);
+    m->region = must_calloc(m->n_regions + 1, sizeof *m->region);
     json_array_foreach(regions, i, pair) {
         struct region_ref *r = &m->region[i];
         const char *name = json_string_value(json_array_get(pair, 1));

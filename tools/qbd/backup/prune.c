@@ -4,7 +4,7 @@
 
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "base/util/units.h"
 #include "tools/qbd/backup/lock.h"
@@ -118,7 +118,7 @@ static int compare_region(void *user, uint64_t i, unsigned thread, struct why *w
 int prune_verify_successor(const struct lineage *l, struct backups *list, unsigned n_kept,
                            struct verification *v, struct why *why)
 {
-    const struct backup **expired = calloc_must(list->n + 1, sizeof(struct backup *));
+    const struct backup **expired = must_calloc(list->n + 1, sizeof(struct backup *));
     int err = 0;
     for (bool is_proven = false; !err && !is_proven;) {
         struct succession s = {.lineage = l, .expired = expired, .lock = PTHREAD_MUTEX_INITIALIZER};
@@ -166,7 +166,7 @@ static enum gc_result result_of_lock(int err)
 static enum gc_result changed(const struct gc *gc, const struct backup *b, const char *how,
                               struct why *why)
 {
-    because(why, "the backup %s in %s has %s during this command", HEX(b->id).s,
+    why_set(why, "the backup %s in %s has %s during this command", HEX(b->id).s,
             gc->lineage->repo->target->name, how);
     return GC_SKIPPED;
 }
@@ -203,7 +203,7 @@ static int find_needed(struct gc *gc, struct why *why)
     for (size_t i = 0; i < gc->kept.n; i++) {
         const struct backup *b = &gc->kept.backup[i];
         if (b->is_chosen && (b->has_bad_object || !backup_is_loaded(b)))
-            return because(why,
+            return why_set(why,
                            "it is unknown which objects the backup %s needs, because %s; repair "
                            "that backup, or delete it with qbd backup prune TARGET %s",
                            HEX(b->id).s, b->damage, HEX(b->id).s);
@@ -227,7 +227,7 @@ static void note_garbage(void *user, const struct target_entry *e)
         return;
     TEXT_SET(g.name.s, e->name);
     if (gc->n % 1024 == 0)
-        gc->garbage = realloc_must(gc->garbage, (gc->n + 1024) * sizeof g);
+        gc->garbage = must_realloc(gc->garbage, (gc->n + 1024) * sizeof g);
     gc->garbage[gc->n++] = g;
     gc->bytes += g.size_bytes;
 }
@@ -295,10 +295,10 @@ static enum gc_result collect(struct gc *gc, bool force, struct why *why)
         return GC_FAILED;
     if (gc->keeps_any || gc->has_deleted || force || repo_index_says_none(gc->lineage))
         return remove_garbage(gc, why);
-    because(why,
+    why_set(why,
             "%s has %s of data in %s* and no manifest for it; bring the manifests back, or free "
             "the data with qbd backup prune --force",
-            gc->lineage->repo->target->name, size_text(gc->bytes).s,
+            gc->lineage->repo->target->name, units_size(gc->bytes).s,
             repo_key(gc->lineage, REPO_OBJECTS, "").s);
     return gc->n > 0 ? GC_SKIPPED : GC_DONE;
 }

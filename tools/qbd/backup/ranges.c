@@ -4,7 +4,7 @@
 
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 
 #define GROWTH 256u
 
@@ -15,7 +15,7 @@ void ranges_add(struct ranges *r, uint64_t offset, uint64_t length)
         return;
     }
     if (r->n % GROWTH == 0)
-        r->range = realloc_must(r->range, (r->n + GROWTH) * sizeof *r->range);
+        r->range = must_realloc(r->range, (r->n + GROWTH) * sizeof *r->range);
     r->range[r->n++] = (struct byte_range){offset, length};
 }
 
@@ -55,7 +55,7 @@ json_t *ranges_to_json(const struct ranges *r)
         json_t *one = json_pack("{s:I, s:I}", "offset", (json_int_t)r->range[i].offset, "length",
                                 (json_int_t)r->range[i].length);
         if (json_array_append_new(all, one) < 0)
-            error_out_of_memory();
+            must_fail();
     }
     return all;
 }

@@ -4,8 +4,8 @@
 
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/util/bits.h"
+#include "base/util/must.h"
 
 /* A pack is small if fewer of its blocks are in use. */
 #define SMALL_BLOCKS 128u
@@ -36,7 +36,7 @@ void region_map_add(struct region_map *m, const struct pack *pack)
 {
     assert(m->n_packs < MAP_PACKS_MAX);
     if (m->n_packs % 64 == 0)
-        m->pack = realloc_must(m->pack, (m->n_packs + 64) * sizeof *pack);
+        m->pack = must_realloc(m->pack, (m->n_packs + 64) * sizeof *pack);
     m->pack[m->n_packs++] = *pack;
 }
 
@@ -68,7 +68,7 @@ uint32_t pack_run(const struct pack *p, uint32_t i)
 
 struct blob region_map_encode(const struct region_map *m)
 {
-    uint8_t *start = realloc_must(NULL, m->n_packs * sizeof(struct stored_pack) +
+    uint8_t *start = must_realloc(NULL, m->n_packs * sizeof(struct stored_pack) +
                                             MAP_BLOCKS * sizeof(struct stored_run));
     uint8_t *end = start;
     for (uint32_t k = 0; k < m->n_packs; k++) {

@@ -5,8 +5,8 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/util/json.h"
+#include "base/util/must.h"
 #include "base/util/units.h"
 #include "tools/qbd/backup/io/task.h"
 
@@ -38,23 +38,23 @@ static int check_config(struct repo *r, json_t *config, const char *key_file, st
     int64_t format = json_number_or(config, "format", 0);
     struct digest check = {0};
     if (format > 0 && format != FORMAT) {
-        because(why, "%s has the backup format %lld; use %s version of qbd, or another target",
+        why_set(why, "%s has the backup format %lld; use %s version of qbd, or another target",
                 name, (long long)format, format > FORMAT ? "a newer" : "an older");
         return -EPROTO;
     }
     if (format != FORMAT || (*text && !hex_parse(text, &check, sizeof check))) {
-        because(why, "%s/" CONFIG_KEY " is damaged", name);
+        why_set(why, "%s/" CONFIG_KEY " is damaged", name);
         return -EBADMSG;
     }
     if (*text && !key_file)
-        because(why, "%s is encrypted; give its key with --key-file", name);
+        why_set(why, "%s is encrypted; give its key with --key-file", name);
     else if (!*text && key_file)
-        because(why,
+        why_set(why,
                 "%s is not encrypted; use a new target for encrypted backups. If it was encrypted "
                 "before, its files were replaced, and you must not trust them",
                 name);
     else if (key_file && !digest_equal(&check, &r->keys.check))
-        because(why, "%s is the wrong key for %s", key_file, name);
+        why_set(why, "%s is the wrong key for %s", key_file, name);
     else
         return 0;
     return -EKEYREJECTED;
@@ -92,7 +92,7 @@ static int do_without_config(struct repo *r, int problem, bool may_create, struc
         return write_config(r, problem == -ENOENT ? PUT_NEW : PUT_REPLACE, why);
     *why = cause;
     if (problem == -ENOENT && n == 0)
-        because(why,
+        why_set(why,
                 "%s has no backups: it has no file " CONFIG_KEY
                 "; check the target's name, and that a share is mounted",
                 r->target->name);
@@ -130,7 +130,7 @@ void repo_close(struct repo *r)
 
 static int damaged(const struct repo *r, const char *key, const char *problem, struct why *why)
 {
-    because(why, "%s/%s is damaged: %s", r->target->name, key, problem);
+    why_set(why, "%s/%s is damaged: %s", r->target->name, key, problem);
     return -EBADMSG;
 }
 
@@ -140,7 +140,7 @@ static int get_once(struct repo *r, const char *key, enum seal_kind kind, const 
     struct blob stored;
     int err = r->target->ops->get(r->target, key, &stored, why);
     if (err == -ENOENT)
-        because(why, "%s/%s is missing", r->target->name, key);
+        why_set(why, "%s/%s is missing", r->target->name, key);
     if (err)
         return err;
     const char *problem = seal_unwrap(&r->keys, kind, name, &stored,
@@ -162,7 +162,7 @@ int repo_check_present(struct repo *r, struct why *why)
 {
     if (!r->had_config || target_answers(r->target))
         return 0;
-    because(why, "%s has disappeared during this command; check its mount or its server",
+    why_set(why, "%s has disappeared during this command; check its mount or its server",
             r->target->name);
     return -EIO;
 }
@@ -184,7 +184,7 @@ static int get_sealed(struct repo *r, const char *key, enum seal_kind kind,
 
 static int too_many(const struct repo *r, const char *things, struct why *why)
 {
-    because(why, "%s lists more %s than qbd supports; check the server", r->target->name, things);
+    why_set(why, "%s lists more %s than qbd supports; check the server", r->target->name, things);
     return -E2BIG;
 }
 
@@ -213,7 +213,7 @@ void tags_add(struct tags *set, const struct tag *tag)
 {
     if (tags_have(set, tag))
         return;
-    set->tag = realloc_must(set->tag, (set->n + 1) * sizeof *tag);
+    set->tag = must_realloc(set->tag, (set->n + 1) * sizeof *tag);
     set->tag[set->n++] = *tag;
 }
 
@@ -382,7 +382,7 @@ static void add_backup(struct listing *l, const char *name, bool is_listed)
         (l->only && !tag_equal(l->only, &b.lineage)) || l->list.n == BACKUPS_MAX)
         return;
     b.sequence = strtoull(sequence, NULL, 16);
-    l->list.backup = realloc_must(l->list.backup, (l->list.n + 1) * sizeof b);
+    l->list.backup = must_realloc(l->list.backup, (l->list.n + 1) * sizeof b);
     l->list.backup[l->list.n++] = b;
 }
 
@@ -397,7 +397,7 @@ static int add_indexed(struct repo *r, struct listing *l, struct why *why)
     int err = r->target->ops->get(r->target, index_key(&(struct lineage){r, *l->only}).s, &b, why);
     if (err) /* The next backup replaces an index that cannot be read. */
         return repo_is_damage(err) || target_answers(r->target) ? 0 : err;
-    char *text = realloc_must(b.p, b.len + 1);
+    char *text = must_realloc(b.p, b.len + 1);
     text[b.len] = '\0';
     for (char *rest = text; rest;)
         add_backup(l, strsep(&rest, "\n"), false);
@@ -461,7 +461,7 @@ void backups_clear(struct backups *list)
 void backup_set_damage(struct backup *b, const char *text)
 {
     if (!b->damage && !(b->damage = strdup(text)))
-        error_out_of_memory();
+        must_fail();
 }
 
 static int get_manifest(struct repo *r, const char *folder, const struct backup *b,
@@ -502,8 +502,8 @@ int repo_load_backup(struct repo *r, struct backup *b, struct why *why)
         return err;
     b->is_missing = first == -ENOENT && err == -ENOENT;
     if (b->manifest.lost.n > 0)
-        because(&problem, "it was made with --salvage, and lacks %s",
-                size_text(ranges_bytes(&b->manifest.lost)).s);
+        why_set(&problem, "it was made with --salvage, and lacks %s",
+                units_size(ranges_bytes(&b->manifest.lost)).s);
     if (err || b->manifest.lost.n > 0)
         backup_set_damage(b, problem.text);
     return 0;
@@ -579,7 +579,7 @@ int repo_put_backup(struct repo *r, struct backup *b, struct why *why)
     b->digest = seal_name(&r->keys, SEAL_MANIFEST, &content);
     int err = t->ops->sync(t, "objects", why);
     if (content.len > MANIFEST_MAX_BYTES) {
-        because(why, "the volume has too much data for one manifest");
+        why_set(why, "the volume has too much data for one manifest");
         err = -EFBIG;
     }
     for (size_t i = 0; !err && i < ARRAY_LEN(manifest_folders); i++)
@@ -623,7 +623,7 @@ int repo_put_index(const struct lineage *l, const struct backups *earlier,
                    const struct backup *latest, struct why *why)
 {
     struct target *t = l->repo->target;
-    char *text = calloc_must(earlier->n + 1, TARGET_KEY_BYTES + 1), *end = text;
+    char *text = must_calloc(earlier->n + 1, TARGET_KEY_BYTES + 1), *end = text;
     for (size_t i = 0; i <= earlier->n; i++) {
         const struct backup *b = i < earlier->n ? &earlier->backup[i] : latest;
         end = stpcpy(stpcpy(end, backup_key("", b).s), "\n");

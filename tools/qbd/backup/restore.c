@@ -19,8 +19,8 @@
 #include "base/proto/client_list.h"
 #include "base/rpc/draft.h"
 #include "base/util/json.h"
-#include "base/util/log.h"
 #include "base/util/text.h"
+#include "base/util/uuid.h"
 #include "tools/qbd/backup/lock.h"
 #include "tools/qbd/backup/io/task.h"
 #include "tools/qbd/common/process.h"
@@ -41,7 +41,7 @@ json_t *restore_call(struct restore *r, const char *method, const char *suffix, 
                      struct why *why)
 {
     const char *id = r->draft.volume_id;
-    uint64_t began_ms = now_ms();
+    uint64_t began_ms = clock_now_ms();
     json_t *reply;
     char query[128] = "";
     if (r->run[0])
@@ -49,7 +49,8 @@ json_t *restore_call(struct restore *r, const char *method, const char *suffix, 
     do {
         reply = cluster_call(r->cluster, method, json_incref(body), why, "/v1/volumes%s%s%s%s",
                              *id ? "/" : "", id, suffix, query);
-    } while (!reply && may_pass(r->cluster->api.code) && now_ms() < began_ms + RETRY_TIMEOUT_MS &&
+    } while (!reply && may_pass(r->cluster->api.code) &&
+             clock_now_ms() < began_ms + RETRY_TIMEOUT_MS &&
              task_retry_after(PAUSE_MS, began_ms, why->text, why) == 0);
     json_decref(body);
     return reply;
@@ -62,7 +63,7 @@ int restore_check_name(struct restore *r, struct why *why)
         cluster_call(r->cluster, "GET", NULL, why, "/v1/volumes?name=%s&poll=false", name);
     size_t n = json_array_size(list);
     if (n > 0)
-        return because(why, "the volume %s already exists; choose another name", name);
+        return why_set(why, "the volume %s already exists; choose another name", name);
     return list ? 0 : -1;
 }
 
@@ -127,9 +128,9 @@ int restore_update_token(struct restore *r, struct why *why)
         return -1;
     bool differs = strcmp(r->draft.token, json_text_or(reply, "token", "")) != 0;
     TEXT_SET(r->draft.token, json_text_or(reply, "token", ""));
-    bool is_exposed = !r->may_be_renamed && !name_is_draft(json_text_or(reply, "name", ""));
+    bool is_exposed = !r->may_be_renamed && !draft_has_prefix(json_text_or(reply, "name", ""));
     if (is_exposed)
-        return because(why, "%s was renamed during the restore; give it that name again",
+        return why_set(why, "%s was renamed during the restore; give it that name again",
                        r->draft.volume);
     return differs;
 }
@@ -170,7 +171,7 @@ static enum pass_result run_pass(struct restore *r, struct why *why)
         (restore_rename(r, r->draft.volume, why) < 0 || restore_update_token(r, why) < 0))
         return PASS_FAILED;
     r->may_be_renamed = false;
-    because(why, "the volume was recovered or attached during the restore");
+    why_set(why, "the volume was recovered or attached during the restore");
     return PASS_AGAIN;
 }
 
@@ -231,17 +232,17 @@ static int confirm_finished(struct restore *r, json_t *attachment, struct why *w
 {
     const char *name = json_text_or(attachment, "name", ""), *end = strchr(r->checkpoint, '-');
     if (!end)
-        return because(why,
+        return why_set(why,
                        "the volume was renamed to %s before the restore was complete; delete it, "
                        "and repeat the job",
                        name);
     if (strcmp(end + 1, "salvaged") == 0)
-        return because(why,
+        return why_set(why,
                        "the volume %s was created, but has zeroes where data could not be read; "
                        "the leader has changed, so restore to another name to list those ranges",
                        name);
     if (strcmp(end + 1, json_text_or(attachment, "token", "")) != 0)
-        return because(why,
+        return why_set(why,
                        "all data was written to the volume %s, but it was attached or recovered "
                        "before the job could confirm that; after qbd recover, restore it again",
                        name);
@@ -257,8 +258,8 @@ static int take_over(struct restore *r, struct why *why)
     if (!reply)
         return why_append(why, "repeat the job to continue, or run qbd volume delete %s%s",
                           r->draft.volume, r->cluster->option);
-    return name_is_draft(json_text_or(reply, "name", "")) ? fill_draft(r, why)
-                                                          : confirm_finished(r, reply, why);
+    return draft_has_prefix(json_text_or(reply, "name", "")) ? fill_draft(r, why)
+                                                             : confirm_finished(r, reply, why);
 }
 
 /* ---- the command ---- */
@@ -279,11 +280,11 @@ int restore_lock(struct restore *r, struct why *why)
 {
     int fd = process_lock("qbd/%s", r->draft.volume);
     if (fd == -EADDRINUSE)
-        return because(why,
+        return why_set(why,
                        "another %s to %s is running on this host; wait for it, or choose "
                        "another name",
                        r->rq->backup ? "restore" : "import", r->rq->name);
-    return fd < 0 ? because(why, "cannot take a lock: %s", strerror(-fd)) : fd;
+    return fd < 0 ? why_set(why, "cannot take a lock: %s", strerror(-fd)) : fd;
 }
 
 int backup_restore(struct cluster_handle *c, const struct restore_request *rq, json_t **ret_volume,

@@ -10,6 +10,7 @@
 #include <zstd.h>
 
 #include "base/io/error.h"
+#include "base/util/must.h"
 
 #define SECRET_MAX_BYTES 4096u
 #define ZSTD_LEVEL 3
@@ -56,14 +57,14 @@ int seal_keys_load(const char *path, struct seal_keys *ret, struct why *why)
     size_t size = f ? fread(secret, 1, sizeof secret, f) : 0, len = size;
     int err = f && !ferror(f)
                   ? 0
-                  : because(why, "cannot read the key file %s: %s", path, error_text(-errno));
+                  : why_set(why, "cannot read the key file %s: %s", path, error_text(-errno));
     if (f)
         fclose(f);
     /* A key that was copied as text must work with or without its line end. */
     while (len > 0 && (secret[len - 1] == '\n' || secret[len - 1] == '\r'))
         len--;
     if (!err && (size < SEAL_SECRET_MIN_BYTES || size > SECRET_MAX_BYTES || len == 0))
-        err = because(why,
+        err = why_set(why,
                       "the key file %s must have %u to %u random bytes; create one with "
                       "openssl rand -hex 32",
                       path, SEAL_SECRET_MIN_BYTES, SECRET_MAX_BYTES);
@@ -121,7 +122,7 @@ static struct blob encrypt_blob(const struct seal_keys *k, const struct blob *pl
     int len = i2d_CMS_ContentInfo(cms, NULL);
     must(len > 0);
     size_t size = (size_t)len + sizeof(struct digest);
-    struct blob out = {realloc_must(NULL, size), size};
+    struct blob out = {must_realloc(NULL, size), size};
     must(i2d_CMS_ContentInfo(cms, &(uint8_t *){out.p}) == len);
     memcpy(out.p + len, tag_of(k, out.p, (size_t)len).b, sizeof(struct digest));
     BIO_free(in);
@@ -161,10 +162,10 @@ static BIO *decrypt_blob(const struct seal_keys *k, const struct blob *stored)
 struct blob seal_wrap(const struct seal_keys *k, const struct blob *content)
 {
     size_t room = ZSTD_compressBound(content->len);
-    struct blob packed = {.p = realloc_must(NULL, room)};
+    struct blob packed = {.p = must_realloc(NULL, room)};
     packed.len = ZSTD_compress(packed.p, room, content->p, content->len, ZSTD_LEVEL);
     if (ZSTD_isError(packed.len))
-        error_out_of_memory();
+        must_fail();
     if (!k->is_keyed)
         return packed;
     struct blob encrypted = encrypt_blob(k, &packed);
@@ -177,7 +178,7 @@ static bool decompress(const void *packed, size_t len, size_t max_bytes, struct 
     unsigned long long size = ZSTD_getFrameContentSize(packed, len);
     if (size > max_bytes) /* This includes the values for errors. */
         return false;
-    *ret = (struct blob){realloc_must(NULL, size + 1), size};
+    *ret = (struct blob){must_realloc(NULL, size + 1), size};
     return ZSTD_decompress(ret->p, size, packed, len) == size;
 }
 

@@ -7,7 +7,7 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "base/util/units.h"
 #include "tools/qbd/backup/io/task.h"
@@ -31,12 +31,12 @@ struct import {
 static int change_draft(struct restore *r, const char *method, const char *suffix, json_t *body,
                         struct why *why)
 {
-    uint64_t until_ms = now_ms() + IN_USE_TIMEOUT_MS;
+    uint64_t until_ms = clock_now_ms() + IN_USE_TIMEOUT_MS;
     json_t *reply;
     export_close(&r->link);
     do {
         reply = restore_call(r, method, suffix, json_incref(body), why);
-    } while (!reply && strcmp(r->cluster->api.code, "in_use") == 0 && now_ms() < until_ms &&
+    } while (!reply && strcmp(r->cluster->api.code, "in_use") == 0 && clock_now_ms() < until_ms &&
              task_sleep(PAUSE_MS, why) == 0);
     json_decref(body);
     json_decref(reply);
@@ -91,12 +91,12 @@ static uint32_t read_table(struct import *i)
 static int check_size(const struct import *i, struct why *why)
 {
     if (i->image->size_bytes == 0)
-        return because(why, "the image is empty");
+        return why_set(why, "the image is empty");
     if (i->image->size_bytes < i->table_bytes)
-        return because(why,
+        return why_set(why,
                        "the image is incomplete: it has %s, but its partition table describes %s; "
                        "get it again, or give --sector-size to ignore that table",
-                       size_text(i->image->size_bytes).s, size_text(i->table_bytes).s);
+                       units_size(i->image->size_bytes).s, units_size(i->table_bytes).s);
     return 0;
 }
 
@@ -161,7 +161,7 @@ static int copy_chunks(void *user, uint64_t index, unsigned thread, struct why *
 static int check_token(struct restore *r, struct why *why)
 {
     int differs = restore_update_token(r, why);
-    return differs > 0 ? because(why, "the volume was recovered or attached during the import")
+    return differs > 0 ? why_set(why, "the volume was recovered or attached during the import")
                        : differs;
 }
 
@@ -216,7 +216,7 @@ json_t *transfer_import(struct cluster_handle *c, struct image *im, const char *
     int lock = restore_lock(&i.r, why);
     if (lock < 0)
         return NULL;
-    i.buffer[0] = realloc_must(NULL, 2 * PACK_BYTES);
+    i.buffer[0] = must_realloc(NULL, 2 * PACK_BYTES);
     i.buffer[1] = i.buffer[0] + PACK_BYTES;
     if (restore_check_name(&i.r, why) == 0 && delete_draft(&i.r, why) == 0 &&
         (create_draft(&i, properties, why) < 0 || fill_draft(&i, why) < 0))

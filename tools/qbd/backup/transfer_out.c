@@ -5,8 +5,8 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-#include "base/io/error.h"
 #include "base/util/bits.h"
+#include "base/util/must.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "tools/qbd/backup/copy.h"
@@ -26,7 +26,7 @@ static int copy_pack(struct exporting *x, uint64_t region, struct pack *p, struc
 {
     int result = export_read(&x->link, region, p, x->data, why);
     if (result == EXPORT_UNREADABLE)
-        return because(
+        return why_set(
             why, "no replica can read a block of %s; qbd backup create --salvage copies the rest",
             x->spec.title);
     for (uint32_t i = 0; result == 0 && i < p->n_blocks; i++)
@@ -82,10 +82,10 @@ static int export_snapshot(struct invocation *in, json_t *snapshot, struct image
     TEXT_SET(x.spec.volume_id, json_text_or(snapshot, "volume_id", ""));
     if (!hex_parse(json_text_or(snapshot, "id", ""), &x.spec.snapshot_id,
                    sizeof x.spec.snapshot_id))
-        return because(&in->why, "the manager's reply is not valid");
+        return why_set(&in->why, "the manager's reply is not valid");
     if (image_create(im, x.spec.size_bytes, &in->why) < 0)
         return -1;
-    x.data = realloc_must(NULL, PACK_BYTES);
+    x.data = must_realloc(NULL, PACK_BYTES);
     task_expect("exported", x.spec.size_bytes);
     int err = task_run(1, copy_all, &x, &in->why);
     export_close(&x.link);
@@ -113,12 +113,12 @@ static int export_present(struct invocation *in, const char *volume_id, struct i
     snprintf(name, sizeof name, BACKUP_SNAPSHOT_PREFIX "export-%.8s", HEX(host).s);
     FILE_FD lock = process_lock("qbd/%s@%s", volume_id, name);
     if (lock < 0)
-        return because(
+        return why_set(
             &in->why,
             "another export of %s is running on this host; wait for it, or export a snapshot",
             in->argument[0]);
     drop_snapshot(c, volume_id, name, &why);
-    random_uuid(&id);
+    command_random_uuid(&id);
     json_auto_t *snapshot =
         snapshot_take(c, volume_id, name, &id, !in->option[VERB_NO_FREEZE], &in->why);
     output_warnings(in, snapshot);

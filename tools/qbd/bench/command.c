@@ -195,7 +195,7 @@ static int find_holder_uri(struct bench_arguments *a, struct why *why)
     if (cluster_open(&c, &a->cluster, why) < 0)
         return -1;
     cluster_refresh(&c);
-    int err = because(why, "the cluster has no front end");
+    int err = why_set(why, "the cluster has no front end");
     for (int remote = 0; remote <= 1; remote++)
         for (uint32_t cursor = 0; err && book_next(c.book, ROLE_FRONTEND, &cursor, &n);)
             if ((strcmp(n.host, c.host) != 0) == remote)
@@ -228,31 +228,31 @@ static int fit_to_export(struct bench_options *o, struct why *why)
     if (bench_look(o, &e, why) < 0)
         return -1;
     if (o->writes && e.read_only)
-        return because(why, "%s is read-only", o->volume_name);
+        return why_set(why, "%s is read-only", o->volume_name);
     if (o->flush && !e.can_flush)
-        return because(why, "the server of %s does not support FLUSH; omit --flush",
+        return why_set(why, "the server of %s does not support FLUSH; omit --flush",
                        o->volume_name);
     if (o->fua && !e.can_fua)
-        return because(why, "the server of %s does not support FUA; omit --fua", o->volume_name);
+        return why_set(why, "the server of %s does not support FUA; omit --fua", o->volume_name);
     if (o->block_bytes % e.block_min || o->offset % e.block_min)
-        return because(
+        return why_set(
             why, "%s accepts only multiples of %" PRIu64 " bytes; change --block-size or --offset",
             o->volume_name, e.block_min);
     if (o->verify && (o->block_bytes % BLOCK_SIZE || o->offset % BLOCK_SIZE))
-        return because(why, "with --verify, --block-size and --offset must be multiples of 4 KiB");
+        return why_set(why, "with --verify, --block-size and --offset must be multiples of 4 KiB");
     if (o->offset >= e.size || (o->size && o->size > e.size - o->offset))
-        return because(why, "%s has only %" PRIu64 " bytes; reduce --offset or --size",
+        return why_set(why, "%s has only %" PRIu64 " bytes; reduce --offset or --size",
                        o->volume_name, e.size);
     o->size = o->size ? o->size : e.size - o->offset;
     if (o->size < o->block_bytes)
-        return because(why, "the tested range is smaller than one block of %s",
-                       size_text(o->block_bytes).s);
+        return why_set(why, "the tested range is smaller than one block of %s",
+                       units_size(o->block_bytes).s);
     uint64_t n = o->size / o->block_bytes, wanted = 2 * (uint64_t)o->connections * o->depth;
     o->size = n * o->block_bytes;
     if (o->unaligned && e.block_min > 1)
-        return because(why, "%s does not accept unaligned requests", o->volume_name);
+        return why_set(why, "%s does not accept unaligned requests", o->volume_name);
     if (o->verify && n < wanted)
-        return because(
+        return why_set(
             why,
             "--verify does not overlap writes, so %" PRIu64
             " blocks are too few for %u requests in flight; increase --size or reduce --depth",
@@ -268,7 +268,7 @@ static int ask_consent(const struct bench_options *o, struct why *why)
         return 0;
     if (bench_describe(o, what, sizeof what, why) < 0)
         return -1;
-    return because(why,
+    return why_set(why,
                    "this workload would destroy %s. Nothing was written. Add --overwrite to allow "
                    "it, or select another range with --offset and --size",
                    what);
@@ -282,7 +282,7 @@ static int resume_journal(const struct bench_options *o, struct journal *j, stru
         j->h->unaligned == o->unaligned)
         return 0;
     journal_close(j);
-    return because(why,
+    return why_set(why,
                    "cannot resume %s: it records another range or workload, or this machine has "
                    "restarted since",
                    o->journal_path);
@@ -302,9 +302,9 @@ static int begin_journal(const struct bench_options *o, struct journal *j, struc
         return -1;
     h.volume_bytes = e.size;
     if (snprintf(h.uri, sizeof h.uri, "%s", o->uri) >= (int)sizeof h.uri)
-        return because(why, "the URI is too long");
+        return why_set(why, "the URI is too long");
     struct uuid run;
-    random_uuid(&run);
+    command_random_uuid(&run);
     memcpy(&h.run, run.b, sizeof h.run);
     return journal_create(j, o->journal_path, &h, why);
 }
@@ -322,7 +322,7 @@ static int load(const struct bench_options *o, struct why *why)
         journal_close(&j);
     if (!err)
         err = bench_report(o, &r, why);
-    return err ? err : r.error.text[0] ? because(why, "%s", r.error.text) : 0;
+    return err ? err : r.error.text[0] ? why_set(why, "%s", r.error.text) : 0;
 }
 
 int command_bench(int argc, char **argv)
@@ -339,7 +339,7 @@ int command_bench(int argc, char **argv)
     struct bench_options *o = &args.o;
     struct why why;
     struct uuid chance;
-    random_uuid(&chance);
+    command_random_uuid(&chance);
     memcpy(&o->seed, chance.b, sizeof o->seed);
     const char *target = *cluster_parse_options(line, argc, argv, &args.cluster);
     if (target && strchr(target, ':'))

@@ -37,7 +37,7 @@ static int map(struct journal *j, size_t bytes, const char *path, struct why *wh
 {
     void *p = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_SHARED, j->fd, 0);
     if (p == MAP_FAILED)
-        return because(why, "cannot map %s: %s", path, strerror(errno));
+        return why_set(why, "cannot map %s: %s", path, strerror(errno));
     j->h = p;
     j->entry = (struct journal_entry *)((uint8_t *)p + HEADER_BYTES);
     j->map_bytes = bytes;
@@ -60,18 +60,18 @@ int journal_create(struct journal *j, const char *path, const struct journal_hea
     *j = (struct journal){.fd = open(path, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0644),
                           .same_boot = true};
     if (j->fd < 0 && errno == EEXIST)
-        return because(why,
+        return why_set(why,
                        "the journal %s already exists; choose another file, or remove it if you no "
                        "longer need it for --check",
                        path);
     if (j->fd < 0)
-        return because(why, "cannot create %s: %s", path, strerror(errno));
+        return why_set(why, "cannot create %s: %s", path, strerror(errno));
     /*
      * Allocate the space now. On a full file system, a store into a mapped hole kills the process.
      */
     int err = posix_fallocate(j->fd, 0, (off_t)bytes_of(h));
     if (err)
-        because(why, "cannot create %s: %s", path, strerror(err));
+        why_set(why, "cannot create %s: %s", path, strerror(err));
     if (err || map(j, bytes_of(h), path, why) < 0) {
         journal_close(j);
         unlink(path);
@@ -103,7 +103,7 @@ int journal_open(struct journal *j, const char *path, struct why *why)
     char boot_id[40];
     *j = (struct journal){.fd = open(path, O_RDWR | O_CLOEXEC)};
     if (j->fd < 0 || fstat(j->fd, &st) < 0) {
-        because(why, "cannot open %s: %s", path, strerror(errno));
+        why_set(why, "cannot open %s: %s", path, strerror(errno));
         journal_close(j);
         return -1;
     }
@@ -113,7 +113,7 @@ int journal_open(struct journal *j, const char *path, struct why *why)
         return -1;
     }
     if (!has_header || !header_is_sane(j->h, (uint64_t)st.st_size)) {
-        because(why, "%s is not a journal of qbd bench --verify", path);
+        why_set(why, "%s is not a journal of qbd bench --verify", path);
         journal_close(j);
         return -1;
     }
@@ -121,7 +121,7 @@ int journal_open(struct journal *j, const char *path, struct why *why)
     j->same_boot = strcmp(boot_id, j->h->boot_id) == 0;
     if (!j->same_boot && j->h->unaligned) {
         journal_close(j);
-        return because(why,
+        return why_set(why,
                        "%s may be incomplete: it records an unaligned workload, and this machine "
                        "has restarted since",
                        path);
@@ -197,7 +197,7 @@ void journal_ack(struct journal *j, uint64_t first, uint64_t n, uint64_t seq)
 
 int journal_sync(struct journal *j, struct why *why)
 {
-    return fdatasync(j->fd) < 0 ? because(why, "cannot sync the journal: %s", strerror(errno)) : 0;
+    return fdatasync(j->fd) < 0 ? why_set(why, "cannot sync the journal: %s", strerror(errno)) : 0;
 }
 
 /* ---- stamps ---- */

@@ -87,7 +87,7 @@ static int report_json(const struct bench_options *o, const struct bench_result 
                   (json_int_t)r->lost, "unanswered", (json_int_t)r->unanswered, "reconnects",
                   (json_int_t)r->reconnects, "interrupted", r->interrupted);
     if (!out)
-        return because(why, "out of memory");
+        return why_set(why, "out of memory");
     for (unsigned k = 0; k < BENCH_KINDS; k++)
         if (r->side[k].latency.n)
             json_object_set_new(out, side_name[k], side_json(&r->side[k], r->seconds));
@@ -108,7 +108,7 @@ static int report_json(const struct bench_options *o, const struct bench_result 
         json_dumpf(out, stdout, JSON_INDENT(1) | JSON_REAL_PRECISION(9)) < 0 || putchar('\n') < 0
             ? -1
             : 0;
-    return err ? because(why, "cannot write the report: %s", strerror(errno)) : 0;
+    return err ? why_set(why, "cannot write the report: %s", strerror(errno)) : 0;
 }
 
 /*
@@ -165,7 +165,7 @@ static void print_what(const struct bench_options *o, const struct bench_result 
            o->unaligned    ? "random, unaligned, up to"
            : o->sequential ? "sequential"
                            : "random",
-           size_text(o->block_bytes).s, size_text(o->size).s, o->connections,
+           units_size(o->block_bytes).s, units_size(o->size).s, o->connections,
            o->connections == 1 ? "" : "s", o->depth, o->depth == 1 ? "" : "s");
     if (o->rate > 0)
         printf(", target rate %.0f /s", o->rate);

@@ -398,7 +398,7 @@ static void take_answers(struct bench *b)
 static void note_failure(struct connection *c)
 {
     const char *text = nbd_get_error();
-    because(&c->why, "%s", text ? text : "");
+    why_set(&c->why, "%s", text ? text : "");
 }
 
 static void connection_drop(struct bench *b, struct connection *c)
@@ -464,7 +464,7 @@ static void connection_step(struct bench *b, struct connection *c)
     } else if (!c->ready && monotonic_ns() - c->since_ns >
                                 (b->o->reconnect_s > 0 ? (uint64_t)(b->o->reconnect_s * 1e9)
                                                        : CONNECT_LIMIT_NS)) {
-        because(&c->why, "the server accepted the connection but did not complete the handshake");
+        why_set(&c->why, "the server accepted the connection but did not complete the handshake");
         connection_drop(b, c);
     }
 }
@@ -667,7 +667,7 @@ static int connect_all(struct bench *b, struct why *why)
             (b->o->reconnect_s == 0 && monotonic_ns() - begin > CONNECT_LIMIT_NS + NS_PER_S))
             fail(b, asked_to_stop ? "interrupted" : "could not open all connections within 10 s");
     }
-    return b->stopping ? because(why, "%s", b->r->error.text) : 0;
+    return b->stopping ? why_set(why, "%s", b->r->error.text) : 0;
 }
 
 static int prepare(struct bench *b, struct why *why)
@@ -680,7 +680,7 @@ static int prepare(struct bench *b, struct why *why)
     b->buffers = aligned_alloc(BLOCK_SIZE, n * stride);
     b->busy = b->j ? calloc(journal_segments(b->j->h, o->size), 1) : NULL;
     if (!b->slots || !b->buffers || (b->j && !b->busy))
-        return because(why, "out of memory for %zu requests of %llu bytes", n,
+        return why_set(why, "out of memory for %zu requests of %llu bytes", n,
                        (unsigned long long)o->block_bytes);
     for (size_t i = 0; i + 8 <= n * stride; i += 8) {
         uint64_t x = rnd(b);
@@ -726,7 +726,7 @@ int bench_run(const struct bench_options *o, struct journal *j, struct bench_res
 {
     struct bench *b = calloc(1, sizeof *b);
     if (!b)
-        return because(why, "out of memory");
+        return why_set(why, "out of memory");
     *b = (struct bench){.o = o,
                         .meter.stream = stderr,
                         .j = j,

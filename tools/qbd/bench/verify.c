@@ -27,14 +27,14 @@ static struct nbd_handle *open_export(const struct bench_options *o, const char 
         nbd = nbd_create();
         if (nbd && nbd_set_uri_allow_local_file(nbd, true) == 0 && nbd_connect_uri(nbd, uri) == 0)
             break;
-        because(why, "cannot connect to %s: %s", uri, nbd_get_error());
+        why_set(why, "cannot connect to %s: %s", uri, nbd_get_error());
         nbd_close(nbd);
         if (o->reconnect_s == 0 || difftime(time(NULL), begin) > o->reconnect_s)
             return NULL;
     }
     int64_t size = nbd_get_size(nbd), block_min = nbd_get_block_size(nbd, LIBNBD_SIZE_MINIMUM);
     if (size < 0) {
-        because(why, "%s: %s", uri, nbd_get_error());
+        why_set(why, "%s: %s", uri, nbd_get_error());
         nbd_close(nbd);
         return NULL;
     }
@@ -109,18 +109,18 @@ int bench_describe(const struct bench_options *o, char *buf, size_t cap, struct 
     uint64_t len = e.size < HEAD_BYTES ? e.size : HEAD_BYTES;
     const char *found = NULL;
     if (!err && nbd_pread(nbd, head, len, 0, 0) < 0)
-        err = because(why, "cannot read %s: %s", o->uri, nbd_get_error());
+        err = why_set(why, "cannot read %s: %s", o->uri, nbd_get_error());
     if (!err)
         found = recognize(head, len);
     for (uint64_t i = 0; !err && i < SAMPLES && o->size >= SAMPLES * BLOCK_SIZE; i++, asked++) {
         uint64_t at = (o->offset + o->size / SAMPLES * i) / BLOCK_SIZE * BLOCK_SIZE;
         if (nbd_pread(nbd, head, BLOCK_SIZE, at, 0) < 0)
-            err = because(why, "cannot read %s: %s", o->uri, nbd_get_error());
+            err = why_set(why, "cannot read %s: %s", o->uri, nbd_get_error());
         used += !all_zero(head, BLOCK_SIZE);
     }
     if (!err) {
         int n = snprintf(buf, cap, "%s of %.64s, bytes %" PRIu64 " to %" PRIu64,
-                         size_text(o->size).s, o->volume_name, o->offset, o->offset + o->size - 1);
+                         units_size(o->size).s, o->volume_name, o->offset, o->offset + o->size - 1);
         if (asked)
             n += snprintf(buf + n, cap - (size_t)n,
                           "; %u blocks were sampled, and %u of them contain data", asked, used);
@@ -170,12 +170,12 @@ static int check_range(struct check *c, struct nbd_handle *nbd, struct why *why)
     const struct journal_header *h = c->j->h;
     uint8_t *buf = malloc(PIECE_BYTES);
     if (!buf)
-        return because(why, "out of memory");
+        return why_set(why, "out of memory");
     int err = 0;
     for (uint64_t at = 0; !err && at < h->size; at += PIECE_BYTES) {
         uint64_t n = h->size - at < PIECE_BYTES ? h->size - at : PIECE_BYTES;
         if (nbd_pread(nbd, buf, n, h->offset + at, 0) < 0)
-            err = because(why, "cannot read %" PRIu64 " bytes at byte %" PRIu64 ": %s", n,
+            err = why_set(why, "cannot read %" PRIu64 " bytes at byte %" PRIu64 ": %s", n,
                           h->offset + at, nbd_get_error());
         for (uint64_t i = 0; !err && i < n; i += BLOCK_SIZE)
             check_block(c, (at + i) / BLOCK_SIZE, buf + i);
@@ -196,7 +196,7 @@ static void report_check(const struct bench_options *o, const struct check *c)
         return;
     }
     printf("%s: %" PRIu64 " writes were acknowledged; %s read back.\n", c->wrong ? "WRONG" : "good",
-           c->j->h->acked, size_text(c->blocks * BLOCK_SIZE).s);
+           c->j->h->acked, units_size(c->blocks * BLOCK_SIZE).s);
     if (c->uncertain)
         printf("%" PRIu64 " segments have an unanswered write, and %" PRIu64
                " of them hold its data. Both outcomes are correct.\n",
@@ -219,7 +219,7 @@ int bench_check(const struct bench_options *o, struct why *why)
     struct nbd_handle *nbd = open_export(o, o->uri ? o->uri : j.h->uri, &e, why);
     int err = nbd ? 0 : -1;
     if (!err && e.size < j.h->offset + j.h->size)
-        err = because(why,
+        err = why_set(why,
                       "the volume has %" PRIu64
                       " bytes, but the journal %s is for a volume of %" PRIu64 " bytes",
                       e.size, o->journal_path, j.h->volume_bytes);

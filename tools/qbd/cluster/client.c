@@ -28,7 +28,7 @@ static int print_usage(struct invocation *in, json_t *reply)
     char address[ADDRESS_MAX_BYTES] = "HOST", dir[PATH_MAX];
     struct node n;
     if (book_next(in->cluster.book, ROLE_FRONTEND, &(uint32_t){0}, &n) &&
-        !address_unix_path(n.client_address) && parse_host_port(n.client_address, &server) == 0)
+        !parse_unix_path(n.client_address) && parse_host_port(n.client_address, &server) == 0)
         memcpy(address, n.client_address, sizeof address);
     if (!realpath(in->argument[1], dir))
         snprintf(dir, sizeof dir, "%s", in->argument[1]);

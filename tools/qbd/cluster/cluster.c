@@ -13,7 +13,7 @@ static int get_settings(struct invocation *in)
     if (!all)
         return -1;
     if (key && !json_object_get(all, key))
-        return because(&in->why, "there is no setting \"%s\"; qbd cluster get%s lists the settings",
+        return why_set(&in->why, "there is no setting \"%s\"; qbd cluster get%s lists the settings",
                        key, in->cluster.option);
     if (key)
         return output_result(in, json_object_get(all, key), "%s", json_text_or(all, key, ""));

@@ -170,7 +170,7 @@ static int rebuild(struct invocation *in)
     struct why cause;
     json_decref(cluster_call(&in->cluster, "DELETE", NULL, &cause, "/v1/disks/%s", id));
     if (in->cluster.api.status != 200 && in->cluster.api.status != 404)
-        return because(&in->why,
+        return why_set(&in->why,
                        "the replicas of %s are rebuilt, but its removal is not confirmed: %s; "
                        "this command is safe to repeat: qbd disk remove %s%s",
                        disk, cause.text, id, in->cluster.option);

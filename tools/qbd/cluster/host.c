@@ -72,7 +72,7 @@ static int ok_to_stop(struct invocation *in)
         return output_result(in, reply, "%s", message);
     if (in->option[VERB_JSON])
         output_json(reply);
-    return because(&in->why, "%s", message);
+    return why_set(&in->why, "%s", message);
 }
 
 static bool could_promote(struct invocation *in)

@@ -16,7 +16,7 @@ static void take_subject(struct pki_request *r, char **words)
                      words[0]);
     if (!words[0] || !words[1])
         options_fail("specify a type and a name: issue manager|storage|client NAME");
-    if (!name_is_valid(words[1]))
+    if (!parse_is_valid_name(words[1]))
         options_fail("'%s' is not a valid name; " NAME_RULE, words[1]);
     r->name = words[1];
 }

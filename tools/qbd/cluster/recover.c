@@ -4,7 +4,7 @@
 
 #include <stdio.h>
 
-#include "base/util/log.h"
+#include "base/util/uuid.h"
 #include "tools/qbd/admin/cluster.h"
 #include "tools/qbd/admin/recovery.h"
 #include "tools/qbd/admin/survey.h"
@@ -78,7 +78,7 @@ static int check_none_closed(const struct inventory *inv, struct why *why)
     for (uint32_t i = 0; i < inv->disks.n; i++) {
         const struct inventory_node *disk = inv->disks.at[i];
         if (disk->error == -EBUSY)
-            return because(why,
+            return why_set(why,
                            "nothing was changed, because %s cannot list its replicas: %s. If the "
                            "other hosts are lost, run qbd cluster start --minority on %s first",
                            disk->node.name, disk->why.text, disk->node.host);

@@ -29,12 +29,12 @@ static json_t *read_password(struct invocation *in)
 {
     json_t *password = read_line("Password: ");
     if (!password) {
-        because(&in->why, "expected a password in UTF-8 on standard input; nothing was changed");
+        why_set(&in->why, "expected a password in UTF-8 on standard input; nothing was changed");
         return NULL;
     }
     json_auto_t *again = isatty(STDIN_FILENO) ? read_line("Repeat it: ") : json_incref(password);
     if (!json_equal(password, again)) {
-        because(&in->why, "the two passwords differ; nothing was changed");
+        why_set(&in->why, "the two passwords differ; nothing was changed");
         json_decref(password);
         password = NULL;
     }

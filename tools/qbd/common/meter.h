@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Shows the progress of a long command. On a terminal, each line replaces the previous one. A file
- * or a pipe gets a line now and then. Times are on the clock of now_ms(). */
+ * or a pipe gets a line now and then. Times are on the clock of clock_now_ms(). */
 #ifndef QBD_TOOLS_QBD_COMMON_METER_H
 #define QBD_TOOLS_QBD_COMMON_METER_H
 

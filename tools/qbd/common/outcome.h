@@ -5,7 +5,7 @@
 #ifndef QBD_TOOLS_QBD_COMMON_OUTCOME_H
 #define QBD_TOOLS_QBD_COMMON_OUTCOME_H
 
-#include "tools/qbd/common/cli.h"
+#include "tools/qbd/common/command.h"
 
 /*
  * From now on, SIGINT and SIGTERM print "qbd: interrupted; TEXT" before they end the process. Call

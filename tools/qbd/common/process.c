@@ -122,7 +122,7 @@ pid_t process_start(const struct process_start *s, struct why *why)
                                 .death_signal = s->dies_with_us ? SIGTERM : 0,
                                 .ret_report = &report};
     if (log < 0)
-        return because(why, "cannot start %s: cannot open %s: %s", s->argv[0], s->log,
+        return why_set(why, "cannot start %s: cannot open %s: %s", s->argv[0], s->log,
                        strerror(errno));
     pid_t pid = child_fork(setup);
     if (pid == 0)
@@ -133,7 +133,7 @@ pid_t process_start(const struct process_start *s, struct why *why)
         return pid;
     if (pid > 0)
         child_wait(pid, CHILD_NO_TIMEOUT, NULL);
-    return because(why, "cannot start %s: cannot %s %s: %s", s->argv[0], failure.action,
+    return why_set(why, "cannot start %s: cannot %s %s: %s", s->argv[0], failure.action,
                    failure.object, strerror(failure.error));
 }
 
@@ -152,7 +152,7 @@ static FILE *open_log(const char *log, off_t log_start)
     return f;
 }
 
-/* Matches "TIME NAME LEVEL: TEXT" (base/util/log.c) and "PROGRAM: LEVEL: TEXT". Returns the line
+/* Matches "TIME NAME LEVEL: TEXT" (base/log/log.c) and "PROGRAM: LEVEL: TEXT". Returns the line
  * from the level on, or NULL. */
 static const char *at_level(const char *line, const char *level)
 {
@@ -193,10 +193,10 @@ int process_explain_exit(const char *name, int status, const char *log, off_t lo
                          struct why *why)
 {
     if (WIFSIGNALED(status))
-        because(why, "%s was killed by signal %d, %s", name, WTERMSIG(status),
+        why_set(why, "%s was killed by signal %d, %s", name, WTERMSIG(status),
                 strsignal(WTERMSIG(status)));
     else
-        because(why, "%s exited with status %d", name, WEXITSTATUS(status));
+        why_set(why, "%s exited with status %d", name, WEXITSTATUS(status));
     return process_quote_error(log, log_start, why);
 }
 

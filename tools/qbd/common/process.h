@@ -9,7 +9,7 @@
 #define QBD_TOOLS_QBD_COMMON_PROCESS_H
 
 #include "base/process/child.h"
-#include "tools/qbd/common/cli.h"
+#include "tools/qbd/common/command.h"
 
 #include <limits.h>
 #include <sys/types.h>

@@ -30,14 +30,14 @@ int program_find(const char *dir, const char *name, char path[PATH_MAX], struct 
     } else {
         ssize_t n = readlink("/proc/self/exe", self, sizeof self - 1);
         if (n < 0)
-            return because(why, "cannot determine the path of qbd: %s", strerror(errno));
+            return why_set(why, "cannot determine the path of qbd: %s", strerror(errno));
         self[n] = '\0';
         *strrchr(self, '/') = '\0';
     }
     if (snprintf(path, PATH_MAX, "%s/%s", self, name) >= PATH_MAX)
-        return because(why, "the path of %s in %.100s... is too long", name, self);
+        return why_set(why, "the path of %s in %.100s... is too long", name, self);
     if (access(path, X_OK) < 0)
-        return because(why, "cannot run the program %s: %s", path, strerror(errno));
+        return why_set(why, "cannot run the program %s: %s", path, strerror(errno));
     return 0;
 }
 
@@ -86,20 +86,20 @@ static int run(const char *const argv[], int input, struct why *why)
     struct child child;
     int ends[2], status;
     if (pipe2(ends, O_CLOEXEC) < 0)
-        return because(why, "cannot run %s: %s", argv[0], strerror(errno));
+        return why_set(why, "cannot run %s: %s", argv[0], strerror(errno));
     int err = spawn(argv, input, ends[1], &child);
     close(ends[1]);
     read_output(ends[0], output, sizeof output);
     close(ends[0]);
     if (err)
-        return because(why, "cannot run %s: %s", argv[0], strerror(err));
+        return why_set(why, "cannot run %s: %s", argv[0], strerror(err));
     child_wait(child.pid, CHILD_NO_TIMEOUT, &status);
     pthread_mutex_lock(&lock);
     list_remove(&child.link);
     pthread_mutex_unlock(&lock);
     if (WIFSIGNALED(status))
-        return because(why, "%s was killed by signal %d", argv[0], WTERMSIG(status));
-    because(why, "%s exited with status %d: %s", argv[0], WEXITSTATUS(status), output);
+        return why_set(why, "%s was killed by signal %d", argv[0], WTERMSIG(status));
+    why_set(why, "%s exited with status %d: %s", argv[0], WEXITSTATUS(status), output);
     return WEXITSTATUS(status);
 }
 
@@ -108,12 +108,12 @@ int program_feed(const char *const argv[], const void *input, size_t len, struct
 {
     int ends[2];
     if (pipe2(ends, O_CLOEXEC) < 0)
-        return because(why, "cannot run %s: %s", argv[0], strerror(errno));
+        return why_set(why, "cannot run %s: %s", argv[0], strerror(errno));
     bool fits =
         fcntl(ends[1], F_SETFL, O_NONBLOCK) == 0 && write(ends[1], input, len) == (ssize_t)len;
     close(ends[1]);
     int status =
-        fits ? run(argv, ends[0], why) : because(why, "the input for %s is too long", argv[0]);
+        fits ? run(argv, ends[0], why) : why_set(why, "the input for %s is too long", argv[0]);
     close(ends[0]);
     return status;
 }

@@ -145,5 +145,5 @@ pid_t sandbox_start(const struct sandbox *s, const char *const argv[], struct wh
     pid_t pid = search_path(argv[0], program) ? child_fork(setup) : -1;
     if (pid == 0)
         become_program(s, program, argv);
-    return pid < 0 ? because(why, "cannot run %s: %s", argv[0], strerror(errno)) : pid;
+    return pid < 0 ? why_set(why, "cannot run %s: %s", argv[0], strerror(errno)) : pid;
 }

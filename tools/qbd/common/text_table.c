@@ -5,14 +5,14 @@
 #include <libsmartcols.h>
 #include <stdarg.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 
 struct text_table text_table_new(const char *const *headings)
 {
     struct text_table t = {.table = scols_new_table()};
     for (; *headings; headings++)
         if (!t.table || !scols_table_new_column(t.table, *headings, 0, 0))
-            error_out_of_memory();
+            must_fail();
     return t;
 }
 
@@ -25,7 +25,7 @@ void text_table_add(struct text_table *t, const char *fmt, ...)
         t->row = scols_table_new_line(t->table, NULL);
     va_start(ap, fmt);
     if (!t->row || vasprintf(&text, fmt, ap) < 0 || scols_line_refer_data(t->row, column, text) < 0)
-        error_out_of_memory();
+        must_fail();
     va_end(ap);
 }
 

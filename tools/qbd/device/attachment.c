@@ -13,12 +13,12 @@
 #include <unistd.h>
 
 #include "base/daemon/node_dir.h"
-#include "base/io/error.h"
 #include "base/proto/table.h"
 #include "base/util/json.h"
-#include "base/util/log.h"
+#include "base/util/must.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
+#include "base/util/uuid.h"
 #include "tools/qbd/device/record_copy.h"
 
 /* After a device is detached, the holder may need this long to see its connections end. */
@@ -49,7 +49,7 @@ static bool take_number(json_t *json, const char *key, int base, uint64_t *ret)
 bool attachment_name_is_valid(const char *name)
 {
     char volume[NAME_MAX_BYTES], snapshot[NAME_MAX_BYTES];
-    return name_is_valid(name) || parse_snapshot_name(name, volume, snapshot);
+    return parse_is_valid_name(name) || parse_snapshot_name(name, volume, snapshot);
 }
 
 bool attachment_is_same(const struct attachment *a, const struct attachment *b)
@@ -114,8 +114,8 @@ static json_t *export_name(const struct attachment *a)
 static int store(const struct cluster_handle *c, const char *file, json_t *json, struct why *why)
 {
     json_auto_t *old = NULL;
-    (void)!json_file_load(directory(c).s, file, &old, why);
-    int err = json_equal(old, json) ? 0 : json_file_save(directory(c).s, file, json, why);
+    (void)!node_json_load(directory(c).s, file, &old, why);
+    int err = json_equal(old, json) ? 0 : node_json_save(directory(c).s, file, json, why);
     bool keeps_token = json_equal(json_object_get(old, "token"), json_object_get(json, "token"));
     if (err && !keeps_token)
         return -1;
@@ -142,7 +142,7 @@ int attachment_save(const struct cluster_handle *c, const struct attachment *a, 
     if (a->staged_at[0] &&
         json_object_update_new(
             json, json_pack("{ss sb}", "staged_at", a->staged_at, "raw", a->is_raw)) < 0)
-        return because(why, "the staging path of %s is not valid UTF-8", a->volume);
+        return why_set(why, "the staging path of %s is not valid UTF-8", a->volume);
     return store(c, file_name(a).s, json, why);
 }
 
@@ -152,7 +152,7 @@ void attachment_ensure_copy(const struct cluster_handle *c, const struct attachm
     json_auto_t *copies = record_copy_load_all(c);
     json_auto_t *record = NULL;
     if (!json_object_get(json_object_get(copies, file_name(a).s), "unsaved") &&
-        json_file_load(directory(c).s, file_name(a).s, &record, &ignored) == 0 &&
+        node_json_load(directory(c).s, file_name(a).s, &record, &ignored) == 0 &&
         attachment_from_json(record, &(struct attachment){0}))
         (void)!record_copy_save(c, file_name(a).s, record);
 }
@@ -161,13 +161,13 @@ void attachment_ensure_copy(const struct cluster_handle *c, const struct attachm
 static int load(const char *dir, const char *name, struct attachment *ret, struct why *why)
 {
     json_t *json;
-    int err = json_file_load(dir, name, &json, why);
+    int err = node_json_load(dir, name, &json, why);
     if (err)
         return err == -ENOENT ? 0 : -1;
     bool is_valid = attachment_from_json(json, ret);
     json_decref(json);
     return is_valid ? 1
-                    : because(why,
+                    : why_set(why,
                               "%s/%s is damaged; attach or detach the volume with that id again, "
                               "or remove the file",
                               dir, name);
@@ -180,7 +180,7 @@ static int remove_record(const struct cluster_handle *c, const struct attachment
     snprintf(file.s, sizeof file.s, "%s/attach/%s", c->host_dir, file_name(a).s);
     int err = unlink(file.s) < 0 ? -errno : file_sync_dir(directory(c).s);
     if (err && err != -ENOENT)
-        return because(why, "%s cannot be removed: %s", file.s, strerror(-err));
+        return why_set(why, "%s cannot be removed: %s", file.s, strerror(-err));
     record_copy_remove(c, file_name(a).s);
     return 0;
 }
@@ -193,7 +193,7 @@ struct records {
 
 static void append(struct records *r, const struct attachment *a)
 {
-    r->all = realloc_must(r->all, (r->n + 1) * sizeof *r->all);
+    r->all = must_realloc(r->all, (r->n + 1) * sizeof *r->all);
     r->all[r->n++] = *a;
 }
 
@@ -230,7 +230,7 @@ static int read_records(const struct cluster_handle *c, struct records *r, struc
     *r = (struct records){.damaged = json_object()};
     FILE_WALK w = file_walk("%s", path.s);
     if (!w.dir && errno != ENOENT)
-        return because(why, "cannot read %s: %s", path.s, strerror(errno));
+        return why_set(why, "cannot read %s: %s", path.s, strerror(errno));
     while (file_walk_next(&w)) {
         int loaded = fnmatch("*.json", w.name, 0) == 0 ? load(path.s, w.name, &a, &damage) : 0;
         if (loaded < 0)
@@ -252,7 +252,7 @@ int attachment_list(const struct cluster_handle *c, struct attachment **ret, siz
     int err = read_records(c, &r, why);
     json_t *reason = json_object_iter_value(json_object_iter(r.damaged));
     if (reason)
-        err = because(why, "%s", json_string_value(reason));
+        err = why_set(why, "%s", json_string_value(reason));
     json_decref(r.damaged);
     *ret = r.all;
     *ret_n = r.n;
@@ -274,7 +274,7 @@ static int find(const struct cluster_handle *c, const struct attachment *key, bo
             found = 1;
         }
     if (damage && is_strict)
-        found = because(why, "%s", damage);
+        found = why_set(why, "%s", damage);
     json_decref(r.damaged);
     free(r.all);
     return found;
@@ -288,11 +288,11 @@ int attachment_lock(const struct cluster_handle *c, struct why *why)
         return -1;
     /* The directory is private, because a token gives access to a volume. */
     if (mkdir(path.s, 0700) == 0 ? file_sync_dir(c->host_dir) < 0 : errno != EEXIST)
-        return because(why, "cannot create %s: %s", path.s, strerror(errno));
+        return why_set(why, "cannot create %s: %s", path.s, strerror(errno));
     int fd = open(path.s, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
     if (fd >= 0 && frontend_share_directory(&f, fd) && flock(fd, LOCK_EX) == 0)
         return fd;
-    because(why, "cannot lock %s: %s", path.s, strerror(errno));
+    why_set(why, "cannot lock %s: %s", path.s, strerror(errno));
     if (fd >= 0)
         close(fd);
     return -1;
@@ -339,7 +339,7 @@ static int resolve_snapshot(struct cluster_handle *c, struct attachment *a, cons
     int err = reply ? 0 : -1;
     if (reply && (strcmp(json_text_or(reply, "state", ""), "live") != 0 ||
                   !snapshot_id_parse(json_text_or(reply, "id", ""), &a->snapshot)))
-        err = because(why, "the snapshot %s was deleted", a->volume);
+        err = why_set(why, "the snapshot %s was deleted", a->volume);
     a->shared = true;
     return err;
 }
@@ -355,7 +355,7 @@ static int resolve(struct cluster_handle *c, const char *name, struct attachment
         return -1;
     bool exists = take_number(json_array_get(list, 0), "id", 10, &key->id);
     if (!exists)
-        return because(why, "the cluster has no volume %.*s; see qbd volume list%s", len, name,
+        return why_set(why, "the cluster has no volume %.*s; see qbd volume list%s", len, name,
                        c->option);
     return name[len] ? resolve_snapshot(c, key, name + len + 1, why) : 0;
 }
@@ -476,7 +476,7 @@ int attachment_name_socket(const struct host_frontend *f, struct attachment *a, 
     snprintf(a->socket, sizeof a->socket, "@%.*s.sock", (int)strcspn(ids.s, "."), ids.s);
     if (socket_fits(f, a))
         return 0;
-    return because(why,
+    return why_set(why,
                    "the path of a socket for %s in %s would be too long; use a shorter name or a "
                    "shorter root directory",
                    a->volume, f->sockets);
@@ -570,12 +570,12 @@ int attachment_acquire(struct cluster_handle *c, struct attachment *a, bool forc
     if (!reply)
         return -1;
     bool has_token = take_number(reply, "token", 16, &a->token);
-    return has_token ? 0 : because(why, "the manager's reply has no token for %s", a->volume);
+    return has_token ? 0 : why_set(why, "the manager's reply has no token for %s", a->volume);
 }
 
 static int end_token(struct cluster_handle *c, const struct attachment *a, struct why *why)
 {
-    for (uint64_t until_ms = now_ms() + CLOSING_MS;; sleep_ms(100)) {
+    for (uint64_t until_ms = clock_now_ms() + CLOSING_MS;; clock_sleep_ms(100)) {
         json_auto_t *reply = cluster_call(
             c, "DELETE", NULL, why, "/v1/volumes/%" PRIu64 "/attachment?host=%s&token=%016" PRIx64,
             a->id, c->host, a->token);
@@ -587,7 +587,7 @@ static int end_token(struct cluster_handle *c, const struct attachment *a, struc
                        strcmp(c->api.code, "host_removed") == 0;
         if (is_over)
             return 0;
-        if (strcmp(c->api.code, "in_use") != 0 || now_ms() > until_ms)
+        if (strcmp(c->api.code, "in_use") != 0 || clock_now_ms() > until_ms)
             return -1;
     }
 }
@@ -612,7 +612,7 @@ int attachment_release(struct cluster_handle *c, struct attachment *a, struct wh
     if (attachment_close_socket(c, a, why) < 0)
         return -1;
     if (!a->shared && !a->staged_at[0] && end_token(c, a, &cause) < 0)
-        return because(why,
+        return why_set(why,
                        "%s is detached here, but may still be exclusive to this host: %s. Run "
                        "qbd detach %s%s later",
                        a->volume, cause.text, a->volume, c->option);

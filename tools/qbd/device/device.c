@@ -45,7 +45,7 @@
 #define MISSING_MS 10000u
 #define WAIT_FOR_EVER_S (UINT64_C(100) * 365 * 24 * 3600)
 
-/* Times are on the clock of now_ms(). */
+/* Times are on the clock of clock_now_ms(). */
 struct worker {
     const struct cluster_handle *cluster;
     const struct attachment *attachment;
@@ -89,7 +89,7 @@ static int count_clients(struct worker *w)
 {
     struct socket_state state;
     if (attachment_sync(w->frontend, w->attachment, &state, &w->refusal) == 0 && !state.is_open)
-        because(&w->refusal, "the attachment has no socket; run qbd attach or qbd detach again");
+        why_set(&w->refusal, "the attachment has no socket; run qbd attach or qbd detach again");
     w->frontend_waits = state.waits;
     return state.is_open ? (int)state.clients : -1;
 }
@@ -114,11 +114,11 @@ static int open_connection(struct worker *w, unsigned timeout_ms, struct nbd_exp
     if (code != NBD_REFUSAL_NO_VOLUME)
         w->missing_ms = 0;
     else if (!w->missing_ms)
-        w->missing_ms = now_ms();
+        w->missing_ms = clock_now_ms();
     if (fd >= 0 && is_replaced(w)) {
         client_nbd_leave(fd);
         w->is_fenced = true;
-        return because(&w->refusal, "a newer attachment of this host has replaced it");
+        return why_set(&w->refusal, "a newer attachment of this host has replaced it");
     }
     if (fd >= 0)
         return fd;
@@ -127,7 +127,7 @@ static int open_connection(struct worker *w, unsigned timeout_ms, struct nbd_exp
     bool is_fenced_by_list = w->dir >= 0 || w->attachment->staged_at[0];
     w->is_fenced = code == NBD_REFUSAL_STALE_TOKEN || code == NBD_REFUSAL_NO_SNAPSHOT ||
                    code == NBD_REFUSAL_REMOVED ||
-                   (w->missing_ms && now_ms() - w->missing_ms >= MISSING_MS) ||
+                   (w->missing_ms && clock_now_ms() - w->missing_ms >= MISSING_MS) ||
                    (is_fenced_by_list && code == NBD_REFUSAL_NOT_LISTED);
     return -1;
 }
@@ -136,23 +136,23 @@ static int open_connection(struct worker *w, unsigned timeout_ms, struct nbd_exp
 static int first_connection(struct worker *w, struct nbd_export *ret, struct why *why)
 {
     const char *volume = w->attachment->volume;
-    for (uint64_t until_ms = now_ms() + START_MS; !stop_asked; sleep_ms(PAUSE_MS)) {
+    for (uint64_t until_ms = clock_now_ms() + START_MS; !stop_asked; clock_sleep_ms(PAUSE_MS)) {
         int fd = count_clients(w) < 0 ? -1 : open_connection(w, FRONTEND_HANDSHAKE_MS, ret);
         if (fd >= 0)
             return fd;
         if (w->is_fenced)
-            return because(why, "%.300s (qbd detach %s)", w->refusal.text, volume);
-        if (now_ms() < until_ms)
+            return why_set(why, "%.300s (qbd detach %s)", w->refusal.text, volume);
+        if (clock_now_ms() < until_ms)
             continue;
         if (!getenv("NOTIFY_SOCKET"))
-            return because(why, "no front end serves %s: %s; %s was not attached", volume,
+            return why_set(why, "no front end serves %s: %s; %s was not attached", volume,
                            w->refusal.text, w->device);
         /* Let the rest of the host start meanwhile. A mount of the device still waits for it. */
         log_warning("no front end serves %s yet; still trying: %s", volume, w->refusal.text);
         daemon_tell_ready();
         until_ms = UINT64_MAX;
     }
-    return because(why, "interrupted; %s was not attached", w->device);
+    return why_set(why, "interrupted; %s was not attached", w->device);
 }
 
 static int connect_device(struct worker *w, struct why *why)
@@ -168,20 +168,22 @@ static int connect_device(struct worker *w, struct why *why)
         client_nbd_leave(fd);
         return -1;
     }
-    uint64_t until_ms = now_ms() + BUSY_MS;
-    while ((rc = nbd_driver_connect(&w->driver, &w->setup, fd)) == -EBUSY && now_ms() < until_ms)
-        sleep_ms(PAUSE_MS);
+    uint64_t until_ms = clock_now_ms() + BUSY_MS;
+    while ((rc = nbd_driver_connect(&w->driver, &w->setup, fd)) == -EBUSY &&
+           clock_now_ms() < until_ms)
+        clock_sleep_ms(PAUSE_MS);
     if (rc < 0) {
         client_nbd_leave(fd);
-        return because(why, "the kernel cannot attach %s: %s; %s", w->device, strerror(-rc),
+        return why_set(why, "the kernel cannot attach %s: %s; %s", w->device, strerror(-rc),
                        rc == -EPERM ? "this needs root (CAP_SYS_ADMIN)" : "see dmesg for details");
     }
     close(fd);
     log_info("volume %s is attached as %s: %llu MiB, in sectors of %u bytes", w->attachment->volume,
              w->device, (unsigned long long)x.size_bytes >> 20, (unsigned)x.sector_bytes);
     queue_fit(&w->queue, queue_shape_for(x.limit));
-    for (until_ms = now_ms() + ROUND_MS; !queue_is_stable(&w->queue) && now_ms() < until_ms;)
-        sleep_ms(POLL_MS);
+    for (until_ms = clock_now_ms() + ROUND_MS;
+         !queue_is_stable(&w->queue) && clock_now_ms() < until_ms;)
+        clock_sleep_ms(POLL_MS);
     nbd_device_announce(w->setup.index);
     return 0;
 }
@@ -197,7 +199,7 @@ static bool offer_connection(struct worker *w)
     int rc = nbd_driver_offer(&w->driver, &w->setup, fd);
     close(fd);
     if (rc < 0)
-        because(&w->refusal, "the kernel refuses a new connection: %s", strerror(-rc));
+        why_set(&w->refusal, "the kernel refuses a new connection: %s", strerror(-rc));
     return rc == 0;
 }
 
@@ -207,7 +209,8 @@ static bool offer_connection(struct worker *w)
 static bool makes_progress(const struct worker *w)
 {
     uint64_t before = nbd_device_work(w->setup.index).requests;
-    for (uint64_t until_ms = now_ms() + ROUND_MS; now_ms() < until_ms; sleep_ms(POLL_MS)) {
+    for (uint64_t until_ms = clock_now_ms() + ROUND_MS; clock_now_ms() < until_ms;
+         clock_sleep_ms(POLL_MS)) {
         struct nbd_work work = nbd_device_work(w->setup.index);
         if (work.under_way == 0 || work.requests != before)
             return true;
@@ -220,7 +223,7 @@ static bool may_resize(struct worker *w)
 {
     if (w->attachment->staged_at[0] && !(device_flags(w->dir, DEVICES_HOST) & DEVICES_PLUGIN))
         return false;
-    return now_ms() >= w->resize_after_ms && queue_is_stable(&w->queue) && makes_progress(w);
+    return clock_now_ms() >= w->resize_after_ms && queue_is_stable(&w->queue) && makes_progress(w);
 }
 
 /* A front end of version 0.2 cannot drop a connection. It only delays its stop for a resize. */
@@ -240,16 +243,16 @@ static void resize(struct worker *w, uint64_t size_bytes)
     unsigned long long size_mib = size_bytes >> 20;
     w->setup.size_bytes = size_bytes;
     /* A request that is lost with the connection waits for its timer. */
-    for (uint64_t until_ms = now_ms() + IDLE_MS;
-         nbd_device_work(w->setup.index).under_way && now_ms() < until_ms;)
-        sleep_ms(1);
+    for (uint64_t until_ms = clock_now_ms() + IDLE_MS;
+         nbd_device_work(w->setup.index).under_way && clock_now_ms() < until_ms;)
+        clock_sleep_ms(1);
     int rc = attachment_drop_clients(w->frontend, w->attachment);
     int fd = rc == 0 ? open_connection(w, HANDSHAKE_MS, &x) : -1;
     if (fd >= 0)
         resize_device(&w->driver, &w->setup, &w->queue, fd, &stop_asked);
     else if (rc == -ENOTSUP)
         resize_without_relay(w);
-    w->fast_until_ms = now_ms() + ROUND_MS;
+    w->fast_until_ms = clock_now_ms() + ROUND_MS;
     if (nbd_device_size_bytes(w->setup.index) == size_bytes) {
         log_info("%s now has the size of volume %s, %llu MiB", w->device, w->attachment->volume,
                  size_mib);
@@ -259,7 +262,7 @@ static void resize(struct worker *w, uint64_t size_bytes)
         return;
     }
     w->resize_pause_ms = min_u64(2 * w->resize_pause_ms + ROUND_MS, RESIZE_PAUSE_MAX_MS);
-    w->resize_after_ms = now_ms() + w->resize_pause_ms;
+    w->resize_after_ms = clock_now_ms() + w->resize_pause_ms;
     log_warning("the resize of %s to the %llu MiB of volume %s was interrupted, and will be "
                 "repeated; if it keeps failing, see qbd status and dmesg",
                 w->device, size_mib, w->attachment->volume);
@@ -274,7 +277,7 @@ static void *grow_mapping(void *user)
         w->mapped_bytes = size_bytes;
     } else {
         log_warning("%s", why.text);
-        w->grow_after_ms = now_ms() + REPEAT_MS;
+        w->grow_after_ms = clock_now_ms() + REPEAT_MS;
     }
     w->is_growing = false;
     return NULL;
@@ -285,8 +288,8 @@ static void follow_with_mapping(struct worker *w)
 {
     struct mapping m;
     if (!w->attachment->is_encrypted || w->attachment->staged_at[0] || w->is_growing ||
-        w->mapped_bytes == nbd_device_size_bytes(w->setup.index) || now_ms() < w->grow_after_ms ||
-        !mapping_find(w->setup.index, &m) || m.size_bytes == 0)
+        w->mapped_bytes == nbd_device_size_bytes(w->setup.index) ||
+        clock_now_ms() < w->grow_after_ms || !mapping_find(w->setup.index, &m) || m.size_bytes == 0)
         return;
     w->is_growing = true;
     if (thread_start(grow_mapping, w) < 0)
@@ -323,7 +326,7 @@ int device_disable(const struct host_frontend *f, const struct attachment *a, st
     nbd_driver_close(&driver);
     if (rc >= 0 || rc == -EINVAL)
         return 0;
-    return because(why, "cannot disconnect %s: %s; run qbd detach --force %s",
+    return why_set(why, "cannot disconnect %s: %s; run qbd detach --force %s",
                    attachment_device(a).s, strerror(-rc), attachment_device(a).s);
 }
 
@@ -356,15 +359,15 @@ static void publish_state(struct worker *w)
 {
     struct nbd_work work = nbd_device_work(w->setup.index);
     if (work.requests != w->work.requests || (work.under_way == 0 && !w->frontend_waits))
-        w->moved_ms = now_ms();
+        w->moved_ms = clock_now_ms();
     w->work = work;
-    bool is_waiting =
-        (w->lost_ms && now_ms() >= w->fast_until_ms) || now_ms() - w->moved_ms > STALL_MS;
+    bool is_waiting = (w->lost_ms && clock_now_ms() >= w->fast_until_ms) ||
+                      clock_now_ms() - w->moved_ms > STALL_MS;
     device_flag_set(w->dir, w->setup.index, DEVICE_WAITING, is_waiting);
     if (!is_waiting || !(device_flags(w->dir, DEVICES_HOST) & DEVICES_SHUTDOWN)) {
         w->give_up_ms = 0;
     } else if (!w->give_up_ms) {
-        w->give_up_ms = now_ms() + DEVICE_SHUTDOWN_WAIT_MS;
+        w->give_up_ms = clock_now_ms() + DEVICE_SHUTDOWN_WAIT_MS;
         device_tell_console(w->attachment,
                             "is unreachable; the shutdown waits for it for less than a minute");
     }
@@ -374,14 +377,14 @@ static void round_with_connection(struct worker *w)
 {
     if (w->lost_ms)
         log_info("%s is connected again after %.1f s", w->device,
-                 (double)(now_ms() - w->lost_ms) / 1000);
+                 (double)(clock_now_ms() - w->lost_ms) / 1000);
     else /* Just after an offer, the front end may still count a connection that was not taken. */
         follow_volume(w);
     w->lost_ms = w->logged_ms = 0;
     publish_swap(w);
     publish_state(w);
-    if (now_ms() < w->fast_until_ms) { /* A resize has just ended the connection. */
-        sleep_ms(POLL_MS);
+    if (clock_now_ms() < w->fast_until_ms) { /* A resize has just ended the connection. */
+        clock_sleep_ms(POLL_MS);
         return;
     }
     /* The end of the front end closes this connection too, and ends the wait. */
@@ -396,21 +399,21 @@ static void round_with_connection(struct worker *w)
 static bool round_without_connection(struct worker *w, bool has_socket)
 {
     if (!w->lost_ms)
-        w->lost_ms = now_ms();
+        w->lost_ms = clock_now_ms();
     publish_state(w);
     if (!(has_socket && offer_connection(w)) && !stop_asked) {
         /* The driver never fails a request that it has sent on the dead socket. */
-        uint64_t waited_ms = now_ms() - max_u64(w->lost_ms, w->moved_ms);
+        uint64_t waited_ms = clock_now_ms() - max_u64(w->lost_ms, w->moved_ms);
         if (w->is_fenced ||
             (w->work.under_way > 0 && waited_ms >= w->setup.socket_timeout_s * 1000))
             return false;
-        if (!w->logged_ms || now_ms() >= w->logged_ms + REPEAT_MS) {
-            w->logged_ms = now_ms();
+        if (!w->logged_ms || clock_now_ms() >= w->logged_ms + REPEAT_MS) {
+            w->logged_ms = clock_now_ms();
             log_warning("%s has no connection, so its requests wait: %s", w->device,
                         w->refusal.text);
         }
     }
-    sleep_ms(PAUSE_MS);
+    clock_sleep_ms(PAUSE_MS);
     return true;
 }
 
@@ -422,7 +425,7 @@ static bool has_device(const struct worker *w)
 /* Returns true if the device's requests must fail, which would otherwise wait forever. */
 static bool watch(struct worker *w)
 {
-    w->moved_ms = now_ms();
+    w->moved_ms = clock_now_ms();
     while (!stop_asked && !w->is_fenced) {
         int clients = count_clients(w);
         if (!has_device(w) || (clients <= 0 && nbd_driver_is_disabled(&w->driver, w->setup.index)))
@@ -435,7 +438,7 @@ static bool watch(struct worker *w)
                       w->device, w->refusal.text);
             return true;
         }
-        if (w->give_up_ms && now_ms() >= w->give_up_ms) {
+        if (w->give_up_ms && clock_now_ms() >= w->give_up_ms) {
             device_tell_console(w->attachment, "is still unreachable, so the shutdown continues "
                                                "without it; writes that were not synced are lost");
             return true;
@@ -452,10 +455,10 @@ static int check_device(struct worker *w, struct why *why)
     char backend[NBD_BACKEND_BYTES];
     nbd_device_backend(w->setup.index, backend);
     if (!has_device(w))
-        return because(why, "%s is in use (%s); choose another device, or detach it first",
+        return why_set(why, "%s is in use (%s); choose another device, or detach it first",
                        w->device, backend[0] ? backend : "by another program");
     if (nbd_driver_is_disabled(&w->driver, w->setup.index))
-        return because(why,
+        return why_set(why,
                        "%s was detached by force and is still open; unmount it or stop the program "
                        "that uses it first (see lsblk %s)",
                        w->device, w->device);
@@ -539,7 +542,7 @@ int device_keep(const struct cluster_handle *c, const struct attachment *t, stru
     if (!device_service_claim(w.dir, t->index))
         return 0;
     if (log_start_writer() < 0)
-        return because(why, "cannot start the thread that writes the log");
+        return why_set(why, "cannot start the thread that writes the log");
     daemon_lock_memory();
     attachment_ensure_copy(c, t); /* A command pauses this worker before it ends the record. */
     log_info("keeping %s connected to volume %s", w.device, t->volume);
@@ -549,7 +552,7 @@ int device_keep(const struct cluster_handle *c, const struct attachment *t, stru
     if (w.info.fd >= 0)
         stream_close(&w.info);
     device_flag_set(w.dir, t->index, DEVICE_WAITING, false);
-    for (; !stop_asked && has_device(&w); sleep_ms(PAUSE_MS))
+    for (; !stop_asked && has_device(&w); clock_sleep_ms(PAUSE_MS))
         device_flag_set(w.dir, t->index, DEVICE_FENCED, true);
     if (!nbd_device_is_attached(t->index))
         link_remove(t->index);

@@ -83,13 +83,13 @@ int device_service_pause(const struct cluster_handle *c, uint32_t index, struct 
         pause_fd = device_service_open(c);
     device_flag_set(pause_fd, index, DEVICE_PAUSED, true);
     device_flag_set(pause_fd, DEVICES_HOST, DEVICES_CALLED, true);
-    for (uint64_t start_ms = now_ms(); !err && device_service_flags(c, index) & DEVICE_KEPT;
-         sleep_ms(POLL_MS)) {
+    for (uint64_t start_ms = clock_now_ms(); !err && device_service_flags(c, index) & DEVICE_KEPT;
+         clock_sleep_ms(POLL_MS)) {
         pid_t holder = holder_of(index, BYTE_RUNNING);
         if (holder > 0)
-            kill(holder, now_ms() - start_ms < DEVICE_SERVICE_KILL_MS ? SIGTERM : SIGKILL);
-        if (now_ms() - start_ms > ANSWER_MS)
-            err = because(why,
+            kill(holder, clock_now_ms() - start_ms < DEVICE_SERVICE_KILL_MS ? SIGTERM : SIGKILL);
+        if (clock_now_ms() - start_ms > ANSWER_MS)
+            err = why_set(why,
                           "the device service has not released /dev/nbd%u within %u s; see dmesg. "
                           "It is safe to run the same command again",
                           (unsigned)index, ANSWER_MS / 1000);
@@ -103,12 +103,12 @@ int device_service_reserve(const struct cluster_handle *c, uint32_t index, struc
     /* The worker of an earlier device with this number may still run, also for another cluster. */
     if (read_flags(c, index) & DEVICE_KEPT && device_service_pause(c, index, why) < 0)
         return -1;
-    for (uint64_t until_ms = now_ms() + DEVICE_SERVICE_KILL_MS;
-         holder_of(index, BYTE_RUNNING) && now_ms() < until_ms;)
-        sleep_ms(POLL_MS);
+    for (uint64_t until_ms = clock_now_ms() + DEVICE_SERVICE_KILL_MS;
+         holder_of(index, BYTE_RUNNING) && clock_now_ms() < until_ms;)
+        clock_sleep_ms(POLL_MS);
     if (lock_agent_file(index))
         return 0;
-    return because(why, "another qbd attach is connecting /dev/nbd%u; see qbd attach --list",
+    return why_set(why, "another qbd attach is connecting /dev/nbd%u; see qbd attach --list",
                    (unsigned)index);
 }
 
@@ -128,7 +128,7 @@ static bool uses_systemd(const struct cluster_handle *c)
 {
     json_auto_t *host = NULL;
     struct why ignored;
-    bool has_units = json_file_load(c->host_dir, "host.json", &host, &ignored) == 0 &&
+    bool has_units = node_json_load(c->host_dir, "host.json", &host, &ignored) == 0 &&
                      json_is_true(json_object_get(host, "systemd"));
     return has_units && access("/run/systemd/system", F_OK) == 0;
 }
@@ -153,7 +153,7 @@ int device_service_start(const struct cluster_handle *c, const struct attachment
                               NULL};
     if (program_run(uses_systemd(c) ? as_unit : directly, &cause) == 0)
         return 0;
-    return because(why, "cannot start the device service, which keeps %s connected: %s", a->volume,
+    return why_set(why, "cannot start the device service, which keeps %s connected: %s", a->volume,
                    cause.text);
 }
 
@@ -163,12 +163,12 @@ int device_service_await(const struct cluster_handle *c, const struct attachment
     FILE_FD dir = device_service_open(c);
     int err = 0;
     device_flag_set(dir, DEVICES_HOST, DEVICES_CALLED, true);
-    for (uint64_t until_ms = now_ms() + ANSWER_MS; !err; sleep_ms(POLL_MS)) {
+    for (uint64_t until_ms = clock_now_ms() + ANSWER_MS; !err; clock_sleep_ms(POLL_MS)) {
         err = device_service_start(c, a, why);
         if (device_service_flags(c, a->index) & DEVICE_KEPT || !attachment_has_device(c, a))
             break;
-        if (now_ms() > until_ms)
-            err = because(why,
+        if (clock_now_ms() > until_ms)
+            err = why_set(why,
                           "%s is attached as %s, but the device service does not keep it "
                           "connected; see journalctl -u " DEVICE_SERVICE_UNIT
                           " or %s/logs/devices.log",
@@ -182,10 +182,10 @@ static int stop_service(const struct cluster_handle *c, struct why *why)
     FILE_FD dir = device_service_open(c);
     int err = 0;
     device_flag_set(dir, DEVICES_HOST, DEVICES_RESTART, true);
-    for (uint64_t until_ms = now_ms() + ANSWER_MS;
-         !err && device_flags(dir, DEVICES_HOST) & DEVICES_SERVED; sleep_ms(POLL_MS))
-        if (now_ms() > until_ms)
-            err = because(why, "the device service does not stop; kill the processes of qbd "
+    for (uint64_t until_ms = clock_now_ms() + ANSWER_MS;
+         !err && device_flags(dir, DEVICES_HOST) & DEVICES_SERVED; clock_sleep_ms(POLL_MS))
+        if (clock_now_ms() > until_ms)
+            err = why_set(why, "the device service does not stop; kill the processes of qbd "
                                "devices, and run the same command again");
     return err;
 }

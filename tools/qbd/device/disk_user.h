@@ -6,7 +6,7 @@
 #ifndef QBD_TOOLS_QBD_DEVICE_DISK_USER_H
 #define QBD_TOOLS_QBD_DEVICE_DISK_USER_H
 
-#include "tools/qbd/common/cli.h"
+#include "tools/qbd/common/command.h"
 
 #include <limits.h>
 #include <sys/types.h>

@@ -17,7 +17,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "tools/qbd/device/disk_user.h"
 #include "tools/qbd/common/outcome.h"
 #include "tools/qbd/common/process.h"
@@ -44,14 +44,14 @@ static int add_mount(struct freeze *f, const struct mntent *m, dev_t device, str
             return 0;
     int fd = open(m->mnt_dir, O_RDONLY | O_NONBLOCK | O_CLOEXEC);
     if (fd < 0)
-        return because(why, "cannot open %s to freeze it: %s", m->mnt_dir, strerror(errno));
+        return why_set(why, "cannot open %s to freeze it: %s", m->mnt_dir, strerror(errno));
     /* Another file system may be mounted over this one. btrfs has device numbers of its own. */
     if (fstat(fd, &st) < 0 ||
         (st.st_dev != device && (major(st.st_dev) || strcmp(m->mnt_type, "btrfs") != 0))) {
         close(fd);
         return 0;
     }
-    f->fs = realloc_must(f->fs, (f->n + 1) * sizeof *f->fs);
+    f->fs = must_realloc(f->fs, (f->n + 1) * sizeof *f->fs);
     struct frozen_fs *fs = &f->fs[f->n++];
     *fs = (struct frozen_fs){.device = device, .fd = fd, .socket = -1};
     snprintf(fs->path, sizeof fs->path, "%s", m->mnt_dir);
@@ -63,7 +63,7 @@ static int find_mounts(struct freeze *f, dev_t disk, struct why *why)
     FILE *mounts = setmntent("/proc/self/mounts", "re");
     char text[4 * PATH_MAX];
     struct mntent m;
-    int err = mounts ? 0 : because(why, "cannot read /proc/self/mounts: %s", strerror(errno));
+    int err = mounts ? 0 : why_set(why, "cannot read /proc/self/mounts: %s", strerror(errno));
     while (!err && getmntent_r(mounts, &m, text, sizeof text)) {
         dev_t device = device_of_mount(&m);
         if (disk_rests_on(device, disk))
@@ -127,13 +127,13 @@ static int start_guard(struct frozen_fs *fs, int lock, unsigned limit_ms, struct
     int ends[2];
     sigset_t all, previous;
     if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends) < 0)
-        return because(why, "cannot freeze %s: %s", fs->path, strerror(errno));
+        return why_set(why, "cannot freeze %s: %s", fs->path, strerror(errno));
     sigfillset(&all);
     pthread_sigmask(SIG_BLOCK, &all, &previous);
     fs->guard = fork();
     if (fs->guard == 0)
         guard(fs->fd, ends[1], lock, limit_ms);
-    int err = fs->guard < 0 ? because(why, "cannot freeze %s: %s", fs->path, strerror(errno)) : 0;
+    int err = fs->guard < 0 ? why_set(why, "cannot freeze %s: %s", fs->path, strerror(errno)) : 0;
     pthread_sigmask(SIG_SETMASK, &previous, NULL);
     close(ends[1]);
     fs->socket = ends[0];
@@ -147,7 +147,7 @@ static int await_frozen(struct frozen_fs *fs, struct why *why)
     fs->is_frozen = error == 0 || error == EBUSY;
     if (fs->is_frozen || error == EOPNOTSUPP)
         return 0;
-    return because(why, "cannot freeze %s: %s", fs->path,
+    return why_set(why, "cannot freeze %s: %s", fs->path,
                    error == EPERM ? "that needs root (CAP_SYS_ADMIN)" : strerror(error));
 }
 
@@ -162,9 +162,9 @@ static int await_thawed(struct frozen_fs *fs, struct why *why)
         TEMP_FAILURE_RETRY(waitpid(fs->guard, NULL, 0));
     fs->is_frozen &= error == 0;
     if (error == ETIMEDOUT || error == EINVAL)
-        return because(why, "%s was thawed before the manager answered", fs->path);
+        return why_set(why, "%s was thawed before the manager answered", fs->path);
     if (error)
-        return because(why, "cannot thaw %s (%s); run fsfreeze --unfreeze %s", fs->path,
+        return why_set(why, "cannot thaw %s (%s); run fsfreeze --unfreeze %s", fs->path,
                        strerror(error), shell_word(fs->path).s);
     return 0;
 }
@@ -194,9 +194,9 @@ void freeze_free(struct freeze *f)
  * Returns the lock, or -errno. A freeze without the lock still reports an early thaw. */
 static int await_turn(dev_t disk, unsigned limit_ms)
 {
-    for (uint64_t until_ms = now_ms() + limit_ms;; sleep_ms(LOCK_POLL_MS)) {
+    for (uint64_t until_ms = clock_now_ms() + limit_ms;; clock_sleep_ms(LOCK_POLL_MS)) {
         int lock = process_lock("qbd/freeze-%u:%u", major(disk), minor(disk));
-        if (lock != -EADDRINUSE || now_ms() >= until_ms)
+        if (lock != -EADDRINUSE || clock_now_ms() >= until_ms)
             return lock;
     }
 }

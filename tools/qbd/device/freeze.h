@@ -10,7 +10,7 @@
 #include <limits.h>
 #include <sys/types.h>
 
-#include "tools/qbd/common/cli.h"
+#include "tools/qbd/common/command.h"
 
 struct frozen_fs {
     char path[PATH_MAX]; /* One of its mount points. */

@@ -26,7 +26,7 @@ int frontend_find(const struct cluster_handle *c, struct host_frontend *ret, str
         found = node_config_load(w.path, &config, why) == 0 && config.sockets[0] &&
                 stat(w.path, &st) == 0;
     if (!found)
-        return because(
+        return why_set(
             why, "%s/nodes has no front end that serves attachments; run qbd cluster join again",
             c->host_dir);
     *ret =
@@ -99,15 +99,15 @@ int frontend_sync(const struct host_frontend *f, const char *record, unsigned ti
                                    .absent_pid = (int)json_number_or(reply, "absent_pid", 0),
                                    .clients = (unsigned)json_number_or(reply, "clients", 0)};
     if (state->is_down)
-        return because(why,
+        return why_set(why,
                        "this host's front end %s does not listen in %s; run %s, or see its log",
                        f->name, f->sockets, f->start_command);
     if (!reply)
-        return because(why, "cannot reach this host's front end %s in %s: %s; %s", f->name,
+        return why_set(why, "cannot reach this host's front end %s in %s: %s; %s", f->name,
                        f->sockets, error_text(-cause),
                        cause == EACCES ? "run the command as root" : "see its log");
     const char *error = json_text_or(reply, "error", "");
-    return error[0] ? because(why, "this host's front end %s reports: %s", f->name, error) : 0;
+    return error[0] ? why_set(why, "this host's front end %s reports: %s", f->name, error) : 0;
 }
 
 /* ---- resizing ---- */

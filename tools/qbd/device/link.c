@@ -40,7 +40,7 @@ int link_check(const struct cluster_handle *c, const struct attachment *a, struc
     const char *name = strrchr(backend, ' ');
     if (!name || strcmp(name + 1, a->volume) != 0 || strcmp(backend, ours) == 0)
         return 0;
-    return because(
+    return why_set(
         why,
         "%s is a volume of another cluster; detach /dev/nbd%u, or rename one of the two volumes",
         link_path(a->volume).s, (unsigned)index);
@@ -58,7 +58,7 @@ static int create(const char *name, uint32_t index, struct why *why)
     unlink(path.s);
     if (symlink(target, path.s) == 0 || errno == EEXIST) /* udev may have been faster. */
         return 0;
-    return because(why, "cannot create %s: %s", path.s, strerror(errno));
+    return why_set(why, "cannot create %s: %s", path.s, strerror(errno));
 }
 
 int link_create(const struct attachment *a, struct why *why)
@@ -76,7 +76,7 @@ static int mark_as_guest(const char *device, uint32_t index, struct why *why)
 int link_prepare(const struct cluster_handle *c, const struct attachment *a, struct why *why)
 {
     if (nbd_device_is_attached(a->index))
-        return because(why, "another program has just taken %s; run the same command again",
+        return why_set(why, "another program has just taken %s; run the same command again",
                        attachment_device(a).s);
     link_remove(a->index);
     attachment_claim_device(c, a);

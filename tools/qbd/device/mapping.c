@@ -79,10 +79,10 @@ int mapping_grow(uint32_t index, uint64_t *ret_offset_bytes, struct why *why)
             return 0;
         }
         if (program_run((const char *[]){"cryptsetup", "resize", m.name, NULL}, &cause) != 0)
-            return because(why, "cannot grow " MAPPING_DIR "%s: %s", m.name, cause.text);
+            return why_set(why, "cannot grow " MAPPING_DIR "%s: %s", m.name, cause.text);
         followed_bytes = size_bytes;
     }
-    return because(why, "the encrypted device on /dev/nbd%u was closed; attach the volume again",
+    return why_set(why, "the encrypted device on /dev/nbd%u was closed; attach the volume again",
                    (unsigned)index);
 }
 
@@ -96,6 +96,6 @@ int mapping_close(uint32_t index, bool deferred, struct why *why)
     const char *argv[] = {"dmsetup", "remove", deferred ? "--deferred" : "--retry", m.name, NULL};
     if (program_run(argv, &cause) == 0 || !mapping_find(index, NULL))
         return 0;
-    return because(why, "cannot close " MAPPING_DIR "%s (see lsblk %s): %.150s", m.name, m.device.s,
+    return why_set(why, "cannot close " MAPPING_DIR "%s (see lsblk %s): %.150s", m.name, m.device.s,
                    cause.text);
 }

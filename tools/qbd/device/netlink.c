@@ -103,10 +103,10 @@ int nbd_driver_open(struct nbd_driver *d, struct why *why)
         return 0;
     nbd_driver_close(d);
     if (rc == -ENOENT)
-        because(why, "the kernel's nbd driver is not loaded; run modprobe nbd, or install a kernel "
+        why_set(why, "the kernel's nbd driver is not loaded; run modprobe nbd, or install a kernel "
                      "that has the module");
     else
-        because(why, "cannot communicate with the kernel's nbd driver: %s", strerror(-rc));
+        why_set(why, "cannot communicate with the kernel's nbd driver: %s", strerror(-rc));
     return rc;
 }
 
@@ -330,7 +330,7 @@ int nbd_device_parse(const char *device, uint32_t *ret_index, struct why *why)
     const char *number = strncmp(name, "nbd", 3) == 0 ? name + 3 : "";
     size_t n = strlen(number);
     if (n == 0 || n > 6 || strspn(number, "0123456789") != n) {
-        because(why, "%s is not an NBD device; specify a device such as /dev/nbd0", device);
+        why_set(why, "%s is not an NBD device; specify a device such as /dev/nbd0", device);
         return -EINVAL;
     }
     *ret_index = (uint32_t)strtoul(number, NULL, 10);

@@ -10,7 +10,7 @@
 #ifndef QBD_TOOLS_QBD_DEVICE_NETLINK_H
 #define QBD_TOOLS_QBD_DEVICE_NETLINK_H
 
-#include "tools/qbd/common/cli.h"
+#include "tools/qbd/common/command.h"
 
 #define NBD_BACKEND_BYTES 176u
 

@@ -11,7 +11,7 @@
 
 #include "base/process/child.h"
 #include "base/util/file.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 
 #define DEPTH_MIN 4u   /* The kernel accepts no less. */
 #define DEPTH_MAX 128u /* The driver's own depth. */

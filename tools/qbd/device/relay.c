@@ -10,9 +10,9 @@
 #include <unistd.h>
 
 #include "base/proto/nbd.h"
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "base/util/thread.h"
-#include "tools/qbd/common/cli.h"
+#include "tools/qbd/common/command.h"
 
 #define REQUESTS_MAX 256u /* Twice the depth of the driver's queue. */
 #define COPY_BYTES (32u << 10)
@@ -98,7 +98,7 @@ static bool deliver(struct resize_relay *relay, const struct nbd_request_header 
         relay->wants_reply = false;
         relay->held = *reply;
         relay->held_bytes = len;
-        relay->held_data = realloc_must(relay->held_data, len);
+        relay->held_data = must_realloc(relay->held_data, len);
         bool is_complete = take(relay->frontend, relay->held_data, len);
         relay->is_holding = is_complete;
         return is_complete;
@@ -124,7 +124,7 @@ static bool pass_reply(struct resize_relay *relay)
         if (!deliver(relay, &s->request, &reply))
             return false;
         s->is_used = false;
-        relay->moved_ms = now_ms();
+        relay->moved_ms = clock_now_ms();
         relay->n_waiting--;
         return true;
     }
@@ -142,7 +142,7 @@ static void *pass_requests(void *user)
 {
     struct resize_relay *relay = user;
     while (pass_request(relay))
-        relay->moved_ms = now_ms();
+        relay->moved_ms = clock_now_ms();
     return end_thread(relay);
 }
 
@@ -155,10 +155,10 @@ static void *pass_replies(void *user)
 
 struct resize_relay *resize_relay_open(int kernel, int frontend)
 {
-    struct resize_relay *relay = calloc_must(1, sizeof *relay);
+    struct resize_relay *relay = must_calloc(1, sizeof *relay);
     relay->kernel = kernel;
     relay->frontend = frontend;
-    relay->moved_ms = now_ms();
+    relay->moved_ms = clock_now_ms();
     relay->n_threads = 2;
     pthread_mutex_init(&relay->replying, NULL);
     if (thread_start(pass_requests, relay) < 0)
@@ -191,7 +191,7 @@ void resize_relay_finish_release(struct resize_relay *relay)
 {
     give(relay->kernel, relay->held_data, relay->held_bytes);
     relay->is_holding = false;
-    relay->moved_ms = now_ms();
+    relay->moved_ms = clock_now_ms();
     pthread_mutex_unlock(&relay->replying);
 }
 
@@ -206,7 +206,7 @@ void resize_relay_close(struct resize_relay *relay)
     }
     shutdown(relay->kernel, SHUT_RDWR);
     while (relay->n_threads > 0)
-        sleep_ms(1);
+        clock_sleep_ms(1);
     close(relay->kernel);
     close(relay->frontend);
     pthread_mutex_destroy(&relay->replying);

@@ -17,7 +17,7 @@ struct resize_relay_state {
     bool is_broken; /* A connection has ended. A reply that is held can still be released. */
     bool is_holding;
     unsigned n_waiting; /* The requests that the front end has not answered completely. */
-    uint64_t moved_ms;  /* When the last request or reply has passed, by now_ms(). */
+    uint64_t moved_ms;  /* When the last request or reply has passed, by clock_now_ms(). */
 };
 
 /* Takes both sockets, which must be in the transmission phase. A failure yields a broken relay. */

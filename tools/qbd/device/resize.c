@@ -67,8 +67,8 @@ static void reap_later(pid_t child)
 static void await_freeze(pid_t child)
 {
     char function[64];
-    for (uint64_t until_ms = now_ms() + ARRIVAL_MS; !has_ended(child) && now_ms() < until_ms;
-         sleep_ms(1))
+    for (uint64_t until_ms = clock_now_ms() + ARRIVAL_MS;
+         !has_ended(child) && clock_now_ms() < until_ms; clock_sleep_ms(1))
         if (file_read_text(function, sizeof function, "/proc/%d/wchan", (int)child) &&
             strstr(function, "freeze_queue"))
             return;
@@ -114,9 +114,9 @@ static int ask_driver(const struct nbd_setup *s)
 /* Sleeps briefly. Returns false if the resize must be given up. */
 static bool may_wait(const struct resize *r)
 {
-    sleep_ms(POLL_MS);
+    clock_sleep_ms(POLL_MS);
     struct resize_relay_state state = resize_relay_state(r->relay);
-    return !*r->stop && !state.is_broken && now_ms() < state.moved_ms + STALL_MS;
+    return !*r->stop && !state.is_broken && clock_now_ms() < state.moved_ms + STALL_MS;
 }
 
 static bool await_stable(const struct resize *r)
@@ -133,7 +133,7 @@ static bool drain(const struct resize *r)
 {
     uint64_t n_blocks =
         min_u64(r->setup->size_bytes, nbd_device_size_bytes(r->setup->index)) / BLOCK_SIZE;
-    held_offset = now_ms() % max_u64(n_blocks, 1) * BLOCK_SIZE;
+    held_offset = clock_now_ms() % max_u64(n_blocks, 1) * BLOCK_SIZE;
     resize_relay_hold(r->relay, held_offset);
     pid_t reader = start_child(read_held_block, r->setup);
     while (!resize_relay_state(r->relay).is_holding && !has_ended(reader) && may_wait(r))
@@ -143,9 +143,10 @@ static bool drain(const struct resize *r)
         return false;
     queue_freeze(r->queue);
     await_freeze(r->queue->writer);
-    for (uint64_t frozen_ms = now_ms(); may_wait(r) && !queue_is_stable(r->queue);) {
+    for (uint64_t frozen_ms = clock_now_ms(); may_wait(r) && !queue_is_stable(r->queue);) {
         struct resize_relay_state state = resize_relay_state(r->relay);
-        if (state.n_waiting == 0 && now_ms() >= max_u64(frozen_ms, state.moved_ms) + QUIET_MS &&
+        if (state.n_waiting == 0 &&
+            clock_now_ms() >= max_u64(frozen_ms, state.moved_ms) + QUIET_MS &&
             nbd_device_work(r->setup->index).under_way <= 1)
             return true;
     }
@@ -172,8 +173,8 @@ static bool set_size(const struct resize *r)
 static int connect_kernel(struct nbd_driver *driver, const struct nbd_setup *setup)
 {
     int ends[2], rc = 0;
-    for (uint64_t until_ms = now_ms() + OFFER_MS; rc == 0 && now_ms() < until_ms;
-         sleep_ms(POLL_MS)) {
+    for (uint64_t until_ms = clock_now_ms() + OFFER_MS; rc == 0 && clock_now_ms() < until_ms;
+         clock_sleep_ms(POLL_MS)) {
         if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) < 0)
             break;
         rc = nbd_driver_offer(driver, setup, ends[1]);

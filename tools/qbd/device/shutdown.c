@@ -12,8 +12,8 @@
 #include <unistd.h>
 
 #include "base/process/child.h"
-#include "base/util/log.h"
-#include "base/io/error.h"
+#include "base/log/log.h"
+#include "base/util/must.h"
 #include "tools/qbd/device/device.h"
 #include "tools/qbd/device/freeze.h"
 #include "tools/qbd/common/program.h"
@@ -43,7 +43,7 @@ static void close_file_systems(dev_t disk)
         return;
     (void)!freeze_end(&f, &ignored);
     unsigned n = f.n;
-    struct frozen_fs *fs = calloc_must(n + 1, sizeof *fs);
+    struct frozen_fs *fs = must_calloc(n + 1, sizeof *fs);
     for (unsigned i = 0; i < n; i++)
         fs[i] = f.fs[i];
     freeze_free(&f); /* Its descriptors keep the file systems busy. */
@@ -66,7 +66,7 @@ static bool flush(const struct attachment *a)
 
 static bool flush_with_limit(const struct attachment *a)
 {
-    uint64_t start_ms = now_ms(), moved_ms = start_ms, requests = 0;
+    uint64_t start_ms = clock_now_ms(), moved_ms = start_ms, requests = 0;
     int status = -1;
     pid_t child = child_fork((struct child_setup){0});
     if (child == 0)
@@ -75,8 +75,8 @@ static bool flush_with_limit(const struct attachment *a)
         uint64_t before = requests;
         requests = nbd_device_work(a->index).requests;
         if (requests != before)
-            moved_ms = now_ms();
-        if (now_ms() - moved_ms > SILENCE_MS || now_ms() - start_ms > FLUSH_MAX_MS)
+            moved_ms = clock_now_ms();
+        if (clock_now_ms() - moved_ms > SILENCE_MS || clock_now_ms() - start_ms > FLUSH_MAX_MS)
             return false;
     }
     return status == 0;
@@ -147,5 +147,5 @@ int shutdown_devices(const struct cluster_option *option, struct why *why)
     bool are_flushed = for_all_devices(flush_device, option);
     if (for_all_devices(end_device, option) && are_flushed)
         return 0;
-    return because(why, "not all devices were flushed and disconnected; see the messages above");
+    return why_set(why, "not all devices were flushed and disconnected; see the messages above");
 }

@@ -17,7 +17,7 @@ static const char *volume_id(struct invocation *in)
         return "";
     json_t *found = verb_call(in, "GET", NULL, "/v1/volumes?name=%s", verb_name(in, name));
     if (found && json_array_size(found) == 0)
-        because(&in->why, "there is no volume %s; without a name, qbd events%s shows all events",
+        why_set(&in->why, "there is no volume %s; without a name, qbd events%s shows all events",
                 name, in->cluster.option);
     return json_text_or(json_array_get(found, 0), "id", NULL);
 }
@@ -55,7 +55,7 @@ static void print_event(const struct invocation *in, json_t *e)
 static int follow(struct invocation *in, const char *id, uint64_t limit)
 {
     size_t n_kept = json_array_size(in->replies);
-    for (long long after = 0; outcome_flush_stdout(); sleep_ms(FOLLOW_MS)) {
+    for (long long after = 0; outcome_flush_stdout(); clock_sleep_ms(FOLLOW_MS)) {
         json_t *all = json_array();
         json_array_append_new(in->replies, all);
         int err = fetch(in, id, after, after ? UINT64_MAX : limit, all);

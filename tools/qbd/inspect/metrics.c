@@ -19,7 +19,7 @@ static int print_metrics(struct cluster_handle *c, struct why *why)
     clearerr(stdout);
     /* A reader such as head may close the pipe early, which is not a failure. */
     if (err && err != EPIPE)
-        return because(why, "cannot write the metrics: %s", strerror(err));
+        return why_set(why, "cannot write the metrics: %s", strerror(err));
     return 0;
 }
 

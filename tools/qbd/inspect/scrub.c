@@ -4,9 +4,9 @@
  *
  * Each replica scrubs independently, so the command can be interrupted and run again at any
  * time. */
-#include "base/io/error.h"
 #include "base/proto/layout.h"
 #include "base/util/json.h"
+#include "base/util/must.h"
 #include "base/util/units.h"
 #include "tools/qbd/admin/cluster.h"
 #include "tools/qbd/admin/survey.h"
@@ -70,12 +70,12 @@ static void begin(const struct cluster_handle *cluster, struct target *t, uint64
         t->pass = strtoll(answer.u.done.text, NULL, 10);
         t->failed = answer.u.done.error != 0 || t->pass <= 0;
         if (t->failed)
-            because(&t->why, "%s",
+            why_set(&t->why, "%s",
                     answer.u.done.text[0] ? answer.u.done.text : strerror(answer.u.done.error));
     } else {
         t->may_continue = true;
     }
-    t->answered_ms = now_ms();
+    t->answered_ms = clock_now_ms();
     client_close(&c);
 }
 
@@ -90,8 +90,8 @@ static void look(const struct cluster_handle *cluster, struct target *t)
     struct why why = {""};
     json_t *status = cluster_node_status(cluster, &t->disk, 0, ASK_TIMEOUT_MS, &why);
     if (!status) {
-        if (now_ms() - t->answered_ms >= GONE_MS) {
-            because(&t->why, "it stopped answering: %s", why.text);
+        if (clock_now_ms() - t->answered_ms >= GONE_MS) {
+            why_set(&t->why, "it stopped answering: %s", why.text);
             t->may_continue = true;
             mark_failed(t);
         }
@@ -99,7 +99,7 @@ static void look(const struct cluster_handle *cluster, struct target *t)
     }
     json_decref(t->status);
     t->status = status;
-    t->answered_ms = now_ms();
+    t->answered_ms = clock_now_ms();
     json_t *scrub = json_object_get(status, "scrub");
     int64_t uptime = json_number_or(status, "uptime_ms", 0);
     t->now = json_object_get(scrub, "now");
@@ -107,7 +107,7 @@ static void look(const struct cluster_handle *cluster, struct target *t)
     if (json_number_or(t->now, "pass", 0) < t->pass)
         t->now = NULL; /* an earlier pass is still running */
     if (uptime < t->uptime_ms) {
-        because(&t->why, "it restarted during the scrub");
+        why_set(&t->why, "it restarted during the scrub");
         mark_failed(t);
     }
     t->uptime_ms = uptime;
@@ -129,13 +129,13 @@ static void print_progress(const struct target *t, uint32_t n, uint64_t started_
         bad += (uint64_t)(json_number_or(o, "bad_blocks", 0) + json_number_or(o, "lost_blocks", 0));
         over += t[i].over || t[i].failed;
     }
-    uint64_t ms = now_ms() - started_ms;
+    uint64_t ms = clock_now_ms() - started_ms;
     unsigned percent = total ? (unsigned)(done * 100 / total) : 0;
     meter_show(&(struct meter){.stream = stdout},
                "%3u %%  %s of %s  %s/s  %" PRIu32 " of %" PRIu32 " replicas done  %" PRIu64
                " bad blocks found",
-               percent, size_text(done).s, size_text(total).s,
-               size_text(ms ? done * 1000 / ms : 0).s, over, n, bad);
+               percent, units_size(done).s, units_size(total).s,
+               units_size(ms ? done * 1000 / ms : 0).s, over, n, bad);
 }
 
 /* ---- the summary ---- */
@@ -168,7 +168,7 @@ static bool print_summary(const struct cluster_handle *cluster, const struct tar
         int64_t bad = json_number_or(o, "bad_blocks", 0) + json_number_or(o, "lost_blocks", 0);
         int64_t left = json_number_or(o, "unrepaired_blocks", 0),
                 differ = json_number_or(o, "undecided_blocks", 0);
-        struct unit_text verified = size_text((uint64_t)json_number_or(o, "verified_bytes", 0));
+        struct unit_text verified = units_size((uint64_t)json_number_or(o, "verified_bytes", 0));
         text_table_add(&table, "%s", t[i].disk.name);
         text_table_add(&table, "%s", o ? verified.s : "-");
         text_table_add(&table, "%" PRId64, bad);
@@ -248,7 +248,7 @@ static uint32_t choose(const struct book *book, const struct inventory *inv,
 static void follow(const struct cluster_handle *cluster, struct target *t, uint32_t n)
 {
     bool tty = isatty(STDOUT_FILENO);
-    uint64_t started = now_ms();
+    uint64_t started = clock_now_ms();
     for (bool open = true; open;) {
         open = false;
         for (uint32_t i = 0; i < n; i++) {
@@ -259,7 +259,7 @@ static void follow(const struct cluster_handle *cluster, struct target *t, uint3
         if (tty)
             print_progress(t, n, started);
         if (open)
-            sleep_ms(POLL_MS);
+            clock_sleep_ms(POLL_MS);
     }
     if (tty)
         printf("\n");
@@ -277,7 +277,7 @@ static int scrub(struct cluster_handle *cluster, const struct scrub_args *a)
     if (layout_count_groups(&v.membership.label) > 1 &&
         cluster_survey_take(&survey, cluster->book, cluster->tls, COLLECT_HEALTH, &why) < 0)
         return command_end("qbd scrub", -1, &why);
-    struct target *t = calloc_must(book_size(cluster->book) + 1, sizeof *t);
+    struct target *t = must_calloc(book_size(cluster->book) + 1, sizeof *t);
     uint32_t n = choose(cluster->book, survey.inventory, a->volume ? &v : NULL, t);
     cluster_survey_free(&survey);
     outcome_if_interrupted(

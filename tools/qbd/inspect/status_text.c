@@ -67,7 +67,7 @@ static void print_daemons(FILE *f, json_t *status)
 static void print_available(FILE *f, json_t *o)
 {
     fprintf(f, "%s left for data with %" PRIu64 " replica%s\n",
-            size_text(number(o, "available_bytes")).s, number(o, "replicas"),
+            units_size(number(o, "available_bytes")).s, number(o, "replicas"),
             plural(number(o, "replicas")));
 }
 
@@ -85,12 +85,12 @@ static void print_space(FILE *f, json_t *o)
                 number(one, "disks"), plural(number(one, "disks")));
         print_available(f, one);
     }
-    fprintf(f, "raw space: %s of %s used (%u %%); full volumes would use %s\n", size_text(used).s,
-            size_text(capacity).s, (unsigned)(100.0 * (double)used / (double)capacity),
-            size_text(number(o, "provisioned_bytes")).s);
+    fprintf(f, "raw space: %s of %s used (%u %%); full volumes would use %s\n", units_size(used).s,
+            units_size(capacity).s, (unsigned)(100.0 * (double)used / (double)capacity),
+            units_size(number(o, "provisioned_bytes")).s);
     if (number(o, "witness_capacity_bytes") > 0)
-        fprintf(f, "witnesses: %s of %s used\n", size_text(number(o, "witness_used_bytes")).s,
-                size_text(number(o, "witness_capacity_bytes")).s);
+        fprintf(f, "witnesses: %s of %s used\n", units_size(number(o, "witness_used_bytes")).s,
+                units_size(number(o, "witness_capacity_bytes")).s);
 }
 
 static void print_snapshots(FILE *f, json_t *status)
@@ -99,7 +99,7 @@ static void print_snapshots(FILE *f, json_t *status)
     uint64_t held = number(json_object_get(status, "capacity"), "snapshot_bytes");
     if (number(volumes, "snapshots") > 0)
         fprintf(f, "snapshots: %" PRIu64 ", holding %s of the used space; %" PRIu64 " clone%s\n",
-                number(volumes, "snapshots"), size_text(held).s, number(volumes, "clones"),
+                number(volumes, "snapshots"), units_size(held).s, number(volumes, "clones"),
                 plural(number(volumes, "clones")));
 }
 
@@ -108,7 +108,7 @@ static void print_trash(FILE *f, json_t *status)
     uint64_t n = number(json_object_get(status, "volumes"), "trash");
     if (n > 0)
         fprintf(f, "trash:     %" PRIu64 " volume%s, holding %s of the used space\n", n, plural(n),
-                size_text(number(json_object_get(status, "capacity"), "trash_bytes")).s);
+                units_size(number(json_object_get(status, "capacity"), "trash_bytes")).s);
 }
 
 static void print_clients(FILE *f, json_t *o)
@@ -117,8 +117,8 @@ static void print_clients(FILE *f, json_t *o)
             plural(number(o, "connections")));
     if (json_object_get(o, "read_iops"))
         fprintf(f, "; %" PRIu64 " reads/s (%s/s), %" PRIu64 " writes/s (%s/s)",
-                number(o, "read_iops"), size_text(number(o, "read_bytes_per_second")).s,
-                number(o, "write_iops"), size_text(number(o, "write_bytes_per_second")).s);
+                number(o, "read_iops"), units_size(number(o, "read_bytes_per_second")).s,
+                number(o, "write_iops"), units_size(number(o, "write_bytes_per_second")).s);
     fputc('\n', f);
 }
 
@@ -142,10 +142,10 @@ static void print_resync(FILE *f, json_t *o)
     if (n == 0)
         return;
     fprintf(f, "resync:    %" PRIu64 " replica%s, %s done, at most %s left", n, plural(n),
-            size_text(number(o, "done_bytes")).s, size_text(left).s);
+            units_size(number(o, "done_bytes")).s, units_size(left).s);
     if (rate > 0)
         fprintf(f, "; about %s at %s/s",
-                duration_text(min_u64(left / rate, UINT32_MAX) * NS_PER_S).s, size_text(rate).s);
+                units_duration(min_u64(left / rate, UINT32_MAX) * NS_PER_S).s, units_size(rate).s);
     fputc('\n', f);
 }
 

@@ -86,7 +86,7 @@ static int top(struct invocation *in)
         if ((err && is_first) || !outcome_flush_stdout())
             return err;
         json_array_clear(in->replies);
-        sleep_ms(INTERVAL_MS);
+        clock_sleep_ms(INTERVAL_MS);
     }
 }
 

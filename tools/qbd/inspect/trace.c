@@ -209,7 +209,7 @@ static int trace(struct tracing *t, struct why *why)
     t->round[0] = round_take(t);
     uint32_t shown = 0;
     for (uint32_t i = 0; (a->count == 0 || i < a->count) && !ferror(stdout); i++) {
-        sleep_ms(a->interval_ms);
+        clock_sleep_ms(a->interval_ms);
         t->round[1] = round_take(t);
         uint32_t n = report(t);
         if (n == 0 && a->count == 0)
@@ -221,7 +221,7 @@ static int trace(struct tracing *t, struct why *why)
     json_decref(t->round[0]);
     if (shown > 0)
         return 0;
-    return because(why,
+    return why_set(why,
                    "no reachable front end serves %s; a volume is open only while it has clients",
                    a->volume ? a->volume : "a volume");
 }

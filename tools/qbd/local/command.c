@@ -52,7 +52,7 @@ static int local_pid(struct local_dir *d, const struct local_args *a, struct why
         return -1;
     struct process p = local_process(d, c);
     if (p.state == PROCESS_GONE)
-        return because(why, "%s is not running", a->name);
+        return why_set(why, "%s is not running", a->name);
     printf("%d\n", (int)p.pid);
     return 0;
 }
@@ -75,8 +75,8 @@ static int kill_named(struct local_dir *d, const struct local_args *a, struct wh
     local_for_each(c, d)
         if ((all || c == only) && local_process(d, c).state != PROCESS_GONE)
             return local_kill(d, only, why);
-    return all ? because(why, "no daemon of %s is running", d->host.dir)
-               : because(why, "%s is not running", a->name);
+    return all ? why_set(why, "no daemon of %s is running", d->host.dir)
+               : why_set(why, "%s is not running", a->name);
 }
 
 static int signal_one(struct local_dir *d, const char *name, int signal, enum process_state want,
@@ -89,13 +89,13 @@ static int signal_one(struct local_dir *d, const char *name, int signal, enum pr
     int e = process_signal(&p, signal);
     if (e)
         return e == -ESRCH
-                   ? because(why, "%s is not running", name)
-                   : because(why, "cannot signal %s (pid %d): %s", name, (int)p.pid, strerror(-e));
+                   ? why_set(why, "%s is not running", name)
+                   : why_set(why, "cannot signal %s (pid %d): %s", name, (int)p.pid, strerror(-e));
     /* Each thread receives the signal at a different time, so wait for the new state. */
-    for (uint64_t until = now_ms() + SIGNAL_TIMEOUT_MS; local_process(d, c).state != want;
-         sleep_ms(1))
-        if (now_ms() > until)
-            return because(why, "%s (pid %d) has not reacted to the signal yet; it may still do so",
+    for (uint64_t until = clock_now_ms() + SIGNAL_TIMEOUT_MS; local_process(d, c).state != want;
+         clock_sleep_ms(1))
+        if (clock_now_ms() > until)
+            return why_set(why, "%s (pid %d) has not reacted to the signal yet; it may still do so",
                            name, (int)p.pid);
     return 0;
 }
@@ -133,10 +133,10 @@ static int local_wipe(struct local_dir *d, const struct local_args *a, struct wh
     if (!c)
         return -1;
     if (c->kind != &local_replica)
-        return because(why, "%s is not a replica, so it has no data to wipe", a->name);
+        return why_set(why, "%s is not a replica, so it has no data to wipe", a->name);
     struct process p = local_process(d, c);
     if (p.state != PROCESS_GONE)
-        return because(why, "%s is running (pid %d); stop it first", a->name, (int)p.pid);
+        return why_set(why, "%s is running (pid %d); stop it first", a->name, (int)p.pid);
     warn_of_majority(d, a->name);
     /* Rename the directory first, so that a replica never starts on a partly removed directory. An
      * empty ".wiped" directory remains to record that the data was removed on purpose. */
@@ -145,20 +145,20 @@ static int local_wipe(struct local_dir *d, const struct local_args *a, struct wh
     static const char unfinished[] =
         "some or all of the replica's data may be deleted. Run the same command again to finish";
     outcome_if_interrupted("%s", unfinished);
-    int err = file_remove_tree(wiped.s);
+    int err = command_remove_tree(wiped.s);
     if (err)
-        return because(why, "cannot remove %s, which an earlier wipe left: %s", wiped.s,
+        return why_set(why, "cannot remove %s, which an earlier wipe left: %s", wiped.s,
                        strerror(-err));
     err = rename(data.s, wiped.s) < 0 ? errno : 0;
     if (err && err != ENOENT && err != EBUSY)
-        return because(why, "cannot rename %s: %s; nothing was changed", data.s, strerror(err));
+        return why_set(why, "cannot rename %s: %s; nothing was changed", data.s, strerror(err));
     bool is_mount_point = err == EBUSY; /* it can be emptied, but neither renamed nor removed */
     const char *doomed = is_mount_point ? data.s : wiped.s;
-    err = file_remove_tree(doomed);
+    err = command_remove_tree(doomed);
     if (err && !(is_mount_point && err == -EBUSY))
-        return because(why, "cannot remove %s: %s; %s", doomed, strerror(-err), unfinished);
+        return why_set(why, "cannot remove %s: %s; %s", doomed, strerror(-err), unfinished);
     return mkdir(wiped.s, 0755) < 0
-               ? because(why, "cannot create %s: %s; %s", wiped.s, strerror(errno), unfinished)
+               ? why_set(why, "cannot create %s: %s; %s", wiped.s, strerror(errno), unfinished)
                : 0;
 }
 
@@ -199,7 +199,7 @@ static void check_listen(const char *arg)
     if (strlen(arg) >= ADDRESS_MAX_BYTES)
         options_fail("--listen %.40s... is too long (up to %d bytes)", arg,
                      (int)ADDRESS_MAX_BYTES - 1);
-    const char *path = address_unix_path(arg);
+    const char *path = parse_unix_path(arg);
     struct host_port parts;
     if (path && path[0] != '/')
         options_fail("the path in --listen %s must be absolute", arg);
@@ -315,7 +315,7 @@ static const struct command *parse_command_line(int argc, char **argv)
     char volume[NAME_MAX_BYTES + 1];
     int length = (int)strcspn(args.volume, command->run == print_uri ? "@+" : "");
     snprintf(volume, sizeof volume, "%.*s", length, args.volume);
-    if (!name_is_valid(volume))
+    if (!parse_is_valid_name(volume))
         options_fail("the volume's name is not valid: " NAME_RULE);
     return command;
 }
@@ -329,7 +329,7 @@ static int run(struct local_dir *d, const struct command *command, struct why *w
     if (!command->run)
         return local_start(d, exists, &args, why);
     if (!exists)
-        return because(why, "%s contains no local cluster; create one with qbd local start",
+        return why_set(why, "%s contains no local cluster; create one with qbd local start",
                        args.dir);
     FILE_FD lock = -1;
     if (command->changes)

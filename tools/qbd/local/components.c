@@ -40,7 +40,7 @@ struct local_component *local_find(struct local_dir *d, const char *name, struct
     local_for_each(c, d)
         if (strcmp(c->node.name, name) == 0)
             return c;
-    because(why, "there is no component %s in %s; qbd local status lists the components", name,
+    why_set(why, "there is no component %s in %s; qbd local status lists the components", name,
             d->host.dir);
     return NULL;
 }
@@ -56,7 +56,7 @@ struct local_component *local_append(struct local_dir *d, const struct local_kin
 {
     unsigned number = local_count(d, kind) + 1;
     if (number > kind->max) {
-        because(why, "a local cluster can have at most %u %ss", kind->max, kind->name);
+        why_set(why, "a local cluster can have at most %u %ss", kind->max, kind->name);
         return NULL;
     }
     struct local_component *c = &d->component[d->n++];
@@ -116,15 +116,15 @@ int local_dir_load(struct local_dir *d, struct why *why)
 {
     struct cluster_option option = {.host_dir = d->host.dir, .local = true, .given = true};
     json_auto_t *o = NULL;
-    int err = json_file_load(d->host.dir, "local.json", &o, why);
+    int err = node_json_load(d->host.dir, "local.json", &o, why);
     if (err == -ENOENT)
-        because(why, "%s contains no local cluster; create one with qbd local start", d->host.dir);
+        why_set(why, "%s contains no local cluster; create one with qbd local start", d->host.dir);
     if (err)
         return -1;
     d->n = 0;
     bool good = from_json(d, o);
     if (!good)
-        return because(why, "%s/local.json is damaged or was written by another version of qbd",
+        return why_set(why, "%s/local.json is damaged or was written by another version of qbd",
                        d->host.dir);
     if (cluster_open(&d->cluster, &option, why) < 0 || host_load(&d->host, why) < 0)
         return -1;
@@ -148,7 +148,7 @@ int local_dir_save(const struct local_dir *d, struct why *why)
         (json_int_t)s->disk.capacity_bytes, "threads", (int)s->disk.shards, "lease_ms",
         (int)s->lease_ms, "tls", d->tls, "created", d->created, "components", components);
     json_object_set_new(o, "witness", json_boolean(s->has_witness));
-    int err = json_file_save(d->host.dir, "local.json", o, why);
+    int err = node_json_save(d->host.dir, "local.json", o, why);
     return err ? -1 : 0;
 }
 
@@ -173,12 +173,12 @@ int local_kill(const struct local_dir *d, const struct local_component *only, st
     for (uint32_t i = 0; i < n; i++) {
         int e = process_signal(&p[i], SIGKILL);
         if (e && e != -ESRCH)
-            err = because(why, "cannot kill %s (pid %d): %s", c[i].node.name, (int)p[i].pid,
+            err = why_set(why, "cannot kill %s (pid %d): %s", c[i].node.name, (int)p[i].pid,
                           strerror(-e));
     }
     for (uint32_t i = 0; i < n && !err; i++)
         if (!process_wait_gone(&p[i], KILL_TIMEOUT_MS))
-            err = because(
+            err = why_set(
                 why,
                 "%s (pid %d) was sent SIGKILL and has not ended yet; it may be waiting for a disk",
                 c[i].node.name, (int)p[i].pid);

@@ -29,11 +29,11 @@ static int discard(struct local_dir *d, struct why *why)
         return -1;
     local_for_each(c, d)
         for (size_t i = 0; i < ARRAY_LEN(suffix) && !err; i++)
-            err = file_remove_tree(host_path(&d->host, "data/%s%s", c->node.name, suffix[i]).s);
+            err = command_remove_tree(host_path(&d->host, "data/%s%s", c->node.name, suffix[i]).s);
     for (size_t i = 0; i < ARRAY_LEN(files) && !err; i++)
-        err = file_remove_tree(host_path(&d->host, "%s", files[i]).s);
+        err = command_remove_tree(host_path(&d->host, "%s", files[i]).s);
     if (err)
-        return because(why, "cannot remove the files that an interrupted start left in %s: %s",
+        return why_set(why, "cannot remove the files that an interrupted start left in %s: %s",
                        d->host.dir, strerror(-err));
     local_dir_unlink_run(d);
     cluster_close(&d->cluster);
@@ -70,7 +70,7 @@ static int append_many(struct local_dir *d, const struct local_kind *kind, uint6
 static int found_host(struct local_dir *d, struct why *why)
 {
     struct host *h = &d->host;
-    random_uuid(&h->cluster);
+    command_random_uuid(&h->cluster);
     TEXT_SET(h->name, LOCAL_HOST);
     TEXT_SET(h->role, "manager");
     const uint8_t *random = h->cluster.b;
@@ -83,7 +83,7 @@ static int found_host(struct local_dir *d, struct why *why)
     settings.lease_ms = (uint32_t)d->shape.lease_ms;
     settings.require_tls = d->tls;
     book_merge_settings(book, &settings);
-    int err = book_save(h->dir, book, why);
+    int err = node_book_save(h->dir, book, why);
     book_free(book);
     if (err || pki_init(host_path(h, "ca").s, PKI_UNLIMITED_DAYS, why) < 0 ||
         local_ensure_credentials(d, why) < 0)
@@ -139,11 +139,11 @@ static json_t *post(struct local_dir *d, const char *path, json_t *body, struct 
 {
     struct api_client api = d->cluster.api;
     json_t *reply;
-    uint64_t until_ms = now_ms() + d->host.launch.timeout_ms;
+    uint64_t until_ms = clock_now_ms() + d->host.launch.timeout_ms;
     api.wait_ms = 0;
     while (!(reply = api_client_call(&api, "POST", path, json_incref(body), why)) &&
-           is_temporary(&api) && now_ms() < until_ms)
-        sleep_ms(RETRY_MS);
+           is_temporary(&api) && clock_now_ms() < until_ms)
+        clock_sleep_ms(RETRY_MS);
     json_decref(body);
     return !reply && strcmp(api.code, "catalog_exists") == 0 ? json_object() : reply;
 }
@@ -154,7 +154,7 @@ static int create_volume(struct local_dir *d, struct why *why)
     uint32_t n_disks = local_count(d, &local_replica) - d->shape.has_witness;
     json_t *reply = post(d, "/v1/catalog", json_object(), &cause);
     if (!reply)
-        return because(why, "cannot create the catalog: %s", cause.text);
+        return why_set(why, "cannot create the catalog: %s", cause.text);
     json_decref(reply);
     reply = post(d, "/v1/volumes",
                  json_pack("{s:s, s:I, s:i}", "name", d->volume, "size_bytes",
@@ -162,7 +162,7 @@ static int create_volume(struct local_dir *d, struct why *why)
                            (int)min_u64(n_disks, VOLUME_REPLICAS)),
                  &cause);
     if (!reply)
-        return because(why, "cannot create %s: %s", d->volume, cause.text);
+        return why_set(why, "cannot create %s: %s", d->volume, cause.text);
     d->group = strtoull(json_text_or(reply, "id", ""), NULL, 10);
     d->created = true;
     json_decref(reply);

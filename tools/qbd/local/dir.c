@@ -25,7 +25,7 @@ int local_dir_locate(struct local_dir *d, const char *dir, bool *ret_exists, str
     *ret_exists = access(file.s, F_OK) == 0;
     return *ret_exists || errno == ENOENT
                ? 0
-               : because(why, "cannot access %s: %s", file.s, strerror(errno));
+               : why_set(why, "cannot access %s: %s", file.s, strerror(errno));
 }
 
 /* A socket's path must fit into an address, and scripts must be able to use it without quotes. */
@@ -57,18 +57,18 @@ static int make_run_link(const struct local_dir *d, const char *to, struct why *
     if (symlink(to, d->run) == 0)
         return 0;
     if (errno != EEXIST)
-        return because(why, "cannot create the link %s: %s", d->run, strerror(errno));
+        return why_set(why, "cannot create the link %s: %s", d->run, strerror(errno));
     ssize_t n = readlink(d->run, now, sizeof now - 1);
     if (n < 0 && realpath(d->run, now) && strcmp(now, to) == 0)
         return 0; /* DIR was moved, and a link has taken its place. */
     if (lstat(d->run, &st) < 0 || n < 0)
-        return because(why,
+        return why_set(why,
                        "%s is in the way: qbd needs this name for a link to %s, which is too long "
                        "for a socket path; remove it",
                        d->run, to);
     now[n] = '\0';
     if (st.st_uid != geteuid() || strcmp(now, to) != 0)
-        return because(
+        return why_set(
             why, "%s is in the way: it belongs to another user or points to another directory",
             d->run);
     return 0;
@@ -78,14 +78,14 @@ int local_dir_check_owner(const struct local_dir *d, struct why *why)
 {
     struct stat st;
     if (stat(d->host.dir, &st) < 0)
-        return errno == ENOENT ? 0 : because(why, "%s: %s", d->host.dir, strerror(errno));
+        return errno == ENOENT ? 0 : why_set(why, "%s: %s", d->host.dir, strerror(errno));
     if (st.st_uid != 0 && st.st_uid != geteuid())
-        return because(why,
+        return why_set(why,
                        "%s belongs to another user (uid %u); run the command as that user, use "
                        "another --dir, or chown the directory if you trust its contents",
                        d->host.dir, (unsigned)st.st_uid);
     if (st.st_mode & S_IWOTH || (st.st_mode & S_IWGRP && st.st_gid != getegid()))
-        return because(why,
+        return why_set(why,
                        "other users can write to %s; run chmod go-w on it, or use another --dir",
                        d->host.dir);
     return 0;
@@ -140,14 +140,14 @@ int local_dir_check_vacant(const struct local_dir *d, struct why *why)
 {
     FILE_WALK w = file_walk("%s", d->host.dir);
     if (!w.dir)
-        return errno == ENOENT ? 0 : because(why, "%s: %s", d->host.dir, strerror(errno));
+        return errno == ENOENT ? 0 : why_set(why, "%s: %s", d->host.dir, strerror(errno));
     bool vacant = true;
     while (vacant && file_walk_next(&w))
         vacant = is_ours(d, w.name);
     /* A concurrent `qbd local start` may be creating the cluster right now. */
     if (vacant || access(host_path(&d->host, "local.json").s, F_OK) == 0)
         return 0;
-    return because(why, "%s is not empty and contains no local cluster; use another --dir",
+    return why_set(why, "%s is not empty and contains no local cluster; use another --dir",
                    d->host.dir);
 }
 
@@ -164,20 +164,20 @@ int local_dir_lock(const struct local_dir *d, struct why *why)
     struct host_path p = host_path(&d->host, "lock");
     int fd = open(p.s, O_RDWR | O_CREAT | O_CLOEXEC, 0644);
     if (fd < 0)
-        return because(why, "cannot open %s: %s", p.s, strerror(errno));
-    uint64_t until = now_ms() + LOCK_WAIT_MS;
+        return why_set(why, "cannot open %s: %s", p.s, strerror(errno));
+    uint64_t until = clock_now_ms() + LOCK_WAIT_MS;
     while (flock(fd, LOCK_EX | LOCK_NB) < 0) {
         bool held = errno == EWOULDBLOCK || errno == EINTR;
-        if (!held || now_ms() > until) {
+        if (!held || clock_now_ms() > until) {
             if (held)
-                because(why, "another qbd command has held the lock %s for %d s", p.s,
+                why_set(why, "another qbd command has held the lock %s for %d s", p.s,
                         LOCK_WAIT_MS / 1000);
             else
-                because(why, "cannot lock %s: %s", p.s, strerror(errno));
+                why_set(why, "cannot lock %s: %s", p.s, strerror(errno));
             close(fd);
             return -1;
         }
-        sleep_ms(20);
+        clock_sleep_ms(20);
     }
     return fd;
 }
@@ -202,7 +202,7 @@ int local_check_data(const struct local_dir *d, struct why *why)
                    access(host_path(&d->host, "data/%s.wiped", c->node.name).s, F_OK) < 0;
     if (n - missing > n / 2)
         return 0;
-    return because(why,
+    return why_set(why,
                    "%u of %u replicas have no data; check that %s/data is mounted. If the "
                    "data is permanently lost, run qbd local wipe NAME for each of them",
                    missing, n, d->host.dir);

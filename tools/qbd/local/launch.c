@@ -43,7 +43,8 @@ int local_share_book(const struct local_dir *d, struct why *why)
 {
     local_for_each(c, d)
         if (c->has_state && local_process(d, c).state == PROCESS_GONE &&
-            book_save(host_path(&d->host, "nodes/%s", c->node.name).s, d->cluster.book, why) < 0)
+            node_book_save(host_path(&d->host, "nodes/%s", c->node.name).s, d->cluster.book, why) <
+                0)
             return -1;
     return 0;
 }
@@ -95,8 +96,8 @@ static int create_disk(struct local_dir *d, struct local_component *c, struct no
                 "`qbd rebuild --lost %s%s`\n",
                 name, name, d->cluster.option);
     struct host_path wiped = host_path(h, "data/%s.wiped", name);
-    int err = file_remove_tree(wiped.s);
-    return err ? because(why, "cannot remove %s: %s", wiped.s, strerror(-err)) : 0;
+    int err = command_remove_tree(wiped.s);
+    return err ? why_set(why, "cannot remove %s: %s", wiped.s, strerror(-err)) : 0;
 }
 
 static int create_node(struct local_dir *d, struct local_component *c, struct why *why)
@@ -116,7 +117,7 @@ static int create_node(struct local_dir *d, struct local_component *c, struct wh
         return -1;
     c->node = config.node;
     c->has_state = true;
-    return book_save(d->host.dir, d->cluster.book, why) < 0 ? -1 : 0;
+    return node_book_save(d->host.dir, d->cluster.book, why) < 0 ? -1 : 0;
 }
 
 /* Returns true if `present` is an address that was chosen for `wanted`, and is still free. */
@@ -170,15 +171,15 @@ static int check_not_failed(const struct local_dir *d, const struct local_compon
     struct host_path log = host_path(&d->host, "logs/%s.log", c->node.name);
     struct why cause;
     json_t *status;
-    for (uint64_t until_ms = now_ms() + d->host.launch.timeout_ms;
-         !(status = local_ask(d, c, &cause)); sleep_ms(ASK_INTERVAL_MS))
-        if (now_ms() > until_ms || local_process(d, c).state == PROCESS_GONE)
-            return because(why, "%s was started, but does not answer: %s (log: %s)", c->node.name,
+    for (uint64_t until_ms = clock_now_ms() + d->host.launch.timeout_ms;
+         !(status = local_ask(d, c, &cause)); clock_sleep_ms(ASK_INTERVAL_MS))
+        if (clock_now_ms() > until_ms || local_process(d, c).state == PROCESS_GONE)
+            return why_set(why, "%s was started, but does not answer: %s (log: %s)", c->node.name,
                            cause.text, log.s);
     const char *reason = json_text_or(status, "reason", NULL);
     int err = 0;
     if (reason && strcmp(json_text_or(status, "state", ""), "failed") == 0)
-        err = because(why, "%s has failed and runs only to report an error: %s (log: %s)",
+        err = why_set(why, "%s has failed and runs only to report an error: %s (log: %s)",
                       c->node.name, reason, log.s);
     json_decref(status);
     return err;

@@ -45,19 +45,19 @@ static int check_same(const struct local_dir *d, struct local_args a, struct why
 {
     struct local_number numbers[LOCAL_NUMBERS];
     if (a.given & GIVEN_TLS && !d->tls)
-        return because(
+        return why_set(
             why,
             "%s already contains a cluster without --tls; omit the option, or use another --dir",
             d->host.dir);
     if (a.given & GIVEN_VOLUME && strcmp(a.volume, d->volume) != 0)
-        return because(why,
+        return why_set(why,
                        "%s already contains a cluster with the volume %s; omit --volume, and use "
                        "qbd volume create to add a volume",
                        d->host.dir, d->volume);
     local_numbers(d, &a, numbers);
     for (const struct local_number *n = numbers; n < numbers + LOCAL_NUMBERS; n++)
         if (a.given & n->bit && *n->wanted != n->present)
-            return because(why, "%s already contains a cluster with --%s %" PRIu64 "; %s",
+            return why_set(why, "%s already contains a cluster with --%s %" PRIu64 "; %s",
                            d->host.dir, n->option, n->present, n->advice);
     return 0;
 }
@@ -69,7 +69,7 @@ static int change_listen(struct local_dir *d, const struct local_args *a, struct
         strcmp(a->listen, c->node.client_address) == 0)
         return 0;
     if (local_process(d, c).state != PROCESS_GONE)
-        return because(why, "%s is running and listens on %s; stop it before you change --listen",
+        return why_set(why, "%s is running and listens on %s; stop it before you change --listen",
                        c->node.name, c->node.client_address);
     TEXT_SET(d->listen, a->listen);
     return local_dir_save(d, why);
@@ -83,7 +83,7 @@ static int change_lease(struct local_dir *d, const struct local_args *a, struct 
     json_t *body = json_pack("{s:o}", "lease", json_sprintf("%" PRIu64 "ms", a->shape.lease_ms));
     json_auto_t *reply = cluster_call(&d->cluster, "PATCH", body, &cause, "/v1/settings");
     if (!reply)
-        return because(why, "the daemons are running, but --lease-ms failed: %s", cause.text);
+        return why_set(why, "the daemons are running, but --lease-ms failed: %s", cause.text);
     return 0;
 }
 
@@ -99,7 +99,7 @@ static int check_not_removed(const struct local_dir *d, const struct local_compo
         return 0;
     for (uint32_t i = 0; book_get(d->cluster.book, i, &n); i++)
         if (!node_is_principal(&n) && strcmp(n.name, name) == 0)
-            return because(why,
+            return why_set(why,
                            "%s was not started, because its disk was removed from the cluster. To "
                            "erase the disk and use it again, run `qbd local wipe %s%s`, then `qbd "
                            "local restart %s%s`",
@@ -131,7 +131,7 @@ static int start_kind(struct local_dir *d, const struct local_kind *kind, struct
     int err = 0;
     local_for_each(c, d)
         if (c->kind == kind && needs_start(d, c) && local_launch(d, c, &cause) < 0 && !err)
-            err = because(why, "%s", cause.text);
+            err = why_set(why, "%s", cause.text);
     return err;
 }
 
@@ -140,10 +140,10 @@ static int start_stopped(struct local_dir *d, struct why *trouble, struct why *w
 {
     struct why cause;
     if (start_kind(d, &local_replica, &cause) < 0)
-        because(trouble, "not all of its replicas have started: %s", cause.text);
+        why_set(trouble, "not all of its replicas have started: %s", cause.text);
     int err = start_kind(d, &local_frontend, why);
     if (start_kind(d, &local_manager, &cause) < 0 && !trouble->text[0])
-        because(trouble, "not all managers have started: %s", cause.text);
+        why_set(trouble, "not all managers have started: %s", cause.text);
     return err;
 }
 
@@ -168,7 +168,7 @@ static const struct local_component *find_holder(const struct local_dir *d, cons
 {
     char export[NBD_EXPORT_BYTES];
     snprintf(export, sizeof export, "%s+ro", volume);
-    because(why, "no front end is running");
+    why_set(why, "no front end is running");
     local_for_each(c, d)
         if (c->kind == &local_frontend && local_process(d, c).state == PROCESS_RUNNING &&
             client_nbd_probe(c->node.client_address, export, PROBE_TIMEOUT_MS, why) == 0)
@@ -206,7 +206,7 @@ static json_t *ask_leader(struct local_dir *d, unsigned wait_ms, struct why *why
     bool running = false;
     local_for_each(c, d)
         running |= c->kind == &local_manager && local_process(d, c).state == PROCESS_RUNNING;
-    because(why, "no manager is running");
+    why_set(why, "no manager is running");
     d->cluster.api.wait_ms = wait_ms;
     return running ? cluster_call(&d->cluster, "GET", NULL, why, "/v1/volumes?name=%s", d->volume)
                    : NULL;
@@ -231,15 +231,15 @@ static int wait_ready(struct local_dir *d, char uri[LOCAL_URI_MAX], struct why *
 {
     const struct local_component *holder;
     struct why last;
-    uint64_t until_ms = now_ms() + d->host.launch.timeout_ms;
+    uint64_t until_ms = clock_now_ms() + d->host.launch.timeout_ms;
     while (!(holder = find_holder(d, d->volume, &last)) && !cannot_be_probed(d)) {
-        if (now_ms() > until_ms)
-            return because(why,
+        if (clock_now_ms() > until_ms)
+            return why_set(why,
                            "%s did not become available within %" PRIu32
                            " s: %s; the daemons keep running, so it may still become available. It "
                            "is safe to run the same command again",
                            d->volume, d->host.launch.timeout_ms / 1000, last.text);
-        sleep_ms(PROBE_INTERVAL_MS);
+        clock_sleep_ms(PROBE_INTERVAL_MS);
     }
     json_auto_t *list =
         ask_leader(d, (unsigned)min_u64(API_CLIENT_WAIT_MS, d->host.launch.timeout_ms), &last);
@@ -280,18 +280,18 @@ int local_start(struct local_dir *d, bool exists, const struct local_args *a, st
     if (err || change_lease(d, a, why) < 0 || wait_ready(d, uri, why) < 0) {
         struct why consequence = *why;
         return trouble.text[0]
-                   ? because(why, "%s: %s; %s", d->volume, trouble.text, consequence.text)
+                   ? why_set(why, "%s: %s; %s", d->volume, trouble.text, consequence.text)
                    : -1;
     }
     print_page(d);
     printf("ready %s\n", uri);
-    return trouble.text[0] ? because(why, "%s is available, but %s", d->volume, trouble.text) : 0;
+    return trouble.text[0] ? why_set(why, "%s is available, but %s", d->volume, trouble.text) : 0;
 }
 
 static int prepare_for(struct local_dir *d, const struct local_kind *kind, struct why *why)
 {
     if (!d->created)
-        return because(why, "the cluster in %s was never created; run qbd local start first",
+        return why_set(why, "the cluster in %s was never created; run qbd local start first",
                        d->host.dir);
     return kind == &local_replica && local_check_data(d, why) < 0 ? -1 : local_dir_prepare(d, why);
 }
@@ -303,7 +303,7 @@ int local_restart(struct local_dir *d, const struct local_args *a, struct why *w
         return -1;
     struct process p = local_process(d, c);
     if (p.state != PROCESS_GONE)
-        return because(why, "%s is already running (pid %d)", a->name, (int)p.pid);
+        return why_set(why, "%s is already running (pid %d)", a->name, (int)p.pid);
     if (check_not_removed(d, c, why) < 0 || prepare_for(d, c->kind, why) < 0)
         return -1;
     outcome_if_interrupted("%s may have been started. It is safe to run the same command again",
@@ -333,7 +333,7 @@ int local_add(struct local_dir *d, const struct local_args *a, struct why *why)
     if (!c)
         return -1;
     const char *name = c->node.name;
-    because(&advice,
+    why_set(&advice,
             "another qbd local add would add one more. If it is not running, start it with: qbd "
             "local restart %s%s",
             name, d->cluster.option);

@@ -18,23 +18,23 @@ static void describe_replica(const struct local_dir *d, json_t *status, struct w
 {
     json_t *group = json_array_get(json_object_get(status, "groups"), 0);
     if (*json_text_or(status, "reason", ""))
-        because(detail, "failed: %s", json_text_or(status, "reason", ""));
+        why_set(detail, "failed: %s", json_text_or(status, "reason", ""));
     else if (group)
-        because(detail, "%s: slot %" PRId64 ", %s", d->volume, position_of(status),
+        why_set(detail, "%s: slot %" PRId64 ", %s", d->volume, position_of(status),
                 json_text_or(group, "state", "?"));
     else
-        because(detail, "not a member of %s", d->volume);
+        why_set(detail, "not a member of %s", d->volume);
 }
 
 static void describe_frontend(const struct local_dir *d, json_t *status, struct why *detail)
 {
     size_t i;
     json_t *v;
-    because(detail, "open volumes: %" PRId64, json_number_or(status, "volumes_open", 0));
+    why_set(detail, "open volumes: %" PRId64, json_number_or(status, "volumes_open", 0));
     json_array_foreach(json_object_get(status, "volumes"), i, v) {
         const char *sentence = json_text_or(v, "sentence", "");
         if (strcmp(json_text_or(v, "name", ""), d->volume) == 0)
-            because(detail, "%s", *sentence ? sentence : json_text_or(v, "state", "?"));
+            why_set(detail, "%s", *sentence ? sentence : json_text_or(v, "state", "?"));
     }
 }
 
@@ -51,11 +51,11 @@ static json_t *describe(const struct local_dir *d, const struct local_component 
     else if (status && c->kind == &local_frontend)
         describe_frontend(d, status, &detail);
     else if (status)
-        because(&detail, json_is_true(json_object_get(status, "leads")) ? "leader" : "standby");
+        why_set(&detail, json_is_true(json_object_get(status, "leads")) ? "leader" : "standby");
     else if (p.state == PROCESS_RUNNING)
-        because(&detail, "unreachable: %s", why.text);
+        why_set(&detail, "unreachable: %s", why.text);
     else if (is_replica && !local_replica_formatted(d, c->node.name))
-        because(&detail, "wiped");
+        why_set(&detail, "wiped");
     int64_t position = position_of(status);
     json_t *o =
         json_pack("{s:s, s:s, s:s, s:s, s:o, s:o, s:o?, s:o*}", "name", c->node.name, "kind",

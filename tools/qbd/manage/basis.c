@@ -4,8 +4,8 @@
 #include <stdarg.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
 #include "base/rpc/expectation.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "tools/qbd/manage/snapshot.h"
 
@@ -31,7 +31,7 @@ static bool add_condition(const char *path, const json_t *expected, char ret[API
     char *text = json_dumps(expected, JSON_COMPACT | JSON_ENSURE_ASCII);
     char *escaped = text ? curl_easy_escape(NULL, text, 0) : NULL;
     if (!escaped)
-        error_out_of_memory();
+        must_fail();
     int len = snprintf(ret, API_PATH_BYTES, "%s%cexpect=%s", path, strchr(path, '?') ? '&' : '?',
                        escaped);
     curl_free(escaped);
@@ -55,7 +55,7 @@ static int read_again(struct invocation *in, const struct basis *b)
         return 0;
     struct why cause = in->why;
     TEXT_SET(in->cluster.api.code, "changed");
-    return because(&in->why, "cannot change %s: %s; nothing was changed",
+    return why_set(&in->why, "cannot change %s: %s; nothing was changed",
                    json_text_or(b->expected, "name", b->path), cause.text);
 }
 

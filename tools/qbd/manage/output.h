@@ -37,7 +37,7 @@ static inline const char *output_text(json_t *o, const char *key)
 
 static inline struct unit_text output_size(json_t *o, const char *key)
 {
-    return size_text((uint64_t)json_number_or(o, key, 0));
+    return units_size((uint64_t)json_number_or(o, key, 0));
 }
 /* Says what a removed host or user had created. `reply` is a REMOVAL (openapi.json), or NULL. */
 void output_removal(const struct invocation *in, json_t *reply);

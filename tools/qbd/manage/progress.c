@@ -85,13 +85,13 @@ static int explain_blockage(struct invocation *in, json_t *progress)
 {
     json_t *volumes = json_object_get(progress, "volumes"), *volume = json_array_get(volumes, 0);
     if (is_rewrite(progress))
-        return because(&in->why, "the work on %s waits: %s; when the cause is removed, %s",
+        return why_set(&in->why, "the work on %s waits: %s; when the cause is removed, %s",
                        json_text_or(progress, "name", ""), json_text_or(progress, "blocked", ""),
                        rewrite_continues);
     /* A user's volume is a better example than the catalog. */
     if (json_text_or(volume, "name", "")[0] == '.' && json_array_size(volumes) > 1)
         volume = json_array_get(volumes, 1);
-    return because(&in->why,
+    return why_set(&in->why,
                    "%" PRId64 " of the replicas on %s cannot be replaced now (%s: %s); when the "
                    "cause is removed, %s",
                    json_number_or(progress, "volumes_left", 0), json_text_or(progress, "name", ""),
@@ -107,9 +107,9 @@ static int64_t rollback_position(json_t *progress)
 int progress_watch(struct invocation *in, json_t *progress, const char *kind, const char *id,
                    const char *action)
 {
-    struct watch w = {
-        {isatty(STDERR_FILENO) ? stderr : stdout, METER_LINE_MS, .next_line_ms = now_ms() + 1000},
-        .began_ms = now_ms()};
+    struct watch w = {{isatty(STDERR_FILENO) ? stderr : stdout, METER_LINE_MS,
+                       .next_line_ms = clock_now_ms() + 1000},
+                      .began_ms = clock_now_ms()};
     uint64_t unblocked_ms = w.began_ms;
     unsigned poll_ms = FIRST_POLL_MS;
     int64_t position = rollback_position(progress);
@@ -121,7 +121,7 @@ int progress_watch(struct invocation *in, json_t *progress, const char *kind, co
     while (!err && !json_is_true(json_object_get(progress, "done"))) {
         if (!in->option[VERB_QUIET])
             show(&w, progress);
-        sleep_ms(poll_ms);
+        clock_sleep_ms(poll_ms);
         poll_ms = (unsigned)min_u64(poll_ms + FIRST_POLL_MS, POLL_MS);
         json_decref(progress);
         progress =
@@ -129,19 +129,19 @@ int progress_watch(struct invocation *in, json_t *progress, const char *kind, co
         if (!progress)
             err = why_append(&in->why, "the work is not known to be finished; %s", outcome);
         else if (rollback_position(progress) != position)
-            err = because(&in->why,
+            err = why_set(&in->why,
                           "another rollback or a recovery has replaced this rollback, so %s does "
                           "not hold the snapshot; see qbd volume show",
                           json_text_or(progress, "name", ""));
         else if (json_is_false(json_object_get(progress, "running")) &&
                  json_is_false(json_object_get(progress, "done")))
-            err = because(&in->why, "the work on %s has not finished: %s",
+            err = why_set(&in->why, "the work on %s has not finished: %s",
                           json_text_or(progress, "name", ""),
                           json_text_or(json_object_get(progress, "rollback"), "message",
                                        "another command has canceled it"));
         else if (!is_blocked(progress))
-            unblocked_ms = now_ms();
-        else if (now_ms() - unblocked_ms > BLOCKED_MS)
+            unblocked_ms = clock_now_ms();
+        else if (clock_now_ms() - unblocked_ms > BLOCKED_MS)
             err = explain_blockage(in, progress);
     }
     meter_erase(&w.meter);

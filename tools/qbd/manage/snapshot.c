@@ -24,7 +24,7 @@ static int freeze_volume(const struct cluster_handle *c, uint64_t id, struct fre
     if (found <= 0 || !attachment_has_device(c, &a))
         return found < 0 ? -1 : 0;
     if (stat(attachment_device(&a).s, &st) < 0)
-        return because(why, "cannot examine %s: %s", attachment_device(&a).s, strerror(errno));
+        return why_set(why, "cannot examine %s: %s", attachment_device(&a).s, strerror(errno));
     return freeze_begin(st.st_rdev, FREEZE_LIMIT_MS, ret, why);
 }
 
@@ -67,7 +67,7 @@ struct snapshot_name snapshot_argument(const char *text)
     struct snapshot_name name;
     if (parse_snapshot_name(text, name.volume, name.snapshot))
         return name;
-    if (name_is_valid(text))
+    if (parse_is_valid_name(text))
         options_fail("expected VOLUME@NAME, not \"%s\"; name both the volume and the snapshot, as "
                      "in db@monday",
                      text);
@@ -88,7 +88,7 @@ json_t *verb_find_volume(struct invocation *in, const char *name, bool fresh)
     json_t *found =
         verb_call(in, "GET", NULL, "/v1/volumes?name=%s%s", name, fresh ? "" : "&poll=false");
     if (found && json_array_size(found) == 0)
-        because(&in->why, "there is no volume %s; qbd volume list%s lists the volumes", name,
+        why_set(&in->why, "there is no volume %s; qbd volume list%s lists the volumes", name,
                 in->cluster.option);
     return json_array_get(found, 0);
 }

@@ -8,8 +8,8 @@
 #include <sys/eventfd.h>
 #include <unistd.h>
 
-#include "base/io/error.h"
 #include "base/proto/table.h"
+#include "base/util/must.h"
 
 #define REPORT_MS 10000
 #define ANSWER_MS 5000u
@@ -34,7 +34,7 @@ static void *report(void *user)
 struct snapshot_use *snapshot_use_begin(const struct cluster_handle *c, const char *volume_id,
                                         const struct uuid *snapshot)
 {
-    struct snapshot_use *u = calloc_must(1, sizeof *u);
+    struct snapshot_use *u = must_calloc(1, sizeof *u);
     u->api = c->api;
     u->api.wait_ms = 0;
     u->api.answer_ms = ANSWER_MS;

@@ -6,7 +6,7 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "tools/qbd/common/outcome.h"
@@ -112,7 +112,7 @@ static const char *word_at(const char *text, unsigned n)
 const char *verb_name(struct invocation *in, const char *text)
 {
     char volume[NAME_MAX_BYTES], snapshot[NAME_MAX_BYTES];
-    if (name_is_valid(text))
+    if (parse_is_valid_name(text))
         return text;
     if (parse_snapshot_name(text, volume, snapshot))
         options_fail(
@@ -181,7 +181,7 @@ int verb_run(const struct verb *verb, int argc, char **argv)
 {
     assert(verb->run && !verb->command);
     struct invocation in = {.verb = verb, .name = argv[0], .replies = json_array()};
-    in.argument = calloc_must((size_t)argc + strlen(verb->arguments), sizeof *in.argument);
+    in.argument = must_calloc((size_t)argc + strlen(verb->arguments), sizeof *in.argument);
     parse_command_line(&in, argc, argv);
     int err = verb->run(&in);
     free(in.argument);

@@ -53,7 +53,7 @@ static void follow(const struct host *h, const struct book *book, const char *ip
 {
     struct node configured = {0};
     TEXT_SET(configured.host, h->name);
-    format_host_port(configured.address, ip, PORT_API);
+    parse_join_host_port(configured.address, ip, PORT_API);
     struct node found = configured;
     host_address_follow(book, &configured, &found);
     struct host_port parts;
@@ -96,11 +96,11 @@ int address_choose_ip(struct host *h, const char *peer, struct why *why)
         book_free(book);
     }
     if (strcmp(h->ip, wildcard(strchr(h->ip, ':'))) == 0)
-        return because(why, "the address at which other hosts reach this host is not known; give "
+        return why_set(why, "the address at which other hosts reach this host is not known; give "
                             "it with --address");
     int err = try_bind(h->ip, 0);
     if (err)
-        return because(why,
+        return why_set(why,
                        "cannot use the address %s: %s; --address must be an address of this host, "
                        "without a port",
                        h->ip, error_text_listen(err));
@@ -108,7 +108,7 @@ int address_choose_ip(struct host *h, const char *peer, struct why *why)
     if (is_loopback(h->ip)
             ? peer && parse_host_port(peer, &other) == 0 && try_bind(other.host, 0) < 0
             : h->fixed_address && resolves_to_loopback(h->ip))
-        return because(why,
+        return why_set(why,
                        "%s is a loopback address on this host, so the other hosts could not reach "
                        "its daemons; give its IP address in the network with --address",
                        h->ip);
@@ -150,13 +150,13 @@ static int choose_port(const struct host *h, const struct book *book, const stru
         if (!is_used)
             err = try_bind(h->fixed_address ? ip : wildcard(strchr(ip, ':')), port);
         if (!err)
-            format_host_port(ret, ip, port);
+            parse_join_host_port(ret, ip, port);
         if (!err && port != first && self->role != ROLE_REPLICA && !h->local)
             printf("Warning: port %u is in use, so %s listens on port %u. Adapt firewalls and "
                    "clients.\n",
                    first, self->name, port);
     }
-    return err ? because(why, "cannot find a free port on %s from %u on: %s", ip, first,
+    return err ? why_set(why, "cannot find a free port on %s from %u on: %s", ip, first,
                          error_text_listen(err))
                : 0;
 }
@@ -169,9 +169,9 @@ static int choose_random_port(const char *ip, char ret[ADDRESS_MAX_BYTES], struc
         unsigned port = PORT_NBD + arc4random_uniform(PORTS_RANDOM);
         int lock = process_lock("qbd-port-%u", port);
         err = lock < 0 ? lock : try_bind(ip, port);
-        format_host_port(ret, ip, port);
+        parse_join_host_port(ret, ip, port);
     }
-    return err ? because(why, "cannot listen on %s: %s", ip, error_text_listen(err)) : 0;
+    return err ? why_set(why, "cannot listen on %s: %s", ip, error_text_listen(err)) : 0;
 }
 
 int address_complete(const struct host *h, const struct book *book, struct node *n, struct why *why)
@@ -192,9 +192,9 @@ bool address_is_taken(const char *address)
     struct host_port parts;
     if (parse_host_port(address, &parts) < 0)
         return false;
-    for (uint64_t until_ms = now_ms() + RELEASE_WAIT_MS;
-         try_bind(parts.host, parts.port) == -EADDRINUSE; sleep_ms(5))
-        if (now_ms() > until_ms)
+    for (uint64_t until_ms = clock_now_ms() + RELEASE_WAIT_MS;
+         try_bind(parts.host, parts.port) == -EADDRINUSE; clock_sleep_ms(5))
+        if (clock_now_ms() > until_ms)
             return true;
     return false;
 }

@@ -13,7 +13,7 @@
 #include "base/rpc/principal.h"
 #include "base/tls/pki_dir.h"
 #include "base/util/json.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/text.h"
 #include "tools/qbd/admin/api_client.h"
 #include "tools/qbd/admin/book_refresh.h"
@@ -115,7 +115,7 @@ static int record(const struct application *a, const struct pki_request *r, cons
     TEXT_SET(n.principal.rack, a->host->rack);
     TEXT_SET(n.host, a->host->local ? "" : c.name);
     book_publish(a->book, &n);
-    return book_save(a->host->dir, a->book, why) < 0 ? -1 : 0;
+    return node_book_save(a->host->dir, a->book, why) < 0 ? -1 : 0;
 }
 
 static int sign(const struct application *a, const struct pki_request *r, struct why *why)
@@ -194,7 +194,7 @@ int credentials_refound(const struct host *h, struct pki_digest *ret_key, struct
     struct node own = {.principal.life_s = PKI_HOST_DAYS * PKI_DAY_S};
     int err = application_open(&a, h, why) < 0 ? -1 : pki_check_csr(a.csr, ret_key, why);
     if (!err && principal_find(a.book, ret_key, &own) && (own.flags & NODE_REMOVED))
-        err = because(why, "the key of %s was revoked; use another host", h->name);
+        err = why_set(why, "the key of %s was revoked; use another host", h->name);
     if (!err)
         err = replace_authority(&a, why);
     application_close(&a);
@@ -212,7 +212,7 @@ static struct book *book_of_token(const struct join_token *t)
     struct book *book = book_new(&t->cluster);
     for (unsigned i = 0; i < t->n_managers; i++) {
         struct node n = {.role = ROLE_MANAGER};
-        random_uuid(&n.identity);
+        command_random_uuid(&n.identity);
         TEXT_SET(n.client_address, t->manager[i]);
         book_publish(book, &n);
     }
@@ -241,7 +241,7 @@ static json_t *fetch_authority(struct api_client *api, const struct join_token *
     struct pki_digest digest = pki_digest(text, strlen(text));
     if (memcmp(&digest, &t->authority, sizeof digest) == 0)
         return reply;
-    because(why,
+    why_set(why,
             "the server at %s does not have the certificate authority of the token, so the token "
             "was not sent; create a new token on a host of the cluster",
             api->manager);
@@ -257,7 +257,7 @@ static int save_admission(struct host *h, const struct application *a, const cha
                                       (char *)trusted};
     TEXT_SET(h->role, json_text_or(reply, "role", ""));
     if (!pki_find_kind(h->role))
-        return because(why, "the manager has sent an unknown role; install the same build of qbd");
+        return why_set(why, "the manager has sent an unknown role; install the same build of qbd");
     if ((authority.key && (host_make_daemon_dir(h, ca.s, 0700, why) < 0 ||
                            pki_authority_save(ca.s, &authority, why) < 0)) ||
         host_take_book(a->book, json_object_get(reply, "book"), h->dir, why) < 0)
@@ -276,10 +276,10 @@ static int send_token(struct host *h, const struct application *a, struct api_cl
                                            "role", host_is(h, "client") ? "client" : "storage"));
     json_t *reply;
     /* The leader needs a few seconds to notice that the host's old daemons are gone. */
-    for (uint64_t until = now_ms() + FIRST_CONTACT_MS;
+    for (uint64_t until = clock_now_ms() + FIRST_CONTACT_MS;
          !(reply = api_client_call(api, "POST", "/v1/join", json_incref(body), why)) &&
-         t->reinstalls && strcmp(api->code, "name_taken") == 0 && now_ms() < until;)
-        sleep_ms(CHECK_INTERVAL_MIN_MS);
+         t->reinstalls && strcmp(api->code, "name_taken") == 0 && clock_now_ms() < until;)
+        clock_sleep_ms(CHECK_INTERVAL_MIN_MS);
     int err = reply ? save_admission(h, a, api->authority, reply, why) : -1;
     if (json_object_get(reply, "removal")) {
         printf("The former key of %s is revoked.\n", h->name);
@@ -382,7 +382,7 @@ static int repair_certificates(const struct host *h, const struct node *entry, s
     if (intact && has_ca)
         return 0;
     if (pki_authority_load(host_path(h, "ca").s, &authority, why) < 0)
-        return because(why, "%s/%s-cert.pem is missing, unreadable or damaged; run %s", dir.s,
+        return why_set(why, "%s/%s-cert.pem is missing, unreadable or damaged; run %s", dir.s,
                        has_ca ? "client" : "ca",
                        host_is(h, "manager") ? "qbd cluster renew as root"
                                              : "qbd cluster join with a new token");
@@ -405,7 +405,7 @@ int credentials_repair(const struct host *h, struct why *why)
         return 0;
     int intact = repair_pair(h, &entry, "client-key", "server-key", why);
     if (intact == 0)
-        return because(why,
+        return why_set(why,
                        "%s/tls/client-key.pem is missing, unreadable or damaged; restore it, or "
                        "set the host up again with a token from qbd cluster token --name %s (see "
                        "docs/guide/rescue.md)",
@@ -445,7 +445,7 @@ static void ask_manager(const struct application *a, const struct node *manager,
     if (!reply)
         return;
     if (verify(a->dir.s, text, &cause) < 0 || pki_describe(text, &c, &cause) < 0) {
-        because(why,
+        why_set(why,
                 "the new certificate from %s is not valid on this host (%s); compare the clocks "
                 "and tls/ca-cert.pem of the two hosts. After qbd cluster recover-manager, run the "
                 "command that it has printed",
@@ -462,7 +462,7 @@ static struct offer collect_offers(const struct application *a, struct why *why)
 {
     struct offer best = {0};
     struct node n;
-    because(why, "this host knows no manager");
+    why_set(why, "this host knows no manager");
     for (uint32_t cursor = 0; book_next(a->book, ROLE_MANAGER, &cursor, &n);)
         ask_manager(a, &n, &best, why);
     return best;
@@ -505,7 +505,7 @@ static int refresh_book(const struct application *a, struct why *why)
     uint64_t known = book_digest(a->book);
     int err = book_refresh(a->book, NULL, a->dir.s, why);
     if (book_digest(a->book) != known &&
-        book_save(host_path(a->host, "nodes/" HOST_RENEWER).s, a->book, why) < 0)
+        node_book_save(host_path(a->host, "nodes/" HOST_RENEWER).s, a->book, why) < 0)
         return -1;
     return err ? why_append(why, ADVICE_MANAGER_KEY) : 0;
 }
@@ -534,13 +534,13 @@ static int take_hints(const struct application *a, json_t *json, struct why *why
     const char *wrong = book_merge_json(hints, json);
     int err;
     if (wrong)
-        err = because(why, "the manager has sent an invalid address book: %s", wrong);
+        err = why_set(why, "the manager has sent an invalid address book: %s", wrong);
     else if (!host_is(h, "client"))
-        err = json_file_save(h->dir, NODE_HINTS_FILE, json, why);
+        err = node_json_save(h->dir, NODE_HINTS_FILE, json, why);
     else if (book_refresh(a->book, hints, a->dir.s, why) < 0)
         err = why_append(why, ADVICE_MANAGER_KEY);
     else
-        err = book_save(h->dir, a->book, why);
+        err = node_book_save(h->dir, a->book, why);
     /* The next command needs the addresses. They may have to wait for further hosts, though. */
     if (!err)
         host_await_book(h, hints, why);
@@ -624,7 +624,7 @@ void credentials_watch(const struct host *h)
         reporter_note_renewal(cannot_renew ? FINDING_RENEWAL : FINDING_KEY, failed ? &why : NULL);
         failed = failed || (host_is(h, "client") && refresh_book(&a, &why) < 0);
         application_close(&a);
-        if (failed && error_filter_admits(&filter, now_ms() * NS_PER_MS, why.text))
+        if (failed && error_filter_admits(&filter, clock_now_ms() * NS_PER_MS, why.text))
             log_warning("cannot keep the certificate of %s up to date, and will try again: %s",
                         h->name, why.text);
         uint64_t interval_ms =
@@ -632,6 +632,6 @@ void credentials_watch(const struct host *h)
                     CHECK_INTERVAL_MAX_MS);
         /* After a long power-off, no volume serves until the renewals have succeeded. */
         retry_ms = failed ? min_u64(2 * retry_ms, interval_ms) : CHECK_INTERVAL_MIN_MS;
-        sleep_ms((unsigned)(failed ? retry_ms : interval_ms));
+        clock_sleep_ms((unsigned)(failed ? retry_ms : interval_ms));
     }
 }

@@ -11,9 +11,9 @@
 
 #include "base/io/error.h"
 #include "base/util/json.h"
-#include "base/util/log.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
+#include "base/util/uuid.h"
 #include "tools/qbd/common/program.h"
 #include "tools/qbd/setup/service.h"
 
@@ -29,10 +29,10 @@ int data_dir_read(const struct host *h, const char *dir, struct data_dir_label *
     *ret = (struct data_dir_label){.limit_bytes = (uint64_t)json_number_or(json, "limit_bytes", 0),
                                    .has_capacity = json_number_or(json, "capacity_bytes", 0) > 0};
     TEXT_SET(ret->name, json_text_or(json, "name", ""));
-    if (!name_is_valid(ret->name) ||
+    if (!parse_is_valid_name(ret->name) ||
         uuid_parse(json_text_or(json, "cluster", ""), &ret->cluster) < 0 ||
         uuid_parse(json_text_or(json, "identity", ""), &ret->identity) < 0)
-        return because(why,
+        return why_set(why,
                        "%s has no superblock that this version of qbd can read; check that the "
                        "right file system is mounted, and which version has written it",
                        dir);
@@ -87,7 +87,7 @@ int data_dir_take_over(const struct host *h, const char *dir, struct why *why)
     int err = fstat(pin.fd, &owner) < 0 || chown(pin.path, 0, 0) < 0
                   ? -errno
                   : give_entries(pin.fd, &owner, true);
-    return err ? because(why, "cannot change the owner of the files in %s: %s", dir,
+    return err ? why_set(why, "cannot change the owner of the files in %s: %s", dir,
                          error_text(err))
                : host_make_daemon_dir(h, dir, 0700, why);
 }
@@ -133,7 +133,7 @@ int data_dir_check_mounted(const char *dir, struct why *why)
 {
     struct host_path wanted = find_mount_point("/etc/fstab", true, dir);
     if (strlen(wanted.s) > strlen(find_mount_point("/proc/self/mounts", false, dir).s))
-        return because(why,
+        return why_set(why,
                        "/etc/fstab has a file system for %s, which is not mounted; run mount %s",
                        dir, wanted.s);
     return 0;
@@ -144,7 +144,7 @@ static int check_apart(void *user, const struct node_config *c, struct why *why)
     const struct stat *own = user;
     struct stat st;
     if (stat(c->data, &st) == 0 && st.st_dev == own->st_dev && st.st_ino != own->st_ino)
-        return because(why,
+        return why_set(why,
                        "it shares its file system with %s, so their free space counts twice and "
                        "they fail together",
                        c->node.name);

@@ -16,9 +16,10 @@
 #include "base/io/error.h"
 #include "base/rpc/book_json.h"
 #include "base/util/json.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
+#include "base/util/uuid.h"
 #include "base/util/version.h"
 #include "tools/qbd/admin/cluster.h"
 
@@ -42,19 +43,19 @@ int host_resolve(const char *path, struct host_path *ret, struct why *why)
     TEXT_SET(parent, path);
     TEXT_SET(last, path);
     if (!path[0] || strcmp(parent, path) != 0)
-        return because(why, "the path '%.100s' is empty, too long or has control characters",
+        return why_set(why, "the path '%.100s' is empty, too long or has control characters",
                        parent);
     FILE_PIN pin = file_pin(path);
     if (pin.fd < 0 || !realpath(pin.path, ret->s)) {
         if (errno != ENOENT || strcmp(path, ".") == 0)
-            return because(why, "cannot use %s: %s", path, error_text(-errno));
+            return why_set(why, "cannot use %s: %s", path, error_text(-errno));
         if (host_resolve(dirname(parent), ret, why) < 0)
             return -1;
         size_t n = ret->s[1] ? strlen(ret->s) : 0;
         snprintf(ret->s + n, sizeof ret->s - n, "/%s", basename(last));
     }
     return strlen(ret->s) < HOST_DIR_MAX ? 0
-                                         : because(why, "the path %.100s... is too long", ret->s);
+                                         : why_set(why, "the path %.100s... is too long", ret->s);
 }
 
 int host_make_dir(const char *path, mode_t mode, struct why *why)
@@ -70,14 +71,14 @@ int host_make_dir(const char *path, mode_t mode, struct why *why)
     mode_t mask = umask(0);
     int err = file_make_dir(path, mode);
     umask(mask);
-    return err && err != -EEXIST ? because(why, "cannot create %s: %s", path, error_text(err)) : 0;
+    return err && err != -EEXIST ? why_set(why, "cannot create %s: %s", path, error_text(err)) : 0;
 }
 
 static int find_user(const char *name, struct passwd *ret, struct why *why)
 {
     const struct passwd *user = name[0] ? getpwnam(name) : &(struct passwd){0};
     if (!user)
-        return because(why, "the user %s does not exist; create it and try again", name);
+        return why_set(why, "the user %s does not exist; create it and try again", name);
     *ret = *user;
     return 0;
 }
@@ -100,7 +101,7 @@ int host_make_daemon_dir(const struct host *h, const char *path, mode_t mode, st
     FILE_PIN dir = file_pin(path);
     if (dir.fd < 0 || fchownat(dir.fd, ".", owner.pw_uid, group.pw_gid, 0) < 0 ||
         (is_shared && chmod(dir.path, FILE_SHARED_DIR_MODE) < 0))
-        return because(why, "cannot give %s to the user %s: %s", path, user[0] ? user : "root",
+        return why_set(why, "cannot give %s to the user %s: %s", path, user[0] ? user : "root",
                        error_text(-errno));
     return 0;
 }
@@ -135,7 +136,7 @@ int host_lock(const struct host *h, struct why *why)
     static const char *const dirs[] = {"", "nodes", "logs", "run"};
     for (size_t i = 0; i < ARRAY_LEN(dirs); i++)
         if (file_is_foreign(host_path(h, "%s", dirs[i]).s))
-            return because(why,
+            return why_set(why,
                            "%s/%s belongs to another user; run the command as that user, or chown "
                            "the directory if you trust its contents",
                            h->dir, dirs[i]);
@@ -143,7 +144,7 @@ int host_lock(const struct host *h, struct why *why)
     int fd = open(host_path(h, "lock").s, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
     if (fd >= 0 && flock(fd, LOCK_EX | LOCK_NB) == 0)
         return 0;
-    because(why, "cannot lock %s: %s", h->dir,
+    why_set(why, "cannot lock %s: %s", h->dir,
             errno == EWOULDBLOCK ? "another qbd command is changing it; wait for that command"
                                  : strerror(errno));
     if (fd >= 0)
@@ -169,21 +170,21 @@ static bool host_from_json(struct host *h, json_t *json)
     h->systemd = systemd;
     h->founding = founding;
     h->witness = json_is_true(json_object_get(json, "witness"));
-    return name_is_valid(name) && uuid_parse(cluster, &h->cluster) == 0;
+    return parse_is_valid_name(name) && uuid_parse(cluster, &h->cluster) == 0;
 }
 
 int host_load(struct host *h, struct why *why)
 {
     json_auto_t *json = NULL;
-    int err = json_file_load(h->dir, "host.json", &json, why);
+    int err = node_json_load(h->dir, "host.json", &json, why);
     if (err == -ENOENT)
-        return because(why,
+        return why_set(why,
                        "%s belongs to no cluster; run qbd cluster init or qbd cluster join first",
                        h->dir);
     bool is_loaded =
         !err && h->local == !!json_object_get(json, "directory") && host_from_json(h, json);
     if (!err && !is_loaded)
-        because(why,
+        why_set(why,
                 "%s was not set up by qbd cluster init or join; for a local cluster, use qbd local",
                 h->dir);
     return is_loaded ? 0 : -1;
@@ -198,18 +199,18 @@ int host_save(const struct host *h, struct why *why)
         h->user, "manager_user", h->manager_user, "address", h->ip, "fixed_address",
         h->fixed_address, "systemd", h->systemd, "witness", h->witness, "founding", h->founding);
     if (h->local && json_object_set_new(json, "directory", json_string(h->dir)) < 0)
-        return because(why, "the path %s is not valid UTF-8; use another --dir", h->dir);
+        return why_set(why, "the path %s is not valid UTF-8; use another --dir", h->dir);
     /* After a downgrade, the file may have members that the next upgrade needs again. */
     json_auto_t *old = NULL;
-    if (json_file_load(h->dir, "host.json", &old, &(struct why){0}) == 0)
+    if (node_json_load(h->dir, "host.json", &old, &(struct why){0}) == 0)
         json_object_update_missing(json, old);
-    int err = json_file_save(h->dir, "host.json", json, why);
+    int err = node_json_save(h->dir, "host.json", json, why);
     return err ? -1 : 0;
 }
 
 static int is_node(const struct dirent *e)
 {
-    return name_is_valid(e->d_name) && strcmp(e->d_name, HOST_RENEWER) != 0;
+    return parse_is_valid_name(e->d_name) && strcmp(e->d_name, HOST_RENEWER) != 0;
 }
 
 static int visit_node(const struct host *h, const char *name, host_node_fn *fn, void *user,
@@ -220,7 +221,7 @@ static int visit_node(const struct host *h, const char *name, host_node_fn *fn, 
     if (err) /* Only root and the manager can read the manager's state. */
         return err == -EACCES && h->manager_user[0] && geteuid() != 0 ? 0 : -1;
     if (strcmp(c.node.name, name) != 0)
-        return because(why, "%s/nodes/%s has the node.json of %s; move it back", h->dir, name,
+        return why_set(why, "%s/nodes/%s has the node.json of %s; move it back", h->dir, name,
                        c.node.name);
     return fn(user, &c, why);
 }
@@ -231,7 +232,7 @@ int host_each_node(const struct host *h, host_node_fn *fn, void *user, struct wh
     int err = 0, n = scandir(host_path(h, "nodes").s, &entries, is_node, versionsort);
     if (n < 0)
         return errno == ENOENT ? 0
-                               : because(why, "cannot read %s/nodes: %s", h->dir, strerror(errno));
+                               : why_set(why, "cannot read %s/nodes: %s", h->dir, strerror(errno));
     for (int i = 0; i < n; i++) {
         if (!err)
             err = visit_node(h, entries[i]->d_name, fn, user, why);
@@ -269,8 +270,8 @@ int host_take_book(struct book *book, json_t *json, const char *dir, struct why 
 {
     const char *wrong = book_merge_json(book, json);
     if (wrong)
-        return because(why, "the manager has sent an invalid address book: %s", wrong);
-    return book_save(dir, book, why) < 0 ? -1 : 0;
+        return why_set(why, "the manager has sent an invalid address book: %s", wrong);
+    return node_book_save(dir, book, why) < 0 ? -1 : 0;
 }
 
 static json_t *fetch_book(const struct host *h, const struct book *known, struct why *why)
@@ -282,7 +283,8 @@ static json_t *fetch_book(const struct host *h, const struct book *known, struct
 
 int host_await_book(const struct host *h, const struct book *wanted, struct why *why)
 {
-    for (uint64_t until = now_ms() + BOOK_WAIT_MS; now_ms() < until; sleep_ms(BOOK_POLL_MS)) {
+    for (uint64_t until = clock_now_ms() + BOOK_WAIT_MS; clock_now_ms() < until;
+         clock_sleep_ms(BOOK_POLL_MS)) {
         struct book *book = host_book(h);
         uint64_t saved = book_digest(book);
         book_take_all(book, wanted, 0);
@@ -291,7 +293,7 @@ int host_await_book(const struct host *h, const struct book *wanted, struct why 
         if (has_all)
             return 0;
     }
-    return because(why, "the daemons of %s do not have the manager's address book yet", h->name);
+    return why_set(why, "the daemons of %s do not have the manager's address book yet", h->name);
 }
 
 int host_refresh_book(const struct host *h, struct why *why)
@@ -300,7 +302,7 @@ int host_refresh_book(const struct host *h, struct why *why)
     json_auto_t *reply = fetch_book(h, book, why);
     const char *wrong = reply ? book_merge_json(book, reply) : NULL;
     if (wrong)
-        because(why, "the manager has sent an invalid address book: %s", wrong);
+        why_set(why, "the manager has sent an invalid address book: %s", wrong);
     int err = reply && !wrong ? host_await_book(h, book, why) : -1;
     book_free(book);
     return err;
@@ -311,8 +313,8 @@ int host_allow_minority(const struct host *h, struct why *why)
     struct uuid random;
     uint32_t id;
     if (host_is(h, "client"))
-        return because(why, "%s is a client host; use --minority on the storage hosts", h->name);
-    random_uuid(&random);
+        return why_set(why, "%s is a client host; use --minority on the storage hosts", h->name);
+    command_random_uuid(&random);
     memcpy(&id, random.b, sizeof id);
     return minority_save(h->dir, (int64_t)id + 1, why) < 0 ? -1 : 0;
 }
@@ -331,7 +333,7 @@ int host_check_level(const struct host *h, struct why *why)
     book_free(book);
     if (level <= LEVEL_MAX)
         return 0;
-    return because(why,
+    return why_set(why,
                    "the cluster is at format level %u, but this build supports only levels %d to "
                    "%d; install the newer version on %s now, because no daemon can start there",
                    level, LEVEL_MIN, LEVEL_MAX, h->name);
@@ -346,7 +348,7 @@ int host_check_membership(const struct host *h, struct why *why)
     book_free(book);
     if (strcmp(api.code, "host_removed") != 0)
         return 0;
-    return because(why,
+    return why_set(why,
                    "the host %s was removed from the cluster; run qbd cluster stop, move %s away, "
                    "and join with a new --name and the same disks (docs/guide/maintenance.md)",
                    h->name, h->dir);

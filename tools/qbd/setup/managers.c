@@ -41,8 +41,8 @@ static int remove_from_book(const struct host *h, struct why *why)
             book_remove(book, &n.identity);
     struct api_client api = {.book = book, .tls_dir = tls.s, .wait_ms = PROBE_MS};
     json_auto_t *reply = api_client_call(&api, "GET", "/v1/authority", NULL, &cause);
-    int err = reply ? book_save(h->dir, book, why)
-                    : because(why,
+    int err = reply ? node_book_save(h->dir, book, why)
+                    : why_set(why,
                               "no other manager can take over from %s (%s); start one, or run qbd "
                               "host promote on another host first",
                               h->name, cause.text);
@@ -74,7 +74,7 @@ static void wait_for_client_hosts(const struct host *h)
     if (!found)
         return;
     printf("Waiting %u s, so that the client hosts learn of the change.\n", CLIENT_HOSTS_MS / 1000);
-    sleep_ms(CLIENT_HOSTS_MS);
+    clock_sleep_ms(CLIENT_HOSTS_MS);
 }
 
 /* The manager itself tells the others of its removal. The other daemons do so only now and then. */
@@ -83,9 +83,9 @@ static int retire_manager(void *user, const struct node_config *c, struct why *w
     const struct host *h = user;
     if (c->node.role != ROLE_MANAGER)
         return 0;
-    for (uint64_t until = now_ms() + SPREAD_WAIT_MS;
-         now_ms() < until && !removal_has_spread(h, &c->node, why);)
-        sleep_ms(POLL_MS);
+    for (uint64_t until = clock_now_ms() + SPREAD_WAIT_MS;
+         clock_now_ms() < until && !removal_has_spread(h, &c->node, why);)
+        clock_sleep_ms(POLL_MS);
     wait_for_client_hosts(h);
     return nodes_retire(h, &c->node, why);
 }
@@ -99,9 +99,9 @@ int managers_demote(struct host *h, struct why *why)
             return -1;
         if (host_each_node(h, retire_manager, h, why) < 0)
             return why_append(why, SETUP_REPEAT);
-        int err = file_remove_tree(host_path(h, "ca").s);
+        int err = command_remove_tree(host_path(h, "ca").s);
         if (err)
-            return because(why, "cannot remove %s/ca: %s; " SETUP_REPEAT, h->dir, strerror(-err));
+            return why_set(why, "cannot remove %s/ca: %s; " SETUP_REPEAT, h->dir, strerror(-err));
         TEXT_SET(h->role, "storage");
         if (host_save(h, why) < 0)
             return why_append(why, SETUP_REPEAT);
@@ -120,10 +120,10 @@ static int move_node(void *user, const struct node_config *c, struct why *why)
     struct node n = c->node;
     json_auto_t *json = NULL;
     host_address_set(&n, h->ip);
-    if (json_file_load(dir.s, "node.json", &json, why) < 0)
+    if (node_json_load(dir.s, "node.json", &json, why) < 0)
         return -1;
-    json_object_set_new(json, "node", node_to_json(&n));
-    return json_file_save(dir.s, "node.json", json, why);
+    json_object_set_new(json, "node", book_node_to_json(&n));
+    return node_json_save(dir.s, "node.json", json, why);
 }
 
 static int change_address(struct host *h, const char *ip, struct why *why)
@@ -145,7 +145,7 @@ int managers_reconnect(struct host *h, const char *address, const struct pki_dig
     if (parse_host_port(address, &(struct host_port){0}) == 0)
         TEXT_SET(manager, address);
     else
-        format_host_port(manager, address, ADDRESS_PORT_API);
+        parse_join_host_port(manager, address, ADDRESS_PORT_API);
     if (host_load(h, why) < 0 || host_lock(h, why) < 0 ||
         (wanted.ip[0] && change_address(h, wanted.ip, why) < 0) ||
         credentials_reconnect(h, manager, key, why) < 0)
@@ -172,7 +172,7 @@ static int check_all_lost(const struct host *h, struct why *why)
         TEXT_SET(api.manager, n.client_address);
         json_decref(api_client_call(&api, "GET", "/v1/authority", NULL, why));
         if (api.status)
-            err = because(why,
+            err = why_set(why,
                           "the manager at %s answers, so nothing was changed; see qbd status, and "
                           "use qbd host promote to add a manager",
                           n.client_address);
@@ -207,11 +207,12 @@ static int await_latest_managers(const struct host *h, struct why *why)
     bool is_late = find_missed_change(h, latest, &n);
     if (is_late)
         printf("Waiting until %s has learned of a change of the manager on %s.\n", h->name, n.host);
-    for (uint64_t until = now_ms() + SPREAD_WAIT_MS; is_late && now_ms() < until; sleep_ms(POLL_MS))
+    for (uint64_t until = clock_now_ms() + SPREAD_WAIT_MS; is_late && clock_now_ms() < until;
+         clock_sleep_ms(POLL_MS))
         is_late = find_missed_change(h, latest, &n);
     book_free(latest);
     if (is_late)
-        return because(
+        return why_set(
             why,
             "%s has missed the promotion or demotion of %s, so nothing was changed; run qbd "
             "cluster start here, with --minority if most hosts are lost, and try again",
@@ -242,7 +243,7 @@ static int revoke_lost(const struct host *h, const struct pki_digest *own, struc
             if (principal_owns_daemon(&lost, &n) && !is_own_daemon(h, &n))
                 book_remove(book, &n.identity);
     }
-    int err = book_save(h->dir, book, why);
+    int err = node_book_save(h->dir, book, why);
     book_free(book);
     return err ? -1 : 0;
 }
@@ -264,7 +265,7 @@ static int take_host(struct host *h, const struct new_disks *disks, struct why *
     if (host_has_joined(h))
         return host_load(h, why);
     if (!disks->n)
-        return because(why, "this host is in no cluster; run the command on a storage host, or "
+        return why_set(why, "this host is in no cluster; run the command on a storage host, or "
                             "give the directories of the disks if no such host is left");
     if (data_dir_read(h, disks->dir[0], &label, why) < 0)
         return -1;
@@ -275,9 +276,9 @@ static int take_host(struct host *h, const struct new_disks *disks, struct why *
 static int begin_recovery(const struct host *h, bool confirmed, struct why *why)
 {
     if (host_is(h, "client"))
-        return because(why, "%s is a client host; run the command on a storage host", h->name);
+        return why_set(why, "%s is a client host; run the command on a storage host", h->name);
     if (host_is(h, "manager") && access(host_path(h, "ca/ca-key.pem").s, F_OK) == 0)
-        return because(why, "%s has a manager and the key of the CA; run qbd cluster start",
+        return why_set(why, "%s has a manager and the key of the CA; run qbd cluster start",
                        h->name);
     if (await_latest_managers(h, why) < 0 || check_all_lost(h, why) < 0 ||
         (!confirmed &&
@@ -290,7 +291,7 @@ static int begin_recovery(const struct host *h, bool confirmed, struct why *why)
     if (!confirmed && (await_latest_managers(h, why) < 0 || check_all_lost(h, why) < 0))
         return -1;
     int err = file_replace(h->dir, RECOVERY_FILE, 0644, "%s", host_has_joined(h) ? "" : "new\n");
-    return err ? because(why, "cannot write to %s: %s", h->dir, strerror(-err)) : 0;
+    return err ? why_set(why, "cannot write to %s: %s", h->dir, strerror(-err)) : 0;
 }
 
 /* A manager that has run without the CA reads it only when it starts. */

@@ -16,8 +16,8 @@
 
 #include "base/daemon/sizing.h"
 #include "base/proto/disk_class.h"
-#include "base/util/log.h"
 #include "base/util/text.h"
+#include "base/util/uuid.h"
 #include "base/util/version.h"
 #include "tools/qbd/admin/client.h"
 #include "tools/qbd/common/outcome.h"
@@ -48,7 +48,7 @@ struct node_config nodes_new_config(const struct host *h, enum node_role role)
         .node = {.role = (uint16_t)role, .level_min = LEVEL_MIN, .level_max = LEVEL_MAX},
         .follow_address = !h->fixed_address,
         .tls = "../../tls"};
-    random_uuid(&c.node.identity);
+    command_random_uuid(&c.node.identity);
     TEXT_SET(c.node.host, h->name);
     if (h->witness && role == ROLE_REPLICA)
         TEXT_SET(c.disk_class, DISK_CLASS_WITNESS);
@@ -81,13 +81,13 @@ static int commit(const struct host *h, struct book *book, const struct node *n,
     struct host_path nodes = host_path(h, "nodes"), to = host_path(h, "nodes/%s", n->name);
     if (!node_only_forwards(n))
         book_publish(book, n);
-    if (book_save(staging_dir(h, n->role).s, book, why) < 0 ||
+    if (node_book_save(staging_dir(h, n->role).s, book, why) < 0 ||
         host_make_dir(nodes.s, 0755, why) < 0)
         return -1;
     int err = rename(staging_dir(h, n->role).s, to.s) < 0 ? -errno : file_sync_dir(nodes.s);
     if (!err)
         err = file_sync_dir(h->dir);
-    return err ? because(why, "cannot create %s: %s", to.s, strerror(-err)) : 0;
+    return err ? why_set(why, "cannot create %s: %s", to.s, strerror(-err)) : 0;
 }
 
 int nodes_create_daemon(const struct host *h, struct book *book, struct node_config *c,
@@ -156,7 +156,7 @@ static int inspect(const struct host *h, const char *path, struct disk *d, struc
     if (!dir)
         return errno == ENOENT
                    ? 0
-                   : because(why,
+                   : why_set(why,
                              "cannot use %s: %s; a disk is a directory on a mounted file system",
                              path, strerror(errno));
     for (const struct dirent *e; (errno = 0, e = readdir(dir));) {
@@ -166,7 +166,7 @@ static int inspect(const struct host *h, const char *path, struct disk *d, struc
     int error = errno;
     closedir(dir);
     if (error)
-        return because(why,
+        return why_set(why,
                        "cannot read the directory %s: %s; look for disk errors in dmesg, and "
                        "repair the file system or replace the drive",
                        path, strerror(error));
@@ -194,19 +194,19 @@ static int check_adoption(const struct host *h, const struct book *book, const s
 {
     const char *path = d->path.s, *name = d->label.name;
     if (!uuid_equal(&d->label.cluster, &h->cluster))
-        return because(
+        return why_set(
             why,
             "%s holds %s, a disk of another cluster; to use its data, join that cluster or run qbd "
             "disk adopt there, or run qbd cluster recover-manager %s if it has no host left",
             path, name, path);
     if (d->present.name[0] && strcmp(name, d->present.name) != 0 &&
         !host_node_has_left(book, &d->present))
-        return because(why,
+        return why_set(why,
                        "%s holds the disk %s, but it should hold %s; correct the mounts, or mount "
                        "it elsewhere and run qbd disk adopt",
                        path, name, d->present.name);
     if (use == DISKS_FORMAT)
-        return because(
+        return why_set(
             why, "%s holds the disk %s%s; to use it here with its data, run qbd disk adopt %s",
             path, name,
             is_removed(book, &d->label.identity) ? ", which was removed from the cluster"
@@ -221,13 +221,13 @@ static int check_disk(const struct host *h, const struct book *book, const struc
     const char *path = d->path.s, *name = d->present.name;
     bool removed = name[0] && host_node_has_left(book, &d->present);
     if (strcmp(path, h->dir) == 0)
-        return because(
+        return why_set(
             why, "%s is the root directory of this host; give the disk a directory of its own",
             path);
     if (h->systemd && (strpbrk(path, "\"\\%") || strncmp(path, "/home/", 6) == 0 ||
                        strncmp(path, "/root/", 6) == 0 || strncmp(path, "/tmp/", 5) == 0 ||
                        strncmp(path, "/var/tmp/", 9) == 0))
-        return because(why,
+        return why_set(why,
                        "the systemd unit cannot use %s, which is a home or temporary directory or "
                        "has special characters; use a path such as /srv/qbd/disk1",
                        path);
@@ -236,11 +236,11 @@ static int check_disk(const struct host *h, const struct book *book, const struc
     if (needs_adoption(book, d))
         return check_adoption(h, book, d, use, why);
     if (use == DISKS_ADOPT && !d->formatted)
-        return because(
+        return why_set(
             why, "%s holds no disk; mount the disk there, or run qbd disk add to format a new one",
             path);
     if (name[0] && d->empty && !removed && !replace)
-        return because(why,
+        return why_set(why,
                        "%s is empty, but it should hold the disk %s; mount that disk, or run qbd "
                        "disk add --replace if it is lost",
                        path, name);
@@ -248,7 +248,7 @@ static int check_disk(const struct host *h, const struct book *book, const struc
         return 0;
     if (d->formatted && data_dir_read(h, path, &(struct data_dir_label){0}, why) < 0)
         return -1;
-    return because(why, "%s is not empty; give the disk an empty or a new directory", path);
+    return why_set(why, "%s is not empty; give the disk an empty or a new directory", path);
 }
 
 int nodes_check_disks(const struct host *h, const struct new_disks *d, struct why *why)
@@ -354,10 +354,10 @@ int nodes_retire(const struct host *h, const struct node *n, struct why *why)
     struct host_path dir = host_path(h, "nodes/%s", n->name), old = host_path(h, "old-%s", n->name);
     if (service_stop_node(h, n, true, why) < 0)
         return -1;
-    int err = file_remove_tree(old.s);
+    int err = command_remove_tree(old.s);
     if (!err)
-        err = rename(dir.s, old.s) < 0 ? -errno : file_remove_tree(old.s);
-    return err ? because(why, "cannot remove %s: %s", dir.s, strerror(-err)) : 0;
+        err = rename(dir.s, old.s) < 0 ? -errno : command_remove_tree(old.s);
+    return err ? why_set(why, "cannot remove %s: %s", dir.s, strerror(-err)) : 0;
 }
 
 int nodes_create_disk(const struct host *h, struct book *book, struct node_config *c,
@@ -394,7 +394,7 @@ static int check_not_running(const struct host *h, const struct book *book, cons
             client_open(&client, n.address, book, &n.identity, ANSWER_MS, why) < 0)
             continue;
         client_close(&client);
-        return because(why,
+        return why_set(why,
                        "%s is running at %s, so %s may be a copy; to adopt it all the same, stop "
                        "that daemon first",
                        n.name, n.address, d->path.s);

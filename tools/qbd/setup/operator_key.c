@@ -57,11 +57,11 @@ static int make_dir(const struct host *h, const char *dir, struct why *why)
 {
     const struct passwd *manager = getpwnam(h->manager_user);
     if (!manager)
-        return because(why, "the user %s does not exist; create it and try again", h->manager_user);
+        return why_set(why, "the user %s does not exist; create it and try again", h->manager_user);
     if (host_make_dir(dir, 0700, why) < 0)
         return -1;
     if (chown(dir, 0, manager->pw_gid) < 0 || chmod(dir, FILE_SHARED_DIR_MODE) < 0)
-        return because(why, "cannot let %s read %s: %s", h->manager_user, dir, error_text(-errno));
+        return why_set(why, "cannot let %s read %s: %s", h->manager_user, dir, error_text(-errno));
     return 0;
 }
 
@@ -127,21 +127,21 @@ static int replace_others(const struct host *h, struct book *book, const struct 
         }
         book_merge(book, &own);
     }
-    return book_digest(book) != before && book_save(h->dir, book, why) < 0 ? -1 : 0;
+    return book_digest(book) != before && node_book_save(h->dir, book, why) < 0 ? -1 : 0;
 }
 
 static int write_copy(const struct host *h, const char *tls, const char *key, struct why *why)
 {
     const struct passwd *daemons = getpwnam(h->user);
     if (!daemons)
-        return because(why, "the user %s does not exist; create it and try again", h->user);
+        return why_set(why, "the user %s does not exist; create it and try again", h->user);
     FILE_PIN dir = file_pin(tls);
     char temporary[PATH_MAX];
     snprintf(temporary, sizeof temporary, "%s/" NEXT_CLIENT_KEY ".XXXXXX", dir.path);
     bool is_private = dir.fd >= 0 && chmod(dir.path, FILE_SHARED_DIR_MODE) == 0;
     int fd = is_private ? mkostemp(temporary, O_CLOEXEC) : -1;
     if (fd < 0)
-        return because(why, "cannot write to %s: %s", tls, error_text(-errno));
+        return why_set(why, "cannot write to %s: %s", tls, error_text(-errno));
     bool good = fchown(fd, 0, daemons->pw_gid) == 0 && fchmod(fd, CLIENT_KEY_MODE) == 0 &&
                 dprintf(fd, "%s", key) > 0 && fsync(fd) == 0 &&
                 renameat(AT_FDCWD, temporary, dir.fd, NEXT_CLIENT_KEY ".pem") == 0;
@@ -149,7 +149,7 @@ static int write_copy(const struct host *h, const char *tls, const char *key, st
     close(fd);
     if (!good)
         unlink(temporary);
-    return err ? because(why, "cannot write to %s: %s", tls, error_text(err)) : 0;
+    return err ? why_set(why, "cannot write to %s: %s", tls, error_text(err)) : 0;
 }
 
 /* Root may not be present when the level rises. qbd-renew then renames this copy. */
@@ -208,7 +208,7 @@ static json_t *ask_managers(struct enrollment *e, const char *state, struct why 
 {
     json_auto_t *best = NULL;
     struct node n;
-    because(why, "this host knows no manager");
+    why_set(why, "this host knows no manager");
     for (uint32_t cursor = 0; !e->is_refused && book_next(e->book, ROLE_MANAGER, &cursor, &n);) {
         struct api_client api = {
             .book = e->book, .tls_dir = e->tls.s, .renews = true, .answer_ms = ANSWER_MS};
@@ -238,9 +238,9 @@ static int replace_client_files(const char *tls, struct why *why)
 {
     FILE_PIN dir = file_pin(tls);
     if (renameat(dir.fd, NEXT_CLIENT_KEY ".pem", dir.fd, CLIENT_KEY ".pem") < 0 && errno != ENOENT)
-        return because(why, "cannot replace %s/client-key.pem: %s", tls, error_text(-errno));
+        return why_set(why, "cannot replace %s/client-key.pem: %s", tls, error_text(-errno));
     if (!is_roots_copy(tls, CLIENT_KEY))
-        return because(why, "%s/client-key.pem is missing, or has the wrong owner or mode", tls);
+        return why_set(why, "%s/client-key.pem is missing, or has the wrong owner or mode", tls);
     return copy_file(tls, PKI_OPERATOR_CERT, CLIENT_CERT, why);
 }
 
@@ -287,9 +287,9 @@ int operator_key_renew(const struct host *h, struct why *why)
 {
     if (operator_key_prepare(h, why) < 0)
         return -1;
-    for (uint64_t until = now_ms() + SPREAD_WAIT_MS; operator_key_certify(h, true, why) < 0;
-         sleep_ms(POLL_MS))
-        if (now_ms() >= until)
+    for (uint64_t until = clock_now_ms() + SPREAD_WAIT_MS; operator_key_certify(h, true, why) < 0;
+         clock_sleep_ms(POLL_MS))
+        if (clock_now_ms() >= until)
             return -1;
     return 0;
 }

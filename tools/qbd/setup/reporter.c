@@ -11,7 +11,7 @@
 #include "base/io/error.h"
 #include "base/rpc/findings.h"
 #include "base/util/json.h"
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/thread.h"
 #include "tools/qbd/device/device_service.h"
 
@@ -41,7 +41,7 @@ static struct {
 void reporter_note_renewal(const char *finding, const struct why *failure)
 {
     pthread_mutex_lock(&failed_renewals.mutex);
-    failed_renewals.last_ms = failure ? now_ms() : 0;
+    failed_renewals.last_ms = failure ? clock_now_ms() : 0;
     if (!failure || !failed_renewals.first_ms)
         failed_renewals.first_ms = failed_renewals.last_ms;
     failed_renewals.finding = finding;
@@ -63,7 +63,7 @@ static json_t *collect_findings(const struct host *h, bool is_settled)
     json_t *findings = NULL;
     struct why why;
     if (!is_settled || !host_is(h, "client") ||
-        json_file_load(host_path(h, "nodes/%s-frontend", h->name).s, FINDINGS_FILE, &findings,
+        node_json_load(host_path(h, "nodes/%s-frontend", h->name).s, FINDINGS_FILE, &findings,
                        &why) < 0)
         findings = json_object();
     if (write_check(host_path(h, "tls").s, &why) < 0)
@@ -170,9 +170,9 @@ static void report(struct reporter *r, const struct host *h, struct cluster_hand
     json_auto_t *seen_before = r->seen, *sent_before = r->sent;
     r->seen = look(c);
     r->sent = settle(r->seen, seen_before);
-    if (now_ms() < r->due_ms && json_equal(r->sent, sent_before) && !renewal_has_failed())
+    if (clock_now_ms() < r->due_ms && json_equal(r->sent, sent_before) && !renewal_has_failed())
         return;
-    json_auto_t *findings = collect_findings(h, now_ms() >= r->settled_ms);
+    json_auto_t *findings = collect_findings(h, clock_now_ms() >= r->settled_ms);
     c->api.wait_ms = 0;
     c->api.answer_ms = LOOK_MS;
     json_auto_t *reply =
@@ -180,13 +180,13 @@ static void report(struct reporter *r, const struct host *h, struct cluster_hand
                      "/v1/hosts/%s/attachments", c->host);
     /* A leader of 0.2 has no such route. */
     bool failed = !reply && strcmp(c->api.code, "not_found") != 0;
-    r->due_ms = failed || json_object_size(findings) > 0 ? 0 : now_ms() + REPEAT_MS;
+    r->due_ms = failed || json_object_size(findings) > 0 ? 0 : clock_now_ms() + REPEAT_MS;
     if (failed) {
         reporter_note_renewal(FINDING_RENEWAL, NULL);
-        r->settled_ms = now_ms() + REPEAT_MS + LOOK_MS;
+        r->settled_ms = clock_now_ms() + REPEAT_MS + LOOK_MS;
     }
     if (failed && json_object_size(r->sent) > 0 &&
-        error_filter_admits(&r->filter, now_ms() * NS_PER_MS, c->api.code))
+        error_filter_admits(&r->filter, clock_now_ms() * NS_PER_MS, c->api.code))
         log_warning("cannot report the attachments of %s, and will try again: %s", c->host,
                     why.text);
 }
@@ -198,7 +198,7 @@ static void *keep_reporting(void *arg)
     for (;;) {
         struct cluster_handle c;
         struct why ignored;
-        sleep_ms(LOOK_MS);
+        clock_sleep_ms(LOOK_MS);
         if (cluster_open(&c, &(struct cluster_option){.host_dir = h->dir}, &ignored) == 0)
             report(&r, h, &c);
         cluster_close(&c);

@@ -46,15 +46,16 @@ static bool ask(struct restart *r, const char *method, struct why *why)
 static int await_leader(struct restart *r, const char *method, struct why *why)
 {
     struct why reported = {0};
-    for (uint64_t report_ms = now_ms() + QUIET_MS; !ask(r, method, why); sleep_ms(POLL_MS)) {
+    for (uint64_t report_ms = clock_now_ms() + QUIET_MS; !ask(r, method, why);
+         clock_sleep_ms(POLL_MS)) {
         if (!is_temporary(r->api.code))
             return -1;
-        if (now_ms() < report_ms || strcmp(reported.text, why->text) == 0)
+        if (clock_now_ms() < report_ms || strcmp(reported.text, why->text) == 0)
             continue;
         printf("waiting: %s\n", why->text);
         outcome_flush_stdout();
         reported = *why;
-        report_ms = now_ms() + REPORT_MS;
+        report_ms = clock_now_ms() + REPORT_MS;
     }
     return 0;
 }

@@ -85,14 +85,14 @@ int service_prepare(const struct host *h, struct why *why)
     if (!h->systemd)
         return 0;
     if (strcmp(h->dir, HOST_DIR_DEFAULT) != 0)
-        return because(why, "the systemd units use " HOST_DIR_DEFAULT
+        return why_set(why, "the systemd units use " HOST_DIR_DEFAULT
                             "; for another --root, add --no-systemd");
     if (access("/run/systemd/system", F_OK) < 0)
-        return because(
+        return why_set(
             why,
             "systemd does not run on this host; add --no-systemd to start the daemons directly");
     if (geteuid() != 0)
-        return because(why, "only root can enable the systemd units; run the command with sudo");
+        return why_set(why, "only root can enable the systemd units; run the command with sudo");
     if (getpwnam(h->user) && getpwnam(h->manager_user))
         return 0;
     return service_run(h, "systemd-sysusers",
@@ -110,7 +110,7 @@ int service_allow_data(const struct host *h, const struct node_config *c, struct
     int err = file_replace(dir, "data.conf", 0644,
                            "[Unit]\nRequiresMountsFor=\"%s\"\n\n[Service]\nReadWritePaths=\"%s\"\n",
                            c->data, c->data);
-    return err ? because(why, "cannot write %s/data.conf: %s", dir, strerror(-err)) : 0;
+    return err ? why_set(why, "cannot write %s/data.conf: %s", dir, strerror(-err)) : 0;
 }
 
 /* ---- without systemd ---- */
@@ -128,7 +128,7 @@ static int open_notify_socket(struct why *why)
         if (setenv("NOTIFY_SOCKET", address.sun_path, 1) == 0)
             return fd;
     }
-    because(why, "cannot create a socket: %s", strerror(errno));
+    why_set(why, "cannot create a socket: %s", strerror(errno));
     if (fd >= 0)
         close(fd);
     return -1;
@@ -152,12 +152,12 @@ static int spawn(const struct host *h, const struct node *n, const char *const *
     pid_t pid = process_start(&s, why);
     unsetenv("NOTIFY_SOCKET");
     int status, err = pid < 0 ? -1 : 0;
-    uint64_t until_ms = h->launch.timeout_ms ? now_ms() + h->launch.timeout_ms : UINT64_MAX;
+    uint64_t until_ms = h->launch.timeout_ms ? clock_now_ms() + h->launch.timeout_ms : UINT64_MAX;
     while (!err && poll(&ready, 1, READY_POLL_MS) <= 0) {
         if (child_wait(pid, 0, &status)) {
             err = process_explain_exit(name, status, log.s, log_start, why);
-        } else if (now_ms() > until_ms) {
-            because(why, "%s was started, but did not become ready within %u s", name,
+        } else if (clock_now_ms() > until_ms) {
+            why_set(why, "%s was started, but did not become ready within %u s", name,
                     h->launch.timeout_ms / 1000);
             err = process_quote_error(log.s, log_start, why);
         }
@@ -196,7 +196,7 @@ static int start_process(const struct host *h, const struct node *n, struct why 
     TEXT_SET(options, variable ? variable : "");
     for (char *word = strtok_r(options, " ", &rest); word; word = strtok_r(NULL, " ", &rest)) {
         if (argc == ARGUMENTS_MAX)
-            return because(why, "%s has too many words", p->options_variable);
+            return why_set(why, "%s has too many words", p->options_variable);
         argv[argc++] = word;
     }
     argv[argc] = NULL;
@@ -207,7 +207,7 @@ int service_find_process(const struct host *h, const struct node *n, struct proc
                          struct why *why)
 {
     *ret = process_find(host_path(h, "run/%s.pid", n->name).s);
-    return ret->error ? because(why,
+    return ret->error ? why_set(why,
                                 "cannot determine whether %s is running, because %s/run/%s.pid or "
                                 "/proc cannot be read: %s",
                                 n->name, h->dir, n->name, strerror(ret->error))
@@ -223,19 +223,19 @@ static int stop_process(const struct host *h, const struct process *p, const cha
         if (!err)
             err = process_signal(p, SIGCONT);
         if (err && err != -ESRCH)
-            return because(why, "cannot stop %s: %s", name, strerror(-err));
+            return why_set(why, "cannot stop %s: %s", name, strerror(-err));
         if (process_wait_gone(p, STOP_WAIT_MS))
             return signals[i] == SIGKILL && h->local
-                       ? because(why, "%s did not stop within %u s and was killed", name,
+                       ? why_set(why, "%s did not stop within %u s and was killed", name,
                                  STOP_WAIT_MS / 1000)
                        : 0;
         if (frontend_is_resizing(socket_dir(h).s))
-            return because(why,
+            return why_set(why,
                            "%s has not stopped, because the kernel is resizing a device whose "
                            "requests wait; see qbd status, and run the same command again",
                            name);
     }
-    return because(why, "%s (process %d) does not end; check its disk", name, (int)p->pid);
+    return why_set(why, "%s (process %d) does not end; check its disk", name, (int)p->pid);
 }
 
 /* ---- both ---- */

@@ -44,9 +44,9 @@ int setup_complete_host(struct host *h, const char *peer, struct why *why)
         name[strcspn(name, ".")] = 0;
         TEXT_SET(h->name, name);
     }
-    if (!name_is_valid(h->name) || strlen(h->name) > HOST_NAME_LEN_MAX ||
+    if (!parse_is_valid_name(h->name) || strlen(h->name) > HOST_NAME_LEN_MAX ||
         strcasecmp(h->name, PKI_MANAGER_NAME) == 0)
-        return because(
+        return why_set(
             why, "'%s' cannot be the name of a host; give another --name of at most %d characters",
             h->name, HOST_NAME_LEN_MAX);
     choose_users(h);
@@ -59,7 +59,7 @@ static int load_earlier_host(struct host *h, struct why *why)
     if (host_load(h, why) < 0)
         return -1;
     if (wanted.witness && !h->witness)
-        return because(why,
+        return why_set(why,
                        "%s has joined without --witness; leave that option out, or remove the host "
                        "with qbd host remove and join again",
                        h->name);
@@ -67,7 +67,7 @@ static int load_earlier_host(struct host *h, struct why *why)
         return 0;
     if (host_check_membership(h, why) < 0)
         return -1;
-    return because(why,
+    return why_set(why,
                    "%s already belongs to the host %s; leave out --name, or use another --root",
                    h->dir, h->name);
 }
@@ -75,19 +75,19 @@ static int load_earlier_host(struct host *h, struct why *why)
 int setup_begin(const struct host *h, bool joined, const struct new_disks *disks, struct why *why)
 {
     if (disks->n && host_is(h, "client"))
-        return because(why,
+        return why_set(why,
                        "%s is a client host, so it cannot have disks; remove it with qbd host "
                        "remove, and join again as a storage host",
                        h->name);
     if (h->witness && disks->format.disk_class[0])
-        return because(
+        return why_set(
             why, "%s is a witness host, whose disks have the class witness; leave out --class",
             h->name);
     if (nodes_check_disks(h, disks, why) < 0 || service_prepare(h, why) < 0 ||
         host_lock(h, why) < 0)
         return -1;
     if (host_has_joined(h) != joined)
-        return because(why, "another qbd command has changed %s meanwhile; run this command again",
+        return why_set(why, "another qbd command has changed %s meanwhile; run this command again",
                        h->dir);
     outcome_if_interrupted(SETUP_REPEAT);
     return 0;
@@ -98,7 +98,8 @@ static int wait_for_disk(const struct host *h, const struct node *disk, struct w
 {
     char path[sizeof "/v1/disks/" + NAME_MAX_BYTES];
     snprintf(path, sizeof path, "/v1/disks/%s", disk->name);
-    for (uint64_t until = now_ms() + DISK_WAIT_MS; now_ms() < until; sleep_ms(DISK_POLL_MS)) {
+    for (uint64_t until = clock_now_ms() + DISK_WAIT_MS; clock_now_ms() < until;
+         clock_sleep_ms(DISK_POLL_MS)) {
         json_auto_t *reply = host_call(h, "GET", path, NULL, why);
         const char *state = json_text_or(reply, "state", "");
         bool reached = json_number_or(reply, "capacity_bytes", 0) > 0 &&
@@ -108,7 +109,7 @@ static int wait_for_disk(const struct host *h, const struct node *disk, struct w
             printf("%s was declared lost. To keep it, run: qbd rebuild --lost %s --cancel\n",
                    disk->name, disk->name);
         if (reply)
-            because(why, "the leading manager cannot reach %s", disk->address);
+            why_set(why, "the leading manager cannot reach %s", disk->address);
         if (reached)
             return 0;
     }
@@ -131,7 +132,7 @@ int setup_bring_up(const struct host *h, struct new_disks *disks, struct why *wh
         nodes_add_disks(h, disks, why) < 0)
         return -1;
     struct book *book = host_book(h);
-    int err = book_save(h->dir, book, why);
+    int err = node_book_save(h->dir, book, why);
     book_free(book);
     return err ? -1 : service_start_all(h, why);
 }
@@ -174,7 +175,7 @@ static int write_first_book(const struct host *h, struct why *why)
 {
     struct book *book = host_book(h);
     book_merge_settings(book, &(struct cluster_settings){.level = LEVEL_MAX});
-    int err = book_save(h->dir, book, why);
+    int err = node_book_save(h->dir, book, why);
     book_free(book);
     return err ? -1 : 0;
 }
@@ -184,11 +185,11 @@ int setup_init(struct host *h, struct new_disks *disks, int64_t certificate_life
     bool joined = host_has_joined(h);
     h->founding = true;
     TEXT_SET(h->role, "manager");
-    random_uuid(&h->cluster);
+    command_random_uuid(&h->cluster);
     if ((joined ? load_earlier_host(h, why) : setup_complete_host(h, NULL, why)) < 0)
         return -1;
     if (!h->founding)
-        return because(why, "%s already belongs to a cluster; to add a disk, run qbd disk add",
+        return why_set(why, "%s already belongs to a cluster; to add a disk, run qbd disk add",
                        h->dir);
     if (setup_begin(h, joined, disks, why) < 0)
         return -1;
@@ -214,10 +215,10 @@ int setup_join(struct host *h, const char *token, struct new_disks *disks, struc
     struct join_token t;
     const char *wrong = join_token_parse(token, &t);
     if (wrong)
-        return because(
+        return why_set(
             why, "the token is not valid: %s; copy the whole output of qbd cluster token", wrong);
     if (disks->n && !t.storage)
-        return because(why, "this is a token for a client, which has no disks; create one with qbd "
+        return why_set(why, "this is a token for a client, which has no disks; create one with qbd "
                             "cluster token --role storage");
     bool joined = host_has_joined(h), had_dir = access(h->dir, F_OK) == 0;
     TEXT_SET(h->role, disks->n || t.reinstalls ? "storage" : "client");
@@ -225,7 +226,7 @@ int setup_join(struct host *h, const char *token, struct new_disks *disks, struc
     if ((joined ? load_earlier_host(h, why) : setup_complete_host(h, t.manager[0], why)) < 0)
         return -1;
     if (!uuid_equal(&h->cluster, &t.cluster))
-        return because(why,
+        return why_set(why,
                        "%s already belongs to another cluster; to leave that cluster, see "
                        "docs/guide/maintenance.md#remove-a-host",
                        h->dir);
@@ -279,7 +280,7 @@ static int check_may_stop(const struct host *h, struct why *why)
         return 0;
     const char *message = json_text_or(reply, "message", "");
     if (reply)
-        because(why, "%.*s", (int)strcspn(message, ";"), message);
+        why_set(why, "%.*s", (int)strcspn(message, ";"), message);
     return why_append(why, "the disk stops while it grows, so add --force to accept a pause");
 }
 
@@ -292,9 +293,10 @@ int setup_grow_disk(struct host *h, const char *name, uint64_t capacity_bytes, b
     if (host_load(h, why) < 0 || setup_begin(h, true, &(struct new_disks){0}, why) < 0 ||
         host_check_level(h, why) < 0)
         return -1;
-    if (!name_is_valid(name) || node_config_load(host_path(h, "nodes/%s", name).s, &c, why) < 0 ||
+    if (!parse_is_valid_name(name) ||
+        node_config_load(host_path(h, "nodes/%s", name).s, &c, why) < 0 ||
         c.node.role != ROLE_REPLICA)
-        return because(why,
+        return why_set(why,
                        "%s has no disk %.64s; run the command on the host that qbd disk list shows",
                        h->name, name);
     /* A daemon whose files were deleted has their only copy, and must not stop. */
@@ -306,7 +308,7 @@ int setup_grow_disk(struct host *h, const char *name, uint64_t capacity_bytes, b
         data_dir_read(h, c.data, &label, why) < 0)
         return -1;
     printf("%s can now use up to %s, as far as its file system has room.\n", name,
-           size_text(label.limit_bytes).s);
+           units_size(label.limit_bytes).s);
     return 0;
 }
 
@@ -318,7 +320,7 @@ static int join_again(struct host *h, struct why *why)
     if (!reply)
         return -1;
     const char *wrong = join_token_parse(json_text_or(reply, "token", ""), &t);
-    return wrong ? because(why, "the manager has sent an invalid token: %s", wrong)
+    return wrong ? why_set(why, "the manager has sent an invalid token: %s", wrong)
                  : credentials_join(h, &t, why);
 }
 
@@ -329,13 +331,13 @@ int setup_promote(struct host *h, struct why *why)
     if (host_load(h, why) < 0)
         return -1;
     if (host_is(h, "client"))
-        return because(why, "%s is a client host, and only a storage host can run a manager",
+        return why_set(why, "%s is a client host, and only a storage host can run a manager",
                        h->name);
     if (setup_begin(h, true, &none, why) < 0 || host_check_level(h, why) < 0 ||
         (!host_is(h, "manager") && join_again(h, why) < 0))
         return -1;
     if (!host_is(h, "manager"))
-        return because(why,
+        return why_set(why,
                        "%s stays a storage host, because the cluster already has three managers; "
                        "if the host of one is lost or has not finished its join (see qbd status), "
                        "run qbd host remove first, or else run qbd "

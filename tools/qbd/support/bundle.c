@@ -15,8 +15,8 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "base/io/error.h"
 #include "base/util/json.h"
+#include "base/util/must.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "base/util/version.h"
@@ -93,7 +93,7 @@ struct bundle {
 
 static void start_part(struct bundle *b, const char *name, subtask_fn *fn, const void *argument)
 {
-    b->part = realloc_must(b->part, (b->n + 1) * sizeof *b->part);
+    b->part = must_realloc(b->part, (b->n + 1) * sizeof *b->part);
     struct part *p = &b->part[b->n++];
     TEXT_SET(p->name, name);
     subtask_start(&p->task, fn, argument);
@@ -112,17 +112,17 @@ static int print_file(const void *path, struct why *why)
     struct stat st;
     int fd = file_open(path, O_RDONLY | O_NOFOLLOW | O_NONBLOCK), c;
     if (fd < 0 && errno != ELOOP && errno != EMLINK)
-        return because(why, "cannot read %s: %s", (const char *)path, strerror(errno));
+        return why_set(why, "cannot read %s: %s", (const char *)path, strerror(errno));
     FILE *f = fd >= 0 && fstat(fd, &st) == 0 && S_ISREG(st.st_mode) ? fdopen(fd, "r") : NULL;
     if (!f)
-        return because(why, "%s is not a regular file", (const char *)path);
+        return why_set(why, "%s is not a regular file", (const char *)path);
     if (st.st_size > FILE_MAX_BYTES && fseeko(f, -FILE_MAX_BYTES, SEEK_END) == 0)
         while ((c = getc(f)) != EOF && c != '\n')
             ;
     for (off_t n = 0; n < 2 * FILE_MAX_BYTES && (c = getc_unlocked(f)) != EOF; n++)
         putchar_unlocked(c);
     int err =
-        ferror(f) ? because(why, "cannot read %s: %s", (const char *)path, strerror(errno)) : 0;
+        ferror(f) ? why_set(why, "cannot read %s: %s", (const char *)path, strerror(errno)) : 0;
     fclose(f);
     return err;
 }
@@ -179,7 +179,7 @@ static void start_daemons(struct bundle *b)
         bool is_here = b->cluster.local || strcmp(q.node.host, b->cluster.host) == 0;
         snprintf(name, sizeof name, "daemons/%.63s.json", q.node.name);
         if (is_here && q.node.address[0] && !(q.node.flags & NODE_REMOVED) &&
-            name_is_valid(q.node.name))
+            parse_is_valid_name(q.node.name))
             start_part(b, name, print_daemon, &q);
     }
 }
@@ -254,11 +254,11 @@ static int write_file(const char *path, const char *data, size_t n, struct why *
     int fd = open(path, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     FILE *f = fd < 0 ? NULL : fdopen(fd, "w");
     if (!f)
-        return because(why, "cannot create %s: %s", path, strerror(errno));
+        return why_set(why, "cannot create %s: %s", path, strerror(errno));
     bool written = fwrite(data, 1, n, f) == n;
     if (fclose(f) == 0 && written)
         return 0;
-    because(why, "cannot write %s: %s", path, strerror(errno));
+    why_set(why, "cannot write %s: %s", path, strerror(errno));
     unlink(path);
     return -1;
 }
@@ -306,7 +306,7 @@ static int stage_parts(const struct bundle *b, json_t *list, struct why *why)
     json_auto_t *index = json_pack("{s:s, s:O}", "created_at", now, "parts", list);
     char *text = json_dumps(index, JSON_INDENT(2));
     int err =
-        text ? stage_file(b, "index.json", text, strlen(text), why) : because(why, "out of memory");
+        text ? stage_file(b, "index.json", text, strlen(text), why) : why_set(why, "out of memory");
     for (const struct part *p = b->part; p < b->part + b->n && !err; p++)
         if (p->task.output_bytes > 0 || !is_missing(p))
             err = stage_file(b, p->name, p->task.output, p->task.output_bytes, why);
@@ -324,8 +324,8 @@ static int pack(const struct bundle *b, const char *path, size_t *ret_bytes, str
 {
     struct subtask tar;
     subtask_start(&tar, run_tar, b->stage);
-    int err = subtask_finish(&tar, now_ms() + PACK_TIMEOUT_MS) < 0
-                  ? because(why, "cannot pack the archive: %s", tar.why.text)
+    int err = subtask_finish(&tar, clock_now_ms() + PACK_TIMEOUT_MS) < 0
+                  ? why_set(why, "cannot pack the archive: %s", tar.why.text)
                   : write_file(path, tar.output, tar.output_bytes, why);
     *ret_bytes = tar.output_bytes;
     free(tar.output);
@@ -337,9 +337,9 @@ static int make_stage(struct bundle *b, const char *path, struct why *why)
 {
     snprintf(b->stage, sizeof b->stage, "%s.XXXXXX", path);
     if (access(path, F_OK) == 0)
-        return because(why, "%s already exists; name another file", path);
+        return why_set(why, "%s already exists; name another file", path);
     if (!mkdtemp(b->stage))
-        return because(why, "cannot create %s: %s; name another file", path, strerror(errno));
+        return why_set(why, "cannot create %s: %s; name another file", path, strerror(errno));
     return 0;
 }
 
@@ -352,7 +352,7 @@ json_t *bundle_create(const struct cluster_option *where, const char *path, unsi
     if (host_set_dir(&b.host, where->host_dir, why) < 0 || make_stage(&b, path, why) < 0)
         return NULL;
     rmdir(b.stage);
-    uint64_t until_ms = now_ms() + timeout_ms;
+    uint64_t until_ms = clock_now_ms() + timeout_ms;
     b.secrets = find_secrets();
     start_parts(&b);
     json_auto_t *list = finish_parts(&b, until_ms);
@@ -360,7 +360,7 @@ json_t *bundle_create(const struct cluster_option *where, const char *path, unsi
     if (!err) {
         outcome_if_interrupted("remove the directory %s", shell_word(b.stage).s);
         err = stage_parts(&b, list, why) < 0 ? -1 : pack(&b, path, &size_bytes, why);
-        (void)!file_remove_tree(b.stage);
+        (void)!command_remove_tree(b.stage);
     }
     json_t *result = err ? NULL
                          : json_pack("{s:o, s:I, s:O}", "file", json_lossy_string(path),

@@ -57,7 +57,7 @@ static void report(json_t *row)
     }
     if (!swap)
         return;
-    because(&advice, "Run `swapoff %s`, remove it from /etc/fstab, and swap to a local disk.",
+    why_set(&advice, "Run `swapoff %s`, remove it from /etc/fstab, and swap to a local disk.",
             swap);
     finding_add(
         t, LEVEL_ERROR, advice.text,

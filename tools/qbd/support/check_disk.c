@@ -72,14 +72,14 @@ static int locate(struct place *p, const char *path, struct why *why)
     p->is_formatted = access(superblock, F_OK) == 0;
     while (stat(p->dir.s, &p->st) < 0) {
         if (errno != ENOENT)
-            return because(why, "cannot use %s: %s", p->dir.s, strerror(errno));
+            return why_set(why, "cannot use %s: %s", p->dir.s, strerror(errno));
         dirname(p->dir.s); /* The path is absolute, so this shortens it in place. */
     }
     if (!S_ISDIR(p->st.st_mode))
-        return because(why, "%s is not a directory; a disk is a directory on a mounted file system",
+        return why_set(why, "%s is not a directory; a disk is a directory on a mounted file system",
                        path);
     if (statvfs(p->dir.s, &p->space) < 0)
-        return because(why, "cannot use %s: %s", p->dir.s, strerror(errno));
+        return why_set(why, "cannot use %s: %s", p->dir.s, strerror(errno));
     find_mount(p);
     return 0;
 }
@@ -95,13 +95,13 @@ static void check_space(const struct place *p)
     const char *advice = "";
     enum level level = LEVEL_OK;
     struct why text;
-    because(&text, "%s is on %s at %s, with %s of %s free", p->topic.subject, p->type,
-            p->mount_point, size_text(left).s, size_text(total).s);
+    why_set(&text, "%s is on %s at %s, with %s of %s free", p->topic.subject, p->type,
+            p->mount_point, units_size(left).s, units_size(total).s);
     if (total > 0 && !p->is_formatted && left < NEW_DISK_BYTES) {
         level = left < SMALLEST_DISK_BYTES ? LEVEL_ERROR : LEVEL_WARNING;
         advice = level == LEVEL_ERROR ? "Use a larger file system."
                                       : "Use a larger file system, or give a smaller --wal-size.";
-        why_append(&text, "a new disk takes %s before it holds data", size_text(NEW_DISK_BYTES).s);
+        why_append(&text, "a new disk takes %s before it holds data", units_size(NEW_DISK_BYTES).s);
     } else if (left < total / 100 * LOW_SPACE_PERCENT) {
         level = LEVEL_WARNING;
         advice = "Free space on the file system, enlarge it, or add a disk.";
@@ -133,9 +133,9 @@ static void try_operations(const struct place *p, int fd)
 {
     static _Alignas(BLOCK_SIZE) uint8_t block[BLOCK_SIZE];
     const char *path = p->topic.subject;
-    uint64_t began_ms = now_ms();
+    uint64_t began_ms = clock_now_ms();
     ssize_t n = pwritev2(fd, &(struct iovec){block, sizeof block}, 1, 0, RWF_DSYNC);
-    uint64_t took_ms = now_ms() - began_ms;
+    uint64_t took_ms = clock_now_ms() - began_ms;
     int error = n < 0 ? errno : EIO;
     if (n != BLOCK_SIZE)
         finding_add(p->topic, LEVEL_ERROR,
@@ -182,11 +182,11 @@ static void check_capacity(const struct examination *e, const struct place *p)
     if (!p->is_formatted || data_dir_read(&e->host, p->dir.s, &label, &advice) < 0 ||
         label.limit_bytes >= total)
         return;
-    because(&advice, "Run qbd disk grow %s.", label.name);
+    why_set(&advice, "Run qbd disk grow %s.", label.name);
     finding_add(p->topic, label.has_capacity ? LEVEL_OK : LEVEL_WARNING,
                 label.has_capacity ? "" : advice.text,
                 "%s is limited by its capacity of %s, on a file system of %s", p->topic.subject,
-                size_text(label.limit_bytes).s, size_text(total).s);
+                units_size(label.limit_bytes).s, units_size(total).s);
 }
 
 static void check_contents(const struct examination *e, const struct place *p)
@@ -198,7 +198,7 @@ static void check_contents(const struct examination *e, const struct place *p)
     char *remedy = strstr(why.text, "; ");
     if (remedy) {
         *remedy = '\0';
-        because(&advice, "%c%s.", toupper(remedy[2]), remedy + 3);
+        why_set(&advice, "%c%s.", toupper(remedy[2]), remedy + 3);
     }
     finding_add(p->topic, LEVEL_ERROR, advice.text, "%s", why.text);
 }

@@ -61,7 +61,7 @@ static bool module_is_installed(const struct examination *e, const char *name)
 {
     struct subtask t;
     subtask_start(&t, subtask_execute, (const char *[]){"/sbin/modprobe", "--dry-run", name, NULL});
-    int err = subtask_finish(&t, now_ms() + e->step_ms);
+    int err = subtask_finish(&t, clock_now_ms() + e->step_ms);
     free(t.output);
     return err == 0;
 }
@@ -123,10 +123,10 @@ unsigned doctor_check_limits_of(const char *name, pid_t pid)
         rlim_t effective = counts_files ? limit.rlim_max : limit.rlim_cur;
         if (effective >= limits[i].wanted)
             continue;
-        value = size_text(effective);
+        value = units_size(effective);
         if (counts_files)
             snprintf(value.s, sizeof value.s, "%u", (unsigned)effective);
-        because(&advice, "Set `ulimit %s %s` in the shell, or %s=%s in the systemd unit.",
+        why_set(&advice, "Set `ulimit %s %s` in the shell, or %s=%s in the systemd unit.",
                 limits[i].option, counts_files ? "65536" : "unlimited", limits[i].setting,
                 counts_files ? "65536" : "infinity");
         finding_add((struct topic){"limits", pid ? name : ""}, LEVEL_WARNING, advice.text,
@@ -157,11 +157,11 @@ void doctor_check_resources(const struct examination *e, const char *subject)
     uint64_t bytes = sizing_examine(NULL).shared.memory_bytes;
     uint64_t needed_bytes = sizing_host_min_bytes(e->n_disks);
     if (bytes >= needed_bytes)
-        finding_ok(t, "the host has %s of memory", size_text(bytes).s);
+        finding_ok(t, "the host has %s of memory", units_size(bytes).s);
     else
         finding_add(t, LEVEL_WARNING, "Add memory, or move disks to other hosts.",
-                    "the host has %s of memory, but its daemons can need %s", size_text(bytes).s,
-                    size_text(needed_bytes).s);
+                    "the host has %s of memory, but its daemons can need %s", units_size(bytes).s,
+                    units_size(needed_bytes).s);
     if (e->host.systemd)
         finding_ok((struct topic){"limits", ""}, "the systemd units set the limits of the daemons");
     else
@@ -203,7 +203,7 @@ static void report_expiry(struct expiry x)
 {
     struct topic t = {"certificates", ""};
     struct why advice;
-    because(&advice, "Check the host's time. If it is right, %s.", x.remedy);
+    why_set(&advice, "Check the host's time. If it is right, %s.", x.remedy);
     if (x.days < 0)
         finding_add(t, LEVEL_ERROR, advice.text, "the %s has expired, so new connections fail",
                     x.name);
@@ -245,9 +245,9 @@ static int compare_program(const char *name, uint64_t until_ms, struct why *why)
     int err = subtask_finish(&t, until_ms);
     t.output[strcspn(t.output, "\n")] = '\0';
     if (err)
-        because(why, "%s --version fails: %s", path, t.why.text);
+        why_set(why, "%s --version fails: %s", path, t.why.text);
     else if (strcmp(t.output, version_text()) != 0)
-        err = because(why, "%s is \"%s\", but this command is \"%s\"", path, t.output,
+        err = why_set(why, "%s is \"%s\", but this command is \"%s\"", path, t.output,
                       version_text());
     free(t.output);
     return err;
@@ -256,7 +256,7 @@ static int compare_program(const char *name, uint64_t until_ms, struct why *why)
 void doctor_check_programs(const struct examination *e, const char *subject)
 {
     static const char *const daemons[] = {"qbd-manager", "qbd-nbdserver", "qbd-replica"};
-    uint64_t until_ms = now_ms() + 2 * (uint64_t)e->step_ms;
+    uint64_t until_ms = clock_now_ms() + 2 * (uint64_t)e->step_ms;
     struct why why;
     bool good = true;
     for (size_t i = 0; i < ARRAY_LEN(daemons); i++) {

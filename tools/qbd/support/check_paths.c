@@ -15,6 +15,7 @@
 #include "base/io/error.h"
 #include "base/proto/report.h"
 #include "base/util/json.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "base/util/units.h"
 #include "tools/qbd/support/checks.h"
@@ -103,7 +104,7 @@ static int speak_http(struct attempt *a, struct stream *s, uint64_t until_ms)
     if (!err)
         err = stream_recv(s, reply, head, until_ms, &a->why);
     if (!err && !strstr(reply, ok))
-        err = because(&a->why, "the reply is \"%s\"", reply);
+        err = why_set(&a->why, "the reply is \"%s\"", reply);
     if (!err)
         err = stream_recv(s, reply + head, PROBE_BYTES - head, until_ms, &a->why);
     if (!err)
@@ -119,7 +120,7 @@ static void *make_attempt(void *user)
     struct attempt *a = user;
     struct stream s;
     struct tcp_info tcp = {0};
-    uint64_t until_ms = now_ms() + a->port->examination->step_ms;
+    uint64_t until_ms = clock_now_ms() + a->port->examination->step_ms;
     if (stream_open_with_mtu(&s, a->port->address, a->mtu, until_ms, &a->why) < 0) {
         a->outcome = NO_CONNECTION;
         return NULL;
@@ -130,9 +131,9 @@ static void *make_attempt(void *user)
     if (a->port->protocol(a, &s, until_ms) == 0)
         a->outcome = ANSWERED;
     else
-        a->outcome = now_ms() >= until_ms ? SILENT : FAILED;
+        a->outcome = clock_now_ms() >= until_ms ? SILENT : FAILED;
     a->was_prompt =
-        a->outcome == ANSWERED && now_ms() + a->port->examination->step_ms / 2 < until_ms;
+        a->outcome == ANSWERED && clock_now_ms() + a->port->examination->step_ms / 2 < until_ms;
     return NULL;
 }
 
@@ -143,7 +144,7 @@ static void make_attempts(struct attempt *attempts, size_t n)
         a->has_thread = error == 0;
         if (error) {
             a->outcome = FAILED;
-            because(&a->why, "%s", error_text_thread(-error));
+            why_set(&a->why, "%s", error_text_thread(-error));
         }
     }
     for (struct attempt *a = attempts; a < attempts + n; a++)
@@ -174,17 +175,17 @@ static struct why advice_to_start(const struct visit *v, const struct node *n)
     const struct cluster_handle *c = v->examination->cluster;
     struct why advice;
     if (c->local)
-        because(&advice, "Run `qbd local restart %s%s`.", n->name, c->option);
+        why_set(&advice, "Run `qbd local restart %s%s`.", n->name, c->option);
     else if (is_this_host(v))
-        because(&advice, "Run `qbd cluster start%s`, and read the daemon's log.", c->option);
+        why_set(&advice, "Run `qbd cluster start%s`, and read the daemon's log.", c->option);
     else
-        because(&advice,
+        why_set(&advice,
                 "Run `qbd cluster start` on %s. If the daemon runs, open the port in the "
                 "firewalls.",
                 v->host);
     if (n->role == ROLE_REPLICA) {
         struct why start = advice;
-        because(&advice, "%s If the disk is lost or replaced, run `qbd rebuild --lost %s%s`.",
+        why_set(&advice, "%s If the disk is lost or replaced, run `qbd rebuild --lost %s%s`.",
                 start.text, n->name, c->option);
     }
     return advice;
@@ -210,7 +211,7 @@ static void report_port(const struct visit *v, const struct attempt *a, unsigned
     const struct node *n = &a->port->node;
     const char *address = a->port->address;
     struct topic t = {"path", n->name};
-    struct unit_text waited = duration_text(v->examination->step_ms * NS_PER_MS);
+    struct unit_text waited = units_duration(v->examination->step_ms * NS_PER_MS);
     if (a->outcome == NO_CONNECTION)
         finding_add(t, LEVEL_ERROR, advice_to_start(v, n).text, "%s: %s", n->name, a->why.text);
     else if (a->outcome == FAILED)
@@ -231,7 +232,7 @@ static void report_port(const struct visit *v, const struct attempt *a, unsigned
 static void report_black_hole(const struct visit *v, unsigned mtu, unsigned route_mtu)
 {
     struct why advice;
-    because(&advice,
+    why_set(&advice,
             "Set the same MTU on both hosts and on all switches between them, or allow the ICMP "
             "messages for path MTU discovery. Until then, lower the MTU of both hosts to %u.",
             mtu);
@@ -304,7 +305,7 @@ static void report_time(const struct visit *v, int64_t ahead_s)
         finding_add(t, offset_s < OFFSET_ERROR_S ? LEVEL_WARNING : LEVEL_ERROR,
                     "Run a time service on both hosts, such as systemd-timesyncd or chrony.",
                     "the clock of %s is %s %s this host's clock", v->host,
-                    duration_text(min_u64((uint64_t)offset_s, UINT32_MAX) * NS_PER_S).s,
+                    units_duration(min_u64((uint64_t)offset_s, UINT32_MAX) * NS_PER_S).s,
                     ahead_s > 0 ? "ahead of" : "behind");
 }
 
@@ -336,7 +337,7 @@ static void report_daemon(const struct visit *v, const struct attempt *a)
 static void add_port(struct visit *v, const struct node *n, const char *address,
                      protocol_fn *protocol)
 {
-    v->port = realloc_must(v->port, (v->n + 1) * sizeof *v->port);
+    v->port = must_realloc(v->port, (v->n + 1) * sizeof *v->port);
     struct port *p = &v->port[v->n++];
     *p = (struct port){.examination = v->examination, .node = *n, .protocol = protocol};
     TEXT_SET(p->address, address);
@@ -358,7 +359,7 @@ static void list_ports(struct visit *v)
 
 static void retry_silent_ports(struct visit *v)
 {
-    v->retries = calloc_must(count_outcome(v, SILENT) * ARRAY_LEN(mtus) + 1, sizeof *v->retries);
+    v->retries = must_calloc(count_outcome(v, SILENT) * ARRAY_LEN(mtus) + 1, sizeof *v->retries);
     for (const struct attempt *a = v->first; a < v->first + v->n; a++)
         for (size_t i = 0; a->outcome == SILENT && i < ARRAY_LEN(mtus); i++)
             if (!mtus[i] || mtus[i] < a->route_mtu)
@@ -372,7 +373,7 @@ void doctor_check_paths(const struct examination *e, const char *subject)
     list_ports(&v);
     if (v.n == 0)
         return;
-    v.first = calloc_must(v.n, sizeof *v.first);
+    v.first = must_calloc(v.n, sizeof *v.first);
     for (size_t i = 0; i < v.n; i++)
         v.first[i].port = &v.port[i];
     make_attempts(v.first, v.n);

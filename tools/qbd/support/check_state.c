@@ -44,7 +44,7 @@ void doctor_check_state(const struct examination *e, const char *subject)
         return;
     /* doctor_check_paths() reports the managers that do not answer. */
     subtask_start(&task, print_failed_rehearsals, e);
-    if (subtask_finish(&task, now_ms() + 2 * (uint64_t)e->step_ms) == 0)
+    if (subtask_finish(&task, clock_now_ms() + 2 * (uint64_t)e->step_ms) == 0)
         dprintf(STDOUT_FILENO, "%s", task.output);
     free(task.output);
 }

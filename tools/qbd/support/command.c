@@ -85,11 +85,11 @@ int command_support_bundle(int argc, char **argv)
     const char *file = *cluster_parse_options(line, argc, argv, &where);
     (void)gethostname(host, sizeof host - 1);
     strftime(now, sizeof now, "%Y%m%dT%H%M%SZ", gmtime_r(&(time_t){time(NULL)}, &tm));
-    snprintf(name, sizeof name, "qbd-support-%s-%s.tar.gz", name_is_valid(host) ? host : "host",
-             now);
+    snprintf(name, sizeof name, "qbd-support-%s-%s.tar.gz",
+             parse_is_valid_name(host) ? host : "host", now);
     if (!json)
         fprintf(stderr, "Gathering the parts, which takes up to %s.\n",
-                duration_text(timeout_ns).s);
+                units_duration(timeout_ns).s);
     json_auto_t *result =
         bundle_create(&where, file ? file : name, (unsigned)(timeout_ns / NS_PER_MS), &why);
     if (!result)

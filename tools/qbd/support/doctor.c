@@ -5,11 +5,11 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-#include "base/io/error.h"
 #include "base/util/json.h"
-#include "base/util/log.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "base/util/units.h"
+#include "base/util/uuid.h"
 #include "tools/qbd/support/checks.h"
 #include "tools/qbd/support/subtask.h"
 
@@ -42,7 +42,7 @@ static void add_check(struct doctor *d, const char *name, check_fn *fn, const ch
     for (size_t i = 0; i < d->n; i++)
         if (d->check[i].fn == fn && strcmp(d->check[i].subject, subject) == 0)
             return;
-    d->check = realloc_must(d->check, (d->n + 1) * sizeof *d->check);
+    d->check = must_realloc(d->check, (d->n + 1) * sizeof *d->check);
     struct check *c = &d->check[d->n++];
     *c = (struct check){.examination = &d->examination, .name = name, .fn = fn};
     snprintf(c->subject, sizeof c->subject, "%s", subject);
@@ -73,9 +73,9 @@ static void identify_host(struct doctor *d, const struct cluster_option *where)
     /* This is what qbd cluster init and qbd cluster join would use. */
     h->systemd = strcmp(h->dir, HOST_DIR_DEFAULT) == 0 && access("/run/systemd/system", F_OK) == 0;
     if (!err && !where->local && !host_has_joined(h))
-        because(&text, "this host has not joined a cluster, so there are no paths to check");
+        why_set(&text, "this host has not joined a cluster, so there are no paths to check");
     else if (!err && (err = open_cluster(d, where, &text)) == 0)
-        because(&text, "this is the host %s of the cluster %s", d->cluster.host,
+        why_set(&text, "this is the host %s of the cluster %s", d->cluster.host,
                 uuid_format(&h->cluster, id));
     note(d, t, err ? LEVEL_ERROR : LEVEL_OK,
          err ? "Check --root or --dir, and run the command as root." : "", &text);
@@ -96,7 +96,7 @@ static void add_paths(struct doctor *d)
     add_check(d, "certificates", doctor_check_credentials, "");
     /* Without credentials, every path would fail for the reason that the check above reports. */
     if (stream_load_tls(&why) < 0) {
-        because(&why, "the paths to the daemons were not checked");
+        why_set(&why, "the paths to the daemons were not checked");
         note(d, (struct topic){"path", ""}, LEVEL_WARNING,
              "Solve the problem with the certificates.", &why);
         return;
@@ -151,7 +151,7 @@ static void check_sharing(struct doctor *d, json_t *finding, json_t *devices)
         json_object_set_new(devices, key, json_string(dir));
         return;
     }
-    because(&text, "%s is on the same file system as %s, so its free space counts twice", dir,
+    why_set(&text, "%s is on the same file system as %s, so its free space counts twice", dir,
             other);
     note(d, (struct topic){"disk", dir}, LEVEL_WARNING, "Give each disk its own file system.",
          &text);
@@ -173,9 +173,9 @@ static void collect(struct doctor *d, struct check *c, uint64_t until_ms, json_t
         return;
     bool disk_hangs = c->task.timed_out && c->fn == doctor_check_disk;
     if (disk_hangs)
-        because(&text, "the file system of %s does not answer", c->subject);
+        why_set(&text, "the file system of %s does not answer", c->subject);
     else
-        because(&text, "the check%s%s is incomplete: %s", c->subject[0] ? " of " : "", c->subject,
+        why_set(&text, "the check%s%s is incomplete: %s", c->subject[0] ? " of " : "", c->subject,
                 c->task.why.text);
     note(d, (struct topic){c->name, c->subject}, LEVEL_ERROR,
          disk_hangs ? "See dmesg for disk errors, and check whether the file system is frozen."
@@ -195,7 +195,7 @@ static size_t count_level(json_t *findings, const char *level)
 json_t *doctor_examine(const struct doctor_request *rq)
 {
     struct doctor d = {.examination.step_ms = rq->timeout_ms / 3, .findings = json_array()};
-    uint64_t until_ms = now_ms() + rq->timeout_ms;
+    uint64_t until_ms = clock_now_ms() + rq->timeout_ms;
     json_auto_t *devices = json_object();
     identify_host(&d, &rq->where);
     choose_checks(&d, rq);

@@ -14,6 +14,7 @@
 #include "base/process/child.h"
 #include "base/util/file.h"
 #include "base/io/error.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 
 static _Noreturn void run_child(subtask_fn *fn, const void *argument)
@@ -21,7 +22,7 @@ static _Noreturn void run_child(subtask_fn *fn, const void *argument)
     struct why why;
     int err = fn(argument, &why);
     if (fflush(stdout) != 0)
-        err = because(&why, "cannot write the result: %s", error_text(-errno));
+        err = why_set(&why, "cannot write the result: %s", error_text(-errno));
     if (err)
         fputs(why.text, stderr);
     _exit(err ? EXIT_FAILURE : EXIT_SUCCESS);
@@ -39,14 +40,14 @@ void subtask_start(struct subtask *t, subtask_fn *fn, const void *argument)
     if (t->pid == 0)
         run_child(fn, argument);
     if (t->pid < 0)
-        because(&t->why, "cannot start a process: %s", error_text(-errno));
+        why_set(&t->why, "cannot start a process: %s", error_text(-errno));
 }
 
 int subtask_execute(const void *argv, struct why *why)
 {
     char *const *words = argv;
     execvp(words[0], words);
-    return because(why, "cannot run %s: %s", words[0], strerror(errno));
+    return why_set(why, "cannot run %s: %s", words[0], strerror(errno));
 }
 
 /* Returns the contents of the file as a string, and closes it. */
@@ -54,7 +55,7 @@ static char *take_file(int fd, size_t *ret_bytes)
 {
     struct stat st;
     size_t size = fd >= 0 && fstat(fd, &st) == 0 ? (size_t)st.st_size : 0;
-    char *text = calloc_must(size + 1, 1);
+    char *text = must_calloc(size + 1, 1);
     ssize_t n = size ? pread(fd, text, size, 0) : 0;
     *ret_bytes = n > 0 ? (size_t)n : 0;
     if (fd >= 0)
@@ -75,20 +76,20 @@ int subtask_finish(struct subtask *t, uint64_t until_ms)
 {
     int status = 0;
     size_t n;
-    uint32_t left_ms = (uint32_t)min_u64(minus_u64(until_ms, now_ms()), CHILD_NO_TIMEOUT);
+    uint32_t left_ms = (uint32_t)min_u64(minus_u64(until_ms, clock_now_ms()), CHILD_NO_TIMEOUT);
     t->timed_out = t->pid > 0 && !child_wait(t->pid, left_ms, &status);
     if (t->timed_out)
         kill(t->pid, SIGKILL);
     t->output = take_file(t->stdout_fd, &t->output_bytes);
     char *errors = take_file(t->stderr_fd, &n);
     if (t->timed_out)
-        because(&t->why, "it did not finish in time");
+        why_set(&t->why, "it did not finish in time");
     else if (WIFSIGNALED(status))
-        because(&t->why, "a signal ended it (%s)", strsignal(WTERMSIG(status)));
+        why_set(&t->why, "a signal ended it (%s)", strsignal(WTERMSIG(status)));
     else if (status != 0)
         TEXT_SET(t->why.text, last_line(errors, n));
     if (status != 0 && !t->why.text[0])
-        because(&t->why, "it ended with status %d", WEXITSTATUS(status));
+        why_set(&t->why, "it ended with status %d", WEXITSTATUS(status));
     free(errors);
     return t->why.text[0] ? -1 : 0;
 }

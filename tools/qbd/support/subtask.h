@@ -8,7 +8,7 @@
 
 #include <sys/types.h>
 
-#include "tools/qbd/common/cli.h"
+#include "tools/qbd/common/command.h"
 
 struct subtask {
     /* The results, after subtask_finish(). The caller frees `output`. */
@@ -30,8 +30,8 @@ typedef int subtask_fn(const void *argument, struct why *why);
 void subtask_start(struct subtask *t, subtask_fn *fn, const void *argument);
 /* A subtask_fn that runs a program from PATH. Its argument is an argv that ends with NULL. */
 int subtask_execute(const void *argv, struct why *why);
-/* Waits for the child, and kills it at until_ms, on the clock of now_ms(). Returns 0 or -1. The
- * output up to a failure is kept. */
+/* Waits for the child, and kills it at until_ms, on the clock of clock_now_ms(). Returns 0 or -1.
+ * The output up to a failure is kept. */
 int subtask_finish(struct subtask *t, uint64_t until_ms);
 
 #endif

@@ -19,7 +19,7 @@ static int create_snapshot(struct invocation *in)
     json_t *volume = verb_find_volume(in, name.volume, false);
     if (!volume)
         return -1;
-    random_uuid(&id);
+    command_random_uuid(&id);
     outcome_if_interrupted("the snapshot may still be taken; see qbd snapshot list %s",
                            name.volume);
     json_t *snapshot = snapshot_take(&in->cluster, output_text(volume, "id"), name.snapshot, &id,
@@ -183,7 +183,7 @@ static int diff_snapshots(struct invocation *in)
     if (d.json)
         puts(d.n_ranges ? "\n]" : "[]");
     else
-        printf("%s changed in %" PRIu64 " range%s\n", size_text(d.total_bytes).s, d.n_ranges,
+        printf("%s changed in %" PRIu64 " range%s\n", units_size(d.total_bytes).s, d.n_ranges,
                d.n_ranges == 1 ? "" : "s");
     return 0;
 }

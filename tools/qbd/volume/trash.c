@@ -22,12 +22,12 @@ static json_t *find_entry(struct invocation *in, const char *name)
         }
     }
     if (n > 1)
-        because(&in->why,
+        why_set(&in->why,
                 "the trash has %zu volumes that were named %s; choose an entry of qbd volume list "
                 "--trash%s, such as %s",
                 n, name, in->cluster.option, output_text(found, "name"));
     else if (all && n == 0)
-        because(&in->why, "there is no volume %s in the trash; qbd volume list --trash%s lists it",
+        why_set(&in->why, "there is no volume %s in the trash; qbd volume list --trash%s lists it",
                 name, in->cluster.option);
     return n == 1 ? found : NULL;
 }
@@ -40,7 +40,7 @@ static json_t *find_deletable(struct invocation *in, const char *name)
         in->why = missing;
     if (!json_object_get(volume, "trash") || in->option[VERB_NOW] || in->option[VERB_FORCE])
         return volume;
-    because(&in->why, "%s is already in the trash; add --now to destroy it", name);
+    why_set(&in->why, "%s is already in the trash; add --now to destroy it", name);
     return NULL;
 }
 
@@ -84,7 +84,7 @@ static int delete_one(struct invocation *in, const char *name, json_t *volume)
         return output_result(in, reply,
                              "deleted the volume %s; within %s, qbd volume undelete %s%s brings it "
                              "back from the trash",
-                             name, duration_text(keep_s * NS_PER_S).s, name, in->cluster.option);
+                             name, units_duration(keep_s * NS_PER_S).s, name, in->cluster.option);
     if (json_is_true(json_object_get(reply, "deferred")))
         return output_result(in, reply, "hid the volume %s; it is freed with its last clone", name);
     return output_result(in, reply, "deleted the volume %s", name);

@@ -20,7 +20,7 @@ static uint64_t size_argument(const char *text)
         bytes / BLOCK_SIZE > GROUP_BLOCKS_MAX)
         options_fail("\"%s\" is not a valid size: use a number with K, M, G or T, such as "
                      "500G, that is a multiple of 4K and at most %s",
-                     text, size_text(GROUP_BLOCKS_MAX * BLOCK_SIZE).s);
+                     text, units_size(GROUP_BLOCKS_MAX * BLOCK_SIZE).s);
     return bytes;
 }
 
@@ -109,14 +109,14 @@ static int create_volume(struct invocation *in)
         return why_append(&in->why, "it is safe to repeat the command");
     /* A user who expects an empty volume must not be given one that has data. */
     if (volume && in->cluster.api.status != 201)
-        return because(&in->why,
+        return why_set(&in->why,
                        "the volume %s already exists, with this size; choose another name, "
                        "or use that volume; nothing was changed",
                        name);
     output_warnings(in, volume);
     int n = (int)json_number_or(volume, "replicas", 0);
     return output_result(in, volume, "created the volume %s: %s, %d replica%s%s", name,
-                         size_text(bytes).s, n, n == 1 ? "" : "s", n == 2 ? " and a witness" : "");
+                         units_size(bytes).s, n, n == 1 ? "" : "s", n == 2 ? " and a witness" : "");
 }
 
 /* Returns HOST, or HOST(REMARK) if the attachment needs attention. */
@@ -308,12 +308,12 @@ static int try_resize(struct invocation *in)
     uint64_t old = (uint64_t)json_number_or(volume, "size_bytes", 0);
     bytes += relative ? old : 0;
     if (bytes < old && !shrink)
-        return because(&in->why,
+        return why_set(&in->why,
                        "%s has %s; add --shrink to discard the data beyond the new end; "
                        "nothing was changed",
-                       name, size_text(old).s);
+                       name, units_size(old).s);
     if (bytes < old &&
-        verb_confirm(in, "destroys the last %s of %s", size_text(old - bytes).s, name) < 0)
+        verb_confirm(in, "destroys the last %s of %s", units_size(old - bytes).s, name) < 0)
         return -1;
     struct basis basis = verb_basis(in, volume, relative || bytes < old ? "name size_bytes" : "",
                                     "/v1/volumes/%s", id_of(volume));
@@ -329,7 +329,7 @@ static int try_resize(struct invocation *in)
                           : shrink ? "the data beyond the new end may be gone already; "
                                    : "",
                           name, bytes, shrink ? " --shrink --yes" : "", in->cluster.option);
-    return output_result(in, volume, "%s has %s (%" PRIu64 " bytes)", name, size_text(bytes).s,
+    return output_result(in, volume, "%s has %s (%" PRIu64 " bytes)", name, units_size(bytes).s,
                          bytes);
 }
 
@@ -399,7 +399,7 @@ static int disallow_client(struct invocation *in)
     char list[LABEL_CLIENTS_BYTES];
     client_list_join(list, json_object_get(volume, "clients"));
     if (volume && !client_list_has(list, in->argument[1]))
-        return because(
+        return why_set(
             &in->why,
             "the client list of %s has no element %s, so nothing was changed; the list is \"%s\"",
             in->argument[0], in->argument[1], list);
@@ -463,7 +463,7 @@ static int export_volume(struct invocation *in)
     int err = transfer_export(in, &name, &image);
     if (!err && image.temporary[0]) /* Otherwise the standard output may have the data. */
         printf("exported %s to %s: %s, in the format %s\n", in->argument[0], image.name,
-               size_text(image.size_bytes).s, image.format);
+               units_size(image.size_bytes).s, image.format);
     image_close(&image);
     return err;
 }
@@ -484,7 +484,7 @@ static json_t *clone_present(struct invocation *in, json_t *origin, json_t *prop
     char name[NAME_MAX_BYTES];
     struct uuid id;
     struct why why;
-    random_uuid(&id);
+    command_random_uuid(&id);
     snprintf(name, sizeof name, "clone-%.40s-%.8s", in->argument[1], snapshot_id_text(&id).s);
     json_t *snapshot = snapshot_take(&in->cluster, id_of(origin), name, &id,
                                      !in->option[VERB_NO_FREEZE], &in->why);
@@ -517,7 +517,7 @@ static int clone_volume(struct invocation *in)
         return why_append(&in->why, "it is safe to repeat the command");
     /* A user who expects the snapshot's data must not be given a clone that was written to. */
     if (clone && in->cluster.api.status != 201)
-        return because(&in->why,
+        return why_set(&in->why,
                        "the volume %s already exists, as a clone of this snapshot; choose another "
                        "name, or use that volume; nothing was changed",
                        name);
@@ -722,7 +722,7 @@ static int delete_orphan(struct invocation *in)
         return output_result(in, verb_call_if(in, basis, "DELETE", NULL, "/v1/orphans/%s", id),
                              "deleted the orphan %s", id);
     }
-    return because(&in->why, "there is no orphan with the id %s; qbd orphan list%s lists them", id,
+    return why_set(&in->why, "there is no orphan with the id %s; qbd orphan list%s lists them", id,
                    in->cluster.option);
 }
 

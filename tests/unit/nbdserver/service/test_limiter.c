@@ -5,6 +5,7 @@
 
 #include <stdlib.h>
 
+#include "base/util/must.h"
 #include "nbdserver/volume/volume_internal.h"
 
 #define DEPTH_MAX 64u
@@ -127,7 +128,7 @@ static struct load *load_start(unsigned i, const char *name, enum export_op op, 
                                uint32_t depth)
 {
     static const struct nbd_link_handler handler = {.up = on_up, .closed = on_closed};
-    struct load *l = calloc_must(1, sizeof *l);
+    struct load *l = must_calloc(1, sizeof *l);
     *l = (struct load){.op = op, .length = length, .depth = depth};
     nbd_link_init(&l->link, sim_reactor_io(front[i].h.client_host), &handler, l);
     assert_true(nbd_link_open(&l->link, front[i].node.client_address, name));

@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "nbdserver/volume/snapshot/reader.h"
 
@@ -119,7 +120,7 @@ static void expect_success(struct snapshot_read *read, int error)
 
 TEST(members_are_found_although_the_manager_is_wrong)
 {
-    struct fake_replica *former = calloc_must(1, sizeof *former);
+    struct fake_replica *former = must_calloc(1, sizeof *former);
     struct node disk = {
         .identity = {{0xdd}}, .role = ROLE_REPLICA, .name = "former", .address = "former:7000"};
     struct membership old = rig->members;

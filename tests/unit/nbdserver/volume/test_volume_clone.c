@@ -2,6 +2,7 @@
 /* Clones, flattening and rollback (docs/internals/snapshots.md). */
 #include <stdlib.h>
 
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "nbdserver/volume/volume_internal.h"
 #include "tests/lib/nbdserver/volume_harness.h"
@@ -16,7 +17,7 @@ struct image {
 
 static struct image *image_copy(const struct image *from)
 {
-    struct image *to = calloc_must(1, sizeof *to);
+    struct image *to = must_calloc(1, sizeof *to);
     return from ? memcpy(to, from, sizeof *to) : to;
 }
 

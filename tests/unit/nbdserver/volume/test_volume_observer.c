@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The holder counts nothing from a disk that went back in time (docs/internals/stamps.md). */
 
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "tests/lib/nbdserver/volume_harness.h"
 #include "tests/lib/test.h"
 

@@ -5,7 +5,7 @@
 
 #include <errno.h>
 
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "tests/lib/nbdserver/volume_harness.h"
 #include "tests/lib/test.h"
 

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Credits, reservations and the reserve (replica/store/write/budget.h), and a store whose blocks or
  * region table are full. test_store_growth.c tests the space that the store takes from the host. */
+#include "base/util/must.h"
 #include "tests/lib/store/store_harness.h"
 
 static struct store_test test, *const t = &test;
@@ -33,7 +34,7 @@ static uint64_t fill(uint32_t nblocks)
 {
     uint64_t end = 0;
     for (unsigned waited = 0; waited < 1000; waited++) {
-        for (; credit() >= write_charge(end, nblocks); end += nblocks)
+        for (; credit() >= entry_write_charge(end, nblocks); end += nblocks)
             t_apply(t, 0, ENTRY_WRITE, end, nblocks);
         if (!t_credits(t, 0).growing && reserved_blocks() == 0)
             break;
@@ -175,7 +176,7 @@ TEST(a_trim_on_a_full_disk_starts_a_checkpoint)
 TEST(reservations_follow_the_log)
 {
     begin(5);
-    uint64_t all = credit(), charge = write_charge(0, 8);
+    uint64_t all = credit(), charge = entry_write_charge(0, 8);
     for (unsigned i = 0; i < 10; i++)
         t_append(t, 0, ENTRY_WRITE, 16 * i, 8);
     assert_int_equal(reserved_blocks(), 10 * charge);
@@ -196,9 +197,9 @@ TEST(reservations_follow_the_log)
 /* Returns how many of n entries the store takes. The entries are `step` blocks apart. */
 static uint32_t count_taken(struct entry first, uint64_t step, uint32_t n)
 {
-    struct entry **e = calloc_must(n, sizeof(struct entry *));
+    struct entry **e = must_calloc(n, sizeof(struct entry *));
     for (uint32_t i = 0; i < n; i++) {
-        e[i] = memcpy(calloc_must(1, sizeof first), &first, sizeof first);
+        e[i] = memcpy(must_calloc(1, sizeof first), &first, sizeof first);
         e[i]->group = t->group[0].id;
         e[i]->slot = t->group[0].last + 1 + i;
         e[i]->block += i * step;
@@ -219,7 +220,7 @@ TEST(a_full_region_table_refuses_only_new_regions)
     t->capacity_bytes = 8 * t->extent_bytes;
     t_set_up(t, UINT64_C(1000) * REGION_BLOCKS);
     uint64_t n = 0;
-    for (; credit() >= write_charge(0, 1); n++)
+    for (; credit() >= entry_write_charge(0, 1); n++)
         t_apply(t, 0, ENTRY_WRITE, n * REGION_BLOCKS, 1);
     assert_int_equal(n, 4 * ROWS_PER_PAGE - 8); /* The rest is for front ends with old credits. */
     assert_true(t_stats(t).can_grow && !t_credits(t, 0).growing);

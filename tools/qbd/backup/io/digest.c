@@ -5,7 +5,7 @@
 #include <openssl/sha.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 
 static const char digits[] = "0123456789abcdef";
 
@@ -13,7 +13,7 @@ struct digest digest_sha256(const void *data, size_t len)
 {
     struct digest d;
     if (!SHA256(data, len, d.b))
-        error_out_of_memory();
+        must_fail();
     return d;
 }
 
@@ -54,7 +54,7 @@ static void grow(struct digest_set *s)
 {
     struct digest_set old = *s;
     s->n_slots = old.n_slots ? 2 * old.n_slots : 64;
-    s->slot = calloc_must(s->n_slots, sizeof *s->slot);
+    s->slot = must_calloc(s->n_slots, sizeof *s->slot);
     for (size_t i = 0; i < old.n_slots; i++)
         if (old.slot[i].value)
             *find_slot(s, &old.slot[i].key) = old.slot[i];

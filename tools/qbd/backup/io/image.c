@@ -50,7 +50,7 @@ static void take_suffix(struct image *im)
 
 static int fail(const struct image *im, const char *verb, int error, struct why *why)
 {
-    return because(why, "cannot %s %s: %s", verb, strcmp(im->name, "-") ? im->name : "the stream",
+    return why_set(why, "cannot %s %s: %s", verb, strcmp(im->name, "-") ? im->name : "the stream",
                    strerror(error ? error : EIO));
 }
 
@@ -115,7 +115,7 @@ static int start_server(struct image *im, const char *path, struct why *why)
     int err = is_prepared ? nbd_connect_socket(im->nbd, fd) : -1;
     struct why cause = take_errors(&s);
     if (err && im->server > 0)
-        because(why, "qemu-nbd cannot open %s: %s", im->name,
+        why_set(why, "qemu-nbd cannot open %s: %s", im->name,
                 cause.text[0] ? cause.text : nbd_get_error());
     return err;
 }
@@ -138,8 +138,8 @@ static int run_qemu_img(const struct image *im, const char *const argv[], json_t
         return why_append(why,
                           "install qemu-utils, or pass raw data through a pipe with - as the file");
     if (!has_exited)
-        return because(why, "qemu-img was killed by signal %d", WTERMSIG(status));
-    because(why, "qemu-img exited with status %d: %s", WEXITSTATUS(status), cause.text);
+        return why_set(why, "qemu-img was killed by signal %d", WTERMSIG(status));
+    why_set(why, "qemu-img exited with status %d: %s", WEXITSTATUS(status), cause.text);
     return WEXITSTATUS(status) == SANDBOX_FAILED ? -1 : WEXITSTATUS(status);
 }
 
@@ -163,9 +163,9 @@ static int open_stream(struct image *im, bool writes, struct why *why)
     else if ((im->fd = open(im->name, (writes ? O_WRONLY : O_RDONLY) | O_CLOEXEC)) < 0)
         return fail(im, "open", errno, why);
     if (isatty(im->fd))
-        return because(why, "a terminal cannot carry an image; use a pipe or a file");
+        return why_set(why, "a terminal cannot carry an image; use a pipe or a file");
     if (im->format && strcmp(im->format, "raw") != 0)
-        return because(why, "a pipe can carry only raw data; use a file for %s", im->format);
+        return why_set(why, "a pipe can carry only raw data; use a file for %s", im->format);
     return 1;
 }
 
@@ -189,7 +189,7 @@ static const char *detect_format(const uint8_t *start)
 
 static int refuse_format(const char *format, struct why *why)
 {
-    return because(why,
+    return why_set(why,
                    "the data has the format %s; give a file in the format raw, qcow2 or vmdk, or "
                    "add --format raw to import these bytes as they are",
                    format);
@@ -198,7 +198,7 @@ static int refuse_format(const char *format, struct why *why)
 static int refuse_reference(const struct image *im, const char *kind, const char *file,
                             struct why *why)
 {
-    because(why,
+    why_set(why,
             "%s refers to %s%.200s, whose contents would become part of the volume; if you trust "
             "the image, add --follow-backing",
             im->name, kind, file);
@@ -227,14 +227,14 @@ static int check_layer(const struct image *im, json_t *info, struct why *why)
     const char *name = im->follows ? path : im->name;
     struct why cause;
     if (json_is_true(json_object_get(info, "encrypted")))
-        return because(why, "%s is encrypted; decrypt it with qemu-img convert", name);
+        return why_set(why, "%s is encrypted; decrypt it with qemu-img convert", name);
     if (strcmp(format, "raw") == 0)
         return 0;
     int status = run_qemu_img(im, (const char *[]){"qemu-img", "check", "-f", format, path, NULL},
                               NULL, &cause);
     if (status == 0 || status == CHECK_FOUND_LEAKS)
         return 0;
-    return because(why,
+    return why_set(why,
                    "%s is damaged or incomplete (%.200s); get it again, or try qemu-img check -r "
                    "all on a copy",
                    name, cause.text);
@@ -261,7 +261,7 @@ static int inspect(const struct image *im, const char *path, struct why *why)
     else if (err && !im->follows && names_other_file(cause.text))
         err = refuse_reference(im, "another file", "", why);
     else if (err || !info)
-        err = because(why, "%s is damaged, in use, or no %s image: %s", im->name, im->format,
+        err = why_set(why, "%s is damaged, in use, or no %s image: %s", im->name, im->format,
                       cause.text);
     else if (!im->follows)
         err = check_references(im, path, info, why) < 0 ? -1 : check_layer(im, info, why);
@@ -286,7 +286,7 @@ int image_open(struct image *im, bool follows, struct why *why)
     take_suffix(im);
     im->format = im->format ? im->format : detected;
     if (!ordered && strcmp(im->format, "raw") == 0 && strcmp(detected, "raw") != 0)
-        return because(why,
+        return why_set(why,
                        "%s is named like a raw image, but its data has the format %s; correct its "
                        "name, or add --format raw to import these bytes as they are",
                        im->name, detected);
@@ -297,7 +297,7 @@ int image_open(struct image *im, bool follows, struct why *why)
         (start[79] & 4))
         return refuse_reference(im, "an external data file", "", why);
     if (!follows && strcmp(im->format, "raw") != 0 && !sandbox_limits_files())
-        return because(
+        return why_set(
             why,
             "%s could name any file of this host, and the kernel has no Landlock to prevent that; "
             "enable Landlock, or add --follow-backing if you trust the image",
@@ -353,7 +353,7 @@ int image_read(struct image *im, uint8_t *data, size_t len, struct why *why)
     size_t n = min_u64(len, im->size_bytes - im->position);
     if (im->nbd && n > 0 && nbd_pread(im->nbd, data, n, im->position, 0) < 0)
         return task_check(why) < 0 ? -1
-                                   : because(why,
+                                   : why_set(why,
                                              "%s is damaged or unreadable after byte %" PRIu64
                                              " of its contents (%s); get it again",
                                              im->name, im->position, strerror(nbd_get_errno()));
@@ -376,10 +376,10 @@ int image_create(struct image *im, uint64_t size_bytes, struct why *why)
     if (is_stream)
         return is_stream < 0 ? -1 : 0;
     if (stat(im->name, &st) == 0 && (S_ISBLK(st.st_mode) || S_ISCHR(st.st_mode)))
-        return because(why, "%s is a device; to overwrite it, give - as the file and add >%s",
+        return why_set(why, "%s is a device; to overwrite it, give - as the file and add >%s",
                        im->name, im->name);
     if (lstat(im->name, &st) == 0)
-        return because(why, "%s already exists; remove it, or choose another name", im->name);
+        return why_set(why, "%s already exists; remove it, or choose another name", im->name);
     take_suffix(im);
     im->format = im->format ? im->format : "raw";
     /* A vmdk image contains the name of its file, so only the directory is temporary. */

@@ -7,7 +7,7 @@
 #include <limits.h>
 #include <sys/types.h>
 
-#include "tools/qbd/common/cli.h"
+#include "tools/qbd/common/command.h"
 
 /* The caller sets the first two fields, and zeroes the rest. */
 struct image {

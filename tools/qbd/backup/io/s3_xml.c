@@ -8,7 +8,7 @@
 #include <stdlib.h>
 #include <time.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 
 /* ---- elements ---- */
@@ -74,7 +74,7 @@ static bool read_elements(const struct blob *xml, element_handler *handle, void 
 {
     struct reader r = {.parser = XML_ParserCreate(NULL), .handle = handle, .user = user};
     if (!r.parser)
-        error_out_of_memory();
+        must_fail();
     XML_SetUserData(r.parser, &r);
     XML_SetElementHandler(r.parser, on_start, on_end);
     XML_SetCharacterDataHandler(r.parser, on_text);

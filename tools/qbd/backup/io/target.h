@@ -10,7 +10,7 @@
 #include <errno.h>
 #include <limits.h>
 
-#include "tools/qbd/common/cli.h"
+#include "tools/qbd/common/command.h"
 
 #define TARGET_KEY_BYTES 192u
 #define TARGET_FILE_MAX_BYTES ((size_t)256 << 20)

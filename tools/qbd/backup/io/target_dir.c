@@ -13,6 +13,7 @@
 #include <unistd.h>
 
 #include "base/io/error.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "tools/qbd/backup/io/digest.h"
 
@@ -23,7 +24,7 @@
 static int failed(int err, const char *verb, const struct target *t, const char *key,
                   struct why *why)
 {
-    because(why, "cannot %s %s/%s: %s", verb, t->name, key, error_text(err));
+    why_set(why, "cannot %s %s/%s: %s", verb, t->name, key, error_text(err));
     if (err == -ELOOP || err == -ENOTDIR)
         why_append(why, "symbolic links inside a target are not followed");
     if (err == -ENOSPC || err == -EDQUOT)
@@ -79,7 +80,7 @@ static int read_file(int fd, struct blob *ret)
         return -errno;
     if (!S_ISREG(st.st_mode) || (uint64_t)st.st_size > TARGET_FILE_MAX_BYTES)
         return -EBADMSG;
-    struct blob b = {realloc_must(NULL, (size_t)st.st_size + 1), 0};
+    struct blob b = {must_realloc(NULL, (size_t)st.st_size + 1), 0};
     ssize_t n;
     while ((n = read(fd, b.p + b.len, min_u64((size_t)st.st_size - b.len, PIECE_BYTES))) > 0) {
         b.len += (size_t)n;
@@ -112,7 +113,7 @@ static int make_top(const struct target *t, struct why *why)
     snprintf(parent, sizeof parent, "%s/..", t->name);
     int err = mkdir(t->name, 0700) == 0 ? file_sync_dir(parent) : errno == EEXIST ? 0 : -errno;
     if (err)
-        because(why, "cannot create the directory %s: %s", t->name, error_text(err));
+        why_set(why, "cannot create the directory %s: %s", t->name, error_text(err));
     if (err == -ENOENT)
         why_append(why, "create or mount its parent directory first");
     return err;
@@ -169,7 +170,7 @@ static int put_file(int objects, int folder, const char *name, const struct blob
             return utimensat(folder, name, NULL, AT_SYMLINK_NOFOLLOW) < 0 ? -errno : 0;
         return err;
     }
-    random_uuid(&random);
+    command_random_uuid(&random);
     snprintf(temporary, sizeof temporary, "%.16s." TARGET_UNFINISHED "%s", name, HEX(random).s);
     err = write_new_file(objects, objects, temporary, data);
     if (!err)
@@ -253,11 +254,11 @@ struct target *target_dir_open(const char *path, struct why *why)
     static const struct target_ops ops = {dir_get,  dir_put,  dir_remove,
                                           dir_list, dir_sync, dir_close};
     if (!*path || strlen(path) >= PATH_MAX || strstr(path, "://") || strncmp(path, "s3:", 3) == 0) {
-        because(why, "\"%.200s\" is not a target; expected a directory or s3://BUCKET/PREFIX",
+        why_set(why, "\"%.200s\" is not a target; expected a directory or s3://BUCKET/PREFIX",
                 path);
         return NULL;
     }
-    struct target *t = calloc_must(1, sizeof *t);
+    struct target *t = must_calloc(1, sizeof *t);
     t->ops = &ops;
     TEXT_SET(t->name, path);
     return target_with_timeout(t, TIMEOUT_MS);

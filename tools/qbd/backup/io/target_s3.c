@@ -10,7 +10,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "tools/qbd/backup/io/digest.h"
 #include "tools/qbd/backup/io/s3_xml.h"
@@ -70,7 +70,7 @@ static CURL *take_handle(struct s3 *s)
     CURL *curl = s->n_idle ? s->idle[--s->n_idle] : curl_easy_init();
     pthread_mutex_unlock(&s->lock);
     if (!curl)
-        error_out_of_memory();
+        must_fail();
     return curl;
 }
 
@@ -92,7 +92,7 @@ static size_t on_data(char *data, size_t size, size_t n, void *user)
         return 0;
     if (r->reply.len + n > r->room) {
         r->room = 2 * (r->reply.len + n);
-        r->reply.p = realloc_must(r->reply.p, r->room);
+        r->reply.p = must_realloc(r->reply.p, r->room);
     }
     memcpy(r->reply.p + r->reply.len, data, n);
     r->reply.len += n;
@@ -123,7 +123,7 @@ static struct curl_slist *add_header(struct curl_slist *list, const char *header
 {
     list = curl_slist_append(list, header);
     if (!list)
-        error_out_of_memory();
+        must_fail();
     return list;
 }
 
@@ -229,8 +229,8 @@ static int perform(struct s3 *s, struct request *r, struct why *why)
         if (r->status / 100 == 2)
             return 0;
         if (!until_ms)
-            until_ms = now_ms() + (s->has_answered ? RETRY_TIMEOUT_MS : FIRST_TIMEOUT_MS);
-        if (!may_pass(r) || now_ms() >= until_ms || task_sleep(pause_ms, why) < 0)
+            until_ms = clock_now_ms() + (s->has_answered ? RETRY_TIMEOUT_MS : FIRST_TIMEOUT_MS);
+        if (!may_pass(r) || clock_now_ms() >= until_ms || task_sleep(pause_ms, why) < 0)
             break;
     }
     if (may_pass(r)) /* The cleanup must not wait for the same outage again. */
@@ -240,7 +240,7 @@ static int perform(struct s3 *s, struct request *r, struct why *why)
     char status[96] = "";
     if (r->status)
         snprintf(status, sizeof status, "HTTP %ld %s: ", r->status, r->error.code);
-    because(why, "%s %s%s%s failed: %s%s%s", r->key ? r->method : "listing", s->bucket_url,
+    why_set(why, "%s %s%s%s failed: %s%s%s", r->key ? r->method : "listing", s->bucket_url,
             s->prefix, r->key ? r->key : "", status, r->error.message, advice_for(r));
     return -EIO;
 }
@@ -291,7 +291,7 @@ static int list_page(struct s3 *s, const char *prefix, char token[S3_TEXT_BYTES]
     char *safe_prefix = curl_easy_escape(NULL, prefix, 0);
     char *safe_token = curl_easy_escape(NULL, token, 0);
     if (!safe_prefix || !safe_token)
-        error_out_of_memory();
+        must_fail();
     snprintf(query, sizeof query, "%s%s%slist-type=2&prefix=%s",
              *token ? "continuation-token=" : "", safe_token, *token ? "&" : "", safe_prefix);
     curl_free(safe_prefix);
@@ -300,7 +300,7 @@ static int list_page(struct s3 *s, const char *prefix, char token[S3_TEXT_BYTES]
     int err = perform(s, &r, why);
     if (!err && (!s3_xml_page(&r.reply, prefix, visit, user, next) ||
                  (*next && strcmp(next, token) == 0))) {
-        because(why, "the listing of %s%s is not valid; check AWS_ENDPOINT_URL", s->bucket_url,
+        why_set(why, "the listing of %s%s is not valid; check AWS_ENDPOINT_URL", s->bucket_url,
                 prefix);
         err = -EIO;
     }
@@ -320,7 +320,7 @@ static int s3_list(struct target *t, const char *prefix, target_visit *visit, vo
         if (err || !*token)
             return err;
     }
-    because(why, "the listing of %s/%s does not end; check the server", t->name, prefix);
+    why_set(why, "the listing of %s/%s does not end; check the server", t->name, prefix);
     return -EIO;
 }
 
@@ -365,12 +365,12 @@ static int take_location(struct s3 *s, const char *url, struct why *why)
     const char *bucket = url + strlen("s3://"), *cn = strncmp(region, "cn-", 3) == 0 ? ".cn" : "";
     int n = (int)strspn(bucket, WORD);
     if (n == 0 || n > 255 || (bucket[n] && bucket[n] != '/') || !take_prefix(s, bucket + n))
-        return because(why,
+        return why_set(why,
                        "\"%.200s\" is not a valid target; expected s3://BUCKET/PREFIX with "
                        "letters, digits, '.', '_', '-' and '/'",
                        url);
     if (region[strspn(region, WORD)] || strlen(region) > 64)
-        return because(why, "\"%.100s\" is not a valid region; check AWS_REGION", region);
+        return why_set(why, "\"%.100s\" is not a valid region; check AWS_REGION", region);
     snprintf(s->signing, sizeof s->signing, "aws:amz:%s:s3", region);
     if (!server) {
         /* Amazon's certificates do not cover a host name that has a bucket with dots. */
@@ -384,7 +384,7 @@ static int take_location(struct s3 *s, const char *url, struct why *why)
     }
     int len = (int)strnlen(server, 512);
     if ((strncmp(server, "http://", 7) != 0 && strncmp(server, "https://", 8) != 0) || server[len])
-        return because(why, "AWS_ENDPOINT_URL must be like https://HOST[:PORT], not \"%.100s\"",
+        return why_set(why, "AWS_ENDPOINT_URL must be like https://HOST[:PORT], not \"%.100s\"",
                        server);
     snprintf(s->bucket_url, sizeof s->bucket_url, "%.*s/%.*s/", len - (server[len - 1] == '/'),
              server, n, bucket);
@@ -398,19 +398,19 @@ static int take_credentials(struct s3 *s, struct why *why)
     s->secret_key = variable_or("AWS_SECRET_ACCESS_KEY", NULL);
     s->ca_bundle = variable_or("AWS_CA_BUNDLE", NULL);
     if (!s->access_key || !s->secret_key)
-        return because(why, "%s needs credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+        return why_set(why, "%s needs credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
                        s->target.name);
     if (token && strpbrk(token, "\r\n"))
-        return because(why, "AWS_SESSION_TOKEN must not contain a line break");
+        return why_set(why, "AWS_SESSION_TOKEN must not contain a line break");
     if (token && asprintf(&s->token_header, "x-amz-security-token: %s", token) < 0)
-        error_out_of_memory();
+        must_fail();
     return 0;
 }
 
 struct target *target_s3_open(const char *url, struct why *why)
 {
     static const struct target_ops ops = {s3_get, s3_put, s3_remove, s3_list, s3_sync, s3_close};
-    struct s3 *s = calloc_must(1, sizeof *s);
+    struct s3 *s = must_calloc(1, sizeof *s);
     s->target.ops = &ops;
     TEXT_SET(s->target.name, url);
     pthread_mutex_init(&s->lock, NULL);

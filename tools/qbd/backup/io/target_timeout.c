@@ -10,6 +10,7 @@
 #include <time.h>
 
 #include "base/io/error.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "tools/qbd/backup/io/task.h"
 
@@ -57,7 +58,7 @@ static void guard_release(struct target *t)
 
 static struct call *call_new(struct target *t, const char *key, struct call arguments)
 {
-    struct call *c = realloc_must(NULL, sizeof *c);
+    struct call *c = must_realloc(NULL, sizeof *c);
     *c = arguments;
     c->guard = container_of(t, struct guard, target);
     c->guard->references++;
@@ -127,7 +128,7 @@ static bool ends_within_a_tick(pthread_t thread)
 static int timed_out(struct guard *g, struct why *why)
 {
     g->hangs = true;
-    because(why, "%s has not answered for %u s; check its file system and its server",
+    why_set(why, "%s has not answered for %u s; check its file system and its server",
             g->target.name, g->timeout_ms / 1000);
     return -ETIMEDOUT;
 }
@@ -140,7 +141,7 @@ static int wait_for_call(struct call *c, struct why *why)
     int err = -pthread_create(&thread, NULL, run_call, c);
     if (err) {
         c->references--;
-        because(why, "cannot start a thread: %s", error_text_thread(err));
+        why_set(why, "cannot start a thread: %s", error_text_thread(err));
         return err;
     }
     while (!err && !ends_within_a_tick(thread)) {
@@ -185,7 +186,7 @@ static int guard_get(struct target *t, const char *key, struct blob *ret, struct
 static int guard_put(struct target *t, const char *key, const struct blob *data, enum put_mode mode,
                      struct why *why)
 {
-    struct blob copy = {realloc_must(NULL, data->len + 1), data->len};
+    struct blob copy = {must_realloc(NULL, data->len + 1), data->len};
     if (data->len > 0)
         memcpy(copy.p, data->p, data->len);
     return perform(call_new(t, key, (struct call){.kind = CALL_PUT, .data = copy, .mode = mode}),
@@ -213,7 +214,7 @@ struct target *target_with_timeout(struct target *inner, unsigned timeout_ms)
 {
     static const struct target_ops ops = {guard_get,  guard_put,  guard_remove,
                                           guard_list, guard_sync, guard_release};
-    struct guard *g = realloc_must(NULL, sizeof *g);
+    struct guard *g = must_realloc(NULL, sizeof *g);
     *g =
         (struct guard){.target = *inner, .inner = inner, .timeout_ms = timeout_ms, .references = 1};
     g->target.ops = &ops;

@@ -49,7 +49,7 @@ void task_begin(enum progress_style style, uint64_t rate_bytes_per_s)
         if (sigaction(signals[i], NULL, &old) == 0 && old.sa_handler != SIG_IGN)
             sigaction(signals[i], &action, NULL);
     progress.style = style;
-    progress.json_line_ms = now_ms();
+    progress.json_line_ms = clock_now_ms();
     pace.bytes_per_s = rate_bytes_per_s;
 }
 
@@ -61,7 +61,7 @@ void task_end(void)
 
 int task_check(struct why *why)
 {
-    return is_interrupted || has_failed ? because(why, "interrupted") : 0;
+    return is_interrupted || has_failed ? why_set(why, "interrupted") : 0;
 }
 
 void task_ignore_signal(bool on)
@@ -71,17 +71,17 @@ void task_ignore_signal(bool on)
 
 int task_sleep(uint64_t ms, struct why *why)
 {
-    for (uint64_t now = now_ms(), until = now + ms; now < until; now = now_ms()) {
+    for (uint64_t now = clock_now_ms(), until = now + ms; now < until; now = clock_now_ms()) {
         if (task_check(why) < 0)
             return -1;
-        sleep_ms((unsigned)min_u64(until - now, CHECK_MS));
+        clock_sleep_ms((unsigned)min_u64(until - now, CHECK_MS));
     }
     return task_check(why);
 }
 
 int task_retry_after(uint64_t ms, uint64_t began_ms, const char *reason, struct why *why)
 {
-    uint64_t next_ms = progress.next_notice_ms, now = now_ms();
+    uint64_t next_ms = progress.next_notice_ms, now = clock_now_ms();
     if (progress.style != PROGRESS_NONE && now >= max_u64(began_ms + METER_LINE_MS, next_ms) &&
         atomic_compare_exchange_strong(&progress.next_notice_ms, &next_ms, now + NOTICE_MS))
         fprintf(stderr, "%swaiting: %-*s\n", isatty(STDERR_FILENO) ? "\r" : "",
@@ -93,12 +93,12 @@ int task_pace(uint64_t bytes, struct why *why)
 {
     if (!pace.bytes_per_s)
         return task_check(why);
-    uint64_t now_us = now_ms() * 1000;
+    uint64_t now_us = clock_now_ms() * 1000;
     pthread_mutex_lock(&pace.lock);
     pace.next_us = max_u64(pace.next_us, now_us) + bytes * 1000000 / pace.bytes_per_s;
     uint64_t until_ms = pace.next_us / 1000;
     pthread_mutex_unlock(&pace.lock);
-    for (uint64_t now; (now = now_ms()) < until_ms; task_advance(0))
+    for (uint64_t now; (now = clock_now_ms()) < until_ms; task_advance(0))
         if (task_sleep(min_u64(until_ms - now, CHECK_MS), why) < 0)
             return -1;
     return task_check(why);
@@ -111,13 +111,13 @@ void task_expect(const char *verb, uint64_t total_bytes)
     progress.verb = verb;
     progress.total_bytes = total_bytes;
     progress.done_bytes = 0;
-    progress.began_ms = now_ms();
+    progress.began_ms = clock_now_ms();
     progress.meter = (struct meter){stderr, .interval_ms = METER_LINE_MS};
 }
 
 void task_advance(uint64_t bytes)
 {
-    uint64_t last_ms = progress.json_line_ms, now = now_ms();
+    uint64_t last_ms = progress.json_line_ms, now = clock_now_ms();
     progress.done_bytes += bytes;
     if (progress.style == PROGRESS_JSON && now >= last_ms + JSON_LINE_MS &&
         atomic_compare_exchange_strong(&progress.json_line_ms, &last_ms, now))
@@ -166,7 +166,7 @@ int task_run(uint64_t n, task_step *step, void *user, struct why *why)
            (err = pthread_create(&threads[started], NULL, work, &r)) == 0)
         started++;
     if (err && started == 0)
-        return because(why, "cannot start a thread: %s", error_text_thread(-err));
+        return why_set(why, "cannot start a thread: %s", error_text_thread(-err));
     while (started > 0) {
         struct timespec until;
         clock_gettime(CLOCK_REALTIME, &until);

@@ -4,7 +4,7 @@
 #ifndef QBD_TOOLS_QBD_BACKUP_IO_TASK_H
 #define QBD_TOOLS_QBD_BACKUP_IO_TASK_H
 
-#include "tools/qbd/common/cli.h"
+#include "tools/qbd/common/command.h"
 
 #define TASK_THREADS 8u
 

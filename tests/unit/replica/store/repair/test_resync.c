@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The beginning and the completion of a resync, and whole resyncs with a crash at every event
  * (docs/internals/resync.md). test_resync_blocks.c tests deltas and rounds. */
+#include "base/util/must.h"
 #include "tests/lib/store/resync_harness.h"
 
 #include <errno.h>
@@ -315,7 +316,7 @@ TEST(invalid_positions_and_listings_are_refused)
     assert_int_equal(check((struct store_resync_start){.to.slot = 7, .keep_log = true}), -EINVAL);
 
     uint32_t n = (uint32_t)t_stats(target).regions_max;
-    struct listed_region *many = calloc_must(n, sizeof *many);
+    struct listed_region *many = must_calloc(n, sizeof *many);
     struct store_resync_start start = {.to.slot = 7, .listing = many, .n = n};
     for (unsigned i = 0; i < n; i++)
         many[i] = (struct listed_region){.region = i, .present = {1}, .changed_at = 7};

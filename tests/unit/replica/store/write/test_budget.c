@@ -152,9 +152,9 @@ static void take_snapshot(struct group *g, uint64_t slot)
 TEST(trims_beside_snapshots_leave_space_for_overwrites)
 {
     take_snapshot(groups_find(&groups, 1), 1);
-    leave(eighths(3) + zeroing_charge(0, 1));
+    leave(eighths(3) + entry_zeroing_charge(0, 1));
     assert_true(admits(ENTRY(ENTRY_TRIM, 0, 1)));
-    leave(eighths(3) + zeroing_charge(0, 1) - 1);
+    leave(eighths(3) + entry_zeroing_charge(0, 1) - 1);
     assert_false(admits(ENTRY(ENTRY_TRIM, 0, 1)));
 }
 

@@ -3,7 +3,7 @@
  * Helpers that all subcommands of qbd share. Tools are ordinary blocking programs that read the
  * clock and the disk directly.
  */
-#include "tools/qbd/common/cli.h"
+#include "tools/qbd/common/command.h"
 
 #include <dirent.h>
 #include <errno.h>
@@ -13,7 +13,7 @@
 #include <sys/random.h>
 #include <unistd.h>
 
-#include "base/io/error.h"
+#include "base/util/must.h"
 
 int command_end(const char *name, int err, const struct why *why)
 {
@@ -22,7 +22,7 @@ int command_end(const char *name, int err, const struct why *why)
     return err ? 1 : 0;
 }
 
-void random_uuid(struct uuid *ret)
+void command_random_uuid(struct uuid *ret)
 {
     size_t got = 0;
     while (got < sizeof ret->b) {
@@ -52,7 +52,7 @@ static int remove_at(int parent, const char *name)
         return -errno;
     DIR *dir = fdopendir(fd);
     if (!dir)
-        error_out_of_memory();
+        must_fail();
     for (const struct dirent *e; !err && (e = readdir(dir));)
         if (strcmp(e->d_name, ".") != 0 && strcmp(e->d_name, "..") != 0)
             err = remove_at(fd, e->d_name);
@@ -60,7 +60,7 @@ static int remove_at(int parent, const char *name)
     return !err && unlinkat(parent, name, AT_REMOVEDIR) < 0 ? -errno : err;
 }
 
-int file_remove_tree(const char *path)
+int command_remove_tree(const char *path)
 {
     return remove_at(AT_FDCWD, path);
 }
@@ -69,10 +69,10 @@ int command_confirm(const char *text, struct why *why)
 {
     char answer[16];
     if (!isatty(STDIN_FILENO))
-        return because(why, "this %s; add --yes to confirm; nothing was changed", text);
+        return why_set(why, "this %s; add --yes to confirm; nothing was changed", text);
     fprintf(stderr, "This %s. Continue? [y/N] ", text);
     if (fgets(answer, sizeof answer, stdin) &&
         (strcasecmp(answer, "y\n") == 0 || strcasecmp(answer, "yes\n") == 0))
         return 0;
-    return because(why, "not confirmed; nothing was changed");
+    return why_set(why, "not confirmed; nothing was changed");
 }

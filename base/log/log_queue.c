@@ -5,7 +5,7 @@
  *
  * The lock is never held during a write. A full queue drops its oldest lines, so the last error
  * before an exit is always in the queue. */
-#include "base/util/log_queue.h"
+#include "base/log/log_queue.h"
 
 #include <errno.h>
 #include <poll.h>
@@ -14,7 +14,7 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "base/util/log.h"
+#include "base/log/log.h"
 #include "base/util/thread.h"
 
 static struct {

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The process's log. Each line is one write(2), so that the lines of several daemons do not mix on
  * one terminal or file. The log has process-wide state because a process has only one stderr. */
-#include "base/util/log.h"
+#include "base/log/log.h"
 
 #include <errno.h>
 #include <signal.h>
@@ -10,7 +10,7 @@
 #include <stdlib.h>
 #include <time.h>
 
-#include "base/util/log_queue.h"
+#include "base/log/log_queue.h"
 #include "base/util/utf8.h"
 
 static struct {
@@ -140,49 +140,5 @@ int log_start_writer(void)
     atexit(log_flush);
     for (unsigned i = 0; i < ARRAY_LEN(crashes); i++)
         flush_on_crash(crashes[i]);
-    return 0;
-}
-
-char *uuid_format(const struct uuid *u, char buf[37])
-{
-    static const char hex[] = "0123456789abcdef";
-    char *to = buf;
-    for (unsigned i = 0; i < sizeof u->b; i++) {
-        if (i == 4 || i == 6 || i == 8 || i == 10)
-            *to++ = '-';
-        *to++ = hex[u->b[i] >> 4];
-        *to++ = hex[u->b[i] & 15];
-    }
-    *to = '\0';
-    return buf;
-}
-
-static int hex_digit(char c)
-{
-    if (c >= '0' && c <= '9')
-        return c - '0';
-    if (c >= 'a' && c <= 'f')
-        return c - 'a' + 10;
-    if (c >= 'A' && c <= 'F')
-        return c - 'A' + 10;
-    return -1;
-}
-
-int uuid_parse(const char *s, struct uuid *ret)
-{
-    struct uuid u;
-    for (unsigned i = 0; i < sizeof u.b; i++) {
-        if ((i == 4 || i == 6 || i == 8 || i == 10) && *s++ != '-')
-            return -EINVAL;
-        int high = hex_digit(s[0]);
-        int low = high < 0 ? -1 : hex_digit(s[1]);
-        if (low < 0)
-            return -EINVAL;
-        u.b[i] = (uint8_t)(high << 4 | low);
-        s += 2;
-    }
-    if (*s)
-        return -EINVAL;
-    *ret = u;
     return 0;
 }

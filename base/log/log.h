@@ -2,8 +2,8 @@
 /* Logging to stderr, in the format "2026-01-31T12:00:00.123Z name level: text". If JOURNAL_STREAM
  * is set, lines have the <N> level prefix of systemd's journal instead. Only daemons and tools log.
  * Library code returns the information for them to log. */
-#ifndef QBD_BASE_UTIL_LOG_H
-#define QBD_BASE_UTIL_LOG_H
+#ifndef QBD_BASE_LOG_LOG_H
+#define QBD_BASE_LOG_LOG_H
 
 #include "base/util/types.h"
 
@@ -33,10 +33,5 @@ uint64_t log_dropped_lines(void);
 #define log_warning(...) log_write(LOG_WARNING, __VA_ARGS__)
 #define log_info(...) log_write(LOG_INFO, __VA_ARGS__)
 #define log_debug(...) log_write(LOG_DEBUG, __VA_ARGS__)
-
-/* Formats a UUID as 8-4-4-4-12 lower-case hex digits with a final NUL. Returns buf. */
-char *uuid_format(const struct uuid *u, char buf[37]);
-/* Parses the format of uuid_format(), in upper or lower case. Returns 0 or -EINVAL. */
-MUST_USE int uuid_parse(const char *s, struct uuid *ret);
 
 #endif

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Helpers that all subcommands of qbd share: error reporting, the clock and file operations. */
-#ifndef QBD_TOOLS_QBD_COMMON_CLI_H
-#define QBD_TOOLS_QBD_COMMON_CLI_H
+#ifndef QBD_TOOLS_QBD_COMMON_COMMAND_H
+#define QBD_TOOLS_QBD_COMMON_COMMAND_H
 
 #include "base/process/options.h"
 #include "base/util/file.h"
@@ -20,12 +20,12 @@ int command_end(const char *name, int err, const struct why *why);
 /* Asks on a terminal whether to continue, and fails without one. `text` follows the word "This". */
 MUST_USE int command_confirm(const char *text, struct why *why);
 
-uint64_t now_ms(void); /* CLOCK_MONOTONIC */
-void sleep_ms(unsigned ms);
-void random_uuid(struct uuid *ret);
+uint64_t clock_now_ms(void); /* CLOCK_MONOTONIC */
+void clock_sleep_ms(unsigned ms);
+void command_random_uuid(struct uuid *ret);
 
 /* Removes `path` recursively. A missing path is not an error. Returns 0 or -errno. */
-MUST_USE int file_remove_tree(const char *path);
+MUST_USE int command_remove_tree(const char *path);
 
 /* The commands. argv[0] is the name for messages. Each returns its exit status. */
 int command_attach(int argc, char **argv);

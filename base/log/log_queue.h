@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The bounded queue between the threads that log and the one thread that writes to stderr. Only
  * log.c uses it. */
-#ifndef QBD_BASE_UTIL_LOG_QUEUE_H
-#define QBD_BASE_UTIL_LOG_QUEUE_H
+#ifndef QBD_BASE_LOG_LOG_QUEUE_H
+#define QBD_BASE_LOG_LOG_QUEUE_H
 
 #include "base/util/types.h"
 
