@@ -121,14 +121,19 @@ TEST(a_new_copy_takes_blocks_from_the_witness)
     assert_true(can_read("d4"));
 }
 
+static void hang_writes_of_d3(void)
+{
+    for (struct sim_disk *f = NULL; (f = sim_dir_next(daemon_named("d3")->machine->dir, f));)
+        sim_disk_timing(f)->write_ns = (struct sim_range){3600 * NS_PER_S, 3600 * NS_PER_S};
+}
+
 /* A disk that hangs on writes still answers, but never reaches the slot that the resync needs. */
 TEST(healing_ends_beside_a_source_that_hangs_on_writes)
 {
     write_blocks();
     wrap_logs();
     pass_s(10);
-    for (struct sim_disk *f = NULL; (f = sim_dir_next(daemon_named("d3")->machine->dir, f));)
-        sim_disk_timing(f)->write_ns = (struct sim_range){3600 * NS_PER_S, 3600 * NS_PER_S};
+    hang_writes_of_d3();
     assert_int_equal(write_bytes(SIM_MIB / 2, BLOCK_SIZE), 0);
     damage("d1", ALL_BLOCKS);
     damage("d2", ALL_BLOCKS);
@@ -136,6 +141,18 @@ TEST(healing_ends_beside_a_source_that_hangs_on_writes)
     ask("PATCH /v1/settings {'heal-after':'5s'}");
     pass_s(180);
     assert_true(acceptor_is_voter(peek_acceptor(daemon_named("d4")->machine, db)));
+}
+
+/* The disk still reports its former members, and cannot drop them. */
+TEST(the_drain_of_a_hung_disk_ends)
+{
+    write_blocks();
+    add_disk("h4", RIG_DISK_BYTES);
+    hang_writes_of_d3();
+    ask("PATCH /v1/settings {'heal-after':'5s'}");
+    ask("POST /v1/disks/d3/drain");
+    pass_s(180);
+    assert_true(json_is_true(json_object_get(ask("POST /v1/disks/d3/drain"), "done")));
 }
 
 TEST(a_member_that_an_earlier_leader_has_dropped_is_no_orphan)

@@ -11,9 +11,9 @@
 #include "base/process/child.h"
 #include "base/util/why.h"
 
-#define SANDBOX_FILE "/proc/self/fd/4"   /* The program's path for the file. */
-#define SANDBOX_FAILED CHILD_NOT_STARTED /* The exit status if the program could not be started. \
-                                          */
+#define SANDBOX_FILE "/proc/self/fd/4" /* The program's path for the file. */
+/* The exit status if the program could not be started. */
+#define SANDBOX_FAILED CHILD_NOT_STARTED
 
 /* The caller keeps its descriptors. */
 struct sandbox {

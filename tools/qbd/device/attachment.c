@@ -286,6 +286,7 @@ int attachment_lock(const struct cluster_handle *c, struct why *why)
     struct host_frontend f;
     if (frontend_find(c, &f, why) < 0)
         return -1;
+    file_close(&f.short_fd);
     /* The directory is private, because a token gives access to a volume. */
     if (mkdir(path.s, 0700) == 0 ? file_sync_dir(c->host_dir) < 0 : errno != EEXIST)
         return why_set(why, "cannot create %s: %s", path.s, strerror(errno));
@@ -549,8 +550,10 @@ int attachment_close_socket(const struct cluster_handle *c, struct attachment *a
     bool was_open = a->socket[0];
     a->socket[0] = '\0';
     /* A removal needs no free space, and qbd detach can also end an attachment without a record. */
-    if (frontend_find(c, &f, why) < 0 ||
-        (was_open && attachment_save(c, a, why) < 0 && remove_record(c, a, why) < 0))
+    if (frontend_find(c, &f, why) < 0)
+        return -1;
+    FILE_FD short_fd __attribute__((unused)) = f.short_fd;
+    if (was_open && attachment_save(c, a, why) < 0 && remove_record(c, a, why) < 0)
         return -1;
     if (attachment_sync(&f, a, &state, why) == 0 || state.is_down)
         return 0;
