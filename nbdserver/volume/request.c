@@ -244,12 +244,18 @@ static uint64_t time_limit_ns(const struct volume *v, const struct export_reques
     return r->fail_after_ns ? r->fail_after_ns : v->options.fail_after_ns;
 }
 
-/* Replicas may still answer while their disks hang. Then no new write is chosen. */
+/* Replicas may still answer while their disks hang. Then no read or write completes. */
 static bool group_is_stalled(const struct volume *v, struct export_request *r, uint64_t now)
 {
     const struct group_session *g = request_awaited_group(v, r);
     if (!session_has_majority(g) || !session_may(g, SESSION_READ))
         return true;
+    list_for_each(p, &request_state(r)->ops) {
+        const struct volume_op *op = container_of(p, struct volume_op, of_request);
+        const struct group_read *read = volume_read_awaited(&op->read);
+        if (read && group_read_silence_ns(read, now) >= time_limit_ns(v, r))
+            return true;
+    }
     bool has_entries =
         !list_empty(&g->writes.inflight) ||
         (g->index > 0 && (g->proposer->has_uncommitted || v->lead->proposer->has_uncommitted));

@@ -167,6 +167,14 @@ bool group_read_is_stalled(const struct group_read *r)
     return r->active && r->retry_delay_ns != 0;
 }
 
+uint64_t group_read_silence_ns(const struct group_read *r, uint64_t now)
+{
+    uint64_t sent_ns = now;
+    for (uint32_t i = 0; i < r->n_attempts; i++)
+        sent_ns = min_u64(sent_ns, r->attempt[i]->sent_ns);
+    return now - min_u64(now, max_u64(sent_ns, r->engine->answered_ns));
+}
+
 static void read_detach_all(struct group_read *r)
 {
     while (r->n_attempts > 0)

@@ -177,6 +177,8 @@ void group_read_begin(struct read_engine *e, struct group_read *r, struct read_q
                       void (*done)(struct group_read *, int));
 /* Returns true if the read goes on after it has tried all usable replicas. */
 bool group_read_is_stalled(const struct group_read *r);
+/* Returns how long the read has been in flight without a good answer to any read of its group. */
+uint64_t group_read_silence_ns(const struct group_read *r, uint64_t now);
 /* `done` is not called, and late answers are dropped. Accepts a read that is zeroed or done. */
 void group_read_cancel(struct group_read *r);
 

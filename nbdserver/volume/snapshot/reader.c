@@ -27,6 +27,8 @@
 #define SILENT_GAPS 4u
 #define AVOID_NS NS_PER_S /* After a failure, other members are preferred for this long. */
 #define LEAD_CHECK_ROUNDS 16u
+/* The check discards the attempts in flight, so with those its interval exceeds their timeout. */
+#define LEAD_CHECK_SLOW_ROUNDS (ATTEMPT_TIMEOUT_NS / READ_RETRY_MAX_NS + LEAD_CHECK_ROUNDS)
 #define LOOKUP_INTERVAL_NS (500 * NS_PER_MS)
 
 struct voter {
@@ -350,6 +352,7 @@ static void on_timer(struct timer *t)
     struct snapshot_reader *r = read->layer;
     uint64_t now = now_of(r);
     uint64_t limit_ns = read->fail_after_ns ? read->fail_after_ns : r->options.fail_after_ns;
+    uint64_t check_rounds = read->part.n_attempts > 0 ? LEAD_CHECK_SLOW_ROUNDS : LEAD_CHECK_ROUNDS;
     if (read->ask == 0) {
         read_end(read, 0);
     } else if (read->n_rounds > 1 && r->volume_is_gone) {
@@ -357,7 +360,7 @@ static void on_timer(struct timer *t)
     } else if (limit_ns != 0 && now - read->began_ns >= limit_ns) {
         complain(r, "no replica has answered a read within --fail-after; see qbd status");
         read_end(read, EIO);
-    } else if (read->source->index > 0 && read->n_rounds % LEAD_CHECK_ROUNDS == 0) {
+    } else if (read->source->index > 0 && read->n_rounds % check_rounds == 0) {
         /* The group may be missing because the volume was deleted. Only the lead group can tell. */
         read->source = &r->lead;
         read->ask = MSG_TABLE;

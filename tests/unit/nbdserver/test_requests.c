@@ -247,3 +247,32 @@ TEST(a_damaged_block_waits_for_the_replica_that_is_away)
     start("d3");
     assert_int_equal(result_of(read), 0);
 }
+
+TEST(a_read_obeys_its_time_limit_while_all_disks_hang)
+{
+    struct nbd_client *c = enter("fe1", "db+fail-after=3"), *patient = enter("fe1", "db");
+    fill(c, 0, BLOCK_SIZE, 1);
+    hold(ALL_DISKS, "fe1", MSG_DATA); /* The replicas still renew the leases. */
+    struct request *waiting = send_request(patient, NBD_CMD_READ, 0, BLOCK_SIZE);
+    struct request *read = send_request(c, NBD_CMD_READ, 0, BLOCK_SIZE);
+    assert_int_equal(result_of(read), NBD_EIO);
+    assert_in_range(read->took_ns, 3 * NS_PER_S, 4 * NS_PER_S);
+    release_messages();
+    assert_int_equal(result_of(waiting), 0);
+}
+
+/* A reader that discarded each request before its answer came would never finish. */
+TEST(a_snapshot_read_takes_a_slow_answer_of_a_secondary_group, WITH(rig_setup_wide, rig_teardown))
+{
+    static uint8_t block[BLOCK_SIZE];
+    ask("POST /v1/volumes/%" PRIu64 "/snapshots {'name':'s'}", db);
+    connect_reader("fe2", "db@s");
+    hold(ALL_DISKS, "fe2", MSG_DATA);
+    assert_int_equal(transfer(NBD_CMD_READ, 3 * MIB, block, sizeof block, 1), -1);
+    drop("fe2", ALL_DISKS, MSG_READ); /* Only the first requests are answered. */
+    pass_s(3);
+    release_messages();
+    drop("fe2", ALL_DISKS, MSG_READ);
+    assert_int_equal(await_reply(1), 0);
+    release_messages();
+}
