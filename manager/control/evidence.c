@@ -111,7 +111,6 @@ struct uuid evidence_orphan_id(const struct inventory_member *m)
 void evidence_waive(struct managed_group *g, const struct inventory_member *m)
 {
     assert(evidence_obstacle(g, m));
-    assert(evidence_obstacle(g, m));
     g->evidence->waived |= mask_of(g->evidence, m);
     group_wake(g, 0);
 }
