@@ -4,6 +4,7 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <linux/close_range.h>
 #include <signal.h>
 #include <sys/prctl.h>
 #include <sys/wait.h>
@@ -43,6 +44,11 @@ static void take_descriptors(struct child_setup *s)
     for (int i = 0; i < s->n_fds; i++)
         if (dup2(s->fd[i], i) < 0)
             child_fail("copy", "a descriptor");
+    if (s->keeps_others_until_exec) {
+        if (close_range((unsigned)end, ~0u, CLOSE_RANGE_CLOEXEC) < 0)
+            child_fail("close", "inherited descriptors");
+        return;
+    }
     if (report_fd >= 0)
         report_fd = dup3(report_fd, end++, O_CLOEXEC);
     closefrom(end);

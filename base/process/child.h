@@ -19,6 +19,8 @@
 struct child_setup {
     int fd[5]; /* fd[i] becomes the child's descriptor i. The parent keeps its own. */
     int n_fds;
+    /* The other descriptors, and thus the parent's locks, stay open until the child's exec. */
+    bool keeps_others_until_exec;
     /* The child gets this signal when the calling thread ends for any reason. 0 selects none. */
     int death_signal;
     int *ret_report; /* If it is not NULL, it receives a descriptor for child_has_failed(). */

@@ -79,7 +79,8 @@ struct process process_find(const char *pid_file)
 
 /*
  * Runs in the child before exec. The child writes its own pid file, because the parent may die at
- * any moment. It overwrites the file of the previous run in place, which also works on a full disk.
+ * any moment. It still shares the parent's lock, so the next command cannot miss this daemon.
+ * It overwrites the file of the previous run in place, which also works on a full disk.
  */
 static void write_pid_file(const char *path)
 {
@@ -119,6 +120,7 @@ pid_t process_start(const struct process_start *s, struct why *why)
     int report = -1, log = open(s->log, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0644);
     struct child_setup setup = {{CHILD_DEV_NULL, s->discard_stdout ? CHILD_DEV_NULL : log, log},
                                 .n_fds = 3,
+                                .keeps_others_until_exec = true,
                                 .death_signal = s->dies_with_us ? SIGTERM : 0,
                                 .ret_report = &report};
     if (log < 0)
