@@ -7,7 +7,7 @@ import re
 
 HERE = pathlib.Path(__file__).resolve().parent
 SOURCE = HERE.parent.parent
-KEYS = ("bug", "rule", "simulator", "managed", "unit tests")
+KEYS = ("bug", "rule", "simulator", "managed", "unit tests", "case")
 
 STRING = r'"(?:\\.|[^"\\])*"'
 TOKEN = re.compile(
