@@ -7,6 +7,9 @@
 /* Beside each other, a writer and a stream must keep this much of their rates. */
 #define WRITER_KEEPS_PERCENT 5u
 #define STREAM_KEEPS_PERCENT 40u
+/* A small request overtakes the queued blocks of a stream, so it has at most this much of the
+ * stream's latency. */
+#define LIGHT_WAITS_PERCENT 33u
 
 /* A phase ends after an amount of work, so that a fast cluster takes no more real time than a slow
  * one. --fault-ms gives it a fixed length instead. */
@@ -81,6 +84,11 @@ void load_play_saturated(struct load *l)
     run_phase(l, 48 * MIB);
     for (unsigned i = 0; i <= n_streams; i++)
         report(&l->volume[i], "together");
+    for (const struct load_volume *v = &l->volume[n_streams]; v < l->volume + l->n_volumes; v++) {
+        unsigned wait = percent(v->tally.latency_max_ns, l->volume[0].tally.latency_max_ns);
+        if (wait > LIGHT_WAITS_PERCENT)
+            load_fail(l, "a small request of %s takes %u %% of a stream's latency", v->name, wait);
+    }
 }
 
 /* Each pattern has at least 5 MiB of cost in flight, so that it always has requests waiting. */

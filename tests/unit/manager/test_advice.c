@@ -180,6 +180,7 @@ TEST(the_pin_of_a_lost_clone_is_deleted)
     pass_s(10);
     ask_manager("m1", "POST /v1/catalog {'rebuild':true,'force':true}");
     start(others);
+    pass_s(30); /* The clone may be on a disk that is away, so only the operator removes its pin. */
     expect_problem("orphan_pins", "", "`qbd orphan delete ID`");
     ask("DELETE /v1/orphans/%" PRIu64, id_of(json_array_get(ask("GET /v1/orphans"), 0)));
     expect_healthy();

@@ -67,11 +67,8 @@ static bool refuses_removal_of_d3(void)
     return strstr(json_text_or(error, "message", ""), "may have blocks of volume db") != NULL;
 }
 
-/* Only d3 has the blocks intact, and d4 replaces it during its absence. */
-static void replace_the_intact_copy(void)
+static void damage_copies_and_replace_d3(void)
 {
-    write_blocks();
-    power_off("d3");
     damage("d1", ALL_BLOCKS);
     damage("d2", ALL_BLOCKS);
     wrap_logs();
@@ -79,6 +76,14 @@ static void replace_the_intact_copy(void)
     ask("PATCH /v1/settings {'heal-after':'5s'}");
     pass_s(90);
     assert_true(acceptor_is_voter(peek_acceptor(daemon_named("d4")->machine, db)));
+}
+
+/* Only d3 has the blocks intact, and d4 replaces it during its absence. */
+static void replace_the_intact_copy(void)
+{
+    write_blocks();
+    power_off("d3");
+    damage_copies_and_replace_d3();
 }
 
 TEST(a_resync_keeps_blocks_that_its_sources_cannot_read)
@@ -215,6 +220,19 @@ TEST(blocks_that_the_former_member_lacks_too_do_not_keep_it)
     expect_problem("blocks_missing", "d4", "Overwrite them");
 }
 
+TEST(a_former_member_that_has_missed_a_write_repairs_nothing)
+{
+    connect_client("fe1", "db");
+    write_data(0, N_BLOCKS * BLOCK_SIZE);
+    pass_s(10);
+    power_off("d3");
+    write_blocks();
+    damage_copies_and_replace_d3();
+    start("d3");
+    pass_s(30);
+    assert_false(can_read("d4"));
+}
+
 TEST(the_only_remaining_copy_is_repaired_first)
 {
     static const char *const disks[] = {"d1", "d2", "d3"};
@@ -249,6 +267,42 @@ static void keep_only_d1(uint64_t volume)
     ask("PATCH /v1/disks/d2 {'class':'witness'}");
     ask("PATCH /v1/disks/d3 {'class':'witness'}");
     ask("PATCH /v1/volumes/%" PRIu64 " {'replicas':1}", volume);
+}
+
+TEST(a_block_that_only_a_snapshot_has_is_repaired_first)
+{
+    connect_client("fe1", "db");
+    write_data(0, BLOCK_SIZE);
+    ask("POST /v1/volumes/%" PRIu64 "/snapshots {'name':'s'}", db);
+    copy_model("db", "db@s");
+    pass_s(10);
+    corrupt("d1", 0);
+    write_data(0, BLOCK_SIZE);
+    pass_s(10);
+    keep_only_d1(db);
+    pass_s(30);
+    assert_false(has_member("d2") || has_member("d3"));
+    assert_int_equal(read_copy("d1", "db@s", 0, BLOCK_SIZE), 0);
+}
+
+static bool d1_is_alone(void *unused)
+{
+    return !has_member("d2") && !has_member("d3");
+}
+
+TEST(repairs_are_durable_before_the_former_members_go)
+{
+    write_blocks();
+    pass_s(60);
+    damage("d1", ALL_BLOCKS);
+    struct sim_disk *meta = sim_dir_find(daemon_named("d1")->machine->dir, "meta");
+    sim_disk_timing(meta)->write_ns = (struct sim_range){2 * NS_PER_S, 2 * NS_PER_S};
+    keep_only_d1(db);
+    assert_true(sim_run_until(cluster->world, d1_is_alone, NULL, 120 * NS_PER_S));
+    power_off("d1");
+    start("d1");
+    pass_s(30);
+    assert_true(can_read("d1"));
 }
 
 /* d3 catches up after d4 has replaced it. d4 lacks these writes, and is the only copy that answers.

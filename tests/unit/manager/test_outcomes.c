@@ -128,6 +128,28 @@ TEST(a_leader_ends_the_command_that_it_has_given_up)
     expect_data_up_to(8);
 }
 
+/* ---- a clone that is never finished ---- */
+
+TEST(a_failed_clone_releases_its_snapshot)
+{
+    static bool done;
+    write_each_mib();
+    add_disk("h3", 16 * RIG_DISK_BYTES); /* The clone goes to this large, empty disk. */
+    pass_s(10);
+    ask("%s", about_db("POST", "/snapshots {'name':'s'}"));
+    json_t *request = json_sprintf("POST /v1/volumes {'name':'c','replicas':1,"
+                                   "'from':{'volume_id':'%" PRIu64 "','snapshot':'s'}}",
+                                   db);
+    const unsigned *n_prepares = drop(NULL, "d4", MSG_PREPARE);
+    router_submit(daemon_named("m1")->frontend->manager,
+                  parse_request(json_string_value(request), &done));
+    await_message(n_prepares); /* The origin has the pin, and the clone is about to become live. */
+    power_off("d4 m1");
+    ask("DELETE /v1/disks/d4?force");
+    pass_s(60);
+    ask("%s", about_db("DELETE", "/snapshots/s"));
+}
+
 /* ---- a shrink with a part that is away ---- */
 
 /* The last 4 MiB of db have their majority on d4 and d5, which have nothing else. */

@@ -80,6 +80,17 @@ TEST(admitting_a_host_fences_no_other)
     assert_true(is_valid(token));
 }
 
+TEST(a_host_that_leaves_the_list_loses_its_token_for_good)
+{
+    set_clients("'h1','h2'");
+    uint64_t stays = attach("'host':'h1','shared':true");
+    uint64_t leaves = attach("'host':'h2','shared':true");
+    set_clients("'h1'");
+    set_clients("'h1','h2'");
+    assert_true(is_valid(stays));
+    assert_false(is_valid(leaves));
+}
+
 TEST(a_clone_gets_the_list_but_no_token)
 {
     set_clients("'app'");

@@ -494,6 +494,20 @@ TEST(reads_wait_for_what_was_chosen_or_are_sent_elsewhere)
     rr_free(rr);
 }
 
+/* With a later position, a resync would skip the entries that the source has not applied yet. */
+TEST(a_listing_names_the_applied_position)
+{
+    struct rr *rr = rr_begin(8);
+    struct rr_probe *p = written(rr), *peer = rr_greet(rr, ROLE_REPLICA);
+    sim_disk_timing(rr->wal)->write_ns = (struct sim_range){50 * NS_PER_MS, 50 * NS_PER_MS};
+    rr_accept(p, 3, rr_entry(rr, 4, 3, 10, 1, 9), 4);
+    rr_run(rr, 10 * NS_PER_MS);
+    assert_int_equal(rr_group(rr)->acceptor.commit, 4);
+    rr_say(peer, (struct msg){.type = MSG_REGIONS, .u.regions.at = {.slot = 3, .e = rr_ballot(3)}});
+    assert_int_equal(rr_take(peer, MSG_REGIONS_REPLY)->m.u.regions_reply.at.slot, 3);
+    rr_free(rr);
+}
+
 /* A lack of memory must not look like damage, or a client could get EIO for intact data. */
 TEST(a_read_that_finds_no_memory_is_sent_elsewhere)
 {

@@ -362,6 +362,32 @@ TEST(flattening_excludes_snapshots_and_waits_for_space)
     rig_free(origin);
 }
 
+TEST(flattening_waits_for_memory)
+{
+    struct rig *origin = rig_attached(24);
+    write_value(origin, 0, VOLUME_BYTES, 1);
+    struct rig *clone = rig_clone(origin);
+    /* A chunk still fits, but its replies and entries would exceed the arena's limit. */
+    struct arena *arena = clone->frontend[0].reactor->arena;
+    struct buf **taken = must_calloc(arena_limit_bytes(arena) / MIB, sizeof(struct buf *));
+    unsigned n_taken = 0;
+    while (arena_used_bytes(arena) + 3 * MIB < arena_limit_bytes(arena))
+        taken[n_taken++] = buf_alloc_must(arena, MIB);
+    uint64_t used_bytes = arena_used_bytes(arena);
+    assert_int_equal(set_rewrite(clone, LABEL_JOB_FLATTEN, 0), 0);
+    sim_run_for(clone->world, NS_PER_S);
+    assert_false(has_no_rewrite(clone));
+    assert_true(arena_used_bytes(arena) < used_bytes + MIB);
+
+    while (n_taken > 0)
+        buf_unref(taken[--n_taken]);
+    await_rewrite(clone);
+    check_value(clone, 0, VOLUME_BYTES, 1);
+    rig_free(clone);
+    rig_free(origin);
+    free(taken);
+}
+
 TEST(retained_entries_of_a_rewrite_keep_only_their_own_blocks)
 {
     struct rig *origin = rig_attached(23);
