@@ -120,6 +120,16 @@ TEST(a_full_witness_refuses_overwrites_only_while_it_is_needed)
     assert_int_equal(proposer_check_credit(&r->p, r->now + LEASE, CREDIT_ORDINARY, 0), 0);
 }
 
+/* The other copy and the witness have space, but the witness would fill up. */
+TEST(the_witness_does_not_stand_in_for_a_full_copy)
+{
+    struct rig *r = *state;
+    assert_int_equal(proposer_check_credit(&r->p, r->now, CREDIT_ORDINARY, 5), 0);
+    accepted_with(r, B, 1, (struct credits){.emergency_blocks = 100, .slot_limit = 1000000});
+    assert_int_equal(proposer_check_credit(&r->p, r->now, CREDIT_ORDINARY, 5), -ENOSPC);
+    assert_int_equal(proposer_check_credit(&r->p, r->now, CREDIT_ORDINARY, 0), 0);
+}
+
 TEST(a_new_copy_limits_the_stable_slot_from_its_proposal_on)
 {
     struct rig *r = *state;
