@@ -253,10 +253,9 @@ def try_routes(parties, own, other, standby):
         for method in methods.split()
         for path in paths.split()
     }
-    text = source("manager/**/*.[ch]") + source("base/rpc/*.h")
-    for name, value in re.findall(r'#define (\w+_PATH) ("/v1/.*")', text):
-        text = text.replace(name, value)
-    require_rows("route", re.findall(r'\{"([A-Z]+)",\s+"?([^",]*)"?,\s+API_', text), rows)
+    table = pathlib.Path(QBD).parents[1].glob("manager/**/route_table.h")
+    routes = re.findall(r'\.method = "(.*?)", \.path = "(.*?)"', next(table).read_text())
+    require_rows("route", routes, rows)
     for party, api in parties.items():
         forwarded = copy.copy(api)
         forwarded.address = Api(standby).address
