@@ -23,7 +23,7 @@ void meter_show(struct meter *m, const char *fmt, ...) PRINTF_LIKE(2, 3);
 void meter_erase(struct meter *m);
 
 struct meter_text {
-    char s[160];
+    char s[192];
 };
 /* Returns a text such as "1 GiB of 4 GiB, 100 MiB/s, 30 s left". UINT64_MAX is an unknown total. */
 struct meter_text meter_text(uint64_t done_bytes, uint64_t total_bytes, uint64_t began_ms);
