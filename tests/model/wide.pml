@@ -80,7 +80,7 @@ byte gi, was, all, ek, ea;
 #define CURRENT (ME.l.version == VIEW.version)
 #define PROPOSES_SNAPSHOT (g > 0 && ZERO.kind[0] == SNAPSHOT && !IS(wait_begins_at_commit))
 #define SKIPS (IS(successor_skips_wait) && VIEW.version == inherited[h])
-#define FOLLOWED (((CURRENT || SKIPS) && !PROPOSES_SNAPSHOT) || IS(writes_never_wait))
+#define MAY_WRITE (((CURRENT || SKIPS) && !PROPOSES_SNAPSHOT) || IS(writes_never_wait))
 #define MAY_FOLLOW (g > 0 && ME.n == 0 && ME.l.version < VIEW.version && USABLE)
 #define EXTRA (ME.l.rows & ~VIEW.rows)
 #define MISSING ((IS(retake_settled) -> VIEW.rows : VIEW.pending) & ROWS_OF(g) & ~ME.l.rows)
@@ -91,7 +91,7 @@ byte gi, was, all, ek, ea;
 #define HAS_WRITES(s) (s.kind[0] == WRITE || s.kind[1] == WRITE)
 #define IS_FENCED (evicting[h] || (ME.drains && !IS(repeat_fenced_write)))
 #define MAY_SLOT(w) (w < W && wr[w % W].state == QUEUED && wr[w % W].at == h * G + g && USABLE && \
-                     FOLLOWED && ME.n < 2 && (HAS_LEASE || IS(slot_without_lease)))
+                     MAY_WRITE && ME.n < 2 && (HAS_LEASE || IS(slot_without_lease)))
 
 inline copy_label(to, from) {
     to.version = from.version; to.rows = from.rows; to.pending = from.pending;
@@ -286,7 +286,7 @@ end:
     /* W13: a rollback to snapshot 0. */
     :: d_step { MAY_ORDER && ALL_OPEN && rollbacks < ROLLBACKS && (VIEW.rows & ~VIEW.pending & 1) ->
         rollbacks++; evict(ROLLBACK) }
-    :: d_step { VIEW.rewrite && USABLE && FOLLOWED && ME.n == 0 && !(copied[h] & BIT(g)) ->
+    :: d_step { VIEW.rewrite && USABLE && MAY_WRITE && ME.n == 0 && !(copied[h] & BIT(g)) ->
         if
         :: IS(rollback_skips_new_group) && !(ME.l.rows & 1) -> copied[h] = copied[h] | BIT(g)
         :: else -> propose(COPY, 0)
