@@ -96,8 +96,8 @@ static void make_methods(void)
 struct tls_stream *tls_stream_new(struct tls *tls, bool server)
 {
     pthread_once(&methods_once, make_methods);
-    struct tls_stream *t =
-        aligned_alloc(BLOCK_SIZE, sizeof *t); /* the buffers need no initialization */
+    struct tls_stream *t = aligned_alloc(_Alignof(struct tls_stream),
+                                         sizeof *t); /* the buffers need no initialization */
     if (!t)
         return NULL;
     memset(t, 0, offsetof(struct tls_stream, in));

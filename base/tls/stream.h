@@ -37,7 +37,8 @@ struct tls_stream {
     uint32_t bio_reads;       /* by OpenSSL, in the current call of tls_stream_read() */
     uint32_t in_at, in_end;   /* the bytes of `in` that OpenSSL has not read yet */
     uint32_t out_at, out_end; /* the bytes of `out` that are not sent yet */
-    _Alignas(BLOCK_SIZE) uint8_t in[TLS_BUFFER_BYTES];
+    /* An alignment to a page would cost each idle connection two more pages. */
+    _Alignas(64) uint8_t in[TLS_BUFFER_BYTES];
     uint8_t out[TLS_BUFFER_BYTES];
 };
 
