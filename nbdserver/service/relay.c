@@ -511,14 +511,17 @@ static void offer_if_cut_off(struct relay *r)
 static bool is_shut_out(struct relay *r, uint64_t now)
 {
     const struct watcher *s = &r->watcher;
-    if (r->own || !volume_holder(r->volume) || list_empty(&r->clients) || watcher_is_up(s) ||
+    uint64_t lease_ns = NS_PER_MS * book_settings(r->book).lease_ms;
+    /* A query without a majority outlasts a lease, so the holder is then unknown for a moment. */
+    if (volume_holder(r->volume))
+        r->held_at_ns = now;
+    if (r->own || now - r->held_at_ns >= lease_ns || list_empty(&r->clients) || watcher_is_up(s) ||
         is_verdict(&s->link))
         r->shut_out_since_ns = 0;
     else if (r->shut_out_since_ns == 0 && s->is_unreachable)
         r->shut_out_since_ns = now;
     /* The lease of a dead holder ends earlier, so a failover involves no further front end. */
-    return r->shut_out_since_ns != 0 &&
-           now - r->shut_out_since_ns >= 2 * NS_PER_MS * book_settings(r->book).lease_ms;
+    return r->shut_out_since_ns != 0 && now - r->shut_out_since_ns >= 2 * lease_ns;
 }
 
 /*

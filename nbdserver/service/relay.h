@@ -37,6 +37,7 @@ struct relay {
     /* The volume was handed over because of this part, which is still out of reach. Otherwise 0. */
     uint32_t lacked_part;
     /* The remaining fields are private. */
+    uint64_t held_at_ns; /* When another front end was last known to hold the volume. */
     bool is_wanted;
     bool closing;
     uint64_t cut_off_since_ns;  /* Since when attachments have waited for the replicas, or 0. */

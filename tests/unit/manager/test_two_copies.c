@@ -192,6 +192,21 @@ TEST(an_idle_volume_is_opened_across_a_broken_cable)
     assert_int_equal(write_bytes(0, SIM_MIB), 0);
 }
 
+/* Each lease that fe2 knows of ends before the next answer tells of its renewal. */
+TEST(a_standby_that_hears_one_voter_gets_past_a_broken_cable)
+{
+    make_d3_the_witness();
+    ask("POST /v1/volumes {'name':'other','size_bytes':4096}");
+    cut("h1", "h2");
+    cut("fe2", "d2");
+    pass_s(30);
+    assert_int_equal(write_bytes(0, SIM_MIB), 0);
+    ask("POST " VOLUME "/snapshots {'name':'s'}", db);
+    connect_client("fe1", "other");
+    attach_client("fe2");
+    assert_int_equal(write_bytes(0, SIM_MIB), 0);
+}
+
 /* No holder tells d2 of the snapshot, and its connection from fe1 never closes. */
 TEST(a_clone_reads_its_base_across_a_broken_cable)
 {
