@@ -9,6 +9,7 @@
 
 struct call {
     struct list link;
+    struct http_queue *queue;
     struct api_request *request;
     sem_t answered;
 };
@@ -23,25 +24,35 @@ static void submit_calls(void *arg)
     pthread_mutex_unlock(&q->lock);
     while ((link = list_pop_front(&taken)))
         router_submit(q->manager, container_of(link, struct call, link)->request);
+    while ((link = list_pop_front(&q->answered)))
+        sem_post(&container_of(link, struct call, link)->answered);
 }
 
 int http_queue_init(struct http_queue *q, struct reactor *r, struct manager *m)
 {
     *q = (struct http_queue){.manager = m, .lock = PTHREAD_MUTEX_INITIALIZER};
     list_init(&q->calls);
+    list_init(&q->answered);
     q->wakeup_fd = uring_wakeup_new(r, submit_calls, q);
     return q->wakeup_fd < 0 ? q->wakeup_fd : 0;
 }
 
+/* The waiting thread frees the request, which the handler that has replied may still read. That
+ * thread therefore wakes only when the handler has returned. */
 static void on_done(struct api_request *rq)
 {
     struct call *call = rq->user;
-    sem_post(&call->answered);
+    if (call->queue->closed) { /* The reactor may not run again. */
+        sem_post(&call->answered);
+        return;
+    }
+    list_push_back(&call->queue->answered, &call->link);
+    (void)eventfd_write(call->queue->wakeup_fd, 1);
 }
 
 void http_queue_call(struct http_queue *q, struct http_request *r)
 {
-    struct call call = {.request = &r->api};
+    struct call call = {.queue = q, .request = &r->api};
     r->api.done = on_done;
     r->api.user = &call;
     sem_init(&call.answered, 0, 0);

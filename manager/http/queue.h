@@ -8,6 +8,7 @@
 #include "manager/http/request.h"
 
 struct http_queue {
+    struct list answered; /* Only the reactor's thread uses it. */
     struct manager *manager;
     int wakeup_fd;
     pthread_mutex_t lock; /* Protects the following fields. It is never held during I/O. */

@@ -186,9 +186,10 @@ void route_log_in(struct api_request *rq)
 
 static bool request_check_session(struct api_request *rq)
 {
-    if (!rq->user_name[0])
-        api_fail(rq, 401, "login_required", "there is no session, or it has ended; log in");
-    return rq->user_name[0];
+    if (rq->user_name[0])
+        return true;
+    api_fail(rq, 401, "login_required", "there is no session, or it has ended; log in");
+    return false;
 }
 
 void route_get_session(struct api_request *rq)

@@ -83,7 +83,8 @@ def refusals(page, operator, viewer, arguments):
             caller.expect(403, method, path, body, "forbidden")
         if (method, route) not in PUBLIC:
             Browser(page).expect(401, method, path, body, "login_required")
-            forged.expect(401, method, path, body, "login_required")
+            for _ in range(10):  # A sanitizer then has a chance to see a race between the threads.
+                forged.expect(401, method, path, body, "login_required")
             viewer.expect(403, method, path, body, "forbidden")
     for caller in foreign[1:]:
         caller.expect(403, "GET", "/v1/status")
