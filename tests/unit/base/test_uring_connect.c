@@ -116,8 +116,8 @@ TEST(a_pending_connect_may_be_closed)
     close(fd);
 }
 
-/* Replaces the C library's resolver. A lookup of NOBODY blocks until the test releases it, and TWO
- * has two addresses. */
+/* Replaces the C library's resolver. A lookup of the host name NOBODY blocks until the test
+ * releases it. The host name TWO has two addresses. */
 #define NOBODY "nobody.invalid"
 #define TWO "two.invalid"
 static atomic_bool stuck;

@@ -192,7 +192,7 @@ TEST(an_idle_volume_is_opened_across_a_broken_cable)
     assert_int_equal(write_bytes(0, SIM_MIB), 0);
 }
 
-/* Each lease that fe2 knows of ends before the next answer tells of its renewal. */
+/* fe2 hears only d3, so each of its queries times out. The lease of fe1 seems to end meanwhile. */
 TEST(a_standby_that_hears_one_voter_gets_past_a_broken_cable)
 {
     make_d3_the_witness();

@@ -43,7 +43,7 @@ TEST(a_daemon_keeps_the_lock_of_its_command_until_it_has_a_pid_file)
     if (command == 0)
         _exit(process_start(&start, &(struct why){0}) < 0);
     close(lock[1]);
-    /* A pipe reports a hangup while nobody has it open for writing. */
+    /* A pipe reports a hangup while no process has it open for writing. */
     while (poll(&(struct pollfd){.fd = file[0]}, 1, 0) == 1)
         assert_false(child_wait(command, 1, NULL));
     kill(command, SIGKILL);
