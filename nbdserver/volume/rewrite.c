@@ -205,7 +205,7 @@ static void on_status(struct volume_read *read, int error)
     uint32_t flag = w->rewrite->flattens ? STATUS_EXTENT_NEVER : STATUS_EXTENT_CHANGED;
     for (uint32_t i = 0; !error && i < read->part.n_status_extents; i++)
         for (uint32_t k = 0; k < read->part.extent[i].nblocks; k++)
-            answer_bit_set(w->wanted, w->n_asked++, read->part.extent[i].flags & flag);
+            bit_assign(w->wanted, w->n_asked++, read->part.extent[i].flags & flag);
     worker_done(w, error);
 }
 
@@ -215,9 +215,9 @@ static void on_sized(struct volume_read *read, int error)
     struct worker *w = container_of(read, struct worker, status);
     for (uint32_t i = 0; !error && i < read->part.n_status_extents; i++)
         for (uint32_t k = 0; k < read->part.extent[i].nblocks; k++)
-            answer_bit_set(w->has_place, w->n_sized++, read->part.extent[i].flags == 0);
+            bit_assign(w->has_place, w->n_sized++, read->part.extent[i].flags == 0);
     while (error && w->n_sized < w->chunk.nblocks)
-        answer_bit_set(w->has_place, w->n_sized++, false);
+        bit_assign(w->has_place, w->n_sized++, false);
     worker_done(w, 0);
 }
 
@@ -293,7 +293,7 @@ static void worker_read(struct worker *w, uint64_t now)
 static enum entry_kind needed_entry(const struct worker *w, uint32_t i)
 {
     const struct buf *buf = w->source.contents.buf;
-    if (!answer_bit(w->wanted, i))
+    if (!bit_get(w->wanted, i))
         return 0;
     if (buf && !bytes_are_zero(buf->data + (size_t)i * BLOCK_SIZE, BLOCK_SIZE))
         return ENTRY_WRITE;
@@ -368,7 +368,7 @@ static void worker_check(struct worker *w, uint64_t now)
     struct volume_rewrite *j = w->rewrite;
     uint64_t n = 0;
     for (uint32_t i = 0; !w->error && i < w->chunk.nblocks; i++)
-        n += needed_entry(w, i) == ENTRY_WRITE && !answer_bit(w->has_place, i);
+        n += needed_entry(w, i) == ENTRY_WRITE && !bit_get(w->has_place, i);
     if (n > 0)
         j->need_bytes += (n + CHUNK_MAP_BLOCKS) * BLOCK_SIZE;
     if (w->error && j->volume->lead->membership.label.rollback_state == ROLLBACK_CHECKING) {

@@ -37,7 +37,7 @@ int answer_verify(const struct msg *m, const struct buf *payload)
 {
     const uint8_t *p = payload ? payload->data : NULL;
     for (uint32_t i = 0; i < m->u.data.nblocks; i++) {
-        if (answer_bit(m->u.data.zero, i)) {
+        if (bit_get(m->u.data.zero, i)) {
             if (m->u.data.crc[i] != CRC32C_ZERO_BLOCK)
                 return (int)i;
             continue;
@@ -67,7 +67,7 @@ struct buf *answer_expand(struct arena *arena, const struct msg *m, struct buf *
         return to;
     for (uint32_t i = n; i-- > 0;) {
         uint8_t *at = to->data + (size_t)i * BLOCK_SIZE;
-        if (answer_bit(m->u.data.zero, i))
+        if (bit_get(m->u.data.zero, i))
             memset(at, 0, BLOCK_SIZE);
         else
             memmove(at, payload->data + (size_t)--packed * BLOCK_SIZE, BLOCK_SIZE);

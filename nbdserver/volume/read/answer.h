@@ -6,18 +6,8 @@
 #ifndef QBD_NBDSERVER_VOLUME_READ_ANSWER_H
 #define QBD_NBDSERVER_VOLUME_READ_ANSWER_H
 
+#include "base/util/bits.h"
 #include "nbdserver/volume/read/engine.h"
-
-/* For the bitmaps of a DATA message. */
-static inline bool answer_bit(const uint64_t *bitmap, uint32_t i)
-{
-    return bitmap[i / 64] >> (i % 64) & 1;
-}
-
-static inline void answer_bit_set(uint64_t *bitmap, uint32_t i, bool value)
-{
-    bitmap[i / 64] = (bitmap[i / 64] & ~(UINT64_C(1) << (i % 64))) | (uint64_t)value << (i % 64);
-}
 
 /* Returns the enum data_status of an answer. Any other type of message counts as DATA_BEHIND. */
 uint32_t answer_data_status(const struct msg *m);

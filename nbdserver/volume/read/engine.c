@@ -222,7 +222,7 @@ static void read_block_done(struct read_engine *e, struct group_read *r, struct 
         read_end(r, 0);
         return;
     }
-    while (r->query.needed && !answer_bit(r->query.needed, r->at))
+    while (r->query.needed && !bit_get(r->query.needed, r->at))
         r->at++;
     assert(r->at < r->query.nblocks);
     r->tried = r->bad = 0;
@@ -263,7 +263,7 @@ static void data_ok(struct read_engine *e, struct group_read *r, uint32_t replic
     }
     struct buf *blocks = answer_expand(e->reactor->arena, m, payload);
     if (r->by_block) {
-        answer_bit_set(r->never, r->at, answer_bit(m->u.data.never, 0));
+        bit_assign(r->never, r->at, bit_get(m->u.data.never, 0));
         read_block_done(e, r, blocks);
     } else {
         memcpy(r->never, m->u.data.never, sizeof r->never);

@@ -50,7 +50,7 @@ struct block_range contents_missing(const struct contents *c, uint64_t from, uin
         return r;
     }
     for (at = max_u64(at, from); at < min_u64(c->block + c->nblocks, end); at++)
-        if (answer_bit(c->missing, (uint32_t)(at - c->block)))
+        if (bit_get(c->missing, (uint32_t)(at - c->block)))
             range_extend(&r, at, at + 1);
     return r;
 }
@@ -60,7 +60,7 @@ struct block_range contents_missing(const struct contents *c, uint64_t from, uin
 static bool all_are_missing(const struct contents *c)
 {
     for (uint32_t i = 0; i < c->nblocks; i++)
-        if (!answer_bit(c->missing, i))
+        if (!bit_get(c->missing, i))
             return false;
     return true;
 }
@@ -82,12 +82,12 @@ void contents_fill_data(struct contents *c, struct arena *arena, uint64_t block,
         memset(c->buf->data, 0, (size_t)c->nblocks * BLOCK_SIZE);
     }
     for (uint32_t i = 0, at = first; i < n; i++, at++) {
-        if (!answer_bit(c->missing, at))
+        if (!bit_get(c->missing, at))
             continue;
         if (from)
             memcpy(c->buf->data + (size_t)at * BLOCK_SIZE, from->data + (size_t)i * BLOCK_SIZE,
                    BLOCK_SIZE);
-        answer_bit_set(c->missing, at, answer_bit(part->never, i));
+        bit_assign(c->missing, at, bit_get(part->never, i));
     }
     buf_unref(from);
 }

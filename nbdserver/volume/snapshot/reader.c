@@ -250,8 +250,8 @@ static void read_ask(struct snapshot_read *read)
         q.nblocks = read->to.nblocks;
     }
     for (uint32_t i = 0; read->ask == MSG_READ && i < q.nblocks; i++)
-        answer_bit_set(read->needed, i,
-                       answer_bit(c->missing, (uint32_t)(read->range.block - c->block) + i));
+        bit_assign(read->needed, i,
+                   bit_get(c->missing, (uint32_t)(read->range.block - c->block) + i));
     timer_cancel(read->layer->options.reactor, &read->timer);
     group_read_cancel(&read->part);
     group_read_begin(&read->source->engine, &read->part, q, on_part);
