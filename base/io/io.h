@@ -99,6 +99,9 @@ struct conn {
     /* If the owner sets this, conn_close() also drops the bytes that the kernel has accepted but
      * not yet delivered. */
     bool abrupt;
+    /* The connection was made to a TCP address, but it uses the local socket of that listener, so
+     * both ends are on one host. An outgoing connection knows this from on_open on. */
+    bool is_local;
     char peer[112]; /* the peer's address, for messages */
     /* The peer's identity as authenticated by TLS. NULL without TLS and until the handshake
      * ends. */
