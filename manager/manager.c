@@ -70,6 +70,7 @@ int manager_open(struct reactor *r, const struct manager_options *o, struct mana
     }
     m->rpc = rpc_new(r, m->book, &m->self, m->tls);
     m->connections = connection_pool_new(r, m->book, m->self.name, m->tls);
+    m->connections->use = DIALER_CONTROL; /* They carry the catalog. */
     m->inventory = inventory_new(m->book);
     m->collector = collector_start(r, m->rpc, m->inventory);
     m->scheduler = schedules_open(m, o->launcher);

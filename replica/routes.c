@@ -10,6 +10,7 @@
 #include "replica/routes.h"
 
 #include "base/discovery/discovery.h"
+#include "base/rpc/plain.h"
 #include "base/util/mark.h"
 #include "base/util/text.h"
 #include "replica/admin/all_shards.h"
@@ -127,6 +128,12 @@ static uint64_t key_of(const struct msg *m)
     }
 }
 
+static bool is_for_catalog(struct connection *s, const struct msg *m)
+{
+    const struct replica_group *g = replica_find_group(s->replica, key_of(m));
+    return g && (g->acceptor.committed.label.flags & LABEL_CATALOG);
+}
+
 static bool admits(struct caller *c, const struct msg *m)
 {
     struct connection *s = connection_of_caller(c);
@@ -137,6 +144,8 @@ static bool admits(struct caller *c, const struct msg *m)
             &s->caller,
             "a message was meant for another identity: this replica's disk is not the disk "
             "that the sender expects");
+    else if (c->peer.conn->is_plain && is_for_catalog(s, m))
+        caller_refuse(c, PLAIN_FORBIDDEN);
     else if (s->replica->storage_lost && (s->caller.role == ROLE_FRONTEND || needs_storage(m)))
         refuse_without_storage(s);
     else

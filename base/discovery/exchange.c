@@ -141,7 +141,7 @@ void exchange_start(struct exchange *x, uint64_t known_digest)
     if (dialer_is_up(&x->dialer))
         ask_for_page(&x->dialer);
     else if (!x->error)
-        (void)!dialer_open(&x->dialer, &x->self, &x->peer, &handler);
+        (void)!dialer_open(&x->dialer, &x->self, &x->peer, DIALER_CONTROL, &handler);
 }
 
 void exchange_close(struct exchange *x)

@@ -99,9 +99,11 @@ struct conn {
     /* If the owner sets this, conn_close() also drops the bytes that the kernel has accepted but
      * not yet delivered. */
     bool abrupt;
-    /* The connection was made to a TCP address, but it uses the local socket of that listener, so
-     * both ends are on one host. An outgoing connection knows this from on_open on. */
-    bool is_local;
+    bool is_local; /* It uses a "local:" address, so both ends are on one host. */
+    bool is_plain; /* conn_end_tls() was called. */
+    /* If is_local: a number above 1 that both ends know, and that no other open connection of this
+     * host has. Two ends with different numbers have a relay between them. */
+    uint64_t local_id;
     char peer[112]; /* the peer's address, for messages */
     /* The peer's identity as authenticated by TLS. NULL without TLS and until the handshake
      * ends. */
@@ -211,6 +213,7 @@ struct io_vtable {
     void (*conn_close)(struct conn *);
     void (*conn_finish)(struct conn *);
     void (*conn_start_tls)(struct conn *, struct tls *);
+    void (*conn_end_tls)(struct conn *);
     void (*conn_move)(struct conn *, struct reactor *, void (*)(struct conn *));
     void (*post)(struct reactor *, struct reactor *, struct reactor_msg *);
 };
@@ -359,6 +362,16 @@ MUST_USE static inline int dir_check(struct dir *d, struct dir_check_op *op)
     return d->reactor->io->dir_check(d, op);
 }
 
+/* "local:qbd/NAME" is the address of a unix socket without a file. It connects only processes of
+ * the same user in the same network namespace. io_connect() fails at once if no such process
+ * listens. */
+#define IO_LOCAL_PREFIX "local:qbd/"
+
+static inline bool io_is_local_address(const char *address)
+{
+    return strncmp(address, IO_LOCAL_PREFIX, strlen(IO_LOCAL_PREFIX)) == 0;
+}
+
 /* Listens on an address of the form "unix:/path", "HOST:PORT" or "[v6]:PORT". Returns 0, or -errno
  * if the address cannot be bound, or one of these codes:
  * - -EINVAL: the address cannot be parsed.
@@ -462,6 +475,16 @@ static inline void conn_finish(struct conn *c)
 static inline void conn_start_tls(struct conn *c, struct tls *t)
 {
     c->reactor->io->conn_start_tls(c, t);
+}
+
+/* Continues without TLS in both directions. The identity stays. Call it in on_data for the peer's
+ * last encrypted message. The bytes that are already queued, at most 4 KiB, are still encrypted.
+ * The peer must wait for this side's next message, or the connection ends with -EPROTO. */
+static inline void conn_end_tls(struct conn *c)
+{
+    assert(!c->is_plain);
+    c->is_plain = true;
+    c->reactor->io->conn_end_tls(c);
 }
 
 /* Moves the connection to another reactor of this process. Call it in on_data, or when no

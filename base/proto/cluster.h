@@ -75,6 +75,14 @@ static inline bool node_verifies(const struct node *n)
 void node_make_canonical(struct node *n); /* Pads its texts with NULs. */
 bool node_is_valid(const struct node *n);
 
+/* The combined effect of the settings require-tls and encrypt-data. */
+enum tls_scope {
+    TLS_SCOPE_HOSTS,   /* All connections between the daemons of different hosts use TLS. */
+    TLS_SCOPE_ALL,     /* NBD clients must use it too. */
+    TLS_SCOPE_CONTROL, /* Data connections use it only for the handshake and HELLO. */
+};
+#define TLS_SCOPE_CONTROL_LEVEL 2
+
 /* The settings that all daemons need. The higher (generation, version) replaces the lower. */
 struct cluster_settings {
     uint64_t generation; /* That of the catalog which holds the settings. */
@@ -83,7 +91,7 @@ struct cluster_settings {
     uint64_t resync_floor_bytes_per_s, resync_ceiling_bytes_per_s;
     uint32_t lease_ms;
     uint16_t level;
-    uint16_t require_tls; /* 1 if NBD clients must use TLS. */
+    uint16_t require_tls; /* enum tls_scope */
 };
 static_assert(sizeof(struct cluster_settings) == 40, "cluster_settings has no padding");
 

@@ -43,7 +43,7 @@ bool node_is_valid(const struct node *n)
 
 bool cluster_settings_are_valid(const struct cluster_settings *s)
 {
-    return s->lease_ms > 0 && s->require_tls <= 1 &&
+    return s->lease_ms > 0 && s->require_tls <= TLS_SCOPE_CONTROL &&
            (s->generation | s->version | s->resync_floor_bytes_per_s |
             s->resync_ceiling_bytes_per_s) <= INT64_MAX;
 }

@@ -67,7 +67,7 @@ enum msg_type {
     MSG_CRCS,
     MSG_CRCS_REPLY,
     MSG_HISTORY, /* both the request and the reply; each carries the sender's committed history */
-    /* operator */
+    /* operator; these types and all later ones travel only under TLS (base/rpc/plain.h) */
     MSG_CREATE = 80,
     MSG_CREATED,
     MSG_STATUS, /* with a group other than 0, a replica lists only that group */

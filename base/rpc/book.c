@@ -15,7 +15,8 @@
 
 struct book {
     struct uuid cluster;
-    _Atomic uint64_t digest; /* The sum of the hashes of the settings and of all nodes. */
+    _Atomic enum tls_scope tls_scope; /* A copy from the settings. */
+    _Atomic uint64_t digest;          /* The sum of the hashes of the settings and of all nodes. */
     _Atomic uint32_t removals;
     _Atomic int64_t saved_removals; /* Or -1. */
     struct book_gate *gate;
@@ -345,9 +346,20 @@ static void take_settings(struct book *b, const struct cluster_settings *s, unsi
     lock(b);
     struct cluster_settings merged = settings_are_newer(s, &b->settings) ? *s : b->settings;
     merged.level = (uint16_t)max_u64(s->level, b->settings.level);
+    b->tls_scope = merged.require_tls;
     b->digest += book_hash(&merged, sizeof merged) - book_hash(&b->settings, sizeof merged);
     b->settings = merged;
     unlock(b);
+}
+
+bool book_requires_tls(const struct book *b)
+{
+    return b->tls_scope == TLS_SCOPE_ALL;
+}
+
+bool book_encrypts_data(const struct book *b)
+{
+    return b->tls_scope != TLS_SCOPE_CONTROL;
 }
 
 void book_merge_settings(struct book *b, const struct cluster_settings *s)

@@ -92,11 +92,14 @@ const char *book_node_from_json(json_t *json, struct node *ret)
 
 static json_t *settings_to_json(struct cluster_settings s)
 {
-    return json_pack(SETTINGS_FORMAT, "generation", (json_int_t)s.generation, "version",
-                     (json_int_t)s.version, "resync_floor_bytes",
-                     (json_int_t)s.resync_floor_bytes_per_s, "resync_ceiling_bytes",
-                     (json_int_t)s.resync_ceiling_bytes_per_s, "lease_ms", (json_int_t)s.lease_ms,
-                     "level", (json_int_t)s.level, "require_tls", s.require_tls);
+    json_t *json = json_pack(
+        SETTINGS_FORMAT, "generation", (json_int_t)s.generation, "version", (json_int_t)s.version,
+        "resync_floor_bytes", (json_int_t)s.resync_floor_bytes_per_s, "resync_ceiling_bytes",
+        (json_int_t)s.resync_ceiling_bytes_per_s, "lease_ms", (json_int_t)s.lease_ms, "level",
+        (json_int_t)s.level, "require_tls", s.require_tls == TLS_SCOPE_ALL);
+    if (s.require_tls == TLS_SCOPE_CONTROL)
+        json_object_set_new(json, "encrypt_data", json_false());
+    return json;
 }
 
 static bool settings_from_json(json_t *json, struct cluster_settings *s)
@@ -113,7 +116,9 @@ static bool settings_from_json(json_t *json, struct cluster_settings *s)
                                    .resync_ceiling_bytes_per_s = (uint64_t)highest,
                                    .lease_ms = (uint32_t)lease_ms,
                                    .level = (uint16_t)level,
-                                   .require_tls = (uint16_t)require_tls};
+                                   .require_tls = require_tls ? TLS_SCOPE_ALL : TLS_SCOPE_HOSTS};
+    if (!require_tls && json_is_false(json_object_get(json, "encrypt_data")))
+        s->require_tls = TLS_SCOPE_CONTROL;
     return s->lease_ms == lease_ms && s->level == level && cluster_settings_are_valid(s);
 }
 

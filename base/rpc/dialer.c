@@ -5,6 +5,7 @@
 #include <stdio.h>
 
 #include "base/io/error.h"
+#include "base/rpc/plain.h"
 #include "base/rpc/principal.h"
 #include "base/util/mark.h"
 #include "base/util/uuid.h"
@@ -26,12 +27,18 @@ static void fail(struct dialer *d, int error, const char *opening, const char *c
     report(d, error, opening, cause);
 }
 
+static uint64_t present_offer(const struct dialer *d)
+{
+    return d->use == DIALER_DATA ? plain_offer(d->self->book, d->wire.conn) : PLAIN_OFFER_NONE;
+}
+
 static void on_open(struct wire_peer *p)
 {
     struct dialer *d = p->user;
     assert(d->state == DIALER_CONNECTING);
     d->state = DIALER_GREETING;
-    hello_send(d->self, p, 0);
+    d->offer = present_offer(d);
+    hello_send(d->self, p, 0, d->offer);
 }
 
 /* A wiped disk has a new identity, and must not vote in place of the old one. */
@@ -78,6 +85,8 @@ static void on_hello(struct dialer *d, const struct msg *m)
     } else {
         timer_cancel(d->self->reactor, &d->timer);
         d->n_shards = (uint32_t)max_u64(m->u.hello.n_shards, 1);
+        if (d->offer != PLAIN_OFFER_NONE && m->group == d->offer)
+            conn_end_tls(d->wire.conn);
         pass_gate(&d->timer);
     }
 }
@@ -92,6 +101,10 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
     if (m->type == MSG_REFUSED && m->link == 0)
         fail(d, strstr(m->u.refused.reason, BOOK_GATE_REFUSAL) ? -EBUSY : -EACCES,
              "refused: ", m->u.refused.reason);
+    else if (p->conn->is_plain && !plain_may_carry(m))
+        fail(d, -EPROTO, "", PLAIN_FORBIDDEN);
+    else if (d->offer != present_offer(d))
+        fail(d, -ECONNRESET, "", PLAIN_SETTING_CHANGED);
     else if (d->state != DIALER_UP)
         on_hello(d, m);
     else if (principal_recheck(d->self->book, p->conn->identity, &d->book_digest))
@@ -161,8 +174,27 @@ static void on_timer(struct timer *t)
     }
 }
 
+static bool is_on_own_host(const struct endpoint *self, const struct node *to)
+{
+    struct node own;
+    return to->host[0] && book_find_name(self->book, self->name, &own) &&
+           strcmp(own.host, to->host) == 0;
+}
+
+/* A replica has no local socket for this process if it is older, or runs as another user. */
+static int connect_to(struct dialer *d, const struct node *to, const struct wire_handler *h)
+{
+    if (d->use == DIALER_DATA && is_on_own_host(d->self, to)) {
+        char local[ADDRESS_MAX_BYTES];
+        plain_local_address(&to->identity, to->address, local);
+        if (wire_peer_connect(&d->wire, d->self->reactor, local, h, d) == 0)
+            return 0;
+    }
+    return wire_peer_connect(&d->wire, d->self->reactor, to->address, h, d);
+}
+
 bool dialer_open(struct dialer *d, const struct endpoint *self, const struct node *to,
-                 const struct dialer_handler *handler)
+                 enum dialer_use use, const struct dialer_handler *handler)
 {
     static const struct wire_handler wire_handler = {.on_open = on_open,
                                                      .on_msg = on_msg,
@@ -174,9 +206,10 @@ bool dialer_open(struct dialer *d, const struct endpoint *self, const struct nod
                          .self = self,
                          .identity = to->identity,
                          .role = to->role,
+                         .use = use,
                          .opened_ns = io_now(self->reactor),
                          .timer.fn = on_timer};
-    int err = wire_peer_connect(&d->wire, self->reactor, to->address, &wire_handler, d);
+    int err = connect_to(d, to, &wire_handler);
     if (err < 0) {
         fail(d, err, CANNOT_CONNECT, error_text_connect(err));
         return false;

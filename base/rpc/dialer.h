@@ -41,6 +41,11 @@ struct dialer_handler {
 
 enum dialer_state { DIALER_CLOSED, DIALER_CONNECTING, DIALER_GREETING, DIALER_UP, DIALER_CLOSING };
 
+enum dialer_use {
+    DIALER_CONTROL, /* The connection always uses TLS. */
+    DIALER_DATA,    /* It prefers the local socket, and may become plain (base/rpc/plain.h). */
+};
+
 /* It is embedded in its owner, which may read all fields. A zeroed dialer is closed. */
 struct dialer {
     enum dialer_state state;
@@ -49,6 +54,8 @@ struct dialer {
     const struct endpoint *self;
     struct uuid identity; /* The expected daemon. */
     enum node_role role;
+    enum dialer_use use;
+    uint64_t offer;    /* The one in its HELLO. */
     uint32_t n_shards; /* From its HELLO: 1 to REACTORS_MAX. */
     uint64_t opened_ns;
     uint64_t heard_ns;    /* When its last message arrived. */
@@ -59,7 +66,7 @@ struct dialer {
 /* Connects to the daemon `to`. `self` must stay valid until the dialer is closing or closed. If the
  * attempt fails at once, this calls on_problem, and returns false. */
 MUST_USE bool dialer_open(struct dialer *d, const struct endpoint *self, const struct node *to,
-                          const struct dialer_handler *handler);
+                          enum dialer_use use, const struct dialer_handler *handler);
 /* Queues a message if the connection is up, and otherwise does nothing. */
 void dialer_send(struct dialer *d, const struct msg *m);
 /* Closes the connection and discards its unsent bytes. Only on_closed follows. It does nothing if

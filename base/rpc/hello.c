@@ -35,10 +35,11 @@ struct endpoint endpoint_of(struct reactor *r, const struct book *book, const st
     return e;
 }
 
-void hello_send(const struct endpoint *self, struct wire_peer *to, uint64_t cookie)
+void hello_send(const struct endpoint *self, struct wire_peer *to, uint64_t cookie, uint64_t offer)
 {
     struct msg m = hello_make(self->book, self->role, &self->identity, self->name);
     m.cookie = cookie;
+    m.group = offer;
     m.u.hello.n_shards = self->n_shards;
     wire_peer_send(to, &m);
 }

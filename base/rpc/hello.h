@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Builds and checks HELLO, the first message of each side of a connection.
  *
- * Nothing is negotiated. All daemons work at the cluster's format level, and HELLO only refuses a
- * peer that cannot (docs/guide/upgrade.md). */
+ * No version is negotiated. All daemons work at the cluster's format level, and HELLO only refuses
+ * a peer that cannot (docs/guide/upgrade.md). */
 #ifndef QBD_BASE_RPC_HELLO_H
 #define QBD_BASE_RPC_HELLO_H
 
@@ -26,7 +26,8 @@ struct endpoint {
 /* Returns an endpoint with the role, identity and name of `self`. */
 struct endpoint endpoint_of(struct reactor *r, const struct book *book, const struct node *self,
                             struct tls *tls);
-void hello_send(const struct endpoint *self, struct wire_peer *to, uint64_t cookie);
+/* base/rpc/plain.h explains `offer`. */
+void hello_send(const struct endpoint *self, struct wire_peer *to, uint64_t cookie, uint64_t offer);
 struct msg hello_make(const struct book *book, enum node_role role, const struct uuid *identity,
                       const char *name);
 /* Checks the type, protocol version, certificate, cluster and levels of a peer's first message.

@@ -36,7 +36,8 @@ struct remote {
     struct rpc *rpc;
     struct uuid identity;
     uint32_t n_shards; /* 1 until its HELLO says more. */
-    struct channel *channel[REACTORS_MAX];
+    /* The control connections by shard, and then the data connections. */
+    struct channel *channel[2 * REACTORS_MAX];
 };
 
 /* A connection to one shard. */
@@ -44,7 +45,7 @@ struct channel {
     struct dialer dialer;
     struct remote *remote;
     char address[ADDRESS_MAX_BYTES];
-    unsigned shard;
+    unsigned index; /* In remote->channel. */
     struct list calls;
     /* The highest cookies that have got a reply, and that were sent and have timed out. */
     uint64_t answered_cookie, late_cookie;
@@ -100,7 +101,7 @@ static void channel_close(struct channel *ch, int error, const char *why)
     list_for_each_safe(l, &ch->calls)
         call_fail(container_of(l, struct call, channel_link), error, why);
     timer_cancel(ch->remote->rpc->self.reactor, &ch->idle);
-    ch->remote->channel[ch->shard] = NULL;
+    ch->remote->channel[ch->index] = NULL;
     ch->remote = NULL;
     dialer_close(&ch->dialer);
 }
@@ -196,13 +197,20 @@ static void on_closed(struct dialer *d)
     free(container_of(d, struct channel, dialer));
 }
 
-static struct channel *channel_new(struct remote *remote, unsigned shard, const char *address)
+static struct channel *channel_new(struct remote *remote, unsigned index, const char *address)
 {
     struct channel *ch = must_calloc(1, sizeof *ch);
-    *ch = (struct channel){.remote = remote, .shard = shard, .idle.fn = on_idle};
+    *ch = (struct channel){.remote = remote, .index = index, .idle.fn = on_idle};
     TEXT_SET(ch->address, address);
     list_init(&ch->calls);
     return ch;
+}
+
+/* A front end reads snapshots with these requests. */
+static enum dialer_use use_of(const struct call *c)
+{
+    bool reads = c->frame->type >= MSG_READ && c->frame->type <= MSG_TABLE;
+    return reads && c->rpc->self.role == ROLE_FRONTEND ? DIALER_DATA : DIALER_CONTROL;
 }
 
 /* Gives the call to the channel of its shard, and sends it if that channel is ready. */
@@ -215,13 +223,14 @@ static void route(struct remote *remote, struct call *c)
         call_fail(c, -ENOENT, "its address is unknown");
         return;
     }
-    unsigned shard = shard_of_message(c->frame->type, c->frame->group, remote->n_shards);
-    struct channel *ch = remote->channel[shard];
+    unsigned index = use_of(c) * REACTORS_MAX +
+                     shard_of_message(c->frame->type, c->frame->group, remote->n_shards);
+    struct channel *ch = remote->channel[index];
     if (ch && strcmp(ch->address, node.address) != 0)
         channel_close(ch, -ECONNRESET, "its address has changed");
-    if (!remote->channel[shard])
-        remote->channel[shard] = channel_new(remote, shard, node.address);
-    c->channel = ch = remote->channel[shard];
+    if (!remote->channel[index])
+        remote->channel[index] = channel_new(remote, index, node.address);
+    c->channel = ch = remote->channel[index];
     list_push_back(&ch->calls, &c->channel_link);
     channel_note_use(ch);
     if (dialer_is_up(&ch->dialer) && !ch->dialer.wire.closing) {
@@ -230,7 +239,7 @@ static void route(struct remote *remote, struct call *c)
         else
             send_call(ch, c);
     } else if (ch->dialer.state == DIALER_CLOSED &&
-               !dialer_open(&ch->dialer, &remote->rpc->self, &node, &handler)) {
+               !dialer_open(&ch->dialer, &remote->rpc->self, &node, use_of(c), &handler)) {
         free(ch);
     }
 }
@@ -355,7 +364,7 @@ void rpc_free(struct rpc *rpc)
     }
     list_for_each_safe(l, &rpc->remotes) {
         struct remote *remote = container_of(l, struct remote, link);
-        for (unsigned i = 0; i < REACTORS_MAX; i++)
+        for (unsigned i = 0; i < ARRAY_LEN(remote->channel); i++)
             if (remote->channel[i])
                 channel_close(remote->channel[i], 0, "");
         free(remote);

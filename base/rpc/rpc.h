@@ -2,8 +2,8 @@
 /* Requests with one reply each, to the daemons of the address book. Volume sessions do not use it.
  *
  * The client connects on demand, exchanges HELLO, verifies the peer's identity and closes idle
- * connections. It keeps one connection to each shard of a replica. It sends a request at most
- * once, and never repeats it.
+ * connections. It keeps one connection to each shard of a replica, and another one for reads. It
+ * sends a request at most once, and never repeats it.
  *
  * A timeout counts the time without progress, so a slow network is not taken for a silent peer. Any
  * received byte is progress until a later request has its reply. After that, only replies that have

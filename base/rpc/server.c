@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/rpc/plain.h"
 #include "base/rpc/principal.h"
 #include "base/util/crc32c.h"
 #include "base/log/log.h"
@@ -225,6 +226,22 @@ static bool daemon_admits(struct caller *c, const struct msg *m)
     return !c->server->handler->admits || c->server->handler->admits(c, m);
 }
 
+static bool accepts_offer(const struct caller *c)
+{
+    return c->offer != PLAIN_OFFER_NONE &&
+           c->offer == plain_offer(c->server->self.book, c->peer.conn);
+}
+
+static void answer_hello(struct caller *c, const struct msg *m)
+{
+    if (c->server->handler->serves_blocks && (c->role == ROLE_FRONTEND || c->role == ROLE_REPLICA))
+        c->offer = m->group;
+    bool accepts = accepts_offer(c);
+    hello_send(&c->server->self, &c->peer, m->cookie, accepts ? c->offer : PLAIN_OFFER_NONE);
+    if (accepts)
+        conn_end_tls(c->peer.conn);
+}
+
 static void on_hello(struct caller *c, const struct msg *m)
 {
     const struct endpoint *self = &c->server->self;
@@ -243,7 +260,7 @@ static void on_hello(struct caller *c, const struct msg *m)
         c->greeted = true;
         c->server->sources[c->source % SERVER_SOURCES].member = c->source;
         end_pending(c);
-        hello_send(self, &c->peer, m->cookie);
+        answer_hello(c, m);
     }
 }
 
@@ -319,6 +336,10 @@ static void on_request(struct caller *c, const struct msg *m)
     /* A removed host may still ask for the book, from which it learns of its removal. */
     if (m->type != MSG_BOOK && host_was_removed(c))
         caller_refuse(c, "its host was removed from the cluster");
+    else if (c->peer.conn->is_plain != accepts_offer(c))
+        caller_refuse(c, PLAIN_SETTING_CHANGED);
+    else if (c->peer.conn->is_plain && !plain_may_carry(m))
+        caller_refuse(c, PLAIN_FORBIDDEN);
     else if (c->foreign && m->type != MSG_STATUS)
         caller_refuse(c, "it belongs to another cluster");
     else if (gate_refuses(c, m))
@@ -472,16 +493,36 @@ void server_init(struct server *s, const struct endpoint *self, const struct ser
     backpressure_init(s);
 }
 
+static void stop_listening(struct server *s)
+{
+    if (s->listener)
+        listener_close(s->listener);
+    if (s->local_listener)
+        listener_close(s->local_listener);
+    s->listener = s->local_listener = NULL;
+}
+
+/* The local socket comes first, because a daemon that misses it stays with the other address. */
 int server_listen(struct server *s, const char *address)
 {
-    return io_listen(s->self.reactor, address, on_accept, s, &s->listener);
+    char local[ADDRESS_MAX_BYTES];
+    int local_err = 0;
+    plain_local_address(&s->self.identity, address, local);
+    if (s->handler->serves_blocks)
+        local_err = io_listen(s->self.reactor, local, on_accept, s, &s->local_listener);
+    int err = io_listen(s->self.reactor, address, on_accept, s, &s->listener);
+    if (err < 0)
+        stop_listening(s);
+    else if (local_err < 0)
+        log_warning("cannot listen on %s: %s; reads on this host are slower until this daemon "
+                    "restarts. `ss -xlp` shows which program has that socket",
+                    local, error_text(local_err));
+    return err;
 }
 
 void server_close(struct server *s)
 {
-    if (s->listener)
-        listener_close(s->listener);
-    s->listener = NULL;
+    stop_listening(s);
     s->closed = true;
     list_for_each(l, &s->callers)
         wire_peer_close(&container_of(l, struct caller, link)->peer);

@@ -6,6 +6,7 @@
  * - A handler sees a message only if the caller's certificate permits its role, the route permits
  *   that role, and the caller's host has not been removed. Any other message ends the connection.
  * - A closed daemon accepts only BOOK, and STATUS from a tool (book_gate.h).
+ * - A plain connection delivers only the messages of the data path (plain.h).
  * - A tool of another cluster may send only STATUS.
  * - A connection is pending until its HELLO, and again after a refusal. It then gets no memory for
  *   messages, and is closed after HELLO_TIMEOUT_NS.
@@ -79,6 +80,7 @@ struct caller {
     /* If it is set, the connection has the descriptor that is reserved for tools and managers. */
     int accept_error;
     uint64_t book_digest; /* Of the last book in which its host was not removed. */
+    uint64_t offer;       /* From its HELLO, if it is a data connection (plain.h). */
     struct list pending_link;
     uint64_t pending_until_ns;
     uint32_t source;       /* A hash of the address without its port. */
@@ -100,7 +102,8 @@ struct server_handler {
     size_t n_routes;
     size_t caller_bytes; /* The size of the daemon's struct, which begins with struct caller. */
     uint32_t callers_max;
-    bool serves_blocks; /* Replies may use most of the reactor's buffer memory. */
+    /* It accepts data connections, and replies may use most of the reactor's buffer memory. */
+    bool serves_blocks;
     /* Called when a caller joins or leaves this server. The daemon's part is zeroed at first. */
     void (*on_enter)(struct caller *c);
     void (*on_leave)(struct caller *c);
@@ -119,7 +122,8 @@ struct server_handler {
 struct server {
     struct endpoint self;
     const struct server_handler *handler;
-    struct listener *listener; /* NULL unless it listens. */
+    struct listener *listener;       /* NULL unless it listens. */
+    struct listener *local_listener; /* NULL without a local socket. */
     bool closed;
     uint64_t book_digest; /* Of the book against which all callers were checked. */
     struct list callers;

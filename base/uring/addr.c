@@ -28,6 +28,16 @@ static int parse_unix(const char *path, struct addresses *ret)
     return 0;
 }
 
+/* The name follows a NUL, which takes the place of the prefix's colon (see local.c). */
+static int parse_local(const char *address, struct addresses *ret)
+{
+    const char *name = strchr(address, ':');
+    int err = parse_unix(name, ret);
+    ret->a[0].un.sun_path[0] = 0;
+    ret->len[0] = (socklen_t)(offsetof(struct sockaddr_un, sun_path) + strlen(name));
+    return err;
+}
+
 /* The codes differ from those of connect(), so that a failed lookup is never reported as a fault of
  * the network. */
 static int lookup_error(int gai_error, int system_error)
@@ -56,6 +66,8 @@ int address_parse(const char *s, enum address_use use, struct addresses *ret)
     char port[8];
     if (path)
         return parse_unix(path, ret);
+    if (io_is_local_address(s))
+        return parse_local(s, ret);
     if (parse_host_port(s, &parts) < 0 || (parts.port == 0 && use != ADDRESS_LISTEN))
         return -EINVAL;
     snprintf(port, sizeof port, "%u", parts.port);

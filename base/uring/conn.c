@@ -74,6 +74,7 @@ void uconn_free(struct uconn *c)
     list_remove(&c->ready);
     list_remove(&c->dirty);
     tls_stream_free(c->tls);
+    free(c->identity);
     free(c->addresses);
     lookup_unref(c->lookup);
     free(c->carried);
@@ -223,6 +224,24 @@ static int connect_next(struct uconn *c)
     return c->connect_err;
 }
 
+static int connect_local(struct uconn *c)
+{
+    int fd = local_socket_connect(c->conn.reactor, c->addresses, &c->conn.local_id);
+    if (fd < 0)
+        return fd;
+    c->fd = fd;
+    c->next_address = 1;
+    c->conn.is_local = true;
+    strcpy(c->conn.peer, LOCAL_SOCKET_TEXT);
+    tune(c, AF_UNIX);
+    /* on_open must come from the loop. */
+    struct io_uring_sqe *sqe = uring_sqe(uconn_ring(c), &c->connect);
+    io_uring_prep_nop(sqe);
+    uring_sqe_set(sqe, &c->connect);
+    c->ops++;
+    return 0;
+}
+
 /* A link-local address is not valid without an interface. */
 static bool address_is_routable(const struct sockaddr *sa)
 {
@@ -300,7 +319,7 @@ int uring_connect(struct reactor *r, const char *address, const struct conn_hand
         c->conn.why = error_text_connect(-EREMOTEIO);
     } else if (c->addresses) {
         *c->addresses = as;
-        err = connect_next(c);
+        err = io_is_local_address(address) ? connect_local(c) : connect_next(c);
     }
     if (err < 0) {
         uconn_free(c);

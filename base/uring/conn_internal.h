@@ -113,9 +113,10 @@ struct uconn {
     struct conn_output out;
     struct timer linger; /* While connecting, this timer starts the attempt on the next address. */
 
-    struct tls_stream *tls; /* NULL without TLS */
-    size_t plain_left;      /* the queued bytes that precede the start of TLS */
-    bool sends_records;     /* The last send came from the TLS output buffer, not from the queue. */
+    struct tls_stream *tls;        /* NULL without TLS */
+    struct tls_identity *identity; /* A copy that outlives `tls`, after conn_end_tls(). */
+    size_t plain_left;             /* the queued bytes that precede the start of TLS */
+    bool sends_records; /* The last send came from the TLS output buffer, not from the queue. */
 
     struct transfer *transfer; /* NULL until the first one. */
     bool is_transferring;

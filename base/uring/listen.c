@@ -34,7 +34,7 @@ struct ulistener {
     int reserve_fd;
     struct error_filter log_filter;
     bool error_logged;
-    bool armed, closing;
+    bool armed, closing, is_local;
     char path[sizeof(((struct sockaddr_un *)0)->sun_path)]; /* "" for TCP */
     dev_t path_dev;
     ino_t path_ino;
@@ -130,11 +130,18 @@ static void on_accepted(struct ureq *q, int res, unsigned flags)
     }
     set_error(ul, take_reserve(ul));
     arm(ul);
+    uint64_t local_id = 0;
+    if (ul->is_local && !local_socket_admits(res, &local_id)) {
+        close(res);
+        return;
+    }
     struct conn *c = uring_conn_accepted(u, res, ul->l.address);
     if (!c) {
         set_error(ul, -ENOMEM);
         return;
     }
+    c->is_local = ul->is_local;
+    c->local_id = local_id;
     ul->l.on_accept(&ul->l, c);
     assert(c->handler); /* io.h: on_accept sets it, even to close at once */
     uring_conn_start(c);
@@ -163,7 +170,8 @@ static int remove_stale(const struct sockaddr_un *un)
 static int bind_one(struct ulistener *ul, const struct sockaddr *sa, socklen_t len)
 {
     bool is_unix = sa->sa_family == AF_UNIX;
-    int r = is_unix ? remove_stale((const void *)sa) : 0;
+    bool is_file = is_unix && !ul->is_local;
+    int r = is_file ? remove_stale((const void *)sa) : 0;
     if (r < 0)
         return r;
     int fd = address_socket(sa);
@@ -183,7 +191,9 @@ static int bind_one(struct ulistener *ul, const struct sockaddr *sa, socklen_t l
     if (getsockname(fd, &bound.a[0].sa, &bound_len) < 0)
         goto fail;
     address_format(is_unix ? sa : &bound.a[0].sa, ul->l.address);
-    if (is_unix) {
+    if (ul->is_local)
+        strcpy(ul->l.address, LOCAL_SOCKET_TEXT);
+    if (is_file) {
         struct stat st;
         memcpy(ul->path, ((const struct sockaddr_un *)(const void *)sa)->sun_path, sizeof ul->path);
         if (lstat(ul->path, &st) < 0)
@@ -216,6 +226,7 @@ static int bind_address(struct ulistener *ul, const char *address)
     int err = address_parse(address, ADDRESS_LISTEN, &as);
     if (err < 0)
         return err;
+    ul->is_local = io_is_local_address(address);
     err = bind_any(ul, &as);
     for (unsigned ms = 0; err == -EADDRINUSE && ms < IN_USE_WAIT_MS; ms += IN_USE_LOOK_MS) {
         nanosleep(&(struct timespec){.tv_nsec = IN_USE_LOOK_MS * NS_PER_MS}, NULL);

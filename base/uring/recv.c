@@ -179,6 +179,42 @@ void uring_conn_start_tls(struct conn *conn, struct tls *tls)
         uconn_begin_tls(c);
 }
 
+/* Replaces the queued bytes with their records. Returns false if that is not possible. */
+static bool queue_last_records(struct uconn *c)
+{
+    struct tls_stream *t = c->tls;
+    struct iovec iov[IOVS_MAX];
+    size_t bytes;
+    if (tls_stream_write(t, iov, uconn_gather(c, iov, SIZE_MAX, &bytes)) < c->out.unsent ||
+        t->failed)
+        return false;
+    uconn_drop_queue(c);
+    c->out.unsent = tls_stream_unsent(t);
+    uconn_queue_copy(c, t->out + t->out_at, c->out.unsent);
+    return true;
+}
+
+void uring_conn_end_tls(struct conn *conn)
+{
+    struct uconn *c = uconn_of(conn);
+    struct tls_stream *t = c->tls;
+    assert(c->presenting && !c->is_transferring);
+    if (!t || c->state != CONN_OPEN || c->finishing)
+        return;
+    /* If the peer has waited for each message, the kernel uses neither buffer of the stream. */
+    if (c->in.recv_armed || t->in_at != t->in_end || tls_stream_unsent(t) > 0 ||
+        !queue_last_records(c)) {
+        conn->why = "it did not wait for the end of TLS";
+        uconn_die(c, -EPROTO);
+        return;
+    }
+    conn->identity = c->identity = uconn_must(malloc(sizeof *c->identity));
+    *c->identity = t->identity;
+    tls_stream_free(t);
+    c->tls = NULL;
+    c->sends_records = false;
+}
+
 /* Accounts for a receive that completed with `res` bytes. */
 static void came(struct uconn *c, int res)
 {

@@ -391,6 +391,7 @@ static const struct io_vtable uring_io = {
     .conn_close = uring_conn_close,
     .conn_finish = uring_conn_finish,
     .conn_start_tls = uring_conn_start_tls,
+    .conn_end_tls = uring_conn_end_tls,
     .conn_move = uring_conn_move,
     .post = uring_post,
 };

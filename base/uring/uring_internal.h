@@ -196,6 +196,13 @@ int address_socket(const struct sockaddr *sa);
  * address of the host gives the better cause. */
 bool address_is_unusable(int err);
 
+/* base/uring/local.c. Both functions give the conn.local_id. */
+#define LOCAL_SOCKET_TEXT "local socket" /* In place of the address, in messages. */
+/* Returns a connected socket, or -errno. It never waits. */
+int local_socket_connect(struct reactor *r, const struct addresses *to, uint64_t *ret_id);
+/* Returns false unless the accepted socket comes from local_socket_connect() of the same user. */
+MUST_USE bool local_socket_admits(int fd, uint64_t *ret_id);
+
 /* base/uring/resolve.c: lookup_begin() completes `q` when the result is ready. The caller owns a
  * reference to *ret. It drops the reference with lookup_unref(), but only after `q` has
  * completed. */
@@ -230,6 +237,7 @@ void uring_conn_set_low_water(struct conn *conn, size_t bytes);
 void uring_conn_close(struct conn *conn);
 void uring_conn_finish(struct conn *conn);
 void uring_conn_start_tls(struct conn *conn, struct tls *tls);
+void uring_conn_end_tls(struct conn *conn);
 void uring_conn_move(struct conn *conn, struct reactor *to, void (*fn)(struct conn *c));
 /* Frees the migrating connection that `m` carries. Returns false if `m` is another kind of
  * message. */

@@ -16,6 +16,7 @@ enum setting_id {
     FLOOR,
     CEILING,
     REQUIRE_TLS,
+    ENCRYPT_DATA,
     LEASE,
     KEEP_TRASH,
     N_SETTINGS
@@ -38,6 +39,7 @@ static const struct setting {
     [FLOOR] = {"resync-floor", RATE, 0, UINT64_C(1) << 40, RATE_RULE},
     [CEILING] = {"resync-ceiling", RATE, 0, UINT64_C(1) << 40, RATE_RULE},
     [REQUIRE_TLS] = {"require-tls", SWITCH, 0, 1, "on or off"},
+    [ENCRYPT_DATA] = {"encrypt-data", SWITCH, 0, 1, "on or off"},
     [LEASE] = {"lease", DURATION, 100 * NS_PER_MS, 600 * NS_PER_S, "from 100ms to 10m"},
     [KEEP_TRASH] = {"keep-trash", DURATION, 0, 366 * DAY_NS, "from 0s to 366d"},
 };
@@ -77,13 +79,11 @@ static json_t *record_of(const struct manager *m)
 static uint64_t value_of(const struct manager *m, enum setting_id id)
 {
     struct cluster_settings shared = book_settings(m->book);
-    uint64_t values[N_SETTINGS] = {[HEAL_AFTER] = HEAL_AFTER_DEFAULT_NS,
-                                   [REBALANCE] = 1,
-                                   [FLOOR] = shared.resync_floor_bytes_per_s,
-                                   [CEILING] = shared.resync_ceiling_bytes_per_s,
-                                   [REQUIRE_TLS] = shared.require_tls,
-                                   [LEASE] = shared.lease_ms * NS_PER_MS,
-                                   [KEEP_TRASH] = DAY_NS};
+    uint64_t values[N_SETTINGS] = {
+        [HEAL_AFTER] = HEAL_AFTER_DEFAULT_NS,       [REBALANCE] = 1,
+        [FLOOR] = shared.resync_floor_bytes_per_s,  [CEILING] = shared.resync_ceiling_bytes_per_s,
+        [REQUIRE_TLS] = book_requires_tls(m->book), [ENCRYPT_DATA] = book_encrypts_data(m->book),
+        [LEASE] = shared.lease_ms * NS_PER_MS,      [KEEP_TRASH] = DAY_NS};
     parse(&settings[id], json_text(record_of(m), settings[id].name), &values[id]);
     return values[id];
 }
@@ -145,7 +145,8 @@ json_t *settings_describe(const struct manager *m)
 
 int settings_check(const struct manager *m, json_t *changes, struct why *why)
 {
-    uint64_t values[N_SETTINGS] = {[FLOOR] = value_of(m, FLOOR), [CEILING] = value_of(m, CEILING)};
+    uint64_t values[N_SETTINGS] = {
+        [FLOOR] = value_of(m, FLOOR), [CEILING] = value_of(m, CEILING), [ENCRYPT_DATA] = 1};
     const char *key;
     json_t *value;
     json_object_foreach(changes, key, value) {
@@ -169,6 +170,8 @@ int settings_check(const struct manager *m, json_t *changes, struct why *why)
         why_set(why, "resync-floor must not be above resync-ceiling");
     else if (values[REQUIRE_TLS] && !m->tls)
         why_set(why, "require-tls would refuse all clients: this cluster has no TLS");
+    else if (!values[ENCRYPT_DATA] && book_settings(m->book).level < TLS_SCOPE_CONTROL_LEVEL)
+        why_set(why, "turning encrypt-data off needs format level 2; run `qbd cluster upgrade`");
     else
         return 0;
     return -EINVAL;
@@ -179,6 +182,13 @@ int settings_update(struct manager *m, json_t *changes)
     uint64_t version = max_u64(book_settings(m->book).version, json_count(record_of(m), "version"));
     json_put_count(changes, "version", version + 1);
     return catalog_update(m->term.catalog, "settings", "cluster", changes);
+}
+
+static enum tls_scope tls_scope_of(const struct manager *m)
+{
+    if (value_of(m, REQUIRE_TLS))
+        return TLS_SCOPE_ALL;
+    return value_of(m, ENCRYPT_DATA) ? TLS_SCOPE_HOSTS : TLS_SCOPE_CONTROL;
 }
 
 void settings_publish(struct manager *m)
@@ -194,7 +204,7 @@ void settings_publish(struct manager *m)
         .resync_ceiling_bytes_per_s = value_of(m, CEILING),
         .lease_ms = (uint32_t)(value_of(m, LEASE) / NS_PER_MS),
         .level = (uint16_t)max_u64(old.level, json_count(record, "level")),
-        .require_tls = (uint16_t)value_of(m, REQUIRE_TLS),
+        .require_tls = tls_scope_of(m),
     };
     if (memcmp(&s, &old, sizeof s) == 0)
         return;

@@ -39,8 +39,8 @@ bool volumes_check_replicas(struct api_request *rq, json_int_t n)
 bool volumes_take_clients(struct operation *op, json_t *clients, char list[LABEL_CLIENTS_BYTES])
 {
     struct why why;
-    if (!clients || settings_check_clients(clients, book_settings(op->manager->book).require_tls,
-                                           list, &why) == 0)
+    if (!clients ||
+        settings_check_clients(clients, book_requires_tls(op->manager->book), list, &why) == 0)
         return true;
     operation_fail(op, 400, "invalid", "%s", why.text);
     return false;

@@ -60,7 +60,7 @@ static bool list_admits(const struct label *l, const struct client_identity *who
     if (who->psk[0])
         return client_list_has(label_clients(l), CLIENT_ALL) ||
                client_list_has(label_clients(l), element_of(who).text);
-    return is_in_networks(label_clients(l), who) && !book_settings(p->book).require_tls;
+    return is_in_networks(label_clients(l), who) && !book_requires_tls(p->book);
 }
 
 bool access_is_listed(const struct label *label, const struct client_identity *who,

@@ -59,7 +59,7 @@ static void on_close_timer(struct timer *t)
 
 static bool requires_tls(const struct service *s)
 {
-    return s->options.tls_required || book_settings(s->options.book).require_tls;
+    return s->options.tls_required || book_requires_tls(s->options.book);
 }
 
 static void on_accept(struct listener *l, struct conn *c)

@@ -52,8 +52,9 @@ static void add_member(struct replica_group *g, const struct membership *m,
     if (!c) {
         all->contact = must_realloc(all->contact, (all->n + 1) * sizeof *c);
         c = &all->contact[all->n++];
+        enum dialer_use use = m->label.flags & LABEL_CATALOG ? DIALER_CONTROL : DIALER_DATA;
         *c = (struct contact){
-            .first = peer_of_disk(&g->replica->peers, member, member_is_second(member))};
+            .first = peer_of_disk(&g->replica->peers, member, member_is_second(member), use)};
     }
     if (!uuid_equal(&c->member, member))
         *c = (struct contact){.first = c->first, .member = *member, .source = c->source};
@@ -129,7 +130,7 @@ struct peer *contacts_peer(struct replica_group *g, unsigned i)
 
 static void ask_disk(struct replica_group *g, const struct uuid *disk)
 {
-    struct peer *p = peer_of_disk(&g->replica->peers, disk, false);
+    struct peer *p = peer_of_disk(&g->replica->peers, disk, false, DIALER_CONTROL);
     struct find_request find = {.group = group_of_key(g->id)};
     if (!peer_is_up(p))
         peer_want(p);

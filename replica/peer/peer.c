@@ -227,7 +227,7 @@ void peer_want(struct peer *p)
     if (p->dialer.state != DIALER_CLOSED || now < p->retry_at_ns || !p->node.address[0] ||
         p->peers->closed)
         return;
-    if (!dialer_open(&p->dialer, p->peers->self, &p->node, &handler))
+    if (!dialer_open(&p->dialer, p->peers->self, &p->node, p->first->use, &handler))
         p->retry_at_ns = now + DIALER_CONNECT_TIMEOUT_NS;
 }
 
@@ -264,17 +264,20 @@ void peers_follow_book(struct peers *all)
         look_up(container_of(l, struct peer, link));
 }
 
-struct peer *peer_of_disk(struct peers *all, const struct uuid *identity, bool is_second)
+struct peer *peer_of_disk(struct peers *all, const struct uuid *identity, bool is_second,
+                          enum dialer_use use)
 {
     list_for_each(l, &all->disks) {
         struct peer *known = container_of(l, struct peer, link);
-        if (uuid_same_disk(&known->node.identity, identity) && known->is_second == is_second)
+        if (uuid_same_disk(&known->node.identity, identity) && known->is_second == is_second &&
+            known->use == use)
             return known;
     }
     struct peer *p = must_calloc(1, sizeof *p);
     *p = (struct peer){.peers = all,
                        .first = p,
                        .is_second = is_second,
+                       .use = use,
                        .n_shards = 1,
                        .node.identity = *identity};
     list_init(&p->requests);

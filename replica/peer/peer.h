@@ -21,6 +21,7 @@ struct peer {
     struct dialer dialer;
     struct peers *peers;
     bool is_second;       /* Only in peers.disks. See peer_of_disk(). */
+    enum dialer_use use;  /* Likewise. */
     struct list requests; /* The active requests. */
     struct peer *first;   /* The connection to the first shard, which is in peers.disks. */
     struct list link;
@@ -107,8 +108,10 @@ void peers_init(struct peers *all, const struct endpoint *self, const struct pee
 /* No callback follows. */
 void peers_close(struct peers *all);
 /* Returns the connection to the first shard of a disk, or of a member's disk. Second members have
- * their own connections, so that a group can tell its members apart by their peers. */
-struct peer *peer_of_disk(struct peers *all, const struct uuid *identity, bool is_second);
+ * their own connections, so that a group can tell its members apart by their peers. Each use has
+ * its own connections too. */
+struct peer *peer_of_disk(struct peers *all, const struct uuid *identity, bool is_second,
+                          enum dialer_use use);
 /* Updates the addresses, and closes the connections whose address has changed. */
 void peers_follow_book(struct peers *all);
 /* Returns the connection to the shard of that disk that has the group. */

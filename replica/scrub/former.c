@@ -126,7 +126,8 @@ static struct peer *next_peer(struct inquiry *q)
         if (f->first == f->end || (f->silent >> f->source & 1))
             continue;
         const struct uuid *former = &f->order->former[f->source];
-        struct peer *disk = peer_of_disk(&f->replica->peers, former, member_is_second(former));
+        struct peer *disk =
+            peer_of_disk(&f->replica->peers, former, member_is_second(former), DIALER_CONTROL);
         struct peer *p = peer_at(disk, c->group);
         if (node_verifies(&p->node))
             return p;

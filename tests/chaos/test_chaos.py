@@ -72,6 +72,8 @@ def play_round(lab, operator, number):
     note(f"ROUND {number}")
     heal_after = rng.choice(("10s", "10s", "15m"))
     lab.finish("a setting changes", lab.desk.insist, "cluster", "set", "heal-after", heal_after)
+    encrypts = "off" if number % 2 else "on"
+    lab.finish("a setting changes", lab.desk.insist, "cluster", "set", "encrypt-data", encrypts)
     length_s, faults = rng.choice((8, 15, 25, 40)), draw_faults(lab, others, rng)
     client, action = rng.choice(lab.clients[:BUSY_VOLUMES]), rng.choice([None, *ACTIONS])
     steps = [(rng.uniform(0, 8), act, f"backup of {client.volume}", back_up, client, number)]
@@ -137,7 +139,8 @@ def play(lab):
     usage = Usage(lab) if options.soak_gib else None
 
     number, until = options.first_round, time.monotonic() + 60 * options.minutes
-    while time.monotonic() < until:
+    # Two rounds cover both values of encrypt-data.
+    while time.monotonic() < until or number < options.first_round + 2:
         play_round(lab, operator, number)
         number += 1
         if usage:

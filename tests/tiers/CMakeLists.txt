@@ -50,6 +50,7 @@ set(rows
   "cluster/never_blocks         full     nightly  -     10"
   "cluster/storage_lost         full     nightly  -     10"
   "cluster/tls                  full     nightly  -     50"
+  "cluster/plain                full     nightly  -     30"
   "cluster/two_frontends        full     nightly  -     25"
   "cluster/api                  full     nightly  -     15"
   "cluster/interfaces           full     nightly  -     25"

@@ -425,10 +425,14 @@ static json_t *notes_json(json_t *status, const struct health_input *in, const s
 {
     json_t *notes = json_array(), *disks = json_object_get(status, "disks");
     int64_t capacity = json_number_or(json_object_get(status, "capacity"), "capacity_bytes", 0);
-    if (t->n_plain > 0 && !book_settings(in->inventory->book).require_tls)
+    if (t->n_plain > 0 && !book_requires_tls(in->inventory->book))
         add_note(notes, "plain_access",
                  json_sprintf("%" PRIu64 " %s clients without TLS", t->n_plain,
                               t->n_plain == 1 ? "volume admits" : "volumes admit"));
+    if (!book_encrypts_data(in->inventory->book))
+        add_note(notes, "unencrypted_data",
+                 json_string("encrypt-data is off, so anyone with access to the storage network "
+                             "can read and change the volumes"));
     if (capacity > 0 && t->provisioned_bytes > (uint64_t)capacity)
         add_note(notes, "overcommitted",
                  json_sprintf("the cluster is overcommitted: full volumes would need %.1f times "

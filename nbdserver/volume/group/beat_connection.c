@@ -48,7 +48,7 @@ void beat_connection_poll(struct beat_connection *b, const struct endpoint *self
     if (dialer_is_up(&b->dialer) && b->asked_ns != 0 && now > b->asked_ns + silent_ns)
         dialer_close(&b->dialer);
     else if (b->dialer.state == DIALER_CLOSED && now >= b->retry_ns &&
-             !dialer_open(&b->dialer, self, disk, &handler))
+             !dialer_open(&b->dialer, self, disk, DIALER_CONTROL, &handler))
         b->retry_ns = now + RETRY_NS;
 }
 

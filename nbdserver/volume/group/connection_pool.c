@@ -127,7 +127,8 @@ static void on_probe_ack(struct shard_connection *c)
                                 .handled_ns = sent_ns,
                                 .round_trip_ns = now - sent_ns};
     /* It opens before it is needed, because a handshake on a busy link can outlast a lease. */
-    if (!c->beats && strncmp(c->disk.address, "unix:", strlen("unix:")) != 0) {
+    if (!c->beats && !c->dialer.wire.conn->is_local &&
+        strncmp(c->disk.address, "unix:", strlen("unix:")) != 0) {
         c->beats = beat_connection_new(links_on_beat_reply, c);
         beat_connection_poll(c->beats, &c->pool->self, &c->disk, 0);
     }
@@ -247,7 +248,7 @@ static void on_retry(struct timer *t)
     look_up(c);
     if (!c->disk.address[0])
         note_problem(c, "its disk was removed, or is not in the address book yet");
-    else if (dialer_open(&c->dialer, &c->pool->self, &c->disk, &handler))
+    else if (dialer_open(&c->dialer, &c->pool->self, &c->disk, c->pool->use, &handler))
         return;
     retry_later(c, BACKOFF_MAX_NS);
 }
@@ -393,6 +394,7 @@ struct connection_pool *connection_pool_new(struct reactor *r, const struct book
     struct connection_pool *pool = must_calloc(1, sizeof *pool);
     pool->self = (struct endpoint){.reactor = r, .book = book, .tls = tls, .role = ROLE_FRONTEND};
     TEXT_SET(pool->self.name, name);
+    pool->use = DIALER_DATA;
     pool->tick.fn = on_tick;
     list_init(&pool->connections);
     return pool;

@@ -25,6 +25,7 @@ struct replica_link;
 
 struct connection_pool {
     struct endpoint self;
+    enum dialer_use use; /* DIALER_DATA, unless the owner changes it before the first connection. */
     struct list connections;
     struct timer tick;
     uint64_t ticked_ns, book_digest;

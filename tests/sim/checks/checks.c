@@ -19,12 +19,23 @@ static uint32_t frame_need(const struct wire_header *h)
     return (uint32_t)sizeof *h + (h->body_len <= WIRE_BODY_MAX ? h->body_len : 0);
 }
 
+static void check_encryption(struct checks *ck, const struct ck_stream *s, const char *host,
+                             const struct wire_header *h)
+{
+    const struct ck_group *grp = ck_find_volume(ck, group_of_key(h->group));
+    bool is_catalog = grp && (ck_members(grp)->label.flags & LABEL_CATALOG);
+    if ((is_catalog || h->type >= MSG_CREATE) && sim_flow_is_plain(ck->cluster->world, s->conn))
+        CK_FAIL(ck, "%s sends %s%s without TLS", host, wire_type_name(h->type),
+                is_catalog ? " for the catalog" : "");
+}
+
 static void take_frame(struct checks *ck, struct ck_stream *s, const char *host,
                        const uint8_t *frame)
 {
     const struct wire_header *h = (const void *)frame;
     s->skip = h->payload_len;
     s->have = 0;
+    check_encryption(ck, s, host, h);
     if (h->magic == WIRE_MAGIC) {
         ck_message(ck, host, s, h, frame + sizeof *h);
         return;

@@ -304,6 +304,9 @@ static void act_on_disk(struct managed *s)
 
 void operator_act(struct managed *s)
 {
+    if (chance(s, 12))
+        request(s, json_pack("{ss}", "encrypt-data", chance(s, 3) ? "on" : "off"),
+                "PATCH /v1/settings");
     if (s->family && !chance(s, 3)) {
         family_act(s);
         return;

@@ -80,6 +80,12 @@ void sim_net_start_tls(struct conn *c, struct tls *tls)
     s->handshake = s->outgoing ? TLS_SENDS_HELLO : TLS_AWAITS_HELLO;
 }
 
+/* The simulator has no records, so conn.is_plain is the only effect. */
+void sim_net_end_tls(struct conn *c)
+{
+    assert(sock_of(c)->handshake == TLS_NOT_WAITING);
+}
+
 static void send_flight(struct sim_sock *s)
 {
     struct sim_piece *piece = must_calloc(1, sizeof *piece + 1);
@@ -501,12 +507,19 @@ int sim_net_connect(struct reactor *io, const char *address, const struct conn_h
         return err;
     if (r->gone)
         return -ENETDOWN;
+    bool is_local = io_is_local_address(address);
+    if (is_local)
+        address = sim_address_of_local(r->world, address);
+    if (!address)
+        return -ECONNREFUSED;
     struct sim_sock *s = sim_sock_new(r, NULL, 0);
     s->outgoing = true;
     s->c.handler = h;
     s->c.user = user;
     strcpy(s->c.peer, address);
     s->wire = sim_wire_new(s, address);
+    s->c.is_local = s->wire->is_local = is_local;
+    s->c.local_id = s->wire->id + 1;
     sim_note(r->world, r, 83, s->id, "connects to %s", address);
     *ret = &s->c;
     return 0;

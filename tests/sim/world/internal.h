@@ -168,6 +168,7 @@ void sim_net_set_low_water(struct conn *c, size_t bytes);
 void sim_net_close(struct conn *c);
 void sim_net_finish(struct conn *c);
 void sim_net_start_tls(struct conn *c, struct tls *tls);
+void sim_net_end_tls(struct conn *c);
 void sim_net_move(struct conn *c, struct reactor *to, void (*fn)(struct conn *c));
 void sim_net_kick(struct sim_reactor *r); /* sends the queued data at an iteration's end */
 void sim_net_crash(struct sim_reactor *r, enum sim_crash how);

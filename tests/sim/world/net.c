@@ -108,7 +108,7 @@ static void pipe_transmit(struct sim_pipe *p)
     for (struct list *l; !p->next_turn.index && (l = list_pop_front(&p->unsent));) {
         struct sim_piece *piece = container_of(l, struct sim_piece, node);
         struct sim_passage passage = {.done_ns = w->now_ns};
-        if (!wire->is_unix && from != to)
+        if (!wire->is_unix && !wire->is_local && from != to)
             passage = sim_ports_enqueue(w, from, to, piece->len);
         uint64_t at = max_u64(passage.done_ns, piece->at_ns) + link_delay(w, p->link, piece->len);
         piece->at_ns = p->last_at_ns = max_u64(at, p->last_at_ns);
@@ -419,6 +419,13 @@ static struct sim_pipe *flow_find(struct sim_world *w, uint32_t flow)
     return NULL;
 }
 
+bool sim_flow_is_plain(struct sim_world *w, uint32_t flow)
+{
+    const struct sim_pipe *p = flow_find(w, flow);
+    const struct sim_sock *sender = p ? p->wire->end[flow % 2] : NULL;
+    return sender && sender->c.is_plain;
+}
+
 uint32_t sim_flow_next(struct sim_world *w, const char *from, const char *address, uint32_t after)
 {
     list_for_each(l, &w->net->wires) {
@@ -477,6 +484,17 @@ static struct sim_listener *listener_find(struct sim_net *n, const char *address
     return NULL;
 }
 
+const char *sim_address_of_local(struct sim_world *w, const char *address)
+{
+    const struct sim_listener *local = listener_find(w->net, address);
+    list_for_each(l, &w->net->listeners) {
+        const struct sim_listener *s = container_of(l, struct sim_listener, net_node);
+        if (local && s != local && s->l.user == local->l.user)
+            return s->l.address;
+    }
+    return NULL;
+}
+
 static struct sim_host *place_find(struct sim_net *n, const char *address)
 {
     list_for_each(l, &n->places) {
@@ -526,6 +544,8 @@ static void syn_arrives(struct sim_event *e)
     }
     struct sim_sock *s = sim_sock_new(listener->reactor, w, 1);
     s->established = true;
+    s->c.is_local = w->is_local;
+    s->c.local_id = w->id + 1;
     snprintf(s->c.peer, sizeof s->c.peer, "%s:%u", w->host[0]->name, w->id);
     list_push_back(&listener->backlog, &s->backlog_node);
     listener->n_backlog++;
@@ -570,7 +590,7 @@ static int address_parse(const char *address, unsigned *ret_port)
     size_t len = strlen(address);
     if (len >= sizeof((struct listener *)0)->address)
         return -EINVAL;
-    if (strncmp(address, "unix:", 5) == 0) {
+    if (strncmp(address, "unix:", 5) == 0 || io_is_local_address(address)) {
         *ret_port = 1;
         return address[5] ? (int)len : -EINVAL;
     }

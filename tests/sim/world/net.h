@@ -49,6 +49,9 @@ struct sim_wire {
     struct sim_sock *end[2]; /* End 0 has connected. An end that is gone is NULL. */
     bool silent[2];          /* That end has lost power, and sends no reset. */
     struct sim_pipe pipe[2]; /* pipe[i]: from end i to the other */
+    /* It passes no port. Each daemon has its own simulated host, so the faults of the link between
+     * those still apply. They stand for a daemon that is slow or does not read its socket. */
+    bool is_local;
     bool is_unix;
     struct sim_event syn;
     uint64_t syn_deadline_ns;
@@ -143,5 +146,8 @@ struct sim_wire *sim_wire_new(struct sim_sock *from, const char *address);
 struct sim_sock *sim_sock_new(struct sim_reactor *r, struct sim_wire *w, unsigned side);
 void sim_sock_wake(struct sim_sock *s);
 void sim_sock_fail(struct sim_sock *s, int err);
+/* Returns the other address of the server that has this local socket, or NULL. A local connection
+ * has that address for taps and faults. */
+const char *sim_address_of_local(struct sim_world *w, const char *address);
 
 #endif

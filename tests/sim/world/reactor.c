@@ -358,6 +358,7 @@ static const struct io_vtable sim_vtable = {
     .conn_close = sim_net_close,
     .conn_finish = sim_net_finish,
     .conn_start_tls = sim_net_start_tls,
+    .conn_end_tls = sim_net_end_tls,
     .conn_move = sim_net_move,
     .post = sim_msg_queue_post,
 };

@@ -379,6 +379,8 @@ void sim_shut_down(struct conn *c);
 /* A flow is one direction of one connection. Its number is that of its sender in sim_tap, and
  * `flow ^ 1` is the opposite direction. This returns the flow that c sends, or 0 if c is closed. */
 uint32_t sim_flow_of(const struct conn *c);
+/* Returns true if the sender of the flow has called conn_end_tls(). */
+bool sim_flow_is_plain(struct sim_world *w, uint32_t flow);
 /* Lists the flows of the connections that host `from` has opened to `address` and not closed,
  * oldest first. Start with after = 0. It returns 0 at the end. */
 uint32_t sim_flow_next(struct sim_world *w, const char *from, const char *address, uint32_t after);

@@ -5,7 +5,7 @@
 static struct peer *peer_of_new_replica(struct rr *rr)
 {
     rr_start_ok(rr);
-    return peer_of_disk(&rr->replica->peers, &rr->disk[1].identity, false);
+    return peer_of_disk(&rr->replica->peers, &rr->disk[1].identity, false, DIALER_DATA);
 }
 
 static void on_reply(struct peer_request *q, const struct msg *m, struct buf *payload)

@@ -113,6 +113,7 @@ int command_cluster(int argc, char **argv)
                     "  default-clients  The client list of new volumes, such as all\n"
                     "  keep-trash       How long a deleted volume can be undeleted, such as 7d\n"
                     "  require-tls      Refuse NBD clients without TLS: on or off\n"
+                    "  encrypt-data     Encrypt the volumes' data between hosts: on or off\n"
                     "  lease            The length of a front end's lease, such as 2s"},
         {"upgrade", "", "Raise the format level after a software upgrade", upgrade,
          .options = TAKES(JSON),

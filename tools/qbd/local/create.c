@@ -81,7 +81,7 @@ static int found_host(struct local_dir *d, struct why *why)
     settings.version++;
     settings.level = LEVEL_MAX;
     settings.lease_ms = (uint32_t)d->shape.lease_ms;
-    settings.require_tls = d->tls;
+    settings.require_tls = d->tls ? TLS_SCOPE_ALL : TLS_SCOPE_HOSTS;
     book_merge_settings(book, &settings);
     int err = node_book_save(h->dir, book, why);
     book_free(book);

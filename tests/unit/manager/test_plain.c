@@ -1,0 +1,126 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Data connections leave TLS on the local socket, and between hosts if encrypt-data is off
+ * (docs/internals/tls.md#plain-connections). */
+#include <inttypes.h>
+#include <stdlib.h>
+
+#include "base/rpc/plain.h"
+#include "base/util/must.h"
+#include "tests/lib/manager/cluster_rig.h"
+
+EACH_TEST(WITH(rig_setup, rig_teardown));
+
+static unsigned count_plain(const char *from, const char *disk)
+{
+    const char *address = daemon_named(disk)->node.address;
+    unsigned n = 0;
+    for (uint32_t flow = 0; (flow = sim_flow_next(cluster->world, from, address, flow));)
+        n += sim_flow_is_plain(cluster->world, flow);
+    return n;
+}
+
+static void set(const char *key, const char *value)
+{
+    ask("PATCH /v1/settings {'%s':'%s'}", key, value);
+    pass_s(15);
+}
+
+static void expect_plain_between_hosts(bool expected)
+{
+    write_data(0, SIM_MIB);
+    expect_data("db");
+    assert_true(count_plain("fe1", "d1") > 0);
+    assert_int_equal(count_plain("fe1", "d2") > 0, expected);
+    assert_int_equal(count_plain("m1", "d1") + count_plain("m1", "d2"), 0);
+}
+
+TEST(open_connections_follow_the_setting)
+{
+    connect_client("fe1", "db");
+    expect_plain_between_hosts(false);
+    set("encrypt-data", "off");
+    expect_plain_between_hosts(true);
+    set("encrypt-data", "on");
+    expect_plain_between_hosts(false);
+    expect_healthy();
+}
+
+TEST(one_end_that_knows_of_the_change_restores_encryption)
+{
+    static const char *const late[] = {"fe1", "d2"};
+    connect_client("fe1", "db");
+    for (size_t i = 0; i < ARRAY_LEN(late); i++) {
+        set("encrypt-data", "off");
+        expect_plain_between_hosts(true);
+        drop(NULL, late[i], MSG_BOOK_REPLY);
+        set("encrypt-data", "on");
+        assert_false(book_encrypts_data(daemon_named(late[i])->book));
+        expect_plain_between_hosts(false);
+        release_messages();
+    }
+}
+
+TEST(a_snapshot_is_read_over_the_local_socket)
+{
+    connect_client("fe1", "db");
+    write_data(0, SIM_MIB);
+    ask("POST /v1/volumes/%" PRIu64 "/snapshots {'name':'s'}", db);
+    copy_model("db", "db@s");
+    connect_reader("fe2", "db@s");
+    const unsigned *n_reads = count_messages("fe2", "d2", MSG_READ);
+    for (unsigned i = 0; i < 3; i++)
+        expect_data("db@s");
+    assert_true(*n_reads > 0 && count_plain("fe2", "d2") > 0);
+}
+
+TEST(the_setting_needs_level_2, WITH(rig_setup_level_1, rig_teardown))
+{
+    json_t *reply = ask_manager("m1", "PATCH /v1/settings {'encrypt-data':'off'}");
+    assert_non_null(strstr(json_text(json_object_get(reply, "error"), "message"), "level 2"));
+    connect_client("fe1", "db");
+    expect_plain_between_hosts(false);
+}
+
+/* Behind a relay, the two ends see different connections. */
+static void offer_another_connection(struct msg *m)
+{
+    m->group += m->group > PLAIN_OFFER_NETWORK;
+}
+
+TEST(a_relayed_local_connection_stays_encrypted)
+{
+    pass_s(120); /* The connections of the volume's creation end. */
+    tamper("fe1", "d1", MSG_HELLO, offer_another_connection);
+    connect_client("fe1", "db");
+    write_data(0, SIM_MIB);
+    await_message(count_messages("d1", "fe1", MSG_BEAT_ACK));
+    for (uint32_t flow = 0;
+         (flow = sim_flow_next(cluster->world, "fe1", daemon_named("d1")->node.address, flow));)
+        assert_false(sim_flow_is_plain(cluster->world, flow) ||
+                     sim_flow_is_plain(cluster->world, flow ^ 1));
+}
+
+TEST(no_message_with_the_label_of_a_catalog_may_be_plain)
+{
+    static struct table_reply table;
+    static struct membership two[2];
+    struct entry *e = must_calloc(1, sizeof *e + sizeof e->u[0]);
+    e->kind = ENTRY_MEMBER;
+    const struct msg all[] = {
+        {.type = MSG_QUERY_ACK, .u.holder.membership = &two[1]},
+        {.type = MSG_NACK, .u.holder.membership = &two[1]},
+        {.type = MSG_PROMISE, .u.promise = {.memberships = two, .n_memberships = 2}},
+        {.type = MSG_REGIONS_REPLY, .u.regions_reply.membership = &two[1]},
+        {.type = MSG_TABLE_REPLY, .u.table_reply = &table},
+        {.type = MSG_ACCEPT, .u.accept.entry = e},
+        {.type = MSG_VALUE, .u.value = {.found = 1, .entry = e}},
+        {.type = MSG_CATCHUP_ENTRY, .u.catchup_entry.entry = e},
+    };
+    for (size_t i = 0; i < ARRAY_LEN(all); i++)
+        assert_true(plain_may_carry(&all[i]));
+    two[1].label.flags = LABEL_CATALOG;
+    table.membership = e->u->membership = two[1];
+    for (size_t i = 0; i < ARRAY_LEN(all); i++)
+        assert_false(plain_may_carry(&all[i]));
+    free(e);
+}
