@@ -27,11 +27,11 @@
 
 /* ---- problems ---- */
 
-/* The connections to all shards of a peer share one filter, so that a fault is logged once. */
+/* All connections to a disk share one filter, so that a fault is logged once. */
 static void set_problem(struct peer *p, const char *text)
 {
     snprintf(p->problem, sizeof p->problem, "%s", text);
-    struct peer *common = p->first;
+    struct peer *common = p->first->logger;
     if (!error_filter_admits(&common->log_filter, io_now(p->peers->self->reactor), p->problem))
         return;
     common->problem_logged = true;
@@ -54,7 +54,7 @@ void peer_timed_out(struct peer *p)
 
 static void clear_problem(struct peer *p)
 {
-    struct peer *common = p->first;
+    struct peer *common = p->first->logger;
     p->problem[0] = 0;
     p->unresponsive = false;
     if (common->problem_logged) {
@@ -231,6 +231,12 @@ void peer_want(struct peer *p)
         p->retry_at_ns = now + DIALER_CONNECT_TIMEOUT_NS;
 }
 
+void peer_want_now(struct peer *p)
+{
+    p->retry_at_ns = 0;
+    peer_want(p);
+}
+
 void peers_init(struct peers *all, const struct endpoint *self, const struct peers_handler *h)
 {
     *all = (struct peers){.self = self, .handler = h, .next_cookie = 1};
@@ -267,10 +273,13 @@ void peers_follow_book(struct peers *all)
 struct peer *peer_of_disk(struct peers *all, const struct uuid *identity, bool is_second,
                           enum dialer_use use)
 {
+    struct peer *logger = NULL;
     list_for_each(l, &all->disks) {
         struct peer *known = container_of(l, struct peer, link);
-        if (uuid_same_disk(&known->node.identity, identity) && known->is_second == is_second &&
-            known->use == use)
+        if (!uuid_same_disk(&known->node.identity, identity))
+            continue;
+        logger = known->logger;
+        if (known->is_second == is_second && known->use == use)
             return known;
     }
     struct peer *p = must_calloc(1, sizeof *p);
@@ -280,6 +289,7 @@ struct peer *peer_of_disk(struct peers *all, const struct uuid *identity, bool i
                        .use = use,
                        .n_shards = 1,
                        .node.identity = *identity};
+    p->logger = logger ? logger : p;
     list_init(&p->requests);
     list_push_back(&all->disks, &p->link);
     look_up(p);

@@ -43,6 +43,7 @@ struct peer {
     bool unresponsive;               /* A request has timed out, and none was answered since. */
     /* Why the last attempt or request failed. It is empty once the peer answers. */
     char problem[PEER_PROBLEM_BYTES];
+    struct peer *logger; /* Only in peers.disks: the disk's oldest peer, whose filter all use. */
     struct error_filter log_filter;
     bool problem_logged;
 };
@@ -118,6 +119,7 @@ void peers_follow_book(struct peers *all);
 struct peer *peer_at(struct peer *first, uint64_t group);
 /* Starts to connect if the peer is down, unless an attempt has just failed. */
 void peer_want(struct peer *p);
+void peer_want_now(struct peer *p); /* The same without the pause after a failure. */
 /* Call it before the requests that are still active are freed. */
 void peers_free(struct peers *all);
 /* Like peer_at(), but it changes nothing. Returns NULL if that connection was never needed. */

@@ -62,9 +62,17 @@ static void on_up(struct peer_request *q)
     scrub_schedule(a->scrub, scrub_now_ns(a->scrub));
 }
 
+/* An idle connection outlives a power failure of its peer, and ends only with the next request. The
+ * peer may long be back, and must not count as absent. */
 static void on_down(struct peer_request *q)
 {
     struct scrub_answer *a = container_of(q, struct scrub_answer, request);
+    if (a->may_reconnect) {
+        a->may_reconnect = false;
+        peer_want_now(q->peer);
+        if (peer_is_connecting(q->peer))
+            peer_request_wait(q, q->peer, q->group);
+    }
     scrub_schedule(a->scrub, scrub_now_ns(a->scrub));
 }
 
@@ -110,6 +118,7 @@ static void ask_all(struct scrub *sc)
         a->request = (struct peer_request){
             .on_up = on_up, .on_reply = on_reply, .on_down = on_down, .peer = p};
         a->here = false;
+        a->may_reconnect = peer_is_up(p);
         want(sc, p);
         if (peer_is_up(p))
             ask(sc, a);

@@ -59,6 +59,7 @@ struct scrub_report {
 struct scrub_answer {
     struct scrub *scrub;
     struct peer_request request; /* It is active while the reply is awaited. */
+    bool may_reconnect;          /* The request went to a connection that was already open. */
     bool here;
     uint64_t applied, comparable[REGION_CHUNKS / 64];
     struct chunk_digest chunk[REGION_CHUNKS];

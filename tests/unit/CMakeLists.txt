@@ -40,6 +40,7 @@ add_test(NAME sim/load_discovery COMMAND test_gate *_little_traffic)
 set_tests_properties(sim/load_discovery PROPERTIES LABELS sim TIMEOUT ${timeout_s})
 unit_tests(base buf crc32c entry error fair_queue hash log send_window spin table timer uring*
   USES qbd_base)
+unit_tests(base plain USES cluster_rig)
 unit_tests(base wire* USES wire_samples)
 
 unit_tests(consensus paxos acceptor* proposer* USES qbd_consensus qbd_base)
@@ -81,7 +82,7 @@ target_compile_definitions(test_metrics PRIVATE QBD_DOCS="${CMAKE_SOURCE_DIR}/do
 unit_tests(manager catalog events logins USES catalog_rig)
 unit_tests(manager advice full_disks outages outcomes parts last_copy two_copies USES cluster_rig)
 unit_tests(manager attachments steps USES cluster_rig)
-unit_tests(manager plain tokens USES cluster_rig)
+unit_tests(manager tokens USES cluster_rig)
 unit_tests(manager site USES cluster_rig)
 unit_tests(manager revocation USES qbd_http cluster_rig)
 unit_tests(manager rehearsals USES cluster_rig)

@@ -254,6 +254,7 @@ TEST(the_witness_votes_until_the_copy_beside_it_is_complete)
     const struct machine *d3 = daemon_named("d3")->machine;
     make_d3_the_witness();
     assert_int_equal(write_bytes(0, 32 * SIM_MIB), 0);
+    expect_healthy(); /* A copy may have fallen behind, which would delay the change. */
     ask("PATCH /v1/settings {'resync-ceiling':'1M'}");
     ask("PATCH /v1/disks/d3 {'class':'ssd'}");
     pass_s(5);

@@ -304,7 +304,8 @@ TEST(a_timeout_closes_a_silent_connection)
     rr->last_source->serve = NULL;
     rr_source(rr, 1, serve_one_entry); /* Only new connections get answers. */
     rr_applied(rr, LOG_SLOTS);
-    assert_int_equal(rr->n_source_connects, 2);
+    /* There are two data connections, and one for the search for a later membership. */
+    assert_int_equal(rr->n_source_connects, 3);
     rr_free(rr);
 }
 
