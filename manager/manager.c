@@ -35,6 +35,7 @@ static void on_tick(struct manager *m)
     leftovers_tick(m);
     observer_tick(m);
     trash_tick(m);
+    user_tick(m);
 }
 
 static void on_term_end(struct manager *m)

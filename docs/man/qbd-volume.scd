@@ -7,6 +7,9 @@ blocks that were written.
 A volume with two replicas also has a *witness* on a third host. It votes, and stores the new writes
 while a replica is away. Writes fail if it becomes full. See _guide/witness.md_.
 
+When one storage host has used a volume for the time of the setting *heal-after*, the manager moves
+one replica to that host. *set NAME locality off* prevents that. See _guide/locality.md_.
+
 The sector size is chosen by *create*, and cannot change. Snapshots and clones keep it.
 
 Run these commands on a storage host. All except *show* need a manager. A move, a flatten and a

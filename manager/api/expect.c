@@ -61,6 +61,7 @@ json_t *expect_describe_volume(const struct managed_volume *v, const struct memb
                           "keep-trash", json_object_get(settings, "keep-trash"));
     json_put_text(o, "name", l->name);
     json_put_text(o, "class", l->disk_class);
+    json_put_flag(o, "locality", user_wants_locality(v));
     json_put_count(o, "size_bytes", m->size_blocks * BLOCK_SIZE);
     json_put_count(o, "replicas", l->n_replicas);
     json_put_count(o, "iops_limit", l->limit.iops);

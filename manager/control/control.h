@@ -9,7 +9,7 @@
  *
  *   leader                                      begins and ends a term, and runs the timers
  *   reconcile, moves, disk_watch                decide the next step
- *   clones, trash, shortage, founders           take the steps of one feature
+ *   clones, trash, shortage, founders, user     take the steps of one feature
  *   change, snapshots                           send commands to holders, and fetch tables
  *   rules, evidence                             say what is safe
  *   managed, group, members, nodes, disk, ...   hold what the leader knows */
@@ -99,6 +99,15 @@ struct managed_group {
     struct plan_group surveyed;
 };
 
+/* The host that uses a volume. */
+struct volume_user {
+    struct host_name host; /* It stays until another host uses the volume. */
+    bool is_present;       /* It is the only user, and its front end answers. */
+    uint64_t lasted_ns;    /* For how long this leader has seen that. */
+    enum plan_locality locality;
+    const char *announced; /* The code of the last event during that time, or NULL. */
+};
+
 /* What the leader knows about a volume. The record or tombstone, the name, the holder and the
  * clones belong to the volume. Its first group is the lead group, which has its label and its
  * snapshot table. It has a secondary group for each group that the lead group lists, and for each
@@ -116,6 +125,7 @@ struct managed_volume {
         uint64_t opened_ns;  /* When it last answered a command, or 0. */
         unsigned n_failures; /* Selects another front end after each failed attempt to open. */
     } holder;
+    struct volume_user user;
 
     /* The last snapshot table that was fetched. It may be older than the label. */
     struct group_table *snapshots;
@@ -185,7 +195,8 @@ struct term {
 
     uint64_t planned_ns;
     enum plan_guard guard;
-    bool rebalancing;
+    bool rebalancing, localizing; /* As in the last plan_output. */
+    uint64_t users_ns;            /* When user_tick() last ran, or 0. */
     bool may_have_trash;
     uint64_t trash_saved_ns, trash_purged_ns;
     uint64_t trash_needed_ns;   /* When a purge could last have let writes continue. */
@@ -564,6 +575,16 @@ struct shortage shortage_find(struct manager *m);
 /* Returns a nearly full disk that has a member of the volume, or NULL. */
 const struct inventory_node *shortage_find_disk(const struct managed_volume *v);
 
+/* ---- user.c ---- */
+
+void user_tick(struct manager *m); /* Updates managed_volume.user of all volumes. */
+bool user_wants_locality(const struct managed_volume *v); /* The volume's setting. */
+/* Returns the `locality_state` (openapi.json) of a volume that lacks a local copy. */
+const char *user_locality_state(const struct managed_volume *v);
+/* Call it for each step that the manager carries out for a group of the volume. */
+void user_note_step(struct managed_volume *v, const struct plan_input *in,
+                    const struct plan_step *step);
+
 /* ---- moves.c ---- */
 
 /* The planner's view of the cluster. The disks have the indexes of the inventory. */
@@ -572,6 +593,7 @@ struct move_survey {
     struct plan_disk *disks;
     struct plan_group *groups;
     struct managed_group **managed; /* One for each of `groups`. */
+    json_t *hosts;                  /* The name of a host with disks -> its plan_disk.host */
     bool incomplete; /* A disk that is up has yet to say whether it has a listed member. */
 };
 

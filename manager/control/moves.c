@@ -33,12 +33,13 @@ static struct plan_shard survey_shard(const struct manager *m, const struct inve
 
 static void survey_disks(struct manager *m, struct move_survey *s)
 {
-    json_t *hosts = json_object(), *racks = json_object();
+    json_t *racks = json_object();
+    s->hosts = json_object();
     for (uint32_t i = 0; i < s->input.n_disks; i++) {
         const struct inventory_node *disk = m->inventory->disks.at[i];
         struct health_disk facts = disk_facts(m, disk);
         struct plan_disk *d = &s->disks[i];
-        d->host = number_of(hosts, disk->node.host);
+        d->host = number_of(s->hosts, disk->node.host);
         d->rack = facts.rack ? number_of(racks, facts.rack) : PLAN_NONE;
         struct judgment judgment =
             judgment_of_disk(m->inventory, disk, facts, record_now_s(m->reactor));
@@ -52,7 +53,6 @@ static void survey_disks(struct manager *m, struct move_survey *s)
         for (uint32_t k = 0; k < disk->n_shards; k++)
             d->shard[k] = survey_shard(m, disk, k);
     }
-    json_decref(hosts);
     json_decref(racks);
 }
 
@@ -193,8 +193,7 @@ static bool is_at_rest(const struct managed_group *g, const struct plan_group *p
 }
 
 /* A move's time runs only while its disks, a holder and a majority are up. heal-after covers the
- * other
- * cases. */
+ * other cases. */
 static void check_deadline(const struct move_survey *s, struct managed_group *g, uint64_t now_ns)
 {
     const struct manager *m = g->manager;
@@ -233,7 +232,12 @@ static void add_group(struct move_survey *s, struct managed_group *g, uint64_t n
         g->copied_ns = 0;
     g->memory.frees_disk &= g->surveyed.n_learners > 0 || group_is_busy(g);
     g->memory.rebalances &= g->surveyed.n_learners > 0 || group_is_busy(g);
+    g->memory.localizes &= g->memory.rebalances;
     g->surveyed.memory = g->memory;
+    const struct volume_user *user = &g->volume->user;
+    json_t *host = user->locality ? json_object_get(s->hosts, user->host.s) : NULL;
+    g->surveyed.locality = host ? user->locality : PLAN_LOCALITY_NONE;
+    g->surveyed.user_host = (uint32_t)json_integer_value(host);
     s->managed[s->input.n_groups] = g;
     s->groups[s->input.n_groups++] = g->surveyed;
 }
@@ -265,6 +269,7 @@ void move_survey_free(struct move_survey *s)
     free(s->disks);
     free(s->groups);
     free(s->managed);
+    json_decref(s->hosts);
 }
 
 struct plan_group *move_survey_find(const struct move_survey *s, uint64_t id)
@@ -332,10 +337,12 @@ void moves_on_timer(struct timer *timer)
     struct manager *m = container_of(timer, struct manager, plan_timer);
     struct move_survey s;
     struct plan_output out;
+    user_tick(m);
     move_survey_take(m, &s);
     plan(&s.input, &out);
     m->term.guard = out.guard;
     m->term.rebalancing = out.rebalancing;
+    m->term.localizing = out.localizing;
 
     struct managed_group *g;
     for (uint32_t i = 0; (g = groups_next(m, &i));)
@@ -349,6 +356,7 @@ void moves_on_timer(struct timer *timer)
     }
     for (uint32_t i = 0; i < out.n_steps; i++) {
         g = s.managed[out.steps[i].group];
+        user_note_step(g->volume, &s.input, &out.steps[i]);
         g->memory = plan_remember(&g->surveyed, &out.steps[i]);
         struct membership wanted = apply_step(g, &out.steps[i]);
         change_in_background(g, &wanted);

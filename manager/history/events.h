@@ -3,7 +3,8 @@
  *
  * The log consists only of records in the catalog, so a new leader needs nothing else. Each record
  * is a page of events, and its key is the sequence number of the first. The orders of client hosts
- * and of the CSI driver have pages of their own kind, so that they cannot displace other events. */
+ * and of the CSI driver, and the moves that follow attachments, have pages of their own kind, so
+ * that they cannot displace other events. */
 #ifndef QBD_MANAGER_HISTORY_EVENTS_H
 #define QBD_MANAGER_HISTORY_EVENTS_H
 

@@ -205,6 +205,21 @@ static const char *check_move(const struct managed_volume *v, const struct inven
     return obstacle;
 }
 
+/* Returns true if a move for locality would undo the operator's move. */
+static bool takes_local_copy(const struct managed_volume *v, const struct inventory_node *from,
+                             const struct inventory_node *to)
+{
+    struct host_name user = health_user_host(v->manager->inventory, group_reports(&v->first));
+    if (!user_wants_locality(v) || strcmp(from->node.host, user.s) != 0 ||
+        (to && strcmp(to->node.host, user.s) == 0))
+        return false;
+    for_each_group(g, v)
+        for (const struct inventory_member *m = group_members(g); m; m = m->next)
+            if (m->disk == from && !member_is_witness(&m->row.identity))
+                return true;
+    return false;
+}
+
 static void start_move(struct operation *op)
 {
     struct api_request *rq = op->rq;
@@ -230,8 +245,20 @@ static void start_move(struct operation *op)
                   to ? record_encode_id(&to->node.identity) : NULL);
     /* The planner would otherwise spread the volume over the same disks again. */
     json_put_count(changes, "disks_at_move", rq->manager->inventory->disks.n);
-    if (request_check_stored(rq, managed_update_record(v, changes)))
-        api_reply_when_durable(rq, 202, progress_describe(rq->manager, from, v));
+    bool ends_locality = takes_local_copy(v, from, to);
+    if (ends_locality)
+        json_put_flag(changes, "locality", false);
+    if (!request_check_stored(rq, managed_update_record(v, changes)))
+        return;
+    json_t *reply = progress_describe(rq->manager, from, v), *warnings = json_array();
+    if (ends_locality)
+        json_array_append_new(
+            warnings,
+            json_sprintf("locality is now off for this volume, because it would move the replica "
+                         "back to %s; `qbd volume set %s locality on` allows that again",
+                         from->node.host, managed_name(v)));
+    json_object_set_new(reply, "warnings", warnings);
+    api_reply_when_durable(rq, 202, reply);
 }
 
 void route_move_volume(struct api_request *rq)

@@ -89,7 +89,7 @@ struct alteration {
     struct operation op;
     const char *name;
     json_int_t size_bytes, replicas;
-    int shrink, read_only, csi;
+    int shrink, read_only, csi, locality;
     json_t *clients, *add_clients, *remove_clients;
     char former_name[NAME_MAX_BYTES];
     char client_list[LABEL_CLIENTS_BYTES];
@@ -225,14 +225,24 @@ static void reply_altered(struct operation *op)
     view_free(&v);
 }
 
+static void refresh_and_reply(struct operation *op)
+{
+    operation_refresh(op, COLLECT_ROWS, reply_altered);
+}
+
+/* The record has the setting locality, because a label of format level 1 has no room for it. */
 static void on_altered(struct operation *op)
 {
     const struct alteration *a = container_of(op, struct alteration, op);
     if (a->name &&
         managed_update_record(op->volume, json_pack("{ss sn}", "name", a->name, "new_name")))
         operation_fail(op, 507, "no_space", "its record is too long");
-    else
-        operation_refresh(op, COLLECT_ROWS, reply_altered);
+    else if (!asks_for(a, "locality"))
+        refresh_and_reply(op);
+    else if (request_check_stored(
+                 op->rq,
+                 managed_update_record(op->volume, json_pack("{sb}", "locality", a->locality))))
+        operation_sync(op, refresh_and_reply);
 }
 
 static void send_alteration(struct operation *op)
@@ -315,12 +325,12 @@ void route_change_volume(struct api_request *rq)
         return;
     struct alteration *a = operation_start(rq, sizeof *a, "change volume %s", managed_name(v));
     operation_claim(&a->op, v);
-    if (!request_unpack(rq, "{s?s s?I s?b s?I s?o s?o s?o s?b s?I s?I s?b s?s}", "name", &a->name,
-                        "size_bytes", &a->size_bytes, "shrink", &a->shrink, "replicas",
+    if (!request_unpack(rq, "{s?s s?I s?b s?I s?o s?o s?o s?b s?I s?I s?b s?s s?b}", "name",
+                        &a->name, "size_bytes", &a->size_bytes, "shrink", &a->shrink, "replicas",
                         &a->replicas, "clients", &a->clients, "add_clients", &a->add_clients,
                         "remove_clients", &a->remove_clients, "read_only", &a->read_only,
                         "iops_limit", &(json_int_t){0}, "bandwidth_limit_bytes", &(json_int_t){0},
-                        "csi", &a->csi, "class", &(const char *){0}) ||
+                        "csi", &a->csi, "class", &(const char *){0}, "locality", &a->locality) ||
         (a->name && !request_check_name(rq, "volume", a->name)) ||
         (asks_for(a, "size_bytes") && !volumes_check_size(rq, a->size_bytes)) ||
         (asks_for(a, "replicas") && !volumes_check_replicas(rq, a->replicas)) ||
@@ -330,8 +340,10 @@ void route_change_volume(struct api_request *rq)
         reserve_name(a);
     else if (a->shrink)
         operation_refresh_members(&a->op, send_alteration);
-    else
+    else if (!asks_for(a, "locality") || json_object_size(rq->body) > 1)
         send_alteration(&a->op);
+    else if (expect_verify(rq, expect_describe_volume(v, &v->first.membership)))
+        on_altered(&a->op); /* The label stays as it is, so the volume needs no majority. */
 }
 
 void route_undelete_volume(struct api_request *rq)

@@ -36,6 +36,12 @@ static const char *rewrite_obstacle(void *user, uint64_t group)
     return rule_rewrite_obstacle(v);
 }
 
+static const char *locality_state(void *user, uint64_t group)
+{
+    const struct managed_volume *v = managed_peek(user, group);
+    return v ? user_locality_state(v) : NULL;
+}
+
 static json_t *describe_trash_entry(void *user, const struct inventory_group *g)
 {
     const struct manager *m = user;
@@ -118,6 +124,7 @@ void view_take(struct manager *m, struct view *view)
     view->in.snapshots_of = snapshots_of;
     view->in.rewrite_obstacle = rewrite_obstacle;
     view->in.trash_entry = describe_trash_entry;
+    view->in.locality_state = locality_state;
     view->in.user = m;
     view->in.leading_since_ns = m->term.started_ns;
     take_outlooks(m, view);

@@ -45,7 +45,9 @@ function missing({ up, total }) {
 function volumeRemark(volumes) {
     const worst = volumes.unavailable > 0 ? "unavailable" : "degraded";
     const tone = worst === "degraded" ? "warning" : "error";
-    return volumes[worst] === 0 ? `${format.count(volumes.in_use)} in use`
+    const local = typeof volumes.local_share === "number"
+        ? `, ${format.percent(volumes.local_share, 1)} local` : "";
+    return volumes[worst] === 0 ? `${format.count(volumes.in_use)} in use${local}`
         : h("a.flag", { class: tone, href: `#/volumes?health=${worst}` }, icon(tone),
             `${format.count(volumes[worst])} ${worst}`);
 }

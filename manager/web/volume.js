@@ -114,6 +114,19 @@ function disksByRole(members) {
         ...disksByState(members.filter(({ role }) => role === "witness"), "witness")];
 }
 
+const LOCALITY_REMARKS = {
+    off: "Locality is off.",
+    waiting: "A replica follows when that use has lasted.",
+    paused: "A replica follows after repairs and rebalancing, if the setting rebalance is on.",
+    moving: "A replica is moving there.",
+    no_place: "No disk of that host can take more of it now.",
+};
+
+function locality({ local_host: host, local_share: share, locality_state: name }) {
+    return host ? ` ${format.percent(share, 1)} of the volume is on ${host}, which uses it. ` +
+        (LOCALITY_REMARKS[name] ?? "") : "";
+}
+
 function replicasCard(volume) {
     const { connections = 0, connected, holder, members } = volume;
     const host = volume.attached_to && attachedHosts(volume);
@@ -121,7 +134,7 @@ function replicasCard(volume) {
     if (!members)
         return card("Replicas", null, empty("disk", "No disk that answers has a replica"));
     return card("Replicas", null,
-        h("p.lead", `${format.capitalize(volume.redundancy)}.`),
+        h("p.lead", `${format.capitalize(volume.redundancy)}.${locality(volume)}`),
         h("div.path",
             station("client",
                 host ?? (connections ? connected.join(", ") || "Shared" : "No client"),

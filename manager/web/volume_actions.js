@@ -90,6 +90,7 @@ async function patch(volume, changes) {
 
 const PROPERTY_PARSERS = {
     name: String, class: String, replicas: Number, iops_limit: Number, read_only: Boolean,
+    locality: Boolean,
     clients: (text) => splitClients(text) ?? [],
     bandwidth_limit_bytes: (text) => (text ? format.parseSize(text) : 0),
 };
@@ -100,7 +101,7 @@ export function changeVolume(volume) {
     const old = {
         ...volume, iops_limit: iops || "", read_only: volume.read_only ? "on" : "",
         bandwidth_limit_bytes: bandwidth ? format.size(bandwidth) : "",
-        clients: volume.clients?.join(","),
+        clients: volume.clients?.join(","), locality: volume.locality === false ? "" : "on",
     };
     const limit = (name, type) => ({ name, type, value: old[name], placeholder: "None" });
     ask({
@@ -115,6 +116,8 @@ export function changeVolume(volume) {
                 optionalField("IOPS limit", limit("iops_limit", "number")),
                 optionalField("Bandwidth limit", limit("bandwidth_limit_bytes"),
                     "Per second, such as 100M.")),
+            choice("Locality", "locality", old.locality,
+                [["on", "Keep a replica on the host that uses the volume"], ["", "Off"]]),
             clientsField({ value: old.clients, placeholder: "Only storage hosts" }),
         ],
         async submit(values) {

@@ -164,10 +164,25 @@ static bool host_is_heard(const struct served_volume *sv, const struct export_cl
     return false;
 }
 
+/* Returns true if the volume has writers, and all of them use a unix socket of this front end. */
+static bool writers_are_local(const struct served_volume *sv)
+{
+    bool has_writer = false;
+    list_for_each(n, &sv->admissions) {
+        const struct export_client *c = admission_client(n);
+        if (!nbd_client_is_active(c) || c->asked.watcher || !nbd_client_writes(c))
+            continue;
+        if (!c->is_local || c->asked.relay)
+            return false;
+        has_writer = true;
+    }
+    return has_writer;
+}
+
 /*
  * Returns an array with the interval in milliseconds, the counters of struct traffic, the names of
- * the clients, the token and the kind of each attachment that writes, and the names of the clients
- * that use no attachment.
+ * the clients, the token and the kind of each attachment that writes, the names of the clients
+ * that use no attachment, and the result of writers_are_local().
  */
 static json_t *describe_usage(const struct served_volume *sv)
 {
@@ -192,8 +207,8 @@ static json_t *describe_usage(const struct served_volume *sv)
         if (!c->asked.standby && json_array_size(names) < LISTED_MAX)
             json_add_unique(names, json_lossy_string(name_client(&c->who).text));
     }
-    return json_pack("[I o o o o]", (json_int_t)(sv->interval_ns / NS_PER_MS), counts, names,
-                     writers, direct);
+    return json_pack("[I o o o o b]", (json_int_t)(sv->interval_ns / NS_PER_MS), counts, names,
+                     writers, direct, writers_are_local(sv));
 }
 
 struct ranked_volume {

@@ -30,6 +30,7 @@ CASES = {
     "volume move db --to=replica-": "replica-1 replica-2 replica-3",
     "volume set db read": "read-only",
     "volume set db read-only ": "off on",
+    "volume set db locality ": "off on",
     "volume rollback d": "db@",
     "volume clone d": "db",
     "volume clone db@": "db@monday",

@@ -169,9 +169,12 @@ def volumes(lab):
         require(r.capacity_bytes == SIZE and r.node_expansion_required, r)
     require(lab.connect("n1", v, token).get_size() == SIZE, "the node sees the old size")
     for _ in range(2):
-        changes = {"iops-limit": "10", "bandwidth-limit": "none"}
+        changes = {"iops-limit": "10", "bandwidth-limit": "none", "locality": "off"}
         csi.ControllerModifyVolume(volume_id=v, mutable_parameters=changes)
     require(lab.settings(v) == (3, 10, 0), lab.settings(v))
+    w = csi.create("remote", parameters={"locality": "off"})
+    require(not lab.volume(v)["locality"] and not lab.volume(w)["locality"], "locality is on")
+    csi.delete(w)
     validate = partial(csi.ValidateVolumeCapabilities, volume_id=v)
     r = validate(volume_capabilities=[mount("xfs"), SHARED], parameters={"replicas": "3"})
     require(len(r.confirmed.volume_capabilities) == 2 and r.confirmed.parameters["replicas"], r)

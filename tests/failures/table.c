@@ -44,6 +44,8 @@ const struct command commands[] = {
         {DB, "'read_only':true"}, .makes_read_only = true},
     {"limit", "PATCH " DB " {'iops_limit':5000}",
         {DB, "'iops_limit':5000"}},
+    {"locality", "PATCH " DB " {'locality':false}",
+        {DB, "'locality':false"}},
     {"allow", "PATCH " DB " {'clients':[]}",
         {DB, "!'app'"}, .before = {"PATCH " DB " {'clients':['app']}"}, .closes_db = true},
     {"replicas-1", "PATCH " DB " {'replicas':1}",

@@ -238,6 +238,34 @@ static bool is_spread(const struct model *m, const struct plan_group *g, bool ra
     return true;
 }
 
+void model_attach(struct model *m, struct plan_group *g, uint32_t host)
+{
+    for (struct plan_group *o = m->groups; o < m->groups + m->in.n_groups; o++) {
+        if (o == g || (g->volume && o->volume == g->volume)) {
+            o->locality = host == PLAN_NONE ? PLAN_LOCALITY_NONE : PLAN_LOCALITY_FOLLOW;
+            o->user_host = host;
+        }
+    }
+}
+
+bool model_is_local(const struct model *m, const struct plan_group *g)
+{
+    for (unsigned i = 0; g->locality && i < g->n_voters; i++)
+        if (!g->voter[i].is_witness && m->disks[g->voter[i].disk].host == g->user_host)
+            return true;
+    return false;
+}
+
+unsigned model_local_percent(const struct model *m)
+{
+    unsigned n_used = 0, n_local = 0;
+    for (const struct plan_group *g = m->groups; g < m->groups + m->in.n_groups; g++) {
+        n_used += g->locality != PLAN_LOCALITY_NONE;
+        n_local += model_is_local(m, g);
+    }
+    return n_used ? 100 * n_local / n_used : 0;
+}
+
 static void change_voters(struct model *m, struct plan_group *g, const struct plan_step *s)
 {
     struct plan_group old = *g;
@@ -262,6 +290,7 @@ static void change_voters(struct model *m, struct plan_group *g, const struct pl
     assert(2 * count_complete(g) > g->n_voters);
     assert(n >= min_u64(n_old, g->is_catalog ? 3 : g->n_wanted));
     assert(n != 2 || model_count_copies(g, true) >= min_u64(model_count_copies(&old, true), 2));
+    m->n_local_copies_lost += model_is_local(m, &old) && !model_is_local(m, g);
     m->n_steps_to_two_voters += g->n_voters == 2 && old.n_voters != 2;
     assert(is_spread(m, g, g->n_voters == old.n_voters && is_spread(m, &old, true)));
 }
@@ -276,6 +305,9 @@ static void apply(struct model *m, const struct plan_step *s)
         return;
     }
     assert(g->n_learners == 0 && !s->retire);
+    assert(s->reason != PLAN_LOCALITY ||
+           (g->locality == PLAN_LOCALITY_FOLLOW && !model_is_local(m, g) &&
+            count_complete(g) == g->n_voters && m->disks[s->add[0]].host == g->user_host));
     for (unsigned i = 0; i < s->n_add; i++) {
         const struct plan_disk *d = &m->disks[s->add[i]];
         assert(d->state == PLAN_DISK_UP && !d->draining && !d->maintenance && !d->condition);

@@ -24,8 +24,9 @@ struct model {
     struct plan_obstacle obstacle;
     enum plan_guard guard;
     /* Totals. */
-    uint64_t moved_bytes[PLAN_REBALANCE + 1];
+    uint64_t moved_bytes[PLAN_LOCALITY + 1];
     uint32_t n_steps_to_two_voters;
+    uint32_t n_local_copies_lost;
     uint64_t n_plans, plan_cpu_ns, plan_cpu_max_ns;
 };
 
@@ -57,6 +58,11 @@ uint64_t model_settle(struct model *m);
 /* Returns true if all groups have their voters on disks that are up, and on different hosts. With
  * `racks`, no rack may have a majority of a group. */
 bool model_is_whole(const struct model *m, bool racks);
+/* Makes a host the lasting user of the group's volume. PLAN_NONE ends the use. */
+void model_attach(struct model *m, struct plan_group *g, uint32_t host);
+bool model_is_local(const struct model *m, const struct plan_group *g);
+/* Returns the percentage of the used groups that have a copy on their user's host. */
+unsigned model_local_percent(const struct model *m);
 /* Returns the largest distance of a disk's fill from the mean, in percentage points. */
 double model_imbalance(const struct model *m, double *ret_mean);
 

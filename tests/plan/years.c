@@ -156,6 +156,14 @@ static void convert_a_volume(struct model *m)
             g->n_wanted = g->n_wanted == 2 ? 3 : 2;
 }
 
+static void migrate_guests(struct model *m, uint32_t n)
+{
+    while (n--) {
+        uint32_t host = m->disks[some_disk(m)].host;
+        model_attach(m, &m->groups[model_random(m, m->in.n_groups)], host);
+    }
+}
+
 /* Returns the number of disks that failed. */
 static uint32_t run_month(struct model *m, uint32_t n_disks)
 {
@@ -165,12 +173,19 @@ static uint32_t run_month(struct model *m, uint32_t n_disks)
         model_write(m, &m->groups[i], m->groups[i].used_bytes * model_random(m, 20) / 1000);
     add_volumes(m, n_disks * VOLUMES_PER_DISK / 120);
     convert_a_volume(m);
+    migrate_guests(m, n_disks / 10);
     for (uint32_t i = 0; i < m->in.n_disks; i++)
         if (model_random(m, 1200) < FAILURES_PERCENT_PER_YEAR)
             n_failed += fail_disks(m, false);
     model_settle(m);
     assert(model_is_whole(m, true) && model_imbalance(m, &mean) <= 10);
     return n_failed;
+}
+
+static void set_locality(struct model *m, enum plan_locality locality)
+{
+    for (struct plan_group *g = m->groups; g < m->groups + m->in.n_groups; g++)
+        g->locality = g->locality ? locality : PLAN_LOCALITY_NONE;
 }
 
 static void run_year(struct model *m, unsigned year, uint32_t n_disks)
@@ -184,19 +199,26 @@ static void run_year(struct model *m, unsigned year, uint32_t n_disks)
     /* The operator adds a fifth of the first disks and drains one. A host fails meanwhile. */
     uint32_t drained = some_disk(m);
     m->disks[drained].draining = true;
+    set_locality(m, PLAN_LOCALITY_KEEP); /* The result of rebalancing is measured alone. */
     add_hosts(m, n_disks / 5, 4);
     for (unsigned i = 0; i < 20; i++)
         model_step(m);
     n_failed += fail_disks(m, true);
     double imbalance = model_imbalance(m, &mean);
-    printf("%4u %6u %8u %7u %11.1f %15.1f %7.1f %10.1f %9.1f %4u\n", year, m->in.n_disks,
+    printf("%4u %6u %8u %7u %11.1f %15.1f %7.1f %10.1f %9.1f %4u %13.1f %8u\n", year, m->in.n_disks,
            m->in.n_groups, n_failed, tib(m->moved_bytes[PLAN_HEAL]),
            tib(m->moved_bytes[PLAN_REBALANCE]), mean, imbalance,
            3.0 * model_count_sets(m->groups, m->in.n_groups, 3) / m->in.n_disks,
-           model_stripe_set_overlap(m));
+           model_stripe_set_overlap(m), tib(m->moved_bytes[PLAN_LOCALITY]), model_local_percent(m));
     assert(model_stripe_set_overlap(m) == 1 && m->n_steps_to_two_voters == 0);
     assert(model_is_whole(m, true) && m->disks[drained].shard->groups == 0 && imbalance <= 3);
     m->disks[drained].state = PLAN_DISK_LOST;
+    m->n_local_copies_lost = 0;
+    set_locality(m, PLAN_LOCALITY_FOLLOW);
+    model_settle(m);
+    assert(m->n_local_copies_lost == 0 && model_imbalance(m, &mean) <= 10);
+    /* The four disks of a host can take half of a stripe set. */
+    assert(model_stripe_set_overlap(m) == 1 && model_local_percent(m) >= 35);
     for (unsigned i = 0; i < 10; i++) {
         bool moves = model_step(m);
         assert(!moves);
@@ -224,7 +246,7 @@ int main(int argc, char **argv)
     add_hosts(&m, n_disks, 4);
     add_volumes(&m, n_disks * VOLUMES_PER_DISK);
     printf("year  disks   groups  failed  healed TiB  rebalanced TiB  fill %%  imbalance  "
-           "copysets  row\n");
+           "copysets  row  locality TiB  local %%\n");
     for (unsigned year = 1; year <= (n_disks < MANY_DISKS ? YEARS : 1); year++)
         run_year(&m, year, n_disks);
     getrusage(RUSAGE_SELF, &usage);

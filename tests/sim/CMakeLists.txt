@@ -18,7 +18,7 @@ add_executable(qbd-sim main.c
   load/clients.c load/daemons.c load/isolation.c load/run.c load/shares.c load/storms.c
   load/slow_link.c
   managed/checker.c managed/clients.c managed/daemons.c managed/faults.c managed/operator.c
-  managed/hypervisors.c managed/last_copy.c managed/trash.c
+  managed/hypervisors.c managed/last_copy.c managed/locality.c managed/trash.c
   managed/family.c managed/lasting.c managed/pins.c managed/run.c managed/witness.c
   workload/cells.c workload/clone_client.c workload/members.c workload/nbd_client.c
   workload/operators.c workload/mover.c workload/requests.c workload/resizes.c

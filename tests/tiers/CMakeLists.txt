@@ -60,6 +60,7 @@ set(rows
   "cluster/events               full     nightly  -     30"
   "cluster/browser              nightly  -        -     35"
   "cluster/four_hosts           full     -        -     70"
+  "cluster/locality             nightly  -        -     40"
   "cluster/doctor               nightly  -        -     5"
   "cluster/doctor_paths         nightly  -        -     20"
   "cluster/slow_link            nightly  -        -     15"

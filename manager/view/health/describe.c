@@ -140,6 +140,20 @@ static void add_disks(json_t *o, const struct health_input *in, const struct ver
     free(shares);
 }
 
+static void add_locality(json_t *o, const struct health_input *in, const struct inventory_group *g)
+{
+    struct host_name host = health_user_host(in->inventory, g);
+    double share = host.s[0] ? health_local_share(in->inventory, g, host.s) : 0;
+    const char *state = in->locality_state ? in->locality_state(in->user, g->id) : NULL;
+    json_object_set_new(o, "local_host", json_text_or_null(host.s));
+    json_object_set_new(o, "local_share", host.s[0] ? json_real(share) : json_null());
+    if (!state)
+        return;
+    bool is_on = strcmp(state, "off") != 0;
+    json_put_flag(o, "locality", is_on);
+    json_put_text(o, "locality_state", is_on && share >= 1 ? "local" : state);
+}
+
 const char *health_volume_level_name(enum health_level level)
 {
     static const char *const health[] = {
@@ -230,6 +244,7 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
     json_object_set_new(o, "load", health_load(health_volume_usage(in, g->id, connected)));
     json_object_set_new(o, "connected", connected);
     health_count(o, "connections", v.n_clients);
+    add_locality(o, in, g);
     add_disks(o, in, &v, detailed);
     if (detailed) {
         add_details(o, &v);

@@ -71,8 +71,17 @@ struct health_input {
     const char *(*rewrite_obstacle)(void *user, uint64_t group);
     /* Returns the member `trash` of a VOLUME (openapi.json). */
     json_t *(*trash_entry)(void *user, const struct inventory_group *g);
+    /* Returns the `locality_state` of a VOLUME that lacks a local copy, or NULL if it is unknown.
+     */
+    const char *(*locality_state)(void *user, uint64_t group);
     void *user;
 };
+
+struct host_name {
+    char s[NAME_MAX_BYTES];
+};
+/* Returns the host that uses a volume, or "" if there is none or several. `lead` may be NULL. */
+struct host_name health_user_host(const struct inventory *inv, const struct inventory_group *lead);
 
 /* Returns a ROLLBACK (openapi.json), or JSON null if the label records none. */
 json_t *health_rollback(const struct label *label);

@@ -120,6 +120,9 @@ struct traffic_rates health_volume_usage(const struct health_input *in, uint64_t
                                          json_t *clients);
 /* Returns an object that maps each host with a connected, writing attachment to its token. */
 json_t *health_volume_writers(const struct health_input *in, uint64_t id);
+/* Returns the share of the volume's parts, from 0 to 1, with a complete copy on this host. */
+double health_local_share(const struct inventory *inv, const struct inventory_group *lead,
+                          const char *host);
 struct traffic_rates health_disk_usage(const struct inventory_node *disk);
 json_t *health_load(struct traffic_rates r); /* Returns a LOAD (openapi.json). */
 /* Computes a member of a LOAD, "iops" or "throughput". Returns false for any other name. */

@@ -20,6 +20,8 @@ struct totals {
     uint64_t n_resyncs, resync_done_bytes, resync_left_bytes;
     uint64_t queued_bytes; /* Of the lost copies whose replacement has not begun. */
     int may_fail;
+    uint64_t n_with_user;
+    double local_shares; /* The sum over those volumes. */
     uint64_t n_drafts, n_unconnected, n_pending, n_migrating;
     const struct label *draft, *unconnected, *pending, *migrating; /* One example of each. */
     json_t *attachments; /* A state -> the number of attachments in it. */
@@ -110,6 +112,11 @@ static void count_volume(const struct health_input *in, struct totals *t, struct
                !health_owner_is_down(in, &m->label)) {
         t->n_unconnected++;
         t->unconnected = &m->label;
+    }
+    struct host_name user = health_user_host(in->inventory, v->group);
+    if (user.s[0]) {
+        t->n_with_user++;
+        t->local_shares += health_local_share(in->inventory, v->group, user.s);
     }
     t->n_in_use += v->leased;
     t->n_plain += client_list_count(label_clients(&m->label), CLIENT_PLAIN) > 0;
@@ -332,6 +339,9 @@ static json_t *volumes_json(const struct totals *t)
     health_count(o, "degraded", t->by_level[HEALTH_WARNING]);
     health_count(o, "unavailable", t->by_level[HEALTH_ERROR]);
     health_count(o, "in_use", t->n_in_use);
+    json_object_set_new(o, "local_share",
+                        t->n_with_user ? json_real(t->local_shares / (double)t->n_with_user)
+                                       : json_null());
     health_count(o, "size_bytes", t->size_bytes);
     health_count(o, "snapshots", t->n_snapshots);
     health_count(o, "clones", t->n_clones);

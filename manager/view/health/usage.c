@@ -3,7 +3,12 @@
  * clients that are connected to it, whichever front end holds the volume. */
 #include "manager/view/health/health_internal.h"
 
-enum { AT_INTERVAL_MS, AT_COUNTERS, AT_CLIENTS, AT_WRITERS }; /* See nbdserver/service/status.c. */
+#include "base/proto/client_list.h"
+#include "base/rpc/draft.h"
+#include "base/util/text.h"
+
+/* See nbdserver/service/status.c. */
+enum { AT_INTERVAL_MS, AT_COUNTERS, AT_CLIENTS, AT_WRITERS, AT_DIRECT, AT_WRITERS_ARE_LOCAL };
 
 struct traffic_rates health_volume_usage(const struct health_input *in, uint64_t id,
                                          json_t *clients)
@@ -40,6 +45,61 @@ json_t *health_volume_writers(const struct health_input *in, uint64_t id)
             json_object_update(writers, json_array_get(usage, AT_WRITERS));
     }
     return writers;
+}
+
+/* The holder sees all writers, and moves to their host if they have only one (C8). */
+static const char *host_of_all_writers(const struct inventory *inv,
+                                       const struct inventory_group *lead)
+{
+    bool is_leased;
+    const char *holder = inventory_holder(lead, &is_leased);
+    for (uint32_t i = 0; is_leased && i < inv->frontends.n; i++) {
+        const struct inventory_node *n = inv->frontends.at[i];
+        char key[24];
+        if (!n->up || strcmp(n->node.name, holder) != 0)
+            continue;
+        snprintf(key, sizeof key, "%" PRIu64, lead->id);
+        json_t *usage = json_object_get(json_object_get(n->status.json, "usage"), key);
+        if (json_is_true(json_array_get(usage, AT_WRITERS_ARE_LOCAL)))
+            return n->node.host;
+    }
+    return NULL;
+}
+
+/* A restore or an import is no user, because it never reads the data. */
+struct host_name health_user_host(const struct inventory *inv, const struct inventory_group *lead)
+{
+    struct host_name host = {""};
+    if (!lead || draft_has_prefix(lead->membership.label.name))
+        return host;
+    const struct label *label = &lead->membership.label;
+    unsigned n_attached = 0;
+    for (struct host_token t = {0}; label_next_attachment(label, &t); n_attached++)
+        TEXT_SET(host.s, n_attached == 0 ? t.host : "");
+    const char *writing = label->attached_to[0] ? NULL : host_of_all_writers(inv, lead);
+    if (writing)
+        TEXT_SET(host.s, writing);
+    return host;
+}
+
+static bool has_copy_on(const struct inventory_group *g, const char *host)
+{
+    for (const struct inventory_member *m = g->members; m; m = m->next)
+        if (strcmp(m->disk->node.host, host) == 0 && inventory_member_works(m) &&
+            (m->row.flags & MEMBER_COMPLETE) && !member_is_witness(&m->row.identity) &&
+            membership_has_voter(&g->membership, &m->row.identity))
+            return true;
+    return false;
+}
+
+double health_local_share(const struct inventory *inv, const struct inventory_group *lead,
+                          const char *host)
+{
+    const struct inventory_group *g;
+    double n_local = 0;
+    for (uint32_t part = 0; (g = inventory_next_part(inv, lead, &part));)
+        n_local += has_copy_on(g, host);
+    return n_local / layout_count_groups(&lead->membership.label);
 }
 
 struct traffic_rates health_disk_usage(const struct inventory_node *disk)

@@ -75,6 +75,11 @@ static unsigned count_complete_copies(const struct plan_group *g, unsigned witho
     return count_complete(g->voter, g->n_voters, without | planner_witness_mask(g));
 }
 
+static bool is_degraded(const struct plan_group *g)
+{
+    return count_complete(g->voter, g->n_voters, 0) < plan_count_voters(planner_wanted(g));
+}
+
 static bool needs_successor(const struct planner *p, const struct plan_group *g)
 {
     for (unsigned i = 0; i < g->n_voters; i++)
@@ -128,6 +133,7 @@ static uint64_t cost_of_retiring(const struct planner *p, const struct plan_grou
     cost = cost << 1 |
            (g->n_learners > 0 && g->memory.rebalances && disk_set_has(&set, g->memory.freed_disk));
     cost = cost << 12 | (set.n == 1 ? cost_of_scattering(p, g, set.disk[0]) : 0);
+    cost = cost << 1 | ((retire & plan_local_voters(p->in, g)) != 0);
     return cost << 24 | fill;
 }
 
@@ -200,6 +206,8 @@ static int choose_beside_two_copies(struct planner *p, const struct plan_group *
         return retire;
     retire =
         choose_retirees(p, g, (struct shape){2, planner_witness_mask(g) != 0, .is_strict = true});
+    if (retire < 0 && g->memory.localizes)
+        retire = choose_retirees(p, g, (struct shape){3, .is_strict = true});
     /* The copy that should leave keeps its vote for now, because even a dead one may return. */
     for (unsigned n = 3; n >= 2 && retire < 0 && needs_successor(p, g); n--)
         retire = choose_retirees(p, g, (struct shape){n, .is_strict = true});
@@ -250,6 +258,21 @@ static bool learner_cannot_finish(const struct planner *p, const struct plan_gro
             plan_fill_percent(planner_shard(p, g, m->disk)) >= LEARNER_FILL_MAX_PERCENT);
 }
 
+/* A move for locality ends if it could delay a repair, or if its host no longer counts. If a voter
+ * of its own group has to leave meanwhile, the learner may be the fastest repair, and stays. */
+static void continue_for_locality(const struct planner *p, const struct plan_group *g, int retire,
+                                  struct plan_step *step)
+{
+    const struct plan_member *learner = &g->learner[0];
+    bool ends = !planner_is_target(p, learner->disk);
+    if (retire <= 0 || leave_of(p, g, (unsigned)__builtin_ctz((unsigned)retire)) == LEAVE_NO) {
+        step->reason = PLAN_LOCALITY;
+        ends |=
+            p->repairs || is_degraded(g) || !p->in->rebalance || !plan_is_local(p->in, g, learner);
+    }
+    step->unlist |= ends && learner->state != PLAN_MEMBER_COMPLETE;
+}
+
 /* Returns the move's reason. */
 static enum plan_reason continue_move(struct planner *p, const struct plan_group *g)
 {
@@ -263,6 +286,8 @@ static enum plan_reason continue_move(struct planner *p, const struct plan_group
             step.reason = reason_for_leaving(p, g, voter);
         planner_count_leaving(p, g, g->voter[voter].disk);
     }
+    if (g->memory.localizes && g->n_learners == 1)
+        continue_for_locality(p, g, retire, &step);
     for (unsigned i = 0; i < g->n_learners; i++)
         if (learner_cannot_finish(p, g, &g->learner[i]))
             step.unlist = all;
@@ -455,11 +480,19 @@ static bool needs_attention(const struct planner *p, const struct plan_group *g)
 static uint64_t urgency_rank(const struct plan_group *g)
 {
     unsigned copies = count_complete_copies(g, 0);
-    bool is_degraded =
-        count_complete(g->voter, g->n_voters, 0) < plan_count_voters(planner_wanted(g));
     if (g->is_catalog)
         return 0;
-    return (is_degraded ? copies : MEMBERS_MAX + (g->has_move ? 0u : 1u)) + 2u * g->memory.n_stalls;
+    return (is_degraded(g) ? copies : MEMBERS_MAX + (g->has_move ? 0u : 1u)) +
+           2u * g->memory.n_stalls;
+}
+
+/* A group without a majority does not count, because no move can help it. */
+static bool any_is_degraded(const struct plan_input *in)
+{
+    for (const struct plan_group *g = in->groups; g < in->groups + in->n_groups; g++)
+        if (is_degraded(g) && planner_has_majority(g))
+            return true;
+    return false;
 }
 
 void plan(const struct plan_input *in, struct plan_output *ret)
@@ -478,7 +511,9 @@ void plan(const struct plan_input *in, struct plan_output *ret)
     p.out.unplaced = must_calloc(n, sizeof *p.out.unplaced);
     for (uint32_t i = 0; i < n; i++) {
         const struct plan_group *g = &in->groups[(uint32_t)queue[i]];
-        healing |= plan_group(&p, g);
+        bool has_work = plan_group(&p, g);
+        healing |= has_work;
+        p.repairs |= has_work && is_degraded(g);
         moving |= g->n_learners > 0;
     }
     /* Optional moves could take the room that a degraded group needs. */
@@ -486,6 +521,9 @@ void plan(const struct plan_input *in, struct plan_output *ret)
     room_relieve(&p, in->rebalance && !waits ? FILL_WARNING_PERCENT : FILL_NO_HEALING_PERCENT);
     if (in->rebalance)
         p.out.rebalancing = waits ? in->rebalancing : rebalance(&p, moving);
+    p.out.localizing = in->rebalance && !waits && !p.out.rebalancing && !any_is_degraded(in);
+    if (p.out.localizing)
+        locality_add_moves(&p);
     *ret = p.out;
     free(queue);
     planner_free(&p);
@@ -504,11 +542,14 @@ struct plan_memory plan_remember(const struct plan_group *g, const struct plan_s
     if (step->n_add > 0) {
         m.is_stalled = false;
         m.frees_disk = step->reason == PLAN_ROOM;
-        m.rebalances = step->reason == PLAN_REBALANCE;
+        m.localizes = step->reason == PLAN_LOCALITY;
+        m.rebalances = step->reason == PLAN_REBALANCE || m.localizes;
         m.freed_disk = step->from;
     }
     if (step->promote)
         m.n_stalls = m.n_avoided = 0;
+    if (step->reason == PLAN_LOCALITY)
+        return m; /* Its failure must not lower the group's rank for a later repair. */
     if (step->unlist && m.is_stalled && m.n_stalls < UINT16_MAX)
         m.n_stalls++;
     for (const struct plan_member *l = g->learner; step->unlist && l < g->learner + g->n_learners;

@@ -77,10 +77,18 @@ struct plan_memory {
     bool is_stalled;   /* The present move has passed its deadline. */
     uint16_t n_stalls; /* The moves that have done so since the last successful one. */
     bool frees_disk;   /* The present move has the reason PLAN_ROOM, and leaves `freed_disk`. */
-    bool rebalances;   /* Likewise, with the reason PLAN_REBALANCE. */
+    bool rebalances;   /* Likewise, with the reason PLAN_REBALANCE or PLAN_LOCALITY. */
+    bool localizes;    /* The reason is PLAN_LOCALITY. */
     uint8_t n_avoided;
     uint32_t freed_disk;
     uint32_t avoided[PLAN_AVOIDED_MAX]; /* The targets of failed moves, the newest first. */
+};
+
+/* A *local copy* is a copy on the host that uses the volume. */
+enum plan_locality {
+    PLAN_LOCALITY_NONE,
+    PLAN_LOCALITY_KEEP,   /* The planner prefers to move other copies than the local one. */
+    PLAN_LOCALITY_FOLLOW, /* It also creates a local copy, because the use has lasted. */
 };
 
 struct plan_group {
@@ -105,6 +113,8 @@ struct plan_group {
     bool volume_has_move, has_move;
     uint32_t move_from, move_to;
     bool was_moved; /* An operator has chosen its disks, so it is neither spread nor gathered. */
+    enum plan_locality locality;
+    uint32_t user_host; /* As in plan_disk.host. It is unused with PLAN_LOCALITY_NONE. */
     struct plan_memory memory;
     /* Only for plan_place(): */
     bool is_new_clone;
@@ -130,7 +140,8 @@ enum plan_reason {
     PLAN_MOVE,
     PLAN_SPREAD,
     PLAN_ROOM,
-    PLAN_REBALANCE
+    PLAN_REBALANCE,
+    PLAN_LOCALITY
 };
 
 /* One change of one group's membership. The masks have a bit for each index in the group. */
@@ -143,7 +154,7 @@ struct plan_step {
     uint8_t promote;   /* These learners become voters. */
     uint8_t unlist;    /* These learners leave. */
     uint8_t retire;    /* These voters leave. */
-    uint32_t from;     /* The disk that a new move for PLAN_ROOM or PLAN_REBALANCE leaves. */
+    uint32_t from;     /* The disk that a new move leaves, for the reasons from PLAN_ROOM on. */
 };
 
 /* Why a disk cannot take a member. A later value is closer to success. */
@@ -184,6 +195,7 @@ struct plan_output {
     uint32_t n_unplaced;
     enum plan_guard guard;
     bool rebalancing;
+    bool localizing; /* No other work has kept the moves for locality waiting. */
 };
 
 /* Two copies come with a witness. */
@@ -195,6 +207,22 @@ static inline unsigned plan_count_voters(unsigned n_copies)
 static inline bool plan_adds_witness(const struct plan_step *step, unsigned i)
 {
     return step->adds_witness && i + 1 == step->n_add;
+}
+
+static inline bool plan_is_local(const struct plan_input *in, const struct plan_group *g,
+                                 const struct plan_member *m)
+{
+    return g->locality != PLAN_LOCALITY_NONE && !m->is_witness && m->disk != PLAN_NONE &&
+           in->disks[m->disk].host == g->user_host;
+}
+
+/* Returns a mask of the voters that are local copies. */
+static inline unsigned plan_local_voters(const struct plan_input *in, const struct plan_group *g)
+{
+    unsigned mask = 0;
+    for (unsigned i = 0; i < g->n_voters; i++)
+        mask |= (unsigned)plan_is_local(in, g, &g->voter[i]) << i;
+    return mask;
 }
 
 /* Sets id, volume, stripe set, size_bytes and class_id from the group's own valid membership. Only

@@ -7,11 +7,14 @@
 #include "manager/view/plan/plan.h"
 
 #define WITNESS_FILL_MAX_PERCENT 95u /* For a group that has no working witness. */
+/* Rebalancing starts at this distance from the mean fill, in percentage points. */
+#define REBALANCE_START_POINTS 10
 
 struct shard_load {
     /* The sum of its groups, where a thin group counts as at least a quarter of its size. */
     uint64_t weight_bytes;
     uint64_t witnessed_bytes; /* The weight of the groups whose witness it has. */
+    uint64_t local_bytes;     /* The data of its local copies, after all moves. */
     /* What the moves under way, and those planned so far, will bring and take. */
     uint64_t arriving_bytes, leaving_bytes;
     uint32_t arriving_groups, leaving_groups;
@@ -40,6 +43,7 @@ struct planner {
     bool *has_step;                /* One for each group. */
     struct plan_obstacle obstacle; /* The closest miss of the searches for the present group. */
     bool makes_room;               /* A move with the reason PLAN_ROOM is under way. */
+    bool repairs;                  /* A degraded group has a move, or waits for its turn. */
     uint64_t n_visits;
     bool only_checks;      /* The caller asks whether a place exists, and not for the best one. */
     uint32_t n_new_groups; /* Those of the span that is being placed. */
@@ -231,5 +235,17 @@ unsigned room_next_threshold(double fill_percent);
 /* Adds moves that even out the fill, or else spread stripe sets and gather volumes with one copy.
  * Returns true while it evens out the fill. */
 bool rebalance(struct planner *p, bool moves_under_way);
+/* Returns true if the group is idle, and all its voters are complete and on sound disks. */
+bool rebalance_may_move(const struct planner *p, const struct plan_group *g);
+/* Returns how many more copies of the group's stripe set the disk has than its capacity calls for.
+ * An even spread keeps this number below 1. It needs the index. */
+double rebalance_stripe_set_excess(struct planner *p, const struct plan_group *g, uint32_t disk);
+
+/* ---- locality.c ---- */
+
+void locality_add_moves(struct planner *p);
+/* Returns true for a local copy that must not move merely to even out the fill. Its disk must be
+ * up. */
+bool locality_keeps(struct planner *p, const struct plan_group *g, unsigned voter);
 
 #endif

@@ -9,7 +9,6 @@
 #include "manager/view/plan/index.h"
 
 /* The distances from the mean fill, in percentage points, at which rebalancing starts and ends. */
-#define START_POINTS 10
 #define START_POINTS_WHEN_FULL 5
 #define FULL_PERCENT 80
 #define END_POINTS 2
@@ -93,7 +92,7 @@ static double source_fill_min(const struct balance *b)
 /* A new disk hardly lowers the mean of a large cluster, so an empty shard also counts. */
 static bool is_uneven(const struct balance *b)
 {
-    double points = b->highest > FULL_PERCENT ? START_POINTS_WHEN_FULL : START_POINTS;
+    double points = b->highest > FULL_PERCENT ? START_POINTS_WHEN_FULL : REBALANCE_START_POINTS;
     if (b->planner->in->rebalancing)
         points = END_POINTS;
     return b->highest > b->mean + points || b->lowest < b->mean - points;
@@ -164,7 +163,8 @@ static bool move_voter(struct balance *b, const struct plan_group *g, unsigned v
     const struct plan_shard *source = planner_shard(p, g, from);
     /* Moving a group that is far smaller than its neighbors changes too little. */
     if (future_fill(source, planner_load(p, g, from)) <= source_fill_min(b) ||
-        g->used_bytes <= source->used_bytes / 4 / (source->groups + 1))
+        g->used_bytes <= source->used_bytes / 4 / (source->groups + 1) ||
+        locality_keeps(p, g, voter))
         return false;
     /* Above this threshold, room_relieve() would move the member back. */
     struct search s = place_successor(g, voter, room_next_threshold(plan_fill_percent(source)));
@@ -172,7 +172,7 @@ static bool move_voter(struct balance *b, const struct plan_group *g, unsigned v
     return move(b, &s, from);
 }
 
-static bool may_move(const struct planner *p, const struct plan_group *g)
+bool rebalance_may_move(const struct planner *p, const struct plan_group *g)
 {
     if (g->busy || g->is_catalog || g->has_move || g->n_learners > 0 ||
         p->has_step[g - p->in->groups])
@@ -190,7 +190,7 @@ static void move_groups(struct balance *b, move_fn *move, uint32_t n_max)
     for (uint32_t i = 0; i < min_u64(p->in->n_groups, n_max) && b->highest > source_fill_min(b);
          i++) {
         const struct plan_group *g = &p->in->groups[(first + i) % p->in->n_groups];
-        bool done = g->class_id != b->class_id || !may_move(p, g) || choose_packs(p, g);
+        bool done = g->class_id != b->class_id || !rebalance_may_move(p, g) || choose_packs(p, g);
         for (unsigned voter = 0; voter < g->n_voters && !done; voter++)
             done = !g->voter[voter].is_witness && move_voter(b, g, voter, move);
     }
@@ -217,18 +217,19 @@ static bool all_may_move(const struct planner *p, const struct plan_group *g,
                          enum relation relation)
 {
     for (const struct placement *o = NULL; (o = index_next(p, g, relation, o));)
-        if (!may_move(p, o->group) || o->disks.n != planner_copies(g))
+        if (!rebalance_may_move(p, o->group) || o->disks.n != planner_copies(g))
             return false;
-    return may_move(p, g);
+    return rebalance_may_move(p, g);
 }
 
-/* Counts the copies of the group's stripe set on one disk, or on all disks for PLAN_NONE. */
+/* Counts the copies of the group's stripe set on one disk. For PLAN_NONE it counts the wanted
+ * copies, so that the learners of moves do not raise the share of each disk for a while. */
 static unsigned count_stripe_set(const struct planner *p, const struct plan_group *g, uint32_t disk)
 {
     struct disk_set own = place_copies(g, 0);
-    unsigned n = disk == PLAN_NONE ? own.n : disk_set_has(&own, disk);
+    unsigned n = disk == PLAN_NONE ? planner_wanted(g) : disk_set_has(&own, disk);
     for (const struct placement *o = NULL; (o = index_next(p, g, SAME_STRIPE_SET, o));)
-        n += disk == PLAN_NONE ? o->disks.n : disk_set_has(&o->disks, disk);
+        n += disk == PLAN_NONE ? planner_wanted(o->group) : disk_set_has(&o->disks, disk);
     return n;
 }
 
@@ -240,6 +241,11 @@ static double stripe_set_share(struct planner *p, const struct plan_group *g, ui
         capacity_bytes += (double)p->in->disks[disk].shard[i].capacity_bytes;
     choose_sum_up_class(p, g->class_id);
     return count_stripe_set(p, g, PLAN_NONE) * capacity_bytes / p->totals.capacity_bytes;
+}
+
+double rebalance_stripe_set_excess(struct planner *p, const struct plan_group *g, uint32_t disk)
+{
+    return count_stripe_set(p, g, disk) - stripe_set_share(p, g, disk);
 }
 
 /* Returns the fill when half of the group has arrived (sign 1) or left (sign -1). */
@@ -259,6 +265,8 @@ static void spread_voter(struct planner *p, const struct plan_group *g, unsigned
     if (on_source < 2 || on_source <= stripe_set_share(p, g, from) ||
         !all_may_move(p, g, SAME_STRIPE_SET))
         return;
+    if (plan_is_local(p->in, g, &g->voter[voter]) && rebalance_stripe_set_excess(p, g, from) < 1)
+        return; /* A move for locality would bring the copy back. */
     struct search s = place_successor(g, voter, FILL_WARNING_PERCENT);
     s.n_avoided = g->memory.n_avoided;
     for (uint32_t to = 0; to < p->in->n_disks; to++) {
@@ -290,7 +298,7 @@ static void reshape_volumes(struct planner *p)
 {
     index_build(p);
     for (const struct plan_group *g = p->in->groups; g < p->in->groups + p->in->n_groups; g++) {
-        if (g->was_moved || planner_copies(g) != planner_wanted(g) || !may_move(p, g))
+        if (g->was_moved || planner_copies(g) != planner_wanted(g) || !rebalance_may_move(p, g))
             continue;
         if (g->n_voters == 1 && g->id == g->volume && is_scattered(p, g) &&
             all_may_move(p, g, SAME_VOLUME))

@@ -149,6 +149,10 @@ static void relieve_voter(struct planner *p, struct relief *r, const struct plan
                  100 * shard->groups >= r->threshold * shard->groups_max;
     if (r->threshold < FILL_NO_HEALING_PERCENT && (!helps || choose_packs(p, g)))
         return;
+    /* For a mere warning, a local copy leaves only when no other member does. */
+    if (r->threshold == FILL_WARNING_PERCENT && locality_keeps(p, g, voter) &&
+        planner_load(p, g, from)->leaving_groups > 0)
+        return;
     struct search s = place_successor(g, voter, r->threshold);
     struct plan_step step = {0};
     bool has_target = false;
@@ -160,6 +164,15 @@ static void relieve_voter(struct planner *p, struct relief *r, const struct plan
         return;
     planner_add_move(p, g, PLAN_ROOM, from, step.add[0]);
     r->n_targets = planner_drop_busy(p, r->targets, r->n_targets);
+}
+
+static void relieve_voters(struct planner *p, struct relief *r, bool local)
+{
+    const struct plan_group *g = p->in->groups, *end = g + p->in->n_groups;
+    for (; g < end && r->n_targets > 0; g++)
+        for (unsigned voter = 0; voter < g->n_voters; voter++)
+            if (plan_is_local(p->in, g, &g->voter[voter]) == local)
+                relieve_voter(p, r, g, voter);
 }
 
 /* Returns true if any shard is above the threshold. */
@@ -185,10 +198,10 @@ void room_relieve(struct planner *p, unsigned lowest_threshold)
     struct relief r = {.targets = must_calloc(in->n_disks, sizeof *r.targets)};
     for (size_t t = 0; t < ARRAY_LEN(thresholds) && thresholds[t] >= lowest_threshold; t++) {
         r.threshold = thresholds[t];
-        bool needed = find_targets(p, &r);
-        for (uint32_t i = 0; needed && i < in->n_groups && r.n_targets > 0; i++)
-            for (unsigned voter = 0; voter < in->groups[i].n_voters; voter++)
-                relieve_voter(p, &r, &in->groups[i], voter);
+        if (!find_targets(p, &r))
+            continue;
+        relieve_voters(p, &r, false);
+        relieve_voters(p, &r, true);
     }
     free(r.targets);
 }

@@ -284,6 +284,11 @@ void last_copy_play(struct managed *s);
 /* Injects faults that never end into a healthy cluster, and waits until it has healed. */
 void lasting_play(struct managed *s);
 
+/* ---- locality.c ---- */
+
+/* A new volume of a healthy cluster must follow its user. It must be the last step. */
+void locality_play(struct managed *s);
+
 /* ---- trash.c ---- */
 
 /* Sets purge_helps_ns of the volumes whose space this disk needs now. */

@@ -225,8 +225,10 @@ static void attach(struct managed *s, struct user_volume *v)
 {
     unsigned host = (unsigned)pick(s, 0, CLIENT_HOSTS - 1);
     bool shared = chance(s, 6), force = !chance(s, 3);
+    /* With the name of a storage host, the replicas follow the attachment. */
+    const char *kind = s->options->seed % 11 < 6 ? "host" : "client";
     struct call *c = request(s,
-                             json_pack("{so sb sb}", "host", json_sprintf("client%u", host),
+                             json_pack("{so sb sb}", "host", json_sprintf("%s%u", kind, host),
                                        "shared", shared, "force", force),
                              "POST /v1/volumes/%" PRIu64 "/attachment", v->group->id);
     c->volume = v;

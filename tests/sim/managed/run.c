@@ -309,6 +309,9 @@ static void finish(struct managed *s)
     if (s->has_lasting_faults && !s->cluster->broken) {
         lasting_play(s);
         verify_volumes(s);
+    } else if (s->options->seed % 11 < 2 && !s->cluster->broken) {
+        locality_play(s);
+        verify_volumes(s);
     } else if (s->has_witnesses && !s->cluster->broken && chance(s, 2)) {
         witness_play(s);
         verify_volumes(s);

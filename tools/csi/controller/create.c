@@ -24,6 +24,7 @@ struct creation {
     int64_t least_bytes; /* The file system of an empty volume needs this size. */
     int64_t replicas, iops_limit, bandwidth_limit_bytes;
     json_t *sector_size; /* NULL selects the sector size of the source, or the default. */
+    json_t *locality;    /* NULL selects the default. */
     const char *source_snapshot, *source_volume; /* They are ids, and at least one is "". */
     bool is_encrypted, is_shared;
 };
@@ -75,6 +76,7 @@ static int parse_request(struct creation *c, const Csi__V1__CreateVolumeRequest 
         return -1;
     c->replicas = json_number_or(settings, "replicas", CONTROLLER_REPLICAS_DEFAULT);
     c->sector_size = json_object_get(settings, "sector_size_bytes");
+    c->locality = json_object_get(settings, "locality");
     c->disk_class = json_text_or(settings, "class", "");
     c->iops_limit = json_number_or(settings, "iops_limit", 0);
     c->bandwidth_limit_bytes = json_number_or(settings, "bandwidth_limit_bytes", 0);
@@ -214,9 +216,10 @@ static json_t *create_from_source(const struct creation *c)
 /* A clone begins with the limits of its origin. */
 static int apply_settings(const struct creation *c, const struct volume_view *v)
 {
-    json_t *changes = controller_keep(
-        c->call, json_pack("{sI sI}", "iops_limit", (json_int_t)c->iops_limit,
-                           "bandwidth_limit_bytes", (json_int_t)c->bandwidth_limit_bytes));
+    json_t *changes =
+        controller_keep(c->call, json_pack("{sO* sI sI}", "locality", c->locality, "iops_limit",
+                                           (json_int_t)c->iops_limit, "bandwidth_limit_bytes",
+                                           (json_int_t)c->bandwidth_limit_bytes));
     if (!controller_differing_setting(changes, v->json))
         return 0;
     return managers_ask(c->call, "PATCH", json_incref(changes), "/v1/volumes/%s", v->id).json ? 0

@@ -58,6 +58,15 @@ int controller_parse_settings(struct grpc_call *call, const struct grpc_pair *co
             json_object_set_new(settings, "encrypted", json_boolean(is_on));
             continue;
         }
+        if (strcmp(map[i]->key, "locality") == 0) {
+            bool is_on = strcmp(map[i]->value, "on") == 0;
+            if (!is_on && strcmp(map[i]->value, "off") != 0)
+                return grpc_fail(call, GRPC_INVALID_ARGUMENT,
+                                 "the parameter locality is '%.80s', but must be on or off",
+                                 map[i]->value);
+            json_object_set_new(settings, "locality", json_boolean(is_on));
+            continue;
+        }
         if (strcmp(map[i]->key, "class") == 0) {
             if (!class_is_valid(class_of_volume(map[i]->value)))
                 return grpc_fail(call, GRPC_INVALID_ARGUMENT,
@@ -70,7 +79,7 @@ int controller_parse_settings(struct grpc_call *call, const struct grpc_pair *co
         if (p == end)
             return grpc_fail(call, GRPC_INVALID_ARGUMENT,
                              "the parameter '%.80s' is unknown; use replicas, sector-size, "
-                             "class, encrypted, iops-limit or bandwidth-limit",
+                             "class, encrypted, locality, iops-limit or bandwidth-limit",
                              map[i]->key);
         if (!parse_value(p, map[i]->value, &value))
             return grpc_fail(call, GRPC_INVALID_ARGUMENT,

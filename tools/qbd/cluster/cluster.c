@@ -107,7 +107,7 @@ int command_cluster(int argc, char **argv)
         {"set", "KEY VALUE", "Change a setting", set_setting, .options = TAKES(JSON),
          .details = "Keys:\n"
                     "  heal-after       How long a disk may be away, such as 15m\n"
-                    "  rebalance        Even out the fill of the disks: on or off\n"
+                    "  rebalance        Move replicas for even fill and locality: on or off\n"
                     "  resync-floor     A resync's lowest rate per second, such as 50M\n"
                     "  resync-ceiling   A resync's highest rate per second\n"
                     "  default-clients  The client list of new volumes, such as all\n"

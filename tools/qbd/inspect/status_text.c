@@ -135,6 +135,14 @@ static void print_attachments(FILE *f, json_t *counts)
         fputs("; see `qbd volume list`\n", f);
 }
 
+static void print_locality(FILE *f, json_t *volumes)
+{
+    json_t *share = json_object_get(volumes, "local_share");
+    if (json_is_number(share))
+        fprintf(f, "local:     %.0f %% of a volume is on the host that uses it, on average\n",
+                100 * json_number_value(share));
+}
+
 static void print_resync(FILE *f, json_t *o)
 {
     uint64_t n = number(o, "replicas"), left = number(o, "left_bytes");
@@ -180,6 +188,7 @@ void status_print(FILE *f, json_t *status, bool all)
     print_trash(f, status);
     print_clients(f, json_object_get(status, "clients"));
     print_attachments(f, json_object_get(status, "attachments"));
+    print_locality(f, json_object_get(status, "volumes"));
     print_resync(f, json_object_get(status, "resync"));
     if (json_object_get(status, "page"))
         fprintf(f, "page:      %s\n", json_text_or(status, "page", ""));

@@ -212,6 +212,26 @@ static void add_limit_texts(json_t *volume)
             : json_string("no limit"));
 }
 
+static void add_locality_texts(json_t *volume)
+{
+    static const char *const texts[][2] = {
+        {"off", "off"},
+        {"local", "on"},
+        {"no_host", "on; it acts when a single, running storage host uses the volume"},
+        {"waiting", "on; it waits until the host has used the volume for heal-after"},
+        {"paused", "on; it waits for repairs or for rebalancing, or the setting rebalance is off"},
+        {"moving", "on; a replica is moving to the host"},
+        {"no_place", "on; no disk of the host can take more of the volume now"}};
+    json_t *share = json_object_get(volume, "local_share");
+    for (size_t i = 0; i < ARRAY_LEN(texts); i++)
+        if (strcmp(json_text_or(volume, "locality_state", ""), texts[i][0]) == 0)
+            json_put_text(volume, "locality_text", texts[i][1]);
+    if (json_is_number(share))
+        json_object_set_new(volume, "local_text",
+                            json_sprintf("%.0f %% on %s", 100 * json_number_value(share),
+                                         json_text_or(volume, "local_host", "")));
+}
+
 /* Log positions can be compared only between the replicas of one part. */
 static void print_members(json_t *volume)
 {
@@ -262,6 +282,8 @@ static int show_volume(struct invocation *in)
                                            {"redundancy:", "redundancy"},
                                            {"parts:", "part_count"},
                                            {"attached to:", "attached_text"},
+                                           {"local share:", "local_text"},
+                                           {"locality:", "locality_text"},
                                            {"holder:", "holder"},
                                            {"connections:", "connections"},
                                            {"connected:", "connected"},
@@ -285,6 +307,7 @@ static int show_volume(struct invocation *in)
     }
     add_texts(volume);
     add_limit_texts(volume);
+    add_locality_texts(volume);
     output_fields(volume, fields);
     putchar('\n');
     print_members(volume);
@@ -363,16 +386,16 @@ static int set_property(struct invocation *in)
         change = json_pack("{s:b}", "read_only", verb_switch(value));
     else if (strcmp(key, "class") == 0)
         change = json_pack("{s:s}", "class", value);
-    else if (strcmp(key, "csi") == 0)
-        change = json_pack("{s:b}", "csi", verb_switch(value));
+    else if (strcmp(key, "csi") == 0 || strcmp(key, "locality") == 0)
+        change = json_pack("{s:b}", key, verb_switch(value));
     else if (strcmp(key, "iops-limit") == 0)
         change = json_pack("{s:I}", "iops_limit", limit_argument(value, false));
     else if (strcmp(key, "bandwidth-limit") == 0)
         change = json_pack("{s:I}", "bandwidth_limit_bytes", limit_argument(value, true));
     else
         options_fail(
-            "unknown key \"%s\"; expected replicas, clients, read-only, class, csi, iops-limit or "
-            "bandwidth-limit",
+            "unknown key \"%s\"; expected replicas, clients, read-only, class, locality, csi, "
+            "iops-limit or bandwidth-limit",
             key);
     return output_result(in, patch(in, find_volume(in), change), "%s: %s is set to \"%s\"",
                          in->argument[0], key, value);
@@ -421,6 +444,7 @@ static int move_volume(struct invocation *in)
     json_t *progress =
         verb_call(in, "POST", json_pack("{s:s, s:s*}", "from", from, "to", in->option[VERB_TO]),
                   "/v1/volumes/%s/move", id_of(volume));
+    output_warnings(in, progress);
     if (in->option[VERB_NO_WAIT])
         return output_result(in, progress, "the manager is moving %s off %s", name, from);
     if (!progress || progress_watch(in, progress, "volumes", id_of(volume), "move") < 0)
@@ -614,6 +638,7 @@ static const struct verb volume_verbs[] = {
                 "  clients          The whole list (see qbd volume allow --help)\n"
                 "  read-only        on or off\n"
                 "  class            The class of its disks, such as ssd, or any\n"
+                "  locality         Keep a replica on the host that uses it: on or off\n"
                 "  csi              Let the CSI driver manage it: on or off\n"
                 "  iops-limit       Requests per second, at least 10, or none\n"
                 "  bandwidth-limit  Bytes per second, such as 100M, at least 1M, or none"},

@@ -1,0 +1,125 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Measures how long a host has used each volume, and explains the moves of its local copies
+ * (docs/internals/placement.md#locality).
+ *
+ * Only the time that this leader has watched counts. A new leader, a suspended leader or a jump of
+ * a clock can therefore only make the wait longer. */
+#include "manager/control/control.h"
+#include "manager/history/events.h"
+
+#define COUNTED_POLLS_MAX 2u /* Of the time between two ticks. */
+
+bool user_wants_locality(const struct managed_volume *v)
+{
+    return !json_is_false(json_object_get(managed_record(v), "locality"));
+}
+
+static void watch_volume(struct managed_volume *v, json_t *running_hosts, uint64_t elapsed_ns,
+                         uint64_t wait_ns)
+{
+    struct volume_user *u = &v->user;
+    struct host_name host = health_user_host(v->manager->inventory, group_reports(&v->first));
+    enum plan_locality before = u->locality;
+    bool is_present = json_object_get(running_hosts, host.s);
+    /* A silent front end only pauses the wait, because a busy host may miss a poll. */
+    if (host.s[0] ? strcmp(host.s, u->host.s) != 0
+                  : json_object_get(running_hosts, u->host.s) != NULL)
+        *u = (struct volume_user){.host = host.s[0] ? host : u->host};
+    u->lasted_ns += is_present && u->is_present ? elapsed_ns : 0;
+    u->is_present = is_present;
+    u->locality = !u->host.s[0] || !user_wants_locality(v) ? PLAN_LOCALITY_NONE
+                  : !is_present || u->lasted_ns < wait_ns  ? PLAN_LOCALITY_KEEP
+                                                           : PLAN_LOCALITY_FOLLOW;
+    if ((u->locality == PLAN_LOCALITY_FOLLOW) != (before == PLAN_LOCALITY_FOLLOW))
+        moves_wake(v->manager);
+}
+
+void user_tick(struct manager *m)
+{
+    const struct inventory_nodes *frontends = &m->inventory->frontends;
+    uint64_t now_ns = manager_now(m), wait_ns = settings_heal_after_ns(m);
+    uint64_t elapsed_ns = min_u64(now_ns - m->term.users_ns, COUNTED_POLLS_MAX * m->timing.poll_ns);
+    json_auto_t *running_hosts = json_object();
+    struct managed_volume *v;
+    m->term.users_ns = now_ns;
+    for (uint32_t i = 0; i < frontends->n; i++)
+        if (frontends->at[i]->up && frontends->at[i]->node.host[0])
+            json_put_flag(running_hosts, frontends->at[i]->node.host, true);
+    for (uint32_t i = 0; (v = managed_next(m, &i));)
+        watch_volume(v, running_hosts, elapsed_ns, wait_ns);
+}
+
+const char *user_locality_state(const struct managed_volume *v)
+{
+    if (!user_wants_locality(v))
+        return "off";
+    for_each_group(g, v)
+        if (g->memory.localizes)
+            return "moving";
+    if (!v->user.is_present)
+        return "no_host";
+    if (v->user.locality != PLAN_LOCALITY_FOLLOW)
+        return "waiting";
+    return v->manager->term.localizing ? "no_place" : "paused";
+}
+
+/* ---- events ---- */
+
+/* All parts of a volume share one event. */
+static void announce(struct managed_volume *v, const char *code, const char *verb,
+                     const char *cause)
+{
+    struct why text;
+    if (v->user.announced && strcmp(v->user.announced, code) == 0)
+        return;
+    v->user.announced = code;
+    why_set(&text, "a replica of volume %s %s host %s, because %s", managed_name(v), verb,
+            v->user.host.s, cause);
+    events_add(v->manager->reactor, v->manager->term.catalog,
+               &(struct event){.severity = "info",
+                               .code = code,
+                               .message = text.text,
+                               .volume_id = v->id,
+                               .by_client = true});
+}
+
+static const char *cause_of_leaving(enum plan_reason reason)
+{
+    switch (reason) {
+    case PLAN_HEAL:
+        return "it has failed";
+    case PLAN_DRAIN:
+        return "its disk is draining, failing or of another class";
+    case PLAN_MOVE:
+        return "an operator has moved it";
+    case PLAN_SPREAD:
+        return "its host or rack has too many of the replicas";
+    case PLAN_ROOM:
+        return "its disk is short of space";
+    case PLAN_REBALANCE:
+        return "its disk has more than its share of the data";
+    default:
+        return "the number of replicas changes";
+    }
+}
+
+void user_note_step(struct managed_volume *v, const struct plan_input *in,
+                    const struct plan_step *step)
+{
+    const struct plan_group *g = &in->groups[step->group];
+    if (step->reason == PLAN_LOCALITY && step->n_add > 0) {
+        MARK("manager: a copy follows its user");
+        announce(v, "local_copy_arrives", "moves to",
+                 "that host has used the volume for longer than heal-after");
+    } else if (g->memory.localizes && step->unlist) {
+        MARK("manager: a move for locality is given up");
+        if (v->user.locality == PLAN_LOCALITY_FOLLOW)
+            announce(v, "local_copy_postponed", "will move later to",
+                     "a repair comes first, the disk cannot take it now, or rebalance is off");
+        /* The new wait keeps a move that always fails from running all the time. */
+        v->user.lasted_ns = 0;
+    } else if (v->user.is_present && (step->retire & plan_local_voters(in, g)) &&
+               !(step->promote && plan_is_local(in, g, &g->learner[0]))) {
+        announce(v, "local_copy_leaves", "leaves", cause_of_leaving(step->reason));
+    }
+}
