@@ -90,7 +90,7 @@ unit_tests(manager https quota USES qbd_http)
 unit_tests(manager status USES qbd_base)
 unit_tests(manager rules USES qbd_manager health_rig nbd_harness)
 unit_tests(manager schedule schedule_year USES schedule_rig)
-unit_tests(manager plan* USES plan_model)
+unit_tests(manager/plan plan* USES plan_model)
 
 unit_tests(sim simio simnet simmove USES qbd_sim)
 unit_tests(sim history)
