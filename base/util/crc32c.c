@@ -12,6 +12,9 @@
 #endif
 
 #define CHUNK_MAX (1u << 30) /* crc32_iscsi() takes an int */
+#define PREFETCH_BLOCKS 4u
+#define PREFETCH_BYTES 256u
+#define CACHE_LINE_BYTES 64u
 
 /* ISA-L's AVX-512 version returns without VZEROUPPER. While the upper halves of the vector
  * registers are in use, every SSE instruction must merge with them, which slows down unrelated
@@ -50,4 +53,17 @@ uint32_t crc32c_extend(uint32_t crc, const void *p, size_t n)
 uint32_t crc32c(const void *p, size_t n)
 {
     return crc32c_extend(0, p, n);
+}
+
+/* The processor's prefetcher stops at the end of each page. A few ascending requests to each of the
+ * next pages make it load them in parallel. */
+uint32_t crc32c_block(const void *p, size_t n_following)
+{
+    for (size_t i = 1; i <= min_u64(n_following, PREFETCH_BLOCKS); i++) {
+        const uint8_t *next =
+            (const uint8_t *)p + i * BLOCK_SIZE + (PREFETCH_BLOCKS - i) * PREFETCH_BYTES;
+        for (size_t at = 0; at < PREFETCH_BYTES; at += CACHE_LINE_BYTES)
+            __builtin_prefetch(next + at, 0, 2);
+    }
+    return crc32c(p, BLOCK_SIZE);
 }

@@ -36,13 +36,14 @@ const char *answer_check(const struct msg *m, const struct group_read *r)
 int answer_verify(const struct msg *m, const struct buf *payload)
 {
     const uint8_t *p = payload ? payload->data : NULL;
+    uint32_t n_left = m->u.data.payload_len / BLOCK_SIZE;
     for (uint32_t i = 0; i < m->u.data.nblocks; i++) {
         if (bit_get(m->u.data.zero, i)) {
             if (m->u.data.crc[i] != CRC32C_ZERO_BLOCK)
                 return (int)i;
             continue;
         }
-        if (crc32c(p, BLOCK_SIZE) != m->u.data.crc[i])
+        if (crc32c_block(p, --n_left) != m->u.data.crc[i])
             return (int)i;
         p += BLOCK_SIZE;
     }

@@ -149,7 +149,7 @@ static void read_fragment(struct fragment *f)
 
 static bool is_intact(const struct store_read *r, uint32_t i)
 {
-    return crc32c(r->buf->data + (size_t)i * BLOCK_SIZE, BLOCK_SIZE) == r->crc[i];
+    return crc32c_block(r->buf->data + (size_t)i * BLOCK_SIZE, r->nblocks - 1 - i) == r->crc[i];
 }
 
 /* This function and on_direct() return true if the fragment is finished. */
