@@ -179,6 +179,7 @@ static void on_reply(struct dialer *d, const struct msg *m, struct buf *payload)
             if (d->heard_ns > c->began_ns + c->timeout_ns / 2)
                 ch->slow_reply_ns = d->heard_ns;
             c->result.reply = m;
+            c->result.is_local = d->wire.conn->is_local;
             c->result.payload = payload;
             call_finish(c);
             return;

@@ -27,6 +27,7 @@ struct rpc;
 struct rpc_result {
     int error;               /* 0, or -errno if no reply arrived. */
     bool sent;               /* With an error: the peer may have received the request. */
+    bool is_local;           /* With a reply: the peer is on this host. */
     const char *why;         /* With an error: a phrase that describes it. */
     const struct msg *reply; /* Its type is not checked. It is valid during the callback. */
     struct buf *payload;     /* The reply's blocks, or NULL. To keep them, call buf_ref(). */

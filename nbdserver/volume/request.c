@@ -253,7 +253,8 @@ static bool group_is_stalled(const struct volume *v, struct export_request *r, u
     list_for_each(p, &request_state(r)->ops) {
         const struct volume_op *op = container_of(p, struct volume_op, of_request);
         const struct group_read *read = volume_read_awaited(&op->read);
-        if (read && group_read_silence_ns(read, now) >= time_limit_ns(v, r))
+        if ((read && group_read_silence_ns(read, now) >= time_limit_ns(v, r)) ||
+            group_read_silence_ns(&op->write.status, now) >= time_limit_ns(v, r))
             return true;
     }
     bool has_entries =

@@ -86,12 +86,13 @@ void cluster_draw_member(struct machine *n)
 }
 
 static void publish(struct cluster *c, enum node_role role, const struct uuid *identity,
-                    const char *name, const char *address, const char *client_address)
+                    const char *name, const char *host, const char *address,
+                    const char *client_address)
 {
     struct node node = {
         .identity = *identity, .role = role, .level_min = LEVEL_MIN, .level_max = LEVEL_MAX};
     TEXT_SET(node.name, name);
-    TEXT_SET(node.host, name);
+    TEXT_SET(node.host, host);
     TEXT_SET(node.address, address);
     TEXT_SET(node.client_address, client_address);
     book_publish(c->book, &node);
@@ -114,7 +115,8 @@ static void format_begin(struct machine *n, const struct uuid *identity)
     TEXT_SET(sb.name, n->name);
     n->identity = *identity;
     cluster_draw_member(n);
-    publish(c, ROLE_REPLICA, identity, n->name, n->address, "");
+    publish(c, ROLE_REPLICA, identity, n->name, c->sizes.has_local_copies ? n->host : n->name,
+            n->address, "");
     n->disks++;
     for (unsigned i = 0; i < sizeof sb.salt; i++)
         sb.salt[i] = (uint8_t)sim_rand(c->world);
@@ -755,7 +757,9 @@ struct cluster *cluster_new(struct sim_world *w, uint64_t seed, const struct clu
     create_group(c);
     for (unsigned i = 0; i < SIM_PROPOSERS && !c->broken; i++) {
         struct frontend *f = &c->frontend[i];
-        publish(c, ROLE_FRONTEND, &f->identity, f->host, f->status_address,
+        const char *host =
+            c->sizes.has_local_copies ? c->node[f->index % SIM_REPLICAS].host : f->host;
+        publish(c, ROLE_FRONTEND, &f->identity, f->host, host, f->status_address,
                 sizes->forwards && i < SIM_FRONTENDS ? f->nbd_address : "");
         f->kept_down = i >= SIM_FRONTENDS;
         cluster_start_frontend(f);

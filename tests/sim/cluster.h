@@ -54,7 +54,8 @@ struct cluster_sizes {
     uint64_t secondary_idle_ns;                                  /* 0 selects the default. */
     uint32_t lease_ms;                                           /* 0: drawn */
     struct span_plan plan;                                       /* Of the first volume. */
-    bool threads; /* Front ends and replicas have two reactors. */
+    bool threads;          /* Front ends and replicas have two reactors. */
+    bool has_local_copies; /* The book puts each front end on the host of a replica. */
     bool managed;
     /* The size of the groups that managers create. With 0, a volume of 64 GiB has one group. */
     uint32_t managed_group_chunks;

@@ -55,6 +55,7 @@ static bool link_targets(const struct group_read *r, uint64_t now, struct read_t
             g->reads.replica[i].n_outstanding >= READ_PER_LINK_MAX)
             continue;
         ret->usable |= 1u << i;
+        ret->local |= (uint32_t)replica_link_is_local(&g->link[i]) << i;
         ret->preferred |= (uint32_t)(pr->acked >= ret->watermark) << i;
     }
     return true;
@@ -140,7 +141,7 @@ static const struct read_transport link_transport = {
 
 void session_reads_init(struct group_session *g)
 {
-    read_engine_init(&g->reads, g->reactor, g->id, &link_transport);
+    read_engine_init(&g->reads, g->reactor, g->id, &link_transport, &g->env->spread);
     for (uint32_t i = 0; i < SESSION_LINKS_MAX; i++)
         g->reads.replica[i].member = &g->link[i].member;
 }

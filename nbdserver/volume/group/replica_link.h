@@ -93,6 +93,13 @@ static inline bool replica_link_is_up(const struct replica_link *l)
     return l->is_up;
 }
 
+/* Returns true if the link is up, and its member is on this host. */
+static inline bool replica_link_is_local(const struct replica_link *l)
+{
+    return l->is_up && dialer_is_up(&l->connection->dialer) &&
+           l->connection->dialer.wire.conn->is_local;
+}
+
 /* Returns true if an entry waits because the socket is full, or if the connection is saturated. */
 static inline bool replica_link_waits_for_network(const struct replica_link *l)
 {

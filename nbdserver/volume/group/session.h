@@ -56,6 +56,7 @@ struct session_env {
     struct write_totals writes;
     struct volume_space space;
     uint64_t n_entries, n_reads, n_hedges, n_retries; /* For the status. */
+    struct spread spread;
 };
 
 struct snapshot_table_cache {

@@ -78,30 +78,58 @@ static void read_retry_later(struct read_engine *e, struct group_read *r, uint64
     read_timer_at(e, r->retry_at_ns);
 }
 
-static void read_send(struct read_engine *e, struct group_read *r, uint32_t replica,
-                      uint64_t watermark, uint64_t now)
+static uint64_t hedge_delay_ns(const struct group_read *r, uint32_t replica)
 {
-    enum read_class class = route_class(r);
-    const struct read_latency *l = &e->replica[replica].latency[class];
-    uint64_t hedge_after_ns =
-        l->mean_ns ? 3 * (l->mean_ns + 3 * l->deviation_ns) : READ_HEDGE_UNKNOWN_NS;
-    if (e->transport->hedge_after_ns)
-        hedge_after_ns = e->transport->hedge_after_ns;
-    r->hedge_at_ns = now + max_u64(hedge_after_ns, READ_HEDGE_MIN_NS);
-    read_timer_at(e, r->hedge_at_ns);
+    const struct read_latency *l = &r->engine->replica[replica].latency[route_class(r)];
+    return l->mean_ns ? max_u64(3 * (l->mean_ns + 3 * l->deviation_ns), READ_HEDGE_MIN_NS)
+                      : READ_HEDGE_UNKNOWN_NS;
+}
+
+/*
+ * A local replica gets nearly all reads, so the budget would not cover them when its disk hangs.
+ * Its own latency may include an earlier hang, so the remote replicas limit the delay.
+ */
+static uint64_t hung_after_ns(const struct group_read *r, uint32_t replica,
+                              const struct read_targets *targets)
+{
+    uint32_t remote = targets->usable & ~targets->local;
+    if (r->n_attempts > 0 || !(targets->local >> replica & 1) || !remote)
+        return 0;
+    uint64_t ns = hedge_delay_ns(r, replica);
+    for (; remote; remote &= remote - 1)
+        ns = min_u64(
+            ns, max_u64(hedge_delay_ns(r, (uint32_t)__builtin_ctz(remote)), READ_HEDGE_ALWAYS_NS));
+    return max_u64(ns, r->engine->transport->hedge_after_ns);
+}
+
+static uint64_t hung_at_ns(const struct group_read *r, uint64_t now)
+{
+    return r->hung_after_ns ? now - group_read_silence_ns(r, now) + r->hung_after_ns : UINT64_MAX;
+}
+
+static void read_send(struct read_engine *e, struct group_read *r, uint32_t replica,
+                      const struct read_targets *targets, uint64_t now)
+{
+    uint64_t fixed_ns = e->transport->hedge_after_ns;
+    r->hedge_at_ns = now + (fixed_ns ? fixed_ns : hedge_delay_ns(r, replica));
+    r->hung_after_ns = hung_after_ns(r, replica, targets);
+    read_timer_at(e, min_u64(r->hedge_at_ns, hung_at_ns(r, now)));
 
     struct msg m = {.type = r->query.ask, .group = e->group};
     if (m.type != MSG_TABLE) {
         m.u.read.block = group_read_range(r).block;
         m.u.read.nblocks = group_read_range(r).nblocks;
         m.u.read.most = r->query.most;
-        m.u.read.watermark = watermark;
+        m.u.read.watermark = targets->watermark;
     }
     struct read_attempt *a = e->transport->send(r, replica, &m);
-    *a = (struct read_attempt){
-        .read = r, .sent_ns = now, .replica = replica, .class = (uint8_t) class};
+    *a = (struct read_attempt){.read = r,
+                               .sent_ns = now,
+                               .hung_after_ns = r->hung_after_ns,
+                               .replica = replica,
+                               .depth = ++e->replica[replica].n_outstanding,
+                               .class = (uint8_t)route_class(r)};
     list_push_back(&e->replica[replica].outstanding, &a->link);
-    e->replica[replica].n_outstanding++;
     r->attempt[r->n_attempts++] = a;
     r->tried |= 1u << replica;
     r->asked_ns = now;
@@ -141,7 +169,7 @@ static void read_try(struct read_engine *e, struct group_read *r, uint64_t now)
     if (replica < READ_REPLICAS_MAX) {
         if (r->n_attempts == 0)
             read_move(r, &e->active);
-        read_send(e, r, replica, targets.watermark, now);
+        read_send(e, r, replica, &targets, now);
     } else if (r->n_attempts == 0) {
         read_retry_later(e, r, now);
     } else {
@@ -159,7 +187,8 @@ void group_read_begin(struct read_engine *e, struct group_read *r, struct read_q
     e->count++;
     if (e->hedge_credit < READ_HEDGE_BURST * READ_HEDGE_EVERY)
         e->hedge_credit++;
-    read_try(e, r, io_now(e->reactor));
+    r->began_ns = io_now(e->reactor);
+    read_try(e, r, r->began_ns);
 }
 
 bool group_read_is_stalled(const struct group_read *r)
@@ -169,10 +198,12 @@ bool group_read_is_stalled(const struct group_read *r)
 
 uint64_t group_read_silence_ns(const struct group_read *r, uint64_t now)
 {
-    uint64_t sent_ns = now;
-    for (uint32_t i = 0; i < r->n_attempts; i++)
+    uint64_t sent_ns = now, advanced_ns = 0;
+    for (uint32_t i = 0; i < r->n_attempts; i++) {
         sent_ns = min_u64(sent_ns, r->attempt[i]->sent_ns);
-    return now - min_u64(now, max_u64(sent_ns, r->engine->answered_ns));
+        advanced_ns = max_u64(advanced_ns, r->engine->replica[r->attempt[i]->replica].advanced_ns);
+    }
+    return now - min_u64(now, max_u64(sent_ns, advanced_ns));
 }
 
 static void read_detach_all(struct group_read *r)
@@ -293,14 +324,18 @@ void read_engine_answer(struct read_engine *e, struct read_attempt *a, uint32_t 
     uint32_t replica = a->replica;
     bool ok = status == DATA_OK || status == DATA_CACHED;
     if (ok) {
-        route_sample(&e->replica[replica].latency[a->class], now, now - a->sent_ns);
+        route_sample(&e->replica[replica].latency[a->class], a, now);
         e->replica[replica].answers++;
         e->answered_ns = now;
+        if (now - a->sent_ns >= route_oldest_age_ns(&e->replica[replica], now) / 2)
+            e->replica[replica].advanced_ns = now;
     }
     struct group_read *r = read_engine_drop(e, a);
     if (!r) {
         MARK("volume: late answer to a read that is done");
     } else if (ok) {
+        if (r->query.ask == MSG_READ)
+            spread_note_read(e->spread, group_read_range(r).nblocks * BLOCK_SIZE, r->began_ns, now);
         answer_ok(e, r, replica, m, payload);
     } else if (status == DATA_BAD) {
         MARK("volume: replica says that a block is damaged");
@@ -333,23 +368,30 @@ static bool waits_in_queue(const struct read_engine *e, const struct read_attemp
 {
     const struct read_replica *rr = &e->replica[a->replica];
     return rr->outstanding.next != &a->link &&
-           now - rr->latency[a->class].sampled_ns < READ_HEDGE_ALWAYS_NS;
+           now - rr->latency[a->class].sampled_ns < READ_HEDGE_ALWAYS_NS &&
+           group_read_silence_ns(a->read, now) < READ_OVERTAKEN_NS;
 }
 
-/* Sends a late read to another replica, if the hedge budget allows it. */
-static void read_hedge(struct read_engine *e, struct group_read *r, uint64_t now)
+/* Returns true if a late read may be hedged now. Otherwise it sets the time of the next check. */
+static bool may_hedge(struct read_engine *e, struct group_read *r, uint64_t now)
 {
     if (e->transport->expects_answer && e->transport->expects_answer(r, now)) {
         r->hedge_at_ns = now + e->transport->hedge_after_ns;
-        return;
+        return false;
     }
     bool is_old = now - r->asked_ns >= READ_HEDGE_ALWAYS_NS;
     bool always = is_old && !waits_in_queue(e, r->attempt[r->n_attempts - 1], now);
     if (!always && e->hedge_credit < READ_HEDGE_EVERY) {
         r->hedge_at_ns = (is_old ? now : r->asked_ns) + READ_HEDGE_ALWAYS_NS;
-        return;
+        return false;
     }
+    return true;
+}
+
+static void read_hedge(struct read_engine *e, struct group_read *r, uint64_t now)
+{
     uint32_t before = r->n_attempts;
+    r->hung_after_ns = 0;
     read_try(e, r, now);
     if (r->n_attempts > before) {
         e->hedge_credit -= e->hedge_credit < READ_HEDGE_EVERY ? e->hedge_credit : READ_HEDGE_EVERY;
@@ -371,9 +413,11 @@ static void on_timer(struct timer *t)
     }
     list_for_each(p, &e->active) {
         struct group_read *r = container_of(p, struct group_read, link);
-        if (r->hedge_at_ns <= now)
+        bool is_hung = hung_at_ns(r, now) <= now;
+        MARK_IF(is_hung, "volume: the local replica does not answer a read");
+        if (is_hung || (r->hedge_at_ns <= now && may_hedge(e, r, now)))
             read_hedge(e, r, now);
-        next = min_u64(next, r->hedge_at_ns);
+        next = min_u64(next, min_u64(r->hedge_at_ns, hung_at_ns(r, now)));
     }
     list_for_each(p, &e->retry)
         next = min_u64(next, container_of(p, struct group_read, link)->retry_at_ns);
@@ -389,10 +433,13 @@ void read_engine_forget(struct read_engine *e, uint32_t replica)
 }
 
 void read_engine_init(struct read_engine *e, struct reactor *r, uint64_t group,
-                      const struct read_transport *transport)
+                      const struct read_transport *transport, struct spread *spread)
 {
-    *e = (struct read_engine){
-        .transport = transport, .reactor = r, .group = group, .timer.fn = on_timer};
+    *e = (struct read_engine){.transport = transport,
+                              .reactor = r,
+                              .spread = spread,
+                              .group = group,
+                              .timer.fn = on_timer};
     list_init(&e->waiting);
     list_init(&e->retry);
     list_init(&e->active);

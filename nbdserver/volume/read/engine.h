@@ -13,6 +13,7 @@
 #include "base/io/io.h"
 #include "base/proto/layout.h"
 #include "consensus/proposer.h"
+#include "nbdserver/volume/read/spread.h"
 
 #define READ_REPLICAS_MAX PROPOSER_REPLICAS_MAX
 #define READ_HEDGE_MIN_NS (2 * NS_PER_MS)
@@ -25,6 +26,8 @@
 #define READ_HEDGE_BURST 64u
 /* A read of this age is hedged beyond that budget, unless it only waits in a queue. */
 #define READ_HEDGE_ALWAYS_NS (25 * NS_PER_MS)
+/* A read that only later reads have passed for this long does not count as waiting in a queue. */
+#define READ_OVERTAKEN_NS (250 * NS_PER_MS)
 /* The hedge delay for a replica whose latency is not measured yet. */
 #define READ_HEDGE_UNKNOWN_NS (10 * NS_PER_MS)
 #define READ_RETRY_MIN_NS (2 * NS_PER_MS)
@@ -45,8 +48,10 @@ struct read_attempt {
     struct list link;        /* In the replica's `outstanding` list, oldest first. */
     struct group_read *read; /* NULL if no read waits for this attempt any more. */
     uint64_t sent_ns;
+    uint64_t hung_after_ns; /* That of its read, when it was sent. */
     uint32_t replica;
-    uint8_t class; /* enum read_class */
+    uint32_t depth; /* The replica's outstanding attempts when it was sent, including itself. */
+    uint8_t class;  /* enum read_class */
 };
 
 /* The latency of one replica for one class of request. */
@@ -57,12 +62,17 @@ struct read_latency {
      * which replica's cache is worth filling.
      */
     uint64_t steady_ns;
+    uint64_t turn_ns; /* The mean of the latency divided by the attempt's depth. */
 };
 
 struct read_replica {
     const struct uuid *member; /* The transport sets it. */
     struct list outstanding;   /* struct read_attempt */
     uint32_t n_outstanding;
+    /* When it last answered an attempt of at least half the age of its oldest one. Other answers
+     * show no progress of its queue, because a replica with a hung disk still answers from memory.
+     */
+    uint64_t advanced_ns;
     struct read_latency latency[READ_CLASSES];
     uint64_t answers, bad, hedged;
 };
@@ -103,8 +113,12 @@ struct group_read {
     uint32_t tried, bad;
     uint32_t n_attempts;
     struct read_attempt *attempt[READ_REPLICAS_MAX];
+    uint64_t began_ns;
     uint64_t asked_ns; /* The time when the last attempt was sent. */
     uint64_t hedge_at_ns, retry_at_ns, retry_delay_ns;
+    /* If the only attempt is local, and its replica does not advance for this long, the read is
+     * hedged regardless of the budget. Otherwise it is 0. */
+    uint64_t hung_after_ns;
     bool active;
     /*
      * Every replica has a damaged block in the range. The range is read block by block, because
@@ -117,6 +131,7 @@ struct group_read {
 struct read_targets {
     uint32_t usable;
     uint32_t preferred; /* These usable replicas are asked before the others. */
+    uint32_t local;     /* These usable replicas are on this host. */
     uint64_t watermark; /* The slot that a replica must have applied before it answers. */
 };
 
@@ -151,6 +166,7 @@ struct read_transport {
 struct read_engine {
     const struct read_transport *transport;
     struct reactor *reactor;
+    struct spread *spread;
     uint64_t group;
     struct list waiting; /* Reads that wait for read_engine_pump(). */
     struct list retry;   /* Reads that wait for a replica, until retry_at_ns. */
@@ -177,7 +193,7 @@ void group_read_begin(struct read_engine *e, struct group_read *r, struct read_q
                       void (*done)(struct group_read *, int));
 /* Returns true if the read goes on after it has tried all usable replicas. */
 bool group_read_is_stalled(const struct group_read *r);
-/* Returns how long the read has been in flight without a good answer to any read of its group. */
+/* Returns how long the read has been in flight while none of its replicas has advanced. */
 uint64_t group_read_silence_ns(const struct group_read *r, uint64_t now);
 /* `done` is not called, and late answers are dropped. Accepts a read that is zeroed or done. */
 void group_read_cancel(struct group_read *r);
@@ -189,8 +205,9 @@ static inline struct block_range group_read_range(const struct group_read *r)
     return (struct block_range){r->query.block + r->at, r->by_block ? 1 : r->query.nblocks};
 }
 
+/* `spread` must outlive the engine. */
 void read_engine_init(struct read_engine *e, struct reactor *r, uint64_t group,
-                      const struct read_transport *transport);
+                      const struct read_transport *transport, struct spread *spread);
 /* Clears the latencies and counters of a number that gets another member. It has no attempts. */
 void read_engine_forget(struct read_engine *e, uint32_t replica);
 /* Sends the waiting reads, if the transport now allows that. */
@@ -206,9 +223,11 @@ void read_engine_answer(struct read_engine *e, struct read_attempt *a, uint32_t 
                         const struct msg *m, struct buf *payload);
 
 /* ---- route.c ---- */
+/* Returns the age of the replica's oldest unanswered read, or 0. */
+uint64_t route_oldest_age_ns(const struct read_replica *rr, uint64_t now);
 enum read_class route_class(const struct group_read *r);
 /* Returns the untried replica to ask next, or READ_REPLICAS_MAX if there is none. */
 uint32_t route_choose(const struct group_read *r, const struct read_targets *targets, uint64_t now);
-void route_sample(struct read_latency *l, uint64_t now, uint64_t took_ns);
+void route_sample(struct read_latency *l, const struct read_attempt *a, uint64_t now);
 
 #endif

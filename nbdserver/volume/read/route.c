@@ -1,6 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Chooses the replica for a read (docs/internals/architecture.md#the-way-of-a-read).
+ * Chooses the replica for a read (docs/internals/reads.md).
+ *
+ * A *local* replica is on this host, so a read from it needs no network and no encryption. The
+ * rules below choose one local and one remote replica. The local one gets the read unless it
+ * hangs, or reads spread (spread.h) and the remote one is expected to answer much sooner.
  *
  * Replicas keep the data of small reads in their page caches. Each MiB of the volume therefore has
  * a *home* replica, so that three hosts cache three times as much as one host. The home is the
@@ -28,6 +32,13 @@
 #define HOME_QUEUE_MORE 16u
 #define STEADY_ANSWERS 256u         /* The steady latency is the mean of about this many answers. */
 #define STEADY_NS (128 * NS_PER_MS) /* If answers are rarer, it is the mean over this time. */
+/* While reads spread, a local replica may take this much of a remote one's time. */
+#define LOCAL_SLOWER_PERCENT 150u
+/* One answer counts as at most this many turns, so that a single delay moves no reads. */
+#define TURN_SAMPLE_MAX 4u
+/* A turn is outdated after this many turns without an answer, or after this time. */
+#define TURN_VALID_TURNS 32u
+#define TURN_VALID_NS (5 * NS_PER_S)
 
 enum read_class route_class(const struct group_read *r)
 {
@@ -44,9 +55,25 @@ static uint64_t steady(uint64_t mean_ns, uint64_t pause_ns, uint64_t took_ns)
     return (mean_ns * (STEADY_ANSWERS - parts) + took_ns * parts) / STEADY_ANSWERS;
 }
 
-void route_sample(struct read_latency *l, uint64_t now, uint64_t took_ns)
+static bool turn_is_outdated(const struct read_latency *l, uint64_t now)
 {
-    took_ns = max_u64(took_ns, 1);
+    return now >= l->sampled_ns + min_u64(TURN_VALID_TURNS * l->turn_ns, TURN_VALID_NS);
+}
+
+/* A replica that is rarely asked needs only one fast answer to get reads again. */
+static uint64_t next_turn_ns(const struct read_latency *l, const struct read_attempt *a,
+                             uint64_t now)
+{
+    uint64_t ns = max_u64((now - a->sent_ns) / a->depth, 1000);
+    if (l->turn_ns == 0 || (ns < l->turn_ns && turn_is_outdated(l, a->sent_ns)))
+        return ns;
+    return (l->turn_ns * 7 + min_u64(ns, TURN_SAMPLE_MAX * l->turn_ns)) / 8;
+}
+
+void route_sample(struct read_latency *l, const struct read_attempt *a, uint64_t now)
+{
+    uint64_t took_ns = max_u64(now - a->sent_ns, 1);
+    l->turn_ns = next_turn_ns(l, a, now);
     if (l->mean_ns == 0) {
         l->mean_ns = l->steady_ns = took_ns;
         l->deviation_ns = took_ns / 2;
@@ -60,8 +87,7 @@ void route_sample(struct read_latency *l, uint64_t now, uint64_t took_ns)
     l->sampled_ns = now;
 }
 
-/* Returns the age of the replica's oldest unanswered read, or 0. */
-static uint64_t oldest_read_age_ns(const struct read_replica *rr, uint64_t now)
+uint64_t route_oldest_age_ns(const struct read_replica *rr, uint64_t now)
 {
     return list_empty(&rr->outstanding)
                ? 0
@@ -78,7 +104,7 @@ static uint64_t expected_ns(const struct read_replica *rr, enum read_class class
     const struct read_latency *l = &rr->latency[class];
     uint64_t idle_s = (now - l->sampled_ns) / NS_PER_S;
     return max_u64(
-        max_u64(l->mean_ns >> (idle_s < 16 ? idle_s : 16), oldest_read_age_ns(rr, now) / 2), 1000);
+        max_u64(l->mean_ns >> (idle_s < 16 ? idle_s : 16), route_oldest_age_ns(rr, now) / 2), 1000);
 }
 
 /* Returns the replica with the lowest product of latency and queue length. */
@@ -131,7 +157,7 @@ static uint32_t home(const struct read_engine *e, uint32_t among, uint64_t block
     for (; among; among &= among - 1) {
         uint32_t i = (uint32_t)__builtin_ctz(among);
         if ((e->replica[i].latency[READ_SMALL].steady_ns > slow_ns && !probe) ||
-            oldest_read_age_ns(&e->replica[i], now) > stuck_ns)
+            route_oldest_age_ns(&e->replica[i], now) > stuck_ns)
             continue;
         if (best == READ_REPLICAS_MAX || weight(e, i, block) > weight(e, best, block))
             best = i;
@@ -139,14 +165,10 @@ static uint32_t home(const struct read_engine *e, uint32_t among, uint64_t block
     return best;
 }
 
-uint32_t route_choose(const struct group_read *r, const struct read_targets *targets, uint64_t now)
+static uint32_t choose_among(const struct group_read *r, uint32_t among, enum read_class class,
+                             uint64_t now)
 {
     const struct read_engine *e = r->engine;
-    /* A CACHE request goes to the replica that the following reads will use. */
-    enum read_class class = r->query.ask == MSG_CACHE ? READ_SMALL : route_class(r);
-    uint32_t among = targets->preferred & ~r->tried;
-    if (!among)
-        among = targets->usable & ~r->tried;
     uint32_t first = soonest(e, among, class, now);
     if (!among || class != READ_SMALL)
         return first;
@@ -158,4 +180,58 @@ uint32_t route_choose(const struct group_read *r, const struct read_targets *tar
                                          2 * e->replica[first].n_outstanding + HOME_QUEUE_MORE
                ? at
                : first;
+}
+
+/* ---- local or remote ---- */
+
+/* Returns the expected latency of one more read behind the replica's present queue. */
+static uint64_t queued_ns(const struct read_replica *rr, enum read_class class, uint64_t now)
+{
+    uint64_t turn_ns = rr->latency[class].turn_ns, age_ns = route_oldest_age_ns(rr, now);
+    return max_u64((turn_ns ? turn_ns : READ_HEDGE_MIN_NS) * (rr->n_outstanding + 1),
+                   age_ns > READ_HEDGE_MIN_NS ? age_ns / 2 : 0);
+}
+
+static bool is_hung(const struct read_replica *rr, uint64_t now)
+{
+    if (rr->n_outstanding == 0)
+        return false;
+    const struct read_attempt *a = container_of(rr->outstanding.next, struct read_attempt, link);
+    return now >= max_u64(a->sent_ns, rr->advanced_ns) +
+                      (a->hung_after_ns ? a->hung_after_ns : READ_HEDGE_ALWAYS_NS);
+}
+
+static bool stays_local(const struct read_engine *e, const struct read_replica *local,
+                        const struct read_replica *remote, enum read_class class, uint64_t now)
+{
+    if (is_hung(local, now) && route_oldest_age_ns(local, now) > route_oldest_age_ns(remote, now))
+        return false;
+    bool is_unmeasured = local->latency[class].turn_ns != 0 && remote->latency[class].turn_ns == 0;
+    /* Only a read can show that an unused replica has become the faster one. */
+    if (remote->n_outstanding == 0 && (is_unmeasured || e->count % HOME_PROBE_EVERY == 0))
+        return false;
+    if (!e->spread->is_on ||
+        (local->n_outstanding == 0 && turn_is_outdated(&local->latency[class], now)))
+        return true;
+    return queued_ns(local, class, now) * 100 <=
+           queued_ns(remote, class, now) * LOCAL_SLOWER_PERCENT;
+}
+
+uint32_t route_choose(const struct group_read *r, const struct read_targets *targets, uint64_t now)
+{
+    const struct read_engine *e = r->engine;
+    /* A CACHE request goes to the replica that the following reads will use. */
+    enum read_class class = r->query.ask == MSG_CACHE ? READ_SMALL : route_class(r);
+    uint32_t among = targets->preferred & ~r->tried;
+    if (!among)
+        among = targets->usable & ~r->tried;
+    uint32_t local = choose_among(r, among & targets->local, class, now);
+    uint32_t remote = choose_among(r, among & ~targets->local, class, now);
+    if (local == READ_REPLICAS_MAX || remote == READ_REPLICAS_MAX)
+        return local == READ_REPLICAS_MAX ? remote : local;
+    /* The queue of one remote home must not keep the other disks unused. */
+    uint32_t first = soonest(e, among & ~targets->local, class, now);
+    if (e->replica[remote].n_outstanding > 2 * e->replica[first].n_outstanding)
+        remote = first;
+    return stays_local(e, &e->replica[local], &e->replica[remote], class, now) ? local : remote;
 }

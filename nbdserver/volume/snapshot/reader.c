@@ -36,6 +36,7 @@ struct voter {
     uint64_t avoid_until_ns;
     uint64_t gap_ns, measured_ns; /* The longest recent silence before an answer with blocks. */
     bool is_unknown;              /* Its disk has last answered that it has no such member. */
+    bool is_local;                /* Its last answer came from this host. */
 };
 
 struct attempt {
@@ -64,6 +65,7 @@ struct snapshot_reader {
     struct layout layout; /* All zero until a label of the lead group covers the snapshot. */
     struct source lead, **secondary; /* The secondary groups are made at their first use. */
     struct list reads;
+    struct spread spread;
     unsigned depth; /* The number of layers above this one. */
     /* These fields are known when the lead group has its table. */
     struct snapshot_reader *base;
@@ -147,7 +149,7 @@ void snapshot_reader_hint(struct snapshot_reader *r, const struct membership *hi
 static void source_init(struct source *s, struct snapshot_reader *r, uint32_t index, uint64_t group)
 {
     *s = (struct source){.reader = r, .index = index, .group = group};
-    read_engine_init(&s->engine, r->options.reactor, group, &rpc_transport);
+    read_engine_init(&s->engine, r->options.reactor, group, &rpc_transport, &r->spread);
     for (uint32_t i = 0; i < MEMBERS_MAX; i++)
         s->engine.replica[i].member = &s->membership.voter[i];
 }
@@ -524,8 +526,11 @@ static uint64_t silence_ns(const struct source *s, uint32_t voter, uint64_t now)
 static bool expects_answer(const struct group_read *part, uint64_t now)
 {
     const struct source *s = source_of(part);
+    uint64_t limit_ns = silence_limit_ns(s, now);
+    if (group_read_silence_ns(part, now) >= limit_ns + READ_OVERTAKEN_NS)
+        return false;
     for (uint32_t i = 0; i < part->n_attempts; i++)
-        if (silence_ns(s, part->attempt[i]->replica, now) < silence_limit_ns(s, now))
+        if (silence_ns(s, part->attempt[i]->replica, now) < limit_ns)
             return true;
     return false;
 }
@@ -542,6 +547,7 @@ static bool voter_targets(const struct group_read *part, uint64_t now, struct re
             (silent_ns >= limit_ns / 2 && part->n_attempts > 0))
             continue;
         ret->usable |= 1u << i;
+        ret->local |= (uint32_t)s->voter[i].is_local << i;
         if (silent_ns < limit_ns && now >= s->voter[i].avoid_until_ns)
             ret->preferred |= 1u << i;
     }
@@ -571,6 +577,7 @@ static void on_answer(void *user, const struct rpc_result *result)
     uint32_t status = DATA_BEHIND;
     if (!result->error) {
         note_answer(v, result->payload != NULL, now_of(s->reader));
+        v->is_local = result->is_local;
         v->is_unknown = m->type == MSG_NACK && m->u.holder.unknown;
         status = judge_reply(s, part, m);
     }

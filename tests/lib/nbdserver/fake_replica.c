@@ -419,7 +419,7 @@ static void on_read(struct fake_replica *f, struct caller *s, const struct msg *
 {
     f->n_reads++;
     assert(m->u.read.block + m->u.read.nblocks <= FAKE_BLOCKS);
-    if (f->mute_reads)
+    if (f->mute_reads || f->hangs[m->u.read.block])
         return;
     uint32_t id = s->id;
     enum acceptor_read_decision v =

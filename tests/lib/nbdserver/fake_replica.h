@@ -51,6 +51,7 @@ struct fake_replica {
     /* faults and knobs */
     struct sim_range durable_ns, read_ns;
     bool bad[FAKE_BLOCKS];      /* answers BAD */
+    bool hangs[FAKE_BLOCKS];    /* never answers a read that begins here */
     bool corrupt[FAKE_BLOCKS];  /* answers with a flipped bit */
     const char *refuses;        /* every HELLO, for this reason */
     bool absent;                /* says that it has no such group */

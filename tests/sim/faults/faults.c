@@ -575,6 +575,10 @@ void faults_draw(struct trial *r)
     resizes_draw(f);
     faults_storage_draw(f);
     snapshot_work_draw(f);
+    /* The scripts of three scenarios cut a running replica off from all front ends. */
+    r->scale.sizes.has_local_copies = f->seed % 13 >= 9 && f->scenario_kind != SCENARIO_STATUS &&
+                                      f->scenario_kind != SCENARIO_RESTORE &&
+                                      f->scenario_kind != SCENARIO_STAMPS;
 }
 
 void faults_start(struct trial *r)

@@ -266,8 +266,11 @@ static bool recover_group(struct recovery *s, uint64_t group)
     struct cluster *c = s->cluster;
     struct msg m = {
         .type = MSG_RECOVER, .group = group, .ballot = {1, {{0x7e}}}, .u.recover.recoveries = 1};
-    for (unsigned i = 0; i < SIM_FRONTENDS; i++) /* A lease would prevent the recovery. */
+    for (unsigned i = 0; i < SIM_FRONTENDS; i++) { /* A lease would prevent the recovery. */
         sim_cut(c->world, c->frontend[i].host, s->survivor->host);
+        if (c->sizes.has_local_copies && c->frontend[i].reactor)
+            sim_pause(c->frontend[i].reactor);
+    }
     cluster_start_node(s->survivor);
     if (member_is_witness(&s->member)) {
         sim_run_for(c->world, NS_PER_S + 2 * NS_PER_MS * c->lease_ms);
@@ -279,8 +282,11 @@ static bool recover_group(struct recovery *s, uint64_t group)
     fault_tell(s->run, "group %llu is recovered on %s", (unsigned long long)group,
                s->survivor->host);
     fault_count(s->run->faults, s->victim == 0 ? FAULT_RECOVERED_LEAD : FAULT_RECOVERED_SECONDARY);
-    for (unsigned i = 0; i < SIM_FRONTENDS; i++)
+    for (unsigned i = 0; i < SIM_FRONTENDS; i++) {
         sim_heal(c->world, c->frontend[i].host, s->survivor->host);
+        if (c->sizes.has_local_copies && c->frontend[i].reactor)
+            sim_resume(c->frontend[i].reactor);
+    }
     while (fault_chance(&s->g, 2)) { /* Any holder must be able to continue. */
         struct frontend *f = &c->frontend[fault_draw(&s->g, 0, SIM_FRONTENDS - 1)];
         sim_run_for(c->world, fault_draw_log(&s->g, NS_PER_MS, 4 * NS_PER_MS * c->lease_ms));

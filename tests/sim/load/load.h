@@ -176,7 +176,7 @@ void load_expect_served(struct load *l, uint64_t ns, const char *when);
 /* Reads all data of the connected volumes that are not blocked. */
 void load_verify(struct load *l);
 
-/* ---- the scenes: shares.c, isolation.c, slow_link.c and storms.c ---- */
+/* ---- the scenes: shares.c, isolation.c, local.c, slow_link.c and storms.c ---- */
 
 void load_play_saturated(struct load *l);
 void load_play_shares(struct load *l);
@@ -193,5 +193,7 @@ void load_play_pause(struct load *l);
 void load_play_storm(struct load *l);
 void load_play_peer_storm(struct load *l);
 void load_play_slow_link(struct load *l);
+void load_play_local(struct load *l);
+void load_play_local_hang(struct load *l);
 
 #endif

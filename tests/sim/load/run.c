@@ -8,7 +8,7 @@
 #include "tests/sim/load/load.h"
 
 #define STEP_NS (10 * NS_PER_MS)
-#define SLOW_SCENES 3u /* The last scenes run only on request. */
+#define NAMED_SCENES 5u /* The last scenes run only on request. */
 
 static const struct scene_entry {
     const char *name;
@@ -29,6 +29,8 @@ static const struct scene_entry {
     {"storm", load_play_storm},
     {"peer-storm", load_play_peer_storm},
     {"slow-link", load_play_slow_link},
+    {"local", load_play_local},
+    {"local-hang", load_play_local_hang},
 };
 
 static const struct scene_entry *find_scene(const char *name)
@@ -181,7 +183,7 @@ static void set_defaults(struct load *l)
 
 void run_load_seed(const struct run_options *o, struct run_result *ret)
 {
-    unsigned n_drawn = ARRAY_LEN(scenes) - SLOW_SCENES;
+    unsigned n_drawn = ARRAY_LEN(scenes) - NAMED_SCENES;
     const struct scene_entry *scene = o->load[0] ? find_scene(o->load) : &scenes[o->seed % n_drawn];
     struct load *l = must_calloc(1, sizeof *l);
     l->world = sim_world_new(o->seed);

@@ -29,6 +29,12 @@ static struct sim_pipe *pipe_out(const struct sim_sock *s)
     return &s->wire->pipe[s->side];
 }
 
+/* A local connection needs neither TCP nor encryption. */
+static void charge_bytes(struct sim_sock *s, size_t bytes)
+{
+    sim_cpu_charge_bytes(s->reactor, s->c.is_local ? bytes / 4 : bytes);
+}
+
 static void out_drop(struct sim_sock *s)
 {
     for (struct list *l; (l = list_pop_front(&s->out));) {
@@ -163,7 +169,7 @@ static void sock_pump(struct sim_sock *s)
         uint32_t len = draw_piece(s->reactor->world, room < s->unsent ? room : s->unsent);
         struct sim_piece *piece = malloc(sizeof *piece + len);
         assert(piece);
-        sim_cpu_charge_bytes(s->reactor, len);
+        charge_bytes(s, len);
         piece->at_ns = sim_cpu_done_ns(s->reactor);
         piece->len = len;
         piece->burst_bytes = s->unsent;
@@ -314,7 +320,7 @@ static void fill(struct sim_sock *s)
         memcpy(s->into, p->rx + p->rx_head, n);
     s->into += n;
     s->into_left -= n;
-    sim_cpu_charge_bytes(s->reactor, n);
+    charge_bytes(s, n);
     sim_pipe_consume(p, n);
 }
 
@@ -345,7 +351,7 @@ static void sock_deliver(struct sim_sock *s)
         assert(used <= len && "more was consumed than there is");
         if (!s->wire)
             return;
-        sim_cpu_charge_bytes(s->reactor, used);
+        charge_bytes(s, used);
         sim_pipe_consume(p, used);
         assert((used > 0 || len < CONN_WINDOW || !may_receive(s) || s->into) &&
                "what must be seen whole does not fit the window");
@@ -514,11 +520,11 @@ int sim_net_connect(struct reactor *io, const char *address, const struct conn_h
         return -ECONNREFUSED;
     struct sim_sock *s = sim_sock_new(r, NULL, 0);
     s->outgoing = true;
+    s->c.is_local = is_local;
     s->c.handler = h;
     s->c.user = user;
     strcpy(s->c.peer, address);
     s->wire = sim_wire_new(s, address);
-    s->c.is_local = s->wire->is_local = is_local;
     s->c.local_id = s->wire->id + 1;
     sim_note(r->world, r, 83, s->id, "connects to %s", address);
     *ret = &s->c;

@@ -331,6 +331,7 @@ struct dir *sim_dir_open(struct sim_reactor *r, struct sim_dir *d);
  * An address that begins with "unix:" is a unix socket. Every host can reach it, and no network
  * fault affects it. When one end closes or dies, conn_has_ended() is true at the other end at once,
  * however many bytes are still to be read. The peer of an accepted connection is "HOST:NUMBER".
+ * A connection to a "local:" address behaves in the same way, and its bytes cost less CPU time.
  */
 
 enum sim_direction { SIM_OUT, SIM_IN };

@@ -113,6 +113,45 @@ TEST(a_member_that_is_behind_neither_resolves_nor_reads)
     client_close(&a);
 }
 
+TEST(a_snapshot_is_read_locally_until_that_disk_hangs)
+{
+    struct fake_replica *local = &rig->replica[2];
+    TEXT_SET(front[1].node.host, rig->disk[2].host);
+    book_publish(rig->book, &front[1].node);
+    set_read_time(rig, NS_PER_MS);
+    write_and_take(0, pattern, 3 * MIB, "a");
+    run_s(10);
+    enter(&a, 1, "vol0@a");
+    for (unsigned i = 0; i < 100; i++)
+        expect_read(&a, true, 0, i % 3 * MIB, i % 2 ? 4096 : 128 << 10, pattern + i % 3 * MIB);
+    assert_in_range(local->n_reads, 90, 100);
+    local->mute_reads = true;
+    uint64_t began_ns = sim_now(rig->world);
+    for (unsigned i = 0; i < 100; i++)
+        send_request(&a, NBD_CMD_READ, 0, 1, 0, 4096);
+    for (unsigned i = 0; i < 100; i++)
+        assert_int_equal(take_reply(&a, true, NBD_CMD_READ, 0, 0, 4096, buffer).error, 0);
+    assert_in_range(sim_now(rig->world) - began_ns, 50 * NS_PER_MS, 60 * NS_PER_MS);
+    client_close(&a);
+}
+
+TEST(a_hung_read_of_a_snapshot_fails_in_time_while_others_succeed)
+{
+    write_and_take(0, pattern, 8192, "a");
+    enter(&a, 1, "vol0@a+fail-after=2");
+    for (unsigned i = 0; i < REPLICAS; i++)
+        rig->replica[i].hangs[0] = true;
+    uint64_t began_ns = sim_now(rig->world);
+    send_request(&a, NBD_CMD_READ, 0, 1, 0, 4096);
+    do {
+        assert_true(sim_now(rig->world) < began_ns + 3 * NS_PER_S);
+        sim_run_for(rig->world, 5 * NS_PER_MS);
+        send_request(&a, NBD_CMD_READ, 0, 2, 4096, 4096);
+    } while (take_reply(&a, true, NBD_CMD_READ, 0, 4096, 4096, buffer).error == 0);
+    assert_true(sim_now(rig->world) >= began_ns + 2 * NS_PER_S);
+    client_close(&a);
+}
+
 static void expect_success(struct snapshot_read *read, int error)
 {
     assert_int_equal(error, 0);

@@ -5,6 +5,7 @@
 
 #include <errno.h>
 
+#include "nbdserver/volume/read/engine.h"
 #include "tests/lib/nbdserver/volume_harness.h"
 #include "tests/lib/test.h"
 
@@ -180,6 +181,99 @@ TEST(slow_home_is_left_and_found_again)
     assert_int_not_equal(home_of(rig, 0), home);
     reads_take(rig, home, USUAL_NS);
     assert_int_equal(home_of(rig, 0), home);
+    rig_free(rig);
+}
+
+/* ---- local replicas ---- */
+
+static struct rig *rig_with_local(uint64_t seed, unsigned local)
+{
+    struct rig *rig = rig_new(seed);
+    struct node self = {
+        .identity = {{0xfe}}, .role = ROLE_FRONTEND, .name = "frontend-1", .host = "here"};
+    book_publish(rig->book, &self);
+    for (unsigned i = 0; i < REPLICAS; i++) {
+        if (local >> i & 1)
+            memcpy(rig->disk[i].host, self.host, sizeof self.host);
+        book_publish(rig->book, &rig->disk[i]);
+    }
+    rig_start_frontend(rig, 0, 0);
+    rig_attach(rig, 0);
+    set_read_time(rig, USUAL_NS);
+    sim_run_for(rig->world, NS_PER_S);
+    return rig;
+}
+
+TEST(homes_are_local)
+{
+    for (unsigned local = 1; local < 1u << REPLICAS; local++) {
+        struct rig *rig = rig_with_local(970, local);
+        for (unsigned mib = 0; mib < MIBS; mib++)
+            assert_true(local >> home_of(rig, mib) & 1);
+        rig_free(rig);
+    }
+}
+
+TEST(a_local_replica_that_is_behind_is_not_asked)
+{
+    struct rig *rig = rig_with_local(971, 1);
+    rig->replica[0].durable_ns = (struct sim_range){100 * NS_PER_MS, 100 * NS_PER_MS};
+    write_value(rig, MIB, BLOCK_SIZE, 5);
+    assert_int_equal(asked_for(rig, 0) & 1, 0);
+    sim_run_for(rig->world, NS_PER_S);
+    assert_int_equal(asked_for(rig, 0), 1);
+    rig_free(rig);
+}
+
+/* Returns the time in which n reads of the first two blocks complete. */
+static uint64_t burst_ns(struct rig *rig, unsigned n)
+{
+    uint64_t began_ns = sim_now(rig->world);
+    for (unsigned i = 0; i < n; i++)
+        submit(&rig->frontend[0], EXPORT_READ, i % 2 * BLOCK_SIZE, BLOCK_SIZE, NULL, 0, 0);
+    await_all(rig);
+    return sim_now(rig->world) - began_ns;
+}
+
+/* The replica still answers the reads of the second block, as if from its page cache. */
+TEST(hung_local_reads_need_no_budget)
+{
+    struct rig *rig = rig_with_local(972, 1);
+    assert_int_equal(home_of(rig, 0), 0);
+    uint64_t usual_ns = burst_ns(rig, 800);
+    assert_int_equal(home_of(rig, 0), 0);
+    rig->replica[0].hangs[0] = true;
+    assert_in_range(burst_ns(rig, 800), READ_HEDGE_MIN_NS,
+                    READ_HEDGE_MIN_NS + READ_TIMER_GRAIN_NS + 2 * usual_ns);
+    assert_int_equal(asked_for(rig, 0) & 1, 0);
+    rig_free(rig);
+}
+
+TEST(an_earlier_hang_does_not_delay_the_hedge)
+{
+    struct rig *rig = rig_with_local(973, 1);
+    assert_int_equal(home_of(rig, 0), 0);
+    reads_take(rig, 0, 3 * NS_PER_S);
+    for (unsigned i = 0; i < 3; i++) {
+        assert_in_range(burst_ns(rig, 1), READ_HEDGE_MIN_NS, READ_HEDGE_ALWAYS_NS + 4 * USUAL_NS);
+        sim_run_for(rig->world, 10 * NS_PER_S);
+    }
+    rig_free(rig);
+}
+
+TEST(a_hung_read_fails_in_time_while_others_succeed)
+{
+    struct rig *rig = rig_new(974);
+    rig_start_frontend(rig, 0, 2 * NS_PER_S);
+    rig_attach(rig, 0);
+    for (unsigned i = 0; i < REPLICAS; i++)
+        rig->replica[i].hangs[0] = true;
+    struct request *q = submit(&rig->frontend[0], EXPORT_READ, 0, BLOCK_SIZE, NULL, 0, 0);
+    while (sim_now(rig->world) < q->submitted_ns + 3 * NS_PER_S) {
+        check_value(rig, MIB, BLOCK_SIZE, 0);
+        sim_run_for(rig->world, 10 * NS_PER_MS);
+    }
+    assert_true(q->done && q->error == EIO && q->answered_ns >= q->submitted_ns + 2 * NS_PER_S);
     rig_free(rig);
 }
 
