@@ -4,14 +4,15 @@ import collections
 import dataclasses
 import json
 import math
+import resource
 import time
 from pathlib import Path
 from statistics import mean
 
 from systems import call
 
-RATES, SHARES, CPU = "Rate", "Share of the rate that remains", "CPU time of the daemons, µs"
-COSTS, FIGURES = "Feature or fault", "Figure"
+RATES, SHARES, CPU = "Rate", "Share of the rate that remains", "CPU time with the client, µs"
+VARIANTS, COSTS, FIGURES = "Rate in other setups", "Feature or fault", "Figure"
 
 Job = collections.namedtuple("Job", "rw bs depth volume", defaults=["main"])
 WRITER = Job("randwrite", "4k", 1)
@@ -36,6 +37,19 @@ def seconds(action, *args, **kw):
     began = time.monotonic()
     action(*args, **kw)
     return time.monotonic() - began
+
+
+def children_cpu_s():
+    """Returns the CPU time of the finished child processes. fio's report omits library threads."""
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
+
+
+def startup_cpu_s(system, volume):
+    """Returns the CPU time that fio needs to start, connect and end."""
+    before = children_cpu_s()
+    fio(system, dict(bs="4k", io_size="4k"), [dict(system.volumes[volume], rw="read")])
+    return children_cpu_s() - before
 
 
 def take_turns(subjects, rounds, measure):

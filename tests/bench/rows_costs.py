@@ -181,4 +181,20 @@ def backups(run, stack):
         yield Line(COSTS, title, {"with": back_up(bs, n_bytes // 100), "without": full})
 
 
-ROWS = witness, wide, forwarding, io_threads, slow_replica, snapshots, backups
+def sustained(run, stack):
+    """Unlike a short round, this load fills the WAL many times, and so includes all write-back."""
+    qbd, length_s = run.new_cluster(stack), 1 if run.args.smoke else 300
+    run.fill(qbd, main=qbd.create("main", 5 * run.main_mib))
+    qbd.wait_for_holder("main", "host1")
+    qbd.settle()
+    common = dict(bs="4k", iodepth=32, time_based=1, runtime=length_s, norandommap=1)
+    (result,) = fio(qbd, common, [dict(qbd.volumes["main"], rw="randwrite")])
+    title = f"4 KiB writes to {5 * run.main_mib / 1024:g} GiB for {length_s} s, QD32"
+    yield Line(FIGURES, f"{title}: per second", {"qbd": [result["iops"]]})
+    for p in 50, 99, 99.9:
+        ms = result["clat_ns"]["percentile"][f"{p:f}"] / 1e6
+        yield Line(FIGURES, f"{title}: p{p}, ms", {"qbd": [ms]})
+    yield Line(FIGURES, f"{title}: longest, ms", {"qbd": [result["clat_ns"]["max"] / 1e6]})
+
+
+ROWS = witness, wide, forwarding, io_threads, slow_replica, snapshots, backups, sustained

@@ -3,7 +3,9 @@
 
 Each takes an ExitStack, and registers its cleanup there.
 """
+import json
 import os
+import re
 import select
 import signal
 import subprocess
@@ -53,7 +55,6 @@ class System:
     """create(name, size_mib) makes a volume, and returns the options with which fio reaches it."""
 
     depth_max = 1024  # The system handles this many requests of a connection at a time.
-    is_cluster = True
 
     def __init__(self, stack, parent):
         self.stack, self.dir = stack, temporary_dir(stack, parent)
@@ -126,6 +127,25 @@ class Qbd(System):
         self.connections[name].connect_unix(socket)
         return {"ioengine": "nbd", "uri": f"nbd+unix:///?socket={socket}", "size": f"{size_mib}M"}
 
+    def wait_for_holder(self, volume, host):
+        """A command may have opened the volume on another host. It then moves to its client."""
+        end = time.monotonic() + START_S
+        while self.show(volume)["holder"] != f"{host}-frontend":
+            if time.monotonic() > end:
+                raise SystemExit(f"{host} does not become the holder of {volume}")
+            time.sleep(0.5)
+
+    def show(self, volume):
+        return json.loads(self.qbd("volume", "show", volume, "--json"))
+
+    def require_local_copies(self, volume, host, expected):
+        """All hosts share this machine, but only daemons of one host may use a local socket."""
+        log = Path(self.dir, host, "logs", f"{host}-frontend.log").read_text()
+        peers = dict(re.findall(r"connected to (\S+) \((.*)\)", log))
+        n = sum(peers[disk].startswith("local") for disk in self.show(volume)["disks"])
+        if n != expected:
+            raise SystemExit(f"{volume} has {n} local copies on {host}, and not {expected}")
+
     def pid(self, daemon):
         return self.daemons[daemon][0]
 
@@ -157,7 +177,6 @@ class QemuNbd(System):
     """One process and one file for each volume. It uses TCP, and makes each write durable."""
 
     depth_max = 16
-    is_cluster = False
 
     def create(self, name, size_mib):
         image, ready, address = f"{self.dir}/{name}", f"{self.run_dir}/{name}", loopback_address()

@@ -5,7 +5,7 @@
 #include "base/io/fair_queue.h"
 #include "base/util/mark.h"
 
-/* A round needs all three. Its first reads still wait in the queues of the previous round. */
+/* The length of a round. Its first reads still wait in the queues of the previous round. */
 #define ROUND_NS (50 * NS_PER_MS)
 #define ROUND_READS 32u
 #define ROUND_LATENCIES 5u
@@ -25,6 +25,11 @@ static uint64_t mean_latency_ns(const struct spread_round *r)
 static uint64_t bytes_per_ms(const struct spread_round *r)
 {
     return r->cost_bytes * NS_PER_MS / r->busy_ns;
+}
+
+static bool is_slow(const struct spread_round *r)
+{
+    return r->busy_ns > r->n_reads * SLOW_READ_NS;
 }
 
 static bool trial_is_due(const struct spread *s)
@@ -56,7 +61,7 @@ static void end_round(struct spread *s)
     s->n_rounds++;
     if (s->is_trial) {
         end_trial(s);
-    } else if (s->round.busy_ns > s->round.n_reads * SLOW_READ_NS) {
+    } else if (is_slow(&s->round)) {
         if (!s->is_on)
             s->n_confirmed = 0;
         s->is_on = true;
@@ -77,6 +82,6 @@ void spread_note_read(struct spread *s, uint32_t bytes, uint64_t began_ns, uint6
     r->busy_ns += now - max_u64(began_ns, s->answered_ns);
     s->answered_ns = now;
     if (r->n_reads >= ROUND_READS && r->busy_ns >= ROUND_NS &&
-        r->busy_ns >= ROUND_LATENCIES * mean_latency_ns(r))
+        (r->busy_ns >= ROUND_LATENCIES * mean_latency_ns(r) || (!s->is_on && is_slow(r))))
         end_round(s);
 }

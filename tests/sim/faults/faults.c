@@ -562,6 +562,7 @@ void faults_draw(struct trial *r)
     draw_timing(r);
     draw_capacities(r);
     if (r->managed) { /* managed/faults.c has its own schedule. */
+        sim_config(r->world)->faults_spare_local = true;
         f->scenario_kind = SCENARIO_NONE;
         faults_storage_draw(f);
         return;
@@ -575,10 +576,11 @@ void faults_draw(struct trial *r)
     resizes_draw(f);
     faults_storage_draw(f);
     snapshot_work_draw(f);
+    r->scale.sizes.has_local_copies = f->seed % 13 >= 9;
     /* The scripts of three scenarios cut a running replica off from all front ends. */
-    r->scale.sizes.has_local_copies = f->seed % 13 >= 9 && f->scenario_kind != SCENARIO_STATUS &&
-                                      f->scenario_kind != SCENARIO_RESTORE &&
-                                      f->scenario_kind != SCENARIO_STAMPS;
+    sim_config(r->world)->faults_spare_local = f->scenario_kind != SCENARIO_STATUS &&
+                                               f->scenario_kind != SCENARIO_RESTORE &&
+                                               f->scenario_kind != SCENARIO_STAMPS;
 }
 
 void faults_start(struct trial *r)

@@ -168,7 +168,7 @@ void load_wait(struct load *l, uint64_t ns)
 static void set_defaults(struct load *l)
 {
     struct sim_config *c = sim_config(l->world);
-    c->whole_chunks = true;
+    c->whole_chunks = c->faults_spare_local = true;
     c->pipe_bytes = 2 * MIB;
     c->listen_backlog = 512;
     c->create_ns = (struct sim_range){NS_PER_MS, 10 * NS_PER_MS};

@@ -108,7 +108,7 @@ static void pipe_transmit(struct sim_pipe *p)
     for (struct list *l; !p->next_turn.index && (l = list_pop_front(&p->unsent));) {
         struct sim_piece *piece = container_of(l, struct sim_piece, node);
         struct sim_passage passage = {.done_ns = w->now_ns};
-        if (!wire->is_unix && from != to)
+        if (!wire->is_unix && !wire->is_local && from != to)
             passage = sim_ports_enqueue(w, from, to, piece->len);
         uint64_t at = max_u64(passage.done_ns, piece->at_ns) + link_delay(w, p->link, piece->len);
         piece->at_ns = p->last_at_ns = max_u64(at, p->last_at_ns);
@@ -571,7 +571,8 @@ struct sim_wire *sim_wire_new(struct sim_sock *from, const char *address)
     }
     strcpy(w->address, address);
     w->is_local = from->c.is_local;
-    w->is_unix = w->is_local || strncmp(address, "unix:", 5) == 0;
+    w->is_unix =
+        (w->is_local && world->config.faults_spare_local) || strncmp(address, "unix:", 5) == 0;
     /* The sender's own host refuses an address that never had a listener. */
     struct sim_host *to = place_find(world->net, address);
     wire_set_target(w, to ? to : w->host[0]);

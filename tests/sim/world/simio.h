@@ -88,6 +88,8 @@ struct sim_config {
     struct sim_drive drive; /* of new directories */
     struct sim_cpu cpu;     /* of new processes */
     uint64_t connect_timeout_ns;
+    /* Local connections behave like unix sockets. Without it, a script can cut any two daemons. */
+    bool faults_spare_local;
     /* Unless it is NULL, it gets all sent bytes, and passes them on with sim_flow_send(). */
     void (*filter)(const char *from, const char *to, uint32_t flow, const struct segment *segs,
                    unsigned n);
@@ -331,7 +333,6 @@ struct dir *sim_dir_open(struct sim_reactor *r, struct sim_dir *d);
  * An address that begins with "unix:" is a unix socket. Every host can reach it, and no network
  * fault affects it. When one end closes or dies, conn_has_ended() is true at the other end at once,
  * however many bytes are still to be read. The peer of an accepted connection is "HOST:NUMBER".
- * A connection to a "local:" address behaves in the same way, and its bytes cost less CPU time.
  */
 
 enum sim_direction { SIM_OUT, SIM_IN };
