@@ -128,9 +128,10 @@ static uint64_t key_of(const struct msg *m)
     }
 }
 
+/* A quarantined member counts too, because it serves its blocks to a repair. */
 static bool is_for_catalog(struct connection *s, const struct msg *m)
 {
-    const struct replica_group *g = replica_find_group(s->replica, key_of(m));
+    const struct replica_group *g = replica_find_foremost(s->replica, key_of(m));
     return g && (g->acceptor.committed.label.flags & LABEL_CATALOG);
 }
 

@@ -16,6 +16,8 @@ enum symptom {
     /* These two are set for a few seconds after the event. */
     SYMPTOM_CRASHED = 1 << 19, /* The previous process has ended without an orderly stop. */
     SYMPTOM_DAMAGED = 1 << 20, /* Further blocks were found to be damaged. */
+    /* Its address book has encrypt-data off. This says nothing about the disk's health. */
+    SYMPTOM_UNENCRYPTED = 1 << 21,
 };
 #define SYMPTOM_MASK 0xffff0000u
 

@@ -97,12 +97,14 @@ const struct inventory_member *group_members(const struct managed_group *g)
     return reports ? reports->members : NULL;
 }
 
-/* A recovered lead group may list fewer groups than before. */
+/* A recovered lead group may list fewer groups than before. With encrypt-data off, a forged label
+ * may list the catalog, which must not be moved or deleted with that volume. */
 static void index_secondaries(struct managed_volume *v)
 {
     struct layout layout = layout_of(v->id, managed_label(v));
     for (uint32_t i = 1; i < layout.n_groups; i++)
-        group_get(v, layout_group(&layout, i));
+        if (layout_group(&layout, i) != v->manager->term.group)
+            group_get(v, layout_group(&layout, i));
     for (struct managed_group *g = v->first.next; g; g = g->next) {
         g->index = layout_index(&layout, g->id);
         group_wake(g, 0);

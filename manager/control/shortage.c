@@ -117,7 +117,8 @@ static void add_gain(const struct need *need, const struct managed_volume *v, st
 /* A full shard also reports a problem if its limit is the file system, which all shards share. */
 static bool shards_share_space(const struct inventory_shard *full)
 {
-    return (full->summary.flags & SHARD_HAS_PROBLEM) && !full->symptoms;
+    return (full->summary.flags & SHARD_HAS_PROBLEM) &&
+           !(full->symptoms & ~(uint32_t)SYMPTOM_UNENCRYPTED);
 }
 
 static bool suffices(const struct need *need, const struct gain *gain)

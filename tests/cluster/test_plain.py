@@ -103,7 +103,9 @@ def change_under_load(t, a):
         connects = load.connects()
         a.qbd("cluster", "set", key, value)
         wait_until(f"{key} is {value}", lambda: writes_are_visible(client) == is_plain, 60, 0.3)
-        require(("unencrypted_data" in str(a.json("status")["notes"])) == is_plain, "the note")
+        wait_until(
+            "the note", lambda: ("unencrypted_data" in str(a.json("status"))) == is_plain, 60, 0.3
+        )
         load.wait_progress(50)
         require(load.connects() == connects, "the change has disconnected a client")
     load.finish()

@@ -431,6 +431,26 @@ static json_t *describe_unfenced(const struct health_input *in, const struct tot
         needs_level ? "run `qbd cluster upgrade`, then " : "");
 }
 
+/* Each plain connection leads to a disk, which ends it once it knows that encrypt-data is on. */
+static void note_unencrypted_data(json_t *notes, const struct inventory *inv)
+{
+    const struct inventory_node *late = NULL;
+    for (uint32_t i = 0; i < inv->disks.n && !late; i++) {
+        const struct inventory_node *disk = inv->disks.at[i];
+        if (!inventory_is_removed(disk) && (disk->shard[0].symptoms & SYMPTOM_UNENCRYPTED))
+            late = disk;
+    }
+    if (!book_encrypts_data(inv->book))
+        add_note(notes, "unencrypted_data",
+                 json_string("encrypt-data is off, so anyone with access to the storage network "
+                             "can read and change the volumes"));
+    else if (late)
+        add_note(notes, "unencrypted_data",
+                 json_sprintf("disk %s has not confirmed that it encrypts data again; if this "
+                              "lasts, check that it runs and reaches the managers",
+                              late->node.name));
+}
+
 static json_t *notes_json(json_t *status, const struct health_input *in, const struct totals *t)
 {
     json_t *notes = json_array(), *disks = json_object_get(status, "disks");
@@ -439,10 +459,7 @@ static json_t *notes_json(json_t *status, const struct health_input *in, const s
         add_note(notes, "plain_access",
                  json_sprintf("%" PRIu64 " %s clients without TLS", t->n_plain,
                               t->n_plain == 1 ? "volume admits" : "volumes admit"));
-    if (!book_encrypts_data(in->inventory->book))
-        add_note(notes, "unencrypted_data",
-                 json_string("encrypt-data is off, so anyone with access to the storage network "
-                             "can read and change the volumes"));
+    note_unencrypted_data(notes, in->inventory);
     if (capacity > 0 && t->provisioned_bytes > (uint64_t)capacity)
         add_note(notes, "overcommitted",
                  json_sprintf("the cluster is overcommitted: full volumes would need %.1f times "

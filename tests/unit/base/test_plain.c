@@ -4,8 +4,11 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
+#include "base/rpc/dialer.h"
 #include "base/rpc/plain.h"
 #include "base/util/must.h"
+#include "manager/control/control.h"
+#include "replica/group/group.h"
 #include "tests/lib/manager/cluster_rig.h"
 
 EACH_TEST(WITH(rig_setup, rig_teardown));
@@ -58,6 +61,25 @@ TEST(one_end_that_knows_of_the_change_restores_encryption)
         expect_plain_between_hosts(false);
         release_messages();
     }
+}
+
+static bool status_notes(const char *text)
+{
+    return strstr(json_dumps(json_object_get(status(), "notes"), 0), text);
+}
+
+TEST(the_note_stays_until_each_disk_encrypts_again)
+{
+    connect_client("fe1", "db");
+    set("encrypt-data", "off");
+    drop(NULL, "fe1 d2", MSG_BOOK_REPLY);
+    set("encrypt-data", "on");
+    expect_plain_between_hosts(true);
+    assert_true(status_notes("unencrypted_data") && status_notes("disk d2"));
+    release_messages();
+    pass_s(30);
+    expect_plain_between_hosts(false);
+    assert_false(status_notes("unencrypted_data"));
 }
 
 TEST(a_snapshot_is_read_over_the_local_socket)
@@ -123,4 +145,108 @@ TEST(no_message_with_the_label_of_a_catalog_may_be_plain)
     for (size_t i = 0; i < ARRAY_LEN(all); i++)
         assert_false(plain_may_carry(&all[i]));
     free(e);
+}
+
+TEST(a_snapshot_with_one_copy_is_readable_after_each_change)
+{
+    uint64_t id = id_of(ask("POST /v1/volumes {'name':'one','size_bytes':1048576,'replicas':1}"));
+    connect_client("fe1", "one");
+    write_data(0, SIM_MIB);
+    ask("POST /v1/volumes/%" PRIu64 "/snapshots {'name':'s'}", id);
+    copy_model("one", "one@s");
+    connect_reader(peek_member(daemon_named("d1")->machine, id) ? "fe2" : "fe1", "one@s");
+    expect_data("one@s");
+    set("encrypt-data", "off");
+    expect_data("one@s");
+    set("encrypt-data", "on");
+    expect_data("one@s");
+}
+
+/* ---- an attacker who has taken over a connection, and knows the catalog's id ---- */
+
+static uint64_t catalog_id(void)
+{
+    return daemon_named(leader())->frontend->manager->term.group;
+}
+
+static unsigned n_refusals;
+
+static void ignore(struct dialer *d)
+{
+}
+
+static void forbid_reply(struct dialer *d, const struct msg *m, struct buf *payload)
+{
+    fail_msg("the attacker gets %s%s", wire_type_name(m->type), payload ? " with data" : "");
+}
+
+static void count_refusal(struct dialer *d, const struct dialer_problem *problem)
+{
+    n_refusals += strstr(problem->cause, PLAIN_FORBIDDEN) != NULL;
+}
+
+static void expect_catalog_is_refused(void)
+{
+    static const struct dialer_handler handler = {
+        .on_up = ignore, .on_msg = forbid_reply, .on_problem = count_refusal, .on_closed = ignore};
+    static struct dialer d;
+    static struct endpoint self;
+    struct rig_daemon *from = daemon_named("d2"), *to = daemon_named("d1");
+    struct sim_reactor *reactor = daemon_named("fe2")->frontend->reactor;
+    self = endpoint_of(sim_reactor_io(reactor), from->book, &from->node, NULL);
+    assert_true(dialer_open(&d, &self, &to->node, DIALER_DATA, &handler));
+    sim_wake(reactor);
+    pass_s(1);
+    n_refusals = 0;
+    dialer_send(&d, &(struct msg){.type = MSG_BLOCKS,
+                                  .group = catalog_id(),
+                                  .target = to->node.identity,
+                                  .u.blocks = {.nblocks = 8,
+
+                                               .most = 8,
+                                               .want = {0xff},
+                                               .flags = BLOCKS_OF_FORMER}});
+    sim_wake(reactor);
+    pass_s(1);
+    assert_int_equal(n_refusals, 1);
+}
+
+/* The attacker can cause the quarantine with a false stamp. */
+TEST(no_member_of_the_catalog_is_readable_without_tls)
+{
+    set("encrypt-data", "off");
+    expect_catalog_is_refused();
+    drop(NULL, "d1", MSG_MEMBER_COMMAND);
+    group_set_quarantine(peek_member(daemon_named("d1")->machine, catalog_id()), true);
+    expect_catalog_is_refused();
+}
+
+/* It has the same effect as a forged entry. */
+static void list_catalog_as_part(struct msg *m)
+{
+    static struct group_command forged;
+    forged = *m->u.command;
+    struct label *label = &forged.membership.label;
+    if (forged.verb == COMMAND_OPEN || m->group != db)
+        return;
+    label->span[layout_of(db, label).n_spans] = (struct span){catalog_id(), 1, 1, 1};
+    m->u.command = &forged;
+}
+
+TEST(the_catalog_is_not_deleted_with_a_volume_that_lists_it, WITH(rig_setup_wide, rig_teardown))
+{
+    const struct machine *disk = daemon_named("d1")->machine;
+    uint64_t catalog = catalog_id();
+    set("keep-trash", "0s");
+    tamper(NULL, NULL, MSG_COMMAND, list_catalog_as_part);
+    ask("PATCH /v1/volumes/%" PRIu64 " {'read_only':true}", db);
+    release_messages();
+    pass_s(5);
+    struct layout layout = layout_of(db, &peek_acceptor(disk, db)->committed.label);
+    assert_int_not_equal(layout_index(&layout, catalog), LAYOUT_NO_INDEX);
+    ask("DELETE /v1/volumes/%" PRIu64, db);
+    pass_s(30);
+    assert_non_null(peek_member(disk, catalog));
+    assert_null(peek_member(disk, db));
+    expect_healthy();
 }
