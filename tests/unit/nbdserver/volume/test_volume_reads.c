@@ -225,6 +225,29 @@ TEST(a_local_replica_that_is_behind_is_not_asked)
     rig_free(rig);
 }
 
+/* Runs reads at depth 32 with these intervals. Returns the share in percent that could spread. */
+static unsigned spread_percent(struct spread *s, uint64_t *now, uint64_t off_us, uint64_t on_us)
+{
+    const unsigned n = 500000;
+    unsigned n_on = 0;
+    for (unsigned i = 0; i < n; i++) {
+        uint64_t interval_ns = 1000 * (s->is_on ? on_us : off_us);
+        n_on += s->is_on;
+        *now += interval_ns;
+        spread_note_read(s, MIB / 4, *now - 32 * interval_ns, *now);
+    }
+    return 100 * n_on / n;
+}
+
+TEST(reads_spread_only_while_that_pays)
+{
+    struct spread s = {0};
+    uint64_t now = NS_PER_S;
+    assert_in_range(spread_percent(&s, &now, 200, 300), 0, 2);
+    assert_in_range(spread_percent(&s, &now, 600, 250), 97, 100);
+    assert_in_range(spread_percent(&s, &now, 270, 250), 0, 5);
+}
+
 /* Returns the time in which n reads of the first two blocks complete. */
 static uint64_t burst_ns(struct rig *rig, unsigned n)
 {
