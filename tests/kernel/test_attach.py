@@ -37,6 +37,7 @@ def device_settings(vm, hosts):
         vm.sh(f"qbd attach {volume} /dev/{device} && test /dev/qbd/{volume} -ef /dev/{device}")
         queue = f"cd /sys/block/{device}/queue; cat logical_block_size io_timeout max_sectors_kb"
         vm.expect(f'test "$({queue} | xargs)" = "{sector} 3000 1024"')
+    vm.sh("grep -qx 'write through' /sys/block/nbd0/queue/write_cache")
     vm.sh("qbd detach /dev/qbd/old && test ! -L /dev/qbd/old")
     vm.sh(KEEP_OPEN)
     vm.require_failure("qbd detach /dev/nbd0", "has it open")
@@ -76,13 +77,20 @@ def without_service_and_managers(vm, hosts):
 
 
 def detaching_waits_for_a_connection(vm, hosts):
+    """Only unwritten data makes it wait. The kernel writes it when the last user closes."""
     vm.sh(KILL_SERVICE)
     vm.kill_frontend()
+    vm.spawn("put", "yes | dd of=/dev/nbd0 bs=4k count=1 iflag=fullblock")
+    vm.expect("grep -q '^Writeback: *[1-9]' /proc/meminfo")
     vm.spawn("detach", "qbd detach /dev/nbd0")
     vm.expect("grep -q 'run qbd attach again' /var/log/detach.log")
     vm.sh("qbd cluster start")
     vm.finish("detach")
     vm.sh("test ! -e /sys/block/nbd0/pid")
+    vm.sh("qbd attach db /dev/nbd0 && test $(head -c1 /dev/nbd0) = y")
+    vm.sh(KILL_SERVICE)
+    vm.kill_frontend()
+    vm.sh("qbd detach /dev/nbd0 && test ! -e /sys/block/nbd0/pid && qbd cluster start")
 
 
 def requests_fail_after_a_time(vm, hosts):

@@ -163,7 +163,9 @@ static int connect_device(struct worker *w, struct why *why)
         return -1;
     w->setup.size_bytes = x.size_bytes;
     w->setup.block_bytes = x.sector_bytes;
-    w->setup.flags = x.flags;
+    /* Every acknowledged write is durable. With these flags, the kernel would assume a write cache,
+     * and each fsync() would wait for requests that do nothing. */
+    w->setup.flags = x.flags & (uint16_t) ~(NBD_FLAG_SEND_FLUSH | NBD_FLAG_SEND_FUA);
     if (link_prepare(w->cluster, w->attachment, why) < 0) {
         client_nbd_leave(fd);
         return -1;
