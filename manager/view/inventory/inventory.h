@@ -75,6 +75,7 @@ struct inventory_node {
     uint32_t n_flagged; /* The members that have one of INVENTORY_DETAIL_FLAGS. */
     /* When a report last said that a holder hears it. This is updated only while it is not up. */
     uint64_t holder_heard_ns;
+    uint64_t remote_heard_ns; /* The same, but only for the holders on other hosts. */
     struct inventory_shard shard[INVENTORY_SHARDS_MAX];
 
     /* Only for a front end: */
@@ -162,7 +163,7 @@ static inline bool inventory_is_removed(const struct inventory_node *n)
 /* Returns the oldest listed_ns of a disk's shards. A member that the inventory lacks was absent
  * from the disk at some moment after this time. */
 uint64_t inventory_listed_ns(const struct inventory_node *disk);
-/* Returns when the inventory or a holder last heard the disk. */
+/* Returns when the inventory or a holder on another host last heard the disk. */
 uint64_t inventory_silent_since_ns(const struct inventory_node *disk);
 /* Returns the sums and the combined flags of a disk's shards, and its former identity. */
 struct shard_summary inventory_disk_summary(const struct inventory_node *disk);

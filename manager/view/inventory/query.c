@@ -12,7 +12,7 @@ uint64_t inventory_listed_ns(const struct inventory_node *disk)
 
 uint64_t inventory_silent_since_ns(const struct inventory_node *disk)
 {
-    return max_u64(disk->heard_ns, disk->holder_heard_ns);
+    return max_u64(disk->heard_ns, disk->remote_heard_ns);
 }
 
 struct shard_summary inventory_disk_summary(const struct inventory_node *disk)

@@ -254,12 +254,25 @@ void inventory_take_rows(struct inventory *inv, struct inventory_node *disk, uin
     inventory_take_answer(inv, disk, now_ns);
 }
 
+static bool holder_is_on_host(const struct inventory *inv, const struct member_row *row,
+                              const char *host)
+{
+    struct node holder;
+    return host[0] && book_find_name(inv->book, row->holder, &holder) &&
+           strcmp(holder.host, host) == 0;
+}
+
+/* A holder reaches the disks of its own host without the network. That proves that they run, but
+ * must not keep the volumes of all other hosts from healing. */
 static void take_voters_heard(struct inventory *inv, const struct member_row *row, uint64_t now_ns)
 {
     for (unsigned i = 0; i < row->membership.n_voters; i++) {
         struct inventory_node *disk = inventory_find_node(inv, &row->membership.voter[i]);
-        if (disk && (row->voters_heard >> i & 1))
-            disk->holder_heard_ns = now_ns;
+        if (!disk || !(row->voters_heard >> i & 1))
+            continue;
+        disk->holder_heard_ns = now_ns;
+        if (!disk->up && !holder_is_on_host(inv, row, disk->node.host))
+            disk->remote_heard_ns = now_ns;
     }
 }
 

@@ -95,6 +95,19 @@ TEST(a_snapshot_is_read_over_the_local_socket)
     assert_true(*n_reads > 0 && count_plain("fe2", "d2") > 0);
 }
 
+TEST(a_disk_that_only_its_own_front_end_reaches_is_replaced)
+{
+    add_disk("h4", RIG_DISK_BYTES);
+    set("heal-after", "20s");
+    connect_client("fe2", "db");
+    write_data(0, SIM_MIB);
+    cut("d2", "h1 h3 h4 m2");
+    pass_s(60);
+    assert_int_equal(json_number_or(ask("GET /v1/volumes/%" PRIu64, db), "copies", 0), 3);
+    assert_non_null(peek_member(daemon_named("d4")->machine, db));
+    expect_data("db");
+}
+
 TEST(the_setting_needs_level_2, WITH(rig_setup_level_1, rig_teardown))
 {
     json_t *reply = ask_manager("m1", "PATCH /v1/settings {'encrypt-data':'off'}");
