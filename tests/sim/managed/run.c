@@ -272,6 +272,17 @@ static void correct_clocks(struct managed *s)
             sim_set_wall_error(d->frontend->reactor, 0);
 }
 
+/* The random operator can create more parts than its small disks should hold. If the planner has
+ * had its time and that warning remains, the operator follows the advice. EXEMPT(no_place) */
+static void add_disk_if_advised(struct managed *s, const char *problem)
+{
+    unsigned new_host = 0;
+    for_each_daemon(d, s)
+        new_host = (unsigned)max_u64(new_host, d->host_number + 1);
+    if (strstr(problem, "of its places for parts"))
+        daemon_add_disk(s, new_host);
+}
+
 static void finish(struct managed *s)
 {
     uint64_t began = sim_now(s->world);
@@ -294,6 +305,8 @@ static void finish(struct managed *s)
         operator_clean_up(s);
         wrong = check_cluster(s, text);
         managed_tell(s, "the cluster is checked: %s", wrong ? wrong : "healthy");
+        if (wrong && sim_now(s->world) - began > RECOVERY_NS / 4)
+            add_disk_if_advised(s, wrong);
         if (!wrong || sim_now(s->world) - began <= RECOVERY_NS)
             continue;
         s->result->unavailable = EXEMPT(degraded_creation, needs_recovery(s));
