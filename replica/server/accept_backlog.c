@@ -148,8 +148,7 @@ static bool goes_on(const struct connection *s, const struct replica_group *g, c
 static bool store_is_busy(const struct replica *r)
 {
     const struct fair_queue *q = &r->backlogs->queue;
-    return sharing_is_shared(r, q) &&
-           store_charged_bytes(r->store) >= sharing_entry_limit_bytes(r, q);
+    return sharing_is_shared(r, q) && store_charged_bytes(r->store) >= sharing_limit_bytes(r, q);
 }
 
 /* Entries that need not wait are not charged. Otherwise many of them could starve the queue. */
@@ -224,11 +223,9 @@ void backlog_accept(struct connection *s, struct replica_group *g, const struct 
     struct replica *r = s->replica;
     sharing_note(r, flow_of(g, m));
     /* A volume with nothing in the store may always start a small write. */
-    bool is_small =
-        g->acceptor.n_pending == 0 && entry_payload_bytes(m->u.accept.entry) <= FAIR_SMALL_BYTES;
-    if (is_small)
-        sharing_note_small_writer(r);
-    bool is_exempt = is_small || needs_no_space(s, g, m) || flow_of(g, m) == FAIR_URGENT;
+    bool is_exempt =
+        needs_no_space(s, g, m) || flow_of(g, m) == FAIR_URGENT ||
+        (g->acceptor.n_pending == 0 && entry_payload_bytes(m->u.accept.entry) <= FAIR_SMALL_BYTES);
     bool has_turn = is_exempt || (fair_is_empty(&r->backlogs->queue) && !store_is_busy(r));
     if (list_empty(&s->backlog.entries) && has_turn && goes_on(s, g, m)) {
         process(s, g, m, !is_exempt);

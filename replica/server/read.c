@@ -319,7 +319,7 @@ static bool store_is_busy(const struct replica *r)
 {
     const struct fair_queue *q = &r->reads->queue;
     return r->reads->cost_in_store >=
-           (sharing_is_shared(r, q) ? sharing_read_limit_bytes(r, q) : ALONE_COST_MAX);
+           (sharing_is_shared(r, q) ? 2 * sharing_limit_bytes(r, q) : ALONE_COST_MAX);
 }
 
 static void line_up(struct pending_read *p)

@@ -6,10 +6,6 @@
 
 #define ALONE_AFTER_NS NS_PER_S
 #define LIMIT_MIN_BYTES (512u << 10)
-/* A small write waits in the disk's queue behind each entry of a stream, so only one is admitted.
- */
-#define LIMIT_MIN_BESIDE_SMALL_BYTES (256u << 10)
-#define SMALL_WRITER_NS (100 * NS_PER_MS)
 #define LIMIT_MAX_BYTES (8u << 20)
 #define LIMIT_NS_PER_BYTE 2u
 
@@ -24,11 +20,6 @@ void sharing_note(struct replica *r, uint64_t flow)
     s->last_ns = io_iteration_now(r->reactor);
 }
 
-void sharing_note_small_writer(struct replica *r)
-{
-    r->sharing.small_writer_until_ns = io_iteration_now(r->reactor) + SMALL_WRITER_NS;
-}
-
 bool sharing_is_shared(const struct replica *r, const struct fair_queue *q)
 {
     return io_iteration_now(r->reactor) < r->sharing.shared_until_ns || fair_count_flows(q) > 1;
@@ -36,20 +27,9 @@ bool sharing_is_shared(const struct replica *r, const struct fair_queue *q)
 
 /* A disk with a long latency needs more work in flight to stay busy. The shortest write is the
  * measure, because load cannot raise it. Many busy volumes need larger batches too. */
-static uint64_t limit_bytes(const struct replica *r, const struct fair_queue *q, uint64_t min_bytes)
+uint64_t sharing_limit_bytes(const struct replica *r, const struct fair_queue *q)
 {
     uint64_t for_disk = store_shortest_write_ns(r->store) / LIMIT_NS_PER_BYTE;
     uint64_t for_volumes = (uint64_t)fair_count_flows(q) * FAIR_SMALL_BYTES;
-    return min_u64(max_u64(max_u64(for_disk, for_volumes), min_bytes), LIMIT_MAX_BYTES);
-}
-
-uint64_t sharing_entry_limit_bytes(const struct replica *r, const struct fair_queue *q)
-{
-    bool has_small_writer = io_iteration_now(r->reactor) < r->sharing.small_writer_until_ns;
-    return limit_bytes(r, q, has_small_writer ? LIMIT_MIN_BESIDE_SMALL_BYTES : LIMIT_MIN_BYTES);
-}
-
-uint64_t sharing_read_limit_bytes(const struct replica *r, const struct fair_queue *q)
-{
-    return 2 * limit_bytes(r, q, LIMIT_MIN_BYTES);
+    return min_u64(max_u64(max_u64(for_disk, for_volumes), LIMIT_MIN_BYTES), LIMIT_MAX_BYTES);
 }

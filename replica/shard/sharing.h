@@ -13,17 +13,13 @@ struct replica;
 struct sharing {
     uint64_t last_flow, last_ns; /* The newest request. */
     uint64_t shared_until_ns;
-    uint64_t small_writer_until_ns;
 };
 
 /* Call it for each request of a front end, with the request's flow in the fair queues. */
 void sharing_note(struct replica *r, uint64_t flow);
-/* Call it for a small write of a volume that has nothing else in the store. */
-void sharing_note_small_writer(struct replica *r);
 /* Returns true unless one flow has had the shard to itself for a second. */
 bool sharing_is_shared(const struct replica *r, const struct fair_queue *q);
-/* These return the most bytes that the work from `q` may have in the store of a shared shard. */
-uint64_t sharing_entry_limit_bytes(const struct replica *r, const struct fair_queue *q);
-uint64_t sharing_read_limit_bytes(const struct replica *r, const struct fair_queue *q);
+/* Returns the most bytes that the work from `q` may have in the store of a shared shard. */
+uint64_t sharing_limit_bytes(const struct replica *r, const struct fair_queue *q);
 
 #endif
