@@ -14,7 +14,9 @@ from qbdtest import BLOCK, is_asleep, main, require, say, wait_until
 
 GROUPS = range(1000, 4400)  # A shard takes no new volume from 85 % of its 4,096 groups.
 NAME = "replica-3"
-GROUPS_MIB = 55
+# 16 KiB for each group. The comparison of histories after a start takes up to three more blocks of
+# buffer memory, of 2 MiB each, if the peers answer late.
+GROUPS_MIB = len(GROUPS) * 16 / 1024 + 3 * 2
 CONNECTIONS = 500
 CONNECTION_KIB = 80
 BURST_KIB = 128 + 32  # A connection keeps the input buffer of TLS. The rest is a margin.
