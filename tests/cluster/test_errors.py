@@ -206,8 +206,8 @@ def check_running_replica(t, c):
     descriptors = f"/proc/{replica.process.pid}/fd"
     c.kill("manager-1")
     wait_until(
-        "all connections are closed",
-        lambda: sum("socket:" in link for link in links(descriptors).values()) == 1,
+        "only the two listening sockets are open",
+        lambda: sum("socket:" in link for link in links(descriptors).values()) == 2,
     )
     used = links(descriptors)
     limit = replica.set_limit(resource.RLIMIT_NOFILE, min(set(range(len(used) + 1)) - set(used)))
