@@ -13,6 +13,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     MUST(!export_name_parse((const uint8_t *)text, strlen(text), &again));
     /* The parser zeroes the padding. */
     MUST(memcmp((const uint8_t *)&name, (const uint8_t *)&again, sizeof name) == 0);
-    MUST(name.standby || !(name.is_bound || name.watcher || name.client.is_operator));
+    MUST(name.relay || !(name.is_bound || name.watcher));
+    MUST(name.standby || !name.client.is_operator);
     return 0;
 }
