@@ -69,8 +69,9 @@ uint32_t book_size(const struct book *b);
 bool book_host_is_removed(const struct book *b, const char *host);
 
 struct cluster_settings book_settings(const struct book *b);
-/* These two take no lock. The first is about NBD clients, and the second about data connections. */
+/* Returns true if NBD clients must use TLS. It takes no lock. */
 bool book_requires_tls(const struct book *b);
+/* Returns true if data connections between hosts keep TLS after HELLO. It takes no lock. */
 bool book_encrypts_data(const struct book *b);
 /* Takes the settings if they are newer. The level never falls. */
 void book_merge_settings(struct book *b, const struct cluster_settings *s);

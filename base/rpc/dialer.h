@@ -55,7 +55,7 @@ struct dialer {
     struct uuid identity; /* The expected daemon. */
     enum node_role role;
     enum dialer_use use;
-    uint64_t offer;    /* The one in its HELLO. */
+    uint64_t offer;    /* The offer to leave TLS that this dialer has sent in its HELLO. */
     uint32_t n_shards; /* From its HELLO: 1 to REACTORS_MAX. */
     uint64_t opened_ns;
     uint64_t heard_ns;    /* When its last message arrived. */

@@ -21,7 +21,7 @@ struct peer {
     struct dialer dialer;
     struct peers *peers;
     bool is_second;       /* Only in peers.disks. See peer_of_disk(). */
-    enum dialer_use use;  /* Likewise. */
+    enum dialer_use use;  /* Only in peers.disks. See peer_of_disk(). */
     struct list requests; /* The active requests. */
     struct peer *first;   /* The connection to the first shard, which is in peers.disks. */
     struct list link;
@@ -43,7 +43,8 @@ struct peer {
     bool unresponsive;               /* A request has timed out, and none was answered since. */
     /* Why the last attempt or request failed. It is empty once the peer answers. */
     char problem[PEER_PROBLEM_BYTES];
-    struct peer *logger; /* Only in peers.disks: the disk's oldest peer, whose filter all use. */
+    /* Only in peers.disks. All connections to a disk use the log_filter of this peer. */
+    struct peer *logger;
     struct error_filter log_filter;
     bool problem_logged;
 };
