@@ -1,5 +1,4 @@
 # SPDX-License-Identifier: Apache-2.0
-pkg_check_modules(SMARTCOLS REQUIRED IMPORTED_TARGET smartcols)
 if(NOT LIBNBD_FOUND)
   message(FATAL_ERROR "qbd bench needs libnbd, which is missing. "
     "Run 'tools/install-packages build' (Debian package: libnbd-dev).")
@@ -15,7 +14,7 @@ pkg_check_modules(EXPAT REQUIRED IMPORTED_TARGET expat)
 pkg_check_modules(SECCOMP REQUIRED IMPORTED_TARGET libseccomp)
 find_package(Threads REQUIRED)
 
-library(qbd_tools qbd/*/* qbd/* USES qbd_view PkgConfig::SMARTCOLS
+library(qbd_tools qbd/*/* qbd/* USES qbd_view
   PkgConfig::LIBNBD PkgConfig::MNL PkgConfig::CURL PkgConfig::ZSTD
   PkgConfig::EXPAT PkgConfig::SECCOMP Threads::Threads m)
 add_executable(qbd qbd/main.c)

@@ -50,14 +50,18 @@ int parse_decimal(const char *s, uint64_t min, uint64_t max, uint64_t *ret)
     return 0;
 }
 
-/* Returns 0 for an unknown unit. "GB" is unknown, because it may mean a power of 1000. */
+/* Returns 0 for an unknown unit. "GB" and "gb" mean GiB, as in ZFS and LVM. "Gb" is unknown,
+ * because it means bits. */
 static uint64_t size_unit(const char *s)
 {
     static const char letters[] = "KMGTPE";
     if (!*s || strcmp(s, "B") == 0)
         return 1;
     const char *at = strchr(letters, toupper((unsigned char)*s));
-    bool is_known = at && (!s[1] || strcasecmp(s + 1, "i") == 0 || strcasecmp(s + 1, "iB") == 0);
+    bool is_bytes =
+        strcmp(s + 1, "B") == 0 || (islower((unsigned char)*s) && strcmp(s + 1, "b") == 0);
+    bool is_known =
+        at && (!s[1] || is_bytes || strcasecmp(s + 1, "i") == 0 || strcasecmp(s + 1, "iB") == 0);
     return is_known ? UINT64_C(1024) << 10 * (at - letters) : 0;
 }
 

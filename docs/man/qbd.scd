@@ -21,13 +21,16 @@ cluster. To use a cluster of *qbd-local*(8) instead, add *--dir* _DIR_ or set *Q
 
 # CONVENTIONS
 
-A size takes the suffix K, M, G or T, which are powers of 1024. A time takes the suffix s, m, h
-or d.
+A size takes the suffix K, M, G or T, which are powers of 1024. 10G, 10GB and 10GiB are the same
+size. A time takes the suffix s, m, h or d.
 
 A name has up to 63 letters, digits, "-", "\_" and ".", and does not begin with "-" or ".".
 
 Lists are tables for people. With *--json*, a list is an array of objects. Sizes are then integers
 in bytes, ids are strings, and times follow RFC 3339.
+
+A table that is too wide for the terminal leaves out its minor columns, and says so. With *--wide*,
+or into a pipe or a file, it has all columns and one line for each row.
 
 A command that destroys data says what would be lost, and asks for confirmation. Without a terminal,
 it needs *--yes*.

@@ -36,6 +36,11 @@ static void put_value(struct message *to, const char *key, const json_t *value)
         put(to, "%s", units_size((uint64_t)json_integer_value(value)).s);
     } else if (json_is_integer(value) && strstr(key, "_seconds")) {
         put(to, "%s", units_duration((uint64_t)json_integer_value(value) * NS_PER_S).s);
+    } else if (json_is_array(value)) {
+        for (size_t i = 0; i < json_array_size(value); i++) {
+            put(to, "%s", i == 0 ? "" : i + 1 < json_array_size(value) ? ", " : " and ");
+            put_value(to, key, json_array_get(value, i));
+        }
     } else if (value && !json_is_null(value)) {
         char *text = json_dumps(value, JSON_COMPACT | JSON_ENCODE_ANY);
         put(to, "%s", text ? text : "");
@@ -43,19 +48,31 @@ static void put_value(struct message *to, const char *key, const json_t *value)
     }
 }
 
+/* Names a member as the command does, such as bandwidth-limit for bandwidth_limit_bytes. */
+static void put_key(struct message *to, const char *key)
+{
+    if (strcmp(key, "add_clients") == 0)
+        key = "now admits";
+    else if (strcmp(key, "remove_clients") == 0)
+        key = "no longer admits";
+    for (; *key && strcmp(key, "_bytes") != 0; key++)
+        put(to, "%c", *key == '_' ? '-' : *key);
+    put(to, " ");
+}
+
 static void put_members(struct message *to, json_t *object)
 {
     const char *key, *separator = "";
     json_t *value;
     json_object_foreach(object, key, value) {
-        const char *unit = strstr(key, "_bytes");
         if (strcmp(key, "shrink") == 0 && json_is_false(value))
             continue;
-        put(to, "%s%.*s ", separator, (int)(unit ? (size_t)(unit - key) : strlen(key)), key);
+        put(to, "%s", separator);
+        put_key(to, key);
         size_t len = to->len;
         put_value(to, key, value);
         put(to, "%s", to->len == len ? "none" : "");
-        separator = ", ";
+        separator = "; ";
     }
 }
 

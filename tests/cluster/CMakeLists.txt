@@ -127,6 +127,7 @@ cluster_test(late_host 300)
 cluster_test(images 180)
 cluster_test(trash 180)
 cluster_test(lists 180)
+cluster_test(terminal 300)
 add_executable(sample-frames sample_frames.c)
 target_link_libraries(sample-frames PRIVATE wire_samples)
 

@@ -23,8 +23,9 @@ def fails(c, status, phrase, *words):
 def bad_input(c):
     for name in ("a/b", "a@b", "a+ro", ".catalog", "", "x" * 64, "a\nb"):
         fails(c, 2, "not a valid name", "volume", "create", name, "1M")
-    for size in ("0", "1000", "1X", "99999999999T"):
-        fails(c, 2, "multiple of 4K", "volume", "create", "x", size)
+    sizes = {"0": "positive", "1000": "multiple of 4K", "1X": "G or T", "99999999999T": "large"}
+    for size, reason in sizes.items():
+        fails(c, 2, reason, "volume", "create", "x", size)
     fails(c, 2, "1, 2, 3 or 5", "volume", "create", "x", "1M", "--replicas", 4)
     fails(c, 2, "missing", "volume", "create", "x")
     fails(c, 2, "unexpected argument", "volume", "list", "x")

@@ -27,13 +27,15 @@ static int compare_items(const void *a, const void *b)
     return order ? order : (x->index > y->index) - (x->index < y->index);
 }
 
+/* Without a key, the elements are the names themselves. */
 static json_t *sort_by(json_t *array, const char *key)
 {
     size_t i, n = json_array_size(array);
     struct sort_item *items = must_calloc(n + 1, sizeof *items);
     json_t *value;
     json_array_foreach(array, i, value)
-        items[i] = (struct sort_item){json_text_or(value, key, ""), i, json_incref(value)};
+        items[i] = (struct sort_item){key ? json_text_or(value, key, "") : json_string_value(value),
+                                      i, json_incref(value)};
     qsort(items, n, sizeof *items, compare_items);
     for (i = 0; i < n; i++)
         json_array_set_new(array, i, items[i].value);
@@ -135,6 +137,8 @@ static void add_disks(json_t *o, const struct health_input *in, const struct ver
         if (detailed)
             json_array_append_new(json_object_get(o, "members"), member_json(s));
     }
+    sort_by(json_object_get(o, "disks"), NULL);
+    sort_by(json_object_get(o, "witnesses"), NULL);
     if (detailed && layout_count_groups(&v->lead->membership.label) > 1)
         sort_by(json_object_get(o, "members"), "disk");
     free(shares);

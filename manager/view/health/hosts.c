@@ -36,6 +36,8 @@ static void add_daemon(json_t *host, const struct health_input *in, const struct
     struct shard_summary sum = inventory_disk_summary(n);
     struct health_disk marks = disk_marks(in, n);
     health_count(host, "disks", 1);
+    if (!json_is_false(json_object_get(host, "witness")))
+        json_put_flag(host, "witness", health_is_witness_disk(in, n));
     health_count(host, "capacity_bytes", sum.capacity_bytes);
     health_count(host, "used_bytes", sum.used_bytes);
     if (marks.rack)

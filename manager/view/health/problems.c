@@ -44,11 +44,10 @@ static void add_volume(const struct problems *p, json_t *problem)
         json_array_append_new(json_object_get(problem, "volumes"), json_lossy_string(p->volume));
 }
 
-/* Counts the affected parts of each volume that the problem names. */
+/* Counts the affected parts while the problem has only one volume. */
 static void add_part(const struct problems *p, json_t *problem)
 {
-    if (!p->volume || p->n_parts <= 1 ||
-        json_number_or(problem, "volume_count", 0) > PROBLEM_VOLUMES_NAMED)
+    if (!p->volume || p->n_parts <= 1 || json_number_or(problem, "volume_count", 0) > 1)
         return;
     json_t *parts = json_object_get(problem, "parts"), *old = json_object_get(parts, p->volume);
     if (json_number_or(old, "last", -1) != p->part)
@@ -114,8 +113,8 @@ void problems_add_bad_key(struct problems *p, const char *subject, const char *b
                      "its health is unknown, because its status has no valid '%s'", bad_key);
 }
 
-/* Ends the message with the affected volumes, as in " (volumes a, b in 3 of 32 parts, c, d, e and 7
- * more)". */
+/* Ends the message with the affected volumes, as in " (volumes a, b, c, d, e and 7 more)" or
+ * " (volume a in 3 of 32 parts)". */
 static void name_volumes(json_t *problem)
 {
     char text[MESSAGE_BYTES + (PROBLEM_VOLUMES_NAMED + 2) * 2 * NAME_MAX_BYTES];
@@ -130,7 +129,7 @@ static void name_volumes(json_t *problem)
         json_t *parts = json_object_get(json_object_get(problem, "parts"), json_string_value(name));
         used += (size_t)snprintf(text + used, sizeof text - used, "%s %.63s", i ? "," : "",
                                  json_string_value(name));
-        if (parts)
+        if (count == 1 && json_number_or(parts, "count", 0) < json_number_or(parts, "total", 0))
             used += (size_t)snprintf(text + used, sizeof text - used, " in %d of %d parts",
                                      (int)json_number_or(parts, "count", 0),
                                      (int)json_number_or(parts, "total", 0));

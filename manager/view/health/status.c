@@ -12,7 +12,7 @@
 
 /* Sums over all volumes. */
 struct totals {
-    uint64_t n_volumes, by_level[HEALTH_ERROR + 1], n_in_use, n_plain;
+    uint64_t n_volumes, by_level[HEALTH_ERROR + 1], n_in_use, n_with_clients, n_plain;
     uint64_t size_bytes, provisioned_bytes;
     uint64_t n_snapshots, n_clones, n_hidden, n_rollbacks;
     uint64_t snapshot_bytes, hidden_bytes; /* On all disks that answer. */
@@ -119,6 +119,7 @@ static void count_volume(const struct health_input *in, struct totals *t, struct
         t->local_shares += health_local_share(in->inventory, v->group, user.s);
     }
     t->n_in_use += v->leased;
+    t->n_with_clients += v->leased && v->n_clients > 0;
     t->n_plain += client_list_count(label_clients(&m->label), CLIENT_PLAIN) > 0;
     t->size_bytes += size_bytes;
     t->provisioned_bytes += size_bytes * max_u64(membership_count_copies(m), m->label.n_replicas);
@@ -339,6 +340,7 @@ static json_t *volumes_json(const struct totals *t)
     health_count(o, "degraded", t->by_level[HEALTH_WARNING]);
     health_count(o, "unavailable", t->by_level[HEALTH_ERROR]);
     health_count(o, "in_use", t->n_in_use);
+    health_count(o, "with_clients", t->n_with_clients);
     json_object_set_new(o, "local_share",
                         t->n_with_user ? json_real(t->local_shares / (double)t->n_with_user)
                                        : json_null());

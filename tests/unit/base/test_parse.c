@@ -19,11 +19,12 @@ TEST(names_are_safe_in_paths_and_exports)
 
 TEST(sizes_take_binary_suffixes)
 {
-    static const char *const bad[] = {"", "G", "-1", "+1", " 1", "1 ", "1.G", "1GB", "1.5", "0x10"};
+    static const char *const bad[] = {"", "G", "-1", "+1", " 1", "1 ", "1.G", "1Gb", "1.5", "0x10"};
     uint64_t bytes;
     assert_int_equal(parse_size("18446744073709551615", &bytes), 0);
     assert_int_equal(bytes, UINT64_MAX);
-    static const char *const same[] = {"1536M", "1.5G", "1.50g", "1.5Gi", "1.5GiB"};
+    static const char *const same[] = {"1536M",  "1.5G",  "1.50g", "1.5Gi",
+                                       "1.5GiB", "1.5GB", "1.5gb"};
     for (unsigned i = 0; i < ARRAY_LEN(same); i++) {
         assert_int_equal(parse_size(same[i], &bytes), 0);
         assert_int_equal(bytes, 1536 << 20);

@@ -117,9 +117,10 @@ static void explain_state(json_t *row)
 int attach_list(const struct cluster_handle *c, const struct host_frontend *f, bool as_json,
                 struct why *why)
 {
-    static const struct column columns[] = {{"VOLUME", "volume"}, {"PATH", "path"},
-                                            {"OWNER", "owner"},   {"SHARED", "shared"},
-                                            {"STATE", "state"},   {0}};
+    static const struct column columns[] = {
+        {"VOLUME", "volume", COLUMN_ALWAYS}, {"PATH", "path", COLUMN_HIGH},
+        {"OWNER", "owner", COLUMN_MEDIUM},   {"SHARED", "shared", COLUMN_MEDIUM},
+        {"STATE", "state", COLUMN_ALWAYS},   {0}};
     json_t *rows = json_array(), *row;
     int err = attach_list_collect(c, f, FRONTEND_SYNC_MS, rows, why);
     size_t i, n = json_array_size(rows);

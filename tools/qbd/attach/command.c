@@ -14,6 +14,7 @@
 #include "base/log/log.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
+#include "tools/qbd/common/terminal.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -117,6 +118,7 @@ static void parse_command_line(struct attach_arguments *a, int argc, char **argv
          .u32 = &a->fail_after_s, .flag = &a->has_fail_after},
         {"list", NULL, "List the attachments of this host", .flag = &a->list},
         {"json", NULL, "Print that list as JSON", .flag = &a->json},
+        {TERMINAL_WIDE_OPTION},
         {0},
     };
     struct command_line line = {

@@ -283,7 +283,8 @@ static const struct backup *the_only_one(struct invocation *in, const struct cho
     for (const struct backup *b = c->list.backup; b < c->list.backup + c->list.n; b++) {
         if (b->is_chosen && found && !uuid_equal(&found->id, &b->id)) {
             why_set(
-                &in->why, "%zu backups match %s; name one by the id %sthat qbd backup list shows%s",
+                &in->why,
+                "%zu backups match %s; name one by the id %sthat qbd backup list --wide shows%s",
                 c->n_chosen, in->argument[1], strchr(in->argument[1], '@') ? "" : "or the name ",
                 in->verb->options & TAKES(KEEP) ? ", or add --keep N" : "");
             return NULL;
@@ -315,10 +316,11 @@ static json_t *describe_chosen(const struct choice *c)
 
 static void print_backups(json_t *rows)
 {
-    static const struct column columns[] = {{"BACKUP", "name"},      {"CLUSTER", "cluster"},
-                                            {"TAKEN", "created_at"}, {"SIZE", "size_bytes"},
-                                            {"DATA", "data_bytes"},  {"ID", "id"},
-                                            {"DAMAGE", "damage"},    {0}};
+    static const struct column columns[] = {
+        {"BACKUP", "name", COLUMN_ALWAYS},      {"CLUSTER", "cluster", COLUMN_LOW},
+        {"TAKEN", "created_at", COLUMN_ALWAYS}, {"SIZE", "size_bytes", COLUMN_HIGH},
+        {"DATA", "data_bytes", COLUMN_MEDIUM},  {"ID", "id", COLUMN_MEDIUM},
+        {"DAMAGE", "damage", COLUMN_ALWAYS},    {0}};
     size_t i;
     json_t *o;
     json_array_foreach(rows, i, o) {
@@ -658,7 +660,7 @@ int command_backup(int argc, char **argv)
          .options = COPYING | TAKES(FULL) | TAKES(SALVAGE) | TAKES(NO_FREEZE),
          .details = TARGET_HELP "Without @NAME, the command takes a snapshot, and deletes it "
                                 "afterward. It reads only what has changed since the last backup."},
-        {"list", "TARGET [PATTERN]", "List the backups", list, .options = COMMON,
+        {"list", "TARGET [PATTERN]", "List the backups", list, .options = COMMON | TAKES(WIDE),
          .details = TARGET_HELP PATTERN_HELP "SIZE is the size of the volume, and DATA is the part "
                                              "of it that has data, before compression."},
         {"verify", "TARGET [PATTERN]", "Read and check all data of the backups", verify,

@@ -3,6 +3,7 @@
  * overwrite data without --overwrite. bench.h lists the other files. */
 #include "tools/qbd/admin/pinned_tls.h"
 #include "tools/qbd/bench/bench.h"
+#include "tools/qbd/common/terminal.h"
 #include "tools/qbd/local/local.h"
 
 #include <inttypes.h>
@@ -108,6 +109,7 @@ static const struct option_row options[] = {
     {"seed", "N", "Seed the random choices with N (default: a new seed for each run)",
      .u64 = &args.o.seed, .bit = LOAD},
     {"json", NULL, "Print the report as JSON", .flag = &args.o.json},
+    {TERMINAL_WIDE_OPTION},
     {"quiet", NULL, "Do not print a progress line every second", .flag = &args.o.quiet},
     {0},
 };

@@ -8,7 +8,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#define BAR_MAX 50u
+#include "tools/qbd/common/text_table.h"
+
+#define BAR_MAX 36u /* With its figures, the longest bar ends in column 80. */
 
 static double us(uint64_t ns)
 {
@@ -144,14 +146,20 @@ static void print_histogram(const struct histogram *h)
     }
 }
 
-static void print_side(const char *name, const struct bench_side *s, double seconds)
+static void add_side(struct text_table *t, const char *name, const struct bench_side *s,
+                     double seconds)
 {
+    static const double percentiles[] = {50, 90, 99, 99.9};
     const struct histogram *h = &s->latency;
-    printf("%-6s %12" PRIu64 " %10.0f %10.1f %9.0f %9.0f %9.0f %9.0f %9.0f %9.0f %9.0f\n", name,
-           h->n, (double)h->n / seconds, mib(s->bytes) / seconds, us(h->min),
-           histogram_mean(h) / 1000, us(histogram_percentile(h, 50)),
-           us(histogram_percentile(h, 90)), us(histogram_percentile(h, 99)),
-           us(histogram_percentile(h, 99.9)), us(h->max));
+    text_table_add(t, "%s", name);
+    text_table_add(t, "%" PRIu64, h->n);
+    text_table_add(t, "%.0f", (double)h->n / seconds);
+    text_table_add(t, "%.1f", mib(s->bytes) / seconds);
+    text_table_add(t, "%.0f", us(h->min));
+    text_table_add(t, "%.0f", histogram_mean(h) / 1000);
+    for (size_t i = 0; i < ARRAY_LEN(percentiles); i++)
+        text_table_add(t, "%.0f", us(histogram_percentile(h, percentiles[i])));
+    text_table_add(t, "%.0f", us(h->max));
 }
 
 static void print_what(const struct bench_options *o, const struct bench_result *r)
@@ -180,17 +188,25 @@ static void print_what(const struct bench_options *o, const struct bench_result 
 
 int bench_report(const struct bench_options *o, const struct bench_result *r, struct why *why)
 {
+    static const struct column columns[] = {
+        {"KIND", NULL, COLUMN_ALWAYS},   {"REQUESTS", NULL, COLUMN_LOW},
+        {"IOPS", NULL, COLUMN_ALWAYS},   {"MiB/s", NULL, COLUMN_ALWAYS},
+        {"MIN_us", NULL, COLUMN_LOW},    {"MEAN_us", NULL, COLUMN_HIGH},
+        {"P50_us", NULL, COLUMN_MEDIUM}, {"P90_us", NULL, COLUMN_LOW},
+        {"P99_us", NULL, COLUMN_HIGH},   {"P99.9_us", NULL, COLUMN_MEDIUM},
+        {"MAX_us", NULL, COLUMN_HIGH},   {0}};
     if (o->json)
         return report_json(o, r, why);
     bool any = false;
     print_what(o, r);
-    printf("\n%-6s %12s %10s %10s %9s %9s %9s %9s %9s %9s %9s\n", "", "requests", "/s", "MiB/s",
-           "min us", "mean", "p50", "p90", "p99", "p99.9", "max");
+    putchar('\n');
+    struct text_table table = text_table_new(columns);
     for (unsigned k = 0; k < BENCH_KINDS; k++)
         if (r->side[k].latency.n && r->seconds > 0) {
-            print_side(side_name[k], &r->side[k], r->seconds);
+            add_side(&table, side_name[k], &r->side[k], r->seconds);
             any = true;
         }
+    text_table_print(&table);
     if (!any)
         printf("no request completed\n");
     for (unsigned k = 0; k < BENCH_FLUSH; k++)

@@ -79,7 +79,8 @@ static int add_client(struct invocation *in)
 
 static int list_clients(struct invocation *in)
 {
-    static const struct column columns[] = {{"NAME", "name"}, {"KEY (SHA-256)", "key_sha256"}, {0}};
+    static const struct column columns[] = {
+        {"NAME", "name", COLUMN_ALWAYS}, {"KEY (SHA-256)", "key_sha256", COLUMN_ALWAYS}, {0}};
     return output_list(in, "/v1/clients", columns);
 }
 
@@ -103,7 +104,7 @@ int command_client(int argc, char **argv)
          .details = "The certificate is valid until you remove the client. If DIR already has the "
                     "client's key, the command only writes a new certificate."},
         {"list", "", "List the NBD clients that have credentials", list_clients,
-         .options = TAKES(JSON)},
+         .options = TAKES(JSON) | TAKES(WIDE)},
         {"remove", "NAME", "Revoke the credentials of a client, and end its connections",
          remove_client, .options = TAKES(JSON),
          .details = "The name stays in the volumes' lists of clients. To replace a key, remove the "

@@ -53,12 +53,12 @@ static int create_token(struct invocation *in)
 
 static int manage_tokens(struct invocation *in)
 {
-    static const struct column columns[] = {{"ID", "id"},
-                                            {"ROLE", "role"},
-                                            {"NAME", "name"},
-                                            {"CREATED_BY", "created_by"},
-                                            {"EXPIRES", "expires_at"},
-                                            {"USED_BY", "used_by"},
+    static const struct column columns[] = {{"ID", "id", COLUMN_ALWAYS},
+                                            {"ROLE", "role", COLUMN_ALWAYS},
+                                            {"NAME", "name", COLUMN_HIGH},
+                                            {"CREATED_BY", "created_by", COLUMN_LOW},
+                                            {"EXPIRES", "expires_at", COLUMN_HIGH},
+                                            {"USED_BY", "used_by", COLUMN_MEDIUM},
                                             {0}};
     const char *id = in->option[VERB_REVOKE], *list = in->option[VERB_LIST];
     if (!id && !list)
@@ -94,8 +94,8 @@ int command_cluster(int argc, char **argv)
         {"init", "DIR...", "Create a cluster on this host", .command = command_cluster_init},
         {"join", "TOKEN [DIR...]", "Add this host to a cluster", .command = command_cluster_join},
         {"token", "", "Print a token for a new host, or for a program", manage_tokens,
-         .options =
-             TAKES(JSON) | TAKES(ROLE) | TAKES(LIFE) | TAKES(HOST) | TAKES(LIST) | TAKES(REVOKE),
+         .options = TAKES(JSON) | TAKES(ROLE) | TAKES(LIFE) | TAKES(HOST) | TAKES(LIST) |
+                    TAKES(REVOKE) | TAKES(WIDE),
          .details = "A token admits one host, and expires after an hour. A host whose name is in a "
                     "client list needs a token with --name. So does a reinstalled host, whose join "
                     "then revokes its old key. A viewer's token lets a program read the status and "

@@ -7,35 +7,41 @@
 
 static int list_disks(struct invocation *in)
 {
-    static const struct column columns[] = {{"NAME", "name"},       {"HOST", "host"},
-                                            {"STATE", "state"},     {"CAPACITY", "capacity_bytes"},
-                                            {"USED", "used_bytes"}, {"FILL", "fill_percent"},
-                                            {"VOLUMES", "volumes"}, {"CLASS", "class"},
-                                            {"DEVICE", "device"},   {"DIRECTORY", "directory"},
-                                            {"ID", "id"},           {0}};
+    static const struct column columns[] = {{"NAME", "name", COLUMN_ALWAYS},
+                                            {"HOST", "host", COLUMN_HIGH},
+                                            {"STATE", "state", COLUMN_ALWAYS},
+                                            {"CAPACITY", "capacity_bytes", COLUMN_HIGH},
+                                            {"USED", "used_bytes", COLUMN_MEDIUM},
+                                            {"FILL", "fill_percent", COLUMN_HIGH},
+                                            {"VOLUMES", "volumes", COLUMN_MEDIUM},
+                                            {"CLASS", "class", COLUMN_MEDIUM},
+                                            {"DEVICE", "device", COLUMN_MEDIUM},
+                                            {"DIRECTORY", "directory", COLUMN_LOW},
+                                            {"ID", "id", COLUMN_LOW},
+                                            {0}};
     return output_list(in, "/v1/disks", columns);
 }
 
 static int show_disk(struct invocation *in)
 {
-    static const struct column fields[] = {{"name:", "name"},
-                                           {"id:", "id"},
-                                           {"host:", "host"},
-                                           {"address:", "address"},
-                                           {"directory:", "directory"},
-                                           {"device:", "device"},
-                                           {"serial:", "serial"},
-                                           {"class:", "class"},
-                                           {"state:", "state"},
-                                           {"error:", "error"},
-                                           {"capacity:", "capacity_bytes"},
-                                           {"used:", "used_bytes"},
-                                           {"fill:", "fill_percent"},
-                                           {0}};
-    static const struct column columns[] = {{"VOLUME", "name"},
-                                            {"USED", "used_bytes"},
-                                            {"SNAPSHOT_USED", "snapshot_bytes"},
-                                            {"HEALTH", "health"},
+    static const struct output_field fields[] = {{"name:", "name"},
+                                                 {"id:", "id"},
+                                                 {"host:", "host"},
+                                                 {"address:", "address"},
+                                                 {"directory:", "directory"},
+                                                 {"device:", "device"},
+                                                 {"serial:", "serial"},
+                                                 {"class:", "class"},
+                                                 {"state:", "state"},
+                                                 {"error:", "error"},
+                                                 {"capacity:", "capacity_bytes"},
+                                                 {"used:", "used_bytes"},
+                                                 {"fill:", "fill_percent"},
+                                                 {0}};
+    static const struct column columns[] = {{"VOLUME", "name", COLUMN_ALWAYS},
+                                            {"USED", "used_bytes", COLUMN_HIGH},
+                                            {"SNAPSHOT_USED", "snapshot_bytes", COLUMN_MEDIUM},
+                                            {"HEALTH", "health", COLUMN_ALWAYS},
                                             {0}};
     json_t *disk = verb_call(in, "GET", NULL, "/v1/disks/%s", in->argument[0]);
     json_t *volumes = disk
@@ -131,15 +137,15 @@ int command_disk(int argc, char **argv)
         {"add", "DIR", "Format a directory of this host and start it", .command = command_disk_add},
         {"adopt", "DIR", "Run a disk of the cluster on this host", .command = command_disk_adopt},
         {"grow", "DISK", "Raise the capacity of a disk of this host", .command = command_disk_grow},
-        {"list", "", "List the disks", list_disks, .options = TAKES(JSON)},
+        {"list", "", "List the disks", list_disks, .options = TAKES(JSON) | TAKES(WIDE)},
         {"show", "DISK", "Show a disk, its drive and its volumes", show_disk,
-         .options = TAKES(JSON)},
+         .options = TAKES(JSON) | TAKES(WIDE)},
         {"set", "DISK KEY VALUE", "Change a property of a disk", set_property,
          .options = TAKES(JSON),
          .details =
              "Keys:\n  class  A name such as ssd, hdd or nvme; volumes of another class move away"},
         {"drain", "DISK", "Move all replicas off a disk", drain_disk,
-         .options = TAKES(DRY_RUN) | TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET)},
+         .options = TAKES(DRY_RUN) | TAKES(WIDE) | TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET)},
         {"remove", "DISK", "Remove a drained disk from the cluster", remove_disk,
          .options = TAKES(FORCE) | TAKES(YES),
          .details = "Without --force, a disk is not removed while a volume has a replica on it."},
@@ -185,7 +191,7 @@ int command_rebuild(int argc, char **argv)
         "",
         "Rebuild the replicas of a lost disk on other disks, and remove it",
         rebuild,
-        .options = TAKES(LOST) | TAKES(DRY_RUN) | TAKES(CANCEL) | TAKES(QUIET),
+        .options = TAKES(LOST) | TAKES(DRY_RUN) | TAKES(WIDE) | TAKES(CANCEL) | TAKES(QUIET),
         .details = "The volumes stay in service. If a new disk has taken over the name, DISK means "
                    "the old disk. If you interrupt the command, the manager continues."};
     return verb_run(&verb, argc, argv);

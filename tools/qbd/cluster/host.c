@@ -4,41 +4,56 @@
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/setup/command.h"
 
+/* The API's role "manager" does not say what the host stores. */
+static void explain_role(const struct invocation *in, json_t *host)
+{
+    const char *kind = json_is_true(json_object_get(host, "witness")) ? "witness" : "storage";
+    bool has_manager = strcmp(output_text(host, "role"), "manager") == 0;
+    if (!in->option[VERB_JSON] && json_number_or(host, "disks", 0) > 0)
+        json_object_set_new(host, "role",
+                            json_sprintf("%s%s", kind, has_manager ? ",manager" : ""));
+}
+
 static int list_hosts(struct invocation *in)
 {
-    static const struct column columns[] = {{"NAME", "name"},
-                                            {"ROLE", "role"},
-                                            {"RACK", "rack"},
-                                            {"STATE", "state"},
-                                            {"MAINTENANCE", "maintenance"},
-                                            {"DISKS", "disks"},
-                                            {"CAPACITY", "capacity_bytes"},
-                                            {"USED", "used_bytes"},
-                                            {"ADDRESS", "address"},
+    static const struct column columns[] = {{"NAME", "name", COLUMN_ALWAYS},
+                                            {"ROLE", "role", COLUMN_HIGH},
+                                            {"RACK", "rack", COLUMN_MEDIUM},
+                                            {"STATE", "state", COLUMN_ALWAYS},
+                                            {"MAINTENANCE", "maintenance", COLUMN_HIGH},
+                                            {"DISKS", "disks", COLUMN_MEDIUM},
+                                            {"CAPACITY", "capacity_bytes", COLUMN_MEDIUM},
+                                            {"USED", "used_bytes", COLUMN_LOW},
+                                            {"ADDRESS", "address", COLUMN_HIGH},
                                             {0}};
-    return output_list(in, "/v1/hosts", columns);
+    json_t *hosts = verb_call(in, "GET", NULL, "/v1/hosts");
+    for (size_t i = 0; i < json_array_size(hosts); i++)
+        explain_role(in, json_array_get(hosts, i));
+    return output_rows(in, hosts, columns);
 }
 
 static int show_host(struct invocation *in)
 {
-    static const struct column fields[] = {{"name:", "name"},
-                                           {"address:", "address"},
-                                           {"role:", "role"},
-                                           {"rack:", "rack"},
-                                           {"state:", "state"},
-                                           {"maintenance:", "maintenance"},
-                                           {"capacity:", "capacity_bytes"},
-                                           {"used:", "used_bytes"},
-                                           {0}};
-    static const struct column columns[] = {{"DISK", "name"},         {"STATE", "state"},
-                                            {"FILL", "fill_percent"}, {"CLASS", "class"},
-                                            {"DEVICE", "device"},     {"DIRECTORY", "directory"},
-                                            {"SERIAL", "serial"},     {0}};
+    static const struct output_field fields[] = {{"name:", "name"},
+                                                 {"address:", "address"},
+                                                 {"role:", "role"},
+                                                 {"rack:", "rack"},
+                                                 {"state:", "state"},
+                                                 {"maintenance:", "maintenance"},
+                                                 {"capacity:", "capacity_bytes"},
+                                                 {"used:", "used_bytes"},
+                                                 {0}};
+    static const struct column columns[] = {
+        {"DISK", "name", COLUMN_ALWAYS},       {"STATE", "state", COLUMN_ALWAYS},
+        {"FILL", "fill_percent", COLUMN_HIGH}, {"CLASS", "class", COLUMN_MEDIUM},
+        {"DEVICE", "device", COLUMN_HIGH},     {"DIRECTORY", "directory", COLUMN_MEDIUM},
+        {"SERIAL", "serial", COLUMN_LOW},      {0}};
     json_t *host = verb_call(in, "GET", NULL, "/v1/hosts/%s", in->argument[0]);
     json_t *disks = host ? verb_call(in, "GET", NULL, "/v1/disks") : NULL;
     for (size_t i = json_array_size(disks); i-- > 0;)
         if (strcmp(json_text_or(json_array_get(disks, i), "host", ""), in->argument[0]) != 0)
             json_array_remove(disks, i);
+    explain_role(in, host);
     return output_details(in, host, fields, disks, columns);
 }
 
@@ -109,8 +124,9 @@ static int remove_host(struct invocation *in)
 int command_host(int argc, char **argv)
 {
     static const struct verb verbs[] = {
-        {"list", "", "List the hosts", list_hosts, .options = TAKES(JSON)},
-        {"show", "HOST", "Show a host and its disks", show_host, .options = TAKES(JSON)},
+        {"list", "", "List the hosts", list_hosts, .options = TAKES(JSON) | TAKES(WIDE)},
+        {"show", "HOST", "Show a host and its disks", show_host,
+         .options = TAKES(JSON) | TAKES(WIDE)},
         {"maintenance", "HOST on|off", "Pause or resume the healing of a host's disks",
          set_maintenance, .options = TAKES(JSON) | TAKES(FORCE),
          .details = "It also takes the host's turn to stop. Without --force, a running host gets "

@@ -62,10 +62,10 @@ static int add_user(struct invocation *in)
 
 static int list_users(struct invocation *in)
 {
-    static const struct column columns[] = {{"NAME", "name"},
-                                            {"ROLE", "role"},
-                                            {"CREATED", "created_at"},
-                                            {"CREATED_BY", "created_by"},
+    static const struct column columns[] = {{"NAME", "name", COLUMN_ALWAYS},
+                                            {"ROLE", "role", COLUMN_ALWAYS},
+                                            {"CREATED", "created_at", COLUMN_HIGH},
+                                            {"CREATED_BY", "created_by", COLUMN_MEDIUM},
                                             {0}};
     return output_list(in, "/v1/users", columns);
 }
@@ -96,7 +96,7 @@ int command_user(int argc, char **argv)
     static const struct verb verbs[] = {
         {"add", "NAME", "Add a user who can log in to the web page", add_user,
          .options = TAKES(JSON) | TAKES(READ_ONLY) | TAKES(CSI), .details = PASSWORD_DETAILS},
-        {"list", "", "List the users", list_users, .options = TAKES(JSON)},
+        {"list", "", "List the users", list_users, .options = TAKES(JSON) | TAKES(WIDE)},
         {"password", "NAME", "Set the password of a user", set_password, .options = TAKES(JSON),
          .details = PASSWORD_DETAILS},
         {"delete", "NAME", "Delete a user", delete_user, .options = TAKES(JSON)},

@@ -46,8 +46,9 @@ static void print_event(const struct invocation *in, json_t *e)
     if (in->option[VERB_JSON])
         json_dumpf(e, stdout, JSON_COMPACT);
     else
-        printf("%s %-7s %-12s %s", json_text_or(e, "time", "-"), json_text_or(e, "severity", "-"),
-               json_text_or(e, "actor", "-"), json_text_or(e, "message", ""));
+        terminal_wrap(stdout, 0, 2, "%s %-7s %-12s %s", json_text_or(e, "time", "-"),
+                      json_text_or(e, "severity", "-"), json_text_or(e, "actor", "-"),
+                      json_text_or(e, "message", ""));
     putchar('\n');
 }
 
@@ -73,8 +74,11 @@ static int follow(struct invocation *in, const char *id, uint64_t limit)
 
 static int list_events(struct invocation *in)
 {
-    static const struct column columns[] = {
-        {"TIME", "time"}, {"SEVERITY", "severity"}, {"BY", "actor"}, {"EVENT", "message"}, {0}};
+    static const struct column columns[] = {{"TIME", "time", COLUMN_ALWAYS},
+                                            {"SEVERITY", "severity", COLUMN_HIGH},
+                                            {"BY", "actor", COLUMN_HIGH},
+                                            {"EVENT", "message", COLUMN_PROSE},
+                                            {0}};
     uint64_t limit = in->number.limit ? in->number.limit : LIMIT_DEFAULT;
     const char *id = volume_id(in);
     if (id && in->option[VERB_FOLLOW])
@@ -93,7 +97,7 @@ int command_events(int argc, char **argv)
         "[VOLUME]",
         "Show what has happened to the cluster or to one volume, and who has ordered it",
         list_events,
-        .options = TAKES(JSON) | TAKES(LIMIT) | TAKES(FOLLOW),
+        .options = TAKES(JSON) | TAKES(WIDE) | TAKES(LIMIT) | TAKES(FOLLOW),
         .details =
             "The newest event comes last. The column BY names the user or the host that has "
             "given an order, and has \"-\" for what the cluster has done or noticed itself."};

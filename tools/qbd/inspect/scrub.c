@@ -160,8 +160,14 @@ static void print_ranges(const struct cluster_handle *cluster, const struct targ
 
 static bool print_summary(const struct cluster_handle *cluster, const struct target *t, uint32_t n)
 {
-    struct text_table table = text_table_new((const char *[]){
-        "REPLICA", "VERIFIED", "BAD", "REPAIRED", "UNREPAIRED", "DIFFERING", NULL});
+    static const struct column columns[] = {{"REPLICA", NULL, COLUMN_ALWAYS},
+                                            {"VERIFIED", NULL, COLUMN_MEDIUM},
+                                            {"BAD", NULL, COLUMN_HIGH},
+                                            {"REPAIRED", NULL, COLUMN_HIGH},
+                                            {"UNREPAIRED", NULL, COLUMN_ALWAYS},
+                                            {"DIFFERING", NULL, COLUMN_ALWAYS},
+                                            {0}};
+    struct text_table table = text_table_new(columns);
     bool clean = true;
     for (uint32_t i = 0; i < n; i++) {
         json_t *o = t[i].failed ? NULL : t[i].last;
@@ -304,6 +310,7 @@ int command_scrub(int argc, char **argv)
         {"volume", "NAME", "Scrub only this volume (default: all volumes)", .text = &a.volume},
         {"now", NULL, "Scrub as fast as the client load allows (default: at the background rate)",
          .flag = &a.now},
+        {TERMINAL_WIDE_OPTION},
         {0},
     };
     struct command_line line = {

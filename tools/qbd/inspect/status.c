@@ -66,6 +66,7 @@ int command_status(int argc, char **argv)
     bool json = false, check = false, all = false;
     const struct option_row options[] = {
         {"json", NULL, "Print the status as JSON", .flag = &json},
+        {TERMINAL_WIDE_OPTION},
         {"check", NULL,
          "Print one line. Exit like a Nagios plugin: with 0 for ok, 1 for a warning, 2 if requests "
          "wait or fail, and 3 if the check cannot run",

@@ -3,9 +3,11 @@
 #include "tools/qbd/inspect/status_text.h"
 
 #include <inttypes.h>
+#include <stdlib.h>
 
 #include "base/util/json.h"
-#include "base/util/units.h"
+#include "base/util/must.h"
+#include "tools/qbd/manage/output.h"
 
 #define PROBLEMS_SHOWN 6u
 
@@ -36,7 +38,9 @@ static void print_volumes(FILE *f, json_t *status)
             separator = ", ";
         }
     }
-    fprintf(f, "), %" PRIu64 " in use; ", number(volumes, "in_use"));
+    /* A manager of 0.2 counts only the open volumes, which include new ones without a client. */
+    fprintf(f, "), %" PRIu64 " in use; ",
+            number(volumes, json_object_get(volumes, "with_clients") ? "with_clients" : "in_use"));
     if (strcmp(json_text_or(status, "health", ""), "error") == 0)
         fputs(number(volumes, "unavailable") ? "requests wait or fail" : "clients are affected", f);
     else if (may_fail > 0)
@@ -174,11 +178,10 @@ static json_t *select_problems(json_t *problems, size_t most)
     return shown;
 }
 
-void status_print(FILE *f, json_t *status, bool all)
+static void print_summary(FILE *f, json_t *status)
 {
-    json_t *problems = json_object_get(status, "problems"), *p;
-    json_auto_t *shown = select_problems(problems, all ? SIZE_MAX : PROBLEMS_SHOWN);
-    size_t i, n_hidden = json_array_size(problems) - json_array_size(shown);
+    json_t *p;
+    size_t i;
     fprintf(f, "health:    %s\nvolumes:   ", json_text_or(status, "health", "unknown"));
     print_volumes(f, status);
     fputc('\n', f);
@@ -194,9 +197,23 @@ void status_print(FILE *f, json_t *status, bool all)
         fprintf(f, "page:      %s\n", json_text_or(status, "page", ""));
     json_array_foreach(json_object_get(status, "notes"), i, p)
         fprintf(f, "note:      %s\n", json_text_or(p, "message", ""));
-    json_array_foreach(shown, i, p)
-        fprintf(f, "%s%s: %s\n  %s\n", i ? "" : "\n", json_text_or(p, "level", ""),
-                json_text_or(p, "message", ""), json_text_or(p, "advice", ""));
+}
+
+void status_print(FILE *f, json_t *status, bool all)
+{
+    json_t *problems = json_object_get(status, "problems");
+    json_auto_t *shown = select_problems(problems, all ? SIZE_MAX : PROBLEMS_SHOWN);
+    size_t length, n_hidden = json_array_size(problems) - json_array_size(shown);
+    char *summary;
+    FILE *memory = open_memstream(&summary, &length);
+    if (!memory)
+        must_fail();
+    print_summary(memory, status);
+    if (fclose(memory) != 0)
+        must_fail();
+    terminal_wrap(f, 0, strlen("health:    "), "%s", summary);
+    free(summary);
+    output_problems(f, shown);
     if (n_hidden > 0)
         fprintf(f, "Run `qbd status --all` to see %zu more problem%s.\n", n_hidden,
                 plural(n_hidden));

@@ -7,6 +7,7 @@
 #include "tools/qbd/manage/output.h"
 
 #define INTERVAL_MS 2000u
+#define OTHER_LINES 6u /* Each table has its headings, a note on --wide and an empty line. */
 #define CLEAR_SCREEN "\033[H\033[J"
 
 static const char *sort_key(struct invocation *in)
@@ -15,15 +16,18 @@ static const char *sort_key(struct invocation *in)
     return strcmp(key, "latency") == 0 ? "write_latency_us" : key;
 }
 
-static void print_load(json_t *rows, const char *noun, struct column last)
+/* The figure that orders the rows is the last one to be left out. */
+static void print_load(json_t *rows, const char *key, const char *noun, struct column last)
 {
-    const struct column columns[] = {{noun, "name"},
-                                     {"READ_IOPS", "read_iops"},
-                                     {"WRITE_IOPS", "write_iops"},
-                                     {"READ/s", "read_bytes_per_second"},
-                                     {"WRITE/s", "write_bytes_per_second"},
-                                     {"READ_TIME", "read_latency_us"},
-                                     {"WRITE_TIME", "write_latency_us"},
+    enum column_priority rate = strcmp(key, "throughput") == 0 ? COLUMN_HIGH : COLUMN_MEDIUM;
+    enum column_priority time = strstr(key, "latency") ? COLUMN_HIGH : COLUMN_LOW;
+    const struct column columns[] = {{noun, "name", COLUMN_ALWAYS},
+                                     {"READ_IOPS", "read_iops", COLUMN_MEDIUM},
+                                     {"WRITE_IOPS", "write_iops", COLUMN_MEDIUM},
+                                     {"READ/s", "read_bytes_per_second", rate},
+                                     {"WRITE/s", "write_bytes_per_second", rate},
+                                     {"READ_TIME", "read_latency_us", time},
+                                     {"WRITE_TIME", "write_latency_us", time},
                                      last,
                                      {0}};
     json_t *row;
@@ -67,9 +71,9 @@ static int show(struct invocation *in, size_t n_rows, const char *prefix)
         output_json(both);
         return 0;
     }
-    print_load(volumes, "VOLUME", (struct column){"CLIENTS", "connected"});
+    print_load(volumes, key, "VOLUME", (struct column){"CONNECTED", "connected", COLUMN_LOW});
     putchar('\n');
-    print_load(disks, "DISK", (struct column){"HOST", "host"});
+    print_load(disks, key, "DISK", (struct column){"HOST", "host", COLUMN_LOW});
     return 0;
 }
 
@@ -80,7 +84,7 @@ static int top(struct invocation *in)
     for (bool is_first = true;; is_first = false) {
         struct winsize size = {0};
         ioctl(STDOUT_FILENO, TIOCGWINSZ, &size);
-        int err = show(in, (size.ws_row > 8 ? size.ws_row : 24u) - 4, CLEAR_SCREEN);
+        int err = show(in, (size.ws_row > 8 ? size.ws_row : 24u) - OTHER_LINES, CLEAR_SCREEN);
         if (err && !is_first)
             printf(CLEAR_SCREEN "%s\n", in->why.text);
         if ((err && is_first) || !outcome_flush_stdout())
@@ -97,7 +101,7 @@ int command_top(int argc, char **argv)
         "",
         "Show the IOPS, throughput and latency of each volume and disk",
         top,
-        .options = TAKES(SORT) | TAKES(ONCE) | TAKES(JSON),
+        .options = TAKES(SORT) | TAKES(ONCE) | TAKES(JSON) | TAKES(WIDE),
         .details = "On a terminal, the busiest ones are shown every 2 seconds until Ctrl-C. The "
                    "times are the means for one request."};
     return verb_run(&verb, argc, argv);

@@ -69,9 +69,18 @@ static struct unit_text cell(double us)
 
 static void print_replicas(const struct trace_report *v)
 {
-    struct text_table t =
-        text_table_new((const char *[]){"REPLICA", "ACKS", "DECIDED", "ACK AFTER", "= RECEIVE",
-                                        "+ WAIT", "+ DISK", "+ ANSWER", "+ TRANSIT", "", NULL});
+    static const struct column columns[] = {{"REPLICA", NULL, COLUMN_ALWAYS},
+                                            {"ACKS", NULL, COLUMN_LOW},
+                                            {"DECIDED", NULL, COLUMN_MEDIUM},
+                                            {"ACK AFTER", NULL, COLUMN_ALWAYS},
+                                            {"= RECEIVE", NULL, COLUMN_HIGH},
+                                            {"+ WAIT", NULL, COLUMN_HIGH},
+                                            {"+ DISK", NULL, COLUMN_HIGH},
+                                            {"+ ANSWER", NULL, COLUMN_HIGH},
+                                            {"+ TRANSIT", NULL, COLUMN_HIGH},
+                                            {"", NULL, COLUMN_LOW},
+                                            {0}};
+    struct text_table t = text_table_new(columns);
     double slowest = 0;
     for (uint32_t i = 0; i < v->n_replicas; i++)
         if (!v->replica[i].is_witness && v->replica[i].ack_us > slowest)
@@ -149,14 +158,16 @@ static void print_why_not(const struct trace_report *v)
 
 static void print_volume(const struct trace_report *v)
 {
-    printf("volume %s at %s: ", v->volume, v->frontend);
+    size_t at = (size_t)printf("volume %s at %s: ", v->volume, v->frontend);
     if (v->writes <= 0) {
         print_why_not(v);
         return;
     }
-    printf("%" PRId64
-           " sampled writes; means in us: receive %.1f, checksum %s, quorum %.1f, reply %.1f\n",
-           v->writes, v->receive_us, cell(v->checksum_us).s, v->quorum_us, v->reply_us);
+    terminal_wrap(
+        stdout, at, 2,
+        "%" PRId64
+        " sampled writes; means in us: receive %.1f, checksum %s, quorum %.1f, reply %.1f\n",
+        v->writes, v->receive_us, cell(v->checksum_us).s, v->quorum_us, v->reply_us);
     print_replicas(v);
     print_transit(v);
     print_slowest(v);
@@ -237,6 +248,7 @@ int command_trace(int argc, char **argv)
         {"count", "N", "Stop after N reports (default: no limit, or 1 with --json)",
          .u32 = &a.count, .min = 1, .max = 1000000},
         {"json", NULL, "Print each report as a JSON object", .flag = &a.json},
+        {TERMINAL_WIDE_OPTION},
         {0},
     };
     struct command_line line = {

@@ -5,6 +5,7 @@
 #include "base/daemon/daemon.h"
 #include "base/util/parse.h"
 #include "tools/qbd/common/outcome.h"
+#include "tools/qbd/common/terminal.h"
 
 #include <errno.h>
 #include <signal.h>
@@ -172,7 +173,7 @@ enum {
 static const struct command commands[] = {
     {"start", START_OPTIONS, false, false, NULL},
     {"stop", 0, false, true, local_stop},
-    {"status", GIVEN_JSON, false, false, local_status},
+    {"status", GIVEN_JSON | GIVEN_WIDE, false, false, local_status},
     {"pid", 0, true, false, local_pid},
     {"uri", GIVEN_VOLUME, false, false, print_uri},
     {"kill", 0, true, false, kill_named},
@@ -269,6 +270,7 @@ static const struct option_row options[] = {
      "restart and add)",
      .flag = &args.launch.no_polling, .bit = GIVEN_NO_POLLING},
     {"json", NULL, "Print JSON (for status)", .bit = GIVEN_JSON},
+    {TERMINAL_WIDE_OPTION, .bit = GIVEN_WIDE},
     /* Run the daemons' programs from DIR. */
     {"bin-dir", "DIR", NULL, .text = &args.launch.bin_dir, .bit = GIVEN_BIN_DIR},
     {0},

@@ -24,6 +24,7 @@ enum local_option {
     GIVEN_NO_POLLING = 1 << 14,
     GIVEN_MANAGERS = 1 << 15,
     GIVEN_CAPACITY = 1 << 16,
+    GIVEN_WIDE = 1 << 17,
 };
 
 #define LOCAL_URI_MAX 2048

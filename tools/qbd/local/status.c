@@ -68,9 +68,10 @@ static json_t *describe(const struct local_dir *d, const struct local_component 
     return o;
 }
 
-static const struct column columns[] = {{"NAME", "name"},       {"PID", "pid"},
-                                        {"STATE", "state"},     {"DETAIL", "detail"},
-                                        {"ADDRESS", "address"}, {0}};
+static const struct column columns[] = {
+    {"NAME", "name", COLUMN_ALWAYS},    {"PID", "pid", COLUMN_HIGH},
+    {"STATE", "state", COLUMN_ALWAYS},  {"ADDRESS", "address", COLUMN_LOW},
+    {"DETAIL", "detail", COLUMN_PROSE}, {0}};
 
 int local_status(struct local_dir *d, const struct local_args *a, struct why *why)
 {

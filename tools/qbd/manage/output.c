@@ -3,12 +3,12 @@
 #include "tools/qbd/manage/output.h"
 
 #include <stdarg.h>
+#include <stdlib.h>
 
+#include "base/util/must.h"
 #include "tools/qbd/common/removal.h"
-#include "tools/qbd/common/text_table.h"
 
-#define COLUMNS_MAX 12u
-#define CELL_BYTES 512u
+#define FIELD_INDENT 14
 
 void output_json(json_t *value)
 {
@@ -16,68 +16,84 @@ void output_json(json_t *value)
     putchar('\n');
 }
 
-static const char *format_cell(json_t *o, const char *key, char text[CELL_BYTES])
+/* A number and its unit are one word in a table, so that awk finds the columns. */
+static void print_number(FILE *f, json_t *o, const char *key, bool as_word)
 {
-    json_t *value = json_object_get(o, key), *item;
-    size_t i, used = 0;
-    if (json_is_boolean(value))
-        return json_is_true(value) ? "yes" : "no";
-    if (json_is_integer(value) && strstr(key, "_bytes"))
-        snprintf(text, CELL_BYTES, "%s", output_size(o, key).s);
-    else if (json_is_integer(value) && strstr(key, "_latency_us"))
-        snprintf(text, CELL_BYTES, "%.2f ms", json_number_value(value) / 1000);
-    else if (json_is_integer(value))
-        snprintf(text, CELL_BYTES, "%lld%s", json_integer_value(value),
-                 strstr(key, "_percent") ? " %" : "");
-    else
-        snprintf(text, CELL_BYTES, "%s", json_text_or(o, key, ""));
-    json_array_foreach(value, i, item)
-        if (json_is_string(item) && used < CELL_BYTES)
-            used += (size_t)snprintf(text + used, CELL_BYTES - used, "%s%s", i ? "," : "",
-                                     json_string_value(item));
-    return *text ? text : "-";
+    const char *space = as_word ? "" : " ";
+    long long n = json_number_or(o, key, 0);
+    if (strstr(key, "_bytes")) {
+        struct unit_text size = output_size(o, key);
+        const char *unit = strchr(size.s, ' ') + 1;
+        fprintf(f, "%.*s%s%s", (int)(unit - 1 - size.s), size.s, space,
+                as_word && *unit == 'b' ? "B" : unit);
+    } else if (strstr(key, "_latency_us")) {
+        fprintf(f, "%.2f%sms", (double)n / 1000, space);
+    } else if (strstr(key, "_percent")) {
+        fprintf(f, "%lld%s%%", n, space);
+    } else {
+        fprintf(f, "%lld", n);
+    }
 }
 
-/* A number and its unit are one word in a table, so that awk finds the columns. */
-static const char *format_word(json_t *o, const char *key, char text[CELL_BYTES])
+/* The caller frees the text. */
+static char *format_cell(json_t *o, const char *key, bool as_word)
 {
-    const char *cell = format_cell(o, key, text);
-    char *space = json_is_integer(json_object_get(o, key)) ? strchr(text, ' ') : NULL;
-    if (space && strcmp(space, " bytes") == 0)
-        strcpy(space, "B");
-    else if (space)
-        memmove(space, space + 1, strlen(space));
-    return cell;
+    json_t *value = json_object_get(o, key), *item;
+    char *text;
+    size_t i, length;
+    FILE *f = open_memstream(&text, &length);
+    if (!f)
+        must_fail();
+    if (json_is_boolean(value))
+        fputs(json_is_true(value) ? "yes" : "no", f);
+    else if (json_is_integer(value))
+        print_number(f, o, key, as_word);
+    else
+        fputs(output_text(o, key), f);
+    json_array_foreach(value, i, item)
+        if (json_is_string(item))
+            fprintf(f, "%s%s", i ? "," : "", json_string_value(item));
+    if (ftell(f) == 0)
+        fputc('-', f);
+    if (fclose(f) != 0)
+        must_fail();
+    return text;
 }
 
 void output_table(json_t *rows, const struct column *columns)
 {
-    const char *headings[COLUMNS_MAX + 1] = {0};
-    char text[CELL_BYTES];
-    unsigned n = 0;
-    for (; columns[n].key; n++) {
-        assert(n < COLUMNS_MAX);
-        headings[n] = columns[n].heading;
-    }
-    size_t n_cells = json_array_size(rows) * n;
-    struct text_table t = text_table_new(headings);
-    for (size_t i = 0; i < n_cells; i++)
-        text_table_add(&t, "%s",
-                       format_word(json_array_get(rows, i / n), columns[i % n].key, text));
+    struct text_table t = text_table_new(columns);
+    for (size_t i = 0; i < json_array_size(rows); i++)
+        for (const struct column *c = columns; c->key; c++) {
+            char *text = format_cell(json_array_get(rows, i), c->key, true);
+            text_table_add(&t, "%s", text);
+            free(text);
+        }
     text_table_print(&t);
-    /* A table without rows prints nothing, which would look like a failure. */
-    for (unsigned i = 0; n_cells == 0 && i < n; i++)
-        printf("%s%c", headings[i], i + 1 < n ? ' ' : '\n');
 }
 
-void output_fields(json_t *o, const struct column *columns)
+void output_fields(json_t *o, const struct output_field *fields)
 {
-    char text[CELL_BYTES];
-    for (const struct column *c = columns; c->key; c++)
-        printf("%-13s %s\n", c->heading, format_cell(o, c->key, text));
+    for (const struct output_field *f = fields; f->key; f++) {
+        char *text = format_cell(o, f->key, false);
+        terminal_wrap(stdout, 0, FIELD_INDENT, "%-*s %s\n", FIELD_INDENT - 1, f->heading, text);
+        free(text);
+    }
 }
 
-int output_details(const struct invocation *in, json_t *o, const struct column *fields,
+void output_problems(FILE *f, json_t *problems)
+{
+    size_t i;
+    json_t *p;
+    json_array_foreach(problems, i, p) {
+        const char *level = output_text(p, "level");
+        terminal_wrap(f, 0, strlen(level) + 2, "%s%s: %s\n", i ? "" : "\n", level,
+                      output_text(p, "message"));
+        terminal_wrap(f, 0, 2, "  %s\n", output_text(p, "advice"));
+    }
+}
+
+int output_details(const struct invocation *in, json_t *o, const struct output_field *fields,
                    json_t *rows, const struct column *columns)
 {
     if (rows && in->option[VERB_JSON]) {

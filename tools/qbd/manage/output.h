@@ -4,19 +4,22 @@
 #define QBD_TOOLS_QBD_MANAGE_OUTPUT_H
 
 #include "base/util/units.h"
+#include "tools/qbd/common/text_table.h"
 #include "tools/qbd/manage/verb.h"
 
-/* A list of columns ends with a zeroed element. A key that ends in "_bytes" is shown as a size. */
-struct column {
+/* A list of fields ends with a zeroed element. A key that ends in "_bytes" is shown as a size. */
+struct output_field {
     const char *heading, *key;
 };
 
 void output_json(json_t *value);
 void output_table(json_t *rows, const struct column *columns);
-/* Prints one line for each column. */
-void output_fields(json_t *o, const struct column *columns);
+/* Prints one line for each field. */
+void output_fields(json_t *o, const struct output_field *fields);
+/* Prints an array of problems with their advice, after an empty line. */
+void output_problems(FILE *f, json_t *problems);
 /* Prints the fields and then a table, or with --json only `o`. Returns -1 if `rows` is NULL. */
-int output_details(const struct invocation *in, json_t *o, const struct column *fields,
+int output_details(const struct invocation *in, json_t *o, const struct output_field *fields,
                    json_t *rows, const struct column *columns);
 /* Prints a table, or JSON with --json. Returns 0, or -1 if `rows` is NULL. */
 int output_rows(const struct invocation *in, json_t *rows, const struct column *columns);

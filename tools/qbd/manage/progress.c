@@ -33,10 +33,10 @@ struct watch {
 
 void progress_print_plan(json_t *progress)
 {
-    static const struct column columns[] = {{"VOLUME", "name"},
-                                            {"TO_COPY", "left_bytes"},
-                                            {"NEW_DISK", "to"},
-                                            {"BLOCKED_BY", "blocked"},
+    static const struct column columns[] = {{"VOLUME", "name", COLUMN_ALWAYS},
+                                            {"TO_COPY", "left_bytes", COLUMN_ALWAYS},
+                                            {"NEW_DISK", "to", COLUMN_HIGH},
+                                            {"BLOCKED_BY", "blocked", COLUMN_PROSE},
                                             {0}};
     json_t *volumes = json_deep_copy(json_object_get(progress, "volumes")), *volume;
     int64_t n = json_number_or(progress, "volumes_left", 0);
@@ -45,9 +45,9 @@ void progress_print_plan(json_t *progress)
     json_array_foreach(volumes, i, volume)
         if (!json_text_or(volume, "to", NULL) && !json_text_or(volume, "blocked", NULL))
             json_put_text(volume, "to", "automatic");
-    printf("%s (%s) has %" PRId64 " replica%s to replace, with %s to copy\n",
-           json_text_or(progress, "name", ""), json_text_or(progress, "id", ""), n,
-           n == 1 ? "" : "s", output_size(progress, "left_bytes").s);
+    terminal_wrap(stdout, 0, 0, "%s (%s) has %" PRId64 " replica%s to replace, with %s to copy\n",
+                  json_text_or(progress, "name", ""), json_text_or(progress, "id", ""), n,
+                  n == 1 ? "" : "s", output_size(progress, "left_bytes").s);
     if (n > 0)
         output_table(volumes, columns);
     if (n > (int64_t)json_array_size(volumes))

@@ -10,12 +10,14 @@
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "tools/qbd/common/outcome.h"
+#include "tools/qbd/common/terminal.h"
 
 static struct verb_numbers numbers;
 
 /* parse_command_line() adds invocation.option as a destination to each row. */
 static const struct option_row all_options[VERB_OPTIONS] = {
     [VERB_JSON] = {"json", .help = "Print the result as JSON"},
+    [VERB_WIDE] = {TERMINAL_WIDE_OPTION},
     [VERB_YES] = {"yes", .help = "Do not ask for confirmation", .letter = 'y'},
     [VERB_FORCE] = {"force", .help = "Skip this command's safety check"},
     [VERB_REPLICAS] = {"replicas", "N",

@@ -9,6 +9,7 @@
 
 enum verb_option {
     VERB_JSON,
+    VERB_WIDE,
     VERB_YES,
     VERB_FORCE,
     VERB_REPLICAS,

@@ -10,6 +10,7 @@
 #include "base/util/text.h"
 #include "base/util/units.h"
 #include "base/util/uuid.h"
+#include "tools/qbd/common/terminal.h"
 #include "tools/qbd/support/checks.h"
 #include "tools/qbd/support/subtask.h"
 
@@ -223,9 +224,10 @@ void doctor_print(FILE *f, json_t *report)
         json_array_foreach(findings, i, o) {
             if (strcmp(json_text_or(o, "level", ""), levels[k]) != 0)
                 continue;
-            fprintf(f, "%s%-8s %s\n", k ? "\n" : "", levels[k], json_text_or(o, "message", ""));
+            terminal_wrap(f, 0, 9, "%s%-8s %s\n", k ? "\n" : "", levels[k],
+                          json_text_or(o, "message", ""));
             if (k)
-                fprintf(f, "%-8s %s\n", "", json_text_or(o, "advice", ""));
+                terminal_wrap(f, 0, 9, "%-8s %s\n", "", json_text_or(o, "advice", ""));
         }
     }
     fprintf(f, "\nFound %zu error%s and %zu warning%s.\n", errors, errors == 1 ? "" : "s", warnings,

@@ -110,16 +110,16 @@ static int set_schedule(struct invocation *in)
 
 static int list_schedules(struct invocation *in)
 {
-    static const struct column columns[] = {{"VOLUME", "volume"},
-                                            {"NAME", "name"},
-                                            {"EVERY", "every"},
-                                            {"KEEP", "keep"},
-                                            {"BACKUPS", "keep_backups"},
-                                            {"STATE", "state"},
-                                            {"LAST_SNAPSHOT", "last_snapshot_at"},
-                                            {"LAST_BACKUP", "last_backup_at"},
-                                            {"NEXT", "next_at"},
-                                            {"TARGET", "target"},
+    static const struct column columns[] = {{"VOLUME", "volume", COLUMN_ALWAYS},
+                                            {"NAME", "name", COLUMN_ALWAYS},
+                                            {"EVERY", "every", COLUMN_HIGH},
+                                            {"KEEP", "keep", COLUMN_HIGH},
+                                            {"BACKUPS", "keep_backups", COLUMN_LOW},
+                                            {"STATE", "state", COLUMN_ALWAYS},
+                                            {"LAST_SNAPSHOT", "last_snapshot_at", COLUMN_MEDIUM},
+                                            {"LAST_BACKUP", "last_backup_at", COLUMN_MEDIUM},
+                                            {"NEXT", "next_at", COLUMN_LOW},
+                                            {"TARGET", "target", COLUMN_LOW},
                                             {0}};
     size_t i;
     json_t *s;
@@ -156,7 +156,7 @@ int command_schedule(int argc, char **argv)
              "be available on the host of each manager. For S3, the managers read the AWS_* "
              "variables from /etc/qbd/backup.env."},
         {"list", "", "List the schedules and their last results", list_schedules,
-         .options = TAKES(JSON)},
+         .options = TAKES(JSON) | TAKES(WIDE)},
         {"delete", "VOLUME", "End a schedule, and keep its snapshots and backups", delete_schedule,
          .options = TAKES(JSON) | TAKES(SCHEDULE)},
     };

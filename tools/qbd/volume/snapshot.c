@@ -58,12 +58,12 @@ static void warn_of_gaps(struct invocation *in, json_t *snapshots)
 
 static int list_snapshots(struct invocation *in)
 {
-    static const struct column columns[] = {{"SNAPSHOT", "title"},
-                                            {"CREATED", "created_at"},
-                                            {"SIZE", "size_bytes"},
-                                            {"FREES", "frees_bytes"},
-                                            {"STATE", "state"},
-                                            {"CLONES", "clones"},
+    static const struct column columns[] = {{"SNAPSHOT", "title", COLUMN_ALWAYS},
+                                            {"CREATED", "created_at", COLUMN_ALWAYS},
+                                            {"SIZE", "size_bytes", COLUMN_LOW},
+                                            {"FREES", "frees_bytes", COLUMN_HIGH},
+                                            {"STATE", "state", COLUMN_ALWAYS},
+                                            {"CLONES", "clones", COLUMN_MEDIUM},
                                             {0}};
     const char *name = in->argument[0] ? verb_name(in, in->argument[0]) : NULL;
     json_t *volume = name ? verb_find_volume(in, name, false) : NULL, *row;
@@ -196,7 +196,8 @@ int command_snapshot(int argc, char **argv)
          .details = "The default name has the date and the time in UTC. "
                     "If the volume is mounted on this host, its file systems are frozen for that "
                     "instant. Otherwise the snapshot is like the disk after a power cut."},
-        {"list", "[VOLUME]", "List snapshots, oldest first", list_snapshots, .options = TAKES(JSON),
+        {"list", "[VOLUME]", "List snapshots, oldest first", list_snapshots,
+         .options = TAKES(JSON) | TAKES(WIDE),
          .details = "FREES is the space that deleting this snapshot alone would free on each "
                     "replica."},
         {"delete", "VOLUME@NAME...", "Delete snapshots", delete_snapshots,

@@ -24,7 +24,7 @@ static json_t *find_entry(struct invocation *in, const char *name)
     if (n > 1)
         why_set(&in->why,
                 "the trash has %zu volumes that were named %s; choose an entry of qbd volume list "
-                "--trash%s, such as %s",
+                "--trash --wide%s, such as %s",
                 n, name, in->cluster.option, output_text(found, "name"));
     else if (all && n == 0)
         why_set(&in->why, "there is no volume %s in the trash; qbd volume list --trash%s lists it",
@@ -105,10 +105,11 @@ int trash_delete(struct invocation *in)
 
 int trash_list(struct invocation *in)
 {
-    static const struct column columns[] = {{"NAME", "name"},          {"SIZE", "size_bytes"},
-                                            {"USED", "used_bytes"},    {"SNAPSHOTS", "snapshots"},
-                                            {"DELETED", "deleted_at"}, {"EXPIRES", "expires_at"},
-                                            {"ENTRY", "entry"},        {0}};
+    static const struct column columns[] = {
+        {"NAME", "name", COLUMN_ALWAYS},          {"SIZE", "size_bytes", COLUMN_HIGH},
+        {"USED", "used_bytes", COLUMN_MEDIUM},    {"SNAPSHOTS", "snapshots", COLUMN_LOW},
+        {"DELETED", "deleted_at", COLUMN_MEDIUM}, {"EXPIRES", "expires_at", COLUMN_ALWAYS},
+        {"ENTRY", "entry", COLUMN_LOW},           {0}};
     json_t *volume, *all = verb_call(in, "GET", NULL, TRASH_PATH);
     size_t i;
     json_array_foreach(all, i, volume) {

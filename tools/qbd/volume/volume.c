@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The commands qbd volume and qbd orphan (docs/guide/volumes.md). */
+#include <errno.h>
 #include <inttypes.h>
 
 #include "base/proto/client_list.h"
@@ -16,11 +17,17 @@
 static uint64_t size_argument(const char *text)
 {
     uint64_t bytes;
-    if (parse_size(text, &bytes) < 0 || bytes == 0 || bytes % BLOCK_SIZE ||
-        bytes / BLOCK_SIZE > GROUP_BLOCKS_MAX)
-        options_fail("\"%s\" is not a valid size: use a number with K, M, G or T, such as "
-                     "500G, that is a multiple of 4K and at most %s",
-                     text, units_size(GROUP_BLOCKS_MAX * BLOCK_SIZE).s);
+    int err = parse_size(text, &bytes);
+    if (err == -ERANGE || (!err && bytes / BLOCK_SIZE > GROUP_BLOCKS_MAX))
+        options_fail("\"%s\" is not a valid size: no volume can be that large", text);
+    if (err || bytes == 0)
+        options_fail(
+            "\"%s\" is not a valid size: use a positive number with K, M, G or T, such as 500G",
+            text);
+    if (bytes % BLOCK_SIZE)
+        options_fail("\"%s\" is not a valid size: %" PRIu64
+                     " bytes are not a multiple of 4K; use a size such as 500G",
+                     text, bytes);
     return bytes;
 }
 
@@ -168,16 +175,16 @@ static void add_texts(json_t *volume)
 
 static int list_volumes(struct invocation *in)
 {
-    static const struct column columns[] = {{"NAME", "name"},
-                                            {"SIZE", "size_bytes"},
-                                            {"USED", "used_bytes"},
-                                            {"SNAPSHOTS", "snapshots"},
-                                            {"SNAPSHOT_USED", "snapshot_bytes"},
-                                            {"HEALTH", "health_text"},
-                                            {"ATTACHED_TO", "attached_text"},
-                                            {"CLIENTS", "connected"},
-                                            {"BASE", "base_text"},
-                                            {"DISKS", "disks"},
+    static const struct column columns[] = {{"NAME", "name", COLUMN_ALWAYS},
+                                            {"SIZE", "size_bytes", COLUMN_ALWAYS},
+                                            {"USED", "used_bytes", COLUMN_MEDIUM},
+                                            {"SNAPSHOTS", "snapshots", COLUMN_MEDIUM},
+                                            {"SNAPSHOT_USED", "snapshot_bytes", COLUMN_LOW},
+                                            {"HEALTH", "health_text", COLUMN_ALWAYS},
+                                            {"ATTACHED_TO", "attached_text", COLUMN_ALWAYS},
+                                            {"CONNECTED", "connected", COLUMN_MEDIUM},
+                                            {"BASE", "base_text", COLUMN_LOW},
+                                            {"DISKS", "disks", COLUMN_LOW},
                                             {0}};
     if (in->option[VERB_TRASH])
         return trash_list(in);
@@ -237,23 +244,23 @@ static void print_members(json_t *volume)
 {
     bool is_wide = json_number_or(volume, "part_count", 1) > 1;
     const struct column columns[] = {
-        {"DISK", "disk"},
-        {"HOST", "host"},
-        {"ROLE", "role"},
-        {"STATE", "state"},
-        {is_wide ? "PARTS" : "POSITION", is_wide ? "part_count" : "position"},
-        {"BEHIND_BY", "behind"},
-        {"TO_COPY", "resync_left_bytes"},
+        {"DISK", "disk", COLUMN_ALWAYS},
+        {"HOST", "host", COLUMN_MEDIUM},
+        {"ROLE", "role", COLUMN_HIGH},
+        {"STATE", "state", COLUMN_ALWAYS},
+        {is_wide ? "PARTS" : "POSITION", is_wide ? "part_count" : "position", COLUMN_LOW},
+        {"BEHIND_BY", "behind", COLUMN_HIGH},
+        {"TO_COPY", "resync_left_bytes", COLUMN_HIGH},
         {0}};
     output_table(json_object_get(volume, "members"), columns);
 }
 
 static void print_attachments(json_t *volume)
 {
-    static const struct column columns[] = {{"ATTACHED_TO", "host"},
-                                            {"STATE", "state"},
-                                            {"SHARED", "shared"},
-                                            {"CAN_BE_FENCED", "can_be_fenced"},
+    static const struct column columns[] = {{"ATTACHED_TO", "host", COLUMN_ALWAYS},
+                                            {"STATE", "state", COLUMN_ALWAYS},
+                                            {"SHARED", "shared", COLUMN_MEDIUM},
+                                            {"CAN_BE_FENCED", "can_be_fenced", COLUMN_HIGH},
                                             {0}};
     json_t *all = json_object_get(volume, "attachments"), *a;
     size_t i;
@@ -267,37 +274,36 @@ static void print_attachments(json_t *volume)
 
 static int show_volume(struct invocation *in)
 {
-    static const struct column fields[] = {{"name:", "name"},
-                                           {"id:", "id"},
-                                           {"size:", "size_bytes"},
-                                           {"sector size:", "sector_size_bytes"},
-                                           {"used:", "used_bytes"},
-                                           {"snapshots:", "snapshots"},
-                                           {"in snapshots:", "snapshot_bytes"},
-                                           {"in witnesses:", "witness_bytes"},
-                                           {"base:", "base_text"},
-                                           {"job:", "job"},
-                                           {"rollback:", "rollback_text"},
-                                           {"health:", "health"},
-                                           {"redundancy:", "redundancy"},
-                                           {"parts:", "part_count"},
-                                           {"attached to:", "attached_text"},
-                                           {"local share:", "local_text"},
-                                           {"locality:", "locality_text"},
-                                           {"holder:", "holder"},
-                                           {"connections:", "connections"},
-                                           {"connected:", "connected"},
-                                           {"client list:", "clients"},
-                                           {"read-only:", "read_only"},
-                                           {"class:", "class"},
-                                           {"csi:", "csi"},
-                                           {"IOPS:", "iops_text"},
-                                           {"bandwidth:", "bandwidth_text"},
-                                           {0}};
-    size_t i;
+    static const struct output_field fields[] = {{"name:", "name"},
+                                                 {"id:", "id"},
+                                                 {"size:", "size_bytes"},
+                                                 {"sector size:", "sector_size_bytes"},
+                                                 {"used:", "used_bytes"},
+                                                 {"snapshots:", "snapshots"},
+                                                 {"in snapshots:", "snapshot_bytes"},
+                                                 {"in witnesses:", "witness_bytes"},
+                                                 {"base:", "base_text"},
+                                                 {"job:", "job"},
+                                                 {"rollback:", "rollback_text"},
+                                                 {"health:", "health"},
+                                                 {"redundancy:", "redundancy"},
+                                                 {"parts:", "part_count"},
+                                                 {"attached to:", "attached_text"},
+                                                 {"local share:", "local_text"},
+                                                 {"locality:", "locality_text"},
+                                                 {"holder:", "holder"},
+                                                 {"connections:", "connections"},
+                                                 {"connected:", "connected"},
+                                                 {"client list:", "clients"},
+                                                 {"read-only:", "read_only"},
+                                                 {"class:", "class"},
+                                                 {"csi:", "csi"},
+                                                 {"IOPS:", "iops_text"},
+                                                 {"bandwidth:", "bandwidth_text"},
+                                                 {0}};
     if (cluster_open(&in->cluster, &in->where, &in->why) < 0)
         return -1;
-    json_t *volume = report_volume(&in->cluster, in->argument[0], &in->why), *p;
+    json_t *volume = report_volume(&in->cluster, in->argument[0], &in->why);
     if (!volume)
         return -1;
     json_array_append_new(in->replies, volume);
@@ -312,9 +318,7 @@ static int show_volume(struct invocation *in)
     putchar('\n');
     print_members(volume);
     print_attachments(volume);
-    json_array_foreach(json_object_get(volume, "problems"), i, p)
-        printf("%s%s: %s\n  %s\n", i ? "" : "\n", json_text_or(p, "level", ""),
-               json_text_or(p, "message", ""), json_text_or(p, "advice", ""));
+    output_problems(stdout, json_object_get(volume, "problems"));
     return 0;
 }
 
@@ -621,11 +625,12 @@ static const struct verb volume_verbs[] = {
                 "own host. The "
                 "default sector size is 4096."},
     {"list", "", "List the volumes", list_volumes,
-     .options = TAKES(ALL) | TAKES(TRASH) | TAKES(JSON),
+     .options = TAKES(ALL) | TAKES(TRASH) | TAKES(JSON) | TAKES(WIDE),
      .details = "USED is the present data, and SNAPSHOT_USED is the data that only snapshots have. "
-                "Each replica takes their sum. Both may lack the most recent writes."},
+                "Each replica takes their sum. Both may lack the most recent writes. CONNECTED "
+                "names the clients that are connected now."},
     {"show", "NAME", "Show a volume, its replicas and its problems", show_volume,
-     .options = TAKES(JSON)},
+     .options = TAKES(JSON) | TAKES(WIDE)},
     {"resize", "NAME SIZE", "Change the size of a volume", resize_volume,
      .options = TAKES(SHRINK) | TAKES(YES) | TAKES(JSON),
      .details = "SIZE is the new size, such as 2T, or an increase, such as +10G."},
@@ -687,8 +692,9 @@ static const struct verb volume_verbs[] = {
                 "--force, a volume without a majority is destroyed at once."},
     {"undelete", "NAME [NEW]", "Bring a volume back from the trash", trash_undelete,
      .options = TAKES(JSON),
-     .details = "NAME is a name or an entry that qbd volume list --trash shows. NEW gives the "
-                "volume another name."},
+     .details =
+         "NAME is a name or an entry that qbd volume list --trash --wide shows. NEW gives the "
+         "volume another name."},
 };
 
 int command_volume(int argc, char **argv)
@@ -703,12 +709,12 @@ int command_volume(int argc, char **argv)
 
 static int list_orphans(struct invocation *in)
 {
-    static const struct column columns[] = {{"ID", "id"},
-                                            {"NAME", "name"},
-                                            {"USED", "used_bytes"},
-                                            {"DISKS", "disks"},
-                                            {"KEEPS", "pins"},
-                                            {"FORMER REPLICA OF", "former_replica_of"},
+    static const struct column columns[] = {{"ID", "id", COLUMN_ALWAYS},
+                                            {"NAME", "name", COLUMN_HIGH},
+                                            {"USED", "used_bytes", COLUMN_HIGH},
+                                            {"DISKS", "disks", COLUMN_MEDIUM},
+                                            {"KEEPS", "pins", COLUMN_HIGH},
+                                            {"FORMER REPLICA OF", "former_replica_of", COLUMN_HIGH},
                                             {0}};
     return output_list(in, "/v1/orphans", columns);
 }
@@ -755,7 +761,7 @@ int command_orphan(int argc, char **argv)
 {
     static const struct verb verbs[] = {
         {"list", "", "List the replicas that belong to no known volume", list_orphans,
-         .options = TAKES(JSON)},
+         .options = TAKES(JSON) | TAKES(WIDE)},
         {"delete", "ID", "Delete such replicas and their data", delete_orphan,
          .options = TAKES(YES)},
     };
