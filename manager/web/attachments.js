@@ -24,6 +24,11 @@ export function attachedHosts({ attachments = [], attached_to: exclusive }) {
         .join(", ") || (exclusive ?? "");
 }
 
+export function fence({ id, name }, host) {
+    return requestIf(path`/v1/volumes/${id}`, { name }, "DELETE",
+        path`/v1/volumes/${id}/attachment` + query({ only: host, force: true }));
+}
+
 function detachByForce({ id, name }, host) {
     ask({
         title: `Detach ${name} from ${host}`,
@@ -33,8 +38,7 @@ function detachByForce({ id, name }, host) {
             h("strong", "They lose the data that they have not yet written to the volume."),
             " Other hosts stay attached."),
         async submit() {
-            await requestIf(path`/v1/volumes/${id}`, { name }, "DELETE",
-                path`/v1/volumes/${id}/attachment` + query({ only: host, force: true }));
+            await fence({ id, name }, host);
             return `The volume ${name} was detached from ${host}.`;
         },
     });

@@ -6,6 +6,7 @@
 
 const SVG = "http://www.w3.org/2000/svg";
 const SVG_TAGS = new Set(["svg", "path"]);
+const PROPERTIES = new Set(["plot", "checked", "indeterminate"]);
 
 class Description {
     constructor(tag, attributes, children) {
@@ -53,7 +54,7 @@ function collect(children, prefix, byKey) {
 }
 
 function setAttribute(element, name, value) {
-    if (name.startsWith("on") || name === "plot") {
+    if (name.startsWith("on") || PROPERTIES.has(name)) {
         element[name] = value ?? null;
     } else if (name === "style") {
         element.style.cssText = "";

@@ -91,9 +91,9 @@ export function sentence(text) {
 /* Reads a size such as "500G" or "1.5 TiB", and rounds it up to whole blocks. The unit is required,
  * because a user who types 500 does not mean bytes. */
 export function parseSize(text) {
-    const match = /^(\d+(?:\.\d+)?) *([KMGT])(?:iB)?$/i.exec(text.trim());
+    const match = /^(\d+(?:\.\d+)?) *([KMGT])(?:i?B)?$/i.exec(text.trim());
     const bytes = match && match[1] * 1024 ** ("KMGT".indexOf(match[2].toUpperCase()) + 1);
-    if (!bytes || bytes > Number.MAX_SAFE_INTEGER)
+    if (!bytes || /[KMGT]b/.test(text) || bytes > Number.MAX_SAFE_INTEGER)
         throw new Error(`"${text}" is not a valid size. Use a number and K, M, G or T, as in 20G.`);
     return Math.ceil(bytes / BLOCK_BYTES) * BLOCK_BYTES;
 }

@@ -10,8 +10,6 @@ import { notice, prose, row, show, sorted, table } from "./parts.js";
 import { resyncsCard, watchResyncs } from "./resyncs.js";
 import { Source, state } from "./state.js";
 
-const ROLES = { manager: "storage and manager", storage: "storage", client: "client" };
-
 /* ---- actions ---- */
 
 function startMaintenance(host) {
@@ -128,12 +126,17 @@ function used(item) {
         [format.size(item.used_bytes), muted(` of ${format.size(item.capacity_bytes)}`)];
 }
 
+function roleOf({ role, disks, witness }) {
+    return disks === 0 ? role
+        : (witness ? "witness" : "storage") + (role === "manager" ? " and manager" : "");
+}
+
 function hostCells(host) {
     const options = { kind: "small", subject: host.name };
     return {
         name: h("div.entity", icon(host.role === "client" ? "client" : "host"),
             h("strong", host.name),
-            h("span.muted.optional", ROLES[host.role], host.address && ` · ${host.address}`,
+            h("span.muted.optional", roleOf(host), host.address && ` · ${host.address}`,
                 host.rack && ` · rack ${host.rack}`)),
         state: [badge(host.state), " ", host.maintenance && badge("maintenance")],
         fill: host.disks > 1 && fill(host.used_bytes, host.capacity_bytes),

@@ -21,7 +21,7 @@ const FIGURES = [
 
 const VOLUME_COLUMNS = [
     { title: "Volume", kind: "text", sort: "name", cell: (v) => volumeLink(v.id, v.name) },
-    { title: "Clients", kind: "text optional", cell: (v) => muted(v.connected?.join(", ")) },
+    { title: "Connected", kind: "text optional", cell: (v) => muted(v.connected?.join(", ")) },
     ...FIGURES,
 ];
 

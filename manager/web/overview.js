@@ -47,7 +47,8 @@ function volumeRemark(volumes) {
     const tone = worst === "degraded" ? "warning" : "error";
     const local = typeof volumes.local_share === "number"
         ? `, ${format.percent(volumes.local_share, 1)} local` : "";
-    return volumes[worst] === 0 ? `${format.count(volumes.in_use)} in use${local}`
+    const inUse = volumes.with_clients ?? volumes.in_use;
+    return volumes[worst] === 0 ? `${format.count(inUse)} in use${local}`
         : h("a.flag", { class: tone, href: `#/volumes?health=${worst}` }, icon(tone),
             `${format.count(volumes[worst])} ${worst}`);
 }

@@ -45,6 +45,16 @@ function limits({ iops_limit: iops, bandwidth_limit_bytes: bandwidth }) {
     return ["Limits", first, second && `and ${second}`];
 }
 
+/* An NBD client uses a volume without an attachment. */
+function users(volume) {
+    const { connections, connected = [], clients } = volume;
+    const hosts = attachedHosts(volume);
+    const admitted = `Admits ${clients?.join(", ") || "storage hosts"}`;
+    if (hosts || !connections)
+        return ["Attached to", hosts || "No host", admitted];
+    return ["Used by", format.names(connected, "client") || "NBD clients", admitted];
+}
+
 function figures(volume) {
     const { size_bytes: size, used_bytes: used, load } = volume;
     return facts(
@@ -55,8 +65,7 @@ function figures(volume) {
             format.plural(volume.snapshots, "snapshot")],
         load && ["Load", `${format.compact(load.read_iops + load.write_iops)} IOPS`,
             format.rate(load.read_bytes_per_second + load.write_bytes_per_second)],
-        ["Attached to", attachedHosts(volume) || "No host",
-            `Admits ${volume.clients?.join(", ") || "storage hosts"}`],
+        users(volume),
         limits(volume));
 }
 
@@ -129,7 +138,7 @@ function locality({ local_host: host, local_share: share, locality_state: name }
 
 function replicasCard(volume) {
     const { connections = 0, connected, holder, members } = volume;
-    const host = volume.attached_to && attachedHosts(volume);
+    const host = attachedHosts(volume) || null;
     const byDisk = (a, b) => String(a.disk).localeCompare(b.disk);
     if (!members)
         return card("Replicas", null, empty("disk", "No disk that answers has a replica"));

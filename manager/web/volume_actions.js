@@ -21,10 +21,12 @@ async function createAndOpen(body) {
     return `The volume ${body.name} was created.`;
 }
 
+export const REPLICA_CHOICES = [[1, "1 (lost if its disk fails)"],
+    [2, "2 and a witness (any 1 may fail)"], [3, "3 (any 1 disk may fail)"],
+    [5, "5 (any 2 disks may fail)"]];
+
 export function replicasField(chosen = state.status.value?.capacity.replicas === 2 ? 2 : 3) {
-    return choice("Replicas", "replicas", chosen, [[1, "1 (lost if its disk fails)"],
-        [2, "2 and a witness (any 1 may fail)"],
-        [3, "3 (any 1 disk may fail)"], [5, "5 (any 2 disks may fail)"]]);
+    return choice("Replicas", "replicas", chosen, REPLICA_CHOICES);
 }
 
 function sectorField() {
@@ -32,10 +34,13 @@ function sectorField() {
         [[4096, "4096 bytes (fastest)"], [512, "512 bytes (for images of other disks)"]]);
 }
 
-function classField(chosen) {
+export function classChoices(chosen) {
     const present = state.status.value?.capacity.classes.map(({ name }) => name) ?? [];
-    return choice("Class of disks", "class", chosen,
-        [...new Set(["", chosen, ...present])].map((name) => [name, name || "Any"]));
+    return [...new Set(["", chosen, ...present])].map((name) => [name, name || "Any"]);
+}
+
+function classField(chosen) {
+    return choice("Class of disks", "class", chosen, classChoices(chosen));
 }
 
 export function clientsField(attributes) {
@@ -82,7 +87,7 @@ export function cloneSnapshot(snapshot) {
     });
 }
 
-async function patch(volume, changes) {
+export async function patch(volume, changes) {
     const url = path`/v1/volumes/${volume.id}`;
     const shown = pick(volume, "name", ...Object.keys(changes));
     warn((await requestIf(url, shown, "PATCH", url, changes)).body);
@@ -92,8 +97,13 @@ const PROPERTY_PARSERS = {
     name: String, class: String, replicas: Number, iops_limit: Number, read_only: Boolean,
     locality: Boolean,
     clients: (text) => splitClients(text) ?? [],
-    bandwidth_limit_bytes: (text) => (text ? format.parseSize(text) : 0),
+    bandwidth_limit_bytes: (text) => (Number(text) === 0 ? 0 : format.parseSize(text)),
 };
+
+/* Takes the [name, text] of some fields, and returns the body of a PATCH. */
+export function parseProperties(fields) {
+    return Object.fromEntries(fields.map(([key, text]) => [key, PROPERTY_PARSERS[key](text)]));
+}
 
 /* Only the edited fields are sent, so the dialog does not undo the change of another user. */
 export function changeVolume(volume) {
@@ -121,11 +131,10 @@ export function changeVolume(volume) {
             clientsField({ value: old.clients, placeholder: "Only storage hosts" }),
         ],
         async submit(values) {
-            const changes = Object.entries(values).filter(([key, text]) => text !== `${old[key]}`)
-                .map(([key, text]) => [key, PROPERTY_PARSERS[key](text)]);
+            const changes = Object.entries(values).filter(([key, text]) => text !== `${old[key]}`);
             if (changes.length === 0)
                 return "Nothing was changed.";
-            await patch(volume, Object.fromEntries(changes));
+            await patch(volume, parseProperties(changes));
             return `The properties of ${values.name} were saved.`;
         },
     });
@@ -199,22 +208,27 @@ export function resizeVolume(volume) {
     });
 }
 
-function randomId() {
+export function randomId() {
     const bytes = crypto.getRandomValues(new Uint8Array(16));
     return Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
 }
 
+export function snapshotNameField(now) {
+    const stamp = now.toISOString().slice(0, 19).replace(/[-:]/g, "").replace("T", "-");
+    return field("Name", { name: "name", value: `manual-${stamp}` }, NAME_HINT);
+}
+
 export function takeSnapshot(volume) {
-    const stamp = new Date().toISOString().slice(0, 19).replace(/[-:]/g, "").replace("T", "-");
     /* With the id, it is safe to submit again after an answer was lost. */
     const id = randomId();
+    const now = new Date();
     ask({
         title: `Take a snapshot of ${volume.name}`,
         confirm: "Take snapshot",
         body: () => [
             h("p", "The snapshot holds what a disk would hold after a power cut. To freeze the ",
                 prose("file system first, run `qbd snapshot create` on the attached host.")),
-            field("Name", { name: "name", value: `manual-${stamp}` }, NAME_HINT),
+            snapshotNameField(now),
         ],
         async submit({ name }) {
             await request("POST", path`/v1/volumes/${volume.id}/snapshots`, { name, id });
@@ -269,21 +283,36 @@ function usersNotice({ name, attached_to: host, connections }) {
         `The volume is in use: it has ${format.plural(connections, "client connection")}.`);
 }
 
+export async function prepareDeletion({ id, trash }) {
+    const url = path`/v1/volumes/${id}`;
+    const [volume, snapshots, { "keep-trash": keep }] =
+        await Promise.all([get(url), get(`${url}/snapshots`), get("/v1/settings")]);
+    if (trash && !volume.trash)
+        throw new Error("The volume is no longer in the trash.");
+    return { volume, keep, clones: snapshots.flatMap((snapshot) => snapshot.clones) };
+}
+
+/* It fails if the volume has changed since prepareDeletion(). Returns the body of the reply. */
+export async function sendDeletion({ id, name, trash }, { volume, keep, clones }) {
+    const url = path`/v1/volumes/${id}`;
+    const shown = {
+        ...pick(volume, "size_bytes", "snapshots"), name: trash ? volume.name : name,
+        "keep-trash": keep,
+    };
+    const { body } = await requestIf(url, shown, "DELETE",
+        url + query({ deferred: clones.length > 0, now: !!trash }));
+    warn(body);
+    return body;
+}
+
 /* For a volume in the trash, it destroys the data. */
 export function deleteVolume({ id, name, trash }) {
-    const url = path`/v1/volumes/${id}`;
     name = trash?.name ?? name;
     ask({
         title: `${trash ? "Destroy" : "Delete"} ${name}`,
         confirm: trash ? "Destroy volume" : "Delete volume",
         isDestructive: true,
-        async prepare() {
-            const [volume, snapshots, { "keep-trash": keep }] =
-                await Promise.all([get(url), get(`${url}/snapshots`), get("/v1/settings")]);
-            if (trash && !volume.trash)
-                throw new Error("The volume is no longer in the trash.");
-            return { volume, keep, clones: snapshots.flatMap((snapshot) => snapshot.clones) };
-        },
+        prepare: () => prepareDeletion({ id, trash }),
         body: ({ volume, keep, clones }) => [
             trash || !parseInt(keep, 10) ? lossText({ ...volume, name })
                 : h("p", `The trash keeps the volume and its snapshots for ${keep}, or until a `,
@@ -292,16 +321,10 @@ export function deleteVolume({ id, name, trash }) {
             clonesNotice(clones, "volume"),
             field("Type the volume's name to confirm", { name: "name" }),
         ],
-        async submit(values, { volume, keep, clones }) {
+        async submit(values, prepared) {
             if (values.name !== name)
                 throw new Error(`That is not the name ${name}. Nothing was deleted.`);
-            const shown = {
-                ...pick(volume, "size_bytes", "snapshots"), name: trash ? volume.name : name,
-                "keep-trash": keep,
-            };
-            const { body } = await requestIf(url, shown, "DELETE",
-                url + query({ deferred: clones.length > 0, now: !!trash }));
-            warn(body);
+            const body = await sendDeletion({ id, name, trash }, prepared);
             location.hash = trash ? "#/trash" : "#/volumes";
             return `The volume ${name} ${body.trash_seconds ? "is in the trash" : "was deleted"}.`;
         },

@@ -6,7 +6,8 @@ import { h } from "./dom.js";
 import * as format from "./format.js";
 import { icon } from "./icons.js";
 import { action, badge, empty, fill, heading, list, muted, show, volumeLink } from "./parts.js";
-import { Source, redraw, state } from "./state.js";
+import { Selection } from "./selection.js";
+import { Source, mayChange, redraw, state } from "./state.js";
 import { createVolume } from "./volume_actions.js";
 
 const PAGE_VOLUMES = 50;
@@ -32,12 +33,13 @@ const COLUMNS = [
     { title: "Written", kind: "optional plain", cell: (v) => fill(v.used_bytes, v.size_bytes) },
     { title: "Snapshots", kind: "number optional", sort: "snapshots",
         cell: (v) => v.snapshots || muted(0) },
-    { title: "Clients", kind: "optional", cell: user },
+    { title: "Used by", kind: "optional", cell: user },
     { title: "Disks", kind: "optional", cell: (v) => muted(format.names(v.disks, "disk")) },
 ];
 
 class VolumeList {
     #typingTimer;
+    #selection = new Selection();
 
     constructor({ search = "", health = "", disk = "", sort = "", offset }) {
         offset = Math.max(0, parseInt(offset, 10) || 0);
@@ -108,8 +110,9 @@ class VolumeList {
 
     results(page) {
         const order = { key: page.filter.sort || "name", change: (sort) => this.change({ sort }) };
+        const columns = mayChange() ? [this.#selection.column(), ...COLUMNS] : COLUMNS;
         if (page.volumes.length > 0)
-            return [list(COLUMNS, page.volumes, (volume) => volume.id, order), this.pager(page)];
+            return [list(columns, page.volumes, (volume) => volume.id, order), this.pager(page)];
         if (!query(page.filter))
             return empty("volume", "No volumes yet", "A new volume takes space only for the data ",
                 "that is written to it.");
@@ -124,11 +127,14 @@ class VolumeList {
     describe() {
         const all = state.status.value?.volumes;
         const summary = all && `${format.plural(all.total, "volume")} with a total size of ` +
-            `${format.size(all.size_bytes)}; ${format.count(all.in_use)} in use`;
+            `${format.size(all.size_bytes)}; ` +
+            `${format.count(all.with_clients ?? all.in_use)} in use`;
+        this.#selection.follow(this.page.value?.volumes ?? []);
         return [
             heading("Volumes", summary ?? "\u00a0",
                 action("Create volume", createVolume, { kind: "primary", symbol: "plus" })),
             h("section.card", this.toolbar(), show(this.page, (page) => this.results(page))),
+            this.#selection.bar(),
         ];
     }
 }

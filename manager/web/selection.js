@@ -1,0 +1,212 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Selects several volumes of a list, and acts on them together.
+ *
+ * An action affects only the volumes that its dialog names. It sends the same requests as the
+ * action for one volume, so each volume succeeds or fails on its own. */
+import { get, path, request } from "./api.js";
+import { attachedHosts, fence } from "./attachments.js";
+import { ask, choice, field, optionalField } from "./dialog.js";
+import { h } from "./dom.js";
+import * as format from "./format.js";
+import { action, muted, prose } from "./parts.js";
+import { redraw } from "./state.js";
+import { REPLICA_CHOICES, classChoices, parseProperties, patch } from "./volume_actions.js";
+import { prepareDeletion, randomId, sendDeletion, snapshotNameField } from "./volume_actions.js";
+
+const count = (volumes) => format.plural(volumes.length, "volume");
+
+/* Opens a dialog like ask(). Submitting it again repeats only the volumes that have failed. It has
+ * these options in place of `submit`:
+ *
+ *   remark(volume, prepared)          optional; describes the volume in the dialog's list
+ *   check(values)                     optional; throws an error before anything is changed
+ *   apply(volume, values, prepared)   changes one volume
+ *   done                              the message after all have succeeded */
+function askForEach(volumes, { body, remark, check, apply, done, ...options }) {
+    const finished = new Set();
+    const errors = new Map();
+    const line = (volume, prepared) => h("li", h("span.name", volume.name),
+        finished.has(volume) ? h("span.flag.ok", "Done")
+            : muted(remark?.(volume, prepared) ?? format.size(volume.size_bytes)),
+        errors.has(volume) && h("p.failure", prose(format.sentence(errors.get(volume)))));
+    ask({
+        ...options,
+        body: (prepared) => [h("ul.chosen", volumes.map((v) => line(v, prepared))), body(prepared)],
+        async submit(values, prepared) {
+            check?.(values);
+            errors.clear();
+            for (const volume of volumes.filter((v) => !finished.has(v))) {
+                try {
+                    await apply(volume, values, prepared);
+                    finished.add(volume);
+                } catch (error) {
+                    errors.set(volume, error.message);
+                    /* Without a manager or a session, each further request would fail too. */
+                    if ([0, 401].includes(error.status) || error.code === "no_leader")
+                        break;
+                }
+            }
+            const left = volumes.filter((v) => !finished.has(v)).map(({ name }) => name);
+            if (left.length > 0)
+                throw new Error(`This has succeeded for ${finished.size} of ${count(volumes)}, ` +
+                    `but not for ${format.names(left, "volume")}.`);
+            return done;
+        },
+    });
+}
+
+function takeSnapshots(volumes) {
+    const ids = new Map(volumes.map((volume) => [volume, randomId()]));
+    const now = new Date();
+    askForEach(volumes, {
+        title: `Take snapshots of ${count(volumes)}`,
+        confirm: "Take snapshots",
+        body: () => [
+            h("p", "The snapshots are taken one after another, so they do not show the same ",
+                "moment. Each holds what a disk would hold after a power cut."),
+            snapshotNameField(now),
+        ],
+        apply: (volume, { name }) => request("POST", path`/v1/volumes/${volume.id}/snapshots`,
+            { name, id: ids.get(volume) }),
+        done: `Took ${format.plural(volumes.length, "snapshot")}.`,
+    });
+}
+
+function changeVolumes(volumes) {
+    const KEEP = "(unchanged)";
+    const select = (label, name, all) => choice(label, name, KEEP, [[KEEP, "Unchanged"], ...all]);
+    const limit = (name, type) => ({ name, type, placeholder: "Unchanged" });
+    const changes = (values) => parseProperties(Object.entries(values)
+        .filter(([key, text]) => text !== (key.includes("limit") ? "" : KEEP)));
+    askForEach(volumes, {
+        title: `Properties of ${count(volumes)}`,
+        confirm: "Save",
+        body: () => h("div.pair",
+            select("Replicas", "replicas", REPLICA_CHOICES),
+            select("Class of disks", "class", classChoices("")),
+            optionalField("IOPS limit", limit("iops_limit", "number"), "0 removes the limit."),
+            optionalField("Bandwidth limit", limit("bandwidth_limit_bytes"),
+                "Per second, such as 100M.")),
+        check(values) {
+            if (Object.keys(changes(values)).length === 0)
+                throw new Error("Change at least one property.");
+        },
+        apply: (volume, values) => patch(volume, changes(values)),
+        done: `The properties of ${count(volumes)} were saved.`,
+    });
+}
+
+const downHosts = ({ attachments = [], attached_hosts: hosts }) => attachments
+    .filter((a) => a.state === "host_down" && a.can_be_fenced && hosts.includes(a.host))
+    .map(({ host }) => host);
+
+function detachDownHosts(volumes) {
+    askForEach(volumes, {
+        title: `Detach ${count(volumes)} from hosts that are down`,
+        confirm: "Detach by force",
+        isDestructive: true,
+        remark: (volume) => `from ${downHosts(volume).join(", ")}`,
+        body: () => h("p", "If such a host still runs, its programs and guests get I/O errors. ",
+            h("strong", "They lose the data that they have not yet written to the volumes."),
+            " Other hosts stay attached."),
+        async apply(volume) {
+            const present = await get(path`/v1/volumes/${volume.id}`);
+            const isAttached = (host) => present.attached_hosts.includes(host);
+            for (const host of downHosts(volume).filter(isAttached)) {
+                if (!downHosts(present).includes(host))
+                    throw new Error(`The host ${host} is up again, so it stays attached.`);
+                await fence(volume, host);
+            }
+        },
+        done: `Detached ${count(volumes)}.`,
+    });
+}
+
+function deletionRemark({ volume, clones }) {
+    return [format.size(volume.size_bytes),
+        volume.snapshots > 0 && `, ${format.plural(volume.snapshots, "snapshot")}`,
+        clones.length > 0 && `, kept for ${format.plural(clones.length, "clone")}`,
+        (volume.connections > 0 || attachedHosts(volume)) &&
+            [", ", h("span.flag.warning", "in use")]];
+}
+
+function deleteVolumes(volumes) {
+    const phrase = `delete ${volumes.length}`;
+    askForEach(volumes, {
+        title: `Delete ${count(volumes)}`,
+        confirm: `Delete ${count(volumes)}`,
+        isDestructive: true,
+        async prepare() {
+            const states = new Map();
+            for (const volume of volumes)
+                states.set(volume, await prepareDeletion(volume));
+            return { states, keep: states.get(volumes[0]).keep };
+        },
+        remark: (volume, { states }) => deletionRemark(states.get(volume)),
+        body: ({ keep }) => [
+            h("p", parseInt(keep, 10)
+                ? [`The trash keeps the volumes and their snapshots for ${keep}, or until a disk `,
+                    "is nearly full. Then all their data is lost."]
+                : ["You lose all their data and snapshots. ",
+                    h("strong", "This cannot be undone.")],
+            " Their backups are kept."),
+            field(`Type "${phrase}" to confirm`, { name: "phrase" }),
+        ],
+        check(values) {
+            if (values.phrase !== phrase)
+                throw new Error(`That is not "${phrase}". Nothing was deleted.`);
+        },
+        apply: (volume, values, { states, keep }) =>
+            sendDeletion(volume, { ...states.get(volume), keep }),
+        done: `Deleted ${count(volumes)}.`,
+    });
+}
+
+export class Selection {
+    #ids = new Set();
+    #listed = [];
+
+    /* A volume that leaves the list also leaves the selection, so no action affects it unseen. */
+    follow(volumes) {
+        this.#listed = volumes;
+        this.#ids = new Set(this.#chosen(volumes).map(({ id }) => id));
+    }
+
+    #chosen(volumes) {
+        return volumes.filter(({ id }) => this.#ids.has(id));
+    }
+
+    #set(volumes, isChosen) {
+        volumes.forEach(({ id }) => (isChosen ? this.#ids.add(id) : this.#ids.delete(id)));
+        redraw();
+    }
+
+    #box(label, volumes) {
+        const n = this.#chosen(volumes).length;
+        return h("label", h("input", {
+            type: "checkbox", "aria-label": label, checked: n === volumes.length,
+            indeterminate: n > 0 && n < volumes.length,
+            onchange: ({ target }) => this.#set(volumes, target.checked),
+        }));
+    }
+
+    column() {
+        return { title: this.#box("Select all", this.#listed), kind: "select",
+            cell: (volume) => this.#box(`Select ${volume.name}`, [volume]) };
+    }
+
+    bar() {
+        const all = this.#chosen(this.#listed);
+        const button = (label, open, volumes, kind = "") =>
+            volumes.length > 0 && action(label, () => open(volumes), { kind });
+        return all.length > 0 && h("section.selection", { "aria-label": "Selected volumes" },
+            h("strong", { role: "status" }, `${count(all)} selected`),
+            action("Clear", () => this.#set(all, false), { kind: "small quiet" }),
+            h("div.actions",
+                button("Take snapshots", takeSnapshots, all),
+                button("Properties", changeVolumes, all),
+                button("Detach by force", detachDownHosts,
+                    all.filter((volume) => downHosts(volume).length > 0), "risky"),
+                button("Delete", deleteVolumes, all, "risky")));
+    }
+}
