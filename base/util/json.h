@@ -87,6 +87,15 @@ static inline bool json_text_is(const json_t *object, const char *key, const cha
     return strcmp(json_text(object, key), text) == 0;
 }
 
+static inline bool json_has_text(const json_t *array, const char *text)
+{
+    for (size_t i = 0; i < json_array_size(array); i++)
+        if (json_is_string(json_array_get(array, i)) &&
+            strcmp(json_string_value(json_array_get(array, i)), text) == 0)
+            return true;
+    return false;
+}
+
 static inline bool json_flag(const json_t *object, const char *key)
 {
     return json_is_true(json_object_get(object, key));

@@ -196,7 +196,8 @@ static void record(const struct api_request *rq)
                                .message = message.text,
                                .user = *user ? user : NULL,
                                .host = *user ? NULL : host_of(rq),
-                               .by_client = rq->role == API_CLIENT || rq->role == API_CSI,
+                               .by_client =
+                                   rq->role == API_CLIENT || rq->role == API_CSI || rq->is_elevated,
                                .volume_id = is_below(rq, "/v1/volumes") ? group_key_parse(id) : 0});
 }
 

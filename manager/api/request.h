@@ -71,6 +71,7 @@ struct api_request {
     char argument[NAME_MAX_BYTES]; /* The part of the path that matched "{}". */
     char second_argument[NAME_MAX_BYTES]; /* The part that matched a second "{}", or "". */
     char user_name[NAME_MAX_BYTES];       /* The user of the session, or "". */
+    bool is_elevated; /* A client host that manages volumes has the role operator for this route. */
 
     /* Private: */
     const struct api_route *route;
@@ -89,8 +90,9 @@ struct api_route {
     enum api_role role; /* The lowest role that may use it. */
     /* The names of the query's boolean and other parameters, separated by spaces. */
     const char *flags, *parameters;
-    bool without_leader; /* Any manager answers it. */
-    bool changes_book;   /* It changes keys, removals or settings, so the book gate must be open. */
+    bool manages_volumes; /* A client host that manages volumes may use it like an operator. */
+    bool without_leader;  /* Any manager answers it. */
+    bool changes_book; /* It changes keys, removals or settings, so the book gate must be open. */
     const char *event_code, *event_text; /* For the event log (audit.c), or NULL. */
     api_handler_fn *handle;
 };

@@ -45,6 +45,13 @@ bool revocation_ends_token(const struct book *book, const json_t *token)
     json_array_foreach(json_object_get(token, "manager_keys"), i, key)
         if (ends_with(book, token, key))
             return true;
+    /* A removed host knows the secret, and could use it again under another name. */
+    json_array_foreach(json_object_get(token, "earlier_keys"), i, key)
+        if (ends_with(book, token, key))
+            return true;
+    if (json_count(token, "uses") > 1 &&
+        ends_with(book, token, json_object_get(token, "public_key")))
+        return true;
     return ends_with(book, token, json_object_get(token, "created_by_key")) ||
            (strncmp(creator, "host ", len) == 0 && book_host_is_removed(book, creator + len));
 }

@@ -216,11 +216,11 @@ static bool token_admits(struct api_request *rq, const json_t *token, const stru
                          bool storage)
 {
     const struct manager *m = rq->manager;
-    bool repeats = json_text_is(token, "used_by", a->request.name) &&
-                   json_text_is(token, "public_key", a->public_key);
+    struct node known;
+    bool is_new = !principal_find(m->book, &a->key, &known);
+    bool repeats = tokens_has_admitted(token, a->public_key) &&
+                   (is_new || strcmp(known.name, a->request.name) == 0);
     const char *name = a->request.name, *only = json_text(token, "name");
-    /* take_entry() refuses a known key under any name but its own. */
-    bool is_new = !principal_find(m->book, &a->key, &(struct node){0});
     rq->without_event = repeats;
     if (!storage && !json_text_is(rq->body, "role", "client"))
         api_fail(rq, 400, "invalid", "the role of a host must be storage or client");
@@ -229,7 +229,7 @@ static bool token_admits(struct api_request *rq, const json_t *token, const stru
         api_fail(rq, 403, "forbidden",
                  "this is a token for a %s; create one with qbd cluster token --role %s",
                  json_text(token, "role"), json_text(rq->body, "role"));
-    else if (json_object_get(token, "used_by") && !repeats)
+    else if (tokens_uses_left(token) == 0 && !repeats)
         api_fail(
             rq, 401, "token_used",
             "the token was already used by the host %s; create a new one with qbd cluster token",
@@ -355,8 +355,7 @@ static bool has_manager(const struct book *book, const struct node *host)
 
 static bool use_token(struct api_request *rq, const struct applicant *a, const char *token_id)
 {
-    json_t *use = json_pack("{s:s, s:s}", "used_by", a->request.name, "public_key", a->public_key);
-    if (catalog_update(rq->catalog, "token", token_id, use) == 0)
+    if (tokens_use(rq->catalog, token_id, a->request.name, a->public_key) == 0)
         return true;
     api_fail(rq, 507, "no_space",
              "the catalog has no room for the host %s; delete a volume and try again",

@@ -13,6 +13,7 @@
 #include "manager/routes/routes.h"
 
 #define TOKENS_MAX 1024u
+#define USES_MAX 32 /* The keys of so many hosts fit into a record. */
 #define ID_BYTES 17
 #define JOIN_LIFE_S 3600
 #define LIFE_MAX_S (3653 * PKI_DAY_S)
@@ -43,23 +44,55 @@ static bool is_expired(const json_t *record, int64_t at_s)
     return expires_s && expires_s <= at_s;
 }
 
+/* Such a token admits a program to the API, and lets no host join. */
+static bool is_bearer(const char *role)
+{
+    return strcmp(role, "viewer") == 0 || strcmp(role, "operator") == 0;
+}
+
+/* The members used_by and public_key describe the latest host, and earlier_keys has the others. A
+ * leader of version 0.2 therefore admits no second host. */
+unsigned tokens_uses_left(const json_t *token)
+{
+    uint64_t n_uses = max_u64(json_count(token, "uses"), 1);
+    uint64_t n_used = json_array_size(json_object_get(token, "earlier_keys")) +
+                      (json_object_get(token, "used_by") != NULL);
+    return (unsigned)(n_uses - min_u64(n_used, n_uses));
+}
+
+bool tokens_has_admitted(const json_t *token, const char *public_key)
+{
+    return json_text_is(token, "public_key", public_key) ||
+           json_has_text(json_object_get(token, "earlier_keys"), public_key);
+}
+
+int tokens_use(struct catalog *c, const char *id, const char *host, const char *public_key)
+{
+    const json_t *token = catalog_get(c, "token", id);
+    if (tokens_has_admitted(token, public_key))
+        return 0;
+    assert(tokens_uses_left(token) > 0);
+    json_t *earlier = json_array();
+    json_array_extend(earlier, json_object_get(token, "earlier_keys"));
+    json_array_append(earlier, json_object_get(token, "public_key"));
+    return catalog_update(c, "token", id,
+                          json_pack("{ss ss so}", "used_by", host, "public_key", public_key,
+                                    "earlier_keys", earlier));
+}
+
 static json_t *describe(const json_t *record)
 {
     char expires[32];
     struct tm tm;
     time_t at = json_integer_value(json_object_get(record, "expires_s"));
     bool ends = at && gmtime_r(&at, &tm) && strftime(expires, sizeof expires, "%FT%TZ", &tm);
-    return json_pack("{s:s, s:s, s:s?, s:s?, s:s?, s:s}", "id", json_text(record, "key"), "role",
-                     json_text(record, "role"), "expires_at", ends ? expires : NULL, "used_by",
-                     json_string_value(json_object_get(record, "used_by")), "name",
+    return json_pack("{s:s, s:s, s:s?, s:s?, s:s?, s:s, s:o*}", "id", json_text(record, "key"),
+                     "role", json_text(record, "role"), "expires_at", ends ? expires : NULL,
+                     "used_by", json_string_value(json_object_get(record, "used_by")), "name",
                      json_string_value(json_object_get(record, "name")), "created_by",
-                     json_text(record, "created_by"));
-}
-
-/* Such a token admits a program to the API, and lets no host join. */
-static bool is_bearer(const char *role)
-{
-    return strcmp(role, "viewer") == 0 || strcmp(role, "operator") == 0;
+                     json_text(record, "created_by"), "uses_left",
+                     is_bearer(json_text(record, "role")) ? NULL
+                                                          : json_integer(tokens_uses_left(record)));
 }
 
 static bool is_full(const struct catalog *c)
@@ -156,11 +189,12 @@ static void add_token(struct api_request *rq, const char *role, const char *name
     forget_expired(rq->catalog, now_s(m));
     if (is_full(rq->catalog) ||
         catalog_update(rq->catalog, "token", hash.id,
-                       json_pack("{s:s, s:s*, s:s, s:s, s:I, s:i, s:s, s:o*}", "created_by",
+                       json_pack("{s:s, s:s*, s:s, s:s, s:I, s:i, s:s, s:o*, s:o*}", "created_by",
                                  request_party(rq).text, "name", name, "hash", hash.text, "role",
                                  role, "expires_s", expires_s, "n_keys", (int)host.n_keys,
                                  "created_by_key", request_party(rq).key, "manager_keys",
-                                 is_bearer(role) ? NULL : keys_to_json(&t))) < 0) {
+                                 is_bearer(role) ? NULL : keys_to_json(&t), "uses",
+                                 json_copy(json_object_get(rq->body, "uses")))) < 0) {
         api_fail(rq, 507, "no_space",
                  "the catalog has no room for another token; remove one with qbd cluster token "
                  "--revoke");
@@ -174,15 +208,20 @@ static void add_token(struct api_request *rq, const char *role, const char *name
 void route_create_token(struct api_request *rq)
 {
     const char *role = "storage", *name = NULL;
-    json_int_t life_s = 0;
-    if ((rq->body && json_unpack(rq->body, "{s?s, s?s, s?I !}", "role", &role, "name", &name,
-                                 "life_seconds", &life_s) < 0) ||
+    json_int_t life_s = 0, n_uses = 1;
+    if ((rq->body && json_unpack(rq->body, "{s?s, s?s, s?I, s?I !}", "role", &role, "name", &name,
+                                 "life_seconds", &life_s, "uses", &n_uses) < 0) ||
         life_s < 0 || life_s > LIFE_MAX_S)
-        api_fail(
-            rq, 400, "invalid",
-            "a token takes only a role, a name and life_seconds, which must not exceed 10 years");
+        api_fail(rq, 400, "invalid",
+                 "a token takes only a role, a name, uses and life_seconds, which must not exceed "
+                 "10 years");
     else if (name && (!parse_is_valid_name(name) || is_bearer(role)))
         api_fail(rq, 400, "invalid", "only a token for a host can have a name; " NAME_RULE);
+    else if (n_uses < 1 || n_uses > USES_MAX)
+        api_fail(rq, 400, "invalid", "a token can admit 1 to %d hosts", USES_MAX);
+    else if (json_object_get(rq->body, "uses") && (is_bearer(role) || (name && n_uses > 1)))
+        api_fail(rq, 400, "invalid",
+                 "only a token for hosts, without a name, has a number of uses");
     else if (is_bearer(role))
         add_token(rq, role, name, life_s);
     else if (strcmp(role, "storage") == 0 || strcmp(role, "client") == 0)
@@ -222,8 +261,9 @@ json_t *tokens_find(struct api_request *rq, const char *secret)
     if (!json_text_is(record, "hash", hash.text) ||
         revocation_ends_token(rq->manager->book, record))
         api_fail(rq, 401, "token_unknown",
-                 "the cluster does not know this token, or it was revoked, or a manager or its "
-                 "creator was removed; create a new one with qbd cluster token");
+                 "the cluster does not know this token, or it was revoked, or a manager, its "
+                 "creator or a host that has used it was removed; create a new one with qbd "
+                 "cluster token");
     else if (is_expired(record, now_s(rq->manager)))
         api_fail(rq, 401, "token_expired",
                  "the token has expired; create a new one with qbd cluster token");

@@ -8,6 +8,14 @@
 /* Returns the record of the unexpired token with this secret, or fails the request. */
 json_t *tokens_find(struct api_request *rq, const char *secret);
 
+/* Returns the number of further hosts that a join token admits. */
+unsigned tokens_uses_left(const json_t *token);
+/* Returns true if this key has joined with the token, and may therefore repeat its request. */
+bool tokens_has_admitted(const json_t *token, const char *public_key);
+/* Records that a host joins with the token. Returns the result of catalog_update(). */
+MUST_USE int tokens_use(struct catalog *c, const char *id, const char *host,
+                        const char *public_key);
+
 /* What the book has under the name of a host. */
 struct host_history {
     bool exists, is_storage;

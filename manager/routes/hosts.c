@@ -27,11 +27,15 @@ static void fail_unknown(struct api_request *rq)
 
 static void store_changes(struct api_request *rq)
 {
+    struct node host;
     json_t *changes = json_deep_copy(rq->body);
     json_object_del(changes, "force");
     /* This releases the turn of a host that cannot finish its restart. */
     if (json_is_false(json_object_get(changes, "maintenance")))
         json_object_set_new(changes, "restarting", json_null());
+    if (json_flag(changes, "manages_volumes") &&
+        principal_find_host(rq->manager->book, rq->argument, &host))
+        json_object_set_new(changes, "manages_volumes", record_encode_id(&host.identity));
     leftovers_sign(rq, "maintenance", changes);
     if (!request_check_stored(
             rq, catalog_update(rq->manager->term.catalog, "host", rq->argument, changes)))
@@ -67,16 +71,21 @@ static void take_turn(struct operation *op)
 void route_change_host(struct api_request *rq)
 {
     const char *rack = "";
-    int maintenance = 0, force;
+    int maintenance = 0, force, manages;
     if (!has_nodes(rq->manager->book, rq->argument)) {
         fail_unknown(rq);
         return;
     }
-    if (!request_unpack(rq, "{s?b s?b s?s}", "maintenance", &maintenance, "force", &force, "rack",
-                        &rack) ||
+    if (!request_unpack(rq, "{s?b s?b s?s s?b}", "maintenance", &maintenance, "force", &force,
+                        "rack", &rack, "manages_volumes", &manages) ||
         (*rack && !request_check_name(rq, "rack", rack)))
         return;
-    if (maintenance || expect_is_given(rq))
+    if (json_object_get(rq->body, "manages_volumes") &&
+        !rights_is_client_host(rq->manager->book, rq->argument))
+        api_fail(rq, 409, "refused",
+                 "%s is a storage host, which always has an operator's rights; nothing was changed",
+                 rq->argument);
+    else if (maintenance || expect_is_given(rq))
         operation_refresh(
             operation_start(rq, sizeof(struct operation), "change host %s", rq->argument),
             COLLECT_HEALTH, take_turn);

@@ -12,7 +12,7 @@
 #define CLIENT_CHANGES_BURST 1000u
 #define CLIENT_CHANGE_INTERVAL_NS (200 * NS_PER_MS)
 #define CLIENT_OPERATIONS_PER_VOLUME_MAX 4u
-#define CSI_VOLUMES_MAX (CATALOG_BLOCKS / 2)
+#define DELEGATED_VOLUMES_MAX (CATALOG_BLOCKS / 2)
 
 /* ---- client lists ---- */
 
@@ -75,6 +75,51 @@ static bool check_client(struct api_request *rq, const struct managed_volume *v)
     return rights_check_rate(rq, rq->host);
 }
 
+/* The rest of the catalog stays free for the operator's records. */
+static bool check_volume_count(struct api_request *rq, const char *party)
+{
+    if (rq->route->handle != route_create_volume ||
+        json_object_size(catalog_all(rq->catalog, "volume")) < DELEGATED_VOLUMES_MAX)
+        return true;
+    api_fail(rq, 507, "no_space",
+             "the cluster has %u volumes, and %s may create no more; delete some",
+             DELEGATED_VOLUMES_MAX, party);
+    return false;
+}
+
+/* ---- client hosts that manage volumes ---- */
+
+bool rights_is_client_host(const struct book *book, const char *name)
+{
+    struct node n;
+    return name && principal_find_host(book, name, &n) && n.principal.role == PRINCIPAL_CLIENT;
+}
+
+bool rights_may_elevate(const struct api_request *rq, const struct api_route *route)
+{
+    struct node n;
+    return route->manages_volumes && rq->role == API_CLIENT && rq->catalog && rq->key &&
+           principal_find(rq->manager->book, rq->key, &n) &&
+           health_key_manages_volumes(catalog_all(rq->catalog, "host"), &n);
+}
+
+static bool elevate(struct api_request *rq, const struct managed_volume *v)
+{
+    if (v && !managed_has_label(v))
+        api_fail(rq, 503, "unavailable", "no disk reports volume %s; see `qbd status`",
+                 managed_name(v));
+    else if (json_object_get(rq->body, "csi") || (v && (managed_label(v)->flags & LABEL_CSI)))
+        api_fail(rq, 403, "forbidden",
+                 "a client host may not manage the volumes of the CSI driver; run the command on a "
+                 "host with disks");
+    else if (check_volume_count(rq, rq->host) && rights_check_rate(rq, rq->host)) {
+        rq->role = API_OPERATOR;
+        rq->is_elevated = true;
+        return true;
+    }
+    return false;
+}
+
 /* ---- the CSI driver ---- */
 
 /* A restore would write into a volume that has the name of its draft. */
@@ -100,13 +145,8 @@ static bool check_csi(struct api_request *rq, const struct managed_volume *v)
                  "volume %s does not belong to the CSI driver; to hand it over, run `qbd volume "
                  "set %s csi on`",
                  managed_name(v), managed_name(v));
-    else if (rq->route->handle == route_create_volume &&
-             json_object_size(catalog_all(rq->catalog, "volume")) >= CSI_VOLUMES_MAX)
-        api_fail(rq, 507, "no_space",
-                 "the cluster has %u volumes, and the CSI driver may create no more; delete some",
-                 CSI_VOLUMES_MAX);
     else
-        return true;
+        return check_volume_count(rq, "the CSI driver");
     return false;
 }
 
@@ -140,5 +180,9 @@ bool rights_check(struct api_request *rq)
     }
     if (rq->role == API_OPERATOR || rq->route->role < API_CLIENT || strcmp(rq->method, "GET") == 0)
         return true;
-    return (rq->role == API_CSI ? check_csi : check_client)(rq, find_subject(rq));
+    const struct managed_volume *v = find_subject(rq);
+    bool keeps_role = rq->route->role == API_CLIENT && v && (managed_label(v)->flags & LABEL_CSI);
+    if (rights_may_elevate(rq, rq->route) && !keeps_role)
+        return elevate(rq, v);
+    return (rq->role == API_CSI ? check_csi : check_client)(rq, v);
 }

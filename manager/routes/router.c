@@ -87,7 +87,7 @@ static void refer_to_leader(struct manager *m, struct api_request *rq)
     }
 }
 
-static void refuse_role(struct api_request *rq)
+static void refuse_role(struct api_request *rq, const struct api_route *route)
 {
     if (rq->role == API_ANONYMOUS)
         api_fail(rq, 401, "login_required", "%s",
@@ -97,6 +97,11 @@ static void refuse_role(struct api_request *rq)
     else if (rq->user_name[0])
         api_fail(rq, 403, "forbidden", "the user %s %s, and is not allowed to %s %s", rq->user_name,
                  rq->role == API_CSI ? "has the role csi" : "is read-only", rq->method, rq->path);
+    else if (route->manages_volumes && rights_is_client_host(rq->manager->book, rq->host))
+        api_fail(rq, 403, "forbidden",
+                 "this caller is not allowed to %s %s; run the command as root on a host with "
+                 "disks, or run `qbd host manage-volumes %s on` there",
+                 rq->method, rq->path, rq->host);
     else
         api_fail(
             rq, 403, "forbidden",
@@ -135,14 +140,15 @@ static void refuse_without_hosts(struct manager *m, struct api_request *rq)
 static void dispatch(struct manager *m, struct api_request *rq, const struct api_route *route)
 {
     rq->catalog = manager_leads(m) ? m->term.catalog : NULL;
-    /* Only the leader can tell the role of a session. */
-    bool role_is_known = !rq->session || rq->catalog;
+    /* Only the leader can tell the role of a session, and the rights of a client host. */
+    bool role_is_known =
+        rq->catalog || !(rq->session || (rq->role == API_CLIENT && route->manages_volumes));
     if (rq->session && rq->catalog)
         logins_identify(rq);
     if (rq->host && book_host_is_removed(m->book, rq->host)) {
         api_fail(rq, 403, "host_removed", "the host %s was removed from the cluster", rq->host);
-    } else if (role_is_known && rq->role < route->role) {
-        refuse_role(rq);
+    } else if (role_is_known && rq->role < route->role && !rights_may_elevate(rq, route)) {
+        refuse_role(rq, route);
     } else if (rq->body && !json_is_object(rq->body)) {
         api_fail(rq, 400, "invalid", "the body of the request must be a JSON object");
     } else if (strcmp(rq->method, "DELETE") == 0 && json_object_size(rq->body) > 0) {
@@ -172,6 +178,8 @@ void router_submit(struct manager *m, struct api_request *rq)
 {
     bool path_exists = false;
     rq->manager = m;
+    rq->role = rq->is_elevated ? API_CLIENT : rq->role; /* It may be submitted again. */
+    rq->is_elevated = false;
     rq->op = NULL;
     rq->route = NULL;
     rq->user_name[0] = '\0';

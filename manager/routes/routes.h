@@ -26,6 +26,9 @@ bool principals_record(struct api_request *rq, const struct node *entry, const j
 bool rights_name_is_promised(const struct manager *m, const char *name, bool if_unknown);
 /* Counts a change against the rate of a host. It ends the request if it returns false. */
 bool rights_check_rate(struct api_request *rq, const char *host);
+bool rights_is_client_host(const struct book *book, const char *name); /* `name` may be NULL. */
+/* Returns true if the caller is a client host that manages volumes, and the route is for that. */
+bool rights_may_elevate(const struct api_request *rq, const struct api_route *route);
 /* Applies the limits of the caller's role to rq->route. It ends the request if it returns false. */
 bool rights_check(struct api_request *rq);
 

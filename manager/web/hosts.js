@@ -99,6 +99,19 @@ function setClass(disk) {
     });
 }
 
+function changeRights({ name, manages_volumes: manages }) {
+    ask({
+        title: manages ? `${name} manages volumes` : `Let ${name} manage volumes`,
+        confirm: manages ? "Withdraw the right" : "Give the right",
+        body: () => h("p", "With this right, a hypervisor can create, use and delete all volumes, ",
+            "except those of the CSI driver. It cannot change hosts, disks or credentials."),
+        async submit() {
+            await request("PATCH", path`/v1/hosts/${name}`, { manages_volumes: !manages });
+            return `The host ${name} may ${manages ? "no longer " : ""}manage volumes.`;
+        },
+    });
+}
+
 function changeSettings() {
     ask({
         title: "Settings of the cluster",
@@ -131,19 +144,25 @@ function roleOf({ role, disks, witness }) {
         : (witness ? "witness" : "storage") + (role === "manager" ? " and manager" : "");
 }
 
-function hostCells(host) {
+function hostButton(host) {
     const options = { kind: "small", subject: host.name };
+    if (host.role === "client")
+        return action("Rights", () => changeRights(host), options);
+    return host.disks > 0 && (host.maintenance
+        ? action("End maintenance", () => endMaintenance(host), options)
+        : action("Maintenance", () => startMaintenance(host), options));
+}
+
+function hostCells(host) {
     return {
         name: h("div.entity", icon(host.role === "client" ? "client" : "host"),
             h("strong", host.name),
             h("span.muted.optional", roleOf(host), host.address && ` · ${host.address}`,
-                host.rack && ` · rack ${host.rack}`)),
+                host.rack && ` · rack ${host.rack}`, host.manages_volumes && " · manages volumes")),
         state: [badge(host.state), " ", host.maintenance && badge("maintenance")],
         fill: host.disks > 1 && fill(host.used_bytes, host.capacity_bytes),
         used: host.disks > 1 && used(host),
-        buttons: host.disks > 0 && (host.maintenance
-            ? action("End maintenance", () => endMaintenance(host), options)
-            : action("Maintenance", () => startMaintenance(host), options)),
+        buttons: hostButton(host),
     };
 }
 

@@ -33,10 +33,11 @@ NOBODY = set()
 MANAGER = {"manager's host"}
 ROOTS = MANAGER | {"storage host"}
 STORAGE = ROOTS | {"daemon"}
-HOSTS = STORAGE | {"client host"}
+HYPERVISOR = {"client host that manages volumes"}
+HOSTS = STORAGE | HYPERVISOR | {"client host"}
 LISTED = HOSTS | {"listed NBD client"}
 OPERATORS = ROOTS | {"operator"}
-PROVISIONERS = OPERATORS | {"CSI login"}
+PROVISIONERS = OPERATORS | HYPERVISOR | {"CSI login"}
 ATTACHERS = PROVISIONERS | {"client host", "daemon"}
 READERS = ATTACHERS | {"viewer", "read-only user"}
 USERS = {"operator", "CSI login", "read-only user"}
@@ -47,7 +48,8 @@ BAD = REFUSED_BY_TLS | {"unrecorded certificate", "removed host"}
 EVERYONE = PUBLIC | LISTED | BAD | {"unlisted NBD client"}
 
 # A row has methods, and paths below /v1/ in which V is a volume that admits the party. Only
-# operators may change any other volume.
+# operators and the hypervisor may change any other volume. V belongs to the CSI driver, so the
+# hypervisor is an ordinary client host there.
 ROUTES = [
     (PUBLIC, "GET", "authority"),
     (PUBLIC, "POST", "join session"),
@@ -63,14 +65,17 @@ ROUTES = [
     (ATTACHERS, "PUT", "hosts/{}/attachments V/snapshots/{}/use"),
     (PROVISIONERS, "POST", "volumes V/flatten"),
     (PROVISIONERS, "PATCH", "V"),
-    (PROVISIONERS, "DELETE", "V V/schedule"),
+    (PROVISIONERS, "DELETE", "V"),
+    (PROVISIONERS - HYPERVISOR, "DELETE", "V/schedule"),
+    (OPERATORS | HYPERVISOR, "POST", "V/undelete V/rollback"),
+    (OPERATORS | HYPERVISOR, "DELETE", "V/flatten V/rollback"),
     (OPERATORS, "GET POST", "users tokens clients backup-jobs"),
     (OPERATORS, "GET DELETE", "backup-jobs/{}"),
-    (OPERATORS, "POST", "catalog upgrade token-check V/undelete"),
-    (OPERATORS, "POST DELETE", "V/move V/rollback disks/{}/drain disks/{}/lost hosts/{}/restart"),
+    (OPERATORS, "POST", "catalog upgrade token-check"),
+    (OPERATORS, "POST DELETE", "V/move disks/{}/drain disks/{}/lost hosts/{}/restart"),
     (OPERATORS, "PUT", "V/schedule"),
     (OPERATORS, "PATCH", "settings disks/{} hosts/{} users/{}"),
-    (OPERATORS, "DELETE", "V/flatten disks/{} hosts/{} users/{} tokens/{} clients/{} orphans/{}"),
+    (OPERATORS, "DELETE", "disks/{} hosts/{} users/{} tokens/{} clients/{} orphans/{}"),
     (USERS, "GET DELETE", "session"),  # It ends the sessions, so it is last.
 ]
 
@@ -205,12 +210,14 @@ def make_parties(t, a):
         "viewer": Api(a, bearer=a.token("--role", "viewer")),
         "read-only user": log_in(a, "viewer"),
         "client host": Identity(t, "guest").join(a, "client"),
+        "client host that manages volumes": Identity(t, "hypervisor").join(a, "client"),
         "CSI login": log_in(a, "csi"),
         "operator": log_in(a, "operator"),
         "daemon": make_daemon(t, a),
         "storage host": d.sign(a, ca, 9),
         "manager's host": Api(a, a),
     }
+    a.qbd("host", "manage-volumes", "hypervisor", "on")
     a.qbd("host", "remove", "c")
     wait_until("the certificate has expired", lambda: time.time() > expired_at)
     table = source("docs/guide/security.md").split("## Trust model")[1].split("\n## ")[0]
@@ -267,7 +274,8 @@ def try_routes(parties, own, other, standby):
         for (method, route), admitted in rows.items():
             cases = [(own, admitted)]
             if method != "GET" and "volumes/{}" in route:
-                cases.append((other, OPERATORS))
+                cases = [(own, admitted if "client host" in admitted else admitted - HYPERVISOR)]
+                cases.append((other, OPERATORS | admitted & HYPERVISOR))
             for volume, admitted in cases:
                 if party in admitted and (method == "DELETE" or route.endswith("/trace")):
                     volume = "1"
@@ -503,7 +511,7 @@ def scenario(t):
     own, other = (
         a.json("volume", "create", v, "1M", "--replicas", 1)["id"] for v in ("db", "other")
     )
-    a.qbd("volume", "set", "db", "clients", "c,daemon,guest,listed")
+    a.qbd("volume", "set", "db", "clients", "c,daemon,guest,hypervisor,listed")
     a.qbd("volume", "set", "db", "csi", "on")
     a.qbd("snapshot", "create", "other@s")
     a.qbd("snapshot", "create", "db@old")

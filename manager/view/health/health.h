@@ -127,6 +127,9 @@ json_t *health_volumes(const struct health_input *in, const struct volume_select
                        uint32_t *ret_total);
 json_t *health_disks(const struct health_input *in);
 json_t *health_hosts(const struct health_input *in);
+/* Returns true if the client host with this entry of the book may manage volumes. The host's record
+ * names the entry, so the right ends with the key. */
+bool health_key_manages_volumes(const json_t *host_records, const struct node *key);
 
 /* Says whether every volume and the catalog keep a majority without this host and those under
  * maintenance, and no other host is restarting. The result has `host`, `ok`, `message`,

@@ -5,6 +5,7 @@
 #include "base/rpc/principal.h"
 #include "base/discovery/round.h"
 #include "base/util/parse.h"
+#include "base/util/uuid.h"
 #include "manager/view/health/rehearsals.h"
 
 static void set_text(json_t *o, const char *key, const char *text)
@@ -46,6 +47,14 @@ static void add_daemon(json_t *host, const struct health_input *in, const struct
         json_object_set_new(host, "maintenance", json_true());
 }
 
+bool health_key_manages_volumes(const json_t *host_records, const struct node *key)
+{
+    char id[37];
+    return key->principal.role == PRINCIPAL_CLIENT && !(key->flags & NODE_REMOVED) &&
+           json_text_is(json_object_get(host_records, key->host), "manages_volumes",
+                        uuid_format(&key->identity, id));
+}
+
 /* Returns an object whose keys are the hosts' names. Only the book has the client hosts. */
 static json_t *hosts_by_name(const struct health_input *in)
 {
@@ -66,6 +75,9 @@ static json_t *hosts_by_name(const struct health_input *in)
             add_daemon(host, in, n);
         else if (node.principal.role >= PRINCIPAL_STORAGE && !json_object_get(host, "daemons"))
             set_text(host, "role", "storage");
+        else if (node.principal.role == PRINCIPAL_CLIENT)
+            json_put_flag(host, "manages_volumes",
+                          health_key_manages_volumes(in->host_records, &node));
     }
     return hosts;
 }

@@ -5,6 +5,7 @@
 #include <errno.h>
 #include <pthread.h>
 #include <stdarg.h>
+#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/stat.h>
@@ -173,6 +174,21 @@ json_t *cluster_call(struct cluster_handle *c, const char *method, json_t *body,
         return NULL;
     }
     return api_client_call(&c->api, method, text, body, why);
+}
+
+void cluster_admit_self(struct cluster_handle *c, uint64_t volume_id)
+{
+    struct why ignored;
+    if (strcmp(c->role, "client") != 0)
+        return;
+    json_auto_t *host = cluster_call(c, "GET", NULL, &ignored, "/v1/hosts/%s", c->host);
+    if (!json_flag(host, "manages_volumes"))
+        return;
+    json_auto_t *volume = cluster_call(c, "GET", NULL, &ignored, "/v1/volumes/%" PRIu64, volume_id);
+    const json_t *list = json_object_get(volume, "clients");
+    if (volume && !json_has_text(list, c->host) && !json_has_text(list, "all"))
+        json_decref(cluster_call(c, "PATCH", json_pack("{s[s]}", "add_clients", c->host), &ignored,
+                                 "/v1/volumes/%" PRIu64, volume_id));
 }
 
 int cluster_connect(const struct cluster_handle *c, const struct node *n, unsigned timeout_ms,

@@ -51,6 +51,10 @@ void cluster_refresh(struct cluster_handle *c);
 json_t *cluster_call(struct cluster_handle *c, const char *method, json_t *body, struct why *why,
                      const char *path, ...) PRINTF_LIKE(5, 6);
 
+/* A front end serves a snapshot or a shared volume only to the client hosts in the volume's list.
+ * If this host manages volumes, this adds it to that list. A failure shows as the usual refusal. */
+void cluster_admit_self(struct cluster_handle *c, uint64_t volume_id);
+
 /* Like client_open() and client_status(), for a daemon of the book. */
 MUST_USE int cluster_connect(const struct cluster_handle *c, const struct node *n,
                              unsigned timeout_ms, struct client *ret, struct why *why);

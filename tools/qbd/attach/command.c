@@ -300,6 +300,8 @@ static int acquire(struct attach_command *c, struct why *why)
     if (frontend_sync(&c->frontend, "0.json", FRONTEND_SYNC_MS, &state, why) < 0)
         return -1;
     a->shared = c->arguments.shared;
+    if (a->shared)
+        cluster_admit_self(&c->cluster, a->id);
     if (uuid_is_zero(&a->snapshot) &&
         attachment_acquire(&c->cluster, a, c->arguments.force, c->arguments.beside, why) < 0)
         return -1;

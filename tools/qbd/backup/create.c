@@ -397,6 +397,7 @@ static int copy_data(struct creation *c, struct why *why)
     TEXT_SET(c->spec.title, manifest_name(m).s);
     TEXT_SET(c->spec.volume, m->volume);
     TEXT_SET(c->spec.volume_id, m->volume_id);
+    cluster_admit_self(c->cluster, strtoull(m->volume_id, NULL, 10));
     for (unsigned i = 0; i < TASK_THREADS; i++)
         c->link[i].spec = &c->spec;
     int err = c->rq->full ? 0 : choose_parent(c, why);

@@ -122,6 +122,7 @@ static int open_draft(struct restore *r, struct why *why)
 
 int restore_update_token(struct restore *r, struct why *why)
 {
+    cluster_admit_self(r->cluster, strtoull(r->draft.volume_id, NULL, 10));
     json_t *body = json_pack("{s:b, s:b}", "shared", true, "restore", true);
     json_auto_t *reply = restore_call(r, "POST", "/attachment", body, why);
     if (!reply)

@@ -80,6 +80,7 @@ static int export_snapshot(struct invocation *in, json_t *snapshot, struct image
     TEXT_SET(x.spec.title, in->argument[0]);
     TEXT_SET(x.spec.volume, json_text_or(snapshot, "volume", ""));
     TEXT_SET(x.spec.volume_id, json_text_or(snapshot, "volume_id", ""));
+    cluster_admit_self(&in->cluster, strtoull(x.spec.volume_id, NULL, 10));
     if (!hex_parse(json_text_or(snapshot, "id", ""), &x.spec.snapshot_id,
                    sizeof x.spec.snapshot_id))
         return why_set(&in->why, "the manager's reply is not valid");

@@ -47,6 +47,8 @@ static int create_token(struct invocation *in)
     json_t *body =
         json_pack("{s:s*, s:s*, s:I}", "role", in->option[VERB_ROLE], "name", in->option[VERB_HOST],
                   "life_seconds", (json_int_t)(in->number.life_ns / NS_PER_S));
+    if (in->number.uses)
+        json_put_count(body, "uses", in->number.uses);
     json_t *reply = verb_call(in, "POST", body, "/v1/tokens");
     return output_result(in, reply, "%s", json_text_or(reply, "token", ""));
 }
@@ -59,11 +61,13 @@ static int manage_tokens(struct invocation *in)
                                             {"CREATED_BY", "created_by", COLUMN_LOW},
                                             {"EXPIRES", "expires_at", COLUMN_HIGH},
                                             {"USED_BY", "used_by", COLUMN_MEDIUM},
+                                            {"USES_LEFT", "uses_left", COLUMN_HIGH},
                                             {0}};
     const char *id = in->option[VERB_REVOKE], *list = in->option[VERB_LIST];
     if (!id && !list)
         return create_token(in);
-    if ((id && list) || in->option[VERB_ROLE] || in->option[VERB_LIFE] || in->option[VERB_HOST])
+    if ((id && list) || in->option[VERB_ROLE] || in->option[VERB_LIFE] || in->option[VERB_HOST] ||
+        in->option[VERB_USES])
         options_fail("use only one of --list, --revoke and the options for a new token");
     if (list)
         return output_list(in, "/v1/tokens", columns);
@@ -94,9 +98,9 @@ int command_cluster(int argc, char **argv)
         {"init", "DIR...", "Create a cluster on this host", .command = command_cluster_init},
         {"join", "TOKEN [DIR...]", "Add this host to a cluster", .command = command_cluster_join},
         {"token", "", "Print a token for a new host, or for a program", manage_tokens,
-         .options = TAKES(JSON) | TAKES(ROLE) | TAKES(LIFE) | TAKES(HOST) | TAKES(LIST) |
-                    TAKES(REVOKE) | TAKES(WIDE),
-         .details = "A token admits one host, and expires after an hour. A host whose name is in a "
+         .options = TAKES(JSON) | TAKES(ROLE) | TAKES(LIFE) | TAKES(USES) | TAKES(HOST) |
+                    TAKES(LIST) | TAKES(REVOKE) | TAKES(WIDE),
+         .details = "A token for hosts expires after an hour. A host whose name is in a "
                     "client list needs a token with --name. So does a reinstalled host, whose join "
                     "then revokes its old key. A viewer's token lets a program read the status and "
                     "the metrics. An operator's token also lets it change all but the credentials. "

@@ -40,6 +40,7 @@ static int show_host(struct invocation *in)
                                                  {"rack:", "rack"},
                                                  {"state:", "state"},
                                                  {"maintenance:", "maintenance"},
+                                                 {"manages volumes:", "manages_volumes"},
                                                  {"capacity:", "capacity_bytes"},
                                                  {"used:", "used_bytes"},
                                                  {0}};
@@ -77,6 +78,19 @@ static int set_rack(struct invocation *in)
     const char *host = in->argument[0], *rack = in->argument[1];
     json_t *reply = verb_call(in, "PATCH", json_pack("{s:s}", "rack", rack), "/v1/hosts/%s", host);
     return output_result(in, reply, "%s is in %s%s", host, *rack ? "the rack " : "no rack", rack);
+}
+
+static int set_manages_volumes(struct invocation *in)
+{
+    const char *host = in->argument[0];
+    bool on = verb_switch(in->argument[1]);
+    json_t *reply =
+        verb_call(in, "PATCH", json_pack("{s:b}", "manages_volumes", on), "/v1/hosts/%s", host);
+    return output_result(
+        in, reply, "%s %s", host,
+        on ? "may create, change, use and delete all volumes, except those of the CSI driver"
+           : "may not manage volumes; it keeps its attachments, and its place in the volumes' "
+             "lists of clients");
 }
 
 static int ok_to_stop(struct invocation *in)
@@ -132,6 +146,11 @@ int command_host(int argc, char **argv)
          .details = "It also takes the host's turn to stop. Without --force, a running host gets "
                     "no turn while a volume needs it in place of another host that has one."},
         {"rack", "HOST RACK", "Change the rack of a host", set_rack, .options = TAKES(JSON)},
+        {"manage-volumes", "HOST on|off", "Let a client host manage volumes", set_manages_volumes,
+         .options = TAKES(JSON),
+         .details =
+             "A hypervisor without disks needs this right to create volumes and to fence other "
+             "hosts. It gets no rights over hosts, disks, settings, schedules and credentials."},
         {"ok-to-stop", "HOST", "Check that all volumes can serve without a host", ok_to_stop,
          .options = TAKES(JSON), .details = "The exit status is 0 only if the host may stop."},
         {"restart", "", "Restart the daemons of this host when that is safe",

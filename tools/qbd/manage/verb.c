@@ -67,6 +67,8 @@ static const struct option_row all_options[VERB_OPTIONS] = {
     [VERB_REVOKE] = {"revoke", "ID", .help = "Revoke this token instead"},
     [VERB_READ_ONLY] = {"read-only", .help = "Let the user see all, and change nothing"},
     [VERB_CSI] = {"csi", .help = "Give the user only the rights of the CSI driver"},
+    [VERB_USES] = {"uses", "N", .help = "Admit up to N hosts (default: 1)", .u64 = &numbers.uses,
+                   .min = 1},
     [VERB_LIMIT] = {"limit", "N", .help = "Show the newest N events (default: 50)",
                     .u64 = &numbers.limit, .min = 1},
     [VERB_SORT] = {"sort", "FIGURE",

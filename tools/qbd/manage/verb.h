@@ -34,6 +34,7 @@ enum verb_option {
     VERB_ALL,
     VERB_ROLE,
     VERB_LIFE,
+    VERB_USES,
     VERB_HOST,
     VERB_EVERY,
     VERB_AT,
@@ -61,7 +62,7 @@ enum verb_option {
 
 /* The values of the numeric options. Each is 0 if its option was not given. */
 struct verb_numbers {
-    uint64_t rate_bytes, life_ns, limit, keep_backups;
+    uint64_t rate_bytes, life_ns, limit, keep_backups, uses;
 };
 
 struct invocation {
