@@ -17,6 +17,7 @@ kernel_test(ext4_tls test_kernel.py --tls)
 kernel_test(device_races test_device_races.py)
 kernel_test(image test_image.py)
 kernel_test(libvirt test_libvirt.py)
+kernel_test(libvirt_hook test_libvirt_hook.py)
 
 # These tests run with the distribution's default kernel, and with Linux 6.12.
 foreach(name attach client_host device_users exclusive)

@@ -51,6 +51,11 @@ def copy(root, source, path):
     return to
 
 
+def install_libraries(root, program):
+    for library in re.findall(r"(/\S+) \(0x", run(["ldd", program], check=False).stdout):
+        copy(root, library, library)
+
+
 def install(root, programs):
     """Copies programs of this host to /usr/bin or /usr/sbin of `root`, with their libraries."""
     for program in programs:
@@ -59,8 +64,7 @@ def install(root, programs):
         to = copy(root, source, f"{folder}/{os.path.basename(program)}")
         if source.startswith(BIN):
             run(["strip", to])
-        for library in re.findall(r"(/\S+) \(0x", run(["ldd", source], check=False).stdout):
-            copy(root, library, library)
+        install_libraries(root, source)
     if "mkfs.ext4" in programs:
         copy(root, "/etc/mke2fs.conf", "etc/mke2fs.conf")
 

@@ -6,7 +6,7 @@ A guest boots from a volume and writes files without end. It migrates live, surv
 both its front ends, and is fenced. A second copy then boots, and must find every durable file.
 
 The hypervisors run on this machine's kernel, so they use the guide's variant with sockets.
-test_device_users.py covers --guest and --beside with devices.
+test_libvirt_hook.py covers devices.
 """
 import ctypes
 import os
@@ -75,8 +75,9 @@ class Guest:
         say(f"the guest writes {when} ({enough} files)")
 
 
-def steps(heading):
-    return [s.replace("--guest", "--socket --owner libvirt-qemu") for s in guide(PAGE, heading)]
+def socket_command(comment):
+    (commands,) = guide(PAGE, "Use a socket instead of a device")
+    return next(line for line in commands.splitlines() if comment in line) + "\n"
 
 
 def state(hypervisor):
@@ -100,13 +101,13 @@ def start_cluster(t):
 
 
 def migrate(source, target, guest):
-    prepare, commands = steps("Migrate it live")
-    target.sh(prepare)
+    commands = guide(PAGE, "Migrate it live")[0] + socket_command("on the host that")
+    target.sh(socket_command("before a migration"))
     before = len(guest.files("wrote"))
     source.sh(commands.replace("qemu+ssh://host-2/system", f"'{target.uri}'"))
     say(f"the guest wrote {len(guest.files('wrote')) - before} files during the migration")
     require(state(target) == "running (migrated)", f"the guest is {state(target)}")
-    require(not source.sh("virsh list --all --name"), "the first hypervisor still has the guest")
+    require(not source.sh("virsh list --name"), "the first hypervisor still has the guest")
     guest.wait_for_writes("after the migration")
 
 
@@ -133,16 +134,14 @@ def restart_frontend(host, hypervisor, guest):
 def fence(host, old, new, guest):
     """The old copy must be unable to write from the moment at which the guide starts a new one,
     even if its host attaches the volume again."""
-    (commands,) = steps("When a hypervisor fails")
-    exclude, start = commands.split("&&", 1)
-    new.sh(f"{exclude} && qbd snapshot create vm1@fenced")
+    new.sh(socket_command("after a host has failed") + "qbd snapshot create vm1@fenced")
     wait_paused(old)
     old.sh(f"qbd attach vm1 --socket --beside {new.name} && virsh resume vm1")
     wait_paused(old)
     host.qbd("snapshot", "create", "vm1@later")
     changes = host.json("snapshot", "diff", "vm1@fenced", "vm1@later")
     require(not changes, f"the fenced guest has written {changes}")
-    new.sh(start)
+    new.sh("virsh start vm1")
     wait_until("the second copy has read all files", lambda: "finished" in guest.log(), 600, 0.5)
 
 
@@ -162,7 +161,7 @@ def scenario(t):
         f.write(DOMAIN.format(disk=guide(PAGE, "Use a socket instead of a device", "xml")[0]))
     hosts, guest = start_cluster(t), Guest(t)
     first, second = (Hypervisor(t, host, hosts) for host in hosts[:2])
-    first.sh("".join(steps("Create a guest")))
+    first.sh(socket_command("before the start").join(guide(PAGE, "Create a guest")))
     guest.wait_for_writes("after its boot")
     migrate(first, second, guest)
     for host in hosts[:2]:

@@ -25,6 +25,8 @@ install(FILES monitoring/alerts.yml monitoring/dashboard.json
 install(FILES systemd/sysusers.conf DESTINATION lib/sysusers.d RENAME qbd.conf)
 install(FILES systemd/tmpfiles.conf DESTINATION lib/tmpfiles.d RENAME qbd.conf)
 install(FILES systemd/udev.rules DESTINATION lib/udev/rules.d RENAME 59-qbd.rules)
+# libvirt searches only /etc/libvirt/hooks, so the package has a copy there.
+install(PROGRAMS libvirt-hook DESTINATION ${CMAKE_INSTALL_DATADIR}/qbd)
 
 # The manual pages. To read one before it is installed, run `man -M build/release/man qbd`.
 find_program(SCDOC scdoc)

@@ -28,6 +28,7 @@ static const struct subcommand subcommands[] = {
     {"attach", command_attach, "Attach a volume as a block device"},
     {"detach", command_detach, "Detach a block device"},
     {"devices", command_devices, "Run the service that keeps devices connected (rarely needed)"},
+    {"libvirt", command_libvirt, "Start a libvirt guest whose host has failed"},
     {"backup", command_backup, "Back up snapshots to a directory or to S3, and restore them"},
     {"schedule", command_schedule, "Take snapshots and backups regularly, and delete old ones"},
     {"disk", command_disk, "Add, list, drain and remove disks"},

@@ -41,6 +41,7 @@ int command_host(int argc, char **argv);
 int command_orphan(int argc, char **argv);
 int command_detach(int argc, char **argv);
 int command_devices(int argc, char **argv);
+int command_libvirt(int argc, char **argv);
 int command_local(int argc, char **argv);
 int command_pki(int argc, char **argv);
 int command_metrics(int argc, char **argv);

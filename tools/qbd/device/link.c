@@ -31,14 +31,21 @@ static uint32_t target_of(const char *name)
     return index;
 }
 
+bool link_is_current(const char *volume)
+{
+    char backend[NBD_BACKEND_BYTES];
+    nbd_device_backend(target_of(volume), backend);
+    const char *name = strrchr(backend, ' ');
+    return name && strcmp(name + 1, volume) == 0;
+}
+
 int link_check(const struct cluster_handle *c, const struct attachment *a, struct why *why)
 {
     char ours[NBD_BACKEND_BYTES], backend[NBD_BACKEND_BYTES];
     uint32_t index = target_of(a->volume);
     attachment_backend(c, a, ours);
     nbd_device_backend(index, backend);
-    const char *name = strrchr(backend, ' ');
-    if (!name || strcmp(name + 1, a->volume) != 0 || strcmp(backend, ours) == 0)
+    if (!link_is_current(a->volume) || strcmp(backend, ours) == 0)
         return 0;
     return why_set(
         why,

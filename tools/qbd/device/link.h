@@ -22,5 +22,7 @@ MUST_USE int link_prepare(const struct cluster_handle *c, const struct attachmen
 MUST_USE int link_create(const struct attachment *a, struct why *why);
 /* Removes the links to /dev/nbd<index>. */
 void link_remove(uint32_t index);
+/* Returns true if the link leads to a device that some cluster has attached under this name. */
+bool link_is_current(const char *volume);
 
 #endif

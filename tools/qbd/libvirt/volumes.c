@@ -1,0 +1,322 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See volumes.h. It runs qbd attach and qbd detach, and adds only the checks that need to know the
+ * guest. */
+#include "tools/qbd/libvirt/volumes.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <signal.h>
+#include <sys/file.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "base/util/file.h"
+#include "base/util/json.h"
+#include "tools/qbd/common/program.h"
+#include "tools/qbd/device/disk_user.h"
+#include "tools/qbd/device/link.h"
+
+/* libvirt starts a guest only once at boot, and the other hosts may need this long to boot. */
+#define BOOT_S 600
+#define BRIEF_OPEN_MS 2000u /* udev and monitoring tools close a device within this time. */
+#define OPTIONS_MAX 4
+
+/* One volume of the guest, while this process has locked its claims. */
+struct guest_volume {
+    struct guest *guest;
+    const char *name;
+    bool is_shared;
+    /* It maps the UUID of each guest that is starting with the volume to the pid of libvirtd. */
+    json_t *claims;
+    struct attachment record;
+    bool has_record, has_device;
+};
+
+typedef int volume_step_fn(struct guest_volume *v, struct why *why);
+
+/* The options end at the first NULL. */
+static int run_qbd(const struct guest_volume *v, const char *command,
+                   const char *const options[OPTIONS_MAX], struct why *why)
+{
+    const struct cluster_handle *c = v->guest->cluster;
+    char qbd[PATH_MAX];
+    const char *argv[] = {qbd,         command,    v->name,    c->local ? "--dir" : "--root",
+                          c->host_dir, options[0], options[1], options[2],
+                          options[3],  NULL};
+    return program_find(NULL, "qbd", qbd, why) == 0 && program_run(argv, why) == 0 ? 0 : -1;
+}
+
+/* ---- claims ---- */
+
+/* Returns the claims of the other guests. A claim ends with the libvirtd that has made it. */
+static json_t *read_claims(int fd, const char *own_uuid)
+{
+    json_auto_t *stored = json_loadfd(fd, JSON_DISABLE_EOF_CHECK, NULL);
+    json_t *claims = json_object(), *pid;
+    const char *uuid;
+    json_object_foreach(stored, uuid, pid)
+        if (strcmp(uuid, own_uuid) != 0 && kill((pid_t)json_integer_value(pid), 0) == 0)
+            json_object_set(claims, uuid, pid);
+    return claims;
+}
+
+/* Runs the step under the lock of the volume's claims. The guest's own claim ends, unless the step
+ * makes it again. */
+static int visit(struct guest *g, size_t index, volume_step_fn *step, struct why *why)
+{
+    struct guest_volume v = {g, g->domain.volume[index].name,
+                             .is_shared = g->domain.volume[index].is_shared};
+    char path[PATH_MAX];
+    snprintf(path, sizeof path, GUEST_STATE_DIR "/%s.claims", v.name);
+    FILE_FD fd = open(path, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
+    if (fd < 0 || flock(fd, LOCK_EX) < 0)
+        return why_set(why, "cannot lock %s: %s", path, strerror(errno));
+    int found = attachment_of_name(g->cluster, v.name, &v.record, why);
+    v.has_record = found > 0;
+    v.has_device = v.has_record && attachment_has_device(g->cluster, &v.record);
+    v.claims = read_claims(fd, g->domain.uuid);
+    int err = found < 0 ? -1 : step(&v, why);
+    if ((lseek(fd, 0, SEEK_SET) < 0 || json_dumpfd(v.claims, fd, 0) < 0) && !err)
+        err = why_set(why, "cannot write %s: %s", path, strerror(errno));
+    json_decref(v.claims);
+    return err;
+}
+
+static int visit_all(struct guest *g, volume_step_fn *step, struct why *why)
+{
+    for (size_t i = 0; i < g->domain.n_volumes; i++)
+        if (visit(g, i, step, why) < 0)
+            return -1;
+    return 0;
+}
+
+static int keep_volume(struct guest_volume *v, struct why *why)
+{
+    return 0;
+}
+
+int guest_end_claims(struct guest *g, struct why *why)
+{
+    return visit_all(g, keep_volume, why);
+}
+
+/* Each guest has its own device nodes, so qemu's file locks do not notice a second guest. */
+static int check_unused(const struct guest_volume *v, struct why *why)
+{
+    struct device_path device = attachment_device(&v->record);
+    struct disk_user user;
+    if (json_object_size(v->claims) > 0)
+        return why_set(
+            why, "the guest %s is also starting with volume %s; give each guest its own volume",
+            json_object_iter_key(json_object_iter(v->claims)), v->name);
+    for (uint64_t until_ms = clock_now_ms() + BRIEF_OPEN_MS;
+         v->has_device && disk_user_find(device.s + strlen("/dev/"), &user); clock_sleep_ms(50))
+        if (clock_now_ms() > until_ms)
+            return why_set(
+                why, "volume %s is in use on this host by %s (pid %d); stop that process first",
+                v->name, user.name, (int)user.pid);
+    return 0;
+}
+
+/* ---- attaching ---- */
+
+/* Returns a new array of the hosts that have a token for a volume, or NULL. */
+static json_t *fetch_hosts(struct cluster_handle *c, const char *name, struct why *why)
+{
+    struct timespec uptime;
+    int len = (int)strcspn(name, "@");
+    for (;; clock_sleep_ms(1000)) {
+        json_auto_t *list = cluster_call(c, "GET", NULL, why, "/v1/volumes?name=%.*s", len, name);
+        json_t *volume = json_array_get(list, 0),
+               *hosts = json_object_get(volume, "attached_hosts");
+        clock_gettime(CLOCK_BOOTTIME, &uptime);
+        bool may_recover =
+            list ? json_text_is(volume, "health", "unavailable") : c->api.status / 100 != 4;
+        if (may_recover && uptime.tv_sec < BOOT_S)
+            continue;
+        if (list && !volume)
+            why_set(why, "the cluster has no volume %.*s; see qbd volume list", len, name);
+        if (!volume || hosts)
+            return json_incref(hosts);
+        return json_pack("[s*]", json_text_or(volume, "attached_to", NULL)); /* From qbd 0.2. */
+    }
+}
+
+static const char *find_other_host(const json_t *hosts, const char *own)
+{
+    json_t *host;
+    size_t i;
+    json_array_foreach(hosts, i, host)
+        if (json_is_string(host) && strcmp(json_string_value(host), own) != 0)
+            return json_string_value(host);
+    return NULL;
+}
+
+static int check_start(const struct guest_volume *v, const json_t *hosts, struct why *why)
+{
+    const struct guest *g = v->guest;
+    const char *other = find_other_host(hosts, g->cluster->host);
+    if (g->is_saved && !json_has_text(hosts, g->cluster->host))
+        return why_set(
+            why,
+            "volume %s has left this host since the memory of %s was saved, and that memory would "
+            "damage newer data; discard it with virsh managedsave-remove %s",
+            v->name, g->name, g->name);
+    if (other)
+        return why_set(why,
+                       "volume %s is attached to %s, where %s may be running or saved. If it is "
+                       "not, or if that host has failed, run qbd libvirt take-over %s",
+                       v->name, other, g->name, g->name);
+    return 0;
+}
+
+/* An operator who has attached the volume here has decided that the guest may have it. */
+static int check_migration(const struct guest_volume *v, const json_t *hosts, struct why *why)
+{
+    const struct guest *g = v->guest;
+    if (json_has_text(hosts, g->source))
+        return 0;
+    if (v->has_device && json_has_text(hosts, g->cluster->host) &&
+        (!g->source[0] || !find_other_host(hosts, g->cluster->host)))
+        return 0;
+    if (!g->source[0])
+        return why_set(why,
+                       "%s was started without the hook of qbd, so its host is not known; run qbd "
+                       "attach %s --guest --beside SOURCE on %s, and migrate again",
+                       g->name, v->name, g->cluster->host);
+    return why_set(why,
+                   "volume %s is not attached to %s. If that host was fenced, its copy of %s is "
+                   "out of date, so end it with virsh destroy. If the migration copies a disk to "
+                   "this volume, attach it on %s first",
+                   v->name, g->source, g->name, g->cluster->host);
+}
+
+/* Such a device was attached without --guest, or belongs to another cluster. */
+static bool is_managed_by_hand(const struct guest_volume *v)
+{
+    return v->has_record ? v->has_device && !v->record.is_guest : link_is_current(v->name);
+}
+
+/* It needs no manager, because guests that have used such a device always started without one. */
+static int check_device_by_hand(const struct guest_volume *v, struct why *why)
+{
+    char other[NAME_MAX_BYTES];
+    if (v->guest->is_incoming || !v->has_record ||
+        !attachment_find_second_host(v->guest->cluster, &v->record, other))
+        return 0;
+    json_auto_t *hosts = json_pack("[ss]", v->guest->cluster->host, other);
+    return check_start(v, hosts, why);
+}
+
+static int attach_volume(struct guest_volume *v, struct why *why)
+{
+    struct guest *g = v->guest;
+    const char *options[OPTIONS_MAX] = {"--guest"};
+    if (is_managed_by_hand(v))
+        return check_device_by_hand(v, why);
+    if (!v->is_shared && check_unused(v, why) < 0)
+        return -1;
+    json_auto_t *hosts = fetch_hosts(g->cluster, v->name, why);
+    if (!hosts)
+        return -1;
+    if (v->has_device ? v->record.shared : v->is_shared) {
+        options[1] = "--shared";
+    } else if ((g->is_incoming ? check_migration : check_start)(v, hosts, why) < 0) {
+        return -1;
+    } else if (g->is_incoming && json_has_text(hosts, g->source)) {
+        options[1] = "--beside";
+        options[2] = g->source;
+    }
+    json_object_set_new(v->claims, g->domain.uuid, json_integer(getppid()));
+    return run_qbd(v, "attach", options, why);
+}
+
+int guest_attach(struct guest *g, struct why *why)
+{
+    return visit_all(g, attach_volume, why);
+}
+
+/* ---- detaching ---- */
+
+static int detach_volume(struct guest_volume *v, struct why *why)
+{
+    struct why other_user;
+    if (!v->has_record || !v->record.is_guest || check_unused(v, &other_user) < 0)
+        return 0;
+    return run_qbd(v, "detach", (const char *[OPTIONS_MAX]){0}, why);
+}
+
+int guest_detach(struct guest *g, struct why *why)
+{
+    struct why later;
+    int err = 0;
+    /* The tokens keep other hosts from changing the disks under the saved memory. */
+    for (size_t i = 0; i < g->domain.n_volumes; i++)
+        err |= visit(g, i, g->is_saved ? keep_volume : detach_volume, err ? &later : why);
+    return err;
+}
+
+/* ---- fencing ---- */
+
+/* Adds the other hosts that have one of the guest's exclusive volumes to an array. */
+static int find_former_hosts(struct guest *g, json_t *former, struct why *why)
+{
+    json_t *host;
+    size_t k;
+    for (size_t i = 0; i < g->domain.n_volumes; i++) {
+        json_auto_t *hosts = fetch_hosts(g->cluster, g->domain.volume[i].name, why);
+        if (!hosts)
+            return -1;
+        json_array_foreach(hosts, k, host)
+            if (!g->domain.volume[i].is_shared &&
+                strcmp(json_string_value(host), g->cluster->host) != 0)
+                json_add_unique(former, json_incref(host));
+    }
+    return 0;
+}
+
+static int fence_from_shared(struct guest *g, const char *name, const json_t *former,
+                             struct why *why)
+{
+    json_auto_t *hosts = fetch_hosts(g->cluster, name, why);
+    int err = hosts ? 0 : -1;
+    for (size_t i = 0; !err && i < json_array_size(former); i++) {
+        const char *host = json_string_value(json_array_get(former, i));
+        if (json_has_text(hosts, host))
+            err = run_qbd(&(struct guest_volume){g, .name = name}, "detach",
+                          (const char *[OPTIONS_MAX]){"--force", "--host", host}, why);
+    }
+    return err;
+}
+
+static int check_free(struct guest_volume *v, struct why *why)
+{
+    return v->is_shared ? 0 : check_unused(v, why);
+}
+
+static int take_volume(struct guest_volume *v, struct why *why)
+{
+    const char *options[OPTIONS_MAX] = {"--force", is_managed_by_hand(v) ? NULL : "--guest"};
+    return v->is_shared ? 0 : run_qbd(v, "attach", options, why);
+}
+
+/* The shared volumes come first, because only the others tell a repeated command which host to
+ * fence. */
+int guest_fence(struct guest *g, struct why *why)
+{
+    json_auto_t *former = json_array();
+    if (visit_all(g, check_free, why) < 0 || find_former_hosts(g, former, why) < 0)
+        return -1;
+    for (size_t i = 0; i < g->domain.n_volumes; i++) {
+        const struct domain_volume *v = &g->domain.volume[i];
+        if (v->is_shared && !v->is_read_only && fence_from_shared(g, v->name, former, why) < 0)
+            return -1;
+    }
+    if (visit_all(g, take_volume, why) < 0)
+        return -1;
+    for (size_t i = 0; i < json_array_size(former); i++)
+        printf("fenced %s from the volumes of %s; when that host returns, run virsh destroy %s "
+               "there\n",
+               json_string_value(json_array_get(former, i)), g->name, g->name);
+    return 0;
+}
