@@ -258,7 +258,18 @@ enum command_verb {
     /* A compare-and-swap on a volume that the front end holds. `membership` is the wanted state.
      * Its slot and label.recoveries must be those of the committed membership. */
     COMMAND_CHANGE = 2,
+    /* The remaining verbs need format level 2, and are otherwise like a COMMAND_CHANGE that takes a
+     * snapshot (docs/internals/snapshots.md#several-volumes). This one only makes all checks. */
+    COMMAND_CHECK = 3,
+    /* It also pauses the writes. The reply has the pause's ticket in place of job_total_bytes. */
+    COMMAND_PAUSE = 4,
+    /* Takes the snapshot and ends the pause, whose ticket is in place of table_change.clone. With
+     * TABLE_KEEP, it only ends the pause, and answers ECANCELED. */
+    COMMAND_RESUME = 5,
 };
+#define COMMAND_PAUSE_NS                                                    \
+    NS_PER_S /* A pause expires unless COMMAND_RESUME arrives in this time. \
+              */
 
 enum command_flag {
     COMMAND_FORCE = 1, /* Change the token although writers are connected. */

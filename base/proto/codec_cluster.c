@@ -158,9 +158,12 @@ const char *wire_decode_find_reply(const struct body *b, struct msg *m)
 const char *wire_decode_group_command(const struct body *b, struct msg *m)
 {
     const struct group_command *w = m->u.command;
-    if (w->verb < COMMAND_OPEN || w->verb > COMMAND_CHANGE ||
+    struct table_change change = w->table_change;
+    if (w->verb == COMMAND_RESUME)
+        change.clone = 0; /* It is the ticket. */
+    if (w->verb < COMMAND_OPEN || w->verb > COMMAND_RESUME ||
         (w->flags & ~(uint32_t)COMMAND_FORCE) || !membership_is_valid(&w->membership) ||
-        !table_change_is_valid(&w->table_change))
+        !table_change_is_valid(&change))
         return "a COMMAND with an unknown verb, an invalid membership or an invalid change";
     return NULL;
 }

@@ -82,7 +82,7 @@ static bool label_is_valid(const struct label *l)
                            LABEL_SMALL_SECTORS | LABEL_CSI | LABEL_ADMITS_ATTACHED;
     return l->level > LEVEL_MAX ||
            ((l->flags & ~known_flags) == 0 && base_is_valid(l) && rewrite_is_valid(l) &&
-            l->n_data_fragments == 0 && l->reserved == 0);
+            l->n_data_fragments == 0 && l->mirror_role == 0);
 }
 
 bool membership_is_valid(const struct membership *m)

@@ -15,6 +15,7 @@
 #define BOOKMARKS_MAX 32u  /* A further one replaces the oldest of the owner with the most. */
 #define TABLE_ROWS_MAX (SNAPSHOTS_MAX + BOOKMARKS_MAX)
 #define PINS_MAX 1024u
+#define SNAPSHOT_VOLUMES_MAX 32u /* This many volumes can get snapshots of one instant. */
 
 enum snapshot_state {
     SNAPSHOT_LIVE = 1,

@@ -84,6 +84,16 @@ static void put_origin(struct message *to, const json_t *base)
             *snapshot ? snapshot : json_text(base, "snapshot_id"));
 }
 
+static void put_volumes(struct message *to, const struct api_request *rq)
+{
+    const json_t *ids = json_object_get(rq->body, "volume_ids");
+    for (size_t i = 0; i < json_array_size(ids); i++) {
+        const char *id = json_string_value(json_array_get(ids, i));
+        const struct managed_volume *v = id ? managed_peek(rq->manager, group_key_parse(id)) : NULL;
+        put(to, "%s%s", i ? "," : "", v ? managed_name(v) : "?");
+    }
+}
+
 static void put_placeholder(struct message *to, const struct api_request *rq, const char *key)
 {
     const json_t *member = json_object_get(rq->body, key);
@@ -99,6 +109,8 @@ static void put_placeholder(struct message *to, const struct api_request *rq, co
         put(to, "%s", rq->address);
     else if (strcmp(key, "origin") == 0)
         put_origin(to, json_object_get(rq->response.json, "base"));
+    else if (strcmp(key, "volumes") == 0)
+        put_volumes(to, rq);
     else if (strcmp(key, "body") == 0)
         put_members(to, rq->body);
     else
@@ -111,6 +123,7 @@ static void put_placeholder(struct message *to, const struct api_request *rq, co
  *   goal      the snapshot to which a volume is rolled back
  *   address   the caller's network address
  *   origin    the snapshot from which a volume is cloned
+ *   volumes   the names of the body's volume_ids
  *   body      all members of the body; never use it for a body that can contain a secret
  *   KEY       that member of the body, or else of the reply
  * A part in square brackets is left out if one of its placeholders has no value. */
@@ -186,7 +199,7 @@ static void record(const struct api_request *rq)
         put(&message, "sent %s %s", rq->method, rq->path);
     /* Every backup forces its snapshot, which only overrides the check for space. */
     if (request_has_flag(rq, "force") ||
-        (json_flag(rq->body, "force") && !is_below(rq, "/v1/volumes/{}/snapshots")))
+        (json_flag(rq->body, "force") && !strstr(route->path, "/snapshots")))
         put(&message, " by force");
     const char *user = rq->user_name[0] ? rq->user_name : rq->token;
     const char *id = rq->argument[0] ? rq->argument : json_text(rq->response.json, "id");

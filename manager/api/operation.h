@@ -24,10 +24,13 @@ struct party {
 };
 struct party request_party(const struct api_request *rq);
 
-/* The following functions end the request if they return false or NULL. */
+/* The following functions end the request if they return false, 0 or NULL. */
 
 /* Returns the live volume whose id is the request's argument. */
 struct managed_volume *request_volume(struct api_request *rq);
+/* Finds the live volumes of an array of different ids, and returns their number or 0. */
+unsigned request_volumes(struct api_request *rq, const json_t *ids,
+                         struct managed_volume *ret[SNAPSHOT_VOLUMES_MAX]);
 /* Finds a disk by its id or name. Of two disks with one name, `older` selects the replaced one. */
 struct inventory_node *request_disk(struct api_request *rq, const char *text, bool older);
 /* Unpacks the body like json_unpack(), and refuses unknown members. */

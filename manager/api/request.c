@@ -89,14 +89,38 @@ bool request_has_flag(const struct api_request *rq, const char *key)
     return json_text_is(rq->query, key, "true");
 }
 
-struct managed_volume *request_volume(struct api_request *rq)
+static struct managed_volume *find_volume(struct api_request *rq, const char *id)
 {
-    struct managed_volume *v = managed_find(rq->manager, group_key_parse(rq->argument));
+    struct managed_volume *v = managed_find(rq->manager, group_key_parse(id));
     if (v && v->record_state == RECORD_LIVE)
         return v;
-    api_fail(rq, 404, "not_found", "there is no volume with the id %s; see `qbd volume list`",
-             rq->argument);
+    api_fail(rq, 404, "not_found", "there is no volume with the id %.64s; see `qbd volume list`",
+             id);
     return NULL;
+}
+
+struct managed_volume *request_volume(struct api_request *rq)
+{
+    return find_volume(rq, rq->argument);
+}
+
+unsigned request_volumes(struct api_request *rq, const json_t *ids,
+                         struct managed_volume *ret[SNAPSHOT_VOLUMES_MAX])
+{
+    size_t n = json_array_size(ids);
+    bool is_valid = n >= 1 && n <= SNAPSHOT_VOLUMES_MAX;
+    for (size_t i = 0; is_valid && i < n; i++) {
+        const char *id = json_string_value(json_array_get(ids, i));
+        if (id && !(ret[i] = find_volume(rq, id)))
+            return 0;
+        is_valid = id;
+        for (size_t k = 0; is_valid && k < i; k++)
+            is_valid = ret[k] != ret[i];
+    }
+    if (!is_valid)
+        api_fail(rq, 400, "invalid", "volume_ids must list the ids of 1 to %u different volumes",
+                 SNAPSHOT_VOLUMES_MAX);
+    return is_valid ? (unsigned)n : 0;
 }
 
 static bool replaces(const struct inventory_node *a, const struct inventory_node *b)

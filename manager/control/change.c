@@ -41,6 +41,22 @@ static void activate_first(struct managed_group *g)
     timer_set(g->manager->reactor, &c->timer, c->started_ns);
 }
 
+static void ignore_reply(void *user, const struct rpc_result *result)
+{
+}
+
+/* The pause would also expire, but the writes need not wait for that. */
+static void resume_writes(struct change *c)
+{
+    struct manager *m = c->group->manager;
+    struct group_command command = {.verb = COMMAND_RESUME,
+                                    .membership = c->group->membership,
+                                    .table_change.clone = c->ticket};
+    struct msg msg = {.type = MSG_COMMAND, .group = c->group->id, .u.command = &command};
+    rpc_call(m->rpc, &c->frontend.identity, &msg, COMMAND_PAUSE_NS, ignore_reply, m);
+    c->ticket = 0;
+}
+
 void change_cancel(struct change *c)
 {
     struct managed_group *g = c->group;
@@ -48,6 +64,8 @@ void change_cancel(struct change *c)
         return;
     struct manager *m = g->manager;
     bool was_active = is_active(c);
+    if (c->ticket)
+        resume_writes(c);
     g->commanded.is_abandoned |= c->requested && c->in_doubt;
     c->group = NULL;
     list_remove(&c->link);
@@ -63,7 +81,7 @@ void change_cancel(struct change *c)
     moves_wake(m);
 }
 
-static bool is_refusal(int err)
+bool change_is_refusal(int err)
 {
     return err == -EUSERS || err == -EINVAL || err == -EPERM || err == -EIDRM || err == -ENOSPC ||
            err == -EFBIG || err == -EACCES || err == -EOPNOTSUPP || err == -EEXIST ||
@@ -75,8 +93,11 @@ static void end_attempt(struct change *c, int err)
 {
     assert(is_active(c));
     struct manager *m = c->group->manager;
-    if (err < 0 && c->requested && !is_refusal(err)) {
+    bool may_retry = err < 0 && c->requested && !change_is_refusal(err);
+    /* A volume that is only settling needs no new reports. */
+    if (may_retry && !(c->on_ready && err == -EAGAIN && c->group->opened_ns >= c->started_ns))
         collector_poll_members(m->collector, &c->group->membership);
+    if (may_retry && !c->on_ready) {
         timer_set(m->reactor, &c->timer, manager_now(m) + manager_backoff_ns(m, c->started_ns));
         return;
     }
@@ -170,6 +191,20 @@ static void end_earlier_commands(struct change *c, const struct membership *comm
     send_command(c, c->group, COMMAND_CHANGE, committed);
 }
 
+static bool verb_changes(enum command_verb verb)
+{
+    return verb == COMMAND_CHANGE || verb == COMMAND_RESUME;
+}
+
+void change_send(struct change *c, enum command_verb verb, const struct membership *wanted)
+{
+    if (verb_changes(verb)) {
+        c->in_doubt |= !c->is_prelude;
+        c->group->commanded.slot = wanted->slot;
+    }
+    send_command(c, c->group, verb, wanted);
+}
+
 static void propose(struct change *c, const struct membership *committed)
 {
     if (c->needs_snapshots && !managed_knows_snapshots(c->group->volume)) {
@@ -206,11 +241,12 @@ static void propose(struct change *c, const struct membership *committed)
         return;
     }
     c->was_in_doubt = c->in_doubt;
-    c->in_doubt |= !c->is_prelude;
     /* A holder of version 0.2 trims before it shrinks, and may fail afterwards. */
     c->was_in_doubt |= shrinks && c->frontend.level_max == LEVEL_MIN;
-    c->group->commanded.slot = committed->slot;
-    send_command(c, c->group, COMMAND_CHANGE, &wanted);
+    if (c->on_ready)
+        c->on_ready(c);
+    else
+        change_send(c, COMMAND_CHANGE, &wanted);
 }
 
 /* The attempts of several groups that fail at one front end count as one failure. */
@@ -225,7 +261,7 @@ static void note_holder(const struct change *c, const struct command_reply *repl
     }
     if (c->verb == COMMAND_OPEN)
         v->holder.n_failures = v->holder.opened_ns ? 0 : c->n_failures + 1;
-    if (reply->error)
+    if (reply->error || c->verb == COMMAND_PAUSE)
         return;
     if (reply->job_done_bytes > v->progress.done_bytes)
         v->progress.moved_ns = manager_now(g->manager);
@@ -258,7 +294,8 @@ static void on_reply(void *user, const struct command_reply *reply)
     struct change *c = user;
     assert(is_active(c));
     int err = read_reply(c, reply);
-    if (c->verb == COMMAND_CHANGE) {
+    c->ticket = c->verb == COMMAND_PAUSE && err == 0 ? reply->job_total_bytes : 0;
+    if (verb_changes(c->verb)) {
         MARK_IF(err == -ETIMEDOUT, "manager: a command has an unknown outcome");
         c->in_doubt = c->was_in_doubt || (err == -ETIMEDOUT && !c->is_prelude);
         collector_poll_members(c->group->manager->collector, &c->group->membership);
@@ -267,6 +304,8 @@ static void on_reply(void *user, const struct command_reply *reply)
         send_command(c, c->group, COMMAND_OPEN, &c->group->membership);
     else if (c->verb == COMMAND_OPEN && err == 0)
         propose(c, &reply->membership);
+    else if (!verb_changes(c->verb) && err == 0)
+        c->on_ready(c);
     else if (c->is_prelude && err == 0)
         attempt_again(c);
     else
@@ -296,8 +335,10 @@ static void send_command(struct change *c, struct managed_group *target, enum co
     struct msg msg = {.type = MSG_COMMAND, .group = target->id, .u.command = &command};
     c->target = target;
     c->verb = verb;
-    if (verb == COMMAND_CHANGE)
+    if (verb != COMMAND_OPEN)
         command.table_change = c->table_change;
+    if (verb == COMMAND_RESUME)
+        command.table_change.clone = c->ticket;
     if (c->group->id == m->term.group)
         volume_command(m->term.volume, &command, on_reply, c);
     else

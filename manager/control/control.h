@@ -458,6 +458,10 @@ struct change {
     int (*edit)(struct change *c, struct membership *m);
     /* Called once, never from inside change_start(). */
     void (*done)(struct change *c, int err);
+    /* Optional. It is called in place of sending the edited command, and after each COMMAND_CHECK
+     * or COMMAND_PAUSE that succeeds. The change then waits for change_send(). It has only one
+     * attempt. */
+    void (*on_ready)(struct change *c);
     bool requested; /* An operator or a client asks. The change is tried until it is canceled. */
     bool needs_snapshots; /* `edit` is called only while managed_knows_snapshots() is true. */
     uint32_t flags;       /* enum command_flag */
@@ -481,12 +485,16 @@ struct change {
     unsigned n_failures;          /* Those of the volume's holder when the attempt began. */
     uint64_t started_ns;
     bool was_in_doubt;
+    uint64_t ticket; /* Of the pause that this change must end, or 0. */
 };
 
 /* Queues the change behind the others of the group. `c` must stay valid until it has ended. */
 void change_start(struct change *c, struct managed_group *g);
 /* Ends a change without calling `done`. Does nothing unless the change is under way. */
 void change_cancel(struct change *c);
+/* Continues after on_ready. `wanted` is the result of `edit`. */
+void change_send(struct change *c, enum command_verb verb, const struct membership *wanted);
+bool change_is_refusal(int err); /* Returns true if another attempt would fail too. */
 /* Sets c->why and returns err. */
 int change_refuse(struct change *c, int err, const char *format, ...) PRINTF_LIKE(3, 4);
 /* Makes one attempt to replace g->membership with `wanted`, and then creates the new learners. If

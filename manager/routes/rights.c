@@ -150,11 +150,20 @@ static bool check_csi(struct api_request *rq, const struct managed_volume *v)
     return false;
 }
 
-/* Returns the live volume that the request changes or clones, or NULL. */
-static const struct managed_volume *find_subject(const struct api_request *rq)
+/* Returns the request's list of volumes, or NULL if its route takes only one volume. */
+static const json_t *listed_subjects(const struct api_request *rq)
 {
-    const char *id =
-        rq->argument[0] ? rq->argument : json_text(json_object_get(rq->body, "from"), "volume_id");
+    return rq->route->handle == route_create_snapshots ? json_object_get(rq->body, "volume_ids")
+                                                       : NULL;
+}
+
+/* Returns the live volume number i that the request changes or clones, or NULL. */
+static const struct managed_volume *find_subject(const struct api_request *rq, size_t i)
+{
+    const char *id = json_string_value(json_array_get(listed_subjects(rq), i));
+    if (!id)
+        id = rq->argument[0] ? rq->argument
+                             : json_text(json_object_get(rq->body, "from"), "volume_id");
     const struct managed_volume *v =
         rq->catalog ? managed_find(rq->manager, group_key_parse(id)) : NULL;
     return v && v->record_state == RECORD_LIVE ? v : NULL;
@@ -180,9 +189,16 @@ bool rights_check(struct api_request *rq)
     }
     if (rq->role == API_OPERATOR || rq->route->role < API_CLIENT || strcmp(rq->method, "GET") == 0)
         return true;
-    const struct managed_volume *v = find_subject(rq);
-    bool keeps_role = rq->route->role == API_CLIENT && v && (managed_label(v)->flags & LABEL_CSI);
-    if (rights_may_elevate(rq, rq->route) && !keeps_role)
-        return elevate(rq, v);
-    return (rq->role == API_CSI ? check_csi : check_client)(rq, v);
+    /* The handler refuses a longer list. */
+    size_t n = max_u64(1, min_u64(json_array_size(listed_subjects(rq)), SNAPSHOT_VOLUMES_MAX));
+    bool elevates = rights_may_elevate(rq, rq->route), is_allowed = true;
+    for (size_t i = 0; i < n && rq->route->role == API_CLIENT; i++) {
+        const struct managed_volume *v = find_subject(rq, i);
+        elevates &= !v || !(managed_label(v)->flags & LABEL_CSI);
+    }
+    for (size_t i = 0; is_allowed && i < n; i++)
+        is_allowed = (elevates              ? elevate
+                      : rq->role == API_CSI ? check_csi
+                                            : check_client)(rq, find_subject(rq, i));
+    return is_allowed;
 }

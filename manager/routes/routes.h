@@ -48,6 +48,32 @@ const struct snapshot_row *snapshots_find(struct operation *op, const struct man
  * that. Returns 0, or -ENOENT and sets *ret to NULL. */
 MUST_USE int snapshots_find_for_edit(struct change *c, const char *text, struct uuid *id,
                                      const struct snapshot_row **ret);
+/* Returns a Snapshot of openapi.json. `frees_bytes` is NULL if it is unknown. */
+json_t *snapshots_describe(const struct managed_volume *v, const struct snapshot_row *row,
+                           const uint64_t *frees_bytes);
+/* Returns the row that the change will add, without its position. */
+struct snapshot_row snapshots_new_row(const struct table_change *wanted,
+                                      const struct membership *m);
+uint32_t snapshots_owner(const struct api_request *rq);
+/* It ends the request if it returns false. */
+bool snapshots_check_name(struct api_request *rq, const char *name);
+/* For an `edit` that takes a snapshot. They return 0 or a refusal. The second one needs
+ * c->table_change, and checks the caller's share of the table and the fill of the disks. */
+MUST_USE int snapshots_check_caller(struct change *c, const struct api_request *rq,
+                                    const struct label *label, const char *name);
+MUST_USE int snapshots_check_room(struct change *c, enum api_role role, bool force);
+
+/* ---- snapshots_together.c ---- */
+
+/* Takes snapshots of 1 to SNAPSHOT_VOLUMES_MAX different volumes at one instant, and ends the
+ * request like POST /v1/snapshots. The request must have no operation. The arguments are copied.
+ * If `check` is set, it replaces the checks of the caller's rights. It runs in each volume's edit,
+ * where c->user is the operation, and returns 0 or the result of change_refuse(). */
+void snapshots_take_together(struct api_request *rq, struct managed_volume *const *volumes,
+                             unsigned n, const char *name, uint32_t owner,
+                             int (*check)(struct change *c, const struct membership *m));
+/* Checks that the cluster's format level allows it. It ends the request if it returns false. */
+bool snapshots_check_level(struct api_request *rq, unsigned n_volumes);
 
 /* ---- volumes.c, disks.c: these functions end the request if they return false ---- */
 

@@ -58,9 +58,8 @@ static json_t *time_json(uint64_t seconds)
     return json_string(valid ? text : "1970-01-01T00:00:00Z");
 }
 
-/* `frees_bytes` is NULL if it is unknown. */
-static json_t *describe(const struct managed_volume *v, const struct snapshot_row *row,
-                        const uint64_t *frees_bytes)
+json_t *snapshots_describe(const struct managed_volume *v, const struct snapshot_row *row,
+                           const uint64_t *frees_bytes)
 {
     bool hidden = row->state == SNAPSHOT_HIDDEN || managed_is_hidden(v);
     bool pending = label_snapshot_is_pending(managed_label(v), row->ref.at.slot);
@@ -123,21 +122,23 @@ static bool may_snapshot(const struct api_request *rq, const struct label *label
             label_admits_name(label, rq->host));
 }
 
-static uint32_t owner_of(const struct api_request *rq)
+uint32_t snapshots_owner(const struct api_request *rq)
 {
     struct party p = request_party(rq);
     return rq->role == API_OPERATOR ? 0 : crc32c(p.text, strlen(p.text)) | 1;
 }
 
-static int check_share(struct change *c, const struct api_request *rq)
+int snapshots_check_room(struct change *c, enum api_role role, bool force)
 {
+    if (role == API_OPERATOR)
+        return force ? 0 : check_fill(c);
     const struct group_table *t = c->group->volume->snapshots;
     unsigned n_own = 0, n_owned = 0;
     for (unsigned i = 0; i < table_n_rows(t); i++) {
         n_own += snapshot_has_data(&t->row[i]) && t->row[i].owner == c->table_change.owner;
         n_owned += snapshot_has_data(&t->row[i]) && t->row[i].owner != 0;
     }
-    if (rq->role == API_CLIENT && n_own >= SNAPSHOTS_PER_CLIENT_MAX)
+    if (role == API_CLIENT && n_own >= SNAPSHOTS_PER_CLIENT_MAX)
         return change_refuse(c, -EDQUOT,
                              "a client host may keep %u snapshots of a volume; run `qbd snapshot "
                              "delete` on a host with disks",
@@ -150,6 +151,41 @@ static int check_share(struct change *c, const struct api_request *rq)
     return check_fill(c);
 }
 
+int snapshots_check_caller(struct change *c, const struct api_request *rq,
+                           const struct label *label, const char *name)
+{
+    if (!may_snapshot(rq, label))
+        return change_refuse(
+            c, -EACCES,
+            "a client host may take a snapshot only of a volume that is attached "
+            "exclusively to it and admits it; run the command on a host with disks");
+    /* Retention would count these snapshots, and delete the real ones in their place. */
+    if (rq->role < API_OPERATOR && has_prefix(name, SCHEDULE_PREFIX))
+        return change_refuse(c, -EACCES,
+                             "a client host may not use a name that begins with " SCHEDULE_PREFIX
+                             ", because schedules use such names; choose another name");
+    return 0;
+}
+
+bool snapshots_check_name(struct api_request *rq, const char *name)
+{
+    struct uuid ambiguous;
+    if (!snapshot_id_parse(name, &ambiguous))
+        return request_check_name(rq, "snapshot", name);
+    api_fail(rq, 400, "invalid", "a name of 32 hex digits would be mistaken for an id");
+    return false;
+}
+
+struct snapshot_row snapshots_new_row(const struct table_change *wanted, const struct membership *m)
+{
+    struct snapshot_row row = {.ref.id = wanted->id,
+                               .size_blocks = m->size_blocks,
+                               .created_at = wanted->created_at,
+                               .state = SNAPSHOT_LIVE};
+    TEXT_SET(row.name, wanted->name);
+    return row;
+}
+
 static int take(struct change *c, struct membership *m)
 {
     struct taking *s = c->user;
@@ -157,16 +193,8 @@ static int take(struct change *c, struct membership *m)
     const struct snapshot_row *row = table_find_id(c->group->volume->snapshots, &s->wanted.id);
     if (!label_is_visible(&m->label))
         return -EIDRM;
-    if (!may_snapshot(rq, &m->label))
-        return change_refuse(
-            c, -EACCES,
-            "a client host may take a snapshot only of a volume that is attached "
-            "exclusively to it and admits it; run the command on a host with disks");
-    /* Retention would count these snapshots, and delete the real ones in their place. */
-    if (rq->role < API_OPERATOR && has_prefix(s->wanted.name, SCHEDULE_PREFIX))
-        return change_refuse(c, -EACCES,
-                             "a client host may not use a name that begins with " SCHEDULE_PREFIX
-                             ", because schedules use such names; choose another name");
+    if (snapshots_check_caller(c, rq, &m->label, s->wanted.name) < 0)
+        return -EACCES;
     /* W11: until the volume has settled, a secondary group may have a deleted snapshot with this
      * id. */
     s->was_ordered |= c->in_doubt;
@@ -184,15 +212,9 @@ static int take(struct change *c, struct membership *m)
         return change_refuse(c, -EEXIST, "the volume already has a snapshot with this %s",
                              row ? "id" : "name; choose another name, or delete that snapshot");
     s->wanted.created_at = io_wall_clock(s->op.manager->reactor) / NS_PER_S;
-    s->row = (struct snapshot_row){.ref.id = s->wanted.id,
-                                   .size_blocks = m->size_blocks,
-                                   .created_at = s->wanted.created_at,
-                                   .state = SNAPSHOT_LIVE};
-    TEXT_SET(s->row.name, s->wanted.name);
+    s->row = snapshots_new_row(&s->wanted, m);
     c->table_change = s->wanted;
-    if (rq->role < API_OPERATOR)
-        return check_share(c, rq);
-    return s->force ? 0 : check_fill(c);
+    return snapshots_check_room(c, rq->role, s->force);
 }
 
 static operation_step_fn order_snapshot;
@@ -215,7 +237,7 @@ static void on_taken(struct operation *op)
     if (!s->repeated)
         log_info("snapshot %s@%s was taken", managed_name(op->volume), s->row.name);
     op->rq->without_event |= s->repeated;
-    api_reply(op->rq, s->repeated ? 200 : 201, describe(op->volume, &s->row, NULL));
+    api_reply(op->rq, s->repeated ? 200 : 201, snapshots_describe(op->volume, &s->row, NULL));
 }
 
 static void order_snapshot(struct operation *op)
@@ -227,21 +249,17 @@ void route_create_snapshot(struct api_request *rq)
 {
     const char *name, *id = NULL;
     int force = 0;
-    struct uuid ambiguous;
     struct managed_volume *v = request_volume(rq);
     if (!v || !request_unpack(rq, "{ss s?s s?b}", "name", &name, "id", &id, "force", &force) ||
-        !request_check_name(rq, "snapshot", name))
+        !snapshots_check_name(rq, name))
         return;
     struct taking *s = operation_start(rq, sizeof *s, "take snapshot %s@%s", managed_name(v), name);
     s->force = force;
     s->wanted.verb = TABLE_SNAPSHOT;
-    s->wanted.owner = owner_of(rq);
+    s->wanted.owner = snapshots_owner(rq);
     TEXT_SET(s->wanted.name, name);
     io_random(rq->manager->reactor, &s->wanted.id, sizeof s->wanted.id);
-    if (snapshot_id_parse(name, &ambiguous)) {
-        operation_fail(&s->op, 400, "invalid",
-                       "a name of 32 hex digits would be mistaken for an id");
-    } else if (id && !snapshot_id_parse(id, &s->wanted.id)) {
+    if (id && !snapshot_id_parse(id, &s->wanted.id)) {
         operation_fail(&s->op, 400, "invalid", "the id must be 32 random lower-case hex digits");
     } else {
         operation_claim(&s->op, v);
@@ -293,7 +311,7 @@ static int delete_row(struct change *c, struct membership *m)
     bool is_of_backup =
         row->state == SNAPSHOT_BOOKMARK || has_prefix(row->name, BACKUP_SNAPSHOT_PREFIX);
     if (rq->role < API_CSI &&
-        !(is_of_backup && row->owner == owner_of(rq) && may_snapshot(rq, &m->label)))
+        !(is_of_backup && row->owner == snapshots_owner(rq) && may_snapshot(rq, &m->label)))
         return change_refuse(
             c, -EACCES,
             "a client host may delete only the snapshots that its qbd backup takes of "
@@ -355,7 +373,7 @@ static json_t *append_rows(json_t *list, const struct operation *op, const struc
     for (unsigned i = 0; i < table_n_rows(v->snapshots); i++) {
         const struct snapshot_row *row = &v->snapshots->row[i];
         if (snapshot_has_data(row))
-            json_array_append_new(list, describe(v, row, frees_of(op, v, row)));
+            json_array_append_new(list, snapshots_describe(v, row, frees_of(op, v, row)));
     }
     return list;
 }
@@ -368,7 +386,7 @@ static void reply_rows(struct operation *op)
     if (!*wanted)
         api_reply(op->rq, 200, append_rows(json_array(), op, v));
     else if ((row = snapshots_find(op, v, wanted, request_has_flag(op->rq, "bookmark"))))
-        api_reply(op->rq, 200, describe(v, row, frees_of(op, v, row)));
+        api_reply(op->rq, 200, snapshots_describe(v, row, frees_of(op, v, row)));
 }
 
 void route_get_snapshot(struct api_request *rq)

@@ -83,6 +83,10 @@ static void change_begin(struct volume *v)
         commands_end_change(v->lead, error, why);
     if (error)
         return;
+    if (v->change.verb == COMMAND_CHECK || v->change.verb == COMMAND_PAUSE) {
+        pause_answer(v);
+        return;
+    }
     if (!v->change.is_own) {
         struct label *label = &c->command.membership.label;
         label->epoch = from->label.epoch;
@@ -205,8 +209,20 @@ void volume_command(struct volume *v, const struct group_command *command, comma
 {
     if (withdraws_change(v, command))
         commands_end_change(v->lead, EAGAIN, "a later command has withdrawn it");
-    if (commands_submit(v->lead, command, done, user))
-        v->change = (struct volume_change){0};
+    struct group_command plain = *command;
+    if (command->verb >= COMMAND_CHECK && command->verb <= COMMAND_RESUME)
+        plain.verb = COMMAND_CHANGE;
+    if (command->verb == COMMAND_RESUME) {
+        plain.table_change.clone = 0;
+        if (!pause_redeem(v, command->table_change.clone) ||
+            plain.table_change.verb != TABLE_SNAPSHOT) {
+            commands_refuse(v->lead, ECANCELED, "its writes have continued before the snapshot",
+                            done, user);
+            return;
+        }
+    }
+    if (commands_submit(v->lead, &plain, done, user))
+        v->change = (struct volume_change){.verb = command->verb};
 }
 
 void volume_group_command(struct volume *v, uint64_t group, const struct group_command *command,

@@ -19,6 +19,15 @@ bool shrink_delays(const struct volume *v, const struct group_command *command);
 /* Sets the untrimmed range in the next membership of the lead group. */
 void shrink_complete(const struct volume *v, struct membership *to);
 
+/* ---- pause.c ---- */
+/* Ends a COMMAND_CHECK or a COMMAND_PAUSE that has passed the checks of a snapshot. */
+void pause_answer(struct volume *v);
+/* Returns false unless the present pause has this ticket. Otherwise the pause now lasts only while
+ * a COMMAND_RESUME waits for its slot. */
+MUST_USE bool pause_redeem(struct volume *v, uint64_t ticket);
+void pause_end(struct volume *v);
+bool pause_blocks_writes(const struct volume *v);
+
 /* ---- change.c ---- */
 /* Advances the change under way. It runs before any write gets a slot. */
 void change_pump(struct volume *v);

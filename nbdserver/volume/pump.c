@@ -10,6 +10,7 @@
 
 void volume_fail_all(struct volume *v, int error)
 {
+    pause_end(v); /* G2: another holder may write before the next session. */
     rewrite_stop(v);
     requests_fail_all(v, error);
     list_for_each(l, &v->env.sessions)
@@ -57,7 +58,8 @@ static bool may_write(const struct secondary *f)
     MARK_IF(!has_followed && !list_empty(&f->session->writes.queue),
             "wide: writes wait for a change number");
     return has_followed && secondary_may(f->session, SESSION_READ) &&
-           !f->volume->client_list_is_new && !commands_block_writes(f->session);
+           !f->volume->client_list_is_new && !commands_block_writes(f->session) &&
+           !pause_blocks_writes(f->volume);
 }
 
 /* Returns false if the volume must be fenced. */
@@ -114,8 +116,9 @@ static void pump_secondary(struct secondary *f)
 static uint64_t lead_condition(const struct volume *v)
 {
     const struct group_session *lead = v->lead;
-    return (lead->membership.slot + table_version(lead->snapshot_table.copy)) << 4 |
-           (uint64_t)session_has_lease(lead) << 3 | (uint64_t)lead->proposer->has_uncommitted << 2 |
+    return (lead->membership.slot + table_version(lead->snapshot_table.copy)) << 5 |
+           (uint64_t)pause_blocks_writes(v) << 4 | (uint64_t)session_has_lease(lead) << 3 |
+           (uint64_t)lead->proposer->has_uncommitted << 2 |
            (uint64_t)(lead->change.state == CHANGE_NONE) << 1 | v->client_list_is_new;
 }
 
@@ -170,7 +173,7 @@ static void pump_lead(struct volume *v)
     if (shrink_pump(v))
         change_submit_own(v, &(struct group_command){.membership = g->membership});
     rewrite_pump(v);
-    if (!v->client_list_is_new && !commands_block_writes(g)) {
+    if (!v->client_list_is_new && !commands_block_writes(g) && !pause_blocks_writes(v)) {
         volume_write_granted(v);
         write_pump(g);
     }

@@ -331,6 +331,7 @@ void volume_free(struct volume *v)
     if (!v)
         return;
     timer_cancel(v->reactor, &v->tick);
+    pause_end(v);
     list_for_each_safe(l, &v->env.sessions)
         session_free(session_at(l));
     secondaries_free(v);

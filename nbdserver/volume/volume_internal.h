@@ -9,7 +9,8 @@
  * Each file calls only the files to its right and below it. The I/O does not know about changes.
  *
  *     control  volume.c > pump.c > state.c                                    control_internal.h
- *     changes  rewrite.c, settle.c > snapshot_recovery.c, change.c > shrink.c control_internal.h
+ *     changes  rewrite.c, settle.c > snapshot_recovery.c, change.c >          control_internal.h
+ *              shrink.c, pause.c
  *     I/O      write.c > request.c > read.c                                   this header
  *     groups   secondary.c > budget.c                                         this header
  *
@@ -89,10 +90,18 @@ static inline struct request_state *request_state(struct export_request *r)
 
 /* The volume's part of the lead group's change. It is valid while that change is under way. */
 struct volume_change {
-    bool is_own;       /* It is the holder's own command. */
-    bool from_rewrite; /* It is also the next phase of a rewrite. */
-    bool relabels;     /* It changes the label. */
-    bool evicted;      /* The clients were disconnected for it. */
+    enum command_verb verb; /* As it has arrived. The lead group sees only COMMAND_CHANGE. */
+    bool is_own;            /* It is the holder's own command. */
+    bool from_rewrite;      /* It is also the next phase of a rewrite. */
+    bool relabels;          /* It changes the label. */
+    bool evicted;           /* The clients were disconnected for it. */
+};
+
+/* The pause of writes before a snapshot of several volumes (pause.c). */
+struct volume_pause {
+    uint64_t ticket; /* 0 unless the volume waits for COMMAND_RESUME. */
+    struct timer timer;
+    uint64_t refuses_until_ns;
 };
 
 /* The trim of the range beyond the end, in the present session. */
@@ -159,6 +168,7 @@ struct volume {
     struct secondaries secondaries;
     struct volume_change change;
     struct volume_shrink shrink;
+    struct volume_pause pause;
     /* A new list of clients is proposed, and the owner has not checked its clients by it yet. */
     bool client_list_is_new;
     bool has_successor; /* See volume_end_session(). */

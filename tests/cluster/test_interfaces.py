@@ -141,6 +141,8 @@ def create_volume(call, a, target):
     call("PATCH", VOLUME, {"add_clients": ["unknown"], "remove_clients": ["other"]})
     for _ in range(2):
         call("POST", VOLUME + "/snapshots", {"name": "s", "id": "1" * 32, "force": False})
+        body = {"name": "u", "volume_ids": [call.arguments["id"]], "request_id": "1" * 32}
+        call("POST", "/v1/snapshots", body | {"force": False})
     a.qbd("bench", "db", "--workload", "write", "--overwrite", "--ops", 8, "--size", MIB)
     call.arguments["snapshot"] = call("POST", VOLUME + "/snapshots", {"name": "t"})["id"]
     call("PUT", VOLUME + "/snapshots/{snapshot}/use")

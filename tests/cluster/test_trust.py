@@ -60,7 +60,7 @@ ROUTES = [
     (READERS, "GET", "V/snapshots V/snapshots/{} V/snapshots/{}/changes"),
     (HOSTS | {"expired certificate"}, "POST", "certificate"),
     (ATTACHERS, "GET", "book"),
-    (ATTACHERS, "POST", "V/attachment V/snapshots"),
+    (ATTACHERS, "POST", "V/attachment V/snapshots snapshots"),
     (ATTACHERS, "DELETE", "V/attachment V/snapshots/{}"),
     (ATTACHERS, "PUT", "hosts/{}/attachments V/snapshots/{}/use"),
     (PROVISIONERS, "POST", "volumes V/flatten"),
@@ -286,6 +286,7 @@ def try_routes(parties, own, other, standby):
 
 
 def limits_of_csi(csi, own, other):
+    csi.expect(403, "POST", "/v1/snapshots", {"name": "x", "volume_ids": [own, other]})
     csi.expect(403, "POST", "/v1/volumes", {"name": "x", "from": {"volume_id": other}})
     csi.expect(403, "DELETE", f"/v1/volumes/{own}?force=true")
     for body in {"csi": False}, {"shrink": True}, {"name": "incomplete-restore-1"}:

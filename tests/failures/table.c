@@ -85,6 +85,10 @@ const struct command commands[] = {
     /* Snapshots and backups */
     {"snapshot", "POST " DB "/snapshots {'name':'new'}",
         {DB "/snapshots/new", "'state':'live'"}, .new_export = "db@new"},
+    {"snapshots", "POST /v1/snapshots {'name':'new','volume_ids':['$id','$db'],"
+        "'request_id':'0123456789abcdef0123456789abcdef'}",
+        {DB "/snapshots/new", "'state':'live'"}, .new_export = "db@new",
+        .before = {"POST /v1/volumes {'name':'wal','size_bytes':1048576}"}},
     {"snapshot-use", "PUT " DB "/snapshots/old/use {}",
         {DB, "'name':'db'"}, .may_be_in_effect = true},
     {"snapshot-delete", "DELETE " DB "/snapshots/old",
@@ -181,10 +185,12 @@ const struct command commands[] = {
 const struct refusal refusals[] = {
     {"attach-beside", "level-1", "*", "qbd cluster upgrade",
         "A label of format level 1 has only one token."},
+    {"snapshots", "level-1", "*", "qbd cluster upgrade",
+        "A front end of format level 1 cannot pause a volume."},
     {"rebuild-catalog", "*", "*", "has a majority and works",
         "One failure leaves the catalog a majority, and a rebuild would discard its records."},
     {"clone grow shrink rename read-only limit allow replicas-[23] delete* undelete attach* "
-     "detach* move snapshot snapshot-[!u]* rollback",
+     "detach* move snapshot snapshots snapshot-[!u]* rollback",
      "one-copy*", "host-down disk-hung", "majority",
         "The command is an entry in the volume's log or needs its data, and both are only on d2."},
     {"replicas-1 rollback-cancel flatten*", "one-copy*", "host-down", "majority",
@@ -194,7 +200,7 @@ const struct refusal refusals[] = {
     {"create clone", "two-* three-* level-1 clone", "disk-full", "too few disks have room",
         "The volume needs a member on each host, and would take space that existing volumes need. "
         "A host that is down returns with its space, but a full disk needs the operator."},
-    {"snapshot", "*", "disk-full", "takes no new snapshots",
+    {"snapshot snapshots", "*", "disk-full", "takes no new snapshots",
         "After a snapshot, overwrites need space too, and would fail on d2. `force` accepts that."},
     {"restart-end", "*", "third-host-down", "d3 is not up",
         "The host has not come back, so the next host must not begin its restart."},

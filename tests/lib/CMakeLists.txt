@@ -17,6 +17,7 @@ harness(health_rig manager/health_rig.c USES qbd_view)
 harness(nbd_harness nbdserver/nbd_harness.c ../nbd/memory_export.c USES qbd_nbdserver qbd_sim)
 harness(catalog_rig manager/catalog_rig.c USES qbd_manager nbd_harness)
 harness(cluster_rig manager/cluster_rig.c manager/rig_messages.c manager/rig_model.c
+  manager/dependent_writes.c
   ../sim/cluster.c ../sim/peek.c ../sim/checks/model.c
   ../sim/daemon.c ../sim/tool.c
   ../sim/workload/nbd_client.c USES qbd_sim qbd_replica qbd_nbdserver qbd_manager)

@@ -89,6 +89,14 @@ void commands_end_change(struct group_session *g, int error, const char *text)
     g->env->pump_again = true;
 }
 
+void commands_end_check(struct group_session *g, uint64_t ticket)
+{
+    struct command_reply *reply = &g->change.pending->reply;
+    commands_end_change(g, 0, "the change is allowed");
+    reply->job_done_bytes = 0;
+    reply->job_total_bytes = ticket;
+}
+
 /* ---- waiting for a session and for durable knowledge ---- */
 
 /* Returns an errno if the command should no longer wait for the session to serve, and otherwise 0.

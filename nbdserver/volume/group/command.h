@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * The commands of a group session. The owner takes a change through its states with the last four
+ * The commands of a group session. The owner takes a change through its states with the last five
  * functions, and adds its own rules and preparations between them.
  */
 #ifndef QBD_NBDSERVER_VOLUME_GROUP_COMMAND_H
@@ -73,5 +73,7 @@ bool commands_propose_change(struct group_session *g);
 /* Ends the proposed change once a majority durably knows that it is committed. */
 void commands_confirm_change(struct group_session *g);
 void commands_end_change(struct group_session *g, int error, const char *text);
+/* Ends a received change with success, but without effect. The reply has the ticket. */
+void commands_end_check(struct group_session *g, uint64_t ticket);
 
 #endif
