@@ -26,6 +26,12 @@ umount /mnt/old
 qbd detach db@before-upgrade
 ```
 
+Take snapshots of a database and its log at one instant:
+
+```
+qbd snapshot create db,wal@monday
+```
+
 Count the bytes that changed between two snapshots:
 
 ```

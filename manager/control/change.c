@@ -246,7 +246,7 @@ static void propose(struct change *c, const struct membership *committed)
     if (c->on_ready)
         c->on_ready(c);
     else
-        change_send(c, COMMAND_CHANGE, &wanted);
+        change_send(c, c->only_checks ? COMMAND_CHECK : COMMAND_CHANGE, &wanted);
 }
 
 /* The attempts of several groups that fail at one front end count as one failure. */
@@ -261,7 +261,7 @@ static void note_holder(const struct change *c, const struct command_reply *repl
     }
     if (c->verb == COMMAND_OPEN)
         v->holder.n_failures = v->holder.opened_ns ? 0 : c->n_failures + 1;
-    if (reply->error || c->verb == COMMAND_PAUSE)
+    if (reply->error || c->verb == COMMAND_CHECK || c->verb == COMMAND_PAUSE)
         return;
     if (reply->job_done_bytes > v->progress.done_bytes)
         v->progress.moved_ns = manager_now(g->manager);
@@ -304,7 +304,7 @@ static void on_reply(void *user, const struct command_reply *reply)
         send_command(c, c->group, COMMAND_OPEN, &c->group->membership);
     else if (c->verb == COMMAND_OPEN && err == 0)
         propose(c, &reply->membership);
-    else if (!verb_changes(c->verb) && err == 0)
+    else if (c->on_ready && !verb_changes(c->verb) && err == 0)
         c->on_ready(c);
     else if (c->is_prelude && err == 0)
         attempt_again(c);

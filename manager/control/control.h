@@ -464,6 +464,7 @@ struct change {
     void (*on_ready)(struct change *c);
     bool requested; /* An operator or a client asks. The change is tried until it is canceled. */
     bool needs_snapshots; /* `edit` is called only while managed_knows_snapshots() is true. */
+    bool only_checks;     /* The holder only says whether it would accept the command. */
     uint32_t flags;       /* enum command_flag */
     void *user;
 

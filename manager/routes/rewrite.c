@@ -233,15 +233,25 @@ static void on_rollback_begun(struct operation *op)
 static void command_rollback(struct operation *op)
 {
     op->change.needs_snapshots = true;
-    operation_change(op, begin_rollback, on_rollback_begun);
+    operation_change(op, begin_rollback, op->change.only_checks ? reply_state : on_rollback_begun);
 }
 
 void route_rollback(struct api_request *rq)
 {
     struct rewrite *r = start(rq, LABEL_JOB_ROLLBACK, "roll back");
-    if (!r || !request_unpack(rq, "{ss s?b}", "snapshot", &r->snapshot, "force", &r->force) ||
+    int dry_run = 0;
+    if (!r ||
+        !request_unpack(rq, "{ss s?b s?b}", "snapshot", &r->snapshot, "force", &r->force, "dry_run",
+                        &dry_run) ||
         !request_check_name(rq, "snapshot", r->snapshot))
         return;
+    if (dry_run && book_settings(rq->manager->book).level == LEVEL_MIN) {
+        operation_fail(&r->op, 409, "refused",
+                       "a dry run needs format level 2; run `qbd cluster upgrade`");
+        return;
+    }
+    r->op.change.only_checks = dry_run;
+    rq->without_event |= dry_run;
     operation_refresh_members(&r->op, command_rollback);
 }
 

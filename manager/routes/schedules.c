@@ -77,7 +77,7 @@ static const struct managed_volume *request_schedule(struct api_request *rq,
     const struct managed_volume *v = request_volume(rq);
     if (!v || !request_check_name(rq, "schedule", requested_name(rq)))
         return NULL;
-    *ret_key = schedule_key(rq->argument, requested_name(rq));
+    *ret_key = schedule_find_key(rq->catalog, rq->argument, requested_name(rq));
     return v;
 }
 
@@ -87,7 +87,8 @@ static json_t *describe(struct api_request *rq, const struct managed_volume *v,
     const json_t *record = catalog_get(rq->catalog, SCHEDULE_KIND, key->text);
     if (record) {
         struct schedule s = schedule_read_for_display(record);
-        return schedule_describe(&s, managed_name(v), record_now_s(rq->manager->reactor));
+        s.volume = group_key(v->id);
+        return scheduler_describe_one(rq->manager->scheduler, &s, managed_name(v));
     }
     api_fail(rq, 404, "not_found",
              "the volume %s has no schedule with the name %s; `qbd schedule list` shows the names "
@@ -119,9 +120,40 @@ void route_get_schedule(struct api_request *rq)
         api_reply(rq, 200, schedule);
 }
 
+/* Returns the number of volumes that the schedule is to have, or 0 after it has ended the request.
+ */
+static unsigned find_scheduled(struct api_request *rq, bool has_list,
+                               struct managed_volume *ret[SNAPSHOT_VOLUMES_MAX])
+{
+    json_t *ids = json_object_get(rq->body, "volume_ids");
+    if (!ids && !has_list)
+        return (ret[0] = request_volume(rq)) ? 1 : 0;
+    /* A caller that knows no lists must not end the backups of the other volumes. */
+    if (!json_has_text(ids, rq->argument)) {
+        api_fail(rq, 400, "invalid",
+                 "the schedule %s is for a list of volumes, so volume_ids must name them all, "
+                 "including this one",
+                 requested_name(rq));
+        return 0;
+    }
+    unsigned n = request_volumes(rq, ids, ret);
+    return n && snapshots_check_level(rq, n) ? n : 0;
+}
+
+static int check_scheduled(const struct managed_volume *v, const struct schedule_key *key,
+                           const json_t *changes, struct why *why)
+{
+    struct group_key id = group_key(v->id);
+    if (!host_volume_name(v->manager, id.text))
+        return why_set(why, "it was deleted");
+    return schedule_check_room(v->manager->term.catalog, key->text, id.text,
+                               json_count(changes, "keep"), why);
+}
+
 void route_set_schedule(struct api_request *rq)
 {
     struct manager *m = rq->manager;
+    struct managed_volume *all[SNAPSHOT_VOLUMES_MAX];
     struct schedule_key key;
     const struct managed_volume *v = request_schedule(rq, &key);
     struct schedule old;
@@ -129,23 +161,27 @@ void route_set_schedule(struct api_request *rq)
     if (!v || !check_expected(rq, v, &key))
         return;
     bool exists = schedule_find(rq->catalog, key.text, &old);
-    json_t *changes = NULL;
-    if (!host_volume_name(m, rq->argument))
-        why_set(&why, "it was deleted");
-    else
-        changes = schedule_configure(exists ? &old : NULL, rq->body, record_now_s(m->reactor),
-                                     manager_random(m), &why);
-    if (!changes ||
-        schedule_check_room(rq->catalog, key.text, json_count(changes, "keep"), &why) < 0) {
-        json_decref(changes);
-        api_fail(rq, 400, "invalid", "cannot set the schedule of volume %s: %s", managed_name(v),
-                 why.text);
+    unsigned n = find_scheduled(rq, exists && *old.list, all);
+    if (n == 0)
         return;
+    json_auto_t *changes = schedule_configure(exists ? &old : NULL, rq->body,
+                                              record_now_s(m->reactor), manager_random(m), &why);
+    for (unsigned i = 0; i < n; i++) {
+        if (!changes || check_scheduled(all[i], &key, changes, &why) < 0) {
+            api_fail(rq, 400, "invalid", "cannot set the schedule of volume %s: %s",
+                     managed_name(all[i]), why.text);
+            return;
+        }
     }
+    struct schedule_key own = schedule_key(rq->argument, requested_name(rq));
     if (!exists) /* An unreadable record must not leave any of its members. */
         catalog_delete(rq->catalog, SCHEDULE_KIND, key.text);
-    if (request_check_stored(rq, catalog_update(rq->catalog, SCHEDULE_KIND, key.text, changes)))
-        api_reply_when_durable(rq, 200, describe(rq, v, &key));
+    else if (strcmp(key.text, own.text) != 0 &&
+             !request_check_stored(rq, schedule_move(rq->catalog, key, own)))
+        return;
+    if (request_check_stored(
+            rq, catalog_update(rq->catalog, SCHEDULE_KIND, own.text, json_incref(changes))))
+        api_reply_when_durable(rq, 200, describe(rq, v, &own));
 }
 
 void route_delete_schedule(struct api_request *rq)
@@ -155,6 +191,14 @@ void route_delete_schedule(struct api_request *rq)
     json_t *schedule = v && check_expected(rq, v, &key) ? describe(rq, v, &key) : NULL;
     if (!schedule)
         return;
+    if (json_object_get(schedule, "volume_ids") && (rq->role < API_OPERATOR || rq->is_elevated)) {
+        json_decref(schedule);
+        api_fail(rq, 403, "forbidden",
+                 "the schedule %s of volume %s also covers other volumes; run `qbd schedule set` "
+                 "without this volume on a host with disks",
+                 requested_name(rq), managed_name(v));
+        return;
+    }
     catalog_delete(rq->catalog, SCHEDULE_KIND, key.text);
     log_info("the schedule %s of volume %s was deleted", requested_name(rq), managed_name(v));
     api_reply_when_durable(rq, 200, schedule);

@@ -4,6 +4,7 @@
 #include <stdio.h>
 
 #include "base/proto/client_list.h"
+#include "base/proto/table.h"
 #include "base/util/parse.h"
 #include "manager/catalog/record.h"
 #include "manager/schedule/backup_job.h"
@@ -12,6 +13,7 @@
 #define TARGET_MAX_BYTES 500u
 #define KEY_FILE_MAX_BYTES 250u
 #define BACKUP_MAX_BYTES (3u * NAME_MAX_BYTES)
+#define LIST_MAX_BYTES ((SNAPSHOT_VOLUMES_MAX + 1) * NAME_MAX_BYTES)
 #define PART_MAX_BYTES 30u
 
 enum member {
@@ -78,7 +80,9 @@ static int check_values(json_t *request, struct why *why)
         return why_set(why, "the key file must be an absolute path of at most %u ASCII characters",
                        KEY_FILE_MAX_BYTES);
     if (json_object_get(request, "backup") &&
-        !is_printable(json_text(request, "backup"), BACKUP_MAX_BYTES))
+        !is_printable(json_text(request, "backup"), json_text_is(request, "action", "create")
+                                                        ? LIST_MAX_BYTES
+                                                        : BACKUP_MAX_BYTES))
         return why_set(why, "the member backup must be VOLUME, VOLUME@NAME or a pattern");
     if (json_object_get(request, "part") &&
         !is_printable(json_text(request, "part"), PART_MAX_BYTES))

@@ -2,6 +2,9 @@
 /* The backup of a schedule's newest snapshot, followed by a prune, which also verifies a part of
  * the backups. Both commands are idempotent, so a new leader simply begins again.
  *
+ * G5: the prunes of a list begin only when every volume has the new backup. Otherwise one failing
+ * volume would let the others delete the last backups that all have in common.
+ *
  * A run lasts as long as its child, so a target that hangs does not collect further children. */
 #include <inttypes.h>
 
@@ -67,6 +70,18 @@ static json_t *new_request(const struct schedule *schedule, const char *action, 
     return request;
 }
 
+static void back_up_volume(struct scheduler *s, struct backup_run *run,
+                           const struct schedule *schedule)
+{
+    const char *name =
+        s->host.volume_name(s->host.user, schedule_volume(schedule, run->volume).text);
+    if (run->job)
+        backup_job_release(&s->jobs, run->job);
+    run->job = backup_job_add(
+        &s->jobs, new_request(schedule, "create", json_sprintf("%s@%s", name, run->snapshot)),
+        BACKUP_SCHEDULED | BACKUP_ADMITTED | (schedule->target_s ? 0 : BACKUP_TARGET_EXISTS));
+}
+
 void backup_run_start(struct scheduler *s, const struct schedule *schedule)
 {
     struct backup_run *run = s->backup_run;
@@ -74,11 +89,7 @@ void backup_run_start(struct scheduler *s, const struct schedule *schedule)
         run++;
     *run = (struct backup_run){.ref = schedule_ref(schedule), .snapshot_s = schedule->snapshot_s};
     TEXT_SET(run->snapshot, schedule->snapshot);
-    json_t *backup = json_sprintf("%s@%s", s->host.volume_name(s->host.user, schedule->volume.text),
-                                  run->snapshot);
-    run->job = backup_job_add(&s->jobs, new_request(schedule, "create", backup),
-                              BACKUP_SCHEDULED | BACKUP_ADMITTED |
-                                  (schedule->target_s ? 0 : BACKUP_TARGET_EXISTS));
+    back_up_volume(s, run, schedule);
 }
 
 /* ---- the prune ---- */
@@ -89,14 +100,15 @@ static json_t *next_part(struct backup_run *run, const struct schedule *schedule
     uint64_t since_s = schedule->verified_s ? now_s - min_u64(now_s, schedule->verified_s) : 0;
     uint64_t span_s = max_u64(schedule->every_s, min_u64(since_s, CATCH_UP_MAX_S));
     uint64_t first = schedule->verified_parts % VERIFY_PARTS + 1;
-    run->last_part = min_u64(first + span_s * VERIFY_PARTS / SCHEDULE_VERIFY_S, VERIFY_PARTS);
+    if (run->volume == 0)
+        run->last_part = min_u64(first + span_s * VERIFY_PARTS / SCHEDULE_VERIFY_S, VERIFY_PARTS);
     return json_sprintf("%" PRIu64 "-%" PRIu64 "/%u", first, run->last_part, VERIFY_PARTS);
 }
 
 static void prune(struct scheduler *s, struct backup_run *run, const struct schedule *schedule)
 {
-    json_t *request =
-        new_request(schedule, "prune", schedule_backup_pattern(schedule, &s->host.cluster));
+    json_t *request = new_request(schedule, "prune",
+                                  schedule_backup_pattern(schedule, run->volume, &s->host.cluster));
     json_put_count(request, "keep", schedule->keep_backups);
     json_object_set_new(request, "part", next_part(run, schedule, record_now_s(s->jobs.reactor)));
     backup_job_release(&s->jobs, run->job);
@@ -112,6 +124,11 @@ static void on_created(struct scheduler *s, struct backup_run *run, const struct
 {
     struct why why;
     run->has_backup = run->job->state == BACKUP_DONE;
+    if (run->has_backup && ++run->volume < schedule_count_volumes(schedule)) {
+        back_up_volume(s, run, schedule);
+        return;
+    }
+    run->volume = 0;
     if (run->has_backup) {
         prune(s, run, schedule);
         update(s, run,
@@ -120,7 +137,7 @@ static void on_created(struct scheduler *s, struct backup_run *run, const struct
         return;
     }
     run->has_stalled = false; /* The following error must stay. */
-    bool prunes = *schedule->backup_error && !schedule->target_s &&
+    bool prunes = !*schedule->list && *schedule->backup_error && !schedule->target_s &&
                   run->job->state == BACKUP_FAILED && strcmp(schedule->pruned, run->snapshot) != 0;
     why_set(&why, "cannot make a backup: %s", run->job->why.text);
     if (prunes)
@@ -131,18 +148,23 @@ static void on_created(struct scheduler *s, struct backup_run *run, const struct
 }
 
 /* Records what a prune has found. Returns false if the last backup is damaged or missing. */
-static bool take_findings(struct scheduler *s, const struct backup_run *run,
+static bool take_findings(struct scheduler *s, struct backup_run *run,
                           const struct schedule *schedule)
 {
     const json_t *result = run->job->result;
     const char *good = json_text(json_object_get(result, "newest_good"), "snapshot");
     bool is_intact = strcmp(good, schedule->backup) == 0;
-    json_t *changes =
-        json_pack("{sI sI sI sI}", "verified_parts", (json_int_t)run->last_part, "verified_s",
-                  (json_int_t)record_now_s(s->jobs.reactor), "n_damaged",
-                  (json_int_t)json_array_size(json_object_get(result, "damaged")), "n_unswept",
-                  (json_int_t)(json_flag(result, "swept") ? 0 : schedule->n_unswept + 1));
-    if (json_flag(result, "swept"))
+    run->n_damaged += json_array_size(json_object_get(result, "damaged"));
+    run->is_unswept |= !json_flag(result, "swept");
+    bool is_last = run->volume + 1 == schedule_count_volumes(schedule);
+    if (is_intact && !is_last)
+        return true;
+    json_t *changes = json_pack("{sI sI sI sI}", "verified_parts",
+                                (json_int_t)(is_last ? run->last_part : schedule->verified_parts),
+                                "verified_s", (json_int_t)record_now_s(s->jobs.reactor),
+                                "n_damaged", (json_int_t)run->n_damaged, "n_unswept",
+                                (json_int_t)(run->is_unswept ? schedule->n_unswept + 1 : 0));
+    if (!run->is_unswept)
         json_object_set_new(changes, "pruned", json_string(run->snapshot));
     if (!is_intact)
         json_object_update_new(changes,
@@ -155,6 +177,7 @@ static bool take_findings(struct scheduler *s, const struct backup_run *run,
 static void on_pruned(struct scheduler *s, struct backup_run *run, const struct schedule *schedule)
 {
     struct why why = {""};
+    bool has_more = run->volume + 1 < schedule_count_volumes(schedule);
     if (run->job->result && !take_findings(s, run, schedule))
         why_set(&why,
                 "the backup of %s in %s is damaged or missing; the next attempt uploads it again; "
@@ -165,6 +188,10 @@ static void on_pruned(struct scheduler *s, struct backup_run *run, const struct 
     /* After a failed backup, its own error stays. */
     if (run->has_backup && why.text[0]) {
         note_failure(s, run, &why);
+    } else if (has_more) {
+        run->volume++;
+        prune(s, run, schedule);
+        return;
     } else if (run->has_backup) {
         update(
             s, run,
@@ -213,7 +240,8 @@ void backup_run_continue(struct scheduler *s, struct backup_run *run)
     struct schedule schedule;
     if (!run->job)
         return;
-    if (!scheduler_find(s, &run->ref, &schedule) || !is_wanted(run, &schedule))
+    if (!scheduler_find(s, &run->ref, &schedule) || !is_wanted(run, &schedule) ||
+        !scheduler_has_volumes(s, &schedule))
         backup_run_end(s, run);
     else if (!backup_job_has_ended(run->job))
         watch_progress(s, run, &schedule);

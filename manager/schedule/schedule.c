@@ -3,6 +3,7 @@
 #include "manager/schedule/schedule.h"
 
 #include <stdio.h>
+#include <stdlib.h>
 #include <time.h>
 
 #include "base/status/fields.h"
@@ -47,6 +48,7 @@ static const struct field record_fields[] = {
     {FIELD("rate_bytes", schedule, rate_bytes)},
     {FIELD("target", schedule, target)},
     {FIELD("key_file", schedule, key_file)},
+    {FIELD("list", schedule, list)},
     {FIELD("tag", schedule, tag)},
     {FIELD("due_s", schedule, due_s)},
     {FIELD("pending", schedule, pending)},
@@ -119,6 +121,65 @@ void schedule_update(struct catalog *c, const char *key, json_t *changes)
                   key);
 }
 
+/* ---- several volumes ---- */
+
+unsigned schedule_count_volumes(const struct schedule *s)
+{
+    unsigned n = 0;
+    for (const char *p = s->list; (p = strchr(p, ',')); p++)
+        n++;
+    return n ? n : 1;
+}
+
+struct group_key schedule_volume(const struct schedule *s, unsigned i)
+{
+    const char *p = s->list;
+    for (const char *comma; i > 0 && (comma = strchr(p, ',')); i--)
+        p = comma + 1;
+    return *p ? group_key(strtoull(p, NULL, 10)) : s->volume;
+}
+
+json_t *schedule_volume_ids(const struct schedule *s)
+{
+    json_t *ids = json_array();
+    for (unsigned i = 0; i < schedule_count_volumes(s); i++)
+        json_array_append_new(ids, json_string(schedule_volume(s, i).text));
+    return ids;
+}
+
+bool schedule_record_covers(const json_t *record, const char *volume_id)
+{
+    struct schedule s = {.volume = schedule_key_volume(json_text(record, "key")),
+                         .list = json_text(record, "list")};
+    for (unsigned i = 0; i < schedule_count_volumes(&s); i++)
+        if (strcmp(schedule_volume(&s, i).text, volume_id) == 0)
+            return true;
+    return false;
+}
+
+struct schedule_key schedule_find_key(const struct catalog *c, const char *volume_id,
+                                      const char *name)
+{
+    json_t *all = catalog_all(c, SCHEDULE_KIND), *record;
+    const char *key;
+    json_object_foreach(all, key, record)
+        if (schedule_record_covers(record, volume_id) && strcmp(decode(record).name, name) == 0)
+            return schedule_key(schedule_key_volume(key).text, name);
+    return schedule_key(volume_id, name);
+}
+
+/* The new record comes first, so that a crash cannot end the schedule. */
+int schedule_move(struct catalog *c, struct schedule_key from, struct schedule_key to)
+{
+    json_t *members = json_copy(catalog_get(c, SCHEDULE_KIND, from.text));
+    json_object_del(members, "kind");
+    json_object_del(members, "key");
+    int err = catalog_update(c, SCHEDULE_KIND, to.text, members);
+    if (err == 0)
+        catalog_delete(c, SCHEDULE_KIND, from.text);
+    return err;
+}
+
 /* ---- the time of day ---- */
 
 /* Returns the seconds since midnight, or -1 unless the text is "HH:MM". */
@@ -168,12 +229,14 @@ static int parse_request(json_t *request, struct schedule *s, struct why *why)
 {
     json_int_t keep, keep_backups = (json_int_t)json_count(request, "keep"), rate_bytes = 0;
     json_error_t error;
+    json_t *ids = NULL;
     const char *every;
     uint64_t every_ns;
     *s = (struct schedule){.target = "", .key_file = "", .at = ""};
-    if (json_unpack_ex(request, &error, JSON_STRICT, "{ss sI s?s s?s s?I s?I s?s}", "every", &every,
-                       "keep", &keep, "target", &s->target, "key_file", &s->key_file, "rate_bytes",
-                       &rate_bytes, "keep_backups", &keep_backups, "at", &s->at) < 0)
+    if (json_unpack_ex(request, &error, JSON_STRICT, "{ss sI s?s s?s s?I s?I s?s s?o}", "every",
+                       &every, "keep", &keep, "target", &s->target, "key_file", &s->key_file,
+                       "rate_bytes", &rate_bytes, "keep_backups", &keep_backups, "at", &s->at,
+                       "volume_ids", &ids) < 0)
         return why_set(why, "the request is not valid (%s); see /v1/openapi.json", error.text);
     if (parse_duration(every, &every_ns) < 0 || every_ns == 0 || every_ns % NS_PER_S ||
         every_ns / NS_PER_S > SCHEDULE_EVERY_MAX_S)
@@ -182,6 +245,10 @@ static int parse_request(json_t *request, struct schedule *s, struct why *why)
         return why_set(why, "a schedule can keep from 1 to %u snapshots", SCHEDULE_KEEP_MAX);
     if (keep_backups < 1 || keep_backups > SCHEDULE_KEEP_BACKUPS_MAX)
         return why_set(why, "a schedule can keep from 1 to %u backups", SCHEDULE_KEEP_BACKUPS_MAX);
+    /* JSON needs two bytes for these characters, and the list takes that room in the record. */
+    if (json_array_size(ids) > 1 && (strpbrk(s->target, "\"\\") || strpbrk(s->key_file, "\"\\")))
+        return why_set(why,
+                       "with several volumes, a path cannot have quotation marks or backslashes");
     if (rate_bytes < 0)
         return why_set(why, "the rate must not be negative");
     s->every_s = every_ns / NS_PER_S;
@@ -216,6 +283,24 @@ static uint64_t changed_due_s(const struct schedule *s, uint64_t last_s, uint64_
     return max_u64(next_s, last_s ? align(s, min_u64(last_s, now_s) + s->every_s) : 0);
 }
 
+/* A changed list gets a run at once, because a new volume lacks the last snapshot. */
+static void configure_list(json_t *changes, const struct schedule *old, const json_t *ids,
+                           uint64_t now_s)
+{
+    char list[SNAPSHOT_VOLUMES_MAX * sizeof(struct group_key) + 1] = "", *end = list;
+    size_t n = json_array_size(ids);
+    assert(n <= SNAPSHOT_VOLUMES_MAX);
+    for (size_t i = 0; n > 1 && i < n; i++) {
+        uint64_t id = group_key_parse(json_string_value(json_array_get(ids, i)));
+        end = stpcpy(stpcpy(end, group_key(id).text), ",");
+    }
+    json_object_set_new(changes, "list", json_text_or_null(list));
+    if (old && strcmp(old->list, list) != 0)
+        json_object_update_new(changes,
+                               json_pack("{so sI sn sn}", "pending", schedule_new_name(old, now_s),
+                                         "pending_s", (json_int_t)now_s, "snapshot", "finished"));
+}
+
 json_t *schedule_configure(const struct schedule *old, json_t *request, uint64_t now_s,
                            uint64_t random, struct why *why)
 {
@@ -240,18 +325,22 @@ json_t *schedule_configure(const struct schedule *old, json_t *request, uint64_t
                                                   (json_int_t)now_s, "backup", "backup_s",
                                                   "finished", "backup_error", "verified_parts",
                                                   "verified_s", "n_damaged", "n_unswept"));
+    configure_list(changes, old, json_object_get(request, "volume_ids"), now_s);
     return changes;
 }
 
-int schedule_check_room(const struct catalog *c, const char *key, uint64_t keep, struct why *why)
+int schedule_check_room(const struct catalog *c, const char *key, const char *volume_id,
+                        uint64_t keep, struct why *why)
 {
-    struct group_key volume = schedule_key_volume(key);
     json_t *all = catalog_all(c, SCHEDULE_KIND), *record;
     uint64_t n_others = 0, left = SCHEDULE_KEEP_MAX;
     const char *other;
     json_object_foreach(all, other, record) {
-        if (strcmp(schedule_key_volume(other).text, volume.text) != 0 || strcmp(other, key) == 0)
+        if (!schedule_record_covers(record, volume_id) || strcmp(other, key) == 0)
             continue;
+        if (strcmp(decode(record).name, key + strcspn(key, "/") + 1) == 0)
+            return why_set(
+                why, "it has another schedule with this name; delete that, or choose another name");
         n_others++;
         left -= min_u64(left, json_count(record, "keep") + EXTRA_SNAPSHOTS);
     }
@@ -283,11 +372,12 @@ bool schedule_owns(const struct schedule *s, const char *name)
            strcmp(name + NAME_TIME_LEN + 1, s->tag) == 0;
 }
 
-json_t *schedule_backup_pattern(const struct schedule *s, const struct uuid *cluster)
+json_t *schedule_backup_pattern(const struct schedule *s, unsigned volume,
+                                const struct uuid *cluster)
 {
     char id[37];
-    return json_sprintf("%s/%s@" SCHEDULE_PREFIX "*-%s", uuid_format(cluster, id), s->volume.text,
-                        s->tag);
+    return json_sprintf("%s/%s@" SCHEDULE_PREFIX "*-%s", uuid_format(cluster, id),
+                        schedule_volume(s, volume).text, s->tag);
 }
 
 /* A past event moves with a step of the clock, so that its age stays right. If it lies in the

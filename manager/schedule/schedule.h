@@ -4,6 +4,7 @@
 #ifndef QBD_MANAGER_SCHEDULE_SCHEDULE_H
 #define QBD_MANAGER_SCHEDULE_SCHEDULE_H
 
+#include "base/proto/table.h"
 #include "base/util/json.h"
 #include "base/util/why.h"
 #include "manager/catalog/catalog.h"
@@ -37,6 +38,9 @@ struct schedule {
     uint64_t every_s, keep, keep_backups, rate_bytes;
     const char *at; /* The time of day, as "HH:MM" in UTC. */
     const char *target, *key_file;
+    /* For several volumes: all their ids, each followed by a comma. `volume` is one of them. No
+     * volume has two schedules with one name. */
+    const char *list;
 
     /* Random hexadecimal digits, which end the name of each snapshot of this schedule. */
     const char *tag;
@@ -67,18 +71,28 @@ struct schedule {
 /* Returns false if the record is NULL or not valid. The result lasts until the record changes. */
 bool schedule_read(const json_t *record, struct schedule *ret);
 bool schedule_find(const struct catalog *c, const char *key, struct schedule *ret);
+unsigned schedule_count_volumes(const struct schedule *s);
+struct group_key schedule_volume(const struct schedule *s, unsigned i);
+json_t *schedule_volume_ids(const struct schedule *s); /* The caller owns the array. */
+bool schedule_record_covers(const json_t *record, const char *volume_id);
+/* Returns the key of the schedule with this name that covers the volume, or that of a new one. */
+struct schedule_key schedule_find_key(const struct catalog *c, const char *volume_id,
+                                      const char *name);
+/* Gives a record the key of another of its volumes. Fails like catalog_update(). */
+MUST_USE int schedule_move(struct catalog *c, struct schedule_key from, struct schedule_key to);
 /* Takes an invalid record for a schedule that has failed. The result must not be run. */
 struct schedule schedule_read_for_display(const json_t *record);
 /* Changes an existing record like catalog_update(). The bounds of all members make it fit. */
 void schedule_update(struct catalog *c, const char *key, json_t *changes);
 
 /* Returns the changes of the record for an untrusted SCHEDULE_REQUEST (openapi.json), or NULL if
- * that is not valid. `old` is NULL for a new schedule, which takes its tag from `random`. */
+ * that is not valid. `old` is NULL for a new schedule, which takes its tag from `random`. The
+ * caller has checked `volume_ids`. */
 json_t *schedule_configure(const struct schedule *old, json_t *request, uint64_t now_s,
                            uint64_t random, struct why *why);
 /* Returns 0 if the volume has room for this schedule beside its other ones, or else -1. */
-MUST_USE int schedule_check_room(const struct catalog *c, const char *key, uint64_t keep,
-                                 struct why *why);
+MUST_USE int schedule_check_room(const struct catalog *c, const char *key, const char *volume_id,
+                                 uint64_t keep, struct why *why);
 /* Returns the changes of the record if the wall clock has gone back, or NULL. back_s is the size of
  * a step that this leader has just observed, or 0. */
 json_t *schedule_follow_clock(const struct schedule *s, uint64_t now_s, uint64_t back_s);
@@ -92,8 +106,9 @@ json_t *schedule_describe(const struct schedule *s, const char *volume, uint64_t
 /* The names of the schedule's snapshots are "auto-DATE-TIME-TAG", in UTC. */
 json_t *schedule_new_name(const struct schedule *s, uint64_t now_s);
 bool schedule_owns(const struct schedule *s, const char *name);
-/* Returns the pattern by which `qbd backup prune` selects the schedule's backups. */
-json_t *schedule_backup_pattern(const struct schedule *s, const struct uuid *cluster);
+/* Returns the pattern by which `qbd backup prune` selects the schedule's backups of a volume. */
+json_t *schedule_backup_pattern(const struct schedule *s, unsigned volume,
+                                const struct uuid *cluster);
 
 /* Returns due_s for the run after one that begins now. It skips the runs that were missed. */
 uint64_t schedule_next_due_s(const struct schedule *s, uint64_t now_s);

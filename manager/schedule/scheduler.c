@@ -6,6 +6,7 @@
 #include <stdlib.h>
 
 #include "base/log/log.h"
+#include "base/util/crc32c.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
 #include "manager/schedule/restore_job.h"
@@ -25,13 +26,23 @@ struct schedule_ref schedule_ref(const struct schedule *s)
     struct schedule_ref ref;
     TEXT_SET(ref.key.text, s->key);
     TEXT_SET(ref.tag, s->tag);
+    ref.list_hash = crc32c(s->list, strlen(s->list));
     return ref;
 }
 
 bool scheduler_find(const struct scheduler *s, const struct schedule_ref *ref, struct schedule *ret)
 {
     return schedule_find(s->catalog, ref->key.text, ret) && strcmp(ret->tag, ref->tag) == 0 &&
+           schedule_ref(ret).list_hash == ref->list_hash &&
            s->host.volume_name(s->host.user, ret->volume.text);
+}
+
+bool scheduler_has_volumes(const struct scheduler *s, const struct schedule *schedule)
+{
+    for (unsigned i = 0; i < schedule_count_volumes(schedule); i++)
+        if (!s->host.volume_name(s->host.user, schedule_volume(schedule, i).text))
+            return false;
+    return true;
 }
 
 void scheduler_note_failure(struct scheduler *s, const struct schedule *schedule,
@@ -69,8 +80,11 @@ static unsigned count_snapshot_runs(const struct scheduler *s, const char *key)
 /* Returns true if a backup has failed, and cannot be repeated because its snapshot was deleted. */
 static bool has_lost_snapshot(const struct scheduler *s, const struct schedule *c)
 {
-    return *c->target && *c->backup_error && s->host.lacks_snapshot &&
-           s->host.lacks_snapshot(s->host.user, c->volume.text, c->snapshot);
+    bool has_failed = *c->target && *c->backup_error && s->host.lacks_snapshot;
+    for (unsigned i = 0; has_failed && i < schedule_count_volumes(c); i++)
+        if (s->host.lacks_snapshot(s->host.user, schedule_volume(c, i).text, c->snapshot))
+            return true;
+    return false;
 }
 
 /* A schedule that fails goes to the end of the line, so that it cannot starve the others. */
@@ -82,7 +96,8 @@ static void consider(const struct scheduler *s, const struct schedule *c, uint64
         !count_snapshot_runs(s, c->key))
         nominate(snapshots, c, due ? c->due_s : min_u64(c->retry_s, now_s));
     if (*c->target && strcmp(c->snapshot, c->finished) != 0 && !has_lost_snapshot(s, c) &&
-        schedule_may_retry(c, c->backup_retry_s, now_s) && backup_run_may_start(s, c))
+        schedule_may_retry(c, c->backup_retry_s, now_s) && scheduler_has_volumes(s, c) &&
+        backup_run_may_start(s, c))
         nominate(backups, c, max_u64(c->backup_s + c->every_s, min_u64(c->backup_retry_s, now_s)));
     /* This adds one run, and leaves the time of the next regular run as it is. */
     if (!due && !*c->pending && has_lost_snapshot(s, c))
@@ -102,6 +117,25 @@ static bool follow_clock(struct scheduler *s, struct schedule *c, uint64_t now_s
     return scheduler_find(s, &ref, c);
 }
 
+/* The other volumes of a list must not lose their schedule silently with the volume in its key.
+ * Returns true if one of them takes the record, which then reports the missing volume. */
+static bool pass_on(struct scheduler *s, const json_t *record)
+{
+    struct schedule c;
+    if (!json_object_get(record, "list") || !schedule_read(record, &c) ||
+        s->host.volume_name(s->host.user, c.volume.text))
+        return false;
+    for (unsigned i = 0; i < schedule_count_volumes(&c); i++) {
+        struct group_key heir = schedule_volume(&c, i);
+        if (!s->host.volume_name(s->host.user, heir.text))
+            continue;
+        if (schedule_move(s->catalog, schedule_ref(&c).key, schedule_key(heir.text, c.name)) < 0)
+            log_warning("the schedule %s does not run, because the catalog is full", c.key);
+        return true;
+    }
+    return false;
+}
+
 static void survey(struct scheduler *s, uint64_t back_s, struct shortlist *snapshots,
                    struct shortlist *backups)
 {
@@ -112,6 +146,8 @@ static void survey(struct scheduler *s, uint64_t back_s, struct shortlist *snaps
     void *next;
     json_object_foreach_safe(catalog_all(s->catalog, SCHEDULE_KIND), next, key, record)
     {
+        if (pass_on(s, record))
+            continue;
         if (s->host.is_in_trash && s->host.is_in_trash(s->host.user, schedule_key_volume(key).text))
             continue;
         if (!s->host.volume_name(s->host.user, schedule_key_volume(key).text))
@@ -235,6 +271,22 @@ static int compare_names(const void *a, const void *b)
     return order ? order : strcmp(json_text(x, "name"), json_text(y, "name"));
 }
 
+json_t *scheduler_describe_one(const struct scheduler *s, const struct schedule *schedule,
+                               const char *volume)
+{
+    json_t *o = schedule_describe(schedule, volume, record_now_s(s->jobs.reactor));
+    if (!*schedule->list)
+        return o;
+    json_t *names = json_array();
+    for (unsigned i = 0; i < schedule_count_volumes(schedule); i++) {
+        const char *name = s->host.volume_name(s->host.user, schedule_volume(schedule, i).text);
+        json_array_append_new(names, json_lossy_string(name ? name : "(deleted)"));
+    }
+    json_object_set_new(o, "volumes", names);
+    json_object_set_new(o, "volume_ids", schedule_volume_ids(schedule));
+    return o;
+}
+
 /* If `n_ok` is not NULL, the schedules in the state ok are only counted. */
 static json_t *describe(const struct scheduler *s, const struct catalog *c, const char *volume_id,
                         uint32_t *n_ok)
@@ -246,7 +298,7 @@ static json_t *describe(const struct scheduler *s, const struct catalog *c, cons
     const char *key;
     json_object_foreach(records, key, record) {
         struct group_key id = schedule_key_volume(key);
-        if (*volume_id && strcmp(id.text, volume_id) != 0)
+        if (*volume_id && !schedule_record_covers(record, volume_id))
             continue;
         const char *volume = s->host.volume_name(s->host.user, id.text);
         if (!volume)
@@ -255,7 +307,7 @@ static json_t *describe(const struct scheduler *s, const struct catalog *c, cons
         if (n_ok && schedule_is_ok(&schedule, now_s))
             (*n_ok)++;
         else
-            sorted[n++] = schedule_describe(&schedule, volume, now_s);
+            sorted[n++] = scheduler_describe_one(s, &schedule, volume);
     }
     qsort(sorted, n, sizeof(json_t *), compare_names);
     for (size_t i = 0; i < n; i++)

@@ -42,6 +42,7 @@ struct scheduler_host {
 struct schedule_ref {
     struct schedule_key key; /* "" if the run is unused. */
     char tag[SCHEDULE_TAG_DIGITS + 1];
+    uint32_t list_hash; /* A run ends when the volumes change. */
 };
 
 struct snapshot_run {
@@ -52,9 +53,13 @@ struct snapshot_run {
     bool waiting, resumed, forced;
     struct api_request rq;
     char path[192];
-    size_t n_listed; /* All snapshots of the volume. */
-    json_t *expired; /* The snapshots that are left to delete, oldest first. */
-    struct why why;  /* The first failure, or "". */
+    unsigned volume; /* The index of the volume to which the retention is being applied. */
+    struct group_key volume_id;
+    char old_bookmark[NAME_MAX_BYTES]; /* That of the record when the run began. */
+    bool has_deleted_bookmark;         /* In this volume. */
+    size_t n_listed;                   /* All snapshots of the volume. */
+    json_t *expired;                   /* The snapshots that are left to delete, oldest first. */
+    struct why why;                    /* The first failure, or "". */
 };
 
 struct backup_run {
@@ -63,6 +68,9 @@ struct backup_run {
     char snapshot[NAME_MAX_BYTES];
     uint64_t snapshot_s;
     bool has_backup, has_stalled;
+    unsigned volume;    /* The index of the job's volume. */
+    uint64_t n_damaged; /* This field and the next sum up the prunes of all volumes. */
+    bool is_unswept;
     uint64_t last_part; /* The end of the part that the prune verifies. */
 };
 
@@ -91,6 +99,9 @@ void scheduler_free(struct scheduler *s);
  * schedules of one volume unless volume_id is "". */
 json_t *scheduler_describe(const struct scheduler *s, const struct catalog *c,
                            const char *volume_id);
+/* Returns the SCHEDULE of one record, whose volume has this name. */
+json_t *scheduler_describe_one(const struct scheduler *s, const struct schedule *schedule,
+                               const char *volume);
 /* Like scheduler_describe(), but only counts the schedules in the state ok, which is faster. */
 json_t *scheduler_describe_faults(const struct scheduler *s, const struct catalog *c,
                                   uint32_t *ret_n_ok);
@@ -102,6 +113,8 @@ struct schedule_ref schedule_ref(const struct schedule *s);
 /* Returns false if the schedule or its volume was deleted. */
 bool scheduler_find(const struct scheduler *s, const struct schedule_ref *ref,
                     struct schedule *ret);
+/* Returns false if one of its volumes is deleted or in the trash. */
+bool scheduler_has_volumes(const struct scheduler *s, const struct schedule *schedule);
 /* Stores a failure in the members `error_key` and `retry_key`, and logs it if it is the first. */
 void scheduler_note_failure(struct scheduler *s, const struct schedule *schedule,
                             const char *error_key, const char *retry_key, const struct why *why);

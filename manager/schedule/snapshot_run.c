@@ -11,6 +11,8 @@
  * - The order of the snapshots is that of the volume's log, so it does not depend on any clock. */
 #include <stdio.h>
 
+#include "base/util/crc32c.h"
+#include "base/util/text.h"
 #include "manager/schedule/scheduler.h"
 
 typedef void step_fn(struct snapshot_run *run, const struct schedule *s);
@@ -42,16 +44,11 @@ static void on_reply(struct api_request *rq)
     scheduler_wake(run->scheduler);
 }
 
-/* Sends a request about one snapshot, about all if `id` is "", or about the volume if it is NULL.
- * It takes the reference to `json`, which is the body of a POST and the query of any other
- * method. */
-static void call(struct snapshot_run *run, const char *method, const char *id, json_t *json,
-                 step_fn *step)
+/* Sends a request to run->path. It takes the reference to `json`, which is the body of a POST and
+ * the query of any other method. */
+static void submit(struct snapshot_run *run, const char *method, json_t *json, step_fn *step)
 {
     bool posts = strcmp(method, "POST") == 0;
-    const char *folder = !id ? "" : *id ? "/snapshots/" : "/snapshots";
-    snprintf(run->path, sizeof run->path, "/v1/volumes/%s%s%.64s",
-             schedule_key_volume(run->ref.key.text).text, folder, id ? id : "");
     clear_request(run);
     run->rq = (struct api_request){.method = method,
                                    .path = run->path,
@@ -64,6 +61,17 @@ static void call(struct snapshot_run *run, const char *method, const char *id, j
     run->step = step;
     run->waiting = true;
     run->scheduler->host.submit(run->scheduler->host.user, &run->rq);
+}
+
+/* Sends a request about one snapshot, about all if `id` is "", or about the volume if it is NULL.
+ */
+static void call(struct snapshot_run *run, const char *method, const char *id, json_t *json,
+                 step_fn *step)
+{
+    const char *folder = !id ? "" : *id ? "/snapshots/" : "/snapshots";
+    snprintf(run->path, sizeof run->path, "/v1/volumes/%s%s%.64s", run->volume_id.text, folder,
+             id ? id : "");
+    submit(run, method, json, step);
 }
 
 static const char *reply_error(const struct snapshot_run *run, const char *member)
@@ -93,7 +101,18 @@ static void finish(struct snapshot_run *run, const struct schedule *s)
 
 /* ---- retention ---- */
 
-static step_fn delete_next;
+static step_fn delete_next, on_listed;
+
+static void next_volume(struct snapshot_run *run, const struct schedule *s)
+{
+    if (++run->volume == schedule_count_volumes(s)) {
+        finish(run, s);
+        return;
+    }
+    run->volume_id = schedule_volume(s, run->volume);
+    run->has_deleted_bookmark = false;
+    call(run, "GET", "", NULL, on_listed);
+}
 
 /* A snapshot that cannot be deleted does not keep the newer ones. */
 static void on_deleted(struct snapshot_run *run, const struct schedule *s)
@@ -105,11 +124,9 @@ static void on_deleted(struct snapshot_run *run, const struct schedule *s)
 
 static void on_bookmark_deleted(struct snapshot_run *run, const struct schedule *s)
 {
-    struct schedule changed;
     /* If that has failed, the bookmark holds no data, and later bookmarks replace it. */
-    update(run, json_pack("{sn}", "bookmark"));
-    if (scheduler_find(run->scheduler, &run->ref, &changed))
-        delete_next(run, &changed);
+    run->has_deleted_bookmark = true;
+    delete_next(run, s);
 }
 
 /* The snapshot of the last backup leaves a bookmark, so that the next backup is incremental. A
@@ -123,9 +140,10 @@ static void delete_next(struct snapshot_run *run, const struct schedule *s)
     const char *id = json_text(oldest, "id");
     bool is_base = json_text_is(oldest, "name", s->backup);
     if (!oldest) {
-        finish(run, s);
-    } else if (is_base && *s->bookmark && strcmp(s->bookmark, id) != 0) {
-        call(run, "DELETE", s->bookmark, NULL, on_bookmark_deleted);
+        next_volume(run, s);
+    } else if (is_base && *run->old_bookmark && !run->has_deleted_bookmark &&
+               strcmp(run->old_bookmark, id) != 0) {
+        call(run, "DELETE", run->old_bookmark, NULL, on_bookmark_deleted);
     } else {
         if (is_base)
             update(run, json_pack("{ss}", "bookmark", id));
@@ -175,7 +193,7 @@ static void on_described(struct snapshot_run *run, const struct schedule *s)
     if (succeeded(run, NULL))
         expire(run, s, is_damaged);
     else
-        finish(run, s);
+        next_volume(run, s);
 }
 
 static void on_listed(struct snapshot_run *run, const struct schedule *s)
@@ -183,19 +201,24 @@ static void on_listed(struct snapshot_run *run, const struct schedule *s)
     json_t *all = succeeded(run, NULL) ? run->rq.response.json : NULL, *snapshot;
     struct schedule changed;
     size_t i;
+    json_decref(run->expired);
     run->expired = json_array();
     run->n_listed = json_array_size(all);
-    json_array_foreach(all, i, snapshot)
+    json_array_foreach(all, i, snapshot) {
         if (json_text_is(snapshot, "state", "live") &&
             schedule_owns(s, json_text(snapshot, "name")))
             json_array_append(run->expired, snapshot);
+        /* G5: a later one is left from a failed attempt, and must not displace a common one. */
+        if (*s->list && *s->snapshot && json_text_is(snapshot, "name", s->snapshot))
+            break;
+    }
     size_t n = json_array_size(run->expired);
     if (s->n_forced && !s->forced_keep)
         update(run, json_pack("{sI si}", "forced_keep", (json_int_t)n, "n_forced", 1));
     if (!scheduler_find(run->scheduler, &run->ref, &changed))
         return;
     const struct scheduler_host *host = &run->scheduler->host;
-    if (host->has_problem && host->has_problem(host->user, changed.volume.text))
+    if (host->has_problem && host->has_problem(host->user, run->volume_id.text))
         call(run, "GET", NULL, NULL, on_described);
     else
         expire(run, &changed, false);
@@ -206,7 +229,7 @@ static void on_listed(struct snapshot_run *run, const struct schedule *s)
 /* If the name was taken, an earlier attempt has made the snapshot, perhaps long ago. */
 static void note_snapshot(struct snapshot_run *run, const struct schedule *s)
 {
-    bool is_new = run->rq.response.status / 100 == 2;
+    bool is_new = run->rq.response.status == 201;
     json_t *changes = json_pack("{ss sI}", "snapshot", s->pending, "snapshot_s",
                                 (json_int_t)(is_new ? now_s(run) : s->pending_s));
     if (run->forced || (!is_new && s->n_forced))
@@ -216,15 +239,37 @@ static void note_snapshot(struct snapshot_run *run, const struct schedule *s)
     update(run, changes);
 }
 
+static step_fn on_taken;
+
+/* With the same request_id, the manager replaces the snapshots of an unfinished attempt. */
+static void order(struct snapshot_run *run, const struct schedule *s)
+{
+    json_t *body = json_pack("{ss sb}", "name", s->pending, "force", run->forced);
+    if (!*s->list) {
+        call(run, "POST", "", body, on_taken);
+        return;
+    }
+    json_object_set_new(body, "volume_ids", schedule_volume_ids(s));
+    json_object_set_new(
+        body, "request_id",
+        json_sprintf("%s%026x", s->tag, crc32c(s->pending, strlen(s->pending)) | 1));
+    TEXT_SET(run->path, "/v1/snapshots");
+    submit(run, "POST", body, on_taken);
+}
+
 static void on_taken(struct snapshot_run *run, const struct schedule *s)
 {
     /* Without new snapshots, the old ones that fill the disks would never expire. */
     if (!run->forced && strcmp(reply_error(run, "code"), "no_space") == 0) {
         run->forced = true;
-        call(run, "POST", "", json_pack("{ss sb}", "name", s->pending, "force", true), on_taken);
+        order(run, s);
+    } else if (*s->list && strcmp(reply_error(run, "code"), "name_taken") == 0) {
+        /* That snapshot does not belong to this list, so the next tick tries another name. */
+        update(run, json_pack("{so}", "pending", schedule_new_name(s, now_s(run))));
+        snapshot_run_end(run);
     } else if (!succeeded(run, "name_taken")) {
         call(run, "GET", "", NULL, on_listed);
-    } else if (run->rq.response.status / 100 != 2 && !run->resumed) {
+    } else if (run->rq.response.status != 201 && !run->resumed) {
         /* The clock has gone back to the time of an earlier run. */
         update(run, json_pack("{sn sI}", "pending", "due_s",
                               (json_int_t)(*s->at ? s->due_s : now_s(run) + 1)));
@@ -239,10 +284,17 @@ static void on_taken(struct snapshot_run *run, const struct schedule *s)
  * the meantime, its id would return with other contents. */
 static void take(struct snapshot_run *run, const struct schedule *s)
 {
-    if (run->resumed && strcmp(s->pending, s->snapshot) == 0)
+    run->volume_id = schedule_volume(s, 0);
+    TEXT_SET(run->old_bookmark, s->bookmark);
+    if (!scheduler_has_volumes(run->scheduler, s)) {
+        why_set(&run->why, "one of its volumes was deleted; undelete it, or run `qbd schedule set` "
+                           "with the remaining volumes");
+        finish(run, s);
+    } else if (run->resumed && strcmp(s->pending, s->snapshot) == 0) {
         call(run, "GET", "", NULL, on_listed);
-    else
-        call(run, "POST", "", json_pack("{ss}", "name", s->pending), on_taken);
+    } else {
+        order(run, s);
+    }
 }
 
 /* scheduler_abort() runs before the catalog is closed, so a run never sees a failed sync. */

@@ -29,6 +29,8 @@
 #define HEX_4 "[0-9a-f][0-9a-f][0-9a-f][0-9a-f]"
 #define EXPORT_PREFIX BACKUP_SNAPSHOT_PREFIX "export-"
 #define BACKUP_PATTERN BACKUP_SNAPSHOT_PREFIX DIGITS_2 DIGITS_6 "-" DIGITS_6 "-" HEX_4
+/* The backup of a list has all 32 digits of its own id in the name. */
+#define LIST_BACKUP_PATTERN BACKUP_PATTERN HEX_4 HEX_4 HEX_4 HEX_4 HEX_4 HEX_4 HEX_4
 #define HOST_PREFIX "host:"
 #define HOST_HASH_OFFSET 8u /* See union own_id in tools/qbd/backup/create.c. */
 
@@ -88,8 +90,11 @@ static json_t *find_owner(const struct book *book, const struct snapshot_row *ro
     uint32_t hash =
         is_export ? htobe32((uint32_t)strtoul(row->name + strlen(EXPORT_PREFIX), NULL, 16)) : 0;
     struct node n;
+    struct uuid id;
+    if (!snapshot_id_parse(strrchr(row->name, '-') + 1, &id))
+        id = row->ref.id;
     if (!is_export)
-        memcpy(&hash, row->ref.id.b + HOST_HASH_OFFSET, sizeof hash);
+        memcpy(&hash, id.b + HOST_HASH_OFFSET, sizeof hash);
     for (uint32_t i = 0; book_get(book, i, &n); i++)
         if (n.host[0] && memcmp(pki_digest(n.host, strlen(n.host)).bytes, &hash, sizeof hash) == 0)
             return json_sprintf(HOST_PREFIX "%s", n.host);
@@ -112,7 +117,8 @@ static void note_snapshot(struct survey *s, const struct managed_volume *v,
     const struct book *book = s->manager->book;
     bool is_export = fnmatch(EXPORT_PREFIX HEX_4 HEX_4, row->name, 0) == 0;
     bool is_csi = fnmatch("csi.clone-*", row->name, 0) == 0;
-    if (!is_export && !is_csi && fnmatch(BACKUP_PATTERN, row->name, 0) != 0)
+    if (!is_export && !is_csi && fnmatch(BACKUP_PATTERN, row->name, 0) != 0 &&
+        fnmatch(LIST_BACKUP_PATTERN, row->name, 0) != 0)
         return;
     struct why title;
     why_set(&title, "%s@%s", managed_name(v), row->name);

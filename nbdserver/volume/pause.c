@@ -33,7 +33,9 @@ static void on_pause_expired(struct timer *t)
 void pause_answer(struct volume *v)
 {
     uint64_t now = io_now(v->reactor);
-    if (v->pause.ticket || now < v->pause.refuses_until_ns) {
+    bool needs_pause = v->change.verb == COMMAND_PAUSE ||
+                       v->lead->change.command.table_change.verb == TABLE_SNAPSHOT;
+    if (needs_pause && (v->pause.ticket || now < v->pause.refuses_until_ns)) {
         commands_end_change(v->lead, EAGAIN,
                             "its writes were just paused for another snapshot of several volumes; "
                             "try again in 10 seconds");
@@ -44,7 +46,7 @@ void pause_answer(struct volume *v)
         v->pause.timer.fn = on_pause_expired;
         timer_set(v->reactor, &v->pause.timer, now + COMMAND_PAUSE_NS);
     }
-    commands_end_check(v->lead, v->pause.ticket);
+    commands_end_check(v->lead, needs_pause ? v->pause.ticket : 0);
 }
 
 bool pause_redeem(struct volume *v, uint64_t ticket)

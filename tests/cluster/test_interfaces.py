@@ -172,6 +172,10 @@ def use_clone(call):
     origin = {"volume_id": call.arguments["id"], "snapshot": "t"}
     clone = call("POST", "/v1/volumes", {"name": "clone", "from": origin, "replicas": 1})
     (source,) = clone["disks"]
+    partner = call("POST", "/v1/volumes", {"name": "wal", "size_bytes": MIB, "replicas": 1})
+    both = {"every": "1d", "keep": 1, "volume_ids": [call.arguments["id"], partner["id"]]}
+    call("PUT", VOLUME + "/schedule?name=both", both)
+    call("DELETE", VOLUME + "/schedule?name=both")
     (other,) = {"a-disk1", "b-disk1"} - {source}
     for method, path, body in (
         ("POST", "/attachment", {"host": "a", "shared": False, "restore": False, "force": False}),
@@ -181,6 +185,7 @@ def use_clone(call):
         ("POST", "/flatten", {"force": False}),
         ("DELETE", "/flatten", None),
         ("POST", "/snapshots", {"name": "s"}),
+        ("POST", "/rollback", {"snapshot": "s", "dry_run": True}),
         ("POST", "/rollback", {"snapshot": "s", "force": False}),
         ("DELETE", "/rollback", None),
         ("DELETE", "/snapshots/{snapshot}", None),

@@ -7,38 +7,9 @@ is destroyed and healed in between. A clone of each snapshot must recover, must 
 transaction that was committed before the snapshot, and must pass all checks of its consistency.
 """
 import contextlib
-import os
-import signal
-import sys
 
-from postgres import Postgres, attach, start, why_no_postgres
-from qbdtest import SKIPPED, main, require, run, say, wait_until
-
-CLIENTS = 4
-INITDB = ["--data-checksums", "--wal-segsize=1"]
-# With so few buffers, the server overwrites pages of its tables all the time.
-SETTINGS = ["shared_buffers=1MB", "recovery_init_sync_method=syncfs"]
-SUMS = """SELECT (SELECT sum(abalance) FROM pgbench_accounts),
-    (SELECT sum(tbalance) FROM pgbench_tellers), (SELECT sum(bbalance) FROM pgbench_branches),
-    (SELECT sum(delta) FROM pgbench_history)"""
-
-
-def transactions(db):
-    return int(db.query("SELECT count(*) FROM pgbench_history"))
-
-
-def take_snapshot(c, db, pgbench, name):
-    """Returns the bounds for the number of transactions in the snapshot."""
-
-    def has_progressed(target=transactions(db) + 100):
-        require(pgbench.poll() is None, f"pgbench has ended: {db.log()[-3000:]}")
-        return transactions(db) >= target
-
-    wait_until("pgbench commits 100 transactions", has_progressed, 120, 0.1)
-    before = transactions(db)
-    c.tool("snapshot", "create", f"db@{name}", "--no-freeze")
-    # A commit is durable shortly before it is visible.
-    return before, transactions(db) + CLIENTS
+from postgres import BusyDatabase, check_copy, enter_namespace
+from qbdtest import main, require, say, wait_until
 
 
 def is_healed(c, victim):
@@ -47,12 +18,12 @@ def is_healed(c, victim):
 
 
 def run_database(c, stack):
-    db = Postgres(stack, attach(stack, c.uri), 1, INITDB, SETTINGS)
-    argv, options = db.command("pgbench", "-n", "-c", CLIENTS, "-T", 3600, "--rate", 500)
-    pgbench = start(stack, argv, signal.SIGKILL, **options)
+    db = BusyDatabase(stack, c.uri)
     victim, bounds = c.status()["disks"][0], {}
     for i in range(1, 11):
-        bounds[f"s{i}"] = take_snapshot(c, db, pgbench, f"s{i}")
+        bounds[f"s{i}"] = db.bounds_of(
+            lambda: c.tool("snapshot", "create", f"db@s{i}", "--no-freeze")
+        )
         say(f"s{i} has at least {bounds[f's{i}'][0]} transactions")
         if i % 3 == 0:
             db.query("CHECKPOINT")
@@ -64,24 +35,8 @@ def run_database(c, stack):
         elif i == 8:
             wait_until("the volume heals", lambda: is_healed(c, victim), 180, 0.2)
             c.set("heal-after", "15m")
-    require(pgbench.poll() is None, f"pgbench has ended: {db.log()[-3000:]}")
+    db.progress()
     return bounds
-
-
-def check_clone(c, stack, name, at_least, at_most):
-    c.tool("volume", "clone", f"db@{name}", name)
-    device = attach(stack, c.uri_of(name))
-    with contextlib.ExitStack() as mounted:
-        db = Postgres(mounted, device, settings=SETTINGS[1:])
-        require("automatic recovery in progress" in db.log(), f"{name} needed no recovery")
-        count, sums = transactions(db), db.query(SUMS).split("|")
-        require(at_least <= count <= at_most, f"{name}: {count} is not in {at_least}..{at_most}")
-        require(len(set(sums)) == 1, f"{name}: the balances differ: {sums}")
-        db.run("pg_amcheck", "--install-missing", "--heapallindexed", "--parent-check")
-        db.shut_down()
-        db.run("pg_checksums", "--check", "data")
-    run(["e2fsck", "-fn", device])
-    say(f"the clone of {name} has recovered, with {count} transactions")
 
 
 def scenario(t):
@@ -94,15 +49,11 @@ def scenario(t):
         bounds = run_database(c, stack)
     say("comparing the snapshots of the new replica with those of the others")
     c.require_clean_scrub("db")
-    for name, (at_least, at_most) in bounds.items():
-        with contextlib.ExitStack() as stack:
-            check_clone(c, stack, name, at_least, at_most)
+    for name in bounds:
+        c.tool("volume", "clone", f"db@{name}", name)
+        count = check_copy(bounds[name], c.uri_of(name))
+        say(f"the clone of {name} has recovered, with {count} transactions")
 
 
-if sys.argv[1:] != ["--in-namespace"]:
-    why = why_no_postgres()
-    if why or run(["unshare", "--mount", "true"], check=False).returncode:
-        print(f"SKIP: {why or 'it needs a mount namespace'}")
-        sys.exit(SKIPPED)
-    os.execvp("unshare", ["unshare", "--mount", sys.executable, sys.argv[0], "--in-namespace"])
+enter_namespace()
 main(scenario)

@@ -522,6 +522,9 @@ def scenario(t):
     )
     facts["snapshot"] = a.json("snapshot", "create", "db@s")["id"]
     limits_of_csi(parties["CSI login"], own, other)
+    for party in "client host", *HYPERVISOR:  # Each may take snapshots of only one of the volumes.
+        for ids in [own, other], [other, own]:
+            parties[party].expect(403, "POST", "/v1/snapshots", {"name": "x", "volume_ids": ids})
     judge("the API", try_routes(parties, own, other, b))
     judge("NBD", try_nbd(parties, (a, b), facts))
     try_late_host(t, parties, a, b)

@@ -61,6 +61,20 @@ def frozen_snapshot(vm, storage):
     vm.require_failure("qbd detach vol0@s", "not attached to this host")
 
 
+def frozen_list(vm, storage):
+    """The file systems of all volumes of a list are frozen."""
+    for v in "db", "wal":
+        storage.qbd("volume", "create", v, "16M", "--replicas", 1)
+        vm.sh(f"qbd attach {v} && mkfs.ext4 -q /dev/qbd/{v} && mkdir /tmp/{v}")
+        vm.sh(f"mount -t ext4 /dev/qbd/{v} /tmp/{v} && cp /tmp/old /tmp/{v}/file")
+    said = vm.sh("qbd snapshot create db,wal@s").stdout
+    for v in "db", "wal":
+        require(f"froze and thawed /tmp/{v}" in said, said)
+        vm.sh(f"cp /tmp/new /tmp/{v}/file && umount /tmp/{v} && qbd detach {v}")
+        vm.sh(f"qbd attach {v}@s && mount -t ext4 -o ro /dev/qbd/{v}@s /mnt")
+        vm.sh(f"cmp /tmp/old /mnt/file && umount /mnt && qbd detach {v}@s")
+
+
 def size_and_limit(vm, storage):
     storage.qbd("volume", "resize", "vol0", "512M")
     vm.expect("grep -qx 1048576 /sys/block/nbd1/size")
@@ -108,6 +122,7 @@ def scenario(t):
         second_host_is_refused,
         first_host_is_fenced,
         frozen_snapshot,
+        frozen_list,
         size_and_limit,
         new_name,
         host_is_removed,

@@ -79,6 +79,8 @@ set(rows
   "cluster/completion           full     -        -     8"
   "cluster/schedule             full     nightly  -     25"
   "cluster/snapshot_postgres    full     -        -     100"
+  "cluster/together             nightly  nightly  -     20"
+  "cluster/together_postgres    nightly  -        -     120"
   "cluster/rollback_faults      nightly  -        -     40"
   "cluster/snapshot_space       nightly  -        -     60"
   "cluster/wide                 nightly  -        -     90"

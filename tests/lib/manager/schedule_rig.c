@@ -156,7 +156,10 @@ static void submit(void *user, struct api_request *rq)
         const struct snapshot_run *run = rq->user;
         bool force = json_flag(rq->body, "force");
         assert(force || catalog_is_durable(rig.catalog, SCHEDULE_KIND, run->ref.key.text));
-        rq->response = take(key, json_text(rq->body, "name"), force);
+        json_t *ids = json_object_get(rq->body, "volume_ids");
+        for (size_t i = 0; i < max_u64(json_array_size(ids), 1) && !rq->response.json; i++)
+            rq->response = take(ids ? json_string_value(json_array_get(ids, i)) : key,
+                                json_text(rq->body, "name"), force);
     } else if (strcmp(rq->method, "GET") == 0) {
         rq->response = (struct api_response){.status = 200, .json = snapshots_of(key)};
     } else {

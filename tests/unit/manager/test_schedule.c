@@ -179,8 +179,8 @@ TEST(two_schedules_have_their_own_times_and_retention)
     rig.clock_offset_s = -100 * (int64_t)HOUR;
     rig_run(2);
     assert_string_equal(shown("next_at"), "2027-01-11T10:30:00Z");
-    assert_int_equal(schedule_check_room(rig.catalog, "1/daily", 246, &why), 0);
-    assert_int_equal(schedule_check_room(rig.catalog, "1/third", 246, &why), -1);
+    assert_int_equal(schedule_check_room(rig.catalog, "1/daily", "1", 246, &why), 0);
+    assert_int_equal(schedule_check_room(rig.catalog, "1/third", "1", 246, &why), -1);
 }
 
 TEST(hung_targets_are_named_and_delay_no_other)
@@ -352,6 +352,53 @@ TEST(a_later_versions_schedule_is_kept_and_fails_visibly_if_it_cannot_run)
     assert_non_null(strstr(shown("error"), "cannot read its settings"));
     const json_t *record = catalog_get(rig.catalog, SCHEDULE_KIND, "1/default");
     assert_string_equal(json_text(record, "calendar"), "monthly");
+}
+
+/* ---- lists of volumes ---- */
+
+static void set_list(int keep, const char *target)
+{
+    json_t *request = json_pack("{ss si ss* s[ss]}", "every", "1m", "keep", keep, "target", target,
+                                "volume_ids", "1", "2");
+    assert_int_equal(rig_set(1, "default", request), 0);
+}
+
+static unsigned n_prunes;
+
+static void fail_second_volume(struct child *c)
+{
+    n_prunes += c->command[0] == 'p';
+    c->state = strstr(c->command, "vol2@") ? CHILD_FAILED : c->state;
+}
+
+TEST(a_list_is_pruned_only_when_all_volumes_have_the_backup)
+{
+    set_list(2, "/b");
+    rig_run(150);
+    expect_snapshots("3 4 5 6");
+    assert_int_equal(count_children("prune"), 6);
+    assert_non_null(strstr(rig.child[1].command, "vol2@"));
+    assert_non_null(strstr(rig.child[3].command, "/2@auto-"));
+    assert_string_equal(shown("state"), "ok");
+    rig.on_child = fail_second_volume;
+    rig_run(240);
+    assert_int_equal(n_prunes, 0);
+    assert_string_equal(shown("state"), "failed");
+}
+
+TEST(the_leftover_of_an_attempt_displaces_no_common_snapshot)
+{
+    set_list(1, NULL);
+    rig_run(10);
+    json_array_append_new(rig.snapshots, json_pack("{ss ss ss ss}", "id", "x", "name",
+                                                   "auto-20300101-000000-abc001", "volume_id", "1",
+                                                   "state", "live"));
+    rig.failing_method = "POST";
+    rig_run(70);
+    expect_snapshots("1 2 x");
+    rig.failing_method = NULL;
+    rig_run(20);
+    expect_snapshots("3 4");
 }
 
 EACH_TEST(WITH(set_up, tear_down));

@@ -126,7 +126,6 @@ TEST(the_pause_lasts_until_the_snapshot_has_its_slot)
 {
     static char block[BLOCK_SIZE];
     dependent_writes_start("dW");
-    connect_client("fe2", "db");
     finish("first");
     connect_client("fe2", "db");
     select_messages_of(db);
@@ -248,6 +247,30 @@ TEST(random_faults_at_each_step_leave_one_instant)
         ask("DELETE /v1/volumes/%" PRIu64 "/snapshots/%s", db, name);
         ask("DELETE /v1/volumes/%" PRIu64 "/snapshots/%s", wal, name);
     }
+}
+
+/* ---- schedules ---- */
+
+TEST(a_schedule_covers_its_list_and_reports_a_deleted_volume)
+{
+    const char *path = TEXT("/v1/volumes/%" PRIu64 "/schedule", wal);
+    ask("PUT /v1/volumes/%" PRIu64 "/schedule {'every':'5s','keep':2,'volume_ids':['%" PRIu64
+        "','%" PRIu64 "']}",
+        db, db, wal);
+    pass_s(18);
+    const char *name = json_text(ask("GET %s", path), "last_snapshot");
+    assert_string_equal(snapshot_id(db, name), snapshot_id(wal, name));
+    assert_int_equal(count_snapshots(), 4);
+    assert_int_equal(submit(TEXT("PUT %s {'every':'1h','keep':1}", path), &done)->response.status,
+                     400);
+
+    ask("DELETE /v1/volumes/%" PRIu64 "?now", db);
+    pass_s(20);
+    assert_non_null(strstr(json_dumps(status(), 0), "one of its volumes was deleted"));
+    assert_string_equal(json_text(ask("GET %s", path), "last_snapshot"), name);
+    ask("PUT %s {'every':'5s','keep':2,'volume_ids':['%" PRIu64 "']}", path, wal);
+    expect_healthy();
+    assert_string_not_equal(json_text(ask("GET %s", path), "last_snapshot"), name);
 }
 
 /* ---- the rules of the holder ---- */

@@ -18,14 +18,17 @@ struct backup_request {
 
 /* The caller zeroes it, and afterward clears the manifest and releases the warnings. */
 struct backup_result {
+    bool is_done;
     struct backup backup;
     struct backup_name parent; /* Empty if all data was read. */
     uint64_t read_bytes, written_bytes;
     json_t *warnings; /* An array of texts, also after a failure. */
 };
 
+/* Backs up n volumes at one instant, one after the other. The n requests differ only in their
+ * volumes, and each has a result. */
 MUST_USE int backup_create(struct cluster_handle *c, const struct backup_request *rq,
-                           struct backup_result *result, struct why *why);
+                           struct backup_result *result, unsigned n, struct why *why);
 
 struct restore_request {
     struct repo *repo;

@@ -12,7 +12,7 @@
 #include "tools/qbd/backup/io/task.h"
 #include "tools/qbd/common/outcome.h"
 #include "tools/qbd/manage/output.h"
-#include "tools/qbd/manage/snapshot.h"
+#include "tools/qbd/manage/volume_list.h"
 
 #define PROBLEMS_SHOWN 20u
 
@@ -76,7 +76,7 @@ static void print_salvaged(struct invocation *in, json_t *result, const char *ki
                            const char *name, const struct ranges *lost)
 {
     json_object_set_new(result, "lost", ranges_to_json(lost));
-    if (in->option[VERB_JSON])
+    if (in->option[VERB_JSON] && json_array_append(in->results, result) < 0)
         output_json(result);
     for (size_t i = 0; !in->option[VERB_JSON] && i < lost->n; i++)
         printf("lost %llu bytes at offset %llu\n", (unsigned long long)lost->range[i].length,
@@ -109,32 +109,39 @@ static int print_created(struct invocation *in, const struct backup_result *r)
 
 static int create(struct invocation *in)
 {
-    struct snapshot_name name = {0};
-    struct backup_result result = {0};
-    size_t i;
-    json_t *warning;
     if (strchr(in->argument[0], '/'))
         options_fail("the volume comes before the target; expected %s %s", in->name,
                      in->verb->arguments);
-    TEXT_SET(name.volume, in->argument[0]);
-    if (!parse_is_valid_name(in->argument[0]))
-        name = snapshot_argument(in->argument[0]);
-    struct backup_request rq = {.volume = name.volume,
-                                .snapshot = name.snapshot[0] ? name.snapshot : NULL,
-                                .target = in->argument[1],
-                                .key_file = in->option[VERB_KEY_FILE],
-                                .freeze = !in->option[VERB_NO_FREEZE],
-                                .full = in->option[VERB_FULL],
-                                .salvage = in->option[VERB_SALVAGE]};
+    struct volume_list list = volume_list_argument(in, in->argument[0], LIST_MAY_HAVE_SNAPSHOT);
+    struct backup_request rq[SNAPSHOT_VOLUMES_MAX];
+    struct backup_result result[SNAPSHOT_VOLUMES_MAX] = {0};
+    for (unsigned i = 0; i < list.n; i++)
+        rq[i] = (struct backup_request){.volume = list.name[i],
+                                        .snapshot = list.snapshot[0] ? list.snapshot : NULL,
+                                        .target = in->argument[1],
+                                        .key_file = in->option[VERB_KEY_FILE],
+                                        .freeze = !in->option[VERB_NO_FREEZE],
+                                        .full = in->option[VERB_FULL],
+                                        .salvage = in->option[VERB_SALVAGE]};
     begin(in);
-    int err = open_cluster(in) < 0 ? -1 : backup_create(&in->cluster, &rq, &result, &in->why);
-    json_array_foreach(result.warnings, i, warning)
-        fprintf(stderr, "%s: warning: %s\n", in->name, json_string_value(warning));
-    if (!err)
-        err = print_created(in, &result);
-    manifest_clear(&result.backup.manifest);
-    json_decref(result.warnings);
-    return err;
+    int err = open_cluster(in) < 0 ? -1 : backup_create(&in->cluster, rq, result, list.n, &in->why);
+    struct why failure = in->why;
+    unsigned n_done = 0;
+    for (struct backup_result *r = result; r < result + list.n; r++) {
+        json_t *warning;
+        size_t i;
+        json_array_foreach(r->warnings, i, warning)
+            fprintf(stderr, "%s: warning: %s\n", in->name, json_string_value(warning));
+        if (r->is_done && print_created(in, r) < 0)
+            err = -1;
+        n_done += r->is_done;
+        manifest_clear(&r->backup.manifest);
+        json_decref(r->warnings);
+    }
+    if (n_done == list.n)
+        return err;
+    in->why = failure;
+    return volume_list_fail(in, &list, n_done);
 }
 
 /* ---- choosing backups ---- */
@@ -167,6 +174,10 @@ static bool matches(const struct backup *b, const char *pattern)
         snprintf(name.s, sizeof name.s, "%.63s@%s", volumes[i], m->snapshot);
         if (fnmatch(pattern, strchr(pattern, '@') ? name.s : volumes[i], 0) == 0)
             return true;
+        /* The backups of several volumes at one instant share their id. */
+        snprintf(name.s, sizeof name.s, "%.63s@%.32s", volumes[i], HEX(b->id).s);
+        if (strcmp(pattern, name.s) == 0)
+            return true;
     }
     return false;
 }
@@ -186,6 +197,24 @@ static struct parts parts_option(struct invocation *in)
     return (struct parts){(uint32_t)first, (uint32_t)last, (uint32_t)total};
 }
 
+/* An unreadable backup has no name but its id, which the intact backup of another volume may share.
+ * The id then means the unreadable one, so that it can be deleted. */
+static void choose(struct choice *c, const char *pattern)
+{
+    const struct tag *only = NULL;
+    for (const struct backup *b = c->list.backup; b < c->list.backup + c->list.n; b++)
+        if (pattern && !backup_is_loaded(b) && matches(b, pattern))
+            only = &b->lineage;
+    c->n_chosen = 0;
+    for (size_t i = 0; i < c->list.n; i++) {
+        struct backup *b = &c->list.backup[i];
+        c->n_chosen += b->is_chosen =
+            matches(b, pattern) && (!only || tag_equal(only, &b->lineage));
+        if (b->is_chosen)
+            tags_add(&c->lineages, &b->lineage);
+    }
+}
+
 static int with_backups(struct invocation *in, int (*act)(struct invocation *in, struct choice *c))
 {
     struct choice c = {.verification.parts = parts_option(in)};
@@ -194,12 +223,7 @@ static int with_backups(struct invocation *in, int (*act)(struct invocation *in,
     bool is_open =
         repo_open(&c.repo, in->argument[0], in->option[VERB_KEY_FILE], false, &in->why) == 0 &&
         repo_load_backups(&c.repo, NULL, &c.list, &in->why) == 0;
-    for (size_t i = 0; i < c.list.n; i++) {
-        struct backup *b = &c.list.backup[i];
-        c.n_chosen += b->is_chosen = matches(b, in->argument[1]);
-        if (b->is_chosen)
-            tags_add(&c.lineages, &b->lineage);
-    }
+    choose(&c, in->argument[1]);
     int err = is_open ? act(in, &c) : -1;
     free(c.lineages.tag);
     backups_clear(&c.list);
@@ -287,6 +311,11 @@ static const struct backup *the_only_one(struct invocation *in, const struct cho
                 "%zu backups match %s; name one by the id %sthat qbd backup list --wide shows%s",
                 c->n_chosen, in->argument[1], strchr(in->argument[1], '@') ? "" : "or the name ",
                 in->verb->options & TAKES(KEEP) ? ", or add --keep N" : "");
+            return NULL;
+        }
+        if (b->is_chosen && found && !tag_equal(&found->lineage, &b->lineage)) {
+            why_set(&in->why, "%s matches backups of several volumes; name one, as in VOLUME@%s",
+                    in->argument[1], HEX(b->id).s);
             return NULL;
         }
         if (b->is_chosen && (!found || !b->damage || !backup_is_loaded(found)))
@@ -472,7 +501,8 @@ static int check_kept(struct invocation *in, struct choice *c)
         const struct backup *b = &c->list.backup[i];
         bool is_missing = b->is_chosen && !has_expired(in, c, i);
         for (size_t k = 0; is_missing && k < now.n; k++)
-            is_missing = !uuid_equal(&now.backup[k].id, &b->id);
+            is_missing = !uuid_equal(&now.backup[k].id, &b->id) ||
+                         !tag_equal(&now.backup[k].lineage, &b->lineage);
         if (is_missing)
             err = why_set(&in->why, "the backup %s was to be kept, but it was deleted meanwhile",
                           label(b).s);
@@ -605,10 +635,24 @@ static int prune(struct invocation *in)
 
 /* ---- restore ---- */
 
-static int restore_chosen(struct invocation *in, struct choice *c)
+static const struct backup *find_restorable(struct invocation *in, const struct choice *c)
 {
-    const char *name = in->argument[2], *replicas = in->option[VERB_REPLICAS];
     const struct backup *b = check_one_cluster(in, c) < 0 ? NULL : the_only_one(in, c);
+    if (b && !backup_is_loaded(b))
+        why_set(&in->why, "%s; choose another backup; nothing was restored", b->damage);
+    else if (b && b->damage && !in->option[VERB_SALVAGE])
+        why_set(&in->why,
+                "%s is incomplete: %s; add --salvage to restore the rest; nothing was restored",
+                label(b).s, b->damage);
+    else
+        return b;
+    return NULL;
+}
+
+static int restore_as(struct invocation *in, struct choice *c, const struct backup *b,
+                      const char *name)
+{
+    const char *replicas = in->option[VERB_REPLICAS];
     struct restore_request rq = {&c->repo,
                                  b,
                                  name,
@@ -618,16 +662,7 @@ static int restore_chosen(struct invocation *in, struct choice *c)
                                  in->option[VERB_CLASS]};
     struct ranges lost;
     json_t *volume;
-    if (!b)
-        return -1;
-    if (!backup_is_loaded(b))
-        return why_set(&in->why, "%s; choose another backup; nothing was restored", b->damage);
-    if (b->damage && !rq.salvage)
-        return why_set(
-            &in->why,
-            "%s is incomplete: %s; add --salvage to restore the rest; nothing was restored",
-            label(b).s, b->damage);
-    if (open_cluster(in) < 0 || backup_restore(&in->cluster, &rq, &volume, &lost, &in->why) < 0)
+    if (backup_restore(&in->cluster, &rq, &volume, &lost, &in->why) < 0)
         return -1;
     if (lost.n > 0) {
         print_salvaged(in, keep(in, volume), "volume", name, &lost);
@@ -640,10 +675,54 @@ static int restore_chosen(struct invocation *in, struct choice *c)
                          units_size(b->manifest.data_bytes).s);
 }
 
+static int restore_chosen(struct invocation *in, struct choice *c)
+{
+    const struct backup *b = find_restorable(in, c);
+    return !b || open_cluster(in) < 0 ? -1 : restore_as(in, c, b, in->argument[2]);
+}
+
+/* G5: all backups and all new names are checked before the first volume is created. */
+static int restore_listed(struct invocation *in, struct choice *c)
+{
+    struct volume_list list = volume_list_argument(in, in->argument[1], LIST_WITH_SNAPSHOT);
+    struct volume_list names = volume_list_new_names(in, in->argument[2], &list);
+    const struct backup *b[SNAPSHOT_VOLUMES_MAX];
+    if (open_cluster(in) < 0)
+        return -1;
+    for (unsigned i = 0; i < list.n; i++) {
+        in->argument[1] =
+            json_string_value(keep(in, json_sprintf("%s@%s", list.name[i], list.snapshot)));
+        choose(c, in->argument[1]);
+        b[i] = find_restorable(in, c);
+        json_t *taken =
+            b[i] ? verb_call(in, "GET", NULL, "/v1/volumes?name=%s&poll=false", names.name[i])
+                 : NULL;
+        if (!taken)
+            return -1;
+        if (!uuid_equal(&b[i]->id, &b[0]->id))
+            return why_set(
+                &in->why,
+                "%s and %s were not taken together; restore each with a command of its own",
+                label(b[0]).s, label(b[i]).s);
+        if (json_array_size(taken) > 0)
+            return why_set(
+                &in->why,
+                "the volume %s already exists; choose another name, or leave it out if it is "
+                "restored already; nothing was restored",
+                names.name[i]);
+    }
+    for (unsigned i = 0; i < list.n; i++) {
+        task_ignore_signal(false);
+        if (restore_as(in, c, b[i], names.name[i]) < 0)
+            return volume_list_fail(in, &names, i);
+    }
+    return 0;
+}
+
 static int restore(struct invocation *in)
 {
     verb_replicas(in->option[VERB_REPLICAS]);
-    return with_backups(in, restore_chosen);
+    return with_backups(in, in->results ? restore_listed : restore_chosen);
 }
 
 #define COMMON (TAKES(KEY_FILE) | TAKES(JSON))
@@ -656,10 +735,11 @@ static int restore(struct invocation *in)
 int command_backup(int argc, char **argv)
 {
     static const struct verb verbs[] = {
-        {"create", "VOLUME[@NAME] TARGET", "Back up a snapshot", create,
+        {"create", "VOLUME[@NAME] TARGET", "Back up a snapshot", create, .run_list = create,
          .options = COPYING | TAKES(FULL) | TAKES(SALVAGE) | TAKES(NO_FREEZE),
          .details = TARGET_HELP "Without @NAME, the command takes a snapshot, and deletes it "
-                                "afterward. It reads only what has changed since the last backup."},
+                                "afterward. It reads only what has changed since the last backup. "
+                                "A list, as in db,wal, backs up several volumes at one instant."},
         {"list", "TARGET [PATTERN]", "List the backups", list, .options = COMMON | TAKES(WIDE),
          .details = TARGET_HELP PATTERN_HELP "SIZE is the size of the volume, and DATA is the part "
                                              "of it that has data, before compression."},
@@ -672,8 +752,11 @@ int command_backup(int argc, char **argv)
          "Without it, PATTERN names one backup to delete. --force also frees the data of a volume "
          "whose manifests have all disappeared."},
         {"restore", "TARGET VOLUME@NAME NEW", "Create the volume NEW from a backup", restore,
+         .run_list = restore,
          .options = COPYING | TAKES(REPLICAS) | TAKES(CLIENTS) | TAKES(CLASS) | TAKES(SALVAGE),
-         .details = TARGET_HELP "The id of a backup may take the place of VOLUME@NAME."},
+         .details =
+             TARGET_HELP "The id of a backup may take the place of NAME or VOLUME@NAME. "
+                         "Lists restore the backups of one instant, as in db,wal@monday db2,wal2."},
     };
     int status = verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
     outcome_flush_stdout();

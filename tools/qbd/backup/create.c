@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "base/util/json.h"
+#include "base/util/must.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "base/util/uuid.h"
@@ -48,7 +49,7 @@ struct creation {
     struct backups earlier;      /* The backups of this volume, oldest first. */
     const struct backup *parent; /* One of them, or NULL. */
     int64_t created_s;
-    bool may_own_snapshot;
+    char own_snapshot[NAME_MAX_BYTES]; /* The id or name of a snapshot that it may have taken. */
     struct export_spec spec;
     struct export_link link[TASK_THREADS];
 };
@@ -121,6 +122,14 @@ static bool is_temporary(union own_id u)
     return uuid_equal(&u.id, &right.id);
 }
 
+/* The manager chooses the id for several volumes, so their snapshots have ours in their name. */
+static union own_id own_id_of(const char *name, const struct uuid *id)
+{
+    const char *dash = strrchr(name, '-');
+    union own_id u;
+    return dash && hex_parse(dash + 1, &u, sizeof u) ? u : (union own_id){*id};
+}
+
 static bool is_for_this_target(const struct creation *c, union own_id u)
 {
     return is_temporary(u) && memcmp(u.target, c->own.target, sizeof u.target) == 0;
@@ -143,28 +152,39 @@ static int choose_id(struct creation *c, struct why *why)
     return 0;
 }
 
-static int take_snapshot(struct creation *c, struct why *why)
+static int take_snapshots(struct creation *all, unsigned n, struct why *why)
 {
     char date[20], name[NAME_MAX_BYTES];
     struct tm tm;
+    struct uuid id = all->own.id;
     strftime(date, sizeof date, "%Y%m%d-%H%M%S", gmtime_r(&(time_t){time(NULL)}, &tm));
-    snprintf(name, sizeof name, BACKUP_SNAPSHOT_PREFIX "%s-%.4s", date, HEX(c->own.random).s);
-    c->m->snapshot_id = c->own.id;
-    json_auto_t *snapshot =
-        snapshot_take(c->cluster, c->m->volume_id, name, &c->m->snapshot_id, c->rq->freeze, why);
-    c->use = snapshot_use_begin(c->cluster, c->m->volume_id, &c->own.id);
-    c->may_own_snapshot = snapshot || strcmp(c->cluster->api.code, "outcome_unknown") == 0;
-    json_array_extend(c->result->warnings, json_object_get(snapshot, "warnings"));
-    return snapshot ? find_snapshot(c, HEX(c->m->snapshot_id).s, why) : -1;
+    snprintf(name, sizeof name, BACKUP_SNAPSHOT_PREFIX "%s-%.*s", date, n > 1 ? 32 : 4, HEX(id).s);
+    json_auto_t *ids = json_array();
+    for (unsigned i = 0; i < n; i++)
+        json_array_append_new(ids, json_string(all[i].m->volume_id));
+    json_auto_t *reply =
+        n > 1 ? snapshot_take_together(all->cluster, ids, name, all->rq->freeze, why)
+              : snapshot_take(all->cluster, all->m->volume_id, name, &id, all->rq->freeze, why);
+    json_t *first = n > 1 ? json_array_get(reply, 0) : reply;
+    bool may_exist = reply || strcmp(all->cluster->api.code, "outcome_unknown") == 0;
+    json_array_extend(all->result->warnings, json_object_get(first, "warnings"));
+    for (unsigned i = 0; may_exist && i < n; i++)
+        TEXT_SET(all[i].own_snapshot, n > 1 ? json_text_or(first, "id", name) : HEX(id).s);
+    for (struct creation *c = all; c < all + n; c++) {
+        if (!reply || find_snapshot(c, c->own_snapshot, why) < 0)
+            return -1;
+        c->use = snapshot_use_begin(c->cluster, c->m->volume_id, &c->m->snapshot_id);
+    }
+    return 0;
 }
 
 /* A user may have made a clone of the snapshot meanwhile, so the deletion is deferred. */
-static int drop_snapshot(struct creation *c, const struct uuid *id, bool leaves_bookmark,
+static int drop_snapshot(struct creation *c, const char *name_or_id, bool leaves_bookmark,
                          struct why *why)
 {
     json_auto_t *reply =
         cluster_call(c->cluster, "DELETE", NULL, why, "/v1/volumes/%s/snapshots/%s?deferred=true%s",
-                     c->m->volume_id, HEX(*id).s, leaves_bookmark ? "&bookmark=true" : "");
+                     c->m->volume_id, name_or_id, leaves_bookmark ? "&bookmark=true" : "");
     return reply || strcmp(c->cluster->api.code, "not_found") == 0 ? 0 : -1;
 }
 
@@ -198,7 +218,7 @@ static int drop_if_left_over(struct creation *c, json_t *snapshot, const struct 
                              struct why *why)
 {
     const char *name = json_text_or(snapshot, "name", "");
-    union own_id u = {*id};
+    union own_id u = own_id_of(name, id);
     if (!is_temporary(u) || strcmp(json_text_or(snapshot, "state", ""), "live") != 0 ||
         strncmp(name, BACKUP_SNAPSHOT_PREFIX, strlen(BACKUP_SNAPSHOT_PREFIX)) != 0)
         return 0;
@@ -209,11 +229,11 @@ static int drop_if_left_over(struct creation *c, json_t *snapshot, const struct 
              c->m->volume, name, c->cluster->option);
         return 0;
     }
-    int fd = lock_snapshot(id);
+    int fd = lock_snapshot(&u.id);
     if (fd < 0)
         return 0;
     close(fd);
-    return drop_snapshot(c, id, !is_for_this_target(c, u) || find_earlier(c, id), why);
+    return drop_snapshot(c, HEX(*id).s, !is_for_this_target(c, u) || find_earlier(c, id), why);
 }
 
 static int note_if_older(struct creation *c, json_t *snapshot, const struct uuid *id,
@@ -232,25 +252,26 @@ static json_t *get_snapshot_or_bookmark(struct creation *c, const struct uuid *i
 
 /* A volume has few bookmarks, and those for this target must not push out the others. The id comes
  * from the target, so the cluster must confirm that the new bookmark replaces this one. */
-static void drop_replaced_bookmark(struct creation *c, const struct uuid *id)
+static void drop_replaced_bookmark(struct creation *c, const struct backup *b)
 {
+    const struct uuid *id = &b->id;
     struct why why;
-    if (!is_for_this_target(c, (union own_id){*id}))
+    if (!is_for_this_target(c, own_id_of(b->manifest.snapshot, id)))
         return;
     json_auto_t *row = get_snapshot_or_bookmark(c, id, &why);
     if (strcmp(json_text_or(row, "state", ""), "bookmark") == 0 &&
         (uint64_t)json_number_or(row, "position", 0) < c->m->position)
-        drop_snapshot(c, id, false, &why);
+        drop_snapshot(c, HEX(*id).s, false, &why);
 }
 
 static void release_snapshot(struct creation *c, bool is_backed_up)
 {
     struct why why;
-    if (drop_snapshot(c, &c->own.id, is_backed_up, &why) < 0)
+    if (drop_snapshot(c, c->own_snapshot, is_backed_up, &why) < 0)
         warn(c, "a snapshot of %s is left, and the next backup on this host deletes it: %s",
              c->m->volume, why.text);
     else if (is_backed_up && c->earlier.n > 0)
-        drop_replaced_bookmark(c, &c->earlier.backup[c->earlier.n - 1].id);
+        drop_replaced_bookmark(c, &c->earlier.backup[c->earlier.n - 1]);
 }
 
 /* ---- earlier backups ---- */
@@ -483,45 +504,77 @@ static int open_target(struct creation *c, struct why *why)
     return c->earlier.n == 0 && repo_begin_index(&c->lineage, why) < 0 ? -1 : 0;
 }
 
-static int prepare_snapshot(struct creation *c, struct why *why)
+static int find_sources(struct creation *all, unsigned n, struct why *why)
 {
-    if (c->rq->snapshot)
-        return check_id(c, why);
-    if (choose_id(c, why) < 0 || visit_snapshots(c, drop_if_left_over, why) < 0 ||
-        task_check(why) < 0)
-        return -1;
-    return take_snapshot(c, why);
+    const char *name = all->rq->snapshot;
+    for (struct creation *c = all; c < all + n; c++) {
+        if (find_volume(c, why) < 0 || (name && find_snapshot(c, name, why) < 0))
+            return -1;
+        if (!uuid_equal(&c->m->snapshot_id, &all->m->snapshot_id))
+            return why_set(
+                why, "%s and %s were not taken together; back up each with a command of its own",
+                manifest_name(all->m).s, manifest_name(c->m).s);
+    }
+    return 0;
 }
 
-static int back_up(struct creation *c, struct why *why)
+static int prepare_snapshots(struct creation *all, unsigned n, struct why *why)
 {
-    const struct backup_request *rq = c->rq;
-    if (find_volume(c, why) < 0 || (rq->snapshot && find_snapshot(c, rq->snapshot, why) < 0))
+    bool takes = !all->rq->snapshot;
+    if (takes && choose_id(all, why) < 0)
+        return -1;
+    for (struct creation *c = all; c < all + n; c++) {
+        c->own = all->own;
+        if (open_target(c, why) < 0 ||
+            (takes ? visit_snapshots(c, drop_if_left_over, why) : check_id(c, why)) < 0)
+            return -1;
+    }
+    return takes && (task_check(why) < 0 || take_snapshots(all, n, why) < 0) ? -1 : 0;
+}
+
+static int back_up(struct creation *all, unsigned n, struct why *why)
+{
+    if (find_sources(all, n, why) < 0)
         return why_append(why, "nothing was changed");
-    if (open_target(c, why) < 0 || prepare_snapshot(c, why) < 0 ||
-        visit_snapshots(c, note_if_older, why) < 0)
+    if (prepare_snapshots(all, n, why) < 0)
         return why_append(why, "no backup was made");
-    return store(c, why);
+    for (struct creation *c = all; c < all + n; c++) {
+        if (c > all)
+            task_ignore_signal(false);
+        if (visit_snapshots(c, note_if_older, why) < 0)
+            return why_append(why, "no backup was made");
+        if (store(c, why) < 0)
+            return -1;
+        c->result->is_done = true;
+        digest_set_clear(&c->copy.needed);
+    }
+    return 0;
 }
 
 int backup_create(struct cluster_handle *cluster, const struct backup_request *rq,
-                  struct backup_result *result, struct why *why)
+                  struct backup_result *result, unsigned n, struct why *why)
 {
-    struct creation c = {.cluster = cluster,
-                         .rq = rq,
-                         .result = result,
-                         .m = &result->backup.manifest,
-                         .own_lock_fd = -1};
-    result->warnings = json_array();
-    int err = back_up(&c, why);
-    snapshot_use_end(c.use);
-    if (c.may_own_snapshot)
-        release_snapshot(&c, !err);
-    if (c.own_lock_fd >= 0)
-        close(c.own_lock_fd);
-    lock_release(&c.lock);
-    digest_set_clear(&c.copy.needed);
-    backups_clear(&c.earlier);
-    repo_close(&c.repo);
+    struct creation *all = must_calloc(n, sizeof *all);
+    for (unsigned i = 0; i < n; i++) {
+        all[i] = (struct creation){.cluster = cluster,
+                                   .rq = &rq[i],
+                                   .result = &result[i],
+                                   .m = &result[i].backup.manifest,
+                                   .own_lock_fd = -1};
+        result[i].warnings = json_array();
+    }
+    int err = back_up(all, n, why);
+    for (struct creation *c = all; c < all + n; c++) {
+        snapshot_use_end(c->use);
+        if (c->own_snapshot[0])
+            release_snapshot(c, c->result->is_done);
+        lock_release(&c->lock);
+        digest_set_clear(&c->copy.needed);
+        backups_clear(&c->earlier);
+        repo_close(&c->repo);
+    }
+    if (all->own_lock_fd >= 0)
+        close(all->own_lock_fd);
+    free(all);
     return err;
 }

@@ -126,7 +126,8 @@ int output_result(const struct invocation *in, json_t *reply, const char *fmt, .
     if (!reply)
         return -1;
     if (in->option[VERB_JSON]) {
-        output_json(reply);
+        if (json_array_append(in->results, reply) < 0)
+            output_json(reply);
         return 0;
     }
     va_start(ap, fmt);

@@ -11,6 +11,7 @@
 #include "base/util/text.h"
 #include "tools/qbd/common/outcome.h"
 #include "tools/qbd/common/terminal.h"
+#include "tools/qbd/manage/output.h"
 
 static struct verb_numbers numbers;
 
@@ -125,6 +126,15 @@ const char *verb_name(struct invocation *in, const char *text)
     options_fail("\"%.80s\" is not a valid name: " NAME_RULE, text);
 }
 
+static bool has_list(const struct invocation *in)
+{
+    for (unsigned i = 0; in->verb->run_list && in->argument[i]; i++)
+        if (strncmp(word_at(in->verb->arguments, i), "VOLUME", strlen("VOLUME")) == 0 &&
+            strchr(in->argument[i], ','))
+            return true;
+    return false;
+}
+
 static const char *checked(struct invocation *in, const char *kind, const char *value)
 {
     static const char *const names[] = {"NAME", "OLD", "NEW", "DISK", "HOST", "ID"};
@@ -146,7 +156,8 @@ static void take_arguments(struct invocation *in, char **words)
         const char *expected = strstr(all, "...") ? all : word_at(all, n);
         if (!*expected)
             options_fail("unexpected argument '%.140s'; expected %s %s", words[n], in->name, all);
-        in->argument[n] = checked(in, expected, words[n]);
+        bool is_list = strcmp(expected, "NEW") == 0 && has_list(in);
+        in->argument[n] = checked(in, is_list ? "LIST" : expected, words[n]);
     }
     if (*word_at(all, n) && *word_at(all, n) != '[')
         options_fail("an argument is missing; expected %s %s", in->name, all);
@@ -187,7 +198,11 @@ int verb_run(const struct verb *verb, int argc, char **argv)
     struct invocation in = {.verb = verb, .name = argv[0], .replies = json_array()};
     in.argument = must_calloc((size_t)argc + strlen(verb->arguments), sizeof *in.argument);
     parse_command_line(&in, argc, argv);
-    int err = verb->run(&in);
+    in.results = has_list(&in) ? json_array() : NULL;
+    int err = (in.results ? verb->run_list : verb->run)(&in);
+    if (json_array_size(in.results) > 0)
+        output_json(in.results);
+    json_decref(in.results);
     free(in.argument);
     json_decref(in.replies);
     cluster_close(&in.cluster);

@@ -75,6 +75,8 @@ struct invocation {
     struct cluster_handle cluster;
     struct why why;
     json_t *replies; /* Keeps all replies until the command ends. */
+    /* NULL except in run_list. output_result() then collects its JSON in this array. */
+    json_t *results;
 };
 
 struct verb {
@@ -85,6 +87,9 @@ struct verb {
     const char *summary;
     int (*run)(struct invocation *in); /* Returns 0, or -1 with the reason in in->why. */
     uint64_t options;
+    /* Optional. It runs in place of `run` if an argument that is a VOLUME has a comma, and must
+     * then check the argument NEW. */
+    int (*run_list)(struct invocation *in);
     const char *details; /* Optional text for the end of --help. */
     /* Set instead of `run` if the verb parses its own arguments. It returns the exit status. */
     int (*command)(int argc, char **argv);

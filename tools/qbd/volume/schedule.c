@@ -6,12 +6,27 @@
 
 #include "base/util/parse.h"
 #include "tools/qbd/manage/output.h"
-#include "tools/qbd/manage/snapshot.h"
+#include "tools/qbd/manage/volume_list.h"
 
-/* Returns the id of the volume that the first argument names, or NULL. */
-static const char *find_volume_id(struct invocation *in)
+/* Returns the ids of the volumes in the first argument, which the invocation owns, or NULL. */
+static json_t *find_volume_ids(struct invocation *in)
 {
-    return json_text_or(verb_find_volume(in, verb_name(in, in->argument[0]), true), "id", NULL);
+    struct volume_list list = volume_list_argument(in, in->argument[0], LIST_WITHOUT_SNAPSHOT);
+    json_t *volumes = volume_list_find(in, &list, true);
+    json_t *ids = volumes ? volume_list_ids(volumes) : NULL;
+    json_array_append_new(in->replies, ids);
+    return ids;
+}
+
+/* Returns the name of a volume that the schedule has and `ids` lacks, or NULL. */
+static const char *find_omitted(json_t *schedule, json_t *ids)
+{
+    json_t *id;
+    size_t i;
+    json_array_foreach(json_object_get(schedule, "volume_ids"), i, id)
+        if (json_is_string(id) && !json_has_text(ids, json_string_value(id)))
+            return json_string_value(json_array_get(json_object_get(schedule, "volumes"), i));
+    return NULL;
 }
 
 /* A manager has another working directory. The path need not exist on this host. */
@@ -58,6 +73,16 @@ static json_t *request_of(struct invocation *in)
                      at ? json_lossy_string(at) : NULL);
 }
 
+static int confirm_omission(struct invocation *in, json_t *old, json_t *ids)
+{
+    const char *omitted = find_omitted(old, ids);
+    return omitted
+               ? verb_confirm(
+                     in, "ends the schedule %s for the volume %s, which the command does not name",
+                     schedule_name(in), omitted)
+               : 0;
+}
+
 /* An option that was merely left out must not end the backups of a schedule, or delete them. */
 static int confirm_replacement(struct invocation *in, json_t *old, json_t *request)
 {
@@ -82,7 +107,8 @@ static int set_schedule(struct invocation *in)
     const char *name = schedule_name(in);
     json_t *request = request_of(in), *old = NULL, *each;
     json_array_append_new(in->replies, request);
-    const char *id = find_volume_id(in);
+    json_t *ids = find_volume_ids(in);
+    const char *id = json_string_value(json_array_get(ids, 0));
     json_t *all = id ? verb_call(in, "GET", NULL, "/v1/schedules?volume_id=%s", id) : NULL;
     char backups[PATH_MAX] = "";
     size_t i;
@@ -91,7 +117,9 @@ static int set_schedule(struct invocation *in)
     json_array_foreach(all, i, each)
         if (strcmp(json_text_or(each, "name", ""), name) == 0)
             old = each;
-    if (confirm_replacement(in, old, request) < 0)
+    if (json_array_size(ids) > 1 || json_object_get(old, "volume_ids"))
+        json_object_set(request, "volume_ids", ids);
+    if (confirm_omission(in, old, ids) < 0 || confirm_replacement(in, old, request) < 0)
         return -1;
     struct basis basis = verb_basis(in, old, in->option[VERB_YES] ? "" : "target keep keep_backups",
                                     "/v1/volumes/%s/schedule?name=%s", id, name);
@@ -123,9 +151,13 @@ static int list_schedules(struct invocation *in)
                                             {0}};
     size_t i;
     json_t *s;
-    if (output_list(in, "/v1/schedules", columns) < 0)
+    json_t *all = verb_call(in, "GET", NULL, "/v1/schedules");
+    json_auto_t *rows = json_deep_copy(all);
+    json_array_foreach(in->option[VERB_JSON] ? NULL : rows, i, s)
+        json_object_set(s, "volume", json_object_get(s, "volumes"));
+    if (output_rows(in, rows, columns) < 0)
         return -1;
-    json_array_foreach(json_array_get(in->replies, 0), i, s)
+    json_array_foreach(all, i, s)
         if (!in->option[VERB_JSON] && json_text_or(s, "error", NULL))
             printf("\n%s, %s: %s\n", json_text_or(s, "volume", ""), json_text_or(s, "name", ""),
                    json_text_or(s, "error", ""));
@@ -134,12 +166,24 @@ static int list_schedules(struct invocation *in)
 
 static int delete_schedule(struct invocation *in)
 {
-    const char *name = schedule_name(in), *id = find_volume_id(in);
-    return output_result(
-        in, id ? verb_call(in, "DELETE", NULL, "/v1/volumes/%s/schedule?name=%s", id, name) : NULL,
-        "deleted the schedule %s of %s; its snapshots and backups stay until you "
-        "delete them",
-        name, in->argument[0]);
+    const char *name = schedule_name(in);
+    json_t *ids = find_volume_ids(in);
+    const char *id = json_string_value(json_array_get(ids, 0));
+    json_t *old =
+        id ? verb_call(in, "GET", NULL, "/v1/volumes/%s/schedule?name=%s", id, name) : NULL;
+    if (!old || confirm_omission(in, old, ids) < 0)
+        return -1;
+    for (size_t i = 1; i < json_array_size(ids); i++)
+        if (!json_has_text(json_object_get(old, "volume_ids"),
+                           json_string_value(json_array_get(ids, i))))
+            return why_set(&in->why,
+                           "the volumes %s do not share the schedule %s; see qbd schedule list%s",
+                           in->argument[0], name, in->cluster.option);
+    return output_result(in,
+                         verb_call(in, "DELETE", NULL, "/v1/volumes/%s/schedule?name=%s", id, name),
+                         "deleted the schedule %s of %s; its snapshots and backups stay until you "
+                         "delete them",
+                         name, in->argument[0]);
 }
 
 int command_schedule(int argc, char **argv)
@@ -151,14 +195,15 @@ int command_schedule(int argc, char **argv)
          .details =
              "The command replaces all options of the schedule with the same --name. After each "
              "new snapshot "
-             "and backup, the schedule deletes its own oldest ones.\n\n"
+             "and backup, the schedule deletes its own oldest ones. "
+             "A list, as in db,wal, gets snapshots of one instant.\n\n"
              "The leading manager makes the backups. The directory and the key file must therefore "
              "be available on the host of each manager. For S3, the managers read the AWS_* "
              "variables from /etc/qbd/backup.env."},
         {"list", "", "List the schedules and their last results", list_schedules,
          .options = TAKES(JSON) | TAKES(WIDE)},
         {"delete", "VOLUME", "End a schedule, and keep its snapshots and backups", delete_schedule,
-         .options = TAKES(JSON) | TAKES(SCHEDULE)},
+         .options = TAKES(JSON) | TAKES(SCHEDULE) | TAKES(YES)},
     };
     return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
 }

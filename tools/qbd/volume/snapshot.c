@@ -6,38 +6,56 @@
 #include "base/util/parse.h"
 #include "tools/qbd/common/outcome.h"
 #include "tools/qbd/manage/output.h"
-#include "tools/qbd/manage/snapshot.h"
+#include "tools/qbd/volume/together.h"
+
+/* Returns an array, or NULL. A single volume also works at format level 1. */
+static json_t *take_snapshots(struct invocation *in, json_t *volumes, const char *name)
+{
+    bool freezes = !in->option[VERB_NO_FREEZE];
+    json_auto_t *ids = volume_list_ids(volumes);
+    struct uuid id;
+    if (json_array_size(volumes) > 1)
+        return snapshot_take_together(&in->cluster, ids, name, freezes, &in->why);
+    command_random_uuid(&id);
+    json_t *snapshot = snapshot_take(&in->cluster, output_text(json_array_get(volumes, 0), "id"),
+                                     name, &id, freezes, &in->why);
+    return snapshot ? json_pack("[o]", snapshot) : NULL;
+}
 
 static int create_snapshot(struct invocation *in)
 {
-    struct snapshot_name name = snapshot_or_volume_argument(in, in->argument[0]);
-    struct uuid id;
+    struct volume_list list = volume_list_argument(in, in->argument[0], LIST_MAY_HAVE_SNAPSHOT);
     struct tm tm;
-    if (!name.snapshot[0])
-        strftime(name.snapshot, sizeof name.snapshot, "manual-%Y%m%d-%H%M%S",
+    if (!list.snapshot[0])
+        strftime(list.snapshot, sizeof list.snapshot, "manual-%Y%m%d-%H%M%S",
                  gmtime_r(&(time_t){time(NULL)}, &tm));
-    json_t *volume = verb_find_volume(in, name.volume, false);
-    if (!volume)
+    json_t *volumes = volume_list_find(in, &list, false);
+    if (!volumes)
         return -1;
-    command_random_uuid(&id);
     outcome_if_interrupted("the snapshot may still be taken; see qbd snapshot list %s",
-                           name.volume);
-    json_t *snapshot = snapshot_take(&in->cluster, output_text(volume, "id"), name.snapshot, &id,
-                                     !in->option[VERB_NO_FREEZE], &in->why);
-    if (!snapshot && verb_outcome_is_unknown(in))
+                           list.name[0]);
+    json_auto_t *snapshots = take_snapshots(in, volumes, list.snapshot);
+    if (!snapshots && verb_outcome_is_unknown(in) && list.n > 1)
+        return why_append(
+            &in->why,
+            "some volumes may have the snapshot, so first run qbd snapshot delete %s@%s%s",
+            volume_list_text(&list, 0).s, list.snapshot, in->cluster.option);
+    if (!snapshots && verb_outcome_is_unknown(in))
         return why_append(&in->why,
                           "the snapshot may still be taken, without a freeze; see qbd snapshot "
                           "list %s%s",
-                          name.volume, in->cluster.option);
-    if (!snapshot)
+                          list.name[0], in->cluster.option);
+    if (!snapshots)
         return why_append(&in->why, "nothing was changed");
-    json_array_append_new(in->replies, snapshot);
-    output_warnings(in, snapshot);
-    json_t *frozen = json_object_get(snapshot, "frozen"), *path;
+    output_warnings(in, json_array_get(snapshots, 0));
+    json_t *frozen = json_object_get(json_array_get(snapshots, 0), "frozen"), *path;
     size_t i;
     json_array_foreach(in->option[VERB_JSON] ? NULL : frozen, i, path)
         printf("froze and thawed %s\n", json_string_value(path));
-    return output_result(in, snapshot, "created the snapshot %s@%s", name.volume, name.snapshot);
+    for (i = 0; i < list.n; i++)
+        output_result(in, json_array_get(snapshots, i), "created the snapshot %s@%s", list.name[i],
+                      list.snapshot);
+    return 0;
 }
 
 /* The list of all snapshots lacks those of a volume whose replicas do not answer. */
@@ -191,17 +209,21 @@ static int diff_snapshots(struct invocation *in)
 int command_snapshot(int argc, char **argv)
 {
     static const struct verb verbs[] = {
-        {"create", "VOLUME[@NAME]", "Take a snapshot", create_snapshot,
+        {"create", "VOLUME[@NAME]", "Take a snapshot", create_snapshot, .run_list = create_snapshot,
          .options = TAKES(NO_FREEZE) | TAKES(JSON),
-         .details = "The default name has the date and the time in UTC. "
-                    "If the volume is mounted on this host, its file systems are frozen for that "
-                    "instant. Otherwise the snapshot is like the disk after a power cut."},
+         .details =
+             "The default name has the date and the time in UTC. "
+             "If the volume is mounted on this host, its file systems are frozen for that "
+             "instant. Otherwise the snapshot is like the disk after a power cut. "
+             "A list, as in db,wal@monday, takes snapshots of up to 32 volumes at one instant."},
         {"list", "[VOLUME]", "List snapshots, oldest first", list_snapshots,
          .options = TAKES(JSON) | TAKES(WIDE),
          .details = "FREES is the space that deleting this snapshot alone would free on each "
                     "replica."},
         {"delete", "VOLUME@NAME...", "Delete snapshots", delete_snapshots,
-         .options = TAKES(YES) | TAKES(DEFERRED) | TAKES(JSON)},
+         .run_list = together_delete, .options = TAKES(YES) | TAKES(DEFERRED) | TAKES(JSON),
+         .details =
+             "VOLUME may be a list whose snapshots were taken together, as in db,wal@monday."},
         {"diff", "VOLUME@OLD VOLUME@NEW", "List the ranges that changed between two snapshots",
          diff_snapshots, .options = TAKES(JSON),
          .details = "Offsets and lengths are in bytes. A range that was written, zeroed or trimmed "

@@ -12,6 +12,7 @@
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/progress.h"
 #include "tools/qbd/manage/snapshot.h"
+#include "tools/qbd/volume/together.h"
 #include "tools/qbd/volume/trash.h"
 
 static uint64_t size_argument(const char *text)
@@ -554,6 +555,11 @@ static int clone_volume(struct invocation *in)
                          in->argument[0]);
 }
 
+static int clone_volumes(struct invocation *in)
+{
+    return together_clone(in, properties_of(in));
+}
+
 static int flatten_volume(struct invocation *in)
 {
     const char *name = in->argument[0];
@@ -581,15 +587,22 @@ static int flatten_volume(struct invocation *in)
 /* The argument may still have the @NAME of the command that began the rollback. */
 static int cancel_rollback(struct invocation *in)
 {
-    struct snapshot_name full = snapshot_or_volume_argument(in, in->argument[0]);
-    const char *name = full.volume;
-    json_t *volume = verb_find_volume(in, name, false);
-    if (!volume)
-        return -1;
-    json_t *rewrite = verb_call(in, "DELETE", NULL, "/v1/volumes/%s/rollback", id_of(volume));
-    return output_result(in, rewrite, "%s admits clients: %s", name,
-                         json_text_or(json_object_get(rewrite, "rollback"), "message",
-                                      "it has no rollback to cancel"));
+    struct volume_list list = volume_list_argument(in, in->argument[0], LIST_MAY_HAVE_SNAPSHOT);
+    json_t *volumes = volume_list_find(in, &list, false);
+    for (unsigned i = 0; volumes && i < list.n; i++) {
+        json_t *rewrite = verb_call(in, "DELETE", NULL, "/v1/volumes/%s/rollback",
+                                    id_of(json_array_get(volumes, i)));
+        if (output_result(in, rewrite, "%s admits clients: %s", list.name[i],
+                          json_text_or(json_object_get(rewrite, "rollback"), "message",
+                                       "it has no rollback to cancel")) < 0)
+            return volume_list_fail(in, &list, i);
+    }
+    return volumes ? 0 : -1;
+}
+
+static int roll_back_volumes(struct invocation *in)
+{
+    return in->option[VERB_CANCEL] ? cancel_rollback(in) : together_roll_back(in);
 }
 
 static int roll_back_volume(struct invocation *in)
@@ -670,20 +683,23 @@ static const struct verb volume_verbs[] = {
          "With - as FILE, raw data goes to standard output. If the suffix names no format, the "
          "image is raw. A volume may stay in use, because a temporary snapshot is exported."},
     {"clone", "VOLUME[@NAME] NEW", "Create a writable copy of a volume or a snapshot", clone_volume,
-     .options = PROPERTIES | TAKES(NO_FREEZE) | TAKES(JSON),
+     .run_list = clone_volumes, .options = PROPERTIES | TAKES(NO_FREEZE) | TAKES(JSON),
      .details =
          "The clone reads what it has not written from the snapshot. Without @NAME, a hidden "
-         "snapshot is taken for it. By default, it has the properties of its origin."},
+         "snapshot is taken for it. By default, it has the properties of its origin. "
+         "Lists clone several volumes at one instant, as in db,wal@monday db2,wal2."},
     {"flatten", "NAME", "Copy a clone's base into it, so that it needs no base", flatten_volume,
      .options = TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET) | TAKES(FORCE),
      .details =
          "Clients go on meanwhile. With --force, it starts even if the disks may lack room."},
     {"rollback", "VOLUME@NAME", "Return a volume to a snapshot", roll_back_volume,
+     .run_list = roll_back_volumes,
      .options = TAKES(YES) | TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET) | TAKES(FORCE),
      .details =
          "The volume must be detached, and admits no client until the rollback has finished. "
          "All snapshots stay. The rollback first checks the snapshot's data and, without "
-         "--force, the free space. With --cancel, the name of the volume is enough."},
+         "--force, the free space. With --cancel, the name of the volume is enough. "
+         "VOLUME may be a list, as in db,wal@monday."},
     {"delete", "NAME...", "Move volumes and their snapshots to the trash", trash_delete,
      .options = TAKES(YES) | TAKES(NOW) | TAKES(FORCE) | TAKES(DEFERRED),
      .details = "The trash keeps a volume for the time of the setting keep-trash, or until one "
