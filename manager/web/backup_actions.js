@@ -56,7 +56,7 @@ export function chooseTarget() {
     });
 }
 
-/* `backup` is VOLUME or VOLUME@SNAPSHOT. */
+/* `backup` is VOLUME or VOLUME@SNAPSHOT, and VOLUME may be a list. */
 export function backUp(backup) {
     ask({
         title: `Back up ${backup}`,
@@ -87,7 +87,8 @@ export function restore(backup) {
         ],
         async submit({ name, replicas, clients }) {
             await startJob({
-                action: "restore", backup: backup.id, name, replicas: Number(replicas),
+                action: "restore", name, replicas: Number(replicas),
+                backup: backup.sharesId ? `${backup.volume_id}@${backup.id}` : backup.id,
                 clients: splitClients(clients), ...remember(backup.place),
             });
             location.hash = "#/backups";
@@ -111,12 +112,15 @@ export function cancelJob(job) {
 const settingsOf = (schedule) =>
     pick(schedule, "every", "at", "keep", "keep_backups", "target", "key_file", "rate_bytes");
 
-/* Without `old`, it adds a schedule. */
-export function setSchedule(volume, old) {
+/* Without `old`, it adds a schedule, which may be for a `list` that begins with the volume. */
+export function setSchedule(volume, old, list) {
+    const subject = list ? format.plural(list.length, "volume") : volume.name;
+    const ids = list?.map(({ id }) => id) ??
+        old?.volume_ids?.filter((id, i) => old.volumes[i] !== "(deleted)");
     const s = old ?? { name: "daily", every: "1d", keep: 7 };
     const count = (name) => ({ name, value: s[name], type: "number", min: 1 });
     ask({
-        title: old ? `Change the schedule ${s.name}` : `Add a schedule to ${volume.name}`,
+        title: old ? `Change the schedule ${s.name}` : `Add a schedule to ${subject}`,
         confirm: "Save",
         prepare: () => get(path`/v1/schedules?volume_id=${volume.id}`),
         body: () => [
@@ -133,7 +137,7 @@ export function setSchedule(volume, old) {
                 throw new Error(`The schedule ${name} exists already. Choose another name.`);
             const url = path`/v1/volumes/${volume.id}/schedule?name=${name}`;
             await requestIf(url, settingsOf(old), "PUT", url, {
-                every, at: at || undefined, keep: Number(keep),
+                every, at: at || undefined, keep: Number(keep), volume_ids: ids,
                 ...place.target && {
                     ...placeOf(place), keep_backups: Number(backups) || undefined,
                     rate_bytes: s.rate_bytes ?? undefined,
@@ -144,12 +148,13 @@ export function setSchedule(volume, old) {
     });
 }
 
-export function deleteSchedule({ name, volume_id: id, target }) {
+export function deleteSchedule({ name, volume_id: id, target, volumes }) {
     ask({
         title: `Delete the schedule ${name}`,
         confirm: "Delete schedule",
         isDestructive: true,
-        body: () => h("p", "Its snapshots and backups stay, but no new ones are made."),
+        body: () => h("p", "Its snapshots and backups stay, but no new ones are made.",
+            volumes && ` It covers ${volumes.join(", ")}.`),
         async submit() {
             const url = path`/v1/volumes/${id}/schedule?name=${name}`;
             await requestIf(url, { target }, "DELETE", url);

@@ -30,8 +30,13 @@ const COLUMNS = [
         cell: (b) => !b.damage && quietAction("Restore", () => restore(b), b.name) },
 ];
 
+/* The backups of several volumes at one instant share their id. */
 function backupTable(backups, place) {
-    return list(COLUMNS, backups.map((backup) => ({ ...backup, place })).reverse(), (b) => b.id);
+    const counts = new Map();
+    backups.forEach(({ id }) => counts.set(id, (counts.get(id) ?? 0) + 1));
+    const rows = backups.map((b) =>
+        ({ ...b, place, sharesId: !!place.volumes || counts.get(b.id) > 1 }));
+    return list(COLUMNS, rows.reverse(), (b) => `${b.volume_id} ${b.id}`);
 }
 
 /* Reading a target is slow and may cost money, so it happens only when a schedule reports a new
@@ -63,7 +68,8 @@ function scheduleText(schedule, volume) {
         schedule.at && ` at ${schedule.at} UTC`, `. The newest ${schedule.keep} are kept, `,
         schedule.target ? [`and ${schedule.keep_backups} as backups in `,
             h("code", schedule.target)] : "without a backup",
-        ".", schedule.next_at && muted("Next run: ", time(schedule.next_at)));
+        ".", schedule.volumes && ` It covers ${schedule.volumes.join(", ")} at one instant.`,
+        schedule.next_at && muted("Next run: ", time(schedule.next_at)));
 }
 
 function backupList({ backups }, schedule) {
@@ -118,7 +124,7 @@ const JOB_COLUMNS = [
 
 const SCHEDULE_COLUMNS = [
     { title: "Volume", kind: "text", sort: "volume",
-        cell: (s) => volumeLink(s.volume_id, s.volume) },
+        cell: (s) => volumeLink(s.volume_id, s.volumes?.join(", ") ?? s.volume) },
     { title: "Schedule", sort: "name", cell: (s) => [s.name, muted(`, every ${s.every}`)] },
     { title: "State", sort: "state", cell: (s) => scheduleBadge(s.state) },
     { title: "Target", kind: "text optional", sort: "target", cell: (s) => muted(s.target) },

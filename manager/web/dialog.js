@@ -79,7 +79,9 @@ class Dialog {
         const values = Object.fromEntries(new FormData(event.target));
         Object.assign(this, { isBusy: true, error: null }).draw();
         try {
-            toast("ok", await this.options.submit(values, this.prepared));
+            const message = await this.options.submit(values, this.prepared);
+            if (message)
+                toast("ok", message);
             this.element.close();
         } catch (error) {
             this.error = error;
@@ -118,7 +120,7 @@ class Dialog {
  *   isDestructive              true if the change destroys data
  *   prepare()                  optional; fetches what the user must know before deciding
  *   body(prepared)             describes the text and the fields
- *   submit(values, prepared)   makes the change, and returns a message or throws an error */
+ *   submit(values, prepared)   makes the change, and may return a message or throw an error */
 export function ask(options) {
     new Dialog(options).open();
 }

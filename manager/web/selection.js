@@ -3,8 +3,9 @@
  *
  * An action affects only the volumes that its dialog names. It sends the same requests as the
  * action for one volume, so each volume succeeds or fails on its own. */
-import { get, path, request } from "./api.js";
+import { get, path, request, requestIf } from "./api.js";
 import { attachedHosts, fence } from "./attachments.js";
+import { backUp, setSchedule } from "./backup_actions.js";
 import { ask, choice, field, optionalField } from "./dialog.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
@@ -13,13 +14,15 @@ import { redraw } from "./state.js";
 import { REPLICA_CHOICES, classChoices, parseProperties, patch } from "./volume_actions.js";
 import { prepareDeletion, randomId, sendDeletion, snapshotNameField } from "./volume_actions.js";
 
+const LIST_MAX = 32;
+
 const count = (volumes) => format.plural(volumes.length, "volume");
 
 /* Opens a dialog like ask(). Submitting it again repeats only the volumes that have failed. It has
  * these options in place of `submit`:
  *
  *   remark(volume, prepared)          optional; describes the volume in the dialog's list
- *   check(values)                     optional; throws an error before anything is changed
+ *   check(values)                     optional; runs first, and may throw an error
  *   apply(volume, values, prepared)   changes one volume
  *   done                              the message after all have succeeded */
 function askForEach(volumes, { body, remark, check, apply, done, ...options }) {
@@ -33,7 +36,7 @@ function askForEach(volumes, { body, remark, check, apply, done, ...options }) {
         ...options,
         body: (prepared) => [h("ul.chosen", volumes.map((v) => line(v, prepared))), body(prepared)],
         async submit(values, prepared) {
-            check?.(values);
+            await check?.(values);
             errors.clear();
             for (const volume of volumes.filter((v) => !finished.has(v))) {
                 try {
@@ -55,22 +58,123 @@ function askForEach(volumes, { body, remark, check, apply, done, ...options }) {
     });
 }
 
+const isList = (volumes) => volumes.length > 1 && volumes.length <= LIST_MAX;
+const listText = (volumes) => volumes.map(({ name }) => name).join(",");
+
 function takeSnapshots(volumes) {
     const ids = new Map(volumes.map((volume) => [volume, randomId()]));
+    const list = { volume_ids: volumes.map(({ id }) => id), request_id: randomId() };
     const now = new Date();
+    let joint = null;
     askForEach(volumes, {
         title: `Take snapshots of ${count(volumes)}`,
         confirm: "Take snapshots",
         body: () => [
-            h("p", "The snapshots are taken one after another, so they do not show the same ",
-                "moment. Each holds what a disk would hold after a power cut."),
+            h("p", "Each snapshot holds what a disk would hold after a power cut. ",
+                `Up to ${LIST_MAX} volumes can get theirs at one instant.`),
             snapshotNameField(now),
+            isList(volumes) && choice("Timing", "together", "on",
+                [["on", "At one instant, for one application"], ["", "One after another"]]),
         ],
-        apply: (volume, { name }) => request("POST", path`/v1/volumes/${volume.id}/snapshots`,
-            { name, id: ids.get(volume) }),
+        async check({ name, together }) {
+            joint = together && await request("POST", "/v1/snapshots", { name, ...list });
+        },
+        apply: (volume, { name }) => joint ||
+            request("POST", path`/v1/volumes/${volume.id}/snapshots`,
+                { name, id: ids.get(volume) }),
         done: `Took ${format.plural(volumes.length, "snapshot")}.`,
     });
 }
+
+/* ---- the snapshots that several volumes have from one instant ---- */
+
+async function findCommonSnapshots(volumes) {
+    const lists =
+        await Promise.all(volumes.map(({ id }) => get(path`/v1/volumes/${id}/snapshots`)));
+    const common = lists[0].filter(({ id }) =>
+        lists.every((all) => all.some((s) => s.id === id && s.state === "live")));
+    if (common.length === 0)
+        throw new Error("These volumes have no snapshots that were taken at one instant.");
+    return common.reverse();
+}
+
+function cloneTogether(volumes, snapshot) {
+    const created = new Set();
+    askForEach(volumes, {
+        title: `Clone ${count(volumes)} from ${snapshot.name}`,
+        confirm: "Clone",
+        body: () => volumes.map(({ id, name }) =>
+            field(`Clone of ${name}`, { name: id, value: `${name}-clone` })),
+        async check(names) {
+            for (const name of Object.values(names).filter((n) => !created.has(n)))
+                if ((await get(path`/v1/volumes?name=${name}&poll=false`)).length > 0)
+                    throw new Error(`The volume ${name} exists already. Choose another name.`);
+        },
+        apply({ id }, names) {
+            created.add(names[id]);
+            return request("POST", "/v1/volumes",
+                { name: names[id], from: { volume_id: id, snapshot: snapshot.id } });
+        },
+        done: `Cloned ${count(volumes)}.`,
+    });
+}
+
+/* It fails if the volume has got another name since the dialog was opened. */
+function requestFor({ id, name }, method, suffix, body) {
+    const url = path`/v1/volumes/${id}`;
+    return requestIf(url, { name }, method, url + suffix, body);
+}
+
+function rollBackTogether(volumes, { id, name, created_at: at }) {
+    askForEach(volumes, {
+        title: `Roll ${count(volumes)} back to ${name}`,
+        confirm: "Roll back",
+        isDestructive: true,
+        body: () => h("p", h("strong", `You lose all changes since ${format.dayAndMinute(at)},`),
+            " unless a newer snapshot has them. Use the volumes only when all have finished."),
+        async check() {
+            for (const volume of volumes)
+                await requestFor(volume, "POST", "/rollback", { snapshot: id, dry_run: true });
+        },
+        apply: (volume) => requestFor(volume, "POST", "/rollback", { snapshot: id }),
+        done: `The rollback of ${count(volumes)} has begun.`,
+    });
+}
+
+function deleteTogether(volumes, { id, name }) {
+    askForEach(volumes, {
+        title: `Delete the snapshot ${name} of ${count(volumes)}`,
+        confirm: "Delete snapshots",
+        isDestructive: true,
+        body: () => h("p", h("strong", "This cannot be undone."), " Clones keep working."),
+        apply: (volume) => requestFor(volume, "DELETE", path`/snapshots/${id}?deferred=true`),
+        done: `Deleted ${format.plural(volumes.length, "snapshot")}.`,
+    });
+}
+
+const SNAPSHOT_ACTIONS = {
+    "Clone": cloneTogether,
+    "Back up": (volumes, { name }) => backUp(`${listText(volumes)}@${name}`),
+    "Roll back": rollBackTogether,
+    "Delete": deleteTogether,
+};
+
+function useSnapshots(volumes) {
+    ask({
+        title: `Common snapshots of ${count(volumes)}`,
+        confirm: "Continue",
+        prepare: () => findCommonSnapshots(volumes),
+        body: (all) => [
+            choice("Snapshot", "id", all[0].id,
+                all.map((s) => [s.id, `${s.name} (${format.dayAndMinute(s.created_at)})`])),
+            choice("Action", "verb", "Clone", Object.keys(SNAPSHOT_ACTIONS).map((v) => [v, v])),
+        ],
+        submit: ({ id, verb }, all) =>
+            SNAPSHOT_ACTIONS[verb](volumes, all.find((s) => s.id === id)),
+    });
+}
+
+/* ---- the volumes themselves ---- */
 
 function changeVolumes(volumes) {
     const KEEP = "(unchanged)";
@@ -204,6 +308,11 @@ export class Selection {
             action("Clear", () => this.#set(all, false), { kind: "small quiet" }),
             h("div.actions",
                 button("Take snapshots", takeSnapshots, all),
+                isList(all) && [
+                    button("Common snapshots", useSnapshots, all),
+                    button("Back up", () => backUp(listText(all)), all),
+                    button("Add schedule", () => setSchedule(all[0], undefined, all), all),
+                ],
                 button("Properties", changeVolumes, all),
                 button("Detach by force", detachDownHosts,
                     all.filter((volume) => downHosts(volume).length > 0), "risky"),

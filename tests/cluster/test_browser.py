@@ -352,6 +352,36 @@ def test_outage(c, b):
     b.see("Healthy", "#health")
 
 
+def test_together(c, b):
+    def use_common(action, confirm, result):
+        b.press("Common snapshots")
+        b.see("both", "dialog")
+        b.script("document.querySelector('[name=verb]').value = arguments[0]", action)
+        b.press("Continue")
+        b.press(confirm)
+        b.see(result, "#toasts")
+
+    b.press("Overview")
+    b.press("Volumes")
+    for name in "left", "right":
+        c.create(name, "1M")
+        b.use("input", f"Select {name}", None)
+    b.press("Take snapshots")
+    b.fill("Name", "both")
+    b.press("Take snapshots")
+    b.see("Took 2 snapshots", "#toasts")
+    use_common("Clone", "Clone", "Cloned 2 volumes")
+    use_common("Roll back", "Roll back", "The rollback of 2 volumes")
+    wait_until("the rollbacks end", lambda: not any(v["job"] for v in c.json("volume", "list")))
+    use_common("Delete", "Delete snapshots", "Deleted 2 snapshots")
+    b.press("Add schedule")
+    b.press("Save")
+    b.see("The schedule daily was saved", "#toasts")
+    c.tool("schedule", "delete", "left,right", "--name", "daily")
+    c.tool("volume", "delete", "left-clone", "right-clone", "left", "right", "--now", "--yes")
+    b.require_quiet_console()
+
+
 def test_lost_manager(c, b):
     c.kill("manager-1")
     b.see("This is the state of", "#stale")
@@ -374,6 +404,7 @@ def scenario(t):
         test_create(c, b)
         test_snapshots(c, b)
         test_search(b)
+        test_together(c, b)
         test_hosts(c, b)
         test_properties(c, b)
         test_detach(c, b)
