@@ -38,7 +38,7 @@ CHANGED = {
         "encryptionSecret": "012",
         "mountOptions": [],
     },
-    "snapshots": {"className": "789", "deletionPolicy": "Retain"},
+    "snapshots": {"className": "789", "groups": True, "deletionPolicy": "Retain"},
     "healthMonitor": {"enabled": True},
     "controller": {"nodeSelector": {"qbd": "true"}, "tolerations": [TOLERATION]},
     "node": {
@@ -110,7 +110,7 @@ def pod_of(workload):
 
 
 def validate(k, objects):
-    known = [obj for obj in objects if obj["apiVersion"] != SNAPSHOT_API]
+    known = [obj for obj in objects if not obj["apiVersion"].endswith(SNAPSHOT_API)]
     for obj in known:
         k.create(obj, "dryRun=All")
         if "template" in obj.get("spec", {}):  # A pod has stricter rules than its template.

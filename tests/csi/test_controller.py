@@ -426,6 +426,45 @@ def snapshots(lab):
     csi.delete(f"{reborn}@{manual}")
 
 
+def group_snapshots(lab):
+    csi, create = lab.csi, "CreateVolumeGroupSnapshot"
+    require(csi.GroupControllerGetCapabilities().capabilities[0].rpc.type == 1, "no capability")
+    v, w, other = map(csi.create, ("v", "w", "other"))
+    images = {volume: lab.scribble(volume) for volume in (v, w)}
+    for ids in [], [v, v], list(map(str, range(1, 34))):
+        csi.refuses("INVALID_ARGUMENT", create, name="g", source_volume_ids=ids)
+    csi.refuses("NOT_FOUND", create, name="g", source_volume_ids=[v, UNKNOWN_ID])
+    take = partial(csi.call, create, name="g", source_volume_ids=[v, w])
+
+    say("a repeated call replaces an incomplete group snapshot, and finds a complete one")
+    first = take().group_snapshot
+    lab.api("DELETE", f"volumes/{w}/snapshots/{first.group_snapshot_id}")
+    group = take().group_snapshot
+    key = {"group_snapshot_id": group.group_snapshot_id}
+    require(group.ready_to_use and group.group_snapshot_id != first.group_snapshot_id, group)
+    require(take().group_snapshot == group, "a repeated call has another result")
+    reverse = take(source_volume_ids=[w, v]).group_snapshot
+    require(reverse.group_snapshot_id == group.group_snapshot_id, reverse)
+    for ids in [v], [other], [v, w, other]:
+        csi.refuses("ALREADY_EXISTS", create, name="g", source_volume_ids=ids)
+    members = [s.snapshot_id for s in group.snapshots]
+    require(csi.GetVolumeGroupSnapshot(**key, snapshot_ids=members).group_snapshot == group, "")
+    for ids in members[:1], [*members, f"{other}@{UNKNOWN_SNAPSHOT}"]:
+        csi.refuses("INVALID_ARGUMENT", "DeleteVolumeGroupSnapshot", **key, snapshot_ids=ids)
+
+    say("the snapshots outlive their volumes")
+    csi.delete(v, w, other)
+    for s in group.snapshots:
+        require(s.group_snapshot_id == group.group_snapshot_id, s)
+        restored = csi.create(f"of-{s.source_volume_id}", **from_snapshot(s.snapshot_id))
+        lab.require_image(restored, images[s.source_volume_id])
+        csi.delete(restored)
+    for _ in range(2):
+        csi.DeleteVolumeGroupSnapshot(**key, snapshot_ids=members)
+    csi.DeleteVolumeGroupSnapshot(group_snapshot_id="unknown")
+    csi.refuses("NOT_FOUND", "GetVolumeGroupSnapshot", **key)
+
+
 def every_order(lab):
     """Deletes a volume, its snapshot, a restored volume and a clone in all 24 orders."""
     csi = lab.csi
@@ -543,7 +582,7 @@ def wide(lab):
 
 
 STEPS = [options, bad_arguments, volumes, sectors, classes, fencing, sharing, snapshots]
-STEPS += [every_order, chain, wide, witnesses]
+STEPS += [group_snapshots, every_order, chain, wide, witnesses]
 STEPS += [replicas, concurrency, lost_replies, empty_disks, dying_manager, silence, logins]
 
 

@@ -50,7 +50,8 @@ def identity(d):
         enum_name(getattr(c, c.WhichOneof("type")), "type")
         for c in d.GetPluginCapabilities().capabilities
     }
-    require(found == {"CONTROLLER_SERVICE", "ONLINE"}, f"the capabilities are {found}")
+    expected = {"CONTROLLER_SERVICE", "GROUP_CONTROLLER_SERVICE", "ONLINE"}
+    require(found == expected, f"the capabilities are {found}")
     require(d.Probe().ready.value, "the driver is not ready")
     d.refuses("UNIMPLEMENTED", "NodeGetInfo")
     d.refuses("UNIMPLEMENTED", "GetInfo")

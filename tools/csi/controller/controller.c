@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The options and the methods of the Controller service. */
+/* The options and the methods of the Controller and GroupController services. */
 #include "tools/csi/controller/controller.h"
 
 #include <stdlib.h>
@@ -96,6 +96,10 @@ static const struct grpc_method methods[] = {
     CSI_METHOD(controller, ListVolumes, controller_list_volumes),
     CSI_METHOD(controller, ListSnapshots, controller_list_snapshots),
     CSI_METHOD(controller, GetCapacity, controller_get_capacity),
+    CSI_METHOD(group_controller, GroupControllerGetCapabilities, controller_group_capabilities),
+    CSI_METHOD(group_controller, CreateVolumeGroupSnapshot, controller_create_group_snapshot),
+    CSI_METHOD(group_controller, DeleteVolumeGroupSnapshot, controller_delete_group_snapshot),
+    CSI_METHOD(group_controller, GetVolumeGroupSnapshot, controller_get_group_snapshot),
     {0},
 };
 

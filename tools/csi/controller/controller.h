@@ -80,6 +80,9 @@ bool names_is_deleted(const char *name, const char *id);
 /* `title` is the name that the user knows, or NULL. */
 const char *names_snapshot(struct grpc_call *call, const char *csi_name, const char *title);
 bool names_is_snapshot(const char *name, const char *hash);
+/* Returns the name that all snapshots of a VolumeGroupSnapshot have. */
+const char *names_group_snapshot(struct grpc_call *call, const char *csi_name);
+bool names_is_group_snapshot(const char *name);
 /* Returns the name of the snapshot that exists only while a volume is being cloned. */
 const char *names_temporary(struct grpc_call *call, const char *csi_name);
 bool names_is_temporary(const char *name);
@@ -151,6 +154,8 @@ struct answer controller_take_snapshot(struct grpc_call *call, const struct volu
                                        const char *name);
 /* Returns a snapshot that can be restored. It fails with GRPC_NOT_FOUND only if there is none. */
 json_t *controller_find_snapshot(struct grpc_call *call, const char *snapshot_id);
+/* Deletes a snapshot if it exists, and then a deleted volume that was kept for it. */
+MUST_USE int controller_remove_snapshot(struct grpc_call *call, const char *snapshot_id);
 /* Returns false for a snapshot that is deleted or temporary. */
 bool controller_snapshot_is_visible(json_t *snapshot);
 char *controller_snapshot_id(struct grpc_call *call, json_t *snapshot);
@@ -175,5 +180,9 @@ CONTROLLER_HANDLER(controller_get_volume, ControllerGetVolume);
 CONTROLLER_HANDLER(controller_list_volumes, ListVolumes);
 CONTROLLER_HANDLER(controller_list_snapshots, ListSnapshots);
 CONTROLLER_HANDLER(controller_get_capacity, GetCapacity);
+CONTROLLER_HANDLER(controller_group_capabilities, GroupControllerGetCapabilities);
+CONTROLLER_HANDLER(controller_create_group_snapshot, CreateVolumeGroupSnapshot);
+CONTROLLER_HANDLER(controller_delete_group_snapshot, DeleteVolumeGroupSnapshot);
+CONTROLLER_HANDLER(controller_get_group_snapshot, GetVolumeGroupSnapshot);
 
 #endif

@@ -15,6 +15,7 @@
 #define DELETED_MARK "-csi-deleted-"
 #define ENCRYPTED_PREFIX "LUKS." /* The names of Kubernetes have no capital letters. */
 #define SNAPSHOT_PREFIX "csi-"
+#define GROUP_PREFIX "csi.group-"
 #define TEMPORARY_PREFIX "csi.clone-"
 
 static bool has_prefix(const char *text, const char *prefix)
@@ -113,6 +114,16 @@ const char *names_snapshot(struct grpc_call *call, const char *csi_name, const c
 bool names_is_snapshot(const char *name, const char *hash)
 {
     return has_prefix(name, SNAPSHOT_PREFIX) && strcmp(tail(name, HASH_DIGITS), hash) == 0;
+}
+
+const char *names_group_snapshot(struct grpc_call *call, const char *csi_name)
+{
+    return grpc_text(call, GROUP_PREFIX "%s", names_hash(call, csi_name));
+}
+
+bool names_is_group_snapshot(const char *name)
+{
+    return has_prefix(name, GROUP_PREFIX);
 }
 
 const char *names_temporary(struct grpc_call *call, const char *csi_name)

@@ -28,6 +28,8 @@ void controller_describe_snapshot(struct grpc_call *call, json_t *snapshot, Csi_
     ret->size_bytes = names_capacity_bytes(answer_text(snapshot, "volume"), snapshot);
     GRPC_SET(call, ret, creation_time)->seconds = has_time ? timegm(&tm) : 0;
     ret->ready_to_use = true;
+    if (names_is_group_snapshot(answer_text(snapshot, "name")))
+        ret->group_snapshot_id = grpc_text(call, "%s", answer_text(snapshot, "id"));
 }
 
 static json_t *refuse_unknown(struct grpc_call *call, const char *snapshot_id)
@@ -141,20 +143,16 @@ int controller_create_snapshot(struct grpc_call *call,
 
 /* ---- deleting ---- */
 
-int controller_delete_snapshot(struct grpc_call *call,
-                               const Csi__V1__DeleteSnapshotRequest *request,
-                               Csi__V1__DeleteSnapshotResponse *response)
+int controller_remove_snapshot(struct grpc_call *call, const char *snapshot_id)
 {
     uint64_t volume;
     struct uuid id;
-    if (CSI_REQUIRE(call, request, snapshot_id) < 0)
-        return -1;
-    if (!csi_snapshot_id_parse(request->snapshot_id, &volume, &id))
+    if (!csi_snapshot_id_parse(snapshot_id, &volume, &id))
         return 0;
-    if (csi_lock(call, "snapshot %s", request->snapshot_id) < 0)
+    if (csi_lock(call, "snapshot %s", snapshot_id) < 0)
         return -1;
     const char *volume_id = grpc_text(call, "%" PRIu64, volume);
-    json_t *snapshot = controller_find_snapshot(call, request->snapshot_id);
+    json_t *snapshot = controller_find_snapshot(call, snapshot_id);
     if (snapshot && managers_ask(call, "DELETE", NULL, "/v1/volumes/%s/snapshots/%s?deferred=true",
                                  volume_id, snapshot_id_text(&id).s)
                         .json)
@@ -164,4 +162,13 @@ int controller_delete_snapshot(struct grpc_call *call,
         return -1;
     /* An earlier call may have ended between the snapshot and its volume. */
     return controller_finish_deletion(call, volume_id);
+}
+
+int controller_delete_snapshot(struct grpc_call *call,
+                               const Csi__V1__DeleteSnapshotRequest *request,
+                               Csi__V1__DeleteSnapshotResponse *response)
+{
+    if (CSI_REQUIRE(call, request, snapshot_id) < 0)
+        return -1;
+    return controller_remove_snapshot(call, request->snapshot_id);
 }

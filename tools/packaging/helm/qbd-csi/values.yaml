@@ -36,6 +36,8 @@ storageClass:
 snapshots:
   # Adds the snapshotter and a VolumeSnapshotClass. Kubernetes must have the snapshot CRDs.
   enabled: true
+  # Also adds a VolumeGroupSnapshotClass. Kubernetes must have the group snapshot CRDs.
+  groups: false
   className: qbd
   deletionPolicy: Delete
 

@@ -85,6 +85,9 @@ spec:
           image: {{ quote .Values.sidecars.snapshotter }}
           {{- include "qbd-csi.sidecar" . | nindent 10 }}
             - --extra-create-metadata
+            {{- if .Values.snapshots.groups }}
+            - --feature-gates=CSIVolumeGroupSnapshot=true
+            {{- end }}
         {{- end }}
         {{- if .Values.healthMonitor.enabled }}
         - name: health-monitor

@@ -65,6 +65,18 @@ rules:
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshotclasses]
     verbs: [get, list, watch]
+  {{- if .Values.snapshots.groups }}
+  # The snapshotter does the same for the snapshots of several volumes.
+  - apiGroups: [groupsnapshot.storage.k8s.io]
+    resources: [volumegroupsnapshotcontents]
+    verbs: [get, list, watch, update, patch]
+  - apiGroups: [groupsnapshot.storage.k8s.io]
+    resources: [volumegroupsnapshotcontents/status]
+    verbs: [update, patch]
+  - apiGroups: [groupsnapshot.storage.k8s.io]
+    resources: [volumegroupsnapshotclasses]
+    verbs: [get, list, watch]
+  {{- end }}
   {{- end }}
   {{- if .Values.healthMonitor.enabled }}
   # The health monitor finds the pods that use a volume, and its own earlier events.

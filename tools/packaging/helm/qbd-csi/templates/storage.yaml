@@ -53,4 +53,14 @@ metadata:
     snapshot.storage.kubernetes.io/is-default-class: "true"
 driver: csi.qbd
 deletionPolicy: {{ .Values.snapshots.deletionPolicy }}
+{{- if .Values.snapshots.groups }}
+---
+apiVersion: groupsnapshot.storage.k8s.io/v1
+kind: VolumeGroupSnapshotClass
+metadata:
+  name: {{ quote .Values.snapshots.className }}
+  labels: {{- include "qbd-csi.labels" . | nindent 4 }}
+driver: csi.qbd
+deletionPolicy: {{ .Values.snapshots.deletionPolicy }}
+{{- end }}
 {{- end }}
