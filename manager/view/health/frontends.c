@@ -5,6 +5,8 @@
 
 #include <errno.h>
 
+#include "base/proto/client_list.h"
+
 #define STALL_MS ((int64_t)(REPORT_STALL_NS / NS_PER_MS))
 
 static const char fix_others[] =
@@ -213,6 +215,25 @@ static bool is_down(const struct health_input *in, const char *name)
     return n && n->polled && !n->up;
 }
 
+/* The problem may cover several front ends, so the advice also names the volume. */
+static struct advice advice_for_abandoned(const struct health_input *in, const struct verdict *v)
+{
+    const struct label *label = &v->lead->membership.label;
+    const struct inventory_node *n = *v->holder ? health_find_frontend(in, v->holder) : NULL;
+    struct advice last = {""}, fence = {""};
+    if (n)
+        last = advice_format("%s on %s was the last to serve %s. ", n->node.name, n->node.host,
+                             label->name);
+    if (n && label_find_attachment(label, n->node.host, NULL) &&
+        health_host_is_down(in, n->node.host))
+        fence =
+            advice_format("To continue without that host, run `qbd detach %s --host %s --force`. ",
+                          label->name, n->node.host);
+    return advice_format("%sStart the front end, or connect the clients to another front end. %sIf "
+                         "its host is gone for good, remove that host.",
+                         last.s, fence.s);
+}
+
 void health_check_reports(const struct health_input *in, const struct verdict *v,
                           struct problems *p)
 {
@@ -232,9 +253,7 @@ void health_check_reports(const struct health_input *in, const struct verdict *v
     /* The writer of an exclusive volume has gone down with its host, so it does not wait. */
     if (!is_served(v) && p->volume_level < HEALTH_ERROR && is_abandoned(in, v) &&
         !health_owner_is_down(in, &v->lead->membership.label))
-        problems_add(p, HEALTH_ERROR, "no_frontend", "",
-                     "Start the front end, or connect the clients to another front end. If its "
-                     "host is gone for good, remove that host.",
+        problems_add(p, HEALTH_ERROR, "no_frontend", "", advice_for_abandoned(in, v).s,
                      "no front end serves the volume, so clients' requests wait or fail");
 }
 

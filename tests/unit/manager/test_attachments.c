@@ -55,6 +55,21 @@ TEST(the_volume_of_a_dead_host_is_taken_over)
     expect_only("host_down");
 }
 
+/* NBD clients on other hosts may wait for a shared volume, so it counts as unavailable. */
+TEST(the_advice_for_a_shared_volume_names_its_dead_host)
+{
+    attach("'host':'h2','shared':true");
+    pass_s(20);
+    attach_client_with_token("fe2", token);
+    assert_int_equal(write_bytes(0, BLOCK_SIZE), 0);
+    pass_s(10);
+    power_off("h2");
+    pass_s(40);
+    expect_problem("no_frontend", "", "`qbd detach db --host h2 --force`");
+    ask("DELETE /v1/volumes/%" PRIu64 "/attachment?only=h2&force", db);
+    expect_only("host_down");
+}
+
 TEST(a_lingering_connection_does_not_hide_a_dead_host)
 {
     attach("'host':'h2'");
