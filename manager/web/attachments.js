@@ -47,7 +47,7 @@ function detachByForce({ id, name }, host) {
 const meaning = ({ state }) => STATES[state] ?? STATES.unknown;
 
 const COLUMNS = [
-    { title: "Host", kind: "text", cell: (a) => a.host },
+    { title: "Host", cell: (a) => a.host },
     { title: "State", cell: (a) => badge(a.state.replace("_", " "), meaning(a)[0]) },
     { title: "Remark", kind: "text optional", cell: (a) => muted(meaning(a)[1],
         !a.can_be_fenced && " It has no token of its own, so it cannot be fenced alone.") },

@@ -21,7 +21,7 @@ function quietAction(label, onclick, subject) {
 }
 
 const COLUMNS = [
-    { title: "Backup", kind: "text", sort: "name", cell: name },
+    { title: "Backup", kind: "text long", sort: "name", cell: name },
     { title: "Data", kind: "number optional", sort: "data_bytes",
         cell: (b) => format.size(b.data_bytes) },
     { title: "Taken", kind: "number", sort: "created_at",
@@ -113,7 +113,7 @@ function jobText({ request: { action: verb, backup, name: volume, target }, erro
 }
 
 const JOB_COLUMNS = [
-    { title: "Job", kind: "text", cell: jobText },
+    { title: "Job", kind: "text long", cell: jobText },
     { title: "State", sort: "state", cell: (job) => badge(job.state) },
     { title: "Progress", kind: "optional plain",
         cell: (job) => !job.ended_at && fill(job.done_bytes, job.total_bytes) },
@@ -123,7 +123,7 @@ const JOB_COLUMNS = [
 ];
 
 const SCHEDULE_COLUMNS = [
-    { title: "Volume", kind: "text", sort: "volume",
+    { title: "Volume", kind: "text long", sort: "volume",
         cell: (s) => volumeLink(s.volume_id, s.volumes?.join(", ") ?? s.volume) },
     { title: "Schedule", sort: "name", cell: (s) => [s.name, muted(`, every ${s.every}`)] },
     { title: "State", sort: "state", cell: (s) => scheduleBadge(s.state) },

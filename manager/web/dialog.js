@@ -33,9 +33,10 @@ export function optionalField(label, attributes, hint) {
 }
 
 /* Each option is [value, text]. */
-export function choice(label, name, chosen, options) {
+export function choice(label, name, chosen, options, hint) {
     return h("div.field", h("label", label, h("select", { name }, options.map(([value, text]) =>
-        h("option", { value, selected: value === chosen }, text)))));
+        h("option", { value, selected: value === chosen }, text)))),
+    hint && h("p.muted", hint));
 }
 
 /* Shows the warnings in the body of a reply. */

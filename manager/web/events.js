@@ -35,7 +35,7 @@ export function recentEventsCard(events, volumeId) {
     const item = (event) => h("li", { key: event.sequence },
         h("span.flag", { class: event.severity }, icon(event.severity),
             h("span.unseen", event.severity)),
-        h("p", prose(event.message), event.actor && muted(` · ${event.actor}`)),
+        h("p", prose(event.message), event.actor && muted(` ·\u00a0${event.actor}`)),
         time(event.time));
     return card("Latest events",
         h("a", { href: `#/events${query({ volume: volumeId })}` }, "All events"),

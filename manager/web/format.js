@@ -43,7 +43,7 @@ export function plural(n, noun) {
 }
 
 export function percent(part, whole) {
-    return whole > 0 ? `${Math.floor(100 * part / whole)} %` : UNKNOWN;
+    return whole > 0 ? `${Math.floor(100 * part / whole)}\u00a0%` : UNKNOWN;
 }
 
 export function duration(ms) {

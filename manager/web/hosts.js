@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The screen of hosts, disks and resyncs, with the actions for draining and maintenance. */
 import { get, path, query, pick, request, requestIf } from "./api.js";
-import { ask, field, optionalField } from "./dialog.js";
+import { ask, choice, field, optionalField } from "./dialog.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
 import { icon } from "./icons.js";
@@ -112,16 +112,30 @@ function changeRights({ name, manages_volumes: manages }) {
     });
 }
 
+const SETTING_HINTS = {
+    "heal-after": "How long a disk may be away.",
+    "rebalance": "Move replicas for even fill and locality.",
+    "resync-floor": "Lowest rate per second, such as 50M.",
+    "resync-ceiling": "Highest rate per second.",
+    "require-tls": "Refuse NBD clients without TLS.",
+    "encrypt-data": "Encrypt the data between hosts.",
+    "lease": "The length of a front end's lease.",
+    "keep-trash": "How long a volume can be undeleted.",
+    "default-clients": "The clients that a new volume admits, such as all.",
+};
+
+function settingField([name, value]) {
+    return ["on", "off"].includes(value) && name !== "default-clients"
+        ? choice(name, name, value, [["on", "on"], ["off", "off"]], SETTING_HINTS[name])
+        : optionalField(name, { name, value }, SETTING_HINTS[name]);
+}
+
 function changeSettings() {
     ask({
         title: "Settings of the cluster",
         confirm: "Save",
         prepare: () => get("/v1/settings"),
-        body: (old) => [
-            h("p", prose("`qbd cluster set --help` explains them.")),
-            h("div.pair",
-                Object.entries(old).map(([name, value]) => optionalField(name, { name, value }))),
-        ],
+        body: (old) => h("div.pair", Object.entries(old).map(settingField)),
         async submit(values, old) {
             const changes = Object.entries(values).filter(([name, value]) => value !== old[name]);
             if (changes.length > 0)
@@ -168,7 +182,7 @@ function hostCells(host) {
 
 function diskRemark({ error, silent_seconds: silentS, drain }) {
     if (error)
-        return [`Silent for ${format.duration(1000 * silentS)}: `, error];
+        return [`Silent for at least ${format.duration(1000 * silentS)}: `, error];
     return drain && [
         `${format.plural(drain.volumes_left, "replica")} and ${format.size(drain.left_bytes)} `,
         "left. ", obstacle(drain),

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The parts that several screens use. parts.css has their styles. */
-import { path } from "./api.js";
+import { path, query } from "./api.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
 import { icon } from "./icons.js";
@@ -25,9 +25,14 @@ export function badge(name, tone = toneOf(name)) {
     return h("span.badge", { class: tone }, icon(tone), format.capitalize(name));
 }
 
+/* A line breaks between the words of a command, and not at the hyphens of an option. */
+function command(text) {
+    return h("code.command", text.split(" ").map((word, i) => [i > 0 && " ", h("span", word)]));
+}
+
 /* Shows the commands that a message quotes with backticks as code. */
 export function prose(text) {
-    return text.split(/`([^`]+)`/).map((part, i) => (i % 2 ? h("code", part) : part));
+    return text.split(/`([^`]+)`/).map((part, i) => (i % 2 ? command(part) : part));
 }
 
 export function muted(...children) {
@@ -142,7 +147,8 @@ function columnHead({ title, kind, sort }, { key, change }) {
 }
 
 /* Each column is { title, cell(item), kind, sort }. The kinds are CSS classes: "number", "buttons",
- * and "optional" for a column that a narrow screen leaves out. `sort` names a member of an item. */
+ * "optional" for a column that a narrow screen leaves out, and "long" for one that gets its own
+ * line there. `sort` names a member of an item. */
 export function table(columns, bodies, order = orderOf(columns)) {
     return h("div.scroll", h("table",
         h("thead", h("tr", columns.map((column) => columnHead(column, order)))), bodies));
@@ -158,15 +164,27 @@ export function list(columns, items, keyOf, order) {
     return table(columns, h("tbody", rows), order);
 }
 
-function problem({ level = "warning", code, subject, message, advice }) {
-    return h("li.problem", { key: `${code} ${subject}` },
-        badge(level, level),
-        h("div", h("p.message", prose(message)),
-            h("p.advice", h("strong", "Next step: "), prose(advice))));
+function affectedVolumes({ volumes = [], volume_count: n }) {
+    return volumes.length > 0 && h("div.affected", muted(n > 1 ? "Volumes" : "Volume"),
+        [...volumes].sort().map((name) =>
+            h("a", { href: `#/volumes${query({ search: name })}` }, name)),
+        n > volumes.length && muted(`and ${format.count(n - volumes.length)} more`));
+}
+
+/* The manager's message begins with the subject, and ends with the affected volumes. */
+function problemText({ subject, message, volume_count: n }) {
+    const text = n > 0 ? message.replace(/ \(volumes? [^()]*?( in \d+ of \d+ parts)?\)$/,
+        (all, parts) => (parts ? ` (${parts.trim()})` : "")) : message;
+    return subject && text.startsWith(`${subject}:`)
+        ? [h("strong", subject), prose(text.slice(subject.length))] : prose(text);
 }
 
 /* The manager lists errors first. */
-export function problems(all) {
+export function problems(all, { namesVolumes = true } = {}) {
+    const problem = ({ level = "warning", ...p }) =>
+        h("li.problem", { key: `${p.code} ${p.subject}` }, badge(level, level),
+            h("div", h("p.message", problemText(p)), namesVolumes && affectedVolumes(p),
+                h("p.advice", h("strong", "Next step: "), prose(p.advice))));
     const more = all.slice(PROBLEMS_SHOWN);
     return all.length > 0 && h("div.problems",
         h("ul", all.slice(0, PROBLEMS_SHOWN).map(problem)),

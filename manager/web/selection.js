@@ -18,8 +18,8 @@ const LIST_MAX = 32;
 
 const count = (volumes) => format.plural(volumes.length, "volume");
 
-/* Opens a dialog like ask(). Submitting it again repeats only the volumes that have failed. It has
- * these options in place of `submit`:
+/* Opens a dialog like ask(). Submitting it again repeats only the volumes that have failed, and
+ * with the same values if any has succeeded. It has these options in place of `submit`:
  *
  *   remark(volume, prepared)          optional; describes the volume in the dialog's list
  *   check(values)                     optional; runs first, and may throw an error
@@ -28,14 +28,17 @@ const count = (volumes) => format.plural(volumes.length, "volume");
 function askForEach(volumes, { body, remark, check, apply, done, ...options }) {
     const finished = new Set();
     const errors = new Map();
+    let values;
     const line = (volume, prepared) => h("li", h("span.name", volume.name),
         finished.has(volume) ? h("span.flag.ok", "Done")
             : muted(remark?.(volume, prepared) ?? format.size(volume.size_bytes)),
         errors.has(volume) && h("p.failure", prose(format.sentence(errors.get(volume)))));
     ask({
         ...options,
-        body: (prepared) => [h("ul.chosen", volumes.map((v) => line(v, prepared))), body(prepared)],
-        async submit(values, prepared) {
+        body: (prepared) => [h("ul.chosen", volumes.map((v) => line(v, prepared))),
+            h("fieldset", { disabled: finished.size > 0 }, body(prepared))],
+        async submit(entered, prepared) {
+            values = finished.size > 0 ? values : entered;
             await check?.(values);
             errors.clear();
             for (const volume of volumes.filter((v) => !finished.has(v))) {
@@ -51,8 +54,8 @@ function askForEach(volumes, { body, remark, check, apply, done, ...options }) {
             }
             const left = volumes.filter((v) => !finished.has(v)).map(({ name }) => name);
             if (left.length > 0)
-                throw new Error(`This has succeeded for ${finished.size} of ${count(volumes)}, ` +
-                    `but not for ${format.names(left, "volume")}.`);
+                throw new Error(`Success is confirmed for ${finished.size} of ` +
+                    `${count(volumes)}, but not for ${format.names(left, "volume")}.`);
             return done;
         },
     });

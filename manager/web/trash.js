@@ -33,7 +33,7 @@ export function trashActions(volume, kind) {
 }
 
 const COLUMNS = [
-    { title: "Name", kind: "text", sort: "name", cell: (v) => h("span.name", v.name) },
+    { title: "Name", kind: "text long", sort: "name", cell: (v) => h("span.name", v.name) },
     { title: "Health", kind: "optional", cell: (v) => badge(v.health) },
     { title: "Size", kind: "number optional", sort: "size_bytes",
         cell: (v) => format.size(v.size_bytes) },
@@ -49,7 +49,7 @@ const COLUMNS = [
 export function openTrash() {
     const volumes = new Source(() => get("/v1/volumes?trash=true&poll=false"), 2000);
     const describe = () => [
-        heading("Trash", "Entries go before their time only if that ends a shortage of space."),
+        heading("Trash", "Deleted volumes stay here until they expire, or a disk needs the space."),
         h("section.card", show(volumes, (all) => (all.length === 0
             ? empty("trash", "The trash is empty", "A deleted volume can be brought back here.")
             : list(COLUMNS, all.map((v) => ({ ...v, ...v.trash })), (v) => v.id)))),

@@ -132,8 +132,10 @@ const LOCALITY_REMARKS = {
 };
 
 function locality({ local_host: host, local_share: share, locality_state: name }) {
-    return host ? ` ${format.percent(share, 1)} of the volume is on ${host}, which uses it. ` +
-        (LOCALITY_REMARKS[name] ?? "") : "";
+    if (!host || name === "no_host")
+        return "";
+    return ` ${format.percent(share, 1)} of the volume is on ${host}, which uses it. ` +
+        (LOCALITY_REMARKS[name] ?? "");
 }
 
 function replicasCard(volume) {
@@ -185,9 +187,10 @@ export function openVolume({ id }) {
 
     const details = (v) => [
         rollbackNotice(v),
-        h("section.card", { "aria-label": "Summary" }, problems(v.problems ?? []), figures(v)),
-        attachmentsCard(v),
-        h("div.columns", replicasCard(v), traceCard(trace, v.load)),
+        h("section.card", { "aria-label": "Summary" },
+            problems(v.problems ?? [], { namesVolumes: false }), figures(v)),
+        h("div.columns", h("div.stack", attachmentsCard(v), replicasCard(v)),
+            traceCard(trace, v.load)),
         layoutCard(v),
         treeCard(tree, v),
         h("div.columns", connectCard(v, hosts), backupsCard(backups, v)),

@@ -8,7 +8,7 @@ import { notice, prose } from "./parts.js";
 import { state } from "./state.js";
 
 export const NAME_HINT = "Up to 63 letters, digits, hyphens, underscores and dots.";
-const SIZE_HINT = "A number with K, M, G or T, which are powers of 1024.";
+const SIZE_HINT = "With K, M, G or T, which are powers of 1024.";
 
 /* The API accepts the repeated creation of an equal volume. A user must not take that volume,
  * which may have data, for a new one. */
@@ -44,7 +44,7 @@ function classField(chosen) {
 }
 
 export function clientsField(attributes) {
-    return optionalField("Clients", { name: "clients", ...attributes },
+    return optionalField("Admitted clients", { name: "clients", ...attributes },
         "Hosts, clients, all or plain:NETWORK/BITS, separated by commas.");
 }
 
@@ -56,8 +56,9 @@ export function createVolume() {
         confirm: "Create",
         body: () => [
             field("Name", { name: "name" }, NAME_HINT),
-            field("Size", { name: "size", placeholder: "100G" }, SIZE_HINT),
-            h("div.pair", replicasField(), classField("")),
+            h("div.pair", field("Size", { name: "size", placeholder: "100G" }, SIZE_HINT),
+                classField("")),
+            replicasField(),
             sectorField(),
             clientsField({ placeholder: "The setting default-clients" }),
         ],
@@ -118,16 +119,17 @@ export function changeVolume(volume) {
         title: `Properties of ${volume.name}`,
         confirm: "Save",
         body: () => [
+            field("Name", { name: "name", value: old.name }),
+            replicasField(old.replicas),
             h("div.pair",
-                field("Name", { name: "name", value: old.name }),
                 choice("Access", "read_only", old.read_only,
                     [["", "Read and write"], ["on", "Read-only"]]),
-                replicasField(old.replicas), classField(old.class),
+                classField(old.class),
                 optionalField("IOPS limit", limit("iops_limit", "number")),
                 optionalField("Bandwidth limit", limit("bandwidth_limit_bytes"),
                     "Per second, such as 100M.")),
             choice("Locality", "locality", old.locality,
-                [["on", "Keep a replica on the host that uses the volume"], ["", "Off"]]),
+                [["on", "Keep a replica where it is used"], ["", "Off"]]),
             clientsField({ value: old.clients, placeholder: "Only storage hosts" }),
         ],
         async submit(values) {

@@ -20,6 +20,10 @@ function name(volume) {
 }
 
 function user(volume) {
+    if (volume.attachments?.some((a) => a.state === "host_down"))
+        return h("span.flag.warning", icon("warning"), volume.attachments
+            .filter((a) => a.state !== "fenced")
+            .map((a) => (a.state === "host_down" ? `${a.host} (down)` : a.host)).join(", "));
     return attachedHosts(volume) ||
         (volume.connected?.join(", ") || muted(volume.connections ? "shared" : format.UNKNOWN));
 }
@@ -34,7 +38,8 @@ const COLUMNS = [
     { title: "Snapshots", kind: "number optional", sort: "snapshots",
         cell: (v) => v.snapshots || muted(0) },
     { title: "Used by", kind: "optional", cell: user },
-    { title: "Disks", kind: "optional", cell: (v) => muted(format.names(v.disks, "disk")) },
+    { title: "Disks", kind: "number optional",
+        cell: (v) => h("span.muted", { title: v.disks.join(", ") }, v.disks.length) },
 ];
 
 class VolumeList {

@@ -120,6 +120,15 @@ class Chromium:
         """Sends real keys to the element that has the focus."""
         self.driver.switch_to.active_element.send_keys(keys)
 
+    def emulate_width(self, pixels):
+        """A window cannot be as narrow as a phone. The width 0 ends the emulation."""
+        route = "POST", "/session/$sessionId/goog/cdp/execute"
+        self.driver.command_executor._commands["devtools"] = route
+        size = {"width": pixels, "height": 0, "deviceScaleFactor": 0, "mobile": pixels > 0}
+        self.driver.execute(
+            "devtools", {"cmd": "Emulation.setDeviceMetricsOverride", "params": size}
+        )
+
     def wait_for_poll(self):
         """Returns when the page has just drawn a new status."""
         self.driver.execute_async_script(NEXT_POLL)

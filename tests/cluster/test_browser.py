@@ -53,6 +53,19 @@ CREATE = """
     fetch(url + "v1/volumes", { method: "POST", mode: "no-cors", credentials: "include", body })
         .then((reply) => done(reply.status), () => done(null));"""
 
+OVERFLOWS = """
+    return [...document.querySelectorAll("html, nav, .scroll")]
+        .some((element) => element.scrollWidth > element.clientWidth + 1);"""
+
+# The smallest distance between the labels of two tabs, in pixels.
+TAB_GAP = """
+    const boxes = [...document.querySelectorAll("nav a")].map((tab) => {
+        const range = new Range();
+        range.selectNode(tab.lastChild);
+        return range.getBoundingClientRect();
+    });
+    return Math.min(...boxes.slice(1).map((box, i) => box.left - boxes[i].right));"""
+
 
 def names(c, noun):
     return sorted(item["name"] for item in c.json(noun, "list"))
@@ -174,6 +187,52 @@ def test_detach(c, b):
     c.tool("detach", "db")
 
 
+def test_selection(c, b):
+    """One volume refuses the deletion, and the second attempt repeats only that one."""
+    guests = ["guest-1", "guest-2"]
+    for name in guests:
+        c.create(name, "4M")
+    c.tool("attach", "guest-1", "--socket")
+    b.press("Volumes")
+    b.see("guest-2", "tbody")
+    b.use("input", "Select all", None)
+    b.see("4 volumes selected")
+    b.fill("Search", "guest")
+    b.see("2 volumes selected")
+    change(b, "Take snapshots", {"Name": "both"}, "Take snapshots")
+    taken = [s["volume"] for s in c.json("snapshot", "list") if s["name"] == "both"]
+    require(sorted(taken) == guests, taken)
+    change(b, "Properties", {"Bandwidth limit": "10MB"}, "Save")
+    limited = [v["name"] for v in c.json("volume", "list") if v["bandwidth_limit_bytes"]]
+    require(limited == guests, limited)
+    b.press("Delete")
+    for phrase, text in ("yes", "Nothing was deleted"), ("delete 2", "but not for guest-1"):
+        b.fill('Type "delete 2" to confirm', phrase)
+        b.press("Delete 2 volumes")
+        b.see(text, "dialog")
+    b.see("attached", "dialog .failure")
+    c.tool("detach", "guest-1")
+    confirm(b, "Delete 2 volumes")
+    require(names(c, "volume") == ["db", "vol0"], "other volumes were deleted")
+    b.require_quiet_console(r"/v1/volumes/\d+.* 409")
+
+
+def test_phone(c, b):
+    claim = "pvc-0b6f3c1e-7d52-4a9b-8c34-5e1f2a7d9b60"
+    c.create(claim, "4M")
+    b.emulate_width(390)
+    for link in "Overview", "Hosts", "Load", "Backups", "Trash", "Events", "Volumes", claim:
+        b.press(link)
+        b.see(link, "h1")
+        wait_until("the screen is complete", lambda: b.count(".loading") == 0, 60, 0.1)
+        require(not b.script(OVERFLOWS), f"the screen {link} is wider than a phone")
+    require(b.script(TAB_GAP) >= 10, "the tabs run together")
+    b.emulate_width(0)
+    b.press("Overview")
+    b.see("The cluster is healthy")
+    c.tool("volume", "delete", claim, "--now", "--yes")
+
+
 def test_mishap(t, c, b):
     """A deleted volume comes back from the trash, and also from its backup."""
     t.write_random(c.create("mail", "4M"), "data", 4)
@@ -268,6 +327,8 @@ def test_layout(c, b):
         == [2 * n_parts, n_parts, n_parts],
     )
     c.restart("replica-2")
+    c.tool("volume", "resize", "wide", "65G")
+    b.see("65 GiB", ".axis > :last-child")
     b.press("Overview")
     b.see("The cluster is healthy")
     c.tool("volume", "delete", "wide", "--now", "--yes")
@@ -324,6 +385,7 @@ def test_read_only(c, b, page):
     def require_no_actions():
         buttons = b.text("main button:not([aria-pressed])")
         require(not buttons, f"a read-only login sees the buttons {buttons}")
+        require(b.count(".select") == 0, "a read-only login can select volumes")
 
     b.press("Log out")
     b.see("Log in to qbd")
@@ -408,7 +470,9 @@ def scenario(t):
         test_hosts(c, b)
         test_properties(c, b)
         test_detach(c, b)
+        test_selection(c, b)
         test_mishap(t, c, b)
+        test_phone(c, b)
         say("the daily actions work")
         test_charts(t, c, b)
         test_failure(c, b)
