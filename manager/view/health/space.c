@@ -354,6 +354,8 @@ static void set_available(const struct health_input *in, const char *disk_class,
         if (!is_of_class(in, disk, disk_class))
             continue;
         health_count(hosts, disk->node.host, 1);
+        if (*disk_class)
+            health_count(o, "used_bytes", disk->up ? s.used_bytes : 0);
         if (marks.rack)
             health_count(racks, marks.rack, 1);
         if (!disk->up || marks.draining || marks.lost || (s.flags & SHARD_STORAGE_LOST))

@@ -3,6 +3,7 @@
  * draft's token has never changed. Unlike a restore, it deletes the draft after a failure. */
 #include "tools/qbd/backup/transfer.h"
 
+#include <inttypes.h>
 #include <pthread.h>
 #include <stdlib.h>
 #include <unistd.h>
@@ -90,6 +91,10 @@ static uint32_t read_table(struct import *i)
 
 static int check_size(const struct import *i, struct why *why)
 {
+    uint64_t bytes = i->image->size_bytes, expected = i->image->expected_bytes;
+    if (expected && bytes != UINT64_MAX && bytes != expected)
+        return why_set(why, "the image has %" PRIu64 " bytes instead of %" PRIu64 "; get it again",
+                       bytes, expected);
     if (i->image->size_bytes == 0)
         return why_set(why, "the image is empty");
     if (i->image->size_bytes < i->table_bytes)
@@ -109,8 +114,8 @@ static int create_draft(struct import *i, json_t *properties, struct why *why)
         json_put_count(properties, "sector_size_bytes", read_table(i));
     if (check_size(i, why) < 0)
         return -1;
-    r->draft.size_bytes =
-        i->image->size_bytes == UINT64_MAX ? MAP_BYTES : whole_blocks(i->image->size_bytes);
+    uint64_t bytes = i->image->expected_bytes ? i->image->expected_bytes : i->image->size_bytes;
+    r->draft.size_bytes = bytes == UINT64_MAX ? MAP_BYTES : whole_blocks(bytes);
     json_put_text(properties, "name", r->draft.volume);
     json_put_count(properties, "size_bytes", r->draft.size_bytes);
     json_auto_t *volume = restore_call(r, "POST", "", json_incref(properties), why);

@@ -32,6 +32,14 @@ static int list_hosts(struct invocation *in)
     return output_rows(in, hosts, columns);
 }
 
+static int print_name(struct invocation *in)
+{
+    if (cluster_open(&in->cluster, &in->where, &in->why) < 0)
+        return -1;
+    puts(in->cluster.host);
+    return 0;
+}
+
 static int show_host(struct invocation *in)
 {
     static const struct output_field fields[] = {{"name:", "name"},
@@ -141,6 +149,7 @@ int command_host(int argc, char **argv)
         {"list", "", "List the hosts", list_hosts, .options = TAKES(JSON) | TAKES(WIDE)},
         {"show", "HOST", "Show a host and its disks", show_host,
          .options = TAKES(JSON) | TAKES(WIDE)},
+        {"name", "", "Print the name that this host has in the cluster", .run = print_name},
         {"maintenance", "HOST on|off", "Pause or resume the healing of a host's disks",
          set_maintenance, .options = TAKES(JSON) | TAKES(FORCE),
          .details = "It also takes the host's turn to stop. Without --force, a running host gets "

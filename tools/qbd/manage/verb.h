@@ -15,7 +15,9 @@ enum verb_option {
     VERB_REPLICAS,
     VERB_CLIENTS,
     VERB_SECTOR_SIZE,
+    VERB_SIZE,
     VERB_SHRINK,
+    VERB_WAIT,
     VERB_FROM,
     VERB_TO,
     VERB_LOST,
@@ -62,7 +64,7 @@ enum verb_option {
 
 /* The values of the numeric options. Each is 0 if its option was not given. */
 struct verb_numbers {
-    uint64_t rate_bytes, life_ns, limit, keep_backups, uses;
+    uint64_t size_bytes, rate_bytes, life_ns, limit, keep_backups, uses;
 };
 
 struct invocation {

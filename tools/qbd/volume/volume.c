@@ -2,6 +2,7 @@
 /* The commands qbd volume and qbd orphan (docs/guide/volumes.md). */
 #include <errno.h>
 #include <inttypes.h>
+#include <stdlib.h>
 
 #include "base/proto/client_list.h"
 #include "base/proto/table.h"
@@ -9,6 +10,7 @@
 #include "tools/qbd/admin/report.h"
 #include "tools/qbd/backup/io/task.h"
 #include "tools/qbd/backup/transfer.h"
+#include "tools/qbd/device/attachment.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/progress.h"
 #include "tools/qbd/manage/snapshot.h"
@@ -187,10 +189,15 @@ static int list_volumes(struct invocation *in)
                                             {"BASE", "base_text", COLUMN_LOW},
                                             {"DISKS", "disks", COLUMN_LOW},
                                             {0}};
+    const char *name = in->argument[0];
+    if (name && (in->option[VERB_TRASH] || in->option[VERB_ALL]))
+        options_fail("--all and --trash take no name");
     if (in->option[VERB_TRASH])
         return trash_list(in);
-    json_t *volume, *all = verb_call(in, "GET", NULL, "/v1/volumes%s",
-                                     in->option[VERB_ALL] ? "?hidden=true" : "");
+    json_t *volume,
+        *all = name ? verb_call(in, "GET", NULL, "/v1/volumes?name=%s", verb_name(in, name))
+                    : verb_call(in, "GET", NULL, "/v1/volumes%s",
+                                in->option[VERB_ALL] ? "?hidden=true" : "");
     size_t i;
     if (!all)
         return -1;
@@ -323,6 +330,27 @@ static int show_volume(struct invocation *in)
     return 0;
 }
 
+#define GROWTH_MS 90000u
+
+/* The device service grows the device after it has learned the size from the front end. */
+static int await_growth(struct invocation *in, json_t *volume, uint64_t bytes)
+{
+    struct attachment a;
+    uint64_t until_ms = clock_now_ms() + GROWTH_MS;
+    int found = attachment_of_id(&in->cluster, strtoull(id_of(volume), NULL, 10), &a, &in->why);
+    if (found < 0)
+        return why_append(&in->why, "the volume has its new size");
+    while (found && attachment_has_device(&in->cluster, &a) &&
+           nbd_device_size_bytes(a.index) < bytes) {
+        if (clock_now_ms() > until_ms)
+            return why_set(
+                &in->why, "%s has %s now, but its device %s has not grown; see qbd doctor%s",
+                in->argument[0], units_size(bytes).s, attachment_device(&a).s, in->cluster.option);
+        clock_sleep_ms(50);
+    }
+    return 0;
+}
+
 static int try_resize(struct invocation *in)
 {
     const char *name = in->argument[0];
@@ -357,6 +385,8 @@ static int try_resize(struct invocation *in)
                           : shrink ? "the data beyond the new end may be gone already; "
                                    : "",
                           name, bytes, shrink ? " --shrink --yes" : "", in->cluster.option);
+    if (volume && in->option[VERB_WAIT] && await_growth(in, volume, bytes) < 0)
+        return -1;
     return output_result(in, volume, "%s has %s (%" PRIu64 " bytes)", name, units_size(bytes).s,
                          bytes);
 }
@@ -470,6 +500,7 @@ static int import_volume(struct invocation *in)
 {
     json_t *properties = properties_of(in), *volume = NULL;
     struct image image = begin_transfer(in, in->argument[0]);
+    image.expected_bytes = in->number.size_bytes;
     if (cluster_open(&in->cluster, &in->where, &in->why) < 0)
         return -1;
     if (image_open(&image, in->option[VERB_FOLLOW_BACKING], &in->why) < 0)
@@ -637,7 +668,7 @@ static const struct verb volume_verbs[] = {
      .details = "SIZE is a multiple of 4K, such as 500G. Each replica and each witness needs its "
                 "own host. The "
                 "default sector size is 4096."},
-    {"list", "", "List the volumes", list_volumes,
+    {"list", "[NAME]", "List the volumes, or only NAME if it exists", list_volumes,
      .options = TAKES(ALL) | TAKES(TRASH) | TAKES(JSON) | TAKES(WIDE),
      .details = "USED is the present data, and SNAPSHOT_USED is the data that only snapshots have. "
                 "Each replica takes their sum. Both may lack the most recent writes. CONNECTED "
@@ -645,7 +676,7 @@ static const struct verb volume_verbs[] = {
     {"show", "NAME", "Show a volume, its replicas and its problems", show_volume,
      .options = TAKES(JSON) | TAKES(WIDE)},
     {"resize", "NAME SIZE", "Change the size of a volume", resize_volume,
-     .options = TAKES(SHRINK) | TAKES(YES) | TAKES(JSON),
+     .options = TAKES(SHRINK) | TAKES(WAIT) | TAKES(YES) | TAKES(JSON),
      .details = "SIZE is the new size, such as 2T, or an increase, such as +10G."},
     {"rename", "OLD NEW", "Rename a volume", rename_volume, .options = TAKES(JSON)},
     {"move", "NAME", "Move one replica to another disk", move_volume,
@@ -673,7 +704,7 @@ static const struct verb volume_verbs[] = {
      .details = "The clients that the list no longer admits are disconnected."},
     {"import", "FILE NAME", "Create a volume from a disk image", import_volume,
      .options = PROPERTIES | TAKES(SECTOR_SIZE) | TAKES(FORMAT) | TAKES(FOLLOW_BACKING) |
-                TAKES(QUIET) | TAKES(JSON),
+                TAKES(SIZE) | TAKES(QUIET) | TAKES(JSON),
      .details =
          "With - as FILE, raw data comes from standard input. If the suffix names no format, the "
          "contents decide. The default sector size is that of the image's GPT, or 512."},

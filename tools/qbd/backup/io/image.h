@@ -11,9 +11,10 @@
 
 /* The caller sets the first two fields, and zeroes the rest. */
 struct image {
-    const char *name;    /* A path, or "-" for standard input or output. */
-    const char *format;  /* "raw", "qcow2", "vmdk", or NULL to detect it. */
-    uint64_t size_bytes; /* For a stream that is read, it is UINT64_MAX until its end. */
+    const char *name;        /* A path, or "-" for standard input or output. */
+    const char *format;      /* "raw", "qcow2", "vmdk", or NULL to detect it. */
+    uint64_t size_bytes;     /* For a stream that is read, it is UINT64_MAX until its end. */
+    uint64_t expected_bytes; /* An import fails with any other size. 0 accepts all. */
     uint64_t position;
     char temporary[PATH_MAX]; /* The path of a new file until it is complete, or "". */
     /* Private: */
