@@ -16,7 +16,7 @@ if(CMOCKA_FOUND)
   add_subdirectory(failures)
 endif()
 foreach(suite sim plan mutants model nbd cluster compat chaos kernel csi monitoring package fuzz
-    bench)
+    proxmox bench)
   add_subdirectory(${suite})
 endforeach()
 add_subdirectory(lint)

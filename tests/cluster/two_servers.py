@@ -24,9 +24,12 @@ def stop(host):
 class TwoServers:
     """Commands and clients use the small machine, which stays up while the servers fail."""
 
-    def __init__(self, t, *witness_options, disk_options=()):
+    def __init__(self, t, *witness_options, disk_options=(), short_sockets=False):
         self.t = t
         self.a, self.b, self.small = (Host(t, name, prefix=QUIET) for name in ("a", "b", "small"))
+        if short_sockets:
+            for host in self.a, self.b, self.small:
+                host.shorten_sockets()
         self.a.init(*disk_options)
         self.b.join(self.a.token(), self.b.disk(), *disk_options)
         self.small.join(self.a.token(), self.small.disk(), "--witness", *witness_options)

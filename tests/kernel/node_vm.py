@@ -85,7 +85,8 @@ class NodeVm(VM):
     """
 
     name = "node1"
-    append = ("init_on_alloc=0",)
+    # With random addresses, the emulator would translate a program again at each start.
+    append = ("init_on_alloc=0", "norandmaps")
     boot_limit_s = 180
 
     def __init__(self, t, storage, programs=(), modules=(), memory="2G"):
@@ -116,7 +117,7 @@ class NodeVm(VM):
         install(self.root, programs)
         t.on_failure.append(self.show_logs)
 
-    def boot(self):
+    def boot(self, joins=True):
         """Cuts the power first, if the guest is running."""
         self.end()
         if not os.path.exists(self.disk):
@@ -127,7 +128,8 @@ class NodeVm(VM):
         say(f"the guest's shell listens on 127.0.0.1:{self.shell_port}")
         for path, port in zip(self.forwarded, self.ports):
             self._relay(path, port)
-        self.join(self.name)
+        if joins:
+            self.join(self.name)
 
     def join(self, name, options=""):
         token = self.storage.token("--role", "client")

@@ -30,12 +30,17 @@ def need(*programs):
             skip(f"{program} is missing; run tools/install-packages full nightly deb")
 
 
-def build():
-    """Returns the path of the package."""
+def build_all():
+    """Returns the paths of the packages qbd and qbd-proxmox."""
     need("dh", "dpkg-buildpackage")
-    path = run([f"{SOURCE}/tools/packaging/build-deb", BUILD], timeout=600).stdout.strip()
-    say(f"built {path}")
-    return path
+    paths = run([f"{SOURCE}/tools/packaging/build-deb", BUILD], timeout=600).stdout.splitlines()
+    say(f"built {' and '.join(paths)}")
+    return paths
+
+
+def build():
+    """Returns the path of the package qbd."""
+    return build_all()[0]
 
 
 def dependencies(package):

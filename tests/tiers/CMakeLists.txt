@@ -117,6 +117,8 @@ set(rows
   "kernel/client_host_6.12      full     -        -     120"
   "kernel/exclusive             nightly  -        -     60"
   "kernel/*                     nightly  -        -     120"
+  "proxmox/storage              full     -        -     30"
+  "proxmox/*                    nightly  -        -     300"
   "csi/grpc                     quick    full     full  5"
   "csi/kubelet                  nightly  -        -     240"
   "csi/controller               nightly  -        -     400"

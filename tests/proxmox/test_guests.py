@@ -1,0 +1,219 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""The life of Proxmox guests and containers, with the nbd driver, qemu and swtpm.
+
+Each step calls the plugin in the order of a Proxmox task, and omits the deactivations that Proxmox
+omits.
+"""
+from nodes import SLOT_BYTES, require_hosts, set_up
+from pve import equal, run_steps
+from qbdtest import MIB, main, require
+
+TPM_READ_CLOCK = "80010000000a00000181"
+
+
+def new_guest(node, guest, **kw):
+    disk = node.alloc(guest, **kw)
+    node.configure(guest, disk)
+    return disk, node.start(guest, disk)
+
+
+def snapshot_with_memory_and_growth(c, a, b):
+    """The guest's number and the snapshot's name have the greatest length that Proxmox allows."""
+    guest, name = 999999999, "s" * 40
+    disk, qemu = new_guest(a, guest)
+    qemu.write(0, 1)
+    state = a.alloc(guest, name=f"vm-{guest}-state-{name}")
+    path = a.activate(state)
+    qemu.qmp("migrate", uri=f"exec:cat >{path}")
+    qemu.wait("query-migrate", "completed")
+    a.call("volume_snapshot", disk, name)
+    a.sh(f"exec 3<{path}; sleep 6 >/dev/null 2>&1 &")  # Proxmox's qemu closes it only later.
+    a.deactivate(state)
+    qemu.qmp("cont")
+
+    a.call("volume_resize", disk, 8 * MIB - 1024, 1)
+    qemu.qmp("block_resize", device="disk", size=8 * MIB - 1024)
+    qemu.write(100, 2)
+    qemu.write(0, 2)
+    a.call("volume_snapshot", disk, "newer")
+    for call in ("free_image", disk), ("volume_snapshot_rollback", disk, name):
+        a.call(*call, limits={"closing": 0}, fails="in use")
+    a.activate(disk, name)  # A full clone of the snapshot leaves it active.
+    qemu.quit()
+
+    b.configure(guest, disk)
+    b.roll_back(disk, name)
+    qemu = b.start(guest, disk, f"-incoming 'exec:cat {b.activate(state)}'")
+    qemu.wait("query-status", "running")
+    qemu.verify({0: 1})
+    equal(b.sh(f"blockdev --getsize64 {b.path(disk)}"), str(4 * MIB))
+    qemu.stop()
+    b.roll_back(disk, "newer")
+    b.call("volume_snapshot_delete", disk, name)
+    b.call("free_image", state)
+    qemu = b.start(guest, disk)
+    qemu.verify({0: 2, 100: 2})
+    qemu.stop()
+
+
+def rollback_of_a_linked_clone(c, a, b):
+    disk, qemu = new_guest(a, 110)
+    qemu.write(0, 1)
+    qemu.quit()
+    template = "tank:" + a.call("create_base", disk)
+    a.configure(110, template)
+    for node in a, b:
+        equal(node.sh(f"xxd -l 1 -p {node.activate(template)}"), "01")
+        require(not node.can_write(template), "the template can be written")
+    clone = "tank:" + a.call("clone_image", template, 111)
+    b.configure(111, clone)
+    qemu = b.start(111, clone)
+    qemu.write(1, 2)
+    b.call("volume_snapshot", clone, "s")
+    for slot in range(3):
+        qemu.write(slot, 3)
+    qemu.stop()
+    b.roll_back(clone, "s")
+    qemu = b.start(111, clone)
+    qemu.verify({0: 1, 1: 2, 2: 0})
+    qemu.stop()
+    b.call("free_image", clone)
+    a.call("free_image", template)
+
+    # The second node still has a record of the old template.
+    equal("tank:" + a.call("create_base", a.alloc(110)), template)
+    equal(b.sh(f"xxd -l 1 -p {b.activate(template)}"), "00")
+
+
+def move_between_storages(c, a, b):
+    """The disk has the size of an EFI disk. A mirror job refuses a target of another size."""
+    a.call("add", "other", {})
+    disk, qemu = new_guest(a, 120, size_kib=528)
+    qemu.write(0, 1)
+    target = a.alloc(120, a.size(disk) // 1024, storage="other")
+    a.sh("truncate -s 528K /tmp/local.raw")
+    for step, path in enumerate(["/tmp/local.raw", a.activate(target)], 1):
+        how = {"sync": "full", "mode": "existing", "format": "raw", "auto_dismiss": False}
+        qemu.qmp("drive-mirror", device="disk", target=path, **how)
+        qemu.wait("query-jobs", "ready")
+        qemu.write(step, 2)
+        qemu.qmp("job-complete", id="disk")
+        qemu.wait("query-jobs", "concluded")
+        qemu.qmp("job-dismiss", id="disk")
+    a.deactivate(disk)
+    a.call("free_image", disk)
+    qemu.quit()
+
+    a.call("volume_export", "other", "cat >/tmp/stream", "vm-120-disk-0", "raw+size")
+    equal(b.call("volume_import", "tank", "cat /tmp/stream", "vm-120-disk-0", "raw+size"), disk)
+    qemu = b.start(120, disk)
+    qemu.verify({0: 1, 1: 2, 2: 2, 3: 0})
+    qemu.stop()
+
+
+def backup_with_fleecing(c, a, b):
+    disk, qemu = new_guest(a, 130)
+    qemu.write(0, 1)
+    a.activate(disk)
+    fleece = a.alloc(130, name="vm-130-fleece-0")
+    qemu.add_node("fleece", a.activate(fleece))
+    qemu.qmp("blockdev-backup", device="disk", target="fleece", sync="none", auto_dismiss=False)
+    qemu.write(0, 2)
+    qemu.qmp("job-cancel", id="disk")
+    qemu.wait("query-jobs", "concluded")
+    qemu.qmp("job-dismiss", id="disk")
+    qemu.verify({0: 1}, "fleece")
+    qemu.qmp("blockdev-del", node_name="fleece")
+    a.call("free_image", fleece)
+    qemu.verify({0: 2})
+    qemu.stop()
+
+
+def count_tpm_starts(node, path):
+    """The TPM keeps the number of its starts in its state."""
+    reply = node.sh(
+        f"""swtpm socket --tpm2 --tpmstate backend-uri=file://{path} --daemon --pid file=/run/tpm \\
+            --server type=unixio,path=/run/tpm.sock --flags not-need-init,startup-clear
+        (echo {TPM_READ_CLOCK} | xxd -r -p; until [ -s /run/reply ]; do usleep 100000; done) |
+            socat - UNIX-CONNECT:/run/tpm.sock >/run/reply
+        xxd -p -c 64 /run/reply; rm /run/reply; kill $(cat /run/tpm)"""
+    )
+    return int(reply[-18:-10], 16)
+
+
+def tpm_and_cloud_init(c, a, b):
+    tpm, cloud_init = a.alloc(140), "tank:vm-140-cloudinit"
+    a.activate(cloud_init, fails="has no volume")
+    a.call("volume_size_info", cloud_init, fails="has no volume")
+    a.alloc(140, name="vm-140-cloudinit")
+    for count, node in enumerate([a, b], 1):
+        node.configure(140, tpm, cloud_init)
+        node.sh(f"echo -n {count} | dd of={node.activate(cloud_init)} bs=1 seek={count} conv=fsync")
+        equal(count_tpm_starts(node, node.activate(tpm)), count)
+        node.deactivate(tpm)
+    equal(b.sh(f"xxd -l 3 -p {b.path(cloud_init)}"), "003132")
+
+
+def container_backup_after_a_killed_one(c, a, b):
+    disk = a.alloc(150, 16384)
+    a.configure(150, disk, kind="lxc")
+    path = a.activate(disk)
+    a.sh(f"mkfs.ext4 -q {path}; mkdir /ct /killed /complete; mount -t ext4 {path} /ct")
+    equal(a.call("volume_snapshot_needs_fsfreeze", ""), 1)
+    for backup in "killed", "complete":
+        a.sh(f"echo {backup} >/ct/file; fsfreeze --freeze /ct")
+        a.call("volume_snapshot", disk, "vzdump")
+        a.sh("fsfreeze --unfreeze /ct; echo later >/ct/file")
+        mount = f"mount -t ext4 -o ro,noload {a.activate(disk, 'vzdump')} /{backup}"
+        equal(a.sh(f"{mount}; cat /{backup}/file"), backup)
+    a.sh("umount /killed /complete")
+    a.call("volume_snapshot_delete", disk, "vzdump")
+    equal(c.json("snapshot", "list", a.volume(disk)), [])
+
+    a.activate(disk)
+    a.call("volume_resize", disk, 32 * MIB, 0)
+    a.sh(f"resize2fs {path}; fallocate -l 18M /ct/large")
+    a.deactivate(disk, limits={"closing": 0}, fails="in use")
+    a.sh("umount /ct")
+    a.deactivate(disk)
+    b.configure(150, disk, kind="lxc")
+    equal(b.sh(f"mount -t ext4 {b.activate(disk)} /ct; cat /ct/file; umount /ct"), "later")
+
+
+def reused_guest_number(c, a, b):
+    """The first node has left the old disk active. It must not see the new disk's partition."""
+    disk, qemu = new_guest(a, 160)
+    qemu.write(1, 1)
+    qemu.quit()
+    b.configure(160, disk)
+    b.call("free_image", disk)
+    equal(b.alloc(160), disk)
+    table = "000000008e000000" + "0008000000080000" + "00" * 48 + "55aa"
+    b.sh(f"echo {table} | xxd -r -p | dd of={b.activate(disk)} bs=1 seek=446 conv=fsync")
+    a.configure(160, disk)
+    qemu = a.start(160, disk)
+    qemu.verify({1: 0})
+    qemu.write(1, 2)
+    require_hosts(c, disk, a)
+    a.sh(f"test ! -e $(realpath {a.path(disk)})p1")
+    require(all(row["guest"] for row in a.attachments()), "udev would look inside a disk")
+    qemu.stop()
+    c.qbd("volume", "undelete", a.volume(disk), "old")
+    equal(a.sh(f"xxd -s {SLOT_BYTES} -l 1 -p $(qbd attach old)"), "01")
+
+
+def scenario(t):
+    steps = (
+        snapshot_with_memory_and_growth,
+        rollback_of_a_linked_clone,
+        move_between_storages,
+        backup_with_fleecing,
+        tpm_and_cloud_init,
+        container_backup_after_a_killed_one,
+        reused_guest_number,
+    )
+    run_steps(steps, *set_up(t, "swtpm", "mkfs.ext4", "resize2fs"))
+
+
+main(scenario)

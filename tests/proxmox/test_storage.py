@@ -1,0 +1,277 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""The calls of the Proxmox plugin that need no device, on two servers and a witness.
+
+Sockets take the place of the devices that other tasks have left attached.
+"""
+import os
+import socket
+import struct
+import subprocess
+from pathlib import Path
+
+from pve import DRIVER, PERL, Node, equal, need_perl, run_steps
+from qbdtest import MIB, QBD, main, require, run, wait_until
+from two_servers import TwoServers, stop
+
+# The plugin runs this script as qbd. The file "fault" can replace a command.
+WRAPPER = """#!/bin/sh
+qbd() {{ {qbd} "$@" --root {root}; }}
+. {root}/fault
+qbd "$@"
+"""
+
+
+class LocalNode(Node):
+    def __init__(self, t, host, cluster="pve"):
+        self.name, self.host, self.config_dir = host.name, host, t.path(cluster)
+        os.makedirs(f"{self.config_dir}/nodes/{self.name}")
+        Path(self.config_dir, "pve-root-ca.pem").write_text(cluster)
+        wrapper = Path(host.dir, "qbd")
+        wrapper.write_text(WRAPPER.format(qbd=QBD, root=host.dir))
+        wrapper.chmod(0o755)
+        self.fault()
+        ours, theirs = socket.socketpair()
+        argv = [*PERL, DRIVER, self.name, wrapper, self.config_dir, host.dir]
+        t.processes.append(
+            subprocess.Popen(argv, stdin=theirs, stdout=theirs, start_new_session=True)
+        )
+        theirs.close()
+        self.connect(ours.makefile("rw"))
+
+    def sh(self, script):
+        run(["sh", "-ec", script])
+
+    def fault(self, command="none", script=""):
+        Path(self.host.dir, "fault").write_text(f'case "$*" in "{command}"*) {script};; esac')
+
+    def leave_attached(self, disk):
+        self.host.attach_socket(self.volume(disk))
+
+
+def write(c, volume, byte):
+    client = c.connect(volume)
+    client.pwrite(byte * MIB, 0)
+    client.shutdown()
+    wait_until("the client has left", lambda: not c.json("volume", "show", volume)["connections"])
+
+
+def trash(c):
+    return [entry["name"] for entry in c.json("volume", "list", "--trash")]
+
+
+def registration(c, a, b, stranger):
+    equal([a.call("api", "", node={"api": n}) for n in (11, 15, 16)], [11, 15, 15])
+    equal(a.call("shared", ""), "qbd")
+    require(all(name.startswith("qbd-") for name in a.call("properties", "")), "a common name")
+    a.call("activate_storage", "tank", node={"name": "b"}, fails="b in Proxmox but a in qbd")
+    total, available, used, active = a.call("status", "tank")
+    require(active and total == available + used, "the space does not add up")
+    require(0 < total <= c.json("status")["capacity"]["capacity_bytes"] / 2, "it counts copies")
+    a.call("add", "fast", {"qbd-class": "nvme", "qbd-replicas": "1"})
+    a.call("status", "fast", fails="no disk of the class nvme")
+    c.qbd("disk", "set", "a-disk1", "class", "nvme")
+    require(a.call("status", "fast")[1] > 0, "the class has no space")
+    disk = a.alloc(90, storage="fast")
+    shown = c.json("volume", "show", a.volume(disk))
+    equal((shown["class"], shown["replicas"], shown["sector_size_bytes"]), ("nvme", 1, 512))
+
+
+def prefixes(c, a, b, stranger):
+    """No storage sees the disks of another one, however similar their names are."""
+    stranger.call("add", "tank", {})
+    disk = a.alloc(100)
+    equal(stranger.images(), [])
+    stranger.call("free_image", disk)
+    prefix = a.volume(disk).split(".")[0]
+    a.call("add", "twin", {"qbd-prefix": prefix}, fails="already has the qbd-prefix")
+    a.call("add", "dotted", {"qbd-prefix": f"{prefix}.vm-100"}, fails="no valid qbd-prefix")
+    a.call("add", "longer", {"qbd-prefix": f"{prefix}-vm-100"})
+    a.alloc(100, storage="longer")
+    equal(b.images(100), [disk])
+    equal(a.call("add", "tank", {})["qbd-prefix"], prefix)
+    long = [a.call("add", "a.very." * 9 + end, {})["qbd-prefix"] for end in "xy"]
+    require(long[0] != long[1], long)
+
+
+def names_and_sizes(c, a, b, stranger):
+    equal([a.size(a.alloc(110, kib)) for kib in (528, 0.5, 1025)], [540672, 4096, MIB + 4096])
+    equal(a.images(110), [f"tank:vm-110-disk-{i}" for i in range(3)])
+    equal(len(a.call("list_images", "tank", None, ["tank:vm-110-disk-1"])), 1)
+    a.alloc(110, 528, "vm-110-disk-0", fails="already exists")
+    a.alloc(110, name="vm-110-" + "x" * 60, fails="more than 63 characters")
+    for name in "vm-111-x", "base-110-x", "vm-110-a b", "vm-110-a@b", "vm-110-x/../y", "--now":
+        a.alloc(110, name=name, fails="cannot be a")
+    a.call("alloc_image", "tank", 110, "qcow2", None, 4, fails="choose raw")
+    states = [a.alloc(999999999, name=f"vm-999999999-state-{'s' * 39}{end}") for end in "ab"]
+    equal(a.images(999999999), sorted(states))
+    a.call("volume_resize", "tank:vm-110-disk-2", 4096, 0, fails="nothing was changed")
+    a.call("volume_resize", "tank:vm-110-disk-2", 2 * MIB, 0, "s", fails="read-only")
+
+
+def reused_names(c, a, b, stranger):
+    for byte in b"1", b"2":
+        disk = a.alloc(120)
+        volume = a.volume(disk)
+        c.require_contents(volume, bytes(MIB))
+        write(c, volume, byte)
+        a.call("free_image", disk)
+    a.call("free_image", disk)
+    equal((trash(c).count(volume), a.images(120)), (2, []))
+    a.activate(disk, fails="has no volume")
+    for name in "vm-120-fleece-0", "vm-120-state-s":
+        disk = a.alloc(120, name=name)
+        c.qbd("volume", "delete", a.volume(disk), "--yes")
+        a.alloc(120, name=name)
+        for _ in range(2):
+            a.call("free_image", disk)
+            equal(trash(c).count(a.volume(disk)), 1)
+
+
+def right_to_fence(c, a, b, stranger):
+    disk = a.alloc(130)
+    a.call("volume_snapshot", disk, "s")
+
+    def is_refused(words, **how):
+        a.call("activate_volume", disk, fails=words, **how)
+        a.call("free_image", disk, fails=words, **how)
+        a.call("create_base", disk, fails=words, **how)
+        a.call("rename_volume", disk, 139, fails=words, **how)
+        a.call("volume_rollback_is_possible", disk, "s", fails=words, **how)
+        a.call("volume_snapshot_rollback", disk, "s", fails=words, **how)
+        a.deactivate(disk)
+        require(c.json("volume", "show", a.volume(disk))["attached_hosts"], "the host was fenced")
+
+    b.leave_attached(disk)
+    is_refused("no guest has this disk")
+    a.configure(130, disk)
+    is_refused("no quorum", node={"quorum": 0})
+    for name in disk, f"file={disk}", a.path(disk):
+        b.configure(131, name)
+        is_refused("guest 131 is on b")
+    b.configure(131, disk + "0", more=f"#scsi1: {disk}\nunused0: {disk}\n[old]\nscsi0: {disk}")
+    a.roll_back(disk, "s")
+    stranger.host.attach_socket(a.volume(disk))
+    is_refused("small is no node of this Proxmox cluster")
+    stranger.host.qbd("detach", a.volume(disk))
+
+    # The guest that uses a disk counts, and its owner does not.
+    a.leave_attached(disk)
+    a.configure(130)
+    b.configure(131, disk, kind="lxc")
+    equal(b.call("rename_volume", disk, 131), "tank:vm-131-disk-0")
+    a.deactivate(disk)
+    b.deactivate(disk)
+    equal(a.host.json("attach", "--list") + b.host.json("attach", "--list"), [])
+
+
+def rollbacks(c, a, b, stranger):
+    disk = a.alloc(140)
+    volume = a.volume(disk)
+    states = ("auto-1", b"1", 4 * MIB), ("template", b"2", 8 * MIB)
+    for name, byte, size in states:
+        a.call("volume_resize", disk, size, 0)
+        write(c, volume, byte)
+        a.call("volume_snapshot", disk, name)
+    a.call("volume_snapshot", disk, "auto-1", fails="nothing was changed")
+    a.call("volume_rollback_is_possible", disk, "none", fails="has no snapshot")
+    for name, byte, size in states:
+        a.leave_attached(disk)
+        a.roll_back(disk, name)
+        equal(a.size(disk), size)
+        c.require_contents(volume, byte * MIB)
+    for _ in range(2):
+        a.call("volume_snapshot_delete", disk, "auto-1")
+    equal([s["name"] for s in c.json("snapshot", "list", volume)], ["pve-template"])
+
+
+def interrupted_template(c, a, b, stranger):
+    disk, template = a.alloc(150), "tank:base-150-disk-0"
+    a.fault("volume rename", "kill -9 $$")
+    a.call("create_base", disk, fails="outcome is unknown")
+    write(c, a.volume(disk), b"t")
+    a.fault("volume rename", 'qbd "$@"; kill -ALRM $PPID; exec sleep 1000')
+    a.call("create_base", disk, fails="aborted")
+    equal("tank:" + a.call("create_base", disk), template)
+    clone = "tank:" + b.call("clone_image", template, 151)
+    equal(a.images(151), [f"{template}/vm-151-disk-0"])
+    c.require_contents(a.volume(clone), b"t" * MIB)
+    a.call("free_image", template, fails="clone")
+    a.call("clone_image", clone, 152, fails="only a template")
+    for name, can in (template, [1, None]), (clone, [None, 1]):
+        equal([a.call("volume_has_feature", "tank", f, name[5:]) for f in ("clone", "rename")], can)
+
+    a.fault("volume rename", 'qbd "$@"; kill -9 $$')
+    clone = a.call("rename_volume", clone, 152)
+    equal(a.images(152), [clone])
+    a.fault()
+    a.call("rename_volume", clone, None, a.alloc(153)[5:], fails="vm-153-disk-0")
+    second = "tank:" + a.call("create_base", clone)
+    equal(a.images(152), [second])
+    for name in second, template:
+        a.call("free_image", name)
+
+
+def streams(c, a, b, stranger):
+    path, data = Path(c.t.path("stream")), b"QFI\xfb" + os.urandom(MIB - 4) + bytes(MIB)
+    stream = struct.pack("<Q", len(data)) + data
+    path.write_bytes(stream)
+
+    def receive(name, command="cat", may_rename=0, **how):
+        arguments = f"{command} {path}", name, "raw+size", None, None, 0, may_rename
+        return b.call("volume_import", "tank", *arguments, **how)
+
+    receive("vm-160-disk-0", "head -c 5", fails="before its size")
+    receive("vm-160-disk-0", f"head -c {MIB + 8}", fails="bytes instead of")
+    equal(receive("base-9-disk-0/vm-160-disk-0"), "tank:vm-160-disk-0")
+    receive("base-160-disk-0", fails="already exists")
+    equal(receive("base-160-disk-0", may_rename=1), "tank:base-160-disk-1")
+    for name in "vm-160-disk-0", "base-160-disk-1":
+        a.call("volume_export", "tank", f"cat >{path}", name, "raw+size", None, None, 0)
+        equal(path.read_bytes(), stream)
+    formats = [a.call("volume_export_formats", "tank", name, None, None, n) for n in (0, 1)]
+    equal(formats, ["raw+size", None])
+
+
+def hanging_commands(c, a, b, stranger):
+    a.fault("status", "exec sleep 1000")
+    a.call("status", "tank", limits={"status": 0.2}, fails="has not finished")
+    pid = Path(c.t.path("pid"))
+    a.fault("volume list", f"echo $$ >{pid}; sleep 0.2; kill -ALRM $PPID; exec sleep 1000")
+    a.activate("tank:vm-1-disk-0", fails="aborted")
+    wait_until("the command ends", lambda: not os.path.exists(f"/proc/{int(pid.read_text())}/cwd"))
+    a.fault()
+
+
+def one_server_away(c, a, b, stranger):
+    disk = a.alloc(170)
+    b.leave_attached(disk)
+    stop(c.b)
+    c.wait_problem("one_copy_reachable")
+    a.configure(170, disk)
+    a.call("clone_image", "tank:" + a.call("create_base", disk), 171)
+    a.call("free_image", a.alloc(171, name="vm-171-fleece-0"))
+    require(a.call("status", "tank")[1] > 0, "the storage has no space")
+
+
+def scenario(t):
+    need_perl()
+    c = TwoServers(t, short_sockets=True)
+    nodes = LocalNode(t, c.a), LocalNode(t, c.b), LocalNode(t, c.small, "other-pve")
+    nodes[0].call("add", "tank", {})
+    steps = (
+        registration,
+        prefixes,
+        names_and_sizes,
+        reused_names,
+        right_to_fence,
+        rollbacks,
+        interrupted_template,
+        streams,
+        hanging_commands,
+        one_server_away,
+    )
+    run_steps(steps, c, *nodes)
+
+
+main(scenario)

@@ -1,0 +1,744 @@
+# SPDX-License-Identifier: Apache-2.0
+# The storage plugin for Proxmox VE (docs/internals/proxmox.md). It runs the command qbd, and keeps
+# no state of its own.
+#
+# An "image" is Proxmox's name for a disk, such as vm-100-disk-0. Its volume is PREFIX.IMAGE.
+# The plugin takes a volume from another node only if fence_objection() has none.
+#
+# Proxmox aborts a task with an exception from a signal handler. Code that repeats a command
+# therefore never uses eval, which would swallow that exception.
+package PVE::Storage::Custom::QbdPlugin;
+
+use strict;
+use warnings;
+
+use Digest::SHA qw(sha256_hex);
+use Fcntl qw(LOCK_EX);
+use IO::Select;
+use JSON qw(decode_json);
+use List::Util qw(any first max min);
+use POSIX qw(WNOHANG);
+use Time::HiRes qw(CLOCK_MONOTONIC clock_gettime sleep);
+
+use PVE::Cluster;
+use PVE::INotify;
+
+use base qw(PVE::Storage::Plugin);
+
+use constant {
+    API_MAX => 15,
+    ATTEMPTS => 3,
+    BLOCK_BYTES => 4096,
+    NAME_MAX => 63,
+    STREAM_FORMAT => 'raw+size',
+    TEMPLATE_SNAPSHOT => 'template',
+};
+
+# The tests replace these values.
+our $QBD = '/usr/bin/qbd';
+our $CONFIG_DIR = '/etc/pve';
+our $RUN_DIR = '/var/run';
+our %LIMIT_S = (
+    # All storages share one loop for their status, but qbd needs over 2 s beside a dead server.
+    status => 5,
+    query => 20, # Proxmox allows a few seconds for a size, but a new leader may need longer.
+    command => 120,
+    closing => 10, # qemu and swtpm may still have a device open when Proxmox deactivates it.
+    cluster => 600, # Proxmox starts a guest only once at boot, when other servers may be down.
+);
+
+# A prefix has no dot, so the volumes of two different prefixes never overlap.
+my $PREFIX = '[A-Za-z0-9][A-Za-z0-9_-]{0,31}';
+my $IMAGE = qr/(vm|base)-([1-9][0-9]*)-[A-Za-z0-9_.-]+/;
+
+push @PVE::Storage::Plugin::SHARED_STORAGE, 'qbd';
+
+# ---- the command qbd ----
+
+sub now_s { return clock_gettime(CLOCK_MONOTONIC) }
+
+sub spawn {
+    my ($stdin, $stdout, $stderr, @arguments) = @_;
+    my @words = map { /\A([\w.@\/=-]+)\z/a ? $1 : die "qbd cannot take '$_'\n" } @arguments;
+    my $pid = fork() // die "cannot start qbd: $!\n";
+    return $pid if $pid;
+
+    delete @ENV{qw(BASH_ENV CDPATH ENV IFS QBD_DIR TERM)};
+    $ENV{PATH} = '/usr/sbin:/usr/bin:/sbin:/bin';
+    POSIX::dup2($stdin ? fileno($stdin) : POSIX::open('/dev/null'), 0);
+    POSIX::dup2(fileno($stdout), 1);
+    POSIX::dup2(fileno($stderr), 2);
+    eval { no warnings 'exec'; exec {$QBD} $QBD, @words };
+    syswrite($stderr, "cannot run $QBD: $!\n");
+    POSIX::_exit(127);
+}
+
+# Returns the contents of each pipe, or nothing if the time is over first. A limit of 0 is none.
+sub read_pipes {
+    my ($limit_s, @pipes) = @_;
+    my ($open, $until) = (IO::Select->new(@pipes), now_s() + $limit_s);
+    my %text = map { $_ => '' } @pipes;
+    while ($open->count()) {
+        return if $limit_s && now_s() > $until;
+        for my $pipe ($open->can_read(0.1)) {
+            my $n = sysread($pipe, $text{$pipe}, 65536, length($text{$pipe}));
+            $open->remove($pipe) if defined($n) ? $n == 0 : !$!{EINTR};
+        }
+    }
+    return map { /(.*)/s } @text{@pipes}; # The output of qbd is trusted, so this untaints it.
+}
+
+# A process that waits for a device cannot be killed, so the wait for its end is brief.
+sub stop_child {
+    my ($pid) = @_;
+    for my $signal (qw(TERM KILL)) {
+        kill($signal, $pid);
+        for (1 .. 40) {
+            return if waitpid($pid, WNOHANG);
+            sleep(0.05);
+        }
+    }
+}
+
+# Returns the output and the error, of which one is undefined. The output of --json is decoded.
+# The first argument may be a hash with limit_s, and with the handles stdin and stdout.
+sub try_qbd {
+    my %how = ref($_[0]) ? shift->%* : ();
+    my @arguments = @_;
+    my $limit_s = $how{limit_s} // $LIMIT_S{command};
+    local ($?, $@);
+    pipe(my $out, my $child_out) or die "cannot start qbd: $!\n";
+    pipe(my $err, my $child_err) or die "cannot start qbd: $!\n";
+    my $pid = spawn($how{stdin}, $how{stdout} // $child_out, $child_err, @arguments);
+    close($_) for $child_out, $child_err;
+
+    my ($output, $errors) = eval { read_pipes($limit_s, $out, $err) };
+    if (!defined($output)) {
+        my $abort = $@;
+        stop_child($pid); # It must not continue after Proxmox has released its lock.
+        die $abort if $abort;
+        return (undef, "qbd @arguments has not finished within $limit_s s, so its outcome is"
+            . " unknown; see qbd status\n");
+    }
+    waitpid($pid, 0);
+    return (undef, $errors || "qbd @arguments was killed, so its outcome is unknown\n") if $?;
+    warn $errors if $errors;
+    return ((any { $_ eq '--json' } @arguments) ? decode_json($output) : $output, undef);
+}
+
+sub qbd {
+    my ($output, $error) = try_qbd(@_);
+    die $error if $error;
+    return $output;
+}
+
+sub find_volume {
+    my ($name, $limit_s) = @_;
+    return qbd({ limit_s => $limit_s }, qw(volume list --json), $name)->[0];
+}
+
+sub missing {
+    my ($name) = @_;
+    return "qbd has no volume $name that this node may use; see qbd volume list --all\n";
+}
+
+sub get_volume { return find_volume(@_) // die missing(@_) }
+
+sub find_snapshot {
+    my ($volume, $name) = split(/@/, shift);
+    my $all = qbd(qw(snapshot list --json), $volume);
+    return first { ($_->{name} // '') eq $name } @$all;
+}
+
+sub get_snapshot {
+    my ($name) = @_;
+    return find_snapshot($name) // die "qbd has no snapshot $name; see qbd snapshot list\n";
+}
+
+# ---- names ----
+
+sub prefix_of {
+    my ($scfg) = @_;
+    return $1 if ($scfg->{'qbd-prefix'} // '') =~ /\A($PREFIX)\z/;
+    die "this qbd storage has no valid qbd-prefix; remove it, and add it with pvesm add\n";
+}
+
+# A linked clone is called TEMPLATE/IMAGE, so that Proxmox protects its template.
+sub parse_volname {
+    my ($class, $volname) = @_;
+    my ($base, undef, $base_owner, $image, $kind, $owner) =
+        $volname =~ m{\A(?:(?=base-)($IMAGE)/)?($IMAGE)\z}
+        or die "'$volname' cannot be a disk on qbd; use vm-ID-NAME, with letters, digits and _.-\n";
+    return ('images', $image, $owner, $base, $base_owner, $kind eq 'base' ? 1 : undef, 'raw');
+}
+
+sub disk_of {
+    my ($storeid, $scfg, $volname) = @_;
+    my %disk = (storage => $storeid);
+    (undef, @disk{qw(image owner base base_owner is_template)}) =
+        __PACKAGE__->parse_volname($volname);
+    $disk{volume} = prefix_of($scfg) . ".$disk{image}";
+    die "$disk{volume} has more than ${\NAME_MAX} characters; choose a shorter name\n"
+        if length($disk{volume}) > NAME_MAX;
+    return \%disk;
+}
+
+# Returns VOLUME or VOLUME@SNAPSHOT. The "pve-" keeps Proxmox's snapshots apart from those that
+# qbd's schedules and backups take and delete.
+sub export_of {
+    my ($disk, $snapname) = @_;
+    return $disk->{volume} . ($disk->{is_template} ? '@' . TEMPLATE_SNAPSHOT : '') if !$snapname;
+    return "$disk->{volume}\@pve-$1" if $snapname =~ /\A([\w.-]{1,59})\z/a;
+    die "'$snapname' cannot be a snapshot on qbd; use up to 59 letters, digits and _.-\n";
+}
+
+# Returns undef if the volume does not belong to the storage.
+sub image_of {
+    my ($scfg, $volume) = @_;
+    my $prefix = prefix_of($scfg);
+    return ($volume // '') =~ /\A\Q$prefix\E\.($IMAGE)\z/ ? $1 : undef;
+}
+
+sub with_base {
+    my ($base, $image) = @_;
+    return $base ? "$base/$image" : $image;
+}
+
+sub filesystem_path {
+    my ($class, $scfg, $volname, $snapname) = @_;
+    my $disk = disk_of(undef, $scfg, $volname);
+    my $path = '/dev/qbd/' . export_of($disk, $snapname);
+    return wantarray ? ($path, $disk->{owner}, 'images') : $path;
+}
+
+# ---- the guests of a disk ----
+
+sub read_file {
+    my ($path) = @_;
+    open(my $file, '<', $path) or return undef;
+    local $/;
+    return scalar(<$file>);
+}
+
+# Returns the guests whose present configuration has the disk, or else its owner. It reads the
+# files, because Proxmox's cached list of guests can be older than a recovery by HA.
+sub guests_of {
+    my ($disk) = @_;
+    my $volid = qr{\Q$disk->{storage}\E:(?:[^/,\s]+/)?\Q$disk->{image}\E};
+    my $entry = qr{^(?!unused)[\w.-]+:.*[ =,](?:$volid|/dev/qbd/\Q$disk->{volume}\E)(?:[,\s]|$)}m;
+    my (@users, @owners);
+    for my $path (glob("$CONFIG_DIR/nodes/*/{qemu-server,lxc}/*.conf")) {
+        my ($node, $id) = $path =~ m{([^/]+)/[^/]+/([0-9]+)\.conf\z} or next;
+        my $text = read_file($path);
+        if (!defined($text)) {
+            die "cannot read $path: $!\n" if -l $path || -e $path;
+            return guests_of($disk); # The guest has just moved.
+        }
+        $text =~ s/^\[.*//ms; # Snapshots and pending changes follow.
+        my $guest = { id => $id, node => $node, uses => scalar($text =~ $entry) };
+        $guest->{may_migrate} = $text =~ /^lock:\s*migrate/m;
+        push @users, $guest if $guest->{uses};
+        push @owners, $guest if $id == $disk->{owner};
+    }
+    return @users ? @users : @owners;
+}
+
+sub qemu_runs_here {
+    my ($id) = @_;
+    my $file = "qemu-server/$id.pid";
+    my ($pid) = (read_file("$RUN_DIR/$file") // '') =~ /\A([0-9]+)/ or return 0;
+    return index(read_file("/proc/$pid/cmdline") // '', $file) >= 0;
+}
+
+sub other_hosts {
+    my ($volume) = @_;
+    my $hosts = $volume->{attached_hosts}
+        // die "qbd's managers are too old for Proxmox; upgrade qbd on all hosts\n";
+    return grep { $_ ne PVE::INotify::nodename() } @$hosts;
+}
+
+# Returns the reason why this node must not fence the hosts, or undef.
+sub fence_objection {
+    my ($disk, @hosts) = @_;
+    my $stranger = first { !-d "$CONFIG_DIR/nodes/$_" } @hosts;
+    return "$stranger is no node of this Proxmox cluster" if defined($stranger);
+    my @guests = guests_of($disk) or return 'no guest has this disk';
+    for my $guest (@guests) {
+        return "guest $guest->{id} is on $guest->{node}"
+            if $guest->{node} ne PVE::INotify::nodename();
+        return "guest $guest->{id} is migrating"
+            if $guest->{may_migrate} && qemu_runs_here($guest->{id});
+    }
+    return PVE::Cluster::check_cfs_quorum(1) ? undef : 'this node has no quorum';
+}
+
+sub check_may_fence {
+    my ($disk, @hosts) = @_;
+    my $objection = @hosts && fence_objection($disk, @hosts) or return;
+    die "$disk->{volume} is attached to @{[join(' and ', @hosts)]}, and this node does not take it"
+        . " because $objection. If it is unused there, run: qbd detach $disk->{volume}"
+        . " --host $hosts[0] --force\n";
+}
+
+# ---- attachments ----
+
+# Orders the tasks of this node that attach or detach a volume. The result holds the lock.
+sub lock_volume {
+    my ($export) = @_;
+    my $path = "$RUN_DIR/qbd-proxmox/" . ($export =~ s/@.*//r);
+    mkdir("$RUN_DIR/qbd-proxmox", 0700);
+    open(my $lock, '>>', $path) or die "cannot open $path: $!\n";
+    until (flock($lock, LOCK_EX)) {
+        die "cannot lock $path: $!\n" if !$!{EINTR};
+    }
+    return $lock;
+}
+
+sub attachments { return qbd(qw(attach --list --json))->@* }
+
+# Returns the options of qbd attach, or dies if this node must not have the volume.
+sub attach_options {
+    my ($disk, $volume) = @_;
+    my @others = other_hosts($volume);
+    if (my $source = $ENV{PVE_MIGRATED_FROM}) {
+        # A migration from a local storage fills a new volume, which the source never attaches.
+        # For any other volume, --beside keeps a fenced guest from escaping to this node.
+        my $is_new = !@others && !any { $_->{uses} } guests_of($disk);
+        return $is_new ? () : "--beside=$source";
+    }
+    return if !@others;
+    # The other host may be the second side of a migration. If no qemu runs here, the device is
+    # left from a failed migration, and its source must be fenced like any other host.
+    return if -b "/dev/qbd/$disk->{volume}" && any { qemu_runs_here($_->{id}) } guests_of($disk);
+    check_may_fence($disk, @others);
+    return '--force';
+}
+
+# The backup of a running guest activates its disks again, which should need no manager.
+sub serves_running_guest {
+    my ($disk, $export) = @_;
+    return 0 if $export ne $disk->{volume} || $ENV{PVE_MIGRATED_FROM};
+    return 0 if !-b "/dev/qbd/$export" || !qemu_runs_here($disk->{owner});
+    return any { $_->{volume} eq $export && $_->{state} eq 'connected' } attachments();
+}
+
+sub activate_volume {
+    my ($class, $storeid, $scfg, $volname, $snapname) = @_;
+    my $disk = disk_of($storeid, $scfg, $volname);
+    my $export = export_of($disk, $snapname);
+    return 1 if serves_running_guest($disk, $export);
+
+    # Each attempt decides again, because HA may move the guest while this node waits.
+    my ($until, $failures) = (now_s() + $LIMIT_S{cluster}, 0);
+    while (1) {
+        my ($found, $error) = try_qbd(qw(volume list --json), $disk->{volume});
+        if ($found) {
+            my $volume = $found->[0] // die missing($disk->{volume});
+            my $lock = lock_volume($export);
+            my @options = $export =~ /@/ ? () : attach_options($disk, $volume);
+            (undef, $error) = try_qbd('attach', $export, '--guest', @options);
+            return 1 if !$error;
+            $failures++ if $volume->{health} ne 'unavailable';
+        }
+        die $error if $failures == ATTEMPTS || now_s() > $until;
+        warn "trying again to attach $export: $error";
+        sleep(2);
+    }
+}
+
+# It fails if the device stays in use.
+sub detach {
+    my ($export) = @_;
+    my ($lock, $until) = (lock_volume($export), now_s() + $LIMIT_S{closing});
+    my $error;
+    while ((!$error && -b "/dev/qbd/$export") || any { $_->{volume} eq $export } attachments()) {
+        die $error if $error && now_s() > $until;
+        (undef, $error) = try_qbd('detach', $export);
+        return if !$error;
+        sleep(0.5);
+    }
+}
+
+sub deactivate_volume {
+    my ($class, $storeid, $scfg, $volname, $snapname) = @_;
+    detach(export_of(disk_of($storeid, $scfg, $volname), $snapname));
+    return 1;
+}
+
+# Proxmox leaves volumes active, even on a node that their guest has left.
+sub detach_everywhere {
+    my ($disk, $volume) = @_;
+    my @others = other_hosts($volume);
+    check_may_fence($disk, @others);
+    my @here = grep { /\A\Q$disk->{volume}\E(?:@|\z)/ } map { $_->{volume} } attachments();
+    detach($_) for @here;
+    for my $host (@others) {
+        check_may_fence($disk, $host); # The steps before this one may have taken long.
+        qbd('detach', $disk->{volume}, "--host=$host", '--force');
+    }
+    # An interrupted qbd attach can leave a token that the list of attachments lacks.
+    qbd('detach', $disk->{volume})
+        if $volume->{attached_hosts}->@* > @others && !any { $_ eq $disk->{volume} } @here;
+}
+
+# qbd-proxmox.service calls this at boot, because a node that has crashed never deactivates.
+sub release_leftovers {
+    PVE::Cluster::cfs_update(1);
+    my @storages = grep { $_->{type} eq 'qbd' } values PVE::Storage::config()->{ids}->%*;
+    my $errors = '';
+    for my $export (map { $_->{volume} } grep { $_->{type} eq 'device' } attachments()) {
+        next if !any { image_of($_, $export =~ s/@.*//r) } @storages;
+        my $lock = lock_volume($export);
+        $errors .= (try_qbd('detach', $export))[1] // '' if !-b "/dev/qbd/$export";
+    }
+    die $errors if $errors;
+    return;
+}
+
+# ---- the storage ----
+
+# Proxmox refuses a version above its own, and warns of a lower one at each command.
+sub api { return min(PVE::Storage::APIVER(), API_MAX) }
+
+sub type { return 'qbd' }
+
+sub plugindata {
+    return {
+        content => [{ images => 1, rootdir => 1 }, { images => 1, rootdir => 1 }],
+        format => [{ raw => 1 }, 'raw'],
+        'sensitive-properties' => {},
+    };
+}
+
+# All plugins share these names, and Proxmox loads no storage at all if two define the same one.
+sub properties {
+    return {
+        'qbd-replicas' => {
+            description => 'The number of copies of new disks. Two come with a witness.',
+            type => 'string',
+            enum => [qw(1 2 3 5)],
+        },
+        'qbd-class' => {
+            description => 'Put new disks only on qbd disks of this class, such as ssd.',
+            type => 'string',
+            pattern => '[A-Za-z0-9_.-]{1,15}',
+        },
+        'qbd-prefix' => {
+            description => 'The beginning of the names of the volumes. No two storages may share'
+                . ' it, even in different clusters.',
+            type => 'string',
+            pattern => $PREFIX,
+        },
+    };
+}
+
+sub options {
+    return {
+        'qbd-prefix' => { optional => 1, fixed => 1 },
+        map { $_ => { optional => 1 } } qw(qbd-replicas qbd-class content nodes bwlimit disable),
+    };
+}
+
+# Two Proxmox clusters may have the same names for their storages and guests, but have different
+# certificate authorities. A storage that is removed and added again gets its old prefix.
+sub default_prefix {
+    my ($storeid) = @_;
+    my $path = "$CONFIG_DIR/pve-root-ca.pem";
+    my $authority = read_file($path) or die "cannot read $path; add the option --qbd-prefix\n";
+    my $tag = substr(sha256_hex("$storeid\n$authority"), 0, 6);
+    return substr($storeid =~ tr/./_/r, 0, 16) . "-$tag";
+}
+
+sub on_add_hook {
+    my ($class, $storeid, $scfg) = @_;
+    $scfg->{'qbd-prefix'} //= default_prefix($storeid);
+    my ($prefix, $all) = (prefix_of($scfg), PVE::Storage::config()->{ids});
+    my $twin = first { $_ ne $storeid && ($all->{$_}->{'qbd-prefix'} // '') eq $prefix } keys %$all;
+    die "the storage $twin already has the qbd-prefix $prefix; choose another one\n" if $twin;
+    return undef;
+}
+
+my $qbd_host = '';
+
+# It needs no manager, because a guest that starts at boot must get as far as activate_volume().
+sub activate_storage {
+    my $node = PVE::INotify::nodename();
+    $qbd_host = qbd(qw(host name)) =~ s/\n//r if $qbd_host ne $node;
+    return 1 if $qbd_host eq $node;
+    die "this node is $node in Proxmox but $qbd_host in qbd, so a migration could fence the wrong"
+        . " host; remove $qbd_host from qbd, and let it join again with --name $node\n";
+}
+
+# Returns the total, the available and the used bytes after replication, and 1 for "active".
+sub status {
+    my ($class, $storeid, $scfg) = @_;
+    my $status = qbd({ limit_s => $LIMIT_S{status} }, qw(status --json));
+    die "no manager of qbd leads; see qbd status\n" if !$status->{leader};
+    my ($space, $wanted) = ($status->{capacity}, $scfg->{'qbd-class'} // 'any');
+    $space = first { $_->{name} eq $wanted } $space->{classes}->@* if $wanted ne 'any';
+    die "qbd has no disk of the class $wanted; see qbd disk list\n" if !$space;
+    my ($copies) = ($scfg->{'qbd-replicas'} || $space->{replicas} || 1) =~ /([0-9]+)/;
+    my $available = int($space->{available_bytes} * $space->{replicas} / $copies);
+    my $used = int($space->{used_bytes} / $copies);
+    return ($available + $used, $available, $used, 1);
+}
+
+sub volume_has_feature {
+    my ($class, $scfg, $feature, $storeid, $volname, $snapname) = @_;
+    my @features =
+        $snapname ? qw(copy snapshot)
+        : disk_of($storeid, $scfg, $volname)->{is_template} ? qw(copy clone sparseinit)
+        : qw(copy snapshot sparseinit template rename);
+    return (any { $_ eq $feature } @features) ? 1 : undef;
+}
+
+# ---- disks ----
+
+sub template_of {
+    my ($scfg, $volume) = @_;
+    my $base = $volume->{base} // {};
+    my $image = image_of($scfg, $base->{volume}) // '';
+    return $image =~ /\Abase-/ && ($base->{snapshot} // '') eq TEMPLATE_SNAPSHOT ? $image : undef;
+}
+
+sub list_images {
+    my ($class, $storeid, $scfg, $vmid, $vollist, $cache) = @_;
+    my @images;
+    for my $volume (($cache->{qbd_volumes} //= qbd(qw(volume list --json)))->@*) {
+        my $image = image_of($scfg, $volume->{name}) // next;
+        my $base = template_of($scfg, $volume);
+        my $owner = disk_of($storeid, $scfg, $image)->{owner};
+        my $volid = "$storeid:" . with_base($base, $image);
+        next if $vollist ? !(any { $_ eq $volid } @$vollist) : $vmid && $vmid != $owner;
+        push @images, {
+            volid => $volid,
+            vmid => $owner,
+            format => 'raw',
+            size => $volume->{size_bytes},
+            used => $volume->{used_bytes},
+            $base ? (parent => $base) : (),
+        };
+    }
+    return \@images;
+}
+
+sub volume_size_info {
+    my ($class, $scfg, $storeid, $volname, $timeout) = @_;
+    my $limit_s = $timeout ? max($timeout, $LIMIT_S{query}) : undef;
+    my $volume = get_volume(disk_of($storeid, $scfg, $volname)->{volume}, $limit_s);
+    return $volume->{size_bytes} if !wantarray;
+    return ($volume->{size_bytes}, 'raw', $volume->{used_bytes}, template_of($scfg, $volume));
+}
+
+# A larger unit would break the move of a running guest's disk, which needs equal sizes.
+sub whole_blocks {
+    my ($bytes) = @_;
+    return sprintf('%.0f', POSIX::ceil($bytes / BLOCK_BYTES) * BLOCK_BYTES);
+}
+
+sub placement {
+    my ($scfg) = @_;
+    return map { $scfg->{"qbd-$_"} ? "--$_=" . $scfg->{"qbd-$_"} : () } qw(replicas class);
+}
+
+# Without a name, it chooses a free one.
+sub new_disk {
+    my ($storeid, $scfg, $vmid, $name) = @_;
+    $name ||= __PACKAGE__->find_free_diskname($storeid, $scfg, $vmid, 'raw');
+    my $disk = disk_of($storeid, $scfg, $name);
+    $vmid ||= $disk->{owner};
+    die "'$name' cannot be a new disk of guest $vmid; use vm-$vmid-NAME\n"
+        if index($name, "vm-$vmid-") != 0;
+    return $disk;
+}
+
+sub alloc_image {
+    my ($class, $storeid, $scfg, $vmid, $format, $name, $size_kib) = @_;
+    die "qbd stores no disks in the format $format; choose raw\n" if $format ne 'raw';
+    # The name of a memory state includes that of its snapshot. Proxmox uses the returned name.
+    my $room = NAME_MAX - length(prefix_of($scfg) . '.');
+    $name = substr($name, 0, $room - 9) . '-' . substr(sha256_hex($name), 0, 8)
+        if $name && $name =~ /\Avm-[0-9]+-state-/ && length($name) > $room;
+    my $disk = new_disk($storeid, $scfg, $vmid, $name);
+    my @options = ('--sector-size=512', placement($scfg));
+    qbd(qw(volume create), $disk->{volume}, whole_blocks($size_kib * 1024), @options);
+    return $disk->{image};
+}
+
+sub free_image {
+    my ($class, $storeid, $scfg, $volname) = @_;
+    my $disk = disk_of($storeid, $scfg, $volname);
+    # If the volume is gone, --now would destroy an entry of the trash that had its name.
+    my $volume = find_volume($disk->{volume}) // return undef;
+    detach_everywhere($disk, $volume);
+    my $is_temporary = $disk->{image} =~ /\Avm-[0-9]+-(?:state-.+|fleece-[0-9]+)\z/;
+    qbd(qw(volume delete --yes), $disk->{volume}, $is_temporary ? '--now' : ());
+    return undef;
+}
+
+sub volume_resize {
+    my ($class, $scfg, $storeid, $volname, $size_bytes, $running, $snapname) = @_;
+    my $export = export_of(disk_of($storeid, $scfg, $volname), $snapname);
+    die "$export is read-only and cannot grow; grow a clone of it\n" if $export =~ /@/;
+    qbd(qw(volume resize --wait), $export, whole_blocks($size_bytes));
+    return 1;
+}
+
+# After an error, the guest's configuration keeps the old name. A rename that has only lost its
+# reply must therefore count as a success.
+sub rename_to {
+    my ($volume, $name) = @_;
+    my $error;
+    for (1 .. ATTEMPTS) {
+        (undef, $error) = try_qbd(qw(volume rename), $volume->{name}, $name);
+        return if !$error;
+        my ($found) = try_qbd(qw(volume list --json), $name);
+        next if !$found || !@$found;
+        return if $found->[0]->{id} eq $volume->{id};
+        die $error;
+    }
+    die $error . "If the disk is missing later, run: qbd volume rename $name $volume->{name}\n";
+}
+
+sub rename_volume {
+    my ($class, $scfg, $storeid, $volname, $target_vmid, $target_name) = @_;
+    my $disk = disk_of($storeid, $scfg, $volname);
+    die "$volname belongs to a template, and cannot be renamed\n" if $disk->{is_template};
+    my $target = new_disk($storeid, $scfg, $target_name ? undef : $target_vmid, $target_name);
+    my $volume = get_volume($disk->{volume});
+    detach_everywhere($disk, $volume);
+    rename_to($volume, $target->{volume});
+    return "$storeid:" . with_base($disk->{base}, $target->{image});
+}
+
+# ---- snapshots and templates ----
+
+sub volume_snapshot_needs_fsfreeze { return 1 }
+
+sub delete_snapshot {
+    my ($export) = @_;
+    qbd(qw(snapshot delete --yes), $export) if find_snapshot($export);
+}
+
+sub volume_snapshot {
+    my ($class, $scfg, $storeid, $volname, $snapname) = @_;
+    # Proxmox reserves this name for the backup of a container. A killed backup leaves its snapshot.
+    $class->volume_snapshot_delete($scfg, $storeid, $volname, $snapname) if $snapname eq 'vzdump';
+    qbd(qw(snapshot create --no-freeze), export_of(disk_of($storeid, $scfg, $volname), $snapname));
+    return undef;
+}
+
+sub volume_snapshot_delete {
+    my ($class, $scfg, $storeid, $volname, $snapname) = @_;
+    die "specify the snapshot of $volname\n" if !$snapname;
+    my $export = export_of(disk_of($storeid, $scfg, $volname), $snapname);
+    # A killed backup may also leave its mount. The device is read-only, so no write is lost.
+    qbd(qw(detach --force), "/dev/qbd/$export") if $snapname eq 'vzdump' && -b "/dev/qbd/$export";
+    detach($export);
+    delete_snapshot($export);
+    return undef;
+}
+
+# Proxmox asks this for all disks before it stops the guest and rolls the first one back.
+sub volume_rollback_is_possible {
+    my ($class, $scfg, $storeid, $volname, $snapname) = @_;
+    my $disk = disk_of($storeid, $scfg, $volname);
+    get_snapshot(export_of($disk, $snapname));
+    check_may_fence($disk, other_hosts(get_volume($disk->{volume})));
+    return 1;
+}
+
+sub volume_snapshot_rollback {
+    my ($class, $scfg, $storeid, $volname, $snapname) = @_;
+    my $disk = disk_of($storeid, $scfg, $volname);
+    my $export = export_of($disk, $snapname);
+    my ($size, $volume) = (get_snapshot($export)->{size_bytes}, get_volume($disk->{volume}));
+    detach_everywhere($disk, $volume);
+    qbd({ limit_s => 0 }, qw(volume rollback --yes --quiet), $export);
+    # The guest's configuration and its saved memory expect the old size.
+    qbd(qw(volume resize --shrink --yes), $disk->{volume}, $size) if $volume->{size_bytes} > $size;
+    return undef;
+}
+
+# The rename comes last, so an interruption leaves an ordinary disk or a complete template.
+sub create_base {
+    my ($class, $storeid, $scfg, $volname) = @_;
+    my $disk = disk_of($storeid, $scfg, $volname);
+    die "$volname already belongs to a template\n" if $disk->{is_template};
+    my $template = disk_of($storeid, $scfg, $disk->{image} =~ s/\Avm-/base-/r);
+    if (my $volume = find_volume($disk->{volume})) {
+        my $snapshot = "$disk->{volume}\@" . TEMPLATE_SNAPSHOT;
+        detach_everywhere($disk, $volume);
+        delete_snapshot($snapshot); # That of an interrupted attempt lacks the later writes.
+        qbd(qw(snapshot create --no-freeze), $snapshot);
+        rename_to($volume, $template->{volume});
+    } elsif (!find_volume($template->{volume})) {
+        die missing($disk->{volume});
+    }
+    return with_base($disk->{base}, $template->{image});
+}
+
+sub clone_image {
+    my ($class, $scfg, $storeid, $volname, $vmid, $snapname) = @_;
+    my $template = disk_of($storeid, $scfg, $volname);
+    die "only a template can have linked clones; make a full clone of $volname\n"
+        if !$template->{is_template} || $snapname;
+    my $disk = new_disk($storeid, $scfg, $vmid);
+    qbd(qw(volume clone), export_of($template), $disk->{volume}, placement($scfg));
+    return with_base($template->{image}, $disk->{image});
+}
+
+# ---- streams: the size in 8 bytes, little-endian, and then the data ----
+
+sub volume_import_formats {
+    my ($class, $scfg, $storeid, $volname, $snapname, $since, $with_snapshots) = @_;
+    return defined($since) || $with_snapshots ? () : STREAM_FORMAT;
+}
+
+sub volume_export_formats { return volume_import_formats(@_) }
+
+sub check_stream {
+    my ($format, $since, $with_snapshots) = @_;
+    die "qbd transfers only whole disks without snapshots, in the format ${\STREAM_FORMAT}\n"
+        if $format ne STREAM_FORMAT || defined($since) || $with_snapshots;
+}
+
+sub volume_export {
+    my ($class, $scfg, $storeid, $stream, $volname, $format, $snapname, @history) = @_;
+    check_stream($format, @history);
+    my $export = export_of(disk_of($storeid, $scfg, $volname), $snapname);
+    my $size = ($export =~ /@/ ? get_snapshot($export) : get_volume($export))->{size_bytes};
+    (syswrite($stream, pack('Q<', $size)) // 0) == 8 or die "cannot export $export: $!\n";
+    qbd({ stdout => $stream, limit_s => 0 }, qw(volume export --quiet), $export, '-');
+    return undef;
+}
+
+sub read_size {
+    my ($stream) = @_;
+    my $header = '';
+    while (length($header) < 8) {
+        my $n = sysread($stream, $header, 8 - length($header), length($header));
+        die "the stream has ended before its size\n" if defined($n) ? $n == 0 : !$!{EINTR};
+    }
+    return unpack('Q<', $header);
+}
+
+# Proxmox holds no lock here. qbd names the volume only when it is complete, and replaces none.
+sub volume_import {
+    my ($class, $scfg, $storeid, $stream, $volname, $format, $snapname, @rest) = @_;
+    my ($since, $with_snapshots, $may_rename) = @rest;
+    check_stream($format, $since, $with_snapshots);
+    my $wanted = disk_of($storeid, $scfg, $volname);
+    my $name = $wanted->{image} =~ s/\Abase-/vm-/r;
+    my $is_taken = any { $_->{volid} =~ s{.*[:/](?:vm|base)-}{vm-}r eq $name }
+        $class->list_images($storeid, $scfg, $wanted->{owner})->@*;
+    die "$storeid:$wanted->{image} already exists\n" if $is_taken && !$may_rename;
+    my $disk = new_disk($storeid, $scfg, $wanted->{owner}, $is_taken ? undef : $name);
+    my @options = (qw(--quiet --format=raw --sector-size=512), placement($scfg));
+    push @options, '--size=' . read_size($stream);
+    qbd({ stdin => $stream, limit_s => 0 }, qw(volume import -), $disk->{volume}, @options);
+    return "$storeid:$disk->{image}" if !$wanted->{is_template};
+    return "$storeid:" . $class->create_base($storeid, $scfg, $disk->{image});
+}
+
+1;
