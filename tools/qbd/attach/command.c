@@ -367,8 +367,10 @@ static int free_name(struct attach_command *c, struct why *why)
 {
     struct attachment *a = &c->attachment;
     struct why cause;
-    /* A flush that waits for the volume would keep the lock from all other commands. */
-    if (c->check.token == TOKEN_UNKNOWN && attachment_has_device(&c->cluster, a))
+    /* A flush that waits for the volume would keep the lock from all other commands. A snapshot
+     * has nothing to flush. */
+    if (c->check.token == TOKEN_UNKNOWN && uuid_is_zero(&a->snapshot) &&
+        attachment_has_device(&c->cluster, a))
         return why_set(why,
                        "this host has attached an earlier volume under the name %s, which does not "
                        "answer; detach %s first",
