@@ -147,12 +147,14 @@ def tpm_and_cloud_init(c, a, b):
     a.activate(cloud_init, fails="has no volume")
     a.call("volume_size_info", cloud_init, fails="has no volume")
     a.alloc(140, name="vm-140-cloudinit")
-    for count, node in enumerate([a, b], 1):
+    for count, node in enumerate([a, b, a], 1):
         node.configure(140, tpm, cloud_init)
         node.sh(f"echo -n {count} | dd of={node.activate(cloud_init)} bs=1 seek={count} conv=fsync")
         equal(count_tpm_starts(node, node.activate(tpm)), count)
         node.deactivate(tpm)
-    equal(b.sh(f"xxd -l 3 -p {b.path(cloud_init)}"), "003132")
+        if node is b:  # The first node has left it active, and now has a record of a fenced token.
+            b.deactivate(cloud_init)
+    equal(a.sh(f"xxd -l 4 -p {a.path(cloud_init)}"), "00313233")
 
 
 def container_backup_after_a_killed_one(c, a, b):

@@ -198,6 +198,7 @@ def ha_beside_a_node_that_still_runs(c, a, b):
     old.begin_io("write", 0, 255)
     require(not old.io_succeeds(), "the fenced guest has written")
     old.stop()
+    guest.check()
     guest.migrate()
     guest.qemu.stop()
 

@@ -531,10 +531,16 @@ enum token_state attachment_check_token(const struct host_frontend *f, const str
     frontend_address(f, a->socket, address);
     if (frontend_sync(f, file_name(a).s, timeout_ms, &state, &ignored) < 0 || !state.is_open)
         return TOKEN_UNKNOWN;
-    if (client_nbd_ask(&s, address, timeout_ms, &x, &ignored) < 0)
-        return attachment_refusal(f, a) == NBD_REFUSAL_STALE_TOKEN ? TOKEN_ENDED : TOKEN_UNKNOWN;
-    stream_close(&s);
-    return TOKEN_VALID;
+    if (client_nbd_ask(&s, address, timeout_ms, &x, &ignored) == 0) {
+        stream_close(&s);
+        return TOKEN_VALID;
+    }
+    /* If only its exclusive attachment has admitted a client host, a fence ends that admission too.
+     * The host is then refused before it can show its token. */
+    enum nbd_refusal code = attachment_refusal(f, a);
+    bool has_ended =
+        code == NBD_REFUSAL_STALE_TOKEN || (code == NBD_REFUSAL_NOT_LISTED && !a->shared);
+    return has_ended ? TOKEN_ENDED : TOKEN_UNKNOWN;
 }
 
 int attachment_forget(const struct cluster_handle *c, struct attachment *a, struct why *why)
