@@ -135,12 +135,6 @@ def right_to_fence(c, a, b, stranger):
     def is_refused(words, **how):
         a.call("activate_volume", disk, fails=words, **how)
         a.call("free_image", disk, fails=words, **how)
-        a.call("create_base", disk, fails=words, **how)
-        a.call("rename_volume", disk, 139, fails=words, **how)
-        a.call("volume_rollback_is_possible", disk, "s", fails=words, **how)
-        a.call("volume_snapshot_rollback", disk, "s", fails=words, **how)
-        a.deactivate(disk)
-        require(c.json("volume", "show", a.volume(disk))["attached_hosts"], "the host was fenced")
 
     b.leave_attached(disk)
     is_refused("no guest has this disk")
@@ -149,6 +143,12 @@ def right_to_fence(c, a, b, stranger):
     for name in disk, f"file={disk}", a.path(disk):
         b.configure(131, name)
         is_refused("guest 131 is on b")
+    a.call("create_base", disk, fails="is on b")
+    a.call("rename_volume", disk, 139, fails="is on b")
+    for method in "volume_rollback_is_possible", "volume_snapshot_rollback":
+        a.call(method, disk, "s", fails="is on b")
+    a.deactivate(disk)
+    equal(c.json("volume", "show", a.volume(disk))["attached_hosts"], ["b"])
     b.configure(131, disk + "0", more=f"#scsi1: {disk}\nunused0: {disk}\n[old]\nscsi0: {disk}")
     a.roll_back(disk, "s")
     stranger.host.attach_socket(a.volume(disk))
