@@ -37,9 +37,9 @@ def run_database(c, stack):
 def scenario(t):
     c = t.cluster()
     c.small(
-        "--nbdservers", 2, "--volume", "db", "--size", "600M", "--capacity", "2G", "--no-polling"
+        "--nbdservers", 2, "--volume", "db", "--size", "1100M", "--capacity", "1G", "--no-polling"
     )
-    c.create("wal", "300M")
+    c.create("wal", "1100M")
     require(all(c.status(v)["part_count"] > 1 for v in VOLUMES), "a volume has only one part")
     with contextlib.ExitStack() as stack:
         bounds = run_database(c, stack)
