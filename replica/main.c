@@ -308,7 +308,7 @@ static void note_lost_state(struct daemon *d, const char *evidence)
 {
     snprintf(
         d->lost, sizeof d->lost,
-        "state lost, does not vote: %s. Add an empty disk with `qbd disk add DIR`, and run `qbd "
+        "state lost, does not vote: %s. Add an empty disk with `qbd disk add DRIVE`, and run `qbd "
         "rebuild --lost %s`",
         evidence, d->arguments->name);
     log_error("%s", d->lost);

@@ -12,11 +12,12 @@ pkg_check_modules(CURL REQUIRED IMPORTED_TARGET libcurl>=7.77)
 pkg_check_modules(ZSTD REQUIRED IMPORTED_TARGET libzstd)
 pkg_check_modules(EXPAT REQUIRED IMPORTED_TARGET expat)
 pkg_check_modules(SECCOMP REQUIRED IMPORTED_TARGET libseccomp)
+pkg_check_modules(UTIL_LINUX REQUIRED IMPORTED_TARGET blkid mount)
 find_package(Threads REQUIRED)
 
 library(qbd_tools qbd/*/* qbd/* USES qbd_view
   PkgConfig::LIBNBD PkgConfig::MNL PkgConfig::CURL PkgConfig::ZSTD
-  PkgConfig::EXPAT PkgConfig::SECCOMP Threads::Threads m)
+  PkgConfig::EXPAT PkgConfig::SECCOMP PkgConfig::UTIL_LINUX Threads::Threads m)
 add_executable(qbd qbd/main.c)
 target_link_libraries(qbd PRIVATE qbd_tools)
 add_subdirectory(csi)

@@ -13,6 +13,9 @@
 #define FINDING_KEY "operator_key" /* Why the operator key cannot be installed. */
 #define FINDING_ADDRESS "address"  /* The configured address, while the daemon uses another one. */
 #define FINDING_MOVED "moved"      /* True for FINDING_MOVED_S after its address has changed. */
+/* These objects map the name of a disk to a text about its drive. */
+#define FINDING_UNMOUNTED "unmounted_drives"
+#define FINDING_CLONED "cloned_drives"
 #define FINDING_MOVED_S 60u
 #define FINDING_PORTS_MAX 80u
 /* No manager polls the front end of a client host. It leaves this file for the host's reporter. */

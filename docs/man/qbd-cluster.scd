@@ -48,8 +48,8 @@ _/var/lib/qbd/nodes/NAME_
 Create a cluster, and join a second host that has two disks:
 
 ```
-qbd cluster init --address 192.0.2.11 /srv/qbd/disk1
-qbd cluster join TOKEN /srv/qbd/disk1 /srv/qbd/disk2
+qbd cluster init --address 192.0.2.11 /dev/sdb
+qbd cluster join TOKEN /dev/sdb /dev/sdc
 ```
 
 Let the host app-1 join as a client, and keep the token out of its process list:

@@ -3,6 +3,10 @@
 A *disk* is a directory on a file system of its own, with one *qbd-replica*(8). It has a name such
 as host-1-disk2. After you add a disk, the manager moves volumes to it by itself.
 
+If you give an empty drive, qbd makes an ext4 file system on it, mounts it in _/srv/qbd-drives_, and
+lists it in _/etc/fstab_. It refuses a drive that has a signature or a user. After the removal of
+the disk, *qbd cluster start* on its host unmounts the drive.
+
 A drain copies each replica before it removes the original, so the redundancy never falls. For a
 disk that no longer works, use *qbd-rebuild*(8) instead. *qbd disk drain --cancel* also makes the
 manager trust an unreliable disk again.
@@ -15,12 +19,10 @@ forgotten writes that it acknowledged.
 
 # EXAMPLES
 
-Add a disk. Run this on the disk's host, and update _/etc/fstab_ too.
+Add a disk. Run this on the disk's host.
 
 ```
-mkfs.ext4 /dev/nvme1n1
-mount --mkdir /dev/nvme1n1 /srv/qbd/disk2
-qbd disk add /srv/qbd/disk2
+qbd disk add /dev/nvme1n1
 ```
 
 Retire a disk that still works:

@@ -26,7 +26,7 @@ checks.
 Check a new host before it joins a cluster:
 
 ```
-qbd doctor /srv/qbd/disk1 /srv/qbd/disk2
+qbd doctor /dev/sdb /dev/sdc
 ```
 
 # SEE ALSO

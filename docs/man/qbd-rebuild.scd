@@ -13,10 +13,10 @@ expired. Drain a sound disk with *qbd-disk*(8).
 
 # EXAMPLES
 
-Replace a disk with a new one that is mounted in the same place:
+Replace a disk with a new drive:
 
 ```
-qbd disk add --replace /srv/qbd/disk1
+qbd disk add /dev/sdc
 qbd rebuild --lost host-2-disk1 --dry-run
 qbd rebuild --lost host-2-disk1
 ```

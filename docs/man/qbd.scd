@@ -67,13 +67,13 @@ _/usr/share/doc/qbd/README.md_
 Create a cluster on the first host. The command prints a token for the next host.
 
 ```
-qbd cluster init --address 192.0.2.11 /srv/qbd/disk1
+qbd cluster init --address 192.0.2.11 /dev/sdb
 ```
 
 Join on each other host:
 
 ```
-qbd cluster join TOKEN /srv/qbd/disk1
+qbd cluster join TOKEN /dev/sdb
 ```
 
 Create a volume, and use it:

@@ -173,19 +173,27 @@ static void keep_printable(json_t *to, json_t *from, const char *key)
         json_object_set_new(to, key, json_string(text));
 }
 
+static void keep_printable_object(json_t *to, json_t *from, const char *key)
+{
+    json_t *object = json_object_get(from, key), *text;
+    json_auto_t *kept = json_object();
+    const char *name;
+    json_object_foreach(object, name, text)
+        if (json_object_size(kept) < FINDING_PORTS_MAX)
+            keep_printable(kept, object, name);
+    if (json_object_size(kept) > 0)
+        json_object_set(to, key, kept);
+}
+
 static json_t *known_findings(json_t *findings)
 {
-    json_t *kept = json_object(), *ports = json_object_get(findings, FINDING_PORTS), *cause;
-    json_auto_t *kept_ports = json_object();
-    const char *address;
+    json_t *kept = json_object();
     keep_printable(kept, findings, FINDING_STATE);
     keep_printable(kept, findings, FINDING_RENEWAL);
     keep_printable(kept, findings, FINDING_KEY);
-    json_object_foreach(ports, address, cause)
-        if (json_object_size(kept_ports) < FINDING_PORTS_MAX)
-            keep_printable(kept_ports, ports, address);
-    if (json_object_size(kept_ports) > 0)
-        json_object_set(kept, FINDING_PORTS, kept_ports);
+    keep_printable_object(kept, findings, FINDING_PORTS);
+    keep_printable_object(kept, findings, FINDING_UNMOUNTED);
+    keep_printable_object(kept, findings, FINDING_CLONED);
     return kept;
 }
 

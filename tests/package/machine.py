@@ -6,6 +6,7 @@ The test moves into its own network namespace, in which a tap device connects it
 import base64
 import ctypes
 import os
+import shlex
 import shutil
 import subprocess
 
@@ -44,6 +45,11 @@ Environment=HOME=/root DEBIAN_FRONTEND=noninteractive
 """
 
 
+def drive(number):
+    """Returns a path in the machine that leads to the same drive after each boot."""
+    return f"/dev/disk/by-id/scsi-0QEMU_QEMU_HARDDISK_drive{number}"
+
+
 class Machine(VM):
     netdev = "tap,ifname=tap0,script=no,downscript=no"
     # With random addresses, the emulator would translate each library again for each process.
@@ -53,7 +59,7 @@ class Machine(VM):
         "systemd.wants=test-shell.service",
         *(f"systemd.mask={u}" for u in UNUSED),
     )
-    boot_limit_s = 600
+    boot_limit_s = script_limit_s = 600
 
     def __init__(self, t, package, name, address, neighbors, files=()):
         """The package and `files` are in /root. `neighbors` are the addresses of the test."""
@@ -64,6 +70,7 @@ class Machine(VM):
         self.devices = ("-drive", f"file={t.path('disk')},format=raw,if=virtio,cache=unsafe")
         # On a busy host, a second processor would spend its time waiting for the first.
         self.devices += ("-smp", "1")
+        self._without_drives = self.devices
         self._connect(neighbors)
         self._write_initrd()
         self._write_disk(system, [package, *files], name, address)
@@ -112,6 +119,15 @@ class Machine(VM):
         run(["mke2fs", "-q", "-t", "ext4", "-d", root, self.test.path("disk"), "16G"], 600)
         shutil.rmtree(root)
 
+    def connect_drives(self, numbers):
+        """From the next boot on, the machine has these SCSI drives. A new one is empty."""
+        self.devices = (*self._without_drives, "-device", "virtio-scsi-pci")
+        for name in (f"drive{number}" for number in numbers):
+            path = self.test.path(name)
+            run(["truncate", "--size=16G", path])
+            options = f"file={path},id={name},format=raw,if=none,cache=unsafe,discard=unmap"
+            self.devices += ("-drive", options, "-device", f"scsi-hd,drive={name},serial={name}")
+
     def boot(self):
         self._boot()
         self.require_running()
@@ -124,7 +140,7 @@ class Machine(VM):
         self.answer(base64.b64encode(script.encode()).decode())
 
     def _result(self):
-        status, _, output = self.request(600 * SCALE).partition(" ")
+        status, _, output = self.request(self.script_limit_s * SCALE).partition(" ")
         output = base64.b64decode(output).decode(errors="replace")
         print(output, end="", flush=True)
         return int(status), output
@@ -138,6 +154,10 @@ class Machine(VM):
             self._result()
             raise Failure(f"the exit status of this script is {actual}: {script}")
         return output.strip()
+
+    def confirm(self, command):
+        """Runs a command on a terminal, and answers its question with yes."""
+        return self.sh(f"script -qec {shlex.quote(command.strip())} /dev/null <<<y")
 
     def shut_down(self):
         """Returns the output of the console."""

@@ -52,10 +52,10 @@ def wait_mounted(m, device, path):
 
 def deploy(t, m):
     init, join, create = guide("deploy", "Set up the cluster")
-    token = re.search(r"qbd cluster join (\S+)", m.sh(init))[1]
+    token = re.search(r"qbd cluster join (\S+)", m.confirm(init))[1]
     hosts = [Host(t, f"host-{2 + i}", address) for i, address in enumerate(NEIGHBORS)]
     for host in hosts:
-        words = shlex.split(join.replace("TOKEN", token).replace("/srv/qbd/", f"{host.dir}-"))
+        words = shlex.split(join.replace("TOKEN", token).replace("/dev/", f"{host.dir}-"))
         host.qbd(*words[1:], *host.options(), "--fixed-address", timeout=600)
         token = host.token()
     m.sh(create)
@@ -100,7 +100,7 @@ def purge(m, hosts):
     require("has attached db" in m.sh("apt remove qbd", status=100), "the removal gives no reason")
     check_data(m)
     follow(m, "attach", "Detaching")
-    files = "find /srv/qbd /var/lib/qbd -type f ! -name '*.new' | sort"
+    files = "find /srv/qbd-drives /var/lib/qbd -type f ! -name '*.new' | sort"
     before = m.sh(files).split()
     follow(m, "install", "Remove the package")
     require(not m.sh("grep -s ^qbd /proc/[0-9]*/comm || true"), "a daemon still runs")
@@ -114,6 +114,7 @@ def purge(m, hosts):
 
 def scenario(t):
     m = Machine(t, deb.build(), "host-1", ADDRESS, NEIGHBORS)
+    m.connect_drives([0, 1])
     m.boot()
     follow(m, "install", "Install the package")
     hosts = deploy(t, m)

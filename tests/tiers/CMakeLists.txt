@@ -129,6 +129,7 @@ set(rows
   "csi/*                        full     -        -     60"
   "package/debian13_clients     full     -        -     60"
   "package/devices              release  -        -     700"
+  "package/drives               release  -        -     900"
   "package/systemd              release  -        -     1500"
   "package/*                    release  -        -     240"
   "bench/*                      nightly  -        -     30")

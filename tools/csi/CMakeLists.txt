@@ -32,12 +32,10 @@ target_link_libraries(qbd_grpc PUBLIC qbd_tools PkgConfig::NGHTTP2 PkgConfig::PR
 library(qbd_csi_controller controller USES qbd_grpc)
 
 # The Node service.
-pkg_check_modules(UTIL_LINUX IMPORTED_TARGET blkid mount)
 find_file(XFS_HEADER xfs/xfs.h)
-if(NOT UTIL_LINUX_FOUND OR NOT XFS_HEADER)
-  message(FATAL_ERROR "qbd-csi needs libblkid, libmount and the headers of XFS, which are missing. "
-    "Run 'tools/install-packages build' (Debian packages: libblkid-dev, libmount-dev and "
-    "xfslibs-dev).")
+if(NOT XFS_HEADER)
+  message(FATAL_ERROR "qbd-csi needs the headers of XFS, which are missing. "
+    "Run 'tools/install-packages build' (Debian package: xfslibs-dev).")
 endif()
 library(qbd_csi_node node USES qbd_grpc PkgConfig::UTIL_LINUX)
 

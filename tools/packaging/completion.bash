@@ -64,7 +64,7 @@ _qbd_argument() {
     [[ $1 != \[*\] ]] || placeholder=${1:1:-1}
     case $placeholder in
     DIR* | TARGET) _filedir -d ;;
-    FILE) _filedir ;;
+    DRIVE* | FILE) _filedir ;;
     *) _qbd_offer < <(_qbd_values "$placeholder") ;;
     esac
 }

@@ -123,14 +123,14 @@ void health_check_full(const struct health_input *in, const struct inventory_nod
         problems_add(p, HEALTH_WARNING, "disk_full", disk->node.name,
                      advice_format("%sIf its file system has room, run `qbd disk grow %s` on %s. "
                                    "Otherwise delete snapshots, delete or "
-                                   "trim volumes, or add a disk with `qbd disk add DIR`.",
+                                   "trim volumes, or add a disk with `qbd disk add DRIVE`.",
                                    users, disk->node.name, disk->node.host)
                          .s,
                      "this disk has no space for new writes, because it has reached its capacity");
     else
         problems_add(p, HEALTH_WARNING, "disk_full", disk->node.name,
                      advice_format("%sFree space on its file system, delete snapshots, delete or "
-                                   "trim volumes, or add a disk with `qbd disk add DIR`.",
+                                   "trim volumes, or add a disk with `qbd disk add DRIVE`.",
                                    users)
                          .s,
                      "this disk has no space for new writes");

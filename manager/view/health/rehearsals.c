@@ -191,11 +191,41 @@ static void check_host_report(const struct health_input *in, const char *host, j
                      json_text_or(findings, FINDING_KEY, ""));
 }
 
+/* Only the report of the disk's own host counts. */
+static const char *finding_of_drive(const struct health_input *in,
+                                    const struct inventory_node *disk, const char *key)
+{
+    json_t *report = json_object_get(in->host_reports, disk->node.host);
+    if (in->now_ns > (uint64_t)json_number_or(report, "received_ns", 0) + HOST_REPORT_FRESH_NS)
+        return NULL;
+    return json_text_or(json_object_get(json_object_get(report, "findings"), key), disk->node.name,
+                        NULL);
+}
+
+const char *rehearsals_unmounted_drive(const struct health_input *in,
+                                       const struct inventory_node *disk)
+{
+    return finding_of_drive(in, disk, FINDING_UNMOUNTED);
+}
+
+static void check_drive_is_unique(const struct health_input *in, const struct inventory_node *disk,
+                                  struct problems *p)
+{
+    const char *text = finding_of_drive(in, disk, FINDING_CLONED);
+    if (text && !inventory_is_removed(disk))
+        problems_add(p, HEALTH_WARNING, "drive_cloned", disk->node.name,
+                     "Disconnect the copy, or erase it with `wipefs --all`. If both names lead to "
+                     "one drive, erase nothing, and set up multipath.",
+                     "the next boot may mount an old copy of this disk: %s", text);
+}
+
 void rehearsals_check(const struct health_input *in, struct problems *p)
 {
     const struct inventory_node *n;
     const char *host;
     json_t *report;
+    for (uint32_t i = 0; i < in->inventory->disks.n; i++)
+        check_drive_is_unique(in, in->inventory->disks.at[i], p);
     for (uint32_t i = 0; (n = next_running(in->inventory, &i));) {
         check_failed_ports(in, n->node.host, failed_ports(n), n->status_ns, p);
         add_state_error(n->node.host, state_error_of(n), p);

@@ -5,6 +5,8 @@
 
 #include <errno.h>
 
+#include "manager/view/health/rehearsals.h"
+
 /* ---- healing ---- */
 
 struct obstacle_text health_obstacle_text(enum fit fit)
@@ -173,10 +175,13 @@ static struct advice advice_for_disk(const struct health_input *in,
     const char *host = disk->node.host;
     if (disk_marks(in, disk).maintenance)
         return advice_for_maintenance(host);
+    struct advice check =
+        rehearsals_unmounted_drive(in, disk)
+            ? advice_format("Connect the drive, and run `qbd cluster start` on %s.", host)
+            : advice_format("Check qbd-replica on %s, and the network.", host);
     return advice_format(
-        "Check qbd-replica on %s, and the network. If the disk is lost, replace it and run "
-        "`qbd rebuild --lost %s`.%s",
-        host, disk->node.name,
+        "%s If the disk is lost, replace it and run `qbd rebuild --lost %s`.%s", check.s,
+        disk->node.name,
         describe_healing(in, outlook_of(in, disk), host, time_to_healing_ns(in, disk)).s);
 }
 
@@ -194,7 +199,8 @@ static void add_closed_host(const struct inventory_node *n, struct problems *p)
 void health_check_silence(const struct health_input *in, const struct inventory_node *n,
                           struct problems *p)
 {
-    const char *name = n->node.name, *host = n->node.host, *why = n->why.text;
+    const char *name = n->node.name, *host = n->node.host;
+    const char *drive = rehearsals_unmounted_drive(in, n), *why = drive ? drive : n->why.text;
     struct unit_text silence = units_duration(in->now_ns - n->heard_ns);
     struct advice state = n->n_shards > 0 ? advice_format("has been unreachable for %s", silence.s)
                                           : advice_format("is unreachable");

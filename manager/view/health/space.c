@@ -10,9 +10,10 @@
 #define ROWS_KEPT_DIVISOR 64u
 #define ROWS_FOR_CREDIT 64u
 
-static const char make_room[] = "Add a disk with `qbd disk add DIR`, or delete snapshots, or trim "
-                                "volumes, or delete them with --now. If "
-                                "other files fill the file systems of the disks, free space there.";
+static const char make_room[] =
+    "Add a disk with `qbd disk add DRIVE`, or delete snapshots, or trim "
+    "volumes, or delete them with --now. If "
+    "other files fill the file systems of the disks, free space there.";
 
 bool health_shard_lacks_rows(const struct shard_summary *s)
 {
@@ -163,12 +164,12 @@ static struct advice advice_for(const struct health_input *in, const struct inve
         return advice_format(
             "Each 256 MiB of a volume that ever held data takes a row. %sDelete "
             "volumes with --now, or run `qbd disk grow %s` with a larger --capacity "
-            "on %s, or add a disk with `qbd disk add DIR`. Trims do not help.",
+            "on %s, or add a disk with `qbd disk add DRIVE`. Trims do not help.",
             most.s, name, disk->node.host);
     return advice_format(
         "Each part of a volume takes a place, even if it is empty, and %s has parts "
         "of %" PRIu32 " volume%s. %sDelete volumes with --now, or add a disk with "
-        "`qbd disk add DIR`. Trims do not help.",
+        "`qbd disk add DRIVE`. Trims do not help.",
         name, u.n, u.n == 1 ? "" : "s", most.s);
 }
 

@@ -66,7 +66,7 @@ static void check_majority(const struct health_input *in, struct verdict *v, str
     if (has_majority && is_full && !health_check_witness_full(v, p))
         problems_add(p, HEALTH_ERROR, "no_space", "",
                      "Make room on the disks that the other problems name, or add a disk with `qbd "
-                     "disk add DIR`.",
+                     "disk add DRIVE`.",
                      "no space: writes fail with ENOSPC");
     else if (has_majority)
         return;

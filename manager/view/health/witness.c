@@ -135,7 +135,7 @@ static struct advice advice_for_absent(const struct copy *c)
     if (copy_catches_up(c))
         return advice_format("%s %s to catch up.", copy_is_full(c) ? "Make room for" : "Wait for",
                              c->name);
-    return advice_format("Bring %s back. If it is lost, add a disk with `qbd disk add DIR` or a "
+    return advice_format("Bring %s back. If it is lost, add a disk with `qbd disk add DRIVE` or a "
                          "server, and run `qbd rebuild --lost %s`.",
                          c->name, c->name);
 }

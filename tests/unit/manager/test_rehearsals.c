@@ -121,4 +121,20 @@ TEST(a_renewer_fails_and_then_stops)
     expect_healthy();
 }
 
+TEST(only_its_own_host_can_report_the_drive_of_a_disk)
+{
+    ask("PUT /v1/hosts/h1/attachments {'volumes':{},'findings':{'cloned_drives':{'d2':'x'}}}");
+    expect_never("drive_cloned", 5);
+    ask("PUT /v1/hosts/h2/attachments {'volumes':{},'findings':{'cloned_drives':{'d2':'x'}}}");
+    expect_problem("drive_cloned", "d2", "wipefs");
+    power_off("d2");
+    expect_problem("disk_down", "d2", "Check qbd-replica");
+    ask("PUT /v1/hosts/h2/attachments {'volumes':{},'findings':{'unmounted_drives':{'d2':'xyz'}}}");
+    pass_s(2);
+    json_t *p = expect_problem("disk_down", "d2", "Connect the drive");
+    assert_non_null(strstr(json_text_or(p, "message", ""), "xyz"));
+    start("d2");
+    expect_healthy();
+}
+
 EACH_TEST(WITH(rig_setup, rig_teardown));

@@ -593,7 +593,7 @@ int recovery_run(const struct inventory *inv, const struct recovery_request *req
     if (r.disk && !r.disk->up)
         return why_set(why,
                        "%s does not answer (%s); start it, because the recovery uses its data. If "
-                       "it was removed or has lost its host, run qbd disk adopt DIR",
+                       "it was removed or has lost its host, run qbd disk adopt DRIVE",
                        request->from, r.disk->why.text);
     return request->volume ? recover_one(&r, why) : recover_all(&r, why);
 }

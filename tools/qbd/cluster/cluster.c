@@ -95,8 +95,8 @@ static int rebuild_catalog(struct invocation *in)
 int command_cluster(int argc, char **argv)
 {
     static const struct verb verbs[] = {
-        {"init", "DIR...", "Create a cluster on this host", .command = command_cluster_init},
-        {"join", "TOKEN [DIR...]", "Add this host to a cluster", .command = command_cluster_join},
+        {"init", "DRIVE...", "Create a cluster on this host", .command = command_cluster_init},
+        {"join", "TOKEN [DRIVE...]", "Add this host to a cluster", .command = command_cluster_join},
         {"token", "", "Print a token for a new host, or for a program", manage_tokens,
          .options = TAKES(JSON) | TAKES(ROLE) | TAKES(LIFE) | TAKES(USES) | TAKES(HOST) |
                     TAKES(LIST) | TAKES(REVOKE) | TAKES(WIDE),

@@ -128,14 +128,17 @@ static int remove_disk(struct invocation *in)
     return output_result(
         in,
         verb_call_if(in, basis, "DELETE", NULL, "/v1/disks/%s%s", id, force ? "?force=true" : ""),
-        "removed the disk %s; qbd disk adopt can bring it back", disk);
+        "removed the disk %s; on its host, qbd cluster start stops its replica and releases its "
+        "drive, and qbd disk adopt can bring it back",
+        disk);
 }
 
 int command_disk(int argc, char **argv)
 {
     static const struct verb verbs[] = {
-        {"add", "DIR", "Format a directory of this host and start it", .command = command_disk_add},
-        {"adopt", "DIR", "Run a disk of the cluster on this host", .command = command_disk_adopt},
+        {"add", "DRIVE", "Make a drive or directory of this host a disk",
+         .command = command_disk_add},
+        {"adopt", "DRIVE", "Run a disk of the cluster on this host", .command = command_disk_adopt},
         {"grow", "DISK", "Raise the capacity of a disk of this host", .command = command_disk_grow},
         {"list", "", "List the disks", list_disks, .options = TAKES(JSON) | TAKES(WIDE)},
         {"show", "DISK", "Show a disk, its drive and its volumes", show_disk,

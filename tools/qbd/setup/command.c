@@ -18,11 +18,14 @@
 
 #define CERTIFICATE_LIFE_MIN_NS (10 * NS_PER_S)
 #define FILE_MIN_BYTES (UINT64_C(64) << 20)
+#define ABOUT_DRIVES                                                                             \
+    "\vA DRIVE is an empty block device such as /dev/sdb, which qbd formats and mounts. It can " \
+    "also be an empty or new directory on a file system that you have mounted."
 
 /* The command line. A process runs one command, and all commands share this struct. */
 static struct {
     const char *host_dir, *name, *rack, *user, *address;
-    const char *first; /* The argument before any DIR. */
+    const char *first; /* The argument before any DRIVE. */
     struct host host;
     struct new_disks disks;
     struct pki_digest key;
@@ -92,12 +95,15 @@ static const struct option_row format_options[] = {
     {"shards", "N",
      "Give each new disk N shards and threads (default: 1 to 4, by the host and the disk)",
      .u64 = &args.disks.format.shards, .min = 1, .max = REACTORS_MAX},
+    {"yes", NULL, "Erase the empty drives without a question", .flag = &args.disks.confirmed,
+     .letter = 'y'},
     {0},
 };
 
 enum dirs { DIRS_NONE, DIRS_OPTIONAL, DIRS_REQUIRED };
 
-/* Fills `args`, or exits. `needs` describes the argument that comes before any DIR, or is NULL. */
+/* Fills `args`, or exits. `needs` describes the argument that comes before any DRIVE, or is NULL.
+ */
 static void parse(struct command_line line, const char *needs, enum dirs dirs, int argc,
                   char **argv)
 {
@@ -114,7 +120,7 @@ static void parse(struct command_line line, const char *needs, enum dirs dirs, i
     while (*words)
         args.disks.dir[args.disks.n++] = *words++;
     if ((dirs == DIRS_REQUIRED || args.host.witness) && !args.disks.n)
-        options_fail("specify the directory of at least one disk");
+        options_fail("specify the drive or directory of at least one disk");
     if (args.user[0] && !args.no_systemd)
         options_fail("--user needs --no-systemd; the units use the users qbd and qbd-manager");
     TEXT_SET(args.host.name, args.name);
@@ -140,11 +146,11 @@ int command_cluster_init(int argc, char **argv)
          .duration_ns = &life_ns, .min = CERTIFICATE_LIFE_MIN_NS},
         {0},
     };
-    struct command_line line = {.options = options,
-                                .shared = {host_options, format_options},
-                                .arguments = "DIR...",
-                                .help =
-                                    "Create a cluster on this host, with a new disk in each DIR."};
+    struct command_line line = {
+        .options = options,
+        .shared = {host_options, format_options},
+        .arguments = "DRIVE...",
+        .help = "Create a cluster on this host, with a new disk on each DRIVE." ABOUT_DRIVES};
     parse(line, NULL, DIRS_REQUIRED, argc, argv);
     int err = setup_init(&args.host, &args.disks, (int64_t)(life_ns / NS_PER_S), &why);
     return command_end(argv[0], err, &why);
@@ -163,10 +169,10 @@ int command_cluster_join(int argc, char **argv)
     struct command_line line = {
         .options = options,
         .shared = {host_options, format_options},
-        .arguments = "TOKEN [DIR...]",
-        .help = "Add this host to a cluster, with a disk in each DIR. A DIR that holds a disk of "
-                "the cluster is adopted. Without a DIR, a new host becomes a client host. If TOKEN "
-                "is -, it is read from standard input."};
+        .arguments = "TOKEN [DRIVE...]",
+        .help = "Add this host to a cluster, with a disk on each DRIVE. A DRIVE that holds a disk "
+                "of the cluster is adopted. Without a DRIVE, a new host becomes a client host. If "
+                "TOKEN is -, it is read from standard input." ABOUT_DRIVES};
     parse(line, "a token from qbd cluster token", DIRS_OPTIONAL, argc, argv);
     args.disks.use = DISKS_FORMAT_OR_ADOPT;
     if (strcmp(args.first, "-") == 0 && fgets(token, sizeof token, stdin)) {
@@ -179,15 +185,16 @@ int command_cluster_join(int argc, char **argv)
 int command_disk_add(int argc, char **argv)
 {
     const struct option_row options[] = {
-        {"replace", NULL, "Confirm that the disk which was in DIR is lost",
+        {"replace", NULL, "Confirm that the disk which was in the directory is lost",
          .flag = &args.disks.replace},
         {0},
     };
     struct command_line line = {
         .options = options,
         .shared = {format_options},
-        .arguments = "DIR...",
-        .help = "Format each DIR as a new disk of this host, and start its replica."};
+        .arguments = "DRIVE...",
+        .help =
+            "Format each DRIVE as a new disk of this host, and start its replica." ABOUT_DRIVES};
     parse(line, NULL, DIRS_REQUIRED, argc, argv);
     return command_end(argv[0], setup_add_disks(&args.host, &args.disks, &why), &why);
 }
@@ -195,9 +202,11 @@ int command_disk_add(int argc, char **argv)
 int command_disk_adopt(int argc, char **argv)
 {
     struct command_line line = {
-        .arguments = "DIR...",
-        .help = "Run the disk in each DIR on this host, with its data and its name.\vUse it after "
-                "a reinstallation, or for a disk from another host of the cluster. The replicas of "
+        .arguments = "DRIVE...",
+        .help = "Run the disk of each DRIVE on this host, with its data and its name.\vA DRIVE is "
+                "a block device that qbd has formatted, or the directory of a disk. Use the "
+                "command after a reinstallation, or for a disk from another host of the cluster. "
+                "The replicas of "
                 "a removed disk are quarantined, and qbd recover can use them."};
     parse(line, NULL, DIRS_REQUIRED, argc, argv);
     args.disks.use = DISKS_ADOPT;
@@ -255,11 +264,12 @@ int command_cluster_recover_manager(int argc, char **argv)
     struct command_line line = {
         .options = options,
         .shared = {host_options},
-        .arguments = "[DIR...]",
-        .help = "Run a first manager on this storage host after the hosts of all managers are "
-                "lost.\vThe command revokes those hosts and creates a new certificate authority. "
-                "Run it on one host only. If no storage host is left, give the disks of the "
-                "cluster as DIR. Only then do the options for a new host apply."};
+        .arguments = "[DRIVE...]",
+        .help =
+            "Run a first manager on this storage host after the hosts of all managers are "
+            "lost.\vThe command revokes those hosts and creates a new certificate authority. "
+            "Run it on one host only. If no storage host is left, give the drives or directories "
+            "of the cluster's disks. Only then do the options for a new host apply."};
     parse(line, NULL, DIRS_OPTIONAL, argc, argv);
     args.disks.use = DISKS_ADOPT;
     return command_end(argv[0], managers_recover(&args.host, &args.disks, args.yes, &why), &why);
@@ -287,8 +297,10 @@ int command_cluster_start(int argc, char **argv)
     parse(line, NULL, DIRS_NONE, argc, argv);
     bool good = load_and_lock() && credentials_repair(&args.host, &why) == 0 &&
                 host_check_level(&args.host, &why) == 0 &&
-                (!args.minority || host_allow_minority(&args.host, &why) == 0) &&
-                service_start_all(&args.host, &why) == 0;
+                (!args.minority || host_allow_minority(&args.host, &why) == 0);
+    if (good)
+        service_await_removals(&args.host);
+    good = good && service_start_all(&args.host, &why) == 0;
     if (good && args.minority)
         printf(
             "Within seconds, %s serves without half of the storage hosts. That ends when half of "

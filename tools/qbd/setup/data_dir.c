@@ -5,8 +5,10 @@
 #include <dirent.h>
 #include <fcntl.h>
 #include <inttypes.h>
+#include <linux/magic.h>
 #include <mntent.h>
 #include <sys/stat.h>
+#include <sys/vfs.h>
 #include <unistd.h>
 
 #include "base/io/error.h"
@@ -15,7 +17,14 @@
 #include "base/util/text.h"
 #include "base/util/uuid.h"
 #include "tools/qbd/common/program.h"
+#include "tools/qbd/device/disk_user.h"
 #include "tools/qbd/setup/service.h"
+
+#define ZFS_SUPER_MAGIC 0x2fc12fc1
+/* It runs in a mount namespace of its own. With noload, ext4 does not replay its journal. */
+#define INSPECT_DRIVE                                                             \
+    "{ dir=$(findmnt -nfo TARGET -S \"$1\") && mount -n --bind \"$dir\" /run || " \
+    "mount -nt ext4 -o ro,noload \"$1\" /run; } && exec \"$0\" inspect --dir /run"
 
 int data_dir_read(const struct host *h, const char *dir, struct data_dir_label *ret,
                   struct why *why)
@@ -24,7 +33,9 @@ int data_dir_read(const struct host *h, const char *dir, struct data_dir_label *
     struct why output;
     if (program_find(h->launch.bin_dir, "qbd-replica", program, why) < 0)
         return -1;
-    bool ran = program_run((const char *[]){program, "inspect", "--dir", dir, NULL}, &output) == 0;
+    const char *for_dir[] = {program, "inspect", "--dir", dir, NULL};
+    const char *for_drive[] = {"unshare", "--mount", "sh", "-c", INSPECT_DRIVE, program, dir, NULL};
+    bool ran = program_run(disk_at(dir) ? for_drive : for_dir, &output) == 0;
     json_auto_t *json = ran ? json_loads(strrchr(output.text, '{'), 0, NULL) : NULL;
     *ret = (struct data_dir_label){.limit_bytes = (uint64_t)json_number_or(json, "limit_bytes", 0),
                                    .has_capacity = json_number_or(json, "capacity_bytes", 0) > 0};
@@ -132,7 +143,10 @@ static struct host_path find_mount_point(const char *table, bool resolve, const 
 int data_dir_check_mounted(const char *dir, struct why *why)
 {
     struct host_path wanted = find_mount_point("/etc/fstab", true, dir);
-    if (strlen(wanted.s) > strlen(find_mount_point("/proc/self/mounts", false, dir).s))
+    struct host_path mounted = find_mount_point("/proc/self/mounts", false, dir);
+    if (strcmp(mounted.s, "/dev") == 0)
+        return why_set(why, "this host has no drive %s; check the name with lsblk", dir);
+    if (strlen(wanted.s) > strlen(mounted.s))
         return why_set(why,
                        "/etc/fstab has a file system for %s, which is not mounted; run mount %s",
                        dir, wanted.s);
@@ -151,10 +165,16 @@ static int check_apart(void *user, const struct node_config *c, struct why *why)
     return 0;
 }
 
-void data_dir_warn_of_sharing(const struct host *h, const char *dir)
+void data_dir_warn(const struct host *h, const char *dir)
 {
     struct why why = {"it is on the root file system, which a growing disk can fill"};
     struct stat own, root;
+    struct statfs fs;
+    uint32_t type = statfs(dir, &fs) == 0 ? (uint32_t)fs.f_type : 0;
+    if (type == BTRFS_SUPER_MAGIC || type == ZFS_SUPER_MAGIC)
+        printf("Warning: %s is on %s. Take no snapshots of it, and never let it become full. See "
+               "docs/guide/drives.md#zfs-and-btrfs.\n",
+               dir, type == ZFS_SUPER_MAGIC ? "ZFS" : "btrfs");
     if (stat(dir, &own) == 0 && (host_each_node(h, check_apart, &own, &why) < 0 ||
                                  (stat("/", &root) == 0 && root.st_dev == own.st_dev)))
         printf("Warning: %s: %s. Mount a file system of its own for each disk.\n", dir, why.text);

@@ -13,7 +13,8 @@ struct data_dir_label {
     bool has_capacity;    /* An operator has chosen that limit. */
 };
 
-/* Reads the superblock. The disk may be running. */
+/* Reads the superblock. The disk may be running. `dir` may also be a drive, which is not changed.
+ */
 MUST_USE int data_dir_read(const struct host *h, const char *dir, struct data_dir_label *ret,
                            struct why *why);
 /* Runs `qbd-replica VERB` on a stopped disk. */
@@ -21,9 +22,11 @@ MUST_USE int data_dir_change(const struct host *h, const char *dir, const char *
                              uint64_t capacity_bytes, struct why *why);
 /* Gives all files to the daemons' user, whose ID may differ after a reinstallation. */
 MUST_USE int data_dir_take_over(const struct host *h, const char *dir, struct why *why);
-/* Fails if /etc/fstab has a file system for this absolute path that is not mounted. */
+/* Fails if /etc/fstab has a file system for this absolute path that is not mounted, or if the path
+ * is in the file system of /dev, as a mistyped name of a drive is. */
 MUST_USE int data_dir_check_mounted(const char *dir, struct why *why);
-/* Prints a warning if the disk shares its file system with another disk or with the system. */
-void data_dir_warn_of_sharing(const struct host *h, const char *dir);
+/* Prints a warning if the disk shares its file system with another disk or with the system,
+ * or if that file system copies on write. */
+void data_dir_warn(const struct host *h, const char *dir);
 
 #endif

@@ -266,7 +266,7 @@ static int take_host(struct host *h, const struct new_disks *disks, struct why *
         return host_load(h, why);
     if (!disks->n)
         return why_set(why, "this host is in no cluster; run the command on a storage host, or "
-                            "give the directories of the disks if no such host is left");
+                            "give the drives or directories of the disks if no such host is left");
     if (data_dir_read(h, disks->dir[0], &label, why) < 0)
         return -1;
     h->cluster = label.cluster;

@@ -17,6 +17,7 @@
 #include "base/daemon/sizing.h"
 #include "base/proto/disk_class.h"
 #include "base/util/text.h"
+#include "base/util/units.h"
 #include "base/util/uuid.h"
 #include "base/util/version.h"
 #include "tools/qbd/admin/client.h"
@@ -29,6 +30,7 @@
 #define ANSWER_MS 3000u
 #define WAL_MIN_MIB 64u
 #define WAL_DEFAULT_MIB 1024u
+#define SHARD_ROOM_MIB 448u /* For the file system, the metadata and the first data. */
 /* This version in node.json marks an adopted disk, whose identity no format may take over. */
 #define VERSION_ADOPTED 1u
 
@@ -127,11 +129,17 @@ int nodes_add_daemons(const struct host *h, struct why *why)
 
 struct disk {
     struct host_path path;
+    const char *drive; /* The drive that the operator has named, or NULL. */
     bool empty, formatted;
     struct data_dir_label label; /* Its name is empty if there is no usable superblock. */
     struct node present;         /* The disk that the host has at this path, or zeroes. */
     struct node interrupted; /* The disk that an earlier command began to format here, or zeroes. */
 };
+
+static const char *name_of(const struct disk *d)
+{
+    return d->drive ? d->drive : d->path.s;
+}
 
 static int match_path(void *user, const struct node_config *c, struct why *why)
 {
@@ -154,11 +162,11 @@ static int inspect(const struct host *h, const char *path, struct disk *d, struc
         d->interrupted = staged.node;
     DIR *dir = opendir(d->path.s);
     if (!dir)
-        return errno == ENOENT
-                   ? 0
-                   : why_set(why,
-                             "cannot use %s: %s; a disk is a directory on a mounted file system",
-                             path, strerror(errno));
+        return errno == ENOENT ? 0
+                               : why_set(why,
+                                         "cannot use %s: %s; a disk is a drive, or a directory on "
+                                         "a mounted file system",
+                                         path, strerror(errno));
     for (const struct dirent *e; (errno = 0, e = readdir(dir));) {
         d->formatted |= strcmp(e->d_name, "superblock") == 0;
         d->empty &= !e->d_name[strspn(e->d_name, ".")] || strcmp(e->d_name, "lost+found") == 0;
@@ -192,7 +200,7 @@ static bool needs_adoption(const struct book *book, const struct disk *d)
 static int check_adoption(const struct host *h, const struct book *book, const struct disk *d,
                           enum disk_use use, struct why *why)
 {
-    const char *path = d->path.s, *name = d->label.name;
+    const char *path = name_of(d), *name = d->label.name;
     if (!uuid_equal(&d->label.cluster, &h->cluster))
         return why_set(
             why,
@@ -231,7 +239,7 @@ static int check_disk(const struct host *h, const struct book *book, const struc
                        "the systemd unit cannot use %s, which is a home or temporary directory or "
                        "has special characters; use a path such as /srv/qbd/disk1",
                        path);
-    if (d->empty && !h->local && data_dir_check_mounted(path, why) < 0)
+    if (d->empty && !h->local && !d->drive && data_dir_check_mounted(path, why) < 0)
         return -1;
     if (needs_adoption(book, d))
         return check_adoption(h, book, d, use, why);
@@ -251,15 +259,89 @@ static int check_disk(const struct host *h, const struct book *book, const struc
     return why_set(why, "%s is not empty; give the disk an empty or a new directory", path);
 }
 
-int nodes_check_disks(const struct host *h, const struct new_disks *d, struct why *why)
+/* Of two running copies, each could fail the stamps of the other. */
+static int check_not_running(const struct host *h, const struct book *book, const struct disk *d,
+                             struct why *why)
 {
+    static struct host_path tls;
+    struct client client;
+    struct node n;
+    tls = host_path(h, "tls");
+    stream_use_tls(tls.s);
+    for (uint32_t cursor = 0; book_next(book, ROLE_REPLICA, &cursor, &n);) {
+        if (strcmp(n.name, d->label.name) != 0 ||
+            client_open(&client, n.address, book, &n.identity, ANSWER_MS, why) < 0)
+            continue;
+        client_close(&client);
+        return why_set(why,
+                       "%s is running at %s, so %s may be a copy; to adopt it all the same, stop "
+                       "that daemon first",
+                       n.name, n.address, name_of(d));
+    }
+    return 0;
+}
+
+static int check_empty_drive(const struct host *h, const struct new_disks *d,
+                             const struct given_drive *drive, struct why *why)
+{
+    uint64_t wal_bytes = d->format.wal_bytes;
+    if (!wal_bytes)
+        wal_bytes = (uint64_t)(h->witness ? WAL_MIN_MIB : WAL_DEFAULT_MIB) << 20;
+    uint64_t shard_mib = (wal_bytes >> 20) + SHARD_ROOM_MIB;
+    uint64_t needed_mib = shard_mib * max_u64(d->format.shards, 1);
+    if (d->use == DISKS_ADOPT)
+        return why_set(why, "%s holds no disk; run qbd disk add to format a new one", drive->path);
+    if (drive->size_bytes >> 20 < needed_mib)
+        return why_set(why, "%s has only %s, and a disk needs %s; give a larger drive", drive->path,
+                       units_size(drive->size_bytes).s, units_size(needed_mib << 20).s);
+    return 0;
+}
+
+/* Another host may have mounted a shared drive, and a second mount would destroy it. */
+static int inspect_unmounted(const struct host *h, const struct book *book,
+                             const struct given_drive *drive, struct disk *d, struct why *why)
+{
+    if (data_dir_read(h, drive->node, &d->label, why) == 0) {
+        d->empty = false;
+        d->formatted = true;
+        return uuid_equal(&d->label.cluster, &h->cluster) ? check_not_running(h, book, d, why) : 0;
+    }
+    d->label.name[0] = '\0';
+    if (drive->is_own)
+        return 0;
+    return why_set(why,
+                   "%s has a file system of qbd, but no readable disk; if no other host uses it, "
+                   "repair it with e2fsck, or erase it with wipefs --all",
+                   drive->path);
+}
+
+static int check_argument(const struct host *h, const struct book *book, const struct new_disks *d,
+                          unsigned i, struct disk *disk, struct why *why)
+{
+    const struct given_drive *drive = &d->drive[i];
+    if (inspect(h, drive->state == DRIVE_NONE ? d->dir[i] : drive->mount.dir, disk, why) < 0)
+        return -1;
+    disk->drive = drive->state == DRIVE_NONE ? NULL : drive->path;
+    if ((drive->state == DRIVE_EMPTY && check_empty_drive(h, d, drive, why) < 0) ||
+        (drive->state == DRIVE_UNMOUNTED && inspect_unmounted(h, book, drive, disk, why) < 0))
+        return -1;
+    return check_disk(h, book, disk, d->use, d->replace, why);
+}
+
+int nodes_check_disks(const struct host *h, struct new_disks *d, struct why *why)
+{
+    for (unsigned i = 0; i < d->n; i++)
+        for (unsigned k = 0; k < i; k++)
+            if (drive_is_same(d->dir[k], d->dir[i]))
+                return why_set(why, "%s and %s are the same drive; give it only once", d->dir[k],
+                               d->dir[i]);
     struct book *book = host_book(h);
     struct disk disk;
     int err = 0;
     for (unsigned i = 0; i < d->n && !err; i++)
-        err = inspect(h, d->dir[i], &disk, why) < 0
+        err = drive_examine(h, d->dir[i], &d->drive[i], why) < 0
                   ? -1
-                  : check_disk(h, book, &disk, d->use, d->replace, why);
+                  : check_argument(h, book, d, i, &disk, why);
     book_free(book);
     return err;
 }
@@ -380,28 +462,6 @@ int nodes_create_disk(const struct host *h, struct book *book, struct node_confi
     return commit(h, book, &c->node, why);
 }
 
-/* Of two running copies, each could fail the stamps of the other. */
-static int check_not_running(const struct host *h, const struct book *book, const struct disk *d,
-                             struct why *why)
-{
-    static struct host_path tls;
-    struct client client;
-    struct node n;
-    tls = host_path(h, "tls");
-    stream_use_tls(tls.s);
-    for (uint32_t cursor = 0; book_next(book, ROLE_REPLICA, &cursor, &n);) {
-        if (strcmp(n.name, d->label.name) != 0 ||
-            client_open(&client, n.address, book, &n.identity, ANSWER_MS, why) < 0)
-            continue;
-        client_close(&client);
-        return why_set(why,
-                       "%s is running at %s, so %s may be a copy; to adopt it all the same, stop "
-                       "that daemon first",
-                       n.name, n.address, d->path.s);
-    }
-    return 0;
-}
-
 /* The disk keeps its name and its identity, so the observers check its stamps as after any start.
  * A removal is final, so a removed disk gets a new identity, which quarantines its replicas. */
 static int adopt_disk(const struct host *h, struct book *book, struct disk *d, struct node *ret,
@@ -436,9 +496,15 @@ static int add_disk(const struct host *h, struct book *book, struct new_disks *d
                     struct why *why)
 {
     struct disk disk;
-    if (inspect(h, d->dir[i], &disk, why) < 0 ||
-        check_disk(h, book, &disk, d->use, d->replace, why) < 0)
+    /* A host that joins has had no address book for the first check. */
+    if (check_argument(h, book, d, i, &disk, why) < 0)
         return -1;
+    if (d->drive[i].state != DRIVE_NONE) {
+        if (drive_prepare(h, &d->drive[i], why) < 0 ||
+            check_argument(h, book, d, i, &disk, why) < 0)
+            return -1;
+        d->dir[i] = d->drive[i].mount.dir;
+    }
     if (needs_adoption(book, &disk))
         return adopt_disk(h, book, &disk, &d->node[i], why);
     d->node[i] = disk.present;
@@ -463,7 +529,7 @@ int nodes_add_disks(const struct host *h, struct new_disks *d, struct why *why)
     for (unsigned i = 0; i < d->n && !err; i++)
         err = add_disk(h, book, d, i, why);
     for (unsigned i = 0; i < d->n && !err; i++)
-        data_dir_warn_of_sharing(h, d->dir[i]);
+        data_dir_warn(h, d->dir[i]);
     book_free(book);
     return err;
 }

@@ -5,7 +5,7 @@
 #ifndef QBD_TOOLS_QBD_SETUP_NODES_H
 #define QBD_TOOLS_QBD_SETUP_NODES_H
 
-#include "tools/qbd/setup/host.h"
+#include "tools/qbd/setup/drive.h"
 
 #define NEW_DISKS_MAX 128
 
@@ -21,15 +21,18 @@ enum disk_use { DISKS_FORMAT, DISKS_ADOPT, DISKS_FORMAT_OR_ADOPT };
 
 struct new_disks {
     enum disk_use use;
-    const char *dir[NEW_DISKS_MAX];
+    const char *dir[NEW_DISKS_MAX]; /* A drive is replaced by its mount point once it is mounted. */
     unsigned n;
     struct disk_format format;
-    bool replace; /* An empty directory may replace a disk that the cluster still has. */
-    struct node node[NEW_DISKS_MAX]; /* nodes_add_disks() sets them. */
+    bool replace;   /* An empty directory may replace a disk that the cluster still has. */
+    bool confirmed; /* Empty drives may be erased without a question. */
+    struct given_drive drive[NEW_DISKS_MAX]; /* nodes_check_disks() sets them. */
+    struct node node[NEW_DISKS_MAX];         /* nodes_add_disks() sets them. */
 };
 
-/* Checks that each directory suits d->use, or is already a disk of this host. Changes nothing. */
-MUST_USE int nodes_check_disks(const struct host *h, const struct new_disks *d, struct why *why);
+/* Checks that each drive or directory suits d->use, or is already a disk of this host. It changes
+ * nothing, but keeps the empty drives open exclusively. */
+MUST_USE int nodes_check_disks(const struct host *h, struct new_disks *d, struct why *why);
 MUST_USE int nodes_add_disks(const struct host *h, struct new_disks *d, struct why *why);
 /* Creates the directories of the other processes that the host's role needs. */
 MUST_USE int nodes_add_daemons(const struct host *h, struct why *why);

@@ -14,6 +14,7 @@
 #include "base/log/log.h"
 #include "base/util/thread.h"
 #include "tools/qbd/device/device_service.h"
+#include "tools/qbd/setup/drive_mount.h"
 
 #define LOOK_MS 5000u
 #define REPEAT_MS 15000u
@@ -58,6 +59,25 @@ static bool renewal_has_failed(void)
     return has_failed;
 }
 
+static void note_drive(json_t *findings, const char *key, const char *disk, const struct why *why)
+{
+    if (!json_object_get(findings, key))
+        json_object_set_new(findings, key, json_object());
+    json_put_text(json_object_get(findings, key), disk, why->text);
+}
+
+static int check_drive_of(void *findings, const struct node_config *c, struct why *why)
+{
+    struct drive_mount m;
+    if (!drive_mount_find(c->data, &m))
+        return 0;
+    if (drive_mount_check(&m, why) < 0)
+        note_drive(findings, FINDING_UNMOUNTED, c->node.name, why);
+    if (drive_mount_check_unique(&m, why) < 0)
+        note_drive(findings, FINDING_CLONED, c->node.name, why);
+    return 0;
+}
+
 static json_t *collect_findings(const struct host *h, bool is_settled)
 {
     json_t *findings = NULL;
@@ -66,6 +86,7 @@ static json_t *collect_findings(const struct host *h, bool is_settled)
         node_json_load(host_path(h, "nodes/%s-frontend", h->name).s, FINDINGS_FILE, &findings,
                        &why) < 0)
         findings = json_object();
+    (void)!host_each_node(h, check_drive_of, findings, &why);
     if (write_check(host_path(h, "tls").s, &why) < 0)
         json_put_text(findings, FINDING_STATE, why.text);
     pthread_mutex_lock(&failed_renewals.mutex);

@@ -14,6 +14,7 @@
 #include "base/util/text.h"
 #include "tools/qbd/common/program.h"
 #include "tools/qbd/device/device_service.h"
+#include "tools/qbd/setup/drive_mount.h"
 #include "tools/qbd/setup/operator_key.h"
 
 #define STOP_WAIT_MS 60000u
@@ -101,15 +102,23 @@ int service_prepare(const struct host *h, struct why *why)
 
 int service_allow_data(const struct host *h, const struct node_config *c, struct why *why)
 {
-    char dir[256];
+    char dir[256], install[256] = "";
+    struct drive_mount m;
     if (!h->systemd)
         return 0;
     snprintf(dir, sizeof dir, "/etc/systemd/system/qbd-replica@%s.service.d", c->node.name);
     if (host_make_dir(dir, 0755, why) < 0)
         return -1;
-    int err = file_replace(dir, "data.conf", 0644,
-                           "[Unit]\nRequiresMountsFor=\"%s\"\n\n[Service]\nReadWritePaths=\"%s\"\n",
-                           c->data, c->data);
+    if (drive_mount_find(c->data, &m)) {
+        char *end = stpcpy(install, "\n[Install]\nWantedBy=dev-disk-by\\x2duuid-");
+        for (const char *u = m.uuid; *u; u++)
+            end = stpcpy(end, *u == '-' ? "\\x2d" : (char[]){*u, '\0'});
+        stpcpy(end, ".device\n");
+    }
+    int err =
+        file_replace(dir, "data.conf", 0644,
+                     "[Unit]\nRequiresMountsFor=\"%s\"\n\n[Service]\nReadWritePaths=\"%s\"\n%s",
+                     c->data, c->data, install);
     return err ? why_set(why, "cannot write %s/data.conf: %s", dir, strerror(-err)) : 0;
 }
 
@@ -286,6 +295,35 @@ struct pass {
     void *user;
 };
 
+static int mount_and_start(const struct host *h, const struct node_config *c, struct why *why)
+{
+    struct drive_mount m;
+    struct why cause;
+    if (drive_mount_find(c->data, &m) && drive_mount_start(&m, &cause) < 0) {
+        /* An enabled unit starts when the drive appears. */
+        if (h->systemd && systemctl(h, "enable", &c->node, why) < 0)
+            return -1;
+        return why_set(why, "cannot start %s: %s", c->node.name, cause.text);
+    }
+    return service_start_node(h, &c->node, why);
+}
+
+static int stop_and_unmount(const struct host *h, const struct node_config *c, struct why *why)
+{
+    struct drive_mount m;
+    struct why cause;
+    if (service_stop_node(h, &c->node, true, why) < 0)
+        return -1;
+    if (!drive_mount_find(c->data, &m))
+        return 0;
+    if (drive_mount_remove(&m, &cause) < 0)
+        printf("Warning: cannot release the drive of %s: %s\n", c->node.name, cause.text);
+    else
+        printf("%s has left this host, so its drive is no longer mounted. Its data is kept.\n",
+               c->node.name);
+    return 0;
+}
+
 static int visit(void *user, const struct node_config *c, struct why *why)
 {
     struct pass *p = user;
@@ -294,10 +332,12 @@ static int visit(void *user, const struct node_config *c, struct why *why)
     bool removed = c->node.address[0] && host_node_has_left(p->book, &c->node);
     if (p->fn)
         p->failed = p->failed || (!removed && p->fn(p->user, c, why) < 0);
-    else if (p->start && !removed)
-        p->failed |= service_start_node(p->host, &c->node, why) < 0;
+    else if (removed)
+        p->failed |= stop_and_unmount(p->host, c, why) < 0;
+    else if (p->start)
+        p->failed |= mount_and_start(p->host, c, why) < 0;
     else
-        p->failed |= service_stop_node(p->host, &c->node, removed, why) < 0;
+        p->failed |= service_stop_node(p->host, &c->node, false, why) < 0;
     return 0;
 }
 
@@ -317,6 +357,20 @@ static int visit_all(struct pass p, struct why *why)
 int service_each(const struct host *h, host_node_fn *fn, void *user, struct why *why)
 {
     return visit_all((struct pass){.host = h, .fn = fn, .user = user}, why);
+}
+
+static int note_drive(void *has_drive, const struct node_config *c, struct why *why)
+{
+    *(bool *)has_drive |= drive_mount_find(c->data, &(struct drive_mount){0});
+    return 0;
+}
+
+void service_await_removals(const struct host *h)
+{
+    struct why ignored; /* The daemons must also start while no manager answers. */
+    bool has_drive = false;
+    if (host_each_node(h, note_drive, &has_drive, &ignored) == 0 && has_drive)
+        host_refresh_book(h, &ignored);
 }
 
 int service_start_all(const struct host *h, struct why *why)

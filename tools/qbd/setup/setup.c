@@ -72,7 +72,7 @@ static int load_earlier_host(struct host *h, struct why *why)
                    h->dir, h->name);
 }
 
-int setup_begin(const struct host *h, bool joined, const struct new_disks *disks, struct why *why)
+int setup_begin(const struct host *h, bool joined, struct new_disks *disks, struct why *why)
 {
     if (disks->n && host_is(h, "client"))
         return why_set(why,
@@ -84,7 +84,7 @@ int setup_begin(const struct host *h, bool joined, const struct new_disks *disks
             why, "%s is a witness host, whose disks have the class witness; leave out --class",
             h->name);
     if (nodes_check_disks(h, disks, why) < 0 || service_prepare(h, why) < 0 ||
-        host_lock(h, why) < 0)
+        drive_confirm(disks->drive, disks->n, disks->confirmed, why) < 0 || host_lock(h, why) < 0)
         return -1;
     if (host_has_joined(h) != joined)
         return why_set(why, "another qbd command has changed %s meanwhile; run this command again",
@@ -142,8 +142,9 @@ static void print_next_command(const struct host *h)
     struct why why;
     json_auto_t *reply = host_call(h, "POST", "/v1/tokens", json_object(), &why);
     if (reply)
-        printf("To add a host, run this command on it within an hour, with a DIR for each disk:\n\n"
-               "  qbd cluster join %s%s%s%s DIR...\n",
+        printf("To add a host, run this command on it within an hour, with its drives or "
+               "directories:\n\n"
+               "  qbd cluster join %s%s%s%s DRIVE...\n",
                json_text_or(reply, "token", ""), h->systemd ? "" : " --no-systemd",
                !h->systemd && h->user[0] ? " --user " : "", h->systemd ? "" : h->user);
     else
@@ -246,7 +247,7 @@ int setup_join(struct host *h, const char *token, struct new_disks *disks, struc
                                 : "storage",
            host_is(h, "manager") ? ", and runs a manager" : "");
     if (t.reinstalls && !disks->n)
-        printf("To use its disks again, run qbd disk adopt DIR for each.\n");
+        printf("To use its disks again, run qbd disk adopt with their drives or directories.\n");
     else if (!host_is(h, "client"))
         printf("To add a host, create a token with qbd cluster token.\n");
     return 0;

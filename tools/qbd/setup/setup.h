@@ -23,8 +23,8 @@ MUST_USE int setup_grow_disk(struct host *h, const char *name, uint64_t capacity
 #define SETUP_REPEAT "run the same command again to continue"
 /* Chooses the name, the users and the address. `peer` is the address of a manager, or NULL. */
 MUST_USE int setup_complete_host(struct host *h, const char *peer, struct why *why);
-/* Checks the disks, and locks the host. */
-MUST_USE int setup_begin(const struct host *h, bool joined, const struct new_disks *disks,
+/* Checks the disks, asks whether to erase the empty drives, and locks the host. */
+MUST_USE int setup_begin(const struct host *h, bool joined, struct new_disks *disks,
                          struct why *why);
 /* Saves the host, and creates and starts its daemons. */
 MUST_USE int setup_bring_up(const struct host *h, struct new_disks *disks, struct why *why);

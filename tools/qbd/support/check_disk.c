@@ -19,6 +19,7 @@
 #include "base/util/file.h"
 #include "base/util/text.h"
 #include "base/util/units.h"
+#include "tools/qbd/device/disk_user.h"
 #include "tools/qbd/setup/data_dir.h"
 #include "tools/qbd/setup/nodes.h"
 #include "tools/qbd/support/checks.h"
@@ -76,8 +77,10 @@ static int locate(struct place *p, const char *path, struct why *why)
         dirname(p->dir.s); /* The path is absolute, so this shortens it in place. */
     }
     if (!S_ISDIR(p->st.st_mode))
-        return why_set(why, "%s is not a directory; a disk is a directory on a mounted file system",
-                       path);
+        return why_set(
+            why,
+            "%s is not a directory; a disk is a drive, or a directory on a mounted file system",
+            path);
     if (statvfs(p->dir.s, &p->space) < 0)
         return why_set(why, "cannot use %s: %s", p->dir.s, strerror(errno));
     find_mount(p);
@@ -173,7 +176,6 @@ static void check_features(const struct place *p)
     }
 }
 
-/* This is the check of qbd disk add. Its reasons have the form "CAUSE; REMEDY". */
 static void check_capacity(const struct examination *e, const struct place *p)
 {
     uint64_t total = (uint64_t)p->space.f_blocks * p->space.f_frsize;
@@ -189,12 +191,19 @@ static void check_capacity(const struct examination *e, const struct place *p)
                 units_size(label.limit_bytes).s, units_size(total).s);
 }
 
+/* This is the check of qbd disk add. Its reasons have the form "CAUSE; REMEDY". */
 static void check_contents(const struct examination *e, const struct place *p)
 {
     struct new_disks disk = {.dir = {p->topic.subject}, .n = 1};
     struct why why, advice = {"Check the directory and the files of this host."};
-    if (nodes_check_disks(&e->host, &disk, &why) == 0)
+    if (nodes_check_disks(&e->host, &disk, &why) == 0) {
+        if (disk.drive[0].state != DRIVE_NONE)
+            finding_ok(p->topic, "%s %s", p->topic.subject,
+                       disk.drive[0].state == DRIVE_EMPTY
+                           ? "has no signature and no user, and can become a disk"
+                           : "is a drive that this host has formatted");
         return;
+    }
     char *remedy = strstr(why.text, "; ");
     if (remedy) {
         *remedy = '\0';
@@ -242,7 +251,17 @@ void doctor_check_encryption(const struct examination *e, const char *subject)
 void doctor_check_disk(const struct examination *e, const char *subject)
 {
     struct place p = {.topic = {"disk", subject}};
+    struct drive_mount m;
     struct why why;
+    if (disk_at(subject)) {
+        check_contents(e, &p);
+        return;
+    }
+    if (drive_mount_find(subject, &m) && drive_mount_check(&m, &why) < 0) {
+        finding_add(p.topic, LEVEL_ERROR, "Connect the drive, and run qbd cluster start.",
+                    "cannot use %s: %s", subject, why.text);
+        return;
+    }
     if (locate(&p, subject, &why) < 0) {
         finding_add(p.topic, LEVEL_ERROR, "Check the path, and that its file system is mounted.",
                     "%s", why.text);

@@ -27,12 +27,13 @@ int command_doctor(int argc, char **argv)
     };
     struct command_line line = {
         .options = options,
-        .arguments = "[DIR...]",
+        .arguments = "[DRIVE...]",
         .arguments_max = OPTIONS_ANY_ARGUMENTS,
-        .help = "Check this host, its disks and its paths to the other hosts, and say what to "
-                "change.\vEach DIR is a directory that is to become a disk. The command changes "
-                "nothing, needs no manager, and also works before the host has joined a cluster. "
-                "It exits with 1 if it finds an error, and with 0 if it finds only warnings."};
+        .help =
+            "Check this host, its disks and its paths to the other hosts, and say what to "
+            "change.\vEach DRIVE is a drive or a directory that is to become a disk. The command "
+            "changes nothing, needs no manager, and also works before the host has joined a "
+            "cluster. It exits with 1 if it finds an error, and with 0 if it finds only warnings."};
     rq.dirs = cluster_parse_options(line, argc, argv, &rq.where);
     rq.n_dirs = (unsigned)(argv + argc - rq.dirs);
     rq.timeout_ms = (unsigned)(timeout_ns / NS_PER_MS);
