@@ -165,6 +165,26 @@ def right_to_fence(c, a, b, stranger):
     equal(a.host.json("attach", "--list") + b.host.json("attach", "--list"), [])
 
 
+def third_host_of_a_migration(c, a, b, stranger):
+    """Guest 135 migrates from b to a. The disk is also attached to a third host."""
+    disk, third = a.alloc(135), f"{a.config_dir}/nodes/{stranger.name}"
+    b.configure(135, disk)
+    b.leave_attached(disk)
+    stranger.host.attach_socket(a.volume(disk), "--beside", "b")
+    a.fault("attach", "exit 0")
+    a.activate(disk, source="b", fails="small is no node")
+    os.makedirs(f"{third}/qemu-server")
+    for space in " ", "", "\t":  # Such a line is often written by hand.
+        Path(third, "qemu-server/136.conf").write_text(f"scsi1:{space}{disk}\n")
+        a.activate(disk, source="b", fails="guest 136 is on small")
+    os.remove(f"{third}/qemu-server/136.conf")
+    a.activate(disk, source="b")
+    os.removedirs(f"{third}/qemu-server")
+    a.fault()
+    for node in b, stranger:
+        node.host.qbd("detach", a.volume(disk))
+
+
 def rollbacks(c, a, b, stranger):
     disk = a.alloc(140)
     volume = a.volume(disk)
@@ -243,6 +263,17 @@ def hanging_commands(c, a, b, stranger):
     a.fault()
 
 
+def start_before_the_disks(c, a, b, stranger):
+    """The first reply is that of a manager to which no disk has reported the volume yet."""
+    disk, fault = a.alloc(165), Path(a.host.dir, "fault")
+    unreported = """echo '[{"size_bytes": 0, "health": "unavailable"}]'; exit"""
+    a.fault("volume list", f"echo '[ $1 != attach ] || exit 0' >{fault}; {unreported}")
+    a.activate(disk)
+    a.fault("volume list", unreported)
+    a.call("volume_size_info", disk, fails="no disk of qbd reports")
+    a.fault()
+
+
 def one_server_away(c, a, b, stranger):
     disk = a.alloc(170)
     b.leave_attached(disk)
@@ -265,10 +296,12 @@ def scenario(t):
         names_and_sizes,
         reused_names,
         right_to_fence,
+        third_host_of_a_migration,
         rollbacks,
         interrupted_template,
         streams,
         hanging_commands,
+        start_before_the_disks,
         one_server_away,
     )
     run_steps(steps, c, *nodes)

@@ -3,7 +3,7 @@
 # no state of its own.
 #
 # An "image" is Proxmox's name for a disk, such as vm-100-disk-0. Its volume is PREFIX.IMAGE.
-# The plugin takes a volume from another node only if fence_objection() has none.
+# The plugin takes a volume from another node only after check_may_fence() or check_third_host().
 #
 # Proxmox aborts a task with an exception from a signal handler. Code that repeats a command
 # therefore never uses eval, which would swallow that exception.
@@ -132,9 +132,20 @@ sub qbd {
     return $output;
 }
 
-sub find_volume {
+# Returns the volume, or undef if there is none, and the error. After a power failure, a manager
+# may lead before a disk reports the volume. It then knows neither its size nor its hosts.
+sub try_find_volume {
     my ($name, $limit_s) = @_;
-    return qbd({ limit_s => $limit_s }, qw(volume list --json), $name)->[0];
+    my ($list, $error) = try_qbd({ limit_s => $limit_s }, qw(volume list --json), $name);
+    my $volume = $list && $list->[0];
+    return ($volume, $error) if !$volume || $volume->{size_bytes};
+    return (undef, "no disk of qbd reports the volume $name; see qbd status\n");
+}
+
+sub find_volume {
+    my ($volume, $error) = try_find_volume(@_);
+    die $error if $error;
+    return $volume;
 }
 
 sub missing {
@@ -225,7 +236,8 @@ sub read_file {
 sub guests_of {
     my ($disk) = @_;
     my $volid = qr{\Q$disk->{storage}\E:(?:[^/,\s]+/)?\Q$disk->{image}\E};
-    my $entry = qr{^(?!unused)[\w.-]+:.*[ =,](?:$volid|/dev/qbd/\Q$disk->{volume}\E)(?:[,\s]|$)}m;
+    my $name = qr{$volid|/dev/qbd/\Q$disk->{volume}\E};
+    my $entry = qr{^(?!unused)[\w.-]+:(?:.*[\h=,])?$name(?:[,\s]|$)}m;
     my (@users, @owners);
     for my $path (glob("$CONFIG_DIR/nodes/*/{qemu-server,lxc}/*.conf")) {
         my ($node, $id) = $path =~ m{([^/]+)/[^/]+/([0-9]+)\.conf\z} or next;
@@ -272,12 +284,26 @@ sub fence_objection {
     return PVE::Cluster::check_cfs_quorum(1) ? undef : 'this node has no quorum';
 }
 
-sub check_may_fence {
-    my ($disk, @hosts) = @_;
-    my $objection = @hosts && fence_objection($disk, @hosts) or return;
+sub refuse_fence {
+    my ($disk, $objection, @hosts) = @_;
     die "$disk->{volume} is attached to @{[join(' and ', @hosts)]}, and this node does not take it"
         . " because $objection. If it is unused there, run: qbd detach $disk->{volume}"
         . " --host $hosts[0] --force\n";
+}
+
+sub check_may_fence {
+    my ($disk, @hosts) = @_;
+    my $objection = @hosts && fence_objection($disk, @hosts) or return;
+    refuse_fence($disk, $objection, @hosts);
+}
+
+# A migration fences each host that is neither its source nor its target.
+sub check_third_host {
+    my ($disk, $host) = @_;
+    refuse_fence($disk, "$host is no node of this Proxmox cluster", $host)
+        if !-d "$CONFIG_DIR/nodes/$host";
+    my $guest = first { $_->{node} eq $host } guests_of($disk) or return;
+    refuse_fence($disk, "guest $guest->{id} is on $host", $host);
 }
 
 # ---- attachments ----
@@ -301,6 +327,9 @@ sub attach_options {
     my ($disk, $volume) = @_;
     my @others = other_hosts($volume);
     if (my $source = $ENV{PVE_MIGRATED_FROM}) {
+        if (any { $_ eq $source } @others) {
+            check_third_host($disk, $_) for grep { $_ ne $source } @others;
+        }
         # A migration from a local storage fills a new volume, which the source never attaches.
         # For any other volume, --beside keeps a fenced guest from escaping to this node.
         my $is_new = !@others && !any { $_->{uses} } guests_of($disk);
@@ -331,9 +360,9 @@ sub activate_volume {
     # Each attempt decides again, because HA may move the guest while this node waits.
     my ($until, $failures) = (now_s() + $LIMIT_S{cluster}, 0);
     while (1) {
-        my ($found, $error) = try_qbd(qw(volume list --json), $disk->{volume});
-        if ($found) {
-            my $volume = $found->[0] // die missing($disk->{volume});
+        my ($volume, $error) = try_find_volume($disk->{volume});
+        if (!$error) {
+            die missing($disk->{volume}) if !$volume;
             my $lock = lock_volume($export);
             my @options = $export =~ /@/ ? () : attach_options($disk, $volume);
             (undef, $error) = try_qbd('attach', $export, '--guest', @options);
