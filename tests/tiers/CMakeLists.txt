@@ -62,6 +62,7 @@ set(rows
   "cluster/terminal             nightly  -        -     25"
   "cluster/four_hosts           full     -        -     70"
   "cluster/locality             nightly  -        -     40"
+  "cluster/libvirt_decisions    nightly  -        -     10"
   "cluster/doctor               nightly  -        -     5"
   "cluster/doctor_paths         nightly  -        -     20"
   "cluster/slow_link            nightly  -        -     15"

@@ -33,12 +33,15 @@ static bool is_of_disk(dev_t device, const char *disk)
     return false;
 }
 
+/* It uses only cached attributes. stat() would wait for the server of each open file, so one dead
+ * NFS server would stop the search. */
 static bool has_open(const char *pid, const char *disk)
 {
-    struct stat st;
+    struct statx st;
     FILE_WALK w = file_walk("/proc/%s/fd", pid);
     while (file_walk_next(&w))
-        if (stat(w.path, &st) == 0 && S_ISBLK(st.st_mode) && is_of_disk(st.st_rdev, disk))
+        if (statx(AT_FDCWD, w.path, AT_STATX_DONT_SYNC, STATX_TYPE, &st) == 0 &&
+            S_ISBLK(st.stx_mode) && is_of_disk(makedev(st.stx_rdev_major, st.stx_rdev_minor), disk))
             return true;
     return false;
 }

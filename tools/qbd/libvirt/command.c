@@ -173,13 +173,26 @@ static int fetch_definition(const char *guest, struct domain *ret, struct why *w
     return err;
 }
 
+/* Only an exclusive volume tells which host runs the guest. */
+static bool has_exclusive_volume(const struct domain *d)
+{
+    for (size_t i = 0; i < d->n_volumes; i++)
+        if (!d->volume[i].is_shared)
+            return true;
+    return false;
+}
+
 static int take_over_guest(struct invocation *in, struct guest *g)
 {
     struct why *why = &in->why;
     if (fetch_definition(in->argument[0], &g->domain, why) < 0 || open_guest(in, g) < 0)
         return -1;
-    if (g->domain.n_volumes == 0)
-        return why_set(why, "%s has no disk in " LINK_DIR ", so qbd cannot fence it", g->name);
+    if (!has_exclusive_volume(&g->domain))
+        return why_set(why,
+                       "%s has no disk in " LINK_DIR
+                       " that only it writes, so qbd cannot fence it; turn its host off, and run "
+                       "virsh start %s",
+                       g->name, g->name);
     if (g->domain.is_running)
         return why_set(why,
                        "%s is already running on this host; if that is a fenced copy, run virsh "

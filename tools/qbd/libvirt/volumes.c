@@ -5,6 +5,7 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <inttypes.h>
 #include <signal.h>
 #include <sys/file.h>
 #include <time.h>
@@ -136,6 +137,12 @@ static json_t *fetch_hosts(struct cluster_handle *c, const char *name, struct wh
             continue;
         if (list && !volume)
             why_set(why, "the cluster has no volume %.*s; see qbd volume list", len, name);
+        /* Unknown hosts must not look like a fence, whose advice is to discard the guest's memory.
+         */
+        if (volume && json_count(volume, "size_bytes") == 0) {
+            why_set(why, "no disk reports volume %.*s; see qbd status", len, name);
+            return NULL;
+        }
         if (!volume || hosts)
             return json_incref(hosts);
         return json_pack("[s*]", json_text_or(volume, "attached_to", NULL)); /* From qbd 0.2. */
@@ -170,14 +177,25 @@ static int check_start(const struct guest_volume *v, const json_t *hosts, struct
     return 0;
 }
 
-/* An operator who has attached the volume here has decided that the guest may have it. */
+static bool is_known_to_be_empty(const struct guest_volume *v)
+{
+    struct why ignored;
+    json_auto_t *volume = cluster_call(v->guest->cluster, "GET", NULL, &ignored,
+                                       "/v1/volumes/%" PRIu64, v->record.id);
+    return json_number_or(volume, "used_bytes", 1) == 0 &&
+           !json_is_object(json_object_get(volume, "base")) &&
+           !json_text_is(volume, "health", "unavailable");
+}
+
+/* A source without a token may copy a disk to a volume that an operator has attached here. A fence
+ * of the source leaves the same tokens, so that volume must be empty. */
 static int check_migration(const struct guest_volume *v, const json_t *hosts, struct why *why)
 {
     const struct guest *g = v->guest;
     if (json_has_text(hosts, g->source))
         return 0;
     if (v->has_device && json_has_text(hosts, g->cluster->host) &&
-        (!g->source[0] || !find_other_host(hosts, g->cluster->host)))
+        (!g->source[0] || (!find_other_host(hosts, g->cluster->host) && is_known_to_be_empty(v))))
         return 0;
     if (!g->source[0])
         return why_set(why,
@@ -187,7 +205,7 @@ static int check_migration(const struct guest_volume *v, const json_t *hosts, st
     return why_set(why,
                    "volume %s is not attached to %s. If that host was fenced, its copy of %s is "
                    "out of date, so end it with virsh destroy. If the migration copies a disk to "
-                   "this volume, attach it on %s first",
+                   "this volume, the volume must be empty and attached to %s",
                    v->name, g->source, g->name, g->cluster->host);
 }
 
