@@ -191,7 +191,7 @@ def join_without_systemd(m):
 
     token = m.sh("qbd cluster token 2>/dev/null")
     join = f"cluster join {token} {SPARE} {SMALL} --no-systemd --yes --name"
-    refused(m, qbd(f"{join} host-1"), "already has a host")
+    refused(m, qbd(f"{join} host-1"), "needs a token of its own")
     require_empty(m, SPARE)
     for words in f"{join} b", "cluster stop", "cluster start":
         m.sh(qbd(words))
