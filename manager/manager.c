@@ -32,6 +32,7 @@ static void on_tick(struct manager *m)
     if (!manager_leads(m))
         return;
     scheduler_tick(m->scheduler);
+    mirrors_tick(m->mirrors);
     leftovers_tick(m);
     observer_tick(m);
     trash_tick(m);
@@ -42,6 +43,7 @@ static void on_term_end(struct manager *m)
 {
     operations_abort(m);
     scheduler_abort(m->scheduler);
+    mirrors_abort(m->mirrors);
     observer_end(m);
     json_object_clear(m->host_reports);
     json_object_clear(m->leftovers);
@@ -75,6 +77,7 @@ int manager_open(struct reactor *r, const struct manager_options *o, struct mana
     m->inventory = inventory_new(m->book);
     m->collector = collector_start(r, m->rpc, m->inventory);
     m->scheduler = schedules_open(m, o->launcher);
+    m->mirrors = mirrors_new(m, o->launcher);
     m->outages = outage_watch_new(m);
     m->logins = logins_new();
     m->client_changes = json_object();
@@ -94,6 +97,7 @@ static void on_close_timer(struct timer *timer)
     }
     if (!m->term.volume && server_count_callers(&m->server) == 0) {
         scheduler_free(m->scheduler);
+        mirrors_free(m->mirrors);
         leader_free(m);
         collector_free(m->collector);
         connection_pool_free(m->connections);

@@ -135,6 +135,8 @@ enum member_flag {
     MEMBER_LACKS_BLOCKS = 1 << 12,
     /* It is a witness that has left out no block, so a recovery can make it a copy (T12). */
     MEMBER_CAN_BECOME_COPY = 1 << 13,
+    /* It has applied its whole log, and no block has changed since a mirror's newest snapshot. */
+    MEMBER_UNCHANGED = 1 << 14,
 };
 
 struct member_row {

@@ -11,6 +11,7 @@
 #include <errno.h>
 
 #include "base/proto/layout.h"
+#include "base/proto/mirror.h"
 #include "base/util/crc32c.h"
 #include "base/util/text.h"
 #include "base/util/version.h"
@@ -82,7 +83,8 @@ static bool label_is_valid(const struct label *l)
                            LABEL_SMALL_SECTORS | LABEL_CSI | LABEL_ADMITS_ATTACHED;
     return l->level > LEVEL_MAX ||
            ((l->flags & ~known_flags) == 0 && base_is_valid(l) && rewrite_is_valid(l) &&
-            l->n_data_fragments == 0 && l->mirror_role == 0);
+            l->n_data_fragments == 0 &&
+            l->mirror_role <= (l->level >= MIRROR_LEVEL ? MIRROR_COMPLETE : MIRROR_PRIMARY));
 }
 
 bool membership_is_valid(const struct membership *m)

@@ -221,7 +221,7 @@ struct label {
     uint8_t job;              /* The rewrite: enum label_job. */
     uint8_t rollback_state;   /* enum rollback_state */
     uint8_t n_data_fragments; /* Reserved for an erasure code. It is 0 at the first format level. */
-    uint8_t mirror_role;      /* It is 0 at the first format level. */
+    uint8_t mirror_role;      /* enum mirror_role (base/proto/mirror.h) */
     union {
         uint64_t rollback_room_bytes; /* For the check: the disks' free space, or 0 to ignore it. */
         uint64_t rollback_need_bytes; /* With ROLLBACK_NO_SPACE. */

@@ -17,10 +17,15 @@ enum api_role {
     API_OPERATOR, /* It may do everything. */
 };
 
+struct api_request;
+
 struct api_response {
     unsigned status; /* An HTTP status code. */
     json_t *json;    /* The body, unless `text` is set. No other reference to any part exists. */
     char *text;      /* A plain-text body from malloc(), or NULL. */
+    size_t binary_bytes; /* If it is not 0, `text` is binary data of this size. */
+    /* If it is set, the transport calls it outside the reactor, and it completes the body. */
+    void (*finish)(struct api_request *rq);
     char leader[NAME_MAX_BYTES]; /* The manager to which the request must be forwarded, or "". */
     bool has_total;
     uint32_t total; /* With has_total, the length of the whole list that the body is a part of. */
@@ -53,8 +58,9 @@ struct api_request {
     const struct pki_digest *key;
     /* The token of a session, or NULL. If it is set, its user determines the role. */
     const char *session;
-    char token[24];   /* "token:ID" if a token has given the role, or "". */
-    char address[48]; /* The caller's network address without its port, or "". */
+    char token[24];            /* "token:ID" if a token has given the role, or "". */
+    char site[NAME_MAX_BYTES]; /* The name in the token of a site, which has no role, or "". */
+    char address[48];          /* The caller's network address without its port, or "". */
     /* The event log leaves the request out. A handler sets it if the request has changed
      * nothing. */
     bool without_event;

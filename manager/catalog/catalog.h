@@ -16,6 +16,7 @@
  *   uncreated identity  recoveries, claimed (manager/control/founders.c)
  *   schedule  id/name   see manager/schedule/schedule.h
  *   restore   job id    see manager/schedule/restore_job.h
+ *   mirror, site        see manager/control/mirror.h
  *   token     any       defined by the routes that join hosts
  *   watch     cluster   led_s, outage_s (manager/watch/outage.c)
  *   user      name      see manager/login/sessions.h

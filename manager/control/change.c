@@ -12,6 +12,7 @@
 #include <stdlib.h>
 
 #include "base/util/must.h"
+#include "manager/control/mirror.h"
 #include "manager/control/rules.h"
 #include "nbdserver/volume/volume.h"
 
@@ -217,6 +218,11 @@ static void propose(struct change *c, const struct membership *committed)
     struct membership wanted = *committed;
     uint64_t size_blocks = wanted.size_blocks;
     int err = c->edit ? c->edit(c, &wanted) : 0;
+    const char *refusal = err == 0 && c->requested && !c->is_of_mirror
+                              ? mirror_check_change(c, committed, &wanted)
+                              : NULL;
+    if (refusal)
+        err = change_refuse(c, -EINVAL, "%s", refusal);
     bool shrinks = wanted.size_blocks < size_blocks;
     bool is_same = !c->table_change.verb && memcmp(&wanted, committed, sizeof wanted) == 0;
     /* "It is so already" and "it does not exist" are answers that an earlier command could undo. */
@@ -500,4 +506,10 @@ void change_raise_version(struct managed_volume *v)
 {
     start_background(&v->first, &v->first.membership)->table_change =
         (struct table_change){.verb = TABLE_UNPIN, .clone = 1};
+}
+
+void change_make_bookmark(struct managed_volume *v, const struct uuid *id)
+{
+    start_background(&v->first, &v->first.membership)->table_change =
+        (struct table_change){.verb = TABLE_BOOKMARK, .id = *id};
 }

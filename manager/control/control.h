@@ -11,7 +11,7 @@
  *   reconcile, moves, disk_watch                decide the next step
  *   clones, trash, shortage, founders, user     take the steps of one feature
  *   change, snapshots                           send commands to holders, and fetch tables
- *   rules, evidence                             say what is safe
+ *   rules, evidence, mirror                     say what is safe
  *   managed, group, members, nodes, disk, ...   hold what the leader knows */
 #ifndef QBD_MANAGER_CONTROL_CONTROL_H
 #define QBD_MANAGER_CONTROL_CONTROL_H
@@ -237,6 +237,7 @@ struct manager {
     void (*on_tick)(struct manager *m);       /* Called once in each poll_ns. */
     void (*on_term_end)(struct manager *m);
     struct scheduler *scheduler;
+    struct mirrors *mirrors;
     struct cluster_observer *observer; /* NULL unless term.leading is true. */
     struct outage_watch *outages;
     struct logins *logins;
@@ -465,6 +466,7 @@ struct change {
     bool requested; /* An operator or a client asks. The change is tried until it is canceled. */
     bool needs_snapshots; /* `edit` is called only while managed_knows_snapshots() is true. */
     bool only_checks;     /* The holder only says whether it would accept the command. */
+    bool is_of_mirror;    /* mirror_check_change() does not apply. */
     uint32_t flags;       /* enum command_flag */
     void *user;
 
@@ -503,6 +505,8 @@ int change_refuse(struct change *c, int err, const char *format, ...) PRINTF_LIK
 void change_in_background(struct managed_group *g, const struct membership *wanted);
 /* Likewise, but it only raises the version of the lead group's table. */
 void change_raise_version(struct managed_volume *v);
+/* Likewise, but it turns a snapshot into a bookmark. */
+void change_make_bookmark(struct managed_volume *v, const struct uuid *id);
 /* Ends the command of a request with an unknown outcome, if that may still take effect. */
 void change_end_doubt(struct managed_group *g);
 

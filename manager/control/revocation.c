@@ -41,6 +41,9 @@ bool revocation_ends_token(const struct book *book, const json_t *token)
     const char *creator = json_text(token, "created_by");
     size_t len = strlen("host "), i;
     json_t *key;
+    /* The replacement of a host must not stop the mirrors. The removal lists the site instead. */
+    if (json_text_is(token, "role", "site"))
+        return false;
     /* A joining host would send its secret to the thief of such a key. */
     json_array_foreach(json_object_get(token, "manager_keys"), i, key)
         if (ends_with(book, token, key))
@@ -77,14 +80,18 @@ static bool has_made(const struct creator *c, const json_t *record)
            is_named(c, record, "password_by", "password_by_key");
 }
 
-static void delete_tokens(struct catalog *catalog, const struct creator *c, json_t *ids)
+static void delete_tokens(struct catalog *catalog, const struct creator *c, json_t *removal)
 {
     const char *id;
+    json_t *ids = json_object_get(removal, "revoked_tokens");
     size_t first = json_array_size(ids);
     json_t *token, *all = catalog_all(catalog, "token");
     json_object_foreach(all, id, token)
-        if (revocation_ends_token(c->book, token) ||
-            (has_made(c, token) && !(c->key && has_replaced(c->book, token, c->key))))
+        if (json_text_is(token, "role", "site") && has_made(c, token))
+            json_array_append_new(json_object_get(removal, "admitted"),
+                                  json_sprintf("site %s (token %s)", json_text(token, "name"), id));
+        else if (revocation_ends_token(c->book, token) ||
+                 (has_made(c, token) && !(c->key && has_replaced(c->book, token, c->key))))
             json_array_append_new(ids, json_string(id));
     for (size_t i = first; i < json_array_size(ids); i++)
         catalog_delete(catalog, "token", json_string_value(json_array_get(ids, i)));
@@ -105,7 +112,7 @@ static void list_made(json_t *records, const struct creator *c, json_t *names)
 
 static void revoke_creator(struct catalog *catalog, const struct creator *c, json_t *removal)
 {
-    delete_tokens(catalog, c, json_object_get(removal, "revoked_tokens"));
+    delete_tokens(catalog, c, removal);
     list_made(catalog_all(catalog, USER_KIND), c, json_object_get(removal, "users"));
     list_made(catalog_all(catalog, "node"), c, json_object_get(removal, "admitted"));
 }

@@ -226,6 +226,8 @@ void forward_send(struct http_request *r, struct http_queue *queue, const struct
     } else {
         take_headers(r, f.curl, status);
         r->api.response.text = text;
+        if (strcmp(reply_header(f.curl, "Content-Type"), HTTP_BINARY_TYPE) == 0)
+            r->api.response.binary_bytes = len;
         text = NULL;
     }
     free(text);

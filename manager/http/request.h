@@ -10,6 +10,7 @@
 #define HTTP_BODY_MAX_BYTES 65536u
 #define HTTP_TARGET_MAX_BYTES 1024u
 #define HTTP_BEARER_MAX_BYTES 128u
+#define HTTP_BINARY_TYPE "application/zstd"
 
 enum http_kind {
     HTTP_LOOPBACK, /* Plain text on a loopback port. */

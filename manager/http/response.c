@@ -38,8 +38,9 @@ static bool add_headers(struct MHD_Response *to, const struct http_site *site,
                         const struct http_request *r)
 {
     const struct api_response *a = &r->api.response;
-    const char *type = a->text && !r->text_is_json ? "text/plain; version=0.0.4; charset=utf-8"
-                                                   : "application/json";
+    const char *type = a->binary_bytes               ? HTTP_BINARY_TYPE
+                       : a->text && !r->text_is_json ? "text/plain; version=0.0.4; charset=utf-8"
+                                                     : "application/json";
     bool good = add(to, "Content-Type", "%s", r->file ? r->file->type : type);
     for (size_t i = 0; i < ARRAY_LEN(fixed_headers); i++)
         good &= add(to, fixed_headers[i][0], "%s", fixed_headers[i][1]);
@@ -59,6 +60,9 @@ static struct MHD_Response *create(const struct http_request *r, size_t *ret_byt
         return MHD_create_response_from_buffer((size_t)(r->file->end - r->file->start),
                                                (void *)(uintptr_t)r->file->start,
                                                MHD_RESPMEM_PERSISTENT);
+    *ret_bytes = a->binary_bytes;
+    if (a->binary_bytes)
+        return MHD_create_response_from_buffer(a->binary_bytes, a->text, MHD_RESPMEM_MUST_COPY);
     char *body = a->text ? strdup(a->text) : json_dumps(a->json, JSON_COMPACT);
     *ret_bytes = body ? strlen(body) : 0;
     struct MHD_Response *response =

@@ -30,6 +30,7 @@
 /* These times limit a whole transfer, so a client cannot extend them by sending single bytes. */
 #define RECEIVE_S 10
 #define SEND_S 60
+#define SITE_BYTES_PER_S 2048u /* The blocks of a mirror get more time, for a slow link. */
 #define EXPIRY_INTERVAL_NS (2 * NS_PER_S)
 #define TLS_PRIORITIES "NORMAL:-VERS-ALL:+VERS-TLS1.3"
 
@@ -177,8 +178,10 @@ static void check_bearer(struct http_server *s, struct http_request *r, struct w
     http_queue_call(&s->queue, &check);
     if (check.api.response.status == MHD_HTTP_OK) {
         json_t *token = check.api.response.json;
-        r->api.role =
-            strcmp(json_text_or(token, "role", ""), "operator") == 0 ? API_OPERATOR : API_VIEWER;
+        r->api.role = json_text_is(token, "role", "operator") ? API_OPERATOR
+                      : json_text_is(token, "role", "viewer") ? API_VIEWER
+                                                              : API_ANONYMOUS;
+        TEXT_SET(r->api.site, json_text_is(token, "role", "site") ? json_text(token, "name") : "");
         why_set(identity, "token:%s", json_text_or(token, "id", ""));
         TEXT_SET(r->api.token, identity->text);
     } else {
@@ -297,11 +300,11 @@ static void note_address(struct http_server *s, struct client *c, struct MHD_Con
 static enum MHD_Result respond(struct http_server *s, struct client *c,
                                struct MHD_Connection *connection)
 {
-    size_t size_bytes;
+    size_t size_bytes, extra_s = c->request.api.response.binary_bytes / SITE_BYTES_PER_S;
     enum MHD_Result result = http_response_send(connection, &s->site, &c->request, &size_bytes);
     http_request_clear(&c->request);
     c->answered = true;
-    c->quota.deadline_s = now_s() + SEND_S;
+    c->quota.deadline_s = now_s() + SEND_S + (int64_t)extra_s;
     quota_release(&s->quota, &c->quota, QUOTA_REQUESTS);
     quota_hold_reply(&s->quota, &c->quota, size_bytes);
     return result;
@@ -311,6 +314,8 @@ static void call_manager(struct http_server *s, struct http_request *r)
 {
     struct why why;
     http_queue_call(&s->queue, r);
+    if (r->api.response.finish)
+        r->api.response.finish(&r->api);
     if (r->api.response.status != API_STATUS_NEEDS_HASH)
         return;
     r->api.response.status = 0;

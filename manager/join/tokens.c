@@ -44,10 +44,15 @@ static bool is_expired(const json_t *record, int64_t at_s)
     return expires_s && expires_s <= at_s;
 }
 
+static bool is_site(const char *role)
+{
+    return strcmp(role, "site") == 0;
+}
+
 /* Such a token admits a program to the API, and lets no host join. */
 static bool is_bearer(const char *role)
 {
-    return strcmp(role, "viewer") == 0 || strcmp(role, "operator") == 0;
+    return strcmp(role, "viewer") == 0 || strcmp(role, "operator") == 0 || is_site(role);
 }
 
 /* The members used_by and public_key describe the latest host, and earlier_keys has the others. A
@@ -128,17 +133,6 @@ struct host_history tokens_host_history(const struct book *book, const char *nam
     return h;
 }
 
-static void add_manager(const struct book *book, const struct node *manager, const char *except,
-                        struct join_token *t)
-{
-    struct node host;
-    if (t->n_managers == JOIN_MANAGERS_MAX || (except && strcmp(manager->host, except) == 0))
-        return;
-    text_set(t->manager[t->n_managers++], manager->client_address, ADDRESS_MAX_BYTES);
-    if (principal_find_host(book, manager->host, &host))
-        memcpy(&t->key[t->n_keys++], host.principal.key, sizeof *t->key);
-}
-
 static json_t *keys_to_json(const struct join_token *t)
 {
     char text[PKI_DIGEST_TEXT_BYTES];
@@ -148,27 +142,6 @@ static json_t *keys_to_json(const struct join_token *t)
     return keys;
 }
 
-/* The host `name` may be reinstalled after a break-in, so its own manager is the last resort.
- * Returns false if other hosts cannot reach the API. */
-static bool draw_join_token(const struct manager *m, const struct node *leader, const char *name,
-                            struct join_token *t)
-{
-    struct node n;
-    if (!m->authority.key)
-        return false;
-    t->cluster = *book_cluster(m->book);
-    t->authority = pki_digest(m->authority.certificate, strlen(m->authority.certificate));
-    io_random(m->reactor, t->secret, sizeof t->secret);
-    if (book_find(m->book, &leader->identity, &n))
-        add_manager(m->book, &n, name, t);
-    for (uint32_t cursor = 0; book_next(m->book, ROLE_MANAGER, &cursor, &n);)
-        if (!uuid_equal(&n.identity, &leader->identity))
-            add_manager(m->book, &n, name, t);
-    if (t->n_managers == 0 && book_find(m->book, &leader->identity, &n))
-        add_manager(m->book, &n, NULL, t);
-    return t->n_managers > 0;
-}
-
 static void add_token(struct api_request *rq, const char *role, const char *name, int64_t life_s)
 {
     const struct manager *m = rq->manager;
@@ -176,12 +149,13 @@ static void add_token(struct api_request *rq, const char *role, const char *name
     struct join_token t = {.storage = strcmp(role, "storage") == 0};
     struct host_history host = tokens_host_history(m->book, name);
     t.reinstalls = t.storage && host.exists && host.is_storage;
-    if (!draw_join_token(m, &rq->manager->self, name, &t)) {
+    if (!principals_fill_token(m, is_site(role) ? NULL : name, &t)) {
         api_fail(rq, 409, "refused",
                  "the leading manager could not read the certificate authority, so it cannot "
                  "create tokens; see its log");
         return;
     }
+    io_random(m->reactor, t.secret, sizeof t.secret);
     join_token_secret(&t, secret);
     join_token_format(&t, text);
     struct secret_hash hash = hash_secret(secret);
@@ -201,7 +175,8 @@ static void add_token(struct api_request *rq, const char *role, const char *name
         return;
     }
     json_t *reply = describe(catalog_get(rq->catalog, "token", hash.id));
-    json_object_set_new(reply, "token", json_string(is_bearer(role) ? secret : text));
+    json_object_set_new(reply, "token",
+                        json_string(is_bearer(role) && !is_site(role) ? secret : text));
     api_reply_when_durable(rq, 201, reply);
 }
 
@@ -215,8 +190,13 @@ void route_create_token(struct api_request *rq)
         api_fail(rq, 400, "invalid",
                  "a token takes only a role, a name, uses and life_seconds, which must not exceed "
                  "10 years");
-    else if (name && (!parse_is_valid_name(name) || is_bearer(role)))
-        api_fail(rq, 400, "invalid", "only a token for a host can have a name; " NAME_RULE);
+    else if (name && (!parse_is_valid_name(name) || (is_bearer(role) && !is_site(role))))
+        api_fail(rq, 400, "invalid",
+                 "only a token for a host or a site can have a name; " NAME_RULE);
+    else if (is_site(role) && !name)
+        api_fail(rq, 400, "invalid", "a token for a site needs the name of that site; add --name");
+    else if (is_site(role) && book_settings(rq->manager->book).level < MIRROR_LEVEL)
+        api_fail(rq, 409, "refused", "a mirror needs format level 2; run `qbd cluster upgrade`");
     else if (n_uses < 1 || n_uses > USES_MAX)
         api_fail(rq, 400, "invalid", "a token can admit 1 to %d hosts", USES_MAX);
     else if (json_object_get(rq->body, "uses") && (is_bearer(role) || (name && n_uses > 1)))
@@ -228,7 +208,7 @@ void route_create_token(struct api_request *rq)
         add_token(rq, role, name, life_s ? life_s : JOIN_LIFE_S);
     else
         api_fail(rq, 400, "invalid",
-                 "the role of a token must be storage, client, viewer or operator");
+                 "the role of a token must be storage, client, viewer, operator or site");
 }
 
 void route_list_tokens(struct api_request *rq)

@@ -138,6 +138,10 @@ static int attach(struct change *c, struct membership *m)
             c, -EACCES,
             "its client list does not admit %s; run `qbd volume allow %s %s` on a host with disks",
             a->host, before.name, a->host);
+    if (before.mirror_role != MIRROR_PRIMARY)
+        return change_refuse(
+            c, -EINVAL,
+            "it is the secondary of a mirror; attach a clone of it, or run `qbd mirror promote`");
     if (draft_has_prefix(before.name) && !a->restores)
         return change_refuse(c, -EPERM, "only a restore may write to it; " DRAFT_ADVICE);
     if (a->restores && a->force) { /* It fences earlier runs, but no user of a finished volume. */

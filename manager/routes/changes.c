@@ -15,6 +15,7 @@ struct comparison {
     struct snapshot_reader *reader;
     struct snapshot_read read;
     uint64_t since_slot, next_block, end_block;
+    const char *snapshot, *since;
     json_t *extents;
 };
 
@@ -52,7 +53,7 @@ static void on_read(struct snapshot_read *read, int error)
     }
     for (uint32_t i = 0; i < read->contents.n_extents; i++) {
         const struct status_extent *e = &read->contents.extent[i];
-        if (e->flags & STATUS_EXTENT_CHANGED)
+        if (c->since ? e->flags & STATUS_EXTENT_CHANGED : !(e->flags & STATUS_EXTENT_ZERO))
             add_extent(c->extents, c->next_block * BLOCK_SIZE, (uint64_t)e->nblocks * BLOCK_SIZE);
         c->next_block += e->nblocks;
     }
@@ -84,16 +85,16 @@ static void begin(struct operation *op)
     struct comparison *c = container_of(op, struct comparison, op);
     struct manager *m = op->manager;
     const struct managed_volume *v = managed_find(m, op->query.volume);
-    const struct snapshot_row *older, *newer;
-    if (!(newer = snapshots_find(op, v, op->rq->second_argument, false)) ||
-        !(older = snapshots_find(op, v, json_text(op->rq->query, "since"), true)))
+    const struct snapshot_row *older = NULL, *newer;
+    if (!(newer = snapshots_find(op, v, c->snapshot, false)) ||
+        (c->since && !(older = snapshots_find(op, v, c->since, true))))
         return;
-    if (older->ref.at.slot > newer->ref.at.slot) {
+    if (older && older->ref.at.slot > newer->ref.at.slot) {
         operation_fail(op, 400, "invalid", "%s is the newer one; name the older snapshot first",
                        older->name[0] ? older->name : snapshot_id_text(&older->ref.id).s);
         return;
     }
-    c->since_slot = older->ref.at.slot;
+    c->since_slot = older ? older->ref.at.slot : 0;
     c->end_block = newer->size_blocks;
     c->reader = snapshot_reader_open(
         &(struct snapshot_reader_options){m->reactor, m->rpc, m->book, m->timing.command_ns},
@@ -111,6 +112,19 @@ static void end(struct operation *op)
     json_decref(c->extents);
 }
 
+void changes_list(struct api_request *rq, const struct managed_volume *v, const char *snapshot,
+                  const char *since, uint64_t first_block)
+{
+    struct comparison *c =
+        operation_start(rq, sizeof *c, "compare snapshots of %s", managed_name(v));
+    c->snapshot = snapshot;
+    c->since = since;
+    c->next_block = first_block;
+    c->extents = json_array();
+    c->op.on_end = end;
+    operation_fetch_snapshots(&c->op, v, false, begin);
+}
+
 void route_get_changes(struct api_request *rq)
 {
     const struct managed_volume *v = request_volume(rq);
@@ -122,10 +136,5 @@ void route_get_changes(struct api_request *rq)
         api_fail(rq, 400, "invalid", "the offset must be a multiple of 4096");
         return;
     }
-    struct comparison *c =
-        operation_start(rq, sizeof *c, "compare snapshots of %s", managed_name(v));
-    c->next_block = offset / BLOCK_SIZE;
-    c->extents = json_array();
-    c->op.on_end = end;
-    operation_fetch_snapshots(&c->op, v, false, begin);
+    changes_list(rq, v, rq->second_argument, json_text(rq->query, "since"), offset / BLOCK_SIZE);
 }

@@ -180,6 +180,7 @@ static void meet_existing(struct creation *c, const struct managed_volume *v)
                        "a volume with this name exists, but no disk reports it; see `qbd status`");
     else if (memcmp(&ms->label.base, &c->first.label.base, sizeof ms->label.base) != 0 ||
              strcmp(ms->label.disk_class, c->first.label.disk_class) != 0 ||
+             ms->label.mirror_role != c->first.label.mirror_role ||
              ((ms->label.flags ^ c->first.label.flags) & LABEL_CSI))
         operation_fail(&c->op, 409, "name_taken",
                        "a volume with this name already exists; choose another name");
@@ -336,6 +337,10 @@ void route_create_volume(struct api_request *rq)
     TEXT_SET(c->first.label.name, name);
     c->first.label.flags = sector_bytes == SMALL_SECTOR_BYTES ? LABEL_SMALL_SECTORS : 0;
     c->first.label.flags |= rq->role == API_CSI ? LABEL_CSI : 0;
+    if (rq->route->handle == route_run_step) {
+        c->first.label.mirror_role = MIRROR_RECEIVING;
+        c->first.label.level = MIRROR_LEVEL;
+    }
     c->asked_sector_bytes = (uint32_t)sector_bytes;
     if (!clients)
         TEXT_SET(c->first.label.clients, settings_default_clients(rq->manager));

@@ -146,3 +146,32 @@ void route_remove_client(struct api_request *rq)
                  "that has joined",
                  rq->argument);
 }
+
+static void add_manager(const struct book *book, const struct node *manager, const char *except,
+                        struct join_token *t)
+{
+    struct node host;
+    if (t->n_managers == JOIN_MANAGERS_MAX || (except && strcmp(manager->host, except) == 0))
+        return;
+    text_set(t->manager[t->n_managers++], manager->client_address, ADDRESS_MAX_BYTES);
+    if (principal_find_host(book, manager->host, &host))
+        memcpy(&t->key[t->n_keys++], host.principal.key, sizeof *t->key);
+}
+
+/* The host `name` may be reinstalled after a break-in. */
+bool principals_fill_token(const struct manager *m, const char *name, struct join_token *t)
+{
+    struct node n;
+    if (!m->authority.key)
+        return false;
+    t->cluster = *book_cluster(m->book);
+    t->authority = pki_digest(m->authority.certificate, strlen(m->authority.certificate));
+    if (book_find(m->book, &m->self.identity, &n))
+        add_manager(m->book, &n, name, t);
+    for (uint32_t cursor = 0; book_next(m->book, ROLE_MANAGER, &cursor, &n);)
+        if (!uuid_equal(&n.identity, &m->self.identity))
+            add_manager(m->book, &n, name, t);
+    if (t->n_managers == 0 && book_find(m->book, &m->self.identity, &n))
+        add_manager(m->book, &n, NULL, t);
+    return t->n_managers > 0;
+}

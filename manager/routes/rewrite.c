@@ -166,6 +166,12 @@ static int begin_flatten(struct change *c, struct membership *m)
         return change_refuse(c, -EINVAL, "it is not a clone");
     if (!m->label.base.group || m->label.job == LABEL_JOB_FLATTEN)
         return 0;
+    const struct snapshot_row *spare = mirror_find_spare_snapshot(c->group->volume);
+    if (spare) {
+        c->table_change = (struct table_change){.verb = TABLE_BOOKMARK, .id = spare->ref.id};
+        c->is_prelude = true;
+        return 0;
+    }
     if (table_count_snapshots(c->group->volume->snapshots) > 0)
         return change_refuse(c, -EINVAL,
                              "its own snapshots need its base; delete them first (see `qbd "

@@ -3,8 +3,9 @@
 #ifndef QBD_MANAGER_ROUTES_ROUTES_H
 #define QBD_MANAGER_ROUTES_ROUTES_H
 
+#include "base/rpc/join_token.h"
 #include "manager/routes/router.h"
-#include "manager/schedule/launcher.h"
+#include "manager/schedule/mirrors.h"
 #include "manager/watch/watch.h"
 
 #include <route_handlers.h> /* manager/generate_routes declares one for each operation. */
@@ -18,6 +19,10 @@ void principals_announce_and_reply(struct api_request *rq, const char *name, uns
 /* Adds or updates a principal, whose creator is the caller or that of `token`, unless it is NULL.
  * It ends the request if it returns false. */
 bool principals_record(struct api_request *rq, const struct node *entry, const json_t *token);
+
+/* Sets all but the secret of a zeroed token. The manager of the host `name`, which may be NULL, is
+ * the last resort. Returns false if other hosts cannot reach the API. */
+bool principals_fill_token(const struct manager *m, const char *name, struct join_token *t);
 
 /* ---- rights.c ---- */
 
@@ -89,6 +94,16 @@ bool volumes_take_clients(struct operation *op, json_t *clients, char list[LABEL
 MUST_USE int attachment_set_clients(struct change *c, struct label *label, const char *list,
                                     bool only_adds);
 bool disks_check_unused(struct api_request *rq, const struct inventory_node *disk);
+
+/* ---- changes.c, mirror_reads.c: these functions end the request ---- */
+
+/* Lists the blocks of a snapshot that have changed since another one. If `since` is NULL, it lists
+ * those with data. The texts must last as long as the request. */
+void changes_list(struct api_request *rq, const struct managed_volume *v, const char *snapshot,
+                  const char *since, uint64_t first_block);
+/* The steps that only read, for a run or for the other site. */
+void mirror_step_list(struct api_request *rq, const json_t *record);
+void mirror_step_read(struct api_request *rq, const struct managed_volume *v);
 
 /* ---- progress.c ---- */
 

@@ -49,6 +49,12 @@ static bool host_lacks_snapshot(void *user, const char *key, const char *name)
     return !row || row->state != SNAPSHOT_LIVE;
 }
 
+static bool host_is_in_round(void *user, const char *key)
+{
+    const struct managed_volume *v = managed_peek(user, group_key_parse(key));
+    return v && mirror_is_in_round(v);
+}
+
 static void host_submit(void *user, struct api_request *rq)
 {
     router_submit(user, rq);
@@ -58,7 +64,8 @@ struct scheduler *schedules_open(struct manager *m, struct launcher *launcher)
 {
     struct scheduler_host host = {
         host_catalog,           host_volume_name, host_submit,      m,
-        *book_cluster(m->book), host_is_in_trash, host_has_problem, host_lacks_snapshot};
+        *book_cluster(m->book), host_is_in_trash, host_has_problem, host_lacks_snapshot,
+        host_is_in_round};
     return scheduler_new(m->reactor, &host, launcher, m->self.name);
 }
 

@@ -200,7 +200,8 @@ static int take(struct change *c, struct membership *m)
     s->was_ordered |= c->in_doubt;
     s->is_pending = row && label_snapshot_is_pending(&m->label, row->ref.at.slot);
     s->waits = row ? s->is_pending
-                   : m->label.unsettled_from || rule_find_stalled_secondary(c->group->volume);
+                   : m->label.unsettled_from || rule_find_stalled_secondary(c->group->volume) ||
+                         mirror_is_in_round(c->group->volume);
     if (s->waits)
         return 0;
     if (row && strcmp(row->name, s->wanted.name) == 0) {
@@ -226,7 +227,10 @@ static void on_taken(struct operation *op)
     if (s->waits) {
         MARK("manager: a snapshot waits for the parts of its volume");
         op->changed = s->was_ordered || s->is_pending;
-        const char *why = "a snapshot needs a majority of the replicas in every part of the volume";
+        const char *why =
+            mirror_is_in_round(op->volume)
+                ? "a round of its mirror is unfinished"
+                : "a snapshot needs a majority of the replicas in every part of the volume";
         if (!op->changed && rule_find_stalled_secondary(op->volume) &&
             manager_now(op->manager) - op->started_ns > manager_outage_wait_ns(op->manager))
             operation_fail(op, 503, "unavailable", "%s; see `qbd status`", why);
@@ -275,6 +279,8 @@ void route_renew_snapshot(struct api_request *rq)
     if (!v || !request_unpack(rq, "{}"))
         return;
     leftovers_renew(v, rq->second_argument);
+    if (mirror_of(v))
+        mirror_state(rq->manager->mirrors, mirror_of(v))->used_ns = manager_now(rq->manager);
     api_reply(rq, 200, json_object());
 }
 

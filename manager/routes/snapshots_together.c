@@ -75,6 +75,8 @@ static int edit_snapshot(struct change *c, struct membership *m)
                              "delete that snapshot");
     if (m->label.unsettled_from || rule_find_stalled_secondary(p->volume))
         return change_refuse(c, -EAGAIN, "some of its parts have not followed its last change");
+    if (mirror_is_in_round(p->volume))
+        return change_refuse(c, -EAGAIN, "a round of its mirror is unfinished");
     p->has_row = row;
     p->row = row ? *row : snapshots_new_row(&t->wanted, m);
     if (row)

@@ -49,7 +49,9 @@ static json_t *render_metrics(struct api_request *rq, const struct view *v)
     const struct manager *m = rq->manager;
     struct health_input in = v->in;
     in.schedules = m->term.leading ? scheduler_describe(m->scheduler, m->term.catalog, "") : NULL;
+    in.mirrors = m->term.leading ? mirrors_describe(m->mirrors) : NULL;
     rq->response.text = metrics_describe(&in);
+    json_decref(in.mirrors);
     json_decref(in.schedules);
     api_reply(rq, 200, NULL);
     return NULL;

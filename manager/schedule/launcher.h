@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Runs `qbd backup` on the manager's host. process.c implements this interface with child
- * processes, and tests implement it without them. No function blocks: the owner polls. */
+/* Runs `qbd backup` or `qbd mirror` on the manager's host. process.c implements this interface with
+ * child processes, and tests implement it without them. No function blocks: the owner polls. */
 #ifndef QBD_MANAGER_SCHEDULE_LAUNCHER_H
 #define QBD_MANAGER_SCHEDULE_LAUNCHER_H
 
@@ -11,7 +11,8 @@
 struct child;
 
 struct launch {
-    /* The words after `qbd backup`, beginning with the verb. The rest of the array is NULL. */
+    const char *noun; /* NULL stands for "backup". */
+    /* The words after the noun, beginning with the verb. The rest of the array is NULL. */
     const char *arguments[LAUNCH_ARGUMENTS_MAX];
     const char *variable; /* NAME=VALUE for the environment, or NULL. */
     /* What the command needs on this host. A launcher explains what is missing. */

@@ -27,6 +27,7 @@ static const char at_directory[] = "use", at_config[] = "find backups in", at_ke
 
 struct child {
     const struct process_launcher *launcher;
+    char noun[NAME_MAX];
     pid_t pid; /* 0 after it was reaped. */
     int fd[N_PIPES];
     char directory[PATH_MAX], parent[PATH_MAX], key_file[PATH_MAX]; /* "" if there is none. */
@@ -80,7 +81,7 @@ static void check_paths(const struct child *c, const struct launch *l)
 static _Noreturn void become_command(const struct child *c, const struct launch *l,
                                      char **environment)
 {
-    const char *argv[LAUNCH_ARGUMENTS_MAX + 4] = {c->launcher->program, "backup", l->arguments[0],
+    const char *argv[LAUNCH_ARGUMENTS_MAX + 4] = {c->launcher->program, c->noun, l->arguments[0],
                                                   c->launcher->cluster_option};
     memcpy(argv + 4, l->arguments + 1, sizeof l->arguments - sizeof *argv);
     close(STDIN_FILENO);
@@ -160,6 +161,7 @@ static struct child *start(struct launcher *self, const struct launch *l, struct
     c->launcher = container_of(self, struct process_launcher, launcher);
     c->fd[CHILD_STDOUT] = c->fd[CHILD_STDERR] = c->fd[CHILD_REPORT] = -1;
     TEXT_SET(c->directory, launcher_target_is_s3(l->target) ? "" : l->target);
+    TEXT_SET(c->noun, l->noun ? l->noun : "backup");
     TEXT_SET(c->key_file, l->key_file ? l->key_file : "");
     snprintf(c->config, sizeof c->config, "%s/qbd-backup.json", c->directory);
     snprintf(c->manifests, sizeof c->manifests, "%s/backups", c->directory);
@@ -201,7 +203,7 @@ static void explain(const struct child *c, const struct child_failure *o, struct
                 "manager's user read it",
                 c->key_file, cause);
     else if (o->action != at_directory)
-        why_set(why, "cannot %s %s for qbd backup: %s", o->action, o->object, cause);
+        why_set(why, "cannot %s %s for qbd %s: %s", o->action, o->object, c->noun, cause);
     else
         why_set(why, "cannot use the directory %s: %s; %s", c->directory, cause,
                 o->error == EROFS
@@ -221,7 +223,7 @@ static enum child_state check(struct child *c, struct why *why)
     c->fd[CHILD_REPORT] = -1;
     c->pid = 0;
     if (WIFSIGNALED(status))
-        why_set(why, "a signal has ended qbd backup (%s)", strsignal(WTERMSIG(status)));
+        why_set(why, "a signal has ended qbd %s (%s)", c->noun, strsignal(WTERMSIG(status)));
     else if (has_failed)
         explain(c, &o, why);
     else

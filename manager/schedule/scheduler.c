@@ -87,12 +87,32 @@ static bool has_lost_snapshot(const struct scheduler *s, const struct schedule *
     return false;
 }
 
+static bool wants_snapshot(const struct schedule *c, uint64_t now_s)
+{
+    return c->due_s <= now_s || (*c->pending && schedule_may_retry(c, c->retry_s, now_s));
+}
+
+bool scheduler_wants_snapshot(const struct scheduler *s, const struct catalog *c,
+                              const char *volume_id)
+{
+    struct schedule schedule;
+    const char *key;
+    json_t *record;
+    json_object_foreach(catalog_all(c, SCHEDULE_KIND), key, record)
+        if (schedule_record_covers(record, volume_id) && schedule_read(record, &schedule) &&
+            (wants_snapshot(&schedule, record_now_s(s->jobs.reactor)) ||
+             count_snapshot_runs(s, key)))
+            return true;
+    return false;
+}
+
 /* A schedule that fails goes to the end of the line, so that it cannot starve the others. */
 static void consider(const struct scheduler *s, const struct schedule *c, uint64_t now_s,
                      struct shortlist *snapshots, struct shortlist *backups)
 {
     bool due = c->due_s <= now_s;
-    if ((due || (*c->pending && schedule_may_retry(c, c->retry_s, now_s))) &&
+    if (wants_snapshot(c, now_s) &&
+        !(s->host.is_in_round && s->host.is_in_round(s->host.user, c->volume.text)) &&
         !count_snapshot_runs(s, c->key))
         nominate(snapshots, c, due ? c->due_s : min_u64(c->retry_s, now_s));
     if (*c->target && strcmp(c->snapshot, c->finished) != 0 && !has_lost_snapshot(s, c) &&

@@ -36,6 +36,8 @@ struct scheduler_host {
     bool (*has_problem)(void *user, const char *key);
     /* Optional. Returns true if the volume is known to have no snapshot with this name. */
     bool (*lacks_snapshot)(void *user, const char *key, const char *name);
+    /* Optional. Returns true while a round of the volume's mirror allows no snapshot. */
+    bool (*is_in_round)(void *user, const char *key);
 };
 
 /* Identifies a schedule. The tag tells it from a later schedule with the same key. */
@@ -95,6 +97,9 @@ void scheduler_tick(struct scheduler *s);
  * and before the catalog is closed. */
 void scheduler_abort(struct scheduler *s);
 void scheduler_free(struct scheduler *s);
+/* Returns true if a snapshot of the volume is due, or is being taken. */
+bool scheduler_wants_snapshot(const struct scheduler *s, const struct catalog *c,
+                              const char *volume_id);
 /* Returns an array of SCHEDULE (openapi.json), sorted by volume and name. It has only the
  * schedules of one volume unless volume_id is "". */
 json_t *scheduler_describe(const struct scheduler *s, const struct catalog *c,

@@ -8,6 +8,7 @@
 #include "base/util/units.h"
 #include "manager/control/evidence.h"
 #include "manager/control/late.h"
+#include "manager/schedule/mirrors.h"
 #include "manager/schedule/scheduler.h"
 #include "manager/watch/watch.h"
 
@@ -197,7 +198,9 @@ json_t *view_status(const struct manager *m, const struct view *v)
 {
     struct health_input in = v->in;
     in.schedules = scheduler_describe_faults(m->scheduler, m->term.catalog, &in.n_ok_schedules);
+    in.mirrors = mirrors_describe(m->mirrors);
     json_t *status = health_status(&in);
+    json_decref(in.mirrors);
     json_decref(in.schedules);
     return status;
 }

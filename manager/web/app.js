@@ -13,6 +13,7 @@ import { openHosts } from "./hosts.js";
 import { icon } from "./icons.js";
 import { openLoad } from "./load.js";
 import { openLogin } from "./login.js";
+import { openMirrors } from "./mirrors.js";
 import { openOverview } from "./overview.js";
 import { badge, empty, heading, loading, notice, outageSince, prose } from "./parts.js";
 import { Source, drawWith, redraw, state, stopSources } from "./state.js";
@@ -26,7 +27,7 @@ const SECTIONS = [
     { name: "hosts", label: "Hosts", symbol: "host", open: openHosts },
     { name: "volumes", label: "Volumes", symbol: "volume", open: openVolumes, item: openVolume },
     { name: "load", label: "Load", symbol: "load", open: openLoad },
-    { name: "backups", label: "Backups", symbol: "backup", open: openBackups },
+    { name: "backups", label: "Backups", symbol: "backup", open: openBackups, item: openMirrors },
     { name: "trash", label: "Trash", symbol: "trash", open: openTrash },
     { name: "events", label: "Events", symbol: "events", open: openEvents },
 ];

@@ -173,6 +173,7 @@ export function openBackups() {
     const jobs = mayChange() && watchJobs(opened, schedules);
     const describe = () => [
         heading("Backups", "The page of a volume starts its backups and sets its schedules.",
+            h("button", { onclick: () => (location.hash = "#/backups/mirrors") }, "Mirrors"),
             action("Open a target", chooseTarget, { kind: "primary", symbol: "backup" })),
         jobs && listCard("Jobs", jobs, JOB_COLUMNS, (job) => job.id, "No job is running."),
         jobs && targetCard(opened),

@@ -24,6 +24,7 @@ const PATHS = {
     backup: "M1.5 3h13v3h-13zM2.5 6v7.5h11V6M6.5 8.7h3",
     search: "M7 2a5 5 0 1 0 0 10A5 5 0 0 0 7 2zM10.7 10.7L14 14",
     load: "M3 13.5V9M8 13.5v-11M13 13.5V6",
+    mirror: "M2 5h11M10.5 2.5L13 5l-2.5 2.5M14 11H3M5.5 8.5L3 11l2.5 2.5",
     trash: "M2.5 4h11M6 4V2h4v2M4 4l.7 10h6.6L12 4",
     plus: "M8 3v10M3 8h10",
 };

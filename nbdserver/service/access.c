@@ -8,6 +8,7 @@
 #include "base/proto/client_list.h"
 #include "base/rpc/draft.h"
 #include "base/rpc/principal.h"
+#include "base/proto/mirror.h"
 #include "base/proto/nbd.h"
 
 struct element {
@@ -129,6 +130,17 @@ static void check_writer(const struct label *l, const struct export_client *c,
                            l->name, describe(c, text), l->name, c->who.host);
 }
 
+/* Only the round of the mirror knows the token. Even a reader would see blocks of two instants. */
+static void check_round(const struct label *l, const struct export_client *c,
+                        struct export_answer *ret)
+{
+    if (l->mirror_role != MIRROR_RECEIVING || !c->asked.has_token)
+        export_answer_set(
+            ret, EXPORT_FORBIDDEN,
+            "%s is the secondary of a mirror; use a clone of it, or run qbd mirror promote",
+            l->name);
+}
+
 void access_check(const struct label *l, const struct export_client *c,
                   const struct access_policy *p, struct export_answer *ret)
 {
@@ -161,6 +173,8 @@ void access_check(const struct label *l, const struct export_client *c,
             "stale token: the attachment of %s has changed, and it is now %s%s; detach the device "
             "and attach the volume again",
             l->name, l->attached_to[0] ? "attached exclusively to " : "shared", l->attached_to);
+    else if (l->mirror_role != MIRROR_PRIMARY && !n->watcher)
+        check_round(l, c, ret);
     else if (!n->read_only && !n->watcher)
         check_writer(l, c, p, ret);
 }

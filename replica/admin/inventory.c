@@ -12,6 +12,7 @@
 #include "base/util/text.h"
 #include "replica/admin/drop.h"
 #include "replica/admin/status.h"
+#include "base/proto/mirror.h"
 #include "replica/group/credits.h"
 #include "replica/resync/behind.h"
 #include "replica/server/connection.h"
@@ -23,6 +24,14 @@
 #define FIGURES_INTERVAL_NS (30 * NS_PER_S)
 
 /* ---- rows ---- */
+
+static bool is_unchanged(const struct replica_group *g)
+{
+    const struct store *store = g->replica->store;
+    const struct snapshot_row *row = mirror_newest_row(store_table(store, g->id));
+    return row && store_applied(store, g->id) == paxos_log_last(&g->acceptor.log).slot &&
+           !store_has_changed_after(store, g->id, row->ref.at.slot);
+}
 
 static uint32_t flags_of(struct replica_group *g)
 {
@@ -40,6 +49,7 @@ static uint32_t flags_of(struct replica_group *g)
            (store_awaits_stable(g->replica->store, g->id) ? MEMBER_AWAITS_STABLE : 0) |
            (store_lacks_blocks(g->replica->store, g->id) ? MEMBER_LACKS_BLOCKS : 0) |
            (group_can_become_copy(g) ? MEMBER_CAN_BECOME_COPY : 0) |
+           (is_unchanged(g) ? MEMBER_UNCHANGED : 0) |
            (status_group_has_problem(g) ? MEMBER_HAS_PROBLEM : 0);
 }
 

@@ -353,6 +353,8 @@ void store_scrub_set_place(struct store *s, uint64_t group, const struct store_s
 /* Returns the space that the volume's present data takes in the extents, without the overlay and
  * the map. */
 uint64_t store_used_bytes(const struct store *s, uint64_t group);
+/* Returns false if no applied entry after this slot has changed a block. The group must exist. */
+bool store_has_changed_after(const struct store *s, uint64_t group, uint64_t slot);
 /* Returns the rows of the region table that the group takes. */
 uint32_t store_count_regions(const struct store *s, uint64_t group);
 /* Returns the group's first region at or above number `from`, or UINT32_MAX if there is none. */

@@ -226,6 +226,15 @@ uint64_t store_used_bytes(const struct store *s, uint64_t group)
     return g ? s->map.group[g->page].used_blocks * BLOCK_SIZE : 0;
 }
 
+bool store_has_changed_after(const struct store *s, uint64_t group, uint64_t slot)
+{
+    const struct map_group *regions = &s->map.group[groups_find(&s->groups, group)->page];
+    for (uint32_t i = 0; i < regions->n; i++)
+        if (regions->ref[i].region->changed_at > slot)
+            return true;
+    return false;
+}
+
 uint32_t store_count_regions(const struct store *s, uint64_t group)
 {
     const struct group *g = groups_find(&s->groups, group);

@@ -31,6 +31,8 @@ NOT_PROVOKED = (
     "POST /v1/catalog",
     "DELETE /v1/orphans/{id}",
     "DELETE /v1/volumes/{id} 200.warnings",
+    "POST /v1/run-steps",  # These two have only internal fields.
+    "POST /v1/site-steps",
     "Orphan",
     "Backup.damage",
     "Backup.lost",
@@ -229,11 +231,31 @@ def use_credentials(t, call, a):
     call("POST", "/v1/certificate", {"csr": own, "reconnect": True, "addresses": [a.address]})
     call("POST", "/v1/certificate", {"csr": csr(), "operator_key": "new"})
     for _ in range(2):  # The second time replaces the host's key.
-        token = call("POST", "/v1/tokens", {"role": "storage", "name": "new"})["token"]
+        token = call("POST", "/v1/tokens", {"role": "storage", "name": "new", "uses": 1})["token"]
         secret = base64.urlsafe_b64decode(token[5:])[56:72].hex()  # See base/rpc/join_token.c.
         body = {"secret": secret, "host": "new", "role": "storage", "csr": csr()}
         call("POST", "/v1/join", body | {"rack": "r", "addresses": ["192.0.2.1"]}, Api(a))
     call("DELETE", "/v1/hosts/{name}", name="new")
+    Host(t, "client").join(a.token("--role", "client"))
+    call("PATCH", "/v1/hosts/{name}", {"manages_volumes": True}, name="client")
+
+
+def use_mirror(t, call):
+    other = Host(t, "other")
+    other.init()
+    token = other.token("--role", "site", "--name", "here")
+    call("POST", "/v1/sites", {"name": "there", "token": token, "address": f"{other.address}:7400"})
+    call("POST", "/v1/volumes", {"name": "mirrored", "size_bytes": MIB})
+    volumes = {"volumes": ["mirrored"]}
+    choices = {"site": "there", "every_seconds": 60, "rate_bytes": 0, "replicas": 1, "class": "any"}
+    mirror = call("POST", "/v1/mirrors", volumes | choices)["id"]
+    for order in "demote", "promote":
+        call("POST", f"/v1/mirrors/{order}", volumes | {"force": True})
+        wait_until("the order ends", lambda: not call("GET", "/v1/mirrors")[0]["order"])
+    call("GET", "/v1/status")
+    call("GET", "/v1/sites")
+    call("DELETE", "/v1/mirrors/{mirror}", mirror=mirror)
+    call("DELETE", "/v1/sites/{site}", site="there")
 
 
 def use_hosts(call, b):
@@ -358,6 +380,7 @@ def scenario(t):
     create_volume(call, a, target)
     use_backup_jobs(call, target)
     use_clone(call)
+    use_mirror(t, call)
     t.load(a.uri("db"), "--rate", 100, "--offset", 4 * MIB, "--size", MIB).wait_progress(100)
     a.qbd("scrub", "--now")
     keep_promise("json.txt", outputs(t, call.description, a))

@@ -41,7 +41,7 @@ PROVISIONERS = OPERATORS | HYPERVISOR | {"CSI login"}
 ATTACHERS = PROVISIONERS | {"client host", "daemon"}
 READERS = ATTACHERS | {"viewer", "read-only user"}
 USERS = {"operator", "CSI login", "read-only user"}
-PUBLIC = READERS | {"stranger"}  # The API refuses a bad certificate even where it needs none.
+PUBLIC = READERS | {"stranger", "site"}  # A bad certificate is refused even where none is needed.
 WITHOUT_CERTIFICATE = PUBLIC - HOSTS
 REFUSED_BY_TLS = {"foreign certificate", "expired certificate"}
 BAD = REFUSED_BY_TLS | {"unrecorded certificate", "removed host"}
@@ -76,6 +76,10 @@ ROUTES = [
     (OPERATORS, "PUT", "V/schedule"),
     (OPERATORS, "PATCH", "settings disks/{} hosts/{} users/{}"),
     (OPERATORS, "DELETE", "disks/{} hosts/{} users/{} tokens/{} clients/{} orphans/{}"),
+    (READERS, "GET", "sites mirrors"),
+    (OPERATORS, "POST", "sites mirrors mirrors/demote mirrors/promote run-steps"),
+    (OPERATORS, "DELETE", "sites/{} mirrors/{}"),
+    ({"site"}, "POST", "site-steps"),
     (USERS, "GET DELETE", "session"),  # It ends the sessions, so it is last.
 ]
 
@@ -143,6 +147,10 @@ def require_rows(noun, names, rows):
 # ---- the parties ----
 
 
+def secret_of(token):
+    return base64.urlsafe_b64decode(token.removeprefix("qbd1-"))[56:72].hex()
+
+
 class Identity:
     """A key, and a directory for its certificate."""
 
@@ -157,8 +165,7 @@ class Identity:
 
     def join(self, a, role):
         """It becomes a host without daemons."""
-        token = a.token("--name", self.name).removeprefix("qbd1-")
-        secret = base64.urlsafe_b64decode(token)[56:72].hex()
+        secret = secret_of(a.token("--name", self.name))
         body = {"secret": secret, "host": self.name, "role": role, "csr": self.csr.read_text()}
         return self.install(a, Api(a).expect(200, "POST", "/v1/join", body)["certificate"])
 
@@ -208,6 +215,7 @@ def make_parties(t, a):
         "unlisted NBD client": Identity(t, "unlisted").add_client(a),
         "listed NBD client": Identity(t, "listed").add_client(a),
         "viewer": Api(a, bearer=a.token("--role", "viewer")),
+        "site": Api(a, bearer=secret_of(a.token("--role", "site", "--name", "far"))),
         "read-only user": log_in(a, "viewer"),
         "client host": Identity(t, "guest").join(a, "client"),
         "client host that manages volumes": Identity(t, "hypervisor").join(a, "client"),

@@ -39,7 +39,9 @@ next:   inc %ebp
         mov $WRITE, %ax
         call transfer
         call report
+        .rept 4
         hlt                             # until the next tick of the timer
+        .endr
         jmp next
 
 fail:   xor %ebp, %ebp

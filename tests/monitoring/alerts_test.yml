@@ -226,6 +226,23 @@ tests:
               summary: Disk d1 has found damaged blocks within the last day.
               description: qbd repairs them. Replace the disk if this happens again.
 
+  - name: a mirror fires when its lag exceeds three intervals and a minute
+    interval: 1m
+    input_series:
+      - series: 'qbd_mirror_lag_seconds{cluster="c",volume="db",site="b"}'
+        values: 0+60x20
+      - series: 'qbd_mirror_interval_seconds{cluster="c",volume="db",site="b"}'
+        values: 60x20
+    alert_rule_test:
+      - {eval_time: 9m, alertname: QbdMirrorBehind, exp_alerts: []}
+      - eval_time: 11m
+        alertname: QbdMirrorBehind
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: c, volume: db, site: b}
+            exp_annotations:
+              summary: The mirror of db with site b is behind.
+              description: A disaster would now lose more writes. qbd mirror list names the cause.
+
   - name: only a volume that always waits fires
     interval: 1m
     input_series:

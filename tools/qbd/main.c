@@ -31,6 +31,8 @@ static const struct subcommand subcommands[] = {
     {"libvirt", command_libvirt, "Start a libvirt guest whose host has failed"},
     {"backup", command_backup, "Back up snapshots to a directory or to S3, and restore them"},
     {"schedule", command_schedule, "Take snapshots and backups regularly, and delete old ones"},
+    {"mirror", command_mirror, "Keep a copy of volumes at a second site, and switch to it"},
+    {"site", command_site, "Pair this cluster with another one, for mirrors"},
     {"disk", command_disk, "Add, list, drain and remove disks"},
     {"rebuild", command_rebuild, "Rebuild the replicas of a lost disk on other disks"},
     {"host", command_host, "List hosts, and prepare their maintenance or removal"},

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "base/proto/client_list.h"
+#include "base/proto/mirror.h"
 #include "base/util/must.h"
 #include "base/util/uuid.h"
 
@@ -236,6 +237,7 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
     health_count(o, "part_count", layout_count_groups(label));
     health_count(o, "sector_size_bytes", label_sector_bytes(label));
     json_put_text(o, "class", label->disk_class);
+    json_put_flag(o, "secondary", label->mirror_role != MIRROR_PRIMARY);
     health_count(o, "iops_limit", label->limit.iops);
     health_count(o, "bandwidth_limit_bytes", (uint64_t)label->limit.kib_per_s << 10);
     if (label_is_in_trash(label) && in->trash_entry)

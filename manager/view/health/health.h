@@ -54,6 +54,7 @@ struct health_input {
     uint32_t n_kept;
     uint32_t n_verifying; /* The former members that only wait for a verification. */
     uint32_t n_orphans, n_orphan_pins;
+    json_t *mirrors;         /* An array of Mirror (openapi.json). */
     json_t *schedules;       /* An array of SCHEDULE (openapi.json). */
     uint32_t n_ok_schedules; /* Further schedules in the state ok, which the array lacks. */
     json_t *host_reports;    /* A host -> its HostReport (openapi.json), with `received_ns`. */

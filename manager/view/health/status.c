@@ -288,6 +288,34 @@ static void check_management(const struct health_input *in, struct problems *p)
                      in->n_orphan_pins);
 }
 
+static void check_mirrors(const struct health_input *in, struct problems *p)
+{
+    size_t i;
+    json_t *m;
+    json_array_foreach(in->mirrors, i, m) {
+        const char *name = json_text(m, "name");
+        const char *first = json_string_value(json_array_get(json_object_get(m, "volumes"), 0));
+        const json_t *diverged = json_array_get(json_object_get(m, "diverged"), 0);
+        if (json_text_is(m, "state", "two_primaries"))
+            problems_add(p, HEALTH_ERROR, "mirror_two_primaries", first,
+                         "Stop the applications at the site that you give up, and run `qbd mirror "
+                         "demote` there. A snapshot keeps its writes.",
+                         "this site and site %s are both the primary of %s, so nothing is mirrored",
+                         json_text(m, "site"), name);
+        else if (json_text_is(m, "state", "behind"))
+            problems_add(p, HEALTH_WARNING, "mirror_behind", first,
+                         "Remove the cause, and the mirror continues by itself. `qbd mirror list` "
+                         "shows the lag at each site.",
+                         "the mirror of %s is behind: %s", name, json_text(m, "error"));
+        if (diverged)
+            problems_add(
+                p, HEALTH_WARNING, "mirror_diverged", first,
+                "Clone the snapshot to rescue what you need, and then run `qbd snapshot delete`.",
+                "%s@%s keeps writes that the other site may never have received", name,
+                json_string_value(diverged));
+    }
+}
+
 /* Returns the counts of the schedules, or NULL if they are unknown. */
 static json_t *check_schedules(const struct health_input *in, struct problems *p)
 {
@@ -540,6 +568,7 @@ json_t *health_status(const struct health_input *in)
     health_check_outages(in, &p);
     health_check_leftovers(in, &p);
     json_t *schedules = check_schedules(in, &p);
+    check_mirrors(in, &p);
     json_t *problems = problems_finish(&p);
     json_t *status =
         json_pack("{s:s, s:o, s:s, s:s?, s:o, s:o, s:o, s:o}", "health", health_level_name(p.level),
@@ -550,6 +579,7 @@ json_t *health_status(const struct health_input *in)
     add_disks(status, in, &t);
     json_object_set_new(status, "attachments", attachments_json(&t));
     json_decref(t.attachments);
+    json_object_set(status, "mirrors", in->mirrors);
     if (schedules)
         json_object_set_new(status, "schedules", schedules);
     json_object_set_new(status, "notes", notes_json(status, in, &t));

@@ -228,6 +228,21 @@ static void put_schedules(struct page *p, bool ok, uint32_t *n)
     }
 }
 
+/* The first volume stands for its mirror, because the whole list may be too long for a label. */
+static void put_mirrors(struct page *p)
+{
+    size_t i;
+    json_t *m;
+    json_array_foreach(p->in->mirrors, i, m) {
+        const char *first = json_string_value(json_array_get(json_object_get(m, "volumes"), 0));
+        struct metric_labels labels = metrics_label(&p->cluster, "volume", first);
+        labels = metrics_label(&labels, "site", json_text(m, "site"));
+        put(p, METRIC_MIRROR_OK, &labels,
+            has_text(m, "state", "ok") || has_text(m, "state", "starting"));
+        put_table(p, METRICS_MIRROR, &labels, m);
+    }
+}
+
 /* ---- daemons ---- */
 
 static void put_disk(struct page *p, const struct inventory_node *n)
@@ -328,6 +343,7 @@ char *metrics_describe(const struct health_input *in)
     put_cluster(&p);
     put_certificates(&p);
     put_volumes(&p);
+    put_mirrors(&p);
     uint32_t n_schedules = 0;
     put_schedules(&p, false, &n_schedules);
     put_schedules(&p, true, &n_schedules);

@@ -45,6 +45,14 @@ static const struct metric_row cluster_rows[] = {
           "Schedules that have not failed, but whose snapshot or backup is late."),
 };
 
+static const struct metric_row mirror_rows[] = {
+    GAUGE("qbd_mirror_lag_seconds", "lag_seconds", PLAIN,
+          "Age of the secondary's data. Absent before the first round has ended."),
+    GAUGE("qbd_mirror_interval_seconds", "every_seconds", PLAIN, "Time between two rounds."),
+    GAUGE("qbd_mirror_round_bytes", "round_bytes", PLAIN,
+          "Data that the last round has sent between the sites."),
+};
+
 static const struct metric_row schedule_rows[] = {
     GAUGE("qbd_schedule_interval_seconds", "every_seconds", PLAIN,
           "Time between two runs of the schedule."),
@@ -272,6 +280,7 @@ const struct metrics_table metrics_tables[METRICS_SUBJECTS] = {
     [METRICS_FRONTEND] = {frontend_rows, ARRAY_LEN(frontend_rows)},
     [METRICS_SESSION] = {session_rows, ARRAY_LEN(session_rows)},
     [METRICS_PEER] = {peer_rows, ARRAY_LEN(peer_rows)},
+    [METRICS_MIRROR] = {mirror_rows, ARRAY_LEN(mirror_rows)},
     [METRICS_SCHEDULE] = {schedule_rows, ARRAY_LEN(schedule_rows)},
 };
 
@@ -331,6 +340,8 @@ const struct metric_family metrics_computed[METRICS_COMPUTED] = {
                             "1 if the front end answered during this scrape."},
     [METRIC_FRONTEND_INFO] = {"qbd_frontend_info", "gauge",
                               "Always 1. The labels give the front end's host and version."},
+    [METRIC_MIRROR_OK] = {"qbd_mirror_ok", "gauge",
+                          "0 if the mirror is behind or has two primaries, and otherwise 1."},
     [METRIC_SCHEDULE_OK] = {"qbd_schedule_ok", "gauge",
                             "0 if the schedule has failed or is overdue, and otherwise 1."},
     [METRIC_MANAGER_UP] = {"qbd_manager_up", "gauge",

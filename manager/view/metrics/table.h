@@ -33,6 +33,7 @@ enum metrics_subject {
     METRICS_SESSION,
     METRICS_PEER,
     METRICS_SCHEDULE,
+    METRICS_MIRROR,
     METRICS_SUBJECTS
 };
 extern const struct metrics_table metrics_tables[METRICS_SUBJECTS];
@@ -63,6 +64,7 @@ enum computed_metric {
     METRIC_FRONTEND_UP,
     METRIC_FRONTEND_INFO,
     METRIC_SCHEDULE_OK,
+    METRIC_MIRROR_OK,
     METRIC_MANAGER_UP,
     METRIC_MANAGER_LEADS,
     METRIC_CERTIFICATE_LEFT,

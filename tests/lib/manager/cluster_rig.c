@@ -26,16 +26,17 @@ struct cluster *cluster;
 uint64_t db;
 
 static const struct node command = {.identity = {{1}}, .role = ROLE_TOOL, .name = "qbd"};
-static struct {
+static struct rig {
     struct rig_daemon daemon[SIM_NODES_MAX + SIM_PROPOSERS_MAX];
     unsigned n_daemons, n_disks;
     struct reactor *tool;
     struct rpc *rpc;
     struct nbd_client client;
     struct nbd_io io;
-    bool is_connected, has_reply;
+    bool is_connected, has_reply, may_be_refused, has_verdict;
     uint16_t first_level;
 } rig;
+static unsigned selected_site;
 
 /* Each scenario ends with a crash of all daemons, which frees nothing. */
 int __lsan_is_turned_off(void); // NOLINT
@@ -264,6 +265,21 @@ struct api_request *parse_request(const char *request, bool *done)
     return rq;
 }
 
+static const char *await_leader(void)
+{
+    for (unsigned i = 0; !*leader(); i++, pass_s(1))
+        assert_true(i < PATIENCE_S);
+    return leader();
+}
+
+void submit_request(struct api_request *rq)
+{
+    router_submit(daemon_named(await_leader())->frontend->manager, rq);
+    assert_true(await(rq->user, PATIENCE_S));
+    if (rq->response.finish)
+        rq->response.finish(rq);
+}
+
 json_t *ask_manager(const char *manager, const char *request)
 {
     bool done;
@@ -275,14 +291,12 @@ json_t *ask_manager(const char *manager, const char *request)
 
 json_t *ask(const char *format, ...)
 {
-    char request[256];
+    char request[1024];
     va_list args;
     va_start(args, format);
     vsnprintf(request, sizeof request, format, args);
     va_end(args);
-    for (unsigned i = 0; !*leader(); i++, pass_s(1))
-        assert_true(i < PATIENCE_S);
-    json_t *reply = ask_manager(leader(), request);
+    json_t *reply = ask_manager(await_leader(), request);
     if (json_is_object(json_object_get(reply, "error")))
         fail_msg("%s: %s", request, json_dumps(reply, 0));
     return reply;
@@ -384,12 +398,14 @@ json_t *events(const char *code)
 
 static void on_ready(struct nbd_client *c)
 {
-    rig.is_connected = true;
+    rig.is_connected = rig.has_verdict = true;
 }
 
 static void on_refused(struct nbd_client *c, uint32_t type)
 {
-    fail_msg("the client was refused: %s", c->refusal);
+    rig.has_verdict = true;
+    if (!rig.may_be_refused)
+        fail_msg("the client was refused: %s", c->refusal);
 }
 
 static void on_replied(struct nbd_client *c, struct nbd_io *io)
@@ -434,17 +450,28 @@ static void connect_to(const char *address, const char *volume, bool read_only)
 {
     disconnect_client();
     rig_model_select(*volume ? volume : "db");
+    rig.has_verdict = false;
     nbd_client_connect(&rig.client, &(struct nbd_client_options){.address = address,
                                                                  .export_name = volume,
                                                                  .read_only = read_only,
                                                                  .option = {NBD_OPT_GO},
                                                                  .n_options = 1});
-    assert_true(await(&rig.is_connected, PATIENCE_S));
+    assert_true(await(&rig.has_verdict, PATIENCE_S));
 }
 
 void connect_client(const char *frontend, const char *volume)
 {
     connect_to(daemon_named(frontend)->frontend->local_address, volume, false);
+}
+
+bool try_client(const char *frontend, const char *export)
+{
+    rig.may_be_refused = true;
+    connect_client(frontend, export);
+    rig.may_be_refused = false;
+    if (!rig.is_connected)
+        nbd_client_abort(&rig.client);
+    return rig.is_connected;
 }
 
 void connect_reader(const char *frontend, const char *export)
@@ -519,6 +546,20 @@ static void print_log(void *world, enum log_level level, const char *text)
         printf("%9.3f %s: %s\n", (double)sim_now(world) / 1e9, sim_running_host(world), text);
 }
 
+/* The daemons point into `rig`, which is right whenever their world runs. */
+void rig_select(unsigned site)
+{
+    static struct rig rigs[2];
+    static struct cluster *clusters[2];
+    assert(site < 2);
+    rigs[selected_site] = rig;
+    clusters[selected_site] = cluster;
+    selected_site = site;
+    rig = rigs[site];
+    cluster = clusters[site];
+    log_set_sink(cluster ? print_log : NULL, cluster ? cluster->world : NULL);
+}
+
 void rig_start(uint32_t group_chunks, uint16_t level, struct launcher *launcher)
 {
     static const struct nbd_client_handler handler = {on_ready, on_refused, on_replied,
@@ -533,13 +574,13 @@ void rig_start(uint32_t group_chunks, uint16_t level, struct launcher *launcher)
                                         .retain_bytes = 256 * SIM_KIB,
                                         .checkpoint_idle_ns = NS_PER_S,
                                         .lease_ms = LEASE_DEFAULT_MS};
-    struct sim_world *world = sim_world_new(1);
+    struct sim_world *world = sim_world_new(1 + selected_site);
     memset(&rig, 0, sizeof rig);
     rig_messages_reset();
     rig_model_reset();
     rig.first_level = level;
     log_set_sink(print_log, world);
-    cluster = cluster_new_empty(world, 1, &sizes, SIM_NODES_MAX, 2 * HOSTS);
+    cluster = cluster_new_empty(world, 1 + selected_site, &sizes, SIM_NODES_MAX, 2 * HOSTS);
     cluster->on_listening = on_listening;
     cluster->launcher = launcher;
     for (uint8_t i = 1; i <= HOSTS; i++) {
@@ -585,5 +626,6 @@ int rig_teardown(void **state)
     power_off(NULL);
     log_set_sink(NULL, NULL);
     sim_world_free(cluster->world);
+    cluster = NULL;
     return 0;
 }

@@ -32,6 +32,9 @@ int rig_setup_wide(void **state);
 /* Starts the cluster without a volume. group_chunks is the size of new groups in MiB, or 0. */
 void rig_start(uint32_t group_chunks, uint16_t level, struct launcher *launcher);
 int rig_teardown(void **state);
+/* Switches all functions to the first or the second of two clusters, which have their own worlds
+ * and clocks. Each needs its own rig_start(). The faults of messages and the model are common. */
+void rig_select(unsigned site);
 
 struct rpc *rig_rpc(void); /* The client of a tool. */
 void pass_s(unsigned seconds);
@@ -68,6 +71,8 @@ void release_messages(void);
 
 /* Returns an operator's request for router_submit(). Its end sets *done. */
 struct api_request *parse_request(const char *request, bool *done);
+/* Submits such a request to the leader, and waits for its end. */
+void submit_request(struct api_request *rq);
 /* Sends a request such as "POST /v1/volumes {'name':'a'}" to a manager, and returns its reply. */
 json_t *ask_manager(const char *manager, const char *request);
 /* Sends a request to the leader. It must succeed. */
@@ -89,6 +94,7 @@ json_t *events(const char *code);
 /* There is one client. It closes its earlier connection. */
 void connect_client(const char *frontend, const char *volume);
 void connect_reader(const char *frontend, const char *export); /* For a read-only export. */
+bool try_client(const char *frontend, const char *export);     /* Returns false if it is refused. */
 void disconnect_client(void);
 uint64_t client_size_bytes(void);
 /* Sends one NBD request. Returns 0, an NBD error, or -1 if it has waited for so many seconds. */

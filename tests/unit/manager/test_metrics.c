@@ -384,6 +384,7 @@ static const char *section_of(const struct sheet *s, const char *name)
 {
     static const char *const sections[][2] = {
         {"^qbd_volume_", "Volumes"},
+        {"^qbd_mirror_", "Mirrors"},
         {"^qbd_schedule_", "Schedules"},
         {"^qbd_replica_resync_.*volume=", "Resyncs"},
         {"^qbd_replica_.*volume=", "Replicas, per volume"},
@@ -467,7 +468,10 @@ TEST(the_reference_has_the_generated_tables)
     rig.in.schedules =
         json_pack("[{ss ss si si si}]", "volume", "vol7", "state", "failed", "every_seconds", 60,
                   "snapshot_age_seconds", 1, "backup_age_seconds", 2);
+    rig.in.mirrors = json_pack("[{s[s] ss si si si}]", "volumes", "vol7", "state", "ok",
+                               "lag_seconds", 1, "every_seconds", 60, "round_bytes", 0);
     sheet_write(&s);
+    json_decref(rig.in.mirrors);
     json_decref(rig.in.schedules);
     char *text = generate_reference(&s, old);
     if (getenv("QBD_UPDATE_DOCS")) {

@@ -145,6 +145,16 @@ groups:
           summary: "{{ $labels.volume }} on {{ $labels.replica }} had no scrub for two weeks."
           description: Run qbd scrub --now, and check the option --scrub-rate of qbd-replica.
 
+      - alert: QbdMirrorBehind
+        expr: >
+          max by (cluster, volume, site) (qbd_mirror_lag_seconds)
+          > 3 * max by (cluster, volume, site) (qbd_mirror_interval_seconds) + 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The mirror of {{ $labels.volume }} with site {{ $labels.site }} is behind.
+          description: A disaster would now lose more writes. qbd mirror list names the cause.
+
       - alert: QbdVolumeThrottled
         expr: >
           max by (cluster, volume) (rate(qbd_frontend_volume_throttled_seconds_total[5m])) > 0.9

@@ -206,6 +206,7 @@ struct export_job {
     int error;      /* The errno of the first request that has failed. */
     /* For reading and writing. */
     const struct pack *pack;
+    const struct mirror_batch *batch;
     uint8_t *data;
     bool writes;
     /* For block status. Each array has an element for the allocation, and one for the bitmap. */
@@ -318,6 +319,34 @@ int export_zero(struct export_link *l, uint64_t region, uint32_t first, uint32_t
     uint64_t start = region * MAP_BYTES + (uint64_t)first * BLOCK_SIZE;
     struct export_job j = {"write to", run_zero, start,
                            .end = start + (uint64_t)n_blocks * BLOCK_SIZE};
+    return perform(l, &j, why);
+}
+
+static int run_batch(struct export_link *l, struct export_job *j, struct why *why)
+{
+    const struct mirror_batch *b = j->batch;
+    const uint8_t *data = j->data;
+    for (uint32_t i = 0, n; i < b->n; i += n) {
+        n = mirror_batch_run(b, i);
+        uint64_t offset = b->block[i] * BLOCK_SIZE;
+        size_t len = (size_t)n * BLOCK_SIZE;
+        int64_t cookie = 0;
+        if (b->state[i] == BATCH_DATA) {
+            cookie = nbd_aio_pwrite(l->nbd, data, len, offset, completion(j), 0);
+            data += len;
+        } else if (b->state[i] == BATCH_ZERO) {
+            cookie = nbd_aio_zero(l->nbd, len, offset, completion(j), 0);
+        }
+        if (drain(l, j, cookie, DEPTH, why) < 0)
+            return -1;
+    }
+    return drain(l, j, 0, 0, why);
+}
+
+int export_write_batch(struct export_link *l, const struct mirror_batch *batch, const uint8_t *data,
+                       struct why *why)
+{
+    struct export_job j = {"write to", run_batch, .batch = batch, .data = (uint8_t *)data};
     return perform(l, &j, why);
 }
 

@@ -6,6 +6,7 @@
 #ifndef QBD_TOOLS_QBD_BACKUP_EXPORT_H
 #define QBD_TOOLS_QBD_BACKUP_EXPORT_H
 
+#include "base/rpc/mirror_batch.h"
 #include "tools/qbd/admin/cluster.h"
 #include "tools/qbd/backup/region.h"
 
@@ -58,6 +59,9 @@ MUST_USE int export_write(struct export_link *l, uint64_t region, const struct p
 /* Makes n_blocks blocks of the region read as zeroes, from its block `first` on. */
 MUST_USE int export_zero(struct export_link *l, uint64_t region, uint32_t first, uint32_t n_blocks,
                          struct why *why);
+/* Writes the data and the zeroes of a decoded batch. */
+MUST_USE int export_write_batch(struct export_link *l, const struct mirror_batch *batch,
+                                const uint8_t *data, struct why *why);
 MUST_USE int export_flush(struct export_link *l, struct why *why);
 
 #endif

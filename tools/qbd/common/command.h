@@ -43,6 +43,8 @@ int command_detach(int argc, char **argv);
 int command_devices(int argc, char **argv);
 int command_libvirt(int argc, char **argv);
 int command_local(int argc, char **argv);
+int command_mirror(int argc, char **argv);
+int command_site(int argc, char **argv);
 int command_pki(int argc, char **argv);
 int command_metrics(int argc, char **argv);
 int command_schedule(int argc, char **argv);

@@ -107,6 +107,25 @@ static void print_snapshots(FILE *f, json_t *status)
                 plural(number(volumes, "clones")));
 }
 
+static void print_mirrors(FILE *f, json_t *mirrors)
+{
+    uint64_t lag_s = 0;
+    size_t i, n = json_array_size(mirrors), n_without_lag = 0;
+    json_t *mirror;
+    if (n == 0)
+        return;
+    json_array_foreach(mirrors, i, mirror) {
+        lag_s = max_u64(lag_s, number(mirror, "lag_seconds"));
+        n_without_lag += !json_is_integer(json_object_get(mirror, "lag_seconds"));
+    }
+    fprintf(f, "mirrors:   %zu", n);
+    if (n_without_lag < n)
+        fprintf(f, "; the longest lag is %" PRIu64 " s", lag_s);
+    if (n_without_lag > 0)
+        fprintf(f, "; %zu without a complete round", n_without_lag);
+    fputc('\n', f);
+}
+
 static void print_trash(FILE *f, json_t *status)
 {
     uint64_t n = number(json_object_get(status, "volumes"), "trash");
@@ -188,6 +207,7 @@ static void print_summary(FILE *f, json_t *status)
     print_daemons(f, status);
     print_space(f, json_object_get(status, "capacity"));
     print_snapshots(f, status);
+    print_mirrors(f, json_object_get(status, "mirrors"));
     print_trash(f, status);
     print_clients(f, json_object_get(status, "clients"));
     print_attachments(f, json_object_get(status, "attachments"));

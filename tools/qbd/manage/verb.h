@@ -27,6 +27,8 @@ enum verb_option {
     VERB_QUIET,
     VERB_KEY_FILE,
     VERB_RATE,
+    VERB_LINK_RATE,
+    VERB_SITE,
     VERB_KEEP,
     VERB_FULL,
     VERB_SALVAGE,

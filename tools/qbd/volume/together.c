@@ -2,6 +2,9 @@
 /* See together.h. */
 #include "tools/qbd/volume/together.h"
 
+#include <fnmatch.h>
+
+#include "base/util/text.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/progress.h"
 
@@ -148,11 +151,49 @@ static int clone_present_state(struct invocation *in, const struct volume_list *
     return 0;
 }
 
+static bool is_of_round(json_t *snapshot)
+{
+    return fnmatch("mirror-[0-9a-f]*", output_text(snapshot, "name"), 0) == 0 &&
+           json_text_is(snapshot, "state", "live");
+}
+
+/* A secondary may be in the middle of a round, so its clone begins at the newest snapshot of the
+ * mirror that all volumes have. The first request keeps the next rounds from deleting that. */
+static int choose_round(struct invocation *in, json_t *volumes, struct volume_list *list)
+{
+    json_auto_t *counts = json_object();
+    json_t *snapshot;
+    size_t k;
+    if (!verb_call(in, "PUT", json_object(), "/v1/volumes/%s/snapshots/mirror/use",
+                   text_at(volumes, 0, "id")))
+        return -1;
+    for (unsigned i = 0; i < list->n; i++) {
+        json_t *all =
+            verb_call(in, "GET", NULL, "/v1/volumes/%s/snapshots", text_at(volumes, i, "id"));
+        if (!all)
+            return -1;
+        json_array_foreach(all, k, snapshot) {
+            const char *id = output_text(snapshot, "id");
+            json_put_count(counts, id, json_count(counts, id) + is_of_round(snapshot));
+            if (json_count(counts, id) == list->n)
+                TEXT_SET(list->snapshot, id);
+        }
+    }
+    return list->snapshot[0]
+               ? 0
+               : why_set(&in->why,
+                         "no round of a mirror has ended for all of %s; see qbd mirror list",
+                         in->argument[0]);
+}
+
 int together_clone(struct invocation *in, json_t *properties)
 {
     struct volume_list list = volume_list_argument(in, in->argument[0], LIST_MAY_HAVE_SNAPSHOT);
     struct volume_list names = volume_list_new_names(in, in->argument[1], &list);
     json_t *volumes = volume_list_find(in, &list, false);
+    if (!list.snapshot[0] && json_flag(json_array_get(volumes, 0), "secondary") &&
+        choose_round(in, volumes, &list) < 0)
+        return -1;
     json_t *snapshots = list.snapshot[0] ? find_snapshots(in, volumes, list.snapshot, false) : NULL;
     if (!volumes || (list.snapshot[0] && !snapshots) ||
         check_clone_names(in, &names, snapshots) < 0)

@@ -304,6 +304,7 @@ static int show_volume(struct invocation *in)
                                                  {"connected:", "connected"},
                                                  {"client list:", "clients"},
                                                  {"read-only:", "read_only"},
+                                                 {"secondary:", "secondary"},
                                                  {"class:", "class"},
                                                  {"csi:", "csi"},
                                                  {"IOPS:", "iops_text"},
@@ -571,6 +572,8 @@ static int clone_volume(struct invocation *in)
     json_t *properties = properties_of(in), *origin = verb_find_volume(in, base.volume, false);
     if (!origin)
         return -1;
+    if (!base.snapshot[0] && json_flag(origin, "secondary"))
+        return together_clone(in, properties);
     json_t *clone = base.snapshot[0] ? clone_snapshot(in, origin, base.snapshot, properties)
                                      : clone_present(in, origin, properties);
     if (!clone && verb_outcome_is_unknown(in))

@@ -1,0 +1,26 @@
+# DESCRIPTION
+
+A mirror keeps a copy of up to 32 volumes at another site, always at one instant. Pair the sites
+with *qbd site add* first. A secondary admits no client, and *qbd volume clone* clones its last
+complete round.
+
+The leading manager carries out *promote* and *demote*, so they continue if the command is
+interrupted. Both can be given again.
+
+# EXAMPLES
+
+Fetch two volumes from site a every ten seconds:
+
+```
+qbd mirror add db,wal --site a --every 10s
+```
+
+Use them after site a is lost:
+
+```
+qbd mirror promote db,wal --force
+```
+
+# SEE ALSO
+
+*qbd*(8), *qbd-site*(8), *qbd-schedule*(8)

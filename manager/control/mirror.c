@@ -1,0 +1,134 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See mirror.h. */
+#include "manager/control/mirror.h"
+
+#include "base/proto/layout.h"
+#include "manager/control/rules.h"
+
+struct managed_volume *mirror_volume(const struct manager *m, const json_t *record,
+                                     const char *name)
+{
+    uint64_t id = group_key_parse(json_text(json_object_get(record, "volumes"), name));
+    struct managed_volume *v = id ? managed_peek(m, id) : NULL;
+    return v && v->record_state == RECORD_LIVE && managed_has_label(v) &&
+                   label_is_visible(managed_label(v)) && rule_knows_format(&v->first)
+               ? v
+               : NULL;
+}
+
+struct mirror_volumes mirror_volumes(const struct manager *m, const json_t *record)
+{
+    struct mirror_volumes all = {0};
+    const char *name;
+    json_t *id;
+    json_object_foreach(json_object_get(record, "volumes"), name, id) {
+        struct managed_volume *v = mirror_volume(m, record, name);
+        if (!v || all.n == MIRROR_VOLUMES_MAX) {
+            all.missing = name;
+            continue;
+        }
+        all.at[all.n++] = v;
+        all.roles |= 1u << managed_label(v)->mirror_role;
+    }
+    return all;
+}
+
+json_t *mirror_of(const struct managed_volume *v)
+{
+    struct group_key own = group_key(v->id);
+    const char *key, *name;
+    json_t *record, *id, *all = catalog_all(v->manager->term.catalog, MIRROR_KIND);
+    json_object_foreach(all, key, record) {
+        json_t *volumes = json_object_get(record, "volumes");
+        json_object_foreach(volumes, name, id)
+            if (json_is_string(id) && strcmp(json_string_value(id), own.text) == 0)
+                return record;
+    }
+    return NULL;
+}
+
+bool mirror_is_in_round(const struct managed_volume *v)
+{
+    unsigned role = managed_label(v)->mirror_role;
+    return role == MIRROR_RECEIVING ||
+           (role != MIRROR_PRIMARY &&
+            (mirror_volumes(v->manager, mirror_of(v)).roles & ROLE_BIT(RECEIVING)));
+}
+
+const struct inventory_node *mirror_find_full_disk(const struct managed_volume *v)
+{
+    for_each_group(g, v)
+        for (const struct inventory_member *m = group_members(g); m; m = m->next)
+            if (rule_is_working_copy(g, m) &&
+                health_shard_fill_percent(m->disk, m->shard) >= FILL_NO_VOLUMES_PERCENT)
+                return m->disk;
+    return NULL;
+}
+
+/* An acknowledged write is in the log of one voter of each majority. */
+static bool part_is_idle(const struct managed_group *g, uint64_t since_ns)
+{
+    uint64_t last = 0, unchanged_through = 0;
+    unsigned n_voters = 0;
+    for (const struct inventory_member *m = group_members(g); m; m = m->next) {
+        if (!inventory_member_works(m) || m->shard->listed_ns < since_ns ||
+            !membership_has_voter(&g->membership, &m->row.identity))
+            continue;
+        if (m->row.membership.slot > g->membership.slot)
+            return false;
+        n_voters++;
+        last = max_u64(last, m->row.last);
+        if (rule_is_working_copy(g, m) && (m->row.flags & MEMBER_UNCHANGED))
+            unchanged_through = max_u64(unchanged_through, m->row.last);
+    }
+    return membership_has_quorum(&g->membership, n_voters) && unchanged_through >= max_u64(last, 1);
+}
+
+bool mirror_is_idle(const struct managed_volume *v, uint64_t since_ns)
+{
+    const struct snapshot_row *row = mirror_newest_row(v->snapshots);
+    uint32_t n_idle = 0;
+    for_each_group(g, v)
+        n_idle += g->index != LAYOUT_NO_INDEX &&
+                  g->membership.label.epoch == managed_label(v)->epoch && part_is_idle(g, since_ns);
+    return row && row->size_blocks == v->first.membership.size_blocks &&
+           n_idle == layout_count_groups(managed_label(v));
+}
+
+const struct snapshot_row *mirror_find_spare_snapshot(const struct managed_volume *v)
+{
+    const struct label *l = managed_label(v);
+    for (unsigned i = 0;
+         l->mirror_role == MIRROR_PRIMARY && !l->job && i < table_n_rows(v->snapshots); i++) {
+        const struct snapshot_row *row = &v->snapshots->row[i];
+        if (mirror_owns(row) && snapshot_has_data(row) &&
+            table_count_pins(v->snapshots, row->ref.at.slot) == 0)
+            return row;
+    }
+    return NULL;
+}
+
+const char *mirror_check_change(const struct change *c, const struct membership *from,
+                                const struct membership *to)
+{
+    const struct managed_volume *v = c->group->volume;
+    const struct snapshot_row *row = table_find_id(v->snapshots, &c->table_change.id);
+    uint32_t verb = c->table_change.verb;
+    if (c->group != &v->first || !label_is_visible(&from->label))
+        return NULL;
+    if (!label_is_visible(&to->label))
+        return mirror_of(v) ? "it belongs to a mirror; run `qbd mirror remove` first" : NULL;
+    if (verb == TABLE_PIN && row && row->owner == MIRROR_OWNER_PARTIAL)
+        return "that snapshot shows an unfinished round of a mirror; use another one";
+    if (from->label.mirror_role == MIRROR_PRIMARY)
+        return NULL;
+    if (to->size_blocks != from->size_blocks || to->label.job != from->label.job ||
+        to->label.rollback_to != from->label.rollback_to ||
+        (to->label.flags & ~from->label.flags & LABEL_READ_ONLY))
+        return "it is the secondary of a mirror; change the primary, or run `qbd mirror promote`";
+    if (verb == TABLE_SNAPSHOT && mirror_is_in_round(v))
+        return "a round of its mirror is unfinished; see `qbd mirror list`";
+    if (verb != TABLE_PIN && mirror_owns(row))
+        return "the mirror needs it for a promotion, and deletes it after a later round";
+    return NULL;
+}

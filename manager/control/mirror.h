@@ -1,0 +1,53 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The records of mirrors and sites, and the rules that protect a secondary from other commands
+ * (docs/internals/mirror.md).
+ *
+ * The key of a mirror is random. Its members are:
+ *
+ *   volumes          the name at both sites -> the local id, or "" until the secondary exists
+ *   site, every_s, rate_bytes, replicas, class    the operator's choices
+ *   order, force, order_id, order_error       an unfinished promotion or demotion, or its failure
+ *   synced_ms        when the newest complete round was ordered, by this site's wall clock
+ *   error, round_bytes, received_bytes        the results of the runs
+ *   memory           what one run leaves for the next one (tools/qbd/mirror/run.c)
+ *   peer_every_s, peer_error                  what the other site has reported
+ *
+ * The key of a site is its name. Its members are token and address. */
+#ifndef QBD_MANAGER_CONTROL_MIRROR_H
+#define QBD_MANAGER_CONTROL_MIRROR_H
+
+#include "base/proto/mirror.h"
+#include "manager/control/control.h"
+
+#define MIRROR_KIND "mirror"
+#define SITE_KIND "site"
+#define ROLE_BIT(role) (1u << MIRROR_##role)
+
+/* The local volumes of a mirror. It is valid until the caller returns to the loop. */
+struct mirror_volumes {
+    unsigned n;
+    struct managed_volume *at[MIRROR_VOLUMES_MAX];
+    unsigned roles;      /* A ROLE_BIT() for each role among them. */
+    const char *missing; /* The name of one that does not exist, or that no disk reports. */
+};
+
+/* Returns the volume that has this name in the mirror, or NULL if it is missing. */
+struct managed_volume *mirror_volume(const struct manager *m, const json_t *record,
+                                     const char *name);
+struct mirror_volumes mirror_volumes(const struct manager *m, const json_t *record);
+/* Returns the record of the volume's mirror, or NULL. */
+json_t *mirror_of(const struct managed_volume *v);
+/* Returns true while any volume of its mirror is receiving. Other snapshots must wait then. */
+bool mirror_is_in_round(const struct managed_volume *v);
+/* Returns a disk of the volume that is too full for a round, or NULL. */
+const struct inventory_node *mirror_find_full_disk(const struct managed_volume *v);
+/* Returns true if reports from since_ns on show that no acknowledged write has followed the
+ * mirror's newest snapshot. */
+bool mirror_is_idle(const struct managed_volume *v, uint64_t since_ns);
+/* Returns a snapshot of the mirror that a primary can turn into a bookmark, or NULL. */
+const struct snapshot_row *mirror_find_spare_snapshot(const struct managed_volume *v);
+/* Checks a change that the mirror itself has not made. Returns NULL, or a static refusal. */
+const char *mirror_check_change(const struct change *c, const struct membership *from,
+                                const struct membership *to);
+
+#endif

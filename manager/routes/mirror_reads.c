@@ -1,0 +1,249 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The steps with which a mirror's run reads, at its own site or at the other one
+ * (docs/internals/mirror.md#steps). None of them opens a volume. */
+#include <inttypes.h>
+#include <stdlib.h>
+
+#include "base/rpc/mirror_batch.h"
+#include "base/util/must.h"
+#include "manager/routes/routes.h"
+#include "nbdserver/volume/snapshot/reader.h"
+
+/* Each batch takes up to 4 MiB of the manager's buffers, which its catalog needs too. */
+#define BATCHES_MAX 24u
+#define READS_PER_BATCH 16u
+
+/* ---- list ---- */
+
+struct listing {
+    struct operation op;
+    char key[NAME_MAX_BYTES];
+    uint64_t began_ms; /* By the wall clock. */
+};
+
+static json_t *describe_rows(const struct group_table *t, uint32_t owner)
+{
+    json_t *rows = json_array();
+    for (unsigned i = 0; i < table_n_rows(t); i++) {
+        const struct snapshot_row *row = &t->row[i];
+        if (row->owner == owner && (mirror_owns(row) || row->state == SNAPSHOT_LIVE))
+            json_array_append_new(
+                rows, json_pack("{ss sI sb}", "id", snapshot_id_text(&row->ref.id).s, "size_blocks",
+                                (json_int_t)row->size_blocks, "has_data", snapshot_has_data(row)));
+    }
+    return rows;
+}
+
+static json_t *describe_volume(const struct operation *op, const struct managed_volume *v)
+{
+    const struct label *l = managed_label(v);
+    uint64_t recoveries = 0;
+    for_each_group(g, v)
+        recoveries += g->membership.label.recoveries;
+    json_t *o = json_pack("{ss so}", "role", mirror_role_name(l->mirror_role), "snapshots",
+                          describe_rows(v->snapshots, MIRROR_OWNER_ROUND));
+    json_put_count(o, "size_blocks", v->first.membership.size_blocks);
+    json_put_count(o, "sector_bytes", label_sector_bytes(l));
+    json_put_count(o, "recoveries", recoveries);
+    json_put_flag(o, "is_idle", mirror_is_idle(v, op->started_ns));
+    if (op->rq->site[0])
+        return o;
+    json_put_text(o, "id", group_key(v->id).text);
+    json_object_set_new(o, "token", json_sprintf("%" PRIx64, l->token));
+    json_object_set_new(o, "partial", describe_rows(v->snapshots, MIRROR_OWNER_PARTIAL));
+    json_object_set_new(o, "diverged", describe_rows(v->snapshots, MIRROR_OWNER_DIVERGED));
+    json_put_text(o, "rollback",
+                  l->job == LABEL_JOB_ROLLBACK         ? "running"
+                  : l->rollback_state == ROLLBACK_DONE ? "done"
+                                                       : "failed");
+    return o;
+}
+
+/* Returns false if the operation has ended, or continues later. */
+static bool is_ready(struct operation *op, const json_t *record, const char *name,
+                     operation_step_fn *again)
+{
+    struct managed_volume *v = mirror_volume(op->manager, record, name);
+    if (v)
+        managed_find(op->manager, v->id); /* It takes the newest reports. */
+    const struct snapshot_row *newest = v ? mirror_newest_row(v->snapshots) : NULL;
+    if (!v)
+        operation_fail(op, 503, "unavailable", "volume %s is deleted, or no disk reports it", name);
+    else if (!rule_has_majority(&v->first, 0))
+        operation_retry(op, again, "volume %s has no majority of its replicas", name);
+    else if (!managed_knows_snapshots(v))
+        operation_fetch_snapshots(op, v, false, again);
+    else if (newest && label_snapshot_is_pending(managed_label(v), newest->ref.at.slot))
+        operation_retry(op, again, "some parts of volume %s lack its newest snapshot", name);
+    else
+        return true;
+    return false;
+}
+
+static void reply_listing(struct operation *op)
+{
+    const struct listing *l = container_of(op, struct listing, op);
+    struct manager *m = op->manager;
+    json_t *record = catalog_get(m->term.catalog, MIRROR_KIND, l->key), *id;
+    json_auto_t *volumes = json_object();
+    struct join_token token = {0};
+    char text[JOIN_TOKEN_TEXT_MAX];
+    const char *name;
+    json_object_foreach(json_object_get(record, "volumes"), name, id) {
+        if (json_string_length(id) == 0)
+            continue;
+        if (!is_ready(op, record, name, reply_listing))
+            return;
+        json_object_set_new(volumes, name, describe_volume(op, mirror_volume(m, record, name)));
+    }
+    json_t *reply = json_pack("{so sI}", "volumes", volumes, "now_ms", (json_int_t)l->began_ms);
+    volumes = NULL;
+    if (!op->rq->site[0]) {
+        json_object_set_new(reply, "mirror", json_deep_copy(record));
+        json_put_count(reply, "every_s", mirror_every_s(m, record));
+    } else if (principals_fill_token(m, NULL, &token)) {
+        join_token_format(&token, text);
+        json_put_text(reply, "managers", text);
+    }
+    api_reply(op->rq, 200, reply);
+}
+
+void mirror_step_list(struct api_request *rq, const json_t *record)
+{
+    struct listing *l = operation_start(rq, sizeof *l, "list the volumes of the mirror");
+    TEXT_SET(l->key, json_text(record, "key"));
+    l->began_ms = io_wall_clock(rq->manager->reactor) / NS_PER_MS;
+    operation_refresh(&l->op, COLLECT_ROWS, reply_listing);
+}
+
+/* ---- changes, hashes and blocks ---- */
+
+struct reading {
+    struct operation op;
+    struct mirror_batch batch;
+    struct snapshot_reader *reader; /* The batch counts in n_batches while it is set. */
+    uint8_t *buffer;
+    uint32_t n_started, n_done; /* In blocks. */
+    struct snapshot_read read[READS_PER_BATCH];
+    uint32_t first[READS_PER_BATCH]; /* The index of each read's first block in the batch. */
+};
+
+/* It runs in the thread of the connection. */
+static void finish_reply(struct api_request *rq)
+{
+    struct api_response *r = &rq->response;
+    uint8_t *buffer = (uint8_t *)r->text;
+    uint32_t n = (uint32_t)(r->binary_bytes / BLOCK_SIZE);
+    *r = (struct api_response){.status = r->status};
+    if (json_text_is(rq->body, "step", "hashes"))
+        r->json = json_pack("{so}", "hashes", mirror_batch_hashes(buffer, n));
+    else
+        r->text = mirror_batch_encode(buffer, n, json_text(rq->body, "hashes"), &r->binary_bytes);
+    free(buffer);
+}
+
+static void start_read(struct reading *r, struct snapshot_read *read);
+
+static void on_read(struct snapshot_read *read, int error)
+{
+    struct reading *r = read->user;
+    struct api_request *rq = r->op.rq;
+    const struct contents *c = &read->contents;
+    if (error) {
+        operation_fail(&r->op, 503, "unavailable", "%s at byte %" PRIu64 "; see `qbd status`",
+                       error == ENOENT ? "the snapshot was deleted" : "no replica can read it",
+                       c->block * BLOCK_SIZE);
+        return;
+    }
+    if (c->buf)
+        memcpy(r->buffer + (size_t)r->first[read - r->read] * BLOCK_SIZE, c->buf->data,
+               (size_t)c->nblocks * BLOCK_SIZE);
+    r->n_done += c->nblocks;
+    contents_free(&read->contents);
+    start_read(r, read);
+    if (r->n_done < r->batch.n)
+        return;
+    rq->response = (struct api_response){.text = (char *)r->buffer,
+                                         .binary_bytes = (size_t)r->batch.n * BLOCK_SIZE,
+                                         .finish = finish_reply};
+    r->buffer = NULL;
+    api_reply(rq, 200, NULL);
+}
+
+static void start_read(struct reading *r, struct snapshot_read *read)
+{
+    uint32_t i = r->n_started;
+    if (i == r->batch.n)
+        return;
+    uint32_t n = mirror_batch_run(&r->batch, i);
+    r->n_started += n;
+    r->first[read - r->read] = i;
+    *read = (struct snapshot_read){
+        .contents = contents_new(MSG_READ, r->batch.block[i], n, 0), .done = on_read, .user = r};
+    snapshot_read_start(r->reader, read);
+}
+
+static void end_reading(struct operation *op)
+{
+    struct reading *r = container_of(op, struct reading, op);
+    for (unsigned i = 0; i < READS_PER_BATCH; i++) {
+        snapshot_read_cancel(&r->read[i]);
+        contents_free(&r->read[i].contents);
+    }
+    op->manager->mirrors->n_batches -= r->reader != NULL;
+    snapshot_reader_close(r->reader);
+    free(r->buffer);
+}
+
+/* Y2: a site reads only the snapshots of the mirror. */
+static const struct snapshot_row *find_row(const struct api_request *rq,
+                                           const struct managed_volume *v, const char *key)
+{
+    struct uuid id;
+    const struct snapshot_row *row = v && snapshot_id_parse(json_text(rq->body, key), &id)
+                                         ? table_find_id(v->snapshots, &id)
+                                         : NULL;
+    return !rq->site[0] || mirror_owns(row) ? row : NULL;
+}
+
+static void begin_reading(struct operation *op)
+{
+    struct reading *r = container_of(op, struct reading, op);
+    struct api_request *rq = op->rq;
+    struct manager *m = op->manager;
+    const struct managed_volume *v = managed_peek(m, op->query.volume);
+    const struct snapshot_row *row = find_row(rq, v, "snapshot");
+    const char *since = json_text_or(rq->body, "since", NULL);
+    size_t n_digits = strlen(json_text(rq->body, "hashes"));
+    if (!row || !snapshot_has_data(row) || (since && !find_row(rq, v, "since"))) {
+        operation_fail(op, 404, "not_found", "the snapshot was deleted");
+    } else if (json_text_is(rq->body, "step", "changes")) {
+        operation_end(op);
+        changes_list(rq, v, json_text(rq->body, "snapshot"), since, json_count(rq->body, "block"));
+    } else if (!mirror_batch_from_json(json_object_get(rq->body, "blocks"), &r->batch) ||
+               r->batch.block[r->batch.n - 1] >= row->size_blocks ||
+               (n_digits && n_digits != (size_t)r->batch.n * BATCH_HASH_DIGITS)) {
+        operation_fail(op, 400, "invalid", "the list of blocks or of hashes is not valid");
+    } else if (m->mirrors->n_batches == BATCHES_MAX) {
+        operation_retry(op, begin_reading, "the manager is reading for too many rounds");
+    } else {
+        if (!m->mirrors->rpc)
+            m->mirrors->rpc = rpc_new(m->reactor, m->book, &m->self, m->tls);
+        m->mirrors->n_batches++;
+        r->buffer = must_calloc(1, BATCH_BUFFER_BYTES);
+        r->reader = snapshot_reader_open(
+            &(struct snapshot_reader_options){m->reactor, m->mirrors->rpc, m->book,
+                                              m->timing.command_ns},
+            &(struct clone_base){v->id, row->ref, row->size_blocks}, &v->first.membership);
+        why_set(&op->why, "its replicas have not answered in time");
+        for (unsigned i = 0; i < READS_PER_BATCH; i++)
+            start_read(r, &r->read[i]);
+    }
+}
+
+void mirror_step_read(struct api_request *rq, const struct managed_volume *v)
+{
+    struct reading *r = operation_start(rq, sizeof *r, "read volume %s", managed_name(v));
+    r->op.on_end = end_reading;
+    operation_fetch_snapshots(&r->op, v, false, begin_reading);
+}

@@ -1,0 +1,477 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The two routes through which a mirror's run acts, at its own site and at the other one
+ * (docs/internals/mirror.md#steps). Steps write no events, because they repeat every few seconds.
+ */
+#include <inttypes.h>
+#include <stdlib.h>
+
+#include "base/proto/client_list.h"
+#include "manager/history/events.h"
+#include "manager/routes/routes.h"
+
+#define SITE_SNAPSHOTS_MAX 2u   /* The base, and the snapshot in transfer. */
+#define USED_NS (60 * NS_PER_S) /* A command has this long to clone all volumes of a mirror. */
+#define USED_SNAPSHOTS_MAX 16u
+#define MEMORY_MAX_BYTES 200u
+
+static bool step_is(const struct api_request *rq, const char *name)
+{
+    return json_text_is(rq->body, "step", name);
+}
+
+static unsigned count_snapshots(const struct group_table *t)
+{
+    unsigned n = 0;
+    for (unsigned i = 0; i < table_n_rows(t); i++)
+        n += mirror_owns(&t->row[i]) && snapshot_has_data(&t->row[i]);
+    return n;
+}
+
+/* ---- changes of one volume ---- */
+
+struct step {
+    struct operation op;
+    int (*edit)(struct change *c, struct membership *m);
+    struct uuid id; /* Of the snapshot that the request names. */
+    uint64_t token; /* The volume's token after the step. */
+};
+
+static const struct snapshot_row *row_of(const struct change *c)
+{
+    const struct step *s = c->user;
+    return table_find_id(c->group->volume->snapshots, &s->id);
+}
+
+/* The other site chooses the id, so it must not be that of an ordinary snapshot. */
+static int add_snapshot(struct change *c, enum mirror_owner owner, const char *prefix)
+{
+    const struct step *s = c->user;
+    const struct snapshot_row *row = row_of(c);
+    if (row && row->owner == owner && row->state == SNAPSHOT_LIVE)
+        return 0;
+    if (row || uuid_is_zero(&s->id))
+        return change_refuse(c, -EEXIST, "another snapshot has the id %s; delete it and its clones",
+                             snapshot_id_text(&s->id).s);
+    c->table_change = (struct table_change){.verb = TABLE_SNAPSHOT,
+                                            .owner = owner,
+                                            .id = s->id,
+                                            .created_at = record_now_s(s->op.manager->reactor)};
+    snprintf(c->table_change.name, sizeof c->table_change.name, "%s-%.12s", prefix,
+             snapshot_id_text(&s->id).s);
+    return 0;
+}
+
+/* Y6: one entry changes the role and the token, and takes the snapshot. */
+static int demote_volume(struct change *c, struct membership *m)
+{
+    if (m->label.mirror_role > MIRROR_DEMOTED)
+        return change_refuse(c, -EINVAL, "it is a secondary already");
+    if (m->label.attached_to[0] && !(c->flags & COMMAND_FORCE))
+        return change_refuse(c, -EPERM, "it is attached to %s; detach it there, or use --force",
+                             m->label.attached_to);
+    m->label.mirror_role = MIRROR_DEMOTED;
+    m->label.level = (uint8_t)max_u64(m->label.level, MIRROR_LEVEL);
+    return add_snapshot(c, MIRROR_OWNER_ROUND, "mirror");
+}
+
+static int begin(struct change *c, struct membership *m)
+{
+    m->label.mirror_role = MIRROR_RECEIVING;
+    m->label.job = LABEL_JOB_NONE;
+    return 0;
+}
+
+/* Like begin(), it also cancels the rollback of an earlier run. */
+static int fence(struct change *c, struct membership *m)
+{
+    m->label.job = LABEL_JOB_NONE;
+    return 0;
+}
+
+static int roll_back(struct change *c, struct membership *m)
+{
+    if (!mirror_owns(row_of(c)))
+        return change_refuse(c, -ENOENT, "the snapshot was deleted");
+    m->label.mirror_role = MIRROR_RECEIVING;
+    m->label.job = LABEL_JOB_ROLLBACK;
+    m->label.rollback_to = row_of(c)->ref.at.slot;
+    m->label.rollback_room_bytes = 0;
+    return 0;
+}
+
+static int resize(struct change *c, struct membership *m)
+{
+    struct step *s = c->user;
+    m->label.mirror_role = MIRROR_RECEIVING;
+    m->size_blocks = json_count(s->op.rq->body, "size_bytes") / BLOCK_SIZE;
+    return allocation_cover(&s->op, m);
+}
+
+static int take_partial(struct change *c, struct membership *m)
+{
+    return add_snapshot(c, MIRROR_OWNER_PARTIAL, "mirror-partial");
+}
+
+static int take_diverged(struct change *c, struct membership *m)
+{
+    return add_snapshot(c, MIRROR_OWNER_DIVERGED, "diverged");
+}
+
+static int commit(struct change *c, struct membership *m)
+{
+    m->label.mirror_role = MIRROR_COMPLETE;
+    return add_snapshot(c, MIRROR_OWNER_ROUND, "mirror");
+}
+
+static int promote_volume(struct change *c, struct membership *m)
+{
+    m->label.mirror_role = MIRROR_PRIMARY;
+    return 0;
+}
+
+static const json_t *find_run(const struct api_request *rq)
+{
+    return mirrors_find_run(rq->manager->mirrors, json_text(rq->body, "run"));
+}
+
+/* Y4: each step needs the token that the run knows, and replaces it. No step and no write of an
+ * earlier run can therefore follow it. */
+static int edit_with_token(struct change *c, struct membership *m)
+{
+    const struct step *s = c->user;
+    if (m->label.token == s->token) /* An earlier attempt has taken effect. */
+        return 0;
+    if (!label_is_visible(&m->label))
+        return -EIDRM;
+    if (!find_run(s->op.rq))
+        return change_refuse(c, -EINVAL, "another run has replaced this one");
+    if (m->label.token != strtoull(json_text(s->op.rq->body, "token"), NULL, 16))
+        return change_refuse(c, -EINVAL, "it has changed meanwhile; try again");
+    if (m->label.mirror_role == MIRROR_PRIMARY && s->edit != demote_volume)
+        return change_refuse(c, -EINVAL, "it is a primary");
+    int err = s->edit(c, m);
+    label_reset_attachments(&m->label, "", s->token);
+    return err;
+}
+
+/* Y2: a site takes and deletes snapshots only at a primary. */
+static int check_primary(struct change *c, const struct membership *m)
+{
+    return m->label.mirror_role == MIRROR_PRIMARY
+               ? 0
+               : change_refuse(c, -EACCES, "it is not a primary");
+}
+
+static bool is_being_cloned(const struct change *c, const json_t *record)
+{
+    struct manager *m = c->group->manager;
+    const struct group_table *t = c->group->volume->snapshots;
+    uint64_t used_ns = mirror_state(m->mirrors, record)->used_ns;
+    return used_ns && manager_now(m) - used_ns < USED_NS && mirror_owns(row_of(c)) &&
+           row_of(c) != mirror_newest_row(t) && count_snapshots(t) < USED_SNAPSHOTS_MAX;
+}
+
+static int delete_snapshot(struct change *c, struct membership *m)
+{
+    const struct step *s = c->user;
+    const struct api_request *rq = s->op.rq;
+    const struct snapshot_row *row = row_of(c);
+    if (rq->site[0] && check_primary(c, m) < 0)
+        return -EACCES;
+    if (!rq->site[0] && !find_run(rq))
+        return change_refuse(c, -EINVAL, "another run has replaced this one");
+    if (row && row->owner != MIRROR_OWNER_ROUND && row->owner != MIRROR_OWNER_PARTIAL)
+        return change_refuse(c, -EACCES, "the snapshot does not belong to the mirror");
+    if (row && row->state != SNAPSHOT_HIDDEN && (rq->site[0] || !is_being_cloned(c, find_run(rq))))
+        c->table_change = (struct table_change){
+            .verb = snapshot_has_data(row) ? TABLE_HIDE : TABLE_DELETE, .id = s->id};
+    return 0;
+}
+
+static void reply_changed(struct operation *op)
+{
+    const struct step *s = container_of(op, struct step, op);
+    api_reply(op->rq, 200,
+              json_pack("{so*}", "token",
+                        s->edit == delete_snapshot ? NULL : json_sprintf("%" PRIx64, s->token)));
+}
+
+static void change_volume(struct api_request *rq, const json_t *record, struct managed_volume *v)
+{
+    static const struct {
+        const char *name, *action;
+        int (*edit)(struct change *c, struct membership *m);
+    } steps[] = {{"delete", "delete a snapshot of", delete_snapshot},
+                 {"demote", "demote", demote_volume},
+                 {"fence", "fence", fence},
+                 {"begin", "begin a round of", begin},
+                 {"roll-back", "roll back", roll_back},
+                 {"resize", "resize", resize},
+                 {"take-partial", "take a snapshot of", take_partial},
+                 {"take-diverged", "take a snapshot of", take_diverged},
+                 {"commit", "end the round of", commit},
+                 {"promote", "promote", promote_volume}};
+    size_t i = 0;
+    while (i < ARRAY_LEN(steps) && !step_is(rq, steps[i].name))
+        i++;
+    if (i == ARRAY_LEN(steps) || (rq->site[0] && steps[i].edit != delete_snapshot)) {
+        api_fail(rq, 400, "invalid", "this caller has no such step in version " QBD_VERSION);
+        return;
+    }
+    if (steps[i].edit == resize &&
+        !volumes_check_size(rq, json_number_or(rq->body, "size_bytes", 0)))
+        return;
+    struct step *s =
+        operation_start(rq, sizeof *s, "%s volume %s", steps[i].action, managed_name(v));
+    (void)!snapshot_id_parse(json_text(rq->body, "snapshot"), &s->id);
+    s->edit = steps[i].edit;
+    s->token = manager_draw_token(rq->manager);
+    s->op.change.flags = s->edit != demote_volume || json_flag(record, "force") ? COMMAND_FORCE : 0;
+    s->op.change.is_of_mirror = s->op.change.needs_snapshots = true;
+    operation_claim(&s->op, v);
+    operation_change(&s->op, s->edit == delete_snapshot ? delete_snapshot : edit_with_token,
+                     reply_changed);
+}
+
+/* Returns NULL after it has ended the request. */
+static struct managed_volume *find_volume(struct api_request *rq, const json_t *record,
+                                          const char *name)
+{
+    struct managed_volume *v = mirror_volume(rq->manager, record, name);
+    if (!v)
+        api_fail(rq, 404, "not_found", "volume %.63s is deleted, or no disk reports it", name);
+    return v;
+}
+
+static void use_volume(struct api_request *rq, const json_t *record)
+{
+    struct managed_volume *v = find_volume(rq, record, json_text(rq->body, "volume"));
+    if (v && (step_is(rq, "changes") || step_is(rq, "hashes") || step_is(rq, "blocks")))
+        mirror_step_read(rq, v);
+    else if (v)
+        change_volume(rq, record, v);
+}
+
+static void note_peer(struct mirror_state *s, const struct api_request *rq, const char *key)
+{
+    if (!json_object_get(rq->body, key))
+        return;
+    s->peer_ns = manager_now(rq->manager);
+    s->peer_is_primary = json_flag(rq->body, key);
+}
+
+static void note_round(struct mirror_state *s, const struct api_request *rq, json_t *changes)
+{
+    uint64_t now_ms = io_wall_clock(rq->manager->reactor) / NS_PER_MS;
+    if (!json_count(rq->body, "synced_ms"))
+        return;
+    s->active_ns = manager_now(rq->manager);
+    json_put_count(changes, "synced_ms", min_u64(json_count(rq->body, "synced_ms"), now_ms));
+    json_put_count(changes, "round_bytes", json_count(rq->body, "bytes"));
+}
+
+/* ---- the steps of a local run ---- */
+
+/* Enters the secondaries that a run has created. A primary with the same name is not taken. */
+static void adopt_secondaries(struct manager *m, const json_t *record)
+{
+    json_auto_t *volumes = json_deep_copy(json_object_get(record, "volumes"));
+    const char *name;
+    json_t *id;
+    json_object_foreach(volumes, name, id) {
+        const struct managed_volume *v =
+            json_string_length(id) ? NULL : managed_name_owner(m, name);
+        if (v && v->record_state == RECORD_LIVE &&
+            managed_label(v)->mirror_role == MIRROR_RECEIVING && !mirror_of(v))
+            json_string_set(id, group_key(v->id).text);
+    }
+    if (!json_equal(volumes, json_object_get(record, "volumes")))
+        mirror_update(m, record, json_pack("{sO}", "volumes", volumes));
+}
+
+/* The other site's managers change over the years, so each listing has their present keys. */
+static void update_site(struct api_request *rq, const char *name)
+{
+    const char *stored = json_text(catalog_get(rq->catalog, SITE_KIND, name), "token");
+    struct join_token old, present;
+    char text[JOIN_TOKEN_TEXT_MAX];
+    if (join_token_parse(stored, &old) ||
+        join_token_parse(json_text(rq->body, "managers"), &present) ||
+        !uuid_equal(&old.cluster, &present.cluster) || present.n_keys == 0)
+        return;
+    memcpy(present.secret, old.secret, sizeof old.secret);
+    join_token_format(&present, text);
+    if (strcmp(text, stored) != 0)
+        (void)!catalog_update(rq->catalog, SITE_KIND, name, json_pack("{ss}", "token", text));
+}
+
+static void take_report(struct api_request *rq, const json_t *record, struct mirror_state *s)
+{
+    struct manager *m = rq->manager;
+    json_t *changes = json_object(), *memory = json_object_get(rq->body, "memory");
+    update_site(rq, json_text(record, "site"));
+    note_round(s, rq, changes);
+    if (json_is_object(memory) && json_dumpb(memory, NULL, 0, JSON_COMPACT) <= MEMORY_MAX_BYTES)
+        json_object_set_new(changes, "memory", json_deep_copy(memory));
+    if (*json_text(rq->body, "difference"))
+        events_add(m->reactor, rq->catalog,
+                   &(struct event){.severity = "warning",
+                                   .code = "mirror_differs",
+                                   .message = json_text(rq->body, "difference")});
+    mirror_update(m, record, changes);
+    if (step_is(rq, "end"))
+        mirror_end_run(m->mirrors, find_run(rq), json_text(rq->body, "error"));
+    api_reply(rq, 200, json_object());
+}
+
+/* The other site decides how much data arrives, so it must not be able to fill this one. */
+static void take_progress(struct api_request *rq, const json_t *record)
+{
+    struct mirror_volumes volumes = mirror_volumes(rq->manager, record);
+    const struct inventory_node *full = NULL;
+    for (unsigned i = 0; !full && i < volumes.n; i++)
+        full = mirror_find_full_disk(volumes.at[i]);
+    if (full)
+        api_fail(rq, 507, "no_space",
+                 "the secondary's disk %s is at least %u %% full; free space, or add a disk",
+                 full->node.name, FILL_NO_VOLUMES_PERCENT);
+    else
+        api_reply(rq, 200, json_object());
+}
+
+void route_run_step(struct api_request *rq)
+{
+    const json_t *record = find_run(rq);
+    rq->without_event = true;
+    if (!record) {
+        api_fail(rq, 409, "refused", "an order, a new leader or a removal has ended this run");
+        return;
+    }
+    struct mirror_state *s = mirror_state(rq->manager->mirrors, record);
+    s->heard_ns = manager_now(rq->manager);
+    if (json_count(rq->body, "bytes") > s->run_bytes) {
+        s->run_bytes = json_count(rq->body, "bytes");
+        s->active_ns = s->heard_ns;
+    }
+    note_peer(s, rq, "peer_is_primary");
+    if (step_is(rq, "list")) {
+        adopt_secondaries(rq->manager, record);
+        mirror_step_list(rq, find_run(rq));
+    } else if (step_is(rq, "create")) {
+        json_object_del(rq->body, "step");
+        json_object_del(rq->body, "run");
+        route_create_volume(rq);
+    } else if (step_is(rq, "progress")) {
+        take_progress(rq, record);
+    } else if (step_is(rq, "report") || step_is(rq, "end")) {
+        take_report(rq, record, s);
+    } else {
+        use_volume(rq, record);
+    }
+}
+
+/* ---- the steps of the other site ---- */
+
+static int check_site_snapshot(struct change *c, const struct membership *m)
+{
+    if (count_snapshots(c->group->volume->snapshots) >= SITE_SNAPSHOTS_MAX)
+        return change_refuse(c, -EDQUOT, "the mirror already has two snapshots of it");
+    return check_primary(c, m);
+}
+
+static void take_snapshots(struct api_request *rq, const json_t *record)
+{
+    struct managed_volume *volumes[MIRROR_VOLUMES_MAX];
+    unsigned n = 0;
+    char title[NAME_MAX_BYTES];
+    const char *name;
+    json_t *id;
+    json_object_foreach(json_object_get(record, "volumes"), name, id) {
+        if (n == MIRROR_VOLUMES_MAX || !json_has_text(json_object_get(rq->body, "volumes"), name))
+            continue;
+        volumes[n] = find_volume(rq, record, name);
+        if (!volumes[n++])
+            return;
+    }
+    snprintf(title, sizeof title, "mirror-%012" PRIx64, manager_random(rq->manager) >> 16);
+    snapshots_take_together(rq, volumes, n, title, MIRROR_OWNER_ROUND, check_site_snapshot);
+}
+
+/* A round counts only if it covers all volumes that this site has offered. */
+static void take_site_report(struct api_request *rq, const json_t *record, struct mirror_state *s)
+{
+    struct why error;
+    const char *name;
+    json_t *id;
+    if (mirror_volumes(rq->manager, record).roles & (ROLE_BIT(RECEIVING) | ROLE_BIT(COMPLETE)))
+        return;
+    why_set(&error, "%s", json_text(rq->body, "error"));
+    json_object_foreach(json_object_get(record, "volumes"), name, id)
+        if (!json_has_text(json_object_get(rq->body, "volumes"), name))
+            why_set(&error, "its mirror lacks volume %s; run `qbd mirror add` there", name);
+    json_t *changes = json_pack("{so}", "peer_error", mirror_error(error.text));
+    json_put_count(changes, "peer_every_s",
+                   min_u64(json_count(rq->body, "every_s"), MIRROR_EVERY_MAX_S));
+    if (!error.text[0])
+        note_round(s, rq, changes);
+    mirror_update(rq->manager, record, changes);
+}
+
+/* Returns the mirror that offers all volumes of the request to the caller, or NULL. */
+static const json_t *find_offer(const struct api_request *rq)
+{
+    const json_t *names = json_object_get(rq->body, "volumes");
+    const char *key, *name;
+    json_t *record, *id;
+    json_object_foreach(catalog_all(rq->catalog, MIRROR_KIND), key, record) {
+        json_t *volumes = json_object_get(record, "volumes");
+        size_t n = 0;
+        json_object_foreach(json_text_is(record, "site", rq->site) ? volumes : NULL, name, id)
+            n += json_has_text(names, name);
+        if (n > 0 && n == json_array_size(names))
+            return record;
+    }
+    return NULL;
+}
+
+void route_site_step(struct api_request *rq)
+{
+    rq->without_event = true;
+    if (!rq->site[0]) {
+        api_fail(rq, 403, "forbidden",
+                 "this request needs a token from `qbd cluster token --role site`");
+        return;
+    }
+    if (step_is(rq, "hello")) {
+        api_reply(rq, 200, json_pack("{ss}", "name", rq->site));
+        return;
+    }
+    bool is_short = json_array_size(json_object_get(rq->body, "volumes")) <= MIRROR_VOLUMES_MAX;
+    const json_t *record = is_short ? find_offer(rq) : NULL;
+    if (!record) {
+        api_fail(rq, 404, "not_found",
+                 "it does not offer these volumes; run `qbd mirror add` there, with the same list "
+                 "and --site %s",
+                 rq->site);
+        return;
+    }
+    struct mirror_state *s = mirror_state(rq->manager->mirrors, record);
+    note_peer(s, rq, "is_primary");
+    if (step_is(rq, "changes") || step_is(rq, "blocks"))
+        s->active_ns = manager_now(rq->manager);
+    else if (!rights_check_rate(rq, step_is(rq, "delete")
+                                        ? json_text(json_object_get(record, "volumes"),
+                                                    json_text(rq->body, "volume"))
+                                        : s->key))
+        return;
+    if (step_is(rq, "list")) {
+        mirror_step_list(rq, record);
+    } else if (step_is(rq, "report")) {
+        take_site_report(rq, record, s);
+        api_reply(rq, 200, json_object());
+    } else if (step_is(rq, "snapshot")) {
+        take_snapshots(rq, record);
+    } else {
+        use_volume(rq, record);
+    }
+}

@@ -1,0 +1,381 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The routes with which an operator pairs sites, and adds, switches and removes mirrors. They only
+ * change records. The next run does the work (manager/schedule/mirrors.h). */
+#include "base/proto/client_list.h"
+#include "base/proto/disk_class.h"
+#include "base/rpc/draft.h"
+#include "base/util/parse.h"
+#include "base/util/uuid.h"
+#include "manager/routes/routes.h"
+
+#define RATE_MIN_BYTES 65536
+#define MIRRORS_MAX 256u
+#define LIST_MAX_BYTES 2400u /* With the ids. The rest of a record is for its results. */
+
+static bool check_level(struct api_request *rq)
+{
+    if (book_settings(rq->manager->book).level >= MIRROR_LEVEL)
+        return true;
+    api_fail(rq, 409, "refused", "a mirror needs format level 2; run `qbd cluster upgrade`");
+    return false;
+}
+
+/* ---- sites ---- */
+
+static json_t *describe_site(const json_t *record)
+{
+    struct join_token t = {0};
+    char cluster[37];
+    const char *address = json_text(record, "address");
+    json_t *addresses = json_pack("[s*]", *address ? address : NULL);
+    (void)!join_token_parse(json_text(record, "token"), &t);
+    for (unsigned i = 0; !*address && i < t.n_managers; i++)
+        json_array_append_new(addresses, json_lossy_string(t.manager[i]));
+    return json_pack("{ss ss so}", "name", json_text(record, "key"), "cluster",
+                     uuid_format(&t.cluster, cluster), "addresses", addresses);
+}
+
+void route_list_sites(struct api_request *rq)
+{
+    const char *name;
+    json_t *list = json_array(), *record;
+    json_object_foreach(catalog_all(rq->catalog, SITE_KIND), name, record)
+        json_array_append_new(list, describe_site(record));
+    api_reply(rq, 200, list);
+}
+
+static void restart_mirrors_of(struct api_request *rq, const char *site)
+{
+    const char *key;
+    json_t *record;
+    json_object_foreach(catalog_all(rq->catalog, MIRROR_KIND), key, record)
+        if (json_text_is(record, "site", site))
+            mirror_restart(rq->manager->mirrors, record);
+}
+
+void route_add_site(struct api_request *rq)
+{
+    const char *name, *text, *address = NULL;
+    struct join_token t, old;
+    if (!request_unpack(rq, "{ss ss s?s}", "name", &name, "token", &text, "address", &address) ||
+        !request_check_name(rq, "site", name) || !check_level(rq))
+        return;
+    const char *stored = json_text(catalog_get(rq->catalog, SITE_KIND, name), "token");
+    if (join_token_parse(text, &t) || t.n_keys == 0 || t.storage) {
+        api_fail(rq, 400, "invalid",
+                 "the token is not valid; run `qbd cluster token --role site --name NAME` at the "
+                 "other site");
+    } else if (address && (strlen(address) >= ADDRESS_MAX_BYTES ||
+                           parse_host_port(address, &(struct host_port){0}) < 0)) {
+        api_fail(rq, 400, "invalid", "the address of a site must be HOST:PORT");
+    } else if (uuid_equal(&t.cluster, book_cluster(rq->manager->book))) {
+        api_fail(rq, 400, "invalid", "this cluster has made the token; add it at the other site");
+    } else if (!join_token_parse(stored, &old) && !uuid_equal(&old.cluster, &t.cluster)) {
+        api_fail(rq, 409, "name_taken",
+                 "site %s is another cluster; to replace it, run `qbd site remove %s` first", name,
+                 name);
+    } else if (request_check_stored(
+                   rq, catalog_update(rq->catalog, SITE_KIND, name,
+                                      json_pack("{ss ss?}", "token", text, "address", address)))) {
+        restart_mirrors_of(rq, name);
+        api_reply_when_durable(rq, 200, describe_site(catalog_get(rq->catalog, SITE_KIND, name)));
+    }
+}
+
+void route_remove_site(struct api_request *rq)
+{
+    const json_t *record = catalog_get(rq->catalog, SITE_KIND, rq->argument);
+    if (!record) {
+        api_fail(rq, 404, "not_found", "there is no site %s; see `qbd site list`", rq->argument);
+        return;
+    }
+    json_t *reply = describe_site(record);
+    catalog_delete(rq->catalog, SITE_KIND, rq->argument);
+    restart_mirrors_of(rq, rq->argument);
+    api_reply_when_durable(rq, 200, reply);
+}
+
+/* ---- the list in a request ---- */
+
+struct selection {
+    json_t *record;  /* The mirror that has some of the volumes, or NULL. */
+    json_t *changes; /* For the record. Its member `volumes` has the listed volumes. */
+    struct mirror_volumes volumes;
+};
+
+/* A volume keeps its name in the mirror when it is renamed. */
+static const char *name_in_mirror(const json_t *record, const struct managed_volume *v)
+{
+    const char *name;
+    json_t *id, *volumes = json_object_get(record, "volumes");
+    json_object_foreach(volumes, name, id)
+        if (json_text_is(volumes, name, group_key(v->id).text))
+            return name;
+    return managed_name(v);
+}
+
+static json_t *find_by_name(const struct api_request *rq, const char *name)
+{
+    const char *key;
+    json_t *record;
+    json_object_foreach(catalog_all(rq->catalog, MIRROR_KIND), key, record)
+        if (json_object_get(json_object_get(record, "volumes"), name))
+            return record;
+    return NULL;
+}
+
+static int select_volume(struct api_request *rq, struct selection *s, const char *given,
+                         struct why *why)
+{
+    json_t *volumes = json_object_get(s->changes, "volumes");
+    if (!given || !parse_is_valid_name(given) || draft_has_prefix(given))
+        return why_set(why, "the name of a volume is not valid; " NAME_RULE);
+    const struct managed_volume *v = managed_name_user(rq->manager, given);
+    json_t *record = v ? mirror_of(v) : find_by_name(rq, given);
+    const char *name = v ? name_in_mirror(record, v) : given;
+    const json_t *namesake = find_by_name(rq, name);
+    if (record && s->record && record != s->record)
+        return why_set(why, "the volumes belong to different mirrors; see `qbd mirror list`");
+    if (json_object_get(volumes, name))
+        return why_set(why, "the list has volume %s twice", given);
+    if (namesake != record || (!v && *json_text(json_object_get(record, "volumes"), name)))
+        return why_set(why,
+                       "a mirror knows another volume by the name %s; see `qbd mirror list`, and "
+                       "remove that mirror first",
+                       name);
+    s->record = record ? record : s->record;
+    json_put_text(volumes, name, v ? group_key(v->id).text : "");
+    if (v && !mirror_volume(rq->manager, s->changes, name))
+        return why_set(why, "volume %s is deleted, or no disk reports it; see `qbd status`", given);
+    return 0;
+}
+
+/* Only a forced promotion may leave out a volume that exists, and only before its first round. */
+static int check_whole(struct api_request *rq, const struct selection *s, struct why *why)
+{
+    bool is_forced = rq->route->handle == route_promote_mirror && json_flag(rq->body, "force");
+    const char *name;
+    json_t *id;
+    json_object_foreach(json_object_get(s->record, "volumes"), name, id) {
+        const struct managed_volume *v = mirror_volume(rq->manager, s->record, name);
+        bool is_new = v && managed_label(v)->mirror_role == MIRROR_RECEIVING &&
+                      (!managed_label(v)->table_version || managed_knows_snapshots(v)) &&
+                      !mirror_newest_row(v->snapshots);
+        if (json_string_length(id) && !(is_new && is_forced) &&
+            !json_object_get(json_object_get(s->changes, "volumes"), name))
+            return why_set(
+                why,
+                "the mirror also has volume %s; name all its volumes, or remove the mirror first",
+                v ? managed_name(v) : name);
+    }
+    return 0;
+}
+
+static int select_all(struct api_request *rq, struct selection *s, struct why *why)
+{
+    const json_t *names = json_object_get(rq->body, "volumes");
+    *s = (struct selection){.changes = json_pack("{s{}}", "volumes")};
+    if (json_array_size(names) < 1 || json_array_size(names) > MIRROR_VOLUMES_MAX)
+        return why_set(why, "a mirror has 1 to %u volumes", MIRROR_VOLUMES_MAX);
+    for (size_t i = 0; i < json_array_size(names); i++)
+        if (select_volume(rq, s, json_string_value(json_array_get(names, i)), why) < 0)
+            return -1;
+    if (json_dumpb(names, NULL, 0, JSON_COMPACT) +
+            json_array_size(names) * (sizeof(struct group_key) + 2) >
+        LIST_MAX_BYTES)
+        return why_set(why, "the names of the volumes are too long together; shorten some");
+    s->volumes = mirror_volumes(rq->manager, s->changes);
+    return check_whole(rq, s, why);
+}
+
+/* Ends the request. `decide` checks the selection, and completes its changes. */
+static void change_mirror(struct api_request *rq,
+                          int (*decide)(struct api_request *rq, struct selection *s,
+                                        struct why *why))
+{
+    struct manager *m = rq->manager;
+    struct selection s;
+    struct why why;
+    char key[NAME_MAX_BYTES];
+    if (select_all(rq, &s, &why) < 0 || decide(rq, &s, &why) < 0) {
+        json_decref(s.changes);
+        api_fail(rq, 409, "refused", "%s", why.text);
+        return;
+    }
+    TEXT_SET(key, s.record ? json_text(s.record, "key") : group_key(manager_draw_token(m)).text);
+    json_object_update_new(s.changes, json_pack("{sn sn}", "error", "order_error"));
+    if (!request_check_stored(rq, catalog_update(rq->catalog, MIRROR_KIND, key, s.changes)))
+        return;
+    const json_t *record = catalog_get(rq->catalog, MIRROR_KIND, key);
+    mirror_restart(m->mirrors, record);
+    api_reply_when_durable(rq, 200, mirror_describe(m->mirrors, record));
+}
+
+/* ---- mirrors ---- */
+
+void route_list_mirrors(struct api_request *rq)
+{
+    api_reply(rq, 200, mirrors_describe(rq->manager->mirrors));
+}
+
+static bool has_token_for(const struct api_request *rq, const char *site)
+{
+    const char *id;
+    json_t *token;
+    json_object_foreach(catalog_all(rq->catalog, "token"), id, token)
+        if (json_text_is(token, "role", "site") && json_text_is(token, "name", site))
+            return true;
+    return false;
+}
+
+static int decide_addition(struct api_request *rq, struct selection *s, struct why *why)
+{
+    const char *site = json_text(rq->body, "site"), *old_site = json_text(s->record, "site");
+    bool is_paired = catalog_get(rq->catalog, SITE_KIND, site),
+         has_primary = s->volumes.roles & ROLE_BIT(PRIMARY);
+    if (*json_text(s->record, "order"))
+        return why_set(why, "a promotion or demotion of the mirror is unfinished; wait for it");
+    if (*old_site && strcmp(old_site, site) != 0)
+        return why_set(why, "the mirror is with site %s; remove it first", old_site);
+    if (!s->record && json_object_size(catalog_all(rq->catalog, MIRROR_KIND)) >= MIRRORS_MAX)
+        return why_set(why, "the cluster has %u mirrors; put several volumes into one",
+                       MIRRORS_MAX);
+    if (!is_paired && !has_token_for(rq, site))
+        return why_set(why,
+                       "there is no site %s; at the primary run `qbd cluster token --role site "
+                       "--name %s`, or at the secondary run `qbd site add %s TOKEN`",
+                       site, site, site);
+    if (s->volumes.missing && (has_primary || !is_paired))
+        return why_set(
+            why, "there is no volume %s, and a secondary cannot be created for it, because %s",
+            s->volumes.missing,
+            has_primary ? "other volumes of the list are primaries here"
+                        : "`qbd site add` has not paired the site");
+    if (has_primary && s->volumes.roles != ROLE_BIT(PRIMARY))
+        return why_set(why, "only some of the volumes are secondaries; promote those first");
+    json_put_text(s->changes, "site", site);
+    json_object_set_new(s->changes, "replicas", json_copy(json_object_get(rq->body, "replicas")));
+    json_object_set_new(s->changes, "class", json_copy(json_object_get(rq->body, "class")));
+    if (json_object_get(rq->body, "every_seconds"))
+        json_put_count(s->changes, "every_s", json_count(rq->body, "every_seconds"));
+    if (json_object_get(rq->body, "rate_bytes"))
+        json_put_count(s->changes, "rate_bytes", json_count(rq->body, "rate_bytes"));
+    if (!json_equal(json_object_get(s->changes, "volumes"), json_object_get(s->record, "volumes")))
+        json_object_set_new(s->changes, "synced_ms", json_null());
+    return 0;
+}
+
+void route_add_mirror(struct api_request *rq)
+{
+    json_int_t every_s = MIRROR_EVERY_MIN_S, rate_bytes = 0, replicas = 1;
+    const char *site, *class = "";
+    if (!request_unpack(rq, "{so ss s?I s?I s?I s?s}", "volumes", &(json_t *){0}, "site", &site,
+                        "every_seconds", &every_s, "rate_bytes", &rate_bytes, "replicas", &replicas,
+                        "class", &class) ||
+        !volumes_check_replicas(rq, replicas) || !request_check_name(rq, "site", site) ||
+        !check_level(rq))
+        return;
+    if (every_s < MIRROR_EVERY_MIN_S || every_s > MIRROR_EVERY_MAX_S)
+        api_fail(rq, 400, "invalid", "the interval of a mirror must be from 5s to 7d");
+    else if (!class_is_valid(class_of_volume(class)))
+        api_fail(rq, 400, "invalid", CLASS_RULE);
+    else if (rate_bytes != 0 && rate_bytes < RATE_MIN_BYTES)
+        api_fail(rq, 400, "invalid",
+                 "the rate of a mirror must be at least 64K, or 0 for no limit");
+    else
+        change_mirror(rq, decide_addition);
+}
+
+void route_remove_mirror(struct api_request *rq)
+{
+    const json_t *record = catalog_get(rq->catalog, MIRROR_KIND, rq->argument);
+    if (!record) {
+        api_fail(rq, 404, "not_found", "there is no such mirror; see `qbd mirror list`");
+        return;
+    }
+    json_t *reply = mirror_describe(rq->manager->mirrors, record);
+    mirror_restart(rq->manager->mirrors, record);
+    catalog_delete(rq->catalog, MIRROR_KIND, rq->argument);
+    api_reply_when_durable(rq, 200, reply);
+}
+
+/* ---- orders ---- */
+
+static int set_order(struct api_request *rq, struct selection *s, const char *order,
+                     struct why *why)
+{
+    bool force = json_flag(rq->body, "force"), repeats = json_text_is(s->record, "order", order);
+    struct uuid id;
+    if (s->volumes.missing)
+        return why_set(why, "there is no volume %s; see `qbd mirror list`", s->volumes.missing);
+    if (*json_text(s->record, "order") && !repeats && (!force || strcmp(order, "promote") != 0))
+        return why_set(why, "the opposite order is unfinished; see `qbd mirror list`");
+    io_random(rq->manager->reactor, &id, sizeof id);
+    json_put_text(s->changes, "order", order);
+    json_put_flag(s->changes, "force", force || (repeats && json_flag(s->record, "force")));
+    if (!repeats)
+        json_put_text(s->changes, "order_id", snapshot_id_text(&id).s);
+    return 0;
+}
+
+static int check_demotion(const struct managed_volume *v, bool force, struct why *why)
+{
+    const struct label *l = managed_label(v);
+    struct host_token t = {0};
+    if (l->mirror_role > MIRROR_DEMOTED)
+        return why_set(why, "volume %s is a secondary already", l->name);
+    if (l->job || (l->flags & LABEL_READ_ONLY))
+        return why_set(why,
+                       "volume %s is read-only, or is being flattened or rolled back; see `qbd "
+                       "volume show %s`",
+                       l->name, l->name);
+    if (!rule_has_majority(&v->first, 0) || rule_find_stalled_secondary(v))
+        return why_set(why, "volume %s has no majority of its replicas; see `qbd status`", l->name);
+    if (!force && label_next_attachment(l, &t))
+        return why_set(why, "volume %s is attached to %s; detach it there, or use --force", l->name,
+                       t.host);
+    return 0;
+}
+
+static int decide_demotion(struct api_request *rq, struct selection *s, struct why *why)
+{
+    if (!*json_text(s->record, "site"))
+        return why_set(why, "these volumes have no mirror; run `qbd mirror add` first");
+    for (unsigned i = 0; i < s->volumes.n; i++)
+        if (check_demotion(s->volumes.at[i], json_flag(rq->body, "force"), why) < 0)
+            return -1;
+    return set_order(rq, s, "demote", why);
+}
+
+/* A forced promotion needs no record, because the catalog may have been rebuilt. */
+static int decide_promotion(struct api_request *rq, struct selection *s, struct why *why)
+{
+    bool is_primary = s->volumes.roles == ROLE_BIT(PRIMARY);
+    if (json_flag(rq->body, "force") || json_text_is(s->record, "order", "promote") ||
+        (s->record && is_primary))
+        return set_order(rq, s, "promote", why);
+    if (!catalog_get(rq->catalog, SITE_KIND, json_text(s->record, "site")))
+        return why_set(why, "this cluster cannot ask the other site; run `qbd site add` and `qbd "
+                            "mirror add`, or use --force");
+    if (s->volumes.roles & ROLE_BIT(PRIMARY))
+        return why_set(why, "only some of the volumes are primaries; demote all, or use --force");
+    return set_order(rq, s, "promote", why);
+}
+
+static bool unpack_order(struct api_request *rq)
+{
+    return request_unpack(rq, "{so s?b}", "volumes", &(json_t *){0}, "force", &(int){0}) &&
+           check_level(rq);
+}
+
+void route_demote_mirror(struct api_request *rq)
+{
+    if (unpack_order(rq))
+        change_mirror(rq, decide_demotion);
+}
+
+void route_promote_mirror(struct api_request *rq)
+{
+    if (unpack_order(rq))
+        change_mirror(rq, decide_promotion);
+}

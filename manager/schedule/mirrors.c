@@ -1,0 +1,450 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See mirrors.h. */
+#include "manager/schedule/mirrors.h"
+
+#include <stdlib.h>
+
+#include "base/proto/layout.h"
+#include "base/util/must.h"
+#include "manager/control/rules.h"
+#include "manager/history/events.h"
+#include "manager/schedule/scheduler.h"
+
+#define EVERY_DEFAULT_S 60u
+#define PARTS_PER_S 20u     /* A snapshot costs an entry in each part, which limits the interval. */
+#define MIRROR_RUNS_MAX 32u /* Orders do not wait for this limit. */
+#define POLL_NS (50 * NS_PER_MS)
+#define RETRY_NS (10 * NS_PER_S)
+#define TURN_NS (15 * NS_PER_S) /* A round waits this long for other snapshots. */
+/* After this time without progress, a primary frees its snapshots, and a run is ended. */
+#define ABANDONED_NS (3600 * NS_PER_S)
+#define PEER_ROLE_NS (120 * NS_PER_S) /* The other site's role counts for this long. */
+#define ERROR_BYTES 280
+
+static json_t *record_of(const struct mirrors *all, const struct mirror_state *s)
+{
+    return catalog_get(all->manager->term.catalog, MIRROR_KIND, s->key);
+}
+
+struct mirror_state *mirror_state(struct mirrors *all, const json_t *record)
+{
+    const char *key = json_text(record, "key");
+    list_for_each(l, &all->states)
+        if (strcmp(container_of(l, struct mirror_state, link)->key, key) == 0)
+            return container_of(l, struct mirror_state, link);
+    struct mirror_state *s = must_calloc(1, sizeof *s);
+    TEXT_SET(s->key, key);
+    s->active_ns = s->due_ns = manager_now(all->manager);
+    list_push_back(&all->states, &s->link);
+    return s;
+}
+
+json_t *mirrors_find_run(struct mirrors *all, const char *run)
+{
+    list_for_each(l, &all->states) {
+        struct mirror_state *s = container_of(l, struct mirror_state, link);
+        if (*run && strcmp(s->run.text, run) == 0)
+            return record_of(all, s);
+    }
+    return NULL;
+}
+
+void mirror_update(struct manager *m, const json_t *record, json_t *changes)
+{
+    char key[NAME_MAX_BYTES];
+    TEXT_SET(key, json_text(record, "key"));
+    if (catalog_update(m->term.catalog, MIRROR_KIND, key, changes) < 0)
+        log_error("the record of the mirror %s is too long; remove the mirror and add it again",
+                  key);
+}
+
+json_t *mirror_error(const char *text)
+{
+    char kept[ERROR_BYTES];
+    snprintf(kept, sizeof kept, "%.*s", ERROR_BYTES - 1, text);
+    for (char *c = kept; *c; c++)
+        if (*c < ' ' || *c > '~' || *c == '"' || *c == '\\')
+            *c = '?';
+    return json_text_or_null(kept);
+}
+
+uint64_t mirror_every_s(const struct manager *m, const json_t *record)
+{
+    struct mirror_volumes volumes = mirror_volumes(m, record);
+    uint64_t own_s = json_count(record, "every_s"), peer_s = json_count(record, "peer_every_s");
+    uint64_t every_s = own_s && (volumes.roles != ROLE_BIT(PRIMARY) || !peer_s) ? own_s : peer_s;
+    uint64_t n_parts = 0;
+    for (unsigned i = 0; i < volumes.n; i++)
+        n_parts += layout_count_groups(managed_label(volumes.at[i]));
+    return max_u64(every_s ? every_s : EVERY_DEFAULT_S,
+                   max_u64(MIRROR_EVERY_MIN_S, n_parts / PARTS_PER_S));
+}
+
+static bool has_mixed_roles(const struct mirror_volumes *v)
+{
+    return (v->roles & ROLE_BIT(PRIMARY)) && v->roles != ROLE_BIT(PRIMARY);
+}
+
+/* ---- runs ---- */
+
+static void wake(struct mirrors *all, uint64_t delay_ns)
+{
+    manager_wake(all->manager, &all->timer, manager_now(all->manager) + delay_ns);
+}
+
+static void stop_run(struct mirrors *all, struct mirror_state *s)
+{
+    s->run = (struct group_key){""};
+    if (s->child)
+        all->launcher->stop(s->child, true);
+}
+
+void mirror_restart(struct mirrors *all, const json_t *record)
+{
+    struct mirror_state *s = mirror_state(all, record);
+    stop_run(all, s);
+    s->due_ns = s->active_ns = manager_now(all->manager);
+    s->peer_ns = 0;
+    wake(all, 0);
+}
+
+static void end_order(struct mirrors *all, const json_t *record, const char *error, json_t *changes)
+{
+    struct manager *m = all->manager;
+    bool promotes = json_text_is(record, "order", "promote");
+    json_auto_t *shown = mirror_describe(all, record);
+    struct why text;
+    why_set(&text, "the %s of %s has %s%s", promotes ? "promotion" : "demotion",
+            json_text(shown, "name"), *error ? "failed: " : "finished", error);
+    events_add(m->reactor, m->term.catalog,
+               &(struct event){.severity = *error ? "warning" : "info",
+                               .code = "mirror_order_ended",
+                               .message = text.text});
+    json_object_update_new(changes,
+                           json_pack("{sn sn sn sn}", "order", "force", "error", "peer_error"));
+    if (promotes && json_flag(record, "force") && !*error)
+        json_object_set_new(changes, "synced_ms", json_null());
+    mirror_restart(all, record);
+}
+
+/* An order that has failed is repeated only if it has changed some roles. Otherwise it could take
+ * effect long after the operator has given up. */
+void mirror_end_run(struct mirrors *all, const json_t *record, const char *error)
+{
+    struct manager *m = all->manager;
+    struct mirror_state *s = mirror_state(all, record);
+    struct mirror_volumes volumes = mirror_volumes(m, record);
+    json_t *changes = json_pack("{so sI}", "error", mirror_error(error), "received_bytes",
+                                (json_int_t)(json_count(record, "received_bytes") + s->run_bytes));
+    s->run = (struct group_key){""};
+    s->run_bytes = 0;
+    if (*error)
+        s->due_ns = min_u64(s->due_ns, manager_now(m) + RETRY_NS);
+    if (*error && !*json_text(record, "error"))
+        log_warning("a run of the mirror with site %s has failed: %s", json_text(record, "site"),
+                    error);
+    if (*json_text(record, "order"))
+        json_object_set_new(changes, "order_error", mirror_error(error));
+    if (*json_text(record, "order") && !(*error && has_mixed_roles(&volumes)))
+        end_order(all, record, error, changes);
+    mirror_update(m, record, changes);
+    if (!*error && !*json_text(record_of(all, s), "site")) /* It existed only for its order. */
+        catalog_delete(m->term.catalog, MIRROR_KIND, s->key);
+}
+
+/* A run reports its own end, so a process that ends without that has crashed or lost the API. */
+static void reap(struct mirrors *all, struct mirror_state *s)
+{
+    struct why why = {""};
+    enum child_state state = all->launcher->check(s->child, &why);
+    if (state == CHILD_RUNNING)
+        return;
+    if (state != CHILD_ABORTED)
+        all->launcher->read(s->child, CHILD_STDERR, why.text, sizeof why.text - 1);
+    why.text[strcspn(why.text, "\n")] = '\0';
+    all->launcher->free(s->child);
+    s->child = NULL;
+    s->ended_ns = manager_now(all->manager);
+    if (s->run.text[0] && record_of(all, s))
+        mirror_end_run(all, record_of(all, s), why.text[0] ? why.text : "the run has ended early");
+}
+
+static void start_run(struct mirrors *all, struct mirror_state *s, const json_t *record,
+                      const json_t *site)
+{
+    struct manager *m = all->manager;
+    struct why why, variable;
+    bool is_primary = mirror_volumes(m, record).roles == ROLE_BIT(PRIMARY);
+    s->run = group_key(manager_draw_token(m));
+    s->run_bytes = 0;
+    s->heard_ns = manager_now(m);
+    s->due_ns = s->heard_ns + (is_primary ? RETRY_NS : mirror_every_s(m, record) * NS_PER_S);
+    /* Other users of the host can read the arguments of a process, but not its environment. */
+    why_set(&variable, "QBD_SITE=%s %s", json_text(site, "token"), json_text(site, "address"));
+    struct launch launch = {.noun = "mirror",
+                            .arguments = {"run", s->run.text},
+                            .variable = variable.text,
+                            .target = ""};
+    s->child = all->launcher->start(all->launcher, &launch, &why);
+    if (!s->child)
+        mirror_end_run(all, record, why.text);
+}
+
+/* Y4: other snapshots wait for the end of a round, so they get their turn before the next one. */
+static bool gives_way(const struct manager *m, const struct mirror_state *s,
+                      const struct mirror_volumes *volumes)
+{
+    if ((volumes->roles & (ROLE_BIT(RECEIVING) | ROLE_BIT(PRIMARY))) ||
+        manager_now(m) > max_u64(s->due_ns, s->ended_ns) + TURN_NS)
+        return false;
+    for (unsigned i = 0; i < volumes->n; i++)
+        if (volumes->at[i]->n_operations > 0 ||
+            scheduler_wants_snapshot(m->scheduler, m->term.catalog,
+                                     group_key(volumes->at[i]->id).text))
+            return true;
+    return false;
+}
+
+/* A primary runs only to learn whether the other site is a primary too. */
+static bool wants_round(const struct manager *m, const struct mirror_state *s, const json_t *record)
+{
+    struct mirror_volumes volumes = mirror_volumes(m, record);
+    if (volumes.roles == ROLE_BIT(PRIMARY))
+        return !s->peer_ns || s->peer_is_primary || manager_now(m) - s->peer_ns > PEER_ROLE_NS;
+    return !gives_way(m, s, &volumes);
+}
+
+static void consider(struct mirrors *all, struct mirror_state *s, bool has_room)
+{
+    struct manager *m = all->manager;
+    const json_t *record = record_of(all, s);
+    const json_t *site = catalog_get(m->term.catalog, SITE_KIND, json_text(record, "site"));
+    bool has_order = *json_text(record, "order");
+    if (s->due_ns > manager_now(m))
+        manager_wake(m, &all->timer, s->due_ns);
+    else if (has_order && !catalog_is_durable(m->term.catalog, MIRROR_KIND, s->key))
+        wake(all, POLL_NS);
+    else if (has_order || (site && has_room && wants_round(m, s, record)))
+        start_run(all, s, record, site);
+}
+
+/* A mirror whose run has ended goes to the end of the list, so that it cannot starve the others. */
+static unsigned reap_all(struct mirrors *all)
+{
+    struct manager *m = all->manager;
+    unsigned n_runs = 0;
+    list_for_each_safe(l, &all->states) {
+        struct mirror_state *s = container_of(l, struct mirror_state, link);
+        if (s->run.text[0] && !manager_leads(m))
+            continue; /* The next tick or the end of the term decides. */
+        if (s->run.text[0] && !record_of(all, s))
+            stop_run(all, s);
+        if (!s->child)
+            continue;
+        if (manager_now(m) - s->heard_ns > ABANDONED_NS)
+            all->launcher->stop(s->child, true);
+        reap(all, s);
+        n_runs += s->child != NULL;
+        if (!s->child) {
+            list_remove(l);
+            list_push_back(&all->states, l);
+        }
+    }
+    return n_runs;
+}
+
+static void on_timer(struct timer *timer)
+{
+    struct mirrors *all = container_of(timer, struct mirrors, timer);
+    const struct manager *m = all->manager;
+    unsigned n_runs = reap_all(all);
+    list_for_each_safe(l, &all->states) {
+        struct mirror_state *s = container_of(l, struct mirror_state, link);
+        if (s->child)
+            continue;
+        if (!m->term.leading || !record_of(all, s)) {
+            list_remove(l);
+            free(s);
+        } else if (all->launcher && manager_leads(m) && !m->on_closed) {
+            consider(all, s, n_runs < MIRROR_RUNS_MAX);
+            n_runs += s->child != NULL;
+        }
+    }
+    if (n_runs > 0)
+        wake(all, POLL_NS);
+}
+
+/* Y5: a dead or slow link must not fill the primary. A bookmark still serves as a base. */
+static void free_snapshot(struct mirrors *all, struct managed_volume *v)
+{
+    const struct snapshot_row *row = mirror_find_spare_snapshot(v);
+    uint64_t now_ns = manager_now(all->manager);
+    if (!row || !managed_knows_snapshots(v) || !managed_is_wanted(v) || v->n_operations ||
+        group_is_busy(&v->first) || now_ns < v->first.retry_ns || !rule_has_majority(&v->first, 0))
+        return;
+    const json_t *record = mirror_of(v);
+    if (!record || now_ns - mirror_state(all, record)->active_ns > ABANDONED_NS ||
+        mirror_find_full_disk(v))
+        change_make_bookmark(v, &row->ref.id);
+}
+
+void mirrors_tick(struct mirrors *all)
+{
+    struct manager *m = all->manager;
+    uint64_t now_ms = io_wall_clock(m->reactor) / NS_PER_MS;
+    struct managed_volume *v;
+    const char *key;
+    json_t *record;
+    void *next;
+    json_object_foreach_safe(catalog_all(m->term.catalog, MIRROR_KIND), next, key, record)
+    {
+        mirror_state(all, record);
+        if (json_count(record, "synced_ms") > now_ms) /* The wall clock has gone back. */
+            mirror_update(m, record, json_pack("{sI}", "synced_ms", (json_int_t)now_ms));
+    }
+    for (uint32_t i = 0; (v = managed_next(m, &i));)
+        free_snapshot(all, v);
+    if (!list_empty(&all->states))
+        wake(all, 0);
+}
+
+struct mirrors *mirrors_new(struct manager *m, struct launcher *launcher)
+{
+    struct mirrors *all = must_calloc(1, sizeof *all);
+    *all = (struct mirrors){.manager = m, .launcher = launcher, .timer.fn = on_timer};
+    list_init(&all->states);
+    return all;
+}
+
+void mirrors_abort(struct mirrors *all)
+{
+    list_for_each(l, &all->states) {
+        stop_run(all, container_of(l, struct mirror_state, link));
+        wake(all, POLL_NS);
+    }
+}
+
+void mirrors_free(struct mirrors *all)
+{
+    while (!list_empty(&all->states)) {
+        struct mirror_state *s =
+            container_of(list_pop_front(&all->states), struct mirror_state, link);
+        if (s->child)
+            all->launcher->free(s->child);
+        free(s);
+    }
+    timer_cancel(all->manager->reactor, &all->timer);
+    if (all->rpc)
+        rpc_free(all->rpc);
+    free(all);
+}
+
+/* ---- descriptions ---- */
+
+static json_t *describe_volumes(const struct manager *m, const json_t *record,
+                                const struct mirror_volumes *volumes)
+{
+    char list[MIRROR_VOLUMES_MAX * NAME_MAX_BYTES + 1] = "";
+    json_t *names = json_array(), *diverged = json_array(), *missing = json_array(), *id;
+    const char *name;
+    json_object_foreach(json_object_get(record, "volumes"), name, id) {
+        const struct managed_volume *v = mirror_volume(m, record, name);
+        const char *shown = v ? managed_name(v) : name;
+        size_t len = strlen(list);
+        snprintf(list + len, sizeof list - len, "%s%s", len ? "," : "", shown);
+        json_array_append_new(names, json_string(shown));
+        if (!v)
+            json_array_append_new(missing, json_string(shown));
+        for (unsigned i = 0; v && i < table_n_rows(v->snapshots); i++)
+            if (v->snapshots->row[i].owner == MIRROR_OWNER_DIVERGED && v->snapshots->row[i].name[0])
+                json_add_unique(diverged, json_string(v->snapshots->row[i].name));
+    }
+    const char *role = has_mixed_roles(volumes)              ? "mixed"
+                       : volumes->roles == ROLE_BIT(PRIMARY) ? "primary"
+                       : volumes->roles == ROLE_BIT(DEMOTED) ? "demoted"
+                       : volumes->n                          ? "secondary"
+                                                             : "unknown";
+    return json_pack("{ss so ss so so}", "name", list, "volumes", names, "role", role, "diverged",
+                     diverged, "missing_volumes", missing);
+}
+
+/* Returns why the mirror makes no progress, or null. */
+static json_t *find_cause(const struct manager *m, const json_t *record,
+                          const struct mirror_state *s, unsigned roles, bool is_behind)
+{
+    const char *site = json_text(record, "site"), *error = json_text(record, "error");
+    bool sends = roles == ROLE_BIT(PRIMARY) || (roles == ROLE_BIT(DEMOTED) && !s->peer_is_primary);
+    bool is_active = manager_now(m) - s->active_ns < EVERY_DEFAULT_S * NS_PER_S;
+    if (*error && (roles != ROLE_BIT(PRIMARY) || *json_text(record, "order")))
+        return json_string(error);
+    if (!*site)
+        return json_string("it is a secondary without a mirror; run `qbd mirror add`, run `qbd "
+                           "mirror promote --force`, or delete it");
+    if (sends && *json_text(record, "peer_error"))
+        return json_sprintf("site %s reports: %s", site, json_text(record, "peer_error"));
+    if (!sends && !catalog_get(m->term.catalog, SITE_KIND, site))
+        return json_sprintf("this cluster has no token for site %s; run `qbd site add`", site);
+    if (!is_behind)
+        return json_null();
+    if (is_active && s->peer_ns)
+        return json_string("a round takes longer than the interval; raise --rate or --every");
+    return json_sprintf(sends ? "site %s does not fetch the changes; run `qbd mirror list` there"
+                              : "no data arrives from site %s",
+                        site);
+}
+
+/* Y12: the state comes from the clock, because the last result stays good when nothing runs. */
+static json_t *describe(const struct manager *m, const json_t *record, const struct mirror_state *s)
+{
+    struct mirror_volumes volumes = mirror_volumes(m, record);
+    uint64_t now_ms = io_wall_clock(m->reactor) / NS_PER_MS,
+             synced_ms = json_count(record, "synced_ms");
+    uint64_t every_s = mirror_every_s(m, record), now_ns = manager_now(m);
+    uint64_t lag_s = synced_ms ? (now_ms - min_u64(synced_ms, now_ms)) / 1000
+                               : (now_ns - s->active_ns) / NS_PER_S;
+    bool is_behind = lag_s >= 3 * every_s + 60 || !*json_text(record, "site");
+    bool has_two = (volumes.roles & ROLE_BIT(PRIMARY)) && s->peer_is_primary && s->peer_ns &&
+                   now_ns - s->peer_ns < PEER_ROLE_NS;
+    json_t *o = describe_volumes(m, record, &volumes);
+    json_object_set_new(o, "id", json_text_or_null(json_text(record, "key")));
+    json_object_set_new(o, "site", json_text_or_null(json_text(record, "site")));
+    json_put_text(o, "state",
+                  has_two     ? "two_primaries"
+                  : is_behind ? "behind"
+                  : synced_ms ? "ok"
+                              : "starting");
+    json_object_set_new(o, "lag_seconds",
+                        synced_ms ? json_integer((json_int_t)lag_s) : json_null());
+    json_put_count(o, "every_seconds", every_s);
+    json_put_count(o, "rate_bytes", json_count(record, "rate_bytes"));
+    json_put_count(o, "round_bytes", json_count(record, "round_bytes"));
+    json_put_count(o, "received_bytes", json_count(record, "received_bytes") + s->run_bytes);
+    json_object_set_new(o, "error", find_cause(m, record, s, volumes.roles, is_behind));
+    json_object_set_new(o, "order", json_text_or_null(json_text(record, "order")));
+    json_object_set_new(o, "order_error", json_text_or_null(json_text(record, "order_error")));
+    return o;
+}
+
+json_t *mirror_describe(struct mirrors *all, const json_t *record)
+{
+    return describe(all->manager, record, mirror_state(all, record));
+}
+
+json_t *mirrors_describe(struct mirrors *all)
+{
+    const struct manager *m = all->manager;
+    const struct managed_volume *v;
+    const char *key;
+    json_t *list = json_array(), *record;
+    json_object_foreach(catalog_all(m->term.catalog, MIRROR_KIND), key, record)
+        json_array_append_new(list, mirror_describe(all, record));
+    for (uint32_t i = 0; (v = managed_next(m, &i));) {
+        if (managed_label(v)->mirror_role == MIRROR_PRIMARY || v->n_operations || mirror_of(v))
+            continue;
+        json_auto_t *alone =
+            json_pack("{s{ss}}", "volumes", managed_name(v), group_key(v->id).text);
+        if (mirror_volume(m, alone, managed_name(v)))
+            json_array_append_new(list, describe(m, alone, &(struct mirror_state){0}));
+    }
+    return list;
+}

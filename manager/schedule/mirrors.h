@@ -1,0 +1,63 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Starts the runs of the mirrors on the leader, and describes their state
+ * (docs/internals/mirror.md). A *run* is a process `qbd mirror run`, which makes one round or
+ * carries out one order. A mirror has at most one run whose requests are accepted. */
+#ifndef QBD_MANAGER_SCHEDULE_MIRRORS_H
+#define QBD_MANAGER_SCHEDULE_MIRRORS_H
+
+#include "manager/control/mirror.h"
+#include "manager/schedule/launcher.h"
+
+#define MIRROR_EVERY_MIN_S 5u
+#define MIRROR_EVERY_MAX_S 604800u
+
+/* What the leader knows about a mirror besides its record. */
+struct mirror_state {
+    struct list link;
+    char key[NAME_MAX_BYTES];
+    struct child *child;  /* NULL unless a process exists. */
+    struct group_key run; /* The random id of the present run, or "". */
+    uint64_t due_ns;      /* When the next run begins. */
+    uint64_t ended_ns;    /* When the last process ended. */
+    uint64_t heard_ns;    /* The last request of the present run. */
+    uint64_t active_ns;   /* When a round last made progress, at either site. */
+    uint64_t used_ns;     /* When a command announced that it clones the newest snapshot, or 0. */
+    uint64_t run_bytes;   /* What the present run has received. */
+    uint64_t peer_ns;     /* When this site last learned the role of the other one, or 0. */
+    bool peer_is_primary;
+};
+
+struct mirrors {
+    struct manager *manager;
+    struct launcher *launcher; /* Without one, no run starts. */
+    struct list states;
+    struct timer timer;
+    struct rpc *rpc;    /* Blocks have their own connections, so that they delay no command. */
+    unsigned n_batches; /* The requests for blocks that are being read. */
+};
+
+struct mirrors *mirrors_new(struct manager *m, struct launcher *launcher);
+void mirrors_free(struct mirrors *all);
+void mirrors_tick(struct mirrors *all);  /* Call it about once a second while the manager leads. */
+void mirrors_abort(struct mirrors *all); /* Ends all runs at the end of a term. */
+
+/* Finds or adds the state of a mirror. It is valid until the caller returns to the loop. */
+struct mirror_state *mirror_state(struct mirrors *all, const json_t *record);
+/* Returns the record of the mirror whose present run has this id, or NULL. */
+json_t *mirrors_find_run(struct mirrors *all, const char *run);
+/* Ends the present run, and starts another one soon. */
+void mirror_restart(struct mirrors *all, const json_t *record);
+/* Records the end of the present run. `error` is "" after a success. The record becomes invalid. */
+void mirror_end_run(struct mirrors *all, const json_t *record, const char *error);
+/* Like catalog_update(). The bounds of all members make it fit. The record becomes invalid. */
+void mirror_update(struct manager *m, const json_t *record, json_t *changes);
+/* Returns a text from a run or from the other site as a record stores it, or null for "". */
+json_t *mirror_error(const char *text);
+uint64_t mirror_every_s(const struct manager *m, const json_t *record);
+
+/* These functions return a Mirror (openapi.json), and an array of them. The array also has each
+ * secondary that has no mirror. */
+json_t *mirror_describe(struct mirrors *all, const json_t *record);
+json_t *mirrors_describe(struct mirrors *all);
+
+#endif

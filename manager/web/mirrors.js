@@ -1,0 +1,150 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The screen of the mirrors and of the other sites. */
+import { get, path, request } from "./api.js";
+import { ask, choice, field, optionalField } from "./dialog.js";
+import { h } from "./dom.js";
+import * as format from "./format.js";
+import { action, badge, card, empty, heading, list, muted, prose, show } from "./parts.js";
+import { Source } from "./state.js";
+
+const TONES = { ok: "ok", starting: "busy", behind: "warning", two_primaries: "error" };
+
+function addSite() {
+    ask({
+        title: "Add a site",
+        confirm: "Add",
+        body: () => [
+            field("Name", { name: "name" }),
+            field("Token", { name: "token" },
+                prose("Run `qbd cluster token --role site` at the other site.")),
+            optionalField("Address", { name: "address" }, "HOST:PORT, if the site is behind NAT."),
+        ],
+        async submit({ name, token, address }) {
+            await request("POST", "/v1/sites", { name, token, address: address || undefined });
+            return `The site ${name} was added.`;
+        },
+    });
+}
+
+function remove(name, url, consequence) {
+    ask({
+        title: `Remove ${name}`,
+        confirm: "Remove",
+        body: () => h("p", consequence),
+        async submit() {
+            await request("DELETE", url);
+            return `${format.capitalize(name)} was removed.`;
+        },
+    });
+}
+
+function setMirror(old) {
+    ask({
+        title: old ? `Change the mirror of ${old.name}` : "Add a mirror",
+        confirm: "Save",
+        body: () => [
+            field("Volumes", { name: "volumes", value: old?.name },
+                "Such as db,wal. Add them at the primary first, and then at the other site."),
+            field("Other site", { name: "site", value: old?.site }),
+            h("div.pair",
+                field("Seconds between rounds", { name: "every", value: old?.every_seconds ?? 60 }),
+                optionalField("Limit per second",
+                    { name: "rate", value: old?.rate_bytes ? `${old.rate_bytes / 1024}K` : "" },
+                    "Such as 50M."),
+                optionalField("Replicas of new secondaries", { name: "replicas" }),
+                optionalField("Their class", { name: "diskClass" })),
+        ],
+        async submit({ volumes, site, every, rate, replicas, diskClass }) {
+            await request("POST", "/v1/mirrors", {
+                volumes: volumes.split(",").map((name) => name.trim()),
+                site,
+                replicas: replicas ? Number(replicas) : undefined,
+                class: diskClass || undefined,
+                every_seconds: Number(every),
+                rate_bytes: rate ? format.parseSize(rate) : 0,
+            });
+            return `The mirror of ${volumes} was saved.`;
+        },
+    });
+}
+
+const ORDERS = {
+    demote: {
+        text: "The volumes then admit no client, and follow the other site once it is promoted.",
+        ways: { planned: "Only if they are detached", forced: "Fence the attached hosts" },
+    },
+    promote: {
+        text: "A planned promotion fetches the last writes from the demoted site. A forced one " +
+            "continues from the last complete round, and does not stop the other site.",
+        ways: { planned: "Planned", forced: "Forced, because the other site is lost" },
+    },
+};
+
+function giveOrder({ name, volumes }, order) {
+    const { text, ways } = ORDERS[order];
+    ask({
+        title: `${format.capitalize(order)} ${name}`,
+        confirm: format.capitalize(order),
+        body: () => [h("p", text), choice("How", "way", "planned", Object.entries(ways))],
+        async submit({ way }) {
+            await request("POST", path`/v1/mirrors/${order}`, { volumes, force: way === "forced" });
+            return "The order has begun. The list shows its outcome.";
+        },
+    });
+}
+
+function mirrorActions(m) {
+    const options = { kind: "small quiet", subject: m.name };
+    return [
+        m.role !== "primary" && action("Promote", () => giveOrder(m, "promote"), options),
+        ["primary", "mixed"].includes(m.role) &&
+            action("Demote", () => giveOrder(m, "demote"), options),
+        action("Change", () => setMirror(m), options),
+        m.id && action("Remove", () => remove(`the mirror of ${m.name}`, path`/v1/mirrors/${m.id}`,
+            "The rounds stop. The volumes keep their data and their role."), options),
+    ];
+}
+
+function remarks({ name, site, error, order, order_error: orderError }) {
+    return [h("span.name", name), site && muted(` with site ${site}`),
+        order && h("p.remark", `The order to ${order} is under way.`),
+        orderError && h("p.remark", "The last order has failed: ", prose(orderError)),
+        error && h("p.remark", prose(error))];
+}
+
+const MIRROR_COLUMNS = [
+    { title: "Volumes", kind: "text long", sort: "name", cell: remarks },
+    { title: "Role", kind: "optional", sort: "role", cell: (m) => format.capitalize(m.role) },
+    { title: "State", sort: "state",
+        cell: (m) => badge(m.state.replace("_", " "), TONES[m.state]) },
+    { title: "Lag", kind: "number", sort: "lag_seconds",
+        cell: ({ lag_seconds: s }) => (s === null ? format.UNKNOWN : format.duration(1000 * s)) },
+    { title: "Last round", kind: "number optional", sort: "round_bytes",
+        cell: (m) => format.size(m.round_bytes) },
+    { title: "Actions", kind: "buttons", cell: mirrorActions },
+];
+
+const SITE_COLUMNS = [
+    { title: "Site", kind: "text long", sort: "name", cell: (s) => h("span.name", s.name) },
+    { title: "Addresses", kind: "text optional", cell: (s) => muted(s.addresses.join(", ")) },
+    { title: "Actions", kind: "buttons", cell: ({ name }) => action("Remove",
+        () => remove(`the site ${name}`, path`/v1/sites/${name}`,
+            "This cluster forgets the token, and its secondaries of that site fall behind."),
+        { kind: "small quiet", subject: name }) },
+];
+
+export function openMirrors() {
+    const mirrors = new Source(() => get("/v1/mirrors"), 1000);
+    const sites = new Source(() => get("/v1/sites"), 5000);
+    const describe = () => [
+        heading("Mirrors", "A disaster would lose the writes of the time that the lag shows.",
+            action("Add mirror", () => setMirror(), { kind: "primary" })),
+        h("section.card", show(mirrors, (all) => (all.length === 0
+            ? empty("mirror", "No mirror", "A mirror keeps a copy of volumes in another cluster.")
+            : list(MIRROR_COLUMNS, all, (m) => m.name)))),
+        card("Sites", action("Add site", addSite, { kind: "small" }),
+            show(sites, (all) => (all.length ? list(SITE_COLUMNS, all, (s) => s.name)
+                : h("p.quiet", "This cluster has no token of another site.")))),
+    ];
+    return { title: () => "Mirrors", describe };
+}

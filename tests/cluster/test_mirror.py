@@ -1,0 +1,108 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""The commands and the transport of a mirror. unit/manager/test_mirror has its protocol."""
+import filecmp
+import os
+import time
+
+from hosts import refused
+from qbdtest import MIB, main, require, run, say, wait_until
+from sites import Site, follow_guide
+
+SIZE = 16 * MIB
+
+
+def require_equal(t, a, b, clones):
+    for volume, clone in zip(("db", "wal"), clones):
+        run(["nbdcopy", a.uri(volume), t.path("primary")])
+        run(["nbdcopy", b.uri(clone), t.path("copy")])
+        require(filecmp.cmp(t.path("primary"), t.path("copy"), False), f"{clone} differs")
+
+
+def refuse_mistakes(t, a, b):
+    def fails(site, command, words):
+        refused(site.qbd(*command.split(), check=False), words)
+
+    fails(a, "mirror add db --site b", "there is no site b")
+    token = a.hosts[0].token("--role", "site", "--name", "c")
+    fails(a, f"site add a {token}", "add it at the other site")
+    fails(b, f"site add a {token} {b.hosts[0].address}:7400", "unknown key")
+    fails(b, f"site add a {a.hosts[0].token()}", "no token of a site")
+    b.qbd("site", "add", "a", token)
+    a.hosts[0].token("--role", "site", "--name", "b")
+    a.qbd("mirror", "add", "db,wal", "--site", "b")
+    fails(b, "mirror add db,wal --site a", "does not offer these volumes")
+    require(not b.json("mirror", "list"), "the failed command has left a mirror")
+    require(token not in str([b.json("site", "list"), b.json("events")]), "the token is shown")
+
+
+def seed_from_backups(t, a, b):
+    follow_guide("Pair the sites", a, b)
+    for volume in "db", "wal":
+        a.qbd("snapshot", "create", f"{volume}@seed")
+        a.qbd("backup", "create", f"{volume}@seed", t.path("backups"))
+        b.qbd("backup", "restore", t.path("backups"), f"{volume}@seed", volume, "--replicas", 1)
+    follow_guide("Add the mirror", a, b)
+    b.qbd("mirror", "demote", "db,wal")
+    b.catch_up()
+    sent = b.mirror()["received_bytes"]
+    require(0 < sent < 2 * SIZE / 100, f"{sent} bytes have crossed the link")
+
+
+def fetch_through_a_standby_with_a_limit(t, a, b):
+    standby = next(h for h in a.hosts if not a.json("status")["leader"].startswith(h.name))
+    token = standby.token("--role", "site", "--name", "b")
+    b.qbd("site", "add", "a", token, f"{standby.address}:7400")
+    b.qbd("mirror", "add", "db,wal", "--site", "a", "--rate", "512K")
+    with open(t.path("image"), "wb") as f:
+        f.write(os.urandom(6 * MIB) + bytes(MIB))
+    began = time.monotonic()
+    run(["nbdcopy", t.path("image"), a.uri("wal")])
+    b.catch_up()
+    require(time.monotonic() - began > 11, "the round has exceeded its rate")
+    follow_guide("Run a drill", a, b)
+    require_equal(t, a, b, ["test-db", "test-wal"])
+    for site in a, b:
+        wait_until("a metric has the lag", lambda: "qbd_mirror_lag" in site.qbd("metrics").stdout)
+        require("longest lag" in site.qbd("status", check=False).stdout, "the status has no lag")
+
+
+def revoke_and_remove(t, a, b):
+    for token in a.json("cluster", "token", "--list"):
+        a.qbd("cluster", "token", "--revoke", token["id"])
+    wait_until("the round fails", lambda: "revoked" in b.qbd("mirror", "list").stdout, 60, 0.5)
+    refused(b.qbd("mirror", "promote", "db,wal", check=False), "use --force")
+    refused(b.qbd("mirror", "remove", "db", check=False), "name exactly those")
+    b.qbd("mirror", "remove", "wal,db")
+    b.qbd("site", "remove", "a")
+    b.qbd("mirror", "promote", "db,wal", "--force")
+    require_equal(t, a, b, ["db", "wal"])
+
+
+def create_a_single_copy(t, a, b):
+    a.qbd("volume", "create", "small", "1M", "--sector-size", 512)
+    a.qbd("mirror", "add", "small", "--site", "b")
+    refused(b.qbd("mirror", "add", "small", "--site", "a", check=False), "--replicas")
+    b.qbd("mirror", "add", "small", "--site", "a", "--replicas", 1)
+    b.qbd("mirror", "remove", "small")
+    b.qbd("volume", "delete", "small", "--yes")
+
+
+def scenario(t):
+    a, b = Site(t, "a"), Site(t, "b", 1)
+    with open(t.path("image"), "wb") as f:
+        f.write(os.urandom(SIZE))
+    for volume in "db", "wal":
+        a.qbd("volume", "import", t.path("image"), volume)
+    for step in (
+        refuse_mistakes,
+        seed_from_backups,
+        fetch_through_a_standby_with_a_limit,
+        create_a_single_copy,
+        revoke_and_remove,
+    ):
+        say(step.__name__.replace("_", " "))
+        step(t, a, b)
+
+
+main(scenario)

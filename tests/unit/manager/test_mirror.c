@@ -1,0 +1,691 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The rules Y2 to Y12 of docs/internals/mirror.md, between two simulated clusters. */
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/proto/nbd.h"
+#include "base/rpc/mirror_batch.h"
+#include "base/util/must.h"
+#include "tests/lib/manager/mirror_rig.h"
+
+#define VOLUME "/v1/volumes/%" PRIu64
+#define LIST "'volumes':['db','wal']"
+
+EACH_TEST(WITH(mirror_setup, mirror_teardown));
+
+static void must_order(unsigned site, const char *order, bool force)
+{
+    if (!order_at(site, order, force))
+        fail_msg("%s has failed: %s", order, run_result.why.text);
+}
+
+static void expect_words(const char *text, const char *words)
+{
+    if (!text || !strstr(text, words))
+        fail_msg("'%s' lacks '%s'", text ? text : "(success)", words);
+}
+
+static void write_both(unsigned site, unsigned cell)
+{
+    write_cell(site, 0, cell % CELLS);
+    write_cell(site, 1, cell % CELLS);
+}
+
+static void die_at(unsigned site, const char *step, const char *volume)
+{
+    run_faults = (struct run_faults){.dies_at_step = step, .dies_at_volume = volume};
+    assert_false(run_at(site));
+    assert_true(run_result.has_died);
+}
+
+static json_t *snapshots_named(unsigned site, const char *volume, const char *prefix)
+{
+    json_t *all = snapshots_of(site, volume), *found = json_array(), *s;
+    size_t i;
+    json_array_foreach(all, i, s)
+        if (strstr(json_text(s, "name"), prefix) && !strstr(json_text(s, "name"), "partial"))
+            json_array_insert(found, 0, s);
+    return found;
+}
+
+static const char *newest(unsigned site, const char *key)
+{
+    return json_text(json_array_get(snapshots_named(site, "db", "mirror-"), 0), key);
+}
+
+/* Runs a round, after which the site must have the other one's last write. */
+static void catch_up(unsigned site)
+{
+    struct why suffix;
+    must_run_at(site);
+    why_set(&suffix, "@%s", newest(site, "name"));
+    expect_image(site, suffix.text, last_written[!site]);
+}
+
+static void force_promotion(unsigned site)
+{
+    run_faults.is_link_down = true;
+    must_order(site, "promote", true);
+    expect_one_instant(site);
+}
+
+/* The old primary has a write that the new one lacks, and both have changed cell 0. */
+static void bring_back(unsigned site)
+{
+    write_both(site, 0);
+    write_cell(site, 0, 1);
+    write_both(!site, 0);
+    must_order(site, "demote", true);
+    catch_up(site);
+    expect_diverged(site, last_written[site]);
+}
+
+static void set_clock_ahead(unsigned site, int64_t seconds)
+{
+    rig_select(site);
+    for (unsigned i = 0; i < 6; i++)
+        sim_set_wall_error(cluster->frontend[i].first_reactor, seconds * (int64_t)NS_PER_S);
+    for (unsigned i = 0; i < 3; i++)
+        sim_set_wall_error(cluster->node[i].first_reactor, seconds * (int64_t)NS_PER_S);
+    pass_s(5);
+}
+
+/* ---- rounds ---- */
+
+TEST(a_round_sends_only_the_changed_blocks)
+{
+    assert_int_equal(run_result.n_blocks, 2 * CELLS);
+    write_cell(A, 1, 3);
+    trim_cell(A, 0, 5);
+    size_t n_events = json_array_size(ask("GET /v1/events"));
+    catch_up(B);
+    assert_int_equal(run_result.n_blocks, 1);
+    assert_int_equal(run_result.n_compared, 2);
+    for (unsigned site = 2; site-- > 0;) {
+        assert_int_equal(json_array_size(snapshots_named(site, "wal", "mirror-")), 1);
+        assert_string_equal(json_text(mirror_at(site), "state"), "ok");
+    }
+    assert_int_equal(json_array_size(ask("GET /v1/events")), n_events);
+}
+
+TEST(an_idle_round_sends_no_command_to_a_volume)
+{
+    for (unsigned site = A; site <= B; site++) {
+        rig_select(site);
+        pass_s(100);
+    }
+    const unsigned *commands = count_messages(NULL, NULL, MSG_COMMAND);
+    const char *before = newest(A, "id");
+    must_run_at(B);
+    assert_int_equal(*commands, 0);
+    assert_string_equal(newest(A, "id"), before);
+    assert_in_range(json_count(mirror_at(A), "lag_seconds"), 0, 5);
+    assert_in_range(json_count(mirror_at(B), "lag_seconds"), 0, 5);
+}
+
+TEST(a_replica_that_has_missed_a_write_does_not_make_the_volume_idle)
+{
+    rig_select(A);
+    pass_s(5);
+    cut("d3", "fe1 fe2 fe3 d1 d2");
+    write_cell(A, 0, 2);
+    catch_up(B);
+}
+
+TEST(a_secondary_admits_no_client_and_no_change)
+{
+    uint64_t id = volume_id(B, "db");
+    assert_false(try_client("fe1", "db"));
+    assert_false(try_client("fe2", "db+ro"));
+    expect_words(refusal_of(B, "POST " VOLUME "/attachment {'host':'h1','shared':true}", id),
+                 "secondary");
+    expect_words(refusal_of(B, "PATCH " VOLUME " {'size_bytes':4096,'shrink':true}", id),
+                 "secondary");
+    expect_words(refusal_of(B, "POST " VOLUME "/rollback {'snapshot':'%s'}", id, newest(B, "id")),
+                 "secondary");
+    expect_words(refusal_of(B, "DELETE " VOLUME "/snapshots/%s", id, newest(B, "id")), "promotion");
+    expect_words(refusal_of(B, "DELETE " VOLUME, id), "mirror remove");
+    expect_words(refusal_of(B, "POST /v1/mirrors/promote {'volumes':['db'],'force':true}"), "wal");
+}
+
+TEST(a_resized_and_renamed_primary_stays_equal)
+{
+    resize_volume(A, 0, SIM_MIB);
+    resize_volume(A, 1, 2 * SIM_MIB);
+    resize_volume(A, 1, 8 * SIM_MIB);
+    write_both(A, 6);
+    catch_up(B);
+    resize_volume(A, 0, 4 * SIM_MIB);
+    ask("PATCH " VOLUME " {'name':'renamed'}", volume_id(A, "wal"));
+    catch_up(B);
+    resize_volume(A, 0, 2 * SIM_MIB);
+    die_at(B, "commit", "wal");
+    force_promotion(B);
+    assert_int_equal(last_written[B].size_bytes[0], 4 * SIM_MIB);
+}
+
+TEST(a_clone_is_mirrored_and_can_be_flattened, WITH(mirror_setup_unmirrored, mirror_teardown))
+{
+    uint64_t origin = volume_id(A, "db");
+    ask("DELETE /v1/mirrors/%s", json_text(mirror_at(A), "id"));
+    ask("PATCH " VOLUME " {'name':'origin'}", origin);
+    ask("POST " VOLUME "/snapshots {'name':'s'}", origin);
+    ask("POST /v1/volumes {'name':'db','from':{'volume_id':'%" PRIu64 "','snapshot':'s'}}", origin);
+    ask("POST /v1/mirrors {" LIST ",'site':'b'}");
+    assert_null(refusal_of(B, "POST /v1/mirrors {" LIST ",'site':'a','every_seconds':5}"));
+    catch_up(B);
+    trim_cell(A, 0, 4);
+    ask("POST " VOLUME "/flatten {}", volume_id(A, "db"));
+    pass_s(20);
+    catch_up(B);
+}
+
+static void delete_newest_at_the_primary(const char *step)
+{
+    if (strcmp(step, "blocks") != 0)
+        return;
+    run_faults.before = NULL;
+    ask("DELETE " VOLUME "/snapshots/%s", volume_id(A, "db"), newest(A, "id"));
+}
+
+TEST(few_blocks_are_sent_after_a_snapshot_of_the_primary_was_deleted)
+{
+    write_both(A, 1);
+    run_faults.before = delete_newest_at_the_primary;
+    assert_false(run_at(B));
+    catch_up(B);
+    assert_int_equal(run_result.n_compared, 2);
+    struct image base = last_written[A];
+    delete_newest_at_the_primary("blocks");
+    write_both(A, 2);
+    trim_cell(A, 0, 3);
+    catch_up(B);
+    assert_int_equal(run_result.n_blocks, 2);
+    expect_diverged(B, base);
+}
+
+TEST(failed_rounds_keep_the_base_and_fill_no_table)
+{
+    for (unsigned i = 0; i < 4; i++) {
+        write_both(A, 1);
+        die_at(B, "commit", "wal");
+        assert_int_equal(json_array_size(snapshots_named(A, "db", "mirror-")), 2);
+        assert_int_equal(json_array_size(snapshots_named(B, "db", "mirror-")), 2);
+    }
+    catch_up(B);
+    assert_int_equal(run_result.n_compared, 2);
+    assert_int_equal(run_result.n_blocks, 0);
+}
+
+TEST(a_seeded_secondary_fetches_only_the_differences,
+     WITH(mirror_setup_unmirrored, mirror_teardown))
+{
+    uint64_t block[BLOCK_SIZE / 8] = {0};
+    rig_select(B);
+    for (unsigned v = 0; v < 2; v++) {
+        ask("POST /v1/volumes {'name':'%s','size_bytes':4194304}", v ? "wal" : "db");
+        connect_client("fe1", v ? "wal" : "db");
+        for (uint64_t i = 0; i < CELLS; i++) {
+            block[0] = last_written[A].cell[v][i];
+            assert_int_equal(transfer(NBD_CMD_WRITE, i << 19, block, BLOCK_SIZE, 60), 0);
+        }
+    }
+    ask("POST /v1/mirrors {" LIST ",'site':'a'}");
+    must_order(B, "demote", false);
+    write_cell(A, 0, 0);
+    catch_up(B);
+    assert_int_equal(run_result.n_blocks, 1);
+}
+
+/* ---- other work at the secondary ---- */
+
+TEST(other_snapshots_wait_for_the_end_of_a_round)
+{
+    uint64_t ids[] = {volume_id(B, "db"), volume_id(B, "wal")};
+    write_cell(A, 1, 1);
+    write_cell(A, 0, 1);
+    die_at(B, "write", "wal");
+    size_t n = json_array_size(snapshots_named(B, "wal", "auto-"));
+    assert_non_null(refusal_of(B, "POST " VOLUME "/snapshots {'name':'s'}", ids[0]));
+    assert_non_null(
+        refusal_of(B, "POST /v1/snapshots {'name':'s','volume_ids':['%" PRIu64 "','%" PRIu64 "']}",
+                   ids[0], ids[1]));
+    set_clock_ahead(B, 3700);
+    pass_s(30);
+    expect_consistent_snapshots(B);
+    catch_up(B);
+    assert_int_equal(json_array_size(snapshots_named(B, "wal", "auto-")), n + 1);
+    expect_consistent_snapshots(B);
+}
+
+TEST(rounds_continue_during_a_drill_and_during_healing)
+{
+    const char *snapshot = newest(B, "id");
+    struct image instant = last_written[A];
+    ask("PUT " VOLUME "/snapshots/%s/use", volume_id(B, "db"), snapshot);
+    for (unsigned v = 0; v < 2; v++) {
+        const char *name = v ? "wal" : "db";
+        write_both(A, v);
+        catch_up(B);
+        ask("POST /v1/volumes {'name':'%s-test','from':{'volume_id':'%" PRIu64
+            "','snapshot':'%s'}}",
+            name, volume_id(B, name), snapshot);
+    }
+    add_disk("h3", RIG_DISK_BYTES);
+    power_off("d3");
+    ask("POST /v1/disks/d3/lost");
+    for (unsigned i = 0; i < 12; i++) {
+        write_both(A, i);
+        catch_up(B);
+    }
+    ask("DELETE /v1/disks/d3");
+    assert_int_equal(json_array_size(snapshots_named(B, "db", "mirror-")), 1);
+    expect_image(B, "-test", instant);
+}
+
+TEST(the_old_list_stays_promotable_until_a_new_volume_has_a_round)
+{
+    assert_null(refusal_of(A, "POST /v1/volumes {'name':'new','size_bytes':4096}"));
+    ask("POST /v1/mirrors {'volumes':['new','db','wal'],'site':'b'}");
+    catch_up(B);
+    expect_words(json_text(mirror_at(A), "error"), "lacks volume new");
+    assert_true(json_is_null(json_object_get(mirror_at(A), "lag_seconds")));
+    assert_null(refusal_of(B, "POST /v1/mirrors {'volumes':['new','db','wal'],'site':'a'}"));
+    write_both(A, 1);
+    die_at(B, "commit", "wal");
+    ask("POST /v1/mirrors/promote {'volumes':['new','db','wal'],'force':true}");
+    assert_false(run_at(B));
+    expect_words(json_text(mirror_at(B), "order_error"), "leave it out");
+    force_promotion(B);
+}
+
+TEST(a_secondary_survives_the_loss_of_its_catalog)
+{
+    write_both(A, 1);
+    die_at(B, "commit", "wal");
+    power_off("d2 d3");
+    pass_s(10);
+    ask_manager("m1", "POST /v1/catalog {'rebuild':true,'force':true}");
+    start("d2 d3");
+    expect_words(json_text(expect_problem("mirror_behind", "wal", "mirror list"), "message"),
+                 "without a mirror");
+    assert_false(try_client("fe1", "db"));
+    force_promotion(B);
+    assert_null(mirror_at(B));
+}
+
+/* ---- links and disks ---- */
+
+/* Advice: mirror_behind */
+TEST(both_sites_warn_when_the_link_is_down_and_the_primary_frees_its_snapshots)
+{
+    write_both(A, 1);
+    die_at(B, "write", "db");
+    run_faults.is_link_down = true;
+    assert_false(run_at(B));
+    expect_words(json_text(expect_problem("mirror_behind", "db", ""), "message"),
+                 "connection is lost");
+    rig_select(A);
+    disconnect_client();
+    expect_words(json_text(expect_problem("mirror_behind", "db", ""), "message"), "does not fetch");
+    pass_s(3600);
+    assert_int_equal(json_array_size(snapshots_named(A, "db", "mirror-")), 0);
+    catch_up(B);
+    assert_int_equal(run_result.n_compared, 2);
+    expect_healthy();
+}
+
+TEST(rounds_stop_before_they_fill_the_secondary)
+{
+    rig_select(B);
+    ask("POST /v1/volumes {'name':'ballast','size_bytes':67108864}");
+    connect_client("fe1", "ballast");
+    for (uint64_t at = 0;
+         json_number_value(json_object_get(ask("GET /v1/disks/d1"), "fill_percent")) < 86;
+         at += SIM_MIB, pass_s(2))
+        assert_int_equal(write_bytes(at, SIM_MIB), 0);
+    write_both(A, 1);
+    assert_false(run_at(B));
+    expect_words(json_text(mirror_at(A), "error"), "85 % full");
+    force_promotion(B);
+}
+
+static void send_wrong_block(const char *step, char **reply, size_t *bytes)
+{
+    static uint8_t buffer[BATCH_BUFFER_BYTES] = {0xff, 0xff};
+    if (strcmp(step, "blocks") == 0)
+        *reply = mirror_batch_encode(buffer, 1, "", bytes);
+}
+
+TEST(a_silent_difference_is_repaired_within_thirty_days)
+{
+    write_cell(A, 1, 5);
+    run_faults.edit_reply = send_wrong_block;
+    must_run_at(B);
+    for (unsigned day = 0; json_array_size(events("mirror_differs")) == 0; day++) {
+        assert_true(day < 33);
+        set_clock_ahead(B, (int64_t)day * 86400);
+        ask("POST /v1/mirrors {" LIST ",'site':'a','every_seconds':86400}");
+        must_run_at(B);
+    }
+    ask("POST /v1/mirrors {" LIST ",'site':'a','every_seconds':5}");
+    catch_up(B);
+    assert_int_equal(run_result.n_blocks, 1);
+}
+
+/* ---- switching ---- */
+
+TEST(a_planned_switch_loses_no_write)
+{
+    write_both(A, 1);
+    assert_false(order_at(B, "promote", false));
+    expect_words(json_text(mirror_at(B), "order_error"), "not demoted");
+    must_order(A, "demote", false);
+    assert_false(try_client("fe1", "db"));
+    assert_false(order_at(A, "promote", false));
+    must_order(B, "promote", false);
+    expect_image(B, "", last_written[A]);
+    expect_one_instant(B);
+    /* A has not followed B meanwhile, so both sites are demoted. */
+    write_both(B, 2);
+    must_order(B, "demote", false);
+    assert_false(order_at(B, "promote", false));
+    must_order(A, "promote", false);
+    expect_image(A, "", last_written[B]);
+    assert_int_equal(json_array_size(snapshots_named(A, "db", "diverged-")), 0);
+}
+
+static void write_while_admitted(const char *step)
+{
+    rig_select(A);
+    if (try_client("fe1", "wal"))
+        write_cell(A, 1, 1);
+}
+
+TEST(a_demotion_keeps_the_last_acknowledged_write)
+{
+    ask("POST " VOLUME "/attachment {'host':'h1'}", volume_id(A, "db"));
+    expect_words(refusal_of(A, "POST /v1/mirrors/demote {" LIST "}"), "attached to h1");
+    run_faults.before = write_while_admitted;
+    must_order(A, "demote", true);
+    must_order(B, "promote", false);
+    expect_image(B, "", last_written[A]);
+}
+
+/* Advice: mirror_two_primaries, mirror_diverged */
+TEST(the_old_primary_returns_with_writes)
+{
+    force_promotion(B);
+    must_run_at(B);
+    for (unsigned site = A; site <= B; site++) {
+        rig_select(site);
+        expect_problem("mirror_two_primaries", "db", "qbd mirror demote");
+    }
+    write_both(A, 1);
+    write_cell(B, 0, 2);
+    must_order(A, "demote", true);
+    catch_up(A);
+    assert_int_equal(run_result.n_compared, 3);
+    expect_problem("mirror_diverged", "db", "qbd snapshot delete");
+    expect_diverged(A, last_written[A]);
+    expect_healthy();
+    rig_select(B);
+    expect_healthy();
+}
+
+TEST(the_old_primary_returns_without_writes)
+{
+    force_promotion(B);
+    write_cell(B, 0, 2);
+    must_order(A, "demote", true);
+    catch_up(A);
+    assert_int_equal(run_result.n_compared, 1);
+    expect_healthy();
+}
+
+TEST(two_demoted_sites_with_their_own_writes_wait_for_an_operator)
+{
+    force_promotion(B);
+    for (unsigned site = A; site <= B; site++) {
+        write_both(site, site);
+        must_order(site, "demote", false);
+    }
+    assert_false(run_at(A));
+    assert_false(order_at(B, "promote", false));
+    expect_words(run_result.why.text, "both sites are demoted");
+    force_promotion(B);
+    catch_up(A);
+}
+
+TEST(an_interrupted_promotion_continues_with_the_same_snapshot)
+{
+    for (unsigned site = B, i = 0; i < 3; i++, site = !site) {
+        write_cell(!site, 1, 1);
+        write_cell(!site, 0, 1);
+        die_at(site, i == 1 ? "commit" : "write", "wal");
+        /* The volume with the newer snapshot is promoted last. */
+        ask("POST /v1/mirrors/promote {'volumes':['wal','db'],'force':true}");
+        die_at(site, i < 2 ? "promote" : "roll-back", "db");
+        if (i == 2)
+            ask("POST /v1/mirrors/promote {" LIST ",'force':true}");
+        must_run_at(site);
+        expect_one_instant(site);
+        ask("POST /v1/mirrors {" LIST ",'site':'%s'}", site == A ? "b" : "a");
+        bring_back(!site);
+    }
+}
+
+static void deliver_before_commit(const char *step)
+{
+    if (strcmp(step, "commit") == 0)
+        deliver_late_action();
+}
+
+static void deliver_before_write(const char *step)
+{
+    if (strcmp(step, "write") == 0)
+        deliver_late_action();
+}
+
+TEST(the_late_actions_of_a_dead_run_have_no_effect)
+{
+    for (unsigned i = 0; i < 2; i++) {
+        write_both(A, 1);
+        die_at(B, i ? "commit" : "write", "db");
+        write_both(A, 1);
+        run_faults.before = i ? deliver_before_write : deliver_before_commit;
+        catch_up(B);
+    }
+}
+
+/* ---- a death at each action ---- */
+
+TEST(each_action_of_a_round_may_be_the_last_before_a_promotion)
+{
+    bool has_died = true;
+    for (unsigned at = 1, site = B; has_died; at++, site = !site) {
+        write_cell(!site, 1, at % CELLS);
+        write_both(!site, at + 1);
+        run_faults.dies_at = at;
+        has_died = !run_at(site);
+        assert_true(has_died == run_result.has_died);
+        expect_consistent_snapshots(site);
+        force_promotion(site);
+        deliver_late_action();
+        expect_image(site, "", last_written[site]);
+        bring_back(!site);
+    }
+}
+
+/* Repeats the order after its run has died. Returns false if the run had too few actions. */
+static bool interrupt_order(unsigned site, const char *order, bool force, unsigned at)
+{
+    run_faults.dies_at = at;
+    if (order_at(site, order, force))
+        return false;
+    assert_true(run_result.has_died);
+    must_order(site, order, force);
+    deliver_late_action();
+    return true;
+}
+
+TEST(each_action_of_a_forced_promotion_and_of_the_way_back_may_fail)
+{
+    bool has_died = true;
+    for (unsigned at = 1, site = B; has_died; at++, site = !site) {
+        write_cell(!site, 1, 2);
+        write_both(!site, 3);
+        die_at(site, "write", "wal");
+        has_died = interrupt_order(site, "promote", true, at);
+        expect_one_instant(site);
+        write_both(site, 4);
+        must_order(!site, "demote", true);
+        run_faults.dies_at = at;
+        has_died |= !run_at(!site);
+        catch_up(!site);
+        expect_diverged(!site, last_written[!site]);
+    }
+}
+
+TEST(each_action_of_a_planned_switch_may_fail)
+{
+    bool has_died = true;
+    for (unsigned at = 1, site = B; has_died; at++, site = !site) {
+        write_both(!site, at);
+        interrupt_order(!site, "demote", false, 1 + at % 4);
+        has_died = interrupt_order(site, "promote", false, at);
+        expect_image(site, "", last_written[!site]);
+        expect_one_instant(site);
+        if (at % 3)
+            catch_up(!site);
+        assert_int_equal(json_array_size(snapshots_named(!site, "db", "diverged-")), 0);
+    }
+}
+
+static unsigned seed, secondary;
+
+static unsigned draw(unsigned n)
+{
+    return (unsigned)rand_r(&seed) % n;
+}
+
+static void disturb(const char *step)
+{
+    static const char *const daemons[] = {"d1", "d2", "d3", "fe1", "fe2",     "h1",
+                                          "h2", "h3", "m1", "m2",  "h1 h2 h3"};
+    unsigned choice = draw(40);
+    if (choice < 8) {
+        (choice < 6 ? write_cell : trim_cell)(!secondary, draw(2), draw(CELLS));
+    } else if (choice == 8) {
+        resize_volume(!secondary, draw(2), (1 + draw(5)) * SIM_MIB);
+    } else if (choice == 9) {
+        deliver_late_action();
+    } else if (choice == 10) {
+        const char *names = daemons[draw(ARRAY_LEN(daemons))];
+        rig_select(draw(2));
+        disconnect_client();
+        power_off(names);
+        pass_s(draw(5));
+        start(names);
+        pass_s(10);
+    }
+}
+
+/* QBD_SEED selects other histories. */
+TEST(each_promotion_shows_one_instant_while_daemons_crash)
+{
+    seed = getenv("QBD_SEED") ? (unsigned)strtoul(getenv("QBD_SEED"), NULL, 10) : 1;
+    secondary = B;
+    for (unsigned i = 0; i < 40; i++) {
+        run_faults = (struct run_faults){.dies_at = draw(50), .before = disturb};
+        run_at(secondary);
+        expect_consistent_snapshots(secondary);
+        if (draw(4) > 0)
+            continue;
+        force_promotion(secondary);
+        secondary = !secondary;
+        bring_back(secondary);
+    }
+}
+
+/* ---- an intruder at the other site ---- */
+
+TEST(a_site_changes_nothing_at_a_secondary)
+{
+    static const char *const steps[] = {"delete", "snapshot",  "demote", "promote", "begin",
+                                        "commit", "roll-back", "resize", "create"};
+    const char *id = newest(B, "id");
+    for (size_t i = 0; i < ARRAY_LEN(steps); i++)
+        assert_in_range(
+            step_as_site(B, "{'step':'%s'," LIST ",'volume':'db','snapshot':'%s'}", steps[i], id),
+            400, 403);
+    pass_s(100);
+    assert_int_equal(step_as_site(B, "{'step':'report'," LIST ",'synced_ms':9000000000000}"), 200);
+    assert_string_equal(json_text(mirror_at(B), "state"), "behind");
+    force_promotion(B);
+}
+
+TEST(a_site_reaches_only_the_snapshots_of_its_mirror)
+{
+    const char *own =
+        json_text(ask("POST " VOLUME "/snapshots {'name':'mirror-own'}", volume_id(A, "db")), "id");
+    assert_int_equal(
+        step_as_site(A, "{'step':'delete'," LIST ",'volume':'db','snapshot':'%s'}", own), 403);
+    assert_int_equal(
+        step_as_site(A, "{'step':'blocks'," LIST ",'volume':'db','snapshot':'%s','blocks':[[0,1]]}",
+                     own),
+        404);
+    assert_int_equal(step_as_site(A, "{'step':'demote'," LIST ",'volume':'db'}"), 400);
+    ask("POST /v1/volumes {'name':'secret','size_bytes':4096}");
+    assert_int_equal(step_as_site(A, "{'step':'snapshot','volumes':['db','secret']}"), 404);
+    assert_int_equal(step_as_site(A, "{'step':'snapshot'," LIST "}"), 201);
+    assert_int_equal(step_as_site(A, "{'step':'snapshot'," LIST "}"), 409);
+}
+
+static void falsify(json_t *json)
+{
+    static const char *const values[] = {
+        "0",    "1",  "-1", "4096", "9223372036854775807", "null",
+        "true", "[]", "{}", "\"\"", "\"demoted\"",         "\"11111111111111111111111111111111\"",
+        "[{}]"};
+    for (size_t i = 0; i < json_array_size(json); i++)
+        falsify(json_array_get(json, i));
+    for (void *i = json_object_iter(json); i; i = json_object_iter_next(json, i)) {
+        falsify(json_object_iter_value(i));
+        if (draw(40) == 0)
+            json_object_iter_set_new(
+                json, i, json_loads(values[draw(ARRAY_LEN(values))], JSON_DECODE_ANY, NULL));
+    }
+}
+
+static void lie(const char *step, char **reply, size_t *bytes)
+{
+    json_t *json = json_loadb(*reply, *bytes, 0, NULL);
+    if (json) {
+        falsify(json);
+        *reply = json_dumps(json, 0);
+        *bytes = strlen(*reply);
+    } else if (draw(4) == 0) {
+        (*reply)[draw((unsigned)*bytes)] ^= 1;
+    }
+}
+
+TEST(each_lie_of_the_primary_leaves_the_history_and_a_snapshot_to_promote)
+{
+    struct image before = last_written[A];
+    struct why suffix;
+    set_clock_ahead(B, 3700);
+    pass_s(5);
+    why_set(&suffix, "@%s",
+            json_text(json_array_get(snapshots_named(B, "db", "auto-"), 0), "name"));
+    seed = getenv("QBD_SEED") ? (unsigned)strtoul(getenv("QBD_SEED"), NULL, 10) : 1;
+    for (unsigned i = 0; i < 60; i++) {
+        write_both(A, i);
+        run_faults.edit_reply = lie;
+        run_at(B);
+        assert_string_equal(json_text(mirror_at(B), "role"), "secondary");
+    }
+    must_order(B, "promote", true);
+    expect_image(B, suffix.text, before);
+}

@@ -1,0 +1,289 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The commands qbd site and qbd mirror (docs/guide/mirror.md). */
+#include <inttypes.h>
+#include <stdlib.h>
+
+#include "base/util/parse.h"
+#include "tools/qbd/common/meter.h"
+#include "tools/qbd/common/outcome.h"
+#include "tools/qbd/manage/output.h"
+#include "tools/qbd/manage/volume_list.h"
+#include "tools/qbd/mirror/process.h"
+#include "tools/qbd/mirror/site.h"
+
+#define POLL_MS 200u
+
+/* ---- sites ---- */
+
+static int greet_site(const char *token, const char *address, struct why *why)
+{
+    struct site_client site;
+    struct why cause;
+    json_auto_t *body = json_pack("{ss}", "step", "hello");
+    if (site_open(&site, token, address, why) < 0)
+        return -1;
+    void *reply = site_ask(&site, body, &(size_t){0}, &cause);
+    int err = reply ? 0 : why_set(why, "the site was not added: %s", cause.text);
+    site_close(&site);
+    free(reply);
+    return err;
+}
+
+static int add_site(struct invocation *in)
+{
+    const char *name = in->argument[0], *token = in->argument[1], *address = in->argument[2];
+    char line[JOIN_TOKEN_TEXT_MAX + 2];
+    if (strcmp(token, "-") == 0 && fgets(line, sizeof line, stdin)) {
+        line[strcspn(line, "\r\n")] = '\0';
+        token = line;
+    }
+    if (greet_site(token, address, &in->why) < 0)
+        return -1;
+    json_t *body = json_pack("{ss ss ss*}", "name", name, "token", token, "address", address);
+    return output_result(in, verb_call(in, "POST", body, "/v1/sites"),
+                         "added site %s; this cluster can now mirror the volumes that it offers",
+                         name);
+}
+
+static int list_sites(struct invocation *in)
+{
+    static const struct column columns[] = {{"NAME", "name", COLUMN_ALWAYS},
+                                            {"ADDRESSES", "addresses", COLUMN_HIGH},
+                                            {"CLUSTER", "cluster", COLUMN_LOW},
+                                            {0}};
+    return output_list(in, "/v1/sites", columns);
+}
+
+static int remove_site(struct invocation *in)
+{
+    return output_result(in, verb_call(in, "DELETE", NULL, "/v1/sites/%s", in->argument[0]),
+                         "removed site %s; to end its access to this cluster too, revoke its token",
+                         in->argument[0]);
+}
+
+int command_site(int argc, char **argv)
+{
+    static const struct verb verbs[] = {
+        {"add", "NAME TOKEN [ADDRESS]", "Let this cluster fetch from another one", add_site,
+         .options = TAKES(JSON),
+         .details = "Get TOKEN at the other site, with qbd cluster token --role site. If it is -, "
+                    "it is read from standard input. Give ADDRESS as HOST:PORT if the other site's "
+                    "managers are behind NAT or a TCP proxy."},
+        {"list", "", "List the other sites", list_sites, .options = TAKES(JSON) | TAKES(WIDE)},
+        {"remove", "NAME", "Forget the token of a site", remove_site, .options = TAKES(JSON),
+         .details = "Its mirrors stay, and fall behind."},
+    };
+    return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
+}
+
+/* ---- mirrors ---- */
+
+static json_t *list_argument(struct invocation *in)
+{
+    struct volume_list list = volume_list_argument(in, in->argument[0], LIST_WITHOUT_SNAPSHOT);
+    json_t *names = json_array();
+    for (unsigned i = 0; i < list.n; i++)
+        json_array_append_new(names, json_string(list.name[i]));
+    return names;
+}
+
+/* Replaces *mirror with the mirror of that volume, or with NULL if there is none. */
+static int fetch_mirror(struct invocation *in, const json_t *names, json_t **mirror)
+{
+    json_auto_t *all = cluster_call(&in->cluster, "GET", NULL, &in->why, "/v1/mirrors");
+    json_t *one;
+    size_t i;
+    json_decref(*mirror);
+    *mirror = NULL;
+    json_array_foreach(all, i, one)
+        if (!*mirror && json_has_text(json_object_get(one, "volumes"),
+                                      json_string_value(json_array_get(names, 0))))
+            *mirror = json_incref(one);
+    return all ? 0 : -1;
+}
+
+/* A misspelled name must not stall the other volumes of the mirror. */
+static int withdraw_missing(struct invocation *in, json_t *mirror)
+{
+    json_t *existing = json_array(), *name;
+    size_t i;
+    json_array_foreach(json_object_get(mirror, "volumes"), i, name)
+        if (!json_has_text(json_object_get(mirror, "missing_volumes"), json_string_value(name)))
+            json_array_append(existing, name);
+    json_auto_t *body =
+        json_pack("{so ss}", "volumes", existing, "site", output_text(mirror, "site"));
+    json_t *reply =
+        json_array_size(existing) > 0
+            ? verb_call(in, "POST", json_incref(body), "/v1/mirrors")
+            : verb_call(in, "DELETE", NULL, "/v1/mirrors/%s", output_text(mirror, "id"));
+    return why_set(&in->why, "cannot create the secondaries: %s%s", output_text(mirror, "error"),
+                   reply ? "" : "; the mirror keeps trying, see qbd mirror list");
+}
+
+static int add_mirror(struct invocation *in)
+{
+    const char *site = in->option[VERB_SITE], *every = in->option[VERB_EVERY],
+               *rate = in->option[VERB_LINK_RATE];
+    uint64_t every_ns = 0;
+    if (!site)
+        options_fail("name the other site with --site");
+    if (every && parse_duration(every, &every_ns) < 0)
+        options_fail("--every needs a time such as 10s or 5m");
+    json_auto_t *names = list_argument(in);
+    json_t *body =
+        json_pack("{sO ss ss*}", "volumes", names, "site", site, "class", in->option[VERB_CLASS]);
+    if (in->option[VERB_REPLICAS])
+        json_put_count(body, "replicas", (uint64_t)verb_replicas(in->option[VERB_REPLICAS]));
+    if (every)
+        json_put_count(body, "every_seconds", every_ns / NS_PER_S);
+    if (rate)
+        json_put_count(body, "rate_bytes", in->number.rate_bytes);
+    json_auto_t *mirror = json_incref(verb_call(in, "POST", body, "/v1/mirrors"));
+    while (json_array_size(json_object_get(mirror, "missing_volumes")) > 0) {
+        if (*output_text(mirror, "error"))
+            return withdraw_missing(in, mirror);
+        clock_sleep_ms(POLL_MS);
+        if (fetch_mirror(in, names, &mirror) == 0 && !mirror)
+            why_set(&in->why, "the mirror was removed meanwhile");
+    }
+    if (json_text_is(mirror, "role", "primary"))
+        return output_result(in, mirror, "site %s may now read %s; run qbd mirror add there too",
+                             site, in->argument[0]);
+    return output_result(
+        in, mirror, "the mirror fetches %s from site %s every %s; qbd mirror list shows its lag",
+        in->argument[0], site, units_duration(json_count(mirror, "every_seconds") * NS_PER_S).s);
+}
+
+static void put_duration(json_t *o, const char *key, const char *from)
+{
+    uint64_t s = json_count(o, from);
+    if (json_is_integer(json_object_get(o, from)))
+        json_put_text(o, key, s ? units_duration(s * NS_PER_S).s : "0s");
+}
+
+static int list_mirrors(struct invocation *in)
+{
+    static const struct column columns[] = {{"VOLUMES", "name", COLUMN_ALWAYS},
+                                            {"SITE", "site", COLUMN_HIGH},
+                                            {"ROLE", "role", COLUMN_ALWAYS},
+                                            {"STATE", "state", COLUMN_ALWAYS},
+                                            {"LAG", "lag", COLUMN_ALWAYS},
+                                            {"EVERY", "every", COLUMN_MEDIUM},
+                                            {"LAST_ROUND", "round_bytes", COLUMN_MEDIUM},
+                                            {"RECEIVED", "received_bytes", COLUMN_LOW},
+                                            {"ORDER", "order", COLUMN_LOW},
+                                            {0}};
+    json_t *all = verb_call(in, "GET", NULL, "/v1/mirrors"), *mirror;
+    size_t i;
+    if (!all || in->option[VERB_JSON])
+        return output_rows(in, all, columns);
+    json_array_foreach(all, i, mirror) {
+        put_duration(mirror, "lag", "lag_seconds");
+        put_duration(mirror, "every", "every_seconds");
+    }
+    output_table(all, columns);
+    json_array_foreach(all, i, mirror)
+        if (*output_text(mirror, "error"))
+            printf("\n%s: %s\n", output_text(mirror, "name"), output_text(mirror, "error"));
+    return 0;
+}
+
+static int remove_mirror(struct invocation *in)
+{
+    json_auto_t *names = list_argument(in);
+    json_auto_t *mirror = NULL;
+    if (cluster_open(&in->cluster, &in->where, &in->why) < 0 ||
+        fetch_mirror(in, names, &mirror) < 0)
+        return -1;
+    if (!*output_text(mirror, "id"))
+        return why_set(&in->why, "%s has no mirror; see qbd mirror list", in->argument[0]);
+    const json_t *all = json_object_get(mirror, "volumes");
+    for (size_t i = 0; i < json_array_size(all); i++)
+        if (json_array_size(all) != json_array_size(names) ||
+            !json_has_text(names, json_string_value(json_array_get(all, i))))
+            return why_set(&in->why, "the mirror has the volumes %s; name exactly those",
+                           output_text(mirror, "name"));
+    return output_result(
+        in, verb_call(in, "DELETE", NULL, "/v1/mirrors/%s", output_text(mirror, "id")),
+        "removed the mirror of %s at this site%s", in->argument[0],
+        json_text_is(mirror, "role", "primary")
+            ? ""
+            : "; the volumes stay secondaries until you delete them, or promote them with --force");
+}
+
+/* Returns 0 when the order has ended, and -1 if it has failed or is stuck. */
+static int await_order(struct invocation *in, const json_t *names, json_t **mirror)
+{
+    struct meter meter = {stderr, .interval_ms = METER_LINE_MS};
+    uint64_t before = json_count(*mirror, "received_bytes"), began_ms = clock_now_ms();
+    int err = 0;
+    outcome_if_interrupted("the order continues; see qbd mirror list");
+    while (!err && *output_text(*mirror, "order") && !*output_text(*mirror, "order_error")) {
+        if (clock_now_ms() > began_ms + 1000)
+            meter_show(
+                &meter, "waiting; received %s",
+                units_size(max_u64(json_count(*mirror, "received_bytes"), before) - before).s);
+        clock_sleep_ms(POLL_MS);
+        err = fetch_mirror(in, names, mirror);
+    }
+    meter_erase(&meter);
+    if (err)
+        return why_append(&in->why, "the order continues, so see qbd mirror list");
+    if (*output_text(*mirror, "order_error"))
+        return why_set(&in->why, "%s%s", output_text(*mirror, "order_error"),
+                       *output_text(*mirror, "order")
+                           ? "; some volumes have their new role, and qbd keeps trying the others"
+                           : "");
+    return 0;
+}
+
+static int give_order(struct invocation *in)
+{
+    bool promotes = strcmp(in->verb->name, "promote") == 0, force = in->option[VERB_FORCE];
+    json_auto_t *names = list_argument(in);
+    json_t *accepted = verb_call(in, "POST", json_pack("{sO sb}", "volumes", names, "force", force),
+                                 "/v1/mirrors/%s", in->verb->name);
+    json_auto_t *mirror = json_incref(accepted);
+    if (!mirror || await_order(in, names, &mirror) < 0)
+        return -1;
+    if (!mirror) { /* Only primaries are in no list. */
+        mirror = json_copy(accepted);
+        json_object_update_new(mirror,
+                               json_pack("{ss sn sn}", "role", "primary", "order", "error"));
+    }
+    if (json_text_is(mirror, "role", "primary") != promotes ||
+        json_text_is(mirror, "role", "mixed"))
+        return why_set(&in->why, "another command has ended the order; see qbd mirror list");
+    return output_result(
+        in, mirror, "%sd %s; %s", in->verb->name, in->argument[0],
+        !promotes ? "this site follows the other one as soon as that is the primary"
+        : force   ? "if the old primary returns, demote it before its applications start"
+                  : "no write was lost");
+}
+
+int command_mirror(int argc, char **argv)
+{
+    static const struct verb verbs[] = {
+        {"add", "LIST", "Mirror volumes to or from another site", add_mirror,
+         .options = TAKES(JSON) | TAKES(SITE) | TAKES(EVERY) | TAKES(LINK_RATE) | TAKES(REPLICAS) |
+                    TAKES(CLASS),
+         .details =
+             "LIST is one volume, or several as in db,wal. Run the command at the primary, and "
+             "then at the other site, where it creates the secondaries. --every (default: 1m) and "
+             "--rate count at the secondary. Run it again to change them, or to add a volume."},
+        {"list", "", "List the mirrors and their lag", list_mirrors,
+         .options = TAKES(JSON) | TAKES(WIDE)},
+        {"demote", "LIST", "End the role of primary", give_order,
+         .options = TAKES(JSON) | TAKES(FORCE),
+         .details = "The volumes then admit no client. --force also fences the attached hosts."},
+        {"promote", "LIST", "Make the volumes of this site the primary", give_order,
+         .options = TAKES(JSON) | TAKES(FORCE),
+         .details =
+             "It first fetches the last writes from the other site, which must be demoted. With "
+             "--force it does not ask that site, and continues from the last complete round."},
+        {"remove", "LIST", "End a mirror at this site, and keep its volumes", remove_mirror,
+         .options = TAKES(JSON)},
+        {"run", "ID", "Run one round (the manager runs this)", .run = mirror_process_run},
+    };
+    return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
+}

@@ -1,0 +1,657 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Decides what a run does, and in which order: see run.h.
+ *
+ * A run leaves these members in the record's `memory`. Their loss only causes further work:
+ *
+ *   here, there   the counts of recoveries of both sites at the last round
+ *   verified_s    the time whose slice of the volumes was compared last
+ *   repairs       a comparison has found a difference, so the next round uses no base
+ *   history       the number of volumes for which the schedule was set */
+#include <inttypes.h>
+#include <stdio.h>
+
+#include "base/util/text.h"
+#include "tools/qbd/mirror/run_internal.h"
+
+#define DIVERGED_MAX 8u
+#define ROLLBACK_POLL_MS 200u
+#define DAY_S UINT64_C(86400)
+#define VERIFY_ALL_S (30 * DAY_S)
+#define VERIFY_MIN_S 60u /* A shorter slice is not worth its requests. */
+#define VERIFY_MAX_S 3600u
+
+/* ---- steps and listings ---- */
+
+/* The run owns the reply. */
+static json_t *step(struct run *r, enum side side, const char *name, json_t *body, struct why *why)
+{
+    json_t *reply = run_send(r, side, 0, name, body, why);
+    json_array_append_new(r->replies, reply);
+    return reply;
+}
+
+static int change(struct run *r, struct run_volume *v, const char *name, const char *snapshot,
+                  struct why *why)
+{
+    json_t *reply =
+        step(r, HERE, name,
+             json_pack("{ss ss ss sI}", "volume", v->name, "token", v->token, "snapshot", snapshot,
+                       "size_bytes", (json_int_t)v->size_blocks * BLOCK_SIZE),
+             why);
+    TEXT_SET(v->token, json_text(reply, "token"));
+    return reply ? 0 : -1;
+}
+
+static bool has_role(const struct run_volume *v, enum side side, enum mirror_role role)
+{
+    return json_text_is(v->at[side], "role", mirror_role_name(role));
+}
+
+static unsigned count_role(struct run *r, enum side side, enum mirror_role role)
+{
+    unsigned n = 0;
+    for_each_volume(v, r)
+        n += has_role(v, side, role);
+    return n;
+}
+
+/* The mirror's snapshots and bookmarks, oldest first. */
+static json_t *rows_of(const struct run_volume *v, enum side side)
+{
+    return json_object_get(v->at[side], "snapshots");
+}
+
+static const char *id_at(const json_t *rows, size_t i)
+{
+    return json_text(json_array_get(rows, i), "id");
+}
+
+static const char *last_id(const struct run_volume *v, enum side side)
+{
+    return id_at(rows_of(v, side), json_array_size(rows_of(v, side)) - 1);
+}
+
+static json_t *find_row(const json_t *rows, const char *id)
+{
+    for (size_t i = 0; *id && i < json_array_size(rows); i++)
+        if (strcmp(id_at(rows, i), id) == 0)
+            return json_array_get(rows, i);
+    return NULL;
+}
+
+static uint64_t size_of(const struct run_volume *v, enum side side, const char *id)
+{
+    return json_count(find_row(rows_of(v, side), id), "size_blocks");
+}
+
+/* A volume that was added to the list does not count until it has ended a round. */
+static bool is_established(const struct run_volume *v)
+{
+    return *last_id(v, HERE) && !has_role(v, HERE, MIRROR_PRIMARY);
+}
+
+static const char *find_newest_common(struct run *r)
+{
+    const json_t *rows = NULL;
+    for_each_volume(v, r)
+        rows = is_established(v) ? rows_of(v, HERE) : rows;
+    for (size_t i = json_array_size(rows); i-- > 0;) {
+        bool is_common = true;
+        for_each_volume(v, r)
+            is_common &= !is_established(v) || find_row(rows_of(v, HERE), id_at(rows, i));
+        if (is_common)
+            return id_at(rows, i);
+    }
+    return "";
+}
+
+static uint64_t count_recoveries(struct run *r, enum side side)
+{
+    uint64_t n = 0;
+    for_each_volume(v, r)
+        n += (uint32_t)json_count(v->at[side], "recoveries");
+    return n;
+}
+
+/* After qbd recover, a part may lack blocks that the label and the table promise. */
+static bool was_recovered(struct run *r, enum side side)
+{
+    return count_recoveries(r, side) != json_count(r->memory, side == HERE ? "here" : "there");
+}
+
+static int list_here(struct run *r, struct why *why)
+{
+    json_t *listing = step(r, HERE, "list", json_object(), why), *id;
+    const char *name;
+    if (!listing)
+        return -1;
+    r->listing[HERE] = listing;
+    r->record = json_object_get(listing, "mirror");
+    json_object_update_missing(r->memory, json_object_get(r->record, "memory"));
+    json_array_clear(r->names);
+    r->n = 0;
+    json_object_foreach(json_object_get(r->record, "volumes"), name, id) {
+        assert(r->n < MIRROR_VOLUMES_MAX);
+        struct run_volume *v = &r->volume[r->n++];
+        *v = (struct run_volume){.name = name, .contents = "", .base = ""};
+        v->at[HERE] = json_object_get(json_object_get(listing, "volumes"), name);
+        v->size_blocks = json_count(v->at[HERE], "size_blocks");
+        TEXT_SET(v->token, json_text(v->at[HERE], "token"));
+        json_array_append_new(r->names, json_string(name));
+    }
+    for_each_volume(v, r)
+        if (!has_role(v, HERE, MIRROR_RECEIVING) && !was_recovered(r, HERE))
+            v->contents = last_id(v, HERE);
+    r->newest = find_newest_common(r);
+    return r->n > 0 ? 0 : why_set(why, "the mirror was removed");
+}
+
+/* The base is not newer than r->newest, so the other site keeps only one snapshot. */
+static const char *find_base(const struct run *r, const struct run_volume *v)
+{
+    const json_t *rows = rows_of(v, HERE);
+    const char *base = "";
+    for (size_t i = 0; i < json_array_size(rows); i++) {
+        if (find_row(rows_of(v, THERE), id_at(rows, i)))
+            base = id_at(rows, i);
+        if (strcmp(id_at(rows, i), r->newest) == 0)
+            break;
+    }
+    return base;
+}
+
+static int list_there(struct run *r, struct why *why)
+{
+    const char *site = json_text(r->record, "site");
+    r->listing[THERE] =
+        step(r, THERE, "list",
+             json_pack("{sb}", "is_primary", count_role(r, HERE, MIRROR_PRIMARY) > 0), why);
+    if (!r->listing[THERE])
+        return -1;
+    for_each_volume(v, r) {
+        v->at[THERE] = json_object_get(json_object_get(r->listing[THERE], "volumes"), v->name);
+        if (!json_is_array(rows_of(v, THERE)) ||
+            json_array_size(rows_of(v, THERE)) > TABLE_ROWS_MAX)
+            return why_set(why, "site %s has no volume %s", site, v->name);
+        if (v->at[HERE] &&
+            json_count(v->at[HERE], "sector_bytes") != json_count(v->at[THERE], "sector_bytes"))
+            return why_set(why,
+                           "volume %s has another sector size at site %s; remove the mirror, and "
+                           "delete or rename one of the two volumes",
+                           v->name, site);
+        v->base = find_base(r, v);
+    }
+    return 0;
+}
+
+static int list_both(struct run *r, struct why *why)
+{
+    return list_here(r, why) < 0 ? -1 : list_there(r, why);
+}
+
+/* Only an operator who has combined volumes of different mirrors can cause this. */
+static int check_one_instant(struct run *r, struct why *why)
+{
+    for_each_volume(v, r)
+        if (is_established(v) && (!*r->newest || (has_role(v, HERE, MIRROR_DEMOTED) &&
+                                                  strcmp(last_id(v, HERE), r->newest) != 0)))
+            return why_set(why,
+                           "volume %s has no snapshot of the same instant as the others; remove "
+                           "the mirror, and give it a mirror of its own or delete it",
+                           v->name);
+    return 0;
+}
+
+/* ---- local contents ---- */
+
+/* Returns an id that belongs to another one, so that all volumes and all runs choose the same. */
+static struct snapshot_id_text derive_id(const char *id, enum mirror_owner owner)
+{
+    struct uuid derived = {0};
+    (void)!snapshot_id_parse(id, &derived);
+    derived.b[sizeof derived.b - 1] ^= owner;
+    return snapshot_id_text(&derived);
+}
+
+static int resize(struct run *r, struct run_volume *v, uint64_t size_blocks, struct why *why)
+{
+    if (size_blocks == v->size_blocks)
+        return 0;
+    if (size_blocks > INT64_MAX / BLOCK_SIZE)
+        return why_set(why, "the other site reports an impossible size for volume %s", v->name);
+    v->size_blocks = size_blocks;
+    return change(r, v, "resize", "", why);
+}
+
+static int await_rollback(struct run *r, struct run_volume *v, struct why *why)
+{
+    for (;; r->io->sleep(r->io, ROLLBACK_POLL_MS)) {
+        json_auto_t *listing = run_send(r, HERE, 0, "list", json_object(), why);
+        const json_t *now = json_object_get(json_object_get(listing, "volumes"), v->name);
+        if (!listing)
+            return -1;
+        v->size_blocks = json_count(now, "size_blocks");
+        if (json_text_is(now, "rollback", "done"))
+            return 0;
+        if (!json_text_is(now, "rollback", "running"))
+            return why_set(why,
+                           "volume %s cannot be rolled back to its last round; see `qbd volume "
+                           "show %s`, and clone an older snapshot if that one is damaged",
+                           v->name, v->name);
+    }
+}
+
+/* Undoes an unfinished round. */
+static int restore_newest(struct run *r, struct run_volume *v, struct why *why)
+{
+    if (strcmp(v->contents, r->newest) == 0)
+        return 0;
+    if (change(r, v, "fence", "", why) < 0 || change(r, v, "roll-back", r->newest, why) < 0 ||
+        await_rollback(r, v, why) < 0)
+        return -1;
+    v->contents = r->newest;
+    return resize(r, v, size_of(v, HERE, r->newest), why);
+}
+
+static int delete_rows(struct run *r, const struct run_volume *v, enum side side,
+                       const json_t *rows, size_t first, struct why *why)
+{
+    for (size_t i = json_array_size(rows); i-- > first;) {
+        const char *id = id_at(rows, i);
+        if (strcmp(id, r->newest) != 0 && strcmp(id, v->base) != 0 &&
+            !step(r, side, "delete", json_pack("{ss ss}", "volume", v->name, "snapshot", id), why))
+            return -1;
+    }
+    return 0;
+}
+
+/* Y5: only the base and the newest snapshot that all local volumes have are kept. */
+static int tidy(struct run *r, struct why *why)
+{
+    bool may_delete_there = count_role(r, THERE, MIRROR_PRIMARY) == r->n;
+    for_each_volume(v, r)
+        if (delete_rows(r, v, HERE, json_object_get(v->at[HERE], "partial"), 0, why) < 0 ||
+            delete_rows(r, v, HERE, rows_of(v, HERE), 0, why) < 0 ||
+            (may_delete_there && delete_rows(r, v, THERE, rows_of(v, THERE), 0, why) < 0))
+            return -1;
+    return 0;
+}
+
+/* Returns 1 if the other site may never have had the contents of r->newest, and otherwise 0. */
+static int has_diverged(struct run *r, struct why *why)
+{
+    int result = 0;
+    for_each_volume(v, r) {
+        if (result != 0 || !is_established(v) || strcmp(v->base, r->newest) == 0)
+            continue;
+        result = size_of(v, HERE, v->base) != size_of(v, HERE, r->newest)
+                     ? 1
+                     : transfer_has_changes(r, v, v->base, r->newest, why);
+    }
+    return result;
+}
+
+/* Y9: contents that the other site lacks are kept until an operator deletes them. */
+static int keep_diverged(struct run *r, struct why *why)
+{
+    struct snapshot_id_text id = derive_id(r->newest, MIRROR_OWNER_DIVERGED);
+    int result = has_diverged(r, why);
+    if (result <= 0)
+        return result;
+    for_each_volume(v, r) {
+        const json_t *kept = json_object_get(v->at[HERE], "diverged");
+        if (!is_established(v) || find_row(kept, id.s))
+            continue;
+        if (json_array_size(kept) >= DIVERGED_MAX)
+            return why_set(why, "volume %s has %u snapshots diverged-*; examine and delete them",
+                           v->name, DIVERGED_MAX);
+        if (restore_newest(r, v, why) < 0 || change(r, v, "take-diverged", id.s, why) < 0)
+            return -1;
+    }
+    return 0;
+}
+
+/* ---- a round ---- */
+
+static int create_secondaries(struct run *r, struct why *why)
+{
+    bool has_created = false;
+    for_each_volume(v, r) {
+        if (v->at[HERE])
+            continue;
+        json_t *body = json_pack("{ss sO* sO*}", "name", v->name, "replicas",
+                                 json_object_get(r->record, "replicas"), "class",
+                                 json_object_get(r->record, "class"));
+        json_put_count(body, "size_bytes", json_count(v->at[THERE], "size_blocks") * BLOCK_SIZE);
+        json_put_count(body, "sector_size_bytes", json_count(v->at[THERE], "sector_bytes"));
+        if (!step(r, HERE, "create", body, why))
+            return -1;
+        has_created = true;
+    }
+    return has_created ? list_both(r, why) : 0;
+}
+
+static int receive(struct run *r, struct run_volume *v, const char *source, struct why *why)
+{
+    struct snapshot_id_text partial = derive_id(source, MIRROR_OWNER_PARTIAL);
+    struct transfer t = {.source = source,
+                         .base = json_flag(r->memory, "repairs") ? "" : v->base,
+                         .local = "",
+                         .end_block = size_of(v, THERE, source)};
+    if (t.end_block == 0)
+        return why_set(why, "the snapshot of volume %s was deleted at the other site", v->name);
+    if (resize(r, v, t.end_block, why) < 0)
+        return -1;
+    if (!*t.base || strcmp(v->contents, t.base) != 0) {
+        t.local = partial.s;
+        if (change(r, v, "take-partial", partial.s, why) < 0)
+            return -1;
+    }
+    return transfer_range(r, v, &t, why) < 0 ? -1 : change(r, v, "commit", source, why);
+}
+
+/* Y4: all volumes become receiving before one changes. New volumes end last, so that the others
+ * always have a common snapshot. */
+static int run_round(struct run *r, struct why *why)
+{
+    const char *source = last_id(r->volume, THERE);
+    bool is_primary = has_role(r->volume, THERE, MIRROR_PRIMARY);
+    if (!step(r, HERE, "progress", json_pack("{sb}", "peer_is_primary", is_primary), why) ||
+        keep_diverged(r, why) < 0)
+        return -1;
+    for_each_volume(v, r)
+        if (change(r, v, "begin", "", why) < 0)
+            return -1;
+    if (tidy(r, why) < 0)
+        return -1;
+    if (is_primary) {
+        const json_t *taken = step(r, THERE, "snapshot", json_object(), why);
+        if (!taken || list_there(r, why) < 0)
+            return -1;
+        source = id_at(taken, 0);
+    }
+    for (int established = 1; established >= 0; established--)
+        for_each_volume(v, r)
+            if (is_established(v) == established && receive(r, v, source, why) < 0)
+                return -1;
+    json_put_count(r->memory, "here", count_recoveries(r, HERE));
+    json_put_count(r->memory, "there", count_recoveries(r, THERE));
+    json_put_flag(r->memory, "repairs", false);
+    return 0;
+}
+
+/* Tells both sites the time of their listings, before which every write is now at both. */
+static int report_round(struct run *r, const uint64_t synced_ms[2], struct why *why)
+{
+    struct why ignored;
+    json_auto_t *body = json_pack("{sI sI}", "bytes", (json_int_t)r->bytes, "every_s",
+                                  (json_int_t)json_count(r->listing[HERE], "every_s"));
+    json_put_count(body, "synced_ms", synced_ms[HERE]);
+    if (!step(r, HERE, "report", json_copy(body), why))
+        return -1;
+    json_put_count(body, "synced_ms", synced_ms[THERE]);
+    step(r, THERE, "report", json_copy(body), &ignored);
+    return 0;
+}
+
+/* ---- after a round ---- */
+
+/* The other site cannot delete these snapshots. An operator's choices for the schedule stay. */
+static int keep_history(struct run *r, struct why *why)
+{
+    char path[2 * NAME_MAX_BYTES];
+    if (json_count(r->memory, "history") == r->n)
+        return 0;
+    json_auto_t *all = r->io->call(r->io, 0, "GET", "/v1/schedules", NULL, why);
+    json_auto_t *body = json_pack("{ss si s[]}", "every", "1h", "keep", 48, "volume_ids");
+    json_t *ids = json_object_get(body, "volume_ids"), *schedule;
+    size_t i;
+    if (!all)
+        return -1;
+    for_each_volume(v, r) {
+        const char *id = json_text(v->at[HERE], "id");
+        bool has_history = false;
+        json_array_foreach(all, i, schedule)
+            has_history |= json_text_is(schedule, "name", "history") &&
+                           (json_text_is(schedule, "volume_id", id) ||
+                            json_has_text(json_object_get(schedule, "volume_ids"), id));
+        if (!has_history)
+            json_array_append_new(ids, json_string(id));
+    }
+    if (json_array_size(ids) > 0) {
+        snprintf(path, sizeof path, "/v1/volumes/%s/schedule?name=history",
+                 json_string_value(json_array_get(ids, 0)));
+        json_auto_t *reply = r->io->call(r->io, 0, "PUT", path, body, why);
+        if (!reply)
+            return -1;
+    }
+    json_put_count(r->memory, "history", r->n);
+    return 0;
+}
+
+/* Returns the time whose slice of the volumes waits for its comparison. */
+static uint64_t unverified_s(struct run *r)
+{
+    uint64_t now_s = json_count(r->listing[HERE], "now_ms") / 1000,
+             last_s = json_count(r->memory, "verified_s");
+    if (last_s == 0 || last_s > now_s)
+        last_s = now_s;
+    last_s += (now_s - last_s) / VERIFY_ALL_S * VERIFY_ALL_S;
+    json_put_count(r->memory, "verified_s", last_s);
+    return now_s - last_s;
+}
+
+static bool can_verify(struct run *r)
+{
+    bool has_data = true;
+    for_each_volume(v, r)
+        has_data &= json_flag(find_row(rows_of(v, THERE), r->newest), "has_data");
+    return has_data;
+}
+
+/* Y11: each round also compares a slice, so that all data is checked within 30 days. */
+static int verify_slice(struct run *r, struct why *why)
+{
+    uint64_t due_s = unverified_s(r), last_s = json_count(r->memory, "verified_s"),
+             from_s = last_s % VERIFY_ALL_S;
+    uint64_t most_s = max_u64(VERIFY_MAX_S, 2 * json_count(r->listing[HERE], "every_s"));
+    uint64_t to_s = min_u64(from_s + min_u64(due_s, most_s), VERIFY_ALL_S);
+    if (due_s < VERIFY_MIN_S || !can_verify(r))
+        return 0;
+    /* A slice that cannot be read must not keep the others from being compared. */
+    json_put_count(r->memory, "verified_s", last_s + to_s - from_s);
+    for_each_volume(v, r) {
+        uint64_t size = size_of(v, HERE, r->newest);
+        struct transfer t = {r->newest,
+                             "",
+                             r->newest,
+                             size * from_s / VERIFY_ALL_S,
+                             size * to_s / VERIFY_ALL_S,
+                             .only_compares = true};
+        if (transfer_range(r, v, &t, why) < 0)
+            return -1;
+        if (t.n_different == 0)
+            continue;
+        json_put_flag(r->memory, "repairs", true);
+        json_t *text = json_sprintf("volume %s differs from site %s in %" PRIu64
+                                    " blocks; the next round compares and repairs all blocks, but "
+                                    "older snapshots keep the difference",
+                                    v->name, json_text(r->record, "site"), (uint64_t)t.n_different);
+        return step(r, HERE, "report",
+                    json_pack("{so sO}", "difference", text, "memory", r->memory), why)
+                   ? 0
+                   : -1;
+    }
+    return 0;
+}
+
+/* ---- following the other site ---- */
+
+static bool is_up_to_date(struct run *r)
+{
+    bool is_equal = *r->newest && !json_flag(r->memory, "repairs") && !was_recovered(r, THERE);
+    for_each_volume(v, r)
+        is_equal &= has_role(v, HERE, MIRROR_COMPLETE) && strcmp(v->contents, r->newest) == 0 &&
+                    strcmp(last_id(v, THERE), r->newest) == 0 &&
+                    (has_role(v, THERE, MIRROR_DEMOTED) || json_flag(v->at[THERE], "is_idle"));
+    return is_equal && (can_verify(r) || unverified_s(r) < DAY_S);
+}
+
+/* Y8: a site follows a primary or a demoted site. Two demoted sites must not exchange their
+ * contents, so only the one whose last snapshot the other has follows. */
+static int check_source(struct run *r, struct why *why)
+{
+    const char *site = json_text(r->record, "site");
+    if (count_role(r, THERE, MIRROR_PRIMARY) == r->n)
+        return 0;
+    if (count_role(r, THERE, MIRROR_DEMOTED) < r->n)
+        return why_set(why,
+                       "site %s is neither a primary nor demoted; promote the site with the newer "
+                       "data, with --force if it was demoted",
+                       site);
+    for_each_volume(v, r) {
+        if (strcmp(last_id(v, THERE), last_id(r->volume, THERE)) != 0)
+            return why_set(why, "site %s has not demoted the volumes together; demote them again",
+                           site);
+        if (has_role(v, HERE, MIRROR_DEMOTED) && strcmp(v->base, r->newest) != 0)
+            return why_set(why,
+                           "both sites are demoted, and site %s lacks the last writes of this one; "
+                           "promote the site that you want to keep with --force",
+                           site);
+    }
+    return 0;
+}
+
+/* Returns 1 after a round, and 0 if none was needed. */
+static int catch_up(struct run *r, struct why *why)
+{
+    const uint64_t synced_ms[] = {json_count(r->listing[HERE], "now_ms"),
+                                  json_count(r->listing[THERE], "now_ms")};
+    if (check_source(r, why) < 0 || check_one_instant(r, why) < 0)
+        return -1;
+    if (is_up_to_date(r))
+        return report_round(r, synced_ms, why);
+    return run_round(r, why) < 0 || report_round(r, synced_ms, why) < 0 ? -1 : 1;
+}
+
+static int follow(struct run *r, struct why *why)
+{
+    unsigned n_primaries = count_role(r, HERE, MIRROR_PRIMARY);
+    if (n_primaries > 0 && n_primaries < r->n)
+        return why_set(why, "only some volumes are primaries; repeat the promotion or demotion");
+    if (list_there(r, why) < 0)
+        return -1;
+    bool is_followed =
+        count_role(r, THERE, MIRROR_RECEIVING) + count_role(r, THERE, MIRROR_COMPLETE) > 0;
+    if (n_primaries > 0 || (is_followed && count_role(r, HERE, MIRROR_DEMOTED) == r->n))
+        return 0;
+    int n_rounds = create_secondaries(r, why) < 0 ? -1 : catch_up(r, why);
+    if (n_rounds < 0 || (n_rounds > 0 && list_both(r, why) < 0))
+        return -1;
+    return tidy(r, why) < 0 || keep_history(r, why) < 0 ? -1 : verify_slice(r, why);
+}
+
+/* ---- orders ---- */
+
+static int demote(struct run *r, struct why *why)
+{
+    const char *id = json_text(r->record, "order_id");
+    if (count_role(r, HERE, MIRROR_DEMOTED) == r->n && check_one_instant(r, why) == 0)
+        return 0;
+    for_each_volume(v, r)
+        if (strcmp(last_id(v, HERE), id) != 0 && change(r, v, "demote", id, why) < 0)
+            return -1;
+    json_put_count(r->memory, "here", count_recoveries(r, HERE));
+    return 0;
+}
+
+/* Y7: a planned promotion first fetches the last writes from a demoted site. */
+static int prepare_switch(struct run *r, struct why *why)
+{
+    if (list_there(r, why) < 0)
+        return why_append(why, "if that site is lost, use --force");
+    if (count_role(r, THERE, MIRROR_DEMOTED) < r->n)
+        return why_set(why,
+                       "site %s is not demoted; run `qbd mirror demote` there, or use --force to "
+                       "continue from the data of this site",
+                       json_text(r->record, "site"));
+    return catch_up(r, why) < 0 ? -1 : list_here(r, why);
+}
+
+/* Y10: all volumes return to the newest snapshot that all have. Newer snapshots are deleted, so
+ * that a later run chooses the same one for the volumes that this run leaves. */
+static int prepare_volume(struct run *r, struct run_volume *v, struct why *why)
+{
+    const json_t *rows = rows_of(v, HERE);
+    size_t newer = json_array_size(rows);
+    while (newer > 0 && strcmp(id_at(rows, newer - 1), r->newest) != 0)
+        newer--;
+    if (restore_newest(r, v, why) < 0 || delete_rows(r, v, HERE, rows, newer, why) < 0)
+        return -1;
+    return delete_rows(r, v, HERE, json_object_get(v->at[HERE], "partial"), 0, why);
+}
+
+static int promote(struct run *r, struct why *why)
+{
+    bool has_begun = count_role(r, HERE, MIRROR_PRIMARY) > 0;
+    if (!has_begun && !json_flag(r->record, "force") && prepare_switch(r, why) < 0)
+        return -1;
+    for_each_volume(v, r)
+        if (!is_established(v) && !has_role(v, HERE, MIRROR_PRIMARY))
+            return why_set(why,
+                           "volume %s has not ended its first round, so it has no usable data; "
+                           "leave it out of the list",
+                           v->name);
+    if (check_one_instant(r, why) < 0)
+        return -1;
+    /* The new tokens prove that the listing is still true, and end the commands of earlier runs. */
+    for_each_volume(v, r)
+        if (is_established(v) && change(r, v, "fence", "", why) < 0)
+            return -1;
+    for_each_volume(v, r)
+        if (is_established(v) && prepare_volume(r, v, why) < 0)
+            return -1;
+    for_each_volume(v, r)
+        if (is_established(v) && change(r, v, "promote", "", why) < 0)
+            return -1;
+    return 0;
+}
+
+static int report_end(struct run *r, int err, struct why *why)
+{
+    struct why second;
+    json_t *body = json_pack("{so sI}", "error", json_lossy_string(err ? why->text : ""), "bytes",
+                             (json_int_t)r->bytes);
+    if (err && r->listing[THERE] && count_role(r, HERE, MIRROR_PRIMARY) == 0 &&
+        !*json_text(r->record, "order")) {
+        json_put_count(body, "every_s", json_count(r->listing[HERE], "every_s"));
+        step(r, THERE, "report", json_copy(body), &second);
+    }
+    if (r->record)
+        json_object_set(body, "memory", r->memory);
+    if (r->volume->at[THERE]) {
+        json_put_flag(body, "peer_is_primary", count_role(r, THERE, MIRROR_PRIMARY) > 0);
+        json_object_set_new(body, "managers",
+                            json_sprintf("%.1024s", json_text(r->listing[THERE], "managers")));
+    }
+    return step(r, HERE, "end", body, err ? &second : why) ? err : -1;
+}
+
+int mirror_run(struct mirror_io *io, const char *id, struct why *why)
+{
+    struct run r = {.io = io,
+                    .id = id,
+                    .replies = json_array(),
+                    .names = json_array(),
+                    .memory = json_object()};
+    int err = list_here(&r, why);
+    if (!err)
+        err = json_text_is(r.record, "order", "demote")    ? demote(&r, why)
+              : json_text_is(r.record, "order", "promote") ? promote(&r, why)
+                                                           : follow(&r, why);
+    err = report_end(&r, err, why);
+    json_decref(r.replies);
+    json_decref(r.names);
+    json_decref(r.memory);
+    return err;
+}

@@ -1,0 +1,59 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What the files of a run share. A function with `why` fails with NULL or -1. */
+#ifndef QBD_TOOLS_QBD_MIRROR_RUN_INTERNAL_H
+#define QBD_TOOLS_QBD_MIRROR_RUN_INTERNAL_H
+
+#include "base/proto/mirror.h"
+#include "base/util/json.h"
+#include "tools/qbd/mirror/run.h"
+
+enum side { HERE, THERE };
+
+struct run_volume {
+    const char *name;
+    json_t *at[2]; /* Its entry in the listing of each side, or NULL. */
+    char token[NAME_MAX_BYTES];
+    uint64_t size_blocks;
+    const char *contents; /* The id of a snapshot that its blocks are known to equal, or "". */
+    const char *base;     /* The id of its base, or "". */
+};
+
+struct run {
+    struct mirror_io *io;
+    const char *id;
+    json_t *replies; /* It keeps the replies into which the other fields point. */
+    json_t *listing[2];
+    json_t *record; /* Of the mirror (manager/control/mirror.h). */
+    json_t *names;  /* An array of the volumes' names. */
+    json_t *memory;
+    unsigned n;
+    struct run_volume volume[MIRROR_VOLUMES_MAX];
+    const char *newest;     /* The id of the newest snapshot that all local volumes have, or "". */
+    _Atomic uint64_t bytes; /* The blocks and hashes that have crossed the link. */
+};
+
+#define for_each_volume(v, r) \
+    for (struct run_volume *v = (r)->volume; v < (r)->volume + (r)->n; v++)
+
+/* ---- transfer.c ---- */
+
+/* Sends a step, and takes the reference to `body`. The caller owns the reply. */
+json_t *run_send(struct run *r, enum side side, unsigned thread, const char *step, json_t *body,
+                 struct why *why);
+
+/* Makes a range of the local volume equal to a snapshot of the other site. */
+struct transfer {
+    const char *source; /* The snapshot of the other site. */
+    const char *base;   /* With "", all blocks with data count as changed. */
+    const char *local;  /* A snapshot of the present local blocks, or "" if they equal the base. */
+    uint64_t first_block, end_block;
+    bool only_compares;
+    _Atomic uint64_t n_different; /* The result, in blocks. */
+};
+MUST_USE int transfer_range(struct run *r, const struct run_volume *v, struct transfer *t,
+                            struct why *why);
+/* Returns 1 if a block has changed between two local snapshots, and 0 if not. */
+MUST_USE int transfer_has_changes(struct run *r, const struct run_volume *v, const char *older,
+                                  const char *newer, struct why *why);
+
+#endif

@@ -1,0 +1,219 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Finds the blocks that a round needs, and fetches them (docs/internals/mirror.md#the-transfer).
+ * The lists of changes are read page by page, so the memory does not grow with the volume. */
+#include <pthread.h>
+#include <stdlib.h>
+
+#include "base/util/must.h"
+#include "tools/qbd/mirror/run_internal.h"
+
+#define BATCHES_PER_REPORT 4u
+#define BATCHES_PER_S 16u /* Under a rate limit, smaller batches keep the bursts short. */
+#define NO_BLOCK UINT64_MAX
+
+static int blame_site(const struct run *r, const char *cause, struct why *why)
+{
+    return why_set(why, "site %s: %s", json_text(r->record, "site"), cause);
+}
+
+static void *ask_site(struct run *r, unsigned thread, const char *step, json_t *body,
+                      size_t *ret_bytes, struct why *why)
+{
+    struct why cause;
+    json_put_text(body, "step", step);
+    json_object_set_new(body, "volumes", json_deep_copy(r->names));
+    void *reply = r->io->ask(r->io, thread, body, ret_bytes, &cause);
+    if (!reply)
+        blame_site(r, cause.text, why);
+    return reply;
+}
+
+json_t *run_send(struct run *r, enum side side, unsigned thread, const char *step, json_t *body,
+                 struct why *why)
+{
+    json_auto_t *own = body;
+    size_t len;
+    if (side == HERE) {
+        json_put_text(own, "step", step);
+        json_put_text(own, "run", r->id);
+        return r->io->call(r->io, thread, "POST", "/v1/run-steps", own, why);
+    }
+    char *text = ask_site(r, thread, step, own, &len, why);
+    json_t *reply = text ? json_loadb(text, len, 0, NULL) : NULL;
+    if (text && !reply)
+        blame_site(r, "its reply is not valid", why);
+    free(text);
+    return reply;
+}
+
+/* ---- the changed blocks of one side ---- */
+
+struct cursor {
+    enum side side;
+    const char *snapshot, *since;
+    json_t *page;
+    size_t index;        /* Of the page's next extent. */
+    uint64_t next_page;  /* The block at which the next page begins. */
+    uint64_t block, end; /* The rest of the present extent. `block` is NO_BLOCK after the last. */
+};
+
+static int fetch_page(struct run *r, const struct run_volume *v, struct cursor *c, unsigned thread,
+                      struct why *why)
+{
+    uint64_t first = c->next_page;
+    json_decref(c->page);
+    c->index = 0;
+    c->page = run_send(r, c->side, thread, "changes",
+                       json_pack("{ss ss ss* sI}", "volume", v->name, "snapshot", c->snapshot,
+                                 "since", *c->since ? c->since : NULL, "block", (json_int_t)first),
+                       why);
+    if (!c->page)
+        return -1;
+    bool is_last = json_is_null(json_object_get(c->page, "next_offset"));
+    c->next_page = is_last ? NO_BLOCK : json_count(c->page, "next_offset") / BLOCK_SIZE;
+    if (c->next_page <= first || !json_is_array(json_object_get(c->page, "extents")))
+        return blame_site(r, "its list of changes is not valid", why);
+    return 0;
+}
+
+/* Moves to the next extent if the present one is used up. It asks for no page beyond end_block. */
+static int advance(struct run *r, const struct run_volume *v, struct cursor *c, uint64_t end_block,
+                   unsigned thread, struct why *why)
+{
+    while (c->block == c->end) {
+        json_t *extent = json_array_get(json_object_get(c->page, "extents"), c->index++);
+        if (extent && json_count(extent, "offset") / BLOCK_SIZE < c->end)
+            return blame_site(r, "its list of changes is not valid", why);
+        if (extent) {
+            c->block = json_count(extent, "offset") / BLOCK_SIZE;
+            c->end = c->block + json_count(extent, "length") / BLOCK_SIZE;
+        } else if (c->next_page >= end_block || !*c->snapshot) {
+            c->block = NO_BLOCK;
+        } else if (fetch_page(r, v, c, thread, why) < 0) {
+            return -1;
+        }
+    }
+    return 0;
+}
+
+int transfer_has_changes(struct run *r, const struct run_volume *v, const char *older,
+                         const char *newer, struct why *why)
+{
+    struct cursor c = {.side = HERE, .snapshot = newer, .since = older};
+    int err = advance(r, v, &c, NO_BLOCK, 0, why);
+    json_decref(c.page);
+    return err < 0 ? -1 : c.block != NO_BLOCK;
+}
+
+/* ---- batches ---- */
+
+struct work {
+    struct run *run;
+    const struct run_volume *volume;
+    struct transfer *transfer;
+    uint32_t batch_blocks;
+    pthread_mutex_t lock; /* For the following fields. */
+    struct cursor cursor[2];
+    uint64_t n_batches;
+    bool has_failed;
+};
+
+/* Y3: a round takes the blocks that have changed at either site. Returns 1 if the batch has a local
+ * change, and 0 if not. */
+static int fill_batch(struct work *w, struct mirror_batch *b, unsigned thread, struct why *why)
+{
+    struct cursor *here = &w->cursor[HERE], *there = &w->cursor[THERE];
+    uint64_t end = w->transfer->end_block;
+    bool has_local_change = false;
+    for (*b = (struct mirror_batch){0}; !w->has_failed && b->n < w->batch_blocks;) {
+        if (advance(w->run, w->volume, here, end, thread, why) < 0 ||
+            advance(w->run, w->volume, there, end, thread, why) < 0)
+            return -1;
+        uint64_t block = min_u64(here->block, there->block);
+        if (block >= end)
+            break;
+        b->block[b->n++] = block;
+        has_local_change |= here->block == block;
+        here->block += here->block == block;
+        there->block += there->block == block;
+    }
+    return has_local_change;
+}
+
+/* Local blocks that cannot be read get no hashes, so the other site's blocks replace them. */
+static int fetch_batch(struct work *w, struct mirror_batch *b, bool compares, uint8_t *data,
+                       unsigned thread, struct why *why)
+{
+    const struct transfer *t = w->transfer;
+    json_auto_t *body = json_pack("{ss ss so}", "volume", w->volume->name, "snapshot", t->local,
+                                  "blocks", mirror_batch_to_json(b));
+    json_auto_t *own =
+        compares ? run_send(w->run, HERE, thread, "hashes", json_copy(body), why) : NULL;
+    size_t len;
+    if (!own && t->only_compares)
+        return -1;
+    json_put_text(body, "snapshot", t->source);
+    json_object_set(body, "hashes", json_object_get(own, "hashes"));
+    void *reply = ask_site(w->run, thread, "blocks", body, &len, why);
+    if (!reply)
+        return -1;
+    w->run->bytes += len + strlen(json_text(own, "hashes"));
+    bool is_valid = mirror_batch_decode(b, reply, len, data);
+    free(reply);
+    return is_valid && (own || !memchr(b->state, BATCH_EQUAL, b->n))
+               ? 0
+               : blame_site(w->run, "its blocks are not valid", why);
+}
+
+/* Returns 1 after a batch, and 0 if none is left. */
+static int transfer_batch(struct work *w, uint8_t *data, unsigned thread, struct why *why)
+{
+    struct run *r = w->run;
+    struct transfer *t = w->transfer;
+    const struct run_volume *v = w->volume;
+    struct mirror_target target = {v->name, json_text(v->at[HERE], "id"), v->token,
+                                   v->size_blocks * BLOCK_SIZE};
+    struct mirror_batch b;
+    pthread_mutex_lock(&w->lock);
+    int has_local_change = fill_batch(w, &b, thread, why);
+    bool reports = ++w->n_batches % BATCHES_PER_REPORT == 0;
+    w->has_failed |= has_local_change < 0;
+    pthread_mutex_unlock(&w->lock);
+    if (has_local_change < 0 || b.n == 0)
+        return has_local_change;
+    if (fetch_batch(w, &b, has_local_change || t->only_compares, data, thread, why) < 0)
+        return -1;
+    for (uint32_t i = 0; i < b.n; i++)
+        t->n_different += b.state[i] != BATCH_EQUAL;
+    if (!t->only_compares && r->io->write(r->io, &target, &b, data, why) < 0)
+        return -1;
+    json_auto_t *reply = reports ? run_send(r, HERE, thread, "progress",
+                                            json_pack("{sI}", "bytes", (json_int_t)r->bytes), why)
+                                 : json_null();
+    return reply ? 1 : -1;
+}
+
+static int transfer_batches(void *user, unsigned thread, struct why *why)
+{
+    uint8_t *data = must_realloc(NULL, BATCH_BUFFER_BYTES);
+    int result = 1;
+    while (result > 0)
+        result = transfer_batch(user, data, thread, why);
+    free(data);
+    return result;
+}
+
+int transfer_range(struct run *r, const struct run_volume *v, struct transfer *t, struct why *why)
+{
+    uint64_t rate_bytes = json_count(r->record, "rate_bytes");
+    struct work w = {r, v, t, BATCH_BLOCKS_MAX, .lock = PTHREAD_MUTEX_INITIALIZER};
+    if (rate_bytes)
+        w.batch_blocks =
+            (uint32_t)min_u64(rate_bytes / BATCHES_PER_S / BLOCK_SIZE + 16, BATCH_BLOCKS_MAX);
+    w.cursor[HERE] = (struct cursor){HERE, t->local, t->base, .next_page = t->first_block};
+    w.cursor[THERE] = (struct cursor){THERE, t->source, t->base, .next_page = t->first_block};
+    int err = r->io->work(r->io, transfer_batches, &w, rate_bytes, why);
+    json_decref(w.cursor[HERE].page);
+    json_decref(w.cursor[THERE].page);
+    return err;
+}
