@@ -175,7 +175,9 @@ static void start_read(struct reading *r, struct snapshot_read *read)
     uint32_t i = r->n_started;
     if (i == r->batch.n)
         return;
-    uint32_t n = mirror_batch_run(&r->batch, i);
+    /* The next chunk may belong to another part. */
+    uint32_t n = (uint32_t)min_u64(mirror_batch_run(&r->batch, i),
+                                   CHUNK_BLOCKS - r->batch.block[i] % CHUNK_BLOCKS);
     r->n_started += n;
     r->first[read - r->read] = i;
     *read = (struct snapshot_read){

@@ -310,6 +310,12 @@ static int set_order(struct api_request *rq, struct selection *s, const char *or
         return why_set(why, "there is no volume %s; see `qbd mirror list`", s->volumes.missing);
     if (*json_text(s->record, "order") && !repeats && (!force || strcmp(order, "promote") != 0))
         return why_set(why, "the opposite order is unfinished; see `qbd mirror list`");
+    for (unsigned i = 0; i < s->volumes.n; i++) {
+        const struct managed_volume *v = s->volumes.at[i];
+        if (!rule_has_majority(&v->first, 0) || rule_find_stalled_secondary(v))
+            return why_set(why, "volume %s has no majority of its replicas; see `qbd status`",
+                           managed_name(v));
+    }
     io_random(rq->manager->reactor, &id, sizeof id);
     json_put_text(s->changes, "order", order);
     json_put_flag(s->changes, "force", force || (repeats && json_flag(s->record, "force")));
@@ -329,8 +335,6 @@ static int check_demotion(const struct managed_volume *v, bool force, struct why
                        "volume %s is read-only, or is being flattened or rolled back; see `qbd "
                        "volume show %s`",
                        l->name, l->name);
-    if (!rule_has_majority(&v->first, 0) || rule_find_stalled_secondary(v))
-        return why_set(why, "volume %s has no majority of its replicas; see `qbd status`", l->name);
     if (!force && label_next_attachment(l, &t))
         return why_set(why, "volume %s is attached to %s; detach it there, or use --force", l->name,
                        t.host);

@@ -102,10 +102,19 @@ def io_threads(run, stack):
         yield cost(run, f"I/O threads: CPU time of {title}, µs per MiB", measure, *pids)
 
 
+def blocks_signal(pid, number):
+    with open(f"/proc/{pid}/status") as f:
+        (mask,) = (line.split()[1] for line in f if line.startswith("SigBlk:"))
+    return int(mask, 16) >> (number - 1) & 1
+
+
 def slow_replica(run, stack):
     qbd, disk = run.new_cluster(stack), "host3-disk1"
     run.fill(qbd, main=qbd.create("main", run.main_mib // 2))
     pid = qbd.restart(disk, "--inject", "wal-slow=50")
+    # The status can still describe the old process, and the signal would end the new one.
+    while not blocks_signal(pid, signal.SIGUSR1):
+        qbd.settle()
     os.kill(pid, signal.SIGUSR1)  # This signal turns the delay off and on.
     for fault, begin, end in (
         ("a paused replica", signal.SIGSTOP, signal.SIGCONT),

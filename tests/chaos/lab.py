@@ -1,22 +1,38 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Five hosts, each with its own network namespace, wall clock, system disk and data disk."""
+"""A cluster whose hosts each have a network namespace, wall clock, system disk and data disk."""
 import contextlib
 import glob
 import json
 import os
 import signal
+import sys
 import threading
 import time
 
+import qbdtest
 import sandbox
-from hosts import Host, make_host, make_switch
+from hosts import Host, make_host
 from qbdtest import MIB, Failure, require, run, say, wait_until
 
 FAKETIME = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
 FORMAT = ["--wal-size", "64M", "--extent-size", "64M"]
 VOLUME_BYTES = 32 * MIB
 MEMORY_DISK_BYTES_MAX = 2048 * MIB
+PROBE = """unshare --net --mount --pid --fork --mount-proc sh -ec '
+ip link add type veth; ip link add type bridge
+tc qdisc add dev lo root tbf rate 1mbit burst 256k latency 50ms
+nft "add table t; add chain t c { type filter hook input priority 0; }"
+mount -t tmpfs tmpfs /dev/shm; cd /dev/shm; mkfs.ext4 -q image 8M
+mount --mkdir -o loop image at'"""
 ended = threading.Event()
+
+
+def enter_sandbox(seed):
+    if not FAKETIME or run(["sh", "-c", PROBE], check=False).returncode:
+        print("SKIP: it needs root, namespaces, veth, bridges, tbf, loop devices, nft, faketime")
+        sys.exit(qbdtest.SKIPPED)
+    qbdtest.SEED, os.environ["QBD_KEEP"] = seed, "1"
+    sandbox.enter()
 
 
 def note(text):
@@ -113,7 +129,7 @@ def unmount(path):
 
 
 class Lab:
-    def __init__(self, t, volumes_bytes, bulk_bytes):
+    def __init__(self, t, volumes_bytes, bulk_bytes, numbers=range(1, 6)):
         """Each disk has room for all volumes. The bulk data gets no snapshots or copies."""
         self.t, self.clients, self.errors = t, [], []
         self.round, self.may_be_full_through = 0, -1  # Both are numbers of rounds.
@@ -121,8 +137,8 @@ class Lab:
         self.is_copying = False  # A backup, a restore or a comparison is a client too.
         self.lost_disks = set()
         self.copy_s = bulk_bytes / (25 * MIB)  # Any wait may include a copy of the bulk data.
-        make_switch()
-        self.hosts = [make_host(t, number, Machine) for number in range(1, 6)]
+        self.hosts = [make_host(t, number, Machine) for number in numbers]
+        self.certificates = t.path(f"app{numbers[0]}")
         self.desk = self.hosts[0]  # The operator works on this host, which has no fault.
         self.client_hosts = self.hosts[1:] if bulk_bytes else self.hosts  # See soak.py.
         for host in self.hosts:
@@ -132,7 +148,7 @@ class Lab:
         self.desk.init(clients="all")
         for host in self.hosts[1:]:
             host.insist("cluster", "join", *host.options(), self.token(host), host.disk())
-        self.desk.insist("client", "add", "app", self.t.path("app"))
+        self.desk.insist("client", "add", "app", self.certificates)
 
     def token(self, host):
         return self.desk.insist("cluster", "token", "--name", host.name)
@@ -144,7 +160,7 @@ class Lab:
         return [d["name"] for d in json.loads(result.stdout) if d["host"] == host.name]
 
     def uri(self, host, export):
-        return f"nbds://{host.address}/{export}?tls-certificates={self.t.path('app')}"
+        return f"nbds://{host.address}/{export}?tls-certificates={self.certificates}"
 
     def spawn(self, function, *args):
         """Runs a function in a thread. check() raises its exception."""

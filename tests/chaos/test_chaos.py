@@ -15,23 +15,17 @@ import time
 
 sys.path.insert(1, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "cluster"))
 import qbdtest
-import sandbox
 from actions import ACTIONS, back_up
 from advice import Operator
 from clients import Client, IdleClient
 from faults import FAULTS
-from lab import FAKETIME, FORMAT, Lab, ended, note
+from hosts import make_switch
+from lab import FORMAT, Lab, ended, enter_sandbox, note
 from soak import Usage, bulk_client
 from watcher import Watcher
 
 BUSY_VOLUMES = 4
 GIB = 1024 * qbdtest.MIB
-PROBE = """unshare --net --mount --pid --fork --mount-proc sh -ec '
-ip link add type veth; ip link add type bridge
-tc qdisc add dev lo root tbf rate 1mbit burst 256k latency 50ms
-nft "add table t; add chain t c { type filter hook input priority 0; }"
-mount -t tmpfs tmpfs /dev/shm; cd /dev/shm; mkfs.ext4 -q image 8M
-mount --mkdir -o loop image at'"""
 
 
 def draw_faults(lab, hosts, rng):
@@ -159,6 +153,7 @@ def play(lab):
 
 
 def scenario(t):
+    make_switch()
     lab = Lab(t, sum(kind.size_bytes for kind in kinds_of_clients()), options.soak_gib * GIB)
     signal.signal(signal.SIGTERM, lambda *_: lab.errors.append(qbdtest.Failure("terminated")))
     try:
@@ -174,9 +169,5 @@ parser.add_argument("--volumes", type=int, default=BUSY_VOLUMES, help="all but 4
 parser.add_argument("--soak-gib", type=int, default=0, help="add this much data, and check growth")
 parser.add_argument("--first-round", type=int, default=1, help="skip the rounds before this one")
 options = parser.parse_args()
-if not FAKETIME or qbdtest.run(["sh", "-c", PROBE], check=False).returncode:
-    print("SKIP: this needs root, namespaces, veth, bridges, tbf, loop devices, nft and faketime")
-    sys.exit(qbdtest.SKIPPED)
-qbdtest.SEED, os.environ["QBD_KEEP"] = options.seed, "1"
-sandbox.enter()
+enter_sandbox(options.seed)
 qbdtest.main(scenario)

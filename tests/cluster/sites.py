@@ -9,6 +9,17 @@ from hosts import Host
 from qbdtest import eventually, wait_until
 
 
+def catch_up(site):
+    """Waits for a round that begins after this call."""
+    began = time.monotonic()
+
+    def has_caught_up():
+        waited, lag = time.monotonic() - began, site.mirror()["lag_seconds"]
+        return lag is not None and lag + 1 < waited
+
+    wait_until("a round ends", has_caught_up, 120, 0.5)
+
+
 class Site:
     def __init__(self, t, name, n_hosts=3):
         self.hosts = [Host(t, f"{name}{i + 1}") for i in range(n_hosts)]
@@ -25,15 +36,7 @@ class Site:
         output = self.qbd("status", "--json", check=False).stdout
         return {problem["code"] for problem in json.loads(output)["problems"]}
 
-    def catch_up(self):
-        """Waits for a round that begins after this call."""
-        began = time.monotonic()
-
-        def has_caught_up():
-            waited, lag = time.monotonic() - began, self.mirror()["lag_seconds"]
-            return lag is not None and lag + 1 < waited
-
-        wait_until("a round ends", has_caught_up, 120, 0.5)
+    catch_up = catch_up
 
     def kill(self):
         for host in self.hosts:

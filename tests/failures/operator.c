@@ -17,7 +17,7 @@ static struct pki_authority authority;
 static struct pki_certificate certificate;
 static struct session_token session;
 
-/* ---- backup jobs, which run until they are stopped ---- */
+/* ---- backup jobs and the runs of a mirror, which last until they are stopped ---- */
 
 struct child {
     bool is_stopped;
@@ -25,6 +25,8 @@ struct child {
 
 static struct child *start_child(struct launcher *self, const struct launch *l, struct why *why)
 {
+    if (l->noun && strcmp(l->noun, "mirror") == 0)
+        operator_set("run", l->arguments[1]);
     return must_calloc(1, sizeof(struct child));
 }
 
@@ -97,6 +99,15 @@ static struct manager *await_leader(void)
     return f->manager;
 }
 
+static void await_run(void)
+{
+    for (unsigned i = 0; !mirrors_find_run(await_leader()->mirrors, operator_expand("$run")); i++) {
+        if (i == 10 * PATIENCE_S)
+            cell_fail("the mirror starts no run");
+        sim_run_for(cluster->world, NS_PER_S / 10);
+    }
+}
+
 static bool has_ended(void *request)
 {
     return *(bool *)((struct api_request *)request)->user;
@@ -127,10 +138,13 @@ static void remember(const struct api_response *r)
 static json_t *try_once(const char *request, void (*interrupt)(void))
 {
     static bool done;
+    if (strstr(request, "$run"))
+        await_run();
     struct manager *m = await_leader();
     struct api_request *rq = parse_request(operator_expand(request), &done);
     rq->certificate = certificate.name[0] ? &certificate : NULL;
     rq->session = session.text[0] && strcmp(rq->path, "/v1/session") == 0 ? session.text : NULL;
+    TEXT_SET(rq->site, strcmp(rq->path, "/v1/site-steps") == 0 ? "b" : "");
     cell_tell("%s is asked: %s", m->self.name, request);
     router_submit(m, rq);
     if (rq->response.status == API_STATUS_NEEDS_HASH) {
@@ -152,7 +166,7 @@ static json_t *try_once(const char *request, void (*interrupt)(void))
     return rq->response.json;
 }
 
-/* The qbd command also repeats a request that no leader has accepted. */
+/* The qbd command also repeats a request that no leader has accepted, and waits for an order. */
 json_t *operator_try(const char *request, void (*interrupt)(void))
 {
     json_t *reply = try_once(request, interrupt);
@@ -161,7 +175,10 @@ json_t *operator_try(const char *request, void (*interrupt)(void))
         sim_run_for(cluster->world, NS_PER_S / 2);
         reply = try_once(request, NULL);
     }
-    return reply;
+    if (interrupt || !*json_text(reply, "order"))
+        return reply;
+    await_run();
+    return run_order();
 }
 
 const char *reply_error(const json_t *reply, const char *member)

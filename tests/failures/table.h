@@ -112,6 +112,19 @@ void add_spare_host(void); /* h4 with d4 */
 void add_dead_disk(void);
 void add_orphan(void);
 
+/* ---- mirror.c ---- */
+
+#define ADD_SITE "POST /v1/sites {'name':'b','token':'$token'}"
+#define ADD_MIRROR "POST /v1/mirrors {'volumes':['db'],'site':'b'}"
+#define DEMOTE "POST /v1/mirrors/demote {'volumes':['db'],'force':true}"
+#define RUN_STEP "POST /v1/run-steps {'run':'$run','volume':'db','token':'$token',"
+
+json_t *run_order(void); /* Returns the result in the form of a reply. */
+/* Preparations: */
+void make_site_token(void);
+void add_site(void);
+void add_unfinished_round(void);
+
 /* ---- data.c ---- */
 
 void data_write_old(const char *volume);

@@ -116,6 +116,7 @@ set(rows
   "compat/stored_cluster        full     -        -     25"
   "compat/upgrade_*             nightly  -        -     300"
   "chaos/short                  full     -        -     150"
+  "chaos/mirror                 release  -        -     1900"
   "chaos/hour                   release  -        -     3600"
   "kernel/ext4                  full     -        -     120"
   "kernel/client_host_6.12      full     -        -     120"
