@@ -9,6 +9,7 @@
  *   order, force, order_id, order_error       an unfinished promotion or demotion, or its failure
  *   synced_ms        when the newest complete round was ordered, by this site's wall clock
  *   error, round_bytes, received_bytes        the results of the runs
+ *   failures         the failed rounds since the last command, up to a limit
  *   memory           what one run leaves for the next one (tools/qbd/mirror/run.c)
  *   peer_every_s, peer_error                  what the other site has reported
  *

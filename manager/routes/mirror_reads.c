@@ -149,6 +149,10 @@ static void on_read(struct snapshot_read *read, int error)
     struct reading *r = read->user;
     struct api_request *rq = r->op.rq;
     const struct contents *c = &read->contents;
+    if (error == EIO && json_text_is(rq->body, "step", "hashes")) {
+        api_reply(rq, 200, json_object()); /* Y11: lost blocks count as different. */
+        return;
+    }
     if (error) {
         operation_fail(&r->op, 503, "unavailable", "%s at byte %" PRIu64 "; see `qbd status`",
                        error == ENOENT ? "the snapshot was deleted" : "no replica can read it",

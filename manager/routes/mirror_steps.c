@@ -227,6 +227,7 @@ static void change_volume(struct api_request *rq, const json_t *record, struct m
     s->edit = steps[i].edit;
     s->token = manager_draw_token(rq->manager);
     s->op.change.flags = s->edit != demote_volume || json_flag(record, "force") ? COMMAND_FORCE : 0;
+    s->op.change.only_checks = json_flag(rq->body, "dry_run");
     s->op.change.is_of_mirror = s->op.change.needs_snapshots = true;
     operation_claim(&s->op, v);
     operation_change(&s->op, s->edit == delete_snapshot ? delete_snapshot : edit_with_token,
@@ -414,6 +415,8 @@ static void take_site_report(struct api_request *rq, const json_t *record, struc
                    min_u64(json_count(rq->body, "every_s"), MIRROR_EVERY_MAX_S));
     if (!error.text[0])
         note_round(s, rq, changes);
+    else
+        mirror_count_failure(record, changes);
     mirror_update(rq->manager, record, changes);
 }
 
@@ -470,6 +473,7 @@ void route_site_step(struct api_request *rq)
         take_site_report(rq, record, s);
         api_reply(rq, 200, json_object());
     } else if (step_is(rq, "snapshot")) {
+        s->active_ns = manager_now(rq->manager); /* Y5 would otherwise free them at once. */
         take_snapshots(rq, record);
     } else {
         use_volume(rq, record);

@@ -203,7 +203,7 @@ static void change_mirror(struct api_request *rq,
         return;
     }
     TEXT_SET(key, s.record ? json_text(s.record, "key") : group_key(manager_draw_token(m)).text);
-    json_object_update_new(s.changes, json_pack("{sn sn}", "error", "order_error"));
+    json_object_update_new(s.changes, json_pack("{sn sn sn}", "error", "order_error", "failures"));
     if (!request_check_stored(rq, catalog_update(rq->catalog, MIRROR_KIND, key, s.changes)))
         return;
     const json_t *record = catalog_get(rq->catalog, MIRROR_KIND, key);
@@ -308,6 +308,11 @@ static int set_order(struct api_request *rq, struct selection *s, const char *or
     struct uuid id;
     if (s->volumes.missing)
         return why_set(why, "there is no volume %s; see `qbd mirror list`", s->volumes.missing);
+    for (unsigned i = 0; *json_text(s->record, "site") && i < s->volumes.n; i++)
+        if (!mirror_of(s->volumes.at[i]))
+            return why_set(why,
+                           "the mirror has no volume %s; leave it out, or run `qbd mirror add`",
+                           managed_name(s->volumes.at[i]));
     if (*json_text(s->record, "order") && !repeats && (!force || strcmp(order, "promote") != 0))
         return why_set(why, "the opposite order is unfinished; see `qbd mirror list`");
     for (unsigned i = 0; i < s->volumes.n; i++) {
@@ -351,10 +356,44 @@ static int decide_demotion(struct api_request *rq, struct selection *s, struct w
     return set_order(rq, s, "demote", why);
 }
 
+/* Returns true if `a` has ended a round that `b` has only begun. */
+static bool is_a_round_ahead(const struct managed_volume *a, const struct managed_volume *b)
+{
+    const struct snapshot_row *last = mirror_newest_row(b->snapshots);
+    const struct snapshot_row *same = last ? table_find_id(a->snapshots, &last->ref.id) : NULL;
+    return managed_label(a)->mirror_role != MIRROR_PRIMARY &&
+           managed_label(b)->mirror_role == MIRROR_RECEIVING && mirror_owns(same) &&
+           same != mirror_newest_row(a->snapshots);
+}
+
+/* Y10: all volumes return to one snapshot. Without a record, only the snapshots show which volumes
+ * belong together. A volume that is unavailable must not prevent the promotion of the others. */
+static int check_companions(const struct manager *m, const struct selection *s, struct why *why)
+{
+    const struct managed_volume *other;
+    for (uint32_t cursor = 0; (other = managed_next(m, &cursor));) {
+        bool is_listed = false, is_torn = false;
+        for (unsigned i = 0; i < s->volumes.n; i++) {
+            const struct managed_volume *v = s->volumes.at[i];
+            is_listed |= v == other;
+            is_torn |= is_a_round_ahead(v, other) || is_a_round_ahead(other, v);
+        }
+        if (is_torn && !is_listed && label_is_visible(managed_label(other)) &&
+            rule_has_majority(&other->first, 0) && !mirror_of(other))
+            return why_set(why,
+                           "volume %s was in the same unfinished round; add it to the list, so "
+                           "that all volumes show one instant",
+                           managed_name(other));
+    }
+    return 0;
+}
+
 /* A forced promotion needs no record, because the catalog may have been rebuilt. */
 static int decide_promotion(struct api_request *rq, struct selection *s, struct why *why)
 {
     bool is_primary = s->volumes.roles == ROLE_BIT(PRIMARY);
+    if (!s->record && check_companions(rq->manager, s, why) < 0)
+        return -1;
     if (json_flag(rq->body, "force") || json_text_is(s->record, "order", "promote") ||
         (s->record && is_primary))
         return set_order(rq, s, "promote", why);

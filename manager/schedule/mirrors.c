@@ -20,6 +20,7 @@
 #define ABANDONED_NS (3600 * NS_PER_S)
 #define PEER_ROLE_NS (120 * NS_PER_S) /* The other site's role counts for this long. */
 #define ERROR_BYTES 280
+#define FAILURES_MAX 3u
 
 static json_t *record_of(const struct mirrors *all, const struct mirror_state *s)
 {
@@ -56,6 +57,11 @@ void mirror_update(struct manager *m, const json_t *record, json_t *changes)
     if (catalog_update(m->term.catalog, MIRROR_KIND, key, changes) < 0)
         log_error("the record of the mirror %s is too long; remove the mirror and add it again",
                   key);
+}
+
+void mirror_count_failure(const json_t *record, json_t *changes)
+{
+    json_put_count(changes, "failures", min_u64(json_count(record, "failures") + 1, FAILURES_MAX));
 }
 
 json_t *mirror_error(const char *text)
@@ -140,6 +146,8 @@ void mirror_end_run(struct mirrors *all, const json_t *record, const char *error
     s->run_bytes = 0;
     if (*error)
         s->due_ns = min_u64(s->due_ns, manager_now(m) + RETRY_NS);
+    if (*error && !(volumes.roles & ROLE_BIT(PRIMARY)))
+        mirror_count_failure(record, changes);
     if (*error && !*json_text(record, "error"))
         log_warning("a run of the mirror with site %s has failed: %s", json_text(record, "site"),
                     error);
@@ -402,7 +410,9 @@ static json_t *describe(const struct manager *m, const json_t *record, const str
     uint64_t every_s = mirror_every_s(m, record), now_ns = manager_now(m);
     uint64_t lag_s = synced_ms ? (now_ms - min_u64(synced_ms, now_ms)) / 1000
                                : (now_ns - s->active_ns) / NS_PER_S;
-    bool is_behind = lag_s >= 3 * every_s + 60 || !*json_text(record, "site");
+    /* Rounds that always fail make progress too, but must not count as a start forever. */
+    bool keeps_failing = !synced_ms && json_count(record, "failures") >= FAILURES_MAX;
+    bool is_behind = lag_s >= 3 * every_s + 60 || keeps_failing || !*json_text(record, "site");
     bool has_two = (volumes.roles & ROLE_BIT(PRIMARY)) && s->peer_is_primary && s->peer_ns &&
                    now_ns - s->peer_ns < PEER_ROLE_NS;
     json_t *o = describe_volumes(m, record, &volumes);

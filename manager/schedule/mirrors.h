@@ -51,6 +51,8 @@ void mirror_restart(struct mirrors *all, const json_t *record);
 void mirror_end_run(struct mirrors *all, const json_t *record, const char *error);
 /* Like catalog_update(). The bounds of all members make it fit. The record becomes invalid. */
 void mirror_update(struct manager *m, const json_t *record, json_t *changes);
+/* Adds a failed round to the changes of the record. */
+void mirror_count_failure(const json_t *record, json_t *changes);
 /* Returns a text from a run or from the other site as a record stores it, or null for "". */
 json_t *mirror_error(const char *text);
 uint64_t mirror_every_s(const struct manager *m, const json_t *record);

@@ -68,6 +68,7 @@ def fetch_through_a_standby_with_a_limit(t, a, b):
 
 
 def revoke_and_remove(t, a, b):
+    require("already" in a.qbd("mirror", "promote", "db,wal").stdout, "it claims a switch")
     for token in a.json("cluster", "token", "--list"):
         a.qbd("cluster", "token", "--revoke", token["id"])
     wait_until("the round fails", lambda: "revoked" in b.qbd("mirror", "list").stdout, 60, 0.5)

@@ -11,6 +11,7 @@
 
 #define VOLUME "/v1/volumes/%" PRIu64
 #define LIST "'volumes':['db','wal']"
+#define LONG_LIST "'volumes':['new','db','wal']"
 
 EACH_TEST(WITH(mirror_setup, mirror_teardown));
 
@@ -91,6 +92,12 @@ static void set_clock_ahead(unsigned site, int64_t seconds)
     pass_s(5);
 }
 
+static void offer_new_volume(void)
+{
+    assert_null(refusal_of(A, "POST /v1/volumes {'name':'new','size_bytes':4096}"));
+    ask("POST /v1/mirrors {" LONG_LIST ",'site':'b'}");
+}
+
 /* ---- rounds ---- */
 
 TEST(a_round_sends_only_the_changed_blocks)
@@ -163,6 +170,13 @@ TEST(a_resized_and_renamed_primary_stays_equal)
     die_at(B, "commit", "wal");
     force_promotion(B);
     assert_int_equal(last_written[B].size_bytes[0], 4 * SIM_MIB);
+}
+
+TEST(a_volume_that_has_shrunk_and_grown_again_is_not_idle)
+{
+    resize_volume(A, 0, SIM_MIB);
+    resize_volume(A, 0, 4 * SIM_MIB);
+    catch_up(B);
 }
 
 TEST(a_clone_is_mirrored_and_can_be_flattened, WITH(mirror_setup_unmirrored, mirror_teardown))
@@ -286,17 +300,81 @@ TEST(rounds_continue_during_a_drill_and_during_healing)
 
 TEST(the_old_list_stays_promotable_until_a_new_volume_has_a_round)
 {
-    assert_null(refusal_of(A, "POST /v1/volumes {'name':'new','size_bytes':4096}"));
-    ask("POST /v1/mirrors {'volumes':['new','db','wal'],'site':'b'}");
+    offer_new_volume();
     catch_up(B);
     expect_words(json_text(mirror_at(A), "error"), "lacks volume new");
     assert_true(json_is_null(json_object_get(mirror_at(A), "lag_seconds")));
-    assert_null(refusal_of(B, "POST /v1/mirrors {'volumes':['new','db','wal'],'site':'a'}"));
+    assert_null(refusal_of(B, "POST /v1/mirrors {" LONG_LIST ",'site':'a'}"));
     write_both(A, 1);
     die_at(B, "commit", "wal");
-    ask("POST /v1/mirrors/promote {'volumes':['new','db','wal'],'force':true}");
+    ask("POST /v1/mirrors/promote {" LONG_LIST ",'force':true}");
     assert_false(run_at(B));
     expect_words(json_text(mirror_at(B), "order_error"), "leave it out");
+    force_promotion(B);
+}
+
+TEST(a_new_volume_joins_the_history_of_the_others)
+{
+    uint64_t id = volume_id(B, "db");
+    ask("PUT " VOLUME "/schedule?name=history {'every':'2h','keep':7,'volume_ids':['%" PRIu64
+        "','%" PRIu64 "']}",
+        id, id, volume_id(B, "wal"));
+    offer_new_volume();
+    assert_null(refusal_of(B, "POST /v1/mirrors {" LONG_LIST ",'site':'a'}"));
+    catch_up(B);
+    json_t *schedule = ask("GET " VOLUME "/schedule?name=history", volume_id(B, "new"));
+    assert_int_equal(json_array_size(json_object_get(schedule, "volume_ids")), 3);
+    assert_int_equal(json_count(schedule, "keep"), 7);
+}
+
+TEST(a_volume_that_was_taken_out_can_return)
+{
+    offer_new_volume();
+    assert_null(refusal_of(B, "POST /v1/mirrors {" LONG_LIST ",'site':'a'}"));
+    catch_up(B);
+    ask("DELETE /v1/mirrors/%s", json_text(mirror_at(B), "id"));
+    ask("POST /v1/mirrors {" LIST ",'site':'a','every_seconds':5}");
+    write_both(A, 1);
+    catch_up(B);
+    const char *common = newest(B, "name");
+    ask("POST /v1/mirrors {" LONG_LIST ",'site':'a'}");
+    for (unsigned i = 0; i < 2; i++) {
+        write_both(A, 2);
+        die_at(B, "commit", "wal");
+    }
+    assert_int_equal(json_array_size(snapshots_named(B, "db", common)), 1);
+    assert_int_equal(json_array_size(snapshots_named(B, "db", "diverged-")), 0);
+    catch_up(B);
+    ask("POST /v1/mirrors/promote {" LONG_LIST ",'force':true}");
+    must_run_at(B);
+    expect_image(B, "", last_written[A]);
+}
+
+TEST(a_mirror_that_never_ends_a_round_is_behind)
+{
+    offer_new_volume();
+    for (unsigned i = 0; i < 3; i++) {
+        assert_string_equal(json_text(mirror_at(A), "state"), "starting");
+        write_both(A, i);
+        catch_up(B);
+    }
+    assert_string_equal(json_text(mirror_at(A), "state"), "behind");
+    assert_null(refusal_of(B, "POST /v1/mirrors {" LONG_LIST ",'site':'a'}"));
+    for (unsigned i = 0; i < 3; i++)
+        die_at(B, "commit", "new");
+    assert_string_equal(json_text(mirror_at(B), "state"), "behind");
+    catch_up(B);
+    for (unsigned site = A; site <= B; site++)
+        assert_string_equal(json_text(mirror_at(site), "state"), "ok");
+}
+
+TEST(volumes_without_a_mirror_are_not_promoted_at_different_rounds)
+{
+    write_both(A, 1);
+    die_at(B, "commit", "wal");
+    ask("DELETE /v1/mirrors/%s", json_text(mirror_at(B), "id"));
+    expect_words(refusal_of(B, "POST /v1/mirrors/promote {'volumes':['db'],'force':true}"), "wal");
+    expect_words(refusal_of(B, "POST /v1/mirrors/promote {'volumes':['wal'],'force':true}"), "db");
     force_promotion(B);
 }
 
@@ -317,6 +395,12 @@ TEST(a_secondary_survives_the_loss_of_its_catalog)
 
 /* ---- links and disks ---- */
 
+static void delay_at_the_primary(const char *step)
+{
+    rig_select(A);
+    pass_s(2);
+}
+
 /* Advice: mirror_behind */
 TEST(both_sites_warn_when_the_link_is_down_and_the_primary_frees_its_snapshots)
 {
@@ -331,6 +415,7 @@ TEST(both_sites_warn_when_the_link_is_down_and_the_primary_frees_its_snapshots)
     expect_words(json_text(expect_problem("mirror_behind", "db", ""), "message"), "does not fetch");
     pass_s(3600);
     assert_int_equal(json_array_size(snapshots_named(A, "db", "mirror-")), 0);
+    run_faults.before = delay_at_the_primary;
     catch_up(B);
     assert_int_equal(run_result.n_compared, 2);
     expect_healthy();
@@ -358,11 +443,8 @@ static void send_wrong_block(const char *step, char **reply, size_t *bytes)
         *reply = mirror_batch_encode(buffer, 1, "", bytes);
 }
 
-TEST(a_silent_difference_is_repaired_within_thirty_days)
+static void await_repair(void)
 {
-    write_cell(A, 1, 5);
-    run_faults.edit_reply = send_wrong_block;
-    must_run_at(B);
     for (unsigned day = 0; json_array_size(events("mirror_differs")) == 0; day++) {
         assert_true(day < 33);
         set_clock_ahead(B, (int64_t)day * 86400);
@@ -371,7 +453,77 @@ TEST(a_silent_difference_is_repaired_within_thirty_days)
     }
     ask("POST /v1/mirrors {" LIST ",'site':'a','every_seconds':5}");
     catch_up(B);
+}
+
+TEST(a_silent_difference_is_repaired_within_thirty_days)
+{
+    write_cell(A, 1, 5);
+    run_faults.edit_reply = send_wrong_block;
+    must_run_at(B);
+    await_repair();
     assert_int_equal(run_result.n_blocks, 1);
+}
+
+TEST(a_block_that_the_secondary_has_lost_is_fetched_again)
+{
+    uint8_t block[BLOCK_SIZE];
+    rig_select(A);
+    connect_client("fe1", "db");
+    write_data(BLOCK_SIZE, BLOCK_SIZE);
+    catch_up(B);
+    rig_select(A);
+    connect_client("fe1", "db");
+    rig_select(B);
+    corrupt("d1 d2 d3", BLOCK_SIZE);
+    await_repair();
+    force_promotion(B);
+    connect_client("fe1", "db");
+    assert_int_equal(transfer(NBD_CMD_READ, BLOCK_SIZE, block, BLOCK_SIZE, 60), 0);
+}
+
+static void ignore_reply(void *user, const struct rpc_result *result)
+{
+}
+
+/* A part of db continues from a disk that has missed the last round. */
+static void recover_from_stale_disk(unsigned site, unsigned part)
+{
+    struct msg m = {.type = MSG_RECOVER,
+                    .group = volume_id(site, "db") + part,
+                    .ballot.proposer = {{1}},
+                    .u.recover.recoveries = 1};
+    pass_s(5);
+    power_off("d3");
+    for (unsigned cell = 0; cell < CELLS; cell++)
+        write_cell(A, 0, cell);
+    catch_up(B);
+    rig_select(site);
+    disconnect_client();
+    power_off("d1 d2 fe1 fe2 fe3");
+    start("d3");
+    pass_s(5);
+    rpc_call(rig_rpc(), &daemon_named("d3")->node.identity, &m, NS_PER_S, ignore_reply, NULL);
+    pass_s(5);
+    start("d1 d2 fe1 fe2 fe3");
+    pass_s(60);
+}
+
+TEST(the_secondary_keeps_the_writes_that_a_recovered_primary_has_lost)
+{
+    recover_from_stale_disk(A, 1);
+    struct image complete = last_written[A];
+    last_written[A] = read_image(A, "");
+    assert_memory_not_equal(&complete, &last_written[A], sizeof complete);
+    catch_up(B);
+    expect_diverged(B, complete);
+}
+
+TEST(a_recovered_secondary_catches_up)
+{
+    for (unsigned part = 2; part-- > 0;) {
+        recover_from_stale_disk(B, part);
+        catch_up(B);
+    }
 }
 
 /* ---- switching ---- */
@@ -394,6 +546,33 @@ TEST(a_planned_switch_loses_no_write)
     must_order(A, "promote", false);
     expect_image(A, "", last_written[B]);
     assert_int_equal(json_array_size(snapshots_named(A, "db", "diverged-")), 0);
+}
+
+TEST(a_planned_switch_leaves_no_volume_behind)
+{
+    offer_new_volume();
+    disconnect_client();
+    ask("POST /v1/mirrors/demote {" LONG_LIST "}");
+    must_run_at(A);
+    assert_false(order_at(B, "promote", false));
+    expect_words(run_result.why.text, "more volumes");
+}
+
+TEST(an_order_adds_no_volume_to_a_mirror)
+{
+    assert_null(refusal_of(A, "POST /v1/volumes {'name':'new','size_bytes':4096}"));
+    expect_words(refusal_of(A, "POST /v1/mirrors/demote {" LONG_LIST "}"), "no volume new");
+    expect_words(refusal_of(A, "POST /v1/mirrors/promote {" LONG_LIST "}"), "no volume new");
+}
+
+TEST(a_refused_demotion_changes_no_volume)
+{
+    write_cell(A, 1, 1);
+    ask("POST /v1/mirrors/demote {" LIST "}");
+    assert_false(run_at(A));
+    expect_words(run_result.why.text, "in use");
+    assert_string_equal(json_text(mirror_at(A), "role"), "primary");
+    assert_string_equal(json_text(mirror_at(A), "order"), "");
 }
 
 static void write_while_admitted(const char *step)
@@ -553,7 +732,7 @@ TEST(each_action_of_a_planned_switch_may_fail)
     bool has_died = true;
     for (unsigned at = 1, site = B; has_died; at++, site = !site) {
         write_both(!site, at);
-        interrupt_order(!site, "demote", false, 1 + at % 4);
+        interrupt_order(!site, "demote", false, 1 + at % 6);
         has_died = interrupt_order(site, "promote", false, at);
         expect_image(site, "", last_written[!site]);
         expect_one_instant(site);

@@ -254,6 +254,10 @@ static int give_order(struct invocation *in)
     if (json_text_is(mirror, "role", "primary") != promotes ||
         json_text_is(mirror, "role", "mixed"))
         return why_set(&in->why, "another command has ended the order; see qbd mirror list");
+    if (promotes && json_text_is(accepted, "role", "primary"))
+        return output_result(in, mirror,
+                             "this site was already the primary of %s, so nothing was fetched",
+                             in->argument[0]);
     return output_result(
         in, mirror, "%sd %s; %s", in->verb->name, in->argument[0],
         !promotes ? "this site follows the other one as soon as that is the primary"

@@ -105,6 +105,13 @@ static const char *find_newest_common(struct run *r)
     return "";
 }
 
+/* A volume that was recovered, or that has returned to the list, may have no snapshot in common
+ * with the others. Each volume then has its own newest one, until a round has ended. */
+static const char *newest_of(const struct run *r, const struct run_volume *v)
+{
+    return *r->newest ? r->newest : last_id(v, HERE);
+}
+
 static uint64_t count_recoveries(struct run *r, enum side side)
 {
     uint64_t n = 0;
@@ -189,7 +196,6 @@ static int list_both(struct run *r, struct why *why)
     return list_here(r, why) < 0 ? -1 : list_there(r, why);
 }
 
-/* Only an operator who has combined volumes of different mirrors can cause this. */
 static int check_one_instant(struct run *r, struct why *why)
 {
     for_each_volume(v, r)
@@ -244,13 +250,14 @@ static int await_rollback(struct run *r, struct run_volume *v, struct why *why)
 /* Undoes an unfinished round. */
 static int restore_newest(struct run *r, struct run_volume *v, struct why *why)
 {
-    if (strcmp(v->contents, r->newest) == 0)
+    const char *newest = newest_of(r, v);
+    if (strcmp(v->contents, newest) == 0)
         return 0;
-    if (change(r, v, "fence", "", why) < 0 || change(r, v, "roll-back", r->newest, why) < 0 ||
+    if (change(r, v, "fence", "", why) < 0 || change(r, v, "roll-back", newest, why) < 0 ||
         await_rollback(r, v, why) < 0)
         return -1;
-    v->contents = r->newest;
-    return resize(r, v, size_of(v, HERE, r->newest), why);
+    v->contents = newest;
+    return resize(r, v, size_of(v, HERE, newest), why);
 }
 
 static int delete_rows(struct run *r, const struct run_volume *v, enum side side,
@@ -265,28 +272,31 @@ static int delete_rows(struct run *r, const struct run_volume *v, enum side side
     return 0;
 }
 
-/* Y5: only the base and the newest snapshot that all local volumes have are kept. */
+/* Y5: only the base and the newest snapshot that all local volumes have are kept. If they have
+ * none in common, the oldest one stays, because some of them may share it. */
 static int tidy(struct run *r, struct why *why)
 {
     bool may_delete_there = count_role(r, THERE, MIRROR_PRIMARY) == r->n;
     for_each_volume(v, r)
         if (delete_rows(r, v, HERE, json_object_get(v->at[HERE], "partial"), 0, why) < 0 ||
-            delete_rows(r, v, HERE, rows_of(v, HERE), 0, why) < 0 ||
+            delete_rows(r, v, HERE, rows_of(v, HERE), *r->newest ? 0 : 1, why) < 0 ||
             (may_delete_there && delete_rows(r, v, THERE, rows_of(v, THERE), 0, why) < 0))
             return -1;
     return 0;
 }
 
-/* Returns 1 if the other site may never have had the contents of r->newest, and otherwise 0. */
+/* Returns 1 if the other site may lack the contents of the newest snapshot, and otherwise 0. A
+ * recovered site may have lost writes although it still lists that snapshot. */
 static int has_diverged(struct run *r, struct why *why)
 {
-    int result = 0;
+    int result = was_recovered(r, THERE);
     for_each_volume(v, r) {
-        if (result != 0 || !is_established(v) || strcmp(v->base, r->newest) == 0)
+        const char *newest = newest_of(r, v);
+        if (result != 0 || !is_established(v) || strcmp(v->base, newest) == 0)
             continue;
-        result = size_of(v, HERE, v->base) != size_of(v, HERE, r->newest)
+        result = size_of(v, HERE, v->base) != size_of(v, HERE, newest)
                      ? 1
-                     : transfer_has_changes(r, v, v->base, r->newest, why);
+                     : transfer_has_changes(r, v, v->base, newest, why);
     }
     return result;
 }
@@ -294,18 +304,24 @@ static int has_diverged(struct run *r, struct why *why)
 /* Y9: contents that the other site lacks are kept until an operator deletes them. */
 static int keep_diverged(struct run *r, struct why *why)
 {
-    struct snapshot_id_text id = derive_id(r->newest, MIRROR_OWNER_DIVERGED);
     int result = has_diverged(r, why);
     if (result <= 0)
         return result;
     for_each_volume(v, r) {
         const json_t *kept = json_object_get(v->at[HERE], "diverged");
-        if (!is_established(v) || find_row(kept, id.s))
+        struct snapshot_id_text id = derive_id(newest_of(r, v), MIRROR_OWNER_DIVERGED);
+        /* Such a volume gets no rollback, for which a recovery may have left too few blocks. */
+        bool is_at_newest =
+            !has_role(v, HERE, MIRROR_RECEIVING) && strcmp(last_id(v, HERE), newest_of(r, v)) == 0;
+        bool is_unaffected =
+            !*r->newest && strcmp(v->base, last_id(v, HERE)) == 0 && !was_recovered(r, THERE);
+        if (!is_established(v) || is_unaffected || find_row(kept, id.s))
             continue;
         if (json_array_size(kept) >= DIVERGED_MAX)
             return why_set(why, "volume %s has %u snapshots diverged-*; examine and delete them",
                            v->name, DIVERGED_MAX);
-        if (restore_newest(r, v, why) < 0 || change(r, v, "take-diverged", id.s, why) < 0)
+        if ((!is_at_newest && restore_newest(r, v, why) < 0) ||
+            change(r, v, "take-diverged", id.s, why) < 0)
             return -1;
     }
     return 0;
@@ -356,6 +372,7 @@ static int run_round(struct run *r, struct why *why)
 {
     const char *source = last_id(r->volume, THERE);
     bool is_primary = has_role(r->volume, THERE, MIRROR_PRIMARY);
+    uint64_t recoveries = count_recoveries(r, THERE);
     if (!step(r, HERE, "progress", json_pack("{sb}", "peer_is_primary", is_primary), why) ||
         keep_diverged(r, why) < 0)
         return -1;
@@ -368,6 +385,8 @@ static int run_round(struct run *r, struct why *why)
         const json_t *taken = step(r, THERE, "snapshot", json_object(), why);
         if (!taken || list_there(r, why) < 0)
             return -1;
+        if (count_recoveries(r, THERE) != recoveries)
+            return why_set(why, "a volume of the other site was recovered during the round");
         source = id_at(taken, 0);
     }
     for (int established = 1; established >= 0; established--)
@@ -375,7 +394,7 @@ static int run_round(struct run *r, struct why *why)
             if (is_established(v) == established && receive(r, v, source, why) < 0)
                 return -1;
     json_put_count(r->memory, "here", count_recoveries(r, HERE));
-    json_put_count(r->memory, "there", count_recoveries(r, THERE));
+    json_put_count(r->memory, "there", recoveries);
     json_put_flag(r->memory, "repairs", false);
     return 0;
 }
@@ -396,6 +415,33 @@ static int report_round(struct run *r, const uint64_t synced_ms[2], struct why *
 
 /* ---- after a round ---- */
 
+/* New volumes join the schedule of the others, so that its snapshots show one instant. */
+static void extend_schedule(json_t *body, const json_t *schedule)
+{
+    static const char *const choices[] = {"every",    "at",         "keep",        "target",
+                                          "key_file", "rate_bytes", "keep_backups"};
+    json_t *ids = json_copy(json_object_get(schedule, "volume_ids"));
+    for (size_t i = 0; i < ARRAY_LEN(choices); i++)
+        if (!json_is_null(json_object_get(schedule, choices[i])))
+            json_object_set(body, choices[i], json_object_get(schedule, choices[i]));
+    if (!ids)
+        ids = json_pack("[s]", json_text(schedule, "volume_id"));
+    json_array_extend(ids, json_object_get(body, "volume_ids"));
+    json_object_set_new(body, "volume_ids", ids);
+}
+
+static const json_t *find_history(const json_t *schedules, const char *id)
+{
+    json_t *schedule;
+    size_t i;
+    json_array_foreach(schedules, i, schedule)
+        if (json_text_is(schedule, "name", "history") &&
+            (json_text_is(schedule, "volume_id", id) ||
+             json_has_text(json_object_get(schedule, "volume_ids"), id)))
+            return schedule;
+    return NULL;
+}
+
 /* The other site cannot delete these snapshots. An operator's choices for the schedule stay. */
 static int keep_history(struct run *r, struct why *why)
 {
@@ -404,23 +450,22 @@ static int keep_history(struct run *r, struct why *why)
         return 0;
     json_auto_t *all = r->io->call(r->io, 0, "GET", "/v1/schedules", NULL, why);
     json_auto_t *body = json_pack("{ss si s[]}", "every", "1h", "keep", 48, "volume_ids");
-    json_t *ids = json_object_get(body, "volume_ids"), *schedule;
-    size_t i;
+    json_t *ids = json_object_get(body, "volume_ids");
+    const json_t *existing = NULL;
     if (!all)
         return -1;
     for_each_volume(v, r) {
-        const char *id = json_text(v->at[HERE], "id");
-        bool has_history = false;
-        json_array_foreach(all, i, schedule)
-            has_history |= json_text_is(schedule, "name", "history") &&
-                           (json_text_is(schedule, "volume_id", id) ||
-                            json_has_text(json_object_get(schedule, "volume_ids"), id));
-        if (!has_history)
-            json_array_append_new(ids, json_string(id));
+        const json_t *schedule = find_history(all, json_text(v->at[HERE], "id"));
+        if (schedule)
+            existing = schedule;
+        else
+            json_array_append(ids, json_object_get(v->at[HERE], "id"));
     }
     if (json_array_size(ids) > 0) {
+        if (existing)
+            extend_schedule(body, existing);
         snprintf(path, sizeof path, "/v1/volumes/%s/schedule?name=history",
-                 json_string_value(json_array_get(ids, 0)));
+                 json_string_value(json_array_get(json_object_get(body, "volume_ids"), 0)));
         json_auto_t *reply = r->io->call(r->io, 0, "PUT", path, body, why);
         if (!reply)
             return -1;
@@ -473,7 +518,7 @@ static int verify_slice(struct run *r, struct why *why)
         if (t.n_different == 0)
             continue;
         json_put_flag(r->memory, "repairs", true);
-        json_t *text = json_sprintf("volume %s differs from site %s in %" PRIu64
+        json_t *text = json_sprintf("volume %s differs from site %s, or is unreadable, in %" PRIu64
                                     " blocks; the next round compares and repairs all blocks, but "
                                     "older snapshots keep the difference",
                                     v->name, json_text(r->record, "site"), (uint64_t)t.n_different);
@@ -527,7 +572,8 @@ static int catch_up(struct run *r, struct why *why)
 {
     const uint64_t synced_ms[] = {json_count(r->listing[HERE], "now_ms"),
                                   json_count(r->listing[THERE], "now_ms")};
-    if (check_source(r, why) < 0 || check_one_instant(r, why) < 0)
+    if (check_source(r, why) < 0 ||
+        (count_role(r, HERE, MIRROR_DEMOTED) > 0 && check_one_instant(r, why) < 0))
         return -1;
     if (is_up_to_date(r))
         return report_round(r, synced_ms, why);
@@ -548,7 +594,7 @@ static int follow(struct run *r, struct why *why)
     int n_rounds = create_secondaries(r, why) < 0 ? -1 : catch_up(r, why);
     if (n_rounds < 0 || (n_rounds > 0 && list_both(r, why) < 0))
         return -1;
-    return tidy(r, why) < 0 || keep_history(r, why) < 0 ? -1 : verify_slice(r, why);
+    return tidy(r, why) < 0 || verify_slice(r, why) < 0 ? -1 : keep_history(r, why);
 }
 
 /* ---- orders ---- */
@@ -558,6 +604,13 @@ static int demote(struct run *r, struct why *why)
     const char *id = json_text(r->record, "order_id");
     if (count_role(r, HERE, MIRROR_DEMOTED) == r->n && check_one_instant(r, why) == 0)
         return 0;
+    /* Only the holders know the connected clients. A refusal must come before the first change. */
+    for_each_volume(v, r)
+        if (!step(r, HERE, "demote",
+                  json_pack("{ss ss ss sb}", "volume", v->name, "token", v->token, "snapshot", id,
+                            "dry_run", true),
+                  why))
+            return -1;
     for_each_volume(v, r)
         if (strcmp(last_id(v, HERE), id) != 0 && change(r, v, "demote", id, why) < 0)
             return -1;
@@ -574,6 +627,11 @@ static int prepare_switch(struct run *r, struct why *why)
         return why_set(why,
                        "site %s is not demoted; run `qbd mirror demote` there, or use --force to "
                        "continue from the data of this site",
+                       json_text(r->record, "site"));
+    if (json_object_size(json_object_get(r->listing[THERE], "volumes")) > r->n)
+        return why_set(why,
+                       "the mirror has more volumes at site %s; run `qbd mirror add` here with the "
+                       "list that `qbd mirror list` shows there",
                        json_text(r->record, "site"));
     return catch_up(r, why) < 0 ? -1 : list_here(r, why);
 }

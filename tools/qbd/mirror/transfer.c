@@ -160,7 +160,7 @@ static int fetch_batch(struct work *w, struct mirror_batch *b, bool compares, ui
     w->run->bytes += len + strlen(json_text(own, "hashes"));
     bool is_valid = mirror_batch_decode(b, reply, len, data);
     free(reply);
-    return is_valid && (own || !memchr(b->state, BATCH_EQUAL, b->n))
+    return is_valid && (*json_text(own, "hashes") || !memchr(b->state, BATCH_EQUAL, b->n))
                ? 0
                : blame_site(w->run, "its blocks are not valid", why);
 }
