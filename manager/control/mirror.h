@@ -8,6 +8,7 @@
  *   site, every_s, rate_bytes, replicas, class    the operator's choices
  *   order, force, order_id, order_error       an unfinished promotion or demotion, or its failure
  *   synced_ms        when the newest complete round was ordered, by this site's wall clock
+ *   has_new_volumes  that round lacks some of the volumes
  *   error, round_bytes, received_bytes        the results of the runs
  *   failures         the failed rounds since the last command, up to a limit
  *   memory           what one run leaves for the next one (tools/qbd/mirror/run.c)

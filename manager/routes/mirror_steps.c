@@ -268,6 +268,7 @@ static void note_round(struct mirror_state *s, const struct api_request *rq, jso
         return;
     s->active_ns = manager_now(rq->manager);
     json_put_count(changes, "synced_ms", min_u64(json_count(rq->body, "synced_ms"), now_ms));
+    json_object_set_new(changes, "has_new_volumes", json_null());
     json_put_count(changes, "round_bytes", json_count(rq->body, "bytes"));
 }
 

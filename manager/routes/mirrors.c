@@ -261,7 +261,7 @@ static int decide_addition(struct api_request *rq, struct selection *s, struct w
     if (json_object_get(rq->body, "rate_bytes"))
         json_put_count(s->changes, "rate_bytes", json_count(rq->body, "rate_bytes"));
     if (!json_equal(json_object_get(s->changes, "volumes"), json_object_get(s->record, "volumes")))
-        json_object_set_new(s->changes, "synced_ms", json_null());
+        json_put_flag(s->changes, "has_new_volumes", true);
     return 0;
 }
 

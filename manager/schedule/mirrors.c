@@ -419,10 +419,10 @@ static json_t *describe(const struct manager *m, const json_t *record, const str
     json_object_set_new(o, "id", json_text_or_null(json_text(record, "key")));
     json_object_set_new(o, "site", json_text_or_null(json_text(record, "site")));
     json_put_text(o, "state",
-                  has_two     ? "two_primaries"
-                  : is_behind ? "behind"
-                  : synced_ms ? "ok"
-                              : "starting");
+                  has_two                                              ? "two_primaries"
+                  : is_behind                                          ? "behind"
+                  : synced_ms && !json_flag(record, "has_new_volumes") ? "ok"
+                                                                       : "starting");
     json_object_set_new(o, "lag_seconds",
                         synced_ms ? json_integer((json_int_t)lag_s) : json_null());
     json_put_count(o, "every_seconds", every_s);

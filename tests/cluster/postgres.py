@@ -145,6 +145,9 @@ class BusyDatabase(Postgres):
     def __init__(self, stack, uri, wal_uri=None):
         wal_device = wal_uri and attach(stack, wal_uri)
         super().__init__(stack, attach(stack, uri), 1, INITDB, SETTINGS, wal_device)
+        self.start_load(stack)
+
+    def start_load(self, stack):
         argv, options = self.command("pgbench", "-n", "-c", CLIENTS, "-T", 3600, "--rate", 500)
         self.pgbench = start(stack, argv, signal.SIGKILL, **options)
 

@@ -5,7 +5,6 @@
 The first site is killed in the middle of a round. The database must recover at the second site, and
 the way back must move less than 5 % of the data."""
 import contextlib
-import signal
 
 from postgres import CLIENTS, BusyDatabase, check_copy, enter_namespace
 from qbdtest import main, require, run, say, wait_until
@@ -29,14 +28,14 @@ def newest_round(site):
 def run_until_the_disaster(a, b, stack):
     """Returns the bounds for the transactions of the drill, of the secondary and of the primary."""
     db = BusyDatabase(stack, *uris(a))
-    db.pgbench.send_signal(signal.SIGSTOP)
+    db.pgbench.kill()
     for sql in ARCHIVE, "VACUUM FREEZE", "CHECKPOINT":
         db.query(sql)
     follow_guide("Add the mirror", a, b)
-    db.pgbench.send_signal(signal.SIGCONT)
+    db.start_load(stack)
     drill = db.bounds_of(lambda: (b.catch_up(), follow_guide("Run a drill", a, b)))
     # From here on, the amount of changes does not depend on the machine's speed.
-    db.pgbench.send_signal(signal.SIGSTOP)
+    db.pgbench.kill()
     db.query("CHECKPOINT")
     db.run("pgbench", "-n", "-t", 50)
     mirrored = db.transactions()

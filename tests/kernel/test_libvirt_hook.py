@@ -39,7 +39,6 @@ DOMAIN = """
   <name>{name}</name>
   <uuid>{uuid}</uuid>
   <memory unit='MiB'>8</memory>
-  <cputune><vcpusched vcpus='0' scheduler='idle'/></cputune>
   <os><type arch='x86_64' machine='pc'>hvm</type></os>
   <devices>
     {disks}

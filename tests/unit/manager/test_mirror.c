@@ -790,6 +790,33 @@ TEST(each_promotion_shows_one_instant_while_daemons_crash)
 
 /* ---- an intruder at the other site ---- */
 
+TEST(a_batch_may_cross_into_another_part)
+{
+    assert_int_equal(step_as_site(A,
+                                  "{'step':'blocks'," LIST
+                                  ",'volume':'db','snapshot':'%s','blocks':[[%u,2]]}",
+                                  newest(A, "id"), (unsigned)CHUNK_BLOCKS - 1),
+                     200);
+}
+
+TEST(a_secondary_takes_snapshots_while_the_primary_takes_none)
+{
+    write_cell(A, 0, 0);
+    run_faults.dies_at_step = "snapshot";
+    assert_false(run_at(B));
+    ask("POST " VOLUME "/snapshots {'name':'own'}", volume_id(B, "db"));
+}
+
+TEST(a_new_volume_does_not_hide_the_lag_of_the_others)
+{
+    rig_select(B);
+    pass_s(60);
+    ask("POST /v1/mirrors {'volumes':['db','wal','new'],'site':'a'}");
+    assert_string_equal(json_text(mirror_at(B), "state"), "starting");
+    pass_s(20);
+    assert_string_equal(json_text(mirror_at(B), "state"), "behind");
+}
+
 TEST(a_site_changes_nothing_at_a_secondary)
 {
     static const char *const steps[] = {"delete", "snapshot",  "demote", "promote", "begin",

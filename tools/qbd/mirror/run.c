@@ -366,6 +366,22 @@ static int receive(struct run *r, struct run_volume *v, const char *source, stru
     return transfer_range(r, v, &t, why) < 0 ? -1 : change(r, v, "commit", source, why);
 }
 
+static bool is_complete(struct run *r)
+{
+    bool is_at_newest = *r->newest;
+    for_each_volume(v, r)
+        is_at_newest &= has_role(v, HERE, MIRROR_COMPLETE) && strcmp(v->contents, r->newest) == 0;
+    return is_at_newest;
+}
+
+static int change_all(struct run *r, const char *name, struct why *why)
+{
+    for_each_volume(v, r)
+        if (change(r, v, name, "", why) < 0)
+            return -1;
+    return 0;
+}
+
 /* Y4: all volumes become receiving before one changes. New volumes end last, so that the others
  * always have a common snapshot. */
 static int run_round(struct run *r, struct why *why)
@@ -376,10 +392,9 @@ static int run_round(struct run *r, struct why *why)
     if (!step(r, HERE, "progress", json_pack("{sb}", "peer_is_primary", is_primary), why) ||
         keep_diverged(r, why) < 0)
         return -1;
-    for_each_volume(v, r)
-        if (change(r, v, "begin", "", why) < 0)
-            return -1;
-    if (tidy(r, why) < 0)
+    /* Complete volumes stay so if the primary refuses the snapshot, so their backups continue. */
+    bool begins_late = is_complete(r);
+    if (change_all(r, begins_late ? "fence" : "begin", why) < 0 || tidy(r, why) < 0)
         return -1;
     if (is_primary) {
         const json_t *taken = step(r, THERE, "snapshot", json_object(), why);
@@ -389,6 +404,8 @@ static int run_round(struct run *r, struct why *why)
             return why_set(why, "a volume of the other site was recovered during the round");
         source = id_at(taken, 0);
     }
+    if (begins_late && change_all(r, "begin", why) < 0)
+        return -1;
     for (int established = 1; established >= 0; established--)
         for_each_volume(v, r)
             if (is_established(v) == established && receive(r, v, source, why) < 0)
@@ -534,10 +551,9 @@ static int verify_slice(struct run *r, struct why *why)
 
 static bool is_up_to_date(struct run *r)
 {
-    bool is_equal = *r->newest && !json_flag(r->memory, "repairs") && !was_recovered(r, THERE);
+    bool is_equal = is_complete(r) && !json_flag(r->memory, "repairs") && !was_recovered(r, THERE);
     for_each_volume(v, r)
-        is_equal &= has_role(v, HERE, MIRROR_COMPLETE) && strcmp(v->contents, r->newest) == 0 &&
-                    strcmp(last_id(v, THERE), r->newest) == 0 &&
+        is_equal &= strcmp(last_id(v, THERE), r->newest) == 0 &&
                     (has_role(v, THERE, MIRROR_DEMOTED) || json_flag(v->at[THERE], "is_idle"));
     return is_equal && (can_verify(r) || unverified_s(r) < DAY_S);
 }
