@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The in-memory form of the messages between front ends, replicas and tools. See
- * docs/internals/protocol.md#messages for their meaning and base/proto/wire.h for the encoding.
+ * docs/internals/protocol.md#messages for their meaning and base/wire/wire.h for the encoding.
  *
  * Every message names its group, its sender's ballot and the identity of its intended receiver.
  * Pointers in a received message point into the receiver's buffers and are valid only during the

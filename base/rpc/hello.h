@@ -7,7 +7,7 @@
 #define QBD_BASE_RPC_HELLO_H
 
 #include "base/rpc/book.h"
-#include "base/proto/wire.h"
+#include "base/wire/wire.h"
 
 /* The time for the TLS handshake and the exchange of HELLO. */
 #define HELLO_TIMEOUT_NS (10 * NS_PER_S)

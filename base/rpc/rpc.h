@@ -17,7 +17,7 @@
 #define QBD_BASE_RPC_RPC_H
 
 #include "base/rpc/book.h"
-#include "base/proto/wire.h"
+#include "base/wire/wire.h"
 
 #define RPC_BODY_MAX 3584u /* The limit for a request. A reply may be larger. */
 #define RPC_SILENT_NS (10 * NS_PER_S)

@@ -6,7 +6,7 @@
 
 #include <stdint.h>
 
-#define WIRE_VERSION 12 /* the protocol between daemons and tools (base/proto/wire.h) */
+#define WIRE_VERSION 12 /* the protocol between daemons and tools (base/wire/wire.h) */
 #define DISK_VERSION 10 /* a replica's disk format (replica/store/disk/format.h) */
 
 /* The format levels that this build supports. A daemon uses nothing above the cluster's level, so

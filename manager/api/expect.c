@@ -5,7 +5,7 @@
  * catalog follows its check in the same callback. A change of a volume is checked against the
  * membership that its compare-and-swap replaces. */
 #include "base/proto/client_list.h"
-#include "base/rpc/expectation.h"
+#include "base/api/expectation.h"
 #include "manager/api/operation.h"
 
 json_t *expect_parse(const struct api_request *rq)

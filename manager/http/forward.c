@@ -6,7 +6,7 @@
 #include <stdlib.h>
 #include <time.h>
 
-#include "base/rpc/manager_curl.h"
+#include "base/api/manager_curl.h"
 #include "base/util/json.h"
 #include "base/util/text.h"
 

@@ -10,7 +10,7 @@
 #include <arpa/inet.h>
 
 #include "base/rpc/book_json.h"
-#include "base/rpc/join_token.h"
+#include "base/api/join_token.h"
 #include "base/rpc/principal.h"
 #include "base/log/log.h"
 #include "base/util/parse.h"

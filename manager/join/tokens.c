@@ -4,7 +4,7 @@
 
 #include <time.h>
 
-#include "base/rpc/join_token.h"
+#include "base/api/join_token.h"
 #include "base/rpc/principal.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"

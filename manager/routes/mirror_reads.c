@@ -4,7 +4,7 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
-#include "base/rpc/mirror_batch.h"
+#include "base/api/mirror_batch.h"
 #include "base/util/must.h"
 #include "manager/routes/routes.h"
 #include "nbdserver/volume/snapshot/reader.h"

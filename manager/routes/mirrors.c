@@ -3,7 +3,7 @@
  * change records. The next run does the work (manager/schedule/mirrors.h). */
 #include "base/proto/client_list.h"
 #include "base/proto/disk_class.h"
-#include "base/rpc/draft.h"
+#include "base/api/draft.h"
 #include "base/util/parse.h"
 #include "base/util/uuid.h"
 #include "manager/routes/routes.h"

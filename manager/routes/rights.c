@@ -3,7 +3,7 @@
 #include <stdio.h>
 
 #include "base/proto/client_list.h"
-#include "base/rpc/draft.h"
+#include "base/api/draft.h"
 #include "base/rpc/principal.h"
 #include "manager/routes/routes.h"
 

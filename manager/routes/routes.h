@@ -3,7 +3,7 @@
 #ifndef QBD_MANAGER_ROUTES_ROUTES_H
 #define QBD_MANAGER_ROUTES_ROUTES_H
 
-#include "base/rpc/join_token.h"
+#include "base/api/join_token.h"
 #include "manager/routes/router.h"
 #include "manager/schedule/mirrors.h"
 #include "manager/watch/watch.h"

@@ -5,7 +5,7 @@
 
 #include "base/proto/client_list.h"
 #include "base/proto/disk_class.h"
-#include "base/rpc/draft.h"
+#include "base/api/draft.h"
 #include "base/rpc/principal.h"
 #include "base/util/units.h"
 #include "base/util/uuid.h"

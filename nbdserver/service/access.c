@@ -6,7 +6,7 @@
 #include <stdio.h>
 
 #include "base/proto/client_list.h"
-#include "base/rpc/draft.h"
+#include "base/api/draft.h"
 #include "base/rpc/principal.h"
 #include "base/proto/mirror.h"
 #include "base/proto/nbd.h"

@@ -21,7 +21,7 @@ HEADERS = {
     "base/proto/symptom.h": r"\w+",
     "base/proto/table.h": r"(?!snapshot_id_text )\w+",
     "base/proto/traffic.h": r"\w+",
-    "base/proto/wire.h": "wire_header",
+    "base/wire/wire.h": "wire_header",
     "manager/api/request.h": "api_role",  # A forwarded request has its number.
     "replica/store/disk/format.h": r"(?!version )\w+",
 }

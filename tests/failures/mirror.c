@@ -2,7 +2,7 @@
 /* Prepares a mirror of db, and does the work of its runs. The other site never answers. */
 #include <stdlib.h>
 
-#include "base/rpc/join_token.h"
+#include "base/api/join_token.h"
 #include "tests/failures/table.h"
 #include "tools/qbd/mirror/run.h"
 

@@ -4,7 +4,7 @@
  * cookies and child processes. */
 #include <stdlib.h>
 
-#include "base/rpc/join_token.h"
+#include "base/api/join_token.h"
 #include "base/util/must.h"
 #include "manager/join/join.h"
 #include "manager/routes/routes.h"

@@ -1,14 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Frames in inputs, and connections that say them.
  *
- * An input is frames as they stand on the wire (base/proto/wire.h), without their payloads: those
+ * An input is frames as they stand on the wire (base/wire/wire.h), without their payloads: those
  * are made up, and the checksums of header, body and blocks are made right, so that what is behind
  * the checksums is reached. The header's field `flags`, which is 0 on the wire, says how a frame is
  * meant. */
 #ifndef QBD_TESTS_FUZZ_FRAMES_H
 #define QBD_TESTS_FUZZ_FRAMES_H
 
-#include "base/proto/wire.h"
+#include "base/wire/wire.h"
 #include "tests/fuzz/fuzz.h"
 
 #define FRAME_LINKS 4u

@@ -3,7 +3,7 @@
  * token that is accepted must keep its meaning when it is formatted and parsed again. */
 #include <openssl/evp.h>
 
-#include "base/rpc/join_token.h"
+#include "base/api/join_token.h"
 #include "base/util/crc32c.h"
 #include "tests/fuzz/fuzz.h"
 

@@ -3,7 +3,7 @@
  * check the daemon's identity, so it can send a message that the daemon must refuse. */
 #pragma once
 
-#include "base/proto/wire.h"
+#include "base/wire/wire.h"
 #include "tests/sim/cluster.h"
 
 #define TOOL_LIFETIME_NS (2 * NS_PER_S)

@@ -8,7 +8,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/proto/wire.h"
+#include "base/wire/wire.h"
 #include "base/util/must.h"
 #include "nbdserver/volume/volume_internal.h"
 #include "replica/resync/behind.h"

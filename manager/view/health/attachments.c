@@ -8,7 +8,7 @@
 #include <stdlib.h>
 
 #include "base/proto/client_list.h"
-#include "base/rpc/draft.h"
+#include "base/api/draft.h"
 
 #define SILENT_NS (60 * NS_PER_S) /* A host reports four times in this period. */
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The status of the whole cluster: see health_status(). */
 #include "base/proto/client_list.h"
-#include "base/rpc/draft.h"
+#include "base/api/draft.h"
 #include "base/util/uuid.h"
 #include "manager/view/health/health_internal.h"
 #include "manager/view/health/rehearsals.h"

@@ -4,7 +4,7 @@
 #include "manager/view/health/health_internal.h"
 
 #include "base/proto/client_list.h"
-#include "base/rpc/draft.h"
+#include "base/api/draft.h"
 #include "base/util/text.h"
 
 /* See nbdserver/service/status.c. */

@@ -7,7 +7,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/proto/wire.h"
+#include "base/wire/wire.h"
 
 #define FILE_MAX_BYTES (16u << 10)
 #define WAIT_UNIT_NS 100000u

@@ -3,7 +3,7 @@
 #ifndef QBD_TESTS_LIB_BASE_WIRE_SAMPLES_H
 #define QBD_TESTS_LIB_BASE_WIRE_SAMPLES_H
 
-#include "base/proto/wire.h"
+#include "base/wire/wire.h"
 #include "base/proto/format.h"
 #include "tests/lib/test.h"
 

@@ -7,7 +7,7 @@
 #include <stdlib.h>
 
 #include "base/proto/nbd.h"
-#include "base/rpc/join_token.h"
+#include "base/api/join_token.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
 #include "manager/api/request.h"

@@ -4,7 +4,7 @@
 #define QBD_TESTS_LIB_NBDSERVER_FAKE_FINDER_H
 
 #include "base/rpc/book.h"
-#include "base/proto/wire.h"
+#include "base/wire/wire.h"
 #include "tests/sim/world/simio.h"
 
 struct fake_finder {

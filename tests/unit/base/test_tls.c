@@ -11,7 +11,7 @@
 #include <sys/socket.h>
 #include <sys/un.h>
 
-#include "base/proto/wire.h"
+#include "base/wire/wire.h"
 #include "tests/lib/base/tls_fixture.h"
 #include "tests/lib/test.h"
 

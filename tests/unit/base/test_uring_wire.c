@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Frames (base/proto/wire.h) over real sockets: entries one way, acknowledgements the other, and a
+/* Frames (base/wire/wire.h) over real sockets: entries one way, acknowledgements the other, and a
  * refusal at the end. */
 
 #include "base/util/crc32c.h"
-#include "base/proto/wire.h"
+#include "base/wire/wire.h"
 #include "tests/lib/base/uring_fixture.h"
 #include "tests/lib/test.h"
 

@@ -5,7 +5,7 @@
 #include <stdlib.h>
 
 #include "base/proto/nbd.h"
-#include "base/rpc/mirror_batch.h"
+#include "base/api/mirror_batch.h"
 #include "base/util/must.h"
 #include "tests/lib/manager/mirror_rig.h"
 
@@ -303,7 +303,7 @@ TEST(the_old_list_stays_promotable_until_a_new_volume_has_a_round)
     offer_new_volume();
     catch_up(B);
     expect_words(json_text(mirror_at(A), "error"), "lacks volume new");
-    assert_true(json_is_null(json_object_get(mirror_at(A), "lag_seconds")));
+    assert_string_equal(json_text(mirror_at(A), "state"), "starting");
     assert_null(refusal_of(B, "POST /v1/mirrors {" LONG_LIST ",'site':'a'}"));
     write_both(A, 1);
     die_at(B, "commit", "wal");

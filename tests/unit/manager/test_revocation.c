@@ -2,7 +2,7 @@
 /* What a key may get from the managers, and what ends with it (rule R8). */
 #include "tests/lib/manager/cluster_rig.h"
 
-#include "base/rpc/join_token.h"
+#include "base/api/join_token.h"
 #include "base/rpc/principal.h"
 #include "base/util/text.h"
 #include "manager/control/control.h"

@@ -6,7 +6,7 @@
 #include <stdlib.h>
 
 #include "base/io/error.h"
-#include "base/rpc/manager_curl.h"
+#include "base/api/manager_curl.h"
 #include "base/util/text.h"
 #include "tools/qbd/admin/printable.h"
 

@@ -12,7 +12,7 @@
 #include "base/tls/tls.h"
 #include "base/proto/nbd.h"
 #include "base/proto/report.h"
-#include "base/proto/wire.h"
+#include "base/wire/wire.h"
 #include "base/util/uuid.h"
 #include "tools/qbd/admin/printable.h"
 

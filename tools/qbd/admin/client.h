@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * The client that tools use to talk to daemons. It blocks, sends one request at a time and has a
- * time limit. base/proto/wire.h defines the frames. The NBD handshake is the smallest that proves
+ * time limit. base/wire/wire.h defines the frames. The NBD handshake is the smallest that proves
  * that a volume is being served.
  *
  * A function that takes `why` stores the reason for a failure there.

@@ -6,7 +6,7 @@
 #ifndef QBD_TOOLS_QBD_BACKUP_EXPORT_H
 #define QBD_TOOLS_QBD_BACKUP_EXPORT_H
 
-#include "base/rpc/mirror_batch.h"
+#include "base/api/mirror_batch.h"
 #include "tools/qbd/admin/cluster.h"
 #include "tools/qbd/backup/region.h"
 

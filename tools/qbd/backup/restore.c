@@ -17,7 +17,7 @@
 #include <unistd.h>
 
 #include "base/proto/client_list.h"
-#include "base/rpc/draft.h"
+#include "base/api/draft.h"
 #include "base/util/json.h"
 #include "base/util/text.h"
 #include "base/util/uuid.h"

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd host (docs/guide/maintenance.md). */
-#include "base/rpc/join_token.h"
+#include "base/api/join_token.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/setup/command.h"
 

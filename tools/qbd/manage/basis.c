@@ -4,7 +4,7 @@
 #include <stdarg.h>
 #include <stdlib.h>
 
-#include "base/rpc/expectation.h"
+#include "base/api/expectation.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
 #include "tools/qbd/manage/snapshot.h"

@@ -7,7 +7,7 @@
 #ifndef QBD_TOOLS_QBD_MIRROR_RUN_H
 #define QBD_TOOLS_QBD_MIRROR_RUN_H
 
-#include "base/rpc/mirror_batch.h"
+#include "base/api/mirror_batch.h"
 #include "base/util/why.h"
 
 /* The volume that a round writes to. */

@@ -4,8 +4,8 @@
 
 #include <stdlib.h>
 
-#include "base/rpc/manager_curl.h"
-#include "base/rpc/mirror_batch.h"
+#include "base/api/manager_curl.h"
+#include "base/api/mirror_batch.h"
 #include "base/util/json.h"
 #include "base/util/must.h"
 #include "base/util/text.h"

@@ -6,7 +6,7 @@
 
 #include <jansson.h>
 
-#include "base/rpc/join_token.h"
+#include "base/api/join_token.h"
 #include "base/util/why.h"
 
 struct site_client {

@@ -5,7 +5,7 @@
 #ifndef QBD_TOOLS_QBD_SETUP_CREDENTIALS_H
 #define QBD_TOOLS_QBD_SETUP_CREDENTIALS_H
 
-#include "base/rpc/join_token.h"
+#include "base/api/join_token.h"
 #include "tools/qbd/setup/host.h"
 
 /* Creates the CA unless it exists, and signs and records the first host's key. */

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Packed frames leave out the zeroes of their bodies (docs/internals/formats.md#wire). A packed
  * body is a sequence of runs. Each has two counts of one byte, and then the words that it keeps. */
-#include "base/proto/codec.h"
+#include "base/wire/codec.h"
 
 #define WORD sizeof(uint32_t)
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See mirror_batch.h. */
-#include "base/rpc/mirror_batch.h"
+#include "base/api/mirror_batch.h"
 
 #include <zstd.h>
 

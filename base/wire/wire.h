@@ -5,8 +5,8 @@
  * header.payload_len bytes. The header and the body each have a CRC32C. The payload consists of
  * whole blocks whose CRCs are in the body; the front end computes those once. A received frame is
  * untrusted until the functions here have validated it. */
-#ifndef QBD_BASE_PROTO_WIRE_H
-#define QBD_BASE_PROTO_WIRE_H
+#ifndef QBD_BASE_WIRE_WIRE_H
+#define QBD_BASE_WIRE_WIRE_H
 
 #include "base/io/io.h"
 #include "base/proto/msg.h"

@@ -4,8 +4,8 @@
  *
  * The reply is one zstd frame (RFC 8878) with a checksum. It contains the data of the blocks in the
  * state BATCH_DATA, and then one byte with the state of each requested block. */
-#ifndef QBD_BASE_RPC_MIRROR_BATCH_H
-#define QBD_BASE_RPC_MIRROR_BATCH_H
+#ifndef QBD_BASE_API_MIRROR_BATCH_H
+#define QBD_BASE_API_MIRROR_BATCH_H
 
 #include <jansson.h>
 

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Compares the state on which a change is based with the present state
  * (docs/reference/api.md#conditional-changes). The manager and the qbd command share this rule. */
-#ifndef QBD_BASE_RPC_EXPECTATION_H
-#define QBD_BASE_RPC_EXPECTATION_H
+#ifndef QBD_BASE_API_EXPECTATION_H
+#define QBD_BASE_API_EXPECTATION_H
 
 #include "base/util/json.h"
 #include "base/util/why.h"

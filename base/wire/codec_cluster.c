@@ -2,7 +2,7 @@
 /* Codecs for the messages that manage a cluster (base/proto/cluster.h). A decoded message points
  * into the received body. */
 #include "base/proto/cluster.h"
-#include "base/proto/codec.h"
+#include "base/wire/codec.h"
 #include "base/proto/disk_class.h"
 #include "base/util/parse.h"
 

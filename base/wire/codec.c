@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Encodes and decodes frames, using the table of all messages. Each message's encoder and decoder
- * stand side by side in the file for its group of messages (base/proto/codec.h).
+ * stand side by side in the file for its group of messages (base/wire/codec.h).
  *
  * Invariants:
  * - wire_decode() checks every field of a body. Later code does not check lengths, counts, ranges
@@ -8,9 +8,9 @@
  * - The encoding is canonical: reserved bytes and the bytes after a name's end are zero.
  * - wire_encode() trusts its input. A bad length fails an assertion. */
 #include "base/util/crc32c.h"
-#include "base/proto/wire.h"
+#include "base/wire/wire.h"
 #include "base/proto/cluster.h"
-#include "base/proto/codec.h"
+#include "base/wire/codec.h"
 
 /* A body has a fixed part, and may have a tail with lists or an entry. All sizes are in bytes. */
 struct codec {

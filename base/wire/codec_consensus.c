@@ -3,9 +3,9 @@
  * (docs/internals/protocol.md#messages).
  *
  * Invariants:
- * - As in base/proto/codec.c, a decoder checks every field.
+ * - As in base/wire/codec.c, a decoder checks every field.
  * - Decoded runs and LOST slots are in ascending order, and the LOST slots lie within the runs. */
-#include "base/proto/codec.h"
+#include "base/wire/codec.h"
 #include "base/util/crc32c.h"
 #include "base/proto/stamp.h"
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The token with which a host joins a cluster (docs/guide/security.md#tokens). */
-#ifndef QBD_BASE_RPC_JOIN_TOKEN_H
-#define QBD_BASE_RPC_JOIN_TOKEN_H
+#ifndef QBD_BASE_API_JOIN_TOKEN_H
+#define QBD_BASE_API_JOIN_TOKEN_H
 
 #include "base/proto/cluster.h"
 #include "base/tls/pki.h"

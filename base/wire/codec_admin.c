@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Codecs for the messages that create and recover members, and for status and health.
  *
- * Invariant: as in base/proto/codec.c, a decoder checks every field. */
-#include "base/proto/codec.h"
+ * Invariant: as in base/wire/codec.c, a decoder checks every field. */
+#include "base/wire/codec.h"
 
 size_t wire_encode_create(const struct msg *m, uint8_t *to)
 {

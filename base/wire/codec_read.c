@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Codecs for the messages that fetch committed data: reads, block status, tables and catch-up.
  *
- * Invariant: as in base/proto/codec.c, a decoder checks every field. */
+ * Invariant: as in base/wire/codec.c, a decoder checks every field. */
 #include "base/util/crc32c.h"
-#include "base/proto/codec.h"
+#include "base/wire/codec.h"
 
 /* ---- reads ---- */
 

@@ -2,7 +2,7 @@
 /* See join_token.h. The text is a prefix and the base64url form of these bytes: struct header, the
  * NUL-terminated addresses, a byte with the number of keys, the keys, and NULs up to a multiple of
  * three bytes. Version 0.2 ignores all that follows the addresses. */
-#include "base/rpc/join_token.h"
+#include "base/api/join_token.h"
 
 #include <openssl/evp.h>
 #include <stdio.h>

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Sets libcurl up for a request to a manager. The functions are inline, so that only their callers
  * link libcurl. */
-#ifndef QBD_BASE_RPC_MANAGER_CURL_H
-#define QBD_BASE_RPC_MANAGER_CURL_H
+#ifndef QBD_BASE_API_MANAGER_CURL_H
+#define QBD_BASE_API_MANAGER_CURL_H
 
 #include <curl/curl.h>
 #include <openssl/evp.h>

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* A draft is a volume that a restore has not finished. Its writers need its token, and the manager
  * gives that only to a restore (docs/internals/backup-format.md#restores). */
-#ifndef QBD_BASE_RPC_DRAFT_H
-#define QBD_BASE_RPC_DRAFT_H
+#ifndef QBD_BASE_API_DRAFT_H
+#define QBD_BASE_API_DRAFT_H
 
 #include <stdbool.h>
 #include <string.h>

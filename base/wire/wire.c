@@ -7,7 +7,7 @@
  * - The handler sees no message after a violation, wire_peer_close() or wire_peer_refuse().
  * - A large payload is received directly into its final buffer (conn_recv_into). This code does not
  *   copy an entry's payload after it has been received, or when it is sent. */
-#include "base/proto/wire.h"
+#include "base/wire/wire.h"
 
 #include <errno.h>
 #include <stdarg.h>

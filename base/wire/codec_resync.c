@@ -3,12 +3,12 @@
  * chunk deltas, blocks, digests and log histories.
  *
  * Invariants:
- * - As in base/proto/codec.c, a decoder checks every field.
+ * - As in base/wire/codec.c, a decoder checks every field.
  * - A reply other than SOURCE_OK carries only its status and the fields that identify the
  *   request. */
 #include "base/util/bits.h"
 #include "base/util/crc32c.h"
-#include "base/proto/codec.h"
+#include "base/wire/codec.h"
 
 /* ---- listings ---- */
 

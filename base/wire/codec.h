@@ -2,10 +2,10 @@
 /* Internal header of the codecs. codec.c has the frames and the table of all messages, and
  * codec_common.c has the parts that several messages share. Each other codec_ file implements one
  * group of messages. */
-#ifndef QBD_BASE_PROTO_CODEC_H
-#define QBD_BASE_PROTO_CODEC_H
+#ifndef QBD_BASE_WIRE_CODEC_H
+#define QBD_BASE_WIRE_CODEC_H
 
-#include "base/proto/wire.h"
+#include "base/wire/wire.h"
 #include "base/util/text.h"
 
 /* A frame's body that is being decoded. */

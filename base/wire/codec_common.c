@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Codecs for the parts that several messages share: credits, memberships, runs and entries.
  *
- * Invariant: as in base/proto/codec.c, data that passes a decoder or a check needs no further
+ * Invariant: as in base/wire/codec.c, data that passes a decoder or a check needs no further
  * check. */
-#include "base/proto/codec.h"
+#include "base/wire/codec.h"
 
 size_t wire_put(void *to, const void *from, size_t len)
 {
